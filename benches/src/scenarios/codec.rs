@@ -7,33 +7,41 @@ use bytes::Bytes;
 use kseg_format::{Batch, BatchOptions, Codec, RecordBatchBuilder, Timestamp};
 
 use super::Scenario;
-use crate::contest::{Entrant, Slice, Unit, Watch, Work};
+use crate::contest::{Entrant, Slice, Unit, Work};
 use crate::error::{BenchError, expect};
 use crate::payload::{self, BASE_TIMESTAMP_MS, Random};
-use crate::reference::{CopyLoop, passes};
+use crate::reference::{CrcLoop, passes, repeat};
 
 pub(super) fn scenarios() -> Vec<Scenario> {
-    // The scenario with every codec has the second shape too.
+    // Record count, value size, and whether the uncompressed scenario runs by default.
     let shapes = [(100, 100, true), (100, 1024, false), (1000, 100, false), (1000, 1024, false)];
     let mut scenarios = Vec::new();
-    for (way, verb) in [(Way::Encode, "encode"), (Way::Decode, "decode")] {
+    for (direction, verb) in [(Direction::Encode, "encode"), (Direction::Decode, "decode")] {
+        let (action, reference) = match direction {
+            Direction::Encode => ("Encodes", "Reference: one copy and a CRC of the values."),
+            Direction::Decode => ("Decodes", "Reference: a CRC of the values, without a copy."),
+        };
         for (count, len, by_default) in shapes {
             let shape = format!("{count}x{}", if len == 1024 { "1k".to_owned() } else { format!("{len}b") });
-            let about = format!(
-                "{verb} batches of {count} records of {len} bytes, uncompressed; copy and CRC of the values"
-            );
+            let about =
+                format!("{action} an uncompressed batch of {count} records of {len} bytes. {reference}");
             let plain = Scenario::new(format!("{verb}-{shape}"), about, Unit::Bytes, move |_| {
-                entrants(way, count, len, &[Codec::None])
+                entrants(direction, count, len, &[Codec::None])
             });
             scenarios.push(if by_default { plain } else { plain.on_request() });
         }
         for (count, len, _) in shapes {
             let shape = format!("{count}x{}", if len == 1024 { "1k".to_owned() } else { format!("{len}b") });
             let about = format!(
-                "{verb} batches of {count} records of {len} bytes of text with each codec; copy and CRC"
+                "{action} a batch of {count} text records of {len} bytes with each codec. {reference}"
             );
             let every = Scenario::new(format!("{verb}-codecs-{shape}"), about, Unit::Bytes, move |_| {
-                entrants(way, count, len, &[Codec::None, Codec::Gzip, Codec::Snappy, Codec::Lz4, Codec::Zstd])
+                entrants(
+                    direction,
+                    count,
+                    len,
+                    &[Codec::None, Codec::Gzip, Codec::Snappy, Codec::Lz4, Codec::Zstd],
+                )
             });
             scenarios.push(if (count, len) == (100, 1024) { every } else { every.on_request() });
         }
@@ -42,30 +50,37 @@ pub(super) fn scenarios() -> Vec<Scenario> {
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Way {
+enum Direction {
     Encode,
     Decode,
 }
 
-fn entrants(way: Way, count: usize, len: usize, codecs: &[Codec]) -> Result<Vec<Entrant>, BenchError> {
+fn entrants(
+    direction: Direction,
+    count: usize,
+    len: usize,
+    codecs: &[Codec],
+) -> Result<Vec<Entrant>, BenchError> {
     let mut random = Random::new((count * len) as u64);
-    // Alone, an uncompressed batch holds noise; beside codecs all have the same text.
+    // Codecs are compared on the same compressible text. Otherwise values are random bytes.
     let mut value = || if codecs.len() == 1 { random.noise(len) } else { random.text(len) };
     let values: Vec<Vec<u8>> = (0..count).map(|_| value()).collect();
-    let copy = Box::new(CopyLoop::new(values.clone()));
-    let mut entrants =
-        vec![Entrant { name: "memory copy + CRC".to_owned(), reference: None, goal: None, work: copy }];
+    let (name, work) = match direction {
+        Direction::Encode => ("memory copy + CRC", Box::new(CrcLoop::copying(&values))),
+        Direction::Decode => ("CRC", Box::new(CrcLoop::in_place(&values))),
+    };
+    let mut entrants = vec![Entrant { name: name.to_owned(), reference: None, goal: None, work }];
     for &codec in codecs {
-        let work: Box<dyn Work> = match way {
-            Way::Encode => Box::new(Encode::new(values.clone(), codec)),
-            Way::Decode => Box::new(Decode::new(&values, codec)?),
+        let work: Box<dyn Work> = match direction {
+            Direction::Encode => Box::new(Encode::new(values.clone(), codec)),
+            Direction::Decode => Box::new(Decode::new(&values, codec)?),
         };
         entrants.push(Entrant { name: codec.to_string(), reference: Some(0), goal: None, work });
     }
     Ok(entrants)
 }
 
-/// Encodes the same values again and again in the builder's buffer.
+/// Repeated encoding of the same values into the builder's buffer.
 #[derive(Debug)]
 struct Encode {
     values: Vec<Vec<u8>>,
@@ -96,20 +111,16 @@ impl Work for Encode {
     fn slice(&mut self, at_least: Duration) -> Result<Slice, BenchError> {
         let len: usize = self.values.iter().map(Vec::len).sum();
         let passes = passes(len);
-        let mut watch = Watch::new(at_least);
-        while watch.runs() {
-            watch.time(|| {
-                for _ in 0..passes {
-                    black_box(self.pass()?);
-                }
-                Ok((passes * len) as u64)
-            })?;
-        }
-        Ok(watch.stop())
+        repeat(at_least, || {
+            for _ in 0..passes {
+                black_box(self.pass()?);
+            }
+            Ok((passes * len) as u64)
+        })
     }
 }
 
-/// Decodes the same batch again and again: CRC, then every record's value.
+/// Repeated decoding of one batch: a CRC check, then a borrow of each value.
 #[derive(Debug)]
 struct Decode {
     batch: Bytes,
@@ -124,7 +135,7 @@ impl Decode {
     }
 }
 
-/// The most that a batch may decompress to.
+/// The maximum decompressed size of a batch.
 const LIMIT: usize = 16 << 20;
 
 #[derive(Debug, Default)]
@@ -151,17 +162,13 @@ impl Work for Decode {
 
     fn slice(&mut self, at_least: Duration) -> Result<Slice, BenchError> {
         let passes = passes(self.len);
-        let mut watch = Watch::new(at_least);
         let mut found = 0;
-        while watch.runs() {
-            watch.time(|| {
-                for _ in 0..passes {
-                    self.decoder.pass(black_box(&self.batch), |value| found += value.len())?;
-                }
-                Ok((passes * self.len) as u64)
-            })?;
-        }
-        let slice = watch.stop();
+        let slice = repeat(at_least, || {
+            for _ in 0..passes {
+                self.decoder.pass(black_box(&self.batch), |value| found += black_box(value).len())?;
+            }
+            Ok((passes * self.len) as u64)
+        })?;
         expect("the bytes decoded", slice.units, found as u64)?;
         Ok(slice)
     }

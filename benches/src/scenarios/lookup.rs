@@ -1,4 +1,4 @@
-//! Finding the batch of an offset.
+//! Offset lookups.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,17 +8,17 @@ use kseg_log::{Isolation, Log};
 
 use super::Scenario;
 use crate::bench::{Bench, Medium};
-use crate::contest::{Entrant, Slice, Unit, Watch, Work};
+use crate::contest::{Entrant, Slice, Unit, Work};
 use crate::error::{BenchError, expect};
 use crate::filled::Filled;
 use crate::payload::Random;
-use crate::reference::{CHECKED_LOOKUPS, LOOKUP_SEED, LOOKUPS, SearchLoop};
+use crate::reference::{CHECKED_LOOKUPS, LOOKUP_SEED, LOOKUPS, SearchLoop, repeat};
 
 pub(super) fn scenarios() -> Vec<Scenario> {
     vec![Scenario::new(
         "lookup",
-        "the position of a random offset in a hot log of 1 GiB, by a read of one batch whose bytes are not looked at; a \
-         binary search over the same entries in memory, then reading the headers that lie between",
+        "Finds the batch of a random offset in a cached log (1 GiB at full scale). Reference: a binary search over the \
+         same index entries and one header read.",
         Unit::Lookups,
         entrants,
     )]
@@ -46,20 +46,20 @@ fn entrants(bench: &mut Bench) -> Result<Vec<Entrant>, BenchError> {
     )
 }
 
-/// A log whose batches lie where they are expected.
-pub(super) trait Laid: std::fmt::Debug {
+/// A log whose batch positions are known in advance.
+pub(super) trait Layout: std::fmt::Debug {
     fn log(&self) -> &Log;
-    /// The offset after the last record.
+    /// Returns the log end offset.
     fn end(&self) -> u64;
-    /// Where the batch of `offset` begins in its segment.
+    /// Returns the position, within its segment, of the batch that contains `offset`.
     fn position_of(&self, offset: u64) -> u64;
-    /// Where it begins in the log, all segments behind each other.
+    /// Returns the position of that batch counted across all segments.
     fn place_of(&self, offset: u64) -> u64 {
         self.position_of(offset)
     }
 }
 
-impl Laid for Arc<Filled> {
+impl Layout for Arc<Filled> {
     fn log(&self) -> &Log {
         Filled::log(self)
     }
@@ -73,57 +73,53 @@ impl Laid for Arc<Filled> {
     }
 }
 
-/// Finds random offsets.
+/// Random offset lookups through the log.
 #[derive(Debug)]
 pub(super) struct LogLookup<L> {
-    laid: L,
-    /// The least offset that is looked for.
+    layout: L,
+    /// The lowest offset to look up.
     from: u64,
     random: Random,
 }
 
-impl<L: Laid> LogLookup<L> {
-    pub(super) fn new(laid: L) -> Self {
-        LogLookup { laid, from: 0, random: Random::new(LOOKUP_SEED) }
+impl<L: Layout> LogLookup<L> {
+    pub(super) fn new(layout: L) -> Self {
+        LogLookup { layout, from: 0, random: Random::new(LOOKUP_SEED) }
     }
 
-    /// Offsets from `from` on.
+    /// Restricts lookups to offsets at or above `from`.
     pub(super) fn starting_at(self, from: u64) -> Self {
         LogLookup { from, ..self }
     }
 
     fn find(&self, offset: u64) -> Result<u64, BenchError> {
-        let fetch = self.laid.log().read(Offset::new(offset as i64), 1, Isolation::LogEnd, true)?;
+        let fetch = self.layout.log().read(Offset::new(offset as i64), 1, Isolation::LogEnd, true)?;
         Ok(fetch.region.map_or(u64::MAX, |region| region.position()))
     }
 }
 
-impl<L: Laid> Work for LogLookup<L> {
+impl<L: Layout> Work for LogLookup<L> {
     fn check(&mut self) -> Result<u64, BenchError> {
         let mut random = Random::new(LOOKUP_SEED);
         let mut hash = 0;
         for _ in 0..CHECKED_LOOKUPS {
-            let offset = self.from + random.below(self.laid.end() - self.from);
-            let (expected, found) = (self.laid.position_of(offset), self.find(offset)?);
+            let offset = self.from + random.below(self.layout.end() - self.from);
+            let (expected, found) = (self.layout.position_of(offset), self.find(offset)?);
             expect(&format!("the position of offset {offset}"), expected, found)?;
-            hash = crc32c::crc32c_append(hash, &self.laid.place_of(offset).to_be_bytes());
+            hash = crc32c::crc32c_append(hash, &self.layout.place_of(offset).to_be_bytes());
         }
         Ok(hash.into())
     }
 
     fn slice(&mut self, at_least: Duration) -> Result<Slice, BenchError> {
-        let mut watch = Watch::new(at_least);
-        while watch.runs() {
+        repeat(at_least, || {
             let mut wrong = 0;
-            watch.time(|| {
-                for _ in 0..LOOKUPS {
-                    let offset = self.from + self.random.below(self.laid.end() - self.from);
-                    wrong += u64::from(self.find(offset)? != self.laid.position_of(offset));
-                }
-                Ok(LOOKUPS)
-            })?;
+            for _ in 0..LOOKUPS {
+                let offset = self.from + self.random.below(self.layout.end() - self.from);
+                wrong += u64::from(self.find(offset)? != self.layout.position_of(offset));
+            }
             expect("the number of wrong positions", 0, wrong)?;
-        }
-        Ok(watch.stop())
+            Ok(LOOKUPS)
+        })
     }
 }

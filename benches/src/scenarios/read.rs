@@ -1,11 +1,10 @@
-//! Reading a hot log from one end to the other.
+//! Sequential reads of a log.
 
 use std::hint::black_box;
 use std::sync::Arc;
 use std::time::Duration;
 
 use kseg_format::{Batches, Offset};
-use kseg_io_backends::Backend;
 use kseg_log::Isolation;
 
 use super::Scenario;
@@ -14,31 +13,31 @@ use crate::contest::{Entrant, Slice, Unit, Watch, Work};
 use crate::environment;
 use crate::error::{BenchError, expect};
 use crate::filled::{self, Filled};
-use crate::reference::{ReadLoop, Reader, Use, sum};
+use crate::reference::{READ_BYTES, ReadLoop, Reader, Use, repeat, sum};
 
 pub(super) fn scenarios() -> Vec<Scenario> {
     vec![
         Scenario::new(
             "read-sequential",
-            "reads of 1 MiB in whole batches, copied into one buffer, and their framing; bare reads of 1 MiB",
+            "Reads a cached log in 1 MiB fetches into one buffer and walks the batches. Reference: 1 MiB reads.",
             Unit::Bytes,
             |bench| entrants(bench, Use::Copy),
         ),
         Scenario::new(
             "read-zero-copy",
-            "reads of 64 MiB in whole batches, mapped and added up in place; adding up the same bytes, mapped once",
+            "Maps a cached log in 64 MiB fetches and sums the bytes. Reference: the same sum over one mapping.",
             Unit::Bytes,
             |bench| entrants(bench, Use::Sum),
         ),
         Scenario::new(
             "scan-crc",
-            "as read-sequential, and each batch's CRC; bare reads of 1 MiB and a CRC over each, on one core",
+            "Like read-sequential, and verifies each batch's CRC. Reference: 1 MiB reads and a CRC of each.",
             Unit::Bytes,
             |bench| entrants(bench, Use::CopyAndCrc),
         ),
         Scenario::new(
             "read-cold",
-            "as read-sequential, from a log of 256 MiB that is not in the page cache",
+            "Like read-sequential, with the log (256 MiB at full scale) evicted from the page cache before each pass.",
             Unit::Bytes,
             cold,
         )
@@ -46,9 +45,7 @@ pub(super) fn scenarios() -> Vec<Scenario> {
     ]
 }
 
-/// The most that one read asks for.
-const COPIED: usize = 1 << 20;
-/// The most that one read asks for where its bytes are mapped: a mapping costs system calls, however long it is.
+/// The fetch size for mapped reads, large enough to amortize the cost of a mapping.
 const MAPPED: usize = 64 << 20;
 
 fn entrants(bench: &mut Bench, how: Use) -> Result<Vec<Entrant>, BenchError> {
@@ -66,7 +63,7 @@ fn entrants(bench: &mut Bench, how: Use) -> Result<Vec<Entrant>, BenchError> {
                 (Use::Sum, _) => "memory read",
             };
             let store = match how {
-                // The limit of reading in place is memory, whatever the medium.
+                // Memory bandwidth limits in-place reads on either medium.
                 Use::Sum => filled.in_memory()?,
                 _ => filled.store()?,
             };
@@ -80,41 +77,28 @@ fn entrants(bench: &mut Bench, how: Use) -> Result<Vec<Entrant>, BenchError> {
     )
 }
 
-/// Bytes of the log that is read from the device, again and again.
+/// The maximum log size for cold reads.
 const COLD: u64 = 256 << 20;
 
 fn cold(bench: &mut Bench) -> Result<Vec<Entrant>, BenchError> {
-    // Logs that nobody has mapped: what is mapped stays in the page cache.
-    let mut logs: Vec<Arc<Filled>> = Vec::new();
-    for backend in bench.backends() {
-        let known = logs.iter().any(|log| Arc::ptr_eq(log.backend(), backend));
-        if !known && Medium::of(backend, bench.dir())? == Medium::File {
-            let dir = bench.dir().join(backend.name()).join("cold-0");
-            let bytes = bench.scale().log_bytes.min(COLD);
-            logs.push(Arc::new(Filled::new(backend.clone(), Medium::File, &dir, bytes)?));
-        }
-    }
-    let log = |backend: &Arc<dyn Backend>| {
-        let log = logs.iter().find(|log| Arc::ptr_eq(log.backend(), backend));
-        log.cloned().ok_or_else(|| BenchError::Unsuited(format!("{} keeps no file", backend.name())))
-    };
-    bench.entrants(
-        None,
-        &[Medium::File],
-        |_, _, backend| {
-            let filled = log(backend)?;
+    let bytes = bench.scale().log_bytes.min(COLD);
+    let mut entrants = Vec::new();
+    for backend in filled::file_backends(bench)? {
+        let name = backend.name().to_owned();
+        // The log shared by the other scenarios may be mapped, and mapped pages cannot be evicted.
+        let filled = Arc::new(Filled::new(backend, Medium::File, bench.dir(), bytes)?);
+        if entrants.is_empty() {
             let reader = ReadLoop::new(filled.store()?, filled.len(), Use::Copy);
-            let work = Box::new(Cold { filled, reader });
-            Ok(Entrant { name: "pread".to_owned(), reference: None, goal: None, work })
-        },
-        |_, backend| {
-            let filled = log(backend)?;
-            Ok(Box::new(Cold { reader: LogRead::new(filled.clone(), Use::Copy), filled }))
-        },
-    )
+            let work = Box::new(Cold { reader, filled: filled.clone() });
+            entrants.push(Entrant { name: "pread".to_owned(), reference: None, goal: None, work });
+        }
+        let work = Box::new(Cold { reader: LogRead::new(filled.clone(), Use::Copy), filled });
+        entrants.push(Entrant { name, reference: Some(0), goal: None, work });
+    }
+    Ok(entrants)
 }
 
-/// A reader of a log that is put out of the page cache before each pass.
+/// A reader whose log is evicted from the page cache before each pass.
 #[derive(Debug)]
 struct Cold<R> {
     reader: R,
@@ -129,17 +113,21 @@ impl<R: Reader> Work for Cold<R> {
     fn slice(&mut self, at_least: Duration) -> Result<Slice, BenchError> {
         let before = environment::read_from_devices()?;
         let mut watch = Watch::new(at_least);
-        self.reader.rewind();
         while watch.runs() {
-            if self.reader.is_at_beginning() {
-                self.filled.evict()?;
-            }
-            watch.time(|| self.reader.step())?;
+            self.filled.evict()?;
+            // Time whole passes, so that no read-ahead is in flight while the clock is stopped.
+            watch.time(|| {
+                let mut bytes = self.reader.step()?;
+                while !self.reader.is_at_beginning() {
+                    bytes += self.reader.step()?;
+                }
+                Ok(bytes)
+            })?;
         }
         let slice = watch.stop();
         let read = environment::read_from_devices()?.saturating_sub(before);
         if read < slice.units / 2 {
-            let why = "the page cache keeps what it is told to drop, or there is no device behind it";
+            let why = "the file system is in memory or ignores eviction; choose a directory on a local disk";
             return Err(BenchError::Unsuited(format!(
                 "{read} of {} bytes came from a device: {why}",
                 slice.units
@@ -149,38 +137,33 @@ impl<R: Reader> Work for Cold<R> {
     }
 }
 
-/// Reads a filled log from its beginning to its end, and again.
+/// Repeated sequential passes through the log.
 #[derive(Debug)]
 struct LogRead {
     filled: Arc<Filled>,
     how: Use,
     at: Offset,
     buffer: Vec<u8>,
-    /// The CRC of all bytes read, where it is asked for.
+    /// The CRC of all bytes read. Only computed during the result check.
     hash: Option<u32>,
 }
 
 impl LogRead {
     fn new(filled: Arc<Filled>, how: Use) -> LogRead {
-        let buffer = if how == Use::Sum { Vec::new() } else { vec![0; COPIED] };
+        let buffer = if how == Use::Sum { Vec::new() } else { vec![0; READ_BYTES] };
         LogRead { filled, how, at: Offset::ZERO, buffer, hash: None }
     }
 }
 
 impl Reader for LogRead {
-    fn rewind(&mut self) {
-        self.at = Offset::ZERO;
-    }
-
     fn is_at_beginning(&self) -> bool {
         self.at == Offset::ZERO
     }
 
-    /// Reads from the offset at hand, moves on behind the last whole batch, and returns the size of all whole batches.
     fn step(&mut self) -> Result<u64, BenchError> {
-        let max = if self.how == Use::Sum { MAPPED } else { COPIED };
+        let max = if self.how == Use::Sum { MAPPED } else { READ_BYTES };
         let fetch = self.filled.log().read(self.at, max, Isolation::LogEnd, true)?;
-        let region = fetch.region.ok_or_else(|| nothing(self.at))?;
+        let region = fetch.region.ok_or_else(|| empty_read(self.at))?;
         let mapped;
         let bytes = if self.how == Use::Sum {
             let range = region.position()..region.position() + region.len() as u64;
@@ -204,14 +187,14 @@ impl Reader for LogRead {
             black_box(sum(whole));
         }
         self.hash = self.hash.map(|hash| crc32c::crc32c_append(hash, whole));
-        let next = next.ok_or_else(|| nothing(self.at))?;
+        let next = next.ok_or_else(|| empty_read(self.at))?;
         self.at = if filled::number(next) < self.filled.end() { next } else { Offset::ZERO };
         Ok(whole.len() as u64)
     }
 }
 
-/// A read at `offset` that gave no whole batch, though the log has one there.
-fn nothing(offset: Offset) -> BenchError {
+/// Returns the error for a read below the log end that contained no whole batch.
+fn empty_read(offset: Offset) -> BenchError {
     BenchError::Wrong { what: format!("the whole batches read at offset {offset}"), expected: 1, found: 0 }
 }
 
@@ -231,10 +214,6 @@ impl Work for LogRead {
     }
 
     fn slice(&mut self, at_least: Duration) -> Result<Slice, BenchError> {
-        let mut watch = Watch::new(at_least);
-        while watch.runs() {
-            watch.time(|| self.step())?;
-        }
-        Ok(watch.stop())
+        repeat(at_least, || self.step())
     }
 }

@@ -1,8 +1,8 @@
-//! Recovery of a log that was not closed.
+//! Recovery after an unclean shutdown.
 
 use std::fs;
 use std::hint::black_box;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,19 +11,19 @@ use kseg_io_backends::Backend;
 use kseg_log::{Isolation, Log, LogConfig, OpenOptions};
 
 use super::Scenario;
-use crate::bench::{Bench, Medium};
+use crate::bench::Bench;
 use crate::contest::{Entrant, Slice, Unit, Watch, Work};
 use crate::error::{BenchError, expect};
-use crate::filled;
-use crate::reference::{PIECE, Store};
+use crate::filled::{self, ScratchDir};
+use crate::reference::{Store, repeat};
 use crate::supply::Supply;
 
 pub(super) fn scenarios() -> Vec<Scenario> {
     vec![
         Scenario::new(
             "recover",
-            "opening a hot log of four segments (4 GiB) after a stop in which nothing was known to be durable: every batch \
-             is checked, the indexes are made anew; bare reads of 1 MiB and a CRC over each, on one core",
+            "Opens a cached log of four segments (4 GiB at full scale) after an unclean shutdown, verifying every batch and \
+             rebuilding the indexes. Reference: 256 KiB reads of the same files and a CRC of each. Both use one thread.",
             Unit::Bytes,
             entrants,
         )
@@ -35,44 +35,37 @@ const GOAL: f64 = 0.85;
 const SEGMENTS: u64 = 4;
 const BATCH_BYTES: usize = 16 << 10;
 const VALUE_LEN: usize = 1 << 10;
+/// The read size of the log's recovery. A chunk is still in the CPU cache when it is checksummed.
+const CHUNK: usize = 256 << 10;
 
 fn entrants(bench: &mut Bench) -> Result<Vec<Entrant>, BenchError> {
-    let segment_bytes = bench.scale().log_bytes;
-    // The references read what the first backend of their medium wrote.
-    bench.entrants(
-        Some(GOAL),
-        &[Medium::File],
-        |bench, _, backend| {
-            let place = bench.dir().join("unclean");
-            let log = UncleanLog::new(bench, backend, &place, segment_bytes)?;
-            let work = Box::new(ReadAndCheck { stores: log.stores()?, buffer: vec![0; PIECE], _log: log });
-            Ok(Entrant { name: "pread + CRC".to_owned(), reference: None, goal: None, work })
-        },
-        |bench, backend| {
-            let place = bench.dir().join(backend.name());
-            Ok(Box::new(Recovery(UncleanLog::new(bench, backend, &place, segment_bytes)?)))
-        },
-    )
+    let backends = filled::file_backends(bench)?;
+    let log = Arc::new(UncleanLog::new(bench, &backends[0])?);
+    let work = Box::new(ReadAndCheck { stores: log.stores()?, buffer: vec![0; CHUNK], _log: log.clone() });
+    let mut entrants = vec![Entrant { name: "pread + CRC".to_owned(), reference: None, goal: None, work }];
+    for backend in backends {
+        let name = backend.name().to_owned();
+        let work = Box::new(Recovery { backend, log: log.clone() });
+        entrants.push(Entrant { name, reference: Some(0), goal: Some(GOAL), work });
+    }
+    Ok(entrants)
 }
 
-/// The folder of a log whose bytes are all on disk and in the page cache; what tells so is not used.
+/// A synced and cached log. Recovery does not change its batches, so all candidates share it.
 #[derive(Debug)]
 struct UncleanLog {
-    backend: Arc<dyn Backend>,
     dir: PathBuf,
     len: u64,
     end: Offset,
+    _scratch: ScratchDir,
 }
 
 impl UncleanLog {
-    fn new(
-        bench: &mut Bench,
-        backend: &Arc<dyn Backend>,
-        place: &Path,
-        segment_bytes: u64,
-    ) -> Result<UncleanLog, BenchError> {
+    fn new(bench: &mut Bench, backend: &Arc<dyn Backend>) -> Result<UncleanLog, BenchError> {
+        let segment_bytes = bench.scale().log_bytes;
         bench.take_memory(segment_bytes * SEGMENTS)?;
-        let dir = place.join("unclean-0");
+        let scratch = ScratchDir::new(backend, bench.dir())?;
+        let dir = scratch.join("unclean-0");
         let mut supply = Supply::new(BATCH_BYTES, VALUE_LEN)?;
         let log = filled::open(backend, &dir, LogConfig::default())?;
         for _ in 0..SEGMENTS {
@@ -84,45 +77,45 @@ impl UncleanLog {
         log.flush(true)?;
         let (len, end) = (log.size(), log.log_end_offset());
         log.close()?;
-        Ok(UncleanLog { backend: backend.clone(), dir, len, end })
+        filled::reload_cache(&dir)?;
+        Ok(UncleanLog { dir, len, end, _scratch: scratch })
     }
 
-    /// The `.log` files, in order, for bare reads.
+    /// Opens the `.log` files in order and returns each with its length.
     fn stores(&self) -> Result<Vec<(Store, u64)>, BenchError> {
         let mut stores = Vec::new();
         for path in filled::segments(&self.dir)? {
-            let len = fs::metadata(&path).map_err(BenchError::io("look at", &path))?.len();
+            let len = fs::metadata(&path).map_err(BenchError::io("stat", &path))?.len();
             stores.push((Store::open(&path)?, len));
         }
         Ok(stores)
     }
+}
 
+/// Recovery of the whole log through one backend.
+#[derive(Debug)]
+struct Recovery {
+    backend: Arc<dyn Backend>,
+    log: Arc<UncleanLog>,
+}
+
+impl Recovery {
     fn recover(&self) -> Result<Log, BenchError> {
         let mut options = OpenOptions::new(self.backend.clone());
         options.clean = false;
-        Ok(Log::open(&self.dir, options)?)
+        Ok(Log::open(&self.log.dir, options)?)
     }
 }
-
-impl Drop for UncleanLog {
-    fn drop(&mut self) {
-        // The whole working folder goes at the end; what stays until then only takes room.
-        let _ = self.backend.names().remove_dir_all(&self.dir);
-    }
-}
-
-#[derive(Debug)]
-struct Recovery(UncleanLog);
 
 impl Work for Recovery {
     fn check(&mut self) -> Result<u64, BenchError> {
-        let log = self.0.recover()?;
-        expect("the recovered bytes", self.0.len, log.size())?;
+        let log = self.recover()?;
+        expect("the recovered bytes", self.log.len, log.size())?;
         let (mut at, mut hash) = (Offset::ZERO, 0);
         let mut bytes = Vec::new();
-        while at < self.0.end {
+        while at < self.log.end {
             bytes.clear();
-            let fetch = log.read(at, PIECE, Isolation::LogEnd, true)?;
+            let fetch = log.read(at, CHUNK, Isolation::LogEnd, true)?;
             if let Some(region) = fetch.region {
                 region.copy_into(&mut bytes)?;
             }
@@ -144,13 +137,13 @@ impl Work for Recovery {
         while watch.runs() {
             let mut opened = None;
             watch.time(|| {
-                opened = Some(self.0.recover()?);
-                Ok(self.0.len)
+                opened = Some(self.recover()?);
+                Ok(self.log.len)
             })?;
             if let Some(log) = opened {
                 expect(
                     "the log end offset",
-                    filled::number(self.0.end),
+                    filled::number(self.log.end),
                     filled::number(log.log_end_offset()),
                 )?;
                 log.abandon();
@@ -160,23 +153,23 @@ impl Work for Recovery {
     }
 }
 
-/// Reads files from end to end, with a CRC over each piece.
+/// The recovery reference: sequential reads with a CRC of each chunk.
 #[derive(Debug)]
 struct ReadAndCheck {
     stores: Vec<(Store, u64)>,
     buffer: Vec<u8>,
-    /// Its files go with it.
-    _log: UncleanLog,
+    /// Keeps the files from being removed.
+    _log: Arc<UncleanLog>,
 }
 
 impl ReadAndCheck {
     fn pass(&mut self, mut each: impl FnMut(&[u8])) -> Result<u64, BenchError> {
         let mut all = 0;
         for (store, len) in &self.stores {
-            for at in (0..*len).step_by(PIECE) {
-                let piece = &mut self.buffer[..(len - at).min(PIECE as u64) as usize];
-                store.read(piece, at)?;
-                each(piece);
+            for at in (0..*len).step_by(CHUNK) {
+                let chunk = &mut self.buffer[..(len - at).min(CHUNK as u64) as usize];
+                store.read(chunk, at)?;
+                each(chunk);
             }
             all += len;
         }
@@ -187,19 +180,15 @@ impl ReadAndCheck {
 impl Work for ReadAndCheck {
     fn check(&mut self) -> Result<u64, BenchError> {
         let mut hash = 0;
-        self.pass(|piece| hash = crc32c::crc32c_append(hash, piece))?;
+        self.pass(|chunk| hash = crc32c::crc32c_append(hash, chunk))?;
         Ok(hash.into())
     }
 
     fn slice(&mut self, at_least: Duration) -> Result<Slice, BenchError> {
-        let mut watch = Watch::new(at_least);
-        while watch.runs() {
-            watch.time(|| {
-                self.pass(|piece| {
-                    black_box(crc32c::crc32c(piece));
-                })
-            })?;
-        }
-        Ok(watch.stop())
+        repeat(at_least, || {
+            self.pass(|chunk| {
+                black_box(crc32c::crc32c(chunk));
+            })
+        })
     }
 }

@@ -1,52 +1,53 @@
-//! Many partitions, and many segments in one log, beside one: what an operation costs must not grow with them.
+//! Scaling of appends with the partition count and of lookups with the segment count.
 
-use std::fs::{self, File, OpenOptions};
-use std::os::unix::fs::FileExt;
+use std::fs;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 use kseg_format::{LeaderEpoch, Offset, Origin};
-use kseg_io_backends::Backend;
+use kseg_io_backends::{Appender, Backend, OpenHow};
 use kseg_log::{Isolation, Log, LogConfig};
 use rustix::process::{Resource, getrlimit, setrlimit};
 
 use super::Scenario;
-use super::lookup::{Laid, LogLookup};
-use crate::bench::{Bench, Medium};
+use super::lookup::{Layout, LogLookup};
+use crate::bench::Bench;
 use crate::contest::{Entrant, Slice, Unit, Watch, Work};
 use crate::error::{BenchError, expect};
-use crate::filled;
-use crate::reference::{Indexed, SearchLoop, Store, crc_is_right, wrong_crc};
+use crate::filled::{self, ScratchDir};
+use crate::reference::{BareFile, Indexed, SearchLoop, Store, crc_is_right, wrong_crc};
 use crate::supply::{self, Supply};
 
 pub(super) fn scenarios() -> Vec<Scenario> {
     let scenarios = [
         Scenario::new(
             "many-partitions",
-            "1 KiB batches in turn to 64 of 10 000 partitions, whose state fits the processor's caches; to one",
+            "Appends 1 KiB batches round-robin to at most 64 of up to 10,000 open partitions, without a sync. Reference: the \
+             same backend with one partition.",
             Unit::Bytes,
             |bench| partitions_of(bench, Spread::Few),
         ),
         Scenario::new(
             "many-partitions-all",
-            "1 KiB batches in turn to all of 10 000 partitions, and to one; a bare write of the same bytes after one CRC pass, to \
-             as many files, which costs more where they are many",
+            "Appends 1 KiB batches round-robin to up to 10,000 partitions, and to one, at page-cache speed. Backends that use \
+             direct I/O or preallocate for every partition are left out. Reference: a CRC and a write to as many files.",
             Unit::Bytes,
             |bench| partitions_of(bench, Spread::All),
         ),
         Scenario::new(
             "many-segments",
-            "the position of a random offset in the last 64 of 10 000 segments, which fit the processor's caches; the same \
-             batches in a log of one segment",
+            "Finds random offsets in the last 64 of up to 10,000 cached segments. Reference: the same backend with the same \
+             batches in one segment.",
             Unit::Lookups,
             |bench| segments_of(bench, Spread::Few),
         ),
         Scenario::new(
             "many-segments-all",
-            "the position of a random offset in all of 10 000 segments, and of one; a binary search over the same entries in \
-             memory, then reading the headers that lie between, in as many files, which costs more where they are many",
+            "Finds random offsets in up to 10,000 cached segments, and in one. Reference: a binary search over the same index \
+             entries and one read from the same files.",
             Unit::Lookups,
             |bench| segments_of(bench, Spread::All),
         ),
@@ -56,20 +57,22 @@ pub(super) fn scenarios() -> Vec<Scenario> {
 
 const BATCH_BYTES: usize = 1 << 10;
 const VALUE_LEN: usize = 100;
-/// What the project asks of one of many beside the only one.
+/// The target rate with many partitions or segments, relative to one.
 const GOAL: f64 = 0.8;
-/// Descriptors that a process needs beside those of the works.
+/// File descriptors and memory mappings left for the rest of the process.
 const OTHER_FILES: u64 = 100;
-/// How many of the many are used where they are few.
+const OTHER_MAPPINGS: usize = 4096;
+/// The number of partitions or segments that [`Spread::Few`] accesses.
 const FEW: usize = 64;
+/// Appends between two clock readings.
+const GROUP: usize = 32;
 
-/// How many of the many are used.
+/// The share of the partitions or segments that is accessed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Spread {
-    /// [`FEW`]. The cost of many that are there is seen alone.
+    /// At most [`FEW`], whose state fits in the CPU caches. This isolates the cost of the idle ones.
     Few,
-    /// All, which drives each one's state from the processor's caches before its next turn, the kernel's too: so a bare loop
-    /// shows what the kernel takes to go from file to file.
+    /// All of them. The kernel also misses the CPU caches then, so the reference uses as many files.
     All,
 }
 
@@ -82,56 +85,64 @@ impl Spread {
     }
 }
 
-/// How many files each backend's logs may have open, and the bare loop as many; at most the scale's `many`. The limit is
-/// raised as far as this process may.
-fn many_files(bench: &Bench) -> Result<usize, BenchError> {
-    let (holders, wanted) = (bench.backends().len() as u64 + 1, bench.scale().many as u64);
-    let needed = wanted * holders + OTHER_FILES;
+/// Returns the number of partitions or segments per candidate: the scale's `many`, reduced to fit the limits on open files
+/// and memory mappings. Raises the soft limit on open files if needed.
+fn many_files(bench: &Bench, backends: &[Arc<dyn Backend>]) -> Result<usize, BenchError> {
+    // The reference holds one descriptor per file. A direct backend holds two.
+    let mut descriptors = 1;
+    for backend in backends {
+        descriptors += 1 + u64::from(filled::is_direct(backend, bench.dir())?);
+    }
+    let mappings = fs::read_to_string("/proc/sys/vm/max_map_count").ok();
+    let mappings = mappings.and_then(|text| text.trim().parse().ok()).unwrap_or(usize::MAX);
+    // Each segment maps two indexes.
+    let mut many = bench.scale().many.min(mappings.saturating_sub(OTHER_MAPPINGS) / (2 * backends.len()));
+    let needed = many as u64 * descriptors + OTHER_FILES;
     let mut limit = getrlimit(Resource::Nofile);
-    if limit.current.is_none_or(|current| current >= needed) {
-        return Ok(bench.scale().many);
+    if limit.current.is_some_and(|current| current < needed) {
+        let allowed = limit.maximum.map_or(needed, |most| most.min(needed));
+        limit.current = Some(allowed);
+        setrlimit(Resource::Nofile, limit).map_err(|e| {
+            BenchError::Unsuited(format!("cannot raise the open file limit to {allowed}: {e}"))
+        })?;
+        many = (allowed.saturating_sub(OTHER_FILES) / descriptors) as usize;
     }
-    let allowed = limit.maximum.map_or(needed, |most| most.min(needed));
-    limit.current = Some(allowed);
-    setrlimit(Resource::Nofile, limit).map_err(|e| {
-        BenchError::Unsuited(format!("the limit of open files cannot be raised to {allowed}: {e}"))
-    })?;
-    match allowed.saturating_sub(OTHER_FILES) / holders {
-        0 | 1 => Err(BenchError::Unsuited(format!("{allowed} open files are allowed (ulimit -Hn): too few"))),
-        many => Ok(many.min(wanted) as usize),
+    if many < 2 {
+        let why = "cannot open two files per backend; raise `ulimit -Hn` or vm.max_map_count";
+        return Err(BenchError::Unsuited(why.to_owned()));
     }
+    Ok(many)
 }
 
-/// What does the work.
+/// Returns the disk space, rounded down to 64 KiB, that `backend` allocates for the first small append to a file.
+fn initial_preallocation(backend: &Arc<dyn Backend>, dir: &Path) -> Result<u64, BenchError> {
+    let scratch = ScratchDir::new(backend, dir)?;
+    let path = scratch.join("probe");
+    let appender = kseg_io_backends::appender(backend.open(&path, OpenHow::Create)?, 0)?;
+    appender.append(Bytes::from_static(&[1; BATCH_BYTES]).into())?;
+    let allocated = fs::metadata(&path).map_err(BenchError::io("stat", &path))?.blocks() * 512;
+    Ok(allocated - allocated % (64 << 10))
+}
+
+/// The kind of a candidate.
 #[derive(Clone, Copy, Debug)]
 enum Kind {
-    /// A loop over files.
+    /// A reference loop over plain files.
     Bare,
-    /// The log, or logs.
+    /// One or more logs.
     Log,
 }
 
-/// The entrants of one and of many.
+/// Returns the candidates with one and with `many` partitions or segments.
 ///
-/// Where few of them are used, each backend's one and its many. Where all are, the bare loop over one file, each backend's one,
-/// the bare loop over many, each backend's many; the first backend's one is what all else is held against in the last column.
-///
-/// `work` makes the work of a backend over so many, or the bare loop beside it.
+/// With [`Spread::Few`] each backend is its own reference. With [`Spread::All`] the reference is a bare loop over as many
+/// files. `work` builds a candidate for a count and also returns how many of them it accesses.
 fn one_and_many(
-    bench: &mut Bench,
+    backends: &[Arc<dyn Backend>],
     spread: Spread,
     many: usize,
-    mut work: impl FnMut(&mut Bench, &Arc<dyn Backend>, usize, Kind) -> Result<Box<dyn Work>, BenchError>,
+    mut work: impl FnMut(&Arc<dyn Backend>, usize, Kind) -> Result<(Box<dyn Work>, usize), BenchError>,
 ) -> Result<Vec<Entrant>, BenchError> {
-    let mut backends = Vec::new();
-    for backend in bench.backends() {
-        if Medium::of(backend, bench.dir())? == Medium::File {
-            backends.push(backend.clone());
-        }
-    }
-    let Some(first) = backends.first() else {
-        return Err(BenchError::Unsuited("none of the backends keeps its bytes in files".to_owned()));
-    };
     let mut entrants = Vec::new();
     let mut add = |name: String, reference, goal, work| {
         entrants.push(Entrant { name, reference, goal, work });
@@ -139,20 +150,20 @@ fn one_and_many(
     };
     match spread {
         Spread::Few => {
-            for backend in &backends {
+            for backend in backends {
                 let name = backend.name();
-                let one = add(format!("{name}, 1"), None, None, work(bench, backend, 1, Kind::Log)?);
-                let used = format!("{name}, {} of {many}", spread.used(many));
-                add(used, Some(one), Some(GOAL), work(bench, backend, many, Kind::Log)?);
+                let one = add(format!("{name}, 1"), None, None, work(backend, 1, Kind::Log)?.0);
+                let (work, used) = work(backend, many, Kind::Log)?;
+                add(format!("{name}, {used} of {many}"), Some(one), Some(GOAL), work);
             }
         }
         Spread::All => {
             let mut reference = None;
             for count in [1, many] {
-                let bare = work(bench, first, count, Kind::Bare)?;
+                let (bare, _) = work(&backends[0], count, Kind::Bare)?;
                 reference = Some(add(format!("bare, {count}"), reference, None, bare));
-                for backend in &backends {
-                    let work = work(bench, backend, count, Kind::Log)?;
+                for backend in backends {
+                    let (work, _) = work(backend, count, Kind::Log)?;
                     add(format!("{}, {count}", backend.name()), reference, None, work);
                 }
             }
@@ -161,67 +172,86 @@ fn one_and_many(
     Ok(entrants)
 }
 
-fn partitions_of(bench: &mut Bench, spread: Spread) -> Result<Vec<Entrant>, BenchError> {
-    let (supply, many) = (Supply::new(BATCH_BYTES, VALUE_LEN)?, many_files(bench)?);
-    one_and_many(bench, spread, many, |bench, backend, count, kind| {
-        let (dir, cap, supply) = (bench.dir(), bench.scale().file_cap, supply.clone());
-        let used = spread.used(count);
-        Ok(match kind {
+fn partitions_of(bench: &Bench, spread: Spread) -> Result<Vec<Entrant>, BenchError> {
+    let (parent, cap) = (bench.dir(), bench.scale().file_cap);
+    let mut backends = Vec::new();
+    for backend in filled::file_backends(bench)? {
+        // Direct writes are not comparable with a page-cache reference, and 10,000 preallocations can fill the disk.
+        if spread == Spread::Few
+            || (!filled::is_direct(&backend, parent)? && initial_preallocation(&backend, parent)? == 0)
+        {
+            backends.push(backend);
+        }
+    }
+    if backends.is_empty() {
+        let why = "requires a buffered backend that does not preallocate for every partition, such as std";
+        return Err(BenchError::Unsuited(why.to_owned()));
+    }
+    let (supply, many) = (Supply::new(BATCH_BYTES, VALUE_LEN)?, many_files(bench, &backends)?);
+    one_and_many(&backends, spread, many, |backend, count, kind| {
+        // Limit each candidate's preallocated space to twice the file cap, but use at least two partitions.
+        let affordable = cap.saturating_mul(2).checked_div(initial_preallocation(backend, parent)?);
+        let used = spread.used(count).min(affordable.map_or(count, |n| n.max(2) as usize));
+        let (dir, supply) = (ScratchDir::new(backend, parent)?, supply.clone());
+        let work: Box<dyn Work> = match kind {
             Kind::Bare => {
-                // Not `reference`, which is a file of other scenarios.
-                let dir = dir.join("references").join(count.to_string());
-                Box::new(InTurn::new(Bare { dir, count, files: Vec::new() }, used, supply, cap))
+                Box::new(RoundRobin::new(Bare { count, files: Vec::new(), dir }, used, supply, cap))
             }
             Kind::Log => {
-                let (backend, place) = (backend.clone(), dir.join(backend.name()).join(count.to_string()));
-                Box::new(InTurn::new(Logs { backend, place, count, open: Vec::new() }, used, supply, cap))
+                let logs = Logs { backend: backend.clone(), count, open: Vec::new(), dir };
+                Box::new(RoundRobin::new(logs, used, supply, cap))
             }
-        })
+        };
+        Ok((work, used))
     })
 }
 
-/// What takes batches in turn.
-trait Takers: std::fmt::Debug {
+/// A set of append targets.
+trait Partitions: std::fmt::Debug {
     fn count(&self) -> usize;
-    /// Makes new, empty ones.
+    /// Creates the partitions, empty.
     fn open(&mut self) -> Result<(), BenchError>;
     fn append(&mut self, to: usize, batch: BytesMut) -> Result<(), BenchError>;
-    /// All the bytes of one.
+    /// Returns a partition's appender, which may have writes in flight. Plain files have none.
+    fn appender(&self, _of: usize) -> Result<Option<Arc<dyn Appender>>, BenchError> {
+        Ok(None)
+    }
+    /// Returns the contents of a partition.
     fn read(&self, from: usize) -> Result<Vec<u8>, BenchError>;
-    /// The last `len` bytes of one.
+    /// Returns a partition's last batch, which has `len` bytes.
     fn last(&self, from: usize, len: usize) -> Result<Vec<u8>, BenchError>;
     fn remove(&mut self) -> Result<(), BenchError>;
 }
 
-/// Appends in turn to some of the takers.
+/// Round-robin appends to some of the partitions.
 ///
-/// They go on from slice to slice and are made anew only when they have grown to the cap: making 10 000 of them takes much
-/// longer than a slice. Each has one batch before it is measured.
+/// Creating 10,000 partitions takes much longer than a slice, so they are kept until their total size reaches the cap.
+/// Each partition in use receives one batch before timing starts.
 #[derive(Debug)]
-struct InTurn<T> {
-    takers: T,
-    /// How many of them get batches, at equal distances.
+struct RoundRobin<T> {
+    partitions: T,
+    /// The number of evenly spaced partitions that receive batches.
     used: usize,
     supply: Supply,
     cap: u64,
-    /// Bytes that the takers hold; none are there yet at 0.
+    /// The total bytes appended, or 0 if the partitions do not exist.
     written: u64,
-    /// Which of the used ones gets the next batch.
+    /// The next target, counted among the partitions in use.
     next: usize,
 }
 
-impl<T: Takers> InTurn<T> {
-    fn new(takers: T, used: usize, supply: Supply, cap: u64) -> InTurn<T> {
-        InTurn { takers, used, supply, cap, written: 0, next: 0 }
+impl<T: Partitions> RoundRobin<T> {
+    fn new(partitions: T, used: usize, supply: Supply, cap: u64) -> RoundRobin<T> {
+        RoundRobin { partitions, used, supply, cap, written: 0, next: 0 }
     }
 
-    /// The taker that is the `n`-th of those that are used.
-    fn taker(&self, n: usize) -> usize {
-        n * (self.takers.count() / self.used)
+    /// Returns the index of the `n`-th partition in use.
+    fn partition(&self, n: usize) -> usize {
+        n * (self.partitions.count() / self.used)
     }
 
     fn begin(&mut self) -> Result<(), BenchError> {
-        self.takers.open()?;
+        self.partitions.open()?;
         (self.written, self.next) = (0, 0);
         for _ in 0..self.used {
             let batch = self.supply.one();
@@ -232,7 +262,7 @@ impl<T: Takers> InTurn<T> {
 
     fn append(&mut self, batch: BytesMut) -> Result<u64, BenchError> {
         let bytes = batch.len() as u64;
-        self.takers.append(self.taker(self.next), batch)?;
+        self.partitions.append(self.partition(self.next), batch)?;
         self.next = if self.next + 1 == self.used { 0 } else { self.next + 1 };
         self.written += bytes;
         Ok(bytes)
@@ -240,13 +270,13 @@ impl<T: Takers> InTurn<T> {
 
     fn end(&mut self) -> Result<(), BenchError> {
         self.written = 0;
-        self.takers.remove()
+        self.partitions.remove()
     }
 }
 
-impl<T: Takers> Work for InTurn<T> {
+impl<T: Partitions> Work for RoundRobin<T> {
     fn check(&mut self) -> Result<u64, BenchError> {
-        self.takers.open()?;
+        self.partitions.open()?;
         self.supply.restart();
         let (used, len) = (self.used, self.supply.batch_len());
         let batches = self.supply.different();
@@ -256,10 +286,10 @@ impl<T: Takers> Work for InTurn<T> {
         }
         let mut hash = 0;
         for n in 0..batches {
-            let all = self.takers.read(self.taker(n % used))?;
+            let all = self.partitions.read(self.partition(n % used))?;
             let at = n / used * len;
             let batch = all.get(at..at + len).ok_or(BenchError::Wrong {
-                what: format!("the bytes of taker {} of {used}", n % used),
+                what: format!("the bytes of partition {} of {used}", n % used),
                 expected: (at + len) as u64,
                 found: all.len() as u64,
             })?;
@@ -276,13 +306,25 @@ impl<T: Takers> Work for InTurn<T> {
             if self.written == 0 {
                 self.begin()?;
             }
-            while watch.runs() && self.written < self.cap {
-                let group = self.supply.group();
-                watch
-                    .time(|| group.into_iter().try_fold(0, |bytes, batch| Ok(bytes + self.append(batch)?)))?;
-            }
+            let appenders =
+                (0..self.used).filter_map(|n| self.partitions.appender(self.partition(n)).transpose());
+            let appenders = appenders.collect::<Result<Vec<_>, _>>()?;
+            let drain = || appenders.iter().try_for_each(|appender| filled::drain(&**appender));
+            drain()?;
+            // The clock runs while buffers are built, because earlier writes may be in flight.
+            watch.time(|| {
+                let (start, mut bytes) = (Instant::now(), 0);
+                while bytes == 0 || (start.elapsed() < at_least && self.written < self.cap) {
+                    for _ in 0..GROUP {
+                        let batch = self.supply.one();
+                        bytes += self.append(batch)?;
+                    }
+                }
+                drain()?;
+                Ok(bytes)
+            })?;
             let before = if self.next == 0 { self.used - 1 } else { self.next - 1 };
-            let last = self.takers.last(self.taker(before), self.supply.batch_len())?;
+            let last = self.partitions.last(self.partition(before), self.supply.batch_len())?;
             expect("the last batch's hash", supply::hash(0, self.supply.last()), supply::hash(0, &last))?;
             if self.written >= self.cap {
                 self.end()?;
@@ -292,70 +334,64 @@ impl<T: Takers> Work for InTurn<T> {
     }
 }
 
-/// Files.
+/// One plain file per partition.
 #[derive(Debug)]
 struct Bare {
-    dir: PathBuf,
     count: usize,
-    /// Each with its length.
-    files: Vec<(File, u64)>,
+    files: Vec<BareFile>,
+    dir: ScratchDir,
 }
 
-impl Takers for Bare {
+impl Partitions for Bare {
     fn count(&self) -> usize {
         self.count
     }
 
     fn open(&mut self) -> Result<(), BenchError> {
-        fs::create_dir_all(&self.dir).map_err(BenchError::io("create", &self.dir))?;
         for n in 0..self.count {
-            let path = self.dir.join(n.to_string());
-            let file = OpenOptions::new().read(true).write(true).create_new(true).open(&path);
-            self.files.push((file.map_err(BenchError::io("create", &path))?, 0));
+            self.files.push(BareFile::create(self.dir.join(n.to_string()))?);
         }
         Ok(())
     }
 
     fn append(&mut self, to: usize, batch: BytesMut) -> Result<(), BenchError> {
-        let (file, len) = &mut self.files[to];
+        let file = &mut self.files[to];
         if !crc_is_right(&batch) {
-            return Err(wrong_crc(*len));
+            return Err(wrong_crc(file.len()));
         }
-        file.write_all_at(&batch, *len).map_err(BenchError::io("write", &self.dir))?;
-        *len += batch.len() as u64;
-        Ok(())
+        file.append(&batch)
     }
 
     fn read(&self, from: usize) -> Result<Vec<u8>, BenchError> {
-        let (file, len) = &self.files[from];
-        let mut bytes = vec![0; *len as usize];
-        file.read_exact_at(&mut bytes, 0).map_err(BenchError::io("read", &self.dir))?;
-        Ok(bytes)
+        self.files[from].read_from(0)
     }
 
     fn last(&self, from: usize, len: usize) -> Result<Vec<u8>, BenchError> {
-        let (file, end) = &self.files[from];
-        let mut bytes = vec![0; len];
-        file.read_exact_at(&mut bytes, end - len as u64).map_err(BenchError::io("read", &self.dir))?;
-        Ok(bytes)
+        let file = &self.files[from];
+        file.read_from(file.len() - len as u64)
     }
 
     fn remove(&mut self) -> Result<(), BenchError> {
-        self.files.clear();
-        fs::remove_dir_all(&self.dir).map_err(BenchError::io("remove", &self.dir))
+        self.files.drain(..).try_for_each(BareFile::remove)
     }
 }
 
-/// Logs.
+/// One log per partition.
 #[derive(Debug)]
 struct Logs {
     backend: Arc<dyn Backend>,
-    place: PathBuf,
     count: usize,
     open: Vec<Log>,
+    dir: ScratchDir,
 }
 
-impl Takers for Logs {
+impl Drop for Logs {
+    fn drop(&mut self) {
+        self.open.iter().for_each(Log::abandon);
+    }
+}
+
+impl Partitions for Logs {
     fn count(&self) -> usize {
         self.count
     }
@@ -364,7 +400,7 @@ impl Takers for Logs {
         for n in 0..self.count {
             self.open.push(filled::open(
                 &self.backend,
-                &self.place.join(format!("t-{n}")),
+                &self.dir.join(format!("t-{n}")),
                 LogConfig::default(),
             )?);
         }
@@ -374,6 +410,10 @@ impl Takers for Logs {
     fn append(&mut self, to: usize, batch: BytesMut) -> Result<(), BenchError> {
         self.open[to].append_as_leader(batch, LeaderEpoch::new(0), Origin::Client)?;
         Ok(())
+    }
+
+    fn appender(&self, of: usize) -> Result<Option<Arc<dyn Appender>>, BenchError> {
+        filled::last_appender(&self.open[of])
     }
 
     fn read(&self, from: usize) -> Result<Vec<u8>, BenchError> {
@@ -389,11 +429,11 @@ impl Takers for Logs {
         for log in self.open.drain(..) {
             log.abandon();
         }
-        Ok(self.backend.names().remove_dir_all(&self.place)?)
+        Ok(self.backend.names().remove_dir_all(self.dir.path())?)
     }
 }
 
-/// The bytes from the batch that holds `offset` on.
+/// Returns the bytes starting at the batch that contains `offset`.
 fn read_from(log: &Log, offset: Offset) -> Result<Vec<u8>, BenchError> {
     let mut bytes = Vec::new();
     if let Some(region) = log.read(offset, usize::MAX, Isolation::LogEnd, true)?.region {
@@ -402,36 +442,35 @@ fn read_from(log: &Log, offset: Offset) -> Result<Vec<u8>, BenchError> {
     Ok(bytes)
 }
 
-fn segments_of(bench: &mut Bench, spread: Spread) -> Result<Vec<Entrant>, BenchError> {
-    let many = many_files(bench)?;
-    let mut logs: Vec<(PathBuf, Arc<Segmented>)> = Vec::new();
-    one_and_many(bench, spread, many, |bench, backend, count, kind| {
-        // A scenario's own: what another one has filled is there until the run ends.
-        let dir = bench.dir().join(backend.name()).join(format!("segments-{spread:?}-{count}"));
-        let known = logs.iter().find(|(known, _)| *known == dir).map(|(_, log)| log.clone());
-        let log = match known {
+fn segments_of(bench: &Bench, spread: Spread) -> Result<Vec<Entrant>, BenchError> {
+    let backends = filled::file_backends(bench)?;
+    let many = many_files(bench, &backends)?;
+    // A reference shares its log with the next candidate, which is the first backend.
+    let mut shared = None;
+    one_and_many(&backends, spread, many, |backend, count, kind| {
+        let log = match shared.take() {
             Some(log) => log,
-            None => {
-                let log = Arc::new(Segmented::new(backend, &dir, many * SEGMENT_BATCHES, count)?);
-                logs.push((dir, log.clone()));
-                log
+            None => Arc::new(Segmented::new(backend, bench.dir(), many * SEGMENT_BATCHES, count)?),
+        };
+        let work: Box<dyn Work> = match kind {
+            Kind::Bare => {
+                shared = Some(log.clone());
+                Box::new(SearchLoop::new(log.files()?, log.end))
+            }
+            Kind::Log => {
+                // Look up the same batches regardless of the segment count.
+                let records = (spread.used(many) * SEGMENT_BATCHES) as u64 * log.records;
+                Box::new(LogLookup::new(log.clone()).starting_at(log.end - records))
             }
         };
-        Ok(match kind {
-            Kind::Bare => Box::new(SearchLoop::new(log.files()?, log.end)),
-            Kind::Log => {
-                // The same batches, however many segments they are in.
-                let used = (spread.used(many) * SEGMENT_BATCHES) as u64 * log.records;
-                Box::new(LogLookup::new(log.clone()).starting_at(log.end - used))
-            }
-        })
+        Ok((work, spread.used(count)))
     })
 }
 
-/// Batches of a segment of which there are many.
+/// Batches per segment in the log with many segments.
 const SEGMENT_BATCHES: usize = 8;
 
-/// A log of sealed segments that are all alike.
+/// A cached log of equally sized sealed segments.
 #[derive(Debug)]
 struct Segmented {
     backend: Arc<dyn Backend>,
@@ -441,18 +480,21 @@ struct Segmented {
     records: u64,
     batch_len: u64,
     segment_batches: u64,
+    _scratch: ScratchDir,
 }
 
 impl Segmented {
-    /// A log of `count` sealed segments and an empty active one, which hold this many batches.
+    /// Spreads `batches` over `count` sealed segments, followed by an empty active segment.
     fn new(
         backend: &Arc<dyn Backend>,
-        dir: &Path,
+        parent: &Path,
         batches: usize,
         count: usize,
     ) -> Result<Segmented, BenchError> {
         let mut supply = Supply::new(BATCH_BYTES, VALUE_LEN)?;
-        let log = filled::open(backend, dir, LogConfig::default())?;
+        let scratch = ScratchDir::new(backend, parent)?;
+        let dir = scratch.join("segments-0");
+        let log = filled::open(backend, &dir, LogConfig::default())?;
         let segment_batches = batches / count;
         for _ in 0..count {
             for _ in 0..segment_batches {
@@ -463,18 +505,20 @@ impl Segmented {
         let found = log.state(false)?.segments.len();
         expect("the segments", count as u64 + 1, found as u64)?;
         log.flush(true)?;
+        filled::reload_cache(&dir)?;
         Ok(Segmented {
             backend: backend.clone(),
-            dir: dir.to_owned(),
+            dir,
             end: filled::number(log.log_end_offset()),
             log,
             records: supply.records() as u64,
             batch_len: supply.batch_len() as u64,
             segment_batches: segment_batches as u64,
+            _scratch: scratch,
         })
     }
 
-    /// The sealed segments for a bare loop.
+    /// Opens the sealed segments for the reference loop.
     fn files(&self) -> Result<Vec<Indexed>, BenchError> {
         let records = self.segment_batches * self.records;
         (0..self.end / records)
@@ -484,6 +528,7 @@ impl Segmented {
                 Ok(Indexed {
                     base,
                     place: n * self.segment_batches * self.batch_len,
+                    len: self.segment_batches * self.batch_len,
                     entries: filled::entries(&self.backend, &file("index"))?,
                     store: Store::open(&file("log"))?,
                 })
@@ -492,7 +537,7 @@ impl Segmented {
     }
 }
 
-impl Laid for Arc<Segmented> {
+impl Layout for Arc<Segmented> {
     fn log(&self) -> &Log {
         &self.log
     }
@@ -507,5 +552,25 @@ impl Laid for Arc<Segmented> {
 
     fn place_of(&self, offset: u64) -> u64 {
         offset / self.records * self.batch_len
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Scale;
+
+    #[test]
+    fn preallocating_backends_do_not_write_to_every_partition() {
+        let dir = tempfile::tempdir().unwrap();
+        let backends = ["std", "std,preallocate=1048576"].map(|name| kseg_io_backends::open(name).unwrap());
+        let bench = Bench::new(backends.to_vec(), dir.path(), Scale::TINY, u64::MAX).unwrap();
+        let names = |spread| -> Vec<String> {
+            partitions_of(&bench, spread).unwrap().into_iter().map(|entrant| entrant.name).collect()
+        };
+        assert_eq!(names(Spread::All), ["bare, 1", "std, 1", "bare, 50", "std, 50"]);
+        let few = names(Spread::Few);
+        assert_eq!(few[1], "std, 50 of 50");
+        assert_eq!(few[3], format!("{}, 8 of 50", backends[1].name()));
     }
 }

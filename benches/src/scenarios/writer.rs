@@ -1,11 +1,8 @@
 //! Single records through the batching writer.
 
-use std::fs::{self, File, OpenOptions};
 use std::hint::black_box;
-use std::os::unix::fs::FileExt;
-use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use kseg_format::{BatchOptions, Batches, Codec, Offset, RecordBatchBuilder, Timestamp};
 use kseg_io_backends::Backend;
@@ -15,18 +12,20 @@ use super::Scenario;
 use crate::bench::{Bench, Medium};
 use crate::contest::{Entrant, Slice, Unit, Watch, Work};
 use crate::error::{BenchError, expect};
-use crate::filled;
+use crate::filled::{self, ScratchDir};
 use crate::payload::{BASE_TIMESTAMP_MS, Random};
+use crate::reference::BareFile;
 
 pub(super) fn scenarios() -> Vec<Scenario> {
     let compressed = |name, codec, title| {
-        let what = format!("as batch-writer-100b with records of text, compressed with {title}");
+        let what = format!("Like batch-writer-100b, with text records compressed with {title}.");
         Scenario::new(name, what, Unit::Records, move |bench| entrants(bench, codec)).on_request()
     };
     vec![
         Scenario::new(
             "batch-writer-100b",
-            "records of 100 bytes, one by one, into batches of 16 KiB that are appended; encoding the same batches alone",
+            "Writes single 100-byte records in 16 KiB batches, final sync included. Reference: encoding, buffered writes and \
+             a sync. The \"no sync\" rows show page-cache speed relative to encoding alone.",
             Unit::Records,
             |bench| entrants(bench, Codec::None),
         ),
@@ -37,11 +36,11 @@ pub(super) fn scenarios() -> Vec<Scenario> {
 
 const BATCH_BYTES: usize = 16 << 10;
 const VALUE_LEN: usize = 100;
-/// The most that the writer expects of such a record: a batch goes out before it could grow too large.
+/// The writer's upper bound for the size of one record, which decides when a batch is full.
 const RECORD_LEN_MAX: usize = VALUE_LEN + 36;
-/// Different values; each slice goes round them.
+/// The number of distinct values that a slice cycles through.
 const VALUES: usize = 1 << 10;
-/// Records between two looks at the clock.
+/// Records between two clock readings.
 const GROUP: u64 = 4096;
 /// Records that are read back for the hash.
 const CHECKED: u64 = 20_000;
@@ -52,28 +51,36 @@ fn entrants(bench: &mut Bench, codec: Codec) -> Result<Vec<Entrant>, BenchError>
     let mut value = || if codec == Codec::None { random.noise(VALUE_LEN) } else { random.text(VALUE_LEN) };
     let values: Arc<Vec<Vec<u8>>> = Arc::new((0..VALUES).map(|_| value()).collect());
     let cap = bench.scale().file_cap;
-    // The encoding is the same whatever medium the bytes go to: one reference for all.
-    let mut entrants = vec![Entrant {
-        name: "encode alone".to_owned(),
-        reference: None,
-        goal: None,
-        work: Box::new(EncodeLoop { values: values.clone(), builder: builder(codec) }),
-    }];
-    let mut files = false;
+    let encoder = || EncodeLoop { values: values.clone(), builder: builder(codec) };
+    let work = Box::new(encoder());
+    let mut entrants = vec![Entrant { name: "encode alone".to_owned(), reference: None, goal: None, work }];
+    let (mut file_reference, mut unsynced) = (None, Vec::new());
     for backend in bench.backends() {
-        let file = Medium::of(backend, bench.dir())? == Medium::File;
-        files |= file;
-        let goal = (file || codec != Codec::None).then_some(GOAL);
-        let dir = bench.dir().join(backend.name()).join("writer-0");
-        let work = Box::new(WriterWork { backend: backend.clone(), dir, values: values.clone(), codec, cap });
-        entrants.push(Entrant { name: backend.name().to_owned(), reference: Some(0), goal, work });
+        let name = backend.name().to_owned();
+        let writer = |sync| {
+            let dir = ScratchDir::new(backend, bench.dir())?;
+            let (backend, values) = (backend.clone(), values.clone());
+            Ok::<_, BenchError>(Box::new(WriterWork { backend, dir, values, codec, cap, sync }))
+        };
+        if Medium::of(backend, bench.dir())? == Medium::Memory {
+            let goal = (codec != Codec::None).then_some(GOAL);
+            unsynced.push(Entrant { name, reference: Some(0), goal, work: writer(false)? });
+            continue;
+        }
+        if file_reference.is_none() {
+            file_reference = Some(entrants.len());
+            let dir = ScratchDir::new(backend, bench.dir())?;
+            let work = Box::new(EncodeAndWrite { encode: encoder(), dir, cap });
+            let name = "encode + pwrite + sync".to_owned();
+            entrants.push(Entrant { name, reference: None, goal: None, work });
+        }
+        if !filled::is_direct(backend, bench.dir())? {
+            let name = format!("{name}, no sync");
+            unsynced.push(Entrant { name, reference: Some(0), goal: Some(GOAL), work: writer(false)? });
+        }
+        entrants.push(Entrant { name, reference: file_reference, goal: None, work: writer(true)? });
     }
-    if files {
-        // Not a backend: what is left of the encoder's rate when each batch is also written, without a log between.
-        let encode = EncodeLoop { values, builder: builder(codec) };
-        let work = Box::new(EncodeAndWrite { encode, path: bench.dir().join("reference"), cap });
-        entrants.push(Entrant { name: "(bare pwrite)".to_owned(), reference: Some(0), goal: None, work });
-    }
+    entrants.append(&mut unsynced);
     Ok(entrants)
 }
 
@@ -85,7 +92,7 @@ fn timestamp(record: u64) -> Option<Timestamp> {
     Some(Timestamp::new(BASE_TIMESTAMP_MS + (record / 1000) as i64))
 }
 
-/// Adds the values in `batches`, whose CRCs must be right, to a hash; returns how many there were.
+/// Verifies the CRCs of `batches`, adds their values to `hash` and returns the record count.
 fn hash_values(batches: &[u8], hash: &mut u32) -> Result<u64, BenchError> {
     let mut count = 0;
     let mut scratch = Vec::new();
@@ -99,7 +106,7 @@ fn hash_values(batches: &[u8], hash: &mut u32) -> Result<u64, BenchError> {
     Ok(count)
 }
 
-/// The encoder alone: a batch is built in the encoder's own memory, copied nowhere, and goes nowhere.
+/// The encoder alone: each batch is built in the encoder's buffer and discarded.
 #[derive(Debug)]
 struct EncodeLoop {
     values: Arc<Vec<Vec<u8>>>,
@@ -124,7 +131,7 @@ impl EncodeLoop {
         Ok(())
     }
 
-    /// Passes the batch at hand on, finished or not.
+    /// Passes the current batch to `done`, even if it is not full.
     fn finish(&mut self, mut done: impl FnMut(&[u8]) -> Result<(), BenchError>) -> Result<(), BenchError> {
         match self.builder.build()? {
             Some(batch) => done(batch),
@@ -137,12 +144,12 @@ impl Work for EncodeLoop {
     fn check(&mut self) -> Result<u64, BenchError> {
         let mut hash = 0;
         let mut count = 0;
-        let mut look = |batch: &[u8]| {
+        let mut verify = |batch: &[u8]| {
             count += hash_values(batch, &mut hash)?;
             Ok(())
         };
-        self.encode(0, CHECKED, &mut look)?;
-        self.finish(&mut look)?;
+        self.encode(0, CHECKED, &mut verify)?;
+        self.finish(&mut verify)?;
         expect("the records encoded", CHECKED, count)?;
         Ok(hash.into())
     }
@@ -165,86 +172,66 @@ impl Work for EncodeLoop {
     }
 }
 
-/// The encoder, and a bare write of each batch to a file that grows.
+/// The reference for synced writes: the encoder, one `pwrite` per batch with write-behind, and a final sync.
 #[derive(Debug)]
 struct EncodeAndWrite {
     encode: EncodeLoop,
-    path: PathBuf,
+    dir: ScratchDir,
     cap: u64,
 }
 
 impl EncodeAndWrite {
-    fn fresh(&self) -> Result<File, BenchError> {
-        let file = OpenOptions::new().read(true).write(true).create_new(true).open(&self.path);
-        file.map_err(BenchError::io("create", &self.path))
-    }
-
-    /// Encodes and writes from `at` on; returns where the next batch goes.
-    fn write(&mut self, file: &File, from: u64, to: u64, mut at: u64) -> Result<u64, BenchError> {
-        self.encode.encode(from, to, |batch| {
-            file.write_all_at(batch, at).map_err(BenchError::io("write", &self.path))?;
-            at += batch.len() as u64;
-            Ok(())
-        })?;
-        Ok(at)
-    }
-
-    fn remove(&mut self, file: File) -> Result<(), BenchError> {
-        self.encode.finish(|_| Ok(()))?;
-        drop(file);
-        fs::remove_file(&self.path).map_err(BenchError::io("remove", &self.path))
+    fn fresh(&self) -> Result<BareFile, BenchError> {
+        Ok(BareFile::create(self.dir.join("reference"))?.with_write_behind())
     }
 }
 
 impl Work for EncodeAndWrite {
     fn check(&mut self) -> Result<u64, BenchError> {
-        let file = self.fresh()?;
-        let at = self.write(&file, 0, CHECKED, 0)?;
-        let mut all = vec![0; at as usize];
-        file.read_exact_at(&mut all, 0).map_err(BenchError::io("read", &self.path))?;
-        self.encode.finish(|batch| {
-            all.extend_from_slice(batch);
-            Ok(())
-        })?;
-        self.remove(file)?;
+        let mut file = self.fresh()?;
+        self.encode.encode(0, CHECKED, |batch| file.append(batch))?;
+        self.encode.finish(|batch| file.append(batch))?;
         let mut hash = 0;
-        expect("the records read back", CHECKED, hash_values(&all, &mut hash)?)?;
+        expect("the records read back", CHECKED, hash_values(&file.read_from(0)?, &mut hash)?)?;
+        file.remove()?;
         Ok(hash.into())
     }
 
     fn slice(&mut self, at_least: Duration) -> Result<Slice, BenchError> {
         let mut watch = Watch::new(at_least);
         while watch.runs() {
-            let file = self.fresh()?;
-            let (mut record, mut at) = (0, 0);
-            while watch.runs() && at < self.cap {
-                watch.time(|| {
-                    at = self.write(&file, record, record + GROUP, at)?;
+            let mut file = self.fresh()?;
+            watch.time(|| {
+                let (start, mut record) = (Instant::now(), 0);
+                while record == 0 || (start.elapsed() < at_least && file.len() < self.cap) {
+                    self.encode.encode(record, record + GROUP, |batch| file.append(batch))?;
                     record += GROUP;
-                    Ok(GROUP)
-                })?;
-            }
-            let found = file.metadata().map_err(BenchError::io("look at", &self.path))?.len();
-            expect("the file's size", at, found)?;
-            self.remove(file)?;
+                }
+                self.encode.finish(|batch| file.append(batch))?;
+                file.sync()?;
+                Ok(record)
+            })?;
+            file.remove()?;
         }
         Ok(watch.stop())
     }
 }
 
-/// The writer, over a log that is new in each slice.
+/// A [`BatchWriter`] over a new log in each slice.
 #[derive(Debug)]
 struct WriterWork {
     backend: Arc<dyn Backend>,
-    dir: PathBuf,
+    dir: ScratchDir,
     values: Arc<Vec<Vec<u8>>>,
     codec: Codec,
     cap: u64,
+    /// Whether the timed section ends with a sync. It always waits for writes in flight.
+    sync: bool,
 }
 
 impl WriterWork {
     fn fresh(&self) -> Result<(Arc<Log>, BatchWriter), BenchError> {
-        let log = Arc::new(filled::open(&self.backend, &self.dir, LogConfig::default())?);
+        let log = Arc::new(filled::open(&self.backend, &self.dir.join("writer-0"), LogConfig::default())?);
         let options =
             WriterOptions { batch_size: BATCH_BYTES, codec: self.codec, ..WriterOptions::default() };
         Ok((log.clone(), BatchWriter::new(log, options)))
@@ -260,7 +247,7 @@ impl WriterWork {
 
     fn remove(&self, log: &Log) -> Result<(), BenchError> {
         log.abandon();
-        Ok(self.backend.names().remove_dir_all(&self.dir)?)
+        Ok(self.backend.names().remove_dir_all(&self.dir.join("writer-0"))?)
     }
 }
 
@@ -286,14 +273,23 @@ impl Work for WriterWork {
         while watch.runs() {
             let (log, mut writer) = self.fresh()?;
             let mut record = 0;
-            while watch.runs() && log.size() < self.cap {
-                watch.time(|| {
+            watch.time(|| {
+                let start = Instant::now();
+                while record == 0 || (start.elapsed() < at_least && log.size() < self.cap) {
                     self.write(&mut writer, record, record + GROUP)?;
                     record += GROUP;
-                    Ok(GROUP)
-                })?;
+                }
+                writer.flush()?;
+                if self.sync {
+                    log.flush(false)?;
+                } else if let Some(appender) = filled::last_appender(&log)? {
+                    filled::drain(&*appender)?;
+                }
+                Ok(record)
+            })?;
+            if self.sync {
+                expect("the recovery point", record, filled::number(log.recovery_point()))?;
             }
-            writer.flush()?;
             expect("the log end offset", record, filled::number(log.log_end_offset()))?;
             drop(writer);
             self.remove(&log)?;
