@@ -64,8 +64,11 @@ const OTHER_FILES: u64 = 100;
 const OTHER_MAPPINGS: usize = 4096;
 /// The number of partitions or segments that [`Spread::Few`] accesses.
 const FEW: usize = 64;
-/// Appends between two clock readings.
+/// The minimum number of appends between two clock readings.
 const GROUP: usize = 32;
+/// Batches per 4 KiB page. An append that starts a page costs more, and all partitions start one in the same cycle, so a
+/// slice covers a multiple of this many whole cycles.
+const PAGE_BATCHES: usize = 4096 / BATCH_BYTES;
 
 /// The share of the partitions or segments that is accessed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -315,7 +318,7 @@ impl<T: Partitions> Work for RoundRobin<T> {
             watch.time(|| {
                 let (start, mut bytes) = (Instant::now(), 0);
                 while bytes == 0 || (start.elapsed() < at_least && self.written < self.cap) {
-                    for _ in 0..GROUP {
+                    for _ in 0..GROUP.next_multiple_of(self.used * PAGE_BATCHES) {
                         let batch = self.supply.one();
                         bytes += self.append(batch)?;
                     }
