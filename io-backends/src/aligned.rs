@@ -7,6 +7,8 @@ use std::ptr::NonNull;
 use std::slice;
 use std::sync::{Arc, LazyLock};
 
+use bytes::Bytes;
+
 use crate::sync::real::Mutex;
 
 /// Of addresses and of sizes: what every device is content with.
@@ -138,6 +140,22 @@ pub(crate) fn is_in_arena(start: *const u8, len: usize) -> bool {
     let Some((arena, size)) = arena() else { return false };
     let at = (start as usize).wrapping_sub(arena as usize);
     at < size && len <= size - at
+}
+
+/// Returns `len` bytes at an address that is aligned for direct writes to a [`RawFile`](crate::RawFile).
+///
+/// `fill` must write the whole buffer, which may hold data from an earlier use. Buffers of more than 64 KiB and up to
+/// 128 KiB come from memory that is registered with io_uring, while any is free.
+///
+/// ```
+/// let bytes = kseg_io_backends::aligned_bytes(8192, |buffer| buffer.fill(7));
+/// assert_eq!((bytes.as_ptr().addr() % 4096, &bytes[..]), (0, &[7; 8192][..]));
+/// ```
+pub fn aligned_bytes(len: usize, fill: impl FnOnce(&mut [u8])) -> Bytes {
+    static POOL: LazyLock<Arc<Pool>> = LazyLock::new(Arc::default);
+    let mut buffer = POOL.take(len);
+    fill(&mut buffer);
+    Bytes::from_owner(buffer)
 }
 
 /// Buffers that were used and will be again.

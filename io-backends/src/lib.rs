@@ -89,6 +89,7 @@ mod uring;
 mod watched;
 
 pub use crate::{
+    aligned::aligned_bytes,
     appender::{Appender, appender},
     backend::{
         Align, Backend, Entry, FileCaps, Held, Kind, MapAccess, Namespace, OpenHow, RawFile, Stat, write_all,

@@ -42,10 +42,10 @@ pub struct Unavailable {
 
 impl fmt::Display for Unavailable {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} is not to be had here: {} ", self.what, self.probe)?;
+        write!(f, "{} is unavailable: {} ", self.what, self.probe)?;
         match self.errno {
             Some(errno) => write!(f, "failed with {}", io::Error::from_raw_os_error(errno))?,
-            None => f.write_str("does not offer it")?,
+            None => f.write_str("does not report support")?,
         }
         write!(f, "; {}", self.remedy)
     }
@@ -62,7 +62,7 @@ impl From<Unavailable> for io::Error {
 /// The error where there are no direct writes.
 pub(crate) fn no_direct(probe: &'static str, source: Option<io::Error>) -> io::Error {
     let errno = source.and_then(|error| error.raw_os_error());
-    let remedy = "it takes Linux 6.1 and a directory on a file system with direct I/O, as ext4 and xfs, or a backend \
+    let remedy = "use Linux 6.1 or later and a file system with direct I/O (ext4, XFS), or a backend \
                   without +direct";
     Unavailable { what: "direct", probe, errno, remedy }.into()
 }
@@ -96,7 +96,7 @@ pub(crate) fn dont_cache(file: &File) -> io::Result<()> {
     match rustix::io::preadv2(file, &mut [IoSliceMut::new(&mut byte)], 0, DONT_CACHE) {
         Ok(_) => Ok(()),
         Err(errno @ (Errno::OPNOTSUPP | Errno::NOSYS | Errno::INVAL)) => {
-            let remedy = "it takes Linux 6.14 and a file system that supports it, as ext4 and xfs, or a backend \
+            let remedy = "use Linux 6.14 or later and a file system that supports it (ext4, XFS), or a backend \
                           without +dontcache";
             let errno = Some(errno.raw_os_error());
             Err(Unavailable { what: "dontcache", probe: "preadv2(RWF_DONTCACHE)", errno, remedy }.into())

@@ -186,7 +186,7 @@ impl BackendSpec {
                 what: "io_uring",
                 probe: "the operating system",
                 errno: None,
-                remedy: "it takes Linux",
+                remedy: "use Linux, or the std backend",
             })),
             Engine::Memory => Ok(Arc::new(MemoryBackend::new())),
         }

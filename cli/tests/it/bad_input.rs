@@ -338,7 +338,7 @@ fn told_by_one_that_cannot_close(
         if writer.try_wait().expect("a writer").is_some() {
             let output = writer.wait_with_output().expect("output");
             let told = String::from_utf8_lossy(&output.stderr);
-            assert!(told.contains("direct is not to be had here"), "{told}");
+            assert!(told.contains("direct is unavailable"), "{told}");
             println!("skipped: {told}");
             return None;
         }

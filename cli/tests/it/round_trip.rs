@@ -200,7 +200,7 @@ fn every_backend_is_named_by_the_help_and_writes_the_same_file_or_says_why_it_ca
         assert_eq!(stood_for, spec.starts_with("auto") && output.status.success(), "{told}");
         if !output.status.success() {
             assert_eq!(output.status.code(), Some(2), "{told}");
-            let why = ["is not to be had here", "; "];
+            let why = ["is unavailable", "; "];
             assert!(told.contains(spec) && why.iter().all(|why| told.contains(why)), "{told}");
             assert!(!data.join("t-0").exists(), "{spec}");
         }

@@ -580,8 +580,8 @@ fn unavailable(probe: &'static str, source: Option<io::Error>) -> Unavailable {
         }
         Some(Errno::NOMEM) => "raise RLIMIT_MEMLOCK (ulimit -l), or ask for fewer entries",
         Some(Errno::MFILE | Errno::NFILE) => "raise the limit of open files (ulimit -n)",
-        Some(Errno::NOSYS) => "it takes a kernel with CONFIG_IO_URING, and no seccomp profile that hides it",
-        _ => "it takes Linux 5.11 or newer; use another backend",
+        Some(Errno::NOSYS) => "use a kernel with CONFIG_IO_URING, and no seccomp profile that hides it",
+        _ => "use Linux 5.11 or later, or another backend",
     };
     Unavailable { what: "io_uring", probe, errno, remedy }
 }
