@@ -1,4 +1,4 @@
-//! The harness: scenarios over any backends, in one folder.
+//! The harness that runs scenarios on a set of backends.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -8,20 +8,21 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use kseg_io_backends::{Backend, OpenHow};
 
 use crate::contest::{self, Entrant, Plan};
+use crate::details::Details;
 use crate::error::BenchError;
 use crate::filled::Filled;
 use crate::report::{Row, RowResult};
 use crate::scenarios::Scenario;
 
-/// How much a run writes and keeps.
+/// The data sizes of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Scale {
-    /// Bytes after which a writing work begins again with an empty file. Not all works have a file at the same time.
+    /// The number of bytes after which an append workload starts again with empty files.
     pub file_cap: u64,
-    /// Bytes of the log that is read, for each backend.
+    /// The size of the log in read scenarios.
     pub log_bytes: u64,
-    /// How many partitions, or segments, where there are to be many.
+    /// The number of partitions or segments in the `many-*` scenarios.
     pub many: usize,
 }
 
@@ -32,10 +33,11 @@ impl Scale {
     pub const TINY: Scale = Scale { file_cap: 4 << 20, log_bytes: 64 << 20, many: 50 };
 }
 
-/// Runs scenarios. All its files lie in one folder, which is removed with it.
+/// A scenario runner. Its files are in one working directory, which is removed on drop.
 #[derive(Debug)]
 pub struct Bench {
     backends: Vec<Arc<dyn Backend>>,
+    durable_backends: Vec<Arc<dyn Backend>>,
     dir: PathBuf,
     scale: Scale,
     memory_available: u64,
@@ -45,10 +47,10 @@ pub struct Bench {
 }
 
 impl Bench {
-    /// Makes the working folder inside `parent`. `memory_available` bounds what the memory medium is given.
+    /// Creates the working directory in `parent`. Scenarios that need more than `memory_available` bytes are skipped.
     ///
     /// # Errors
-    /// [`BenchError::Io`] where the folder cannot be made.
+    /// Returns [`BenchError::Io`] if the directory cannot be created.
     pub fn new(
         backends: Vec<Arc<dyn Backend>>,
         parent: &Path,
@@ -60,6 +62,7 @@ impl Bench {
         let dir = dir.canonicalize().map_err(BenchError::io("find", &dir))?;
         Ok(Bench {
             backends,
+            durable_backends: Vec::new(),
             dir,
             scale,
             memory_available,
@@ -69,62 +72,106 @@ impl Bench {
         })
     }
 
-    /// Has batches arrive so often in a second, in the scenarios in which they arrive; each has a rate of its own otherwise.
+    /// Sets the batches per second for all scenarios with a fixed arrival rate.
     ///
     /// # Errors
-    /// [`BenchError::Asked`] unless it is between 1 and 1 000 000.
+    /// Returns [`BenchError::Asked`] unless the rate is between 1 and 1,000,000.
     pub fn arriving(mut self, rate: f64) -> Result<Bench, BenchError> {
-        if !(1.0..=1e6).contains(&rate) {
-            return Err(BenchError::Asked(format!(
-                "a rate of {rate} arrivals a second: expected 1 to 1000000"
-            )));
-        }
+        crate::workload::check_rate(rate)?;
         self.rate = Some(rate);
         Ok(self)
     }
 
-    /// Ends what is measured before its next slice once `stop` is set; nothing else is begun then.
+    /// Makes the runner stop before its next slice once `stop` is set.
     pub fn stopping(mut self, stop: Arc<AtomicBool>) -> Bench {
         self.stop = stop;
         self
+    }
+
+    /// Adds backends that only run in workloads that sync every append, such as those with the `zeroed` option.
+    #[must_use]
+    pub fn with_durable_backends(mut self, extra: Vec<Arc<dyn Backend>>) -> Bench {
+        self.durable_backends = extra;
+        self
+    }
+
+    pub(crate) fn durable_backends(&self) -> &[Arc<dyn Backend>] {
+        &self.durable_backends
+    }
+
+    /// Estimates the peak disk space that running `scenarios` one after another needs.
+    pub fn disk_bytes(&self, scenarios: &[Scenario]) -> u64 {
+        scenarios.iter().map(|scenario| scenario.disk_bytes(self)).max().unwrap_or(0)
     }
 
     pub(crate) fn rate(&self) -> Option<f64> {
         self.rate
     }
 
-    /// The working folder.
+    /// Returns the working directory.
     pub fn dir(&self) -> &Path {
         &self.dir
     }
 
-    /// How much is written and kept.
+    /// Returns the data sizes.
     pub fn scale(&self) -> Scale {
         self.scale
     }
 
-    /// Runs one scenario. A failure is the row's, not the run's: what it left behind is removed.
+    /// Runs one scenario. A failure is reported in the row and does not affect later scenarios.
     pub fn run(&mut self, scenario: &Scenario, plan: Plan) -> Row {
-        let result = match self.measure(scenario, plan) {
-            Ok(result) => result,
-            Err(BenchError::Unsuited(why)) => RowResult::Skipped(why),
-            Err(error) => RowResult::Failed(error.to_string()),
-        };
-        Row { scenario: scenario.name.clone(), about: scenario.about.clone(), unit: scenario.unit, result }
+        self.run_detailed(scenario, plan, &mut |_| {}).0
     }
 
-    fn measure(&mut self, scenario: &Scenario, plan: Plan) -> Result<RowResult, BenchError> {
-        // It says that, and nothing is read because of it: Relaxed.
+    /// Like [`run`](Self::run), but also returns the [`Details`] of each entrant.
+    ///
+    /// Calls `progress` before each slice with the completed fraction of the scenario.
+    pub fn run_detailed(
+        &mut self,
+        scenario: &Scenario,
+        plan: Plan,
+        progress: &mut dyn FnMut(f64),
+    ) -> (Row, Vec<Option<Details>>) {
+        let (result, details) = match self.measure(scenario, plan, progress) {
+            Ok(measured) => measured,
+            Err(BenchError::Unsuited(why)) => (RowResult::Skipped(why), Vec::new()),
+            Err(error) => (RowResult::Failed(error.to_string()), Vec::new()),
+        };
+        (
+            Row {
+                scenario: scenario.name.clone(),
+                about: scenario.about.clone(),
+                unit: scenario.unit,
+                result,
+            },
+            details,
+        )
+    }
+
+    fn measure(
+        &mut self,
+        scenario: &Scenario,
+        plan: Plan,
+        progress: &mut dyn FnMut(f64),
+    ) -> Result<(RowResult, Vec<Option<Details>>), BenchError> {
         let stop = Arc::clone(&self.stop);
+        // Relaxed: the flag publishes no other data.
         let stopped = || stop.load(Ordering::Relaxed);
         if stopped() {
             return Err(BenchError::Stopped);
         }
         let mut entrants = scenario.entrants(self)?;
-        contest::run_unless(&mut entrants, plan, stopped).map(RowResult::Measured)
+        let outcome = contest::run_unless(&mut entrants, plan, |fraction| {
+            progress(fraction);
+            stopped()
+        })?;
+        Ok((
+            RowResult::Measured(outcome),
+            entrants.iter_mut().map(|entrant| entrant.work.take_details()).collect(),
+        ))
     }
 
-    /// An entrant for each backend beside the reference of its medium, which is made once.
+    /// Returns an entrant for each backend, and one reference for each medium.
     pub(crate) fn entrants(
         &mut self,
         goal: Option<f64>,
@@ -149,7 +196,7 @@ impl Bench {
                     at
                 }
             };
-            // What is held against a limit of memory is no goal of the file's.
+            // Targets only apply to files.
             let goal = goal.filter(|_| medium == Medium::File);
             let work = work(self, &backend)?;
             entrants.push(Entrant { name: backend.name().to_owned(), reference: Some(at), goal, work });
@@ -157,17 +204,17 @@ impl Bench {
         if entrants.is_empty() {
             let places: Vec<&str> = media.iter().map(|medium| medium.place()).collect();
             let places = places.join(" or in ");
-            return Err(BenchError::Unsuited(format!("none of the backends keeps its bytes in {places}")));
+            return Err(BenchError::Unsuited(format!("none of the backends stores its data in {places}")));
         }
         Ok(entrants)
     }
 
-    /// The backends.
+    /// Returns the backends under test.
     pub fn backends(&self) -> &[Arc<dyn Backend>] {
         &self.backends
     }
 
-    /// The log that is read, over `backend`; filled on first use.
+    /// Returns the log for read scenarios on `backend`, filling it on first use.
     pub(crate) fn filled(&mut self, backend: &Arc<dyn Backend>) -> Result<Arc<Filled>, BenchError> {
         if let Some(filled) = self.filled.iter().find(|filled| Arc::ptr_eq(filled.backend(), backend)) {
             return Ok(filled.clone());
@@ -180,12 +227,11 @@ impl Bench {
         Ok(filled)
     }
 
-    /// Sets memory aside for a log that is to stay there: a file's bytes in the page cache, or a process's own. As much
-    /// again must be left for all else.
+    /// Reserves memory for a log that must stay cached. The same amount must remain free.
     pub(crate) fn take_memory(&mut self, log_bytes: u64) -> Result<(), BenchError> {
         if self.memory_available < log_bytes.saturating_mul(2) {
             return Err(BenchError::Unsuited(format!(
-                "a log of {} MiB does not stay in memory here: {} MiB available",
+                "a log of {} MiB does not fit in memory: {} MiB available",
                 log_bytes >> 20,
                 self.memory_available >> 20
             )));
@@ -198,16 +244,16 @@ impl Bench {
 impl Drop for Bench {
     fn drop(&mut self) {
         self.filled.clear();
-        // Nothing is lost if it stays: the folder's name says whose it was.
+        // The directory holds only generated data.
         let _ = fs::remove_dir_all(&self.dir);
     }
 }
 
-/// What a backend keeps bytes in; it decides which bare loop is the limit.
+/// The storage medium of a backend, which determines its bare loop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(clippy::exhaustive_enums, reason = "bytes are in a file or in memory")]
 pub enum Medium {
-    /// Files of the system.
+    /// Operating system files.
     File,
     /// The process's memory.
     Memory,
@@ -221,7 +267,7 @@ impl Medium {
         }
     }
 
-    /// Finds out by opening a file in `dir`: one of the system's has a descriptor.
+    /// Detects the medium by creating a temporary file in `dir` and checking for a file descriptor.
     pub fn of(backend: &Arc<dyn Backend>, dir: &Path) -> Result<Medium, BenchError> {
         let path = dir.join("medium-probe");
         backend.names().create_dir_all(dir)?;

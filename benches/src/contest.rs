@@ -1,18 +1,18 @@
-//! Works in alternating slices, and what their times say about each other.
+//! Paired rounds: runs several implementations of one workload and compares their times.
 //!
-//! A contest has some works that do the same thing in different ways: a bare loop, the log over one backend, over another.
-//! They run in rounds, a slice each, every second round in reverse order, so that each work is measured beside its
-//! reference and as often before it as after it. A ratio is taken inside a round; the rounds give its median and interval.
-//! Before the first round each work shows by a hash that it gives the right result, and runs a slice that does not count.
+//! Each round runs one slice of every entrant, and every second round reverses the order. Ratios are taken within a round,
+//! which cancels drift in the machine's speed. Before the first round, each entrant is checked and runs a warm-up slice.
 
 use std::time::{Duration, Instant};
 
+use rustix::time::ClockId;
 use serde::Serialize;
 
+use crate::details::Details;
 use crate::error::{BenchError, expect};
 use crate::stats::Summary;
 
-/// What a work counts.
+/// The unit of a rate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]
@@ -25,73 +25,77 @@ pub enum Unit {
     Records,
     /// Positions found.
     Lookups,
-    /// Appends that arrive at a fixed rate: they are held against each other by latency.
+    /// Appends that arrive at a fixed rate and are compared by latency.
     Arrivals,
 }
 
-/// One way of doing a scenario's work.
+/// One implementation of a scenario, such as a bare loop or the log on a backend.
 pub trait Work {
-    /// Does a fixed part of the work, reads the result back and hashes what must be equal for all works of the contest.
+    /// Runs a fixed input, reads the result back and returns a hash that must be equal for all entrants.
     ///
-    /// Not timed. Called once, before the first slice.
+    /// Called once before the first slice, and not timed.
     fn check(&mut self) -> Result<u64, BenchError>;
 
-    /// Whether that hash counts: not where a program of its own makes up the bytes.
+    /// Returns `false` if the hash cannot be compared, for example because an external program generates the data.
     fn is_comparable(&self) -> bool {
         true
     }
 
-    /// Works until the measured time is at least `at_least`; preparing, cleaning up and checking are not measured.
+    /// Runs one timed slice. Set-up, verification and clean-up are not timed.
     ///
-    /// A slice begins from the same state each time: a fresh file where it writes, the same filled log where it reads.
+    /// A slice lasts for `at_least`, or processes a fixed volume that takes about that long. Every slice starts from the
+    /// same state.
     fn slice(&mut self, at_least: Duration) -> Result<Slice, BenchError>;
+
+    /// Returns additional measurements of the slices since the last call, if the work collects any.
+    fn take_details(&mut self) -> Option<Details> {
+        None
+    }
 }
 
-/// What a slice did, and in how much time.
+/// The measurements of one timed run of an entrant.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 pub struct Slice {
-    /// Units done.
+    /// The number of units completed.
     pub units: u64,
-    /// Seconds measured.
+    /// The elapsed time.
     pub seconds: f64,
-    /// Seconds of them that this thread was running, in the kernel's half too. What other threads do for it is not in.
+    /// User and system CPU time of the whole process, including io_uring workers.
     pub cpu_seconds: f64,
-    /// How long units took, where they arrived at a fixed rate.
+    /// The latencies, if units arrived at a fixed rate.
     pub latency: Option<Latency>,
 }
 
 impl Slice {
-    /// Units a second.
+    /// Returns units per second.
     pub fn rate(&self) -> f64 {
         self.units as f64 / self.seconds
     }
 
-    /// What is compared: the rate; of units that arrive at a fixed rate the inverse of [`Latency::p99_us`]. More is better.
+    /// Returns the value to compare: the rate, or the inverse of [`Latency::p99_us`] at a fixed rate. Higher is better.
     pub fn speed(&self) -> f64 {
         self.latency.map_or_else(|| self.rate(), |latency| 1.0 / latency.p99_us)
     }
 
-    /// Units a second of running.
+    /// Returns units per CPU second.
     pub fn cpu_rate(&self) -> f64 {
         self.units as f64 / self.cpu_seconds
     }
 }
 
-/// The latencies of a slice, in microseconds: from the moment at which a unit was due, whether or not anybody was free to
-/// begin with it.
+/// The latencies of a slice in microseconds, counted from the time each unit was due.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 pub struct Latency {
-    /// Half of the units took no longer.
+    /// The median.
     pub p50_us: f64,
-    /// 99 in 100 took no longer.
+    /// The 99th percentile.
     pub p99_us: f64,
-    /// None took longer.
+    /// The maximum.
     pub max_us: f64,
 }
 
 impl Latency {
-    /// Of these latencies, in any order; `None` where there are none. A percentile is a measured value: the least that as many
-    /// do not exceed.
+    /// Sorts `latencies` and returns their nearest-rank percentiles, or `None` if there are none.
     pub fn of(latencies: &mut [Duration]) -> Option<Latency> {
         latencies.sort_unstable();
         let us = |latency: &Duration| latency.as_secs_f64() * 1e6;
@@ -102,7 +106,7 @@ impl Latency {
     }
 }
 
-/// Adds up the measured parts of a slice.
+/// A stopwatch that adds up the timed parts of a slice.
 #[derive(Debug)]
 pub struct Watch {
     at_least: Duration,
@@ -112,28 +116,32 @@ pub struct Watch {
 }
 
 impl Watch {
-    /// A watch for a slice of at least this length.
+    /// Creates a stopwatch for a slice of at least this length.
     pub fn new(at_least: Duration) -> Watch {
         Watch { at_least, elapsed: Duration::ZERO, running: Duration::ZERO, units: 0 }
     }
 
-    /// Measures `part`, which returns the units that it did.
+    /// Times `part`, which returns the number of units it completed.
     pub fn time(&mut self, part: impl FnOnce() -> Result<u64, BenchError>) -> Result<(), BenchError> {
-        let ran = running();
+        let ran = cpu_time(ClockId::ProcessCPUTime);
         let begin = Instant::now();
         let units = part();
         self.elapsed += begin.elapsed();
-        self.running += running().saturating_sub(ran);
+        self.running += cpu_time(ClockId::ProcessCPUTime).saturating_sub(ran);
         self.units += units?;
         Ok(())
     }
 
-    /// Whether the slice is to go on.
+    /// Returns `true` until the slice has reached its length.
     pub fn runs(&self) -> bool {
         self.elapsed < self.at_least
     }
 
-    /// The slice.
+    pub(crate) fn remaining(&self) -> Duration {
+        self.at_least.saturating_sub(self.elapsed)
+    }
+
+    /// Returns the measured slice.
     pub fn stop(self) -> Slice {
         Slice {
             units: self.units,
@@ -144,18 +152,17 @@ impl Watch {
     }
 }
 
-/// How long this thread has been running.
-fn running() -> Duration {
-    let time = rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime);
+pub(crate) fn cpu_time(clock: ClockId) -> Duration {
+    let time = rustix::time::clock_gettime(clock);
     Duration::try_from(time).unwrap_or_default()
 }
 
-/// How long a contest runs.
+/// The number and length of the slices in a comparison.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 pub struct Plan {
-    /// Rounds that count; each has a slice of every work.
+    /// The number of measured rounds. Each has one slice of every entrant.
     pub rounds: usize,
-    /// The least length of a slice.
+    /// The target length of a slice.
     #[serde(serialize_with = "seconds")]
     pub slice: Duration,
 }
@@ -168,15 +175,15 @@ fn seconds<S: serde::Serializer>(duration: &Duration, to: S) -> Result<S::Ok, S:
     to.serialize_f64(duration.as_secs_f64())
 }
 
-/// A work with its name and the work that it is held against.
+/// A candidate in a comparison.
 pub struct Entrant {
     /// A backend, a codec, or the name of a reference loop.
     pub name: String,
-    /// The place among the entrants of its reference; `None` for a reference itself.
+    /// The index of its reference among the entrants, or `None` if it is a reference.
     pub reference: Option<usize>,
-    /// The least ratio to the reference that the project aims at.
+    /// The development target: the minimum ratio to the reference.
     pub goal: Option<f64>,
-    /// What runs.
+    /// The implementation to time.
     pub work: Box<dyn Work>,
 }
 
@@ -189,22 +196,22 @@ impl std::fmt::Debug for Entrant {
     }
 }
 
-/// What a contest measured of one entrant.
+/// The results of one entrant.
 #[derive(Clone, Debug, Serialize)]
 pub struct Measured {
-    /// The entrant.
+    /// The entrant's name.
     pub name: String,
-    /// Its reference, by name.
+    /// The name of its reference.
     pub reference: Option<String>,
-    /// Its goal.
+    /// Its development target.
     pub goal: Option<f64>,
-    /// Units a second, for orientation: the machine's phases are in it.
+    /// Units per second. Unlike the ratios, this varies with the load on the machine.
     pub rate: Option<Summary>,
-    /// Speed over the reference's in the same round.
+    /// Speed divided by the reference's speed in the same round.
     pub ratio: Option<Summary>,
-    /// As `ratio`, by the time that the thread was running: the cost without what others on the machine take away.
+    /// Units per CPU second divided by the reference's in the same round.
     pub cpu_ratio: Option<Summary>,
-    /// Speed over that, in the same round, of the first entrant that is no reference.
+    /// Speed divided by that of the first entrant that is not a reference.
     pub to_first: Option<Summary>,
     /// Latencies, where units arrived at a fixed rate.
     pub latency: Option<Latencies>,
@@ -219,7 +226,7 @@ pub struct Latencies {
     pub p50_us: Summary,
     /// The slices' [`Latency::p99_us`].
     pub p99_us: Summary,
-    /// The longest of all.
+    /// The maximum over all slices.
     pub max_us: f64,
 }
 
@@ -235,10 +242,10 @@ impl Latencies {
     }
 }
 
-/// The outcome of a contest.
+/// The results of a comparison.
 #[derive(Clone, Debug, Serialize)]
 pub struct Outcome {
-    /// The hash of the result, the same for every entrant; in JSON as in the table, hexadecimal.
+    /// The result hash that all entrants agreed on. Serialized as hexadecimal text.
     #[serde(serialize_with = "hexadecimal")]
     pub hash: u64,
     /// Entrants, in their order.
@@ -248,21 +255,23 @@ pub struct Outcome {
 /// Checks all entrants, then runs them in rounds.
 ///
 /// # Errors
-/// The first error of any work; [`BenchError::Wrong`] where two of them give different results.
+/// Returns the first error of any entrant, or [`BenchError::Wrong`] if two results differ.
 pub fn run(entrants: &mut [Entrant], plan: Plan) -> Result<Outcome, BenchError> {
-    run_unless(entrants, plan, || false)
+    run_unless(entrants, plan, |_| false)
 }
 
-/// As [`run`], but ends before the next slice once `stopped` says so.
-///
-/// # Errors
-/// As there; [`BenchError::Stopped`].
+/// Like [`run`], but passes the completed fraction to `stopped` before each slice and stops if it returns `true`.
 pub(crate) fn run_unless(
     entrants: &mut [Entrant],
     plan: Plan,
-    stopped: impl Fn() -> bool,
+    mut stopped: impl FnMut(f64) -> bool,
 ) -> Result<Outcome, BenchError> {
-    let go_on = || if stopped() { Err(BenchError::Stopped) } else { Ok(()) };
+    let (mut done, total) = (0.0, entrants.len() as f64 * (plan.rounds as f64 + 1.0));
+    let mut go_on = || {
+        let stop = stopped(done / total);
+        done += 1.0;
+        if stop { Err(BenchError::Stopped) } else { Ok(()) }
+    };
     let mut hash = None;
     for entrant in entrants.iter_mut() {
         go_on()?;
@@ -271,8 +280,10 @@ pub(crate) fn run_unless(
             expect(&format!("the hash of {}", entrant.name), *hash.get_or_insert(found), found)?;
         }
         entrant.work.slice(plan.slice.min(Duration::from_millis(100)))?;
+        // Discards the details of the warm-up.
+        entrant.work.take_details();
     }
-    let mut slices = vec![Vec::with_capacity(plan.rounds); entrants.len()];
+    let mut slices = vec![Vec::new(); entrants.len()];
     for round in 0..plan.rounds {
         let forward = 0..entrants.len();
         let order: Vec<usize> = if round % 2 == 0 { forward.collect() } else { forward.rev().collect() };
@@ -377,7 +388,7 @@ mod tests {
     fn a_contest_ends_before_the_next_slice_when_it_is_stopped() {
         let (mut entrants, seen) = contest([5; 3]);
         let plan = Plan { rounds: 4, slice: Duration::from_millis(1) };
-        let stopped = run_unless(&mut entrants, plan, || seen.borrow().len() == 5);
+        let stopped = run_unless(&mut entrants, plan, |_| seen.borrow().len() == 5);
         assert!(matches!(stopped, Err(BenchError::Stopped)), "{stopped:?}");
         assert_eq!(*seen.borrow(), "rabra");
     }
@@ -423,6 +434,13 @@ mod tests {
         let slice = watch.stop();
         assert_eq!(slice.units, 7);
         assert!(slice.seconds >= 0.003);
-        assert!(slice.cpu_seconds < slice.seconds, "asleep for most of it");
+    }
+
+    #[test]
+    fn cpu_time_includes_other_threads() {
+        let mut watch = Watch::new(Duration::ZERO);
+        let burn = || while cpu_time(ClockId::ThreadCPUTime) < Duration::from_millis(20) {};
+        watch.time(|| Ok(std::thread::spawn(burn).join().map_or(0, |()| 1))).unwrap();
+        assert!(watch.stop().cpu_seconds >= 0.02);
     }
 }

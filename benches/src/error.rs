@@ -1,20 +1,20 @@
-//! What can go wrong in a benchmark.
+//! Benchmark errors.
 
 use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// A scenario that could not be measured, or whose result was wrong.
+/// An error that prevented a measurement or made it invalid.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum BenchError {
-    /// A file of a reference loop, of the report, or of the working folder.
+    /// An I/O error in a bare loop, a report or the working directory.
     Io {
-        /// What was tried, as a verb.
+        /// The operation, as a verb.
         what: &'static str,
         /// The file or folder.
         path: PathBuf,
-        /// What the system said.
+        /// The underlying error.
         source: io::Error,
     },
     /// The backend under test failed.
@@ -25,25 +25,35 @@ pub enum BenchError {
     Encode(Box<kseg_format::EncodeError>),
     /// A batch could not be read.
     Decode(Box<kseg_format::DecodeError>),
-    /// A work gave another result than it must: its speed means nothing.
+    /// An entrant produced a wrong result.
     Wrong {
-        /// Which result, in words.
+        /// The value that was checked.
         what: String,
-        /// What it must be.
+        /// The correct value.
         expected: u64,
-        /// What it was.
+        /// The actual value.
         found: u64,
     },
-    /// The machine or the chosen backends do not allow a scenario; not a failure.
+    /// The scenario cannot run on this machine or with these backends, and is skipped.
     Unsuited(String),
-    /// Whoever runs it wanted it to end.
+    /// The caller stopped the run.
     Stopped,
-    /// What was asked for cannot be run: an unknown scenario or backend, no slices, a slice without length.
+    /// The request is invalid, such as an unknown scenario or a value out of range.
     Asked(String),
+    /// A segment file that was written or replayed contains a damaged batch.
+    #[non_exhaustive]
+    InvalidBatch {
+        /// The segment file.
+        path: PathBuf,
+        /// The byte position of the batch.
+        position: u64,
+        /// A description of the damage.
+        cause: String,
+    },
 }
 
 impl BenchError {
-    /// An error of the file system at `path` while doing `what`.
+    /// Returns a function that adds the operation and path to an I/O error.
     pub(crate) fn io(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> BenchError {
         move |source| BenchError::Io { what, path: path.to_owned(), source }
     }
@@ -63,12 +73,15 @@ impl fmt::Display for BenchError {
             BenchError::Io { what, path, source } => write!(f, "cannot {what} {}: {source}", path.display()),
             BenchError::Backend(error) => write!(f, "the backend failed: {error}"),
             BenchError::Log(error) => write!(f, "the log failed: {error}"),
-            BenchError::Encode(error) => write!(f, "a batch was not encoded: {error}"),
-            BenchError::Decode(error) => write!(f, "a batch was not read: {error}"),
+            BenchError::Encode(error) => write!(f, "cannot encode a batch: {error}"),
+            BenchError::Decode(error) => write!(f, "cannot decode a batch: {error}"),
             BenchError::Wrong { what, expected, found } => {
-                write!(f, "wrong result: {what} must be {expected} ({expected:#x}), is {found} ({found:#x})")
+                write!(f, "wrong result for {what}: expected {expected}, found {found}")
             }
             BenchError::Unsuited(why) | BenchError::Asked(why) => f.write_str(why),
+            BenchError::InvalidBatch { path, position, cause } => {
+                write!(f, "invalid batch in {} at position {position}: {cause}", path.display())
+            }
             BenchError::Stopped => f.write_str("stopped"),
         }
     }
@@ -85,6 +98,7 @@ impl std::error::Error for BenchError {
             BenchError::Wrong { .. }
             | BenchError::Unsuited(_)
             | BenchError::Asked(_)
+            | BenchError::InvalidBatch { .. }
             | BenchError::Stopped => None,
         }
     }

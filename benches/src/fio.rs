@@ -1,6 +1,6 @@
-//! fio, where it is installed: the same kind of writes by a program that knows nothing of logs.
+//! fio as an independent reference for direct writes.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 use std::process::Command;
@@ -8,50 +8,52 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::bench::Scale;
 use crate::contest::{Slice, Work};
 use crate::error::{BenchError, expect};
-use crate::state::FileState;
 
-/// The least time of one run: fio counts in milliseconds.
+/// The shortest run. fio measures in milliseconds.
 const LEAST: Duration = Duration::from_millis(20);
 
-/// Sequential direct writes through an io_uring, to a file that is made ready once and written over and over: what was
-/// written stays in the same state.
+/// Sequential overwrites of a zeroed file with the settings of `uring+direct`: depth 8, registered files and buffers.
 #[derive(Debug)]
 pub(crate) struct Fio {
     path: PathBuf,
     size: u64,
     block: usize,
-    depth: usize,
 }
 
 impl Fio {
-    /// Writes of `block` bytes, `depth` in flight; none where there is no fio.
-    pub(crate) fn new(
-        path: PathBuf,
-        block: usize,
-        depth: usize,
-        state: FileState,
-        scale: Scale,
-    ) -> Result<Option<Fio>, BenchError> {
+    /// Prepares a file of about `bytes` for writes of `block` bytes. Returns `None` if fio is not installed.
+    pub(crate) fn new(path: PathBuf, block: usize, bytes: u64) -> Result<Option<Fio>, BenchError> {
         let there = Command::new("fio").arg("--version").output().is_ok_and(|output| output.status.success());
         if !there {
             return Ok(None);
         }
-        let options = OpenOptions::new().read(true).write(true).create(true).truncate(true).clone();
-        let file = options.open(&path).map_err(BenchError::io("create", &path))?;
-        state.prepare(&file, &path)?;
-        let size = state.cap(scale) / block as u64 * block as u64;
-        Ok(Some(Fio { path, size, block, depth }))
+        let blocks = (bytes / block as u64).max(1);
+        let fio = Fio { path, size: blocks * block as u64, block };
+        let zeros = vec![0; block];
+        let zeroed = File::create(&fio.path).and_then(|file| {
+            (0..blocks).try_for_each(|index| file.write_all_at(&zeros, index * block as u64))?;
+            file.sync_all()
+        });
+        zeroed.map_err(BenchError::io("write zeros to", &fio.path))?;
+        Ok(Some(fio))
     }
 
     fn run(&self, at_least: Duration) -> Result<Slice, BenchError> {
         let mut command = Command::new("fio");
         command.args(["--name=kseg", "--rw=write", "--ioengine=io_uring", "--direct=1", "--overwrite=1"]);
-        command.args(["--time_based", "--output-format=json"]);
-        command.arg(format!("--filename={}", self.path.display()));
-        command.args([format!("--bs={}", self.block), format!("--iodepth={}", self.depth)]);
+        command.args([
+            "--registerfiles",
+            "--fixedbufs",
+            "--iodepth=8",
+            "--end_fsync=1",
+            "--time_based",
+            "--output-format=json",
+        ]);
+        // fio splits file names at colons.
+        command.arg(format!("--filename={}", self.path.display()).replace(':', "\\:"));
+        command.arg(format!("--bs={}", self.block));
         command.arg(format!("--size={}", self.size));
         command.arg(format!("--runtime={}ms", at_least.max(LEAST).as_millis()));
         let output = command.output().map_err(BenchError::io("run fio on", &self.path))?;
@@ -60,7 +62,7 @@ impl Fio {
             return Err(failed(String::from_utf8_lossy(&output.stderr).trim()));
         }
         let text = String::from_utf8_lossy(&output.stdout);
-        // Warnings may stand before the report.
+        // Warnings may precede the report.
         let report: Value = text
             .find('{')
             .and_then(|at| serde_json::from_str(&text[at..]).ok())
@@ -69,7 +71,7 @@ impl Fio {
     }
 }
 
-/// What a report says of its one job.
+/// Extracts the result of the report's only job.
 fn slice(report: &Value) -> Option<Slice> {
     let job = &report["jobs"][0];
     let units = job["write"]["io_bytes"].as_u64()?;
@@ -79,7 +81,7 @@ fn slice(report: &Value) -> Option<Slice> {
 }
 
 impl Work for Fio {
-    /// That it writes where it should: no zeros are left at the file's beginning.
+    /// Checks that fio overwrote the zeros at the start of the file.
     fn check(&mut self) -> Result<u64, BenchError> {
         self.run(LEAST)?;
         let file = File::open(&self.path).map_err(BenchError::io("open", &self.path))?;
@@ -100,7 +102,7 @@ impl Work for Fio {
 
 impl Drop for Fio {
     fn drop(&mut self) {
-        // It goes with the working folder at the latest.
+        // If this fails, the file is removed with the working directory.
         let _ = fs::remove_file(&self.path);
     }
 }

@@ -1,10 +1,9 @@
-//! Benchmarks of I/O backends for append-only logs, next to the limits of the hardware.
+//! Benchmarks that compare I/O backends for append-only logs with each other and with bare system calls.
 //!
-//! A [`Scenario`] is one thing that a log does. Its works do it in different ways: bare loops over system calls and memory
-//! (the limit), and the log over each backend. [`Bench`] runs them in alternating slices and gives the median of the ratios
-//! that were taken pair by pair, with its 95 % interval; every work's result is checked before and during the run.
+//! A [`Scenario`] is a built-in workload or one described by a [`Workload`]. [`Bench`] runs it on each backend and on bare
+//! loops in alternating slices, verifies the results, and returns median ratios with 95 % intervals.
 //!
-//! The harness takes any [`Backend`](kseg_io_backends::Backend), one of your own included:
+//! The harness accepts any [`Backend`](kseg_io_backends::Backend), including your own:
 //!
 //! ```
 //! use std::time::Duration;
@@ -27,23 +26,25 @@
 
 mod bench;
 mod contest;
+mod details;
 mod environment;
 mod error;
 mod filled;
 mod fio;
-mod flight;
 mod payload;
 mod reference;
 mod report;
 mod scenarios;
-mod state;
 mod stats;
 mod supply;
+mod workload;
 
 pub use bench::{Bench, Medium, Scale};
 pub use contest::{Entrant, Latencies, Latency, Measured, Outcome, Plan, Slice, Unit, Watch, Work, run};
+pub use details::Details;
 pub use environment::{Environment, Memory, Mount};
 pub use error::BenchError;
 pub use report::{Report, Row, RowResult, head};
-pub use scenarios::{Scenario, all, named};
+pub use scenarios::{Category, Scenario, all, named};
 pub use stats::{CONFIDENCE, Interval, Summary, Verdict};
+pub use workload::{SyncPolicy, Workload};

@@ -4,24 +4,19 @@
 //! like the log's.
 
 use std::fmt;
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File};
 use std::hint::black_box;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Condvar, Mutex};
-use std::thread;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use kseg_format::{BATCH_OVERHEAD, LOG_OVERHEAD};
 use kseg_io_backends::{Advice, Backend, Op, OpenHow, RawFile, Reserve, Space, StdBackend};
 
-use crate::bench::Scale;
 use crate::contest::{Slice, Watch, Work};
 use crate::error::{BenchError, expect};
 use crate::payload::Random;
-use crate::state::FileState;
-use crate::supply::{self, Supply};
 
 /// The input of a reference loop.
 #[derive(Clone)]
@@ -65,274 +60,6 @@ impl Store {
 pub(crate) fn crc_is_right(batch: &[u8]) -> bool {
     let stored = u32::from_be_bytes([batch[17], batch[18], batch[19], batch[20]]);
     crc32c::crc32c(&batch[21..]) == stored
-}
-
-/// One write call for each batch, after one CRC pass; a sync after every so many on request.
-#[derive(Debug)]
-pub(crate) struct WriteLoop {
-    path: PathBuf,
-    supply: Supply,
-    scale: Scale,
-    state: FileState,
-    sync_every: usize,
-    /// Buffers are made while the watch runs.
-    makes_buffers: bool,
-}
-
-impl WriteLoop {
-    /// Writes batches of `supply` to `path`, beginning again with a fresh file where the scale says, and syncs after
-    /// every `sync_every` of them; never if that is 0.
-    pub(crate) fn new(path: PathBuf, supply: Supply, scale: Scale, sync_every: usize) -> WriteLoop {
-        WriteLoop { path, supply, scale, state: FileState::Extending, sync_every, makes_buffers: false }
-    }
-
-    /// The same beside works that make their buffers while the watch runs, so that it does, too. It must sync.
-    pub(crate) fn making_buffers(self) -> WriteLoop {
-        WriteLoop { makes_buffers: true, ..self }
-    }
-
-    /// The same in files of another state.
-    pub(crate) fn in_state(self, state: FileState) -> WriteLoop {
-        WriteLoop { state, ..self }
-    }
-
-    pub(crate) fn fresh(&self) -> Result<File, BenchError> {
-        let options = OpenOptions::new().read(true).write(true).create_new(true).clone();
-        let file = options.open(&self.path).map_err(BenchError::io("create", &self.path))?;
-        self.state.prepare(&file, &self.path)?;
-        Ok(file)
-    }
-
-    pub(crate) fn write(&self, file: &File, batch: &[u8], at: u64) -> Result<(), BenchError> {
-        if !crc_is_right(batch) {
-            return Err(wrong_crc(at));
-        }
-        file.write_all_at(batch, at).map_err(BenchError::io("write", &self.path))
-    }
-
-    pub(crate) fn sync(&self, file: &File) -> Result<(), BenchError> {
-        match self.sync_every {
-            0 => Ok(()),
-            _ => file.sync_data().map_err(BenchError::io("sync", &self.path)),
-        }
-    }
-
-    /// Checks that the file has `last` before `end`.
-    pub(crate) fn check_last(&self, file: &File, end: u64, last: &[u8]) -> Result<(), BenchError> {
-        let mut found = vec![0; last.len()];
-        file.read_exact_at(&mut found, end - last.len() as u64)
-            .map_err(BenchError::io("read", &self.path))?;
-        expect("the last batch's hash", supply::hash(0, last), supply::hash(0, &found))
-    }
-
-    pub(crate) fn remove(&self, file: File) -> Result<(), BenchError> {
-        drop(file);
-        fs::remove_file(&self.path).map_err(BenchError::io("remove", &self.path))
-    }
-}
-
-impl Work for WriteLoop {
-    fn check(&mut self) -> Result<u64, BenchError> {
-        let file = self.fresh()?;
-        self.supply.restart();
-        let len = self.supply.batch_len();
-        for i in 0..self.supply.different() {
-            let batch = self.supply.one();
-            self.write(&file, &batch, (i * len) as u64)?;
-            self.sync(&file)?;
-        }
-        let mut all = vec![0; self.supply.different() * len];
-        file.read_exact_at(&mut all, 0).map_err(BenchError::io("read", &self.path))?;
-        self.remove(file)?;
-        Ok(all.chunks(len).fold(0, supply::hash))
-    }
-
-    fn slice(&mut self, at_least: Duration) -> Result<Slice, BenchError> {
-        let mut watch = Watch::new(at_least);
-        let cap = self.state.cap(self.scale);
-        while watch.runs() {
-            let file = self.fresh()?;
-            let mut at = 0;
-            while watch.runs() && at < cap {
-                let ready = match self.sync_every {
-                    _ if self.makes_buffers => Vec::new(),
-                    0 => self.supply.group(),
-                    count => (0..count).map(|_| self.supply.one()).collect(),
-                };
-                watch.time(|| {
-                    let begin = at;
-                    let mut batches = 0;
-                    let count = if self.makes_buffers { self.sync_every } else { ready.len() };
-                    let mut ready = ready.into_iter();
-                    for _ in 0..count {
-                        let batch = ready.next().unwrap_or_else(|| self.supply.one());
-                        self.write(&file, &batch, at)?;
-                        at += batch.len() as u64;
-                        batches += 1;
-                    }
-                    self.sync(&file)?;
-                    Ok(if self.sync_every > 0 { batches } else { at - begin })
-                })?;
-            }
-            self.check_last(&file, at, self.supply.last())?;
-            self.remove(file)?;
-        }
-        Ok(watch.stop())
-    }
-}
-
-/// A thread for each of the batches between two syncs: each writes its own, waits until the last that comes has synced for
-/// all, and begins again.
-///
-/// A woken thread has the lock that it writes under, and one call wakes all: whoever has a thread wait for each batch cannot
-/// do with less.
-#[derive(Debug)]
-pub(crate) struct ThreadsLoop {
-    one: WriteLoop,
-}
-
-/// What the threads share.
-#[derive(Debug, Default)]
-struct Round {
-    at: u64,
-    came: usize,
-    number: u64,
-    /// No other round begins.
-    over: bool,
-}
-
-impl ThreadsLoop {
-    /// The work of `one`, on so many threads as it writes batches between two syncs.
-    pub(crate) fn new(one: WriteLoop) -> ThreadsLoop {
-        ThreadsLoop { one }
-    }
-
-    /// Writes a batch in each round until `runs` says no; returns how many that were.
-    fn produce(
-        &self,
-        file: &File,
-        round: &(Mutex<Round>, Condvar),
-        runs: impl Fn() -> bool,
-    ) -> Result<u64, BenchError> {
-        let (round, ended) = round;
-        let mut supply = self.one.supply.clone();
-        let mut batches = 0;
-        let mut now = round.lock().expect("nobody panics with it");
-        while !now.over {
-            let batch = supply.one();
-            let mut done = self.one.write(file, &batch, now.at);
-            now.at += batch.len() as u64;
-            now.came += 1;
-            batches += 1;
-            let last = now.came == self.one.sync_every;
-            if last && done.is_ok() {
-                done = self.one.sync(file);
-            }
-            if last || done.is_err() {
-                now.over = done.is_err() || !runs();
-                (now.came, now.number) = (0, now.number + 1);
-                ended.notify_all();
-                done?;
-            } else {
-                let number = now.number;
-                let waited = ended.wait_while(now, |now| now.number == number && !now.over);
-                now = waited.expect("nobody panics with it");
-            }
-        }
-        Ok(batches)
-    }
-}
-
-impl Work for ThreadsLoop {
-    fn check(&mut self) -> Result<u64, BenchError> {
-        self.one.check()
-    }
-
-    fn slice(&mut self, at_least: Duration) -> Result<Slice, BenchError> {
-        let mut watch = Watch::new(at_least);
-        let file = self.one.fresh()?;
-        watch.time(|| {
-            let begin = Instant::now();
-            let round = (Mutex::default(), Condvar::new());
-            let produce = || self.produce(&file, &round, || begin.elapsed() < at_least);
-            thread::scope(|scope| {
-                let threads: Vec<_> = (0..self.one.sync_every).map(|_| scope.spawn(produce)).collect();
-                threads.into_iter().map(|thread| thread.join().expect("a producer does not panic")).sum()
-            })
-        })?;
-        let slice = watch.stop();
-        let len = file.metadata().map_err(BenchError::io("look at", &self.one.path))?.len();
-        expect("the file's length", slice.units * self.one.supply.batch_len() as u64, len)?;
-        self.one.remove(file)?;
-        Ok(slice)
-    }
-}
-
-/// Batches copied behind each other into memory that grows by whole pieces, after one CRC pass.
-#[derive(Debug)]
-pub(crate) struct MemoryAppendLoop {
-    supply: Supply,
-    cap: u64,
-}
-
-/// What the memory of [`MemoryAppendLoop`] grows by.
-pub(crate) const PIECE: usize = 1 << 20;
-
-impl MemoryAppendLoop {
-    /// Appends batches of `supply`, beginning again with no memory after `cap` bytes.
-    pub(crate) fn new(supply: Supply, cap: u64) -> MemoryAppendLoop {
-        MemoryAppendLoop { supply, cap }
-    }
-
-    fn append(pieces: &mut Vec<Vec<u8>>, mut batch: &[u8]) -> Result<(), BenchError> {
-        if !crc_is_right(batch) {
-            return Err(wrong_crc((pieces.len() * PIECE) as u64));
-        }
-        while !batch.is_empty() {
-            match pieces.last_mut().filter(|piece| piece.len() < PIECE) {
-                Some(piece) => {
-                    let (now, later) = batch.split_at(batch.len().min(PIECE - piece.len()));
-                    piece.extend_from_slice(now);
-                    batch = later;
-                }
-                None => pieces.push(Vec::with_capacity(PIECE)),
-            }
-        }
-        Ok(())
-    }
-}
-
-impl Work for MemoryAppendLoop {
-    fn check(&mut self) -> Result<u64, BenchError> {
-        let mut pieces = Vec::new();
-        self.supply.restart();
-        for _ in 0..self.supply.different() {
-            Self::append(&mut pieces, &self.supply.one())?;
-        }
-        Ok(pieces.concat().chunks(self.supply.batch_len()).fold(0, supply::hash))
-    }
-
-    fn slice(&mut self, at_least: Duration) -> Result<Slice, BenchError> {
-        let mut watch = Watch::new(at_least);
-        while watch.runs() {
-            let mut pieces = Vec::new();
-            let mut written = 0;
-            while watch.runs() && written < self.cap {
-                let group = self.supply.group();
-                watch.time(|| {
-                    let begin = written;
-                    for batch in group {
-                        Self::append(&mut pieces, &batch)?;
-                        written += batch.len() as u64;
-                    }
-                    Ok(written - begin)
-                })?;
-            }
-            let found: usize = pieces.iter().map(Vec::len).sum();
-            expect("the bytes in memory", written, found as u64)?;
-        }
-        Ok(watch.stop())
-    }
 }
 
 /// Returns the error for a corrupt batch at position `at`.
@@ -713,29 +440,9 @@ pub(crate) fn passes(len: usize) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::supply::Supply;
 
     const MOMENT: Duration = Duration::from_millis(2);
-
-    #[test]
-    fn write_loops_to_a_file_and_to_memory_give_one_hash_and_leave_nothing() {
-        let dir = tempfile::tempdir().unwrap();
-        let supply = Supply::new(4 << 10, 1024).unwrap();
-        let scale = Scale { file_cap: 64 << 10, ..Scale::TINY };
-        let file = |sync| WriteLoop::new(dir.path().join("reference"), supply.clone(), scale, sync);
-        let mut memory = MemoryAppendLoop::new(supply.clone(), 64 << 10);
-        let hash = memory.check().unwrap();
-        assert_eq!(file(0).check().unwrap(), hash);
-        assert_eq!(file(1).check().unwrap(), hash);
-        assert!(memory.slice(MOMENT).unwrap().units > 0);
-        let slice = file(0).slice(MOMENT).unwrap();
-        assert_eq!(slice.units % supply.batch_len() as u64, 0);
-        assert!(file(3).slice(MOMENT).unwrap().units > 0);
-        let mut threads = ThreadsLoop::new(file(3));
-        assert_eq!(threads.check().unwrap(), hash);
-        let units = threads.slice(MOMENT).unwrap().units;
-        assert!(units > 0 && units.is_multiple_of(3));
-        assert!(fs::read_dir(dir.path()).unwrap().next().is_none());
-    }
 
     #[test]
     fn a_damaged_batch_stops_the_loop() {
@@ -743,7 +450,6 @@ mod tests {
         assert!(crc_is_right(&batch));
         batch[200] ^= 1;
         assert!(!crc_is_right(&batch));
-        assert!(MemoryAppendLoop::append(&mut Vec::new(), &batch).is_err());
     }
 
     #[test]

@@ -1,13 +1,8 @@
-//! What is measured.
-//!
-//! A scenario is a name, a unit, and a function that makes its entrants: for each medium among the backends a bare loop, and
-//! for each backend the same work through the log.
+//! The list of built-in scenarios.
 
 mod append;
-mod arrivals;
 mod clean;
 mod codec;
-mod direct;
 mod lookup;
 mod read;
 mod recover;
@@ -16,21 +11,43 @@ mod writer;
 
 use std::fmt;
 
+use serde::{Deserialize, Serialize};
+
 use crate::bench::Bench;
 use crate::contest::{Entrant, Unit};
 use crate::error::BenchError;
 
-/// One thing to measure.
+/// A named workload that creates an entrant for each backend and for each reference.
 pub struct Scenario {
     /// The name that `--scenarios` takes.
     pub name: String,
-    /// What its works do, in a sentence.
+    /// A one-line description.
     pub about: String,
-    /// What a rate counts.
+    /// The unit of its rates.
     pub unit: Unit,
-    /// Whether it runs when nothing is said.
+    /// Whether the default run includes it.
     pub by_default: bool,
+    title: Option<&'static str>,
+    category: Category,
+    disk_bytes: Box<dyn Fn(&Bench) -> u64>,
     make: Make,
+}
+
+/// The kind of a scenario, which determines whether it can rank backends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+#[non_exhaustive]
+pub enum Category {
+    /// Appends that are timed without a sync. Backends differ in durability, so they cannot be ranked.
+    Burst,
+    /// Throughput with the final sync included.
+    Sustained,
+    /// Throughput with every append durable before its producer continues.
+    Durable,
+    /// The latency of durable appends at a fixed arrival rate.
+    Latency,
+    /// Any other scenario. Each entrant is only compared with its reference.
+    Other,
 }
 
 type Make = Box<dyn Fn(&mut Bench) -> Result<Vec<Entrant>, BenchError>>;
@@ -42,13 +59,48 @@ impl fmt::Debug for Scenario {
 }
 
 impl Scenario {
-    fn new(
+    pub(crate) fn new(
         name: impl Into<String>,
         about: impl Into<String>,
         unit: Unit,
         make: impl Fn(&mut Bench) -> Result<Vec<Entrant>, BenchError> + 'static,
     ) -> Scenario {
-        Scenario { name: name.into(), about: about.into(), unit, by_default: true, make: Box::new(make) }
+        Scenario {
+            name: name.into(),
+            about: about.into(),
+            unit,
+            by_default: true,
+            title: None,
+            category: Category::Other,
+            disk_bytes: Box::new(|_| 0),
+            make: Box::new(make),
+        }
+    }
+
+    /// Returns a short label for tables and charts.
+    pub fn title(&self) -> &str {
+        self.title.unwrap_or(&self.name)
+    }
+
+    /// Returns the kind of the scenario.
+    pub fn category(&self) -> Category {
+        self.category
+    }
+
+    fn titled(self, title: &'static str) -> Scenario {
+        Scenario { title: Some(title), ..self }
+    }
+
+    pub(crate) fn in_category(self, category: Category) -> Scenario {
+        Scenario { category, ..self }
+    }
+
+    pub(crate) fn with_disk_bytes(self, estimate: impl Fn(&Bench) -> u64 + 'static) -> Scenario {
+        Scenario { disk_bytes: Box::new(estimate), ..self }
+    }
+
+    pub(crate) fn disk_bytes(&self, bench: &Bench) -> u64 {
+        (self.disk_bytes)(bench)
     }
 
     fn on_request(mut self) -> Scenario {
@@ -61,25 +113,25 @@ impl Scenario {
     }
 }
 
-/// All scenarios, in the order in which they run: those that write, those that read what was filled, those without a log.
+/// Returns all built-in scenarios in the order in which they run.
 pub fn all() -> Vec<Scenario> {
-    let mut all = append::scenarios();
-    all.extend(arrivals::scenarios());
-    all.extend(direct::scenarios());
-    all.extend(writer::scenarios());
-    all.extend(read::scenarios());
-    all.extend(recover::scenarios());
-    all.extend(lookup::scenarios());
-    all.extend(scale::scenarios());
-    all.extend(clean::scenarios());
-    all.extend(codec::scenarios());
-    all
+    let others = [
+        append::others(),
+        writer::scenarios(),
+        read::scenarios(),
+        recover::scenarios(),
+        lookup::scenarios(),
+        scale::scenarios(),
+        clean::scenarios(),
+        codec::scenarios(),
+    ];
+    append::defaults().into_iter().chain(others.into_iter().flatten().map(Scenario::on_request)).collect()
 }
 
-/// The scenarios of a comma-separated list: names, `default`, `all`, or `x*` for all that begin with `x`.
+/// Returns the scenarios in a comma-separated list of names, `default`, `all` or prefixes such as `append*`.
 ///
 /// # Errors
-/// [`BenchError::Asked`] where a part of the list names none.
+/// Returns [`BenchError::Asked`] if an item matches no scenario.
 pub fn named(list: &str) -> Result<Vec<Scenario>, BenchError> {
     let mut chosen = Vec::new();
     let mut all = all();

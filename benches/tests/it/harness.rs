@@ -32,7 +32,11 @@ fn names(row: &Row) -> Vec<&str> {
 
 #[test]
 fn every_scenario_gives_equal_results_on_std_and_memory() {
-    for row in run(&["std", "memory"], "default") {
+    for row in run(
+        &["std", "memory"],
+        "default,append-durable-4k-64-tasks,batch-writer-100b,read-sequential,read-zero-copy,scan-crc,\
+         lookup,clean,encode-100x100b,encode-codecs-100x1k,decode-100x100b,decode-codecs-100x1k",
+    ) {
         assert!(names(&row).len() >= 2, "{}", row.scenario);
     }
 }
@@ -93,20 +97,6 @@ fn direct_writes_stand_beside_fio_or_say_that_it_is_missing() {
     assert_eq!(self::names(&rows[1]), ["uring+direct alone", "uring+direct"]);
     let RowResult::Measured(outcome) = &rows[1].result else { panic!("measured") };
     assert_eq!(outcome.entrants[1].reference.as_deref(), Some("uring+direct alone"));
-}
-
-#[test]
-fn nothing_is_asked_of_who_goes_past_the_cache_beside_a_loop_that_only_fills_it() {
-    let dir = tempfile::tempdir_in(".").unwrap();
-    let open = |spec: &str| spec.parse::<kseg_io_backends::BackendSpec>().unwrap().open_in(dir.path());
-    let Ok(direct) = open("std+direct") else { return println!("skipped: no direct writes here") };
-    let backends = vec![open("std").unwrap().backend, direct.backend];
-    let rows = run_in(backends, "append-16k,append-durable-4k", dir.path(), u64::MAX);
-    for (row, asked) in rows.iter().zip([None, Some(0.95)]) {
-        let RowResult::Measured(outcome) = &row.result else { panic!("{}: {:?}", row.scenario, row.result) };
-        let goals: Vec<Option<f64>> = outcome.entrants.iter().map(|entrant| entrant.goal).collect();
-        assert_eq!(goals, [None, Some(0.95), asked], "{}", row.scenario);
-    }
 }
 
 #[test]

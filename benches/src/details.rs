@@ -1,0 +1,90 @@
+//! Resource use and latency distributions of append workloads.
+
+use std::time::Duration;
+
+use hdrhistogram::Histogram;
+use serde::Serialize;
+
+use crate::contest::Slice;
+use crate::stats::Summary;
+
+const PERCENTILES: [f64; 6] = [50.0, 75.0, 90.0, 95.0, 99.0, 99.9];
+
+/// Measurements of one entrant in addition to its speed.
+#[derive(Clone, Debug, Default, Serialize)]
+#[non_exhaustive]
+pub struct Details {
+    /// The mean number of bytes written per counted unit.
+    pub bytes_per_unit: f64,
+    /// CPU seconds of the whole process per GiB written.
+    pub cpu_seconds_per_gib: Option<Summary>,
+    /// The growth of the machine's page cache per byte written.
+    pub page_cache_growth: Option<Summary>,
+    /// Pairs of a percentile and its latency in microseconds, over all rounds. Empty without a fixed arrival rate.
+    pub latency_percentiles_us: Vec<(f64, f64)>,
+}
+
+/// An accumulator for [`Details`].
+#[derive(Debug, Default)]
+pub(crate) struct Recorder {
+    bytes: u64,
+    units: u64,
+    cpu: Vec<f64>,
+    cache: Vec<f64>,
+    latency_ns: Option<Histogram<u64>>,
+}
+
+impl Recorder {
+    pub(crate) fn record(
+        &mut self,
+        slice: &Slice,
+        bytes: u64,
+        cache_growth: Option<u64>,
+        latencies: &[Duration],
+    ) {
+        self.bytes += bytes;
+        self.units += slice.units;
+        self.cpu.push(slice.cpu_seconds * f64::from(1 << 30) / bytes as f64);
+        self.cache.extend(cache_growth.map(|growth| growth as f64 / bytes as f64));
+        for latency in latencies {
+            let new = || Histogram::new_with_max(u64::MAX, 3).expect("three digits are a valid precision");
+            self.latency_ns.get_or_insert_with(new).saturating_record(latency.as_nanos() as u64);
+        }
+    }
+
+    pub(crate) fn finish(self) -> Details {
+        let percentiles =
+            |ns: Histogram<u64>| PERCENTILES.map(|p| (p, ns.value_at_percentile(p) as f64 / 1e3));
+        Details {
+            bytes_per_unit: self.bytes as f64 / self.units.max(1) as f64,
+            cpu_seconds_per_gib: Summary::of(&self.cpu),
+            page_cache_growth: Summary::of(&self.cache),
+            latency_percentiles_us: self.latency_ns.into_iter().flat_map(percentiles).collect(),
+        }
+    }
+}
+
+/// Returns the size of the machine's page cache, if the system reports it.
+pub(crate) fn page_cache_bytes() -> Option<u64> {
+    let text = std::fs::read_to_string("/proc/meminfo").ok()?;
+    let kib = text.lines().find_map(|line| line.strip_prefix("Cached:")?.strip_suffix("kB"))?;
+    kib.trim().parse::<u64>().ok().map(|kib| kib << 10)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn details_are_relative_to_the_bytes_written() {
+        let mut recorder = Recorder::default();
+        let slice = Slice { units: 1 << 17, seconds: 1.0, cpu_seconds: 0.25, latency: None };
+        let latencies: Vec<_> = (1..=1000).map(Duration::from_nanos).collect();
+        recorder.record(&slice, 1 << 29, Some(1 << 27), &latencies);
+        let details = recorder.finish();
+        assert_eq!(details.bytes_per_unit, 4096.0);
+        assert_eq!(details.cpu_seconds_per_gib.unwrap().median, 0.5);
+        assert_eq!(details.page_cache_growth.unwrap().median, 0.25);
+        assert_eq!(details.latency_percentiles_us[0], (50.0, 0.5));
+    }
+}

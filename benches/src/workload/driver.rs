@@ -1,0 +1,314 @@
+//! Runs a workload on one candidate. A slice consists of passes; a pass creates, fills, verifies and removes partitions.
+
+use std::cell::OnceCell;
+use std::path::{Path, PathBuf};
+use std::rc::Rc;
+use std::sync::{Arc, OnceLock};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use bytes::BytesMut;
+use futures::future::LocalBoxFuture;
+use kseg_io_backends::{Backend, BackendSpec};
+
+use super::candidates::Job;
+use super::producer::{Limit, Produced, Producer};
+use super::readers::Tail;
+use super::source::Source;
+use super::verify::{Totals, verify};
+use super::{SyncPolicy, Workload};
+use crate::contest::{Latency, Slice, Unit, Watch, Work};
+use crate::details::{Details, Recorder, page_cache_bytes};
+use crate::error::BenchError;
+
+/// A log or a bare file.
+pub(super) trait Partition: Sync {
+    fn append(&self, batch: BytesMut) -> Result<(), BenchError>;
+
+    /// Makes all appended batches durable.
+    fn sync(&self) -> Result<(), BenchError>;
+
+    /// Completes the writes that cannot outlive the calling thread.
+    fn drain(&self) -> Result<(), BenchError> {
+        Ok(())
+    }
+
+    fn append_durable(&self, batch: BytesMut) -> LocalBoxFuture<'_, Result<(), BenchError>> {
+        Box::pin(async move { self.append(batch).and_then(|()| self.sync()) })
+    }
+
+    /// Reads batch `index` of a partition that one producer has filled from `source`.
+    fn read(&self, source: &Source, index: usize, into: &mut Vec<u8>) -> Result<(), BenchError>;
+
+    /// Waits for all I/O without syncing. If `synced` is set, everything must already be durable.
+    fn close(self: Box<Self>, synced: bool) -> Result<(), BenchError>;
+}
+
+/// A function that creates a partition in an empty directory.
+pub(super) type Opener = Box<dyn Fn(&Path) -> Result<Box<dyn Partition>, BenchError>>;
+
+/// The state that all candidates of a scenario share.
+pub(super) struct Shared {
+    pub(super) source: Source,
+    pub(super) dir: PathBuf,
+    /// The most bytes in one pass.
+    pub(super) pass_bytes: u64,
+    /// The first candidate's bytes per second. It sets one volume for all candidates that sync only at the end.
+    pub(super) calibration: OnceCell<f64>,
+}
+
+pub(super) struct Driver {
+    job: Job,
+    shared: Rc<Shared>,
+    backend: Arc<dyn Backend>,
+    open: Opener,
+    threads: usize,
+    passes: u32,
+    /// The position in the source. It carries over between passes, so that a replay reaches all of its batches.
+    position: usize,
+    recorder: Recorder,
+}
+
+/// The measurements of the passes of one slice.
+struct Measurement {
+    watch: Watch,
+    produced: Produced,
+    cache_growth: Option<u64>,
+}
+
+impl Measurement {
+    fn new(time: Duration) -> Measurement {
+        Measurement { watch: Watch::new(time), produced: Produced::default(), cache_growth: Some(0) }
+    }
+}
+
+impl Driver {
+    /// Creates a driver that spreads the job's producers over `threads` threads.
+    pub(super) fn new(
+        job: Job,
+        shared: Rc<Shared>,
+        backend: Arc<dyn Backend>,
+        open: Opener,
+        threads: usize,
+    ) -> Driver {
+        Driver { job, shared, backend, open, threads, passes: 0, position: 0, recorder: Recorder::default() }
+    }
+
+    /// Creates `count` partitions and calls `fill`, which must close them. Then verifies and removes the files.
+    fn with_partitions(
+        &self,
+        count: usize,
+        fill: impl FnOnce(Vec<Box<dyn Partition>>) -> Result<Totals, BenchError>,
+    ) -> Result<Totals, BenchError> {
+        let names = self.backend.names();
+        let root = self.shared.dir.join("workload");
+        names.create_dir_all(&root)?;
+        let dirs: Vec<_> = (0..count).map(|index| root.join(format!("append-{index}"))).collect();
+        let open = |dir: &PathBuf| {
+            names.create_dir_all(dir)?;
+            (self.open)(dir)
+        };
+        let result = dirs.iter().map(open).collect::<Result<_, _>>().and_then(fill);
+        let result = result.and_then(|totals| verify(&*self.backend, &dirs, totals).map(|()| totals));
+        // The sync keeps the cost of the removal out of the next candidate's slice.
+        let removed = names.remove_dir_all(&root).and_then(|()| names.sync_dir(&self.shared.dir));
+        result.and_then(|totals| Ok(removed.map(|()| totals)?))
+    }
+
+    /// Appends to each partition before the clock starts, to keep one-time costs out of the measurement.
+    ///
+    /// A backend that zeroes ahead pays once per step. Partitions start at evenly spread points of that cycle, so a short
+    /// pass pays for as much zeroing per byte as a long one.
+    fn warm_up(&self, partitions: &[Box<dyn Partition>]) -> Result<Totals, BenchError> {
+        const GOLDEN_RATIO: f64 = 0.618_034;
+        let zeroed = self.backend.name().parse::<BackendSpec>().ok().and_then(|spec| spec.options.zeroed);
+        let step = zeroed.filter(|_| self.job.prepared.is_none()).map_or(0, u64::from);
+        let step = step.min(self.shared.pass_bytes / partitions.len() as u64);
+        let mut all = Totals::default();
+        for (index, partition) in partitions.iter().enumerate() {
+            let phase =
+                (index as f64 / partitions.len() as f64 + f64::from(self.passes) * GOLDEN_RATIO).fract();
+            let mut totals = Totals::default();
+            while totals.bytes as f64 <= phase * step as f64 {
+                self.append_next(&**partition, &mut totals)?;
+            }
+            // An early sync would switch off the preallocation that kseg does for a stream.
+            if self.job.is_durable() || zeroed.is_some() {
+                partition.sync()?;
+            }
+            all.merge(totals);
+        }
+        Ok(all)
+    }
+
+    fn append_next(&self, partition: &dyn Partition, totals: &mut Totals) -> Result<(), BenchError> {
+        let batch = self.shared.source.get(totals.batches as usize);
+        totals.add(batch);
+        partition.append(BytesMut::from(&batch[..]))
+    }
+
+    fn pass(&mut self, limit: Limit, into: &mut Measurement) -> Result<(), BenchError> {
+        self.passes += 1;
+        let Workload { partitions, sync, .. } = self.job.workload;
+        self.with_partitions(partitions, |partitions| {
+            let mut totals = self.warm_up(&partitions)?;
+            let first = if self.job.readers > 0 { totals.batches as usize } else { self.position };
+            let cached = page_cache_bytes();
+            let mut produced = Produced::default();
+            let close = |partitions: Vec<Box<dyn Partition>>, synced| {
+                partitions.into_iter().try_for_each(|partition| partition.close(synced))
+            };
+            self.produce(&partitions, first, limit, &mut into.watch, &mut produced)?;
+            if sync == SyncPolicy::Never {
+                // Writes are still in flight.
+                into.watch.time(|| close(partitions, false).map(|()| 0))?;
+            } else {
+                close(partitions, true)?;
+            }
+            let growth = page_cache_bytes().zip(cached).map(|(after, before)| after.saturating_sub(before));
+            into.cache_growth = into.cache_growth.zip(growth).map(|(sum, growth)| sum + growth);
+            totals.merge(produced.totals);
+            into.produced.merge(produced);
+            Ok(totals)
+        })?;
+        if self.job.replay.is_some() {
+            // The same stride for every candidate, whatever its speed.
+            self.position += self.shared.source.len() / 13 + 1;
+        }
+        Ok(())
+    }
+
+    /// Starts the threads, then times them from a common start until the last one has finished.
+    fn produce(
+        &self,
+        partitions: &[Box<dyn Partition>],
+        first: usize,
+        limit: Limit,
+        watch: &mut Watch,
+        produced: &mut Produced,
+    ) -> Result<(), BenchError> {
+        let (job, source, threads) = (&self.job, &self.shared.source, self.threads);
+        let Workload { producers, sync, rate, .. } = job.workload;
+        let tail = Tail::default();
+        let run = |thread: usize, start: Instant| {
+            if thread >= threads {
+                return tail.follow(&*partitions[0], source, first).map(|()| Produced::default());
+            }
+            let group = (thread..producers).step_by(threads).count();
+            let own = partitions.iter().skip(thread % partitions.len()).step_by(threads);
+            let own: Vec<_> = own.map(|partition| &**partition).collect();
+            let producer = Producer {
+                source,
+                // The warm-up batches are not durable yet.
+                unsynced: if job.is_durable() { 0 } else { own.len() - 1 },
+                next: first + thread * source.len() / threads + own.len() - 1,
+                partitions: own,
+                tail: (job.readers > 0).then_some(&tail),
+                sync,
+                group,
+                limit: Limit { bytes: limit.bytes * group as u64 / producers as u64, ..limit },
+                totals: Totals::default(),
+            };
+            match rate {
+                Some(rate) => {
+                    let gap = Duration::from_secs_f64(1.0 / rate);
+                    let interval = gap * producers as u32 / group as u32;
+                    producer.run_paced(start + gap * thread as u32, interval, threads == 1)
+                }
+                None if job.tasks => producer.run_tasks(start),
+                None => producer.run(start),
+            }
+        };
+        // `None` cancels the threads.
+        let start: OnceLock<Option<Instant>> = OnceLock::new();
+        thread::scope(|scope| {
+            let (run, start) = (&run, &start);
+            let spawn = |thread| {
+                thread::Builder::new().spawn_scoped(scope, move || start.wait().map(|at| run(thread, at)))
+            };
+            let others: Result<Vec<_>, _> = (1..threads + job.readers).map(spawn).collect();
+            let others = others.inspect_err(|_| _ = start.set(None));
+            let others = others.map_err(BenchError::io("start a producer thread for", &self.shared.dir))?;
+            watch.time(|| {
+                let now = Instant::now();
+                _ = start.set(Some(now));
+                let own = run(0, now);
+                tail.finish();
+                produced.merge(own?);
+                for other in others {
+                    let result = other.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+                    produced.merge(result.transpose()?.unwrap_or_default());
+                }
+                Ok(if job.unit() == Unit::Bytes { produced.totals.bytes } else { produced.totals.batches })
+            })
+        })
+    }
+
+    /// Writes `bytes` in as few equal passes as possible.
+    fn write_volume(&mut self, bytes: u64) -> Result<Measurement, BenchError> {
+        let passes = bytes.div_ceil(self.shared.pass_bytes).max(1);
+        let mut measurement = Measurement::new(Duration::ZERO);
+        for _ in 0..passes {
+            self.pass(Limit { time: Duration::MAX, bytes: bytes / passes }, &mut measurement)?;
+        }
+        Ok(measurement)
+    }
+
+    /// Returns the volume that takes about `time`. A time limit would let the page cache absorb far more than a slow
+    /// disk can sync.
+    fn volume_for(&mut self, time: Duration) -> Result<u64, BenchError> {
+        let minimum = self.shared.pass_bytes / 32;
+        let volume = |rate: f64| ((rate * time.as_secs_f64()) as u64).max(minimum);
+        if let Some(&rate) = self.shared.calibration.get() {
+            return Ok(volume(rate));
+        }
+        let mut rate = 0.0;
+        for _ in 0..3 {
+            rate = self.write_volume(volume(rate))?.watch.stop().rate().max(rate);
+        }
+        Ok(volume(*self.shared.calibration.get_or_init(|| rate)))
+    }
+}
+
+impl Work for Driver {
+    fn check(&mut self) -> Result<u64, BenchError> {
+        let totals = self.with_partitions(1, |partitions| {
+            let mut totals = Totals::default();
+            for partition in partitions {
+                (0..self.shared.source.len()).try_for_each(|_| self.append_next(&*partition, &mut totals))?;
+                partition.sync()?;
+                partition.close(true)?;
+            }
+            Ok(totals)
+        })?;
+        Ok(totals.crc_sum.into())
+    }
+
+    fn slice(&mut self, at_least: Duration) -> Result<Slice, BenchError> {
+        let Workload { sync, rate, .. } = self.job.workload;
+        let mut measurement = Measurement::new(at_least);
+        if sync == SyncPolicy::AtEnd && rate.is_none() {
+            let bytes = self.volume_for(at_least)?;
+            measurement = self.write_volume(bytes)?;
+        } else {
+            loop {
+                let limit = Limit { time: measurement.watch.remaining(), bytes: self.shared.pass_bytes };
+                self.pass(limit, &mut measurement)?;
+                if rate.is_some() || !measurement.watch.runs() {
+                    break;
+                }
+            }
+        }
+        let Measurement { watch, mut produced, cache_growth } = measurement;
+        let mut slice = watch.stop();
+        // The floor keeps CPU ratios finite if a spinning producer was preempted.
+        slice.cpu_seconds = (slice.cpu_seconds - produced.pacing_cpu.as_secs_f64()).max(1e-6);
+        slice.latency = Latency::of(&mut produced.latencies);
+        self.recorder.record(&slice, produced.totals.bytes, cache_growth, &produced.latencies);
+        Ok(slice)
+    }
+
+    fn take_details(&mut self) -> Option<Details> {
+        Some(std::mem::take(&mut self.recorder).finish())
+    }
+}

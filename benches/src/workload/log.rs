@@ -1,0 +1,82 @@
+//! The log under test as a target of the driver.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use bytes::BytesMut;
+use futures::future::LocalBoxFuture;
+use kseg_format::{LeaderEpoch, Offset, Origin};
+use kseg_io_backends::Backend;
+use kseg_log::{Isolation, Log, OpenOptions, ThreadScheduler, TransactionVersion};
+use parking_lot::Mutex;
+
+use super::candidates::Job;
+use super::driver::{Opener, Partition};
+use super::source::{Source, assign_offset, offset_count};
+use crate::error::{BenchError, expect};
+use crate::filled;
+
+const EPOCH: LeaderEpoch = LeaderEpoch::new(0);
+
+struct LogPartition {
+    log: Log,
+    /// The next offset, if batches are appended as a follower. A leader would reject compacted batches in a replay.
+    follower: Option<Mutex<u64>>,
+}
+
+/// Returns a function that creates an empty log on `backend`.
+pub(super) fn opener(backend: Arc<dyn Backend>, job: &Job) -> Opener {
+    let (tasks, replay) = (job.tasks, job.replay.is_some());
+    Box::new(move |dir: &Path| {
+        let mut options = OpenOptions::new(backend.clone());
+        options.config.max_message_bytes = i32::MAX;
+        options.config.segment_ms = i64::MAX;
+        if tasks {
+            options.scheduler =
+                ThreadScheduler::start().map_err(BenchError::io("start a thread for", dir))?;
+        }
+        Ok(Box::new(LogPartition { log: Log::open(dir, options)?, follower: replay.then(Mutex::default) }))
+    })
+}
+
+impl Partition for LogPartition {
+    fn append(&self, mut batch: BytesMut) -> Result<(), BenchError> {
+        if let Some(next_offset) = &self.follower {
+            let mut next_offset = next_offset.lock();
+            assign_offset(&mut batch, &mut next_offset);
+            self.log.append_as_follower(batch.freeze(), EPOCH)?;
+        } else {
+            self.log.append_as_leader(batch, EPOCH, Origin::Client)?;
+        }
+        Ok(())
+    }
+
+    fn sync(&self) -> Result<(), BenchError> {
+        Ok(self.log.flush(false)?)
+    }
+
+    fn append_durable(&self, batch: BytesMut) -> LocalBoxFuture<'_, Result<(), BenchError>> {
+        Box::pin(async move {
+            let appended =
+                self.log.append_as_leader_durable(batch, EPOCH, Origin::Client, TransactionVersion::V0);
+            Ok(appended?.1.await?)
+        })
+    }
+
+    fn read(&self, source: &Source, index: usize, into: &mut Vec<u8>) -> Result<(), BenchError> {
+        // Readers only run with generated batches, which all have the same record count.
+        let batch = source.get(index);
+        let offset = Offset::new((index as u64 * offset_count(batch)).cast_signed());
+        if let Some(region) = self.log.read(offset, batch.len(), Isolation::LogEnd, true)?.region {
+            region.copy_into(into)?;
+        }
+        Ok(())
+    }
+
+    fn close(self: Box<Self>, synced: bool) -> Result<(), BenchError> {
+        let [end, durable] = [self.log.log_end_offset(), self.log.recovery_point()].map(filled::number);
+        // Dropping an abandoned log waits for its writes and does not sync.
+        self.log.abandon();
+        if synced { expect("the recovery point", end, durable) } else { Ok(()) }
+    }
+}

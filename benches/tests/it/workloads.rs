@@ -1,0 +1,107 @@
+//! Custom workloads, replay, and the detection of lost or corrupt appends.
+
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use kseg_bench::{Bench, Category, Plan, RowResult, Scale, Workload};
+use kseg_format::Codec;
+use kseg_io_backends::{Backend, BackendSpec, Call, Fault, Faulty, Moment, Watched, open};
+
+/// A write in the middle of a timed slice: the check before the first slice makes 32.
+const TIMED_WRITE: usize = 36;
+
+fn run(backends: Vec<Arc<dyn Backend>>, workload: &Workload) -> RowResult {
+    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let mut bench = Bench::new(backends, dir.path(), Scale::TINY, u64::MAX).unwrap();
+    let row =
+        bench.run(&workload.scenario("custom").unwrap(), Plan { rounds: 2, slice: Duration::from_millis(2) });
+    assert_eq!(std::fs::read_dir(bench.dir()).unwrap().count(), 0, "a workload removes its files");
+    row.result
+}
+
+/// Runs `workload` on every available backend. The driver fails if the files differ from what it appended.
+fn assert_runs_everywhere(workload: &Workload) {
+    let specs = "std,uring,std+direct,uring+direct,std,zeroed=64k,uring+direct,zeroed=64k,std,dsync=on";
+    let open = |spec: BackendSpec| {
+        let opened = spec.open_in(env!("CARGO_TARGET_TMPDIR").as_ref());
+        opened.inspect_err(|error| eprintln!("not tested: {error}")).ok().map(|opened| opened.backend)
+    };
+    let backends: Vec<_> = BackendSpec::parse_list(specs).unwrap().into_iter().filter_map(open).collect();
+    let count = backends.len();
+    let result = run(backends, workload);
+    let RowResult::Measured(outcome) = result else { panic!("{workload:?}: {result:?}") };
+    assert_eq!(outcome.entrants.iter().filter(|entrant| entrant.ratio.is_some()).count(), count);
+}
+
+#[test]
+fn every_sync_policy_stores_all_batches_for_any_number_of_producers() {
+    for sync in ["never", "end", "always", "3", "1ms"] {
+        for (producers, partitions, batch_kib, codec, rate) in
+            [(5, 2, 100, Codec::None, None), (2, 5, 4, Codec::Zstd, None), (3, 2, 4, Codec::None, Some(5e3))]
+        {
+            let mut workload = Workload::default();
+            (workload.producers, workload.partitions, workload.rate) = (producers, partitions, rate);
+            (workload.batch_bytes, workload.codec, workload.sync) =
+                (batch_kib << 10, codec, sync.parse().unwrap());
+            assert_runs_everywhere(&workload);
+        }
+    }
+}
+
+#[test]
+fn only_workloads_with_equal_durability_can_be_ranked() {
+    for (sync, rate, category) in [
+        ("never", None, Category::Burst),
+        ("end", Some(1.0), Category::Burst),
+        ("end", None, Category::Sustained),
+        ("always", None, Category::Durable),
+        ("always", Some(1.0), Category::Latency),
+    ] {
+        let mut workload = Workload::default();
+        (workload.sync, workload.rate) = (sync.parse().unwrap(), rate);
+        assert_eq!(workload.scenario("custom").unwrap().category(), category);
+    }
+}
+
+#[test]
+fn a_lost_append_fails_the_scenario() {
+    let faulty = Faulty::new(open("std").unwrap());
+    faulty.inject(Fault::on(Call::Write).role("log").nth(TIMED_WRITE as u64).lost());
+    let result = run(vec![Arc::new(faulty)], &Workload::default());
+    assert!(matches!(&result, RowResult::Failed(why) if why.contains("number of batches")), "{result:?}");
+}
+
+#[test]
+fn a_corrupt_append_fails_the_scenario() {
+    let writes = AtomicUsize::new(0);
+    let corrupting = Watched::new(open("std").unwrap(), move |moment, call, path: &Path| {
+        let is_append = (moment, call, path.extension()) == (Moment::Done, Call::Write, Some("log".as_ref()));
+        if is_append && writes.fetch_add(1, Ordering::Relaxed) == TIMED_WRITE {
+            std::fs::File::options().write(true).open(path).unwrap().write_all_at(b"oops", 20_000).unwrap();
+        }
+    });
+    let result = run(vec![Arc::new(corrupting)], &Workload::default());
+    assert!(matches!(&result, RowResult::Failed(why) if why.contains("invalid batch")), "{result:?}");
+}
+
+#[test]
+fn every_partition_of_a_killed_broker_replays() {
+    let dir = tempfile::tempdir().unwrap();
+    let archive = concat!(env!("CARGO_MANIFEST_DIR"), "/../xtask/kafka/golden-broker/killed.tar.gz");
+    let tar = std::process::Command::new("tar").args(["-xvzf", archive]).current_dir(&dir).output().unwrap();
+    let listing = String::from_utf8(tar.stdout).unwrap();
+    let segments = listing.lines().filter(|name| name.ends_with(".log")).map(|name| dir.path().join(name));
+    let partitions: std::collections::BTreeSet<_> = segments
+        .filter(|path| path.metadata().unwrap().len() > 0)
+        .map(|path| path.parent().unwrap().to_owned())
+        .collect();
+    assert!(partitions.len() >= 5, "{listing}");
+    for partition in partitions {
+        let mut workload = Workload::default();
+        (workload.replay, workload.producers) = (Some(partition), 2);
+        assert_runs_everywhere(&workload);
+    }
+}
