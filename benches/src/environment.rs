@@ -1,7 +1,7 @@
 //! What the figures depend on beside the code: machine, kernel, file system, compiler, commit.
 
 use std::fmt;
-use std::fs::{self, OpenOptions};
+use std::fs;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -26,6 +26,7 @@ pub struct Environment {
     /// The kernel, by name and release.
     pub kernel: String,
     /// The folder that the files were in.
+    #[serde(serialize_with = "lossy")]
     pub dir: PathBuf,
     /// Its file system's type, mount options, free bytes, and the device's cache.
     pub mount: Mount,
@@ -96,6 +97,12 @@ impl Environment {
     pub fn memory_available(&self) -> u64 {
         self.memory.map_or(u64::MAX, |memory| memory.available)
     }
+
+    /// Returns whether a sync stores nothing: the file system is in memory, or syncs return too fast to reach a device.
+    pub fn sync_is_noop(&self) -> bool {
+        matches!(self.mount.kind.as_str(), "tmpfs" | "ramfs")
+            || self.sync_us.is_some_and(|sync| sync.median < 5.0)
+    }
 }
 
 impl fmt::Display for Environment {
@@ -126,7 +133,7 @@ impl fmt::Display for Environment {
         }
         if let Some(sync) = self.sync_us {
             write!(f, "\nfdatasync   {:.0} us after a 4 KiB append (median of {})", sync.median, sync.count)?;
-            if sync.median < 5.0 {
+            if self.sync_is_noop() {
                 write!(f, ": NOTHING IS MADE DURABLE HERE, figures of durable appends mean nothing")?;
             }
         }
@@ -195,19 +202,23 @@ pub(crate) fn read_from_devices() -> Result<u64, BenchError> {
 }
 
 fn sync_us(dir: &Path) -> Result<Summary, BenchError> {
-    let path = dir.join("sync-probe");
-    let failed = || BenchError::io("append to and sync", &path);
-    let file = OpenOptions::new().write(true).create(true).truncate(true).open(&path).map_err(failed())?;
+    let failed = || BenchError::io("write a file in", dir);
+    let file = tempfile::Builder::new().prefix("kseg-sync-probe-").tempfile_in(dir).map_err(failed())?;
+    let file = file.as_file();
     let timed = (0..20).map(|at| {
         file.write_all_at(&[1; 4096], at * 4096)?;
         let begin = Instant::now();
         file.sync_data().map(|()| begin.elapsed())
     });
     let times: Result<Vec<Duration>, _> = timed.collect();
-    fs::remove_file(&path).map_err(BenchError::io("remove", &path))?;
     let us: Vec<f64> =
         times.map_err(failed())?.iter().map(Duration::as_secs_f64).map(|seconds| seconds * 1e6).collect();
     Summary::of(&us).ok_or_else(|| BenchError::Asked("no sync was timed".to_owned()))
+}
+
+/// Serializes a path that may not be UTF-8.
+fn lossy<S: serde::Serializer>(path: &Path, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.collect_str(&path.display())
 }
 
 fn cpu() -> Option<String> {

@@ -5,13 +5,13 @@
 //! which slow phases of the machine cancel out; the order statistics of these ratios bound the median without any
 //! assumption about their distribution (the sign test turned round). Both bounds are ratios that were measured.
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 /// The confidence that [`Summary::of`] asks of its interval.
 pub const CONFIDENCE: f64 = 0.95;
 
 /// The median of some values and an interval around it.
-#[derive(Clone, Copy, Debug, PartialEq, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Summary {
     /// How many values there were.
     pub count: usize,
@@ -22,7 +22,7 @@ pub struct Summary {
 }
 
 /// Two measured values that have the true median between them with at least the asked confidence.
-#[derive(Clone, Copy, Debug, PartialEq, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Interval {
     /// The lower bound.
     pub low: f64,
@@ -77,17 +77,18 @@ pub enum Verdict {
 /// The number of values below the median is binomial with probability one half; the interval misses when it is below `k`
 /// or above `count - k`.
 fn rank(count: usize, confidence: f64) -> Option<(usize, f64)> {
-    let mut term = 0.5_f64.powi(i32::try_from(count).ok()?); // P(X = 0)
+    // A logarithm, because P(X = 0) underflows above 1074 values.
+    let mut log_term = -(count as f64);
     let mut below = 0.0; // P(X < k)
     let mut best = None;
     for k in 1..=count / 2 {
-        below += term;
+        below += log_term.exp2();
         let reached = 1.0 - 2.0 * below;
         if reached < confidence {
             break;
         }
         best = Some((k, reached));
-        term *= (count - k + 1) as f64 / k as f64;
+        log_term += ((count - k + 1) as f64 / k as f64).log2();
     }
     best
 }
@@ -112,6 +113,7 @@ mod tests {
         for (count, k) in expected {
             assert_eq!(rank(count, 0.95).map(|(k, _)| k), k, "{count} values");
         }
+        assert_eq!(rank(2000, 0.95).unwrap().0, 956);
         let (_, confidence) = rank(15, 0.95).unwrap();
         assert!((confidence - 0.9648).abs() < 1e-4, "{confidence}");
     }

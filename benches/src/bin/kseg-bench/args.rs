@@ -1,0 +1,186 @@
+//! Command-line flags.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use clap::Parser;
+use kseg_bench::{Plan, SyncPolicy, Workload};
+use kseg_format::Codec;
+
+use crate::Result;
+
+const DEFAULT: Plan = Plan { rounds: 12, slice: Duration::from_millis(80) };
+const QUICK: Plan = Plan { rounds: 6, slice: Duration::from_millis(20) };
+const FULL: Plan = Plan { rounds: 15, slice: Duration::from_millis(200) };
+const TINY: Plan = Plan { rounds: 2, slice: Duration::from_millis(2) };
+const MAX_ROUNDS: usize = 1_000_000;
+const MAX_SLICE: Duration = Duration::from_secs(86_400);
+
+/// The flags that take a path. Their values are left out of published figures.
+pub(crate) const PATH_FLAGS: [&str; 5] = ["--dir", "--out", "--json", "--baseline", "--replay"];
+
+const EXAMPLES: &str = "Examples:
+  kseg-bench --dir /mnt/data
+  kseg-bench --batch-size 4k --producers 32 --sync always
+  kseg-bench --replay /var/lib/kafka/orders-0
+  kseg-bench --quick --baseline target/report.json
+
+Exit status: 0 on success, 1 if a scenario failed, 2 for bad flags or a failed setup, 128 + N after signal N.";
+
+/// Compares the I/O backends of an append-only log on this machine and recommends one.
+///
+/// Backends and bare system-call loops take turns in short slices. Speeds are compared round by round, and a backend wins
+/// only if the 95 % interval shows that it is faster than every other one.
+#[derive(Debug, Parser)]
+#[command(name = "kseg-bench", version, after_help = EXAMPLES)]
+pub(crate) struct Args {
+    /// Comma-separated backends, each followed by its options, as in std,uring+direct,depth=16. Available: std, std+direct,
+    /// std+dontcache, uring, uring+direct, uring+dontcache, memory. Fails if one is unavailable; `auto` fails with the name of
+    /// the backend it would select [default: every usable one of std, uring, std+direct, uring+direct]
+    #[arg(long, value_name = "NAMES")]
+    pub(crate) backends: Option<String>,
+    /// Comma-separated scenarios: names, `default`, `all`, or a prefix followed by `*`
+    #[arg(long, value_name = "NAMES")]
+    pub(crate) scenarios: Option<String>,
+    /// Directory on the disk to measure [default: target if it exists, else the current directory]
+    #[arg(long, value_name = "DIR")]
+    pub(crate) dir: Option<PathBuf>,
+    /// Batches per second, for the `arrivals-*` scenarios or a custom workload, which is then ranked by p99 latency
+    #[arg(long, value_name = "COUNT")]
+    pub(crate) rate: Option<f64>,
+    /// List the scenarios and exit
+    #[arg(long)]
+    pub(crate) list: bool,
+
+    /// Run fewer and shorter rounds; expect more ties
+    #[arg(long, conflicts_with_all = ["full", "tiny"], help_heading = "Duration")]
+    quick: bool,
+    /// Run longer rounds. Unless scenarios or a workload are given, run all scenarios and sweep batch size and producer count
+    #[arg(long, help_heading = "Duration")]
+    pub(crate) full: bool,
+    /// Only verify that every candidate produces the right result; compare nothing
+    #[arg(long, conflicts_with_all = ["baseline", "check"], help_heading = "Duration")]
+    pub(crate) tiny: bool,
+    /// Override the length of a slice
+    #[arg(long, value_name = "SECONDS", help_heading = "Duration")]
+    seconds: Option<f64>,
+    /// Override the number of rounds; a verdict needs at least 6
+    #[arg(long, value_name = "COUNT", help_heading = "Duration")]
+    rounds: Option<usize>,
+
+    /// Directory for report.html, report.json and report.csv [default: target if it exists, else the current directory]
+    #[arg(long, value_name = "DIR", help_heading = "Reports")]
+    pub(crate) out: Option<PathBuf>,
+    /// Also write the JSON report to this file
+    #[arg(long, value_name = "FILE", help_heading = "Reports")]
+    pub(crate) json: Option<PathBuf>,
+    /// Show the changes since an earlier JSON report
+    #[arg(long, value_name = "FILE", help_heading = "Reports")]
+    pub(crate) baseline: Option<PathBuf>,
+    /// Show the project's development targets; they do not affect the exit status
+    #[arg(long, help_heading = "Reports")]
+    pub(crate) check: bool,
+    /// Rebuild the reports from a saved run without measuring, and add figures.md and throughput.svg
+    #[arg(long, value_name = "FILE", help_heading = "Reports")]
+    #[arg(conflicts_with_all = ["backends", "scenarios", "dir", "rate", "quick", "full", "tiny", "seconds", "rounds"])]
+    pub(crate) render: Option<PathBuf>,
+
+    #[command(flatten)]
+    custom: Option<CustomWorkload>,
+}
+
+#[derive(Debug, clap::Args)]
+#[group(conflicts_with_all = ["scenarios", "render"])]
+#[command(next_help_heading = "Custom workload (replaces the built-in scenarios)")]
+struct CustomWorkload {
+    /// Record size, such as 100, 4k or 1MiB; k is 1024 [default: 1k, or the batch size if smaller]
+    #[arg(long, value_name = "SIZE", value_parser = size)]
+    record_size: Option<usize>,
+    /// Batch size before compression [default: 16k, or the record size if larger]
+    #[arg(long, value_name = "SIZE", value_parser = size)]
+    batch_size: Option<usize>,
+    /// Concurrent producers [default: 1]
+    #[arg(long, value_name = "COUNT")]
+    producers: Option<usize>,
+    /// Partitions [default: 1]
+    #[arg(long, value_name = "COUNT")]
+    partitions: Option<usize>,
+    /// Compression: none, gzip, snappy, lz4 or zstd [default: none]
+    #[arg(long)]
+    codec: Option<Codec>,
+    /// When to sync: never, end, always, a number of batches (100) or an interval (10ms) [default: end]
+    #[arg(long, value_name = "POLICY")]
+    sync: Option<SyncPolicy>,
+    /// Append batches sampled from this Kafka partition, which is only read
+    #[arg(long, value_name = "PARTITION_DIR", conflicts_with_all = ["record_size", "batch_size", "codec"])]
+    replay: Option<PathBuf>,
+}
+
+impl Args {
+    pub(crate) fn plan(&self) -> Result<Plan> {
+        let presets = [(self.tiny, TINY), (self.quick, QUICK), (self.full, FULL)];
+        let preset = presets.into_iter().find_map(|(chosen, plan)| chosen.then_some(plan)).unwrap_or(DEFAULT);
+        let rounds = self.rounds.unwrap_or(preset.rounds);
+        if !(1..=MAX_ROUNDS).contains(&rounds) {
+            return Err(format!("--rounds must be between 1 and {MAX_ROUNDS}").into());
+        }
+        let slice = self.seconds.map_or(preset.slice, |s| Duration::try_from_secs_f64(s).unwrap_or_default());
+        if slice.is_zero() || slice > MAX_SLICE {
+            return Err(
+                format!("--seconds: the slice length must be above 0 and at most {MAX_SLICE:?}").into()
+            );
+        }
+        Ok(Plan { rounds, slice })
+    }
+
+    /// Returns the custom workload, if any of its flags is present.
+    pub(crate) fn workload(&self) -> Option<Workload> {
+        let flags = self.custom.as_ref()?;
+        let mut workload = Workload::default();
+        workload.batch_bytes =
+            flags.batch_size.unwrap_or(workload.batch_bytes.max(flags.record_size.unwrap_or(0)));
+        workload.record_bytes = flags.record_size.unwrap_or(workload.record_bytes.min(workload.batch_bytes));
+        workload.producers = flags.producers.unwrap_or(workload.producers);
+        workload.partitions = flags.partitions.unwrap_or(workload.partitions);
+        workload.codec = flags.codec.unwrap_or(workload.codec);
+        workload.sync = flags.sync.unwrap_or(workload.sync);
+        workload.rate = self.rate;
+        workload.replay.clone_from(&flags.replay);
+        Some(workload)
+    }
+}
+
+/// Returns the default for `--dir` and `--out`.
+pub(crate) fn default_dir() -> PathBuf {
+    PathBuf::from(if Path::new("target").is_dir() { "target" } else { "." })
+}
+
+fn size(text: &str) -> std::result::Result<usize, &'static str> {
+    let bytes = parse_size::Config::new().with_binary().parse_size(text.trim()).ok();
+    bytes.and_then(|bytes| bytes.try_into().ok()).ok_or("use a size such as 4096, 4k or 4KiB")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sizes_accept_common_spellings() {
+        for text in ["4096", "4k", "4K", "4KiB", "4 kB", "4096B"] {
+            assert_eq!(size(text), Ok(4096), "{text}");
+        }
+        for text in ["", "-1", "4x", "1,5k", "99999999999999999999"] {
+            assert!(size(text).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_single_size_flag_adjusts_the_other_size() {
+        let sizes = |flag| Args::parse_from(["", flag]).workload().map(|w| (w.record_bytes, w.batch_bytes));
+        assert_eq!(sizes("--record-size=100"), Some((100, 16_384)));
+        assert_eq!(sizes("--record-size=64k"), Some((65_536, 65_536)));
+        assert_eq!(sizes("--batch-size=512"), Some((512, 512)));
+        assert_eq!(sizes("--batch-size=4k"), Some((1024, 4096)));
+        assert_eq!(sizes("--rate=100"), None);
+    }
+}

@@ -1,0 +1,104 @@
+//! Compares a run with an earlier one.
+
+use kseg_bench::{CONFIDENCE, Interval, Summary};
+
+use crate::model::{Candidate, Run};
+use crate::table::Table;
+use crate::units::{self, Unit};
+use crate::verdict::MIN_ROUNDS;
+
+/// Longer runs are thinned to this many rounds, because the estimate needs every pair.
+const MAX_SAMPLES: usize = 1000;
+
+pub(crate) fn compare(old: &Run, new: &Run) -> Table {
+    let mut table = Table::new(["candidate", "before", "now", "speed ratio [95 %]", "change"]);
+    let (a, b) = (&old.environment, &new.environment);
+    let differences = [
+        (old.method != new.method, "measuring method"),
+        (old.plan.slice != new.plan.slice, "slice length"),
+        (a.profile != b.profile, "build profile"),
+        (
+            (&a.cpu, a.cores, &a.kernel, &a.mount) != (&b.cpu, b.cores, &b.kernel, &b.mount),
+            "machine, kernel or disk",
+        ),
+    ];
+    for (_, what) in differences.iter().filter(|(differs, _)| *differs) {
+        table
+            .notes
+            .push(format!("Warning: the baseline used a different {what}, which can explain a change."));
+    }
+    for scenario in new.measured() {
+        let Some(before) = old.measured().find(|before| before.name == scenario.name) else {
+            table.notes.push(format!("{}: no figures in the baseline.", scenario.name));
+            continue;
+        };
+        let unit = scenario.unit;
+        if before.unit != unit
+            || (old.method == new.method && before.about != scenario.about)
+            || (unit == Unit::Arrivals && old.arrival_rate != new.arrival_rate)
+        {
+            table.notes.push(format!("{}: not compared, because the workload differs.", scenario.name));
+            continue;
+        }
+        table.group(scenario.title());
+        for now in scenario.candidates() {
+            let before = before.candidate(&now.label);
+            let ratio = before.and_then(|before| unpaired(&samples(before), &samples(now)));
+            let change = match ratio.map(|ratio| ratio.interval) {
+                None => "new",
+                Some(None) => "too few rounds",
+                Some(Some(interval)) if interval.low > 1.0 => "faster",
+                Some(Some(interval)) if interval.high < 1.0 => "slower",
+                Some(Some(_)) => "no clear change",
+            };
+            let before = unit.median(before.and_then(Candidate::figure));
+            table.row([
+                now.label.clone(),
+                before,
+                unit.median(now.figure()),
+                units::interval(ratio),
+                change.into(),
+            ]);
+        }
+    }
+    table.notes.push(
+        "Intervals cover noise within each run. If the bare loops changed too, suspect the machine.".into(),
+    );
+    table
+}
+
+fn samples(candidate: &Candidate) -> Vec<f64> {
+    candidate.speeds().step_by(candidate.speeds().len().div_ceil(MAX_SAMPLES).max(1)).collect()
+}
+
+/// Estimates `new / old` from independent samples: the Hodges-Lehmann estimate with the Mann-Whitney interval.
+fn unpaired(old: &[f64], new: &[f64]) -> Option<Summary> {
+    let mut ratios: Vec<f64> = new.iter().flat_map(|new| old.iter().map(move |old| new / old)).collect();
+    ratios.sort_by(f64::total_cmp);
+    let count = old.len().min(new.len());
+    let interval = (count >= MIN_ROUNDS).then(|| {
+        let (n, m) = (old.len() as f64, new.len() as f64);
+        // The normal approximation of the U statistic. Rounding down widens the interval.
+        let rank = (n * m / 2.0 - 1.96 * (n * m * (n + m + 1.0) / 12.0).sqrt()) as usize;
+        Interval { low: ratios[rank - 1], high: ratios[ratios.len() - rank], confidence: CONFIDENCE }
+    });
+    Some(Summary { count, median: Summary::of(&ratios)?.median, interval })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn equal_distributions_differ_in_at_most_five_percent_of_all_orderings() {
+        let (mut total, mut misses) = (0, 0);
+        for mask in (0_u32..1 << 14).filter(|mask| mask.count_ones() == 6) {
+            let side =
+                |bit| (0..14).filter(|i| mask >> i & 1 == bit).map(|i| f64::from(i + 1)).collect::<Vec<_>>();
+            let interval = unpaired(&side(0), &side(1)).unwrap().interval.unwrap();
+            total += 1;
+            misses += i32::from(interval.low > 1.0 || interval.high < 1.0);
+        }
+        assert!((total / 50..=total / 20).contains(&misses), "{misses} of {total}");
+    }
+}

@@ -1,0 +1,204 @@
+//! SVG charts. The background is transparent, and the colours suit light and dark pages.
+
+use kseg_bench::{Category, Summary};
+use plotters::coord::Shift;
+use plotters::prelude::*;
+use plotters::style::text_anchor::{HPos, Pos, VPos};
+
+use crate::Result;
+use crate::model::{Candidate, Run, Scenario};
+use crate::units::Unit;
+
+type Area<'a> = DrawingArea<SVGBackend<'a>, Shift>;
+
+const WIDTH: u32 = 400;
+const ROW_HEIGHT: u32 = 22;
+const TITLE_HEIGHT: u32 = 30;
+const LABEL_WIDTH: u32 = 160;
+const VALUE_WIDTH: u32 = 68;
+const LABEL_CHARS: usize = 26;
+const BARE_LOOP: &str = "bare loop";
+/// The colour of text and whiskers. `report.css` overrides it by value.
+const INK: RGBColor = RGBColor(0x73, 0x7C, 0x88);
+
+/// A named line with an optional value at each tick.
+pub(crate) type Series<'a> = (&'a str, Vec<Option<Summary>>);
+
+/// Returns the candidates to plot with their labels: the backends and the fastest bare loop.
+pub(crate) fn plotted(scenario: &Scenario) -> Vec<(&str, &Candidate)> {
+    if scenario.category() == Category::Other {
+        return scenario.candidates().iter().map(|c| (c.label.as_str(), c)).collect();
+    }
+    scenario
+        .backends()
+        .map(|c| (c.label.as_str(), c))
+        .chain(scenario.bare_loop().map(|c| (BARE_LOOP, c)))
+        .collect()
+}
+
+/// Draws one metric of a scenario as bars with intervals. Returns `None` if it was not measured.
+pub(crate) fn bars(
+    scenario: &Scenario,
+    metric: fn(&Candidate) -> Option<Summary>,
+    format: &dyn Fn(f64) -> String,
+) -> Result<Option<String>> {
+    let measured = scenario.candidates().iter().any(|candidate| metric(candidate).is_some());
+    measured
+        .then(|| svg((WIDTH, height(scenario)), |area| draw_bars(area, scenario, metric, format)))
+        .transpose()
+}
+
+/// Draws the sustained and durable workloads as one standalone image.
+pub(crate) fn throughput(run: &Run) -> Result<String> {
+    let mut scenarios: Vec<_> =
+        run.in_category(Category::Sustained).chain(run.in_category(Category::Durable)).collect();
+    if scenarios.is_empty() {
+        scenarios.extend(run.measured());
+    }
+    let columns: Vec<_> = scenarios.chunks(scenarios.len().div_ceil(2).max(1)).collect();
+    let panel = scenarios.iter().map(|scenario| height(scenario)).max().unwrap_or(0) + TITLE_HEIGHT + 12;
+    let bottom = panel * scenarios.len().div_ceil(2) as u32;
+    let pitch = WIDTH + 24;
+    svg((pitch * columns.len().max(1) as u32, bottom + ROW_HEIGHT), |area| {
+        for (x, column) in (0..).zip(&columns) {
+            for (y, scenario) in (0..).zip(*column) {
+                let cell = area.clone().shrink((x * pitch, y * panel), (WIDTH, panel - 12));
+                let (title, body) = cell.split_vertically(TITLE_HEIGHT);
+                let bold = ("sans-serif", 17, FontStyle::Bold).into_font().color(&INK);
+                title.draw_text(
+                    &format!("{} ({})", scenario.title(), scenario.unit.name()),
+                    &bold,
+                    (2, 8),
+                )?;
+                draw_bars(&body, scenario, Candidate::figure, &|value| scenario.unit.format(value))?;
+            }
+        }
+        Ok(area.draw_text(
+            "Medians with 95 % intervals. Each panel has its own scale.",
+            &font(HPos::Left),
+            (2, bottom as i32 + 8),
+        )?)
+    })
+}
+
+/// Draws lines over evenly spaced ticks, on a logarithmic value axis.
+pub(crate) fn lines(ticks: &[String], series: &[Series<'_>], unit: Unit) -> Result<Option<String>> {
+    const PLOT_HEIGHT: u32 = 220;
+    let log = |value: f64| value.clamp(1e-3, 1e15).log10();
+    let ranges = series.iter().flat_map(|(_, values)| values).flatten().map(bounds);
+    let range = ranges.reduce(|a, b| (a.0.min(b.0), a.1.max(b.1)));
+    let Some((low, high)) = range.filter(|(low, high)| ticks.len() > 1 && low <= high) else {
+        return Ok(None);
+    };
+    let image = svg((WIDTH, PLOT_HEIGHT + ROW_HEIGHT * series.len().div_ceil(2) as u32), |area| {
+        let (plot, legend) = area.split_vertically(PLOT_HEIGHT);
+        let mut chart = ChartBuilder::on(&plot)
+            .margin_top(8)
+            .margin_right(24)
+            .x_label_area_size(30)
+            .y_label_area_size(VALUE_WIDTH + 4)
+            .build_cartesian_2d(0..ticks.len() - 1, log(low) - 0.05..log(high) + 0.05)?;
+        chart
+            .configure_mesh()
+            .max_light_lines(0)
+            .bold_line_style(INK.mix(0.15))
+            .axis_style(INK.mix(0.4))
+            .label_style(font(HPos::Left))
+            .y_labels(6)
+            .x_label_formatter(&|&x| ticks.get(x).cloned().unwrap_or_default())
+            .y_label_formatter(&|&y| unit.format(10_f64.powf(y)))
+            .draw()?;
+        for (index, (name, values)) in (0..).zip(series) {
+            let style = colour(name).stroke_width(2);
+            let points = || values.iter().enumerate().filter_map(|(x, value)| Some((x, (*value)?)));
+            chart.draw_series(LineSeries::new(points().map(|(x, value)| (x, log(value.median))), style))?;
+            let whiskers = points().map(|(x, value)| (x, bounds(&value)));
+            chart.draw_series(
+                whiskers.map(|(x, (low, high))| PathElement::new([(x, log(low)), (x, log(high))], style)),
+            )?;
+            let (x, y) = (index % 2 * WIDTH as i32 / 2 + 4, index / 2 * ROW_HEIGHT as i32 + 10);
+            legend.draw(&Rectangle::new([(x, y - 3), (x + 16, y + 3)], style.filled()))?;
+            legend.draw_text(&shorten(name), &font(HPos::Left), (x + 22, y))?;
+        }
+        Ok(())
+    });
+    image.map(Some)
+}
+
+fn draw_bars(
+    area: &Area<'_>,
+    scenario: &Scenario,
+    metric: fn(&Candidate) -> Option<Summary>,
+    format: &dyn Fn(f64) -> String,
+) -> Result<()> {
+    let rows = plotted(scenario);
+    let max = rows.iter().filter_map(|(_, c)| metric(c)).map(|value| bounds(&value).1).fold(1.0, f64::max);
+    let mut chart = ChartBuilder::on(area)
+        .margin_left(LABEL_WIDTH)
+        .margin_right(VALUE_WIDTH)
+        .build_cartesian_2d(0.0..max, -(rows.len() as f64)..0.0)?;
+    for (index, (label, candidate)) in rows.iter().enumerate() {
+        let y = -(index as f64) - 0.5;
+        let middle = chart.backend_coord(&(0.0, y)).1 - area.get_base_pixel().1;
+        area.draw_text(&shorten(label), &font(HPos::Right), (LABEL_WIDTH as i32 - 8, middle))?;
+        let Some(value) = metric(candidate) else { continue };
+        area.draw_text(&format(value.median), &font(HPos::Right), (WIDTH as i32 - 1, middle))?;
+        let fill = colour(if candidate.reference.is_some() { label } else { BARE_LOOP }).filled();
+        chart.draw_series([Rectangle::new(
+            [(0.0, y + 0.34), (value.median.clamp(0.0, max), y - 0.34)],
+            fill,
+        )])?;
+        if let Some(interval) = value.interval {
+            let [low, high] = [interval.low, interval.high].map(|x| x.clamp(0.0, max));
+            let cap = |x| [(x, y - 0.16), (x, y + 0.16)];
+            chart.draw_series(
+                [cap(low), [(low, y), (high, y)], cap(high)].map(|path| PathElement::new(path, INK)),
+            )?;
+        }
+    }
+    Ok(())
+}
+
+fn svg(size: (u32, u32), draw: impl FnOnce(&Area<'_>) -> Result<()>) -> Result<String> {
+    let mut text = String::new();
+    let area = SVGBackend::with_string(&mut text, size).into_drawing_area();
+    draw(&area)?;
+    area.present()?;
+    drop(area);
+    Ok(text)
+}
+
+fn height(scenario: &Scenario) -> u32 {
+    plotted(scenario).len() as u32 * ROW_HEIGHT
+}
+
+fn bounds(value: &Summary) -> (f64, f64) {
+    value.interval.map_or((value.median, value.median), |interval| (interval.low, interval.high))
+}
+
+fn font(align: HPos) -> TextStyle<'static> {
+    ("sans-serif", 15).into_font().color(&INK).pos(Pos::new(align, VPos::Center))
+}
+
+/// Elides the middle of a long label, because backends tend to differ at either end.
+fn shorten(label: &str) -> String {
+    let chars: Vec<char> = label.chars().collect();
+    if chars.len() <= LABEL_CHARS {
+        return label.into();
+    }
+    let keep = LABEL_CHARS / 2 - 1;
+    chars[..keep].iter().chain(&['…']).chain(&chars[chars.len() - keep..]).collect()
+}
+
+/// Gives a backend the same hue in every chart, and a fainter shade if it has options.
+fn colour(label: &str) -> RGBAColor {
+    let hue = match label.split(',').next().unwrap_or(label) {
+        "std" => RGBColor(0x5B, 0xA3, 0xF5),
+        "uring" => RGBColor(0xF0, 0xA5, 0x3A),
+        "std+direct" => RGBColor(0x3F, 0xC2, 0x9A),
+        "uring+direct" => RGBColor(0xE5, 0x86, 0xB8),
+        BARE_LOOP => RGBColor(0xAA, 0xB2, 0xBD),
+        _ => RGBColor(0xA3, 0x93, 0xF0),
+    };
+    hue.mix(if label.contains(',') { 0.55 } else { 1.0 })
+}

@@ -1,0 +1,131 @@
+//! The HTML report: one offline file without scripts. `maud` escapes the text, and `plotters` the chart labels.
+
+use kseg_bench::{Category, Summary};
+use maud::{DOCTYPE, Markup, PreEscaped, html};
+
+use crate::model::{Axis, Candidate, Run, Scenario};
+use crate::table::{Row, Table};
+use crate::units::{self, Unit};
+use crate::verdict::{self, Verdict};
+use crate::{Result, charts, summary};
+
+pub(crate) fn render(run: &Run, changes: Option<&Table>) -> Result<String> {
+    let machine = &run.environment;
+    let recommendations = verdict::recommendations(run);
+    let page = html! {
+        (DOCTYPE)
+        html lang="en" {
+            head {
+                meta charset="utf-8";
+                meta name="viewport" content="width=device-width, initial-scale=1";
+                title { "kseg-bench: I/O backend comparison" }
+                style { (PreEscaped(include_str!("report.css"))) }
+            }
+            body { main {
+                h1 { "I/O backend comparison" }
+                p.muted { "kseg-bench · " (machine.cores) " cores · " (machine.kernel) " · " (machine.mount.kind) }
+                @for warning in summary::warnings(run) { p.warning { (warning) } }
+                @for scenario in &run.scenarios {
+                    @if let Some(reason) = &scenario.failed { p.warning { (scenario.name) " failed: " (reason) } }
+                    @if let Some(reason) = &scenario.skipped { p.muted { (scenario.name) " was skipped: " (reason) } }
+                }
+                @if !recommendations.is_empty() {
+                    h2 { "Recommendation" }
+                    p.muted { "The simplest backend that no other beats. Brackets and whiskers show 95 % intervals." }
+                    div.grid { @for advice in &recommendations {
+                        div.card {
+                            h3 { (advice.workload) }
+                            code.choice { (advice.backend) }
+                            @for line in &advice.evidence { p.muted { (line) } }
+                        }
+                    } }
+                }
+                @for overview in summary::overview(run, usize::MAX) { h2 { "Summary" } div.card { (table(&overview)) } }
+                @if let Some(changes) = changes { h2 { "Changes since the baseline" } div.card { (table(changes)) } }
+                @for (category, heading) in summary::GROUPS.into_iter().chain([(Category::Other, "Other scenarios")]) {
+                    @if run.in_category(category).next().is_some() { h2 { (heading) } }
+                    @for scenario in run.in_category(category) { (section(run, scenario)?) }
+                }
+                (sweep(run, Axis::BatchKib, "Sustained throughput by batch size (KiB)")?)
+                (sweep(run, Axis::Producers, "Durable appends by number of producers")?)
+                h2 { "Environment" }
+                dl.card {
+                    dt { "Directory" } dd { (machine.dir) }
+                    @for (name, value) in summary::setup(run, run.arguments.as_deref()) { dt { (name) } dd { (value) } }
+                }
+            } }
+        }
+    };
+    Ok(page.into_string())
+}
+
+fn section(run: &Run, scenario: &Scenario) -> Result<Markup> {
+    let unit = scenario.unit;
+    let caption = match unit {
+        Unit::Arrivals => "p99 latency, lower is better".into(),
+        _ => format!("Throughput in {}, higher is better", unit.name()),
+    };
+    let pooled = |c: &Candidate| c.percentiles().iter().map(|&(_, us)| Summary::of(&[us])).collect();
+    let latencies: Vec<_> =
+        charts::plotted(scenario).into_iter().map(|(label, c)| (label, pooled(c))).collect();
+    let percentiles = charts::lines(&summary::percentile_names(scenario), &latencies, Unit::Arrivals)?;
+    Ok(html! { section.card {
+        h3 {
+            (scenario.title()) " "
+            @match Verdict::of(run, scenario) {
+                Verdict::Winner(name) => span.badge.best { "winner: " (name) },
+                other => span.badge { (other.text()) },
+            }
+        }
+        p.muted { code { (scenario.name) } " · " (scenario.about) }
+        div.grid {
+            (figure(&caption, charts::bars(scenario, Candidate::figure, &|value| unit.format(value))?))
+            (figure("Latency percentiles over all rounds, log scale", percentiles))
+            (figure("CPU seconds per GiB, lower is better", charts::bars(scenario, Candidate::cpu, &units::digits)?))
+            (figure("Page-cache growth per byte written", charts::bars(scenario, Candidate::page_cache, &units::digits)?))
+        }
+        details { summary { "All figures" } (table(&summary::details(scenario))) }
+    } })
+}
+
+fn sweep(run: &Run, axis: Axis, title: &str) -> Result<Markup> {
+    let (ticks, points): (Vec<_>, Vec<_>) = run
+        .measured()
+        .filter_map(|point| Some((point.sweep.filter(|sweep| sweep.axis == axis)?.value.to_string(), point)))
+        .unzip();
+    let Some(first) = points.first() else { return Ok(html! {}) };
+    let value = |point, label| charts::plotted(point).iter().find(|(name, _)| *name == label)?.1.figure();
+    let series: Vec<_> = charts::plotted(first)
+        .into_iter()
+        .map(|(label, _)| (label, points.iter().map(|point| value(point, label)).collect()))
+        .collect();
+    Ok(html! {
+        h2 { (title) }
+        section.card {
+            (figure(&format!("Throughput in {}, log scale", first.unit.name()), charts::lines(&ticks, &series, first.unit)?))
+            details {
+                summary { "All figures" }
+                @for point in &points { p { (point.about) } (table(&summary::details(point))) }
+            }
+        }
+    })
+}
+
+fn figure(caption: &str, svg: Option<String>) -> Markup {
+    html! { @if let Some(svg) = svg { figure { figcaption { (caption) } (PreEscaped(svg)) } } }
+}
+
+fn table(table: &Table) -> Markup {
+    html! {
+        div.scroll tabindex="0" { table {
+            thead { tr { @for name in &table.header { th scope="col" { (name) } } } }
+            tbody { @for row in &table.rows { tr {
+                @match row {
+                    Row::Group(title) => th colspan=(table.header.len()) { (title) },
+                    Row::Cells(cells) => { @for cell in cells { td.best[cell.ends_with(summary::UNBEATEN)] { (cell) } } },
+                }
+            } } }
+        } }
+        @for note in &table.notes { p.muted { (note) } }
+    }
+}

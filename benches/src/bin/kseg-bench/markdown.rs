@@ -1,0 +1,77 @@
+//! `figures.md`: every figure of a run once, without the machine's paths.
+
+use crate::args::PATH_FLAGS;
+use crate::model::Run;
+use crate::summary;
+use crate::table::Row;
+use crate::verdict::{self, Verdict};
+
+pub(crate) fn render(run: &Run) -> String {
+    let mut arguments = run.arguments.clone();
+    let paths = arguments.as_deref_mut().map(take_paths).unwrap_or_default();
+    let mut text = String::from(
+        "# Benchmark figures\n\nGenerated from one run by `kseg-bench --render report.json`.\n\n",
+    );
+    for (name, value) in summary::setup(run, arguments.as_deref()) {
+        text += &format!("- **{name}:** {}\n", escape(&value));
+    }
+    for warning in summary::warnings(run) {
+        text += &format!("\n> {warning}\n");
+    }
+    for (index, advice) in verdict::recommendations(run).iter().enumerate() {
+        if index == 0 {
+            text += "\n## Recommendation\n\nThe simplest backend that no other beats.\n\n";
+        }
+        text += &format!("- {}: **{}**\n", escape(advice.workload), escape(advice.backend));
+        text.extend(advice.evidence.iter().map(|line| format!("  - {}\n", escape(line))));
+    }
+    for scenario in run.measured() {
+        let about = paths.iter().fold(scenario.about.clone(), |about, path| about.replace(path, "PATH"));
+        text += &format!("\n## {}\n\n{}\n\n", escape(&scenario.name), escape(&about));
+        let table = summary::details(scenario);
+        text += &format!("{}{}|\n", row(&table.header), "|---".repeat(table.header.len()));
+        text.extend(table.rows.iter().map(|line| match line {
+            Row::Group(title) => row(std::slice::from_ref(title)),
+            Row::Cells(cells) => row(cells),
+        }));
+        match Verdict::of(run, scenario) {
+            Verdict::Winner(name) => text += &format!("\nWinner: **{}**.\n", escape(name)),
+            Verdict::Tie => text += "\nTie: no backend beats all others.\n",
+            Verdict::Unranked => {}
+        }
+    }
+    // The reasons are omitted because they contain paths.
+    for scenario in run.scenarios.iter().filter(|scenario| scenario.candidates().is_empty()) {
+        let status = if scenario.failed.is_some() { "Failed" } else { "Skipped" };
+        text += &format!("\n## {}\n\n{status} in this run.\n", escape(&scenario.name));
+    }
+    text
+}
+
+/// Replaces the paths in a command line with `PATH`. Returns those that name a directory, longest first.
+fn take_paths(arguments: &mut [String]) -> Vec<String> {
+    let mut paths = Vec::new();
+    let mut is_path = false;
+    for word in arguments {
+        if is_path {
+            paths.push(std::mem::replace(word, "PATH".into()));
+        } else if let Some((flag, path)) = word.split_once('=').filter(|(flag, _)| PATH_FLAGS.contains(flag))
+        {
+            paths.push(path.into());
+            *word = format!("{flag}=PATH");
+        }
+        is_path = PATH_FLAGS.contains(&word.as_str());
+    }
+    paths.retain(|path| path.len() > 1 && path.contains('/'));
+    paths.sort_by_key(|path| std::cmp::Reverse(path.len()));
+    paths
+}
+
+fn row(cells: &[String]) -> String {
+    format!("| {} |\n", cells.iter().map(|cell| escape(cell)).collect::<Vec<_>>().join(" | "))
+}
+
+fn escape(text: &str) -> String {
+    let escaped = text.chars().flat_map(|c| "\\`*_|".contains(c).then_some('\\').into_iter().chain([c]));
+    escaped.collect::<String>().replace('&', "&amp;").replace('<', "&lt;").replace("](", "]\\(")
+}

@@ -1,0 +1,85 @@
+//! Runs the selected scenarios and records the results.
+
+use std::process::ExitCode;
+use std::sync::Arc;
+
+use kseg_bench::{Bench, Environment, Report, RowResult, Scale};
+use serde_json::json;
+
+use crate::args::{Args, default_dir};
+use crate::model::{METHOD, Run};
+use crate::progress::Progress;
+use crate::signals::Stop;
+use crate::{Result, preflight, selection, terminal};
+
+/// Returns the results and the exit status. The data files are removed on return.
+pub(crate) fn run(args: &Args) -> Result<(Run, ExitCode)> {
+    let stop = Stop::listen()?;
+    preflight::raise_open_files();
+    let plan = args.plan()?;
+    let (scenarios, sweeps): (Vec<_>, Vec<_>) = selection::scenarios(args)?.into_iter().unzip();
+    let dir = args.dir.clone().unwrap_or_else(default_dir);
+    let environment = Environment::of(&dir)?;
+    let backends = preflight::backends(args.backends.as_deref(), &dir)?;
+    let scale = if args.tiny { Scale::TINY } else { Scale::FULL };
+    let mut bench = Bench::new(backends.plain, &dir, scale, environment.memory_available())?
+        .with_durable_backends(backends.durable)
+        .stopping(Arc::clone(&stop.requested));
+    if let Some(rate) = args.rate {
+        bench = bench.arriving(rate)?;
+    }
+    preflight::check_space(&dir, bench.disk_bytes(&scenarios), environment.mount.free)?;
+
+    terminal::print(&format!("{environment}\n"))?;
+    for line in &backends.unavailable {
+        terminal::print(&format!("unavailable {line}\n"))?;
+    }
+    if let [only] = &scenarios[..] {
+        terminal::print(&format!("workload    {}\n", only.about))?;
+    }
+    let count = scenarios.len();
+    terminal::print(&format!(
+        "scenarios   {count}, with {} rounds of {:?} per candidate\n\n",
+        plan.rounds, plan.slice
+    ))?;
+
+    let mut progress = Progress::new(count)?;
+    let mut report = Report { environment, plan, tiny: args.tiny, scenarios: Vec::new() };
+    let mut rows = Vec::new();
+    for (scenario, sweep) in scenarios.iter().zip(sweeps) {
+        let (row, details) =
+            bench.run_detailed(scenario, plan, &mut |done| progress.update(scenario.title(), done));
+        let mut json = serde_json::to_value(&row)?;
+        json["title"] = json!(scenario.title());
+        json["category"] = json!(scenario.category());
+        json["sweep"] = json!(sweep);
+        if matches!(row.result, RowResult::Measured(_)) {
+            for (index, details) in details.iter().enumerate() {
+                json["measured"]["entrants"][index]["details"] = json!(details);
+            }
+        }
+        rows.push(json);
+        let printed = progress.finish_scenario(&row);
+        report.scenarios.push(row);
+        if printed.is_err() || stop.signal().is_some() {
+            break;
+        }
+    }
+
+    let arguments: Vec<_> =
+        std::env::args_os().skip(1).map(|word| word.to_string_lossy().into_owned()).collect();
+    let mut json = serde_json::to_value(&report)?;
+    json["interrupted"] = json!(stop.signal().is_some() || rows.len() < count);
+    json["scenarios"] = rows.into();
+    json["method"] = json!(METHOD);
+    json["arguments"] = json!(arguments);
+    json["arrival_rate"] = json!(args.rate);
+    json["unavailable"] = json!(backends.unavailable);
+    json["sync_is_noop"] = json!(report.environment.sync_is_noop());
+    let code = match stop.signal() {
+        Some(signal) => ExitCode::from(128_u8.saturating_add(signal)),
+        None if report.succeeded() => ExitCode::SUCCESS,
+        None => ExitCode::FAILURE,
+    };
+    Ok((Run::from_json(json)?, code))
+}

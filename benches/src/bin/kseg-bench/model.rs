@@ -1,0 +1,263 @@
+//! A run as stored in `report.json`. Every report is built from this form, so live and saved runs render alike.
+
+use std::collections::HashMap;
+use std::fs::File;
+use std::io::BufReader;
+use std::path::Path;
+
+use encoding_rs_io::DecodeReaderBytesBuilder;
+use kseg_bench::{Category, Summary};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use crate::Result;
+use crate::units::Unit;
+
+/// The version of the measuring method. Increase it when figures stop being comparable with earlier ones.
+pub(crate) const METHOD: u32 = 2;
+
+#[derive(Deserialize)]
+pub(crate) struct Run {
+    pub(crate) environment: Machine,
+    pub(crate) plan: Plan,
+    pub(crate) tiny: bool,
+    pub(crate) scenarios: Vec<Scenario>,
+    pub(crate) method: Option<u32>,
+    pub(crate) arguments: Option<Vec<String>>,
+    pub(crate) arrival_rate: Option<f64>,
+    #[serde(default)]
+    pub(crate) unavailable: Vec<String>,
+    #[serde(default)]
+    pub(crate) interrupted: bool,
+    #[serde(default)]
+    pub(crate) sync_is_noop: bool,
+    /// The complete document, including fields that no report displays.
+    #[serde(skip)]
+    pub(crate) json: Value,
+}
+
+#[derive(Deserialize)]
+pub(crate) struct Machine {
+    pub(crate) cpu: Option<String>,
+    pub(crate) cores: usize,
+    pub(crate) memory: Option<Memory>,
+    pub(crate) load: Option<f64>,
+    pub(crate) kernel: String,
+    pub(crate) dir: String,
+    pub(crate) mount: Mount,
+    pub(crate) sync_us: Option<Summary>,
+    pub(crate) rustc: Option<String>,
+    pub(crate) commit: Option<String>,
+    pub(crate) profile: String,
+}
+
+#[derive(Deserialize)]
+pub(crate) struct Memory {
+    pub(crate) total: u64,
+}
+
+#[derive(Deserialize, PartialEq)]
+pub(crate) struct Mount {
+    pub(crate) kind: String,
+    pub(crate) source: Option<String>,
+    pub(crate) cache: Option<String>,
+}
+
+#[derive(Deserialize)]
+pub(crate) struct Plan {
+    pub(crate) rounds: usize,
+    pub(crate) slice: f64,
+}
+
+#[derive(Deserialize)]
+pub(crate) struct Scenario {
+    #[serde(rename = "scenario")]
+    pub(crate) name: String,
+    pub(crate) about: String,
+    pub(crate) unit: Unit,
+    title: Option<String>,
+    category: Option<Category>,
+    pub(crate) sweep: Option<Sweep>,
+    measured: Option<Outcome>,
+    pub(crate) failed: Option<String>,
+    pub(crate) skipped: Option<String>,
+}
+
+/// One point of a parameter sweep.
+#[derive(Clone, Copy, Deserialize, Serialize)]
+pub(crate) struct Sweep {
+    pub(crate) axis: Axis,
+    pub(crate) value: usize,
+}
+
+#[derive(Clone, Copy, PartialEq, Deserialize, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Axis {
+    BatchKib,
+    Producers,
+}
+
+#[derive(Deserialize)]
+struct Outcome {
+    entrants: Vec<Candidate>,
+}
+
+/// A backend or, without a reference, a bare loop.
+#[derive(Deserialize)]
+pub(crate) struct Candidate {
+    pub(crate) name: String,
+    /// The name, numbered if it repeats within the scenario.
+    #[serde(skip)]
+    pub(crate) label: String,
+    pub(crate) reference: Option<String>,
+    pub(crate) goal: Option<f64>,
+    pub(crate) ratio: Option<Summary>,
+    details: Option<Details>,
+    slices: Vec<Slice>,
+}
+
+#[derive(Deserialize)]
+struct Details {
+    cpu_seconds_per_gib: Option<Summary>,
+    page_cache_growth: Option<Summary>,
+    latency_percentiles_us: Vec<(f64, f64)>,
+}
+
+#[derive(Deserialize)]
+struct Slice {
+    units: u64,
+    seconds: f64,
+    latency: Option<Latency>,
+}
+
+#[derive(Clone, Copy, Deserialize)]
+struct Latency {
+    p99_us: f64,
+}
+
+impl Slice {
+    fn figure(&self) -> f64 {
+        self.latency.map_or(self.units as f64 / self.seconds, |latency| latency.p99_us)
+    }
+
+    /// Matches [`kseg_bench::Slice::speed`].
+    fn speed(&self) -> f64 {
+        if self.latency.is_some() { self.figure().recip() } else { self.figure() }
+    }
+}
+
+impl Run {
+    pub(crate) fn load(path: &Path) -> Result<Run> {
+        let read = || -> Result<Run> {
+            let text = DecodeReaderBytesBuilder::new().strip_bom(true).build(File::open(path)?);
+            let run = Run::from_json(serde_json::from_reader(BufReader::new(text))?)?;
+            for scenario in &run.scenarios {
+                let invalid = |c: &&Candidate| c.speeds().any(|speed| !speed.is_finite() || speed < 0.0);
+                if let Some(candidate) = scenario.candidates().iter().find(invalid) {
+                    return Err(format!(
+                        "{}, {}: slice times must be positive",
+                        scenario.name, candidate.name
+                    )
+                    .into());
+                }
+            }
+            Ok(run)
+        };
+        read().map_err(|error| {
+            format!("cannot read {} as a kseg-bench JSON report: {error}", path.display()).into()
+        })
+    }
+
+    pub(crate) fn from_json(json: Value) -> Result<Run> {
+        let mut printable = json.clone();
+        replace_controls(&mut printable);
+        let mut run = Run { json, ..serde_path_to_error::deserialize(printable)? };
+        for outcome in run.scenarios.iter_mut().filter_map(|scenario| scenario.measured.as_mut()) {
+            let mut seen = HashMap::new();
+            for Candidate { name, label, .. } in &mut outcome.entrants {
+                let count = *seen.entry(name.clone()).and_modify(|count| *count += 1).or_insert(1);
+                *label = if count == 1 { name.clone() } else { format!("{name} #{count}") };
+            }
+        }
+        Ok(run)
+    }
+
+    /// Returns the scenarios that have figures to show. A `--tiny` run has none.
+    pub(crate) fn measured(&self) -> impl Iterator<Item = &Scenario> {
+        self.scenarios.iter().filter(|scenario| !self.tiny && !scenario.candidates().is_empty())
+    }
+
+    /// Returns the measured scenarios of a category, without sweeps.
+    pub(crate) fn in_category(&self, category: Category) -> impl Iterator<Item = &Scenario> {
+        self.measured().filter(move |scenario| scenario.category() == category && scenario.sweep.is_none())
+    }
+}
+
+impl Scenario {
+    pub(crate) fn title(&self) -> &str {
+        self.title.as_deref().unwrap_or(&self.name)
+    }
+
+    pub(crate) fn category(&self) -> Category {
+        self.category.unwrap_or(Category::Other)
+    }
+
+    pub(crate) fn candidates(&self) -> &[Candidate] {
+        self.measured.as_ref().map_or(&[], |outcome| &outcome.entrants)
+    }
+
+    pub(crate) fn candidate(&self, label: &str) -> Option<&Candidate> {
+        self.candidates().iter().find(|candidate| candidate.label == label)
+    }
+
+    pub(crate) fn backends(&self) -> impl Iterator<Item = &Candidate> {
+        self.candidates().iter().filter(|candidate| candidate.reference.is_some())
+    }
+
+    pub(crate) fn file_backends(&self) -> impl Iterator<Item = &Candidate> {
+        self.backends().filter(|candidate| candidate.name != "memory")
+    }
+
+    /// Returns the fastest bare loop. The reference of `memory` counts only if no file backend ran.
+    pub(crate) fn bare_loop(&self) -> Option<&Candidate> {
+        let memory = self.candidate("memory").filter(|_| self.file_backends().next().is_some());
+        let excluded = memory.and_then(|memory| memory.reference.as_ref());
+        let speed = |c: &Candidate| Summary::of(&c.speeds().collect::<Vec<_>>()).map_or(0.0, |s| s.median);
+        let loops = self.candidates().iter().filter(|c| c.reference.is_none() && Some(&c.name) != excluded);
+        loops.max_by(|a, b| speed(a).total_cmp(&speed(b)))
+    }
+}
+
+impl Candidate {
+    /// Returns the speed in each round. Higher is better.
+    pub(crate) fn speeds(&self) -> impl ExactSizeIterator<Item = f64> {
+        self.slices.iter().map(Slice::speed)
+    }
+
+    /// Returns units per second or, at a fixed arrival rate, the p99 latency in microseconds.
+    pub(crate) fn figure(&self) -> Option<Summary> {
+        Summary::of(&self.slices.iter().map(Slice::figure).collect::<Vec<_>>())
+    }
+
+    pub(crate) fn cpu(&self) -> Option<Summary> {
+        self.details.as_ref()?.cpu_seconds_per_gib
+    }
+
+    pub(crate) fn page_cache(&self) -> Option<Summary> {
+        self.details.as_ref()?.page_cache_growth
+    }
+
+    pub(crate) fn percentiles(&self) -> &[(f64, f64)] {
+        self.details.as_ref().map_or(&[], |details| &details.latency_percentiles_us)
+    }
+}
+
+/// Replaces control characters, which would corrupt tables, terminals and SVG.
+fn replace_controls(value: &mut Value) {
+    match value {
+        Value::String(text) => *text = text.replace(char::is_control, "\u{fffd}"),
+        Value::Array(items) => items.iter_mut().for_each(replace_controls),
+        Value::Object(fields) => fields.values_mut().for_each(replace_controls),
+        _ => {}
+    }
+}

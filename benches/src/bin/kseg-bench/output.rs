@@ -1,0 +1,110 @@
+//! Checks the report destinations before a run and writes them afterwards.
+
+use std::fs::{self, OpenOptions, Permissions};
+use std::io::{self, Write as _};
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+
+use serde_json::{Value, json};
+
+use crate::args::{Args, default_dir};
+use crate::model::Run;
+use crate::table::Table;
+use crate::verdict::{self, Verdict};
+use crate::{Result, charts, csv_report, html, markdown, terminal};
+
+/// A file name and the function that renders it from a run and its changes since the baseline.
+type Format = (&'static str, fn(&Run, Option<&Table>) -> Result<String>);
+
+const JSON: Format = ("report.json", |run, _| to_json(run));
+const CSV: Format = ("report.csv", |run, _| csv_report::render(run));
+const HTML: Format = ("report.html", html::render);
+const FIGURES: Format = ("figures.md", |run, _| Ok(markdown::render(run)));
+const CHART: Format = ("throughput.svg", |run, _| charts::throughput(run));
+
+pub(crate) struct Output {
+    dir: PathBuf,
+    formats: &'static [Format],
+    json: Option<PathBuf>,
+}
+
+impl Output {
+    /// Verifies that every destination is writable, without changing any.
+    pub(crate) fn check(args: &Args) -> Result<Output> {
+        let dir = args.out.clone().unwrap_or_else(default_dir);
+        let mut formats: &[Format] =
+            if args.render.is_some() { &[CSV, HTML, FIGURES, CHART] } else { &[JSON, CSV, HTML] };
+        if let Some(path) = &args.json {
+            check_file(path).map_err(failed(path))?;
+        }
+        match check_dir(&dir, formats) {
+            // Measuring another disk from a read-only working directory is valid.
+            Err(error) if args.out.is_none() && args.dir.is_some() => {
+                terminal::log(&format!("kseg-bench: {error}; use --out to get the report files"));
+                formats = &[];
+            }
+            result => result?,
+        }
+        Ok(Output { dir, formats, json: args.json.clone() })
+    }
+
+    /// Writes the reports and returns their paths. If no scenario finished, only `--json` is written.
+    pub(crate) fn write(&self, run: &Run, changes: Option<&Table>) -> Result<Vec<PathBuf>> {
+        let mut written = Vec::new();
+        if let Some(path) = &self.json {
+            // Written in place, because it may be a pipe or a device.
+            fs::write(path, to_json(run)?).map_err(failed(path))?;
+            written.push(path.clone());
+        }
+        if run.scenarios.iter().any(|scenario| !scenario.candidates().is_empty()) {
+            for (name, render) in self.formats {
+                let path = self.dir.join(name);
+                self.replace(&path, &render(run, changes)?).map_err(failed(&path))?;
+                written.push(path);
+            }
+        }
+        Ok(written)
+    }
+
+    /// Replaces a file atomically, so a full disk leaves the earlier report intact.
+    fn replace(&self, path: &Path, text: &str) -> io::Result<()> {
+        fs::create_dir_all(&self.dir)?;
+        let mut file =
+            tempfile::Builder::new().permissions(Permissions::from_mode(0o666)).tempfile_in(&self.dir)?;
+        file.write_all(text.as_bytes())?;
+        file.persist(path)?;
+        Ok(())
+    }
+}
+
+fn check_dir(dir: &Path, formats: &[Format]) -> Result<()> {
+    let existing = dir.ancestors().find(|path| path.symlink_metadata().is_ok()).unwrap_or(Path::new("."));
+    tempfile::tempfile_in(existing).map_err(failed(dir))?;
+    for path in formats.iter().map(|(name, _)| dir.join(name)).filter(|path| path.exists()) {
+        check_file(&path).map_err(failed(&path))?;
+    }
+    Ok(())
+}
+
+fn check_file(path: &Path) -> io::Result<()> {
+    if path.symlink_metadata().is_err() {
+        fs::File::create_new(path)?;
+        fs::remove_file(path)?;
+    } else if path.is_file() || path.is_dir() {
+        OpenOptions::new().write(true).open(path)?;
+    }
+    Ok(())
+}
+
+fn failed(path: &Path) -> impl FnOnce(io::Error) -> String {
+    move |error| format!("cannot write to {}: {error}", path.display())
+}
+
+fn to_json(run: &Run) -> Result<String> {
+    let mut json = run.json.as_object().ok_or("the report is not a JSON object")?.clone();
+    let verdicts: Value =
+        run.scenarios.iter().map(|s| (s.name.clone(), json!(Verdict::of(run, s)))).collect();
+    json.insert("verdicts".into(), verdicts);
+    json.insert("recommendations".into(), json!(verdict::recommendations(run)));
+    Ok(serde_json::to_string_pretty(&json)? + "\n")
+}

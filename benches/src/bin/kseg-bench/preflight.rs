@@ -1,0 +1,77 @@
+//! Checks of the machine before measuring: usable backends, disk space and open files.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use indicatif::HumanBytes;
+use kseg_io_backends::{Backend, BackendSpec};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+
+use crate::Result;
+
+const PROBED: &str = "std,uring,std+direct,uring+direct";
+/// The option that is also tried with each probed backend in durable workloads.
+pub(crate) const ZEROED: &str = "zeroed=1m";
+
+#[derive(Default)]
+pub(crate) struct Backends {
+    pub(crate) plain: Vec<Arc<dyn Backend>>,
+    pub(crate) durable: Vec<Arc<dyn Backend>>,
+    /// One line for each unusable backend, with the reason and the remedy.
+    pub(crate) unavailable: Vec<String>,
+}
+
+/// Opens the requested backends, or probes the default ones.
+pub(crate) fn backends(requested: Option<&str>, dir: &Path) -> Result<Backends> {
+    let mut backends = Backends::default();
+    for spec in BackendSpec::parse_list(requested.unwrap_or(PROBED))? {
+        match spec.open_in(dir) {
+            Ok(opened) if opened.got != spec => {
+                return Err(format!("{spec} selects {} here: name that one in --backends", opened.got).into());
+            }
+            Ok(opened) => {
+                backends.plain.push(opened.backend);
+                if requested.is_none() {
+                    backends
+                        .durable
+                        .push(format!("{spec},{ZEROED}").parse::<BackendSpec>()?.open_in(dir)?.backend);
+                }
+            }
+            Err(error) => match error.unavailable() {
+                Some(reason) if requested.is_none() => backends.unavailable.push(format!("{spec}: {reason}")),
+                _ => return Err(error.into()),
+            },
+        }
+    }
+    Ok(backends)
+}
+
+pub(crate) fn check_space(dir: &Path, needed: u64, free: u64) -> Result<()> {
+    if needed <= free {
+        return Ok(());
+    }
+    let (dir, needed, free) = (dir.display(), HumanBytes(needed), HumanBytes(free));
+    Err(format!(
+        "not enough disk space in {dir}: the run needs {needed} and {free} is free; free some or use --dir"
+    )
+    .into())
+}
+
+/// Raises the soft limit on open files, which workloads with many partitions exceed.
+pub(crate) fn raise_open_files() {
+    let limit = getrlimit(Resource::Nofile);
+    // If this fails, a scenario that reaches the limit reports it.
+    let _ = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit });
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_full_disk_is_reported_with_both_sizes() {
+        assert!(check_space(Path::new("data"), 5, 5).is_ok());
+        let error = check_space(Path::new("data"), 1 << 30, 1 << 20).unwrap_err().to_string();
+        assert!(error.contains("in data: the run needs 1.00 GiB and 1.00 MiB is free"), "{error}");
+    }
+}

@@ -1,0 +1,54 @@
+//! Progress and remaining time: a bar on a terminal, and one line per scenario on standard output.
+
+use std::io;
+
+use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
+use kseg_bench::{Row, RowResult};
+
+use crate::{Result, terminal};
+
+/// Bar positions per scenario.
+const STEPS: f64 = 1000.0;
+
+pub(crate) struct Progress {
+    bar: ProgressBar,
+    total: usize,
+    finished: usize,
+}
+
+impl Progress {
+    pub(crate) fn new(total: usize) -> Result<Progress> {
+        let bar = ProgressBar::new((total as f64 * STEPS) as u64)
+            .with_style(ProgressStyle::with_template("{bar:24} {percent:>3}% {wide_msg}")?)
+            .with_finish(ProgressFinish::AndClear);
+        Ok(Progress { bar, total, finished: 0 })
+    }
+
+    /// Redraws the bar. There is no ticker thread, because its CPU time would be measured.
+    pub(crate) fn update(&self, title: &str, fraction: f64) {
+        let done = self.finished as f64 + fraction;
+        self.bar.set_position((done * STEPS) as u64);
+        self.bar.set_message(format!("{title}{}", self.remaining(done)));
+    }
+
+    pub(crate) fn finish_scenario(&mut self, row: &Row) -> io::Result<()> {
+        self.finished += 1;
+        let status = match &row.result {
+            RowResult::Measured(outcome) => {
+                format!("results equal, hash {:08x}{}", outcome.hash, self.remaining(self.finished as f64))
+            }
+            RowResult::Failed(reason) => format!("FAILED: {reason}"),
+            RowResult::Skipped(reason) => format!("skipped: {reason}"),
+        };
+        self.bar.suspend(|| terminal::print(&format!("{:32} {status}\n", row.scenario)))
+    }
+
+    fn remaining(&self, done: f64) -> String {
+        let seconds = self.bar.elapsed().as_secs_f64() * (self.total as f64 / done - 1.0);
+        if seconds.is_finite() && seconds >= 1.0 {
+            format!(" (about {seconds:.0} s left)")
+        } else {
+            String::new()
+        }
+    }
+}

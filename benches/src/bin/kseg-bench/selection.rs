@@ -1,0 +1,37 @@
+//! Selects the scenarios of a run.
+
+use kseg_bench::{Scenario, SyncPolicy, Workload, named};
+
+use crate::Result;
+use crate::args::Args;
+use crate::model::{Axis, Sweep};
+
+const SWEEP_BATCH_KIB: [usize; 5] = [1, 4, 16, 64, 256];
+const SWEEP_PRODUCERS: [usize; 4] = [1, 4, 16, 64];
+
+/// Returns the scenarios in order, each with its position in a sweep if it is part of one.
+pub(crate) fn scenarios(args: &Args) -> Result<Vec<(Scenario, Option<Sweep>)>> {
+    if let Some(workload) = args.workload() {
+        let name = if workload.replay.is_some() { "replay" } else { "custom" };
+        return Ok(vec![(workload.scenario(name)?, None)]);
+    }
+    let list = args.scenarios.as_deref().unwrap_or(if args.full { "default,all" } else { "default" });
+    let mut scenarios: Vec<_> = named(list)?.into_iter().map(|scenario| (scenario, None)).collect();
+    if args.full && args.scenarios.is_none() {
+        for value in SWEEP_BATCH_KIB {
+            let mut workload = Workload::default();
+            workload.batch_bytes = value << 10;
+            let scenario = workload.scenario(&format!("sweep-batch-{value}k"))?;
+            scenarios.push((scenario, Some(Sweep { axis: Axis::BatchKib, value })));
+        }
+        for value in SWEEP_PRODUCERS {
+            let mut workload = Workload::default();
+            workload.batch_bytes = 4 << 10;
+            workload.producers = value;
+            workload.sync = SyncPolicy::EveryAppend;
+            let scenario = workload.scenario(&format!("sweep-producers-{value}"))?;
+            scenarios.push((scenario, Some(Sweep { axis: Axis::Producers, value })));
+        }
+    }
+    Ok(scenarios)
+}

@@ -1,0 +1,97 @@
+//! Terminal output.
+
+use std::io::{self, Write as _};
+
+use kseg_bench::Category;
+use textwrap::core::display_width;
+
+use crate::model::Run;
+use crate::table::{Row, Table};
+use crate::{summary, verdict};
+
+const WIDTH: usize = 100;
+const GAP: &str = "  ";
+const BACKENDS_PER_TABLE: usize = 4;
+
+/// Writes to standard output and flushes it.
+pub(crate) fn print(text: &str) -> io::Result<()> {
+    let mut out = io::stdout().lock();
+    out.write_all(printable(text).as_bytes())?;
+    out.flush()
+}
+
+/// Writes a line to standard error.
+pub(crate) fn log(line: &str) {
+    // There is nowhere left to report a failure.
+    let _ = writeln!(io::stderr(), "{}", printable(line));
+}
+
+fn printable(text: &str) -> String {
+    text.replace(|c: char| c.is_control() && c != '\n', "\u{fffd}")
+}
+
+/// Returns the results, ending with the overview table and the recommendation.
+pub(crate) fn results(run: &Run, changes: Option<&Table>, targets: bool) -> String {
+    let mut sections = Vec::new();
+    for scenario in run.in_category(Category::Other) {
+        sections.push(line(&scenario.name) + &layout(&summary::details(scenario)));
+    }
+    if targets {
+        sections.push(line("Development targets") + &layout(&summary::targets(run)));
+    }
+    sections.extend(changes.map(|changes| line("Changes since the baseline") + &layout(changes)));
+    sections.extend(summary::overview(run, BACKENDS_PER_TABLE).iter().map(layout));
+    let mut advice = String::new();
+    for recommendation in verdict::recommendations(run) {
+        advice += &line(&format!("  {}: use \"{}\"", recommendation.workload, recommendation.backend));
+        advice.extend(recommendation.evidence.iter().map(|evidence| line(&format!("      {evidence}"))));
+    }
+    if !advice.is_empty() {
+        sections.push(line("Recommendation (the simplest backend that no other beats)") + &advice);
+    }
+    sections.push(summary::warnings(run).into_iter().map(line).collect());
+    sections.iter().filter(|section| !section.is_empty()).flat_map(|section| ["\n", section]).collect()
+}
+
+fn line(text: &str) -> String {
+    textwrap::fill(text, WIDTH) + "\n"
+}
+
+/// Lays out a table, wrapping the widest columns until it fits.
+fn layout(table: &Table) -> String {
+    let mut widths: Vec<usize> = table.header.iter().map(|name| display_width(name)).collect();
+    for row in &table.rows {
+        let Row::Cells(cells) = row else { continue };
+        for (width, cell) in widths.iter_mut().zip(cells) {
+            *width = display_width(cell).max(*width).min(WIDTH);
+        }
+    }
+    let gaps = GAP.len() * widths.len().saturating_sub(1);
+    while widths.iter().sum::<usize>() + gaps > WIDTH {
+        let Some(widest) = widths.iter_mut().filter(|width| **width > 1).max() else { break };
+        *widest -= 1;
+    }
+    let rule = "-".repeat(widths.iter().sum::<usize>() + gaps) + "\n";
+    let mut text = layout_row(&table.header, &widths) + &rule;
+    for (index, row) in table.rows.iter().enumerate() {
+        text += &match row {
+            Row::Group(title) => line(&format!("{}{title}:", if index == 0 { "" } else { "\n" })),
+            Row::Cells(cells) => layout_row(cells, &widths),
+        };
+    }
+    text += &rule;
+    text.extend(table.notes.iter().map(|note| line(note)));
+    text
+}
+
+fn layout_row(cells: &[String], widths: &[usize]) -> String {
+    let wrapped: Vec<_> =
+        cells.iter().zip(widths).map(|(cell, &width)| textwrap::wrap(cell, width)).collect();
+    let mut text = String::new();
+    for index in 0..wrapped.iter().map(Vec::len).max().unwrap_or(0) {
+        let parts = wrapped.iter().map(|lines| lines.get(index).map_or("", |part| part));
+        let padded: Vec<_> = parts.zip(widths).map(|(part, &width)| format!("{part:width$}")).collect();
+        text.extend([padded.join(GAP).trim_end(), "\n"]);
+    }
+    text
+}

@@ -1,0 +1,73 @@
+//! Number formatting.
+
+use kseg_bench::Summary;
+use serde::Deserialize;
+
+/// The stored form of [`kseg_bench::Unit`].
+#[derive(Clone, Copy, PartialEq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Unit {
+    Bytes,
+    Appends,
+    Records,
+    Lookups,
+    Arrivals,
+}
+
+impl Unit {
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Unit::Bytes => "bytes/s",
+            Unit::Appends => "appends/s",
+            Unit::Records => "records/s",
+            Unit::Lookups => "lookups/s",
+            Unit::Arrivals => "p99 latency",
+        }
+    }
+
+    /// Returns the divisor and suffix that suit `value`.
+    fn scale(self, value: f64) -> (f64, &'static str) {
+        let suffixes: &[&str] = match self {
+            Unit::Bytes => &[" B/s", " kB/s", " MB/s", " GB/s"],
+            Unit::Arrivals => &[" us", " ms", " s"],
+            _ => &["/s", " k/s", " M/s", " G/s"],
+        };
+        let step =
+            [999.5, 999.5e3, 999.5e6].iter().filter(|&&limit| value >= limit).count().min(suffixes.len() - 1);
+        (1000_f64.powi(step as i32), suffixes[step])
+    }
+
+    pub(crate) fn format(self, value: f64) -> String {
+        let (divisor, suffix) = self.scale(value);
+        format!("{}{suffix}", digits(value / divisor))
+    }
+
+    pub(crate) fn median(self, summary: Option<Summary>) -> String {
+        summary.map_or("-".into(), |summary| self.format(summary.median))
+    }
+
+    pub(crate) fn interval(self, summary: Option<Summary>) -> String {
+        summary.map_or("-".into(), |s| self.format(s.median) + &bounds(s, self.scale(s.median).0))
+    }
+}
+
+/// Formats a plain number with its interval.
+pub(crate) fn interval(summary: Option<Summary>) -> String {
+    summary.map_or("-".into(), |summary| digits(summary.median) + &bounds(summary, 1.0))
+}
+
+fn bounds(summary: Summary, divisor: f64) -> String {
+    summary
+        .interval
+        .map_or(String::new(), |i| format!(" [{}, {}]", digits(i.low / divisor), digits(i.high / divisor)))
+}
+
+pub(crate) fn digits(value: f64) -> String {
+    let decimals = match value {
+        0.0005..0.1 => 3,
+        ..9.995 => 2,
+        9.995..99.95 => 1,
+        _ => 0,
+    };
+    format!("{value:.decimals$}")
+}
