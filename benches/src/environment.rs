@@ -1,4 +1,4 @@
-//! What the figures depend on beside the code: machine, kernel, file system, compiler, commit.
+//! Describes the machine, kernel, file system, compiler and commit of a run.
 
 use std::fmt;
 use std::fs;
@@ -11,7 +11,7 @@ use serde::Serialize;
 use crate::error::BenchError;
 use crate::stats::Summary;
 
-/// Where a run took place. What cannot be found out is `None`.
+/// The environment of a run. Unknown values are `None`.
 #[derive(Clone, Debug, Serialize)]
 #[non_exhaustive]
 pub struct Environment {
@@ -21,24 +21,24 @@ pub struct Environment {
     pub cores: usize,
     /// The machine's memory.
     pub memory: Option<Memory>,
-    /// Programs that ran or waited to run over the last minute, before the first slice: above 0 means company.
+    /// The one-minute load average before the run.
     pub load: Option<f64>,
     /// The kernel, by name and release.
     pub kernel: String,
-    /// The folder that the files were in.
+    /// The directory of the data files.
     #[serde(serialize_with = "lossy")]
     pub dir: PathBuf,
     /// Its file system's type, mount options, free bytes, and the device's cache.
     pub mount: Mount,
-    /// Microseconds of an fdatasync after a 4 KiB append, so that a sync that does nothing shows.
+    /// The duration of an fdatasync after a 4 KiB append, in microseconds.
     pub sync_us: Option<Summary>,
     /// The state in which files are written.
     pub file_state: &'static str,
     /// The compiler.
     pub rustc: Option<&'static str>,
-    /// The commit, and whether there were changes on top.
+    /// The commit, with a note if there were uncommitted changes.
     pub commit: Option<&'static str>,
-    /// `release`, or `debug`, whose figures mean nothing.
+    /// The build profile: `release` or `debug`.
     pub profile: &'static str,
 }
 
@@ -46,13 +46,13 @@ pub struct Environment {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct Memory {
-    /// All of it.
+    /// Total memory.
     pub total: u64,
-    /// What is free or can be freed.
+    /// Free and reclaimable memory.
     pub available: u64,
 }
 
-/// The file system of a folder.
+/// The file system of a directory.
 #[derive(Clone, Debug, Default, Serialize)]
 #[non_exhaustive]
 pub struct Mount {
@@ -71,10 +71,10 @@ pub struct Mount {
 }
 
 impl Environment {
-    /// Looks around; `dir` is the folder for files, and gets a small one for a moment.
+    /// Inspects the machine and times syncs of a temporary file in `dir`.
     ///
     /// # Errors
-    /// [`BenchError::Io`] where the folder cannot be written to or has no file system behind it.
+    /// Returns [`BenchError::Io`] if `dir` does not exist or is not writable.
     pub fn of(dir: &Path) -> Result<Environment, BenchError> {
         let dir = dir.canonicalize().map_err(BenchError::io("find", dir))?;
         Ok(Environment {
@@ -93,7 +93,7 @@ impl Environment {
         })
     }
 
-    /// Bytes of memory that are free or can be freed; without limit where that is not known.
+    /// Returns the available memory in bytes, or `u64::MAX` if it is unknown.
     pub fn memory_available(&self) -> u64 {
         self.memory.map_or(u64::MAX, |memory| memory.available)
     }
@@ -116,7 +116,7 @@ impl fmt::Display for Environment {
         if let Some(load) = self.load {
             write!(f, ", load {load}")?;
             if load > self.cores as f64 / 2.0 {
-                write!(f, " (others are running: intervals will be wide)")?;
+                write!(f, " (busy)")?;
             }
         }
         writeln!(f, "\nkernel      {}", self.kernel)?;
@@ -134,32 +134,32 @@ impl fmt::Display for Environment {
         if let Some(sync) = self.sync_us {
             write!(f, "\nfdatasync   {:.0} us after a 4 KiB append (median of {})", sync.median, sync.count)?;
             if self.sync_is_noop() {
-                write!(f, ": NOTHING IS MADE DURABLE HERE, figures of durable appends mean nothing")?;
+                write!(f, ": sync does nothing on this file system")?;
             }
         }
         writeln!(f, "\nfile state  {}", self.file_state)?;
         write!(f, "build       {}, {}", self.rustc.unwrap_or("compiler unknown"), self.profile)?;
         write!(f, ", commit {}", self.commit.unwrap_or("unknown"))?;
         if self.profile == "debug" {
-            write!(f, "\nNOT A RELEASE BUILD: figures mean nothing")?;
+            write!(f, "\nwarning     debug build; use --release for representative figures")?;
         }
         Ok(())
     }
 }
 
 impl Mount {
-    /// The file system that holds `dir`, an absolute path.
+    /// Describes the file system of `dir`, which must be absolute.
     fn of(dir: &Path) -> Result<Mount, BenchError> {
-        let failed = BenchError::io("ask for the file system of", dir);
+        let failed = BenchError::io("query the file system of", dir);
         let stat = match rustix::fs::statfs(dir) {
             Ok(stat) => stat,
             Err(error) => return Err(failed(error.into())),
         };
         let free = (stat.f_bavail as u64).saturating_mul(stat.f_bsize as u64);
-        let device = fs::metadata(dir).map_err(BenchError::io("look at", dir))?.dev();
+        let device = fs::metadata(dir).map_err(BenchError::io("stat", dir))?.dev();
         let unnamed = Mount { kind: format!("{:#x}", stat.f_type), free, ..Mount::default() };
         let table = read("/proc/self/mountinfo").unwrap_or_default();
-        // The longest mount point above the folder; of equal ones the last, which hides those before it.
+        // The longest matching mount point applies. A later mount on the same point hides earlier ones.
         let above = table.lines().filter_map(mounted).filter(|(point, _)| dir.starts_with(point));
         let Some((point, line)) = above.max_by_key(|(point, _)| point.len()) else { return Ok(unnamed) };
         let mut fields = line.split(" - ").nth(1).unwrap_or_default().split(' ');
@@ -174,13 +174,13 @@ impl Mount {
     }
 }
 
-/// The mount point of a line of mountinfo, and the line.
+/// Returns the mount point of a mountinfo line, and the line.
 fn mounted(line: &str) -> Option<(String, &str)> {
     let point = line.split(' ').nth(4)?;
     Some((point.replace("\\040", " ").replace("\\011", "\t").replace("\\134", "\\"), line))
 }
 
-/// The cache of a block device; a partition asks its disk.
+/// Returns the cache mode of a block device, or of the parent disk for a partition.
 fn cache(device: u64) -> Option<String> {
     let number = (rustix::fs::major(device), rustix::fs::minor(device));
     let folder = format!("/sys/dev/block/{}:{}", number.0, number.1);
@@ -192,13 +192,11 @@ fn cache(device: u64) -> Option<String> {
     Some(format!("{}, {}", mode.trim(), if fua { "FUA" } else { "no FUA" }))
 }
 
-/// Bytes that the kernel has fetched from devices for this process, read-ahead included (proc_pid_io(5)).
+/// Returns the bytes this process has read from devices, including read-ahead (proc_pid_io(5)).
 pub(crate) fn read_from_devices() -> Result<u64, BenchError> {
     let text = read("/proc/self/io").unwrap_or_default();
     let bytes = text.lines().find_map(|line| line.strip_prefix("read_bytes: ")?.parse().ok());
-    bytes.ok_or_else(|| {
-        BenchError::Unsuited("/proc/self/io does not tell what comes from a device".to_owned())
-    })
+    bytes.ok_or_else(|| BenchError::Unsuited("/proc/self/io does not report device reads".to_owned()))
 }
 
 fn sync_us(dir: &Path) -> Result<Summary, BenchError> {

@@ -1,4 +1,4 @@
-//! The table that a person reads and the JSON that a program reads.
+//! The results of a run, as text and as JSON.
 
 use std::fmt::{self, Write as _};
 
@@ -8,27 +8,27 @@ use crate::contest::{Latencies, Measured, Outcome, Plan, Unit};
 use crate::environment::Environment;
 use crate::stats::{Summary, Verdict};
 
-/// A whole run.
+/// The results of a run.
 #[derive(Clone, Debug, Serialize)]
 pub struct Report {
-    /// Where it ran.
+    /// The machine and build.
     pub environment: Environment,
     /// How long each slice was, and how many there were.
     pub plan: Plan,
-    /// Whether this run only checks results: too short and too small for any figure to mean something.
+    /// Whether the run only verified results. Its figures are then not meaningful.
     pub tiny: bool,
     /// Scenarios, in the order in which they ran.
     pub scenarios: Vec<Row>,
 }
 
-/// A scenario and what came of it.
+/// The result of one scenario.
 #[derive(Clone, Debug, Serialize)]
 pub struct Row {
     /// The scenario's name.
     pub scenario: String,
-    /// What its works do, in a sentence.
+    /// A one-sentence description.
     pub about: String,
-    /// What a rate counts.
+    /// The unit of its rates.
     pub unit: Unit,
     /// How it ended.
     #[serde(flatten)]
@@ -40,33 +40,33 @@ pub struct Row {
 #[serde(rename_all = "lowercase")]
 #[allow(clippy::exhaustive_enums, reason = "a scenario is measured, fails, or cannot be run here")]
 pub enum RowResult {
-    /// All works gave the right result and were measured.
+    /// Every candidate produced the right result and was measured.
     Measured(Outcome),
-    /// A work failed or gave a wrong result.
+    /// A candidate failed or produced a wrong result.
     Failed(String),
-    /// This machine or this choice of backends does not allow it.
+    /// The scenario cannot run on this machine or with these backends.
     Skipped(String),
 }
 
 impl Report {
-    /// Whether every scenario was measured or skipped with a reason.
+    /// Returns whether no scenario failed.
     pub fn succeeded(&self) -> bool {
         self.scenarios.iter().all(|row| !matches!(row.result, RowResult::Failed(_)))
     }
 
-    /// The whole report as JSON, slices included.
+    /// Returns the report as JSON, including every slice.
     pub fn to_json(&self) -> serde_json::Result<String> {
         serde_json::to_string_pretty(self)
     }
 }
 
-/// The columns of [`head`] and [`Row`]'s text.
+/// Column widths for [`head`] and [`Row::to_text`].
 const SCENARIO: usize = 24;
 const NAME: usize = 14;
 const RATE: usize = 15;
 const RATIO: usize = 22;
 
-/// The line above the rows.
+/// Returns the table header for [`Row::to_text`].
 pub fn head() -> String {
     format!(
         "{:SCENARIO$} {:NAME$} {:>RATE$}  {:RATIO$} {:7} {:20} {:14} to first",
@@ -75,7 +75,7 @@ pub fn head() -> String {
 }
 
 impl Row {
-    /// The row as lines of a table; without ratios where `claims` is false.
+    /// Formats the row as table lines. Ratios and latencies are omitted if `claims` is false.
     pub fn to_text(&self, claims: bool) -> String {
         let mut text = String::new();
         match &self.result {
@@ -85,7 +85,7 @@ impl Row {
                 let mut scenario = self.scenario.as_str();
                 for measured in &outcome.entrants {
                     let name = if measured.reference.is_some() { &measured.name } else { "-" };
-                    // What is too long for its column has a line of its own: the others stay where they are.
+                    // A long name gets its own line to keep the columns aligned.
                     if scenario.len() > SCENARIO || name.len() > NAME {
                         line(&mut text, scenario, if name.len() > NAME { name } else { "" });
                         scenario = "";
@@ -110,7 +110,7 @@ fn line(text: &mut String, scenario: &str, rest: &str) {
     let _ = writeln!(text, "{}", format!("{scenario:SCENARIO$} {rest}").trim_end());
 }
 
-/// All but the names of scenario and work.
+/// Formats the columns after the candidate's name.
 fn columns(measured: &Measured, unit: Unit, claims: bool) -> String {
     let Measured { name, reference, goal, rate, ratio, cpu_ratio, to_first, .. } = measured;
     let rate = rate.map_or_else(String::new, |rate| in_units(rate.median, unit));
@@ -135,7 +135,7 @@ fn latency_text(latency: Latencies) -> String {
     format!("p50 {}, p99 {}, longest {}", time(p50_us.median), time(p99_us.median), time(max_us))
 }
 
-/// A time in microseconds, with three digits and its unit.
+/// Formats microseconds with three digits and a unit.
 fn time(us: f64) -> String {
     let (scaled, unit) = match us {
         us if us >= 1e6 => (us / 1e6, "s"),
@@ -175,13 +175,13 @@ impl fmt::Display for Standing {
     }
 }
 
-/// A ratio: three decimals, more where it is small.
+/// Formats a ratio with three decimals, or four below 0.1.
 fn digits(ratio: f64) -> String {
     let decimals = if ratio >= 0.1 { 3 } else { 4 };
     format!("{ratio:.decimals$}")
 }
 
-/// A rate with three digits and its unit.
+/// Formats a rate with three digits and a unit.
 fn in_units(rate: f64, unit: Unit) -> String {
     let (scaled, prefix) = match rate {
         r if r >= 1e9 => (r / 1e9, "G"),
@@ -268,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn latencies_stand_below_the_work_that_they_are_of() {
+    fn latencies_follow_their_candidate() {
         let mut row = row();
         let RowResult::Measured(outcome) = &mut row.result else { panic!("it was measured") };
         let [p50, p99] = [81.25, 1_234.0].map(|us| summary(us).unwrap());

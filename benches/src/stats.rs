@@ -1,13 +1,13 @@
-//! The arithmetic of a comparison: the median of pairwise ratios and a distribution-free interval around it.
+//! Medians with distribution-free confidence intervals.
 //!
-//! Times on a machine that other programs share are neither normal nor independent of the time of day, so nothing here
-//! uses a mean or a deviation. Two works run in alternating slices; each pair of neighbouring slices gives one ratio, in
-//! which slow phases of the machine cancel out; the order statistics of these ratios bound the median without any
-//! assumption about their distribution (the sign test turned round). Both bounds are ratios that were measured.
+//! Timings on a shared machine drift and are not normally distributed, so means and standard deviations mislead.
+//! Candidates run in alternating slices, and each round gives one ratio in which slow drift cancels out.
+//! The interval for the median comes from inverting the sign test.
+//! Both of its bounds are measured values.
 
 use serde::{Deserialize, Serialize};
 
-/// The confidence that [`Summary::of`] asks of its interval.
+/// The minimum confidence of the interval from [`Summary::of`].
 pub const CONFIDENCE: f64 = 0.95;
 
 /// The median of some values and an interval around it.
@@ -15,25 +15,25 @@ pub const CONFIDENCE: f64 = 0.95;
 pub struct Summary {
     /// How many values there were.
     pub count: usize,
-    /// The middle value; of an even number of values the mean of the two in the middle.
+    /// The median. For an even count, the mean of the two middle values.
     pub median: f64,
     /// The interval, or `None` where there are too few values for [`CONFIDENCE`] (fewer than six).
     pub interval: Option<Interval>,
 }
 
-/// Two measured values that have the true median between them with at least the asked confidence.
+/// A confidence interval for a median.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Interval {
     /// The lower bound.
     pub low: f64,
     /// The upper bound.
     pub high: f64,
-    /// The confidence reached: the smallest above the one asked for that order statistics can give.
+    /// The actual confidence, at least [`CONFIDENCE`].
     pub confidence: f64,
 }
 
 impl Summary {
-    /// Summarises `values`, in any order; `None` where there are none. Values that are not numbers sort last.
+    /// Summarises `values`, or returns `None` if there are none. The order does not matter.
     pub fn of(values: &[f64]) -> Option<Summary> {
         let mut sorted = values.to_vec();
         sorted.sort_by(f64::total_cmp);
@@ -48,7 +48,7 @@ impl Summary {
         Some(Summary { count, median, interval })
     }
 
-    /// How the median stands to `goal`, a least ratio. Only an interval that lies wholly on one side decides.
+    /// Compares the interval with `goal`, a minimum ratio.
     pub fn against(&self, goal: f64) -> Verdict {
         match self.interval {
             Some(interval) if interval.high < goal => Verdict::Missed,
@@ -58,7 +58,7 @@ impl Summary {
     }
 }
 
-/// The outcome of holding a [`Summary`] against a goal.
+/// The result of comparing a [`Summary`] with a goal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 #[allow(clippy::exhaustive_enums, reason = "an interval lies above, below, or across")]
@@ -67,12 +67,12 @@ pub enum Verdict {
     Met,
     /// The whole interval is below the goal.
     Missed,
-    /// The goal lies inside the interval, or there is none: more slices would be needed to tell.
+    /// The interval contains the goal, or there are too few values for an interval.
     Open,
 }
 
-/// The largest `k` such that the `k`-th smallest and `k`-th largest of `count` values have the median between them with at
-/// least `confidence`, and the confidence that it gives. `None` where even the extremes do not.
+/// Returns the largest `k` for which the `k`-th smallest and largest of `count` values enclose the median with at
+/// least `confidence`, and the actual confidence. Returns `None` if there is no such `k`.
 ///
 /// The number of values below the median is binomial with probability one half; the interval misses when it is below `k`
 /// or above `count - k`.

@@ -1,10 +1,11 @@
-//! The program as it is called.
+//! End-to-end tests of the kseg-bench program.
 
 use std::io::{BufRead as _, BufReader};
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
 use kseg_io_backends::BackendSpec;
+use serde_json::{Value, json};
 
 fn bench(arguments: &[&str], dir: &Path) -> Output {
     Command::new(env!("CARGO_BIN_EXE_kseg-bench")).args(arguments).current_dir(dir).output().unwrap()
@@ -31,26 +32,33 @@ fn a_tiny_run_prints_where_it_ran_and_writes_json() {
     assert_eq!(json["tiny"], true);
     assert_eq!(json["scenarios"][0]["scenario"], "append-16k");
     assert_eq!(json["scenarios"][0]["measured"]["entrants"][0]["slices"].as_array().unwrap().len(), 2);
-    assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1, "only the report is left");
+    assert_eq!(files(dir.path()), ["out.json", "report.csv", "report.html", "report.json"]);
 }
 
 #[test]
 fn two_runs_have_the_same_hashes() {
     let dir = tempfile::tempdir().unwrap();
     let hashes = || {
-        let printed = text(&bench(&["--tiny", "--scenarios", "append*,lookup"], dir.path()).stdout);
-        let lines: Vec<String> =
-            printed.lines().filter(|line| line.contains("hash")).map(str::to_owned).collect();
-        assert_eq!(lines.len(), 11, "{printed}");
+        let printed = text(
+            &bench(&["--tiny", "--scenarios", "append*,lookup", "--backends", "std,memory"], dir.path())
+                .stdout,
+        );
+        let lines: Vec<String> = printed
+            .lines()
+            .filter(|line| line.contains("hash"))
+            .map(|line| line.split(" (").next().unwrap().to_owned())
+            .collect();
+        assert_eq!(lines.len(), kseg_bench::named("append*,lookup").unwrap().len(), "{printed}");
         lines
     };
     assert_eq!(hashes(), hashes());
 }
 
 #[test]
-fn scenarios_of_one_run_find_nothing_of_each_other() {
+fn scenarios_of_one_run_are_isolated() {
     let dir = tempfile::tempdir().unwrap();
-    let output = bench(&["--tiny", "--scenarios", "many*,append-16k"], dir.path());
+    let output =
+        bench(&["--tiny", "--scenarios", "many*,append-16k", "--backends", "std,memory"], dir.path());
     assert!(output.status.success(), "{}{}", text(&output.stdout), text(&output.stderr));
 }
 
@@ -68,14 +76,14 @@ fn the_help_names_every_backend() {
 fn the_list_names_what_runs_by_default_and_what_on_request() {
     let dir = tempfile::tempdir().unwrap();
     let printed = text(&bench(&["--list"], dir.path()).stdout);
-    assert!(printed.lines().any(|line| line == "lookup"), "{printed}");
+    assert!(printed.lines().any(|line| line == "append-durable-4k"), "{printed}");
     assert!(printed.lines().any(|line| line == "encode-codecs-1000x1k (on request)"), "{printed}");
 }
 
 #[test]
 fn a_signal_ends_it_with_its_files_removed_and_the_report_written() {
     let dir = tempfile::tempdir().unwrap();
-    // Longer than anybody waits.
+    // The run cannot finish before the signal arrives.
     let arguments = [
         "--seconds",
         "0.05",
@@ -89,14 +97,14 @@ fn a_signal_ends_it_with_its_files_removed_and_the_report_written() {
     let mut program = Command::new(env!("CARGO_BIN_EXE_kseg-bench"));
     let mut child = program.args(arguments).current_dir(dir.path()).stdout(Stdio::piped()).spawn().unwrap();
     let mut printed = BufReader::new(child.stdout.take().unwrap()).lines().map(Result::unwrap);
-    assert!(printed.any(|line| line.starts_with("scenario")), "the head of the table");
-    // Which process it is: one that has been started and not waited for.
+    assert!(printed.any(|line| line.starts_with("scenario")), "the last line before measuring");
+    // The child has not been reaped, so its process ID is still valid.
     let pid = rustix::process::Pid::from_child(&child);
     rustix::process::kill_process(pid, rustix::process::Signal::INT).unwrap();
-    let rest: Vec<String> = printed.collect();
+    let rest: Vec<String> = printed.filter(|line| !line.is_empty()).collect();
     assert_eq!(child.wait().unwrap().code(), Some(130));
     assert!(rest[0].starts_with("encode-100x100b") && rest[0].contains("stopped"), "{rest:?}");
-    assert_eq!(rest.len(), 1, "nothing else was begun: {rest:?}");
+    assert!(rest[1].starts_with("The run was interrupted"), "no other scenario started: {rest:?}");
     let names: Vec<_> =
         std::fs::read_dir(dir.path()).unwrap().map(|entry| entry.unwrap().file_name()).collect();
     assert_eq!(names, ["out.json"]);
@@ -106,7 +114,7 @@ fn a_signal_ends_it_with_its_files_removed_and_the_report_written() {
 }
 
 #[test]
-fn a_limit_on_the_size_of_files_fails_the_work_that_meets_it_and_no_other() {
+fn a_file_size_limit_fails_only_the_scenario_that_reaches_it() {
     let dir = tempfile::tempdir().unwrap();
     let mut shell = Command::new("sh");
     shell.args(["-c", "ulimit -f 200 && exec \"$0\" \"$@\"", env!("CARGO_BIN_EXE_kseg-bench")]);
@@ -123,11 +131,11 @@ fn a_limit_on_the_size_of_files_fails_the_work_that_meets_it_and_no_other() {
     let printed = text(&output.stdout);
     assert_eq!(output.status.code(), Some(1), "{printed}{}", text(&output.stderr));
     assert!(printed.contains("File too large") && printed.contains("results equal"), "{printed}");
-    assert!(std::fs::read_dir(dir.path()).unwrap().next().is_none(), "its files are removed");
+    assert_eq!(files(dir.path()), ["report.csv", "report.html", "report.json"]);
 }
 
 #[test]
-fn a_report_that_cannot_be_written_is_told_of_before_anything_is_measured() {
+fn an_unwritable_report_fails_before_measuring() {
     let dir = tempfile::tempdir().unwrap();
     let output = bench(&["--tiny", "--json", "not/there.json"], dir.path());
     assert_eq!(output.status.code(), Some(2));
@@ -136,7 +144,7 @@ fn a_report_that_cannot_be_written_is_told_of_before_anything_is_measured() {
 }
 
 #[test]
-fn a_reader_who_has_seen_enough_ends_the_run_quietly() {
+fn a_closed_pipe_ends_the_run_quietly() {
     let dir = tempfile::tempdir().unwrap();
     for arguments in [&["--list"][..], &["--tiny", "--scenarios", "append-16k"]] {
         let (reader, writer) = std::io::pipe().unwrap();
@@ -149,9 +157,18 @@ fn a_reader_who_has_seen_enough_ends_the_run_quietly() {
 }
 
 #[test]
-fn nonsense_is_refused_with_its_name() {
+fn bad_flags_fail_with_the_cause() {
     let dir = tempfile::tempdir().unwrap();
-    let cases: [(&[&str], &str); 8] = [
+    let cases: [(&[&str], &str); 17] = [
+        (&["--quick", "--full"], "--full"),
+        (&["--producers", "2", "--scenarios", "lookup"], "--scenarios"),
+        (&["--replay", ".", "--codec", "lz4"], "--codec"),
+        (&["--replay", "not/there"], "not/there"),
+        (&["--record-size", "8k", "--batch-size", "4k"], "record"),
+        (&["--batch-size", "big"], "4KiB"),
+        (&["--sync", "sometimes"], "sometimes"),
+        (&["--baseline", "missing.json"], "missing.json"),
+        (&["--out", "/dev/null/reports"], "/dev/null/reports"),
         (&["--scenarios", "no-such"], "no-such"),
         (&["--backends", "floppy"], "floppy"),
         (&["--backends", "std,depth=4"], "depth"),
@@ -167,4 +184,205 @@ fn nonsense_is_refused_with_its_name() {
         assert!(text(&output.stderr).contains(word), "{arguments:?}: {}", text(&output.stderr));
     }
     assert!(std::fs::read_dir(dir.path()).unwrap().next().is_none());
+}
+
+/// A run of `--backends std,std --scenarios append-durable-4k`, recorded by version 0.1.0.
+const RECORDED: &str = include_str!("../data/report-0.1.0.json");
+
+fn files(dir: &Path) -> Vec<String> {
+    let entries = std::fs::read_dir(dir).unwrap();
+    let mut names: Vec<_> = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
+    names.sort();
+    names
+}
+
+/// Builds a run whose backends alternate between the two recorded series, each scaled by its speed.
+fn recorded(backends: &[(&str, f64)]) -> Value {
+    let mut run: Value = serde_json::from_str(RECORDED).unwrap();
+    run["scenarios"][0]["category"] = json!("durable");
+    let entrants = run["scenarios"][0]["measured"]["entrants"].as_array_mut().unwrap();
+    let series: Vec<_> = entrants.extract_if(.., |entrant| entrant["name"] == "std").collect();
+    for (&(name, speed), mut entrant) in backends.iter().zip(series.into_iter().cycle()) {
+        entrant["name"] = json!(name);
+        for slice in entrant["slices"].as_array_mut().unwrap() {
+            slice["seconds"] = json!(slice["seconds"].as_f64().unwrap() / speed);
+        }
+        entrants.push(entrant);
+    }
+    run
+}
+
+/// The output of a successful run in its own directory.
+struct Finished {
+    dir: tempfile::TempDir,
+    printed: String,
+}
+
+impl Finished {
+    fn run(arguments: &str, inputs: &[(&str, &str)]) -> Finished {
+        let dir = tempfile::tempdir().unwrap();
+        for (name, content) in inputs {
+            std::fs::write(dir.path().join(name), content).unwrap();
+        }
+        let output = bench(&arguments.split_whitespace().collect::<Vec<_>>(), dir.path());
+        let printed = text(&output.stdout);
+        assert!(output.status.success(), "{printed}{}", text(&output.stderr));
+        Finished { dir, printed }
+    }
+
+    fn render(run: &Value, flags: &str) -> Finished {
+        let inputs = [("run.json", &*run.to_string()), ("old.json", RECORDED)];
+        Finished::run(&format!("--render run.json --json report.json {flags}"), &inputs)
+    }
+
+    fn file(&self, name: &str) -> String {
+        std::fs::read_to_string(self.dir.path().join(name)).unwrap()
+    }
+
+    fn json(&self) -> Value {
+        serde_json::from_str(&self.file("report.json")).unwrap()
+    }
+}
+
+/// Returns the winner (or `tie` or `unranked`), followed by the recommended backends.
+fn decision(run: &Value) -> Vec<String> {
+    let json = Finished::render(run, "").json();
+    let verdict = &json["verdicts"]["append-durable-4k"];
+    let advice = json["recommendations"].as_array().unwrap().iter().map(|advice| &advice["backend"]);
+    let all = [verdict.get("backend").unwrap_or(&verdict["result"])].into_iter().chain(advice);
+    all.map(|name| name.as_str().unwrap().to_owned()).collect()
+}
+
+#[test]
+fn a_backend_slowed_by_a_fifth_loses() {
+    assert_eq!(decision(&recorded(&[("std", 0.8), ("uring", 1.0)])), ["uring", "uring"]);
+    assert_eq!(decision(&recorded(&[("std", 1.0), ("uring", 0.8)])), ["std", "std"]);
+}
+
+#[test]
+fn a_backend_ties_with_itself() {
+    assert_eq!(decision(&recorded(&[("std", 1.0), ("std", 1.0)])), ["tie", "std"]);
+}
+
+#[test]
+fn a_tie_recommends_the_simplest_unbeaten_file_backend() {
+    let run = recorded(&[("uring,zeroed=1m", 2.0), ("std,zeroed=1m", 2.0), ("std", 1.0), ("memory", 50.0)]);
+    assert_eq!(decision(&run), ["tie", "std,zeroed=1m"]);
+}
+
+#[test]
+fn workloads_with_opposite_winners_get_separate_recommendations() {
+    let mut run = recorded(&[("std", 2.0), ("uring", 1.0)]);
+    let mut other = recorded(&[("std", 1.0), ("uring", 2.0)])["scenarios"][0].take();
+    other["scenario"] = json!("other");
+    run["scenarios"].as_array_mut().unwrap().push(other);
+    assert_eq!(decision(&run), ["std", "std", "uring"]);
+}
+
+#[test]
+fn the_lowest_p99_wins_at_a_fixed_rate() {
+    let mut run = recorded(&[("std", 2.0), ("uring", 1.0)]);
+    run["scenarios"][0]["category"] = json!("latency");
+    run["scenarios"][0]["unit"] = json!("arrivals");
+    for entrant in run["scenarios"][0]["measured"]["entrants"].as_array_mut().unwrap() {
+        let latency = json!({ "p99_us": if entrant["name"] == "uring" { 100 } else { 400 } });
+        entrant["slices"]
+            .as_array_mut()
+            .unwrap()
+            .iter_mut()
+            .for_each(|slice| slice["latency"] = latency.clone());
+    }
+    assert_eq!(decision(&run), ["uring", "uring"]);
+    assert!(Finished::render(&run, "").printed.contains("0.25 [0.25, 0.25] times the p99 latency of std"));
+}
+
+#[test]
+fn nothing_is_ranked_without_evidence() {
+    let edits: [fn(&mut Value); 4] = [
+        |run| run["tiny"] = json!(true),
+        |run| run["sync_is_noop"] = json!(true),
+        |run| run["scenarios"][0]["category"] = json!("burst"),
+        |run| {
+            for entrant in run["scenarios"][0]["measured"]["entrants"].as_array_mut().unwrap() {
+                entrant["slices"].as_array_mut().unwrap().truncate(5);
+            }
+        },
+    ];
+    for edit in edits {
+        let mut run = recorded(&[("std", 1.0), ("uring", 9.0)]);
+        edit(&mut run);
+        assert_eq!(decision(&run), ["unranked"]);
+    }
+}
+
+#[test]
+fn tables_fit_in_100_columns() {
+    let names: Vec<_> =
+        (1..12).map(|n| format!("uring+direct,depth={n},chunk=128k,registered=off,entries=256")).collect();
+    let run = recorded(&names.iter().map(|name| (name.as_str(), 1.0)).collect::<Vec<_>>());
+    let printed = Finished::render(&run, "--check --baseline old.json").printed;
+    assert_eq!(printed.lines().map(|line| line.chars().count()).max(), Some(100), "{printed}");
+}
+
+#[test]
+fn targets_appear_only_with_check() {
+    let mut run = recorded(&[("std", 1.0)]);
+    run["scenarios"][0]["measured"]["entrants"].as_array_mut().unwrap().last_mut().unwrap()["goal"] =
+        json!(99);
+    assert!(!Finished::render(&run, "").printed.contains("MISSED"));
+    assert!(Finished::render(&run, "--check").printed.contains("MISSED"));
+}
+
+#[test]
+fn names_stay_text_and_figures_omit_paths() {
+    let mut run = recorded(&[("=1<script>\u{1b}|", 1.0), ("std", 1.0)]);
+    run["environment"]["dir"] = json!("/private/<script>");
+    run["arguments"] = json!(["--dir=/private/a", "--replay", "/private/b"]);
+    run["scenarios"][0]["about"] = json!("Batches from /private/b");
+    let done = Finished::render(&run, "");
+    for name in ["report.html", "throughput.svg", "figures.md"] {
+        assert!(done.file(name).contains("&lt;script") && !done.file(name).contains("<script"), "{name}");
+    }
+    assert!(done.file("report.csv").contains(",'=1<script>"));
+    assert!(!done.printed.contains('\u{1b}'));
+    assert!(!done.file("figures.md").contains("private"));
+}
+
+#[test]
+fn a_baseline_shows_the_direction_of_a_change() {
+    for (speed, change) in [(0.5, "slower"), (1.0, "no clear change"), (2.0, "faster")] {
+        let printed = Finished::render(&recorded(&[("std", speed)]), "--baseline old.json").printed;
+        let line = printed.lines().find(|line| line.starts_with("std ")).unwrap();
+        assert!(line.contains(&format!("{speed:.2} [")) && line.ends_with(change), "{line}");
+    }
+}
+
+#[test]
+fn the_baseline_can_be_an_old_report_that_the_run_replaces() {
+    let flags =
+        "--scenarios append-durable-4k --backends std --rounds 1 --seconds 0.002 --baseline report.json";
+    let done = Finished::run(flags, &[("report.json", &format!("\u{feff}{RECORDED}"))]);
+    assert!(done.printed.contains("different measuring method") && done.printed.contains("too few rounds"));
+    assert_eq!(done.json()["plan"]["rounds"], 1);
+}
+
+#[test]
+fn a_failed_preflight_leaves_existing_files_alone() {
+    let done = Finished::run("--list", &[("report.json", "mine"), ("sync-probe", "mine")]);
+    let output = bench(&["--backends", "auto", "--json", "report.json"], done.dir.path());
+    assert_eq!(output.status.code(), Some(2));
+    assert_eq!([done.file("report.json"), done.file("sync-probe")], ["mine", "mine"]);
+    assert_eq!(files(done.dir.path()).len(), 2);
+}
+
+#[test]
+fn a_custom_workload_runs_on_every_usable_backend() {
+    let json = Finished::run("--tiny --batch-size 4k --producers 3 --sync always", &[]).json();
+    assert_eq!(json["scenarios"][0]["category"], "durable");
+    let entrants = json["scenarios"][0]["measured"]["entrants"].as_array().unwrap();
+    let ran = |name: &str| entrants.iter().any(|entrant| entrant["name"] == name);
+    for name in ["std", "uring", "std+direct", "uring+direct"] {
+        let usable = !json["unavailable"].to_string().contains(&format!("\"{name}: "));
+        assert_eq!([ran(name), ran(&format!("{name},zeroed=1m"))], [usable; 2], "{name}");
+    }
 }
