@@ -40,6 +40,9 @@ pub(crate) fn compare(old: &Run, new: &Run) -> Table {
             table.notes.push(format!("{}: not compared, because the workload differs.", scenario.name));
             continue;
         }
+        for gone in before.candidates().iter().filter(|c| scenario.candidate(&c.label).is_none()) {
+            table.notes.push(format!("{}: {:?} is only in the baseline.", scenario.name, gone.label));
+        }
         table.group(scenario.title());
         for now in scenario.candidates() {
             let before = before.candidate(&now.label);
