@@ -386,3 +386,24 @@ fn a_custom_workload_runs_on_every_usable_backend() {
         assert_eq!([ran(name), ran(&format!("{name},zeroed=1m"))], [usable; 2], "{name}");
     }
 }
+
+#[test]
+fn the_html_charts_every_metric_and_sweep() {
+    let mut run = recorded(&[("std", 1.0)]);
+    let zero = json!({ "count": 1, "median": 0 });
+    for entrant in run["scenarios"][0]["measured"]["entrants"].as_array_mut().unwrap() {
+        entrant["details"] = json!({
+            "cpu_seconds_per_gib": zero,
+            "page_cache_growth": zero,
+            "latency_percentiles_us": [[50, 80], [99.9, 80]],
+        });
+    }
+    for value in [1, 4] {
+        let mut point = run["scenarios"][0].clone();
+        point["sweep"] = json!({ "axis": "producers", "value": value });
+        run["scenarios"].as_array_mut().unwrap().push(point);
+    }
+    let html = Finished::render(&run, "").file("report.html");
+    assert_eq!(html.matches("<svg").count(), 5);
+    assert!(html.contains("p99.9") && html.contains("by number of producers"));
+}

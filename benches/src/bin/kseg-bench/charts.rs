@@ -100,7 +100,7 @@ pub(crate) fn lines(ticks: &[String], series: &[Series<'_>], unit: Unit) -> Resu
             .build_cartesian_2d(0..ticks.len() - 1, log(low) - 0.05..log(high) + 0.05)?;
         chart
             .configure_mesh()
-            .max_light_lines(0)
+            .light_line_style(TRANSPARENT)
             .bold_line_style(INK.mix(0.15))
             .axis_style(INK.mix(0.4))
             .label_style(font(HPos::Left))
