@@ -48,7 +48,8 @@ fn two_runs_have_the_same_hashes() {
             .filter(|line| line.contains("hash"))
             .map(|line| line.split(" (").next().unwrap().to_owned())
             .collect();
-        assert_eq!(lines.len(), kseg_bench::named("append*,lookup").unwrap().len(), "{printed}");
+        // append-128k-direct is skipped, because neither backend uses direct I/O.
+        assert_eq!(lines.len(), kseg_bench::named("append*,lookup").unwrap().len() - 1, "{printed}");
         lines
     };
     assert_eq!(hashes(), hashes());
