@@ -408,3 +408,23 @@ fn the_html_charts_every_metric_and_sweep() {
     assert_eq!(html.matches("<svg").count(), 5);
     assert!(html.contains("p99.9") && html.contains("by number of producers"));
 }
+
+#[test]
+fn two_signals_at_once_still_report_the_finished_scenarios() {
+    use rustix::process::{Pid, Signal, kill_process};
+    let dir = tempfile::tempdir().unwrap();
+    let mut program = Command::new(env!("CARGO_BIN_EXE_kseg-bench"));
+    program.args(["--tiny", "--seconds", "0.05", "--backends", "std", "--scenarios", "append-16k,all"]);
+    let mut child = program.current_dir(dir.path()).stdout(Stdio::piped()).spawn().unwrap();
+    let mut printed = BufReader::new(child.stdout.take().unwrap()).lines().map(Result::unwrap);
+    assert!(printed.any(|line| line.contains("results equal")));
+    // Different signals, because the kernel merges pending signals of one kind.
+    for signal in [Signal::INT, Signal::TERM] {
+        kill_process(Pid::from_child(&child), signal).unwrap();
+    }
+    assert!(matches!(child.wait().unwrap().code(), Some(130 | 143)));
+    assert_eq!(files(dir.path()), ["report.csv", "report.html", "report.json"]);
+    let done = Finished { dir, printed: printed.collect() };
+    assert_eq!(done.json()["interrupted"], true);
+    assert!(done.json()["scenarios"][0]["measured"].is_object());
+}

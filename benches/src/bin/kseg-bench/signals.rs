@@ -1,13 +1,19 @@
 //! Signal handling.
 
-use std::io;
+use std::io::{self, Read as _};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::thread;
+use std::time::Duration;
 
 use signal_hook::consts::{SIGINT, SIGTERM, SIGXFSZ};
 use signal_hook::flag;
+use signal_hook::low_level::pipe;
 
-/// A stop request. The first SIGINT or SIGTERM ends the run after the current slice. The second exits immediately.
+/// Signals within this time count as one. `timeout`, for example, signals both the process and its group.
+const REPEAT_WINDOW: Duration = Duration::from_millis(500);
+
+/// A stop request. The first SIGINT or SIGTERM ends the run after the current slice. A later one exits immediately.
 #[derive(Default)]
 pub(crate) struct Stop {
     pub(crate) requested: Arc<AtomicBool>,
@@ -17,12 +23,20 @@ pub(crate) struct Stop {
 impl Stop {
     pub(crate) fn listen() -> io::Result<Stop> {
         let stop = Stop::default();
+        let force = Arc::new(AtomicBool::new(false));
+        let (mut reader, writer) = io::pipe()?;
         for signal in [SIGINT, SIGTERM] {
-            // Handlers run in order, so the first signal finds the flag unset.
-            flag::register_conditional_shutdown(signal, 128 + signal, Arc::clone(&stop.requested))?;
+            pipe::register(signal, writer.try_clone()?)?;
+            flag::register_conditional_shutdown(signal, 128 + signal, Arc::clone(&force))?;
             flag::register_usize(signal, Arc::clone(&stop.signal), signal.unsigned_abs() as usize)?;
             flag::register(signal, Arc::clone(&stop.requested))?;
         }
+        thread::Builder::new().name("signals".into()).spawn(move || {
+            if reader.read_exact(&mut [0]).is_ok() {
+                thread::sleep(REPEAT_WINDOW);
+                force.store(true, Ordering::Relaxed);
+            }
+        })?;
         // With a handler, exceeding `ulimit -f` fails the write instead of killing the process.
         flag::register(SIGXFSZ, Arc::default())?;
         Ok(stop)
