@@ -101,7 +101,13 @@ impl Bench {
 
     /// Estimates the peak disk space that running `scenarios` one after another needs.
     pub fn disk_bytes(&self, scenarios: &[Scenario]) -> u64 {
-        scenarios.iter().map(|scenario| scenario.disk_bytes(self)).max().unwrap_or(0)
+        let filled = if scenarios.iter().any(|scenario| scenario.uses_filled_logs) {
+            self.backends.len() as u64
+        } else {
+            0
+        };
+        filled * self.scale.log_bytes
+            + scenarios.iter().map(|scenario| scenario.disk_bytes(self)).max().unwrap_or(0)
     }
 
     pub(crate) fn rate(&self) -> Option<f64> {
@@ -220,15 +226,16 @@ impl Bench {
             return Ok(filled.clone());
         }
         let medium = Medium::of(backend, &self.dir)?;
-        self.take_memory(self.scale.log_bytes)?;
+        self.require_memory(self.scale.log_bytes)?;
+        self.memory_available -= self.scale.log_bytes;
         let dir = self.dir.join(backend.name()).join("filled-0");
         let filled = Arc::new(Filled::new(backend.clone(), medium, &dir, self.scale.log_bytes)?);
         self.filled.push(filled.clone());
         Ok(filled)
     }
 
-    /// Reserves memory for a log that must stay cached. The same amount must remain free.
-    pub(crate) fn take_memory(&mut self, log_bytes: u64) -> Result<(), BenchError> {
+    /// Checks that a log fits in memory twice, so that it stays cached.
+    pub(crate) fn require_memory(&self, log_bytes: u64) -> Result<(), BenchError> {
         if self.memory_available < log_bytes.saturating_mul(2) {
             return Err(BenchError::Unsuited(format!(
                 "a log of {} MiB does not fit in memory: {} MiB available",
@@ -236,7 +243,6 @@ impl Bench {
                 self.memory_available >> 20
             )));
         }
-        self.memory_available -= log_bytes;
         Ok(())
     }
 }

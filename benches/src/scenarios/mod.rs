@@ -13,7 +13,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::bench::Bench;
+use crate::bench::{Bench, Scale};
 use crate::contest::{Entrant, Unit};
 use crate::error::BenchError;
 
@@ -30,6 +30,8 @@ pub struct Scenario {
     title: Option<&'static str>,
     category: Category,
     disk_bytes: Box<dyn Fn(&Bench) -> u64>,
+    /// Whether it reads the filled logs, which stay on disk until the end of the run.
+    pub(crate) uses_filled_logs: bool,
     make: Make,
 }
 
@@ -71,6 +73,7 @@ impl Scenario {
             unit,
             by_default: true,
             title: None,
+            uses_filled_logs: false,
             category: Category::Other,
             disk_bytes: Box::new(|_| 0),
             make: Box::new(make),
@@ -115,14 +118,22 @@ impl Scenario {
 
 /// Returns all built-in scenarios in the order in which they run.
 pub fn all() -> Vec<Scenario> {
+    // `disk` estimates the peak use from the scale and the number of backends.
+    let group = |scenarios: Vec<Scenario>, uses_filled_logs, disk: fn(Scale, u64) -> u64| {
+        let estimate = move |bench: &Bench| disk(bench.scale(), bench.backends().len() as u64);
+        let scenarios = scenarios.into_iter().map(|scenario| Scenario { uses_filled_logs, ..scenario });
+        scenarios.map(|scenario| scenario.with_disk_bytes(estimate)).collect()
+    };
     let others = [
         append::others(),
-        writer::scenarios(),
-        read::scenarios(),
-        recover::scenarios(),
-        lookup::scenarios(),
-        scale::scenarios(),
-        clean::scenarios(),
+        group(writer::scenarios(), false, |scale, _| scale.file_cap + (16 << 20)),
+        group(read::scenarios(), true, |scale, backends| backends * scale.log_bytes.min(256 << 20)),
+        group(recover::scenarios(), false, |scale, _| 4 * scale.log_bytes),
+        group(lookup::scenarios(), true, |_, _| 0),
+        group(scale::scenarios(), false, |scale, backends| {
+            backends * (4 * scale.file_cap + (32 << 10) * scale.many as u64)
+        }),
+        group(clean::scenarios(), false, |scale, _| scale.log_bytes / 5 * 3),
         codec::scenarios(),
     ];
     append::defaults().into_iter().chain(others.into_iter().flatten().map(Scenario::on_request)).collect()

@@ -63,7 +63,7 @@ struct UncleanLog {
 impl UncleanLog {
     fn new(bench: &mut Bench, backend: &Arc<dyn Backend>) -> Result<UncleanLog, BenchError> {
         let segment_bytes = bench.scale().log_bytes;
-        bench.take_memory(segment_bytes * SEGMENTS)?;
+        bench.require_memory(segment_bytes * SEGMENTS)?;
         let scratch = ScratchDir::new(backend, bench.dir())?;
         let dir = scratch.join("unclean-0");
         let mut supply = Supply::new(BATCH_BYTES, VALUE_LEN)?;
