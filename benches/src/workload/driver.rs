@@ -22,7 +22,7 @@ use crate::details::{Details, Recorder, page_cache_bytes};
 use crate::error::BenchError;
 
 /// A log or a bare file.
-pub(super) trait Partition: Sync {
+pub(super) trait Partition: Send + Sync {
     fn append(&self, batch: BytesMut) -> Result<(), BenchError>;
 
     /// Makes all appended batches durable.
@@ -45,7 +45,7 @@ pub(super) trait Partition: Sync {
 }
 
 /// A function that creates a partition in an empty directory.
-pub(super) type Opener = Box<dyn Fn(&Path) -> Result<Box<dyn Partition>, BenchError>>;
+pub(super) type Opener = Box<dyn Fn(&Path) -> Result<Box<dyn Partition>, BenchError> + Sync>;
 
 /// The state that all candidates of a scenario share.
 pub(super) struct Shared {
@@ -104,11 +104,12 @@ impl Driver {
         let root = self.shared.dir.join("workload");
         names.create_dir_all(&root)?;
         let dirs: Vec<_> = (0..count).map(|index| root.join(format!("append-{index}"))).collect();
-        let open = |dir: &PathBuf| {
-            names.create_dir_all(dir)?;
-            (self.open)(dir)
-        };
-        let result = dirs.iter().map(open).collect::<Result<_, _>>().and_then(fill);
+        let open = &self.open;
+        let opened = in_parallel(count, |index| {
+            names.create_dir_all(&dirs[index])?;
+            open(&dirs[index])
+        });
+        let result = opened.and_then(fill);
         let result = result.and_then(|totals| verify(&*self.backend, &dirs, totals).map(|()| totals));
         // The sync keeps the cost of the removal out of the next candidate's slice.
         let removed = names.remove_dir_all(&root).and_then(|()| names.sync_dir(&self.shared.dir));
@@ -124,27 +125,20 @@ impl Driver {
         let zeroed = self.backend.name().parse::<BackendSpec>().ok().and_then(|spec| spec.options.zeroed);
         let step = zeroed.filter(|_| self.job.prepared.is_none()).map_or(0, u64::from);
         let step = step.min(self.shared.pass_bytes / partitions.len() as u64);
-        let mut all = Totals::default();
-        for (index, partition) in partitions.iter().enumerate() {
-            let phase =
-                (index as f64 / partitions.len() as f64 + f64::from(self.passes) * GOLDEN_RATIO).fract();
-            let mut totals = Totals::default();
+        // An early sync would switch off the preallocation that kseg does for a stream.
+        let sync = self.job.is_durable() || zeroed.is_some();
+        let (source, shift) = (&self.shared.source, f64::from(self.passes) * GOLDEN_RATIO);
+        let each = in_parallel(partitions.len(), |index| {
+            let (partition, mut totals) = (&*partitions[index], Totals::default());
+            let phase = (index as f64 / partitions.len() as f64 + shift).fract();
             while totals.bytes as f64 <= phase * step as f64 {
-                self.append_next(&**partition, &mut totals)?;
+                append_next(source, partition, &mut totals)?;
             }
-            // An early sync would switch off the preallocation that kseg does for a stream.
-            if self.job.is_durable() || zeroed.is_some() {
-                partition.sync()?;
-            }
-            all.merge(totals);
-        }
+            if sync { partition.sync() } else { partition.drain() }.map(|()| totals)
+        })?;
+        let mut all = Totals::default();
+        each.into_iter().for_each(|totals| all.merge(totals));
         Ok(all)
-    }
-
-    fn append_next(&self, partition: &dyn Partition, totals: &mut Totals) -> Result<(), BenchError> {
-        let batch = self.shared.source.get(totals.batches as usize);
-        totals.add(batch);
-        partition.append(BytesMut::from(&batch[..]))
     }
 
     fn pass(&mut self, limit: Limit, into: &mut Measurement) -> Result<(), BenchError> {
@@ -199,7 +193,7 @@ impl Driver {
             let own: Vec<_> = own.map(|partition| &**partition).collect();
             let producer = Producer {
                 source,
-                // The warm-up batches are not durable yet.
+                // With its first append, this makes the next sync cover the warm-up batches of all its partitions.
                 unsynced: if job.is_durable() { 0 } else { own.len() - 1 },
                 next: first + thread * source.len() / threads + own.len() - 1,
                 partitions: own,
@@ -236,8 +230,7 @@ impl Driver {
                 tail.finish();
                 produced.merge(own?);
                 for other in others {
-                    let result = other.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
-                    produced.merge(result.transpose()?.unwrap_or_default());
+                    produced.merge(join(other).transpose()?.unwrap_or_default());
                 }
                 Ok(if job.unit() == Unit::Bytes { produced.totals.bytes } else { produced.totals.batches })
             })
@@ -257,7 +250,7 @@ impl Driver {
     /// Returns the volume that takes about `time`. A time limit would let the page cache absorb far more than a slow
     /// disk can sync.
     fn volume_for(&mut self, time: Duration) -> Result<u64, BenchError> {
-        let minimum = self.shared.pass_bytes / 32;
+        let minimum = self.shared.pass_bytes / 128;
         let volume = |rate: f64| ((rate * time.as_secs_f64()) as u64).max(minimum);
         if let Some(&rate) = self.shared.calibration.get() {
             return Ok(volume(rate));
@@ -270,12 +263,43 @@ impl Driver {
     }
 }
 
+fn append_next(source: &Source, partition: &dyn Partition, totals: &mut Totals) -> Result<(), BenchError> {
+    let batch = source.get(totals.batches as usize);
+    totals.add(batch);
+    partition.append(BytesMut::from(&batch[..]))
+}
+
+/// Runs a set-up step for `0..count` on up to 16 threads, so that the syncs of many partitions overlap.
+fn in_parallel<T: Send>(
+    count: usize,
+    step: impl Fn(usize) -> Result<T, BenchError> + Sync,
+) -> Result<Vec<T>, BenchError> {
+    let size = count.div_ceil(16);
+    let chunk = |first: usize| (first..count.min(first + size)).map(&step).collect::<Result<Vec<T>, _>>();
+    thread::scope(|scope| {
+        let spawn =
+            |first| thread::Builder::new().spawn_scoped(scope, move || chunk(first)).map_err(|_| first);
+        let others: Vec<_> = (size..count).step_by(size).map(spawn).collect();
+        let mut results = chunk(0)?;
+        for other in others {
+            // A chunk that did not get a thread runs on this one.
+            results.extend(other.map_or_else(chunk, join)?);
+        }
+        Ok(results)
+    })
+}
+
+fn join<T>(handle: thread::ScopedJoinHandle<'_, T>) -> T {
+    handle.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+}
+
 impl Work for Driver {
     fn check(&mut self) -> Result<u64, BenchError> {
         let totals = self.with_partitions(1, |partitions| {
             let mut totals = Totals::default();
             for partition in partitions {
-                (0..self.shared.source.len()).try_for_each(|_| self.append_next(&*partition, &mut totals))?;
+                (0..self.shared.source.len())
+                    .try_for_each(|_| append_next(&self.shared.source, &*partition, &mut totals))?;
                 partition.sync()?;
                 partition.close(true)?;
             }
