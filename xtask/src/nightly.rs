@@ -247,7 +247,7 @@ fn mutants(wanted: &Wanted) -> Outcome {
 }
 
 fn bench(_: &Wanted) -> Outcome {
-    shell::run(&mut shell::cargo(["run", "--release", "-p", "kseg-bench"]))?;
+    shell::run(&mut shell::cargo(["run", "--release", "-p", "kseg-bench", "--", "--full", "--check"]))?;
     shell::run(&mut shell::cargo(["bench", "--workspace", "--benches"]))
 }
 

@@ -9,8 +9,8 @@ use kseg_format::Codec;
 
 use crate::Result;
 
-const DEFAULT: Plan = Plan { rounds: 12, slice: Duration::from_millis(80) };
-const QUICK: Plan = Plan { rounds: 6, slice: Duration::from_millis(20) };
+const DEFAULT: Plan = Plan { rounds: 12, slice: Duration::from_millis(60) };
+const QUICK: Plan = Plan { rounds: 6, slice: Duration::from_millis(15) };
 const FULL: Plan = Plan { rounds: 15, slice: Duration::from_millis(200) };
 const TINY: Plan = Plan { rounds: 2, slice: Duration::from_millis(2) };
 const MAX_ROUNDS: usize = 1_000_000;
