@@ -146,7 +146,7 @@ impl Bench {
         (
             Row {
                 scenario: scenario.name.clone(),
-                about: scenario.about.clone(),
+                about: scenario.describe(self),
                 unit: scenario.unit,
                 result,
             },

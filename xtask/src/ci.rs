@@ -198,7 +198,8 @@ fn held_against_kafka(context: &Context) -> Outcome {
 
 /// The benchmark program at its smallest, then every criterion target in its test mode: each body once.
 fn bench(context: &Context) -> Outcome {
-    shell::run(&mut shell::cargo(["run", "--release", "-p", "kseg-bench", "--", "--tiny", "--full"]))?;
+    let mut tiny = shell::cargo(["run", "--release", "-p", "kseg-bench", "--"]);
+    shell::run(tiny.args(["--tiny", "--full", "--out", "target/bench-tiny"]))?;
     let mut keys = shell::cargo(["test", "--release", "-p", "kseg-cleaner", "--test", "memory"]);
     shell::run(keys.env("KSEG_UNIQUE", "512/8"))?;
     for package in context.workspace.packages.iter().filter(|p| !p.benches.is_empty()) {

@@ -29,7 +29,8 @@ pub struct Scenario {
     pub by_default: bool,
     title: Option<&'static str>,
     category: Category,
-    disk_bytes: Box<dyn Fn(&Bench) -> u64>,
+    disk_bytes: FromBench<u64>,
+    describe: Option<FromBench<String>>,
     /// Whether it reads the filled logs, which stay on disk until the end of the run.
     pub(crate) uses_filled_logs: bool,
     make: Make,
@@ -52,6 +53,7 @@ pub enum Category {
     Other,
 }
 
+type FromBench<T> = Box<dyn Fn(&Bench) -> T>;
 type Make = Box<dyn Fn(&mut Bench) -> Result<Vec<Entrant>, BenchError>>;
 
 impl fmt::Debug for Scenario {
@@ -73,6 +75,7 @@ impl Scenario {
             unit,
             by_default: true,
             title: None,
+            describe: None,
             uses_filled_logs: false,
             category: Category::Other,
             disk_bytes: Box::new(|_| 0),
@@ -96,6 +99,16 @@ impl Scenario {
 
     pub(crate) fn in_category(self, category: Category) -> Scenario {
         Scenario { category, ..self }
+    }
+
+    pub(crate) fn described_by(self, describe: impl Fn(&Bench) -> String + 'static) -> Scenario {
+        Scenario { describe: Some(Box::new(describe)), ..self }
+    }
+
+    /// Returns the description of the scenario as `bench` runs it, which may be at another arrival rate.
+    pub fn describe(&self, bench: &Bench) -> String {
+        let describe = self.describe.as_ref().filter(|_| bench.rate().is_some());
+        describe.map_or_else(|| self.about.clone(), |describe| describe(bench))
     }
 
     pub(crate) fn with_disk_bytes(self, estimate: impl Fn(&Bench) -> u64 + 'static) -> Scenario {

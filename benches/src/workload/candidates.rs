@@ -131,7 +131,7 @@ impl Job {
             Some(count(producers, if self.tasks { "async task" } else { "producer" })),
             Some(count(partitions, "partition")),
             (self.readers > 0).then(|| count(self.readers, "tailing reader")),
-            rate.map(|_| "fixed arrival rate".to_owned()),
+            rate.map(|rate| format!("{rate} arrivals per second")),
             Some(match sync {
                 SyncPolicy::Never => "no sync".to_owned(),
                 SyncPolicy::AtEnd => "final sync included".to_owned(),
@@ -153,13 +153,20 @@ impl Job {
         name: &str,
         make: fn(&Job, &Bench) -> Result<Vec<Entrant>, BenchError>,
     ) -> Scenario {
-        let job = self.clone();
+        let (job, described) = (self.clone(), self.clone());
         let scenario = Scenario::new(name, self.describe(), self.unit(), move |bench| {
-            let mut job = job.clone();
-            job.workload.rate = job.workload.rate.map(|rate| bench.rate().unwrap_or(rate));
-            make(&job, bench)
+            make(&job.at_rate_of(bench), bench)
         });
-        scenario.in_category(self.category()).with_disk_bytes(move |bench| self.disk_bytes(bench))
+        scenario
+            .described_by(move |bench| described.at_rate_of(bench).describe())
+            .in_category(self.category())
+            .with_disk_bytes(move |bench| self.disk_bytes(bench))
+    }
+
+    fn at_rate_of(&self, bench: &Bench) -> Job {
+        let mut job = self.clone();
+        job.workload.rate = job.workload.rate.map(|rate| bench.rate().unwrap_or(rate));
+        job
     }
 
     /// Returns the entrants for all backends of `bench`.

@@ -52,9 +52,9 @@ pub(crate) struct Args {
     #[arg(long)]
     pub(crate) list: bool,
 
-    /// Run fewer and shorter rounds; expect more ties
+    /// Run fewer and shorter rounds, and try `zeroed` on one backend only; expect more ties
     #[arg(long, conflicts_with_all = ["full", "tiny"], help_heading = "Duration")]
-    quick: bool,
+    pub(crate) quick: bool,
     /// Run longer rounds. Unless scenarios or a workload are given, run all scenarios and sweep batch size and producer count
     #[arg(long, help_heading = "Duration")]
     pub(crate) full: bool,

@@ -20,7 +20,11 @@ pub(crate) fn run(args: &Args) -> Result<(Run, ExitCode)> {
     let (scenarios, sweeps): (Vec<_>, Vec<_>) = selection::scenarios(args)?.into_iter().unzip();
     let dir = args.dir.clone().unwrap_or_else(default_dir);
     let environment = Environment::of(&dir)?;
-    let backends = preflight::backends(args.backends.as_deref(), &dir)?;
+    let mut backends = preflight::backends(args.backends.as_deref(), &dir)?;
+    if args.quick {
+        // Zeroing the files of many partitions is the longest part of a run.
+        backends.durable = backends.durable.pop().into_iter().collect();
+    }
     let scale = if args.tiny { Scale::TINY } else { Scale::FULL };
     let mut bench = Bench::new(backends.plain, &dir, scale, environment.memory_available())?
         .with_durable_backends(backends.durable)
@@ -35,7 +39,7 @@ pub(crate) fn run(args: &Args) -> Result<(Run, ExitCode)> {
         terminal::print(&format!("unavailable {line}\n"))?;
     }
     if let [only] = &scenarios[..] {
-        terminal::print(&format!("workload    {}\n", only.about))?;
+        terminal::print(&format!("workload    {}\n", only.describe(&bench)))?;
     }
     let count = scenarios.len();
     terminal::print(&format!(
@@ -43,7 +47,7 @@ pub(crate) fn run(args: &Args) -> Result<(Run, ExitCode)> {
         plan.rounds, plan.slice
     ))?;
 
-    let mut progress = Progress::new(count)?;
+    let mut progress = Progress::new(&scenarios)?;
     let mut report = Report { environment, plan, tiny: args.tiny, scenarios: Vec::new() };
     let mut rows = Vec::new();
     for (scenario, sweep) in scenarios.iter().zip(sweeps) {

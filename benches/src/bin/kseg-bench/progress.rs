@@ -3,30 +3,36 @@
 use std::io;
 
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
-use kseg_bench::{Row, RowResult};
+use kseg_bench::{Row, RowResult, Scenario};
 
 use crate::{Result, terminal};
 
-/// Bar positions per scenario.
+/// Bar positions per unit of weight.
 const STEPS: f64 = 1000.0;
 
 pub(crate) struct Progress {
     bar: ProgressBar,
-    total: usize,
+    /// The relative duration of each scenario.
+    weights: Vec<f64>,
     finished: usize,
 }
 
 impl Progress {
-    pub(crate) fn new(total: usize) -> Result<Progress> {
-        let bar = ProgressBar::new((total as f64 * STEPS) as u64)
+    pub(crate) fn new(scenarios: &[Scenario]) -> Result<Progress> {
+        // Setting up many partitions takes several times as long as measuring them.
+        let weights: Vec<f64> = scenarios
+            .iter()
+            .map(|scenario| if scenario.name.contains("partitions") { 4.0 } else { 1.0 })
+            .collect();
+        let bar = ProgressBar::new((weights.iter().sum::<f64>() * STEPS) as u64)
             .with_style(ProgressStyle::with_template("{bar:24} {percent:>3}% {wide_msg}")?)
             .with_finish(ProgressFinish::AndClear);
-        Ok(Progress { bar, total, finished: 0 })
+        Ok(Progress { bar, weights, finished: 0 })
     }
 
     /// Redraws the bar. There is no ticker thread, because its CPU time would be measured.
     pub(crate) fn update(&self, title: &str, fraction: f64) {
-        let done = self.finished as f64 + fraction;
+        let done = self.done(fraction);
         self.bar.set_position((done * STEPS) as u64);
         self.bar.set_message(format!("{title}{}", self.remaining(done)));
     }
@@ -35,7 +41,7 @@ impl Progress {
         self.finished += 1;
         let status = match &row.result {
             RowResult::Measured(outcome) => {
-                format!("results equal, hash {:08x}{}", outcome.hash, self.remaining(self.finished as f64))
+                format!("results equal, hash {:08x}{}", outcome.hash, self.remaining(self.done(0.0)))
             }
             RowResult::Failed(reason) => format!("FAILED: {reason}"),
             RowResult::Skipped(reason) => format!("skipped: {reason}"),
@@ -43,8 +49,13 @@ impl Progress {
         self.bar.suspend(|| terminal::print(&format!("{:32} {status}\n", row.scenario)))
     }
 
+    fn done(&self, fraction: f64) -> f64 {
+        let (finished, rest) = self.weights.split_at(self.finished);
+        finished.iter().sum::<f64>() + rest.first().map_or(0.0, |weight| weight * fraction)
+    }
+
     fn remaining(&self, done: f64) -> String {
-        let seconds = self.bar.elapsed().as_secs_f64() * (self.total as f64 / done - 1.0);
+        let seconds = self.bar.elapsed().as_secs_f64() * (self.weights.iter().sum::<f64>() / done - 1.0);
         if seconds.is_finite() && seconds >= 1.0 {
             format!(" (about {seconds:.0} s left)")
         } else {

@@ -168,7 +168,7 @@ pub(crate) fn setup(run: &Run, arguments: Option<&[String]>) -> Vec<(&'static st
         shlex::try_join(["kseg-bench"].into_iter().chain(words.iter().map(String::as_str))).ok()
     });
     let method = format!(
-        "{} rounds of at least {} s per candidate, in alternating order. Figures are medians with 95 % intervals. \
+        "{} rounds of about {} s per candidate, in alternating order. Figures are medians with 95 % intervals. \
          Ratios are paired by round.",
         run.plan.rounds, run.plan.slice
     );
