@@ -310,7 +310,9 @@ impl Work for Driver {
 
     fn slice(&mut self, at_least: Duration) -> Result<Slice, BenchError> {
         let Workload { sync, rate, .. } = self.job.workload;
-        let mut measurement = Measurement::new(at_least);
+        // A percentile needs more samples than a rate, and must see periodic work such as zeroing.
+        let mut measurement =
+            Measurement::new(if rate.is_some() { at_least.saturating_mul(5) / 2 } else { at_least });
         if sync == SyncPolicy::AtEnd && rate.is_none() {
             let bytes = self.volume_for(at_least)?;
             measurement = self.write_volume(bytes)?;

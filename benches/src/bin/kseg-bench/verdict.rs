@@ -101,12 +101,9 @@ fn recommend<'a>(run: &Run, workload: &'a str, scenarios: &[&'a Scenario]) -> Op
             Unit::Arrivals => (paired(simplest, chosen), "p99 latency"),
             _ => (paired(chosen, simplest), "throughput"),
         };
-        Some(format!(
-            "{}: {} times the {quantity} of {}",
-            scenario.title(),
-            units::interval(ratio),
-            simplest.name
-        ))
+        let prefix =
+            if scenario.title() == workload { String::new() } else { format!("{}: ", scenario.title()) };
+        Some(format!("{prefix}{} times the {quantity} of {}", units::interval(ratio), simplest.name))
     };
     let mut evidence: Vec<_> = scenarios.iter().filter_map(compare).collect();
     if evidence.is_empty() {
