@@ -67,6 +67,7 @@ mod pressure;
 mod producer_state;
 mod producers;
 mod read;
+mod read_only;
 mod retain;
 mod retention;
 mod roll;
@@ -85,10 +86,8 @@ pub use append::AppendInfo;
 pub use cleaning::{LastRecord, Sealed};
 pub use clock::{Clock, ManualClock, SystemClock};
 pub use compaction::Compaction;
-pub use config::{BrokerConfig, CleanupPolicy, CompressionType, ConfigError, LogConfig, ThrottledReplicas};
-pub use dir::{
-    DirLook, LoadOptions, LoadSummary, Loaded, LogDir, LogDirOptions, ShutdownReport, TopicSurvey,
-};
+pub use config::*;
+pub use dir::*;
 pub use doubts::{Doubt, DoubtReason};
 pub use durability::Durability;
 pub use error::{Error, PolicyReason, Result};
@@ -111,6 +110,7 @@ pub use producer_state::{
     TransactionStart, TransactionVersion, VerificationGuard,
 };
 pub use read::{Fetch, Isolation};
+pub use read_only::*;
 pub use retain::Retained;
 pub use retention::{Decision, HeldBack, Limit, SegmentFacts, decide};
 pub use scheduler::{InlineScheduler, ManualScheduler, Scheduler, Task, ThreadScheduler};

@@ -1,0 +1,1 @@
+//! Read-only access to a partition, safe next to a live writer.
