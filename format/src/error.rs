@@ -23,6 +23,8 @@ pub enum Place {
     Records(usize),
     /// This many bytes behind the first byte of a control record's key or value.
     Control(usize),
+    /// A byte position in a metadata record's value.
+    Value(usize),
 }
 
 impl fmt::Display for Place {
@@ -32,6 +34,7 @@ impl fmt::Display for Place {
             Place::Payload(at) => write!(f, "byte {at} of the compressed payload"),
             Place::Records(at) => write!(f, "byte {at} of the decompressed records"),
             Place::Control(at) => write!(f, "byte {at} of the control record"),
+            Place::Value(at) => write!(f, "byte {at} of the record value"),
         }
     }
 }

@@ -1,4 +1,5 @@
 //! The control records of the metadata log: elections, snapshots, the quorum's version and voters.
+//! [`MetadataRecord`] decodes the log's data records.
 //!
 //! A value is the message's body at schema version 0 and begins with a version field that does not choose the schema.
 //! Lists and strings have their length plus one in front, and every struct ends in a count of tagged fields, of which
@@ -23,6 +24,7 @@
 //! Source: Kafka `ControlRecordUtils`, `LeaderChangeMessage.json`, `SnapshotHeaderRecord.json`,
 //! `SnapshotFooterRecord.json`, `KRaftVersionRecord.json`, `VotersRecord.json`.
 
+mod metadata;
 mod wire;
 
 use bytes::BytesMut;
@@ -32,6 +34,7 @@ use crate::control::{ControlType, finish_some};
 use crate::error::{DecodeError, EncodeError, Expected, Found, Place};
 use crate::number::{LeaderEpoch, Offset, Timestamp};
 use crate::small_files::Uuid;
+pub use metadata::MetadataRecord;
 use wire::{Reader, Writer};
 
 /// The value of a control record of the metadata log.

@@ -85,7 +85,9 @@ pub use number::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, RelativeOffset,
 pub use producer_snapshot::{SnapshotBatch, SnapshotEntry, SnapshotError, decode_snapshot, encode_snapshot};
 pub use record::{Header, Headers, OwnedHeader, OwnedRecord, Record};
 pub use records::{RecordStream, Records};
-pub use small_files::{CleanShutdown, MetaProperties, PartitionMetadata, SmallFileError, Uuid, UuidError};
+pub use small_files::{
+    CleanShutdown, MetaProperties, PartitionMetadata, SmallFileError, Uuid, UuidError, parse_properties,
+};
 pub use validate::{
     Assigned, BatchFault, LeaderRules, Levels, Origin, RecordFault, RecordFaultKind, Rejections, ScanError,
     ScanRules, Scanned, ValidationError, assign_offsets, scan_append,

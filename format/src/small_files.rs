@@ -13,7 +13,7 @@ mod uuid;
 use std::fmt;
 
 pub use clean_shutdown::CleanShutdown;
-pub use meta_properties::MetaProperties;
+pub use meta_properties::{MetaProperties, parse_properties};
 pub use partition_metadata::PartitionMetadata;
 pub use uuid::{Uuid, UuidError};
 

@@ -6,21 +6,56 @@ use crate::small_files::Uuid;
 use crate::varint::{self, VarintFault};
 
 /// Reads a message from front to back.
+#[derive(Clone)]
 pub(super) struct Reader<'a> {
     rest: &'a [u8],
     total: usize,
+    place: fn(usize) -> Place,
 }
 
 impl<'a> Reader<'a> {
     pub(super) fn new(bytes: &'a [u8]) -> Reader<'a> {
-        Reader { rest: bytes, total: bytes.len() }
+        Reader { rest: bytes, total: bytes.len(), place: Place::Control }
     }
 
-    fn invalid(&self, field: &'static str, expected: Expected, found: Found) -> DecodeError {
-        DecodeError::invalid(field, Place::Control(self.total - self.rest.len()), expected, found)
+    /// Creates a reader for the value of a data record.
+    pub(super) fn for_value(bytes: &'a [u8]) -> Reader<'a> {
+        Reader { place: Place::Value, ..Reader::new(bytes) }
     }
 
-    fn take<const N: usize>(&mut self, field: &'static str) -> Result<[u8; N], DecodeError> {
+    /// Checks that no bytes are left.
+    pub(super) fn finish(self) -> Result<(), DecodeError> {
+        match self.rest.len() as u64 {
+            0 => Ok(()),
+            left => Err(self.invalid("trailing data", Expected::Bytes(0), Found::Bytes(left))),
+        }
+    }
+
+    /// Reads an unsigned varint that must be in `min..=max`.
+    pub(super) fn unsigned_in(
+        &mut self,
+        field: &'static str,
+        min: u32,
+        max: u32,
+    ) -> Result<u32, DecodeError> {
+        let start = self.clone();
+        let value = self.unsigned(field)?;
+        if (min..=max).contains(&value) {
+            return Ok(value);
+        }
+        let expected = if min == max {
+            Expected::Exactly(min.into())
+        } else {
+            Expected::Between(min.into(), max.into())
+        };
+        Err(start.invalid(field, expected, Found::Value(value.into())))
+    }
+
+    pub(super) fn invalid(&self, field: &'static str, expected: Expected, found: Found) -> DecodeError {
+        DecodeError::invalid(field, (self.place)(self.total - self.rest.len()), expected, found)
+    }
+
+    pub(super) fn take<const N: usize>(&mut self, field: &'static str) -> Result<[u8; N], DecodeError> {
         match self.rest.split_first_chunk::<N>() {
             Some((bytes, rest)) => {
                 self.rest = rest;
@@ -45,7 +80,7 @@ impl<'a> Reader<'a> {
         self.take(field).map(i64::from_be_bytes)
     }
 
-    fn unsigned(&mut self, field: &'static str) -> Result<u32, DecodeError> {
+    pub(super) fn unsigned(&mut self, field: &'static str) -> Result<u32, DecodeError> {
         varint::take_u32(&mut self.rest).map_err(|fault| {
             let found = match fault {
                 VarintFault::End => Found::Bytes(self.rest.len() as u64),
@@ -67,11 +102,19 @@ impl<'a> Reader<'a> {
         }
     }
 
-    fn string(&mut self, field: &'static str) -> Result<String, DecodeError> {
+    pub(super) fn string(&mut self, field: &'static str) -> Result<String, DecodeError> {
         let length = self.length(field)?;
         let (text, rest) = self.rest.split_at(length);
         self.rest = rest;
         Ok(String::from_utf8_lossy(text).into_owned())
+    }
+
+    pub(super) fn nullable_string(&mut self, field: &'static str) -> Result<Option<String>, DecodeError> {
+        if let [0, rest @ ..] = self.rest {
+            self.rest = rest;
+            return Ok(None);
+        }
+        self.string(field).map(Some)
     }
 
     fn list<T>(

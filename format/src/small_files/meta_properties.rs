@@ -1,5 +1,7 @@
 //! `meta.properties`: which cluster, node and directory a data directory belongs to.
 
+use std::collections::BTreeMap;
+
 use super::{SmallFileError, Uuid};
 use crate::checkpoint::{Lines, excerpt};
 
@@ -103,6 +105,21 @@ impl MetaProperties {
         }
         text.into_bytes()
     }
+}
+
+/// Parses a Java properties file, such as a broker's `server.properties`.
+///
+/// The last entry for a key wins, and values keep their trailing whitespace. Invalid UTF-8 and invalid `\u` escapes
+/// become U+FFFD.
+///
+/// ```
+/// let properties = kseg_format::parse_properties(b"# comment\nnode.id=1\nlog.dirs : /a,\\\n  /b\nnode.id 2\n");
+/// assert_eq!(properties.len(), 2);
+/// assert_eq!(properties["node.id"], "2");
+/// assert_eq!(properties["log.dirs"], "/a,/b");
+/// ```
+pub fn parse_properties(bytes: &[u8]) -> BTreeMap<String, String> {
+    properties(&String::from_utf8_lossy(bytes)).into_iter().map(|entry| (entry.key, entry.value)).collect()
 }
 
 struct Property {
