@@ -1,0 +1,210 @@
+//! Listing, validation and replay of the metadata log's snapshots and segments.
+//!
+//! The metadata log is never compacted, so its offsets are consecutive and any gap means that records are missing.
+
+use std::path::{Path, PathBuf};
+
+use kseg_format::kraft::MetadataRecord;
+use kseg_format::{
+    Batch, CheckedBatch, ControlKey, ControlType, Framed, HEADER_UP_TO_MAGIC, LeaderEpoch, Offset, frame,
+};
+use kseg_io_backends::{Backend, Kind, OpenHow};
+
+use super::image::{Image, ImageBuilder};
+use crate::error::{Error, Result};
+
+/// Twice the 8 MiB batch limit of Kafka's Raft client.
+const MAX_BATCH_BYTES: usize = 16 << 20;
+
+/// The reason a batch is rejected. [`ListedFile::scan`] adds the path and byte position.
+type Cause = Box<dyn std::error::Error>;
+
+/// The files of a metadata log at one point in time.
+#[derive(Default, PartialEq)]
+pub(super) struct Listing {
+    /// The latest metadata snapshot and its leader epoch.
+    snapshot: Option<(ListedFile, LeaderEpoch)>,
+    /// The segments in offset order.
+    segments: Vec<ListedFile>,
+    /// An offset that the log must reach, because a metadata or producer snapshot was taken there.
+    min_end: i64,
+}
+
+#[derive(PartialEq)]
+struct ListedFile {
+    path: PathBuf,
+    /// The base offset of a segment, or the exclusive end offset of a snapshot.
+    offset: i64,
+    len: u64,
+}
+
+impl Listing {
+    pub(super) fn read(backend: &dyn Backend, dir: &Path) -> Result<Listing> {
+        let mut listing = Listing::default();
+        // Entries are sorted by name, and names start with a zero-padded offset.
+        for entry in backend.names().list(dir)? {
+            let Some((offset, suffix)) = entry.name.to_str().and_then(split_offset) else { continue };
+            let file = ListedFile { path: dir.join(&entry.name), offset, len: entry.len };
+            if entry.kind != Kind::File {
+                return Err(invalid(&file.path, "not a regular file"));
+            }
+            match (suffix, snapshot_epoch(suffix)) {
+                (".log", _) => listing.segments.push(file),
+                (".snapshot", _) => listing.min_end = offset,
+                // The snapshot at offset 0 only bootstraps the quorum. It replaces no records of the log.
+                (_, Some(epoch)) if offset > 0 => {
+                    listing.min_end = offset;
+                    listing.snapshot = Some((file, epoch));
+                }
+                _ => {}
+            }
+        }
+        Ok(listing)
+    }
+
+    /// Applies the snapshot and every record after it.
+    pub(super) fn replay(&self, backend: &dyn Backend, dir: &Path) -> Result<Image> {
+        let mut builder = ImageBuilder::default();
+        let (mut start, mut epoch) = (0, None);
+        if let Some((snapshot, snapshot_epoch)) = &self.snapshot {
+            load_snapshot(backend, snapshot, &mut builder)?;
+            (start, epoch) = (snapshot.offset, Some(*snapshot_epoch));
+        }
+        let first = self.segments.iter().rposition(|segment| segment.offset <= start);
+        let mut next = first.map_or(start, |first| self.segments[first].offset);
+        for segment in &self.segments[first.unwrap_or(0)..] {
+            if segment.offset != next {
+                let cause =
+                    format!("gap in the metadata log: expected offset {next}, found {}", segment.offset);
+                return Err(invalid(&segment.path, cause));
+            }
+            next = segment.scan(backend, next, |batch| {
+                if batch.last_offset().get() < start {
+                    return Ok(());
+                }
+                if batch.leader_epoch() < epoch {
+                    return Err("the leader epoch decreases, so the log has diverged".into());
+                }
+                epoch = batch.leader_epoch();
+                apply_batch(batch, Offset::new(start), &mut builder)
+            })?;
+        }
+        if self.segments.is_empty() && self.min_end > 0 {
+            return Err(invalid(dir, "the metadata log has a snapshot but its segments are missing"));
+        }
+        if next < self.min_end {
+            let cause =
+                format!("the metadata log ends at offset {next}, but has a snapshot at {}", self.min_end);
+            return Err(invalid(dir, cause));
+        }
+        Ok(builder.finish())
+    }
+}
+
+impl ListedFile {
+    /// Verifies and visits each batch. Offsets must be consecutive from `next`. Returns the offset after the last batch.
+    fn scan(
+        &self,
+        backend: &dyn Backend,
+        mut next: i64,
+        mut visit: impl FnMut(&CheckedBatch<'_>) -> Result<(), Cause>,
+    ) -> Result<i64> {
+        let file = backend.open(&self.path, OpenHow::Read)?;
+        let mut buffer = Vec::new();
+        let mut position = 0;
+        loop {
+            let reject = |cause: Cause| invalid(&self.path, format!("batch at byte {position}: {cause}"));
+            let mut prefix = [0; HEADER_UP_TO_MAGIC];
+            let read = file.read_at(&mut prefix, position)?;
+            let Some(size) = batch_size(&prefix[..read], self.len - position).map_err(reject)? else {
+                return Ok(next);
+            };
+            buffer.resize(size, 0);
+            let read = file.read_at(&mut buffer, position)?;
+            let batch = verify_batch(&buffer[..read], next).map_err(reject)?;
+            visit(&batch).map_err(reject)?;
+            next = batch.last_offset().get().saturating_add(1);
+            position += size as u64;
+        }
+    }
+}
+
+/// Returns the size of the batch that starts with `prefix`, or `None` at the end of the file.
+fn batch_size(prefix: &[u8], remaining: u64) -> Result<Option<usize>, Cause> {
+    match frame(prefix, remaining)? {
+        Framed::End => Ok(None),
+        // A damaged length field also looks like a torn write, and would hide every later record.
+        Framed::Torn { .. } => Err("incomplete batch; start the broker to recover its metadata log".into()),
+        Framed::Whole { size, .. } if size > MAX_BATCH_BYTES => {
+            Err(format!("{size} bytes exceed the limit of {MAX_BATCH_BYTES}").into())
+        }
+        Framed::Whole { size, .. } => Ok(Some(size)),
+    }
+}
+
+fn verify_batch(bytes: &[u8], expected: i64) -> Result<CheckedBatch<'_>, Cause> {
+    let batch = Batch::parse(bytes)?.verify()?;
+    // Kafka writes none, and they would let a small file expand into a large image.
+    if batch.attributes().is_compressed() {
+        return Err("compressed metadata batches are not supported".into());
+    }
+    let found = batch.base_offset().ok_or("no base offset")?;
+    if found.get() != expected {
+        return Err(format!("gap in the metadata log: expected offset {expected}, found {found}").into());
+    }
+    if batch.records_count().map(i64::from) != Some(i64::from(batch.last_offset_delta()) + 1) {
+        return Err("gap in the metadata log: the record count does not match the offset range".into());
+    }
+    Ok(batch)
+}
+
+/// Applies the data records at or after `start`.
+fn apply_batch(batch: &CheckedBatch<'_>, start: Offset, builder: &mut ImageBuilder) -> Result<(), Cause> {
+    if batch.is_control() {
+        return Ok(());
+    }
+    for record in batch.records(&mut Vec::new(), MAX_BATCH_BYTES)? {
+        let record = record?;
+        if record.offset() >= start {
+            MetadataRecord::parse(record.value().unwrap_or_default())
+                .map_err(|error| error.to_string())
+                .and_then(|decoded| builder.apply(decoded))
+                .map_err(|cause| format!("offset {}: {cause}", record.offset()))?;
+        }
+    }
+    Ok(())
+}
+
+fn load_snapshot(backend: &dyn Backend, file: &ListedFile, builder: &mut ImageBuilder) -> Result<()> {
+    let mut ends_with_footer = false;
+    file.scan(backend, 0, |batch| {
+        ends_with_footer = false;
+        if batch.is_control() {
+            for record in batch.records(&mut Vec::new(), MAX_BATCH_BYTES)? {
+                let key = ControlKey::parse(record?.key().unwrap_or_default())?;
+                ends_with_footer = key.kind == ControlType::SnapshotFooter;
+            }
+        }
+        apply_batch(batch, Offset::ZERO, builder)
+    })?;
+    if ends_with_footer {
+        Ok(())
+    } else {
+        Err(invalid(&file.path, "incomplete snapshot: the footer is missing"))
+    }
+}
+
+/// Splits a file name into its 20-digit offset and the rest.
+fn split_offset(name: &str) -> Option<(i64, &str)> {
+    let (digits, suffix) = name.split_at_checked(20)?;
+    digits.bytes().all(|byte| byte.is_ascii_digit()).then_some((digits.parse().ok()?, suffix))
+}
+
+/// Parses the `-<epoch>.checkpoint` suffix of a metadata snapshot.
+fn snapshot_epoch(suffix: &str) -> Option<LeaderEpoch> {
+    suffix.strip_prefix('-')?.strip_suffix(".checkpoint")?.parse().ok().map(LeaderEpoch::new)
+}
+
+fn invalid(path: &Path, cause: impl Into<String>) -> Error {
+    Error::Metadata { path: path.to_path_buf(), cause: cause.into() }
+}
