@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use crate::backend::RawFile;
 use crate::commit::Durability;
-use crate::error::{IoError, Verdict};
+use crate::error::IoError;
 use crate::marks::Marks;
 use crate::op::{Advice, Gather, Op};
 use crate::plain::PlainAppender;
@@ -29,7 +29,8 @@ pub trait Appender: Debug + Send + Sync {
     /// Appends are one at a time: the caller serialises them, and a second one at the same moment waits.
     ///
     /// # Errors
-    /// [`Verdict::NoSpace`]: nothing was appended, and a later append may succeed. Any other error of the write
+    /// [`Verdict::NoSpace`](crate::Verdict::NoSpace) or a [resource limit](IoError::is_resource_limit):
+    /// nothing was appended, and a later append may succeed. Any other error of the write
     /// fences the file: how far it got is not known.
     fn append(&self, data: Gather) -> Result<Range<u64>, IoError>;
 
@@ -40,27 +41,27 @@ pub trait Appender: Debug + Send + Sync {
     /// only at the mark, 0 at or behind it.
     ///
     /// # Errors
-    /// [`Verdict::Damaged`] where the file ends before the mark: somebody else has cut it.
+    /// [`Verdict::Damaged`](crate::Verdict::Damaged) where the file ends before the mark: somebody else has cut it.
     fn read_at(&self, into: &mut [u8], at: u64) -> Result<usize, IoError>;
 
     /// Makes durable the bytes, and the length, that were stable when it began, and returns the durable mark. No
     /// call to the operating system where nothing was appended or cut since the last one. Appends go on meanwhile.
     ///
     /// # Errors
-    /// The sync failed: the file is fenced, the durable mark stays. [`Verdict::NoSpace`]: some of what was accepted is in
+    /// The sync failed: the file is fenced, the durable mark stays. [`Verdict::NoSpace`](crate::Verdict::NoSpace): some of what was accepted is in
     /// memory still, where it can be read; a later flush tries again.
     fn flush(&self) -> Result<u64, IoError>;
 
     /// A handle on bytes below `upto`, which were accepted before, becoming durable; asks for nothing yet. The sync that makes
     /// them so serves all who wait at that time, flushes included. On bytes that are not there it answers with
-    /// [`Verdict::Misuse`]. See [`Durability`].
+    /// [`Verdict::Misuse`](crate::Verdict::Misuse). See [`Durability`].
     fn durability(self: Arc<Self>, upto: u64) -> Durability;
 
     /// Drops what lies behind `len`. Waits for a sync that is going on. The operating system is asked only where
     /// the file is longer, or space was taken ahead. The new length is durable after the next flush.
     ///
     /// # Errors
-    /// [`Verdict::Misuse`] for a `len` beyond the accepted mark, or one that would cut a live view: nothing changed.
+    /// [`Verdict::Misuse`](crate::Verdict::Misuse) for a `len` beyond the accepted mark, or one that would cut a live view: nothing changed.
     /// Any other error fences the file.
     fn truncate(&self, len: u64) -> Result<(), IoError>;
 
@@ -98,7 +99,7 @@ impl dyn Appender {
 /// [`Namespace::lock`](crate::Namespace::lock) and [`claim`](crate::Namespace::claim) are there to keep others away.
 ///
 /// # Errors
-/// [`Verdict::Damaged`] for a file shorter than `len`.
+/// [`Verdict::Damaged`](crate::Verdict::Damaged) for a file shorter than `len`.
 pub fn appender(file: Arc<dyn RawFile>, len: u64) -> Result<Arc<dyn Appender>, IoError> {
     let physical = file.len()?;
     if physical < len || len > LEN_MAX {
@@ -128,7 +129,7 @@ pub(crate) fn append_failed(
     error: IoError,
     take_back: impl FnOnce() -> Result<(), IoError>,
 ) -> IoError {
-    if error.verdict() == Verdict::NoSpace && take_back().is_ok() {
+    if error.is_shortage() && take_back().is_ok() {
         error
     } else {
         marks.fence("append", &file.path(), error)

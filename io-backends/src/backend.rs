@@ -1,6 +1,6 @@
 //! The three traits an engine implements: [`Backend`], [`Namespace`], [`RawFile`].
 //!
-//! They are object-safe and every method is required, but for [`RawFile::write`], which says the same as a submission: a wrapper
+//! They are object-safe and every method is required, except [`RawFile::write`] and [`Namespace::lock_subdir`]: a wrapper
 //! that forgets one does not compile, and no engine inherits an answer that is wrong for it. Nothing here knows what a record is.
 //!
 //! Rules that hold for every engine:
@@ -127,6 +127,27 @@ pub trait Namespace: Debug + Send + Sync {
     /// # Errors
     /// Kind [`WouldBlock`](std::io::ErrorKind::WouldBlock) when it is held, by whomever.
     fn lock(&self, path: &Path) -> Result<Box<dyn Held>, IoError>;
+
+    /// Locks the existing directory `dir` exclusively, and takes a shared lock on the file `parent_lock` in its parent, until the
+    /// result is dropped. Does not wait.
+    ///
+    /// Sibling directories can be locked at the same time. A [`lock`](Self::lock) on the parent's file conflicts in both orders,
+    /// in any process. Symbolic links are resolved first. The file is created if it is missing, unless the parent is not writable.
+    ///
+    /// Backends and wrappers should override this method. The default has no shared lock: it checks that the parent's file is
+    /// not locked now, and holds a lock on the file `<dir><parent_lock>`.
+    ///
+    /// # Errors
+    /// Kind [`WouldBlock`](std::io::ErrorKind::WouldBlock) on a conflict, with the contended path.
+    fn lock_subdir(&self, dir: &Path, parent_lock: &str) -> Result<Box<dyn Held>, IoError> {
+        let parent = dir.with_file_name(parent_lock);
+        if self.stat(&parent)?.is_some() {
+            drop(self.lock(&parent)?);
+        }
+        let mut own = dir.components().as_path().as_os_str().to_owned();
+        own.push(parent_lock);
+        self.lock(Path::new(&own))
+    }
 
     /// Claims a directory, which is there, against everybody else in this process, until the result is dropped. Whatever path
     /// leads to it, and whatever name it gets meanwhile. Does not wait, takes no descriptor, and leaves nothing on the disk, so

@@ -188,6 +188,24 @@ impl IoError {
         self.0.verdict
     }
 
+    /// Returns whether the process or the system ran out of descriptors or memory (`EMFILE`, `ENFILE`, `ENOMEM`), so that the
+    /// call can be retried. Returns `false` for a failed sync and for a fenced file, whatever the error number.
+    pub fn is_resource_limit(&self) -> bool {
+        self.verdict() == Verdict::Other
+            && (self.is_descriptor_limit() || self.kind() == io::ErrorKind::OutOfMemory)
+    }
+
+    pub(crate) fn is_descriptor_limit(&self) -> bool {
+        [Errno::MFILE, Errno::NFILE]
+            .iter()
+            .any(|errno| self.0.source.raw_os_error() == Some(errno.raw_os_error()))
+    }
+
+    /// Returns whether the call lacked disk space, descriptors or memory.
+    pub(crate) fn is_shortage(&self) -> bool {
+        self.verdict() == Verdict::NoSpace || self.is_resource_limit()
+    }
+
     /// The kind of the underlying error.
     pub fn kind(&self) -> io::ErrorKind {
         self.0.source.kind()

@@ -109,6 +109,12 @@ impl Fault {
     pub const ENOSPC: i32 = Errno::NOSPC.raw_os_error();
     /// Error number of a missing permission.
     pub const EACCES: i32 = Errno::ACCESS.raw_os_error();
+    /// Error number of a process that is out of descriptors.
+    pub const EMFILE: i32 = Errno::MFILE.raw_os_error();
+    /// Error number of a system that is out of descriptors.
+    pub const ENFILE: i32 = Errno::NFILE.raw_os_error();
+    /// Error number of a failed allocation or mapping.
+    pub const ENOMEM: i32 = Errno::NOMEM.raw_os_error();
 
     /// A fault of calls of this kind.
     pub fn on(call: Call) -> Self {

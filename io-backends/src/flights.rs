@@ -12,7 +12,7 @@ use std::mem;
 use std::sync::Arc;
 
 use crate::backend::RawFile;
-use crate::error::{IoError, Verdict};
+use crate::error::IoError;
 use crate::marks::Marks;
 use crate::op::{Done, Gather, Op, Through};
 use crate::sync::{Condvar, Mutex, MutexGuard, unlocked};
@@ -187,7 +187,7 @@ impl Flights {
                 Some(Ok(())) if !marks.fenced() && full.is_none() => marks.settle(end),
                 Some(Ok(())) => {}
                 // Also of a write that is durable by itself: all of it is written anew, not only synced again.
-                Some(Err(error)) if error.verdict() == Verdict::NoSpace => {
+                Some(Err(error)) if error.is_shortage() => {
                     full.get_or_insert_with(|| Arc::new(error.with_range(at, size)));
                 }
                 Some(Err(error)) => {

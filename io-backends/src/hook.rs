@@ -69,7 +69,7 @@ pub enum Call {
     WriteFile,
     /// [`Namespace::replace`].
     Replace,
-    /// [`Namespace::lock`].
+    /// [`Namespace::lock`] and [`Namespace::lock_subdir`].
     Lock,
     /// [`Namespace::set_modified`].
     SetModified,
@@ -236,6 +236,8 @@ impl Call {
 fn failed(call: Call, path: &Path, error: io::Error) -> IoError {
     let error = IoError::new(call.name(), path, error);
     match call {
+        // These open the path first. Only that step can run out of descriptors.
+        Call::SyncFile | Call::SyncDir if error.is_descriptor_limit() => error,
         Call::Flush | Call::SyncFile | Call::SyncDir => error.with_verdict(Verdict::Damaged),
         _ => error,
     }
@@ -344,6 +346,10 @@ impl<H: Hook> Namespace for HookedNames<H> {
 
     fn lock(&self, path: &Path) -> Result<Box<dyn Held>, IoError> {
         self.simple(Call::Lock, path, |names| names.lock(path))
+    }
+
+    fn lock_subdir(&self, dir: &Path, parent_lock: &str) -> Result<Box<dyn Held>, IoError> {
+        self.simple(Call::Lock, dir, |names| names.lock_subdir(dir, parent_lock))
     }
 
     fn claim(&self, dir: &Path) -> Result<Box<dyn Held>, IoError> {

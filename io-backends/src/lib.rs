@@ -47,6 +47,7 @@ mod backend;
 mod commit;
 #[cfg(feature = "testing")]
 pub mod conformance;
+mod create;
 mod direct;
 mod error;
 #[cfg(feature = "testing")]
@@ -55,6 +56,7 @@ mod flights;
 #[cfg(feature = "testing")]
 mod hook;
 mod inode;
+mod limits;
 mod lock;
 #[allow(unsafe_code, reason = "words of mapped files, and views of them")]
 mod map;
@@ -96,6 +98,7 @@ pub use crate::{
     },
     commit::Durability,
     error::{IoError, Verdict},
+    limits::descriptor_limit,
     map::{MappedRegion, page_size},
     marks::Marks,
     memory::MemoryBackend,

@@ -1,83 +1,65 @@
 //! Locks on files, and claims of directories.
 //!
-//! Locks are fcntl record locks, as a Java `FileChannel` takes them, so that a broker and this crate exclude each other.
-//! Such a lock belongs to the process: a second one taken in the same process succeeds, and closing *any*
-//! descriptor of the file gives the lock back. Hence the table of locked files, asked before a file is opened, and
-//! the rule that nobody opens a locked file otherwise.
+//! File locks are open-file-description locks. They conflict with each other, also within a process, and with the classic
+//! fcntl locks that a Java broker takes. Closing another descriptor of the file does not release them.
+//!
+//! Locks are released explicitly: a forked child shares the description, so closing it is not enough.
 //!
 //! A claim is an entry in a table of this process.
 //!
-//! Source: fcntl(2), "Advisory record locking"; Kafka `LogManager.lockLogDirs`, `FileLock`.
+//! Source: fcntl(2), "Open file description locks"; Kafka `LogManager.lockLogDirs`, `FileLock`.
 
 use std::collections::HashSet;
 use std::fs::{self, File, Metadata, OpenOptions};
 use std::io;
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::LazyLock;
 use std::time::SystemTime;
 
-use rustix::fs::{FlockOperation, fcntl_lock};
-use rustix::io::Errno;
+use rustix::fs::{FlockOperation, OFlags, flock};
 
 use crate::backend::Held;
+use crate::create::{open_dir, open_or_create};
+use crate::error::{IoError, Verdict};
 use crate::sync::real;
+use crate::sys::set_lock;
 
 /// Device and inode number.
 type Key = (u64, u64);
 
-static LOCKED: LazyLock<real::Mutex<HashSet<Key>>> = LazyLock::new(Default::default);
-
-/// A locked file; dropping it gives the lock back.
-#[derive(Debug)]
-pub(crate) struct FileLock {
-    file: Option<File>,
-    key: Key,
+/// Whether a lock admits other holders.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum LockMode {
+    Shared,
+    Exclusive,
 }
 
+/// A lock on a file, released on drop.
+#[derive(Debug)]
+pub(crate) struct FileLock(File);
+
 impl FileLock {
-    pub(crate) fn take(path: &Path) -> io::Result<FileLock> {
-        // Held over all of it: two threads that open the file at once would close it under each other.
-        let mut locked = LOCKED.lock();
+    pub(crate) fn take(path: &Path, mode: LockMode) -> io::Result<FileLock> {
+        let mut options = OpenOptions::new();
+        // Without O_NONBLOCK, opening a FIFO of this name would hang.
+        options.read(true).write(mode == LockMode::Exclusive).custom_flags(OFlags::NONBLOCK.bits() as i32);
         loop {
-            if let Some(lock) = FileLock::try_take(path, &mut locked)? {
+            if let Some(lock) = FileLock::claim(open_or_create(path, &options)?.0, path, mode)? {
                 return Ok(lock);
             }
         }
     }
 
-    /// `None` where the file that was locked no longer has this name: its holder removed it between the opening and the
-    /// lock, and the next one to ask would lock another file.
-    fn try_take(path: &Path, locked: &mut HashSet<Key>) -> io::Result<Option<FileLock>> {
+    /// Locks `file`, which was opened as `path`. Returns `None` if it was removed or replaced since: the next caller would
+    /// lock a different file.
+    fn claim(file: File, path: &Path, mode: LockMode) -> io::Result<Option<FileLock>> {
+        set_lock(&file, Some(mode)).map_err(explain_conflict)?;
+        let lock = FileLock(file);
         match fs::metadata(path) {
-            Ok(metadata) if locked.contains(&key(&metadata)) => return Err(held("by this process")),
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            _ => {}
-        }
-        let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path)?;
-        FileLock::claim(file, path, locked)
-    }
-
-    /// Locks `file`, which was opened as `path`; as [`try_take`](Self::try_take).
-    fn claim(file: File, path: &Path, locked: &mut HashSet<Key>) -> io::Result<Option<FileLock>> {
-        let key = key(&file.metadata()?);
-        if locked.contains(&key) {
-            // Renamed to this name since it was asked for: closing it would give the other's lock back.
-            std::mem::forget(file);
-            return Err(held("by this process"));
-        }
-        match fcntl_lock(&file, FlockOperation::NonBlockingLockExclusive) {
-            Ok(()) => match fs::metadata(path) {
-                Ok(named) if self::key(&named) == key => {
-                    locked.insert(key);
-                    Ok(Some(FileLock { file: Some(file), key }))
-                }
-                Ok(_) => Ok(None),
-                Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-                Err(error) => Err(error),
-            },
-            Err(Errno::AGAIN | Errno::ACCESS) => Err(held("by another process")),
-            Err(error) => Err(error.into()),
+            Ok(named) => Ok((key(&named) == key(&lock.0.metadata()?)).then_some(lock)),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(error),
         }
     }
 }
@@ -86,10 +68,42 @@ impl Held for FileLock {}
 
 impl Drop for FileLock {
     fn drop(&mut self) {
-        let mut locked = LOCKED.lock();
-        // Closing unlocks, inside the table's lock: the next one to take it must find both gone.
-        drop(self.file.take());
-        locked.remove(&self.key);
+        // If this fails, closing the last descriptor releases the lock.
+        let _ = set_lock(&self.0, None);
+    }
+}
+
+/// An exclusive lock on a directory and a shared lock on its parent's lock file, released on drop.
+#[derive(Debug)]
+pub(crate) struct SubdirLock {
+    dir: File,
+    _parent: Option<FileLock>,
+}
+
+impl SubdirLock {
+    pub(crate) fn take(path: &Path, parent_lock: &str) -> Result<SubdirLock, IoError> {
+        let failed = |source| IoError::new("lock", path, source);
+        let dir = open_dir(path, OFlags::empty()).map_err(failed)?;
+        let file = fs::canonicalize(path).map_err(failed)?.with_file_name(parent_lock);
+        let parent = match FileLock::take(&file, LockMode::Shared).map_err(|e| IoError::new("lock", &file, e))
+        {
+            Err(error) if error.verdict() == Verdict::Denied && matches!(file.try_exists(), Ok(false)) => {
+                None
+            }
+            taken => Some(taken?),
+        };
+        flock(&dir, FlockOperation::NonBlockingLockExclusive)
+            .map_err(|e| failed(explain_conflict(e.into())))?;
+        Ok(SubdirLock { dir, _parent: parent })
+    }
+}
+
+impl Held for SubdirLock {}
+
+impl Drop for SubdirLock {
+    fn drop(&mut self) {
+        // If this fails, closing the last descriptor releases the lock.
+        let _ = flock(&self.dir, FlockOperation::Unlock);
     }
 }
 
@@ -131,8 +145,17 @@ pub(crate) fn claimed() -> io::Error {
     io::Error::new(io::ErrorKind::WouldBlock, "the directory is claimed by somebody else in this process")
 }
 
-fn held(by: &str) -> io::Error {
-    io::Error::new(io::ErrorKind::WouldBlock, format!("the lock is held {by}"))
+/// Returns the error for a contended lock.
+pub(crate) fn held() -> io::Error {
+    io::Error::new(io::ErrorKind::WouldBlock, "the lock is held by another process or elsewhere in this one")
+}
+
+/// Replaces the two error numbers that POSIX allows for a conflict.
+fn explain_conflict(error: io::Error) -> io::Error {
+    match error.kind() {
+        io::ErrorKind::WouldBlock | io::ErrorKind::PermissionDenied => held(),
+        _ => error,
+    }
 }
 
 #[cfg(all(test, not(loom)))]
@@ -167,17 +190,29 @@ mod tests {
     fn a_lock_counts_only_on_the_file_that_still_has_the_name() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join(".lock");
-        let mut locked = HashSet::new();
         let removed = open(&path);
         fs::remove_file(&path).unwrap();
-        assert!(FileLock::claim(removed, &path, &mut locked).unwrap().is_none());
+        assert!(FileLock::claim(removed, &path, LockMode::Exclusive).unwrap().is_none());
         let replaced = open(&path);
         fs::write(dir.path().join("other"), b"").unwrap();
         fs::rename(dir.path().join("other"), &path).unwrap();
-        assert!(FileLock::claim(replaced, &path, &mut locked).unwrap().is_none());
-        assert!(locked.is_empty());
+        assert!(FileLock::claim(replaced, &path, LockMode::Exclusive).unwrap().is_none());
         // The next one to ask gets the file that has the name now.
-        let held = FileLock::take(&path).unwrap();
-        assert_eq!(held.key, key(&fs::metadata(&path).unwrap()));
+        let held = FileLock::take(&path, LockMode::Exclusive).unwrap();
+        assert_eq!(key(&held.0.metadata().unwrap()), key(&fs::metadata(&path).unwrap()));
+    }
+
+    #[test]
+    fn drop_unlocks_a_description_that_is_still_shared() {
+        let dir = tempfile::tempdir().unwrap();
+        let sub = dir.path().join("t-0");
+        fs::create_dir(&sub).unwrap();
+        let held = FileLock::take(&dir.path().join(".lock"), LockMode::Exclusive).unwrap();
+        let _inherited = held.0.try_clone().unwrap();
+        drop(held);
+        let held = SubdirLock::take(&sub, ".lock").unwrap();
+        let _inherited = held.dir.try_clone().unwrap();
+        drop(held);
+        assert!(SubdirLock::take(&sub, ".lock").is_ok());
     }
 }

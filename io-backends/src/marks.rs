@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use crate::error::IoError;
+use crate::error::{IoError, Verdict};
 use crate::sync::{AtomicBool, AtomicU64, Mutex, Ordering};
 
 /// The three marks of an append-only file, and its fence. Read without a lock, from any thread.
@@ -141,7 +141,9 @@ impl Marks {
         if let Some(first) = &*first {
             return IoError::fenced(op, path, Arc::clone(first));
         }
-        let kept = Arc::new(error);
+        // The call cannot be retried, so it must not be reported as a resource limit.
+        let kept =
+            Arc::new(if error.is_resource_limit() { error.with_verdict(Verdict::Damaged) } else { error });
         *first = Some(Arc::clone(&kept));
         // After the error is in place, so that `fenced_by` finds it. Pairs with the load in `fenced`.
         self.fenced.store(true, Ordering::Release);

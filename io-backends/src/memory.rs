@@ -7,6 +7,7 @@
 //! Locks: the tree's, then a file's; never two files' at once.
 
 mod contents;
+mod lock;
 mod tree;
 
 use std::fmt;
@@ -20,13 +21,14 @@ use std::time::{Duration, SystemTime};
 use bytes::Bytes;
 use rustix::io::Errno;
 
-use crate::backend::{Align, Backend, FileCaps, Held, MapAccess, Namespace, OpenHow, RawFile};
+use crate::backend::{Align, Backend, FileCaps, MapAccess, Namespace, OpenHow, RawFile};
 use crate::error::IoError;
 use crate::map::MappedRegion;
 use crate::memory::contents::Contents;
+use crate::memory::lock::Lock;
 use crate::memory::tree::Tree;
 use crate::op::{Done, Op, Reserve};
-use crate::sync::{AtomicBool, Ordering, RwLock, now};
+use crate::sync::{RwLock, now};
 use crate::ticket::Ticket;
 
 /// Files in this process's memory, for as long as the backend, or a handle, lives.
@@ -95,33 +97,14 @@ impl fmt::Debug for Clock {
 #[derive(Debug)]
 struct Inode {
     contents: RwLock<Contents>,
-    locked: AtomicBool,
+    lock: Lock,
     clock: Clock,
 }
 
 impl Inode {
     fn new(clock: Clock) -> Self {
         let contents = Contents::new(clock.now());
-        Self { contents: RwLock::new(contents), locked: AtomicBool::new(false), clock }
-    }
-
-    fn lock(self: &Arc<Self>) -> io::Result<Box<dyn Held>> {
-        // Nothing is published by it but itself: Acquire and Release as any lock.
-        if self.locked.swap(true, Ordering::Acquire) {
-            return Err(io::Error::new(io::ErrorKind::WouldBlock, "the lock is held by this process"));
-        }
-        Ok(Box::new(MemoryLock(Arc::clone(self))))
-    }
-}
-
-#[derive(Debug)]
-struct MemoryLock(Arc<Inode>);
-
-impl Held for MemoryLock {}
-
-impl Drop for MemoryLock {
-    fn drop(&mut self) {
-        self.0.locked.store(false, Ordering::Release);
+        Self { contents: RwLock::new(contents), lock: Lock::default(), clock }
     }
 }
 

@@ -187,7 +187,11 @@ impl Tree {
     /// A name goes, and all in it.
     fn hide(&mut self, path: &Path) {
         self.moved.retain(|name, _| !name.starts_with(path));
-        self.hidden.retain(|name| !name.starts_with(path));
+        // Descendants sort directly after their directory.
+        let inside = self.hidden.range(path.to_path_buf()..).take_while(|name| name.starts_with(path));
+        for name in inside.cloned().collect::<Vec<_>>() {
+            self.hidden.remove(&name);
+        }
         self.hidden.insert(path.to_path_buf());
     }
 
@@ -282,6 +286,17 @@ impl Inner {
             }
         }
         Ok(found.into_values().collect())
+    }
+}
+
+impl Names {
+    /// Creates an existing directory in the upper layer, where locks and claims do not affect users of the lower one.
+    fn mirror_dir(&self, op: &'static str, dir: &Path) -> Result<(), IoError> {
+        match self.stat(dir)?.map(|stat| stat.kind) {
+            Some(Kind::Dir) => self.create_dir_all(dir),
+            Some(_) => Err(IoError::new(op, dir, io::ErrorKind::NotADirectory.into())),
+            None => Err(IoError::new(op, dir, io::ErrorKind::NotFound.into())),
+        }
     }
 }
 
@@ -452,14 +467,17 @@ impl Namespace for Names {
         Ok(held)
     }
 
+    fn lock_subdir(&self, dir: &Path, parent_lock: &str) -> Result<Box<dyn Held>, IoError> {
+        self.mirror_dir("lock", dir)?;
+        let dir = plain(dir);
+        let mut tree = self.0.tree.lock();
+        let held = self.0.above.names().lock_subdir(&dir, parent_lock)?;
+        tree.hide(&dir.with_file_name(parent_lock));
+        Ok(held)
+    }
+
     fn claim(&self, dir: &Path) -> Result<Box<dyn Held>, IoError> {
-        match self.stat(dir)?.map(|stat| stat.kind) {
-            Some(Kind::Dir) => {}
-            Some(_) => return Err(IoError::new("claim", dir, io::ErrorKind::NotADirectory.into())),
-            None => return Err(IoError::new("claim", dir, io::ErrorKind::NotFound.into())),
-        }
-        // One that is only below gets its like above: whoever has the one below open is not in the way.
-        self.create_dir_all(dir)?;
+        self.mirror_dir("claim", dir)?;
         self.0.above.names().claim(&plain(dir))
     }
 

@@ -86,6 +86,8 @@ impl PlainAppender {
     fn cut_or_fence(&self, writer: &mut Writer, op: &'static str, len: u64) -> Result<(), IoError> {
         self.cut_file(writer, len).map_err(|error| match error.verdict() {
             Verdict::Misuse => error,
+            // Only preallocated space was to be cut.
+            _ if len == writer.accepted && error.is_resource_limit() => error,
             _ => self.marks.fence(op, &self.file.path(), error),
         })
     }
@@ -102,6 +104,7 @@ impl Appender for PlainAppender {
             .verdict()
         {
             Verdict::NoSpace | Verdict::Misuse => error.with_range(start, size),
+            _ if error.is_resource_limit() => error.with_range(start, size),
             _ => self.marks.fence("append", &self.file.path(), error),
         })?;
         let through = if self.plan.through { Through::Data } else { Through::No };

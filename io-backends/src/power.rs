@@ -293,6 +293,11 @@ impl Namespace for PowerLoss {
         self.look("lock", path, || self.inner.names().lock(path))?
     }
 
+    fn lock_subdir(&self, dir: &Path, parent_lock: &str) -> Result<Box<dyn Held>, IoError> {
+        self.open(&dir.with_file_name(parent_lock), OpenHow::Create)?;
+        self.look("lock", dir, || self.inner.names().lock_subdir(dir, parent_lock))?
+    }
+
     fn claim(&self, dir: &Path) -> Result<Box<dyn Held>, IoError> {
         self.look("claim", dir, || self.inner.names().claim(dir))?
     }

@@ -310,7 +310,7 @@ impl QueuedAppender {
             self.back_off(writer)?;
             let sent = self.send(writer, writer.accepted, Send::All);
             match sent.and_then(|()| self.flights.settle(&*self.file, &self.marks, writer.accepted)) {
-                Err(error) if error.verdict() == Verdict::NoSpace && tries > 1 => tries -= 1,
+                Err(error) if error.is_shortage() && tries > 1 => tries -= 1,
                 settled => break settled?,
             }
         }
@@ -342,7 +342,15 @@ impl QueuedAppender {
     /// An error of taking space: a full disk changes nothing, any other fences.
     fn unless_full(&self, op: &'static str, result: Result<(), IoError>) -> Result<(), IoError> {
         match result {
-            Err(error) if error.verdict() == Verdict::NoSpace => Err(error),
+            Err(error) if error.is_shortage() => Err(error),
+            result => self.or_fence(op, result),
+        }
+    }
+
+    /// Fences on an error from releasing preallocated space, unless it is a resource limit.
+    fn unless_limit(&self, op: &'static str, result: Result<(), IoError>) -> Result<(), IoError> {
+        match result {
+            Err(error) if error.is_resource_limit() => Err(error),
             result => self.or_fence(op, result),
         }
     }
@@ -362,7 +370,7 @@ impl QueuedAppender {
     fn finish(&self, writer: &mut Writer, op: &'static str, len: u64) -> Result<(), IoError> {
         self.settle_all(writer)?;
         let cut = self.cut_file(writer, len);
-        self.or_fence(op, cut)
+        self.unless_limit(op, cut)
     }
 }
 
@@ -400,7 +408,7 @@ impl Appender for QueuedAppender {
         self.marks.take(end);
         match self.send(&mut writer, end, Send::Ready) {
             // An earlier write found no space: this one is in the tail, too, and the next append is refused.
-            Err(error) if error.verdict() == Verdict::NoSpace => {}
+            Err(error) if error.is_shortage() => {}
             sent => sent?,
         }
         self.flights.collect(&*self.file, &self.marks);
@@ -458,7 +466,7 @@ impl Appender for QueuedAppender {
         }
         let kept = match self.settle_all(&mut writer) {
             // What stays and is not in the file yet stays where it is; cutting may be what makes space.
-            Err(error) if error.verdict() == Verdict::NoSpace => {
+            Err(error) if error.is_shortage() => {
                 self.back_off(&mut writer)?;
                 self.marks.stable().min(len)
             }
@@ -522,7 +530,7 @@ impl Commits for QueuedAppender {
         while self.marks.stable() < target {
             let sent = self.send_for_flush();
             match sent.and_then(|()| self.flights.settle(&*self.file, &self.marks, target)) {
-                Err(error) if error.verdict() == Verdict::NoSpace && tries > 1 => tries -= 1,
+                Err(error) if error.is_shortage() && tries > 1 => tries -= 1,
                 settled => settled?,
             }
         }
@@ -534,7 +542,7 @@ impl Commits for QueuedAppender {
                 let ahead = writer.ahead || writer.reserved.is_ahead();
                 if ahead {
                     let cut = self.cut_file(&mut writer, target);
-                    self.or_fence("flush", cut)?;
+                    self.unless_limit("flush", cut)?;
                 }
                 writer.reserved.flushed(target, ahead);
             }

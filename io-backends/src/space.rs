@@ -228,7 +228,7 @@ impl Reserved {
         self.extended = true;
         match result {
             Ok(()) => self.end = coming.range.end,
-            Err(error) if matches!(error.verdict(), Verdict::NoSpace | Verdict::Unsupported) => {}
+            Err(error) if error.is_shortage() || error.verdict() == Verdict::Unsupported => {}
             Err(error) => return Err(error),
         }
         Ok(())

@@ -20,6 +20,7 @@ use rustix::process::{Resource, getrlimit};
 
 use crate::appender::LEN_MAX;
 use crate::backend::{Align, Backend, FileCaps, MapAccess, Namespace, OpenHow, RawFile};
+use crate::create;
 use crate::direct::Direct;
 use crate::error::{IoError, Verdict};
 use crate::inode::Inode;
@@ -113,11 +114,14 @@ impl StdFile {
     pub(crate) fn open(path: &Path, how: OpenHow, modes: FileModes) -> Result<Self, IoError> {
         let mut options = OpenOptions::new();
         options.read(true).write(how != OpenHow::Read);
-        options.create(how == OpenHow::Create).create_new(how == OpenHow::CreateNew);
         let opened = || {
-            let file = options.open(path)?;
+            let (file, created) = match how {
+                OpenHow::Read | OpenHow::Write => (options.open(path)?, false),
+                OpenHow::Create => create::open_or_create(path, &options)?,
+                OpenHow::CreateNew => (create::new_file(path)?, true),
+            };
             StdFile::of(file, path, how, modes).inspect_err(|_| {
-                if how == OpenHow::CreateNew {
+                if created {
                     // Nobody is to meet a file that was never had. What is left behind is an empty one.
                     let _ = std::fs::remove_file(path);
                 }

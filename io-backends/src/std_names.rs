@@ -8,16 +8,17 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use crate::backend::{Entry, Held, Kind, Namespace, Stat};
+use crate::create;
 use crate::error::{IoError, Verdict};
 use crate::inode::Inode;
-use crate::lock::{Claim, FileLock};
+use crate::lock::{Claim, FileLock, LockMode, SubdirLock};
 
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct StdNames;
 
 impl Namespace for StdNames {
     fn create_dir_all(&self, dir: &Path) -> Result<(), IoError> {
-        fs::create_dir_all(dir).map_err(|source| IoError::new("make directory", dir, source))
+        create::dir_all(dir).map_err(|source| IoError::new("make directory", dir, source))
     }
 
     fn list(&self, dir: &Path) -> Result<Vec<Entry>, IoError> {
@@ -91,7 +92,7 @@ impl Namespace for StdNames {
 
     fn write(&self, path: &Path, contents: &[u8], sync: bool) -> Result<(), IoError> {
         let file = named("write", path, || {
-            let file = OpenOptions::new().write(true).create(true).truncate(false).open(path)?;
+            let (file, _) = create::open_or_create(path, OpenOptions::new().write(true))?;
             let metadata = file.metadata()?;
             let inode = Inode::of(&metadata);
             let len = contents.len() as u64;
@@ -109,11 +110,18 @@ impl Namespace for StdNames {
     }
 
     fn replace(&self, path: &Path, contents: &[u8]) -> Result<(), IoError> {
+        // A leftover temporary file would pass on its own owner and mode. If it cannot be removed, the rename fails too.
+        let _ = fs::remove_file(beside(path)?.1);
         replace_by(self, path, contents)
     }
 
     fn lock(&self, path: &Path) -> Result<Box<dyn Held>, IoError> {
-        named("lock", path, || FileLock::take(path)).map(|lock| Box::new(lock) as Box<dyn Held>)
+        named("lock", path, || FileLock::take(path, LockMode::Exclusive))
+            .map(|lock| Box::new(lock) as Box<dyn Held>)
+    }
+
+    fn lock_subdir(&self, dir: &Path, parent_lock: &str) -> Result<Box<dyn Held>, IoError> {
+        Ok(Box::new(SubdirLock::take(dir, parent_lock)?))
     }
 
     fn claim(&self, dir: &Path) -> Result<Box<dyn Held>, IoError> {

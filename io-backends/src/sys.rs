@@ -6,6 +6,8 @@ use std::ops::Range;
 
 use rustix::mm::{MapFlags, ProtFlags, mmap_anonymous};
 
+use crate::lock::LockMode;
+
 /// Puts private zero pages in place of `[base, base + len)`, in one step for whoever looks at them meanwhile.
 ///
 /// # Safety
@@ -36,4 +38,34 @@ pub(crate) fn write_back(file: &File, range: &Range<u64>) -> io::Result<()> {
 #[cfg(not(target_os = "linux"))]
 pub(crate) fn write_back(_file: &File, _range: &Range<u64>) -> io::Result<()> {
     Ok(())
+}
+
+/// Takes an open-file-description lock on the whole file without waiting. `None` releases it.
+#[cfg(target_os = "linux")]
+pub(crate) fn set_lock(file: &File, mode: Option<LockMode>) -> io::Result<()> {
+    use std::os::fd::AsRawFd;
+
+    // SAFETY: `flock` consists of integers, for which zero is valid. A zero origin, start and length cover the whole file.
+    let mut lock: libc::flock = unsafe { std::mem::zeroed() };
+    lock.l_type = match mode {
+        Some(LockMode::Shared) => libc::F_RDLCK,
+        Some(LockMode::Exclusive) => libc::F_WRLCK,
+        None => libc::F_UNLCK,
+    } as libc::c_short;
+    // SAFETY: the descriptor is open, and F_OFD_SETLK only reads `lock`, which outlives the call.
+    let result = unsafe { libc::fcntl(file.as_raw_fd(), libc::F_OFD_SETLK, &raw const lock) };
+    if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+}
+
+/// Takes or releases a `flock(2)` lock, which conflicts with fcntl locks on the BSDs.
+#[cfg(not(target_os = "linux"))]
+pub(crate) fn set_lock(file: &File, mode: Option<LockMode>) -> io::Result<()> {
+    use rustix::fs::{FlockOperation, flock};
+
+    let operation = match mode {
+        Some(LockMode::Shared) => FlockOperation::NonBlockingLockShared,
+        Some(LockMode::Exclusive) => FlockOperation::NonBlockingLockExclusive,
+        None => FlockOperation::Unlock,
+    };
+    Ok(flock(file, operation)?)
 }

@@ -13,7 +13,8 @@ use bytes::Bytes;
 
 use crate::backend::{Entry, Held, Kind, Namespace, OpenHow, Stat};
 use crate::error::IoError;
-use crate::lock::claimed;
+use crate::lock::{LockMode, claimed};
+use crate::memory::lock::{Guard, Lock};
 use crate::memory::{Clock, Inode};
 use crate::std_names::beside;
 use crate::sync::{AtomicBool, Mutex, Ordering};
@@ -36,11 +37,12 @@ struct Dir {
     modified: SystemTime,
     /// Follows the directory when it is renamed.
     claimed: Arc<AtomicBool>,
+    lock: Lock,
 }
 
 impl Dir {
     fn new(clock: &Clock) -> Self {
-        Self { modified: clock.now(), claimed: Arc::new(AtomicBool::new(false)) }
+        Self { modified: clock.now(), claimed: Arc::new(AtomicBool::new(false)), lock: Lock::default() }
     }
 }
 
@@ -81,6 +83,19 @@ impl Tree {
                 Ok(file)
             }
         }
+    }
+
+    fn dir(&self, path: &Path) -> io::Result<Dir> {
+        match self.nodes.lock().get(&normal(path)) {
+            Some(Node::Dir(dir)) => Ok(dir.clone()),
+            Some(Node::File(_)) => Err(io::ErrorKind::NotADirectory.into()),
+            None => Err(io::ErrorKind::NotFound.into()),
+        }
+    }
+
+    fn lock_file(&self, path: &Path, mode: LockMode) -> Result<Guard, IoError> {
+        let file = self.open(path, OpenHow::Create);
+        file.and_then(|file| file.lock.take(mode)).map_err(|source| IoError::new("lock", path, source))
     }
 
     fn file(&self, path: &Path) -> io::Result<Option<Arc<Inode>>> {
@@ -248,17 +263,18 @@ impl Namespace for Tree {
     }
 
     fn lock(&self, path: &Path) -> Result<Box<dyn Held>, IoError> {
-        let file = self.open(path, OpenHow::Create);
-        file.and_then(|file| file.lock()).map_err(|source| IoError::new("lock", path, source))
+        Ok(Box::new(self.lock_file(path, LockMode::Exclusive)?))
+    }
+
+    fn lock_subdir(&self, dir: &Path, parent_lock: &str) -> Result<Box<dyn Held>, IoError> {
+        let own = self.dir(dir).and_then(|dir| dir.lock.take(LockMode::Exclusive));
+        let own = own.map_err(|source| IoError::new("lock", dir, source))?;
+        Ok(Box::new([own, self.lock_file(&dir.with_file_name(parent_lock), LockMode::Shared)?]))
     }
 
     fn claim(&self, dir: &Path) -> Result<Box<dyn Held>, IoError> {
         let failed = |source: io::Error| IoError::new("claim", dir, source);
-        let flag = match self.nodes.lock().get(&normal(dir)) {
-            Some(Node::Dir(dir)) => Arc::clone(&dir.claimed),
-            Some(Node::File(_)) => return Err(failed(io::ErrorKind::NotADirectory.into())),
-            None => return Err(failed(io::ErrorKind::NotFound.into())),
-        };
+        let flag = self.dir(dir).map_err(failed)?.claimed;
         // Acquire and Release as any lock.
         if flag.swap(true, Ordering::Acquire) {
             return Err(failed(claimed()));

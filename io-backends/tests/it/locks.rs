@@ -1,9 +1,12 @@
 //! A lock excludes other processes, whatever this one tries meanwhile.
 
+use std::io::ErrorKind::WouldBlock;
 use std::path::Path;
 use std::process::Command;
+use std::sync::Arc;
 
-use kseg_io_backends::{Backend, StdBackend};
+use kseg_io_backends::{Backend, MemoryBackend, Overlay, StdBackend};
+use rustix::fs::{FlockOperation, fcntl_lock};
 
 /// Names the file that the other process tries to lock.
 const FILE: &str = "KSEG_TEST_LOCK";
@@ -37,7 +40,8 @@ fn a_lock_excludes_other_processes_until_it_is_dropped() {
     assert!(free(&path));
     let held = backend.names().lock(&path).unwrap();
     assert!(!free(&path));
-    // A second try in this process must not open and close the file: that would give the lock back.
+    // Closing another descriptor of the file does not release the lock.
+    std::fs::read(&path).unwrap();
     assert!(backend.names().lock(&path).is_err());
     assert!(!free(&path));
     drop(held);
@@ -45,4 +49,56 @@ fn a_lock_excludes_other_processes_until_it_is_dropped() {
     let again = backend.names().lock(&path).unwrap();
     assert!(!free(&path));
     drop(again);
+}
+
+#[test]
+fn locks_conflict_with_the_classic_fcntl_lock_of_a_broker() {
+    let dir = tempfile::tempdir().unwrap();
+    let (path, sub, backend) = (dir.path().join(".lock"), dir.path().join("t-0"), StdBackend::new());
+    std::fs::create_dir(&sub).unwrap();
+    let elsewhere = tempfile::tempdir().unwrap();
+    let link = elsewhere.path().join("t-0");
+    std::os::unix::fs::symlink(&sub, &link).unwrap();
+    for subdir in [None, Some(&sub), Some(&link)] {
+        let take = || match subdir {
+            Some(subdir) => backend.names().lock_subdir(subdir, ".lock"),
+            None => backend.names().lock(&path),
+        };
+        let held = take().unwrap();
+        let broker = std::fs::File::create(&path).unwrap();
+        assert!(fcntl_lock(&broker, FlockOperation::NonBlockingLockExclusive).is_err());
+        assert!(!free(&path));
+        drop(held);
+        fcntl_lock(&broker, FlockOperation::NonBlockingLockExclusive).unwrap();
+        assert_eq!(take().unwrap_err().kind(), WouldBlock);
+    }
+}
+
+#[test]
+fn a_subdirectory_lock_admits_siblings_and_excludes_the_owner_of_the_parent() {
+    let backends: &[Arc<dyn Backend>] = &[
+        Arc::new(StdBackend::new()),
+        Arc::new(MemoryBackend::new()),
+        Arc::new(Overlay::new(Arc::new(StdBackend::new()))),
+        #[cfg(feature = "testing")]
+        Arc::new(kseg_io_backends::Faulty::new(Arc::new(kseg_io_backends::PowerLoss::new()))),
+    ];
+    for backend in backends {
+        let (dir, names) = (tempfile::tempdir().unwrap(), backend.names());
+        let [parent, a, b] =
+            [".lock", "t-0", "t-1"].map(|name| dir.path().canonicalize().unwrap().join(name));
+        let [first, second] = [&a, &b].map(|sub| {
+            names.create_dir_all(sub).unwrap();
+            names.lock_subdir(sub, ".lock").unwrap()
+        });
+        let error = names.lock_subdir(&a, ".lock").unwrap_err();
+        assert_eq!((error.kind(), error.path()), (WouldBlock, &*a));
+        assert!(Overlay::new(backend.clone()).names().lock_subdir(&a, ".lock").is_ok());
+        drop(first);
+        assert_eq!(names.lock(&parent).unwrap_err().kind(), WouldBlock);
+        drop(second);
+        let _owner = names.lock(&parent).unwrap();
+        let error = names.lock_subdir(&a, ".lock").unwrap_err();
+        assert_eq!((error.kind(), error.path()), (WouldBlock, &*parent));
+    }
 }

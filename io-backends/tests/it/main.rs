@@ -22,6 +22,7 @@ mod metering;
 #[cfg(feature = "testing")]
 mod model;
 mod overlay;
+mod ownership;
 mod places;
 #[cfg(feature = "testing")]
 mod power;

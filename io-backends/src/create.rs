@@ -1,0 +1,164 @@
+//! Creation of files and directories with the owner and mode of their surroundings. The README lists the rules.
+//!
+//! Only an entry that the call created is changed, through its descriptor and before any data is written.
+
+use std::cmp::Reverse;
+use std::ffi::OsStr;
+use std::fs::{self, DirBuilder, File, Metadata, OpenOptions, Permissions};
+use std::io::{self, ErrorKind};
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
+use std::path::Path;
+
+use rustix::fs::{Dir, Mode, OFlags};
+use rustix::process::geteuid;
+
+/// Extensions of a file that will replace, or holds data from, the file named without the extension.
+const DERIVED: [&str; 4] = ["tmp", "cleaned", "swap", "cut"];
+/// The number of directory entries inspected, which bounds the cost in a large directory.
+const SAMPLE: usize = 16;
+const STICKY: u32 = 0o1000;
+const SETGID: u32 = 0o2000;
+
+/// Creates a file for reading and writing. Fails if the name exists.
+pub(crate) fn new_file(path: &Path) -> io::Result<File> {
+    let template = Template::for_entry(path, false)?;
+    let mode = template.map_or(0o666, Template::initial_mode);
+    let file = OpenOptions::new().read(true).write(true).create_new(true).mode(mode).open(path)?;
+    if let Some(template) = template {
+        template.apply(&file).inspect_err(|_| drop(fs::remove_file(path)))?;
+    }
+    Ok(file)
+}
+
+/// Opens a file with `options`, or creates it. Also returns whether it was created.
+pub(crate) fn open_or_create(path: &Path, options: &OpenOptions) -> io::Result<(File, bool)> {
+    loop {
+        match options.open(path) {
+            Err(error) if error.kind() == ErrorKind::NotFound && !path.is_symlink() => {}
+            opened => return Ok((opened?, false)),
+        }
+        match new_file(path) {
+            Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
+            created => return Ok((created?, true)),
+        }
+    }
+}
+
+/// Creates a directory and its missing ancestors.
+pub(crate) fn dir_all(dir: &Path) -> io::Result<()> {
+    let is_missing = |dir: &&Path| !dir.as_os_str().is_empty() && !dir.is_dir();
+    let missing: Vec<_> = dir.components().as_path().ancestors().take_while(is_missing).collect();
+    for (depth, dir) in missing.into_iter().enumerate().rev() {
+        match new_dir(dir) {
+            // If an ancestor is a file, the next step reports that.
+            Err(error) if error.kind() == ErrorKind::AlreadyExists && (depth > 0 || dir.is_dir()) => {}
+            created => created?,
+        }
+    }
+    Ok(())
+}
+
+fn new_dir(path: &Path) -> io::Result<()> {
+    let Some(template) = Template::for_entry(path, true)? else { return fs::create_dir(path) };
+    DirBuilder::new().mode(template.initial_mode()).create(path)?;
+    let applied = open_dir(path, OFlags::NOFOLLOW).and_then(|dir| template.apply(&dir));
+    applied.inspect_err(|_| drop(fs::remove_dir(path)))
+}
+
+/// Opens `path`, which must be a directory.
+pub(crate) fn open_dir(path: &Path, flags: OFlags) -> io::Result<File> {
+    Ok(rustix::fs::open(path, flags | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?.into())
+}
+
+/// The owner and mode for a new entry.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Template {
+    uid: u32,
+    gid: u32,
+    mode: u32,
+    ignore_umask: bool,
+}
+
+impl Template {
+    fn of(metadata: &Metadata, ignore_umask: bool) -> Self {
+        Self { uid: metadata.uid(), gid: metadata.gid(), mode: metadata.mode() & 0o777, ignore_umask }
+    }
+
+    /// Returns `None` if the process's defaults apply.
+    fn for_entry(path: &Path, is_dir: bool) -> io::Result<Option<Self>> {
+        let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
+        let parent = fs::metadata(dir)?;
+        let (shared, user) = (parent.mode() & STICKY != 0, geteuid().as_raw());
+        if !is_dir
+            && path.extension().is_some_and(|extension| DERIVED.iter().any(|derived| extension == *derived))
+            && let Ok(original) = fs::symlink_metadata(path.with_extension(""))
+            && original.is_file()
+            && (!shared || original.uid() == user)
+        {
+            return Ok(Some(Self::of(&original, true)));
+        }
+        if shared {
+            return Ok(None);
+        }
+        // A mounted volume often belongs to root, and the service writes to it through the group.
+        let is_volume = parent.uid() == 0 && parent.mode() & 0o022 == 0o020;
+        let peers: Vec<Self> = sample(dir)?
+            .iter()
+            .filter(|peer| if is_dir { peer.is_dir() } else { peer.is_file() })
+            .filter(|peer| is_volume || peer.uid() == parent.uid())
+            .map(|peer| Self::of(peer, peer.uid() != user))
+            .collect();
+        let rank = |peer: &Self| (peers.iter().filter(|other| *other == peer).count(), Reverse(peer.mode));
+        let model = peers.iter().copied().max_by_key(rank).unwrap_or(Self::of(&parent, false));
+        let mode = (model.mode | 0o700) & if is_dir { 0o777 } else { 0o666 };
+        Ok(Some(Self { mode, ..model }))
+    }
+
+    fn initial_mode(self) -> u32 {
+        if self.ignore_umask { self.mode & 0o700 } else { self.mode }
+    }
+
+    fn apply(self, file: &File) -> io::Result<()> {
+        let created = file.metadata()?;
+        let mut mode = if self.ignore_umask { self.mode } else { created.mode() & 0o777 };
+        if created.gid() != self.gid && !permitted(fchown(file, None, Some(self.gid)))? {
+            // The group bits were meant for another group: this one gets no more than everyone does.
+            mode &= 0o707 | (mode & 0o007) << 3;
+        }
+        if mode != created.mode() & 0o777 {
+            permitted(file.set_permissions(Permissions::from_mode(mode | created.mode() & SETGID)))?;
+        }
+        if created.uid() != self.uid {
+            permitted(fchown(file, Some(self.uid), None))?;
+        }
+        Ok(())
+    }
+}
+
+/// Returns the metadata of the first entries of `dir`, or nothing if it may not be listed.
+fn sample(dir: &Path) -> io::Result<Vec<Metadata>> {
+    let entries = match open_dir(dir, OFlags::empty()) {
+        Err(error) if error.kind() == ErrorKind::PermissionDenied => return Ok(Vec::new()),
+        opened => Dir::new(opened?)?,
+    };
+    let mut found = Vec::new();
+    for entry in entries.take(SAMPLE) {
+        let entry = entry?;
+        let name = entry.file_name().to_bytes();
+        if !name.starts_with(b".") && name != b"lost+found" {
+            // The entry may have been removed concurrently.
+            found.extend(fs::symlink_metadata(dir.join(OsStr::from_bytes(name))).ok());
+        }
+    }
+    Ok(found)
+}
+
+/// Returns `false` if the user, the user namespace or the file system does not allow the change.
+fn permitted(changed: io::Result<()>) -> io::Result<bool> {
+    use ErrorKind::{InvalidInput, PermissionDenied, Unsupported};
+    match changed {
+        Err(error) if matches!(error.kind(), PermissionDenied | InvalidInput | Unsupported) => Ok(false),
+        changed => changed.map(|()| true),
+    }
+}
