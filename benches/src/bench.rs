@@ -177,7 +177,9 @@ impl Bench {
         ))
     }
 
-    /// Returns an entrant for each backend, and one reference for each medium.
+    /// Returns an entrant for each backend, and its reference.
+    ///
+    /// Each file backend gets a reference that reads the same file, because two cached files can differ in speed.
     pub(crate) fn entrants(
         &mut self,
         goal: Option<f64>,
@@ -194,10 +196,14 @@ impl Bench {
             }
             let known = references.iter().find(|(m, _)| *m == medium).map(|(_, at)| *at);
             let at = match known {
-                Some(at) => at,
-                None => {
+                Some(at) if medium == Medium::Memory => at,
+                _ => {
                     let at = entrants.len();
-                    entrants.push(reference(self, medium, &backend)?);
+                    let mut reference = reference(self, medium, &backend)?;
+                    if known.is_some() {
+                        reference.name = format!("{} ({})", reference.name, backend.name());
+                    }
+                    entrants.push(reference);
                     references.push((medium, at));
                     at
                 }

@@ -23,6 +23,8 @@ pub struct Environment {
     pub memory: Option<Memory>,
     /// The one-minute load average before the run.
     pub load: Option<f64>,
+    /// The fraction of CPU time in use just before the run. Unlike `load`, it ignores a build that has finished.
+    pub cpu_usage: Option<f64>,
     /// The kernel, by name and release.
     pub kernel: String,
     /// The directory of the data files.
@@ -81,6 +83,7 @@ impl Environment {
             cpu: cpu(),
             cores: std::thread::available_parallelism().map_or(1, usize::from),
             memory: memory(),
+            cpu_usage: cpu_usage(),
             load: read("/proc/loadavg").and_then(|text| text.split(' ').next()?.parse().ok()),
             kernel: kernel(),
             mount: Mount::of(&dir)?,
@@ -115,9 +118,6 @@ impl fmt::Display for Environment {
         }
         if let Some(load) = self.load {
             write!(f, ", load {load}")?;
-            if load > self.cores as f64 / 2.0 {
-                write!(f, " (busy)")?;
-            }
         }
         writeln!(f, "\nkernel      {}", self.kernel)?;
         writeln!(f, "directory   {} ({:.1} GiB free)", self.dir.display(), gib(self.mount.free))?;
@@ -217,6 +217,19 @@ fn sync_us(dir: &Path) -> Result<Summary, BenchError> {
 /// Serializes a path that may not be UTF-8.
 fn lossy<S: serde::Serializer>(path: &Path, serializer: S) -> Result<S::Ok, S::Error> {
     serializer.collect_str(&path.display())
+}
+
+fn cpu_usage() -> Option<f64> {
+    let sample = || {
+        let text = read("/proc/stat")?;
+        let ticks: Vec<f64> =
+            text.split_whitespace().skip(1).take(8).map_while(|field| field.parse().ok()).collect();
+        Some((*ticks.get(3)?, ticks.iter().sum::<f64>()))
+    };
+    let (idle_before, total_before) = sample()?;
+    std::thread::sleep(Duration::from_millis(100));
+    let (idle, total) = sample()?;
+    (total > total_before).then(|| 1.0 - (idle - idle_before) / (total - total_before))
 }
 
 fn cpu() -> Option<String> {

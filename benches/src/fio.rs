@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 use std::process::Command;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
@@ -47,7 +47,6 @@ impl Fio {
             "--registerfiles",
             "--fixedbufs",
             "--iodepth=8",
-            "--end_fsync=1",
             "--time_based",
             "--output-format=json",
         ]);
@@ -96,7 +95,14 @@ impl Work for Fio {
     }
 
     fn slice(&mut self, at_least: Duration) -> Result<Slice, BenchError> {
-        self.run(at_least)
+        let mut slice = self.run(at_least)?;
+        // The final sync is timed here, so that it counts as it does for the other candidates.
+        let start = Instant::now();
+        File::open(&self.path)
+            .and_then(|file| file.sync_data())
+            .map_err(BenchError::io("sync", &self.path))?;
+        slice.seconds += start.elapsed().as_secs_f64();
+        Ok(slice)
     }
 }
 

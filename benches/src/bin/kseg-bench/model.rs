@@ -41,7 +41,7 @@ pub(crate) struct Machine {
     pub(crate) cpu: Option<String>,
     pub(crate) cores: usize,
     pub(crate) memory: Option<Memory>,
-    pub(crate) load: Option<f64>,
+    pub(crate) cpu_usage: Option<f64>,
     pub(crate) kernel: String,
     pub(crate) dir: String,
     pub(crate) mount: Mount,

@@ -151,7 +151,7 @@ pub(crate) fn warnings(run: &Run) -> Vec<&'static str> {
                 "This is a debug build, so the figures are not representative. Build with --release.",
             ),
             (
-                machine.load.is_some_and(|load| load > machine.cores as f64 / 2.0),
+                machine.cpu_usage.is_some_and(|usage| usage > 0.3),
                 "The machine was busy when the run started, which can widen the intervals.",
             ),
         ]);
