@@ -249,6 +249,13 @@ pub enum Error {
         /// The lock file.
         path: PathBuf,
     },
+    /// Cluster metadata, a configuration file or a log's checkpoint file cannot be used.
+    Metadata {
+        /// The file or directory.
+        path: PathBuf,
+        /// A description of the problem.
+        cause: String,
+    },
 }
 
 /// Why a client may not delete records.
@@ -288,7 +295,7 @@ impl Error {
             | Error::Offline { .. }
             | Error::ShutDown { .. } => "KafkaStorageException",
             Error::Replaced { .. } => "LogCleaningAbortedException",
-            Error::Topics { .. } => "IOException",
+            Error::Topics { .. } | Error::Metadata { .. } => "IOException",
             Error::Topic { problem, .. } => problem.kafka_name(),
             Error::TopicId { .. } => "InconsistentTopicIdException",
             Error::Duplicate { .. } => "IllegalStateException",
@@ -409,6 +416,7 @@ impl fmt::Display for Error {
             Error::ShutDown { dir } => {
                 write!(f, "{}: the data directory has been shut down: open it again", dir.display())
             }
+            Error::Metadata { path, cause } => write!(f, "{}: {cause}", path.display()),
             Error::AlreadyOpen { dir } => write!(
                 f,
                 "{}: expected a log that is not open, found one that is open already in this process",
