@@ -9,7 +9,7 @@ use kseg_format::Codec;
 
 use crate::Result;
 
-const DEFAULT: Plan = Plan { rounds: 12, slice: Duration::from_millis(60) };
+const DEFAULT: Plan = Plan { rounds: 12, slice: Duration::from_millis(50) };
 const QUICK: Plan = Plan { rounds: 6, slice: Duration::from_millis(15) };
 const FULL: Plan = Plan { rounds: 15, slice: Duration::from_millis(200) };
 const TINY: Plan = Plan { rounds: 2, slice: Duration::from_millis(2) };
@@ -23,7 +23,7 @@ const EXAMPLES: &str = "Examples:
   kseg-bench --dir /mnt/data
   kseg-bench --batch-size 4k --producers 32 --sync always
   kseg-bench --replay /var/lib/kafka/orders-0
-  kseg-bench --quick --baseline target/report.json
+  kseg-bench --baseline target/report.json
 
 Exit status: 0 on success, 1 if a scenario failed, 2 for bad flags or a failed setup, 128 + N after signal N.";
 
@@ -52,7 +52,7 @@ pub(crate) struct Args {
     #[arg(long)]
     pub(crate) list: bool,
 
-    /// Run fewer and shorter rounds, and try `zeroed` on one backend only; expect more ties
+    /// Run fewer and shorter rounds, without the 50-partition workload; expect more ties
     #[arg(long, conflicts_with_all = ["full", "tiny"], help_heading = "Duration")]
     pub(crate) quick: bool,
     /// Run longer rounds. Unless scenarios or a workload are given, run all scenarios and sweep batch size and producer count
@@ -61,7 +61,7 @@ pub(crate) struct Args {
     /// Only verify that every candidate produces the right result; compare nothing
     #[arg(long, conflicts_with_all = ["baseline", "check"], help_heading = "Duration")]
     pub(crate) tiny: bool,
-    /// Override the length of a slice
+    /// Override the length of a slice: the time that one candidate runs in one round
     #[arg(long, value_name = "SECONDS", help_heading = "Duration")]
     seconds: Option<f64>,
     /// Override the number of rounds; a verdict needs at least 6

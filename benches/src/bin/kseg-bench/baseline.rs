@@ -2,7 +2,7 @@
 
 use kseg_bench::{CONFIDENCE, Interval, Summary};
 
-use crate::model::{Candidate, Run};
+use crate::model::{Candidate, Run, Scenario};
 use crate::table::Table;
 use crate::units::{self, Unit};
 use crate::verdict::MIN_ROUNDS;
@@ -45,11 +45,18 @@ pub(crate) fn compare(old: &Run, new: &Run) -> Table {
         }
         table.group(scenario.title());
         for now in scenario.candidates() {
+            let relative = relative_samples(before, &now.label).zip(relative_samples(scenario, &now.label));
+            let relative = relative.and_then(|(old, new)| unpaired(&old, &new)?.interval);
+            let follows_reference =
+                relative.is_some_and(|interval| (interval.low..=interval.high).contains(&1.0));
             let before = before.candidate(&now.label);
             let ratio = before.and_then(|before| unpaired(&samples(before), &samples(now)));
             let change = match ratio.map(|ratio| ratio.interval) {
                 None => "new",
                 Some(None) => "too few rounds",
+                Some(Some(interval)) if (interval.low > 1.0 || interval.high < 1.0) && follows_reference => {
+                    "changed with its bare loop"
+                }
                 Some(Some(interval)) if interval.low > 1.0 => "faster",
                 Some(Some(interval)) if interval.high < 1.0 => "slower",
                 Some(Some(_)) => "no clear change",
@@ -65,13 +72,20 @@ pub(crate) fn compare(old: &Run, new: &Run) -> Table {
         }
     }
     table.notes.push(
-        "Intervals cover noise within each run. If the bare loops changed too, suspect the machine.".into(),
+        "A ratio is the median over all pairs of old and new rounds. If the bare loops changed too, suspect the machine.".into(),
     );
     table
 }
 
 fn samples(candidate: &Candidate) -> Vec<f64> {
     candidate.speeds().step_by(candidate.speeds().len().div_ceil(MAX_SAMPLES).max(1)).collect()
+}
+
+/// Returns a candidate's speeds relative to its reference, which removes changes of the machine.
+fn relative_samples(scenario: &Scenario, label: &str) -> Option<Vec<f64>> {
+    let candidate = scenario.candidate(label)?;
+    let reference = scenario.candidate(candidate.reference.as_ref()?)?;
+    Some(samples(candidate).iter().zip(samples(reference)).map(|(own, bare)| own / bare).collect())
 }
 
 /// Estimates `new / old` from independent samples: the Hodges-Lehmann estimate with the Mann-Whitney interval.

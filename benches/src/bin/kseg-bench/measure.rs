@@ -20,11 +20,7 @@ pub(crate) fn run(args: &Args) -> Result<(Run, ExitCode)> {
     let (scenarios, sweeps): (Vec<_>, Vec<_>) = selection::scenarios(args)?.into_iter().unzip();
     let dir = args.dir.clone().unwrap_or_else(default_dir);
     let environment = Environment::of(&dir)?;
-    let mut backends = preflight::backends(args.backends.as_deref(), &dir)?;
-    if args.quick {
-        // Zeroing the files of many partitions is the longest part of a run.
-        backends.durable = backends.durable.pop().into_iter().collect();
-    }
+    let backends = preflight::backends(args.backends.as_deref(), &dir)?;
     let scale = if args.tiny { Scale::TINY } else { Scale::FULL };
     let mut bench = Bench::new(backends.plain, &dir, scale, environment.memory_available())?
         .with_durable_backends(backends.durable)

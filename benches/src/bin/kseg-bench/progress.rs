@@ -3,7 +3,7 @@
 use std::io;
 
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
-use kseg_bench::{Row, RowResult, Scenario};
+use kseg_bench::{BenchError, Row, RowResult, Scenario};
 
 use crate::{Result, terminal};
 
@@ -22,7 +22,7 @@ impl Progress {
         // Setting up many partitions takes several times as long as measuring them.
         let weights: Vec<f64> = scenarios
             .iter()
-            .map(|scenario| if scenario.name.contains("partitions") { 4.0 } else { 1.0 })
+            .map(|scenario| if scenario.name.contains("partitions") { 6.0 } else { 1.0 })
             .collect();
         let bar = ProgressBar::new((weights.iter().sum::<f64>() * STEPS) as u64)
             .with_style(ProgressStyle::with_template("{bar:24} {percent:>3}% {wide_msg}")?)
@@ -41,8 +41,11 @@ impl Progress {
         self.finished += 1;
         let status = match &row.result {
             RowResult::Measured(outcome) => {
-                format!("results equal, hash {:08x}{}", outcome.hash, self.remaining(self.done(0.0)))
+                let remaining =
+                    if self.bar.is_hidden() { self.remaining(self.done(0.0)) } else { String::new() };
+                format!("results equal, hash {:08x}{remaining}", outcome.hash)
             }
+            RowResult::Failed(reason) if *reason == BenchError::Stopped.to_string() => reason.clone(),
             RowResult::Failed(reason) => format!("FAILED: {reason}"),
             RowResult::Skipped(reason) => format!("skipped: {reason}"),
         };

@@ -17,6 +17,10 @@ pub(crate) fn scenarios(args: &Args) -> Result<Vec<(Scenario, Option<Sweep>)>> {
     }
     let list = args.scenarios.as_deref().unwrap_or(if args.full { "default,all" } else { "default" });
     let mut scenarios: Vec<_> = named(list)?.into_iter().map(|scenario| (scenario, None)).collect();
+    if args.quick && args.scenarios.is_none() {
+        // Its set-up alone takes as long as the rest of a quick run.
+        scenarios.retain(|(scenario, _)| scenario.name != "append-durable-4k-64-partitions");
+    }
     if args.full && args.scenarios.is_none() {
         for value in SWEEP_BATCH_KIB {
             let mut workload = Workload::default();

@@ -14,7 +14,7 @@ pub(crate) const UNBEATEN: &str = "*";
 
 pub(crate) const GROUPS: [(Category, &str); 4] = [
     (Category::Sustained, "Sustained throughput, final sync included"),
-    (Category::Durable, "Durable appends"),
+    (Category::Durable, "Durable appends per second"),
     (Category::Latency, "p99 latency at a fixed arrival rate (lower is better)"),
     (Category::Burst, "Page-cache burst, no sync"),
 ];
@@ -34,7 +34,13 @@ pub(crate) fn overview(run: &Run, max_backends: usize) -> Vec<Table> {
         columns.chunks(max_backends).map(|columns| overview_part(run, columns)).collect();
     if let Some(last) = tables.last_mut() {
         if run.measured().any(|scenario| !matches!(Verdict::of(run, scenario), Verdict::Unranked)) {
-            last.notes.push(format!("{UNBEATEN} No other backend is measurably faster. A winner beats all others (paired 95 % interval)."));
+            last.notes.push(format!("{UNBEATEN} Not beaten round by round (paired 95 % interval). A winner beats all other backends."));
+        }
+        last.notes.push("bare loop: the fastest way found to do the same I/O without a log.".into());
+        if run.measured().flat_map(Scenario::backends).any(|backend| backend.label.ends_with(ZEROED)) {
+            last.notes.push(format!(
+                "{ZEROED}: writes zeros 1 MiB ahead, so that a sync has no file metadata to update."
+            ));
         }
         if columns.contains(&"memory") {
             last.notes.push("memory stores nothing on disk and is not ranked.".into());

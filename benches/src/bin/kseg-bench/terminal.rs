@@ -47,7 +47,8 @@ pub(crate) fn results(run: &Run, changes: Option<&Table>, targets: bool) -> Stri
         advice.extend(recommendation.evidence.iter().map(|evidence| line(&format!("      {evidence}"))));
     }
     if !advice.is_empty() {
-        sections.push(line("Recommendation (the simplest backend that no other beats)") + &advice);
+        sections
+            .push(line("Recommendation (of the backends marked *, the one closest to plain std)") + &advice);
     }
     sections.push(summary::warnings(run).into_iter().map(line).collect());
     sections.iter().filter(|section| !section.is_empty()).flat_map(|section| ["\n", section]).collect()

@@ -53,7 +53,14 @@ impl Unit {
 
 /// Formats a plain number with its interval.
 pub(crate) fn interval(summary: Option<Summary>) -> String {
-    summary.map_or("-".into(), |summary| digits(summary.median) + &bounds(summary, 1.0))
+    // A bound close to 1 decides a verdict, so it must not be rounded to 1.
+    let bound = |value: f64| {
+        if value != 1.0 && digits(value) == "1.00" { format!("{value:.3}") } else { digits(value) }
+    };
+    summary.map_or("-".into(), |summary| {
+        let bounds = summary.interval.map(|i| format!(" [{}, {}]", bound(i.low), bound(i.high)));
+        digits(summary.median) + &bounds.unwrap_or_default()
+    })
 }
 
 fn bounds(summary: Summary, divisor: f64) -> String {

@@ -9,6 +9,8 @@ use crate::units::{self, Unit};
 /// The fewest rounds that give a 95 % interval.
 pub(crate) const MIN_ROUNDS: usize = 6;
 
+const LARGE_RATIO: f64 = 1.1;
+
 /// The categories whose candidates are equally durable, with their display names.
 pub(crate) const RANKED: [(Category, &str); 3] = [
     (Category::Sustained, "Sustained appends"),
@@ -108,6 +110,16 @@ fn recommend<'a>(run: &Run, workload: &'a str, scenarios: &[&'a Scenario]) -> Op
     let mut evidence: Vec<_> = scenarios.iter().filter_map(compare).collect();
     if evidence.is_empty() {
         evidence.push("No other backend was measurably faster.".into());
+    }
+    // A backend can be unbeaten only because the rounds were too noisy to show a large difference.
+    let is_noisy = |scenario: &&Scenario| {
+        let ratio = |other| paired(other, scenario.candidate(&choice.label)?);
+        scenario.file_backends().filter_map(ratio).any(|ratio| ratio.median > LARGE_RATIO)
+    };
+    if scenarios.iter().any(is_noisy) {
+        evidence.push(
+            "Inconclusive: another backend was over 10 % faster in most rounds. Raise --rounds.".into(),
+        );
     }
     Some(Recommendation { workload, backend: &choice.name, evidence })
 }
