@@ -145,7 +145,12 @@ impl Loading<'_> {
         later: &[Arc<Segment>],
     ) -> Result<(Offset, Option<Cut>)> {
         let log = self.log;
-        writer.producers = log.list_producers()?;
+        // Listing the directory for each segment would make recovery quadratic.
+        if self.report.recovered.is_empty() {
+            writer.producers = log.list_producers()?;
+        } else {
+            writer.producers.restart_from(crate::producers::no_producers(log.producer_expiration_ms));
+        }
         let base = segment.base_offset();
         let mut known = log.segments();
         if !self.present.contains(&(base, FileKind::OffsetIndex)) {

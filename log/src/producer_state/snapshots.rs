@@ -49,6 +49,11 @@ impl ProducerState {
         Ok(())
     }
 
+    /// Replaces the state with `empty`, keeping the list of snapshots.
+    pub(crate) fn restart_from(&mut self, empty: ProducerState) {
+        self.snapshots = std::mem::replace(self, empty).snapshots;
+    }
+
     /// Offsets of the known snapshots, ascending.
     pub fn snapshots(&self) -> impl DoubleEndedIterator<Item = Offset> + '_ {
         self.snapshots.iter().copied()
@@ -99,8 +104,8 @@ impl ProducerState {
         log_end: Offset,
         now_ms: i64,
     ) -> Result<Vec<DiscardedSnapshot>, S::Error> {
-        let outside = |offset: &Offset| *offset > log_end || *offset <= log_start;
-        for offset in self.snapshots.iter().copied().filter(outside).collect::<Vec<_>>() {
+        let above = self.snapshots.range(log_end..).filter(|&&offset| offset > log_end.max(log_start));
+        for offset in self.snapshots.range(..=log_start).chain(above).copied().collect::<Vec<_>>() {
             self.delete_snapshot(store, offset)?;
         }
         if self.map_end == log_end {
