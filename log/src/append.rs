@@ -18,6 +18,8 @@ use crate::marks::Place;
 use crate::producer_state::{ProducerBatch, TransactionRequest, TransactionVersion};
 use crate::producers::Checked;
 
+const MAGIC_POSITION: usize = 16;
+
 /// What an append did.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -68,7 +70,7 @@ impl Analysis {
 /// An append that is done, before the flush that may be due: that is run when the log's mutex has been released.
 #[derive(Debug)]
 pub(crate) struct Appended {
-    info: AppendInfo,
+    pub(crate) info: AppendInfo,
     durability: Option<Durability>,
     flush_due: bool,
 }
@@ -102,7 +104,8 @@ impl Log {
     /// gets `leader_epoch`.
     ///
     /// `batches` is what a producer sent: one batch of magic 2 with base offset 0 (or legacy messages, which are
-    /// rewritten as magic 2); an incomplete batch at the end is left out. For [`Origin::RaftLeader`] the offsets and
+    /// rewritten as magic 2); other bytes are rejected. As in Kafka, a truncated batch at the
+    /// end is ignored; the durable variant rejects it. For [`Origin::RaftLeader`] the offsets and
     /// epochs are given. On return the records can be read; they are durable after [`flush`](Log::flush). The bytes are
     /// handed to the backend without a copy, in one write call; a caller who keeps a `BytesMut` and gives
     /// `buffer.split()` gets its memory back with the next `reserve`.
@@ -196,8 +199,17 @@ impl Log {
     ) -> Result<Appended> {
         let log = &self.inner;
         let Some(mut seen) = log.analyze(&batches, origin, leader_epoch)? else {
-            return Ok(log.nothing_appended());
+            let truncated_batch =
+                batches.get(MAGIC_POSITION).is_some_and(|&byte| Magic::from_byte(byte).is_some());
+            return if batches.is_empty() || (truncated_batch && !durable) {
+                Ok(log.nothing_appended())
+            } else {
+                Err(log.incomplete(&batches, 0))
+            };
         };
+        if durable && seen.valid_bytes < batches.len() {
+            return Err(log.incomplete(&batches, seen.valid_bytes));
+        }
         seen.durable = durable;
         batches.truncate(seen.valid_bytes);
         log.locked(|writer, deferred| {
@@ -297,6 +309,9 @@ impl Log {
     fn follow(&self, batches: Bytes, leader_epoch: LeaderEpoch, durable: bool) -> Result<Appended> {
         let log = &self.inner;
         let Some(mut seen) = log.analyze(&batches, Origin::Replication, leader_epoch)? else {
+            if durable && !batches.is_empty() && Batches::new(&batches).next().is_none() {
+                return Err(log.incomplete(&batches, 0));
+            }
             return Ok(log.nothing_appended());
         };
         let left_out = batches.len() - seen.valid_bytes;
@@ -325,6 +340,15 @@ impl Inner {
     pub(crate) fn meter<T>(&self, size: usize, result: &Result<T>) {
         if let (Err(error), Some(health)) = (result, &self.health) {
             health.meters.refused(error, size);
+        }
+    }
+
+    #[cold]
+    fn incomplete(&self, batches: &[u8], position: usize) -> Error {
+        Error::InvalidRecord {
+            dir: self.dir.clone(),
+            expected: "a complete record batch (build one with RecordBatchBuilder or BatchWriter)".to_owned(),
+            found: format!("{} other bytes at position {position}", batches.len() - position),
         }
     }
 
@@ -481,6 +505,16 @@ impl Inner {
         Ok(assigned)
     }
 
+    /// Checks an uncommitted batch from the batching writer against the topic's rules and size limits.
+    pub(crate) fn validate_built(&self, mut batch: BytesMut, codec: Codec) -> Result<()> {
+        let config = self.config();
+        let rules = LeaderRules { now: Timestamp::new(self.clock.now_ms()), ..crate::kept::rules(&config) };
+        self.check_sizes(&batch)?;
+        self.assign(&mut batch, Offset::ZERO, codec, &rules)?;
+        let limit = u64::try_from(config.segment_size_max()).unwrap_or(0);
+        if batch.len() as u64 > limit { Err(self.set_too_large(batch.len(), limit)) } else { Ok(()) }
+    }
+
     /// Batches that were built anew may have become larger than the log takes.
     #[inline(never)]
     fn check_sizes(&self, batches: &[u8]) -> Result<()> {
@@ -581,7 +615,8 @@ impl Inner {
         if !writer.producers.is_empty() {
             self.high_watermark_moved(writer);
         }
-        let flush_due = unflushed >= kept.flush_messages;
+        let flush_due = unflushed >= kept.flush_messages
+            || kept.flush_ms.is_some_and(|ms| seen.now_ms.saturating_sub(self.last_flush_ms()) >= ms);
         writer.kept = Some(kept);
         let durability = (seen.durable || flush_due).then(|| self.ask(next));
         let info = AppendInfo {

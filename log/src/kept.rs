@@ -24,6 +24,8 @@ pub(crate) struct Kept {
     pub(crate) segment_size_max: u64,
     pub(crate) age_max_ms: i64,
     pub(crate) flush_messages: i64,
+    /// `flush.ms`, if no data directory flushes the log.
+    pub(crate) flush_ms: Option<i64>,
     /// The topic's rules; what belongs to one append is set by it.
     pub(crate) rules: LeaderRules,
 }
@@ -65,6 +67,7 @@ impl Kept {
             segment_size_max: u64::try_from(config.segment_size_max()).unwrap_or(0),
             age_max_ms: roll_age_max(&config),
             flush_messages: config.flush_messages,
+            flush_ms: Some(config.flush_ms).filter(|&ms| ms < i64::MAX && log.health.is_none()),
             rules: rules(&config),
         }))
     }
@@ -95,7 +98,7 @@ impl Inner {
     }
 }
 
-fn rules(config: &LogConfig) -> LeaderRules {
+pub(crate) fn rules(config: &LogConfig) -> LeaderRules {
     LeaderRules {
         compacted: config.cleanup_policy.compact,
         target_codec: config.compression_type.codec(),

@@ -2,10 +2,14 @@
 
 use std::fmt;
 use std::mem;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use bytes::BytesMut;
-use kseg_format::{BatchOptions, Codec, LeaderEpoch, Origin, RecordBatchBuilder, Timestamp, TimestampType};
+use kseg_format::{
+    BATCH_OVERHEAD, BatchOptions, Codec, EncodeError, LeaderEpoch, Origin, RecordBatchBuilder, Timestamp,
+    TimestampType,
+};
 
 use crate::append::{AppendInfo, Appended};
 use crate::config::LogConfig;
@@ -48,7 +52,8 @@ impl Default for WriterOptions {
 ///
 /// A batch goes out when the next record would make it too large, when it has grown older than `linger_ms`
 /// ([`poll`](Self::poll)), and when [`flush`](Self::flush) asks. Records are in the log, and can be read, once their batch
-/// has gone out; a writer that is dropped drops those that have not. Memory is reused from batch to batch.
+/// has gone out; dropping the writer flushes the rest. Call `flush` first to see errors, which a drop can only log
+/// and store in [`Log::last_trouble`]. Memory is reused from batch to batch.
 ///
 /// ```
 /// use std::sync::Arc;
@@ -77,22 +82,34 @@ pub struct BatchWriter {
     config: (u64, Arc<LogConfig>),
     /// When the first record of the batch came; `None` while it is empty.
     since_ms: Option<i64>,
-    /// What a topic may have a rule about, of the records that wait.
-    seen: Seen,
-    /// Size that the batch being filled keeps to.
-    size_max: usize,
+    limits: Limits,
+    /// The last batch that was appended.
+    last: Option<AppendInfo>,
 }
 
-#[derive(Clone, Copy, Debug)]
-struct Seen {
-    null_key: bool,
-    /// Smallest and largest timestamp; records without one do not count.
-    oldest: i64,
-    newest: i64,
+/// The topic's rules, cached per batch. A record within them needs no further validation.
+#[derive(Debug)]
+struct Limits {
+    batch_bytes: usize,
+    key_required: bool,
+    timestamps: RangeInclusive<i64>,
 }
 
-impl Seen {
-    const NOTHING: Seen = Seen { null_key: false, oldest: i64::MAX, newest: i64::MIN };
+impl Limits {
+    fn new(config: &LogConfig, now_ms: i64) -> Limits {
+        let oldest = now_ms.saturating_sub(config.message_timestamp_before_max_ms).max(0);
+        Limits {
+            batch_bytes: usize::try_from(config.max_message_bytes.min(config.segment_size_max()))
+                .unwrap_or(0),
+            key_required: config.cleanup_policy.compact,
+            timestamps: match config.message_timestamp_type {
+                TimestampType::CreateTime => {
+                    oldest..=now_ms.saturating_add(config.message_timestamp_after_max_ms)
+                }
+                TimestampType::LogAppendTime => 0..=i64::MAX,
+            },
+        }
+    }
 }
 
 /// Most bytes that a record adds to a batch beside its key, value and headers (Kafka `DefaultRecord`: length, attributes,
@@ -104,30 +121,26 @@ const HEADER_OVERHEAD_MAX: usize = 5 + 5;
 impl BatchWriter {
     /// A writer onto `log`.
     pub fn new(log: Arc<Log>, options: WriterOptions) -> Self {
-        let builder = RecordBatchBuilder::new(BatchOptions {
-            codec: options.codec,
-            level: options.level,
-            ..BatchOptions::default()
-        });
+        let builder = builder_for(options);
         let config = config_of(&log);
         BatchWriter {
+            limits: Limits::new(&config.1, 0),
             log,
             options,
             builder,
             buffer: BytesMut::new(),
             config,
             since_ms: None,
-            seen: Seen::NOTHING,
-            size_max: 0,
+            last: None,
         }
     }
 
-    /// Takes a record. Returns what the log answered where a full batch went out first; the record itself is in the next
-    /// one.
+    /// Buffers a record. If the current batch is full, appends it first and returns its result.
     ///
     /// # Errors
-    /// [`Error::InvalidArgument`] for a record that no batch can hold (a negative timestamp); the record is not taken.
-    /// An error of the append: the records of the batch that went out are not in the log, and the record is not taken.
+    /// A record that the topic does not accept fails alone, and buffered records are kept: [`Error::Validation`] for a missing
+    /// key or a timestamp out of range, [`Error::RecordTooLarge`], [`Error::RecordSetTooLarge`], or [`Error::InvalidArgument`]
+    /// for a negative timestamp. Other errors are those of [`flush`](Self::flush). The record is not buffered after any error.
     #[inline]
     pub fn append(
         &mut self,
@@ -140,35 +153,55 @@ impl BatchWriter {
         for (key, value) in headers {
             size += HEADER_OVERHEAD_MAX + key.len() + value.map_or(0, <[u8]>::len);
         }
-        let full = !self.builder.is_empty() && self.builder.uncompressed_size() + size > self.size_max;
-        let sent = if full { self.flush()? } else { None };
-        if self.since_ms.is_none() {
-            self.begin();
+        let changed = self.refresh_config();
+        if changed || self.since_ms.is_none() {
+            self.limits = Limits::new(&self.config.1, self.log.inner.clock.now_ms());
         }
-        self.builder.append(timestamp, key, value, headers).map_err(|e| Error::InvalidArgument {
-            what: format!("a record for {}: {e}", self.log.partition()),
-        })?;
-        self.seen.null_key |= key.is_none();
-        if let Some(timestamp) = timestamp {
-            self.seen.oldest = self.seen.oldest.min(timestamp.get());
-            self.seen.newest = self.seen.newest.max(timestamp.get());
+        if BATCH_OVERHEAD + size > self.limits.batch_bytes
+            || (self.limits.key_required && key.is_none())
+            || timestamp.is_some_and(|timestamp| !self.limits.timestamps.contains(&timestamp.get()))
+        {
+            self.validate(|alone| alone.append(timestamp, key, value, headers).map(drop))?;
+        }
+        let size_max = self.options.batch_size.min(self.limits.batch_bytes);
+        let full = !self.builder.is_empty() && self.builder.uncompressed_size() + size > size_max;
+        let sent = if full { self.flush()? } else { None };
+        self.builder.append(timestamp, key, value, headers).map_err(|error| self.unencodable(&error))?;
+        if self.since_ms.is_none() {
+            // Without a linger time, the age does not matter.
+            let lingers = self.options.linger_ms > 0;
+            self.since_ms = Some(if lingers { self.log.inner.clock.now_ms() } else { i64::MIN });
         }
         Ok(sent)
     }
 
-    fn begin(&mut self) {
-        // Without a time to linger any age will do.
-        let lingers = self.options.linger_ms > 0;
-        self.since_ms = Some(if lingers { self.log.inner.clock.now_ms() } else { i64::MIN });
-        let limit = usize::try_from(self.config().max_message_bytes).unwrap_or(0);
-        self.size_max = self.options.batch_size.min(limit);
+    /// Runs the log's validation on a batch that holds only the record that `add` appends.
+    #[cold]
+    fn validate(
+        &self,
+        add: impl FnOnce(&mut RecordBatchBuilder) -> std::result::Result<(), EncodeError>,
+    ) -> Result<()> {
+        let (mut alone, mut batch) = (builder_for(self.options), BytesMut::new());
+        add(&mut alone).and_then(|()| alone.finish(&mut batch)).map_err(|error| self.unencodable(&error))?;
+        let size = batch.len();
+        let result = self.log.inner.validate_built(batch, self.options.codec);
+        self.log.inner.meter(size, &result);
+        result
     }
 
-    fn config(&mut self) -> &LogConfig {
-        if self.config.0 != self.log.inner.config.changes() {
+    #[cold]
+    fn unencodable(&self, error: &EncodeError) -> Error {
+        Error::InvalidArgument { what: format!("a record for {}: {error}", self.log.partition()) }
+    }
+
+    /// Reloads the log's configuration and returns `true` if it has changed.
+    #[inline]
+    fn refresh_config(&mut self) -> bool {
+        let changed = self.config.0 != self.log.inner.config.changes();
+        if changed {
             self.config = config_of(&self.log);
         }
-        &self.config.1
+        changed
     }
 
     /// Sends the batch if it has grown older than `linger_ms`. For a loop or a timer of the caller's.
@@ -193,27 +226,33 @@ impl BatchWriter {
         sent.transpose()
     }
 
-    /// Sends what has been taken, and asks for its durability; `None` where nothing was waiting. The handle is for all that
-    /// is in the log by then: waiting for the last of several tells of them all.
+    /// Appends the buffered records and returns a handle for the durability of everything this writer has appended.
+    ///
+    /// The [`AppendInfo`] describes the last batch, even if an earlier call appended it. Returns `None` only if all of the
+    /// writer's records are already durable.
     ///
     /// # Errors
-    /// As [`flush`](Self::flush); those of making it durable go to the handle.
+    /// The same as [`flush`](Self::flush). The handle reports sync errors.
     pub fn flush_durable(&mut self) -> Result<Option<(AppendInfo, Durability)>> {
         let log = Arc::clone(&self.log);
-        let sent = self.send(true)?.map(|appended| appended.finish_durable(&log.inner));
-        sent.transpose()
+        if let Some(appended) = self.send(true)? {
+            return appended.finish_durable(&log.inner).map(Some);
+        }
+        let unsynced = self.last.filter(|info| info.last_offset >= Some(log.inner.marks().durable));
+        unsynced.map(|info| Ok((info, log.durability()?))).transpose()
     }
 
     fn send(&mut self, durable: bool) -> Result<Option<Appended>> {
         self.since_ms = None;
-        let seen = mem::replace(&mut self.seen, Seen::NOTHING);
         let encoded = self.builder.exchange(&mut self.buffer).map_err(|e| Error::InvalidArgument {
             what: format!("a batch for {}: {e}", self.log.partition()),
         })?;
         let Some(size) = encoded else { return Ok(None) };
         let leader_epoch = self.options.leader_epoch;
         let now_ms = self.log.inner.clock.now_ms();
-        let appended = if self.needs_no_look(seen, now_ms) {
+        self.refresh_config();
+        self.limits = Limits::new(&self.config.1, now_ms);
+        let appended = if self.is_stored_as_built() {
             let bytes = mem::take(&mut self.buffer);
             let len = bytes.len();
             let (appended, bytes) = self.log.append_built(bytes, size, leader_epoch, now_ms, durable);
@@ -228,22 +267,14 @@ impl BatchWriter {
             self.log.inner.meter(size, &appended);
             appended
         };
-        appended.map(Some)
+        appended.inspect(|appended| self.last = Some(appended.info)).map(Some)
     }
 
-    /// Whether the batch is as the topic wants it: it was built here, so its checksum and its records are right, and no
-    /// rule of the topic asks for a change or may be broken.
-    fn needs_no_look(&mut self, seen: Seen, now_ms: i64) -> bool {
-        let own_codec = self.options.codec;
-        let config = self.config();
-        let within = seen.oldest > seen.newest
-            || now_ms.saturating_sub(seen.oldest) <= config.message_timestamp_before_max_ms
-                && seen.newest.saturating_sub(now_ms) <= config.message_timestamp_after_max_ms;
-        let codec = config.compression_type.codec().unwrap_or(own_codec);
-        within
-            && config.message_timestamp_type == TimestampType::CreateTime
-            && codec == own_codec
-            && !(config.cleanup_policy.compact && seen.null_key)
+    /// Returns whether the topic needs neither another codec nor append timestamps.
+    fn is_stored_as_built(&self) -> bool {
+        let config = &self.config.1;
+        config.message_timestamp_type == TimestampType::CreateTime
+            && config.compression_type.codec().is_none_or(|codec| codec == self.options.codec)
     }
 
     /// How many records wait for their batch to go out.
@@ -264,9 +295,26 @@ impl Log {
     }
 }
 
+fn builder_for(options: WriterOptions) -> RecordBatchBuilder {
+    RecordBatchBuilder::new(BatchOptions {
+        codec: options.codec,
+        level: options.level,
+        ..BatchOptions::default()
+    })
+}
+
 fn config_of(log: &Log) -> (u64, Arc<LogConfig>) {
     // The count first: what is read then is of this count, or newer.
     (log.inner.config.changes(), log.config())
+}
+
+impl Drop for BatchWriter {
+    fn drop(&mut self) {
+        if !self.builder.is_empty() {
+            let flushed = self.flush().map(drop);
+            self.log.inner.troubles.note("flush-dropped-writer", flushed);
+        }
+    }
 }
 
 impl fmt::Debug for BatchWriter {

@@ -94,11 +94,11 @@ fn the_rules_of_the_topic_hold_for_the_writers_batches() {
         let bench = Bench::new(pairs);
         let log = Arc::new(bench.open());
         let mut writer = BatchWriter::new(log.clone(), WriterOptions::default());
-        writer.append(Some(Timestamp::new(10_000_000)), None, Some(b"fine"), &[]).expect("taken");
-        writer.append(Some(Timestamp::new(time)), None, Some(b"late or early"), &[]).expect("taken");
-        let result = writer.flush().map_err(|e| e.kafka_name());
-        assert_eq!(log.size() == 0, result.is_err());
-        result.err()
+        writer.append(Some(Timestamp::new(10_000_000)), Some(b"k"), Some(b"fine"), &[]).expect("taken");
+        let result = writer.append(Some(Timestamp::new(time)), None, Some(b"late or early"), &[]);
+        writer.flush().expect("the valid record is kept");
+        assert_eq!(log.log_end_offset().get(), 1 + i64::from(result.is_ok()));
+        result.err().map(|error| error.kafka_name())
     };
     // The clock shows 10000000.
     let limits = [("message.timestamp.before.max.ms", "100"), ("message.timestamp.after.max.ms", "50")];
@@ -161,9 +161,8 @@ fn a_record_that_is_too_large_takes_no_other_with_it() {
     for _ in 0..30 {
         writer.append(None, None, Some(&[b'x'; 90]), &[]).expect("taken");
     }
-    let sent = writer.append(None, None, Some(&[b'x'; 900]), &[]).expect("those before it go out first");
-    assert!(sent.is_some());
-    let refused = writer.flush().expect_err("too large");
+    let refused = writer.append(None, None, Some(&[b'x'; 900]), &[]).expect_err("too large");
+    writer.flush().expect("the others are kept");
     assert_eq!((refused.kafka_name(), log.log_end_offset().get()), ("RecordTooLargeException", 30));
 }
 
