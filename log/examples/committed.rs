@@ -95,7 +95,7 @@ fn end(log: &Log, producer: i64, committed: bool) -> Result<(), Box<dyn Error>> 
     )?;
     log.append_as_leader(batch, LeaderEpoch::new(0), Origin::Coordinator)?;
     // There are no replicas: what is in the log is committed.
-    log.update_high_watermark(log.log_end_offset());
+    log.advance_high_watermark(log.log_end_offset());
     Ok(())
 }
 

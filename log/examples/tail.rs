@@ -66,7 +66,7 @@ fn run(count: i64) -> Result<Vec<(Offset, String)>, Box<dyn Error>> {
             if n % 7 == 6 || n + 1 == count {
                 writer.flush()?;
                 // There are no replicas: what is in the log is committed.
-                writer.log().update_high_watermark(writer.log().log_end_offset());
+                writer.log().advance_high_watermark(writer.log().log_end_offset());
             }
         }
         Ok::<_, kseg_log::Error>(())

@@ -21,7 +21,7 @@ use crate::kept::Kept;
 use crate::leader_epoch::{EpochEnd, FileWrite, LeaderEpochCache};
 use crate::marks::{Mark, Marks};
 use crate::observer::Observer;
-use crate::open::LoadReport;
+use crate::open::{Checkpoint, LoadReport};
 use crate::pressure::PressureGauge;
 use crate::producer_state::ProducerState;
 use crate::scheduler::{Scheduler, Task};
@@ -93,6 +93,8 @@ pub(crate) struct Inner {
     pub(crate) pressure: Arc<PressureGauge>,
     /// The state of the data directory that the log is in; none for a log on its own.
     pub(crate) health: Option<Arc<Health>>,
+    /// Present if the log has its own checkpoint file. Holds the last value written, and is locked before `marks`.
+    pub(crate) checkpoint: Option<Mutex<Checkpoint>>,
     /// What keeps others away, until the log is closed or abandoned. Last, so that all else is gone first where the log is
     /// dropped.
     pub(crate) hold: Mutex<Option<Hold>>,
@@ -349,7 +351,7 @@ impl Inner {
 
     /// Puts off work that changes files of the directory. It is not done once the log has been closed or dropped: what is
     /// left is removed when the log is opened next.
-    fn push_late(
+    pub(crate) fn push_late(
         self: &Arc<Self>,
         deferred: &mut Deferred,
         task: &'static str,
@@ -473,14 +475,29 @@ impl Log {
         Ok(())
     }
 
-    /// Sets the high watermark, clamped to the log, and returns the offset set. A lower one than before is taken too.
+    /// Raises the high watermark to `offset`, at most to the log end offset, and returns its new value.
+    ///
+    /// It never moves backwards, so concurrent producers can call this in any order.
+    pub fn advance_high_watermark(&self, offset: Offset) -> Offset {
+        self.move_high_watermark(|current| current.max(offset))
+    }
+
+    /// Sets the high watermark, clamped to the log, and returns its new value.
+    ///
+    /// A lower value hides committed records again. This is for followers; writers use
+    /// [`advance_high_watermark`](Log::advance_high_watermark).
     ///
     /// Source: Kafka `UnifiedLog.updateHighWatermark`; unlike there, a later lookup never moves it.
     pub fn update_high_watermark(&self, offset: Offset) -> Offset {
+        self.move_high_watermark(|_| offset)
+    }
+
+    fn move_high_watermark(&self, target: impl FnOnce(Offset) -> Offset) -> Offset {
         let set = self.inner.locked(|writer, _| {
             let (before, set) = {
                 let mut marks = self.inner.marks.write();
-                (marks.high_watermark.offset, marks.set_high_watermark(offset))
+                let before = marks.high_watermark.offset;
+                (before, marks.set_high_watermark(target(before)))
             };
             if set < before {
                 let dir = self.inner.dir.display();
@@ -501,14 +518,17 @@ impl Log {
     /// Raises the log start offset: what lies below can no longer be read, and segments wholly below go with the next
     /// pass of retention. Returns whether it moved.
     ///
-    /// Held in memory; a data directory writes it to its checkpoint.
+    /// A lone log stores it before returning, unless the disk is full. A data directory stores it with its next checkpoint.
     ///
     /// # Errors
     /// [`Error::OffsetOutOfRange`] above the high watermark.
     ///
     /// Source: Kafka `UnifiedLog.maybeIncrementLogStartOffset`.
     pub fn increment_log_start_offset(&self, offset: Offset) -> Result<bool> {
-        self.inner.locked(|writer, deferred| self.inner.increment_log_start(writer, deferred, offset))
+        self.inner.locked(|writer, deferred| {
+            let moved = self.inner.increment_log_start(writer, deferred, offset)?;
+            self.inner.checkpoint_log_start().map(|()| moved)
+        })
     }
 
     /// Notes that `epoch` begins at `offset`, and writes the epoch file.
@@ -598,6 +618,7 @@ impl Log {
                     marks.flushed(end, &begun);
                     drop(marks);
                     self.inner.settle_durable();
+                    first = self.inner.checkpoint_closed();
                 }
                 Err(error) => {
                     self.inner.fence.set(error);

@@ -4,6 +4,7 @@
 //! Source: Kafka `LogLoader`; where kseg differs (nothing that could be read is dropped, a strange file is no reason to
 //! refuse) the item says so.
 
+mod checkpoint;
 mod recovery;
 mod replacements;
 mod report;
@@ -17,7 +18,7 @@ use kseg_format::checkpoint_files::LEADER_EPOCHS;
 use kseg_format::{Offset, parse_epochs};
 use kseg_io_backends::{Backend, Kind, OpenHow};
 use kseg_segment::FileKind;
-use tracing::info;
+use tracing::{info, warn};
 
 use crate::clock::{Clock, ManualClock, SystemClock};
 use crate::config::LogConfig;
@@ -38,21 +39,25 @@ use crate::sync::{AtomicBool, AtomicI64, AtomicU64, Mutex, Ordering, RwLock};
 use crate::topic::{DirKind, parse_dir_name};
 use crate::trouble::Troubles;
 
+pub(crate) use self::checkpoint::{Checkpoint, stored_log_start};
 pub use self::report::LoadReport;
 
-/// How a log is opened. The marks come from the data directory's checkpoints; [`LogDir`](crate::LogDir) keeps those.
+/// The lock file of a data directory.
+const DIR_LOCK: &str = ".lock";
+
+/// Options for opening a log. With [`Log::open`], the defaults are safe after a crash.
 #[derive(Clone, Debug)]
 pub struct OpenOptions {
     /// The I/O backend.
     pub backend: Arc<dyn Backend>,
     /// The topic's configuration.
     pub config: LogConfig,
-    /// The log was closed in an orderly way when it was last open. Otherwise all segments from the recovery point on
-    /// are checked batch by batch. Default: true, as for a new log.
+    /// Whether recovery may be skipped. [`Log::open`] only skips it if the log's checkpoint confirms a clean close. Set this to
+    /// `false` to check every batch from `recovery_point` on in any case. Default: `true`.
     pub clean: bool,
-    /// First offset not known to be durable. Default: 0.
+    /// The first offset that is not known to be durable. Default: 0, which selects the stored value if `clean` is set.
     pub recovery_point: Offset,
-    /// The log start offset that was checkpointed. Default: 0.
+    /// A lower bound for the log start offset. Default: 0.
     pub log_start_offset: Offset,
     /// The clock. Default: the machine's.
     pub clock: Arc<dyn Clock>,
@@ -90,29 +95,58 @@ impl OpenOptions {
     }
 }
 
+/// The party that stores a log's recovery point, log start offset and shutdown state.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Owner {
+    Log,
+    DataDir,
+    Caller,
+}
+
 impl Log {
-    /// Opens the log in `dir`, whose name is `topic-partition`; makes the directory and an empty log where there is
-    /// none.
+    /// Opens or creates the log in `dir`, which must be named `topic-partition`, and recovers it unless it was closed cleanly.
     ///
-    /// One value at a time may have a log open: two would write over each other's records, also over those that were acknowledged
-    /// as durable. In this process a second one is refused, whatever path it takes to the folder, until the first has been
-    /// closed, abandoned, or dropped with all that works for it. Share one behind an [`Arc`]. Other processes are not kept
-    /// away by a lone log: that is what its [`LogDir`](crate::LogDir) does, which locks the directory for all logs that are in it
-    /// and gives every caller the same one. What was cut or moved is in [`load_report`](Log::load_report).
+    /// The log excludes other writers until it is closed or dropped: another `Log` on the same folder, and a
+    /// [`LogDir`](crate::LogDir) or broker on its parent, in any process. Share it through an [`Arc`].
+    ///
+    /// The log start offset is stored whenever the caller raises it. The recovery point and high watermark are stored at each
+    /// roll and on close. [`load_report`](Log::load_report) lists what recovery changed.
     ///
     /// # Errors
-    /// [`Error::AlreadyOpen`]; [`Error::DirName`], [`Error::NotADirectory`]; [`Error::Config`]; [`Error::Checkpoint`] for a malformed epoch
-    /// file; [`Error::Segment`], [`Error::Io`]. An I/O error never cuts or removes data.
+    /// [`Error::AlreadyOpen`] or [`Error::Locked`] if there is another writer. [`Error::DirName`], [`Error::NotADirectory`] or
+    /// [`Error::Config`] for invalid arguments. [`Error::Checkpoint`] or [`Error::Metadata`] for a damaged checkpoint file.
+    /// [`Error::Segment`] or [`Error::Io`] for an I/O error, which never truncates or removes data.
     ///
     /// Source: Kafka `LogLoader.load`.
     pub fn open(dir: &Path, options: OpenOptions) -> Result<Log> {
-        Log::open_under(dir, options, None, None)
+        Log::load(dir, options, Owner::Log, None, None)
+    }
+
+    /// Opens a log whose checkpoints the caller stores, as a broker does.
+    ///
+    /// Unlike [`open`](Log::open), this trusts `clean`, `recovery_point` and `log_start_offset` in `options` and neither reads
+    /// nor writes `kseg-state`. The caller must set `clean` to `false` unless the last [`close`](Log::close) succeeded.
+    ///
+    /// # Errors
+    /// The same as [`open`](Log::open).
+    pub fn open_with_checkpoints(dir: &Path, options: OpenOptions) -> Result<Log> {
+        Log::load(dir, options, Owner::Caller, None, None)
     }
 
     /// Opens a log that keeps its data directory's lock until it is closed.
     pub(crate) fn open_under(
         dir: &Path,
         options: OpenOptions,
+        lock: Option<DirLock>,
+        health: Option<Arc<Health>>,
+    ) -> Result<Log> {
+        Log::load(dir, options, Owner::DataDir, lock, health)
+    }
+
+    fn load(
+        dir: &Path,
+        mut options: OpenOptions,
+        owner: Owner,
         lock: Option<DirLock>,
         health: Option<Arc<Health>>,
     ) -> Result<Log> {
@@ -132,6 +166,27 @@ impl Log {
             std::io::ErrorKind::WouldBlock => Error::AlreadyOpen { dir: dir.to_path_buf() },
             _ => Error::Io(error),
         })?;
+        let lock = match owner {
+            Owner::DataDir => lock,
+            Owner::Log | Owner::Caller => {
+                Some(Arc::new(names.lock_subdir(dir, DIR_LOCK).map_err(|error| match error.kind() {
+                    std::io::ErrorKind::WouldBlock => Error::Locked { path: error.path().to_path_buf() },
+                    _ => Error::Io(error),
+                })?))
+            }
+        };
+        let mut report = LoadReport::default();
+        let checkpoint = match owner {
+            Owner::Log => {
+                checkpoint::remove_parent_marker(&*options.backend, dir, &mut report)?;
+                Some(Checkpoint::load(dir, &partition, &mut options)?)
+            }
+            Owner::DataDir => Checkpoint::adopt(dir, &mut options)?,
+            Owner::Caller => None,
+        };
+        if owner == Owner::Log && options.config.flush_ms < i64::MAX {
+            warn!(dir = %dir.display(), "flush.ms is only checked on append; use a LogDir to also flush an idle log");
+        }
         let epochs = read_epochs(&*options.backend, dir)?;
         let zero = Mark { offset: Offset::ZERO, place: Some(Place { segment: Offset::ZERO, position: 0 }) };
         let inner = Arc::new(Inner {
@@ -178,9 +233,9 @@ impl Log {
             names_synced: AtomicU64::new(0),
             pressure: health.as_ref().map_or_else(Arc::default, |health| health.pressure.clone()),
             health,
+            checkpoint: checkpoint.map(Mutex::new),
             hold: Mutex::new(Some(Hold { _claim: claim, _lock: lock })),
         });
-        let mut report = LoadReport::default();
         inner.locked(|writer, deferred| {
             let mut loading = Loading {
                 log: &inner,
@@ -196,6 +251,12 @@ impl Log {
                 appended_part: None,
             };
             let loaded = loading.finish_replacements().and_then(|()| loading.load(writer, deferred, kind));
+            let loaded = loaded.and_then(|()| {
+                let Some(checkpoint) = checkpoint else { return Ok(()) };
+                inner.marks.write().set_high_watermark(checkpoint.high_watermark);
+                inner.high_watermark_moved(writer);
+                inner.checkpoint_opened()
+            });
             let doubts = std::mem::take(&mut loading.doubts);
             (report.doubts, report.more_doubts) = doubts.into_parts();
             if loaded.is_err() {

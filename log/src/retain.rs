@@ -88,6 +88,7 @@ impl Log {
                 return Err(log.out_of_range(offset, marks.log_start, high_watermark));
             }
             log.increment_log_start(writer, deferred, offset)?;
+            log.checkpoint_log_start()?;
             Ok(log.marks().log_start)
         })
     }

@@ -128,6 +128,7 @@ impl Inner {
                 log.troubles.note("flush-log", flushed);
             }
         });
+        self.checkpoint_rolled(deferred);
         Ok(base)
     }
 

@@ -72,6 +72,7 @@ impl Log {
 impl Inner {
     /// A truncation that failed half way leaves a log that only opening it again can make whole: it takes no change.
     pub(crate) fn whole<T>(&self, result: Result<T>) -> Result<T> {
+        let result = result.and_then(|value| self.checkpoint_truncated().map(|()| value));
         if let Err(error) = &result {
             self.fence.set(error);
         }

@@ -34,7 +34,7 @@ fn log_on(backend: Arc<dyn Backend>) -> Arc<Log> {
         scheduler: ManualScheduler::new(clock),
         ..OpenOptions::new(backend)
     };
-    Arc::new(Log::open(Path::new("/t-0"), options).expect("a log"))
+    Arc::new(Log::open_with_checkpoints(Path::new("/t-0"), options).expect("a log"))
 }
 
 fn batch(base: i64) -> Bytes {
@@ -89,6 +89,25 @@ fn check(builder: &loom::model::Builder, body: impl Fn() + Send + Sync + 'static
         body();
     });
     assert!(runs.load(std::sync::atomic::Ordering::Relaxed) > 10, "nothing was explored");
+}
+
+#[test]
+fn concurrent_commits_never_hide_a_record() {
+    model(|| {
+        let log = log();
+        (0..2).for_each(|base| append(&log, base));
+        let commit = |log: &Log, end| {
+            assert!(log.advance_high_watermark(Offset::new(end)).get() >= end);
+            assert!(log.high_watermark().get() >= end);
+        };
+        let other = thread::spawn({
+            let log = log.clone();
+            move || commit(&log, 1)
+        });
+        commit(&log, 2);
+        other.join().expect("no panic");
+        assert_eq!(log.high_watermark().get(), 2);
+    });
 }
 
 #[test]

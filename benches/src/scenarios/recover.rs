@@ -103,7 +103,7 @@ impl Recovery {
     fn recover(&self) -> Result<Log, BenchError> {
         let mut options = OpenOptions::new(self.backend.clone());
         options.clean = false;
-        Ok(Log::open(&self.log.dir, options)?)
+        Ok(Log::open_with_checkpoints(&self.log.dir, options)?)
     }
 }
 

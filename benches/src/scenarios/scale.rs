@@ -94,7 +94,8 @@ fn many_files(bench: &Bench, backends: &[Arc<dyn Backend>]) -> Result<usize, Ben
     // The reference holds one descriptor per file. A direct backend holds two.
     let mut descriptors = 1;
     for backend in backends {
-        descriptors += 1 + u64::from(filled::is_direct(backend, bench.dir())?);
+        // The active segment and two locks.
+        descriptors += 3 + u64::from(filled::is_direct(backend, bench.dir())?);
     }
     let mappings = fs::read_to_string("/proc/sys/vm/max_map_count").ok();
     let mappings = mappings.and_then(|text| text.trim().parse().ok()).unwrap_or(usize::MAX);

@@ -35,7 +35,10 @@ pub(super) fn opener(backend: Arc<dyn Backend>, job: &Job) -> Opener {
             options.scheduler =
                 ThreadScheduler::start().map_err(BenchError::io("start a thread for", dir))?;
         }
-        Ok(Box::new(LogPartition { log: Log::open(dir, options)?, follower: replay.then(Mutex::default) }))
+        Ok(Box::new(LogPartition {
+            log: Log::open_with_checkpoints(dir, options)?,
+            follower: replay.then(Mutex::default),
+        }))
     })
 }
 

@@ -175,6 +175,7 @@ impl Loading<'_> {
 fn is_kept_beside(name: &str) -> bool {
     let base = name.strip_suffix(".tmp").unwrap_or(name);
     base == LEADER_EPOCHS
+        || base == super::checkpoint::FILE_NAME
         || base == PartitionMetadata::FILE_NAME
         || name.ends_with(".checkpoint")
         || is_cut(name)

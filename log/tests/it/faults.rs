@@ -104,7 +104,7 @@ fn an_epoch_that_could_not_be_written_is_written_with_the_next_append() {
 fn what_background_work_could_not_do_can_be_asked_for() {
     let faulty = Arc::new(Faulty::new(kseg_io_backends::open("memory").expect("memory")));
     let bench = Bench::on(faulty.clone(), &[]);
-    let log = bench.open();
+    let log = bench.open_as_broker();
     let last = || log.state(false).expect("state").last_trouble.map(|t| (t.task, t.error));
     for n in 0..10 {
         lead(&log, 1, n, 100);

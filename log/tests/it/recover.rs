@@ -397,6 +397,7 @@ fn rec_13_a_folder_that_waits_for_deletion_may_hold_no_segment() {
     let options = kseg_log::OpenOptions { clean: false, ..bench.options() };
     let log = Log::open(folder, options).expect("a log");
     assert_eq!((bases(&log), offsets(&log)), (vec![0], (0, 0, 0)));
+    drop(log);
     let dir = open_dir(&bench);
     lead(&dir.get_or_create(&t0(), None).expect("others are served"), 1, 1, 100);
 }
@@ -468,7 +469,8 @@ fn a_recovery_makes_the_newest_snapshot_durable_and_leaves_the_epochs_that_are_k
             remove(&bench, &name(at, "snapshot"));
         }
         metered.reset();
-        let log = bench.open_unclean(0);
+        let options = kseg_log::OpenOptions { clean: false, ..bench.options() };
+        let log = Log::open_with_checkpoints(&bench.dir, options).expect("a log");
         assert_eq!(log.log_end_offset().get(), 30);
         assert_eq!(snapshots(&bench), [10, 20, 30]);
         // One sync for all segments; those of a roll are its own.

@@ -30,12 +30,12 @@ fn log_13_an_emptied_log_keeps_its_offsets() {
 #[test]
 fn idx_08_and_log_edge_190_an_empty_active_segment_without_index_files_loads_cleanly() {
     let bench = Bench::new(&[]);
-    let log = bench.open();
+    let log = bench.open_as_broker();
     lead(&log, 10, 1, 200);
     log.roll(None).expect("a roll");
     log.abandon();
     assert_eq!(bench.size_of("00000000000000000010.index"), None);
-    let log = bench.open();
+    let log = bench.open_as_broker();
     assert_eq!(log.log_end_offset().get(), 10);
     assert!(log.load_report().recovered.is_empty() && log.load_report().rebuilt.is_empty());
     log.close().expect("closed");

@@ -257,7 +257,7 @@ fn log_edge_155_the_log_start_stays_below_the_high_watermark() {
 #[test]
 fn log_edge_207_a_log_that_expired_as_a_whole_has_four_files_and_its_epochs() {
     let bench = Bench::new(&[("internal.segment.bytes", "1000"), ("retention.ms", "1")]);
-    let log = bench.open();
+    let log = bench.open_as_broker();
     for _ in 0..200 {
         lead(&log, 1, 1, 100);
     }

@@ -190,10 +190,10 @@ fn log_edge_229_an_append_that_fills_the_indexes_is_readable_and_the_next_one_ro
 fn log_edge_248_a_segment_that_overflows_is_loaded_after_a_clean_stop_and_rolls() {
     const M: i64 = i32::MAX as i64;
     let bench = Bench::new(&[]);
-    bench.open().close().expect("closed");
+    bench.open_as_broker().close().expect("closed");
     let bytes = [batch_at(0, 1, 1, 100), batch_at(M + 1, 1, 1, 100)].concat();
     overwrite(&bench, &name(0, "log"), &bytes);
-    let log = bench.open();
+    let log = bench.open_as_broker();
     assert_eq!((bases(&log), log.log_end_offset().get()), (vec![0], M + 2));
     lead(&log, 1, 1, 100);
     assert_eq!((bases(&log), spans(&log, 0)), (vec![0, M + 2], vec![(0, 0), (M + 1, M + 1), (M + 2, M + 2)]));

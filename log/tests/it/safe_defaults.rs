@@ -1,1 +1,202 @@
-//! Tests.
+//! A log that is opened and written with default options loses and hides nothing.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use bytes::BytesMut;
+use kseg_format::{Batches, LeaderEpoch, Offset, Origin};
+use kseg_io_backends::{Backend, Loss, PowerLoss};
+use kseg_log::{BatchWriter, Error, Log, LogDir, OpenOptions, TransactionVersion, WriterOptions};
+
+use crate::support::*;
+
+fn open(bench: &Bench) -> Log {
+    Log::open(&bench.dir, bench.options()).unwrap()
+}
+
+fn on(backend: Arc<dyn Backend>) -> Bench {
+    Bench::on(backend, &[("segment.index.bytes", "4096")])
+}
+
+/// Reads the whole log and verifies every checksum.
+fn assert_readable(log: &Log) {
+    let mut next = log.log_start_offset();
+    while next < log.log_end_offset() {
+        let bytes = bytes_of(log, next.get()).unwrap();
+        next =
+            Batches::new(&bytes).map(|batch| batch.unwrap().verify().unwrap().next_offset()).last().unwrap();
+    }
+}
+
+#[test]
+fn power_loss_never_leaves_a_log_unreadable() {
+    for seed in 0..200 {
+        let disk = Arc::new(PowerLoss::new());
+        let bench = on(disk.clone());
+        let mut log = open(&bench);
+        lead(&log, 1, 1, 100);
+        log.flush(false).unwrap();
+        if seed % 2 == 0 {
+            // Leaves a checkpoint above the records that follow.
+            (0..5).for_each(|_| _ = lead(&log, 1, 1, 9000));
+            log.roll(None).unwrap();
+            log.close().unwrap();
+            log = open(&bench);
+            log.truncate_to(Offset::new(1)).unwrap();
+        }
+        (0..5).for_each(|_| _ = lead(&log, 1, 1, 9000));
+        let bench = on(Arc::new(disk.after(Loss::Random(seed))));
+        let log = open(&bench);
+        assert_eq!(log.load_report().missing_up_to, None, "seed {seed}");
+        let acknowledged = lead(&log, 1, 1, 100).last_offset.unwrap();
+        assert!(acknowledged > Offset::ZERO, "seed {seed}");
+        assert_readable(&log);
+        log.close().unwrap();
+        let log = Log::open(&bench.dir, OpenOptions { clean: false, ..bench.options() }).unwrap();
+        assert_eq!(log.log_end_offset(), acknowledged.next(), "seed {seed}");
+    }
+}
+
+#[test]
+fn recovery_only_reads_what_a_crash_may_have_damaged() {
+    let bench = Bench::new(&[]);
+    let recovered = || open(&bench).load_report().recovered.iter().map(|base| base.get()).collect::<Vec<_>>();
+    let log = open(&bench);
+    for _ in 0..3 {
+        lead(&log, 1, 1, 100);
+        log.roll(None).unwrap();
+    }
+    log.abandon();
+    assert_eq!(recovered(), [3]);
+    open(&bench).close().unwrap();
+    assert_eq!(recovered(), [0; 0]);
+
+    // Another program appends and crashes without updating the checkpoint.
+    open(&bench).close().unwrap();
+    lead(&Log::open_with_checkpoints(&bench.dir, bench.options()).unwrap(), 1, 1, 100);
+    assert_eq!(recovered(), [3]);
+
+    open(&bench).close().unwrap();
+    remove(&bench, "kseg-state");
+    assert_eq!(recovered(), [3]);
+}
+
+#[test]
+fn the_log_start_offset_survives_power_loss_and_adoption() {
+    let disk = Arc::new(PowerLoss::new());
+    let log = open(&on(disk.clone()));
+    (0..10).for_each(|_| _ = lead(&log, 1, 1, 100));
+    log.flush(false).unwrap();
+    log.advance_high_watermark(Offset::new(10));
+    log.delete_records_before(Some(Offset::new(5))).unwrap();
+    let bench = on(Arc::new(disk.after(Loss::Random(1))));
+    let log = open(&bench);
+    assert_eq!(log.log_start_offset().get(), 5);
+    log.advance_high_watermark(Offset::new(10));
+    assert_eq!(log.advance_high_watermark(Offset::new(7)).get(), 10);
+    log.close().unwrap();
+    assert_eq!(open(&bench).high_watermark().get(), 10);
+
+    let parent: &Path = bench.dir.parent().unwrap();
+    let dir = LogDir::open(parent, options(&bench)).unwrap();
+    let adopted = dir.get_or_create(log.partition(), None).unwrap();
+    assert_eq!(adopted.log_start_offset().get(), 5);
+    adopted.truncate_fully_and_start_at(Offset::new(2), None).unwrap();
+    lead(&adopted, 1, 1, 100);
+    assert!(dir.shutdown().unwrap().clean);
+    assert_eq!(spans(&open(&bench), 2), [(2, 2)]);
+    assert!(!LogDir::open(parent, options(&bench)).unwrap().was_clean(), "a lone log has written since");
+}
+
+#[test]
+fn a_dropped_writer_appends_its_buffer_or_reports_why_not() {
+    let log = Arc::new(open(&Bench::new(&[])));
+    let write = || {
+        BatchWriter::new(log.clone(), WriterOptions::default()).append(None, None, Some(b"v"), &[]).unwrap()
+    };
+    write();
+    assert_eq!(log.log_end_offset().get(), 1);
+    log.close().unwrap();
+    write();
+    assert!(log.last_trouble().is_some());
+}
+
+#[test]
+fn a_keyless_record_fails_alone_after_a_topic_becomes_compacted() {
+    let log = Arc::new(open(&Bench::new(&[])));
+    let mut writer = BatchWriter::new(log.clone(), WriterOptions::default());
+    for index in 0..100 {
+        if index == 10 {
+            log.update_config(config(&[("cleanup.policy", "compact")])).unwrap();
+        }
+        let result = writer.append(None, (index % 50 != 0).then_some(b"k"), Some(b"v"), &[]);
+        assert_eq!(result.is_err(), index == 50);
+    }
+    writer.flush().unwrap();
+    assert_eq!(log.log_end_offset().get(), 99);
+}
+
+#[test]
+fn flush_durable_covers_batches_that_were_already_appended() {
+    let log = Arc::new(open(&Bench::new(&[])));
+    let mut writer = BatchWriter::new(log.clone(), WriterOptions::default());
+    writer.append(None, None, Some(b"v"), &[]).unwrap();
+    writer.poll().unwrap().unwrap();
+    writer.flush_durable().unwrap().unwrap().1.wait().unwrap();
+    assert_eq!(log.recovery_point().get(), 1);
+    assert!(writer.flush_durable().unwrap().is_none());
+}
+
+#[test]
+fn bytes_that_are_not_a_batch_are_never_acknowledged() {
+    let (log, epoch) = (open(&Bench::new(&[])), LeaderEpoch::new(0));
+    let durable = |bytes: &[u8]| {
+        log.append_as_leader_durable(bytes.into(), epoch, Origin::Client, TransactionVersion::V0)
+    };
+    let whole = batch(1, 1, 100);
+    for bytes in [b"hello", &whole[..99]] {
+        assert!(matches!(durable(bytes), Err(Error::InvalidRecord { .. })));
+        assert!(durable(&[&whole, bytes].concat()).is_err());
+        assert!(log.append_as_follower_durable(BytesMut::from(bytes).freeze(), epoch).is_err());
+    }
+    assert!(log.append_as_leader("hello".into(), epoch, Origin::Client).is_err());
+    assert_eq!(log.size(), 0);
+}
+
+#[test]
+fn flush_ms_applies_to_a_lone_log() {
+    let bench = Bench::new(&[("flush.ms", "10")]);
+    let log = open(&bench);
+    lead(&log, 1, 1, 100);
+    assert_eq!(log.recovery_point().get(), 0);
+    bench.scheduler.advance(10);
+    lead(&log, 1, 1, 100);
+    assert_eq!(log.recovery_point().get(), 2);
+}
+
+#[test]
+fn a_second_process_cannot_open_the_log() {
+    const CHILD: &str = "KSEG_TEST_LOCKED_LOG";
+    let backend = kseg_io_backends::open("std").unwrap();
+    if let Some(path) = std::env::var_os(CHILD) {
+        let bench = Bench::below(path.as_ref(), backend, &[]);
+        assert!(matches!(Log::open(&bench.dir, bench.options()), Err(Error::Locked { .. })));
+        assert!(matches!(LogDir::open(path.as_ref(), options(&bench)), Err(Error::Locked { .. })));
+        return;
+    }
+    let data = tempfile::tempdir().unwrap();
+    let assert_excluded = || {
+        let mut child = std::process::Command::new(std::env::current_exe().unwrap());
+        let output =
+            child.arg("a_second_process_cannot_open_the_log").env(CHILD, data.path()).output().unwrap();
+        assert!(String::from_utf8_lossy(&output.stdout).contains("1 passed"), "{output:?}");
+    };
+    let bench = Bench::below(data.path(), backend, &[]);
+    let log = open(&bench);
+    Log::open(&data.path().join("sibling-0"), bench.options()).unwrap().close().unwrap();
+    assert_excluded();
+    log.close().unwrap();
+    let _dir = LogDir::open(data.path(), options(&bench)).unwrap();
+    std::fs::read(data.path().join(".lock")).unwrap();
+    assert_excluded();
+}

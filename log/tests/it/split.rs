@@ -81,7 +81,7 @@ fn aborted_transactions_go_with_the_batches_that_end_them() {
     compacted(&bench, &[0, M, M + 1, M + 2]);
     let entries: Vec<u8> = [M, M + 2].iter().flat_map(|&last| aborted(last).encode()).collect();
     write(&bench, &name(0, "txnindex"), &entries);
-    let log = bench.open();
+    let log = bench.open_as_broker();
     let segments = log.state(true).expect("state").segments;
     let found: Vec<_> = segments.into_iter().map(|s| s.aborted).collect();
     assert_eq!(found, [vec![aborted(M)], vec![aborted(M + 2)], vec![]]);

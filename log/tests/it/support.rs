@@ -52,6 +52,11 @@ impl Bench {
         }
     }
 
+    /// Opens the log as a broker does after a clean shutdown.
+    pub(crate) fn open_as_broker(&self) -> Log {
+        Log::open_with_checkpoints(&self.dir, self.options()).expect("a log")
+    }
+
     pub(crate) fn open(&self) -> Log {
         Log::open(&self.dir, self.options()).expect("a log")
     }

@@ -101,7 +101,7 @@ fn format_edge_127_a_directory_that_has_vanished_is_no_trouble_for_the_epochs() 
         log.update_high_watermark(Offset::new(3));
         log.increment_log_start_offset(Offset::new(to)).expect("moved");
     };
-    let log = kseg_log::Log::open(&dir, bench.options()).expect("a log");
+    let log = kseg_log::Log::open_with_checkpoints(&dir, bench.options()).expect("a log");
     lead(&log, 3, 1, 100);
     // Something in the way is a trouble.
     let file = dir.join("leader-epoch-checkpoint");

@@ -45,7 +45,7 @@ pub(crate) fn open(backend: &Arc<dyn Backend>, time: &Arc<Time>, op: Fields<'_>)
     options.scheduler = Arc::clone(time) as _;
     options.producer_expiration_ms = op.long_or("producerExpirationMs", 86_400_000);
     options.verify_transactions = op.bool_or("verification", false);
-    Ok(Log::open(dir, options)?)
+    Ok(Log::open_with_checkpoints(dir, options)?)
 }
 
 fn config(op: Fields<'_>) -> Result<LogConfig, Failure> {
