@@ -104,6 +104,11 @@ struct Shared {
     logs: BTreeMap<TopicPartition, Pooled>,
     /// Partitions without a log here whose lines stay.
     absent: BTreeSet<(PathBuf, TopicPartition)>,
+    /// Logs handed over by their directory rather than by [`Manager::add`]. They are released when it detaches.
+    attached: BTreeSet<TopicPartition>,
+    running_threads: usize,
+    /// Whether the caller drives the manager with [`Manager::pass`].
+    driven_by_caller: bool,
     states: States,
     marks: HashMap<TopicPartition, Mark>,
     checkpoints: Checkpoints,
@@ -159,6 +164,9 @@ impl Manager {
             shared: Mutex::new(Shared {
                 logs: BTreeMap::new(),
                 absent: BTreeSet::new(),
+                attached: BTreeSet::new(),
+                running_threads: 0,
+                driven_by_caller: false,
                 states: States::default(),
                 marks: HashMap::new(),
                 checkpoints: Checkpoints::new(backend),
@@ -185,14 +193,14 @@ impl Manager {
 
     /// Takes a log in. `dir` is the data directory that it lies in, whose checkpoint is made where there is none.
     ///
+    /// Not needed for the logs of a directory attached with [`LogDir::set_compaction`](kseg_log::LogDir::set_compaction).
+    ///
     /// # Errors
     /// [`Error::Io`] where the checkpoint cannot be made.
     pub fn add(&self, dir: &Path, log: Arc<Log>) -> Result<()> {
         let mut shared = self.shared.lock();
-        shared.checkpoints.add(dir)?;
-        shared.absent.remove(&(dir.to_path_buf(), log.partition().clone()));
-        shared.logs.insert(log.partition().clone(), Pooled { log, dir: dir.to_path_buf() });
-        Ok(())
+        shared.attached.remove(log.partition());
+        shared.add(dir, log)
     }
 
     /// Keeps the line of a partition in its directory's checkpoint, whose log is not here and may be another time: one that
@@ -362,6 +370,13 @@ impl Manager {
 }
 
 impl Shared {
+    fn add(&mut self, dir: &Path, log: Arc<Log>) -> Result<()> {
+        self.checkpoints.add(dir)?;
+        self.absent.remove(&(dir.to_path_buf(), log.partition().clone()));
+        self.logs.insert(log.partition().clone(), Pooled { log, dir: dir.to_path_buf() });
+        Ok(())
+    }
+
     /// Compacted logs that nobody has and that are not left alone at this steady time.
     fn candidates(&self, now_ms: i64) -> Vec<(TopicPartition, Pooled)> {
         let free = self.logs.iter().filter(|(partition, pooled)| {

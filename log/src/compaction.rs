@@ -17,6 +17,26 @@ use crate::log::Log;
 ///
 /// Source: Kafka `LogManager`, the calls to its `LogCleaner`.
 pub trait Compaction: Debug + Send + Sync {
+    /// Announces the partitions of the data directory `dir`, open or not, when the cleaner is attached to it.
+    fn attached(&self, _dir: &Path, _partitions: &[TopicPartition]) {}
+
+    /// Hands over an open log of `dir`, whatever its cleanup policy. May be called more than once for a log.
+    ///
+    /// # Errors
+    /// Fails if the cleaner cannot take the log. The log stays usable and the directory reports the error.
+    fn opened(&self, _dir: &Path, _log: &Arc<Log>) -> Result<()> {
+        Ok(())
+    }
+
+    /// Releases the logs passed to [`opened`](Self::opened), because `dir` is closing or has another cleaner.
+    fn detached(&self, _dir: &Path) {}
+
+    /// Returns whether the cleaner is running and has the partition. If not, the directory warns and applies
+    /// retention itself.
+    fn serves(&self, _partition: &TopicPartition) -> bool {
+        true
+    }
+
     /// Holds compaction of a partition off, and waits until none is under way. Counts.
     fn pause(&self, partition: &TopicPartition);
 

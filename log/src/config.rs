@@ -6,12 +6,21 @@
 
 mod broker;
 mod error;
+mod resolved;
+mod resolver;
+mod saved;
+mod sources;
 mod value;
 
 use kseg_format::TimestampType;
 
 pub use broker::BrokerConfig;
 pub use error::ConfigError;
+pub(crate) use resolved::pairs;
+pub use resolved::{ConfigOrigin, ResolvedConfig};
+pub use resolver::ConfigResolver;
+pub(crate) use saved::CONFIG_FILE;
+pub use sources::ConfigSources;
 pub use value::{CleanupPolicy, CompressionType, ThrottledReplicas};
 
 use value::Value;

@@ -8,6 +8,7 @@
 //! | `log-start-offset-checkpoint` | the log start offset, of partitions where it is not the first segment's base |
 //! | `replication-offset-checkpoint` | the high watermark of each partition |
 //! | `kseg-topics.json` | the topics and their configuration, where no cluster keeps them |
+//! | `kseg-config.json` | saved directory defaults and partition configurations |
 //!
 //! A checkpoint that cannot be read is taken for one without entries, and kept aside before it is written anew; see
 //! [`OffsetCheckpoint`].
@@ -18,12 +19,13 @@
 //! The first error of the device takes the whole directory out of service: every call then fails with
 //! [`Error::Offline`] until it is opened again.
 //!
-//! Lock order: a partition's turn, then the topics, then the tables; a table's lock is never held across I/O.
+//! Lock order: a partition's turn, then the configuration, then the tables; a table's lock is never held across I/O.
 //!
 //! Source: Kafka `LogManager`.
 
 mod background;
 mod calls;
+mod configure;
 mod load;
 mod look;
 mod moving;
@@ -34,7 +36,7 @@ pub use load::{LoadOptions, LoadSummary, Loaded};
 pub use look::DirLook;
 pub use topic_calls::TopicSurvey;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -50,7 +52,7 @@ use self::calls::Calls;
 pub(crate) use self::calls::Inside;
 use crate::clock::Clock;
 use crate::compaction::Compaction;
-use crate::config::{BrokerConfig, LogConfig};
+use crate::config::{BrokerConfig, CONFIG_FILE, ConfigResolver, ConfigSources, LogConfig};
 use crate::error::{Error, Result};
 use crate::health::Health;
 use crate::log::{DirLock, Log};
@@ -61,7 +63,7 @@ use crate::sync::{Mutex, for_each};
 use crate::topic::{
     CLUSTER_METADATA_TOPIC, DirKind, REMOTE_LOG_INDEX_CACHE, check_topic_name, parse_dir_name,
 };
-use crate::topics::{TOPICS, Topics};
+use crate::topics::TOPICS;
 use crate::trouble::Troubles;
 
 const LOCK: &str = ".lock";
@@ -73,7 +75,10 @@ const MARKER_SIZE_MAX: u64 = 64 * 1024;
 pub struct LogDirOptions {
     /// The I/O backend.
     pub backend: Arc<dyn Backend>,
-    /// Configuration of all topics that have none of their own.
+    /// Defaults for all topics. They never enable cleanup of a broker's topic whose own settings are unknown.
+    ///
+    /// In a standalone directory, values that keep data longer than Kafka's defaults are saved. They apply until another
+    /// non-default value is passed or [`LogDir::clear_saved_config`] is called.
     pub config: LogConfig,
     /// The clock.
     pub clock: Arc<dyn Clock>,
@@ -150,7 +155,10 @@ pub(crate) struct DirInner {
     compaction: Mutex<Option<Arc<dyn Compaction>>>,
     /// What the checkpoints said, for the logs that are not open.
     marks: Mutex<Checkpointed>,
-    pub(crate) topics: Mutex<Topics>,
+    pub(crate) config: Mutex<ConfigResolver>,
+    /// Whether the directory belonged to a broker when it was opened. Housekeeping is then left to the broker.
+    of_broker: bool,
+    warnings: Mutex<BTreeSet<String>>,
     pub(crate) health: Arc<Health>,
     pub(crate) troubles: Troubles,
     /// Ended by an orderly stop.
@@ -226,12 +234,22 @@ impl LogDir {
     /// offset 0 and a log at its first segment, [`damaged_checkpoints`](Self::damaged_checkpoints) names it, and it is kept
     /// aside before it is written anew.
     pub fn open(path: &Path, options: LogDirOptions) -> Result<LogDir> {
-        LogDir::prepare(path, options)?.begin()
+        LogDir::open_with(path, options, &ConfigSources::default())
+    }
+
+    /// Opens the data directory like [`open`](Self::open), with additional sources of topic configuration.
+    ///
+    /// A broker's topics get no retention and no compaction until their configuration is known, see [`ConfigResolver`].
+    ///
+    /// # Errors
+    /// Those of [`open`](Self::open) and [`ConfigResolver::read`].
+    pub fn open_with(path: &Path, options: LogDirOptions, sources: &ConfigSources) -> Result<LogDir> {
+        LogDir::prepare(path, options, sources)?.begin()
     }
 
     /// Does what [`open`](Self::open) does as far as it changes nothing: the directory is made where it is missing, locked and
     /// read.
-    pub(crate) fn prepare(path: &Path, options: LogDirOptions) -> Result<Prepared> {
+    pub(crate) fn prepare(path: &Path, options: LogDirOptions, sources: &ConfigSources) -> Result<Prepared> {
         options.config.validate()?;
         let names = options.backend.names();
         match names.stat(path)? {
@@ -262,7 +280,14 @@ impl LogDir {
             damaged_checkpoints: checkpoints.damaged(),
             compaction: Mutex::new(None),
             marks: Mutex::new(marks),
-            topics: Mutex::new(Topics::read(&*options.backend, path, &options.config)?),
+            config: Mutex::new(ConfigResolver::with_defaults(
+                &*options.backend,
+                path,
+                sources,
+                &options.config,
+            )?),
+            of_broker: false,
+            warnings: Mutex::new(BTreeSet::new()),
             health: Arc::new(Health::new(path)),
             troubles: Troubles::new(options.clock.clone()),
             calls: Calls::default(),
@@ -370,7 +395,9 @@ impl LogDir {
 
     /// The log of a partition; made, with `config`, where there is none.
     ///
-    /// `config` holds for a log that is opened by this call; `None` for the topic's, over the directory's own. Waits as
+    /// A `config` is applied even if the log is already open. It is saved, so it also applies after a restart, until it is
+    /// replaced, the same keys are altered for the topic, or [`clear_saved_config`](Self::clear_saved_config) is called.
+    /// For a broker's topic, cleanup settings left at Kafka's defaults are ignored. `None` changes nothing. Waits as
     /// [`get`](Self::get) does. The folder's name is durable on return.
     ///
     /// # Errors
@@ -379,10 +406,27 @@ impl LogDir {
         self.inner.get_or_create(partition, config)
     }
 
-    /// Puts `compaction` in the place of the one who is told of truncations, deletions, moves and changes of configuration; it
-    /// is told from the next one on.
+    /// Attaches a cleaner, replacing the previous one. The cleaner receives every log that is open or is opened later, and
+    /// is notified of truncations, deletions, moves and configuration changes.
+    ///
+    /// Errors are reported by [`last_trouble`](Self::last_trouble).
     pub fn set_compaction(&self, compaction: Option<Arc<dyn Compaction>>) {
-        *self.inner.compaction.lock() = compaction;
+        let dir = &self.inner;
+        let previous = std::mem::replace(&mut *dir.compaction.lock(), compaction.clone());
+        if let Some(previous) = previous {
+            previous.detached(&dir.path);
+        }
+        let Some(compaction) = compaction else { return };
+        let attached = self.partitions().and_then(|partitions| {
+            compaction.attached(&dir.path, &partitions);
+            partitions.iter().try_for_each(|partition| {
+                dir.in_turn(partition, || {
+                    let log = dir.logs.lock().get(partition).cloned();
+                    log.map_or(Ok(()), |log| compaction.opened(&dir.path, &log))
+                })
+            })
+        });
+        dir.troubles.note("attach-cleaner", attached);
     }
 
     /// Truncates a partition's log and writes the recovery points at once: one above the log end would let recovery pass
@@ -445,6 +489,7 @@ impl LogDir {
             return Ok(ShutdownReport { failed: Vec::new(), clean });
         }
         dir.calls.end();
+        self.set_compaction(None);
         let done = dir.stop();
         *stopped = Some(done.as_ref().is_ok_and(|report| report.clean));
         dir.logs.lock().clear();
@@ -454,19 +499,34 @@ impl LogDir {
     }
 }
 
+impl Drop for LogDir {
+    fn drop(&mut self) {
+        // The cleaner's references to the logs would keep the directory locked.
+        self.set_compaction(None);
+    }
+}
+
 /// A directory that is locked and has been read; nothing in it has been changed.
 pub(crate) struct Prepared(DirInner);
 
 impl Prepared {
-    /// The topics of its list.
-    pub(crate) fn topics(&self) -> &Mutex<Topics> {
-        &self.0.topics
+    pub(crate) fn config(&self) -> &Mutex<ConfigResolver> {
+        &self.0.config
     }
 
     /// Takes the marker of a clean stop away, and what the last process left undone in hand.
     pub(crate) fn begin(self) -> Result<LogDir> {
         let Prepared(mut dir) = self;
-        dir.name_folders()?;
+        let (of_broker, warnings) = {
+            let config = dir.config.lock();
+            (config.is_broker_dir(), config.warnings().to_vec())
+        };
+        dir.of_broker = of_broker;
+        warnings.into_iter().for_each(|warning| dir.warn(warning));
+        if !of_broker {
+            dir.name_folders()?;
+            dir.save_config(ConfigResolver::save_defaults)?;
+        }
         dir.unknown = unknown_names(&*dir.options.backend, &dir.path)?;
         let folders = dir.folders()?;
         // From here on only an orderly stop makes the directory clean again.
@@ -485,12 +545,12 @@ impl Prepared {
         let dir = Arc::new(dir);
         for (name, _, kind) in folders {
             match kind {
-                DirKind::Deleted => dir.remove_later(name),
+                DirKind::Deleted if !of_broker => dir.remove_later(name),
                 DirKind::Future => {
                     let dir = dir.path.display();
                     info!(%dir, name, "the copy of an interrupted move: it goes when the partition is moved again or deleted");
                 }
-                DirKind::Current | DirKind::Stray => {}
+                DirKind::Current | DirKind::Stray | DirKind::Deleted => {}
             }
         }
         Ok(LogDir { inner: dir })
@@ -678,7 +738,7 @@ impl DirInner {
     pub(crate) fn get(&self, partition: &TopicPartition) -> Result<Option<Arc<Log>>> {
         check_partition(partition)?;
         let folder = self.folder(partition);
-        self.opened_once(partition, true, || match self.options.backend.names().stat(&folder)? {
+        self.opened_once(partition, || match self.options.backend.names().stat(&folder)? {
             None => Ok(None),
             Some(_) => self.open_log(partition, None).map(Some),
         })
@@ -691,29 +751,38 @@ impl DirInner {
     ) -> Result<Arc<Log>> {
         check_partition(partition)?;
         let folder = self.folder(partition);
-        let opened = self.opened_once(partition, config.is_none(), || {
+        config.as_ref().map(LogConfig::validate).transpose()?;
+        let mut was_open = true;
+        let opened = self.opened_once(partition, || {
+            was_open = false;
             let names = self.options.backend.names();
             if names.stat(&folder)?.is_none() {
-                let id = self.topics.lock().0.get(&partition.topic).map(|topic| topic.id);
+                let id = self.config.lock().entry(&partition.topic).map(|topic| topic.id);
                 self.make_folder(partition, id)?;
             }
-            self.open_log(partition, config).map(Some)
+            self.open_log(partition, config.as_ref()).map(Some)
         })?;
         // There is always one: it was made above.
-        opened.ok_or(Error::Closed { dir: folder })
+        let log = opened.ok_or(Error::Closed { dir: folder })?;
+        if was_open && config.is_some() {
+            self.save_partition_config(partition, config.as_ref())?;
+            self.reconfigure_log(partition, &log)?;
+        }
+        Ok(log)
     }
 
     /// Makes a partition's folder, durably, with its topic's id where there is one. What the checkpoints say of a log that was
     /// there once is not of the new one.
     pub(crate) fn make_folder(&self, partition: &TopicPartition, id: Option<Uuid>) -> Result<()> {
         self.forget(partition);
+        self.save_partition_config(partition, None)?;
         self.make_folder_at(&self.folder(partition), id)
     }
 
     pub(crate) fn make_folder_at(&self, folder: &Path, id: Option<Uuid>) -> Result<()> {
         let names = self.options.backend.names();
         names.create_dir_all(folder)?;
-        if let Some(id) = id {
+        if let Some(id) = id.filter(|&id| id != Uuid::ZERO) {
             self.write_id(folder, id)?;
         }
         names.sync_dir(&self.path)?;
@@ -727,11 +796,10 @@ impl DirInner {
     }
 
     /// The log of a partition from the table, or what `open` gives, which then is in the table. One thread at a time opens
-    /// the log of one partition. With `of_topic` the configuration is the topic's.
+    /// the log of one partition.
     fn opened_once(
         &self,
         partition: &TopicPartition,
-        of_topic: bool,
         open: impl FnOnce() -> Result<Option<Arc<Log>>>,
     ) -> Result<Option<Arc<Log>>> {
         self.health.check()?;
@@ -750,13 +818,14 @@ impl DirInner {
             }
             let opened = self.noted(open());
             if let Ok(Some(log)) = &opened {
-                self.logs.lock().insert(partition.clone(), log.clone());
-                // A topic that was changed meanwhile did not find this log in the table.
-                if of_topic
-                    && let Some(topic) = self.topics.lock().0.get(&partition.topic)
-                    && let Ok(now) = topic.log_config(&self.options.config)
                 {
-                    log.update_config(now)?;
+                    // A configuration change during recovery did not find this log in the table.
+                    let resolver = self.config.lock();
+                    log.update_config(self.effective_config(&resolver, partition))?;
+                    self.logs.lock().insert(partition.clone(), log.clone());
+                }
+                if let Some(compaction) = self.compaction() {
+                    self.troubles.note("attach-cleaner", compaction.opened(&self.path, log));
                 }
             }
             opened
@@ -784,12 +853,12 @@ impl DirInner {
         opening.entry(partition.clone()).or_insert_with(|| Arc::new(Mutex::new(()))).clone()
     }
 
-    fn open_log(&self, partition: &TopicPartition, config: Option<LogConfig>) -> Result<Arc<Log>> {
-        let config = match config {
-            Some(config) => config,
-            None => self.topics.lock().log_config(&partition.topic, &self.options.config)?,
-        };
+    fn open_log(&self, partition: &TopicPartition, config: Option<&LogConfig>) -> Result<Arc<Log>> {
         self.check_id(partition)?;
+        if config.is_some() {
+            self.save_partition_config(partition, config)?;
+        }
+        let config = self.config.lock().partition(partition).effective().clone();
         let (recovery_point, log_start_offset, high_watermark) = {
             let marks = self.marks.lock();
             let at = |offsets: &Offsets| offsets.get(partition).copied();
@@ -817,7 +886,11 @@ impl DirInner {
     /// Source: Kafka `UnifiedLog.initializeTopicId`.
     fn check_id(&self, partition: &TopicPartition) -> Result<()> {
         let found = self.topic_id(partition)?;
-        let expected = self.topics.lock().0.get(&partition.topic).map(|topic| topic.id);
+        let expected = {
+            let mut config = self.config.lock();
+            config.set_folder_id(partition, found);
+            config.required_id(&partition.topic)
+        };
         match (expected, found) {
             (Some(expected), Some(found)) if expected != found => {
                 Err(Error::TopicId { dir: self.folder(partition), expected, found })
@@ -878,6 +951,9 @@ impl DirInner {
                 LOG_STARTS => (&mut files.log_starts, &now.log_starts),
                 _ => (&mut files.high_watermarks, &now.high_watermarks),
             };
+            if self.of_broker && self.noted(file.holds(self.options.backend.names(), offsets))? {
+                continue;
+            }
             self.noted(file.write(self.options.backend.names(), offsets.iter().map(|(p, &o)| (p, o))))?;
         }
         Ok(())
@@ -903,6 +979,7 @@ impl DirInner {
 
     /// The checkpoints know the partition no more.
     pub(crate) fn forget(&self, partition: &TopicPartition) {
+        self.config.lock().remove_folder(partition);
         self.twice.lock().remove(partition);
         let mut marks = self.marks.lock();
         marks.recovery_points.remove(partition);
@@ -950,6 +1027,7 @@ fn is_ours(name: &str) -> bool {
         LOCK,
         CleanShutdown::FILE_NAME,
         TOPICS,
+        CONFIG_FILE,
         MetaProperties::FILE_NAME,
         "bootstrap.checkpoint",
         REMOTE_LOG_INDEX_CACHE,

@@ -8,18 +8,18 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use kseg_format::TopicPartition;
+use kseg_format::{TopicPartition, Uuid};
 use tracing::warn;
 
 use self::moving::Moves;
 use crate::compaction::Compaction;
-use crate::config::BrokerConfig;
+use crate::config::{BrokerConfig, ConfigSources};
 use crate::dir::{Inside, LoadOptions, LoadSummary, LogDir, LogDirOptions, Prepared, ShutdownReport};
 use crate::error::{Error, Result};
 use crate::log::Log;
 use crate::metrics::Metrics;
 use crate::sync::{Mutex, for_each};
-use crate::topics::{TOPICS, Topic, TopicProblem, new_id, problem};
+use crate::topics::{TOPICS, Topic, TopicProblem, problem};
 
 /// The data directories of one node.
 ///
@@ -70,6 +70,19 @@ impl LogManager {
     /// [`Error::PartitionFolder`]; [`Error::Topics`] for a malformed file, and for two that give one topic different ids: every
     /// directory is as it was then, the marker of its clean stop included. Where no directory serves, the first one's error.
     pub fn open(paths: &[PathBuf], options: &LogDirOptions) -> Result<LogManager> {
+        LogManager::open_with(paths, options, &ConfigSources::default())
+    }
+
+    /// Opens the directories like [`open`](Self::open), with additional sources of topic configuration.
+    /// A metadata log in one directory is used for all directories of the same cluster.
+    ///
+    /// # Errors
+    /// Those of [`open`](Self::open) and [`LogDir::open_with`].
+    pub fn open_with(
+        paths: &[PathBuf],
+        options: &LogDirOptions,
+        sources: &ConfigSources,
+    ) -> Result<LogManager> {
         let mut found: Vec<(PathBuf, Result<Prepared, String>)> = Vec::new();
         let mut first = None;
         let mut cause_of = |error: Error| {
@@ -84,7 +97,7 @@ impl LogManager {
                 let what = format!("{}: given twice: expected each data directory once", path.display());
                 return Err(Error::InvalidArgument { what });
             }
-            let prepared = match LogDir::prepare(&path, options.clone()) {
+            let prepared = match LogDir::prepare(&path, options.clone(), sources) {
                 Ok(prepared) => Ok(prepared),
                 Err(error @ (Error::Io(_) | Error::NotADirectory { .. })) => Err(cause_of(error)),
                 Err(error) => return Err(error),
@@ -92,6 +105,11 @@ impl LogManager {
             found.push((path, prepared));
         }
         one_id_for_each(&found)?;
+        let configs = || found.iter().filter_map(|(_, dir)| dir.as_ref().ok()).map(Prepared::config);
+        for source in configs() {
+            let source = source.lock().clone();
+            configs().for_each(|config| config.lock().share_from(&source));
+        }
         let mut dirs = Vec::new();
         for (path, prepared) in found {
             let dir = prepared.and_then(|prepared| prepared.begin().map_err(&mut cause_of));
@@ -114,7 +132,7 @@ impl LogManager {
     fn share_topics(&self) {
         let mut all: BTreeMap<String, (Topic, &LogDir)> = BTreeMap::new();
         for dir in self.live() {
-            for (name, topic) in &dir.inner.topics.lock().0 {
+            for (name, topic) in &dir.inner.config.lock().topics.0 {
                 let (known, first) = all.entry(name.clone()).or_insert_with(|| (topic.clone(), dir));
                 if known == topic {
                     continue;
@@ -131,7 +149,7 @@ impl LogManager {
 
     /// A topic that has an entry, which then is in all directories, or folders in any.
     fn topic(&self, name: &str) -> Result<Option<Topic>> {
-        let entry = self.live().find_map(|dir| dir.inner.topics.lock().0.get(name).cloned());
+        let entry = self.live().find_map(|dir| dir.inner.config.lock().entry(name));
         if entry.is_some() {
             return Ok(entry);
         }
@@ -142,7 +160,7 @@ impl LogManager {
                 partitions = partitions.max(partition.partition.saturating_add(1));
             }
         }
-        let id = id.unwrap_or_else(new_id);
+        let id = id.unwrap_or(Uuid::ZERO);
         Ok((partitions > 0).then_some(Topic { id, partitions, config: BTreeMap::new() }))
     }
 
@@ -442,6 +460,9 @@ impl LogManager {
             let (set, unset) = (set.iter().copied(), unset.iter().copied());
             topic.clone().changed(name, set, unset, &dir.inner.options.config)?;
         }
+        if self.live().any(|dir| dir.inner.config.lock().is_broker_topic(name)) {
+            self.live().try_for_each(|dir| dir.inner.save_config(|config| config.mark_broker_topic(name)))?;
+        }
         for dir in self.live() {
             dir.inner.adopt_topics(&one);
             dir.alter_topic(name, set.iter().copied(), unset.iter().copied())?;
@@ -513,7 +534,7 @@ fn one_id_for_each(found: &[(PathBuf, Result<Prepared, String>)]) -> Result<()> 
     let mut ids = BTreeMap::new();
     for (path, prepared) in found {
         let Ok(prepared) = prepared else { continue };
-        for (name, topic) in &prepared.topics().lock().0 {
+        for (name, topic) in &prepared.config().lock().topics.0 {
             let (id, other) = ids.entry(name.clone()).or_insert((topic.id, path));
             if *id != topic.id {
                 let other = other.join(TOPICS);

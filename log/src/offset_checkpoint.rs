@@ -100,6 +100,16 @@ impl OffsetCheckpoint {
         if before == offset { Ok(()) } else { self.write(names, offsets.iter().map(|(p, &o)| (p, o))) }
     }
 
+    /// Returns whether reading the file already yields `offsets`. A missing entry is equivalent to offset 0.
+    pub(crate) fn holds(
+        &mut self,
+        names: &dyn Namespace,
+        offsets: &BTreeMap<TopicPartition, Offset>,
+    ) -> Result<bool> {
+        let nonzero = |(_, offset): &(&TopicPartition, &Offset)| **offset != Offset::ZERO;
+        Ok(self.read(names)?.iter().filter(nonzero).eq(offsets.iter().filter(nonzero)))
+    }
+
     /// Whether a file of this name was kept aside by [`write`](Self::write) in the place of the checkpoint `name`.
     pub(crate) fn is_kept(file: &str, name: &str) -> bool {
         let behind = file.strip_prefix(name).and_then(|rest| rest.strip_prefix(DAMAGED));

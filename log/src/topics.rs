@@ -29,7 +29,7 @@ const VERSION: u32 = 1;
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Topic {
-    /// Its id, which stands in the `partition.metadata` of each of its partitions.
+    /// The id in the `partition.metadata` of its partitions, or [`Uuid::ZERO`] if they have none.
     pub id: Uuid,
     /// How many partitions it has: those from 0 on.
     pub partitions: i32,
@@ -203,14 +203,6 @@ impl Topics {
         Ok(())
     }
 
-    /// The configuration of a topic's logs, over `defaults`.
-    pub(crate) fn log_config(&self, topic: &str, defaults: &LogConfig) -> Result<LogConfig> {
-        match self.0.get(topic) {
-            Some(topic) => topic.log_config(defaults),
-            None => Ok(defaults.clone()),
-        }
-    }
-
     /// Whether a topic of this name may be made beside these and `others`, which have folders but no entry.
     pub(crate) fn check_new<'a>(&'a self, name: &str, others: impl Iterator<Item = &'a str>) -> Result<()> {
         check_topic_name(name).map_err(|source| Error::TopicName { topic: name.to_owned(), source })?;
@@ -229,7 +221,7 @@ impl Topics {
 /// An id that is none of those that Kafka reserves, and does not begin with a dash, which tools take for an option.
 ///
 /// Source: Kafka `Uuid.randomUuid`.
-pub(crate) fn new_id() -> Uuid {
+fn new_id() -> Uuid {
     loop {
         let id = Uuid::from_bytes(unique().to_be_bytes());
         if !id.is_reserved() && !id.to_string().starts_with('-') {
@@ -267,8 +259,7 @@ mod tests {
         topics.write(&*backend, Path::new("/")).expect("written");
         let read = Topics::read(&*backend, Path::new("/"), &LogConfig::default()).expect("read");
         assert_eq!(read, topics);
-        assert!(read.log_config("orders", &LogConfig::default()).expect("config").cleanup_policy.compact);
-        assert!(!read.log_config("others", &LogConfig::default()).expect("config").cleanup_policy.compact);
+        assert!(read.0["orders"].log_config(&LogConfig::default()).expect("config").cleanup_policy.compact);
     }
 
     #[test]

@@ -149,6 +149,7 @@ impl Manager {
         let Some(pooled) = self.shared.lock().logs.remove(partition) else { return Ok(None) };
         self.while_paused(partition, || {
             let mut shared = self.shared.lock();
+            shared.attached.remove(partition);
             shared.marks.remove(partition);
             shared.rounds.remove(partition);
             shared.write_checkpoint(partition, &pooled.dir, None, Some(partition))

@@ -11,6 +11,46 @@ use crate::error::{Error, Result};
 
 /// For [`LogDir::set_compaction`](kseg_log::LogDir::set_compaction): what is done to a log through its directory is known here.
 impl Compaction for Manager {
+    fn attached(&self, dir: &Path, partitions: &[TopicPartition]) {
+        partitions.iter().for_each(|partition| self.keep_checkpoint(dir, partition));
+    }
+
+    fn opened(&self, dir: &Path, log: &Arc<Log>) -> kseg_log::Result<()> {
+        let mut shared = self.shared.lock();
+        if shared.logs.get(log.partition()).is_some_and(|pooled| Arc::ptr_eq(&pooled.log, log)) {
+            return Ok(());
+        }
+        told(shared.add(dir, log.clone()))?;
+        shared.attached.insert(log.partition().clone());
+        Ok(())
+    }
+
+    fn detached(&self, dir: &Path) {
+        let partitions: Vec<_> = {
+            let shared = self.shared.lock();
+            let in_dir = |partition: &&TopicPartition| {
+                shared.logs.get(partition).is_some_and(|pooled| pooled.dir == dir)
+            };
+            shared.attached.iter().filter(in_dir).cloned().collect()
+        };
+        for partition in partitions {
+            let released = self.while_paused(&partition, || {
+                let mut shared = self.shared.lock();
+                shared.attached.remove(&partition);
+                shared.absent.insert((dir.to_path_buf(), partition.clone()));
+                Ok(shared.logs.remove(&partition))
+            });
+            if let Err(error) = released {
+                self.mark(&mut self.shared.lock(), &partition, &error);
+            }
+        }
+    }
+
+    fn serves(&self, partition: &TopicPartition) -> bool {
+        let shared = self.shared.lock();
+        (shared.running_threads > 0 || shared.driven_by_caller) && shared.logs.contains_key(partition)
+    }
+
     fn pause(&self, partition: &TopicPartition) {
         self.abort_and_pause(partition);
     }

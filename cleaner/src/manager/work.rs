@@ -154,6 +154,7 @@ impl Manager {
     /// What goes wrong with a log is in the result, and that log is left alone from then on. A round that fails puts retention
     /// off until the next pass.
     pub fn pass(&self, cleaner: &mut Cleaner) -> Pass {
+        self.shared.lock().driven_by_caller = true;
         self.pass_until(&Stop::new(), cleaner)
     }
 
@@ -283,6 +284,16 @@ impl Manager {
 
     /// Starts `count` threads that make passes until they are stopped; each takes the memory of a cleaner.
     ///
+    /// The threads stop when the returned handle is dropped, so discarding it is a compiler warning:
+    ///
+    /// ```compile_fail
+    /// #![deny(unused_must_use)]
+    /// fn run(manager: std::sync::Arc<kseg_cleaner::Manager>) -> Result<(), kseg_cleaner::Error> {
+    ///     manager.start(1)?;
+    ///     Ok(())
+    /// }
+    /// ```
+    ///
     /// # Errors
     /// [`Error::Config`] for 0 threads; [`Error::Io`] where the system gives none.
     pub fn start(self: &Arc<Self>, count: usize) -> Result<Threads> {
@@ -293,10 +304,9 @@ impl Manager {
         let stop = Arc::new(Stop::new());
         let mut threads = Threads { manager: self.clone(), stop: stop.clone(), handles: Vec::new() };
         for number in 0..count {
-            let (manager, stop) = (self.clone(), stop.clone());
+            let (living, stop) = (Living::new(self.clone()), stop.clone());
             let mut cleaner = Cleaner::new(self.options.cleaner.clone())?;
             let started = spawn(format!("kseg-cleaner-{number}"), move || {
-                let living = Living(manager);
                 while !stop.told() {
                     // Its errors are in the marks, the totals and the last trouble.
                     let pass = living.0.pass_until(&stop, &mut cleaner);
@@ -332,11 +342,19 @@ impl Manager {
     }
 }
 
-/// Counts a thread that ends by a panic.
+/// A guard that counts a thread as running, and as dead if it panics.
 struct Living(Arc<Manager>);
+
+impl Living {
+    fn new(manager: Arc<Manager>) -> Self {
+        manager.shared.lock().running_threads += 1;
+        Living(manager)
+    }
+}
 
 impl Drop for Living {
     fn drop(&mut self) {
+        self.0.shared.lock().running_threads -= 1;
         if panicking() {
             self.0.dead.fetch_add(1, Ordering::Relaxed);
         }
@@ -354,6 +372,7 @@ impl Totals {
 
 /// Threads that clean. Dropping this stops them, and no other threads of the manager: a round under way ends at its next read, and its log is as it was but for
 /// the groups that had been swapped in.
+#[must_use = "the cleaner threads stop when this handle is dropped"]
 pub struct Threads {
     manager: Arc<Manager>,
     stop: Arc<Stop>,
@@ -367,11 +386,16 @@ impl Threads {
     }
 
     /// Stops them and waits for that.
-    pub fn stop(self) {}
+    pub fn stop(self) {
+        self.manager.tell_to_stop(&self.stop);
+    }
 }
 
 impl Drop for Threads {
     fn drop(&mut self) {
+        if !self.stop.told() {
+            tracing::warn!("stopping the cleaner threads because their handle was dropped");
+        }
         self.manager.tell_to_stop(&self.stop);
         for handle in self.handles.drain(..) {
             let _ = handle.join();

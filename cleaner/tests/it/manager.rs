@@ -795,6 +795,56 @@ fn what_a_directory_does_to_its_logs_is_known_here() {
     }
 }
 
+fn open_dir(pool: &Pool) -> LogDir {
+    let options = LogDirOptions {
+        clock: pool.clock.clone(),
+        scheduler: pool.scheduler.clone(),
+        ..LogDirOptions::new(pool.backend.clone())
+    };
+    LogDir::open(Path::new("/d0"), options).unwrap()
+}
+
+#[test]
+fn an_attached_directory_hands_over_and_takes_back_its_logs() {
+    let mut pool = Pool::new();
+    let dir = open_dir(&pool);
+    dir.create_topic("t", 3, []).unwrap();
+    pool.write("/d0", "0\n1\nt 2 9\n");
+    fill(&dir.get_or_create(&p(0), None).unwrap(), 4);
+    dir.set_compaction(Some(pool.manager.clone()));
+    fill(&dir.get_or_create(&p(1), None).unwrap(), 5);
+    assert_eq!(pool.cleaned(), None);
+    dir.alter_topic("t", [("cleanup.policy", "compact")], []).unwrap();
+    while pool.cleaned().is_some() {}
+    drop(dir);
+    assert_eq!(pool.text("/d0"), "0\n3\nt 0 4\nt 1 5\nt 2 9\n");
+    assert_eq!(pool.manager.partitions(), []);
+
+    // The stored policy no longer counts once a broker owns the directory.
+    pool.backend.names().replace(Path::new("/d0/bootstrap.checkpoint"), b"").unwrap();
+    let dir = open_dir(&pool);
+    dir.set_compaction(Some(pool.manager.clone()));
+    fill(&dir.get_or_create(&p(0), None).unwrap(), 20);
+    assert_eq!((pool.cleaned(), pool.manager.partitions()), (None, vec![p(0)]));
+}
+
+#[test]
+fn the_directory_applies_retention_after_the_threads_stop() {
+    let pool = Pool::new();
+    let dir = open_dir(&pool);
+    dir.set_compaction(Some(pool.manager.clone()));
+    dir.create_topic("t", 1, [("cleanup.policy", "compact,delete"), ("retention.ms", "1")]).unwrap();
+    let log = dir.get_or_create(&p(0), None).unwrap();
+    let threads = pool.manager.start(1).unwrap();
+    assert!(pool.manager.serves(&p(0)));
+    drop(threads);
+    fill(&log, 4);
+    dir.start_background(&kseg_log::BrokerConfig::default());
+    pool.scheduler.advance(30_000);
+    assert_eq!(log.log_start_offset(), Offset::new(4));
+    assert!(dir.warnings()[0].contains("needs a running cleaner"));
+}
+
 /// Writes that take so many milliseconds of the clock by hand, and a manager that makes way above 20.
 fn yielded(write_ms: i64, limit: Option<f64>) -> u64 {
     let clock = Arc::new(ManualClock::new(NOW));

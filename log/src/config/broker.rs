@@ -1,5 +1,6 @@
 //! What a data directory is told: its own settings, and the defaults of its logs under their broker names.
 
+use super::resolved::Settings;
 use super::{ConfigError, LogConfig, at_least, read};
 
 /// Configuration of a data directory, under Kafka's broker keys.
@@ -17,7 +18,8 @@ pub struct BrokerConfig {
     pub num_recovery_threads_per_data_dir: i32,
     /// How often retention looks at the logs, in ms. Default: 300000. Range: 1 and up.
     pub log_retention_check_interval_ms: i64,
-    /// How often the flusher looks at the logs, in ms. Default: never (9223372036854775807). Range: any.
+    /// How often the flusher looks at the logs, in ms. Range: any.
+    /// Default: 9223372036854775807, which flushes each log when its `flush.ms` has passed.
     pub log_flush_scheduler_interval_ms: i64,
     /// How often the recovery points are written, in ms. Default: 60000. Range: 0 and up.
     pub log_flush_offset_checkpoint_interval_ms: i32,
@@ -27,14 +29,15 @@ pub struct BrokerConfig {
     pub log_initial_task_delay_ms: i64,
     /// How often the high watermarks are written, in ms. Default: 5000. Range: any.
     pub replica_high_watermark_checkpoint_interval_ms: i64,
-    /// Threads of the scheduler that runs flushes, deletions and retention. Default: 10. Range: 1 and up.
+    /// Has no effect and raises a warning if changed: a [`Scheduler`](crate::Scheduler) runs one task at a time.
+    /// Default: 10. Range: 1 and up.
     pub background_threads: i32,
     /// How long an idle producer is remembered, in ms. Default: 1 day (86400000). Range: 1 and up.
     pub producer_id_expiration_ms: i32,
     /// How often idle producers are looked for, in ms. Default: 600000. Range: 1 and up.
     pub producer_id_expiration_check_interval_ms: i32,
     /// Longest time a producer may keep a transaction open, in ms; what is older by 5 minutes is late.
-    /// Default: 900000. Range: 1 and up.
+    /// Only a transaction coordinator enforces it, so changing it raises a warning. Default: 900000. Range: 1 and up.
     pub transaction_max_timeout_ms: i32,
     /// Whether a transaction may begin only once its coordinator has said that it is under way. Default: true.
     pub transaction_partition_verification_enable: bool,
@@ -228,6 +231,22 @@ impl BrokerConfig {
         let given: i32 = read(name, value)?;
         let scaled = i64::from(given) * unit;
         self.topic_defaults.set(topic_key, &scaled.to_string()).map_err(|error| error.renamed(name))
+    }
+
+    /// Translates a broker's properties to topic keys. Unrelated properties are ignored.
+    pub(super) fn topic_settings(properties: &Settings) -> Result<Settings, ConfigError> {
+        let mut config = BrokerConfig::default();
+        let mut keys = Vec::new();
+        for &(key, synonyms) in SYNONYMS {
+            let found = synonyms.iter().find_map(|&(name, unit)| Some((name, unit, properties.get(name)?)));
+            if let Some((name, unit, value)) = found {
+                config.set_topic_default(key, name, unit, value.trim())?;
+                keys.push(key);
+            }
+        }
+        let mut settings = config.topic_defaults.settings();
+        settings.retain(|key, _| keys.contains(&key.as_str()));
+        Ok(settings)
     }
 
     fn is_synonym(key: &str) -> bool {

@@ -9,6 +9,9 @@ use crate::config::BrokerConfig;
 use crate::error::Result;
 use crate::trouble::Trouble;
 
+/// The longest time before the flusher notices a new log or a changed `flush.ms`.
+const FLUSH_POLL_MS: i64 = 100;
+
 /// One kind of periodic work.
 #[derive(Clone, Copy)]
 struct Periodic {
@@ -23,25 +26,34 @@ impl LogDir {
     ///
     /// | work | interval |
     /// |---|---|
-    /// | retention of logs that are not compacted | `log.retention.check.interval.ms` |
-    /// | flush of logs not flushed for `flush.ms` | `log.flush.scheduler.interval.ms` |
+    /// | retention, except of compacted logs that a running cleaner serves | `log.retention.check.interval.ms` |
+    /// | flush of logs not flushed for `flush.ms` | `log.flush.scheduler.interval.ms` if set, otherwise when due |
     /// | recovery points | `log.flush.offset.checkpoint.interval.ms` |
     /// | log start offsets | `log.flush.start.offset.checkpoint.interval.ms` |
     /// | high watermarks | `replica.high.watermark.checkpoint.interval.ms` |
     /// | files of sealed segments that nobody has read since the last time | `log.retention.check.interval.ms` |
     /// | idle producers | `producer.id.expiration.check.interval.ms` |
     ///
+    /// Topic defaults in `config` that differ from Kafka's are applied first, like
+    /// [`LogDirOptions::config`](crate::LogDirOptions::config). If that fails, retention is not started. Settings without
+    /// effect are listed in [`warnings`](Self::warnings).
+    ///
     /// An error ends neither the work nor that on other logs; the last is in [`last_trouble`](Self::last_trouble).
     ///
     /// Source: Kafka `LogManager.startupWithConfigOverrides`.
     pub fn start_background(&self, config: &BrokerConfig) {
+        self.inner.warn_of_unused_settings(config);
+        let configured = self.inner.add_defaults(&config.topic_defaults);
+        let retain: fn(&DirInner) = if configured.is_ok() { DirInner::retain } else { |_| () };
+        self.inner
+            .troubles
+            .note("kafka-log-retention", configured.map_err(|error| format!("not started: {error}")));
+        if config.log_flush_scheduler_interval_ms == i64::MAX {
+            self.inner.schedule_flush(1);
+        }
         let ms = |value: i64| u64::try_from(value).unwrap_or(0);
         let all = [
-            (
-                "kafka-log-retention",
-                config.log_retention_check_interval_ms,
-                DirInner::retain as fn(&DirInner),
-            ),
+            ("kafka-log-retention", config.log_retention_check_interval_ms, retain),
             ("idle-segments", config.log_retention_check_interval_ms, DirInner::release_idle_segments),
             ("kafka-log-flusher", config.log_flush_scheduler_interval_ms, DirInner::flush_due),
             (
@@ -97,13 +109,85 @@ impl DirInner {
         self.troubles.note(task, self.noted(result));
     }
 
+    fn warn_of_unused_settings(&self, config: &BrokerConfig) {
+        let default = BrokerConfig::default();
+        let applied = self.options.clone().for_broker(config);
+        let at_open = "pass it to LogDirOptions::for_broker";
+        let settings = [
+            (
+                "background.threads",
+                config.background_threads != default.background_threads,
+                "the scheduler runs one task at a time",
+            ),
+            (
+                "transaction.max.timeout.ms",
+                config.transaction_max_timeout_ms != default.transaction_max_timeout_ms,
+                "kseg has no transaction coordinator",
+            ),
+            (
+                "producer.id.expiration.ms",
+                config.producer_id_expiration_ms != default.producer_id_expiration_ms
+                    && applied.producer_expiration_ms != self.options.producer_expiration_ms,
+                at_open,
+            ),
+            (
+                "transaction.partition.verification.enable",
+                !applied.verify_transactions && self.options.verify_transactions,
+                at_open,
+            ),
+            (
+                "num.recovery.threads.per.data.dir",
+                config.num_recovery_threads_per_data_dir != default.num_recovery_threads_per_data_dir
+                    && applied.shutdown_threads != self.options.shutdown_threads,
+                "set LoadOptions::threads and LogDirOptions::shutdown_threads",
+            ),
+        ];
+        for (key, _, advice) in settings.into_iter().filter(|&(_, unused, _)| unused) {
+            self.warn(format!("{key} has no effect in start_background: {advice}"));
+        }
+    }
+
     fn retain(&self) {
-        for (_, log) in self.open_logs() {
-            // The cleaner does it for those.
-            if !log.config().cleanup_policy.compact {
+        let cleaner = self.compaction();
+        for (partition, log) in self.open_logs() {
+            let policy = log.config().cleanup_policy;
+            if policy.compact {
+                if cleaner.as_ref().is_some_and(|cleaner| cleaner.serves(&partition)) {
+                    continue;
+                }
+                self.warn(format!(
+                    "topic {}: compaction needs a running cleaner attached with LogDir::set_compaction",
+                    partition.topic
+                ));
+            }
+            if policy.delete || !policy.compact {
                 self.note("kafka-log-retention", log.delete_old_segments().map(drop));
             }
         }
+    }
+
+    /// Runs the flusher after `delay_ms`, and then whenever the `flush.ms` of a log expires.
+    fn schedule_flush(self: &Arc<Self>, delay_ms: u64) {
+        let dir = Arc::downgrade(self);
+        let task = move || {
+            let Some(dir) = dir.upgrade() else { return };
+            let Ok(inside) = dir.serve() else { return };
+            let logs: Vec<_> =
+                dir.logs.lock().values().filter(|log| log.config().flush_ms < i64::MAX).cloned().collect();
+            let mut next_ms = FLUSH_POLL_MS;
+            for log in logs {
+                let interval = log.config().flush_ms;
+                let elapsed = dir.options.clock.now_ms().saturating_sub(log.last_flush_ms());
+                let remaining = interval.saturating_sub(elapsed);
+                if remaining <= 0 && log.recovery_point() < log.log_end_offset() {
+                    dir.note("kafka-log-flusher", log.flush(false));
+                }
+                next_ms = next_ms.min(if remaining > 0 { remaining } else { interval });
+            }
+            drop(inside);
+            dir.schedule_flush(next_ms.max(1).unsigned_abs());
+        };
+        self.options.scheduler.schedule("kafka-log-flusher", delay_ms, Box::new(task));
     }
 
     fn release_idle_segments(&self) {

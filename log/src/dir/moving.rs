@@ -118,6 +118,8 @@ impl DirInner {
             log_start_offset: future.log_start_offset(),
             ..self.log_options()
         };
+        let id = self.topic_id(partition)?;
+        self.config.lock().set_folder_id(partition, id);
         let log = self.open_at(&folder, options)?;
         log.update_high_watermark(future.high_watermark());
         self.logs.lock().insert(partition.clone(), log.clone());

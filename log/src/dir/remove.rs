@@ -108,6 +108,7 @@ impl DirInner {
             self.noted(names.rename(&folder, &self.path.join(&name)).map_err(Error::from))?;
             self.noted(names.sync_dir(&self.path).map_err(Error::from))?;
             self.forget(partition);
+            self.save_partition_config(partition, None)?;
             match kind {
                 DirKind::Stray => warn!(dir = %folder.display(), to = name, "partition set aside"),
                 _ => info!(dir = %folder.display(), to = name, "partition renamed for deletion"),

@@ -11,7 +11,7 @@ use super::{DirInner, LogDir};
 use crate::config::LogConfig;
 use crate::error::{Error, Result};
 use crate::topic::DirKind;
-use crate::topics::{TOPICS, Topic, TopicProblem, Topics, new_id, problem};
+use crate::topics::{TOPICS, Topic, TopicProblem, problem};
 
 /// What could be found out of the topics of a directory.
 #[derive(Debug, Default)]
@@ -44,19 +44,23 @@ impl LogDir {
     /// [`Error::Io`] where the directory cannot be listed.
     pub fn survey(&self) -> Result<TopicSurvey> {
         let _inside = self.inner.enter()?;
-        let entries = self.inner.topics.lock().0.clone();
+        let entries: BTreeMap<_, _> = {
+            let config = self.inner.config.lock();
+            config.topics.0.keys().filter_map(|name| Some((name.clone(), config.entry(name)?))).collect()
+        };
         let mut found = self.inner.topics_of_folders(|topic| !entries.contains_key(topic))?;
         found.topics.extend(entries);
         Ok(found)
     }
 
-    /// The configuration of a topic's logs: its own over the directory's.
+    /// Returns the [effective configuration](crate::ResolvedConfig::effective) of a topic.
+    /// [`resolver`](Self::resolver) shows which values are known.
     ///
     /// # Errors
-    /// [`Error::Config`] where they do not go together.
+    /// [`Error::ShutDown`].
     pub fn config_of(&self, topic: &str) -> Result<LogConfig> {
         let _inside = self.inner.enter()?;
-        self.inner.topics.lock().log_config(topic, &self.inner.options.config)
+        Ok(self.inner.config.lock().topic(topic).effective().clone())
     }
 
     /// Makes a topic with `partitions` partitions, and their folders. Durable on return.
@@ -83,7 +87,8 @@ impl LogDir {
     /// Changes a topic's configuration: sets the keys of `set`, then takes back those of `unset`. In force at once for logs
     /// that are open, as [`Log::update_config`](crate::Log::update_config) says.
     ///
-    /// A topic that has only folders gets an entry.
+    /// A topic that has only folders gets an entry and keeps its id, or lack of one. A broker does not see the change,
+    /// and a later change of the same key in the metadata log takes precedence.
     ///
     /// # Errors
     /// [`Error::Topic`] where there is none, or a key of `unset` has no value;
@@ -114,8 +119,10 @@ impl LogDir {
         let _inside = self.inner.enter()?;
         let known = self.inner.known_topic(name)?;
         let defaults = &self.inner.options.config;
-        let (before, topic) = self.inner.change_topics(|topics| {
-            let mut topic = topics.0.remove(name).unwrap_or(known).changed(name, set, unset, defaults)?;
+        let (set, unset): (Vec<_>, Vec<_>) = (set.into_iter().collect(), unset.into_iter().collect());
+        let keys: Vec<_> = set.iter().map(|&(key, _)| key).chain(unset.iter().copied()).collect();
+        let (before, topic) = self.inner.try_save_config(|config| {
+            let mut topic = config.entry(name).unwrap_or(known).changed(name, set, unset, defaults)?;
             let before = topic.partitions;
             if let Some(asked) = partitions {
                 if asked <= before {
@@ -124,19 +131,11 @@ impl LogDir {
                 }
                 topic.partitions = asked;
             }
-            topics.0.insert(name.to_owned(), topic.clone());
+            config.save_altered_topic(name, &topic, &keys);
             Ok((before, topic))
         })?;
         self.inner.make_folders(name, before..topic.partitions, topic.id)?;
-        let config = topic.log_config(defaults)?;
-        let compaction = self.inner.compaction();
-        for (partition, log) in self.inner.open_logs().iter().filter(|(p, _)| p.topic == name) {
-            let compacted = log.config().cleanup_policy.compact;
-            log.update_config(config.clone())?;
-            if let Some(compaction) = &compaction {
-                compaction.configured(partition, compacted && !config.cleanup_policy.compact)?;
-            }
-        }
+        self.inner.reconfigure(|partition| partition.topic == name)?;
         Ok(topic)
     }
 
@@ -172,7 +171,8 @@ impl DirInner {
     /// [`Error::Io`](crate::Error::Io) where the directory cannot be listed.
     pub(crate) fn knows(&self, topic: &str) -> Result<bool> {
         let _inside = self.enter()?;
-        Ok(self.topics.lock().0.contains_key(topic) || self.partitions()?.iter().any(|p| p.topic == topic))
+        Ok(self.config.lock().topics.0.contains_key(topic)
+            || self.partitions()?.iter().any(|p| p.topic == topic))
     }
 
     /// Deletes what there is of a topic.
@@ -185,18 +185,15 @@ impl DirInner {
                 DirKind::Deleted | DirKind::Stray => {}
             }
         }
-        self.change_topics(|topics| {
-            topics.0.remove(name);
-            Ok(())
-        })
+        self.save_config(|config| config.remove_topic(name))
     }
 
     /// Makes the entry of a new topic; `folders` are the topics that have folders.
     pub(crate) fn note_topic(&self, name: &str, topic: &Topic, folders: &BTreeSet<String>) -> Result<()> {
         topic.log_config(&self.options.config)?;
-        self.change_topics(|topics| {
-            topics.check_new(name, folders.iter().map(String::as_str))?;
-            topics.0.insert(name.to_owned(), topic.clone());
+        self.try_save_config(|config| {
+            config.topics.check_new(name, folders.iter().map(String::as_str))?;
+            config.save_new_topic(name, topic);
             Ok(())
         })
     }
@@ -204,27 +201,15 @@ impl DirInner {
     /// Takes up the topics of the node, in the place of what is said of them here: a partition of theirs may come here. They are
     /// in force also where the file cannot be written; the next change writes it.
     pub(crate) fn adopt_topics(&self, all: &BTreeMap<String, Topic>) {
-        let mut topics = self.topics.lock();
+        let topics = &mut self.config.lock().topics;
         let before = topics.clone();
         topics.0.extend(all.iter().map(|(name, topic)| (name.clone(), topic.clone())));
         if *topics != before
+            && !self.of_broker
             && let Err(error) = self.noted(topics.write(&*self.options.backend, &self.path))
         {
             warn!(dir = %self.path.display(), %error, "topics of other directories not written");
         }
-    }
-
-    /// Changes the topics and their file as one: neither changes where `f` or the write fails.
-    fn change_topics<T>(&self, f: impl FnOnce(&mut Topics) -> Result<T>) -> Result<T> {
-        let _inside = self.serve()?;
-        let mut topics = self.topics.lock();
-        let mut changed = topics.clone();
-        let result = f(&mut changed)?;
-        if changed != *topics {
-            self.noted(changed.write(&*self.options.backend, &self.path))?;
-            *topics = changed;
-        }
-        Ok(result)
     }
 
     fn make_folders(&self, topic: &str, partitions: std::ops::Range<i32>, id: Uuid) -> Result<()> {
@@ -245,18 +230,16 @@ impl DirInner {
         Ok(())
     }
 
-    /// A topic by its entry, or else by its folders; one without an id gets a new one.
+    /// A topic by its entry, or else by its folders.
     fn known_topic(&self, name: &str) -> Result<Topic> {
-        if let Some(topic) = self.topics.lock().0.get(name) {
-            return Ok(topic.clone());
+        if let Some(topic) = self.config.lock().entry(name) {
+            return Ok(topic);
         }
         let TopicSurvey { mut topics, failed } = self.topics_of_folders(|topic| topic == name)?;
         if let Some((_, error)) = failed.into_iter().next() {
             return Err(error);
         }
-        let topic = topics.remove(name).ok_or_else(|| problem(name, TopicProblem::Unknown))?;
-        let id = if topic.id == Uuid::ZERO { new_id() } else { topic.id };
-        Ok(Topic { id, ..topic })
+        topics.remove(name).ok_or_else(|| problem(name, TopicProblem::Unknown))
     }
 
     /// What the folders tell of the topics that are `asked` for.

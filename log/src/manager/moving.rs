@@ -72,6 +72,8 @@ impl LogManager {
             return Ok(log.size().saturating_sub(future.size()).max(1));
         }
         moves.remove(partition);
+        let saved = source.inner.config.lock().saved.clone();
+        target.inner.save_config(|config| config.save_moved_partition(partition, &saved))?;
         let mut promoted = None;
         // The source takes nothing meanwhile, and nothing at all once the copy has taken its place.
         let mut take_its_place = || {
@@ -80,6 +82,8 @@ impl LogManager {
                 copy(&log, &future, usize::MAX)?;
                 future.update_high_watermark(log.high_watermark());
                 future.increment_log_start_offset(log.log_start_offset())?;
+                // The configuration may have changed since the copy began.
+                future.update_config((*log.config()).clone())?;
                 promoted = Some(target.inner.promote(partition)?);
                 Ok(())
             })?;

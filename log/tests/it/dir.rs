@@ -257,7 +257,7 @@ fn topics_are_told_as_far_as_their_folders_can_be_read() {
     // What is asked of a topic hangs on its own folders alone.
     dir.alter_topic("bad", [("retention.ms", "7")], []).expect_err("it cannot be read");
     let none = dir.alter_topic("none", [("retention.ms", "7")], []).expect("changed");
-    assert_ne!(none.id, Uuid::ZERO);
+    assert_eq!(none.id, Uuid::ZERO);
 }
 
 /// Where nobody compacts the logs the directory itself keeps right how far they were.

@@ -9,7 +9,8 @@ use std::time::Duration;
 use kseg_format::{LeaderEpoch, Offset, Origin, PartitionMetadata};
 use kseg_io_backends::{Call, Fault, Faulty, Metered, Moment, Watched};
 use kseg_log::{
-    BrokerConfig, Error, Isolation, LoadOptions, Log, LogDir, LogDirOptions, LogManager, TopicPartition,
+    BrokerConfig, Compaction, Error, Isolation, LoadOptions, Log, LogDir, LogDirOptions, LogManager,
+    TopicPartition,
 };
 
 use crate::support::*;
@@ -116,6 +117,29 @@ fn log_edge_206_a_partition_is_made_in_the_first_directory_that_can() {
     assert_eq!(offline, [true, true, false, false, false]);
 }
 
+/// A cleaner that takes responsibility for compacted logs and leaves them unchanged.
+#[derive(Debug)]
+struct IdleCleaner;
+
+impl Compaction for IdleCleaner {
+    fn pause(&self, _: &TopicPartition) {}
+    fn resume(&self, _: &TopicPartition) -> kseg_log::Result<()> {
+        Ok(())
+    }
+    fn cut(&self, _: &TopicPartition, _: Offset) -> kseg_log::Result<()> {
+        Ok(())
+    }
+    fn configured(&self, _: &TopicPartition, _: bool) -> kseg_log::Result<()> {
+        Ok(())
+    }
+    fn leaves(&self, _: &TopicPartition, _: &Path) -> kseg_log::Result<()> {
+        Ok(())
+    }
+    fn moved(&self, _: &TopicPartition, _: &Path, _: &Arc<Log>) -> kseg_log::Result<()> {
+        Ok(())
+    }
+}
+
 #[test]
 fn log_edge_207_209_retention_runs_by_itself_and_leaves_compacted_logs_alone() {
     let bench = Bench::new(&[("internal.segment.bytes", "300"), ("retention.ms", "1000")]);
@@ -143,6 +167,7 @@ fn log_edge_207_209_retention_runs_by_itself_and_leaves_compacted_logs_alone() {
         kept.append_as_leader(keyed(n), epoch, kseg_format::Origin::Client).expect("an append");
     }
     kept.update_high_watermark(kept.log_end_offset());
+    dir.set_compaction(Some(&(Arc::new(IdleCleaner) as Arc<dyn Compaction>)));
     dir.start_background(&BrokerConfig::default());
     bench.scheduler.advance(30_000);
     assert_eq!(bases(&log), [200]);

@@ -1,0 +1,208 @@
+//! The configuration of one topic or partition, with the origin of every known value.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use super::{CleanupPolicy, LogConfig};
+
+/// Configuration values by topic key.
+pub(crate) type Settings = BTreeMap<String, String>;
+
+pub(super) const POLICY: &str = "cleanup.policy";
+/// The keys that decide which segments retention deletes.
+pub(super) const RETENTION_KEYS: [&str; 2] = ["retention.ms", "retention.bytes"];
+/// The keys that decide which records compaction removes.
+pub(super) const COMPACTION_KEYS: [&str; 2] = ["min.compaction.lag.ms", "delete.retention.ms"];
+
+/// The source of a configuration value. Each variant takes precedence over those before it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum ConfigOrigin {
+    /// Kafka's built-in default.
+    Default,
+    /// The broker's `server.properties`.
+    ServerProperties,
+    /// The defaults passed in [`LogDirOptions`](crate::LogDirOptions) or to
+    /// [`start_background`](crate::LogDir::start_background).
+    Directory,
+    /// A dynamic broker setting in the metadata log.
+    ClusterBroker,
+    /// A topic setting in the metadata log.
+    ClusterTopic,
+    /// A setting passed when the topic was created or altered through this crate.
+    Topic,
+    /// The configuration passed to [`get_or_create`](crate::LogDir::get_or_create).
+    Partition,
+    /// An entry of [`ConfigSources::overrides`](crate::ConfigSources::overrides).
+    Override,
+}
+
+impl fmt::Display for ConfigOrigin {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(match self {
+            Self::Default => "default",
+            Self::ServerProperties => "server.properties",
+            Self::Directory => "directory",
+            Self::ClusterBroker => "metadata log (broker)",
+            Self::ClusterTopic => "metadata log (topic)",
+            Self::Topic => "topic",
+            Self::Partition => "partition",
+            Self::Override => "override",
+        })
+    }
+}
+
+/// The configuration of a topic or partition, as determined by a [`ConfigResolver`](crate::ConfigResolver).
+#[derive(Clone, Debug, PartialEq)]
+pub struct ResolvedConfig {
+    known: BTreeMap<&'static str, (String, ConfigOrigin)>,
+    effective: LogConfig,
+    missing: Vec<&'static str>,
+    rejected: Vec<String>,
+}
+
+/// The settings from one source.
+pub(super) struct Layer<'a> {
+    pub(super) settings: &'a Settings,
+    /// `None` if a source that could override these settings is unavailable.
+    pub(super) origin: Option<ConfigOrigin>,
+}
+
+impl ResolvedConfig {
+    /// Merges `layers`, which are in ascending order of precedence.
+    pub(super) fn merge(layers: &[Layer<'_>]) -> Self {
+        let mut resolved = ResolvedConfig {
+            known: BTreeMap::new(),
+            effective: LogConfig::default(),
+            missing: Vec::new(),
+            rejected: Vec::new(),
+        };
+        for &key in LogConfig::KEYS {
+            let found = layers.iter().rev().find_map(|layer| Some((layer.settings.get(key)?, layer.origin)));
+            let Some((value, origin)) = found else { continue };
+            // A broker accepts values that this crate does not, such as `remote.storage.enable=true`.
+            match resolved.effective.clone().with_pairs([(key, value.as_str())]) {
+                Ok(config) => resolved.effective = config,
+                Err(error) => {
+                    resolved.rejected.push(error.to_string());
+                    if key == POLICY || RETENTION_KEYS.contains(&key) || COMPACTION_KEYS.contains(&key) {
+                        continue;
+                    }
+                }
+            }
+            if let Some(origin) = origin {
+                resolved.known.insert(key, (value.clone(), origin));
+            }
+        }
+        resolved.disable_unknown_cleanup();
+        resolved
+    }
+
+    fn disable_unknown_cleanup(&mut self) {
+        let Self { known, effective, missing, .. } = self;
+        let unknown = |key: &&str| !known.contains_key(key);
+        // Regardless of the policy, because callers derive new configurations from the effective one.
+        if unknown(&"retention.ms") {
+            effective.retention_ms = -1;
+        }
+        if unknown(&"retention.bytes") {
+            effective.retention_bytes = -1;
+        }
+        let Some(&(_, origin)) = known.get(POLICY) else {
+            effective.cleanup_policy = CleanupPolicy::NONE;
+            missing.push(POLICY);
+            return;
+        };
+        if effective.cleanup_policy.delete {
+            missing.extend(RETENTION_KEYS.into_iter().filter(unknown));
+        }
+        let requested_by_caller = origin >= ConfigOrigin::Topic;
+        if effective.cleanup_policy.compact && !requested_by_caller && COMPACTION_KEYS.iter().any(unknown) {
+            missing.extend(COMPACTION_KEYS.into_iter().filter(unknown));
+            // The policy stays, so that appends still require keys.
+            effective.min_compaction_lag_ms = i64::MAX;
+            effective.max_compaction_lag_ms = i64::MAX;
+        }
+    }
+
+    /// Returns the value of a topic key and its origin, or `None` if the value is unknown.
+    pub fn get(&self, key: &str) -> Option<(&str, ConfigOrigin)> {
+        self.known.get(key).map(|(value, origin)| (value.as_str(), *origin))
+    }
+
+    /// Returns the configuration that the log runs with. Use [`get`](Self::get) to display values.
+    ///
+    /// | unknown key | effect |
+    /// |---|---|
+    /// | `cleanup.policy` | no retention and no compaction |
+    /// | `retention.ms`, `retention.bytes` | no limit |
+    /// | `min.compaction.lag.ms`, `delete.retention.ms` | no compaction, unless the caller set the topic's policy |
+    /// | any other | the directory's default |
+    pub fn effective(&self) -> &LogConfig {
+        &self.effective
+    }
+
+    /// Returns the unknown keys that disable some or all of retention and compaction.
+    pub fn missing_for_cleanup(&self) -> &[&'static str] {
+        &self.missing
+    }
+
+    /// Returns whether the policy includes compaction and no unknown key disables it.
+    pub fn compacts(&self) -> bool {
+        self.effective.cleanup_policy.compact && !COMPACTION_KEYS.iter().any(|key| self.missing.contains(key))
+    }
+
+    /// Describes disabled cleanup and settings that have no effect.
+    pub(crate) fn warnings(&self) -> Vec<String> {
+        const UNUSED_KEYS: [&str; 8] = [
+            "min.insync.replicas",
+            "unclean.leader.election.enable",
+            "local.retention.ms",
+            "local.retention.bytes",
+            "remote.log.copy.disable",
+            "remote.log.delete.on.disable",
+            "leader.replication.throttled.replicas",
+            "follower.replication.throttled.replicas",
+        ];
+        let mut warnings: Vec<_> =
+            self.rejected.iter().map(|error| format!("setting ignored: {error}")).collect();
+        if !self.missing.is_empty() {
+            warnings.push(format!(
+                "unknown {}: the retention or compaction that depends on it is disabled; \
+                 provide the metadata log and server.properties, or set the values",
+                self.missing.join(", ")
+            ));
+        }
+        for key in
+            self.effective.non_default_settings().keys().filter(|key| UNUSED_KEYS.contains(&key.as_str()))
+        {
+            if self
+                .get(key)
+                .is_some_and(|(_, from)| from == ConfigOrigin::Directory || from >= ConfigOrigin::Topic)
+            {
+                warnings.push(format!("{key} has no effect: kseg has no replication or remote storage"));
+            }
+        }
+        warnings
+    }
+}
+
+impl LogConfig {
+    /// Returns every key that has a value.
+    pub(crate) fn settings(&self) -> Settings {
+        self.to_pairs().into_iter().map(|(key, value)| (key.to_owned(), value)).collect()
+    }
+
+    /// Returns the settings that differ from Kafka's defaults. The others may simply not have been specified.
+    pub(crate) fn non_default_settings(&self) -> Settings {
+        let defaults = LogConfig::default().settings();
+        let mut settings = self.settings();
+        settings.retain(|key, value| defaults.get(key) != Some(value));
+        settings
+    }
+}
+
+/// Borrows settings in the form that [`LogConfig::with_pairs`] takes.
+pub(crate) fn pairs(settings: &Settings) -> impl Iterator<Item = (&str, &str)> {
+    settings.iter().map(|(key, value)| (key.as_str(), value.as_str()))
+}

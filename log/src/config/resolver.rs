@@ -1,0 +1,367 @@
+//! Determines the configuration of each topic in a data directory, and whether it is known.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use kseg_format::{PartitionMetadata, TopicPartition, Uuid};
+use kseg_io_backends::{Backend, Kind};
+
+use super::resolved::{Layer, Settings, pairs};
+use super::saved::{BrokerState, CONFIG_FILE, Entry, SavedConfig};
+use super::sources::{BrokerSources, has_broker_files};
+use super::{ConfigOrigin, ConfigSources, LogConfig, ResolvedConfig};
+use crate::error::Result;
+use crate::topic::{DirKind, parse_dir_name};
+use crate::topics::{TOPICS, Topic, Topics};
+
+const PARTITION_METADATA_SIZE_MAX: u64 = 64 * 1024;
+
+/// The topic configuration of a data directory, merged from the sources listed in [`ConfigOrigin`].
+///
+/// The configuration of a topic that this crate created is always known. For a broker's topic, a value is known only if
+/// every source that could override it has been read:
+///
+/// | available | known keys |
+/// |---|---|
+/// | nothing, or only `server.properties` | those that the caller set for the topic or partition |
+/// | the metadata log, with a matching topic id | also the topic's settings and the dynamic broker defaults |
+/// | the metadata log and `server.properties` | all |
+///
+/// Unknown values disable retention and compaction, see [`ResolvedConfig::effective`].
+#[derive(Clone, Debug)]
+pub struct ConfigResolver {
+    pub(crate) topics: Topics,
+    pub(crate) saved: SavedConfig,
+    broker: BrokerSources,
+    /// Defaults passed by the caller since the directory was opened.
+    defaults: Settings,
+    overrides: Settings,
+    /// The id in each folder, by topic and partition. An unreadable id is [`Uuid::ZERO`], which matches no topic.
+    folder_ids: BTreeMap<String, BTreeMap<i32, Option<Uuid>>>,
+}
+
+impl ConfigResolver {
+    /// Reads the configuration of the data directory `dir` without locking or modifying it.
+    ///
+    /// # Errors
+    /// [`Error::Metadata`](crate::Error::Metadata) if a file in `sources` is missing, invalid, or from another cluster or
+    /// node. [`Error::Config`](crate::Error::Config) for an invalid override. [`Error::Topics`](crate::Error::Topics) for
+    /// a malformed `kseg-topics.json` or `kseg-config.json`. [`Error::Io`](crate::Error::Io).
+    pub fn read(backend: &dyn Backend, dir: &Path, sources: &ConfigSources) -> Result<Self> {
+        Self::with_defaults(backend, dir, sources, &LogConfig::default())
+    }
+
+    pub(crate) fn with_defaults(
+        backend: &dyn Backend,
+        dir: &Path,
+        sources: &ConfigSources,
+        defaults: &LogConfig,
+    ) -> Result<Self> {
+        LogConfig::from_pairs(pairs(&sources.overrides))?;
+        let mut resolver = ConfigResolver {
+            topics: Topics::read(backend, dir, defaults)?,
+            saved: SavedConfig::read(backend, dir)?,
+            broker: BrokerSources::read(backend, dir, sources)?,
+            defaults: defaults.non_default_settings(),
+            overrides: sources.overrides.clone(),
+            folder_ids: BTreeMap::new(),
+        };
+        for entry in backend.names().list(dir)?.into_iter().filter(|entry| entry.kind == Kind::Dir) {
+            let Some(Ok((partition, DirKind::Current))) = entry.name.to_str().map(parse_dir_name) else {
+                continue;
+            };
+            let path = dir.join(&entry.name).join(PartitionMetadata::FILE_NAME);
+            // Opening the log reports an unreadable file.
+            let id =
+                backend.names().read(&path, PARTITION_METADATA_SIZE_MAX).map_or(Some(Uuid::ZERO), |bytes| {
+                    bytes.map(|bytes| {
+                        PartitionMetadata::parse(&bytes).map_or(Uuid::ZERO, |file| file.topic_id)
+                    })
+                });
+            resolver.broker.present |=
+                partition.is_internal() && id.is_some() && resolver.listed_id(&partition.topic).is_none();
+            resolver.set_folder_id(&partition, id);
+        }
+        Ok(resolver)
+    }
+
+    /// Returns the configuration for a log that is opened without its data directory.
+    ///
+    /// Values of `config` that differ from Kafka's defaults take precedence over the directory's configuration.
+    #[allow(dead_code)]
+    pub(crate) fn for_single_log(
+        backend: &dyn Backend,
+        folder: &Path,
+        partition: &TopicPartition,
+        config: LogConfig,
+    ) -> Result<LogConfig> {
+        let dir = folder.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
+        let mut managed = has_broker_files(backend, dir)?;
+        for path in [folder.join(PartitionMetadata::FILE_NAME), dir.join(TOPICS), dir.join(CONFIG_FILE)] {
+            managed |= backend.names().stat(&path)?.is_some();
+        }
+        if !managed {
+            return Ok(config);
+        }
+        let sources = ConfigSources { overrides: config.non_default_settings(), ..ConfigSources::default() };
+        let resolved = Self::read(backend, dir, &sources)?.partition(partition);
+        for warning in resolved.warnings() {
+            tracing::warn!(dir = %folder.display(), "{warning}");
+        }
+        Ok(resolved.effective().clone())
+    }
+
+    /// Returns whether the directory has a broker's files, or holds only a broker's topics.
+    pub fn is_broker_dir(&self) -> bool {
+        let identified =
+            || self.folder_ids.values().flat_map(BTreeMap::values).flatten().any(|&id| id != Uuid::ZERO);
+        self.broker.present
+            || (identified() && self.folder_ids.keys().all(|topic| self.is_broker_topic(topic)))
+    }
+
+    /// Returns whether a Kafka cluster manages the topic's configuration.
+    ///
+    /// Outside a broker's directory, this is true for internal topics and folders with a topic id that this crate did
+    /// not create.
+    pub fn is_broker_topic(&self, topic: &str) -> bool {
+        let mut ids = self.ids_of(topic).flatten();
+        if let Some(local) = self.saved.local_topics.get(topic) {
+            return ids.any(|id| id.to_string() != *local);
+        }
+        self.broker.present
+            || self.saved.broker_topics.contains_key(topic)
+            || (self.listed_id(topic).is_none()
+                && (ids.next().is_some() || TopicPartition::new(topic, 0).is_internal()))
+    }
+
+    /// Returns the problems found while reading the sources, such as a damaged metadata log.
+    pub fn warnings(&self) -> &[String] {
+        &self.broker.warnings
+    }
+
+    /// Returns the configuration of a topic, without the settings of single partitions.
+    pub fn topic(&self, topic: &str) -> ResolvedConfig {
+        self.resolve(topic, self.topic_state(topic).as_ref(), None)
+    }
+
+    /// Returns the configuration of a partition.
+    pub fn partition(&self, partition: &TopicPartition) -> ResolvedConfig {
+        let entry = self.saved.partitions.get(&partition.to_string());
+        self.resolve(&partition.topic, self.partition_state(partition).as_ref(), entry)
+    }
+
+    fn resolve(
+        &self,
+        topic: &str,
+        broker: Option<&BrokerState>,
+        partition: Option<&Entry>,
+    ) -> ResolvedConfig {
+        let local = broker.is_none();
+        let cluster_topic = broker.and_then(|state| state.config.as_ref());
+        let cluster_broker = self.broker.dynamic_defaults.as_ref().filter(|_| !local);
+        let defaults_known = local || (cluster_topic.is_some() && cluster_broker.is_some());
+        let server = self.broker.static_defaults.as_ref();
+        let kafka = LogConfig::default().settings();
+        let own = self.topic_settings(topic, broker);
+        let partition = partition.map(|entry| entry.settings(kafka.clone(), broker));
+        let sources = [
+            (Some(&kafka), ConfigOrigin::Default, local || (defaults_known && server.is_some())),
+            (server, ConfigOrigin::ServerProperties, defaults_known),
+            (local.then_some(&self.saved.defaults), ConfigOrigin::Directory, true),
+            (Some(&self.defaults), ConfigOrigin::Directory, defaults_known),
+            (cluster_broker, ConfigOrigin::ClusterBroker, defaults_known),
+            (cluster_topic, ConfigOrigin::ClusterTopic, true),
+            (Some(&own), ConfigOrigin::Topic, true),
+            (partition.as_ref(), ConfigOrigin::Partition, true),
+            (Some(&self.overrides), ConfigOrigin::Override, true),
+        ];
+        let layers: Vec<_> = sources
+            .into_iter()
+            .filter_map(|(settings, origin, known)| {
+                Some(Layer { settings: settings?, origin: known.then_some(origin) })
+            })
+            .collect();
+        ResolvedConfig::merge(&layers)
+    }
+
+    /// Returns the settings made through this crate. Those from before a broker adopted the topic no longer apply.
+    fn topic_settings(&self, topic: &str, broker: Option<&BrokerState>) -> Settings {
+        match broker {
+            None => self.topics.0.get(topic).map(|topic| topic.config.clone()),
+            Some(_) => {
+                self.saved.broker_topics.get(topic).map(|entry| entry.settings(Settings::new(), broker))
+            }
+        }
+        .unwrap_or_default()
+    }
+
+    fn ids_of(&self, topic: &str) -> impl Iterator<Item = Option<Uuid>> {
+        self.folder_ids.get(topic).into_iter().flat_map(BTreeMap::values).copied()
+    }
+
+    fn listed_id(&self, topic: &str) -> Option<Uuid> {
+        self.topics.0.get(topic).map(|topic| topic.id).filter(|&id| id != Uuid::ZERO)
+    }
+
+    fn cluster_topic_id(&self, topic: &str) -> Option<Uuid> {
+        self.broker.metadata.as_ref()?.topic_id(topic)
+    }
+
+    fn topic_state(&self, topic: &str) -> Option<BrokerState> {
+        let mut ids = self.ids_of(topic).flatten();
+        let id = match ids.next() {
+            Some(first) => ids.all(|id| id == first).then_some(first),
+            None if self.folder_ids.contains_key(topic) => None,
+            None => self.cluster_topic_id(topic).or_else(|| self.listed_id(topic)),
+        };
+        self.broker_state(topic, id)
+    }
+
+    fn partition_state(&self, partition: &TopicPartition) -> Option<BrokerState> {
+        match self.folder_ids.get(&partition.topic).and_then(|ids| ids.get(&partition.partition)) {
+            Some(&id) => self.broker_state(&partition.topic, id),
+            None => self.topic_state(&partition.topic),
+        }
+    }
+
+    /// Returns `None` for a topic that does not belong to a broker.
+    fn broker_state(&self, topic: &str, id: Option<Uuid>) -> Option<BrokerState> {
+        let metadata =
+            self.broker.metadata.as_ref().filter(|_| id.is_some() && id == self.cluster_topic_id(topic));
+        self.is_broker_topic(topic).then(|| BrokerState {
+            topic_id: id.map(|id| id.to_string()),
+            config: metadata.and_then(|metadata| metadata.topic_config(topic)).cloned(),
+        })
+    }
+
+    /// Returns a topic's entry in `kseg-topics.json`, corrected if a broker has adopted the topic.
+    pub(crate) fn entry(&self, name: &str) -> Option<Topic> {
+        let mut topic = self.topics.0.get(name)?.clone();
+        if let Some(state) = self.topic_state(name) {
+            topic.id = self.ids_of(name).flatten().next().unwrap_or(topic.id);
+            topic.config = self.topic_settings(name, Some(&state));
+        }
+        Some(topic)
+    }
+
+    /// Returns the id that a topic's folders must have. A broker's folders are never checked or rewritten.
+    pub(crate) fn required_id(&self, topic: &str) -> Option<Uuid> {
+        self.listed_id(topic).filter(|_| !self.is_broker_topic(topic))
+    }
+
+    pub(crate) fn set_folder_id(&mut self, partition: &TopicPartition, id: Option<Uuid>) {
+        self.folder_ids.entry(partition.topic.clone()).or_default().insert(partition.partition, id);
+    }
+
+    pub(crate) fn remove_folder(&mut self, partition: &TopicPartition) {
+        if let Some(ids) = self.folder_ids.get_mut(&partition.topic) {
+            ids.remove(&partition.partition);
+            if ids.is_empty() {
+                self.folder_ids.remove(&partition.topic);
+            }
+        }
+    }
+
+    /// Adds what another data directory of the same node knows.
+    pub(crate) fn share_from(&mut self, other: &Self) {
+        self.broker.present |= other.broker.present;
+        if self.broker.metadata.is_none()
+            && self.broker.cluster_id == other.broker.cluster_id
+            && let Some(metadata) = &other.broker.metadata
+        {
+            self.broker.set_metadata(metadata.clone());
+        }
+        add_missing(&mut self.saved.defaults, &other.saved.defaults);
+        add_missing(&mut self.saved.local_topics, &other.saved.local_topics);
+        add_missing(&mut self.saved.broker_topics, &other.saved.broker_topics);
+    }
+
+    /// Applies the values of `config` that differ from Kafka's defaults as directory defaults.
+    pub(crate) fn add_defaults(&mut self, config: &LogConfig) -> Result<()> {
+        let added = config.non_default_settings();
+        LogConfig::from_pairs(pairs(&self.defaults).chain(pairs(&added)))?;
+        self.defaults.extend(added);
+        Ok(())
+    }
+}
+
+/// Changes to the saved configuration. The directory writes them to disk.
+impl ConfigResolver {
+    pub(crate) fn save_defaults(&mut self) {
+        if !self.is_broker_dir() {
+            let kafka = LogConfig::default().settings();
+            let layers = [&kafka, &self.saved.defaults, &self.defaults]
+                .map(|settings| Layer { settings, origin: Some(ConfigOrigin::Directory) });
+            let merged = ResolvedConfig::merge(&layers);
+            self.saved.set_defaults(merged.effective());
+        }
+    }
+
+    pub(crate) fn clear_saved(&mut self) {
+        self.saved.partitions.clear();
+        self.saved.defaults.clear();
+        self.save_defaults();
+    }
+
+    /// Returns whether [`save_partition`](Self::save_partition) would change nothing.
+    pub(crate) fn is_saved(&self, partition: &TopicPartition, config: Option<&LogConfig>) -> bool {
+        let entry = config.map(|config| Entry::for_partition(config, self.partition_state(partition)));
+        self.saved.partitions.get(&partition.to_string()) == entry.as_ref()
+    }
+
+    pub(crate) fn save_partition(&mut self, partition: &TopicPartition, config: Option<&LogConfig>) {
+        let entry = config.map(|config| Entry::for_partition(config, self.partition_state(partition)));
+        self.set_partition_entry(partition, entry);
+    }
+
+    /// Takes over the settings of a partition that moves here from the directory of `source`.
+    pub(crate) fn save_moved_partition(&mut self, partition: &TopicPartition, source: &SavedConfig) {
+        self.set_partition_entry(partition, source.partitions.get(&partition.to_string()).cloned());
+    }
+
+    fn set_partition_entry(&mut self, partition: &TopicPartition, entry: Option<Entry>) {
+        match entry {
+            Some(entry) => self.saved.partitions.insert(partition.to_string(), entry),
+            None => self.saved.partitions.remove(&partition.to_string()),
+        };
+    }
+
+    pub(crate) fn save_new_topic(&mut self, name: &str, topic: &Topic) {
+        self.remove_topic(name);
+        if self.broker.present {
+            self.saved.local_topics.insert(name.to_owned(), topic.id.to_string());
+        }
+        self.topics.0.insert(name.to_owned(), topic.clone());
+    }
+
+    /// Records that a topic belongs to a broker, which its entry in `kseg-topics.json` would otherwise hide.
+    pub(crate) fn mark_broker_topic(&mut self, name: &str) {
+        self.saved.broker_topics.entry(name.to_owned()).or_default();
+    }
+
+    /// Stores an altered topic. The altered `keys` also replace the values saved for its partitions.
+    pub(crate) fn save_altered_topic(&mut self, name: &str, topic: &Topic, keys: &[&str]) {
+        if let broker @ Some(_) = self.topic_state(name) {
+            let entry = Entry { config: topic.config.clone(), broker, ..Entry::default() };
+            self.saved.broker_topics.insert(name.to_owned(), entry);
+        }
+        self.topics.0.insert(name.to_owned(), topic.clone());
+        for (folder, entry) in &mut self.saved.partitions {
+            if folder.rsplit_once('-').is_some_and(|(topic, _)| topic == name) {
+                entry.inherited.extend(keys.iter().map(|&key| key.to_owned()));
+            }
+        }
+    }
+
+    pub(crate) fn remove_topic(&mut self, name: &str) {
+        self.topics.0.remove(name);
+        self.saved.local_topics.remove(name);
+        self.saved.broker_topics.remove(name);
+    }
+}
+
+fn add_missing<T: Clone>(to: &mut BTreeMap<String, T>, from: &BTreeMap<String, T>) {
+    for (key, value) in from {
+        to.entry(key.clone()).or_insert_with(|| value.clone());
+    }
+}

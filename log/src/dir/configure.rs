@@ -1,0 +1,156 @@
+//! Saving configuration changes and applying them to the open logs of a directory.
+
+use std::sync::Arc;
+
+use kseg_format::TopicPartition;
+use tracing::warn;
+
+use super::{DirInner, LogDir};
+use crate::config::{CONFIG_FILE, ConfigResolver, LogConfig, pairs};
+use crate::error::Result;
+use crate::log::Log;
+
+impl LogDir {
+    /// The name of the file that stores directory defaults and the configuration of single partitions.
+    pub const CONFIG_FILE: &str = CONFIG_FILE;
+
+    /// Returns a snapshot of the directory's configuration, with the origin of each value.
+    pub fn resolver(&self) -> ConfigResolver {
+        self.inner.config.lock().clone()
+    }
+
+    /// Returns the warnings raised since the directory was opened: unknown configuration, settings without effect, and
+    /// compacted topics without a cleaner. Each is also logged once through `tracing`.
+    pub fn warnings(&self) -> Vec<String> {
+        self.inner.warnings.lock().iter().cloned().collect()
+    }
+
+    /// Discards the configurations passed to [`get_or_create`](Self::get_or_create) and the directory defaults saved by
+    /// earlier runs. Every log then follows its topic, which may shorten its retention.
+    ///
+    /// # Errors
+    /// [`Error::Io`](crate::Error::Io), [`Error::Offline`](crate::Error::Offline).
+    pub fn clear_saved_config(&self) -> Result<()> {
+        self.inner.save_config(ConfigResolver::clear_saved)?;
+        self.inner.reconfigure(|_| true)
+    }
+}
+
+impl DirInner {
+    pub(super) fn warn(&self, message: String) {
+        if self.warnings.lock().insert(message.clone()) {
+            warn!(dir = %self.path.display(), "{message}");
+        }
+    }
+
+    /// Changes the topics or the saved configuration durably. If `change` or a write fails, the old values stay in force.
+    pub(super) fn try_save_config<T>(
+        &self,
+        change: impl FnOnce(&mut ConfigResolver) -> Result<T>,
+    ) -> Result<T> {
+        let _inside = self.serve()?;
+        let backend = &*self.options.backend;
+        let mut config = self.config.lock();
+        let (topics, saved) = (config.topics.clone(), config.saved.clone());
+        let result = change(&mut config).and_then(|value| {
+            // A crash between the writes must not expose a value that nobody asked for. A broker's topic is therefore
+            // marked before it is listed, and partitions start to follow a topic only after it has its new values.
+            let mut on_disk = saved.clone();
+            if config.topics != topics {
+                on_disk.copy_topics_from(&config.saved);
+                if on_disk != saved {
+                    self.noted(on_disk.write(backend, &self.path))?;
+                }
+                self.noted(config.topics.write(backend, &self.path))?;
+            }
+            if config.saved != on_disk {
+                self.noted(config.saved.write(backend, &self.path))?;
+            }
+            Ok(value)
+        });
+        if result.is_err() {
+            (config.topics, config.saved) = (topics, saved);
+        }
+        result
+    }
+
+    pub(crate) fn save_config(&self, change: impl FnOnce(&mut ConfigResolver)) -> Result<()> {
+        self.try_save_config(|config| {
+            change(config);
+            Ok(())
+        })
+    }
+
+    /// Saves the configuration of a partition, or removes it if `config` is `None`.
+    pub(super) fn save_partition_config(
+        &self,
+        partition: &TopicPartition,
+        config: Option<&LogConfig>,
+    ) -> Result<()> {
+        if self.config.lock().is_saved(partition, config) {
+            return Ok(());
+        }
+        self.save_config(|resolver| resolver.save_partition(partition, config))
+    }
+
+    /// Returns the configuration for a partition's log and raises its warnings.
+    pub(super) fn effective_config(
+        &self,
+        resolver: &ConfigResolver,
+        partition: &TopicPartition,
+    ) -> LogConfig {
+        let resolved = resolver.partition(partition);
+        for warning in resolved.warnings() {
+            self.warn(format!("topic {}: {warning}", partition.topic));
+        }
+        resolved.effective().clone()
+    }
+
+    /// Applies the current configuration to the open logs that `selected` accepts.
+    pub(super) fn reconfigure(&self, selected: impl Fn(&TopicPartition) -> bool) -> Result<()> {
+        let logs = self.open_logs();
+        logs.iter()
+            .filter(|(partition, _)| selected(partition))
+            .try_for_each(|(partition, log)| self.reconfigure_log(partition, log))
+    }
+
+    pub(super) fn reconfigure_log(&self, partition: &TopicPartition, log: &Log) -> Result<()> {
+        let before = log.config();
+        {
+            // The lock orders concurrent changes, so the log ends up with the latest.
+            let resolver = self.config.lock();
+            log.update_config(self.effective_config(&resolver, partition))?;
+        }
+        self.notify_cleaner(partition, &before, &log.config())
+    }
+
+    fn notify_cleaner(&self, partition: &TopicPartition, old: &LogConfig, new: &LogConfig) -> Result<()> {
+        let ended = old.cleanup_policy.compact && !new.cleanup_policy.compact;
+        self.compaction().map_or(Ok(()), |cleaner| cleaner.configured(partition, ended))
+    }
+
+    /// Applies and saves directory defaults. Values set with [`Log::update_config`] are kept.
+    pub(super) fn add_defaults(&self, defaults: &LogConfig) -> Result<()> {
+        if *defaults == LogConfig::default() {
+            return Ok(());
+        }
+        let mut changed: Vec<(TopicPartition, Arc<LogConfig>, Arc<Log>)> = Vec::new();
+        {
+            let mut resolver = self.config.lock();
+            let previous = resolver.clone();
+            resolver.add_defaults(defaults)?;
+            for (partition, log) in self.open_logs() {
+                let before = log.config();
+                let resolved = previous.partition(&partition).effective().settings();
+                let mut own = before.settings();
+                own.retain(|key, value| resolved.get(key) != Some(value));
+                log.update_config(self.effective_config(&resolver, &partition).with_pairs(pairs(&own))?)?;
+                changed.push((partition, before, log));
+            }
+        }
+        for (partition, before, log) in changed {
+            self.notify_cleaner(&partition, &before, &log.config())?;
+        }
+        self.save_config(ConfigResolver::save_defaults)
+    }
+}
