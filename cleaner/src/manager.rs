@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kseg_format::{CheckpointError, Offset, Timestamp};
-use kseg_io_backends::Backend;
+use kseg_io_backends::{Backend, IoError};
 use kseg_log::{Clock, Log, TopicPartition};
 
 use crate::backpressure::Backpressure;
@@ -364,6 +364,10 @@ impl Manager {
         };
         shared.totals.troubles += 1;
         shared.last_trouble = Some((partition.clone(), told.clone()));
+        if error.io().is_some_and(IoError::is_resource_limit) {
+            // The partition is not at fault, so the next pass tries again.
+            return;
+        }
         let due_ms = wait_ms.map(|wait_ms| self.steady.now_ms().saturating_add(wait_ms));
         shared.marks.insert(partition.clone(), Mark { told, due_ms });
     }

@@ -5,6 +5,7 @@
 //! Ranges and rules across keys are in [`LogConfig::validate`], which also checks values that were set in code.
 
 mod broker;
+mod cluster;
 mod error;
 mod resolved;
 mod resolver;
@@ -15,6 +16,7 @@ mod value;
 use kseg_format::TimestampType;
 
 pub use broker::BrokerConfig;
+pub use cluster::ClusterMetadata;
 pub use error::ConfigError;
 pub(crate) use resolved::pairs;
 pub use resolved::{ConfigOrigin, ResolvedConfig};

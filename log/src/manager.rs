@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use kseg_format::{TopicPartition, Uuid};
+use kseg_io_backends::IoError;
 use tracing::warn;
 
 use self::moving::Moves;
@@ -99,6 +100,7 @@ impl LogManager {
             }
             let prepared = match LogDir::prepare(&path, options.clone(), sources) {
                 Ok(prepared) => Ok(prepared),
+                Err(Error::Io(error)) if error.is_resource_limit() => return Err(error.into()),
                 Err(error @ (Error::Io(_) | Error::NotADirectory { .. })) => Err(cause_of(error)),
                 Err(error) => return Err(error),
             };
@@ -112,7 +114,10 @@ impl LogManager {
         }
         let mut dirs = Vec::new();
         for (path, prepared) in found {
-            let dir = prepared.and_then(|prepared| prepared.begin().map_err(&mut cause_of));
+            let dir = match prepared.map(Prepared::begin) {
+                Ok(Err(Error::Io(error))) if error.is_resource_limit() => return Err(error.into()),
+                begun => begun.and_then(|dir| dir.map_err(&mut cause_of)),
+            };
             dirs.push(Place { path, dir, cordoned: Mutex::new(false) });
         }
         if dirs.iter().all(|place| place.dir.is_err()) {
@@ -122,7 +127,7 @@ impl LogManager {
         }
         let manager = LogManager { dirs, placing: Mutex::default() };
         manager.share_topics();
-        manager.settle_twice();
+        manager.settle_twice()?;
         Ok(manager)
     }
 
@@ -280,6 +285,16 @@ impl LogManager {
             }
             // Nothing failed: it is being stopped in an orderly way.
             Err(Error::ShutDown { .. }) => {}
+            Err(Error::Io(error)) if error.is_resource_limit() => {
+                let partitions = dir.inner.config.lock().partitions();
+                all.lock().failed.extend(partitions.into_iter().map(|partition| {
+                    let cause = error
+                        .io_error()
+                        .raw_os_error()
+                        .map_or_else(|| error.kind().into(), std::io::Error::from_raw_os_error);
+                    (partition, Error::Io(IoError::new(error.op(), error.path(), cause)))
+                }));
+            }
             Err(error) => dir.inner.health.fail(error.to_string()),
         });
         let mut all = std::mem::take(&mut *all.lock());

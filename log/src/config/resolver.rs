@@ -11,7 +11,7 @@ use super::saved::{BrokerState, CONFIG_FILE, Entry, SavedConfig};
 use super::sources::{BrokerSources, has_broker_files};
 use super::{ConfigOrigin, ConfigSources, LogConfig, ResolvedConfig};
 use crate::error::Result;
-use crate::topic::{DirKind, parse_dir_name};
+use crate::topic::{DirKind, check_topic_name, parse_dir_name};
 use crate::topics::{TOPICS, Topic, Topics};
 
 const PARTITION_METADATA_SIZE_MAX: u64 = 64 * 1024;
@@ -70,6 +70,9 @@ impl ConfigResolver {
             let Some(Ok((partition, DirKind::Current))) = entry.name.to_str().map(parse_dir_name) else {
                 continue;
             };
+            if check_topic_name(&partition.topic).is_err() {
+                continue;
+            }
             let path = dir.join(&entry.name).join(PartitionMetadata::FILE_NAME);
             // Opening the log reports an unreadable file.
             let id =
@@ -247,6 +250,14 @@ impl ConfigResolver {
     /// Returns the id that a topic's folders must have. A broker's folders are never checked or rewritten.
     pub(crate) fn required_id(&self, topic: &str) -> Option<Uuid> {
         self.listed_id(topic).filter(|_| !self.is_broker_topic(topic))
+    }
+
+    /// Returns the partitions that were present at startup or have been opened since.
+    pub(crate) fn partitions(&self) -> Vec<TopicPartition> {
+        let topics = self.folder_ids.iter();
+        topics
+            .flat_map(|(topic, ids)| ids.keys().map(move |&n| TopicPartition::new(topic.as_str(), n)))
+            .collect()
     }
 
     pub(crate) fn set_folder_id(&mut self, partition: &TopicPartition, id: Option<Uuid>) {

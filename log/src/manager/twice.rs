@@ -14,13 +14,17 @@ use crate::read::Isolation;
 impl LogManager {
     /// Deletes of two folders of a partition the one of which the other has everything. Where each has something of its own
     /// nobody is given either. A directory that cannot be listed is out of service.
-    pub(super) fn settle_twice(&self) {
+    pub(super) fn settle_twice(&self) -> Result<()> {
         let mut seen: BTreeMap<TopicPartition, &LogDir> = BTreeMap::new();
         for dir in self.live() {
-            let partitions = dir.partitions().unwrap_or_else(|error| {
-                dir.inner.health.fail(error.to_string());
-                Vec::new()
-            });
+            let partitions = match dir.partitions() {
+                Ok(partitions) => partitions,
+                Err(Error::Io(error)) if error.is_resource_limit() => return Err(error.into()),
+                Err(error) => {
+                    dir.inner.health.fail(error.to_string());
+                    continue;
+                }
+            };
             for partition in partitions {
                 let Some(&other) = seen.get(&partition) else {
                     seen.insert(partition, dir);
@@ -43,6 +47,7 @@ impl LogManager {
                 }
             }
         }
+        Ok(())
     }
 }
 
