@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::Bytes;
 use kseg_cleaner::{Cleaner, CleanerOptions, Manager, ManagerOptions, Next, NullKey, PartitionState};
 use kseg_format::{BatchOptions, Codec, LeaderEpoch, Offset, Origin};
-use kseg_io_backends::{Backend, Call, MemoryBackend, Moment, OpenHow, Watched, write_all};
+use kseg_io_backends::{Backend, Call, Fault, Faulty, MemoryBackend, Moment, OpenHow, Watched, write_all};
 use kseg_log::{
     Clock, Compaction, Log, LogConfig, LogDir, LogDirOptions, LogManager, ManualClock, ManualScheduler,
     OpenOptions, TopicPartition,
@@ -793,6 +793,16 @@ fn what_a_directory_does_to_its_logs_is_known_here() {
     for (_, report) in logs.shutdown() {
         assert!(report.unwrap().failed.is_empty());
     }
+}
+
+#[test]
+fn a_process_limit_fails_one_pass_only() {
+    let faulty = Arc::new(Faulty::new(Arc::new(MemoryBackend::new())));
+    let mut pool = Pool::on(faulty.clone(), ManagerOptions::default());
+    fill(&pool.log("/d0", 0, &[]), 4);
+    faulty.inject(Fault::on_any().error(Fault::ENOMEM));
+    assert_eq!(pool.pass().failed.len(), 1);
+    assert_eq!(pool.cleaned(), Some(0));
 }
 
 fn open_dir(pool: &Pool) -> LogDir {

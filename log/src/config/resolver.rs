@@ -231,7 +231,9 @@ impl ConfigResolver {
     fn broker_state(&self, topic: &str, id: Option<Uuid>) -> Option<BrokerState> {
         let metadata =
             self.broker.metadata.as_ref().filter(|_| id.is_some() && id == self.cluster_topic_id(topic));
-        self.is_broker_topic(topic).then(|| BrokerState {
+        // An entry in `kseg-topics.json` does not describe folders with another id.
+        let other_id = id.zip(self.listed_id(topic)).is_some_and(|(found, listed)| found != listed);
+        (other_id || self.is_broker_topic(topic)).then(|| BrokerState {
             topic_id: id.map(|id| id.to_string()),
             config: metadata.and_then(|metadata| metadata.topic_config(topic)).cloned(),
         })

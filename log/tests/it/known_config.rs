@@ -377,6 +377,14 @@ fn altering_a_topic_does_not_invent_an_id() {
     assert_eq!([0, 1].map(|n| dir.topic_id(&TopicPartition::new("t", n)).unwrap()), [None, None]);
 }
 
+#[test]
+fn a_listed_topic_says_nothing_about_a_folder_with_another_id() {
+    let bench = Bench::new(&[]);
+    open(&bench).create_topic("t", 1, [("retention.ms", "1")]).unwrap();
+    write_topic_id(&bench, ID);
+    assert_eq!(resolver(&bench, &ConfigSources::default()).unwrap().topic("t").get("retention.ms"), None);
+}
+
 fn tree(bench: &Bench, dir: &Path) -> Vec<(PathBuf, Option<Vec<u8>>)> {
     let names = bench.backend.names();
     let entries = names.list(dir).unwrap().into_iter().map(|entry| (dir.join(entry.name), entry.kind));

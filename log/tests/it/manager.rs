@@ -969,3 +969,14 @@ fn logs_of_several_directories_are_opened_at_the_same_time() {
     let summary = two.load_all(LoadOptions { threads: 1, ..LoadOptions::default() });
     assert_eq!((summary.opened, summary.failed.len()), (4, 0));
 }
+
+#[test]
+fn loading_at_a_process_limit_can_be_retried() {
+    let (faulty, bench) = faulty(&[]);
+    manager(&bench, 1).get_or_create(&p(0)).expect("a log");
+    let logs = manager(&bench, 1);
+    faulty.inject(Fault::on_any().always().error(Fault::ENOMEM));
+    assert_eq!(logs.load_all(LoadOptions::default()).failed.len(), 1);
+    faulty.clear();
+    assert_eq!(logs.load_all(LoadOptions::default()).opened, 1);
+}
