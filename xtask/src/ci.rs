@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use crate::conformance::Asked;
 use crate::flags::Flags;
 use crate::workspace::{LIBRARIES, Workspace};
-use crate::{Outcome, conformance, crash, fuzz, loom, rivals, shell, tidy, workspace};
+use crate::{Outcome, conformance, crash, fuzz, loom, rivals, semver, shell, tidy, workspace};
 
 pub(crate) const ABOUT: &str = "runs all that CI runs, in order, and stops at the first failure
   --list             prints the steps
@@ -36,6 +36,11 @@ const STEPS: &[Step] = &[
     Step { name: "doc", about: "rustdoc, warnings denied", run: doc },
     Step { name: "features", about: "each feature alone, and none", run: features },
     Step { name: "msrv", about: "the library crates with the oldest toolchain they promise", run: msrv },
+    Step {
+        name: "semver",
+        about: "the library APIs are compatible with the last release",
+        run: |c| semver::check(&c.workspace),
+    },
     Step {
         name: "loom",
         about: "models of what runs beside a writer",

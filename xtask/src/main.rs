@@ -12,8 +12,11 @@ mod flags;
 mod fuzz;
 mod loom;
 mod nightly;
+#[cfg(test)]
+mod released_data;
 mod replay;
 mod rivals;
+mod semver;
 mod shell;
 mod tidy;
 mod workspace;

@@ -76,6 +76,16 @@ pub(crate) fn answers(program: &str, argument: &str) -> bool {
     quiet(command(program).arg(argument)).is_ok_and(|status| status.success())
 }
 
+/// Extracts a `.tar.gz` archive into a new temporary directory.
+///
+/// # Errors
+/// The directory cannot be created, or `tar` fails.
+pub(crate) fn unpack(archive: &Path) -> Result<tempfile::TempDir, String> {
+    let dir = tempfile::tempdir().map_err(|e| format!("temporary directory: {e}"))?;
+    output(command("tar").arg("-xzf").arg(archive).arg("-C").arg(dir.path()))?;
+    Ok(dir)
+}
+
 /// Reads a text file.
 ///
 /// # Errors

@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::Read as _;
 use std::path::Path;
-use std::process::Command;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -14,9 +13,9 @@ use kseg_format::{AbortedTransaction, BatchHeader, Batches, Offset, Record, Time
 use kseg_log::{Isolation, Log, LogDir, LogDirOptions, TimestampQuery, TopicPartition};
 use serde_json::{Value, json};
 
-use super::golden::temporary;
 use super::story;
 use crate::replay::Ground;
+use crate::shell;
 
 /// The directories under `kafka/golden-broker`.
 pub(crate) const ALL: [&str; 2] = ["clean", "killed"];
@@ -30,12 +29,7 @@ pub(crate) fn check(name: &str) -> Result<Vec<String>, String> {
     let expected = golden.join(format!("{name}.expected.json.gz"));
     let expected: Value =
         serde_json::from_slice(&unpacked(&expected)?).map_err(|e| format!("{}: {e}", expected.display()))?;
-    let folder = temporary()?;
-    let archive = golden.join(format!("{name}.tar.gz"));
-    let done = Command::new("tar").arg("-xzf").arg(&archive).arg("-C").arg(folder.path()).status();
-    if !done.as_ref().is_ok_and(|status| status.success()) {
-        return Err(format!("tar -xzf {}: {done:?}", archive.display()));
-    }
+    let folder = shell::unpack(&golden.join(format!("{name}.tar.gz")))?;
     let data = folder.path().join(name).join("data");
     let ground = Ground::new()?;
     ground.take(&data)?;
