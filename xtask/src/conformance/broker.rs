@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::golden::temporary;
 use super::oracle::{Oracle, kafka};
-use super::{broker_round, dump};
+use super::{broker_config, broker_locks, broker_round, dump};
 use crate::replay::{base64, decoded};
 use crate::{Outcome, shell, workspace};
 
@@ -153,7 +153,9 @@ fn adopted_lines(count: Option<u64>) -> Outcome {
     broker.stop()?;
     let said_before = broker.log().len();
     hand_over(&ours, &broker.folder.join("data"))?;
+    broker_config::add_static_config(&broker)?;
     broker.start()?;
+    broker_locks::broker_excludes_kseg(&broker, "lines-none-0")?;
 
     let mut client = broker.client()?;
     asked(&mut client, json!({"op": "producer", "name": "p"}))?;
@@ -178,8 +180,10 @@ fn adopted_lines(count: Option<u64>) -> Outcome {
     }
     let fetched = values(&asked(&mut client, json!({"op": "fetch", "topic": COMPACTED}))?)?;
     same(COMPACTED, 0, &left, &fetched)?;
+    broker_config::compare_with_running(&broker, &mut client)?;
     drop(client);
     broker.stop()?;
+    broker_config::compare_snapshots(&broker)?;
     let said = &broker.log()[said_before..];
     complaints(said)?;
     from_snapshots(said, text.len())?;
@@ -197,7 +201,7 @@ fn adopted_lines(count: Option<u64>) -> Outcome {
         CODECS.len(),
         text.len()
     );
-    Ok(())
+    broker_locks::kseg_excludes_broker(&mut broker, "lines-none-0")
 }
 
 /// Records that a consumer is asked for at once: its answer is one line of JSON.

@@ -5,7 +5,9 @@
 //! adopts a folder of kseg's (module `live`). Where kseg means to differ stands in one table (module `differences`).
 
 mod broker;
+mod broker_config;
 mod broker_folders;
+mod broker_locks;
 mod broker_round;
 mod compare;
 mod differences;
