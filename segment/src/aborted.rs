@@ -14,7 +14,7 @@ use kseg_io_backends::{Op, OpenHow, RawFile, write_all};
 use crate::error::{Error, Result};
 use crate::files::{FileKind, Suffix, file_name};
 use crate::segment::Segment;
-use crate::sync::Ordering;
+use crate::sync::{Mutex, Ordering};
 
 /// A file of more entries than a segment can hold markers is none of ours.
 const FILE_LEN_MAX: u64 = i32::MAX as u64;
@@ -24,8 +24,25 @@ fn end_of(transaction: &AbortedTransaction) -> u64 {
     u64::try_from(transaction.last_offset.get().saturating_add(1)).unwrap_or(0)
 }
 
+/// Entries that are not in the file yet. An entry's marker is already in the log, so a resource limit must not lose the entry.
+#[derive(Debug)]
+pub(crate) struct PendingAborts {
+    entries: Mutex<Vec<AbortedTransaction>>,
+    /// Held while entries are written. Readers do not take it.
+    writing: Mutex<()>,
+}
+
+impl PendingAborts {
+    pub(crate) fn new() -> Self {
+        PendingAborts { entries: Mutex::new(Vec::new()), writing: Mutex::new(()) }
+    }
+}
+
 impl Segment {
     /// Adds an aborted transaction, whose marker is in this segment, behind those that ended before. Readable on return.
+    ///
+    /// If the process is out of descriptors or memory, an active segment keeps the entry in memory until the next abort, flush of
+    /// the indexes, seal or close. After a crash, recovery rebuilds it from the marker.
     ///
     /// # Errors
     /// [`Error::InvalidArgument`] unless it ends behind the one added last; [`Error::Io`]. As in Kafka the first one after the
@@ -38,11 +55,32 @@ impl Segment {
                 format!("{}: expected an abort at offset {end} or above, found {last}", path.display());
             return Err(Error::InvalidArgument { what });
         }
+        match self.write_pending_aborts().and_then(|_| self.write_abort(transaction)) {
+            Err(error) if error.is_resource_limit() && self.indexes().active => {
+                self.pending_aborts.entries.lock().push(*transaction)
+            }
+            written => written?,
+        }
+        self.aborted_end.store(next, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// Writes the entries that are only in memory. Returns whether there were any.
+    pub(crate) fn write_pending_aborts(&self) -> Result<bool> {
+        let _writing = self.pending_aborts.writing.lock();
+        let pending = self.pending_aborts.entries.lock().clone();
+        for transaction in &pending {
+            self.write_abort(transaction)?;
+            self.pending_aborts.entries.lock().retain(|other| other.last_offset > transaction.last_offset);
+        }
+        Ok(!pending.is_empty())
+    }
+
+    fn write_abort(&self, transaction: &AbortedTransaction) -> Result<()> {
         let file = self.backend.open(&self.txn_path(), OpenHow::Create)?;
         // Behind the last whole entry.
         let at = file.len()? / AbortedTransaction::LEN as u64 * AbortedTransaction::LEN as u64;
         write_all(&*file, at, Bytes::copy_from_slice(&transaction.encode()).into())?;
-        self.aborted_end.store(next, Ordering::Relaxed);
         Ok(())
     }
 
@@ -51,7 +89,12 @@ impl Segment {
     /// # Errors
     /// [`Error::Aborted`] for an entry of a later version; [`Error::Io`].
     pub fn aborted(&self) -> Result<Vec<AbortedTransaction>> {
-        self.decode_aborted(&self.aborted_bytes()?)
+        // Memory first: an entry leaves it only after it is in the file.
+        let pending = self.pending_aborts.entries.lock().clone();
+        let mut all = self.decode_aborted(&self.aborted_bytes()?)?;
+        let written = all.last().map(|last| last.last_offset);
+        all.extend(pending.into_iter().filter(|entry| Some(entry.last_offset) > written));
+        Ok(all)
     }
 
     /// What the transaction index holds; nothing where it is missing, since most segments have none.
@@ -100,6 +143,7 @@ impl Segment {
     pub fn replace_aborted(&self, transactions: &[AbortedTransaction]) -> Result<()> {
         let bytes: Vec<u8> = transactions.iter().flat_map(AbortedTransaction::encode).collect();
         self.backend.names().replace(&self.txn_path(), &bytes)?;
+        self.pending_aborts.entries.lock().clear();
         self.aborted_end.store(transactions.last().map_or(0, end_of), Ordering::Relaxed);
         Ok(())
     }
@@ -120,11 +164,13 @@ impl Segment {
         if let Some(file) = self.txn_file()? {
             file.submit(Op::SetLen { len: 0 }).wait().result?;
         }
+        self.pending_aborts.entries.lock().clear();
         self.aborted_end.store(0, Ordering::Relaxed);
         Ok(())
     }
 
     pub(crate) fn flush_aborted(&self) -> Result<()> {
+        self.write_pending_aborts()?;
         if self.backend.names().stat(&self.txn_path())?.is_some() {
             self.backend.names().sync_file(&self.txn_path())?;
         }

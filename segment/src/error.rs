@@ -84,6 +84,10 @@ impl Error {
         }
     }
 
+    pub(crate) fn is_resource_limit(&self) -> bool {
+        matches!(self, Error::Io(error) if error.is_resource_limit())
+    }
+
     pub(crate) fn corrupt(path: &Path, position: u64, source: DecodeError) -> Self {
         Error::Corrupt { path: path.to_path_buf(), position, source }
     }

@@ -19,6 +19,7 @@ use kseg_io_backends::{
 };
 
 use crate::error::{Error, Result};
+use crate::log_file::open_file;
 use crate::sync::{AtomicU64, Ordering};
 
 /// Bytes of the least that is stored in a region at a time.
@@ -175,7 +176,7 @@ impl<I: Index> Lazy<I> {
 
     /// The file, which is there.
     fn file(&self) -> Result<Arc<dyn RawFile>> {
-        Ok(self.backend.open(&self.path, OpenHow::Write)?)
+        open_file(&*self.backend, &self.path, OpenHow::Write)
     }
 
     pub(crate) fn path(&self) -> &Path {
@@ -190,15 +191,22 @@ impl<I: Index> Lazy<I> {
     /// Opens the file, or makes it with room for `size_max` bytes of entries. Returns whether it existed.
     pub(crate) fn open(&mut self, base: Offset, size_max: u32) -> Result<bool> {
         debug_assert!(self.open.is_none());
-        let backend = &*self.backend;
-        let existed = backend.names().stat(&self.path)?.is_some();
-        let file = backend.open(&self.path, OpenHow::Create)?;
+        let existed = self.backend.names().stat(&self.path)?.is_some();
+        let opened = self.map_file(base, size_max, existed);
+        if opened.is_err() && !existed {
+            // The next attempt would take a leftover file for a complete index.
+            let _ = self.backend.names().remove(&self.path);
+        }
+        opened.map(|()| existed)
+    }
+
+    fn map_file(&mut self, base: Offset, size_max: u32, existed: bool) -> Result<()> {
+        let file = open_file(&*self.backend, &self.path, OpenHow::Create)?;
         let len = if existed {
             file.len()?
         } else {
             let len = round_down(size_max as usize, I::ENTRY_LEN) as u64;
             if len == 0 {
-                let _ = backend.names().remove(&self.path)?;
                 let what = format!(
                     "{}: segment.index.bytes is {size_max}: expected at least {} bytes, one entry",
                     self.path.display(),
@@ -212,7 +220,7 @@ impl<I: Index> Lazy<I> {
         let entries = if existed { entries_in(len, I::ENTRY_LEN) } else { 0 };
         let region = map(&*file, len)?;
         self.set(base, region, entries);
-        Ok(existed)
+        Ok(())
     }
 
     /// Gives the file room for `size` bytes of entries, rounded down to whole entries and never below those in use;
@@ -303,7 +311,7 @@ impl<I: Index> Lazy<I> {
     /// again from the batches.
     pub(crate) fn rename(&mut self, to: &Path) -> Result<()> {
         let backend = &*self.backend;
-        if backend.names().stat(&self.path)?.is_some() {
+        if self.path != to && backend.names().stat(&self.path)?.is_some() {
             backend.names().rename(&self.path, to)?;
         }
         self.path = to.to_path_buf();

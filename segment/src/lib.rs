@@ -41,7 +41,9 @@ mod readme {}
 mod aborted;
 mod config;
 mod error;
+mod eviction;
 mod files;
+mod index_cell;
 mod indexes;
 mod log_file;
 mod lookup;

@@ -5,10 +5,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kseg_io_backends::{Appender, Backend, IoError, Op, OpenHow, Space, appender};
+use kseg_io_backends::{Appender, Backend, IoError, Op, OpenHow, RawFile, Space, appender};
 
 use crate::config::MAX_SEGMENT_SIZE;
 use crate::error::{Error, Result};
+use crate::eviction::{Evict, FILES, Usage, is_limited, relieve};
 use crate::sync::{AtomicBool, AtomicU64, Ordering, RwLock};
 
 #[derive(Debug)]
@@ -18,6 +19,7 @@ pub(crate) struct LogFile {
     size: AtomicU64,
     /// Something asked for the file since [`forget_use`](Self::forget_use). A hint, so Relaxed: who reads has a handle of its own.
     used: AtomicBool,
+    usage: Usage,
     state: RwLock<State>,
 }
 
@@ -26,18 +28,54 @@ struct State {
     path: PathBuf,
     open: Option<Arc<dyn Appender>>,
     closed: bool,
+    role: Role,
+}
+
+/// Determines how a file can be evicted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Role {
+    /// Takes appends, and is never evicted.
+    Active,
+    /// Sealed. It is synced before eviction, because a new descriptor might not report a failed write-back.
+    Written,
+    /// Not changed through the current descriptor.
+    Unchanged,
+}
+
+impl Evict for LogFile {
+    fn usage(&self) -> &Usage {
+        &self.usage
+    }
+
+    fn try_evict(&self) -> bool {
+        let Some(mut state) = self.state.try_write() else { return false };
+        let Some(open) = state.open.as_ref().filter(|_| state.role != Role::Active) else { return true };
+        // After a failed sync the fenced appender stays, so that the next flush of the segment reports the failure.
+        let busy = Arc::strong_count(open) > 1 || open.marks().fenced();
+        if busy || (state.role == Role::Written && open.flush().is_err()) {
+            return false;
+        }
+        (state.open, state.role) = (None, Role::Unchanged);
+        true
+    }
 }
 
 impl LogFile {
     /// A new, empty file; an existing one is an error.
     pub(crate) fn create(backend: Arc<dyn Backend>, path: PathBuf, preallocate: Option<u64>) -> Result<Self> {
-        let file = backend.open(&path, OpenHow::CreateNew)?;
-        if let Some(len) = preallocate {
-            file.submit(Op::SetLen { len }).wait().result?;
-        }
-        let open = appender(file, 0)?;
-        let state = RwLock::new(State { path, open: Some(open), closed: false });
-        Ok(LogFile { backend, size: AtomicU64::new(0), used: AtomicBool::new(true), state })
+        let file = open_file(&*backend, &path, OpenHow::CreateNew)?;
+        let sized = preallocate.map_or(Ok(0), |len| file.submit(Op::SetLen { len }).wait().result);
+        // A leftover file would be loaded as a segment.
+        let open =
+            sized.and_then(|_| appender(file, 0)).inspect_err(|_| drop(backend.names().remove(&path)))?;
+        let state = RwLock::new(State { path, open: Some(open), closed: false, role: Role::Active });
+        Ok(LogFile {
+            backend,
+            size: AtomicU64::new(0),
+            used: AtomicBool::new(true),
+            usage: Usage::default(),
+            state,
+        })
     }
 
     /// A file that exists with `size` bytes; opened when first used.
@@ -45,8 +83,14 @@ impl LogFile {
         if size > MAX_SEGMENT_SIZE {
             return Err(Error::TooLarge { path, size, adding: 0 });
         }
-        let state = RwLock::new(State { path, open: None, closed: false });
-        Ok(LogFile { backend, size: AtomicU64::new(size), used: AtomicBool::new(false), state })
+        let state = RwLock::new(State { path, open: None, closed: false, role: Role::Unchanged });
+        Ok(LogFile {
+            backend,
+            size: AtomicU64::new(size),
+            used: AtomicBool::new(false),
+            usage: Usage::default(),
+            state,
+        })
     }
 
     #[inline]
@@ -60,7 +104,8 @@ impl LogFile {
     }
 
     #[inline]
-    pub(crate) fn open(&self) -> Result<Arc<dyn Appender>> {
+    pub(crate) fn open(self: &Arc<Self>) -> Result<Arc<dyn Appender>> {
+        self.usage.touch();
         if !self.used.load(Ordering::Relaxed) {
             self.used.store(true, Ordering::Relaxed);
         }
@@ -74,7 +119,7 @@ impl LogFile {
     }
 
     #[cold]
-    fn open_now(&self) -> Result<Arc<dyn Appender>> {
+    fn open_now(self: &Arc<Self>) -> Result<Arc<dyn Appender>> {
         let mut state = self.state.write();
         if let Some(open) = &state.open {
             return Ok(open.clone());
@@ -82,10 +127,23 @@ impl LogFile {
         if state.closed {
             return Err(Error::Closed { path: state.path.clone() });
         }
-        let file = self.backend.open(&state.path, OpenHow::Write)?;
+        let file = open_file(&*self.backend, &state.path, OpenHow::Write)?;
         let open = appender(file, self.size())?;
         state.open = Some(open.clone());
+        drop(state);
+        self.admit();
         Ok(open)
+    }
+
+    fn admit(self: &Arc<Self>) {
+        if is_limited(&*self.backend) {
+            FILES.admit(self.clone());
+        }
+    }
+
+    /// Exempts the file from eviction until it is sealed.
+    pub(crate) fn activate(&self) {
+        self.state.write().role = Role::Active;
     }
 
     /// Whether the file was asked for since [`forget_use`](Self::forget_use).
@@ -107,7 +165,7 @@ impl LogFile {
     }
 
     /// Writes `data` behind the last append, one write call, and publishes the new size. Returns the position.
-    pub(crate) fn append(&self, data: Bytes) -> Result<u64> {
+    pub(crate) fn append(self: &Arc<Self>, data: Bytes) -> Result<u64> {
         let (size, adding) = (self.size(), data.len() as u64);
         if size + adding > MAX_SEGMENT_SIZE {
             return Err(Error::TooLarge { path: self.path(), size, adding });
@@ -116,9 +174,10 @@ impl LogFile {
             let state = self.state.read();
             match &state.open {
                 // Shared across the write: only who changes the segment takes it alone, and that is the caller.
-                Some(open) => open.append(data.into())?,
-                None => {
+                Some(open) if state.role == Role::Active => open.append(data.into())?,
+                _ => {
                     drop(state);
+                    self.activate();
                     self.open_now()?.append(data.into())?
                 }
             }
@@ -131,7 +190,7 @@ impl LogFile {
 
     /// Drops what lies at and behind `len`. A file that is no longer is not touched: its time of change says how old its
     /// batches are.
-    pub(crate) fn truncate(&self, len: u64) -> Result<()> {
+    pub(crate) fn truncate(self: &Arc<Self>, len: u64) -> Result<()> {
         let size = self.size();
         if len > size {
             let what =
@@ -139,20 +198,23 @@ impl LogFile {
             return Err(Error::InvalidArgument { what });
         }
         let open = self.open()?;
+        self.activate();
         // Readers must stop before the bytes go.
         self.size.store(len, Ordering::Release);
         open.truncate(len)?;
         Ok(())
     }
 
-    pub(crate) fn flush(&self) -> Result<()> {
+    pub(crate) fn flush(self: &Arc<Self>) -> Result<()> {
         self.open()?.flush()?;
         Ok(())
     }
 
     /// Cuts preallocated space.
-    pub(crate) fn seal(&self) -> Result<()> {
+    pub(crate) fn seal(self: &Arc<Self>) -> Result<()> {
         self.open()?.seal()?;
+        self.state.write().role = Role::Written;
+        self.admit();
         Ok(())
     }
 
@@ -202,10 +264,17 @@ impl LogFile {
 
     pub(crate) fn rename(&self, to: &Path) -> Result<()> {
         let mut state = self.state.write();
-        self.backend.names().rename(&state.path, to)?;
+        if state.path != to {
+            self.backend.names().rename(&state.path, to)?;
+        }
         state.path = to.to_path_buf();
         Ok(())
     }
+}
+
+/// Opens a file of a segment. At a resource limit, evicts other segments before returning the error.
+pub(crate) fn open_file(backend: &dyn Backend, path: &Path, how: OpenHow) -> Result<Arc<dyn RawFile>> {
+    backend.open(path, how).map_err(Error::Io).inspect_err(|error| relieve(backend, error))
 }
 
 /// A byte range of a `.log` file, on batch boundaries at its start.

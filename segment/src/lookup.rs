@@ -401,6 +401,9 @@ impl Segment {
     ///
     /// Source: Kafka `LogSegment.truncateTo`.
     pub fn truncate_to(&self, offset: Offset, now_ms: i64) -> Result<u64> {
+        let _pin = self.indexes.pin();
+        self.write_pending_aborts()?;
+        self.forget_next_offset();
         let place = self.translate(offset)?;
         self.with_time_index(|_| Ok(()))?;
         let mut tail = self.tail.lock();
@@ -524,6 +527,12 @@ impl Segment {
         if indexes.offset.get().is_some() {
             return Ok(());
         }
+        self.admit_indexes();
+        // An index that could not be checked must not be used.
+        self.load_offset_index(indexes).inspect_err(|_| indexes.offset.release())
+    }
+
+    fn load_offset_index(&self, indexes: &mut Indexes) -> Result<()> {
         let existed = indexes.offset.open(self.base, self.config.index_size_max)?;
         let missing = !existed && self.size() > 0;
         if missing || (existed && !self.offset_index_is_sound(indexes)?) {
@@ -539,6 +548,11 @@ impl Segment {
         if indexes.time.get().is_some() {
             return Ok(());
         }
+        self.admit_indexes();
+        self.load_time_index(indexes).inspect_err(|_| indexes.time.release())
+    }
+
+    fn load_time_index(&self, indexes: &mut Indexes) -> Result<()> {
         let existed = indexes.time.open(self.base, self.config.index_size_max)?;
         let missing = !existed && self.size() > 0;
         if missing || (existed && !self.time_index_is_sound(indexes)?) {
@@ -579,8 +593,10 @@ impl Segment {
         if index.entries() == 0 {
             // Right only where no batch has a timestamp; the first one tells nearly always.
             let file = self.log.open()?;
-            let first = Headers::new(&*file, 0, self.size()).next();
-            return Ok(!matches!(first, Ok(Some((_, h))) if h.max_timestamp().is_some()));
+            return match Headers::new(&*file, 0, self.size()).next() {
+                Err(e @ Error::Io(_)) => Err(e),
+                first => Ok(!matches!(first, Ok(Some((_, h))) if h.max_timestamp().is_some())),
+            };
         }
         self.open_offset_index(indexes)?;
         let Some(index) = indexes.offset.get() else { return Ok(true) };
@@ -609,6 +625,11 @@ impl Segment {
     /// Rebuilds what is open of the two from the headers of the batches; those that cannot be read, or whose offsets are not
     /// the segment's, have no entry.
     fn rebuild_into(&self, indexes: &mut Indexes) -> Result<()> {
+        // A partial index ends in zeros, so it fails its check when it is opened again.
+        self.fill_indexes(indexes).inspect_err(|_| indexes.release())
+    }
+
+    fn fill_indexes(&self, indexes: &mut Indexes) -> Result<()> {
         let size = self.config.index_size_max as usize;
         indexes.offset.reset(self.base, size)?;
         indexes.time.reset(self.base, size)?;

@@ -142,6 +142,7 @@ impl Segment {
     /// [`Error::Io`] where a file cannot be read or written. [`Error::OffsetOverflow`] where whole, ascending batches lie too
     /// far from the base offset, with [`Overflow::Refuse`]: the segment may have to be split.
     pub fn check(&self, overflow: Overflow, each: &mut dyn FnMut(u64, CheckedBatch<'_>)) -> Result<Checked> {
+        let _pin = self.indexes.pin();
         self.with_fresh_indexes()?;
         self.reset_aborted()?;
         let file = self.log.open()?;
@@ -287,6 +288,7 @@ impl Segment {
         let file = self.log.open()?;
         let kept = keep_aside(&*self.backend, &*file, &path, position, self.size())?;
         let reason = if kept.is_none() { CutReason::ZeroTail } else { reason };
+        self.forget_next_offset();
         self.log.truncate(position)?;
         Ok(Cut { path, position, len, offset, reason, kept })
     }
@@ -320,6 +322,7 @@ impl Segment {
     /// Opens both indexes at full size and without an entry, whatever their files hold.
     fn with_fresh_indexes(&self) -> Result<()> {
         let mut indexes = self.indexes_mut();
+        self.admit_indexes();
         let size = self.config.index_size_max;
         if indexes.offset.get().is_none() {
             indexes.offset.open(self.base, size)?;

@@ -9,14 +9,21 @@ use kseg_format::{BatchHeader, Batches, HEADER_UP_TO_MAGIC, Offset, Timestamp};
 use kseg_index::{OffsetIndex, OffsetPosition, TimeIndex, TimestampOffset};
 use kseg_io_backends::{Backend, Verdict};
 
+use crate::aborted::PendingAborts;
 use crate::config::SegmentConfig;
 use crate::error::{Error, Result};
+use crate::eviction::{MAPS, is_limited};
 use crate::files::{FileKind, Suffix, file_name};
+use crate::index_cell::IndexCell;
 use crate::indexes::{Lazy, MapRegion};
 use crate::log_file::LogFile;
+use crate::recover::goes_back;
 use crate::roll::RollCheck;
 use crate::scan::Headers;
-use crate::sync::{AtomicBool, AtomicU64, Mutex, Ordering, RwLock};
+use crate::sync::{AtomicBool, AtomicU64, Mutex, Ordering};
+
+/// Marks `Segment::next_append` as not read from the file yet.
+const NEXT_UNKNOWN: u64 = i64::MIN as u64;
 
 /// One base offset: a `.log` file and its indexes.
 ///
@@ -30,9 +37,9 @@ pub struct Segment {
     pub(crate) base: Offset,
     pub(crate) backend: Arc<dyn Backend>,
     pub(crate) config: SegmentConfig,
-    pub(crate) log: LogFile,
+    pub(crate) log: Arc<LogFile>,
     /// Taken alone by [`indexes_mut`](Self::indexes_mut).
-    indexes: RwLock<Indexes>,
+    pub(crate) indexes: Arc<IndexCell>,
     pub(crate) fullness: Fullness,
     pub(crate) tail: Mutex<Tail>,
     pub(crate) first_timestamp: FirstTimestamp,
@@ -47,6 +54,9 @@ pub struct Segment {
     /// The offset behind the last abort that was noted since the segment was opened, 0 before; the appending side's alone, so
     /// Relaxed.
     pub(crate) aborted_end: AtomicU64,
+    pub(crate) pending_aborts: PendingAborts,
+    /// The lowest offset that the next batch may have. Only the appending side uses it, so Relaxed.
+    next_append: AtomicU64,
 }
 
 #[derive(Debug)]
@@ -56,6 +66,14 @@ pub(crate) struct Indexes {
     /// The segment takes appends: its index files have their full size.
     pub(crate) active: bool,
     pub(crate) closed: bool,
+}
+
+impl Indexes {
+    /// Unmaps both indexes.
+    pub(crate) fn release(&mut self) {
+        self.offset.release();
+        self.time.release();
+    }
 }
 
 /// What only the appending side needs.
@@ -215,9 +233,9 @@ impl Segment {
             base,
             backend: backend.clone(),
             config,
-            log,
+            log: Arc::new(log),
             fullness: Fullness::new(),
-            indexes: RwLock::new(Indexes {
+            indexes: IndexCell::new(Indexes {
                 offset: Lazy::new(backend.clone(), path(FileKind::OffsetIndex)),
                 time: Lazy::new(backend.clone(), path(FileKind::TimeIndex)),
                 active: new,
@@ -229,6 +247,8 @@ impl Segment {
             entries_ahead: AtomicU64::new(0),
             truncations: AtomicU64::new(0),
             aborted_end: AtomicU64::new(0),
+            pending_aborts: PendingAborts::new(),
+            next_append: AtomicU64::new(if new { base.get() as u64 } else { NEXT_UNKNOWN }),
         }
     }
 
@@ -262,6 +282,8 @@ impl Segment {
     /// entry: lookups walk farther, nothing is lost.
     ///
     /// # Errors
+    /// [`Error::InvalidArgument`] if the last batch is incomplete or does not end at `largest`, or if a batch does not start after
+    /// the previous one; [`Error::Corrupt`] for an invalid header. Checksums are not verified. With these and with
     /// [`Error::OffsetOverflow`], [`Error::TooLarge`]: nothing is written. [`Error::Io`]: the size has not moved; if
     /// the extent of the write is unknown the file takes no further write. Where the disk is full, be it for the index entries,
     /// nothing is written.
@@ -278,23 +300,27 @@ impl Segment {
         // Before the bytes are there: an index that is missing is rebuilt from them.
         if !self.indexes_open.load(Ordering::Relaxed) {
             self.open_indexes()?;
+        }
+        if self.entries_ahead.load(Ordering::Relaxed) == 0 {
+            // Loads the largest timestamp, so that `note` needs no I/O for it after the write.
             self.largest()?;
         }
+        let first = self.validate(largest, &batches)?;
         self.entries_for(batches.len())?;
-        let mut walk = Batches::new(&batches);
-        let corrupt = |at: usize| move |e| Error::corrupt(&self.path(), at as u64, e);
-        let first = match walk.next() {
-            Some(batch) => Noted::of(batch.map_err(corrupt(0))?.header()),
-            None => return Ok(self.size()),
+        let write = |batches| {
+            self.log
+                .append(batches)
+                .inspect(|_| self.next_append.store(largest.next().get() as u64, Ordering::Relaxed))
         };
+        let corrupt = |at: usize| move |e| Error::corrupt(&self.path(), at as u64, e);
         if first.size == batches.len() {
             // One batch, as nearly always: its bytes are given away, and their owner is the only one.
-            let start = self.log.append(batches)?;
+            let start = write(batches)?;
             let mut tail = self.tail.lock();
             self.note(&mut tail, start, first)?;
             return Ok(start);
         }
-        let start = self.log.append(batches.clone())?;
+        let start = write(batches.clone())?;
         let mut tail = self.tail.lock();
         let mut walk = Batches::new(&batches);
         loop {
@@ -304,6 +330,52 @@ impl Segment {
             self.note(&mut tail, start + at as u64, batch)?;
         }
         Ok(start)
+    }
+
+    /// Applies recovery's rules for framing and order to the headers of an append. Returns the first batch.
+    #[inline]
+    fn validate(&self, largest: Offset, batches: &[u8]) -> Result<Noted> {
+        let mut next = match self.next_append.load(Ordering::Relaxed) {
+            NEXT_UNKNOWN => self.next_offset()?,
+            known => Offset::new(known as i64),
+        };
+        let (mut walk, mut first) = (Batches::new(batches), None);
+        loop {
+            let at = walk.position();
+            let Some(batch) = walk.next() else {
+                return Err(self.rejected(at, format_args!("the remaining bytes are not a whole batch")));
+            };
+            let batch = batch.map_err(|e| Error::corrupt(&self.path(), at as u64, e))?;
+            if let Some(found) = goes_back(batch.header(), next) {
+                return Err(self.rejected(
+                    at,
+                    format_args!("offset {found} is out of order (the next free offset is {next})"),
+                ));
+            }
+            let first = *first.get_or_insert_with(|| Noted::of(batch.header()));
+            let (last, is_final) = (batch.header().last_offset(), walk.position() == batches.len());
+            if last > largest || (is_final && last != largest) {
+                return Err(
+                    self.rejected(at, format_args!("expected largest offset {largest}, found {last}"))
+                );
+            }
+            if is_final {
+                return Ok(first);
+            }
+            next = last.next();
+        }
+    }
+
+    #[cold]
+    fn rejected(&self, at: usize, cause: std::fmt::Arguments<'_>) -> Error {
+        Error::InvalidArgument {
+            what: format!("{}: invalid append at byte {at}: {cause}", self.path().display()),
+        }
+    }
+
+    /// Makes the next append read the end offset from the file. Called before batches are removed.
+    pub(crate) fn forget_next_offset(&self) {
+        self.next_append.store(NEXT_UNKNOWN, Ordering::Relaxed);
     }
 
     /// What the appending side keeps of a batch that has been written, and its index entry if one is due.
@@ -318,8 +390,12 @@ impl Segment {
             tail.largest = Some(so_far);
         }
         if tail.bytes_since_index_entry > u64::from(self.config.index_interval_bytes) {
-            self.or_anew(self.add_entry(batch.last, position as u32, so_far))?;
-            tail.bytes_since_index_entry = 0;
+            match self.or_anew(self.add_entry(batch.last, position as u32, so_far)) {
+                Ok(()) => tail.bytes_since_index_entry = 0,
+                // The batch is written and the indexes are sparse: the next batch gets the entry.
+                Err(error) if error.is_resource_limit() => {}
+                Err(error) => return Err(error),
+            }
         }
         tail.bytes_since_index_entry += batch.size as u64;
         Ok(())
@@ -507,6 +583,7 @@ impl Segment {
     /// Source: Kafka `LogSegment.flush`.
     pub fn flush(&self, with_indexes: bool) -> Result<()> {
         self.log.flush()?;
+        let _pin = self.indexes.pin();
         self.open_indexes()?;
         if !with_indexes {
             return Ok(());
@@ -526,13 +603,17 @@ impl Segment {
     ///
     /// Source: Kafka `LogSegment.onBecomeInactiveSegment`.
     pub fn seal(&self) -> Result<()> {
+        let _pin = self.indexes.pin();
+        self.write_pending_aborts()?;
         self.add_last_time_entry()?;
         self.with_offset_index(|_| Ok(()))?;
         let mut indexes = self.indexes_mut();
-        indexes.active = false;
         indexes.offset.trim(self.base)?;
         indexes.time.trim(self.base)?;
-        self.log.seal()
+        self.log.seal()?;
+        indexes.active = false;
+        self.admit_indexes();
+        Ok(())
     }
 
     fn add_last_time_entry(&self) -> Result<()> {
@@ -563,12 +644,20 @@ impl Segment {
     /// The indexes, shared with other readers and with appends.
     #[inline]
     pub(crate) fn indexes(&self) -> impl Deref<Target = Indexes> + '_ {
-        self.indexes.read()
+        self.indexes.usage.touch();
+        self.indexes.lock.read()
+    }
+
+    /// Counts the index maps against the process-wide bound. The caller holds their write lock.
+    pub(crate) fn admit_indexes(&self) {
+        if is_limited(&*self.backend) {
+            MAPS.admit(self.indexes.clone());
+        }
     }
 
     /// The indexes alone, to open, resize or rebuild them.
     pub(crate) fn indexes_mut(&self) -> impl DerefMut<Target = Indexes> + '_ {
-        let indexes = self.indexes.write();
+        let indexes = self.indexes.lock.write();
         self.fullness.forget();
         self.entries_ahead.store(0, Ordering::Relaxed);
         indexes
@@ -579,6 +668,8 @@ impl Segment {
     /// # Errors
     /// [`Error::Io`].
     pub fn activate(&self) -> Result<()> {
+        let _pin = self.indexes.pin();
+        self.log.activate();
         self.open_indexes()?;
         let mut indexes = self.indexes_mut();
         indexes.active = true;
@@ -626,8 +717,7 @@ impl Segment {
             return false;
         }
         let mapped = indexes.offset.get().is_some() || indexes.time.get().is_some();
-        indexes.offset.release();
-        indexes.time.release();
+        indexes.release();
         self.indexes_open.store(false, Ordering::Relaxed);
         drop(indexes);
         self.log.rest() || mapped
@@ -651,6 +741,8 @@ impl Segment {
         if self.indexes().closed {
             return Ok(());
         }
+        let aborts =
+            self.write_pending_aborts().and_then(|wrote| if wrote { self.flush_aborted() } else { Ok(()) });
         let known = self.tail.lock().largest.is_some();
         let entry = if known { self.add_last_time_entry() } else { Ok(()) };
         let mut indexes = self.indexes_mut();
@@ -659,19 +751,17 @@ impl Segment {
             // Nothing else makes them durable, and after an orderly stop they are trusted.
             trims.extend([indexes.offset.sync(), indexes.time.sync()]);
         }
-        indexes.offset.release();
-        indexes.time.release();
+        indexes.release();
         indexes.closed = true;
         drop(indexes);
         let log = self.log.close();
-        trims.into_iter().chain([entry, log]).find(Result::is_err).unwrap_or(Ok(()))
+        trims.into_iter().chain([aborts, entry, log]).find(Result::is_err).unwrap_or(Ok(()))
     }
 
     /// Lets go of all files without a write, as if the process had died.
     pub fn abandon(&self) {
         let mut indexes = self.indexes_mut();
-        indexes.offset.release();
-        indexes.time.release();
+        indexes.release();
         indexes.closed = true;
         drop(indexes);
         self.log.release();
@@ -697,7 +787,7 @@ impl Segment {
         indexes.offset.rename(&to(FileKind::OffsetIndex))?;
         indexes.time.rename(&to(FileKind::TimeIndex))?;
         drop(indexes);
-        if self.backend.names().stat(&txn_before)?.is_some() {
+        if txn_before != to(FileKind::TxnIndex) && self.backend.names().stat(&txn_before)?.is_some() {
             self.backend.names().rename(&txn_before, &to(FileKind::TxnIndex))?;
         }
         Ok(())

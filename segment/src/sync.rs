@@ -38,6 +38,10 @@ mod imp {
             self.0.read().expect("a model does not poison")
         }
 
+        pub(crate) fn try_write(&self) -> Option<loom::sync::RwLockWriteGuard<'_, T>> {
+            self.0.try_write().ok()
+        }
+
         pub(crate) fn write(&self) -> loom::sync::RwLockWriteGuard<'_, T> {
             self.0.write().expect("a model does not poison")
         }

@@ -216,3 +216,38 @@ fn preallocated_space_stays_with_a_segment_that_is_set_aside() {
     let log = dir.path().join(file_name(Offset::ZERO, FileKind::Log, Suffix::Deleted));
     assert_eq!(std::fs::metadata(log).expect("the file").len(), 65_536);
 }
+
+#[test]
+fn an_append_that_recovery_would_cut_is_rejected() {
+    let backend = memory();
+    let new =
+        Segment::create(backend.clone(), DIR.as_ref(), Offset::ZERO, config(0, 1024), 0).expect("a segment");
+    append(&new, 4, &sized(0, 5, 1, 200));
+    let at = |base| sized(base, 2, 1, 100).to_vec();
+    let rejects = |segment: &Segment| {
+        for (largest, bytes, cause) in [
+            (5, b"hello".to_vec(), "byte 0: the remaining bytes"),
+            (6, at(5)[..99].to_vec(), "byte 0: the remaining bytes"),
+            (6, [at(5), vec![1]].concat(), "byte 100: the remaining bytes"),
+            (6, [at(5), vec![0; 100]].concat(), "at position 100"),
+            (5, at(5), "expected largest offset 5, found 6"),
+            (7, at(5), "expected largest offset 7, found 6"),
+            (5, at(4), "offset 4 is out of order"),
+            (7, [at(5), at(6)].concat(), "byte 100: offset 6 is out of order"),
+        ] {
+            let error = segment.append(Offset::new(largest), bytes.into()).expect_err(cause);
+            assert!(error.to_string().contains(cause), "{error}");
+            assert_eq!(segment.size(), 200);
+        }
+    };
+    rejects(&new);
+    new.close().expect("closed");
+    let segment = reopen(backend, 0, config(0, 1024));
+    rejects(&segment);
+    append(&segment, 10, &[at(5), at(9)].concat().into());
+    segment.truncate_to(Offset::new(5), 0).expect("truncated");
+    rejects(&segment);
+    append(&segment, 6, &at(5).into());
+    let recovered = segment.recover(&mut |_, _| {}).expect("recovered");
+    assert_eq!((recovered.next_offset.get(), recovered.valid_bytes), (7, 300));
+}

@@ -1,0 +1,82 @@
+//! A second-chance queue of open resources. `tests/loom.rs` has its model.
+//!
+//! Every open resource of a sealed segment is in a queue, or is being examined by an evicting thread that closes or requeues it.
+//! The evicting thread may hold locks of its own segment, so it only *tries* a victim's lock. It holds no queue lock meanwhile.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Weak};
+
+use crate::sync::{AtomicBool, Mutex, Ordering};
+
+/// A resource that is reopened on demand.
+pub(crate) trait Evict: Send + Sync + 'static {
+    fn usage(&self) -> &Usage;
+
+    /// Closes the resource unless it is in use. Returns `false` if it has to stay in the queue.
+    fn try_evict(&self) -> bool;
+}
+
+/// The queue's state for one resource.
+#[derive(Debug, Default)]
+pub(crate) struct Usage {
+    /// Accessed under the queue's lock, so Relaxed.
+    queued: AtomicBool,
+    /// A hint, so Relaxed.
+    recent: AtomicBool,
+}
+
+impl Usage {
+    #[inline]
+    pub(crate) fn touch(&self) {
+        // The models of the log evict nothing, and would only gain interleavings.
+        if !cfg!(loom) && !self.recent.load(Ordering::Relaxed) {
+            self.recent.store(true, Ordering::Relaxed);
+        }
+    }
+}
+
+/// Resources that may be open, oldest first.
+pub(crate) struct Queue {
+    entries: Mutex<VecDeque<Weak<dyn Evict>>>,
+    capacity: fn() -> usize,
+}
+
+impl Queue {
+    pub(crate) fn new(capacity: fn() -> usize) -> Self {
+        Queue { entries: Mutex::new(VecDeque::new()), capacity }
+    }
+
+    /// Adds a resource and evicts the excess. The caller has opened the resource, or holds its lock until it has.
+    pub(crate) fn admit(&self, resource: Arc<dyn Evict>) {
+        self.push(&resource);
+        self.shrink_to((self.capacity)());
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.entries.lock().len()
+    }
+
+    fn push(&self, resource: &Arc<dyn Evict>) {
+        let mut entries = self.entries.lock();
+        if !resource.usage().queued.swap(true, Ordering::Relaxed) {
+            entries.push_back(Arc::downgrade(resource));
+        }
+    }
+
+    pub(crate) fn shrink_to(&self, len: usize) {
+        // Two passes: the first may only clear the hints.
+        for _ in 0..2 * self.len() {
+            let mut entries = self.entries.lock();
+            if entries.len() <= len {
+                return;
+            }
+            let Some(victim) = entries.pop_front().and_then(|entry| entry.upgrade()) else { continue };
+            // Cleared before closing, so that a concurrent reopen queues the resource again.
+            victim.usage().queued.store(false, Ordering::Relaxed);
+            drop(entries);
+            if victim.usage().recent.swap(false, Ordering::Relaxed) || !victim.try_evict() {
+                self.push(&victim);
+            }
+        }
+    }
+}
