@@ -239,6 +239,16 @@ impl Inner {
             self.check_writable()?;
             Ok(self.still_there(writer, old))
         })?;
+        if let Err(error) = self.check_descriptors() {
+            // By name, because listing the directory takes a descriptor.
+            for segment in new {
+                for &kind in &segment.kinds {
+                    let path = self.dir.join(file_name(segment.base, kind, Suffix::Cleaned));
+                    self.whole(self.backend.names().remove(&path).map_err(Error::Io))?;
+                }
+            }
+            return Err(error);
+        }
         let swapped = there.map_err(Stop::Before).and_then(|going| {
             self.begin_swap(&going, new)?;
             Ok(going)

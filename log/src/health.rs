@@ -77,11 +77,12 @@ impl Health {
 }
 
 /// Kafka takes any I/O error for one; a full disk, a call without sense and a file that is not for us to open are not the
-/// device's fault. One that has become read-only is.
+/// device's fault. One that has become read-only is. Running out of descriptors or memory is not.
 fn is_failure(io: &IoError) -> bool {
     use std::io::ErrorKind::{PermissionDenied, WouldBlock};
     !matches!(io.verdict(), Verdict::NoSpace | Verdict::Unsupported | Verdict::Misuse | Verdict::Fenced)
         && !matches!(io.kind(), PermissionDenied | WouldBlock)
+        && !io.is_resource_limit()
 }
 
 impl fmt::Debug for Health {

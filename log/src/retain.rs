@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use kseg_format::Offset;
-use kseg_segment::Segment;
+use kseg_segment::{Segment, Suffix};
 use tracing::info;
 
 use crate::error::{Error, PolicyReason, Result};
@@ -143,18 +143,30 @@ impl Inner {
         }
         // A roll may have replaced an empty active segment in place; that one is no longer in the list.
         let segments = self.segments();
-        let gone: Vec<_> = oldest
+        let mut gone: Vec<_> = oldest
             .iter()
             .filter(|s| segments.get(s.base_offset()).is_some_and(|t| Arc::ptr_eq(s, t)))
             .cloned()
             .collect();
-        let bases: Vec<_> = gone.iter().map(|s| s.base_offset()).collect();
-        let kept = segments.without(|s| bases.contains(&s.base_offset()));
-        if let Some(first) = kept.as_slice().first() {
+        let mut bases: Vec<_> = gone.iter().map(|s| s.base_offset()).collect();
+        let without = |bases: &[Offset]| segments.without(|s| bases.binary_search(&s.base_offset()).is_ok());
+        if let Some(first) = without(&bases).as_slice().first() {
             self.increment_log_start(writer, deferred, first.base_offset())?;
         }
-        *self.segments.write() = Arc::new(kept);
+        // A segment whose `.log` file keeps its name stays in the list for the next pass. Otherwise the log start offset would
+        // not be checkpointed, and the deleted records would be back after a restart.
+        let mut left = 0;
+        let renamed = gone.iter().try_for_each(|segment| {
+            let before = segment.path();
+            let renamed = segment.rename(Suffix::Deleted);
+            left += usize::from(segment.path() != before);
+            renamed
+        });
+        gone.truncate(left);
+        bases.truncate(left);
+        *self.segments.write() = Arc::new(without(&bases));
         self.delete_later(gone, deferred)?;
-        self.delete_snapshots_later(writer, &bases, deferred)
+        self.delete_snapshots_later(writer, &bases, deferred)?;
+        renamed.map_err(|e| self.wrap(e))
     }
 }

@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use kseg_format::Offset;
 use kseg_io_backends::Verdict;
-use kseg_segment::{FileKind, Suffix, file_name};
+use kseg_segment::{FileKind, Segment, Suffix, file_name};
 use tracing::info;
 
 use crate::error::{Error, Result};
@@ -83,8 +83,7 @@ impl Inner {
             // Its index is full although it holds nothing: a fresh one takes its place (KAFKA-6388). Kafka opens both
             // indexes for its warning, so both files exist.
             active.open_indexes().map_err(|e| self.wrap(e))?;
-            self.delete_later(vec![active], deferred)?;
-            self.new_segment(base)?
+            self.replace_empty(active, deferred)?
         } else if base < active.base_offset() {
             return Err(Error::Roll { dir: self.dir.clone(), base, active: active.base_offset() });
         } else {
@@ -130,6 +129,24 @@ impl Inner {
         });
         self.checkpoint_rolled(deferred);
         Ok(base)
+    }
+
+    /// Creates a segment in place of the empty active one. On failure the old one gets its file names back: it still takes appends.
+    fn replace_empty(
+        self: &Arc<Self>,
+        active: Arc<Segment>,
+        deferred: &mut Deferred,
+    ) -> Result<Arc<Segment>> {
+        let rename = |suffix| active.rename(suffix).map_err(|e| self.wrap(e));
+        let created = rename(Suffix::Deleted).and_then(|()| self.new_segment(active.base_offset()));
+        if created.is_ok() {
+            self.whole(self.delete_later(vec![active], deferred))?;
+        } else {
+            self.whole(rename(Suffix::None))?;
+            // The next flush syncs the directory. Pairs with `sync_new_names`.
+            self.names_made.fetch_add(1, Ordering::Release);
+        }
+        created
     }
 
     /// Makes durable what lies below `end` (with `inclusive`, also a segment that begins there), then moves the recovery

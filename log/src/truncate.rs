@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use kseg_format::Offset;
+use kseg_io_backends::{OpenHow, Verdict};
 use kseg_segment::Segment;
 use tracing::{info, warn};
 
@@ -32,6 +33,7 @@ impl Log {
         }
         self.inner.locked_alone(|writer, deferred| {
             self.inner.check_writable()?;
+            self.inner.check_descriptors()?;
             self.inner.whole(self.inner.truncate_to(writer, deferred, offset))
         })
     }
@@ -46,6 +48,7 @@ impl Log {
             if offset < self.inner.active()?.base_offset() {
                 return Ok(None);
             }
+            self.inner.check_descriptors()?;
             self.inner.whole(self.inner.truncate_to(writer, deferred, offset)).map(Some)
         })
     }
@@ -64,12 +67,24 @@ impl Log {
         }
         self.inner.locked_alone(|writer, deferred| {
             self.inner.check_writable()?;
+            self.inner.check_descriptors()?;
             self.inner.whole(self.inner.truncate_fully(writer, deferred, offset, log_start))
         })
     }
 }
 
 impl Inner {
+    /// Fails if the process is short of descriptors. Called before a change that fences the log if it stops halfway.
+    pub(crate) fn check_descriptors(&self) -> Result<()> {
+        /// Two `.log` files and an index, with two descriptors each under direct I/O.
+        const NEEDED: usize = 6;
+        let path = self.active()?.path();
+        match (0..NEEDED).map(|_| self.backend.open(&path, OpenHow::Read)).collect::<Result<Vec<_>, _>>() {
+            Err(error) if error.verdict() != Verdict::Absent => Err(error.into()),
+            _ => Ok(()),
+        }
+    }
+
     /// A truncation that failed half way leaves a log that only opening it again can make whole: it takes no change.
     pub(crate) fn whole<T>(&self, result: Result<T>) -> Result<T> {
         let result = result.and_then(|value| self.checkpoint_truncated().map(|()| value));

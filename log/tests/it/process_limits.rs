@@ -1,1 +1,216 @@
-//! Tests.
+//! Running out of descriptors or memory fails one call, and open segments are bounded.
+
+use std::fs::File;
+use std::path::Path;
+use std::process::Command;
+use std::sync::Arc;
+
+use kseg_format::{LeaderEpoch, Offset, Origin};
+use kseg_io_backends::{Call, Fault, Faulty, open};
+use kseg_log::{Isolation, Log, LogDir, Result, TopicPartition};
+
+use crate::support::*;
+
+const CONFIG: &[(&str, &str)] = &[("index.interval.bytes", "1"), ("retention.ms", "-1")];
+
+fn open_dir(bench: &Bench, path: &Path) -> (LogDir, Arc<Log>) {
+    let dir = LogDir::open(path, options(bench)).expect("a directory");
+    let log = dir.get_or_create(&TopicPartition::new("t", 0), None).expect("a log");
+    (dir, log)
+}
+
+fn append(log: &Log) -> Result<()> {
+    let bytes = batch(1, log.log_end_offset().get(), 100);
+    log.append_as_leader(bytes, LeaderEpoch::new(0), Origin::Client).map(drop)
+}
+
+fn abort(log: &Log) -> Result<()> {
+    log.append_as_leader(marker_bytes(0, (7, 0), false, 0), LeaderEpoch::new(0), Origin::Coordinator)
+        .map(drop)
+}
+
+fn singles(offsets: std::ops::Range<i64>) -> Vec<(i64, i64)> {
+    offsets.map(|offset| (offset, offset)).collect()
+}
+
+/// Runs a workload with one fault, retrying a failed call once. Returns whether the fault was reached.
+fn survives(spec: &str, fault: Fault) -> bool {
+    let temp = tempfile::tempdir().expect("a folder");
+    let faulty = Arc::new(Faulty::new(open(spec).expect(spec)));
+    let bench = Bench::on(faulty.clone(), CONFIG);
+    let (dir, log) = open_dir(&bench, temp.path());
+    let context = format!("{spec}, {fault:?}");
+    let retry = |call: &dyn Fn() -> Result<()>| {
+        let fired = faulty.fired();
+        if let Err(error) = call() {
+            assert!(faulty.fired() > fired, "{context}: a later call failed: {error}");
+            call().unwrap_or_else(|again| panic!("{context}: {error}, then {again}"));
+        }
+    };
+    faulty.inject(fault);
+    for _ in 0..2 {
+        (0..3).for_each(|_| retry(&|| append(&log)));
+        retry(&|| log.roll(None).map(drop));
+    }
+    // Replaces the empty active segment. Not retried: appends must be safe either way.
+    let _ = log.roll(None);
+    retry(&|| Draft::new(1).of(7, 0, 0).transactional().lead(&log).map(drop));
+    retry(&|| abort(&log));
+    retry(&|| log.aborted_transactions(Offset::ZERO, Offset::new(8)).map(|all| assert_eq!(all.len(), 1)));
+    retry(&|| log.roll(None).map(drop));
+    retry(&|| append(&log));
+    retry(&|| log.flush(false));
+    (0..2).for_each(|_| retry(&|| log.release_idle_segments().map(drop)));
+    retry(&|| {
+        let region = log.read(Offset::new(4), 1000, Isolation::LogEnd, true)?.region.expect("batches");
+        assert_eq!(region.to_bytes()?.len(), 200, "{context}");
+        Ok(())
+    });
+    log.update_high_watermark(Offset::new(9));
+    retry(&|| log.delete_records_before(Some(Offset::new(3))).map(drop));
+    retry(&|| log.delete_old_segments().map(drop));
+    bench.scheduler.advance(120_000);
+    retry(&|| dir.checkpoint());
+    faulty.clear();
+
+    assert_eq!(dir.offline(), None, "{context}");
+    append(&log).expect(&context);
+    assert!(dir.shutdown().expect(&context).clean, "{context}");
+    drop((dir, log));
+    let (_dir, log) = open_dir(&bench, temp.path());
+    assert!(log.load_report().cuts.is_empty(), "{context}");
+    assert_eq!((log.log_start_offset().get(), spans(&log, 3)), (3, singles(3..10)), "{context}");
+    assert_eq!(aborted(&log), [(7, 6, 7, 8)], "{context}");
+    faulty.fired() > 0
+}
+
+/// Fails each backend call of the workload in turn, except for the syncs themselves.
+fn sweep(spec: &str, errno: i32) {
+    use Call::*;
+    let mut calls = vec![
+        Write, SetLen, Reserve, Advise, Read, Len, Map, MapBytes, Open, CreateDir, List, Stat, Rename,
+        Remove, ReadFile, WriteFile, Replace,
+    ];
+    if errno != Fault::ENOMEM {
+        calls.extend([SyncDir, SyncFile]);
+    }
+    for call in calls {
+        let reached = (1..).take_while(|&n| survives(spec, Fault::on(call).nth(n).error(errno))).count();
+        assert!(
+            reached > 0 || matches!(call, Advise | MapBytes | CreateDir | List),
+            "the workload made no {call:?} call"
+        );
+    }
+}
+
+#[test]
+fn a_limit_at_any_backend_call_fails_one_call() {
+    for errno in [Fault::EMFILE, Fault::ENFILE, Fault::ENOMEM] {
+        sweep("memory", errno);
+    }
+}
+
+#[test]
+fn a_limit_at_any_call_on_real_files_fails_one_call() {
+    sweep("std", Fault::EMFILE);
+}
+
+#[test]
+fn a_sync_that_runs_out_of_memory_still_fences() {
+    for call in [Call::Flush, Call::SyncDir] {
+        let faulty = Arc::new(Faulty::new(open("memory").expect("memory")));
+        let (dir, log) = open_dir(&Bench::on(faulty.clone(), CONFIG), Path::new("/data"));
+        append(&log).expect("an append");
+        faulty.inject(Fault::on(call).error(Fault::ENOMEM));
+        log.flush(false).expect_err("a failed sync");
+        assert!(dir.offline().is_some() && append(&log).is_err() && log.flush(false).is_err());
+    }
+}
+
+/// Runs the current test again in a process with `ulimit -n 1024`, where it calls `body` with an empty directory.
+fn with_1024_descriptors(test: &str, body: fn(&Path)) {
+    const FOLDER: &str = "KSEG_TEST_LIMITED_DIR";
+    if let Some(path) = std::env::var_os(FOLDER) {
+        return body(Path::new(&path));
+    }
+    let temp = tempfile::tempdir().expect("a folder");
+    let output = Command::new("sh")
+        .args(["-c", r#"ulimit -n 1024 && exec "$0" --exact "process_limits::$1""#])
+        .arg(std::env::current_exe().expect("the test binary"))
+        .arg(test)
+        .env(FOLDER, temp.path())
+        .output()
+        .expect("a shell");
+    let text = String::from_utf8_lossy(&output.stdout);
+    assert!(output.status.success() && text.contains(" 1 passed"), "{text}");
+}
+
+#[test]
+fn a_real_shortage_leaves_the_log_usable() {
+    with_1024_descriptors("a_real_shortage_leaves_the_log_usable", |path| {
+        let (dir, log) = open_dir(&Bench::on(open("std").expect("std"), CONFIG), path);
+        Draft::new(1).of(7, 0, 0).transactional().lead(&log).expect("an append");
+        let held: Vec<_> = std::iter::from_fn(|| File::open(path).ok()).collect();
+        abort(&log).expect("the index entry waits in memory");
+        let appended = (0..100_000).take_while(|_| append(&log).is_ok()).count() as i64;
+        assert!(appended < 100_000 && log.roll(None).is_err() && log.truncate_to(Offset::ZERO).is_err());
+        assert!(log.flush(false).is_err() && dir.checkpoint().is_err());
+        drop(held);
+        append(&log).expect("an append");
+        assert_eq!((spans(&log, 0), aborted(&log)), (singles(0..appended + 3), vec![(7, 0, 1, 2)]));
+        assert!(dir.shutdown().expect("a shutdown").clean);
+    });
+}
+
+#[test]
+fn eviction_does_not_hide_a_failed_sync() {
+    with_1024_descriptors("eviction_does_not_hide_a_failed_sync", |path| {
+        let faulty = Arc::new(Faulty::new(open("std").expect("std")));
+        faulty.inject(Fault::on(Call::Flush).under(path.join(name(0, "log"))));
+        let sealed = |base| {
+            let offset = Offset::new(base);
+            let config = kseg_segment::SegmentConfig::default();
+            let segment =
+                kseg_segment::Segment::create(faulty.clone(), path, offset, config, 0).expect("a segment");
+            segment.append(offset, batch_at(base, 1, 1, 100).freeze()).expect("an append");
+            segment.seal().expect("sealed");
+            segment
+        };
+        let segments: Vec<_> = (0..300).map(sealed).collect();
+        assert_eq!((faulty.fired(), segments.iter().filter(|s| s.is_open()).count()), (1, 128));
+        assert!(segments[0].flush(true).is_err() && segments[1].flush(true).is_ok());
+    });
+}
+
+#[test]
+fn ten_thousand_segments_fit_in_1024_descriptors() {
+    with_1024_descriptors("ten_thousand_segments_fit_in_1024_descriptors", |path| {
+        // Syncs are skipped for speed: the test loses no power.
+        let faulty = Arc::new(Faulty::new(open("std").expect("std")));
+        for call in [Call::Flush, Call::SyncFile, Call::SyncDir] {
+            faulty.inject(Fault::on(call).always().lost());
+        }
+        let bench = Bench::below(path, faulty, CONFIG);
+        let scan = |log: &Log| {
+            std::thread::scope(|scope| {
+                for from in [0, 10_000] {
+                    scope.spawn(move || assert!(spans(log, from) == singles(from..20_000)));
+                }
+            });
+            let maps = std::fs::read_to_string("/proc/self/maps").expect("the maps");
+            assert!(maps.lines().filter(|line| line.ends_with("index")).count() <= 2 * (8192 + 1));
+            assert!(std::fs::read_dir("/proc/self/fd").expect("the descriptors").count() < 128 + 16);
+        };
+        let log = bench.open();
+        for _ in 0..10_000 {
+            append(&log).and_then(|()| append(&log)).and_then(|()| log.roll(None)).expect("a segment");
+        }
+        log.abandon();
+        let from_zero = kseg_log::OpenOptions { clean: false, ..bench.options() };
+        let log = Log::open_with_checkpoints(&bench.dir, from_zero).expect("a log");
+        assert_eq!((log.load_report().recovered.len(), log.load_report().cuts.len()), (10_001, 0));
+        scan(&log);
+        log.close().expect("closed");
+        scan(&bench.open());
+    });
+}
