@@ -21,7 +21,7 @@ use kseg_segment::FileKind;
 use tracing::{info, warn};
 
 use crate::clock::{Clock, ManualClock, SystemClock};
-use crate::config::LogConfig;
+use crate::config::{ConfigResolver, LogConfig};
 use crate::counted::Counted;
 use crate::doubts::Doubts;
 use crate::durability::Committer;
@@ -178,6 +178,8 @@ impl Log {
         let mut report = LoadReport::default();
         let checkpoint = match owner {
             Owner::Log => {
+                options.config =
+                    ConfigResolver::for_single_log(&*options.backend, dir, &partition, options.config)?;
                 checkpoint::remove_parent_marker(&*options.backend, dir, &mut report)?;
                 Some(Checkpoint::load(dir, &partition, &mut options)?)
             }

@@ -91,7 +91,6 @@ impl ConfigResolver {
     /// Returns the configuration for a log that is opened without its data directory.
     ///
     /// Values of `config` that differ from Kafka's defaults take precedence over the directory's configuration.
-    #[allow(dead_code)]
     pub(crate) fn for_single_log(
         backend: &dyn Backend,
         folder: &Path,

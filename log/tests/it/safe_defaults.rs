@@ -200,3 +200,19 @@ fn a_second_process_cannot_open_the_log() {
     std::fs::read(data.path().join(".lock")).unwrap();
     assert_excluded();
 }
+
+#[test]
+fn a_lone_log_in_a_brokers_directory_gets_no_default_retention() {
+    for (is_broker, deleted) in [(false, 1), (true, 0)] {
+        let bench = Bench::new(&[]);
+        lead(&open(&bench), 1, 1, 100);
+        if is_broker {
+            let path = bench.dir.with_file_name("meta.properties");
+            bench.backend.names().write(&path, b"version=0\nbroker.id=1\n", true).unwrap();
+        }
+        bench.clock.set(30 * 86_400_000);
+        let log = open(&bench);
+        log.advance_high_watermark(log.log_end_offset());
+        assert_eq!(log.delete_old_segments().unwrap().deleted, deleted);
+    }
+}
