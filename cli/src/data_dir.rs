@@ -1,11 +1,18 @@
 //! Opening a data directory: to look at it without a trace, or to change it.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
+use kseg_format::checkpoint_files::RECOVERY_POINTS;
+use kseg_format::{Offset, PartitionMetadata};
 use kseg_io_backends::{Backend, Overlay, StdBackend};
-use kseg_log::{DirLook, LogDir, LogDirOptions, ShutdownReport, parse_dir_name};
+use kseg_log::{
+    ConfigResolver, ConfigSources, DirKind, DirLook, Log, LogConfig, LogDir, LogDirOptions, OffsetCheckpoint,
+    TopicPartition, parse_dir_name,
+};
 
+use crate::changes::{self, Change, Kind};
 use crate::error::{Error, Result};
 use crate::tell::tell;
 
@@ -31,6 +38,176 @@ impl Access {
     }
 }
 
+/// File sizes by name.
+type Listing = BTreeMap<String, u64>;
+
+/// An open data directory. Commands open logs only through this type, so that every change is reported.
+pub(crate) struct DataDir {
+    pub(crate) dir: LogDir,
+    /// The topic configuration at the time of opening.
+    pub(crate) config: ConfigResolver,
+    overrides: BTreeMap<String, String>,
+    access: Access,
+    backend: Arc<dyn Backend>,
+    /// The directory's entries before it was opened.
+    before: Listing,
+}
+
+impl DataDir {
+    /// Opens the directory. The caller reports the findings with [`report_opening`](Self::report_opening).
+    pub(crate) fn open(
+        path: &Path,
+        access: Access,
+        options: LogDirOptions,
+        sources: &ConfigSources,
+    ) -> Result<DataDir> {
+        let backend = options.backend.clone();
+        let before = list(&*backend, path).unwrap_or_default();
+        let dir = LogDir::open_with(path, options, sources)?;
+        Ok(DataDir {
+            config: dir.resolver(),
+            dir,
+            overrides: sources.overrides.clone(),
+            access,
+            backend,
+            before,
+        })
+    }
+
+    /// Reports damaged checkpoints, unusable configuration and renamed folders.
+    pub(crate) fn report_opening(&self) {
+        for damage in self.dir.damaged_checkpoints() {
+            tell_damaged(damage, self.access);
+        }
+        for warning in self.config.warnings() {
+            Change::new(Kind::Warning, self.dir.path(), warning).report(self.access);
+        }
+        for (name, renamed) in self.vanished_folders() {
+            if let Some(to) = renamed {
+                Change::new(Kind::Maintenance, &self.dir.path().join(name), format!("renamed to {to}"))
+                    .report(self.access);
+            }
+        }
+    }
+
+    /// Returns the partition folders that are gone since opening, each with its new name if opening renamed it.
+    fn vanished_folders(&self) -> Vec<(&str, Option<String>)> {
+        let Some(now) = list(&*self.backend, self.dir.path()) else { return Vec::new() };
+        let gone = self.before.keys().filter(|name| !now.contains_key(*name));
+        gone.filter_map(|name| {
+            let (partition, kind) = parse_dir_name(name).ok()?;
+            Some((
+                name.as_str(),
+                Some(partition.to_string()).filter(|to| kind == DirKind::Current && to != name),
+            ))
+        })
+        .collect()
+    }
+
+    /// Returns a finding for each selected partition that has records according to the checkpoint, but no folder.
+    pub(crate) fn missing_partitions(
+        &self,
+        selected: impl Fn(&TopicPartition) -> bool,
+    ) -> Result<Vec<Change>> {
+        let present = self.dir.partitions()?;
+        let points =
+            OffsetCheckpoint::new(self.dir.path().join(RECOVERY_POINTS)).read(self.backend.names())?;
+        let mut missing = Vec::new();
+        for (partition, point) in points {
+            if point > Offset::ZERO && selected(&partition) && present.binary_search(&partition).is_err() {
+                let message = format!(
+                    "the folder is missing, but {RECOVERY_POINTS} lists records up to offset {point}"
+                );
+                missing.push(Change::new(
+                    Kind::Missing,
+                    &self.dir.path().join(partition.to_string()),
+                    message,
+                ));
+            }
+        }
+        Ok(missing)
+    }
+
+    /// Refuses `--set` values that contradict the rest of the partition's configuration.
+    pub(crate) fn check_overrides(&self, partition: &TopicPartition) -> Result<()> {
+        let config = self.config.partition(partition);
+        let known = LogConfig::KEYS
+            .iter()
+            .filter(|key| !self.overrides.contains_key(**key))
+            .filter_map(|&key| Some((key, config.get(key)?.0)));
+        // A broker accepts some values that kseg does not. Those are no fault of the command line.
+        let base =
+            known.fold(LogConfig::default(), |base, pair| base.clone().with_pairs([pair]).unwrap_or(base));
+        let overrides = self.overrides.iter().map(|(key, value)| (key.as_str(), value.as_str()));
+        base.with_pairs(overrides).map(drop).map_err(|error| Error::Usage(format!("--set: {error}")))
+    }
+
+    /// Opens a log and passes each change to `report`, even if opening fails. [`Access::Make`] creates a missing log.
+    pub(crate) fn open_log(
+        &self,
+        partition: &TopicPartition,
+        mut report: impl FnMut(Change),
+    ) -> Result<Arc<Log>> {
+        let folder = self.dir.path().join(partition.to_string());
+        let before = list(&*self.backend, &folder);
+        let opened = match self.access {
+            Access::Make => self.dir.get_or_create(partition, None).map(Some),
+            Access::Look | Access::Change => self.dir.get(partition),
+        };
+        if let (Some(before), Some(after)) = (before, list(&*self.backend, &folder)) {
+            let id_file = PartitionMetadata::FILE_NAME;
+            if !before.contains_key(id_file) && after.contains_key(id_file) {
+                report(Change::new(
+                    Kind::Maintenance,
+                    &folder.join(id_file),
+                    "restored the missing topic id",
+                ));
+            }
+            // A failed recovery returns no report of its own.
+            for (name, old) in before.iter().filter(|(name, _)| opened.is_err() && name.ends_with(".log")) {
+                let new = after.get(name).unwrap_or(&0);
+                if new < old {
+                    let message = format!("cut from {old} to {new} bytes before recovery failed");
+                    report(Change::new(Kind::Truncated, &folder.join(name), message));
+                }
+            }
+        }
+        let log = opened?.ok_or_else(|| Error::bad(&folder, "a folder of a partition", "none"))?;
+        changes::from_recovery(&log).into_iter().for_each(report);
+        Ok(log)
+    }
+
+    /// Raises the high watermark to the log end in a standalone directory. Returns whether it moved.
+    ///
+    /// A broker's high watermark depends on the other replicas, so it is never raised.
+    pub(crate) fn commit(&self, log: &Log) -> bool {
+        let before = log.high_watermark();
+        !self.config.is_broker_dir() && log.update_high_watermark(log.log_end_offset()) > before
+    }
+
+    /// Shuts the directory down cleanly and reports the partition folders that were removed.
+    pub(crate) fn close(self) -> Result<()> {
+        let closed = self.dir.shutdown();
+        for (name, renamed) in self.vanished_folders() {
+            if renamed.is_none() && self.access != Access::Look {
+                Change::new(
+                    Kind::Maintenance,
+                    &self.dir.path().join(name),
+                    "removed the folder of a deleted partition",
+                )
+                .report(self.access);
+            }
+        }
+        closed?.failed.into_iter().next().map_or(Ok(()), |(_, error)| Err(Error::from(error)))
+    }
+}
+
+/// Lists a directory. Returns `None` if it is missing or unreadable, which opening it reports.
+fn list(backend: &dyn Backend, dir: &Path) -> Option<Listing> {
+    let entries = backend.names().list(dir).ok()?;
+    Some(entries.into_iter().map(|entry| (entry.name.to_string_lossy().into_owned(), entry.len)).collect())
+}
+
 /// Opens the data directory, does the work, and closes it in an orderly way whatever came of that. A checkpoint that cannot
 /// be read is told.
 ///
@@ -39,13 +216,14 @@ pub(crate) fn with<T>(
     path: &Path,
     access: Access,
     options: LogDirOptions,
-    work: impl FnOnce(&LogDir) -> Result<T>,
+    sources: &ConfigSources,
+    work: impl FnOnce(&DataDir) -> Result<T>,
 ) -> Result<T> {
     check(path, access, &*options.backend)?;
-    let dir = LogDir::open(path, options)?;
-    tell_damage(&dir, access);
-    let done = work(&dir);
-    ended(done, close(dir))
+    let data = DataDir::open(path, access, options, sources)?;
+    data.report_opening();
+    let done = work(&data);
+    ended(done, data.close())
 }
 
 /// What came of the work, and of closing the directory after it. Of two errors the first is the result, the other is told.
@@ -57,19 +235,6 @@ pub(crate) fn ended<T>(done: Result<T>, closed: Result<()>) -> Result<T> {
             tell!("kseg: {also}");
             Err(error)
         }
-    }
-}
-
-/// Closes the directory in an orderly way.
-pub(crate) fn close(dir: LogDir) -> Result<()> {
-    let ShutdownReport { failed, .. } = dir.shutdown()?;
-    failed.into_iter().next().map_or(Ok(()), |(_, error)| Err(Error::from(error)))
-}
-
-/// Says which checkpoints of the directory cannot be read.
-pub(crate) fn tell_damage(dir: &LogDir, access: Access) {
-    for damage in dir.damaged_checkpoints() {
-        tell_damaged(damage, access);
     }
 }
 

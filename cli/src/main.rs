@@ -5,8 +5,10 @@
 
 mod append;
 mod cat;
+mod changes;
 mod clean;
 mod compat;
+mod config;
 mod data_dir;
 mod dump;
 mod error;

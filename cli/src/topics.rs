@@ -1,13 +1,17 @@
 //! `kseg topics`: the topics of a data directory and their configuration.
 
+use std::fmt;
 use std::io::{ErrorKind, Write as _};
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
 use kseg_format::{MetaProperties, Uuid};
-use kseg_log::{LogConfig, LogDir, LogDirOptions, Topic, TopicSurvey};
+use kseg_log::{
+    ConfigOrigin, ConfigResolver, ConfigSources, LogConfig, LogDir, LogDirOptions, ResolvedConfig, Topic,
+    TopicSurvey,
+};
 
-use crate::append::key_values;
+use crate::config::{SourceArgs, UNKNOWN_HINT, key_values};
 use crate::data_dir::{self, Access};
 use crate::error::{Error, Result};
 use crate::json::Line;
@@ -17,7 +21,8 @@ use crate::tell::tell;
 ///
 /// For data directories that stand alone, which no broker runs: their topics are kept in kseg-topics.json beside the
 /// checkpoints, which a broker ignores, for in a cluster the metadata log keeps them. Folders of partitions that a broker
-/// made are listed as topics too; of their configuration nothing is known.
+/// made are listed as topics too. Their configuration comes from the metadata log (--metadata-dir) and
+/// --server-properties; a value that these do not determine is shown as unknown, or as null in JSON.
 ///
 /// `list` and `describe` change nothing, take no lock, and may look at a directory that a broker has open. The others lock
 /// the data directory, as append does; in a broker's, which has a meta.properties, they ask for --write, for the broker's
@@ -29,6 +34,8 @@ use crate::tell::tell;
 pub(crate) struct TopicsArgs {
     #[command(subcommand)]
     action: Action,
+    #[command(flatten)]
+    sources: SourceArgs,
 }
 
 const EXAMPLES: &str = "\
@@ -112,15 +119,19 @@ enum Action {
 
 /// Runs the command.
 pub(crate) fn run(args: &TopicsArgs) -> Result<bool> {
+    let sources = &args.sources.sources(&[])?;
     match &args.action {
         Action::Create { dir, topic, partitions, config, write } => {
             allowed("create", dir, *write)?;
             let config = key_values("--config", config)?;
-            let made = change(dir, Access::Make, |open| open.create_topic(topic, *partitions, config))?;
+            let made =
+                change(dir, sources, Access::Make, |open| open.create_topic(topic, *partitions, config))?;
             tell!("kseg: created topic {topic} with {} partitions, id {}", made.partitions, made.id);
         }
-        Action::List { dir, json } => return list(dir, *json),
-        Action::Describe { dir, topic, all, json } => return describe(dir, topic.as_deref(), *all, *json),
+        Action::List { dir, json } => return list(dir, sources, *json),
+        Action::Describe { dir, topic, all, json } => {
+            return describe(dir, sources, topic.as_deref(), *all, *json);
+        }
         Action::Alter { dir, topic, config, delete_config, partitions, write } => {
             allowed("alter", dir, *write)?;
             let set = key_values("--config", config)?;
@@ -128,15 +139,20 @@ pub(crate) fn run(args: &TopicsArgs) -> Result<bool> {
                 let what = "alter: expected --config, --delete-config or --partitions".to_owned();
                 return Err(Error::Usage(what));
             }
-            let altered = change(dir, Access::Change, |open| {
+            let altered = change(dir, sources, Access::Change, |open| {
                 open.change_topic(topic, set, delete_config.iter().map(String::as_str), *partitions)
             })?;
-            let config: Vec<_> = altered.config.iter().map(|(k, v)| format!("{k}={v}")).collect();
-            tell!("kseg: topic {topic}: {} partitions, {}", altered.partitions, or_defaults(&config));
+            // The open directory's configuration includes this command's own deletion delay.
+            let config = ConfigResolver::read(&*Access::Look.backend(), dir, sources)?.topic(topic);
+            tell!(
+                "kseg: topic {topic}: {} partitions, {}",
+                altered.partitions,
+                Settings::of(&altered, &config, false)
+            );
         }
         Action::Delete { dir, topic, write } => {
             allowed("delete", dir, *write)?;
-            change(dir, Access::Change, |open| open.delete_topic(topic))?;
+            change(dir, sources, Access::Change, |open| open.delete_topic(topic))?;
             tell!("kseg: deleted topic {topic}");
         }
     }
@@ -162,25 +178,33 @@ fn allowed(action: &str, dir: &Path, write: bool) -> Result<()> {
 }
 
 /// Changes the data directory by `f`.
-fn change<T>(dir: &Path, access: Access, f: impl FnOnce(&LogDir) -> kseg_log::Result<T>) -> Result<T> {
+fn change<T>(
+    dir: &Path,
+    sources: &ConfigSources,
+    access: Access,
+    f: impl FnOnce(&LogDir) -> kseg_log::Result<T>,
+) -> Result<T> {
     // Nobody waits for folders to go: they go at once.
     let config = LogConfig { file_delete_delay_ms: 0, ..LogConfig::default() };
     let options = LogDirOptions { config, ..LogDirOptions::new(access.backend()) };
-    data_dir::with(dir, access, options, |open| Ok(f(open)?))
+    data_dir::with(dir, access, options, sources, |data| Ok(f(&data.dir)?))
 }
 
 /// What is known of the topics of the data directory, which is only looked at. What could not be read is told.
-fn survey(dir: &Path) -> Result<TopicSurvey> {
+fn survey(dir: &Path, sources: &ConfigSources) -> Result<(TopicSurvey, ConfigResolver)> {
     let options = LogDirOptions::new(Access::Look.backend());
-    let found = data_dir::with(dir, Access::Look, options, |open| Ok(open.survey()?))?;
+    let (found, resolver) = data_dir::with(dir, Access::Look, options, sources, |data| {
+        data.missing_partitions(|_| true)?.iter().for_each(|missing| missing.report(Access::Look));
+        Ok((data.dir.survey()?, data.dir.resolver()))
+    })?;
     for (partition, error) in &found.failed {
         tell!("kseg: {partition}: {error}");
     }
-    Ok(found)
+    Ok((found, resolver))
 }
 
-fn list(dir: &Path, json: bool) -> Result<bool> {
-    let found = survey(dir)?;
+fn list(dir: &Path, sources: &ConfigSources, json: bool) -> Result<bool> {
+    let (found, _) = survey(dir, sources)?;
     let mut out = Vec::new();
     for (name, topic) in &found.topics {
         if json {
@@ -195,8 +219,8 @@ fn list(dir: &Path, json: bool) -> Result<bool> {
     Ok(found.failed.is_empty())
 }
 
-fn describe(dir: &Path, topic: Option<&str>, all: bool, json: bool) -> Result<bool> {
-    let found = survey(dir)?;
+fn describe(dir: &Path, sources: &ConfigSources, topic: Option<&str>, all: bool, json: bool) -> Result<bool> {
+    let (found, resolver) = survey(dir, sources)?;
     if let Some(wanted) = topic
         && !found.topics.contains_key(wanted)
     {
@@ -204,28 +228,29 @@ fn describe(dir: &Path, topic: Option<&str>, all: bool, json: bool) -> Result<bo
     }
     let asked = |name: &str| topic.is_none_or(|wanted| name == wanted);
     let mut out = Vec::new();
+    let mut incomplete = false;
     for (name, found) in found.topics.iter().filter(|(name, _)| asked(name)) {
-        let config: Vec<(String, String)> = if all {
-            let config = found.log_config(&LogConfig::default())?;
-            config.to_pairs().into_iter().map(|(key, value)| (key.to_owned(), value)).collect()
-        } else {
-            found.config.iter().map(|(key, value)| (key.clone(), value.clone())).collect()
-        };
+        let settings = Settings::of(found, &resolver.topic(name), all);
+        incomplete |= settings.incomplete;
         if json {
             let mut line = Line::new(&mut out, "topic");
             id(line.text("topic", name), found).number("partitions", found.partitions);
-            for (key, value) in &config {
-                line.text(&format!("config.{key}"), value);
+            for (key, value) in &settings.values {
+                line.maybe_text(&format!("config.{key}"), value.as_deref());
+            }
+            if settings.incomplete {
+                line.flag("config_unknown", true);
             }
             line.end();
         } else {
-            let config: Vec<_> = config.iter().map(|(key, value)| format!("{key}={value}")).collect();
             let id = known_id(found).map_or_else(|| "unknown".to_owned(), |id| id.to_string());
             out.extend_from_slice(
-                format!("{name}\tpartitions={}\tid={id}\t{}\n", found.partitions, or_defaults(&config))
-                    .as_bytes(),
+                format!("{name}\tpartitions={}\tid={id}\t{settings}\n", found.partitions).as_bytes(),
             );
         }
+    }
+    if incomplete {
+        tell!("kseg: {}: some topic configuration is unknown; {UNKNOWN_HINT}", dir.display());
     }
     print(&out)?;
     Ok(!found.failed.iter().any(|(partition, _)| asked(&partition.topic)))
@@ -243,8 +268,51 @@ fn id<'l, 'o>(line: &'l mut Line<'o>, topic: &Topic) -> &'l mut Line<'o> {
     }
 }
 
-fn or_defaults(config: &[String]) -> String {
-    if config.is_empty() { "configuration: defaults".to_owned() } else { config.join(" ") }
+/// A topic's configuration, as it is shown.
+struct Settings {
+    /// Keys and values. `None` is an unknown value.
+    values: Vec<(&'static str, Option<String>)>,
+    /// Whether any key is unknown, shown or not.
+    incomplete: bool,
+}
+
+impl Settings {
+    /// Returns every key if `all` is set, and otherwise the keys with a configured value.
+    fn of(topic: &Topic, config: &ResolvedConfig, all: bool) -> Settings {
+        let mut settings = Settings { values: Vec::new(), incomplete: false };
+        for (key, _) in config.effective().to_pairs() {
+            let known = config.get(key);
+            settings.incomplete |= known.is_none();
+            let value = match known {
+                Some((_, ConfigOrigin::Topic)) if !all && topic.config.contains_key(key) => {
+                    topic.config.get(key).cloned()
+                }
+                None | Some((_, ConfigOrigin::Default)) if !all => continue,
+                known => known.map(|(value, _)| value.to_owned()),
+            };
+            settings.values.push((key, value));
+        }
+        if !all {
+            settings.values.sort();
+        }
+        settings
+    }
+}
+
+impl fmt::Display for Settings {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.values.is_empty() {
+            return write!(f, "configuration: {}", if self.incomplete { "unknown" } else { "defaults" });
+        }
+        for (n, (key, value)) in self.values.iter().enumerate() {
+            let value = value.as_deref().unwrap_or("unknown").escape_debug();
+            write!(f, "{}{key}={value}", if n > 0 { " " } else { "" })?;
+        }
+        if self.incomplete && self.values.iter().all(|(_, value)| value.is_some()) {
+            f.write_str(" (other keys unknown)")?;
+        }
+        Ok(())
+    }
 }
 
 fn print(out: &[u8]) -> Result<()> {

@@ -17,8 +17,6 @@ use crate::error::{Error, Result};
 const CHUNK: usize = 256 * 1024;
 /// Chunks that may wait to be looked at.
 const CHUNKS_WAITING: usize = 8;
-/// Longest line: no record can be longer than Kafka's 32-bit lengths allow.
-const LINE_MAX: usize = i32::MAX as usize;
 
 /// An input of lines.
 #[derive(Debug)]
@@ -40,6 +38,8 @@ pub(crate) struct Input {
 pub(crate) enum Wait<'i> {
     /// A line, without its newline.
     Line(&'i [u8]),
+    /// The next line exceeds the limit. Holds the number of its bytes read so far.
+    TooLong(usize),
     /// No line within the time given.
     Nothing,
     /// The input has ended.
@@ -100,16 +100,22 @@ impl Input {
         self.read
     }
 
-    /// The next line; waits no longer than `wait` for it, if that is given.
-    pub(crate) fn next(&mut self, wait: Option<Duration>) -> Result<Wait<'_>> {
+    /// Returns the next line of at most `limit` bytes, waiting up to `wait` for it.
+    pub(crate) fn next(&mut self, limit: usize, wait: Option<Duration>) -> Result<Wait<'_>> {
         loop {
             let unseen = &self.pending[self.at + self.searched..];
             if let Some(newline) = unseen.iter().position(|byte| *byte == b'\n') {
                 let (start, end) = (self.at, self.at + self.searched + newline);
+                if end - start > limit {
+                    return Ok(Wait::TooLong(end - start));
+                }
                 (self.at, self.searched) = (end + 1, 0);
                 return Ok(Wait::Line(&self.pending[start..end]));
             }
             self.searched += unseen.len();
+            if self.searched > limit {
+                return Ok(Wait::TooLong(self.searched));
+            }
             if self.ended {
                 let start = std::mem::replace(&mut self.at, self.pending.len());
                 self.searched = 0;
@@ -118,13 +124,6 @@ impl Input {
                 } else {
                     Wait::End
                 });
-            }
-            if self.searched > LINE_MAX {
-                return Err(Error::bad(
-                    &self.name,
-                    format!("lines of at most {LINE_MAX} bytes"),
-                    "a longer one",
-                ));
             }
             let chunk = match wait {
                 Some(wait) => match self.chunks.recv_timeout(wait) {
@@ -135,22 +134,26 @@ impl Input {
                 None => self.chunks.recv().ok(),
             };
             match chunk {
-                Some(Ok(chunk)) => self.take(chunk),
+                Some(Ok(chunk)) => self.take(chunk)?,
                 Some(Err(error)) => return Err(Error::io(&self.name, "read", error)),
                 None => self.ended = true,
             }
         }
     }
 
-    fn take(&mut self, chunk: Vec<u8>) {
+    fn take(&mut self, chunk: Vec<u8>) -> Result<()> {
         self.read += chunk.len() as u64;
         if self.at == self.pending.len() {
             self.pending = chunk;
         } else {
             self.pending.drain(..self.at);
+            self.pending
+                .try_reserve(chunk.len())
+                .map_err(|error| Error::io(&self.name, "buffer a line", error.into()))?;
             self.pending.extend_from_slice(&chunk);
         }
         self.at = 0;
+        Ok(())
     }
 }
 
@@ -164,9 +167,10 @@ mod tests {
         let mut input = Input::open(Some(file.path())).expect("open");
         let mut lines = Vec::new();
         loop {
-            match input.next(None).expect("line") {
+            match input.next(usize::MAX, None).expect("line") {
                 Wait::Line(line) => lines.push(line.to_vec()),
                 Wait::Nothing => {}
+                Wait::TooLong(len) => panic!("refused a line of {len} bytes"),
                 Wait::End => return lines,
             }
         }

@@ -1,11 +1,19 @@
 //! What a line says: key, value, headers and timestamp of a record.
 
+use std::fmt::Display;
+use std::io::Write as _;
+
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use kseg_format::Timestamp;
 use serde_json::Value;
 
 use super::{Format, Timestamps};
+
+/// The most array elements and object members in a JSON line. Each one takes far more memory parsed than as text.
+const JSON_VALUES_MAX: usize = 500_000;
+/// The most bytes of input quoted in an error.
+const QUOTE_MAX: usize = 200;
 
 /// A record, borrowed from a line or from what was decoded of it.
 #[derive(Debug)]
@@ -32,8 +40,15 @@ pub(crate) struct Wrong {
 }
 
 impl Wrong {
-    fn new(expected: impl Into<String>, found: impl Into<String>) -> Wrong {
-        Wrong { expected: expected.into(), found: found.into() }
+    pub(super) fn new(expected: impl Into<String>, found: impl Display) -> Wrong {
+        let mut quote = [0; QUOTE_MAX];
+        let mut free = &mut quote[..];
+        let ellipsis = if write!(free, "{found}").is_ok() { "" } else { "..." };
+        let len = QUOTE_MAX - free.len();
+        Wrong {
+            expected: expected.into(),
+            found: format!("{}{ellipsis}", String::from_utf8_lossy(&quote[..len])),
+        }
     }
 }
 
@@ -72,11 +87,14 @@ fn at_tab(line: &[u8]) -> Option<(&[u8], &[u8])> {
 /// Milliseconds since 1970; -1 stands for no timestamp, as `cat` prints it.
 fn milliseconds(field: &[u8]) -> Result<Option<Timestamp>, Wrong> {
     let text = String::from_utf8_lossy(field);
-    let found = || Wrong::new("a timestamp in milliseconds, or -1 for none", format!("{text:?}"));
+    let found = || Wrong::new("a timestamp in milliseconds, or -1 for none", format_args!("{text:?}"));
     text.parse().ok().filter(|ms| *ms >= -1).map(Timestamp::from_raw).ok_or_else(found)
 }
 
 fn json<'l>(line: &[u8], timestamps: Timestamps, fields: &'l mut Fields) -> Result<Parsed<'l>, Wrong> {
+    if line.len() > JSON_VALUES_MAX && count_json_values(line) > JSON_VALUES_MAX {
+        return Err(Wrong::new(format!("at most {JSON_VALUES_MAX} JSON values in a line"), "more"));
+    }
     let value: Value = serde_json::from_slice(line).map_err(|error| {
         // Of the only line that it was given.
         let why = error.to_string().replace(" at line 1 column ", " at column ");
@@ -89,7 +107,7 @@ fn json<'l>(line: &[u8], timestamps: Timestamps, fields: &'l mut Fields) -> Resu
         (Timestamps::Field, None | Some(Value::Null)) => None,
         (Timestamps::Field, Some(ts)) => {
             let ms = ts.as_i64().filter(|ms| *ms >= -1);
-            let wrong = || Wrong::new("ts in milliseconds, -1 or null for none", ts.to_string());
+            let wrong = || Wrong::new("ts in milliseconds, -1 or null for none", ts);
             Timestamp::from_raw(ms.ok_or_else(wrong)?)
         }
         _ => None,
@@ -108,6 +126,20 @@ fn json<'l>(line: &[u8], timestamps: Timestamps, fields: &'l mut Fields) -> Resu
     })
 }
 
+/// Returns an upper bound on the array elements and object members in `line`, without allocating.
+fn count_json_values(line: &[u8]) -> usize {
+    let (mut count, mut in_string, mut bytes) = (0, false, line.iter());
+    while let Some(byte) = bytes.next() {
+        match byte {
+            b'\\' => _ = bytes.next(),
+            b'"' => in_string = !in_string,
+            b'[' | b'{' | b',' if !in_string => count += 1,
+            _ => {}
+        }
+    }
+    count
+}
+
 /// Text, null, or `{"enc":"utf8"|"base64"|"hex","data":"..."}`.
 fn bytes(field: &str, value: Value) -> Result<Option<Vec<u8>>, Wrong> {
     let expected = || format!("{field} to be text, null, or {{\"enc\":..,\"data\":..}}");
@@ -118,19 +150,24 @@ fn bytes(field: &str, value: Value) -> Result<Option<Vec<u8>>, Wrong> {
             let (Some(Value::String(encoding)), Some(Value::String(data))) =
                 (object.get("enc"), object.get("data"))
             else {
-                return Err(Wrong::new(expected(), Value::Object(object).to_string()));
+                return Err(Wrong::new(expected(), Value::Object(object)));
             };
             let decoded = match encoding.as_str() {
                 "utf8" => Some(data.clone().into_bytes()),
                 "base64" => STANDARD.decode(data).ok(),
                 "hex" => hex(data),
                 other => {
-                    return Err(Wrong::new(format!("{field} in utf8, base64 or hex"), format!("{other:?}")));
+                    return Err(Wrong::new(
+                        format!("{field} in utf8, base64 or hex"),
+                        format_args!("{other:?}"),
+                    ));
                 }
             };
-            decoded.map(Some).ok_or_else(|| Wrong::new(format!("{field} in {encoding}"), format!("{data:?}")))
+            decoded
+                .map(Some)
+                .ok_or_else(|| Wrong::new(format!("{field} in {encoding}"), format_args!("{data:?}")))
         }
-        other => Err(Wrong::new(expected(), other.to_string())),
+        other => Err(Wrong::new(expected(), other)),
     }
 }
 
@@ -152,14 +189,12 @@ fn headers(value: Value) -> Result<Vec<OwnedHeader>, Wrong> {
             .map(|item| match item {
                 Value::Array(two) => match <[Value; 2]>::try_from(two) {
                     Ok([name, value]) => pair(name, value),
-                    Err(other) => {
-                        Err(Wrong::new("headers as [name, value]", Value::Array(other).to_string()))
-                    }
+                    Err(other) => Err(Wrong::new("headers as [name, value]", Value::Array(other))),
                 },
-                other => Err(Wrong::new("headers as [name, value]", other.to_string())),
+                other => Err(Wrong::new("headers as [name, value]", other)),
             })
             .collect(),
-        other => Err(Wrong::new("headers as a list of [name, value] or an object", other.to_string())),
+        other => Err(Wrong::new("headers as a list of [name, value] or an object", other)),
     }
 }
 

@@ -1,10 +1,13 @@
 //! `kseg append`: lines of an input become records of a partition.
 
+mod commit;
+mod guard;
 mod input;
 mod line;
 mod progress;
 mod totals;
 
+use std::num::NonZeroUsize;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -14,17 +17,19 @@ use clap::{Args, ValueEnum};
 use kseg_format::{Codec, Offset, Timestamp};
 use kseg_io_backends::BackendSpec;
 use kseg_log::{
-    BatchWriter, Clock, DirKind, Log, LogConfig, LogDir, LogDirOptions, SystemClock, TopicPartition,
-    WriterOptions, check_topic_name, parse_dir_name,
+    BatchWriter, Clock, DirKind, Log, LogDirOptions, SystemClock, TopicPartition, WriterOptions,
+    check_topic_name, parse_dir_name,
 };
 
-use crate::data_dir::{self, Access};
+use crate::config::SourceArgs;
+use crate::data_dir::{self, Access, DataDir};
 use crate::error::{Error, Result};
 use crate::read::{Cursor, Partition};
 use crate::stop::Stop;
 use crate::tell::tell;
+use commit::Commits;
 use input::{Input, Wait};
-use line::Fields;
+use line::{Fields, Wrong};
 use progress::Progress;
 use totals::Totals;
 
@@ -32,6 +37,9 @@ use totals::Totals;
 ///
 /// DIR is the partition's folder: its name is topic-partition, the folder around it is the data directory. The data
 /// directory is locked meanwhile, so that neither a broker nor another kseg writes to it.
+///
+/// In a standalone directory the records are committed: the high watermark moves to the log end. In a broker's directory
+/// it stays where it is, a warning is printed, and internal topics require --force.
 ///
 /// A line ends with a newline and may hold any other bytes; the last one may lack its newline. What was taken, and the
 /// offsets it got, is told on standard error at the end.
@@ -75,7 +83,15 @@ pub(crate) struct AppendArgs {
     /// Make every batch durable before the next one is taken (sets flush.messages=1)
     #[arg(long)]
     durable: bool,
-    /// Tell nothing but errors
+    #[command(flatten)]
+    sources: SourceArgs,
+    /// Refuse longer lines [default: 67108864 (64 MiB), or twice max.message.bytes if that is larger]
+    #[arg(long, value_name = "BYTES")]
+    max_line_bytes: Option<NonZeroUsize>,
+    /// Allow appending to an internal topic (a name that starts with __) in a broker's directory
+    #[arg(long)]
+    force: bool,
+    /// Omit the progress bar and the summary; errors, warnings and repairs are still printed
     #[arg(long, short)]
     quiet: bool,
 }
@@ -109,34 +125,43 @@ pub(crate) enum Timestamps {
     Field,
 }
 
+/// The smallest default for `--max-line-bytes`. It exceeds `max.message.bytes`, which applies after compression.
+const LINE_BYTES_DEFAULT: usize = 64 << 20;
+
 /// How long a silent input keeps a signal waiting.
 const SIGNAL_CHECK: Duration = Duration::from_millis(100);
 
 /// Runs the command.
 pub(crate) fn run(args: &AppendArgs) -> Result<bool> {
     let (data_dir, partition) = place(&args.dir)?;
+    let mut sources = args.sources.sources(&args.settings)?;
+    if args.durable {
+        sources.overrides.insert("flush.messages".to_owned(), "1".to_owned());
+    }
     let options = log_dir_options(args)?;
+    guard::refuse_internal_topic(args, &*options.backend, &sources)?;
     let clock = options.clock.clone();
     // First the input: nothing is made for a file that is not there.
     let mut input = Input::open(args.input.as_deref())?;
     let stop = Stop::listen().map_err(|error| Error::io(&data_dir, "listen for signals", error))?;
-    let dir = LogDir::open(&data_dir, options)?;
-    data_dir::tell_damage(&dir, Access::Change);
-    let log = match open_log(args, &dir, &partition) {
+    let data = DataDir::open(&data_dir, Access::Make, options, &sources)?;
+    data.report_opening();
+    let log = match open_log(&data, &partition) {
         Ok(log) => log,
         Err(error) => {
             // The directory is left as it was found.
-            return data_dir::ended(Err(error), data_dir::close(dir));
+            return data_dir::ended(Err(error), data.close());
         }
     };
-    tell_recovery(args, &log);
+    let mut commits = Commits::new(&data, &log);
     let first = log.log_end_offset();
     let mut totals = Totals::new(first);
     let begun = Instant::now();
-    let done = append_all(args, &mut input, &log, &*clock, &stop, &mut totals);
+    let done = append_all(args, &mut input, &log, &*clock, &stop, &mut totals, &mut commits);
+    commits.commit();
     // Whatever happened, what is in the log is closed in an orderly way if it can be.
     let next = log.log_end_offset();
-    let closed = data_dir::close(dir);
+    let closed = data.close();
     let durable = log.recovery_point().max(first);
     drop(log);
     let kept = if closed.is_ok() || first == next { Ok(next) } else { kept(&args.dir, first, next) };
@@ -159,10 +184,13 @@ pub(crate) fn run(args: &AppendArgs) -> Result<bool> {
 }
 
 /// The partition's log, with the configuration of this run.
-fn open_log(args: &AppendArgs, dir: &LogDir, partition: &TopicPartition) -> Result<Arc<Log>> {
-    let config = dir.config_of(&partition.topic)?.with_pairs(pairs(args)?);
-    let config = config.map_err(|error| Error::Usage(format!("--set: {error}")))?;
-    Ok(dir.get_or_create(partition, Some(config))?)
+fn open_log(data: &DataDir, partition: &TopicPartition) -> Result<Arc<Log>> {
+    data.check_overrides(partition)?;
+    guard::warn(data, partition)?;
+    for missing in data.missing_partitions(|other| other == partition)? {
+        missing.report(Access::Make);
+    }
+    data.open_log(partition, |change| change.report(Access::Make))
 }
 
 /// The data directory and the partition that a folder's path means.
@@ -193,8 +221,6 @@ fn log_dir_options(args: &AppendArgs) -> Result<LogDirOptions> {
     if let Some(level) = args.level {
         args.codec.check_level(level).map_err(|error| Error::Usage(format!("--level: {error}")))?;
     }
-    // Refused before anything is made; over the topic's own configuration they count once that is known.
-    LogConfig::from_pairs(pairs(args)?).map_err(|error| Error::Usage(format!("--set: {error}")))?;
     let refused = |error| Error::Usage(format!("--backend: {error}"));
     let spec: BackendSpec = args.backend.parse().map_err(refused)?;
     let opened = spec.open_in(&args.dir).map_err(refused)?;
@@ -209,32 +235,10 @@ fn log_dir_options(args: &AppendArgs) -> Result<LogDirOptions> {
     Ok(LogDirOptions { clock, ..LogDirOptions::new(backend) })
 }
 
-/// What the command line sets over the topic's configuration.
-fn pairs(args: &AppendArgs) -> Result<Vec<(&str, &str)>> {
-    let mut pairs = key_values("--set", &args.settings)?;
-    if args.durable {
-        pairs.push(("flush.messages", "1"));
-    }
-    Ok(pairs)
-}
-
-/// Keys and values given as `KEY=VALUE` with `option`.
-pub(crate) fn key_values<'a>(option: &str, given: &'a [String]) -> Result<Vec<(&'a str, &'a str)>> {
-    let split = |setting: &'a String| {
-        let refused = || Error::Usage(format!("{option} {setting}: expected key=value, found no ="));
-        setting.split_once('=').ok_or_else(refused)
-    };
-    given.iter().map(split).collect()
-}
-
-/// Says what opening the log found and did, if anything.
-fn tell_recovery(args: &AppendArgs, log: &Log) {
-    if args.quiet {
-        return;
-    }
-    for line in log.load_report().to_string().lines() {
-        tell!("kseg: {line}");
-    }
+/// Returns the length of the longest line that is accepted.
+fn line_limit(args: &AppendArgs, max_message_bytes: usize) -> usize {
+    // Hex in JSON doubles the size of a record.
+    args.max_line_bytes.map_or(LINE_BYTES_DEFAULT.max(max_message_bytes.saturating_mul(2)), NonZeroUsize::get)
 }
 
 fn append_all(
@@ -244,6 +248,7 @@ fn append_all(
     clock: &dyn Clock,
     stop: &Stop,
     totals: &mut Totals,
+    commits: &mut Commits<'_>,
 ) -> Result<()> {
     // A record too large for the topic is refused alone, not together with those before it.
     let largest = usize::try_from(log.config().max_message_bytes).unwrap_or_default();
@@ -258,13 +263,14 @@ fn append_all(
     let progress = Progress::new(input.len(), args.quiet);
     let name = input.name().to_owned();
     let mut fields = Fields::default();
+    let limit = line_limit(args, largest);
     let done = loop {
         if stop.asked().is_some() {
             break Ok(());
         }
         let linger = Duration::from_millis(args.linger.unsigned_abs());
         let wait = if writer.waiting() > 0 { linger.min(SIGNAL_CHECK) } else { SIGNAL_CHECK };
-        match input.next(Some(wait)) {
+        match input.next(limit, Some(wait)) {
             Ok(Wait::Line(line)) => {
                 totals.read(line.len());
                 let record = match line::parse(line, args.format, args.timestamps, &mut fields) {
@@ -283,16 +289,21 @@ fn append_all(
                 if totals.lines().is_multiple_of(1024) {
                     progress.at(totals.lines(), input.bytes_read());
                     let sent = writer.poll();
-                    if let Err(error) = totals.sent(&name, sent, &writer) {
+                    if let Err(error) = totals.sent(&name, sent, &writer).and_then(|()| commits.tick()) {
                         break Err(error);
                     }
                 }
             }
             Ok(Wait::Nothing) => {
                 let sent = writer.poll();
-                if let Err(error) = totals.sent(&name, sent, &writer) {
+                if let Err(error) = totals.sent(&name, sent, &writer).and_then(|()| commits.tick()) {
                     break Err(error);
                 }
+            }
+            Ok(Wait::TooLong(len)) => {
+                totals.read(len);
+                let expected = format!("a line of at most {limit} bytes (the --max-line-bytes limit)");
+                break Err(totals.malformed(&name, Wrong::new(expected, "a longer one")));
             }
             Ok(Wait::End) => break Ok(()),
             Err(error) => break Err(error),

@@ -11,53 +11,52 @@ use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, SystemTime};
 
-use kseg_cleaner::{Next, Status};
-use kseg_io_backends::{Backend, Overlay, StdBackend};
-use kseg_log::{Clock, Log, LogDir, LogDirOptions, SystemClock, TopicPartition};
+use kseg_cleaner::{Cleaner, Next};
+use kseg_io_backends::StdBackend;
+use kseg_log::{Log, LogDirOptions, TopicPartition};
 
-use super::{Work, configured, next, print, unknown_configuration};
-use crate::data_dir::{self, Access};
-use crate::error::{Error, Result};
-use crate::tell::tell;
+use super::output::Output;
+use super::scratch::Scratch;
+use super::{Mode, Work, end_rounds, steps};
+use crate::data_dir::{self, Access, DataDir};
+use crate::error::Result;
+use crate::stop::Stop;
 
 /// How often a partition is looked at before what was seen last is told, however it has changed meanwhile.
 const LOOKS: u32 = 30;
 /// The longest wait between two looks.
 const PAUSE_MAX: Duration = Duration::from_millis(200);
 
-/// Prints what `say` says of each partition that was asked for. One that cannot be looked at is told of, and the others are
-/// looked at all the same; returns whether all could be.
-pub(super) fn over(
-    work: &Work<'_>,
-    mut say: impl FnMut(&Log, &Status, &str) -> Result<Vec<u8>>,
-) -> Result<bool> {
+/// Prints the status or plan of each selected partition. Returns whether all of them could be read.
+pub(super) fn over(work: &Work<'_>, stop: &Stop) -> Result<bool> {
     let path = &work.common.dir;
-    work.pairs()?;
+    let cleaner = (work.mode == Mode::Plan).then(|| work.cleaner()).transpose()?;
     data_dir::check(path, Access::Look, &StdBackend::new())?;
-    let mut view = View::open(path)?;
-    data_dir::tell_damage(&view.dir, Access::Look);
-    if let Some(note) = unknown_configuration(&*view.overlay, &view.dir)? {
-        tell!("kseg: {note}");
-    }
-    let configured = configured(&view.dir)?;
-    let mut say = |log: &Log, status: &Status| say(log, status, &next(work.common, &configured, status));
-    let asked = work.partitions(&view.dir)?.into_iter().filter(|(_, asked)| *asked);
-    let mut left: Vec<_> = asked.map(|(partition, _)| partition).collect();
-    let mut damage_told = false;
-    let mut said = BTreeMap::new();
+    let mut view = View::open(work)?;
+    view.data.report_opening();
+    let mut all = Output::new(work);
+    let mut left = work.partitions(&view.data, &mut all)?;
+    let mut inspector = Inspector { work, stop, cleaner, damage_reported: false };
+    let mut outputs = BTreeMap::new();
     for look in 1..=LOOKS {
         let mut again = Vec::new();
         for partition in left {
             let folder = path.join(partition.to_string());
             let before = Trace::of(&folder);
-            let seen = view.of(work, &partition, &mut damage_told, &mut say);
+            let mut out = Output::new(work);
+            if let Err(error) = inspector.partition(&view, &partition, &mut out) {
+                out.error(&partition, error);
+            }
+            view.scratch.forget(&folder).map_err(kseg_log::Error::from)?;
+            if stop.asked().is_some() {
+                return Ok(false);
+            }
             let after = Trace::of(&folder);
-            // What is told of a log that could not be read to its end may come of the change.
-            let whole = matches!(&seen, Ok((_, true)));
-            if look < LOOKS && (if whole { before.went_to(&after) } else { before != after }) {
+            // Any concurrent change may have caused a failure.
+            if look < LOOKS && (if out.failed { before != after } else { before.went_to(&after) }) {
                 again.push(partition);
             } else {
-                said.insert(partition, seen);
+                outputs.insert(partition, out);
             }
         }
         if again.is_empty() {
@@ -65,92 +64,95 @@ pub(super) fn over(
         }
         left = again;
         thread::sleep(PAUSE_MAX.min(Duration::from_millis(5) * look));
-        view = View::open(path)?;
+        view = View::open(work)?;
     }
-    let mut out = Vec::new();
-    let mut good = true;
-    for (partition, said) in said {
-        match said {
-            Ok((text, whole)) => {
-                out.extend(text);
-                good &= whole;
-            }
-            // What the command line asks for is wrong for all of them.
-            Err(error @ Error::Usage(_)) => return Err(error),
-            Err(error) => {
-                tell!("kseg: {partition}: {error}");
-                good = false;
-            }
-        }
-    }
-    print(&out)?;
-    Ok(good)
+    outputs.into_values().for_each(|out| all.extend(out));
+    all.print()
 }
 
-/// The directory as it is at one time, and what is changed for a look.
+/// The data directory, opened on a backend that leaves it untouched.
 struct View {
-    overlay: Arc<Overlay>,
-    clock: Arc<dyn Clock>,
-    dir: LogDir,
+    scratch: Arc<Scratch>,
+    data: DataDir,
+    partitions: Vec<TopicPartition>,
 }
 
 impl View {
-    fn open(path: &Path) -> Result<View> {
+    fn open(work: &Work<'_>) -> Result<View> {
+        let path = &work.common.dir;
         let mut look = 1;
         loop {
             let before = Trace::of(path);
-            let overlay = Arc::new(Overlay::new(Arc::new(StdBackend::new())));
-            let clock: Arc<dyn Clock> = Arc::new(SystemClock);
-            let options = LogDirOptions::new(overlay.clone() as Arc<dyn Backend>);
-            match LogDir::open(path, LogDirOptions { clock: clock.clone(), ..options }) {
-                Ok(dir) => return Ok(View { overlay, clock, dir }),
+            let scratch = Arc::new(Scratch::new());
+            match DataDir::open(path, Access::Look, LogDirOptions::new(scratch.clone()), &work.sources) {
+                Ok(data) => return Ok(View { scratch, partitions: data.dir.partitions()?, data }),
                 Err(_) if look < LOOKS && Trace::of(path) != before => look += 1,
-                Err(error) => return Err(error.into()),
+                Err(error) => return Err(error),
             }
         }
     }
+}
 
-    /// What is said of a partition, and whether all of it could be looked at.
-    fn of(
-        &self,
-        work: &Work<'_>,
-        partition: &TopicPartition,
-        damage_told: &mut bool,
-        say: &mut impl FnMut(&Log, &Status) -> Result<Vec<u8>>,
-    ) -> Result<(Vec<u8>, bool)> {
-        let folder = work.common.dir.join(partition.to_string());
-        let gone = || Error::bad(&folder, "a folder of a partition", "none");
-        let opened = self.dir.get(partition).map_err(Error::from);
-        let seen = opened.and_then(|log| log.ok_or_else(gone)).and_then(|log| {
-            let seen = self.of_log(work, &log, damage_told, say).and_then(|seen| seen.ok_or_else(gone));
-            log.abandon();
-            seen
-        });
-        self.overlay.forget(&folder).map_err(|error| Error::from(kseg_log::Error::from(error)))?;
-        seen
+/// State shared by the inspections of all partitions.
+struct Inspector<'a> {
+    work: &'a Work<'a>,
+    stop: &'a Stop,
+    /// `None` for `status`.
+    cleaner: Option<Cleaner>,
+    damage_reported: bool,
+}
+
+impl Inspector<'_> {
+    fn partition(&mut self, view: &View, partition: &TopicPartition, out: &mut Output) -> Result<()> {
+        if self.work.mode == Mode::Plan
+            && let Some(reason) = steps::exclusion(&view.data, partition)
+        {
+            out.skipped(partition, &reason);
+            if steps::is_untouched(&view.data, partition) {
+                return Ok(());
+            }
+        }
+        let log = view.data.open_log(partition, |change| out.change(change))?;
+        let done = self.log(view, &log, out);
+        log.abandon();
+        done
     }
 
-    fn of_log(
-        &self,
-        work: &Work<'_>,
-        log: &Arc<Log>,
-        damage_told: &mut bool,
-        say: &mut impl FnMut(&Log, &Status) -> Result<Vec<u8>>,
-    ) -> Result<Option<(Vec<u8>, bool)>> {
-        let manager = work.manager(self.overlay.clone(), self.clock.clone())?;
-        let config = work.config_of(log)?;
-        work.prepare(log, config)?;
-        manager.add(self.dir.path(), log.clone())?;
-        let Some(status) = manager.status().pop() else { return Ok(None) };
-        if !*damage_told {
-            // There is one such file, of which each partition's look tells.
+    fn log(&mut self, view: &View, log: &Arc<Log>, out: &mut Output) -> Result<()> {
+        let (data, partition) = (&view.data, log.partition());
+        steps::prepare(self.work, data, log, out)?;
+        let manager = self.work.manager(view.scratch.clone())?;
+        manager.add(data.dir.path(), log.clone())?;
+        let Some(status) = manager.status().pop() else { return Ok(()) };
+        if !self.damage_reported {
             for damage in manager.damaged_checkpoints() {
                 data_dir::tell_damaged(&damage, Access::Look);
-                *damage_told = true;
+                self.damage_reported = true;
             }
         }
-        let whole = !matches!(status.next, Next::Unknown { .. });
-        Ok(Some((say(log, &status)?, whole)))
+        out.failed |= matches!(status.next, Next::Unknown { .. });
+        match (&mut self.cleaner, steps::exclusion(data, partition)) {
+            (None, reason) => out.status(&status, &reason.unwrap_or_else(|| status.next.to_string())),
+            (Some(_), Some(_)) => {}
+            (Some(cleaner), None) => {
+                if let Some((first, round)) = steps::only_round(cleaner, log, &status, self.stop)? {
+                    out.round(partition, first, &round, false);
+                    return Ok(());
+                }
+                if !matches!(status.next, Next::Waiting { .. }) {
+                    out.skipped(partition, &status.next.to_string());
+                }
+                // The simulated checkpoint must keep the entries of the partitions that are planned later.
+                for other in &view.partitions {
+                    manager.keep_checkpoint(data.dir.path(), other);
+                }
+                self.stop.ending(
+                    || end_rounds(&manager),
+                    || steps::clean(&manager, cleaner, log, Some(&view.scratch), out),
+                );
+            }
+        }
+        Ok(())
     }
 }
 

@@ -273,9 +273,9 @@ fn a_level_that_the_codec_does_not_have_is_refused_before_anything_is_made() {
 }
 
 #[test]
-fn lines_of_a_refused_batch_are_named_and_not_counted_as_appended() {
+fn a_refused_line_is_named_and_not_counted_as_appended() {
     let dir = folder();
-    // Lines 3 and 4 are a batch of their own, too old for the topic; line 5 would be the next one.
+    // Line 3 is the first that is too old for the topic.
     let set = "message.timestamp.before.max.ms=1000000";
     let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).expect("a clock");
     let now = now.as_millis();
@@ -285,9 +285,9 @@ fn lines_of_a_refused_batch_are_named_and_not_counted_as_appended() {
     let output = kseg_in(dir.path(), &args, input.as_bytes());
     let told = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(1), "{told}");
-    assert!(told.contains("appended 2 records of 5 lines, 34 bytes, offsets 0..1"), "{told}");
-    assert!(told.contains("; refused 3 lines, 19 bytes"), "{told}");
-    assert!(told.contains("standard input: at line 3 to 4: "), "{told}");
+    assert!(told.contains("appended 2 records of 3 lines, 34 bytes, offsets 0..1"), "{told}");
+    assert!(told.contains("; refused 1 lines, 7 bytes"), "{told}");
+    assert!(told.contains("standard input: at line 3: "), "{told}");
     assert_eq!(good(dir.path(), &["cat", "t-0"], b""), b"one\ntwo\n");
 
     // A single record that is too large is a line alone, and the ones before it stay.

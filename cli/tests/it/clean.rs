@@ -196,18 +196,17 @@ fn status_says_where_no_configuration_is_known() {
     let folder = folder();
     let at = folder.path();
     good(at, &["append", "data/t-0", "--format", "key-value", "--quiet"], b"key\tone\n");
+    std::fs::write(at.join("data/meta.properties"), "version=0\nbroker.id=1\n").expect("a file");
     let look = |args: &[&str]| {
         let output = kseg_in(at, args, b"");
         assert!(output.status.success());
         (text(output.stdout), text(output.stderr))
     };
-    let (status, told) = look(&["clean", "status", "data"]);
-    assert!(status.contains("nothing is known here of its configuration"), "{status}");
-    assert!(told.contains("no kseg-topics.json") && told.contains("metadata log"), "{told}");
-    let (status, told) = look(&["clean", "status", "data", "--set", "cleanup.policy=delete"]);
-    assert!(status.contains("cleanup.policy has no compact") && !status.contains("known here"), "{status}");
-    assert!(told.contains("no kseg-topics.json"), "{told}");
-    good(at, &["topics", "alter", "data", "t", "--config", "cleanup.policy=delete"], b"");
+    let (status, _) = look(&["clean", "status", "data"]);
+    assert!(status.contains("configuration unknown") && status.contains("--metadata-dir"), "{status}");
+    let (status, _) = look(&["clean", "status", "data", "--set", "cleanup.policy=delete"]);
+    assert!(status.contains("cleanup.policy has no compact") && !status.contains("unknown"), "{status}");
+    good(at, &["topics", "alter", "data", "t", "--config", "cleanup.policy=delete", "--write"], b"");
     let (status, told) = look(&["clean", "status", "data"]);
     assert!(status.contains("\n  not compacted: cleanup.policy has no compact"), "{status}");
     assert_eq!(told, "");

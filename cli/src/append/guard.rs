@@ -1,0 +1,58 @@
+//! Checks before appending to a broker's data directory.
+
+use kseg_io_backends::Backend;
+use kseg_log::{ConfigResolver, ConfigSources, TopicPartition};
+
+use super::{AppendArgs, place};
+use crate::config::UNKNOWN_HINT;
+use crate::data_dir::DataDir;
+use crate::error::{Error, Result};
+use crate::tell::tell;
+
+/// Refuses a broker's internal topic unless `--force` is given. Changes nothing.
+pub(super) fn refuse_internal_topic(
+    args: &AppendArgs,
+    backend: &dyn Backend,
+    sources: &ConfigSources,
+) -> Result<()> {
+    if args.force {
+        return Ok(());
+    }
+    // A symbolic link can lead into a broker's directory under another name.
+    let target = args.dir.canonicalize().ok().and_then(|target| place(&target).ok());
+    for (dir, TopicPartition { topic, .. }) in [place(&args.dir)?].into_iter().chain(target) {
+        if topic.starts_with("__")
+            && dir.is_dir()
+            && ConfigResolver::read(backend, &dir, sources)?.is_broker_dir()
+        {
+            return Err(Error::Usage(format!(
+                "{}: {topic} is an internal topic, and the broker fails to load it if it cannot parse a record; \
+                 pass --force to append anyway",
+                args.dir.display()
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Warns about the consequences of appending if `data` is a broker's directory.
+pub(super) fn warn(data: &DataDir, partition: &TopicPartition) -> Result<()> {
+    if !data.config.is_broker_dir() {
+        return Ok(());
+    }
+    tell!(
+        "kseg: warning: {} is a broker's directory: the records are neither replicated nor committed, and the broker \
+         discards them if another replica leads {partition}",
+        data.dir.path().display()
+    );
+    if !data.dir.has(partition)? {
+        tell!(
+            "kseg: warning: creating {partition}: the broker discards a partition that its cluster did not assign to it"
+        );
+    } else if data.config.partition(partition).get("cleanup.policy").is_none() {
+        tell!(
+            "kseg: warning: the configuration of {partition} is unknown, so records may violate it; {UNKNOWN_HINT}"
+        );
+    }
+    Ok(())
+}

@@ -1,0 +1,161 @@
+//! Reports of everything a command truncates, removes, rewrites or finds missing.
+//!
+//! Every command reports through [`Change`]. No option suppresses a report.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+use kseg_format::Offset;
+use kseg_log::{CutReason, Log};
+use kseg_segment::{FileKind, Suffix, file_name, parse_file_name};
+
+use crate::data_dir::Access;
+use crate::json::Line;
+use crate::tell::tell;
+
+/// The category of a [`Change`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Kind {
+    /// Recovery removed batches from the log.
+    Truncated,
+    /// Retention deleted segments.
+    Retention,
+    /// Records are missing from the disk.
+    Missing,
+    /// A change that loses no records, such as a rebuilt index or a roll.
+    Maintenance,
+    /// An inconsistency that was left as it is.
+    Warning,
+}
+
+/// A change to a data directory, or a finding about it.
+#[derive(Debug)]
+pub(crate) struct Change {
+    kind: Kind,
+    path: PathBuf,
+    message: String,
+    /// The first affected offset, if known.
+    from: Option<Offset>,
+    /// The offset after the last affected one, if known.
+    to: Option<Offset>,
+}
+
+impl Change {
+    pub(crate) fn new(kind: Kind, path: &Path, message: impl Into<String>) -> Change {
+        Change { kind, path: path.to_owned(), message: message.into(), from: None, to: None }
+    }
+
+    pub(crate) fn offsets(self, from: Offset, to: Option<Offset>) -> Change {
+        Change { from: Some(from), to, ..self }
+    }
+
+    /// Returns one line of text. Changes made under [`Access::Look`] never reach the disk and are marked as a dry run.
+    pub(crate) fn text(&self, access: Access) -> String {
+        let simulated = access == Access::Look && !matches!(self.kind, Kind::Missing | Kind::Warning);
+        let mut text = String::from(if simulated { "(dry run) " } else { "" });
+        // File names can contain terminal control characters.
+        for c in format!("{}: {}", self.path.display(), self.message).chars() {
+            if c.is_control() { text.extend(c.escape_default()) } else { text.push(c) }
+        }
+        text
+    }
+
+    /// Prints the change on standard error.
+    pub(crate) fn report(&self, access: Access) {
+        tell!("kseg: {}", self.text(access));
+    }
+
+    /// Appends a JSON line to `out` if the change concerns records.
+    pub(crate) fn write_json(&self, access: Access, out: &mut Vec<u8>) {
+        let kind = match self.kind {
+            Kind::Truncated => "truncated",
+            Kind::Retention => "retention",
+            Kind::Missing => "missing",
+            Kind::Maintenance | Kind::Warning => return,
+        };
+        Line::new(out, "change")
+            .text("kind", kind)
+            .text("path", &self.path.to_string_lossy())
+            .maybe("from", self.from.map(Offset::get))
+            .maybe("to", self.to.map(Offset::get))
+            .text("message", &self.message)
+            .flag("dry_run", access == Access::Look)
+            .end();
+    }
+}
+
+/// Returns the changes and findings from opening `log`.
+pub(crate) fn from_recovery(log: &Log) -> Vec<Change> {
+    let (report, dir) = (log.load_report(), log.dir());
+    let segment = |base: &Offset| dir.join(file_name(*base, FileKind::Log, Suffix::None));
+    let mut changes = Vec::new();
+    for cut in &report.cuts {
+        let kind =
+            if matches!(cut.reason, CutReason::ZeroTail) { Kind::Maintenance } else { Kind::Truncated };
+        let kept = cut.kept.as_ref().map_or_else(String::new, |kept| format!("; kept in {}", kept.display()));
+        let message = format!(
+            "cut {} bytes at position {} (offset {}): {}{kept}",
+            cut.len, cut.position, cut.offset, cut.reason
+        );
+        changes.push(Change::new(kind, &cut.path, message).offsets(cut.offset, None));
+    }
+    for base in missing_segments(log) {
+        let message = "segment is missing: only its index files were found";
+        changes.push(Change::new(Kind::Missing, &segment(&base), message).offsets(base, None));
+    }
+    if let Some(durable) = report.missing_up_to {
+        let end = log.log_end_offset();
+        let message =
+            format!("records are missing: the log ends at offset {end} but was durable up to {durable}");
+        changes.push(Change::new(Kind::Missing, dir, message).offsets(end, Some(durable)));
+    }
+    for (kind, paths, message) in [
+        (Kind::Truncated, &report.set_aside, "cut a whole segment from the log and saved it in this file"),
+        (Kind::Maintenance, &report.removed, "removed a leftover file"),
+        (Kind::Maintenance, &report.completed, "completed an interrupted segment replacement"),
+        (Kind::Warning, &report.unknown, "not a file of a log, left alone"),
+    ] {
+        changes.extend(paths.iter().map(|path| Change::new(kind, path, message)));
+    }
+    for (bases, message) in [
+        (&report.split, "split the segment because its offsets overflow the index"),
+        (&report.rebuilt, "rebuilt missing index files"),
+        (&report.aborted_rebuilt, "rebuilt a missing or invalid transaction index"),
+    ] {
+        changes.extend(bases.iter().map(|base| Change::new(Kind::Maintenance, &segment(base), message)));
+    }
+    let mut add = |kind, message| changes.push(Change::new(kind, dir, message));
+    if let Some(first) = report.recovered.first() {
+        add(Kind::Maintenance, format!("recovery checked and reindexed the segments from offset {first}"));
+    }
+    if report.emptied {
+        let start = log.log_start_offset();
+        add(Kind::Truncated, format!("emptied the log because it ended below its start offset {start}"));
+    }
+    if let Some(point) = report.left_at {
+        add(Kind::Warning, format!("the log ends above its recovery point {point} despite a clean shutdown"));
+    }
+    for doubt in &report.doubts {
+        add(Kind::Warning, doubt.to_string());
+    }
+    if report.more_doubts > 0 {
+        add(Kind::Warning, format!("{} more producer state inconsistencies", report.more_doubts));
+    }
+    changes
+}
+
+/// Returns the base offsets of removed index files that had no `.log` file under any suffix.
+fn missing_segments(log: &Log) -> BTreeSet<Offset> {
+    let report = log.load_report();
+    let parse = |path: &PathBuf| parse_file_name(path.file_name()?.to_str()?);
+    let mut bases: BTreeSet<Offset> = (report.removed.iter().filter_map(parse))
+        .filter(|name| name.suffix == Suffix::None && FileKind::OF_SEGMENT.contains(&name.kind))
+        .map(|name| name.offset)
+        .collect();
+    for name in report.removed.iter().chain(&report.completed).filter_map(parse) {
+        if name.kind == FileKind::Log {
+            bases.remove(&name.offset);
+        }
+    }
+    bases
+}

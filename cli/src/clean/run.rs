@@ -1,0 +1,91 @@
+//! `kseg clean run`: cleans the logs of a locked data directory.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use kseg_cleaner::{Cleaner, Manager, Status};
+use kseg_log::{Log, LogDirOptions, TopicPartition};
+
+use super::output::Output;
+use super::{Work, end_rounds, steps};
+use crate::data_dir::{self, Access, DataDir};
+use crate::error::Result;
+use crate::stop::Stop;
+
+/// Opens the directory, cleans it and shuts it down. Returns whether every log succeeded.
+pub(super) fn run(work: &Work<'_>, stop: &Stop) -> Result<bool> {
+    // Invalid options are refused before anything is changed.
+    let mut cleaner = work.cleaner()?;
+    let mut options = LogDirOptions::new(Access::Change.backend());
+    // Folders of deleted partitions are not part of the plan, however long the run takes.
+    options.config.file_delete_delay_ms = i64::MAX;
+    let manager = work.manager(options.backend.clone())?;
+    let mut out = Output::new(work);
+    let done = data_dir::with(&work.common.dir, Access::Change, options, &work.sources, |data| {
+        let logs = open_logs(work, data, &manager, &mut out)?;
+        stop.ending(|| end_rounds(&manager), || clean_logs(&manager, &mut cleaner, &logs, &mut out))
+    });
+    done.and(out.print())
+}
+
+/// Opens and prepares the selected logs. Returns those that are compacted.
+fn open_logs(
+    work: &Work<'_>,
+    data: &DataDir,
+    manager: &Manager,
+    out: &mut Output,
+) -> Result<BTreeMap<TopicPartition, Arc<Log>>> {
+    for partition in data.dir.partitions()? {
+        manager.keep_checkpoint(data.dir.path(), &partition);
+    }
+    let mut logs = BTreeMap::new();
+    for partition in work.partitions(data, out)? {
+        let exclusion = steps::exclusion(data, &partition);
+        if let Some(reason) = &exclusion {
+            let unknown = !data.config.partition(&partition).missing_for_cleanup().is_empty();
+            if unknown || work.all() || !work.common.partitions.is_empty() {
+                out.skipped(&partition, reason);
+            }
+        }
+        if steps::is_untouched(data, &partition) {
+            continue;
+        }
+        let opened = data.open_log(&partition, |change| out.change(change)).and_then(|log| {
+            steps::prepare(work, data, &log, out)?;
+            if exclusion.is_none() {
+                manager.add(data.dir.path(), log.clone())?;
+                logs.insert(partition.clone(), log);
+            }
+            Ok(())
+        });
+        match opened {
+            Ok(()) => {}
+            Err(error) if data.dir.offline().is_some() => return Err(error),
+            Err(error) => out.error(&partition, error),
+        }
+    }
+    Ok(logs)
+}
+
+/// Cleans one log at a time, the dirtiest first, so that the result for a log does not depend on the others.
+fn clean_logs(
+    manager: &Manager,
+    cleaner: &mut Cleaner,
+    logs: &BTreeMap<TopicPartition, Arc<Log>>,
+    out: &mut Output,
+) -> Result<()> {
+    let ratio = |status: &Status| status.sections.map_or(0.0, |sections| sections.cleanable_ratio());
+    let mut order = manager.status();
+    order.sort_by(|a, b| ratio(b).total_cmp(&ratio(a)));
+    for damage in manager.damaged_checkpoints() {
+        data_dir::tell_damaged(&damage, Access::Change);
+    }
+    // Pauses nest, so a log paused by a signal stays paused after `resume`.
+    end_rounds(manager);
+    for log in order.iter().filter_map(|status| logs.get(&status.partition)) {
+        manager.resume(log.partition())?;
+        steps::clean(manager, cleaner, log, None, out);
+        manager.abort_and_pause(log.partition());
+    }
+    Ok(())
+}

@@ -1,0 +1,44 @@
+//! Command-line options that supply topic configuration.
+
+use std::path::PathBuf;
+
+use clap::Args;
+use kseg_log::{ConfigSources, LogConfig};
+
+use crate::error::{Error, Result};
+
+/// Advice for a message about unknown configuration.
+pub(crate) const UNKNOWN_HINT: &str = "pass --metadata-dir and --server-properties";
+
+#[derive(Debug, Args)]
+pub(crate) struct SourceArgs {
+    /// Directory with the broker's KRaft metadata log (metadata.log.dir), if it is not the data directory
+    #[arg(long, value_name = "DIR", global = true)]
+    metadata_dir: Option<PathBuf>,
+    /// The broker's server.properties, for the settings that a topic does not override
+    #[arg(long, value_name = "FILE", global = true)]
+    server_properties: Option<PathBuf>,
+}
+
+impl SourceArgs {
+    /// Returns the configuration sources, with the validated `--set` values as overrides.
+    pub(crate) fn sources(&self, settings: &[String]) -> Result<ConfigSources> {
+        let pairs = key_values("--set", settings)?;
+        LogConfig::from_pairs(pairs.iter().copied())
+            .map_err(|error| Error::Usage(format!("--set: {error}")))?;
+        let mut sources = ConfigSources::default();
+        sources.metadata_dir = self.metadata_dir.clone();
+        sources.server_properties = self.server_properties.clone();
+        sources.overrides.extend(pairs.into_iter().map(|(key, value)| (key.to_owned(), value.to_owned())));
+        Ok(sources)
+    }
+}
+
+/// Keys and values given as `KEY=VALUE` with `option`.
+pub(crate) fn key_values<'a>(option: &str, given: &'a [String]) -> Result<Vec<(&'a str, &'a str)>> {
+    let split = |setting: &'a String| {
+        let refused = || Error::Usage(format!("{option} {setting}: expected key=value, found no ="));
+        setting.split_once('=').ok_or_else(refused)
+    };
+    given.iter().map(split).collect()
+}
