@@ -2,27 +2,31 @@
 
 use std::io::{self, Write};
 use std::os::fd::AsFd;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::str::FromStr;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use clap::Args;
-use kseg_format::{Offset, Record, Timestamp};
+use kseg_format::{Batch, Offset, Record, Timestamp};
+use kseg_log::{LogReader, ReadEvent, ReadWarning};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 
 use crate::error::{Error, Result};
 use crate::json::Line;
-use crate::read::{Cursor, DECOMPRESSED_MAX, Found, Partition, Start};
+use crate::read::{DECOMPRESSED_MAX, open_log};
+use crate::tell::tell;
 use crate::time;
 
 /// Prints the records of a partition: the values, a line each.
 ///
-/// Only reads, also while a broker or kseg append writes to the partition: files are opened for reading, nothing is
-/// mapped, no lock is taken. A batch that is not whole yet at the end is left out quietly; one with a wrong checksum is an
-/// error that names file, position and offset, and so is one that claims to reach beyond the end of the file and has whole
-/// batches behind it or none before it. Transaction markers are not shown; records of aborted
-/// transactions are.
+/// Safe while a broker or kseg append writes to the partition: it writes nothing, maps nothing and takes no lock. An
+/// incomplete batch at the end of the log is not printed. A damaged batch is an error that names the file, position and
+/// offset. Transaction markers are not shown; records of aborted transactions are.
+///
+/// Missing offsets, truncation and a recreated topic are reported on standard error, and reading continues. The exit code
+/// is 1 if a segment is known to be lost or if retention deleted records before they were read. Gaps left by compaction
+/// are not errors.
 ///
 /// With several of --offsets, --timestamps, --headers and --key the fields stand in this order in front of the value,
 /// each followed by a tab. A null key or value prints as nothing; --json tells it from an empty one.
@@ -71,6 +75,17 @@ Examples:
 /// Pause between two looks at the end of a partition that is followed.
 const FOLLOW_PAUSE: Duration = Duration::from_millis(50);
 
+/// The number of polls without progress after which `--follow` checks whether damage is blocking it.
+const POLLS_BEFORE_TAIL_CHECK: u64 = 20;
+
+/// A batch to print, with its location for error messages.
+struct Found<'a> {
+    batch: Batch<'a>,
+    from: Offset,
+    path: &'a Path,
+    position: u64,
+}
+
 #[derive(Debug, Clone, Copy)]
 enum Place {
     Earliest,
@@ -100,48 +115,77 @@ fn parse_time(text: &str) -> Result<Timestamp, String> {
 
 /// Runs the command.
 pub(crate) fn run(args: &CatArgs) -> Result<bool> {
-    let start = match (args.time, args.offset) {
-        (Some(time), _) => Start::Time(time),
-        (None, Place::Earliest) => Start::Earliest,
-        (None, Place::Latest) => Start::Latest,
-        (None, Place::At(offset)) => Start::At(offset),
-    };
-    let mut cursor = Cursor::new(Partition::open(&args.dir)?, start)?;
-    let mut left = args.count.unwrap_or(u64::MAX);
-    let mut out = io::stdout().lock();
-    let mut scratch = Vec::new();
-    // Lines of a batch go out together; what was printed before an error is seen.
-    let mut lines = Vec::with_capacity(LINES_SIZE);
-    while left > 0 {
-        let printed = match cursor.next() {
-            Err(error) => Err(error),
-            Ok(Some(found)) => print_batch(args, &found, &mut scratch, &mut lines, &mut out, &mut left),
-            Ok(None) if args.follow => {
-                send(&mut out, &mut lines)?;
-                out.flush().map_err(Error::output)?;
-                pause(&out)?;
-                continue;
-            }
-            Ok(None) => {
-                send(&mut out, &mut lines)?;
-                cursor.check_end()?;
-                break;
-            }
-        };
-        if printed.is_err() {
-            send(&mut out, &mut lines)?;
-        }
-        printed?;
+    let mut reader = open_log(&args.dir)?;
+    match (args.time, args.offset) {
+        (Some(time), _) => reader.seek_to_timestamp(time)?,
+        (None, Place::Earliest) => {}
+        (None, Place::Latest) => reader.seek(reader.log_end_offset()?)?,
+        (None, Place::At(offset)) => reader.seek(offset)?,
     }
+    let mut out = io::stdout().lock();
+    let mut lines = Vec::with_capacity(LINES_SIZE);
+    let complete = print_log(args, &mut reader, &mut lines, &mut out);
+    // Records read before an error are still printed.
     send(&mut out, &mut lines)?;
-    out.flush().map_err(Error::output)?;
-    Ok(true)
+    complete
 }
 
-/// Waits for a while, or until nobody reads the output any more.
-fn pause(out: &impl AsFd) -> Result<()> {
+/// Prints records and warnings. Returns `false` if records are known to be missing from the output.
+fn print_log(
+    args: &CatArgs,
+    reader: &mut LogReader,
+    lines: &mut Vec<u8>,
+    out: &mut (impl Write + AsFd),
+) -> Result<bool> {
+    let mut left = args.count.unwrap_or(u64::MAX);
+    let mut scratch = Vec::new();
+    let mut complete = true;
+    let mut idle_polls = 0;
+    while left > 0 {
+        let poll_started = (idle_polls > 0).then(Instant::now);
+        match reader.next_event()? {
+            Some(ReadEvent::Batch { batch, from, path, position, .. }) => {
+                idle_polls = 0;
+                print_batch(
+                    args,
+                    &Found { batch, from, path, position },
+                    &mut scratch,
+                    lines,
+                    out,
+                    &mut left,
+                )?;
+            }
+            Some(ReadEvent::Warning(warning)) => {
+                send(out, lines)?;
+                tell!("kseg: {}: warning: {warning}", args.dir.display());
+                complete &= !matches!(warning, ReadWarning::MissingSegment { .. } | ReadWarning::Deleted(_));
+            }
+            Some(_) => {}
+            None if args.follow => {
+                // A poll lists the directory, so poll less often when there are many segments.
+                let backoff = poll_started.map_or(Duration::ZERO, |started| started.elapsed() * 4);
+                send(out, lines)?;
+                idle_polls += 1;
+                if idle_polls == POLLS_BEFORE_TAIL_CHECK
+                    && let Err(error) = reader.check_tail()
+                {
+                    tell!("kseg: warning: {error}; still waiting");
+                }
+                pause(out, backoff.clamp(FOLLOW_PAUSE, Duration::from_secs(1)))?;
+            }
+            None => {
+                reader.check_tail()?;
+                break;
+            }
+        }
+    }
+    Ok(complete)
+}
+
+/// Waits for `time`, or until the output is closed.
+fn pause(out: &impl AsFd, time: Duration) -> Result<()> {
     let nothing_but_errors = PollFlags::empty();
-    let timeout = Timespec::try_from(FOLLOW_PAUSE).ok();
+    let timeout = Timespec::try_from(time).ok();
     match poll(&mut [PollFd::new(out, nothing_but_errors)], timeout.as_ref()) {
         Ok(0) | Err(Errno::INTR) => Ok(()),
         Ok(_) => Err(Error::OutputClosed),
@@ -153,9 +197,9 @@ fn pause(out: &impl AsFd) -> Result<()> {
 const LINES_SIZE: usize = 64 * 1024;
 
 fn send(out: &mut impl Write, lines: &mut Vec<u8>) -> Result<()> {
-    out.write_all(lines).map_err(Error::output)?;
+    let written = out.write_all(lines).and_then(|()| out.flush());
     lines.clear();
-    Ok(())
+    written.map_err(Error::output)
 }
 
 /// Prints the lines of a batch's records, of as many as are left; some may still wait in `lines`.

@@ -9,7 +9,7 @@ use super::indexes::Index;
 use super::problem::Problem;
 use super::report::{Field, Finding, Place, Report, control_type};
 use crate::error::Result;
-use crate::read::{DECOMPRESSED_MAX, Step, Walk, WalkError};
+use crate::read::{DECOMPRESSED_MAX, ScanError, Scanner, Step};
 
 const ENTRY: usize = AbortedTransaction::LEN;
 
@@ -104,7 +104,7 @@ struct Marker {
 }
 
 impl Aborts {
-    fn read(log: &mut Walk) -> Result<Aborts> {
+    fn read(log: &mut Scanner) -> Result<Aborts> {
         let mut aborts = Aborts { markers: BTreeMap::new(), read_to: 0 };
         let mut open = HashSet::new();
         let mut scratch = Vec::new();
@@ -115,15 +115,15 @@ impl Aborts {
                     aborts.read_to = i64::MAX;
                     return Ok(aborts);
                 }
-                Ok(_) | Err(WalkError::Decode(_)) => return Ok(aborts),
-                Err(WalkError::Io(error)) => return Err(error),
+                Ok(_) | Err(ScanError::Decode(_)) => return Ok(aborts),
+                Err(ScanError::Io(error)) => return Err(error.into()),
             };
             let producer = header.producer_id();
             if header.is_control() {
                 let batch = match log.batch(&header) {
                     Ok(batch) => batch,
-                    Err(WalkError::Decode(_)) => return Ok(aborts),
-                    Err(WalkError::Io(error)) => return Err(error),
+                    Err(ScanError::Decode(_)) => return Ok(aborts),
+                    Err(ScanError::Io(error)) => return Err(error.into()),
                 };
                 let ends_records = open.remove(&producer);
                 let first = batch.records(&mut scratch, DECOMPRESSED_MAX).ok().and_then(|mut all| all.next());

@@ -6,8 +6,8 @@ use kseg_format::{Offset, Timestamp};
 
 use super::problem::Problem;
 use super::report::{Field, Finding, Place, Report};
-use crate::error::{Error, Result};
-use crate::read::{PreadFile, Step, Walk};
+use crate::error::{Result, words};
+use crate::read::{BufferedFile, ScanError, Scanner, Step, open_file};
 
 const OFFSET_ENTRY: usize = 8;
 const TIME_ENTRY: usize = 12;
@@ -144,7 +144,7 @@ pub(super) fn dump_times(path: &Path, base: Option<Offset>, report: &mut Report)
 pub(super) struct Index<'p> {
     path: &'p Path,
     pub(super) base: Offset,
-    file: PreadFile,
+    file: BufferedFile,
     len: u64,
     entry: usize,
     /// Behind the entry that was read last.
@@ -161,15 +161,15 @@ impl<'p> Index<'p> {
         entry: usize,
         report: &mut Report,
     ) -> Result<Index<'p>> {
-        let file = PreadFile::open(path)?;
-        let len = file.len()?;
+        let file = open_file(path)?;
+        let len = file.size();
         let problems = report.problems();
         report.named(path, base, len)?;
         Ok(Index { path, base: base.unwrap_or(Offset::ZERO), file, len, entry, at: 0, entries: 0, problems })
     }
 
     /// The log file beside the index, under the same suffix if it has one.
-    pub(super) fn log(&self) -> Result<Walk> {
+    pub(super) fn log(&self) -> Result<Scanner> {
         let name = self.path.file_name().unwrap_or_default().to_string_lossy();
         let mut words: Vec<&str> = name.split('.').collect();
         if let Some(kind) =
@@ -178,7 +178,7 @@ impl<'p> Index<'p> {
             *kind = "log";
         }
         let log: PathBuf = self.path.with_file_name(words.join("."));
-        let mut walk = Walk::new(PreadFile::open(&log)?)?;
+        let mut walk = Scanner::new(open_file(&log)?);
         walk.headers_only(true);
         Ok(walk)
     }
@@ -238,7 +238,7 @@ impl<'p> Index<'p> {
 }
 
 /// The last offset of the batch at a position, or what is there instead.
-fn ends_at(log: &mut Walk, position: i64) -> Result<Result<Offset, String>> {
+fn ends_at(log: &mut Scanner, position: i64) -> Result<Result<Offset, String>> {
     let end = log.end();
     match u64::try_from(position) {
         Ok(position) if position < end => log.seek(position),
@@ -249,19 +249,18 @@ fn ends_at(log: &mut Walk, position: i64) -> Result<Result<Offset, String>> {
         Ok(Step::Torn { .. }) => Ok(Err("where a batch is not whole".to_owned())),
         Ok(Step::Zeros { .. }) => Ok(Err("where the log has zeros".to_owned())),
         Ok(Step::End) => Ok(Err("where the log ends".to_owned())),
-        Err(error) => match log.error(error, None) {
-            Error::Damage(damage) => {
-                Ok(Err(format!("where the log has {} instead of {}", damage.found, damage.expected)))
-            }
-            other => Err(other),
-        },
+        Err(ScanError::Decode(error)) => {
+            let (expected, found) = words(&error);
+            Ok(Err(format!("where the log has {found} instead of {expected}")))
+        }
+        Err(ScanError::Io(error)) => Err(error.into()),
     }
 }
 
 /// The largest timestamp of the batch that holds `offset`, -1 where it has none; `None` where there is no such batch.
 ///
 /// Entries ascend, so the walk goes on where it is; it begins anew for one that goes back.
-fn largest_timestamp(log: &mut Walk, offset: Offset) -> Result<Option<i64>> {
+fn largest_timestamp(log: &mut Scanner, offset: Offset) -> Result<Option<i64>> {
     let mut anew = log.position() == 0;
     loop {
         match log.peek() {
@@ -286,11 +285,9 @@ fn largest_timestamp(log: &mut Walk, offset: Offset) -> Result<Option<i64>> {
                 log.seek(0);
                 anew = true;
             }
-            Err(error) => match log.error(error, None) {
-                // Told by the dump of the log itself.
-                Error::Damage(_) => return Ok(None),
-                other => return Err(other),
-            },
+            // The dump of the log file reports the damage.
+            Err(ScanError::Decode(_)) => return Ok(None),
+            Err(ScanError::Io(error)) => return Err(error.into()),
         }
     }
 }

@@ -7,12 +7,11 @@ use kseg_format::{Batch, BatchHeader, DecodeError, Offset};
 use super::problem::Problem;
 use super::report::{Finding, Place, Report};
 use crate::error::{Result, words};
-use crate::read::{DECOMPRESSED_MAX, PreadFile, Step, Walk, WalkError};
+use crate::read::{DECOMPRESSED_MAX, ScanError, Scanner, Step, open_file};
 
 /// Shows a log file whose name says that it begins at `base`.
 pub(super) fn dump(path: &Path, base: Option<Offset>, records: bool, report: &mut Report) -> Result<()> {
-    let mut walk = Walk::new(PreadFile::open(path)?)?;
-    walk.headers_only(false);
+    let walk = Scanner::new(open_file(path)?);
     let problems = report.problems();
     report.named(path, base, walk.end())?;
     let mut dump = Dump { path, walk, floor: base, records, scratch: Vec::new(), report };
@@ -23,7 +22,7 @@ pub(super) fn dump(path: &Path, base: Option<Offset>, records: bool, report: &mu
 #[derive(Debug)]
 struct Dump<'d> {
     path: &'d Path,
-    walk: Walk,
+    walk: Scanner,
     /// What the next batch must reach at least.
     floor: Option<Offset>,
     records: bool,
@@ -66,7 +65,7 @@ impl Dump<'_> {
                         return Ok(count);
                     }
                 }
-                Err(WalkError::Decode(error)) => {
+                Err(ScanError::Decode(error)) => {
                     match self.walk.unwritten_from()? {
                         Some(zeros) => {
                             self.finding(Problem::TornTail, "a batch", format!("zeros from {zeros} on"))?
@@ -80,7 +79,7 @@ impl Dump<'_> {
                         return Ok(count);
                     }
                 }
-                Err(WalkError::Io(error)) => return Err(error),
+                Err(ScanError::Io(error)) => return Err(error.into()),
             }
         }
     }
@@ -169,7 +168,7 @@ impl Dump<'_> {
     /// Moves behind damage, to the next place that holds a batch of magic 2 with a right checksum. Whether there is one.
     fn next_good_batch(&mut self) -> Result<bool> {
         let damaged = self.walk.position();
-        let Some(found) = self.walk.good_batch_behind()? else { return Ok(false) };
+        let Some(found) = self.walk.next_valid_batch()? else { return Ok(false) };
         self.finding(Problem::Skipped, "batches", format!("{} bytes that are none", found - damaged))?;
         self.walk.seek(found);
         Ok(true)

@@ -13,7 +13,7 @@ use kseg_format::{
 use super::problem::Problem;
 use super::report::{Field, Finding, Place, Report};
 use crate::error::{Error, Result};
-use crate::read::PreadFile;
+use crate::read::{BufferedFile, open_file};
 
 /// A file that is longer is none of these.
 const SIZE_MAX: u64 = i32::MAX as u64;
@@ -182,9 +182,9 @@ fn offsets(path: &Path, bytes: &[u8], report: &mut Report) -> Result<u64> {
 }
 
 /// A file and how long it is.
-fn open(path: &Path) -> Result<(PreadFile, u64)> {
-    let file = PreadFile::open(path)?;
-    let len = file.len()?;
+fn open(path: &Path) -> Result<(BufferedFile, u64)> {
+    let file = open_file(path)?;
+    let len = file.size();
     if len > SIZE_MAX {
         return Err(Error::bad(path, format!("at most {SIZE_MAX} bytes"), format!("{len} bytes")));
     }

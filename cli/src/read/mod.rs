@@ -1,18 +1,83 @@
-//! Reading side: files are opened for reading only, read with positional reads, and never mapped.
-//!
-//! A file that another process appends to, rolls, cuts or removes meanwhile cannot fault the reader: what is not there
-//! is a shorter read. What a reader needs to know is listed anew instead of being kept.
+//! Opens the library's readers on real files and converts their errors.
 
-mod cursor;
-mod file;
-mod hints;
-mod partition;
-mod walk;
+use std::path::Path;
+use std::sync::Arc;
+use std::{fs, io};
 
-pub(crate) use cursor::{Cursor, Found, Start};
-pub(crate) use file::PreadFile;
-pub(crate) use partition::Partition;
-pub(crate) use walk::{Step, Walk, WalkError};
+use kseg_format::Offset;
+use kseg_io_backends::{IoError, StdBackend};
+use kseg_log::{Log, LogReader, ReadError};
 
-/// Decompressed bytes of a batch at most: Kafka's own bound, the longest array it can have.
-pub(crate) const DECOMPRESSED_MAX: usize = i32::MAX as usize;
+pub(crate) use kseg_log::file_scan::{BufferedFile, DECOMPRESSED_MAX, ScanError, Scanner, Step};
+
+use crate::error::{Error, Result};
+
+/// Opens a partition for reading.
+pub(crate) fn open_log(dir: &Path) -> Result<LogReader> {
+    Ok(Log::open_read_only(dir, Arc::new(StdBackend::new()))?)
+}
+
+/// Returns the log end offset according to the partition's files.
+pub(crate) fn log_end(dir: &Path) -> Result<Offset> {
+    Ok(open_log(dir)?.log_end_offset()?)
+}
+
+/// Opens a regular file for reading. Rejects directories, pipes and devices.
+pub(crate) fn open_file(path: &Path) -> Result<BufferedFile> {
+    let metadata = fs::metadata(path).map_err(|error| Error::io(path, "open", error))?;
+    if !metadata.is_file() {
+        return Err(Error::bad(
+            path,
+            "a file",
+            if metadata.is_dir() { "a directory" } else { "a special file" },
+        ));
+    }
+    Ok(BufferedFile::open(&StdBackend::new(), path)?)
+}
+
+impl From<IoError> for Error {
+    fn from(error: IoError) -> Error {
+        Error::io(error.path(), error.op(), io::Error::new(error.kind(), error.io_error().to_string()))
+    }
+}
+
+impl From<ReadError> for Error {
+    fn from(error: ReadError) -> Error {
+        match error {
+            ReadError::Log(kseg_log::Error::Io(error)) => error.into(),
+            ReadError::Log(kseg_log::Error::NotADirectory { path, found }) => {
+                Error::bad(&path, "a partition folder", found)
+            }
+            ReadError::Log(kseg_log::Error::OffsetOutOfRange { dir, offset, log_start, log_end }) => {
+                Error::bad(&dir, format!("an offset from {log_start} to {log_end}"), offset.to_string())
+            }
+            ReadError::Log(error) => error.into(),
+            ReadError::NoSegments { dir } => Error::bad(
+                &dir,
+                "a partition folder with segments such as 00000000000000000000.log",
+                "no segment",
+            ),
+            ReadError::InvalidBatch { path, position, offset, source } => {
+                Error::batch(&path, position, Some(offset.get()), &source)
+            }
+            ReadError::InvalidSegment { path, position, offset, expected, found } => {
+                Error::at(&path, Some(position), Some(offset.get()), expected, found)
+            }
+            other => Error::io(Path::new("partition"), "read", io::Error::other(other)),
+        }
+    }
+}
+
+/// An adapter for `append`, equivalent to [`log_end`].
+pub(crate) struct Partition(Offset);
+pub(crate) type Cursor = Partition;
+
+impl Partition {
+    pub(crate) fn open(dir: &Path) -> Result<Self> {
+        log_end(dir).map(Self)
+    }
+
+    pub(crate) fn log_end(self) -> Result<Offset> {
+        Ok(self.0)
+    }
+}

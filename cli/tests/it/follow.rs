@@ -143,7 +143,7 @@ fn a_follower_waits_for_the_rest_of_a_batch_that_is_written_up_to_a_block() {
     let (mut reader, stdout) = reading(dir.path(), &["cat", "t-0", "--follow", "--count", "2"]);
     let mut shown = BufReader::new(stdout).lines();
     assert_eq!(shown.next().expect("line").expect("text"), "one");
-    fs::write(&log, [&whole[..], &[0; 20_000]].concat()).expect("the rest");
+    fs::OpenOptions::new().write(true).open(&log).expect("open").write_all(&whole).expect("the rest");
     assert_eq!(shown.next().expect("line").expect("text"), "x".repeat(3000));
     assert!(reader.wait().expect("reader ends").success());
 }
@@ -239,4 +239,83 @@ fn a_follower_ends_when_nobody_reads_its_output_any_more() {
     reader.kill().expect("killed, or ended before");
     let output = reader.wait_with_output().expect("reader ends");
     assert_eq!((line.as_str(), output.status.code(), output.stderr), ("one\n", Some(0), Vec::new()));
+}
+
+/// Appends `count` keyed records to `t-0`, one per segment. The key repeats every two records.
+fn one_record_per_segment(dir: &Path, count: usize) {
+    let input: String = (0..count).map(|n| format!("k{}\t{n}\n", n % 2)).collect();
+    let args = [
+        "append",
+        "t-0",
+        "--format",
+        "key-value",
+        "--batch-size",
+        "1",
+        "--set",
+        "internal.segment.bytes=100",
+    ];
+    good(dir, &args, input.as_bytes());
+    assert_eq!(segments(&dir.join("t-0")).len(), count);
+}
+
+#[test]
+fn a_missing_segment_is_reported_and_the_rest_is_printed() {
+    for (segment, files, code, rest, message) in [
+        (0, 1, 1, "1\n2\n", "offsets 0 to 0 are missing"),
+        (1, 1, 1, "0\n2\n", "offsets 1 to 1 are missing"),
+        (2, 1, 1, "0\n1\n", "offsets from 2 on are missing"),
+        (0, 3, 0, "1\n2\n", "no segment holds offsets 0 to 0"),
+        (1, 3, 1, "0\n2\n", "offsets 1 to 1 are missing"),
+        (2, 3, 0, "0\n1\n", "offsets 2 to 2 are missing from the end"),
+    ] {
+        let dir = folder();
+        one_record_per_segment(dir.path(), 3);
+        for kind in &["log", "index", "timeindex"][..files] {
+            fs::remove_file(dir.path().join(format!("t-0/{segment:020}.{kind}"))).expect("remove");
+        }
+        let output = kseg_in(dir.path(), &["cat", "t-0"], b"");
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        assert!(stderr.contains(message), "{message}: {stderr}");
+        assert_eq!((output.status.code(), &*output.stdout), (Some(code), rest.as_bytes()), "{stderr}");
+    }
+}
+
+#[test]
+fn many_segments_are_read_with_few_descriptors() {
+    let dir = folder();
+    one_record_per_segment(dir.path(), 40);
+    let output = std::process::Command::new("sh")
+        .args(["-c", "ulimit -n 12 && exec \"$0\" cat t-0", env!("CARGO_BIN_EXE_kseg")])
+        .current_dir(dir.path())
+        .output()
+        .expect("shell");
+    assert_eq!((output.stdout.lines().count(), &*String::from_utf8_lossy(&output.stderr)), (40, ""));
+}
+
+#[test]
+fn a_follower_reports_and_reads_a_replaced_partition() {
+    let dir = folder();
+    let link = |target: &str| {
+        std::os::unix::fs::symlink(target, dir.path().join("next")).expect("link");
+        fs::rename(dir.path().join("next"), dir.path().join("data")).expect("rename");
+    };
+    good(dir.path(), &["append", "old/t-0"], b"a\n");
+    good(dir.path(), &["append", "new/t-0"], b"b\nc\n");
+    link("old");
+    let mut reader = command()
+        .args(["cat", "data/t-0", "--follow", "--count", "2"])
+        .current_dir(dir.path())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()
+        .expect("reader");
+    let mut shown = BufReader::new(reader.stdout.take().expect("stdout")).lines();
+    assert_eq!(shown.next().expect("line").expect("text"), "a");
+    link("new");
+    assert_eq!(shown.next().expect("line").expect("text"), "b");
+    let output = reader.wait_with_output().expect("exit");
+    assert!(
+        output.status.success() && String::from_utf8_lossy(&output.stderr).contains("; continuing at"),
+        "{output:?}"
+    );
 }

@@ -1,0 +1,142 @@
+//! Validated iteration over the batches of one segment.
+
+use kseg_format::{BatchHeader, Offset};
+
+use super::event::{ReadError, Result};
+use super::hints;
+use super::layout::SegmentFile;
+use super::partition::Partition;
+use super::scanner::{ScanError, Scanner, Step};
+
+/// An open segment and a position in it.
+#[derive(Debug)]
+pub(super) struct Cursor {
+    pub(super) segment: SegmentFile,
+    pub(super) scanner: Scanner,
+    /// The lowest offset that the next batch may have.
+    pub(super) floor: Offset,
+}
+
+impl Cursor {
+    /// Opens `segment` at or before the batch that holds `target`.
+    pub(super) fn open(partition: &Partition, segment: &SegmentFile, target: Offset) -> Result<Self> {
+        let scanner = partition.scan(&segment.path)?;
+        let mut cursor = Self { segment: segment.clone(), scanner, floor: segment.base };
+        if !cursor.is_active() && cursor.scanner.end() != segment.size {
+            return Err(cursor.changed());
+        }
+        hints::seek_offset(&*partition.backend, &mut cursor.scanner, segment, target)?;
+        Ok(cursor)
+    }
+
+    pub(super) fn is_active(&self) -> bool {
+        self.segment.next_base.is_none()
+    }
+
+    pub(super) fn changed(&self) -> ReadError {
+        ReadError::Changed { path: self.segment.path.clone() }
+    }
+
+    pub(super) fn advance(&mut self, header: &BatchHeader) {
+        self.floor = header.next_offset();
+        self.scanner.advance(header);
+    }
+
+    /// Moves to the first batch that ends at or after `target`. Stops at the first undecodable header.
+    pub(super) fn skip_to(&mut self, target: Offset) -> Result<Option<BatchHeader>> {
+        while let Some(header) = self.scanner.header()? {
+            if header.last_offset() >= target {
+                return Ok(Some(header));
+            }
+            self.advance(&header);
+        }
+        Ok(None)
+    }
+
+    /// Returns the current header, or `None` after the last complete batch.
+    pub(super) fn header(&mut self) -> Result<Option<BatchHeader>> {
+        let checked = match self.scanner.peek() {
+            Ok(Step::Batch(header)) => self.check_offsets(&header).map(|()| Some(header)),
+            Ok(_) => Ok(None),
+            Err(error) => Err(self.scanner.error(error, self.floor)),
+        };
+        if checked.is_err() && self.is_unwritten()? { Ok(None) } else { checked }
+    }
+
+    /// Verifies the current batch. Returns `false` if the writer has not finished it.
+    pub(super) fn verify(&mut self, header: &BatchHeader) -> Result<bool> {
+        match self.scanner.batch(header).map(|batch| batch.header() == header) {
+            Ok(true) => Ok(true),
+            Ok(false) => Err(self.changed()),
+            Err(ScanError::Decode(_)) if self.is_unwritten()? => Ok(false),
+            Err(error) => Err(self.scanner.error(error, self.floor)),
+        }
+    }
+
+    pub(super) fn is_unwritten(&mut self) -> Result<bool> {
+        Ok(self.is_active() && self.scanner.unwritten_from()?.is_some())
+    }
+
+    /// Checks that offsets ascend and fit the segment. The checksum does not cover a batch's base offset.
+    fn check_offsets(&self, header: &BatchHeader) -> Result<()> {
+        let last = header.last_offset();
+        let first = header.base_offset().unwrap_or(last);
+        let expected = if first < self.floor || last < first {
+            format!("offsets of {} and up", self.floor)
+        } else if last.relative_to(self.segment.base).is_none() || header.next_offset() <= last {
+            format!("offsets of at most {} above {}", i32::MAX, self.segment.base)
+        } else if let Some(next_base) = self.segment.next_base.filter(|next_base| last >= *next_base) {
+            format!("offsets below the next segment's base offset {next_base}")
+        } else {
+            return Ok(());
+        };
+        Err(self.invalid(expected, format!("{first} to {last}")))
+    }
+
+    /// Checks that a sealed segment ends at the current position.
+    pub(super) fn check_sealed_end(&mut self) -> Result<()> {
+        match self.scanner.peek().map_err(|error| self.scanner.error(error, self.floor))? {
+            Step::End if self.scanner.position() == self.segment.size => Ok(()),
+            Step::End | Step::Batch(_) => Err(self.changed()),
+            Step::Torn { have, needed } => Err(self.invalid(
+                needed.map_or("a whole batch".to_owned(), batch_of),
+                format!("{have} bytes before the end of a segment that has a successor"),
+            )),
+            Step::Zeros { have } => Err(self.invalid(
+                "a batch".to_owned(),
+                format!("{have} bytes of zeros in a segment that has a successor"),
+            )),
+        }
+    }
+
+    /// Checks that an incomplete batch at the current position looks like an interrupted append.
+    pub(super) fn check_active_end(&mut self) -> Result<()> {
+        let (expected, found) = match (self.scanner.peek(), self.scanner.unwritten_from()?) {
+            (Ok(Step::Torn { have, needed: Some(needed) }), _) => {
+                (batch_of(needed), format!("{have} bytes to the end of the file"))
+            }
+            (Ok(Step::Batch(header)), Some(zeros)) => {
+                (batch_of(header.size() as u64), format!("zeros from {zeros} on"))
+            }
+            (_, Some(zeros)) => ("a batch".to_owned(), format!("zeros from {zeros} on")),
+            (_, None) => return Ok(()),
+        };
+        let only_batch = self.scanner.position() == 0 && matches!(self.scanner.peek(), Ok(Step::Torn { .. }));
+        match self.scanner.next_valid_batch()? {
+            Some(position) => {
+                Err(self.invalid(expected, format!("{found}, and a whole batch at {position}")))
+            }
+            None if only_batch => Err(self.invalid(expected, found)),
+            None => Ok(()),
+        }
+    }
+
+    fn invalid(&self, expected: String, found: String) -> ReadError {
+        let (path, position) = (self.segment.path.clone(), self.scanner.position());
+        ReadError::InvalidSegment { path, position, offset: self.floor, expected, found }
+    }
+}
+
+fn batch_of(size: u64) -> String {
+    format!("a batch of {size} bytes")
+}

@@ -1,0 +1,106 @@
+//! A partition directory and the small files that describe it.
+
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use kseg_format::checkpoint_files::{LEADER_EPOCHS, LOG_STARTS, RECOVERY_POINTS};
+use kseg_format::{
+    MetaProperties, Offset, PartitionMetadata, TopicPartition, Uuid, parse_epochs, parse_offsets,
+};
+use kseg_io_backends::Backend;
+
+use super::event::{ReadError, ReadWarning, Result};
+use super::file::BufferedFile;
+use super::scanner::Scanner;
+use crate::config::LogConfig;
+use crate::error::Error;
+use crate::open::stored_log_start;
+use crate::topic::parse_dir_name;
+use crate::topics::Topics;
+
+/// The size limit for checkpoints and other files that are read whole.
+const SMALL_FILE_MAX: u64 = 64 * 1024 * 1024;
+
+/// The location of a partition.
+#[derive(Debug)]
+pub(super) struct Partition {
+    pub(super) backend: Arc<dyn Backend>,
+    pub(super) dir: PathBuf,
+    /// The parent directory and the partition's key in its checkpoints. `None` for a copy under another name.
+    parent: Option<(PathBuf, TopicPartition)>,
+}
+
+impl Partition {
+    pub(super) fn new(dir: &Path, backend: Arc<dyn Backend>) -> Self {
+        let split = |dir: &Path| {
+            let (partition, _) = parse_dir_name(dir.file_name()?.to_str()?).ok()?;
+            Some((dir.parent()?.to_owned(), partition))
+        };
+        // A path such as `.` or a symbolic link can hide the name of the partition.
+        let parent = split(dir).or_else(|| split(&dir.canonicalize().ok()?));
+        Self { backend, dir: dir.to_owned(), parent }
+    }
+
+    /// Opens a `.log` file for a header scan. Fails with [`ReadError::Changed`] if it no longer exists.
+    pub(super) fn scan(&self, path: &Path) -> Result<Scanner> {
+        let mut file = BufferedFile::open(&*self.backend, path).map_err(|error| match error.kind() {
+            ErrorKind::NotFound => ReadError::Changed { path: path.into() },
+            _ => error.into(),
+        })?;
+        file.set_scattered(true);
+        Ok(Scanner::new(file))
+    }
+
+    /// Reads a small file in the partition directory, if it exists.
+    pub(super) fn read(&self, name: impl AsRef<Path>) -> Result<Option<Vec<u8>>> {
+        Ok(self.backend.names().read(&self.dir.join(name), SMALL_FILE_MAX)?)
+    }
+
+    /// Returns the partition's entry in a checkpoint file of the data directory.
+    pub(super) fn checkpoint(&self, name: &str) -> Result<Option<Offset>, Error> {
+        let Some((parent, partition)) = &self.parent else { return Ok(None) };
+        let path = parent.join(name);
+        let Some(bytes) = self.backend.names().read(&path, SMALL_FILE_MAX)? else { return Ok(None) };
+        let offsets = parse_offsets(&bytes).map_err(|error| Error::Checkpoint(error.in_file(path)))?;
+        Ok(offsets.get(partition).copied())
+    }
+
+    /// Returns the highest stored log start offset, and a warning if a file that stores one is unreadable.
+    pub(super) fn stored_start(&self) -> (Offset, Option<ReadWarning>) {
+        let (mut start, mut warning) = (Offset::ZERO, None);
+        for stored in [self.checkpoint(LOG_STARTS), stored_log_start(&*self.backend, &self.dir)] {
+            match stored {
+                Ok(offset) => start = start.max(offset.unwrap_or(start)),
+                Err(error) => warning = Some(ReadWarning::UnknownLogStart { cause: error.to_string() }),
+            }
+        }
+        (start, warning)
+    }
+
+    /// Returns the topic id, if the partition has a readable one.
+    pub(super) fn topic_id(&self) -> Option<Uuid> {
+        let bytes = self.read(PartitionMetadata::FILE_NAME).ok()??;
+        Some(PartitionMetadata::parse(&bytes).ok()?.topic_id)
+    }
+
+    /// Returns the start of the oldest leader epoch. Writers advance it with the log start offset.
+    pub(super) fn first_epoch_start(&self) -> Option<Offset> {
+        Some(parse_epochs(&self.read(LEADER_EPOCHS).ok()??).ok()?.first()?.start_offset)
+    }
+
+    /// Returns whether the partition is in a standalone data directory that does not configure compaction for it.
+    ///
+    /// A broker's replica can inherit gaps from its leader, so the result is `false` in a broker's directory.
+    pub(super) fn is_known_uncompacted(&self) -> bool {
+        let Some((parent, partition)) = &self.parent else { return false };
+        let defaults = LogConfig::default();
+        matches!(self.checkpoint(RECOVERY_POINTS), Ok(Some(_)))
+            && matches!(self.backend.names().stat(&parent.join(MetaProperties::FILE_NAME)), Ok(None))
+            && Topics::read(&*self.backend, parent, &defaults)
+                .and_then(|topics| {
+                    topics.0.get(&partition.topic).map(|topic| topic.log_config(&defaults)).transpose()
+                })
+                .is_ok_and(|config| config.is_none_or(|config| !config.cleanup_policy.compact))
+    }
+}

@@ -1,0 +1,391 @@
+//! Sequential reads across the segments of a log that may change at any time.
+
+use std::collections::VecDeque;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use kseg_format::checkpoint_files::RECOVERY_POINTS;
+use kseg_format::{Batch, BatchHeader, Offset, Timestamp, Uuid};
+use kseg_io_backends::Backend;
+
+use super::cursor::Cursor;
+use super::event::{ReadError, ReadEvent, ReadWarning, Result};
+use super::history::History;
+use super::layout::{CHANGE_RETRIES, Layout};
+use super::partition::Partition;
+use super::{gaps, search};
+use crate::error::Error;
+use crate::log::Log;
+use crate::sync::park_timeout;
+
+/// Apparent damage is read again this many times, because a write in progress can extend a file before its data is visible.
+const DAMAGE_RETRIES: u32 = 3;
+const DAMAGE_PAUSE: Duration = Duration::from_millis(10);
+
+impl Log {
+    /// Opens the log in `dir` for reading, positioned at the log start offset.
+    ///
+    /// The reader writes nothing, takes no lock and maps no file, so it is safe next to a running broker or another writer.
+    ///
+    /// ```
+    /// use kseg_log::{Log, ReadEvent};
+    /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let (dir, backend) = (std::path::Path::new("/data/orders-0"), kseg_io_backends::open("memory")?);
+    /// # let log = Log::open(dir, kseg_log::OpenOptions::new(backend.clone()))?;
+    /// # let (mut builder, mut bytes) = (kseg_format::RecordBatchBuilder::new(Default::default()), bytes::BytesMut::new());
+    /// # builder.append(Some(kseg_format::Timestamp::new(1)), None, Some(b"value"), &[])?;
+    /// # builder.finish(&mut bytes)?;
+    /// # log.append_as_leader(bytes, kseg_format::LeaderEpoch::new(0), kseg_format::Origin::Client)?;
+    ///
+    /// let mut reader = Log::open_read_only(dir, backend)?;
+    /// let mut scratch = Vec::new();
+    /// while let Some(event) = reader.next_event()? {
+    ///     match event {
+    ///         ReadEvent::Batch { batch, from, .. } if !batch.is_control() => {
+    ///             for record in batch.records(&mut scratch, 64 << 20)? {
+    ///                 let record = record?;
+    ///                 if record.offset() >= from {
+    ///                     println!("{}: {:?}", record.offset(), record.value());
+    ///                 }
+    ///             }
+    ///         }
+    ///         ReadEvent::Warning(warning) => eprintln!("{warning}"),
+    ///         _ => {}
+    ///     }
+    /// }
+    /// reader.check_tail()?;
+    /// # assert_eq!(reader.position().get(), 1);
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// Fails if `dir` cannot be listed or contains no segments.
+    pub fn open_read_only(dir: &Path, backend: Arc<dyn Backend>) -> Result<LogReader, ReadError> {
+        let partition = Partition::new(dir, backend);
+        let topic_id = partition.topic_id();
+        let recovery_point = partition.checkpoint(RECOVERY_POINTS).ok().flatten();
+        let layout = retry(|| Layout::default().reload(&partition))?;
+        if layout.segments.is_empty() {
+            return Err(ReadError::NoSegments { dir: dir.to_owned() });
+        }
+        Ok(LogReader {
+            next: layout.start(),
+            warnings: layout
+                .start_warning
+                .clone()
+                .into_iter()
+                .chain(gaps::at_start(&partition, &layout))
+                .collect(),
+            expected_end: recovery_point.max(layout.last_snapshot),
+            partition,
+            layout,
+            topic_id,
+            stale: false,
+            cursor: None,
+            last_in_segment: None,
+            history: History::default(),
+            gap_start: None,
+            sparse: false,
+            end_warning: None,
+        })
+    }
+}
+
+/// A read-only position in a log, created by [`Log::open_read_only`].
+///
+/// After a crash, the reader returns the batches that recovery would keep. Next to a live writer, it follows rolls, retention,
+/// compaction and truncation, and reports lost or overwritten records as a [`ReadWarning`].
+///
+/// The reader sees everything in the files, including control batches, aborted transactions and records above the high
+/// watermark. It keeps one file open between calls. Its memory use depends on the number of segments and the largest batch.
+///
+/// Two changes leave no evidence and are not reported: the loss of every file of a segment in a compacted range, and a
+/// truncation whose offsets are rewritten and then compacted or deleted before the next read.
+#[derive(Debug)]
+pub struct LogReader {
+    partition: Partition,
+    layout: Layout,
+    topic_id: Option<Uuid>,
+    /// Whether `layout` and `cursor` must be refreshed before the next read.
+    stale: bool,
+    cursor: Option<Cursor>,
+    next: Offset,
+    /// The last offset returned, until the end of its segment has been checked.
+    last_in_segment: Option<Offset>,
+    history: History,
+    /// The previous value of `next`, if the reader has crossed a gap and has not returned a batch since.
+    gap_start: Option<Offset>,
+    /// Whether the reader has seen gaps inside segments, which indicate compaction.
+    sparse: bool,
+    /// An end offset that the log had reached before the reader was opened.
+    expected_end: Option<Offset>,
+    /// The latest warning about the end of the log, kept to avoid repeating it on every poll.
+    end_warning: Option<ReadWarning>,
+    warnings: VecDeque<ReadWarning>,
+}
+
+impl LogReader {
+    /// Returns the offset at which the next read starts.
+    pub fn position(&self) -> Offset {
+        self.next
+    }
+
+    /// Returns the current log start offset.
+    ///
+    /// # Errors
+    /// Fails if the directory cannot be listed.
+    pub fn log_start_offset(&self) -> Result<Offset, ReadError> {
+        retry(|| Ok(self.layout.reload(&self.partition)?.start()))
+    }
+
+    /// Returns the offset after the last complete batch of the active segment. Earlier batches are not checked.
+    ///
+    /// # Errors
+    /// Fails if the end of the active segment is unreadable.
+    pub fn log_end_offset(&self) -> Result<Offset, ReadError> {
+        retry(|| search::log_end(&self.partition, &self.layout.reload(&self.partition)?))
+    }
+
+    /// Moves to `offset`. Seek to [`log_end_offset`](Self::log_end_offset) to read only new records.
+    ///
+    /// # Errors
+    /// Fails with [`Error::OffsetOutOfRange`] if `offset` is before the log start offset or after the log end offset.
+    pub fn seek(&mut self, offset: Offset) -> Result<(), ReadError> {
+        self.seek_with(|partition, layout| {
+            let log_start = layout.start();
+            // Damage in the active segment must not prevent reading the segments before it.
+            if layout.segments.last().is_none_or(|active| !(log_start..=active.base).contains(&offset)) {
+                let log_end = search::log_end(partition, layout)?;
+                if !(log_start..=log_end).contains(&offset) {
+                    let dir = partition.dir.clone();
+                    return Err(ReadError::Log(Error::OffsetOutOfRange { dir, offset, log_start, log_end }));
+                }
+            }
+            Ok((offset, None))
+        })
+    }
+
+    /// Moves to the first record whose timestamp is at least `timestamp`, or to the log end offset if there is none.
+    ///
+    /// # Errors
+    /// Fails if the search reaches an unreadable batch.
+    pub fn seek_to_timestamp(&mut self, timestamp: Timestamp) -> Result<(), ReadError> {
+        self.seek_with(|partition, layout| search::by_timestamp(partition, layout, timestamp))
+    }
+
+    /// Returns the next batch or warning, or `None` at the current end of the log. Call it again later to follow a writer.
+    ///
+    /// An incomplete batch or preallocated space in the active segment counts as the end. Each call at the end lists the directory.
+    ///
+    /// # Errors
+    /// Fails on an I/O error, if the directory was removed, or at damaged data. Use [`seek`](Self::seek) to continue after damage.
+    pub fn next_event(&mut self) -> Result<Option<ReadEvent<'_>>, ReadError> {
+        let header = retry(|| self.find_batch().inspect_err(|_| self.stale = true))?;
+        let (Some(header), Some(cursor)) = (header, &mut self.cursor) else {
+            return Ok(self.warnings.pop_front().map(ReadEvent::Warning));
+        };
+        let from = std::mem::replace(&mut self.next, header.next_offset());
+        self.sparse |= header.base_offset() > Some(from)
+            || header.records_count().is_some_and(|count| count <= header.last_offset_delta());
+        self.gap_start = None;
+        self.last_in_segment = Some(header.last_offset());
+        self.history.push(header, cursor);
+        let position = cursor.scanner.position();
+        cursor.advance(&header);
+        let path = &cursor.segment.path;
+        // The verified bytes are still buffered, so this does not read the file again.
+        let batch = Batch::parse(cursor.scanner.bytes_at(position, header.size())?).map_err(|source| {
+            ReadError::InvalidBatch { path: path.clone(), position, offset: from, source }
+        })?;
+        Ok(Some(ReadEvent::Batch { batch, from, path, position }))
+    }
+
+    /// Checks whether the incomplete batch at which [`next_event`](Self::next_event) returned `None`, if any, is damaged.
+    ///
+    /// A corrupt size field looks like an append in progress. Distinguishing them can require reading the rest of the segment.
+    ///
+    /// # Errors
+    /// Fails with [`ReadError::InvalidSegment`] if a valid batch follows, or if the file ends inside its first batch.
+    pub fn check_tail(&self) -> Result<(), ReadError> {
+        let Some(current) = self.cursor.as_ref().filter(|cursor| cursor.is_active()) else { return Ok(()) };
+        let checked = retry(|| {
+            let mut cursor = Cursor::open(&self.partition, &current.segment, self.next)?;
+            self.history.resume(&mut cursor)?;
+            cursor.skip_to(self.next)?;
+            cursor.check_active_end()
+        });
+        match checked {
+            // A writer has removed or replaced the tail since it was read.
+            Err(ReadError::Changed { .. }) => Ok(()),
+            other => other,
+        }
+    }
+
+    fn seek_with(
+        &mut self,
+        find: impl Fn(&Partition, &Layout) -> Result<(Offset, Option<ReadWarning>)>,
+    ) -> Result<()> {
+        retry(|| {
+            let topic_id = self.partition.topic_id();
+            let layout = self.layout.reload(&self.partition)?;
+            let (offset, warning) = find(&self.partition, &layout)?;
+            self.history = History::before(&self.partition, &layout, offset)?;
+            self.warnings = layout.start_warning.clone().into_iter().chain(warning).collect();
+            self.topic_id = topic_id;
+            self.layout = layout;
+            self.next = offset;
+            self.last_in_segment = None;
+            self.cursor = None;
+            self.gap_start = None;
+            self.end_warning = None;
+            Ok(())
+        })
+    }
+
+    /// Moves the cursor to the next batch and verifies it. Returns `None` at the end of the log or if a warning is pending.
+    fn find_batch(&mut self) -> Result<Option<BatchHeader>> {
+        let mut refreshed = false;
+        while self.warnings.is_empty() {
+            if self.stale {
+                self.refresh()?;
+                refreshed = true;
+            } else if let Some(header) = self.find_in_segment()? {
+                return Ok(Some(header));
+            } else if !self.leave_sealed_segment()? {
+                self.stale = true;
+                if refreshed {
+                    let warning = gaps::at_end(&self.layout, self.next, self.expected_end);
+                    if warning != self.end_warning {
+                        self.warnings.extend(warning.clone());
+                        self.end_warning = warning;
+                    }
+                    break;
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    fn find_in_segment(&mut self) -> Result<Option<BatchHeader>> {
+        let cursor = match &mut self.cursor {
+            Some(cursor) => cursor,
+            closed @ None => {
+                let unfinished = self.last_in_segment.and_then(|last| self.layout.segment_of(last));
+                let Some(segment) = unfinished.or_else(|| self.layout.segment_of(self.next)) else {
+                    return Ok(None);
+                };
+                let mut cursor = Cursor::open(&self.partition, segment, self.next)?;
+                self.history.resume(&mut cursor)?;
+                cursor.scanner.headers_only(false);
+                closed.insert(cursor)
+            }
+        };
+        while let Some(header) = cursor.header()? {
+            if header.next_offset() <= self.next {
+                cursor.advance(&header);
+                continue;
+            }
+            if !cursor.verify(&header)? {
+                break;
+            }
+            // Newly read bytes continue the earlier ones only if the log was not truncated or recreated in between.
+            if cursor.scanner.file.take_refilled()
+                && (self.history.has_moved(&self.partition)?
+                    || differs(self.topic_id, self.partition.topic_id()))
+            {
+                return Err(cursor.changed());
+            }
+            return Ok(Some(header));
+        }
+        Ok(None)
+    }
+
+    /// Moves from the end of a sealed segment to the next segment. Returns `false` in the active segment.
+    fn leave_sealed_segment(&mut self) -> Result<bool> {
+        let Some(cursor) = &mut self.cursor else { return Ok(false) };
+        let Some(next_base) = cursor.segment.next_base else { return Ok(false) };
+        cursor.check_sealed_end()?;
+        self.last_in_segment = None;
+        if self.next < next_base {
+            let gap = self.next..next_base;
+            self.warnings.extend(gaps::after_segment(
+                &self.partition,
+                &self.layout,
+                &cursor.segment,
+                gap,
+                self.sparse,
+            ));
+            self.gap_start.get_or_insert(self.next);
+            self.next = next_base;
+        }
+        self.cursor = None;
+        Ok(true)
+    }
+
+    /// Lists the directory again and adjusts the position for recreation, truncation and retention.
+    fn refresh(&mut self) -> Result<()> {
+        self.cursor = None;
+        let topic_id = self.partition.topic_id();
+        let layout = self.layout.reload(&self.partition)?;
+        let start = layout.start();
+        if differs(self.topic_id, topic_id) {
+            self.history = History::default();
+            self.sparse = false;
+            self.restart(start, ReadWarning::Recreated);
+        } else if let Some(resume_at) = self.history.rewind(&self.partition, &layout)? {
+            self.restart(resume_at, ReadWarning::Truncated { resume_at });
+        } else if start < self.next && self.next == self.layout.start() {
+            // The log restarted at a lower offset, and the reader has no surviving batch to compare.
+            self.history = History::default();
+            self.restart(start, ReadWarning::Truncated { resume_at: start });
+        } else if layout.segment_of(self.next).is_some_and(|segment| segment.base < self.next) {
+            // If the segment after a gap is gone, the writer may reuse the offsets in the gap.
+            self.next = self.gap_start.take().unwrap_or(self.next);
+        }
+        if self.next < start {
+            self.warnings.push_back(ReadWarning::Deleted(self.next..start));
+            self.next = start;
+            self.last_in_segment = None;
+            self.gap_start = None;
+        }
+        if layout.start_warning != self.layout.start_warning {
+            self.warnings.extend(layout.start_warning.clone());
+        }
+        self.topic_id = topic_id.or(self.topic_id);
+        self.layout = layout;
+        self.stale = false;
+        Ok(())
+    }
+
+    fn restart(&mut self, offset: Offset, warning: ReadWarning) {
+        self.next = offset;
+        self.last_in_segment = None;
+        self.gap_start = None;
+        self.expected_end = None;
+        self.warnings.push_back(warning);
+    }
+}
+
+/// Returns whether both topic ids are known and differ.
+fn differs(old: Option<Uuid>, new: Option<Uuid>) -> bool {
+    old.zip(new).is_some_and(|(old, new)| old != new)
+}
+
+/// Repeats `attempt` a bounded number of times while it fails in a way that a concurrent writer can cause.
+fn retry<T>(mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
+    let (mut changes, mut damages) = (0, 0);
+    loop {
+        match attempt() {
+            Err(ReadError::Changed { .. }) if changes < CHANGE_RETRIES => changes += 1,
+            Err(ReadError::InvalidBatch { .. } | ReadError::InvalidSegment { .. })
+                if damages < DAMAGE_RETRIES =>
+            {
+                damages += 1;
+                park_timeout(DAMAGE_PAUSE);
+            }
+            result => return result,
+        }
+    }
+}

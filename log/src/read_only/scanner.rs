@@ -1,0 +1,232 @@
+//! A scanner over the batches of one `.log` file, which may be damaged or incomplete.
+
+use std::path::Path;
+
+use kseg_format::{
+    Batch, BatchChecksum, BatchHeader, CheckedBatch, DecodeError, Framed, HEADER_UP_TO_MAGIC, Offset, frame,
+};
+use kseg_io_backends::IoError;
+
+use super::event::ReadError;
+use super::file::BufferedFile;
+
+/// The maximum decompressed size of a batch. Kafka has the same limit, the maximum length of a Java array.
+pub const DECOMPRESSED_MAX: usize = i32::MAX as usize;
+
+/// The number of bytes that a search examines at a time.
+const WINDOW: usize = 64 * 1024;
+
+/// The smallest unit that a device writes atomically. Direct I/O writes multiples of it.
+const BLOCK: u64 = 512;
+
+/// Larger batches are checksummed before they are buffered, so a corrupt size field cannot cause a large allocation.
+const UNVERIFIED_MAX: usize = 4 * 1024 * 1024;
+
+/// The contents of the file at a scanner's position.
+#[derive(Debug, Clone, Copy)]
+pub enum Step {
+    /// A complete batch whose checksum has not been verified.
+    Batch(BatchHeader),
+    /// An incomplete batch.
+    Torn {
+        /// The bytes left in the file.
+        have: u64,
+        /// The size of the batch, if its size field is present.
+        needed: Option<u64>,
+    },
+    /// Zeros instead of a header, as in preallocated space.
+    Zeros {
+        /// The bytes left in the file.
+        have: u64,
+    },
+    /// The end of the file.
+    End,
+}
+
+/// A failure to read the batch at a scanner's position.
+#[derive(Debug)]
+pub enum ScanError {
+    /// The file could not be read.
+    Io(IoError),
+    /// The bytes are not a valid batch.
+    Decode(DecodeError),
+}
+
+impl From<IoError> for ScanError {
+    fn from(error: IoError) -> Self {
+        Self::Io(error)
+    }
+}
+
+impl From<DecodeError> for ScanError {
+    fn from(error: DecodeError) -> Self {
+        Self::Decode(error)
+    }
+}
+
+/// A position in a `.log` file.
+#[derive(Debug)]
+pub struct Scanner {
+    pub(super) file: BufferedFile,
+    position: u64,
+}
+
+impl Scanner {
+    /// Creates a scanner at the start of `file`.
+    pub fn new(file: BufferedFile) -> Self {
+        Self { file, position: 0 }
+    }
+
+    /// Returns the path of the file.
+    pub fn path(&self) -> &Path {
+        self.file.path()
+    }
+
+    /// Returns the current byte position.
+    pub fn position(&self) -> u64 {
+        self.position
+    }
+
+    /// Returns the size of the file when it was opened.
+    pub fn end(&self) -> u64 {
+        self.file.size()
+    }
+
+    /// Moves to the batch that starts at `position`.
+    pub fn seek(&mut self, position: u64) {
+        self.position = position;
+    }
+
+    /// Moves past the current batch.
+    pub fn advance(&mut self, header: &BatchHeader) {
+        self.position += header.size() as u64;
+    }
+
+    /// Reduces the read-ahead for a scan that needs only headers.
+    pub fn headers_only(&mut self, headers_only: bool) {
+        self.file.set_scattered(headers_only);
+    }
+
+    /// Classifies the bytes at the current position.
+    pub fn peek(&mut self) -> Result<Step, ScanError> {
+        let remaining = self.end().saturating_sub(self.position);
+        let prefix = self.file.bytes(self.position, BatchHeader::MAX_LEN)?;
+        // The file may have been truncated since it was opened.
+        let have = if prefix.len() < BatchHeader::MAX_LEN { prefix.len() as u64 } else { remaining };
+        if have > 0 && prefix.iter().all(|byte| *byte == 0) {
+            return Ok(Step::Zeros { have });
+        }
+        Ok(match frame(prefix, have)? {
+            Framed::Whole { .. } => Step::Batch(BatchHeader::read(prefix)?),
+            Framed::Torn { needed } => Step::Torn { have, needed },
+            Framed::End => Step::End,
+        })
+    }
+
+    /// Returns the current header, or `None` if there is no complete batch.
+    pub(super) fn header(&mut self) -> Result<Option<BatchHeader>, IoError> {
+        match self.peek() {
+            Ok(Step::Batch(header)) => Ok(Some(header)),
+            Ok(_) | Err(ScanError::Decode(_)) => Ok(None),
+            Err(ScanError::Io(error)) => Err(error),
+        }
+    }
+
+    /// Returns the unverified bytes of the current batch.
+    pub fn bytes(&mut self, header: &BatchHeader) -> Result<&[u8], IoError> {
+        self.file.bytes(self.position, header.size())
+    }
+
+    /// Returns up to `len` bytes at any position.
+    pub fn bytes_at(&mut self, position: u64, len: usize) -> Result<&[u8], IoError> {
+        self.file.bytes(position, len)
+    }
+
+    /// Returns the current batch after verifying its checksum.
+    pub fn batch(&mut self, header: &BatchHeader) -> Result<CheckedBatch<'_>, ScanError> {
+        if header.size() > UNVERIFIED_MAX {
+            let mut checksum = BatchChecksum::begin(self.file.bytes(self.position, WINDOW)?)?;
+            for skip in (WINDOW..header.size()).step_by(WINDOW) {
+                checksum.add(self.file.bytes(self.position + skip as u64, WINDOW)?);
+            }
+            checksum.verify()?;
+        }
+        Ok(Batch::parse(self.bytes(header)?)?.verify()?)
+    }
+
+    /// Returns whether a batch with a valid checksum starts at the current position.
+    pub(super) fn is_valid(&mut self) -> Result<bool, IoError> {
+        let Some(header) = self.header()? else { return Ok(false) };
+        match self.batch(&header) {
+            Ok(_) => Ok(true),
+            Err(ScanError::Decode(_)) => Ok(false),
+            Err(ScanError::Io(error)) => Err(error),
+        }
+    }
+
+    /// Returns the position at which the zeros start if the current batch is only partly written.
+    ///
+    /// A writer that fills preallocated space block by block leaves an invalid batch with only zeros after a block boundary.
+    pub fn unwritten_from(&mut self) -> Result<Option<u64>, IoError> {
+        let size = match self.peek() {
+            Ok(Step::Batch(header)) if !self.is_valid()? => header.size(),
+            Ok(_) => return Ok(None),
+            // The header itself is incomplete.
+            Err(ScanError::Decode(_)) => BatchHeader::MAX_LEN,
+            Err(ScanError::Io(error)) => return Err(error),
+        };
+        let batch_end = (self.position + size as u64).min(self.end());
+        let limit = batch_end + WINDOW as u64;
+        let mut written = self.position;
+        for at in (self.position..limit).step_by(WINDOW) {
+            let bytes = self.file.bytes(at, (limit - at).min(WINDOW as u64) as usize)?;
+            if let Some(last) = bytes.iter().rposition(|byte| *byte != 0) {
+                written = at + last as u64 + 1;
+            }
+        }
+        Ok(Some(written.next_multiple_of(BLOCK)).filter(|zeros| *zeros < batch_end))
+    }
+
+    /// Returns the position of the first valid v2 batch after the current position, without moving the scanner.
+    pub fn next_valid_batch(&mut self) -> Result<Option<u64>, IoError> {
+        let start = self.position;
+        let found = self.search_from(start + 1);
+        self.position = start;
+        found
+    }
+
+    fn search_from(&mut self, mut at: u64) -> Result<Option<u64>, IoError> {
+        let end = self.end();
+        loop {
+            let window = self.file.bytes(at, WINDOW)?;
+            if window.len() <= HEADER_UP_TO_MAGIC {
+                return Ok(None);
+            }
+            let plausible = |skip: &usize| {
+                let prefix = &window[*skip..];
+                prefix[HEADER_UP_TO_MAGIC - 1] == 2
+                    && matches!(frame(prefix, end - at - *skip as u64), Ok(Framed::Whole { .. }))
+            };
+            let candidates = window.len() - HEADER_UP_TO_MAGIC;
+            let Some(skip) = (0..candidates).find(plausible) else {
+                at += candidates as u64;
+                continue;
+            };
+            self.position = at + skip as u64;
+            if self.is_valid()? {
+                return Ok(Some(self.position));
+            }
+            at = self.position + 1;
+        }
+    }
+
+    /// Adds the current location to `error`.
+    pub(super) fn error(&self, error: ScanError, offset: Offset) -> ReadError {
+        match error {
+            ScanError::Io(error) => error.into(),
+            ScanError::Decode(source) => {
+                ReadError::InvalidBatch { path: self.path().into(), position: self.position, offset, source }
+            }
+        }
+    }
+}

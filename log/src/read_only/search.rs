@@ -1,0 +1,87 @@
+//! Searches for the log end offset and for timestamps.
+
+use kseg_format::{BatchHeader, Offset, Timestamp};
+
+use super::cursor::Cursor;
+use super::event::{ReadWarning, Result};
+use super::layout::{Layout, SegmentFile};
+use super::partition::Partition;
+use super::scanner::{DECOMPRESSED_MAX, ScanError, Scanner};
+use super::{gaps, hints};
+
+/// Returns the offset after the last complete batch.
+pub(super) fn log_end(partition: &Partition, layout: &Layout) -> Result<Offset> {
+    let Some(active) = layout.segments.last() else { return Ok(layout.start()) };
+    let mut cursor = Cursor::open(partition, active, Offset::new(i64::MAX))?;
+    while let Some(header) = cursor.header()? {
+        if cursor.is_unwritten()? {
+            break;
+        }
+        cursor.advance(&header);
+    }
+    Ok(cursor.floor.max(layout.start()))
+}
+
+/// Returns the offset of the first record at or after `target`, or the log end offset.
+///
+/// The warning describes a gap directly before the result, which may have held an earlier match.
+pub(super) fn by_timestamp(
+    partition: &Partition,
+    layout: &Layout,
+    target: Timestamp,
+) -> Result<(Offset, Option<ReadWarning>)> {
+    let start = layout.start();
+    let mut end = start;
+    let mut gap = gaps::at_start(partition, layout);
+    for segment in layout.segments.iter().filter(|segment| segment.next_base.is_none_or(|next| next > start))
+    {
+        let mut cursor = open_before(partition, segment, target)?;
+        while let Some(header) = cursor.header()? {
+            if header.next_offset() > start && header.max_timestamp() >= Some(target) {
+                if !cursor.verify(&header)? {
+                    break;
+                }
+                let found = first_match(&mut cursor.scanner, &header, target, start);
+                if let Some(offset) = found.map_err(|error| cursor.scanner.error(error, cursor.floor))? {
+                    return Ok((offset, gap));
+                }
+            }
+            gap = None;
+            cursor.advance(&header);
+        }
+        end = cursor.floor.max(start);
+        if let Some(next_base) = segment.next_base {
+            gap = gap.or_else(|| gaps::after_segment(partition, layout, segment, end..next_base, false));
+        }
+    }
+    // The scan may have counted a partly written batch, and the log may have grown since.
+    Ok((end.min(log_end(partition, layout)?), gap))
+}
+
+/// Opens `segment` at a position before which all timestamps are below `target`.
+fn open_before(partition: &Partition, segment: &SegmentFile, target: Timestamp) -> Result<Cursor> {
+    if let Some((timestamp, offset)) = hints::time_entry(&*partition.backend, segment, target) {
+        let mut cursor = Cursor::open(partition, segment, offset)?;
+        let header = cursor.skip_to(offset)?;
+        if header.is_some_and(|header| header.max_timestamp() == Some(timestamp)) {
+            return Ok(cursor);
+        }
+    }
+    Cursor::open(partition, segment, segment.base)
+}
+
+fn first_match(
+    scanner: &mut Scanner,
+    header: &BatchHeader,
+    target: Timestamp,
+    start: Offset,
+) -> Result<Option<Offset>, ScanError> {
+    let mut scratch = Vec::new();
+    for record in scanner.batch(header)?.records(&mut scratch, DECOMPRESSED_MAX)? {
+        let record = record?;
+        if record.offset() >= start && record.timestamp() >= Some(target) {
+            return Ok(Some(record.offset()));
+        }
+    }
+    Ok(None)
+}
