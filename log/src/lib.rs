@@ -86,8 +86,13 @@ pub use append::AppendInfo;
 pub use cleaning::{LastRecord, Sealed};
 pub use clock::{Clock, ManualClock, SystemClock};
 pub use compaction::Compaction;
-pub use config::*;
-pub use dir::*;
+pub use config::{
+    BrokerConfig, CleanupPolicy, ClusterMetadata, CompressionType, ConfigError, ConfigOrigin, ConfigResolver,
+    ConfigSources, LogConfig, ResolvedConfig, ThrottledReplicas,
+};
+pub use dir::{
+    DirLook, LoadOptions, LoadSummary, Loaded, LogDir, LogDirOptions, ShutdownReport, TopicSurvey,
+};
 pub use doubts::{Doubt, DoubtReason};
 pub use durability::Durability;
 pub use error::{Error, PolicyReason, Result};
@@ -110,7 +115,7 @@ pub use producer_state::{
     TransactionStart, TransactionVersion, VerificationGuard,
 };
 pub use read::{Fetch, Isolation};
-pub use read_only::*;
+pub use read_only::{LogReader, ReadError, ReadEvent, ReadWarning, file_scan};
 pub use retain::Retained;
 pub use retention::{Decision, HeldBack, Limit, SegmentFacts, decide};
 pub use scheduler::{InlineScheduler, ManualScheduler, Scheduler, Task, ThreadScheduler};

@@ -24,7 +24,7 @@ use kseg_log::{
 use crate::config::SourceArgs;
 use crate::data_dir::{self, Access, DataDir};
 use crate::error::{Error, Result};
-use crate::read::{Cursor, Partition};
+use crate::read::log_end;
 use crate::stop::Stop;
 use crate::tell::tell;
 use commit::Commits;
@@ -318,7 +318,7 @@ fn append_all(
 
 /// Where a log ends that could not be closed: what was appended may have been in this process's memory only.
 fn kept(dir: &Path, first: Offset, next: Offset) -> Result<Offset> {
-    Ok(Partition::open(dir).and_then(Cursor::log_end)?.clamp(first, next))
+    Ok(log_end(dir)?.clamp(first, next))
 }
 
 /// What was done, in a line: records of the offsets `taken` were taken, the log has those below `kept`, and those below `durable`

@@ -67,17 +67,3 @@ impl From<ReadError> for Error {
         }
     }
 }
-
-/// An adapter for `append`, equivalent to [`log_end`].
-pub(crate) struct Partition(Offset);
-pub(crate) type Cursor = Partition;
-
-impl Partition {
-    pub(crate) fn open(dir: &Path) -> Result<Self> {
-        log_end(dir).map(Self)
-    }
-
-    pub(crate) fn log_end(self) -> Result<Offset> {
-        Ok(self.0)
-    }
-}
