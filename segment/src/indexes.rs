@@ -1,342 +1,197 @@
-//! A segment's two index files: opened when first used, mapped, resized.
+//! Access to a segment's offset index and time index.
 //!
-//! A mapped file needs no descriptor, so none is kept: it is opened again to change its length. A process may have as many
-//! logs as it has descriptors, and their indexes beside them.
-//!
-//! The file is as long as it may get, and takes space as it fills, before the first store into it: a page at first, then as much
-//! again as is used. A store for which a full disk has no space would kill the process.
-//!
-//! The number of entries is not stored in the file: a new file has none, an existing one is taken to be full, as in
-//! Kafka (`AbstractIndex`); whoever opens an existing file checks what it holds (see `lookup.rs`).
+//! The indexes are caches of the `.log` file. They are validated when opened and on each lookup, and are
+//! rebuilt from the batches if a check fails.
 
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
+pub(crate) mod cell;
+pub(crate) mod file;
+pub(crate) mod rebuild;
+mod validate;
 
-use kseg_format::Offset;
-use kseg_index::{OffsetIndex, Region, TimeIndex, entries_in, round_down};
-use kseg_io_backends::{
-    Backend, IoError, MapAccess, MappedRegion, Op, OpenHow, RawFile, Reserve, Verdict, page_size,
-};
+use std::ops::{Deref, DerefMut};
+
+use kseg_index::{IndexError, OffsetIndex, OffsetPosition, TimeIndex, TimestampOffset};
 
 use crate::error::{Error, Result};
-use crate::log_file::open_file;
+use crate::eviction::{MAPS, is_limited};
+use crate::indexes::file::{Lazy, MapRegion};
+use crate::segment::Segment;
 use crate::sync::{AtomicU64, Ordering};
 
-/// Bytes of the least that is stored in a region at a time.
-const WORD: usize = 4;
-
-/// The most bytes of space that an index takes before it needs them.
-const AHEAD_MAX: u64 = 64 << 10;
-
-/// A mapped index file as the region that an index lies on.
 #[derive(Debug)]
-pub struct MapRegion(MappedRegion);
+pub(crate) struct Indexes {
+    pub(crate) offset: Lazy<OffsetIndex<MapRegion>>,
+    pub(crate) time: Lazy<TimeIndex<MapRegion>>,
+    /// The segment takes appends: its index files have their full size.
+    pub(crate) active: bool,
+    pub(crate) closed: bool,
+}
 
-impl MapRegion {
-    /// Takes over a mapping.
-    pub fn new(map: MappedRegion) -> Self {
-        MapRegion(map)
+impl Indexes {
+    /// Unmaps both indexes.
+    pub(crate) fn release(&mut self) {
+        self.offset.release();
+        self.time.release();
     }
 }
 
-impl Region for MapRegion {
-    type Error = IoError;
-
-    #[inline]
-    fn len(&self) -> usize {
-        self.0.len()
-    }
-
-    #[inline]
-    fn load<const N: usize>(&self, at: usize) -> [u8; N] {
-        self.0.load(at)
-    }
-
-    #[inline]
-    fn store<const N: usize>(&self, at: usize, bytes: [u8; N]) {
-        self.0.store(at, bytes);
-    }
-
-    fn flush(&self) -> Result<(), IoError> {
-        self.0.flush()
-    }
-}
-
-/// What the two indexes have in common.
-pub(crate) trait Index: Sized {
-    const ENTRY_LEN: usize;
-    fn build(base: Offset, region: MapRegion, entries: usize) -> Self;
-    fn used(&self) -> usize;
-    fn on(&self) -> &MapRegion;
-}
-
-impl Index for OffsetIndex<MapRegion> {
-    const ENTRY_LEN: usize = OffsetIndex::<MapRegion>::ENTRY_LEN;
-
-    fn build(base: Offset, region: MapRegion, entries: usize) -> Self {
-        OffsetIndex::new(base, region, entries)
-    }
-
-    fn used(&self) -> usize {
-        self.entries()
-    }
-
-    fn on(&self) -> &MapRegion {
-        self.region()
-    }
-}
-
-impl Index for TimeIndex<MapRegion> {
-    const ENTRY_LEN: usize = TimeIndex::<MapRegion>::ENTRY_LEN;
-
-    fn build(base: Offset, region: MapRegion, entries: usize) -> Self {
-        TimeIndex::new(base, region, entries)
-    }
-
-    fn used(&self) -> usize {
-        self.entries()
-    }
-
-    fn on(&self) -> &MapRegion {
-        self.region()
-    }
-}
-
-/// An index file that is opened when it is needed (`LazyIndex`).
+/// Which indexes take no further entry, so that an append need not take their lock to ask.
+///
+/// Noted by a holder of the shared lock on the indexes, forgotten by whoever takes it alone: so what is known is true.
 #[derive(Debug)]
-pub(crate) struct Lazy<I> {
-    backend: Arc<dyn Backend>,
-    path: PathBuf,
-    open: Option<I>,
-    /// Up to here the file is known to have space, since it was opened or got its length. Of who adds entries alone: Relaxed.
-    backed: AtomicU64,
+pub(crate) struct Fullness(AtomicU64);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Full {
+    pub(crate) offset: bool,
+    pub(crate) time: bool,
 }
 
-impl<I: Index> Lazy<I> {
-    pub(crate) fn new(backend: Arc<dyn Backend>, path: PathBuf) -> Self {
-        Lazy { backend, path, open: None, backed: AtomicU64::new(0) }
+impl Fullness {
+    const UNKNOWN: u64 = 4;
+
+    pub(crate) fn new() -> Self {
+        Fullness(AtomicU64::new(Self::UNKNOWN))
     }
 
-    fn set(&mut self, base: Offset, region: MapRegion, entries: usize) {
-        self.open = Some(I::build(base, region, entries));
-        self.backed.store(0, Ordering::Relaxed);
+    /// The lock orders the notes; the appending side, which alone asks, adds the entries too: so Relaxed.
+    pub(crate) fn known(&self) -> Option<Full> {
+        let bits = self.0.load(Ordering::Relaxed);
+        (bits & Self::UNKNOWN == 0).then_some(Full { offset: bits & 1 != 0, time: bits & 2 != 0 })
     }
 
-    /// Takes space for `more` entries behind those in use, or for as many as there is room for.
+    pub(crate) fn note(&self, offsets: &OffsetIndex<MapRegion>, times: &TimeIndex<MapRegion>) -> Full {
+        let full = Full { offset: offsets.is_full(), time: times.is_full() };
+        self.0.store(u64::from(full.offset) | u64::from(full.time) << 1, Ordering::Relaxed);
+        full
+    }
+
+    fn forget(&self) {
+        self.0.store(Self::UNKNOWN, Ordering::Relaxed);
+    }
+}
+
+impl Segment {
+    /// Opens both indexes, which makes files that are missing.
     ///
     /// # Errors
-    /// [`Error::Io`] where there is none: nothing may be stored there.
+    /// [`Error::Io`].
+    pub fn open_indexes(&self) -> Result<()> {
+        self.with_offset_index(|_| Ok(()))?;
+        self.with_time_index(|_| Ok(()))?;
+        self.indexes_open.store(true, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// The indexes, shared with other readers and with appends.
     #[inline]
-    pub(crate) fn reach(&self, more: usize) -> Result<()> {
-        let Some(index) = &self.open else { return Ok(()) };
-        let (used, len) = (index.used() * I::ENTRY_LEN, index.on().len());
-        let end = more.saturating_mul(I::ENTRY_LEN).saturating_add(used).min(len) as u64;
-        if end <= self.backed.load(Ordering::Relaxed) {
-            Ok(())
-        } else {
-            self.take(used as u64, end, len as u64)
+    pub(crate) fn indexes(&self) -> impl Deref<Target = Indexes> + '_ {
+        self.indexes.usage.touch();
+        self.indexes.lock.read()
+    }
+
+    /// Counts the index maps against the process-wide bound. The caller holds their write lock.
+    pub(crate) fn admit_indexes(&self) {
+        if is_limited(&*self.backend) {
+            MAPS.admit(self.indexes.clone());
         }
     }
 
-    #[cold]
-    fn take(&self, used: u64, end: u64, len: u64) -> Result<()> {
-        let needed = end.next_multiple_of(page_size()).min(len);
-        // One that grows asks seldom, and one that does not has a page.
-        let wanted = (needed + used.min(AHEAD_MAX)).next_multiple_of(page_size()).min(len);
-        let file = match self.file() {
-            Ok(file) => file,
-            // Somebody has removed it, so that its space cannot be asked for: what is stored is for nobody else.
-            Err(Error::Io(e)) if e.verdict() == Verdict::Absent => return Ok(()),
-            Err(e) => return Err(e),
-        };
-        let end = match take_space(&*file, used, wanted) {
-            // As much as is needed may still be there.
-            Err(e) if e.verdict() == Verdict::NoSpace && wanted > needed => {
-                take_space(&*file, used, needed)?;
-                needed
-            }
-            taken => {
-                taken?;
-                wanted
-            }
-        };
-        self.backed.store(end, Ordering::Relaxed);
-        Ok(())
+    /// The indexes alone, to open, resize or rebuild them.
+    pub(crate) fn indexes_mut(&self) -> impl DerefMut<Target = Indexes> + '_ {
+        let indexes = self.indexes.lock.write();
+        self.fullness.forget();
+        self.entries_ahead.store(0, Ordering::Relaxed);
+        indexes
     }
 
-    /// Entries behind those in use for which there is space: without limit where all of the file has.
-    pub(crate) fn ahead(&self) -> u64 {
-        let Some(index) = &self.open else { return 0 };
-        let (used, backed) = (index.used() * I::ENTRY_LEN, self.backed.load(Ordering::Relaxed));
-        if backed >= index.on().len() as u64 {
-            return u64::MAX;
-        }
-        backed.saturating_sub(used as u64) / I::ENTRY_LEN as u64
-    }
-
-    /// The file, which is there.
-    fn file(&self) -> Result<Arc<dyn RawFile>> {
-        open_file(&*self.backend, &self.path, OpenHow::Write)
-    }
-
-    pub(crate) fn path(&self) -> &Path {
-        &self.path
-    }
-
+    /// Runs `f` on the offset index, which it opens first, and checks where its file existed.
     #[inline]
-    pub(crate) fn get(&self) -> Option<&I> {
-        self.open.as_ref()
-    }
-
-    /// Opens the file, or makes it with room for `size_max` bytes of entries. Returns whether it existed.
-    pub(crate) fn open(&mut self, base: Offset, size_max: u32) -> Result<bool> {
-        debug_assert!(self.open.is_none());
-        let existed = self.backend.names().stat(&self.path)?.is_some();
-        let opened = self.map_file(base, size_max, existed);
-        if opened.is_err() && !existed {
-            // The next attempt would take a leftover file for a complete index.
-            let _ = self.backend.names().remove(&self.path);
-        }
-        opened.map(|()| existed)
-    }
-
-    fn map_file(&mut self, base: Offset, size_max: u32, existed: bool) -> Result<()> {
-        let file = open_file(&*self.backend, &self.path, OpenHow::Create)?;
-        let len = if existed {
-            file.len()?
-        } else {
-            let len = round_down(size_max as usize, I::ENTRY_LEN) as u64;
-            if len == 0 {
-                let what = format!(
-                    "{}: segment.index.bytes is {size_max}: expected at least {} bytes, one entry",
-                    self.path.display(),
-                    I::ENTRY_LEN
-                );
-                return Err(Error::InvalidArgument { what });
+    pub(crate) fn with_offset_index<T>(
+        &self,
+        f: impl Fn(&OffsetIndex<MapRegion>) -> Result<T, IndexError>,
+    ) -> Result<T> {
+        loop {
+            {
+                let indexes = self.indexes();
+                if let Some(index) = indexes.offset.get() {
+                    return f(index).map_err(|e| Error::index(indexes.offset.path(), e));
+                }
             }
-            file.submit(Op::SetLen { len }).wait().result?;
-            len
-        };
-        let entries = if existed { entries_in(len, I::ENTRY_LEN) } else { 0 };
-        let region = map(&*file, len)?;
-        self.set(base, region, entries);
-        Ok(())
-    }
-
-    /// Gives the file room for `size` bytes of entries, rounded down to whole entries and never below those in use;
-    /// keeps the entries.
-    pub(crate) fn resize(&mut self, base: Offset, size: usize) -> Result<()> {
-        let Some(index) = &self.open else { return Ok(()) };
-        let used = index.used();
-        let len = round_down(size, I::ENTRY_LEN).max(used * I::ENTRY_LEN);
-        if len == index.on().len() && self.file_len()? == Some(len as u64) {
-            return Ok(());
+            let mut indexes = self.indexes_mut();
+            self.open_offset_index(&mut indexes)?;
         }
-        let file = self.file()?;
-        // The mapping goes first: nothing may be mapped behind the end of a file.
-        self.open = None;
-        file.submit(Op::SetLen { len: len as u64 }).wait().result?;
-        let region = map(&*file, len as u64)?;
-        self.set(base, region, used);
-        Ok(())
     }
 
-    /// Drops all entries and gives the file room for `size` bytes of them; what was in it is gone, all of it zero.
+    /// Runs `f` on both indexes, which it opens first.
+    #[inline]
+    pub(crate) fn with_indexes<T>(
+        &self,
+        f: impl Fn(&OffsetIndex<MapRegion>, &TimeIndex<MapRegion>) -> Result<T, IndexError>,
+    ) -> Result<T> {
+        self.with_both(|indexes, offsets, times| {
+            f(offsets, times).map_err(|e| Error::index(indexes.offset.path(), e))
+        })
+    }
+
+    /// As [`with_indexes`](Self::with_indexes), and on the files that they are in.
+    #[inline]
+    pub(crate) fn with_both<T>(
+        &self,
+        f: impl Fn(&Indexes, &OffsetIndex<MapRegion>, &TimeIndex<MapRegion>) -> Result<T>,
+    ) -> Result<T> {
+        loop {
+            {
+                let indexes = self.indexes();
+                if let (Some(offsets), Some(times)) = (indexes.offset.get(), indexes.time.get()) {
+                    return f(&indexes, offsets, times);
+                }
+            }
+            let mut indexes = self.indexes_mut();
+            self.open_offset_index(&mut indexes)?;
+            self.open_time_index(&mut indexes)?;
+        }
+    }
+
+    /// As [`with_offset_index`](Self::with_offset_index), for the time index.
+    #[inline]
+    pub(crate) fn with_time_index<T>(
+        &self,
+        f: impl Fn(&TimeIndex<MapRegion>) -> Result<T, IndexError>,
+    ) -> Result<T> {
+        loop {
+            {
+                let indexes = self.indexes();
+                if let Some(index) = indexes.time.get() {
+                    return f(index).map_err(|e| Error::index(indexes.time.path(), e));
+                }
+            }
+            let mut indexes = self.indexes_mut();
+            self.open_time_index(&mut indexes)?;
+        }
+    }
+
+    /// Bytes of entries in the offset index and in the time index, whatever the sizes of their files. Opens both.
     ///
-    /// The file is not cut to nothing on the way but to one word, which is overwritten: a file that was cut to nothing is
-    /// written to disk when it is closed (ext4's `auto_da_alloc`, and xfs the same), and the next cut waits for that.
-    pub(crate) fn reset(&mut self, base: Offset, size: usize) -> Result<()> {
-        if self.open.is_none() {
-            return Ok(());
-        }
-        let file = self.file()?;
-        self.open = None;
-        let len = round_down(size, I::ENTRY_LEN) as u64;
-        for len in [len.min(WORD as u64), len] {
-            file.submit(Op::SetLen { len }).wait().result?;
-        }
-        let region = map(&*file, len)?;
-        // One that is zero may be a hole.
-        if len > 0 && region.load::<WORD>(0) != [0; WORD] {
-            region.store(0, [0; WORD]);
-        }
-        self.set(base, region, 0);
-        Ok(())
+    /// # Errors
+    /// [`Error::Io`] where one cannot be opened.
+    pub fn index_sizes(&self) -> Result<(u64, u64)> {
+        self.with_indexes(|offsets, times| Ok((offsets.valid_len() as u64, times.valid_len() as u64)))
     }
 
-    /// Cuts the file to the entries in use.
-    pub(crate) fn trim(&mut self, base: Offset) -> Result<()> {
-        self.resize(base, 0)
+    /// All entries of the offset index, oldest first. Opens it.
+    ///
+    /// # Errors
+    /// [`Error::Io`] where it cannot be opened.
+    pub fn offset_entries(&self) -> Result<Vec<OffsetPosition>> {
+        self.with_offset_index(|index| (0..index.entries()).map(|n| index.entry(n)).collect())
     }
 
-    /// Whether the file holds whole entries and nothing behind them.
-    pub(crate) fn is_whole(&self) -> Result<bool> {
-        if self.open.is_none() {
-            return Ok(true);
-        }
-        Ok(self.file_len()?.is_some_and(|len| len.is_multiple_of(I::ENTRY_LEN as u64)))
+    /// All entries of the time index, oldest first. Opens it.
+    ///
+    /// # Errors
+    /// [`Error::Io`] where it cannot be opened.
+    pub fn time_entries(&self) -> Result<Vec<TimestampOffset>> {
+        self.with_time_index(|index| (0..index.entries()).map(|n| index.entry(n)).collect())
     }
-
-    /// The file's length; `None` where it is gone.
-    fn file_len(&self) -> Result<Option<u64>> {
-        Ok(self.backend.names().stat(&self.path)?.map(|stat| stat.len))
-    }
-
-    /// Makes the file's length and contents durable, after it has been cut.
-    pub(crate) fn sync(&self) -> Result<()> {
-        if self.open.is_some() {
-            self.file()?.submit(Op::Flush { metadata: true }).wait().result?;
-        }
-        Ok(())
-    }
-
-    pub(crate) fn flush(&self) -> Result<()> {
-        if let Some(index) = &self.open {
-            // msync writes the pages and, by way of the file's fsync, its length; an empty file has no page.
-            if index.on().len() > 0 {
-                index.on().flush()?;
-            } else {
-                self.file()?.submit(Op::Flush { metadata: false }).wait().result?;
-            }
-        }
-        Ok(())
-    }
-
-    /// Unmaps the file without a write.
-    pub(crate) fn release(&mut self) {
-        self.open = None;
-    }
-
-    /// Renames the file. One that is missing, because it was never opened or somebody removed it, is no error: it can be made
-    /// again from the batches.
-    pub(crate) fn rename(&mut self, to: &Path) -> Result<()> {
-        let backend = &*self.backend;
-        if self.path != to && backend.names().stat(&self.path)?.is_some() {
-            backend.names().rename(&self.path, to)?;
-        }
-        self.path = to.to_path_buf();
-        Ok(())
-    }
-}
-
-/// Takes space for the bytes from `used` to `end`.
-fn take_space(file: &dyn RawFile, used: u64, end: u64) -> Result<(), IoError> {
-    // The page that the last entry is in may have space for that alone, where blocks are smaller than pages.
-    let range = used / page_size() * page_size()..end;
-    match file.submit(Op::Reserve { range, how: Reserve::Blocks }).wait().result {
-        // Zeros take space too. No entry is among them.
-        Err(e) if e.verdict() == Verdict::Unsupported => {
-            file.submit(Op::Reserve { range: used..end, how: Reserve::Zeroed }).wait().result?
-        }
-        taken => taken?,
-    };
-    Ok(())
-}
-
-fn map(file: &dyn RawFile, len: u64) -> Result<MapRegion> {
-    let len = usize::try_from(len).unwrap_or(usize::MAX);
-    if len == 0 {
-        return Ok(MapRegion(MappedRegion::heap(0)));
-    }
-    Ok(MapRegion(file.map(len, MapAccess::Write)?))
 }

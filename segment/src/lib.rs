@@ -38,32 +38,36 @@
 #[doc = include_str!("../README.md")]
 mod readme {}
 
-mod aborted;
+mod append;
 mod config;
 mod error;
 mod eviction;
-mod files;
-mod index_cell;
+mod file_names;
+mod lifecycle;
 mod indexes;
 mod log_file;
 mod lookup;
-mod recover;
+mod recovery;
 mod replacement;
-mod roll;
+mod roll_decision;
 mod scan;
 mod segment;
 mod split;
 mod sync;
+mod timestamps;
+mod truncate_to_offset;
+mod txn_index;
 
 pub use config::{MAX_SEGMENT_SIZE, SegmentConfig};
 pub use error::{Error, Result};
-pub use files::{FileKind, FileName, Suffix, file_name, parse_file_name};
-pub use indexes::MapRegion;
+pub use file_names::{FileKind, FileName, Suffix, file_name, parse_file_name};
+pub use indexes::file::MapRegion;
 pub use log_file::FileRegion;
 pub use lookup::{BatchPlace, SegmentRead, TimestampedOffset};
-pub use recover::{Checked, Cut, CutReason, Overflow, Recovered};
+pub use recovery::truncate_torn_tail::{Cut, CutReason};
+pub use recovery::{Checked, Overflow, Recovered};
 pub use replacement::{Finished, Replacement};
-pub use roll::{RollCheck, RollReason, roll_reason};
+pub use roll_decision::{RollCheck, RollReason, roll_reason};
 pub use scan::{BatchReader, Headers, ReadAt};
 pub use segment::Segment;
 pub use split::Part;

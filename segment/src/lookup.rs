@@ -1,21 +1,17 @@
-//! From an offset or a timestamp to a place in the `.log` file, and the upkeep of the indexes that makes them safe to
-//! go by.
+//! Lookups and reads by offset or timestamp.
 //!
-//! An index is a cache of the `.log` file. It is checked when it is opened (order, last entry against the batches, the
-//! distance from the last entry to the end) and again at each use (the batch at an entry's position must fit the
-//! entry). One that fails is rebuilt from the batches, so that whatever an index file holds, an answer is right.
+//! Each lookup checks the index entry against the batch that it points to. On a mismatch, the indexes are
+//! rebuilt and the lookup is repeated.
 
 use kseg_format::{BatchHeader, DecodeError, Expected, Found, LeaderEpoch, Offset, Place, Timestamp};
-use kseg_index::{IndexError, OffsetIndex, OffsetPosition, TimeIndex, TimestampOffset};
+use kseg_index::{OffsetPosition, TimestampOffset};
 use kseg_io_backends::Appender;
 
 use crate::error::{Error, Result};
-use crate::indexes::MapRegion;
 use crate::log_file::FileRegion;
-use crate::recover::{IndexWriter, goes_back};
+use crate::recovery::goes_back;
 use crate::scan::{BatchReader, Headers};
-use crate::segment::{Indexes, Segment};
-use crate::sync::Ordering;
+use crate::segment::Segment;
 
 /// Between index entries that are no further apart than this, all is read at once: a read more costs more than these bytes
 /// do. It is an index interval (`index.interval.bytes`, 4096) and a batch that is as long.
@@ -52,19 +48,6 @@ pub struct TimestampedOffset {
     pub offset: Offset,
     /// Leader epoch of its batch.
     pub leader_epoch: Option<LeaderEpoch>,
-}
-
-/// What a walk over the last batches found.
-#[derive(Debug)]
-pub(crate) struct Tail {
-    /// Offset behind the last whole batch; the base offset where there is none.
-    pub(crate) next_offset: Offset,
-    /// Position at which the whole batches end.
-    pub(crate) valid_bytes: u64,
-    /// The fault that ends them, if it is one.
-    pub(crate) fault: Option<Error>,
-    /// Each batch begins at or behind the end of the one before it, and one ends where the index says.
-    pub(crate) in_order: bool,
 }
 
 impl Segment {
@@ -350,40 +333,6 @@ impl Segment {
         Ok(self.translate(offset)?.map(|place| place.position))
     }
 
-    /// Offset behind the last whole batch; the base offset where there is none.
-    ///
-    /// # Errors
-    /// As [`translate`](Self::translate).
-    ///
-    /// Source: Kafka `LogSegment.readNextOffset`.
-    pub fn next_offset(&self) -> Result<Offset> {
-        Ok(self.walk_tail()?.next_offset)
-    }
-
-    /// Walks over the batches from the last index entry on.
-    pub(crate) fn walk_tail(&self) -> Result<Tail> {
-        let last = self.with_offset_index(|index| Ok(index.last_offset()))?;
-        let entry = self.with_offset_index(|index| Ok(index.lookup(last)))?;
-        let file = self.log.open()?;
-        let mut walk = Headers::new(&*file, u64::from(entry.position), self.size());
-        let (mut next_offset, mut in_order) = (self.base, true);
-        // Of an old append of several batches the entry names the last offset and the first position.
-        let mut met = entry.position == 0;
-        let fault = loop {
-            match walk.next() {
-                Ok(Some((_, header))) => {
-                    in_order &= goes_back(&header, next_offset).is_none();
-                    met |= header.last_offset() == entry.offset;
-                    next_offset = header.next_offset();
-                }
-                Ok(None) => break None,
-                Err(e @ Error::Corrupt { .. }) => break Some(e),
-                Err(e) => return Err(e),
-            }
-        };
-        Ok(Tail { next_offset, valid_bytes: walk.position(), fault, in_order: in_order && met })
-    }
-
     /// The largest offset of an index entry whose batch begins at or behind `position + size`, for the bound of a
     /// search for aborted transactions; `None` where there is none.
     ///
@@ -393,315 +342,22 @@ impl Segment {
         self.with_offset_index(|index| Ok(index.upper_bound(position, size).map(|e| e.offset)))
     }
 
-    /// Drops all batches that hold or lie above `offset`, and their index entries; both indexes get their full size,
-    /// for the segment becomes the active one. Returns how many bytes went.
+    /// Its bytes, from the batch of the offset-index entry at or below `from` on; all of them with `None`.
     ///
     /// # Errors
-    /// [`Error::Io`], [`Error::Corrupt`].
-    ///
-    /// Source: Kafka `LogSegment.truncateTo`.
-    pub fn truncate_to(&self, offset: Offset, now_ms: i64) -> Result<u64> {
-        let _pin = self.indexes.pin();
-        self.write_pending_aborts()?;
-        self.forget_next_offset();
-        let place = self.translate(offset)?;
-        self.with_time_index(|_| Ok(()))?;
-        let mut tail = self.tail.lock();
-        let largest = self.largest_in(&mut tail)?;
-        // Pairs with the Acquire of `truncations`. Counted before and after, so that a reader beside it looks again.
-        self.truncations.fetch_add(1, Ordering::Release);
-        {
-            let mut indexes = self.indexes_mut();
-            if let Some(index) = indexes.offset.get() {
-                index.truncate_to(offset);
+    /// [`Error::Io`], [`Error::Corrupt`] where the way to `from` cannot be read.
+    pub fn region_from(&self, from: Option<Offset>) -> Result<FileRegion> {
+        let start = match from {
+            None => 0,
+            Some(offset) => {
+                // Looks at what the index leads to, and mends it.
+                self.translate(offset)?;
+                u64::from(self.with_offset_index(|index| Ok(index.lookup(offset)))?.position)
             }
-            if let Some(index) = indexes.time.get() {
-                index.truncate_to(offset);
-            }
-            indexes.active = true;
-            let size = self.config.index_size_max as usize;
-            indexes.offset.resize(self.base, size)?;
-            indexes.time.resize(self.base, size)?;
-        }
-        self.truncate_aborted(offset)?;
-        let before = self.size();
-        if let Some(place) = place {
-            self.log.truncate(place.position)?;
-        }
-        self.truncations.fetch_add(1, Ordering::Release);
-        if self.size() == 0 {
-            tail.created_ms = now_ms;
-            self.first_timestamp.forget(&mut tail);
-        }
-        tail.bytes_since_index_entry = 0;
-        if largest.timestamp.is_some() {
-            tail.largest = Some(self.largest_by_walk()?);
-        }
-        Ok(before - self.size())
-    }
-
-    /// The largest timestamp by the last time-index entry and a walk over the headers behind it.
-    fn largest_by_walk(&self) -> Result<TimestampOffset> {
-        let mut largest = self.with_time_index(|index| Ok(index.last_entry()))?;
-        let entry = self.with_offset_index(|index| Ok(index.lookup(largest.offset)))?;
-        let file = self.log.open()?;
-        let mut walk = Headers::new(&*file, u64::from(entry.position), self.size());
-        while let Some((_, header)) = walk.next()? {
-            if header.max_timestamp() > largest.timestamp {
-                largest = TimestampOffset { timestamp: header.max_timestamp(), offset: header.last_offset() };
-            }
-        }
-        Ok(largest)
-    }
-
-    /// Runs `f` on the offset index, which it opens first, and checks where its file existed.
-    #[inline]
-    pub(crate) fn with_offset_index<T>(
-        &self,
-        f: impl Fn(&OffsetIndex<MapRegion>) -> Result<T, IndexError>,
-    ) -> Result<T> {
-        loop {
-            {
-                let indexes = self.indexes();
-                if let Some(index) = indexes.offset.get() {
-                    return f(index).map_err(|e| Error::index(indexes.offset.path(), e));
-                }
-            }
-            let mut indexes = self.indexes_mut();
-            self.open_offset_index(&mut indexes)?;
-        }
-    }
-
-    /// Runs `f` on both indexes, which it opens first.
-    #[inline]
-    pub(crate) fn with_indexes<T>(
-        &self,
-        f: impl Fn(&OffsetIndex<MapRegion>, &TimeIndex<MapRegion>) -> Result<T, IndexError>,
-    ) -> Result<T> {
-        self.with_both(|indexes, offsets, times| {
-            f(offsets, times).map_err(|e| Error::index(indexes.offset.path(), e))
-        })
-    }
-
-    /// As [`with_indexes`](Self::with_indexes), and on the files that they are in.
-    #[inline]
-    pub(crate) fn with_both<T>(
-        &self,
-        f: impl Fn(&Indexes, &OffsetIndex<MapRegion>, &TimeIndex<MapRegion>) -> Result<T>,
-    ) -> Result<T> {
-        loop {
-            {
-                let indexes = self.indexes();
-                if let (Some(offsets), Some(times)) = (indexes.offset.get(), indexes.time.get()) {
-                    return f(&indexes, offsets, times);
-                }
-            }
-            let mut indexes = self.indexes_mut();
-            self.open_offset_index(&mut indexes)?;
-            self.open_time_index(&mut indexes)?;
-        }
-    }
-
-    /// As [`with_offset_index`](Self::with_offset_index), for the time index.
-    #[inline]
-    pub(crate) fn with_time_index<T>(
-        &self,
-        f: impl Fn(&TimeIndex<MapRegion>) -> Result<T, IndexError>,
-    ) -> Result<T> {
-        loop {
-            {
-                let indexes = self.indexes();
-                if let Some(index) = indexes.time.get() {
-                    return f(index).map_err(|e| Error::index(indexes.time.path(), e));
-                }
-            }
-            let mut indexes = self.indexes_mut();
-            self.open_time_index(&mut indexes)?;
-        }
-    }
-
-    fn open_offset_index(&self, indexes: &mut Indexes) -> Result<()> {
-        if indexes.closed {
-            return Err(Error::Closed { path: self.path() });
-        }
-        if indexes.offset.get().is_some() {
-            return Ok(());
-        }
-        self.admit_indexes();
-        // An index that could not be checked must not be used.
-        self.load_offset_index(indexes).inspect_err(|_| indexes.offset.release())
-    }
-
-    fn load_offset_index(&self, indexes: &mut Indexes) -> Result<()> {
-        let existed = indexes.offset.open(self.base, self.config.index_size_max)?;
-        let missing = !existed && self.size() > 0;
-        if missing || (existed && !self.offset_index_is_sound(indexes)?) {
-            self.rebuild_into(indexes)?;
-        }
-        Ok(())
-    }
-
-    fn open_time_index(&self, indexes: &mut Indexes) -> Result<()> {
-        if indexes.closed {
-            return Err(Error::Closed { path: self.path() });
-        }
-        if indexes.time.get().is_some() {
-            return Ok(());
-        }
-        self.admit_indexes();
-        self.load_time_index(indexes).inspect_err(|_| indexes.time.release())
-    }
-
-    fn load_time_index(&self, indexes: &mut Indexes) -> Result<()> {
-        let existed = indexes.time.open(self.base, self.config.index_size_max)?;
-        let missing = !existed && self.size() > 0;
-        if missing || (existed && !self.time_index_is_sound(indexes)?) {
-            self.open_offset_index(indexes)?;
-            self.rebuild_into(indexes)?;
-        }
-        Ok(())
-    }
-
-    /// Whole entries, their order, and the last one against its batch.
-    fn offset_index_is_sound(&self, indexes: &Indexes) -> Result<bool> {
-        let Some(index) = indexes.offset.get() else { return Ok(true) };
-        if !indexes.offset.is_whole()? || index.check_against(self.size()).is_err() {
-            return Ok(false);
-        }
-        if index.entries() == 0 {
-            // Right, if slow: a segment that was filled in many short sittings may have none.
-            return Ok(true);
-        }
-        let last = index.lookup(index.last_offset());
-        let file = self.log.open()?;
-        let mut walk = Headers::new(&*file, u64::from(last.position), self.size());
-        match walk.next() {
-            Ok(Some((_, header))) => Ok((self.base..=last.offset).contains(&header.last_offset())),
-            Ok(None) | Err(Error::Corrupt { .. }) => Ok(false),
-            Err(e) => Err(e),
-        }
-    }
-
-    /// Order, and the last entry against its batch.
-    fn time_index_is_sound(&self, indexes: &mut Indexes) -> Result<bool> {
-        let Some(index) = indexes.time.get() else { return Ok(true) };
-        let last = index.last_entry();
-        let beyond = Offset::new(self.base.get().saturating_add(i64::from(i32::MAX)).saturating_add(1));
-        if !indexes.time.is_whole()? || index.check_against(beyond).is_err() {
-            return Ok(false);
-        }
-        if index.entries() == 0 {
-            // Right only where no batch has a timestamp; the first one tells nearly always.
-            let file = self.log.open()?;
-            return match Headers::new(&*file, 0, self.size()).next() {
-                Err(e @ Error::Io(_)) => Err(e),
-                first => Ok(!matches!(first, Ok(Some((_, h))) if h.max_timestamp().is_some())),
-            };
-        }
-        self.open_offset_index(indexes)?;
-        let Some(index) = indexes.offset.get() else { return Ok(true) };
-        let entry = index.lookup(last.offset);
-        let file = self.log.open()?;
-        let mut walk = Headers::new(&*file, u64::from(entry.position), self.size());
-        while let Ok(Some((_, header))) = walk.next() {
-            if header.last_offset() >= last.offset {
-                return Ok(header.last_offset() == last.offset && header.max_timestamp() == last.timestamp);
-            }
-        }
-        Ok(false)
-    }
-
-    /// Rebuilds both indexes from the batches.
-    ///
-    /// # Errors
-    /// [`Error::Io`].
-    pub fn rebuild_indexes(&self) -> Result<()> {
-        let mut indexes = self.indexes_mut();
-        self.open_offset_index(&mut indexes)?;
-        self.open_time_index(&mut indexes)?;
-        self.rebuild_into(&mut indexes)
-    }
-
-    /// Rebuilds what is open of the two from the headers of the batches; those that cannot be read, or whose offsets are not
-    /// the segment's, have no entry.
-    fn rebuild_into(&self, indexes: &mut Indexes) -> Result<()> {
-        // A partial index ends in zeros, so it fails its check when it is opened again.
-        self.fill_indexes(indexes).inspect_err(|_| indexes.release())
-    }
-
-    fn fill_indexes(&self, indexes: &mut Indexes) -> Result<()> {
-        let size = self.config.index_size_max as usize;
-        indexes.offset.reset(self.base, size)?;
-        indexes.time.reset(self.base, size)?;
-        let file = self.log.open()?;
-        let mut walk = Headers::new(&*file, 0, self.size());
-        let mut writer = IndexWriter::new(self.base, self.config.index_interval_bytes);
-        let mut ascending = Ascending::default();
-        loop {
-            let next = match walk.next() {
-                Ok(Some((_, header))) if !self.can_hold(header.last_offset()) => continue,
-                Ok(Some(next)) => ascending.push(next),
-                Ok(None) => break,
-                Err(Error::Corrupt { .. }) if walk.skip()? => continue,
-                Err(Error::Corrupt { .. }) => break,
-                Err(e) => return Err(e),
-            };
-            if let Some((position, header)) = next {
-                writer.add(position, &header, indexes)?;
-            }
-        }
-        match (ascending.held, ascending.doubted) {
-            // No batch behind the two says which is out of place. The later one is where appends go on, so that its time counts; an
-            // entry of its offset could lead readers past the other one.
-            (Some(_), Some((_, later))) => writer.note_time(&later),
-            (Some((position, header)), None) => writer.add(position, &header, indexes)?,
-            (None, _) => {}
-        }
-        writer.finish(indexes)?;
-        if !indexes.active {
-            indexes.offset.trim(self.base)?;
-            indexes.time.trim(self.base)?;
-        }
-        Ok(())
-    }
-}
-
-/// Leaves out of a walk the batches whose offsets are damaged: no checksum covers the base offset, and the last one is read
-/// without looking at the checksum. Where a batch ends at or below the end of the one before it, the batch behind the two says
-/// which of them is out of place.
-#[derive(Default)]
-struct Ascending {
-    /// Last offset of what was given out.
-    after: Option<Offset>,
-    held: Option<(u64, BatchHeader)>,
-    /// Contradicts the one that is held.
-    doubted: Option<(u64, BatchHeader)>,
-}
-
-impl Ascending {
-    /// Takes the next batch; gives out one that is surely in its place.
-    fn push(&mut self, next: (u64, BatchHeader)) -> Option<(u64, BatchHeader)> {
-        let last = next.1.last_offset();
-        if self.after.is_some_and(|after| last <= after) {
-            return None;
-        }
-        let sure = match (self.held, self.doubted) {
-            (Some(held), _) if held.1.last_offset() < last => Some(held),
-            // Two in a row say that the one before them is too high.
-            (Some(_), Some(doubted)) if doubted.1.last_offset() < last => Some(doubted),
-            (Some(_), Some(doubted)) => {
-                (self.held, self.doubted) = (Some(doubted), Some(next));
-                return None;
-            }
-            (Some(_), None) => {
-                self.doubted = Some(next);
-                return None;
-            }
-            (None, _) => None,
         };
-        self.after = sure.map(|(_, header)| header.last_offset()).or(self.after);
-        (self.held, self.doubted) = (Some(next), None);
-        sure
+        let file = self.log.open()?;
+        let size = self.size();
+        Ok(FileRegion::new(file, start.min(size)..size))
     }
 }
 

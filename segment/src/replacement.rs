@@ -16,8 +16,8 @@ use kseg_io_backends::{Advice, Backend, Op};
 
 use crate::config::{MAX_SEGMENT_SIZE, SegmentConfig};
 use crate::error::{Error, Result};
-use crate::files::{FileKind, Suffix, file_name};
-use crate::log_file::FileRegion;
+use crate::file_names::{FileKind, Suffix, file_name};
+
 use crate::segment::Segment;
 use crate::sync::{AtomicU64, Ordering};
 
@@ -220,39 +220,5 @@ impl Segment {
         let log = self.path();
         let name = log.file_name().unwrap_or_default().to_string_lossy();
         log.with_file_name(name.replacen(".log", &format!(".{}", kind.extension()), 1))
-    }
-
-    /// Bytes of entries in the offset index and in the time index, whatever the sizes of their files. Opens both.
-    ///
-    /// # Errors
-    /// [`Error::Io`] where one cannot be opened.
-    pub fn index_sizes(&self) -> Result<(u64, u64)> {
-        self.with_indexes(|offsets, times| Ok((offsets.valid_len() as u64, times.valid_len() as u64)))
-    }
-
-    /// When the `.log` file was last changed; `None` where it is gone.
-    ///
-    /// # Errors
-    /// [`Error::Io`].
-    pub fn modified(&self) -> Result<Option<SystemTime>> {
-        Ok(self.backend.names().stat(&self.path())?.map(|s| s.modified))
-    }
-
-    /// Its bytes, from the batch of the offset-index entry at or below `from` on; all of them with `None`.
-    ///
-    /// # Errors
-    /// [`Error::Io`], [`Error::Corrupt`] where the way to `from` cannot be read.
-    pub fn region_from(&self, from: Option<Offset>) -> Result<FileRegion> {
-        let start = match from {
-            None => 0,
-            Some(offset) => {
-                // Looks at what the index leads to, and mends it.
-                self.translate(offset)?;
-                u64::from(self.with_offset_index(|index| Ok(index.lookup(offset)))?.position)
-            }
-        };
-        let file = self.log.open()?;
-        let size = self.size();
-        Ok(FileRegion::new(file, start.min(size)..size))
     }
 }

@@ -18,7 +18,7 @@ use kseg_format::Offset;
 use kseg_io_backends::{Gather, OpenHow, appender, write_all};
 
 use crate::error::{Error, Result};
-use crate::files::{FileKind, Suffix, file_name};
+use crate::file_names::{FileKind, Suffix, file_name};
 use crate::scan::Headers;
 use crate::segment::Segment;
 

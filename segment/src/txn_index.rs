@@ -12,7 +12,7 @@ use kseg_format::{AbortedTransaction, Offset};
 use kseg_io_backends::{Op, OpenHow, RawFile, write_all};
 
 use crate::error::{Error, Result};
-use crate::files::{FileKind, Suffix, file_name};
+use crate::file_names::{FileKind, Suffix, file_name};
 use crate::segment::Segment;
 use crate::sync::{Mutex, Ordering};
 

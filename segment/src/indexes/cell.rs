@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::eviction::{Evict, Usage};
-use crate::segment::Indexes;
+use crate::indexes::Indexes;
 use crate::sync::RwLock;
 
 #[derive(Debug)]

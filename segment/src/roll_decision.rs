@@ -1,6 +1,11 @@
-//! When a segment is full: a pure decision.
+//! Decides whether a segment must roll before an append. The log performs the roll.
 
 use std::fmt;
+
+use kseg_format::{Offset, Timestamp};
+
+use crate::error::Result;
+use crate::segment::Segment;
 
 /// What the decision looks at.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,6 +73,59 @@ pub fn roll_reason(check: &RollCheck) -> Option<RollReason> {
         return Some(RollReason::IndexFull);
     }
     (!check.offset_fits).then_some(RollReason::OffsetRange)
+}
+
+impl Segment {
+    /// What [`roll_reason`](crate::roll_reason) looks at, for an append of `appending` bytes with the given last offset
+    /// and largest timestamp. Opens both indexes.
+    ///
+    /// # Errors
+    /// [`Error::Io`] where the first batch or an index cannot be read.
+    #[inline]
+    pub fn roll_check(
+        &self,
+        now_ms: i64,
+        appending: u64,
+        newest: Option<Timestamp>,
+        last: Offset,
+        size_max: u64,
+        age_max_ms: i64,
+    ) -> Result<RollCheck> {
+        let size = self.size();
+        let full = match self.fullness.known() {
+            Some(known) => known,
+            None => self.with_indexes(|offsets, times| Ok(self.fullness.note(offsets, times)))?,
+        };
+        Ok(RollCheck {
+            size,
+            appending,
+            size_max,
+            waited_ms: if size > 0 { self.time_waited(now_ms, newest)? } else { 0 },
+            age_max_ms,
+            jitter_ms: self.config.roll_jitter_ms,
+            offset_index_full: full.offset,
+            time_index_full: full.time,
+            offset_fits: self.can_hold(last),
+        })
+    }
+
+    /// How long the segment has been filling, by its records' time where it has one, else by the clock.
+    ///
+    /// # Errors
+    /// [`Error::Io`], [`Error::Corrupt`] where the first batch cannot be read.
+    ///
+    /// Source: Kafka `LogSegment.timeWaitedForRoll`.
+    #[inline]
+    pub fn time_waited(&self, now_ms: i64, newest: Option<Timestamp>) -> Result<i64> {
+        let first = match self.first_timestamp.known() {
+            Some(Some(first)) => Some(first),
+            _ => self.first_timestamp_in(&mut self.tail.lock())?,
+        };
+        Ok(match first {
+            Some(first) if first.get() >= 0 => Timestamp::to_raw(newest).wrapping_sub(first.get()),
+            _ => now_ms.wrapping_sub(self.tail.lock().created_ms),
+        })
+    }
 }
 
 #[cfg(test)]

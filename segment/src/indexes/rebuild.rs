@@ -1,0 +1,164 @@
+//! Rebuilds the offset index and time index from batch headers.
+
+use kseg_format::{BatchHeader, Offset};
+use kseg_index::{TimeIndex, TimestampOffset};
+
+use crate::error::{Error, Result};
+use crate::indexes::file::MapRegion;
+use crate::indexes::Indexes;
+use crate::scan::Headers;
+use crate::segment::Segment;
+
+impl Segment {
+    /// Rebuilds both indexes from the batches.
+    ///
+    /// # Errors
+    /// [`Error::Io`].
+    pub fn rebuild_indexes(&self) -> Result<()> {
+        let mut indexes = self.indexes_mut();
+        self.open_offset_index(&mut indexes)?;
+        self.open_time_index(&mut indexes)?;
+        self.rebuild_into(&mut indexes)
+    }
+
+    /// Rebuilds what is open of the two from the headers of the batches; those that cannot be read, or whose offsets are not
+    /// the segment's, have no entry.
+    pub(crate) fn rebuild_into(&self, indexes: &mut Indexes) -> Result<()> {
+        // A partial index ends in zeros, so it fails its check when it is opened again.
+        self.fill_indexes(indexes).inspect_err(|_| indexes.release())
+    }
+
+    fn fill_indexes(&self, indexes: &mut Indexes) -> Result<()> {
+        let size = self.config.index_size_max as usize;
+        indexes.offset.reset(self.base, size)?;
+        indexes.time.reset(self.base, size)?;
+        let file = self.log.open()?;
+        let mut walk = Headers::new(&*file, 0, self.size());
+        let mut writer = IndexWriter::new(self.base, self.config.index_interval_bytes);
+        let mut ascending = Ascending::default();
+        loop {
+            let next = match walk.next() {
+                Ok(Some((_, header))) if !self.can_hold(header.last_offset()) => continue,
+                Ok(Some(next)) => ascending.push(next),
+                Ok(None) => break,
+                Err(Error::Corrupt { .. }) if walk.skip()? => continue,
+                Err(Error::Corrupt { .. }) => break,
+                Err(e) => return Err(e),
+            };
+            if let Some((position, header)) = next {
+                writer.add(position, &header, indexes)?;
+            }
+        }
+        match (ascending.held, ascending.doubted) {
+            // No batch behind the two says which is out of place. The later one is where appends go on, so that its time counts; an
+            // entry of its offset could lead readers past the other one.
+            (Some(_), Some((_, later))) => writer.note_time(&later),
+            (Some((position, header)), None) => writer.add(position, &header, indexes)?,
+            (None, _) => {}
+        }
+        writer.finish(indexes)?;
+        if !indexes.active {
+            indexes.offset.trim(self.base)?;
+            indexes.time.trim(self.base)?;
+        }
+        Ok(())
+    }
+}
+
+/// Leaves out of a walk the batches whose offsets are damaged: no checksum covers the base offset, and the last one is read
+/// without looking at the checksum. Where a batch ends at or below the end of the one before it, the batch behind the two says
+/// which of them is out of place.
+#[derive(Default)]
+struct Ascending {
+    /// Last offset of what was given out.
+    after: Option<Offset>,
+    held: Option<(u64, BatchHeader)>,
+    /// Contradicts the one that is held.
+    doubted: Option<(u64, BatchHeader)>,
+}
+
+impl Ascending {
+    /// Takes the next batch; gives out one that is surely in its place.
+    fn push(&mut self, next: (u64, BatchHeader)) -> Option<(u64, BatchHeader)> {
+        let last = next.1.last_offset();
+        if self.after.is_some_and(|after| last <= after) {
+            return None;
+        }
+        let sure = match (self.held, self.doubted) {
+            (Some(held), _) if held.1.last_offset() < last => Some(held),
+            // Two in a row say that the one before them is too high.
+            (Some(_), Some(doubted)) if doubted.1.last_offset() < last => Some(doubted),
+            (Some(_), Some(doubted)) => {
+                (self.held, self.doubted) = (Some(doubted), Some(next));
+                return None;
+            }
+            (Some(_), None) => {
+                self.doubted = Some(next);
+                return None;
+            }
+            (None, _) => None,
+        };
+        self.after = sure.map(|(_, header)| header.last_offset()).or(self.after);
+        (self.held, self.doubted) = (Some(next), None);
+        sure
+    }
+}
+
+/// Makes the index entries of a walk over all batches, as an append one batch at a time would.
+#[derive(Debug)]
+pub(crate) struct IndexWriter {
+    base: Offset,
+    interval: u64,
+    last_indexed: u64,
+    largest: TimestampOffset,
+}
+
+impl IndexWriter {
+    pub(crate) fn new(base: Offset, interval: u32) -> Self {
+        let largest = TimestampOffset { timestamp: None, offset: base };
+        IndexWriter { base, interval: u64::from(interval), last_indexed: 0, largest }
+    }
+
+    /// Takes the timestamp of a batch into account, and makes no entry.
+    pub(crate) fn note_time(&mut self, header: &BatchHeader) {
+        if header.max_timestamp() > self.largest.timestamp {
+            self.largest =
+                TimestampOffset { timestamp: header.max_timestamp(), offset: header.last_offset() };
+        }
+    }
+
+    pub(crate) fn add(&mut self, position: u64, header: &BatchHeader, indexes: &Indexes) -> Result<()> {
+        self.note_time(header);
+        if position - self.last_indexed > self.interval {
+            if let Some(index) = indexes.offset.get().filter(|i| !i.is_full())
+                && (index.entries() == 0 || header.last_offset() > index.last_offset())
+            {
+                indexes.offset.reach(1)?;
+                index
+                    .append(header.last_offset(), position as u32)
+                    .map_err(|e| Error::index(indexes.offset.path(), e))?;
+            }
+            let times = indexes.time.get().filter(|i| !i.is_full());
+            self.add_time(times, indexes, false)?;
+            self.last_indexed = position;
+        }
+        Ok(())
+    }
+
+    /// The last entry of the time index, and the largest timestamp.
+    pub(crate) fn finish(&self, indexes: &Indexes) -> Result<TimestampOffset> {
+        debug_assert!(self.largest.offset >= self.base);
+        self.add_time(indexes.time.get(), indexes, true)?;
+        Ok(self.largest)
+    }
+
+    fn add_time(&self, index: Option<&TimeIndex<MapRegion>>, indexes: &Indexes, last: bool) -> Result<()> {
+        if let Some(index) = index.filter(|i| self.largest.offset >= i.last_entry().offset) {
+            indexes.time.reach(1)?;
+            index
+                .maybe_append(self.largest.timestamp, self.largest.offset, last)
+                .map_err(|e| Error::index(indexes.time.path(), e))?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,72 @@
+//! Truncation to an offset at the request of the caller. For damaged files, see `recovery`.
+
+use kseg_format::Offset;
+use kseg_index::TimestampOffset;
+
+use crate::error::Result;
+use crate::scan::Headers;
+use crate::segment::Segment;
+use crate::sync::Ordering;
+
+impl Segment {
+    /// Drops all batches that hold or lie above `offset`, and their index entries; both indexes get their full size,
+    /// for the segment becomes the active one. Returns how many bytes went.
+    ///
+    /// # Errors
+    /// [`Error::Io`], [`Error::Corrupt`].
+    ///
+    /// Source: Kafka `LogSegment.truncateTo`.
+    pub fn truncate_to(&self, offset: Offset, now_ms: i64) -> Result<u64> {
+        let _pin = self.indexes.pin();
+        self.write_pending_aborts()?;
+        self.forget_next_offset();
+        let place = self.translate(offset)?;
+        self.with_time_index(|_| Ok(()))?;
+        let mut tail = self.tail.lock();
+        let largest = self.largest_in(&mut tail)?;
+        // Pairs with the Acquire of `truncations`. Counted before and after, so that a reader beside it looks again.
+        self.truncations.fetch_add(1, Ordering::Release);
+        {
+            let mut indexes = self.indexes_mut();
+            if let Some(index) = indexes.offset.get() {
+                index.truncate_to(offset);
+            }
+            if let Some(index) = indexes.time.get() {
+                index.truncate_to(offset);
+            }
+            indexes.active = true;
+            let size = self.config.index_size_max as usize;
+            indexes.offset.resize(self.base, size)?;
+            indexes.time.resize(self.base, size)?;
+        }
+        self.truncate_aborted(offset)?;
+        let before = self.size();
+        if let Some(place) = place {
+            self.log.truncate(place.position)?;
+        }
+        self.truncations.fetch_add(1, Ordering::Release);
+        if self.size() == 0 {
+            tail.created_ms = now_ms;
+            self.first_timestamp.forget(&mut tail);
+        }
+        tail.bytes_since_index_entry = 0;
+        if largest.timestamp.is_some() {
+            tail.largest = Some(self.largest_by_walk()?);
+        }
+        Ok(before - self.size())
+    }
+
+    /// The largest timestamp by the last time-index entry and a walk over the headers behind it.
+    fn largest_by_walk(&self) -> Result<TimestampOffset> {
+        let mut largest = self.with_time_index(|index| Ok(index.last_entry()))?;
+        let entry = self.with_offset_index(|index| Ok(index.lookup(largest.offset)))?;
+        let file = self.log.open()?;
+        let mut walk = Headers::new(&*file, u64::from(entry.position), self.size());
+        while let Some((_, header)) = walk.next()? {
+            if header.max_timestamp() > largest.timestamp {
+                largest = TimestampOffset { timestamp: header.max_timestamp(), offset: header.last_offset() };
+            }
+        }
+        Ok(largest)
+    }
+}
