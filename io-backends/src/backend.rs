@@ -13,7 +13,6 @@
 
 use std::ffi::OsString;
 use std::fmt::Debug;
-use std::num::NonZeroU32;
 use std::ops::Range;
 use std::os::fd::BorrowedFd;
 use std::path::{Path, PathBuf};
@@ -22,10 +21,12 @@ use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 
+use crate::align::Align;
+use crate::append_plan::AppendPlan;
 use crate::error::IoError;
-use crate::map::MappedRegion;
 use crate::op::{Done, Gather, Op, Through};
-use crate::plan::AppendPlan;
+use crate::os::lock::Held;
+use crate::os::mmap::{MapAccess, MappedRegion};
 use crate::ticket::Ticket;
 
 /// An engine: how files are named, opened and written. Chosen at run time, shared by everything that stands on it.
@@ -182,9 +183,6 @@ impl<'n> dyn Namespace + 'n {
     }
 }
 
-/// A lock on a file, from [`Namespace::lock`], or a claim, from [`Namespace::claim`]; dropping it gives it back.
-pub trait Held: Debug + Send + Sync {}
-
 /// One name in a directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
@@ -290,42 +288,6 @@ pub trait RawFile: Debug + Send + Sync {
     /// The file's descriptor, to send ranges of it to a socket by the kernel; `None` where there is none. Writing
     /// or cutting the file through it goes round every check of this crate and is not allowed.
     fn as_fd(&self) -> Option<BorrowedFd<'_>>;
-}
-
-/// What [`RawFile::map`] is for. Complete.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum MapAccess {
-    /// Loads only.
-    Read,
-    /// Loads and stores.
-    Write,
-}
-
-/// Alignments of one file, in bytes. All 1 for files that go through the page cache.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-#[non_exhaustive]
-pub struct Align {
-    /// Of positions and sizes of writes.
-    pub offset: NonZeroU32,
-    /// Of the memory that is written from.
-    pub memory: NonZeroU32,
-    /// The unit in which writes are best issued: a multiple of `offset`.
-    pub block: NonZeroU32,
-}
-
-impl Align {
-    /// Anything goes.
-    pub const NONE: Align = Align::new(NonZeroU32::MIN, NonZeroU32::MIN, NonZeroU32::MIN);
-
-    /// Alignments of positions and sizes, of memory, and of the best unit.
-    pub const fn new(offset: NonZeroU32, memory: NonZeroU32, block: NonZeroU32) -> Self {
-        Self { offset, memory, block }
-    }
-
-    /// Whether anything goes: such a file is appended to by a plain appender.
-    pub fn is_none(&self) -> bool {
-        self.offset.get() == 1 && self.memory.get() == 1
-    }
 }
 
 /// What a file can do beyond the required. For an engine outside this crate:

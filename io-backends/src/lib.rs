@@ -40,88 +40,53 @@
 #[doc = include_str!("../README.md")]
 mod readme {}
 
-#[allow(unsafe_code, reason = "memory at chosen addresses")]
-mod aligned;
-mod appender;
+mod align;
+mod append;
+mod append_plan;
 mod backend;
-mod commit;
-#[cfg(feature = "testing")]
-pub mod conformance;
-mod create;
-mod direct;
+mod engine;
 mod error;
-#[cfg(feature = "testing")]
-mod fault;
-mod flights;
-#[cfg(feature = "testing")]
-mod hook;
-mod inode;
-mod limits;
-mod lock;
-#[allow(unsafe_code, reason = "words of mapped files, and views of them")]
-mod map;
-mod marks;
-mod memory;
-#[cfg(feature = "testing")]
-mod metered;
 mod op;
-mod options;
-mod overlay;
-mod plain;
-mod plan;
-#[cfg(feature = "testing")]
-mod power;
-mod probe;
-mod queued;
-mod send;
-mod slots;
-mod space;
+mod os;
 mod spec;
-mod std_file;
-mod std_names;
 mod sync;
-mod synced;
-#[allow(unsafe_code, reason = "a system call without a safe wrapper")]
-mod sys;
-mod tail;
-mod ticket;
-#[cfg(target_os = "linux")]
-mod uring;
 #[cfg(feature = "testing")]
-mod watched;
+mod testing;
+mod ticket;
 
 pub use crate::{
-    aligned::aligned_bytes,
-    appender::{Appender, appender},
-    backend::{
-        Align, Backend, Entry, FileCaps, Held, Kind, MapAccess, Namespace, OpenHow, RawFile, Stat, write_all,
-    },
-    commit::Durability,
+    align::Align,
+    append::group_commit::Durability,
+    append::marks::Marks,
+    append::sendfile::send,
+    append::{Appender, appender},
+    append_plan::{AppendPlan, Space},
+    backend::{Backend, Entry, FileCaps, Kind, Namespace, OpenHow, RawFile, Stat, write_all},
+    engine::memory::MemoryBackend,
+    engine::overlay::Overlay,
+    engine::slot_table::SlotTable,
+    engine::std_file::StdBackend,
     error::{IoError, Verdict},
-    limits::descriptor_limit,
-    map::{MappedRegion, page_size},
-    marks::Marks,
-    memory::MemoryBackend,
     op::{Advice, Done, Gather, Op, Reserve, Through},
-    options::Options,
-    overlay::Overlay,
-    plan::{AppendPlan, Space},
-    probe::Unavailable,
-    send::send,
-    slots::SlotTable,
+    os::aligned_buf::aligned_bytes,
+    os::limits::descriptor_limit,
+    os::lock::Held,
+    os::mmap::{MapAccess, MappedRegion, page_size},
+    os::probe::Unavailable,
+    spec::options::Options,
     spec::{BackendSpec, Cache, Engine, Opened, SpecError, open},
-    std_file::StdBackend,
     ticket::{Completer, Ticket},
 };
 
 #[cfg(target_os = "linux")]
-pub use crate::uring::UringBackend;
+pub use crate::engine::uring::UringBackend;
 
 #[cfg(feature = "testing")]
 pub use crate::{
-    fault::{Fault, Faulty},
-    hook::Call,
-    metered::{Metered, Tally},
-    power::{Loss, PowerLoss},
-    watched::{Moment, Watched},
+    testing::conformance,
+    testing::faulty::{Fault, Faulty},
+    testing::hook::Call,
+    testing::metered::{Metered, Tally},
+    testing::power_loss::{Loss, PowerLoss},
+    testing::watched::{Moment, Watched},
 };

@@ -1,18 +1,21 @@
 //! [`BackendSpec`]: an engine with its options as a value, from text and to text.
 
+pub(crate) mod options;
+mod probe_dir;
+
 use std::error::Error;
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::sync::Arc;
 
+use crate::append_plan::{AppendPlan, Space};
 use crate::backend::Backend;
+use crate::engine::memory::MemoryBackend;
+use crate::engine::std_file::{FileModes, StdBackend};
 use crate::error::IoError;
-use crate::memory::MemoryBackend;
-use crate::options::Options;
-use crate::plan::{AppendPlan, Space};
-use crate::probe::{self, Unavailable};
-use crate::std_file::{FileModes, StdBackend};
+use crate::os::probe::Unavailable;
+use crate::spec::options::Options;
 
 /// Flushes of fewer bytes go through the page cache as they are, where others go past it: a block that is padded costs a
 /// cut and a sync of the length, which is more than the copy.
@@ -168,7 +171,7 @@ impl BackendSpec {
         let refused =
             |unavailable| SpecError { given: self.to_string(), why: Why::Unavailable(unavailable, None) };
         if let Some(dir) = dir.filter(|_| modes.direct || modes.dont_cache) {
-            probe::directory(dir, modes.direct, modes.dont_cache).map_err(|error| self.no_place(error))?;
+            probe_dir::check(dir, modes.direct, modes.dont_cache).map_err(|error| self.no_place(error))?;
         }
         match self.engine {
             Engine::Std | Engine::Auto => Ok(Arc::new(StdBackend::with(self.to_string(), modes))),
@@ -177,8 +180,8 @@ impl BackendSpec {
                 let entries = self.options.entries.unwrap_or(64);
                 let inline = u64::from(self.inline());
                 let registered = self.options.registered.unwrap_or(true);
-                let setup = crate::uring::Setup { entries, inline, registered };
-                let backend = crate::uring::UringBackend::with(self.to_string(), modes, setup);
+                let setup = crate::engine::uring::Setup { entries, inline, registered };
+                let backend = crate::engine::uring::UringBackend::with(self.to_string(), modes, setup);
                 Ok(Arc::new(backend.map_err(refused)?))
             }
             #[cfg(not(target_os = "linux"))]
@@ -276,6 +279,21 @@ impl FromStr for BackendSpec {
         let spec = BackendSpec { engine: *engine, cache: *cache, options };
         options.suit(*engine, *cache).map_err(|why| wrong(Why::Option(why)))?;
         Ok(spec)
+    }
+}
+
+impl StdBackend {
+    /// The engine as it is by default: through the page cache, without options. It has no state of its own: any
+    /// number of them are the same. See [`BackendSpec`](crate::BackendSpec) for the others.
+    pub fn new() -> Self {
+        let spec = BackendSpec::default();
+        Self::with(spec.to_string(), spec.modes())
+    }
+}
+
+impl Default for StdBackend {
+    fn default() -> Self {
+        Self::new()
     }
 }
 

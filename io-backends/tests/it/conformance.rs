@@ -12,7 +12,7 @@ use crate::places;
 fn run_in(dir: &Path) -> usize {
     let count = Cell::new(0);
     let run = |spec: &str| {
-        let Some(backend) = places::backend(spec, dir) else { return false };
+        let Some(backend) = fixtures::backend(spec, dir) else { return false };
         conformance::run_suite(&|| {
             count.set(count.get() + 1);
             let case = dir.join(count.get().to_string());
@@ -21,31 +21,31 @@ fn run_in(dir: &Path) -> usize {
         });
         true
     };
-    places::SPECS.into_iter().filter(|spec| run(spec)).count()
+    fixtures::SPECS.into_iter().filter(|spec| run(spec)).count()
 }
 
 #[test]
 fn every_backend_passes_the_suite_on_the_disk() {
-    assert!(run_in(places::on_disk().path()) >= 5, "the engine std is to be had everywhere");
+    assert!(run_in(fixtures::on_disk().path()) >= 5, "the engine std is to be had everywhere");
 }
 
 #[test]
 fn every_backend_passes_the_suite_on_tmpfs() {
-    if let Some(dir) = places::on_tmpfs() {
+    if let Some(dir) = fixtures::on_tmpfs() {
         assert!(run_in(dir.path()) >= 5);
     }
 }
 
 #[test]
 fn every_backend_passes_the_suite_on_xfs() {
-    if let Some(xfs) = places::on_loop("xfs", 512, 400 << 20) {
+    if let Some(xfs) = fixtures::on_loop("xfs", 512, 400 << 20) {
         assert!(run_in(xfs.path()) >= 5);
     }
 }
 
 #[test]
 fn every_backend_passes_the_suite_on_ext4_with_large_sectors() {
-    if let Some(ext4) = places::on_loop("ext4", 4096, 400 << 20) {
+    if let Some(ext4) = fixtures::on_loop("ext4", 4096, 400 << 20) {
         assert!(run_in(ext4.path()) >= 5);
     }
 }

@@ -66,9 +66,9 @@ impl RawFile for Told {
 
 #[test]
 fn space_ahead_is_taken_in_whole_blocks() {
-    let dir = places::on_disk();
+    let dir = fixtures::on_disk();
     for spec in ["std+direct,zeroed=5000", "uring+direct,zeroed=5000", "std+direct,preallocate=5000"] {
-        let Some(backend) = places::backend(spec, dir.path()) else { continue };
+        let Some(backend) = fixtures::backend(spec, dir.path()) else { continue };
         let path = dir.path().join(format!("{spec}.log"));
         std::fs::write(&path, [0; 100]).unwrap();
         let told = Arc::new(Told(backend.open(&path, OpenHow::Write).unwrap(), Mutex::default()));
@@ -96,7 +96,7 @@ fn space_ahead_is_taken_in_whole_blocks() {
 
 /// Runs `test` for each backend that writes past the page cache, where there is one.
 fn with_each_direct(test: impl Fn(&str, &dyn Backend, &Path)) {
-    places::with_each(|spec, backend, dir| {
+    fixtures::with_each(|spec, backend, dir| {
         if spec.contains("direct") {
             test(spec, &*backend, dir);
         }
@@ -299,10 +299,10 @@ fn a_truncation_inside_a_block_keeps_what_is_before_it() {
 #[test]
 fn iob_07_alignment_is_what_the_file_system_says_and_every_write_obeys_it() {
     for (kind, sector) in [("ext4", 512), ("ext4", 4096), ("xfs", 512), ("xfs", 4096)] {
-        let Some(place) = places::on_loop(kind, sector, 400 << 20) else { continue };
+        let Some(place) = fixtures::on_loop(kind, sector, 400 << 20) else { continue };
         let mut ran = 0;
-        for spec in places::SPECS.into_iter().filter(|spec| spec.contains("direct")) {
-            let Some(backend) = places::backend(spec, place.path()) else { continue };
+        for spec in fixtures::SPECS.into_iter().filter(|spec| spec.contains("direct")) {
+            let Some(backend) = fixtures::backend(spec, place.path()) else { continue };
             let path = place.path().join(ran.to_string());
             let file = backend.open(&path, OpenHow::Create).unwrap();
             assert_eq!(file.align().offset.get(), sector, "{kind}, {spec}");
@@ -330,7 +330,7 @@ fn iob_07_alignment_is_what_the_file_system_says_and_every_write_obeys_it() {
 
 #[test]
 fn iob_07_a_file_system_without_direct_writes_is_told_at_the_open() {
-    let Some(dir) = places::on_tmpfs() else { return };
+    let Some(dir) = fixtures::on_tmpfs() else { return };
     for spec in ["std+direct", "uring+direct"] {
         let Ok(backend) = open(spec) else { continue };
         let error = backend.open(&dir.path().join("0.log"), OpenHow::Create).unwrap_err();
@@ -382,7 +382,7 @@ fn a_view_does_not_stop_who_appends_to_the_block_that_it_ends_in() {
 
 #[test]
 fn iob_07_who_asks_at_the_same_moment_gets_the_same_answer() {
-    let dir = places::on_disk();
+    let dir = fixtures::on_disk();
     for spec in ["std+direct", "auto"] {
         let ask = || spec.parse::<BackendSpec>().unwrap().open_in(dir.path());
         let said = |opened: Result<kseg_io_backends::Opened, kseg_io_backends::SpecError>| {

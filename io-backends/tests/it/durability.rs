@@ -73,7 +73,7 @@ fn one_sync_answers_all_who_asked_before_it() {
 
 #[test]
 fn a_handle_is_waited_on_asked_or_awaited_on_every_backend() {
-    places::with_each(|spec, backend, dir| {
+    fixtures::with_each(|spec, backend, dir| {
         let log = on(&*backend, dir);
         assert_eq!(ask(&log).wait().unwrap(), 10, "{spec}");
         assert_eq!(block_on(ask(&log)).unwrap(), 20, "{spec}");
@@ -89,7 +89,7 @@ fn a_handle_is_waited_on_asked_or_awaited_on_every_backend() {
 
 #[test]
 fn many_threads_and_tasks_are_all_answered_and_never_too_early() {
-    places::with_each(|spec, backend, dir| {
+    fixtures::with_each(|spec, backend, dir| {
         let log = on(&*backend, dir);
         let answered = AtomicUsize::new(0);
         thread::scope(|scope| {
@@ -117,7 +117,7 @@ fn many_threads_and_tasks_are_all_answered_and_never_too_early() {
 
 #[test]
 fn a_failed_sync_reaches_every_handle_and_is_not_tried_again() {
-    places::with_each(|spec, backend, dir| {
+    fixtures::with_each(|spec, backend, dir| {
         let reached = Arc::new(Metered::new(backend));
         let faulty = Faulty::new(Arc::clone(&reached) as Arc<dyn Backend>);
         let log = on(&faulty, dir);
@@ -159,7 +159,7 @@ fn a_truncation_ends_the_handles_that_were_not_answered() {
 
 #[test]
 fn a_full_disk_fails_those_who_wait_and_fences_nothing() {
-    places::with_each(|spec, backend, dir| {
+    fixtures::with_each(|spec, backend, dir| {
         // Where writes are done when they return, a full disk is told by the append.
         let later = spec.contains("direct") || spec.contains("uring");
         let faulty = Arc::new(Faulty::new(backend));
@@ -197,7 +197,7 @@ fn a_full_disk_fails_those_who_wait_and_fences_nothing() {
 
 #[test]
 fn a_handle_on_bytes_that_are_not_there_is_refused() {
-    places::with_each(|_, backend, dir| {
+    fixtures::with_each(|_, backend, dir| {
         let log = on(&*backend, dir);
         drop(ask(&log));
         in_time(move || {
@@ -255,7 +255,7 @@ fn who_awaits_bytes_of_one_file_is_served_beside_others_whose_files_are_never_at
 
 #[test]
 fn space_ahead_is_taken_though_all_threads_of_the_background_are_busy() {
-    places::with_each(|spec, backend, dir| {
+    fixtures::with_each(|spec, backend, dir| {
         if !spec.contains("zeroed") {
             return;
         }

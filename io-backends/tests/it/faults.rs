@@ -47,7 +47,7 @@ impl Place {
 fn on_every_engine(test: impl Fn(Place)) {
     test(Place::new(Arc::new(StdBackend::new())));
     test(Place::new(Arc::new(MemoryBackend::new())));
-    if let Some(uring) = places::backend("uring", &std::env::temp_dir()) {
+    if let Some(uring) = fixtures::backend("uring", &std::env::temp_dir()) {
         test(Place::new(uring));
     }
 }
@@ -103,7 +103,7 @@ fn iob_02_short_writes_are_continued() {
 
 #[test]
 fn iob_02_short_writes_are_continued_where_they_are_several_in_flight_or_whole_blocks() {
-    places::with_each(|spec, backend, dir| {
+    fixtures::with_each(|spec, backend, dir| {
         for first in [1, 511, 512, 999, 5000] {
             let faulty = Faulty::new(Arc::clone(&backend));
             let path = dir.join(format!("{first}.log"));
@@ -250,7 +250,7 @@ fn iob_10_what_was_accepted_and_finds_no_space_when_it_is_flushed_is_written_whe
 
 #[test]
 fn iob_10_of_several_writes_the_first_finds_no_space_and_those_behind_it_do_not_count() {
-    places::with_each(|spec, backend, dir| {
+    fixtures::with_each(|spec, backend, dir| {
         let faulty = Faulty::new(backend);
         let path = dir.join("0.log");
         let log = appender(faulty.open(&path, OpenHow::CreateNew).unwrap(), 0).unwrap();
@@ -400,7 +400,7 @@ fn an_injected_error_names_the_operation_that_it_meets() {
 
 #[test]
 fn a_write_to_what_was_opened_to_be_read_says_so() {
-    places::with_each(|spec, backend, dir| {
+    fixtures::with_each(|spec, backend, dir| {
         let path = dir.join("0.log");
         drop(backend.open(&path, OpenHow::CreateNew).unwrap());
         let file = backend.open(&path, OpenHow::Read).unwrap();

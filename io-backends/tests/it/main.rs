@@ -5,16 +5,17 @@
 #[path = "../support/forward.rs"]
 mod forward;
 
-mod asked;
-mod beside;
+mod cache_modes;
+mod concurrency;
 #[cfg(feature = "testing")]
 mod conformance;
 mod direct;
+mod disk_full;
 #[cfg(feature = "testing")]
 mod durability;
 #[cfg(feature = "testing")]
 mod faults;
-mod full;
+mod fixtures;
 mod locks;
 mod maps;
 #[cfg(feature = "testing")]
@@ -23,7 +24,6 @@ mod metering;
 mod model;
 mod overlay;
 mod ownership;
-mod places;
 #[cfg(feature = "testing")]
 mod power;
 mod reads;

@@ -32,8 +32,8 @@ fn an_append_is_one_write_call_and_no_other() {
 
 #[test]
 fn a_lone_writer_asks_for_no_space_and_those_who_wait_together_share_their_writes() {
-    let dir = places::on_disk();
-    let Some(uring) = places::backend("uring", dir.path()) else { return };
+    let dir = fixtures::on_disk();
+    let Some(uring) = fixtures::backend("uring", dir.path()) else { return };
     let metered = Arc::new(Metered::new(uring));
     let log = appender(metered.open(&dir.path().join("0.log"), OpenHow::Create).unwrap(), 0).unwrap();
     let mut expected = Vec::new();
@@ -95,7 +95,7 @@ fn iob_03_three_thousand_batches_at_once_take_three_calls() {
 
 #[test]
 fn iob_03_batches_of_any_number_at_once_lie_in_order_on_every_backend() {
-    places::with_each(|spec, backend, dir| {
+    fixtures::with_each(|spec, backend, dir| {
         for count in [1024, 1025, 2048, 3000] {
             let path = dir.join(format!("{count}.log"));
             let log = appender(backend.open(&path, OpenHow::Create).unwrap(), 0).unwrap();

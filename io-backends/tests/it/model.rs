@@ -175,7 +175,7 @@ fn an_appender_over_memory_is_a_vec() {
 
 #[test]
 fn an_appender_over_each_backend_is_a_vec() {
-    places::with_each(|spec, backend, dir| {
+    fixtures::with_each(|spec, backend, dir| {
         println!("over {spec}");
         let path = dir.join("0.log");
         for_all_steps(12, |steps| {

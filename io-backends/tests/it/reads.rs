@@ -50,13 +50,13 @@ fn a_range_of_an_active_file_arrives_whole_on_every_backend() {
             assert_eq!(arrived, expected, "{spec}: {from}..{to}");
         }
     };
-    places::with_each(|spec, backend, dir| check(spec, log(&*backend, dir, 300_000)));
+    fixtures::with_each(|spec, backend, dir| check(spec, log(&*backend, dir, 300_000)));
     check("memory", log(&MemoryBackend::new(), Path::new("d"), 300_000));
 }
 
 #[test]
 fn a_sealed_file_goes_to_a_socket() {
-    places::with_each(|spec, backend, dir| {
+    fixtures::with_each(|spec, backend, dir| {
         let log = log(&*backend, &dir.join("sent"), 200_000);
         log.seal().unwrap();
         let (arrived, sent) = received(|socket| send(&**log.file(), socket.as_fd(), 100..200_000).unwrap());
@@ -70,19 +70,19 @@ fn a_sealed_file_goes_to_a_socket() {
 
 #[test]
 fn the_kernel_sends_a_sealed_file_of_every_backend_and_nobody_reads_it() {
-    let dir = places::on_disk();
+    let dir = fixtures::on_disk();
     let calls = "trace=sendfile,splice,read,pread64,readv,preadv,preadv2,mmap";
-    let Some(trace) = places::traced("reads::a_sealed_file_goes_to_a_socket", calls, dir.path()) else {
+    let Some(trace) = fixtures::traced("reads::a_sealed_file_goes_to_a_socket", calls, dir.path()) else {
         return;
     };
     let sends = |line: &str| line.contains("sendfile(") || line.contains("splice(");
     // Each backend's directory has the number of its specification for a name.
     let mut seen = 0;
-    for (index, spec) in places::SPECS.iter().enumerate() {
+    for (index, spec) in fixtures::SPECS.iter().enumerate() {
         let file = format!("/{index}/sent/0.log>");
         let on_the_file: Vec<&str> = trace.lines().filter(|line| line.contains(&file)).collect();
         if on_the_file.is_empty() {
-            assert!(places::backend(spec, dir.path()).is_none(), "{spec}: nothing was done with {file}");
+            assert!(fixtures::backend(spec, dir.path()).is_none(), "{spec}: nothing was done with {file}");
             continue;
         }
         seen += 1;
@@ -99,7 +99,7 @@ fn the_kernel_sends_a_sealed_file_of_every_backend_and_nobody_reads_it() {
 
 #[test]
 fn a_socket_that_does_not_block_takes_what_it_can() {
-    let dir = places::on_disk();
+    let dir = fixtures::on_disk();
     for (spec, len) in [("std", 4_000_000), ("memory", 4_000_000)] {
         let backend = kseg_io_backends::open(spec).unwrap();
         let log = log(&*backend, &dir.path().join(spec), len);
@@ -128,7 +128,7 @@ fn a_socket_that_does_not_block_takes_what_it_can() {
 
 #[test]
 fn a_file_that_ends_before_the_range_is_an_error() {
-    let dir = places::on_disk();
+    let dir = fixtures::on_disk();
     let backend = kseg_io_backends::open("std").unwrap();
     let log = log(&*backend, dir.path(), 1000);
     let (arrived, error) = received(|socket| send(&**log.file(), socket.as_fd(), 900..1100).unwrap_err());
@@ -138,7 +138,7 @@ fn a_file_that_ends_before_the_range_is_an_error() {
 
 #[test]
 fn what_the_kernel_does_not_send_is_copied() {
-    places::with_each(|spec, backend, dir| {
+    fixtures::with_each(|spec, backend, dir| {
         let log = log(&*backend, dir, 200_000);
         log.flush().unwrap();
         // sendfile(2) refuses a file that is opened to be appended to.

@@ -18,9 +18,9 @@ fn taken(path: &Path) -> u64 {
 #[test]
 fn space_that_was_taken_and_not_used_goes_back_when_a_file_is_sealed_or_let_go_of() {
     for kind in ["ext4", "xfs"] {
-        let Some(disk) = places::on_loop(kind, 512, 320 << 20) else { continue };
-        for (index, spec) in places::SPECS.iter().enumerate() {
-            let Some(backend) = places::backend(spec, disk.path()) else { continue };
+        let Some(disk) = fixtures::on_loop(kind, 512, 320 << 20) else { continue };
+        for (index, spec) in fixtures::SPECS.iter().enumerate() {
+            let Some(backend) = fixtures::backend(spec, disk.path()) else { continue };
             for sealed in [true, false] {
                 let what = format!("{spec} on {kind}, sealed: {sealed}");
                 let path = disk.path().join(format!("{index}-{sealed}.log"));
@@ -57,7 +57,7 @@ fn appended(backend: &dyn Backend, path: &Path, flushed: usize) -> Arc<dyn Appen
 #[test]
 fn space_ahead_is_a_part_of_what_the_file_holds_and_none_where_flushes_are_frequent() {
     const LEN: u64 = 20 << 20;
-    let Some(disk) = places::on_loop("ext4", 512, 320 << 20) else { return };
+    let Some(disk) = fixtures::on_loop("ext4", 512, 320 << 20) else { return };
     let path = disk.path().join("0.log");
     // Extents have a block of their own at times.
     let bare = LEN..LEN + (64 << 10);
@@ -75,7 +75,7 @@ fn space_ahead_is_a_part_of_what_the_file_holds_and_none_where_flushes_are_frequ
         ("uring,inline=1m,preallocate=0", 1000, false),
     ] {
         let what = format!("{spec}, flushed after {flushed}");
-        let Some(backend) = places::backend(spec, disk.path()) else { continue };
+        let Some(backend) = fixtures::backend(spec, disk.path()) else { continue };
         let log = appended(&*backend, &path, flushed);
         assert_eq!(fs::metadata(&path).unwrap().len(), LEN, "{what}");
         log.flush().unwrap();
@@ -105,11 +105,11 @@ fn space_ahead_is_a_part_of_what_the_file_holds_and_none_where_flushes_are_frequ
 
 #[test]
 fn iob_10_space_ahead_leaves_nothing_of_a_full_disk_unused() {
-    let Some(disk) = places::on_loop("ext4", 512, 64 << 20) else { return };
+    let Some(disk) = fixtures::on_loop("ext4", 512, 64 << 20) else { return };
     let path = disk.path().join("0.log");
     // What an append at a time brings to the disk, with and without.
     let filled = ["std", "std,preallocate=0"].map(|spec| {
-        let backend = places::backend(spec, disk.path()).unwrap();
+        let backend = fixtures::backend(spec, disk.path()).unwrap();
         let log = appender(backend.open(&path, OpenHow::CreateNew).unwrap(), 0).unwrap();
         let refused = loop {
             if let Err(error) = log.append(Bytes::from(vec![4; 64 << 10]).into()) {
@@ -129,7 +129,7 @@ fn iob_10_space_ahead_leaves_nothing_of_a_full_disk_unused() {
 
 #[test]
 fn no_space_is_taken_ahead_where_it_would_be_memory() {
-    let Some(dir) = places::on_tmpfs() else { return };
+    let Some(dir) = fixtures::on_tmpfs() else { return };
     let path = dir.path().join("0.log");
     let log = appended(&*open("std").unwrap(), &path, 1000);
     assert_eq!(taken(&path), log.marks().accepted());
@@ -140,7 +140,7 @@ fn no_space_is_taken_ahead_where_it_would_be_memory() {
 fn iob_10_space_that_is_only_welcome_and_not_there_refuses_no_append() {
     use kseg_io_backends::{Call, Fault, Faulty};
 
-    let Some(disk) = places::on_loop("ext4", 512, 320 << 20) else { return };
+    let Some(disk) = fixtures::on_loop("ext4", 512, 320 << 20) else { return };
     for (errno, fails) in [(Fault::ENOSPC, false), (Fault::EIO, true)] {
         let path = disk.path().join(format!("{errno}.log"));
         let faulty = Faulty::new(open("std").unwrap());
@@ -166,7 +166,7 @@ fn iob_10_space_that_is_only_welcome_and_not_there_refuses_no_append() {
 
 #[test]
 fn what_lay_behind_the_end_when_a_file_was_opened_is_gone_with_the_first_flush_of_an_append() {
-    places::with_each(|spec, backend, dir| {
+    fixtures::with_each(|spec, backend, dir| {
         // Zeros stay ahead; and where writes are done when they return, what is there stays until it is sealed.
         if spec.contains("zeroed") || !(spec.contains("direct") || spec.contains("uring")) {
             return;
@@ -197,7 +197,7 @@ fn what_lay_behind_the_end_when_a_file_was_opened_is_gone_with_the_first_flush_o
 
 #[test]
 fn a_file_that_was_made_and_cannot_be_had_is_not_left_behind() {
-    let Some(dir) = places::on_tmpfs() else { return };
+    let Some(dir) = fixtures::on_tmpfs() else { return };
     let path = dir.path().join("0.log");
     let direct = open("std+direct").unwrap();
     for _ in 0..2 {
@@ -219,7 +219,7 @@ fn nothing_is_stable_that_was_not_accepted() {
 
     use kseg_io_backends::{Appender, Backend, Call, Moment, Watched};
 
-    places::with_each(|spec, backend, dir| {
+    fixtures::with_each(|spec, backend, dir| {
         let log: Arc<Mutex<Option<Arc<dyn Appender>>>> = Arc::default();
         let told = Arc::clone(&log);
         let of = spec.to_owned();

@@ -9,8 +9,8 @@ use kseg_io_backends::{Appender, Backend, Op, OpenHow, Through, appender};
 use crate::places;
 
 fn with_uring(spec: &str, test: impl Fn(Arc<dyn Backend>, &Path)) {
-    let dir = places::on_disk();
-    if let Some(backend) = places::backend(spec, dir.path()) {
+    let dir = fixtures::on_disk();
+    if let Some(backend) = fixtures::backend(spec, dir.path()) {
         test(backend, dir.path());
     }
 }

@@ -1,0 +1,9 @@
+//! The implementations of [`Backend`](crate::Backend). A new backend goes here: see `docs/backend-internals.md`.
+
+pub(crate) mod memory;
+pub(crate) mod overlay;
+pub(crate) mod slot_table;
+pub(crate) mod std_file;
+pub(crate) mod std_namespace;
+#[cfg(target_os = "linux")]
+pub(crate) mod uring;

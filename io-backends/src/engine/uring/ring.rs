@@ -1,0 +1,451 @@
+//! [`Ring`]: an io_uring, its queues, and the operations in flight.
+//!
+//! # What makes it sound
+//! - Whatever the kernel may use of an operation, its bytes, the array that lists them, the open file, lies in the slot
+//!   table from before the entry is pushed until its completion was taken from the queue. Nothing else frees it: not
+//!   a dropped ticket, a failed system call, or the end of the backend, which waits, and where that does not help leaks.
+//! - The bytes are [`Bytes`](bytes::Bytes): shared, immutable, and at the same address wherever the handle moves.
+//! - The submission queue is used under its lock; the completion queue by the one thread that holds the reaper's role.
+//! - There are never more operations in flight than completions fit into the queue.
+//!
+//! # Who fetches completions
+//! Whoever waits. One thread at a time has the role and sleeps in the kernel; others that wait sleep until it gives the
+//! role back, which it does after each batch, and look whether theirs was among it. A thread that does not want to
+//! wait fetches only where the role is free: what it took away could be what a sleeper waits for.
+
+mod fixed_file;
+mod request;
+mod setup;
+
+use std::fmt;
+use std::io;
+use std::mem;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use io_uring::types::{SubmitArgs, Timespec};
+use io_uring::{IoUring, squeue};
+use rustix::io::Errno;
+
+pub(super) use self::fixed_file::FixedFile;
+pub(super) use self::request::Write;
+use self::request::{Flying, Phase, Step};
+use crate::engine::slot_table::SlotTable;
+use crate::error::{IoError, Verdict};
+use crate::op::{Done, Through};
+use crate::sync::{AtomicBool, Condvar, Mutex, Ordering, yield_now};
+use crate::ticket::{Completer, Driver, Ticket};
+
+/// How long the end of a ring waits for what is in flight.
+const SHUTDOWN_MAX: Duration = Duration::from_secs(30);
+
+/// An io_uring that any thread may use.
+pub(super) struct Ring {
+    uring: IoUring,
+    flying: SlotTable<Box<Flying>>,
+    /// Held while the submission queue is used.
+    submission: Mutex<()>,
+    /// Whether some thread fetches completions.
+    reaping: Mutex<bool>,
+    reaped: Condvar,
+    /// Cleared by the first file system that does not know the flag.
+    dsync: AtomicBool,
+    /// The kernel did not take what is in the submission queue, when it was asked last.
+    refused: AtomicBool,
+    /// The aligned buffers are known to the kernel: it need not look up and hold their pages for each write.
+    buffers: bool,
+    /// Free places in the table of files that the kernel holds for the ring; none where it has no such table.
+    files: Mutex<Vec<u32>>,
+    /// What tests have the kernel say.
+    #[cfg(all(test, not(loom)))]
+    said: Mutex<tests::Said>,
+}
+
+impl Ring {
+    /// Begins a write.
+    pub(super) fn write(self: &Arc<Self>, write: Write) -> Ticket {
+        let (completer, ticket) = Ticket::driven(Arc::clone(self) as Arc<dyn Driver>);
+        // A hint, as every file of the ring shares it.
+        let dsync = write.through == Through::Data && self.dsync.load(Ordering::Relaxed);
+        let mut flying = Box::new(Flying {
+            write,
+            done: 0,
+            slices: Vec::new(),
+            phase: Phase::Write { dsync },
+            blocking: false,
+            tries: 0,
+            completer,
+        });
+        while let Err(back) = self.launch(flying) {
+            // As many in flight as completions fit: one must land first.
+            flying = back;
+            self.drive_until(&|| self.flying.len() < self.capacity());
+        }
+        ticket
+    }
+
+    fn capacity(&self) -> usize {
+        self.uring.params().cq_entries() as usize
+    }
+
+    /// Gives an operation to the kernel; gives it back where there are too many.
+    fn launch(&self, mut flying: Box<Flying>) -> Result<(), Box<Flying>> {
+        let entry = flying.entry(self.buffers);
+        let key = self.flying.insert(flying)?;
+        self.push(&entry.user_data(key));
+        Ok(())
+    }
+
+    /// Puts an entry into the submission queue, and makes the kernel take it. What it points to lies in the slot that its
+    /// user data names.
+    fn push(&self, entry: &squeue::Entry) {
+        let _queue = self.submission.lock();
+        loop {
+            // SAFETY: no other one exists: all are made under the lock that is held.
+            let mut queue = unsafe { self.uring.submission_shared() };
+            // What the entry points to lies in the slot of its key, in a box that does not move what it holds.
+            // SAFETY: it stays there until the completion with this key is taken from the queue.
+            let pushed = unsafe { queue.push(entry) };
+            drop(queue);
+            if pushed.is_ok() {
+                break;
+            }
+            self.enter();
+        }
+        self.enter();
+    }
+
+    /// Makes the kernel take what is in the submission queue.
+    fn enter(&self) {
+        loop {
+            match self.call(Wait::No) {
+                Ok(_) => return,
+                Err(error) => match error.raw_os_error().map(Errno::from_raw_os_error) {
+                    Some(Errno::INTR) => {}
+                    // It cannot take more now: whoever reaps or asks next enters again with what is left in the queue.
+                    Some(Errno::AGAIN | Errno::BUSY | Errno::NOMEM) => {
+                        // A hint: who does not see it asks again.
+                        self.refused.store(true, Ordering::Relaxed);
+                        yield_now();
+                        return;
+                    }
+                    _ => return self.break_down(&error),
+                },
+            }
+        }
+    }
+
+    /// The system call: has the kernel take what is in the submission queue, and waits for a completion.
+    fn call(&self, wait: Wait) -> io::Result<usize> {
+        #[cfg(all(test, not(loom)))]
+        if let Some(refusal) = self.said.lock().refused(self.flying.len()) {
+            return Err(refusal.into());
+        }
+        match wait {
+            Wait::No => self.uring.submit(),
+            Wait::For(max_wait) => {
+                let timespec = Timespec::from(max_wait);
+                self.uring.submitter().submit_with_args(1, &SubmitArgs::new().timespec(&timespec))
+            }
+            Wait::ForOne => self.uring.submit_and_wait(1),
+        }
+    }
+
+    /// Waits for a completion, `max_wait` at most, and processes all that are there. For the thread with the role.
+    fn reap(&self, max_wait: Option<Duration>) -> usize {
+        let landed = self.fetch();
+        if landed > 0 {
+            return landed;
+        }
+        let wait = match max_wait {
+            Some(Duration::ZERO) => Wait::No,
+            Some(max_wait) => Wait::For(max_wait),
+            None => Wait::ForOne,
+        };
+        if let Err(error) = self.call(wait) {
+            match error.raw_os_error().map(Errno::from_raw_os_error) {
+                Some(Errno::INTR | Errno::TIME | Errno::AGAIN | Errno::BUSY | Errno::NOMEM) => {}
+                _ => self.break_down(&error),
+            }
+        }
+        self.fetch()
+    }
+
+    /// Processes the completions that are in the queue. For the thread with the role.
+    fn fetch(&self) -> usize {
+        let mut landed = Vec::new();
+        {
+            // SAFETY: no other one exists: only the thread with the role makes one, and drops it before it gives the
+            // role back.
+            let mut queue = unsafe { self.uring.completion_shared() };
+            queue.sync();
+            landed.extend((&mut queue).map(|entry| (entry.user_data(), entry.result())));
+        }
+        // With the queue free again: what a completion wakes may submit.
+        for (key, result) in &landed {
+            if let Some(flying) = self.flying.land(*key) {
+                self.landed(*key, flying, *result);
+            }
+        }
+        landed.len()
+    }
+
+    /// What a completion means: the end of the operation, whose place is free then, or the next call for it.
+    fn landed(&self, key: u64, mut flying: Box<Flying>, result: i32) {
+        #[cfg(all(test, not(loom)))]
+        let result = self.said.lock().of_completion(result);
+        match flying.step(result) {
+            Step::End(result) => {
+                self.flying.release(key);
+                return flying.end(result);
+            }
+            Step::Again => {}
+            Step::WithoutDsync => {
+                self.dsync.store(false, Ordering::Relaxed);
+                flying.phase = Phase::Write { dsync: false };
+            }
+        }
+        let entry = flying.entry(self.buffers);
+        let key = self.flying.again(key, flying);
+        self.push(&entry.user_data(key));
+    }
+
+    /// The ring is of no use any more: every operation fails, and what the kernel may still use is leaked.
+    #[cold]
+    fn break_down(&self, error: &io::Error) {
+        for flying in self.flying.drain() {
+            let Flying { write, slices, completer, .. } = *flying;
+            let why = io::Error::new(error.kind(), format!("the ring broke down: {error}"));
+            let failed = IoError::new("write", &*write.path, why).with_range(write.at, write.size);
+            mem::forget((write.target, write.data, slices));
+            completer.complete(Done::new(Err(failed.with_verdict(Verdict::Damaged))));
+        }
+    }
+
+    /// Reaps, and gives the role back, which the caller has taken.
+    fn reap_in_role(&self, max_wait: Option<Duration>) -> usize {
+        let landed = self.reap(max_wait);
+        *self.reaping.lock() = false;
+        self.reaped.notify_all();
+        landed
+    }
+
+    /// Processes completions, waiting at most `max_wait` for the first. 0 at once where nothing is in flight.
+    pub(super) fn drive(&self, max_wait: Duration) -> io::Result<usize> {
+        if self.flying.is_empty() || mem::replace(&mut *self.reaping.lock(), true) {
+            return Ok(0);
+        }
+        Ok(self.reap_in_role(Some(max_wait)))
+    }
+
+    /// Between two looks at what is in flight: fetches what is there, and lets others run.
+    pub(super) fn pause(&self) {
+        self.poke();
+        yield_now();
+    }
+}
+
+impl Driver for Ring {
+    fn drive_until(&self, done: &dyn Fn() -> bool) {
+        let mut reaping = self.reaping.lock();
+        // Looked at under the lock: whoever reaps gives the role back under it, after the answers were given.
+        while !done() {
+            if *reaping {
+                self.reaped.wait(&mut reaping);
+                continue;
+            }
+            *reaping = true;
+            drop(reaping);
+            self.reap_in_role(None);
+            reaping = self.reaping.lock();
+        }
+    }
+
+    fn poke(&self) {
+        if mem::replace(&mut *self.reaping.lock(), true) {
+            return;
+        }
+        // Whoever only asks, and never waits, is to get an answer, too.
+        if self.fetch() == 0 && self.refused.load(Ordering::Relaxed) {
+            self.refused.store(false, Ordering::Relaxed);
+            self.enter();
+        }
+        *self.reaping.lock() = false;
+        self.reaped.notify_all();
+    }
+}
+
+impl Drop for Ring {
+    fn drop(&mut self) {
+        let deadline = Instant::now() + SHUTDOWN_MAX;
+        while !self.flying.is_empty() {
+            let left = deadline.saturating_duration_since(Instant::now());
+            if left.is_zero() {
+                // Closing the ring is no barrier: the kernel may go on using what these own.
+                mem::forget(self.flying.drain());
+                return;
+            }
+            self.reap(Some(left));
+        }
+    }
+}
+
+impl fmt::Debug for Ring {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Ring").field("flying", &self.flying).finish_non_exhaustive()
+    }
+}
+
+/// How long a call waits for a completion.
+#[derive(Debug, Clone, Copy)]
+enum Wait {
+    No,
+    For(Duration),
+    ForOne,
+}
+
+#[cfg(all(test, not(loom)))]
+mod tests {
+    use std::fs::File;
+    use std::path::Path;
+    use std::sync::mpsc;
+    use std::thread;
+
+    use bytes::Bytes;
+
+    use super::*;
+    use crate::op::Gather;
+    use crate::os::inode::Inode;
+
+    /// What the kernel is made to say: to a call, told how many operations are in flight, and of a completion.
+    #[derive(Default)]
+    pub(super) struct Said {
+        calls: u64,
+        completions: u64,
+        refusal: Option<fn(u64) -> Option<Errno>>,
+        again: Option<fn(u64) -> Option<Errno>>,
+        flying_most: usize,
+    }
+
+    impl Said {
+        pub(super) fn refused(&mut self, flying: usize) -> Option<Errno> {
+            self.calls += 1;
+            self.flying_most = self.flying_most.max(flying);
+            self.refusal.and_then(|refusal| refusal(self.calls))
+        }
+
+        /// A write that has been made, and of which this is not told, is made again.
+        pub(super) fn of_completion(&mut self, result: i32) -> i32 {
+            self.completions += 1;
+            self.again.and_then(|again| again(self.completions)).map_or(result, |errno| -errno.raw_os_error())
+        }
+    }
+
+    fn write(file: &Arc<File>, at: u64, data: Bytes) -> Write {
+        let inode = Inode::of(&file.metadata().unwrap());
+        let (size, data) = (data.len() as u64, Gather::One(data));
+        let writing = Inode::writing(inode, at).unwrap();
+        let (target, path, through) = (Arc::clone(file), Path::new("0.log").into(), Through::No);
+        Write { target, fixed: None, path, writing, at, data, size, through, dont_cache: false, block: 1 }
+    }
+
+    /// Runs `work` on a thread of its own. Far longer than it takes: what meets it hangs.
+    fn in_time(work: impl FnOnce() + Send + 'static) {
+        let (done, ended) = mpsc::channel();
+        let worker = thread::spawn(move || {
+            work();
+            done.send(()).unwrap();
+        });
+        if ended.recv_timeout(Duration::from_secs(60)) == Err(mpsc::RecvTimeoutError::Timeout) {
+            panic!("it hangs");
+        }
+        worker.join().unwrap();
+    }
+
+    #[test]
+    fn iob_05_ten_thousand_writes_complete_once_though_the_kernel_refuses_now_and_then() {
+        const WRITES: usize = 2500;
+        let Ok(ring) = Ring::new(8, true) else { return println!("skipped: no io_uring here") };
+        in_time(move || {
+            let ring = Arc::new(ring);
+            *ring.said.lock() = Said {
+                refusal: Some(|call| match call % 21 {
+                    0 | 3 => Some(Errno::BUSY),
+                    7 | 8 => Some(Errno::AGAIN),
+                    13 => Some(Errno::INTR),
+                    _ => None,
+                }),
+                again: Some(|completion| match completion % 10 {
+                    0 => Some(Errno::AGAIN),
+                    5 => Some(Errno::INTR),
+                    _ => None,
+                }),
+                ..Said::default()
+            };
+            thread::scope(|scope| {
+                for writer in 0..4_u8 {
+                    let ring = &ring;
+                    scope.spawn(move || {
+                        let file = Arc::new(tempfile::tempfile().unwrap());
+                        let bytes = |index: usize| vec![writer ^ index as u8; 100];
+                        let begin =
+                            |index: usize| ring.write(write(&file, index as u64 * 100, bytes(index).into()));
+                        let tickets: Vec<Ticket> = (0..WRITES).map(begin).collect();
+                        for ticket in tickets {
+                            assert_eq!(ticket.wait().result.unwrap(), 100);
+                        }
+                        let mut seen = vec![0; WRITES * 100 + 1];
+                        let count = std::os::unix::fs::FileExt::read_at(&*file, &mut seen, 0).unwrap();
+                        assert_eq!(count, WRITES * 100);
+                        assert_eq!(seen[..count], (0..WRITES).flat_map(bytes).collect::<Vec<u8>>());
+                    });
+                }
+            });
+            assert!(ring.flying.is_empty());
+            assert_eq!(ring.capacity(), 32, "four times the submissions");
+            assert!(ring.said.lock().flying_most <= 32, "no more than completions fit");
+        });
+    }
+
+    #[test]
+    fn a_write_that_the_kernel_did_not_take_is_made_for_who_only_asks() {
+        let Ok(ring) = Ring::new(8, true) else { return println!("skipped: no io_uring here") };
+        in_time(move || {
+            let ring = Arc::new(ring);
+            ring.said.lock().refusal = Some(|call| (call <= 2).then_some(Errno::AGAIN));
+            let file = Arc::new(tempfile::tempfile().unwrap());
+            let mut ticket = ring.write(write(&file, 0, Bytes::from_static(&[7; 1000])));
+            let done = loop {
+                match ticket.try_take() {
+                    Some(done) => break done,
+                    None => thread::yield_now(),
+                }
+            };
+            assert_eq!(done.result.unwrap(), 1000);
+        });
+    }
+
+    #[test]
+    fn iob_04_bytes_of_a_write_that_nobody_waits_for_stay_what_they_are_until_the_kernel_has_them() {
+        let Ok(ring) = Ring::new(8, true) else { return println!("skipped: no io_uring here") };
+        in_time(move || {
+            let ring = Arc::new(ring);
+            let file = tempfile::tempfile().unwrap();
+            let other = file.try_clone().unwrap();
+            // It stays in the queue: the kernel takes nothing.
+            ring.said.lock().refusal = Some(|_| Some(Errno::AGAIN));
+            let file = Arc::new(file);
+            drop(ring.write(write(&file, 0, Bytes::from(vec![0xaa; 1000]))));
+            drop(file);
+            assert_eq!((ring.flying.len(), other.metadata().unwrap().len()), (1, 0));
+            let filled: Vec<Vec<u8>> = (0..10_000).map(|_| vec![0x55; 1000]).collect();
+            std::hint::black_box(&filled);
+            ring.said.lock().refusal = None;
+            while ring.drive(Duration::from_millis(100)).unwrap() == 0 {}
+            let mut seen = vec![0; 2000];
+            let count = std::os::unix::fs::FileExt::read_at(&other, &mut seen, 0).unwrap();
+            assert_eq!(seen[..count], [0xaa; 1000]);
+            assert!(ring.flying.is_empty());
+        });
+    }
+}

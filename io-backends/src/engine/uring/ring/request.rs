@@ -1,0 +1,311 @@
+//! The state machine of one write: submission entries, retries and completion.
+
+use std::fs::File;
+use std::io;
+use std::os::fd::AsRawFd;
+use std::path::Path;
+use std::sync::Arc;
+
+use io_uring::types::{Fd, FsyncFlags};
+use io_uring::{opcode, squeue};
+use rustix::io::Errno;
+
+use super::FixedFile;
+use crate::engine::std_file::{BYTES_MAX, PARTS_MAX, limited};
+use crate::error::{IoError, Verdict};
+use crate::op::{Done, Gather, Through};
+use crate::os::aligned_buf;
+use crate::os::inode::{Inode, Writing};
+use crate::ticket::Completer;
+
+/// Tries of one operation that the kernel interrupts, cancels or puts off, before that is an error.
+const TRIES_MAX: u32 = 1000;
+
+const RWF_DSYNC: i32 = 0x2;
+const RWF_DONTCACHE: i32 = 0x80;
+
+/// A write, as it is asked for.
+#[derive(Debug)]
+pub(crate) struct Write {
+    pub(crate) target: Arc<File>,
+    /// The same by its place in the ring, where it has one.
+    pub(crate) fixed: Option<Arc<FixedFile>>,
+    pub(crate) path: Arc<Path>,
+    pub(crate) writing: Writing<Arc<Inode>>,
+    pub(crate) at: u64,
+    pub(crate) data: Gather,
+    /// Bytes of `data`, at least 1.
+    pub(crate) size: u64,
+    pub(crate) through: Through,
+    pub(crate) dont_cache: bool,
+    /// Positions at which it can be continued are multiples of this.
+    pub(crate) block: u64,
+}
+
+/// An operation that the kernel has, or is about to have. Boxed by who holds it: it moves in and out of the table.
+pub(super) struct Flying {
+    pub(super) write: Write,
+    /// Bytes that are written for certain.
+    pub(super) done: u64,
+    /// What is left, as the kernel reads it; points into `write.data`.
+    pub(super) slices: Vec<libc::iovec>,
+    pub(super) phase: Phase,
+    /// The kernel is to block on a thread of its own instead of saying "again".
+    pub(super) blocking: bool,
+    pub(super) tries: u32,
+    pub(super) completer: Completer,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Phase {
+    /// One call, durable by itself if the flag is set.
+    Write { dsync: bool },
+    /// The sync that follows a write where the flag is unknown. Begun when the write is done: a link would save
+    /// nothing and a short write breaks it.
+    Sync,
+}
+
+// SAFETY: the pointers in `slices` lead into `write.data`, which it owns and which may be sent; nothing is read or
+// written through them but by the kernel.
+unsafe impl Send for Flying {}
+
+pub(super) enum Step {
+    End(Result<(), io::Error>),
+    Again,
+    WithoutDsync,
+}
+
+impl Flying {
+    /// The call for what is left of the operation. It points into `self`. With `buffers`, the arena of aligned buffers is
+    /// registered as the first and only one.
+    pub(super) fn entry(&mut self, buffers: bool) -> squeue::Entry {
+        let flags = if self.blocking { squeue::Flags::ASYNC } else { squeue::Flags::empty() };
+        let (fd, flags) = match &self.write.fixed {
+            // A place in the table is at most FILES.
+            Some(fixed) => (Fd(fixed.place as i32), flags | squeue::Flags::FIXED_FILE),
+            None => (Fd(self.write.target.as_raw_fd()), flags),
+        };
+        let Phase::Write { dsync } = self.phase else {
+            return opcode::Fsync::new(fd).flags(FsyncFlags::DATASYNC).build().flags(flags);
+        };
+        self.slices.clear();
+        let (mut skip, mut room) = (self.done, BYTES_MAX);
+        for part in self.write.data.parts() {
+            let from = skip.min(part.len() as u64) as usize;
+            skip -= from as u64;
+            let taken = (part.len() - from).min(room);
+            if taken == 0 {
+                continue;
+            }
+            room -= taken;
+            let base = part[from..].as_ptr().cast_mut().cast();
+            self.slices.push(libc::iovec { iov_base: base, iov_len: taken });
+            if self.slices.len() == PARTS_MAX || room == 0 {
+                break;
+            }
+        }
+        let at = self.write.at + self.done;
+        let dont_cache = if self.write.dont_cache { RWF_DONTCACHE } else { 0 };
+        let rw_flags = if dsync { RWF_DSYNC } else { 0 } | dont_cache;
+        let entry = match self.slices.as_slice() {
+            [one] if buffers && aligned_buf::is_in_arena(one.iov_base.cast_const().cast(), one.iov_len) => {
+                let write =
+                    opcode::WriteFixed::new(fd, one.iov_base.cast_const().cast(), one.iov_len as u32, 0);
+                write.offset(at).rw_flags(rw_flags).build()
+            }
+            [one] => {
+                // At most BYTES_MAX, which fits.
+                let write = opcode::Write::new(fd, one.iov_base.cast_const().cast(), one.iov_len as u32);
+                write.offset(at).rw_flags(rw_flags).build()
+            }
+            many => {
+                let write = opcode::Writev::new(fd, many.as_ptr(), many.len() as u32);
+                write.offset(at).rw_flags(rw_flags).build()
+            }
+        };
+        entry.flags(flags)
+    }
+
+    /// Takes in the result of a call.
+    pub(super) fn step(&mut self, result: i32) -> Step {
+        let Ok(count) = u64::try_from(result) else {
+            let errno = Errno::from_raw_os_error(-result);
+            return match (errno, self.phase) {
+                // What a thread has submitted that ends is canceled, where the kernel has not come to it yet.
+                (Errno::INTR | Errno::AGAIN | Errno::CANCELED, _) if self.tries < TRIES_MAX => {
+                    self.tries += 1;
+                    self.blocking |= errno == Errno::AGAIN;
+                    Step::Again
+                }
+                (Errno::OPNOTSUPP, Phase::Write { dsync: true }) => Step::WithoutDsync,
+                _ => Step::End(Err(errno.into())),
+            };
+        };
+        let Phase::Write { dsync } = self.phase else { return Step::End(Ok(())) };
+        if count == 0 || count > self.write.size - self.done {
+            let why = format!("{count} bytes written where {} were asked for", self.write.size - self.done);
+            return Step::End(Err(io::Error::new(io::ErrorKind::WriteZero, why)));
+        }
+        let before = self.done;
+        self.done += count;
+        if self.done < self.write.size {
+            // From the block that was only begun: its bytes before are the same.
+            self.done -= (self.write.at + self.done) % self.write.block;
+            self.done = self.done.max(before);
+            self.tries += u32::from(self.done == before);
+            if self.tries > TRIES_MAX {
+                return Step::End(Err(io::ErrorKind::WriteZero.into()));
+            }
+            return Step::Again;
+        }
+        if self.write.through == Through::Data && !dsync {
+            self.phase = Phase::Sync;
+            return Step::Again;
+        }
+        Step::End(Ok(()))
+    }
+
+    /// Answers, and frees what the operation owned.
+    pub(super) fn end(self, result: io::Result<()>) {
+        let Flying { write, completer, .. } = self;
+        let Write { path, writing, at, data, size, through, .. } = write;
+        // A view may come into being before anybody hears of the end.
+        drop(writing);
+        let result = result.map(|()| size).map_err(|source| {
+            let source = limited(source, at + size);
+            let error = IoError::new("write", &*path, source).with_range(at, size);
+            // The sync in it may be what failed, and takes other writes with it.
+            match (through, error.verdict()) {
+                (Through::Data, Verdict::Other) => error.with_verdict(Verdict::Damaged),
+                _ => error,
+            }
+        });
+        completer.complete(Done::written(result, data));
+    }
+}
+
+#[cfg(all(test, not(loom)))]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+    use crate::ticket::Ticket;
+
+    /// A write of 3 parts of 1000 bytes each at 4096, to a file whose blocks are `block` bytes.
+    fn flying(block: u64, through: Through) -> (Flying, Ticket) {
+        let target = Arc::new(tempfile::tempfile().unwrap());
+        let inode = Inode::of(&target.metadata().unwrap());
+        let data = Gather::from(vec![Bytes::from_static(&[7; 1000]); 3]);
+        let writing = Inode::writing(inode, 4096).unwrap();
+        let path = Path::new("0.log").into();
+        let write = Write {
+            target,
+            fixed: None,
+            path,
+            writing,
+            at: 4096,
+            data,
+            size: 3000,
+            through,
+            dont_cache: false,
+            block,
+        };
+        let phase = Phase::Write { dsync: through == Through::Data };
+        let (completer, ticket) = Ticket::pending();
+        let flying =
+            Flying { write, done: 0, slices: Vec::new(), phase, blocking: false, tries: 0, completer };
+        (flying, ticket)
+    }
+
+    fn left(flying: &mut Flying) -> usize {
+        flying.entry(false);
+        flying.slices.iter().map(|slice| slice.iov_len).sum()
+    }
+
+    fn errno(errno: Errno) -> i32 {
+        -errno.raw_os_error()
+    }
+
+    #[test]
+    fn iob_03_a_call_takes_no_more_parts_and_bytes_than_the_kernel_does() {
+        let calls = |parts: Vec<Bytes>| {
+            let (mut flying, _ticket) = flying(1, Through::No);
+            flying.write.data = Gather::from(parts);
+            flying.write.size = flying.write.data.len();
+            let mut calls = Vec::new();
+            loop {
+                let size = left(&mut flying);
+                assert!(flying.slices.len() <= 1024 && size <= 2_147_479_552);
+                calls.push(size);
+                // More than a completion can say is never asked for.
+                match flying.step(i32::try_from(size).unwrap()) {
+                    Step::Again => {}
+                    Step::End(result) => {
+                        result.unwrap();
+                        return calls;
+                    }
+                    Step::WithoutDsync => panic!("nothing was said of it"),
+                }
+            }
+        };
+        for (count, expected) in [(1024, 1), (1025, 2), (2048, 2), (3000, 3)] {
+            let batches: Vec<Bytes> = (0..count).map(|index| vec![index as u8; 78].into()).collect();
+            let sizes = calls(batches);
+            assert_eq!((sizes.len(), sizes.iter().sum()), (expected, count * 78));
+        }
+        // Parts that share their memory: more than a call takes, and none of it copied.
+        let large = calls(vec![Bytes::from(vec![7; 8 << 20]); 300]);
+        assert_eq!(large, [2_147_479_552, 300 * (8 << 20) - 2_147_479_552]);
+    }
+
+    #[test]
+    fn a_short_write_goes_on_where_it_stopped_or_at_the_block_before() {
+        let (mut buffered, _ticket) = flying(1, Through::No);
+        assert!(matches!(buffered.step(1500), Step::Again));
+        assert_eq!((left(&mut buffered), buffered.slices.len()), (1500, 2));
+        assert!(matches!(buffered.step(1500), Step::End(Ok(()))));
+        let (mut direct, _ticket) = flying(512, Through::No);
+        assert!(matches!(direct.step(1500), Step::Again));
+        assert_eq!(left(&mut direct), 3000 - 1024);
+        // Less than a block again and again comes to an end.
+        let steps =
+            (0..2 * TRIES_MAX).map(|_| direct.step(100)).take_while(|step| matches!(step, Step::Again));
+        assert_eq!(steps.count(), TRIES_MAX as usize);
+    }
+
+    #[test]
+    fn interruptions_are_tried_again_but_not_for_ever() {
+        let (mut flying, _ticket) = flying(1, Through::No);
+        assert!(matches!(flying.step(errno(Errno::INTR)), Step::Again));
+        assert!(matches!(flying.step(errno(Errno::CANCELED)), Step::Again), "whoever submitted it has ended");
+        assert!(!flying.blocking);
+        assert!(matches!(flying.step(errno(Errno::AGAIN)), Step::Again));
+        assert!(flying.blocking, "the kernel is to wait then");
+        let again = (0..2 * TRIES_MAX).filter(|_| matches!(flying.step(errno(Errno::AGAIN)), Step::Again));
+        assert_eq!(again.count(), TRIES_MAX as usize - 3);
+    }
+
+    #[test]
+    fn a_write_of_nothing_or_of_too_much_is_an_error() {
+        for count in [0, 3001] {
+            let (mut flying, _ticket) = flying(1, Through::No);
+            let Step::End(Err(error)) = flying.step(count) else {
+                panic!("{count} bytes were taken for right")
+            };
+            assert_eq!(error.kind(), io::ErrorKind::WriteZero);
+        }
+    }
+
+    #[test]
+    fn durable_writes_sync_by_a_call_of_their_own_where_the_flag_is_unknown() {
+        let (mut flying, ticket) = flying(1, Through::Data);
+        assert!(matches!(flying.step(errno(Errno::OPNOTSUPP)), Step::WithoutDsync));
+        flying.phase = Phase::Write { dsync: false };
+        assert!(matches!(flying.step(2000), Step::Again));
+        assert!(matches!(flying.step(1000), Step::Again));
+        assert_eq!(flying.phase, Phase::Sync, "only when all of it is written");
+        let Step::End(result) = flying.step(errno(Errno::IO)) else { panic!("a failed sync is tried again") };
+        flying.end(result);
+        assert_eq!(ticket.wait().result.unwrap_err().verdict(), Verdict::Damaged);
+    }
+}

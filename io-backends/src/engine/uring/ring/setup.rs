@@ -1,0 +1,155 @@
+//! Ring creation and kernel feature detection.
+
+use std::io;
+
+use io_uring::{IoUring, Probe, opcode};
+use rustix::io::Errno;
+
+use super::Ring;
+use crate::engine::slot_table::SlotTable;
+use crate::os::aligned_buf;
+use crate::os::probe::Unavailable;
+use crate::sync::{AtomicBool, Condvar, Mutex};
+
+/// Files that a ring can hold.
+const FILES: u32 = 256;
+
+impl Ring {
+    /// A ring of `entries` submissions and four times as many completions, with as many of the features that help as
+    /// the kernel has.
+    pub(crate) fn new(entries: u32, registered: bool) -> Result<Self, Unavailable> {
+        let uring = set_up(entries)?;
+        let params = uring.params();
+        if !params.is_feature_nodrop() || !params.is_feature_ext_arg() {
+            return Err(unavailable("io_uring_setup(2) features NODROP and EXT_ARG", None));
+        }
+        let mut probe = Probe::new();
+        let asked = "io_uring_register(2) IORING_REGISTER_PROBE";
+        uring.submitter().register_probe(&mut probe).map_err(|error| unavailable(asked, Some(error)))?;
+        let needed = [opcode::Write::CODE, opcode::Writev::CODE, opcode::Fsync::CODE];
+        if !needed.into_iter().all(|code| probe.is_supported(code)) {
+            return Err(unavailable(
+                "io_uring_register(2) IORING_REGISTER_PROBE for write, writev, fsync",
+                None,
+            ));
+        }
+        // With nothing to submit and nothing to wait for: whether it may be called at all.
+        uring.submit().map_err(|error| unavailable("io_uring_enter(2)", Some(error)))?;
+        let capacity = params.cq_entries() as usize;
+        // What the kernel does not take, for want of it or of locked memory, is done without.
+        let buffers = registered && probe.is_supported(opcode::WriteFixed::CODE) && register_buffers(&uring);
+        let has_files = registered && uring.submitter().register_files_sparse(FILES).is_ok();
+        let files = if has_files { (0..FILES).rev().collect() } else { Vec::new() };
+        Ok(Self {
+            uring,
+            buffers,
+            files: Mutex::new(files),
+            flying: SlotTable::new(capacity),
+            submission: Mutex::new(()),
+            reaping: Mutex::new(false),
+            reaped: Condvar::new(),
+            dsync: AtomicBool::new(true),
+            refused: AtomicBool::new(false),
+            #[cfg(all(test, not(loom)))]
+            said: Mutex::default(),
+        })
+    }
+}
+
+/// Tells the kernel of the memory that aligned buffers are made of.
+fn register_buffers(uring: &IoUring) -> bool {
+    let Some((start, len)) = aligned_buf::arena() else { return false };
+    let arena = libc::iovec { iov_base: start.cast(), iov_len: len };
+    // SAFETY: the memory is never given back.
+    unsafe { uring.submitter().register_buffers(&[arena]) }.is_ok()
+}
+
+/// Makes a ring with the best flags that the kernel takes.
+fn set_up(entries: u32) -> Result<IoUring, Unavailable> {
+    let asked = "io_uring_setup(2)";
+    let mut builder = IoUring::builder();
+    builder.dontfork().setup_clamp().setup_cqsize(entries.saturating_mul(4)).setup_submit_all();
+    match builder.build(entries) {
+        Err(error) if error.raw_os_error() == Some(Errno::INVAL.raw_os_error()) => {
+            // Older than SUBMIT_ALL, 5.18.
+            let mut plain = IoUring::builder();
+            plain.dontfork().setup_clamp().setup_cqsize(entries.saturating_mul(4));
+            plain.build(entries).map_err(|error| unavailable(asked, Some(error)))
+        }
+        result => result.map_err(|error| unavailable(asked, Some(error))),
+    }
+}
+
+fn unavailable(probe: &'static str, source: Option<io::Error>) -> Unavailable {
+    let errno = source.and_then(|error| error.raw_os_error());
+    let remedy = match errno.map(Errno::from_raw_os_error) {
+        Some(Errno::PERM | Errno::ACCESS) => {
+            "set sysctl kernel.io_uring_disabled to 0, or where a container's seccomp profile blocks it, allow \
+             io_uring_setup, io_uring_enter and io_uring_register"
+        }
+        Some(Errno::NOMEM) => "raise RLIMIT_MEMLOCK (ulimit -l), or ask for fewer entries",
+        Some(Errno::MFILE | Errno::NFILE) => "raise the limit of open files (ulimit -n)",
+        Some(Errno::NOSYS) => "use a kernel with CONFIG_IO_URING, and no seccomp profile that hides it",
+        _ => "use Linux 5.11 or later, or another backend",
+    };
+    Unavailable { what: "io_uring", probe, errno, remedy }
+}
+
+#[cfg(all(test, not(loom)))]
+mod tests {
+    use std::thread;
+
+    use super::*;
+
+    /// Refuses a system call to the calling thread, as a container's seccomp profile does. Whether it could.
+    fn refuse_to_this_thread(call: libc::c_long) -> bool {
+        let step = |code: u32, jt, jf, k| libc::sock_filter { code: code as u16, jt, jf, k };
+        let errno = Errno::PERM.raw_os_error().unsigned_abs();
+        let mut steps = [
+            // The number is the first field of what the filter is given.
+            step(libc::BPF_LD | libc::BPF_W | libc::BPF_ABS, 0, 0, 0),
+            step(libc::BPF_JMP | libc::BPF_JEQ | libc::BPF_K, 0, 1, call as u32),
+            step(libc::BPF_RET | libc::BPF_K, 0, 0, libc::SECCOMP_RET_ERRNO | errno),
+            step(libc::BPF_RET | libc::BPF_K, 0, 0, libc::SECCOMP_RET_ALLOW),
+        ];
+        let program = libc::sock_fprog { len: steps.len() as u16, filter: steps.as_mut_ptr() };
+        // SAFETY: this call takes no pointers.
+        let no_more = unsafe { libc::prctl(libc::PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) };
+        // SAFETY: `program` and the steps that it leads to outlive the call, which copies them.
+        let filtered = unsafe { libc::prctl(libc::PR_SET_SECCOMP, libc::SECCOMP_MODE_FILTER, &program) };
+        (no_more, filtered) == (0, 0)
+    }
+
+    #[test]
+    fn a_ring_that_may_be_set_up_and_not_entered_cannot_be_had() {
+        // The filter goes with the thread.
+        let refused = thread::spawn(|| {
+            if Ring::new(8, true).is_err() || !refuse_to_this_thread(libc::SYS_io_uring_enter) {
+                return None;
+            }
+            Some(Ring::new(8, true).err().map(|error| error.to_string()))
+        });
+        match refused.join().unwrap() {
+            None => println!("skipped: no io_uring, or no seccomp"),
+            Some(told) => {
+                let told = told.expect("a ring that cannot be used");
+                assert!(told.contains("io_uring_enter(2) failed with") && told.contains("seccomp"), "{told}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_ring_that_cannot_be_had_names_probe_error_and_remedy() {
+        for (errno, remedy) in [
+            (Errno::PERM, "kernel.io_uring_disabled"),
+            (Errno::PERM, "seccomp"),
+            (Errno::NOMEM, "RLIMIT_MEMLOCK"),
+            (Errno::NOSYS, "CONFIG_IO_URING"),
+        ] {
+            let told = unavailable("io_uring_setup(2)", Some(errno.into())).to_string();
+            for part in ["io_uring_setup(2)", &io::Error::from(errno).to_string(), remedy] {
+                assert!(told.contains(part), "{part:?} is missing in {told}");
+            }
+        }
+    }
+}

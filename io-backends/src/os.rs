@@ -1,0 +1,14 @@
+//! Operating system facilities shared by the engines.
+
+#[allow(unsafe_code, reason = "allocates aligned memory")]
+pub(crate) mod aligned_buf;
+pub(crate) mod create;
+pub(crate) mod direct_io;
+pub(crate) mod inode;
+pub(crate) mod limits;
+pub(crate) mod lock;
+#[allow(unsafe_code, reason = "accesses memory-mapped files")]
+pub(crate) mod mmap;
+pub(crate) mod probe;
+#[allow(unsafe_code, reason = "makes system calls that have no safe wrapper")]
+pub(crate) mod syscalls;

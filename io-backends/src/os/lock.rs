@@ -1,0 +1,220 @@
+//! Locks on files, and claims of directories.
+//!
+//! File locks are open-file-description locks. They conflict with each other, also within a process, and with the classic
+//! fcntl locks that a Java broker takes. Closing another descriptor of the file does not release them.
+//!
+//! Locks are released explicitly: a forked child shares the description, so closing it is not enough.
+//!
+//! A claim is an entry in a table of this process.
+//!
+//! Source: fcntl(2), "Open file description locks"; Kafka `LogManager.lockLogDirs`, `FileLock`.
+
+use std::collections::HashSet;
+use std::fs::{self, File, Metadata, OpenOptions};
+use std::io;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::path::Path;
+use std::sync::LazyLock;
+use std::time::SystemTime;
+
+use rustix::fs::{FlockOperation, OFlags, flock};
+
+use crate::error::{IoError, Verdict};
+use crate::os::create::{open_dir, open_or_create};
+use crate::os::syscalls::set_lock;
+use crate::sync::real;
+
+/// A lock on a file, from [`Namespace::lock`], or a claim, from [`Namespace::claim`]; dropping it gives it back.
+pub trait Held: std::fmt::Debug + Send + Sync {}
+
+/// Device and inode number.
+type Key = (u64, u64);
+
+/// Whether a lock admits other holders.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum LockMode {
+    Shared,
+    Exclusive,
+}
+
+/// A lock on a file, released on drop.
+#[derive(Debug)]
+pub(crate) struct FileLock(File);
+
+impl FileLock {
+    pub(crate) fn take(path: &Path, mode: LockMode) -> io::Result<FileLock> {
+        let mut options = OpenOptions::new();
+        // Without O_NONBLOCK, opening a FIFO of this name would hang.
+        options.read(true).write(mode == LockMode::Exclusive).custom_flags(OFlags::NONBLOCK.bits() as i32);
+        loop {
+            if let Some(lock) = FileLock::claim(open_or_create(path, &options)?.0, path, mode)? {
+                return Ok(lock);
+            }
+        }
+    }
+
+    /// Locks `file`, which was opened as `path`. Returns `None` if it was removed or replaced since: the next caller would
+    /// lock a different file.
+    fn claim(file: File, path: &Path, mode: LockMode) -> io::Result<Option<FileLock>> {
+        set_lock(&file, Some(mode)).map_err(explain_conflict)?;
+        let lock = FileLock(file);
+        match fs::metadata(path) {
+            Ok(named) => Ok((key(&named) == key(&lock.0.metadata()?)).then_some(lock)),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+}
+
+impl Held for FileLock {}
+
+impl Drop for FileLock {
+    fn drop(&mut self) {
+        // If this fails, closing the last descriptor releases the lock.
+        let _ = set_lock(&self.0, None);
+    }
+}
+
+/// An exclusive lock on a directory and a shared lock on its parent's lock file, released on drop.
+#[derive(Debug)]
+pub(crate) struct SubdirLock {
+    dir: File,
+    _parent: Option<FileLock>,
+}
+
+impl SubdirLock {
+    pub(crate) fn take(path: &Path, parent_lock: &str) -> Result<SubdirLock, IoError> {
+        let failed = |source| IoError::new("lock", path, source);
+        let dir = open_dir(path, OFlags::empty()).map_err(failed)?;
+        let file = fs::canonicalize(path).map_err(failed)?.with_file_name(parent_lock);
+        let parent = match FileLock::take(&file, LockMode::Shared).map_err(|e| IoError::new("lock", &file, e))
+        {
+            Err(error) if error.verdict() == Verdict::Denied && matches!(file.try_exists(), Ok(false)) => {
+                None
+            }
+            taken => Some(taken?),
+        };
+        flock(&dir, FlockOperation::NonBlockingLockExclusive)
+            .map_err(|e| failed(explain_conflict(e.into())))?;
+        Ok(SubdirLock { dir, _parent: parent })
+    }
+}
+
+impl Held for SubdirLock {}
+
+impl Drop for SubdirLock {
+    fn drop(&mut self) {
+        // If this fails, closing the last descriptor releases the lock.
+        let _ = flock(&self.dir, FlockOperation::Unlock);
+    }
+}
+
+/// A claimed directory; dropping it gives the claim back.
+#[derive(Debug)]
+pub(crate) struct Claim(ClaimKey);
+
+/// The time of birth, where the file system has one: a number is given again when its directory has gone, though the claim on
+/// that one be held yet.
+type ClaimKey = (Key, Option<SystemTime>);
+
+static CLAIMED: LazyLock<real::Mutex<HashSet<ClaimKey>>> = LazyLock::new(Default::default);
+
+impl Claim {
+    pub(crate) fn take(dir: &Path) -> io::Result<Claim> {
+        let metadata = fs::metadata(dir)?;
+        if !metadata.is_dir() {
+            return Err(io::ErrorKind::NotADirectory.into());
+        }
+        let claim = (key(&metadata), metadata.created().ok());
+        if CLAIMED.lock().insert(claim) { Ok(Claim(claim)) } else { Err(claimed()) }
+    }
+}
+
+impl Held for Claim {}
+
+impl Drop for Claim {
+    fn drop(&mut self) {
+        CLAIMED.lock().remove(&self.0);
+    }
+}
+
+fn key(metadata: &Metadata) -> Key {
+    (metadata.dev(), metadata.ino())
+}
+
+/// The error of whoever wants to claim what is claimed.
+pub(crate) fn claimed() -> io::Error {
+    io::Error::new(io::ErrorKind::WouldBlock, "the directory is claimed by somebody else in this process")
+}
+
+/// Returns the error for a contended lock.
+pub(crate) fn held() -> io::Error {
+    io::Error::new(io::ErrorKind::WouldBlock, "the lock is held by another process or elsewhere in this one")
+}
+
+/// Replaces the two error numbers that POSIX allows for a conflict.
+fn explain_conflict(error: io::Error) -> io::Error {
+    match error.kind() {
+        io::ErrorKind::WouldBlock | io::ErrorKind::PermissionDenied => held(),
+        _ => error,
+    }
+}
+
+#[cfg(all(test, not(loom)))]
+mod tests {
+    use super::*;
+
+    fn open(path: &Path) -> File {
+        OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path).unwrap()
+    }
+
+    #[test]
+    fn a_claim_on_a_directory_that_has_gone_does_not_count_for_the_next_one_of_its_number() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("t-0");
+        fs::create_dir(&path).unwrap();
+        let _gone = Claim::take(&path).unwrap();
+        for _ in 0..20 {
+            fs::remove_dir(&path).unwrap();
+            // Times of birth are as coarse as the kernel's clock ticks.
+            std::thread::sleep(std::time::Duration::from_millis(20));
+            fs::create_dir(&path).unwrap();
+            let metadata = fs::metadata(&path).unwrap();
+            // A file system that tells no time of birth, or gives numbers once, has nothing to show.
+            if metadata.created().is_err() {
+                return;
+            }
+            drop(Claim::take(&path).unwrap());
+        }
+    }
+
+    #[test]
+    fn a_lock_counts_only_on_the_file_that_still_has_the_name() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join(".lock");
+        let removed = open(&path);
+        fs::remove_file(&path).unwrap();
+        assert!(FileLock::claim(removed, &path, LockMode::Exclusive).unwrap().is_none());
+        let replaced = open(&path);
+        fs::write(dir.path().join("other"), b"").unwrap();
+        fs::rename(dir.path().join("other"), &path).unwrap();
+        assert!(FileLock::claim(replaced, &path, LockMode::Exclusive).unwrap().is_none());
+        // The next one to ask gets the file that has the name now.
+        let held = FileLock::take(&path, LockMode::Exclusive).unwrap();
+        assert_eq!(key(&held.0.metadata().unwrap()), key(&fs::metadata(&path).unwrap()));
+    }
+
+    #[test]
+    fn drop_unlocks_a_description_that_is_still_shared() {
+        let dir = tempfile::tempdir().unwrap();
+        let sub = dir.path().join("t-0");
+        fs::create_dir(&sub).unwrap();
+        let held = FileLock::take(&dir.path().join(".lock"), LockMode::Exclusive).unwrap();
+        let _inherited = held.0.try_clone().unwrap();
+        drop(held);
+        let held = SubdirLock::take(&sub, ".lock").unwrap();
+        let _inherited = held.dir.try_clone().unwrap();
+        drop(held);
+        assert!(SubdirLock::take(&sub, ".lock").is_ok());
+    }
+}

@@ -1,0 +1,112 @@
+//! What kernel and file system can do, found by asking them and never by their versions; and [`Unavailable`], what is
+//! said of that which cannot be had.
+
+use std::error::Error;
+use std::fmt;
+use std::fs::File;
+use std::io;
+use std::io::IoSliceMut;
+use std::num::NonZeroU32;
+
+use rustix::fs::StatxFlags;
+use rustix::io::{Errno, ReadWriteFlags};
+
+use crate::align::Align;
+
+/// `RWF_DONTCACHE`, Linux 6.14.
+pub(crate) const DONT_CACHE: ReadWriteFlags = ReadWriteFlags::from_bits_retain(0x80);
+
+/// Something that was asked for by name and cannot be had here: which probe said so, what it said, and what would help.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Unavailable {
+    /// What was asked for: `"io_uring"`, `"direct"`, `"dontcache"`.
+    pub what: &'static str,
+    /// The call that refused.
+    pub probe: &'static str,
+    /// Its error number, where there was one; elsewhere the call succeeded and left the thing out.
+    pub errno: Option<i32>,
+    /// What to change so that it can be had.
+    pub remedy: &'static str,
+}
+
+impl fmt::Display for Unavailable {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} is unavailable: {} ", self.what, self.probe)?;
+        match self.errno {
+            Some(errno) => write!(f, "failed with {}", io::Error::from_raw_os_error(errno))?,
+            None => f.write_str("does not report support")?,
+        }
+        write!(f, "; {}", self.remedy)
+    }
+}
+
+impl Error for Unavailable {}
+
+impl From<Unavailable> for io::Error {
+    fn from(unavailable: Unavailable) -> Self {
+        io::Error::new(io::ErrorKind::Unsupported, unavailable)
+    }
+}
+
+/// The error where there are no direct writes.
+pub(crate) fn no_direct(probe: &'static str, source: Option<io::Error>) -> io::Error {
+    let errno = source.and_then(|error| error.raw_os_error());
+    let remedy = "use Linux 6.1 or later and a file system with direct I/O (ext4, XFS), or a backend \
+                  without +direct";
+    Unavailable { what: "direct", probe, errno, remedy }.into()
+}
+
+/// What direct writes to `file` must be multiples of.
+///
+/// # Errors
+/// The file system has none, or does not say so.
+pub(crate) fn direct_alignment(file: &File) -> io::Result<Align> {
+    const PROBE: &str = "statx(STATX_DIOALIGN)";
+    let flags = rustix::fs::AtFlags::EMPTY_PATH;
+    let stat = rustix::fs::statx(file, "", flags, StatxFlags::DIOALIGN)
+        .map_err(|errno| no_direct(PROBE, Some(errno.into())))?;
+    let known = StatxFlags::from_bits_retain(stat.stx_mask).contains(StatxFlags::DIOALIGN);
+    let (offset, memory) = (stat.stx_dio_offset_align, stat.stx_dio_mem_align);
+    match (NonZeroU32::new(offset), NonZeroU32::new(memory)) {
+        // Buffers here are aligned to a page.
+        (Some(offset), Some(memory)) if known && memory.get() as usize <= crate::os::aligned_buf::ALIGN => {
+            Ok(Align::new(offset, memory, offset))
+        }
+        _ => Err(no_direct(PROBE, None)),
+    }
+}
+
+/// Asks, by a read that changes nothing, whether pages of `file` can be kept out of the page cache.
+///
+/// # Errors
+/// They cannot.
+pub(crate) fn dont_cache(file: &File) -> io::Result<()> {
+    let mut byte = [0; 1];
+    match rustix::io::preadv2(file, &mut [IoSliceMut::new(&mut byte)], 0, DONT_CACHE) {
+        Ok(_) => Ok(()),
+        Err(errno @ (Errno::OPNOTSUPP | Errno::NOSYS | Errno::INVAL)) => {
+            let remedy = "use Linux 6.14 or later and a file system that supports it (ext4, XFS), or a backend \
+                          without +dontcache";
+            let errno = Some(errno.raw_os_error());
+            Err(Unavailable { what: "dontcache", probe: "preadv2(RWF_DONTCACHE)", errno, remedy }.into())
+        }
+        Err(errno) => Err(errno.into()),
+    }
+}
+
+/// Whether a write through the page cache is faster into blocks that were taken before. So it was measured on ext4; xfs takes
+/// some ahead by itself, tmpfs would take memory, and where it is not known the file is left as it is.
+pub(crate) fn gains_from_blocks_ahead(file: &File) -> bool {
+    #[cfg(target_os = "linux")]
+    {
+        // EXT4_SUPER_MAGIC of statfs(2).
+        const EXT4: rustix::fs::FsWord = 0xef53;
+        rustix::fs::fstatfs(file).is_ok_and(|stat| stat.f_type == EXT4)
+    }
+    #[cfg(not(target_os = "linux"))]
+    {
+        let _ = file;
+        false
+    }
+}
