@@ -1,7 +1,7 @@
-//! Lookups in indexes as large as Kafka preallocates them, in memory, hot.
+//! Lookups in full-size, in-memory indexes with warm caches.
 //!
-//! Each case runs beside `slice`, a binary search with `partition_point` over the same keys in a plain vector. Targets are
-//! scattered over the part named, so that a branch predictor learns nothing. Every answer is added up and compared.
+//! The baseline, `slice`, runs `partition_point` over the same keys in a vector. Targets are scattered to
+//! defeat branch prediction. The results are summed and verified.
 
 use criterion::{BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
 use std::hint::black_box;

@@ -1,68 +1,68 @@
-//! What an index refuses, and what a check finds wrong in one.
+//! Errors from index operations and integrity checks.
 
 use std::error::Error;
 use std::fmt;
 
 use kseg_format::Offset;
 
-/// Why an index refused a call, or what is wrong with its bytes.
+/// An error from an index operation or integrity check.
 ///
-/// An index knows neither its file nor its directory; whoever opened it adds them.
+/// The error has no file path, because an index does not know its file. The caller adds the path.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum IndexError {
-    /// The index has no room for another entry (a time index keeps one slot for the entry of a roll). Nothing was
-    /// written: the segment has to be rolled first.
+    /// The index is full, so nothing was written. Roll the segment first. A time index reserves its last slot
+    /// for the entry written by the roll.
     Full {
-        /// Entries that the index has.
+        /// The number of entries in the index.
         entries: usize,
-        /// Entries that its region has room for.
+        /// The capacity of the index, in entries.
         max_entries: usize,
     },
-    /// An entry to be appended does not ascend from the last one. Nothing was written: the caller is at fault.
+    /// The caller appended an entry out of order. Nothing was written.
     NotIncreasing {
-        /// The column in which it does not ascend: [`Field::Offset`] or [`Field::Timestamp`].
+        /// The field that is out of order: [`Field::Offset`] or [`Field::Timestamp`].
         field: Field,
         /// The value to be appended.
         appended: i64,
         /// The value of the last entry.
         last: i64,
     },
-    /// An offset lies below the base offset, or more than 2 147 483 647 above it. Nothing was written: such a batch
-    /// belongs to another segment.
+    /// The offset is below the base offset or more than `i32::MAX` above it, so the batch belongs in another
+    /// segment. Nothing was written.
     OffsetOverflow {
         /// The base offset of the index.
         base: Offset,
         /// The offset to be appended.
         offset: Offset,
     },
-    /// A position of 2 147 483 648 or more, which no entry can hold. Nothing was written: no segment is that long.
+    /// The position exceeds `i32::MAX`, the maximum segment size. Nothing was written.
     PositionOverflow {
         /// The position to be appended.
         position: u32,
     },
-    /// An entry was asked for that the index does not have.
+    /// The requested entry number is out of bounds.
     NoSuchEntry {
-        /// The number asked for, from 0.
+        /// The requested entry number, starting at 0.
         entry: usize,
-        /// Entries that the index has.
+        /// The number of entries in the index.
         entries: usize,
     },
-    /// The bytes of the index contradict themselves or the log: rebuild it from the log file.
+    /// The index is inconsistent or does not match the log file. Rebuild it from the log file.
     Corrupt {
-        /// Position in the index file, in bytes, of the entry concerned; for [`Field::Length`], the length.
+        /// The byte position of the invalid entry in the index file. For [`Field::Length`], the file length.
         position: u64,
-        /// What is wrong there.
+        /// The invalid field.
         field: Field,
-        /// What a sound index has there.
+        /// The constraint that the field violates.
         expected: Expected,
-        /// What is there; an offset is absolute.
+        /// The value of the field. Offsets are absolute.
         found: i64,
     },
 }
 
 impl IndexError {
-    /// The simple name of the exception that Kafka throws in this case.
+    /// Returns the unqualified name of the equivalent Kafka exception.
     pub fn kafka_name(&self) -> &'static str {
         match self {
             IndexError::Full { .. }
@@ -83,16 +83,16 @@ impl fmt::Display for IndexError {
                 write!(f, "index is full: {entries} entries of at most {max_entries}")
             }
             IndexError::NotIncreasing { field, appended, last } => {
-                write!(f, "index entry does not ascend: {field} {appended} after {last}")
+                write!(f, "index entry is out of order: {field} {appended} after {last}")
             }
             IndexError::OffsetOverflow { base, offset } => {
                 write!(f, "offset {offset} does not fit an index with base offset {base}")
             }
             IndexError::PositionOverflow { position } => {
-                write!(f, "position {position} does not fit an index entry, at most {}", i32::MAX)
+                write!(f, "position {position} exceeds the index entry limit of {}", i32::MAX)
             }
             IndexError::NoSuchEntry { entry, entries } => {
-                write!(f, "no index entry {entry} among {entries}")
+                write!(f, "index entry {entry} is out of bounds: the index has {entries} entries")
             }
             IndexError::Corrupt { position, field, expected, found } => {
                 write!(f, "corrupt index at position {position}: {field} is {found}, expected {expected}")
@@ -103,7 +103,7 @@ impl fmt::Display for IndexError {
 
 impl Error for IndexError {}
 
-/// A part of an index that an error is about.
+/// The part of an index that an error refers to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Field {
@@ -128,17 +128,17 @@ impl fmt::Display for Field {
     }
 }
 
-/// What a sound index would hold in place of a value that was found.
+/// A constraint on a value in an index.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Expected {
-    /// A value of at least this.
+    /// The value must be greater than or equal to this bound.
     AtLeast(i64),
-    /// A value above this.
+    /// The value must be greater than this bound.
     Above(i64),
-    /// A value below this.
+    /// The value must be less than this bound.
     Below(i64),
-    /// A multiple of this.
+    /// The value must be a multiple of this number.
     MultipleOf(i64),
 }
 

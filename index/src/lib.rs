@@ -1,12 +1,13 @@
-//! Kafka's sparse offset and time indexes: append, lower-bound search with a warm section, checks.
+//! Kafka's sparse offset and time indexes.
 //!
-//! A segment of a partition log has an [`OffsetIndex`] (`.index`, offset to position) and a [`TimeIndex`] (`.timeindex`,
-//! timestamp to offset), byte for byte Kafka's files. Both are written beside the log file every few kilobytes and name a
-//! place from which to walk it. They are caches: whatever is lost or damaged in one can be rebuilt from the log file.
+//! Each log segment has an [`OffsetIndex`] (`.index`, offset to position) and a [`TimeIndex`] (`.timeindex`,
+//! timestamp to offset), both in Kafka's file format. They get an entry for every few kilobytes of log data,
+//! so a lookup returns a starting point for scanning the log file. A lost or corrupt index can be rebuilt
+//! from the log file.
 //!
-//! This crate opens no files. The entries of an index lie in a [`Region`]: [`MemoryRegion`] here, a memory-mapped file
-//! elsewhere. Readers take no lock: an entry is stored first and counted afterwards, so that a lookup beside an append
-//! finds either the new entry whole or not at all.
+//! This crate does no I/O. Entries are stored in a [`Region`], such as a [`MemoryRegion`] or a memory-mapped
+//! file. Lookups are lock-free. An append stores the entry before it publishes the new entry count, so a
+//! concurrent lookup never sees a partial entry.
 //!
 //! ```
 //! use kseg_format::Offset;
@@ -17,13 +18,13 @@
 //! index.append(Offset::new(4019), 8192)?; // the batch that ends with offset 4019 starts at position 8192
 //! index.append(Offset::new(4044), 16384)?;
 //!
-//! assert_eq!(index.lookup(Offset::new(4030)).position, 8192); // walk the log file from there
+//! assert_eq!(index.lookup(Offset::new(4030)).position, 8192); // scan the log file from there
 //! assert_eq!(index.lookup(Offset::new(4010)).position, 0); // before the first entry: from the start
 //! # Ok::<(), kseg_index::IndexError>(())
 //! ```
 #![forbid(unsafe_code)]
 
-/// The examples of the crate's README are tests.
+/// Runs the README examples as doctests.
 #[cfg(doctest)]
 #[doc = include_str!("../README.md")]
 mod readme {}

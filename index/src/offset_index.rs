@@ -5,8 +5,9 @@
 //! | 0..4 | relative offset, i32: offset minus the base offset of the segment |
 //! | 4..8 | position, i32: where a batch starts in the log file |
 //!
-//! An entry is (last offset of a batch, position where that batch starts). Both columns ascend strictly. There is no
-//! header, no checksum and no count; the owner of the file knows how many entries count.
+//! Each entry holds the last offset of a batch and the position where the batch starts. Both fields are
+//! strictly increasing. The file has no header, checksum or entry count, so its owner must track the number
+//! of valid entries.
 
 use std::fmt;
 
@@ -24,7 +25,7 @@ const _: () = assert!(ENTRY_LEN == 8);
 
 const WARM: usize = warm_entries(ENTRY_LEN);
 
-/// An entry of an offset index, or the answer of a lookup in one.
+/// An offset index entry or lookup result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[allow(clippy::exhaustive_structs, reason = "the two columns of the file format")]
 pub struct OffsetPosition {
@@ -34,12 +35,12 @@ pub struct OffsetPosition {
     pub position: u32,
 }
 
-/// Sparse map from offset to position, in a [`Region`].
+/// A sparse map from offset to log file position, stored in a [`Region`].
 ///
-/// One thread at a time appends; any number of threads look up beside it without a lock and may or may not see an entry
-/// that is being appended: both are right, since a smaller lower bound only means a longer walk through the log file.
-/// [`truncate_to`](Self::truncate_to), [`clear`](Self::clear) and [`zero_behind`](Self::zero_behind) need the caller to
-/// keep everyone else out.
+/// One thread at a time may append, while any number of threads perform lock-free lookups. A lookup that
+/// misses a concurrently appended entry is still correct: the caller just scans more of the log file. The
+/// caller must ensure exclusive access for [`truncate_to`](Self::truncate_to), [`clear`](Self::clear) and
+/// [`zero_behind`](Self::zero_behind).
 ///
 /// Source: Kafka `OffsetIndex`, `AbstractIndex`.
 pub struct OffsetIndex<R> {
@@ -48,43 +49,44 @@ pub struct OffsetIndex<R> {
 }
 
 impl<R: Region> OffsetIndex<R> {
-    /// Bytes of an entry.
+    /// The size of an entry in bytes.
     pub const ENTRY_LEN: usize = ENTRY_LEN;
 
-    /// An index over the first `entries` entries of `region`, or as many as it has room for.
+    /// Creates an index that treats the first `entries` entries of `region` as valid. The count is capped at
+    /// the region's capacity.
     ///
-    /// `base` is the base offset of the segment. Nothing is checked and nothing is written: see [`check`](Self::check),
-    /// [`check_against`](Self::check_against), [`zero_behind`](Self::zero_behind).
+    /// `base` is the segment's base offset. The region is neither validated nor modified. See
+    /// [`check`](Self::check), [`check_against`](Self::check_against) and [`zero_behind`](Self::zero_behind).
     pub fn new(base: Offset, region: R, entries: usize) -> Self {
         OffsetIndex { base, table: Table::new(region, entries) }
     }
 
-    /// The base offset of the segment.
+    /// Returns the segment's base offset.
     pub fn base(&self) -> Offset {
         self.base
     }
 
-    /// Entries in the index.
+    /// Returns the number of entries.
     pub fn entries(&self) -> usize {
         self.table.len()
     }
 
-    /// Entries that the region has room for.
+    /// Returns the capacity in entries.
     pub fn max_entries(&self) -> usize {
         self.table.max_len()
     }
 
-    /// Whether the region has no room for another entry.
+    /// Returns `true` if there is no room for another entry.
     pub fn is_full(&self) -> bool {
         self.entries() >= self.max_entries()
     }
 
-    /// Bytes that the entries take: the length of the file once it is trimmed.
+    /// Returns the total size of the entries in bytes, which is the file length after trimming.
     pub fn valid_len(&self) -> usize {
         self.entries() * ENTRY_LEN
     }
 
-    /// The offset of the last entry; the base offset where there is none.
+    /// Returns the offset of the last entry, or the base offset if the index is empty.
     pub fn last_offset(&self) -> Offset {
         match self.entries() {
             0 => self.base,
@@ -92,19 +94,23 @@ impl<R: Region> OffsetIndex<R> {
         }
     }
 
-    /// Whether `offset` is at most 2 147 483 647 above the base offset, and not below it.
+    /// Returns `true` if `offset` is in `base..=base + i32::MAX`, the range an entry can represent.
     pub fn can_append(&self, offset: Offset) -> bool {
         offset.relative_to(self.base).is_some()
     }
 
-    /// Appends the entry (`offset`, `position`): last offset of a batch and where it starts.
+    /// Appends an entry for the batch that has last offset `offset` and starts at `position`.
     ///
-    /// Visible to lookups on return, durable after the region's flush. The position is not compared with the last one.
+    /// The entry is visible to lookups immediately, and durable once the region is flushed. The order of
+    /// positions is not checked.
     ///
     /// # Errors
-    /// [`IndexError::Full`]; [`IndexError::NotIncreasing`] where `offset` is not above the last entry's (the first entry
-    /// may be at the base offset); [`IndexError::OffsetOverflow`]; [`IndexError::PositionOverflow`]. Tested in this
-    /// order; nothing is written then.
+    /// Nothing is written on error. The checks run in this order:
+    /// 1. [`IndexError::Full`] if there is no room.
+    /// 2. [`IndexError::NotIncreasing`] if `offset` is not above the last entry's offset. The first entry may
+    ///    equal the base offset.
+    /// 3. [`IndexError::OffsetOverflow`] or [`IndexError::PositionOverflow`] if a value does not fit in an
+    ///    entry.
     ///
     /// Source: Kafka `OffsetIndex.append`.
     pub fn append(&self, offset: Offset, position: u32) -> Result<(), IndexError> {
@@ -132,9 +138,9 @@ impl<R: Region> OffsetIndex<R> {
         self.table.push(entry)
     }
 
-    /// The entry with the greatest offset at or below `target`; (base offset, 0) where there is none.
+    /// Returns the entry with the greatest offset at or below `target`, or (base offset, 0) if there is none.
     ///
-    /// The batch that holds `target` starts at that position or behind it.
+    /// The batch containing `target` starts at or after the returned position.
     ///
     /// Source: Kafka `OffsetIndex.lookup`.
     #[inline]
@@ -145,8 +151,9 @@ impl<R: Region> OffsetIndex<R> {
         }
     }
 
-    /// As [`lookup`](Self::lookup), and the entry behind that one, if there is one: the batch that holds `target` starts
-    /// between the two positions, or at the second.
+    /// Returns the result of [`lookup`](Self::lookup) and the next entry, if any.
+    ///
+    /// The batch containing `target` starts between the two positions, inclusive.
     #[inline]
     pub fn lookup_between(&self, target: Offset) -> (OffsetPosition, Option<OffsetPosition>) {
         let (entry, next) = match self.lower_bound(target) {
@@ -156,10 +163,9 @@ impl<R: Region> OffsetIndex<R> {
         (entry, (next < self.entries()).then(|| self.at(next)))
     }
 
-    /// The first entry whose position is at least `position + size`, the sum taken in 64 bits; `None` where there is none.
+    /// Returns the first entry whose position is at least `position + size`, if any. The sum cannot overflow.
     ///
-    /// A read of `size` bytes from `position` ends before the batch of that entry does, so its offset is an upper bound
-    /// of what the read returns.
+    /// The entry's offset is an upper bound on the offsets returned by reading `size` bytes from `position`.
     ///
     /// Source: Kafka `OffsetIndex.fetchUpperBoundOffset`.
     pub fn upper_bound(&self, position: u32, size: u64) -> Option<OffsetPosition> {
@@ -168,10 +174,10 @@ impl<R: Region> OffsetIndex<R> {
         search::upper_bound(self.entries(), WARM, end, key).map(|slot| self.at(slot))
     }
 
-    /// The entry number `n`, from 0.
+    /// Returns the `n`th entry, counting from 0.
     ///
     /// # Errors
-    /// [`IndexError::NoSuchEntry`].
+    /// [`IndexError::NoSuchEntry`] if `n` is out of bounds.
     pub fn entry(&self, n: usize) -> Result<OffsetPosition, IndexError> {
         let entries = self.entries();
         if n >= entries {
@@ -180,14 +186,15 @@ impl<R: Region> OffsetIndex<R> {
         Ok(self.at(n))
     }
 
-    /// The entries in order, those that are there when the call is made.
+    /// Returns an iterator over the entries in order. Entries appended later are not included.
     pub fn iter(&self) -> impl Iterator<Item = OffsetPosition> + '_ {
         (0..self.entries()).map(|slot| self.at(slot))
     }
 
-    /// Drops the entries at or above `offset` and zeroes their bytes.
+    /// Removes the entries at or above `offset` and zeroes their bytes.
     ///
-    /// The region keeps its length. Kafka leaves the old bytes, which a reader of a crashed file then meets.
+    /// The region is not resized. Kafka does not zero removed entries, so in its files they can reappear
+    /// after a crash.
     ///
     /// Source: Kafka `OffsetIndex.truncateTo`.
     pub fn truncate_to(&self, offset: Offset) {
@@ -205,17 +212,18 @@ impl<R: Region> OffsetIndex<R> {
         self.table.truncate(0);
     }
 
-    /// Zeroes whatever lies behind the entries, storing only where it is not zero yet.
+    /// Zeroes the region after the last entry, skipping words that are already zero.
     ///
-    /// For a file that someone else left: reads the whole region.
+    /// Use this on a file written by another program. It reads the entire unused part of the region.
     pub fn zero_behind(&self) {
         self.table.zero_behind();
     }
 
-    /// Kafka's own check: the last offset is not below the base offset, and a file of `file_len` bytes has whole entries.
+    /// Runs Kafka's sanity check.
     ///
     /// # Errors
-    /// [`IndexError::Corrupt`].
+    /// [`IndexError::Corrupt`] if the last offset is below the base offset, or `file_len` is not a multiple
+    /// of the entry size.
     ///
     /// Source: Kafka `OffsetIndex.sanityCheck`.
     pub fn check(&self, file_len: u64) -> Result<(), IndexError> {
@@ -228,14 +236,14 @@ impl<R: Region> OffsetIndex<R> {
         check_len(file_len, ENTRY_LEN)
     }
 
-    /// Checks every entry: no offset is below the base offset or past the last possible one, both columns ascend strictly,
-    /// and every position lies inside a log file of `log_size` bytes.
+    /// Validates every entry against a log file of `log_size` bytes.
     ///
-    /// Padding that was taken for entries fails here, and so does the index of a log that was cut. The last entry is
-    /// looked at first, so that an index full of padding is found out at once.
+    /// This detects padding counted as entries, and entries left over after the log was truncated. The last
+    /// entry is checked first, so a padded index fails immediately.
     ///
     /// # Errors
-    /// [`IndexError::Corrupt`].
+    /// [`IndexError::Corrupt`] if an offset is below the base offset or overflows, a position is outside the
+    /// log file, or either field is not strictly increasing.
     pub fn check_against(&self, log_size: u64) -> Result<(), IndexError> {
         let entries = self.entries();
         if let Some(last) = entries.checked_sub(1).filter(|&last| last > 0) {
@@ -248,12 +256,12 @@ impl<R: Region> OffsetIndex<R> {
         Ok(())
     }
 
-    /// Where the entries lie.
+    /// Returns the region that stores the entries.
     pub fn region(&self) -> &R {
         self.table.region()
     }
 
-    /// Gives the region back, for an index over a region of another length with the same entries.
+    /// Consumes the index and returns its region, for example to resize it.
     pub fn into_region(self) -> R {
         self.table.into_region()
     }
@@ -264,7 +272,7 @@ impl<R: Region> OffsetIndex<R> {
         search::lower_bound(self.entries(), WARM, relative, |slot| self.relative_offset(slot))
     }
 
-    /// Checks entry `slot`, which follows one with the relative offset and position `before`, and returns its own.
+    /// Validates entry `slot` and returns its relative offset and position. `before` is the previous entry.
     fn check_entry(
         &self,
         slot: usize,
@@ -342,7 +350,7 @@ impl<R: Region> fmt::Debug for OffsetIndex<R> {
     }
 }
 
-/// `target` as the relative offset to search for: `None` below `base`, the greatest possible one where it is too far away.
+/// Converts `target` to a relative offset, saturating at `i32::MAX`. Returns `None` if it is below `base`.
 #[inline]
 pub(crate) fn relative_target(target: Offset, base: Offset) -> Option<i32> {
     if target < base {
@@ -351,7 +359,7 @@ pub(crate) fn relative_target(target: Offset, base: Offset) -> Option<i32> {
     Some(i32::try_from(target.get().wrapping_sub(base.get()) as u64).unwrap_or(i32::MAX))
 }
 
-/// `base + relative`, kept inside the range of an offset whatever a damaged entry says.
+/// Returns `base + relative`, saturating so that a corrupt entry cannot cause an overflow.
 #[inline]
 pub(crate) fn absolute(base: Offset, relative: i32) -> Offset {
     Offset::new(base.get().saturating_add(i64::from(relative)))

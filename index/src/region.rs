@@ -1,51 +1,51 @@
-//! Where the entries of an index lie: words that one thread stores while others load.
+//! Storage for index entries, shared between one writer and many readers.
 //!
-//! A `&[u8]` for the readers beside a `&mut [u8]` for the writer would be unsound, so a region is reached through `&self`
-//! in words of 4 bytes, each loaded and stored whole. Every field of an index entry is made of such words.
+//! Readers cannot hold a `&[u8]` while the writer holds a `&mut [u8]`. A region is therefore accessed through
+//! `&self`, in atomic 4-byte words. Every field of an index entry consists of whole words.
 
 use std::convert::Infallible;
 use std::fmt;
 
 use crate::sync::{AtomicU32, Ordering};
 
-/// Bytes of a word: the alignment of every access and the unit that is never torn.
+/// The word size in bytes: the unit of alignment and atomicity.
 const WORD_LEN: usize = 4;
 
-/// A fixed number of bytes, shared between one storing and any number of loading threads.
+/// A fixed-size byte buffer shared between one writer and any number of readers.
 ///
-/// `at` and `N` are multiples of 4. Each 4-byte word is loaded and stored whole; the words of one call are not one unit.
-/// A region need not order accesses of different words (relaxed is enough): the indexes publish what they store through
-/// their entry count.
+/// `at` and `N` must be multiples of 4. Each 4-byte word is accessed atomically, but a call that covers
+/// several words is not atomic. Relaxed ordering is sufficient, because the indexes synchronize through their
+/// entry count.
 ///
-/// Implementations: [`MemoryRegion`] here; memory-mapped files where files are opened.
+/// This crate provides [`MemoryRegion`]. `kseg-segment` uses memory-mapped files.
 pub trait Region {
-    /// What a failed [`flush`](Region::flush) reports.
+    /// The error returned by [`flush`](Region::flush).
     type Error;
 
-    /// Bytes in the region. It does not change, and need not be a multiple of a word or of an entry.
+    /// Returns the size in bytes. The size is constant and need not be a multiple of the word or entry size.
     fn len(&self) -> usize;
 
-    /// Whether the region has no bytes at all, which is legal: its index has no entries and is full.
+    /// Returns `true` if the size is zero. An index over such a region is valid, and is both empty and full.
     fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// Copies the `N` bytes from `at`.
+    /// Reads `N` bytes at position `at`.
     ///
     /// # Panics
-    /// Where `at + N` is past [`len`](Region::len), like a slice; possibly where `at` or `N` is not a multiple of 4.
+    /// Panics if `at + N` exceeds [`len`](Region::len). May panic if `at` or `N` is not a multiple of 4.
     fn load<const N: usize>(&self, at: usize) -> [u8; N];
 
-    /// Replaces the `N` bytes from `at`.
+    /// Writes `N` bytes at position `at`.
     ///
     /// # Panics
-    /// As [`load`](Region::load).
+    /// Panics under the same conditions as [`load`](Region::load).
     fn store<const N: usize>(&self, at: usize, bytes: [u8; N]);
 
-    /// Makes durable what was stored before the call, where the region has something to be durable on.
+    /// Makes all earlier stores durable. Does nothing if the region has no backing storage.
     ///
     /// # Errors
-    /// The region's own; what is durable is unknown then.
+    /// Defined by the implementation. After an error, any of the stores may or may not be durable.
     fn flush(&self) -> Result<(), Self::Error>;
 }
 
@@ -69,42 +69,42 @@ impl<T: Region + ?Sized> Region for &T {
     }
 }
 
-/// A region on the heap, of atomic words: for tests, models and indexes that need no file.
+/// A heap-allocated [`Region`], for tests and for indexes without a file.
 ///
-/// Under `--cfg loom` its words are loom's, so that a model sees every access.
+/// With `--cfg loom` it uses loom's atomics, so that a model observes every access.
 pub struct MemoryRegion {
-    // The bytes of a word in big-endian order, as the indexes use them: the swaps of a load cancel out.
+    // Big-endian like the index fields, so the two byte swaps of a load cancel out.
     words: Box<[AtomicU32]>,
-    // Bytes behind the last whole word, which nothing loads or stores.
+    // Trailing bytes after the last whole word. `load` and `store` cannot reach them.
     stray: Box<[u8]>,
 }
 
 impl MemoryRegion {
-    /// A region of `len` zero bytes.
+    /// Creates a zero-filled region of `len` bytes.
     pub fn new(len: usize) -> MemoryRegion {
         let words = (0..len / WORD_LEN).map(|_| AtomicU32::new(0)).collect();
         MemoryRegion { words, stray: vec![0; len % WORD_LEN].into() }
     }
 
-    /// A region that begins as a copy of `bytes`.
+    /// Creates a region containing a copy of `bytes`.
     pub fn from_bytes(bytes: &[u8]) -> MemoryRegion {
         let (words, stray) = bytes.split_at(bytes.len() / WORD_LEN * WORD_LEN);
         let words = words.chunks_exact(WORD_LEN).map(|word| AtomicU32::new(word_from(word))).collect();
         MemoryRegion { words, stray: stray.into() }
     }
 
-    /// A copy of all bytes.
+    /// Returns a copy of the region's contents.
     pub fn to_bytes(&self) -> Vec<u8> {
-        // Relaxed: whoever wants the bytes of a finished append is ordered after it by other means.
+        // Relaxed: the caller synchronizes with any append it needs to observe.
         let words = self.words.iter().flat_map(|word| word.load(Ordering::Relaxed).to_be_bytes());
         words.chain(self.stray.iter().copied()).collect()
     }
 
-    /// The words that `N` bytes from `at` cover.
+    /// Returns the words covering `at..at + N`.
     #[inline]
     fn words_of<const N: usize>(&self, at: usize) -> &[AtomicU32] {
         const { assert!(N.is_multiple_of(WORD_LEN), "loads and stores are of whole words") };
-        debug_assert!(at.is_multiple_of(WORD_LEN), "{at} is not a place of a word");
+        debug_assert!(at.is_multiple_of(WORD_LEN), "{at} is not word-aligned");
         let first = at / WORD_LEN;
         &self.words[first..first + N / WORD_LEN]
     }

@@ -1,27 +1,27 @@
-//! Bound search in an ascending column, with Kafka's warm section.
+//! Binary search with Kafka's warm-section optimization.
 //!
-//! A plain binary search probes 1/2, 1/4, … of the file, and as the file grows those probes move to pages that nobody has
-//! touched for long: a lookup near the tail then waits for the disk. So the last 8192 bytes of entries, at most three
-//! pages that practically every lookup of a tail reader touches, are searched first and alone where the target lies in
-//! them. The result is that of a plain search; only the probes differ.
+//! A plain binary search probes at 1/2, 1/4, … of the file. As the file grows, those probes move to cold
+//! pages, and a lookup near the tail has to wait for the disk. To avoid this, a target within the last 8192
+//! bytes of entries is searched for only there. This warm section spans at most three pages, which tail
+//! readers keep cached. The result equals that of a plain search.
 //!
-//! A column is a function from slot to key, so that a search loads no more than the keys that it compares. Keys ascend.
-//! Where they do not (a damaged file), a slot below `entries` still comes out, which one is unspecified. Among equal
-//! keys, the last is the lower bound.
+//! Keys are supplied by a function from slot to key, so only the compared keys are loaded. They must be
+//! sorted. If they are not, as in a corrupt file, the result is unspecified but in bounds. Among equal keys,
+//! the last is the lower bound.
 //!
 //! Source: Kafka `AbstractIndex.indexSlotRangeFor`, KAFKA-6432.
 
 use std::hint::select_unpredictable;
 
-/// Bytes at the end of the entries that every lookup near the tail touches.
+/// The size of the warm section in bytes.
 const WARM_LEN: usize = 8192;
 
-/// How many entries of `entry_len` bytes the warm section has, besides the one that begins it.
+/// Returns the number of entries in the warm section, excluding its first entry.
 pub(crate) const fn warm_entries(entry_len: usize) -> usize {
     WARM_LEN / entry_len
 }
 
-/// The slot of the greatest key at or below `target`; `None` where there is none.
+/// Returns the slot of the greatest key at or below `target`, if any.
 #[inline]
 pub(crate) fn lower_bound<K: Ord + Copy>(
     entries: usize,
@@ -40,7 +40,7 @@ pub(crate) fn lower_bound<K: Ord + Copy>(
     Some(last_at_or_below(0, first_warm, target, key))
 }
 
-/// The slot of the smallest key at or above `target`; `None` where there is none.
+/// Returns the slot of the smallest key at or above `target`, if any.
 #[inline]
 pub(crate) fn upper_bound<K: Ord + Copy>(
     entries: usize,
@@ -55,9 +55,10 @@ pub(crate) fn upper_bound<K: Ord + Copy>(
     }
 }
 
-/// The last of the `count` slots from `first` whose key is at or below `target`, given that the key of `first` is.
+/// Returns the last slot in `first..first + count` whose key is at or below `target`. Requires `key(first) <=
+/// target`.
 ///
-/// The number of rounds depends on `count` alone and a round only selects, so no outcome has to be predicted.
+/// The loop body is branchless and the iteration count depends only on `count`, which avoids mispredictions.
 #[inline]
 fn last_at_or_below<K: Ord + Copy>(first: usize, count: usize, target: K, key: impl Fn(usize) -> K) -> usize {
     let mut slot = first;
@@ -77,7 +78,7 @@ mod tests {
 
     use super::*;
 
-    /// What the searches must find, by looking at every key.
+    /// Computes the expected bounds with a linear scan.
     fn plain(keys: &[i64], target: i64) -> (Option<usize>, Option<usize>) {
         (keys.iter().rposition(|&key| key <= target), keys.iter().position(|&key| key >= target))
     }

@@ -1,6 +1,4 @@
-//! The only door to atomics: the standard ones, or loom's when a model drives the crate.
-//!
-//! Both halves have the same names, so no other file of the crate mentions the cfg.
+//! Atomics from `std`, or from loom under `--cfg loom`. The rest of the crate imports them from here.
 
 #[cfg(not(loom))]
 mod imp {

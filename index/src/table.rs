@@ -1,41 +1,41 @@
-//! Entries of one length at the front of a region, and how many of them count.
+//! An array of fixed-size entries at the start of a region.
 //!
 //! Invariants:
-//! - `entries <= max_entries`, the whole entries that the region has room for.
-//! - A thread that loads the entry count sees the bytes of every entry below it: the count is published after them.
-//! - The bytes of an entry below the count change only where the caller keeps readers out ([`Table::truncate`]).
+//! - `entries <= max_entries`, the capacity of the region.
+//! - The count is published after the entry, so a thread that loads the count sees every entry below it.
+//! - A published entry changes only in [`Table::truncate`], which requires exclusive access.
 //!
-//! One thread at a time pushes or truncates. The types do not enforce it, since whoever owns the files of a segment has a
-//! lock for them anyway; two at once leave entries that fail the checks, nothing worse.
+//! Only one thread at a time may push or truncate. The types do not enforce this, because the segment's owner
+//! already holds a lock. Concurrent writers can at worst produce entries that fail validation.
 
 use crate::error::{Expected, Field, IndexError};
 use crate::region::Region;
 use crate::sync::{AtomicUsize, Ordering};
 
-/// Number of whole entries of `entry_len` bytes in a file of `len` bytes.
+/// Returns the number of whole entries of `entry_len` bytes in a file of `len` bytes.
 ///
-/// Source: Kafka takes an existing index file to be full of entries, `AbstractIndex`.
+/// Source: Kafka `AbstractIndex`, which assumes that an existing index file contains only valid entries.
 ///
 /// # Panics
-/// Where `entry_len` is 0.
+/// Panics if `entry_len` is 0.
 pub const fn entries_in(len: u64, entry_len: usize) -> usize {
     let entries = len / entry_len as u64;
     if entries > usize::MAX as u64 { usize::MAX } else { entries as usize }
 }
 
-/// The largest length of whole entries that is not above `max`: the length of a preallocated index file.
+/// Rounds `max` down to a multiple of `entry_len`, giving the length of a preallocated index file.
 ///
-/// 0 where not even one entry fits; Kafka refuses to make such a file (`IllegalArgumentException`).
+/// Returns 0 if no entry fits. Kafka rejects such a size with `IllegalArgumentException`.
 ///
 /// Source: Kafka `AbstractIndex.roundDownToExactMultiple`.
 ///
 /// # Panics
-/// Where `entry_len` is 0.
+/// Panics if `entry_len` is 0.
 pub const fn round_down(max: usize, entry_len: usize) -> usize {
     max / entry_len * entry_len
 }
 
-/// A region and the number of its leading entries of `LEN` bytes that count.
+/// A region and the number of valid `LEN`-byte entries in it.
 pub(crate) struct Table<R, const LEN: usize> {
     region: R,
     entries: AtomicUsize,
@@ -58,7 +58,7 @@ impl<R: Region, const LEN: usize> Table<R, LEN> {
         self.region
     }
 
-    /// Entries that count, and the right to load them.
+    /// Returns the number of published entries, all of which may then be read.
     #[inline]
     pub(crate) fn len(&self) -> usize {
         // Acquire: pairs with the Release in `push`, so that the entries below the count are seen whole.
@@ -69,13 +69,13 @@ impl<R: Region, const LEN: usize> Table<R, LEN> {
         self.region.len() / LEN
     }
 
-    /// The `N` bytes at `within` of entry `slot`, which is below [`Table::len`].
+    /// Reads `N` bytes at position `within` of entry `slot`, which must be below [`Table::len`].
     #[inline]
     pub(crate) fn field<const N: usize>(&self, slot: usize, within: usize) -> [u8; N] {
         self.region.load(slot * LEN + within)
     }
 
-    /// Stores an entry behind the last one and counts it.
+    /// Appends and publishes an entry.
     pub(crate) fn push(&self, entry: [u8; LEN]) -> Result<(), IndexError> {
         // Relaxed: only the one writer changes the count, and it is this thread.
         let entries = self.entries.load(Ordering::Relaxed);
@@ -89,23 +89,23 @@ impl<R: Region, const LEN: usize> Table<R, LEN> {
         Ok(())
     }
 
-    /// Keeps the first `keep` entries and zeroes the others' bytes. The caller keeps readers out.
+    /// Keeps the first `keep` entries and zeroes the rest. Requires exclusive access.
     pub(crate) fn truncate(&self, keep: usize) {
         let entries = self.len();
         if keep >= entries {
             return;
         }
-        // Release: pairs with the Acquire in `len`; whoever is let in again counts the kept entries alone.
+        // Release: pairs with the Acquire in `len`, so later readers see only the remaining entries.
         self.entries.store(keep, Ordering::Release);
         for slot in keep..entries {
-            // What is zero may be a hole in a file, and a store would take space for it.
+            // Zeros may be a hole in a sparse file, where a store would allocate disk space.
             if self.region.load::<LEN>(slot * LEN) != [0; LEN] {
                 self.region.store(slot * LEN, [0; LEN]);
             }
         }
     }
 
-    /// Zeroes the words behind the entries that are not zero yet.
+    /// Zeroes all non-zero words after the last entry.
     pub(crate) fn zero_behind(&self) {
         let whole_words = self.region.len() / 4 * 4;
         for at in (self.len() * LEN..whole_words).step_by(4) {
@@ -116,7 +116,7 @@ impl<R: Region, const LEN: usize> Table<R, LEN> {
     }
 }
 
-/// Fails unless a file of `len` bytes has whole entries only.
+/// Checks that `len` is a multiple of the entry size.
 pub(crate) fn check_len(len: u64, entry_len: usize) -> Result<(), IndexError> {
     if len.is_multiple_of(entry_len as u64) {
         return Ok(());

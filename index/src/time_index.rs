@@ -5,8 +5,9 @@
 //! | 0..8 | timestamp, i64: milliseconds since the epoch |
 //! | 8..12 | relative offset, i32: offset minus the base offset of the segment |
 //!
-//! An entry (T, O) says: the greatest timestamp of the segment up to there is T, and it occurs in the batch whose last
-//! offset is O. Timestamps ascend strictly, offsets never descend. The last slot is kept for the entry of a roll or close.
+//! An entry (T, O) means that T is the segment's largest timestamp so far, and occurs in the batch with last
+//! offset O. Timestamps are strictly increasing and offsets never decrease. The last slot is reserved for the
+//! entry written on roll or close.
 
 use std::fmt;
 
@@ -25,19 +26,19 @@ const _: () = assert!(ENTRY_LEN == 12);
 
 const WARM: usize = warm_entries(ENTRY_LEN);
 
-/// An entry of a time index, or the answer of a lookup in one.
+/// A time index entry or lookup result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[allow(clippy::exhaustive_structs, reason = "the two columns of the file format")]
 pub struct TimestampOffset {
-    /// The greatest timestamp so far; `None` (-1 in Kafka) where there is no entry to tell.
+    /// The segment's largest timestamp up to `offset`, or `None` (-1 in Kafka) if no entry was found.
     pub timestamp: Option<Timestamp>,
-    /// Last offset of the batch that has it; the base offset where there is no entry.
+    /// The last offset of the batch containing `timestamp`, or the base offset if no entry was found.
     pub offset: Offset,
 }
 
-/// Sparse map from timestamp to offset, in a [`Region`].
+/// A sparse map from timestamp to offset, stored in a [`Region`].
 ///
-/// Who may call what beside whom is as for [`OffsetIndex`](crate::OffsetIndex).
+/// The concurrency rules are the same as for [`OffsetIndex`](crate::OffsetIndex).
 ///
 /// Source: Kafka `TimeIndex`, `AbstractIndex`.
 pub struct TimeIndex<R> {
@@ -46,43 +47,45 @@ pub struct TimeIndex<R> {
 }
 
 impl<R: Region> TimeIndex<R> {
-    /// Bytes of an entry.
+    /// The size of an entry in bytes.
     pub const ENTRY_LEN: usize = ENTRY_LEN;
 
-    /// An index over the first `entries` entries of `region`, or as many as it has room for.
+    /// Creates an index that treats the first `entries` entries of `region` as valid. The count is capped at
+    /// the region's capacity.
     ///
-    /// `base` is the base offset of the segment. Nothing is checked and nothing is written: see [`check`](Self::check),
-    /// [`check_against`](Self::check_against), [`zero_behind`](Self::zero_behind).
+    /// `base` is the segment's base offset. The region is neither validated nor modified. See
+    /// [`check`](Self::check), [`check_against`](Self::check_against) and [`zero_behind`](Self::zero_behind).
     pub fn new(base: Offset, region: R, entries: usize) -> Self {
         TimeIndex { base, table: Table::new(region, entries) }
     }
 
-    /// The base offset of the segment.
+    /// Returns the segment's base offset.
     pub fn base(&self) -> Offset {
         self.base
     }
 
-    /// Entries in the index.
+    /// Returns the number of entries.
     pub fn entries(&self) -> usize {
         self.table.len()
     }
 
-    /// Entries that the region has room for, the one of a roll or close included.
+    /// Returns the capacity in entries, including the slot reserved for a roll or close.
     pub fn max_entries(&self) -> usize {
         self.table.max_len()
     }
 
-    /// Whether only the slot of a roll or close is left, or none.
+    /// Returns `true` if at most one slot is free. That slot is reserved for the entry written on roll or
+    /// close.
     pub fn is_full(&self) -> bool {
         self.entries() + 1 >= self.max_entries()
     }
 
-    /// Bytes that the entries take: the length of the file once it is trimmed.
+    /// Returns the total size of the entries in bytes, which is the file length after trimming.
     pub fn valid_len(&self) -> usize {
         self.entries() * ENTRY_LEN
     }
 
-    /// The last entry; (`None`, base offset) where there is none.
+    /// Returns the last entry, or (`None`, base offset) if the index is empty.
     ///
     /// Source: Kafka `TimeIndex.lastEntry`.
     pub fn last_entry(&self) -> TimestampOffset {
@@ -92,24 +95,28 @@ impl<R: Region> TimeIndex<R> {
         }
     }
 
-    /// The offset of the last entry; the base offset where there is none.
+    /// Returns the offset of the last entry, or the base offset if the index is empty.
     pub fn last_offset(&self) -> Offset {
         self.last_entry().offset
     }
 
-    /// Whether `offset` is at most 2 147 483 647 above the base offset, and not below it.
+    /// Returns `true` if `offset` is in `base..=base + i32::MAX`, the range an entry can represent.
     pub fn can_append(&self, offset: Offset) -> bool {
         offset.relative_to(self.base).is_some()
     }
 
-    /// Appends the entry (`timestamp`, `offset`) if its timestamp is greater than the last one's; returns whether it did.
+    /// Appends an entry if `timestamp` is greater than the last entry's timestamp. Returns `true` if it was
+    /// appended.
     ///
-    /// `None` and negative timestamps are never stored. `skip_full_check` is for the entry of a roll or close, which may
-    /// take the last slot. Visible to lookups on return, durable after the region's flush.
+    /// `None` and negative timestamps are never stored. Set `skip_full_check` on roll or close to use the
+    /// reserved last slot. The entry is visible to lookups immediately, and durable once the region is
+    /// flushed.
     ///
     /// # Errors
-    /// [`IndexError::Full`]; [`IndexError::NotIncreasing`] where the offset, or the timestamp, is below that of the last
-    /// entry; [`IndexError::OffsetOverflow`]. Tested in this order; nothing is written then.
+    /// Nothing is written on error. The checks run in this order:
+    /// 1. [`IndexError::Full`] if there is no room.
+    /// 2. [`IndexError::NotIncreasing`] if the offset or timestamp is below that of the last entry.
+    /// 3. [`IndexError::OffsetOverflow`] if the offset does not fit in an entry.
     ///
     /// Source: Kafka `TimeIndex.maybeAppend`, which writes the timestamp before it tests the offset's range.
     pub fn maybe_append(
@@ -146,9 +153,10 @@ impl<R: Region> TimeIndex<R> {
         Ok(true)
     }
 
-    /// The entry with the greatest timestamp at or below `target`; (`None`, base offset) where there is none.
+    /// Returns the entry with the greatest timestamp at or below `target`, or (`None`, base offset) if there
+    /// is none.
     ///
-    /// Every record before that offset's batch is older than `target`.
+    /// All records before the batch at the returned offset are older than `target`.
     ///
     /// Source: Kafka `TimeIndex.lookup`.
     #[inline]
@@ -160,10 +168,10 @@ impl<R: Region> TimeIndex<R> {
         }
     }
 
-    /// The entry number `n`, from 0.
+    /// Returns the `n`th entry, counting from 0.
     ///
     /// # Errors
-    /// [`IndexError::NoSuchEntry`].
+    /// [`IndexError::NoSuchEntry`] if `n` is out of bounds.
     pub fn entry(&self, n: usize) -> Result<TimestampOffset, IndexError> {
         let entries = self.entries();
         if n >= entries {
@@ -172,18 +180,19 @@ impl<R: Region> TimeIndex<R> {
         Ok(self.at(n))
     }
 
-    /// The entries in order, those that are there when the call is made.
+    /// Returns an iterator over the entries in order. Entries appended later are not included.
     pub fn iter(&self) -> impl Iterator<Item = TimestampOffset> + '_ {
         (0..self.entries()).map(|slot| self.at(slot))
     }
 
-    /// Drops the entries whose offset is at or above `offset` and zeroes their bytes.
+    /// Removes the entries at or above `offset` and zeroes their bytes.
     ///
-    /// The region keeps its length. Kafka leaves the old bytes, which a reader of a crashed file then meets.
+    /// The region is not resized. Kafka does not zero removed entries, so in its files they can reappear
+    /// after a crash.
     ///
     /// Source: Kafka `TimeIndex.truncateTo`.
     pub fn truncate_to(&self, offset: Offset) {
-        // Offsets of entries may be equal, so the first one at or above the target is looked for, not the last below it.
+        // Several entries can have the target offset, and all of them must be removed.
         let keep = match relative_target(offset, self.base) {
             None | Some(0) => 0,
             Some(_) if offset.relative_to(self.base).is_none() => self.entries(),
@@ -203,18 +212,18 @@ impl<R: Region> TimeIndex<R> {
         self.table.truncate(0);
     }
 
-    /// Zeroes whatever lies behind the entries, storing only where it is not zero yet.
+    /// Zeroes the region after the last entry, skipping words that are already zero.
     ///
-    /// For a file that someone else left: reads the whole region.
+    /// Use this on a file written by another program. It reads the entire unused part of the region.
     pub fn zero_behind(&self) {
         self.table.zero_behind();
     }
 
-    /// Kafka's own check: the last timestamp is not below the first, the last offset not below the base offset, and a file
-    /// of `file_len` bytes has whole entries.
+    /// Runs Kafka's sanity check.
     ///
     /// # Errors
-    /// [`IndexError::Corrupt`].
+    /// [`IndexError::Corrupt`] if the last timestamp is below the first, the last offset is below the base
+    /// offset, or `file_len` is not a multiple of the entry size.
     ///
     /// Source: Kafka `TimeIndex.sanityCheck`.
     pub fn check(&self, file_len: u64) -> Result<(), IndexError> {
@@ -229,14 +238,14 @@ impl<R: Region> TimeIndex<R> {
         check_len(file_len, ENTRY_LEN)
     }
 
-    /// Checks every entry: no timestamp is negative, timestamps ascend strictly, offsets never descend and lie in
-    /// `base..end`, where `end` is the offset behind the last record of the segment.
+    /// Validates every entry. `end` is the offset after the segment's last record.
     ///
-    /// Padding that was taken for entries fails here, and so does the index of a log that was cut. The last entry is
-    /// looked at first, so that an index full of padding is found out at once.
+    /// This detects padding counted as entries, and entries left over after the log was truncated. The last
+    /// entry is checked first, so a padded index fails immediately.
     ///
     /// # Errors
-    /// [`IndexError::Corrupt`].
+    /// [`IndexError::Corrupt`] if timestamps are negative or not strictly increasing, or if offsets decrease
+    /// or are outside `base..end`.
     pub fn check_against(&self, end: Offset) -> Result<(), IndexError> {
         let entries = self.entries();
         if let Some(last) = entries.checked_sub(1).filter(|&last| last > 0) {
@@ -249,17 +258,17 @@ impl<R: Region> TimeIndex<R> {
         Ok(())
     }
 
-    /// Where the entries lie.
+    /// Returns the region that stores the entries.
     pub fn region(&self) -> &R {
         self.table.region()
     }
 
-    /// Gives the region back, for an index over a region of another length with the same entries.
+    /// Consumes the index and returns its region, for example to resize it.
     pub fn into_region(self) -> R {
         self.table.into_region()
     }
 
-    /// Checks entry `slot`, which follows one with the timestamp and relative offset `before`, and returns its own.
+    /// Validates entry `slot` and returns its timestamp and relative offset. `before` is the previous entry.
     fn check_entry(
         &self,
         slot: usize,

@@ -1,4 +1,4 @@
-//! Lookups beside an append, in every interleaving that loom explores.
+//! Loom models of lookups running concurrently with an append.
 //!
 //! `RUSTFLAGS="--cfg loom" LOOM_MAX_PREEMPTIONS=2 cargo test -p kseg-index --test loom --release`
 //!

@@ -1,4 +1,4 @@
-//! Faults that were reported against storage layers, as far as an index alone can have them.
+//! Index tests derived from bugs reported in other storage engines.
 
 use kseg_format::{Offset, Timestamp};
 use kseg_index::{IndexError, MemoryRegion, OffsetIndex, TimeIndex, entries_in};

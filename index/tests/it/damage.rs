@@ -1,4 +1,4 @@
-//! Entries that no index would have written: found by the checks, survived by everything else.
+//! Corrupt entries must fail validation and must never cause a panic.
 
 use kseg_format::{Offset, Timestamp};
 use kseg_index::{Expected, Field, IndexError, MemoryRegion, OffsetIndex, TimeIndex};

@@ -1,4 +1,4 @@
-//! Behaviour of the two indexes, each module one aspect.
+//! Integration tests of both indexes.
 
 mod cases;
 mod damage;
@@ -29,7 +29,7 @@ fn when(timestamp: i64, offset: i64) -> TimestampOffset {
     TimestampOffset { timestamp: Timestamp::from_raw(timestamp), offset: Offset::new(offset) }
 }
 
-/// The same entries over a region of another length, as when a file is cut or extended and mapped anew.
+/// Copies the entries to a region of another length, simulating a resized and remapped file.
 fn resized(index: &OffsetIndex<MemoryRegion>, len: usize) -> OffsetIndex<MemoryRegion> {
     OffsetIndex::new(index.base(), copy(index.region(), len), index.entries())
 }

@@ -1,4 +1,4 @@
-//! Both indexes against sorted maps: any calls, in any order, with any padding behind the entries.
+//! Property tests that compare both indexes with sorted maps, using random operations and padding.
 
 use std::collections::BTreeMap;
 
@@ -13,17 +13,17 @@ const ROOM: usize = 40;
 
 #[derive(Debug, Clone)]
 enum Step {
-    /// Appends so far behind the last entry; 0 and below are refused.
+    /// Appends at this distance from the last entry. A distance of 0 or less is rejected.
     Append {
         offset_step: i64,
         other_step: i64,
     },
-    /// Truncates at an offset so far from the base.
+    /// Truncates at this relative offset.
     TruncateTo(i64),
     Clear,
     /// Trims to the entries and extends again.
     Trim,
-    /// Reopens with so many bytes of this value behind the entries, and has them zeroed.
+    /// Reopens the index with this padding, then zeroes the padding.
     ReopenOver(u8),
 }
 

@@ -1,4 +1,4 @@
-//! The offset index: what is appended, found, refused and kept.
+//! Tests of the offset index.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! The time index: what is appended, ignored, found, refused and kept.
+//! Tests of the time index.
 
 use kseg_format::{Offset, Timestamp};
 use kseg_index::{IndexError, MemoryRegion, TimeIndex, entries_in, round_down};
