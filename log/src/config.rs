@@ -6,7 +6,7 @@
 
 mod broker;
 mod cluster;
-mod error;
+pub(crate) mod topics_file;
 mod resolved;
 mod resolver;
 mod saved;
@@ -17,7 +17,7 @@ use kseg_format::TimestampType;
 
 pub use broker::BrokerConfig;
 pub use cluster::ClusterMetadata;
-pub use error::ConfigError;
+use crate::error::{ConfigError};
 pub(crate) use resolved::pairs;
 pub use resolved::{ConfigOrigin, ResolvedConfig};
 pub use resolver::ConfigResolver;
@@ -403,5 +403,4 @@ keys! {
 }
 
 #[cfg(test)]
-#[path = "config_test.rs"]
 mod tests;

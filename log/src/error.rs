@@ -1,5 +1,9 @@
 //! What can go wrong with a log or a data directory.
 
+mod config;
+mod producer;
+mod topic;
+
 use std::fmt;
 use std::path::PathBuf;
 
@@ -8,10 +12,10 @@ use kseg_format::{
 };
 use kseg_io_backends::IoError;
 
-use crate::config::ConfigError;
-use crate::producer_state::ProducerStateError;
-use crate::topic::{DirNameError, TopicNameError};
-use crate::topics::TopicProblem;
+pub use self::config::ConfigError;
+pub use self::producer::ProducerStateError;
+pub(crate) use self::topic::TOPIC_LEN_MAX;
+pub use self::topic::{CLUSTER_METADATA_TOPIC, DirNameError, TopicNameError, TopicProblem};
 
 /// Short form of a result of this crate.
 pub type Result<T, E = Error> = std::result::Result<T, E>;

@@ -233,5 +233,4 @@ impl fmt::Display for LeaderEpochError {
 impl std::error::Error for LeaderEpochError {}
 
 #[cfg(test)]
-#[path = "leader_epoch_test.rs"]
 mod tests;

@@ -42,89 +42,46 @@
 #[doc = include_str!("../README.md")]
 mod readme {}
 
-mod append;
-mod cleaning;
-mod clock;
-mod compaction;
 mod config;
-mod counted;
 mod dir;
-mod doubts;
-mod durability;
 mod error;
-mod fence;
-mod health;
-mod kept;
 mod leader_epoch;
-mod log;
 mod manager;
-mod marks;
-mod metrics;
-mod observer;
-mod offset_checkpoint;
-mod open;
-mod pressure;
-mod producer_state;
-mod producers;
-mod read;
+mod partition;
+mod producer;
 mod read_only;
-mod retain;
-mod retention;
-mod roll;
-mod scheduler;
-mod segments;
-mod state;
+mod runtime;
 mod sync;
-mod times;
-mod topic;
-mod topics;
-mod trouble;
-mod truncate;
-mod writer;
+mod topic_name;
 
-pub use append::AppendInfo;
-pub use cleaning::{LastRecord, Sealed};
-pub use clock::{Clock, ManualClock, SystemClock};
-pub use compaction::Compaction;
-pub use config::{
-    BrokerConfig, CleanupPolicy, ClusterMetadata, CompressionType, ConfigError, ConfigOrigin, ConfigResolver,
-    ConfigSources, LogConfig, ResolvedConfig, ThrottledReplicas,
-};
-pub use dir::{
-    DirLook, LoadOptions, LoadSummary, Loaded, LogDir, LogDirOptions, ShutdownReport, TopicSurvey,
-};
-pub use doubts::{Doubt, DoubtReason};
-pub use durability::Durability;
-pub use error::{Error, PolicyReason, Result};
-pub use kseg_format::{
-    AbortedTransaction, EpochEntry, SnapshotBatch, SnapshotEntry, SnapshotError, TopicPartition,
-};
-pub use kseg_segment::{Cut, CutReason, FileRegion as Region, Finished, Replacement, TimestampedOffset};
+pub use partition::append::{AppendInfo};
+pub use partition::segment_swap::{LastRecord, Sealed};
+pub use runtime::clock::{Clock, ManualClock, SystemClock};
+pub use dir::{Compaction, DirLook, LoadOptions, LoadSummary, Loaded, LogDir, LogDirOptions, ShutdownReport, TopicSurvey, DirMetrics, LogMetrics, Metrics};
+pub use config::{BrokerConfig, CleanupPolicy, ClusterMetadata, CompressionType, ConfigOrigin, ConfigResolver, ConfigSources, LogConfig, ResolvedConfig, ThrottledReplicas};
+pub use error::{ConfigError, Error, PolicyReason, Result, ProducerStateError, DirNameError, TopicNameError, TopicProblem};
+pub use partition::replay_warnings::{Doubt, DoubtReason};
+pub use partition::group_commit::{Durability};
+pub use kseg_format::{AbortedTransaction, EpochEntry, SnapshotBatch, SnapshotEntry, SnapshotError, TopicPartition};
+pub use kseg_segment::{Cut, CutReason, FileRegion, as, Region, Finished, Replacement, TimestampedOffset};
 pub use leader_epoch::{EpochChange, EpochEnd, FileWrite, LeaderEpochCache, LeaderEpochError};
-pub use log::Log;
+pub use partition::{Log};
 pub use manager::{DirStatus, LogManager};
-pub use marks::Place;
-pub use metrics::{Counts, DirMetrics, LogMetrics, Metrics};
-pub use observer::Observer;
-pub use offset_checkpoint::OffsetCheckpoint;
-pub use open::{LoadReport, OpenOptions};
-pub use pressure::Pressure;
-pub use producer_state::{
-    BatchEffect, CompletedTransaction, DiscardedSnapshot, EndMarker, ProducerBatch, ProducerEntry,
-    ProducerState, ProducerStateError, ProducerUpdate, SegmentPosition, SnapshotStore, TransactionRequest,
-    TransactionStart, TransactionVersion, VerificationGuard,
-};
-pub use read::{Fetch, Isolation};
+pub use partition::marks::{Place};
+pub use partition::counters::{Counts};
+pub use partition::observer::{Observer};
+pub use partition::offset_checkpoint::{OffsetCheckpoint};
+pub use partition::open::{LoadReport, OpenOptions};
+pub use partition::pressure::{Pressure};
+pub use producer::{BatchEffect, CompletedTransaction, DiscardedSnapshot, EndMarker, ProducerBatch, ProducerEntry, ProducerState, ProducerUpdate, SegmentPosition, SnapshotStore, TransactionRequest, TransactionStart, TransactionVersion, VerificationGuard};
+pub use partition::read::{Fetch, Isolation};
 pub use read_only::{LogReader, ReadError, ReadEvent, ReadWarning, file_scan};
-pub use retain::Retained;
-pub use retention::{Decision, HeldBack, Limit, SegmentFacts, decide};
-pub use scheduler::{InlineScheduler, ManualScheduler, Scheduler, Task, ThreadScheduler};
-pub use state::{LogState, ProducerInfo, SegmentState};
-pub use times::TimestampQuery;
-pub use topic::{
-    CLUSTER_METADATA_TOPIC, DirKind, DirNameError, REMOTE_LOG_INDEX_CACHE, TopicNameError, check_topic_name,
-    dir_name, parse_dir_name, topic_names_collide,
-};
-pub use topics::{Topic, TopicProblem};
-pub use trouble::Trouble;
-pub use writer::{BatchWriter, WriterOptions};
+pub use partition::retention::{Retained};
+pub use partition::retention::policy::{Decision, HeldBack, Limit, SegmentFacts, decide};
+pub use runtime::scheduler::{InlineScheduler, ManualScheduler, Scheduler, Task, ThreadScheduler};
+pub use partition::state::{LogState, ProducerInfo, SegmentState};
+pub use partition::timestamp_lookup::{TimestampQuery};
+pub use topic_name::{CLUSTER_METADATA_TOPIC, DirKind, REMOTE_LOG_INDEX_CACHE, check_topic_name, dir_name, parse_dir_name, topic_names_collide};
+pub use config::topics_file::{Topic};
+pub use runtime::background_error::{Trouble};
+pub use partition::batch_writer::{BatchWriter, WriterOptions};

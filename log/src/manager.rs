@@ -1,7 +1,7 @@
 //! Several data directories as one: which partition lies where, and which directory serves.
 
-mod moving;
-mod twice;
+mod move_partition;
+mod duplicates;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -12,15 +12,13 @@ use kseg_format::{TopicPartition, Uuid};
 use kseg_io_backends::IoError;
 use tracing::warn;
 
-use self::moving::Moves;
-use crate::compaction::Compaction;
+use self::move_partition::Moves;
+use crate::dir::{Compaction, Inside, LoadOptions, LoadSummary, LogDir, LogDirOptions, Prepared, ShutdownReport, DirMetrics, Metrics};
 use crate::config::{BrokerConfig, ConfigSources};
-use crate::dir::{Inside, LoadOptions, LoadSummary, LogDir, LogDirOptions, Prepared, ShutdownReport};
-use crate::error::{Error, Result};
-use crate::log::Log;
-use crate::metrics::Metrics;
+use crate::error::{Error, Result, TopicProblem};
+use crate::partition::{Log};
 use crate::sync::{Mutex, for_each};
-use crate::topics::{TOPICS, Topic, TopicProblem, problem};
+use crate::config::topics_file::{TOPICS, Topic, problem};
 
 /// The data directories of one node.
 ///
@@ -55,6 +53,21 @@ pub struct DirStatus {
     pub partitions: usize,
     /// Whether it takes no new partitions.
     pub cordoned: bool,
+}
+
+
+
+
+
+impl From<DirStatus> for DirMetrics {
+    fn from(status: DirStatus) -> Self {
+        DirMetrics {
+            path: status.path,
+            offline: status.offline.is_some(),
+            cordoned: status.cordoned,
+            partitions: status.partitions,
+        }
+    }
 }
 
 impl LogManager {

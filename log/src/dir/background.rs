@@ -5,9 +5,9 @@ use std::sync::Arc;
 use kseg_format::checkpoint_files::{HIGH_WATERMARKS, LOG_STARTS, RECOVERY_POINTS};
 
 use super::{DirInner, LogDir};
-use crate::config::BrokerConfig;
-use crate::error::Result;
-use crate::trouble::Trouble;
+use crate::config::{BrokerConfig};
+use crate::error::{Result};
+use crate::runtime::background_error::{Trouble};
 
 /// The longest time before the flusher notices a new log or a changed `flush.ms`.
 const FLUSH_POLL_MS: i64 = 100;

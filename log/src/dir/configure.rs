@@ -7,8 +7,8 @@ use tracing::warn;
 
 use super::{DirInner, LogDir};
 use crate::config::{CONFIG_FILE, ConfigResolver, LogConfig, pairs};
-use crate::error::Result;
-use crate::log::Log;
+use crate::error::{Result};
+use crate::partition::{Log};
 
 impl LogDir {
     /// The name of the file that stores directory defaults and the configuration of single partitions.

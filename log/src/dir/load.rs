@@ -9,7 +9,7 @@ use super::LogDir;
 use tracing::{error, info};
 
 use crate::error::{Error, Result};
-use crate::log::Log;
+use crate::partition::{Log};
 use crate::sync::{AtomicUsize, Mutex, Ordering, for_each};
 
 /// What to do while all logs of a directory are opened.

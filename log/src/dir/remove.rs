@@ -6,12 +6,13 @@ use kseg_format::checkpoint_files::{LOG_STARTS, RECOVERY_POINTS};
 use kseg_format::{PartitionMetadata, TopicPartition, Uuid};
 use kseg_io_backends::Kind;
 
-use super::{DirInner, LogDir, check_partition};
+use super::{DirInner, LogDir};
+use super::folders::check_partition;
 use tracing::{info, warn};
 
 use crate::error::{Error, Result};
-use crate::topic::{DirKind, dir_name};
-use crate::topics::unique;
+use crate::topic_name::{DirKind, dir_name};
+use crate::runtime::random::{unique};
 
 impl LogDir {
     /// Deletes a partition, and the copy of it that was being moved in: folders are renamed at once, and removed after

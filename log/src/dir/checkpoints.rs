@@ -1,0 +1,128 @@
+//! The recovery point, log start offset and high watermark checkpoints of a data directory.
+
+use std::collections::{BTreeMap};
+use std::path::{Path};
+
+use kseg_format::checkpoint_files::{CLEANER_OFFSETS, HIGH_WATERMARKS, LOG_STARTS, RECOVERY_POINTS};
+use kseg_format::{CheckpointError, Offset, TopicPartition};
+
+use crate::error::{Result};
+use crate::partition::{Log};
+use crate::partition::offset_checkpoint::{OffsetCheckpoint};
+use super::{DirInner, LogDir};
+
+pub(super) type Offsets = BTreeMap<TopicPartition, Offset>;
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Checkpointed {
+    pub(super) recovery_points: Offsets,
+    pub(super) log_starts: Offsets,
+    pub(super) high_watermarks: Offsets,
+}
+
+/// The files that the directory itself keeps.
+#[derive(Debug)]
+pub(super) struct Checkpoints {
+    pub(super) recovery_points: OffsetCheckpoint,
+    pub(super) log_starts: OffsetCheckpoint,
+    pub(super) high_watermarks: OffsetCheckpoint,
+}
+
+impl Checkpoints {
+    pub(super) fn of(dir: &Path) -> Checkpoints {
+        let at = |name| OffsetCheckpoint::new(dir.join(name));
+        Checkpoints {
+            recovery_points: at(RECOVERY_POINTS),
+            log_starts: at(LOG_STARTS),
+            high_watermarks: at(HIGH_WATERMARKS),
+        }
+    }
+
+    pub(super) fn damaged(&self) -> Vec<CheckpointError> {
+        let all = [&self.recovery_points, &self.log_starts, &self.high_watermarks];
+        all.into_iter().filter_map(OffsetCheckpoint::damage).cloned().collect()
+    }
+}
+
+impl LogDir {
+    /// Writes the three checkpoints, each atomically and durably.
+    ///
+    /// # Errors
+    /// [`Error::Io`]; a checkpoint that could not be written has its old content. [`Error::Offline`].
+    pub fn checkpoint(&self) -> Result<()> {
+        self.inner.checkpoint(&[RECOVERY_POINTS, LOG_STARTS, HIGH_WATERMARKS])
+    }
+
+}
+
+impl DirInner {
+    /// Writes the checkpoints of these names, as a call of its own.
+    pub(crate) fn checkpoint(&self, which: &[&str]) -> Result<()> {
+        let _inside = self.serve()?;
+        self.write_checkpoints(which)
+    }
+
+    /// Writes the checkpoints of these names.
+    pub(crate) fn write_checkpoints(&self, which: &[&str]) -> Result<()> {
+        self.health.check()?;
+        let mut files = self.checkpoints.lock();
+        let mut now = self.marks.lock().clone();
+        for (partition, log) in self.open_logs() {
+            let marks = log.inner.marks();
+            now.recovery_points.insert(partition.clone(), marks.recovery_point);
+            now.high_watermarks.insert(partition.clone(), marks.high_watermark.offset);
+            let first = log.inner.segments().as_slice().first().map(|s| s.base_offset());
+            if first.is_some_and(|first| marks.log_start > first) {
+                now.log_starts.insert(partition, marks.log_start);
+            } else {
+                now.log_starts.remove(&partition);
+            }
+        }
+        for name in which {
+            let (file, offsets) = match *name {
+                RECOVERY_POINTS => (&mut files.recovery_points, &now.recovery_points),
+                LOG_STARTS => (&mut files.log_starts, &now.log_starts),
+                _ => (&mut files.high_watermarks, &now.high_watermarks),
+            };
+            if self.of_broker && self.noted(file.holds(self.options.backend.names(), offsets))? {
+                continue;
+            }
+            self.noted(file.write(self.options.backend.names(), offsets.iter().map(|(p, &o)| (p, o))))?;
+        }
+        Ok(())
+    }
+
+    /// Up to where a partition was compacted, as the file of whoever compacts the logs says.
+    pub(crate) fn compacted(&self, partition: &TopicPartition) -> Result<Option<Offset>> {
+        let mut file = OffsetCheckpoint::new(self.path.join(CLEANER_OFFSETS));
+        Ok(file.read(self.options.backend.names())?.get(partition).copied())
+    }
+
+    /// Writes that in the place of whoever compacts the logs, where there is nobody who does; `None` takes the line out.
+    pub(crate) fn note_compacted(&self, partition: &TopicPartition, offset: Option<Offset>) -> Result<()> {
+        let _one_at_a_time = self.checkpoints.lock();
+        let mut file = OffsetCheckpoint::new(self.path.join(CLEANER_OFFSETS));
+        file.set(self.options.backend.names(), partition, offset)
+    }
+
+    /// The checkpoints know the partition no more.
+    pub(crate) fn forget(&self, partition: &TopicPartition) {
+        self.config.lock().remove_folder(partition);
+        self.twice.lock().remove(partition);
+        let mut marks = self.marks.lock();
+        marks.recovery_points.remove(partition);
+        marks.log_starts.remove(partition);
+        marks.high_watermarks.remove(partition);
+    }
+
+    /// What the checkpoints will say of a partition whose log is closed for a while.
+    pub(crate) fn remember(&self, partition: &TopicPartition, log: &Log) {
+        let now = log.inner.marks();
+        let mut marks = self.marks.lock();
+        marks.recovery_points.insert(partition.clone(), now.recovery_point);
+        marks.high_watermarks.insert(partition.clone(), now.high_watermark.offset);
+        marks.log_starts.insert(partition.clone(), now.log_start);
+    }
+
+}
+

@@ -1,0 +1,187 @@
+//! Listing, naming and creating partition directories.
+
+use std::path::{Path, PathBuf};
+
+use kseg_format::checkpoint_files::{CLEANER_OFFSETS, HIGH_WATERMARKS, LOG_STARTS, RECOVERY_POINTS};
+use kseg_format::{CleanShutdown, MetaProperties, PartitionMetadata, TopicPartition, Uuid};
+use kseg_io_backends::{Backend, Kind};
+use tracing::{info};
+
+use crate::config::{CONFIG_FILE};
+use crate::error::{Error, Result};
+use crate::partition::offset_checkpoint::{OffsetCheckpoint};
+use crate::topic_name::{CLUSTER_METADATA_TOPIC, DirKind, REMOTE_LOG_INDEX_CACHE, check_topic_name, parse_dir_name};
+use crate::config::topics_file::{TOPICS};
+use super::{DirInner, LOCK, LogDir};
+
+impl LogDir {
+    /// The partitions that have a folder here, ascending: those in use, not the ones renamed for deletion, set aside or
+    /// being moved in.
+    ///
+    /// # Errors
+    /// [`Error::Io`].
+    pub fn partitions(&self) -> Result<Vec<TopicPartition>> {
+        let _inside = self.inner.enter()?;
+        self.inner.partitions()
+    }
+
+    /// Whether the partition has a folder here.
+    ///
+    /// # Errors
+    /// [`Error::Io`].
+    pub fn has(&self, partition: &TopicPartition) -> Result<bool> {
+        check_partition(partition)?;
+        let dir = &self.inner;
+        let _inside = dir.enter()?;
+        Ok(dir
+            .noted(dir.options.backend.names().stat(&dir.folder(partition)).map_err(Error::from))?
+            .is_some())
+    }
+
+    /// How many partitions are here, those that are being moved in included.
+    pub(crate) fn load(&self) -> Result<usize> {
+        let _inside = self.inner.enter()?;
+        let counts = |kind: &DirKind| matches!(kind, DirKind::Current | DirKind::Future);
+        Ok(self.inner.folders()?.iter().filter(|(.., kind)| counts(kind)).count())
+    }
+
+}
+
+impl DirInner {
+    pub(crate) fn folder(&self, partition: &TopicPartition) -> PathBuf {
+        self.path.join(partition.to_string())
+    }
+
+    /// The folders of partitions, and the state that their names tell.
+    pub(crate) fn folders(&self) -> Result<Vec<(String, TopicPartition, DirKind)>> {
+        let mut folders = self.folders_however_named()?;
+        folders.retain(|(name, partition, kind)| has_its_name(name, partition, *kind));
+        Ok(folders)
+    }
+
+    /// Gives the folders of partitions in use the names by which they are looked for: Kafka takes `t-007` and `t-+7` for
+    /// partition 7 too. One whose place is taken is left alone.
+    pub(super) fn name_folders(&self) -> Result<()> {
+        let names = self.options.backend.names();
+        let mut renamed = false;
+        for (name, partition, kind) in self.folders_however_named()? {
+            let folder = self.folder(&partition);
+            if !has_its_name(&name, &partition, kind) && names.stat(&folder)?.is_none() {
+                names.rename(&self.path.join(&name), &folder)?;
+                info!(dir = %self.path.display(), name, to = %partition, "partition's folder given its usual name");
+                renamed = true;
+            }
+        }
+        if renamed {
+            names.sync_dir(&self.path)?;
+        }
+        Ok(())
+    }
+
+    fn folders_however_named(&self) -> Result<Vec<(String, TopicPartition, DirKind)>> {
+        let mut found = Vec::new();
+        for entry in self.options.backend.names().list(&self.path)? {
+            let Some(name) = entry.name.to_str().filter(|_| entry.kind == Kind::Dir) else { continue };
+            if let Ok((partition, kind)) = parse_dir_name(name)
+                && check_topic_name(&partition.topic).is_ok()
+            {
+                found.push((name.to_owned(), partition, kind));
+            }
+        }
+        Ok(found)
+    }
+
+    pub(crate) fn partitions(&self) -> Result<Vec<TopicPartition>> {
+        let folders = self.folders()?.into_iter();
+        let mut found: Vec<_> =
+            folders.filter(|(.., kind)| *kind == DirKind::Current).map(|(_, p, _)| p).collect();
+        found.sort();
+        Ok(found)
+    }
+
+    /// Makes a partition's folder, durably, with its topic's id where there is one. What the checkpoints say of a log that was
+    /// there once is not of the new one.
+    pub(crate) fn make_folder(&self, partition: &TopicPartition, id: Option<Uuid>) -> Result<()> {
+        self.forget(partition);
+        self.save_partition_config(partition, None)?;
+        self.make_folder_at(&self.folder(partition), id)
+    }
+
+    pub(crate) fn make_folder_at(&self, folder: &Path, id: Option<Uuid>) -> Result<()> {
+        let names = self.options.backend.names();
+        names.create_dir_all(folder)?;
+        if let Some(id) = id.filter(|&id| id != Uuid::ZERO) {
+            self.write_id(folder, id)?;
+        }
+        names.sync_dir(&self.path)?;
+        Ok(())
+    }
+
+    /// Writes the topic's id to a partition's folder, durably.
+    pub(super) fn write_id(&self, folder: &Path, id: Uuid) -> Result<()> {
+        let path = folder.join(PartitionMetadata::FILE_NAME);
+        Ok(self.options.backend.names().replace(&path, &PartitionMetadata::new(id).to_bytes())?)
+    }
+
+}
+
+/// Names that Kafka refuses, and numbers that a folder's name cannot hold, never become a path.
+pub(super) fn check_partition(partition: &TopicPartition) -> Result<()> {
+    let topic = &partition.topic;
+    check_topic_name(topic).map_err(|source| Error::TopicName { topic: topic.clone(), source })?;
+    if partition.partition < 0 {
+        return Err(Error::InvalidArgument {
+            what: format!("partition {partition}: expected a number from 0 on"),
+        });
+    }
+    Ok(())
+}
+
+/// Checkpoints of a data directory, the cleaner's among them.
+const CHECKPOINTS: [&str; 4] = [RECOVERY_POINTS, LOG_STARTS, HIGH_WATERMARKS, CLEANER_OFFSETS];
+
+/// Whether a name belongs to a data directory, apart from the partitions' folders.
+pub(super) fn is_ours(name: &str) -> bool {
+    let others = [
+        LOCK,
+        CleanShutdown::FILE_NAME,
+        TOPICS,
+        CONFIG_FILE,
+        MetaProperties::FILE_NAME,
+        "bootstrap.checkpoint",
+        REMOTE_LOG_INDEX_CACHE,
+    ];
+    let plain = name.strip_suffix(".tmp").unwrap_or(name);
+    others.contains(&plain)
+        || CHECKPOINTS.iter().any(|ours| *ours == plain || OffsetCheckpoint::is_kept(plain, ours))
+}
+
+/// Names that are neither a partition's folder nor a file that belongs here.
+pub(super) fn unknown_names(backend: &dyn Backend, path: &Path) -> Result<Vec<String>> {
+    let mut unknown = Vec::new();
+    for entry in backend.names().list(path)? {
+        let name = entry.name.to_string_lossy().into_owned();
+        let partitions =
+            || parse_dir_name(&name).is_ok_and(|(partition, kind)| has_its_name(&name, &partition, kind));
+        let known = is_ours(&name) || (entry.kind == Kind::Dir && partitions());
+        if !known {
+            unknown.push(name);
+        }
+    }
+    Ok(unknown)
+}
+
+/// Whether any folder in the directory is a partition's, other than the metadata quorum's.
+pub(super) fn has_partitions(backend: &dyn Backend, path: &Path) -> Result<bool> {
+    let is_one = |name: &str| {
+        parse_dir_name(name).is_ok_and(|(partition, _)| partition.topic != CLUSTER_METADATA_TOPIC)
+    };
+    let entries = backend.names().list(path)?;
+    Ok(entries.iter().any(|e| e.kind == Kind::Dir && e.name.to_str().is_some_and(is_one)))
+}
+
+/// Whether the folder of a partition in use has the name by which it is looked for; the others have names of their own.
+fn has_its_name(name: &str, partition: &TopicPartition, kind: DirKind) -> bool {
+    kind != DirKind::Current || *name == partition.to_string()
+}
+

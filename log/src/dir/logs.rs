@@ -1,0 +1,219 @@
+//! Opening and creating partition logs on demand.
+
+use std::path::{Path};
+use std::sync::{Arc};
+
+use kseg_format::{Offset, TopicPartition};
+use tracing::{warn};
+
+use crate::config::{LogConfig};
+use crate::error::{Error, Result};
+use crate::partition::{Log};
+use crate::partition::open::{OpenOptions};
+use crate::sync::{Mutex};
+use super::{DirInner, LogDir};
+use super::checkpoints::{Offsets};
+use super::folders::{check_partition};
+
+impl LogDir {
+    /// The log of a partition, opened if it is not yet; `None` where it has no folder.
+    ///
+    /// A call for a log that another thread is opening waits for it; one for any other log does not.
+    ///
+    /// # Errors
+    /// As [`Log::open`]; [`Error::Offline`].
+    pub fn get(&self, partition: &TopicPartition) -> Result<Option<Arc<Log>>> {
+        self.inner.get(partition)
+    }
+
+    /// The log of a partition; made, with `config`, where there is none.
+    ///
+    /// A `config` is applied even if the log is already open. It is saved, so it also applies after a restart, until it is
+    /// replaced, the same keys are altered for the topic, or [`clear_saved_config`](Self::clear_saved_config) is called.
+    /// For a broker's topic, cleanup settings left at Kafka's defaults are ignored. `None` changes nothing. Waits as
+    /// [`get`](Self::get) does. The folder's name is durable on return.
+    ///
+    /// # Errors
+    /// [`Error::TopicName`] for a name that Kafka refuses; else as [`Log::open`]; [`Error::Offline`].
+    pub fn get_or_create(&self, partition: &TopicPartition, config: Option<LogConfig>) -> Result<Arc<Log>> {
+        self.inner.get_or_create(partition, config)
+    }
+
+}
+
+impl DirInner {
+    pub(crate) fn open_logs(&self) -> Vec<(TopicPartition, Arc<Log>)> {
+        self.logs.lock().iter().map(|(p, log)| (p.clone(), log.clone())).collect()
+    }
+
+    pub(crate) fn get(&self, partition: &TopicPartition) -> Result<Option<Arc<Log>>> {
+        check_partition(partition)?;
+        let folder = self.folder(partition);
+        self.opened_once(partition, || match self.options.backend.names().stat(&folder)? {
+            None => Ok(None),
+            Some(_) => self.open_log(partition, None).map(Some),
+        })
+    }
+
+    pub(crate) fn get_or_create(
+        &self,
+        partition: &TopicPartition,
+        config: Option<LogConfig>,
+    ) -> Result<Arc<Log>> {
+        check_partition(partition)?;
+        let folder = self.folder(partition);
+        config.as_ref().map(LogConfig::validate).transpose()?;
+        let mut was_open = true;
+        let opened = self.opened_once(partition, || {
+            was_open = false;
+            let names = self.options.backend.names();
+            if names.stat(&folder)?.is_none() {
+                let id = self.config.lock().entry(&partition.topic).map(|topic| topic.id);
+                self.make_folder(partition, id)?;
+            }
+            self.open_log(partition, config.as_ref()).map(Some)
+        })?;
+        // There is always one: it was made above.
+        let log = opened.ok_or(Error::Closed { dir: folder })?;
+        if was_open && config.is_some() {
+            self.save_partition_config(partition, config.as_ref())?;
+            self.reconfigure_log(partition, &log)?;
+        }
+        Ok(log)
+    }
+
+    /// The log of a partition from the table, or what `open` gives, which then is in the table. One thread at a time opens
+    /// the log of one partition.
+    fn opened_once(
+        &self,
+        partition: &TopicPartition,
+        open: impl FnOnce() -> Result<Option<Arc<Log>>>,
+    ) -> Result<Option<Arc<Log>>> {
+        self.health.check()?;
+        if let Some(other) = self.twice.lock().get(partition) {
+            let dirs = [self.path.clone(), other.clone()];
+            return Err(Error::Duplicate { partition: partition.clone(), dirs });
+        }
+        let known = || self.logs.lock().get(partition).cloned();
+        if let Some(log) = known() {
+            return Ok(Some(log));
+        }
+        let _inside = self.enter()?;
+        self.in_turn(partition, || {
+            if let Some(log) = known() {
+                return Ok(Some(log));
+            }
+            let opened = self.noted(open());
+            if let Ok(Some(log)) = &opened {
+                {
+                    // A configuration change during recovery did not find this log in the table.
+                    let resolver = self.config.lock();
+                    log.update_config(self.effective_config(&resolver, partition))?;
+                    self.logs.lock().insert(partition.clone(), log.clone());
+                }
+                if let Some(compaction) = self.compaction() {
+                    self.troubles.note("attach-cleaner", compaction.opened(&self.path, log));
+                }
+            }
+            opened
+        })
+    }
+
+    /// Does what one thread at a time may do for a partition: opening its log, removing it.
+    pub(crate) fn in_turn<T>(&self, partition: &TopicPartition, f: impl FnOnce() -> Result<T>) -> Result<T> {
+        loop {
+            let turn = self.turn_of(partition);
+            let _held = turn.lock();
+            // A turn that was given back while this thread waited is nobody's any more.
+            if !Arc::ptr_eq(&turn, &self.turn_of(partition)) {
+                continue;
+            }
+            let done = f();
+            self.opening.lock().remove(partition);
+            return done;
+        }
+    }
+
+    /// What is held while the log of a partition is opened.
+    fn turn_of(&self, partition: &TopicPartition) -> Arc<Mutex<()>> {
+        let mut opening = self.opening.lock();
+        opening.entry(partition.clone()).or_insert_with(|| Arc::new(Mutex::new(()))).clone()
+    }
+
+    fn open_log(&self, partition: &TopicPartition, config: Option<&LogConfig>) -> Result<Arc<Log>> {
+        self.check_id(partition)?;
+        if config.is_some() {
+            self.save_partition_config(partition, config)?;
+        }
+        let config = self.config.lock().partition(partition).effective().clone();
+        let (recovery_point, log_start_offset, high_watermark) = {
+            let marks = self.marks.lock();
+            let at = |offsets: &Offsets| offsets.get(partition).copied();
+            (at(&marks.recovery_points), at(&marks.log_starts), at(&marks.high_watermarks))
+        };
+        let options = OpenOptions {
+            config,
+            clean: self.clean,
+            recovery_point: recovery_point.unwrap_or(Offset::ZERO),
+            log_start_offset: log_start_offset.unwrap_or(Offset::ZERO),
+            ..self.log_options()
+        };
+        let log = self.open_at(&self.folder(partition), options)?;
+        if let Some(high_watermark) = high_watermark {
+            log.update_high_watermark(high_watermark);
+        }
+        Ok(log)
+    }
+
+    /// Holds the id in a partition's folder against its topic's. Where the folder has lost it, it is written again.
+    ///
+    /// # Errors
+    /// [`Error::TopicId`]; [`Error::SmallFile`] for a malformed file: nobody knows whose records these are then.
+    ///
+    /// Source: Kafka `UnifiedLog.initializeTopicId`.
+    fn check_id(&self, partition: &TopicPartition) -> Result<()> {
+        let found = self.topic_id(partition)?;
+        let expected = {
+            let mut config = self.config.lock();
+            config.set_folder_id(partition, found);
+            config.required_id(&partition.topic)
+        };
+        match (expected, found) {
+            (Some(expected), Some(found)) if expected != found => {
+                Err(Error::TopicId { dir: self.folder(partition), expected, found })
+            }
+            (Some(expected), None) => {
+                let folder = self.folder(partition);
+                warn!(dir = %folder.display(), id = %expected, "partition.metadata was missing; written again");
+                self.write_id(&folder, expected)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Options of a log that is new, or was closed in an orderly way.
+    pub(crate) fn log_options(&self) -> OpenOptions {
+        OpenOptions {
+            config: self.options.config.clone(),
+            clock: self.options.clock.clone(),
+            scheduler: self.options.scheduler.clone(),
+            producer_expiration_ms: self.options.producer_expiration_ms,
+            producer_expiration_check_ms: self.options.producer_expiration_check_ms,
+            verify_transactions: self.options.verify_transactions,
+            ..OpenOptions::new(self.options.backend.clone())
+        }
+    }
+
+    pub(crate) fn open_at(&self, folder: &Path, options: OpenOptions) -> Result<Arc<Log>> {
+        let lock = self.lock.lock().clone();
+        let log = Log::open_under(folder, options, lock, Some(self.health.clone()))?;
+        Ok(Arc::new(log))
+    }
+
+    /// Another directory has the partition too: its log is not to be had from here.
+    pub(crate) fn note_twice(&self, partition: &TopicPartition, other: &Path) {
+        self.twice.lock().insert(partition.clone(), other.to_path_buf());
+    }
+
+}
+

@@ -1,0 +1,157 @@
+//! Opening a data directory: taking its lock and reading its checkpoints and clean shutdown marker.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path};
+use std::sync::{Arc};
+
+use kseg_format::{CleanShutdown};
+use kseg_io_backends::{Kind};
+use tracing::{info, warn};
+
+use super::active_calls::{Calls};
+use crate::config::{ConfigResolver, ConfigSources};
+use crate::error::{Error, Result};
+use crate::partition::dir_health::{Health};
+use crate::sync::{Mutex};
+use crate::topic_name::{DirKind};
+use crate::runtime::background_error::{Troubles};
+use super::{DirInner, DirLook, LOCK, LogDir, LogDirOptions, MARKER_SIZE_MAX};
+use super::checkpoints::{Checkpointed, Checkpoints};
+use super::folders::{has_partitions, unknown_names};
+
+impl LogDir {
+    /// Opens the data directory at `path`, which is made where it is missing, and takes its lock.
+    ///
+    /// # Errors
+    /// [`Error::Locked`] where a broker, another process or this one has it open; [`Error::NotADirectory`];
+    /// [`Error::PartitionFolder`], in which nothing is made; [`Error::Io`]; [`Error::Topics`]. The marker of a clean stop is
+    /// still there then, unless only its removal failed. A malformed checkpoint is no error: it is taken for one without entries, so that recovery begins at
+    /// offset 0 and a log at its first segment, [`damaged_checkpoints`](Self::damaged_checkpoints) names it, and it is kept
+    /// aside before it is written anew.
+    pub fn open(path: &Path, options: LogDirOptions) -> Result<LogDir> {
+        LogDir::open_with(path, options, &ConfigSources::default())
+    }
+
+    /// Opens the data directory like [`open`](Self::open), with additional sources of topic configuration.
+    ///
+    /// A broker's topics get no retention and no compaction until their configuration is known, see [`ConfigResolver`].
+    ///
+    /// # Errors
+    /// Those of [`open`](Self::open) and [`ConfigResolver::read`].
+    pub fn open_with(path: &Path, options: LogDirOptions, sources: &ConfigSources) -> Result<LogDir> {
+        LogDir::prepare(path, options, sources)?.begin()
+    }
+
+    /// Does what [`open`](Self::open) does as far as it changes nothing: the directory is made where it is missing, locked and
+    /// read.
+    pub(crate) fn prepare(path: &Path, options: LogDirOptions, sources: &ConfigSources) -> Result<Prepared> {
+        options.config.validate()?;
+        let names = options.backend.names();
+        match names.stat(path)? {
+            None => names.create_dir_durably(path)?,
+            Some(stat) if stat.kind != Kind::Dir => {
+                return Err(Error::NotADirectory { path: path.to_path_buf(), found: "a file" });
+            }
+            Some(_) if LogDir::look(&*options.backend, path)? == DirLook::Partition => {
+                return Err(Error::PartitionFolder { path: path.to_path_buf() });
+            }
+            Some(_) => {}
+        }
+        let lock_path = path.join(LOCK);
+        let lock = names.lock(&lock_path).map_err(|e| match e.kind() {
+            std::io::ErrorKind::WouldBlock => Error::Locked { path: lock_path.clone() },
+            _ => Error::Io(e),
+        })?;
+        let marker_path = path.join(CleanShutdown::FILE_NAME);
+        let marker = names.read(&marker_path, MARKER_SIZE_MAX)?;
+        let clean = marker.is_some() || !has_partitions(&*options.backend, path)?;
+        let mut checkpoints = Checkpoints::of(path);
+        let marks = Checkpointed {
+            recovery_points: checkpoints.recovery_points.read(names)?,
+            log_starts: checkpoints.log_starts.read(names)?,
+            high_watermarks: checkpoints.high_watermarks.read(names)?,
+        };
+        let dir = DirInner {
+            damaged_checkpoints: checkpoints.damaged(),
+            compaction: Mutex::new(None),
+            marks: Mutex::new(marks),
+            config: Mutex::new(ConfigResolver::with_defaults(
+                &*options.backend,
+                path,
+                sources,
+                &options.config,
+            )?),
+            of_broker: false,
+            warnings: Mutex::new(BTreeSet::new()),
+            health: Arc::new(Health::new(path)),
+            troubles: Troubles::new(options.clock.clone()),
+            calls: Calls::default(),
+            stopped: Mutex::new(None),
+            path: path.to_path_buf(),
+            clean,
+            marker: CleanShutdown::parse(&marker.unwrap_or_default()),
+            logs: Mutex::new(BTreeMap::new()),
+            futures: Mutex::new(BTreeMap::new()),
+            opening: Mutex::new(BTreeMap::new()),
+            unknown: Vec::new(),
+            options,
+            twice: Mutex::new(BTreeMap::new()),
+            lock: Mutex::new(Some(Arc::new(lock))),
+            checkpoints: Mutex::new(checkpoints),
+        };
+        Ok(Prepared(dir))
+    }
+
+}
+
+/// A directory that is locked and has been read; nothing in it has been changed.
+pub(crate) struct Prepared(DirInner);
+
+impl Prepared {
+    pub(crate) fn config(&self) -> &Mutex<ConfigResolver> {
+        &self.0.config
+    }
+
+    /// Takes the marker of a clean stop away, and what the last process left undone in hand.
+    pub(crate) fn begin(self) -> Result<LogDir> {
+        let Prepared(mut dir) = self;
+        let (of_broker, warnings) = {
+            let config = dir.config.lock();
+            (config.is_broker_dir(), config.warnings().to_vec())
+        };
+        dir.of_broker = of_broker;
+        warnings.into_iter().for_each(|warning| dir.warn(warning));
+        if !of_broker {
+            dir.name_folders()?;
+            dir.save_config(ConfigResolver::save_defaults)?;
+        }
+        dir.unknown = unknown_names(&*dir.options.backend, &dir.path)?;
+        let folders = dir.folders()?;
+        // From here on only an orderly stop makes the directory clean again.
+        if dir.options.backend.names().remove(&dir.path.join(CleanShutdown::FILE_NAME))? {
+            dir.options.backend.names().sync_dir(&dir.path)?;
+        }
+        let path = dir.path.display();
+        if dir.clean {
+            info!(dir = %path, "stopped in an orderly way: no log is recovered");
+        } else {
+            info!(dir = %path, "not stopped in an orderly way: logs are recovered when they are opened");
+        }
+        for name in &dir.unknown {
+            warn!(dir = %path, name, "not a name of a data directory; left alone");
+        }
+        let dir = Arc::new(dir);
+        for (name, _, kind) in folders {
+            match kind {
+                DirKind::Deleted if !of_broker => dir.remove_later(name),
+                DirKind::Future => {
+                    let dir = dir.path.display();
+                    info!(%dir, name, "the copy of an interrupted move: it goes when the partition is moved again or deleted");
+                }
+                DirKind::Current | DirKind::Stray | DirKind::Deleted => {}
+            }
+        }
+        Ok(LogDir { inner: dir })
+    }
+}
+

@@ -1,0 +1,121 @@
+//! Work that a log hands to its scheduler: delayed file deletion and producer expiration.
+
+use std::sync::{Arc};
+
+use kseg_format::{Offset};
+use kseg_segment::{FileKind, Segment, Suffix, file_name};
+use tracing::{info};
+
+use crate::error::{Result};
+use crate::runtime::scheduler::{Task};
+use crate::sync::{Ordering};
+use crate::partition::{Inner, Writer};
+
+/// Work for the scheduler, handed over once the log's mutex has been released.
+#[derive(Default)]
+pub(crate) struct Deferred(Vec<(&'static str, u64, Task)>);
+
+impl Deferred {
+    pub(crate) fn push(&mut self, name: &'static str, delay_ms: u64, task: impl FnOnce() + Send + 'static) {
+        self.0.push((name, delay_ms, Box::new(task)));
+    }
+}
+
+impl Inner {
+    #[inline]
+    pub(crate) fn hand_over(&self, deferred: Deferred) {
+        if !deferred.0.is_empty() {
+            self.schedule(deferred);
+        }
+    }
+
+    #[cold]
+    fn schedule(&self, deferred: Deferred) {
+        for (name, delay_ms, task) in deferred.0 {
+            self.scheduler.schedule(name, delay_ms, task);
+        }
+    }
+
+    /// Renames the files of `segments` to `.deleted` now, and removes them after `file.delete.delay.ms`.
+    pub(crate) fn delete_later(
+        self: &Arc<Self>,
+        segments: Vec<Arc<Segment>>,
+        deferred: &mut Deferred,
+    ) -> Result<()> {
+        let delay = u64::try_from(self.config().file_delete_delay_ms).unwrap_or(0);
+        let mut renamed = Ok(());
+        for segment in segments {
+            if let Err(e) = segment.rename(Suffix::Deleted) {
+                // A file that still has its name may by then be another segment's: it is left.
+                renamed = renamed.and(Err(self.wrap(e)));
+                continue;
+            }
+            info!(file = %segment.path().display(), delay_ms = delay, "segment will be deleted");
+            self.push_late(deferred, "delete-file", delay, move |log| {
+                segment.remove().map_err(|e| log.wrap(e))
+            });
+        }
+        renamed
+    }
+
+    /// Renames the snapshots at `offsets` to `.deleted` now, and removes them after `file.delete.delay.ms`.
+    pub(crate) fn delete_snapshots_later(
+        self: &Arc<Self>,
+        writer: &mut Writer,
+        offsets: &[Offset],
+        deferred: &mut Deferred,
+    ) -> Result<()> {
+        let delay = u64::try_from(self.config().file_delete_delay_ms).unwrap_or(0);
+        for &offset in offsets {
+            if !writer.producers.mark_snapshot_deleted(&mut self.snapshots(), offset)? {
+                continue;
+            }
+            let to = self.dir.join(file_name(offset, FileKind::Snapshot, Suffix::Deleted));
+            self.push_late(deferred, "delete-producer-snapshot", delay, move |log| {
+                Ok(log.backend.names().remove(&to).map(drop)?)
+            });
+        }
+        Ok(())
+    }
+
+    /// Puts off work that changes files of the directory. It is not done once the log has been closed or dropped: what is
+    /// left is removed when the log is opened next.
+    pub(crate) fn push_late(
+        self: &Arc<Self>,
+        deferred: &mut Deferred,
+        task: &'static str,
+        delay_ms: u64,
+        work: impl FnOnce(&Inner) -> Result<()> + Send + 'static,
+    ) {
+        let log = Arc::downgrade(self);
+        deferred.push(task, delay_ms, move || {
+            let Some(log) = log.upgrade() else { return };
+            let _not_closed_meanwhile = log.late.read();
+            if !log.closed.load(Ordering::Acquire) {
+                log.troubles.note(task, work(&log));
+            }
+        });
+    }
+
+    /// Waits for background work that changes files; the log has been closed, so that there will be no more of it.
+    pub(super) fn end_late_work(&self) {
+        drop(self.late.write());
+    }
+
+    /// Looks for idle producers every so often, until the log is closed or dropped.
+    pub(crate) fn expire_producers_every(self: &Arc<Self>, interval_ms: u64) {
+        let log = Arc::downgrade(self);
+        let task = move || {
+            let Some(log) = log.upgrade() else { return };
+            if log.closed.load(Ordering::Acquire) {
+                return;
+            }
+            log.expire_producers();
+            log.expire_producers_every(interval_ms);
+        };
+        // A scheduler by hand runs what has no delay at once: that would never end.
+        self.scheduler.schedule("expire-producers", interval_ms.max(1), Box::new(task));
+    }
+
+}
+

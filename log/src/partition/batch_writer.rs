@@ -1,0 +1,327 @@
+//! Single records in, batches out.
+
+use std::fmt;
+use std::mem;
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+use bytes::BytesMut;
+use kseg_format::{
+    BATCH_OVERHEAD, BatchOptions, Codec, EncodeError, LeaderEpoch, Origin, RecordBatchBuilder, Timestamp,
+    TimestampType,
+};
+
+use crate::partition::append::{AppendInfo, Appended};
+use crate::config::{LogConfig};
+use crate::partition::group_commit::{Durability};
+use crate::error::{Error, Result};
+use crate::partition::{Log};
+use crate::producer::{TransactionRequest};
+
+/// How a [`BatchWriter`] makes batches.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct WriterOptions {
+    /// A batch goes out before it would exceed this many bytes, header included and before compression; a single record
+    /// may be larger. Default: 16384. The log's `max.message.bytes`, as it is when a batch begins, is kept to as well: what
+    /// is refused for its size is then a single record.
+    pub batch_size: usize,
+    /// A batch goes out once it is this many milliseconds old, when [`BatchWriter::poll`] looks. Default: 0.
+    pub linger_ms: i64,
+    /// Compression. Default: none.
+    pub codec: Codec,
+    /// Level of the compression; `None` for the codec's default.
+    pub level: Option<i32>,
+    /// Leader epoch that the batches get. Default: `None`, the latest that the log knows, 0 in a log that knows none: a lower
+    /// one would end those above it.
+    pub leader_epoch: Option<LeaderEpoch>,
+}
+
+impl Default for WriterOptions {
+    fn default() -> Self {
+        WriterOptions {
+            batch_size: 16 * 1024,
+            linger_ms: 0,
+            codec: Codec::None,
+            level: None,
+            leader_epoch: None,
+        }
+    }
+}
+
+/// Takes single records and appends them to a log in batches: one write call a batch.
+///
+/// A batch goes out when the next record would make it too large, when it has grown older than `linger_ms`
+/// ([`poll`](Self::poll)), and when [`flush`](Self::flush) asks. Records are in the log, and can be read, once their batch
+/// has gone out; dropping the writer flushes the rest. Call `flush` first to see errors, which a drop can only log
+/// and store in [`Log::last_trouble`]. Memory is reused from batch to batch.
+///
+/// ```
+/// use std::sync::Arc;
+/// use kseg_format::{Offset, Timestamp};
+/// use kseg_log::{BatchWriter, Log, OpenOptions, WriterOptions};
+///
+/// # fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// let backend = kseg_io_backends::open("memory")?;
+/// let log = Arc::new(Log::open(std::path::Path::new("/data/lines-0"), OpenOptions::new(backend))?);
+/// let mut writer = BatchWriter::new(log.clone(), WriterOptions::default());
+/// for line in ["one", "two", "three"] {
+///     writer.append(Some(Timestamp::new(1)), None, Some(line.as_bytes()), &[])?;
+/// }
+/// writer.flush()?;
+/// assert_eq!(log.log_end_offset(), Offset::new(3));
+/// # Ok(())
+/// # }
+/// ```
+pub struct BatchWriter {
+    log: Arc<Log>,
+    options: WriterOptions,
+    builder: RecordBatchBuilder,
+    /// The memory of the batch that went out last, for the next but one.
+    buffer: BytesMut,
+    /// The log's configuration, and its count of changes then.
+    config: (u64, Arc<LogConfig>),
+    /// When the first record of the batch came; `None` while it is empty.
+    since_ms: Option<i64>,
+    limits: Limits,
+    /// The last batch that was appended.
+    last: Option<AppendInfo>,
+}
+
+/// The topic's rules, cached per batch. A record within them needs no further validation.
+#[derive(Debug)]
+struct Limits {
+    batch_bytes: usize,
+    key_required: bool,
+    timestamps: RangeInclusive<i64>,
+}
+
+impl Limits {
+    fn new(config: &LogConfig, now_ms: i64) -> Limits {
+        let oldest = now_ms.saturating_sub(config.message_timestamp_before_max_ms).max(0);
+        Limits {
+            batch_bytes: usize::try_from(config.max_message_bytes.min(config.segment_size_max()))
+                .unwrap_or(0),
+            key_required: config.cleanup_policy.compact,
+            timestamps: match config.message_timestamp_type {
+                TimestampType::CreateTime => {
+                    oldest..=now_ms.saturating_add(config.message_timestamp_after_max_ms)
+                }
+                TimestampType::LogAppendTime => 0..=i64::MAX,
+            },
+        }
+    }
+}
+
+/// Most bytes that a record adds to a batch beside its key, value and headers (Kafka `DefaultRecord`: length, attributes,
+/// two deltas, and the lengths of key, value and headers).
+const RECORD_OVERHEAD_MAX: usize = 5 + 1 + 10 + 5 + 5 + 5 + 5;
+/// Most bytes that a header adds beside its key and value.
+const HEADER_OVERHEAD_MAX: usize = 5 + 5;
+
+impl BatchWriter {
+    /// A writer onto `log`.
+    pub fn new(log: Arc<Log>, options: WriterOptions) -> Self {
+        let builder = builder_for(options);
+        let config = config_of(&log);
+        BatchWriter {
+            limits: Limits::new(&config.1, 0),
+            log,
+            options,
+            builder,
+            buffer: BytesMut::new(),
+            config,
+            since_ms: None,
+            last: None,
+        }
+    }
+
+    /// Buffers a record. If the current batch is full, appends it first and returns its result.
+    ///
+    /// # Errors
+    /// A record that the topic does not accept fails alone, and buffered records are kept: [`Error::Validation`] for a missing
+    /// key or a timestamp out of range, [`Error::RecordTooLarge`], [`Error::RecordSetTooLarge`], or [`Error::InvalidArgument`]
+    /// for a negative timestamp. Other errors are those of [`flush`](Self::flush). The record is not buffered after any error.
+    #[inline]
+    pub fn append(
+        &mut self,
+        timestamp: Option<Timestamp>,
+        key: Option<&[u8]>,
+        value: Option<&[u8]>,
+        headers: &[(&[u8], Option<&[u8]>)],
+    ) -> Result<Option<AppendInfo>> {
+        let mut size = RECORD_OVERHEAD_MAX + key.map_or(0, <[u8]>::len) + value.map_or(0, <[u8]>::len);
+        for (key, value) in headers {
+            size += HEADER_OVERHEAD_MAX + key.len() + value.map_or(0, <[u8]>::len);
+        }
+        let changed = self.refresh_config();
+        if changed || self.since_ms.is_none() {
+            self.limits = Limits::new(&self.config.1, self.log.inner.clock.now_ms());
+        }
+        if BATCH_OVERHEAD + size > self.limits.batch_bytes
+            || (self.limits.key_required && key.is_none())
+            || timestamp.is_some_and(|timestamp| !self.limits.timestamps.contains(&timestamp.get()))
+        {
+            self.validate(|alone| alone.append(timestamp, key, value, headers).map(drop))?;
+        }
+        let size_max = self.options.batch_size.min(self.limits.batch_bytes);
+        let full = !self.builder.is_empty() && self.builder.uncompressed_size() + size > size_max;
+        let sent = if full { self.flush()? } else { None };
+        self.builder.append(timestamp, key, value, headers).map_err(|error| self.unencodable(&error))?;
+        if self.since_ms.is_none() {
+            // Without a linger time, the age does not matter.
+            let lingers = self.options.linger_ms > 0;
+            self.since_ms = Some(if lingers { self.log.inner.clock.now_ms() } else { i64::MIN });
+        }
+        Ok(sent)
+    }
+
+    /// Runs the log's validation on a batch that holds only the record that `add` appends.
+    #[cold]
+    fn validate(
+        &self,
+        add: impl FnOnce(&mut RecordBatchBuilder) -> std::result::Result<(), EncodeError>,
+    ) -> Result<()> {
+        let (mut alone, mut batch) = (builder_for(self.options), BytesMut::new());
+        add(&mut alone).and_then(|()| alone.finish(&mut batch)).map_err(|error| self.unencodable(&error))?;
+        let size = batch.len();
+        let result = self.log.inner.validate_built(batch, self.options.codec);
+        self.log.inner.meter(size, &result);
+        result
+    }
+
+    #[cold]
+    fn unencodable(&self, error: &EncodeError) -> Error {
+        Error::InvalidArgument { what: format!("a record for {}: {error}", self.log.partition()) }
+    }
+
+    /// Reloads the log's configuration and returns `true` if it has changed.
+    #[inline]
+    fn refresh_config(&mut self) -> bool {
+        let changed = self.config.0 != self.log.inner.config.changes();
+        if changed {
+            self.config = config_of(&self.log);
+        }
+        changed
+    }
+
+    /// Sends the batch if it has grown older than `linger_ms`. For a loop or a timer of the caller's.
+    ///
+    /// # Errors
+    /// As [`flush`](Self::flush).
+    pub fn poll(&mut self) -> Result<Option<AppendInfo>> {
+        let now_ms = self.log.inner.clock.now_ms();
+        match self.since_ms {
+            Some(since_ms) if now_ms.saturating_sub(since_ms) >= self.options.linger_ms => self.flush(),
+            _ => Ok(None),
+        }
+    }
+
+    /// Sends what has been taken. On return it can be read; it is durable after [`Log::flush`], or see
+    /// [`flush_durable`](Self::flush_durable).
+    ///
+    /// # Errors
+    /// As [`Log::append_as_leader`]; the records of the batch are not in the log then, and have been dropped.
+    pub fn flush(&mut self) -> Result<Option<AppendInfo>> {
+        let sent = self.send(false)?.map(Appended::finish);
+        sent.transpose()
+    }
+
+    /// Appends the buffered records and returns a handle for the durability of everything this writer has appended.
+    ///
+    /// The [`AppendInfo`] describes the last batch, even if an earlier call appended it. Returns `None` only if all of the
+    /// writer's records are already durable.
+    ///
+    /// # Errors
+    /// The same as [`flush`](Self::flush). The handle reports sync errors.
+    pub fn flush_durable(&mut self) -> Result<Option<(AppendInfo, Durability)>> {
+        let log = Arc::clone(&self.log);
+        if let Some(appended) = self.send(true)? {
+            return appended.finish_durable(&log.inner).map(Some);
+        }
+        let unsynced = self.last.filter(|info| info.last_offset >= Some(log.inner.marks().durable));
+        unsynced.map(|info| Ok((info, log.durability()?))).transpose()
+    }
+
+    fn send(&mut self, durable: bool) -> Result<Option<Appended>> {
+        self.since_ms = None;
+        let encoded = self.builder.exchange(&mut self.buffer).map_err(|e| Error::InvalidArgument {
+            what: format!("a batch for {}: {e}", self.log.partition()),
+        })?;
+        let Some(size) = encoded else { return Ok(None) };
+        let leader_epoch = self.options.leader_epoch;
+        let now_ms = self.log.inner.clock.now_ms();
+        self.refresh_config();
+        self.limits = Limits::new(&self.config.1, now_ms);
+        let appended = if self.is_stored_as_built() {
+            let bytes = mem::take(&mut self.buffer);
+            let len = bytes.len();
+            let (appended, bytes) = self.log.append_built(bytes, size, leader_epoch, now_ms, durable);
+            // A backend that is still writing has the bytes.
+            self.buffer = bytes.unwrap_or_else(|| BytesMut::zeroed(len));
+            appended
+        } else {
+            let batch = BytesMut::from(&self.buffer[..size]);
+            let request = TransactionRequest::default();
+            let leader_epoch = leader_epoch.unwrap_or_else(|| self.log.epoch_or_first());
+            let appended = self.log.lead(batch, leader_epoch, Origin::Client, request, durable);
+            self.log.inner.meter(size, &appended);
+            appended
+        };
+        appended.inspect(|appended| self.last = Some(appended.info)).map(Some)
+    }
+
+    /// Returns whether the topic needs neither another codec nor append timestamps.
+    fn is_stored_as_built(&self) -> bool {
+        let config = &self.config.1;
+        config.message_timestamp_type == TimestampType::CreateTime
+            && config.compression_type.codec().is_none_or(|codec| codec == self.options.codec)
+    }
+
+    /// How many records wait for their batch to go out.
+    pub fn waiting(&self) -> usize {
+        self.builder.record_count()
+    }
+
+    /// The log.
+    pub fn log(&self) -> &Arc<Log> {
+        &self.log
+    }
+}
+
+impl Log {
+    /// The latest leader epoch, or the first there is.
+    pub(crate) fn epoch_or_first(&self) -> LeaderEpoch {
+        self.latest_epoch().unwrap_or(LeaderEpoch::new(0))
+    }
+}
+
+fn builder_for(options: WriterOptions) -> RecordBatchBuilder {
+    RecordBatchBuilder::new(BatchOptions {
+        codec: options.codec,
+        level: options.level,
+        ..BatchOptions::default()
+    })
+}
+
+fn config_of(log: &Log) -> (u64, Arc<LogConfig>) {
+    // The count first: what is read then is of this count, or newer.
+    (log.inner.config.changes(), log.config())
+}
+
+impl Drop for BatchWriter {
+    fn drop(&mut self) {
+        if !self.builder.is_empty() {
+            let flushed = self.flush().map(drop);
+            self.log.inner.troubles.note("flush-dropped-writer", flushed);
+        }
+    }
+}
+
+impl fmt::Debug for BatchWriter {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("BatchWriter")
+            .field("options", &self.options)
+            .field("waiting", &self.waiting())
+            .finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,98 @@
+//! Counters of rejected appends and of flushes, shared by the logs of a data directory.
+
+use std::time::{Duration};
+
+use kseg_format::{Rejections};
+
+use crate::error::{Error};
+use crate::sync::{AtomicU64, Ordering};
+
+/// Counts since a directory was opened.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Counts {
+    /// Bytes of appends that were refused for a batch above `max.message.bytes` (`BytesRejectedPerSec`).
+    pub bytes_rejected: u64,
+    /// Records without a key on compacted topics (`NoKeyCompactedTopicRecordsPerSec`).
+    pub no_key_records: u64,
+    /// Records of the wrong format version (`InvalidMagicNumberRecordsPerSec`).
+    pub invalid_magic_records: u64,
+    /// Batches or records with a wrong checksum (`InvalidMessageCrcRecordsPerSec`).
+    pub invalid_crc_records: u64,
+    /// Records whose offsets or sequences do not fit (`InvalidOffsetOrSequenceRecordsPerSec`).
+    pub invalid_offset_or_sequence_records: u64,
+    /// Flushes of a segment (`LogFlushRateAndTimeMs`).
+    pub flushes: u64,
+    /// Time spent in them.
+    pub flush_time: Duration,
+}
+
+impl Counts {
+    pub(crate) fn add(&mut self, other: &Counts) {
+        self.bytes_rejected += other.bytes_rejected;
+        self.no_key_records += other.no_key_records;
+        self.invalid_magic_records += other.invalid_magic_records;
+        self.invalid_crc_records += other.invalid_crc_records;
+        self.invalid_offset_or_sequence_records += other.invalid_offset_or_sequence_records;
+        self.flushes += other.flushes;
+        self.flush_time += other.flush_time;
+    }
+}
+
+/// The counters of a directory. Each counts by itself, and a snapshot may fall between two of them: Relaxed.
+#[derive(Debug, Default)]
+pub(crate) struct Meters {
+    bytes_rejected: AtomicU64,
+    no_key: AtomicU64,
+    invalid_magic: AtomicU64,
+    invalid_crc: AtomicU64,
+    invalid_offset_or_sequence: AtomicU64,
+    flushes: AtomicU64,
+    flush_ns: AtomicU64,
+}
+
+impl Meters {
+    /// Counts an append of `size` bytes that was refused.
+    #[cold]
+    pub(crate) fn refused(&self, error: &Error, size: usize) {
+        let rejections = match error {
+            Error::Decode { source, .. } => Rejections::from(source),
+            Error::Validation { source, .. } => Rejections::from(source),
+            Error::OffsetsOutOfOrder { .. } | Error::InvalidRecord { .. } => {
+                Rejections { invalid_offset_or_sequence: 1, ..Rejections::default() }
+            }
+            Error::RecordTooLarge { .. } => {
+                self.bytes_rejected.fetch_add(size as u64, Ordering::Relaxed);
+                return;
+            }
+            _ => return,
+        };
+        for (counter, by) in [
+            (&self.no_key, rejections.no_key),
+            (&self.invalid_magic, rejections.invalid_magic),
+            (&self.invalid_crc, rejections.invalid_checksum),
+            (&self.invalid_offset_or_sequence, rejections.invalid_offset_or_sequence),
+        ] {
+            counter.fetch_add(by, Ordering::Relaxed);
+        }
+    }
+
+    pub(crate) fn flushed(&self, took: Duration) {
+        self.flushes.fetch_add(1, Ordering::Relaxed);
+        self.flush_ns.fetch_add(u64::try_from(took.as_nanos()).unwrap_or(u64::MAX), Ordering::Relaxed);
+    }
+
+    pub(crate) fn counts(&self) -> Counts {
+        let now = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
+        Counts {
+            bytes_rejected: now(&self.bytes_rejected),
+            no_key_records: now(&self.no_key),
+            invalid_magic_records: now(&self.invalid_magic),
+            invalid_crc_records: now(&self.invalid_crc),
+            invalid_offset_or_sequence_records: now(&self.invalid_offset_or_sequence),
+            flushes: now(&self.flushes),
+            flush_time: Duration::from_nanos(now(&self.flush_ns)),
+        }
+    }
+}
+

@@ -1,0 +1,159 @@
+//! Reading and moving the log start offset, the high watermark and the last stable offset.
+
+use std::sync::{Arc};
+
+use kseg_format::{Offset};
+use tracing::{info, warn};
+
+use crate::error::{Error, Result};
+use crate::leader_epoch::{FileWrite};
+use crate::partition::marks::{Mark};
+use crate::partition::observer::{Observer};
+use crate::partition::background::{Deferred};
+use crate::partition::{Inner, Log, Writer};
+
+impl Log {
+    /// The first offset that may be read.
+    pub fn log_start_offset(&self) -> Offset {
+        self.inner.marks().log_start
+    }
+
+    /// The next offset to be written: every record below it can be read.
+    pub fn log_end_offset(&self) -> Offset {
+        self.inner.marks().log_end.offset
+    }
+
+    /// Exclusive bound of committed records, as it was set.
+    pub fn high_watermark(&self) -> Offset {
+        self.inner.marks().high_watermark.offset
+    }
+
+    /// Exclusive bound of decided transactions: the high watermark, or the first offset of a transaction below it that
+    /// is not decided.
+    pub fn last_stable_offset(&self) -> Offset {
+        self.inner.marks().last_stable().offset
+    }
+
+    /// First offset of a transaction that is not decided, or whose decision lies at or above the high watermark.
+    pub fn first_unstable_offset(&self) -> Option<Offset> {
+        self.inner.marks().first_unstable.map(|m| m.offset)
+    }
+
+    /// First offset that is not known to be durable: recovery after a crash begins in its segment.
+    pub fn recovery_point(&self) -> Offset {
+        self.inner.marks().recovery_point
+    }
+
+    /// Raises the high watermark to `offset`, at most to the log end offset, and returns its new value.
+    ///
+    /// It never moves backwards, so concurrent producers can call this in any order.
+    pub fn advance_high_watermark(&self, offset: Offset) -> Offset {
+        self.move_high_watermark(|current| current.max(offset))
+    }
+
+    /// Sets the high watermark, clamped to the log, and returns its new value.
+    ///
+    /// A lower value hides committed records again. This is for followers; writers use
+    /// [`advance_high_watermark`](Log::advance_high_watermark).
+    ///
+    /// Source: Kafka `UnifiedLog.updateHighWatermark`; unlike there, a later lookup never moves it.
+    pub fn update_high_watermark(&self, offset: Offset) -> Offset {
+        self.move_high_watermark(|_| offset)
+    }
+
+    fn move_high_watermark(&self, target: impl FnOnce(Offset) -> Offset) -> Offset {
+        let set = self.inner.locked(|writer, _| {
+            let (before, set) = {
+                let mut marks = self.inner.marks.write();
+                let before = marks.high_watermark.offset;
+                (before, marks.set_high_watermark(target(before)))
+            };
+            if set < before {
+                let dir = self.inner.dir.display();
+                warn!(%dir, before = before.get(), now = set.get(), "the high watermark has moved backwards");
+            }
+            self.inner.high_watermark_moved(writer);
+            Ok(set)
+        });
+        // Refused where the directory is out of service: the mark stays where it is.
+        set.unwrap_or_else(|_| self.high_watermark())
+    }
+
+    /// Puts `observer` in the place of the one that is told of the high watermark; it is told from the next change on.
+    pub fn observe(&self, observer: Option<Observer>) {
+        self.inner.writer.lock().observer = observer;
+    }
+
+    /// Raises the log start offset: what lies below can no longer be read, and segments wholly below go with the next
+    /// pass of retention. Returns whether it moved.
+    ///
+    /// A lone log stores it before returning, unless the disk is full. A data directory stores it with its next checkpoint.
+    ///
+    /// # Errors
+    /// [`Error::OffsetOutOfRange`] above the high watermark.
+    ///
+    /// Source: Kafka `UnifiedLog.maybeIncrementLogStartOffset`.
+    pub fn increment_log_start_offset(&self, offset: Offset) -> Result<bool> {
+        self.inner.locked(|writer, deferred| {
+            let moved = self.inner.increment_log_start(writer, deferred, offset)?;
+            self.inner.checkpoint_log_start().map(|()| moved)
+        })
+    }
+
+    /// The offset from which on truncations have dropped anything since this was last asked.
+    pub(crate) fn take_dropped(&self) -> Option<Offset> {
+        self.inner.marks.write().dropped_from.take()
+    }
+
+}
+
+impl Inner {
+    pub(crate) fn increment_log_start(
+        self: &Arc<Self>,
+        writer: &mut Writer,
+        deferred: &mut Deferred,
+        offset: Offset,
+    ) -> Result<bool> {
+        self.check_writable()?;
+        {
+            let mut marks = self.marks.write();
+            if offset > marks.high_watermark.offset {
+                let (dir, log_start, log_end) =
+                    (self.dir.clone(), marks.log_start, marks.high_watermark.offset);
+                return Err(Error::OffsetOutOfRange { dir, offset, log_start, log_end });
+            }
+            if offset <= marks.log_start {
+                return Ok(false);
+            }
+            marks.log_start = offset;
+            if marks.high_watermark.offset < offset {
+                marks.high_watermark = Mark::at(offset);
+            }
+            marks.recovery_point = marks.recovery_point.max(offset);
+        }
+        info!(dir = %self.dir.display(), offset = offset.get(), "log start offset raised");
+        if self.epochs.write().truncate_from_start(offset).write == FileWrite::Background {
+            self.write_epochs_later(deferred);
+        }
+        writer.producers.log_start_moved(offset);
+        self.refresh_first_unstable(writer);
+        Ok(true)
+    }
+
+    /// What follows from a high watermark that moved.
+    pub(crate) fn high_watermark_moved(&self, writer: &mut Writer) {
+        let high_watermark = self.marks().high_watermark.offset;
+        writer.producers.high_watermark_moved(high_watermark);
+        self.refresh_first_unstable(writer);
+    }
+
+    pub(crate) fn refresh_first_unstable(&self, writer: &Writer) {
+        let first = self.first_unstable_mark(writer);
+        let mut marks = self.marks.write();
+        let log_start = marks.log_start;
+        marks.first_unstable =
+            first.map(|mark| if mark.offset < log_start { Mark::at(log_start) } else { mark });
+    }
+
+}
+

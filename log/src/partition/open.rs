@@ -1,0 +1,398 @@
+//! Opening a log: what interrupted operations left is finished or undone, segments are loaded, what may be damaged is
+//! recovered, the offsets are set.
+//!
+//! Source: Kafka `LogLoader`; where kseg differs (nothing that could be read is dropped, a strange file is no reason to
+//! refuse) the item says so.
+
+mod checkpoint;
+mod recovery;
+mod replacements;
+mod report;
+mod segments;
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use kseg_format::checkpoint_files::LEADER_EPOCHS;
+use kseg_format::{Offset, parse_epochs};
+use kseg_io_backends::{Backend, Kind, OpenHow};
+use kseg_segment::FileKind;
+use tracing::{info, warn};
+
+use crate::runtime::clock::{Clock, ManualClock, SystemClock};
+use crate::config::{ConfigResolver, LogConfig};
+use crate::partition::versioned::{Counted};
+use crate::partition::replay_warnings::{Doubts};
+use crate::partition::group_commit::{Committer};
+use crate::error::{Error, Result};
+use crate::partition::fence::{Fence};
+use crate::partition::dir_health::{Health};
+use crate::leader_epoch::{FileWrite, LeaderEpochCache};
+use crate::partition::background::{Deferred};
+use crate::partition::{DirLock, Hold, Inner, Log, Writer, batch_size_max};
+use crate::partition::marks::{Mark, Marks, Place};
+use crate::partition::observer::{Observer};
+use crate::partition::producer_tracking::{EXPIRATION_CHECK_MS, EXPIRATION_MS, no_producers};
+use crate::runtime::scheduler::{ManualScheduler, Scheduler};
+use crate::partition::segment_list::{Segments};
+use crate::sync::{AtomicBool, AtomicI64, AtomicU64, Mutex, Ordering, RwLock};
+use crate::topic_name::{DirKind, parse_dir_name};
+use crate::runtime::background_error::{Troubles};
+
+pub(crate) use self::checkpoint::{Checkpoint, stored_log_start};
+pub use self::report::LoadReport;
+
+/// The lock file of a data directory.
+const DIR_LOCK: &str = ".lock";
+
+/// Options for opening a log. With [`Log::open`], the defaults are safe after a crash.
+#[derive(Clone, Debug)]
+pub struct OpenOptions {
+    /// The I/O backend.
+    pub backend: Arc<dyn Backend>,
+    /// The topic's configuration.
+    pub config: LogConfig,
+    /// Whether recovery may be skipped. [`Log::open`] only skips it if the log's checkpoint confirms a clean close. Set this to
+    /// `false` to check every batch from `recovery_point` on in any case. Default: `true`.
+    pub clean: bool,
+    /// The first offset that is not known to be durable. Default: 0, which selects the stored value if `clean` is set.
+    pub recovery_point: Offset,
+    /// A lower bound for the log start offset. Default: 0.
+    pub log_start_offset: Offset,
+    /// The clock. Default: the machine's.
+    pub clock: Arc<dyn Clock>,
+    /// Takes background work. Default: a [`ManualScheduler`] on a clock that stands still: what has no delay runs at
+    /// once in the call that caused it, and files that are to be removed later stay until the log is opened again.
+    pub scheduler: Arc<dyn Scheduler>,
+    /// How long an idle producer is remembered, in milliseconds (`producer.id.expiration.ms`). Default: 86400000, a day.
+    pub producer_expiration_ms: i64,
+    /// How often idle producers are looked for, in milliseconds (`producer.id.expiration.check.interval.ms`).
+    /// Default: 600000.
+    pub producer_expiration_check_ms: u64,
+    /// Whether a client's transaction may begin only once it has been verified
+    /// (`transaction.partition.verification.enable`). Default: no, since that takes somebody who verifies; a broker does.
+    pub verify_transactions: bool,
+    /// Told of the high watermark when the log is open and whenever it has changed since. Default: nobody.
+    pub observer: Option<Observer>,
+}
+
+impl OpenOptions {
+    /// The defaults, on `backend`.
+    pub fn new(backend: Arc<dyn Backend>) -> Self {
+        OpenOptions {
+            backend,
+            config: LogConfig::default(),
+            clean: true,
+            recovery_point: Offset::ZERO,
+            log_start_offset: Offset::ZERO,
+            clock: Arc::new(SystemClock),
+            scheduler: ManualScheduler::new(Arc::new(ManualClock::new(0))),
+            producer_expiration_ms: EXPIRATION_MS,
+            producer_expiration_check_ms: EXPIRATION_CHECK_MS,
+            verify_transactions: false,
+            observer: None,
+        }
+    }
+}
+
+/// The party that stores a log's recovery point, log start offset and shutdown state.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Owner {
+    Log,
+    DataDir,
+    Caller,
+}
+
+impl Log {
+    /// Opens or creates the log in `dir`, which must be named `topic-partition`, and recovers it unless it was closed cleanly.
+    ///
+    /// The log excludes other writers until it is closed or dropped: another `Log` on the same folder, and a
+    /// [`LogDir`](crate::LogDir) or broker on its parent, in any process. Share it through an [`Arc`].
+    ///
+    /// The log start offset is stored whenever the caller raises it. The recovery point and high watermark are stored at each
+    /// roll and on close. [`load_report`](Log::load_report) lists what recovery changed.
+    ///
+    /// # Errors
+    /// [`Error::AlreadyOpen`] or [`Error::Locked`] if there is another writer. [`Error::DirName`], [`Error::NotADirectory`] or
+    /// [`Error::Config`] for invalid arguments. [`Error::Checkpoint`] or [`Error::Metadata`] for a damaged checkpoint file.
+    /// [`Error::Segment`] or [`Error::Io`] for an I/O error, which never truncates or removes data.
+    ///
+    /// Source: Kafka `LogLoader.load`.
+    pub fn open(dir: &Path, options: OpenOptions) -> Result<Log> {
+        Log::load(dir, options, Owner::Log, None, None)
+    }
+
+    /// Opens a log whose checkpoints the caller stores, as a broker does.
+    ///
+    /// Unlike [`open`](Log::open), this trusts `clean`, `recovery_point` and `log_start_offset` in `options` and neither reads
+    /// nor writes `kseg-state`. The caller must set `clean` to `false` unless the last [`close`](Log::close) succeeded.
+    ///
+    /// # Errors
+    /// The same as [`open`](Log::open).
+    pub fn open_with_checkpoints(dir: &Path, options: OpenOptions) -> Result<Log> {
+        Log::load(dir, options, Owner::Caller, None, None)
+    }
+
+    /// Opens a log that keeps its data directory's lock until it is closed.
+    pub(crate) fn open_under(
+        dir: &Path,
+        options: OpenOptions,
+        lock: Option<DirLock>,
+        health: Option<Arc<Health>>,
+    ) -> Result<Log> {
+        Log::load(dir, options, Owner::DataDir, lock, health)
+    }
+
+    fn load(
+        dir: &Path,
+        mut options: OpenOptions,
+        owner: Owner,
+        lock: Option<DirLock>,
+        health: Option<Arc<Health>>,
+    ) -> Result<Log> {
+        options.config.validate()?;
+        let name = dir.file_name().map(|n| n.to_string_lossy().into_owned()).unwrap_or_default();
+        let (partition, kind) =
+            parse_dir_name(&name).map_err(|source| Error::DirName { dir: dir.to_path_buf(), source })?;
+        let names = options.backend.names();
+        match names.stat(dir)? {
+            None => names.create_dir_durably(dir)?,
+            Some(stat) if stat.kind != Kind::Dir => {
+                return Err(Error::NotADirectory { path: dir.to_path_buf(), found: "a file" });
+            }
+            Some(_) => {}
+        }
+        let claim = names.claim(dir).map_err(|error| match error.kind() {
+            std::io::ErrorKind::WouldBlock => Error::AlreadyOpen { dir: dir.to_path_buf() },
+            _ => Error::Io(error),
+        })?;
+        let lock = match owner {
+            Owner::DataDir => lock,
+            Owner::Log | Owner::Caller => {
+                Some(Arc::new(names.lock_subdir(dir, DIR_LOCK).map_err(|error| match error.kind() {
+                    std::io::ErrorKind::WouldBlock => Error::Locked { path: error.path().to_path_buf() },
+                    _ => Error::Io(error),
+                })?))
+            }
+        };
+        let mut report = LoadReport::default();
+        let checkpoint = match owner {
+            Owner::Log => {
+                options.config =
+                    ConfigResolver::for_single_log(&*options.backend, dir, &partition, options.config)?;
+                checkpoint::remove_parent_marker(&*options.backend, dir, &mut report)?;
+                Some(Checkpoint::load(dir, &partition, &mut options)?)
+            }
+            Owner::DataDir => Checkpoint::adopt(dir, &mut options)?,
+            Owner::Caller => None,
+        };
+        if owner == Owner::Log && options.config.flush_ms < i64::MAX {
+            warn!(dir = %dir.display(), "flush.ms is only checked on append; use a LogDir to also flush an idle log");
+        }
+        let epochs = read_epochs(&*options.backend, dir)?;
+        let zero = Mark { offset: Offset::ZERO, place: Some(Place { segment: Offset::ZERO, position: 0 }) };
+        let inner = Arc::new(Inner {
+            dir: dir.to_path_buf(),
+            partition,
+            backend: options.backend.clone(),
+            troubles: Troubles::new(options.clock.clone()),
+            clock: options.clock,
+            scheduler: options.scheduler,
+            producer_expiration_ms: options.producer_expiration_ms,
+            batch_size_max: AtomicU64::new(batch_size_max(&options.config)),
+            config: Counted::new(Arc::new(options.config)),
+            marks: Counted::new(Marks {
+                log_start: options.log_start_offset,
+                log_end: zero,
+                high_watermark: zero,
+                first_unstable: None,
+                recovery_point: options.recovery_point,
+                durable: options.recovery_point,
+                swaps: 0,
+                truncations: 0,
+                dropped_from: None,
+            }),
+            segments: Counted::new(Arc::new(Segments::default())),
+            epochs: Counted::new(epochs),
+            sealed: Mutex::new(()),
+            writer: Mutex::new(Writer {
+                producers: no_producers(options.producer_expiration_ms),
+                cuts: 0,
+                appends: 0,
+                observer: None,
+                kept: None,
+            }),
+            fence: Fence::default(),
+            last_flush_ms: AtomicI64::new(0),
+            committer: Committer::new(),
+            closed: AtomicBool::new(false),
+            abandoned: AtomicBool::new(false),
+            verify_transactions: AtomicBool::new(options.verify_transactions),
+            epoch_file: Mutex::new(()),
+            late: RwLock::new(()),
+            // Whoever had it open before may have left names that are not durable.
+            names_made: AtomicU64::new(1),
+            names_synced: AtomicU64::new(0),
+            pressure: health.as_ref().map_or_else(Arc::default, |health| health.pressure.clone()),
+            health,
+            checkpoint: checkpoint.map(Mutex::new),
+            hold: Mutex::new(Some(Hold { _claim: claim, _lock: lock })),
+        });
+        inner.locked(|writer, deferred| {
+            let mut loading = Loading {
+                log: &inner,
+                clean: options.clean,
+                log_start: options.log_start_offset,
+                recovery_point: options.recovery_point,
+                unflushed: options.recovery_point,
+                report: &mut report,
+                doubts: Doubts::default(),
+                present: BTreeSet::new(),
+                emptied: BTreeSet::new(),
+                overflowed: None,
+                appended_part: None,
+            };
+            let loaded = loading.finish_replacements().and_then(|()| loading.load(writer, deferred, kind));
+            let loaded = loaded.and_then(|()| {
+                let Some(checkpoint) = checkpoint else { return Ok(()) };
+                inner.marks.write().set_high_watermark(checkpoint.high_watermark);
+                inner.high_watermark_moved(writer);
+                inner.checkpoint_opened()
+            });
+            let doubts = std::mem::take(&mut loading.doubts);
+            (report.doubts, report.more_doubts) = doubts.into_parts();
+            if loaded.is_err() {
+                for segment in inner.segments().as_slice() {
+                    segment.abandon();
+                }
+            }
+            loaded?;
+            if let Some(observer) = options.observer {
+                observer.tell(inner.marks().high_watermark.offset);
+                writer.observer = Some(observer);
+            }
+            Ok(())
+        })?;
+        inner.expire_producers_every(options.producer_expiration_check_ms);
+        report.tell(dir);
+        let marks = inner.marks();
+        info!(
+            dir = %dir.display(),
+            segments = inner.segments().as_slice().len(),
+            log_start = marks.log_start.get(),
+            log_end = marks.log_end.offset.get(),
+            clean = options.clean,
+            "log loaded"
+        );
+        Ok(Log { inner, report })
+    }
+}
+
+fn read_epochs(backend: &dyn Backend, dir: &Path) -> Result<LeaderEpochCache> {
+    /// An epoch takes a line of at most 32 bytes; a longer file is not one of ours.
+    const LIMIT: u64 = 64 * 1024 * 1024;
+    let path = dir.join(LEADER_EPOCHS);
+    let Some(bytes) = backend.names().read(&path, LIMIT)? else {
+        backend.open(&path, OpenHow::CreateNew)?;
+        return Ok(LeaderEpochCache::new());
+    };
+    let entries = parse_epochs(&bytes).map_err(|e| Error::Checkpoint(e.in_file(&path)))?;
+    LeaderEpochCache::from_entries(entries)
+        .map_err(|e| Error::InvalidArgument { what: format!("{}: {e}", path.display()) })
+}
+
+struct Loading<'l> {
+    log: &'l Arc<Inner>,
+    /// The log was closed in an orderly way, and its end is where that left it.
+    clean: bool,
+    log_start: Offset,
+    recovery_point: Offset,
+    /// Where the batches begin that are checked unless `clean`.
+    unflushed: Offset,
+    report: &'l mut LoadReport,
+    doubts: Doubts,
+    /// The files of segments, as they were listed last.
+    present: BTreeSet<(Offset, FileKind)>,
+    /// Segments with a transaction index of no bytes.
+    emptied: BTreeSet<Offset>,
+    /// The last segment, where recovery found that it has to be split; its parts are ready.
+    overflowed: Option<Offset>,
+    /// Base offset of the last part of a segment that recovery split. Kafka appends its batches there, and goes on from
+    /// where that left the distance to the next index entry.
+    appended_part: Option<Offset>,
+}
+
+impl Loading<'_> {
+    fn path(&self, name: &str) -> PathBuf {
+        self.log.dir.join(name)
+    }
+
+    /// Phases 4 to 6.
+    fn load(&mut self, writer: &mut Writer, deferred: &mut Deferred, kind: DirKind) -> Result<()> {
+        self.open_segments()?;
+        if kind != DirKind::Deleted {
+            self.doubt_the_end()?;
+        }
+        let known_end = loop {
+            while let Some(split) = self.split_one()? {
+                self.finish_split(split, deferred)?;
+            }
+            self.rebuild_missing(writer)?;
+            let known_end = if kind == DirKind::Deleted { None } else { self.recover(writer)? };
+            let Some(split) = self.overflowed.take() else { break known_end };
+            self.finish_split(split, deferred)?;
+            self.report.recovered.clear();
+        };
+        let log = self.log;
+        if log.segments().active().is_none() {
+            let segment = log.new_segment(self.log_start)?;
+            *log.segments.write() = Arc::new(Segments::default().with(segment));
+        }
+        let active = log.active()?;
+        active.activate().map_err(|e| log.wrap(e))?;
+        if self.appended_part == Some(active.base_offset()) {
+            active.count_from_last_entry().map_err(|e| log.wrap(e))?;
+        }
+        let log_end = match (kind, known_end) {
+            (DirKind::Deleted, _) => Offset::ZERO,
+            (_, Some(end)) => end,
+            (_, None) => active.next_offset().map_err(|e| log.wrap(e))?,
+        };
+        if kind != DirKind::Deleted {
+            self.check_aborted(log_end)?;
+        }
+        let first = log.segments().as_slice().first().map_or(Offset::ZERO, |s| s.base_offset());
+        let log_start = self.log_start.max(first);
+        if kind != DirKind::Deleted && log_end < self.recovery_point && !self.report.emptied {
+            self.report.missing_up_to = Some(self.recovery_point);
+        }
+        if self.clean && self.recovery_point > Offset::ZERO && log_end > self.recovery_point {
+            self.report.left_at = Some(self.recovery_point);
+        }
+        let recovery_point =
+            if self.clean && known_end.is_some() { log_end } else { self.recovery_point.min(log_end) };
+        if log.epochs.write().truncate_from_end(log_end).write == FileWrite::Background {
+            log.write_epochs_later(deferred);
+        }
+        if log.epochs.write().truncate_from_start(self.log_start).write == FileWrite::Background {
+            log.write_epochs_later(deferred);
+        }
+        {
+            let mut marks = log.marks.write();
+            marks.log_start = log_start;
+            let place = Place { segment: active.base_offset(), position: active.size() };
+            marks.log_end = Mark { offset: log_end, place: Some(place) };
+            marks.high_watermark = Mark::at(log_start);
+            marks.recovery_point = recovery_point.max(log_start).min(log_end.max(log_start));
+            marks.durable = recovery_point;
+        }
+        let bases: BTreeSet<Offset> = log.segments().as_slice().iter().map(|s| s.base_offset()).collect();
+        writer.producers = log.list_producers()?;
+        log.remove_stray_snapshots(writer, &bases)?;
+        log.rebuild_producers(writer, log_start, log_end, self.clean, &mut self.doubts)?;
+        log.last_flush_ms.store(log.clock.now_ms(), Ordering::Relaxed);
+        log.refresh_first_unstable(writer);
+        Ok(())
+    }
+}

@@ -1,0 +1,154 @@
+//! Rolling: seal the active segment, start the next.
+
+use std::sync::{Arc};
+
+use kseg_format::{Offset};
+use kseg_segment::{FileKind, Segment, Suffix, file_name};
+use tracing::{info};
+
+use crate::error::{Error, Result};
+use crate::partition::background::{Deferred};
+use crate::partition::{Inner, Log, Writer};
+use crate::partition::marks::{Place};
+use crate::sync::{Ordering};
+
+impl Log {
+    /// Seals the active segment and starts a new one at the log end offset, or at `expected` where that is higher.
+    /// Returns the new base offset. An empty active segment with that base is replaced.
+    ///
+    /// The sealed segment is flushed in the background; nothing is synced here.
+    ///
+    /// # Errors
+    /// [`Error::Roll`] where a segment with data has the new base already, or the active one begins above it.
+    ///
+    /// Source: Kafka `UnifiedLog.roll`, `LocalLog.roll`.
+    pub fn roll(&self, expected: Option<Offset>) -> Result<Offset> {
+        self.inner.locked(|writer, deferred| {
+            self.inner.check_writable()?;
+            self.inner.roll(writer, deferred, expected)
+        })
+    }
+
+    /// Lets the log end at `offset`, where that is higher: a gap at its end, which a segment that begins behind it keeps.
+    pub(crate) fn end_at(&self, offset: Offset) -> Result<()> {
+        self.inner.locked(|writer, deferred| {
+            self.inner.check_writable()?;
+            if self.inner.log_end() < offset {
+                let base = self.inner.roll(writer, deferred, Some(offset))?;
+                self.inner.marks.write().set_log_end(base, Place { segment: base, position: 0 });
+            }
+            Ok(())
+        })
+    }
+
+}
+
+impl Inner {
+    pub(crate) fn roll(
+        self: &Arc<Self>,
+        writer: &mut Writer,
+        deferred: &mut Deferred,
+        expected: Option<Offset>,
+    ) -> Result<Offset> {
+        let log_end = self.marks().log_end.offset;
+        let base = expected.map_or(log_end, |e| e.max(log_end));
+        let active = self.active()?;
+        let segments = self.segments();
+        let segment = if segments.get(base).is_some() {
+            if active.base_offset() != base || active.size() > 0 {
+                return Err(Error::Roll { dir: self.dir.clone(), base, active: active.base_offset() });
+            }
+            // Its index is full although it holds nothing: a fresh one takes its place (KAFKA-6388). Kafka opens both
+            // indexes for its warning, so both files exist.
+            active.open_indexes().map_err(|e| self.wrap(e))?;
+            self.replace_empty(active, deferred)?
+        } else if base < active.base_offset() {
+            return Err(Error::Roll { dir: self.dir.clone(), base, active: active.base_offset() });
+        } else {
+            for kind in FileKind::OF_SEGMENT {
+                let path = self.dir.join(file_name(base, kind, Suffix::None));
+                if self.backend.names().remove(&path)? {
+                    let why = "a file of the new segment's name was there, and has been removed";
+                    self.troubles.note("roll", Err::<(), _>(format!("{}: {why}", path.display())));
+                }
+            }
+            active.seal().map_err(|e| self.wrap(e))?;
+            self.new_segment(base)?
+        };
+        *self.segments.write() = Arc::new(segments.with(segment));
+        {
+            let mut marks = self.marks.write();
+            marks.log_end.place = Some(Place { segment: base, position: 0 });
+            marks.refresh_high_watermark();
+        }
+        writer.producers.set_map_end(base);
+        self.take_snapshot(writer, false)?;
+        self.high_watermark_moved(writer);
+        info!(dir = %self.dir.display(), base = base.get(), "segment rolled");
+        let log = Arc::downgrade(self);
+        deferred.push("flush-log", 0, move || {
+            let Some(log) = log.upgrade() else { return };
+            // A log that is closed is flushed, or its partition is gone.
+            let closed = || log.closed.load(Ordering::Acquire);
+            if closed() {
+                return;
+            }
+            // A snapshot that is not durable keeps the recovery point where it is.
+            let synced = log.sync_snapshot(base);
+            // A flush that fails also fences the log, and the next append or flush says so.
+            let flushed = synced.and_then(|()| log.flush_to(base, false));
+            log.settle_durable();
+            let flushed = flushed.and_then(|()| log.release_left_behind());
+            if !(closed()
+                && matches!(flushed, Err(Error::Segment { source: kseg_segment::Error::Closed { .. }, .. })))
+            {
+                log.troubles.note("flush-log", flushed);
+            }
+        });
+        self.checkpoint_rolled(deferred);
+        Ok(base)
+    }
+
+    /// Creates a segment in place of the empty active one. On failure the old one gets its file names back: it still takes appends.
+    fn replace_empty(
+        self: &Arc<Self>,
+        active: Arc<Segment>,
+        deferred: &mut Deferred,
+    ) -> Result<Arc<Segment>> {
+        let rename = |suffix| active.rename(suffix).map_err(|e| self.wrap(e));
+        let created = rename(Suffix::Deleted).and_then(|()| self.new_segment(active.base_offset()));
+        if created.is_ok() {
+            self.whole(self.delete_later(vec![active], deferred))?;
+        } else {
+            self.whole(rename(Suffix::None))?;
+            // The next flush syncs the directory. Pairs with `sync_new_names`.
+            self.names_made.fetch_add(1, Ordering::Release);
+        }
+        created
+    }
+
+}
+
+#[cfg(test)]
+mod tests {
+    use kseg_format::{BatchOptions, LeaderEpoch, Origin, RecordBatchBuilder};
+
+    use super::*;
+    use crate::partition::open::OpenOptions;
+
+    #[test]
+    fn log_edge_89_a_segment_with_data_is_never_rolled_onto() {
+        let backend = kseg_io_backends::open("memory").expect("memory is always there");
+        let log = Log::open(std::path::Path::new("/data/t-0"), OpenOptions::new(backend)).expect("a log");
+        let mut batch = RecordBatchBuilder::new(BatchOptions::default());
+        batch.append(None, None, Some(b"v"), &[]).expect("a record");
+        let mut bytes = bytes::BytesMut::new();
+        batch.finish(&mut bytes).expect("a batch");
+        log.append_as_leader(bytes, LeaderEpoch::new(0), Origin::Client).expect("an append");
+        // As if the append had not moved the end: no call leaves a log like that.
+        log.inner.marks.write().log_end.offset = Offset::ZERO;
+        let refused = log.roll(None).expect_err("the base is taken");
+        assert_eq!((refused.kafka_name(), log.size()), ("KafkaException", 69));
+        assert_eq!(log.inner.segments().as_slice().len(), 1);
+    }
+}
