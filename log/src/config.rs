@@ -6,18 +6,18 @@
 
 mod broker;
 mod cluster;
-pub(crate) mod topics_file;
 mod resolved;
 mod resolver;
 mod saved;
 mod sources;
+pub(crate) mod topics_file;
 mod value;
 
 use kseg_format::TimestampType;
 
+use crate::error::ConfigError;
 pub use broker::BrokerConfig;
 pub use cluster::ClusterMetadata;
-use crate::error::{ConfigError};
 pub(crate) use resolved::pairs;
 pub use resolved::{ConfigOrigin, ResolvedConfig};
 pub use resolver::ConfigResolver;

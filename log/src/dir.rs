@@ -41,37 +41,36 @@ mod shutdown;
 mod topic_admin;
 mod truncate;
 
-pub use load::{LoadOptions, LoadSummary, Loaded};
-pub use inspect::DirLook;
 pub use compaction::Compaction;
+pub use inspect::DirContents;
+pub use load::{LoadOptions, LoadSummary, Loaded};
 pub use metrics::{DirMetrics, LogMetrics, Metrics};
 pub use options::LogDirOptions;
 pub use shutdown::ShutdownReport;
 pub use topic_admin::TopicSurvey;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::{fmt};
+use std::fmt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc};
+use std::sync::Arc;
 
 use kseg_format::{CheckpointError, CleanShutdown, MetaProperties, TopicPartition};
 
-use self::active_calls::{Calls};
-use self::checkpoints::{Checkpointed, Checkpoints};
+use self::active_calls::ActiveCalls;
+pub(crate) use self::active_calls::CallGuard;
+use self::checkpoints::{CheckpointedOffsets, Checkpoints};
 pub(crate) use self::compaction::paused;
-pub(crate) use self::open::Prepared;
-pub(crate) use self::active_calls::Inside;
-use crate::config::{ConfigResolver};
+pub(crate) use self::open::LockedDir;
+use crate::config::ConfigResolver;
 use crate::error::{Error, Result};
-use crate::partition::dir_health::{Health};
+use crate::partition::dir_health::DirHealth;
 use crate::partition::{DirLock, Log};
-use crate::sync::{Mutex};
-use crate::runtime::background_error::{Troubles};
+use crate::runtime::background_error::BackgroundErrors;
+use crate::sync::Mutex;
 
 const LOCK: &str = ".lock";
 
 const MARKER_SIZE_MAX: u64 = 64 * 1024;
-
 
 /// A data directory that is open: no broker and no other process can open it meanwhile.
 ///
@@ -91,15 +90,15 @@ pub(crate) struct DirInner {
     /// Who compacts the logs.
     compaction: Mutex<Option<Arc<dyn Compaction>>>,
     /// What the checkpoints said, for the logs that are not open.
-    marks: Mutex<Checkpointed>,
+    marks: Mutex<CheckpointedOffsets>,
     pub(crate) config: Mutex<ConfigResolver>,
     /// Whether the directory belonged to a broker when it was opened. Housekeeping is then left to the broker.
-    of_broker: bool,
+    is_broker_dir: bool,
     warnings: Mutex<BTreeSet<String>>,
-    pub(crate) health: Arc<Health>,
-    pub(crate) troubles: Troubles,
+    pub(crate) health: Arc<DirHealth>,
+    pub(crate) background_errors: BackgroundErrors,
     /// Ended by an orderly stop.
-    calls: Calls,
+    calls: ActiveCalls,
     /// What came of the orderly stop: whether the marker was written. Held while it is going on.
     stopped: Mutex<Option<bool>>,
     /// The logs that are open. Held for a lookup, never across I/O.
@@ -109,7 +108,7 @@ pub(crate) struct DirInner {
     /// What is held while one partition's log is opened, which may take as long as a recovery does: others go on.
     opening: Mutex<BTreeMap<TopicPartition, Arc<Mutex<()>>>>,
     /// Partitions that another directory of the node has too, and which: nobody knows which is the right one.
-    twice: Mutex<BTreeMap<TopicPartition, PathBuf>>,
+    duplicates: Mutex<BTreeMap<TopicPartition, PathBuf>>,
     /// Released once this has been shut down or dropped, and every log in it closed or dropped.
     lock: Mutex<Option<DirLock>>,
     /// Held while the checkpoints are written.
@@ -118,10 +117,7 @@ pub(crate) struct DirInner {
     pub(crate) unknown: Vec<String>,
 }
 
-
-
 impl LogDir {
-
     /// The directory.
     pub fn path(&self) -> &Path {
         &self.inner.path
@@ -159,7 +155,7 @@ impl LogDir {
     /// # Errors
     /// [`Error::SmallFile`] for a malformed `meta.properties`; [`Error::Io`].
     pub fn meta_properties(&self) -> Result<Option<MetaProperties>> {
-        let _inside = self.inner.enter()?;
+        let _call = self.inner.enter()?;
         let path = self.inner.path.join(MetaProperties::FILE_NAME);
         let Some(bytes) = self.inner.options.backend.names().read(&path, MARKER_SIZE_MAX)? else {
             return Ok(None);
@@ -167,12 +163,6 @@ impl LogDir {
         let parsed = MetaProperties::parse(&bytes);
         parsed.map(Some).map_err(|source| Error::SmallFile { path, source })
     }
-
-
-
-
-
-
 }
 
 impl Drop for LogDir {
@@ -182,14 +172,12 @@ impl Drop for LogDir {
     }
 }
 
-
-
 impl DirInner {
     /// Begins a call: it may make others of its own, whatever comes meanwhile.
     ///
     /// # Errors
     /// [`Error::ShutDown`].
-    pub(crate) fn enter(&self) -> Result<Inside<'_>> {
+    pub(crate) fn enter(&self) -> Result<CallGuard<'_>> {
         self.calls.enter().ok_or_else(|| Error::ShutDown { dir: self.path.clone() })
     }
 
@@ -197,29 +185,18 @@ impl DirInner {
     ///
     /// # Errors
     /// [`Error::Offline`], [`Error::ShutDown`].
-    pub(crate) fn serve(&self) -> Result<Inside<'_>> {
+    pub(crate) fn serve(&self) -> Result<CallGuard<'_>> {
         self.health.check()?;
         self.enter()
     }
 
-
     /// The result, of which the directory's health takes note.
-    pub(crate) fn noted<T>(&self, result: Result<T>) -> Result<T> {
+    pub(crate) fn track_health<T>(&self, result: Result<T>) -> Result<T> {
         if let Err(e) = &result {
             self.health.note(e);
         }
         result
     }
-
-
-
-
-
-
-
-
-
-
 }
 
 impl fmt::Debug for LogDir {
@@ -230,4 +207,3 @@ impl fmt::Debug for LogDir {
             .finish_non_exhaustive()
     }
 }
-

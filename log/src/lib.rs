@@ -54,34 +54,55 @@ mod runtime;
 mod sync;
 mod topic_name;
 
-pub use partition::append::{AppendInfo};
-pub use partition::segment_swap::{LastRecord, Sealed};
-pub use runtime::clock::{Clock, ManualClock, SystemClock};
-pub use dir::{Compaction, DirLook, LoadOptions, LoadSummary, Loaded, LogDir, LogDirOptions, ShutdownReport, TopicSurvey, DirMetrics, LogMetrics, Metrics};
-pub use config::{BrokerConfig, CleanupPolicy, ClusterMetadata, CompressionType, ConfigOrigin, ConfigResolver, ConfigSources, LogConfig, ResolvedConfig, ThrottledReplicas};
-pub use error::{ConfigError, Error, PolicyReason, Result, ProducerStateError, DirNameError, TopicNameError, TopicProblem};
-pub use partition::replay_warnings::{Doubt, DoubtReason};
-pub use partition::group_commit::{Durability};
-pub use kseg_format::{AbortedTransaction, EpochEntry, SnapshotBatch, SnapshotEntry, SnapshotError, TopicPartition};
-pub use kseg_segment::{Cut, CutReason, FileRegion, as, Region, Finished, Replacement, TimestampedOffset};
+pub use config::topics_file::Topic;
+pub use config::{
+    BrokerConfig, CleanupPolicy, ClusterMetadata, CompressionType, ConfigOrigin, ConfigResolver,
+    ConfigSources, LogConfig, ResolvedConfig, ThrottledReplicas,
+};
+pub use dir::{
+    Compaction, DirContents, DirMetrics, LoadOptions, LoadSummary, Loaded, LogDir, LogDirOptions, LogMetrics,
+    Metrics, ShutdownReport, TopicSurvey,
+};
+pub use error::{
+    ConfigError, DirNameError, Error, PolicyReason, ProducerStateError, Result, TopicNameError, TopicProblem,
+};
+pub use kseg_format::{
+    AbortedTransaction, EpochEntry, SnapshotBatch, SnapshotEntry, SnapshotError, TopicPartition,
+};
+pub use kseg_segment::{Cut, CutReason, FileRegion as Region, Finished, Replacement, TimestampedOffset};
 pub use leader_epoch::{EpochChange, EpochEnd, FileWrite, LeaderEpochCache, LeaderEpochError};
-pub use partition::{Log};
 pub use manager::{DirStatus, LogManager};
-pub use partition::marks::{Place};
-pub use partition::counters::{Counts};
-pub use partition::observer::{Observer};
-pub use partition::offset_checkpoint::{OffsetCheckpoint};
-pub use partition::open::{LoadReport, OpenOptions};
-pub use partition::pressure::{Pressure};
-pub use producer::{BatchEffect, CompletedTransaction, DiscardedSnapshot, EndMarker, ProducerBatch, ProducerEntry, ProducerState, ProducerUpdate, SegmentPosition, SnapshotStore, TransactionRequest, TransactionStart, TransactionVersion, VerificationGuard};
-pub use partition::read::{Fetch, Isolation};
-pub use read_only::{LogReader, ReadError, ReadEvent, ReadWarning, file_scan};
-pub use partition::retention::{Retained};
-pub use partition::retention::policy::{Decision, HeldBack, Limit, SegmentFacts, decide};
-pub use runtime::scheduler::{InlineScheduler, ManualScheduler, Scheduler, Task, ThreadScheduler};
-pub use partition::state::{LogState, ProducerInfo, SegmentState};
-pub use partition::timestamp_lookup::{TimestampQuery};
-pub use topic_name::{CLUSTER_METADATA_TOPIC, DirKind, REMOTE_LOG_INDEX_CACHE, check_topic_name, dir_name, parse_dir_name, topic_names_collide};
-pub use config::topics_file::{Topic};
-pub use runtime::background_error::{Trouble};
+pub use partition::Log;
+pub use partition::append::AppendInfo;
 pub use partition::batch_writer::{BatchWriter, WriterOptions};
+pub use partition::counters::Counts;
+pub use partition::group_commit::Durability;
+pub use partition::marks::Place;
+pub use partition::observer::Observer;
+pub use partition::offset_checkpoint::OffsetCheckpoint;
+pub use partition::open::{LoadReport, OpenOptions};
+pub use partition::pressure::Pressure;
+pub use partition::read::{Fetch, Isolation};
+pub use partition::replay_warnings::{Doubt, DoubtReason};
+pub use partition::retention::Retained;
+pub use partition::retention::policy::{Decision, HeldBack, Limit, SegmentFacts, decide};
+pub use partition::segment_swap::{LastRecord, Sealed};
+pub use partition::state::{LogState, ProducerInfo, SegmentState};
+pub use partition::timestamp_lookup::TimestampQuery;
+pub use producer::{
+    BatchEffect, CompletedTransaction, DiscardedSnapshot, EndMarker, ProducerBatch, ProducerEntry,
+    ProducerState, ProducerUpdate, SegmentPosition, SnapshotStore, TransactionRequest, TransactionStart,
+    TransactionVersion, VerificationGuard,
+};
+pub use read_only::{LogReader, ReadError, ReadEvent, ReadWarning, file_scan};
+pub use runtime::background_error::BackgroundError;
+pub use runtime::clock::{Clock, ManualClock, SystemClock};
+pub use runtime::scheduler::{InlineScheduler, ManualScheduler, Scheduler, Task, ThreadScheduler};
+pub use topic_name::{
+    CLUSTER_METADATA_TOPIC, DirKind, REMOTE_LOG_INDEX_CACHE, check_topic_name, dir_name, parse_dir_name,
+    topic_names_collide,
+};
+
+// Names from 0.1.0.
+pub use dir::DirContents as DirLook;
+pub use runtime::background_error::BackgroundError as Trouble;

@@ -1,7 +1,7 @@
 //! Several data directories as one: which partition lies where, and which directory serves.
 
-mod move_partition;
 mod duplicates;
+mod move_partition;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -13,12 +13,15 @@ use kseg_io_backends::IoError;
 use tracing::warn;
 
 use self::move_partition::Moves;
-use crate::dir::{Compaction, Inside, LoadOptions, LoadSummary, LogDir, LogDirOptions, Prepared, ShutdownReport, DirMetrics, Metrics};
-use crate::config::{BrokerConfig, ConfigSources};
-use crate::error::{Error, Result, TopicProblem};
-use crate::partition::{Log};
-use crate::sync::{Mutex, for_each};
 use crate::config::topics_file::{TOPICS, Topic, problem};
+use crate::config::{BrokerConfig, ConfigSources};
+use crate::dir::{
+    CallGuard, Compaction, DirMetrics, LoadOptions, LoadSummary, LockedDir, LogDir, LogDirOptions, Metrics,
+    ShutdownReport,
+};
+use crate::error::{Error, Result, TopicProblem};
+use crate::partition::Log;
+use crate::sync::{Mutex, for_each};
 
 /// The data directories of one node.
 ///
@@ -28,12 +31,12 @@ use crate::config::topics_file::{TOPICS, Topic, problem};
 ///
 /// Source: Kafka `LogManager`.
 pub struct LogManager {
-    dirs: Vec<Place>,
+    dirs: Vec<ManagedDir>,
     /// Held while a partition is placed, moved or deleted.
     placing: Mutex<Moves>,
 }
 
-struct Place {
+struct ManagedDir {
     path: PathBuf,
     /// Why it could not be opened, or the directory.
     dir: Result<LogDir, String>,
@@ -54,10 +57,6 @@ pub struct DirStatus {
     /// Whether it takes no new partitions.
     pub cordoned: bool,
 }
-
-
-
-
 
 impl From<DirStatus> for DirMetrics {
     fn from(status: DirStatus) -> Self {
@@ -97,7 +96,7 @@ impl LogManager {
         options: &LogDirOptions,
         sources: &ConfigSources,
     ) -> Result<LogManager> {
-        let mut found: Vec<(PathBuf, Result<Prepared, String>)> = Vec::new();
+        let mut found: Vec<(PathBuf, Result<LockedDir, String>)> = Vec::new();
         let mut first = None;
         let mut cause_of = |error: Error| {
             let cause = error.to_string();
@@ -120,18 +119,18 @@ impl LogManager {
             found.push((path, prepared));
         }
         one_id_for_each(&found)?;
-        let configs = || found.iter().filter_map(|(_, dir)| dir.as_ref().ok()).map(Prepared::config);
+        let configs = || found.iter().filter_map(|(_, dir)| dir.as_ref().ok()).map(LockedDir::config);
         for source in configs() {
             let source = source.lock().clone();
             configs().for_each(|config| config.lock().share_from(&source));
         }
         let mut dirs = Vec::new();
         for (path, prepared) in found {
-            let dir = match prepared.map(Prepared::begin) {
+            let dir = match prepared.map(LockedDir::begin) {
                 Ok(Err(Error::Io(error))) if error.is_resource_limit() => return Err(error.into()),
                 begun => begun.and_then(|dir| dir.map_err(&mut cause_of)),
             };
-            dirs.push(Place { path, dir, cordoned: Mutex::new(false) });
+            dirs.push(ManagedDir { path, dir, cordoned: Mutex::new(false) });
         }
         if dirs.iter().all(|place| place.dir.is_err()) {
             let none =
@@ -140,7 +139,7 @@ impl LogManager {
         }
         let manager = LogManager { dirs, placing: Mutex::default() };
         manager.share_topics();
-        manager.settle_twice()?;
+        manager.resolve_duplicates()?;
         Ok(manager)
     }
 
@@ -214,7 +213,7 @@ impl LogManager {
     ///
     /// # Errors
     /// [`Error::ShutDown`].
-    fn enter(&self) -> Result<Vec<Inside<'_>>> {
+    fn enter(&self) -> Result<Vec<CallGuard<'_>>> {
         self.live().map(|dir| dir.inner.enter()).collect()
     }
 
@@ -275,7 +274,7 @@ impl LogManager {
         epochs.all(|epoch| epoch == Some(first)).then_some(first)
     }
 
-    fn place(&self, path: &Path) -> Result<&Place> {
+    fn place(&self, path: &Path) -> Result<&ManagedDir> {
         let path = plain(path);
         self.dirs.iter().find(|place| place.path == path).ok_or_else(|| Error::InvalidArgument {
             what: format!("{}: expected one of the data directories", path.display()),
@@ -361,7 +360,7 @@ impl LogManager {
         partition: &TopicPartition,
         candidates: &mut Vec<(usize, &'a LogDir)>,
     ) -> Result<Arc<Log>> {
-        let _inside = self.enter()?;
+        let _call = self.enter()?;
         if let Some(log) = self.get(partition)? {
             return Ok(log);
         }
@@ -413,9 +412,9 @@ impl LogManager {
     /// # Errors
     /// [`Error::Offline`] where it is not found and a directory is out of service; else as there.
     pub fn delete(&self, partition: &TopicPartition) -> Result<bool> {
-        let _inside = self.enter()?;
+        let _call = self.enter()?;
         let mut moves = self.placing.lock();
-        self.give_up_copies(&mut moves, partition)?;
+        self.discard_future_logs(&mut moves, partition)?;
         let mut deleted = false;
         for dir in self.live() {
             if dir.has(partition)? {
@@ -456,7 +455,7 @@ impl LogManager {
         partitions: i32,
         config: impl IntoIterator<Item = (&'a str, &'a str)>,
     ) -> Result<Topic> {
-        let _inside = self.enter()?;
+        let _call = self.enter()?;
         if let Some(offline) = self.any_offline() {
             return Err(offline);
         }
@@ -477,7 +476,7 @@ impl LogManager {
     /// # Errors
     /// As there; [`Error::Offline`] where a directory is out of service.
     pub fn alter_topic(&self, name: &str, set: &[(&str, &str)], unset: &[&str]) -> Result<()> {
-        let _inside = self.enter()?;
+        let _call = self.enter()?;
         if let Some(offline) = self.any_offline() {
             return Err(offline);
         }
@@ -503,7 +502,7 @@ impl LogManager {
     /// # Errors
     /// As there; [`Error::Offline`] where a directory is out of service.
     pub fn delete_topic(&self, name: &str) -> Result<()> {
-        let _inside = self.enter()?;
+        let _call = self.enter()?;
         if let Some(offline) = self.any_offline() {
             return Err(offline);
         }
@@ -558,7 +557,7 @@ impl fmt::Debug for LogManager {
 }
 
 /// One name must stand for one topic in all directories: nobody could tell whose records a partition has.
-fn one_id_for_each(found: &[(PathBuf, Result<Prepared, String>)]) -> Result<()> {
+fn one_id_for_each(found: &[(PathBuf, Result<LockedDir, String>)]) -> Result<()> {
     let mut ids = BTreeMap::new();
     for (path, prepared) in found {
         let Ok(prepared) = prepared else { continue };

@@ -31,32 +31,32 @@ mod versioned;
 
 use std::fmt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc};
+use std::sync::Arc;
 
 use kseg_format::{Offset, TopicPartition};
 use kseg_io_backends::{Backend, Held};
 use kseg_segment::{Segment, SegmentConfig};
 
-use crate::partition::background::{Deferred};
-use crate::runtime::random::{random};
-use crate::runtime::clock::{Clock};
-use crate::config::{LogConfig};
-use crate::partition::versioned::{Counted};
-use crate::partition::group_commit::{Committer};
+use crate::config::LogConfig;
 use crate::error::{Error, Result};
-use crate::partition::fence::{Fence};
-use crate::partition::dir_health::{Health};
-use crate::partition::append_cache::{Kept};
-use crate::leader_epoch::{LeaderEpochCache};
-use crate::partition::marks::{Marks};
-use crate::partition::observer::{Observer};
+use crate::leader_epoch::LeaderEpochCache;
+use crate::partition::append_cache::AppendCache;
+use crate::partition::background::Deferred;
+use crate::partition::dir_health::DirHealth;
+use crate::partition::fence::Fence;
+use crate::partition::group_commit::GroupCommit;
+use crate::partition::marks::Marks;
+use crate::partition::observer::Observer;
 use crate::partition::open::{Checkpoint, LoadReport};
-use crate::partition::pressure::{PressureGauge};
-use crate::producer::{ProducerState};
-use crate::runtime::scheduler::{Scheduler};
-use crate::partition::segment_list::{Segments};
+use crate::partition::pressure::PressureGauge;
+use crate::partition::segment_list::Segments;
+use crate::partition::versioned::Versioned;
+use crate::producer::ProducerState;
+use crate::runtime::background_error::{BackgroundError, BackgroundErrors};
+use crate::runtime::clock::Clock;
+use crate::runtime::random::random;
+use crate::runtime::scheduler::Scheduler;
 use crate::sync::{AtomicBool, AtomicI64, AtomicU64, Mutex, Ordering, RwLock};
-use crate::runtime::background_error::{Trouble, Troubles};
 
 /// A partition log: segments with ascending base offsets, of which the last one takes the appends.
 ///
@@ -81,15 +81,15 @@ pub(crate) struct Inner {
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) scheduler: Arc<dyn Scheduler>,
     pub(crate) producer_expiration_ms: i64,
-    pub(crate) config: Counted<Arc<LogConfig>>,
+    pub(crate) config: Versioned<Arc<LogConfig>>,
     /// Its `max.message.bytes`, for those who hold no lock; see [`batch_size_max`](Inner::batch_size_max).
     pub(crate) batch_size_max: AtomicU64,
     /// All offsets. Held for a copy or an assignment, never across I/O.
-    pub(crate) marks: Counted<Marks>,
+    pub(crate) marks: Versioned<Marks>,
     /// The segment list, replaced as a whole. A segment is in the list before a mark lies in it, and the log start has
     /// moved on before a segment leaves: so a reader takes the marks first and the list second.
-    pub(crate) segments: Counted<Arc<Segments>>,
-    pub(crate) epochs: Counted<LeaderEpochCache>,
+    pub(crate) segments: Versioned<Arc<Segments>>,
+    pub(crate) epochs: Versioned<LeaderEpochCache>,
     /// The sealed segments' mutex: whoever removes, renames, cuts or replaces some holds it, also across syncs; appends and
     /// rolls do not. Taken before the log's mutex.
     pub(crate) sealed: Mutex<()>,
@@ -101,9 +101,9 @@ pub(crate) struct Inner {
     /// producers whom one sync has served do not queue for it.
     pub(crate) last_flush_ms: AtomicI64,
     /// Who waits for records to be durable.
-    pub(crate) committer: Committer,
+    pub(crate) group_commit: GroupCommit,
     /// Errors of work that nobody waits for.
-    pub(crate) troubles: Troubles,
+    pub(crate) background_errors: BackgroundErrors,
     pub(crate) closed: AtomicBool,
     /// Closed without a write, as if the process had died.
     pub(crate) abandoned: AtomicBool,
@@ -113,25 +113,25 @@ pub(crate) struct Inner {
     pub(crate) epoch_file: Mutex<()>,
     /// Background work that changes files of the directory holds it shared, and looks first whether the log is closed. Who
     /// closes the log takes it alone once: from then on another log may have the directory's name.
-    pub(crate) late: RwLock<()>,
+    pub(crate) file_tasks: RwLock<()>,
     /// Counts what has changed the names in the directory: each made segment, each swap.
-    pub(crate) names_made: AtomicU64,
+    pub(crate) dir_changes: AtomicU64,
     /// The count at the beginning of the last sync of the directory.
-    pub(crate) names_synced: AtomicU64,
+    pub(crate) dir_changes_synced: AtomicU64,
     /// How long appends and flushes take, of all logs of the directory.
     pub(crate) pressure: Arc<PressureGauge>,
     /// The state of the data directory that the log is in; none for a log on its own.
-    pub(crate) health: Option<Arc<Health>>,
+    pub(crate) health: Option<Arc<DirHealth>>,
     /// Present if the log has its own checkpoint file. Holds the last value written, and is locked before `marks`.
     pub(crate) checkpoint: Option<Mutex<Checkpoint>>,
     /// What keeps others away, until the log is closed or abandoned. Last, so that all else is gone first where the log is
     /// dropped.
-    pub(crate) hold: Mutex<Option<Hold>>,
+    pub(crate) folder_lock: Mutex<Option<FolderLock>>,
 }
 
 /// What keeps a partition's folder from others.
 #[derive(Debug)]
-pub(crate) struct Hold {
+pub(crate) struct FolderLock {
     /// The claim that nobody else in this process can have.
     pub(crate) _claim: Box<dyn Held>,
     /// The data directory's lock, where the log is in one.
@@ -151,9 +151,8 @@ pub(crate) struct Writer {
     pub(crate) appends: u64,
     pub(crate) observer: Option<Observer>,
     /// What the last append went by.
-    pub(crate) kept: Option<Box<Kept>>,
+    pub(crate) cache: Option<Box<AppendCache>>,
 }
-
 
 impl Inner {
     /// Runs `f` under the log's mutex, then hands over the work that it put off.
@@ -170,23 +169,22 @@ impl Inner {
         if let (Some(before), Some(observer)) = (before, &writer.observer) {
             let now = self.marks().high_watermark.offset;
             if now != before {
-                observer.tell(now);
+                observer.notify(now);
             }
         }
         drop(writer);
-        self.hand_over(deferred);
+        self.submit_deferred(deferred);
         result
     }
 
     /// As [`locked`](Self::locked), for whoever may remove, rename or cut sealed segments.
-    pub(crate) fn locked_alone<T>(
+    pub(crate) fn locked_with_sealed<T>(
         &self,
         f: impl FnOnce(&mut Writer, &mut Deferred) -> Result<T>,
     ) -> Result<T> {
-        let _sealed_ones = self.sealed.lock();
+        let _sealed = self.sealed.lock();
         self.locked(f)
     }
-
 
     /// # Errors
     /// [`Error::Offline`] where the data directory has failed.
@@ -208,7 +206,7 @@ impl Inner {
 
     /// The result, of which the data directory's health takes note.
     #[inline]
-    pub(crate) fn noted<T>(&self, result: Result<T>) -> Result<T> {
+    pub(crate) fn track_health<T>(&self, result: Result<T>) -> Result<T> {
         self.note(&result);
         result
     }
@@ -260,7 +258,7 @@ impl Inner {
         // Both flags are set under the mutex that the caller holds, or by a flush beside it, whose failure need not be
         // seen by an append that began before: Relaxed would do; Acquire pairs with the Release stores for readers.
         if self.closed.load(Ordering::Acquire) {
-            return Err(self.is_closed());
+            return Err(self.closed_error());
         }
         if self.fence.is_set() {
             return Err(self.fenced());
@@ -269,7 +267,7 @@ impl Inner {
     }
 
     #[cold]
-    fn is_closed(&self) -> Error {
+    fn closed_error(&self) -> Error {
         Error::Closed { dir: self.dir.clone() }
     }
 
@@ -296,8 +294,8 @@ impl Inner {
     pub(crate) fn new_segment(&self, base: Offset) -> Result<Arc<Segment>> {
         let config = self.segment_config();
         let segment = Segment::create(self.backend.clone(), &self.dir, base, config, self.clock.now_ms());
-        // Before the segment is in the list: a flush that finds it there finds the count. Pairs with `sync_new_names`.
-        self.names_made.fetch_add(1, Ordering::Release);
+        // Before the segment is in the list: a flush that finds it there finds the count. Pairs with `sync_dir_changes`.
+        self.dir_changes.fetch_add(1, Ordering::Release);
         Ok(Arc::new(segment.map_err(|e| self.wrap(e))?))
     }
 
@@ -305,8 +303,6 @@ impl Inner {
     pub(crate) fn wrap(&self, source: kseg_segment::Error) -> Error {
         Error::Segment { dir: self.dir.clone(), source }
     }
-
-
 }
 
 /// The part of a topic's configuration that a segment takes over when it is opened.
@@ -325,7 +321,6 @@ pub(crate) fn batch_size_max(config: &LogConfig) -> u64 {
     u64::try_from(config.max_message_bytes).unwrap_or(0)
 }
 
-
 impl Log {
     /// The partition's directory.
     pub fn dir(&self) -> &Path {
@@ -342,7 +337,6 @@ impl Log {
         &self.report
     }
 
-
     /// Bytes in all segments.
     pub fn size(&self) -> u64 {
         self.inner.segments().size()
@@ -350,8 +344,8 @@ impl Log {
 
     /// The last error of work in the background, which no call returned: a flush that a roll had scheduled, the removal of a
     /// file, the epoch file. It stays until the log is opened again.
-    pub fn last_trouble(&self) -> Option<Trouble> {
-        self.inner.troubles.last()
+    pub fn last_trouble(&self) -> Option<BackgroundError> {
+        self.inner.background_errors.last()
     }
 
     /// The configuration in force.
@@ -374,13 +368,7 @@ impl Log {
         self.inner.set_config(config);
         Ok(())
     }
-
-
-
-
-
 }
-
 
 impl fmt::Debug for Log {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

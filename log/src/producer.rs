@@ -24,8 +24,8 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use kseg_format::{Offset, ProducerId};
 
+use crate::error::ProducerStateError;
 pub use entry::{ProducerBatch, ProducerEntry};
-use crate::error::{ProducerStateError};
 pub use snapshots::{DiscardedSnapshot, SnapshotStore};
 pub use update::{BatchEffect, EndMarker, ProducerUpdate, TransactionVersion};
 use verification::Verification;

@@ -6,7 +6,6 @@
 //!
 //! Source: Kafka `Topic`, `LocalLog.parseTopicPartitionName`, `LocalLog.logDeleteDirName`.
 
-
 use kseg_format::TopicPartition;
 
 pub use crate::error::CLUSTER_METADATA_TOPIC;
@@ -117,7 +116,6 @@ fn has_unique_part(body: &str) -> bool {
     matches!((dash, dot), (Some(dash), Some(dot)) if dash + 1 < dot)
 }
 
-
 /// Checks that `name` may be a topic's name: 1 to 249 of `a-z A-Z 0-9 . _ -`, and neither `.` nor `..`, nor that of the
 /// metadata quorum's topic.
 ///
@@ -153,7 +151,6 @@ pub fn topic_names_collide(one: &str, other: &str) -> bool {
     let fold = |byte: u8| if byte == b'.' { b'_' } else { byte };
     one.len() == other.len() && one.bytes().map(fold).eq(other.bytes().map(fold))
 }
-
 
 #[cfg(test)]
 mod tests {

@@ -14,8 +14,8 @@ use kseg_format::{MetaProperties, Uuid};
 use kseg_io_backends::Backend;
 
 use crate::error::{Error, Result};
-use crate::topic_name::{CLUSTER_METADATA_TOPIC};
 use crate::sync;
+use crate::topic_name::CLUSTER_METADATA_TOPIC;
 use files::Listing;
 use image::Image;
 

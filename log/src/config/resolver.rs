@@ -10,9 +10,9 @@ use super::resolved::{Layer, Settings, pairs};
 use super::saved::{BrokerState, CONFIG_FILE, Entry, SavedConfig};
 use super::sources::{BrokerSources, has_broker_files};
 use super::{ConfigOrigin, ConfigSources, LogConfig, ResolvedConfig};
-use crate::error::{Result};
-use crate::topic_name::{DirKind, check_topic_name, parse_dir_name};
 use crate::config::topics_file::{TOPICS, Topic, Topics};
+use crate::error::Result;
+use crate::topic_name::{DirKind, check_topic_name, parse_dir_name};
 
 const PARTITION_METADATA_SIZE_MAX: u64 = 64 * 1024;
 

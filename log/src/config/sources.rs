@@ -10,7 +10,7 @@ use kseg_io_backends::Backend;
 use super::resolved::Settings;
 use super::{BrokerConfig, ClusterMetadata};
 use crate::error::{Error, Result};
-use crate::topic_name::{CLUSTER_METADATA_TOPIC};
+use crate::topic_name::CLUSTER_METADATA_TOPIC;
 
 const FILE_SIZE_MAX: u64 = 4 * 1024 * 1024;
 

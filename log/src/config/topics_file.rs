@@ -14,9 +14,9 @@ use kseg_format::Uuid;
 use kseg_io_backends::Backend;
 use serde::{Deserialize, Serialize};
 
-use crate::config::{LogConfig};
+use crate::config::LogConfig;
 use crate::error::{Error, Result, TopicProblem};
-use crate::runtime::random::{unique};
+use crate::runtime::random::unique;
 use crate::topic_name::{check_topic_name, topic_names_collide};
 
 /// The file's name.
@@ -84,7 +84,6 @@ impl Topic {
         Ok(self)
     }
 }
-
 
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -177,7 +176,6 @@ fn new_id() -> Uuid {
         }
     }
 }
-
 
 pub(crate) fn problem(topic: &str, problem: TopicProblem) -> Error {
     Error::Topic { topic: topic.to_owned(), problem }

@@ -1,4 +1,4 @@
-//! [`Calls`]: the calls of a directory that are under way, and whether there may be more.
+//! [`ActiveCalls`]: the calls of a directory that are under way, and whether there may be more.
 //!
 //! An orderly stop first refuses whatever comes, then waits for what is under way: so nobody opens a log behind its back, and
 //! nobody writes to the directory once its lock is gone. A call that was let in may make others, as a truncation writes the
@@ -8,7 +8,7 @@ use crate::sync::{Mutex, Thread, ThreadId, current, park};
 
 /// Counts calls until it is ended.
 #[derive(Debug, Default)]
-pub(super) struct Calls(Mutex<State>);
+pub(super) struct ActiveCalls(Mutex<State>);
 
 #[derive(Debug, Default)]
 struct State {
@@ -22,21 +22,21 @@ struct State {
 /// A call that is under way, until this is dropped.
 #[derive(Debug)]
 #[must_use = "the call is over when it is dropped"]
-pub(crate) struct Inside<'c> {
-    calls: &'c Calls,
+pub(crate) struct CallGuard<'c> {
+    calls: &'c ActiveCalls,
     thread: ThreadId,
 }
 
-impl Calls {
+impl ActiveCalls {
     /// Counts a call; `None` once there are to be no more, but for those that a call under way makes.
-    pub(super) fn enter(&self) -> Option<Inside<'_>> {
+    pub(super) fn enter(&self) -> Option<CallGuard<'_>> {
         let thread = current().id();
         let mut state = self.0.lock();
         if state.ended && !state.under_way.contains(&thread) {
             return None;
         }
         state.under_way.push(thread);
-        Some(Inside { calls: self, thread })
+        Some(CallGuard { calls: self, thread })
     }
 
     /// Refuses calls from here on, and waits until none is under way. One thread at a time may ask for it, and from outside
@@ -55,16 +55,16 @@ impl Calls {
     }
 }
 
-impl Inside<'_> {
+impl CallGuard<'_> {
     /// The part of the call that is done on this thread.
-    pub(super) fn here(&self) -> Inside<'_> {
+    pub(super) fn here(&self) -> CallGuard<'_> {
         let thread = current().id();
         self.calls.0.lock().under_way.push(thread);
-        Inside { calls: self.calls, thread }
+        CallGuard { calls: self.calls, thread }
     }
 }
 
-impl Drop for Inside<'_> {
+impl Drop for CallGuard<'_> {
     fn drop(&mut self) {
         let mut state = self.calls.0.lock();
         if let Some(at) = state.under_way.iter().rposition(|thread| *thread == self.thread) {

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use kseg_format::checkpoint_files::{HIGH_WATERMARKS, LOG_STARTS, RECOVERY_POINTS};
 
 use super::{DirInner, LogDir};
-use crate::config::{BrokerConfig};
-use crate::error::{Result};
-use crate::runtime::background_error::{Trouble};
+use crate::config::BrokerConfig;
+use crate::error::Result;
+use crate::runtime::background_error::BackgroundError;
 
 /// The longest time before the flusher notices a new log or a changed `flush.ms`.
 const FLUSH_POLL_MS: i64 = 100;
@@ -46,7 +46,7 @@ impl LogDir {
         let configured = self.inner.add_defaults(&config.topic_defaults);
         let retain: fn(&DirInner) = if configured.is_ok() { DirInner::retain } else { |_| () };
         self.inner
-            .troubles
+            .background_errors
             .note("kafka-log-retention", configured.map_err(|error| format!("not started: {error}")));
         if config.log_flush_scheduler_interval_ms == i64::MAX {
             self.inner.schedule_flush(1);
@@ -85,8 +85,8 @@ impl LogDir {
     }
 
     /// The last error of the periodic work, if there was one.
-    pub fn last_trouble(&self) -> Option<Trouble> {
-        self.inner.troubles.last()
+    pub fn last_trouble(&self) -> Option<BackgroundError> {
+        self.inner.background_errors.last()
     }
 }
 
@@ -106,7 +106,7 @@ impl DirInner {
     }
 
     fn note(&self, task: &'static str, result: Result<()>) {
-        self.troubles.note(task, self.noted(result));
+        self.background_errors.note(task, self.track_health(result));
     }
 
     fn warn_of_unused_settings(&self, config: &BrokerConfig) {

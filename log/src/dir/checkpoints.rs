@@ -1,20 +1,20 @@
 //! The recovery point, log start offset and high watermark checkpoints of a data directory.
 
-use std::collections::{BTreeMap};
-use std::path::{Path};
+use std::collections::BTreeMap;
+use std::path::Path;
 
 use kseg_format::checkpoint_files::{CLEANER_OFFSETS, HIGH_WATERMARKS, LOG_STARTS, RECOVERY_POINTS};
 use kseg_format::{CheckpointError, Offset, TopicPartition};
 
-use crate::error::{Result};
-use crate::partition::{Log};
-use crate::partition::offset_checkpoint::{OffsetCheckpoint};
 use super::{DirInner, LogDir};
+use crate::error::Result;
+use crate::partition::Log;
+use crate::partition::offset_checkpoint::OffsetCheckpoint;
 
 pub(super) type Offsets = BTreeMap<TopicPartition, Offset>;
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct Checkpointed {
+pub(super) struct CheckpointedOffsets {
     pub(super) recovery_points: Offsets,
     pub(super) log_starts: Offsets,
     pub(super) high_watermarks: Offsets,
@@ -52,13 +52,12 @@ impl LogDir {
     pub fn checkpoint(&self) -> Result<()> {
         self.inner.checkpoint(&[RECOVERY_POINTS, LOG_STARTS, HIGH_WATERMARKS])
     }
-
 }
 
 impl DirInner {
     /// Writes the checkpoints of these names, as a call of its own.
     pub(crate) fn checkpoint(&self, which: &[&str]) -> Result<()> {
-        let _inside = self.serve()?;
+        let _call = self.serve()?;
         self.write_checkpoints(which)
     }
 
@@ -84,10 +83,12 @@ impl DirInner {
                 LOG_STARTS => (&mut files.log_starts, &now.log_starts),
                 _ => (&mut files.high_watermarks, &now.high_watermarks),
             };
-            if self.of_broker && self.noted(file.holds(self.options.backend.names(), offsets))? {
+            if self.is_broker_dir && self.track_health(file.holds(self.options.backend.names(), offsets))? {
                 continue;
             }
-            self.noted(file.write(self.options.backend.names(), offsets.iter().map(|(p, &o)| (p, o))))?;
+            self.track_health(
+                file.write(self.options.backend.names(), offsets.iter().map(|(p, &o)| (p, o))),
+            )?;
         }
         Ok(())
     }
@@ -99,7 +100,11 @@ impl DirInner {
     }
 
     /// Writes that in the place of whoever compacts the logs, where there is nobody who does; `None` takes the line out.
-    pub(crate) fn note_compacted(&self, partition: &TopicPartition, offset: Option<Offset>) -> Result<()> {
+    pub(crate) fn set_cleaner_offset(
+        &self,
+        partition: &TopicPartition,
+        offset: Option<Offset>,
+    ) -> Result<()> {
         let _one_at_a_time = self.checkpoints.lock();
         let mut file = OffsetCheckpoint::new(self.path.join(CLEANER_OFFSETS));
         file.set(self.options.backend.names(), partition, offset)
@@ -108,7 +113,7 @@ impl DirInner {
     /// The checkpoints know the partition no more.
     pub(crate) fn forget(&self, partition: &TopicPartition) {
         self.config.lock().remove_folder(partition);
-        self.twice.lock().remove(partition);
+        self.duplicates.lock().remove(partition);
         let mut marks = self.marks.lock();
         marks.recovery_points.remove(partition);
         marks.log_starts.remove(partition);
@@ -123,6 +128,4 @@ impl DirInner {
         marks.high_watermarks.insert(partition.clone(), now.high_watermark.offset);
         marks.log_starts.insert(partition.clone(), now.log_start);
     }
-
 }
-

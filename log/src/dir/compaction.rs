@@ -8,8 +8,8 @@ use kseg_format::{Offset, TopicPartition};
 use tracing::warn;
 
 use super::{DirInner, LogDir};
-use crate::error::{Result};
-use crate::partition::{Log};
+use crate::error::Result;
+use crate::partition::Log;
 
 /// Is told of what a data directory does to the logs that somebody compacts: before, so that nothing is compacted
 /// meanwhile, and after, so that what is known of a log goes by what it is now.
@@ -76,9 +76,6 @@ pub trait Compaction: Debug + Send + Sync {
     fn moved(&self, partition: &TopicPartition, dir: &Path, log: &Arc<Log>) -> Result<()>;
 }
 
-
-
-
 impl LogDir {
     /// Attaches a cleaner, replacing the previous one. The cleaner receives every log that is open or is opened later, and
     /// is notified of truncations, deletions, moves and configuration changes.
@@ -94,22 +91,20 @@ impl LogDir {
         let attached = self.partitions().and_then(|partitions| {
             compaction.attached(&dir.path, &partitions);
             partitions.iter().try_for_each(|partition| {
-                dir.in_turn(partition, || {
+                dir.with_partition_lock(partition, || {
                     let log = dir.logs.lock().get(partition).cloned();
                     log.map_or(Ok(()), |log| compaction.opened(&dir.path, &log))
                 })
             })
         });
-        dir.troubles.note("attach-cleaner", attached);
+        dir.background_errors.note("attach-cleaner", attached);
     }
-
 }
 
 impl DirInner {
     pub(crate) fn compaction(&self) -> Option<Arc<dyn Compaction>> {
         self.compaction.lock().clone()
     }
-
 }
 
 /// Runs `f` while a partition is not compacted.
@@ -119,27 +114,27 @@ pub(crate) fn paused<T>(
     f: impl FnOnce() -> Result<T>,
 ) -> Result<T> {
     compaction.pause(partition);
-    let held = Held { compaction, partition, resumed: false };
+    let guard = PauseGuard { compaction, partition, resumed: false };
     let done = f();
-    held.resume()?;
+    guard.resume()?;
     done
 }
 
 /// A pause, which ends with this even where what is done in it panics.
-struct Held<'c> {
+struct PauseGuard<'c> {
     compaction: &'c dyn Compaction,
     partition: &'c TopicPartition,
     resumed: bool,
 }
 
-impl Held<'_> {
+impl PauseGuard<'_> {
     fn resume(mut self) -> Result<()> {
         self.resumed = true;
         self.compaction.resume(self.partition)
     }
 }
 
-impl Drop for Held<'_> {
+impl Drop for PauseGuard<'_> {
     fn drop(&mut self) {
         if !self.resumed
             && let Err(error) = self.compaction.resume(self.partition)
@@ -148,4 +143,3 @@ impl Drop for Held<'_> {
         }
     }
 }
-

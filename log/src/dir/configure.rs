@@ -7,8 +7,8 @@ use tracing::warn;
 
 use super::{DirInner, LogDir};
 use crate::config::{CONFIG_FILE, ConfigResolver, LogConfig, pairs};
-use crate::error::{Result};
-use crate::partition::{Log};
+use crate::error::Result;
+use crate::partition::Log;
 
 impl LogDir {
     /// The name of the file that stores directory defaults and the configuration of single partitions.
@@ -48,7 +48,7 @@ impl DirInner {
         &self,
         change: impl FnOnce(&mut ConfigResolver) -> Result<T>,
     ) -> Result<T> {
-        let _inside = self.serve()?;
+        let _call = self.serve()?;
         let backend = &*self.options.backend;
         let mut config = self.config.lock();
         let (topics, saved) = (config.topics.clone(), config.saved.clone());
@@ -59,12 +59,12 @@ impl DirInner {
             if config.topics != topics {
                 on_disk.copy_topics_from(&config.saved);
                 if on_disk != saved {
-                    self.noted(on_disk.write(backend, &self.path))?;
+                    self.track_health(on_disk.write(backend, &self.path))?;
                 }
-                self.noted(config.topics.write(backend, &self.path))?;
+                self.track_health(config.topics.write(backend, &self.path))?;
             }
             if config.saved != on_disk {
-                self.noted(config.saved.write(backend, &self.path))?;
+                self.track_health(config.saved.write(backend, &self.path))?;
             }
             Ok(value)
         });

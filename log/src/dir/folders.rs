@@ -5,14 +5,16 @@ use std::path::{Path, PathBuf};
 use kseg_format::checkpoint_files::{CLEANER_OFFSETS, HIGH_WATERMARKS, LOG_STARTS, RECOVERY_POINTS};
 use kseg_format::{CleanShutdown, MetaProperties, PartitionMetadata, TopicPartition, Uuid};
 use kseg_io_backends::{Backend, Kind};
-use tracing::{info};
+use tracing::info;
 
-use crate::config::{CONFIG_FILE};
-use crate::error::{Error, Result};
-use crate::partition::offset_checkpoint::{OffsetCheckpoint};
-use crate::topic_name::{CLUSTER_METADATA_TOPIC, DirKind, REMOTE_LOG_INDEX_CACHE, check_topic_name, parse_dir_name};
-use crate::config::topics_file::{TOPICS};
 use super::{DirInner, LOCK, LogDir};
+use crate::config::CONFIG_FILE;
+use crate::config::topics_file::TOPICS;
+use crate::error::{Error, Result};
+use crate::partition::offset_checkpoint::OffsetCheckpoint;
+use crate::topic_name::{
+    CLUSTER_METADATA_TOPIC, DirKind, REMOTE_LOG_INDEX_CACHE, check_topic_name, parse_dir_name,
+};
 
 impl LogDir {
     /// The partitions that have a folder here, ascending: those in use, not the ones renamed for deletion, set aside or
@@ -21,7 +23,7 @@ impl LogDir {
     /// # Errors
     /// [`Error::Io`].
     pub fn partitions(&self) -> Result<Vec<TopicPartition>> {
-        let _inside = self.inner.enter()?;
+        let _call = self.inner.enter()?;
         self.inner.partitions()
     }
 
@@ -32,19 +34,18 @@ impl LogDir {
     pub fn has(&self, partition: &TopicPartition) -> Result<bool> {
         check_partition(partition)?;
         let dir = &self.inner;
-        let _inside = dir.enter()?;
+        let _call = dir.enter()?;
         Ok(dir
-            .noted(dir.options.backend.names().stat(&dir.folder(partition)).map_err(Error::from))?
+            .track_health(dir.options.backend.names().stat(&dir.folder(partition)).map_err(Error::from))?
             .is_some())
     }
 
     /// How many partitions are here, those that are being moved in included.
     pub(crate) fn load(&self) -> Result<usize> {
-        let _inside = self.inner.enter()?;
+        let _call = self.inner.enter()?;
         let counts = |kind: &DirKind| matches!(kind, DirKind::Current | DirKind::Future);
         Ok(self.inner.folders()?.iter().filter(|(.., kind)| counts(kind)).count())
     }
-
 }
 
 impl DirInner {
@@ -54,19 +55,19 @@ impl DirInner {
 
     /// The folders of partitions, and the state that their names tell.
     pub(crate) fn folders(&self) -> Result<Vec<(String, TopicPartition, DirKind)>> {
-        let mut folders = self.folders_however_named()?;
-        folders.retain(|(name, partition, kind)| has_its_name(name, partition, *kind));
+        let mut folders = self.all_folders()?;
+        folders.retain(|(name, partition, kind)| has_canonical_name(name, partition, *kind));
         Ok(folders)
     }
 
     /// Gives the folders of partitions in use the names by which they are looked for: Kafka takes `t-007` and `t-+7` for
     /// partition 7 too. One whose place is taken is left alone.
-    pub(super) fn name_folders(&self) -> Result<()> {
+    pub(super) fn normalize_folder_names(&self) -> Result<()> {
         let names = self.options.backend.names();
         let mut renamed = false;
-        for (name, partition, kind) in self.folders_however_named()? {
+        for (name, partition, kind) in self.all_folders()? {
             let folder = self.folder(&partition);
-            if !has_its_name(&name, &partition, kind) && names.stat(&folder)?.is_none() {
+            if !has_canonical_name(&name, &partition, kind) && names.stat(&folder)?.is_none() {
                 names.rename(&self.path.join(&name), &folder)?;
                 info!(dir = %self.path.display(), name, to = %partition, "partition's folder given its usual name");
                 renamed = true;
@@ -78,7 +79,7 @@ impl DirInner {
         Ok(())
     }
 
-    fn folders_however_named(&self) -> Result<Vec<(String, TopicPartition, DirKind)>> {
+    fn all_folders(&self) -> Result<Vec<(String, TopicPartition, DirKind)>> {
         let mut found = Vec::new();
         for entry in self.options.backend.names().list(&self.path)? {
             let Some(name) = entry.name.to_str().filter(|_| entry.kind == Kind::Dir) else { continue };
@@ -122,7 +123,6 @@ impl DirInner {
         let path = folder.join(PartitionMetadata::FILE_NAME);
         Ok(self.options.backend.names().replace(&path, &PartitionMetadata::new(id).to_bytes())?)
     }
-
 }
 
 /// Names that Kafka refuses, and numbers that a folder's name cannot hold, never become a path.
@@ -141,7 +141,7 @@ pub(super) fn check_partition(partition: &TopicPartition) -> Result<()> {
 const CHECKPOINTS: [&str; 4] = [RECOVERY_POINTS, LOG_STARTS, HIGH_WATERMARKS, CLEANER_OFFSETS];
 
 /// Whether a name belongs to a data directory, apart from the partitions' folders.
-pub(super) fn is_ours(name: &str) -> bool {
+pub(super) fn is_known_name(name: &str) -> bool {
     let others = [
         LOCK,
         CleanShutdown::FILE_NAME,
@@ -153,7 +153,7 @@ pub(super) fn is_ours(name: &str) -> bool {
     ];
     let plain = name.strip_suffix(".tmp").unwrap_or(name);
     others.contains(&plain)
-        || CHECKPOINTS.iter().any(|ours| *ours == plain || OffsetCheckpoint::is_kept(plain, ours))
+        || CHECKPOINTS.iter().any(|ours| *ours == plain || OffsetCheckpoint::is_backup_name(plain, ours))
 }
 
 /// Names that are neither a partition's folder nor a file that belongs here.
@@ -161,9 +161,10 @@ pub(super) fn unknown_names(backend: &dyn Backend, path: &Path) -> Result<Vec<St
     let mut unknown = Vec::new();
     for entry in backend.names().list(path)? {
         let name = entry.name.to_string_lossy().into_owned();
-        let partitions =
-            || parse_dir_name(&name).is_ok_and(|(partition, kind)| has_its_name(&name, &partition, kind));
-        let known = is_ours(&name) || (entry.kind == Kind::Dir && partitions());
+        let partitions = || {
+            parse_dir_name(&name).is_ok_and(|(partition, kind)| has_canonical_name(&name, &partition, kind))
+        };
+        let known = is_known_name(&name) || (entry.kind == Kind::Dir && partitions());
         if !known {
             unknown.push(name);
         }
@@ -181,7 +182,6 @@ pub(super) fn has_partitions(backend: &dyn Backend, path: &Path) -> Result<bool>
 }
 
 /// Whether the folder of a partition in use has the name by which it is looked for; the others have names of their own.
-fn has_its_name(name: &str, partition: &TopicPartition, kind: DirKind) -> bool {
+fn has_canonical_name(name: &str, partition: &TopicPartition, kind: DirKind) -> bool {
     kind != DirKind::Current || *name == partition.to_string()
 }
-

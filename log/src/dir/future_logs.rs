@@ -7,12 +7,12 @@ use kseg_format::{Offset, TopicPartition, Uuid};
 use tracing::info;
 
 use super::DirInner;
-use crate::config::{LogConfig};
+use crate::config::LogConfig;
 use crate::error::{Error, Result};
-use crate::partition::{Log};
-use crate::partition::open::{OpenOptions};
+use crate::partition::Log;
+use crate::partition::open::OpenOptions;
+use crate::runtime::random::unique;
 use crate::topic_name::{DirKind, dir_name};
-use crate::runtime::random::{unique};
 
 impl DirInner {
     /// The copy of a partition that is being moved in; `None` where none was begun since the directory was opened.
@@ -37,15 +37,15 @@ impl DirInner {
         start: Offset,
         id: Option<Uuid>,
     ) -> Result<Arc<Log>> {
-        let _inside = self.serve()?;
-        self.in_turn(partition, || {
+        let _call = self.serve()?;
+        self.with_partition_lock(partition, || {
             let folder = self.path.join(dir_name(partition, DirKind::Future, unique()));
             // With its id from the beginning: a broker does not start on a copy without one.
-            self.noted(self.make_folder_at(&folder, id))?;
+            self.track_health(self.make_folder_at(&folder, id))?;
             let options = OpenOptions { config, ..self.log_options() };
-            let log = self.noted(self.open_at(&folder, options))?;
+            let log = self.track_health(self.open_at(&folder, options))?;
             if start > Offset::ZERO {
-                self.noted(log.truncate_fully_and_start_at(start, None))?;
+                self.track_health(log.truncate_fully_and_start_at(start, None))?;
             }
             self.futures.lock().insert(partition.clone(), log.clone());
             Ok(log)
@@ -57,25 +57,29 @@ impl DirInner {
     /// # Errors
     /// [`Error::Io`]; [`Error::Offline`].
     pub(crate) fn delete_future(self: &Arc<Self>, partition: &TopicPartition) -> Result<()> {
-        let _inside = self.serve()?;
-        for (folder, of, kind) in self.noted(self.folders())? {
+        let _call = self.serve()?;
+        for (folder, of, kind) in self.track_health(self.folders())? {
             if of == *partition && kind == DirKind::Future {
-                self.give_up(partition, &folder)?;
+                self.discard_future_log(partition, &folder)?;
             }
         }
         Ok(())
     }
 
     /// Gives up the copy of a partition that is in this folder.
-    pub(super) fn give_up(self: &Arc<Self>, partition: &TopicPartition, folder: &str) -> Result<()> {
+    pub(super) fn discard_future_log(
+        self: &Arc<Self>,
+        partition: &TopicPartition,
+        folder: &str,
+    ) -> Result<()> {
         let to = dir_name(partition, DirKind::Deleted, unique());
-        self.in_turn(partition, || {
+        self.with_partition_lock(partition, || {
             if let Some(log) = self.futures.lock().remove(partition) {
                 log.abandon();
             }
             let names = self.options.backend.names();
             let renamed = names.rename(&self.path.join(folder), &self.path.join(&to));
-            self.noted(renamed.and_then(|()| names.sync_dir(&self.path)).map_err(Error::from))
+            self.track_health(renamed.and_then(|()| names.sync_dir(&self.path)).map_err(Error::from))
         })?;
         info!(dir = %self.path.display(), folder, to, "copy of a partition renamed for deletion");
         self.remove_later(to);
@@ -90,8 +94,8 @@ impl DirInner {
     ///
     /// Source: Kafka `LogManager.replaceCurrentWithFutureLog`.
     pub(crate) fn promote(&self, partition: &TopicPartition) -> Result<Arc<Log>> {
-        let _inside = self.serve()?;
-        self.in_turn(partition, || self.noted(self.take_place(partition)))
+        let _call = self.serve()?;
+        self.with_partition_lock(partition, || self.track_health(self.take_place(partition)))
     }
 
     fn take_place(&self, partition: &TopicPartition) -> Result<Arc<Log>> {

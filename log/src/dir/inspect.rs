@@ -8,14 +8,14 @@ use kseg_io_backends::{Backend, Entry, Kind};
 use kseg_segment::{FileKind, parse_file_name};
 
 use super::LogDir;
-use super::folders::is_ours;
-use crate::error::{Result};
+use super::folders::is_known_name;
+use crate::error::Result;
 use crate::topic_name::{check_topic_name, parse_dir_name};
 
 /// What there is at a path that is to be a data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-pub enum DirLook {
+pub enum DirContents {
     /// Nothing.
     Missing,
     /// Something that is no directory.
@@ -36,27 +36,27 @@ impl LogDir {
     ///
     /// # Errors
     /// [`Error::Io`](crate::Error::Io) where it cannot be listed.
-    pub fn look(backend: &dyn Backend, path: &Path) -> Result<DirLook> {
+    pub fn look(backend: &dyn Backend, path: &Path) -> Result<DirContents> {
         let names = backend.names();
         match names.stat(path)? {
-            None => return Ok(DirLook::Missing),
-            Some(stat) if stat.kind != Kind::Dir => return Ok(DirLook::File),
+            None => return Ok(DirContents::Missing),
+            Some(stat) if stat.kind != Kind::Dir => return Ok(DirContents::File),
             Some(_) => {}
         }
         let entries = names.list(path)?;
         let folders = || entries.iter().filter(|entry| is_partition(entry));
         if folders().next().is_none() && holds_log(&entries) {
-            return Ok(DirLook::Partition);
+            return Ok(DirContents::Partition);
         }
-        let ours = entries.iter().any(|entry| is_ours(&entry.name.to_string_lossy()));
+        let ours = entries.iter().any(|entry| is_known_name(&entry.name.to_string_lossy()));
         // A name such as linux-6 alone is no partition; a folder that cannot be looked into may be one.
         if ours || folders().any(|entry| names.list(&path.join(&entry.name)).map_or(true, |e| holds_log(&e)))
         {
-            return Ok(DirLook::DataDir);
+            return Ok(DirContents::DataDir);
         }
         // A new file system has a folder of its own.
         let empty = entries.iter().all(|entry| entry.name == "lost+found");
-        Ok(if empty { DirLook::Empty } else { DirLook::Other })
+        Ok(if empty { DirContents::Empty } else { DirContents::Other })
     }
 }
 

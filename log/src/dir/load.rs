@@ -9,7 +9,7 @@ use super::LogDir;
 use tracing::{error, info};
 
 use crate::error::{Error, Result};
-use crate::partition::{Log};
+use crate::partition::Log;
 use crate::sync::{AtomicUsize, Mutex, Ordering, for_each};
 
 /// What to do while all logs of a directory are opened.
@@ -80,11 +80,11 @@ impl LogDir {
     /// Source: Kafka `LogManager.loadLogs`.
     pub fn load_all(&self, options: LoadOptions<'_>) -> Result<LoadSummary> {
         let inside = self.inner.serve()?;
-        let partitions = self.inner.noted(self.partitions())?;
+        let partitions = self.inner.track_health(self.partitions())?;
         let done = AtomicUsize::new(0);
         let summary = Mutex::new(LoadSummary::default());
         for_each(options.threads, &partitions, |partition| {
-            let _inside = inside.here();
+            let _call = inside.here();
             let loaded = self.load_one(partition, &options);
             // Counted, and nothing told by it: Relaxed.
             let done = done.fetch_add(1, Ordering::Relaxed) + 1;
@@ -115,7 +115,7 @@ impl LogDir {
 
     /// `None` for one that was set aside.
     fn load_one(&self, partition: &TopicPartition, options: &LoadOptions<'_>) -> Result<Option<Arc<Log>>> {
-        if (options.is_stray)(partition, self.inner.noted(self.topic_id(partition))?) {
+        if (options.is_stray)(partition, self.inner.track_health(self.topic_id(partition))?) {
             self.set_aside(partition)?;
             return Ok(None);
         }

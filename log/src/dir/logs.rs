@@ -1,19 +1,19 @@
 //! Opening and creating partition logs on demand.
 
-use std::path::{Path};
-use std::sync::{Arc};
+use std::path::Path;
+use std::sync::Arc;
 
 use kseg_format::{Offset, TopicPartition};
-use tracing::{warn};
+use tracing::warn;
 
-use crate::config::{LogConfig};
-use crate::error::{Error, Result};
-use crate::partition::{Log};
-use crate::partition::open::{OpenOptions};
-use crate::sync::{Mutex};
+use super::checkpoints::Offsets;
+use super::folders::check_partition;
 use super::{DirInner, LogDir};
-use super::checkpoints::{Offsets};
-use super::folders::{check_partition};
+use crate::config::LogConfig;
+use crate::error::{Error, Result};
+use crate::partition::Log;
+use crate::partition::open::OpenOptions;
+use crate::sync::Mutex;
 
 impl LogDir {
     /// The log of a partition, opened if it is not yet; `None` where it has no folder.
@@ -38,7 +38,6 @@ impl LogDir {
     pub fn get_or_create(&self, partition: &TopicPartition, config: Option<LogConfig>) -> Result<Arc<Log>> {
         self.inner.get_or_create(partition, config)
     }
-
 }
 
 impl DirInner {
@@ -90,7 +89,7 @@ impl DirInner {
         open: impl FnOnce() -> Result<Option<Arc<Log>>>,
     ) -> Result<Option<Arc<Log>>> {
         self.health.check()?;
-        if let Some(other) = self.twice.lock().get(partition) {
+        if let Some(other) = self.duplicates.lock().get(partition) {
             let dirs = [self.path.clone(), other.clone()];
             return Err(Error::Duplicate { partition: partition.clone(), dirs });
         }
@@ -98,12 +97,12 @@ impl DirInner {
         if let Some(log) = known() {
             return Ok(Some(log));
         }
-        let _inside = self.enter()?;
-        self.in_turn(partition, || {
+        let _call = self.enter()?;
+        self.with_partition_lock(partition, || {
             if let Some(log) = known() {
                 return Ok(Some(log));
             }
-            let opened = self.noted(open());
+            let opened = self.track_health(open());
             if let Ok(Some(log)) = &opened {
                 {
                     // A configuration change during recovery did not find this log in the table.
@@ -112,7 +111,7 @@ impl DirInner {
                     self.logs.lock().insert(partition.clone(), log.clone());
                 }
                 if let Some(compaction) = self.compaction() {
-                    self.troubles.note("attach-cleaner", compaction.opened(&self.path, log));
+                    self.background_errors.note("attach-cleaner", compaction.opened(&self.path, log));
                 }
             }
             opened
@@ -120,12 +119,16 @@ impl DirInner {
     }
 
     /// Does what one thread at a time may do for a partition: opening its log, removing it.
-    pub(crate) fn in_turn<T>(&self, partition: &TopicPartition, f: impl FnOnce() -> Result<T>) -> Result<T> {
+    pub(crate) fn with_partition_lock<T>(
+        &self,
+        partition: &TopicPartition,
+        f: impl FnOnce() -> Result<T>,
+    ) -> Result<T> {
         loop {
-            let turn = self.turn_of(partition);
+            let turn = self.partition_lock(partition);
             let _held = turn.lock();
             // A turn that was given back while this thread waited is nobody's any more.
-            if !Arc::ptr_eq(&turn, &self.turn_of(partition)) {
+            if !Arc::ptr_eq(&turn, &self.partition_lock(partition)) {
                 continue;
             }
             let done = f();
@@ -135,7 +138,7 @@ impl DirInner {
     }
 
     /// What is held while the log of a partition is opened.
-    fn turn_of(&self, partition: &TopicPartition) -> Arc<Mutex<()>> {
+    fn partition_lock(&self, partition: &TopicPartition) -> Arc<Mutex<()>> {
         let mut opening = self.opening.lock();
         opening.entry(partition.clone()).or_insert_with(|| Arc::new(Mutex::new(()))).clone()
     }
@@ -211,9 +214,7 @@ impl DirInner {
     }
 
     /// Another directory has the partition too: its log is not to be had from here.
-    pub(crate) fn note_twice(&self, partition: &TopicPartition, other: &Path) {
-        self.twice.lock().insert(partition.clone(), other.to_path_buf());
+    pub(crate) fn mark_duplicate(&self, partition: &TopicPartition, other: &Path) {
+        self.duplicates.lock().insert(partition.clone(), other.to_path_buf());
     }
-
 }
-

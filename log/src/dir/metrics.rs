@@ -1,12 +1,12 @@
 //! What there is to measure, as plain numbers that any library can export.
 
-use std::path::{PathBuf};
+use std::path::PathBuf;
 
 use kseg_format::{Offset, TopicPartition};
 
-use crate::dir::{LogDir};
-use crate::partition::counters::{Counts};
-use crate::partition::{Log};
+use crate::dir::LogDir;
+use crate::partition::Log;
+use crate::partition::counters::Counts;
 
 /// A snapshot: directories, logs that are open, and counts since the directories were opened.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -51,7 +51,6 @@ pub struct DirMetrics {
     pub partitions: usize,
 }
 
-
 /// One log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -74,7 +73,6 @@ pub struct LogMetrics {
     pub producers: usize,
 }
 
-
 impl LogDir {
     /// What there is to measure, of the directory and the logs that are open in it.
     pub fn metrics(&self) -> Metrics {
@@ -89,7 +87,7 @@ impl LogDir {
             cordoned: false,
             partitions: logs.len(),
         };
-        Metrics { dirs: vec![this], logs, counts: dir.health.meters.counts() }
+        Metrics { dirs: vec![this], logs, counts: dir.health.counters.counts() }
     }
 }
 

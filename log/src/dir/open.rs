@@ -1,23 +1,23 @@
 //! Opening a data directory: taking its lock and reading its checkpoints and clean shutdown marker.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path};
-use std::sync::{Arc};
+use std::path::Path;
+use std::sync::Arc;
 
-use kseg_format::{CleanShutdown};
-use kseg_io_backends::{Kind};
+use kseg_format::CleanShutdown;
+use kseg_io_backends::Kind;
 use tracing::{info, warn};
 
-use super::active_calls::{Calls};
+use super::active_calls::ActiveCalls;
+use super::checkpoints::{CheckpointedOffsets, Checkpoints};
+use super::folders::{has_partitions, unknown_names};
+use super::{DirContents, DirInner, LOCK, LogDir, LogDirOptions, MARKER_SIZE_MAX};
 use crate::config::{ConfigResolver, ConfigSources};
 use crate::error::{Error, Result};
-use crate::partition::dir_health::{Health};
-use crate::sync::{Mutex};
-use crate::topic_name::{DirKind};
-use crate::runtime::background_error::{Troubles};
-use super::{DirInner, DirLook, LOCK, LogDir, LogDirOptions, MARKER_SIZE_MAX};
-use super::checkpoints::{Checkpointed, Checkpoints};
-use super::folders::{has_partitions, unknown_names};
+use crate::partition::dir_health::DirHealth;
+use crate::runtime::background_error::BackgroundErrors;
+use crate::sync::Mutex;
+use crate::topic_name::DirKind;
 
 impl LogDir {
     /// Opens the data directory at `path`, which is made where it is missing, and takes its lock.
@@ -44,7 +44,7 @@ impl LogDir {
 
     /// Does what [`open`](Self::open) does as far as it changes nothing: the directory is made where it is missing, locked and
     /// read.
-    pub(crate) fn prepare(path: &Path, options: LogDirOptions, sources: &ConfigSources) -> Result<Prepared> {
+    pub(crate) fn prepare(path: &Path, options: LogDirOptions, sources: &ConfigSources) -> Result<LockedDir> {
         options.config.validate()?;
         let names = options.backend.names();
         match names.stat(path)? {
@@ -52,7 +52,7 @@ impl LogDir {
             Some(stat) if stat.kind != Kind::Dir => {
                 return Err(Error::NotADirectory { path: path.to_path_buf(), found: "a file" });
             }
-            Some(_) if LogDir::look(&*options.backend, path)? == DirLook::Partition => {
+            Some(_) if LogDir::look(&*options.backend, path)? == DirContents::Partition => {
                 return Err(Error::PartitionFolder { path: path.to_path_buf() });
             }
             Some(_) => {}
@@ -66,7 +66,7 @@ impl LogDir {
         let marker = names.read(&marker_path, MARKER_SIZE_MAX)?;
         let clean = marker.is_some() || !has_partitions(&*options.backend, path)?;
         let mut checkpoints = Checkpoints::of(path);
-        let marks = Checkpointed {
+        let marks = CheckpointedOffsets {
             recovery_points: checkpoints.recovery_points.read(names)?,
             log_starts: checkpoints.log_starts.read(names)?,
             high_watermarks: checkpoints.high_watermarks.read(names)?,
@@ -81,11 +81,11 @@ impl LogDir {
                 sources,
                 &options.config,
             )?),
-            of_broker: false,
+            is_broker_dir: false,
             warnings: Mutex::new(BTreeSet::new()),
-            health: Arc::new(Health::new(path)),
-            troubles: Troubles::new(options.clock.clone()),
-            calls: Calls::default(),
+            health: Arc::new(DirHealth::new(path)),
+            background_errors: BackgroundErrors::new(options.clock.clone()),
+            calls: ActiveCalls::default(),
             stopped: Mutex::new(None),
             path: path.to_path_buf(),
             clean,
@@ -95,34 +95,33 @@ impl LogDir {
             opening: Mutex::new(BTreeMap::new()),
             unknown: Vec::new(),
             options,
-            twice: Mutex::new(BTreeMap::new()),
+            duplicates: Mutex::new(BTreeMap::new()),
             lock: Mutex::new(Some(Arc::new(lock))),
             checkpoints: Mutex::new(checkpoints),
         };
-        Ok(Prepared(dir))
+        Ok(LockedDir(dir))
     }
-
 }
 
 /// A directory that is locked and has been read; nothing in it has been changed.
-pub(crate) struct Prepared(DirInner);
+pub(crate) struct LockedDir(DirInner);
 
-impl Prepared {
+impl LockedDir {
     pub(crate) fn config(&self) -> &Mutex<ConfigResolver> {
         &self.0.config
     }
 
     /// Takes the marker of a clean stop away, and what the last process left undone in hand.
     pub(crate) fn begin(self) -> Result<LogDir> {
-        let Prepared(mut dir) = self;
-        let (of_broker, warnings) = {
+        let LockedDir(mut dir) = self;
+        let (is_broker_dir, warnings) = {
             let config = dir.config.lock();
             (config.is_broker_dir(), config.warnings().to_vec())
         };
-        dir.of_broker = of_broker;
+        dir.is_broker_dir = is_broker_dir;
         warnings.into_iter().for_each(|warning| dir.warn(warning));
-        if !of_broker {
-            dir.name_folders()?;
+        if !is_broker_dir {
+            dir.normalize_folder_names()?;
             dir.save_config(ConfigResolver::save_defaults)?;
         }
         dir.unknown = unknown_names(&*dir.options.backend, &dir.path)?;
@@ -143,7 +142,7 @@ impl Prepared {
         let dir = Arc::new(dir);
         for (name, _, kind) in folders {
             match kind {
-                DirKind::Deleted if !of_broker => dir.remove_later(name),
+                DirKind::Deleted if !is_broker_dir => dir.remove_later(name),
                 DirKind::Future => {
                     let dir = dir.path.display();
                     info!(%dir, name, "the copy of an interrupted move: it goes when the partition is moved again or deleted");
@@ -154,4 +153,3 @@ impl Prepared {
         Ok(LogDir { inner: dir })
     }
 }
-

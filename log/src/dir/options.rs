@@ -1,12 +1,12 @@
 //! Options for opening a data directory.
 
-use std::sync::{Arc};
+use std::sync::Arc;
 
-use kseg_io_backends::{Backend};
+use kseg_io_backends::Backend;
 
-use crate::runtime::clock::{Clock};
 use crate::config::{BrokerConfig, LogConfig};
-use crate::partition::open::{OpenOptions};
+use crate::partition::open::OpenOptions;
+use crate::runtime::clock::Clock;
 use crate::runtime::scheduler::{InlineScheduler, Scheduler};
 
 /// How a data directory is opened.
@@ -74,4 +74,3 @@ impl LogDirOptions {
         }
     }
 }
-

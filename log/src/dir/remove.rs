@@ -6,13 +6,13 @@ use kseg_format::checkpoint_files::{LOG_STARTS, RECOVERY_POINTS};
 use kseg_format::{PartitionMetadata, TopicPartition, Uuid};
 use kseg_io_backends::Kind;
 
-use super::{DirInner, LogDir};
 use super::folders::check_partition;
+use super::{DirInner, LogDir};
 use tracing::{info, warn};
 
 use crate::error::{Error, Result};
+use crate::runtime::random::unique;
 use crate::topic_name::{DirKind, dir_name};
-use crate::runtime::random::{unique};
 
 impl LogDir {
     /// Deletes a partition, and the copy of it that was being moved in: folders are renamed at once, and removed after
@@ -46,7 +46,7 @@ impl LogDir {
     /// # Errors
     /// [`Error::SmallFile`] for a malformed file; [`Error::Io`].
     pub fn topic_id(&self, partition: &TopicPartition) -> Result<Option<Uuid>> {
-        let _inside = self.inner.enter()?;
+        let _call = self.inner.enter()?;
         self.inner.topic_id(partition)
     }
 }
@@ -66,48 +66,48 @@ impl DirInner {
         }
     }
 
-    /// Deletes a partition and its copy; without `tell` one that has moved, of which whoever compacts it knows.
-    pub(crate) fn delete(self: &Arc<Self>, partition: &TopicPartition, tell: bool) -> Result<bool> {
-        let _inside = self.serve()?;
+    /// Deletes a partition and its copy; without `notify` one that has moved, of which whoever compacts it knows.
+    pub(crate) fn delete(self: &Arc<Self>, partition: &TopicPartition, notify: bool) -> Result<bool> {
+        let _call = self.serve()?;
         self.delete_future(partition)?;
-        self.delete_current(partition, tell)
+        self.delete_current(partition, notify)
     }
 
-    pub(super) fn delete_current(self: &Arc<Self>, partition: &TopicPartition, tell: bool) -> Result<bool> {
-        let Some(name) = self.rename_away(partition, DirKind::Deleted, tell)? else { return Ok(false) };
+    pub(super) fn delete_current(self: &Arc<Self>, partition: &TopicPartition, notify: bool) -> Result<bool> {
+        let Some(name) = self.rename_away(partition, DirKind::Deleted, notify)? else { return Ok(false) };
         self.remove_later(name);
         Ok(true)
     }
 
     /// Closes a partition's log and gives its folder the name of `kind`, durably; the folder's new name, if there was one.
-    /// With `tell` whoever compacts it is told.
+    /// With `notify` whoever compacts it is told.
     fn rename_away(
         self: &Arc<Self>,
         partition: &TopicPartition,
         kind: DirKind,
-        tell: bool,
+        notify: bool,
     ) -> Result<Option<String>> {
         check_partition(partition)?;
-        let _inside = self.serve()?;
-        let renamed = self.in_turn(partition, || {
+        let _call = self.serve()?;
+        let renamed = self.with_partition_lock(partition, || {
             let names = self.options.backend.names();
             let folder = self.folder(partition);
-            let found = self.noted(names.stat(&folder).map_err(Error::from))?;
+            let found = self.track_health(names.stat(&folder).map_err(Error::from))?;
             if found.as_ref().is_some_and(|stat| stat.kind != Kind::Dir) {
                 return Err(Error::NotADirectory { path: folder, found: "a file" });
             }
             let open = self.logs.lock().remove(partition);
-            let told = if tell { self.tell_that_it_leaves(partition) } else { Ok(()) };
+            let notified = if notify { self.notify_removal(partition) } else { Ok(()) };
             if let Some(log) = open {
                 log.abandon();
             }
-            self.noted(told)?;
+            self.track_health(notified)?;
             if found.is_none() {
                 return Ok(None);
             }
             let name = dir_name(partition, kind, unique());
-            self.noted(names.rename(&folder, &self.path.join(&name)).map_err(Error::from))?;
-            self.noted(names.sync_dir(&self.path).map_err(Error::from))?;
+            self.track_health(names.rename(&folder, &self.path.join(&name)).map_err(Error::from))?;
+            self.track_health(names.sync_dir(&self.path).map_err(Error::from))?;
             self.forget(partition);
             self.save_partition_config(partition, None)?;
             match kind {
@@ -125,11 +125,11 @@ impl DirInner {
     /// Nobody takes a partition that is made anew for one that was compacted.
     ///
     /// Source: Kafka `LogManager.asyncDelete`, `LogCleaner.updateCheckpoints`.
-    fn tell_that_it_leaves(&self, partition: &TopicPartition) -> Result<()> {
+    fn notify_removal(&self, partition: &TopicPartition) -> Result<()> {
         match self.compaction() {
             // The file is written by nobody else then.
             Some(compaction) => compaction.leaves(partition, &self.path),
-            None => self.note_compacted(partition, None),
+            None => self.set_cleaner_offset(partition, None),
         }
     }
 
@@ -138,13 +138,13 @@ impl DirInner {
         let dir: Weak<DirInner> = Arc::downgrade(self);
         let task = move || {
             if let Some(dir) = dir.upgrade()
-                && let Ok(_inside) = dir.serve()
+                && let Ok(_call) = dir.serve()
             {
                 let removed = dir.options.backend.names().remove_dir_all(&dir.path.join(&name));
                 // What is left is removed when the directory is opened next.
-                match dir.noted(removed.map_err(Error::from)) {
+                match dir.track_health(removed.map_err(Error::from)) {
                     Ok(()) => info!(dir = %dir.path.display(), name, "partition deleted"),
-                    Err(error) => dir.troubles.note("kafka-delete-logs", Err::<(), _>(error)),
+                    Err(error) => dir.background_errors.note("kafka-delete-logs", Err::<(), _>(error)),
                 }
             }
         };

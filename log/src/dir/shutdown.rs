@@ -1,13 +1,12 @@
 //! Clean shutdown of a data directory.
 
-
 use kseg_format::checkpoint_files::{HIGH_WATERMARKS, LOG_STARTS, RECOVERY_POINTS};
 use kseg_format::{CleanShutdown, TopicPartition};
-use tracing::{warn};
+use tracing::warn;
 
+use super::{DirInner, LOCK, LogDir};
 use crate::error::{Error, Result};
 use crate::sync::{Mutex, for_each};
-use super::{DirInner, LOCK, LogDir};
 
 /// What an orderly stop left undone.
 #[derive(Debug, Default)]
@@ -48,7 +47,6 @@ impl LogDir {
         *dir.lock.lock() = None;
         done
     }
-
 }
 
 impl DirInner {
@@ -92,6 +90,4 @@ impl DirInner {
         names.remove(&self.path.join(LOCK))?;
         Ok(report)
     }
-
 }
-

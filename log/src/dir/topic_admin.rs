@@ -8,10 +8,10 @@ use kseg_io_backends::Kind;
 use tracing::warn;
 
 use super::{DirInner, LogDir};
-use crate::config::{LogConfig};
-use crate::error::{Error, Result, TopicProblem};
-use crate::topic_name::{DirKind};
+use crate::config::LogConfig;
 use crate::config::topics_file::{TOPICS, Topic, problem};
+use crate::error::{Error, Result, TopicProblem};
+use crate::topic_name::DirKind;
 
 /// What could be found out of the topics of a directory.
 #[derive(Debug, Default)]
@@ -43,7 +43,7 @@ impl LogDir {
     /// # Errors
     /// [`Error::Io`] where the directory cannot be listed.
     pub fn survey(&self) -> Result<TopicSurvey> {
-        let _inside = self.inner.enter()?;
+        let _call = self.inner.enter()?;
         let entries: BTreeMap<_, _> = {
             let config = self.inner.config.lock();
             config.topics.0.keys().filter_map(|name| Some((name.clone(), config.entry(name)?))).collect()
@@ -59,7 +59,7 @@ impl LogDir {
     /// # Errors
     /// [`Error::ShutDown`].
     pub fn config_of(&self, topic: &str) -> Result<LogConfig> {
-        let _inside = self.inner.enter()?;
+        let _call = self.inner.enter()?;
         Ok(self.inner.config.lock().topic(topic).effective().clone())
     }
 
@@ -77,7 +77,7 @@ impl LogDir {
         config: impl IntoIterator<Item = (&'a str, &'a str)>,
     ) -> Result<Topic> {
         let topic = Topic::new(name, partitions, config)?;
-        let _inside = self.inner.enter()?;
+        let _call = self.inner.enter()?;
         let folders = self.partitions()?.into_iter().map(|p| p.topic).collect();
         self.inner.note_topic(name, &topic, &folders)?;
         self.inner.make_folders(name, 0..partitions, topic.id)?;
@@ -116,7 +116,7 @@ impl LogDir {
         unset: impl IntoIterator<Item = &'a str>,
         partitions: Option<i32>,
     ) -> Result<Topic> {
-        let _inside = self.inner.enter()?;
+        let _call = self.inner.enter()?;
         let known = self.inner.known_topic(name)?;
         let defaults = &self.inner.options.config;
         let (set, unset): (Vec<_>, Vec<_>) = (set.into_iter().collect(), unset.into_iter().collect());
@@ -156,7 +156,7 @@ impl LogDir {
     /// [`Error::Topic`] where there is none. [`Error::Io`]: partitions may be left,
     /// which a second call deletes.
     pub fn delete_topic(&self, name: &str) -> Result<()> {
-        let _inside = self.inner.enter()?;
+        let _call = self.inner.enter()?;
         if !self.inner.knows(name)? {
             return Err(problem(name, TopicProblem::Unknown));
         }
@@ -170,18 +170,18 @@ impl DirInner {
     /// # Errors
     /// [`Error::Io`](crate::Error::Io) where the directory cannot be listed.
     pub(crate) fn knows(&self, topic: &str) -> Result<bool> {
-        let _inside = self.enter()?;
+        let _call = self.enter()?;
         Ok(self.config.lock().topics.0.contains_key(topic)
             || self.partitions()?.iter().any(|p| p.topic == topic))
     }
 
     /// Deletes what there is of a topic.
     pub(crate) fn delete_topic(self: &Arc<Self>, name: &str) -> Result<()> {
-        let _inside = self.serve()?;
+        let _call = self.serve()?;
         for (folder, partition, kind) in self.folders()?.into_iter().filter(|(_, p, _)| p.topic == name) {
             match kind {
                 DirKind::Current => drop(self.delete_current(&partition, true)?),
-                DirKind::Future => self.give_up(&partition, &folder)?,
+                DirKind::Future => self.discard_future_log(&partition, &folder)?,
                 DirKind::Deleted | DirKind::Stray => {}
             }
         }
@@ -205,21 +205,21 @@ impl DirInner {
         let before = topics.clone();
         topics.0.extend(all.iter().map(|(name, topic)| (name.clone(), topic.clone())));
         if *topics != before
-            && !self.of_broker
-            && let Err(error) = self.noted(topics.write(&*self.options.backend, &self.path))
+            && !self.is_broker_dir
+            && let Err(error) = self.track_health(topics.write(&*self.options.backend, &self.path))
         {
             warn!(dir = %self.path.display(), %error, "topics of other directories not written");
         }
     }
 
     fn make_folders(&self, topic: &str, partitions: std::ops::Range<i32>, id: Uuid) -> Result<()> {
-        let _inside = self.serve()?;
+        let _call = self.serve()?;
         for partition in partitions {
             let partition = TopicPartition::new(topic, partition);
-            self.in_turn(&partition, || {
+            self.with_partition_lock(&partition, || {
                 let path = self.folder(&partition);
-                match self.noted(self.options.backend.names().stat(&path).map_err(Error::from))? {
-                    None => self.noted(self.make_folder(&partition, Some(id))),
+                match self.track_health(self.options.backend.names().stat(&path).map_err(Error::from))? {
+                    None => self.track_health(self.make_folder(&partition, Some(id))),
                     Some(stat) if stat.kind != Kind::Dir => {
                         Err(Error::NotADirectory { path, found: "a file" })
                     }

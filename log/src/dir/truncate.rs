@@ -1,12 +1,11 @@
 //! Truncation coordinated with the cleaner and the checkpoints.
 
-
 use kseg_format::{Offset, TopicPartition};
 
 use super::paused;
-use crate::error::{Result};
-use crate::partition::{Log};
 use super::{DirInner, LogDir};
+use crate::error::Result;
+use crate::partition::Log;
 
 impl LogDir {
     /// Truncates a partition's log and writes the recovery points at once: one above the log end would let recovery pass
@@ -15,7 +14,7 @@ impl LogDir {
     /// # Errors
     /// As [`Log::truncate_to`] and [`checkpoint`](Self::checkpoint).
     pub fn truncate_to(&self, partition: &TopicPartition, offset: Offset) -> Result<bool> {
-        let _inside = self.inner.serve()?;
+        let _call = self.inner.serve()?;
         let Some(log) = self.get(partition)? else { return Ok(false) };
         let truncated = match log.truncate_active_to(offset)? {
             Some(truncated) => truncated,
@@ -35,12 +34,11 @@ impl LogDir {
         offset: Offset,
         log_start: Option<Offset>,
     ) -> Result<()> {
-        let _inside = self.inner.serve()?;
+        let _call = self.inner.serve()?;
         let Some(log) = self.get(partition)? else { return Ok(()) };
         self.inner.cut(partition, &log, || log.truncate_fully_and_start_at(offset, log_start))?;
         self.checkpoint()
     }
-
 }
 
 impl DirInner {
@@ -58,6 +56,4 @@ impl DirInner {
             Ok(done)
         })
     }
-
 }
-

@@ -1,7 +1,6 @@
 //! Errors for topic names, partition directory names and topic operations.
 
-use std::{fmt};
-
+use std::fmt;
 
 /// Longest name of a topic, in characters; leaves room in a directory's name for what is appended to it.
 pub(crate) const TOPIC_LEN_MAX: usize = 249;
@@ -97,10 +96,6 @@ impl fmt::Display for TopicNameError {
 
 impl std::error::Error for TopicNameError {}
 
-
-
-
-
 /// A topic that cannot be made, found or changed as asked. Nothing was changed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -153,4 +148,3 @@ impl fmt::Display for TopicProblem {
         }
     }
 }
-

@@ -6,15 +6,15 @@ use kseg_format::{Batches, Offset, TopicPartition};
 use tracing::{error, info};
 
 use super::LogManager;
-use crate::dir::{LogDir};
+use crate::dir::LogDir;
 use crate::error::{Error, Result};
-use crate::partition::{Log};
-use crate::partition::read::{Isolation};
+use crate::partition::Log;
+use crate::partition::read::Isolation;
 
 impl LogManager {
     /// Deletes of two folders of a partition the one of which the other has everything. Where each has something of its own
     /// nobody is given either. A directory that cannot be listed is out of service.
-    pub(super) fn settle_twice(&self) -> Result<()> {
+    pub(super) fn resolve_duplicates(&self) -> Result<()> {
         let mut seen: BTreeMap<TopicPartition, &LogDir> = BTreeMap::new();
         for dir in self.live() {
             let partitions = match dir.partitions() {
@@ -41,8 +41,8 @@ impl LogManager {
                         };
                         let dirs = [other.path().display(), dir.path().display()];
                         error!(%partition, one = %dirs[0], other = %dirs[1], why, "a partition in two directories");
-                        other.inner.note_twice(&partition, dir.path());
-                        dir.inner.note_twice(&partition, other.path());
+                        other.inner.mark_duplicate(&partition, dir.path());
+                        dir.inner.mark_duplicate(&partition, other.path());
                     }
                 }
             }

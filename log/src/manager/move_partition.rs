@@ -10,8 +10,8 @@ use tracing::warn;
 use super::LogManager;
 use crate::dir::{LogDir, paused};
 use crate::error::{Error, Result};
-use crate::partition::{Log};
-use crate::partition::read::{Isolation};
+use crate::partition::Log;
+use crate::partition::read::Isolation;
 
 /// The copies that are being made, of each partition one at most.
 pub(super) type Moves = BTreeMap<TopicPartition, Move>;
@@ -51,7 +51,7 @@ impl LogManager {
             Ok(dir) => dir,
             Err(cause) => return Err(Error::Offline { dir: to.to_path_buf(), cause: cause.clone() }),
         };
-        let _inside = self.enter()?;
+        let _call = self.enter()?;
         let mut moves = self.placing.lock();
         let refuse = |what| Err(Error::InvalidArgument { what: format!("{partition}: {what}") });
         let Some(source) = self.dir_of(partition)? else { return refuse("in no data directory") };
@@ -95,8 +95,8 @@ impl LogManager {
                 None => Ok(()),
             }),
             None => take_its_place().and_then(|_| {
-                target.inner.note_compacted(partition, source.inner.compacted(partition)?)?;
-                source.inner.note_compacted(partition, None)
+                target.inner.set_cleaner_offset(partition, source.inner.compacted(partition)?)?;
+                source.inner.set_cleaner_offset(partition, None)
             }),
         };
         if promoted.is_none() {
@@ -111,7 +111,7 @@ impl LogManager {
         // Of the two folders the new one is in service, whatever could not be noted.
         let deleted = source.inner.delete(partition, false);
         if deleted.is_err() {
-            source.inner.note_twice(partition, target.path());
+            source.inner.mark_duplicate(partition, target.path());
         }
         moved.and(deleted)?;
         target.checkpoint()?;
@@ -133,7 +133,7 @@ impl LogManager {
         {
             return Ok(copy);
         }
-        self.give_up_copies(moves, partition)?;
+        self.discard_future_logs(moves, partition)?;
         // What was truncated before does not matter to a copy that has nothing yet.
         log.take_dropped();
         let (config, id) = ((*log.config()).clone(), source.topic_id(partition)?);
@@ -143,7 +143,7 @@ impl LogManager {
     }
 
     /// Deletes the copies of a partition in all directories that serve. Those in another are of no use to anybody when it is back.
-    pub(super) fn give_up_copies(&self, moves: &mut Moves, partition: &TopicPartition) -> Result<()> {
+    pub(super) fn discard_future_logs(&self, moves: &mut Moves, partition: &TopicPartition) -> Result<()> {
         moves.remove(partition);
         self.live().try_for_each(|dir| dir.inner.delete_future(partition))
     }

@@ -10,14 +10,14 @@ use kseg_format::{
 use kseg_segment::{Segment, roll_reason};
 use tracing::info;
 
-use crate::partition::group_commit::{Durability};
 use crate::error::{Error, Result};
-use crate::partition::append_cache::{Kept};
-use crate::partition::background::{Deferred};
+use crate::partition::append_cache::AppendCache;
+use crate::partition::background::Deferred;
+use crate::partition::group_commit::Durability;
+use crate::partition::marks::Place;
+use crate::partition::producer_tracking::ProducerCheck;
 use crate::partition::{Inner, Log, Writer};
-use crate::partition::marks::{Place};
 use crate::producer::{ProducerBatch, TransactionRequest, TransactionVersion};
-use crate::partition::producer_tracking::{Checked};
 
 const MAGIC_POSITION: usize = 16;
 
@@ -240,9 +240,9 @@ impl Log {
                 return Err(log.too_large(size));
             }
             log.check_writable()?;
-            let kept = log.take_kept(writer)?;
-            let leader_epoch = leader_epoch.or(kept.epoch).unwrap_or_else(|| self.epoch_or_first());
-            let first = kept.log_end;
+            let cache = log.take_append_cache(writer)?;
+            let leader_epoch = leader_epoch.or(cache.epoch).unwrap_or_else(|| self.epoch_or_first());
+            let first = cache.log_end;
             let mut batch = BatchMut::parse(&mut bytes[..size]).map_err(decode)?;
             let last_offset_delta = i64::from(batch.header().last_offset_delta());
             let last = Offset::new(first.get().saturating_add(last_offset_delta));
@@ -266,7 +266,7 @@ impl Log {
             };
             let origin = (Origin::Client, TransactionRequest::default());
             let batch = lent.insert(bytes.freeze()).slice(..size);
-            log.append_checked(writer, deferred, batch, &seen, origin, kept)
+            log.append_checked(writer, deferred, batch, &seen, origin, cache)
         });
         (appended, lent.and_then(|bytes| bytes.try_into_mut().ok()))
     }
@@ -324,13 +324,13 @@ impl Log {
         let batches = batches.slice(..seen.valid_bytes);
         log.locked(|writer, deferred| {
             log.check_writable()?;
-            let kept = log.take_kept(writer)?;
-            log.check_given(kept.log_end, &seen, &batches)?;
+            let cache = log.take_append_cache(writer)?;
+            log.check_given(cache.log_end, &seen, &batches)?;
             if seen.first_offset.is_none() && seen.last_offset.relative_to(seen.first()).is_none() {
-                return log.append_far_apart(writer, deferred, batches, &seen, leader_epoch, kept);
+                return log.append_far_apart(writer, deferred, batches, &seen, leader_epoch, cache);
             }
             let origin = (Origin::Replication, TransactionRequest::default());
-            log.append_checked(writer, deferred, batches, &seen, origin, kept)
+            log.append_checked(writer, deferred, batches, &seen, origin, cache)
         })
     }
 }
@@ -340,7 +340,7 @@ impl Inner {
     #[inline]
     pub(crate) fn meter<T>(&self, size: usize, result: &Result<T>) {
         if let (Err(error), Some(health)) = (result, &self.health) {
-            health.meters.refused(error, size);
+            health.counters.refused(error, size);
         }
     }
 
@@ -464,18 +464,18 @@ impl Inner {
         (origin, request): (Origin, TransactionRequest),
     ) -> Result<Appended> {
         self.check_writable()?;
-        let mut kept = self.take_kept(writer)?;
+        let mut cache = self.take_append_cache(writer)?;
         if origin == Origin::RaftLeader {
-            self.check_given(kept.log_end, seen, &batches)?;
+            self.check_given(cache.log_end, seen, &batches)?;
         } else {
-            let first = kept.log_end;
-            kept.rules.origin = origin;
-            kept.rules.now = Timestamp::new(seen.now_ms);
-            kept.rules.leader_epoch = leader_epoch;
-            let assigned = self.assign(&mut batches, first, seen.source_codec, &kept.rules)?;
+            let first = cache.log_end;
+            cache.rules.origin = origin;
+            cache.rules.now = Timestamp::new(seen.now_ms);
+            cache.rules.leader_epoch = leader_epoch;
+            let assigned = self.assign(&mut batches, first, seen.source_codec, &cache.rules)?;
             if batches.is_empty() {
                 // A batch without records, of which nothing is left where it has to be built anew.
-                writer.kept = Some(kept);
+                writer.cache = Some(cache);
                 let nothing = self.nothing_appended();
                 let info = AppendInfo { first_offset: Some(first), size: seen.valid_bytes, ..nothing.info };
                 return Ok(Appended { info, ..nothing });
@@ -486,7 +486,7 @@ impl Inner {
             seen.leader_epoch = Some(leader_epoch);
             seen.log_append_time = assigned.log_append_time;
         }
-        self.append_checked(writer, deferred, batches.freeze(), seen, (origin, request), kept)
+        self.append_checked(writer, deferred, batches.freeze(), seen, (origin, request), cache)
     }
 
     fn assign(
@@ -509,7 +509,10 @@ impl Inner {
     /// Checks an uncommitted batch from the batching writer against the topic's rules and size limits.
     pub(crate) fn validate_built(&self, mut batch: BytesMut, codec: Codec) -> Result<()> {
         let config = self.config();
-        let rules = LeaderRules { now: Timestamp::new(self.clock.now_ms()), ..crate::partition::append_cache::rules(&config) };
+        let rules = LeaderRules {
+            now: Timestamp::new(self.clock.now_ms()),
+            ..crate::partition::append_cache::rules(&config)
+        };
         self.check_sizes(&batch)?;
         self.assign(&mut batch, Offset::ZERO, codec, &rules)?;
         let limit = u64::try_from(config.segment_size_max()).unwrap_or(0);
@@ -552,7 +555,7 @@ impl Inner {
         batches: Bytes,
         seen: &Analysis,
         (origin, request): (Origin, TransactionRequest),
-        mut kept: Box<Kept>,
+        mut cache: Box<AppendCache>,
     ) -> Result<Appended> {
         let (first, last) = (seen.first(), seen.last_offset);
         // What goes on beyond the largest number there is begins again at the smallest.
@@ -561,30 +564,30 @@ impl Inner {
         }
         // The active segment may begin above the log end (a roll to a higher base that no append followed): nothing may be
         // written below its base.
-        let base = kept.active.base_offset();
+        let base = cache.active.base_offset();
         if first < base {
             return Err(self.unexpected_offset(first, last, base));
         }
-        if seen.leader_epoch.is_none() || seen.leader_epoch != kept.epoch {
+        if seen.leader_epoch.is_none() || seen.leader_epoch != cache.epoch {
             self.note_epochs(&batches)?;
         }
-        let size_max = kept.segment_size_max;
+        let size_max = cache.segment_size_max;
         if batches.len() as u64 > size_max {
             return Err(self.set_too_large(batches.len(), size_max));
         }
-        if self.roll_is_due(&kept, seen, batches.len())? {
+        if self.roll_is_due(&cache, seen, batches.len())? {
             // The true first offset of an old compressed batch is inside it; this is a bound below it that fits.
             let fallback = Offset::new(seen.last_offset.get().saturating_sub(i64::from(i32::MAX)));
             self.roll(writer, deferred, Some(seen.first_offset.unwrap_or(fallback)))?;
-            kept = self.take_kept(writer)?;
+            cache = self.take_append_cache(writer)?;
         }
-        let active = &*kept.active;
+        let active = &*cache.active;
         let place = Place { segment: active.base_offset(), position: active.size() };
         let update = if seen.any_producer {
             match self.check_producers(writer, &batches, origin, request, place)? {
-                Checked::Append(update) => update,
-                Checked::Duplicate(batch) => {
-                    writer.kept = Some(kept);
+                ProducerCheck::Append(update) => update,
+                ProducerCheck::Duplicate(batch) => {
+                    writer.cache = Some(cache);
                     return Ok(self.repeated(seen, &batch));
                 }
             }
@@ -604,10 +607,10 @@ impl Inner {
             let mut marks = self.marks.write();
             marks.set_log_end(next, place);
             marks.refresh_high_watermark();
-            kept.set_log_end(next, self);
+            cache.set_log_end(next, self);
             (next.get().saturating_sub(marks.recovery_point.get()), marks.log_start)
         };
-        let committed = self.commit_producers(writer, &kept.active, update, next);
+        let committed = self.commit_producers(writer, &cache.active, update, next);
         if let Err(error) = &committed {
             // The marker is in the log: recovery makes the entry from it.
             self.fence.set(error);
@@ -616,9 +619,9 @@ impl Inner {
         if !writer.producers.is_empty() {
             self.high_watermark_moved(writer);
         }
-        let flush_due = unflushed >= kept.flush_messages
-            || kept.flush_ms.is_some_and(|ms| seen.now_ms.saturating_sub(self.last_flush_ms()) >= ms);
-        writer.kept = Some(kept);
+        let flush_due = unflushed >= cache.flush_messages
+            || cache.flush_ms.is_some_and(|ms| seen.now_ms.saturating_sub(self.last_flush_ms()) >= ms);
+        writer.cache = Some(cache);
         let durability = (seen.durable || flush_due).then(|| self.ask(next));
         let info = AppendInfo {
             first_offset: seen.first_offset,
@@ -643,10 +646,10 @@ impl Inner {
         mut batches: Bytes,
         seen: &Analysis,
         leader_epoch: LeaderEpoch,
-        mut kept: Box<Kept>,
+        mut cache: Box<AppendCache>,
     ) -> Result<Appended> {
-        if batches.len() as u64 > kept.segment_size_max {
-            return Err(self.set_too_large(batches.len(), kept.segment_size_max));
+        if batches.len() as u64 > cache.segment_size_max {
+            return Err(self.set_too_large(batches.len(), cache.segment_size_max));
         }
         let origin = Origin::Replication;
         let mut appended = self.nothing_appended();
@@ -655,8 +658,8 @@ impl Inner {
             let Some(looked_at) = self.analyze(&near, origin, leader_epoch)? else { break };
             let looked_at = Analysis { durable: seen.durable, ..looked_at };
             let origin = (origin, TransactionRequest::default());
-            appended = self.append_checked(writer, deferred, near, &looked_at, origin, kept)?;
-            kept = self.take_kept(writer)?;
+            appended = self.append_checked(writer, deferred, near, &looked_at, origin, cache)?;
+            cache = self.take_append_cache(writer)?;
         }
         let (max_timestamp, size) = (seen.max_timestamp, seen.valid_bytes);
         let info = AppendInfo { first_offset: None, max_timestamp, size, ..appended.info };
@@ -729,9 +732,9 @@ impl Inner {
     }
 
     /// Whether the active segment has to roll before an append of `size` bytes.
-    fn roll_is_due(&self, kept: &Kept, seen: &Analysis, size: usize) -> Result<bool> {
-        let (size_max, age_max) = (kept.segment_size_max, kept.age_max_ms);
-        let check = kept
+    fn roll_is_due(&self, cache: &AppendCache, seen: &Analysis, size: usize) -> Result<bool> {
+        let (size_max, age_max) = (cache.segment_size_max, cache.age_max_ms);
+        let check = cache
             .active
             .roll_check(seen.now_ms, size as u64, seen.max_timestamp, seen.last_offset, size_max, age_max)
             .map_err(|e| self.wrap(e))?;

@@ -1,4 +1,4 @@
-//! [`Kept`]: what appends ask of a log, kept from one to the next.
+//! [`AppendCache`]: what appends ask of a log, kept from one to the next.
 //!
 //! An append would take a lock for each of these and follow pointers through memory that the write before it has driven out
 //! of the processor's caches. Here they lie side by side, and counts of changes tell whether they still hold.
@@ -8,13 +8,13 @@ use std::sync::Arc;
 use kseg_format::{LeaderEpoch, LeaderRules, Levels, Offset};
 use kseg_segment::Segment;
 
-use crate::config::{LogConfig};
-use crate::error::{Result};
+use crate::config::LogConfig;
+use crate::error::Result;
 use crate::partition::{Inner, Writer};
 
 #[derive(Debug)]
-pub(crate) struct Kept {
-    counts: Counts,
+pub(crate) struct AppendCache {
+    versions: Versions,
     /// The count of the marks that `log_end` belongs to. They change with every append.
     marks: u64,
     pub(crate) log_end: Offset,
@@ -30,36 +30,36 @@ pub(crate) struct Kept {
     pub(crate) rules: LeaderRules,
 }
 
-/// Changes so far of what the rest of [`Kept`] is made of. Asked for before that is read, so that what is read is of these
+/// Changes so far of what the rest of [`AppendCache`] is made of. Asked for before that is read, so that what is read is of these
 /// counts or newer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Counts {
+struct Versions {
     config: u64,
     segments: u64,
     epochs: u64,
 }
 
-impl Counts {
+impl Versions {
     #[inline]
     fn of(log: &Inner) -> Self {
-        Counts {
-            config: log.config.changes(),
-            segments: log.segments.changes(),
-            epochs: log.epochs.changes(),
+        Versions {
+            config: log.config.version(),
+            segments: log.segments.version(),
+            epochs: log.epochs.version(),
         }
     }
 }
 
-impl Kept {
+impl AppendCache {
     #[cold]
-    fn new(log: &Inner) -> Result<Box<Kept>> {
-        let counts = Counts::of(log);
-        let marks = log.marks.changes();
+    fn new(log: &Inner) -> Result<Box<AppendCache>> {
+        let versions = Versions::of(log);
+        let marks = log.marks.version();
         let config = log.config();
         let log_end = log.log_end();
         let latest = log.epochs.read().latest().filter(|latest| latest.start_offset <= log_end);
-        Ok(Box::new(Kept {
-            counts,
+        Ok(Box::new(AppendCache {
+            versions,
             marks,
             log_end,
             epoch: latest.map(|latest| latest.epoch),
@@ -76,24 +76,24 @@ impl Kept {
     #[inline]
     pub(crate) fn set_log_end(&mut self, offset: Offset, log: &Inner) {
         self.log_end = offset;
-        self.marks = log.marks.changes();
+        self.marks = log.marks.version();
     }
 }
 
 impl Inner {
     /// What appends go by, taken out of `writer`; an append that comes to its end puts it back.
     #[inline]
-    pub(crate) fn take_kept(&self, writer: &mut Writer) -> Result<Box<Kept>> {
-        match writer.kept.take() {
-            Some(mut kept) if kept.counts == Counts::of(self) => {
-                let marks = self.marks.changes();
-                if kept.marks != marks {
-                    kept.marks = marks;
-                    kept.log_end = self.log_end();
+    pub(crate) fn take_append_cache(&self, writer: &mut Writer) -> Result<Box<AppendCache>> {
+        match writer.cache.take() {
+            Some(mut cache) if cache.versions == Versions::of(self) => {
+                let marks = self.marks.version();
+                if cache.marks != marks {
+                    cache.marks = marks;
+                    cache.log_end = self.log_end();
                 }
-                Ok(kept)
+                Ok(cache)
             }
-            _ => Kept::new(self),
+            _ => AppendCache::new(self),
         }
     }
 }
@@ -141,28 +141,28 @@ mod tests {
 
     /// Whether the last append has left its copy, which is now as if it were new.
     #[track_caller]
-    fn check(log: &Log) -> Kept {
-        let (writer, now) = (&mut log.inner.writer.lock(), Kept::new(&log.inner).expect("a copy"));
-        let kept = log.inner.take_kept(writer).expect("a copy");
-        assert!(Arc::ptr_eq(&kept.active, &now.active));
+    fn check(log: &Log) -> AppendCache {
+        let (writer, now) = (&mut log.inner.writer.lock(), AppendCache::new(&log.inner).expect("a copy"));
+        let cache = log.inner.take_append_cache(writer).expect("a copy");
+        assert!(Arc::ptr_eq(&cache.active, &now.active));
         // What belongs to one append aside.
-        let (now_ms, leader_epoch) = (kept.rules.now, kept.rules.leader_epoch);
-        let told = |kept: &Kept| {
-            let rules = LeaderRules { now: now_ms, leader_epoch, ..kept.rules.clone() };
-            (kept.log_end, kept.epoch, kept.segment_size_max, kept.flush_messages, rules)
+        let (now_ms, leader_epoch) = (cache.rules.now, cache.rules.leader_epoch);
+        let fields = |cache: &AppendCache| {
+            let rules = LeaderRules { now: now_ms, leader_epoch, ..cache.rules.clone() };
+            (cache.log_end, cache.epoch, cache.segment_size_max, cache.flush_messages, rules)
         };
-        assert_eq!(told(&kept), told(&now));
-        writer.kept = Some(kept);
+        assert_eq!(fields(&cache), fields(&now));
+        writer.cache = Some(cache);
         *now
     }
 
     #[test]
-    fn what_is_kept_follows_every_change() {
+    fn cache_follows_every_change() {
         let backend = kseg_io_backends::open("memory").expect("memory is always there");
         let log = Log::open(std::path::Path::new("/data/t-0"), OpenOptions::new(backend)).expect("a log");
         for n in 0..4 {
             append(&log, n);
-            assert!(log.inner.writer.lock().kept.is_some(), "an append leaves its copy");
+            assert!(log.inner.writer.lock().cache.is_some(), "an append leaves its copy");
         }
         let before = check(&log);
         assert_eq!((before.log_end.get(), before.epoch), (4, Some(LeaderEpoch::new(3))));

@@ -1,15 +1,15 @@
 //! Work that a log hands to its scheduler: delayed file deletion and producer expiration.
 
-use std::sync::{Arc};
+use std::sync::Arc;
 
-use kseg_format::{Offset};
+use kseg_format::Offset;
 use kseg_segment::{FileKind, Segment, Suffix, file_name};
-use tracing::{info};
+use tracing::info;
 
-use crate::error::{Result};
-use crate::runtime::scheduler::{Task};
-use crate::sync::{Ordering};
+use crate::error::Result;
 use crate::partition::{Inner, Writer};
+use crate::runtime::scheduler::Task;
+use crate::sync::Ordering;
 
 /// Work for the scheduler, handed over once the log's mutex has been released.
 #[derive(Default)]
@@ -23,7 +23,7 @@ impl Deferred {
 
 impl Inner {
     #[inline]
-    pub(crate) fn hand_over(&self, deferred: Deferred) {
+    pub(crate) fn submit_deferred(&self, deferred: Deferred) {
         if !deferred.0.is_empty() {
             self.schedule(deferred);
         }
@@ -51,7 +51,7 @@ impl Inner {
                 continue;
             }
             info!(file = %segment.path().display(), delay_ms = delay, "segment will be deleted");
-            self.push_late(deferred, "delete-file", delay, move |log| {
+            self.defer_file_task(deferred, "delete-file", delay, move |log| {
                 segment.remove().map_err(|e| log.wrap(e))
             });
         }
@@ -71,7 +71,7 @@ impl Inner {
                 continue;
             }
             let to = self.dir.join(file_name(offset, FileKind::Snapshot, Suffix::Deleted));
-            self.push_late(deferred, "delete-producer-snapshot", delay, move |log| {
+            self.defer_file_task(deferred, "delete-producer-snapshot", delay, move |log| {
                 Ok(log.backend.names().remove(&to).map(drop)?)
             });
         }
@@ -80,7 +80,7 @@ impl Inner {
 
     /// Puts off work that changes files of the directory. It is not done once the log has been closed or dropped: what is
     /// left is removed when the log is opened next.
-    pub(crate) fn push_late(
+    pub(crate) fn defer_file_task(
         self: &Arc<Self>,
         deferred: &mut Deferred,
         task: &'static str,
@@ -90,16 +90,16 @@ impl Inner {
         let log = Arc::downgrade(self);
         deferred.push(task, delay_ms, move || {
             let Some(log) = log.upgrade() else { return };
-            let _not_closed_meanwhile = log.late.read();
+            let _not_closed_meanwhile = log.file_tasks.read();
             if !log.closed.load(Ordering::Acquire) {
-                log.troubles.note(task, work(&log));
+                log.background_errors.note(task, work(&log));
             }
         });
     }
 
     /// Waits for background work that changes files; the log has been closed, so that there will be no more of it.
-    pub(super) fn end_late_work(&self) {
-        drop(self.late.write());
+    pub(super) fn wait_for_file_tasks(&self) {
+        drop(self.file_tasks.write());
     }
 
     /// Looks for idle producers every so often, until the log is closed or dropped.
@@ -116,6 +116,4 @@ impl Inner {
         // A scheduler by hand runs what has no delay at once: that would never end.
         self.scheduler.schedule("expire-producers", interval_ms.max(1), Box::new(task));
     }
-
 }
-

@@ -11,12 +11,12 @@ use kseg_format::{
     TimestampType,
 };
 
-use crate::partition::append::{AppendInfo, Appended};
-use crate::config::{LogConfig};
-use crate::partition::group_commit::{Durability};
+use crate::config::LogConfig;
 use crate::error::{Error, Result};
-use crate::partition::{Log};
-use crate::producer::{TransactionRequest};
+use crate::partition::Log;
+use crate::partition::append::{AppendInfo, Appended};
+use crate::partition::group_commit::Durability;
+use crate::producer::TransactionRequest;
 
 /// How a [`BatchWriter`] makes batches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -312,7 +312,7 @@ impl Drop for BatchWriter {
     fn drop(&mut self) {
         if !self.builder.is_empty() {
             let flushed = self.flush().map(drop);
-            self.log.inner.troubles.note("flush-dropped-writer", flushed);
+            self.log.inner.background_errors.note("flush-dropped-writer", flushed);
         }
     }
 }

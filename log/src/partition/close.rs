@@ -1,20 +1,18 @@
 //! Closing and abandoning a log.
 
-
-
 use crate::error::{Error, Result};
-use crate::sync::{Ordering};
-use crate::partition::{Log};
+use crate::partition::Log;
+use crate::sync::Ordering;
 
 impl Log {
     /// Lets `f` do the last thing before the log takes no more changes, with no append in between. Where it fails the log
     /// goes on. What fails in `f` is not held against the log's directory.
     pub(crate) fn close_after(&self, f: impl FnOnce() -> Result<()>) -> Result<()> {
-        self.inner.locked_alone(|_, _| {
+        self.inner.locked_with_sealed(|_, _| {
             let done = f();
             if done.is_ok() {
                 self.inner.closed.store(true, Ordering::Release);
-                self.inner.end_late_work();
+                self.inner.wait_for_file_tasks();
                 self.inner.settle_failed(&"the partition has moved to another data directory");
             }
             Ok(done)
@@ -30,21 +28,21 @@ impl Log {
     ///
     /// Source: Kafka `UnifiedLog.close`.
     pub fn close(&self) -> Result<()> {
-        let closed = self.inner.locked_alone(|writer, _| {
+        let closed = self.inner.locked_with_sealed(|writer, _| {
             if self.inner.abandoned.load(Ordering::Acquire) {
                 return Err(Error::Closed { dir: self.inner.dir.clone() });
             }
             if self.inner.closed.swap(true, Ordering::AcqRel) {
                 return Ok(());
             }
-            self.inner.end_late_work();
+            self.inner.wait_for_file_tasks();
             writer.observer = None;
             if self.inner.fence.is_set() {
                 // What the files hold is not what this value knows: only recovery makes them agree, so nothing is written.
                 for segment in self.inner.segments().as_slice() {
                     segment.abandon();
                 }
-                *self.inner.hold.lock() = None;
+                *self.inner.folder_lock.lock() = None;
                 let fenced = self.inner.fenced();
                 self.inner.settle_failed(&fenced);
                 return Err(fenced);
@@ -54,7 +52,7 @@ impl Log {
                 let closed = segment.close().map_err(|e| self.inner.wrap(e));
                 first = first.and(closed);
             }
-            first = first.and_then(|()| self.inner.sync_new_names());
+            first = first.and_then(|()| self.inner.sync_dir_changes());
             match &first {
                 Ok(()) => {
                     let end = self.inner.log_end();
@@ -70,7 +68,7 @@ impl Log {
                     self.inner.settle_failed(error);
                 }
             }
-            *self.inner.hold.lock() = None;
+            *self.inner.folder_lock.lock() = None;
             first
         });
         if matches!(closed, Err(Error::Offline { .. })) {
@@ -82,19 +80,17 @@ impl Log {
 
     /// Lets go of all files without a write, as if the process had died.
     pub fn abandon(&self) {
-        let _sealed_ones = self.inner.sealed.lock();
+        let _sealed = self.inner.sealed.lock();
         let mut writer = self.inner.writer.lock();
         if !self.inner.closed.swap(true, Ordering::AcqRel) {
             self.inner.abandoned.store(true, Ordering::Release);
         }
-        self.inner.end_late_work();
+        self.inner.wait_for_file_tasks();
         writer.observer = None;
         for segment in self.inner.segments().as_slice() {
             segment.abandon();
         }
         self.inner.settle_failed(&"the log was abandoned");
-        *self.inner.hold.lock() = None;
+        *self.inner.folder_lock.lock() = None;
     }
-
 }
-

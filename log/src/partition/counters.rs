@@ -1,10 +1,10 @@
 //! Counters of rejected appends and of flushes, shared by the logs of a data directory.
 
-use std::time::{Duration};
+use std::time::Duration;
 
-use kseg_format::{Rejections};
+use kseg_format::Rejections;
 
-use crate::error::{Error};
+use crate::error::Error;
 use crate::sync::{AtomicU64, Ordering};
 
 /// Counts since a directory was opened.
@@ -41,7 +41,7 @@ impl Counts {
 
 /// The counters of a directory. Each counts by itself, and a snapshot may fall between two of them: Relaxed.
 #[derive(Debug, Default)]
-pub(crate) struct Meters {
+pub(crate) struct Counters {
     bytes_rejected: AtomicU64,
     no_key: AtomicU64,
     invalid_magic: AtomicU64,
@@ -51,7 +51,7 @@ pub(crate) struct Meters {
     flush_ns: AtomicU64,
 }
 
-impl Meters {
+impl Counters {
     /// Counts an append of `size` bytes that was refused.
     #[cold]
     pub(crate) fn refused(&self, error: &Error, size: usize) {
@@ -95,4 +95,3 @@ impl Meters {
         }
     }
 }
-

@@ -9,12 +9,12 @@ use kseg_io_backends::{IoError, Verdict};
 use tracing::error;
 
 use crate::error::{Error, Result};
-use crate::partition::counters::{Meters};
-use crate::partition::pressure::{PressureGauge};
+use crate::partition::counters::Counters;
+use crate::partition::pressure::PressureGauge;
 use crate::sync::{AtomicBool, Mutex, Ordering};
 
 /// The state of a directory, shared by all who use it.
-pub(crate) struct Health {
+pub(crate) struct DirHealth {
     dir: PathBuf,
     /// Set once, after the cause has been noted.
     offline: AtomicBool,
@@ -22,17 +22,17 @@ pub(crate) struct Health {
     /// How long appends and flushes take in the directory.
     pub(crate) pressure: Arc<PressureGauge>,
     /// What the directory's logs count.
-    pub(crate) meters: Meters,
+    pub(crate) counters: Counters,
 }
 
-impl Health {
+impl DirHealth {
     pub(crate) fn new(dir: &Path) -> Self {
-        Health {
+        DirHealth {
             dir: dir.to_path_buf(),
             offline: AtomicBool::new(false),
             cause: Mutex::new(None),
             pressure: Arc::default(),
-            meters: Meters::default(),
+            counters: Counters::default(),
         }
     }
 
@@ -85,7 +85,7 @@ fn is_failure(io: &IoError) -> bool {
         && !io.is_resource_limit()
 }
 
-impl fmt::Debug for Health {
+impl fmt::Debug for DirHealth {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Health").field("dir", &self.dir).field("cause", &self.cause()).finish()
     }

@@ -1,13 +1,13 @@
 //! The leader epochs of a log and their checkpoint file.
 
-use std::sync::{Arc};
+use std::sync::Arc;
 
-use kseg_format::checkpoint_files::{LEADER_EPOCHS};
+use kseg_format::checkpoint_files::LEADER_EPOCHS;
 use kseg_format::{LeaderEpoch, Offset, print_epochs};
 
 use crate::error::{Error, Result};
 use crate::leader_epoch::{EpochEnd, FileWrite};
-use crate::partition::background::{Deferred};
+use crate::partition::background::Deferred;
 use crate::partition::{Inner, Log};
 
 impl Log {
@@ -36,7 +36,6 @@ impl Log {
     pub fn latest_epoch(&self) -> Option<LeaderEpoch> {
         self.inner.epochs.read().latest().map(|e| e.epoch)
     }
-
 }
 
 impl Inner {
@@ -64,13 +63,11 @@ impl Inner {
 
     /// Writes the epoch file in the background: the file may name epochs that are gone, never miss one.
     pub(crate) fn write_epochs_later(self: &Arc<Self>, deferred: &mut Deferred) {
-        self.push_late(deferred, "leader-epoch-cache-flush", 0, |log| {
+        self.defer_file_task(deferred, "leader-epoch-cache-flush", 0, |log| {
             let written = log.write_epochs();
             // A directory that has vanished meanwhile needs no file.
             let vanished = written.is_err() && matches!(log.backend.names().stat(&log.dir), Ok(None));
             if vanished { Ok(()) } else { written }
         });
     }
-
 }
-

@@ -1,15 +1,15 @@
 //! Flushing: syncing segments and their directory, then advancing the recovery point.
 
-use std::sync::{Arc};
-use std::time::{Instant};
+use std::sync::Arc;
+use std::time::Instant;
 
-use kseg_format::{Offset};
-use kseg_io_backends::{Verdict};
+use kseg_format::Offset;
+use kseg_io_backends::Verdict;
 
 use crate::error::{Error, Result};
+use crate::partition::segment_list::Segments;
 use crate::partition::{Inner, Log};
-use crate::partition::segment_list::{Segments};
-use crate::sync::{Ordering};
+use crate::sync::Ordering;
 
 impl Log {
     /// Makes everything below the log end offset durable, and moves the recovery point there. With `force_active` an
@@ -32,7 +32,6 @@ impl Log {
         }
         self.inner.flush_for(log_end)
     }
-
 }
 
 impl Inner {
@@ -44,7 +43,7 @@ impl Inner {
             // One that is being closed in an orderly way is durable at the end of that.
             drop(self.writer.lock());
         }
-        let flushed = self.noted(self.flush_once(end, inclusive));
+        let flushed = self.track_health(self.flush_once(end, inclusive));
         // Pairs with the store of `close`, which lets go of files that are still to be looked at here.
         if flushed.is_err() && self.closed.load(Ordering::Acquire) {
             drop(self.writer.lock());
@@ -73,7 +72,7 @@ impl Inner {
         // A truncation may have gone below `end`; a roll may have gone above the log end.
         let reached = end.min(begun.log_end.offset.max(active));
         self.sync_segments(&segments, begun.durable, flush_end)?;
-        self.sync_new_names()?;
+        self.sync_dir_changes()?;
         if self.marks.write().flushed(reached, &begun) {
             self.last_flush_ms.store(self.clock.now_ms(), Ordering::Relaxed);
         }
@@ -96,17 +95,17 @@ impl Inner {
             let took = begin.elapsed();
             self.pressure.flushed(took);
             if let Some(health) = &self.health {
-                health.meters.flushed(took);
+                health.counters.flushed(took);
             }
         }
         Ok(())
     }
 
     /// Makes durable the names of segments that were made since this was done last.
-    pub(crate) fn sync_new_names(&self) -> Result<()> {
+    pub(crate) fn sync_dir_changes(&self) -> Result<()> {
         // Pairs with the additions: what was counted has its name.
-        let made = self.names_made.load(Ordering::Acquire);
-        if self.names_synced.load(Ordering::Acquire) >= made {
+        let made = self.dir_changes.load(Ordering::Acquire);
+        if self.dir_changes_synced.load(Ordering::Acquire) >= made {
             return Ok(());
         }
         let synced = match self.backend.names().sync_dir(&self.dir) {
@@ -116,10 +115,8 @@ impl Inner {
         };
         if synced.is_ok() {
             // Two may do this at a time, and the one that counted less may be the later one. Pairs with the load above.
-            self.names_synced.fetch_max(made, Ordering::Release);
+            self.dir_changes_synced.fetch_max(made, Ordering::Release);
         }
         self.fence_on(synced)
     }
-
 }
-

@@ -30,7 +30,10 @@ use kseg_format::Offset;
 
 use crate::error::{Error, Result};
 use crate::partition::{Inner, Log};
-use crate::sync::{AtomicBool, AtomicUsize, Moment, Mutex, MutexGuard, Ordering, Thread, current, park, park_timeout, yield_now};
+use crate::sync::{
+    AtomicBool, AtomicUsize, Moment, Mutex, MutexGuard, Ordering, Thread, current, park, park_timeout,
+    yield_now,
+};
 
 /// The longest that a flush is put off for others, and of that without that one of them comes; less where a flush takes less.
 /// Who is to come at once has come by then, and a slow device does not make those wait longer who are there.
@@ -39,8 +42,8 @@ const IDLE_MAX: Duration = Duration::from_micros(200);
 
 /// Who waits for records of one log to be durable.
 #[derive(Debug)]
-pub(crate) struct Committer {
-    table: Mutex<Table>,
+pub(crate) struct GroupCommit {
+    table: Mutex<CommitState>,
     /// Threads and tasks that wait for a flush; of each moment, so that whoever runs the next one can watch them come
     /// without the lock that they come by. Orders nothing: Relaxed.
     here: AtomicUsize,
@@ -48,13 +51,13 @@ pub(crate) struct Committer {
 
 /// A thread that waits. Woken by itself, and not through a lock that all of them would queue for.
 #[derive(Debug)]
-struct Waiting {
+struct Waiter {
     thread: Thread,
     woken: AtomicBool,
 }
 
 #[derive(Debug, Default)]
-struct Table {
+struct CommitState {
     /// Handles without an answer, by the offset below which records are to be durable and their number; with the waker
     /// of those that are awaited.
     pending: BTreeMap<(Offset, u64), Option<Waker>>,
@@ -63,12 +66,12 @@ struct Table {
     last_id: u64,
     flushing: bool,
     /// Threads that wait for the end of a flush.
-    waiting: Vec<Arc<Waiting>>,
+    waiting: Vec<Arc<Waiter>>,
     /// Pending handles that have a waker.
     awaited: usize,
     /// A task of the scheduler looks after those that are only polled.
     attended: bool,
-    pace: Pace,
+    pace: FlushPacing,
     /// Who is about to flush and sleeps until nearly all are here, or some time has passed.
     gathering: Option<Thread>,
 }
@@ -79,7 +82,7 @@ struct Table {
 /// Not longer than two flushes take, and only while more of them come: a flush that is run beside them instead serves few, and
 /// slows down their writes. A lone writer is not waited for.
 #[derive(Clone, Copy, Debug, Default)]
-struct Pace {
+struct FlushPacing {
     /// How many waited before the last flush was over.
     expected: usize,
     /// When the last one was over before which anybody waited.
@@ -88,14 +91,14 @@ struct Pace {
     quickest: Duration,
 }
 
-impl Committer {
+impl GroupCommit {
     pub(crate) fn new() -> Self {
-        Self { table: Mutex::new(Table::default()), here: AtomicUsize::new(0) }
+        Self { table: Mutex::new(CommitState::default()), here: AtomicUsize::new(0) }
     }
 
     /// Waits until the flush that is going on has ended, or something else was answered.
-    fn wait_for_end(&self, mut table: MutexGuard<'_, Table>) {
-        let waiting = Arc::new(Waiting { thread: current(), woken: AtomicBool::new(false) });
+    fn wait_for_end(&self, mut table: MutexGuard<'_, CommitState>) {
+        let waiting = Arc::new(Waiter { thread: current(), woken: AtomicBool::new(false) });
         table.waiting.push(Arc::clone(&waiting));
         self.count(&mut table);
         drop(table);
@@ -106,7 +109,7 @@ impl Committer {
     }
 
     /// Takes note of how many wait. Under the lock of the table.
-    fn count(&self, table: &mut Table) {
+    fn count(&self, table: &mut CommitState) {
         let here = table.waiting.len() + table.awaited;
         self.here.store(here, Ordering::Relaxed);
         if table.pace.is_nearly(here)
@@ -117,7 +120,7 @@ impl Committer {
     }
 
     /// Puts the next flush off for those who are about to share it. `pace` is from when the caller began to lead.
-    fn gather(&self, pace: Pace) {
+    fn gather(&self, pace: FlushPacing) {
         let Some(ended) = pace.ended else { return };
         let (mut before, mut since) = (None, ended);
         loop {
@@ -140,7 +143,7 @@ impl Committer {
     }
 }
 
-impl Pace {
+impl FlushPacing {
     /// Whether so many are here that the leader, if it sleeps, is to be woken: that takes as long as the last ones take.
     fn is_nearly(&self, here: usize) -> bool {
         here >= self.expected - self.expected / 8
@@ -161,7 +164,7 @@ impl Pace {
     }
 }
 
-impl Table {
+impl CommitState {
     /// Answers the pending handles on records below `durable`, and with `not` those of the others that reach above its
     /// offset; returns those to be woken for it.
     fn settle(&mut self, durable: Offset, not: Option<(Offset, Arc<str>)>) -> Vec<Waker> {
@@ -182,7 +185,7 @@ impl Table {
 impl Inner {
     /// A handle on all records below `end`. Under the log's mutex, or the records could be cut before anybody knows.
     pub(crate) fn ask(self: &Arc<Self>, end: Offset) -> Durability {
-        let mut table = self.committer.table.lock();
+        let mut table = self.group_commit.table.lock();
         table.last_id += 1;
         let id = table.last_id;
         table.pending.insert((end, id), None);
@@ -197,16 +200,16 @@ impl Inner {
     /// Answers, of those that have no answer yet, all that are durable, and with `not` those of the others that reach above
     /// its offset.
     fn settle(&self, not: Option<(Offset, Arc<str>)>) {
-        let mut table = self.committer.table.lock();
+        let mut table = self.group_commit.table.lock();
         let wakers = self.settle_in(&mut table, not);
         let waiting = std::mem::take(&mut table.waiting);
-        self.committer.count(&mut table);
+        self.group_commit.count(&mut table);
         drop(table);
         wake(waiting, wakers);
     }
 
     /// As [`settle`](Self::settle), but returns those to be woken.
-    fn settle_in(&self, table: &mut Table, not: Option<(Offset, Arc<str>)>) -> Vec<Waker> {
+    fn settle_in(&self, table: &mut CommitState, not: Option<(Offset, Arc<str>)>) -> Vec<Waker> {
         // Read under the table's lock: a mark from before a truncation would speak for whoever has asked since.
         let durable = self.marks.read().durable;
         table.settle(durable, not)
@@ -229,23 +232,23 @@ impl Inner {
     }
 
     /// Runs a flush for all who wait. `table` says that none is going on.
-    fn lead(self: &Arc<Self>, mut table: MutexGuard<'_, Table>) -> Result<()> {
+    fn lead(self: &Arc<Self>, mut table: MutexGuard<'_, CommitState>) -> Result<()> {
         table.flushing = true;
         let pace = table.pace;
         table.gathering = Some(current());
         drop(table);
-        self.committer.gather(pace);
+        self.group_commit.gather(pace);
         let begun = Moment::now();
         let result = self.flush_to(self.log_end(), false);
         let not = result.as_ref().err().map(|error| (Offset::ZERO, error.to_string().into()));
-        let mut table = self.committer.table.lock();
+        let mut table = self.group_commit.table.lock();
         table.flushing = false;
         table.gathering = None;
         let waited = table.waiting.len() + table.awaited;
         table.pace.flushed(begun, waited);
         let wakers = self.settle_in(&mut table, not);
         let waiting = std::mem::take(&mut table.waiting);
-        self.committer.count(&mut table);
+        self.group_commit.count(&mut table);
         drop(table);
         wake(waiting, wakers);
         result
@@ -270,17 +273,17 @@ impl Inner {
     }
 
     /// Waits for an answer, running flushes where nobody else does.
-    fn wait_until(self: &Arc<Self>, answer: impl Fn(&Table) -> Option<Result<()>>) -> Result<()> {
+    fn wait_until(self: &Arc<Self>, answer: impl Fn(&CommitState) -> Option<Result<()>>) -> Result<()> {
         loop {
-            let table = self.committer.table.lock();
+            let table = self.group_commit.table.lock();
             if let Some(answer) = answer(&table) {
                 return answer;
             }
             if table.flushing {
-                self.committer.wait_for_end(table);
+                self.group_commit.wait_for_end(table);
             } else if let Err(error) = self.lead(table) {
                 // What it failed at may lie behind these records.
-                return match answer(&self.committer.table.lock()) {
+                return match answer(&self.group_commit.table.lock()) {
                     Some(Ok(())) => Ok(()),
                     _ => Err(error),
                 };
@@ -290,10 +293,10 @@ impl Inner {
 
     /// Runs a flush if anybody waits for one by a waker alone, and has itself called again then.
     fn attend(self: &Arc<Self>) {
-        let mut table = self.committer.table.lock();
+        let mut table = self.group_commit.table.lock();
         while table.flushing && table.awaited > 0 {
-            self.committer.wait_for_end(table);
-            table = self.committer.table.lock();
+            self.group_commit.wait_for_end(table);
+            table = self.group_commit.table.lock();
         }
         if table.awaited == 0 {
             table.attended = false;
@@ -311,7 +314,7 @@ impl Inner {
     }
 }
 
-fn wake(waiting: Vec<Arc<Waiting>>, wakers: Vec<Waker>) {
+fn wake(waiting: Vec<Arc<Waiter>>, wakers: Vec<Waker>) {
     for waiting in waiting {
         // Pairs with the load in `wait_for_end`.
         waiting.woken.store(true, Ordering::Release);
@@ -375,19 +378,19 @@ impl Durability {
     /// The answer, if there is one already. Runs no flush, and asks nobody for one: who looks again and again waits for ever
     /// where nothing else flushes the log. Poll the future for that.
     pub fn check(&self) -> Option<Result<()>> {
-        self.answer(&self.log.committer.table.lock())
+        self.answer(&self.log.group_commit.table.lock())
     }
 
     fn key(&self) -> (Offset, u64) {
         (self.end, self.id)
     }
 
-    fn answer(&self, table: &Table) -> Option<Result<()>> {
+    fn answer(&self, table: &CommitState) -> Option<Result<()>> {
         if table.pending.contains_key(&self.key()) { self.foreseen() } else { Some(self.given(table)) }
     }
 
     /// The answer of a handle that is not pending any more.
-    fn given(&self, table: &Table) -> Result<()> {
+    fn given(&self, table: &CommitState) -> Result<()> {
         table.refused.get(&self.id).map_or(Ok(()), |cause| Err(self.not(cause)))
     }
 
@@ -409,7 +412,7 @@ impl Future for Durability {
     type Output = Result<()>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        let mut table = self.log.committer.table.lock();
+        let mut table = self.log.group_commit.table.lock();
         let before = match table.pending.get_mut(&self.key()) {
             Some(entry) => match self.foreseen() {
                 Some(answer) => return Poll::Ready(answer),
@@ -424,7 +427,7 @@ impl Future for Durability {
         };
         if before.is_none() {
             table.awaited += 1;
-            self.log.committer.count(&mut table);
+            self.log.group_commit.count(&mut table);
         }
         let attended = std::mem::replace(&mut table.attended, true);
         drop(table);
@@ -446,8 +449,8 @@ impl Drop for Durability {
         if self.served {
             return;
         }
-        let committer = &self.log.committer;
-        let mut table = committer.table.lock();
+        let group_commit = &self.log.group_commit;
+        let mut table = group_commit.table.lock();
         let waker = match table.pending.remove(&self.key()) {
             Some(waker) => waker,
             None => {
@@ -457,7 +460,7 @@ impl Drop for Durability {
         };
         if waker.is_some() {
             table.awaited -= 1;
-            committer.count(&mut table);
+            group_commit.count(&mut table);
         }
         // As in `poll`.
         drop(table);

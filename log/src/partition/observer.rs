@@ -19,7 +19,7 @@ impl Observer {
         Observer(Arc::new(told))
     }
 
-    pub(crate) fn tell(&self, high_watermark: Offset) {
+    pub(crate) fn notify(&self, high_watermark: Offset) {
         (self.0)(high_watermark);
     }
 }

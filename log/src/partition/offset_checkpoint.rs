@@ -7,7 +7,7 @@ use kseg_format::{CheckpointError, Offset, TopicPartition, parse_offsets, print_
 use kseg_io_backends::Namespace;
 use tracing::warn;
 
-use crate::error::{Result};
+use crate::error::Result;
 
 /// Largest checkpoint that is read: far above a line for each of a million partitions.
 const SIZE_MAX: u64 = 512 * 1024 * 1024;
@@ -111,7 +111,7 @@ impl OffsetCheckpoint {
     }
 
     /// Whether a file of this name was kept aside by [`write`](Self::write) in the place of the checkpoint `name`.
-    pub(crate) fn is_kept(file: &str, name: &str) -> bool {
+    pub(crate) fn is_backup_name(file: &str, name: &str) -> bool {
         let behind = file.strip_prefix(name).and_then(|rest| rest.strip_prefix(DAMAGED));
         behind.is_some_and(|number| {
             number.is_empty() || number.strip_prefix('.').is_some_and(|n| n.parse::<u64>().is_ok())
@@ -191,7 +191,7 @@ mod tests {
             ("point.damaged", false),
             ("points.damaged1", false),
         ] {
-            assert_eq!(OffsetCheckpoint::is_kept(name, "points"), kept, "{name}");
+            assert_eq!(OffsetCheckpoint::is_backup_name(name, "points"), kept, "{name}");
         }
     }
 }

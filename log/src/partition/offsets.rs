@@ -1,15 +1,15 @@
 //! Reading and moving the log start offset, the high watermark and the last stable offset.
 
-use std::sync::{Arc};
+use std::sync::Arc;
 
-use kseg_format::{Offset};
+use kseg_format::Offset;
 use tracing::{info, warn};
 
 use crate::error::{Error, Result};
-use crate::leader_epoch::{FileWrite};
-use crate::partition::marks::{Mark};
-use crate::partition::observer::{Observer};
-use crate::partition::background::{Deferred};
+use crate::leader_epoch::FileWrite;
+use crate::partition::background::Deferred;
+use crate::partition::marks::Mark;
+use crate::partition::observer::Observer;
 use crate::partition::{Inner, Log, Writer};
 
 impl Log {
@@ -104,7 +104,6 @@ impl Log {
     pub(crate) fn take_dropped(&self) -> Option<Offset> {
         self.inner.marks.write().dropped_from.take()
     }
-
 }
 
 impl Inner {
@@ -154,6 +153,4 @@ impl Inner {
         marks.first_unstable =
             first.map(|mark| if mark.offset < log_start { Mark::at(log_start) } else { mark });
     }
-
 }
-

@@ -20,25 +20,25 @@ use kseg_io_backends::{Backend, Kind, OpenHow};
 use kseg_segment::FileKind;
 use tracing::{info, warn};
 
-use crate::runtime::clock::{Clock, ManualClock, SystemClock};
 use crate::config::{ConfigResolver, LogConfig};
-use crate::partition::versioned::{Counted};
-use crate::partition::replay_warnings::{Doubts};
-use crate::partition::group_commit::{Committer};
 use crate::error::{Error, Result};
-use crate::partition::fence::{Fence};
-use crate::partition::dir_health::{Health};
 use crate::leader_epoch::{FileWrite, LeaderEpochCache};
-use crate::partition::background::{Deferred};
-use crate::partition::{DirLock, Hold, Inner, Log, Writer, batch_size_max};
+use crate::partition::background::Deferred;
+use crate::partition::dir_health::DirHealth;
+use crate::partition::fence::Fence;
+use crate::partition::group_commit::GroupCommit;
 use crate::partition::marks::{Mark, Marks, Place};
-use crate::partition::observer::{Observer};
+use crate::partition::observer::Observer;
 use crate::partition::producer_tracking::{EXPIRATION_CHECK_MS, EXPIRATION_MS, no_producers};
+use crate::partition::replay_warnings::ReplayWarnings;
+use crate::partition::segment_list::Segments;
+use crate::partition::versioned::Versioned;
+use crate::partition::{DirLock, FolderLock, Inner, Log, Writer, batch_size_max};
+use crate::runtime::background_error::BackgroundErrors;
+use crate::runtime::clock::{Clock, ManualClock, SystemClock};
 use crate::runtime::scheduler::{ManualScheduler, Scheduler};
-use crate::partition::segment_list::{Segments};
 use crate::sync::{AtomicBool, AtomicI64, AtomicU64, Mutex, Ordering, RwLock};
 use crate::topic_name::{DirKind, parse_dir_name};
-use crate::runtime::background_error::{Troubles};
 
 pub(crate) use self::checkpoint::{Checkpoint, stored_log_start};
 pub use self::report::LoadReport;
@@ -139,7 +139,7 @@ impl Log {
         dir: &Path,
         options: OpenOptions,
         lock: Option<DirLock>,
-        health: Option<Arc<Health>>,
+        health: Option<Arc<DirHealth>>,
     ) -> Result<Log> {
         Log::load(dir, options, Owner::DataDir, lock, health)
     }
@@ -149,7 +149,7 @@ impl Log {
         mut options: OpenOptions,
         owner: Owner,
         lock: Option<DirLock>,
-        health: Option<Arc<Health>>,
+        health: Option<Arc<DirHealth>>,
     ) -> Result<Log> {
         options.config.validate()?;
         let name = dir.file_name().map(|n| n.to_string_lossy().into_owned()).unwrap_or_default();
@@ -196,13 +196,13 @@ impl Log {
             dir: dir.to_path_buf(),
             partition,
             backend: options.backend.clone(),
-            troubles: Troubles::new(options.clock.clone()),
+            background_errors: BackgroundErrors::new(options.clock.clone()),
             clock: options.clock,
             scheduler: options.scheduler,
             producer_expiration_ms: options.producer_expiration_ms,
             batch_size_max: AtomicU64::new(batch_size_max(&options.config)),
-            config: Counted::new(Arc::new(options.config)),
-            marks: Counted::new(Marks {
+            config: Versioned::new(Arc::new(options.config)),
+            marks: Versioned::new(Marks {
                 log_start: options.log_start_offset,
                 log_end: zero,
                 high_watermark: zero,
@@ -213,31 +213,31 @@ impl Log {
                 truncations: 0,
                 dropped_from: None,
             }),
-            segments: Counted::new(Arc::new(Segments::default())),
-            epochs: Counted::new(epochs),
+            segments: Versioned::new(Arc::new(Segments::default())),
+            epochs: Versioned::new(epochs),
             sealed: Mutex::new(()),
             writer: Mutex::new(Writer {
                 producers: no_producers(options.producer_expiration_ms),
                 cuts: 0,
                 appends: 0,
                 observer: None,
-                kept: None,
+                cache: None,
             }),
             fence: Fence::default(),
             last_flush_ms: AtomicI64::new(0),
-            committer: Committer::new(),
+            group_commit: GroupCommit::new(),
             closed: AtomicBool::new(false),
             abandoned: AtomicBool::new(false),
             verify_transactions: AtomicBool::new(options.verify_transactions),
             epoch_file: Mutex::new(()),
-            late: RwLock::new(()),
+            file_tasks: RwLock::new(()),
             // Whoever had it open before may have left names that are not durable.
-            names_made: AtomicU64::new(1),
-            names_synced: AtomicU64::new(0),
+            dir_changes: AtomicU64::new(1),
+            dir_changes_synced: AtomicU64::new(0),
             pressure: health.as_ref().map_or_else(Arc::default, |health| health.pressure.clone()),
             health,
             checkpoint: checkpoint.map(Mutex::new),
-            hold: Mutex::new(Some(Hold { _claim: claim, _lock: lock })),
+            folder_lock: Mutex::new(Some(FolderLock { _claim: claim, _lock: lock })),
         });
         inner.locked(|writer, deferred| {
             let mut loading = Loading {
@@ -247,7 +247,7 @@ impl Log {
                 recovery_point: options.recovery_point,
                 unflushed: options.recovery_point,
                 report: &mut report,
-                doubts: Doubts::default(),
+                doubts: ReplayWarnings::default(),
                 present: BTreeSet::new(),
                 emptied: BTreeSet::new(),
                 overflowed: None,
@@ -269,13 +269,13 @@ impl Log {
             }
             loaded?;
             if let Some(observer) = options.observer {
-                observer.tell(inner.marks().high_watermark.offset);
+                observer.notify(inner.marks().high_watermark.offset);
                 writer.observer = Some(observer);
             }
             Ok(())
         })?;
         inner.expire_producers_every(options.producer_expiration_check_ms);
-        report.tell(dir);
+        report.log_events(dir);
         let marks = inner.marks();
         info!(
             dir = %dir.display(),
@@ -311,7 +311,7 @@ struct Loading<'l> {
     /// Where the batches begin that are checked unless `clean`.
     unflushed: Offset,
     report: &'l mut LoadReport,
-    doubts: Doubts,
+    doubts: ReplayWarnings,
     /// The files of segments, as they were listed last.
     present: BTreeSet<(Offset, FileKind)>,
     /// Segments with a transaction index of no bytes.
@@ -332,7 +332,7 @@ impl Loading<'_> {
     fn load(&mut self, writer: &mut Writer, deferred: &mut Deferred, kind: DirKind) -> Result<()> {
         self.open_segments()?;
         if kind != DirKind::Deleted {
-            self.doubt_the_end()?;
+            self.verify_log_tail()?;
         }
         let known_end = loop {
             while let Some(split) = self.split_one()? {

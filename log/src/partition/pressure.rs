@@ -48,7 +48,7 @@ impl PressureGauge {
         self.append_ms.fetch_add(took_ms.clamp(0, TOOK_MS_MAX) as u64, Ordering::Relaxed);
     }
 
-    fn look(&self) -> Pressure {
+    fn snapshot(&self) -> Pressure {
         let now = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         Pressure {
             appends: now(&self.appends),
@@ -62,7 +62,7 @@ impl PressureGauge {
 impl Log {
     /// How long appends and flushes have taken so far.
     pub fn pressure(&self) -> Pressure {
-        self.inner.pressure.look()
+        self.inner.pressure.snapshot()
     }
 }
 

@@ -9,14 +9,17 @@ use kseg_format::{
 use kseg_io_backends::{Backend, IoError, Kind};
 use kseg_segment::{BatchReader, FileKind, Segment, Suffix, file_name, parse_file_name};
 
-use crate::partition::replay_warnings::{DoubtReason, Doubts};
 use crate::error::{Error, Result};
-use crate::partition::{Inner, Log, Writer};
-use crate::runtime::random::{random};
 use crate::partition::marks::{Mark, Place};
-use crate::producer::{BatchEffect, CompletedTransaction, EndMarker, ProducerBatch, ProducerState, ProducerUpdate, SegmentPosition, SnapshotStore, TransactionRequest, TransactionVersion, VerificationGuard};
-use crate::partition::segment_list::{Segments};
-use crate::sync::{Ordering};
+use crate::partition::replay_warnings::{DoubtReason, ReplayWarnings};
+use crate::partition::segment_list::Segments;
+use crate::partition::{Inner, Log, Writer};
+use crate::producer::{
+    BatchEffect, CompletedTransaction, EndMarker, ProducerBatch, ProducerState, ProducerUpdate,
+    SegmentPosition, SnapshotStore, TransactionRequest, TransactionVersion, VerificationGuard,
+};
+use crate::runtime::random::random;
+use crate::sync::Ordering;
 
 /// How long an idle producer is remembered, how often idle ones are looked for, and the longest timeout of a transaction: Kafka's defaults
 /// (`producer.id.expiration.ms`, `producer.id.expiration.check.interval.ms`, `transaction.max.timeout.ms`).
@@ -112,7 +115,7 @@ impl SnapshotStore for ReadOnly<'_> {
 }
 
 /// An append as its producers see it.
-pub(crate) enum Checked {
+pub(crate) enum ProducerCheck {
     /// It may be written; the update, if it has one, counts once it is.
     Append(Option<ProducerUpdate>),
     /// It repeats a batch that is in the log.
@@ -220,7 +223,7 @@ impl Inner {
         origin: Origin,
         request: TransactionRequest,
         place: Place,
-    ) -> Result<Checked> {
+    ) -> Result<ProducerCheck> {
         let version = (origin != Origin::Replication).then_some(request.version);
         let mut update = ProducerUpdate::new(origin, version);
         // Whoever switches it off or on does so for the appends that follow: Relaxed.
@@ -241,11 +244,11 @@ impl Inner {
             let effect =
                 update.append_batch(&writer.producers, batch.header(), marker.as_ref(), position(place));
             match effect.map_err(|source| Error::Producer { dir: self.dir.clone(), source })? {
-                BatchEffect::Duplicate(batch) => return Ok(Checked::Duplicate(batch)),
+                BatchEffect::Duplicate(batch) => return Ok(ProducerCheck::Duplicate(batch)),
                 BatchEffect::Nothing | BatchEffect::Data | BatchEffect::Marker(_) => {}
             }
         }
-        Ok(Checked::Append(Some(update)))
+        Ok(ProducerCheck::Append(Some(update)))
     }
 
     /// Takes over an append that has been written to `active` up to offset `next`. A transaction that it aborts counts as
@@ -319,7 +322,7 @@ impl Inner {
         log_start: Offset,
         end: Offset,
         clean: bool,
-        doubts: &mut Doubts,
+        doubts: &mut ReplayWarnings,
     ) -> Result<()> {
         self.rebuild_producers_over(&self.segments(), writer, log_start, end, clean, doubts)
     }
@@ -332,7 +335,7 @@ impl Inner {
         log_start: Offset,
         end: Offset,
         clean: bool,
-        doubts: &mut Doubts,
+        doubts: &mut ReplayWarnings,
     ) -> Result<()> {
         let last_two: Vec<Offset> = segments
             .as_slice()
@@ -382,10 +385,10 @@ impl Inner {
         log_start: Offset,
         end: Offset,
     ) -> Result<()> {
-        let mut doubts = Doubts::default();
+        let mut doubts = ReplayWarnings::default();
         self.rebuild_producers(writer, log_start, end, false, &mut doubts)?;
         for doubt in doubts.into_parts().0 {
-            self.troubles.note("rebuild-producers", Err::<(), _>(doubt));
+            self.background_errors.note("rebuild-producers", Err::<(), _>(doubt));
         }
         Ok(())
     }
@@ -395,7 +398,7 @@ impl Inner {
         &self,
         log_start: Offset,
         end: Offset,
-        doubts: &mut Doubts,
+        doubts: &mut ReplayWarnings,
     ) -> Result<ProducerState> {
         let mut store = ReadOnly(self.snapshots());
         let mut state = no_producers(self.producer_expiration_ms);
@@ -416,7 +419,7 @@ impl Inner {
         segment: &Segment,
         start: Offset,
         end: Offset,
-        doubts: &mut Doubts,
+        doubts: &mut ReplayWarnings,
     ) -> Result<()> {
         let from = match segment.translate(start) {
             Ok(Some(found)) => found.position,

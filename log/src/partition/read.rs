@@ -6,10 +6,10 @@ use kseg_format::{AbortedTransaction, Offset};
 use kseg_segment::{FileRegion, Segment, SegmentRead};
 
 use crate::error::{Error, Result};
-use crate::partition::{Inner, Log};
 use crate::partition::marks::{Mark, Marks, Place};
-use crate::partition::segment_list::{Segments};
-use crate::sync::{yield_now};
+use crate::partition::segment_list::Segments;
+use crate::partition::{Inner, Log};
+use crate::sync::yield_now;
 
 /// Up to where a read may see.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -77,7 +77,7 @@ impl Log {
         min_one: bool,
     ) -> Result<Fetch> {
         self.inner.check_health()?;
-        self.inner.noted(self.inner.read(start, max_bytes, isolation, min_one))
+        self.inner.track_health(self.inner.read(start, max_bytes, isolation, min_one))
     }
 
     /// The aborted transactions that begin below `to`, from the segment that holds `from` on; those that ended below `from`

@@ -9,8 +9,8 @@ use std::path::PathBuf;
 
 use kseg_format::{DecodeError, Offset};
 
-use crate::producer::{DiscardedSnapshot};
-use crate::error::{ProducerStateError};
+use crate::error::ProducerStateError;
+use crate::producer::DiscardedSnapshot;
 
 /// Something in a log that was read and left out of what the log knows of its producers.
 #[derive(Debug)]
@@ -58,18 +58,18 @@ impl fmt::Display for Doubt {
 
 /// The first doubts of an opening, each once, and how many there were.
 #[derive(Debug, Default)]
-pub(crate) struct Doubts {
+pub(crate) struct ReplayWarnings {
     /// By offset and position: a batch may be met more than once.
     first: BTreeMap<(Offset, Option<u64>), Doubt>,
     more: u64,
 }
 
 /// So many are kept: a log that is wrong throughout must not fill the memory.
-const KEPT: usize = 100;
+const WARNINGS_MAX: usize = 100;
 
-impl Doubts {
+impl ReplayWarnings {
     pub(crate) fn add(&mut self, path: PathBuf, position: Option<u64>, offset: Offset, reason: DoubtReason) {
-        if self.first.len() < KEPT {
+        if self.first.len() < WARNINGS_MAX {
             self.first.entry((offset, position)).or_insert(Doubt { path, position, offset, reason });
         } else if !self.first.contains_key(&(offset, position)) {
             self.more += 1;
@@ -89,9 +89,9 @@ mod tests {
 
     #[test]
     fn a_doubt_is_kept_once_and_so_many_at_most() {
-        let mut doubts = Doubts::default();
+        let mut doubts = ReplayWarnings::default();
         for round in 0..2 {
-            for n in 0..KEPT as i64 + 7 {
+            for n in 0..WARNINGS_MAX as i64 + 7 {
                 let reason = DoubtReason::Producer(ProducerStateError::UnknownTransaction {
                     producer: ProducerId::new(round),
                     first_offset: Offset::new(n),
@@ -100,7 +100,7 @@ mod tests {
             }
         }
         let (first, more) = doubts.into_parts();
-        assert_eq!((first.len(), more), (KEPT, 14));
+        assert_eq!((first.len(), more), (WARNINGS_MAX, 14));
         assert!(first.iter().all(|doubt| doubt.to_string().contains("producer 0")));
         assert!(first[3].to_string().starts_with("0.log: at position 3 (offset 3): "));
     }

@@ -9,9 +9,9 @@ use kseg_segment::{Segment, Suffix};
 use tracing::info;
 
 use crate::error::{Error, PolicyReason, Result};
-use crate::partition::background::{Deferred};
-use crate::partition::{Inner, Log, Writer};
+use crate::partition::background::Deferred;
 use crate::partition::retention::policy::{HeldBack, Limit, SegmentFacts, decide};
+use crate::partition::{Inner, Log, Writer};
 
 /// What a pass of retention did.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -37,7 +37,7 @@ impl Log {
     ///
     /// Source: Kafka `UnifiedLog.deleteOldSegments`.
     pub fn delete_old_segments(&self) -> Result<Retained> {
-        self.inner.locked_alone(|writer, deferred| {
+        self.inner.locked_with_sealed(|writer, deferred| {
             self.inner.check_writable()?;
             let config = self.inner.config();
             let mut done = Retained::default();

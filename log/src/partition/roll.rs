@@ -1,16 +1,16 @@
 //! Rolling: seal the active segment, start the next.
 
-use std::sync::{Arc};
+use std::sync::Arc;
 
-use kseg_format::{Offset};
+use kseg_format::Offset;
 use kseg_segment::{FileKind, Segment, Suffix, file_name};
-use tracing::{info};
+use tracing::info;
 
 use crate::error::{Error, Result};
-use crate::partition::background::{Deferred};
+use crate::partition::background::Deferred;
+use crate::partition::marks::Place;
 use crate::partition::{Inner, Log, Writer};
-use crate::partition::marks::{Place};
-use crate::sync::{Ordering};
+use crate::sync::Ordering;
 
 impl Log {
     /// Seals the active segment and starts a new one at the log end offset, or at `expected` where that is higher.
@@ -40,7 +40,6 @@ impl Log {
             Ok(())
         })
     }
-
 }
 
 impl Inner {
@@ -69,7 +68,7 @@ impl Inner {
                 let path = self.dir.join(file_name(base, kind, Suffix::None));
                 if self.backend.names().remove(&path)? {
                     let why = "a file of the new segment's name was there, and has been removed";
-                    self.troubles.note("roll", Err::<(), _>(format!("{}: {why}", path.display())));
+                    self.background_errors.note("roll", Err::<(), _>(format!("{}: {why}", path.display())));
                 }
             }
             active.seal().map_err(|e| self.wrap(e))?;
@@ -102,7 +101,7 @@ impl Inner {
             if !(closed()
                 && matches!(flushed, Err(Error::Segment { source: kseg_segment::Error::Closed { .. }, .. })))
             {
-                log.troubles.note("flush-log", flushed);
+                log.background_errors.note("flush-log", flushed);
             }
         });
         self.checkpoint_rolled(deferred);
@@ -121,12 +120,11 @@ impl Inner {
             self.whole(self.delete_later(vec![active], deferred))?;
         } else {
             self.whole(rename(Suffix::None))?;
-            // The next flush syncs the directory. Pairs with `sync_new_names`.
-            self.names_made.fetch_add(1, Ordering::Release);
+            // The next flush syncs the directory. Pairs with `sync_dir_changes`.
+            self.dir_changes.fetch_add(1, Ordering::Release);
         }
         created
     }
-
 }
 
 #[cfg(test)]

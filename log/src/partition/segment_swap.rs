@@ -31,9 +31,9 @@ use kseg_format::{AbortedTransaction, Offset, ProducerEpoch, ProducerId};
 use kseg_segment::{FileKind, Finished, Replacement, Segment, Suffix, file_name, parse_file_name};
 
 use crate::error::{Error, Result};
-use crate::partition::background::{Deferred};
+use crate::partition::background::Deferred;
 use crate::partition::{Inner, Log, Writer};
-use crate::sync::{Ordering};
+use crate::sync::Ordering;
 
 /// What stands in the place of a kind in the name of a list.
 const LIST: &str = "sources";
@@ -173,12 +173,12 @@ impl Log {
     /// [`Error::Io`], which is also in the log's [`last_trouble`](crate::LogState::last_trouble); [`Error::Closed`],
     /// [`Error::Fenced`].
     pub fn remove_unfinished_replacements(&self) -> Result<usize> {
-        self.inner.locked_alone(|_, _| {
+        self.inner.locked_with_sealed(|_, _| {
             self.inner.check_writable()?;
             let removed = self.inner.remove_with(Suffix::Cleaned);
             let removed = removed.and_then(|removed| Ok(removed + self.inner.remove_lists()?));
             // Also for a caller that has an error of its own to tell of.
-            self.inner.troubles.note("remove-unfinished-replacements", removed.as_ref());
+            self.inner.background_errors.note("remove-unfinished-replacements", removed.as_ref());
             removed
         })
     }
@@ -209,22 +209,22 @@ impl Log {
             );
             return Err(Error::InvalidArgument { what });
         }
-        let _sealed_ones = log.sealed.lock();
-        log.noted(log.replace(old, new))
+        let _sealed = log.sealed.lock();
+        log.track_health(log.replace(old, new))
     }
 }
 
 /// A swap that did not come to happen.
-enum Stop {
+enum SwapFailure {
     /// It has not happened.
     Before(Error),
     /// Only opening the log tells whether it has.
     Unknown(Error),
 }
 
-impl From<Error> for Stop {
+impl From<Error> for SwapFailure {
     fn from(error: Error) -> Self {
-        Stop::Before(error)
+        SwapFailure::Before(error)
     }
 }
 
@@ -250,13 +250,13 @@ impl Inner {
             }
             return Err(error);
         }
-        let swapped = there.map_err(Stop::Before).and_then(|going| {
+        let swapped = there.map_err(SwapFailure::Before).and_then(|going| {
             self.begin_swap(&going, new)?;
             Ok(going)
         });
         let going = match swapped {
             Ok(going) => going,
-            Err(Stop::Before(error)) => {
+            Err(SwapFailure::Before(error)) => {
                 let undone = self.undo_swap();
                 if let Err(error) = &undone {
                     // What is left may look like a swap that has happened, once more names are lost or gained.
@@ -264,7 +264,7 @@ impl Inner {
                 }
                 return Err(error);
             }
-            Err(Stop::Unknown(error)) => {
+            Err(SwapFailure::Unknown(error)) => {
                 self.fence.set(&error);
                 return Err(error);
             }
@@ -272,12 +272,12 @@ impl Inner {
         // Nothing is removed that a log which is half way still reads.
         let mut later = Deferred::default();
         self.whole(self.finish_swap(&mut later, going, new))?;
-        self.hand_over(later);
+        self.submit_deferred(later);
         Ok(())
     }
 
     /// Up to where the swap has happened.
-    fn begin_swap(&self, going: &[Arc<Segment>], new: &[Finished]) -> Result<(), Stop> {
+    fn begin_swap(&self, going: &[Arc<Segment>], new: &[Finished]) -> Result<(), SwapFailure> {
         let Some(first) = new.first() else {
             return Err(Error::InvalidArgument { what: "a swap without a new segment".to_owned() }.into());
         };
@@ -297,7 +297,7 @@ impl Inner {
             }
         }
         names.rename(&path, &self.list_path(first.base, Suffix::Swap)).map_err(io)?;
-        names.sync_dir(&self.dir).map_err(|e| Stop::Unknown(Error::Io(e)))
+        names.sync_dir(&self.dir).map_err(|e| SwapFailure::Unknown(Error::Io(e)))
     }
 
     /// Those of `old` that are in the log as they were; the others must lie below the log start.
@@ -385,7 +385,7 @@ impl Inner {
                 gone.iter().copied().filter(|base| new.iter().all(|n| n.base != *base)).collect();
             // What fails here leaves files that nobody reads.
             let deleted = self.delete_snapshots_later(writer, &lost, later);
-            self.troubles.note("delete-producer-snapshot", deleted);
+            self.background_errors.note("delete-producer-snapshot", deleted);
             Ok(())
         })?;
         // The swap is done. A list that stayed would be read when the log is opened, and what began at an old base by then
@@ -394,7 +394,7 @@ impl Inner {
             names.remove(&self.list_path(first.base, Suffix::Swap))?;
         }
         // The next flush makes it durable that the list is gone, before anything that a second reading of it could undo.
-        self.names_made.fetch_add(1, Ordering::Release);
+        self.dir_changes.fetch_add(1, Ordering::Release);
         Ok(())
     }
 }

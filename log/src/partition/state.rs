@@ -6,10 +6,10 @@ use kseg_format::{AbortedTransaction, EpochEntry, Offset, ProducerId, Timestamp}
 use kseg_index::{OffsetPosition, TimestampOffset};
 use kseg_segment::Segment;
 
-use crate::error::{Result};
+use crate::error::Result;
 use crate::partition::{Inner, Log};
-use crate::producer::{ProducerBatch};
-use crate::runtime::background_error::{Trouble};
+use crate::producer::ProducerBatch;
+use crate::runtime::background_error::BackgroundError;
 
 /// All that a log knows of itself.
 #[derive(Clone, Debug, PartialEq)]
@@ -36,7 +36,7 @@ pub struct LogState {
     /// Segments, by ascending base offset.
     pub segments: Vec<SegmentState>,
     /// The last error of work in the background.
-    pub last_trouble: Option<Trouble>,
+    pub last_trouble: Option<BackgroundError>,
 }
 
 /// What a log knows of one producer.
@@ -122,7 +122,7 @@ impl Log {
             epochs: log.epochs.read().entries().to_vec(),
             producers: producers.collect(),
             segments,
-            last_trouble: log.troubles.last(),
+            last_trouble: log.background_errors.last(),
         })
     }
 

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use kseg_format::{Offset, Timestamp};
 use kseg_segment::TimestampedOffset;
 
-use crate::error::{Result};
+use crate::error::Result;
+use crate::partition::segment_list::Segments;
 use crate::partition::{Inner, Log};
-use crate::partition::segment_list::{Segments};
 
 /// What to look for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -57,8 +57,8 @@ impl Log {
                 named(marks.log_start, earliest.map(|e| e.epoch))
             }
             TimestampQuery::LatestTiered | TimestampQuery::EarliestPendingUpload => Ok(None),
-            TimestampQuery::Max => log.noted(self.largest_timestamp()),
-            TimestampQuery::At(timestamp) => log.noted(self.at(timestamp, marks.log_start)),
+            TimestampQuery::Max => log.track_health(self.largest_timestamp()),
+            TimestampQuery::At(timestamp) => log.track_health(self.at(timestamp, marks.log_start)),
         }
     }
 

@@ -8,10 +8,10 @@ use kseg_segment::Segment;
 use tracing::{info, warn};
 
 use crate::error::{Error, Result};
-use crate::leader_epoch::{FileWrite};
-use crate::partition::background::{Deferred};
-use crate::partition::{Inner, Log, Writer};
+use crate::leader_epoch::FileWrite;
+use crate::partition::background::Deferred;
 use crate::partition::marks::{Mark, Place};
+use crate::partition::{Inner, Log, Writer};
 
 impl Log {
     /// Drops every batch that holds or lies above `offset`: the log ends at `offset` then. Returns whether anything was
@@ -32,7 +32,7 @@ impl Log {
                 what: format!("truncation to offset {offset}: expected 0 or more"),
             });
         }
-        self.inner.locked_alone(|writer, deferred| {
+        self.inner.locked_with_sealed(|writer, deferred| {
             self.inner.check_writable()?;
             self.inner.check_descriptors()?;
             self.inner.whole(self.inner.truncate_to(writer, deferred, offset))
@@ -66,7 +66,7 @@ impl Log {
                 what: format!("truncation to offset {offset}: expected 0 or more"),
             });
         }
-        self.inner.locked_alone(|writer, deferred| {
+        self.inner.locked_with_sealed(|writer, deferred| {
             self.inner.check_writable()?;
             self.inner.check_descriptors()?;
             self.inner.whole(self.inner.truncate_fully(writer, deferred, offset, log_start))

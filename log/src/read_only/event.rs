@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use kseg_format::{Batch, DecodeError, Offset};
 use kseg_io_backends::IoError;
 
-use crate::error::{Error};
+use crate::error::Error;
 
 pub(super) type Result<T, E = ReadError> = std::result::Result<T, E>;
 

@@ -12,7 +12,7 @@ use super::cursor::Cursor;
 use super::event::{ReadError, Result};
 use super::layout::Layout;
 use super::partition::Partition;
-use crate::sync::{park_timeout};
+use crate::sync::park_timeout;
 
 /// The pause before a truncation is checked a second time and reported.
 const CONFIRM_PAUSE: Duration = Duration::from_millis(50);

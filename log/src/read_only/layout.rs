@@ -12,8 +12,8 @@ use kseg_segment::{FileKind, FileName, Suffix, file_name, parse_file_name};
 
 use super::event::{ReadError, ReadWarning, Result};
 use super::partition::Partition;
+use crate::error::Error;
 use crate::partition::segment_swap::{SwapList, parse_list_name};
-use crate::error::{Error};
 
 /// The number of times an operation is retried after a writer changed the files.
 pub(super) const CHANGE_RETRIES: u32 = 100;

@@ -13,11 +13,11 @@ use kseg_io_backends::Backend;
 use super::event::{ReadError, ReadWarning, Result};
 use super::file::BufferedFile;
 use super::scanner::Scanner;
-use crate::config::{LogConfig};
-use crate::error::{Error};
-use crate::partition::open::{stored_log_start};
-use crate::topic_name::{parse_dir_name};
-use crate::config::topics_file::{Topics};
+use crate::config::LogConfig;
+use crate::config::topics_file::Topics;
+use crate::error::Error;
+use crate::partition::open::stored_log_start;
+use crate::topic_name::parse_dir_name;
 
 /// The size limit for checkpoints and other files that are read whole.
 const SMALL_FILE_MAX: u64 = 64 * 1024 * 1024;

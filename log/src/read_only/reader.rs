@@ -15,9 +15,9 @@ use super::history::History;
 use super::layout::{CHANGE_RETRIES, Layout};
 use super::partition::Partition;
 use super::{gaps, search};
-use crate::error::{Error};
-use crate::partition::{Log};
-use crate::sync::{park_timeout};
+use crate::error::Error;
+use crate::partition::Log;
+use crate::sync::park_timeout;
 
 /// Apparent damage is read again this many times, because a write in progress can extend a file before its data is visible.
 const DAMAGE_RETRIES: u32 = 3;

@@ -6,13 +6,13 @@ use std::fmt;
 use std::sync::Arc;
 use tracing::warn;
 
-use crate::runtime::clock::{Clock};
-use crate::sync::{Mutex};
+use crate::runtime::clock::Clock;
+use crate::sync::Mutex;
 
 /// An error of work that a log does in the background.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct Trouble {
+pub struct BackgroundError {
     /// What was done: `flush-log`, `delete-file`, `delete-producer-snapshot` or `leader-epoch-cache-flush`, as Kafka names
     /// its tasks; `roll` where a file of the new segment's name was in the way;
     /// `rebuild-producers` where a truncation found a batch that contradicts its producer's state.
@@ -23,7 +23,7 @@ pub struct Trouble {
     pub error: String,
 }
 
-impl fmt::Display for Trouble {
+impl fmt::Display for BackgroundError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}: {}", self.task, self.error)
     }
@@ -31,26 +31,26 @@ impl fmt::Display for Trouble {
 
 /// Where background work leaves its errors; clones share it.
 #[derive(Clone)]
-pub(crate) struct Troubles {
-    last: Arc<Mutex<Option<Trouble>>>,
+pub(crate) struct BackgroundErrors {
+    last: Arc<Mutex<Option<BackgroundError>>>,
     clock: Arc<dyn Clock>,
 }
 
-impl Troubles {
-    pub(crate) fn new(clock: Arc<dyn Clock>) -> Troubles {
-        Troubles { last: Arc::new(Mutex::new(None)), clock }
+impl BackgroundErrors {
+    pub(crate) fn new(clock: Arc<dyn Clock>) -> BackgroundErrors {
+        BackgroundErrors { last: Arc::new(Mutex::new(None)), clock }
     }
 
     /// Keeps the error of a result, if it is one.
     pub(crate) fn note<T>(&self, task: &'static str, result: Result<T, impl fmt::Display>) {
         if let Err(error) = result {
             warn!(task, %error, "background work failed");
-            let trouble = Trouble { task, at_ms: self.clock.now_ms(), error: error.to_string() };
-            *self.last.lock() = Some(trouble);
+            let last = BackgroundError { task, at_ms: self.clock.now_ms(), error: error.to_string() };
+            *self.last.lock() = Some(last);
         }
     }
 
-    pub(crate) fn last(&self) -> Option<Trouble> {
+    pub(crate) fn last(&self) -> Option<BackgroundError> {
         self.last.lock().clone()
     }
 }

@@ -29,7 +29,7 @@ pub trait Scheduler: fmt::Debug + Send + Sync {
 /// When it is dropped, what is due has been run; what is not is dropped (files that were to be removed are removed
 /// when their log is opened again).
 pub struct ThreadScheduler {
-    sender: Option<Sender<Due<Instant>>>,
+    sender: Option<Sender<ScheduledTask<Instant>>>,
     thread: Option<JoinHandle>,
 }
 
@@ -39,13 +39,14 @@ impl ThreadScheduler {
     /// # Errors
     /// Where the system gives no thread.
     pub fn start() -> std::io::Result<Arc<Self>> {
-        let (sender, receiver) = unbounded::<Due<Instant>>();
+        let (sender, receiver) = unbounded::<ScheduledTask<Instant>>();
         let thread = spawn("kseg-scheduler", move || {
             let mut queue = BinaryHeap::new();
             let mut number = 0;
             loop {
                 let now = Instant::now();
-                while queue.peek().is_some_and(|Reverse(due): &Reverse<Due<Instant>>| due.at <= now) {
+                while queue.peek().is_some_and(|Reverse(due): &Reverse<ScheduledTask<Instant>>| due.at <= now)
+                {
                     if let Some(Reverse(due)) = queue.pop() {
                         (due.task)();
                     }
@@ -83,7 +84,7 @@ impl Scheduler for ThreadScheduler {
             now.checked_add(Duration::from_millis(delay_ms)).unwrap_or(now + Duration::from_secs(1 << 32));
         if let Some(sender) = &self.sender {
             // The receiver lives until the sender is dropped.
-            let _ = sender.send(Due { at, number: 0, task });
+            let _ = sender.send(ScheduledTask { at, number: 0, task });
         }
     }
 }
@@ -145,7 +146,7 @@ impl Scheduler for InlineScheduler {
 /// [`advance`](Self::advance), in the order in which it falls due.
 pub struct ManualScheduler {
     clock: Arc<ManualClock>,
-    queue: Mutex<(u64, BinaryHeap<Reverse<Due<i64>>>)>,
+    queue: Mutex<(u64, BinaryHeap<Reverse<ScheduledTask<i64>>>)>,
 }
 
 impl ManualScheduler {
@@ -191,7 +192,7 @@ impl Scheduler for ManualScheduler {
         let mut queue = self.queue.lock();
         queue.0 += 1;
         let number = queue.0;
-        queue.1.push(Reverse(Due { at, number, task }));
+        queue.1.push(Reverse(ScheduledTask { at, number, task }));
     }
 }
 
@@ -202,27 +203,27 @@ impl fmt::Debug for ManualScheduler {
 }
 
 /// A task with its time; equal times run in the order of their numbers.
-struct Due<T> {
+struct ScheduledTask<T> {
     at: T,
     number: u64,
     task: Task,
 }
 
-impl<T: Ord> PartialEq for Due<T> {
+impl<T: Ord> PartialEq for ScheduledTask<T> {
     fn eq(&self, other: &Self) -> bool {
         self.cmp(other).is_eq()
     }
 }
 
-impl<T: Ord> Eq for Due<T> {}
+impl<T: Ord> Eq for ScheduledTask<T> {}
 
-impl<T: Ord> PartialOrd for Due<T> {
+impl<T: Ord> PartialOrd for ScheduledTask<T> {
     fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
         Some(self.cmp(other))
     }
 }
 
-impl<T: Ord> Ord for Due<T> {
+impl<T: Ord> Ord for ScheduledTask<T> {
     fn cmp(&self, other: &Self) -> std::cmp::Ordering {
         (&self.at, self.number).cmp(&(&other.at, other.number))
     }

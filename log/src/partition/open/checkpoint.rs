@@ -13,9 +13,9 @@ use kseg_segment::{FileKind, Suffix, parse_file_name};
 
 use super::{LoadReport, OpenOptions};
 use crate::error::{Error, Result};
-use crate::partition::background::{Deferred};
-use crate::partition::{Inner};
-use crate::partition::offset_checkpoint::{OffsetCheckpoint};
+use crate::partition::Inner;
+use crate::partition::background::Deferred;
+use crate::partition::offset_checkpoint::OffsetCheckpoint;
 
 pub(crate) const FILE_NAME: &str = "kseg-state";
 const MAX_FILE_BYTES: u64 = 4096;
@@ -165,7 +165,7 @@ impl Inner {
     /// Turns a full disk into a background error. The caller must still be able to open the log and free space.
     fn tolerate_full_disk(&self, written: Result<()>) -> Result<()> {
         if matches!(&written, Err(Error::Io(error)) if error.verdict() == Verdict::NoSpace) {
-            self.troubles.note("checkpoint", written);
+            self.background_errors.note("checkpoint", written);
             return Ok(());
         }
         written
@@ -182,7 +182,7 @@ impl Inner {
     /// Schedules a checkpoint after the flush of a roll, so that recovery can skip the sealed segment.
     pub(crate) fn checkpoint_rolled(self: &Arc<Self>, deferred: &mut Deferred) {
         if self.checkpoint.is_some() {
-            self.push_late(deferred, "checkpoint", 0, |log| log.checkpoint_progress(None));
+            self.defer_file_task(deferred, "checkpoint", 0, |log| log.checkpoint_progress(None));
         }
     }
 

@@ -7,12 +7,12 @@ use kseg_format::{AbortedTransaction, Magic, Offset};
 use kseg_segment::{BatchReader, Cut, CutReason, FileKind, Overflow, Segment, Suffix, file_name};
 
 use super::Loading;
-use crate::error::{Result};
-use crate::leader_epoch::{FileWrite};
-use crate::partition::{Writer};
-use crate::partition::marks::{Place};
+use crate::error::Result;
+use crate::leader_epoch::FileWrite;
+use crate::partition::Writer;
+use crate::partition::marks::Place;
 use crate::partition::producer_tracking::{aborted_entry, observe};
-use crate::partition::segment_list::{Segments};
+use crate::partition::segment_list::Segments;
 
 impl Loading<'_> {
     /// Whether the segment will be checked batch by batch.
@@ -24,7 +24,7 @@ impl Loading<'_> {
     /// Where it does not, and the last segment is damaged, that is checked batch by batch, as after a crash.
     ///
     /// Kafka takes the end as it comes, and gives offsets out again, or leaves the good batches below its log start.
-    pub(super) fn doubt_the_end(&mut self) -> Result<()> {
+    pub(super) fn verify_log_tail(&mut self) -> Result<()> {
         let log = self.log;
         let segments = log.segments();
         let (Some(last), true) = (segments.active(), self.clean) else { return Ok(()) };
@@ -149,7 +149,9 @@ impl Loading<'_> {
         if self.report.recovered.is_empty() {
             writer.producers = log.list_producers()?;
         } else {
-            writer.producers.restart_from(crate::partition::producer_tracking::no_producers(log.producer_expiration_ms));
+            writer
+                .producers
+                .restart_from(crate::partition::producer_tracking::no_producers(log.producer_expiration_ms));
         }
         let base = segment.base_offset();
         let mut known = log.segments();
@@ -161,7 +163,7 @@ impl Loading<'_> {
         let producers = &mut writer.producers;
         let mut latest = log.epochs.read().latest().map(|entry| entry.epoch);
         let mut epochs_changed = false;
-        let mut noted = Ok(());
+        let mut track_health = Ok(());
         let doubts = &mut self.doubts;
         // Batches that are too far were split off when the segments were opened, but for the last one: any other that is
         // left is damaged.
@@ -184,12 +186,12 @@ impl Loading<'_> {
                 Vec::new()
             });
             for ended in ended {
-                if let (Some(aborted), true) = (aborted_entry(&ended), noted.is_ok()) {
-                    noted = segment.append_aborted(&aborted);
+                if let (Some(aborted), true) = (aborted_entry(&ended), track_health.is_ok()) {
+                    track_health = segment.append_aborted(&aborted);
                 }
             }
         });
-        noted.map_err(|e| log.wrap(e))?;
+        track_health.map_err(|e| log.wrap(e))?;
         let checked = checked.map_err(|e| log.wrap(e))?;
         if later.is_empty() && matches!(checked.damage, Some(CutReason::TooFar { .. })) {
             let parts = segment.overflow(None).map_err(|e| log.wrap(e))?;

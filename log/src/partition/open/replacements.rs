@@ -6,8 +6,8 @@ use kseg_io_backends::{Kind, OpenHow};
 use kseg_segment::{FileKind, FileName, Headers, Suffix, file_name, parse_file_name};
 
 use super::Loading;
+use crate::error::Result;
 use crate::partition::segment_swap::{SwapList, parse_list_name};
-use crate::error::{Result};
 
 impl Loading<'_> {
     /// The regular files of the directory, taken apart; names that are none of ours, and folders, are noted once.

@@ -7,7 +7,7 @@ use kseg_format::Offset;
 use kseg_segment::Cut;
 use tracing::{error, info, warn};
 
-use crate::partition::replay_warnings::{Doubt};
+use crate::partition::replay_warnings::Doubt;
 
 /// What was found and done when a log was opened.
 #[derive(Debug, Default)]
@@ -47,7 +47,7 @@ pub struct LoadReport {
 
 impl LoadReport {
     /// Tells what an operator looks for.
-    pub(super) fn tell(&self, dir: &Path) {
+    pub(super) fn log_events(&self, dir: &Path) {
         let dir = dir.display();
         for base in &self.recovered {
             info!(%dir, base = base.get(), "unflushed segment recovered");

@@ -7,9 +7,9 @@ use kseg_format::Offset;
 use kseg_segment::{FileKind, FileName, Segment, Suffix, file_name};
 
 use super::Loading;
-use crate::error::{Result};
-use crate::partition::background::{Deferred};
-use crate::partition::{Writer};
+use crate::error::Result;
+use crate::partition::Writer;
+use crate::partition::background::Deferred;
 
 impl Loading<'_> {
     /// Phase 4: every `.log` file is a segment; an index file without one goes.
