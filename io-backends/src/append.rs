@@ -199,7 +199,7 @@ pub(crate) fn read_accepted(
 
 /// The error of a read of `want` bytes at `place` that found the end of the file there.
 #[cold]
-pub(crate) fn ended(file: &dyn RawFile, place: u64, want: usize, accepted: u64) -> IoError {
+pub(crate) fn unexpected_eof(file: &dyn RawFile, place: u64, want: usize, accepted: u64) -> IoError {
     let why = format!("the file ends before its accepted mark, {accepted}");
     IoError::because("read", file.path(), io::ErrorKind::UnexpectedEof, why).with_range(place, want as u64)
 }

@@ -142,7 +142,7 @@ impl IoError {
         let Inner { op, path, at, size, source, verdict } = &*original.0;
         let source = match source.raw_os_error() {
             Some(number) => io::Error::from_raw_os_error(number),
-            None => io::Error::new(source.kind(), Same(Arc::clone(original))),
+            None => io::Error::new(source.kind(), SharedError(Arc::clone(original))),
         };
         Self(Box::new(Inner { op, path: path.clone(), at: *at, size: *size, source, verdict: *verdict }))
     }
@@ -269,15 +269,15 @@ impl Error for FencedBy {
 
 /// The source of a copied error that no error number stands for.
 #[derive(Debug)]
-struct Same(Arc<IoError>);
+struct SharedError(Arc<IoError>);
 
-impl fmt::Display for Same {
+impl fmt::Display for SharedError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.io_error().fmt(f)
     }
 }
 
-impl Error for Same {
+impl Error for SharedError {
     fn source(&self) -> Option<&(dyn Error + 'static)> {
         self.0.io_error().source()
     }

@@ -169,7 +169,7 @@ impl BackendSpec {
     fn make(self, dir: Option<&Path>) -> Result<Arc<dyn Backend>, SpecError> {
         let modes = self.modes();
         let refused =
-            |unavailable| SpecError { given: self.to_string(), why: Why::Unavailable(unavailable, None) };
+            |unavailable| SpecError { given: self.to_string(), why: Reason::Unavailable(unavailable, None) };
         if let Some(dir) = dir.filter(|_| modes.direct || modes.dont_cache) {
             probe_dir::check(dir, modes.direct, modes.dont_cache).map_err(|error| self.no_place(error))?;
         }
@@ -200,9 +200,9 @@ impl BackendSpec {
         let unavailable = error.io_error().get_ref().and_then(|error| error.downcast_ref::<Unavailable>());
         let why = match unavailable {
             Some(unavailable) => {
-                Why::Unavailable(unavailable.clone(), error.path().parent().map(PathBuf::from))
+                Reason::Unavailable(unavailable.clone(), error.path().parent().map(PathBuf::from))
             }
-            None => Why::Place(error.to_string()),
+            None => Reason::Place(error.to_string()),
         };
         SpecError { given: self.to_string(), why }
     }
@@ -271,13 +271,13 @@ impl FromStr for BackendSpec {
         let wrong = |why| SpecError { given: text.to_owned(), why };
         let (name, options) = text.split_once(',').map_or((text, None), |(name, rest)| (name, Some(rest)));
         let (_, engine, cache) =
-            NAMES.iter().find(|(known, ..)| *known == name).ok_or_else(|| wrong(Why::Name))?;
+            NAMES.iter().find(|(known, ..)| *known == name).ok_or_else(|| wrong(Reason::Name))?;
         let options = match options {
-            Some(options) => options.parse().map_err(|why| wrong(Why::Option(why)))?,
+            Some(options) => options.parse().map_err(|why| wrong(Reason::Option(why)))?,
             None => Options::default(),
         };
         let spec = BackendSpec { engine: *engine, cache: *cache, options };
-        options.suit(*engine, *cache).map_err(|why| wrong(Why::Option(why)))?;
+        options.suit(*engine, *cache).map_err(|why| wrong(Reason::Option(why)))?;
         Ok(spec)
     }
 }
@@ -326,11 +326,11 @@ pub fn open(spec: &str) -> Result<Arc<dyn Backend>, SpecError> {
 pub struct SpecError {
     /// The text.
     pub given: String,
-    why: Why,
+    why: Reason,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Why {
+enum Reason {
     Name,
     Option(String),
     /// In that directory, if it is a matter of one.
@@ -342,7 +342,7 @@ impl SpecError {
     /// Where the text is right and the thing is not to be had here: the probe that said so, its error, and a remedy.
     pub fn unavailable(&self) -> Option<&Unavailable> {
         match &self.why {
-            Why::Unavailable(unavailable, _) => Some(unavailable),
+            Reason::Unavailable(unavailable, _) => Some(unavailable),
             _ => None,
         }
     }
@@ -351,19 +351,19 @@ impl SpecError {
 impl fmt::Display for SpecError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.why {
-            Why::Name => {
+            Reason::Name => {
                 write!(f, "no backend is called {:?}; there are", self.given)?;
                 for (index, (name, ..)) in NAMES.iter().enumerate() {
                     write!(f, "{}{name}", if index == 0 { " " } else { ", " })?;
                 }
                 Ok(())
             }
-            Why::Option(why) => write!(f, "{}: {why}", self.given),
-            Why::Unavailable(unavailable, None) => write!(f, "backend {}: {unavailable}", self.given),
-            Why::Unavailable(unavailable, Some(dir)) => {
+            Reason::Option(why) => write!(f, "{}: {why}", self.given),
+            Reason::Unavailable(unavailable, None) => write!(f, "backend {}: {unavailable}", self.given),
+            Reason::Unavailable(unavailable, Some(dir)) => {
                 write!(f, "backend {} in {}: {unavailable}", self.given, dir.display())
             }
-            Why::Place(why) => write!(f, "backend {}: {why}", self.given),
+            Reason::Place(why) => write!(f, "backend {}: {why}", self.given),
         }
     }
 }
@@ -371,7 +371,7 @@ impl fmt::Display for SpecError {
 impl Error for SpecError {
     fn source(&self) -> Option<&(dyn Error + 'static)> {
         match &self.why {
-            Why::Unavailable(unavailable, _) => Some(unavailable),
+            Reason::Unavailable(unavailable, _) => Some(unavailable),
             _ => None,
         }
     }

@@ -8,7 +8,7 @@
 //! the process. No model touches either, so they are the same in both halves.
 
 #[cfg(not(loom))]
-mod half {
+mod imp {
     pub(crate) type Mutex<T> = parking_lot::Mutex<T>;
     pub(crate) type MutexGuard<'a, T> = parking_lot::MutexGuard<'a, T>;
     pub(crate) type RwLock<T> = parking_lot::RwLock<T>;
@@ -58,7 +58,7 @@ mod half {
     /// this one where no thread can be had.
     pub(crate) fn in_background(job: impl FnOnce() + Send + 'static) {
         let mut job = Some(job);
-        in_turns(move || {
+        repeat_in_background(move || {
             if let Some(job) = job.take() {
                 job();
             }
@@ -67,7 +67,7 @@ mod half {
     }
 
     /// Runs `job` there for as long as it asks for another turn, which comes after those of all others who wait for one.
-    pub(crate) fn in_turns(job: impl FnMut() -> bool + Send + 'static) {
+    pub(crate) fn repeat_in_background(job: impl FnMut() -> bool + Send + 'static) {
         super::pool::POOL.run(Box::new(job));
     }
 }
@@ -143,7 +143,7 @@ mod pool {
 }
 
 #[cfg(loom)]
-mod half {
+mod imp {
     use std::ops::{Deref, DerefMut};
 
     pub(crate) type AtomicBool = loom::sync::atomic::AtomicBool;
@@ -198,7 +198,7 @@ mod half {
     }
 
     /// Runs `job` on a thread of its own for as long as it asks for another turn.
-    pub(crate) fn in_turns(mut job: impl FnMut() -> bool + Send + 'static) {
+    pub(crate) fn repeat_in_background(mut job: impl FnMut() -> bool + Send + 'static) {
         loom::thread::spawn(move || while job() {});
     }
 
@@ -278,7 +278,7 @@ mod half {
     }
 }
 
-pub(crate) use half::*;
+pub(crate) use imp::*;
 
 /// Shared with the kernel, or with the whole process: never loom's.
 pub(crate) mod real {

@@ -8,14 +8,14 @@ use crate::sync::{AtomicBool, Ordering};
 
 /// Held behind the appender's sync lock, so that at most one sync of a file is in flight.
 #[derive(Debug)]
-pub(crate) struct Synced {
+pub(crate) struct Syncer {
     /// The durable mark.
     pub(crate) durable: u64,
     /// Whether there was a sync through this appender. Before it, what is there may be in a cache only.
     ever: bool,
 }
 
-impl Synced {
+impl Syncer {
     /// Nothing is known to be durable.
     pub(crate) fn new() -> Self {
         Self { durable: 0, ever: false }

@@ -19,7 +19,9 @@ use crate::append::marks::Marks;
 use crate::append::{not_appended, truncated};
 use crate::backend::RawFile;
 use crate::error::IoError;
-use crate::sync::{AtomicBool, Mutex, MutexGuard, Ordering, Thread, current, in_turns, park, yield_now};
+use crate::sync::{
+    AtomicBool, Mutex, MutexGuard, Ordering, Thread, current, park, repeat_in_background, yield_now,
+};
 
 /// Turns that a leader gives to those who were served with it last time, so that they share the next sync, too: no more
 /// than this for each of them, and no more once so many in a row have brought nothing. A lone writer's leader gives none.
@@ -27,9 +29,9 @@ const TURNS_EACH: usize = 4;
 const TURNS_IDLE: usize = 3;
 
 /// What is committed: the append side of one file.
-pub(crate) trait Commits: Send + Sync + 'static {
+pub(crate) trait SyncTarget: Send + Sync + 'static {
     /// Who waits.
-    fn committer(&self) -> &Committer;
+    fn committer(&self) -> &GroupCommit;
 
     /// How far the file is.
     fn marks(&self) -> &Marks;
@@ -52,7 +54,7 @@ pub(crate) trait Commits: Send + Sync + 'static {
 
 /// Who waits for syncs of one file.
 #[derive(Debug)]
-pub(crate) struct Committer {
+pub(crate) struct GroupCommit {
     state: Mutex<State>,
 }
 
@@ -62,10 +64,10 @@ struct State {
     begun: u64,
     ended: u64,
     /// Threads that wait for the end of a sync.
-    waiting: Vec<Arc<Waiting>>,
+    waiting: Vec<Arc<ThreadWaiter>>,
     /// How many the last sync served beside the thread that ran it.
     served: usize,
-    wakers: Vec<Watcher>,
+    wakers: Vec<TaskWaiter>,
     /// What those are told that were woken by a sync that failed without a fence, by their numbers.
     told: Vec<(u64, Arc<IoError>)>,
     last_id: u64,
@@ -74,7 +76,7 @@ struct State {
 }
 
 #[derive(Debug)]
-struct Watcher {
+struct TaskWaiter {
     id: u64,
     upto: u64,
     waker: Waker,
@@ -82,7 +84,7 @@ struct Watcher {
 
 /// A thread that waits. Woken by itself, and not through a lock that all of them would queue for.
 #[derive(Debug)]
-struct Waiting {
+struct ThreadWaiter {
     thread: Thread,
     woken: AtomicBool,
 }
@@ -93,13 +95,13 @@ impl State {
     }
 }
 
-impl Committer {
+impl GroupCommit {
     pub(crate) fn new() -> Self {
         Self { state: Mutex::new(State::default()) }
     }
 
     /// Waits until what is accepted now is durable, or runs the sync; returns the durable mark.
-    pub(crate) fn flush(on: &(impl Commits + ?Sized)) -> Result<u64, IoError> {
+    pub(crate) fn flush(on: &(impl SyncTarget + ?Sized)) -> Result<u64, IoError> {
         let committer = on.committer();
         // Of what is written and accepted at once, either mark may be seen to move first.
         let upto = on.marks().accepted().max(on.marks().stable());
@@ -132,7 +134,7 @@ impl Committer {
     }
 
     /// Waits until bytes below `upto` are durable, running syncs where nobody else does.
-    fn wait(on: &dyn Commits, wanted: Wanted) -> Result<u64, IoError> {
+    fn wait(on: &dyn SyncTarget, wanted: SyncRequest) -> Result<u64, IoError> {
         let committer = on.committer();
         loop {
             if let Some(outcome) = outcome(on, wanted) {
@@ -152,7 +154,7 @@ impl Committer {
 
     /// Waits until the sync that is going on has ended, or somebody disturbs.
     fn wait_for_end(mut state: MutexGuard<'_, State>) {
-        let waiting = Arc::new(Waiting { thread: current(), woken: AtomicBool::new(false) });
+        let waiting = Arc::new(ThreadWaiter { thread: current(), woken: AtomicBool::new(false) });
         state.waiting.push(Arc::clone(&waiting));
         drop(state);
         // Pairs with the store in `wake`: who is woken sees the marks that the sync has moved.
@@ -164,7 +166,7 @@ impl Committer {
     /// Runs a sync for all who wait. `state` says that none is going on.
     fn lead<'a>(
         &'a self,
-        on: &(impl Commits + ?Sized),
+        on: &(impl SyncTarget + ?Sized),
         mut state: MutexGuard<'a, State>,
     ) -> Result<u64, IoError> {
         state.begun += 1;
@@ -174,8 +176,8 @@ impl Committer {
         let result = on.sync();
         let mut state = self.state.lock();
         state.ended = state.begun;
-        let ready = |watcher: &Watcher| result.is_err() || on.marks().durable() >= watcher.upto;
-        let wakers: Vec<Watcher> = state.wakers.extract_if(.., |watcher| ready(watcher)).collect();
+        let ready = |watcher: &TaskWaiter| result.is_err() || on.marks().durable() >= watcher.upto;
+        let wakers: Vec<TaskWaiter> = state.wakers.extract_if(.., |watcher| ready(watcher)).collect();
         let result = match result {
             // Where there is a fence they find that.
             Err(error) if on.refused("flush").is_none() => {
@@ -218,7 +220,7 @@ impl Committer {
     }
 
     /// Sees to one sync, and says whether there is more to do: not once nobody waits for one by a waker alone.
-    fn attend(on: &dyn Commits) -> bool {
+    fn attend(on: &dyn SyncTarget) -> bool {
         let committer = on.committer();
         let mut state = committer.state.lock();
         if state.wakers.is_empty() {
@@ -235,7 +237,7 @@ impl Committer {
     }
 }
 
-fn wake(waiting: Vec<Arc<Waiting>>, wakers: Vec<Watcher>) {
+fn wake(waiting: Vec<Arc<ThreadWaiter>>, wakers: Vec<TaskWaiter>) {
     for waiting in waiting {
         // Pairs with the load in `wait_for_end`.
         waiting.woken.store(true, Ordering::Release);
@@ -246,7 +248,7 @@ fn wake(waiting: Vec<Arc<Waiting>>, wakers: Vec<Watcher>) {
 
 /// The bytes that a handle is about: those below `upto`, as they were when the file's cuts were so many.
 #[derive(Debug, Clone, Copy)]
-struct Wanted {
+struct SyncRequest {
     upto: u64,
     cuts: u64,
     /// They had been accepted when the handle was made. No sync brings others.
@@ -254,7 +256,7 @@ struct Wanted {
 }
 
 /// What is known of bytes without a sync.
-fn outcome(on: &dyn Commits, wanted: Wanted) -> Option<Result<u64, IoError>> {
+fn outcome(on: &dyn SyncTarget, wanted: SyncRequest) -> Option<Result<u64, IoError>> {
     // Durable before fenced: what a sync has covered stays acknowledged.
     let durable = on.marks().durable();
     let refused = if durable >= wanted.upto { None } else { on.refused("flush") };
@@ -278,18 +280,18 @@ fn outcome(on: &dyn Commits, wanted: Wanted) -> Option<Result<u64, IoError>> {
 /// luck, or the file was truncated meanwhile, wherever that was; or they had never been appended.
 #[must_use = "nothing becomes durable by it until it is waited on or awaited"]
 pub struct Durability {
-    on: Arc<dyn Commits>,
-    wanted: Wanted,
+    on: Arc<dyn SyncTarget>,
+    wanted: SyncRequest,
     /// The number of its waker, once it has one.
     id: Option<u64>,
 }
 
 impl Durability {
-    pub(crate) fn new(on: Arc<dyn Commits>, upto: u64) -> Self {
+    pub(crate) fn new(on: Arc<dyn SyncTarget>, upto: u64) -> Self {
         let cuts = on.marks().cuts();
         // After the cuts: a cut in between is told of, at worst, though it left the bytes.
         let accepted = on.marks().accepted() >= upto;
-        Self { on, wanted: Wanted { upto, cuts, accepted }, id: None }
+        Self { on, wanted: SyncRequest { upto, cuts, accepted }, id: None }
     }
 
     /// The same handle on bytes that were appended when the file's cuts were so many.
@@ -308,7 +310,7 @@ impl Durability {
     /// # Errors
     /// The bytes are not known to be durable.
     pub fn wait(self) -> Result<u64, IoError> {
-        Committer::wait(&*self.on, self.wanted)
+        GroupCommit::wait(&*self.on, self.wanted)
     }
 
     /// The answer, if there is one already. Runs no sync.
@@ -340,13 +342,13 @@ impl Future for Durability {
         let waker = context.waker().clone();
         match state.wakers.iter_mut().find(|watcher| watcher.id == id) {
             Some(watcher) => watcher.waker = waker,
-            None => state.wakers.push(Watcher { id, upto: self.wanted.upto, waker }),
+            None => state.wakers.push(TaskWaiter { id, upto: self.wanted.upto, waker }),
         }
         if !mem::replace(&mut state.attended, true) {
             let on = Arc::clone(&on);
             drop(state);
             // In turns: other files have theirs to be attended to, too.
-            in_turns(move || Committer::attend(&*on));
+            repeat_in_background(move || GroupCommit::attend(&*on));
         }
         Poll::Pending
     }

@@ -1,4 +1,4 @@
-//! [`Flights`]: the writes of one file that are in flight, and the order in which their ends become stable.
+//! [`InFlightWrites`]: the writes of one file that are in flight, and the order in which their ends become stable.
 //!
 //! Writes complete in any order; the stable mark moves over the completed front only. Short writes go on in their
 //! place. After a failure nothing behind it ever counts, whatever its completion says: the file is fenced. A write that
@@ -22,21 +22,21 @@ use crate::ticket::Ticket;
 const SHORT_MAX: u32 = 4096;
 
 #[derive(Debug)]
-pub(crate) struct Flights {
+pub(crate) struct InFlightWrites {
     state: Mutex<State>,
     landed: Condvar,
 }
 
 #[derive(Debug)]
 struct State {
-    queue: VecDeque<Flight>,
+    queue: VecDeque<InFlightWrite>,
     /// Some write found no space: nothing that lands counts until all that is in flight has been taken back.
     full: Option<Arc<IoError>>,
 }
 
 /// One write in flight.
 #[derive(Debug)]
-struct Flight {
+struct InFlightWrite {
     /// Where the rest of it begins in the file, and how much that is.
     at: u64,
     size: u64,
@@ -57,7 +57,7 @@ enum Stage {
     Landed(Done),
 }
 
-impl Flights {
+impl InFlightWrites {
     pub(crate) fn new() -> Self {
         Self { state: Mutex::new(State { queue: VecDeque::new(), full: None }), landed: Condvar::new() }
     }
@@ -74,7 +74,7 @@ impl Flights {
     ) {
         let size = data.len();
         let stage = Stage::Pending(file.submit(Op::Write { at, data, through }));
-        self.state.lock().queue.push_back(Flight { at, size, end, block, through, shorts: 0, stage });
+        self.state.lock().queue.push_back(InFlightWrite { at, size, end, block, through, shorts: 0, stage });
     }
 
     /// Writes in flight, those included whose completion nobody has looked at.
@@ -208,7 +208,7 @@ impl State {
     }
 }
 
-impl Flight {
+impl InFlightWrite {
     /// What a completion means: the end of the write, or, for a short one that goes on, nothing yet.
     fn landed(&mut self, file: &dyn RawFile, done: Done) -> Option<Result<(), IoError>> {
         let wrong =

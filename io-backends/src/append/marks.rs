@@ -25,9 +25,9 @@ pub struct Marks {
 /// A cut of the file that is going on.
 #[derive(Debug)]
 #[must_use = "the cut is over when it is dropped"]
-pub(crate) struct Cutting<'m>(&'m Marks);
+pub(crate) struct TruncateGuard<'m>(&'m Marks);
 
-impl Drop for Cutting<'_> {
+impl Drop for TruncateGuard<'_> {
     fn drop(&mut self) {
         // Behind the marks, which are lowered by then. Pairs with the load in `cutting`.
         self.0.cutting.fetch_add(1, Ordering::SeqCst);
@@ -122,16 +122,16 @@ impl Marks {
     }
 
     /// The file is being cut, until the result is dropped. One at a time.
-    pub(crate) fn begin_cutting(&self) -> Cutting<'_> {
+    pub(crate) fn begin_truncate(&self) -> TruncateGuard<'_> {
         // Before the file is touched, and in one order with it: who read a byte that the cut has changed finds this number.
         // Pairs with the load in `cutting`.
         self.cutting.fetch_add(1, Ordering::SeqCst);
-        Cutting(self)
+        TruncateGuard(self)
     }
 
     /// A number that is odd while the file is being cut, and another one afterwards.
     pub(crate) fn cutting(&self) -> u64 {
-        // Pairs with the additions in `begin_cutting` and at its end.
+        // Pairs with the additions in `begin_truncate` and at its end.
         self.cutting.load(Ordering::SeqCst)
     }
 

@@ -9,11 +9,13 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use crate::append::fsync::Synced;
-use crate::append::group_commit::{Commits, Committer, Durability};
+use crate::append::fsync::Syncer;
+use crate::append::group_commit::{Durability, GroupCommit, SyncTarget};
 use crate::append::marks::Marks;
-use crate::append::preallocate::Reserved;
-use crate::append::{Appender, append_failed, end_of, ended, read_accepted, truncate_beyond, write_behind};
+use crate::append::preallocate::Preallocator;
+use crate::append::{
+    Appender, append_failed, end_of, read_accepted, truncate_beyond, unexpected_eof, write_behind,
+};
 use crate::append_plan::{AppendPlan, Space};
 use crate::backend::{RawFile, write_through};
 use crate::error::{IoError, Verdict};
@@ -28,17 +30,17 @@ pub(crate) struct PlainAppender {
     /// Held across the write of an append and the cut of a truncation.
     writer: Mutex<Writer>,
     /// Held across a sync, so that there is at most one in flight.
-    sync: Mutex<Synced>,
+    sync: Mutex<Syncer>,
     /// Set by a cut, whose length no sync has covered yet.
     resized: AtomicBool,
-    committer: Committer,
+    committer: GroupCommit,
 }
 
 #[derive(Debug)]
 struct Writer {
     /// The accepted mark.
     accepted: u64,
-    reserved: Reserved,
+    reserved: Preallocator,
     /// Bytes for which the kernel was told to begin writing back.
     behind: u64,
 }
@@ -52,15 +54,15 @@ impl PlainAppender {
             Space::Ahead(step) => Space::Blocks(step),
             space => space,
         };
-        let writer = Writer { accepted: len, reserved: Reserved::new(space, len, 1), behind: len };
+        let writer = Writer { accepted: len, reserved: Preallocator::new(space, len, 1), behind: len };
         Self {
             file,
             plan,
             marks: Marks::new(len),
             writer: Mutex::new(writer),
-            sync: Mutex::new(Synced::new()),
+            sync: Mutex::new(Syncer::new()),
             resized: AtomicBool::new(false),
-            committer: Committer::new(),
+            committer: GroupCommit::new(),
         }
     }
 
@@ -129,7 +131,7 @@ impl Appender for PlainAppender {
             let writer = self.writer.lock();
             let cut_by_others = place < writer.accepted && self.file.len()? <= place;
             if cut_by_others {
-                Err(ended(&*self.file, place, want, writer.accepted))
+                Err(unexpected_eof(&*self.file, place, want, writer.accepted))
             } else {
                 Ok(writer.accepted)
             }
@@ -139,7 +141,7 @@ impl Appender for PlainAppender {
 
     fn flush(&self) -> Result<u64, IoError> {
         self.marks.check("flush", || self.file.path())?;
-        Committer::flush(self)
+        GroupCommit::flush(self)
     }
 
     fn durability(self: Arc<Self>, upto: u64) -> Durability {
@@ -153,7 +155,7 @@ impl Appender for PlainAppender {
         if len > writer.accepted {
             return Err(truncate_beyond(&*self.file, len, writer.accepted));
         }
-        let cutting = self.marks.begin_cutting();
+        let cutting = self.marks.begin_truncate();
         self.cut_or_fence(&mut writer, "truncate", len)?;
         writer.accepted = len;
         writer.behind = writer.behind.min(len);
@@ -179,8 +181,8 @@ impl Appender for PlainAppender {
     }
 }
 
-impl Commits for PlainAppender {
-    fn committer(&self) -> &Committer {
+impl SyncTarget for PlainAppender {
+    fn committer(&self) -> &GroupCommit {
         &self.committer
     }
 

@@ -1,4 +1,4 @@
-//! [`Reserved`]: space ahead of the end of a file, taken in steps.
+//! [`Preallocator`]: space ahead of the end of a file, taken in steps.
 //!
 //! Zeros are written ahead of need by a thread of the background, while half of the last step is left; whoever needs them
 //! before they are there waits, and where no thread has come to them yet, writes them itself: the threads of the background
@@ -22,7 +22,7 @@ const GROWN_LEAST: u64 = 2 << 20;
 
 /// Keeps the taken space ahead of what is appended. Used under the writer's lock.
 #[derive(Debug)]
-pub(crate) struct Reserved {
+pub(crate) struct Preallocator {
     space: Space,
     /// Up to here space is taken.
     end: u64,
@@ -35,12 +35,12 @@ pub(crate) struct Reserved {
     /// Where the last flush that set the length right was, and whether such flushes come soon after each other.
     flushed: u64,
     often: bool,
-    coming: Option<Arc<Coming>>,
+    coming: Option<Arc<ZeroFillJob>>,
 }
 
 /// A step that the background takes.
 #[derive(Debug)]
-struct Coming {
+struct ZeroFillJob {
     range: Range<u64>,
     stage: Mutex<Stage>,
     changed: Condvar,
@@ -56,7 +56,7 @@ enum Stage {
     Ended(Result<(), IoError>),
 }
 
-impl Reserved {
+impl Preallocator {
     /// Space ahead of `len`, in whole blocks: where writes go past the page cache, that is not to hold what lies in a block
     /// beside one of theirs.
     pub(crate) fn new(space: Space, len: u64, block: u32) -> Self {
@@ -196,7 +196,8 @@ impl Reserved {
     /// Has the background take one more step.
     fn begin(&mut self, file: &Arc<dyn RawFile>, step: u64) {
         let range = self.end..self.end.saturating_add(step).min(crate::append::LEN_MAX);
-        let coming = Arc::new(Coming { range, stage: Mutex::new(Stage::Asked), changed: Condvar::new() });
+        let coming =
+            Arc::new(ZeroFillJob { range, stage: Mutex::new(Stage::Asked), changed: Condvar::new() });
         self.coming = Some(Arc::clone(&coming));
         let file = Arc::clone(file);
         in_background(move || {

@@ -15,7 +15,7 @@
 //! file system notes of a write takes some), what was accepted stays in the tail, nothing more is accepted, and each call
 //! that needs it in the file tries again from the stable mark.
 //!
-//! Lock order: the sync lock, the writer's, then that of the flights or that of the tail. The writer's is held while
+//! Lock order: the sync lock, the writer's, then that of the in_flight or that of the tail. The writer's is held while
 //! an append waits for room among the writes in flight, which bounds the memory that is bound by them; never by a
 //! reader, unless the file ended before its mark.
 
@@ -28,13 +28,15 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::align::Align;
-use crate::append::fsync::Synced;
-use crate::append::group_commit::{Commits, Committer, Durability};
-use crate::append::in_flight::Flights;
+use crate::append::fsync::Syncer;
+use crate::append::group_commit::{Durability, GroupCommit, SyncTarget};
+use crate::append::in_flight::InFlightWrites;
 use crate::append::marks::Marks;
-use crate::append::preallocate::Reserved;
-use crate::append::tail_buffer::Tail;
-use crate::append::{Appender, append_failed, end_of, ended, read_accepted, truncate_beyond, write_behind};
+use crate::append::preallocate::Preallocator;
+use crate::append::tail_buffer::TailBuffer;
+use crate::append::{
+    Appender, append_failed, end_of, read_accepted, truncate_beyond, unexpected_eof, write_behind,
+};
 use crate::append_plan::AppendPlan;
 use crate::backend::{RawFile, write_through};
 use crate::error::{IoError, Verdict};
@@ -52,13 +54,13 @@ pub(crate) struct QueuedAppender {
     plan: AppendPlan,
     marks: Marks,
     writer: Mutex<Writer>,
-    tail: RwLock<Tail>,
-    flights: Flights,
+    tail: RwLock<TailBuffer>,
+    in_flight: InFlightWrites,
     /// Held across a sync, so that there is at most one in flight.
-    sync: Mutex<Synced>,
+    sync: Mutex<Syncer>,
     /// Set by a cut, whose length no sync has covered yet.
     resized: AtomicBool,
-    committer: Committer,
+    committer: GroupCommit,
     pool: Arc<Pool>,
 }
 
@@ -73,7 +75,7 @@ struct Writer {
     unaligned: bool,
     /// From here on the page cache may hold what was written so.
     cached: u64,
-    reserved: Reserved,
+    reserved: Preallocator,
     /// The file may be longer than `accepted`; and once something is appended to it, as it was when it was opened.
     ahead: bool,
     longer: bool,
@@ -97,7 +99,7 @@ impl fmt::Debug for Writer {
 
 /// How much a call sends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Send {
+enum SubmitMode {
     /// Whole chunks, or where writes need no alignment, everything.
     Ready,
     /// What is written in whole blocks.
@@ -111,7 +113,7 @@ impl QueuedAppender {
     pub(crate) fn new(file: Arc<dyn RawFile>, len: u64, longer: bool) -> Result<Self, IoError> {
         let (align, plan) = (file.align(), file.caps().plan);
         let begun = begun_block(&*file, &align, len)?;
-        let reserved = Reserved::new(plan.space, len, align.block.get());
+        let reserved = Preallocator::new(plan.space, len, align.block.get());
         let writer = Writer {
             accepted: len,
             sent: len,
@@ -132,11 +134,11 @@ impl QueuedAppender {
             plan,
             marks: Marks::new(len),
             writer: Mutex::new(writer),
-            tail: RwLock::new(Tail::new(len)),
-            flights: Flights::new(),
-            sync: Mutex::new(Synced::new()),
+            tail: RwLock::new(TailBuffer::new(len)),
+            in_flight: InFlightWrites::new(),
+            sync: Mutex::new(Syncer::new()),
             resized: AtomicBool::new(false),
-            committer: Committer::new(),
+            committer: GroupCommit::new(),
             pool: Arc::default(),
         })
     }
@@ -146,20 +148,20 @@ impl QueuedAppender {
     }
 
     /// Begins writes of what was accepted and not sent yet.
-    fn send(&self, writer: &mut Writer, accepted: u64, how: Send) -> Result<(), IoError> {
+    fn send(&self, writer: &mut Writer, accepted: u64, how: SubmitMode) -> Result<(), IoError> {
         let block = self.block();
         let chunk = u64::from(self.plan.chunk).max(block).next_multiple_of(block);
         // What is flushed without padding.
         let few = if self.plan.unaligned > 0 { u64::from(self.plan.unaligned).max(block) } else { 0 };
         // What was kept for a flush is written in calls that are done at once: whoever flushes waits anyhow.
         let at_once = u64::from(self.plan.at_once).saturating_sub(1);
-        let most = if how == Send::All && block == 1 && at_once > 0 { at_once } else { chunk };
+        let most = if how == SubmitMode::All && block == 1 && at_once > 0 { at_once } else { chunk };
         loop {
             let from = writer.sent - writer.begun.len() as u64;
             let mut end = accepted;
             let mut unaligned = false;
             let left = accepted.saturating_sub(from);
-            if block == 1 && how == Send::Ready && writer.gathers {
+            if block == 1 && how == SubmitMode::Ready && writer.gathers {
                 if left < chunk {
                     return Ok(());
                 }
@@ -168,10 +170,10 @@ impl QueuedAppender {
             }
             if block > 1 {
                 match how {
-                    Send::Ready if left < chunk => return Ok(()),
-                    Send::Blocks if left < few => return Ok(()),
-                    Send::All if left < few => unaligned = true,
-                    Send::All if few == 0 => {}
+                    SubmitMode::Ready if left < chunk => return Ok(()),
+                    SubmitMode::Blocks if left < few => return Ok(()),
+                    SubmitMode::All if left < few => unaligned = true,
+                    SubmitMode::All if few == 0 => {}
                     _ => end -= end % block,
                 }
             }
@@ -182,7 +184,7 @@ impl QueuedAppender {
             // Room for one more; and where the block was begun before, its write must have landed.
             let apart = unaligned || writer.unaligned || !writer.begun.is_empty();
             let flying = if apart { 0 } else { self.plan.depth.max(1) as usize - 1 };
-            self.flights.thin_out(&*self.file, &self.marks, flying)?;
+            self.in_flight.thin_out(&*self.file, &self.marks, flying)?;
             let slices = self.tail.read().slices(writer.sent, end);
             let (at, unit, data) = if unaligned {
                 (writer.sent, 1, self.unpadded(writer, slices, end))
@@ -194,7 +196,7 @@ impl QueuedAppender {
             writer.ahead |= !unaligned && !end.is_multiple_of(block);
             writer.unaligned = unaligned;
             writer.sent = end;
-            self.flights.start(&*self.file, at, data, end, unit.into(), self.through());
+            self.in_flight.start(&*self.file, at, data, end, unit.into(), self.through());
         }
     }
 
@@ -251,15 +253,15 @@ impl QueuedAppender {
         self.back_off(&mut writer)?;
         let accepted = writer.accepted;
         if self.plan.unaligned > 0 {
-            self.send(&mut writer, accepted, Send::Blocks)?;
-            if self.flights.len() > 0 {
+            self.send(&mut writer, accepted, SubmitMode::Blocks)?;
+            if self.in_flight.len() > 0 {
                 let sent = writer.sent;
                 drop(writer);
-                self.flights.settle(&*self.file, &self.marks, sent)?;
+                self.in_flight.settle(&*self.file, &self.marks, sent)?;
                 writer = self.writer.lock();
             }
         }
-        self.send(&mut writer, accepted, Send::All)
+        self.send(&mut writer, accepted, SubmitMode::All)
     }
 
     /// Has the page cache give back what was written through it, where others write past it, once it is `durable`.
@@ -292,7 +294,7 @@ impl QueuedAppender {
 
     /// After a write that found no space: what was sent behind the stable mark is to be sent again.
     fn back_off(&self, writer: &mut Writer) -> Result<(), IoError> {
-        if !self.flights.back_off(&*self.file, &self.marks) {
+        if !self.in_flight.back_off(&*self.file, &self.marks) {
             return Ok(());
         }
         let stable = self.marks.stable();
@@ -309,8 +311,8 @@ impl QueuedAppender {
         let mut tries = NO_SPACE_TRIES;
         loop {
             self.back_off(writer)?;
-            let sent = self.send(writer, writer.accepted, Send::All);
-            match sent.and_then(|()| self.flights.settle(&*self.file, &self.marks, writer.accepted)) {
+            let sent = self.send(writer, writer.accepted, SubmitMode::All);
+            match sent.and_then(|()| self.in_flight.settle(&*self.file, &self.marks, writer.accepted)) {
                 Err(error) if error.is_shortage() && tries > 1 => tries -= 1,
                 settled => break settled?,
             }
@@ -378,7 +380,7 @@ impl QueuedAppender {
 impl Appender for QueuedAppender {
     fn append(&self, data: Gather) -> Result<Range<u64>, IoError> {
         let mut writer = self.writer.lock();
-        let full = self.flights.collect(&*self.file, &self.marks);
+        let full = self.in_flight.collect(&*self.file, &self.marks);
         self.check("append")?;
         let start = writer.accepted;
         let size = data.len();
@@ -407,12 +409,12 @@ impl Appender for QueuedAppender {
         // Before any of it is sent, and may be found to have landed.
         writer.accepted = end;
         self.marks.take(end);
-        match self.send(&mut writer, end, Send::Ready) {
+        match self.send(&mut writer, end, SubmitMode::Ready) {
             // An earlier write found no space: this one is in the tail, too, and the next append is refused.
             Err(error) if error.is_shortage() => {}
             sent => sent?,
         }
-        self.flights.collect(&*self.file, &self.marks);
+        self.in_flight.collect(&*self.file, &self.marks);
         self.check("append")?;
         self.forget();
         write_behind(&*self.file, self.plan.write_behind, &mut writer.behind, self.marks.stable());
@@ -441,7 +443,7 @@ impl Appender for QueuedAppender {
             let in_file = self.marks.stable().min(writer.accepted);
             let cut_by_others = place < in_file && self.file.len()? <= place;
             if cut_by_others {
-                Err(ended(&*self.file, place, want, writer.accepted))
+                Err(unexpected_eof(&*self.file, place, want, writer.accepted))
             } else {
                 Ok(writer.accepted)
             }
@@ -451,7 +453,7 @@ impl Appender for QueuedAppender {
 
     fn flush(&self) -> Result<u64, IoError> {
         self.check("flush")?;
-        Committer::flush(self)
+        GroupCommit::flush(self)
     }
 
     fn durability(self: Arc<Self>, upto: u64) -> Durability {
@@ -473,7 +475,7 @@ impl Appender for QueuedAppender {
             }
             result => result.map(|()| len)?,
         };
-        let cutting = self.marks.begin_cutting();
+        let cutting = self.marks.begin_truncate();
         let cut = self.cut_file(&mut writer, kept);
         self.or_fence("truncate", cut)?;
         // No space is taken below what is still to be written.
@@ -508,8 +510,8 @@ impl Appender for QueuedAppender {
     }
 }
 
-impl Commits for QueuedAppender {
-    fn committer(&self) -> &Committer {
+impl SyncTarget for QueuedAppender {
+    fn committer(&self) -> &GroupCommit {
         &self.committer
     }
 
@@ -530,7 +532,7 @@ impl Commits for QueuedAppender {
         // Again where an append that met a full disk has taken back what was waited for.
         while self.marks.stable() < target {
             let sent = self.send_for_flush();
-            match sent.and_then(|()| self.flights.settle(&*self.file, &self.marks, target)) {
+            match sent.and_then(|()| self.in_flight.settle(&*self.file, &self.marks, target)) {
                 Err(error) if error.is_shortage() && tries > 1 => tries -= 1,
                 settled => settled?,
             }
@@ -538,7 +540,7 @@ impl Commits for QueuedAppender {
         {
             let mut writer = self.writer.lock();
             // With later appends under way the length is set right by the flush that covers them.
-            let alone = writer.accepted == target && writer.sent == target && self.flights.len() == 0;
+            let alone = writer.accepted == target && writer.sent == target && self.in_flight.len() == 0;
             if alone && !writer.reserved.stays_ahead() {
                 let ahead = writer.ahead || writer.reserved.is_ahead();
                 if ahead {
@@ -575,14 +577,14 @@ impl Drop for QueuedAppender {
         if !self.marks.fenced() {
             // Nobody is left to hear of an error; what is missing then was never durable.
             let settled = self.settle_all(&mut writer).is_ok();
-            self.flights.drain(&*self.file, &self.marks);
+            self.in_flight.drain(&*self.file, &self.marks);
             let len = if settled { writer.accepted } else { self.marks.stable() };
             let ahead = writer.ahead || writer.reserved.is_ahead() || writer.reserved.holds_behind(len);
             if (ahead || !settled) && self.check("close").is_ok() {
                 let _ = self.cut_file(&mut writer, len);
             }
         }
-        self.flights.drain(&*self.file, &self.marks);
+        self.in_flight.drain(&*self.file, &self.marks);
     }
 }
 

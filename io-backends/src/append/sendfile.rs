@@ -38,7 +38,9 @@ impl dyn Appender {
             return Ok(sent);
         }
         match copy(socket, at..end, |into, at| self.read_at(into, at)) {
-            Err(Stopped::Socket(error)) if sent > 0 && error.kind() == io::ErrorKind::WouldBlock => Ok(sent),
+            Err(SendError::Socket(error)) if sent > 0 && error.kind() == io::ErrorKind::WouldBlock => {
+                Ok(sent)
+            }
             result => result.map(|more| sent + more).map_err(|error| error.on(&**self.file(), at..end)),
         }
     }
@@ -62,20 +64,22 @@ pub fn send(file: &dyn RawFile, socket: BorrowedFd<'_>, range: Range<u64>) -> Re
 }
 
 /// Why no more was sent.
-enum Stopped {
+enum SendError {
     Socket(io::Error),
     File(IoError),
     Ended,
 }
 
-impl Stopped {
+impl SendError {
     #[cold]
     fn on(self, file: &dyn RawFile, range: Range<u64>) -> IoError {
         let size = range.end.saturating_sub(range.start);
         match self {
-            Stopped::File(error) => error,
-            Stopped::Socket(error) => IoError::new("send", file.path(), error).with_range(range.start, size),
-            Stopped::Ended => {
+            SendError::File(error) => error,
+            SendError::Socket(error) => {
+                IoError::new("send", file.path(), error).with_range(range.start, size)
+            }
+            SendError::Ended => {
                 let why = "the file ends before the range does";
                 let kind = io::ErrorKind::UnexpectedEof;
                 IoError::because("send", file.path(), kind, why).with_range(range.start, size)
@@ -90,7 +94,7 @@ fn by_kernel(
     from: BorrowedFd<'_>,
     socket: BorrowedFd<'_>,
     range: Range<u64>,
-) -> Result<u64, Stopped> {
+) -> Result<u64, SendError> {
     /// What one call takes at most: 2 GiB less a page.
     const MOST: u64 = 2_147_479_552;
 
@@ -98,14 +102,14 @@ fn by_kernel(
     while at < range.end {
         let count = (range.end - at).min(MOST) as usize;
         match rustix::fs::sendfile(socket, from, Some(&mut at), count) {
-            Ok(0) => return Err(Stopped::Ended),
+            Ok(0) => return Err(SendError::Ended),
             Ok(_) | Err(Errno::INTR) => {}
             Err(Errno::AGAIN) if at > range.start => break,
             // Not from this file system, or not to that: a file that is opened to be appended to, for one.
             Err(Errno::INVAL | Errno::NOSYS) if at == range.start => {
                 return copy(socket, range, |into, at| file.read_at(into, at));
             }
-            Err(errno) => return Err(Stopped::Socket(errno.into())),
+            Err(errno) => return Err(SendError::Socket(errno.into())),
         }
     }
     Ok(at - range.start)
@@ -116,15 +120,15 @@ fn copy(
     socket: BorrowedFd<'_>,
     range: Range<u64>,
     read: impl Fn(&mut [u8], u64) -> Result<usize, IoError>,
-) -> Result<u64, Stopped> {
+) -> Result<u64, SendError> {
     let mut at = range.start;
     let left = usize::try_from(range.end.saturating_sub(at)).unwrap_or(usize::MAX);
     let mut buf = vec![0; left.min(COPY)];
     while at < range.end {
         let want = usize::try_from(range.end - at).unwrap_or(usize::MAX).min(buf.len());
-        let count = read(&mut buf[..want], at).map_err(Stopped::File)?;
+        let count = read(&mut buf[..want], at).map_err(SendError::File)?;
         if count == 0 {
-            return Err(Stopped::Ended);
+            return Err(SendError::Ended);
         }
         match write_all(socket, &buf[..count]) {
             Ok(()) => at += count as u64,
@@ -133,7 +137,7 @@ fn copy(
                 if error.kind() == io::ErrorKind::WouldBlock && at > range.start {
                     break;
                 }
-                return Err(Stopped::Socket(error));
+                return Err(SendError::Socket(error));
             }
         }
     }

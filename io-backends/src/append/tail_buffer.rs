@@ -1,4 +1,4 @@
-//! [`Tail`]: the last bytes of a file, in memory, for readers beside the writer.
+//! [`TailBuffer`]: the last bytes of a file, in memory, for readers beside the writer.
 
 use std::collections::VecDeque;
 
@@ -6,13 +6,13 @@ use bytes::Bytes;
 
 /// Bytes `[start, end)` of a file, as the pieces that were appended. Shared with the writes that carry them, not copied.
 #[derive(Debug)]
-pub(crate) struct Tail {
+pub(crate) struct TailBuffer {
     start: u64,
     end: u64,
     pieces: VecDeque<(u64, Bytes)>,
 }
 
-impl Tail {
+impl TailBuffer {
     /// Nothing, at `end`.
     pub(crate) fn new(end: u64) -> Self {
         Self { start: end, end, pieces: VecDeque::new() }
@@ -112,7 +112,7 @@ mod tests {
     #[test]
     fn every_range_reads_as_it_was_pushed() {
         let all: Vec<u8> = (0..40).collect();
-        let mut tail = Tail::new(100);
+        let mut tail = TailBuffer::new(100);
         for piece in [0..5, 5..5, 5..6, 6..20, 20..40] {
             tail.push(Bytes::copy_from_slice(&all[piece]));
         }
@@ -132,7 +132,7 @@ mod tests {
 
     #[test]
     fn forgetting_and_cutting_keep_the_rest() {
-        let mut tail = Tail::new(0);
+        let mut tail = TailBuffer::new(0);
         for piece in [&b"abc"[..], b"defg", b"hi"] {
             tail.push(Bytes::copy_from_slice(piece));
         }

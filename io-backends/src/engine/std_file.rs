@@ -28,7 +28,7 @@ use crate::op::{Advice, Done, Gather, Op, Reserve, Through};
 use crate::os::create;
 use crate::os::direct_io::Direct;
 use crate::os::inode::Inode;
-use crate::os::mmap::{Kept, MapAccess, MappedRegion};
+use crate::os::mmap::{MapAccess, MappedRegion, MappingCache};
 use crate::os::probe;
 use crate::os::syscalls;
 use crate::sync::real;
@@ -92,7 +92,7 @@ pub(crate) struct StdFile {
     direct: Option<Direct>,
     path: Arc<Path>,
     inode: Arc<Inode>,
-    kept: Kept,
+    mapping_cache: MappingCache,
     writable: bool,
     modes: FileModes,
 }
@@ -130,7 +130,15 @@ impl StdFile {
             probe::dont_cache(&file)?;
         }
         let file = Arc::new(file);
-        Ok(StdFile { file, direct, path: path.into(), inode, kept: Kept::default(), writable, modes })
+        Ok(StdFile {
+            file,
+            direct,
+            path: path.into(),
+            inode,
+            mapping_cache: MappingCache::default(),
+            writable,
+            modes,
+        })
     }
 
     /// The descriptor to write `data` at `at` through.
@@ -198,12 +206,12 @@ impl StdFile {
         }
         // Of a view that has come since then it is refused.
         let _writing = Inode::writing(&*self.inode, at + shown)?;
-        let (mut kept, mut given) = (vec![0; shown as usize], Vec::with_capacity(shown as usize));
+        let (mut mapping_cache, mut given) = (vec![0; shown as usize], Vec::with_capacity(shown as usize));
         for part in data.parts() {
-            given.extend_from_slice(&part[..part.len().min(kept.len() - given.len())]);
+            given.extend_from_slice(&part[..part.len().min(mapping_cache.len() - given.len())]);
         }
-        let count = read_full(&mut kept, at, |into, at| self.file.read_at(into, at))?;
-        if kept[..count] != given {
+        let count = read_full(&mut mapping_cache, at, |into, at| self.file.read_at(into, at))?;
+        if mapping_cache[..count] != given {
             return Err(refused);
         }
         let mut rest = data.clone();
@@ -298,7 +306,7 @@ impl StdFile {
 
     /// [`RawFile::map_bytes`], with what is done while it waits for writes.
     pub(crate) fn map_bytes_pausing(&self, range: Range<u64>, pause: impl Fn()) -> Result<Bytes, IoError> {
-        self.inode.map_bytes(&self.file, &self.kept, range.clone(), pause).map_err(|source| {
+        self.inode.map_bytes(&self.file, &self.mapping_cache, range.clone(), pause).map_err(|source| {
             self.error("map", source).with_range(range.start, range.end.saturating_sub(range.start))
         })
     }
@@ -339,7 +347,7 @@ impl RawFile for StdFile {
     fn caps(&self) -> FileCaps {
         let mut plan = self.modes.plan;
         // Asked here and not at the open: most files are not appended to.
-        if matches!(plan.space, Space::Grown(_)) && !probe::gains_from_blocks_ahead(&self.file) {
+        if matches!(plan.space, Space::Grown(_)) && !probe::benefits_from_preallocation(&self.file) {
             plan.space = Space::Queued(1 << 20);
         }
         FileCaps { write_through: cfg!(target_os = "linux"), descriptor: true, plan, ..FileCaps::NONE }

@@ -111,7 +111,7 @@ impl Namespace for StdNames {
 
     fn replace(&self, path: &Path, contents: &[u8]) -> Result<(), IoError> {
         // A leftover temporary file would pass on its own owner and mode. If it cannot be removed, the rename fails too.
-        let _ = fs::remove_file(beside(path)?.1);
+        let _ = fs::remove_file(dir_and_temp_path(path)?.1);
         replace_by(self, path, contents)
     }
 
@@ -135,7 +135,7 @@ impl Namespace for StdNames {
 
 /// Writes the new contents beside `path` and makes them durable, gives them the name, and makes the name durable.
 fn replace_by(names: &dyn Namespace, path: &Path, contents: &[u8]) -> Result<(), IoError> {
-    let (dir, beside) = beside(path)?;
+    let (dir, beside) = dir_and_temp_path(path)?;
     names.write(&beside, contents, true)?;
     names.rename(&beside, path)?;
     names.sync_dir(&dir)
@@ -144,7 +144,7 @@ fn replace_by(names: &dyn Namespace, path: &Path, contents: &[u8]) -> Result<(),
 /// The directory of `path`, and the name beside it under which its next contents are written.
 ///
 /// Source: Kafka `CheckpointFile`, whose temporary files are `<name>.tmp`.
-pub(crate) fn beside(path: &Path) -> Result<(PathBuf, PathBuf), IoError> {
+pub(crate) fn dir_and_temp_path(path: &Path) -> Result<(PathBuf, PathBuf), IoError> {
     let Some(name) = path.file_name() else {
         return Err(IoError::because("replace", path, io::ErrorKind::InvalidInput, "not the name of a file"));
     };

@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
-use crate::os::mmap::{Kept, MapAccess, MappedRegion, Mapping, View};
+use crate::os::mmap::{MapAccess, MappedRegion, Mapping, MappingCache, View};
 use crate::sync::{Ordering, real};
 
 /// How long a view waits for writes that are going on.
@@ -47,9 +47,9 @@ struct Maps {
 /// A write that is going on; while it lives, no view comes into being. Borrows the inode, or where the write outlives
 /// the call, owns a handle of it.
 #[derive(Debug)]
-pub(crate) struct Writing<I: Deref<Target = Inode>>(I);
+pub(crate) struct WriteGuard<I: Deref<Target = Inode>>(I);
 
-impl<I: Deref<Target = Inode>> Drop for Writing<I> {
+impl<I: Deref<Target = Inode>> Drop for WriteGuard<I> {
     fn drop(&mut self) {
         // Pairs with the load in `map_bytes`: who sees the count fall sees the write done.
         self.0.writers.fetch_sub(1, Ordering::Release);
@@ -75,11 +75,11 @@ impl Inode {
     }
 
     /// Announces a write of bytes at and behind `at`, for as long as the result lives. Takes no lock.
-    pub(crate) fn writing<I: Deref<Target = Inode>>(this: I, at: u64) -> io::Result<Writing<I>> {
+    pub(crate) fn writing<I: Deref<Target = Inode>>(this: I, at: u64) -> io::Result<WriteGuard<I>> {
         // Either this write sees the view's mark, or the view sees this write: both announce themselves before they
         // look, with sequentially consistent accesses, in `map_bytes` and here.
         this.writers.fetch_add(1, Ordering::SeqCst);
-        let writing = Writing(this);
+        let writing = WriteGuard(this);
         if at < writing.0.frozen.load(Ordering::SeqCst) {
             return Err(busy("a live view shows these bytes"));
         }
@@ -131,7 +131,7 @@ impl Inode {
     pub(crate) fn map_bytes(
         self: &Arc<Self>,
         file: &File,
-        kept: &Kept,
+        kept: &MappingCache,
         range: Range<u64>,
         pause: impl Fn(),
     ) -> io::Result<Bytes> {

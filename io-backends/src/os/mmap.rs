@@ -286,9 +286,9 @@ static KEPT: LazyLock<real::Mutex<VecDeque<Arc<Pages>>>> = LazyLock::new(Default
 /// The mapping of one handle's whole file, kept for the next view: mapping costs system calls, and a page fault for every few
 /// pages that are looked at. Unmapped when the handle is dropped, or [`KEPT_MAX`] others have been mapped since.
 #[derive(Default)]
-pub(crate) struct Kept(real::Mutex<Weak<Pages>>);
+pub(crate) struct MappingCache(real::Mutex<Weak<Pages>>);
 
-impl Kept {
+impl MappingCache {
     /// A mapping of `range` at least, which the file has.
     fn pages(&self, file: &File, range: &Range<u64>) -> io::Result<Arc<Pages>> {
         let mut own = self.0.lock();
@@ -318,15 +318,15 @@ impl Kept {
     }
 }
 
-impl Drop for Kept {
+impl Drop for MappingCache {
     fn drop(&mut self) {
         forget(&self.0.lock());
     }
 }
 
-impl fmt::Debug for Kept {
+impl fmt::Debug for MappingCache {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Kept").finish_non_exhaustive()
+        f.debug_struct("MappingCache").finish_non_exhaustive()
     }
 }
 
@@ -349,7 +349,7 @@ impl View {
     /// changes to it, under `id`.
     pub(crate) fn new(
         file: &File,
-        kept: &Kept,
+        kept: &MappingCache,
         range: Range<u64>,
         inode: Arc<Inode>,
         id: u64,
@@ -367,7 +367,7 @@ impl AsRef<[u8]> for View {
         // The bytes do not change while the view lives: this process writes to the file and cuts it through its inode, which
         // refuses, and other processes are kept out by the lock that the module's text speaks of. No other reference is made to
         // bytes of the mapping than by views.
-        // SAFETY: the bytes lie in the mapping (`Kept::pages`), which lives as long as `self`, and stay as they are (above).
+        // SAFETY: the bytes lie in the mapping (`MappingCache::pages`), which lives as long as `self`, and stay as they are (above).
         unsafe { std::slice::from_raw_parts(first, (end - start) as usize) }
     }
 }

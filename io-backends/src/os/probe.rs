@@ -97,7 +97,7 @@ pub(crate) fn dont_cache(file: &File) -> io::Result<()> {
 
 /// Whether a write through the page cache is faster into blocks that were taken before. So it was measured on ext4; xfs takes
 /// some ahead by itself, tmpfs would take memory, and where it is not known the file is left as it is.
-pub(crate) fn gains_from_blocks_ahead(file: &File) -> bool {
+pub(crate) fn benefits_from_preallocation(file: &File) -> bool {
     #[cfg(target_os = "linux")]
     {
         // EXT4_SUPER_MAGIC of statfs(2).

@@ -13,7 +13,7 @@ use crate::os::aligned_buf::Pool;
 use crate::sync::{Ordering, real};
 
 /// How often this process has asked about a directory.
-static ASKED: real::AtomicU64 = real::AtomicU64::new(0);
+static NEXT_PROBE_ID: real::AtomicU64 = real::AtomicU64::new(0);
 
 /// Asks whether files in `dir` can be written past the page cache, or out of it, by means of one that is removed again.
 /// Where `dir` is not there yet, its nearest parent that is stands for it. A full disk says nothing against it: each file is
@@ -26,7 +26,7 @@ pub(super) fn check(dir: &Path, direct: bool, without_cache: bool) -> Result<(),
     let modes = FileModes { direct, dont_cache: without_cache, ..FileModes::default() };
     let probed = loop {
         // A name of its own: others may ask at the same moment.
-        let number = ASKED.fetch_add(1, Ordering::Relaxed);
+        let number = NEXT_PROBE_ID.fetch_add(1, Ordering::Relaxed);
         let path = there.join(format!(".kseg-probe-{}-{number}", std::process::id()));
         match StdFile::open(&path, OpenHow::CreateNew, modes) {
             // A process of this number, elsewhere or one that was killed, has it.

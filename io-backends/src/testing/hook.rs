@@ -15,7 +15,7 @@ use bytes::Bytes;
 
 use crate::align::Align;
 use crate::backend::{Backend, Entry, FileCaps, Namespace, OpenHow, RawFile, Stat, write_all};
-use crate::engine::std_namespace::beside;
+use crate::engine::std_namespace::dir_and_temp_path;
 use crate::error::{IoError, Verdict};
 use crate::op::{Done, Gather, Op};
 use crate::os::lock::Held;
@@ -339,7 +339,7 @@ impl<H: Hook> Namespace for HookedNames<H> {
                 return self.names().replace(path, contents);
             }
             // Stopped on the way: the old contents stay, and what was written lies beside them.
-            let (_, beside) = beside(path)?;
+            let (_, beside) = dir_and_temp_path(path)?;
             self.names().write(&beside, &contents[..count as usize], false)
         })
     }

@@ -22,7 +22,7 @@ use bytes::Bytes;
 use crate::align::Align;
 use crate::backend::{Backend, Entry, FileCaps, Namespace, OpenHow, RawFile, Stat};
 use crate::engine::memory::MemoryBackend;
-use crate::engine::std_namespace::beside;
+use crate::engine::std_namespace::dir_and_temp_path;
 use crate::error::IoError;
 use crate::op::{Done, Op, Reserve, Through};
 use crate::os::lock::Held;
@@ -284,7 +284,7 @@ impl Namespace for PowerLoss {
     }
 
     fn replace(&self, path: &Path, contents: &[u8]) -> Result<(), IoError> {
-        let (dir, beside) = beside(path)?;
+        let (dir, beside) = dir_and_temp_path(path)?;
         self.write(&beside, contents, true)?;
         self.rename(&beside, path)?;
         self.sync_dir(&dir)

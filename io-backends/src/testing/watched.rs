@@ -50,9 +50,9 @@ pub struct Watched {
     inner: Hooked<Watcher>,
 }
 
-struct Watcher(Box<Told>);
+struct Watcher(Box<Callback>);
 
-type Told = dyn Fn(Moment, Call, &Path) + Send + Sync;
+type Callback = dyn Fn(Moment, Call, &Path) + Send + Sync;
 
 impl Watched {
     /// A wrapper around `inner` that calls `told`.

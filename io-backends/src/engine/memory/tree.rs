@@ -14,7 +14,7 @@ use bytes::Bytes;
 use crate::backend::{Entry, Kind, Namespace, OpenHow, Stat};
 use crate::engine::memory::lock::{Guard, Lock};
 use crate::engine::memory::{Clock, Inode};
-use crate::engine::std_namespace::beside;
+use crate::engine::std_namespace::dir_and_temp_path;
 use crate::error::IoError;
 use crate::os::lock::{Held, LockMode, claimed};
 use crate::sync::{AtomicBool, Mutex, Ordering};
@@ -257,7 +257,7 @@ impl Namespace for Tree {
     }
 
     fn replace(&self, path: &Path, contents: &[u8]) -> Result<(), IoError> {
-        let (_, beside) = beside(path)?;
+        let (_, beside) = dir_and_temp_path(path)?;
         self.write(&beside, contents, true)?;
         self.rename(&beside, path)
     }

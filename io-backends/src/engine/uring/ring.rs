@@ -29,7 +29,7 @@ use rustix::io::Errno;
 
 pub(super) use self::fixed_file::FixedFile;
 pub(super) use self::request::Write;
-use self::request::{Flying, Phase, Step};
+use self::request::{Phase, Request, Step};
 use crate::engine::slot_table::SlotTable;
 use crate::error::{IoError, Verdict};
 use crate::op::{Done, Through};
@@ -42,7 +42,7 @@ const SHUTDOWN_MAX: Duration = Duration::from_secs(30);
 /// An io_uring that any thread may use.
 pub(super) struct Ring {
     uring: IoUring,
-    flying: SlotTable<Box<Flying>>,
+    in_flight: SlotTable<Box<Request>>,
     /// Held while the submission queue is used.
     submission: Mutex<()>,
     /// Whether some thread fetches completions.
@@ -58,7 +58,7 @@ pub(super) struct Ring {
     files: Mutex<Vec<u32>>,
     /// What tests have the kernel say.
     #[cfg(all(test, not(loom)))]
-    said: Mutex<tests::Said>,
+    injected: Mutex<tests::InjectedErrors>,
 }
 
 impl Ring {
@@ -67,7 +67,7 @@ impl Ring {
         let (completer, ticket) = Ticket::driven(Arc::clone(self) as Arc<dyn Driver>);
         // A hint, as every file of the ring shares it.
         let dsync = write.through == Through::Data && self.dsync.load(Ordering::Relaxed);
-        let mut flying = Box::new(Flying {
+        let mut request = Box::new(Request {
             write,
             done: 0,
             slices: Vec::new(),
@@ -76,10 +76,10 @@ impl Ring {
             tries: 0,
             completer,
         });
-        while let Err(back) = self.launch(flying) {
+        while let Err(back) = self.launch(request) {
             // As many in flight as completions fit: one must land first.
-            flying = back;
-            self.drive_until(&|| self.flying.len() < self.capacity());
+            request = back;
+            self.drive_until(&|| self.in_flight.len() < self.capacity());
         }
         ticket
     }
@@ -89,9 +89,9 @@ impl Ring {
     }
 
     /// Gives an operation to the kernel; gives it back where there are too many.
-    fn launch(&self, mut flying: Box<Flying>) -> Result<(), Box<Flying>> {
-        let entry = flying.entry(self.buffers);
-        let key = self.flying.insert(flying)?;
+    fn launch(&self, mut request: Box<Request>) -> Result<(), Box<Request>> {
+        let entry = request.entry(self.buffers);
+        let key = self.in_flight.insert(request)?;
         self.push(&entry.user_data(key));
         Ok(())
     }
@@ -138,7 +138,7 @@ impl Ring {
     /// The system call: has the kernel take what is in the submission queue, and waits for a completion.
     fn call(&self, wait: Wait) -> io::Result<usize> {
         #[cfg(all(test, not(loom)))]
-        if let Some(refusal) = self.said.lock().refused(self.flying.len()) {
+        if let Some(refusal) = self.injected.lock().refused(self.in_flight.len()) {
             return Err(refusal.into());
         }
         match wait {
@@ -183,38 +183,38 @@ impl Ring {
         }
         // With the queue free again: what a completion wakes may submit.
         for (key, result) in &landed {
-            if let Some(flying) = self.flying.land(*key) {
-                self.landed(*key, flying, *result);
+            if let Some(request) = self.in_flight.land(*key) {
+                self.landed(*key, request, *result);
             }
         }
         landed.len()
     }
 
     /// What a completion means: the end of the operation, whose place is free then, or the next call for it.
-    fn landed(&self, key: u64, mut flying: Box<Flying>, result: i32) {
+    fn landed(&self, key: u64, mut request: Box<Request>, result: i32) {
         #[cfg(all(test, not(loom)))]
-        let result = self.said.lock().of_completion(result);
-        match flying.step(result) {
+        let result = self.injected.lock().of_completion(result);
+        match request.step(result) {
             Step::End(result) => {
-                self.flying.release(key);
-                return flying.end(result);
+                self.in_flight.release(key);
+                return request.end(result);
             }
             Step::Again => {}
             Step::WithoutDsync => {
                 self.dsync.store(false, Ordering::Relaxed);
-                flying.phase = Phase::Write { dsync: false };
+                request.phase = Phase::Write { dsync: false };
             }
         }
-        let entry = flying.entry(self.buffers);
-        let key = self.flying.again(key, flying);
+        let entry = request.entry(self.buffers);
+        let key = self.in_flight.again(key, request);
         self.push(&entry.user_data(key));
     }
 
     /// The ring is of no use any more: every operation fails, and what the kernel may still use is leaked.
     #[cold]
     fn break_down(&self, error: &io::Error) {
-        for flying in self.flying.drain() {
-            let Flying { write, slices, completer, .. } = *flying;
+        for request in self.in_flight.drain() {
+            let Request { write, slices, completer, .. } = *request;
             let why = io::Error::new(error.kind(), format!("the ring broke down: {error}"));
             let failed = IoError::new("write", &*write.path, why).with_range(write.at, write.size);
             mem::forget((write.target, write.data, slices));
@@ -232,7 +232,7 @@ impl Ring {
 
     /// Processes completions, waiting at most `max_wait` for the first. 0 at once where nothing is in flight.
     pub(super) fn drive(&self, max_wait: Duration) -> io::Result<usize> {
-        if self.flying.is_empty() || mem::replace(&mut *self.reaping.lock(), true) {
+        if self.in_flight.is_empty() || mem::replace(&mut *self.reaping.lock(), true) {
             return Ok(0);
         }
         Ok(self.reap_in_role(Some(max_wait)))
@@ -278,11 +278,11 @@ impl Driver for Ring {
 impl Drop for Ring {
     fn drop(&mut self) {
         let deadline = Instant::now() + SHUTDOWN_MAX;
-        while !self.flying.is_empty() {
+        while !self.in_flight.is_empty() {
             let left = deadline.saturating_duration_since(Instant::now());
             if left.is_zero() {
                 // Closing the ring is no barrier: the kernel may go on using what these own.
-                mem::forget(self.flying.drain());
+                mem::forget(self.in_flight.drain());
                 return;
             }
             self.reap(Some(left));
@@ -292,7 +292,7 @@ impl Drop for Ring {
 
 impl fmt::Debug for Ring {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Ring").field("flying", &self.flying).finish_non_exhaustive()
+        f.debug_struct("Ring").field("in_flight", &self.in_flight).finish_non_exhaustive()
     }
 }
 
@@ -319,18 +319,18 @@ mod tests {
 
     /// What the kernel is made to say: to a call, told how many operations are in flight, and of a completion.
     #[derive(Default)]
-    pub(super) struct Said {
+    pub(super) struct InjectedErrors {
         calls: u64,
         completions: u64,
         refusal: Option<fn(u64) -> Option<Errno>>,
         again: Option<fn(u64) -> Option<Errno>>,
-        flying_most: usize,
+        max_in_flight: usize,
     }
 
-    impl Said {
-        pub(super) fn refused(&mut self, flying: usize) -> Option<Errno> {
+    impl InjectedErrors {
+        pub(super) fn refused(&mut self, in_flight: usize) -> Option<Errno> {
             self.calls += 1;
-            self.flying_most = self.flying_most.max(flying);
+            self.max_in_flight = self.max_in_flight.max(in_flight);
             self.refusal.and_then(|refusal| refusal(self.calls))
         }
 
@@ -368,7 +368,7 @@ mod tests {
         let Ok(ring) = Ring::new(8, true) else { return println!("skipped: no io_uring here") };
         in_time(move || {
             let ring = Arc::new(ring);
-            *ring.said.lock() = Said {
+            *ring.injected.lock() = InjectedErrors {
                 refusal: Some(|call| match call % 21 {
                     0 | 3 => Some(Errno::BUSY),
                     7 | 8 => Some(Errno::AGAIN),
@@ -380,7 +380,7 @@ mod tests {
                     5 => Some(Errno::INTR),
                     _ => None,
                 }),
-                ..Said::default()
+                ..InjectedErrors::default()
             };
             thread::scope(|scope| {
                 for writer in 0..4_u8 {
@@ -401,9 +401,9 @@ mod tests {
                     });
                 }
             });
-            assert!(ring.flying.is_empty());
+            assert!(ring.in_flight.is_empty());
             assert_eq!(ring.capacity(), 32, "four times the submissions");
-            assert!(ring.said.lock().flying_most <= 32, "no more than completions fit");
+            assert!(ring.injected.lock().max_in_flight <= 32, "no more than completions fit");
         });
     }
 
@@ -412,7 +412,7 @@ mod tests {
         let Ok(ring) = Ring::new(8, true) else { return println!("skipped: no io_uring here") };
         in_time(move || {
             let ring = Arc::new(ring);
-            ring.said.lock().refusal = Some(|call| (call <= 2).then_some(Errno::AGAIN));
+            ring.injected.lock().refusal = Some(|call| (call <= 2).then_some(Errno::AGAIN));
             let file = Arc::new(tempfile::tempfile().unwrap());
             let mut ticket = ring.write(write(&file, 0, Bytes::from_static(&[7; 1000])));
             let done = loop {
@@ -433,19 +433,19 @@ mod tests {
             let file = tempfile::tempfile().unwrap();
             let other = file.try_clone().unwrap();
             // It stays in the queue: the kernel takes nothing.
-            ring.said.lock().refusal = Some(|_| Some(Errno::AGAIN));
+            ring.injected.lock().refusal = Some(|_| Some(Errno::AGAIN));
             let file = Arc::new(file);
             drop(ring.write(write(&file, 0, Bytes::from(vec![0xaa; 1000]))));
             drop(file);
-            assert_eq!((ring.flying.len(), other.metadata().unwrap().len()), (1, 0));
+            assert_eq!((ring.in_flight.len(), other.metadata().unwrap().len()), (1, 0));
             let filled: Vec<Vec<u8>> = (0..10_000).map(|_| vec![0x55; 1000]).collect();
             std::hint::black_box(&filled);
-            ring.said.lock().refusal = None;
+            ring.injected.lock().refusal = None;
             while ring.drive(Duration::from_millis(100)).unwrap() == 0 {}
             let mut seen = vec![0; 2000];
             let count = std::os::unix::fs::FileExt::read_at(&other, &mut seen, 0).unwrap();
             assert_eq!(seen[..count], [0xaa; 1000]);
-            assert!(ring.flying.is_empty());
+            assert!(ring.in_flight.is_empty());
         });
     }
 }

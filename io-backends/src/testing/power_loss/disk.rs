@@ -353,13 +353,13 @@ impl Image {
 enum Choice {
     /// Everything: the device has it.
     All,
-    Of(Loss, Numbers),
+    Of(Loss, SplitMix64),
 }
 
 impl Choice {
     fn of(loss: Loss) -> Self {
         let seed = if let Loss::Random(seed) = loss { seed } else { 0 };
-        Choice::Of(loss, Numbers(seed))
+        Choice::Of(loss, SplitMix64(seed))
     }
 
     /// How many of `pending` changes of a directory, from the first on.
@@ -405,9 +405,9 @@ impl Choice {
 }
 
 /// Numbers from a seed (splitmix64).
-struct Numbers(u64);
+struct SplitMix64(u64);
 
-impl Numbers {
+impl SplitMix64 {
     fn next(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.0;

@@ -15,7 +15,7 @@ use crate::engine::std_file::{BYTES_MAX, PARTS_MAX, limited};
 use crate::error::{IoError, Verdict};
 use crate::op::{Done, Gather, Through};
 use crate::os::aligned_buf;
-use crate::os::inode::{Inode, Writing};
+use crate::os::inode::{Inode, WriteGuard};
 use crate::ticket::Completer;
 
 /// Tries of one operation that the kernel interrupts, cancels or puts off, before that is an error.
@@ -31,7 +31,7 @@ pub(crate) struct Write {
     /// The same by its place in the ring, where it has one.
     pub(crate) fixed: Option<Arc<FixedFile>>,
     pub(crate) path: Arc<Path>,
-    pub(crate) writing: Writing<Arc<Inode>>,
+    pub(crate) writing: WriteGuard<Arc<Inode>>,
     pub(crate) at: u64,
     pub(crate) data: Gather,
     /// Bytes of `data`, at least 1.
@@ -43,7 +43,7 @@ pub(crate) struct Write {
 }
 
 /// An operation that the kernel has, or is about to have. Boxed by who holds it: it moves in and out of the table.
-pub(super) struct Flying {
+pub(super) struct Request {
     pub(super) write: Write,
     /// Bytes that are written for certain.
     pub(super) done: u64,
@@ -67,7 +67,7 @@ pub(super) enum Phase {
 
 // SAFETY: the pointers in `slices` lead into `write.data`, which it owns and which may be sent; nothing is read or
 // written through them but by the kernel.
-unsafe impl Send for Flying {}
+unsafe impl Send for Request {}
 
 pub(super) enum Step {
     End(Result<(), io::Error>),
@@ -75,7 +75,7 @@ pub(super) enum Step {
     WithoutDsync,
 }
 
-impl Flying {
+impl Request {
     /// The call for what is left of the operation. It points into `self`. With `buffers`, the arena of aligned buffers is
     /// registered as the first and only one.
     pub(super) fn entry(&mut self, buffers: bool) -> squeue::Entry {
@@ -167,7 +167,7 @@ impl Flying {
 
     /// Answers, and frees what the operation owned.
     pub(super) fn end(self, result: io::Result<()>) {
-        let Flying { write, completer, .. } = self;
+        let Request { write, completer, .. } = self;
         let Write { path, writing, at, data, size, through, .. } = write;
         // A view may come into being before anybody hears of the end.
         drop(writing);
@@ -192,7 +192,7 @@ mod tests {
     use crate::ticket::Ticket;
 
     /// A write of 3 parts of 1000 bytes each at 4096, to a file whose blocks are `block` bytes.
-    fn flying(block: u64, through: Through) -> (Flying, Ticket) {
+    fn request(block: u64, through: Through) -> (Request, Ticket) {
         let target = Arc::new(tempfile::tempfile().unwrap());
         let inode = Inode::of(&target.metadata().unwrap());
         let data = Gather::from(vec![Bytes::from_static(&[7; 1000]); 3]);
@@ -212,14 +212,14 @@ mod tests {
         };
         let phase = Phase::Write { dsync: through == Through::Data };
         let (completer, ticket) = Ticket::pending();
-        let flying =
-            Flying { write, done: 0, slices: Vec::new(), phase, blocking: false, tries: 0, completer };
-        (flying, ticket)
+        let request =
+            Request { write, done: 0, slices: Vec::new(), phase, blocking: false, tries: 0, completer };
+        (request, ticket)
     }
 
-    fn left(flying: &mut Flying) -> usize {
-        flying.entry(false);
-        flying.slices.iter().map(|slice| slice.iov_len).sum()
+    fn left(request: &mut Request) -> usize {
+        request.entry(false);
+        request.slices.iter().map(|slice| slice.iov_len).sum()
     }
 
     fn errno(errno: Errno) -> i32 {
@@ -229,16 +229,16 @@ mod tests {
     #[test]
     fn iob_03_a_call_takes_no_more_parts_and_bytes_than_the_kernel_does() {
         let calls = |parts: Vec<Bytes>| {
-            let (mut flying, _ticket) = flying(1, Through::No);
-            flying.write.data = Gather::from(parts);
-            flying.write.size = flying.write.data.len();
+            let (mut request, _ticket) = request(1, Through::No);
+            request.write.data = Gather::from(parts);
+            request.write.size = request.write.data.len();
             let mut calls = Vec::new();
             loop {
-                let size = left(&mut flying);
-                assert!(flying.slices.len() <= 1024 && size <= 2_147_479_552);
+                let size = left(&mut request);
+                assert!(request.slices.len() <= 1024 && size <= 2_147_479_552);
                 calls.push(size);
                 // More than a completion can say is never asked for.
-                match flying.step(i32::try_from(size).unwrap()) {
+                match request.step(i32::try_from(size).unwrap()) {
                     Step::Again => {}
                     Step::End(result) => {
                         result.unwrap();
@@ -260,11 +260,11 @@ mod tests {
 
     #[test]
     fn a_short_write_goes_on_where_it_stopped_or_at_the_block_before() {
-        let (mut buffered, _ticket) = flying(1, Through::No);
+        let (mut buffered, _ticket) = request(1, Through::No);
         assert!(matches!(buffered.step(1500), Step::Again));
         assert_eq!((left(&mut buffered), buffered.slices.len()), (1500, 2));
         assert!(matches!(buffered.step(1500), Step::End(Ok(()))));
-        let (mut direct, _ticket) = flying(512, Through::No);
+        let (mut direct, _ticket) = request(512, Through::No);
         assert!(matches!(direct.step(1500), Step::Again));
         assert_eq!(left(&mut direct), 3000 - 1024);
         // Less than a block again and again comes to an end.
@@ -275,21 +275,24 @@ mod tests {
 
     #[test]
     fn interruptions_are_tried_again_but_not_for_ever() {
-        let (mut flying, _ticket) = flying(1, Through::No);
-        assert!(matches!(flying.step(errno(Errno::INTR)), Step::Again));
-        assert!(matches!(flying.step(errno(Errno::CANCELED)), Step::Again), "whoever submitted it has ended");
-        assert!(!flying.blocking);
-        assert!(matches!(flying.step(errno(Errno::AGAIN)), Step::Again));
-        assert!(flying.blocking, "the kernel is to wait then");
-        let again = (0..2 * TRIES_MAX).filter(|_| matches!(flying.step(errno(Errno::AGAIN)), Step::Again));
+        let (mut request, _ticket) = request(1, Through::No);
+        assert!(matches!(request.step(errno(Errno::INTR)), Step::Again));
+        assert!(
+            matches!(request.step(errno(Errno::CANCELED)), Step::Again),
+            "whoever submitted it has ended"
+        );
+        assert!(!request.blocking);
+        assert!(matches!(request.step(errno(Errno::AGAIN)), Step::Again));
+        assert!(request.blocking, "the kernel is to wait then");
+        let again = (0..2 * TRIES_MAX).filter(|_| matches!(request.step(errno(Errno::AGAIN)), Step::Again));
         assert_eq!(again.count(), TRIES_MAX as usize - 3);
     }
 
     #[test]
     fn a_write_of_nothing_or_of_too_much_is_an_error() {
         for count in [0, 3001] {
-            let (mut flying, _ticket) = flying(1, Through::No);
-            let Step::End(Err(error)) = flying.step(count) else {
+            let (mut request, _ticket) = request(1, Through::No);
+            let Step::End(Err(error)) = request.step(count) else {
                 panic!("{count} bytes were taken for right")
             };
             assert_eq!(error.kind(), io::ErrorKind::WriteZero);
@@ -298,14 +301,16 @@ mod tests {
 
     #[test]
     fn durable_writes_sync_by_a_call_of_their_own_where_the_flag_is_unknown() {
-        let (mut flying, ticket) = flying(1, Through::Data);
-        assert!(matches!(flying.step(errno(Errno::OPNOTSUPP)), Step::WithoutDsync));
-        flying.phase = Phase::Write { dsync: false };
-        assert!(matches!(flying.step(2000), Step::Again));
-        assert!(matches!(flying.step(1000), Step::Again));
-        assert_eq!(flying.phase, Phase::Sync, "only when all of it is written");
-        let Step::End(result) = flying.step(errno(Errno::IO)) else { panic!("a failed sync is tried again") };
-        flying.end(result);
+        let (mut request, ticket) = request(1, Through::Data);
+        assert!(matches!(request.step(errno(Errno::OPNOTSUPP)), Step::WithoutDsync));
+        request.phase = Phase::Write { dsync: false };
+        assert!(matches!(request.step(2000), Step::Again));
+        assert!(matches!(request.step(1000), Step::Again));
+        assert_eq!(request.phase, Phase::Sync, "only when all of it is written");
+        let Step::End(result) = request.step(errno(Errno::IO)) else {
+            panic!("a failed sync is tried again")
+        };
+        request.end(result);
         assert_eq!(ticket.wait().result.unwrap_err().verdict(), Verdict::Damaged);
     }
 }

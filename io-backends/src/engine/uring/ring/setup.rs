@@ -44,14 +44,14 @@ impl Ring {
             uring,
             buffers,
             files: Mutex::new(files),
-            flying: SlotTable::new(capacity),
+            in_flight: SlotTable::new(capacity),
             submission: Mutex::new(()),
             reaping: Mutex::new(false),
             reaped: Condvar::new(),
             dsync: AtomicBool::new(true),
             refused: AtomicBool::new(false),
             #[cfg(all(test, not(loom)))]
-            said: Mutex::default(),
+            injected: Mutex::default(),
         })
     }
 }
