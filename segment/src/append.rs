@@ -6,41 +6,46 @@ use kseg_index::TimestampOffset;
 use kseg_io_backends::Verdict;
 
 use crate::error::{Error, Result};
-use crate::recovery::goes_back;
-use crate::segment::{Segment, Tail};
+use crate::recovery::out_of_order_offset;
+use crate::segment::{AppendState, Segment};
 use crate::sync::Ordering;
 
 /// Marks `Segment::next_append` as not read from the file yet.
 pub(crate) const NEXT_UNKNOWN: u64 = i64::MIN as u64;
 
-/// What an append takes note of, batch by batch.
+/// The header fields needed to index an appended batch.
 #[derive(Clone, Copy, Debug)]
-struct Noted {
+struct BatchSummary {
     size: usize,
     last: Offset,
     newest: Option<Timestamp>,
 }
 
-impl Noted {
+impl BatchSummary {
     #[inline]
     fn of(header: &BatchHeader) -> Self {
-        Noted { size: header.size(), last: header.last_offset(), newest: header.max_timestamp() }
+        BatchSummary { size: header.size(), last: header.last_offset(), newest: header.max_timestamp() }
     }
 }
 
 impl Segment {
-    /// Appends `batches`, whole batches of which the last offset is `largest`, with one write call; makes the index
-    /// entries that fall due, per batch. Returns the position of the first byte.
+    /// Appends complete batches in one write, updates the indexes and returns the position of the first byte
+    /// written.
     ///
-    /// On return the bytes can be read; they are durable after [`flush`](Self::flush). An index that is full gets no
-    /// entry: lookups walk farther, nothing is lost.
+    /// `largest` must be the last offset of the last batch. Checksums are not verified. The data is readable
+    /// on return and durable after [`flush`](Self::flush). A full index gets no more entries, which only
+    /// slows down lookups.
     ///
     /// # Errors
-    /// [`Error::InvalidArgument`] if the last batch is incomplete or does not end at `largest`, or if a batch does not start after
-    /// the previous one; [`Error::Corrupt`] for an invalid header. Checksums are not verified. With these and with
-    /// [`Error::OffsetOverflow`], [`Error::TooLarge`]: nothing is written. [`Error::Io`]: the size has not moved; if
-    /// the extent of the write is unknown the file takes no further write. Where the disk is full, be it for the index entries,
-    /// nothing is written.
+    /// Nothing is written in these cases:
+    /// - [`Error::InvalidArgument`] if the last batch is incomplete or does not end at `largest`, or if a
+    ///   batch does not start after the previous one.
+    /// - [`Error::Corrupt`] if a header is invalid.
+    /// - [`Error::OffsetOverflow`] or [`Error::TooLarge`] if the batches do not fit in the segment.
+    /// - [`Error::Io`] if the disk has no space for the batches or their index entries.
+    ///
+    /// Any other failed write returns [`Error::Io`] and leaves the size unchanged. If it is unknown how much
+    /// was written, the file rejects all later writes.
     ///
     /// Source: Kafka `LogSegment.append`.
     pub fn append(&self, largest: Offset, batches: Bytes) -> Result<u64> {
@@ -51,16 +56,17 @@ impl Segment {
             let (path, base_offset) = (self.path(), self.base);
             return Err(Error::OffsetOverflow { path, base_offset, offset: largest });
         }
-        // Before the bytes are there: an index that is missing is rebuilt from them.
+        // Open the indexes before the write: rebuilding a missing one afterwards would index these batches
+        // twice.
         if !self.indexes_open.load(Ordering::Relaxed) {
             self.open_indexes()?;
         }
-        if self.entries_ahead.load(Ordering::Relaxed) == 0 {
-            // Loads the largest timestamp, so that `note` needs no I/O for it after the write.
+        if self.reserved_entries.load(Ordering::Relaxed) == 0 {
+            // Loads the largest timestamp, so that `index_batch` needs no I/O for it after the write.
             self.largest()?;
         }
         let first = self.validate(largest, &batches)?;
-        self.entries_for(batches.len())?;
+        self.reserve_index_entries(batches.len())?;
         let write = |batches| {
             self.log
                 .append(batches)
@@ -68,10 +74,10 @@ impl Segment {
         };
         let corrupt = |at: usize| move |e| Error::corrupt(&self.path(), at as u64, e);
         if first.size == batches.len() {
-            // One batch, as nearly always: its bytes are given away, and their owner is the only one.
+            // Fast path for a single batch: move the buffer instead of sharing it.
             let start = write(batches)?;
             let mut tail = self.tail.lock();
-            self.note(&mut tail, start, first)?;
+            self.index_batch(&mut tail, start, first)?;
             return Ok(start);
         }
         let start = write(batches.clone())?;
@@ -80,15 +86,15 @@ impl Segment {
         loop {
             let at = walk.position();
             let Some(batch) = walk.next() else { break };
-            let batch = Noted::of(batch.map_err(corrupt(at))?.header());
-            self.note(&mut tail, start + at as u64, batch)?;
+            let batch = BatchSummary::of(batch.map_err(corrupt(at))?.header());
+            self.index_batch(&mut tail, start + at as u64, batch)?;
         }
         Ok(start)
     }
 
     /// Applies recovery's rules for framing and order to the headers of an append. Returns the first batch.
     #[inline]
-    fn validate(&self, largest: Offset, batches: &[u8]) -> Result<Noted> {
+    fn validate(&self, largest: Offset, batches: &[u8]) -> Result<BatchSummary> {
         let mut next = match self.next_append.load(Ordering::Relaxed) {
             NEXT_UNKNOWN => self.next_offset()?,
             known => Offset::new(known as i64),
@@ -100,13 +106,13 @@ impl Segment {
                 return Err(self.rejected(at, format_args!("the remaining bytes are not a whole batch")));
             };
             let batch = batch.map_err(|e| Error::corrupt(&self.path(), at as u64, e))?;
-            if let Some(found) = goes_back(batch.header(), next) {
+            if let Some(found) = out_of_order_offset(batch.header(), next) {
                 return Err(self.rejected(
                     at,
                     format_args!("offset {found} is out of order (the next free offset is {next})"),
                 ));
             }
-            let first = *first.get_or_insert_with(|| Noted::of(batch.header()));
+            let first = *first.get_or_insert_with(|| BatchSummary::of(batch.header()));
             let (last, is_final) = (batch.header().last_offset(), walk.position() == batches.len());
             if last > largest || (is_final && last != largest) {
                 return Err(
@@ -132,19 +138,19 @@ impl Segment {
         self.next_append.store(NEXT_UNKNOWN, Ordering::Relaxed);
     }
 
-    /// What the appending side keeps of a batch that has been written, and its index entry if one is due.
-    fn note(&self, tail: &mut Tail, position: u64, batch: Noted) -> Result<()> {
+    /// Updates the cached timestamps for a written batch, and adds index entries if they are due.
+    fn index_batch(&self, tail: &mut AppendState, position: u64, batch: BatchSummary) -> Result<()> {
         if position == 0 {
             self.first_timestamp.note(tail, batch.newest);
         }
-        // Known since the indexes were opened, so that nothing can fail here that did not before the write.
+        // `append` loaded this before the write, so it cannot fail here.
         let mut so_far = self.largest_in(tail)?;
         if batch.newest > so_far.timestamp {
             so_far = TimestampOffset { timestamp: batch.newest, offset: batch.last };
             tail.largest = Some(so_far);
         }
         if tail.bytes_since_index_entry > u64::from(self.config.index_interval_bytes) {
-            match self.or_anew(self.add_entry(batch.last, position as u32, so_far)) {
+            match self.rebuild_if_rejected(self.add_entry(batch.last, position as u32, so_far)) {
                 Ok(()) => tail.bytes_since_index_entry = 0,
                 // The batch is written and the indexes are sparse: the next batch gets the entry.
                 Err(error) if error.is_resource_limit() => {}
@@ -155,49 +161,49 @@ impl Segment {
         Ok(())
     }
 
-    /// Takes space for the index entries that `len` bytes of batches can have, and for the one that ends the time index.
+    /// Allocates disk space for the index entries that `len` bytes of batches may need, plus the final time
+    /// index entry.
     #[inline]
-    fn entries_for(&self, len: usize) -> Result<()> {
+    fn reserve_index_entries(&self, len: usize) -> Result<()> {
         let apart = (self.config.index_interval_bytes as usize).max(HEADER_UP_TO_MAGIC);
         let most = len / apart + 1;
-        if self.entries_ahead.load(Ordering::Relaxed) >= most as u64 {
+        if self.reserved_entries.load(Ordering::Relaxed) >= most as u64 {
             return Ok(());
         }
         let indexes = self.indexes();
-        let reach = || indexes.offset.reach(most).and_then(|()| indexes.time.reach(most + 1));
-        match reach() {
-            // What the log file's engine took ahead may be all that there was: it is given back, and taken again in smaller steps.
+        let reserve = || indexes.offset.reserve(most).and_then(|()| indexes.time.reserve(most + 1));
+        match reserve() {
+            // The log file's preallocation may have used up the disk. Release it and retry.
             Err(Error::Io(full)) if full.verdict() == Verdict::NoSpace => {
-                self.log.give_back()?;
-                reach()?;
+                self.log.release_preallocated()?;
+                reserve()?;
             }
             reached => reached?,
         }
         let ahead = indexes.offset.ahead().min(indexes.time.ahead().saturating_sub(1));
-        self.entries_ahead.store(ahead, Ordering::Relaxed);
+        self.reserved_entries.store(ahead, Ordering::Relaxed);
         Ok(())
     }
 
-    /// An index that refuses the entry of a batch that is in the segment holds what is not the segment's: both are made anew from
-    /// the batches, that one included.
-    pub(crate) fn or_anew(&self, added: Result<()>) -> Result<()> {
+    /// Rebuilds both indexes if one rejected a valid entry, which means that it does not match the segment.
+    pub(crate) fn rebuild_if_rejected(&self, added: Result<()>) -> Result<()> {
         match added {
             Err(Error::Index { .. }) => self.rebuild_indexes(),
             added => added,
         }
     }
 
-    /// Both indexes get the entry of a batch, as far as they have room.
+    /// Adds a batch's entry to each index that is not full.
     fn add_entry(&self, last: Offset, position: u32, largest: TimestampOffset) -> Result<()> {
-        let ahead = self.entries_ahead.load(Ordering::Relaxed);
-        self.entries_ahead.store(ahead.saturating_sub(1), Ordering::Relaxed);
+        let ahead = self.reserved_entries.load(Ordering::Relaxed);
+        self.reserved_entries.store(ahead.saturating_sub(1), Ordering::Relaxed);
         self.with_both(|indexes, offsets, times| {
             if !offsets.is_full() {
-                indexes.offset.reach(1)?;
+                indexes.offset.reserve(1)?;
                 offsets.append(last, position).map_err(|e| Error::index(indexes.offset.path(), e))?;
             }
             if !times.is_full() {
-                indexes.time.reach(1)?;
+                indexes.time.reserve(1)?;
                 times
                     .maybe_append(largest.timestamp, largest.offset, false)
                     .map_err(|e| Error::index(indexes.time.path(), e))?;
@@ -207,11 +213,11 @@ impl Segment {
         })
     }
 
-    /// Counts the batches behind the last index entry towards the next one, as if they had just been appended. An opening
-    /// begins to count anew.
+    /// Counts the existing bytes after the last index entry toward `index.interval.bytes`. Without this call,
+    /// the count starts at zero when the segment is opened.
     ///
     /// # Errors
-    /// [`Error::Io`] where an index cannot be opened.
+    /// [`Error::Io`] if an index cannot be opened.
     pub fn count_from_last_entry(&self) -> Result<()> {
         let entry = self.with_indexes(|offsets, _| Ok(offsets.lookup(offsets.last_offset()).position))?;
         self.tail.lock().bytes_since_index_entry = self.size().saturating_sub(u64::from(entry));

@@ -1,25 +1,26 @@
-//! What a segment needs to know of a topic's configuration.
+//! The topic settings that apply to a segment.
 
-/// Largest size of a `.log` file in bytes: positions are 32-bit and signed (`FileRecords`).
+/// The maximum size of a `.log` file in bytes. Kafka stores file positions as signed 32-bit integers.
 pub const MAX_SEGMENT_SIZE: u64 = i32::MAX as u64;
 
-/// Settings of one segment, taken over when it is opened.
-///
-/// Source: Kafka's topic keys, named beside each field.
+/// The settings of a segment, fixed when it is opened. The field docs name the corresponding Kafka topic
+/// settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SegmentConfig {
-    /// `index.interval.bytes`: an index entry falls due after more than this many bytes of batches. Default: 4096.
+    /// The number of appended bytes that must be exceeded before the next index entry is added
+    /// (`index.interval.bytes`). Default: 4096.
     pub index_interval_bytes: u32,
-    /// `segment.index.bytes`: size in bytes to which an index file is preallocated, rounded down to whole entries.
-    /// Default: 10485760.
+    /// The maximum size of an index file in bytes, rounded down to whole entries (`segment.index.bytes`).
+    /// Default: 10 MiB.
     pub index_size_max: u32,
-    /// Size in bytes to which a new `.log` file is preallocated; `None` for none (`preallocate` = false).
+    /// The initial length of a new `.log` file in bytes. Default: `None`, which corresponds to
+    /// `preallocate=false`.
     pub preallocate: Option<u64>,
-    /// Milliseconds taken off `segment.ms` in this segment's roll check (`segment.jitter.ms`, drawn by the log).
-    /// Default: 0.
+    /// The milliseconds subtracted from `segment.ms` for this segment. The log picks a random value bounded
+    /// by `segment.jitter.ms`. Default: 0.
     pub roll_jitter_ms: i64,
-    /// Most bytes that one batch may hold once decompressed, for lookups by timestamp and of compressed legacy
-    /// batches. Default: 2147483647, the largest batch there is.
+    /// The maximum decompressed size of a batch in bytes. It applies to lookups by timestamp and to reads of
+    /// compressed legacy batches. Default: `i32::MAX`, the largest possible batch.
     pub decompressed_limit: usize,
 }
 

@@ -1,4 +1,4 @@
-//! What can go wrong with a segment.
+//! The error type of this crate.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -7,39 +7,39 @@ use kseg_format::{AbortedError, DecodeError, Offset};
 use kseg_index::IndexError;
 use kseg_io_backends::IoError;
 
-/// Short form of a result of this crate.
+/// The result of a segment operation.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
-/// An error of a segment, with the file and the place that it is about.
+/// An error from a segment operation.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum Error {
-    /// A call to the operating system failed; the inner error names the operation, file and place.
+    /// An I/O operation failed. The inner error gives the operation, file and position.
     Io(IoError),
-    /// The bytes of a batch are not what a batch must be.
+    /// A batch is corrupt.
     Corrupt {
         /// The `.log` file.
         path: PathBuf,
         /// Byte position at which the batch begins.
         position: u64,
-        /// What was expected and found, and where in the batch.
+        /// The invalid field and its position in the batch.
         source: DecodeError,
     },
-    /// An index refused an entry or a lookup.
+    /// An index rejected an entry or a lookup.
     Index {
         /// The index file.
         path: PathBuf,
-        /// What was expected and found.
+        /// The underlying index error.
         source: IndexError,
     },
     /// An entry of the transaction index cannot be read.
     Aborted {
         /// The transaction index.
         path: PathBuf,
-        /// What was expected and found, and where in the file.
+        /// The decoding error and its position in the file.
         source: AbortedError,
     },
-    /// An offset is farther from the base offset than 2147483647, or below it.
+    /// An offset is below the segment's base offset, or more than `i32::MAX` above it.
     OffsetOverflow {
         /// The `.log` file.
         path: PathBuf,
@@ -52,14 +52,14 @@ pub enum Error {
     TooLarge {
         /// The `.log` file.
         path: PathBuf,
-        /// Its size in bytes.
+        /// The current file size in bytes.
         size: u64,
-        /// Bytes that were to be added.
+        /// The size of the rejected append in bytes, or 0 if the file was too large when opened.
         adding: u64,
     },
-    /// The caller asked for something that has no meaning.
+    /// The caller passed an invalid argument.
     InvalidArgument {
-        /// What was wrong with it.
+        /// A description of the problem.
         what: String,
     },
     /// The segment has been closed.
@@ -70,7 +70,7 @@ pub enum Error {
 }
 
 impl Error {
-    /// Simple name of the exception that Kafka raises in this place.
+    /// Returns the unqualified name of the Java exception that Kafka throws for this error.
     pub fn kafka_name(&self) -> &'static str {
         match self {
             Error::Io(_) => "IOException",
@@ -108,13 +108,13 @@ impl fmt::Display for Error {
             Error::Aborted { path, source } => write!(f, "{}: {source}", path.display()),
             Error::OffsetOverflow { path, base_offset, offset } => write!(
                 f,
-                "{}: offset {offset} does not fit a segment with base offset {base_offset}: expected {base_offset} to base + {}",
+                "{}: offset {offset} is outside the segment's range, from base offset {base_offset} to {base_offset} + {}",
                 path.display(),
                 i32::MAX
             ),
             Error::TooLarge { path, size, adding } => write!(
                 f,
-                "{}: {adding} bytes on top of {size}: expected at most {} bytes in one file",
+                "{}: segment too large: {size} existing bytes plus {adding} new bytes exceed the limit of {} bytes",
                 path.display(),
                 crate::MAX_SEGMENT_SIZE
             ),

@@ -1,10 +1,10 @@
-//! Names of a segment's files: the base offset as 20 digits, a kind, and a suffix for files in transition.
+//! Segment file names: a 20-digit base offset, an extension and an optional suffix such as `.deleted`.
 //!
 //! Source: Kafka `LogFileUtils`.
 
 use kseg_format::Offset;
 
-/// What a file of a partition directory holds.
+/// The type of a file in a partition directory, as given by its extension.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum FileKind {
     /// `.log`: record batches back to back.
@@ -20,16 +20,16 @@ pub enum FileKind {
 }
 
 impl FileKind {
-    /// All kinds, a segment's own first and in the order in which Kafka renames them.
+    /// All file kinds: those in [`OF_SEGMENT`](Self::OF_SEGMENT), followed by `Snapshot`.
     pub const ALL: [FileKind; 5] =
         [FileKind::Log, FileKind::OffsetIndex, FileKind::TimeIndex, FileKind::TxnIndex, FileKind::Snapshot];
 
-    /// The files that belong to a segment, in the order in which they are renamed (part of the crash protocol of
-    /// replacements).
+    /// The kinds of file that make up a segment, in the order in which Kafka renames them. Recovery from a
+    /// crash during a segment replacement relies on this order.
     pub const OF_SEGMENT: [FileKind; 4] =
         [FileKind::Log, FileKind::OffsetIndex, FileKind::TimeIndex, FileKind::TxnIndex];
 
-    /// The ending, without its dot.
+    /// Returns the file extension without the leading dot.
     pub const fn extension(self) -> &'static str {
         match self {
             FileKind::Log => "log",
@@ -41,22 +41,22 @@ impl FileKind {
     }
 }
 
-/// A state between two names.
+/// A file name suffix that marks a stage of deleting or replacing a segment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Suffix {
-    /// A file in use.
+    /// No suffix: the file is part of the log.
     #[default]
     None,
-    /// Out of the log, waiting to be removed.
+    /// `.deleted`: the file is no longer part of the log and awaits deletion.
     Deleted,
-    /// Output of a compaction or a split, not yet complete.
+    /// `.cleaned`: the possibly incomplete output of a compaction or split.
     Cleaned,
-    /// A complete replacement that has not got its final name yet.
+    /// `.swap`: a complete replacement that has not been renamed to its final name yet.
     Swap,
 }
 
 impl Suffix {
-    /// The text behind the kind, with its dot; empty for a file in use.
+    /// Returns the suffix with its leading dot, or an empty string for [`Suffix::None`].
     pub const fn as_str(self) -> &'static str {
         match self {
             Suffix::None => "",
@@ -67,18 +67,18 @@ impl Suffix {
     }
 }
 
-/// A file name taken apart.
+/// The parsed name of a segment file or producer snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct FileName {
-    /// The number in front: a segment's base offset, or a snapshot's end offset.
+    /// The offset in the name: a segment's base offset or a snapshot's end offset.
     pub offset: Offset,
-    /// What the file holds.
+    /// The type of the file.
     pub kind: FileKind,
-    /// The state it is in.
+    /// The suffix after the extension.
     pub suffix: Suffix,
 }
 
-/// The name of a file: `offset` as 20 digits, the kind, the suffix.
+/// Builds a file name from `offset`, zero-padded to 20 digits, the extension of `kind`, and `suffix`.
 ///
 /// ```
 /// use kseg_format::Offset;
@@ -89,10 +89,9 @@ pub fn file_name(offset: Offset, kind: FileKind, suffix: Suffix) -> String {
     format!("{:020}.{}{}", offset.get(), kind.extension(), suffix.as_str())
 }
 
-/// Takes a name apart; `None` for a name that is none of ours.
+/// Parses the name of a segment file or producer snapshot. Returns `None` for any other name.
 ///
-/// The number is what stands before the first dot; padding is not required (Kafka reads such names too), a sign is
-/// refused.
+/// The offset before the first dot must consist of digits only. As in Kafka, zero padding is optional.
 pub fn parse_file_name(name: &str) -> Option<FileName> {
     let (number, rest) = name.split_once('.')?;
     if number.is_empty() || !number.bytes().all(|b| b.is_ascii_digit()) {

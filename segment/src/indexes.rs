@@ -14,15 +14,15 @@ use kseg_index::{IndexError, OffsetIndex, OffsetPosition, TimeIndex, TimestampOf
 
 use crate::error::{Error, Result};
 use crate::eviction::{MAPS, is_limited};
-use crate::indexes::file::{Lazy, MapRegion};
+use crate::indexes::file::{LazyIndex, MapRegion};
 use crate::segment::Segment;
 use crate::sync::{AtomicU64, Ordering};
 
 #[derive(Debug)]
 pub(crate) struct Indexes {
-    pub(crate) offset: Lazy<OffsetIndex<MapRegion>>,
-    pub(crate) time: Lazy<TimeIndex<MapRegion>>,
-    /// The segment takes appends: its index files have their full size.
+    pub(crate) offset: LazyIndex<OffsetIndex<MapRegion>>,
+    pub(crate) time: LazyIndex<TimeIndex<MapRegion>>,
+    /// Whether the segment accepts appends, in which case the index files have their maximum size.
     pub(crate) active: bool,
     pub(crate) closed: bool,
 }
@@ -35,9 +35,9 @@ impl Indexes {
     }
 }
 
-/// Which indexes take no further entry, so that an append need not take their lock to ask.
+/// A cache of which indexes are full, so that the roll check does not need the index lock.
 ///
-/// Noted by a holder of the shared lock on the indexes, forgotten by whoever takes it alone: so what is known is true.
+/// It is set under the shared lock and cleared whenever the exclusive lock is taken, so it is never stale.
 #[derive(Debug)]
 pub(crate) struct Fullness(AtomicU64);
 
@@ -54,7 +54,7 @@ impl Fullness {
         Fullness(AtomicU64::new(Self::UNKNOWN))
     }
 
-    /// The lock orders the notes; the appending side, which alone asks, adds the entries too: so Relaxed.
+    /// Relaxed is enough: the index lock orders the updates, and only the thread that adds entries reads it.
     pub(crate) fn known(&self) -> Option<Full> {
         let bits = self.0.load(Ordering::Relaxed);
         (bits & Self::UNKNOWN == 0).then_some(Full { offset: bits & 1 != 0, time: bits & 2 != 0 })
@@ -72,10 +72,10 @@ impl Fullness {
 }
 
 impl Segment {
-    /// Opens both indexes, which makes files that are missing.
+    /// Opens the offset index and time index, creating any missing file.
     ///
     /// # Errors
-    /// [`Error::Io`].
+    /// [`Error::Io`] if a file cannot be opened, created or mapped.
     pub fn open_indexes(&self) -> Result<()> {
         self.with_offset_index(|_| Ok(()))?;
         self.with_time_index(|_| Ok(()))?;
@@ -83,7 +83,7 @@ impl Segment {
         Ok(())
     }
 
-    /// The indexes, shared with other readers and with appends.
+    /// Takes the shared lock on the indexes, for lookups and appends.
     #[inline]
     pub(crate) fn indexes(&self) -> impl Deref<Target = Indexes> + '_ {
         self.indexes.usage.touch();
@@ -97,15 +97,15 @@ impl Segment {
         }
     }
 
-    /// The indexes alone, to open, resize or rebuild them.
+    /// Takes the exclusive lock on the indexes, to open, resize or rebuild them.
     pub(crate) fn indexes_mut(&self) -> impl DerefMut<Target = Indexes> + '_ {
         let indexes = self.indexes.lock.write();
         self.fullness.forget();
-        self.entries_ahead.store(0, Ordering::Relaxed);
+        self.reserved_entries.store(0, Ordering::Relaxed);
         indexes
     }
 
-    /// Runs `f` on the offset index, which it opens first, and checks where its file existed.
+    /// Runs `f` on the offset index, opening and validating it first if necessary.
     #[inline]
     pub(crate) fn with_offset_index<T>(
         &self,
@@ -123,7 +123,7 @@ impl Segment {
         }
     }
 
-    /// Runs `f` on both indexes, which it opens first.
+    /// Runs `f` on both indexes, opening them first if necessary.
     #[inline]
     pub(crate) fn with_indexes<T>(
         &self,
@@ -134,7 +134,7 @@ impl Segment {
         })
     }
 
-    /// As [`with_indexes`](Self::with_indexes), and on the files that they are in.
+    /// Runs `f` like [`with_indexes`](Self::with_indexes), and also passes the index files.
     #[inline]
     pub(crate) fn with_both<T>(
         &self,
@@ -153,7 +153,7 @@ impl Segment {
         }
     }
 
-    /// As [`with_offset_index`](Self::with_offset_index), for the time index.
+    /// Runs `f` on the time index, opening and validating it first if necessary.
     #[inline]
     pub(crate) fn with_time_index<T>(
         &self,
@@ -171,26 +171,27 @@ impl Segment {
         }
     }
 
-    /// Bytes of entries in the offset index and in the time index, whatever the sizes of their files. Opens both.
+    /// Returns the bytes used by entries in the offset index and in the time index, excluding preallocated
+    /// space.
     ///
     /// # Errors
-    /// [`Error::Io`] where one cannot be opened.
+    /// [`Error::Io`] if an index cannot be opened.
     pub fn index_sizes(&self) -> Result<(u64, u64)> {
         self.with_indexes(|offsets, times| Ok((offsets.valid_len() as u64, times.valid_len() as u64)))
     }
 
-    /// All entries of the offset index, oldest first. Opens it.
+    /// Returns all entries of the offset index, oldest first.
     ///
     /// # Errors
-    /// [`Error::Io`] where it cannot be opened.
+    /// [`Error::Io`] if the index cannot be opened.
     pub fn offset_entries(&self) -> Result<Vec<OffsetPosition>> {
         self.with_offset_index(|index| (0..index.entries()).map(|n| index.entry(n)).collect())
     }
 
-    /// All entries of the time index, oldest first. Opens it.
+    /// Returns all entries of the time index, oldest first.
     ///
     /// # Errors
-    /// [`Error::Io`] where it cannot be opened.
+    /// [`Error::Io`] if the index cannot be opened.
     pub fn time_entries(&self) -> Result<Vec<TimestampOffset>> {
         self.with_time_index(|index| (0..index.entries()).map(|n| index.entry(n)).collect())
     }

@@ -1,13 +1,11 @@
-//! One segment of a Kafka partition log: a `.log` file of record batches with one base offset, its offset index
-//! and its time index.
+//! One segment of a Kafka partition log: a `.log` file of record batches and its indexes.
 //!
-//! A [`Segment`] appends whole batches, finds the batch that holds an offset or a timestamp, hands out byte ranges
-//! on batch boundaries, rebuilds its indexes from its batches, and drops a suffix. It knows nothing of its
-//! neighbours: which segment is active, what the log end offset is and when to roll is the log's business; the
-//! conditions for a roll are here, as a pure function ([`roll_reason`]).
+//! A [`Segment`] appends batches, looks them up by offset or timestamp, reads byte ranges, recovers after a
+//! crash and truncates. It does not know about other segments. `kseg-log` tracks the active segment and the
+//! log end offset, and calls [`roll_reason`] to decide when to start a new segment.
 //!
-//! Files are Kafka's, byte for byte (`LogSegment`, `LazyIndex`, `FileRecords` of Apache Kafka 4.3). Index files are
-//! opened, and made at their full size, when something first uses them.
+//! The files are byte-compatible with Apache Kafka 4.3 (`LogSegment`, `LazyIndex`, `FileRecords`). Index
+//! files are opened, or created at their maximum size, on first use.
 //!
 //! ```
 //! use bytes::{Bytes, BytesMut};
@@ -33,7 +31,7 @@
 //! ```
 #![forbid(unsafe_code)]
 
-/// The examples of the crate's README are tests.
+/// Runs the README's examples as doctests.
 #[cfg(doctest)]
 #[doc = include_str!("../README.md")]
 mod readme {}
@@ -43,8 +41,8 @@ mod config;
 mod error;
 mod eviction;
 mod file_names;
-mod lifecycle;
 mod indexes;
+mod lifecycle;
 mod log_file;
 mod lookup;
 mod recovery;

@@ -6,12 +6,14 @@ use crate::segment::Segment;
 use crate::sync::Ordering;
 
 impl Segment {
-    /// Makes the batches durable, and with `with_indexes` the index entries. Makes index files that are missing.
+    /// Syncs the `.log` file to disk, and also the indexes if `with_indexes` is set. Creates missing index
+    /// files.
     ///
-    /// A segment that still takes appends needs no durable indexes: after a crash they are rebuilt from its batches.
+    /// The indexes of an active segment need no sync, because recovery rebuilds them after a crash.
     ///
     /// # Errors
-    /// [`Error::Io`]; after a failed sync the `.log` file takes no further write, and no sync is tried again.
+    /// [`Error::Io`] if a sync fails. A failed sync of the `.log` file is never retried, and the file rejects
+    /// all later writes.
     ///
     /// Source: Kafka `LogSegment.flush`.
     pub fn flush(&self, with_indexes: bool) -> Result<()> {
@@ -28,11 +30,11 @@ impl Segment {
         self.flush_aborted()
     }
 
-    /// Ends the appends: adds the last time-index entry, cuts both indexes to their entries and the `.log` file to
-    /// its batches. No sync.
+    /// Marks the segment as no longer active. Adds the final time index entry and trims unused space from the
+    /// indexes and the `.log` file. Does not sync.
     ///
     /// # Errors
-    /// [`Error::Io`]; what was done stays done, and the segment can be read.
+    /// [`Error::Io`] if a step fails. Earlier steps are not undone, and the segment stays readable.
     ///
     /// Source: Kafka `LogSegment.onBecomeInactiveSegment`.
     pub fn seal(&self) -> Result<()> {
@@ -54,8 +56,8 @@ impl Segment {
         if self.with_time_index(|index| Ok(index.last_entry().timestamp >= largest.timestamp))? {
             return Ok(());
         }
-        self.or_anew(self.with_both(|indexes, _, times| {
-            indexes.time.reach(1)?;
+        self.rebuild_if_rejected(self.with_both(|indexes, _, times| {
+            indexes.time.reserve(1)?;
             times
                 .maybe_append(largest.timestamp, largest.offset, true)
                 .map_err(|e| Error::index(indexes.time.path(), e))?;
@@ -63,10 +65,10 @@ impl Segment {
         }))
     }
 
-    /// Gives both indexes their full size, for a segment that is about to take appends.
+    /// Prepares the segment for appends by growing both index files to their maximum size.
     ///
     /// # Errors
-    /// [`Error::Io`].
+    /// [`Error::Io`] if an index cannot be opened or resized.
     pub fn activate(&self) -> Result<()> {
         let _pin = self.indexes.pin();
         self.log.activate();
@@ -78,16 +80,18 @@ impl Segment {
         indexes.time.resize(self.base, size)
     }
 
-    /// Whether it holds a descriptor of its `.log` file.
+    /// Returns whether the segment currently has its `.log` file open.
     pub fn is_open(&self) -> bool {
         self.log.is_open()
     }
 
-    /// The first of two steps that let go of the files of a sealed segment that nobody uses: whether it holds any, and has not
-    /// been used since the last call. Makes the index entries durable then, as nothing can once the maps are gone.
+    /// Returns whether this is a sealed segment that has open files and has not been used since the previous
+    /// call.
+    ///
+    /// If so, it also syncs the indexes, so that the caller can release the files with [`rest`](Self::rest).
     ///
     /// # Errors
-    /// [`Error::Io`] where a sync fails.
+    /// [`Error::Io`] if the sync fails.
     pub fn is_idle(&self) -> Result<bool> {
         if self.log.is_used() {
             self.log.forget_use();
@@ -103,11 +107,13 @@ impl Segment {
         Ok(true)
     }
 
-    /// The second step, for a segment that [`is_idle`](Self::is_idle) and whose batches are durable: lets go of the descriptor
-    /// and of the maps, which come again when something uses them. Readers that hold a region keep reading. Does nothing for a
-    /// segment that takes appends, or that has been used in between. Returns whether anything was let go.
+    /// Releases the file descriptor and index mappings of an idle segment. Returns whether anything was
+    /// released.
     ///
-    /// Kafka holds on to all it has opened.
+    /// Call this after [`is_idle`](Self::is_idle) has returned `true` and the batches are durable. It does
+    /// nothing if the segment is active or has been used since. The files are reopened on demand, and
+    /// existing [`FileRegion`](crate::FileRegion)s stay readable. Kafka has no equivalent: it keeps its files
+    /// open.
     pub fn rest(&self) -> bool {
         if self.log.is_used() {
             return false;
@@ -123,18 +129,21 @@ impl Segment {
         self.log.rest() || mapped
     }
 
-    /// Lets go of the descriptor of a sealed segment of which the batches are durable, for a caller that has read through it and
-    /// is done with it; it comes again when something asks for it. The maps of the indexes stay, and readers that hold a region
-    /// keep reading. Returns whether there was one.
+    /// Releases the file descriptor of a sealed segment. Returns whether one was released.
+    ///
+    /// Use this after scanning a segment whose batches are durable. The file is reopened on demand. The
+    /// indexes stay mapped, and existing [`FileRegion`](crate::FileRegion)s stay readable.
     pub fn let_go(&self) -> bool {
         !self.indexes().active && self.log.rest()
     }
 
-    /// Closes the segment: the last time-index entry, both indexes cut to their entries, the `.log` file cut and
-    /// synced. Indexes that nothing has used are left alone. A second close does nothing.
+    /// Closes the segment. Adds the final time index entry, trims unused space from the files and syncs the
+    /// `.log` file.
+    ///
+    /// Indexes that were never opened are not modified. Closing a closed segment does nothing.
     ///
     /// # Errors
-    /// The first error; the other files are closed all the same.
+    /// Returns the first error, after attempting to close every file.
     ///
     /// Source: Kafka `LogSegment.close`.
     pub fn close(&self) -> Result<()> {
@@ -148,7 +157,7 @@ impl Segment {
         let mut indexes = self.indexes_mut();
         let mut trims = vec![indexes.offset.trim(self.base), indexes.time.trim(self.base)];
         if indexes.active {
-            // Nothing else makes them durable, and after an orderly stop they are trusted.
+            // The indexes are trusted after a clean shutdown, and this is their only sync.
             trims.extend([indexes.offset.sync(), indexes.time.sync()]);
         }
         indexes.release();
@@ -158,7 +167,7 @@ impl Segment {
         trims.into_iter().chain([aborts, entry, log]).find(Result::is_err).unwrap_or(Ok(()))
     }
 
-    /// Lets go of all files without a write, as if the process had died.
+    /// Closes all files without writing or syncing, as if the process had been killed.
     pub fn abandon(&self) {
         let mut indexes = self.indexes_mut();
         indexes.release();
@@ -167,12 +176,14 @@ impl Segment {
         self.log.release();
     }
 
-    /// Renames the segment's files from one suffix to another: `.log`, `.index`, `.timeindex`, `.txnindex`, in this
-    /// order. Index files that were never made may be missing. Readers that hold a region keep reading. To
-    /// [`Suffix::Deleted`] it goes whole: what its engine still held in memory is in the file then, and no more than that.
+    /// Changes the suffix of the segment's files, in the order `.log`, `.index`, `.timeindex`, `.txnindex`.
+    ///
+    /// Missing index files are skipped, and existing [`FileRegion`](crate::FileRegion)s stay readable. Before
+    /// a rename to [`Suffix::Deleted`], data buffered by the backend is written and the backend's padding is
+    /// removed.
     ///
     /// # Errors
-    /// [`Error::Io`]; the files renamed before stay renamed.
+    /// [`Error::Io`] if a rename fails. Earlier renames are not undone.
     ///
     /// Source: Kafka `LogSegment.changeFileSuffixes`.
     pub fn rename(&self, suffix: Suffix) -> Result<()> {
@@ -180,7 +191,7 @@ impl Segment {
         let to = |kind| dir.join(file_name(self.base, kind, suffix));
         let txn_before = self.txn_path();
         if suffix == Suffix::Deleted {
-            self.log.settle()?;
+            self.log.write_buffered()?;
         }
         self.log.rename(&to(FileKind::Log))?;
         let mut indexes = self.indexes_mut();
@@ -193,11 +204,12 @@ impl Segment {
         Ok(())
     }
 
-    /// Removes the segment's files, whatever their suffix, and closes it. Readers that hold a region keep reading.
-    /// Files that are missing are no error.
+    /// Closes the segment and deletes its files under their current suffix.
+    ///
+    /// Missing files are ignored, and existing [`FileRegion`](crate::FileRegion)s stay readable.
     ///
     /// # Errors
-    /// The first error, after all files have been tried.
+    /// Returns the first error, after attempting to delete every file.
     ///
     /// Source: Kafka `LogSegment.deleteIfExists`.
     pub fn remove(&self) -> Result<()> {

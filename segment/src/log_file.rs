@@ -1,4 +1,4 @@
-//! The `.log` file of a segment: opened when first used, its size published for readers.
+//! A segment's `.log` file, which is opened on first use and publishes its size to readers.
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -15,9 +15,11 @@ use crate::sync::{AtomicBool, AtomicU64, Ordering, RwLock};
 #[derive(Debug)]
 pub(crate) struct LogFile {
     backend: Arc<dyn Backend>,
-    /// Bytes of whole appends. Stored with Release after the bytes are readable, loaded with Acquire by readers.
+    /// The size of all completed appends. Stored with Release once they are readable, and loaded with
+    /// Acquire.
     size: AtomicU64,
-    /// Something asked for the file since [`forget_use`](Self::forget_use). A hint, so Relaxed: who reads has a handle of its own.
+    /// Whether the file was accessed since [`forget_use`](Self::forget_use). Readers have their own handles,
+    /// so this is only a hint and Relaxed.
     used: AtomicBool,
     usage: Usage,
     state: RwLock<State>,
@@ -61,7 +63,7 @@ impl Evict for LogFile {
 }
 
 impl LogFile {
-    /// A new, empty file; an existing one is an error.
+    /// Creates an empty file. Fails if it already exists.
     pub(crate) fn create(backend: Arc<dyn Backend>, path: PathBuf, preallocate: Option<u64>) -> Result<Self> {
         let file = open_file(&*backend, &path, OpenHow::CreateNew)?;
         let sized = preallocate.map_or(Ok(0), |len| file.submit(Op::SetLen { len }).wait().result);
@@ -78,7 +80,7 @@ impl LogFile {
         })
     }
 
-    /// A file that exists with `size` bytes; opened when first used.
+    /// Refers to an existing file of `size` bytes without opening it.
     pub(crate) fn existing(backend: Arc<dyn Backend>, path: PathBuf, size: u64) -> Result<Self> {
         if size > MAX_SEGMENT_SIZE {
             return Err(Error::TooLarge { path, size, adding: 0 });
@@ -146,7 +148,7 @@ impl LogFile {
         self.state.write().role = Role::Active;
     }
 
-    /// Whether the file was asked for since [`forget_use`](Self::forget_use).
+    /// Returns whether the file was accessed since [`forget_use`](Self::forget_use).
     pub(crate) fn is_used(&self) -> bool {
         self.used.load(Ordering::Relaxed)
     }
@@ -155,7 +157,7 @@ impl LogFile {
         self.used.store(false, Ordering::Relaxed);
     }
 
-    /// Lets go of the file until something needs it. Returns whether it was open.
+    /// Closes the descriptor until the next access. Returns whether it was open.
     pub(crate) fn rest(&self) -> bool {
         self.is_open() && self.state.write().open.take().is_some()
     }
@@ -164,7 +166,7 @@ impl LogFile {
         self.state.read().open.is_some()
     }
 
-    /// Writes `data` behind the last append, one write call, and publishes the new size. Returns the position.
+    /// Appends `data` in one write and publishes the new size. Returns the position of the data.
     pub(crate) fn append(self: &Arc<Self>, data: Bytes) -> Result<u64> {
         let (size, adding) = (self.size(), data.len() as u64);
         if size + adding > MAX_SEGMENT_SIZE {
@@ -173,7 +175,7 @@ impl LogFile {
         let range = {
             let state = self.state.read();
             match &state.open {
-                // Shared across the write: only who changes the segment takes it alone, and that is the caller.
+                // The lock is shared, so holding it across the write does not block readers.
                 Some(open) if state.role == Role::Active => open.append(data.into())?,
                 _ => {
                     drop(state);
@@ -188,18 +190,20 @@ impl LogFile {
         Ok(range.start)
     }
 
-    /// Drops what lies at and behind `len`. A file that is no longer is not touched: its time of change says how old its
-    /// batches are.
+    /// Truncates the file to `len` bytes. If nothing is removed, the modification time is preserved for
+    /// retention.
     pub(crate) fn truncate(self: &Arc<Self>, len: u64) -> Result<()> {
         let size = self.size();
         if len > size {
-            let what =
-                format!("{}: cut to {len} bytes: expected at most its size, {size}", self.path().display());
+            let what = format!(
+                "{}: cannot truncate to {len} bytes: the file has only {size}",
+                self.path().display()
+            );
             return Err(Error::InvalidArgument { what });
         }
         let open = self.open()?;
         self.activate();
-        // Readers must stop before the bytes go.
+        // Hide the bytes from readers before removing them.
         self.size.store(len, Ordering::Release);
         open.truncate(len)?;
         Ok(())
@@ -210,7 +214,7 @@ impl LogFile {
         Ok(())
     }
 
-    /// Cuts preallocated space.
+    /// Truncates preallocated space.
     pub(crate) fn seal(self: &Arc<Self>) -> Result<()> {
         self.open()?.seal()?;
         self.state.write().role = Role::Written;
@@ -218,14 +222,14 @@ impl LogFile {
         Ok(())
     }
 
-    /// Has the file hold what its engine holds back, and end where the appends do where its engine lets the length go ahead of
-    /// them; space that was preallocated stays.
-    pub(crate) fn settle(&self) -> Result<()> {
+    /// Writes data buffered by the engine and removes the engine's padding. Otherwise, preallocated space is
+    /// kept.
+    pub(crate) fn write_buffered(&self) -> Result<()> {
         self.seal_if(|space| matches!(space, Space::Ahead(_) | Space::Zeroed(_)))
     }
 
-    /// As [`settle`](Self::settle), and gives back all space behind the appends.
-    pub(crate) fn give_back(&self) -> Result<()> {
+    /// Works like [`write_buffered`](Self::write_buffered), and also releases blocks reserved past the end of the file.
+    pub(crate) fn release_preallocated(&self) -> Result<()> {
         self.seal_if(|space| space != Space::None)
     }
 
@@ -239,7 +243,7 @@ impl LogFile {
         Ok(())
     }
 
-    /// Makes all bytes durable, cuts preallocated space and lets go of the file; nothing where it is closed already.
+    /// Truncates preallocated space, then syncs and closes the file. Does nothing if it is already closed.
     pub(crate) fn close(&self) -> Result<()> {
         {
             let state = self.state.read();
@@ -255,7 +259,7 @@ impl LogFile {
         Ok(())
     }
 
-    /// Lets go of the file without a write; later uses fail.
+    /// Closes the file without writing. Later accesses fail.
     pub(crate) fn release(&self) {
         let mut state = self.state.write();
         state.open = None;
@@ -277,10 +281,10 @@ pub(crate) fn open_file(backend: &dyn Backend, path: &Path, how: OpenHow) -> Res
     backend.open(path, how).map_err(Error::Io).inspect_err(|error| relieve(backend, error))
 }
 
-/// A byte range of a `.log` file, on batch boundaries at its start.
+/// A byte range of a `.log` file. A region returned by a read starts at a batch boundary.
 ///
-/// It keeps its file open: the bytes stay readable after the segment has been deleted, replaced or closed. They do
-/// not survive a truncation of the log below them.
+/// A region keeps its file open, so it stays readable after the segment is deleted, replaced or closed.
+/// Truncating the log to before the region's end invalidates it.
 #[derive(Clone, Debug)]
 pub struct FileRegion {
     file: Arc<dyn Appender>,
@@ -292,28 +296,28 @@ impl FileRegion {
         FileRegion { file, range }
     }
 
-    /// Length in bytes.
+    /// Returns the length of the region in bytes.
     pub fn len(&self) -> usize {
         (self.range.end - self.range.start) as usize
     }
 
-    /// Whether it holds no byte.
+    /// Returns whether the region is empty.
     pub fn is_empty(&self) -> bool {
         self.range.is_empty()
     }
 
-    /// Position of its first byte in the file.
+    /// Returns the file position at which the region starts.
     pub fn position(&self) -> u64 {
         self.range.start
     }
 
-    /// The part of it that begins `skip` bytes in and is at most `len` bytes long; never longer than this one.
+    /// Returns the subregion that starts `skip` bytes into this region and has at most `len` bytes.
     ///
     /// # Errors
-    /// [`Error::InvalidArgument`] where `skip` lies behind its end.
+    /// [`Error::InvalidArgument`] if `skip` exceeds the region's length.
     pub fn slice(&self, skip: usize, len: usize) -> Result<FileRegion> {
         if skip > self.len() {
-            let what = format!("a slice from byte {skip} of a region of {} bytes", self.len());
+            let what = format!("slice start {skip} is out of range for a region of {} bytes", self.len());
             return Err(Error::InvalidArgument { what });
         }
         let start = self.range.start + skip as u64;
@@ -321,30 +325,32 @@ impl FileRegion {
         Ok(FileRegion { file: self.file.clone(), range: start..end })
     }
 
-    /// Reads from `skip` bytes in; returns how many bytes were read, fewer than asked only at its end.
+    /// Fills `into`, starting `skip` bytes into the region. Returns the number of bytes read, which is short
+    /// only at the end of the region or file.
     ///
     /// # Errors
-    /// What the operating system says.
+    /// Fails if the file cannot be read.
     pub fn read_at(&self, into: &mut [u8], skip: usize) -> Result<usize, IoError> {
         let left = self.len().saturating_sub(skip);
         let want = into.len().min(left);
         self.file.read_at(&mut into[..want], self.range.start + skip as u64)
     }
 
-    /// Copies all of it out.
+    /// Reads the whole region into a new buffer.
     ///
     /// # Errors
-    /// What the operating system says; an unexpected end where the log has been truncated below the region's end.
+    /// Fails if the file cannot be read, or with `UnexpectedEof` if it was truncated to before the region's
+    /// end.
     pub fn to_bytes(&self) -> Result<Bytes, IoError> {
         let mut bytes = Vec::new();
         self.copy_into(&mut bytes)?;
         Ok(bytes.into())
     }
 
-    /// Appends all of it to `out`; returns how many bytes came.
+    /// Appends the whole region to `out` and returns the number of bytes appended.
     ///
     /// # Errors
-    /// As [`to_bytes`](Self::to_bytes); `out` is as it was.
+    /// See [`to_bytes`](Self::to_bytes). On error, `out` is unchanged.
     pub fn copy_into(&self, out: &mut Vec<u8>) -> Result<usize, IoError> {
         let before = out.len();
         out.resize(before + self.len(), 0);
@@ -364,7 +370,7 @@ impl FileRegion {
         }
     }
 
-    /// The file it lies in, for a caller that sends it on by itself.
+    /// Returns the underlying file, for example to send the region to a socket without copying.
     pub fn file(&self) -> &Arc<dyn Appender> {
         &self.file
     }

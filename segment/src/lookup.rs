@@ -9,60 +9,63 @@ use kseg_io_backends::Appender;
 
 use crate::error::{Error, Result};
 use crate::log_file::FileRegion;
-use crate::recovery::goes_back;
+use crate::recovery::out_of_order_offset;
 use crate::scan::{BatchReader, Headers};
 use crate::segment::Segment;
 
-/// Between index entries that are no further apart than this, all is read at once: a read more costs more than these bytes
-/// do. It is an index interval (`index.interval.bytes`, 4096) and a batch that is as long.
-const STRETCH: u64 = 2 * 4096;
+/// The largest gap between index entries that is fetched in one read, which is cheaper than a second system
+/// call. It covers the default `index.interval.bytes` plus a batch of the same size.
+const SINGLE_READ_MAX: u64 = 2 * 4096;
 
-/// Where a batch lies.
+/// The position and header of a batch in a `.log` file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BatchPlace {
-    /// Position of its first byte.
+    /// The byte position at which the batch starts.
     pub position: u64,
-    /// Its fixed fields.
+    /// The batch header.
     pub header: BatchHeader,
 }
 
-/// What [`Segment::read`] found.
+/// The result of [`Segment::read`].
 #[derive(Clone, Debug)]
 pub struct SegmentRead {
-    /// Base offset of the batch found: at or below the offset asked for, or above it in a gap.
+    /// The base offset of the first batch. It exceeds the requested offset only if that offset is in a gap
+    /// between batches.
     pub batch_base_offset: Offset,
-    /// Position of that batch.
+    /// The byte position of the first batch in the `.log` file.
     pub position: u64,
-    /// The bytes; empty where none may be read.
+    /// The bytes selected by the read. Empty if the limits allow none.
     pub region: FileRegion,
-    /// The size asked for was smaller than the first batch, which is cut.
+    /// Whether the first batch is incomplete because it is larger than the requested size.
     pub first_incomplete: bool,
 }
 
-/// A record found by its timestamp.
+/// The result of a lookup by timestamp.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TimestampedOffset {
-    /// The record's timestamp; `None` for an answer that names no record.
+    /// The record's timestamp, or `None` if the result is only an offset and does not refer to a record.
     pub timestamp: Option<Timestamp>,
     /// The record's offset.
     pub offset: Offset,
-    /// Leader epoch of its batch.
+    /// The leader epoch of the record's batch.
     pub leader_epoch: Option<LeaderEpoch>,
 }
 
 impl Segment {
-    /// The batch that holds `offset`, or the first one behind it; `None` where the segment ends before it.
+    /// Finds the batch that contains `offset`, or else the first batch after it. Returns `None` if the
+    /// segment ends before `offset`.
     ///
     /// # Errors
-    /// [`Error::Corrupt`], [`Error::Io`] where a header on the way cannot be read.
+    /// [`Error::Corrupt`] or [`Error::Io`] if a scanned batch header cannot be read.
     ///
     /// Source: Kafka `LogSegment.translateOffset`.
     pub fn translate(&self, offset: Offset) -> Result<Option<BatchPlace>> {
         self.translate_in(&*self.log.open()?, offset, None)
     }
 
-    /// As [`translate`](Self::translate); with `limit`, an offset and the position before which no batch reaches it, offsets on the
-    /// way that do, or go back, are an error: the batch looked for may be the one that they hide.
+    /// Implements [`translate`](Self::translate). If `limit` is `(offset, position)`, batches before that
+    /// position must ascend and stay below that offset, because a corrupt offset could hide the requested
+    /// batch.
     #[inline]
     fn translate_in(
         &self,
@@ -75,15 +78,15 @@ impl Segment {
         loop {
             let (entry, after) = self.with_offset_index(|index| Ok(index.lookup_between(offset)))?;
             let own = entry.position > 0 && entry.offset == offset;
-            // Headers that come into question begin no further than this behind the entry, whose own batch ends with `offset` or not.
+            // The last position at which the requested batch can start.
             let last =
                 if own { entry.position.into() } else { after.map_or(size, |after| after.position.into()) };
             let stretch = last.saturating_sub(entry.position.into());
-            let ahead = if stretch <= STRETCH { stretch as usize + BatchHeader::MAX_LEN } else { 0 };
+            let ahead = if stretch <= SINGLE_READ_MAX { stretch as usize + BatchHeader::MAX_LEN } else { 0 };
             if ahead == 0
                 && let Some(after) = after
             {
-                // Large batches have an entry each: the batch is then that of the next entry, one read away.
+                // Every large batch has an index entry, so try the next entry's batch first.
                 let found = Headers::new(file, u64::from(after.position), size).next();
                 if let Ok(Some((position, header))) = found
                     && header.last_offset() == after.offset
@@ -95,12 +98,12 @@ impl Segment {
             let mut walk = Headers::reading_ahead(file, u64::from(entry.position), size, ahead);
             match self.first_reaching(&mut walk, entry, offset, limit) {
                 Ok(found) => return Ok(found),
-                Err(Misled::Index) if !rebuilt => {
+                Err(ScanError::Index) if !rebuilt => {
                     rebuilt = true;
                     self.rebuild_indexes()?;
                 }
-                // The offsets of the batches themselves are out of order: the index is no help.
-                Err(Misled::Index) => {
+                // The rebuilt index is wrong too, so the batches are out of order. Scan from the start.
+                Err(ScanError::Index) => {
                     let mut walk = Headers::new(file, 0, size);
                     while let Some((position, header)) = walk.next()? {
                         if header.last_offset() >= offset {
@@ -113,12 +116,13 @@ impl Segment {
                         Ok(None)
                     };
                 }
-                Err(Misled::Error(e)) => return Err(e),
+                Err(ScanError::Error(e)) => return Err(e),
             }
         }
     }
 
-    /// Only whole batches are published: what reaches beyond the end was damaged since.
+    /// Builds the error for a batch that extends past the segment. Only complete batches are published, so
+    /// this is corruption.
     fn torn(&self, position: u64, end: u64) -> Error {
         let source = DecodeError::Corrupt {
             field: "batch length",
@@ -129,9 +133,9 @@ impl Segment {
         Error::corrupt(&self.path(), position, source)
     }
 
-    /// Whether a batch begins at or behind the end of the one before it, and ends before `limit`.
+    /// Checks that the batch's offsets are within `next..limit`.
     fn check_order(&self, position: u64, header: &BatchHeader, next: Offset, limit: Offset) -> Result<()> {
-        let low = goes_back(header, next);
+        let low = out_of_order_offset(header, next);
         let Some(found) = low.or(Some(header.last_offset()).filter(|&last| last >= limit)) else {
             return Ok(());
         };
@@ -150,44 +154,46 @@ impl Segment {
         entry: OffsetPosition,
         offset: Offset,
         limit: Option<(Offset, u64)>,
-    ) -> Result<Option<BatchPlace>, Misled> {
+    ) -> Result<Option<BatchPlace>, ScanError> {
         let mut first = entry.position > 0;
         let mut next = self.base;
         loop {
             match walk.next() {
                 Ok(Some((position, header))) => {
-                    // All before an entry's batch lies below the entry: a batch that goes beyond it is not the one.
+                    // The batch that an entry points to cannot end after the entry's offset.
                     if first && !(self.base..=entry.offset).contains(&header.last_offset()) {
-                        return Err(Misled::Index);
+                        return Err(ScanError::Index);
                     }
                     if let Some((limit, _)) = limit.filter(|(_, until)| position < *until) {
-                        self.check_order(position, &header, next, limit).map_err(Misled::Error)?;
+                        self.check_order(position, &header, next, limit).map_err(ScanError::Error)?;
                         next = header.next_offset();
                     }
                     if header.last_offset() >= offset {
                         return Ok(Some(BatchPlace { position, header }));
                     }
                 }
-                Ok(None) if first && walk.position() < self.size() => return Err(Misled::Index),
+                Ok(None) if first && walk.position() < self.size() => return Err(ScanError::Index),
                 Ok(None) if walk.position() < walk.end() => {
-                    return Err(Misled::Error(self.torn(walk.position(), walk.end())));
+                    return Err(ScanError::Error(self.torn(walk.position(), walk.end())));
                 }
                 Ok(None) => return Ok(None),
-                Err(Error::Corrupt { .. }) if first => return Err(Misled::Index),
-                Err(e) => return Err(Misled::Error(e)),
+                Err(Error::Corrupt { .. }) if first => return Err(ScanError::Index),
+                Err(e) => return Err(ScanError::Error(e)),
             }
             first = false;
         }
     }
 
-    /// Bytes from the batch that holds `offset` on: at most `max` of them, none at or behind position `end`, and with
-    /// `min_one` at least that batch. `None` where the segment ends before `offset`.
+    /// Returns up to `max` bytes, starting at the batch that contains `offset`. Returns `None` if the segment
+    /// ends before `offset`.
     ///
-    /// `end` is the size of the segment or the position of a mark, which is the start of a batch; `None` where the
-    /// mark's position is not known: nothing may be read then, and the answer tells only the place.
+    /// If `min_one` is set, the first batch is returned in full even if it exceeds `max`.
+    ///
+    /// The read stops at byte position `end`, which must be the segment's size or the start of a batch. If
+    /// `end` is `None`, the result has the batch's position but no bytes.
     ///
     /// # Errors
-    /// As [`translate`](Self::translate).
+    /// See [`translate`](Self::translate).
     ///
     /// Source: Kafka `LogSegment.read`.
     pub fn read(
@@ -200,11 +206,14 @@ impl Segment {
         self.read_before(offset, max, end, min_one, None)
     }
 
-    /// As [`read`](Self::read), and with `limit`, the offset behind the segment's last, looks at the offsets on the way.
+    /// Reads like [`read`](Self::read), and also validates the offsets of the batches scanned during the
+    /// lookup.
+    ///
+    /// `limit` is the offset after the segment's last offset. `None` disables the validation.
     ///
     /// # Errors
-    /// Also [`Error::Corrupt`] where they go back, or lie at or behind the limit: a batch with a damaged offset hides others, or is
-    /// hidden.
+    /// The errors of [`read`](Self::read), and [`Error::Corrupt`] if a scanned offset is out of order or not
+    /// below `limit`. Such an offset could otherwise make the read skip batches.
     pub fn read_before(
         &self,
         offset: Offset,
@@ -214,7 +223,7 @@ impl Segment {
         limit: Option<Offset>,
     ) -> Result<Option<SegmentRead>> {
         let file = self.log.open()?;
-        // What lies behind `end` may be newer than the limit.
+        // Batches after `end` may have been appended after `limit` was determined.
         let Some(BatchPlace { position, header }) = self.translate_in(&*file, offset, limit.zip(end))? else {
             return Ok(None);
         };
@@ -223,7 +232,7 @@ impl Segment {
             Some(end) if allowed > 0 => position.saturating_add(allowed as u64).min(end).max(position),
             _ => position,
         };
-        // Also where the bound leaves nothing to read, as Kafka says it.
+        // As in Kafka, this is set even if `end` leaves nothing to read.
         let first_incomplete = end.is_some() && allowed > 0 && allowed < header.size();
         let batch_base_offset = match header.base_offset() {
             Some(base) => base,
@@ -233,7 +242,7 @@ impl Segment {
         Ok(Some(SegmentRead { batch_base_offset, position, region, first_incomplete }))
     }
 
-    /// The base offset of a compressed legacy batch: that of the first message inside.
+    /// Returns the base offset of a compressed legacy batch by decoding its first message.
     fn deep_base_offset(&self, file: &dyn Appender, position: u64) -> Result<Offset> {
         let mut walk = BatchReader::new(file, position, self.size());
         let Some((_, batch)) = walk.next()? else { return Ok(self.base) };
@@ -243,10 +252,11 @@ impl Segment {
             .map_err(|e| Error::corrupt(&self.path(), position, e))
     }
 
-    /// The first record from `start` on whose timestamp is at or above `timestamp`; `None` where there is none.
+    /// Finds the first record with an offset of at least `start` and a timestamp of at least `timestamp`.
     ///
     /// # Errors
-    /// As [`translate`](Self::translate); [`Error::Corrupt`] where a batch that may hold the record cannot be decoded.
+    /// The errors of [`translate`](Self::translate), and [`Error::Corrupt`] if a candidate batch cannot be
+    /// decoded.
     ///
     /// Source: Kafka `LogSegment.findOffsetByTimestamp`.
     pub fn find_by_timestamp(
@@ -276,11 +286,13 @@ impl Segment {
         Ok(None)
     }
 
-    /// The first record with the segment's largest timestamp; `None` for an empty segment, for one of format version
-    /// 0, and where the header of the batch is not borne out by a record.
+    /// Finds the first record that has the segment's largest timestamp.
+    ///
+    /// Returns `None` if the segment is empty, if it uses message format v0, or if no record has the
+    /// timestamp stated in the batch header.
     ///
     /// # Errors
-    /// As [`find_by_timestamp`](Self::find_by_timestamp).
+    /// See [`find_by_timestamp`](Self::find_by_timestamp).
     pub fn find_largest_timestamp(&self) -> Result<Option<TimestampedOffset>> {
         let largest = self.largest()?;
         let Some(from) = self.scan_start(largest.offset)? else { return Ok(None) };
@@ -308,49 +320,49 @@ impl Segment {
         Ok(None)
     }
 
-    /// The time index's entry for a lookup, checked against the batch that it names.
+    /// Looks up `timestamp` in the time index, rebuilding the indexes if the entry does not match its batch.
     fn time_entry_for(&self, timestamp: Timestamp) -> Result<TimestampOffset> {
         let entry = self.with_time_index(|index| Ok(index.lookup(timestamp)))?;
-        if entry.timestamp.is_none() || self.bears_out(entry)? {
+        if entry.timestamp.is_none() || self.matches_batch(entry)? {
             return Ok(entry);
         }
         self.rebuild_indexes()?;
         self.with_time_index(|index| Ok(index.lookup(timestamp)))
     }
 
-    /// Whether the batch whose last offset is the entry's has the entry's timestamp.
-    fn bears_out(&self, entry: TimestampOffset) -> Result<bool> {
+    /// Returns whether a batch ends at the entry's offset and has the entry's timestamp.
+    fn matches_batch(&self, entry: TimestampOffset) -> Result<bool> {
         let found = self.translate(entry.offset)?;
         Ok(found.is_some_and(|p| {
             p.header.last_offset() == entry.offset && p.header.max_timestamp() == entry.timestamp
         }))
     }
 
-    /// Position from which a walk to `offset` begins: that of the index entry at or below it. `None` where the
-    /// segment ends before it.
+    /// Returns the position of the batch for `offset`, or `None` if the segment ends before it.
     fn scan_start(&self, offset: Offset) -> Result<Option<u64>> {
-        // Through `translate`, so that a wrong entry is found out; the walk begins at the batch itself.
+        // Unlike a plain index lookup, `translate` detects a wrong entry.
         Ok(self.translate(offset)?.map(|place| place.position))
     }
 
-    /// The largest offset of an index entry whose batch begins at or behind `position + size`, for the bound of a
-    /// search for aborted transactions; `None` where there is none.
+    /// Returns the offset of the first index entry at or after byte `position + size`, if any. A fetch uses
+    /// it to bound the search for aborted transactions.
     ///
     /// # Errors
-    /// [`Error::Io`] where the offset index cannot be opened.
+    /// [`Error::Io`] if the offset index cannot be opened.
     pub fn upper_bound_offset(&self, position: u32, size: u64) -> Result<Option<Offset>> {
         self.with_offset_index(|index| Ok(index.upper_bound(position, size).map(|e| e.offset)))
     }
 
-    /// Its bytes, from the batch of the offset-index entry at or below `from` on; all of them with `None`.
+    /// Returns the region from the last indexed batch at or before offset `from` to the end of the segment.
+    /// If `from` is `None`, returns the whole segment.
     ///
     /// # Errors
-    /// [`Error::Io`], [`Error::Corrupt`] where the way to `from` cannot be read.
+    /// [`Error::Io`] or [`Error::Corrupt`] if the lookup of `from` fails.
     pub fn region_from(&self, from: Option<Offset>) -> Result<FileRegion> {
         let start = match from {
             None => 0,
             Some(offset) => {
-                // Looks at what the index leads to, and mends it.
+                // Validates the index entry, and rebuilds the index if it is wrong.
                 self.translate(offset)?;
                 u64::from(self.with_offset_index(|index| Ok(index.lookup(offset)))?.position)
             }
@@ -361,8 +373,8 @@ impl Segment {
     }
 }
 
-/// Why a walk from an index entry went wrong.
-enum Misled {
+/// The reason why a scan from an index entry failed.
+enum ScanError {
     Index,
     Error(Error),
 }

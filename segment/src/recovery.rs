@@ -10,70 +10,78 @@ use crate::recovery::truncate_torn_tail::{Cut, CutReason};
 use crate::scan::{BatchReader, Headers};
 use crate::segment::Segment;
 
-/// What a check makes of whole, ascending batches that lie too far from the base offset.
+/// The action that [`Segment::check`] takes on an otherwise valid batch whose offset exceeds the segment's
+/// base offset by more than `i32::MAX`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Overflow {
-    /// An error: the segment may have to be split ([`Segment::overflow`]).
+    /// Return an error, so that the caller can split the segment. See [`Segment::overflow`].
     Refuse,
-    /// Damage: the caller knows that the segment has no such batches.
+    /// Treat the batch as corrupt. Use this after determining that the segment needs no split.
     Cut,
 }
 
-/// Outcome of a check.
+/// The result of [`Segment::check`].
 #[derive(Debug)]
-#[must_use = "what is damaged has to be cut"]
+#[must_use = "pass this to `Segment::cut` to truncate any damaged data"]
 pub struct Checked {
-    /// Bytes of whole, checked batches.
+    /// The total size of the valid batches at the start of the file.
     pub valid_bytes: u64,
-    /// Offset behind the last of them; the base offset where there is none.
+    /// The offset after the last valid batch, or the base offset if there is none.
     pub next_offset: Offset,
-    /// What is wrong with the bytes behind them, if there are any.
+    /// The problem found after the valid batches, or `None` if the whole file is valid.
     pub damage: Option<CutReason>,
 }
 
-/// Outcome of a recovery.
+/// The result of recovering a segment.
 #[derive(Debug)]
 pub struct Recovered {
-    /// Bytes of whole, checked batches: the segment's size now.
+    /// The segment's size in bytes after recovery.
     pub valid_bytes: u64,
-    /// Offset behind the last batch; the base offset where there is none.
+    /// The offset after the last batch, or the base offset if the segment is empty.
     pub next_offset: Offset,
-    /// What was cut, if anything.
+    /// The truncation that recovery performed, if any.
     pub cut: Option<Cut>,
 }
 
-/// What a walk over the last batches found.
+/// The result of scanning from the last index entry to the end of the file.
 #[derive(Debug)]
 pub(crate) struct TailScan {
-    /// Offset behind the last whole batch; the base offset where there is none.
+    /// The offset after the last complete batch, or the base offset if there is none.
     pub(crate) next_offset: Offset,
-    /// Position at which the whole batches end.
+    /// The position at which the complete batches end.
     pub(crate) valid_bytes: u64,
-    /// The fault that ends them, if it is one.
+    /// The corruption that stopped the scan, if any.
     pub(crate) fault: Option<Error>,
-    /// Each batch begins at or behind the end of the one before it, and one ends where the index says.
+    /// Whether the offsets ascend and one batch ends at the offset of the index entry.
     pub(crate) in_order: bool,
 }
 
 impl Segment {
-    /// Checks every batch from the first byte on and rebuilds both indexes, then cuts the file before the first bad batch:
-    /// [`check`](Self::check) and [`cut`](Self::cut) in one.
+    /// Validates every batch, rebuilds both indexes and truncates the file at the first invalid batch. Calls
+    /// `each` with every valid batch and its position.
+    ///
+    /// This is [`check`](Self::check) followed by [`cut`](Self::cut).
     ///
     /// # Errors
-    /// As there.
+    /// See [`check`](Self::check) and [`cut`](Self::cut).
     ///
-    /// Source: Kafka `LogSegment.recover`; where kseg differs: what is cut is kept, and an I/O error cuts nothing.
+    /// Source: Kafka `LogSegment.recover`. Unlike Kafka, kseg saves the removed bytes and never truncates
+    /// because of an I/O error.
     pub fn recover(&self, each: &mut dyn FnMut(u64, CheckedBatch<'_>)) -> Result<Recovered> {
         let checked = self.check(Overflow::Refuse, each)?;
         self.cut(checked)
     }
 
-    /// Checks every batch from the first byte on (framing, checksum, ascending offsets), hands each good one to `each` and
-    /// rebuilds both indexes. What follows the first bad batch stays in the file, for [`cut`](Self::cut) to take off.
+    /// Validates the framing, checksum and offset order of each batch, stopping at the first invalid one.
+    ///
+    /// Calls `each` with every valid batch and its position. Rebuilds the offset and time indexes and clears
+    /// the transaction index. The `.log` file is not modified: pass the result to [`cut`](Self::cut) to
+    /// truncate it.
     ///
     /// # Errors
-    /// [`Error::Io`] where a file cannot be read or written. [`Error::OffsetOverflow`] where whole, ascending batches lie too
-    /// far from the base offset, with [`Overflow::Refuse`]: the segment may have to be split.
+    /// [`Error::Io`] if a file cannot be read or written. With [`Overflow::Refuse`],
+    /// [`Error::OffsetOverflow`] if a valid batch is too far above the base offset, in which case the segment
+    /// may need to be split.
     pub fn check(&self, overflow: Overflow, each: &mut dyn FnMut(u64, CheckedBatch<'_>)) -> Result<Checked> {
         let _pin = self.indexes.pin();
         self.with_fresh_indexes()?;
@@ -98,12 +106,12 @@ impl Segment {
                 Err(e) => return Err(e),
             };
             let last = batch.header().last_offset();
-            if let Some(found) = goes_back(batch.header(), next) {
+            if let Some(found) = out_of_order_offset(batch.header(), next) {
                 let after = after.unwrap_or(self.base);
                 break (Some(CutReason::OffsetsGoBack { after, found }), at);
             }
             if !self.can_hold(last) {
-                if self.stray_offset(at + batch.header().size() as u64, last)? {
+                if self.is_corrupt_offset(at + batch.header().size() as u64, last)? {
                     let after = after.unwrap_or(self.base);
                     break (Some(CutReason::OffsetsGoBack { after, found: last }), at);
                 }
@@ -133,14 +141,16 @@ impl Segment {
         Ok(Checked { valid_bytes: valid, next_offset: next, damage: reason })
     }
 
-    /// Whether the last segment of a log can be taken as an orderly stop left it. Its end is then `expected`; where that is not
-    /// known, the batches behind the last index entry go on from each other. Where it is another, all batches are looked at, and
-    /// their checksums, since only what is damaged is a reason to doubt them. Changes nothing.
+    /// Returns whether a log's last segment is intact after a clean shutdown and can skip full recovery.
+    ///
+    /// The quick check is that the segment's end offset equals `expected`. If `expected` is `None`, it is
+    /// that the offsets after the last index entry ascend. If the quick check fails, every batch is verified,
+    /// and the result is `false` only if one is damaged. The `.log` file is not modified.
     ///
     /// # Errors
-    /// [`Error::Io`].
+    /// [`Error::Io`] if a file cannot be read.
     pub fn is_as_left(&self, expected: Option<Offset>) -> Result<bool> {
-        let tail = self.walk_tail()?;
+        let tail = self.scan_tail()?;
         if expected.map_or(tail.in_order, |end| end == tail.next_offset) {
             return Ok(true);
         }
@@ -150,7 +160,9 @@ impl Segment {
         loop {
             let last = match walk.next() {
                 Ok(Some((_, batch))) if batch.verify().is_err() => return Ok(false),
-                Ok(Some((_, batch))) if goes_back(batch.header(), next).is_some() => return Ok(false),
+                Ok(Some((_, batch))) if out_of_order_offset(batch.header(), next).is_some() => {
+                    return Ok(false);
+                }
                 Ok(Some((_, batch))) => batch.header().last_offset(),
                 Ok(None) => return Ok(walk.position() == self.size()),
                 Err(Error::Corrupt { .. }) => return Ok(false),
@@ -163,29 +175,29 @@ impl Segment {
         }
     }
 
-    /// Offset behind the last whole batch; the base offset where there is none.
+    /// Returns the offset after the last complete batch, or the base offset if there is none.
     ///
     /// # Errors
-    /// As [`translate`](Self::translate).
+    /// See [`translate`](Self::translate).
     ///
     /// Source: Kafka `LogSegment.readNextOffset`.
     pub fn next_offset(&self) -> Result<Offset> {
-        Ok(self.walk_tail()?.next_offset)
+        Ok(self.scan_tail()?.next_offset)
     }
 
-    /// Walks over the batches from the last index entry on.
-    pub(crate) fn walk_tail(&self) -> Result<TailScan> {
+    /// Scans the batch headers from the last index entry to the end of the file.
+    pub(crate) fn scan_tail(&self) -> Result<TailScan> {
         let last = self.with_offset_index(|index| Ok(index.last_offset()))?;
         let entry = self.with_offset_index(|index| Ok(index.lookup(last)))?;
         let file = self.log.open()?;
         let mut walk = Headers::new(&*file, u64::from(entry.position), self.size());
         let (mut next_offset, mut in_order) = (self.base, true);
-        // Of an old append of several batches the entry names the last offset and the first position.
+        // Older Kafka versions index a multi-batch append by its last offset and its first position.
         let mut met = entry.position == 0;
         let fault = loop {
             match walk.next() {
                 Ok(Some((_, header))) => {
-                    in_order &= goes_back(&header, next_offset).is_none();
+                    in_order &= out_of_order_offset(&header, next_offset).is_none();
                     met |= header.last_offset() == entry.offset;
                     next_offset = header.next_offset();
                 }
@@ -197,8 +209,9 @@ impl Segment {
         Ok(TailScan { next_offset, valid_bytes: walk.position(), fault, in_order: in_order && met })
     }
 
-    /// Whether an offset too far from the base is a damaged one: whatever follows is below it again.
-    fn stray_offset(&self, behind: u64, last: Offset) -> Result<bool> {
+    /// Returns whether the out-of-range offset `last` is corrupt, which is assumed if the next batch does not
+    /// exceed it.
+    fn is_corrupt_offset(&self, behind: u64, last: Offset) -> Result<bool> {
         let file = self.log.open()?;
         match BatchReader::new(&*file, behind, self.size()).next() {
             Ok(Some((_, batch))) => Ok(batch.header().last_offset() <= last),
@@ -207,7 +220,7 @@ impl Segment {
         }
     }
 
-    /// Opens both indexes at full size and without an entry, whatever their files hold.
+    /// Opens both indexes at their maximum size and discards their contents.
     fn with_fresh_indexes(&self) -> Result<()> {
         let mut indexes = self.indexes_mut();
         self.admit_indexes();
@@ -223,9 +236,9 @@ impl Segment {
     }
 }
 
-/// The offset of a batch that is too low, where one is: no batch begins below the end of the one before it, `next`, or ends
-/// below its own beginning.
-pub(crate) fn goes_back(header: &BatchHeader, next: Offset) -> Option<Offset> {
+/// Returns the batch's base offset if it is below `next`, or its last offset if that is below the batch's
+/// start.
+pub(crate) fn out_of_order_offset(header: &BatchHeader, next: Offset) -> Option<Offset> {
     let (base, last) = (header.base_offset(), header.last_offset());
     base.filter(|&base| base < next).or((last < base.unwrap_or(next)).then_some(last))
 }

@@ -1,8 +1,7 @@
-//! Writing a segment that is to take the place of others: compaction, and the split of a segment whose offsets have grown
-//! too far apart.
+//! Writes a segment that will replace existing segments, as in compaction.
 //!
-//! It is written under names with `.cleaned`, which whoever opens the directory removes; so nothing has happened before the
-//! files are renamed, and that is the log's business.
+//! Its files have the suffix `.cleaned`, and opening a log deletes such files. The replacement therefore has
+//! no effect until the log renames them.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -17,28 +16,29 @@ use kseg_io_backends::{Advice, Backend, Op};
 use crate::config::{MAX_SEGMENT_SIZE, SegmentConfig};
 use crate::error::{Error, Result};
 use crate::file_names::{FileKind, Suffix, file_name};
-
 use crate::segment::Segment;
 use crate::sync::{AtomicU64, Ordering};
 
-/// A segment in the making. Dropping it lets go of its files and leaves them.
+/// A new segment that is written to `.cleaned` files and will replace existing segments. Dropping it closes
+/// the files but does not delete them.
 ///
 /// Source: Kafka `UnifiedLog.createNewCleanedSegment`.
 pub struct Replacement {
     segment: Segment,
     aborted: bool,
-    /// Bytes for which the kernel was told to begin writing back. Of whoever appends alone: Relaxed.
+    /// The position up to which write-back has been requested. Only the writer uses it, so Relaxed.
     behind: AtomicU64,
 }
 
-/// So many bytes are left to be written by the sync at the end, and by others' syncs in between.
+/// The bytes between write-back requests. This limits the dirty data that a sync has to wait for.
 const WRITE_BEHIND: u64 = 4 << 20;
 
 impl Replacement {
-    /// Begins an empty one in `dir`; what has the same names from before is removed first.
+    /// Creates an empty replacement in `dir`, first deleting leftover `.cleaned` files with the same base
+    /// offset.
     ///
     /// # Errors
-    /// [`Error::Io`].
+    /// [`Error::Io`] if a file cannot be deleted or created.
     pub fn create(
         backend: Arc<dyn Backend>,
         dir: &Path,
@@ -53,29 +53,31 @@ impl Replacement {
         Ok(Replacement { segment, aborted: false, behind: AtomicU64::new(0) })
     }
 
-    /// The `.log` file of the copy.
+    /// Returns the path of the `.log.cleaned` file.
     pub fn path(&self) -> PathBuf {
         self.segment.path()
     }
 
-    /// The base offset.
+    /// Returns the base offset of the new segment.
     pub fn base_offset(&self) -> Offset {
         self.segment.base_offset()
     }
 
-    /// Bytes of batches so far.
+    /// Returns the number of bytes appended so far.
     pub fn size(&self) -> u64 {
         self.segment.size()
     }
 
-    /// How many bytes at the beginning of `batches` it takes: whole batches whose offsets are in range, with which it
-    /// stays a file of a segment's size, and whose index entries all have room.
+    /// Returns the length in bytes of the longest prefix of `batches` that fits in this segment.
+    ///
+    /// The prefix consists of complete batches. It is limited by the segment's offset range, by
+    /// [`MAX_SEGMENT_SIZE`] and by the capacity of the indexes.
     ///
     /// # Errors
-    /// [`Error::Corrupt`] for what is no batch; [`Error::Io`] where an index cannot be opened.
+    /// [`Error::Corrupt`] if a batch is malformed, or [`Error::Io`] if an index cannot be opened.
     pub fn room_for(&self, batches: &[u8]) -> Result<usize> {
         let segment = &self.segment;
-        let tail = segment.tail_of_appends()?;
+        let tail = segment.append_snapshot()?;
         let (mut largest, mut since_entry) = (tail.largest, tail.bytes_since_index_entry);
         let (mut offset_room, mut time_room, mut last_time) = segment.with_indexes(|offsets, times| {
             let times_left = times.max_entries().saturating_sub(1).saturating_sub(times.entries());
@@ -110,15 +112,15 @@ impl Replacement {
         }
     }
 
-    /// Adds whole batches, of which the last offset is `last`, with one write call.
+    /// Appends complete batches in one write. `last` must be the last offset of the last batch.
     ///
     /// # Errors
-    /// As [`Segment::append`].
+    /// See [`Segment::append`].
     pub fn append(&self, last: Offset, batches: Bytes) -> Result<()> {
         self.segment.append(last, batches)?;
         let (behind, size) = (self.behind.load(Ordering::Relaxed), self.segment.size());
         if size >= behind + WRITE_BEHIND {
-            // A hint: what it does not do the sync at the end will.
+            // Only a hint, so errors are ignored. `finish` syncs everything.
             let op = Op::Advise { range: behind..size, how: Advice::WriteBack };
             drop(self.segment.log.open()?.file().submit(op).wait());
             self.behind.store(size, Ordering::Relaxed);
@@ -126,19 +128,19 @@ impl Replacement {
         Ok(())
     }
 
-    /// Adds an aborted transaction whose marker is in this segment.
+    /// Appends an entry to the transaction index. The abort marker must be in this segment.
     ///
     /// # Errors
-    /// [`Error::Io`].
+    /// See [`Segment::append_aborted`].
     pub fn append_aborted(&mut self, transaction: &AbortedTransaction) -> Result<()> {
         self.aborted = true;
         self.segment.append_aborted(transaction)
     }
 
-    /// Removes its files.
+    /// Cancels the replacement and deletes its files.
     ///
     /// # Errors
-    /// [`Error::Io`].
+    /// [`Error::Io`] if a file cannot be deleted.
     pub fn discard(self) -> Result<()> {
         let names = self.segment.backend.names();
         let paths = FileKind::OF_SEGMENT.map(|kind| self.segment.path_of(kind));
@@ -149,11 +151,13 @@ impl Replacement {
         Ok(())
     }
 
-    /// Adds the last time-index entry, cuts all files to what they hold, gives them `modified` as the time of their last
-    /// change, makes their contents durable and lets go of them. Their names are not durable yet.
+    /// Seals the new segment, then syncs and closes its files. The directory is not synced.
+    ///
+    /// If `modified` is given, it becomes the modification time of the `.log`, `.index` and `.timeindex`
+    /// files.
     ///
     /// # Errors
-    /// [`Error::Io`].
+    /// [`Error::Io`] if a file cannot be updated or synced.
     pub fn finish(self, modified: Option<SystemTime>) -> Result<Finished> {
         let segment = &self.segment;
         segment.seal()?;
@@ -164,13 +168,13 @@ impl Replacement {
                 names.set_modified(&segment.path_of(kind), modified)?;
             }
         }
-        // Through the handle that wrote: it tells of errors that another one may not see.
+        // Sync through the descriptor that wrote: a new one might not report a failed write-back.
         segment.flush(false)?;
         if self.aborted {
             kinds.push(FileKind::TxnIndex);
         }
-        // Lengths that shrank and times of change are no part of what a flush of data makes durable; indexes, none of which
-        // has been synced yet, are caches of the log.
+        // A data sync does not cover reduced lengths or modification times, and the indexes have not been
+        // synced yet.
         for &kind in &kinds {
             names.sync_file(&segment.path_of(kind))?;
         }
@@ -189,33 +193,33 @@ impl fmt::Debug for Replacement {
     }
 }
 
-/// A replacement that is complete, under its names with `.cleaned`.
+/// A completely written [`Replacement`] whose files still have the suffix `.cleaned`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Finished {
-    /// Its base offset.
+    /// The base offset of the new segment.
     pub base: Offset,
-    /// Size of its `.log` file in bytes.
+    /// The size of the `.log` file in bytes.
     pub size: u64,
-    /// Which files it consists of, in the order in which they are renamed.
+    /// The segment's files, in the order in which they must be renamed.
     pub kinds: Vec<FileKind>,
 }
 
-/// What [`Replacement::room_for`] goes on from.
+/// The state from which [`Replacement::room_for`] simulates appends.
 #[derive(Clone, Copy, Debug)]
-struct TailOfAppends {
+struct AppendSnapshot {
     largest: TimestampOffset,
     bytes_since_index_entry: u64,
 }
 
 impl Segment {
-    fn tail_of_appends(&self) -> Result<TailOfAppends> {
+    fn append_snapshot(&self) -> Result<AppendSnapshot> {
         let largest = self.largest()?;
         let bytes_since_index_entry = self.tail.lock().bytes_since_index_entry;
-        Ok(TailOfAppends { largest, bytes_since_index_entry })
+        Ok(AppendSnapshot { largest, bytes_since_index_entry })
     }
 
-    /// One of its files, under the suffix that the segment has now.
+    /// Returns the path of one of the segment's files, with the current suffix.
     fn path_of(&self, kind: FileKind) -> PathBuf {
         let log = self.path();
         let name = log.file_name().unwrap_or_default().to_string_lossy();

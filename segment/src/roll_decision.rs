@@ -7,58 +7,57 @@ use kseg_format::{Offset, Timestamp};
 use crate::error::Result;
 use crate::segment::Segment;
 
-/// What the decision looks at.
+/// The inputs of [`roll_reason`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RollCheck {
     /// Size of the segment in bytes.
     pub size: u64,
     /// Size in bytes of the batches about to be appended.
     pub appending: u64,
-    /// `segment.bytes`.
+    /// The maximum segment size in bytes (`segment.bytes`).
     pub size_max: u64,
-    /// Milliseconds that the segment has been filling: newest timestamp in the append minus that of the segment's
-    /// first batch, or, where that one has none, the clock minus the segment's creation. May be negative.
+    /// The segment's age in milliseconds, as returned by [`Segment::time_waited`]. May be negative.
     pub waited_ms: i64,
-    /// `segment.ms` (for compacted topics at most `max.compaction.lag.ms`).
+    /// The maximum segment age (`segment.ms`, capped at `max.compaction.lag.ms` for compacted topics).
     pub age_max_ms: i64,
-    /// What is taken off `age_max_ms` for this segment.
+    /// The jitter in milliseconds that is subtracted from `age_max_ms`.
     pub jitter_ms: i64,
-    /// The offset index has no room for an entry.
+    /// Whether the offset index is full.
     pub offset_index_full: bool,
-    /// The time index has no room for an entry beside the one reserved for the end of the segment.
+    /// Whether the time index is full, apart from the slot reserved for its final entry.
     pub time_index_full: bool,
-    /// The last offset of the append fits a relative offset of 31 bits.
+    /// Whether the append's last offset, relative to the base offset, fits in 31 bits.
     pub offset_fits: bool,
 }
 
-/// Why a segment has to roll.
+/// The reason why the log must start a new segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum RollReason {
-    /// The batches would exceed `segment.bytes`.
+    /// The append would make the segment larger than `segment.bytes`.
     Size,
-    /// The segment has been filling for longer than `segment.ms`.
+    /// The segment is older than `segment.ms`.
     Age,
-    /// One of its indexes is full.
+    /// The offset index or the time index is full.
     IndexFull,
-    /// The offset is too far from the base offset.
+    /// The append's last offset, relative to the base offset, does not fit in 31 bits.
     OffsetRange,
 }
 
 impl fmt::Display for RollReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            RollReason::Size => "the segment would exceed its size",
-            RollReason::Age => "the segment has reached its age",
+            RollReason::Size => "the segment would exceed its maximum size",
+            RollReason::Age => "the segment has exceeded its maximum age",
             RollReason::IndexFull => "an index is full",
             RollReason::OffsetRange => "the offset is too far from the base offset",
         })
     }
 }
 
-/// Whether the segment has to roll before the append, and why.
+/// Returns why the log must start a new segment before an append, or `None` if the append fits.
 ///
-/// Age alone never rolls an empty segment; an empty segment whose index is full or whose base is out of range does
-/// roll. Equality with a limit is allowed.
+/// Reaching a limit exactly does not cause a roll. An empty segment never rolls because of its age, but can
+/// roll for the other reasons.
 ///
 /// Source: Kafka `LogSegment.shouldRoll`.
 #[inline]
@@ -76,11 +75,13 @@ pub fn roll_reason(check: &RollCheck) -> Option<RollReason> {
 }
 
 impl Segment {
-    /// What [`roll_reason`](crate::roll_reason) looks at, for an append of `appending` bytes with the given last offset
-    /// and largest timestamp. Opens both indexes.
+    /// Collects the inputs of [`roll_reason`] for a pending append. Opens both indexes.
+    ///
+    /// The append has `appending` bytes, the largest timestamp `newest` and the last offset `last`. The
+    /// limits `size_max` and `age_max_ms` are `segment.bytes` and `segment.ms`.
     ///
     /// # Errors
-    /// [`Error::Io`] where the first batch or an index cannot be read.
+    /// [`Error::Io`](crate::Error::Io) or [`Error::Corrupt`](crate::Error::Corrupt) if the first batch or an index cannot be read.
     #[inline]
     pub fn roll_check(
         &self,
@@ -109,10 +110,13 @@ impl Segment {
         })
     }
 
-    /// How long the segment has been filling, by its records' time where it has one, else by the clock.
+    /// Returns the segment's age in milliseconds, for time-based rolling.
+    ///
+    /// The age is `newest` minus the timestamp of the first batch. If that timestamp is missing or negative,
+    /// the age is `now_ms` minus the time at which the segment was created, opened or last emptied.
     ///
     /// # Errors
-    /// [`Error::Io`], [`Error::Corrupt`] where the first batch cannot be read.
+    /// [`Error::Io`](crate::Error::Io) or [`Error::Corrupt`](crate::Error::Corrupt) if the first batch cannot be read.
     ///
     /// Source: Kafka `LogSegment.timeWaitedForRoll`.
     #[inline]

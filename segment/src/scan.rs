@@ -1,8 +1,8 @@
-//! Walks over the batches of a file: headers only, or whole batches.
+//! Sequential readers for the batch headers or the complete batches in a file.
 //!
-//! Both walks read with positional reads into a buffer of their own, never past the end that they were given, and
-//! keep Kafka's framing rules for files (`FileLogInputStream`): a batch that is not wholly inside the region ends
-//! the walk quietly, a size field below 14 or an unknown magic is corruption.
+//! Both use buffered positional reads and never read past the given end. They follow the framing rules of
+//! Kafka's `FileLogInputStream`: an incomplete batch ends the scan without an error, and a size field below
+//! 14 or an unknown magic byte is corruption.
 
 use std::path::PathBuf;
 
@@ -13,13 +13,14 @@ use crate::error::{Error, Result};
 
 /// A file that can be read at a position.
 pub trait ReadAt {
-    /// Reads at `at` into `into`; fewer bytes only at the end of the file.
+    /// Fills `into` from file position `at`. Returns the number of bytes read, which is short only at the end
+    /// of the file.
     ///
     /// # Errors
-    /// What the operating system says, with the path and position.
+    /// Returns the I/O error with the path and position.
     fn read_at(&self, into: &mut [u8], at: u64) -> Result<usize, IoError>;
 
-    /// The file's path, for messages.
+    /// Returns the file's path, for error messages.
     fn path(&self) -> PathBuf;
 }
 
@@ -43,13 +44,14 @@ impl ReadAt for dyn Appender + '_ {
     }
 }
 
-/// Where the batch ends that begins at `at`, if its size field is one and it lies before `end`, whatever else is wrong with it.
-fn behind<F: ReadAt + ?Sized>(file: &F, at: u64, end: u64) -> Result<Option<u64>> {
+/// Returns the end of the batch at `at` using only its size field, or `None` if the size is invalid or
+/// extends past `end`.
+fn batch_end<F: ReadAt + ?Sized>(file: &F, at: u64, end: u64) -> Result<Option<u64>> {
     let mut prefix = [0; HEADER_UP_TO_MAGIC];
     if file.read_at(&mut prefix, at)? < prefix.len() {
         return Ok(None);
     }
-    // What kind of batch it is is not asked, as in Kafka, but where it ends.
+    // Ignore the magic byte, as Kafka does.
     prefix[HEADER_UP_TO_MAGIC - 1] = Magic::V2.get() as u8;
     Ok(match frame(&prefix, end.saturating_sub(at)) {
         Ok(Framed::Whole { size, .. }) => Some(at + size as u64),
@@ -57,33 +59,33 @@ fn behind<F: ReadAt + ?Sized>(file: &F, at: u64, end: u64) -> Result<Option<u64>
     })
 }
 
-/// Bytes that one read of a header walk takes where batches are small: about one index interval.
+/// The read size of a header scan over small batches: about one index interval.
 const CHUNK: usize = 4096;
 
-/// Walk over batch headers.
+/// A sequential reader of the batch headers in a file.
 ///
-/// Reads about as many bytes as it has to: a header first, then a page at a time while batches are smaller than that, or
-/// single headers where they are larger. Allocates no more than it reads at a time.
+/// It reads 4 KiB at a time while batches are smaller than that, and otherwise reads only the headers. Its
+/// buffer is no larger than one read.
 pub struct Headers<'f, F: ReadAt + ?Sized> {
     file: &'f F,
     position: u64,
     end: u64,
     head: [u8; BatchHeader::MAX_LEN],
-    /// Empty until a batch is met that is smaller than a page.
+    /// The read-ahead buffer, allocated on first use.
     chunk: Vec<u8>,
     chunk_at: u64,
     chunk_len: usize,
-    /// Bytes that the next read takes at least.
+    /// The minimum size of the next read.
     ahead: usize,
 }
 
 impl<'f, F: ReadAt + ?Sized> Headers<'f, F> {
-    /// A walk over `[position, end)` of `file`; `position` is the start of a batch.
+    /// Creates a reader for the bytes `position..end` of `file`. `position` must be the start of a batch.
     pub fn new(file: &'f F, position: u64, end: u64) -> Self {
         Headers::reading_ahead(file, position, end, 0)
     }
 
-    /// As [`new`](Self::new), but the first read takes `ahead` bytes at once: those between two index entries, say.
+    /// Creates a reader whose first read fetches `ahead` bytes, such as the range between two index entries.
     pub(crate) fn reading_ahead(file: &'f F, position: u64, end: u64, ahead: usize) -> Self {
         Headers {
             file,
@@ -97,22 +99,23 @@ impl<'f, F: ReadAt + ?Sized> Headers<'f, F> {
         }
     }
 
-    /// Where the next batch begins; after the last one, where the whole batches end.
+    /// Returns the position of the next batch. After the scan, this is the end of the last complete batch.
     pub fn position(&self) -> u64 {
         self.position
     }
 
-    /// Where the region ends.
+    /// Returns the file position at which the scan stops.
     pub fn end(&self) -> u64 {
         self.end
     }
 
-    /// The next whole batch: its position and header. `None` at the end, or where the rest is no whole batch.
+    /// Returns the position and header of the next batch, or `None` if no complete batch remains.
     ///
     /// # Errors
-    /// [`Error::Corrupt`] where the bytes cannot be a batch; the walk stays there. [`Error::Io`] where the read fails.
+    /// [`Error::Corrupt`] if the header is malformed, or [`Error::Io`] if the read fails. The reader does not
+    /// advance.
     #[inline]
-    #[allow(clippy::should_implement_trait, reason = "it lends nothing, but fails without ending")]
+    #[allow(clippy::should_implement_trait, reason = "an error does not end the iteration")]
     pub fn next(&mut self) -> Result<Option<(u64, BatchHeader)>> {
         let at = self.position;
         let remaining = self.end.saturating_sub(at);
@@ -133,17 +136,14 @@ impl<'f, F: ReadAt + ?Sized> Headers<'f, F> {
         Ok(Some((at, header)))
     }
 
-    /// Passes over a batch that [`next`](Self::next) has refused, by its size alone; `false` where that leads nowhere.
-    ///
-    /// # Errors
-    /// [`Error::Io`] where the read fails.
+    /// Skips a batch that [`next`](Self::next) rejected. Returns `false` if its size field is invalid too.
     pub(crate) fn skip(&mut self) -> Result<bool> {
-        let behind = behind(self.file, self.position, self.end)?;
+        let behind = batch_end(self.file, self.position, self.end)?;
         self.position = behind.unwrap_or(self.position);
         Ok(behind.is_some())
     }
 
-    /// The bytes from `at` on: a header's worth, or all that remains.
+    /// Returns the bytes starting at `at`: at least a header, or all that remain.
     #[inline]
     fn bytes_at(&mut self, at: u64, remaining: u64) -> Result<&[u8]> {
         let need = remaining.min(BatchHeader::MAX_LEN as u64) as usize;
@@ -175,10 +175,11 @@ impl<F: ReadAt + ?Sized> std::fmt::Debug for Headers<'_, F> {
     }
 }
 
-/// Bytes that one read of a batch walk takes.
+/// The read size of a [`BatchReader`].
 const READ_SIZE: usize = 256 * 1024;
 
-/// Walk over whole batches, through a buffer that grows to the largest batch met (never beyond what the file holds).
+/// A sequential reader of the complete batches in a file. Its buffer grows to fit the largest batch, but
+/// never exceeds the size of the scanned range.
 pub struct BatchReader<'f, F: ReadAt + ?Sized> {
     file: &'f F,
     position: u64,
@@ -189,23 +190,24 @@ pub struct BatchReader<'f, F: ReadAt + ?Sized> {
 }
 
 impl<'f, F: ReadAt + ?Sized> BatchReader<'f, F> {
-    /// A walk over `[position, end)` of `file`; `position` is the start of a batch.
+    /// Creates a reader for the bytes `position..end` of `file`. `position` must be the start of a batch.
     pub fn new(file: &'f F, position: u64, end: u64) -> Self {
         BatchReader { file, position, end, buffer: Vec::new(), buffer_at: position, buffer_len: 0 }
     }
 
-    /// Where the next batch begins; after the last one, where the whole batches end.
+    /// Returns the position of the next batch. After the scan, this is the end of the last complete batch.
     pub fn position(&self) -> u64 {
         self.position
     }
 
-    /// The next whole batch and its position. `None` at the end, or where the rest is no whole batch.
+    /// Returns the next batch and its position, or `None` if no complete batch remains.
     ///
-    /// The checksum is not looked at: [`Batch::verify`] does.
+    /// The checksum is not verified. Use [`Batch::verify`] for that.
     ///
     /// # Errors
-    /// [`Error::Corrupt`] where the bytes cannot be a batch; the walk stays there. [`Error::Io`] where a read fails.
-    #[allow(clippy::should_implement_trait, reason = "it lends from its buffer")]
+    /// [`Error::Corrupt`] if the batch is malformed, or [`Error::Io`] if a read fails. The reader does not
+    /// advance.
+    #[allow(clippy::should_implement_trait, reason = "the item borrows from the buffer")]
     pub fn next(&mut self) -> Result<Option<(u64, Batch<'_>)>> {
         let at = self.position;
         let remaining = self.end.saturating_sub(at);
@@ -220,7 +222,7 @@ impl<'f, F: ReadAt + ?Sized> BatchReader<'f, F> {
         };
         self.fill(at, size)?;
         if self.filled(at).len() < size {
-            // The file has become shorter than the region since the walk began.
+            // The file was truncated during the scan.
             return Ok(None);
         }
         let skip = (at - self.buffer_at) as usize;
@@ -233,16 +235,18 @@ impl<'f, F: ReadAt + ?Sized> BatchReader<'f, F> {
         }
     }
 
-    /// As [`next`](Self::next), but passes over what cannot be a batch by its size alone, as far as that leads; `passed` is told
-    /// of each, with its position.
+    /// Returns the next well-formed batch, skipping malformed batches by their size field.
+    ///
+    /// Calls `passed` with the position and error of each malformed batch. Returns `None` at the end, or if a
+    /// size field is invalid.
     ///
     /// # Errors
-    /// [`Error::Io`] where a read fails.
+    /// [`Error::Io`] if a read fails.
     pub fn next_readable(&mut self, passed: &mut dyn FnMut(u64, Error)) -> Result<Option<(u64, Batch<'_>)>> {
         loop {
             let at = self.position;
             let Err(refused) = self.next().map(drop) else {
-                // It is in the buffer.
+                // The batch is buffered, so parsing it again needs no I/O.
                 self.position = at;
                 return self.next();
             };
@@ -250,21 +254,21 @@ impl<'f, F: ReadAt + ?Sized> BatchReader<'f, F> {
                 return Err(refused);
             }
             passed(at, refused);
-            match behind(self.file, at, self.end)? {
+            match batch_end(self.file, at, self.end)? {
                 Some(behind) => self.position = behind,
                 None => return Ok(None),
             }
         }
     }
 
-    /// What the buffer holds from `at` on.
+    /// Returns the buffered bytes starting at file position `at`.
     fn filled(&self, at: u64) -> &[u8] {
         let skip = (at - self.buffer_at) as usize;
         self.buffer.get(skip..self.buffer_len).unwrap_or_default()
     }
 
-    /// Makes the buffer hold `need` bytes from `at` on, or all that the file has. `need` is at most what remains of
-    /// the region.
+    /// Buffers `need` bytes starting at `at`, or fewer if the file ends. They must be within the scanned
+    /// range.
     fn fill(&mut self, at: u64, need: usize) -> Result<()> {
         if self.filled(at).len() >= need {
             return Ok(());

@@ -12,18 +12,19 @@ use crate::config::SegmentConfig;
 use crate::error::Result;
 use crate::file_names::{FileKind, Suffix, file_name};
 use crate::indexes::cell::IndexCell;
-use crate::indexes::file::Lazy;
+use crate::indexes::file::LazyIndex;
 use crate::indexes::{Fullness, Indexes};
 use crate::log_file::LogFile;
 use crate::sync::{AtomicBool, AtomicU64, Mutex, Ordering};
 use crate::timestamps::FirstTimestamp;
 use crate::txn_index::PendingAborts;
 
-/// One base offset: a `.log` file and its indexes.
+/// A log segment: one `.log` file of record batches and its indexes.
 ///
-/// One caller at a time may change a segment (the log's mutex sees to that); any number may read beside it. A reader
-/// takes no lock that an append holds across I/O: it loads the published size, and shares a lock on the indexes that
-/// only their opening, resizing and truncation take exclusively.
+/// Only one thread at a time may modify a segment, and the caller must ensure this. Any number of threads may
+/// read concurrently. Readers do not wait for an append's I/O: they load the published size and take a shared
+/// lock on the indexes. Operations such as opening, resizing and truncating an index take that lock
+/// exclusively.
 ///
 /// Source: Kafka `LogSegment`.
 #[derive(Debug)]
@@ -32,45 +33,46 @@ pub struct Segment {
     pub(crate) backend: Arc<dyn Backend>,
     pub(crate) config: SegmentConfig,
     pub(crate) log: Arc<LogFile>,
-    /// Taken alone by [`indexes_mut`](Self::indexes_mut).
+    /// Locked exclusively through [`indexes_mut`](Self::indexes_mut).
     pub(crate) indexes: Arc<IndexCell>,
     pub(crate) fullness: Fullness,
-    pub(crate) tail: Mutex<Tail>,
+    pub(crate) tail: Mutex<AppendState>,
     pub(crate) first_timestamp: FirstTimestamp,
-    /// Both indexes have been opened: set once, by the appending side and for it alone, so Relaxed. A segment that has been
-    /// closed since says so when it is used.
+    /// Whether both indexes have been opened. Only the writer reads it, so Relaxed. It stays set after a
+    /// close, which is detected when the files are used.
     pub(crate) indexes_open: AtomicBool,
-    /// So many entries at least can be added to both indexes without taking space. Of the appending side, so Relaxed; it looks
-    /// again where it adds one, since a reader may make the indexes anew in between.
-    pub(crate) entries_ahead: AtomicU64,
-    /// Counts truncations, so that a reader can tell that bytes changed beneath it.
+    /// A lower bound on the entries that both indexes can take without allocating disk space. A hint for the
+    /// writer, so Relaxed. `add_entry` checks again, because a reader may have rebuilt the indexes.
+    pub(crate) reserved_entries: AtomicU64,
+    /// Incremented by truncations, so that a reader can detect a concurrent one.
     pub(crate) truncations: AtomicU64,
-    /// The offset behind the last abort that was noted since the segment was opened, 0 before; the appending side's alone, so
-    /// Relaxed.
+    /// The offset after the last abort marker added since the segment was opened, or 0. Only the writer uses
+    /// it, so Relaxed.
     pub(crate) aborted_end: AtomicU64,
     pub(crate) pending_aborts: PendingAborts,
     /// The lowest offset that the next batch may have. Only the appending side uses it, so Relaxed.
     pub(crate) next_append: AtomicU64,
 }
 
-/// What only the appending side needs.
+/// State that the writer updates on each append.
 #[derive(Debug)]
-pub(crate) struct Tail {
+pub(crate) struct AppendState {
     /// Bytes of batches since the last index entry, since the segment was opened, or since it was truncated.
     pub(crate) bytes_since_index_entry: u64,
-    /// Largest timestamp of a batch and the last offset of the first batch that has it; `None` until asked for.
+    /// The largest batch timestamp and the last offset of the first batch that has it. Loaded on first use.
     pub(crate) largest: Option<TimestampOffset>,
-    /// Clock, in milliseconds, when this object came to be or the segment was emptied.
+    /// The time in milliseconds at which the segment was created, opened or last emptied.
     pub(crate) created_ms: i64,
 }
 
 impl Segment {
-    /// Makes a new, empty segment in `dir`, which exists; its `.log` file must not.
+    /// Creates an empty segment in the existing directory `dir`.
     ///
-    /// Nothing is durable before [`flush`](Self::flush) and a sync of the directory. Index files come when first used.
+    /// The segment is durable only after [`flush`](Self::flush) and a sync of the directory. Index files are
+    /// created on first use.
     ///
     /// # Errors
-    /// [`Error::Io`]; nothing is left open.
+    /// [`Error::Io`](crate::Error::Io) if the `.log` file already exists or cannot be created. No file is left open.
     ///
     /// Source: Kafka `LogSegment.open`.
     pub fn create(
@@ -83,10 +85,10 @@ impl Segment {
         Self::create_as(backend, dir, base, Suffix::None, config, now_ms)
     }
 
-    /// Takes over a segment whose `.log` file has `size` bytes. No file is opened before something needs it.
+    /// Opens an existing segment whose `.log` file is `size` bytes long. Its files are opened on first use.
     ///
     /// # Errors
-    /// [`Error::TooLarge`] for a file beyond 2147483647 bytes.
+    /// [`Error::TooLarge`](crate::Error::TooLarge) if `size` exceeds `i32::MAX`.
     pub fn open(
         backend: Arc<dyn Backend>,
         dir: &Path,
@@ -97,7 +99,7 @@ impl Segment {
     ) -> Result<Segment> {
         let path = dir.join(file_name(base, FileKind::Log, Suffix::None));
         let log = LogFile::existing(backend.clone(), path, size)?;
-        Ok(Self::over(backend, dir, base, Suffix::None, config, now_ms, log, false))
+        Ok(Self::from_parts(backend, dir, base, Suffix::None, config, now_ms, log, false))
     }
 
     pub(crate) fn create_as(
@@ -110,11 +112,11 @@ impl Segment {
     ) -> Result<Segment> {
         let path = dir.join(file_name(base, FileKind::Log, suffix));
         let log = LogFile::create(backend.clone(), path, config.preallocate)?;
-        Ok(Self::over(backend, dir, base, suffix, config, now_ms, log, true))
+        Ok(Self::from_parts(backend, dir, base, suffix, config, now_ms, log, true))
     }
 
-    #[allow(clippy::too_many_arguments, reason = "the parts of a segment, from two callers")]
-    fn over(
+    #[allow(clippy::too_many_arguments, reason = "private constructor shared by `create` and `open`")]
+    fn from_parts(
         backend: Arc<dyn Backend>,
         dir: &Path,
         base: Offset,
@@ -132,15 +134,15 @@ impl Segment {
             log: Arc::new(log),
             fullness: Fullness::new(),
             indexes: IndexCell::new(Indexes {
-                offset: Lazy::new(backend.clone(), path(FileKind::OffsetIndex)),
-                time: Lazy::new(backend.clone(), path(FileKind::TimeIndex)),
+                offset: LazyIndex::new(backend.clone(), path(FileKind::OffsetIndex)),
+                time: LazyIndex::new(backend.clone(), path(FileKind::TimeIndex)),
                 active: new,
                 closed: false,
             }),
-            tail: Mutex::new(Tail { bytes_since_index_entry: 0, largest: None, created_ms: now_ms }),
+            tail: Mutex::new(AppendState { bytes_since_index_entry: 0, largest: None, created_ms: now_ms }),
             first_timestamp: FirstTimestamp::new(),
             indexes_open: AtomicBool::new(false),
-            entries_ahead: AtomicU64::new(0),
+            reserved_entries: AtomicU64::new(0),
             truncations: AtomicU64::new(0),
             aborted_end: AtomicU64::new(0),
             pending_aborts: PendingAborts::new(),
@@ -148,30 +150,32 @@ impl Segment {
         }
     }
 
-    /// The base offset: the number in the file names, at or below every offset in the segment.
+    /// Returns the base offset: the number in the file names, and a lower bound on the segment's offsets.
     #[inline]
     pub fn base_offset(&self) -> Offset {
         self.base
     }
 
-    /// Size of its batches in bytes: every byte below it belongs to a whole append and can be read.
+    /// Returns the total size of the batches in bytes. It covers only completed appends, all of which are
+    /// readable.
     #[inline]
     pub fn size(&self) -> u64 {
         self.log.size()
     }
 
-    /// Path of the `.log` file, as it is named now.
+    /// Returns the current path of the `.log` file.
     pub fn path(&self) -> PathBuf {
         self.log.path()
     }
 
-    /// How often the segment has been truncated: a reader that finds the number changed has to look again.
+    /// Returns a counter that [`truncate_to`](Self::truncate_to) increments. If it changes during a read, the
+    /// read must be repeated.
     pub fn truncations(&self) -> u64 {
         // Pairs with the Release in `truncate_to`: a reader that saw bytes written after a truncation sees its count.
         self.truncations.load(Ordering::Acquire)
     }
 
-    /// Whether `offset` is at most 2147483647 above the base offset, and not below it.
+    /// Returns whether `offset` is between the base offset and the base offset plus `i32::MAX`, inclusive.
     #[inline]
     pub fn can_hold(&self, offset: Offset) -> bool {
         offset.relative_to(self.base).is_some()

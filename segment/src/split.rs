@@ -1,12 +1,13 @@
-//! Splitting a segment whose offsets reach farther from its base than an index entry can say.
+//! Splits a segment whose relative offsets overflow the 31 bits of an index entry.
 //!
-//! Only old versions of Kafka made such segments, when they compacted several into one (KAFKA-6264). The batches are copied
-//! as they are into new segments, which then take the place of the old one as after a compaction: complete files are
-//! `.cleaned` first; then, from the last segment to the first, `.swap`. As long as one is `.cleaned` an opening drops them
-//! all; once none is, it finishes the replacement. Indexes are not copied: they are made again from the batches.
+//! Only compaction in old Kafka versions produced such segments (KAFKA-6264). The batches are copied
+//! unchanged to `.cleaned` files, which are then renamed to `.swap` from last to first. Opening the log
+//! discards them all if any is still `.cleaned`, and otherwise completes the swap. The indexes are rebuilt
+//! from the batches.
 //!
-//! The first of the new segments has the old base, and is empty where no batch fits it: so the names alone say which files the
-//! replacement retires, at whatever moment a process stops. Kafka begins at the first batch's base offset.
+//! The first new segment keeps the old base offset, even if that leaves it empty. After a crash at any point,
+//! the names alone therefore identify the files being replaced. Kafka uses the first batch's base offset
+//! instead.
 //!
 //! Source: Kafka `UnifiedLog.splitOverflowedSegment`.
 
@@ -22,12 +23,12 @@ use crate::file_names::{FileKind, Suffix, file_name};
 use crate::scan::Headers;
 use crate::segment::Segment;
 
-/// A stretch of a segment's batches that can be a segment of its own.
+/// A range of batches that becomes a separate segment in [`Segment::split`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Part {
-    /// Base offset of its first batch.
+    /// The base offset of the new segment.
     pub base: Offset,
-    /// Its bytes in the `.log` file.
+    /// The byte range of the batches in the original `.log` file.
     pub range: Range<u64>,
 }
 
@@ -35,15 +36,20 @@ pub struct Part {
 const CHUNK: u64 = 1024 * 1024;
 
 impl Segment {
-    /// Whether batches lie too far from the base offset: the stretches of batches that fit together, or nothing where all
-    /// fit. Looks at framing alone, up to the first bytes that are no batch; what follows those is in the last part.
+    /// Plans how to split a segment with offsets more than `i32::MAX` above its base offset. Returns no parts
+    /// if no split is needed.
     ///
-    /// `limit` is the base offset of the next segment. An offset at or above it is a damaged one, and no reason to split. With
-    /// `None`, for the last segment, it takes two batches beyond reach, or one of which only the end is: the base offset of
-    /// a single one may be damaged, since no checksum covers it.
+    /// Only headers are read. Everything from the first malformed batch onward goes into the last part.
+    ///
+    /// `limit` is the base offset of the next segment. Offsets at or above it count as corrupt and do not
+    /// cause a split.
+    ///
+    /// For the last segment, pass `None`. A split then requires two out-of-range batches, or one that starts
+    /// in range and ends out of range. A single out-of-range base offset may be corruption, because no
+    /// checksum covers it.
     ///
     /// # Errors
-    /// [`Error::Io`].
+    /// [`Error::Io`] if the file cannot be read.
     pub fn overflow(&self, limit: Option<Offset>) -> Result<Vec<Part>> {
         let file = self.log.open()?;
         let size = self.size();
@@ -61,12 +67,12 @@ impl Segment {
             let in_order = last >= next && limit.is_none_or(|limit| last < limit);
             if in_order && !self.can_hold(last) {
                 too_far += 1;
-                // How far it reaches is under the checksum, where it begins is not.
+                // The checksum covers the last offset delta, but not the base offset.
                 surely |= limit.is_some() || header.base_offset().is_some_and(|base| self.can_hold(base));
             }
             let fits = parts.last().is_some_and(|part| last.relative_to(part.base).is_some());
             if in_order && !fits {
-                // The base of an old compressed batch is inside it: this is one below it that fits.
+                // A compressed legacy batch has no base offset in its header, so use a lower bound that fits.
                 let far = Offset::new(last.get().saturating_sub(i64::from(i32::MAX)));
                 let base = header.base_offset().unwrap_or(far.max(next));
                 parts.push(Part { base, range: position..position });
@@ -88,11 +94,14 @@ impl Segment {
         Ok(parts)
     }
 
-    /// Writes each part as a segment of its own, complete and durable, under names ending in `.swap`; the aborted
-    /// transactions go with the batches that end them. This segment's own files stay, for whoever finishes the replacement.
+    /// Durably writes each part as a new segment with the suffix `.swap`.
+    ///
+    /// Each aborted transaction is copied to the part that contains its marker. The original files are
+    /// unchanged, and the caller completes the swap.
     ///
     /// # Errors
-    /// [`Error::Io`], [`Error::Aborted`]; files may then be left, which the next opening of the log removes.
+    /// [`Error::Io`] if a file operation fails, or [`Error::Aborted`] if the transaction index is invalid.
+    /// Leftover files are cleaned up the next time the log is opened.
     pub fn split(&self, parts: &[Part]) -> Result<()> {
         let names = self.backend.names();
         let file = self.log.open()?;
@@ -118,7 +127,7 @@ impl Segment {
                 at += got as u64;
             }
             out.flush()?;
-            // Retention may go by it.
+            // Retention may depend on the modification time.
             if let Some(modified) = modified {
                 names.set_modified(&log, modified)?;
             }

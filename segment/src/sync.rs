@@ -1,4 +1,4 @@
-//! Locks and atomics of this crate: parking_lot's and std's, or loom's under `--cfg loom`, with one interface.
+//! Locks and atomics, which are replaced by loom's under `--cfg loom`.
 
 #[cfg(not(loom))]
 mod imp {
@@ -22,7 +22,7 @@ mod imp {
         }
 
         pub(crate) fn lock(&self) -> loom::sync::MutexGuard<'_, T> {
-            self.0.lock().expect("a model does not poison")
+            self.0.lock().expect("lock poisoned in a loom model")
         }
     }
 
@@ -35,7 +35,7 @@ mod imp {
         }
 
         pub(crate) fn read(&self) -> loom::sync::RwLockReadGuard<'_, T> {
-            self.0.read().expect("a model does not poison")
+            self.0.read().expect("lock poisoned in a loom model")
         }
 
         pub(crate) fn try_write(&self) -> Option<loom::sync::RwLockWriteGuard<'_, T>> {
@@ -43,7 +43,7 @@ mod imp {
         }
 
         pub(crate) fn write(&self) -> loom::sync::RwLockWriteGuard<'_, T> {
-            self.0.write().expect("a model does not poison")
+            self.0.write().expect("lock poisoned in a loom model")
         }
     }
 }

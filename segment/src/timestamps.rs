@@ -7,42 +7,43 @@ use kseg_index::TimestampOffset;
 
 use crate::error::Result;
 use crate::scan::Headers;
-use crate::segment::{Segment, Tail};
+use crate::segment::{AppendState, Segment};
 use crate::sync::{AtomicU64, Ordering};
 
-/// Timestamp of the first batch, once it is known.
+/// The cached timestamp of the first batch.
 ///
-/// Changed under the tail's lock. The appending side, which alone truncates and adds a first batch, also looks without it.
+/// It is modified under the `tail` lock. The writer may read it without the lock, because no other thread
+/// truncates the segment or adds its first batch.
 #[derive(Debug)]
 pub(crate) struct FirstTimestamp(AtomicU64);
 
 impl FirstTimestamp {
-    /// No batch, or one that was not looked at. A batch that has this for its timestamp is read each time.
+    /// The segment is empty or the batch has not been read. A batch with this timestamp is never cached.
     const UNKNOWN: u64 = i64::MIN as u64;
 
     pub(crate) fn new() -> Self {
         FirstTimestamp(AtomicU64::new(Self::UNKNOWN))
     }
 
-    /// Whoever looks beside a change holds the lock, which orders them: so Relaxed.
+    /// Relaxed is enough: the `tail` lock orders readers with concurrent changes.
     #[inline]
     pub(crate) fn known(&self) -> Option<Option<Timestamp>> {
         let raw = self.0.load(Ordering::Relaxed);
         (raw != Self::UNKNOWN).then(|| Timestamp::from_raw(raw as i64))
     }
 
-    pub(crate) fn note(&self, _under_lock: &mut Tail, timestamp: Option<Timestamp>) {
+    pub(crate) fn note(&self, _under_lock: &mut AppendState, timestamp: Option<Timestamp>) {
         self.0.store(Timestamp::to_raw(timestamp) as u64, Ordering::Relaxed);
     }
 
-    pub(crate) fn forget(&self, _under_lock: &mut Tail) {
+    pub(crate) fn forget(&self, _under_lock: &mut AppendState) {
         self.0.store(Self::UNKNOWN, Ordering::Relaxed);
     }
 }
 
 impl Segment {
     #[inline(never)]
-    pub(crate) fn first_timestamp_in(&self, tail: &mut Tail) -> Result<Option<Timestamp>> {
+    pub(crate) fn first_timestamp_in(&self, tail: &mut AppendState) -> Result<Option<Timestamp>> {
         if let Some(known) = self.first_timestamp.known() {
             return Ok(known);
         }
@@ -57,24 +58,24 @@ impl Segment {
         Ok(first)
     }
 
-    /// Largest timestamp of the first batch, where it has one that is not negative.
+    /// Returns the largest timestamp in the first batch, or `None` if it is missing or negative.
     ///
     /// # Errors
-    /// [`Error::Io`], [`Error::Corrupt`] where the first batch cannot be read.
+    /// [`Error::Io`](crate::Error::Io) or [`Error::Corrupt`](crate::Error::Corrupt) if the first batch cannot be read.
     pub fn first_batch_timestamp(&self) -> Result<Option<Timestamp>> {
         Ok(self.first_timestamp_in(&mut self.tail.lock())?.filter(|t| t.get() >= 0))
     }
 
-    /// Largest timestamp in the segment and the last offset of the batch that has it. Opens the time index at its
-    /// first use.
+    /// Returns the largest timestamp in the segment and the last offset of the batch that contains it. The
+    /// first call opens the time index.
     ///
     /// # Errors
-    /// [`Error::Io`] where the time index cannot be opened.
+    /// [`Error::Io`](crate::Error::Io) if the time index cannot be opened.
     pub fn largest(&self) -> Result<TimestampOffset> {
         self.largest_in(&mut self.tail.lock())
     }
 
-    pub(crate) fn largest_in(&self, tail: &mut Tail) -> Result<TimestampOffset> {
+    pub(crate) fn largest_in(&self, tail: &mut AppendState) -> Result<TimestampOffset> {
         if let Some(largest) = tail.largest {
             return Ok(largest);
         }
@@ -83,11 +84,13 @@ impl Segment {
         Ok(largest)
     }
 
-    /// The time that retention goes by, in milliseconds: the largest timestamp, or where there is none the time of
-    /// the last change of the `.log` file.
+    /// Returns the timestamp used for time-based retention, in milliseconds since the Unix epoch.
+    ///
+    /// This is the segment's largest timestamp. If that is missing or negative, it is the modification time
+    /// of the `.log` file.
     ///
     /// # Errors
-    /// [`Error::Io`] where the index or the file cannot be asked.
+    /// [`Error::Io`](crate::Error::Io) if the time index or the file's metadata cannot be read.
     ///
     /// Source: Kafka `LogSegment.largestTimestamp`.
     pub fn retention_time_ms(&self) -> Result<i64> {
@@ -104,10 +107,10 @@ impl Segment {
         })
     }
 
-    /// When the `.log` file was last changed; `None` where it is gone.
+    /// Returns the modification time of the `.log` file, or `None` if the file does not exist.
     ///
     /// # Errors
-    /// [`Error::Io`].
+    /// [`Error::Io`](crate::Error::Io) if the file's metadata cannot be read.
     pub fn modified(&self) -> Result<Option<SystemTime>> {
         Ok(self.backend.names().stat(&self.path())?.map(|s| s.modified))
     }

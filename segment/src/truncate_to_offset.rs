@@ -9,11 +9,13 @@ use crate::segment::Segment;
 use crate::sync::Ordering;
 
 impl Segment {
-    /// Drops all batches that hold or lie above `offset`, and their index entries; both indexes get their full size,
-    /// for the segment becomes the active one. Returns how many bytes went.
+    /// Removes every batch that contains `offset` or a later offset, along with its index entries. Returns
+    /// the number of bytes removed.
+    ///
+    /// The segment becomes active, so both index files grow to their maximum size.
     ///
     /// # Errors
-    /// [`Error::Io`], [`Error::Corrupt`].
+    /// [`Error::Io`](crate::Error::Io) if a file operation fails, or [`Error::Corrupt`](crate::Error::Corrupt) if a scanned header is invalid.
     ///
     /// Source: Kafka `LogSegment.truncateTo`.
     pub fn truncate_to(&self, offset: Offset, now_ms: i64) -> Result<u64> {
@@ -24,7 +26,8 @@ impl Segment {
         self.with_time_index(|_| Ok(()))?;
         let mut tail = self.tail.lock();
         let largest = self.largest_in(&mut tail)?;
-        // Pairs with the Acquire of `truncations`. Counted before and after, so that a reader beside it looks again.
+        // Pairs with the Acquire in `truncations`. Incremented before and after, so that any concurrent
+        // reader retries.
         self.truncations.fetch_add(1, Ordering::Release);
         {
             let mut indexes = self.indexes_mut();
@@ -56,7 +59,7 @@ impl Segment {
         Ok(before - self.size())
     }
 
-    /// The largest timestamp by the last time-index entry and a walk over the headers behind it.
+    /// Recomputes the largest timestamp from the last time index entry and the headers after it.
     fn largest_by_walk(&self) -> Result<TimestampOffset> {
         let mut largest = self.with_time_index(|index| Ok(index.last_entry()))?;
         let entry = self.with_offset_index(|index| Ok(index.lookup(largest.offset)))?;

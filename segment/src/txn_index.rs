@@ -1,7 +1,7 @@
-//! The transaction index of a segment: its aborted transactions, in the order of their markers.
+//! A segment's transaction index: its aborted transactions, ordered by the offsets of their abort markers.
 //!
-//! A plain file of entries ([`AbortedTransaction`]) beside the `.log` file, made at the first aborted transaction. It lives
-//! with the segment that holds the marker. A part of an entry at the end is passed over, and written over.
+//! The `.txnindex` file is a sequence of [`AbortedTransaction`] entries, created on the first abort. An entry
+//! belongs to the segment that contains its marker. A partial last entry is ignored and later overwritten.
 //!
 //! Source: Kafka `TransactionIndex`.
 
@@ -16,10 +16,10 @@ use crate::file_names::{FileKind, Suffix, file_name};
 use crate::segment::Segment;
 use crate::sync::{Mutex, Ordering};
 
-/// A file of more entries than a segment can hold markers is none of ours.
+/// A larger file would have more entries than a segment can have markers.
 const FILE_LEN_MAX: u64 = i32::MAX as u64;
 
-/// The offset behind its marker.
+/// Returns the offset after the transaction's abort marker.
 fn end_of(transaction: &AbortedTransaction) -> u64 {
     u64::try_from(transaction.last_offset.get().saturating_add(1)).unwrap_or(0)
 }
@@ -39,20 +39,23 @@ impl PendingAborts {
 }
 
 impl Segment {
-    /// Adds an aborted transaction, whose marker is in this segment, behind those that ended before. Readable on return.
+    /// Appends an entry to the transaction index. The abort marker must be in this segment. The entry is
+    /// readable on return.
     ///
     /// If the process is out of descriptors or memory, an active segment keeps the entry in memory until the next abort, flush of
     /// the indexes, seal or close. After a crash, recovery rebuilds it from the marker.
     ///
     /// # Errors
-    /// [`Error::InvalidArgument`] unless it ends behind the one added last; [`Error::Io`]. As in Kafka the first one after the
-    /// segment was opened is not compared.
+    /// [`Error::InvalidArgument`] if the marker's offset is not above that of the previous entry. As in
+    /// Kafka, the first entry after opening the segment is not checked. [`Error::Io`] if the write fails.
     pub fn append_aborted(&self, transaction: &AbortedTransaction) -> Result<()> {
         let (end, next) = (self.aborted_end.load(Ordering::Relaxed), end_of(transaction));
         if next <= end {
             let (path, last) = (self.txn_path(), transaction.last_offset);
-            let what =
-                format!("{}: expected an abort at offset {end} or above, found {last}", path.display());
+            let what = format!(
+                "{}: aborted transaction is out of order: expected a marker at offset {end} or above, found {last}",
+                path.display()
+            );
             return Err(Error::InvalidArgument { what });
         }
         match self.write_pending_aborts().and_then(|_| self.write_abort(transaction)) {
@@ -78,16 +81,17 @@ impl Segment {
 
     fn write_abort(&self, transaction: &AbortedTransaction) -> Result<()> {
         let file = self.backend.open(&self.txn_path(), OpenHow::Create)?;
-        // Behind the last whole entry.
+        // Overwrite a partial last entry.
         let at = file.len()? / AbortedTransaction::LEN as u64 * AbortedTransaction::LEN as u64;
         write_all(&*file, at, Bytes::copy_from_slice(&transaction.encode()).into())?;
         Ok(())
     }
 
-    /// The segment's aborted transactions, by ascending offset of their markers.
+    /// Returns the segment's aborted transactions, ordered by the offsets of their abort markers.
     ///
     /// # Errors
-    /// [`Error::Aborted`] for an entry of a later version; [`Error::Io`].
+    /// [`Error::Aborted`] if an entry has an unsupported version, or [`Error::Io`] if the index cannot be
+    /// read.
     pub fn aborted(&self) -> Result<Vec<AbortedTransaction>> {
         // Memory first: an entry leaves it only after it is in the file.
         let pending = self.pending_aborts.entries.lock().clone();
@@ -97,7 +101,7 @@ impl Segment {
         Ok(all)
     }
 
-    /// What the transaction index holds; nothing where it is missing, since most segments have none.
+    /// Reads the transaction index. Most segments have none, so a missing file counts as empty.
     fn aborted_bytes(&self) -> Result<Vec<u8>> {
         Ok(self.backend.names().read(&self.txn_path(), FILE_LEN_MAX)?.unwrap_or_default())
     }
@@ -109,16 +113,19 @@ impl Segment {
             .collect()
     }
 
-    /// Whether the transaction index can be of this segment, which ends before `end`: whole entries of a known version, by
-    /// ascending markers within the segment, each behind its transaction's first offset, and stable up to no further than the
-    /// marker and no less far than the entry before. One that is not is to be made anew from the markers.
+    /// Returns whether the transaction index is valid for this segment, whose offsets are all below `end`. If
+    /// not, the caller should rebuild it from the abort markers.
     ///
-    /// Reads the index and nothing else; a missing one is taken for one without entries, since most segments have none.
+    /// Only the index is read, and a missing file is valid. The rules are:
+    /// - Every entry is complete and has a known version.
+    /// - Marker offsets ascend and are within the segment.
+    /// - A transaction's first offset is between 0 and its marker offset.
+    /// - Last stable offsets never decrease, and are at most the marker offset plus one.
     ///
     /// # Errors
-    /// [`Error::Io`].
+    /// [`Error::Io`] if the index cannot be read.
     ///
-    /// Source: Kafka `TransactionIndex.sanityCheck`, which looks for offsets below the base alone.
+    /// Source: Kafka `TransactionIndex.sanityCheck`, which only rejects offsets below the base offset.
     pub fn aborted_are_sound(&self, end: Offset) -> Result<bool> {
         let bytes = self.aborted_bytes()?;
         let Ok(entries) = self.decode_aborted(&bytes) else { return Ok(false) };
@@ -135,11 +142,12 @@ impl Segment {
             }))
     }
 
-    /// Puts these aborted transactions, by ascending markers, in the place of those that the index holds. Atomic and durable:
-    /// an index of which a part is missing could not be told from a whole one.
+    /// Replaces the transaction index with `transactions`, which must be ordered by marker offset.
+    ///
+    /// The replacement is atomic and durable, because a partly written index could not be detected later.
     ///
     /// # Errors
-    /// [`Error::Io`]; the index is as it was, or the new one.
+    /// [`Error::Io`] if the write fails. The file then has either the old or the new contents.
     pub fn replace_aborted(&self, transactions: &[AbortedTransaction]) -> Result<()> {
         let bytes: Vec<u8> = transactions.iter().flat_map(AbortedTransaction::encode).collect();
         self.backend.names().replace(&self.txn_path(), &bytes)?;
@@ -148,7 +156,7 @@ impl Segment {
         Ok(())
     }
 
-    /// Drops the transactions whose marker lies at or above `offset`.
+    /// Removes the transactions whose marker is at or after `offset`.
     pub(crate) fn truncate_aborted(&self, offset: Offset) -> Result<()> {
         if let Some(file) = self.txn_file()? {
             let all = self.aborted()?;
@@ -184,7 +192,7 @@ impl Segment {
         }
     }
 
-    /// The file, under the suffix that the segment has now.
+    /// Returns the path of the transaction index, with the segment's current suffix.
     pub(crate) fn txn_path(&self) -> PathBuf {
         let log = self.path();
         let suffix = log.extension().and_then(|e| e.to_str()).and_then(|ending| {

@@ -1,13 +1,13 @@
-//! A segment's two index files: opened when first used, mapped, resized.
+//! A memory-mapped index file that is opened on first use.
 //!
-//! A mapped file needs no descriptor, so none is kept: it is opened again to change its length. A process may have as many
-//! logs as it has descriptors, and their indexes beside them.
+//! No descriptor is kept after mapping, so indexes do not count against the descriptor limit. The file is
+//! reopened to resize it.
 //!
-//! The file is as long as it may get, and takes space as it fills, before the first store into it: a page at first, then as much
-//! again as is used. A store for which a full disk has no space would kill the process.
+//! An active index is a sparse file of the maximum size. Storing to an unallocated page on a full disk would
+//! kill the process, so blocks are allocated first: one page initially, then in growing steps.
 //!
-//! The number of entries is not stored in the file: a new file has none, an existing one is taken to be full, as in
-//! Kafka (`AbstractIndex`); whoever opens an existing file checks what it holds (see `lookup.rs`).
+//! The file does not store its entry count. As in Kafka's `AbstractIndex`, a new file is empty and an
+//! existing file is assumed to be full. `validate.rs` checks that assumption.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -22,18 +22,18 @@ use crate::error::{Error, Result};
 use crate::log_file::open_file;
 use crate::sync::{AtomicU64, Ordering};
 
-/// Bytes of the least that is stored in a region at a time.
+/// The size in bytes of the smallest store to a region.
 const WORD: usize = 4;
 
-/// The most bytes of space that an index takes before it needs them.
+/// The maximum number of bytes that an index preallocates.
 const AHEAD_MAX: u64 = 64 << 10;
 
-/// A mapped index file as the region that an index lies on.
+/// An index storage [`Region`] backed by a memory-mapped file.
 #[derive(Debug)]
 pub struct MapRegion(MappedRegion);
 
 impl MapRegion {
-    /// Takes over a mapping.
+    /// Wraps a memory mapping for use as index storage.
     pub fn new(map: MappedRegion) -> Self {
         MapRegion(map)
     }
@@ -62,7 +62,7 @@ impl Region for MapRegion {
     }
 }
 
-/// What the two indexes have in common.
+/// The interface shared by the offset index and time index.
 pub(crate) trait Index: Sized {
     const ENTRY_LEN: usize;
     fn build(base: Offset, region: MapRegion, entries: usize) -> Self;
@@ -104,17 +104,18 @@ impl Index for TimeIndex<MapRegion> {
 
 /// An index file that is opened when it is needed (`LazyIndex`).
 #[derive(Debug)]
-pub(crate) struct Lazy<I> {
+pub(crate) struct LazyIndex<I> {
     backend: Arc<dyn Backend>,
     path: PathBuf,
     open: Option<I>,
-    /// Up to here the file is known to have space, since it was opened or got its length. Of who adds entries alone: Relaxed.
+    /// The position up to which disk blocks are known to be allocated. Only the thread that adds entries uses
+    /// it, so Relaxed.
     backed: AtomicU64,
 }
 
-impl<I: Index> Lazy<I> {
+impl<I: Index> LazyIndex<I> {
     pub(crate) fn new(backend: Arc<dyn Backend>, path: PathBuf) -> Self {
-        Lazy { backend, path, open: None, backed: AtomicU64::new(0) }
+        LazyIndex { backend, path, open: None, backed: AtomicU64::new(0) }
     }
 
     fn set(&mut self, base: Offset, region: MapRegion, entries: usize) {
@@ -122,37 +123,37 @@ impl<I: Index> Lazy<I> {
         self.backed.store(0, Ordering::Relaxed);
     }
 
-    /// Takes space for `more` entries behind those in use, or for as many as there is room for.
+    /// Allocates disk space for `more` additional entries, up to the index's capacity.
     ///
     /// # Errors
-    /// [`Error::Io`] where there is none: nothing may be stored there.
+    /// [`Error::Io`] if the disk is full. The caller must then not store the entries.
     #[inline]
-    pub(crate) fn reach(&self, more: usize) -> Result<()> {
+    pub(crate) fn reserve(&self, more: usize) -> Result<()> {
         let Some(index) = &self.open else { return Ok(()) };
         let (used, len) = (index.used() * I::ENTRY_LEN, index.on().len());
         let end = more.saturating_mul(I::ENTRY_LEN).saturating_add(used).min(len) as u64;
         if end <= self.backed.load(Ordering::Relaxed) {
             Ok(())
         } else {
-            self.take(used as u64, end, len as u64)
+            self.allocate(used as u64, end, len as u64)
         }
     }
 
     #[cold]
-    fn take(&self, used: u64, end: u64, len: u64) -> Result<()> {
+    fn allocate(&self, used: u64, end: u64, len: u64) -> Result<()> {
         let needed = end.next_multiple_of(page_size()).min(len);
-        // One that grows asks seldom, and one that does not has a page.
+        // Proportional growth keeps allocations rare for a busy index, and an idle one uses a single page.
         let wanted = (needed + used.min(AHEAD_MAX)).next_multiple_of(page_size()).min(len);
         let file = match self.file() {
             Ok(file) => file,
-            // Somebody has removed it, so that its space cannot be asked for: what is stored is for nobody else.
+            // The file was deleted externally, so it cannot be reopened to allocate space.
             Err(Error::Io(e)) if e.verdict() == Verdict::Absent => return Ok(()),
             Err(e) => return Err(e),
         };
-        let end = match take_space(&*file, used, wanted) {
-            // As much as is needed may still be there.
+        let end = match allocate_blocks(&*file, used, wanted) {
+            // Retry with the minimum.
             Err(e) if e.verdict() == Verdict::NoSpace && wanted > needed => {
-                take_space(&*file, used, needed)?;
+                allocate_blocks(&*file, used, needed)?;
                 needed
             }
             taken => {
@@ -164,7 +165,7 @@ impl<I: Index> Lazy<I> {
         Ok(())
     }
 
-    /// Entries behind those in use for which there is space: without limit where all of the file has.
+    /// Returns how many more entries have disk space allocated, or `u64::MAX` if the whole file has.
     pub(crate) fn ahead(&self) -> u64 {
         let Some(index) = &self.open else { return 0 };
         let (used, backed) = (index.used() * I::ENTRY_LEN, self.backed.load(Ordering::Relaxed));
@@ -174,7 +175,7 @@ impl<I: Index> Lazy<I> {
         backed.saturating_sub(used as u64) / I::ENTRY_LEN as u64
     }
 
-    /// The file, which is there.
+    /// Reopens the existing file.
     fn file(&self) -> Result<Arc<dyn RawFile>> {
         open_file(&*self.backend, &self.path, OpenHow::Write)
     }
@@ -188,7 +189,7 @@ impl<I: Index> Lazy<I> {
         self.open.as_ref()
     }
 
-    /// Opens the file, or makes it with room for `size_max` bytes of entries. Returns whether it existed.
+    /// Opens the file, or creates it with a capacity of `size_max` bytes. Returns whether it existed.
     pub(crate) fn open(&mut self, base: Offset, size_max: u32) -> Result<bool> {
         debug_assert!(self.open.is_none());
         let existed = self.backend.names().stat(&self.path)?.is_some();
@@ -208,7 +209,7 @@ impl<I: Index> Lazy<I> {
             let len = round_down(size_max as usize, I::ENTRY_LEN) as u64;
             if len == 0 {
                 let what = format!(
-                    "{}: segment.index.bytes is {size_max}: expected at least {} bytes, one entry",
+                    "{}: segment.index.bytes is {size_max}, but must be at least {} to fit one index entry",
                     self.path.display(),
                     I::ENTRY_LEN
                 );
@@ -223,8 +224,7 @@ impl<I: Index> Lazy<I> {
         Ok(())
     }
 
-    /// Gives the file room for `size` bytes of entries, rounded down to whole entries and never below those in use;
-    /// keeps the entries.
+    /// Resizes the file to `size` bytes, rounded down to whole entries. Never removes entries in use.
     pub(crate) fn resize(&mut self, base: Offset, size: usize) -> Result<()> {
         let Some(index) = &self.open else { return Ok(()) };
         let used = index.used();
@@ -233,7 +233,7 @@ impl<I: Index> Lazy<I> {
             return Ok(());
         }
         let file = self.file()?;
-        // The mapping goes first: nothing may be mapped behind the end of a file.
+        // Unmap first: a mapping must not extend past the end of the file.
         self.open = None;
         file.submit(Op::SetLen { len: len as u64 }).wait().result?;
         let region = map(&*file, len as u64)?;
@@ -241,10 +241,10 @@ impl<I: Index> Lazy<I> {
         Ok(())
     }
 
-    /// Drops all entries and gives the file room for `size` bytes of them; what was in it is gone, all of it zero.
+    /// Zeroes the file and resizes it to `size` bytes.
     ///
-    /// The file is not cut to nothing on the way but to one word, which is overwritten: a file that was cut to nothing is
-    /// written to disk when it is closed (ext4's `auto_da_alloc`, and xfs the same), and the next cut waits for that.
+    /// The file is truncated to one word, which is then overwritten. Truncating to zero would make ext4
+    /// (`auto_da_alloc`) and XFS write the file back on close, and the next truncation would wait for that.
     pub(crate) fn reset(&mut self, base: Offset, size: usize) -> Result<()> {
         if self.open.is_none() {
             return Ok(());
@@ -256,7 +256,7 @@ impl<I: Index> Lazy<I> {
             file.submit(Op::SetLen { len }).wait().result?;
         }
         let region = map(&*file, len)?;
-        // One that is zero may be a hole.
+        // Do not store to a zero word: it may be in a hole.
         if len > 0 && region.load::<WORD>(0) != [0; WORD] {
             region.store(0, [0; WORD]);
         }
@@ -264,12 +264,12 @@ impl<I: Index> Lazy<I> {
         Ok(())
     }
 
-    /// Cuts the file to the entries in use.
+    /// Truncates the file to the entries in use.
     pub(crate) fn trim(&mut self, base: Offset) -> Result<()> {
         self.resize(base, 0)
     }
 
-    /// Whether the file holds whole entries and nothing behind them.
+    /// Returns whether the file's length is a multiple of the entry size.
     pub(crate) fn is_whole(&self) -> Result<bool> {
         if self.open.is_none() {
             return Ok(true);
@@ -277,12 +277,12 @@ impl<I: Index> Lazy<I> {
         Ok(self.file_len()?.is_some_and(|len| len.is_multiple_of(I::ENTRY_LEN as u64)))
     }
 
-    /// The file's length; `None` where it is gone.
+    /// Returns the file's length, or `None` if it does not exist.
     fn file_len(&self) -> Result<Option<u64>> {
         Ok(self.backend.names().stat(&self.path)?.map(|stat| stat.len))
     }
 
-    /// Makes the file's length and contents durable, after it has been cut.
+    /// Syncs the file's contents and metadata after a truncation.
     pub(crate) fn sync(&self) -> Result<()> {
         if self.open.is_some() {
             self.file()?.submit(Op::Flush { metadata: true }).wait().result?;
@@ -292,7 +292,7 @@ impl<I: Index> Lazy<I> {
 
     pub(crate) fn flush(&self) -> Result<()> {
         if let Some(index) = &self.open {
-            // msync writes the pages and, by way of the file's fsync, its length; an empty file has no page.
+            // msync also persists the file's length, but an empty file has no mapping to sync.
             if index.on().len() > 0 {
                 index.on().flush()?;
             } else {
@@ -307,8 +307,7 @@ impl<I: Index> Lazy<I> {
         self.open = None;
     }
 
-    /// Renames the file. One that is missing, because it was never opened or somebody removed it, is no error: it can be made
-    /// again from the batches.
+    /// Renames the file. A missing file is ignored, because it can be rebuilt from the batches.
     pub(crate) fn rename(&mut self, to: &Path) -> Result<()> {
         let backend = &*self.backend;
         if self.path != to && backend.names().stat(&self.path)?.is_some() {
@@ -319,12 +318,12 @@ impl<I: Index> Lazy<I> {
     }
 }
 
-/// Takes space for the bytes from `used` to `end`.
-fn take_space(file: &dyn RawFile, used: u64, end: u64) -> Result<(), IoError> {
-    // The page that the last entry is in may have space for that alone, where blocks are smaller than pages.
+/// Allocates disk space for the bytes in `used..end`.
+fn allocate_blocks(file: &dyn RawFile, used: u64, end: u64) -> Result<(), IoError> {
+    // If blocks are smaller than pages, the last entry's page may be only partly allocated.
     let range = used / page_size() * page_size()..end;
     match file.submit(Op::Reserve { range, how: Reserve::Blocks }).wait().result {
-        // Zeros take space too. No entry is among them.
+        // Fall back to writing zeros after the last entry.
         Err(e) if e.verdict() == Verdict::Unsupported => {
             file.submit(Op::Reserve { range: used..end, how: Reserve::Zeroed }).wait().result?
         }

@@ -4,16 +4,16 @@ use kseg_format::{BatchHeader, Offset};
 use kseg_index::{TimeIndex, TimestampOffset};
 
 use crate::error::{Error, Result};
-use crate::indexes::file::MapRegion;
 use crate::indexes::Indexes;
+use crate::indexes::file::MapRegion;
 use crate::scan::Headers;
 use crate::segment::Segment;
 
 impl Segment {
-    /// Rebuilds both indexes from the batches.
+    /// Rebuilds the offset index and time index from the batch headers.
     ///
     /// # Errors
-    /// [`Error::Io`].
+    /// [`Error::Io`] if the `.log` file cannot be read or an index cannot be written.
     pub fn rebuild_indexes(&self) -> Result<()> {
         let mut indexes = self.indexes_mut();
         self.open_offset_index(&mut indexes)?;
@@ -21,8 +21,7 @@ impl Segment {
         self.rebuild_into(&mut indexes)
     }
 
-    /// Rebuilds what is open of the two from the headers of the batches; those that cannot be read, or whose offsets are not
-    /// the segment's, have no entry.
+    /// Rebuilds the open indexes, skipping batches that are unreadable or have out-of-range offsets.
     pub(crate) fn rebuild_into(&self, indexes: &mut Indexes) -> Result<()> {
         // A partial index ends in zeros, so it fails its check when it is opened again.
         self.fill_indexes(indexes).inspect_err(|_| indexes.release())
@@ -35,7 +34,7 @@ impl Segment {
         let file = self.log.open()?;
         let mut walk = Headers::new(&*file, 0, self.size());
         let mut writer = IndexWriter::new(self.base, self.config.index_interval_bytes);
-        let mut ascending = Ascending::default();
+        let mut ascending = AscendingFilter::default();
         loop {
             let next = match walk.next() {
                 Ok(Some((_, header))) if !self.can_hold(header.last_offset()) => continue,
@@ -49,9 +48,10 @@ impl Segment {
                 writer.add(position, &header, indexes)?;
             }
         }
-        match (ascending.held, ascending.doubted) {
-            // No batch behind the two says which is out of place. The later one is where appends go on, so that its time counts; an
-            // entry of its offset could lead readers past the other one.
+        match (ascending.held, ascending.conflicting) {
+            // The last two batches conflict, and no third shows which is wrong. Appends continue from the
+            // later one, so its timestamp counts. An entry for its offset could make readers skip the earlier
+            // one.
             (Some(_), Some((_, later))) => writer.note_time(&later),
             (Some((position, header)), None) => writer.add(position, &header, indexes)?,
             (None, _) => {}
@@ -65,46 +65,47 @@ impl Segment {
     }
 }
 
-/// Leaves out of a walk the batches whose offsets are damaged: no checksum covers the base offset, and the last one is read
-/// without looking at the checksum. Where a batch ends at or below the end of the one before it, the batch behind the two says
-/// which of them is out of place.
+/// A filter that drops batches with corrupt offsets from a header scan.
+///
+/// The checksum does not cover the base offset, and a header scan does not verify it anyway. If two
+/// consecutive batches are out of order, the next batch determines which one is dropped.
 #[derive(Default)]
-struct Ascending {
-    /// Last offset of what was given out.
+struct AscendingFilter {
+    /// The last offset of the most recently returned batch.
     after: Option<Offset>,
     held: Option<(u64, BatchHeader)>,
-    /// Contradicts the one that is held.
-    doubted: Option<(u64, BatchHeader)>,
+    /// A batch whose offsets conflict with `held`.
+    conflicting: Option<(u64, BatchHeader)>,
 }
 
-impl Ascending {
-    /// Takes the next batch; gives out one that is surely in its place.
+impl AscendingFilter {
+    /// Adds the next batch. Returns an earlier batch once it is known to be in order.
     fn push(&mut self, next: (u64, BatchHeader)) -> Option<(u64, BatchHeader)> {
         let last = next.1.last_offset();
         if self.after.is_some_and(|after| last <= after) {
             return None;
         }
-        let sure = match (self.held, self.doubted) {
+        let sure = match (self.held, self.conflicting) {
             (Some(held), _) if held.1.last_offset() < last => Some(held),
-            // Two in a row say that the one before them is too high.
-            (Some(_), Some(doubted)) if doubted.1.last_offset() < last => Some(doubted),
-            (Some(_), Some(doubted)) => {
-                (self.held, self.doubted) = (Some(doubted), Some(next));
+            // Two consecutive batches show that the offsets of `held` are too high.
+            (Some(_), Some(conflicting)) if conflicting.1.last_offset() < last => Some(conflicting),
+            (Some(_), Some(conflicting)) => {
+                (self.held, self.conflicting) = (Some(conflicting), Some(next));
                 return None;
             }
             (Some(_), None) => {
-                self.doubted = Some(next);
+                self.conflicting = Some(next);
                 return None;
             }
             (None, _) => None,
         };
         self.after = sure.map(|(_, header)| header.last_offset()).or(self.after);
-        (self.held, self.doubted) = (Some(next), None);
+        (self.held, self.conflicting) = (Some(next), None);
         sure
     }
 }
 
-/// Makes the index entries of a walk over all batches, as an append one batch at a time would.
+/// A writer that gives scanned batches the same index entries as appending them one by one would.
 #[derive(Debug)]
 pub(crate) struct IndexWriter {
     base: Offset,
@@ -119,7 +120,7 @@ impl IndexWriter {
         IndexWriter { base, interval: u64::from(interval), last_indexed: 0, largest }
     }
 
-    /// Takes the timestamp of a batch into account, and makes no entry.
+    /// Updates the largest timestamp without adding an entry.
     pub(crate) fn note_time(&mut self, header: &BatchHeader) {
         if header.max_timestamp() > self.largest.timestamp {
             self.largest =
@@ -133,7 +134,7 @@ impl IndexWriter {
             if let Some(index) = indexes.offset.get().filter(|i| !i.is_full())
                 && (index.entries() == 0 || header.last_offset() > index.last_offset())
             {
-                indexes.offset.reach(1)?;
+                indexes.offset.reserve(1)?;
                 index
                     .append(header.last_offset(), position as u32)
                     .map_err(|e| Error::index(indexes.offset.path(), e))?;
@@ -145,7 +146,7 @@ impl IndexWriter {
         Ok(())
     }
 
-    /// The last entry of the time index, and the largest timestamp.
+    /// Adds the final time index entry and returns the largest timestamp.
     pub(crate) fn finish(&self, indexes: &Indexes) -> Result<TimestampOffset> {
         debug_assert!(self.largest.offset >= self.base);
         self.add_time(indexes.time.get(), indexes, true)?;
@@ -154,7 +155,7 @@ impl IndexWriter {
 
     fn add_time(&self, index: Option<&TimeIndex<MapRegion>>, indexes: &Indexes, last: bool) -> Result<()> {
         if let Some(index) = index.filter(|i| self.largest.offset >= i.last_entry().offset) {
-            indexes.time.reach(1)?;
+            indexes.time.reserve(1)?;
             index
                 .maybe_append(self.largest.timestamp, self.largest.offset, last)
                 .map_err(|e| Error::index(indexes.time.path(), e))?;

@@ -50,14 +50,15 @@ impl Segment {
         Ok(())
     }
 
-    /// Whole entries, their order, and the last one against its batch.
+    /// Checks that the entries are complete and ordered, and that the last one matches its batch.
     fn offset_index_is_sound(&self, indexes: &Indexes) -> Result<bool> {
         let Some(index) = indexes.offset.get() else { return Ok(true) };
         if !indexes.offset.is_whole()? || index.check_against(self.size()).is_err() {
             return Ok(false);
         }
         if index.entries() == 0 {
-            // Right, if slow: a segment that was filled in many short sittings may have none.
+            // Valid: the interval restarts on every open, so a frequently reopened segment may have no
+            // entries.
             return Ok(true);
         }
         let last = index.lookup(index.last_offset());
@@ -70,7 +71,7 @@ impl Segment {
         }
     }
 
-    /// Order, and the last entry against its batch.
+    /// Checks that the entries are complete and ordered, and that the last one matches its batch.
     fn time_index_is_sound(&self, indexes: &mut Indexes) -> Result<bool> {
         let Some(index) = indexes.time.get() else { return Ok(true) };
         let last = index.last_entry();
@@ -79,7 +80,7 @@ impl Segment {
             return Ok(false);
         }
         if index.entries() == 0 {
-            // Right only where no batch has a timestamp; the first one tells nearly always.
+            // Valid only if no batch has a timestamp. Checking the first batch is almost always enough.
             let file = self.log.open()?;
             return match Headers::new(&*file, 0, self.size()).next() {
                 Err(e @ Error::Io(_)) => Err(e),

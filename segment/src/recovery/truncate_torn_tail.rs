@@ -14,24 +14,24 @@ use crate::recovery::{Checked, Recovered, TailScan};
 use crate::scan::ReadAt;
 use crate::segment::Segment;
 
-/// Why a segment was cut.
+/// The reason why recovery truncated a segment.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum CutReason {
-    /// The last bytes are the beginning of a batch.
+    /// The file ends with an incomplete batch.
     TornTail,
-    /// All bytes from there on are zero: space that was set aside and never written.
+    /// The rest of the file is all zeros, typically preallocated space that was never written.
     ZeroTail,
-    /// A batch is not what a batch must be; the error says what was expected and found.
+    /// A batch is corrupt. The error gives the details.
     Corrupt(Error),
-    /// The offsets of a batch go back, or lie outside the segment.
+    /// A batch's offsets are out of order or outside the segment.
     OffsetsGoBack {
-        /// Last offset of the batch before it, or the base offset.
+        /// The last offset of the previous batch, or the segment's base offset if there is none.
         after: Offset,
-        /// The first or last offset of the batch, the one that is too low.
+        /// The out-of-order offset, which is the batch's first or last.
         found: Offset,
     },
-    /// The last offset of a batch is farther from the base offset than any batch of the segment can be.
+    /// A batch's last offset exceeds the segment's base offset by more than `i32::MAX`.
     TooFar {
         /// The segment's base offset.
         base: Offset,
@@ -44,32 +44,36 @@ impl fmt::Display for CutReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             CutReason::TornTail => f.write_str("the last batch is incomplete"),
-            CutReason::ZeroTail => f.write_str("only zeros follow"),
+            CutReason::ZeroTail => f.write_str("the rest of the file is all zeros"),
             CutReason::Corrupt(e) => write!(f, "{e}"),
             CutReason::OffsetsGoBack { after, found } => {
-                write!(f, "offsets go back: expected offsets above {after}, found {found}")
+                write!(f, "offsets are out of order: expected offsets above {after}, found {found}")
             }
             CutReason::TooFar { base, found } => {
-                write!(f, "expected a last offset of at most {} above {base}, found {found}", i32::MAX)
+                write!(
+                    f,
+                    "last offset {found} exceeds the segment's base offset {base} by more than {}",
+                    i32::MAX
+                )
             }
         }
     }
 }
 
-/// A cut: what was dropped from a `.log` file, and where it went.
+/// A report of the bytes that recovery truncated from a `.log` file.
 #[derive(Debug)]
 pub struct Cut {
-    /// The file that was cut.
+    /// The truncated file.
     pub path: PathBuf,
-    /// Its new length: the position of the first byte that went.
+    /// The position of the first removed byte, which is the file's new length.
     pub position: u64,
-    /// How many bytes went.
+    /// The number of bytes removed.
     pub len: u64,
-    /// The first offset that the segment no longer has.
+    /// The offset after the last remaining batch.
     pub offset: Offset,
-    /// Why.
+    /// The reason for the truncation.
     pub reason: CutReason,
-    /// The file that holds them now; `None` where they were all zero.
+    /// The `.cut` file that contains the removed bytes, or `None` if they were all zero.
     pub kept: Option<PathBuf>,
 }
 
@@ -78,68 +82,75 @@ impl fmt::Display for Cut {
         let (path, position, len) = (self.path.display(), self.position, self.len);
         write!(
             f,
-            "{path}: cut {len} bytes at position {position} (offset {}): {}",
+            "{path}: truncated {len} bytes at position {position} (offset {}): {}",
             self.offset, self.reason
         )?;
         match &self.kept {
-            Some(kept) => write!(f, "; kept in {}", kept.display()),
+            Some(kept) => write!(f, "; saved to {}", kept.display()),
             None => Ok(()),
         }
     }
 }
 
 impl Segment {
-    /// Cuts off what [`check`](Self::check) found wanting; the bytes are kept in a file beside it, `<name>.cut`, before
-    /// they go.
+    /// Truncates the invalid data found by [`check`](Self::check), after saving it to `<name>.cut` in the
+    /// same directory.
     ///
     /// # Errors
-    /// [`Error::Io`]: nothing is cut then.
+    /// [`Error::Io`] if saving or truncating fails. Data that could not be saved is not truncated.
     pub fn cut(&self, checked: Checked) -> Result<Recovered> {
         let Checked { valid_bytes, next_offset, damage } = checked;
         let cut = match damage {
-            Some(reason) => Some(self.cut_at(valid_bytes, next_offset, reason)?),
+            Some(reason) => Some(self.save_and_truncate(valid_bytes, next_offset, reason)?),
             None => None,
         };
         Ok(Recovered { valid_bytes, next_offset, cut })
     }
 
-    /// After a clean stop: walks the framing of the batches behind the last index entry, and cuts what is no whole
-    /// batch. Checksums are not looked at, and batches are not cut for them.
+    /// Truncates an incomplete or malformed tail. This is the fast recovery used after a clean shutdown.
+    ///
+    /// It scans only the headers after the last index entry, and does not verify checksums.
     ///
     /// # Errors
-    /// [`Error::Io`].
+    /// [`Error::Io`] if the tail cannot be read, saved or truncated.
     pub fn recover_tail(&self) -> Result<Recovered> {
-        let TailScan { next_offset, valid_bytes, fault, .. } = self.walk_tail()?;
+        let TailScan { next_offset, valid_bytes, fault, .. } = self.scan_tail()?;
         let size = self.size();
         let cut = if valid_bytes < size {
             let reason = fault.map_or(CutReason::TornTail, CutReason::Corrupt);
-            Some(self.cut_at(valid_bytes, next_offset, reason)?)
+            Some(self.save_and_truncate(valid_bytes, next_offset, reason)?)
         } else {
             None
         };
         Ok(Recovered { valid_bytes, next_offset, cut })
     }
 
-    /// Keeps the bytes from `position` on aside, then cuts them off.
-    fn cut_at(&self, position: u64, offset: Offset, reason: CutReason) -> Result<Cut> {
+    /// Saves the bytes from `position` onward to a `.cut` file, then truncates them.
+    fn save_and_truncate(&self, position: u64, offset: Offset, reason: CutReason) -> Result<Cut> {
         let (path, len) = (self.path(), self.size() - position);
         let file = self.log.open()?;
-        let kept = keep_aside(&*self.backend, &*file, &path, position, self.size())?;
+        let kept = save_to_cut_file(&*self.backend, &*file, &path, position, self.size())?;
         let reason = if kept.is_none() { CutReason::ZeroTail } else { reason };
         self.forget_next_offset();
         self.log.truncate(position)?;
         Ok(Cut { path, position, len, offset, reason, kept })
     }
 
-    /// Takes a whole segment out of its log: its batches are kept as `<name>.cut` (or `<name>.cut.1` and so on), which is the
-    /// `.log` file itself, its indexes are removed. Returns the file, or `None` where there were no batches or all bytes were
-    /// zero. The names are durable after a sync of the directory.
+    /// Removes the segment but preserves its data: renames the `.log` file to `<name>.cut` and deletes the
+    /// indexes.
+    ///
+    /// If that name exists, it uses `<name>.cut.1` and so on. Returns the new path, or `None` if the file was
+    /// deleted because it was empty or all zeros. Sync the directory to make the change durable.
     ///
     /// # Errors
-    /// [`Error::Io`]: the batches are under the one name or the other.
+    /// [`Error::Io`] if a file operation fails. The data is then under either the old or the new name.
     pub fn set_aside(&self) -> Result<Option<PathBuf>> {
         let path = self.path();
-        let kept = if self.has_bytes()? { Some(free_name(self.backend.names(), &path)?) } else { None };
+        let kept = if self.has_nonzero_bytes()? {
+            Some(unused_cut_name(self.backend.names(), &path)?)
+        } else {
+            None
+        };
         if let Some(kept) = &kept {
             self.backend.names().rename(&path, kept)?;
         }
@@ -147,8 +158,8 @@ impl Segment {
         Ok(kept)
     }
 
-    /// Whether a byte is not zero.
-    fn has_bytes(&self) -> Result<bool> {
+    /// Returns whether the file contains a nonzero byte.
+    fn has_nonzero_bytes(&self) -> Result<bool> {
         let mut found = false;
         each_chunk(&*self.log.open()?, 0..self.size(), |_, bytes| {
             found = !is_zero(bytes);
@@ -158,18 +169,17 @@ impl Segment {
     }
 }
 
-/// Bytes that are looked at, or copied, at once.
+/// The number of bytes scanned or copied at a time.
 const CHUNK: u64 = 256 * 1024;
 
-/// Copies `[from, to)` of a file into a new one beside it, `<name>.cut` (or `<name>.cut.1` and so on where that
-/// exists), and makes the copy durable. Returns its path, or `None`, with nothing made, where all bytes are zero. Long stretches
-/// of zeros take no space: what was cut may be space that was set aside and never written.
+/// Durably copies `from..to` of a file to a new `.cut` file, which Kafka ignores. Returns its path, or `None`
+/// without creating it if all bytes are zero.
 ///
-/// Kafka ignores files of such names.
+/// The copy is sparse, because the range may include unwritten preallocated space.
 ///
 /// # Errors
-/// [`Error::Io`]; a copy that is not complete is removed.
-fn keep_aside<F: ReadAt + ?Sized>(
+/// [`Error::Io`] if copying fails. The incomplete copy is removed.
+fn save_to_cut_file<F: ReadAt + ?Sized>(
     backend: &dyn Backend,
     file: &F,
     path: &Path,
@@ -184,7 +194,7 @@ fn keep_aside<F: ReadAt + ?Sized>(
                 return Ok(true);
             }
             if kept.is_none() {
-                let name = free_name(names, path)?;
+                let name = unused_cut_name(names, path)?;
                 let out = backend.open(&name, OpenHow::CreateNew)?;
                 kept = Some((name, out));
             }
@@ -202,7 +212,7 @@ fn keep_aside<F: ReadAt + ?Sized>(
     let copied = copy();
     let Some((name, _)) = kept else { return copied.map(|()| None) };
     if let Err(e) = copied {
-        // What is left of it says nothing, and the error that is told is the one that matters.
+        // Best effort: the copy error is the one to report.
         let _ = names.remove(&name);
         return Err(e);
     }
@@ -212,8 +222,8 @@ fn keep_aside<F: ReadAt + ?Sized>(
     Ok(Some(name))
 }
 
-/// Gives `each` the bytes of `range`, with their position, a chunk after the other, for as long as it returns `true`. Returns where
-/// that ended: before the end of the range also where the file does.
+/// Calls `each` with the position and bytes of each chunk in `range`, until it returns `false` or the file
+/// ends. Returns the position reached.
 fn each_chunk<F: ReadAt + ?Sized>(
     file: &F,
     range: Range<u64>,
@@ -236,8 +246,8 @@ fn is_zero(bytes: &[u8]) -> bool {
     bytes.iter().all(|&b| b == 0)
 }
 
-/// The first of the names for what is cut off `path` that nothing has.
-fn free_name(names: &dyn Namespace, path: &Path) -> Result<PathBuf> {
+/// Returns the first unused name among `<path>.cut`, `<path>.cut.1` and so on.
+fn unused_cut_name(names: &dyn Namespace, path: &Path) -> Result<PathBuf> {
     let mut number = 0;
     loop {
         let mut name = path.as_os_str().to_os_string();

@@ -1,4 +1,4 @@
-//! Whatever an index file holds, lookups are right.
+//! Lookups return correct results even if an index file is corrupt.
 
 use kseg_format::Offset;
 use kseg_segment::{FileKind, Segment};

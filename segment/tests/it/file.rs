@@ -1,4 +1,4 @@
-//! The `.log` file and regions of it: sizes, slices, walks, cuts.
+//! The `.log` file and its regions: sizes, slices, scans and truncation.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Behaviour of a segment, one module a behaviour.
+//! Integration tests of `Segment`.
 
 mod aborted;
 mod append;
