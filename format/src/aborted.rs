@@ -1,6 +1,6 @@
-//! The entries of a transaction index: which transactions were aborted.
+//! Transaction index entries, which record aborted transactions.
 //!
-//! | at | width | field |
+//! | position | bytes | field |
 //! |---|---|---|
 //! | 0 | 2 | version, 0 |
 //! | 2 | 8 | producer id |
@@ -8,7 +8,7 @@
 //! | 18 | 8 | offset of its abort marker |
 //! | 26 | 8 | last stable offset when it was aborted |
 //!
-//! The file has no header; a part of an entry at its end is none.
+//! The file has no header. A partial entry at the end is ignored.
 //!
 //! Source: Kafka `TransactionIndex`, `AbortedTxn`.
 
@@ -37,7 +37,7 @@ const STABLE_AT: usize = LAST_AT + 8;
 /// let all = AbortedTransaction::decode_all(&index).collect::<Result<Vec<_>, _>>()?;
 /// assert_eq!(all, [entry]);
 ///
-/// // What a reader of the offsets 101 to 199 has to know.
+/// // Find the aborted transactions that overlap offsets 101 to 199.
 /// let mut found = Vec::new();
 /// let complete = AbortedTransaction::collect(all, Offset::new(101), Offset::new(200), &mut found);
 /// assert_eq!((found.len(), complete), (1, false));
@@ -46,21 +46,21 @@ const STABLE_AT: usize = LAST_AT + 8;
 #[allow(clippy::exhaustive_structs, reason = "an entry has these four fields")]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct AbortedTransaction {
-    /// Its producer.
+    /// The id of the producer that wrote the transaction.
     pub producer_id: ProducerId,
-    /// Its first offset.
+    /// The first offset of the transaction.
     pub first_offset: Offset,
-    /// Offset of its abort marker.
+    /// The offset of the abort marker.
     pub last_offset: Offset,
-    /// The last stable offset when it was aborted.
+    /// The partition's last stable offset at the time of the abort.
     pub last_stable_offset: Offset,
 }
 
 impl AbortedTransaction {
-    /// Bytes of an entry.
+    /// The size of an encoded entry in bytes.
     pub const LEN: usize = STABLE_AT + 8;
 
-    /// The entry's bytes.
+    /// Encodes the entry for a transaction index file.
     pub fn encode(&self) -> [u8; AbortedTransaction::LEN] {
         let mut bytes = [0; AbortedTransaction::LEN];
         let fields = [
@@ -75,12 +75,14 @@ impl AbortedTransaction {
         bytes
     }
 
-    /// Reads the entry at the beginning of `bytes`; `at` is where it stands in its file, for errors.
+    /// Decodes the entry at the start of `bytes`. `at` is its file position, used in errors.
     ///
-    /// Like Kafka this takes a version from 1 to 255 and a negative one for 0: only the first of its two bytes is looked at.
+    /// As in Kafka, only the high byte of the version is checked, so any version below 256 is read as version
+    /// 0.
     ///
     /// # Errors
-    /// [`AbortedError`] for a later version, and where there are fewer than [`LEN`](AbortedTransaction::LEN) bytes.
+    /// [`AbortedError`] if the version is unsupported or `bytes` is shorter than
+    /// [`LEN`](AbortedTransaction::LEN).
     pub fn decode(bytes: &[u8], at: u64) -> Result<AbortedTransaction, AbortedError> {
         let Some(entry) = bytes.first_chunk::<{ AbortedTransaction::LEN }>() else {
             return Err(AbortedError::Short { at, found: bytes.len() });
@@ -101,7 +103,8 @@ impl AbortedTransaction {
         })
     }
 
-    /// The entries of a whole index, in order; ends after the first error. A part of an entry at the end is passed over.
+    /// Returns an iterator over the entries of an index. It stops after the first error and ignores a
+    /// trailing partial entry.
     pub fn decode_all(bytes: &[u8]) -> impl Iterator<Item = Result<AbortedTransaction, AbortedError>> + '_ {
         let entries = bytes.chunks_exact(AbortedTransaction::LEN).enumerate();
         let mut failed = false;
@@ -115,10 +118,10 @@ impl AbortedTransaction {
         })
     }
 
-    /// Looks at the entries of a segment's index: none may end below the segment's base offset.
+    /// Checks that no transaction in a segment's index ends before the segment's base offset.
     ///
     /// # Errors
-    /// [`AbortedError::BelowBase`], and those of [`decode`](AbortedTransaction::decode).
+    /// [`AbortedError::BelowBase`], or any error from [`decode`](AbortedTransaction::decode).
     ///
     /// Source: Kafka `TransactionIndex.sanityCheck`.
     pub fn check_all(bytes: &[u8], base: Offset) -> Result<(), AbortedError> {
@@ -135,9 +138,10 @@ impl AbortedTransaction {
         Ok(())
     }
 
-    /// Appends to `found` those of an index's entries that a reader of the offsets from `from` up to, not including,
-    /// `upper` has to know: they end at or behind `from` and begin below `upper`. Returns whether none of a later segment's
-    /// index can be among them.
+    /// Appends the transactions that overlap the offset range `from..upper` to `found`.
+    ///
+    /// Returns `true` if the search is complete, or `false` if the indexes of later segments must be searched
+    /// too.
     ///
     /// Source: Kafka `TransactionIndex.collectAbortedTxns`.
     pub fn collect(
@@ -158,37 +162,37 @@ impl AbortedTransaction {
     }
 }
 
-/// An entry of a transaction index that is wrong.
+/// An error from decoding or checking a transaction index.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum AbortedError {
-    /// Its version is a later one. Kafka: `KafkaException`.
+    /// The entry has an unsupported version. Kafka: `KafkaException`.
     Version {
-        /// The entry's first byte in the file, where the version stands.
+        /// The byte position of the entry in the file.
         at: u64,
-        /// The version.
+        /// The version stored in the entry.
         found: i16,
     },
-    /// It ends below the base offset of its segment. Kafka: `CorruptIndexException`.
+    /// The transaction ends before the base offset of its segment. Kafka: `CorruptIndexException`.
     BelowBase {
-        /// The entry's first byte in the file.
+        /// The byte position of the entry in the file.
         at: u64,
-        /// The base offset.
+        /// The base offset of the segment.
         base: Offset,
-        /// The offset of its marker.
+        /// The offset of the abort marker.
         found: Offset,
     },
-    /// It is cut. Kafka reads no such entry.
+    /// The entry is truncated. Kafka ignores such entries.
     Short {
-        /// The entry's first byte in the file.
+        /// The byte position of the entry in the file.
         at: u64,
-        /// Bytes there are.
+        /// The number of bytes available.
         found: usize,
     },
 }
 
 impl AbortedError {
-    /// The simple name of the exception that Kafka raises for it.
+    /// Returns the class name, without its package, of the exception that Kafka throws for this error.
     pub fn kafka_name(&self) -> &'static str {
         match self {
             AbortedError::BelowBase { .. } => "CorruptIndexException",

@@ -1,4 +1,4 @@
-//! A whole batch of any magic, borrowed from the bytes it stands in.
+//! Borrowed views of a complete batch.
 
 pub(crate) mod attributes;
 pub(crate) mod builder;
@@ -27,10 +27,11 @@ pub(crate) fn wrong_checksum(header: &BatchHeader, computed: u32) -> DecodeError
     }
 }
 
-/// A whole batch of any magic, borrowed. A message of magic 0 or 1 is a batch too.
+/// A borrowed view of a complete batch of any format version. A legacy message (magic 0 or 1) also counts as
+/// a batch.
 ///
-/// It is framed right and, with magic 2, has its 61 bytes of header, which it derefs to; whether the checksum is
-/// right has not been looked at: see [`verify`](Batch::verify).
+/// The framing and the header length are valid, but the checksum is not checked until
+/// [`verify`](Batch::verify) is called. Dereferences to [`BatchHeader`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Batch<'a> {
     header: BatchHeader,
@@ -38,10 +39,10 @@ pub struct Batch<'a> {
 }
 
 impl<'a> Batch<'a> {
-    /// The first batch in `bytes`, which must be whole; what follows it is left alone.
+    /// Parses the first batch in `bytes`, ignoring any bytes after it.
     ///
     /// # Errors
-    /// Those of [`BatchHeader::read`], and [`DecodeError::Corrupt`] where bytes of the batch are missing.
+    /// [`DecodeError::Corrupt`] if the batch is incomplete, or any error from [`BatchHeader::read`].
     #[inline]
     pub fn parse(bytes: &'a [u8]) -> Result<Batch<'a>, DecodeError> {
         let header = BatchHeader::read(bytes)?;
@@ -51,31 +52,33 @@ impl<'a> Batch<'a> {
         }
     }
 
-    /// The first batch in `bytes` if it is whole, of magic 2, and its size field at most `limit`. `None` says nothing.
+    /// Parses a complete magic 2 batch whose size field is at most `limit`. On `None`, the caller must use
+    /// the slow path.
     #[inline(always)]
     pub(crate) fn whole_v2(bytes: &'a [u8], limit: i32) -> Option<Batch<'a>> {
         let header = BatchHeader::usual(bytes.first_chunk()?, limit)?;
         Some(Batch { header, bytes: bytes.get(..header.size())? })
     }
 
-    /// The fixed fields.
+    /// Returns the batch header.
     #[inline]
     pub fn header(&self) -> &BatchHeader {
         &self.header
     }
 
-    /// The bytes of the batch, all of them and no others.
+    /// Returns the encoded batch, including its header.
     #[inline]
     pub fn as_bytes(&self) -> &'a [u8] {
         self.bytes
     }
 
-    /// Compares the checksum: CRC-32C from the attributes on for magic 2, CRC-32 from the magic on before.
+    /// Verifies the checksum: CRC-32C starting at the attributes for magic 2, or CRC-32 starting at the magic
+    /// byte for legacy messages.
     ///
-    /// Base offset and leader epoch (of legacy messages the offset) are not covered by it.
+    /// The checksum does not cover the base offset, the leader epoch or a legacy message's offset.
     ///
     /// # Errors
-    /// [`DecodeError::Checksum`].
+    /// [`DecodeError::Checksum`] if the checksum does not match.
     #[inline]
     pub fn verify(self) -> Result<CheckedBatch<'a>, DecodeError> {
         let computed = crc::of_batch(self.header.magic(), self.bytes);
@@ -91,10 +94,13 @@ impl<'a> Batch<'a> {
         wrong_checksum(&self.header, computed)
     }
 
-    /// The base offset, for which a compressed legacy wrapper is decompressed into `scratch`, at most `limit` bytes.
+    /// Returns the base offset, even if the header does not store it.
+    ///
+    /// A compressed legacy message stores only its last offset, so it is decompressed into `scratch`, up to
+    /// `limit` bytes.
     ///
     /// # Errors
-    /// Of a wrapper: whatever is wrong with its payload as a whole, or with its first inner message.
+    /// Fails if the payload of a compressed legacy message, or its first inner message, is invalid.
     ///
     /// Source: Kafka `AbstractLegacyRecordBatch.baseOffset`.
     pub fn base_offset_deep(&self, scratch: &mut Vec<u8>, limit: usize) -> Result<Offset, DecodeError> {
@@ -104,17 +110,22 @@ impl<'a> Batch<'a> {
         }
     }
 
-    /// The records, in order.
+    /// Returns an iterator over the records.
     ///
-    /// Uncompressed ones are borrowed from the batch and `scratch` is left alone. Compressed ones are decompressed
-    /// whole into `scratch`, in place of what it held, at most `limit` bytes. Either way they are decoded one by one,
-    /// so that those in front of a damaged one are handed out before its error. Where the header says that there are
-    /// no records, the payload is not looked at.
+    /// Uncompressed records are borrowed from the batch, and `scratch` is unused. A compressed payload is
+    /// fully decompressed into `scratch`, replacing its contents, up to `limit` bytes. Reusing `scratch`
+    /// without clearing it avoids zeroing its memory again.
+    ///
+    /// Records are decoded lazily, so the records before a corrupt one are returned before the error. If the
+    /// header's record count is 0, the payload is ignored.
     ///
     /// # Errors
-    /// [`DecodeError::UnknownCodec`], [`DecodeError::CodecDisabled`], [`DecodeError::Codec`] and
-    /// [`DecodeError::TooLarge`] for the payload as a whole; [`DecodeError::InvalidRecord`] for a negative count. For
-    /// a legacy wrapper also whatever is wrong with it as a whole.
+    /// - [`DecodeError::UnknownCodec`] or [`DecodeError::CodecDisabled`] if the codec is unavailable.
+    /// - [`DecodeError::Codec`] if decompression fails, or [`DecodeError::TooLarge`] if the output exceeds
+    ///   `limit`.
+    /// - [`DecodeError::InvalidRecord`] if the record count is negative.
+    /// - [`DecodeError::Corrupt`] or [`DecodeError::InvalidRecord`] if a compressed legacy message is
+    ///   malformed.
     ///
     /// Source: Kafka `DefaultRecordBatch.iterator`, `AbstractLegacyRecordBatch.iterator`.
     #[inline]
@@ -132,11 +143,12 @@ impl<'a> Batch<'a> {
         Ok(Records::new(inner))
     }
 
-    /// The records, in order, decompressed as they are asked for: at most `limit` bytes in all, of which only some are held
-    /// at a time.
+    /// Returns a stream that decompresses records on demand, keeping only part of the batch in memory.
+    /// `limit` is the maximum total decompressed size in bytes.
     ///
     /// # Errors
-    /// As [`records`](Batch::records), as far as the beginning of the payload shows.
+    /// Same as [`records`](Batch::records), except that errors later in the payload are returned by the
+    /// stream.
     pub fn stream_records(&self, limit: usize) -> Result<RecordStream<'a>, DecodeError> {
         RecordStream::open(self, limit)
     }
@@ -151,9 +163,10 @@ impl Deref for Batch<'_> {
     }
 }
 
-/// A batch whose checksum was right when [`Batch::verify`] looked at it. Its records may still be malformed.
+/// A batch that passed [`Batch::verify`]. Its records may still be malformed.
 ///
-/// It derefs to its header and hands out its records as a [`Batch`] does, but the checksum is not paid for twice:
+/// It gives the same access to the header and records as [`Batch`]. It has no `verify` method, which prevents
+/// computing the checksum twice by accident:
 ///
 /// ```compile_fail,E0599
 /// fn verify_again(batch: kseg_format::CheckedBatch<'_>) -> bool {
@@ -161,37 +174,37 @@ impl Deref for Batch<'_> {
 /// }
 /// ```
 ///
-/// What takes a batch whatever its checksum takes this one as `Batch::from(checked)`.
+/// Use `Batch::from(checked)` to pass it to a function that takes a [`Batch`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct CheckedBatch<'a> {
     batch: Batch<'a>,
 }
 
 impl<'a> CheckedBatch<'a> {
-    /// The fixed fields.
+    /// Returns the batch header.
     #[inline]
     pub fn header(&self) -> &BatchHeader {
         self.batch.header()
     }
 
-    /// The bytes of the batch, all of them and no others.
+    /// Returns the encoded batch, including its header.
     #[inline]
     pub fn as_bytes(&self) -> &'a [u8] {
         self.batch.as_bytes()
     }
 
-    /// As [`Batch::base_offset_deep`].
+    /// Returns the base offset, decompressing a legacy message if necessary.
     ///
     /// # Errors
-    /// As there.
+    /// See [`Batch::base_offset_deep`].
     pub fn base_offset_deep(&self, scratch: &mut Vec<u8>, limit: usize) -> Result<Offset, DecodeError> {
         self.batch.base_offset_deep(scratch, limit)
     }
 
-    /// As [`Batch::records`].
+    /// Returns an iterator over the records, decompressing up to `limit` bytes into `scratch` if necessary.
     ///
     /// # Errors
-    /// As there.
+    /// See [`Batch::records`].
     #[inline]
     pub fn records<'s>(&self, scratch: &'s mut Vec<u8>, limit: usize) -> Result<Records<'s>, DecodeError>
     where
@@ -200,10 +213,10 @@ impl<'a> CheckedBatch<'a> {
         self.batch.records(scratch, limit)
     }
 
-    /// As [`Batch::stream_records`].
+    /// Returns a stream that decompresses records on demand, up to `limit` bytes in total.
     ///
     /// # Errors
-    /// As there.
+    /// See [`Batch::stream_records`].
     pub fn stream_records(&self, limit: usize) -> Result<RecordStream<'a>, DecodeError> {
         self.batch.stream_records(limit)
     }
@@ -219,7 +232,7 @@ impl Deref for CheckedBatch<'_> {
 }
 
 impl<'a> From<CheckedBatch<'a>> for Batch<'a> {
-    /// The same batch, of which nothing is said any more.
+    /// Converts a verified batch back to a plain [`Batch`].
     #[inline]
     fn from(checked: CheckedBatch<'a>) -> Batch<'a> {
         checked.batch

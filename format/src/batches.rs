@@ -1,4 +1,4 @@
-//! Walking a buffer from batch to batch.
+//! Iteration over the batches in a buffer.
 
 use std::hint::black_box;
 use std::iter::FusedIterator;
@@ -8,12 +8,14 @@ use crate::batch::header::{LENGTH, LOG_OVERHEAD, i32_at};
 use crate::error::{DecodeError, Expected, Found, Place};
 use crate::framing::first_batch_size;
 
-/// Walks a buffer in memory from batch to batch.
+/// An iterator over the batches in a buffer. It does not verify checksums.
 ///
-/// The walk ends without an error in front of a batch that is not all there, be it one byte of it. It ends with an
-/// error at a size field below 14 (also where no more than 12 bytes are there), at one above the limit or so large
-/// that a batch's size would not fit 32 bits, at a magic outside 0 to 2, and at a batch of magic 2 shorter than its
-/// header. Checksums are not looked at.
+/// Iteration ends without an error at an incomplete trailing batch. It ends with an error in these cases:
+///
+/// - The length field is below 14 or above the limit. This is detected as soon as 12 bytes are available.
+/// - The batch size does not fit in an `i32`.
+/// - The magic is not 0, 1 or 2.
+/// - A magic 2 batch is shorter than its header.
 ///
 /// ```
 /// use bytes::BytesMut;
@@ -36,50 +38,49 @@ use crate::framing::first_batch_size;
 /// Source: Kafka `ByteBufferLogInputStream`.
 #[derive(Clone, Debug)]
 pub struct Batches<'a> {
-    /// The bytes from the next batch on.
+    /// The unread bytes.
     rest: &'a [u8],
-    /// How many bytes there are in all.
+    /// The total length of the buffer.
     len: usize,
     limit: i32,
     ended: bool,
-    /// The size of the last usual batch.
+    /// The size of the last batch read on the fast path.
     size: usize,
-    /// The same number, of which the compiler does not know that it is the same.
+    /// A copy of `size` that is opaque to the optimizer.
     same_size: usize,
 }
 
 impl<'a> Batches<'a> {
-    /// Walks `bytes` from its beginning.
+    /// Creates an iterator over the batches in `bytes`.
     #[inline]
     pub fn new(bytes: &'a [u8]) -> Batches<'a> {
         Batches::with_limit(bytes, i32::MAX)
     }
 
-    /// The same, with an error at the first size field above `limit`.
+    /// Creates an iterator that fails at the first batch whose length field exceeds `limit`.
     #[inline]
     pub fn with_limit(bytes: &'a [u8], limit: i32) -> Batches<'a> {
         Batches { rest: bytes, len: bytes.len(), limit, ended: false, size: 0, same_size: 0 }
     }
 
-    /// Where the next batch begins; after an error, the batch that has it.
+    /// Returns the byte position of the next batch or, after an error, of the invalid batch.
     #[inline]
     pub fn position(&self) -> usize {
         self.len - self.rest.len()
     }
 
-    /// The bytes from the next batch on.
+    /// Returns the unread bytes.
     #[inline]
     pub fn rest(&self) -> &'a [u8] {
         self.rest
     }
 
-    /// The next batch if it is whole and of magic 2. `None` says nothing.
+    /// Returns the next batch if it is a complete magic 2 batch. On `None`, the caller must use the slow
+    /// path.
     ///
-    /// To know where the next batch begins the processor has to wait until this one's size is loaded, 5 to 15 cycles in a
-    /// cache and hundreds beyond. Where batches are all of a size, as a producer that fills them makes them, it need not:
-    /// their size is known from the batch before, and that it is the same is a branch, which is guessed and looked at
-    /// later. For this the size that is added must not come from the batch itself, so the compiler is kept from
-    /// seeing that the two are equal.
+    /// Finding the next batch normally waits for this batch's size to load: 5 to 15 cycles from cache,
+    /// hundreds from memory. Batches often have equal sizes, so advancing by the previous size turns that
+    /// data dependency into a predictable branch. `black_box` stops the compiler from undoing this.
     #[inline(always)]
     fn usual(&mut self) -> Option<Batch<'a>> {
         let batch = Batch::whole_v2(self.rest, self.limit)?;
@@ -93,8 +94,8 @@ impl<'a> Batches<'a> {
     }
 }
 
-/// The first batch in `rest`, whatever it is. Returns another type than the iterator, and takes nothing by reference, so that
-/// the caller's batch and the iterator stay in registers.
+/// Parses the first batch in `rest` on the slow path. By-value arguments and a distinct return type let the
+/// caller keep the iterator and its batch in registers.
 #[inline(never)]
 fn any(rest: &[u8], limit: i32) -> Result<Option<Batch<'_>>, DecodeError> {
     if let Some(size) = rest.get(LENGTH..LOG_OVERHEAD) {
@@ -126,7 +127,7 @@ fn any(rest: &[u8], limit: i32) -> Result<Option<Batch<'_>>, DecodeError> {
 impl<'a> Iterator for Batches<'a> {
     type Item = Result<Batch<'a>, DecodeError>;
 
-    // What the caller does not look at is not loaded, if it is inlined.
+    // Inlining avoids loading header fields that the caller does not use.
     #[inline(always)]
     fn next(&mut self) -> Option<Self::Item> {
         if self.ended {

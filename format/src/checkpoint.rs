@@ -1,4 +1,4 @@
-//! The text format of checkpoints: bytes in, entries out, and back.
+//! Parsing and encoding of checkpoint files.
 //!
 //! ```text
 //! 0              version
@@ -7,11 +7,11 @@
 //! other 12 0
 //! ```
 //!
-//! A file that is empty, or ends behind the version, has no entries. Otherwise the number must be right: a checkpoint is
-//! replaced as a whole, so one that does not add up was not written by us.
+//! A file that is empty or ends after the version has no entries. Otherwise the count must match, because
+//! checkpoints are replaced atomically.
 //!
-//! Lines end with `\n`, `\r\n` or `\r`; the last one may lack its end. Fields are divided by blanks; a blank before the
-//! first one is an error, blanks behind the last are not.
+//! Lines end with `\n`, `\r\n` or `\r`, and the final terminator is optional. Fields are separated by
+//! whitespace. Trailing whitespace is allowed, but leading whitespace is an error.
 //!
 //! Source: Kafka `CheckpointFile`, `OffsetCheckpointFile`, `LeaderEpochCheckpointFile`.
 
@@ -26,35 +26,35 @@ use crate::number::{LeaderEpoch, Offset};
 ///
 /// Source: Kafka `LogManager`, `ReplicaManager`, `LogCleanerManager`, `LeaderEpochCheckpointFile`.
 pub mod checkpoint_files {
-    /// In a data directory: up to where each log is durable.
+    /// The file in a data directory that stores the offset up to which each log is durable.
     pub const RECOVERY_POINTS: &str = "recovery-point-offset-checkpoint";
-    /// In a data directory: where each log begins.
+    /// The file in a data directory that stores each log's start offset.
     pub const LOG_STARTS: &str = "log-start-offset-checkpoint";
-    /// In a data directory: each log's high watermark.
+    /// The file in a data directory that stores each log's high watermark.
     pub const HIGH_WATERMARKS: &str = "replication-offset-checkpoint";
-    /// In a data directory: up to where each log has been compacted.
+    /// The file in a data directory that stores the offset up to which each log has been compacted.
     pub const CLEANER_OFFSETS: &str = "cleaner-offset-checkpoint";
-    /// In a partition's folder: where each leader epoch begins.
+    /// The file in a partition directory that stores the start offset of each leader epoch.
     pub const LEADER_EPOCHS: &str = "leader-epoch-checkpoint";
 }
 
-/// One partition of a topic. Shown as `topic-partition`.
+/// A topic name and partition number, displayed as `topic-partition`.
 #[allow(clippy::exhaustive_structs, reason = "a partition is this pair")]
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TopicPartition {
-    /// The topic's name, not necessarily a legal one.
+    /// The topic name. It is not validated.
     pub topic: String,
-    /// The partition's number, 0 and up.
+    /// The zero-based partition number.
     pub partition: i32,
 }
 
 impl TopicPartition {
-    /// The partition `partition` of `topic`.
+    /// Creates a `TopicPartition` from a topic name and partition number.
     pub fn new(topic: impl Into<String>, partition: i32) -> TopicPartition {
         TopicPartition { topic: topic.into(), partition }
     }
 
-    /// Whether the topic is one that Kafka keeps for itself.
+    /// Returns `true` for Kafka's internal topics, such as `__consumer_offsets`.
     pub fn is_internal(&self) -> bool {
         matches!(self.topic.as_str(), "__consumer_offsets" | "__transaction_state" | "__share_group_state")
     }
@@ -70,20 +70,20 @@ impl fmt::Display for TopicPartition {
 #[allow(clippy::exhaustive_structs, reason = "an entry is this pair")]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct EpochEntry {
-    /// The epoch.
+    /// The leader epoch.
     pub epoch: LeaderEpoch,
-    /// Its first offset.
+    /// The first offset of the epoch.
     pub start_offset: Offset,
 }
 
 /// The only version of these files.
 const VERSION: i32 = 0;
 
-/// Reads an offset checkpoint: `recovery-point-offset-checkpoint`, `log-start-offset-checkpoint`,
-/// `replication-offset-checkpoint` (high watermarks) and `cleaner-offset-checkpoint` (first offsets not yet cleaned) are all
-/// of this shape.
+/// Parses a checkpoint file that stores one offset per partition.
 ///
-/// Of two lines for one partition the later counts. Offsets and partitions below 0 are read as they stand.
+/// This format is used by `recovery-point-offset-checkpoint`, `log-start-offset-checkpoint`,
+/// `replication-offset-checkpoint` and `cleaner-offset-checkpoint`. If a partition is listed twice, the last
+/// entry wins. Negative offsets and partition numbers are accepted.
 ///
 /// ```
 /// use kseg_format::{Offset, TopicPartition, parse_offsets, print_offsets};
@@ -99,7 +99,7 @@ const VERSION: i32 = 0;
 /// ```
 ///
 /// # Errors
-/// [`CheckpointError`] with the line that does not fit.
+/// [`CheckpointError`] with the line number if the file is malformed.
 pub fn parse_offsets(bytes: &[u8]) -> Result<BTreeMap<TopicPartition, Offset>, CheckpointError> {
     let mut offsets = BTreeMap::new();
     parse(bytes, "topic partition offset", |line, fields| {
@@ -111,7 +111,7 @@ pub fn parse_offsets(bytes: &[u8]) -> Result<BTreeMap<TopicPartition, Offset>, C
     Ok(offsets)
 }
 
-/// Writes an offset checkpoint.
+/// Encodes per-partition offsets as the contents of a checkpoint file.
 pub fn print_offsets<'a>(offsets: impl IntoIterator<Item = (&'a TopicPartition, Offset)>) -> Vec<u8> {
     print(
         offsets.into_iter().map(|(partition, offset)| {
@@ -120,7 +120,7 @@ pub fn print_offsets<'a>(offsets: impl IntoIterator<Item = (&'a TopicPartition, 
     )
 }
 
-/// Reads a leader-epoch checkpoint: its entries as they stand, in any order.
+/// Parses a leader epoch checkpoint. Entries are returned in file order, which is not validated.
 ///
 /// ```
 /// use kseg_format::{EpochEntry, LeaderEpoch, Offset, parse_epochs, print_epochs};
@@ -132,7 +132,7 @@ pub fn print_offsets<'a>(offsets: impl IntoIterator<Item = (&'a TopicPartition, 
 /// ```
 ///
 /// # Errors
-/// [`CheckpointError`] with the line that does not fit.
+/// [`CheckpointError`] with the line number if the file is malformed.
 pub fn parse_epochs(bytes: &[u8]) -> Result<Vec<EpochEntry>, CheckpointError> {
     let mut entries = Vec::new();
     parse(bytes, "epoch offset", |line, fields| {
@@ -144,12 +144,12 @@ pub fn parse_epochs(bytes: &[u8]) -> Result<Vec<EpochEntry>, CheckpointError> {
     Ok(entries)
 }
 
-/// Writes a leader-epoch checkpoint.
+/// Encodes `entries` as the contents of a leader epoch checkpoint file.
 pub fn print_epochs(entries: &[EpochEntry]) -> Vec<u8> {
     print(entries.iter().map(|entry| format!("{} {}", entry.epoch.get(), entry.start_offset.get())))
 }
 
-/// A line that is being read, for errors.
+/// The line being parsed, used for error messages.
 struct Line<'a> {
     number: usize,
     text: &'a str,
@@ -235,7 +235,8 @@ fn print(entries: impl Iterator<Item = String>) -> Vec<u8> {
     text.into_bytes()
 }
 
-/// Lines as a Java reader sees them: ended by `\n`, `\r\n` or `\r`; what follows the last end is one only if not empty.
+/// An iterator over lines with Java's semantics: `\n`, `\r\n` or `\r` ends a line, and the final terminator
+/// is optional.
 pub(crate) struct Lines<'a> {
     rest: &'a str,
 }
@@ -262,12 +263,13 @@ impl<'a> Iterator for Lines<'a> {
     }
 }
 
-/// Number of the line that begins in `before` last.
+/// Returns the one-based line number at the end of `before`.
 fn lines_in(before: &[u8]) -> usize {
     before.iter().filter(|&&byte| byte == b'\n').count() + 1
 }
 
-/// Fields between blanks; a blank at the beginning makes an empty first field, blanks at the end make none.
+/// Splits a line at whitespace. Leading whitespace yields an empty first field, and trailing whitespace is
+/// ignored.
 fn split<'a>(line: &'a str, fields: &mut Vec<&'a str>) {
     let blank = |c: char| matches!(c, ' ' | '\t' | '\x0b' | '\x0c');
     let mut rest = line.trim_end_matches(blank);
@@ -278,7 +280,7 @@ fn split<'a>(line: &'a str, fields: &mut Vec<&'a str>) {
     fields.push(rest);
 }
 
-/// Enough of a line for a message.
+/// Quotes up to 80 characters of `text` for an error message.
 pub(crate) fn excerpt(text: &str) -> String {
     match text.char_indices().nth(80) {
         None => format!("{text:?}"),
@@ -286,9 +288,9 @@ pub(crate) fn excerpt(text: &str) -> String {
     }
 }
 
-/// A checkpoint that cannot be read: which line, what it should be, what it is.
+/// An error from parsing a checkpoint file.
 ///
-/// The directory's content is not in doubt; the file must be restored or removed (the values then begin at 0).
+/// It does not imply that log data is damaged. Restore the file, or delete it to reset its values to 0.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CheckpointError {
     path: Option<PathBuf>,
@@ -298,7 +300,7 @@ pub struct CheckpointError {
     flaw: Flaw,
 }
 
-/// Kafka tells these apart by the exception that comes out.
+/// The kind of parse error. Kafka throws a different exception for each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Flaw {
     Format,
@@ -307,34 +309,36 @@ enum Flaw {
 }
 
 impl CheckpointError {
-    /// The same error with the file it lies in.
+    /// Attaches the path of the checkpoint file to the error.
     pub fn in_file(mut self, path: impl Into<PathBuf>) -> CheckpointError {
         self.path = Some(path.into());
         self
     }
 
-    /// The file, where it is known.
+    /// Returns the path of the checkpoint file, if known.
     pub fn path(&self) -> Option<&Path> {
         self.path.as_deref()
     }
 
-    /// The line, counted from 1.
+    /// Returns the one-based number of the malformed line.
     pub fn line(&self) -> usize {
         self.line
     }
 
-    /// What the line should be.
+    /// Returns a description of the expected content.
     pub fn expected(&self) -> &str {
         &self.expected
     }
 
-    /// What was found.
+    /// Returns a description or excerpt of the actual content.
     pub fn found(&self) -> &str {
         &self.found
     }
 
-    /// Kafka's name for this error. A malformed file is an I/O error there and takes the directory offline; a field of
-    /// an entry that is no number, and a negative count, come out unchecked.
+    /// Returns the class name of the exception that Kafka throws for this error.
+    ///
+    /// Kafka treats a malformed file as an I/O error and takes the directory offline. A non-numeric entry
+    /// field or a negative count causes an unchecked exception instead.
     pub fn kafka_name(&self) -> &'static str {
         match self.flaw {
             Flaw::Format => "KafkaStorageException",

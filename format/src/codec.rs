@@ -1,4 +1,4 @@
-//! The codecs and format versions by name.
+//! Compression codecs, format versions and timestamp types.
 
 use std::fmt;
 use std::ops::RangeInclusive;
@@ -6,15 +6,16 @@ use std::str::FromStr;
 
 use crate::error::EncodeError;
 
-/// How a batch's records are compressed. All five exist whatever features are on; one whose feature is off cannot be
-/// used, and the error says so.
+/// A compression codec for the records of a batch.
+///
+/// All variants exist in every build. Using a codec whose Cargo feature is disabled returns an error.
 #[allow(
     clippy::exhaustive_enums,
     reason = "the format has three bits and Kafka gives a meaning to these five"
 )]
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub enum Codec {
-    /// Records as they are.
+    /// No compression.
     #[default]
     None,
     /// gzip (RFC 1952), feature `gzip`.
@@ -28,16 +29,16 @@ pub enum Codec {
 }
 
 impl Codec {
-    /// All codecs, by id.
+    /// All codecs, ordered by id.
     pub const ALL: [Codec; 5] = [Codec::None, Codec::Gzip, Codec::Snappy, Codec::Lz4, Codec::Zstd];
 
-    /// The number in the low three bits of a batch's attributes.
+    /// Returns the codec id, which is stored in the low three bits of a batch's attributes.
     #[inline]
     pub const fn id(self) -> u8 {
         self as u8
     }
 
-    /// The codec of an id; 5 and above are none.
+    /// Returns the codec with the given id, or `None` if the id is greater than 4.
     #[inline]
     pub const fn from_id(id: u8) -> Option<Codec> {
         match id {
@@ -50,7 +51,7 @@ impl Codec {
         }
     }
 
-    /// Kafka's name for it: `none`, `gzip`, `snappy`, `lz4`, `zstd`.
+    /// Returns Kafka's name for the codec: `none`, `gzip`, `snappy`, `lz4` or `zstd`.
     pub const fn name(self) -> &'static str {
         match self {
             Codec::None => "none",
@@ -61,7 +62,7 @@ impl Codec {
         }
     }
 
-    /// Whether this build can use it, that is, whether its feature is on.
+    /// Returns `true` if the codec is available in this build.
     pub const fn is_enabled(self) -> bool {
         match self {
             Codec::None => true,
@@ -79,7 +80,7 @@ impl fmt::Display for Codec {
     }
 }
 
-/// A name that is no codec's.
+/// The error returned when parsing an unknown codec name.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct UnknownCodecName(String);
 
@@ -103,14 +104,13 @@ impl FromStr for Codec {
 }
 
 impl Codec {
-    /// The levels that the codec takes, and `None` where it has none.
+    /// Returns the range of compression levels, or `None` for `none` and `snappy`, which have no levels.
     ///
-    /// | codec | levels | default | |
+    /// | codec | levels | default | notes |
     /// |---|---|---|---|
-    /// | gzip | 1 to 9, or -1 | -1 | -1 is 6; 0 is refused though it lies between |
-    /// | lz4 | 1 to 17 | 9 | all of them the fast compressor, as 9 is in Kafka; Kafka's others compress higher |
-    /// | zstd | -131072 to 22 | 3 | 0 is 3 |
-    /// | none, snappy | | | |
+    /// | gzip | 1 to 9, or -1 | -1 | -1 selects level 6. Level 0 is in the returned range but is rejected. |
+    /// | lz4 | 1 to 17 | 9 | All levels use the fast compressor. Kafka uses high compression for levels other than 9. |
+    /// | zstd | -131072 to 22 | 3 | 0 selects level 3. |
     ///
     /// Source: Kafka `CompressionType`.
     pub const fn levels(self) -> Option<RangeInclusive<i32>> {
@@ -122,10 +122,11 @@ impl Codec {
         }
     }
 
-    /// Checks a level before anything is compressed with it.
+    /// Checks that the codec supports the compression level.
     ///
     /// # Errors
-    /// [`EncodeError::Level`] for one out of range, [`EncodeError::NoLevels`] for any of a codec without levels.
+    /// [`EncodeError::Level`] if the level is out of range, or [`EncodeError::NoLevels`] if the codec has no
+    /// levels.
     pub fn check_level(self, level: i32) -> Result<(), EncodeError> {
         let Some(levels) = self.levels() else { return Err(EncodeError::NoLevels { codec: self, level }) };
         if levels.contains(&level) && !(self == Codec::Gzip && level == 0) {
@@ -135,7 +136,7 @@ impl Codec {
     }
 }
 
-/// The version of a batch's layout, byte 16 of every batch.
+/// The format version of a batch, stored in the magic byte at position 16.
 #[allow(clippy::exhaustive_enums, reason = "another version would be another format")]
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Magic {
@@ -143,18 +144,18 @@ pub enum Magic {
     V0,
     /// Messages with a timestamp (before Kafka 0.11).
     V1,
-    /// Record batches.
+    /// Record batches (Kafka 0.11 and later).
     V2,
 }
 
 impl Magic {
-    /// The number in byte 16.
+    /// Returns the value of the magic byte.
     #[inline]
     pub const fn get(self) -> i8 {
         self as i8
     }
 
-    /// The version of a byte, `None` outside 0 to 2.
+    /// Converts a magic byte to a version. Returns `None` unless it is 0, 1 or 2.
     #[inline]
     pub const fn from_byte(byte: u8) -> Option<Magic> {
         match byte {
@@ -165,7 +166,7 @@ impl Magic {
         }
     }
 
-    /// Whether this is one of the layouts before record batches.
+    /// Returns `true` for magic 0 and 1.
     #[inline]
     pub const fn is_legacy(self) -> bool {
         !matches!(self, Magic::V2)
@@ -178,19 +179,19 @@ impl fmt::Display for Magic {
     }
 }
 
-/// What the timestamps of a batch mean.
+/// The source of a batch's timestamps.
 #[allow(clippy::exhaustive_enums, reason = "the format has one bit for it")]
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub enum TimestampType {
-    /// Given by the producer, record by record.
+    /// The producer sets the timestamp of each record.
     #[default]
     CreateTime,
-    /// The broker's clock at the append, one for the whole batch.
+    /// The broker sets one timestamp for the whole batch when it is appended.
     LogAppendTime,
 }
 
 impl TimestampType {
-    /// Kafka's name for it: `CreateTime`, `LogAppendTime`.
+    /// Returns Kafka's name for the type: `CreateTime` or `LogAppendTime`.
     pub const fn name(self) -> &'static str {
         match self {
             TimestampType::CreateTime => "CreateTime",

@@ -1,8 +1,8 @@
-//! Control records: what a transaction's end leaves in the log, and what the key of any control record says.
+//! Control record keys and transaction markers.
 //!
-//! The records of a control batch are ordinary ones whose key is a version and a type. No consumer sees them. Of a
-//! transaction marker batch only the first record counts. The records of the metadata log are in
-//! [`kraft`](crate::kraft).
+//! A control record is an ordinary record whose key holds a version and a type. It is hidden from consumer
+//! applications. Only the first record of a transaction marker batch is used. See [`kraft`](crate::kraft) for
+//! the control records of the metadata log.
 
 use std::fmt;
 
@@ -12,7 +12,7 @@ use crate::batch::builder::{BatchOptions, Producer, RecordBatchBuilder};
 use crate::error::{DecodeError, EncodeError, Expected, Found, Place};
 use crate::number::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Timestamp};
 
-/// What a control record is about.
+/// The type of a control record.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 #[non_exhaustive]
 pub enum ControlType {
@@ -30,12 +30,12 @@ pub enum ControlType {
     KraftVersion,
     /// The voters of the quorum.
     KraftVoters,
-    /// Something newer, which readers pass over and nobody can write.
+    /// An unrecognized type. Readers skip it, and it cannot be encoded.
     Unknown(i16),
 }
 
 impl ControlType {
-    /// The number in the key.
+    /// Returns the type id stored in the record key.
     pub const fn get(self) -> i16 {
         match self {
             ControlType::Abort => 0,
@@ -49,7 +49,7 @@ impl ControlType {
         }
     }
 
-    /// The type of a number.
+    /// Converts a type id to a `ControlType`.
     pub const fn from_raw(raw: i16) -> ControlType {
         match raw {
             0 => ControlType::Abort,
@@ -63,7 +63,7 @@ impl ControlType {
         }
     }
 
-    /// Kafka's name for it, such as `LEADER_CHANGE`; `UNKNOWN` for all that is not listed.
+    /// Returns Kafka's name for the type, such as `LEADER_CHANGE`, or `UNKNOWN` if it is unrecognized.
     pub const fn name(self) -> &'static str {
         match self {
             ControlType::Abort => "ABORT",
@@ -88,19 +88,20 @@ impl fmt::Display for ControlType {
 #[allow(clippy::exhaustive_structs, reason = "later versions are read as this one")]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct ControlKey {
-    /// The key's version, 0 as written.
+    /// The version of the key format. Writers use 0.
     pub version: i16,
-    /// What the record is about.
+    /// The type of the control record.
     pub kind: ControlType,
 }
 
 impl ControlKey {
     const LEN: usize = 4;
 
-    /// Reads a key. A later version is read as version 0, and bytes behind it are left alone.
+    /// Decodes a control record key. Newer versions are read with the version 0 layout, and trailing bytes
+    /// are ignored.
     ///
     /// # Errors
-    /// [`DecodeError::InvalidRecord`] for fewer than 4 bytes and for a negative version.
+    /// [`DecodeError::InvalidRecord`] if the key is shorter than 4 bytes or its version is negative.
     ///
     /// Source: Kafka `ControlRecordType.parseTypeId`.
     pub fn parse(key: &[u8]) -> Result<ControlKey, DecodeError> {
@@ -112,10 +113,10 @@ impl ControlKey {
         Ok(ControlKey { version, kind: ControlType::from_raw(i16::from_be_bytes([c, d])) })
     }
 
-    /// The key's bytes.
+    /// Encodes the key.
     ///
     /// # Errors
-    /// [`EncodeError::Contradiction`] for an unknown type.
+    /// [`EncodeError::Contradiction`] if the type is unknown.
     pub fn encode(self) -> Result<[u8; 4], EncodeError> {
         if let ControlType::Unknown(_) = self.kind {
             return Err(EncodeError::Contradiction { what: "a control record of unknown type" });
@@ -133,7 +134,7 @@ fn checked_version(field: &'static str, version: i16) -> Result<i16, DecodeError
     Ok(version)
 }
 
-/// The end of a transaction.
+/// A control record that commits or aborts a transaction.
 ///
 /// ```
 /// use bytes::BytesMut;
@@ -154,22 +155,24 @@ fn checked_version(field: &'static str, version: i16) -> Result<i16, DecodeError
 #[allow(clippy::exhaustive_structs, reason = "later versions are read as this one")]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct EndTransactionMarker {
-    /// Whether it was committed; aborted otherwise.
+    /// `true` if the transaction was committed, `false` if it was aborted.
     pub committed: bool,
-    /// The epoch of the transaction coordinator that wrote it.
+    /// The epoch of the transaction coordinator that wrote the marker.
     pub coordinator_epoch: i32,
 }
 
 impl EndTransactionMarker {
     const LEN: usize = 6;
 
-    /// Reads a marker from a record's key and value. A later version is read as version 0, and bytes behind it are
-    /// left alone.
+    /// Decodes a marker from a record's key and value. Newer versions are read as version 0, and trailing
+    /// bytes are ignored.
     ///
     /// # Errors
-    /// Those of [`ControlKey::parse`]; [`DecodeError::IllegalArgument`] for another type than commit or abort,
-    /// whatever the value; [`DecodeError::InvalidRecord`] for a null key, a null value or one of fewer than 6 bytes (in
-    /// Kafka accidents of the JVM), and for a negative version.
+    /// - Any error from [`ControlKey::parse`].
+    /// - [`DecodeError::IllegalArgument`] if the type is neither commit nor abort. This is checked before the
+    ///   value.
+    /// - [`DecodeError::InvalidRecord`] if the key or value is null, or the value is shorter than 6 bytes
+    ///   (Kafka throws generic JVM exceptions for these), or the version is negative.
     ///
     /// Source: Kafka `EndTransactionMarker.deserialize`.
     pub fn parse(key: Option<&[u8]>, value: Option<&[u8]>) -> Result<EndTransactionMarker, DecodeError> {
@@ -196,21 +199,22 @@ impl EndTransactionMarker {
         Ok(EndTransactionMarker { committed, coordinator_epoch: i32::from_be_bytes([c, d, e, f]) })
     }
 
-    /// The type in the key.
+    /// Returns [`ControlType::Commit`] or [`ControlType::Abort`].
     pub fn kind(&self) -> ControlType {
         if self.committed { ControlType::Commit } else { ControlType::Abort }
     }
 
-    /// The value's bytes.
+    /// Encodes the marker as a record value.
     pub fn encode_value(&self) -> [u8; 6] {
         let [a, b, c, d] = self.coordinator_epoch.to_be_bytes();
         [0, 0, a, b, c, d]
     }
 
-    /// Appends a marker's batch, 78 bytes, to `out` and returns its size.
+    /// Appends a control batch containing this marker to `out` and returns its size, which is 78 bytes.
     ///
     /// # Errors
-    /// [`EncodeError::Contradiction`] for a producer id or epoch of -1, [`EncodeError::NegativeTimestamp`].
+    /// [`EncodeError::Contradiction`] if the producer id or epoch is -1, or
+    /// [`EncodeError::NegativeTimestamp`] if the timestamp is below -1.
     ///
     /// Source: Kafka `MemoryRecords.withEndTransactionMarker`.
     pub fn encode_batch(
@@ -235,11 +239,11 @@ impl EndTransactionMarker {
 }
 
 impl RecordBatchBuilder {
-    /// Appends the marker of a transaction's end.
+    /// Appends a commit or abort marker and returns its offset.
     ///
     /// # Errors
-    /// [`EncodeError::Contradiction`] unless the batch is a transactional control batch of a producer; else those of
-    /// [`append_at`](RecordBatchBuilder::append_at).
+    /// [`EncodeError::Contradiction`] unless this is a transactional control batch with a producer id, or any
+    /// error from [`append_at`](RecordBatchBuilder::append_at).
     ///
     /// Source: Kafka `MemoryRecordsBuilder.appendEndTxnMarker`.
     pub fn append_marker(
@@ -256,11 +260,11 @@ impl RecordBatchBuilder {
         self.append_control(timestamp, marker.kind(), &marker.encode_value())
     }
 
-    /// Appends a control record.
+    /// Appends a control record and returns its offset.
     ///
     /// # Errors
-    /// [`EncodeError::Contradiction`] unless the batch is a control batch, for an unknown type, and for a leader change
-    /// in a batch without a leader epoch; else those of [`append_at`](RecordBatchBuilder::append_at).
+    /// [`EncodeError::Contradiction`] if this is not a control batch, the type is unknown, or a leader change
+    /// has no leader epoch. Also returns any error from [`append_at`](RecordBatchBuilder::append_at).
     pub fn append_control(
         &mut self,
         timestamp: Option<Timestamp>,
@@ -280,7 +284,7 @@ impl RecordBatchBuilder {
     }
 }
 
-/// Finishes a batch that has a record.
+/// Finishes a batch that is known to be non-empty.
 pub(crate) fn finish_some(
     builder: &mut RecordBatchBuilder,
     out: &mut BytesMut,

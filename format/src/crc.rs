@@ -5,8 +5,8 @@ use crate::batch::wrong_checksum;
 use crate::codec::Magic;
 use crate::error::DecodeError;
 
-/// The checksum that belongs into a whole batch: CRC-32C of the bytes from the attributes on for magic 2, CRC-32 of
-/// those from the magic on before. The batch is at least that long.
+/// Computes the checksum of a complete batch: CRC-32C starting at the attributes for magic 2, otherwise
+/// CRC-32 starting at the magic byte.
 #[inline]
 pub(crate) fn of_batch(magic: Magic, batch: &[u8]) -> u32 {
     match magic {
@@ -15,7 +15,7 @@ pub(crate) fn of_batch(magic: Magic, batch: &[u8]) -> u32 {
     }
 }
 
-/// CRC-32C, by the crate that the features choose.
+/// Computes CRC-32C with the implementation selected by the Cargo features.
 #[inline]
 pub(crate) fn crc32c(bytes: &[u8]) -> u32 {
     #[cfg(not(feature = "crc-fast"))]
@@ -24,7 +24,7 @@ pub(crate) fn crc32c(bytes: &[u8]) -> u32 {
     return crc_fast::crc32_iscsi(bytes);
 }
 
-/// The CRC-32C of more bytes behind those whose CRC-32C is `crc`.
+/// Extends the CRC-32C value `crc` with `bytes`.
 #[inline]
 fn crc32c_append(crc: u32, bytes: &[u8]) -> u32 {
     #[cfg(not(feature = "crc-fast"))]
@@ -32,15 +32,16 @@ fn crc32c_append(crc: u32, bytes: &[u8]) -> u32 {
     #[cfg(feature = "crc-fast")]
     {
         let algorithm = crc_fast::CrcAlgorithm::Crc32Iscsi;
-        // Its state is not inverted yet.
+        // The digest expects the state before the final inversion.
         let mut digest = crc_fast::Digest::new_with_init_state(algorithm, u64::from(!crc));
         digest.update(bytes);
         digest.finalize() as u32
     }
 }
 
-/// The checksum of a batch whose bytes come in parts, for whoever does not take the length in its header on trust: before all of
-/// it is held.
+/// An incremental checksum verifier for a batch that is read in chunks.
+///
+/// Use it to verify a batch before allocating memory based on its untrusted length field.
 #[derive(Clone, Debug)]
 pub struct BatchChecksum {
     header: BatchHeader,
@@ -55,10 +56,10 @@ enum State {
 }
 
 impl BatchChecksum {
-    /// Begins with the first bytes of a batch, its whole header among them.
+    /// Starts a checksum with the first chunk of a batch, which must contain the whole header.
     ///
     /// # Errors
-    /// Those of [`BatchHeader::read`].
+    /// See [`BatchHeader::read`].
     pub fn begin(first: &[u8]) -> Result<BatchChecksum, DecodeError> {
         let header = BatchHeader::read(first)?;
         let (from, state) = match header.magic() {
@@ -70,7 +71,7 @@ impl BatchChecksum {
         Ok(checksum)
     }
 
-    /// Takes the bytes that follow; what lies behind the batch is left alone.
+    /// Adds the next chunk to the checksum. Bytes past the end of the batch are ignored.
     pub fn add(&mut self, part: &[u8]) {
         let part = &part[..part.len().min(self.left)];
         self.left -= part.len();
@@ -80,10 +81,10 @@ impl BatchChecksum {
         }
     }
 
-    /// Compares it with the one in the header.
+    /// Compares the computed checksum with the one stored in the header.
     ///
     /// # Errors
-    /// [`DecodeError::Checksum`].
+    /// [`DecodeError::Checksum`] if they differ.
     pub fn verify(self) -> Result<(), DecodeError> {
         let computed = match self.state {
             State::Crc32c(crc) => crc,

@@ -1,8 +1,8 @@
-//! What can be wrong with bytes read ([`DecodeError`]) and with a batch asked for ([`EncodeError`]).
+//! Errors from decoding ([`DecodeError`]) and encoding ([`EncodeError`]) batches.
 //!
-//! Every error names a field, its place, what was expected and what was found. `kafka_name` gives the simple name of
-//! the exception that Kafka raises in the same situation; where Kafka's own answer is an accident (an index out of
-//! bounds, memory exhausted by a forged count), it is `CorruptRecordException` or `InvalidRecordException`.
+//! `kafka_name` returns the exception that Kafka throws in the same situation. If Kafka fails with a generic
+//! JVM error, such as an index out of bounds or memory exhaustion, it returns `CorruptRecordException` or
+//! `InvalidRecordException`.
 
 use std::borrow::Cow;
 use std::error::Error;
@@ -11,17 +11,17 @@ use std::fmt;
 use crate::codec::{Codec, Magic};
 use crate::number::{Offset, Timestamp};
 
-/// Where in a batch something stands.
+/// The location of a decoding error.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 #[non_exhaustive]
 pub enum Place {
-    /// This many bytes behind the first byte of the batch.
+    /// A byte position in the batch.
     Batch(usize),
-    /// This many bytes behind the first byte of the compressed payload.
+    /// A byte position in the compressed payload.
     Payload(usize),
-    /// This many bytes behind the first byte of the decompressed records.
+    /// A byte position in the decompressed records.
     Records(usize),
-    /// This many bytes behind the first byte of a control record's key or value.
+    /// A byte position in a control record's key or value.
     Control(usize),
     /// A byte position in a metadata record's value.
     Value(usize),
@@ -39,21 +39,21 @@ impl fmt::Display for Place {
     }
 }
 
-/// What a field should have held.
+/// The constraint that an invalid field failed to meet.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 #[non_exhaustive]
 pub enum Expected {
-    /// A number at least this large.
+    /// An inclusive minimum.
     AtLeast(i64),
-    /// A number at most this large.
+    /// An inclusive maximum.
     AtMost(i64),
-    /// A number from the first to the second, both included.
+    /// An inclusive range.
     Between(i64, i64),
-    /// This number.
+    /// An exact value.
     Exactly(i64),
-    /// This many bytes, all present.
+    /// A required number of bytes.
     Bytes(u64),
-    /// What the words say.
+    /// A constraint described in text.
     Words(&'static str),
 }
 
@@ -70,15 +70,15 @@ impl fmt::Display for Expected {
     }
 }
 
-/// What was found instead.
+/// The actual content of an invalid field.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 #[non_exhaustive]
 pub enum Found {
-    /// This number.
+    /// The decoded value.
     Value(i64),
-    /// Only this many bytes.
+    /// The number of bytes available.
     Bytes(u64),
-    /// A variable-length integer that goes on beyond its last allowed byte.
+    /// A variable-length integer that exceeds the maximum encoded length.
     Overlong,
 }
 
@@ -92,89 +92,89 @@ impl fmt::Display for Found {
     }
 }
 
-/// Bytes that are no batch, or not a whole or unharmed one.
+/// An error from decoding a batch or record.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum DecodeError {
-    /// A field of the framing, of the header or of a legacy message is wrong. Kafka: `CorruptRecordException`.
+    /// The framing, the batch header or a legacy message is corrupt. Kafka: `CorruptRecordException`.
     Corrupt {
-        /// The field, in the words of the format.
+        /// The name of the invalid field.
         field: &'static str,
-        /// Where it stands.
+        /// The location of the field.
         place: Place,
-        /// What it should have been.
+        /// The constraint that the field must meet.
         expected: Expected,
-        /// What it is.
+        /// The actual content of the field.
         found: Found,
     },
-    /// A record, a record count or a control record is wrong. Kafka: `InvalidRecordException`.
+    /// A record, record count or control record is invalid. Kafka: `InvalidRecordException`.
     InvalidRecord {
-        /// The field, in the words of the format.
+        /// The name of the invalid field.
         field: &'static str,
-        /// Where it stands.
+        /// The location of the field.
         place: Place,
-        /// What it should have been.
+        /// The constraint that the field must meet.
         expected: Expected,
-        /// What it is.
+        /// The actual content of the field.
         found: Found,
     },
-    /// A value that cannot be what the caller asks for. Kafka: `IllegalArgumentException`.
+    /// A field's value is not valid for the requested operation. Kafka: `IllegalArgumentException`.
     IllegalArgument {
-        /// The field, in the words of the format.
+        /// The name of the invalid field.
         field: &'static str,
-        /// Where it stands.
+        /// The location of the field.
         place: Place,
-        /// What it should have been.
+        /// The constraint that the field must meet.
         expected: Expected,
-        /// What it is.
+        /// The actual content of the field.
         found: Found,
     },
-    /// The checksum does not fit the bytes. Kafka: `CorruptRecordException`.
+    /// The stored checksum does not match the data. Kafka: `CorruptRecordException`.
     Checksum {
-        /// The version of the batch, hence which checksum: CRC-32C for 2, CRC-32 before.
+        /// The format version. Magic 2 uses CRC-32C, and older versions use CRC-32.
         magic: Magic,
-        /// The checksum in the batch.
+        /// The checksum stored in the batch.
         stored: u32,
-        /// The checksum of the bytes.
+        /// The checksum computed from the data.
         computed: u32,
-        /// The batch's base offset, as it stands there; of a compressed legacy wrapper its last offset.
+        /// The base offset in the header. For a compressed legacy message, this is its last offset.
         base_offset: Offset,
-        /// The batch's last offset, as it stands there.
+        /// The last offset according to the header.
         last_offset: Offset,
     },
-    /// The attributes name no codec. Kafka: `IllegalArgumentException`.
+    /// The attributes contain an unknown codec id. Kafka: `IllegalArgumentException`.
     UnknownCodec {
-        /// The number in the attributes, 5 to 7.
+        /// The codec id, from 5 to 7.
         id: u8,
-        /// Where the attributes stand.
+        /// The location of the attributes field.
         place: Place,
     },
-    /// The payload is not what the codec writes. Kafka: `KafkaException`.
+    /// The payload cannot be decompressed. Kafka: `KafkaException`.
     Codec {
-        /// The codec.
+        /// The compression codec.
         codec: Codec,
-        /// Where the codec gave up.
+        /// The location at which decompression failed.
         place: Place,
-        /// What is wrong: the field, what was expected and what was found.
+        /// A description of the failure.
         what: Cow<'static, str>,
     },
-    /// The decompressed records would be larger than the caller allows. Kafka has no such bound; here an
-    /// `InvalidRecordException`.
+    /// The decompressed records exceed the caller's size limit. Reported as `InvalidRecordException`,
+    /// although Kafka has no such limit.
     TooLarge {
-        /// The codec.
+        /// The compression codec.
         codec: Codec,
-        /// The bound, in bytes.
+        /// The maximum decompressed size in bytes.
         limit: usize,
     },
-    /// This build lacks the codec. Kafka: `UnsupportedCompressionTypeException`.
+    /// The codec's Cargo feature is disabled. Kafka: `UnsupportedCompressionTypeException`.
     CodecDisabled {
-        /// The codec; the missing feature of the crate has its name.
+        /// The disabled codec. Its Cargo feature has the same name.
         codec: Codec,
     },
 }
 
 impl DecodeError {
-    /// A payload that the codec does not accept; `at` counts from the payload's first byte.
+    /// Creates a decompression error for byte `at` of the payload.
     #[cold]
     pub(crate) fn codec(codec: Codec, what: impl Into<Cow<'static, str>>, at: usize) -> DecodeError {
         DecodeError::Codec { codec, place: Place::Payload(at), what: what.into() }
@@ -210,7 +210,7 @@ impl DecodeError {
         DecodeError::IllegalArgument { field, place, expected, found }
     }
 
-    /// The simple name of the exception that Kafka raises for it.
+    /// Returns the class name, without its package, of the exception that Kafka throws for this error.
     pub fn kafka_name(&self) -> &'static str {
         match self {
             DecodeError::Corrupt { .. } | DecodeError::Checksum { .. } => "CorruptRecordException",
@@ -253,88 +253,88 @@ impl fmt::Display for DecodeError {
 
 impl Error for DecodeError {}
 
-/// A batch that cannot be built or changed as asked.
+/// An error from building or modifying a batch.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum EncodeError {
-    /// A record's offset is not above that of the record before it.
+    /// A record's offset is not greater than the previous record's.
     OffsetNotIncreasing {
-        /// The offset of the record before.
+        /// The offset of the previous record.
         last: Offset,
-        /// The offset given.
+        /// The rejected offset.
         found: Offset,
     },
-    /// An offset lies farther from the base offset than 32 bits can say.
+    /// The difference between an offset and the base offset does not fit in an `i32`.
     OffsetOutOfRange {
         /// The batch's base offset.
         base: Offset,
-        /// The offset given.
+        /// The rejected offset.
         found: Offset,
     },
-    /// A timestamp below 0 that is not "none".
+    /// A timestamp is negative and is not -1, which means "no timestamp".
     NegativeTimestamp {
-        /// The timestamp given.
+        /// The rejected timestamp.
         found: Timestamp,
     },
-    /// Fields of the batch contradict each other; the words say which.
+    /// The batch options conflict with each other or with a record.
     Contradiction {
-        /// What does not go together.
+        /// A description of the conflict.
         what: &'static str,
     },
-    /// The format version cannot hold what is asked for.
+    /// The format version does not support the requested feature.
     Unsupported {
-        /// The version.
+        /// The format version.
         magic: Magic,
-        /// What it lacks.
+        /// The unsupported feature.
         what: &'static str,
     },
-    /// The batch would not fit a 32-bit size.
+    /// The batch would exceed `i32::MAX` bytes.
     TooLarge {
-        /// The size in bytes that was needed at least.
+        /// A lower bound on the required size in bytes.
         size: u64,
     },
-    /// A compression level outside the codec's range.
+    /// The compression level is outside the codec's range.
     Level {
-        /// The codec.
+        /// The compression codec.
         codec: Codec,
-        /// The level given.
+        /// The rejected compression level.
         level: i32,
-        /// The lowest level.
+        /// The lowest supported level.
         lowest: i32,
-        /// The highest level.
+        /// The highest supported level.
         highest: i32,
     },
-    /// A compression level for a codec that has none.
+    /// A compression level was given for a codec that has no levels.
     NoLevels {
-        /// The codec.
+        /// The compression codec.
         codec: Codec,
-        /// The level given.
+        /// The rejected compression level.
         level: i32,
     },
     /// The codec's library failed. Kafka: `KafkaException`.
     Codec {
-        /// The codec.
+        /// The compression codec.
         codec: Codec,
-        /// What it said.
+        /// The compression library's error message.
         what: Cow<'static, str>,
     },
-    /// This build lacks the codec. Kafka: `UnsupportedCompressionTypeException`.
+    /// The codec's Cargo feature is disabled. Kafka: `UnsupportedCompressionTypeException`.
     CodecDisabled {
-        /// The codec; the missing feature of the crate has its name.
+        /// The disabled codec. Its Cargo feature has the same name.
         codec: Codec,
     },
-    /// The batch to be changed is damaged.
+    /// The batch being modified is corrupt.
     Damaged(DecodeError),
 }
 
 impl EncodeError {
-    /// A failure inside the codec's library.
+    /// Creates an error for a failure in the compression library.
     #[cold]
     pub(crate) fn codec(codec: Codec, what: impl Into<Cow<'static, str>>) -> EncodeError {
         EncodeError::Codec { codec, what: what.into() }
     }
 
-    /// The simple name of the exception that Kafka raises for it.
+    /// Returns the class name, without its package, of the exception that Kafka throws for this error.
     pub fn kafka_name(&self) -> &'static str {
         match self {
             EncodeError::OffsetNotIncreasing { .. }

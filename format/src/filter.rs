@@ -1,20 +1,17 @@
-//! What compaction does to batches: drops records, and rebuilds the batches that lost some.
+//! Batch filtering for compaction.
 //!
-//! The caller says of each batch what becomes of it when nothing in it is kept, and of each record whether it stays
-//! ([`Retention`]). What comes out:
+//! The caller's [`Retention`] policy decides which batches and records to keep:
 //!
-//! | the batch | comes out as |
+//! | input | output |
 //! |---|---|
-//! | magic 2, all records kept, no horizon due | itself, byte for byte |
-//! | some kept | magic 2, built anew with its codec at that codec's default level: same base and last offset, leader epoch, producer, sequences, timestamp type, flags |
-//! | magic 0 or 1, some kept | the same, but base and last offset are those of the records kept, and there is no leader epoch; timestamps of magic 0 become none |
-//! | none kept, to be retained | magic 2 only: its header alone, 61 bytes |
-//! | none kept otherwise | nothing |
+//! | magic 2, all records kept, no new delete horizon | an exact copy |
+//! | magic 2, some records kept | rebuilt at the codec's default level, with the same base and last offset, leader epoch, producer, sequences, timestamp type and flags |
+//! | magic 0 or 1, some records kept | rebuilt as magic 2, spanning the kept offsets, with no leader epoch and (for magic 0) no timestamps |
+//! | no records kept, `RetainEmpty` | the 61-byte header (magic 2 only) |
+//! | no records kept, otherwise | nothing |
 //!
-//! A *delete horizon* is the time after which the tombstones and markers in a batch may go. A batch gets one when it is
-//! first kept with a tombstone in it, or with the marker of a transaction of which nothing else is left.
-//!
-//! Checksums are not looked at: the caller has done so, or rebuilds what was damaged under a right one.
+//! A *delete horizon* is the time after which a batch's tombstones and markers may be removed. It is set the
+//! first time a batch is kept with a tombstone or with the marker of an empty transaction.
 //!
 //! Source: Kafka `MemoryRecords.filterTo`.
 
@@ -33,46 +30,47 @@ use crate::number::{Offset, ProducerEpoch, ProducerId, Timestamp};
 use crate::record::Record;
 use crate::records::Records;
 
-/// What becomes of a batch, seen before its records are.
+/// The action that a filter takes for a batch, chosen before its records are read.
 #[allow(clippy::exhaustive_enums, reason = "Kafka's three answers")]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum BatchFate {
-    /// It goes, whatever is in it; it is not decoded.
+    /// Drop the batch without decoding its records.
     Delete,
-    /// Its records are looked at; it goes if none of them stays.
+    /// Filter the records, and drop the batch if none remain.
     DeleteEmpty,
-    /// Its records are looked at; its header stays if none of them does.
+    /// Filter the records, and keep the batch header even if none remain.
     RetainEmpty,
 }
 
-/// Answers of a filter for batches and their records.
+/// A policy that decides which batches and records a [`BatchFilter`] keeps.
 pub trait Retention {
-    /// What becomes of a batch.
+    /// Returns the action to take for `batch`.
     fn batch(&mut self, batch: &Batch<'_>) -> BatchFate;
 
-    /// Whether the batch just asked about holds the marker of a transaction without other records, so that it needs a
-    /// delete horizon like a tombstone. Default: no.
+    /// Returns `true` if `batch` holds the marker of a transaction with no remaining records. Like a
+    /// tombstone, such a marker needs a delete horizon. The default implementation returns `false`.
     fn is_marker_of_empty_transaction(&mut self, batch: &Batch<'_>) -> bool {
         let _ = batch;
         false
     }
 
-    /// Whether a record of the batch just asked about stays. Asked in order, once for each record.
+    /// Returns `true` to keep `record`. Called once per record, in order, after [`batch`](Retention::batch).
     fn record(&mut self, batch: &Batch<'_>, record: &Record<'_>) -> bool;
 }
 
-/// The settings of a filter.
+/// Options for a [`BatchFilter`].
 #[allow(clippy::exhaustive_structs, reason = "to be used with `..FilterOptions::default()`")]
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct FilterOptions {
-    /// The time of the round, read once. Default: 0.
+    /// The current time, used to compute delete horizons. Default: 0.
     pub now: Timestamp,
-    /// How long tombstones stay after the round that first keeps them, in milliseconds. Default: 86 400 000, a day.
+    /// How long tombstones are kept after they are first compacted, in milliseconds. Default: 86,400,000 (one
+    /// day).
     pub delete_retention_ms: i64,
-    /// The most bytes that the records of one batch may have decompressed. Default: `i32::MAX`, as much as an
-    /// uncompressed batch can hold; what lies in a log may be that large.
+    /// The maximum decompressed size of one batch's records in bytes. Default: `i32::MAX`, the size limit of
+    /// an uncompressed batch.
     pub decompressed_limit: usize,
-    /// Filtering stops behind the batch with which more than this many bytes have come out. Default: never.
+    /// A soft limit on output bytes. Filtering stops after the batch that exceeds it. Default: unlimited.
     pub output_limit: usize,
 }
 
@@ -87,30 +85,31 @@ impl Default for FilterOptions {
     }
 }
 
-/// What a filter did.
+/// Statistics returned by [`BatchFilter::run`].
 #[non_exhaustive]
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Filtered {
-    /// Bytes of the batches that were dealt with; the next call goes on behind them.
+    /// The number of input bytes consumed. Resume filtering from this position.
     pub bytes_read: usize,
-    /// Records that were looked at.
+    /// The number of records examined.
     pub records_read: u64,
-    /// Bytes that came out.
+    /// The number of bytes written to the output.
     pub bytes_retained: usize,
-    /// Records that came out.
+    /// The number of records written to the output.
     pub records_retained: u64,
-    /// The largest offset of what came out: of records, or the last one of a batch that came out as it was or as a header.
+    /// The largest offset in the output. A rebuilt batch contributes its last record's offset, and a copied
+    /// or header-only batch contributes the last offset in its header.
     pub max_offset: Option<Offset>,
-    /// The largest timestamp of the batches that came out.
+    /// The largest batch timestamp in the output.
     pub max_timestamp: Option<Timestamp>,
-    /// The last offset of the first of them that has it.
+    /// The last offset of the first output batch that has `max_timestamp`.
     pub offset_of_max_timestamp: Option<Offset>,
 }
 
 impl Filtered {
     fn note(&mut self, max_offset: Offset, timestamp: Option<Timestamp>, last_offset: Offset) {
         self.max_offset = self.max_offset.max(Some(max_offset));
-        // No timestamp, and a negative one, are no largest one.
+        // Ignore missing and negative timestamps.
         if timestamp.map_or(-1, Timestamp::get) > self.max_timestamp.map_or(-1, Timestamp::get) {
             self.max_timestamp = timestamp;
             self.offset_of_max_timestamp = Some(last_offset);
@@ -118,7 +117,10 @@ impl Filtered {
     }
 }
 
-/// Filters batches; keeps its memory from call to call.
+/// A filter that removes records from batches for compaction. It reuses its buffers between calls.
+///
+/// The filter does not verify checksums. Verify the input first, or corrupt data may be rebuilt with a valid
+/// checksum.
 ///
 /// ```
 /// use bytes::BytesMut;
@@ -154,11 +156,11 @@ pub struct BatchFilter {
     options: FilterOptions,
     builder: RecordBatchBuilder,
     scratch: Vec<u8>,
-    /// For each record of a batch whether it stays.
+    /// Whether each record of the current batch is kept.
     kept: Vec<bool>,
 }
 
-/// What a look at a batch's records told.
+/// A summary of the records kept from one batch.
 struct Kept {
     count: u64,
     tombstone: bool,
@@ -167,7 +169,7 @@ struct Kept {
 }
 
 impl BatchFilter {
-    /// A filter with these settings.
+    /// Creates a filter with the given options.
     pub fn new(options: FilterOptions) -> BatchFilter {
         BatchFilter {
             options,
@@ -177,16 +179,16 @@ impl BatchFilter {
         }
     }
 
-    /// The settings, to be changed.
+    /// Returns a mutable reference to the options.
     pub fn options_mut(&mut self) -> &mut FilterOptions {
         &mut self.options
     }
 
-    /// Filters the whole batches in `batches` and appends what stays to `out`. A batch that is cut at the end is left
-    /// out, and not counted.
+    /// Filters `batches` and appends the retained data to `out`. An incomplete trailing batch is ignored and
+    /// not counted.
     ///
     /// # Errors
-    /// [`FilterError`], with the place of the batch in `batches`. What came out of the batches in front of it stands in
+    /// [`FilterError`] with the position of the batch that failed. The output for earlier batches remains in
     /// `out`.
     pub fn run(
         &mut self,
@@ -244,7 +246,7 @@ impl BatchFilter {
         result
     }
 
-    /// Asks for each record whether it stays.
+    /// Applies the retention policy to each record.
     fn look_at(
         &mut self,
         batch: &Batch<'_>,
@@ -272,7 +274,7 @@ impl BatchFilter {
         Ok(kept)
     }
 
-    /// The batch as it is, or anew.
+    /// Copies the batch to `out`, or rebuilds it if it has changed.
     fn keep(
         &mut self,
         batch: &Batch<'_>,
@@ -353,7 +355,7 @@ impl BatchFilter {
     }
 }
 
-/// Leader epoch, producer and flags of a batch.
+/// Returns options with the leader epoch, producer and flags of `batch`.
 fn options_of(batch: &Batch<'_>) -> BatchOptions {
     let header = batch.header();
     BatchOptions {
@@ -369,7 +371,7 @@ fn options_of(batch: &Batch<'_>) -> BatchOptions {
     }
 }
 
-/// An error of a batch whose place is not known yet.
+/// A [`FilterError`] without the batch position.
 #[derive(Debug)]
 enum Fault {
     Decode(DecodeError),

@@ -1,7 +1,7 @@
-//! Where a batch ends and the next begins, in a region of a file.
+//! Detection of batch boundaries in a file.
 //!
-//! A file may end in the middle of a batch, and a preallocated one in zeros: the first is an outcome, the second an
-//! error, for a size field of 0 is none. Regions in memory follow slightly different rules: see
+//! A file that ends in the middle of a batch yields [`Framed::Torn`]. Preallocated zeros are an error,
+//! because 0 is not a valid length. In-memory buffers follow slightly different rules: see
 //! [`Batches`](crate::Batches).
 
 use crate::batch::header::{
@@ -10,34 +10,35 @@ use crate::batch::header::{
 use crate::codec::Magic;
 use crate::error::DecodeError;
 
-/// What stands at a place of a file region.
+/// The result of [`frame`]: a complete batch, an incomplete batch or the end of the region.
 #[allow(clippy::exhaustive_enums, reason = "whole, torn and nothing is all there can be")]
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Framed {
-    /// A whole batch by its size; nothing else of it has been looked at.
+    /// A complete batch. Only its length and magic have been checked.
     Whole {
-        /// Bytes of the batch.
+        /// The size of the batch in bytes.
         size: usize,
-        /// Its version.
+        /// The format version of the batch.
         magic: Magic,
     },
-    /// Fewer bytes than the batch needs.
+    /// An incomplete batch that extends past the end of the region.
     Torn {
-        /// The bytes that the batch would have; `None` where not even its size is there.
+        /// The full size of the batch in bytes, or `None` if fewer than 18 bytes remain.
         needed: Option<u64>,
     },
-    /// Nothing: the region ends here.
+    /// The end of the region.
     End,
 }
 
-/// Says what stands at a place of a file region.
+/// Determines whether a complete batch starts at a position in a file.
 ///
-/// `prefix` are the bytes at that place, at least 17 or all there are; `remaining` counts the bytes from there to the
-/// end of the region. Fewer than 18 are [`Framed::Torn`] whatever they hold, as in Kafka.
+/// `prefix` must hold at least the next 17 bytes, or all remaining bytes if there are fewer. `remaining` is
+/// the number of bytes up to the end of the region. As in Kafka, 1 to 17 remaining bytes are always
+/// [`Framed::Torn`].
 ///
 /// # Errors
-/// [`DecodeError::Corrupt`] for a size field below 14 and, where the batch is whole, for a magic outside 0 to 2 (which
-/// Kafka reads as one of them here).
+/// [`DecodeError::Corrupt`] if the length field is below 14, or if a complete batch has a magic other than 0,
+/// 1 or 2. Kafka does not check the magic here.
 ///
 /// ```
 /// use bytes::BytesMut;
@@ -47,7 +48,7 @@ pub enum Framed {
 /// builder.append(None, None, Some(b"value"), &[])?;
 /// let mut file = BytesMut::new();
 /// let size = builder.finish(&mut file)?.unwrap();
-/// // The first bytes tell, and how far the file goes.
+/// // Only the first 17 bytes and the remaining length are needed.
 /// assert_eq!(frame(&file[..17], size as u64)?, Framed::Whole { size, magic: Magic::V2 });
 /// assert_eq!(frame(&file[..17], 40)?, Framed::Torn { needed: Some(size as u64) });
 /// assert_eq!(frame(&[], 0)?, Framed::End);
@@ -75,10 +76,12 @@ pub fn frame(prefix: &[u8], remaining: u64) -> Result<Framed, DecodeError> {
     }
 }
 
-/// The size of the first batch in `bytes`, whether it is whole or not; `None` where there are fewer than 17 bytes.
+/// Returns the size of the first batch in `bytes`, even if it is incomplete. Returns `None` if `bytes` is
+/// shorter than 17 bytes.
 ///
 /// # Errors
-/// [`DecodeError::Corrupt`] for a size field below 14, also with 12 to 16 bytes, and for a magic outside 0 to 2.
+/// [`DecodeError::Corrupt`] if the magic is not 0, 1 or 2, or the length field is below 14. The length is
+/// checked as soon as 12 bytes are available.
 ///
 /// Source: Kafka `MemoryRecords.firstBatchSize`.
 pub fn first_batch_size(bytes: &[u8]) -> Result<Option<u64>, DecodeError> {

@@ -1,9 +1,10 @@
-//! The control records of the metadata log: elections, snapshots, the quorum's version and voters.
-//! [`MetadataRecord`] decodes the log's data records.
+//! Records of the KRaft metadata log.
 //!
-//! A value is the message's body at schema version 0 and begins with a version field that does not choose the schema.
-//! Lists and strings have their length plus one in front, and every struct ends in a count of tagged fields, of which
-//! none is known; those of others are passed over.
+//! [`Message`] represents the control records: leader changes, snapshot boundaries, the protocol version and
+//! the voter set. [`MetadataRecord`] decodes the data records.
+//!
+//! Control record values always use schema version 0, regardless of their leading version field. Lists and
+//! strings are prefixed with their length plus one. Every struct ends with tagged fields, which are skipped.
 //!
 //! ```
 //! use bytes::BytesMut;
@@ -47,7 +48,7 @@ pub enum Message {
     SnapshotHeader {
         /// The message's version field.
         version: i16,
-        /// The append time of the last record that the snapshot stands for.
+        /// The append time of the last record included in the snapshot.
         last_contained_log_timestamp: Timestamp,
     },
     /// A snapshot ends.
@@ -59,24 +60,24 @@ pub enum Message {
     KraftVersion {
         /// The message's version field.
         version: i16,
-        /// The version.
+        /// The KRaft protocol version.
         kraft_version: i16,
     },
-    /// The voters.
+    /// The set of voters in the quorum.
     Voters(Voters),
 }
 
-/// A leader was elected.
+/// A control record that announces a newly elected leader.
 #[allow(clippy::exhaustive_structs, reason = "schema version 0 has these fields")]
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LeaderChange {
     /// The message's version field.
     pub version: i16,
-    /// The leader.
+    /// The node id of the new leader.
     pub leader_id: i32,
     /// The ids of all voters.
     pub voters: Vec<i32>,
-    /// The ids of those who voted for it.
+    /// The ids of the voters that voted for the leader.
     pub granting_voters: Vec<i32>,
 }
 
@@ -94,19 +95,19 @@ pub struct Voters {
 #[allow(clippy::exhaustive_structs, reason = "schema version 0 has these fields")]
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Voter {
-    /// Its id.
+    /// The voter's node id.
     pub id: i32,
-    /// The id of its metadata directory.
+    /// The id of the voter's metadata directory.
     pub directory_id: Uuid,
-    /// Where it listens.
+    /// The endpoints on which the voter listens.
     pub endpoints: Vec<Endpoint>,
-    /// The lowest quorum version that it can do.
+    /// The lowest KRaft protocol version that the voter supports.
     pub min_version: i16,
-    /// The highest quorum version that it can do.
+    /// The highest KRaft protocol version that the voter supports.
     pub max_version: i16,
 }
 
-/// Where a voter listens.
+/// A network endpoint of a voter.
 #[allow(clippy::exhaustive_structs, reason = "schema version 0 has these fields")]
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Endpoint {
@@ -119,7 +120,7 @@ pub struct Endpoint {
 }
 
 impl Message {
-    /// The type in the record's key.
+    /// Returns the control record type of this message.
     pub fn kind(&self) -> ControlType {
         match self {
             Message::LeaderChange(_) => ControlType::LeaderChange,
@@ -130,11 +131,11 @@ impl Message {
         }
     }
 
-    /// Reads the value of a control record of this type. Bytes behind the message are left alone.
+    /// Decodes the value of a control record of type `kind`. Trailing bytes are ignored.
     ///
     /// # Errors
-    /// [`DecodeError::IllegalArgument`] for a transaction marker's type or an unknown one;
-    /// [`DecodeError::InvalidRecord`] where the value is not such a message.
+    /// [`DecodeError::IllegalArgument`] if `kind` is a transaction marker or unknown, or
+    /// [`DecodeError::InvalidRecord`] if the value is malformed.
     pub fn parse(kind: ControlType, value: &[u8]) -> Result<Message, DecodeError> {
         let mut reader = Reader::new(value);
         match kind {
@@ -166,7 +167,7 @@ impl Message {
         }
     }
 
-    /// The bytes of the record's value.
+    /// Encodes the message as a record value.
     pub fn encode_value(&self) -> Vec<u8> {
         let mut writer = Writer::default();
         match self {
@@ -190,10 +191,11 @@ impl Message {
         writer.bytes
     }
 
-    /// Appends a control batch of this one message to `out` and returns its size.
+    /// Appends a control batch containing this message to `out` and returns its size.
     ///
     /// # Errors
-    /// [`EncodeError::Contradiction`] for a leader change without a leader epoch, [`EncodeError::NegativeTimestamp`].
+    /// [`EncodeError::Contradiction`] if a leader change has no leader epoch, or
+    /// [`EncodeError::NegativeTimestamp`] if the timestamp is below -1.
     ///
     /// Source: Kafka `MemoryRecords.withLeaderChangeMessage` and its siblings.
     pub fn encode_batch(

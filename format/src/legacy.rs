@@ -1,11 +1,12 @@
-//! Messages of magic 0 and 1, which came before record batches.
+//! The legacy message formats (magic 0 and 1), which predate record batches and still occur in old segments.
 //!
-//! Old segments hold them still. An uncompressed message is a batch of one record; a compressed one wraps a whole
-//! series of messages in its value. They are read wherever batches are; [`encode`] writes them, for tools and tests
-//! alone: no log takes new ones.
+//! An uncompressed message is treated as a batch of one record. A compressed message, called a *wrapper*,
+//! holds a series of inner messages in its value. Every API that reads batches also reads legacy messages.
+//! [`encode`] writes them for tools and tests.
 //!
-//! What turns them into batches of magic 2: a leader's append ([`assign_offsets`](crate::assign_offsets), with new offsets),
-//! compaction ([`BatchFilter`](crate::BatchFilter), with the old ones), and a builder that is given their records:
+//! Messages are converted to magic 2 by [`assign_offsets`](crate::assign_offsets), which assigns new offsets,
+//! and by [`BatchFilter`](crate::BatchFilter), which preserves offsets. They can also be copied into a
+//! builder:
 //!
 //! ```
 //! use bytes::BytesMut;

@@ -1,15 +1,19 @@
-//! Kafka's record batches as bytes: build, view, check, walk; compression and CRC-32C.
+//! Encoding, decoding and validation of Kafka record batches.
 //!
-//! A log is a sequence of batches, each a header and records, and so is what a producer sends and a consumer gets.
-//! This crate knows their bytes and nothing of files. [`Batch`] is one in place, borrowed; [`Batches`] walks a buffer,
-//! [`frame`] a file; [`RecordBatchBuilder`] makes new ones; [`BatchMut`] changes a header in place; and
-//! [`assign_offsets`] does what a leader does before it stores what a client sent. Messages of magic 0 and 1, which
-//! came before batches, are read like them. The small files beside the batches (producer snapshots, transaction-index
-//! entries, checkpoints, `partition.metadata`, `meta.properties`) are here too, as bytes.
+//! A batch is a header followed by records. Kafka uses the same format on disk and on the wire. This crate
+//! works on byte buffers and does no I/O. It reads all three format versions (magic 0, 1 and 2).
 //!
-//! What is read may be anything: nothing here panics on damaged bytes or reserves memory by a length that stands in
-//! them. What Kafka 4.3.1 refuses, this crate refuses, and [`DecodeError::kafka_name`] says with which exception; what Kafka
-//! reads, it reads the same, but for a few things that no writer makes, which the README names.
+//! - [`Batch`] is a borrowed view of a batch, and [`BatchMut`] edits its header in place.
+//! - [`Batches`] iterates over a buffer, and [`frame`] finds batch boundaries in a file.
+//! - [`RecordBatchBuilder`] builds new batches.
+//! - [`assign_offsets`] validates a client's records and assigns offsets, as a partition leader does.
+//!
+//! The crate also encodes and decodes producer snapshots, transaction indexes, checkpoints,
+//! `partition.metadata` and `meta.properties`.
+//!
+//! Corrupt input never causes a panic or an allocation based on an unchecked length field. Input that Kafka
+//! 4.3.1 rejects is rejected, and [`DecodeError::kafka_name`] returns the matching exception. Input that
+//! Kafka accepts is decoded identically, except for a few malformed cases listed in the README.
 //!
 //! ```
 //! use bytes::BytesMut;
@@ -33,13 +37,15 @@
 //! ```
 //!
 //! # Features
-//! `gzip`, `snappy`, `lz4` and `zstd`, all on by default. Without one its codec still has a name, and using it is an
-//! error that says so. `crc-fast` computes CRC-32C with the crate of that name in place of `crc32c`.
-//! `serde` lets [`OwnedRecord`] be serialized. Both are off by default.
+//! | feature | default | effect |
+//! |---|---|---|
+//! | `gzip`, `snappy`, `lz4`, `zstd` | on | Enables the codec. Using a disabled codec returns an error. |
+//! | `crc-fast` | off | Computes CRC-32C with the `crc-fast` crate instead of `crc32c`. |
+//! | `serde` | off | Implements `Serialize` and `Deserialize` for [`OwnedRecord`]. |
 #![forbid(unsafe_code)]
 #![warn(clippy::exhaustive_enums, clippy::exhaustive_structs)]
 
-/// The examples of the crate's README are tests.
+/// Runs the README examples as doctests.
 #[cfg(doctest)]
 #[doc = include_str!("../README.md")]
 mod readme {}

@@ -1,8 +1,8 @@
-//! The numbers of the format as types, so that two of them cannot be taken for each other.
+//! Newtypes for the format's integer fields.
 //!
-//! Each is a plain integer of the width it has on disk and holds any value of it: damaged bytes may say anything.
-//! Where the format writes -1 for "none", the type has `from_raw` and `to_raw`, and the rest of the crate speaks of
-//! an `Option`. Arithmetic wraps as Kafka's does, unless a method says that it checks.
+//! Each type has its on-disk width and accepts any value, since input may be corrupt. If the format uses -1
+//! for "none", `from_raw` and `to_raw` convert to and from `Option`. Arithmetic wraps, as in Kafka, unless
+//! documented otherwise.
 
 use std::fmt;
 
@@ -20,7 +20,7 @@ macro_rules! number {
                 Self(raw)
             }
 
-            /// The raw value.
+            /// Returns the raw value.
             #[inline]
             pub const fn get(self) -> $raw {
                 self.0
@@ -38,13 +38,13 @@ macro_rules! number {
 macro_rules! or_none {
     ($name:ident($raw:ty)) => {
         impl $name {
-            /// Reads a field in which -1 stands for "none".
+            /// Converts a stored value, mapping -1 to `None`.
             #[inline]
             pub const fn from_raw(raw: $raw) -> Option<Self> {
                 if raw == -1 { None } else { Some(Self(raw)) }
             }
 
-            /// What is written for it: -1 for `None`.
+            /// Returns the value to store, mapping `None` to -1.
             #[inline]
             pub const fn to_raw(value: Option<Self>) -> $raw {
                 match value {
@@ -57,7 +57,7 @@ macro_rules! or_none {
 }
 
 number! {
-    /// A record's logical number in its partition.
+    /// The logical position of a record in its partition.
     Offset(i64)
 }
 
@@ -67,13 +67,14 @@ number! {
 }
 
 number! {
-    /// Milliseconds since the epoch. Never -1 where it came through [`Timestamp::from_raw`].
+    /// A time in milliseconds since the Unix epoch. [`Timestamp::from_raw`] maps the stored value -1 to
+    /// `None`.
     Timestamp(i64)
 }
 or_none!(Timestamp(i64));
 
 number! {
-    /// The number of a partition's leadership.
+    /// A counter that increases each time a partition's leader changes.
     LeaderEpoch(i32)
 }
 or_none!(LeaderEpoch(i32));
@@ -91,7 +92,7 @@ number! {
 or_none!(ProducerEpoch(i16));
 
 number! {
-    /// A producer's sequence number for a record. Valid ones are 0 to `i32::MAX`, after which 0 follows.
+    /// A producer's sequence number for a record. Valid values run from 0 to `i32::MAX` and then wrap to 0.
     Sequence(i32)
 }
 or_none!(Sequence(i32));
@@ -106,13 +107,13 @@ impl Offset {
     /// Offset 0.
     pub const ZERO: Offset = Offset(0);
 
-    /// The offset after this one; `i64::MAX` wraps.
+    /// Returns the next offset, wrapping on overflow.
     #[inline]
     pub const fn next(self) -> Offset {
         Offset(self.0.wrapping_add(1))
     }
 
-    /// This offset moved by `delta`, `None` where it does not fit.
+    /// Adds `delta`, returning `None` on overflow.
     #[inline]
     pub const fn checked_add(self, delta: i64) -> Option<Offset> {
         match self.0.checked_add(delta) {
@@ -121,7 +122,7 @@ impl Offset {
         }
     }
 
-    /// The distance from `base`, `None` unless it is 0 to `i32::MAX`.
+    /// Returns this offset minus `base`, or `None` if the result is outside `0..=i32::MAX`.
     #[inline]
     pub const fn relative_to(self, base: Offset) -> Option<RelativeOffset> {
         match self.0.checked_sub(base.0) {
@@ -132,10 +133,9 @@ impl Offset {
 }
 
 impl Sequence {
-    /// The sequence number `delta` after this one; 0 follows `i32::MAX`.
+    /// Adds `delta`, wrapping from `i32::MAX` to 0.
     ///
-    /// Any pair of numbers has an answer: each step wraps at 32 bits, which shows where damaged bytes make one of
-    /// them negative.
+    /// This never panics. Negative operands, which come from corrupt data, use 32-bit wrapping arithmetic.
     ///
     /// Source: Kafka `DefaultRecordBatch.incrementSequence`.
     #[inline]
@@ -148,7 +148,7 @@ impl Sequence {
         }
     }
 
-    /// The sequence number `delta` before this one; `i32::MAX` comes before 0.
+    /// Subtracts `delta`, wrapping from 0 to `i32::MAX`.
     ///
     /// Source: Kafka `DefaultRecordBatch.decrementSequence`.
     #[inline]
@@ -161,7 +161,7 @@ impl Sequence {
         }
     }
 
-    /// Whether `next` may follow this one directly.
+    /// Returns `true` if `next` is the sequence number directly after this one, allowing for wraparound.
     #[inline]
     pub const fn is_followed_by(self, next: Sequence) -> bool {
         next.0 as i64 == self.0 as i64 + 1 || (next.0 == 0 && self.0 == i32::MAX)

@@ -1,14 +1,14 @@
-//! A producer snapshot as bytes.
+//! Encoding and decoding of producer snapshots.
 //!
-//! | at | width | field |
+//! | position | bytes | field |
 //! |---|---|---|
 //! | 0 | 2 | version, 1 |
-//! | 2 | 4 | CRC-32C of everything behind |
+//! | 2 | 4 | CRC-32C of all following bytes |
 //! | 6 | 4 | number of entries |
 //! | 10 | 46 each | producer id 8, epoch 2, last sequence 4, last offset 8, offset delta 4, timestamp 8, coordinator epoch 4, first offset of the open transaction 8 |
 //!
-//! Of a producer's batches only the last is kept. -1 stands for what there is none of; a batch and a transaction with another
-//! negative offset are none either.
+//! Only each producer's last batch is stored. Absent values are written as -1. Any negative batch or
+//! transaction offset is read as absent.
 //!
 //! Source: Kafka `ProducerStateManager.writeSnapshot`, `readSnapshot`.
 
@@ -17,40 +17,40 @@ use std::fmt;
 use crate::crc;
 use crate::number::{Offset, ProducerEpoch, ProducerId, Sequence, Timestamp};
 
-/// What a snapshot tells of a producer.
+/// The state of one producer in a snapshot.
 #[allow(clippy::exhaustive_structs, reason = "an entry of version 1 has these fields")]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SnapshotEntry {
-    /// The producer.
+    /// The producer id.
     pub producer_id: ProducerId,
-    /// Its epoch; `None` where only markers that say nothing were met.
+    /// The producer epoch, or `None` if no batch or marker has set it.
     pub producer_epoch: Option<ProducerEpoch>,
-    /// Its last batch of data, where it has one.
+    /// The producer's last data batch, if any.
     pub last_batch: Option<SnapshotBatch>,
-    /// Timestamp of its last batch or marker.
+    /// The timestamp of the producer's last batch or transaction marker.
     pub timestamp: Option<Timestamp>,
-    /// Epoch of the coordinator that wrote its last marker.
+    /// The epoch of the coordinator that wrote the producer's last transaction marker.
     pub coordinator_epoch: Option<i32>,
-    /// First offset of its open transaction.
+    /// The first offset of the producer's open transaction, if any.
     pub transaction_start: Option<Offset>,
 }
 
 impl SnapshotEntry {
-    /// Where the entry at `index` begins in a snapshot, in bytes.
+    /// Returns the byte position of entry number `index` in a snapshot file.
     pub const fn position(index: usize) -> usize {
         HEADER_LEN + index * ENTRY_LEN
     }
 }
 
-/// What a snapshot tells of a producer's last batch of data.
+/// The metadata of a producer's last data batch, as stored in a snapshot.
 #[allow(clippy::exhaustive_structs, reason = "an entry of version 1 has these fields")]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SnapshotBatch {
-    /// Sequence of its last record; `None` where it has none (a coordinator's batch).
+    /// The sequence number of the last record, or `None` for a batch without one, such as a coordinator's.
     pub last_sequence: Option<Sequence>,
-    /// Its last offset.
+    /// The last offset of the batch.
     pub last_offset: Offset,
-    /// That offset minus the batch's base offset.
+    /// The last offset minus the base offset.
     pub offset_delta: i32,
 }
 
@@ -73,7 +73,7 @@ const TRANSACTION_START_AT: usize = COORDINATOR_EPOCH_AT + 4;
 const ENTRY_LEN: usize = TRANSACTION_START_AT + 8;
 const _: () = assert!(ENTRY_LEN == 46);
 
-/// Writes a snapshot of `entries`, in their order.
+/// Encodes `entries` as a producer snapshot, preserving their order.
 pub fn encode_snapshot(entries: impl IntoIterator<Item = SnapshotEntry>) -> Vec<u8> {
     let mut bytes = vec![0; HEADER_LEN];
     let mut count: i32 = 0;
@@ -101,7 +101,7 @@ pub fn encode_snapshot(entries: impl IntoIterator<Item = SnapshotEntry>) -> Vec<
     bytes
 }
 
-/// Reads a snapshot.
+/// Decodes a producer snapshot and verifies its checksum.
 ///
 /// ```
 /// use kseg_format::{
@@ -128,7 +128,8 @@ pub fn encode_snapshot(entries: impl IntoIterator<Item = SnapshotEntry>) -> Vec<
 /// ```
 ///
 /// # Errors
-/// [`SnapshotError`]: a damaged snapshot is to be removed and an older one taken, or the log read.
+/// [`SnapshotError`] if the snapshot is corrupt. The caller should delete it and use an older snapshot or
+/// replay the log.
 pub fn decode_snapshot(bytes: &[u8]) -> Result<Vec<SnapshotEntry>, SnapshotError> {
     let short = |needed: usize| SnapshotError::Short { needed: needed as u64, found: bytes.len() as u64 };
     let version = bytes.first_chunk().ok_or_else(|| short(HEADER_LEN))?;
@@ -174,47 +175,47 @@ fn entry(bytes: &[u8]) -> SnapshotEntry {
     }
 }
 
-/// `N` bytes at a place that the caller has checked to be there.
+/// Reads `N` bytes at `at`. The caller must have checked the bounds.
 fn field<const N: usize>(bytes: &[u8], at: usize) -> [u8; N] {
     let mut field = [0; N];
     field.copy_from_slice(&bytes[at..at + N]);
     field
 }
 
-/// A snapshot that is damaged.
+/// An error from decoding a producer snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum SnapshotError {
-    /// It is shorter than its header, or than its number of entries asks for.
+    /// The snapshot is too short for its header or its entry count.
     Short {
-        /// Bytes there should be.
+        /// The required size in bytes.
         needed: u64,
-        /// Bytes there are.
+        /// The actual size in bytes.
         found: u64,
     },
-    /// It has another version.
+    /// The snapshot has an unsupported version.
     Version {
-        /// The version that can be read.
+        /// The supported version.
         expected: i16,
-        /// Its version.
+        /// The version stored in the snapshot.
         found: i16,
     },
-    /// Its number of entries is negative.
+    /// The entry count is negative.
     Count {
-        /// The number.
+        /// The entry count stored in the snapshot.
         found: i32,
     },
-    /// Its checksum is wrong. Bytes behind the entries count too.
+    /// The checksum does not match. It also covers any bytes after the last entry.
     Crc {
-        /// The checksum it carries.
+        /// The checksum stored in the snapshot.
         expected: u32,
-        /// The checksum of its bytes.
+        /// The checksum computed from the data.
         found: u32,
     },
 }
 
 impl SnapshotError {
-    /// Kafka's name for this error.
+    /// Returns the class name, without its package, of the exception that Kafka throws for this error.
     pub fn kafka_name(&self) -> &'static str {
         "CorruptSnapshotException"
     }

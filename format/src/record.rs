@@ -13,7 +13,8 @@ pub use owned::{OwnedHeader, OwnedRecord};
 
 /// A record, borrowed from the batch or from the buffer it was decompressed into.
 ///
-/// Null and empty are kept apart: `None` and an empty slice. A record without a value is a tombstone.
+/// A null key or value is `None`, which is distinct from an empty slice. A record with a null value is a
+/// tombstone.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Record<'s> {
     pub(crate) offset: i64,
@@ -28,77 +29,78 @@ pub struct Record<'s> {
 }
 
 impl<'s> Record<'s> {
-    /// Its number in the partition.
+    /// Returns the record's offset in the partition.
     #[inline]
     pub fn offset(&self) -> Offset {
         Offset::new(self.offset)
     }
 
-    /// Its own time or, where the batch has LogAppendTime, the batch's.
+    /// Returns the record's timestamp, or the batch's append time for a `LogAppendTime` batch.
     #[inline]
     pub fn timestamp(&self) -> Option<Timestamp> {
         Timestamp::from_raw(self.timestamp)
     }
 
-    /// Its producer's number for it; `None` where the batch has no base sequence or a negative one.
+    /// Returns the producer sequence number, or `None` if the batch's base sequence is unset or negative.
     #[inline]
     pub fn sequence(&self) -> Option<Sequence> {
         Sequence::from_raw(self.sequence)
     }
 
-    /// The key.
+    /// Returns the key, or `None` if it is null.
     #[inline]
     pub fn key(&self) -> Option<&'s [u8]> {
         self.key
     }
 
-    /// The value.
+    /// Returns the value, or `None` for a tombstone.
     #[inline]
     pub fn value(&self) -> Option<&'s [u8]> {
         self.value
     }
 
-    /// The headers in the order they were written, decoded as they are asked for.
+    /// Returns an iterator that decodes the headers in stored order.
     #[inline]
     pub fn headers(&self) -> Headers<'s> {
         Headers { bytes: self.headers, left: self.header_count }
     }
 
-    /// How many headers there are.
+    /// Returns the number of headers.
     #[inline]
     pub fn header_count(&self) -> usize {
         self.header_count as usize
     }
 
-    /// The bytes that the record takes before compression, its length field included; of a legacy message offset and
-    /// size fields included.
+    /// Returns the uncompressed size in bytes, including the length field. For a legacy message, this also
+    /// includes the offset field.
     #[inline]
     pub fn size(&self) -> usize {
         self.size as usize
     }
 
-    /// The record's own attributes byte, which has no meaning yet; of a legacy message its attributes.
+    /// Returns the record's attributes byte, which magic 2 does not use. For a legacy message, returns the
+    /// message attributes.
     #[inline]
     pub fn attributes(&self) -> i8 {
         self.attributes
     }
 }
 
-/// A record's header: a name and a value that may be null.
+/// A record header: a key and a nullable value.
 #[allow(clippy::exhaustive_structs, reason = "a header is this pair")]
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Header<'s> {
-    /// The name's bytes, which ought to be UTF-8.
+    /// The header key. It should be UTF-8, but this is not checked.
     pub key: &'s [u8],
-    /// The value.
+    /// The header value, or `None` if it is null.
     pub value: Option<&'s [u8]>,
 }
 
 impl<'s> Header<'s> {
-    /// The name as text, with U+FFFD for what is no UTF-8.
+    /// Returns the key as a string, replacing invalid UTF-8 with U+FFFD.
     ///
-    /// Half of a surrogate (`ed` and a byte from `a0` to `bf`, with the continuation byte behind it if there is one)
-    /// becomes one U+FFFD, as in Java, not one for each byte.
+    /// As in Java, an encoded surrogate (`ed`, a byte from `a0` to `bf`, and an optional continuation byte)
+    /// becomes a single U+FFFD.
     ///
     /// Source: Java's UTF-8 decoder, as Kafka's `RecordHeader.key` uses it.
     pub fn key_lossy(&self) -> Cow<'s, str> {
@@ -119,7 +121,7 @@ fn java_lossy(mut bytes: &[u8]) -> String {
             }
             Err(error) => (error.valid_up_to(), error.error_len()),
         };
-        // The part in front is valid, so nothing is replaced in it.
+        // This prefix is valid, so nothing is replaced.
         text.push_str(&String::from_utf8_lossy(&bytes[..valid]));
         text.push('\u{fffd}');
         bytes = &bytes[valid..];
@@ -132,7 +134,7 @@ fn java_lossy(mut bytes: &[u8]) -> String {
     }
 }
 
-/// The headers of a record, decoded as they are asked for. None of them is an error: they were checked with the record.
+/// An iterator over a record's headers. It cannot fail, because the headers were validated with the record.
 #[derive(Clone, Debug)]
 pub struct Headers<'s> {
     bytes: &'s [u8],
@@ -145,7 +147,7 @@ impl<'s> Iterator for Headers<'s> {
     #[inline]
     fn next(&mut self) -> Option<Header<'s>> {
         self.left = self.left.checked_sub(1)?;
-        // Whoever makes a record has taken all of its headers before, so this is always one.
+        // Cannot fail: the headers were validated when the record was decoded.
         take_header(&mut self.bytes).ok()
     }
 
@@ -158,15 +160,15 @@ impl ExactSizeIterator for Headers<'_> {}
 
 impl FusedIterator for Headers<'_> {}
 
-/// What is wrong in a record, and how many bytes stood behind that place. It becomes an error with a place in a batch
-/// once that is known.
+/// A record error, located by the number of bytes remaining. The caller converts that to a position in the
+/// batch.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Fault {
     field: &'static str,
     remaining: usize,
     expected: Expected,
     found: Found,
-    /// Whether more bytes behind the last one could have made it right.
+    /// Whether the error could be caused by truncated input.
     pub(crate) cut: bool,
 }
 
@@ -186,7 +188,7 @@ impl Fault {
         Fault { field, remaining, expected, found, cut: fault == VarintFault::End }
     }
 
-    /// The same fault of a record that is all there, seen from bytes that go on for `more` behind it.
+    /// Adjusts an error in a complete record for the `more` bytes that follow the record.
     #[cold]
     fn inside(mut self, more: usize) -> Fault {
         self.remaining += more;
@@ -200,7 +202,7 @@ impl Fault {
     }
 }
 
-/// A record as it stands in a batch, its deltas not added to anything.
+/// A record as stored, with its deltas unresolved.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct RawRecord<'s> {
     pub(crate) timestamp_delta: i64,
@@ -213,9 +215,9 @@ pub(crate) struct RawRecord<'s> {
     pub(crate) attributes: i8,
 }
 
-/// The record at the front of `data` if it is as nearly all are: without headers, its deltas and lengths of three bytes at
-/// most, some bytes behind it, and nothing wrong. Numbers are taken out of eight bytes at a time, so that only a load is
-/// checked; whether all of them lay inside the record shows at its end.
+/// Decodes a record on the fast path: valid, no headers, varints of at most three bytes, and some input after
+/// it. Varints are read from 8-byte windows with one bounds check per load. The record length is checked at
+/// the end.
 #[inline(always)]
 pub(crate) fn take_usual<'s>(data: &mut &'s [u8]) -> Option<RawRecord<'s>> {
     let bytes = *data;
@@ -251,15 +253,14 @@ pub(crate) fn take_usual<'s>(data: &mut &'s [u8]) -> Option<RawRecord<'s>> {
     })
 }
 
-/// What a walk keeps of a record that is only passed over.
+/// The fields that validation needs from a skipped record.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Passed {
     pub(crate) timestamp_delta: i64,
     pub(crate) null_key: bool,
 }
 
-/// Passes over the record at the front of `bytes`: what it keeps of it, and the bytes behind it. `None` for one that has a
-/// fault.
+/// Skips one record and returns its summary and the remaining bytes, or `None` if it is invalid.
 #[inline(always)]
 pub(crate) fn pass_record(bytes: &[u8]) -> Option<(Passed, &[u8])> {
     match pass_usual(bytes) {
@@ -275,17 +276,16 @@ fn pass_any(bytes: &[u8]) -> Option<(Passed, &[u8])> {
     Some((Passed { timestamp_delta: record.timestamp_delta, null_key: record.key.is_none() }, rest))
 }
 
-/// The same for a record such as [`take_usual`] takes. As there, whether all that was read lay inside the record shows at its
-/// end.
+/// Skips a record on the fast path, under the same conditions as [`take_usual`].
 #[inline(always)]
 fn pass_usual(bytes: &[u8]) -> Option<(Passed, &[u8])> {
-    // Looked at once: what stands in front of the value, up to its length where there is no key, is mostly in here.
+    // One bounds check usually covers all fields before the value, if the key is null.
     let front = bytes.first_chunk::<16>()?;
     let mut at = 0;
     let mut window = Window::at(front, at)?;
     let length = window.take(&mut at)?;
-    // The next record begins where this one says that it ends: so the processor need not wait for what lies between. An odd
-    // length is a negative one.
+    // Locate the next record from the length alone, to avoid a data dependency on the other fields. An odd
+    // zig-zag value is negative.
     let end = at + (length >> 1) as usize;
     let behind = bytes.get(end..)?;
     let (timestamp_delta, key) = match window.take_front(&mut at) {
@@ -306,14 +306,14 @@ fn pass_usual(bytes: &[u8]) -> Option<(Passed, &[u8])> {
     if value & 1 == 0 {
         at += (value >> 1) as usize;
     }
-    // No headers, and as long as it says.
+    // Require no headers and a matching length.
     if at + 1 != end || bytes[at] != 0 || length & 1 != 0 {
         return None;
     }
     Some((Passed { timestamp_delta: i64::from(varint::unzigzag32(timestamp_delta)), null_key }, behind))
 }
 
-/// The bytes that a length field counts, and `at` behind them; an odd field is a negative length, which is null.
+/// Returns the bytes for a zig-zag `length` and advances `at`. An odd value is negative and means null.
 #[inline(always)]
 fn part<'s>(bytes: &'s [u8], length: u32, at: &mut usize) -> Option<Option<&'s [u8]>> {
     if length & 1 != 0 {
@@ -324,9 +324,9 @@ fn part<'s>(bytes: &'s [u8], length: u32, at: &mut usize) -> Option<Option<&'s [
     bytes.get(begin..*at).map(Some)
 }
 
-/// Takes a record of magic 2 off the front of `data`.
+/// Decodes a magic 2 record and advances `data`.
 ///
-/// Every field is checked, headers included, and together they take exactly the record's length.
+/// Validates every field, including headers, and checks that their sizes add up to the record length.
 ///
 /// Source: Kafka `DefaultRecord.readFrom`.
 pub(crate) fn take_record<'s>(data: &mut &'s [u8]) -> Result<RawRecord<'s>, Fault> {
@@ -344,7 +344,7 @@ pub(crate) fn take_record<'s>(data: &mut &'s [u8]) -> Result<RawRecord<'s>, Faul
     let (body, after) = rest.split_at(length as usize);
     match take_body(body) {
         Ok(mut record) => {
-            // A record's size fits 32 bits: its length is one, and a batch's size as well.
+            // The cast is lossless, because record and batch lengths are 32-bit.
             record.size = (start.len() - after.len()) as u32;
             *data = after;
             Ok(record)
@@ -393,7 +393,7 @@ fn take_body(body: &[u8]) -> Result<RawRecord<'_>, Fault> {
     })
 }
 
-/// A length and that many bytes; a negative length is null.
+/// Reads length-prefixed bytes. A negative length means null.
 #[inline(always)]
 fn take_bytes<'s>(field: &'static str, rest: &mut &'s [u8]) -> Result<Option<&'s [u8]>, Fault> {
     let before = rest.len();

@@ -1,4 +1,4 @@
-//! The records of a batch, one by one.
+//! Iteration over the records of a batch.
 
 mod stream;
 
@@ -15,10 +15,9 @@ use crate::record::{Fault, RawRecord, Record, pass_record, take_record, take_usu
 
 pub use stream::RecordStream;
 
-/// The records of a batch in order; ends after the first error.
+/// An iterator over the records of a batch. It does not allocate, and it ends after the first error.
 ///
-/// As many records as the header says must be there, each exactly as long as it says, and nothing behind them. Decoding
-/// allocates nothing.
+/// A wrong record count, a wrong record length or trailing data is an error.
 #[derive(Clone, Debug)]
 pub struct Records<'s> {
     inner: Inner<'s>,
@@ -37,7 +36,7 @@ impl<'s> Records<'s> {
         Records { inner }
     }
 
-    /// The next record, whatever it is. Returns another type than the iterator, so that the caller's record stays in
+    /// Decodes the next record on the slow path. The distinct return type lets the caller keep its record in
     /// registers.
     #[inline(never)]
     fn next_any(&mut self) -> Result<Option<Record<'s>>, DecodeError> {
@@ -66,19 +65,19 @@ impl<'s> Iterator for Records<'s> {
 
 impl FusedIterator for Records<'_> {}
 
-/// What the records of a batch have in common.
+/// A summary of a batch's records, used for fast validation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Survey {
     pub(crate) count: u64,
     /// Smallest and largest timestamp, raw.
     pub(crate) oldest: i64,
     pub(crate) newest: i64,
-    /// Some record has no key.
+    /// Whether any record has a null key.
     pub(crate) null_key: bool,
 }
 
-/// What the records of a batch of magic 2 that is not compressed have in common. `None` where one of them has a fault, or there
-/// are fewer or more than the header says, or none, or a timestamp goes round; what it is, a walk from record to record tells.
+/// Summarizes an uncompressed magic 2 batch. Returns `None` if a record is invalid, the count is wrong or
+/// zero, or a timestamp overflows. The caller must then check each record.
 #[inline]
 pub(crate) fn survey(batch: &Batch<'_>) -> Option<Survey> {
     let header = batch.header();
@@ -94,8 +93,8 @@ pub(crate) fn survey(batch: &Batch<'_>) -> Option<Survey> {
     Some(Survey { count: count.into(), oldest, newest, null_key })
 }
 
-/// Passes over `count` records, all that is in `data`: their smallest and largest timestamp delta, and whether some record has
-/// no key. Not inlined, so that all it needs stays in registers.
+/// Skips `count` records, which must fill `data`. Returns the minimum and maximum timestamp delta and whether
+/// any key is null. Not inlined, so that the loop state stays in registers.
 #[inline(never)]
 fn pass_all(data: &[u8], count: u32) -> Option<(i64, i64, bool)> {
     let (mut rest, mut oldest, mut newest, mut null_key) = (data, i64::MAX, i64::MIN, false);
@@ -141,13 +140,14 @@ impl<'s> V2Records<'s> {
         let records = V2Records::over(header, scratch, header.raw_records_count());
         match decompressed {
             Ok(()) => Ok(records),
-            // Kafka decodes while it decompresses, so a record that is wrong in front of the codec's fault comes first.
+            // Kafka decodes while decompressing, so an earlier record error takes precedence over a codec
+            // error.
             Err(error @ DecodeError::Codec { .. }) => Err(records.definite_fault().unwrap_or(error)),
             Err(error) => Err(error),
         }
     }
 
-    /// The records of a batch that is not compressed, or has none.
+    /// Opens an uncompressed or empty batch.
     #[inline]
     pub(crate) fn uncompressed<'a: 's>(batch: &Batch<'a>) -> Result<V2Records<'s>, DecodeError> {
         let header = batch.header();
@@ -156,7 +156,7 @@ impl<'s> V2Records<'s> {
         Ok(V2Records::over(header, data, count))
     }
 
-    /// The records in these bytes, which are the batch's payload or what came out of it.
+    /// Creates an iterator over `data`, the uncompressed payload.
     #[inline]
     fn over(header: &BatchHeader, data: &'s [u8], count: i32) -> V2Records<'s> {
         V2Records {
@@ -176,7 +176,7 @@ impl<'s> V2Records<'s> {
         }
     }
 
-    /// The first fault that is none of the bytes' early end.
+    /// Returns the first error, unless truncated input could explain it.
     #[cold]
     fn definite_fault(mut self) -> Option<DecodeError> {
         while self.left > 0 {
@@ -190,7 +190,7 @@ impl<'s> V2Records<'s> {
         self.end()
     }
 
-    /// The next record with its deltas as they stand there; the end is checked as [`Records`] says.
+    /// Returns the next record with unresolved deltas, applying the same checks as [`Records`].
     #[inline(always)]
     pub(crate) fn next_raw(&mut self) -> Option<Result<RawRecord<'s>, DecodeError>> {
         match self.next_usual_raw() {
@@ -199,7 +199,7 @@ impl<'s> V2Records<'s> {
         }
     }
 
-    /// The next record if it is one that [`take_usual`] takes. `None` says nothing.
+    /// Decodes the next record with [`take_usual`]. On `None`, the caller must use the slow path.
     #[inline(always)]
     fn next_usual_raw(&mut self) -> Option<RawRecord<'s>> {
         if self.left == 0 {
@@ -251,7 +251,7 @@ impl<'s> V2Records<'s> {
         if self.compressed { Place::Records(at) } else { Place::Batch(BATCH_OVERHEAD + at) }
     }
 
-    /// The timestamp of a record with this delta.
+    /// Resolves a timestamp delta.
     #[inline(always)]
     pub(crate) fn timestamp(&self, delta: i64) -> i64 {
         match self.append_time {
@@ -265,7 +265,7 @@ impl<'s> V2Records<'s> {
         Some(raw.map(|raw| self.record(raw)))
     }
 
-    /// The next record if it is one that [`take_usual`] takes. `None` says nothing.
+    /// Decodes the next record with [`take_usual`]. On `None`, the caller must use the slow path.
     #[inline(always)]
     fn next_usual(&mut self) -> Option<Record<'s>> {
         let raw = self.next_usual_raw()?;
@@ -296,7 +296,7 @@ impl<'s> V2Records<'s> {
 /// Opens the payload of a compressed batch.
 fn open_payload<'a>(batch: &Batch<'a>, codec: Codec, limit: usize) -> Result<Stream<'a>, DecodeError> {
     let header = batch.header();
-    // zstd, unlike the others, is not opened before the count is looked at.
+    // To match Kafka's error order, check the count before opening zstd but after opening other codecs.
     if codec == Codec::Zstd {
         checked_count(header)?;
     }
@@ -306,7 +306,7 @@ fn open_payload<'a>(batch: &Batch<'a>, codec: Codec, limit: usize) -> Result<Str
     Ok(stream)
 }
 
-/// The records count if it is none below 0.
+/// Returns the record count, or an error if it is negative.
 #[inline]
 fn checked_count(header: &BatchHeader) -> Result<i32, DecodeError> {
     match header.raw_records_count() {

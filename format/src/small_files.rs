@@ -1,7 +1,6 @@
-//! The small files beside the data: `partition.metadata`, `.kafka_cleanshutdown` and `meta.properties`.
+//! The metadata files `partition.metadata`, `.kafka_cleanshutdown` and `meta.properties`.
 //!
-//! Each type here is one file's content, read from bytes and printed to bytes; who writes it, and how it is made durable,
-//! is not decided here.
+//! Each type parses and encodes the contents of one file. The caller is responsible for I/O and durability.
 //!
 //! Source: Kafka `PartitionMetadataFile`, `CleanShutdownFileHandler`, `MetaProperties`.
 
@@ -17,22 +16,23 @@ pub use meta_properties::{MetaProperties, parse_properties};
 pub use partition_metadata::PartitionMetadata;
 pub use uuid::{Uuid, UuidError};
 
-/// A small file that cannot be read: which line, what it should be, what it is.
+/// An error from parsing `partition.metadata` or `meta.properties`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct SmallFileError {
     /// The file's name.
     pub file: &'static str,
-    /// The line, counted from 1.
+    /// The one-based line number.
     pub line: usize,
-    /// What is expected.
+    /// A description of the expected content.
     pub expected: &'static str,
-    /// What was found.
+    /// A description or excerpt of the actual content.
     pub found: String,
 }
 
 impl SmallFileError {
-    /// Kafka's name for this error: a damaged file takes the directory offline.
+    /// Returns the class name of the exception that Kafka throws for this error. Kafka takes the directory
+    /// offline.
     pub fn kafka_name(&self) -> &'static str {
         "KafkaStorageException"
     }

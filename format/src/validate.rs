@@ -1,16 +1,16 @@
-//! What a leader does to records before they are stored: checks them, gives them offsets, stamps them.
+//! Leader-side validation and offset assignment.
 //!
-//! Three paths lead through it. **A**: an uncompressed batch of magic 2 stays so; its records are checked and the
-//! header is changed in place. **B**: uncompressed messages of magic 0 or 1 become one batch of magic 2. **C**: all
-//! else; the records are decoded, and either the header is changed in place (same codec, consecutive offsets) or the
-//! batch is built anew.
+//! | path | input | action |
+//! |---|---|---|
+//! | A | magic 2, stays uncompressed | Check the records and update the header in place. |
+//! | B | magic 0 or 1, stays uncompressed | Convert to one magic 2 batch. |
+//! | C | anything else | Decode the records. Update in place if the codec is unchanged and offsets are consecutive, otherwise rebuild. |
 //!
-//! One batch is allowed, or several uncompressed messages of magic 0 or 1. All records of a batch are looked at before
-//! the errors are reported, together; each message is a batch, so that of several the first at fault is reported.
+//! An append holds one batch or several uncompressed legacy messages. All invalid records of a batch are
+//! reported together. Each legacy message is its own batch, so only the first invalid one is reported.
 //!
-//! Unlike Kafka this decodes compressed records fully where it keeps them as they are, so that what could not be read
-//! back is not stored. They are decompressed piece by piece, and no more than a piece is held, unless the batch is built
-//! anew: then its records are held as they are before they are compressed.
+//! Unlike Kafka, this fully decodes compressed records even if they are stored unchanged, so unreadable data
+//! is never stored. Only one decompressed chunk is held at a time, unless the batch is rebuilt.
 //!
 //! Source: Kafka `LogValidator`.
 
@@ -39,18 +39,20 @@ use crate::records::{V2Records, survey};
 use error::Faults;
 use rules::check_batch;
 
-/// Checks the records of a leader's append, gives them consecutive offsets from `first` on, and stamps leader epoch and
-/// timestamp, as the rules say.
+/// Validates a leader append, assigns consecutive offsets starting at `first`, and sets the leader epoch and
+/// timestamp.
 ///
-/// `batches` holds whole batches and nothing else, and the caller has checked every checksum. `source_codec` is the
-/// codec of the last compressed batch among them, none if there is none. On return `batches` holds what is to be
-/// stored: the same bytes with another header, or another batch, or no bytes where a batch without records would have to be
-/// built anew. On an error its contents are unspecified.
+/// `batches` must contain only complete batches with verified checksums. `source_codec` is the codec of the
+/// last compressed batch, or [`Codec::None`]. Call [`scan_append`] first to establish both.
+///
+/// On success, `batches` holds the data to store, either updated in place or rebuilt. Rebuilding a batch with
+/// no records leaves it empty. On error, its contents are unspecified.
 ///
 /// # Errors
-/// [`ValidationError::Batch`] for a batch that may not be appended, [`ValidationError::Records`] for records that may
-/// not, [`ValidationError::Decode`] for records that cannot be read, and [`ValidationError::Encode`] for a batch that
-/// has to be built anew and cannot.
+/// - [`ValidationError::Batch`] if a batch is invalid as a whole.
+/// - [`ValidationError::Records`] if records violate `rules`.
+/// - [`ValidationError::Decode`] or [`ValidationError::InnerChecksum`] if records are corrupt.
+/// - [`ValidationError::Encode`] if rebuilding the batch fails.
 ///
 /// ```
 /// use bytes::BytesMut;
@@ -59,7 +61,7 @@ use rules::check_batch;
 ///     assign_offsets, scan_append,
 /// };
 ///
-/// // What a client sent.
+/// // A batch sent by a client.
 /// let mut builder = RecordBatchBuilder::new(BatchOptions::default());
 /// builder.append(Some(Timestamp::new(1_000)), Some(b"key"), Some(b"value"), &[])?;
 /// builder.append(Some(Timestamp::new(1_001)), None, Some(b"value"), &[])?;
@@ -86,7 +88,7 @@ use rules::check_batch;
 /// let stored = Batch::parse(&bytes)?.verify()?;
 /// assert_eq!((stored.base_offset(), stored.leader_epoch()), (Some(Offset::new(40)), Some(leader_epoch)));
 ///
-/// // A follower takes the same bytes as they are.
+/// // A follower stores the same bytes unchanged.
 /// let follower = ScanRules { origin: Origin::Replication, ..scan };
 /// assert_eq!(scan_append(&bytes, &follower)?.expect("a whole batch").last_offset, Offset::new(41));
 /// # Ok::<(), Box<dyn std::error::Error>>(())
@@ -109,7 +111,7 @@ pub fn assign_offsets(
     assign_decoded(batches, head, first, (source_codec, target_codec), rules)
 }
 
-/// Paths B and C, for batches of which `head` is the header of the first.
+/// Handles paths B and C. `head` is the header of the first batch.
 #[inline(never)]
 fn assign_decoded(
     batches: &mut BytesMut,
@@ -125,7 +127,7 @@ fn assign_decoded(
     walk.all(batches, &head)?;
 
     let same = source_codec == target_codec && head.magic() == Magic::V2;
-    // Control records are not compressed unless they were written so.
+    // Uncompressed control batches stay uncompressed.
     let in_place = same || (source_codec == Codec::None && head.is_control());
     if in_place && walk.consecutive {
         let assigned = stamp(batches, head, first, (walk.count, walk.largest), rules)?;
@@ -143,8 +145,8 @@ fn assign_decoded(
     Ok(Assigned { temporary_bytes: walk.uncompressed + assigned.temporary_bytes, ..assigned })
 }
 
-/// Path B: each record is looked at, and taken over at once, so that the first fault is the first in the order of the records,
-/// whether it is one of the rules or one of the new batch's.
+/// Handles path B. Each record is checked and then copied, so validation and encoding errors occur in record
+/// order.
 fn convert(
     batches: &mut BytesMut,
     head: &BatchHeader,
@@ -169,7 +171,7 @@ fn convert(
     rebuilt.replace(batches, rules)
 }
 
-/// The first batch, which must be the only one unless all are uncompressed and of magic 0 or 1.
+/// Returns the first batch. Only uncompressed legacy messages may be followed by more.
 #[inline]
 fn only_batch(bytes: &[u8], source_codec: Codec) -> Result<Batch<'_>, ValidationError> {
     match Batch::whole_v2(bytes, i32::MAX) {
@@ -190,7 +192,7 @@ fn first_batch(bytes: &[u8], source_codec: Codec) -> Result<Batch<'_>, Validatio
     Ok(batch)
 }
 
-/// Path A: every record is looked at. How many there are, and the largest timestamp, -1 for none.
+/// Checks the records for path A. Returns their count and largest timestamp, or -1 for no timestamp.
 #[inline]
 fn look_at_uncompressed(batch: Batch<'_>, rules: &LeaderRules) -> Result<(u64, i64), ValidationError> {
     let head = batch.header();
@@ -201,7 +203,7 @@ fn look_at_uncompressed(batch: Batch<'_>, rules: &LeaderRules) -> Result<(u64, i
     }
 }
 
-/// The same, record by record: for those that have a fault, or may have one.
+/// Checks records one at a time, when the summary cannot prove that they are valid.
 #[cold]
 fn look_at_each(batch: Batch<'_>, rules: &LeaderRules) -> Result<(u64, i64), ValidationError> {
     let checks = rules.record_checks(batch.header());
@@ -222,7 +224,7 @@ fn look_at_each(batch: Batch<'_>, rules: &LeaderRules) -> Result<(u64, i64), Val
     Ok((count, largest))
 }
 
-/// Changes the header of the one batch in place, `head` as it is now.
+/// Updates the batch header in place. `head` is the current header.
 #[inline]
 fn stamp(
     bytes: &mut BytesMut,
@@ -255,7 +257,7 @@ fn after(first: Offset, count: u64) -> Offset {
     Offset::new(first.get().wrapping_add(count as i64))
 }
 
-/// The first pass of paths B and C: every record decoded and checked, nothing kept of it.
+/// The first pass of path C, which decodes and checks every record without storing it.
 struct Walk<'r> {
     rules: &'r LeaderRules,
     count: u64,
@@ -300,7 +302,7 @@ impl Walk<'_> {
         })
     }
 
-    /// A wrapper is always built anew, so of its messages only what is wrong with them counts.
+    /// Checks a wrapper's messages. Wrappers are always rebuilt, so offsets and timestamps need no tracking.
     fn wrapper(&mut self, batch: &Batch<'_>, faults: &mut Faults) -> Result<(), ValidationError> {
         let checks = self.rules.record_checks(batch.header());
         let mut messages = WrapperStream::open(batch, self.rules.decompressed_limit)?;
@@ -323,10 +325,10 @@ impl Walk<'_> {
     }
 }
 
-/// One new batch of magic 2: path B, and C where the batch cannot stay as it is.
+/// The replacement magic 2 batch for paths B and C.
 ///
-/// The fields of the producer and the transactional flag are those of the first batch; the control flag and a delete
-/// horizon are not carried over.
+/// The producer fields and transactional flag come from the first input batch. The control flag and delete
+/// horizon are dropped.
 struct Rebuilt {
     builder: RecordBatchBuilder,
     first: Offset,
@@ -358,14 +360,14 @@ impl Rebuilt {
         Rebuilt { builder, first, count: 0 }
     }
 
-    /// Takes a record over, at the next offset.
+    /// Copies a record to the next offset.
     fn append(&mut self, record: &Record<'_>) -> Result<(), ValidationError> {
         self.builder.append_record(after(self.first, self.count), record)?;
         self.count += 1;
         Ok(())
     }
 
-    /// Puts the batch in the place of those that it was made of; nothing, where they had no records.
+    /// Replaces `batches` with the new batch, or empties it if there are no records.
     fn replace(mut self, batches: &mut BytesMut, rules: &LeaderRules) -> Result<Assigned, ValidationError> {
         let Rebuilt { first, count, .. } = self;
         let max_timestamp = if count == 0 { None } else { self.builder.max_timestamp() };

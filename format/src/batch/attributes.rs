@@ -1,14 +1,15 @@
-//! The bit set in a batch's header.
+//! The attributes field of a batch header.
 
 use std::fmt;
 
 use crate::codec::{Codec, TimestampType};
 use crate::error::{DecodeError, Place};
 
-/// The attributes of a batch: codec, timestamp type, transactional, control, delete horizon.
+/// The attribute bits of a batch: codec, timestamp type, and the transactional, control and delete horizon
+/// flags.
 ///
-/// Only the low byte has a meaning; the others are kept as they are until the attributes are rewritten. Of a legacy
-/// message the one attributes byte, of which only the codec and (magic 1) the timestamp type have a meaning.
+/// Only the low byte is used. Unused bits are preserved until the attributes are rewritten. A legacy message
+/// has one attributes byte, which holds the codec and, for magic 1, the timestamp type.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct Attributes(i16);
 
@@ -25,13 +26,13 @@ impl Attributes {
         Attributes(raw)
     }
 
-    /// The raw value.
+    /// Returns the raw value.
     #[inline]
     pub const fn get(self) -> i16 {
         self.0
     }
 
-    /// The bits for these properties, all others 0.
+    /// Creates attributes with all unused bits cleared.
     #[inline]
     pub(crate) const fn of(
         codec: Codec,
@@ -56,43 +57,43 @@ impl Attributes {
         Attributes(raw)
     }
 
-    /// The number of the codec, 0 to 7.
+    /// Returns the codec id, from 0 to 7.
     #[inline]
     pub const fn codec_id(self) -> u8 {
         (self.0 & CODEC) as u8
     }
 
-    /// Whether the records are compressed, be it by a codec that does not exist.
+    /// Returns `true` if the codec id is nonzero, even if the id is unknown.
     #[inline]
     pub const fn is_compressed(self) -> bool {
         self.0 & CODEC != 0
     }
 
-    /// The codec; `place` is where the attributes stand.
+    /// Returns the codec. `place` is the location of the attributes, used in errors.
     #[inline]
     pub(crate) fn codec(self, place: Place) -> Result<Codec, DecodeError> {
         Codec::from_id(self.codec_id()).ok_or(DecodeError::UnknownCodec { id: self.codec_id(), place })
     }
 
-    /// Bit 3.
+    /// Returns the timestamp type (bit 3).
     #[inline]
     pub const fn timestamp_type(self) -> TimestampType {
         if self.0 & LOG_APPEND_TIME == 0 { TimestampType::CreateTime } else { TimestampType::LogAppendTime }
     }
 
-    /// Bit 4.
+    /// Returns `true` if the batch is part of a transaction (bit 4).
     #[inline]
     pub const fn is_transactional(self) -> bool {
         self.0 & TRANSACTIONAL != 0
     }
 
-    /// Bit 5.
+    /// Returns `true` if the batch contains control records (bit 5).
     #[inline]
     pub const fn is_control(self) -> bool {
         self.0 & CONTROL != 0
     }
 
-    /// Bit 6: the base timestamp is a delete horizon.
+    /// Returns `true` if the base timestamp field holds a delete horizon (bit 6).
     #[inline]
     pub const fn has_delete_horizon(self) -> bool {
         self.0 & DELETE_HORIZON != 0

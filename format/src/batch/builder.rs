@@ -1,9 +1,9 @@
-//! Building batches of magic 2.
+//! The builder for magic 2 batches.
 //!
-//! Records are written once, behind room for the header, in a buffer that the builder keeps from batch to batch; it keeps
-//! another for compressed records. [`RecordBatchBuilder::build`] fills in the header, computes the checksum in one
-//! pass over the result, and lends it; [`RecordBatchBuilder::finish`] copies it to where the caller wants it, and
-//! [`RecordBatchBuilder::exchange`] gives it away with its memory.
+//! Records are written once into a reusable buffer, after space reserved for the header. A second buffer
+//! holds compressed output. [`RecordBatchBuilder::build`] fills in the header, computes the checksum in one
+//! pass and returns a slice. [`RecordBatchBuilder::finish`] copies the batch out, and
+//! [`RecordBatchBuilder::exchange`] swaps buffers with the caller.
 
 mod copy;
 mod room;
@@ -24,29 +24,29 @@ use crate::error::EncodeError;
 use crate::number::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Sequence, Timestamp};
 use crate::varint::{self, Short};
 
-/// Who wrote a batch: the producer fields of its header.
+/// The producer fields of a batch header.
 #[allow(clippy::exhaustive_structs, reason = "the header has these three fields")]
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Producer {
     /// The producer's id.
     pub id: ProducerId,
-    /// The id's epoch.
+    /// The producer's epoch.
     pub epoch: ProducerEpoch,
-    /// The sequence number of the first record; none in control batches.
+    /// The sequence number of the first record, or `None` for a control batch.
     pub base_sequence: Option<Sequence>,
 }
 
-/// What a batch says of itself in its header.
+/// The header fields and compression settings for a new batch.
 #[allow(clippy::exhaustive_structs, reason = "a batch's header; to be used with `..BatchOptions::default()`")]
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct BatchOptions {
-    /// How the records are compressed. Default: not at all.
+    /// The compression codec. Default: no compression.
     pub codec: Codec,
-    /// The codec's level; `None` for its own default.
+    /// The compression level, or `None` for the codec's default.
     pub level: Option<i32>,
-    /// What the timestamps mean. Default: CreateTime.
+    /// The timestamp type. Default: `CreateTime`.
     pub timestamp_type: TimestampType,
-    /// The largest timestamp of a LogAppendTime batch; without use in others.
+    /// The append time, stored as the maximum timestamp. Used only with `LogAppendTime`.
     pub log_append_time: Option<Timestamp>,
     /// The base offset. Default: 0.
     pub base_offset: Offset,
@@ -54,20 +54,21 @@ pub struct BatchOptions {
     pub leader_epoch: Option<LeaderEpoch>,
     /// The producer. Default: none.
     pub producer: Option<Producer>,
-    /// Whether the batch belongs to a transaction. Default: no.
+    /// Whether the batch is part of a transaction. Default: `false`.
     pub transactional: bool,
-    /// Whether the records are control records. Default: no.
+    /// Whether the batch contains control records. Default: `false`.
     pub control: bool,
-    /// What the base timestamp is then. Default: none.
+    /// The time after which compaction may remove the batch's tombstones and transaction markers. If set, it
+    /// is stored as the base timestamp. Default: none.
     pub delete_horizon: Option<Timestamp>,
-    /// The batch's last offset, where it is not that of the last record.
+    /// An override for the batch's last offset. Default: the offset of the last record.
     pub last_offset: Option<Offset>,
 }
 
-/// Builds batches of magic 2, one after the other.
+/// A reusable builder for magic 2 record batches.
 ///
-/// The base offset and the delete horizon are taken from the options when the first record of a batch is appended,
-/// all others when it is finished.
+/// The base offset and delete horizon options are read when the first record of a batch is appended. All
+/// other options are read when the batch is finished.
 ///
 /// # Examples
 /// ```
@@ -86,20 +87,21 @@ pub struct BatchOptions {
 #[derive(Debug)]
 pub struct RecordBatchBuilder {
     options: BatchOptions,
-    /// Room for the header, the records so far, and zeroes or records of earlier batches.
+    /// Space for the header, followed by the records. Bytes after `len` are zero or stale.
     buffer: BytesMut,
-    /// Where the records end; the header's size where there are none.
+    /// The end of the records in `buffer`, or the header size if there are none.
     len: usize,
     /// The last batch that was compressed.
     compressed: Output,
     base_offset: i64,
-    /// The offset behind the last record, less the base offset; 0 where there are no records.
+    /// The next offset minus the base offset, or 0 if there are no records.
     next_delta: i64,
     /// How many offsets have no record: `next_delta` less the number of records.
     skipped: i64,
     base_timestamp: i64,
-    /// The base timestamp, or [`NO_BASE`], so far below all timestamps that no delta to it is a small one: where there are no
-    /// records, and where the base is below -1, for then a small delta may lead to a negative timestamp.
+    /// The base timestamp for the fast path. [`NO_BASE`] disables that path by making every delta large. It
+    /// is used if there are no records, or if the base is below -1, when a small delta could hide a negative
+    /// timestamp.
     usual_base: i64,
     max_timestamp: i64,
 }
@@ -107,11 +109,11 @@ pub struct RecordBatchBuilder {
 const NO_BASE: i64 = i64::MIN;
 
 const FIRST_CAPACITY: usize = 4096;
-/// What is written for a record may be this much more than its key and its value.
+/// The maximum number of bytes the fast path writes in addition to the key and value.
 const SLACK: usize = 24;
 
 impl RecordBatchBuilder {
-    /// A builder without records.
+    /// Creates an empty builder.
     pub fn new(options: BatchOptions) -> RecordBatchBuilder {
         RecordBatchBuilder {
             options,
@@ -127,37 +129,37 @@ impl RecordBatchBuilder {
         }
     }
 
-    /// The options.
+    /// Returns the batch options.
     #[inline]
     pub fn options(&self) -> &BatchOptions {
         &self.options
     }
 
-    /// The options, to be changed.
+    /// Returns a mutable reference to the batch options.
     #[inline]
     pub fn options_mut(&mut self) -> &mut BatchOptions {
         &mut self.options
     }
 
-    /// Whether no record has been appended since the last batch.
+    /// Returns `true` if the current batch has no records.
     #[inline]
     pub fn is_empty(&self) -> bool {
         self.record_count() == 0
     }
 
-    /// How many records have been appended since the last batch.
+    /// Returns the number of records in the current batch.
     #[inline]
     pub fn record_count(&self) -> usize {
         self.next_delta.wrapping_sub(self.skipped) as usize
     }
 
-    /// The size of the batch as it is, before compression.
+    /// Returns the size of the current batch in bytes before compression, including the header.
     #[inline]
     pub fn uncompressed_size(&self) -> usize {
         self.len
     }
 
-    /// The largest timestamp of the records so far, or the append time of a LogAppendTime batch.
+    /// Returns the largest timestamp in the current batch, or the append time for a `LogAppendTime` batch.
     #[inline]
     pub fn max_timestamp(&self) -> Option<Timestamp> {
         match self.options.timestamp_type {
@@ -166,16 +168,16 @@ impl RecordBatchBuilder {
         }
     }
 
-    /// The offset of the last record so far.
+    /// Returns the offset of the last record in the current batch, or `None` if it is empty.
     #[inline]
     pub fn last_offset(&self) -> Option<Offset> {
         if self.is_empty() { None } else { Some(self.offset_of(self.next_delta.wrapping_sub(1))) }
     }
 
-    /// Appends a record at the offset after the last one, the base offset at first, and returns that offset.
+    /// Appends a record at the next offset and returns that offset. The first record gets the base offset.
     ///
     /// # Errors
-    /// Those of [`append_at`](RecordBatchBuilder::append_at).
+    /// See [`append_at`](RecordBatchBuilder::append_at).
     #[inline(always)]
     pub fn append(
         &mut self,
@@ -192,8 +194,8 @@ impl RecordBatchBuilder {
         self.append_any(timestamp, key, value, headers)
     }
 
-    /// Appends a record as nearly all are: not the first, at the next offset, without headers, its deltas and all its
-    /// lengths below 8192. `None`, and nothing is changed, where it is not one.
+    /// Appends a record on the fast path: not the first record, no headers, and all deltas and lengths below
+    /// 8192. Returns `None` without changes for any other record.
     #[inline(always)]
     fn append_usual(&mut self, time: i64, key: Option<&[u8]>, value: Option<&[u8]>) -> Option<Offset> {
         let timestamp_delta = time.wrapping_sub(self.usual_base) as u64;
@@ -214,7 +216,7 @@ impl RecordBatchBuilder {
 
         let start = self.len;
         let into = self.buffer.get_mut(start..)?.get_mut(..together + SLACK)?;
-        // Numbers are written four bytes at a time; those too many are zeroes, and written over by what comes next.
+        // Varints are stored four bytes at a time. The next field overwrites the excess zero bytes.
         let front = into.first_chunk_mut::<SLACK>()?;
         let mut at = 0;
         body_field.put(front, &mut at);
@@ -259,12 +261,13 @@ impl RecordBatchBuilder {
         Offset::new(self.base_offset.wrapping_add(delta))
     }
 
-    /// Appends a record. The bytes are copied; nothing changes where it fails.
+    /// Copies a record into the batch at `offset`. On error, the builder is unchanged.
     ///
     /// # Errors
-    /// [`EncodeError::OffsetNotIncreasing`] unless the offset is above the last record's;
-    /// [`EncodeError::OffsetOutOfRange`] where it is too far from the base offset; [`EncodeError::NegativeTimestamp`];
-    /// [`EncodeError::TooLarge`] where the records would exceed what a 32-bit size can say.
+    /// - [`EncodeError::OffsetNotIncreasing`] if `offset` is not greater than the previous record's.
+    /// - [`EncodeError::OffsetOutOfRange`] if `offset` is too far from the base offset.
+    /// - [`EncodeError::NegativeTimestamp`] if the timestamp is below -1.
+    /// - [`EncodeError::TooLarge`] if the batch would exceed `i32::MAX` bytes.
     #[inline(never)]
     pub fn append_at(
         &mut self,
@@ -277,7 +280,7 @@ impl RecordBatchBuilder {
         self.append_parts(offset, timestamp, key, value, (headers.len(), headers.iter().copied()))
     }
 
-    /// The same with headers that stand in no slice; so many as it says are there.
+    /// Appends a record whose headers are given as an exact count and an iterator.
     fn append_parts<'h>(
         &mut self,
         offset: Offset,
@@ -358,7 +361,7 @@ impl RecordBatchBuilder {
         self.buffer.resize((needed + SLACK).max(self.buffer.len() * 2).max(FIRST_CAPACITY), 0);
     }
 
-    /// Drops the records appended since the last batch; the buffer is kept.
+    /// Discards the records of the current batch, keeping the allocated buffer.
     pub fn clear(&mut self) {
         self.len = BATCH_OVERHEAD;
         self.next_delta = 0;
@@ -367,14 +370,19 @@ impl RecordBatchBuilder {
         self.max_timestamp = -1;
     }
 
-    /// The batch, in the builder's own buffer: nothing is copied, and nothing allocated once the buffer is large enough.
-    /// The builder is empty again, also after an error. `None` without records.
+    /// Finishes the batch and returns it as a slice of the builder's buffer, or `None` if there are no
+    /// records.
+    ///
+    /// This does not copy the batch, and does not allocate once the buffer is large enough. The builder is
+    /// left empty, even on error.
     ///
     /// # Errors
-    /// [`EncodeError::Contradiction`] for a transactional batch without producer id, and for a producer id without
-    /// epoch or, unless it is a control batch, without base sequence; [`EncodeError::OffsetOutOfRange`] for the
-    /// `last_offset` of the options; [`EncodeError::Level`], [`EncodeError::Codec`], [`EncodeError::CodecDisabled`];
-    /// [`EncodeError::TooLarge`].
+    /// - [`EncodeError::Contradiction`] if a transactional batch has no producer id, or a producer id has no
+    ///   epoch or base sequence. Control batches need no base sequence.
+    /// - [`EncodeError::OffsetOutOfRange`] if the `last_offset` option is too far from the base offset.
+    /// - [`EncodeError::Level`], [`EncodeError::Codec`] or [`EncodeError::CodecDisabled`] if compression
+    ///   fails.
+    /// - [`EncodeError::TooLarge`] if the batch exceeds `i32::MAX` bytes.
     pub fn build(&mut self) -> Result<Option<&[u8]>, EncodeError> {
         if self.is_empty() {
             return Ok(None);
@@ -391,9 +399,12 @@ impl RecordBatchBuilder {
         }
     }
 
-    /// The batch at the beginning of `buffer`, in exchange for the memory that was in it, with which the builder goes on:
-    /// nothing is copied, unless it is compressed. Returns the batch's size; what is behind it in the buffer is of no use. The
-    /// builder is empty again, also after an error. `None`, and no exchange, without records.
+    /// Finishes the batch and swaps the builder's buffer with `buffer` to avoid a copy. A compressed batch is
+    /// copied instead.
+    ///
+    /// Returns the batch size. The batch is `buffer[..size]`, and any later bytes are unspecified. If there
+    /// are no records, returns `None` and leaves `buffer` unchanged. The builder is left empty, even on
+    /// error.
     ///
     /// ```
     /// use bytes::BytesMut;
@@ -410,7 +421,7 @@ impl RecordBatchBuilder {
     /// ```
     ///
     /// # Errors
-    /// Those of [`build`](RecordBatchBuilder::build); there is no exchange then.
+    /// See [`build`](RecordBatchBuilder::build). On error, `buffer` is unchanged.
     pub fn exchange(&mut self, buffer: &mut BytesMut) -> Result<Option<usize>, EncodeError> {
         if self.options.codec != Codec::None {
             let Some(batch) = self.build()? else { return Ok(None) };
@@ -425,11 +436,12 @@ impl RecordBatchBuilder {
         Ok(size)
     }
 
-    /// Appends the batch to `out` and returns its size; the builder is empty again, also after an error, and keeps its
-    /// buffers. Without records nothing is written.
+    /// Finishes the batch, appends it to `out` and returns its size. Returns `None` if there are no records.
+    ///
+    /// The builder is left empty, even on error, and keeps its buffers.
     ///
     /// # Errors
-    /// Those of [`build`](RecordBatchBuilder::build). `out` is then as it was.
+    /// See [`build`](RecordBatchBuilder::build). On error, `out` is unchanged.
     pub fn finish(&mut self, out: &mut BytesMut) -> Result<Option<usize>, EncodeError> {
         let batch = self.build()?;
         Ok(batch.map(|batch| {
@@ -454,14 +466,14 @@ impl RecordBatchBuilder {
         Ok(header.encode(options))
     }
 
-    /// Puts the header in front of the records; returns the batch's size.
+    /// Writes the header before the records and returns the batch size.
     fn seal_records(&mut self) -> Result<usize, EncodeError> {
         let header = self.header()?;
         put_at(&mut self.buffer, 0, header);
         seal(&mut self.buffer[..self.len])
     }
 
-    /// Puts header and compressed records into the buffer for them; returns the batch's size.
+    /// Writes the header and the compressed records to `self.compressed` and returns the batch size.
     fn compress(&mut self) -> Result<usize, EncodeError> {
         let BatchOptions { codec, level, .. } = self.options;
         let header = self.header()?;
@@ -472,12 +484,13 @@ impl RecordBatchBuilder {
         seal(out.as_mut_slice())
     }
 
-    /// Appends a batch of its header alone, as compaction leaves one whose records are all gone: of the options' base
-    /// offset, timestamp type, leader epoch, producer, transactional and control flags. Returns its size. Records
-    /// appended before are dropped.
+    /// Appends a header-only batch to `out` and returns its size. Any records in the builder are discarded.
+    ///
+    /// Compaction writes such a batch when it removes all records but must keep the header. The base offset,
+    /// timestamp type, leader epoch, producer, and transactional and control flags come from the options.
     ///
     /// # Errors
-    /// [`EncodeError::OffsetOutOfRange`].
+    /// [`EncodeError::OffsetOutOfRange`] if `last_offset` is too far from the base offset.
     ///
     /// Source: Kafka `DefaultRecordBatch.writeEmptyHeader`.
     pub fn finish_empty(
@@ -503,7 +516,7 @@ impl RecordBatchBuilder {
     }
 }
 
-/// The fields of a header that do not come from the options as they are.
+/// Header fields that are computed rather than copied from the options.
 struct HeaderFields {
     codec: Codec,
     base_offset: i64,
@@ -515,7 +528,7 @@ struct HeaderFields {
 }
 
 impl HeaderFields {
-    /// The header, but for length and checksum.
+    /// Encodes the header, leaving the length and checksum zero.
     fn encode(&self, options: &BatchOptions) -> [u8; BATCH_OVERHEAD] {
         let attributes = Attributes::of(
             self.codec,
@@ -546,13 +559,13 @@ impl HeaderFields {
     }
 }
 
-/// Checks that a batch of `size` bytes has a size that 32 bits can say; before compression its records must fit as well.
+/// Checks that `size` fits in an `i32`. The limit applies both before and after compression.
 #[inline]
 pub(crate) fn check_size(size: usize) -> Result<(), EncodeError> {
     if i32::try_from(size).is_err() { Err(EncodeError::TooLarge { size: size as u64 }) } else { Ok(()) }
 }
 
-/// Writes length and checksum of a batch that is whole otherwise.
+/// Writes the length and checksum of an otherwise complete batch.
 fn seal(batch: &mut [u8]) -> Result<usize, EncodeError> {
     let size = batch.len();
     check_size(size)?;
@@ -584,12 +597,12 @@ fn delta(base: i64, offset: Offset) -> Result<i32, EncodeError> {
         .ok_or(EncodeError::OffsetOutOfRange { base: Offset::new(base), found: offset })
 }
 
-/// Names and values of a record's headers, which are gone over twice.
+/// An iterator over header keys and values. It is cloned to compute the size before writing.
 trait HeaderParts<'h>: Iterator<Item = (&'h [u8], Option<&'h [u8]>)> + Clone {}
 
 impl<'h, I: Iterator<Item = (&'h [u8], Option<&'h [u8]>)> + Clone> HeaderParts<'h> for I {}
 
-/// The bytes of a record behind its length field.
+/// Returns the encoded size of a record, excluding its length field.
 #[inline(always)]
 fn body_size<'h>(
     timestamp_delta: i64,
@@ -606,7 +619,7 @@ fn body_size<'h>(
     size
 }
 
-/// The bytes of a length field and what it counts.
+/// Returns the encoded size of `bytes`, including the length prefix.
 #[inline(always)]
 fn size_with_length(bytes: Option<&[u8]>) -> usize {
     match bytes {

@@ -1,4 +1,4 @@
-//! The fixed fields of a batch of any magic.
+//! The batch header layout of each format version.
 //!
 //! ```text
 //! magic 2:  0 base offset i64        8 length i32           12 leader epoch i32   16 magic i8
@@ -10,7 +10,7 @@
 //! magic 1: the same to 17            18 timestamp i64       26 key and value
 //! ```
 //!
-//! The length counts what stands behind it, so a batch takes 12 bytes more.
+//! The length field counts the bytes after it, so the whole batch is 12 bytes longer.
 //!
 //! Source: Kafka `DefaultRecordBatch`, `LegacyRecord`, `Records`.
 
@@ -19,13 +19,13 @@ use crate::codec::{Codec, Magic, TimestampType};
 use crate::error::{DecodeError, Expected, Found, Place};
 use crate::number::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Sequence, Timestamp};
 
-/// Bytes of a batch that its length field does not count: the offset and the length itself.
+/// The size in bytes of the offset and length fields, which a batch's length field does not count.
 pub const LOG_OVERHEAD: usize = 12;
-/// Bytes up to and including the magic byte, which are the same in all versions.
+/// The number of header bytes up to and including the magic byte. It is the same for all format versions.
 pub const HEADER_UP_TO_MAGIC: usize = MAGIC + 1;
-/// Bytes of a batch of magic 2 in front of its records.
+/// The size of a magic 2 batch header in bytes.
 pub const BATCH_OVERHEAD: usize = RECORDS;
-/// The smallest length field of a batch: an empty message of magic 0.
+/// The minimum valid value of a batch's length field, which is the size of an empty magic 0 message.
 pub const MIN_SIZE_FIELD: usize = 14;
 
 pub(crate) const BASE_OFFSET: usize = 0;
@@ -54,10 +54,10 @@ const _: () = assert!(RECORDS == 61 && HEADER_UP_TO_MAGIC == 17 && ATTRIBUTES ==
 const _: () = assert!(LEGACY_CRC == 12 && LEGACY_TIMESTAMP == 18);
 const _: () = assert!(LEGACY_TIMESTAMP + 8 == SMALLEST);
 
-/// The fixed fields of a batch of any magic: what a walk over a file needs.
+/// The decoded header of a batch of any format version.
 ///
-/// The fields are as they stand there. A right checksum is no part of it: see [`Batch::verify`](crate::Batch::verify).
-/// A message of magic 0 or 1 is a batch too; what it does not have is `None`.
+/// Fields are returned as stored. Use [`Batch::verify`](crate::Batch::verify) to check the checksum. For a
+/// legacy message (magic 0 or 1), accessors return `None` for fields that the format lacks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct BatchHeader {
     pub(super) magic: Magic,
@@ -76,15 +76,15 @@ pub struct BatchHeader {
 }
 
 impl BatchHeader {
-    /// The most bytes that [`read`](BatchHeader::read) looks at.
+    /// The maximum number of bytes that [`read`](BatchHeader::read) needs.
     pub const MAX_LEN: usize = BATCH_OVERHEAD;
 
-    /// Reads the header at the beginning of `bytes`, which holds at least `MAX_LEN` bytes or the whole batch where
-    /// that is less; more is fine.
+    /// Decodes the header at the start of `bytes`, which must contain at least `MAX_LEN` bytes or the whole
+    /// batch.
     ///
     /// # Errors
-    /// [`DecodeError::Corrupt`] where there are fewer bytes, where the size field is below 14 (magic 2: below 49), or
-    /// where the magic is not 0, 1 or 2.
+    /// [`DecodeError::Corrupt`] if `bytes` is too short, the length field is below 14 (49 for magic 2), or
+    /// the magic is not 0, 1 or 2.
     #[inline]
     pub fn read(bytes: &[u8]) -> Result<BatchHeader, DecodeError> {
         match bytes.first_chunk::<RECORDS>() {
@@ -102,8 +102,8 @@ impl BatchHeader {
         Ok(BatchHeader::of_v2(bytes, size))
     }
 
-    /// The header if it is of magic 2 and its size field from 49 to `limit`, and not so large that the batch's size would
-    /// not fit 32 bits.
+    /// Decodes a header on the fast path: magic 2, a length field in `49..=limit`, and a total size that fits
+    /// in an `i32`.
     #[inline(always)]
     pub(super) fn usual(bytes: &[u8; RECORDS], limit: i32) -> Option<BatchHeader> {
         let size = i32_at(bytes, LENGTH);
@@ -114,7 +114,7 @@ impl BatchHeader {
         Some(BatchHeader::of_v2(bytes, size))
     }
 
-    /// The fields of a header whose magic and size field have been looked at.
+    /// Decodes a header whose magic and length are already validated.
     #[inline(always)]
     fn of_v2(bytes: &[u8; RECORDS], size: i32) -> BatchHeader {
         BatchHeader {
@@ -172,61 +172,64 @@ impl BatchHeader {
         })
     }
 
-    /// The version of the layout.
+    /// Returns the format version.
     #[inline]
     pub fn magic(&self) -> Magic {
         self.magic
     }
 
-    /// The bytes of the whole batch, header included.
+    /// Returns the size of the batch in bytes, including the header.
     #[inline]
     pub fn size(&self) -> usize {
         self.size as usize
     }
 
-    /// The offset of the first record as the batch was written. `None` for a compressed legacy wrapper, which says
-    /// only where it ends: see [`Batch::base_offset_deep`](crate::Batch::base_offset_deep).
+    /// Returns the first offset of the batch. Compaction may have removed the record at that offset.
+    ///
+    /// Returns `None` for a compressed legacy message, which stores only its last offset. Use
+    /// [`Batch::base_offset_deep`](crate::Batch::base_offset_deep) in that case.
     #[inline]
     pub fn base_offset(&self) -> Option<Offset> {
-        // A branch that is not taken, so that a walk over batches of magic 2 does not look at their attributes.
+        // A cold branch, so that iterating over magic 2 batches does not load their attributes.
         if self.magic.is_legacy() {
             return legacy_base_offset(self.attributes, self.base_offset);
         }
         Some(Offset::new(self.base_offset))
     }
 
-    /// The offset of the last record as the batch was written.
+    /// Returns the last offset of the batch. Compaction may have removed the record at that offset.
     #[inline]
     pub fn last_offset(&self) -> Offset {
         Offset::new(self.base_offset.wrapping_add(i64::from(self.last_offset_delta)))
     }
 
-    /// The offset that follows the batch.
+    /// Returns the last offset plus one.
     #[inline]
     pub fn next_offset(&self) -> Offset {
         self.last_offset().next()
     }
 
-    /// The last offset minus the base offset; 0 for legacy.
+    /// Returns the last offset minus the base offset, or 0 for a legacy message.
     #[inline]
     pub fn last_offset_delta(&self) -> i32 {
         self.last_offset_delta
     }
 
-    /// The largest timestamp of the records, or the append time. Of magic 1 the message's own.
+    /// Returns the largest record timestamp, or the append time for a `LogAppendTime` batch. For magic 1,
+    /// returns the message timestamp.
     #[inline]
     pub fn max_timestamp(&self) -> Option<Timestamp> {
         Timestamp::from_raw(self.max_timestamp)
     }
 
-    /// What the timestamps of the records count from: the first record's timestamp, or the delete horizon. Of magic 1
-    /// the message's own.
+    /// Returns the timestamp that record timestamps are relative to: the delete horizon if set, otherwise the
+    /// first record's timestamp. For magic 1, returns the message timestamp.
     #[inline]
     pub fn base_timestamp(&self) -> Option<Timestamp> {
         Timestamp::from_raw(self.base_timestamp)
     }
 
-    /// What the timestamps mean; `None` for magic 0, which has none.
+    /// Returns the timestamp type, or `None` for magic 0, which has no timestamps.
     #[inline]
     pub fn timestamp_type(&self) -> Option<TimestampType> {
         match self.magic {
@@ -235,16 +238,16 @@ impl BatchHeader {
         }
     }
 
-    /// The leader epoch that the batch was appended in.
+    /// Returns the leader epoch in which the batch was appended, if set.
     #[inline]
     pub fn leader_epoch(&self) -> Option<LeaderEpoch> {
         LeaderEpoch::from_raw(self.leader_epoch)
     }
 
-    /// How the records are compressed.
+    /// Returns the compression codec.
     ///
     /// # Errors
-    /// [`DecodeError::UnknownCodec`] for the numbers 5 to 7.
+    /// [`DecodeError::UnknownCodec`] if the codec id is 5, 6 or 7.
     #[inline]
     pub fn codec(&self) -> Result<Codec, DecodeError> {
         self.attributes.codec(Place::Batch(if self.magic.is_legacy() {
@@ -254,25 +257,26 @@ impl BatchHeader {
         }))
     }
 
-    /// The attributes as they stand there.
+    /// Returns the attribute bits as stored.
     #[inline]
     pub fn attributes(&self) -> Attributes {
         self.attributes
     }
 
-    /// Whether the batch belongs to a transaction.
+    /// Returns `true` if the batch is part of a transaction.
     #[inline]
     pub fn is_transactional(&self) -> bool {
         !self.magic.is_legacy() && self.attributes.is_transactional()
     }
 
-    /// Whether the batch holds control records, which no consumer sees.
+    /// Returns `true` if the batch contains control records, which are hidden from consumer applications.
     #[inline]
     pub fn is_control(&self) -> bool {
         !self.magic.is_legacy() && self.attributes.is_control()
     }
 
-    /// The time after which tombstones and markers in the batch may be dropped, where compaction has set one.
+    /// Returns the time after which the batch's tombstones and transaction markers may be removed, if
+    /// compaction has set it.
     #[inline]
     pub fn delete_horizon(&self) -> Option<Timestamp> {
         if !self.magic.is_legacy() && self.attributes.has_delete_horizon() {
@@ -282,25 +286,25 @@ impl BatchHeader {
         }
     }
 
-    /// The producer's id.
+    /// Returns the producer id, if set.
     #[inline]
     pub fn producer_id(&self) -> Option<ProducerId> {
         ProducerId::from_raw(self.producer_id)
     }
 
-    /// The producer's epoch.
+    /// Returns the producer epoch, if set.
     #[inline]
     pub fn producer_epoch(&self) -> Option<ProducerEpoch> {
         ProducerEpoch::from_raw(self.producer_epoch)
     }
 
-    /// The sequence number of the first record as the batch was written.
+    /// Returns the sequence number of the batch's original first record, if set.
     #[inline]
     pub fn base_sequence(&self) -> Option<Sequence> {
         Sequence::from_raw(self.base_sequence)
     }
 
-    /// The sequence number of the last record as the batch was written.
+    /// Returns the sequence number of the batch's original last record, if set.
     #[inline]
     pub fn last_sequence(&self) -> Option<Sequence> {
         match self.base_sequence {
@@ -309,13 +313,14 @@ impl BatchHeader {
         }
     }
 
-    /// How many records the header says are present, whatever that says; `None` for legacy.
+    /// Returns the record count stored in the header, without validating it. Returns `None` for a legacy
+    /// message.
     #[inline]
     pub fn records_count(&self) -> Option<i32> {
         if self.magic.is_legacy() { None } else { Some(self.records_count) }
     }
 
-    /// The checksum in the header.
+    /// Returns the checksum stored in the header.
     #[inline]
     pub fn crc(&self) -> u32 {
         self.crc
@@ -378,7 +383,7 @@ pub(crate) fn short(field: &'static str, needed: usize, found: usize) -> DecodeE
     DecodeError::corrupt(field, Place::Batch(0), Expected::Bytes(needed as u64), Found::Bytes(found as u64))
 }
 
-/// The size field at byte 8, checked to be at least 14.
+/// Reads the length field and checks that it is at least 14.
 #[inline]
 pub(crate) fn size_field(bytes: &[u8; HEADER_UP_TO_MAGIC]) -> Result<u32, DecodeError> {
     checked_size(i32_at(bytes, LENGTH))

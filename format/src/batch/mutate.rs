@@ -10,10 +10,10 @@ use crate::crc;
 use crate::error::{DecodeError, EncodeError};
 use crate::number::{LeaderEpoch, Offset, Timestamp};
 
-/// A whole batch whose header may be changed in place.
+/// A mutable view of a complete batch, for editing its header in place.
 ///
-/// Offsets and leader epoch are not covered by the checksum, so setting them costs a few stores. Setting the
-/// timestamp computes the checksum anew; whoever does so to a batch whose checksum was wrong makes it right.
+/// Setting offsets or the leader epoch is cheap, because the checksum does not cover them. Changing the
+/// timestamp recomputes the checksum, which would hide existing corruption, so verify the batch first.
 ///
 /// ```
 /// use bytes::BytesMut;
@@ -38,32 +38,32 @@ pub struct BatchMut<'a> {
 }
 
 impl<'a> BatchMut<'a> {
-    /// The first batch in `bytes`, which must be whole; what follows it is left alone.
+    /// Parses the first batch in `bytes`, ignoring any bytes after it.
     ///
     /// # Errors
-    /// Those of [`Batch::parse`].
+    /// See [`Batch::parse`].
     #[inline]
     pub fn parse(bytes: &'a mut [u8]) -> Result<BatchMut<'a>, DecodeError> {
         let header = *Batch::parse(bytes)?.header();
         Ok(BatchMut { header, bytes: &mut bytes[..header.size()] })
     }
 
-    /// The batch at the beginning of `bytes`, of which `header` has just been read.
+    /// Wraps the batch at the start of `bytes`, given its decoded header.
     #[inline]
     pub(crate) fn of(bytes: &'a mut [u8], header: BatchHeader) -> BatchMut<'a> {
         BatchMut { header, bytes: &mut bytes[..header.size()] }
     }
 
-    /// The fixed fields as they are now.
+    /// Returns the header, including any changes made so far.
     #[inline]
     pub fn header(&self) -> &BatchHeader {
         &self.header
     }
 
-    /// Moves the batch so that its first record has this offset.
+    /// Sets the base offset, which shifts the offsets of all records.
     ///
     /// # Errors
-    /// [`EncodeError::Unsupported`] for a compressed legacy wrapper, which only knows its last offset.
+    /// [`EncodeError::Unsupported`] for a compressed legacy message, which stores only its last offset.
     #[inline]
     pub fn set_base_offset(&mut self, offset: Offset) -> Result<(), EncodeError> {
         if self.header.base_offset().is_none() {
@@ -76,7 +76,7 @@ impl<'a> BatchMut<'a> {
         Ok(())
     }
 
-    /// Moves the batch so that its last record has this offset, as its last offset delta says.
+    /// Shifts the base offset so that the batch's last offset is `offset`.
     #[inline]
     pub fn set_last_offset(&mut self, offset: Offset) {
         self.put_base_offset(offset.get().wrapping_sub(i64::from(self.header.last_offset_delta())));
@@ -88,10 +88,10 @@ impl<'a> BatchMut<'a> {
         self.header.base_offset = raw;
     }
 
-    /// Stamps the leader epoch.
+    /// Sets the leader epoch.
     ///
     /// # Errors
-    /// [`EncodeError::Unsupported`] for magic 0 and 1, which have none.
+    /// [`EncodeError::Unsupported`] for magic 0 and 1, which have no leader epoch.
     #[inline]
     pub fn set_leader_epoch(&mut self, epoch: Option<LeaderEpoch>) -> Result<(), EncodeError> {
         if self.header.magic().is_legacy() {
@@ -103,12 +103,14 @@ impl<'a> BatchMut<'a> {
         Ok(())
     }
 
-    /// Sets the meaning of the timestamps and the largest one (of magic 1 the message's own), and computes the
-    /// checksum anew. Does nothing where both are as asked already. Bits of the attributes without a meaning become 0.
+    /// Sets the timestamp type and maximum timestamp, clears unused attribute bits and recomputes the
+    /// checksum.
+    ///
+    /// For magic 1, this sets the message timestamp. Does nothing if both values are unchanged.
     ///
     /// # Errors
-    /// [`EncodeError::Unsupported`] for magic 0, which has no timestamps; [`EncodeError::Damaged`] where the
-    /// attributes name no codec.
+    /// [`EncodeError::Unsupported`] for magic 0, which has no timestamps, or [`EncodeError::Damaged`] if the
+    /// codec id is unknown.
     ///
     /// Source: Kafka `DefaultRecordBatch.setMaxTimestamp`, `AbstractLegacyRecordBatch.setMaxTimestamp`.
     #[inline]
@@ -126,8 +128,8 @@ impl<'a> BatchMut<'a> {
     }
 }
 
-/// Writes them and the checksum into the batch that `header` is of; returns its header as it is then. Takes nothing of a
-/// [`BatchMut`] by reference, so that one whose timestamps stay as they are stays in registers.
+/// Writes the timestamp fields and checksum, and returns the updated header. Taking the header by value lets
+/// the caller keep its [`BatchMut`] in registers.
 #[inline(never)]
 fn put_max_timestamp(
     bytes: &mut [u8],

@@ -1,4 +1,4 @@
-//! Why batches could not be filtered.
+//! Filter errors.
 
 use std::error::Error;
 use std::fmt;
@@ -6,36 +6,36 @@ use std::fmt;
 use crate::codec::Magic;
 use crate::error::{DecodeError, EncodeError};
 
-/// A batch that a filter could not deal with.
+/// An error from filtering a batch.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum FilterError {
-    /// It cannot be read.
+    /// The batch cannot be decoded.
     Decode {
-        /// Its first byte in what was given.
+        /// The byte position of the batch in the input.
         position: usize,
-        /// What is wrong with it.
+        /// The underlying decoding error.
         source: DecodeError,
     },
-    /// What is kept of it cannot be built anew.
+    /// The retained records cannot be encoded as a new batch.
     Encode {
-        /// Its first byte in what was given.
+        /// The byte position of the batch in the input.
         position: usize,
-        /// Why not.
+        /// The underlying encoding error.
         source: EncodeError,
     },
-    /// A message of magic 0 or 1 of which nothing was kept was to be retained; there is no such thing. Kafka:
+    /// The policy requested a header-only batch for a legacy message, but only magic 2 supports those. Kafka:
     /// `IllegalStateException`.
     EmptiedLegacy {
-        /// Its first byte in what was given.
+        /// The byte position of the batch in the input.
         position: usize,
-        /// Its version.
+        /// The format version of the message.
         magic: Magic,
     },
 }
 
 impl FilterError {
-    /// The first byte of the batch in what was given.
+    /// Returns the byte position of the failed batch in the input.
     pub fn position(&self) -> usize {
         match self {
             FilterError::Decode { position, .. }
@@ -44,7 +44,7 @@ impl FilterError {
         }
     }
 
-    /// The simple name of the exception that Kafka raises for it.
+    /// Returns the class name, without its package, of the exception that Kafka throws for this error.
     pub fn kafka_name(&self) -> &'static str {
         match self {
             FilterError::Decode { source, .. } => source.kafka_name(),

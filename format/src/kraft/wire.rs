@@ -1,11 +1,11 @@
-//! The encoding of Kafka's flexible messages, as far as these need it.
+//! The subset of Kafka's flexible message encoding that KRaft records use.
 
 use super::{Endpoint, LeaderChange, Voter, Voters};
 use crate::error::{DecodeError, Expected, Found, Place};
 use crate::small_files::Uuid;
 use crate::varint::{self, VarintFault};
 
-/// Reads a message from front to back.
+/// A sequential message decoder.
 #[derive(Clone)]
 pub(super) struct Reader<'a> {
     rest: &'a [u8],
@@ -90,7 +90,8 @@ impl<'a> Reader<'a> {
         })
     }
 
-    /// A length plus one; a list, each of whose elements takes a byte or more, or a string. 0 is null.
+    /// Reads a list or string length, stored plus one. Rejects null (0) and lengths greater than the
+    /// remaining bytes.
     fn length(&mut self, field: &'static str) -> Result<usize, DecodeError> {
         let raw = self.unsigned(field)?;
         match raw.checked_sub(1) {
@@ -191,7 +192,7 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// Writes a message from front to back.
+/// A sequential message encoder.
 #[derive(Default)]
 pub(super) struct Writer {
     pub(super) bytes: Vec<u8>,
@@ -210,7 +211,7 @@ impl Writer {
         self.bytes.extend(value.to_be_bytes());
     }
 
-    /// A length plus one. A message of 2^32 elements does not exist.
+    /// Writes a length plus one. No message has 2^32 elements.
     fn length(&mut self, length: usize) {
         varint::push_u32(&mut self.bytes, (length as u32).wrapping_add(1));
     }

@@ -11,21 +11,22 @@ use crate::crc;
 use crate::error::EncodeError;
 use crate::number::{Offset, Timestamp};
 
-/// What the messages of one call have in common.
+/// Options for encoding legacy messages.
 #[allow(clippy::exhaustive_structs, reason = "to be used with `..LegacyOptions::default()`")]
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LegacyOptions {
-    /// 0 or 1. Default: 1.
+    /// The format version, 0 or 1. Default: 1.
     pub magic: Magic,
-    /// Whether and how all messages are wrapped into one. Default: not at all.
+    /// The compression codec. With compression, all messages are stored in one wrapper message. Default:
+    /// none.
     pub codec: Codec,
-    /// The codec's level; `None` for its own default.
+    /// The compression level, or `None` for the codec's default.
     pub level: Option<i32>,
-    /// What the timestamps mean (magic 1). Default: CreateTime.
+    /// The timestamp type (magic 1 only). Default: `CreateTime`.
     pub timestamp_type: TimestampType,
-    /// The timestamp of a LogAppendTime wrapper, or of each plain LogAppendTime message.
+    /// The append time for `LogAppendTime`. It is stored in the wrapper, or in each message if uncompressed.
     pub log_append_time: Option<Timestamp>,
-    /// What the offsets in a wrapper of magic 1 count from. Default: 0.
+    /// The offset that inner offsets are relative to in a compressed magic 1 message. Default: 0.
     pub base_offset: Offset,
 }
 
@@ -42,13 +43,13 @@ impl Default for LegacyOptions {
     }
 }
 
-/// A message to be written.
+/// A record to encode as a legacy message.
 #[allow(clippy::exhaustive_structs, reason = "a message has these four parts")]
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LegacyRecord<'a> {
-    /// Its offset; above that of the one before.
+    /// The offset, which must be greater than the previous record's.
     pub offset: Offset,
-    /// Its time; left out with magic 0.
+    /// The timestamp. It is not stored for magic 0.
     pub timestamp: Option<Timestamp>,
     /// The key.
     pub key: Option<&'a [u8]>,
@@ -56,11 +57,14 @@ pub struct LegacyRecord<'a> {
     pub value: Option<&'a [u8]>,
 }
 
-/// Appends messages to `out`, with a codec wrapped into one. For tools and tests: no log takes new ones.
+/// Encodes `records` as legacy messages and appends them to `out`. Intended for tools and tests.
+///
+/// With compression, the records are stored in one wrapper message.
 ///
 /// # Errors
-/// [`EncodeError::Unsupported`] for magic 2, [`EncodeError::Contradiction`] for zstd; offsets that do not increase or,
-/// in a wrapper of magic 1, do not fit; a negative timestamp; a codec's own. `out` is then as it was.
+/// [`EncodeError::Unsupported`] for magic 2, and [`EncodeError::Contradiction`] for zstd. Also fails if
+/// offsets do not increase, a relative offset overflows, a timestamp is below -1, or compression fails. On
+/// error, `out` is unchanged.
 ///
 /// Source: Kafka `MemoryRecordsBuilder`, `LegacyRecord.write`.
 pub fn encode(
@@ -85,7 +89,7 @@ pub fn encode(
     result
 }
 
-/// Writes one message after the other and returns the largest timestamp.
+/// Writes uncompressed messages and returns the largest timestamp.
 fn plain(
     options: &LegacyOptions,
     records: &[LegacyRecord<'_>],

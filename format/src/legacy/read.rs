@@ -1,12 +1,12 @@
-//! Reading messages, plain and wrapped.
+//! Decoding of uncompressed legacy messages and compressed wrappers.
 //!
 //! ```text
 //! entry:   0 offset i64   8 size i32   12 message
 //! message: 0 crc u32   4 magic i8   5 attributes i8   (magic 1: 6 timestamp i64)   key length i32, key, value length i32, value
 //! ```
 //!
-//! A wrapper of magic 0 holds messages with their offsets; one of magic 1 with offsets from 0 up, and its own offset is
-//! the last one's. Inner checksums are looked at by the leader's validation alone.
+//! Inner offsets are absolute for magic 0 and relative for magic 1. The wrapper stores the absolute offset of
+//! its last message. Only leader validation verifies inner checksums.
 
 use crate::batch::Batch;
 use crate::batch::header::{BatchHeader, LENGTH, LOG_OVERHEAD, MIN_SIZE_FIELD, i32_at, i64_at};
@@ -21,16 +21,16 @@ const MAGIC: usize = CRC + 4;
 const ATTRIBUTES: usize = MAGIC + 1;
 const TIMESTAMP: usize = ATTRIBUTES + 1;
 
-/// A message without the entry around it, at least [`MIN_SIZE_FIELD`] bytes.
+/// A message without its offset and size prefix. It has at least [`MIN_SIZE_FIELD`] bytes.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Message<'s> {
     bytes: &'s [u8],
-    /// Where its first byte stands.
+    /// The location of the message, used in errors.
     place: Place,
 }
 
 impl<'s> Message<'s> {
-    /// Any magic but 0 has the layout of 1.
+    /// Returns the magic byte. Any nonzero magic is read with the magic 1 layout.
     pub(crate) fn magic(&self) -> i8 {
         self.bytes[MAGIC] as i8
     }
@@ -43,12 +43,12 @@ impl<'s> Message<'s> {
         self.bytes[ATTRIBUTES] & 0x07
     }
 
-    /// The checksum that stands in it, and that of its bytes.
+    /// Returns the stored and computed checksums.
     pub(crate) fn checksums(&self) -> (u32, u32) {
         (i32_at(self.bytes, CRC) as u32, crc32fast::hash(&self.bytes[MAGIC..]))
     }
 
-    /// Its bytes with the entry around it.
+    /// Returns the size in bytes, including the offset and size prefix.
     pub(crate) fn size(&self) -> usize {
         LOG_OVERHEAD + self.bytes.len()
     }
@@ -141,12 +141,12 @@ impl<'s> Single<'s> {
     }
 }
 
-/// The message of a legacy batch. Its header has been read, so the message has its minimum length.
+/// Returns the message of a legacy batch. Parsing the header has already checked the minimum length.
 fn message_of<'a>(batch: &Batch<'a>) -> Message<'a> {
     Message { bytes: &batch.as_bytes()[LOG_OVERHEAD..], place: Place::Batch(LOG_OVERHEAD) }
 }
 
-/// The codec and the bytes of a wrapper's messages.
+/// Returns a wrapper's codec and compressed payload.
 fn payload_of<'a>(batch: &Batch<'a>) -> Result<(Codec, &'a [u8]), DecodeError> {
     let codec = batch.header().codec()?;
     let message = message_of(batch);
@@ -164,7 +164,7 @@ fn payload_of<'a>(batch: &Batch<'a>) -> Result<(Codec, &'a [u8]), DecodeError> {
     }
 }
 
-/// A message in a wrapper, with the offset and the time that it has there.
+/// An inner message with its resolved offset and timestamp.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Inner<'s> {
     pub(crate) offset: i64,
@@ -178,17 +178,18 @@ impl<'s> Inner<'s> {
     }
 }
 
-/// What the messages in a wrapper have from it.
+/// Values that inner messages inherit from their wrapper.
 #[derive(Clone, Copy, Debug)]
 struct Outer {
-    /// What is added to the inner offsets; they are absolute where it is negative.
+    /// The base added to inner offsets. If it is negative, inner offsets are absolute.
     base: i64,
-    /// The time of all messages of magic 1.
+    /// The append time that overrides the timestamps of magic 1 messages.
     append_time: Option<i64>,
 }
 
 impl Outer {
-    /// `last` is the offset of the last message in it, and `len` how many bytes it was decompressed to.
+    /// Derives the values from the wrapper's header. `last` is the last inner offset, and `len` the
+    /// decompressed size.
     fn of(header: &BatchHeader, last: Option<i64>, len: usize) -> Result<Outer, DecodeError> {
         let Some(last) = last else {
             let expected = Expected::Words("one message or more");
@@ -212,7 +213,7 @@ impl Outer {
         Ok(Outer { base, append_time })
     }
 
-    /// A message with its offset as it stands there. One that is compressed itself is an error.
+    /// Resolves the offset and timestamp of an inner message. Nested compression is an error.
     fn inner<'s>(self, offset: i64, message: Message<'s>) -> Result<Inner<'s>, DecodeError> {
         let place = message.place_of(ATTRIBUTES);
         match Codec::from_id(message.codec_id()) {
@@ -246,7 +247,7 @@ pub(crate) struct Wrapped<'s> {
 }
 
 impl<'s> Wrapped<'s> {
-    /// Decompresses a wrapper into `scratch` and looks at all inner offsets and sizes.
+    /// Decompresses a wrapper into `scratch` and scans the inner offsets and sizes.
     pub(crate) fn open(
         batch: &Batch<'_>,
         scratch: &'s mut Vec<u8>,
@@ -257,7 +258,7 @@ impl<'s> Wrapped<'s> {
         let mut stream = Stream::open(codec, header.magic(), payload, limit)?;
         let decompressed = stream.read_all(scratch);
         let data: &'s [u8] = scratch;
-        // Kafka looks at them while it decompresses, so what is wrong in front of the codec's fault comes first.
+        // Kafka parses while decompressing, so an earlier message error takes precedence over a codec error.
         let (mut last, mut at) = (None, 0);
         while let Some((offset, message)) = entry(&data[at..], at)? {
             last = Some(offset);
@@ -267,9 +268,9 @@ impl<'s> Wrapped<'s> {
         Ok(Wrapped { data, at: 0, outer: Outer::of(header, last, data.len())?, ended: false })
     }
 
-    /// The offset of the first message.
+    /// Returns the offset of the first message.
     pub(crate) fn first_offset(mut self) -> Result<Offset, DecodeError> {
-        // There is one: `open` has seen it.
+        // `open` has checked that there is at least one message.
         Ok(Offset::new(self.step()?.map_or(self.outer.base, |inner| inner.offset)))
     }
 
@@ -289,23 +290,23 @@ impl<'s> Wrapped<'s> {
     }
 }
 
-/// The messages in a wrapper, decompressed as they are asked for.
+/// The messages in a wrapper, decompressed on demand.
 ///
-/// What offsets of magic 1 count from hangs on the last message, so all are passed over first. A wrapper of more than
-/// [`KEPT_LEN`] bytes is decompressed a second time for the messages themselves.
+/// Magic 1 offsets depend on the last message, so a first pass scans all messages. A wrapper larger than
+/// [`KEPT_LEN`] bytes is then decompressed a second time.
 #[derive(Debug)]
 pub(crate) struct WrapperStream<'a> {
     pieces: Pieces<'a>,
     outer: Outer,
-    /// How many messages are still to come.
+    /// The number of remaining messages.
     left: u64,
 }
 
-/// Of the first pass over a wrapper so much is kept for the second.
+/// The number of decompressed bytes cached between the two passes.
 const KEPT_LEN: usize = 512 * 1024;
 
 impl<'a> WrapperStream<'a> {
-    /// Looks at all inner offsets and sizes.
+    /// Opens a wrapper and scans the inner offsets and sizes.
     pub(crate) fn open(batch: &Batch<'a>, limit: usize) -> Result<WrapperStream<'a>, DecodeError> {
         let header = batch.header();
         let (codec, payload) = payload_of(batch)?;
@@ -328,7 +329,7 @@ impl<'a> WrapperStream<'a> {
         Ok(WrapperStream { pieces, outer, left })
     }
 
-    /// What `of` makes of the next message; none comes after an error.
+    /// Applies `of` to the next message. The stream ends after an error.
     pub(crate) fn next<'s, T>(
         &'s mut self,
         of: impl FnOnce(Inner<'s>) -> Result<T, DecodeError>,
@@ -351,14 +352,15 @@ fn next_of<'s>(pieces: &'s mut Pieces<'_>, outer: Outer) -> Result<Option<Inner<
     outer.inner(offset, message).map(Some)
 }
 
-/// The first entry of decompressed bytes, which stand at `at` of all: its offset and message. `None` where it is cut.
+/// Parses the first offset and message in `bytes`, or returns `None` if truncated. `at` is the position used
+/// in errors.
 fn entry(bytes: &[u8], at: usize) -> Result<Option<(i64, Message<'_>)>, DecodeError> {
     let Some((offset, size)) = entry_head(bytes, at)? else { return Ok(None) };
     let place = Place::Records(at + LOG_OVERHEAD);
     Ok(bytes[LOG_OVERHEAD..].get(..size).map(|bytes| (offset, Message { bytes, place })))
 }
 
-/// The offset of an entry and the size of its message.
+/// Parses the offset and size prefix of a message.
 fn entry_head(bytes: &[u8], at: usize) -> Result<Option<(i64, usize)>, DecodeError> {
     let Some(head) = bytes.first_chunk::<LOG_OVERHEAD>() else { return Ok(None) };
     let size = i32_at(head, LENGTH);

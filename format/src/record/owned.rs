@@ -5,9 +5,10 @@ use bytes::Bytes;
 use super::{Header, Record};
 use crate::number::{Offset, Sequence, Timestamp};
 
-/// A record that owns its bytes: to be kept, sent to another thread, or, with the feature `serde`, written elsewhere.
+/// A record that owns its data, so it can outlive its batch or be sent to another thread.
 ///
-/// With `serde` a name or value is a byte string, in formats that have none a list of numbers, and a missing one a null.
+/// With the `serde` feature, keys and values serialize as byte strings, or as lists of numbers in formats
+/// such as JSON. `None` serializes as null.
 ///
 /// ```
 /// use bytes::BytesMut;
@@ -38,15 +39,15 @@ use crate::number::{Offset, Sequence, Timestamp};
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct OwnedRecord {
-    /// Its number in the partition.
+    /// The record's offset in the partition.
     pub offset: Offset,
-    /// Its own time or, where its batch has LogAppendTime, the batch's.
+    /// The record's timestamp, or the batch's append time for a `LogAppendTime` batch.
     pub timestamp: Option<Timestamp>,
-    /// Its producer's number for it.
+    /// The producer sequence number, if any.
     pub sequence: Option<Sequence>,
     /// The key.
     pub key: Option<Bytes>,
-    /// The value; without one it is a tombstone.
+    /// The value, or `None` for a tombstone.
     pub value: Option<Bytes>,
     /// The headers, in order.
     pub headers: Vec<OwnedHeader>,
@@ -57,9 +58,9 @@ pub struct OwnedRecord {
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct OwnedHeader {
-    /// The name's bytes, which ought to be UTF-8.
+    /// The header key. It should be UTF-8, but this is not checked.
     pub key: Bytes,
-    /// The value.
+    /// The header value, or `None` if it is null.
     pub value: Option<Bytes>,
 }
 

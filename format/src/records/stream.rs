@@ -1,4 +1,4 @@
-//! The records of a batch, decompressed as they are asked for.
+//! Streaming decompression of records.
 
 use crate::batch::Batch;
 use crate::codec::{Codec, Magic};
@@ -10,15 +10,16 @@ use crate::varint::{self, VarintFault};
 
 use super::{Inner, Records, V2Records, open_payload};
 
-/// The records of a batch in order, of which no more is decompressed at a time than the codec gives at once: a block (those
-/// that Kafka writes hold 32 KiB with snappy and 64 KiB with lz4), or 64 KiB, and as much more as one record needs. Ends after
-/// the first error.
+/// A stream over the records of a batch that decompresses on demand. It ends after the first error.
 ///
-/// What [`Batch::records`] reads this reads, and refuses what that refuses, but later: records in front of a fault of the
-/// codec are handed out. It is the slower of the two where the whole batch fits the caches.
+/// The stream decompresses one block or 64 KiB at a time, or more if a record needs it. Kafka writes 32 KiB
+/// blocks for snappy and 64 KiB blocks for lz4.
 ///
-/// The offsets in a legacy wrapper hang on its last message, so all of it is looked at before the first record: up to
-/// 512 KiB of it are kept meanwhile, and one that is larger is decompressed a second time.
+/// It accepts the same batches as [`Batch::records`], but returns the records before a decompression error
+/// first. It is slower if the whole batch fits in the CPU caches.
+///
+/// A compressed legacy message is scanned in full first, because its offsets depend on the last inner
+/// message. Up to 512 KiB is cached, and larger messages are decompressed twice.
 ///
 /// ```
 /// use bytes::BytesMut;
@@ -48,9 +49,9 @@ pub struct RecordStream<'a> {
 #[derive(Debug)]
 #[allow(clippy::large_enum_variant, reason = "one stands in each stream, and a stream is not moved about")]
 enum Source<'a> {
-    /// Nothing is compressed.
+    /// An uncompressed or empty batch.
     Plain(Records<'a>),
-    /// What is decompressed, and the state of a walk over nothing.
+    /// The decompression buffer, and the iterator state without its input.
     Compressed(Pieces<'a>, V2Records<'static>),
     Wrapper(legacy::WrapperStream<'a>),
 }
@@ -74,7 +75,7 @@ impl<'a> RecordStream<'a> {
         Ok(RecordStream { source })
     }
 
-    /// The next record; it lends from the stream.
+    /// Returns the next record, which borrows from the stream.
     #[allow(
         clippy::should_implement_trait,
         reason = "the records lend from the stream, which an iterator's cannot"
@@ -101,8 +102,8 @@ impl<'a> RecordStream<'a> {
 }
 
 impl RecordStream<'_> {
-    /// Hands all records to `visit`, in order, until there is an error: as [`next`](RecordStream::next) does, and as fast
-    /// as where the whole batch is decompressed first.
+    /// Calls `visit` for each record until the first error. This is faster than calling
+    /// [`next`](RecordStream::next) in a loop.
     pub(crate) fn try_for_each<E: From<DecodeError>>(
         self,
         mut visit: impl FnMut(&Record<'_>) -> Result<(), E>,
@@ -141,12 +142,13 @@ impl RecordStream<'_> {
     }
 }
 
-/// Whether there is enough to go on with: a record where one is wanted, any byte where none is.
+/// Returns `true` if decoding can proceed. That needs a whole record if `wanted` is set, otherwise any
+/// trailing byte.
 fn is_ready(bytes: &[u8], wanted: bool) -> bool {
     if wanted { has_record(bytes) } else { !bytes.is_empty() }
 }
 
-/// Whether these bytes begin with a whole record, or with something that more bytes do not make one.
+/// Returns `true` if `bytes` starts with a complete record or an invalid length.
 fn has_record(bytes: &[u8]) -> bool {
     let mut rest = bytes;
     match varint::take_i32(&mut rest) {

@@ -1,9 +1,9 @@
-//! `.kafka_cleanshutdown`: the directory was closed in order.
+//! `.kafka_cleanshutdown`, the marker written after a clean shutdown.
 
-/// Content of the clean-shutdown marker.
+/// The contents of the clean shutdown marker file.
 ///
-/// That the file is there means a clean stop, whatever it holds: older brokers left it empty. The broker's epoch is a
-/// bonus that only a replicated cluster asks for.
+/// The file's existence indicates a clean shutdown, regardless of its contents. Older brokers leave it empty.
+/// Only replicated clusters use the broker epoch.
 ///
 /// ```text
 /// {"version":0,"brokerEpoch":10}      without a line end
@@ -11,7 +11,7 @@
 #[allow(clippy::exhaustive_structs, reason = "what the file tells")]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CleanShutdown {
-    /// Epoch under which the broker ran; `None` where the file does not tell. -1 is written by who has none.
+    /// The broker epoch at shutdown, or `None` if the file does not contain one. `None` is written as -1.
     pub broker_epoch: Option<i64>,
 }
 
@@ -19,8 +19,8 @@ impl CleanShutdown {
     /// The file's name.
     pub const FILE_NAME: &'static str = ".kafka_cleanshutdown";
 
-    /// Reads the file. Never fails: what cannot be understood is a clean stop of unknown epoch. The version is not
-    /// looked at, unknown fields are passed over.
+    /// Parses the file, ignoring the version and unknown fields. Malformed contents yield an unknown epoch
+    /// rather than an error.
     pub fn parse(bytes: &[u8]) -> CleanShutdown {
         let broker_epoch = std::str::from_utf8(bytes)
             .ok()
@@ -29,19 +29,19 @@ impl CleanShutdown {
         CleanShutdown { broker_epoch }
     }
 
-    /// The bytes to write.
+    /// Encodes the file contents.
     pub fn to_bytes(&self) -> Vec<u8> {
         format!("{{\"version\":0,\"brokerEpoch\":{}}}", self.broker_epoch.unwrap_or(-1)).into_bytes()
     }
 }
 
-/// As much of a JSON reader as finds one member of an object. Nested values are passed over by their brackets.
+/// A minimal JSON reader that finds one member of an object. It skips nested values by counting brackets.
 struct Json<'a> {
     rest: &'a str,
 }
 
 impl<'a> Json<'a> {
-    /// The text of the member `name` of the object; the last of that name. `None` where there is none, or the text is no
+    /// Returns the text of the last member called `name`, or `None` if it is missing or the input is not an
     /// object.
     fn member(mut self, name: &str) -> Option<&'a str> {
         let mut found = None;
@@ -81,7 +81,7 @@ impl<'a> Json<'a> {
         Some(())
     }
 
-    /// A string without its quotes; escapes stay as they are, which no name that is asked for has.
+    /// Reads a string without decoding escapes. The keys of interest contain none.
     fn string(&mut self) -> Option<&'a str> {
         self.expect('"')?;
         let mut escaped = false;
@@ -113,7 +113,7 @@ impl<'a> Json<'a> {
         }
     }
 
-    /// Passes over an object or an array.
+    /// Skips an object or array.
     fn nested(&mut self) -> Option<&'a str> {
         let start = self.rest;
         let mut depth = 0usize;

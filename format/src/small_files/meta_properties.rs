@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::{SmallFileError, Uuid};
 use crate::checkpoint::{Lines, excerpt};
 
-/// Content of `meta.properties`.
+/// The contents of `meta.properties`, which identifies a data directory and its cluster and node.
 ///
 /// | key | version 0 | version 1 |
 /// |---|---|---|
@@ -13,7 +13,7 @@ use crate::checkpoint::{Lines, excerpt};
 /// | `cluster.id` | optional | required |
 /// | `broker.id` | optional | ignored |
 /// | `node.id` | ignored | required |
-/// | `directory.id` | optional | optional; made and written by the broker that finds none |
+/// | `directory.id` | optional | optional; a broker generates it if missing |
 ///
 /// ```
 /// use kseg_format::MetaProperties;
@@ -27,11 +27,11 @@ use crate::checkpoint::{Lines, excerpt};
 #[allow(clippy::exhaustive_structs, reason = "the keys of both versions")]
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MetaProperties {
-    /// 0 or 1.
+    /// The file format version, 0 or 1.
     pub version: i32,
-    /// The cluster's id, which is any text.
+    /// The cluster id, which may be any string.
     pub cluster_id: Option<String>,
-    /// The node's number (`broker.id` in version 0).
+    /// The node id (`broker.id` in version 0).
     pub node_id: Option<i32>,
     /// The directory's id.
     pub directory_id: Option<Uuid>,
@@ -41,11 +41,11 @@ impl MetaProperties {
     /// The file's name.
     pub const FILE_NAME: &'static str = "meta.properties";
 
-    /// Reads a file: Java properties, of which other keys are ignored. Of two lines for one key the later counts.
+    /// Parses the file as Java properties. Unknown keys are ignored, and the last entry for a key wins.
     ///
     /// # Errors
-    /// [`SmallFileError`] on a version other than 0 and 1, a missing key that the version requires, a node that is no
-    /// number, or a directory id that is none. The line is that of the key, or the one behind the last.
+    /// [`SmallFileError`] if the version is not 0 or 1, a required key is missing, or the node id or
+    /// directory id is malformed. A missing key is reported at the line after the end of the file.
     pub fn parse(bytes: &[u8]) -> Result<MetaProperties, SmallFileError> {
         let text = String::from_utf8_lossy(bytes);
         let entries = properties(&text);
@@ -85,7 +85,7 @@ impl MetaProperties {
         Ok(MetaProperties { version, cluster_id, node_id, directory_id })
     }
 
-    /// The bytes to write; `date` is the time of writing, which Java's writer puts into a comment.
+    /// Encodes the file contents. `date` is written in a header comment, as Java's properties writer does.
     pub fn to_bytes(&self, date: &str) -> Vec<u8> {
         let node_key = if self.version == 0 { "broker.id" } else { "node.id" };
         let entries = [
@@ -128,7 +128,7 @@ struct Property {
     line: usize,
 }
 
-/// The entries of a Java properties file, in order.
+/// Parses the entries of a Java properties file, in order.
 ///
 /// Source: `java.util.Properties.load`.
 fn properties(text: &str) -> Vec<Property> {
@@ -144,7 +144,7 @@ fn properties(text: &str) -> Vec<Property> {
         }
         let line = number;
         let mut logical = first.to_owned();
-        // A line that ends with an odd number of backslashes goes on in the next.
+        // An odd number of trailing backslashes continues the line.
         while logical.bytes().rev().take_while(|&byte| byte == b'\\').count() % 2 == 1 {
             logical.pop();
             let Some(next) = lines.next() else { break };
@@ -157,7 +157,7 @@ fn properties(text: &str) -> Vec<Property> {
     entries
 }
 
-/// Key and value of a line: divided by the first `=`, `:` or blank that no backslash precedes.
+/// Splits a line into key and value at the first unescaped `=`, `:` or whitespace.
 fn divide(line: &str) -> (&str, &str) {
     let blank = [' ', '\t', '\x0c'];
     let mut escaped = false;

@@ -3,7 +3,7 @@
 use super::{SmallFileError, Uuid};
 use crate::checkpoint::{Lines, excerpt};
 
-/// Content of `partition.metadata`.
+/// The contents of `partition.metadata`, which stores the topic id of a partition directory.
 ///
 /// ```text
 /// version: 0
@@ -21,7 +21,7 @@ use crate::checkpoint::{Lines, excerpt};
 #[allow(clippy::exhaustive_structs, reason = "the file has these two lines")]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PartitionMetadata {
-    /// Version of the file; 0 is written, a later one is accepted and kept as read.
+    /// The file format version. New files use 0, and later versions are accepted and preserved.
     pub version: i32,
     /// The topic's id, never zero.
     pub topic_id: Uuid,
@@ -31,16 +31,16 @@ impl PartitionMetadata {
     /// The file's name.
     pub const FILE_NAME: &'static str = "partition.metadata";
 
-    /// Content for a topic's id.
+    /// Creates version 0 metadata for `topic_id`.
     pub fn new(topic_id: Uuid) -> PartitionMetadata {
         PartitionMetadata { version: 0, topic_id }
     }
 
-    /// Reads a file. Only the first two lines are looked at, and in each only what follows `: `.
+    /// Parses the file. Only the values after `: ` in the first two lines are used.
     ///
     /// # Errors
-    /// [`SmallFileError`] where a line is missing or does not divide in two, the version is no number or below 0, or the
-    /// id is malformed or zero.
+    /// [`SmallFileError`] if a line is missing or not of the form `key: value`, the version is not a
+    /// non-negative integer, or the id is malformed or zero.
     pub fn parse(bytes: &[u8]) -> Result<PartitionMetadata, SmallFileError> {
         let text = String::from_utf8_lossy(bytes);
         let mut lines = Lines::new(&text);
@@ -61,13 +61,13 @@ impl PartitionMetadata {
         Ok(PartitionMetadata { version, topic_id })
     }
 
-    /// The bytes to write.
+    /// Encodes the file contents.
     pub fn to_bytes(&self) -> Vec<u8> {
         format!("version: {}\ntopic_id: {}", self.version, self.topic_id).into_bytes()
     }
 }
 
-/// The second of exactly two parts that a colon with blanks behind it divides a line into.
+/// Returns the value of a `key: value` line, or `None` unless it has exactly two parts.
 fn second_part(line: &str) -> Option<&str> {
     let blank = |c: char| matches!(c, ' ' | '\t' | '\x0b' | '\x0c');
     let divide =

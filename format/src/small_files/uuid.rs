@@ -1,35 +1,36 @@
-//! Identities of topics and directories: 16 bytes, written as 22 characters.
+//! Topic and directory ids.
 
 use std::fmt;
 use std::str::FromStr;
 
 use crate::checkpoint::excerpt;
 
-/// An identity of 16 bytes. Shown and read as base64 in the URL alphabet, without padding: 22 characters.
+/// A 16-byte topic or directory id. Its text form is 22 characters of URL-safe base64 without padding.
 ///
 /// Source: Kafka `org.apache.kafka.common.Uuid`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Uuid([u8; 16]);
 
 const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
-/// Characters of 16 bytes: 21 of 6 bits, and one of which 2 bits count.
+/// The encoded length: 21 characters of 6 bits and one of 2 bits.
 const TEXT_LEN: usize = 22;
 
 impl Uuid {
-    /// All zeros: no identity.
+    /// The all-zero id, which means "no id".
     pub const ZERO: Uuid = Uuid([0; 16]);
 
-    /// The identity of these bytes.
+    /// Creates an id from its bytes.
     pub const fn from_bytes(bytes: [u8; 16]) -> Uuid {
         Uuid(bytes)
     }
 
-    /// The bytes.
+    /// Returns the bytes of the id.
     pub const fn to_bytes(self) -> [u8; 16] {
         self.0
     }
 
-    /// Whether it is one of the first 100 values, which Kafka reserves (0 none, 1 unassigned or metadata, 2 lost).
+    /// Returns `true` for the first 100 ids, which Kafka reserves for special meanings such as "unassigned"
+    /// and "lost".
     pub fn is_reserved(self) -> bool {
         u128::from_be_bytes(self.0) < 100
     }
@@ -58,7 +59,7 @@ impl fmt::Debug for Uuid {
 impl FromStr for Uuid {
     type Err = UuidError;
 
-    /// Reads 22 characters; the padding `==` behind them is accepted.
+    /// Parses 22 characters of URL-safe base64, optionally followed by `==`.
     fn from_str(text: &str) -> Result<Uuid, UuidError> {
         let refuse = || UuidError { found: excerpt(text) };
         let body = text.strip_suffix("==").unwrap_or(text);
@@ -85,16 +86,16 @@ impl FromStr for Uuid {
     }
 }
 
-/// A text that is no identity.
+/// The error returned when parsing an invalid [`Uuid`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct UuidError {
-    /// The text.
+    /// A quoted excerpt of the invalid input.
     pub found: String,
 }
 
 impl UuidError {
-    /// Kafka's name for this error.
+    /// Returns the class name, without its package, of the exception that Kafka throws for this error.
     pub fn kafka_name(&self) -> &'static str {
         "IllegalArgumentException"
     }

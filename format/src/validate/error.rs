@@ -1,4 +1,4 @@
-//! Why an append was refused.
+//! Validation errors.
 
 use std::error::Error;
 use std::fmt;
@@ -8,31 +8,31 @@ use crate::codec::Magic;
 use crate::error::{DecodeError, EncodeError};
 use crate::number::Timestamp;
 
-/// What is wrong with a record that can be read.
+/// The reason a well-formed record was rejected.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 #[non_exhaustive]
 pub enum RecordFaultKind {
-    /// The timestamp is too far from the clock. Kafka: `InvalidTimestampException`.
+    /// The timestamp is too far from the current time. Kafka: `InvalidTimestampException`.
     Timestamp {
-        /// The timestamp.
+        /// The record's timestamp.
         found: Timestamp,
-        /// The smallest that is taken: `message.timestamp.before.max.ms` before now.
+        /// The earliest allowed timestamp: the current time minus `message.timestamp.before.max.ms`.
         least: Timestamp,
-        /// The largest that is taken: `message.timestamp.after.max.ms` behind now.
+        /// The latest allowed timestamp: the current time plus `message.timestamp.after.max.ms`.
         most: Timestamp,
     },
-    /// The producer claims an append time. Kafka: `InvalidTimestampException`.
+    /// The producer used `LogAppendTime`, which only a broker may set. Kafka: `InvalidTimestampException`.
     AppendTime {
-        /// What it claims.
+        /// The record's timestamp.
         found: Option<Timestamp>,
     },
     /// The topic is compacted and the record has no key.
     Key,
-    /// A message in a wrapper has another magic than the wrapper.
+    /// An inner legacy message has a different magic than the compressed message that wraps it.
     Magic {
-        /// The wrapper's.
+        /// The magic of the wrapper message.
         expected: Magic,
-        /// Its own.
+        /// The magic of the inner message.
         found: i8,
     },
 }
@@ -60,42 +60,42 @@ impl fmt::Display for RecordFaultKind {
     }
 }
 
-/// A record that may not be appended.
+/// A record that failed validation.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 #[non_exhaustive]
 pub struct RecordFault {
-    /// Its place in its batch, from 0.
+    /// The zero-based index of the record in its batch.
     pub batch_index: u64,
-    /// What is wrong; shown it is the same in words.
+    /// The reason the record was rejected.
     pub kind: RecordFaultKind,
 }
 
-/// An append that was refused as a whole.
+/// An error from validating a leader append. The entire append is rejected.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum ValidationError {
-    /// A batch that may not be appended. Kafka: `InvalidRecordException`.
+    /// A batch is invalid as a whole. Kafka: `InvalidRecordException`.
     Batch {
-        /// Why.
+        /// The reason the batch was rejected.
         fault: BatchFault,
     },
-    /// Records that may not be appended; all of one batch. Kafka: `RecordValidationException`.
+    /// One or more records of a single batch are invalid. Kafka: `RecordValidationException`.
     Records {
-        /// Which and why, by place; at least one.
+        /// The invalid records, in order. Never empty.
         faults: Vec<RecordFault>,
     },
-    /// A message in a wrapper has a wrong checksum. Kafka: `CorruptRecordException`.
+    /// A message inside a compressed legacy message has a checksum mismatch. Kafka: `CorruptRecordException`.
     InnerChecksum {
-        /// Its place in the wrapper, from 0.
+        /// The zero-based index of the inner message.
         batch_index: u64,
-        /// The checksum in the message.
+        /// The checksum stored in the message.
         stored: u32,
-        /// The checksum of its bytes.
+        /// The checksum computed from the data.
         computed: u32,
     },
-    /// Records that cannot be read.
+    /// The records cannot be decoded.
     Decode(DecodeError),
-    /// The batch has to be built anew and cannot.
+    /// Rebuilding the batch failed.
     Encode(EncodeError),
 }
 
@@ -105,7 +105,7 @@ impl ValidationError {
         ValidationError::Batch { fault }
     }
 
-    /// The simple name of the exception that Kafka raises for it.
+    /// Returns the class name, without its package, of the exception that Kafka throws for this error.
     pub fn kafka_name(&self) -> &'static str {
         match self {
             ValidationError::Batch { .. } => "InvalidRecordException",
@@ -116,8 +116,8 @@ impl ValidationError {
         }
     }
 
-    /// The simple name of the exception that a `RecordValidationException` carries as its reason; of other errors
-    /// their own.
+    /// Returns the class name of the exception that Kafka wraps in a `RecordValidationException`. For other
+    /// errors, returns [`kafka_name`](Self::kafka_name).
     pub fn cause_name(&self) -> &'static str {
         match self {
             ValidationError::Records { faults } => {
@@ -134,7 +134,7 @@ impl ValidationError {
         }
     }
 
-    /// The records that are wrong, where it is they.
+    /// Returns the invalid records, or an empty slice if the error is not about individual records.
     pub fn record_faults(&self) -> &[RecordFault] {
         match self {
             ValidationError::Records { faults } => faults,
@@ -187,7 +187,7 @@ impl From<EncodeError> for ValidationError {
     }
 }
 
-/// The faults of a batch's records so far.
+/// The record errors collected for one batch.
 #[derive(Default)]
 pub(super) struct Faults(Vec<RecordFault>);
 

@@ -1,4 +1,4 @@
-//! What is wrong with a batch as a whole, and what Kafka's meters count of a refused append.
+//! Batch-level validation errors and rejection metrics.
 
 use std::fmt;
 
@@ -7,48 +7,48 @@ use crate::codec::Magic;
 use crate::error::DecodeError;
 use crate::number::Offset;
 
-/// Why a batch may not be appended, its records apart.
+/// The reason a batch was rejected as a whole.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 #[non_exhaustive]
 pub enum BatchFault {
-    /// There is no batch.
+    /// The append contains no complete batch.
     Missing,
-    /// There is another batch behind one that has to be alone.
+    /// The append contains more than one batch, which is allowed only for uncompressed legacy messages.
     Second,
-    /// Its magic is not that of the first batch.
+    /// The batch has a different magic than the first batch of the append.
     Magic {
-        /// The first batch's.
+        /// The magic of the first batch.
         expected: Magic,
-        /// Its own.
+        /// The magic of the rejected batch.
         found: Magic,
     },
-    /// Its last offset is below its base offset.
+    /// The batch's last offset is less than its base offset.
     LastOffset {
-        /// Its base offset.
+        /// The base offset of the batch.
         base: Offset,
-        /// Its last offset.
+        /// The last offset of the batch.
         found: Offset,
     },
-    /// It says that it has no records, or fewer than none.
+    /// The record count is zero or negative.
     Count {
-        /// The count.
+        /// The record count in the header.
         found: i32,
     },
-    /// The count is not what the offsets say.
+    /// The record count does not match the batch's offset range.
     CountAndOffsets {
         /// Last offset minus base offset plus one.
         expected: i64,
-        /// The count.
+        /// The record count in the header.
         found: i32,
     },
     /// A client may not write control batches.
     Control,
-    /// It has a producer id and no sequence.
+    /// The batch has a producer id but no valid base sequence.
     Sequence {
-        /// What stands for the base sequence.
+        /// The base sequence in the header.
         found: i32,
     },
-    /// It is compressed and would stay as it is, but the offsets of its records do not follow each other.
+    /// A compressed batch that needs no recompression has non-consecutive record offsets.
     OffsetDeltas,
 }
 
@@ -78,27 +78,27 @@ impl fmt::Display for BatchFault {
     }
 }
 
-/// What a refused append adds to the meters of a broker, by Kafka's names.
+/// The increments to Kafka's validation metrics for one rejected append.
 ///
-/// The bytes rejected are those of the whole append, which its owner knows.
+/// Rejected bytes are not included. Use the size of the whole append for that metric.
 ///
 /// Source: Kafka `LogValidator.MetricsRecorder`, `BrokerTopicMetrics`.
 #[allow(clippy::exhaustive_structs, reason = "the four meters of validation")]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 pub struct Rejections {
-    /// `InvalidMessageCrcRecordsPerSec`.
+    /// The number of checksum mismatches (`InvalidMessageCrcRecordsPerSec`).
     pub invalid_checksum: u64,
-    /// `InvalidMagicNumberRecordsPerSec`.
+    /// The number of magic mismatches (`InvalidMagicNumberRecordsPerSec`).
     pub invalid_magic: u64,
-    /// `InvalidOffsetOrSequenceRecordsPerSec`.
+    /// The number of batches with invalid offsets or sequences (`InvalidOffsetOrSequenceRecordsPerSec`).
     pub invalid_offset_or_sequence: u64,
-    /// `NoKeyCompactedTopicRecordsPerSec`.
+    /// The number of records without a key sent to a compacted topic (`NoKeyCompactedTopicRecordsPerSec`).
     pub no_key: u64,
 }
 
 impl From<&ValidationError> for Rejections {
-    /// Each record that is at fault counts, of a batch at fault the batch. Where an append ends with a record that cannot be
-    /// read, faults in front of it are not told, and not counted.
+    /// Counts each invalid record, or an invalid batch once. If validation stopped at an undecodable record,
+    /// earlier invalid records are not counted.
     fn from(error: &ValidationError) -> Rejections {
         let mut counts = Rejections::default();
         match error {
@@ -128,7 +128,7 @@ impl From<&ValidationError> for Rejections {
 }
 
 impl From<&DecodeError> for Rejections {
-    /// A batch with a wrong checksum counts once; all else not at all.
+    /// Counts a checksum mismatch once and ignores all other errors.
     fn from(error: &DecodeError) -> Rejections {
         let wrong = matches!(error, DecodeError::Checksum { .. });
         Rejections { invalid_checksum: u64::from(wrong), ..Rejections::default() }

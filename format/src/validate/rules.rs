@@ -1,4 +1,4 @@
-//! The rules of a leader's append and the checks that come from them.
+//! Validation settings and checks for leader appends.
 
 use super::error::{RecordFaultKind, ValidationError};
 use super::fault::BatchFault;
@@ -7,14 +7,14 @@ use crate::codec::{Codec, TimestampType};
 use crate::number::{LeaderEpoch, Offset, Timestamp};
 use crate::records::Survey;
 
-/// Where an append comes from.
+/// The source of an append, which determines how it is validated.
 #[allow(clippy::exhaustive_enums, reason = "the origins that Kafka's log knows")]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 pub enum Origin {
-    /// A producer: everything is checked.
+    /// A producer. All checks apply.
     #[default]
     Client,
-    /// The broker itself: committed group offsets, transaction markers.
+    /// A group or transaction coordinator, which writes committed offsets or transaction markers.
     Coordinator,
     /// Another replica, or recovery.
     Replication,
@@ -22,7 +22,7 @@ pub enum Origin {
     RaftLeader,
 }
 
-/// The level of each codec that has one.
+/// The compression level for each codec that supports levels.
 #[allow(clippy::exhaustive_structs, reason = "the three topic settings")]
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Levels {
@@ -41,7 +41,7 @@ impl Default for Levels {
 }
 
 impl Levels {
-    /// The level of a codec; `None` where it has none.
+    /// Returns the level for `codec`, or `None` if the codec has no levels.
     pub fn of(&self, codec: Codec) -> Option<i32> {
         match codec {
             Codec::Gzip => Some(self.gzip),
@@ -52,34 +52,36 @@ impl Levels {
     }
 }
 
-/// What a leader asks of the records appended, and what it stamps them with.
+/// The settings that a leader uses to validate and store appended records.
 #[allow(clippy::exhaustive_structs, reason = "to be used with `..LeaderRules::default()`")]
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LeaderRules {
-    /// Where the append comes from. Default: a client.
+    /// The source of the append. Default: [`Origin::Client`].
     pub origin: Origin,
-    /// Whether the topic is compacted, so that every record needs a key. Default: no.
+    /// Whether the topic is compacted, in which case every record needs a key. Default: `false`.
     pub compacted: bool,
-    /// The codec that batches are stored with; `None` for the producer's, at its own default level. Default: `None`.
+    /// The codec for stored batches. `None` (the default) keeps the producer's codec, and uses its default
+    /// level if a batch is rebuilt.
     pub target_codec: Option<Codec>,
-    /// The levels for `target_codec`.
+    /// The compression levels for `target_codec`.
     pub levels: Levels,
-    /// What the timestamps of stored batches mean. Default: CreateTime.
+    /// The timestamp type of stored batches. Default: `CreateTime`.
     pub timestamp_type: TimestampType,
-    /// How far below `now` a CreateTime timestamp may lie, in milliseconds. Default: `i64::MAX`.
+    /// How far a `CreateTime` timestamp may be before `now`, in milliseconds. Default: `i64::MAX`.
     pub timestamp_before_max_ms: i64,
-    /// How far above `now` a CreateTime timestamp may lie, in milliseconds. Default: 3 600 000.
+    /// How far a `CreateTime` timestamp may be after `now`, in milliseconds. Default: 3,600,000 (one hour).
     pub timestamp_after_max_ms: i64,
-    /// The clock, read once. Default: 0.
+    /// The current time, used to check timestamps and as the append time. Default: 0.
     pub now: Timestamp,
-    /// The leader epoch to be stamped. Default: 0.
+    /// The leader epoch to write into the batch. Default: 0.
     pub leader_epoch: LeaderEpoch,
-    /// The most bytes that a batch's records may have decompressed. Default: `i32::MAX`.
+    /// The maximum decompressed size of a batch's records in bytes. Larger batches are rejected. Default:
+    /// `i32::MAX`.
     ///
-    /// Kafka has no such limit, and a client's batch of `max.message.bytes` may hold a thousand times that decompressed.
-    /// A batch that has to be built anew is held decompressed, and else one record may be as large as all, so this is the
-    /// memory that one append may take, and whoever takes appends from strangers sets it: a batch that exceeds it is refused as
-    /// invalid. Records that may not be appended are listed, at 40 bytes each where a record has 7 or more.
+    /// Lower this if clients are untrusted. A batch within `max.message.bytes` can expand a thousandfold, and
+    /// Kafka has no such limit. An append can use this much memory if the batch is rebuilt or holds one large
+    /// record. In addition, each invalid record, which may be as small as 7 bytes, adds 40 bytes to the
+    /// error.
     pub decompressed_limit: usize,
 }
 
@@ -101,7 +103,7 @@ impl Default for LeaderRules {
 }
 
 impl LeaderRules {
-    /// The time that the batch is stamped with, if it is.
+    /// Returns the append time to store, or `None` for `CreateTime`.
     pub(super) fn log_append_time(&self) -> Option<Timestamp> {
         match self.timestamp_type {
             TimestampType::LogAppendTime => Some(self.now),
@@ -109,10 +111,10 @@ impl LeaderRules {
         }
     }
 
-    /// The checks for the records of a batch.
+    /// Returns the per-record checks for a batch.
     #[inline]
     pub(super) fn record_checks(&self, header: &BatchHeader) -> RecordChecks {
-        // A difference that Java would wrap is checked as it wraps.
+        // Timestamp differences wrap on overflow, as in Java.
         RecordChecks {
             key_needed: self.compacted,
             create_time: self.timestamp_type == TimestampType::CreateTime,
@@ -124,28 +126,28 @@ impl LeaderRules {
     }
 }
 
-/// What became of an append.
+/// The result of validating an append and assigning its offsets.
 #[non_exhaustive]
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Assigned {
-    /// The offset after the last record's.
+    /// The last assigned offset plus one.
     pub next_offset: Offset,
-    /// The largest timestamp of the records as they are stored.
+    /// The largest timestamp of the stored records.
     pub max_timestamp: Option<Timestamp>,
-    /// The time they were stamped with; `None` with CreateTime.
+    /// The append time written to the batch, or `None` for `CreateTime`.
     pub log_append_time: Option<Timestamp>,
-    /// Whether the batch was built anew, so that its size has to be checked again.
+    /// Whether the batch was rebuilt. If so, the caller must check its size again.
     pub sizes_may_have_changed: bool,
-    /// How many records there are.
+    /// The number of records in the append.
     pub record_count: u64,
-    /// How many records were written anew, in another codec or format. Kafka: `numRecordsConverted`.
+    /// The number of records re-encoded in another codec or format version. Kafka: `numRecordsConverted`.
     pub converted_records: u64,
-    /// Bytes of records and headers that were held uncompressed to do so, as Kafka counts them: those of a compressed batch
-    /// that was looked into, and those of a batch built anew. Kafka: `temporaryMemoryBytes`.
+    /// The total uncompressed size in bytes, including headers, of the batches that were decompressed or
+    /// rebuilt. Kafka: `temporaryMemoryBytes`.
     pub temporary_bytes: u64,
 }
 
-/// What each record of a batch is held against.
+/// The checks applied to each record of a batch.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RecordChecks {
     key_needed: bool,
@@ -157,7 +159,7 @@ pub(super) struct RecordChecks {
 }
 
 impl RecordChecks {
-    /// The first thing that is wrong with a record; `timestamp` is raw.
+    /// Returns the first check that a record fails. `timestamp` is -1 if absent.
     #[inline(always)]
     pub(super) fn fault(&self, has_key: bool, timestamp: i64) -> Option<RecordFaultKind> {
         if self.key_needed && !has_key {
@@ -183,7 +185,8 @@ impl RecordChecks {
         }
     }
 
-    /// Whether none of the records can be at fault, as far as what they have in common tells. `false` says nothing.
+    /// Returns `true` if the summary proves that all records are valid. Otherwise each record must be
+    /// checked.
     #[inline]
     pub(super) fn admit(&self, records: &Survey) -> bool {
         if self.flagged || self.key_needed && records.null_key {
@@ -192,7 +195,7 @@ impl RecordChecks {
         if !self.create_time {
             return true;
         }
-        // What lies between two timestamps is no farther from now than one of the two, unless a difference goes round.
+        // Checking the two extremes covers every timestamp, unless a difference overflows.
         let (Some(behind), Some(ahead)) =
             (self.now.checked_sub(records.oldest), records.newest.checked_sub(self.now))
         else {
@@ -202,7 +205,7 @@ impl RecordChecks {
     }
 }
 
-/// The checks of a batch as a whole; `head` is the first of the append.
+/// Runs the batch-level checks. `head` is the first header of the append.
 #[inline]
 pub(super) fn check_batch(
     head: &BatchHeader,

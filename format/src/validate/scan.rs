@@ -1,4 +1,4 @@
-//! The first look at an append, by a leader or a follower, before anything is changed.
+//! The initial, read-only validation of a leader or follower append.
 
 use std::error::Error;
 use std::fmt;
@@ -9,51 +9,52 @@ use crate::codec::{Codec, Magic};
 use crate::error::DecodeError;
 use crate::number::{LeaderEpoch, Offset, Timestamp};
 
-/// What an append is held against at the first look.
+/// Settings for [`scan_append`].
 #[allow(clippy::exhaustive_structs, reason = "three facts about an append")]
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ScanRules {
-    /// Where the append comes from.
+    /// The source of the append.
     pub origin: Origin,
-    /// The epoch of the leadership under which it is made; of a follower that of its fetch.
+    /// The current leader epoch or, for a follower, the epoch of its fetch request.
     pub leader_epoch: LeaderEpoch,
-    /// The most bytes that a batch may have (`max.message.bytes`); a follower takes larger ones.
+    /// The maximum batch size in bytes (`max.message.bytes`). It is not enforced for followers.
     pub batch_size_max: u64,
 }
 
-/// What a first look at an append told.
+/// A summary of the batches accepted by [`scan_append`].
 #[non_exhaustive]
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Scanned {
-    /// Base offset of the first batch; of magic 0 and 1 not known.
+    /// The base offset of the first batch, or `None` for magic 0 and 1.
     pub first_offset: Option<Offset>,
     /// Last offset of the first batch.
     pub first_batch_last: Offset,
     /// Last offset of the last batch.
     pub last_offset: Offset,
-    /// The largest timestamp of the batches; none where all are below 0.
+    /// The largest batch timestamp, or `None` if all are missing or negative.
     pub max_timestamp: Option<Timestamp>,
-    /// Bytes of the whole batches that are to be appended; what is behind them is not.
+    /// The length in bytes of the accepted batches. Any later bytes must not be appended.
     pub valid_bytes: usize,
-    /// The codec of the last batch that is compressed, none where there is none.
+    /// The codec of the last compressed batch, or [`Codec::None`] if no batch is compressed.
     pub source_codec: Codec,
-    /// The leader epoch of all batches; `None` where they differ, or one has none.
+    /// The leader epoch shared by all batches, or `None` if the epochs differ or one is unset.
     pub leader_epoch: Option<LeaderEpoch>,
-    /// Whether some batch has a producer.
+    /// Whether any batch has a producer id.
     pub any_producer: bool,
 }
 
-/// Looks at framing, checksums, sizes and order of an append's batches. `None` where there is no whole batch to append.
+/// Checks the framing, checksums, sizes and order of the batches in an append, without decoding records.
 ///
-/// A batch that is cut at the end is left out, without an error. Of a follower's append the first batch whose leader epoch
-/// is above the fetch's is left out too, and all behind it. Records are not looked at.
+/// An incomplete trailing batch is ignored. For a follower, the scan also stops before the first batch with a
+/// leader epoch newer than `rules.leader_epoch`. Returns `None` if there is no batch to append.
 ///
-/// For a leader follows [`assign_offsets`](super::assign_offsets), which relies on the checksums; a follower appends the valid
-/// bytes as they are, provided that the first offset (where it is not known, the first batch's last) is not below its log end.
+/// A leader then calls [`assign_offsets`](super::assign_offsets). A follower stores the valid bytes
+/// unchanged, provided that the first offset is not below its log end offset. If the first offset is unknown,
+/// it compares the first batch's last offset instead.
 ///
 /// # Errors
-/// [`ScanError`]: the first in the order of the batches, and within one of epoch, base offset, size, checksum, codec, order,
-/// last offset.
+/// [`ScanError`] for the first invalid batch. The checks run in this order: leader epoch, base offset, size,
+/// checksum, codec, offset order, last offset.
 ///
 /// Source: Kafka `UnifiedLog.analyzeAndValidateRecords`.
 pub fn scan_append(batches: &[u8], rules: &ScanRules) -> Result<Option<Scanned>, ScanError> {
@@ -88,7 +89,7 @@ pub fn scan_append(batches: &[u8], rules: &ScanRules) -> Result<Option<Scanned>,
         if given && header.last_offset() <= before {
             return Err(ScanError::OutOfOrder { position, before, last_offset: header.last_offset() });
         }
-        // Behind all that Kafka refuses, so that what both refuse has Kafka's name.
+        // Kafka lacks this check. Run it last, so that batches Kafka also rejects get Kafka's error.
         if let Some(base) = base.filter(|base| header.last_offset() < *base) {
             return Err(ScanError::LastOffset { position, base, found: header.last_offset() });
         }
@@ -107,7 +108,7 @@ pub fn scan_append(batches: &[u8], rules: &ScanRules) -> Result<Option<Scanned>,
             seen.leader_epoch = None;
         }
         seen.last_offset = header.last_offset();
-        // One below 0 is no largest one.
+        // Ignore negative timestamps.
         seen.max_timestamp = seen.max_timestamp.max(header.max_timestamp().filter(|time| time.get() >= 0));
         seen.valid_bytes = walk.position();
         if codec != Codec::None {
@@ -117,65 +118,67 @@ pub fn scan_append(batches: &[u8], rules: &ScanRules) -> Result<Option<Scanned>,
     Ok(seen)
 }
 
-/// A batch that keeps an append from being made.
+/// An error from [`scan_append`], identifying the first invalid batch.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum ScanError {
-    /// It cannot be read, or its checksum is wrong.
+    /// The batch is malformed or its checksum does not match.
     Decode {
-        /// Its first byte in what was given.
+        /// The byte position of the batch in the input.
         position: usize,
-        /// What is wrong with it.
+        /// The underlying decoding error.
         source: DecodeError,
     },
-    /// It has another leader epoch than the metadata quorum's leader gives. Kafka: `InvalidRecordException`.
+    /// A batch appended by the KRaft leader does not have that leader's epoch. Kafka:
+    /// `InvalidRecordException`.
     LeaderEpoch {
-        /// Its first byte in what was given.
+        /// The byte position of the batch in the input.
         position: usize,
-        /// The leader's.
+        /// The leader's epoch.
         expected: LeaderEpoch,
-        /// Its own.
+        /// The epoch in the batch header.
         found: Option<LeaderEpoch>,
     },
     /// A client's batch does not begin at offset 0. Kafka: `InvalidRecordException`.
     BaseOffset {
-        /// Its first byte in what was given.
+        /// The byte position of the batch in the input.
         position: usize,
-        /// Where it begins.
+        /// The base offset of the batch.
         found: Offset,
     },
-    /// Its last offset is below its base offset, so that it names no offset. Kafka takes it from a follower; here an
-    /// `InvalidRecordException`.
+    /// The batch's last offset is less than its base offset. Reported as `InvalidRecordException`, although
+    /// Kafka accepts this in a follower append.
     LastOffset {
-        /// Its first byte in what was given.
+        /// The byte position of the batch in the input.
         position: usize,
-        /// Its base offset.
+        /// The base offset of the batch.
         base: Offset,
-        /// Its last offset.
+        /// The last offset of the batch.
         found: Offset,
     },
-    /// It has too many bytes. Kafka: `RecordTooLargeException`.
+    /// The batch exceeds the size limit. Kafka: `RecordTooLargeException`.
     TooLarge {
-        /// Its first byte in what was given.
+        /// The byte position of the batch in the input.
         position: usize,
-        /// Its size.
+        /// The size of the batch in bytes.
         size: usize,
-        /// The most it may have.
+        /// The maximum batch size in bytes.
         limit: u64,
     },
-    /// Its last offset is not above that of the batch before, or below 0. Kafka: `OffsetsOutOfOrderException`.
+    /// The batch's last offset is negative or not greater than the previous batch's. Kafka:
+    /// `OffsetsOutOfOrderException`.
     OutOfOrder {
-        /// Its first byte in what was given.
+        /// The byte position of the batch in the input.
         position: usize,
-        /// The last offset of the batch before, -1 in front of the first.
+        /// The last offset of the previous batch, or -1 if this is the first batch.
         before: Offset,
-        /// Its last offset.
+        /// The last offset of the batch.
         last_offset: Offset,
     },
 }
 
 impl ScanError {
-    /// The first byte of the batch in what was given.
+    /// Returns the byte position of the invalid batch in the input.
     pub fn position(&self) -> usize {
         match self {
             ScanError::Decode { position, .. }
@@ -187,7 +190,7 @@ impl ScanError {
         }
     }
 
-    /// The simple name of the exception that Kafka raises for it.
+    /// Returns the class name, without its package, of the exception that Kafka throws for this error.
     pub fn kafka_name(&self) -> &'static str {
         match self {
             ScanError::Decode { source, .. } => source.kafka_name(),

@@ -1,4 +1,4 @@
-//! How large the batch will be, and whether one more record fits.
+//! Batch size estimation.
 
 use super::{RecordBatchBuilder, body_size};
 use crate::batch::header::BATCH_OVERHEAD;
@@ -6,14 +6,16 @@ use crate::codec::Codec;
 use crate::number::{Offset, Timestamp};
 use crate::varint;
 
-/// What an estimate of the compressed size is multiplied by, to be rather too high than too low.
+/// The safety margin applied to estimates of the compressed size.
 ///
 /// Source: Kafka `MemoryRecordsBuilder.COMPRESSION_RATE_ESTIMATION_FACTOR`.
 const CAUTION: f32 = 1.05;
 
 impl RecordBatchBuilder {
-    /// The size that the batch will have if its records shrink to `ratio` of their size; without a codec exactly its size,
-    /// whatever the ratio.
+    /// Estimates the size of the finished batch in bytes.
+    ///
+    /// `ratio` is the expected compressed size divided by the uncompressed size. Without compression, it is
+    /// ignored and the result is exact.
     ///
     /// Source: Kafka `MemoryRecordsBuilder.estimatedSizeInBytes`.
     pub fn estimated_size(&self, ratio: f32) -> usize {
@@ -24,10 +26,12 @@ impl RecordBatchBuilder {
         }
     }
 
-    /// Whether the batch with one more record, at the next offset, would keep to `limit` bytes. The first record always fits.
+    /// Returns `true` if the batch is estimated to fit in `limit` bytes after appending the given record. The
+    /// first record always fits.
     ///
-    /// `ratio` is the part of their size that compressed records are expected to have; the new one is counted whole. Nothing
-    /// is enforced by it: [`append`](RecordBatchBuilder::append) takes records beyond any such limit.
+    /// `ratio` is the expected compressed size of the existing records divided by their uncompressed size.
+    /// The new record is counted uncompressed. [`append`](RecordBatchBuilder::append) does not enforce this
+    /// limit.
     ///
     /// Source: Kafka `MemoryRecordsBuilder.hasRoomFor`.
     pub fn has_room_for(
@@ -44,7 +48,7 @@ impl RecordBatchBuilder {
         self.estimated_size(ratio).saturating_add(size) <= limit
     }
 
-    /// The bytes of a record behind the last one.
+    /// Returns the encoded size of a record appended after offset `last`.
     fn size_of(
         &self,
         last: Offset,
