@@ -5,7 +5,7 @@
 #![forbid(unsafe_code)]
 
 mod ci;
-mod cleaners;
+mod cleaner_bench;
 mod conformance;
 mod crash;
 mod flags;

@@ -7,7 +7,7 @@
 use std::path::Path;
 
 use crate::Outcome;
-use crate::cleaners::{self, interval, middle};
+use crate::cleaner_bench::{self, interval, middle};
 use crate::conformance::Oracle;
 use crate::flags::Flags;
 use crate::shell;
@@ -31,7 +31,7 @@ pub(crate) fn run(mut flags: Flags) -> Outcome {
     }
     let crc_fast = flags.switch("--crc-fast");
     if flags.switch("--kafka-clean") {
-        return cleaners::run(flags);
+        return cleaner_bench::run(flags);
     }
     if flags.switch("--kafka") {
         let asked = BesideKafka {

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::golden::temporary;
 use super::oracle::{Oracle, kafka};
-use super::{broker_config, broker_locks, broker_round, dump};
+use super::{broker_config, broker_locks, broker_round_trip, dump};
 use crate::replay::{base64, decoded};
 use crate::{Outcome, shell, workspace};
 
@@ -124,7 +124,7 @@ fn free_ports() -> Result<u16, String> {
 /// The first thing that is not as it should be.
 pub(crate) fn run(count: Option<u64>) -> Outcome {
     adopted_lines(count)?;
-    broker_round::run()
+    broker_round_trip::run()
 }
 
 fn adopted_lines(count: Option<u64>) -> Outcome {

@@ -8,7 +8,7 @@ mod broker;
 mod broker_config;
 mod broker_folders;
 mod broker_locks;
-mod broker_round;
+mod broker_round_trip;
 mod compare;
 mod differences;
 mod dump;

@@ -10,7 +10,7 @@ use kseg_log::{Error, Isolation, Log};
 use serde_json::{Value, json};
 
 use super::describe;
-use super::ground::FILE_MAX;
+use super::storage::FILE_MAX;
 use super::protocol::{Answer, Failure, Fields};
 
 /// Bytes of an entry of an aborted-transaction index.

@@ -7,10 +7,10 @@ mod batch;
 mod clean;
 mod describe;
 mod files;
-mod ground;
+mod storage;
 mod legacy;
 mod protocol;
-mod state;
+mod log_ops;
 mod time;
 
 use std::collections::BTreeMap;
@@ -26,7 +26,7 @@ use crate::conformance::random;
 use crate::flags::Flags;
 pub(crate) use describe::batches_before_damage;
 pub(crate) use files::is_kept_aside;
-pub(crate) use ground::{Ground, choose, goes_ahead};
+pub(crate) use storage::{Ground, choose, goes_ahead};
 use protocol::{Answer, Failure, Fields};
 pub(crate) use protocol::{base64, decoded};
 use time::Time;
@@ -69,7 +69,7 @@ pub(crate) fn run(mut flags: Flags) -> Outcome {
 /// # Errors
 /// As Kafka fails.
 pub(crate) fn on_log(log: &Log, op: &Value) -> Result<Value, Failure> {
-    state::on_log(log, Fields(op), None)
+    log_ops::on_log(log, Fields(op), None)
 }
 
 /// The logs that the lines so far have opened, and their common time.
@@ -159,12 +159,12 @@ impl Replay {
                 Ok(json!({}))
             }
             "verify" => {
-                let guard = state::verify(self.log()?, op)?;
+                let guard = log_ops::verify(self.log()?, op)?;
                 Ok(json!({"guard": guard.map(|guard| self.number_of(guard))}))
             }
             _ => {
                 let guard = op.long("guard").and_then(|n| self.guards.get(usize::try_from(n).ok()?)).copied();
-                state::on_log(self.log()?, op, guard)
+                log_ops::on_log(self.log()?, op, guard)
             }
         }
     }
@@ -189,8 +189,8 @@ impl Replay {
         if self.logs.contains_key(dir) {
             return Err(Failure::new("IllegalStateException", format!("already open: {dir}")));
         }
-        let log = state::open(self.ground.backend(), &self.time, op)?;
-        let state = state::shown(&log, op.bool_or("indexes", false))?;
+        let log = log_ops::open(self.ground.backend(), &self.time, op)?;
+        let state = log_ops::shown(&log, op.bool_or("indexes", false))?;
         self.logs.insert(dir.to_owned(), log);
         self.current = dir.to_owned();
         Ok(state)

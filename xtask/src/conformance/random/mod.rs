@@ -1,10 +1,10 @@
 //! Random stories: operations drawn by chance are put to Kafka one by one, each chosen with its answers so far in mind,
 //! and the story that comes of it is then played to kseg. Where they differ the story is made short, and kept.
 
-mod clean;
-mod plain;
+mod compaction;
+mod single_log;
 mod shrink;
-mod tale;
+mod recorder;
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -21,7 +21,7 @@ use super::golden::{self, temporary};
 use super::oracle::{Oracle, kafka};
 use super::story::Story;
 use crate::{Outcome, shell, workspace};
-use tale::Tale;
+use recorder::Tale;
 
 /// The beginning of every random story's name; its `files` are compared without the stale bytes of open indexes.
 pub(crate) const PREFIX: &str = "random-";
@@ -124,10 +124,10 @@ fn story(seed: u64, steps: u32, oracle: &mut Oracle) -> Result<(usize, Vec<Strin
     let place = folder.path().to_string_lossy().into_owned();
     let tale = Tale::new(format!("{PREFIX}{seed}"), seed, place, oracle)?;
     let (story, answers) = match seed % 4 {
-        0 => plain::made(tale, steps, plain::Kind::Plain)?,
-        1 => plain::made(tale, steps, plain::Kind::Producers)?,
-        2 => plain::made(tale, steps, plain::Kind::Damage)?,
-        _ => clean::made(tale, steps)?,
+        0 => single_log::made(tale, steps, single_log::Kind::Plain)?,
+        1 => single_log::made(tale, steps, single_log::Kind::Producers)?,
+        2 => single_log::made(tale, steps, single_log::Kind::Damage)?,
+        _ => compaction::made(tale, steps)?,
     };
     let found = differences(&story, &answers, folder.path())?;
     let lines = story.lines.len();
@@ -141,7 +141,7 @@ fn same_folder(seed: u64, steps: u32, oracle: &mut Oracle) -> Result<(usize, Vec
     let folder = temporary()?;
     let place = folder.path().to_string_lossy().into_owned();
     let tale = Tale::new(format!("{PREFIX}folder-{seed}"), seed, place, oracle)?;
-    clean::same_folder(tale, steps, folder.path())
+    compaction::same_folder(tale, steps, folder.path())
 }
 
 /// Plays a story to kseg and compares: answers and what is left.

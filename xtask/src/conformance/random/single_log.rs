@@ -7,7 +7,7 @@
 use serde_json::{Map, Value, json};
 
 use super::super::story::Story;
-use super::tale::Tale;
+use super::recorder::Tale;
 use crate::replay::{base64, decoded};
 
 /// Bytes of an index that hold an entry for every batch of the largest segment there is here: 1800 bytes, of batches of at

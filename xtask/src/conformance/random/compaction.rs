@@ -13,7 +13,7 @@ use super::super::compare::View;
 use super::super::folders::copied;
 use super::super::golden::temporary;
 use super::super::story::Story;
-use super::tale::{Chance, Tale};
+use super::recorder::{Chance, Tale};
 use crate::replay::base64;
 
 /// The partition.
