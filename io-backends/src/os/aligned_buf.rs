@@ -1,4 +1,4 @@
-//! [`AlignedBuf`]: memory at addresses that O_DIRECT takes, and the [`Pool`] it returns to.
+//! Pooled buffers that are aligned for direct I/O.
 
 use std::alloc::{Layout, alloc_zeroed, dealloc, handle_alloc_error};
 use std::fmt;
@@ -11,35 +11,35 @@ use bytes::Bytes;
 
 use crate::sync::real::Mutex;
 
-/// Of addresses and of sizes: what every device is content with.
+/// The alignment of buffer addresses and capacities.
 pub(crate) const ALIGN: usize = 4096;
-/// Memory that a pool keeps for later, at most, in bytes.
-const KEPT_MAX: usize = 8 << 20;
+/// The maximum number of bytes that a pool retains for reuse.
+const CACHED_MAX: usize = 8 << 20;
 
-/// Memory that is owned alone; zero when it was made, and whatever it was left as afterwards.
+/// An owned, aligned buffer. It is zeroed on allocation but not on reuse.
 pub(crate) struct AlignedBuf {
     start: NonNull<u8>,
     /// A power of two, at least [`ALIGN`].
     capacity: usize,
     len: usize,
     home: Option<Arc<Pool>>,
-    /// It lies in the arena.
+    /// Whether the memory belongs to the arena.
     lent: bool,
 }
 
-// SAFETY: it owns its memory alone, as a box does.
+// SAFETY: the buffer owns its memory exclusively, like a `Box`.
 unsafe impl Send for AlignedBuf {}
 // SAFETY: through a shared reference the memory is only read.
 unsafe impl Sync for AlignedBuf {}
 
 impl AlignedBuf {
     fn layout(capacity: usize) -> Layout {
-        Layout::from_size_align(capacity, ALIGN).expect("a power of two below the limit")
+        Layout::from_size_align(capacity, ALIGN).expect("buffer capacity exceeds isize::MAX")
     }
 
     fn zeroed(capacity: usize) -> Self {
         let layout = Self::layout(capacity);
-        // SAFETY: the layout has a size, at least ALIGN.
+        // SAFETY: the layout's size is nonzero, at least `ALIGN`.
         let start = unsafe { alloc_zeroed(layout) };
         let start = NonNull::new(start).unwrap_or_else(|| handle_alloc_error(layout));
         Self { start, capacity, len: 0, home: None, lent: false }
@@ -50,14 +50,14 @@ impl Deref for AlignedBuf {
     type Target = [u8];
 
     fn deref(&self) -> &[u8] {
-        // SAFETY: `len <= capacity` bytes were allocated and initialised, with zeros at first, and are owned.
+        // SAFETY: the buffer owns `capacity` initialised bytes, and `len <= capacity`.
         unsafe { slice::from_raw_parts(self.start.as_ptr(), self.len) }
     }
 }
 
 impl DerefMut for AlignedBuf {
     fn deref_mut(&mut self) -> &mut [u8] {
-        // SAFETY: as for `deref`, and nobody else has a reference.
+        // SAFETY: see `deref`. `&mut self` guarantees exclusive access.
         unsafe { slice::from_raw_parts_mut(self.start.as_ptr(), self.len) }
     }
 }
@@ -73,12 +73,12 @@ impl Drop for AlignedBuf {
         if let Some(home) = self.home.take() {
             let (start, capacity, lent) = (self.start, self.capacity, self.lent);
             let kept = AlignedBuf { start, capacity, len: 0, home: None, lent };
-            // Its own drop frees what the pool does not keep.
+            // If the pool does not retain `kept`, dropping it releases the memory.
             home.keep(kept);
         } else if self.lent {
             ARENA.give_back(self.start);
         } else {
-            // SAFETY: allocated with this layout; `home` was empty, so nobody else has taken it over.
+            // SAFETY: the memory was allocated with this layout, and no pool has taken ownership of it.
             unsafe { dealloc(self.start.as_ptr(), Self::layout(self.capacity)) }
         }
     }
@@ -90,27 +90,27 @@ impl fmt::Debug for AlignedBuf {
     }
 }
 
-/// One piece of memory for buffers of one size, which is never given back to the system: what is registered with a ring must
-/// stay where it is for as long as any ring may use it.
+/// A single allocation divided into equal buffers. It is never freed, because memory registered with io_uring
+/// must stay valid while any ring may use it.
 struct Arena {
     start: Option<NonNull<u8>>,
     free: Mutex<Vec<usize>>,
 }
 
-// SAFETY: the memory is only reached through buffers, each of which owns its part alone.
+// SAFETY: the memory is accessed only through buffers, each of which owns its slot exclusively.
 unsafe impl Send for Arena {}
-// SAFETY: as above; what is shared is the list of free parts, behind its lock.
+// SAFETY: see above. Only the free list is shared, and a mutex protects it.
 unsafe impl Sync for Arena {}
 
-/// Bytes of a buffer in the arena, and how many there are: as much as an unprivileged process may lock by default is twice that.
-const LENT: usize = 128 << 10;
-const LENT_MAX: usize = 32;
+/// The size and number of arena buffers. The total is half the default `RLIMIT_MEMLOCK`.
+const SLOT_SIZE: usize = 128 << 10;
+const SLOT_COUNT: usize = 32;
 
 static ARENA: LazyLock<Arena> = LazyLock::new(|| {
-    let layout = AlignedBuf::layout(LENT * LENT_MAX);
-    // SAFETY: the layout has a size.
+    let layout = AlignedBuf::layout(SLOT_SIZE * SLOT_COUNT);
+    // SAFETY: the layout's size is nonzero.
     let start = NonNull::new(unsafe { alloc_zeroed(layout) });
-    let free = if start.is_some() { (0..LENT_MAX).rev().collect() } else { Vec::new() };
+    let free = if start.is_some() { (0..SLOT_COUNT).rev().collect() } else { Vec::new() };
     Arena { start, free: Mutex::new(free) }
 });
 
@@ -118,24 +118,24 @@ impl Arena {
     fn lend(&self) -> Option<AlignedBuf> {
         let start = self.start?;
         let place = self.free.lock().pop()?;
-        // SAFETY: the place is one of LENT_MAX inside the memory.
-        let start = unsafe { start.add(place * LENT) };
-        Some(AlignedBuf { start, capacity: LENT, len: 0, home: None, lent: true })
+        // SAFETY: `place < SLOT_COUNT`, so the result is within the allocation.
+        let start = unsafe { start.add(place * SLOT_SIZE) };
+        Some(AlignedBuf { start, capacity: SLOT_SIZE, len: 0, home: None, lent: true })
     }
 
     fn give_back(&self, part: NonNull<u8>) {
         if let Some(start) = self.start {
-            self.free.lock().push((part.as_ptr() as usize - start.as_ptr() as usize) / LENT);
+            self.free.lock().push((part.as_ptr() as usize - start.as_ptr() as usize) / SLOT_SIZE);
         }
     }
 }
 
-/// The memory that buffers of the usual size of a write lie in, and its length: it stays for as long as the process lives.
+/// Returns the address and length of the arena, which is valid for the lifetime of the process.
 pub(crate) fn arena() -> Option<(*mut u8, usize)> {
-    ARENA.start.map(|start| (start.as_ptr(), LENT * LENT_MAX))
+    ARENA.start.map(|start| (start.as_ptr(), SLOT_SIZE * SLOT_COUNT))
 }
 
-/// Whether `len` bytes at `start` lie in the arena.
+/// Returns whether the `len` bytes at `start` are within the arena.
 pub(crate) fn is_in_arena(start: *const u8, len: usize) -> bool {
     let Some((arena, size)) = arena() else { return false };
     let at = (start as usize).wrapping_sub(arena as usize);
@@ -158,14 +158,14 @@ pub fn aligned_bytes(len: usize, fill: impl FnOnce(&mut [u8])) -> Bytes {
     Bytes::from_owner(buffer)
 }
 
-/// Buffers that were used and will be again.
+/// A pool of reusable aligned buffers.
 #[derive(Debug, Default)]
 pub(crate) struct Pool {
     kept: Mutex<Vec<AlignedBuf>>,
 }
 
 impl Pool {
-    /// A buffer of `len` bytes, whose contents are anything.
+    /// Returns a buffer of `len` bytes with unspecified contents.
     pub(crate) fn take(self: &Arc<Self>, len: usize) -> AlignedBuf {
         let capacity = len.max(ALIGN).next_power_of_two();
         let known = {
@@ -173,7 +173,7 @@ impl Pool {
             let place = kept.iter().rposition(|buf| buf.capacity == capacity);
             place.map(|place| kept.swap_remove(place))
         };
-        let lent = || if capacity == LENT { ARENA.lend() } else { None };
+        let lent = || if capacity == SLOT_SIZE { ARENA.lend() } else { None };
         let mut buf = known.or_else(lent).unwrap_or_else(|| AlignedBuf::zeroed(capacity));
         buf.len = len;
         buf.home = Some(Arc::clone(self));
@@ -182,12 +182,12 @@ impl Pool {
 
     fn keep(&self, buf: AlignedBuf) {
         if buf.lent {
-            // For whoever needs one next, in whatever pool.
+            // Dropping the buffer returns it to the arena, which all pools share.
             return;
         }
         let mut kept = self.kept.lock();
         let bytes: usize = kept.iter().map(|buf| buf.capacity).sum();
-        if bytes + buf.capacity <= KEPT_MAX {
+        if bytes + buf.capacity <= CACHED_MAX {
             kept.push(buf);
         }
     }
@@ -213,7 +213,7 @@ mod tests {
     #[test]
     fn buffers_of_the_arena_are_apart_and_go_round() {
         let pool = Arc::new(Pool::default());
-        let take = || (0..LENT_MAX + 3).map(|_| pool.take(LENT)).collect::<Vec<_>>();
+        let take = || (0..SLOT_COUNT + 3).map(|_| pool.take(SLOT_SIZE)).collect::<Vec<_>>();
         let mut all = take();
         for (index, buf) in all.iter_mut().enumerate() {
             buf.fill(index as u8);
@@ -222,7 +222,7 @@ mod tests {
         let is = |(index, buf): (usize, &AlignedBuf)| buf.iter().all(|byte| *byte == index as u8);
         assert!(all.iter().enumerate().all(is), "each is its own");
         let count = all.iter().filter(|buf| lent(buf)).count();
-        assert!((1..=LENT_MAX).contains(&count) && !lent(&all[LENT_MAX + 2]));
+        assert!((1..=SLOT_COUNT).contains(&count) && !lent(&all[SLOT_COUNT + 2]));
         drop(all);
         assert!(take().iter().any(lent));
         let (start, size) = arena().unwrap();
@@ -235,6 +235,6 @@ mod tests {
         let pool = Arc::new(Pool::default());
         let many: Vec<AlignedBuf> = (0..20).map(|_| pool.take(1 << 20)).collect();
         drop(many);
-        assert_eq!(pool.kept.lock().len(), KEPT_MAX >> 20);
+        assert_eq!(pool.kept.lock().len(), CACHED_MAX >> 20);
     }
 }

@@ -1,8 +1,8 @@
-//! [`Direct`]: a file opened once more, to be written past the page cache.
+//! A second descriptor for a file, opened for direct I/O.
 //!
-//! What O_DIRECT asks for comes from `statx(2)`, field by field, and not from whether the open succeeds: a tmpfs takes
-//! the flag and caches everything. Writes that do not fit go through the page cache; the kernel keeps the two in step,
-//! page by page, as long as they do not run at the same time over the same page.
+//! Support and alignment are queried with `statx(2)`. A successful open proves nothing: tmpfs accepts
+//! `O_DIRECT` and still caches. Unaligned writes use the page cache. The kernel keeps both paths coherent
+//! unless they write to the same page concurrently.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -17,7 +17,7 @@ use crate::align::Align;
 use crate::op::Gather;
 use crate::os::probe;
 
-/// The block of a file system that says nothing useful of it, and the largest taken from one that does.
+/// The bounds to which the file system's reported block size is clamped.
 const BLOCK_MIN: u32 = 4096;
 const BLOCK_MAX: u32 = 64 << 10;
 
@@ -28,10 +28,10 @@ pub(crate) struct Direct {
 }
 
 impl Direct {
-    /// Opens `file`, which has the name `path`, once more.
+    /// Reopens `file`, located at `path`, with `O_DIRECT`.
     ///
     /// # Errors
-    /// Kind `Unsupported`, with the probe's name and a remedy, where the file system has no direct writes.
+    /// Fails with kind `Unsupported` if the file system has no direct I/O.
     pub(crate) fn of(file: &File, path: &Path) -> io::Result<Self> {
         let align = probe::direct_alignment(file)?;
         let open = |path: &Path| {
@@ -42,7 +42,7 @@ impl Direct {
                 Some(Errno::INVAL | Errno::OPNOTSUPP) => probe::no_direct("open(O_DIRECT)", Some(error)),
                 _ => error,
             })?;
-        // The name may lead elsewhere by now.
+        // The path may refer to a different file by now.
         let (ours, theirs) = (file.metadata()?, direct.metadata()?);
         if (ours.dev(), ours.ino()) != (theirs.dev(), theirs.ino()) {
             return Err(Errno::STALE.into());
@@ -60,7 +60,7 @@ impl Direct {
         &self.file
     }
 
-    /// Whether a write can go past the page cache.
+    /// Returns whether the write is aligned for direct I/O.
     pub(crate) fn takes(&self, at: u64, data: &Gather) -> bool {
         let (offset, memory) = (self.align.offset.get() as usize, self.align.memory.get() as usize);
         let fits = |part: &bytes::Bytes| {

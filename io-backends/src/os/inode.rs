@@ -1,8 +1,9 @@
-//! What this process knows of a file, whichever handles it has open: the maps that are alive.
+//! Tracks a file's memory maps across all of its handles in this process.
 //!
-//! Two promises rest on it. No byte that a view shows changes: [`Inode::writing`], [`Inode::resize`] and
-//! [`Inode::map`] refuse. And no region is left with pages that its file no longer has: [`Inode::resize`] detaches
-//! them first. Handles of one file share one [`Inode`], found by device and inode number.
+//! Handles share one [`Inode`], identified by device and inode number. It maintains two invariants:
+//! - The bytes of a view never change. [`Inode::writing`], [`Inode::resize`] and [`Inode::map`] reject
+//!   conflicts.
+//! - No region maps pages past the end of the file. [`Inode::resize`] detaches them first.
 
 use std::collections::HashMap;
 use std::fs::{File, Metadata};
@@ -18,7 +19,7 @@ use bytes::Bytes;
 use crate::os::mmap::{MapAccess, MappedRegion, Mapping, MappingCache, View};
 use crate::sync::{Ordering, real};
 
-/// How long a view waits for writes that are going on.
+/// The maximum time that a new view waits for in-flight writes.
 const WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// Device and inode number.
@@ -30,9 +31,9 @@ static INODES: LazyLock<real::Mutex<HashMap<Key, Weak<Inode>>>> = LazyLock::new(
 #[derive(Debug)]
 pub(crate) struct Inode {
     key: Key,
-    /// Writes going on, of all handles.
+    /// The number of in-flight writes across all handles.
     writers: real::AtomicU64,
-    /// Where the furthest view ends: what lies below must not change. 0 without views.
+    /// The highest end position of any view, or 0. Bytes before it must not change.
     frozen: real::AtomicU64,
     maps: real::Mutex<Maps>,
 }
@@ -44,20 +45,20 @@ struct Maps {
     last_id: u64,
 }
 
-/// A write that is going on; while it lives, no view comes into being. Borrows the inode, or where the write outlives
-/// the call, owns a handle of it.
+/// A guard that blocks new views while a write is in flight. It borrows the inode, or owns a reference if the
+/// write outlives the call.
 #[derive(Debug)]
 pub(crate) struct WriteGuard<I: Deref<Target = Inode>>(I);
 
 impl<I: Deref<Target = Inode>> Drop for WriteGuard<I> {
     fn drop(&mut self) {
-        // Pairs with the load in `map_bytes`: who sees the count fall sees the write done.
+        // Pairs with the load in `map_bytes`, making the completed write visible.
         self.0.writers.fetch_sub(1, Ordering::Release);
     }
 }
 
 impl Inode {
-    /// The entry of an open file, shared by all its handles.
+    /// Returns the entry shared by all handles of an open file.
     pub(crate) fn of(metadata: &Metadata) -> Arc<Inode> {
         let key = (metadata.dev(), metadata.ino());
         let mut inodes = INODES.lock();
@@ -74,29 +75,29 @@ impl Inode {
         inode
     }
 
-    /// Announces a write of bytes at and behind `at`, for as long as the result lives. Takes no lock.
+    /// Registers a write that starts at `at`, until the guard is dropped. Takes no lock.
     pub(crate) fn writing<I: Deref<Target = Inode>>(this: I, at: u64) -> io::Result<WriteGuard<I>> {
-        // Either this write sees the view's mark, or the view sees this write: both announce themselves before they
-        // look, with sequentially consistent accesses, in `map_bytes` and here.
+        // This function and `map_bytes` both store before they load, with SeqCst, so at least one sees the
+        // other.
         this.writers.fetch_add(1, Ordering::SeqCst);
         let writing = WriteGuard(this);
         if at < writing.0.frozen.load(Ordering::SeqCst) {
-            return Err(busy("a live view shows these bytes"));
+            return Err(busy("cannot overwrite bytes while a memory-mapped view of them exists"));
         }
         Ok(writing)
     }
 
-    /// Where the furthest view ends.
+    /// Returns the highest end position of any view.
     pub(crate) fn frozen(&self) -> u64 {
         self.frozen.load(Ordering::SeqCst)
     }
 
-    /// Sets the file's length by `set_len`, after detaching what it cuts off from the regions that are alive.
+    /// Detaches the pages past `len` from all regions, then calls `set_len`.
     pub(crate) fn resize(&self, len: u64, set_len: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
-        // Held across the call, so that no map of the old length comes into being.
+        // Hold the lock across the call, so that no map of the old length can be created.
         let mut maps = self.maps.lock();
         if len < self.frozen.load(Ordering::Relaxed) {
-            return Err(busy("a live view shows bytes that would be cut"));
+            return Err(busy("cannot truncate bytes while a memory-mapped view of them exists"));
         }
         for mapping in maps.live() {
             mapping.cut(len)?;
@@ -114,7 +115,7 @@ impl Inode {
     ) -> io::Result<MappedRegion> {
         let mut maps = self.maps.lock();
         if access == MapAccess::Write && maps.views.iter().any(|(_, range)| range.start < len as u64) {
-            return Err(busy("a live view shows bytes that the map could change"));
+            return Err(busy("cannot map bytes for writing while a read-only view of them exists"));
         }
         inside(len as u64, file)?;
         if len == 0 {
@@ -126,8 +127,10 @@ impl Inode {
         Ok(MappedRegion::file(mapping, len, access))
     }
 
-    /// Lends out `range` of `file`, whose inode this is and whose handle `kept` belongs to. Waits for writes that are going on, with `pause` between two
-    /// looks at them: what makes them finish, if somebody must. Gives up after [`WAIT_MAX`].
+    /// Returns a view of `range`. `file` must refer to this inode, and `kept` must be that handle's cache.
+    ///
+    /// Waits up to [`WAIT_MAX`] for in-flight writes, calling `pause` between checks so that the engine can
+    /// complete them.
     pub(crate) fn map_bytes(
         self: &Arc<Self>,
         file: &File,
@@ -145,21 +148,21 @@ impl Inode {
         }
         let writable = |mapping: &Mapping| mapping.access() == MapAccess::Write;
         if maps.live().any(|mapping| writable(&mapping) && range.start < mapping.len() as u64) {
-            return Err(busy("a live map could change these bytes"));
+            return Err(busy("cannot create a read-only view of bytes that are mapped for writing"));
         }
         maps.last_id += 1;
         let id = maps.last_id;
         maps.views.push((id, range.clone()));
-        // Pairs with `writing`, see there.
+        // Pairs with `writing`.
         self.frozen.store(maps.frozen(), Ordering::SeqCst);
-        // Not while a view may be dropped: that takes the lock.
+        // Unlock first, because dropping a view takes this lock.
         drop(maps);
         let begin = Instant::now();
         while self.writers.load(Ordering::SeqCst) != 0 {
             pause();
             if begin.elapsed() > WAIT_MAX {
                 self.thaw(id);
-                return Err(busy("writes to the file do not come to an end"));
+                return Err(busy("timed out waiting for in-flight writes to the file"));
             }
         }
         match View::new(file, kept, range, Arc::clone(self), id) {
@@ -171,11 +174,11 @@ impl Inode {
         }
     }
 
-    /// A view is gone.
+    /// Unregisters the view `id`.
     pub(crate) fn thaw(&self, id: u64) {
         let mut maps = self.maps.lock();
         maps.views.retain(|(view, _)| *view != id);
-        // Lowering the mark late would only refuse more; under the lock, as every store to it.
+        // Every store to `frozen` holds the lock. A stale, higher value only rejects more writes.
         self.frozen.store(maps.frozen(), Ordering::SeqCst);
     }
 }
@@ -183,7 +186,7 @@ impl Inode {
 impl Drop for Inode {
     fn drop(&mut self) {
         let mut inodes = INODES.lock();
-        // Another handle may have put a new entry in place meanwhile.
+        // Another handle may have inserted a new entry in the meantime.
         if inodes.get(&self.key).is_some_and(|inode| inode.strong_count() == 0) {
             inodes.remove(&self.key);
         }
@@ -191,7 +194,7 @@ impl Drop for Inode {
 }
 
 impl Maps {
-    /// The mappings that are alive, forgetting those that are not.
+    /// Returns the live mappings and removes the entries of dropped ones.
     fn live(&mut self) -> impl Iterator<Item = Arc<Mapping>> {
         self.regions.retain(|mapping| mapping.strong_count() > 0);
         self.regions.iter().filter_map(Weak::upgrade)
@@ -205,7 +208,7 @@ impl Maps {
 fn inside(end: u64, file: &File) -> io::Result<()> {
     let len = file.metadata()?.len();
     if end > len {
-        let why = format!("the file has {len} bytes, and {end} were to be mapped");
+        let why = format!("cannot map up to position {end}: the file has {len} bytes");
         return Err(io::Error::new(io::ErrorKind::InvalidInput, why));
     }
     Ok(())

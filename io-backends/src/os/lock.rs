@@ -5,9 +5,7 @@
 //!
 //! Locks are released explicitly: a forked child shares the description, so closing it is not enough.
 //!
-//! A claim is an entry in a table of this process.
-//!
-//! Source: fcntl(2), "Open file description locks"; Kafka `LogManager.lockLogDirs`, `FileLock`.
+//! A claim is an exclusive lock on a directory that applies only within this process.
 
 use std::collections::HashSet;
 use std::fs::{self, File, Metadata, OpenOptions};
@@ -24,7 +22,10 @@ use crate::os::create::{open_dir, open_or_create};
 use crate::os::syscalls::set_lock;
 use crate::sync::real;
 
-/// A lock on a file, from [`Namespace::lock`], or a claim, from [`Namespace::claim`]; dropping it gives it back.
+/// A guard that releases a file lock or directory claim when dropped.
+///
+/// It is returned by [`Namespace::lock`](crate::Namespace::lock) and
+/// [`Namespace::claim`](crate::Namespace::claim).
 pub trait Held: std::fmt::Debug + Send + Sync {}
 
 /// Device and inode number.
@@ -109,12 +110,12 @@ impl Drop for SubdirLock {
     }
 }
 
-/// A claimed directory; dropping it gives the claim back.
+/// A claim on a directory, released on drop.
 #[derive(Debug)]
 pub(crate) struct Claim(ClaimKey);
 
-/// The time of birth, where the file system has one: a number is given again when its directory has gone, though the claim on
-/// that one be held yet.
+/// Includes the creation time, if available, because a deleted directory's inode number can be reused while
+/// it is still claimed.
 type ClaimKey = (Key, Option<SystemTime>);
 
 static CLAIMED: LazyLock<real::Mutex<HashSet<ClaimKey>>> = LazyLock::new(Default::default);
@@ -142,9 +143,9 @@ fn key(metadata: &Metadata) -> Key {
     (metadata.dev(), metadata.ino())
 }
 
-/// The error of whoever wants to claim what is claimed.
+/// Returns the error for a directory that is already claimed.
 pub(crate) fn claimed() -> io::Error {
-    io::Error::new(io::ErrorKind::WouldBlock, "the directory is claimed by somebody else in this process")
+    io::Error::new(io::ErrorKind::WouldBlock, "the directory is already claimed elsewhere in this process")
 }
 
 /// Returns the error for a contended lock.
@@ -176,11 +177,11 @@ mod tests {
         let _gone = Claim::take(&path).unwrap();
         for _ in 0..20 {
             fs::remove_dir(&path).unwrap();
-            // Times of birth are as coarse as the kernel's clock ticks.
+            // Creation times have the resolution of the kernel's clock tick.
             std::thread::sleep(std::time::Duration::from_millis(20));
             fs::create_dir(&path).unwrap();
             let metadata = fs::metadata(&path).unwrap();
-            // A file system that tells no time of birth, or gives numbers once, has nothing to show.
+            // Without creation times, a reused inode number cannot be detected.
             if metadata.created().is_err() {
                 return;
             }
@@ -199,7 +200,7 @@ mod tests {
         fs::write(dir.path().join("other"), b"").unwrap();
         fs::rename(dir.path().join("other"), &path).unwrap();
         assert!(FileLock::claim(replaced, &path, LockMode::Exclusive).unwrap().is_none());
-        // The next one to ask gets the file that has the name now.
+        // The next caller locks the file that now has this name.
         let held = FileLock::take(&path, LockMode::Exclusive).unwrap();
         assert_eq!(key(&held.0.metadata().unwrap()), key(&fs::metadata(&path).unwrap()));
     }

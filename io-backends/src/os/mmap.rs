@@ -1,22 +1,22 @@
-//! Memory maps: [`MappedRegion`], words that many threads load beside one that stores, and the read-only views
-//! behind [`RawFile::map_bytes`](crate::RawFile::map_bytes).
+//! Memory maps: [`MappedRegion`] for concurrent loads and stores, and the read-only views returned by
+//! [`RawFile::map_bytes`](crate::RawFile::map_bytes).
 //!
-//! # What makes them sound
-//! - A region never lends out its bytes. Every access is a relaxed atomic of one aligned 4-byte word, so a reader
-//!   beside a writer, in this process or another, sees the old word or the new one. Which words belong together is
-//!   for the layer above to publish.
-//! - A view does lend out its bytes, so they must not change. The engine refuses writes, cuts and writable maps of a
-//!   file for as long as a view shows the range (`inode.rs`). The file stays mapped when the view has gone, but only a view
-//!   makes a reference to mapped bytes, and only to those that it shows.
-//! - A store into a page for which the file has no space, and a full disk none to give, kills the process with SIGBUS. Who maps a
-//!   file with holes reserves space before the first store into a page ([`page_size`]); nothing here does it.
-//! - A load from a page that the file no longer has kills the process with SIGBUS. Every cut of a file through this
-//!   crate first puts zero pages under the part of its regions that is cut off, and is refused where a view shows
-//!   that part. No safe code of this workspace cuts a file in another way.
+//! # Soundness
+//! - A region never exposes references to its bytes. Every access is a relaxed atomic on an aligned 4-byte
+//!   word, so a concurrent reader in any process sees the old or the new word. The caller synchronises
+//!   multi-word values.
+//! - A view exposes a byte slice, which must not change. While it exists, `inode.rs` rejects writes,
+//!   truncations and writable maps of its range. The mapping may outlive the view, but only views create
+//!   references into it.
+//! - Storing to an unallocated page on a full disk raises SIGBUS. A caller that maps a sparse file must
+//!   reserve each page before storing to it. See [`page_size`].
+//! - Loading from a page past the end of the file raises SIGBUS. Before truncating, this crate replaces the
+//!   affected pages of all regions with zero pages. No safe code in this workspace truncates a file in
+//!   another way.
 //!
-//! What no library can prevent: another process, or other code in this one, that writes or cuts a mapped file with
-//! system calls of its own. The lock on the data directory, [`Namespace::lock`](crate::Namespace::lock), is there to
-//! keep both away; a view relies on it.
+//! A library cannot stop other processes, or other code in this process, from modifying a mapped file
+//! directly. Views rely on the data directory lock, [`Namespace::lock`](crate::Namespace::lock), to exclude
+//! them.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -33,28 +33,30 @@ use crate::os::inode::Inode;
 use crate::os::syscalls;
 use crate::sync::{AtomicU32, Ordering, real};
 
-/// What [`RawFile::map`] is for. Complete.
+/// The access mode for [`RawFile::map`](crate::RawFile::map).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum MapAccess {
-    /// Loads only.
+    /// The mapping is read-only.
     Read,
-    /// Loads and stores.
+    /// The mapping is readable and writable.
     Write,
 }
 
-/// Bytes of a word: the unit of every access.
+/// The size in bytes of each atomic access.
 const WORD: usize = 4;
 
-/// Bytes of a page: a store into a map needs space for all of the file in the page. Where a file has none there, and the disk is
-/// full, it kills the process with SIGBUS; [`Op::Reserve`](crate::Op::Reserve) takes it before, and fails instead.
+/// Returns the system's memory page size in bytes.
+///
+/// Storing to a mapped page requires disk space for the whole page, and raises SIGBUS if the disk is full.
+/// Allocate the page first with [`Op::Reserve`](crate::Op::Reserve), which returns an error instead.
 pub fn page_size() -> u64 {
     rustix::param::page_size() as u64
 }
 
-/// The beginning of a file, mapped as words, or words that stand for one.
+/// A memory-mapped prefix of a file, or an equivalent heap buffer, accessed as atomic 4-byte words.
 ///
-/// `Send` and `Sync`: any number of threads may load and store. Cheap to hold, and it keeps the bytes alive when the
-/// file is closed or removed. Bytes stand in the order of the file.
+/// Any number of threads may load and store concurrently. The region stays valid after the file is closed or
+/// deleted. Bytes are in file order, with no endianness conversion.
 pub struct MappedRegion {
     words: Words,
     len: usize,
@@ -67,39 +69,40 @@ enum Words {
 }
 
 impl MappedRegion {
-    /// A region of `len` zero bytes that stands for no file: for tests and models.
+    /// Creates a writable region of `len` zero bytes on the heap, with no backing file. Useful in tests.
     pub fn heap(len: usize) -> Self {
         let blocks = (0..len.div_ceil(Block::LEN)).map(|_| Arc::new(Block::zeroed())).collect();
         Self::blocks(blocks, len, MapAccess::Write)
     }
 
-    /// A region of words that a file in memory shares.
+    /// Creates a region that shares the blocks of an in-memory file.
     pub(crate) fn blocks(blocks: Box<[Arc<Block>]>, len: usize, access: MapAccess) -> Self {
         debug_assert!(blocks.len() * Block::LEN >= len);
         Self { words: Words::Heap(blocks), len, access }
     }
 
-    /// A region of a mapped file.
+    /// Creates a region backed by a file mapping.
     pub(crate) fn file(mapping: Arc<Mapping>, len: usize, access: MapAccess) -> Self {
         debug_assert!(mapping.raw.len() >= len);
         Self { words: Words::File(mapping), len, access }
     }
 
-    /// Bytes in the region; fixed, whatever becomes of the file.
+    /// Returns the length of the region in bytes. Resizing the file does not change it.
     pub fn len(&self) -> usize {
         self.len
     }
 
-    /// Whether there are no bytes.
+    /// Returns whether the region is empty.
     pub fn is_empty(&self) -> bool {
         self.len == 0
     }
 
-    /// Loads `N` bytes at `at`; word by word, so beside a store some words may be old and others new.
+    /// Loads `N` bytes from position `at`. `N` must be a multiple of 4, which is checked at compile time.
+    ///
+    /// Each 4-byte word is loaded separately, so a concurrent store can yield a mix of old and new words.
     ///
     /// # Panics
-    /// If the bytes do not lie in the region, or `at` is not a multiple of 4. That `N` is one is checked at compile
-    /// time.
+    /// Panics if the range is out of bounds or `at` is not a multiple of 4.
     #[inline]
     pub fn load<const N: usize>(&self, at: usize) -> [u8; N] {
         self.check::<N>(at);
@@ -110,23 +113,24 @@ impl MappedRegion {
         bytes
     }
 
-    /// Stores bytes at `at`, word by word, from front to back.
+    /// Stores `bytes` at position `at`, one 4-byte word at a time in ascending order.
     ///
     /// # Panics
-    /// As [`MappedRegion::load`], and if the region was mapped to read.
+    /// Panics if the range is out of bounds, `at` is not a multiple of 4, or the region is read-only.
     #[inline]
     pub fn store<const N: usize>(&self, at: usize, bytes: [u8; N]) {
         self.check::<N>(at);
-        assert!(self.access == MapAccess::Write, "the region was mapped to read");
+        assert!(self.access == MapAccess::Write, "cannot store to a read-only region");
         for (index, word) in bytes.as_chunks::<WORD>().0.iter().enumerate() {
             self.store_word(at / WORD + index, *word);
         }
     }
 
-    /// Makes durable what was stored before; not the file's length. Nothing to do for a region in memory.
+    /// Syncs earlier stores to disk. Does not guarantee that the file's length is durable. Does nothing for a
+    /// heap region.
     ///
     /// # Errors
-    /// As a failed sync of the file: what was stored may be lost though it can be loaded.
+    /// Fails if the sync fails. The stored data may then be lost, even though loads still return it.
     pub fn flush(&self) -> Result<(), IoError> {
         match &self.words {
             Words::Heap(_) => Ok(()),
@@ -136,9 +140,13 @@ impl MappedRegion {
 
     #[inline]
     fn check<const N: usize>(&self, at: usize) {
-        const { assert!(N.is_multiple_of(WORD), "a whole number of words") };
-        assert!(at.is_multiple_of(WORD), "position {at} is not that of a word");
-        assert!(N <= self.len && at <= self.len - N, "{N} bytes at {at} are not in a region of {}", self.len);
+        const { assert!(N.is_multiple_of(WORD), "N must be a multiple of 4") };
+        assert!(at.is_multiple_of(WORD), "position {at} is not a multiple of 4");
+        assert!(
+            N <= self.len && at <= self.len - N,
+            "{N} bytes at {at} are out of bounds for a region of {} bytes",
+            self.len
+        );
     }
 
     #[inline]
@@ -169,12 +177,12 @@ impl fmt::Debug for MappedRegion {
     }
 }
 
-#[expect(clippy::host_endian_bytes, reason = "a word holds the bytes of the file in their order")]
+#[expect(clippy::host_endian_bytes, reason = "native order preserves the file's byte order")]
 fn word_bytes(word: u32) -> [u8; WORD] {
     word.to_ne_bytes()
 }
 
-#[expect(clippy::host_endian_bytes, reason = "a word holds the bytes of the file in their order")]
+#[expect(clippy::host_endian_bytes, reason = "native order preserves the file's byte order")]
 fn word_of(bytes: [u8; WORD]) -> u32 {
     u32::from_ne_bytes(bytes)
 }
@@ -184,13 +192,13 @@ pub(crate) struct Mapping {
     raw: MmapRaw,
     access: MapAccess,
     path: Arc<Path>,
-    /// Knows this mapping for as long as it lives, so that cuts find it.
+    /// Keeps the inode entry alive, so that truncations can find this mapping.
     _inode: Arc<Inode>,
 }
 
 impl Mapping {
-    /// Maps `len` bytes, at least 1. The caller has checked that the file has them, and keeps it from being cut
-    /// until the inode knows the mapping.
+    /// Maps the first `len` bytes, where `len > 0`. The caller must check the file's length, and prevent
+    /// truncation until the mapping is registered with the inode.
     pub(crate) fn new(
         file: &File,
         len: usize,
@@ -205,8 +213,8 @@ impl Mapping {
             MapAccess::Write => options.map_raw(file)?,
         };
         if access == MapAccess::Write {
-            // What is written here is preallocated and filled slowly from the front, or searched: reading ahead would
-            // fill pages with zeros that nobody asks for. A hint: where it is not taken nothing is lost.
+            // Writable maps are preallocated indexes, for which read-ahead would only load zeros. This is a
+            // hint, so errors are ignored.
             #[cfg(unix)]
             let _ = raw.advise(memmap2::Advice::Random);
         }
@@ -221,16 +229,16 @@ impl Mapping {
         self.access
     }
 
-    /// Puts zero pages under everything behind the page that holds byte `len - 1`: that part of the file is about
-    /// to go.
+    /// Replaces all pages that start at or after `len` with zero pages, before the file is truncated to
+    /// `len`.
     pub(crate) fn cut(&self, len: u64) -> io::Result<()> {
         let page = page_size();
         let Some(kept) = len.checked_next_multiple_of(page) else { return Ok(()) };
         let end = self.len().next_multiple_of(page as usize);
         let Some(kept) = usize::try_from(kept).ok().filter(|kept| *kept < end) else { return Ok(()) };
         let base = self.raw.as_mut_ptr().wrapping_add(kept);
-        // SAFETY: `base` and the length are multiples of the page, inside the mapping, which `self` keeps mapped;
-        // all that ever refers to its bytes are the atomics of `word`.
+        // SAFETY: the range is page-aligned and within the mapping, which `self` keeps alive. The only
+        // references into it are the atomics returned by `word`.
         unsafe { syscalls::detach(base, end - kept, self.access == MapAccess::Write) }
     }
 
@@ -242,11 +250,11 @@ impl Mapping {
 
     #[inline]
     fn word(&self, index: usize) -> &real::AtomicU32 {
-        assert!(index < self.raw.len() / WORD, "outside the mapping");
+        assert!(index < self.raw.len() / WORD, "word index is outside the mapping");
         let word = self.raw.as_mut_ptr().cast::<real::AtomicU32>().wrapping_add(index);
-        // SAFETY: the word lies in the mapping, by the assertion, and is aligned, as the mapping begins at a page.
-        // The mapping lives as long as `self`, and every access to it is an atomic's. Where it was mapped to read,
-        // `MappedRegion::store` refuses; a relaxed load of 4 bytes is allowed on memory that can only be read.
+        // SAFETY: the word is in bounds by the assertion, and aligned because the mapping is page-aligned.
+        // The mapping lives as long as `self`, and all accesses are atomic. `MappedRegion::store` rejects
+        // read-only mappings, on which a relaxed 4-byte load is allowed.
         unsafe { &*word }
     }
 }
@@ -257,10 +265,10 @@ impl fmt::Debug for Mapping {
     }
 }
 
-/// Bytes of a file, mapped so that views can show parts of them.
+/// A read-only mapping shared by views.
 struct Pages {
     raw: MmapRaw,
-    /// Where in the file the first byte stands.
+    /// The file position at which the mapping starts.
     from: u64,
 }
 
@@ -276,20 +284,20 @@ impl Pages {
     }
 }
 
-/// Files that stay mapped between two views. Each costs address space and, for what was looked at, page tables, 2 MiB for a
-/// GiB; and a process may have only so many mappings.
-const KEPT_MAX: usize = 64;
+/// The maximum number of cached mappings. Each uses address space and up to 2 MiB of page tables per GiB, and
+/// counts against the process's mapping limit.
+const CACHED_MAX: usize = 64;
 
-/// The files that stay mapped, the one that was mapped first in front.
-static KEPT: LazyLock<real::Mutex<VecDeque<Arc<Pages>>>> = LazyLock::new(Default::default);
+/// The cached mappings, oldest first.
+static CACHED: LazyLock<real::Mutex<VecDeque<Arc<Pages>>>> = LazyLock::new(Default::default);
 
-/// The mapping of one handle's whole file, kept for the next view: mapping costs system calls, and a page fault for every few
-/// pages that are looked at. Unmapped when the handle is dropped, or [`KEPT_MAX`] others have been mapped since.
+/// A handle's cached mapping of its whole file, which saves later views the system calls and page faults. It
+/// is evicted when the handle is dropped or [`CACHED_MAX`] newer mappings are cached.
 #[derive(Default)]
 pub(crate) struct MappingCache(real::Mutex<Weak<Pages>>);
 
 impl MappingCache {
-    /// A mapping of `range` at least, which the file has.
+    /// Returns a mapping that covers `range`, which must be within the file.
     fn pages(&self, file: &File, range: &Range<u64>) -> io::Result<Arc<Pages>> {
         let mut own = self.0.lock();
         if let Some(pages) = own.upgrade()
@@ -299,7 +307,7 @@ impl MappingCache {
         }
         forget(&own);
         let Ok(pages) = Pages::new(file, 0..file.metadata()?.len()) else {
-            // No room for all of it.
+            // The whole file could not be mapped, so map only the range.
             return Pages::new(file, range.clone()).map(Arc::new);
         };
         let pages = Arc::new(pages);
@@ -308,11 +316,11 @@ impl MappingCache {
         }
         *own = Arc::downgrade(&pages);
         let oldest = {
-            let mut kept = KEPT.lock();
+            let mut kept = CACHED.lock();
             kept.push_back(Arc::clone(&pages));
-            if kept.len() > KEPT_MAX { kept.pop_front() } else { None }
+            if kept.len() > CACHED_MAX { kept.pop_front() } else { None }
         };
-        // Unmapped without the lock.
+        // Unmap outside the lock.
         drop(oldest);
         Ok(pages)
     }
@@ -330,13 +338,13 @@ impl fmt::Debug for MappingCache {
     }
 }
 
-/// Lets go of a mapping, unless it has gone.
+/// Removes a mapping from the cache, if it is still there.
 fn forget(pages: &Weak<Pages>) {
     let Some(pages) = pages.upgrade() else { return };
-    KEPT.lock().retain(|kept| !Arc::ptr_eq(kept, &pages));
+    CACHED.lock().retain(|kept| !Arc::ptr_eq(kept, &pages));
 }
 
-/// A range of a file, mapped to be lent out as bytes. The inode refuses changes to the range while it lives.
+/// A mapped file range exposed as a byte slice. The inode rejects changes to the range while the view exists.
 pub(crate) struct View {
     pages: Arc<Pages>,
     range: Range<u64>,
@@ -345,8 +353,8 @@ pub(crate) struct View {
 }
 
 impl View {
-    /// Maps `range`, which is not empty. The caller has checked that the file has it, and has made the inode refuse
-    /// changes to it, under `id`.
+    /// Maps the nonempty `range`. The caller must have checked its bounds and registered it with the inode as
+    /// `id`.
     pub(crate) fn new(
         file: &File,
         kept: &MappingCache,
@@ -364,23 +372,22 @@ impl AsRef<[u8]> for View {
         let Range { start, end } = self.range;
         debug_assert!(self.pages.hold(&self.range));
         let first = self.pages.raw.as_ptr().wrapping_add((start - self.pages.from) as usize);
-        // The bytes do not change while the view lives: this process writes to the file and cuts it through its inode, which
-        // refuses, and other processes are kept out by the lock that the module's text speaks of. No other reference is made to
-        // bytes of the mapping than by views.
-        // SAFETY: the bytes lie in the mapping (`MappingCache::pages`), which lives as long as `self`, and stay as they are (above).
+        // SAFETY: the range is within the mapping (`MappingCache::pages`), which lives as long as `self`.
+        // Only views create references into it. The bytes cannot change: the inode rejects this process's
+        // writes and truncations, and the data directory lock excludes other processes.
         unsafe { std::slice::from_raw_parts(first, (end - start) as usize) }
     }
 }
 
 impl Drop for View {
     fn drop(&mut self) {
-        // The bytes are borrowed from `self`, so nobody looks at them any more.
+        // All slices borrow from `self`, so none remain.
         self.inode.thaw(self.id);
     }
 }
 
-/// A stretch of memory in words: what a file in memory shares with the regions mapped from it. It takes memory once something
-/// else than zeros is stored: most of an index that was given its full size is never used.
+/// A block of words shared by an in-memory file and its regions. It is allocated on the first nonzero store,
+/// because most of a preallocated index is never used.
 pub(crate) struct Block(real::OnceLock<Box<[AtomicU32]>>);
 
 impl Block {
@@ -390,15 +397,15 @@ impl Block {
 
     pub(crate) fn zeroed() -> Self {
         let words = real::OnceLock::new();
-        // Models are about the words. That they are there is ordered as any first store is: whoever is told of a store by other
-        // means finds them, and whoever finds none sees zeros, as before it.
+        // Allocate eagerly under loom, which models only the words. Lazy allocation is equivalent: a thread
+        // that synchronises with a store sees the allocation, and a thread that does not see it reads zeros.
         if cfg!(loom) {
             words.get_or_init(|| zeroed_words(Self::WORDS));
         }
         Self(words)
     }
 
-    /// Whether it takes memory.
+    /// Returns whether the block has been allocated.
     #[cfg(test)]
     fn is_there(&self) -> bool {
         self.0.get().is_some()
@@ -416,7 +423,7 @@ impl Block {
         words[index].store(word_of(bytes), Ordering::Relaxed);
     }
 
-    /// Copies the bytes from `at` on into `into`.
+    /// Fills `into` with the bytes starting at `at`.
     pub(crate) fn read(&self, at: usize, into: &mut [u8]) {
         let Some(words) = self.0.get() else {
             into.fill(0);
@@ -433,8 +440,8 @@ impl Block {
         }
     }
 
-    /// Copies `from` to the bytes from `at` on. A word of which only a part is written keeps its other bytes, unless
-    /// a region stores to it at the same moment: then one of the two wins.
+    /// Copies `from` to position `at`. A partial word is read, modified and written, which can overwrite a
+    /// concurrent store to that word.
     pub(crate) fn write(&self, at: usize, from: &[u8]) {
         let mut place = at;
         let mut left = from;
@@ -449,7 +456,7 @@ impl Block {
         }
     }
 
-    /// Of `left` bytes at `at`: where they begin in their word, and how many of them are in it.
+    /// Returns the position of `at` within its word, and how many of `left` bytes fit in that word.
     fn step(at: usize, left: usize) -> (usize, usize) {
         let within = at % WORD;
         (within, left.min(WORD - within))
@@ -466,14 +473,14 @@ impl fmt::Debug for Block {
     }
 }
 
-/// Words from memory that the allocator gives as zeros, so that what is never stored to is never touched.
+/// Allocates zeroed words without touching their pages.
 #[cfg(not(loom))]
 fn zeroed_words(count: usize) -> Box<[AtomicU32]> {
     const { assert!(align_of::<AtomicU32>() == align_of::<u32>()) };
     let words = vec![0_u32; count].into_boxed_slice();
     let raw = Box::into_raw(words) as *mut [AtomicU32];
-    // SAFETY: the pointer comes from a box of as many words; an atomic word has the size and the valid values of a
-    // plain one, and here, by the assertion, its alignment: so the layout is the one that was allocated.
+    // SAFETY: the pointer comes from a box of the same length. `AtomicU32` has the size and valid values of
+    // `u32` and, by the assertion, its alignment, so the layout is unchanged.
     unsafe { Box::from_raw(raw) }
 }
 
@@ -528,13 +535,13 @@ mod tests {
     }
 
     #[test]
-    #[should_panic(expected = "are not in a region")]
+    #[should_panic(expected = "are out of bounds for a region")]
     fn a_load_behind_the_end_panics() {
         MappedRegion::heap(10).load::<4>(8);
     }
 
     #[test]
-    #[should_panic(expected = "not that of a word")]
+    #[should_panic(expected = "not a multiple of 4")]
     fn a_load_between_words_panics() {
         MappedRegion::heap(16).load::<4>(2);
     }

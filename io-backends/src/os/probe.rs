@@ -1,5 +1,4 @@
-//! What kernel and file system can do, found by asking them and never by their versions; and [`Unavailable`], what is
-//! said of that which cannot be had.
+//! Detects kernel and file system features with system calls instead of version checks.
 
 use std::error::Error;
 use std::fmt;
@@ -16,17 +15,17 @@ use crate::align::Align;
 /// `RWF_DONTCACHE`, Linux 6.14.
 pub(crate) const DONT_CACHE: ReadWriteFlags = ReadWriteFlags::from_bits_retain(0x80);
 
-/// Something that was asked for by name and cannot be had here: which probe said so, what it said, and what would help.
+/// An error indicating that a requested I/O feature is not available on this system.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Unavailable {
-    /// What was asked for: `"io_uring"`, `"direct"`, `"dontcache"`.
+    /// The requested feature, such as `"io_uring"`, `"direct"` or `"dontcache"`.
     pub what: &'static str,
-    /// The call that refused.
+    /// The system call that was used to test for the feature.
     pub probe: &'static str,
-    /// Its error number, where there was one; elsewhere the call succeeded and left the thing out.
+    /// The call's error number, or `None` if it succeeded but did not report support.
     pub errno: Option<i32>,
-    /// What to change so that it can be had.
+    /// Advice on how to enable the feature or do without it.
     pub remedy: &'static str,
 }
 
@@ -49,7 +48,7 @@ impl From<Unavailable> for io::Error {
     }
 }
 
-/// The error where there are no direct writes.
+/// Returns the error for a file system without direct I/O.
 pub(crate) fn no_direct(probe: &'static str, source: Option<io::Error>) -> io::Error {
     let errno = source.and_then(|error| error.raw_os_error());
     let remedy = "use Linux 6.1 or later and a file system with direct I/O (ext4, XFS), or a backend \
@@ -57,10 +56,10 @@ pub(crate) fn no_direct(probe: &'static str, source: Option<io::Error>) -> io::E
     Unavailable { what: "direct", probe, errno, remedy }.into()
 }
 
-/// What direct writes to `file` must be multiples of.
+/// Returns the alignment required for direct writes to `file`.
 ///
 /// # Errors
-/// The file system has none, or does not say so.
+/// Fails if the file system does not report support for direct I/O.
 pub(crate) fn direct_alignment(file: &File) -> io::Result<Align> {
     const PROBE: &str = "statx(STATX_DIOALIGN)";
     let flags = rustix::fs::AtFlags::EMPTY_PATH;
@@ -69,7 +68,7 @@ pub(crate) fn direct_alignment(file: &File) -> io::Result<Align> {
     let known = StatxFlags::from_bits_retain(stat.stx_mask).contains(StatxFlags::DIOALIGN);
     let (offset, memory) = (stat.stx_dio_offset_align, stat.stx_dio_mem_align);
     match (NonZeroU32::new(offset), NonZeroU32::new(memory)) {
-        // Buffers here are aligned to a page.
+        // This crate's buffers cannot meet a stricter alignment than `ALIGN`.
         (Some(offset), Some(memory)) if known && memory.get() as usize <= crate::os::aligned_buf::ALIGN => {
             Ok(Align::new(offset, memory, offset))
         }
@@ -77,10 +76,7 @@ pub(crate) fn direct_alignment(file: &File) -> io::Result<Align> {
     }
 }
 
-/// Asks, by a read that changes nothing, whether pages of `file` can be kept out of the page cache.
-///
-/// # Errors
-/// They cannot.
+/// Checks that `file` supports `RWF_DONTCACHE` by reading one byte with that flag.
 pub(crate) fn dont_cache(file: &File) -> io::Result<()> {
     let mut byte = [0; 1];
     match rustix::io::preadv2(file, &mut [IoSliceMut::new(&mut byte)], 0, DONT_CACHE) {
@@ -95,8 +91,8 @@ pub(crate) fn dont_cache(file: &File) -> io::Result<()> {
     }
 }
 
-/// Whether a write through the page cache is faster into blocks that were taken before. So it was measured on ext4; xfs takes
-/// some ahead by itself, tmpfs would take memory, and where it is not known the file is left as it is.
+/// Returns whether preallocating blocks speeds up buffered writes, which was measured only on ext4. XFS
+/// preallocates by itself, and on tmpfs it would consume memory.
 pub(crate) fn benefits_from_preallocation(file: &File) -> bool {
     #[cfg(target_os = "linux")]
     {

@@ -8,33 +8,33 @@ use rustix::mm::{MapFlags, ProtFlags, mmap_anonymous};
 
 use crate::os::lock::LockMode;
 
-/// Puts private zero pages in place of `[base, base + len)`, in one step for whoever looks at them meanwhile.
+/// Atomically replaces the `len` bytes at `base` with private zero pages.
 ///
 /// # Safety
-/// The range is page-aligned, lies in one mapping that stays mapped during the call, and nobody holds a reference
-/// to its bytes that is not an atomic's.
+/// The range must be page-aligned and within one mapping that stays mapped during the call. All references
+/// into it must be to atomics.
 pub(crate) unsafe fn detach(base: *mut u8, len: usize, writable: bool) -> io::Result<()> {
     let protection = if writable { ProtFlags::READ | ProtFlags::WRITE } else { ProtFlags::READ };
     let flags = MapFlags::PRIVATE | MapFlags::FIXED;
-    // SAFETY: MAP_FIXED replaces only pages of a mapping that the caller owns, as this function demands.
+    // SAFETY: the caller guarantees that `MAP_FIXED` replaces only pages of its own mapping.
     let mapped = unsafe { mmap_anonymous(base.cast(), len, protection, flags) };
     mapped.map(drop).map_err(io::Error::from)
 }
 
-/// Begins writing back what was written to the range, without waiting, by `sync_file_range(2)`.
+/// Starts write-back of the range with `sync_file_range(2)`, without waiting for it.
 #[cfg(target_os = "linux")]
 pub(crate) fn write_back(file: &File, range: &Range<u64>) -> io::Result<()> {
     use std::os::fd::AsRawFd;
 
-    // No length means "to the end of the file" to the system call.
+    // Skip empty ranges: the system call treats length 0 as "to the end of the file".
     let size = range.end.saturating_sub(range.start);
     let (Ok(at), Ok(size @ 1..)) = (i64::try_from(range.start), i64::try_from(size)) else { return Ok(()) };
-    // SAFETY: no memory is passed; the descriptor is the file's, which is open.
+    // SAFETY: the descriptor is open, and the call takes no pointers.
     let result = unsafe { libc::sync_file_range(file.as_raw_fd(), at, size, libc::SYNC_FILE_RANGE_WRITE) };
     if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
-/// Nothing: a hint that this system does not take.
+/// Does nothing, because this platform has no equivalent hint.
 #[cfg(not(target_os = "linux"))]
 pub(crate) fn write_back(_file: &File, _range: &Range<u64>) -> io::Result<()> {
     Ok(())

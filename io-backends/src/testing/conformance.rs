@@ -1,7 +1,8 @@
-//! The suite that every engine passes: what the contracts of [`Backend`], [`Namespace`](crate::Namespace) and
-//! [`RawFile`] say, and what an [`Appender`] makes of it.
+//! A test suite that checks a backend against the contracts of [`Backend`], [`Namespace`](crate::Namespace),
+//! [`RawFile`] and [`Appender`].
 //!
-//! For engines outside this crate, too: give [`run_suite`] a function that makes a backend and an empty directory.
+//! To test your own backend, call [`run_suite`] with a function that returns the backend and an empty
+//! directory.
 
 mod appending;
 mod files;
@@ -18,10 +19,10 @@ use crate::backend::{Backend, OpenHow, RawFile};
 use crate::error::IoError;
 use crate::op::{Gather, Op, Through};
 
-/// Runs every case, each on a backend and in an empty directory of its own, as `make` gives them.
+/// Runs all conformance cases. Calls `make` before each one to get a backend and an empty directory.
 ///
 /// # Panics
-/// At the first promise that is broken; the case is named on standard output before it runs.
+/// Panics at the first failure. Each case's name is printed to standard output before it runs.
 pub fn run_suite(make: &dyn Fn() -> (Arc<dyn Backend>, PathBuf)) {
     for (group, cases) in [
         ("names", names::CASES),
@@ -32,21 +33,21 @@ pub fn run_suite(make: &dyn Fn() -> (Arc<dyn Backend>, PathBuf)) {
         for (name, case) in cases {
             let (backend, dir) = make();
             println!("conformance: {group}: {name}, backend {}", backend.name());
-            case(&Place { backend, dir });
+            case(&Fixture { backend, dir });
         }
     }
 }
 
-/// A promise, and the function that checks it.
-type Case = (&'static str, fn(&Place));
+/// A case's name and test function.
+type Case = (&'static str, fn(&Fixture));
 
-/// Where a case runs.
-struct Place {
+/// The backend and directory for one case.
+struct Fixture {
     backend: Arc<dyn Backend>,
     dir: PathBuf,
 }
 
-impl Place {
+impl Fixture {
     fn path(&self, name: &str) -> PathBuf {
         self.dir.join(name)
     }
@@ -55,7 +56,7 @@ impl Place {
         self.backend.open(&self.path(name), how).unwrap()
     }
 
-    /// A new file with these bytes.
+    /// Creates a file with the given contents.
     fn file(&self, name: &str, contents: &[u8]) -> Arc<dyn RawFile> {
         let file = self.open(name, OpenHow::CreateNew);
         write(&file, 0, contents);
@@ -75,7 +76,7 @@ fn submit(file: &Arc<dyn RawFile>, op: Op) -> Result<u64, IoError> {
     file.submit(op).wait().result
 }
 
-/// Writes all of it, by as many calls as it takes.
+/// Writes all of `bytes`, retrying short writes.
 fn write(file: &Arc<dyn RawFile>, at: u64, bytes: &[u8]) {
     crate::backend::write_all(&**file, at, Gather::from(Bytes::copy_from_slice(bytes))).unwrap();
 }
@@ -87,12 +88,15 @@ fn one_write(file: &Arc<dyn RawFile>, at: u64, bytes: &[u8], through: Through) -
 fn read(file: &Arc<dyn RawFile>, at: u64, len: usize) -> Vec<u8> {
     let mut bytes = vec![0xee; len];
     let count = file.read_at(&mut bytes, at).unwrap();
-    assert!(bytes[count..].iter().all(|byte| *byte == 0xee), "bytes behind the count were touched");
+    assert!(
+        bytes[count..].iter().all(|byte| *byte == 0xee),
+        "read_at modified the buffer past the returned count"
+    );
     bytes.truncate(count);
     bytes
 }
 
-/// Bytes that tell their position: no two stretches of a file look the same.
+/// Returns test data derived from its file position, so that misplaced bytes are detected.
 fn pattern(at: u64, len: usize) -> Vec<u8> {
     (at..)
         .take(len)
@@ -100,6 +104,6 @@ fn pattern(at: u64, len: usize) -> Vec<u8> {
         .collect()
 }
 
-/// Sizes around which pages, chunks and blocks end.
+/// Sizes at and around sector, page and block boundaries.
 const EDGES: [usize; 15] =
     [0, 1, 2, 3, 511, 512, 513, 4095, 4096, 4097, 65_535, 65_536, 65_537, 131_072, 131_073];

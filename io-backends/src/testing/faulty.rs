@@ -1,4 +1,4 @@
-//! [`Faulty`]: a wrapper that makes chosen calls fail or fall short.
+//! A backend wrapper for fault injection.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -12,8 +12,7 @@ use crate::error::IoError;
 use crate::sync::Mutex;
 use crate::testing::hook::{Call, Hook, Hooked, Plan, backend_by_field, role};
 
-/// A backend that passes calls on to another, but for those that a [`Fault`] picks, and runs out of space when told
-/// to.
+/// A backend wrapper that injects [`Fault`]s into selected calls and can simulate a full disk.
 ///
 /// ```
 /// use std::path::{Path, PathBuf};
@@ -37,18 +36,19 @@ pub struct Faulty {
     inner: Hooked<Faults>,
 }
 
-/// Which calls go wrong, and how. By default the next one of its kind, on any file, fails with [`Fault::EIO`].
+/// A rule that specifies which calls [`Faulty`] disrupts, and how. By default, the next matching call fails
+/// with [`Fault::EIO`].
 #[derive(Debug, Clone)]
-#[must_use = "it does nothing until it is injected"]
+#[must_use = "a fault has no effect until it is passed to `Faulty::inject`"]
 pub struct Fault {
-    /// `None` for any.
+    /// The kind of call to match, or `None` for all kinds.
     call: Option<Call>,
     role: Option<String>,
-    /// Only on this path, or below it.
+    /// The path prefix to match.
     under: Option<PathBuf>,
-    /// Calls that match and still go well.
-    spared: u64,
-    /// Calls that match and go wrong after those.
+    /// The number of matching calls to skip first.
+    skip: u64,
+    /// The number of matching calls still to affect.
     left: u64,
     effect: Effect,
 }
@@ -72,29 +72,31 @@ struct State {
 }
 
 impl Faulty {
-    /// A wrapper around `inner` under which everything goes well.
+    /// Wraps `inner`, initially with no faults and no space limit.
     pub fn new(inner: Arc<dyn Backend>) -> Self {
         Self { inner: Hooked::new(inner, Faults::default()) }
     }
 
-    /// Adds a fault. Where several pick the same call, the one added first has its way, and the others do not count
-    /// the call.
+    /// Adds a fault. If several faults would trigger on a call, the one added first applies, and later ones
+    /// do not count that call.
     pub fn inject(&self, fault: Fault) {
         self.inner.hook().0.lock().faults.push(fault);
     }
 
-    /// Takes all faults back.
+    /// Removes all injected faults. The space limit is unchanged.
     pub fn clear(&self) {
         self.inner.hook().0.lock().faults.clear();
     }
 
-    /// How many calls went wrong so far, those for lack of space included.
+    /// Returns the number of calls affected so far by a fault or by the space limit.
     pub fn fired(&self) -> u64 {
         self.inner.hook().0.lock().fired
     }
 
-    /// Leaves space for so many more written bytes; `None` for any number, which is how it begins. A write that
-    /// finds less is short, one that finds nothing fails with [`Fault::ENOSPC`]. Space does not come back by itself.
+    /// Limits how many more bytes can be written. `None`, the default, means no limit.
+    ///
+    /// A write that exceeds the remaining space is short. Once no space remains, writes fail with
+    /// [`Fault::ENOSPC`]. Deleting or truncating files does not restore space.
     pub fn set_space(&self, bytes: Option<u64>) {
         self.inner.hook().0.lock().space = bytes;
     }
@@ -103,86 +105,86 @@ impl Faulty {
 backend_by_field!(Faulty, inner);
 
 impl Fault {
-    /// Error number of a device that fails.
+    /// The error number for a device I/O error.
     pub const EIO: i32 = Errno::IO.raw_os_error();
-    /// Error number of a full disk.
+    /// The error number for a full disk.
     pub const ENOSPC: i32 = Errno::NOSPC.raw_os_error();
-    /// Error number of a missing permission.
+    /// The error number for "permission denied".
     pub const EACCES: i32 = Errno::ACCESS.raw_os_error();
-    /// Error number of a process that is out of descriptors.
+    /// The error number for reaching the process's limit on open files.
     pub const EMFILE: i32 = Errno::MFILE.raw_os_error();
-    /// Error number of a system that is out of descriptors.
+    /// The error number for reaching the system's limit on open files.
     pub const ENFILE: i32 = Errno::NFILE.raw_os_error();
-    /// Error number of a failed allocation or mapping.
+    /// The error number for a failed memory allocation or mapping.
     pub const ENOMEM: i32 = Errno::NOMEM.raw_os_error();
 
-    /// A fault of calls of this kind.
+    /// Creates a fault that matches calls of the given kind.
     pub fn on(call: Call) -> Self {
         Self { call: Some(call), ..Self::on_any() }
     }
 
-    /// A fault of calls of every kind.
+    /// Creates a fault that matches calls of any kind.
     pub fn on_any() -> Self {
         let effect = Effect::Error { first: 0, number: Self::EIO };
-        Self { call: None, role: None, under: None, spared: 0, left: 1, effect }
+        Self { call: None, role: None, under: None, skip: 0, left: 1, effect }
     }
 
-    /// Only on files of this role: the end of the name.
+    /// Restricts the fault to files with the extension `role`, such as `"log"`.
     pub fn role(mut self, role: impl Into<String>) -> Self {
         self.role = Some(role.into());
         self
     }
 
-    /// Only on this path, and on what lies below it.
+    /// Restricts the fault to `path` and its descendants.
     pub fn under(mut self, path: impl Into<PathBuf>) -> Self {
         self.under = Some(path.into());
         self
     }
 
-    /// Begins with the `n`-th matching call after it is injected; the first is 1.
+    /// Makes the fault start at the `n`th matching call after injection, counting from 1.
     pub fn nth(mut self, n: u64) -> Self {
-        self.spared = n.saturating_sub(1);
+        self.skip = n.saturating_sub(1);
         self
     }
 
-    /// Goes wrong so many times.
+    /// Sets how many matching calls the fault affects. The default is 1.
     pub fn times(mut self, times: u64) -> Self {
         self.left = times;
         self
     }
 
-    /// Goes wrong from then on.
+    /// Makes the fault affect every matching call once it has started.
     pub fn always(self) -> Self {
         self.times(u64::MAX)
     }
 
-    /// Moves at most `bytes` bytes and succeeds: a short read or write. 0 is a write that claims to have written
-    /// nothing. Calls that are not about bytes, and whole-file ones, go well.
+    /// Makes a read or write transfer at most `bytes` bytes and succeed, even if `bytes` is 0. Applies only
+    /// to [`Call::Read`] and [`Call::Write`].
     pub fn short(mut self, bytes: u64) -> Self {
         self.effect = Effect::Short(bytes);
         self
     }
 
-    /// Does nothing and succeeds, as a device that lies. Calls whose answer is more than success, reads among them, are
-    /// made.
+    /// Makes the call report success without doing anything, like a device that drops writes. Calls that
+    /// return data, such as reads, still run normally.
     pub fn lost(mut self) -> Self {
         self.effect = Effect::Lost;
         self
     }
 
-    /// Is made after `delay`, on the thread that makes the call.
+    /// Delays the call by sleeping for `delay` on the calling thread.
     pub fn late(mut self, delay: Duration) -> Self {
         self.effect = Effect::Late(delay);
         self
     }
 
-    /// Fails with an error number, without doing anything.
+    /// Makes the call fail with the OS error `number` without doing anything.
     pub fn error(self, number: i32) -> Self {
         self.error_after(0, number)
     }
 
-    /// Does it for the first `bytes` bytes, then fails with an error number. Of [`Call::Replace`], these bytes are
-    /// in the temporary file.
+    /// Makes the call transfer its first `bytes` bytes and then fail with the OS error `number`. For
+    /// [`Call::Replace`], the partial data is left in the temporary file.
     pub fn error_after(mut self, bytes: u64, number: i32) -> Self {
         self.effect = Effect::Error { first: bytes, number };
         self
@@ -199,7 +201,7 @@ impl Hook for Faults {
     fn before(&self, call: Call, path: &Path, size: u64) -> Plan {
         let mut state = self.0.lock();
         let state = &mut *state;
-        if let Some(plan) = state.faults.iter_mut().find_map(|fault| fault.strike(call, path)) {
+        if let Some(plan) = state.faults.iter_mut().find_map(|fault| fault.trigger(call, path)) {
             state.fired += 1;
             return plan;
         }
@@ -226,13 +228,13 @@ impl Hook for Faults {
 }
 
 impl Fault {
-    /// What becomes of this call, if the fault picks it.
-    fn strike(&mut self, call: Call, path: &Path) -> Option<Plan> {
+    /// Counts a matching call, and returns the action to take if the fault triggers.
+    fn trigger(&mut self, call: Call, path: &Path) -> Option<Plan> {
         if self.left == 0 || !self.matches(call, path) {
             return None;
         }
-        if self.spared > 0 {
-            self.spared -= 1;
+        if self.skip > 0 {
+            self.skip -= 1;
             return None;
         }
         match self.effect {

@@ -1,7 +1,7 @@
-//! What the wrappers for tests share: a backend that asks a [`Hook`] before every call and tells it afterwards.
+//! The base of the test wrappers: a backend that invokes a [`Hook`] before and after each call.
 //!
-//! A call is known by its [`Call`] and by the role of the file, the end of its name: `log`, `index`, `timeindex`.
-//! Loads, stores and flushes of a mapped region go round every wrapper.
+//! Calls are classified by [`Call`] and by file extension. Loads, stores and flushes of a mapped region
+//! bypass the hook.
 
 use std::fmt;
 use std::io;
@@ -23,89 +23,89 @@ use crate::os::mmap::{MapAccess, MappedRegion};
 use crate::sync::sleep;
 use crate::ticket::Ticket;
 
-/// A call to an engine, as the wrappers for tests tell them apart. Calls of [`RawFile`] come first.
+/// A kind of backend call, which the test wrappers use to count, observe or disrupt calls.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[non_exhaustive]
 pub enum Call {
-    /// [`Op::Write`].
+    /// A write to an open file: [`Op::Write`].
     Write,
-    /// [`Op::Flush`].
+    /// A sync of an open file: [`Op::Flush`].
     Flush,
-    /// [`Op::SetLen`].
+    /// A change of a file's length: [`Op::SetLen`].
     SetLen,
-    /// [`Op::Reserve`].
+    /// A preallocation of disk space: [`Op::Reserve`].
     Reserve,
-    /// [`Op::Advise`].
+    /// A page cache hint: [`Op::Advise`].
     Advise,
-    /// [`RawFile::read_at`].
+    /// A call to [`RawFile::read_at`].
     Read,
-    /// [`RawFile::len`].
+    /// A call to [`RawFile::len`].
     Len,
-    /// [`RawFile::map`].
+    /// A call to [`RawFile::map`].
     Map,
-    /// [`RawFile::map_bytes`].
+    /// A call to [`RawFile::map_bytes`].
     MapBytes,
-    /// [`Backend::open`].
+    /// A call to [`Backend::open`].
     Open,
-    /// [`Namespace::create_dir_all`].
+    /// A call to [`Namespace::create_dir_all`].
     CreateDir,
-    /// [`Namespace::list`].
+    /// A call to [`Namespace::list`].
     List,
-    /// [`Namespace::stat`].
+    /// A call to [`Namespace::stat`].
     Stat,
-    /// [`Namespace::rename`]; the role is that of the old name.
+    /// A call to [`Namespace::rename`]. It is matched and counted by the source path.
     Rename,
-    /// [`Namespace::remove`].
+    /// A call to [`Namespace::remove`].
     Remove,
-    /// [`Namespace::remove_dir_all`].
+    /// A call to [`Namespace::remove_dir_all`].
     RemoveDir,
-    /// [`Namespace::sync_dir`].
+    /// A call to [`Namespace::sync_dir`].
     SyncDir,
-    /// [`Namespace::sync_file`].
+    /// A call to [`Namespace::sync_file`].
     SyncFile,
-    /// [`Namespace::read`].
+    /// A call to [`Namespace::read`].
     ReadFile,
-    /// [`Namespace::write`].
+    /// A call to [`Namespace::write`].
     WriteFile,
-    /// [`Namespace::replace`].
+    /// A call to [`Namespace::replace`].
     Replace,
-    /// [`Namespace::lock`] and [`Namespace::lock_subdir`].
+    /// A call to [`Namespace::lock`] or [`Namespace::lock_subdir`].
     Lock,
-    /// [`Namespace::set_modified`].
+    /// A call to [`Namespace::set_modified`].
     SetModified,
 }
 
-/// The role of a file: what its name has behind the last dot, or nothing.
+/// Returns the part of the file name after the last dot, or an empty string if there is no dot.
 pub(crate) fn role(path: &Path) -> &str {
     let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
     name.rsplit_once('.').map_or("", |(_, role)| role)
 }
 
-/// Looks at calls and changes them.
+/// An interceptor that observes or alters backend calls.
 pub(crate) trait Hook: fmt::Debug + Send + Sync + 'static {
-    /// A call about `size` bytes, 0 where it has no size, is to be made.
+    /// Chooses the action for a call that will transfer `size` bytes, or 0 if it transfers no data.
     fn before(&self, call: Call, path: &Path, size: u64) -> Plan;
 
-    /// The call was made, and moved `bytes` bytes; `None` if it failed.
+    /// Receives the outcome of a call: the bytes transferred, or `None` if it failed.
     fn after(&self, call: Call, path: &Path, bytes: Option<u64>);
 }
 
-/// What becomes of a call.
+/// The action to take on an intercepted call.
 #[derive(Debug)]
 pub(crate) enum Plan {
-    /// It is made.
+    /// Run the call normally.
     Go,
-    /// It is made for the first bytes only, and succeeds.
+    /// Transfer at most this many bytes and succeed.
     Short(u64),
-    /// It is made for the first bytes, if any, and then fails.
+    /// Transfer the first `first` bytes, then fail.
     Fail { first: u64, error: io::Error },
-    /// It is made after a while.
+    /// Run the call after a delay.
     Late(Duration),
-    /// It is not made, and succeeds all the same. Calls whose answer is more than success are made.
+    /// Skip the call and report success. Calls that return data still run.
     Lose,
 }
 
-/// A backend behind a hook.
+/// A backend whose calls pass through a hook.
 #[derive(Debug)]
 pub(crate) struct Hooked<H> {
     inner: Arc<dyn Backend>,
@@ -136,7 +136,7 @@ impl<H: Hook> Hooked<H> {
     }
 }
 
-/// Makes a call that moves no bytes.
+/// Runs a call that transfers no data.
 fn simple<H: Hook, T>(
     hook: &H,
     call: Call,
@@ -146,7 +146,7 @@ fn simple<H: Hook, T>(
     sized(hook, call, path, 0, |_| 0, |_| make())
 }
 
-/// Makes a call that answers with success alone, or is lost.
+/// Runs a call that returns no value and can therefore be skipped by [`Plan::Lose`].
 fn losable<H: Hook>(
     hook: &H,
     call: Call,
@@ -156,13 +156,13 @@ fn losable<H: Hook>(
 ) -> Result<(), IoError> {
     let result = match hook.before(call, path, size) {
         Plan::Lose => Ok(()),
-        plan => carried_out(plan, call, path, size, make),
+        plan => execute(plan, call, path, size, make),
     };
     hook.after(call, path, result.as_ref().ok().map(|()| size));
     result
 }
 
-fn carried_out<T>(
+fn execute<T>(
     plan: Plan,
     call: Call,
     path: &Path,
@@ -181,7 +181,8 @@ fn carried_out<T>(
     }
 }
 
-/// Makes a call about `size` bytes. `make` is given how many of them at most; `moved` tells how many they were.
+/// Runs a call that transfers up to `size` bytes. `make` receives the limit, and `moved` extracts the actual
+/// count.
 fn sized<H: Hook, T>(
     hook: &H,
     call: Call,
@@ -190,13 +191,13 @@ fn sized<H: Hook, T>(
     moved: impl FnOnce(&T) -> u64,
     make: impl FnOnce(u64) -> Result<T, IoError>,
 ) -> Result<T, IoError> {
-    let result = carried_out(hook.before(call, path, size), call, path, size, make);
+    let result = execute(hook.before(call, path, size), call, path, size, make);
     hook.after(call, path, result.as_ref().ok().map(moved));
     result
 }
 
 impl Call {
-    /// What submitting `op` is.
+    /// Returns the kind of call that submits `op`.
     pub(crate) fn of(op: &Op) -> Call {
         match op {
             Op::Write { .. } => Call::Write,
@@ -207,7 +208,7 @@ impl Call {
         }
     }
 
-    /// The operation, as errors name it.
+    /// Returns the operation name used in errors.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Call::Write | Call::WriteFile => "write",
@@ -338,7 +339,7 @@ impl<H: Hook> Namespace for HookedNames<H> {
             if count == size {
                 return self.names().replace(path, contents);
             }
-            // Stopped on the way: the old contents stay, and what was written lies beside them.
+            // An interrupted replace leaves the old file and a partial temporary file.
             let (_, beside) = dir_and_temp_path(path)?;
             self.names().write(&beside, &contents[..count as usize], false)
         })
@@ -353,7 +354,7 @@ impl<H: Hook> Namespace for HookedNames<H> {
     }
 
     fn claim(&self, dir: &Path) -> Result<Box<dyn Held>, IoError> {
-        // A matter of this process alone: no call to count or to fail.
+        // Claims are local to the process, so they are not intercepted.
         self.names().claim(dir)
     }
 
@@ -363,7 +364,7 @@ impl<H: Hook> Namespace for HookedNames<H> {
 }
 
 impl<H: Hook> HookedFile<H> {
-    /// A write of which only the first bytes are made.
+    /// Writes only the first `first` bytes of `op`.
     fn write_first(&self, op: &Op, first: u64) -> Result<u64, IoError> {
         let Op::Write { at, data, .. } = op else { return Ok(0) };
         let mut parts = Vec::new();
@@ -376,8 +377,8 @@ impl<H: Hook> HookedFile<H> {
         write_all(&*self.inner, *at, Gather::from(parts)).map(|_| first)
     }
 
-    /// The submission, with `after` told where the answer is there at once.
-    fn passed_on(&self, call: Call, op: Op) -> Ticket {
+    /// Submits `op` and notifies the hook. An operation that is still pending is reported as 0 bytes.
+    fn forward(&self, call: Call, op: Op) -> Ticket {
         let mut ticket = self.inner.submit(op);
         match ticket.try_take() {
             Some(done) => {
@@ -410,12 +411,12 @@ impl<H: Hook> RawFile for HookedFile<H> {
         let call = Call::of(&op);
         let size = if let Op::Write { data, .. } = &op { data.len() } else { 0 };
         let result = match self.hook.before(call, &self.path, size) {
-            Plan::Go => return self.passed_on(call, op),
+            Plan::Go => return self.forward(call, op),
             Plan::Late(delay) => {
                 sleep(delay);
-                return self.passed_on(call, op);
+                return self.forward(call, op);
             }
-            Plan::Short(first) if first >= size => return self.passed_on(call, op),
+            Plan::Short(first) if first >= size => return self.forward(call, op),
             Plan::Short(first) => self.write_first(&op, first),
             Plan::Lose => match &op {
                 Op::SetLen { len } => Ok(*len),
@@ -462,7 +463,7 @@ impl<H: Hook> RawFile for HookedFile<H> {
     }
 }
 
-/// Lets a wrapper be the backend that it holds.
+/// Implements `Backend` for a wrapper by delegating to a field.
 macro_rules! backend_by_field {
     ($wrapper:ty, $field:ident) => {
         impl Backend for $wrapper {

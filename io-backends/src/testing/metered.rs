@@ -1,4 +1,4 @@
-//! [`Metered`]: a wrapper that counts calls.
+//! A backend wrapper that counts calls.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -10,10 +10,10 @@ use crate::error::IoError;
 use crate::sync::Mutex;
 use crate::testing::hook::{Call, Hook, Hooked, Plan, backend_by_field, role};
 
-/// A backend that counts the calls made to another, by kind and by the role of the file: the end of its name.
+/// A backend wrapper that counts calls by kind and by file extension, which this API calls the file's *role*.
 ///
-/// The count is of calls to the engine. One submitted operation of the engine `std` is one system call, but for
-/// reserving space, and for reads that the kernel cuts short.
+/// With the `std` engine, each submitted operation is one system call. The exceptions are space reservations
+/// and short reads, which may need several.
 ///
 /// ```
 /// use std::path::Path;
@@ -35,15 +35,15 @@ pub struct Metered {
     inner: Hooked<Meter>,
 }
 
-/// What [`Metered`] counts of one kind of call and one role.
+/// The counters that [`Metered`] keeps for one kind of call and one file extension.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Tally {
-    /// Calls, failed ones included.
+    /// The number of calls, including failed ones.
     pub calls: u64,
-    /// Calls that failed.
+    /// The number of failed calls.
     pub failed: u64,
-    /// Bytes that reads and writes moved.
+    /// The number of bytes read or written.
     pub bytes: u64,
 }
 
@@ -51,27 +51,27 @@ pub struct Tally {
 struct Meter(Mutex<BTreeMap<(Call, String), Tally>>);
 
 impl Metered {
-    /// A wrapper around `inner` that has counted nothing yet.
+    /// Wraps `inner`, with all counters at zero.
     pub fn new(inner: Arc<dyn Backend>) -> Self {
         Self { inner: Hooked::new(inner, Meter::default()) }
     }
 
-    /// The count of one kind of call on files of one role.
+    /// Returns the counters for `call` on files with the extension `role`, such as `"log"`.
     pub fn calls(&self, call: Call, role: &str) -> Tally {
         self.tallies().get(&(call, role.to_owned())).copied().unwrap_or_default()
     }
 
-    /// Calls of every kind, on every file.
+    /// Returns the total number of calls of all kinds on all files.
     pub fn total(&self) -> u64 {
         self.tallies().values().map(|tally| tally.calls).sum()
     }
 
-    /// Every count there is, by kind and role.
+    /// Returns all counters, keyed by kind of call and file extension.
     pub fn tallies(&self) -> BTreeMap<(Call, String), Tally> {
         self.inner.hook().0.lock().clone()
     }
 
-    /// Forgets what was counted.
+    /// Resets all counters to zero.
     pub fn reset(&self) {
         self.inner.hook().0.lock().clear();
     }

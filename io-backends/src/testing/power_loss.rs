@@ -1,11 +1,11 @@
-//! [`PowerLoss`]: a file system in memory that knows what a failure of the power may take back.
+//! An in-memory file system that simulates power loss.
 //!
-//! Beside the files as they are, kept by the engine `memory`, it keeps what is durable, and in order what is not:
-//! writes, changes of length, names given and taken away. A cut stops all calls; [`PowerLoss::after`] then makes the
-//! file system that is found when the power is back, one of the many that the syncs allow.
+//! The `memory` engine holds the current files. A separate model holds the durable state and the ordered list
+//! of unsynced writes, length changes and directory changes. [`PowerLoss::after`] builds one possible
+//! post-crash state from that model.
 //!
-//! *Invariant*: what is durable, with everything pending applied, is what the engine `memory` shows; but for bytes that
-//! were stored through a map, of which the model knows nothing and promises nothing.
+//! Invariant: the durable state with all pending changes applied equals the current files. Stores through
+//! memory maps are not tracked and are exempt.
 
 mod disk;
 
@@ -32,12 +32,13 @@ use crate::testing::hook::Call;
 use crate::testing::power_loss::disk::{Disk, Id};
 use crate::ticket::Ticket;
 
-/// A backend in memory whose power can be cut.
+/// An in-memory backend that simulates power loss, for crash-consistency tests.
 ///
-/// What was not synced may then be gone, in part or in whole: bytes by sectors of 512, lengths and names each for
-/// itself, in any order between files; names of one directory from the last change backwards. A name that is not
-/// durable takes what it leads to with it. Files that were ever mapped for writing may hold anything in any sector that
-/// they have.
+/// Any unsynced change may be lost:
+/// - Each 512-byte sector and each length change is lost independently, with no ordering between files.
+/// - Changes to one directory persist in order, so the most recent are lost first.
+/// - If a directory entry is lost, so is the file or subtree that it names.
+/// - A file that was ever mapped for writing may contain arbitrary data in any sector.
 ///
 /// ```
 /// use std::path::Path;
@@ -60,25 +61,26 @@ use crate::ticket::Ticket;
 /// # }
 /// ```
 ///
-/// Source: `fsync(2)`, `rename(2)`; the order among changes of one directory is that of a journal.
+/// Source: `fsync(2)` and `rename(2)`. Directory changes are ordered as in a journaling file system.
 pub struct PowerLoss {
     inner: MemoryBackend,
     state: Arc<Mutex<State>>,
 }
 
-/// What of the things that were not synced is gone when the power is back.
+/// The unsynced changes that a simulated power loss discards.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Loss {
-    /// Nothing: all was written just in time.
+    /// All unsynced changes survive.
     Nothing,
-    /// Everything.
+    /// All unsynced changes are lost.
     Everything,
-    /// The names; the bytes and lengths of the files that still have one are there.
+    /// Unsynced creations, renames and deletions are lost. File contents and lengths survive.
     Names,
-    /// The bytes: names and lengths are there, and zeros where the bytes should be.
+    /// Unsynced file contents are lost, so appended data reads as zeros. Directory changes and file lengths
+    /// survive.
     Bytes,
-    /// What the seed says, piece by piece.
+    /// A pseudorandom subset of the unsynced changes is lost, determined by the given seed.
     Random(u64),
 }
 
@@ -91,36 +93,39 @@ struct State {
 impl State {
     fn check(&self, op: &'static str, path: &Path) -> Result<(), IoError> {
         if self.calls >= self.cut_at {
-            return Err(IoError::new(op, path, io::Error::other("the power is off")));
+            return Err(IoError::new(op, path, io::Error::other("simulated power loss: the power is off")));
         }
         Ok(())
     }
 }
 
 impl PowerLoss {
-    /// An empty file system whose power stays on.
+    /// Creates an empty file system with no power loss scheduled.
     pub fn new() -> Self {
         let state = State { disk: Disk::new(), calls: 0, cut_at: u64::MAX };
         Self { inner: MemoryBackend::new(), state: Arc::new(Mutex::new(state)) }
     }
 
-    /// Cuts the power once `calls` calls that change something have been made: from then on every call fails.
+    /// Schedules a power loss for when [`calls`](Self::calls) reaches the given total. All later calls fail.
     pub fn cut_at(&self, calls: u64) {
         self.state.lock().cut_at = calls;
     }
 
-    /// How many calls that change something, syncs included, were made.
+    /// Returns the number of modifying calls so far, including syncs.
     pub fn calls(&self) -> u64 {
         self.state.lock().calls
     }
 
-    /// Whether the power is off.
+    /// Returns whether the scheduled power loss has occurred.
     pub fn is_off(&self) -> bool {
         let state = self.state.lock();
         state.calls >= state.cut_at
     }
 
-    /// The file system that is found after a cut at this moment, of which all is durable. This one stays as it is.
+    /// Returns a copy of the file system as it would be after losing power now and restarting.
+    ///
+    /// `loss` selects the unsynced changes to discard. Everything in the copy is durable, and `self` is
+    /// unchanged.
     pub fn after(&self, loss: Loss) -> PowerLoss {
         let found = PowerLoss::new();
         let state = self.state.lock();
@@ -133,7 +138,7 @@ impl PowerLoss {
                     Ok(())
                 }),
             };
-            made.expect("the engine `memory` refuses nothing of what it held");
+            made.expect("recreating an in-memory entry cannot fail");
             if found.state.lock().disk.find(&path).is_none() {
                 found.state.lock().disk.make_dir(&path);
             }
@@ -142,7 +147,7 @@ impl PowerLoss {
         found
     }
 
-    /// A call that changes something: counted, and refused when the power is off.
+    /// Counts and runs a modifying call, or fails if the power is off.
     fn step<T>(
         &self,
         op: &'static str,

@@ -1,4 +1,4 @@
-//! [`Watched`]: a wrapper that tells a function of every call.
+//! A backend wrapper that reports calls to a callback.
 
 use std::fmt;
 use std::path::Path;
@@ -9,21 +9,21 @@ use crate::backend::{Backend, Namespace, OpenHow, RawFile};
 use crate::error::IoError;
 use crate::testing::hook::{Call, Hook, Hooked, Plan, backend_by_field};
 
-/// Where a call stands when a [`Watched`] backend tells of it.
+/// The stage of a call at which [`Watched`] invokes its callback.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Moment {
-    /// It is about to be made, by this thread: it waits for as long as the function does.
+    /// The call is about to start. It is blocked until the callback returns.
     Before,
-    /// It was made.
+    /// The call succeeded, or an asynchronous operation was submitted.
     Done,
-    /// It failed.
+    /// The call failed.
     Failed,
 }
 
-/// A backend that tells a function of every call to another, before the call and after it.
+/// A backend wrapper that invokes a callback before and after each [`Call`].
 ///
-/// The function runs on the thread that makes the call, with no lock of the wrapper's held: so it may note the order of
-/// calls, or hold one back until something else has happened. It must not make calls to the backend itself.
+/// The callback runs on the calling thread, and the wrapper holds no lock. It can record the order of calls,
+/// or block to delay one. It must not call the backend.
 ///
 /// ```
 /// use std::path::Path;
@@ -55,9 +55,12 @@ struct Watcher(Box<Callback>);
 type Callback = dyn Fn(Moment, Call, &Path) + Send + Sync;
 
 impl Watched {
-    /// A wrapper around `inner` that calls `told`.
-    pub fn new(inner: Arc<dyn Backend>, told: impl Fn(Moment, Call, &Path) + Send + Sync + 'static) -> Self {
-        Self { inner: Hooked::new(inner, Watcher(Box::new(told))) }
+    /// Wraps `inner`. The callback receives the stage, kind and path of each call.
+    pub fn new(
+        inner: Arc<dyn Backend>,
+        callback: impl Fn(Moment, Call, &Path) + Send + Sync + 'static,
+    ) -> Self {
+        Self { inner: Hooked::new(inner, Watcher(Box::new(callback))) }
     }
 }
 

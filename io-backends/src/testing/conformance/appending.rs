@@ -1,10 +1,10 @@
-//! Cases of [`Appender`](crate::Appender) over an engine's files.
+//! Conformance cases for [`Appender`](crate::Appender) over an engine's files.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 
-use super::{Case, EDGES, Place, pattern, submit, write};
+use super::{Case, EDGES, Fixture, pattern, submit, write};
 use crate::append::{Appender, appender};
 use crate::append_plan::Space;
 use crate::backend::OpenHow;
@@ -35,7 +35,7 @@ fn read(log: &dyn Appender, at: u64, len: usize) -> Vec<u8> {
     bytes
 }
 
-/// After a flush the file ends where the bytes do, unless zeros are written ahead.
+/// Asserts that a flushed file ends at the accepted mark, unless the engine preallocates by writing zeros.
 fn assert_exact(log: &dyn Appender) {
     let len = log.file().len().unwrap();
     match log.file().caps().plan.space {
@@ -44,8 +44,8 @@ fn assert_exact(log: &dyn Appender) {
     }
 }
 
-fn appends_lie_back_to_back(place: &Place) {
-    let log = place.appender("0.log");
+fn appends_lie_back_to_back(fixture: &Fixture) {
+    let log = fixture.appender("0.log");
     let mut end = 0;
     for len in EDGES.iter().chain(EDGES.iter().rev()) {
         let range = append(&*log, *len);
@@ -59,21 +59,21 @@ fn appends_lie_back_to_back(place: &Place) {
     assert_eq!(read(&*log, 0, 10_000_000), pattern(0, end as usize + 234_000));
     log.flush().unwrap();
     assert_exact(&*log);
-    let contents = place.contents(&place.path("0.log")).unwrap();
+    let contents = fixture.contents(&fixture.path("0.log")).unwrap();
     assert_eq!(contents[..end as usize + 234_000], pattern(0, end as usize + 234_000));
     assert!(contents[end as usize + 234_000..].iter().all(|byte| *byte == 0), "the rest is zeros");
     assert_eq!(log.seal().unwrap(), end + 234_000);
-    assert_eq!(place.contents(&place.path("0.log")).unwrap().len() as u64, end + 234_000);
+    assert_eq!(fixture.contents(&fixture.path("0.log")).unwrap().len() as u64, end + 234_000);
 }
 
-fn marks_say_what_is_so(place: &Place) {
-    let log = place.appender("0.log");
+fn marks_say_what_is_so(fixture: &Fixture) {
+    let log = fixture.appender("0.log");
     let marks = |log: &dyn Appender| (log.marks().accepted(), log.marks().stable(), log.marks().durable());
     assert_eq!(marks(&*log), (0, 0, 0));
     append(&*log, 100);
     assert_eq!(log.marks().accepted(), 100);
     assert!(log.marks().stable() <= 100);
-    // Writes that are durable by themselves may be ahead of the flush.
+    // Write-through appends may be durable before the flush.
     let through = log.file().caps().plan.through;
     assert!(log.marks().durable() == 0 || through);
     assert_eq!(log.flush().unwrap(), 100);
@@ -91,8 +91,8 @@ fn marks_say_what_is_so(place: &Place) {
     assert!(!log.marks().fenced() && log.marks().fenced_by().is_none());
 }
 
-fn reads_end_at_the_accepted_mark(place: &Place) {
-    let file = place.file("0.log", &pattern(0, 1000));
+fn reads_end_at_the_accepted_mark(fixture: &Fixture) {
+    let file = fixture.file("0.log", &pattern(0, 1000));
     let log = appender(file, 400).unwrap();
     assert_eq!(read(&*log, 0, 1000), pattern(0, 400));
     assert_eq!(read(&*log, 399, 5), pattern(399, 1));
@@ -100,28 +100,28 @@ fn reads_end_at_the_accepted_mark(place: &Place) {
         assert_eq!(read(&*log, at, 5), [], "at {at}");
     }
     assert_eq!(read(&*log, 10, 0), []);
-    // What lay behind the mark is overwritten, and nothing of it can be read in between.
+    // Old data after the mark is overwritten and never becomes readable.
     append(&*log, 10);
     assert_eq!(read(&*log, 390, 1000), pattern(390, 20));
 }
 
-fn an_appender_goes_on_where_a_file_ends(place: &Place) {
-    let log = place.appender("0.log");
+fn an_appender_goes_on_where_a_file_ends(fixture: &Fixture) {
+    let log = fixture.appender("0.log");
     append(&*log, 5000);
     drop(log);
-    let log = appender(place.open("0.log", OpenHow::Write), 5000).unwrap();
-    assert_eq!(log.marks().durable(), 0, "nobody has synced it through this appender");
+    let log = appender(fixture.open("0.log", OpenHow::Write), 5000).unwrap();
+    assert_eq!(log.marks().durable(), 0, "existing data must not count as durable before a flush");
     assert_eq!(append(&*log, 10), 5000..5010);
     assert_eq!(read(&*log, 0, 10_000), pattern(0, 5010));
     assert_eq!(log.flush().unwrap(), 5010);
     assert_eq!(log.seal().unwrap(), 5010);
-    let error = appender(place.open("0.log", OpenHow::Write), 5011).unwrap_err();
+    let error = appender(fixture.open("0.log", OpenHow::Write), 5011).unwrap_err();
     assert_eq!(error.verdict(), Verdict::Damaged, "{error}");
     assert!(error.to_string().contains("5010") && error.to_string().contains("5011"), "{error}");
 }
 
-fn a_truncation_drops_a_suffix(place: &Place) {
-    let log = place.appender("0.log");
+fn a_truncation_drops_a_suffix(fixture: &Fixture) {
+    let log = fixture.appender("0.log");
     append(&*log, 150_000);
     for len in [150_000, 149_999, 131_072, 70_001, 65_536, 4097, 1, 0] {
         log.truncate(len).unwrap();
@@ -134,8 +134,8 @@ fn a_truncation_drops_a_suffix(place: &Place) {
     assert!(!log.marks().fenced());
 }
 
-fn a_seal_cuts_reserved_space(place: &Place) {
-    let log = place.appender("0.log");
+fn a_seal_cuts_reserved_space(fixture: &Fixture) {
+    let log = fixture.appender("0.log");
     append(&*log, 1000);
     submit(log.file(), Op::Reserve { range: 1000..500_000, how: Reserve::Zeroed }).unwrap();
     append(&*log, 1000);
@@ -145,26 +145,26 @@ fn a_seal_cuts_reserved_space(place: &Place) {
     assert_eq!(log.file().len().unwrap(), 2000);
     assert_eq!(log.flush().unwrap(), 2000);
     assert_eq!(log.seal().unwrap(), 2000);
-    assert_eq!(place.contents(&place.path("0.log")).unwrap(), pattern(0, 2000));
+    assert_eq!(fixture.contents(&fixture.path("0.log")).unwrap(), pattern(0, 2000));
 }
 
-fn appends_go_on_after_a_rename(place: &Place) {
-    let log = place.appender("0.log");
+fn appends_go_on_after_a_rename(fixture: &Fixture) {
+    let log = fixture.appender("0.log");
     append(&*log, 10);
-    place.backend.names().rename(&place.path("0.log"), &place.path("0.log.deleted")).unwrap();
+    fixture.backend.names().rename(&fixture.path("0.log"), &fixture.path("0.log.deleted")).unwrap();
     append(&*log, 10);
     log.flush().unwrap();
     assert_exact(&*log);
-    assert_eq!(place.contents(&place.path("0.log.deleted")).unwrap()[..20], pattern(0, 20));
-    assert!(place.backend.names().remove(&place.path("0.log.deleted")).unwrap());
+    assert_eq!(fixture.contents(&fixture.path("0.log.deleted")).unwrap()[..20], pattern(0, 20));
+    assert!(fixture.backend.names().remove(&fixture.path("0.log.deleted")).unwrap());
     append(&*log, 10);
     assert_eq!(log.flush().unwrap(), 30);
     assert_eq!(read(&*log, 0, 100), pattern(0, 30));
-    assert_eq!(place.backend.names().list(&place.dir).unwrap(), []);
+    assert_eq!(fixture.backend.names().list(&fixture.dir).unwrap(), []);
 }
 
-fn readers_at_the_tail_see_whole_appends(place: &Place) {
-    let log = place.appender("0.log");
+fn readers_at_the_tail_see_whole_appends(fixture: &Fixture) {
+    let log = fixture.appender("0.log");
     let done = AtomicBool::new(false);
     std::thread::scope(|scope| {
         for reader in 0..3 {
@@ -175,11 +175,11 @@ fn readers_at_the_tail_see_whole_appends(place: &Place) {
                     let last = done.load(Ordering::Acquire);
                     let accepted = log.marks().accepted();
                     rounds = rounds.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-                    // The tail, or somewhere before it, and always a little further than the mark.
+                    // Start at a varying distance before the mark, and always read past it.
                     let from = accepted
                         - accepted.min(if rounds >> 63 == 0 { 300 } else { (rounds >> 33) % 100_000 });
                     let bytes = read(&**log, from, (accepted - from) as usize + 10_000);
-                    assert!(bytes.len() as u64 >= accepted - from, "less than what was accepted");
+                    assert!(bytes.len() as u64 >= accepted - from, "the read ended before the accepted mark");
                     assert_eq!(bytes, pattern(from, bytes.len()));
                     if last {
                         break;
@@ -194,8 +194,8 @@ fn readers_at_the_tail_see_whole_appends(place: &Place) {
     });
 }
 
-fn flushes_beside_appends_never_pass_them(place: &Place) {
-    let log = place.appender("0.log");
+fn flushes_beside_appends_never_pass_them(fixture: &Fixture) {
+    let log = fixture.appender("0.log");
     let done = AtomicBool::new(false);
     std::thread::scope(|scope| {
         for _ in 0..2 {
@@ -204,7 +204,7 @@ fn flushes_beside_appends_never_pass_them(place: &Place) {
                     let before = log.marks().stable();
                     let durable = log.flush().unwrap();
                     let (stable, mark) = (log.marks().stable(), log.marks().durable());
-                    assert!(before <= durable, "what was stable at {before} is flushed up to {durable} only");
+                    assert!(before <= durable, "flushed up to {durable}, but {before} bytes were stable");
                     assert!(durable <= stable, "flushed up to {durable}, stable up to {stable}");
                     assert!(durable <= mark, "flushed up to {durable}, durable up to {mark}");
                 }
@@ -216,7 +216,7 @@ fn flushes_beside_appends_never_pass_them(place: &Place) {
         done.store(true, Ordering::Release);
     });
     assert_eq!(log.flush().unwrap(), 30_000);
-    // A file that was written to by a call of its own is none of the appender's business.
+    // Data written directly to the file is not visible through the appender.
     write(log.file(), 30_000, b"behind");
     assert_eq!(read(&*log, 29_999, 100), pattern(29_999, 1));
 }

@@ -1,10 +1,10 @@
-//! Cases of [`Backend::open`](crate::Backend::open) and [`RawFile`], without maps.
+//! Conformance cases for [`Backend::open`](crate::Backend::open) and [`RawFile`], without maps.
 
 use std::io::ErrorKind;
 
 use bytes::Bytes;
 
-use super::{Case, EDGES, Place, one_write, pattern, read, submit, write};
+use super::{Case, EDGES, Fixture, one_write, pattern, read, submit, write};
 use crate::backend::{OpenHow, write_all};
 use crate::error::Verdict;
 use crate::op::{Advice, Gather, Op, Reserve, Through};
@@ -24,9 +24,9 @@ pub(super) const CASES: &[Case] = &[
     ("handles of one file share its bytes", handles_of_one_file_share_its_bytes),
 ];
 
-fn files_are_opened_as_asked(place: &Place) {
-    let path = place.path("0.log");
-    let open = |how| place.backend.open(&path, how);
+fn files_are_opened_as_asked(fixture: &Fixture) {
+    let path = fixture.path("0.log");
+    let open = |how| fixture.backend.open(&path, how);
     let made = open(OpenHow::CreateNew).unwrap();
     write(&made, 0, b"contents");
     let error = open(OpenHow::CreateNew).unwrap_err();
@@ -36,17 +36,21 @@ fn files_are_opened_as_asked(place: &Place) {
         assert_eq!(read(&file, 0, 100), b"contents", "{how:?} changed the contents");
         assert_eq!(file.path(), path);
     }
-    assert_eq!(place.open("new", OpenHow::Create).len().unwrap(), 0);
+    assert_eq!(fixture.open("new", OpenHow::Create).len().unwrap(), 0);
     for how in [OpenHow::Read, OpenHow::Write, OpenHow::Create, OpenHow::CreateNew] {
-        assert_eq!(place.backend.open(&place.dir, how).unwrap_err().verdict(), Verdict::Misuse, "{how:?}");
+        assert_eq!(
+            fixture.backend.open(&fixture.dir, how).unwrap_err().verdict(),
+            Verdict::Misuse,
+            "{how:?}"
+        );
     }
 }
 
-fn what_is_written_is_read_at_every_boundary(place: &Place) {
+fn what_is_written_is_read_at_every_boundary(fixture: &Fixture) {
     for at in EDGES {
         for len in [0, 1, 3, 4096, 65_537] {
             let name = format!("{at}-{len}");
-            let file = place.file(&name, &pattern(0, at));
+            let file = fixture.file(&name, &pattern(0, at));
             write(&file, at as u64, &pattern(at as u64, len));
             assert_eq!(file.len().unwrap(), (at + len) as u64);
             assert_eq!(read(&file, 0, at + len + 1), pattern(0, at + len));
@@ -55,19 +59,19 @@ fn what_is_written_is_read_at_every_boundary(place: &Place) {
                 read(&file, from as u64, len + 3),
                 pattern(from as u64, (at + len - from).min(len + 3))
             );
-            // Over what is there, and partly behind it.
+            // Overwrite existing data, possibly extending the file.
             write(&file, (at + len) as u64 / 2, b"other");
             let mut expected = pattern(0, at + len);
             expected.resize(expected.len().max((at + len) / 2 + 5), 0);
             expected[(at + len) / 2..][..5].copy_from_slice(b"other");
             assert_eq!(read(&file, 0, expected.len() + 1), expected);
-            place.backend.names().remove(&place.path(&name)).unwrap();
+            fixture.backend.names().remove(&fixture.path(&name)).unwrap();
         }
     }
 }
 
-fn reads_are_short_at_the_end_only(place: &Place) {
-    let file = place.file("0.log", &pattern(0, 70_000));
+fn reads_are_short_at_the_end_only(fixture: &Fixture) {
+    let file = fixture.file("0.log", &pattern(0, 70_000));
     for (at, len, expected) in [
         (0, 70_000, 70_000),
         (0, 70_001, 70_000),
@@ -84,9 +88,9 @@ fn reads_are_short_at_the_end_only(place: &Place) {
     }
 }
 
-fn gathered_writes_of_any_number_of_parts(place: &Place) {
+fn gathered_writes_of_any_number_of_parts(fixture: &Fixture) {
     for count in [0, 1, 2, 16, 17, 1023, 1024, 1025, 2048, 3000] {
-        let file = place.open(&format!("{count}"), OpenHow::CreateNew);
+        let file = fixture.open(&format!("{count}"), OpenHow::CreateNew);
         // Every seventh part is empty.
         let mut at = 0;
         let parts: Vec<Bytes> = (0..count)
@@ -101,7 +105,7 @@ fn gathered_writes_of_any_number_of_parts(place: &Place) {
         assert_eq!(data.len(), at);
         write_all(&*file, 0, data.clone()).unwrap();
         assert_eq!(read(&file, 0, at as usize + 1), pattern(0, at as usize), "{count} parts");
-        // One call takes something, and gives the parts back as they were.
+        // A single write makes progress and returns its buffers unchanged.
         let done = file.submit(Op::Write { at: 0, data, through: Through::No }).wait();
         let written = done.result.unwrap();
         assert!(written <= at && (written > 0 || at == 0));
@@ -109,22 +113,22 @@ fn gathered_writes_of_any_number_of_parts(place: &Place) {
     }
 }
 
-fn a_gap_reads_as_zeros(place: &Place) {
-    let file = place.file("0.log", b"front");
+fn a_gap_reads_as_zeros(fixture: &Fixture) {
+    let file = fixture.file("0.log", b"front");
     write(&file, 200_000, b"back");
     assert_eq!(file.len().unwrap(), 200_004);
     let bytes = read(&file, 0, 300_000);
     assert_eq!(&bytes[..5], b"front");
     assert!(bytes[5..200_000].iter().all(|byte| *byte == 0));
     assert_eq!(&bytes[200_000..], b"back");
-    // A write of nothing makes no gap.
+    // An empty write does not extend the file.
     assert_eq!(one_write(&file, 300_000, b"", Through::No).unwrap(), 0);
     assert_eq!(file.len().unwrap(), 200_004);
 }
 
-fn positions_beyond_four_gigabytes(place: &Place) {
+fn positions_beyond_four_gigabytes(fixture: &Fixture) {
     const FAR: u64 = (5 << 30) + 3;
-    let file = place.file("0.log", b"");
+    let file = fixture.file("0.log", b"");
     write(&file, FAR, &pattern(FAR, 100));
     assert_eq!(file.len().unwrap(), FAR + 100);
     assert_eq!(read(&file, FAR - 3, 200), [vec![0; 3], pattern(FAR, 100)].concat());
@@ -133,8 +137,8 @@ fn positions_beyond_four_gigabytes(place: &Place) {
     assert_eq!(bytes, pattern(FAR, 100));
 }
 
-fn positions_that_no_file_has_are_refused(place: &Place) {
-    let file = place.file("0.log", b"contents");
+fn positions_that_no_file_has_are_refused(fixture: &Fixture) {
+    let file = fixture.file("0.log", b"contents");
     for at in [1 << 63, u64::MAX - 1, u64::MAX] {
         let error = one_write(&file, at, b"x", Through::No).unwrap_err();
         assert_eq!(
@@ -147,13 +151,13 @@ fn positions_that_no_file_has_are_refused(place: &Place) {
     assert_eq!(file.len().unwrap(), 8);
 }
 
-fn the_length_goes_down_and_up(place: &Place) {
+fn the_length_goes_down_and_up(fixture: &Fixture) {
     for cut in EDGES {
-        let file = place.file(&format!("{cut}"), &pattern(0, 140_000));
+        let file = fixture.file(&format!("{cut}"), &pattern(0, 140_000));
         assert_eq!(submit(&file, Op::SetLen { len: cut as u64 }).unwrap(), cut as u64);
         assert_eq!(file.len().unwrap(), cut as u64);
         assert_eq!(read(&file, 0, 200_000), pattern(0, cut));
-        // What was cut does not come back.
+        // Truncated data does not reappear when the file grows.
         assert_eq!(submit(&file, Op::SetLen { len: 150_000 }).unwrap(), 150_000);
         assert_eq!(read(&file, 0, 200_000), [pattern(0, cut), vec![0; 150_000 - cut]].concat());
         write(&file, cut as u64, b"x");
@@ -161,10 +165,10 @@ fn the_length_goes_down_and_up(place: &Place) {
     }
 }
 
-fn reserved_space_does_not_change_what_counts(place: &Place) {
-    let file = place.file("0.log", &pattern(0, 100));
+fn reserved_space_does_not_change_what_counts(fixture: &Fixture) {
+    let file = fixture.file("0.log", &pattern(0, 100));
     let reserve = |range, how| submit(&file, Op::Reserve { range, how });
-    // Not every file system can take blocks without writing them.
+    // Not every file system can allocate blocks without writing them.
     match reserve(0..200_000, Reserve::Blocks) {
         Ok(len) => assert_eq!(len, 100),
         Err(error) => assert_eq!(error.verdict(), Verdict::Unsupported, "{error}"),
@@ -182,8 +186,8 @@ fn reserved_space_does_not_change_what_counts(place: &Place) {
     assert_eq!(reserve(500_000..500_000, Reserve::Zeroed).unwrap(), 200_000);
 }
 
-fn flushes_advice_and_writing_through(place: &Place) {
-    let file = place.file("0.log", &pattern(0, 10_000));
+fn flushes_advice_and_writing_through(fixture: &Fixture) {
+    let file = fixture.file("0.log", &pattern(0, 10_000));
     for metadata in [false, true] {
         assert_eq!(submit(&file, Op::Flush { metadata }).unwrap(), 0);
     }
@@ -200,9 +204,9 @@ fn flushes_advice_and_writing_through(place: &Place) {
     assert_eq!(file.as_fd().is_some(), file.caps().descriptor);
 }
 
-fn a_handle_to_read_does_not_write(place: &Place) {
-    place.file("0.log", b"contents");
-    let reader = place.open("0.log", OpenHow::Read);
+fn a_handle_to_read_does_not_write(fixture: &Fixture) {
+    fixture.file("0.log", b"contents");
+    let reader = fixture.open("0.log", OpenHow::Read);
     for error in [
         one_write(&reader, 0, b"x", Through::No).unwrap_err(),
         submit(&reader, Op::SetLen { len: 0 }).unwrap_err(),
@@ -213,10 +217,10 @@ fn a_handle_to_read_does_not_write(place: &Place) {
     assert_eq!(read(&reader, 0, 100), b"contents");
 }
 
-fn handles_of_one_file_share_its_bytes(place: &Place) {
-    let writer = place.file("0.log", b"");
-    let reader = place.open("0.log", OpenHow::Read);
-    let second = place.open("0.log", OpenHow::Write);
+fn handles_of_one_file_share_its_bytes(fixture: &Fixture) {
+    let writer = fixture.file("0.log", b"");
+    let reader = fixture.open("0.log", OpenHow::Read);
+    let second = fixture.open("0.log", OpenHow::Write);
     write(&writer, 0, b"abc");
     write(&second, 3, b"def");
     assert_eq!(read(&reader, 0, 100), b"abcdef");

@@ -1,4 +1,4 @@
-//! What is durable, what is pending, and what may be left of it.
+//! The model of durable state and unsynced changes.
 
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
@@ -9,13 +9,13 @@ use std::sync::Arc;
 use crate::backend::RawFile;
 use crate::testing::power_loss::Loss;
 
-/// The unit in which a device keeps bytes or loses them.
+/// The size in bytes of an atomic device write.
 const SECTOR: usize = 512;
 
 /// An inode of a [`Disk`].
 pub(super) type Id = usize;
 
-/// Every inode there ever was, by its number; the root is the first.
+/// All inodes ever created, indexed by number. The root is inode 0.
 #[derive(Debug)]
 pub(super) struct Disk {
     nodes: Vec<Node>,
@@ -31,7 +31,7 @@ enum Node {
 struct Dir {
     now: BTreeMap<OsString, Id>,
     durable: BTreeMap<OsString, Id>,
-    /// Changes since the last sync; each is kept or lost as a whole, the later ones before the earlier.
+    /// Changes since the last sync. Each is atomic, and a prefix of them survives a power loss.
     pending: Vec<Vec<(OsString, Option<Id>)>>,
 }
 
@@ -48,9 +48,9 @@ enum Change {
     Write {
         at: u64,
         bytes: Vec<u8>,
-        /// It made the file longer.
+        /// Whether the write extended the file.
         grew: bool,
-        /// It was durable by itself.
+        /// Whether the write was durable without a separate sync.
         through: bool,
     },
     Len {
@@ -78,7 +78,7 @@ impl Disk {
         }
     }
 
-    /// The directory that holds `path`, and its name there; `None` for the root and where there is no directory.
+    /// Returns the parent directory and file name of `path`, or `None` if it has no existing parent.
     fn place(&mut self, path: &Path) -> Option<(&mut Dir, OsString)> {
         let name = parts(path).last()?.to_os_string();
         let above = normal(path).parent().map(Path::to_path_buf).unwrap_or_default();
@@ -97,7 +97,7 @@ impl Disk {
         Some(id)
     }
 
-    /// Makes a directory and those above it, where they are missing.
+    /// Creates a directory and its missing ancestors.
     pub(super) fn make_dir(&mut self, path: &Path) {
         let path = normal(path);
         let mut above: Vec<&Path> = path.ancestors().collect();
@@ -144,7 +144,7 @@ impl Disk {
         }
     }
 
-    /// Removes what is in a directory, piece by piece, and the directory.
+    /// Removes a directory recursively, recording each entry as a separate change.
     pub(super) fn unlink_all(&mut self, path: &Path) {
         let Some(id) = self.find(path) else { return };
         let names: Vec<OsString> = match &self.nodes[id] {
@@ -171,7 +171,7 @@ impl Disk {
         }
     }
 
-    /// All is durable.
+    /// Makes all pending changes durable.
     pub(super) fn settle(&mut self) {
         for node in &mut self.nodes {
             match node {
@@ -181,7 +181,7 @@ impl Disk {
         }
     }
 
-    /// What is found after the cut: directories (`None`) and files, what lies above before what lies below.
+    /// Returns the directories (`None`) and files that survive a power loss, parents first.
     pub(super) fn after(&self, loss: Loss) -> Vec<(PathBuf, Option<Vec<u8>>)> {
         let mut choice = Choice::of(loss);
         let mut found = Vec::new();
@@ -263,7 +263,7 @@ impl File {
         self.mapped = true;
     }
 
-    /// Makes durable what is pending; a length that shrank and did not grow again only with `metadata`.
+    /// Makes pending changes durable. Trailing truncations are included only if `metadata` is set.
     pub(super) fn flush(&mut self, metadata: bool) {
         let shrank = |change: &Change| matches!(change, Change::Len { shrank: true, .. });
         let shrinks = self.pending.iter().rev().take_while(|change| shrank(change)).count();
@@ -284,7 +284,7 @@ impl File {
         let mut bytes = image.finish();
         if self.mapped {
             let mut now = vec![0; bytes.len()];
-            // Shorter where the file is shorter now: the rest stays zero.
+            // If the current file is shorter, the rest stays zero.
             let _ = self.handle.read_at(&mut now, 0);
             for (old, now) in bytes.chunks_mut(SECTOR).zip(now.chunks(SECTOR)) {
                 choice.mapped(old, now);
@@ -300,7 +300,7 @@ impl fmt::Debug for File {
     }
 }
 
-/// The bytes of a file while changes are applied: those behind the length are there, but are not seen.
+/// A file's contents while changes are replayed. Bytes past `len` are stored but not visible.
 struct Image {
     bytes: Vec<u8>,
     len: usize,
@@ -349,9 +349,9 @@ impl Image {
     }
 }
 
-/// Decides what stays.
+/// A policy that selects which pending changes survive.
 enum Choice {
-    /// Everything: the device has it.
+    /// All changes survive, as in a sync.
     All,
     Of(Loss, SplitMix64),
 }
@@ -362,7 +362,7 @@ impl Choice {
         Choice::Of(loss, SplitMix64(seed))
     }
 
-    /// How many of `pending` changes of a directory, from the first on.
+    /// Returns how many of a directory's `pending` changes survive, oldest first.
     fn names(&mut self, pending: usize) -> usize {
         match self {
             Choice::All | Choice::Of(Loss::Nothing | Loss::Bytes, _) => pending,
@@ -387,7 +387,8 @@ impl Choice {
         }
     }
 
-    /// A sector of a mapped file, `old` as the device has it and `now` as memory has it.
+    /// Picks the surviving contents of a mapped sector from its on-disk (`old`) and in-memory (`now`)
+    /// versions.
     fn mapped(&mut self, old: &mut [u8], now: &[u8]) {
         let Choice::Of(loss, numbers) = self else { return };
         match loss {
@@ -404,7 +405,7 @@ impl Choice {
     }
 }
 
-/// Numbers from a seed (splitmix64).
+/// A seeded pseudorandom number generator.
 struct SplitMix64(u64);
 
 impl SplitMix64 {
@@ -421,7 +422,7 @@ impl SplitMix64 {
     }
 }
 
-/// The names on the way from the root.
+/// Returns the normalised components of `path`, starting at the root.
 fn parts(path: &Path) -> Vec<&OsStr> {
     let mut parts = Vec::new();
     for part in path.components() {
