@@ -1,17 +1,16 @@
-//! Compression of a batch's records: a file and a feature of the crate per codec.
+//! Compression of batch payloads, with one module and one Cargo feature per codec.
 //!
-//! What is compressed is the byte string behind the 61 bytes of a record batch's header, or the value of a legacy
-//! wrapper. The libraries supply the algorithms (deflate, the snappy and lz4 blocks, zstd frames); the framing around
-//! them is read and written here, because Kafka's readers take and refuse other things than the libraries' own.
+//! The payload is the data after a batch's 61-byte header, or the value of a legacy wrapper. Libraries
+//! provide the algorithms. The framing is implemented here, because Kafka and the libraries accept different
+//! inputs.
 //!
-//! Decompression holds to three rules, for bytes that may have been made to do harm:
+//! Decompression treats its input as untrusted:
 //!
-//! - Nothing is written beyond the caller's limit, and going beyond is an error of its own ([`DecodeError::TooLarge`]).
-//! - Memory grows with what has really been decoded and with the bytes really present, never by a length that stands
-//!   in them.
-//! - What Kafka refuses is refused. What it takes is taken, but for a few things that no writer makes: an lz4 block
-//!   that decodes to nothing or has a match at distance 0, a second snappy header with a wrong magic, a small zstd
-//!   frame that asks for a window beyond 128 MiB.
+//! - Output is bounded by the caller's limit. Exceeding it returns [`DecodeError::TooLarge`].
+//! - Memory use follows the actual input and output sizes, never an unchecked length field.
+//! - Input is accepted exactly when Kafka accepts it, except for a few cases that no writer produces: an lz4
+//!   block that is empty or has a match at distance 0, a second snappy header with a wrong magic, and a small
+//!   zstd frame that requests a window over 128 MiB.
 //!
 //! Source: Kafka `org.apache.kafka.common.compress`; snappy-java, zstd-jni and `java.util.zip` under it.
 
@@ -35,7 +34,7 @@ mod zstd;
 pub(crate) use output::Output;
 pub(crate) use pieces::Pieces;
 
-/// A payload that is decompressed, piece by piece or all at once.
+/// A decompressor for one payload, read incrementally or all at once.
 pub(crate) struct Stream<'a> {
     codec: Codec,
     limit: usize,
@@ -55,24 +54,25 @@ enum Decoder<'a> {
 }
 
 impl<'a> Stream<'a> {
-    /// The most bytes that one step of [`more`](Stream::more) makes room for; where a codec has blocks, a whole block.
+    /// The maximum output reserved by one call to [`more`](Stream::more). Block codecs decode a whole block
+    /// instead.
     const STEP_MAX: usize = 64 * 1024;
 
-    /// Opens a whole payload, of which no more than `limit` bytes may come out.
+    /// Opens a complete payload that may decompress to at most `limit` bytes.
     ///
-    /// `magic` is that of the batch or wrapper around it, which decides whether the header checksum of an lz4 frame counts.
-    /// [`Codec::None`] copies.
+    /// The batch's `magic` determines whether the lz4 header checksum is verified. [`Codec::None`] copies the
+    /// input.
     ///
     /// # Errors
-    /// [`DecodeError::CodecDisabled`] in a build without the codec, [`DecodeError::Codec`] for what the codec refuses of the
-    /// payload's beginning.
+    /// [`DecodeError::CodecDisabled`] if the codec's feature is off, or [`DecodeError::Codec`] if the payload
+    /// header is invalid.
     pub(crate) fn open(
         codec: Codec,
         magic: Magic,
         input: &'a [u8],
         limit: usize,
     ) -> Result<Stream<'a>, DecodeError> {
-        // Only lz4 asks for it, and that may be off.
+        // Only lz4 uses `magic`, and its feature may be off.
         let _ = magic;
         let decoder = match codec {
             Codec::None => Ok(Decoder::None(Some(input))),
@@ -90,11 +90,11 @@ impl<'a> Stream<'a> {
         decoder.map(|decoder| Stream { codec, limit, decoder }).map_err(|fault: Fault| fault.of(codec, limit))
     }
 
-    /// Puts all that comes out into `out`, in place of what it held.
+    /// Decompresses the whole payload into `out`, replacing its contents.
     ///
     /// # Errors
-    /// [`DecodeError::Codec`] for a payload that the codec refuses, [`DecodeError::TooLarge`] for one that does not fit
-    /// the limit. `out` then holds what was decoded in front of the fault, at most `limit` bytes.
+    /// [`DecodeError::Codec`] if the payload is invalid, or [`DecodeError::TooLarge`] if it exceeds the
+    /// limit. `out` then holds the bytes decoded before the error, up to `limit`.
     pub(crate) fn read_all(&mut self, out: &mut Vec<u8>) -> Result<(), DecodeError> {
         let limit = self.limit;
         let mut sink = Sink { out, len: 0, before: 0, limit, step_max: usize::MAX };
@@ -108,11 +108,11 @@ impl<'a> Stream<'a> {
         read
     }
 
-    /// Appends the next piece of what comes out to `window`, which may be none; whether there may be more. `before` is how
-    /// many bytes came out earlier and are no longer in `window`.
+    /// Appends the next chunk, possibly empty, to `window` and returns `true` if more may follow. `before` is
+    /// the number of earlier output bytes already removed from `window`.
     ///
     /// # Errors
-    /// Those of [`read_all`](Stream::read_all); the stream is of no more use.
+    /// See [`read_all`](Stream::read_all). The stream must not be used after an error.
     fn more(&mut self, window: &mut Vec<u8>, before: usize) -> Result<bool, DecodeError> {
         let limit = self.limit;
         let mut sink = Sink { len: window.len(), out: window, before, limit, step_max: Stream::STEP_MAX };
@@ -146,16 +146,14 @@ impl fmt::Debug for Stream<'_> {
     }
 }
 
-/// Appends `input` in compressed form to `out`.
+/// Compresses `input` and appends the result to `out`. Empty input produces an empty frame.
 ///
-/// `level` of `None` is the codec's default; see [`Codec::levels`]. One for a codec without levels is ignored.
-///
-/// `magic` is that of the batch or wrapper: an lz4 frame under magic 0 gets the header checksum of old clients.
-/// Input of no bytes gives an empty frame.
+/// A `level` of `None` selects the default (see [`Codec::levels`]). Codecs without levels ignore it. With
+/// magic 0, lz4 frames get the header checksum that old clients expect.
 ///
 /// # Errors
-/// [`EncodeError::Level`] for a level out of range, [`EncodeError::CodecDisabled`] in a build without the codec,
-/// [`EncodeError::Codec`] where the library fails. `out` is then as long as it was.
+/// [`EncodeError::Level`] if the level is out of range, [`EncodeError::CodecDisabled`] if the codec's feature
+/// is off, or [`EncodeError::Codec`] if the library fails. On error, `out` keeps its original length.
 pub(crate) fn compress(
     codec: Codec,
     level: Option<i32>,
@@ -163,7 +161,7 @@ pub(crate) fn compress(
     input: &[u8],
     out: &mut Output,
 ) -> Result<(), EncodeError> {
-    // Only lz4 asks for it, and that may be off; snappy has no levels.
+    // These are unused with some feature combinations.
     let _ = (level, magic);
     let start = out.len();
     let compressed = match codec {
@@ -191,22 +189,22 @@ pub(crate) fn compress(
     })
 }
 
-/// The level if it is the codec's.
+/// Validates an optional compression level.
 #[cfg(any(feature = "gzip", feature = "lz4", feature = "zstd"))]
 fn checked_level(codec: Codec, level: Option<i32>) -> Result<Option<i32>, EncodeError> {
     level.map_or(Ok(()), |level| codec.check_level(level)).map(|()| level)
 }
 
-/// Why a payload did not decompress.
+/// A decompression error.
 #[derive(Debug)]
 enum Fault {
-    /// The bytes are not what the codec writes; `at` counts from the payload's first byte.
+    /// The payload is invalid at byte `at`.
     #[cfg_attr(
         not(any(feature = "gzip", feature = "lz4", feature = "snappy", feature = "zstd")),
         expect(dead_code)
     )]
     Broken { at: usize, what: Cow<'static, str> },
-    /// More bytes came out than the caller allows.
+    /// The output exceeds the caller's limit.
     TooLarge,
 }
 
@@ -219,7 +217,7 @@ impl Fault {
         }
     }
 
-    /// A field of the payload, which stands at `at`, is not as it should be.
+    /// Reports an invalid field at position `at`.
     #[cfg(any(feature = "gzip", feature = "lz4", feature = "snappy", feature = "zstd"))]
     #[cold]
     fn unexpected(
@@ -231,14 +229,14 @@ impl Fault {
         Fault::Broken { at, what: format!("{field}: expected {expected}, found {found}").into() }
     }
 
-    /// Of a field that begins at `at` not all bytes are there.
+    /// Reports a truncated field at position `at`.
     #[cfg(any(feature = "gzip", feature = "lz4", feature = "snappy"))]
     #[cold]
     fn cut(at: usize, field: &'static str, needed: usize, found: usize) -> Fault {
         Fault::unexpected(at, field, format_args!("{needed} bytes"), format_args!("{found} bytes"))
     }
 
-    /// At `at` should stand `expected`; `found` begins with what stands there.
+    /// Reports that `found`, at position `at`, does not start with `expected`.
     #[cfg(any(feature = "gzip", feature = "lz4", feature = "snappy"))]
     #[cold]
     fn other_bytes<const N: usize>(
@@ -251,14 +249,14 @@ impl Fault {
         Fault::unexpected(at, field, format_args!("{expected:02x?}"), format_args!("{found:02x?}"))
     }
 
-    /// The checksum that stands at `at` is not the one of the bytes that it covers.
+    /// Reports a mismatch of the checksum stored at position `at`.
     #[cfg(any(feature = "gzip", feature = "lz4"))]
     #[cold]
     fn checksum<T: fmt::LowerHex>(at: usize, field: &'static str, stored: T, computed: T) -> Fault {
         Fault::unexpected(at, field, format_args!("{stored:#x}"), format_args!("{computed:#x}"))
     }
 
-    /// What begins at `at` cannot be decoded; `why` is the library's word.
+    /// Reports the library error `why` for the data at position `at`.
     #[cfg(any(feature = "gzip", feature = "lz4", feature = "snappy", feature = "zstd"))]
     #[cold]
     fn undecodable(at: usize, field: &'static str, why: impl fmt::Display) -> Fault {
@@ -266,19 +264,19 @@ impl Fault {
     }
 }
 
-/// Where decompressed bytes go: the caller's vector, and how many may be put there.
+/// A size-limited destination for decompressed bytes.
 ///
-/// There are never more than `limit` when a codec returns, those taken out of the vector before counted in.
+/// When a codec returns, the total output is at most `limit`, including bytes already removed from the
+/// vector.
 struct Sink<'a> {
-    /// The bytes put there, and behind them whatever the vector held: a codec that writes into bytes that are there writes over
-    /// those, so that a vector which is used again need not be set to zeroes first.
+    /// The output, followed by stale bytes. Overwriting those avoids zeroing a reused vector.
     out: &'a mut Vec<u8>,
-    /// How many of them have been put there.
+    /// The number of valid bytes in `out`.
     len: usize,
-    /// Bytes that were put there in earlier steps and are there no more.
+    /// The number of earlier output bytes that were removed from `out`.
     before: usize,
     limit: usize,
-    /// The most room to be made at a time.
+    /// The maximum number of bytes to reserve per step.
     #[cfg_attr(
         not(any(feature = "gzip", feature = "zstd")),
         allow(dead_code, reason = "only these two ask")
@@ -287,23 +285,23 @@ struct Sink<'a> {
 }
 
 impl Sink<'_> {
-    /// The bytes put there so far.
+    /// Returns the total number of output bytes.
     fn produced(&self) -> usize {
         self.before + self.len
     }
 
-    /// The bytes that may still be put there.
+    /// Returns the number of bytes left before the limit.
     fn room(&self) -> usize {
         self.limit.saturating_sub(self.produced())
     }
 
-    /// Leaves the bytes that have been put there, and no others.
+    /// Removes stale bytes from the end of the vector.
     fn trim(&mut self) {
         self.out.truncate(self.len);
     }
 
-    /// Lets a library append to the vector by itself, which it may do up to the vector's capacity and so beyond the limit; makes
-    /// room for `len` bytes.
+    /// Reserves `len` bytes and lets `decode` append to the vector. It may fill the whole capacity, so the
+    /// limit is checked afterwards.
     #[cfg(any(feature = "gzip", feature = "zstd"))]
     fn append<T>(&mut self, len: usize, decode: impl FnOnce(&mut Vec<u8>) -> T) -> Result<T, Fault> {
         self.trim();
@@ -326,9 +324,9 @@ impl Sink<'_> {
         if fitting.len() < bytes.len() { Err(Fault::TooLarge) } else { Ok(()) }
     }
 
-    /// Lets `decode` write into `len` bytes and keeps as many of them as it says, none if it fails.
+    /// Gives `decode` a buffer of `len` bytes and keeps the number of bytes it returns, or none on error.
     ///
-    /// The caller bounds `len` by [`Sink::room`] and by the bytes that are really there to be decoded.
+    /// The caller must bound `len` by [`Sink::room`] and by the actual input size.
     #[cfg(any(feature = "lz4", feature = "snappy"))]
     fn fill<E>(
         &mut self,

@@ -1,11 +1,11 @@
 //! Variable-length integers: zig-zag, then base 128 with the least significant group first.
 //!
-//! Encodings longer than need be are accepted; bits of the last allowed byte that do not fit are dropped. A high bit
-//! in the fifth byte (of 64-bit numbers the tenth) is an error. Writers use the shortest form.
+//! Non-minimal encodings are accepted, and excess bits in the last byte are dropped. A continuation bit in
+//! the fifth byte (the tenth for 64-bit values) is an error. Writers use the shortest form.
 //!
 //! Source: Kafka `ByteUtils.readVarint`, `readVarlong`, `writeVarint`, `writeVarlong`.
 
-/// Why no number could be read.
+/// A varint decoding error.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum VarintFault {
     /// The bytes end inside the number.
@@ -14,7 +14,7 @@ pub(crate) enum VarintFault {
     Overlong,
 }
 
-/// Takes a zig-zag 32-bit number off the front of `input`.
+/// Reads a zig-zag `i32` and advances `input`.
 #[inline(always)]
 pub(crate) fn take_i32(input: &mut &[u8]) -> Result<i32, VarintFault> {
     match *input {
@@ -30,7 +30,7 @@ pub(crate) fn take_i32(input: &mut &[u8]) -> Result<i32, VarintFault> {
     }
 }
 
-/// Takes a zig-zag 64-bit number off the front of `input`.
+/// Reads a zig-zag `i64` and advances `input`.
 #[inline(always)]
 pub(crate) fn take_i64(input: &mut &[u8]) -> Result<i64, VarintFault> {
     match *input {
@@ -46,7 +46,7 @@ pub(crate) fn take_i64(input: &mut &[u8]) -> Result<i64, VarintFault> {
     }
 }
 
-/// Takes an unsigned 32-bit number (no zig-zag) off the front of `input`.
+/// Reads an unsigned varint and advances `input`.
 pub(crate) fn take_u32(input: &mut &[u8]) -> Result<u32, VarintFault> {
     take_long::<5>(input).map(|raw| raw as u32)
 }
@@ -54,7 +54,7 @@ pub(crate) fn take_u32(input: &mut &[u8]) -> Result<u32, VarintFault> {
 fn take_long<const BYTES: usize>(input: &mut &[u8]) -> Result<u64, VarintFault> {
     let mut value = 0u64;
     for (i, byte) in input.iter().take(BYTES).enumerate() {
-        // The tenth group has one bit of room; `<<` drops the others, as it does above 32 bits in the caller's cast.
+        // The shift drops bits above 64. For 32-bit values, the caller's cast drops the excess.
         value |= u64::from(byte & 0x7f) << (7 * i);
         if *byte < 0x80 {
             *input = &input[i + 1..];
@@ -64,19 +64,19 @@ fn take_long<const BYTES: usize>(input: &mut &[u8]) -> Result<u64, VarintFault> 
     Err(if input.len() < BYTES { VarintFault::End } else { VarintFault::Overlong })
 }
 
-/// Eight bytes, from which numbers of three bytes at most are taken without looking at their end.
+/// Eight input bytes in a register, for decoding varints of up to three bytes without bounds checks.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Window(u64);
 
 impl Window {
-    /// The bytes from `at` on, if there are so many.
+    /// Loads eight bytes from position `at`, if available.
     #[inline(always)]
     #[expect(clippy::little_endian_bytes, reason = "the first byte is the lowest")]
     pub(crate) fn at(bytes: &[u8], at: usize) -> Option<Window> {
         bytes.get(at..at + 8)?.first_chunk().map(|word| Window(u64::from_le_bytes(*word)))
     }
 
-    /// Takes a byte; `at` goes with it.
+    /// Reads one byte and advances `at`.
     #[inline(always)]
     pub(crate) fn byte(&mut self, at: &mut usize) -> u8 {
         let byte = self.0 as u8;
@@ -85,9 +85,11 @@ impl Window {
         byte
     }
 
-    /// Takes a byte and three numbers, of which it gives the first and the third, zig-zag still, if these two have one byte each
-    /// and the one between them two at most: all in one look at five bytes, so not more than three may be taken before. Else takes
-    /// nothing.
+    /// Reads a record's attributes, timestamp delta, offset delta and key length in one step. Returns the
+    /// timestamp delta and key length, still zig-zag encoded.
+    ///
+    /// Returns `None` without consuming input unless those two take one byte each and the offset delta at
+    /// most two. At least five bytes must remain in the window.
     #[inline(always)]
     pub(crate) fn take_front(&mut self, at: &mut usize) -> Option<(u32, u32)> {
         let word = self.0;
@@ -101,7 +103,8 @@ impl Window {
         Some(((word >> 8 & 0x7f) as u32, (third & 0x7f) as u32))
     }
 
-    /// Takes a number, zig-zag still; `None` where it is longer than three bytes. Not more than eight bytes may be taken.
+    /// Reads a varint without zig-zag decoding, or returns `None` if it exceeds three bytes. The caller must
+    /// not read past the window.
     #[inline(always)]
     pub(crate) fn take(&mut self, at: &mut usize) -> Option<u32> {
         let word = self.0;
@@ -138,40 +141,40 @@ const fn zigzag64(value: i64) -> u64 {
     ((value << 1) ^ (value >> 63)) as u64
 }
 
-/// The bytes that `value` takes, 1 to 10. A 32-bit number takes as many as the same number in 64 bits.
+/// Returns the encoded size of `value`, from 1 to 10 bytes. It is the same for 32-bit and 64-bit varints.
 #[inline(always)]
 pub(crate) const fn size(value: i64) -> usize {
     let bits = 64 - (zigzag64(value) | 1).leading_zeros() as usize;
     (bits * 9 + 64) / 64
 }
 
-/// Writes `value` at `*at` and moves `*at` behind it. The caller has seen to [`size`] bytes there.
+/// Writes `value` at `*at` and advances `at`. The buffer must have [`size`] bytes available.
 #[inline(always)]
 pub(crate) fn put(into: &mut [u8], at: &mut usize, value: i64) {
     put_raw(into, at, zigzag64(value));
 }
 
-/// A number of one or two bytes, and what stands in front of it, in a register.
+/// An encoded varint of one or two bytes in a register, with an optional prefix byte.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Short {
-    /// The first byte lowest; zeroes behind the last.
+    /// The bytes in little-endian order, padded with zeros.
     word: u32,
     len: usize,
 }
 
 impl Short {
-    /// The numbers from 0 up to this one take one byte or two.
+    /// The exclusive upper bound of values that encode in two bytes.
     pub(crate) const END: usize = 1 << 13;
     /// Null: -1.
     pub(crate) const NULL: Short = Short { word: 1, len: 1 };
-    /// The bytes that [`put`](Short::put) writes.
+    /// The number of bytes that [`put`](Short::put) writes.
     pub(crate) const ROOM: usize = 4;
 
-    /// A number below [`END`](Short::END).
+    /// Encodes a value below [`END`](Short::END).
     #[inline(always)]
     pub(crate) const fn new(value: usize) -> Short {
         let raw = (value as u32) << 1;
-        // The bits from the seventh on move up by one place, where the low byte's mark stands.
+        // Shift bits 7 and above left by one to make room for the continuation bit.
         if raw < 0x80 {
             Short { word: raw, len: 1 }
         } else {
@@ -179,19 +182,19 @@ impl Short {
         }
     }
 
-    /// The same behind one more byte.
+    /// Prepends `byte`.
     #[inline(always)]
     pub(crate) const fn behind(self, byte: u8) -> Short {
         Short { word: self.word << 8 | byte as u32, len: self.len + 1 }
     }
 
-    /// The bytes.
+    /// Returns the encoded length.
     #[inline(always)]
     pub(crate) const fn len(self) -> usize {
         self.len
     }
 
-    /// Writes it at `*at`, zeroes behind it, [`ROOM`](Short::ROOM) bytes in all, and moves `*at` behind it.
+    /// Writes [`ROOM`](Short::ROOM) zero-padded bytes at `*at` and advances `at` by the encoded length.
     #[inline(always)]
     #[expect(clippy::little_endian_bytes, reason = "the first byte is the lowest")]
     pub(crate) fn put(self, into: &mut [u8], at: &mut usize) {

@@ -1,4 +1,4 @@
-//! What allocates and what does not, counted by an allocator that counts.
+//! Allocation tests that use a counting allocator.
 
 use std::hint::black_box;
 

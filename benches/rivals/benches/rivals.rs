@@ -1,4 +1,4 @@
-//! Every contest's coders under criterion, one by one; `cargo xtask rivals` measures them against each other.
+//! Runs each implementation separately under Criterion. Use `cargo xtask rivals` for paired comparisons.
 
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use kseg_bench_rivals::contests;

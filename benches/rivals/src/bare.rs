@@ -1,4 +1,4 @@
-//! The limits: loops that know the layout of these batches and check nothing but the checksum.
+//! Baseline loops that hard-code the batch layout and validate only the checksum.
 
 use bytes::Bytes;
 use kseg_bench::BenchError;
@@ -7,10 +7,10 @@ use crate::cells::BASE_TIMESTAMP;
 use crate::coder::{Coder, failed};
 use crate::kseg::hash_batch;
 
-/// The bytes in front of a batch's records.
+/// The size of a batch header in bytes.
 const HEADER: usize = 61;
 
-/// Copies the values into one buffer with each record's varints in front, then takes one CRC.
+/// An encoder that copies varints and values into one buffer and computes one CRC.
 #[derive(Debug)]
 pub(crate) struct Encode {
     values: Vec<Bytes>,
@@ -88,7 +88,7 @@ impl Coder for Encode {
     }
 }
 
-/// Takes one CRC, then reads every varint up to the value's length, and steps over the value.
+/// A decoder that verifies the CRC, reads each record's varints and skips its value.
 #[derive(Debug)]
 pub(crate) struct Decode {
     batch: Bytes,
@@ -120,7 +120,7 @@ impl Coder for Decode {
         let bytes = &self.batch[..];
         let word = |at: usize| u32::from_be_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]]);
         if crc32c::crc32c(&bytes[21..]) != word(17) {
-            return Err(failed("bare loop", "wrong CRC"));
+            return Err(failed("bare loop", "CRC mismatch"));
         }
         let mut at = HEADER;
         let mut sum = 0;

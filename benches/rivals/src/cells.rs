@@ -1,4 +1,4 @@
-//! What is measured: works, shapes and codecs, and who takes part.
+//! The benchmark matrix: operations, batch sizes, codecs and implementations.
 
 use bytes::Bytes;
 use kseg_bench::{BenchError, Unit};
@@ -8,44 +8,44 @@ use crate::coder::Coder;
 use crate::others::{kafka_protocol, krabka, rskafka};
 use crate::{bare, checksum, headers, kseg};
 
-/// The time of a batch's first record; each record comes a millisecond after the one before.
+/// The timestamp of a batch's first record. Records are one millisecond apart.
 pub(crate) const BASE_TIMESTAMP: i64 = 1_700_000_000_000;
 
-/// The direction.
+/// The operation to measure.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Way {
-    /// From values to a batch.
+    /// Encode values into a batch.
     Encode,
-    /// From a batch to every record's value, checksum included.
+    /// Verify a batch's checksum and decode every record's value.
     Decode,
 }
 
-/// Records of a shape, in a direction, with a codec.
+/// One combination of operation, codec and batch size.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Cell {
-    /// The direction.
+    /// The operation to measure.
     pub way: Way,
     /// The codec.
     pub codec: Codec,
-    /// Records of a batch.
+    /// The number of records per batch.
     pub count: usize,
-    /// Bytes of a record's value; keys are null and there are no headers.
+    /// The size of each value in bytes. Records have no key or headers.
     pub len: usize,
 }
 
-/// Those who do the same work, by name. The first is the bare loop where there is one.
+/// A benchmark that compares implementations of one workload. The first implementation is the baseline.
 pub struct Contest {
-    /// The work, the codec and the shape.
+    /// The benchmark name, such as `encode-gzip-100x1k`.
     pub name: String,
-    /// In words.
+    /// A one-line description.
     pub about: String,
-    /// What a rate counts.
+    /// The unit in which throughput is measured.
     pub unit: Unit,
-    /// Units of one pass.
+    /// The number of units processed per pass.
     pub units: usize,
-    /// Bytes of one pass.
+    /// The number of bytes processed per pass.
     pub bytes: usize,
-    /// The least ratio of kseg-format, the second, to the first.
+    /// The minimum target for kseg-format's throughput divided by the baseline's.
     pub goal: Option<f64>,
     make: Box<dyn Fn() -> Result<Coders, BenchError>>,
 }
@@ -60,16 +60,16 @@ impl std::fmt::Debug for Contest {
 }
 
 impl Contest {
-    /// Those who take part.
+    /// Creates the named implementations to compare.
     ///
     /// # Errors
-    /// The input could not be made.
+    /// Fails if the input cannot be generated.
     pub fn coders(&self) -> Result<Coders, BenchError> {
         (self.make)()
     }
 }
 
-/// All cells.
+/// Returns every combination of operation, codec and batch size.
 pub fn cells() -> Vec<Cell> {
     let mut all = Vec::new();
     for way in [Way::Encode, Way::Decode] {
@@ -82,12 +82,12 @@ pub fn cells() -> Vec<Cell> {
     all
 }
 
-/// All contests.
+/// Returns all benchmarks.
 pub fn contests() -> Vec<Contest> {
     let mut all: Vec<Contest> = cells().into_iter().map(Cell::contest).collect();
     all.push(Contest {
         name: "headers".to_owned(),
-        about: format!("walk over the headers of {} batches of {} bytes", headers::BATCHES, headers::BATCH),
+        about: format!("read the headers of {} batches of {} bytes", headers::BATCHES, headers::BATCH),
         unit: Unit::Lookups,
         units: headers::BATCHES,
         bytes: headers::BATCHES * 64,
@@ -124,7 +124,7 @@ pub fn contests() -> Vec<Contest> {
 }
 
 impl Cell {
-    /// The name of its contest.
+    /// Returns the benchmark name.
     pub fn name(&self) -> String {
         let Cell { codec, count, len, .. } = self;
         let len_name = if *len == 1024 { "1k".to_owned() } else { format!("{len}b") };
@@ -135,10 +135,10 @@ impl Cell {
         if self.way == Way::Encode { "encode" } else { "decode" }
     }
 
-    /// Its batch, as kseg-format writes it.
+    /// Encodes this benchmark's batch with kseg-format.
     ///
     /// # Errors
-    /// The batch could not be built.
+    /// Fails if the batch cannot be built.
     pub fn batch(&self) -> Result<Bytes, BenchError> {
         kseg::Encode::new(self.values(), self.codec).batch()
     }
@@ -184,7 +184,7 @@ impl Cell {
     }
 }
 
-/// Words that compress about as well as log lines.
+/// Generates text that compresses about as well as log lines.
 fn text(len: usize, seed: u64) -> Vec<u8> {
     const WORDS: [&str; 16] = [
         "partition ",

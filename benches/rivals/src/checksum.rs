@@ -1,11 +1,11 @@
-//! CRC-32C of some bytes.
+//! CRC-32C benchmarks.
 
 use bytes::Bytes;
 use kseg_bench::BenchError;
 
 use crate::coder::Coder;
 
-/// By crc32c, which kseg-format uses.
+/// The `crc32c` crate, which kseg-format uses by default.
 #[derive(Debug)]
 pub(crate) struct Crc32c(pub(crate) Bytes);
 
@@ -15,7 +15,7 @@ impl Coder for Crc32c {
     }
 }
 
-/// By crc-fast, which it uses with the feature of that name.
+/// The `crc-fast` crate, which kseg-format uses with the `crc-fast` feature.
 #[derive(Debug)]
 pub(crate) struct CrcFast(pub(crate) Bytes);
 

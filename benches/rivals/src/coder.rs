@@ -1,28 +1,29 @@
-//! One way of doing one work.
+//! The interface for benchmarked implementations.
 
 use std::hint::black_box;
 use std::time::Duration;
 
 use kseg_bench::{BenchError, Slice, Watch, Work};
 
-/// Does one work on the same input, as often as it is asked.
+/// An implementation of a workload that can run repeatedly on the same input.
 pub trait Coder {
-    /// Does it once. What comes back hangs on all that was done and is the same each time.
+    /// Runs the workload once. The result is deterministic and depends on all of the work, so none can be
+    /// optimized away.
     ///
     /// # Errors
-    /// Whatever goes wrong; never in a right build.
+    /// Fails if encoding or decoding fails, which indicates a bug.
     fn pass(&mut self) -> Result<u64, BenchError>;
 
-    /// Does it once and hashes what must be equal for all coders of the work. Not timed.
+    /// Runs the workload once, untimed, and returns a hash that must be equal for all implementations.
     ///
     /// # Errors
-    /// As `pass`.
+    /// See [`pass`](Coder::pass).
     fn hash(&mut self) -> Result<u64, BenchError> {
         self.pass()
     }
 }
 
-/// A coder as a work of a contest.
+/// An adapter that times a [`Coder`] as a [`Work`].
 pub struct Timed {
     coder: Box<dyn Coder>,
     units: usize,
@@ -35,13 +36,13 @@ impl std::fmt::Debug for Timed {
     }
 }
 
-/// The bytes to go over between two looks at the clock.
-const BETWEEN_LOOKS: usize = 1 << 20;
+/// The number of bytes to process between clock reads.
+const BYTES_PER_CLOCK_READ: usize = 1 << 20;
 
 impl Timed {
-    /// A work that counts `units` for each pass over `bytes` bytes.
+    /// Wraps `coder`. Each pass processes `bytes` bytes and counts as `units` units.
     pub fn new(coder: Box<dyn Coder>, units: usize, bytes: usize) -> Timed {
-        Timed { coder, units, passes: (BETWEEN_LOOKS / bytes.max(1)).max(1) }
+        Timed { coder, units, passes: (BYTES_PER_CLOCK_READ / bytes.max(1)).max(1) }
     }
 }
 
@@ -64,12 +65,12 @@ impl Work for Timed {
     }
 }
 
-/// An error of another crate.
+/// Wraps an error from the named implementation.
 pub(crate) fn failed(who: &str, error: impl std::fmt::Display) -> BenchError {
     BenchError::Asked(format!("{who}: {error}"))
 }
 
-/// The hash of a batch's values in order: what an encoder's result must hold.
+/// Hashes record values in order, for comparing the output of encoders.
 pub(crate) fn hash_values<'a>(values: impl IntoIterator<Item = &'a [u8]>) -> u64 {
     values.into_iter().fold(0, |hash, value| crc32c::crc32c_append(hash, value)).into()
 }

@@ -1,4 +1,4 @@
-//! Walking over the headers of a buffer that fits the second-level cache.
+//! Benchmarks for iterating over batch headers in a buffer that fits in the L2 cache.
 
 use bytes::Bytes;
 use kseg_bench::BenchError;
@@ -6,12 +6,12 @@ use kseg_format::{BatchOptions, Batches, Codec, Offset, RecordBatchBuilder};
 
 use crate::coder::{Coder, failed};
 
-/// The bytes of a batch with one record and all its headers in the buffer.
+/// The size of each single-record batch in bytes.
 pub(crate) const BATCH: usize = 1024;
-/// The batches: half a MiB.
+/// The number of batches, 512 KiB in total.
 pub(crate) const BATCHES: usize = 512;
 
-/// The buffer.
+/// Builds the input buffer.
 pub(crate) fn buffer() -> Result<Bytes, BenchError> {
     let mut out = bytes::BytesMut::new();
     let mut builder = RecordBatchBuilder::new(BatchOptions { codec: Codec::None, ..BatchOptions::default() });
@@ -22,12 +22,12 @@ pub(crate) fn buffer() -> Result<Bytes, BenchError> {
         builder.finish(&mut out)?;
     }
     if out.len() != BATCH * BATCHES {
-        return Err(failed("headers", format!("{} bytes", out.len())));
+        return Err(failed("headers", format!("unexpected input size: {} bytes", out.len())));
     }
     Ok(out.freeze())
 }
 
-/// Loads base offset, length, magic and records count of each header, at places known beforehand.
+/// The baseline, which loads each base offset, length, magic and record count from fixed positions.
 #[derive(Debug)]
 pub(crate) struct Strided(pub(crate) Bytes);
 
@@ -45,7 +45,7 @@ impl Coder for Strided {
     }
 }
 
-/// `kseg-format`'s walk, and the same fields of each header.
+/// A scan of the same fields with `kseg-format`.
 #[derive(Debug)]
 pub(crate) struct Walk(pub(crate) Bytes);
 
@@ -79,10 +79,10 @@ impl Sums {
         self.counts += u64::from(count);
     }
 
-    /// The records, once the other sums are found to be those of so many batches.
+    /// Checks the sums against the expected number of batches and returns the record count.
     fn of(self, batches: usize) -> Result<u64, BenchError> {
         let n = batches as u64;
         let right = self.offsets == n * (n - 1) / 2 && self.sizes == n * BATCH as u64 && self.magics == 2 * n;
-        if right { Ok(self.counts) } else { Err(failed("headers", "wrong sums")) }
+        if right { Ok(self.counts) } else { Err(failed("headers", "header fields do not match the input")) }
     }
 }

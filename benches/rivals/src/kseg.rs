@@ -7,10 +7,10 @@ use kseg_format::{Batch, BatchOptions, Codec, RecordBatchBuilder, Timestamp};
 use crate::cells::BASE_TIMESTAMP;
 use crate::coder::{Coder, hash_values};
 
-/// The most that a batch may decompress to.
+/// The maximum decompressed size of a batch.
 const LIMIT: usize = 16 << 20;
 
-/// Encodes with one builder, in its buffer.
+/// An encoder that reuses one builder and its buffer.
 #[derive(Debug)]
 pub(crate) struct Encode {
     values: Vec<Bytes>,
@@ -23,7 +23,7 @@ impl Encode {
         Encode { values, builder }
     }
 
-    /// The batch.
+    /// Returns the encoded batch.
     pub(crate) fn batch(mut self) -> Result<Bytes, BenchError> {
         Ok(Bytes::copy_from_slice(self.build()?))
     }
@@ -46,7 +46,7 @@ impl Coder for Encode {
     }
 }
 
-/// The hash of the values in a batch.
+/// Hashes the values in a batch.
 pub(crate) fn hash_batch(batch: &[u8]) -> Result<u64, BenchError> {
     let mut scratch = Vec::new();
     let records = Batch::parse(batch)?.verify()?.records(&mut scratch, LIMIT)?;
@@ -54,7 +54,7 @@ pub(crate) fn hash_batch(batch: &[u8]) -> Result<u64, BenchError> {
     Ok(hash_values(values.collect::<Result<Vec<_>, BenchError>>()?))
 }
 
-/// Checks a batch and looks at each record's value.
+/// A decoder that verifies a batch and visits each record's value.
 #[derive(Debug)]
 pub(crate) struct Decode {
     batch: Bytes,

@@ -1,8 +1,9 @@
-//! `kseg-format` beside other crates that read and write Kafka's record batches, and beside bare loops that do the least
-//! that the work asks for.
+//! Benchmarks that compare `kseg-format` with other Kafka record batch crates and with minimal baseline
+//! loops.
 //!
-//! A [`Coder`] does one work once: encode a batch, decode one, walk over headers, take a checksum. [`Timed`] makes it a
-//! work of a [`kseg_bench`] contest; the criterion targets call it themselves. All coders of a contest give one hash.
+//! A [`Coder`] implements one workload: encoding, decoding, header iteration or checksumming. [`Timed`]
+//! adapts it for [`kseg_bench`], while the Criterion target calls it directly. All implementations of a
+//! workload must return the same hash.
 #![forbid(unsafe_code)]
 
 mod bare;

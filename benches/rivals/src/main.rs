@@ -1,4 +1,4 @@
-//! Runs the contests and prints a table, as `kseg-bench` does.
+//! Runs the benchmarks and prints a table in the format of `kseg-bench`.
 #![forbid(unsafe_code)]
 
 use std::io::Write as _;
@@ -10,31 +10,33 @@ use clap::Parser;
 use kseg_bench::{BenchError, Entrant, Environment, Plan, Row, RowResult, head, run};
 use kseg_bench_rivals::{Contest, Timed, cells, contests};
 
-/// Holds kseg-format against other crates and against bare loops.
+/// Compare kseg-format with other crates and with minimal baseline loops.
 ///
-/// Ratios are to the bare loop (of a compressed cell: the one without compression), taken slice by slice; the last
-/// column is the rate over kseg-format's.
+/// Ratios compare each timed sample with a paired sample of the baseline ("bare loop"), which never uses
+/// compression. The last column is throughput relative to kseg-format.
 #[derive(Debug, Parser)]
 struct Arguments {
-    /// Contests, by comma: names, or beginnings with a star.
+    /// Comma-separated benchmarks to run. A trailing * matches any suffix.
     #[arg(long, value_name = "NAMES", default_value = "*")]
     contests: String,
-    /// Seconds of a slice.
+    /// Duration of each timed sample in seconds.
     #[arg(long, default_value_t = 0.3)]
     seconds: f64,
-    /// Rounds.
+    /// Number of samples per implementation.
     #[arg(long, default_value_t = 15)]
     rounds: usize,
-    /// Two rounds of short slices: results are checked, figures mean nothing.
+    /// Run two short rounds to check correctness. Timings are not meaningful.
     #[arg(long)]
     tiny: bool,
-    /// Only kseg-format, one slice for each line of standard input: prints the rate in units a second. For one contest.
+    /// Run only kseg-format on the first selected benchmark. For each line on standard input, take one sample
+    /// and print its rate in units per second.
     #[arg(long)]
     alone: bool,
-    /// Writes the batch of each contest that has one to a file of its name in this folder, prints the names, and ends.
+    /// Write the batch of each selected encode or decode benchmark to this directory, print the file names
+    /// and exit.
     #[arg(long, value_name = "FOLDER")]
     batches: Option<PathBuf>,
-    /// Names the contests and ends.
+    /// List the benchmarks and exit.
     #[arg(long)]
     list: bool,
 }
@@ -60,7 +62,7 @@ fn all(arguments: &Arguments) -> Result<(), Box<dyn std::error::Error>> {
     let plan = Plan { rounds, slice: Duration::from_secs_f64(seconds) };
     if arguments.alone {
         let all = contests();
-        let contest = all.iter().find(|contest| asked(&contest.name)).ok_or("no such contest")?;
+        let contest = all.iter().find(|contest| asked(&contest.name)).ok_or("no benchmark matches --contests; see --list")?;
         let mut entrants = entrants(contest)?;
         entrants.truncate(2);
         for line in std::io::stdin().lines() {
@@ -78,7 +80,7 @@ fn all(arguments: &Arguments) -> Result<(), Box<dyn std::error::Error>> {
     }
     println!("{}", Environment::of(std::path::Path::new("."))?);
     println!(
-        "slices      {} rounds of {:?} for each work; order alternates\n{}",
+        "slices      {} rounds of {:?} per implementation; order alternates\n{}",
         plan.rounds,
         plan.slice,
         head()
@@ -115,7 +117,8 @@ fn entrants(contest: &Contest) -> Result<Vec<Entrant>, BenchError> {
     Ok(coders.into_iter().enumerate().map(entrant).collect())
 }
 
-/// Prints each other crate's rate over kseg-format's with its interval, which the table has no room for.
+/// Prints each other crate's throughput relative to kseg-format, with the confidence interval that the table
+/// omits.
 fn print_over_kseg(row: &Row) {
     let RowResult::Measured(outcome) = &row.result else { return };
     for measured in &outcome.entrants {

@@ -1,5 +1,5 @@
-//! The other crates, each as it is meant to be used: structures made beforehand where it encodes from such, one buffer
-//! that is used again where it takes one.
+//! Adapters for the other crates. Input structures are built before timing, and output buffers are reused if
+//! the API allows it.
 
 pub(crate) mod kafka_protocol;
 pub(crate) mod krabka;

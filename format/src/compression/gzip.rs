@@ -1,17 +1,16 @@
-//! gzip: the members of RFC 1952 around deflate streams.
+//! gzip: RFC 1952 members containing deflate streams.
 //!
-//! The framing is that of `java.util.zip.GZIPInputStream`, which decides from the contents of its 8 KiB input buffer
-//! whether it looks for another member behind a trailer. So the reader here keeps count of where that buffer would
-//! end:
+//! The framing matches `java.util.zip.GZIPInputStream`, which uses the contents of its 8 KiB input buffer to
+//! decide whether to look for another member. The decoder therefore tracks where that buffer would end:
 //!
-//! | behind a member | |
+//! | data after a member | result |
 //! |---|---|
-//! | 18 bytes or fewer, all of them in the buffer and the payload at its end | ignored, whatever they are |
-//! | no member header, or a cut or damaged one | ignored |
-//! | a member header | the member counts: its data follows, and a fault in it is an error |
+//! | at most 18 bytes, all buffered, ending the payload | ignored |
+//! | a missing, truncated or corrupt member header | ignored |
+//! | a valid member header | the member is decoded and its errors are reported |
 //!
-//! Of a header, the method and, where there is one, the checksum over it count; the reserved flags, the time, the
-//! extra flags and the system do not.
+//! The header's method and optional checksum are verified. Its reserved flags, time, extra flags and OS are
+//! ignored.
 
 use std::borrow::Cow;
 use std::cell::Cell;
@@ -34,17 +33,17 @@ const FLAG_COMMENT: u8 = 1 << 4;
 /// A header as `java.util.zip.GZIPOutputStream` writes it: no flags, no time, "unknown" for the system.
 const HEADER: [u8; HEADER_LEN] = [MAGIC[0], MAGIC[1], METHOD_DEFLATE, 0, 0, 0, 0, 0, 0, 0xff];
 
-/// The input buffer of Kafka's gzip reader, and the most that may lie in it unread for the reader not to look for
-/// another member: this trailer, a header, that member's trailer.
+/// The input buffer size of Kafka's gzip reader. It looks for another member only if more than
+/// `READER_IGNORES` bytes are unread: this trailer, a header and another trailer.
 const READER_BUFFER: usize = 8 * 1024;
 const READER_IGNORES: usize = TRAILER_LEN + HEADER_LEN + TRAILER_LEN;
 
-/// The least and the most that is decoded or encoded between two looks at the room.
+/// Bounds on the output space reserved per step.
 const STEP_MIN: usize = 4 * 1024;
 const STEP_MAX: usize = 1024 * 1024;
 
 thread_local! {
-    // Setting up a compressor costs as much as a small batch. With its level.
+    // The cached compressor and its level. Creating one costs as much as compressing a small batch.
     static ENCODER: Cell<Option<(u32, Compress)>> = const { Cell::new(None) };
 }
 
@@ -52,10 +51,10 @@ thread_local! {
 pub(super) struct Decoder<'a> {
     input: &'a [u8],
     inflater: Decompress,
-    /// Checksum of what has come out of the member.
+    /// The checksum of the current member's output.
     crc: Hasher,
     at: usize,
-    /// Where the reader's buffer would end.
+    /// The position at which Java's input buffer would end.
     buffered: usize,
 }
 
@@ -65,7 +64,7 @@ impl<'a> Decoder<'a> {
         Ok(Decoder { input, inflater: Decompress::new(false), crc: Hasher::new(), at, buffered: at })
     }
 
-    /// Decodes some more; whether there may be more still.
+    /// Decodes one chunk and returns `true` if more may follow.
     pub(super) fn step(&mut self, sink: &mut Sink<'_>) -> Result<bool, Fault> {
         if inflate(&mut self.inflater, self.input, &mut self.at, &mut self.crc, sink)? {
             return Ok(true);
@@ -74,7 +73,7 @@ impl<'a> Decoder<'a> {
         let crc = std::mem::take(&mut self.crc).finalize();
         let next = trailer(input, end, crc, self.inflater.total_out())?;
 
-        // The buffer is filled again only when all of it has been taken.
+        // Java refills its buffer only when it is empty.
         self.buffered += end.saturating_sub(self.buffered).next_multiple_of(READER_BUFFER);
         self.buffered = self.buffered.min(input.len());
         let unread = self.buffered.saturating_sub(end);
@@ -89,7 +88,7 @@ impl<'a> Decoder<'a> {
     }
 }
 
-/// Encodes one member at `level`, -1 and `None` being 6.
+/// Encodes one member. A `level` of -1 or `None` selects level 6.
 pub(super) fn compress(level: Option<i32>, input: &[u8], out: &mut Output) -> Result<(), Cow<'static, str>> {
     let level = level.and_then(|level| u32::try_from(level).ok()).unwrap_or(6);
     let kept = ENCODER.try_with(Cell::take).ok().flatten().filter(|(of, _)| *of == level);
@@ -102,7 +101,7 @@ pub(super) fn compress(level: Option<i32>, input: &[u8], out: &mut Output) -> Re
     out.put(&to_le_bytes(crc32fast::hash(input)));
     out.put(&to_le_bytes(input.len() as u32));
     deflater.reset();
-    // Where the thread is being torn down there is nothing to keep it for.
+    // Skip caching if the thread is exiting.
     let _ = ENCODER.try_with(|kept| kept.set(Some((level, deflater))));
     Ok(())
 }
@@ -118,7 +117,7 @@ fn deflate(deflater: &mut Compress, input: &[u8], out: &mut Output) -> Result<()
         out.advance(written);
         match status {
             Ok(Status::StreamEnd) => return Ok(()),
-            // Full: more room is all it wants.
+            // The output buffer is full, so grow it.
             Ok(_) if written == step => step = (step * 2).min(STEP_MAX),
             Ok(_) => return Err("the compressor stopped in the middle".into()),
             Err(error) => return Err(error.to_string().into()),
@@ -162,7 +161,7 @@ fn member_header(input: &[u8], at: usize) -> Result<usize, Fault> {
     Ok(at + len)
 }
 
-/// Decodes a piece of the deflate stream at `at`, which moves; whether there is more of it.
+/// Decodes a chunk of the deflate stream, advances `at`, and returns `true` if the stream continues.
 fn inflate(
     inflater: &mut Decompress,
     input: &[u8],
@@ -170,7 +169,7 @@ fn inflate(
     crc: &mut Hasher,
     sink: &mut Sink<'_>,
 ) -> Result<bool, Fault> {
-    // One byte beyond the limit tells a payload that fits from one that does not.
+    // Allow one extra byte to detect output over the limit.
     let step = (input.len() * 3).max(sink.produced()).clamp(STEP_MIN, STEP_MAX);
     let step = step.min(sink.step_max).min(sink.room().saturating_add(1));
     let (in_before, before) = (inflater.total_in(), sink.len);
@@ -182,7 +181,7 @@ fn inflate(
     *at += (inflater.total_in() - in_before) as usize;
     match status {
         Ok(Status::StreamEnd) => Ok(false),
-        // The library stops short of the room's end only where it has taken all input.
+        // The library leaves output space unused only if it has run out of input.
         Ok(_) if !full => {
             Err(Fault::unexpected(input.len(), "deflate stream", "its end", "that of the payload"))
         }

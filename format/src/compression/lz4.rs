@@ -1,15 +1,15 @@
-//! lz4: the LZ4 frame, as much of it as Kafka reads.
+//! lz4: the subset of the LZ4 frame format that Kafka reads.
 //!
 //! ```text
 //! 04 22 4d 18 | FLG | BD | content size u64, if FLG says so | HC
-//! block, repeated: size u32, bit 31 set where the bytes are stored as they are | bytes | checksum u32, if FLG says so
+//! block, repeated: size u32, bit 31 set if uncompressed | bytes | checksum u32, if FLG says so
 //! end mark: size 0 | content checksum u32, if FLG says so
 //! ```
 //!
-//! All integers are little-endian, checksums are xxHash32 with seed 0. Only independent blocks are read. The checksums
-//! of the header and of the blocks count; the content's size and checksum do not. Nothing behind the end mark is
-//! looked at. Under magic 0 the header checksum (HC) covers the frame's magic too, a fault of the first writers that
-//! became the format, and is not checked.
+//! Integers are little-endian, and checksums are xxHash32 with seed 0. Only independent blocks are supported.
+//! Header and block checksums are verified. The content size, content checksum and trailing data are ignored.
+//! With magic 0, the header checksum (HC) also covers the frame magic, because of a bug in early writers, and
+//! is not verified.
 //!
 //! Source: Kafka `Lz4BlockOutputStream`, `Lz4BlockInputStream`.
 
@@ -44,16 +44,16 @@ const FLG: u8 = FLG_VERSION | FLG_INDEPENDENT_BLOCKS;
 const BD: u8 = BD_CODE_64_KIB << BD_CODE_SHIFT;
 const BLOCK_INPUT_LEN: usize = 64 * 1024;
 
-/// Set in a block's size where the block is stored.
+/// The flag in a block's size that marks it as uncompressed.
 const BLOCK_STORED: u32 = 1 << 31;
 const BLOCK_SIZE_LEN: usize = 4;
 const CHECKSUM_LEN: usize = 4;
 const CONTENT_SIZE_LEN: usize = 8;
 /// Magic, flags, block descriptor and checksum.
 const FRAME_HEADER_LEN_MIN: usize = MAGIC.len() + 3;
-/// A block expands less than this: a byte of a match's length stands for 255.
+/// An upper bound on a block's expansion ratio: each match length byte encodes at most 255 bytes.
 const EXPANSION_MAX: usize = 255;
-/// What an ordinary block expands to at most. A first guess at the room that a block needs.
+/// The expansion ratio assumed on the first attempt to decode a block.
 const EXPANSION_GUESS: usize = 4;
 
 thread_local! {
@@ -74,7 +74,7 @@ impl<'a> Decoder<'a> {
         Ok(Decoder { input, frame, at })
     }
 
-    /// Decodes a block; whether there may be another.
+    /// Decodes one block and returns `true` if more may follow.
     pub(super) fn step(&mut self, sink: &mut Sink<'_>) -> Result<bool, Fault> {
         let Decoder { input, frame, mut at } = *self;
         let cut = |at: usize, field, needed| Fault::cut(at, field, needed, input.len() - at);
@@ -135,13 +135,13 @@ pub(super) fn compress(magic: Magic, input: &[u8], out: &mut Output) -> Result<(
         }
         out.advance(BLOCK_SIZE_LEN + len);
     }
-    // Where the thread is being torn down there is nothing to keep them for.
+    // Skip caching if the thread is exiting.
     let _ = TABLES.try_with(|kept| kept.set(Some(tables)));
     out.put(&to_le_bytes(0));
     Ok(())
 }
 
-/// Where the compressor has met what, for blocks of 16-bit places and for larger ones.
+/// The compressor's match tables: one for blocks with 16-bit positions and one for larger blocks.
 struct Tables {
     small: CompressTable,
     large: CompressTable,
@@ -157,7 +157,7 @@ impl Tables {
     }
 }
 
-/// What a frame's header says.
+/// A decoded frame header.
 #[derive(Clone, Copy)]
 struct Frame {
     block_len_max: usize,
@@ -166,7 +166,7 @@ struct Frame {
 }
 
 impl Frame {
-    /// Reads the header at the beginning of `input`; returns where it ends, too.
+    /// Decodes the header at the start of `input` and also returns its length.
     fn read(magic: Magic, input: &[u8]) -> Result<(Frame, usize), Fault> {
         let cut = |needed| Fault::cut(0, "frame header", needed, input.len());
         let flg_at = MAGIC.len();
@@ -214,7 +214,7 @@ impl Frame {
     }
 }
 
-/// Decodes one compressed block that stands at `at`.
+/// Decodes one compressed block. `at` is its position, used in errors.
 fn decode_block(block: &[u8], at: usize, len_max: usize, sink: &mut Sink<'_>) -> Result<(), Fault> {
     let bound = block.len().saturating_mul(EXPANSION_MAX).min(len_max);
     let room = sink.room();

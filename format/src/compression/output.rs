@@ -1,9 +1,9 @@
-//! Where compressed bytes go.
+//! The output buffer for compression.
 
-/// Compressed bytes, in a buffer that is used again and again.
+/// A reusable buffer for compressed bytes.
 ///
-/// The codecs write into bytes that are there, so all of them have to be set to something first. That is done once, when
-/// the buffer grows: what stands behind the bytes written is kept as it is.
+/// Codecs need initialized memory. It is zeroed once when the buffer grows, and stale bytes after `len` are
+/// left in place.
 #[derive(Debug, Default)]
 pub(crate) struct Output {
     bytes: Vec<u8>,
@@ -11,7 +11,7 @@ pub(crate) struct Output {
 }
 
 impl Output {
-    /// The bytes written.
+    /// Returns the bytes written.
     pub(crate) fn as_slice(&self) -> &[u8] {
         &self.bytes[..self.len]
     }
@@ -24,7 +24,7 @@ impl Output {
         self.len
     }
 
-    /// Forgets what was written behind the first `len` bytes.
+    /// Discards everything after the first `len` bytes.
     pub(crate) fn truncate(&mut self, len: usize) {
         self.len = self.len.min(len);
     }
@@ -34,7 +34,8 @@ impl Output {
         self.len += bytes.len();
     }
 
-    /// The next `len` bytes, whatever they are; [`advance`](Output::advance) counts those that have been written.
+    /// Returns `len` writable bytes with unspecified contents. Call [`advance`](Output::advance) after
+    /// writing.
     pub(crate) fn room(&mut self, len: usize) -> &mut [u8] {
         let end = self.len + len;
         if end > self.bytes.len() {
@@ -43,7 +44,7 @@ impl Output {
         &mut self.bytes[self.len..end]
     }
 
-    /// Counts `len` more bytes of what [`room`](Output::room) gave as written.
+    /// Marks `len` bytes from [`room`](Output::room) as written.
     #[cfg(any(test, feature = "gzip", feature = "lz4", feature = "snappy", feature = "zstd"))]
     pub(crate) fn advance(&mut self, len: usize) {
         debug_assert!(self.len + len <= self.bytes.len());

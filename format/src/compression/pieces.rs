@@ -1,19 +1,19 @@
-//! What has come out of a payload and is wanted still.
+//! Buffered incremental decompression.
 
 use super::Stream;
 use crate::error::DecodeError;
 
-/// A payload that is decompressed piece by piece, and what is held of the bytes that came out.
+/// A decompressor with a sliding buffer of its output.
 #[derive(Debug)]
 pub(crate) struct Pieces<'a> {
-    /// The codec, until it has given all.
+    /// The decompressor, or `None` once it has finished.
     stream: Option<Stream<'a>>,
     bytes: Vec<u8>,
-    /// How many of the bytes have been taken.
+    /// The number of buffered bytes already consumed.
     taken: usize,
-    /// How many came out in front of them, and are held no more.
+    /// The number of bytes dropped from the front of the buffer.
     dropped: usize,
-    /// How many bytes are held at least before any that was taken is dropped.
+    /// The buffer size at which consumed bytes start to be dropped.
     kept: usize,
 }
 
@@ -22,32 +22,32 @@ impl<'a> Pieces<'a> {
         Pieces { stream: Some(stream), bytes: Vec::new(), taken: 0, dropped: 0, kept }
     }
 
-    /// What came out and has not been taken.
+    /// Returns the unconsumed output.
     pub(crate) fn rest(&self) -> &[u8] {
         &self.bytes[self.taken..]
     }
 
-    /// The same, and a number to which is to be added how much of it is taken.
+    /// Returns the unconsumed output and the counter that the caller advances to consume it.
     pub(crate) fn rest_and_taken(&mut self) -> (&[u8], &mut usize) {
         (&self.bytes[self.taken..], &mut self.taken)
     }
 
-    /// Where the rest begins in all that comes out.
+    /// Returns the read position in the decompressed data.
     pub(crate) fn position(&self) -> usize {
         self.dropped + self.taken
     }
 
-    /// How many bytes came out.
+    /// Returns the total number of bytes decompressed.
     pub(crate) fn produced(&self) -> usize {
         self.dropped + self.bytes.len()
     }
 
-    /// Whether nothing more will come out.
+    /// Returns `true` if decompression has finished.
     pub(crate) fn is_over(&self) -> bool {
         self.stream.is_none()
     }
 
-    /// Decompresses until there is enough in the rest, or no more comes out.
+    /// Decompresses until `enough` accepts the unconsumed output or the stream ends.
     pub(crate) fn until(&mut self, enough: impl Fn(&[u8]) -> bool) -> Result<(), DecodeError> {
         while !self.is_over() && !enough(self.rest()) {
             self.more()?;
@@ -55,7 +55,7 @@ impl<'a> Pieces<'a> {
         Ok(())
     }
 
-    /// Takes `len` bytes without a look at them; whether there were so many.
+    /// Skips `len` bytes. Returns `false` if the stream ends first.
     pub(crate) fn skip(&mut self, mut len: usize) -> Result<bool, DecodeError> {
         loop {
             let here = len.min(self.rest().len());
@@ -68,7 +68,7 @@ impl<'a> Pieces<'a> {
         }
     }
 
-    /// Goes back to the first byte; `false` where it is held no more.
+    /// Rewinds to the start. Returns `false` if the start is no longer buffered.
     pub(crate) fn rewind(&mut self) -> bool {
         if self.dropped == 0 {
             self.taken = 0;
@@ -76,7 +76,7 @@ impl<'a> Pieces<'a> {
         self.dropped == 0
     }
 
-    /// Decompresses some more, if there is any.
+    /// Decompresses the next chunk, if any.
     fn more(&mut self) -> Result<(), DecodeError> {
         if self.bytes.len() >= self.kept {
             self.bytes.drain(..self.taken);

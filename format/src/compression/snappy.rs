@@ -5,9 +5,9 @@
 //! chunk, repeated:  length i32 | raw snappy block of that length
 //! ```
 //!
-//! All integers are big-endian; there is no checksum and no end mark. A payload without the header is one raw block,
-//! which some clients send. The four bytes that begin a header, where a chunk's length should stand, begin another
-//! stream; fewer than four bytes behind the last chunk are ignored.
+//! Integers are big-endian. There is no checksum or end mark. A payload without the header is one raw block,
+//! which some clients send. A chunk length equal to the first four magic bytes starts a concatenated stream.
+//! Up to three trailing bytes are ignored.
 
 use std::borrow::Cow;
 use std::cell::Cell;
@@ -24,11 +24,11 @@ const LENGTH_LEN: usize = 4;
 /// The first half of the magic read as a chunk's length.
 const MAGIC_AS_LENGTH: i32 = i32::from_be_bytes([MAGIC[0], MAGIC[1], MAGIC[2], MAGIC[3]]);
 
-/// The input bytes of a chunk that is written; chunks that are read may have more.
+/// The uncompressed size of written chunks. The decoder accepts larger ones.
 const CHUNK_INPUT_LEN: usize = 32 * 1024;
-/// The most compressed bytes of a chunk that snappy-java reads.
+/// The maximum compressed chunk size that snappy-java accepts.
 const CHUNK_LEN_MAX: usize = 512 * 1024 * 1024;
-/// A block expands less than this: the best copy makes 64 bytes of 3.
+/// An upper bound on a block's expansion ratio: a 3-byte copy produces at most 64 bytes.
 const EXPANSION_MAX: usize = 22;
 /// A block begins with its decoded length, a varint of at most this many bytes.
 const BLOCK_LENGTH_LEN_MAX: usize = 5;
@@ -41,7 +41,7 @@ thread_local! {
 /// Decodes all chunks, or the one raw block.
 pub(super) struct Decoder<'a> {
     input: &'a [u8],
-    /// Where the next chunk begins; 0 in front of a raw block.
+    /// The position of the next chunk, or 0 for a raw block.
     at: usize,
 }
 
@@ -51,11 +51,11 @@ impl<'a> Decoder<'a> {
             return Err(Fault::unexpected(0, "payload", "at least 1 byte", "none"));
         }
         let raw = input.len() < HEADER_LEN || !input.starts_with(&MAGIC);
-        // The versions of the first header are not looked at.
+        // The versions in the first header are ignored.
         Ok(Decoder { input, at: if raw { 0 } else { HEADER_LEN } })
     }
 
-    /// Decodes a chunk; whether there may be another.
+    /// Decodes one chunk and returns `true` if more may follow.
     pub(super) fn step(&mut self, sink: &mut Sink<'_>) -> Result<bool, Fault> {
         let Decoder { input, mut at } = *self;
         if at == 0 {
@@ -94,12 +94,12 @@ pub(super) fn compress(input: &[u8], out: &mut Output) -> Result<(), Cow<'static
         length.copy_from_slice(&(written as i32).to_be_bytes());
         out.advance(LENGTH_LEN + written);
     }
-    // Where the thread is being torn down there is nothing to keep it for.
+    // Skip caching if the thread is exiting.
     let _ = ENCODER.try_with(|kept| kept.set(Some(encoder)));
     Ok(())
 }
 
-/// Checks the header of a further stream at `at` and returns where it ends.
+/// Checks the header of a concatenated stream at `at` and returns its end position.
 fn further_header(input: &[u8], at: usize) -> Result<usize, Fault> {
     let rest = &input[at..];
     let header = rest
@@ -122,7 +122,7 @@ fn further_header(input: &[u8], at: usize) -> Result<usize, Fault> {
     }
 }
 
-/// Decodes one raw block that stands at `at`.
+/// Decodes one raw block. `at` is its position, used in errors.
 fn block(block: &[u8], at: usize, sink: &mut Sink<'_>) -> Result<(), Fault> {
     let undecodable = |error: snap::Error| Fault::undecodable(at, "block", error);
     if block.is_empty() {

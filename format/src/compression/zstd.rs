@@ -1,19 +1,19 @@
-//! zstd: plain zstd frames, one behind the other.
+//! zstd: a sequence of standard zstd frames.
 //!
-//! | payload | |
+//! | payload | result |
 //! |---|---|
-//! | nothing at all | decodes to nothing |
-//! | frames, skippable ones among them, one behind the other | their contents |
-//! | the first frame cut | error |
-//! | behind a whole frame: bytes that begin no frame | error |
-//! | behind a whole frame: a frame that is cut | quiet end: its complete blocks count |
+//! | empty | empty output |
+//! | complete frames, including skippable ones | their contents |
+//! | a truncated first frame | error |
+//! | a complete frame, then bytes that are not a frame | error |
+//! | a complete frame, then a truncated frame | all complete blocks, without an error |
 //!
-//! The last row is how zstd-jni keeps its books: it forgets that a frame was whole when it takes the next piece of
-//! input, and pieces are [`PIECE_LEN`] bytes. So a cut frame that reaches over the end of a piece is an error again.
+//! The last row matches zstd-jni, which resets its "frame finished" flag only when it reads the next
+//! [`PIECE_LEN`] bytes. A truncated frame that crosses such a boundary is an error.
 //!
-//! Written is one frame in streaming mode, as zstd-jni does it: without content size and checksum, flushed before it
-//! is ended, so that an empty last block stands at its end. A frame of one call would take some percent less time and
-//! a third of the context, but would not be Kafka's, byte for byte.
+//! Like zstd-jni, the encoder writes one frame in streaming mode, with no content size or checksum. It
+//! flushes before ending, so the last block is empty. One-shot compression would be slightly faster and use a
+//! third of the memory, but would not match Kafka's output.
 
 use std::borrow::Cow;
 use std::cell::Cell;
@@ -24,28 +24,29 @@ use zstd::zstd_safe::{
 
 use super::{Fault, Output, Sink};
 
-/// What zstd-jni reads at a time.
+/// The size of zstd-jni's input buffer.
 const PIECE_LEN: usize = 131_075;
 
 const MAGIC: [u8; 4] = [0x28, 0xb5, 0x2f, 0xfd];
-/// The largest window that is read.
+/// The maximum accepted window size.
 const WINDOW_LEN_MAX: u64 = 128 * 1024 * 1024;
-/// The level of a writer that names none.
+/// The default compression level.
 const LEVEL_DEFAULT: i32 = 3;
-/// The tables at that level for inputs up to a size, as the library chooses them where it knows the size: the logarithms of
-/// the entries of the hash table and of the chains. A stream gets those of the largest inputs, for which a small batch pays.
+/// Table sizes for small inputs at the default level: maximum input size, hash log and chain log. These are
+/// the library's choices for a known input size. Streaming would otherwise use the largest tables, which
+/// slows down small batches.
 const SMALL_TABLES: [(usize, u32, u32); 2] = [(16 * 1024, 15, 14), (128 * 1024, 16, 15)];
-/// The kinds of blocks that hold other than their contents.
+/// The block types that are not stored raw.
 const BLOCK_REPEATED: u8 = 1;
 const BLOCK_COMPRESSED: u8 = 2;
-/// The most that a block holds.
+/// The maximum decompressed size of a block.
 const BLOCK_LEN_MAX: usize = 128 * 1024;
 const BLOCK_HEADER_LEN: usize = 3;
 const CHECKSUM_LEN: usize = 4;
-/// What an ordinary payload expands to at most: the room that is made for all of it at once.
+/// The largest expansion ratio for which one-shot decoding reserves memory.
 const EXPANSION_GUESS: usize = 64;
 
-/// The least and the most room that is made at a time otherwise.
+/// Bounds on the output space reserved per streaming step.
 const STEP_MIN: usize = 16 * 1024;
 const STEP_MAX: usize = 4 * 1024 * 1024;
 
@@ -62,9 +63,9 @@ thread_local! {
 pub(super) struct Decoder<'a> {
     input: &'a [u8],
     at: usize,
-    /// Lent by the thread until the decoder goes; none where there is nothing to decode.
+    /// The context, returned to the thread's cache on drop. `None` for empty input.
     context: Option<DCtx<'static>>,
-    /// Whether a frame has been begun and not ended.
+    /// Whether the decoder is in the middle of a frame.
     inside: bool,
     /// The end of the last whole frame.
     whole_until: Option<usize>,
@@ -83,7 +84,7 @@ impl<'a> Decoder<'a> {
         Ok(decoder)
     }
 
-    /// Decodes some more; whether there may be more still.
+    /// Decodes one chunk and returns `true` if more may follow.
     pub(super) fn step(&mut self, sink: &mut Sink<'_>) -> Result<bool, Fault> {
         let (input, begin) = (self.input, self.at);
         let Some(context) = &mut self.context else { return Ok(false) };
@@ -127,13 +128,13 @@ impl<'a> Decoder<'a> {
 impl Drop for Decoder<'_> {
     fn drop(&mut self) {
         if let Some(context) = self.context.take().filter(|context| context.sizeof() <= KEPT_LEN_MAX) {
-            // Where the thread is being torn down there is nothing to keep it for.
+            // Skip caching if the thread is exiting.
             let _ = DECODER.try_with(|kept| kept.set(Some(context)));
         }
     }
 }
 
-/// Encodes one frame at `level`, `None` being 3.
+/// Encodes one frame. A `level` of `None` selects level 3.
 pub(super) fn compress(level: Option<i32>, input: &[u8], out: &mut Output) -> Result<(), Cow<'static, str>> {
     let kept = ENCODER.try_with(Cell::take).ok().flatten();
     let Some(mut context) = kept.or_else(CCtx::try_create) else {
@@ -146,16 +147,16 @@ pub(super) fn compress(level: Option<i32>, input: &[u8], out: &mut Output) -> Re
     compressed.map_err(|code| get_error_name(code).into())
 }
 
-/// Where in a frame a piece of it ended.
+/// The state of a frame after decoding a chunk.
 enum Piece {
     Inside,
     End,
-    /// All input has been taken, and more was wanted.
+    /// The input ended before the frame did.
     Cut,
 }
 
-/// Decodes a payload that is one whole frame straight to where it is wanted, without the library's own window, which saves a
-/// copy of all that comes out. `false`, and nothing done, where it cannot: then the pieces tell what is wrong, and where.
+/// Decodes a single-frame payload directly into `sink`, avoiding a copy through the library's window. Returns
+/// `false` with no output if that fails. The streaming decoder then runs and reports any error.
 fn at_once(context: &mut DCtx<'_>, input: &[u8], sink: &mut Sink<'_>) -> bool {
     if sink.step_max < usize::MAX {
         return false;
@@ -170,9 +171,9 @@ fn at_once(context: &mut DCtx<'_>, input: &[u8], sink: &mut Sink<'_>) -> bool {
     decoded
 }
 
-/// Decodes a piece of the frame at `at`, which moves.
+/// Decodes a chunk of the frame and advances `at`.
 fn piece(context: &mut DCtx<'_>, input: &[u8], at: &mut usize, sink: &mut Sink<'_>) -> Result<Piece, Fault> {
-    // One byte beyond the limit tells a payload that fits from one that does not.
+    // Allow one extra byte to detect output over the limit.
     let step = (input.len() * 3).max(sink.produced()).clamp(STEP_MIN, STEP_MAX);
     let step = step.min(sink.step_max).min(sink.room().saturating_add(1));
     let mut source = InBuffer { src: input, pos: *at };
@@ -185,15 +186,15 @@ fn piece(context: &mut DCtx<'_>, input: &[u8], at: &mut usize, sink: &mut Sink<'
     *at = source.pos();
     match hint {
         Ok(0) => Ok(Piece::End),
-        // The library stops short of the room's end only where it has taken all input.
+        // The library leaves output space unused only if it has run out of input.
         Ok(_) if !full => Ok(Piece::Cut),
         Ok(_) => Ok(Piece::Inside),
         Err(code) => Err(Fault::undecodable(*at, "frame", get_error_name(code))),
     }
 }
 
-/// The window that the frame at the beginning of `bytes` asks for, `None` where its header is not all there or it is
-/// no data frame.
+/// Returns the window size of the first frame, or `None` if its header is truncated or it is not a data
+/// frame.
 fn window_len(bytes: &[u8]) -> Option<u64> {
     let rest = bytes.strip_prefix(&MAGIC)?;
     let (descriptor, rest) = rest.split_first()?;
@@ -202,7 +203,7 @@ fn window_len(bytes: &[u8]) -> Option<u64> {
         let base = 1 << (10 + (window >> 3));
         return Some(base + base / 8 * u64::from(window & 7));
     }
-    // A single segment: the window is the content, whose size stands behind the dictionary id.
+    // In a single-segment frame, the window size is the content size, which follows the dictionary id.
     let rest = rest.get([0, 1, 2, 4][usize::from(descriptor & 3)]..)?;
     let mut len = 0;
     for byte in rest.get(..1 << (descriptor >> 6))?.iter().rev() {
@@ -211,8 +212,9 @@ fn window_len(bytes: &[u8]) -> Option<u64> {
     Some(if descriptor >> 6 == 1 { len + 256 } else { len })
 }
 
-/// The most that comes out of a payload that is one whole data frame, by its headers. `None` for any other, and for one whose
-/// contents may exceed its window or whose blocks are too large: the library refuses some of those, but only piece by piece.
+/// Returns an upper bound on the decompressed size if `bytes` is exactly one data frame. Returns `None` if
+/// the content may exceed the window or a block is too large, because only the streaming decoder rejects some
+/// of those frames.
 fn contents_len_max(bytes: &[u8]) -> Option<usize> {
     let window = usize::try_from(window_len(bytes)?).ok()?;
     let descriptor = *bytes.get(MAGIC.len())?;
@@ -224,7 +226,7 @@ fn contents_len_max(bytes: &[u8]) -> Option<usize> {
         0 => usize::from(single),
         code => 1 << code,
     };
-    // A window byte unless it is a single segment, and the dictionary's id.
+    // Skip the window byte (absent in single-segment frames) and the dictionary id.
     let dictionary_len = [0, 1, 2, 4][usize::from(descriptor & 3)];
     let mut at = MAGIC.len() + 1 + usize::from(!single) + dictionary_len + content_len;
     let block_len_max = window.min(BLOCK_LEN_MAX);
@@ -247,7 +249,7 @@ fn contents_len_max(bytes: &[u8]) -> Option<usize> {
     if descriptor & 0x04 != 0 {
         at += CHECKSUM_LEN;
     }
-    // A single segment's window is its contents.
+    // In a single-segment frame, the window size is the content size.
     let most = if single { window } else { most };
     (at == bytes.len() && most <= window).then_some(most)
 }
@@ -262,7 +264,7 @@ fn frame(context: &mut CCtx<'_>, level: i32, input: &[u8], out: &mut Output) -> 
     }
     let mut source = InBuffer::around(input);
     let step = (input.len() / 2).clamp(STEP_MIN, STEP_MAX);
-    // All three steps are repeated until they have nothing left to do: take the input, flush, end.
+    // Compress, flush and end the frame, repeating each step until it is done.
     while source.pos() < input.len() {
         write(out, step, |room| context.compress_stream(room, &mut source))?;
     }

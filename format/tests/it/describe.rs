@@ -1,4 +1,4 @@
-//! A buffer of batches in words, as the harness describes what Kafka's classes read.
+//! Describes batches in the same format as the Kafka test harness.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;

@@ -1,4 +1,4 @@
-//! What compaction leaves of batches.
+//! Batch filtering for compaction.
 
 use bytes::BytesMut;
 use kseg_format::legacy::{self, LegacyOptions, LegacyRecord};

@@ -1,6 +1,6 @@
-//! What is done with arbitrary bytes: the bodies of the fuzz targets and of the property tests.
+//! Checks on arbitrary bytes, shared by the fuzz targets and property tests.
 //!
-//! Nothing may panic, keep more memory than allowed, or read otherwise than it would be read another way.
+//! Decoders must not panic, exceed their memory limit or disagree with each other.
 
 use bytes::BytesMut;
 use kseg_format::{

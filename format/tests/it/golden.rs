@@ -1,5 +1,4 @@
-//! The batches of `tests/golden/batches.jsonl.gz`: what Kafka read is read, what it refused is refused, and what it
-//! wrote is written again.
+//! Compares decoding, errors and encoding with Kafka's results in `tests/golden/batches.jsonl.gz`.
 
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader};

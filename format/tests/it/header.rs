@@ -1,4 +1,4 @@
-//! The header: what it says, and what changes in place.
+//! Reading and editing batch headers.
 
 use bytes::BytesMut;
 use kseg_format::{

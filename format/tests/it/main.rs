@@ -1,4 +1,4 @@
-//! How batches are read, checked, built and changed, seen from outside.
+//! Integration tests for decoding, validating, building and editing batches.
 #![cfg_attr(
     not(all(feature = "gzip", feature = "snappy", feature = "lz4", feature = "zstd")),
     allow(dead_code, unused_imports, reason = "some tests are about a codec that is off")

@@ -1,4 +1,4 @@
-//! What holds for any bytes.
+//! Property tests.
 
 use bytes::BytesMut;
 use kseg_format::{

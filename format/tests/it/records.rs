@@ -1,4 +1,4 @@
-//! Records: which are read, and which are refused and why.
+//! Decoding of valid and invalid records.
 
 use bytes::BytesMut;
 use kseg_format::{Batch, BatchOptions, Codec, RecordBatchBuilder, Timestamp};

@@ -1,4 +1,4 @@
-//! The first look at an append.
+//! Tests for `scan_append`.
 
 use bytes::BytesMut;
 use kseg_format::{

@@ -1,4 +1,4 @@
-//! What the tests share.
+//! Shared test helpers.
 
 use bytes::BytesMut;
 use kseg_format::{Batch, BatchOptions, DecodeError, Offset, Record, RecordBatchBuilder, Timestamp};

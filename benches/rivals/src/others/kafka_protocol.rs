@@ -11,7 +11,7 @@ use crate::cells::BASE_TIMESTAMP;
 use crate::coder::{Coder, failed};
 use crate::kseg::hash_batch;
 
-const WHO: &str = "kafka-protocol";
+const CRATE_NAME: &str = "kafka-protocol";
 
 #[derive(Debug)]
 pub(crate) struct Encode {
@@ -52,7 +52,7 @@ impl Coder for Encode {
         };
         self.out.clear();
         let options = RecordEncodeOptions { version: 2, compression };
-        RecordBatchEncoder::encode(&mut self.out, &self.records, &options).map_err(|e| failed(WHO, e))?;
+        RecordBatchEncoder::encode(&mut self.out, &self.records, &options).map_err(|e| failed(CRATE_NAME, e))?;
         Ok(u64::from(self.out[17]))
     }
 
@@ -67,7 +67,7 @@ pub(crate) struct Decode(pub(crate) Bytes);
 
 impl Coder for Decode {
     fn pass(&mut self) -> Result<u64, BenchError> {
-        let set = RecordBatchDecoder::decode(&mut self.0.clone()).map_err(|e| failed(WHO, e))?;
+        let set = RecordBatchDecoder::decode(&mut self.0.clone()).map_err(|e| failed(CRATE_NAME, e))?;
         let len = |record: &Record| record.value.as_ref().map_or(0, Bytes::len);
         Ok(set.records.iter().map(len).sum::<usize>() as u64)
     }
@@ -79,7 +79,7 @@ pub(crate) struct Headers(pub(crate) Bytes);
 
 impl Coder for Headers {
     fn pass(&mut self) -> Result<u64, BenchError> {
-        let infos = RecordBatchDecoder::decode_batch_info(&mut self.0.clone()).map_err(|e| failed(WHO, e))?;
+        let infos = RecordBatchDecoder::decode_batch_info(&mut self.0.clone()).map_err(|e| failed(CRATE_NAME, e))?;
         Ok(infos.iter().map(|info| info.record_count as u64).sum())
     }
 }

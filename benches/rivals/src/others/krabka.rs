@@ -12,7 +12,7 @@ use crate::cells::BASE_TIMESTAMP;
 use crate::coder::{Coder, failed};
 use crate::kseg::hash_batch;
 
-const WHO: &str = "krabka-protocol";
+const CRATE_NAME: &str = "krabka-protocol";
 
 #[derive(Debug)]
 pub(crate) struct Encode(RecordBatch);
@@ -26,7 +26,7 @@ impl Encode {
             ..Record::default()
         });
         Encode(RecordBatch {
-            // The codec's number stands in the lowest bits.
+            // The low bits hold the codec id.
             attributes: Attributes(codec as i16),
             last_offset_delta: values.len() as i32 - 1,
             base_timestamp: BASE_TIMESTAMP,
@@ -37,7 +37,7 @@ impl Encode {
     }
 
     fn encode(&self) -> Result<Bytes, BenchError> {
-        self.0.encode_to_bytes().map_err(|e| failed(WHO, e))
+        self.0.encode_to_bytes().map_err(|e| failed(CRATE_NAME, e))
     }
 }
 
@@ -57,10 +57,10 @@ pub(crate) struct Decode(pub(crate) Bytes);
 impl Coder for Decode {
     fn pass(&mut self) -> Result<u64, BenchError> {
         let mut bytes = &self.0[..];
-        let batch = RecordBatchBorrowed::decode_borrow(&mut bytes, 0).map_err(|e| failed(WHO, e))?;
+        let batch = RecordBatchBorrowed::decode_borrow(&mut bytes, 0).map_err(|e| failed(CRATE_NAME, e))?;
         let mut len = 0;
         for record in &batch {
-            len += record.map_err(|e| failed(WHO, e))?.value.map_or(0, <[u8]>::len);
+            len += record.map_err(|e| failed(CRATE_NAME, e))?.value.map_or(0, <[u8]>::len);
         }
         Ok(len as u64)
     }

@@ -1,4 +1,4 @@
-//! `rskafka`, whose batches are public to its fuzzers alone.
+//! `rskafka`, which exposes its batch types only for fuzzing.
 
 use std::io::Cursor;
 
@@ -14,7 +14,7 @@ use crate::cells::BASE_TIMESTAMP;
 use crate::coder::{Coder, failed};
 use crate::kseg::hash_batch;
 
-const WHO: &str = "rskafka";
+const CRATE_NAME: &str = "rskafka";
 
 #[derive(Debug)]
 pub(crate) struct Encode {
@@ -58,7 +58,7 @@ impl Encode {
 impl Coder for Encode {
     fn pass(&mut self) -> Result<u64, BenchError> {
         self.out.clear();
-        self.batch.write(&mut self.out).map_err(|e| failed(WHO, e))?;
+        self.batch.write(&mut self.out).map_err(|e| failed(CRATE_NAME, e))?;
         Ok(u64::from(self.out[17]))
     }
 
@@ -73,9 +73,9 @@ pub(crate) struct Decode(pub(crate) Bytes);
 
 impl Coder for Decode {
     fn pass(&mut self) -> Result<u64, BenchError> {
-        let batch = RecordBatch::read(&mut Cursor::new(&self.0[..])).map_err(|e| failed(WHO, e))?;
+        let batch = RecordBatch::read(&mut Cursor::new(&self.0[..])).map_err(|e| failed(CRATE_NAME, e))?;
         let ControlBatchOrRecords::Records(records) = batch.records else {
-            return Err(failed(WHO, "a control batch"));
+            return Err(failed(CRATE_NAME, "unexpected control batch"));
         };
         Ok(records.iter().map(|record| record.value.as_ref().map_or(0, Vec::len)).sum::<usize>() as u64)
     }
