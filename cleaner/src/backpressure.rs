@@ -1,23 +1,22 @@
-//! Making way for appends: how long a cleaner waits because they have become slow.
+//! Slows the cleaner down while appends or flushes are slow.
 
 use kseg_log::Pressure;
 
 use crate::sync::Mutex;
 
-/// The time of a look: what happened since the one before is judged.
+/// The minimum interval between two latency samples.
 const LOOK_MS: i64 = 10;
-/// The first wait, and the longest: cleaning goes on for a part of the time, however slow the device is, or logs would fill it.
+/// The bounds of one wait. The upper bound guarantees progress, so logs cannot fill a slow device.
 const WAIT_MS_MIN: u64 = 5;
 const WAIT_MS_MAX: u64 = 100;
 
-/// Looks at how long appends and flushes take beside a cleaner's work, and slows it down while one of both is above its
-/// limit. Each further look that finds them slow doubles the wait, each that does not halves it.
+/// A controller that delays the cleaner while the mean append or flush latency exceeds a limit.
 ///
-/// A device, or the kernel's share of memory for what is not written yet, is full before anything fails: appends then take
-/// milliseconds instead of microseconds. What takes them is as likely as not the cleaner, the one that can wait.
+/// Each slow sample doubles the wait and each fast sample halves it. High latency usually means that the
+/// device or the kernel's dirty page budget is saturated, and cleaning is the work that can wait.
 #[derive(Debug)]
 pub(crate) struct Backpressure {
-    /// Mean milliseconds of an append, or of a flush, above which it makes way; `None` for never.
+    /// The latency limit in milliseconds. `None` disables backpressure.
     limit_ms: Option<f64>,
     state: Mutex<State>,
 }
@@ -36,7 +35,7 @@ impl Backpressure {
         Backpressure { limit_ms, state: Mutex::new(state) }
     }
 
-    /// Told of the time, and asking how appends fare in the directory that is worked in: for how many milliseconds to wait now.
+    /// Returns the milliseconds to wait now. `pressure` supplies the counters of the directory being cleaned.
     pub(crate) fn wait_ms(&self, pressure: impl FnOnce() -> Pressure, now_ms: i64) -> u64 {
         let Some(limit) = self.limit_ms else { return 0 };
         let mut state = self.state.lock();
@@ -45,7 +44,7 @@ impl Backpressure {
         }
         let now = pressure();
         state.looked_ms = now_ms;
-        // Another directory than last time has counters of its own: the difference says nothing then.
+        // Counters from different directories cannot be compared.
         let Some(before) = state.seen.replace(now).filter(|before| follows(before, &now)) else { return 0 };
         let mean = |count: u64, ms: u64| if count == 0 { 0.0 } else { ms as f64 / count as f64 };
         let append = mean(now.appends - before.appends, now.append_ms - before.append_ms);
@@ -59,13 +58,13 @@ impl Backpressure {
         state.wait_ms
     }
 
-    /// Milliseconds waited so far.
+    /// Returns the total wait in milliseconds.
     pub(crate) fn waited_ms(&self) -> u64 {
         self.state.lock().waited_ms
     }
 }
 
-/// Whether no counter has gone back.
+/// Returns whether no counter has decreased.
 fn follows(before: &Pressure, now: &Pressure) -> bool {
     before.appends <= now.appends
         && before.append_ms <= now.append_ms

@@ -1,4 +1,4 @@
-//! The first pass: the latest offset of each key in the dirty section.
+//! The first pass of a round: maps each key in the dirty section to its latest offset.
 //!
 //! Source: Kafka `Cleaner.buildOffsetMap`.
 
@@ -13,8 +13,7 @@ use crate::stats::RoundStats;
 use crate::transactions::Transactions;
 
 impl Cleaner {
-    /// Fills the map with the keys of `segments` from `first` on, of which `source` has the pieces, until it is full or they
-    /// end at `end`.
+    /// Adds the dirty keys of `segments`, read from `source`, until the map is full or the segments end.
     pub(crate) fn build_map(
         &mut self,
         work: &Work<'_>,
@@ -25,8 +24,8 @@ impl Cleaner {
         let (first, end) = (work.dirty.first, work.bound);
         let mut transactions = Transactions::default();
         if !segments.is_empty() {
-            // Of a transaction that has ended below, neither data nor marker comes: whatever its producer did later would be
-            // taken for aborted, its tombstones with it.
+            // Skip transactions that ended below `first`. Their marker is never read, so the producer's later
+            // records, including tombstones, would be treated as aborted.
             let mut aborted = work.log.aborted_for_cleaning(first, end)?;
             aborted.retain(|transaction| transaction.last_offset >= first);
             transactions.expect(aborted);
@@ -63,7 +62,7 @@ impl Cleaner {
                 }
             }
             work.log.let_go(sealed);
-            // Over a gap at the end of a segment, which would otherwise stay dirty for ever.
+            // Skip an offset gap at the end of the segment, which would otherwise stay dirty forever.
             let behind = segments.get(n + 1).map_or(end, Sealed::base_offset);
             if let Some(last) = behind.checked_add(-1) {
                 indexing.map.set_latest_offset(last);
@@ -73,7 +72,7 @@ impl Cleaner {
     }
 }
 
-/// A map that is being filled.
+/// The state of the map-building pass.
 struct Indexing<'i> {
     map: &'i mut OffsetMap,
     usable: usize,
@@ -85,7 +84,7 @@ struct Indexing<'i> {
 }
 
 impl Indexing<'_> {
-    /// Takes up a batch whose checksum is right; `false` where the map is full.
+    /// Adds the keys of a verified batch. Returns `false` if the map is full.
     fn batch(&mut self, batch: &Batch<'_>) -> Result<bool, kseg_format::DecodeError> {
         if batch.is_control() {
             self.transactions.on_control(batch)?;
@@ -101,7 +100,7 @@ impl Indexing<'_> {
                     if self.map.len() >= self.usable {
                         return Ok(false);
                     }
-                    // Below what is usable there is always a free slot.
+                    // Cannot fail: `usable` is less than the number of slots.
                     let _ = self.map.put(key, record.offset());
                 }
                 self.stats.map_records_read += 1;

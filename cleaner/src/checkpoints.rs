@@ -1,8 +1,7 @@
-//! The files `cleaner-offset-checkpoint`, one in each data directory: up to where each log has been cleaned.
+//! The `cleaner-offset-checkpoint` files, which record how far each log has been cleaned.
 //!
-//! A log goes by the file of the directory that it lies in; lines of other directories' files never count for it. A file
-//! that cannot be read costs work and nothing else: its logs are cleaned from their start, and it is kept aside before it is
-//! written anew.
+//! Each data directory has one file, which applies only to its own logs. If the file is malformed, those logs
+//! are cleaned from the start, and a `.damaged` copy is saved before the file is rewritten.
 //!
 //! Source: Kafka `LogCleanerManager.updateCheckpoints`, `OffsetCheckpointFile`.
 
@@ -19,7 +18,7 @@ use crate::error::{Error, Result};
 
 type Offsets = BTreeMap<TopicPartition, Offset>;
 
-/// The checkpoints of some directories.
+/// The checkpoint files of the registered directories.
 #[derive(Debug)]
 pub(crate) struct Checkpoints {
     backend: Arc<dyn Backend>,
@@ -31,7 +30,7 @@ impl Checkpoints {
         Checkpoints { backend, dirs: BTreeMap::new() }
     }
 
-    /// Takes a directory in; its file is made where there is none, and looked at where there is.
+    /// Registers a directory. Creates its file if it is missing, and checks it otherwise.
     pub(crate) fn add(&mut self, dir: &Path) -> Result<()> {
         if self.dirs.contains_key(dir) {
             return Ok(());
@@ -46,12 +45,12 @@ impl Checkpoints {
         Ok(())
     }
 
-    /// Leaves a directory out from now on; its file stays as it is.
+    /// Unregisters a directory without changing its file.
     pub(crate) fn forget(&mut self, dir: &Path) {
         self.dirs.remove(dir);
     }
 
-    /// The entries of a directory; none where its file is malformed, which is noted, or the directory is forgotten.
+    /// Returns a directory's entries, or none if it is unregistered or its file is malformed.
     pub(crate) fn read(&mut self, dir: &Path) -> Result<Offsets> {
         match self.dirs.get_mut(dir) {
             Some(file) => file.read(self.backend.names()).map_err(own),
@@ -59,7 +58,8 @@ impl Checkpoints {
         }
     }
 
-    /// Changes a directory's file: entries of partitions for which `there` is false go, then `set` and `remove` happen.
+    /// Rewrites a directory's file: drops the partitions rejected by `there`, then applies `set` and
+    /// `remove`.
     pub(crate) fn update(
         &mut self,
         dir: &Path,
@@ -79,20 +79,20 @@ impl Checkpoints {
         file.write(self.backend.names(), offsets.iter().map(|(p, &o)| (p, o))).map_err(own)
     }
 
-    /// Takes a partition's line out of the file of a directory, whether or not that one was taken in.
+    /// Removes a partition's entry, even if the directory is not registered.
     pub(crate) fn remove(&mut self, dir: &Path, partition: &TopicPartition) -> Result<()> {
         let mut other = OffsetCheckpoint::new(dir.join(CLEANER_OFFSETS));
         let file = self.dirs.get_mut(dir).unwrap_or(&mut other);
         file.set(self.backend.names(), partition, None).map_err(own)
     }
 
-    /// Files that could not be read when they were last looked at.
+    /// Returns the errors of files that were malformed when last read.
     pub(crate) fn damaged(&self) -> impl Iterator<Item = &CheckpointError> {
         self.dirs.values().filter_map(OffsetCheckpoint::damage)
     }
 }
 
-/// An error of the system is this crate's own.
+/// Converts a log error, mapping I/O errors to [`Error::Io`].
 fn own(error: kseg_log::Error) -> Error {
     match error {
         kseg_log::Error::Io(error) => Error::Io(error),

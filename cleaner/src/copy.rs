@@ -1,4 +1,4 @@
-//! The second pass: segments are copied without what is superseded.
+//! The second pass of a round: copies segments without their obsolete records.
 //!
 //! Source: Kafka `Cleaner.cleanSegments`, `cleanInto`.
 
@@ -23,7 +23,7 @@ use crate::transactions::Transactions;
 use crate::writes::{Order, Writes};
 
 impl Cleaner {
-    /// Copies a group, of which `source` has the pieces next, and has the copy swapped in.
+    /// Filters the next group of segments from `source` and sends the result to `writes`.
     pub(crate) fn copy_group<'w>(
         &mut self,
         work: &Work<'w>,
@@ -46,7 +46,8 @@ impl Cleaner {
         writes.give(Order::Begin { base: first.base_offset(), modified })?;
         let mut out = BytesMut::new();
         for sealed in group {
-            // All of the segment, also behind what the map reaches: the new index is to be complete.
+            // Cover the whole segment, even past the end of the map, so the new transaction index is
+            // complete.
             transactions.expect(log.aborted_for_cleaning(sealed.base_offset(), sealed.end_offset())?);
             let segment = sealed.segment();
             let path = segment.path();
@@ -128,9 +129,9 @@ fn rebuild_error(error: FilterError, path: &Path, at: u64) -> Error {
     }
 }
 
-/// Why a batch cannot be judged.
+/// An error raised while deciding whether to retain a batch.
 pub(crate) enum Failure {
-    /// Its bytes, at this position of the file.
+    /// The batch at this file position is corrupt.
     Batch(u64, DecodeError),
     Other(Error),
 }
@@ -144,7 +145,7 @@ impl Failure {
     }
 }
 
-/// The rules for what stays of one segment.
+/// The rules that decide which batches and records of one segment are retained.
 struct Keep<'k> {
     sealed: &'k Sealed,
     map: &'k OffsetMap,
@@ -155,13 +156,13 @@ struct Keep<'k> {
     keep_legacy_deletes: bool,
     null_key: NullKey,
     keys: Option<KeyCheck<'k>>,
-    /// Where the batch begins in the file.
+    /// The file position of the current batch.
     position: u64,
-    /// The checksums have been looked at.
+    /// Whether the reader has already verified the checksums.
     verified: bool,
-    /// All records of the batch go.
+    /// Whether all records of the current batch are discarded.
     drops: bool,
-    /// The batch is a marker of which nothing else is left.
+    /// Whether the current batch is the marker of a transaction with no remaining data.
     useless_marker: bool,
     invalid: u64,
     collisions: u64,
@@ -182,7 +183,7 @@ impl Keep<'_> {
         self.useless_marker = useless && batch.is_control();
         self.drops =
             useless && (!batch.is_control() || batch.delete_horizon().is_some_and(|h| h <= self.now));
-        // A message of an old format has no header that could be kept alone.
+        // A legacy message has no batch header that could be retained without its records.
         let header_needed = !batch.magic().is_legacy()
             && (self.is_last_of_producer(batch) || batch.next_offset() == self.bound);
         Ok(match (header_needed, self.drops) {
@@ -192,7 +193,8 @@ impl Keep<'_> {
         })
     }
 
-    /// By offset, not by sequence: producers may begin anew at 0 in each transaction.
+    /// Compares offsets rather than sequences, because a producer may restart at sequence 0 in each
+    /// transaction.
     fn is_last_of_producer(&self, batch: &Batch<'_>) -> bool {
         let Some(last) = batch.producer_id().and_then(|id| self.producers.get(&id)) else { return false };
         match last.data {
@@ -201,7 +203,7 @@ impl Keep<'_> {
         }
     }
 
-    /// Whether no later record with the same key is known.
+    /// Returns whether no later record with the same key is known.
     fn is_latest(&mut self, key: &[u8], offset: Offset) -> bool {
         let Some(found) = self.map.get(key).filter(|found| *found > offset) else { return true };
         let Some(keys) = &mut self.keys else { return false };

@@ -1,7 +1,7 @@
 //! The clean, cleanable and uncleanable sections of a log.
 //!
-//! Offsets bound the sections, but bytes are counted in whole segments: a segment that the first dirty offset divides
-//! counts as clean and as cleanable. The active segment is never cleanable.
+//! Sections are bounded by offsets, but sizes count whole segments. A segment split by the first dirty offset
+//! counts as both clean and cleanable. The active segment is never cleanable.
 //!
 //! Source: Kafka `LogCleanerManager.cleanableOffsets`, `calculateCleanableBytes`, `maxCompactionDelay`; `LogToClean`.
 
@@ -9,53 +9,53 @@ use std::ops::Range;
 
 use kseg_format::{Offset, Timestamp};
 
-/// What is known of one sealed segment.
+/// The properties of a sealed segment that determine when it is cleaned.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[allow(clippy::exhaustive_structs, reason = "facts that a caller gathers")]
+#[allow(clippy::exhaustive_structs, reason = "callers construct it")]
 pub struct SegmentFacts {
-    /// The base offset, which is in its name.
+    /// The segment's base offset.
     pub base_offset: Offset,
-    /// Bytes of its log file.
+    /// The size of the `.log` file in bytes.
     pub size: u64,
-    /// The greatest timestamp of its records; where none of them has one, the time its log file was last modified.
+    /// The largest record timestamp, or the file's modification time if no record has a timestamp.
     pub largest_timestamp: Timestamp,
-    /// The greatest timestamp of its first batch; `None` where that has none, or where [`Rules::max_compaction_lag_ms`]
-    /// is at its default, so that nobody asks.
+    /// The largest timestamp in the first batch, if any. May be `None` if [`Rules::max_compaction_lag_ms`]
+    /// has its default value, because it is then unused.
     pub first_batch_timestamp: Option<Timestamp>,
 }
 
-/// What is known of one log.
+/// A snapshot of a log's segments and offsets: the input of [`Sections::of`].
 ///
-/// The base offsets of `sealed` ascend and lie below `active_base_offset`.
+/// The base offsets in `sealed` must be ascending and less than `active_base_offset`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[allow(clippy::exhaustive_structs, reason = "facts that a caller gathers")]
+#[allow(clippy::exhaustive_structs, reason = "callers construct it")]
 pub struct LogFacts<'a> {
-    /// All segments but the active one.
+    /// All segments except the active one.
     pub sealed: &'a [SegmentFacts],
     /// Base offset of the active segment.
     pub active_base_offset: Offset,
-    /// Bytes of the active segment's log file.
+    /// The size of the active segment's `.log` file in bytes.
     pub active_size: u64,
     /// The earliest readable offset.
     pub log_start_offset: Offset,
-    /// The offset of the next record.
+    /// The offset that the next appended record will get.
     pub log_end_offset: Offset,
-    /// Exclusive bound of what is committed and belongs to no open transaction.
+    /// The high watermark or the start of the earliest open transaction, whichever is lower.
     pub last_stable_offset: Offset,
-    /// The offset at which the last finished cleaning ended, from the file `cleaner-offset-checkpoint`.
+    /// The offset where the last completed round ended, as stored in `cleaner-offset-checkpoint`.
     pub checkpoint: Option<Offset>,
 }
 
-/// The topic's configuration, as far as it decides when to clean.
+/// The topic settings that determine when a log is cleaned.
 #[derive(Debug, Clone, Copy, PartialEq)]
-#[allow(clippy::exhaustive_structs, reason = "three keys of Kafka's")]
+#[allow(clippy::exhaustive_structs, reason = "callers construct it")]
 pub struct Rules {
     /// A log is cleaned when its cleanable ratio is above this. Default: 0.5. Range: 0 to 1.
     pub min_cleanable_dirty_ratio: f64,
-    /// How long a record stays uncompacted at least, in milliseconds. Default: 0. Minimum: 0.
+    /// The minimum time that a record stays uncompacted, in milliseconds. Default: 0. Minimum: 0.
     pub min_compaction_lag_ms: i64,
-    /// How long a record may wait, in milliseconds, before its log is cleaned whatever its ratio. Default: [`i64::MAX`].
-    /// Minimum: 1; a smaller value counts as 0.
+    /// The age of a dirty record, in milliseconds, after which its log is cleaned regardless of the ratio.
+    /// Default: [`i64::MAX`]. Minimum: 1; smaller values are treated as 0.
     pub max_compaction_lag_ms: i64,
 }
 
@@ -65,51 +65,51 @@ impl Default for Rules {
     }
 }
 
-/// Where the dirty section begins, and whether the checkpoint says otherwise.
+/// The start of the dirty section, and whether the checkpoint needs correcting.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[allow(clippy::exhaustive_structs, reason = "an answer of two parts")]
+#[allow(clippy::exhaustive_structs, reason = "callers destructure it")]
 pub struct FirstDirty {
-    /// The first offset that was not compacted yet.
+    /// The first offset that has not been compacted.
     pub offset: Offset,
-    /// Set where the checkpoint does not fit the log: `offset` is to be written in its place at once, also if the log is
-    /// not cleaned now.
+    /// Set if the checkpoint is outside the log's offset range. The caller should store `offset` as the new
+    /// checkpoint, even if it does not clean the log now.
     pub reset: Option<Reset>,
 }
 
-/// Why a checkpoint does not fit its log.
+/// The reason a cleaner checkpoint must be reset to the log start offset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Reset {
-    /// It lies below the log start offset: records were deleted. Usual with `cleanup.policy=compact,delete`, worth a
-    /// warning otherwise.
+    /// The checkpoint is below the log start offset because records were deleted. This is normal with
+    /// `cleanup.policy=compact,delete` and unexpected otherwise.
     BelowLogStart,
-    /// It lies past the log end offset. Worth a warning.
+    /// The checkpoint is above the log end offset, which is unexpected.
     PastLogEnd,
 }
 
-/// The sections of one log at one time.
+/// The boundaries and sizes of a log's clean and cleanable sections at one point in time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Sections {
-    /// Where the dirty section begins.
+    /// The start of the dirty section.
     pub first_dirty: FirstDirty,
-    /// The first offset that cannot be cleaned now, not below the first dirty one: the least of the last stable offset,
-    /// the active segment's base offset, and the base offset of the first segment with records younger than the lag.
+    /// The first offset that cannot be cleaned yet. It is never below the first dirty offset.
+    ///
+    /// This is the minimum of the last stable offset, the active segment's base offset, and the base offset
+    /// of the first dirty segment with records newer than `min.compaction.lag.ms`.
     pub first_uncleanable_dirty_offset: Offset,
-    /// The same, at the boundary of the segment that holds it: where the cleanable section ends.
+    /// The end of the cleanable section: `first_uncleanable_dirty_offset` rounded down to a segment boundary.
     pub first_uncleanable_offset: Offset,
-    /// Bytes of the segments that begin below the first dirty offset.
+    /// The total size of the segments that start below the first dirty offset.
     pub clean_bytes: u64,
-    /// Bytes of the segments between the first dirty and the first uncleanable offset.
+    /// The total size of the segments between the first dirty offset and the first uncleanable offset.
     pub cleanable_bytes: u64,
-    /// By how many milliseconds a dirty record has been waiting for longer than it may; 0 where none has.
+    /// The milliseconds by which compaction is overdue according to `max.compaction.lag.ms`, or 0.
     pub compaction_delay_ms: u64,
 }
 
 impl Sections {
-    /// Divides a log.
-    ///
-    /// `now` is what the clock says, in the same milliseconds as the records' timestamps.
+    /// Computes the sections of a log at time `now`, which must use the same clock as the record timestamps.
     pub fn of(log: &LogFacts<'_>, rules: &Rules, now: Timestamp) -> Sections {
         debug_assert!(log.sealed.is_sorted_by(|a, b| a.base_offset < b.base_offset));
         debug_assert!(log.sealed.last().is_none_or(|last| last.base_offset < log.active_base_offset));
@@ -135,12 +135,12 @@ impl Sections {
         }
     }
 
-    /// Clean and cleanable bytes; what cannot be cleaned now does not count.
+    /// Returns the sum of the clean and cleanable bytes. The uncleanable section is excluded.
     pub fn total_bytes(&self) -> u64 {
         self.clean_bytes.saturating_add(self.cleanable_bytes)
     }
 
-    /// Cleanable bytes over total bytes, 0 to 1; 0 for a log without either.
+    /// Returns the cleanable bytes divided by [`total_bytes`](Self::total_bytes), or 0 if the total is 0.
     pub fn cleanable_ratio(&self) -> f64 {
         match self.total_bytes() {
             0 => 0.0,
@@ -148,7 +148,8 @@ impl Sections {
         }
     }
 
-    /// Whether the log is worth cleaning: something waits for too long, or the ratio is above the least one asked for.
+    /// Returns whether the log should be cleaned, because compaction is overdue or the cleanable ratio
+    /// exceeds the minimum.
     pub fn is_eligible(&self, rules: &Rules) -> bool {
         (self.compaction_delay_ms > 0 && self.cleanable_bytes > 0)
             || self.cleanable_ratio() > rules.min_cleanable_dirty_ratio
@@ -165,7 +166,8 @@ fn first_dirty(log: &LogFacts<'_>) -> FirstDirty {
     }
 }
 
-/// The first offset of what is active, undecided, or younger than the compaction lag.
+/// Returns the first offset that is in the active segment, not yet stable, or within the minimum compaction
+/// lag.
 fn first_undecided(log: &LogFacts<'_>, dirty: &[SegmentFacts], rules: &Rules, now: Timestamp) -> Offset {
     let decided = log.last_stable_offset.min(log.active_base_offset);
     if rules.min_compaction_lag_ms <= 0 {
@@ -198,7 +200,7 @@ fn compaction_delay_ms(dirty: &[SegmentFacts], rules: &Rules, now: Timestamp) ->
     }
 }
 
-/// The sealed segments from the one that holds `offset` on.
+/// Returns the sealed segments, starting with the one that contains `offset`.
 fn sealed_from<'a>(log: &LogFacts<'a>, offset: Offset) -> &'a [SegmentFacts] {
     if offset > log.active_base_offset {
         return &[];
@@ -206,7 +208,7 @@ fn sealed_from<'a>(log: &LogFacts<'a>, offset: Offset) -> &'a [SegmentFacts] {
     &log.sealed[between(log.sealed, offset, log.active_base_offset)]
 }
 
-/// The segments from the one that holds `from` (or else the first) to the last that begins below `to`, `from <= to`.
+/// Returns the indices of the segments that overlap `from..to`.
 fn between(segments: &[SegmentFacts], from: Offset, to: Offset) -> Range<usize> {
     if from >= to {
         return 0..0;

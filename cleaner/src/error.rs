@@ -1,4 +1,4 @@
-//! What can go wrong while a log is compacted.
+//! Compaction errors.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -7,83 +7,85 @@ use kseg_format::{DecodeError, FilterError, Offset};
 use kseg_io_backends::IoError;
 use kseg_log::TopicPartition;
 
-/// Short form of a result of this crate.
+/// A result whose error type defaults to this crate's [`Error`].
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
-/// An error of compaction, with the place that it is about.
+/// A compaction error.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum Error {
-    /// The log reported an error. Where a step of a swap failed, its documentation says what the log is then.
+    /// A log operation failed. See [`Log::replace_segments`](kseg_log::Log::replace_segments) for the state
+    /// after a failed swap.
     Log(kseg_log::Error),
-    /// A segment reported an error.
+    /// A segment operation failed.
     Segment(kseg_segment::Error),
     /// A call to the operating system failed.
     Io(IoError),
-    /// A batch cannot be read, or its checksum is wrong: nothing was copied from it.
+    /// A batch is malformed or fails its checksum. None of its records were copied.
     Corrupt {
         /// The `.log` file.
         path: PathBuf,
         /// Byte position of the batch.
         position: u64,
-        /// What was expected and found.
+        /// The decoding error.
         source: DecodeError,
     },
-    /// What is kept of a batch cannot be built anew.
+    /// The retained records of a batch could not be encoded as a new batch.
     Rebuild {
         /// The `.log` file.
         path: PathBuf,
         /// Byte position of the batch.
         position: u64,
-        /// Why not.
+        /// The underlying error.
         source: FilterError,
     },
-    /// Somebody asked that the cleaning of this log stop.
+    /// Cleaning of this log was aborted on request.
     Aborted {
         /// The partition.
         partition: TopicPartition,
     },
-    /// The cleaner is being stopped.
+    /// The cleaner is shutting down.
     ShuttingDown,
-    /// A thread of the round ended before its work: it panicked. The log is as it was, but for groups swapped in before.
+    /// A round's reader or writer thread panicked. Completed segment swaps remain, and the rest of the log is
+    /// unchanged.
     Thread {
-        /// What it was doing.
+        /// The thread's task, such as `writing`.
         work: &'static str,
     },
-    /// A range of offsets that ends below its start.
+    /// The requested dirty range ends before it starts.
     Range {
-        /// Where the dirty section would begin.
+        /// The start of the range.
         first_dirty: Offset,
-        /// Where it would end.
+        /// The end of the range.
         end: Offset,
     },
-    /// A setting out of its range.
+    /// An option has an invalid value.
     Config {
-        /// The setting.
+        /// The name of the option.
         name: &'static str,
-        /// What it may be.
+        /// A description of the valid values.
         expected: String,
-        /// What it is.
+        /// The rejected value.
         found: String,
     },
-    /// Work on this log ended by a panic: a fault of the program. What it was has gone to standard error.
+    /// Cleaning of this log panicked, which indicates a bug. The panic message was printed to standard error.
     Panicked {
         /// The partition.
         partition: TopicPartition,
     },
-    /// A partition is not in a state that allows what was asked for.
+    /// The partition's cleaning state does not allow the operation.
     State {
         /// The partition.
         partition: TopicPartition,
-        /// What it has to be.
+        /// The required state.
         expected: &'static str,
-        /// What it is.
+        /// The actual state.
         found: String,
     },
 }
 
 impl Error {
-    /// Simple name of the exception that Kafka raises in this place.
+    /// Returns the unqualified name of the exception that Kafka throws for this error.
     pub fn kafka_name(&self) -> &'static str {
         match self {
             Error::Log(source) => source.kafka_name(),
@@ -100,8 +102,8 @@ impl Error {
         }
     }
 
-    /// Whether the log was told to stop being cleaned, or was changed so that the round came to nothing: no fault of
-    /// the log, which may be cleaned again.
+    /// Returns whether the round was interrupted by an abort, a shutdown or a concurrent change to the log.
+    /// Such a log is not damaged and can be cleaned again.
     pub fn is_abort(&self) -> bool {
         matches!(
             self,
@@ -109,7 +111,7 @@ impl Error {
         )
     }
 
-    /// The error of the system that it comes from, if it does.
+    /// Returns the underlying I/O error, if any.
     pub fn io(&self) -> Option<&IoError> {
         match self {
             Error::Io(io)
@@ -137,21 +139,18 @@ impl fmt::Display for Error {
             Error::Rebuild { path, position, source } => {
                 write!(f, "{}: at position {position}: {source}", path.display())
             }
-            Error::Aborted { partition } => write!(f, "{partition}: told to stop cleaning it"),
-            Error::ShuttingDown => f.write_str("the cleaner is being stopped"),
-            Error::Thread { work } => write!(f, "the thread that was {work} ended before its work"),
+            Error::Aborted { partition } => write!(f, "{partition}: cleaning was aborted"),
+            Error::ShuttingDown => f.write_str("the cleaner is shutting down"),
+            Error::Thread { work } => write!(f, "a cleaner thread exited unexpectedly while {work}"),
             Error::Range { first_dirty, end } => {
-                write!(
-                    f,
-                    "a dirty section from {first_dirty} to {end}: expected an end at or above its start"
-                )
+                write!(f, "invalid dirty range: start offset {first_dirty} is above end offset {end}")
             }
             Error::Config { name, expected, found } => {
                 write!(f, "{name}: expected {expected}, found {found}")
             }
-            Error::Panicked { partition } => write!(f, "{partition}: cleaning it ended by a panic"),
+            Error::Panicked { partition } => write!(f, "{partition}: the cleaner panicked"),
             Error::State { partition, expected, found } => {
-                write!(f, "{partition}: expected {expected}, found {found}")
+                write!(f, "{partition}: invalid cleaning state: expected {expected}, found {found}")
             }
         }
     }

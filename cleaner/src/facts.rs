@@ -1,4 +1,4 @@
-//! What selection wants to know of a log, read from it.
+//! Reads the inputs of log selection from an open log.
 
 use kseg_format::{Offset, Timestamp};
 use kseg_log::{Log, LogConfig};
@@ -7,7 +7,7 @@ use crate::dirty::{LogFacts, Rules, Sections, SegmentFacts};
 use crate::error::Result;
 
 impl Rules {
-    /// The rules of a topic.
+    /// Extracts the cleaning rules from a topic's configuration.
     pub fn of(config: &LogConfig) -> Rules {
         Rules {
             min_cleanable_dirty_ratio: config.min_cleanable_dirty_ratio,
@@ -18,10 +18,11 @@ impl Rules {
 }
 
 impl Sections {
-    /// Divides a log that is open. Reads no more than the rules ask for: segments' timestamps only where a lag is set.
+    /// Computes the sections of an open log. Reads segment timestamps only if a compaction lag is configured.
     ///
     /// # Errors
-    /// [`Error::Log`](crate::Error::Log), [`Error::Segment`](crate::Error::Segment) where a segment cannot be asked.
+    /// [`Error::Log`](crate::Error::Log) or [`Error::Segment`](crate::Error::Segment) if a segment cannot be
+    /// read.
     pub fn of_log(log: &Log, checkpoint: Option<Offset>, now: Timestamp) -> Result<Sections> {
         let rules = Rules::of(&log.config());
         let (sealed, active_base_offset) = log.sealed_segments()?;

@@ -1,38 +1,41 @@
-//! Which neighbours are copied into one new segment.
+//! Groups adjacent segments that compaction merges into one.
 //!
 //! Source: Kafka `Cleaner.groupSegmentsBySize`.
 
 use kseg_format::Offset;
 
-/// What grouping looks at.
+/// The properties of a segment that [`group`] uses to decide which segments to merge.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[allow(clippy::exhaustive_structs, reason = "facts that a caller gathers")]
+#[allow(clippy::exhaustive_structs, reason = "callers construct it")]
 pub struct GroupFacts {
     /// The segment's base offset.
     pub base_offset: Offset,
-    /// Bytes of its log file.
+    /// The size of the `.log` file in bytes.
     pub size: u64,
-    /// Bytes of entries in its offset index.
+    /// The size of the offset index entries in bytes.
     pub offset_index_size: u64,
-    /// Bytes of entries in its time index.
+    /// The size of the time index entries in bytes.
     pub time_index_size: u64,
 }
 
-/// Up to where a group grows.
+/// The limits on a group of segments that are merged into one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[allow(clippy::exhaustive_structs, reason = "three limits")]
+#[allow(clippy::exhaustive_structs, reason = "callers construct it")]
 pub struct GroupLimits {
-    /// `segment.bytes`.
+    /// The maximum total size of the `.log` files (`segment.bytes`).
     pub size: u64,
-    /// `segment.index.bytes`, for each of the two indexes.
+    /// The maximum total size of the offset indexes, and separately of the time indexes
+    /// (`segment.index.bytes`).
     pub index_size: u64,
-    /// The first offset that cannot be cleaned: above every offset in the last segment.
+    /// The first offset that cannot be cleaned. It must exceed every offset in the last segment.
     pub first_uncleanable: Offset,
 }
 
-/// The sizes of the groups, in order; each segment is in one. A group takes the next segment while the sums of the sizes stay
-/// within the limits and its last offset, guessed from the segment behind it, within the range of a relative offset. An
-/// empty segment has no offset, and joins whatever the distance.
+/// Splits `segments` into consecutive groups to merge, and returns the number of segments in each group.
+///
+/// A group grows while its sizes stay within `limits` and its offsets span at most `i32::MAX`. A segment's
+/// last offset is estimated from the next segment's base offset. Empty segments are exempt from the offset
+/// limit.
 pub fn group(segments: &[GroupFacts], limits: &GroupLimits) -> Vec<usize> {
     let mut groups = Vec::new();
     let mut start = 0;

@@ -1,4 +1,4 @@
-//! Whether the key at an offset is the one that its hash says: a look into the log.
+//! Detects hash collisions by reading keys back from the log.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -8,29 +8,27 @@ use kseg_log::{Isolation, Log};
 
 use crate::error::{Error, Result};
 
-/// Bytes that the keys of batches take up which are kept; the batch that was looked at last is kept whatever it takes up.
+/// The size limit of the key cache. The most recently used batch is cached even if it is larger.
 const KEPT_BYTES: usize = 8 << 20;
 
-/// A look at keys by offset. Each batch is read and decompressed once for all its records, while it is among those that were looked
-/// at last.
+/// A lookup of keys by offset, with an LRU cache that avoids decompressing a batch for each record.
 #[derive(Debug)]
 pub(crate) struct KeyCheck<'l> {
     log: &'l Log,
     bytes: Vec<u8>,
     scratch: Vec<u8>,
-    /// By last offset.
+    /// Cached batches by last offset.
     kept: BTreeMap<Offset, Keys>,
     kept_bytes: usize,
     limit: usize,
     looks: u64,
-    /// Batches that were read.
+    /// The number of batches read.
     reads: u64,
     #[cfg(test)]
     decoded: u64,
 }
 
-/// After how many batches the files of segments that were not needed lately are let go of: each may have been in another segment,
-/// of which there may be more than the process may have descriptors.
+/// The number of reads after which idle segments are closed. Each read may open another file.
 const READS_PER_RELEASE: u64 = 128;
 
 /// The keys of one batch.
@@ -38,9 +36,9 @@ const READS_PER_RELEASE: u64 = 128;
 struct Keys {
     first: Offset,
     keys: Vec<u8>,
-    /// Offset and key of each record that has one, ascending.
+    /// The offset and key of each keyed record, in offset order.
     records: Vec<(Offset, Range<usize>)>,
-    /// Number of the last look.
+    /// The sequence number of the last lookup that used this batch.
     used: u64,
 }
 
@@ -85,7 +83,7 @@ impl<'l> KeyCheck<'l> {
         }
     }
 
-    /// Whether the record at `offset` has this key. `false` where there is no such record.
+    /// Returns whether a record with this key exists at `offset`.
     pub(crate) fn is(&mut self, key: &[u8], offset: Offset) -> Result<bool> {
         self.looks += 1;
         if let Some((_, keys)) = self.kept.range_mut(offset..).next().filter(|(_, keys)| keys.first <= offset)
@@ -93,7 +91,7 @@ impl<'l> KeyCheck<'l> {
             keys.used = self.looks;
             return Ok(keys.is(key, offset));
         }
-        // The log start may have moved: what lies below is superseded by nothing that can be read.
+        // The log start offset may have advanced. A deleted record supersedes nothing.
         if offset < self.log.log_start_offset() {
             return Ok(false);
         }

@@ -1,19 +1,20 @@
-//! Compaction of Kafka partition logs: which log goes first, rounds over one, a manager with threads over many.
+//! Compaction of Kafka partition logs.
 //!
-//! A compacted log keeps, for each key, at least the record with the latest offset. What has been compacted before is its
-//! clean section; behind it lies what has not, the dirty section; and the end of the log cannot be compacted now: the
-//! active segment, undecided transactions, records younger than the compaction lag.
+//! A compacted log retains at least the latest record for each key. The *clean* section has already been
+//! compacted, and the *dirty* section follows it. The end of the log cannot be compacted yet: it holds the
+//! active segment, open transactions and records newer than `min.compaction.lag.ms`.
 //!
 //! ```text
 //!  log start                first dirty         first uncleanable        active segment     log end
 //!      |------- clean ----------|---- cleanable ----|----- uncleanable -----|----- active -----|
 //! ```
 //!
-//! [`Cleaner`] does one round over one log: the latest offset of each dirty key goes into an [`OffsetMap`] of a fixed size, then
-//! segments are copied without what is superseded, and swapped in. [`Manager`] has many logs: it chooses the dirtiest, keeps
-//! checkpoints, holds cleaning off while a log is truncated, leaves alone what cannot be cleaned, and says why a log is not
-//! being compacted ([`Next`]). The decision itself is pure: [`Sections::of`] divides one log, [`select`] picks among many,
-//! without files, threads or clock.
+//! - [`Cleaner`] runs one *round* on one log. It stores the latest offset of each dirty key in an
+//!   [`OffsetMap`], copies the segments without their obsolete records, and swaps the copies in.
+//! - [`Manager`] schedules rounds across many logs. It picks the dirtiest log, maintains checkpoints, pauses
+//!   cleaning during truncation, skips logs that fail, and reports why a log is not being compacted
+//!   ([`Next`]).
+//! - [`Sections::of`] and [`select`] decide which log to clean. They are pure functions:
 //!
 //! ```
 //! use kseg_cleaner::{LogFacts, Rules, Sections, SegmentFacts, select};
@@ -43,7 +44,7 @@
 //! ```
 #![forbid(unsafe_code)]
 
-/// The examples of the crate's README are tests.
+/// Runs the README examples as doctests.
 #[cfg(doctest)]
 #[doc = include_str!("../README.md")]
 mod readme {}

@@ -1,7 +1,7 @@
-//! Which log is cleaned when, and what stands in the way: selection, states, checkpoints, partitions that cannot be cleaned.
+//! Scheduling of compaction across logs: selection, states, checkpoints and uncleanable partitions.
 //!
-//! One lock guards states, marks and checkpoints; no round holds it. A round asks at each read whether it is to stop; whoever
-//! wants to truncate or remove a log pauses it first and resumes it afterwards.
+//! One mutex guards the shared state and is not held during a round. A round checks for an abort before each
+//! read. Callers pause a log before truncating or removing it, and resume it afterwards.
 //!
 //! Source: Kafka `LogCleanerManager`, `LogCleaner`.
 
@@ -35,22 +35,28 @@ use crate::sync::{AtomicU64, Condvar, Mutex, MutexGuard, Ordering};
 use crate::throttle::Throttle;
 pub use work::{Pass, Threads, Totals};
 
-/// How a manager works.
+/// Options for a [`Manager`].
 #[derive(Debug, Clone, PartialEq)]
 #[non_exhaustive]
 pub struct ManagerOptions {
-    /// Settings of each thread's cleaner: sizes are per thread.
+    /// The options of each thread's cleaner. Memory sizes apply per thread.
     pub cleaner: CleanerOptions,
-    /// Bytes a second that all threads together read and write (`log.cleaner.io.max.bytes.per.second`). Default: no limit.
-    /// Minimum: above 0.
+    /// The limit on bytes read and written per second, across all threads
+    /// (`log.cleaner.io.max.bytes.per.second`). Must be positive. Default: no limit.
     pub max_bytes_per_second: Option<f64>,
-    /// Mean milliseconds of an append, or of a flush, above which cleaning makes way for them: it waits between two reads, longer
-    /// each time that they are found slow. It never stops for good. `None`: it does not look. Default: 50.
+    /// The mean append or flush latency, in milliseconds, above which the cleaner slows down.
+    ///
+    /// The cleaner sleeps between reads, for longer while latency stays high, but always makes progress.
+    /// `None` disables this. Default: 50.
     pub yield_above_ms: Option<f64>,
-    /// How long a thread waits when there was nothing to do (`log.cleaner.backoff.ms`). Default: 15000.
+    /// The milliseconds that an idle thread sleeps before checking for work again (`log.cleaner.backoff.ms`).
+    /// Default: 15000.
     pub backoff_ms: u64,
-    /// How long a partition is left alone after a failure before it is tried again; doubled with each further failure, up
-    /// to a day. `None`: until somebody clears the mark, as in Kafka. Default: 600000, ten minutes.
+    /// The milliseconds before a failed partition is retried. Doubles with each further failure, up to one
+    /// day.
+    ///
+    /// With `None`, the partition is skipped until [`Manager::clear_uncleanable`] is called. Default: 600000
+    /// (ten minutes).
     pub retry_ms: Option<i64>,
 }
 
@@ -67,10 +73,10 @@ impl Default for ManagerOptions {
 }
 
 impl ManagerOptions {
-    /// Refuses what cannot work.
+    /// Checks that every option is in range.
     ///
     /// # Errors
-    /// [`Error::Config`].
+    /// [`Error::Config`] for the first invalid option.
     pub fn validate(&self) -> Result<()> {
         self.cleaner.validate()?;
         for (name, value) in
@@ -85,24 +91,24 @@ impl ManagerOptions {
     }
 }
 
-/// The logs of one or more data directories, as far as they are to be cleaned.
+/// A scheduler that compacts the logs of one or more data directories, dirtiest first.
 pub struct Manager {
     options: ManagerOptions,
     clock: Arc<dyn Clock>,
-    /// For how long something lasts.
+    /// The clock for measuring durations.
     steady: Steady,
     shared: Mutex<Shared>,
-    /// Some state changed.
+    /// Notified when a partition's state changes or threads must stop.
     changed: Condvar,
     throttle: Throttle,
     backpressure: Backpressure,
-    /// Threads that ended by a panic.
+    /// The number of threads that panicked.
     dead: AtomicU64,
 }
 
 struct Shared {
     logs: BTreeMap<TopicPartition, Pooled>,
-    /// Partitions without a log here whose lines stay.
+    /// Unregistered partitions whose checkpoint entries are preserved.
     absent: BTreeSet<(PathBuf, TopicPartition)>,
     /// Logs handed over by their directory rather than by [`Manager::add`]. They are released when it detaches.
     attached: BTreeSet<TopicPartition>,
@@ -116,14 +122,14 @@ struct Shared {
     totals: Totals,
     last_selection: Option<Selection>,
     last_trouble: Option<(TopicPartition, Uncleanable)>,
-    /// By the steady time.
+    /// The monotonic time of the last selection.
     last_run_ms: i64,
 }
 
-/// That a partition is left alone. It stays, for its count of failures, while the partition is tried again.
+/// The record of an uncleanable partition. It is kept during a retry to preserve the failure count.
 struct Mark {
     told: Uncleanable,
-    /// From when on it is tried again, by the steady time.
+    /// The monotonic time of the next retry.
     due_ms: Option<i64>,
 }
 
@@ -133,7 +139,7 @@ struct Pooled {
     dir: PathBuf,
 }
 
-/// A log that was chosen; whoever has it must end the work.
+/// A log selected for cleaning. The holder must end its in-progress state.
 #[derive(Debug, Clone)]
 pub(crate) struct Job {
     pub(crate) partition: TopicPartition,
@@ -143,10 +149,10 @@ pub(crate) struct Job {
 }
 
 impl Manager {
-    /// A manager without logs.
+    /// Creates a manager with no logs.
     ///
     /// # Errors
-    /// [`Error::Config`].
+    /// [`Error::Config`] if an option is invalid.
     pub fn new(
         options: ManagerOptions,
         backend: Arc<dyn Backend>,
@@ -181,61 +187,65 @@ impl Manager {
         }))
     }
 
-    /// The settings.
+    /// Returns the manager's options.
     pub fn options(&self) -> &ManagerOptions {
         &self.options
     }
 
-    /// The throttle of all threads.
+    /// Returns the I/O throttle shared by all cleaner threads.
     pub fn throttle(&self) -> &Throttle {
         &self.throttle
     }
 
-    /// Takes a log in. `dir` is the data directory that it lies in, whose checkpoint is made where there is none.
+    /// Registers a log stored in the data directory `dir`. Creates the directory's cleaner checkpoint file if
+    /// it is missing.
     ///
     /// Not needed for the logs of a directory attached with [`LogDir::set_compaction`](kseg_log::LogDir::set_compaction).
     ///
     /// # Errors
-    /// [`Error::Io`] where the checkpoint cannot be made.
+    /// [`Error::Io`] if the checkpoint file cannot be read or created.
     pub fn add(&self, dir: &Path, log: Arc<Log>) -> Result<()> {
         let mut shared = self.shared.lock();
         shared.attached.remove(log.partition());
         shared.add(dir, log)
     }
 
-    /// Keeps the line of a partition in its directory's checkpoint, whose log is not here and may be another time: one that
-    /// could not be opened. The lines of all other partitions that are not here go with the next one that is written.
+    /// Preserves the checkpoint entry of an unregistered partition, such as one whose log failed to open.
+    ///
+    /// Entries of other unregistered partitions are dropped the next time the checkpoint file is written.
     pub fn keep_checkpoint(&self, dir: &Path, partition: &TopicPartition) {
         self.shared.lock().absent.insert((dir.to_path_buf(), partition.clone()));
     }
 
-    /// The partitions, ascending.
+    /// Returns the registered partitions in ascending order.
     pub fn partitions(&self) -> Vec<TopicPartition> {
         self.shared.lock().logs.keys().cloned().collect()
     }
 
-    /// Who has a partition; `None` for nobody.
+    /// Returns a partition's cleaning state, or `None` if it is idle.
     pub fn state(&self, partition: &TopicPartition) -> Option<PartitionState> {
         self.shared.lock().states.get(partition)
     }
 
-    /// The checkpoint of a partition.
+    /// Returns the offset up to which a registered partition has been cleaned, if one is recorded.
     ///
     /// # Errors
-    /// [`Error::Io`].
+    /// [`Error::Io`] if the checkpoint file cannot be read.
     pub fn checkpoint(&self, partition: &TopicPartition) -> Result<Option<Offset>> {
         let mut shared = self.shared.lock();
         let Some(pooled) = shared.logs.get(partition).cloned() else { return Ok(None) };
         Ok(shared.checkpoints.read(&pooled.dir)?.get(partition).copied())
     }
 
-    /// Checkpoint files that could not be read and have not been written since, each with its file and line. Their logs are
-    /// cleaned from their start; a file is kept aside, with the suffix `.damaged`, before it is written anew.
+    /// Returns the parse errors of checkpoint files that have not been rewritten yet.
+    ///
+    /// The affected logs are cleaned from the start. A `.damaged` copy of each file is saved before it is
+    /// rewritten.
     pub fn damaged_checkpoints(&self) -> Vec<CheckpointError> {
         self.shared.lock().checkpoints.damaged().cloned().collect()
     }
 
-    /// A data directory failed: its checkpoint is left as it is, and its logs are not cleaned any more.
+    /// Stops cleaning the logs of a failed data directory. Its checkpoint file is not changed.
     pub fn directory_failed(&self, dir: &Path) {
         let mut shared = self.shared.lock();
         shared.checkpoints.forget(dir);
@@ -243,7 +253,7 @@ impl Manager {
         shared.logs.retain(|_, pooled| pooled.dir != dir);
     }
 
-    /// Partitions that are left alone, and why.
+    /// Returns the partitions that are skipped because cleaning failed, each with its failure.
     pub fn uncleanable(&self) -> Vec<(TopicPartition, Uncleanable)> {
         let mut marks: Vec<_> =
             self.shared.lock().marks.iter().map(|(p, mark)| (p.clone(), mark.told.clone())).collect();
@@ -251,7 +261,8 @@ impl Manager {
         marks
     }
 
-    /// Cleanable bytes of partitions that are left alone; one that is gone, or cannot be looked at, counts as 0.
+    /// Returns the total cleanable bytes of the partitions that are skipped after a failure. Removed or
+    /// unreadable partitions count as 0.
     pub fn uncleanable_bytes(&self) -> u64 {
         let mut shared = self.shared.lock();
         let now = Timestamp::new(self.clock.now_ms());
@@ -266,38 +277,40 @@ impl Manager {
         bytes
     }
 
-    /// Lets a partition be tried again. Returns whether it had been left alone.
+    /// Makes a failed partition eligible for cleaning again. Returns whether it was marked uncleanable.
     pub fn clear_uncleanable(&self, partition: &TopicPartition) -> bool {
         self.shared.lock().marks.remove(partition).is_some()
     }
 
-    /// What last went wrong, and with which partition, whether or not that is left alone still; `None` where nothing did since the
-    /// manager began. How often something did is in [`totals`](Self::totals).
+    /// Returns the most recent failure and its partition, even if the partition has since recovered.
+    ///
+    /// [`totals`](Self::totals) has the number of failures.
     pub fn last_trouble(&self) -> Option<(TopicPartition, Uncleanable)> {
         self.shared.lock().last_trouble.clone()
     }
 
-    /// What selection last saw; `None` before it first looked, and where nothing was there to see.
+    /// Returns the result of the most recent search for a log to clean, or `None` before the first search.
     pub fn last_selection(&self) -> Option<Selection> {
         self.shared.lock().last_selection
     }
 
-    /// Milliseconds since selection last looked, or since the manager began.
+    /// Returns the milliseconds since the last search for a log to clean, or since creation if there has been
+    /// none.
     pub fn since_last_run_ms(&self) -> u64 {
         let last = self.shared.lock().last_run_ms;
         u64::try_from(self.steady.now_ms().saturating_sub(last)).unwrap_or(0)
     }
 
-    /// Sums over all rounds since the manager began.
+    /// Returns statistics accumulated since the manager was created.
     pub fn totals(&self) -> Totals {
         let mut totals = self.shared.lock().totals;
-        // Counted by the threads alone: Relaxed.
+        // Relaxed: the counter does not synchronize other data.
         totals.dead_threads = self.dead.load(Ordering::Relaxed);
         totals.yielded = Duration::from_millis(self.backpressure.waited_ms());
         totals
     }
 
-    /// What happens to each log next, and why; by partition.
+    /// Returns the compaction status of every registered log, sorted by partition.
     pub fn status(&self) -> Vec<Status> {
         let now = Timestamp::new(self.clock.now_ms());
         let mut shared = self.shared.lock();
@@ -305,8 +318,10 @@ impl Manager {
         logs.into_iter().map(|(partition, pooled)| shared.status(partition, &pooled, now)).collect()
     }
 
-    /// Chooses the dirtiest log that is worth cleaning, and takes it. Checkpoints that do not fit their logs are corrected,
-    /// also of logs that are not chosen. One that cannot be looked at is left alone and put into `failed`; the others count.
+    /// Selects the dirtiest eligible log and marks it as in progress.
+    ///
+    /// Resets the out-of-range checkpoints of all candidates. An unreadable log is marked uncleanable and
+    /// added to `failed`.
     fn select(&self, failed: &mut Vec<(TopicPartition, Error)>) -> Option<Job> {
         let now_ms = self.clock.now_ms();
         let mut shared = self.shared.lock();
@@ -346,7 +361,7 @@ impl Manager {
         Some(job)
     }
 
-    /// Leaves a partition alone, and remembers why.
+    /// Records a failure and marks the partition uncleanable.
     fn mark(&self, shared: &mut MutexGuard<'_, Shared>, partition: &TopicPartition, error: &Error) {
         let now_ms = self.clock.now_ms();
         let failures = shared.marks.get(partition).map_or(0, |mark| mark.told.failures).saturating_add(1);
@@ -381,7 +396,7 @@ impl Shared {
         Ok(())
     }
 
-    /// Compacted logs that nobody has and that are not left alone at this steady time.
+    /// Returns the idle compacted logs that are not waiting for a retry at monotonic time `now_ms`.
     fn candidates(&self, now_ms: i64) -> Vec<(TopicPartition, Pooled)> {
         let free = self.logs.iter().filter(|(partition, pooled)| {
             pooled.log.config().cleanup_policy.compact
@@ -391,13 +406,13 @@ impl Shared {
         free.map(|(partition, pooled)| (partition.clone(), pooled.clone())).collect()
     }
 
-    /// Marks of partitions that are gone go.
+    /// Drops the marks of removed partitions.
     fn forget_old_marks(&mut self) {
         let logs = &self.logs;
         self.marks.retain(|partition, _| logs.contains_key(partition));
     }
 
-    /// A log's sections, and whether its checkpoint has to be corrected.
+    /// Returns a log's sections and whether its checkpoint must be reset.
     fn sections(&mut self, pooled: &Pooled, now: Timestamp) -> Result<(Sections, bool)> {
         let checkpoint = self.checkpoints.read(&pooled.dir)?.get(pooled.log.partition()).copied();
         let sections = Sections::of_log(&pooled.log, checkpoint, now)?;

@@ -1,16 +1,14 @@
-//! Which offset is the latest of each key: a hash table in a fixed budget of memory.
+//! A hash table from each key to its latest offset, with a fixed memory budget.
 //!
-//! A slot takes 24 bytes: a 128-bit hash of the key and the offset. Keys themselves are not kept, so two keys of one hash
-//! would count as one; with 128 bits of a seeded hash the chance of that is below 2^-70, for a full map of two gigabytes.
+//! A 24-byte slot holds a seeded 128-bit key hash and the offset. Keys are not stored, so colliding keys are
+//! treated as equal. The probability of a collision in a full 2 GB map is below 2^-70.
 //!
-//! *Layout*: entries lie in the order of their hashes, with gaps. The home of a hash is its share of the table; an entry
-//! lies at its home or next to it in an unbroken run of entries. So a search ends, found or not, after the few entries
-//! between the home and the first greater hash: at nine tenths full five and a half on average, for keys that are there and
-//! for keys that are not (a plain linear probe would look at fifty for the latter).
+//! Entries are sorted by hash. A hash scaled to the table size gives its *home* slot, and the entry is stored
+//! in the contiguous run around that slot. A search stops at the first greater hash. At 90% load, hits and
+//! misses both take about 5.5 probes, whereas a miss with plain linear probing takes about 50.
 //!
-//! *Growth*: the table begins small and is made larger as keys come, up to its budget, so that a round of few keys works in the
-//! processor's caches. As entries lie in order, it grows in place: they go to the end of the larger table and from there, in one
-//! sweep, to their new homes; no second table is needed beside it.
+//! The table starts small, so that a round with few keys stays in the CPU cache. It grows in place: entries
+//! move to the end of the enlarged table, and then to their new slots in one sweep.
 //!
 //! Source: Kafka `OffsetMap`, `SkimpyOffsetMap`, which has MD5 and the same 24 bytes.
 
@@ -19,17 +17,17 @@ use std::fmt;
 use kseg_format::Offset;
 use twox_hash::XxHash3_128;
 
-/// Bytes that an entry takes.
+/// The size of one [`OffsetMap`] entry in bytes.
 pub const SLOT_BYTES: usize = 24;
 
-/// The hash, upper and lower half, and the offset plus 1: 0 where the slot is empty.
+/// The upper and lower halves of the hash, and the offset plus 1. The last value is 0 in an empty slot.
 type Slot = [u64; 3];
 
 const _: () = assert!(size_of::<Slot>() == SLOT_BYTES);
 
 const EMPTY: Slot = [0; 3];
 
-/// Latest offset by key, in a fixed budget.
+/// A map from each record key to its latest offset, with a fixed memory budget.
 ///
 /// ```
 /// use kseg_cleaner::OffsetMap;
@@ -43,9 +41,9 @@ const EMPTY: Slot = [0; 3];
 /// # Ok::<(), kseg_cleaner::MapFull>(())
 /// ```
 pub struct OffsetMap {
-    /// The table as it is now.
+    /// The currently allocated table.
     slots: Vec<Slot>,
-    /// How many slots it may have.
+    /// The maximum number of slots.
     slots_max: usize,
     len: usize,
     latest: Option<Offset>,
@@ -53,99 +51,100 @@ pub struct OffsetMap {
     hasher: Hasher,
 }
 
-/// A key's hash from a seed.
+/// A seeded hash function for keys.
 pub(crate) type Hasher = fn(u64, &[u8]) -> u128;
 
-/// Slots of a new table.
+/// The initial number of slots.
 const SLOTS_FIRST: usize = 1 << 12;
-/// How much larger a table is made.
+/// The factor by which the table grows.
 const GROWTH: usize = 4;
 
-/// The map has no free slot.
+/// The error returned when an [`OffsetMap`] has no free slot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[allow(clippy::exhaustive_structs, reason = "there is nothing more to say")]
+#[allow(clippy::exhaustive_structs, reason = "the capacity fully describes the error")]
 pub struct MapFull {
-    /// How many slots it has.
+    /// The capacity of the map.
     pub slots: usize,
 }
 
 impl fmt::Display for MapFull {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "the offset map is full: expected fewer than {} keys", self.slots)
+        write!(f, "the offset map is full: all {} slots are in use", self.slots)
     }
 }
 
 impl std::error::Error for MapFull {}
 
 impl OffsetMap {
-    /// A map of as many slots as fit into `budget` bytes. Memory is taken from the system as slots come into use.
+    /// Creates a map that uses at most `budget` bytes. Memory is allocated as the map fills.
     pub fn new(budget: usize) -> OffsetMap {
         OffsetMap::with_seed(budget, seed())
     }
 
-    /// A map whose hashes begin from `seed`, for results that are the same in every run.
+    /// Creates a map with a fixed hash seed, for reproducible results.
     pub fn with_seed(budget: usize, seed: u64) -> OffsetMap {
         OffsetMap::with_hasher(budget, seed, hash_of)
     }
 
-    /// A map with a hash of the caller's.
+    /// Creates a map with a custom hash function.
     pub(crate) fn with_hasher(budget: usize, seed: u64, hasher: Hasher) -> OffsetMap {
         let slots_max = budget / SLOT_BYTES;
         OffsetMap { slots: first_table(slots_max), slots_max, len: 0, latest: None, seed, hasher }
     }
 
-    /// Whether the system gives the memory of a map of this budget: [`new`](Self::new) would panic or end the process.
+    /// Returns whether `budget` bytes can be allocated. A failed allocation during growth would abort the
+    /// process.
     pub(crate) fn fits(budget: usize) -> bool {
         Vec::<Slot>::new().try_reserve_exact(budget / SLOT_BYTES).is_ok()
     }
 
-    /// How many keys there is room for.
+    /// Returns the maximum number of keys.
     pub fn slots(&self) -> usize {
         self.slots_max
     }
 
-    /// How many keys it holds.
+    /// Returns the number of keys in the map.
     pub fn len(&self) -> usize {
         self.len
     }
 
-    /// Whether it holds none.
+    /// Returns whether the map is empty.
     pub fn is_empty(&self) -> bool {
         self.len == 0
     }
 
-    /// Keys over slots, 0 to 1.
+    /// Returns the fraction of the capacity in use, from 0 to 1.
     pub fn utilization(&self) -> f64 {
         if self.slots_max == 0 { 0.0 } else { self.len as f64 / self.slots_max as f64 }
     }
 
-    /// Up to where the map speaks of the log: the last offset that was put, or what
-    /// [`set_latest_offset`](Self::set_latest_offset) said after it.
+    /// Returns the last log offset that the map covers, as most recently set by [`put`](Self::put) or
+    /// [`set_latest_offset`](Self::set_latest_offset).
     pub fn latest_offset(&self) -> Option<Offset> {
         self.latest
     }
 
-    /// Sets the offset up to which the map speaks; a lower one than before is taken too.
+    /// Sets the last log offset that the map covers. It may be lower than the previous value.
     pub fn set_latest_offset(&mut self, offset: Offset) {
         self.latest = Some(offset);
     }
 
-    /// Notes that `key` is at `offset`, in the place of what was noted before, whatever that was.
+    /// Stores `offset` for `key`, replacing any previous offset.
     ///
     /// # Errors
-    /// [`MapFull`] where every slot is taken, also for a key that is there.
+    /// [`MapFull`] if every slot is in use, even if `key` is already present.
     #[inline]
     pub fn put(&mut self, key: &[u8], offset: Offset) -> Result<(), MapFull> {
         self.put_hash(self.hash(key), offset)
     }
 
-    /// The offset noted for `key`.
+    /// Returns the offset stored for `key`.
     #[inline]
     pub fn get(&self, key: &[u8]) -> Option<Offset> {
         self.get_hash(self.hash(key))
     }
 
-    /// Drops all entries, and their memory.
+    /// Removes all entries and shrinks the table to its initial size.
     pub fn clear(&mut self) {
         if self.len > 0 {
             self.slots = first_table(self.slots_max);
@@ -154,7 +153,7 @@ impl OffsetMap {
         self.latest = None;
     }
 
-    /// The hash of a key, as [`put_hash`](Self::put_hash) wants it.
+    /// Hashes a key for [`put_hash`](Self::put_hash).
     #[inline]
     pub(crate) fn hash(&self, key: &[u8]) -> KeyHash {
         let hash = (self.hasher)(self.seed, key);
@@ -199,14 +198,14 @@ impl OffsetMap {
         Ok(())
     }
 
-    /// With how many entries the table is to be made larger: at three quarters, or full where it may not grow.
+    /// Returns the entry count that triggers growth: 75% of the table, or all of it at the maximum size.
     #[inline]
     fn grow_from(&self) -> usize {
         let slots = self.slots.len();
         if slots < self.slots_max { slots / 4 * 3 } else { slots }
     }
 
-    /// Makes the table larger, if there is room.
+    /// Enlarges the table if the budget allows.
     #[cold]
     fn grow(&mut self) {
         let before = self.slots.len();
@@ -216,7 +215,7 @@ impl OffsetMap {
         }
         self.slots.reserve_exact(after - before);
         self.slots.resize(after, EMPTY);
-        // To the end, in order, without gaps; what is moved leaves a free slot, and nothing moves down.
+        // Pack the entries at the end of the table, preserving their order.
         let mut to = after;
         for from in (0..before).rev() {
             let slot = self.slots[from];
@@ -226,7 +225,7 @@ impl OffsetMap {
                 self.slots[to] = slot;
             }
         }
-        // From there to their homes, or behind the one before; at the end of the table they stay.
+        // Move each entry down to its home slot, or to the slot after its predecessor.
         let mut free = 0;
         for from in to..after {
             let slot = self.slots[from];
@@ -237,7 +236,7 @@ impl OffsetMap {
         }
     }
 
-    /// Where a hash is, or the first slot behind all smaller ones of its run.
+    /// Returns the slot that holds `hash`, or its insertion point.
     #[inline]
     fn find(&self, hash: KeyHash) -> Found {
         let mut at = self.home(hash);
@@ -257,7 +256,7 @@ impl OffsetMap {
             }
             return if here == hash { Found::At(at) } else { Found::Between(at) };
         }
-        // Entries lie before their home only where the end of the table pushed them there, so this is one step.
+        // Usually one step: entries precede their home slot only if the end of the table displaced them.
         while here > hash {
             let Some(before) = at.checked_sub(1).filter(|&b| self.slots[b][2] != 0) else {
                 return Found::Between(at);
@@ -271,7 +270,7 @@ impl OffsetMap {
         Found::At(at)
     }
 
-    /// Frees a slot for an entry that belongs in front of the one at `at`, and returns it; there is a free slot somewhere.
+    /// Frees and returns a slot for an entry that sorts before the one at `at`. The table must not be full.
     #[inline]
     fn make_room(&mut self, at: usize) -> usize {
         if self.slots.get(at).is_some_and(|s| s[2] == 0) {
@@ -319,7 +318,7 @@ fn hash_of(seed: u64, key: &[u8]) -> u128 {
     XxHash3_128::oneshot_with_seed(seed, key)
 }
 
-/// A number that nobody foresees, so that nobody can choose keys whose hashes are alike: std seeds its hashers with one.
+/// Returns a random seed from std's hasher, so that producers cannot choose colliding keys.
 fn seed() -> u64 {
     use std::hash::{BuildHasher, Hasher};
     std::collections::hash_map::RandomState::new().build_hasher().finish()

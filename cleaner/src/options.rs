@@ -1,41 +1,44 @@
-//! The settings of one cleaner.
+//! Options for a single cleaner.
 
 use crate::error::{Error, Result};
 use crate::offset_map::SLOT_BYTES;
 
-/// What becomes of records without a key, which no map can tell apart.
+/// The compaction policy for records without a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-#[allow(clippy::exhaustive_enums, reason = "there is no third way")]
+#[allow(clippy::exhaustive_enums, reason = "records are either kept or discarded")]
 pub enum NullKey {
-    /// They stay. A log that was written under `cleanup.policy=delete` loses nothing by a change of policy.
+    /// Retains keyless records, so switching a log from `cleanup.policy=delete` to `compact` does not lose
+    /// them.
     #[default]
     Keep,
-    /// They go, and are counted as invalid: Kafka's way.
+    /// Discards keyless records and counts them as invalid, as Kafka does.
     Discard,
 }
 
-/// How a cleaner works. `Default` gives Kafka's figures for one thread.
+/// Options for a [`Cleaner`](crate::Cleaner). The default sizes match Kafka's with one cleaner thread.
 #[derive(Debug, Clone, PartialEq)]
 #[non_exhaustive]
 pub struct CleanerOptions {
-    /// Memory of the offset map in bytes (`log.cleaner.dedupe.buffer.size`). Default: 134217728. Minimum: room for one key
-    /// under the load factor.
+    /// The memory budget of the offset map in bytes (`log.cleaner.dedupe.buffer.size`). Must fit at least one
+    /// key after applying `load_factor`. Default: 134217728.
     pub map_bytes: usize,
-    /// Which part of the map is used (`log.cleaner.io.buffer.load.factor`). Default: 0.9. Range: above 0, below 1.
+    /// The fraction of the offset map that a round may fill (`log.cleaner.io.buffer.load.factor`). Must be
+    /// strictly between 0 and 1. Default: 0.9.
     pub load_factor: f64,
-    /// Bytes of a buffer that is read into, and about those of one that is written from (half of `log.cleaner.io.buffer.size`);
-    /// four of each where a round has threads of its own. They grow for a batch that is larger and shrink again. Default:
-    /// 262144. Minimum: 512.
+    /// The size of each read and write buffer (half of `log.cleaner.io.buffer.size`). Default: 262144.
+    /// Minimum: 512.
+    ///
+    /// A parallel round uses four of each. A buffer grows temporarily to hold a larger batch.
     pub io_buffer_bytes: usize,
-    /// What becomes of records without a key. Default: they stay.
+    /// The policy for records without a key. Default: [`NullKey::Keep`].
     pub null_key: NullKey,
-    /// Whether a record is dropped only after the key at the later offset has been read and is the same. Costs a lookup for
-    /// each dropped record. Default: false.
+    /// Whether to compare the actual keys, not just their hashes, before discarding a record. Costs one
+    /// lookup per discarded record. Default: false.
     pub verify_keys: bool,
-    /// Whether a round reads ahead on one thread of its own and writes, syncs and swaps on another, beside the one that decides
-    /// what is kept; otherwise the caller's thread does all of it, in a fixed order. Default: true.
+    /// Whether a round uses two extra threads: one to read ahead, and one to write, sync and swap segments.
+    /// If `false`, the calling thread does everything in a deterministic order. Default: true.
     pub parallel: bool,
-    /// Most bytes that one batch may hold once decompressed. Default: 2147483647.
+    /// The maximum decompressed size of one batch in bytes. Default: 2147483647.
     pub decompressed_limit: usize,
 }
 
@@ -54,15 +57,15 @@ impl Default for CleanerOptions {
 }
 
 impl CleanerOptions {
-    /// How many keys a round takes up.
+    /// Returns the maximum number of distinct keys that one round can index.
     pub fn usable_slots(&self) -> usize {
         ((self.map_bytes / SLOT_BYTES) as f64 * self.load_factor) as usize
     }
 
-    /// Refuses what cannot work.
+    /// Checks that every option is in range.
     ///
     /// # Errors
-    /// [`Error::Config`] for the first setting that is out of its range.
+    /// [`Error::Config`] for the first invalid option.
     pub fn validate(&self) -> Result<()> {
         let wrong = |name, expected: String, found: String| Err(Error::Config { name, expected, found });
         if !(self.load_factor > 0.0 && self.load_factor < 1.0) {
@@ -70,7 +73,7 @@ impl CleanerOptions {
             return wrong("load_factor", "a number above 0 and below 1".to_owned(), found);
         }
         if self.usable_slots() < 1 {
-            let expected = format!("room for one key of {SLOT_BYTES} bytes under the load factor");
+            let expected = format!("enough for one {SLOT_BYTES}-byte entry after applying load_factor");
             return wrong("map_bytes", expected, self.map_bytes.to_string());
         }
         if self.io_buffer_bytes < 512 {

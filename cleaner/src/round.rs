@@ -1,8 +1,8 @@
-//! One round: the latest offset of each key in the dirty section goes into the map, then all segments up to where the map
-//! reaches are copied, without what is superseded, and swapped in, a group or a few at a time.
+//! One compaction round: builds the offset map, copies all segments up to the end of the map without their
+//! obsolete records, and swaps the copies in, one or more groups at a time.
 //!
-//! A stop or an error between two groups leaves a log that is right and partly cleaned. The round says up to where the log
-//! has been cleaned; whoever calls it keeps that in the checkpoint.
+//! An interrupted round leaves a valid, partly cleaned log. The caller stores the round's end offset in the
+//! checkpoint.
 //!
 //! Source: Kafka `Cleaner.doClean`.
 
@@ -22,21 +22,21 @@ use crate::sync::scope;
 use crate::transactions::Transactions;
 use crate::writes::{Order, Writes};
 
-/// Who watches over a round: may stop it, and slow it down.
+/// Callbacks that cancel or throttle a compaction round.
 pub trait Pace {
-    /// Asked before each read. An error ends the round with it.
+    /// Checks whether the round may continue. Called before each read.
     ///
     /// # Errors
-    /// [`Error::Aborted`], [`Error::ShuttingDown`].
+    /// Return [`Error::Aborted`] or [`Error::ShuttingDown`] to end the round with that error.
     fn check(&self) -> Result<()>;
 
-    /// Told of bytes that were read or written; may wait.
+    /// Records that `bytes` were read or written. May sleep to throttle the round.
     fn moved(&self, bytes: u64);
 }
 
-/// Neither stops nor slows anything.
+/// A [`Pace`] that never cancels or throttles a round.
 #[derive(Debug, Clone, Copy, Default)]
-#[allow(clippy::exhaustive_structs, reason = "it has no parts")]
+#[allow(clippy::exhaustive_structs, reason = "a unit struct")]
 pub struct Unhindered;
 
 impl Pace for Unhindered {
@@ -47,30 +47,30 @@ impl Pace for Unhindered {
     fn moved(&self, _bytes: u64) {}
 }
 
-/// What a round is to clean.
+/// The offset range to compact in one round, and the current time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[allow(clippy::exhaustive_structs, reason = "the two bounds and the time")]
+#[allow(clippy::exhaustive_structs, reason = "callers construct it")]
 pub struct Dirty {
-    /// The first offset that was not cleaned yet.
+    /// The first offset that has not been compacted.
     pub first: Offset,
-    /// The first that cannot be cleaned now; the round stops at the segment that holds it.
+    /// The first offset that cannot be cleaned yet. The round stops before the segment that contains it.
     pub first_uncleanable: Offset,
-    /// The time of the round, for delete horizons.
+    /// The current time, used to decide when tombstones and transaction markers expire.
     pub now: Timestamp,
 }
 
-/// What came of a round.
+/// The result of a compaction round.
 #[derive(Debug, Clone, Copy, PartialEq)]
 #[non_exhaustive]
 pub struct Round {
-    /// Up to where the log has been cleaned: the next first dirty offset. `None` where nothing was dirty, and nothing was
-    /// done.
+    /// The offset up to which the log is now clean, where the next round starts. `None` if there was nothing
+    /// to clean.
     pub end: Option<Offset>,
-    /// In numbers.
+    /// The round's statistics.
     pub stats: RoundStats,
 }
 
-/// Cleans logs, one at a time, in memory of a fixed size.
+/// A compactor that cleans one log at a time within a fixed memory budget.
 ///
 /// ```
 /// use kseg_cleaner::{Cleaner, CleanerOptions, Dirty, Unhindered};
@@ -105,14 +105,14 @@ pub struct Cleaner {
 }
 
 impl Cleaner {
-    /// A cleaner with these settings; takes the map's memory as it is used.
+    /// Creates a cleaner. The offset map's memory is allocated as it fills.
     ///
     /// # Errors
-    /// [`Error::Config`].
+    /// [`Error::Config`] if an option is invalid or `map_bytes` cannot be allocated.
     pub fn new(options: CleanerOptions) -> Result<Cleaner> {
         options.validate()?;
         if !OffsetMap::fits(options.map_bytes) {
-            let expected = "no more than the memory that can be had".to_owned();
+            let expected = "no more than the available memory".to_owned();
             return Err(Error::Config { name: "map_bytes", expected, found: options.map_bytes.to_string() });
         }
         Ok(Cleaner {
@@ -124,27 +124,31 @@ impl Cleaner {
         })
     }
 
-    /// The settings.
+    /// Returns the cleaner's options.
     pub fn options(&self) -> &CleanerOptions {
         &self.options
     }
 
-    /// Cleans a log once.
+    /// Runs one compaction round on `log`.
     ///
-    /// Records at or above `dirty.first_uncleanable` are neither dropped nor looked at, so this may run beside appends and
-    /// reads. It must not run beside another round on the same log.
+    /// Records at or above `dirty.first_uncleanable` are neither read nor removed. The round may run
+    /// concurrently with appends and reads, but not with another round on the same log.
     ///
     /// # Errors
-    /// [`Error::Range`]; [`Error::Corrupt`], [`Error::Rebuild`] for a batch that cannot be dealt with; what `pace` says;
-    /// [`Error::Log`], [`Error::Segment`], [`Error::Io`]. Groups swapped in before stay, the rest of the log is as it was.
+    /// - [`Error::Range`] if the dirty range ends before it starts.
+    /// - [`Error::Corrupt`] or [`Error::Rebuild`] if a batch cannot be decoded or re-encoded.
+    /// - [`Error::Log`], [`Error::Segment`] or [`Error::Io`] if storage fails.
+    /// - Any error returned by `pace`.
+    ///
+    /// After an error, completed segment swaps remain and the rest of the log is unchanged.
     pub fn clean(&mut self, log: &Log, dirty: Dirty, pace: &dyn Pace) -> Result<Round> {
         self.go(log, dirty, pace, true)
     }
 
-    /// What [`clean`](Self::clean) would do now: reads what it reads, and writes nothing.
+    /// Performs a dry run of [`clean`](Self::clean), which reads the same data but writes nothing.
     ///
     /// # Errors
-    /// As there, but for those of writing.
+    /// The errors of `clean`, except write errors.
     pub fn plan(&mut self, log: &Log, dirty: Dirty, pace: &dyn Pace) -> Result<Round> {
         self.go(log, dirty, pace, false)
     }
@@ -157,7 +161,7 @@ impl Cleaner {
         if dirty.first > bound {
             return Err(Error::Range { first_dirty: dirty.first, end: bound });
         }
-        // What a round that failed left would make a later swap look incomplete.
+        // Files left by a failed round would make a later swap look incomplete.
         if write {
             log.remove_unfinished_replacements()?;
         }
@@ -184,15 +188,15 @@ impl Cleaner {
             let mut source = Source::of(threads, copied, None, size);
             let done = self.copy(&work, copied, groups, &mut source, &mut writes, &mut stats);
             drop(source);
-            // All that was begun has ended then.
+            // Wait for the writer even if copying failed.
             let swapped = writes.end();
             done?;
             stats.segments_written += swapped?;
             Ok(())
         });
         if let Err(error) = done {
-            // What was written of a group goes; a log that takes no change keeps it until it is opened again. The log tells of
-            // a failure, and the next round begins with the same.
+            // Remove partial output. If this fails, the log reports it, and the next round or the next open
+            // tries again.
             let _ = write.then(|| log.remove_unfinished_replacements());
             return Err(error);
         }
@@ -201,7 +205,7 @@ impl Cleaner {
         Ok(Round { end: Some(end), stats })
     }
 
-    /// Copies group by group.
+    /// Copies each group in order.
     fn copy<'w>(
         &mut self,
         work: &Work<'w>,
@@ -221,7 +225,8 @@ impl Cleaner {
         writes.give(Order::Last)
     }
 
-    /// Tombstones of magic 0 and 1 in segments that were last changed at or before this time go.
+    /// Returns the time limit for legacy (magic 0 and 1) tombstones. Segments not modified after it lose
+    /// theirs.
     fn legacy_horizon(&self, log: &Log, sealed: &[Sealed], first_dirty: Offset) -> Result<i64> {
         let clean = range(sealed, Offset::ZERO, first_dirty);
         let Some(last) = clean.last() else { return Ok(0) };
@@ -239,7 +244,7 @@ impl fmt::Debug for Cleaner {
     }
 }
 
-/// What stays the same for all groups of a round.
+/// The parameters shared by all groups of a round.
 pub(crate) struct Work<'w> {
     pub(crate) log: &'w Log,
     pub(crate) dirty: Dirty,
@@ -251,7 +256,7 @@ pub(crate) struct Work<'w> {
     pub(crate) keep_deletes_after: i64,
 }
 
-/// The segments from the one that holds `from` (or else the first) to the last that begins below `to`.
+/// Returns the segments that overlap `from..to`.
 pub(crate) fn range(sealed: &[Sealed], from: Offset, to: Offset) -> &[Sealed] {
     if from >= to {
         return &[];
@@ -261,14 +266,14 @@ pub(crate) fn range(sealed: &[Sealed], from: Offset, to: Offset) -> &[Sealed] {
     &sealed[start.min(end)..end]
 }
 
-/// The base offset of the segment that holds `offset`; of the active one where no sealed one does.
+/// Returns the base offset of the sealed segment that contains `offset`, or else `active`.
 fn boundary(sealed: &[Sealed], active: Offset, offset: Offset) -> Offset {
     range(sealed, offset, active).first().map_or(active, Sealed::base_offset)
 }
 
 fn facts(log: &Log, segments: &[Sealed]) -> Result<Vec<GroupFacts>> {
     let facts = segments.iter().map(|sealed| {
-        // An index that is opened is compared with the batches.
+        // Opening an index validates it against the `.log` file, so release the descriptor afterwards.
         let (offset_index_size, time_index_size) = sealed.segment().index_sizes()?;
         log.let_go(sealed);
         Ok(GroupFacts {
@@ -290,7 +295,7 @@ fn limits(log: &Log, bound: Offset) -> GroupLimits {
     }
 }
 
-/// Milliseconds since the epoch.
+/// Converts a time to milliseconds since the Unix epoch.
 pub(crate) fn millis(time: SystemTime) -> i64 {
     match time.duration_since(UNIX_EPOCH) {
         Ok(after) => i64::try_from(after.as_millis()).unwrap_or(i64::MAX),

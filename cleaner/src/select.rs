@@ -1,31 +1,31 @@
-//! Which log to clean first.
+//! Selection of the next log to clean.
 //!
-//! The dirtiest of those worth cleaning; that a record has waited for too long makes its log eligible, not urgent.
+//! The dirtiest eligible log wins. Overdue compaction makes a log eligible but does not raise its priority.
 //!
 //! Source: Kafka `LogCleanerManager.grabFilthiestCompactedLog`, `PreCleanStats`.
 
 use crate::dirty::{Rules, Sections};
 
-/// The log chosen among candidates, and what was seen on the way.
+/// The result of [`select`]: the chosen log and statistics about all candidates.
 #[derive(Debug, Clone, Copy, PartialEq)]
 #[non_exhaustive]
 pub struct Selection {
-    /// Number of the chosen candidate, from 0; of equally dirty ones the first. `None` where none is eligible.
+    /// The index of the chosen candidate, or `None` if none is eligible. The first candidate wins a tie.
     pub chosen: Option<usize>,
-    /// The largest cleanable ratio of all candidates, eligible or not; 0 where there is nothing.
+    /// The highest cleanable ratio of any candidate, eligible or not. 0 if there are no candidates.
     pub cleanable_ratio_max: f64,
-    /// Candidates worth cleaning.
+    /// The number of candidates that are eligible for cleaning.
     pub eligible: usize,
-    /// Candidates in which a record has waited for longer than it may.
+    /// The number of candidates with a dirty record older than `max.compaction.lag.ms`.
     pub delayed: usize,
-    /// The longest such delay, in milliseconds.
+    /// The longest time by which a candidate exceeds `max.compaction.lag.ms`, in milliseconds.
     pub compaction_delay_ms_max: u64,
 }
 
-/// Chooses the log to clean next.
+/// Chooses the eligible log with the highest cleanable ratio.
 ///
-/// The candidates are the compacted logs that nobody cleans, pauses or has marked as uncleanable. Logs without clean and
-/// cleanable bytes are passed over.
+/// Pass only compacted logs that are not being cleaned, paused or marked uncleanable. Logs with neither clean
+/// nor cleanable bytes are skipped.
 pub fn select<'a>(candidates: impl IntoIterator<Item = (&'a Sections, &'a Rules)>) -> Selection {
     let mut selection = Selection {
         chosen: None,

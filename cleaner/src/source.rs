@@ -1,8 +1,7 @@
-//! Reading segments in pieces of whole batches: by the caller, or ahead of it by a thread of its own.
+//! Reads segments in chunks of whole batches, on the calling thread or on a read-ahead thread.
 //!
-//! Reading is copying out of the page cache, which takes about as long as all else that a round does with the bytes. A thread
-//! that reads ahead has the next piece ready; while the caller is busy it checks the checksums, too, with the bytes still in
-//! its processor's cache. It holds a few buffers and no more, however slow the caller is.
+//! Copying from the page cache is a large part of a round's cost. The read-ahead thread overlaps it with
+//! filtering, and verifies checksums while the caller is busy. It uses a fixed number of buffers.
 
 use kseg_format::{
     Batch, BatchChecksum, Batches, DecodeError, Expected, Found, Framed, HEADER_UP_TO_MAGIC, Offset, Place,
@@ -14,27 +13,27 @@ use kseg_segment::FileRegion;
 use crate::error::{Error, Result};
 use crate::sync::{Receiver, Scope, Sender, bounded};
 
-/// A larger batch is held only once its checksum is known to be right, for it may be the length that is damaged: Kafka's default
-/// of `max.message.bytes`.
+/// The largest batch that is buffered before its checksum is verified, since its length may be corrupt. This
+/// is Kafka's default `max.message.bytes`.
 const UNCHECKED_MAX: usize = 1_048_588;
 
-/// Buffers of a thread that reads ahead.
+/// The number of read-ahead buffers.
 const BUFFERS: usize = 4;
 
-/// Whole batches of a segment.
+/// A chunk of whole batches from one segment.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Piece<'p> {
-    /// Position of the first in the file.
+    /// The file position of the first batch.
     pub(crate) at: u64,
     pub(crate) bytes: &'p [u8],
-    /// Whether the checksums have been looked at, and are right.
+    /// Whether all checksums have been verified.
     pub(crate) verified: bool,
 }
 
-/// The pieces of some segments, one after the other.
+/// A stream of chunks from consecutive segments.
 pub(crate) struct Source<'s> {
     how: How<'s>,
-    /// The buffer of the last piece.
+    /// The buffer of the current chunk.
     buffer: Vec<u8>,
 }
 
@@ -43,12 +42,12 @@ enum How<'s> {
     Ahead {
         read: Receiver<Message>,
         spare: Sender<Vec<u8>>,
-        /// Segments whose end has not come yet.
+        /// The number of unfinished segments.
         left: usize,
     },
 }
 
-/// What the reading thread tells.
+/// A message from the read-ahead thread.
 enum Message {
     Piece { at: u64, len: usize, buffer: Vec<u8>, verified: bool },
     EndOfSegment,
@@ -56,8 +55,8 @@ enum Message {
 }
 
 impl<'s> Source<'s> {
-    /// The pieces of `segments`, of about `size` bytes each; of the first segment from the batch with `from` on. With a scope
-    /// they are read ahead by a thread, if there is one to be had.
+    /// Creates a stream of chunks of about `size` bytes, starting at the batch that contains `from`. Reads
+    /// ahead if `scope` is given and a thread can be spawned.
     pub(crate) fn of<'scope>(
         scope: Option<&'scope Scope<'scope, '_>>,
         segments: &'s [Sealed],
@@ -79,10 +78,10 @@ impl<'s> Source<'s> {
         Source { how, buffer: Vec::new() }
     }
 
-    /// The next piece of the segment under way; `None` at its end, after which comes the next segment.
+    /// Returns the next chunk, or `None` once at the end of each segment.
     ///
     /// # Errors
-    /// [`Error::Corrupt`] where no whole batch follows; [`Error::Io`]; [`Error::Thread`].
+    /// [`Error::Corrupt`] if no whole batch follows, or [`Error::Io`] or [`Error::Thread`] if reading fails.
     pub(crate) fn next(&mut self) -> Result<Option<Piece<'_>>> {
         let (at, len, verified) = match &mut self.how {
             How::Here(reader) => match reader.step(&mut self.buffer)? {
@@ -92,7 +91,7 @@ impl<'s> Source<'s> {
             How::Ahead { read, spare, left } => {
                 let used = std::mem::take(&mut self.buffer);
                 if used.capacity() > 0 {
-                    // A thread that has ended needs it no more.
+                    // Fails only if the thread has exited.
                     drop(spare.send(used));
                 }
                 match read.recv() {
@@ -105,7 +104,7 @@ impl<'s> Source<'s> {
                         *left = left.saturating_sub(1);
                         return Ok(None);
                     }
-                    // It has said so behind each segment: only then is there nothing left.
+                    // A closed channel is normal only after the end of the last segment.
                     Err(_) if *left == 0 => return Ok(None),
                     Err(_) => return Err(Error::Thread { work: "reading ahead" }),
                 }
@@ -115,15 +114,15 @@ impl<'s> Source<'s> {
     }
 }
 
-/// Reads until nobody listens or nothing is left.
+/// Reads until the segments end or the receiver is dropped.
 fn read_ahead(mut reader: Reader<'_>, send: &Sender<Message>, returned: &Receiver<Vec<u8>>) {
     let mut free = vec![Vec::new(); BUFFERS];
     loop {
         let Some(mut buffer) = free.pop().or_else(|| returned.recv().ok()) else { return };
         let (message, large) = match reader.step(&mut buffer) {
             Ok(Some((at, len))) => {
-                // One piece at least waits to be looked at: there is time for this. A wrong one is for the caller to find, who
-                // may never come to it.
+                // Verify only while the caller has a chunk queued. The caller reports a bad checksum if it
+                // reaches that batch.
                 let verified = !send.is_empty() && all_right(&buffer[..len]);
                 (Message::Piece { at, len, buffer, verified }, len > reader.size)
             }
@@ -148,11 +147,10 @@ fn read_ahead(mut reader: Reader<'_>, send: &Sender<Message>, returned: &Receive
     }
 }
 
-/// Whether a batch's offsets can be where it is: in order, not below its segment and not in the next one. No checksum covers the base
-/// offset, and what is copied to where another place would be its own would be lost or in the way there.
+/// Checks that a batch's offsets are ordered and within its segment's range.
 ///
-/// # Errors
-/// [`DecodeError::Corrupt`].
+/// The checksum does not cover the base offset. A batch copied with a corrupt offset would be unreachable or
+/// hide others.
 pub(crate) fn check_offsets(sealed: &Sealed, batch: &Batch<'_>) -> Result<(), DecodeError> {
     let last = batch.last_offset();
     let base = batch.base_offset().unwrap_or(last);
@@ -172,19 +170,19 @@ pub(crate) fn check_offsets(sealed: &Sealed, batch: &Batch<'_>) -> Result<(), De
     Ok(())
 }
 
-/// Where the header of a batch of magic 2 has the distance to its last offset.
+/// The position of the last offset delta in a magic 2 batch header.
 const LAST_OFFSET_DELTA: usize = 23;
 
 fn all_right(bytes: &[u8]) -> bool {
     Batches::new(bytes).all(|batch| batch.is_ok_and(|batch| batch.verify().is_ok()))
 }
 
-/// Reads piece by piece into buffers that grow to a batch that is larger.
+/// A chunk reader whose buffer grows to fit a large batch.
 struct Reader<'s> {
     segments: &'s [Sealed],
     from: Option<Offset>,
     size: usize,
-    /// The segment under way, and how far it has been read.
+    /// The current segment and the read position in it.
     open: Option<(FileRegion, usize)>,
 }
 
@@ -193,12 +191,13 @@ impl<'s> Reader<'s> {
         Reader { segments, from, size, open: None }
     }
 
-    /// Whether all segments have been read to their end, and that has been said.
+    /// Returns whether the end of the last segment has been reported.
     fn is_done(&self) -> bool {
         self.open.is_none() && self.segments.is_empty()
     }
 
-    /// Where the next piece is that stands in `buffer` now, and its length; `None` at the end of a segment, once.
+    /// Reads a chunk into `buffer` and returns its position and length, or `None` once at the end of each
+    /// segment.
     fn step(&mut self, buffer: &mut Vec<u8>) -> Result<Option<(u64, usize)>> {
         let Some(sealed) = self.segments.first() else { return Ok(None) };
         let (region, position) = match self.open.take() {
@@ -220,7 +219,7 @@ impl<'s> Reader<'s> {
         Ok(Some((at, len)))
     }
 
-    /// Gives back what a large batch made a buffer grow to.
+    /// Shrinks a buffer that grew for a large batch.
     fn shrink(&self, buffer: &mut Vec<u8>) {
         if buffer.len() > self.size {
             buffer.truncate(self.size);
@@ -229,7 +228,7 @@ impl<'s> Reader<'s> {
     }
 }
 
-/// A place in a segment with something behind it.
+/// A position in a segment that has unread bytes.
 struct At<'a> {
     sealed: &'a Sealed,
     region: &'a FileRegion,
@@ -238,12 +237,12 @@ struct At<'a> {
 }
 
 impl At<'_> {
-    /// Its position in the file.
+    /// Returns the file position.
     fn position(&self) -> u64 {
         self.region.position() + self.position as u64
     }
 
-    /// Reads about `size` bytes, one whole batch at least; returns how many bytes of whole batches they are.
+    /// Reads about `size` bytes, and at least one batch. Returns the length of the whole batches read.
     fn read(&self, buffer: &mut Vec<u8>, size: usize) -> Result<usize> {
         if self.left <= HEADER_UP_TO_MAGIC {
             return Err(self.cut_off(self.left as u64));
@@ -264,7 +263,7 @@ impl At<'_> {
             self.fill(buffer, want, first)?;
             want = first;
         }
-        // What is no batch is told of where it is the first.
+        // Stop at an invalid batch. The next read starts there and reports it.
         let mut whole = first;
         while want - whole > HEADER_UP_TO_MAGIC
             && let Ok(Framed::Whole { size, .. }) = frame(&buffer[whole..want], (self.left - whole) as u64)
@@ -275,7 +274,8 @@ impl At<'_> {
         Ok(whole)
     }
 
-    /// Compares the checksum of a batch of `size` bytes, of which these are the first, with no more memory than for as many.
+    /// Verifies the checksum of a batch of `size` bytes that starts with `first`, without buffering all of
+    /// it.
     fn check(&self, first: &[u8], size: usize) -> Result<()> {
         let corrupt = |source| Error::corrupt(&self.sealed.segment().path(), self.position(), source);
         let mut checksum = BatchChecksum::begin(first).map_err(corrupt)?;
@@ -294,7 +294,7 @@ impl At<'_> {
         checksum.verify().map_err(corrupt)
     }
 
-    /// Reads the bytes from `from` to `to`, counted from here.
+    /// Reads the range `from..to`, relative to this position.
     fn fill(&self, buffer: &mut Vec<u8>, from: usize, to: usize) -> Result<()> {
         if buffer.len() < to {
             buffer.resize(to, 0);

@@ -1,7 +1,7 @@
-//! Who has a partition: nobody, a cleaner, or those who hold cleaning off.
+//! The cleaning state of each partition: idle, in progress, aborted or paused.
 //!
-//! Source: Kafka `LogCleanerManager`, `LogCleaningState`. Unlike there, a second one who wants a pause while a round is being
-//! stopped waits with the first instead of failing.
+//! Source: Kafka `LogCleanerManager`, `LogCleaningState`. Unlike in Kafka, a second pause during an abort
+//! waits instead of failing.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -10,15 +10,15 @@ use kseg_log::TopicPartition;
 
 use crate::error::{Error, Result};
 
-/// The state of a partition that somebody has.
+/// The cleaning state of a partition that is not idle.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[allow(clippy::exhaustive_enums, reason = "Kafka's three states")]
 pub enum PartitionState {
-    /// A round, or a deletion of old segments, is under way.
+    /// Compaction or retention is running.
     InProgress,
-    /// It is to stop; so many wait for that.
+    /// The running work has been asked to stop. Holds the number of callers waiting to pause the partition.
     Aborted(u32),
-    /// Nothing may begin until it has been resumed so often.
+    /// Cleaning is paused. Holds the number of `resume` calls needed before it can continue.
     Paused(u32),
 }
 
@@ -35,13 +35,13 @@ impl fmt::Display for PartitionState {
 /// How work on a partition ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Ended {
-    /// Nobody had anything against it.
+    /// The work was not aborted.
     Whole,
-    /// It was told to stop, and the partition is paused now.
+    /// The work was aborted, and the partition is now paused.
     Aborted,
 }
 
-/// The states of all partitions; one that is not here is nobody's.
+/// The states of all partitions. Idle partitions have no entry.
 #[derive(Debug, Default)]
 pub(crate) struct States(HashMap<TopicPartition, PartitionState>);
 
@@ -50,12 +50,12 @@ impl States {
         self.0.get(partition).copied()
     }
 
-    /// Begins work; `false` where somebody has the partition.
+    /// Marks a partition as in progress. Returns `false` if it is not idle.
     pub(crate) fn begin(&mut self, partition: &TopicPartition) -> bool {
         self.enter(partition, PartitionState::InProgress)
     }
 
-    /// Pauses a partition that nobody has; `false` where somebody does.
+    /// Pauses an idle partition. Returns `false` if it is not idle.
     pub(crate) fn pause_free(&mut self, partition: &TopicPartition) -> bool {
         self.enter(partition, PartitionState::Paused(1))
     }
@@ -68,7 +68,7 @@ impl States {
         true
     }
 
-    /// Asks for a pause. `true` where it holds at once; otherwise it does when the work under way has ended.
+    /// Requests a pause. Returns `false` if it takes effect only when the running work ends.
     pub(crate) fn pause(&mut self, partition: &TopicPartition) -> bool {
         let (state, holds) = match self.get(partition) {
             None => (PartitionState::Paused(1), true),
@@ -80,8 +80,7 @@ impl States {
         holds
     }
 
-    /// # Errors
-    /// [`Error::Aborted`] where the work is to stop.
+    /// Fails with [`Error::Aborted`] if the work must stop.
     pub(crate) fn check(&self, partition: &TopicPartition) -> Result<()> {
         match self.get(partition) {
             Some(PartitionState::Aborted(_)) => Err(Error::Aborted { partition: partition.clone() }),
@@ -89,10 +88,7 @@ impl States {
         }
     }
 
-    /// Ends work.
-    ///
-    /// # Errors
-    /// [`Error::State`] where there is none.
+    /// Ends the running work. Fails with [`Error::State`] if there is none.
     pub(crate) fn done(&mut self, partition: &TopicPartition) -> Result<Ended> {
         match self.get(partition) {
             Some(PartitionState::InProgress) => {
@@ -107,10 +103,7 @@ impl States {
         }
     }
 
-    /// Takes one pause back.
-    ///
-    /// # Errors
-    /// [`Error::State`] where there is none.
+    /// Releases one pause. Fails with [`Error::State`] if the partition is not paused.
     pub(crate) fn resume(&mut self, partition: &TopicPartition) -> Result<()> {
         match self.get(partition) {
             Some(PartitionState::Paused(1)) => {
@@ -126,7 +119,7 @@ impl States {
 }
 
 fn wrong(partition: &TopicPartition, expected: &'static str, state: Option<PartitionState>) -> Error {
-    let found = state.map_or_else(|| "nobody's".to_owned(), |s| s.to_string());
+    let found = state.map_or_else(|| "idle".to_owned(), |s| s.to_string());
     Error::State { partition: partition.clone(), expected, found }
 }
 

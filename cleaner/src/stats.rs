@@ -1,63 +1,63 @@
-//! What a round did, in numbers and in Kafka's words.
+//! Round statistics and their Kafka-style report.
 //!
 //! Source: Kafka `CleanerStats`, `LogCleaner.recordStats`.
 
 use std::fmt;
 use std::time::Duration;
 
-/// Counters of one round.
+/// Statistics of one compaction round.
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
 #[non_exhaustive]
 pub struct RoundStats {
-    /// Bytes of the batches that the map was built from.
+    /// Bytes read while building the offset map.
     pub map_bytes_read: u64,
-    /// Records in them: one for each control batch.
+    /// Records read while building the offset map. A control batch counts as one.
     pub map_records_read: u64,
-    /// Bytes of all batches of the segments that were copied.
+    /// Bytes read while copying segments.
     pub bytes_read: u64,
-    /// Bytes of the batches that were kept.
+    /// Bytes written to compacted segments.
     pub bytes_written: u64,
-    /// Records that were looked at: not those of batches that went as a whole.
+    /// Records examined while copying. Excludes batches that were discarded whole.
     pub records_read: u64,
-    /// Records that were kept, control records among them.
+    /// Records retained, including control records.
     pub records_written: u64,
-    /// Records without a key that were dropped.
+    /// Records discarded because they have no key.
     pub invalid_records: u64,
-    /// Records whose key had the hash of another key, found with
-    /// [`CleanerOptions::verify_keys`](crate::CleanerOptions::verify_keys); they were kept.
+    /// Records retained because [`CleanerOptions::verify_keys`](crate::CleanerOptions::verify_keys) detected
+    /// a hash collision.
     pub hash_collisions: u64,
-    /// Keys in the map over its slots, 0 to 1.
+    /// The fraction of the offset map's capacity that was used, from 0 to 1.
     pub map_utilization: f64,
-    /// Segments that were replaced.
+    /// The number of segments replaced.
     pub segments_read: u64,
-    /// Segments that took their place.
+    /// The number of replacement segments written.
     pub segments_written: u64,
-    /// How long the map took to build.
+    /// The time spent building the offset map.
     pub map_time: Duration,
-    /// How long the round took.
+    /// The duration of the whole round.
     pub time: Duration,
 }
 
 impl RoundStats {
-    /// Records that are gone.
+    /// Returns the number of examined records that were discarded.
     pub fn records_dropped(&self) -> u64 {
         self.records_read.saturating_sub(self.records_written)
     }
 }
 
-/// A finished round in the words that Kafka logs, and operators look for.
+/// A summary of a completed round. Its `Display` output matches the message that Kafka's cleaner logs.
 #[derive(Debug, Clone, Copy)]
-#[allow(clippy::exhaustive_structs, reason = "what the lines say")]
+#[allow(clippy::exhaustive_structs, reason = "callers construct it")]
 pub struct RoundReport<'a> {
-    /// Number of the cleaner's thread.
+    /// The index of the cleaner thread.
     pub thread: usize,
-    /// The log, as `topic-partition`.
+    /// The log's name, as `topic-partition`.
     pub log: &'a str,
-    /// Where the dirty section began.
+    /// The first dirty offset before the round.
     pub first_dirty: i64,
-    /// Up to where it was cleaned.
+    /// The offset up to which the log was cleaned.
     pub end: i64,
-    /// The counters.
+    /// The round's statistics.
     pub stats: &'a RoundStats,
 }
 
@@ -111,7 +111,7 @@ impl fmt::Display for RoundReport<'_> {
     }
 }
 
-/// A number with a comma after every third digit.
+/// An integer displayed with thousands separators.
 struct Whole(u64);
 
 impl fmt::Display for Whole {
@@ -127,7 +127,7 @@ impl fmt::Display for Whole {
     }
 }
 
-/// The same, with one decimal.
+/// A number displayed with thousands separators and one decimal place.
 struct Grouped(f64);
 
 impl fmt::Display for Grouped {

@@ -1,4 +1,4 @@
-//! Why a log is being compacted, or is not.
+//! The compaction status of a log.
 
 use std::fmt;
 
@@ -9,84 +9,85 @@ use crate::dirty::{Rules, Sections};
 use crate::states::PartitionState;
 use crate::stats::RoundStats;
 
-/// A partition that is left alone because cleaning it failed.
+/// The failure that caused the cleaner to skip a partition.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Uncleanable {
-    /// What went wrong, with file and position.
+    /// The error message, including the file and position if known.
     pub reason: String,
-    /// Kafka's name for it.
+    /// The name of the corresponding Kafka exception.
     pub kafka_name: &'static str,
-    /// When, in milliseconds since the epoch.
+    /// The time of the failure, in milliseconds since the Unix epoch.
     pub since_ms: i64,
-    /// How often cleaning it has failed since it last succeeded.
+    /// The number of consecutive failures.
     pub failures: u32,
-    /// When it is tried again; `None` where it is not before somebody says so.
+    /// The time of the next retry, in milliseconds since the Unix epoch. `None` if automatic retries are
+    /// disabled.
     pub retry_ms: Option<i64>,
 }
 
-/// What a manager knows of one log.
+/// The compaction status of one log.
 #[derive(Debug, Clone, PartialEq)]
 #[non_exhaustive]
 pub struct Status {
     /// The partition.
     pub partition: TopicPartition,
-    /// What happens to it next, and what it waits for.
+    /// Whether the log is ready for compaction, or the reason it is not.
     pub next: Next,
-    /// Its sections; `None` where they could not be found out.
+    /// The log's clean and cleanable sections, or `None` if the log could not be inspected.
     pub sections: Option<Sections>,
-    /// The last round that came to its end, since the manager began.
+    /// The end offset and statistics of the last round that this manager completed on the log.
     pub last_round: Option<(Offset, RoundStats)>,
 }
 
-/// What happens to a log next. The answer to "why is this log not being compacted".
+/// A log's readiness for compaction, or the reason it is not being compacted.
 #[derive(Debug, Clone, PartialEq)]
 #[non_exhaustive]
 pub enum Next {
-    /// `cleanup.policy` does not say `compact`.
+    /// `cleanup.policy` does not include `compact`.
     NotCompacted,
-    /// A round is under way, or somebody holds cleaning off.
+    /// The log is being cleaned, or cleaning is paused.
     Taken(PartitionState),
-    /// A round failed.
+    /// The log is skipped because cleaning it failed.
     Uncleanable(Uncleanable),
-    /// Everything lies in the active segment, which is never cleaned: it has to roll first.
+    /// All records are in the active segment, which must roll before it can be cleaned.
     AllActive {
-        /// Bytes in it.
+        /// The size of the active segment.
         bytes: u64,
     },
-    /// Nothing has come since the last round that could be cleaned.
+    /// No data has become cleanable since the last round.
     AllClean,
-    /// An open transaction, or the high watermark, holds cleaning back.
+    /// An open transaction or the high watermark blocks cleaning.
     Undecided {
         /// The last stable offset.
         last_stable: Offset,
     },
-    /// All that is dirty is younger than `min.compaction.lag.ms`.
+    /// The first dirty segment has records newer than `min.compaction.lag.ms`.
     TooYoung {
-        /// The setting, in milliseconds.
+        /// The configured `min.compaction.lag.ms`.
         min_compaction_lag_ms: i64,
     },
-    /// Not dirty enough.
+    /// The cleanable ratio does not exceed `min.cleanable.dirty.ratio`.
     BelowRatio {
-        /// Cleanable bytes over clean and cleanable ones.
+        /// The cleanable bytes divided by the sum of clean and cleanable bytes.
         ratio: f64,
-        /// What it has to exceed.
+        /// The configured `min.cleanable.dirty.ratio`.
         least: f64,
     },
-    /// It is worth cleaning, and waits for a thread.
+    /// The log is eligible and is waiting for a cleaner thread.
     Waiting {
-        /// Cleanable bytes over clean and cleanable ones.
+        /// The cleanable bytes divided by the sum of clean and cleanable bytes.
         ratio: f64,
     },
-    /// It could not be looked at.
+    /// The log could not be inspected.
     Unknown {
-        /// Why.
+        /// The error message.
         reason: String,
     },
 }
 
 impl Next {
-    /// What the sections of a log lead to.
+    /// Derives the status from a log's sections.
     pub(crate) fn of(sections: &Sections, rules: &Rules, last_stable: Offset, active: (Offset, u64)) -> Next {
         let (active, active_size) = active;
         let ratio = sections.cleanable_ratio();
@@ -98,7 +99,7 @@ impl Next {
         }
         let first_dirty = sections.first_dirty.offset;
         if first_dirty >= active {
-            // The active segment counts as clean where the log start, or the checkpoint, lies inside it.
+            // The active segment counts as clean if it contains the log start offset or the checkpoint.
             let counted = if first_dirty > active { active_size } else { 0 };
             let all = sections.clean_bytes == counted;
             return if all { Next::AllActive { bytes: active_size } } else { Next::AllClean };
@@ -113,6 +114,7 @@ impl Next {
     }
 }
 
+// Scripts match on these strings: `kseg clean --json` prints them in the `next` field.
 impl fmt::Display for Next {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

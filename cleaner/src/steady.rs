@@ -1,4 +1,4 @@
-//! Time that passes, from a clock that somebody may set.
+//! Monotonic time derived from a wall clock.
 
 use std::sync::Arc;
 
@@ -6,8 +6,7 @@ use kseg_log::Clock;
 
 use crate::sync::Mutex;
 
-/// Counts the milliseconds that pass by a clock. A clock that is set back counts on from where it stands then: rates, pauses and
-/// times to try again do not wait until it is again as late as it was.
+/// A clock that ignores backward steps, so they do not delay throttling periods or retries.
 #[derive(Debug)]
 pub(crate) struct Steady {
     clock: Arc<dyn Clock>,
@@ -21,15 +20,15 @@ struct Seen {
 }
 
 impl Steady {
-    /// Begins at the time that the clock shows.
+    /// Creates a clock that starts at the current wall-clock time.
     pub(crate) fn new(clock: Arc<dyn Clock>) -> Steady {
         let now_ms = clock.now_ms();
         Steady { clock, seen: Mutex::new(Seen { clock_ms: now_ms, steady_ms: now_ms }) }
     }
 
-    /// Never less than it was before.
+    /// Returns the current time, which never decreases.
     pub(crate) fn now_ms(&self) -> i64 {
-        // The clock is read under the lock: a thread that was late with what it read would look like a step back.
+        // Read under the lock, because a stale reading would look like a backward step.
         let mut seen = self.seen.lock();
         let now_ms = self.clock.now_ms();
         let passed = now_ms.saturating_sub(seen.clock_ms).max(0);

@@ -66,7 +66,7 @@ mod imp {
             self.0.wait(guard).expect("a model does not poison")
         }
 
-        /// A model has no time: it waits until it is woken.
+        /// Waits until notified, because loom has no timeouts.
         pub(crate) fn wait_for<'a, T>(
             &self,
             guard: MutexGuard<'a, T>,
@@ -84,18 +84,18 @@ mod imp {
 pub(crate) use imp::{AtomicBool, AtomicU64, Condvar, Mutex, MutexGuard};
 pub(crate) use std::sync::atomic::Ordering;
 
-/// A cleaner's thread; models drive rounds by hand instead.
+/// A cleaner thread's handle. Loom models call the steps directly instead.
 pub(crate) type JoinHandle = std::thread::JoinHandle<()>;
 
 pub(crate) fn spawn(name: String, f: impl FnOnce() + Send + 'static) -> std::io::Result<JoinHandle> {
     std::thread::Builder::new().name(name).spawn(f)
 }
 
-/// Threads of one round, which end with it, and the channels between them. Models make no rounds: the same in both halves.
+/// Scoped threads and channels for a round. Loom models run no rounds, so these have no loom variant.
 pub(crate) use crossbeam_channel::{Receiver, Sender, bounded};
 pub(crate) use std::thread::{Scope, scope};
 
-/// A thread that ends within `scope`.
+/// Spawns a named thread in `scope`.
 pub(crate) fn spawn_scoped<'scope>(
     scope: &'scope Scope<'scope, '_>,
     name: &str,
@@ -108,7 +108,7 @@ pub(crate) fn sleep(time: std::time::Duration) {
     std::thread::sleep(time);
 }
 
-/// Whether the caller's thread is on its way out of a panic.
+/// Returns whether the current thread is unwinding from a panic.
 pub(crate) fn panicking() -> bool {
     std::thread::panicking()
 }

@@ -1,13 +1,13 @@
-//! How many bytes a second all threads together may read and write.
+//! The I/O rate limit shared by all cleaner threads.
 //!
 //! Source: Kafka `Throttler`.
 
 use crate::sync::Mutex;
 
-/// How long a period is at least, in milliseconds, before the rate is looked at.
+/// The minimum length of a measurement period in milliseconds.
 const CHECK_MS: i64 = 300;
 
-/// Counts bytes, and says how long to wait so that their rate stays below the limit.
+/// A rate limiter that counts bytes and computes how long the caller must sleep.
 #[derive(Debug)]
 pub struct Throttle {
     state: Mutex<State>,
@@ -16,7 +16,7 @@ pub struct Throttle {
 
 #[derive(Debug)]
 struct State {
-    /// Bytes a second; `None` for no limit.
+    /// The limit in bytes per second, if any.
     rate: Option<f64>,
     period_start_ms: i64,
     /// The time when bytes were last counted.
@@ -26,7 +26,7 @@ struct State {
 }
 
 impl Throttle {
-    /// A throttle whose first period begins at `now_ms`.
+    /// Creates a throttle that starts measuring at `now_ms`. A rate of `None` means no limit.
     pub fn new(bytes_per_second: Option<f64>, now_ms: i64) -> Throttle {
         Throttle::checking_every(CHECK_MS, bytes_per_second, now_ms)
     }
@@ -37,13 +37,15 @@ impl Throttle {
         Throttle { state: Mutex::new(state), check_ms }
     }
 
-    /// Counts bytes; returns for how many milliseconds whoever moved them is to wait. The next period begins after that. A clock that is
-    /// set back takes the period along.
+    /// Records `bytes` of I/O and returns the milliseconds that the caller should sleep.
+    ///
+    /// The next measurement period starts after that sleep. If the clock is set back, the current period
+    /// shifts with it.
     pub fn moved(&self, bytes: u64, now_ms: i64) -> u64 {
         let mut state = self.state.lock();
         state.total += bytes;
         state.observed += bytes as f64;
-        // A thread that is a little late with its time is no clock that was set back.
+        // A slightly stale time from another thread is not a backward clock step.
         let back = state.seen_ms.saturating_sub(now_ms);
         if back > self.check_ms {
             state.period_start_ms = state.period_start_ms.saturating_sub(back);
@@ -66,17 +68,17 @@ impl Throttle {
         wait
     }
 
-    /// Puts another limit in force.
+    /// Sets the limit in bytes per second. `None` removes the limit.
     pub fn set_rate(&self, bytes_per_second: Option<f64>) {
         self.state.lock().rate = bytes_per_second;
     }
 
-    /// The limit in force.
+    /// Returns the limit in bytes per second, if any.
     pub fn rate(&self) -> Option<f64> {
         self.state.lock().rate
     }
 
-    /// All bytes counted so far.
+    /// Returns the total number of bytes recorded.
     pub fn total(&self) -> u64 {
         self.state.lock().total
     }

@@ -1,7 +1,7 @@
-//! Which batches of transactions a round keeps: data of aborted ones goes, markers stay as long as data may need them.
+//! Transaction tracking during a round. Aborted data is discarded, and a marker is retained while its data
+//! remains.
 //!
-//! One value goes through all batches of a round in the order of their offsets, and is asked exactly once for each: it
-//! remembers of which producers data were seen since their last marker.
+//! The tracker must see each batch exactly once, in offset order.
 //!
 //! Source: Kafka `CleanedTransactionMetadata`.
 
@@ -10,27 +10,27 @@ use std::collections::{BTreeMap, BinaryHeap, HashMap, HashSet};
 
 use kseg_format::{AbortedTransaction, Batch, ControlKey, ControlType, DecodeError, Offset, ProducerId};
 
-/// A control record is a few bytes; nothing compresses it.
+/// The decompression limit for control batches, which are normally tiny and uncompressed.
 const CONTROL_LIMIT: usize = 1 << 20;
 
-/// What was seen of transactions so far.
+/// The transaction state accumulated from the batches seen so far.
 #[derive(Debug, Default)]
 pub(crate) struct Transactions {
-    /// Producers of which data of a transaction that was not aborted have been seen.
+    /// Producers with non-aborted transactional data since their last marker.
     committed: HashSet<ProducerId>,
-    /// Aborted transactions under way, and the last of their batches that was seen.
+    /// Ongoing aborted transactions, each with the last offset seen in it.
     aborted: HashMap<ProducerId, (AbortedTransaction, Option<Offset>)>,
-    /// Aborted ones that have not begun, by first offset; the number leads to the entry.
+    /// Aborted transactions not reached yet: the first offset and the key in `entries`.
     pending: BinaryHeap<Reverse<(Offset, u64)>>,
     entries: BTreeMap<u64, AbortedTransaction>,
     next_entry: u64,
-    /// Aborted transactions of which something was seen and whose marker has come.
+    /// Aborted transactions whose data and marker have both been seen.
     ended: Vec<AbortedTransaction>,
     scratch: Vec<u8>,
 }
 
 impl Transactions {
-    /// Takes note of aborted transactions of the batches to come; the same ones may come again.
+    /// Registers the aborted transactions of upcoming batches. Duplicates are allowed.
     pub(crate) fn expect(&mut self, aborted: Vec<AbortedTransaction>) {
         for entry in aborted {
             self.pending.push(Reverse((entry.first_offset, self.next_entry)));
@@ -39,12 +39,13 @@ impl Transactions {
         }
     }
 
-    /// The aborted transactions that ended since this was last asked: their entries belong where their markers are.
+    /// Returns the aborted transactions that ended since the last call. Each is indexed in its marker's
+    /// segment.
     pub(crate) fn take_ended(&mut self) -> Vec<AbortedTransaction> {
         std::mem::take(&mut self.ended)
     }
 
-    /// Whether a batch of data goes.
+    /// Tracks a data batch. Returns whether it was aborted.
     pub(crate) fn on_data(&mut self, batch: &Batch<'_>) -> bool {
         self.begin_up_to(batch.last_offset());
         if !batch.is_transactional() {
@@ -59,11 +60,11 @@ impl Transactions {
         false
     }
 
-    /// Whether nothing needs a control batch any more.
+    /// Tracks a control batch. Returns whether it is no longer needed.
     pub(crate) fn on_control(&mut self, batch: &Batch<'_>) -> Result<bool, DecodeError> {
         self.begin_up_to(batch.last_offset());
         let first = batch.records(&mut self.scratch, CONTROL_LIMIT)?.next();
-        // One that was emptied before.
+        // An earlier round emptied this batch.
         let Some(record) = first else { return Ok(true) };
         let kind = ControlKey::parse(record?.key().unwrap_or_default())?.kind;
         let producer = batch.producer_id().unwrap_or(ProducerId::new(-1));

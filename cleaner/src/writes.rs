@@ -1,9 +1,8 @@
-//! Writing what a round keeps: on the caller's thread, or behind it on a thread of its own, which also makes a group's copy
-//! durable and swaps it in while the next group is being read.
+//! Writes, syncs and swaps in compacted segments, on the calling thread or on a writer thread.
 //!
-//! Copies are swapped in in order: several groups at once, as soon as their copies are as large as a segment together, for a swap
-//! costs three syncs of the directory however many segments it has. A stop that leaves a swap beside the beginnings of the next
-//! copy is told apart by the list of the swap, see `kseg-log`.
+//! A swap costs three directory syncs regardless of its size, so groups accumulate until their output is as
+//! large as one segment. After a crash, `kseg-log` uses the swap's segment list to distinguish it from the
+//! next, unfinished copy.
 
 use std::time::SystemTime;
 
@@ -14,32 +13,32 @@ use kseg_log::{Finished, Log, Replacement, Sealed};
 use crate::error::{Error, Result};
 use crate::sync::{Receiver, Scope, Sender, bounded};
 
-/// Orders that may wait; each has at most about the bytes of one piece.
+/// The capacity of the command queue. A command holds at most about one chunk.
 const WAITING: usize = 4;
 
-/// What is to be done, in this order for each group.
+/// A command for the writer. Each group sends them in this order.
 pub(crate) enum Order<'g> {
-    /// A group's copy begins.
+    /// Starts the copy of a group.
     Begin { base: Offset, modified: Option<SystemTime> },
-    /// These transactions have ended in the batches that come next.
+    /// Lists the aborted transactions that end in the next batches.
     Aborted(Vec<AbortedTransaction>),
-    /// Batches of the copy.
+    /// Appends batches to the copy.
     Batches(Bytes),
-    /// The copy is complete, and may take the place of these segments.
+    /// Finishes the copy that replaces these segments.
     Complete(&'g [Sealed]),
-    /// There is nothing more to come: what is complete takes its place.
+    /// Ends the round and swaps in all finished copies.
     Last,
 }
 
-/// What is told where nothing comes of the thread that writes.
+/// The error reported if the writer thread exits without a result.
 const ENDED: Error = Error::Thread { work: "writing" };
 
-/// So many segments are replaced by one swap at most.
+/// The number of pending source segments that triggers a swap.
 const SWAPPED_MAX: usize = 256;
 
-/// Where orders go.
+/// The destination of write commands.
 pub(crate) enum Writes<'l> {
-    /// Nowhere: nothing is to be written.
+    /// A dry run, which discards commands.
     Nowhere,
     Here(Box<Writer<'l>>),
     Behind {
@@ -49,7 +48,7 @@ pub(crate) enum Writes<'l> {
 }
 
 impl<'l> Writes<'l> {
-    /// With a scope the orders are carried out by a thread, if there is one to be had.
+    /// Creates a writer. It runs in the background if `scope` is given and a thread can be spawned.
     pub(crate) fn to<'scope>(scope: Option<&'scope Scope<'scope, '_>>, log: &'l Log) -> Writes<'l>
     where
         'l: 'scope,
@@ -64,10 +63,7 @@ impl<'l> Writes<'l> {
         behind.unwrap_or_else(|| Writes::Here(Box::new(Writer::new(log))))
     }
 
-    /// Gives an order.
-    ///
-    /// # Errors
-    /// Of this order or of one before.
+    /// Submits a command. May return the error of an earlier command.
     pub(crate) fn give(&mut self, order: Order<'l>) -> Result<()> {
         match self {
             Writes::Nowhere => Ok(()),
@@ -79,10 +75,7 @@ impl<'l> Writes<'l> {
         }
     }
 
-    /// Waits for the end of all orders; returns how many segments have been swapped in.
-    ///
-    /// # Errors
-    /// The first of an order, unless [`give`](Self::give) has told of it.
+    /// Waits for all commands and returns the number of segments swapped in, or the first error.
     pub(crate) fn end(self) -> Result<u64> {
         match self {
             Writes::Nowhere => Ok(0),
@@ -102,13 +95,13 @@ fn carry_out<'l>(mut writer: Writer<'l>, orders: &Receiver<Order<'l>>) -> Result
     Ok(writer.segments_written)
 }
 
-/// Carries orders out.
+/// The executor of write commands.
 pub(crate) struct Writer<'l> {
     log: &'l Log,
     output: Option<Output<'l>>,
     /// Segments whose copies are complete, and the copies.
     complete: (Vec<Sealed>, Vec<Finished>),
-    /// With so many bytes of copies they take their places.
+    /// The size of finished copies that triggers a swap.
     swap_bytes: u64,
     segments_written: u64,
 }
@@ -152,7 +145,7 @@ impl<'l> Writer<'l> {
     }
 }
 
-/// The new segments of a group: one, and another where the first can take no more (an index is full, an offset too far).
+/// The output segments of a group. A new one starts when an index fills or a relative offset overflows.
 struct Output<'l> {
     log: &'l Log,
     modified: Option<SystemTime>,
@@ -179,7 +172,7 @@ impl<'l> Output<'l> {
             }
             let Some((first, last)) = self.first(&batches)? else { return Ok(()) };
             if self.into.size() == 0 && self.into.base_offset() == first {
-                // No other segment would take it either.
+                // The batch does not fit even an empty segment.
                 return Err(self.built(DecodeError::Corrupt {
                     field: "last offset",
                     place: Place::Batch(0),
@@ -191,7 +184,7 @@ impl<'l> Output<'l> {
         }
     }
 
-    /// The entries of transactions whose marker lies at or below `last`.
+    /// Writes the index entries of aborted transactions whose marker is at or below `last`.
     fn write_aborted(&mut self, last: Offset) -> Result<()> {
         let count = self.aborted.iter().take_while(|t| t.last_offset <= last).count();
         for entry in self.aborted.drain(..count) {
@@ -203,7 +196,7 @@ impl<'l> Output<'l> {
     fn next_segment(&mut self, base: Offset) -> Result<()> {
         let full = std::mem::replace(&mut self.into, self.log.begin_replacement(base)?);
         if full.size() == 0 {
-            // Its base is too far below the first batch, where the next one begins.
+            // The segment is empty because its base offset is too far below the first batch.
             full.discard()?;
         } else {
             self.finished.push(full.finish(self.modified)?);
@@ -225,7 +218,7 @@ impl<'l> Output<'l> {
         Ok(last)
     }
 
-    /// Base and last offset of the first batch.
+    /// Returns the base offset and last offset of the first batch.
     fn first(&self, batches: &[u8]) -> Result<Option<(Offset, Offset)>> {
         let Some(batch) = Batches::new(batches).next() else { return Ok(None) };
         let batch = batch.map_err(|e| self.built(e))?;
@@ -233,7 +226,7 @@ impl<'l> Output<'l> {
         Ok(Some((batch.base_offset().unwrap_or(last), last)))
     }
 
-    /// An error of a batch that came out of the filter: with the copy that it was to go to, and its place there.
+    /// Creates an error for an invalid filtered batch, located in the output segment.
     fn built(&self, source: DecodeError) -> Error {
         Error::corrupt(&self.into.path(), self.into.size(), source)
     }

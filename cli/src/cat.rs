@@ -1,4 +1,4 @@
-//! `kseg cat`: the records of a partition, a line each.
+//! `kseg cat`: prints a partition's records, one per line.
 
 use std::io::{self, Write};
 use std::os::fd::AsFd;
@@ -18,7 +18,7 @@ use crate::read::{DECOMPRESSED_MAX, open_log};
 use crate::tell::tell;
 use crate::time;
 
-/// Prints the records of a partition: the values, a line each.
+/// Prints the record values of a partition, one per line.
 ///
 /// Safe while a broker or kseg append writes to the partition: it writes nothing, maps nothing and takes no lock. An
 /// incomplete batch at the end of the log is not printed. A damaged batch is an error that names the file, position and
@@ -28,25 +28,25 @@ use crate::time;
 /// is 1 if a segment is known to be lost or if retention deleted records before they were read. Gaps left by compaction
 /// are not errors.
 ///
-/// With several of --offsets, --timestamps, --headers and --key the fields stand in this order in front of the value,
-/// each followed by a tab. A null key or value prints as nothing; --json tells it from an empty one.
+/// --offsets, --timestamps, --headers and --key add tab-separated fields before the value, in that order. A
+/// null key or value prints as empty; use --json to distinguish the two.
 ///
-/// Exit code: 0 done (also when the reader of the output has seen enough), 1 something could not be read, 2 wrong usage.
+/// Exit codes: 0 success (including a closed output pipe), 1 some data could not be read, 2 usage error.
 #[derive(Debug, Args)]
 #[command(after_long_help = EXAMPLES)]
 pub(crate) struct CatArgs {
     /// The partition's folder, such as data/topic-0
     dir: PathBuf,
-    /// Where to begin: an offset, earliest or latest
+    /// Start position: an offset, earliest or latest
     #[arg(long, short, default_value = "earliest", value_name = "OFFSET", allow_negative_numbers = true)]
     offset: Place,
-    /// Begin with the first record of this time or later: milliseconds since 1970, or RFC 3339
+    /// Start at the first record at or after this time: milliseconds since the Unix epoch, or RFC 3339
     #[arg(long, value_name = "TIME", value_parser = parse_time, conflicts_with = "offset", allow_negative_numbers = true)]
     time: Option<Timestamp>,
     /// Stop after this many records
     #[arg(long, short, value_name = "N")]
     count: Option<u64>,
-    /// At the end, wait for more
+    /// Wait for new records at the end of the log
     #[arg(long, short)]
     follow: bool,
     /// Print keys
@@ -61,7 +61,7 @@ pub(crate) struct CatArgs {
     /// Print timestamps in milliseconds, -1 for none
     #[arg(long)]
     timestamps: bool,
-    /// Print everything as JSON lines
+    /// Print each record as a JSON line with all fields
     #[arg(long)]
     json: bool,
 }
@@ -72,7 +72,7 @@ Examples:
   kseg cat data/words-0 --time 2024-10-05T02:00:00Z --timestamps
   kseg cat data/words-0 --offset latest --follow --json";
 
-/// Pause between two looks at the end of a partition that is followed.
+/// The minimum polling interval of `--follow`.
 const FOLLOW_PAUSE: Duration = Duration::from_millis(50);
 
 /// The number of polls without progress after which `--follow` checks whether damage is blocking it.
@@ -193,7 +193,7 @@ fn pause(out: &impl AsFd, time: Duration) -> Result<()> {
     }
 }
 
-/// Bytes of lines that are written at once.
+/// The size of the output buffer.
 const LINES_SIZE: usize = 64 * 1024;
 
 fn send(out: &mut impl Write, lines: &mut Vec<u8>) -> Result<()> {
@@ -202,7 +202,7 @@ fn send(out: &mut impl Write, lines: &mut Vec<u8>) -> Result<()> {
     written.map_err(Error::output)
 }
 
-/// Prints the lines of a batch's records, of as many as are left; some may still wait in `lines`.
+/// Prints up to `left` records of a batch. Some output may remain buffered in `lines`.
 fn print_batch(
     args: &CatArgs,
     found: &Found<'_>,

@@ -92,9 +92,10 @@ pub(crate) fn from_recovery(log: &Log) -> Vec<Change> {
     for cut in &report.cuts {
         let kind =
             if matches!(cut.reason, CutReason::ZeroTail) { Kind::Maintenance } else { Kind::Truncated };
-        let kept = cut.kept.as_ref().map_or_else(String::new, |kept| format!("; kept in {}", kept.display()));
+        let kept =
+            cut.kept.as_ref().map_or_else(String::new, |kept| format!("; saved to {}", kept.display()));
         let message = format!(
-            "cut {} bytes at position {} (offset {}): {}{kept}",
+            "truncated {} bytes at position {} (offset {}): {}{kept}",
             cut.len, cut.position, cut.offset, cut.reason
         );
         changes.push(Change::new(kind, &cut.path, message).offsets(cut.offset, None));
@@ -110,10 +111,14 @@ pub(crate) fn from_recovery(log: &Log) -> Vec<Change> {
         changes.push(Change::new(Kind::Missing, dir, message).offsets(end, Some(durable)));
     }
     for (kind, paths, message) in [
-        (Kind::Truncated, &report.set_aside, "cut a whole segment from the log and saved it in this file"),
+        (
+            Kind::Truncated,
+            &report.set_aside,
+            "removed a whole segment from the log and saved it in this file",
+        ),
         (Kind::Maintenance, &report.removed, "removed a leftover file"),
         (Kind::Maintenance, &report.completed, "completed an interrupted segment replacement"),
-        (Kind::Warning, &report.unknown, "not a file of a log, left alone"),
+        (Kind::Warning, &report.unknown, "unrecognized file, ignored"),
     ] {
         changes.extend(paths.iter().map(|path| Change::new(kind, path, message)));
     }

@@ -20,7 +20,7 @@ use crate::error::{Error, Result};
 use crate::stop::Stop;
 use output::Output;
 
-/// Compacts the logs of a data directory, or says why they are not compacted.
+/// Compacts the logs of a data directory, or explains why they are not compacted.
 ///
 /// `status` and `plan` change nothing, take no lock, and work next to a running broker. `run` locks the directory.
 ///
@@ -30,7 +30,7 @@ use output::Output;
 ///
 /// Cleaning stops at the first open transaction. In a broker's directory it also stops at the high watermark.
 ///
-/// Exit code: 0 done, 1 something failed or a log could not be read (what could be done was done), 2 wrong usage.
+/// Exit codes: 0 success, 1 failure (a failed log does not stop the others), 2 usage error.
 #[derive(Debug, Args)]
 #[command(after_long_help = EXAMPLES)]
 pub(crate) struct CleanArgs {
@@ -48,14 +48,15 @@ Examples:
 
 #[derive(Debug, Subcommand)]
 enum Action {
-    /// Says of each log what is dirty and what it waits for
+    /// Shows how much of each log is uncompacted and whether it is ready for compaction
     ///
-    /// Clean bytes are those of segments that begin below the first dirty offset, dirty ones those of segments from there to
-    /// what cannot be cleaned now. A segment that the first dirty offset divides counts as both, in the ratio too, as in Kafka.
+    /// Clean bytes count the segments that start below the first dirty offset. Dirty bytes count the segments
+    /// from that offset to the first uncleanable one. As in Kafka, a segment split by the first dirty offset
+    /// counts as both, also in the ratio.
     Status {
         #[command(flatten)]
         common: Common,
-        /// Say it as if each log had been rolled now: what is in its active segment counts too. Nothing is rolled
+        /// Include the active segment, as if each log had been rolled
         #[arg(long)]
         roll: bool,
     },
@@ -68,23 +69,23 @@ enum Action {
         common: Common,
         #[command(flatten)]
         cleaning: Cleaning,
-        /// Plan as if each log had been rolled now: what is in its active segment counts too. Nothing is rolled
+        /// Include the active segment, as if each log had been rolled
         #[arg(long)]
         roll: bool,
     },
-    /// Cleans the logs that are worth it, the dirtiest first, until none is left
+    /// Compacts all eligible logs, dirtiest first
     Run {
         #[command(flatten)]
         common: Common,
         #[command(flatten)]
         cleaning: Cleaning,
-        /// Roll each log first, so that what is in its active segment is cleaned too
+        /// Roll each log first, so that the records in its active segment are compacted too
         #[arg(long)]
         roll: bool,
-        /// Yes, change the files
+        /// Confirm that files may be changed (required)
         #[arg(long)]
         write: bool,
-        /// Bytes a second to read and write at most
+        /// Maximum bytes read and written per second
         #[arg(long, value_name = "BYTES")]
         rate: Option<f64>,
     },
@@ -94,31 +95,31 @@ enum Action {
 struct Common {
     /// The data directory
     dir: PathBuf,
-    /// Partitions as topic-partition; without any, all
+    /// Partitions to process, as TOPIC-PARTITION; all by default
     partitions: Vec<String>,
-    /// Topic configuration, over what the topics have; may be repeated
+    /// Override a topic setting for this command; may be repeated
     #[arg(long = "set", value_name = "KEY=VALUE")]
     settings: Vec<String>,
     #[command(flatten)]
     sources: SourceArgs,
-    /// A JSON object a line
+    /// Print JSON lines
     #[arg(long)]
     json: bool,
 }
 
-/// How a log is cleaned.
+/// Compaction options shared by `plan` and `run`.
 #[derive(Debug, Args)]
 struct Cleaning {
-    /// Memory of the offset map, 24 bytes a key
+    /// Memory for the offset map, which needs 24 bytes per key
     #[arg(long, default_value_t = 128 << 20, value_name = "BYTES")]
     map_bytes: usize,
-    /// Also logs that are not dirty enough
+    /// Include logs that do not exceed min.cleanable.dirty.ratio
     #[arg(long)]
     all: bool,
     /// Drop records without a key, as Kafka does
     #[arg(long)]
     discard_null_keys: bool,
-    /// Look at the key before a record is dropped, not at its hash alone
+    /// Compare actual keys, not just their hashes, before dropping a record
     #[arg(long)]
     verify_keys: bool,
 }
@@ -139,15 +140,16 @@ pub(crate) fn run(args: &CleanArgs) -> Result<bool> {
         Action::Status { common, roll } => (Mode::Status, common, None, *roll, None),
         Action::Plan { common, cleaning, roll } => (Mode::Plan, common, Some(cleaning), *roll, None),
         Action::Run { write: false, .. } => {
-            return Err(Error::Usage("clean run changes files: say --write, or use clean plan".to_owned()));
+            return Err(Error::Usage(
+                "clean run changes files: pass --write, or preview with clean plan".to_owned(),
+            ));
         }
         Action::Run { common, cleaning, roll, rate, .. } => (Mode::Run, common, Some(cleaning), *roll, *rate),
     };
     let sources = common.sources.sources(&common.settings)?;
     if mode == Mode::Run && common.partitions.is_empty() && sources.overrides.contains_key("cleanup.policy") {
         return Err(Error::Usage(
-            "--set cleanup.policy: expected partitions to clean, found none: it would be in force for every topic of the directory"
-                .to_owned(),
+            "--set cleanup.policy would apply to every topic: name the partitions to clean".to_owned(),
         ));
     }
     let work = Work { mode, common, sources, cleaning, roll, rate };
@@ -185,7 +187,7 @@ impl Work<'_> {
         self.cleaning.map(Cleaning::options).unwrap_or_default()
     }
 
-    /// A cleaner as the command line wants it.
+    /// Creates a cleaner with the command-line options.
     fn cleaner(&self) -> Result<Cleaner> {
         Cleaner::new(self.options()).map_err(|error| match error {
             kseg_cleaner::Error::Config { .. } => Error::Usage(error.to_string()),
@@ -206,7 +208,7 @@ impl Work<'_> {
         let asked = &self.common.partitions;
         if let Some(missing) = asked.iter().find(|asked| partitions.iter().all(|p| p.to_string() != **asked))
         {
-            return Err(Error::bad(&data.dir.path().join(missing), "a folder of a partition", "none"));
+            return Err(Error::invalid(&data.dir.path().join(missing), "no such partition"));
         }
         if asked.is_empty() {
             data.missing_partitions(|_| true)?.into_iter().for_each(|change| out.change(change));
@@ -218,7 +220,7 @@ impl Work<'_> {
     }
 }
 
-/// Has a round that is under way end at its next read, and none begin.
+/// Aborts any running round and pauses all partitions.
 fn end_rounds(manager: &Manager) {
     for partition in manager.partitions() {
         manager.abort_and_pause(&partition);
@@ -229,7 +231,7 @@ impl From<kseg_cleaner::Error> for Error {
     fn from(error: kseg_cleaner::Error) -> Error {
         match error {
             kseg_cleaner::Error::Log(error) => Error::from(error),
-            other => Error::bad(Path::new("clean"), "a round that ends", other.to_string()),
+            other => Error::invalid(Path::new("clean"), format!("compaction failed: {other}")),
         }
     }
 }

@@ -34,10 +34,10 @@ impl SourceArgs {
     }
 }
 
-/// Keys and values given as `KEY=VALUE` with `option`.
+/// Splits the `KEY=VALUE` arguments of `option`.
 pub(crate) fn key_values<'a>(option: &str, given: &'a [String]) -> Result<Vec<(&'a str, &'a str)>> {
     let split = |setting: &'a String| {
-        let refused = || Error::Usage(format!("{option} {setting}: expected key=value, found no ="));
+        let refused = || Error::Usage(format!("{option} {setting}: missing '='; use KEY=VALUE"));
         setting.split_once('=').ok_or_else(refused)
     };
     given.iter().map(split).collect()

@@ -1,4 +1,4 @@
-//! Opening a data directory: to look at it without a trace, or to change it.
+//! Opens a data directory for inspection or for writing.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -16,19 +16,19 @@ use crate::changes::{self, Change, Kind};
 use crate::error::{Error, Result};
 use crate::tell::tell;
 
-/// What a command does to the directory.
+/// The access that a command needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Access {
-    /// Nothing: no lock is taken, and what opening it and its logs writes stays in memory.
+    /// Takes no lock. Any writes stay in memory.
     Look,
-    /// It is locked and changed.
+    /// Locks the directory and may modify it.
     Change,
-    /// As `Change`; it is made where it is missing.
+    /// Like `Write`, but creates the directory if it is missing.
     Make,
 }
 
 impl Access {
-    /// The backend through which the directory is opened.
+    /// Returns the backend for this access mode.
     pub(crate) fn backend(self) -> Arc<dyn Backend> {
         let files: Arc<dyn Backend> = Arc::new(StdBackend::new());
         match self {
@@ -167,12 +167,12 @@ impl DataDir {
             for (name, old) in before.iter().filter(|(name, _)| opened.is_err() && name.ends_with(".log")) {
                 let new = after.get(name).unwrap_or(&0);
                 if new < old {
-                    let message = format!("cut from {old} to {new} bytes before recovery failed");
+                    let message = format!("truncated from {old} to {new} bytes before recovery failed");
                     report(Change::new(Kind::Truncated, &folder.join(name), message));
                 }
             }
         }
-        let log = opened?.ok_or_else(|| Error::bad(&folder, "a folder of a partition", "none"))?;
+        let log = opened?.ok_or_else(|| Error::invalid(&folder, "no such partition"))?;
         changes::from_recovery(&log).into_iter().for_each(report);
         Ok(log)
     }
@@ -208,8 +208,7 @@ fn list(backend: &dyn Backend, dir: &Path) -> Option<Listing> {
     Some(entries.into_iter().map(|entry| (entry.name.to_string_lossy().into_owned(), entry.len)).collect())
 }
 
-/// Opens the data directory, does the work, and closes it in an orderly way whatever came of that. A checkpoint that cannot
-/// be read is told.
+/// Opens the data directory, reports any findings, runs `work`, and shuts down cleanly even if `work` fails.
 ///
 /// `options` must be on the backend of `access`.
 pub(crate) fn with<T>(
@@ -226,7 +225,8 @@ pub(crate) fn with<T>(
     ended(done, data.close())
 }
 
-/// What came of the work, and of closing the directory after it. Of two errors the first is the result, the other is told.
+/// Combines the results of a command and of the shutdown. If both failed, prints the shutdown error and
+/// returns the other.
 pub(crate) fn ended<T>(done: Result<T>, closed: Result<()>) -> Result<T> {
     match (done, closed) {
         (Ok(done), closed) => closed.map(|()| done),
@@ -238,31 +238,30 @@ pub(crate) fn ended<T>(done: Result<T>, closed: Result<()>) -> Result<T> {
     }
 }
 
-/// Says that a checkpoint cannot be read, and what comes of that.
+/// Warns about a malformed checkpoint file.
 pub(crate) fn tell_damaged(damage: &kseg_format::CheckpointError, access: Access) {
     let kept = match access {
         Access::Look => "",
-        Access::Change | Access::Make => "; kept beside it as .damaged when it is written anew",
+        Access::Change | Access::Make => "; a .damaged copy is saved before it is rewritten",
     };
-    tell!("kseg: {damage}: taken for one without entries{kept}");
+    tell!("kseg: {damage}; treating the checkpoint as empty{kept}");
 }
 
-/// Refuses what is no data directory, before anything is made there.
+/// Checks that `path` is a data directory, before anything is created in it.
 pub(crate) fn check(path: &Path, access: Access, backend: &dyn Backend) -> Result<()> {
-    let found = match LogDir::look(backend, path)? {
+    let reason = match LogDir::look(backend, path)? {
         DirLook::DataDir => return Ok(()),
         DirLook::Missing | DirLook::Empty if access == Access::Make => return Ok(()),
-        DirLook::Missing => "nothing".to_owned(),
-        DirLook::File => "a file".to_owned(),
-        DirLook::Empty => "an empty directory".to_owned(),
+        DirLook::Missing => "it does not exist".to_owned(),
+        DirLook::File => "it is a file".to_owned(),
+        DirLook::Empty => "it is empty".to_owned(),
         DirLook::Partition => partition_folder(path),
-        _ => "a directory of something else: neither partitions' folders nor files such as meta.properties"
-            .to_owned(),
+        _ => "it has no partition folders or Kafka files such as meta.properties".to_owned(),
     };
-    Err(Error::bad(path, "a data directory", found))
+    Err(Error::invalid(path, format!("not a data directory: {reason}")))
 }
 
-/// A partition's folder, and where its data directory is.
+/// Describes a partition folder and names its data directory.
 fn partition_folder(path: &Path) -> String {
     let whole = std::path::absolute(path).ok();
     let place = whole.as_deref().and_then(|whole| {
@@ -270,7 +269,7 @@ fn partition_folder(path: &Path) -> String {
         Some((whole.parent()?.display().to_string(), name.to_owned()))
     });
     match place {
-        Some((parent, name)) => format!("the folder of partition {name}: its data directory is {parent}"),
-        None => "a partition's folder".to_owned(),
+        Some((parent, name)) => format!("it is the folder of partition {name}; use its parent {parent}"),
+        None => "it is a partition folder".to_owned(),
     }
 }

@@ -1,4 +1,4 @@
-//! What a command could not do, in the words in which the user is told.
+//! Command errors and their messages.
 
 use std::fmt;
 use std::io;
@@ -6,53 +6,57 @@ use std::path::{Path, PathBuf};
 
 use kseg_format::DecodeError;
 
-/// Result of everything a command does.
+/// The result type of all commands.
 pub(crate) type Result<T, E = Error> = std::result::Result<T, E>;
 
-/// Why a command ends early.
+/// An error that ends a command.
 #[derive(Debug)]
 #[non_exhaustive]
 pub(crate) enum Error {
-    /// Something in a file, or about one, is not as it must be.
+    /// A file, directory or input line is invalid.
     Damage(Box<Damage>),
-    /// The operating system refused. `what` says what was tried.
+    /// A system call failed. `what` names the operation.
     Io { path: PathBuf, what: &'static str, source: io::Error },
-    /// The log refused. Its message names the file or the directory.
+    /// A log operation failed. The message names the file or directory.
     Log(Box<kseg_log::Error>),
-    /// The log refused lines of an input, the first and the last of them counted from 1.
+    /// The log rejected input lines `first..=last`, counted from 1.
     Refused { input: PathBuf, first: u64, last: u64, source: Box<kseg_log::Error> },
-    /// The command line asks for what cannot be; exit code 2.
+    /// The command line is invalid. The exit code is 2.
     Usage(String),
-    /// Standard output is closed: the reader has seen enough, which is no error.
+    /// Standard output is a closed pipe. The exit code is 0.
     OutputClosed,
-    /// Standard output cannot be written to.
+    /// Writing to standard output failed.
     Output(io::Error),
 }
 
-/// A place and what was found there instead of what was expected.
+/// A description of invalid data and its location.
 #[derive(Debug)]
 pub(crate) struct Damage {
     /// The file, directory, or name of an input.
     pub(crate) path: PathBuf,
-    /// Bytes from the start of the file.
+    /// The byte position in the file.
     pub(crate) position: Option<u64>,
-    /// An offset of a record near it.
+    /// The offset of a nearby record.
     pub(crate) offset: Option<i64>,
     /// A line of an input, counted from 1.
     pub(crate) line: Option<u64>,
-    /// What should have been there.
-    pub(crate) expected: String,
-    /// What is there.
-    pub(crate) found: String,
+    /// The cause.
+    pub(crate) message: String,
 }
 
 impl Error {
-    /// An error about a file as a whole.
-    pub(crate) fn bad(path: &Path, expected: impl Into<String>, found: impl Into<String>) -> Error {
-        Error::at(path, None, None, expected, found)
+    /// Creates an error about a whole file or directory.
+    pub(crate) fn invalid(path: &Path, message: impl Into<String>) -> Error {
+        Error::Damage(Box::new(Damage {
+            path: path.to_owned(),
+            position: None,
+            offset: None,
+            line: None,
+            message: message.into(),
+        }))
     }
 
-    /// An error at a position of a file, near a record's offset.
+    /// Creates an error for an unexpected value in a file.
     pub(crate) fn at(
         path: &Path,
         position: Option<u64>,
@@ -65,29 +69,22 @@ impl Error {
             position,
             offset,
             line: None,
-            expected: expected.into(),
-            found: found.into(),
+            message: format!("expected {}, found {}", expected.into(), found.into()),
         }))
     }
 
-    /// An error in a line of an input.
-    pub(crate) fn line(
-        path: &Path,
-        line: u64,
-        expected: impl Into<String>,
-        found: impl Into<String>,
-    ) -> Error {
+    /// Creates an error for an invalid line.
+    pub(crate) fn line(path: &Path, line: u64, message: impl Into<String>) -> Error {
         Error::Damage(Box::new(Damage {
             path: path.to_owned(),
             position: None,
             offset: None,
             line: Some(line),
-            expected: expected.into(),
-            found: found.into(),
+            message: message.into(),
         }))
     }
 
-    /// A batch at `position` that cannot be read.
+    /// Creates an error for an undecodable batch at `position`.
     pub(crate) fn batch(path: &Path, position: u64, offset: Option<i64>, error: &DecodeError) -> Error {
         let (expected, found) = words(error);
         Error::at(path, Some(position), offset, expected, found)
@@ -97,13 +94,13 @@ impl Error {
         Error::Io { path: path.to_owned(), what, source }
     }
 
-    /// A failed write to standard output.
+    /// Creates an error for a failed write to standard output.
     pub(crate) fn output(error: io::Error) -> Error {
         if error.kind() == io::ErrorKind::BrokenPipe { Error::OutputClosed } else { Error::Output(error) }
     }
 }
 
-/// What a batch should have held, and what it holds.
+/// Returns the expected and actual values of a decoding error.
 pub(crate) fn words(error: &DecodeError) -> (String, String) {
     match error {
         DecodeError::Corrupt { field, place, expected, found }
@@ -118,7 +115,7 @@ pub(crate) fn words(error: &DecodeError) -> (String, String) {
         DecodeError::Codec { codec, place, what } => {
             (format!("{codec} payload"), format!("{what} ({place})"))
         }
-        other => ("a batch that can be read".to_owned(), other.to_string()),
+        other => ("a valid batch".to_owned(), other.to_string()),
     }
 }
 
@@ -152,7 +149,7 @@ impl fmt::Display for Damage {
             (None, None, Some(offset)) => write!(f, "at offset {offset}: ")?,
             (None, None, None) => {}
         }
-        write!(f, "expected {}, found {}", self.expected, self.found)
+        f.write_str(&self.message)
     }
 }
 
@@ -183,7 +180,7 @@ mod tests {
             error.to_string(),
             "t-0/0.log: at position 61 (offset 7): expected a size field of at least 14, found 0"
         );
-        let error = Error::line(Path::new("standard input"), 3, "key<TAB>value", "no tab");
-        assert_eq!(error.to_string(), "standard input: at line 3: expected key<TAB>value, found no tab");
+        let error = Error::line(Path::new("standard input"), 3, "missing tab between key and value");
+        assert_eq!(error.to_string(), "standard input: at line 3: missing tab between key and value");
     }
 }

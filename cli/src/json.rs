@@ -1,7 +1,7 @@
-//! JSON lines without a tree in between.
+//! A streaming writer of JSON lines.
 //!
-//! Every line is an object with a `type` and a `v` of 1. Bytes are never lossy: UTF-8 text is
-//! `{"enc":"utf8","data":"..."}`, anything else `{"enc":"base64","data":"..."}`, null is null.
+//! Every line is an object with a `type` and `"v":1`. Bytes are encoded losslessly, as
+//! `{"enc":"utf8","data":"..."}`, `{"enc":"base64","data":"..."}` or `null`.
 
 use std::io::Write as _;
 
@@ -15,7 +15,7 @@ pub(crate) struct Line<'o> {
 }
 
 impl<'o> Line<'o> {
-    /// Begins a line of this type behind what `out` holds.
+    /// Starts a line of type `kind` at the end of `out`.
     pub(crate) fn new(out: &'o mut Vec<u8>, kind: &str) -> Line<'o> {
         out.extend_from_slice(b"{\"type\":");
         string(out, kind);
@@ -71,7 +71,7 @@ impl<'o> Line<'o> {
         self
     }
 
-    /// A list of pairs: a name, which is text where it is UTF-8, and bytes.
+    /// Writes a list of `[name, value]` pairs. A name that is valid UTF-8 is a plain string.
     pub(crate) fn pairs<'p>(
         &mut self,
         name: &str,
@@ -98,7 +98,7 @@ impl<'o> Line<'o> {
 }
 
 fn string(out: &mut Vec<u8>, text: &str) {
-    // Neither the writer nor a string can fail.
+    // Serializing a string to memory cannot fail.
     let _ = serde_json::to_writer(out, text);
 }
 

@@ -1,6 +1,6 @@
-//! `kseg`: look into, append to, and read Kafka's data directories.
+//! `kseg`: a command-line tool for Kafka's data directories.
 #![forbid(unsafe_code)]
-// Data goes out with its errors, everything else through `tell`.
+// The print macros panic on a closed pipe. Use fallible writes for data and `errln!` for messages.
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 
 mod append;
@@ -26,12 +26,12 @@ use clap::{Parser, Subcommand};
 use error::Error;
 use tell::tell;
 
-/// Looks into, appends to, and reads Kafka's data directories.
+/// Inspects, reads, appends to and compacts Kafka's data directories.
 ///
-/// Reading commands open nothing for writing and work beside a running broker.
+/// Read-only commands are safe to use while a broker is running. Data goes to standard output and messages go
+/// to standard error.
 ///
-/// Exit codes: 0 done, 1 a problem was found or something failed, 2 wrong usage. Data goes to standard output,
-/// everything else to standard error.
+/// Exit codes: 0 success, 1 a problem was found or an operation failed, 2 usage error.
 #[derive(Debug, Parser)]
 #[command(name = "kseg", version, propagate_version = true)]
 struct Cli {
@@ -46,7 +46,7 @@ enum Command {
     Clean(clean::CleanArgs),
     Dump(dump::DumpArgs),
     Topics(topics::TopicsArgs),
-    /// Stands in for another tool: prints what that prints, line for line
+    /// Emulates a Kafka tool, with identical output
     Compat(compat::CompatArgs),
 }
 

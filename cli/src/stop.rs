@@ -1,5 +1,4 @@
-//! A wish to stop: SIGINT and SIGTERM end the work, not the process, so that what has been begun is brought to an end and the
-//! data directory is left in order. A second one of either ends the process at once.
+//! Signal handling. SIGINT and SIGTERM request a clean shutdown. Repeating the signal exits immediately.
 
 use std::io;
 use std::sync::Arc;
@@ -10,26 +9,25 @@ use std::time::Duration;
 use signal_hook::consts::{SIGINT, SIGTERM, SIGXFSZ};
 use signal_hook::flag;
 
-/// How long a signal waits to be seen.
+/// The interval between signal checks.
 const CHECK: Duration = Duration::from_millis(50);
 
-/// From here on a write beyond the process's limit on the size of a file (`ulimit -f`) is an error of that write, and not the
-/// end of the process. Nobody asks for the flag.
+/// Handles SIGXFSZ, so that a write beyond `ulimit -f` returns an error instead of killing the process.
 pub(crate) fn outlive_size_limit() -> io::Result<()> {
     flag::register(SIGXFSZ, Arc::new(AtomicBool::new(false))).map(|_| ())
 }
 
-/// Which signal has come.
+/// The termination signal received, if any.
 #[derive(Debug)]
 pub(crate) struct Stop(Arc<AtomicUsize>);
 
 impl Stop {
-    /// From here on the two signals are noted.
+    /// Installs handlers for SIGINT and SIGTERM.
     pub(crate) fn listen() -> io::Result<Stop> {
         let number = Arc::new(AtomicUsize::new(0));
         for signal in [SIGINT, SIGTERM] {
             let again = Arc::new(AtomicBool::new(false));
-            // In this order: the first time the condition is not set yet.
+            // Order matters: the first signal must find `again` unset.
             flag::register_conditional_shutdown(signal, 128 + signal, again.clone())?;
             flag::register(signal, again)?;
             flag::register_usize(signal, number.clone(), signal.unsigned_abs() as usize)?;
@@ -37,12 +35,12 @@ impl Stop {
         Ok(Stop(number))
     }
 
-    /// Does `work`; once a signal has come, `end` is done beside it, on a thread of its own, to have it end early.
+    /// Runs `work`. If a signal arrives, calls `end` on another thread to cancel it.
     pub(crate) fn ending<T>(&self, end: impl FnOnce() + Send, work: impl FnOnce() -> T) -> T {
         let done = AtomicBool::new(false);
         thread::scope(|threads| {
             let watch = threads.spawn(|| {
-                // Nothing hangs on the flag but when this ends: Relaxed.
+                // Relaxed: the flag does not synchronize other data.
                 while !done.load(Ordering::Relaxed) {
                     if self.asked().is_some() {
                         return end();
@@ -57,7 +55,7 @@ impl Stop {
         })
     }
 
-    /// The number of the signal, once one has come.
+    /// Returns the number of the received signal, if any.
     pub(crate) fn asked(&self) -> Option<i32> {
         match self.0.load(Ordering::Relaxed) {
             0 => None,

@@ -1,21 +1,19 @@
-//! Standard error: everything that is said beside the data.
-//!
-//! Said through here and nowhere else: std's macros panic where nobody reads any more, and a closed pipe is no error.
+//! Writes messages to standard error. Unlike std's macros, these helpers do not panic on a closed pipe.
 
 use std::fmt;
 use std::io::Write as _;
 
-/// Says a line on standard error, as [`eprintln!`] would.
+/// Prints a line to standard error like [`eprintln!`], ignoring write errors.
 macro_rules! tell {
     ($($words:tt)*) => { $crate::tell::say(format_args!("{}\n", format_args!($($words)*))) };
 }
 pub(crate) use tell;
 
-/// Says it on standard error, in one piece.
+/// Writes a whole message to standard error.
 pub(crate) fn say(words: impl fmt::Display) {
     let words = words.to_string();
     match std::io::stderr().lock().write_all(words.as_bytes()) {
-        // Whoever listened is gone, and there is nobody else to tell that to: what is done goes on.
+        // There is nowhere to report the failure, so the command continues.
         Ok(()) | Err(_) => {}
     }
 }

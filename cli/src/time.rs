@@ -1,15 +1,16 @@
-//! Milliseconds since 1970 and RFC 3339, both ways, in UTC.
+//! Converts between Unix milliseconds and RFC 3339.
 
 const MS_PER_DAY: i64 = 86_400_000;
 
-/// Reads milliseconds since 1970, or a time such as `2024-10-05T02:00:00.123Z`, `2024-10-05 02:00+02:00`, `2024-10-05`.
+/// Parses Unix milliseconds or a time such as `2024-10-05T02:00:00.123Z`, `2024-10-05 02:00+02:00` or
+/// `2024-10-05`.
 ///
-/// A time without a zone is UTC; digits behind the milliseconds are dropped. `None` where it is neither.
+/// The default zone is UTC. Fractions are truncated to milliseconds. Returns `None` for invalid input.
 pub(crate) fn parse(text: &str) -> Option<i64> {
     text.parse().ok().or_else(|| rfc3339(text))
 }
 
-/// The time as `2024-10-05T02:00:00.123Z`; outside the years 0 to 9999 the bare number with `ms`.
+/// Formats a time as `2024-10-05T02:00:00.123Z`, or as a number with `ms` outside the years 0 to 9999.
 pub(crate) fn format(ms: i64) -> String {
     let (days, rest) = (ms.div_euclid(MS_PER_DAY), ms.rem_euclid(MS_PER_DAY));
     let (year, month, day) = date_of(days);
@@ -65,7 +66,7 @@ fn zone_ms(zone: &str) -> Option<i64> {
     (hour < 24 && minute < 60).then_some(sign * (hour * 60 + minute) * 60_000)
 }
 
-/// Digits and nothing else.
+/// Parses a number that consists only of ASCII digits.
 fn number(digits: &[u8]) -> Option<i64> {
     let all = !digits.is_empty() && digits.len() < 18 && digits.iter().all(u8::is_ascii_digit);
     all.then(|| digits.iter().fold(0, |n, digit| n * 10 + i64::from(digit - b'0')))

@@ -19,16 +19,15 @@ use crate::tell::tell;
 
 /// Creates, lists, describes, alters and deletes the topics of a data directory.
 ///
-/// For data directories that stand alone, which no broker runs: their topics are kept in kseg-topics.json beside the
-/// checkpoints, which a broker ignores, for in a cluster the metadata log keeps them. Folders of partitions that a broker
-/// made are listed as topics too. Their configuration comes from the metadata log (--metadata-dir) and
-/// --server-properties; a value that these do not determine is shown as unknown, or as null in JSON.
+/// A standalone directory, which no broker uses, stores its topics in kseg-topics.json. Brokers ignore that
+/// file. Topics created by a broker are listed too. Their configuration comes from the metadata log
+/// (--metadata-dir) and --server-properties; any other value is shown as unknown, or as null in JSON.
 ///
-/// `list` and `describe` change nothing, take no lock, and may look at a directory that a broker has open. The others lock
-/// the data directory, as append does; in a broker's, which has a meta.properties, they ask for --write, for the broker's
-/// metadata log will not know of what they did.
+/// `list` and `describe` change nothing, take no lock, and work while a broker is running. The other actions
+/// lock the directory. In a broker's directory (one with meta.properties) they require --write, because they
+/// do not update the broker's metadata log.
 ///
-/// Exit code: 0 done, 1 something failed or could not be read (what could be is printed), 2 wrong usage.
+/// Exit codes: 0 success, 1 failure (readable topics are still printed), 2 usage error.
 #[derive(Debug, Args)]
 #[command(after_long_help = EXAMPLES)]
 pub(crate) struct TopicsArgs {
@@ -49,19 +48,19 @@ Examples:
 
 #[derive(Debug, Subcommand)]
 enum Action {
-    /// Makes a topic and the folders of its partitions
+    /// Creates a topic and its partition folders
     Create {
-        /// The data directory; made where it is missing
+        /// The data directory; created if missing
         dir: PathBuf,
         /// The topic's name
         topic: String,
-        /// How many partitions
+        /// Number of partitions
         #[arg(long, default_value_t = 1, value_name = "N")]
         partitions: i32,
-        /// Configuration under Kafka's keys; may be repeated
+        /// A Kafka topic setting; may be repeated
         #[arg(long = "config", value_name = "KEY=VALUE")]
         config: Vec<String>,
-        /// Also in a broker's directory
+        /// Allow changing a broker's directory
         #[arg(long)]
         write: bool,
     },
@@ -69,39 +68,39 @@ enum Action {
     List {
         /// The data directory
         dir: PathBuf,
-        /// A JSON object a line
+        /// Print JSON lines
         #[arg(long)]
         json: bool,
     },
-    /// Prints partitions, id and configuration
+    /// Prints a topic's partition count, id and configuration
     Describe {
         /// The data directory
         dir: PathBuf,
-        /// The topic's name; without it every topic
+        /// The topic's name; all topics by default
         topic: Option<String>,
-        /// Every key, with the defaults
+        /// Include settings that have their default value
         #[arg(long)]
         all: bool,
-        /// A JSON object a line
+        /// Print JSON lines
         #[arg(long)]
         json: bool,
     },
-    /// Changes a topic's configuration, or gives it more partitions
+    /// Changes a topic's configuration or adds partitions
     Alter {
         /// The data directory
         dir: PathBuf,
         /// The topic's name
         topic: String,
-        /// Set a key; may be repeated
+        /// Change a setting; may be repeated
         #[arg(long = "config", value_name = "KEY=VALUE")]
         config: Vec<String>,
-        /// Go back to the default of a key; may be repeated
+        /// Reset a setting to its default; may be repeated
         #[arg(long = "delete-config", value_name = "KEY")]
         delete_config: Vec<String>,
-        /// How many partitions it is to have, more than now
+        /// New number of partitions; must exceed the current number
         #[arg(long, value_name = "N")]
         partitions: Option<i32>,
-        /// Also in a broker's directory
+        /// Allow changing a broker's directory
         #[arg(long)]
         write: bool,
     },
@@ -111,7 +110,7 @@ enum Action {
         dir: PathBuf,
         /// The topic's name
         topic: String,
-        /// Also in a broker's directory
+        /// Allow changing a broker's directory
         #[arg(long)]
         write: bool,
     },
@@ -136,7 +135,7 @@ pub(crate) fn run(args: &TopicsArgs) -> Result<bool> {
             allowed("alter", dir, *write)?;
             let set = key_values("--config", config)?;
             if set.is_empty() && delete_config.is_empty() && partitions.is_none() {
-                let what = "alter: expected --config, --delete-config or --partitions".to_owned();
+                let what = "alter requires --config, --delete-config or --partitions".to_owned();
                 return Err(Error::Usage(what));
             }
             let altered = change(dir, sources, Access::Change, |open| {
@@ -159,7 +158,7 @@ pub(crate) fn run(args: &TopicsArgs) -> Result<bool> {
     Ok(true)
 }
 
-/// Refuses `action` in a broker's directory, unless it was said to `write`.
+/// Refuses `action` in a broker's directory unless `--write` was given.
 fn allowed(action: &str, dir: &Path, write: bool) -> Result<()> {
     let broker = dir.join(MetaProperties::FILE_NAME);
     if write {
@@ -167,30 +166,30 @@ fn allowed(action: &str, dir: &Path, write: bool) -> Result<()> {
     }
     match std::fs::metadata(&broker) {
         Ok(_) => {}
-        // What is no data directory is refused where it is opened.
+        // Opening the directory reports an invalid path.
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => return Ok(()),
         Err(error) => return Err(Error::io(&broker, "stat", error)),
     }
     Err(Error::Usage(format!(
-        "topics {action} changes a broker's directory, whose metadata log will not know of it ({} is there): say --write",
+        "topics {action} would change a broker's directory ({} exists) without updating its metadata log; pass --write to proceed",
         broker.display()
     )))
 }
 
-/// Changes the data directory by `f`.
+/// Opens the data directory for writing and runs `f`.
 fn change<T>(
     dir: &Path,
     sources: &ConfigSources,
     access: Access,
     f: impl FnOnce(&LogDir) -> kseg_log::Result<T>,
 ) -> Result<T> {
-    // Nobody waits for folders to go: they go at once.
+    // The process exits before a delayed deletion would run.
     let config = LogConfig { file_delete_delay_ms: 0, ..LogConfig::default() };
     let options = LogDirOptions { config, ..LogDirOptions::new(access.backend()) };
     data_dir::with(dir, access, options, sources, |data| Ok(f(&data.dir)?))
 }
 
-/// What is known of the topics of the data directory, which is only looked at. What could not be read is told.
+/// Reads the directory's topics without changing it, and reports unreadable partitions.
 fn survey(dir: &Path, sources: &ConfigSources) -> Result<(TopicSurvey, ConfigResolver)> {
     let options = LogDirOptions::new(Access::Look.backend());
     let (found, resolver) = data_dir::with(dir, Access::Look, options, sources, |data| {
@@ -224,7 +223,7 @@ fn describe(dir: &Path, sources: &ConfigSources, topic: Option<&str>, all: bool,
     if let Some(wanted) = topic
         && !found.topics.contains_key(wanted)
     {
-        return Err(Error::bad(dir, format!("a topic {wanted}"), "none of this name"));
+        return Err(Error::invalid(dir, format!("topic {wanted} does not exist")));
     }
     let asked = |name: &str| topic.is_none_or(|wanted| name == wanted);
     let mut out = Vec::new();
@@ -256,7 +255,7 @@ fn describe(dir: &Path, sources: &ConfigSources, topic: Option<&str>, all: bool,
     Ok(!found.failed.iter().any(|(partition, _)| asked(&partition.topic)))
 }
 
-/// The topic's id, where an entry or a folder tells it.
+/// Returns the topic's id, if known.
 fn known_id(topic: &Topic) -> Option<Uuid> {
     Some(topic.id).filter(|id| *id != Uuid::ZERO)
 }

@@ -1,4 +1,4 @@
-//! Holding cleaning off: for truncation, removal, retention, and changes of a topic's configuration.
+//! Pauses cleaning for truncation, removal, retention and configuration changes.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use super::Manager;
 use crate::error::{Error, Result};
 use crate::states::PartitionState;
 
-/// A pause, which ends with this even where what is done in it panics.
+/// A guard that resumes a paused partition when dropped, even after a panic.
 struct Held<'m> {
     manager: &'m Manager,
     partition: &'m TopicPartition,
@@ -34,8 +34,9 @@ impl Drop for Held<'_> {
 }
 
 impl Manager {
-    /// Pauses a partition, and waits for a round that is under way to end; it ends at its next read. Pauses count: cleaning
-    /// is possible again after as many calls of [`resume`](Self::resume).
+    /// Pauses cleaning of a partition. Aborts a running round at its next read and waits for it to stop.
+    ///
+    /// Pauses nest: each call needs a matching [`resume`](Self::resume).
     pub fn abort_and_pause(&self, partition: &TopicPartition) {
         let mut shared = self.shared.lock();
         if shared.states.pause(partition) {
@@ -46,29 +47,29 @@ impl Manager {
         }
     }
 
-    /// Takes one pause back.
+    /// Releases one pause. Cleaning can continue once all pauses are released.
     ///
     /// # Errors
-    /// [`Error::State`] where there is none.
+    /// [`Error::State`] if the partition is not paused.
     pub fn resume(&self, partition: &TopicPartition) -> Result<()> {
         let resumed = self.shared.lock().states.resume(partition);
         self.changed.notify_all();
         resumed
     }
 
-    /// Ends a round that is under way, and lets the next one come.
+    /// Aborts the partition's running round, if any, without preventing later rounds.
     ///
     /// # Errors
-    /// [`Error::State`].
+    /// [`Error::State`] if a concurrent call to [`resume`](Self::resume) released this call's pause.
     pub fn abort(&self, partition: &TopicPartition) -> Result<()> {
         self.abort_and_pause(partition);
         self.resume(partition)
     }
 
-    /// Runs `f` while nothing is cleaned in the partition.
+    /// Runs `f` with cleaning of the partition paused.
     ///
     /// # Errors
-    /// Those of `f`.
+    /// Any error returned by `f`.
     pub fn while_paused<T>(&self, partition: &TopicPartition, f: impl FnOnce() -> Result<T>) -> Result<T> {
         self.abort_and_pause(partition);
         let held = Held { manager: self, partition, resumed: false };
@@ -77,15 +78,18 @@ impl Manager {
         done
     }
 
-    /// Truncates a log. Below the active segment cleaning is held off meanwhile, and the checkpoint is lowered to the base
-    /// of the segment that is active then. Where the log lies in a data directory, that one's `truncate_to` does the same and
-    /// keeps its own checkpoints right.
+    /// Truncates a registered log to `offset`.
+    ///
+    /// If `offset` is below the active segment, this pauses cleaning and lowers the checkpoint to the base
+    /// offset of the new active segment. For a log in a data directory, use the directory's `truncate_to`,
+    /// which also updates its other checkpoints.
     ///
     /// # Errors
-    /// As [`Log::truncate_to`]; [`Error::Io`] where the checkpoint cannot be written.
+    /// The errors of [`Log::truncate_to`], or [`Error::Io`] if the checkpoint cannot be written.
     pub fn truncate_to(&self, partition: &TopicPartition, offset: Offset) -> Result<bool> {
         let Some(log) = self.log(partition) else { return Ok(false) };
-        // Decided under the log's own mutex: a roll between a look and a truncation would make the active segment a sealed one.
+        // The log decides under its own mutex, because a roll between a check and the truncation would seal
+        // the segment.
         if let Some(truncated) = log.truncate_active_to(offset)? {
             return Ok(truncated);
         }
@@ -96,10 +100,10 @@ impl Manager {
         })
     }
 
-    /// As [`Log::truncate_fully_and_start_at`], with cleaning held off and the checkpoint lowered.
+    /// Calls [`Log::truncate_fully_and_start_at`] with cleaning paused, then lowers the checkpoint.
     ///
     /// # Errors
-    /// As there; [`Error::Io`] where the checkpoint cannot be written.
+    /// The errors of the truncation, or [`Error::Io`] if the checkpoint cannot be written.
     pub fn truncate_fully_and_start_at(
         &self,
         partition: &TopicPartition,
@@ -113,10 +117,10 @@ impl Manager {
         })
     }
 
-    /// Lowers the checkpoint of a compacted log to `offset`; one that is lower already stays.
+    /// Lowers a compacted log's checkpoint to `offset`. Does nothing if it is already lower.
     ///
     /// # Errors
-    /// [`Error::Io`].
+    /// [`Error::Io`] if the checkpoint file cannot be read or written.
     pub fn lower_checkpoint(&self, partition: &TopicPartition, offset: Offset) -> Result<()> {
         let mut shared = self.shared.lock();
         let Some(pooled) = shared.logs.get(partition).cloned() else { return Ok(()) };
@@ -130,10 +134,10 @@ impl Manager {
         Ok(())
     }
 
-    /// Puts a topic's new configuration in force. Where compaction ends with it, so does a round that is under way.
+    /// Applies a new configuration to a log. Aborts a running round if the change disables compaction.
     ///
     /// # Errors
-    /// As [`Log::update_config`].
+    /// The errors of [`Log::update_config`].
     pub fn update_config(&self, partition: &TopicPartition, config: LogConfig) -> Result<()> {
         let Some(log) = self.log(partition) else { return Ok(()) };
         let ends = log.config().cleanup_policy.compact && !config.cleanup_policy.compact;
@@ -141,10 +145,11 @@ impl Manager {
         if ends { self.abort(partition) } else { Ok(()) }
     }
 
-    /// Takes a log out: ends a round that is under way, and drops its checkpoint and its mark. Returns the log.
+    /// Unregisters a log and returns it. Aborts a running round and drops the log's checkpoint entry and
+    /// uncleanable mark.
     ///
     /// # Errors
-    /// [`Error::Io`] where the checkpoint cannot be written; the log is out all the same.
+    /// [`Error::Io`] if the checkpoint cannot be written. The log is still unregistered.
     pub fn remove(&self, partition: &TopicPartition) -> Result<Option<Arc<Log>>> {
         let Some(pooled) = self.shared.lock().logs.remove(partition) else { return Ok(None) };
         self.while_paused(partition, || {
@@ -157,23 +162,24 @@ impl Manager {
         Ok(Some(pooled.log))
     }
 
-    /// As [`remove`](Self::remove), of a partition that need not have been taken in: its line in the checkpoint of `dir` goes all the
-    /// same.
+    /// Calls [`remove`](Self::remove), and drops the checkpoint entry in `dir` even if the partition is not
+    /// registered.
     pub(super) fn leave(&self, partition: &TopicPartition, dir: &std::path::Path) -> Result<()> {
         self.remove(partition)?;
         self.shared.lock().checkpoints.remove(dir, partition)
     }
 
-    /// Moves a partition to another directory, whose log is `log`: the checkpoint goes with it. Cleaning must be held off.
+    /// Records that a partition has moved to the data directory `dir`, where it is open as `log`. Moves its
+    /// checkpoint entry too.
     ///
     /// # Errors
-    /// [`Error::State`] where it is not; [`Error::Io`].
+    /// [`Error::State`] if the partition is not paused, or [`Error::Io`] if a checkpoint cannot be updated.
     pub fn moved(&self, partition: &TopicPartition, dir: &std::path::Path, log: Arc<Log>) -> Result<()> {
         let mut shared = self.shared.lock();
         match shared.states.get(partition) {
             Some(PartitionState::Paused(_)) => {}
             other => {
-                let found = other.map_or_else(|| "nobody's".to_owned(), |s| s.to_string());
+                let found = other.map_or_else(|| "idle".to_owned(), |s| s.to_string());
                 return Err(Error::State { partition: partition.clone(), expected: "paused", found });
             }
         }
@@ -191,8 +197,8 @@ impl Manager {
         }
     }
 
-    /// Pauses the logs that are not compacted and that nobody has, for a pass of retention over them; each is to be resumed
-    /// afterwards.
+    /// Pauses and returns all idle logs that are not compacted, so the caller can apply retention to them.
+    /// The caller must [`resume`](Self::resume) each one afterwards.
     ///
     /// Source: Kafka `LogCleanerManager.pauseCleaningForNonCompactedPartitions`.
     pub fn pause_for_retention(&self) -> Vec<(TopicPartition, Arc<Log>)> {

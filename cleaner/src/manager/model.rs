@@ -1,4 +1,4 @@
-//! The steps of a thread's work, one by one, for models: they drive by hand what a round and its thread do.
+//! The individual steps of a cleaner thread, exposed for loom models.
 
 use kseg_format::Offset;
 use kseg_log::TopicPartition;
@@ -8,15 +8,15 @@ use super::work::Stop;
 use crate::error::Result;
 use crate::states::Ended;
 
-/// What one set of threads is stopped by.
+/// The stop flag of one set of threads.
 #[doc(hidden)]
 #[derive(Debug)]
 pub struct ModelThreads(Stop);
 
 #[doc(hidden)]
 impl ModelThreads {
-    /// Threads that nobody has told to stop.
-    #[allow(clippy::new_without_default, reason = "a model says what it makes")]
+    /// Creates an unset stop flag.
+    #[allow(clippy::new_without_default, reason = "used only by loom models")]
     pub fn new() -> Self {
         ModelThreads(Stop::new())
     }
@@ -24,30 +24,30 @@ impl ModelThreads {
 
 #[doc(hidden)]
 impl Manager {
-    /// Takes a partition, as selection does; `false` where somebody has it.
+    /// Marks a partition as in progress. Returns `false` if it is not idle.
     pub fn model_begin(&self, partition: &TopicPartition) -> bool {
         self.shared.lock().states.begin(partition)
     }
 
-    /// Whether the work is to go on, as a round asks at each read.
+    /// Returns whether the round may continue.
     pub fn model_goes_on(&self, partition: &TopicPartition) -> bool {
         self.shared.lock().states.check(partition).is_ok()
     }
 
-    /// Ends the work; `false` where it was told to stop.
+    /// Finishes the round. Returns `false` if it was aborted.
     ///
     /// # Errors
-    /// As the end of a round.
+    /// Fails if no round is running or the checkpoint cannot be written.
     pub fn model_done(&self, partition: &TopicPartition, end: Option<Offset>) -> Result<bool> {
         Ok(self.done_cleaning(partition, end)? == Ended::Whole)
     }
 
-    /// What a thread does when there was nothing to do.
+    /// Waits like an idle cleaner thread.
     pub fn model_back_off(&self, threads: &ModelThreads) {
         self.back_off(&threads.0);
     }
 
-    /// What ends threads.
+    /// Signals the threads to stop.
     pub fn model_stop(&self, threads: &ModelThreads) {
         self.tell_to_stop(&threads.0);
     }

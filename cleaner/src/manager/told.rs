@@ -1,4 +1,4 @@
-//! What data directories tell of truncations, deletions, moves and changes of configuration.
+//! Handles data directory events: truncations, deletions, moves and configuration changes.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -9,7 +9,8 @@ use kseg_log::{Compaction, Log, TopicPartition};
 use super::Manager;
 use crate::error::{Error, Result};
 
-/// For [`LogDir::set_compaction`](kseg_log::LogDir::set_compaction): what is done to a log through its directory is known here.
+/// Lets a data directory notify the manager of changes to its logs. See
+/// [`LogDir::set_compaction`](kseg_log::LogDir::set_compaction).
 impl Compaction for Manager {
     fn attached(&self, dir: &Path, partitions: &[TopicPartition]) {
         partitions.iter().for_each(|partition| self.keep_checkpoint(dir, partition));
@@ -72,7 +73,7 @@ impl Compaction for Manager {
     }
 
     fn moved(&self, partition: &TopicPartition, dir: &Path, log: &Arc<Log>) -> kseg_log::Result<()> {
-        // One that was never taken in is not cleaned in its new place either.
+        // An unregistered log stays unregistered after a move.
         if self.log(partition).is_none() {
             return Ok(());
         }
@@ -80,7 +81,7 @@ impl Compaction for Manager {
     }
 }
 
-/// In the words of the log.
+/// Converts the error to the log crate's error type.
 fn told<T>(result: Result<T>) -> kseg_log::Result<T> {
     result.map_err(|error| match error {
         Error::Log(error) => error,

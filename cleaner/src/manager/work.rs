@@ -1,4 +1,4 @@
-//! A thread's work: the dirtiest log, then retention of all compacted ones; and the threads.
+//! Cleaner threads. Each pass compacts the dirtiest log, then applies retention to all compacted logs.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,58 +13,58 @@ use crate::states::Ended;
 use crate::stats::RoundStats;
 use crate::sync::{AtomicBool, JoinHandle, Ordering, panicking, sleep, spawn};
 
-/// Sums over rounds.
+/// Statistics accumulated over all of a manager's compaction rounds.
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
 #[non_exhaustive]
 pub struct Totals {
-    /// Rounds that came to their end.
+    /// The number of completed rounds.
     pub rounds: u64,
-    /// Rounds that were told to stop.
+    /// The number of aborted rounds.
     pub aborted: u64,
-    /// Rounds that failed.
+    /// The number of failed rounds.
     pub failed: u64,
-    /// Bytes read by copying.
+    /// Bytes read while copying segments.
     pub bytes_read: u64,
-    /// Bytes written.
+    /// Bytes written to compacted segments.
     pub bytes_written: u64,
-    /// Segments removed by retention of compacted logs.
+    /// The number of segments that retention deleted from compacted logs.
     pub segments_deleted: u64,
-    /// The longest round.
+    /// The duration of the longest round.
     pub time_max: Duration,
-    /// The fullest map, 0 to 1.
+    /// The highest offset map utilization of any round, from 0 to 1.
     pub map_utilization_max: f64,
-    /// How long rounds have waited because appends had become slow.
+    /// The total time that rounds waited because appends or flushes were slow.
     pub yielded: Duration,
-    /// Threads that ended by a panic.
+    /// The number of cleaner threads that panicked.
     pub dead_threads: u64,
-    /// Errors of any kind: of selection, of rounds, of checkpoints, of retention. The last one is
-    /// [`last_trouble`](Manager::last_trouble).
+    /// The number of errors from log selection, rounds, checkpoints and retention. [`Manager::last_trouble`]
+    /// returns the latest.
     pub troubles: u64,
 }
 
-/// What one pass of a thread did.
+/// The outcome of one [`Manager::pass`].
 #[derive(Debug, Default)]
 #[non_exhaustive]
 pub struct Pass {
-    /// The log that was cleaned, from where, up to where, and how.
+    /// The partition that was cleaned, its first dirty offset, and the result of the round.
     pub cleaned: Option<(TopicPartition, Offset, Round)>,
-    /// The log whose round was told to stop.
+    /// The partition whose round was aborted, if any.
     pub aborted: Option<TopicPartition>,
-    /// Each log with which something failed, and the error: a look at it, its round, its checkpoint, its retention. It is left
-    /// alone from now on.
+    /// The partitions whose inspection, round, checkpoint or retention failed, each with its error. They are
+    /// marked uncleanable, unless the process merely ran out of file descriptors or memory.
     pub failed: Vec<(TopicPartition, Error)>,
-    /// Segments removed by retention.
+    /// The number of segments deleted by retention.
     pub deleted: usize,
 }
 
 impl Pass {
-    /// Whether there may be more to do at once.
+    /// Returns whether a round completed or was aborted, in which case another pass may find more work.
     pub fn did_something(&self) -> bool {
         self.cleaned.is_some() || self.aborted.is_some()
     }
 }
 
-/// What tells some threads, and nobody else, to end.
+/// The stop flag of one set of threads.
 #[derive(Debug)]
 pub(super) struct Stop(AtomicBool);
 
@@ -79,11 +79,11 @@ impl Stop {
     }
 }
 
-/// Work that was begun on a partition, which ends with this even where it panics: nobody waits for it for ever.
+/// A guard that ends a partition's in-progress state, even after a panic, so that waiters are released.
 struct Taken<'m> {
     manager: &'m Manager,
     partition: TopicPartition,
-    /// A round, not a deletion of old segments.
+    /// `true` for compaction, `false` for retention.
     round: bool,
     ended: bool,
 }
@@ -120,7 +120,7 @@ impl Drop for Taken<'_> {
     }
 }
 
-/// Stops and slows one round.
+/// The manager's cancellation and throttling of one round.
 struct Watched<'m> {
     manager: &'m Manager,
     stop: &'m Stop,
@@ -140,7 +140,7 @@ impl Pace for Watched<'_> {
         let now_ms = self.manager.steady.now_ms();
         let mut wait = self.manager.throttle.moved(bytes, now_ms);
         wait = wait.max(self.manager.backpressure.wait_ms(|| self.log.pressure(), now_ms));
-        // In pieces, so that nobody who wants the round to end waits for it.
+        // Sleep in short steps so that an abort takes effect promptly.
         while wait > 0 && self.check().is_ok() {
             let piece = wait.min(50);
             sleep(Duration::from_millis(piece));
@@ -150,9 +150,9 @@ impl Pace for Watched<'_> {
 }
 
 impl Manager {
-    /// Cleans the dirtiest log, if one is worth it, then lets retention pass over all compacted logs that nobody has.
-    /// What goes wrong with a log is in the result, and that log is left alone from then on. A round that fails puts retention
-    /// off until the next pass.
+    /// Compacts the dirtiest eligible log, if any, then applies retention to all idle compacted logs.
+    ///
+    /// Errors are returned in [`Pass::failed`]. If the round fails, retention is postponed to the next pass.
     pub fn pass(&self, cleaner: &mut Cleaner) -> Pass {
         self.shared.lock().driven_by_caller = true;
         self.pass_until(&Stop::new(), cleaner)
@@ -170,7 +170,7 @@ impl Manager {
         pass
     }
 
-    /// Returns whether nothing failed.
+    /// Runs one round and records its outcome. Returns `false` on failure.
     fn clean(&self, job: &Job, stop: &Stop, cleaner: &mut Cleaner, pass: &mut Pass) -> bool {
         let taken = Taken::new(self, job.partition.clone(), true);
         let dirty = Dirty {
@@ -214,11 +214,11 @@ impl Manager {
         pass.failed.len() == before
     }
 
-    /// Ends the cleaning of a log that [`select`](Self::select) gave out: keeps up to where it went, unless it was told to
-    /// stop.
+    /// Releases a log returned by [`select`](Self::select). Stores `end` as its checkpoint unless the round
+    /// was aborted.
     ///
     /// # Errors
-    /// [`Error::State`] where nothing was begun; [`Error::Io`] where the checkpoint cannot be written.
+    /// [`Error::State`] if no round is running, or [`Error::Io`] if the checkpoint cannot be written.
     pub(crate) fn done_cleaning(&self, partition: &TopicPartition, end: Option<Offset>) -> Result<Ended> {
         let mut shared = self.shared.lock();
         let ended = shared.states.done(partition);
@@ -235,7 +235,7 @@ impl Manager {
         Ok(ended)
     }
 
-    /// Takes all compacted logs that nobody has and that are not left alone, for retention.
+    /// Claims all idle compacted logs for retention, except those marked uncleanable.
     ///
     /// Source: Kafka `LogCleanerManager.deletableLogs`.
     fn take_deletable(&self) -> Vec<(Taken<'_>, Arc<Log>)> {
@@ -250,7 +250,7 @@ impl Manager {
         taken
     }
 
-    /// Ends what [`take_deletable`](Self::take_deletable) began.
+    /// Releases a log claimed by [`take_deletable`](Self::take_deletable).
     ///
     /// # Errors
     /// [`Error::State`].
@@ -282,7 +282,8 @@ impl Manager {
         }
     }
 
-    /// Starts `count` threads that make passes until they are stopped; each takes the memory of a cleaner.
+    /// Starts `count` background threads that compact logs until stopped. Each has its own offset map and
+    /// buffers.
     ///
     /// The threads stop when the returned handle is dropped, so discarding it is a compiler warning:
     ///
@@ -295,7 +296,7 @@ impl Manager {
     /// ```
     ///
     /// # Errors
-    /// [`Error::Config`] for 0 threads; [`Error::Io`] where the system gives none.
+    /// [`Error::Config`] if `count` is 0, or [`Error::Io`] if a thread cannot be spawned.
     pub fn start(self: &Arc<Self>, count: usize) -> Result<Threads> {
         if count == 0 {
             let (name, expected) = ("threads", "1 or more".to_owned());
@@ -308,7 +309,7 @@ impl Manager {
             let mut cleaner = Cleaner::new(self.options.cleaner.clone())?;
             let started = spawn(format!("kseg-cleaner-{number}"), move || {
                 while !stop.told() {
-                    // Its errors are in the marks, the totals and the last trouble.
+                    // The pass records its own errors in the manager.
                     let pass = living.0.pass_until(&stop, &mut cleaner);
                     if !pass.did_something() || !pass.failed.is_empty() {
                         living.0.back_off(&stop);
@@ -329,7 +330,7 @@ impl Manager {
     pub(super) fn tell_to_stop(&self, stop: &Stop) {
         // Pairs with the Acquire of `told`.
         stop.0.store(true, Ordering::Release);
-        // A thread that has looked at the flag and not begun to wait holds the lock.
+        // Locking prevents a lost wakeup: a thread holds the lock from checking the flag until it waits.
         let _shared = self.shared.lock();
         self.changed.notify_all();
     }
@@ -370,8 +371,10 @@ impl Totals {
     }
 }
 
-/// Threads that clean. Dropping this stops them, and no other threads of the manager: a round under way ends at its next read, and its log is as it was but for
-/// the groups that had been swapped in.
+/// A handle to the cleaner threads started by one call to [`Manager::start`].
+///
+/// Dropping the handle stops those threads. A running round stops at its next read. Completed segment swaps
+/// remain, and the rest of the log is unchanged.
 #[must_use = "the cleaner threads stop when this handle is dropped"]
 pub struct Threads {
     manager: Arc<Manager>,
@@ -380,12 +383,12 @@ pub struct Threads {
 }
 
 impl Threads {
-    /// How many there are.
+    /// Returns the number of threads.
     pub fn count(&self) -> usize {
         self.handles.len()
     }
 
-    /// Stops them and waits for that.
+    /// Stops the threads and waits for them to exit.
     pub fn stop(self) {
         self.manager.tell_to_stop(&self.stop);
     }

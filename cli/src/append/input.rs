@@ -1,7 +1,6 @@
-//! Lines of a file or a pipe, read on a thread of its own.
+//! Reads lines from a file or pipe.
 //!
-//! A pipe may be silent for long while records wait for their batch to go out; so reading must not keep the writer
-//! waiting. The thread hands over what each read returned; lines are cut here.
+//! Reads run on a background thread, so an idle pipe does not keep the writer from sending a pending batch.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -13,41 +12,41 @@ use crossbeam_channel::{Receiver, RecvTimeoutError, bounded};
 
 use crate::error::{Error, Result};
 
-/// Bytes of one read at most.
+/// The maximum size of one read.
 const CHUNK: usize = 256 * 1024;
-/// Chunks that may wait to be looked at.
+/// The capacity of the chunk queue.
 const CHUNKS_WAITING: usize = 8;
 
-/// An input of lines.
+/// A line reader with timeouts.
 #[derive(Debug)]
 pub(crate) struct Input {
     name: PathBuf,
     len: Option<u64>,
     chunks: Receiver<io::Result<Vec<u8>>>,
-    /// What has arrived and is not cut yet: from `at` on.
+    /// Buffered input. The unconsumed bytes start at `at`.
     pending: Vec<u8>,
     at: usize,
-    /// Bytes behind `at` that were searched for a newline.
+    /// The number of bytes after `at` already searched for a newline.
     searched: usize,
     read: u64,
     ended: bool,
 }
 
-/// What there is of an input.
+/// The result of waiting for a line.
 #[derive(Debug)]
 pub(crate) enum Wait<'i> {
     /// A line, without its newline.
     Line(&'i [u8]),
     /// The next line exceeds the limit. Holds the number of its bytes read so far.
     TooLong(usize),
-    /// No line within the time given.
+    /// The timeout expired.
     Nothing,
     /// The input has ended.
     End,
 }
 
 impl Input {
-    /// Opens a file, or standard input where there is none.
+    /// Opens `path`, or standard input if it is `None`.
     pub(crate) fn open(path: Option<&Path>) -> Result<Input> {
         let (name, len, source): (PathBuf, Option<u64>, Box<dyn Read + Send>) = match path {
             Some(path) => {
@@ -55,14 +54,14 @@ impl Input {
                 let file = File::open(path).map_err(failed)?;
                 let kind = file.metadata().map_err(failed)?;
                 if kind.is_dir() {
-                    return Err(Error::bad(path, "a file of lines", "a directory"));
+                    return Err(Error::invalid(path, "--input must be a file, not a directory"));
                 }
                 (path.to_owned(), kind.is_file().then_some(kind.len()), Box::new(file))
             }
             None => ("standard input".into(), None, Box::new(io::stdin())),
         };
         let (sender, chunks) = bounded(CHUNKS_WAITING);
-        // Ends with the input, or with the first chunk that nobody takes.
+        // The thread exits at the end of the input or when the receiver is dropped.
         thread::spawn(move || {
             let mut source = source;
             loop {
@@ -85,17 +84,17 @@ impl Input {
         Ok(Input { name, len, chunks, pending: Vec::new(), at: 0, searched: 0, read: 0, ended: false })
     }
 
-    /// What messages call the input.
+    /// Returns the input's name for messages.
     pub(crate) fn name(&self) -> &Path {
         &self.name
     }
 
-    /// Bytes in the whole input, if that is known.
+    /// Returns the input's total size, if known.
     pub(crate) fn len(&self) -> Option<u64> {
         self.len
     }
 
-    /// Bytes taken off the input so far.
+    /// Returns the number of bytes read so far.
     pub(crate) fn bytes_read(&self) -> u64 {
         self.read
     }

@@ -1,4 +1,4 @@
-//! What a line says: key, value, headers and timestamp of a record.
+//! Parses an input line into a record's key, value, headers and timestamp.
 
 use std::fmt::Display;
 use std::io::Write as _;
@@ -15,7 +15,7 @@ const JSON_VALUES_MAX: usize = 500_000;
 /// The most bytes of input quoted in an error.
 const QUOTE_MAX: usize = 200;
 
-/// A record, borrowed from a line or from what was decoded of it.
+/// A record that borrows from the input line or its decoded [`Fields`].
 #[derive(Debug)]
 pub(crate) struct Parsed<'l> {
     pub(crate) timestamp: Option<Timestamp>,
@@ -24,7 +24,7 @@ pub(crate) struct Parsed<'l> {
     pub(crate) headers: Vec<(&'l [u8], Option<&'l [u8]>)>,
 }
 
-/// Bytes that a JSON line was decoded to.
+/// The decoded contents of a JSON line.
 #[derive(Debug, Default)]
 pub(crate) struct Fields {
     key: Option<Vec<u8>>,
@@ -32,27 +32,23 @@ pub(crate) struct Fields {
     headers: Vec<(Vec<u8>, Option<Vec<u8>>)>,
 }
 
-/// A line that is not what the format asks for.
+/// The reason an input line is invalid.
 #[derive(Debug)]
-pub(crate) struct Wrong {
-    pub(crate) expected: String,
-    pub(crate) found: String,
-}
+pub(crate) struct Wrong(pub(crate) String);
 
 impl Wrong {
-    pub(super) fn new(expected: impl Into<String>, found: impl Display) -> Wrong {
+    /// Creates an error that quotes the start of an unexpected value.
+    fn mismatch(expected: impl Into<String>, found: impl Display) -> Wrong {
         let mut quote = [0; QUOTE_MAX];
         let mut free = &mut quote[..];
         let ellipsis = if write!(free, "{found}").is_ok() { "" } else { "..." };
         let len = QUOTE_MAX - free.len();
-        Wrong {
-            expected: expected.into(),
-            found: format!("{}{ellipsis}", String::from_utf8_lossy(&quote[..len])),
-        }
+        let found = String::from_utf8_lossy(&quote[..len]);
+        Wrong(format!("expected {}, found {found}{ellipsis}", expected.into()))
     }
 }
 
-/// Reads a line; what JSON says is decoded into `fields`.
+/// Parses a line. JSON input is decoded into `fields`.
 pub(crate) fn parse<'l>(
     line: &'l [u8],
     format: Format,
@@ -64,14 +60,16 @@ pub(crate) fn parse<'l>(
     }
     let (timestamp, line) = match timestamps {
         Timestamps::Field => {
-            let (field, rest) = at_tab(line).ok_or_else(|| Wrong::new("milliseconds<TAB>...", "no tab"))?;
+            let (field, rest) =
+                at_tab(line).ok_or_else(|| Wrong("missing tab after the timestamp".into()))?;
             (milliseconds(field)?, rest)
         }
         Timestamps::Now | Timestamps::None => (None, line),
     };
     let (key, value) = match format {
         Format::KeyValue => {
-            let (key, value) = at_tab(line).ok_or_else(|| Wrong::new("key<TAB>value", "no tab"))?;
+            let (key, value) =
+                at_tab(line).ok_or_else(|| Wrong("missing tab between key and value".into()))?;
             (Some(key), value)
         }
         Format::Lines | Format::Json => (None, line),
@@ -84,30 +82,30 @@ fn at_tab(line: &[u8]) -> Option<(&[u8], &[u8])> {
     Some((&line[..tab], &line[tab + 1..]))
 }
 
-/// Milliseconds since 1970; -1 stands for no timestamp, as `cat` prints it.
+/// Parses milliseconds since the Unix epoch. As in the output of `cat`, -1 means no timestamp.
 fn milliseconds(field: &[u8]) -> Result<Option<Timestamp>, Wrong> {
     let text = String::from_utf8_lossy(field);
-    let found = || Wrong::new("a timestamp in milliseconds, or -1 for none", format_args!("{text:?}"));
+    let found = || Wrong::mismatch("a timestamp in milliseconds, or -1 for none", format_args!("{text:?}"));
     text.parse().ok().filter(|ms| *ms >= -1).map(Timestamp::from_raw).ok_or_else(found)
 }
 
 fn json<'l>(line: &[u8], timestamps: Timestamps, fields: &'l mut Fields) -> Result<Parsed<'l>, Wrong> {
     if line.len() > JSON_VALUES_MAX && count_json_values(line) > JSON_VALUES_MAX {
-        return Err(Wrong::new(format!("at most {JSON_VALUES_MAX} JSON values in a line"), "more"));
+        return Err(Wrong(format!("a line may contain at most {JSON_VALUES_MAX} JSON values")));
     }
     let value: Value = serde_json::from_slice(line).map_err(|error| {
-        // Of the only line that it was given.
+        // serde_json sees one line at a time, so its line number is always 1.
         let why = error.to_string().replace(" at line 1 column ", " at column ");
-        Wrong::new("a JSON object", format!("what is none: {why}"))
+        Wrong(format!("invalid JSON: {why}"))
     })?;
     let Value::Object(mut object) = value else {
-        return Err(Wrong::new("a JSON object", kind(&value)));
+        return Err(Wrong::mismatch("a JSON object", kind(&value)));
     };
     let timestamp = match (timestamps, object.get("ts")) {
         (Timestamps::Field, None | Some(Value::Null)) => None,
         (Timestamps::Field, Some(ts)) => {
             let ms = ts.as_i64().filter(|ms| *ms >= -1);
-            let wrong = || Wrong::new("ts in milliseconds, -1 or null for none", ts);
+            let wrong = || Wrong::mismatch("ts in milliseconds, -1 or null for none", ts);
             Timestamp::from_raw(ms.ok_or_else(wrong)?)
         }
         _ => None,
@@ -115,7 +113,7 @@ fn json<'l>(line: &[u8], timestamps: Timestamps, fields: &'l mut Fields) -> Resu
     fields.key = bytes("key", object.remove("key").unwrap_or(Value::Null))?;
     fields.value = match object.remove("value") {
         Some(value) => bytes("value", value)?,
-        None => return Err(Wrong::new("a JSON object with a value", "none; null makes a tombstone")),
+        None => return Err(Wrong("missing field \"value\"; use null for a tombstone".into())),
     };
     fields.headers = headers(object.remove("headers").unwrap_or(Value::Null))?;
     Ok(Parsed {
@@ -140,9 +138,9 @@ fn count_json_values(line: &[u8]) -> usize {
     count
 }
 
-/// Text, null, or `{"enc":"utf8"|"base64"|"hex","data":"..."}`.
+/// Decodes a string, null, or `{"enc":"utf8"|"base64"|"hex","data":"..."}`.
 fn bytes(field: &str, value: Value) -> Result<Option<Vec<u8>>, Wrong> {
-    let expected = || format!("{field} to be text, null, or {{\"enc\":..,\"data\":..}}");
+    let expected = || format!("{field} to be a string, null, or {{\"enc\":..,\"data\":..}}");
     match value {
         Value::Null => Ok(None),
         Value::String(text) => Ok(Some(text.into_bytes())),
@@ -150,14 +148,14 @@ fn bytes(field: &str, value: Value) -> Result<Option<Vec<u8>>, Wrong> {
             let (Some(Value::String(encoding)), Some(Value::String(data))) =
                 (object.get("enc"), object.get("data"))
             else {
-                return Err(Wrong::new(expected(), Value::Object(object)));
+                return Err(Wrong::mismatch(expected(), Value::Object(object)));
             };
             let decoded = match encoding.as_str() {
                 "utf8" => Some(data.clone().into_bytes()),
                 "base64" => STANDARD.decode(data).ok(),
                 "hex" => hex(data),
                 other => {
-                    return Err(Wrong::new(
+                    return Err(Wrong::mismatch(
                         format!("{field} in utf8, base64 or hex"),
                         format_args!("{other:?}"),
                     ));
@@ -165,19 +163,19 @@ fn bytes(field: &str, value: Value) -> Result<Option<Vec<u8>>, Wrong> {
             };
             decoded
                 .map(Some)
-                .ok_or_else(|| Wrong::new(format!("{field} in {encoding}"), format_args!("{data:?}")))
+                .ok_or_else(|| Wrong::mismatch(format!("{field} in {encoding}"), format_args!("{data:?}")))
         }
-        other => Err(Wrong::new(expected(), other)),
+        other => Err(Wrong::mismatch(expected(), other)),
     }
 }
 
 type OwnedHeader = (Vec<u8>, Option<Vec<u8>>);
 
-/// A list of `[name, value]` pairs, or an object of names and values.
+/// Decodes a list of `[name, value]` pairs, or an object that maps names to values.
 fn headers(value: Value) -> Result<Vec<OwnedHeader>, Wrong> {
     let pair = |name, value| match bytes("a header's name", name)? {
         Some(name) => Ok((name, bytes("a header's value", value)?)),
-        None => Err(Wrong::new("a header's name", "null")),
+        None => Err(Wrong("a header name cannot be null".into())),
     };
     match value {
         Value::Null => Ok(Vec::new()),
@@ -189,12 +187,12 @@ fn headers(value: Value) -> Result<Vec<OwnedHeader>, Wrong> {
             .map(|item| match item {
                 Value::Array(two) => match <[Value; 2]>::try_from(two) {
                     Ok([name, value]) => pair(name, value),
-                    Err(other) => Err(Wrong::new("headers as [name, value]", Value::Array(other))),
+                    Err(other) => Err(Wrong::mismatch("headers as [name, value]", Value::Array(other))),
                 },
-                other => Err(Wrong::new("headers as [name, value]", other)),
+                other => Err(Wrong::mismatch("headers as [name, value]", other)),
             })
             .collect(),
-        other => Err(Wrong::new("headers as a list of [name, value] or an object", other)),
+        other => Err(Wrong::mismatch("headers as a list of [name, value] or an object", other)),
     }
 }
 
@@ -211,7 +209,7 @@ fn kind(value: &Value) -> &'static str {
         Value::Null => "null",
         Value::Bool(_) => "a boolean",
         Value::Number(_) => "a number",
-        Value::String(_) => "text",
+        Value::String(_) => "a string",
         Value::Array(_) => "a list",
         Value::Object(_) => "an object",
     }
@@ -227,7 +225,7 @@ mod tests {
         let parsed = parse(b"k\tv\tw", Format::KeyValue, Timestamps::Now, &mut fields).expect("parsed");
         assert_eq!((parsed.key, parsed.value), (Some(&b"k"[..]), Some(&b"v\tw"[..])));
         let wrong = parse(b"no tab", Format::KeyValue, Timestamps::Now, &mut fields).expect_err("refused");
-        assert_eq!(wrong.expected, "key<TAB>value");
+        assert_eq!(wrong.0, "missing tab between key and value");
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! `kseg append`: lines of an input become records of a partition.
+//! `kseg append`: appends input lines to a partition as records.
 
 mod commit;
 mod guard;
@@ -33,18 +33,19 @@ use line::{Fields, Wrong};
 use progress::Progress;
 use totals::Totals;
 
-/// Appends lines to a partition, which is made where it is missing.
+/// Appends input lines to a partition as records, creating the partition if needed.
 ///
-/// DIR is the partition's folder: its name is topic-partition, the folder around it is the data directory. The data
-/// directory is locked meanwhile, so that neither a broker nor another kseg writes to it.
+/// DIR is the partition folder, named TOPIC-PARTITION. Its parent is the data directory, which is locked so
+/// that no broker or other kseg process can write to it.
 ///
 /// In a standalone directory the records are committed: the high watermark moves to the log end. In a broker's directory
 /// it stays where it is, a warning is printed, and internal topics require --force.
 ///
-/// A line ends with a newline and may hold any other bytes; the last one may lack its newline. What was taken, and the
-/// offsets it got, is told on standard error at the end.
+/// A line may contain any byte except a newline. The final newline is optional. A summary with the appended
+/// offsets is printed to standard error.
 ///
-/// Exit code: 0 all lines are in the log, 1 something failed (what was told as appended is there), 2 wrong usage.
+/// Exit codes: 0 all lines were appended, 1 failure (records reported as appended are in the log), 2 usage
+/// error.
 #[derive(Debug, Args)]
 #[command(after_long_help = EXAMPLES)]
 pub(crate) struct AppendArgs {
@@ -53,34 +54,33 @@ pub(crate) struct AppendArgs {
     /// Compression: none, gzip, snappy, lz4 or zstd
     #[arg(long, default_value = "none", value_name = "CODEC")]
     codec: Codec,
-    /// Level of the compression, in the codec's own scale
+    /// Compression level; the valid range depends on the codec
     #[arg(long, value_name = "N", allow_negative_numbers = true)]
     level: Option<i32>,
-    /// What a line is
+    /// Format of each input line
     #[arg(long, value_enum, default_value_t = Format::Lines)]
     format: Format,
     /// File to read instead of standard input
     #[arg(long, value_name = "FILE")]
     input: Option<PathBuf>,
-    /// Bytes of a batch before compression, header included
+    /// Target batch size before compression, including the header
     #[arg(long, default_value_t = 16 * 1024, value_name = "BYTES")]
     batch_size: usize,
-    /// Milliseconds that a record waits for others at most
+    /// Maximum time to wait for more records before writing a batch
     #[arg(long, default_value_t = 5, value_name = "MS", value_parser = clap::value_parser!(i64).range(0..))]
     linger: i64,
-    /// Where the records' timestamps come from
+    /// Source of the record timestamps
     #[arg(long, value_enum, default_value_t = Timestamps::Now)]
     timestamps: Timestamps,
-    /// I/O backend: std, std+direct, std+dontcache, uring, uring+direct, uring+dontcache, memory, auto, with options as in
-    /// uring+direct,depth=16,zeroed=1m (depth, entries, inline, registered, chunk, tail, preallocate, zeroed, dsync,
-    /// writebehind); memory keeps nothing behind the end of the run
+    /// I/O backend: std, std+direct, std+dontcache, uring, uring+direct, uring+dontcache, memory, auto,
+    /// optionally followed by settings, as in uring+direct,depth=16,zeroed=1m (depth, entries, inline,
+    /// registered, chunk, tail, preallocate, zeroed, dsync, writebehind); memory discards all data on exit
     #[arg(long, default_value = "std", value_name = "SPEC")]
     backend: String,
-    /// Configuration over the topic's own, for this run, under Kafka's keys, such as segment.bytes=1048576; may be
-    /// repeated
+    /// Override a topic setting for this command, such as segment.bytes=1048576; may be repeated
     #[arg(long = "set", value_name = "KEY=VALUE")]
     settings: Vec<String>,
-    /// Make every batch durable before the next one is taken (sets flush.messages=1)
+    /// Sync each batch to disk before writing the next (sets flush.messages=1)
     #[arg(long)]
     durable: bool,
     #[command(flatten)]
@@ -103,32 +103,32 @@ Examples:
   kseg cat data/a-0 --json | kseg append data/b-0 --format json --timestamps field
   journalctl -f | kseg append data/journal-0 --linger 1000 --durable";
 
-/// What a line is.
+/// The format of an input line.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Format {
-    /// The line is the value
+    /// The whole line is the value
     Lines,
-    /// Key, a tab, value
+    /// A key and a value, separated by a tab
     KeyValue,
-    /// A JSON object: value, and optionally key, headers, ts; as kseg cat --json prints them
+    /// A JSON object with value and optional key, headers and ts, as printed by kseg cat --json
     Json,
 }
 
-/// Where the records' timestamps come from.
+/// The source of record timestamps.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Timestamps {
-    /// The clock, when the line was read
+    /// The time when the line is read
     Now,
-    /// Records have none
+    /// No timestamp
     None,
-    /// The line: its first field, milliseconds before a tab; in JSON the field ts
+    /// Milliseconds from the line's first tab-separated field, or from ts in JSON
     Field,
 }
 
 /// The smallest default for `--max-line-bytes`. It exceeds `max.message.bytes`, which applies after compression.
 const LINE_BYTES_DEFAULT: usize = 64 << 20;
 
-/// How long a silent input keeps a signal waiting.
+/// The interval between signal checks while the input is idle.
 const SIGNAL_CHECK: Duration = Duration::from_millis(100);
 
 /// Runs the command.
@@ -141,7 +141,7 @@ pub(crate) fn run(args: &AppendArgs) -> Result<bool> {
     let options = log_dir_options(args)?;
     guard::refuse_internal_topic(args, &*options.backend, &sources)?;
     let clock = options.clock.clone();
-    // First the input: nothing is made for a file that is not there.
+    // Open the input first, so that a missing file creates no directory.
     let mut input = Input::open(args.input.as_deref())?;
     let stop = Stop::listen().map_err(|error| Error::io(&data_dir, "listen for signals", error))?;
     let data = DataDir::open(&data_dir, Access::Make, options, &sources)?;
@@ -149,7 +149,7 @@ pub(crate) fn run(args: &AppendArgs) -> Result<bool> {
     let log = match open_log(&data, &partition) {
         Ok(log) => log,
         Err(error) => {
-            // The directory is left as it was found.
+            // Shut down cleanly to restore the clean shutdown marker.
             return data_dir::ended(Err(error), data.close());
         }
     };
@@ -159,7 +159,7 @@ pub(crate) fn run(args: &AppendArgs) -> Result<bool> {
     let begun = Instant::now();
     let done = append_all(args, &mut input, &log, &*clock, &stop, &mut totals, &mut commits);
     commits.commit();
-    // Whatever happened, what is in the log is closed in an orderly way if it can be.
+    // Attempt a clean shutdown even after an error.
     let next = log.log_end_offset();
     let closed = data.close();
     let durable = log.recovery_point().max(first);
@@ -173,7 +173,7 @@ pub(crate) fn run(args: &AppendArgs) -> Result<bool> {
         }
         Err(error) => {
             let last = next.get() - 1;
-            tell!("{partition}: which of the offsets {first}..{last} the log has cannot be read: {error}");
+            tell!("{partition}: cannot determine which of the offsets {first}..{last} were written: {error}");
         }
     }
     data_dir::ended(done, closed)?;
@@ -183,7 +183,7 @@ pub(crate) fn run(args: &AppendArgs) -> Result<bool> {
     Ok(true)
 }
 
-/// The partition's log, with the configuration of this run.
+/// Opens or creates the partition's log with this command's configuration.
 fn open_log(data: &DataDir, partition: &TopicPartition) -> Result<Arc<Log>> {
     data.check_overrides(partition)?;
     guard::warn(data, partition)?;
@@ -193,22 +193,24 @@ fn open_log(data: &DataDir, partition: &TopicPartition) -> Result<Arc<Log>> {
     data.open_log(partition, |change| change.report(Access::Make))
 }
 
-/// The data directory and the partition that a folder's path means.
+/// Splits a partition folder's path into the data directory and the partition.
 fn place(dir: &Path) -> Result<(PathBuf, TopicPartition)> {
+    let invalid_name = "the folder name must be TOPIC-PARTITION, such as orders-0";
     let whole = std::path::absolute(dir).map_err(|error| Error::io(dir, "resolve", error))?;
     let name = whole.file_name().and_then(|name| name.to_str());
     let (Some(name), Some(parent)) = (name, whole.parent()) else {
-        return Err(Error::bad(dir, "a folder named topic-partition in a data directory", "no such name"));
+        return Err(Error::invalid(dir, invalid_name));
     };
-    let expected = "a folder named topic-partition";
+
     let (partition, kind) = parse_dir_name(name)
-        .map_err(|error| Error::bad(dir, expected, format!("{name:?}: {}", error.reason)))?;
+        .map_err(|error| Error::invalid(dir, format!("{invalid_name}: {}", error.reason)))?;
     if kind != DirKind::Current || partition.partition < 0 || partition.to_string() != name {
-        return Err(Error::bad(dir, expected, format!("{name:?}")));
+        return Err(Error::invalid(dir, invalid_name));
     }
-    check_topic_name(&partition.topic)
-        .map_err(|error| Error::bad(dir, "a legal topic name", error.to_string()))?;
-    // The path as the user gave it, so that messages name it so.
+    check_topic_name(&partition.topic).map_err(|error| {
+        Error::invalid(dir, format!("the folder name must start with a legal topic name: {error}"))
+    })?;
+    // Keep the user's spelling of the path for messages.
     let data_dir = match dir.parent() {
         Some(parent) if dir.file_name().is_some() && parent.as_os_str().is_empty() => PathBuf::from("."),
         Some(parent) if dir.file_name().is_some() => parent.to_owned(),
@@ -225,9 +227,9 @@ fn log_dir_options(args: &AppendArgs) -> Result<LogDirOptions> {
     let spec: BackendSpec = args.backend.parse().map_err(refused)?;
     let opened = spec.open_in(&args.dir).map_err(refused)?;
     if opened.got != spec && !args.quiet {
-        tell!("kseg: backend {spec} is {}", opened.got);
+        tell!("kseg: backend {spec} resolved to {}", opened.got);
         for (_, error) in &opened.passed_over {
-            tell!("kseg: not {error}");
+            tell!("kseg: skipped a backend: {error}");
         }
     }
     let backend = opened.backend;
@@ -250,7 +252,7 @@ fn append_all(
     totals: &mut Totals,
     commits: &mut Commits<'_>,
 ) -> Result<()> {
-    // A record too large for the topic is refused alone, not together with those before it.
+    // Cap the batch size, so that an oversized record is rejected without the records before it.
     let largest = usize::try_from(log.config().max_message_bytes).unwrap_or_default();
     let options = WriterOptions {
         batch_size: args.batch_size.min(largest),
@@ -302,8 +304,8 @@ fn append_all(
             }
             Ok(Wait::TooLong(len)) => {
                 totals.read(len);
-                let expected = format!("a line of at most {limit} bytes (the --max-line-bytes limit)");
-                break Err(totals.malformed(&name, Wrong::new(expected, "a longer one")));
+                let message = format!("line exceeds {limit} bytes; raise --max-line-bytes to accept it");
+                break Err(totals.malformed(&name, Wrong(message)));
             }
             Ok(Wait::End) => break Ok(()),
             Err(error) => break Err(error),
@@ -316,13 +318,13 @@ fn append_all(
     done.and(flushed)
 }
 
-/// Where a log ends that could not be closed: what was appended may have been in this process's memory only.
+/// Returns the end offset on disk after a failed close, which may have lost buffered records.
 fn kept(dir: &Path, first: Offset, next: Offset) -> Result<Offset> {
     Ok(log_end(dir)?.clamp(first, next))
 }
 
-/// What was done, in a line: records of the offsets `taken` were taken, the log has those below `kept`, and those below `durable`
-/// for good.
+/// Formats the summary. `taken` is the range of appended offsets, `kept` the end offset on disk, and
+/// `durable` the recovery point.
 fn summary(taken: Range<Offset>, kept: Offset, durable: Offset, totals: &Totals, time: Duration) -> String {
     let (first, kept, next, durable) = (taken.start.get(), kept.get(), taken.end.get(), durable.get());
     let offsets = match kept - first {

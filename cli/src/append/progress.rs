@@ -1,17 +1,18 @@
-//! A bar on the terminal while an input is read; nothing anywhere else.
+//! The progress bar of `kseg append`.
 
 use std::io::IsTerminal;
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 
-/// How far the input has been read.
+/// A display of how much input has been read.
 #[derive(Debug)]
 pub(crate) struct Progress {
     bar: ProgressBar,
 }
 
 impl Progress {
-    /// A bar over `len` bytes, or a counter where the length is not known. Hidden unless standard error is a terminal.
+    /// Creates a bar for `len` bytes, or a counter if the length is unknown. Hidden unless standard error is
+    /// a terminal.
     pub(crate) fn new(len: Option<u64>, quiet: bool) -> Progress {
         let template = match len {
             Some(_) => "{bar:40} {bytes}/{total_bytes} {bytes_per_sec} {msg} eta {eta}",
@@ -33,7 +34,7 @@ impl Progress {
         }
     }
 
-    /// Takes the bar off the screen.
+    /// Clears the bar.
     pub(crate) fn finish(&self) {
         self.bar.finish_and_clear();
     }

@@ -1,4 +1,4 @@
-//! What has become of the lines of an input: appended, waiting in a batch, or refused.
+//! Counts input lines by outcome: appended, pending or refused.
 
 use std::path::Path;
 
@@ -8,7 +8,7 @@ use kseg_log::{AppendInfo, BatchWriter};
 use super::line::Wrong;
 use crate::error::{Error, Result};
 
-/// Some lines, and their bytes without the newlines.
+/// A line count and a byte count that excludes newlines.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Lines {
     pub(crate) lines: u64,
@@ -22,27 +22,27 @@ impl Lines {
     }
 }
 
-/// Every line that was read is in one of these.
+/// Line counts by outcome. Each line read is counted exactly once.
 #[derive(Debug)]
 pub(crate) struct Totals {
-    /// The end of the log behind the last batch that went out.
+    /// The log end offset after the last appended batch.
     end: Offset,
     appended: Lines,
-    /// In the batch that the writer fills.
+    /// Lines in the writer's pending batch.
     waiting: Lines,
-    /// The line being looked at; none once it is known what becomes of it.
+    /// The current line, until its outcome is known.
     current: Lines,
     refused: Lines,
 }
 
 impl Totals {
-    /// Nothing yet, for a log that ends at `end`.
+    /// Creates empty totals for a log that ends at `end`.
     pub(crate) fn new(end: Offset) -> Totals {
         let none = Lines::default();
         Totals { end, appended: none, waiting: none, current: none, refused: none }
     }
 
-    /// Lines read, whatever became of them.
+    /// Returns the number of lines read.
     pub(crate) fn lines(&self) -> u64 {
         self.appended.lines + self.waiting.lines + self.current.lines + self.refused.lines
     }
@@ -51,28 +51,28 @@ impl Totals {
         self.appended.bytes
     }
 
-    /// Lines that are not in the log and will not be.
+    /// Returns the counts of rejected lines.
     pub(crate) fn refused(&self) -> Lines {
         self.refused
     }
 
-    /// A line of this length comes.
+    /// Starts a line of `len` bytes.
     pub(crate) fn read(&mut self, len: usize) {
         self.current = Lines { lines: 1, bytes: len as u64 };
     }
 
-    /// The line that came is not what the format asks for.
+    /// Counts the current line as refused and returns its parse error.
     pub(crate) fn malformed(&mut self, input: &Path, wrong: Wrong) -> Error {
         let line = self.lines();
         self.refused.add(std::mem::take(&mut self.current));
-        Error::line(input, line, wrong.expected, wrong.found)
+        Error::line(input, line, wrong.0)
     }
 
-    /// The writer was given the line that came, and has answered.
+    /// Records the result of passing the current line to the writer.
     ///
     /// # Errors
-    /// Its refusal, with the lines that it is about: the line that came, or those of the batch that was to go out first; the
-    /// line that came is then not taken either.
+    /// The writer's error, with the affected line numbers. If the pending batch failed, the current line is
+    /// refused too.
     pub(crate) fn taken(
         &mut self,
         input: &Path,
@@ -83,7 +83,7 @@ impl Totals {
         let alone = self.lines() + 1;
         match answer {
             Err(error) if self.is_in_the_log(writer) || writer.waiting() as u64 == self.waiting.lines => {
-                // What went before went well: nothing had to go out, or it did.
+                // Only the current line failed. The earlier lines are appended or still pending.
                 if writer.waiting() == 0 {
                     self.end = writer.log().log_end_offset();
                     self.appended.add(std::mem::take(&mut self.waiting));
@@ -104,10 +104,10 @@ impl Totals {
         }
     }
 
-    /// The writer was asked to let a batch go, and has answered.
+    /// Records the result of polling or flushing the writer.
     ///
     /// # Errors
-    /// Its refusal, with the lines of the batch; or what went wrong once they were in the log.
+    /// The writer's error, with the batch's line numbers if it was not appended.
     pub(crate) fn sent(
         &mut self,
         input: &Path,
@@ -130,7 +130,7 @@ impl Totals {
         }
     }
 
-    /// Whether the batch that waited has got its offsets.
+    /// Returns whether the pending batch was appended.
     fn is_in_the_log(&self, writer: &BatchWriter) -> bool {
         writer.log().log_end_offset() > self.end
     }

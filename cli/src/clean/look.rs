@@ -1,7 +1,8 @@
-//! Looks at partitions that somebody else may be writing to: nothing is changed and no lock is taken.
+//! `kseg clean status` and `plan`: inspects partitions without locking or changing them.
 //!
-//! One partition at a time is open, over a layer that takes what opening a log mends, and forgets it afterwards. A file ends
-//! where it ended when it was seen first. Where files vanish, are replaced or cut beneath a look, it is taken again.
+//! Partitions are opened one at a time on an overlay that absorbs recovery's writes and fixes each file's
+//! length at first access. If another process deletes, replaces or truncates a segment, the inspection is
+//! retried.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -22,9 +23,9 @@ use crate::data_dir::{self, Access, DataDir};
 use crate::error::Result;
 use crate::stop::Stop;
 
-/// How often a partition is looked at before what was seen last is told, however it has changed meanwhile.
+/// The maximum number of attempts per partition. The last result is reported even if files changed.
 const LOOKS: u32 = 30;
-/// The longest wait between two looks.
+/// The maximum delay between attempts.
 const PAUSE_MAX: Duration = Duration::from_millis(200);
 
 /// Prints the status or plan of each selected partition. Returns whether all of them could be read.
@@ -156,14 +157,14 @@ impl Inspector<'_> {
     }
 }
 
-/// What a look at a folder goes by: names, and of each the number of its file, its length and the time of its last change.
+/// The inode, length and modification time of each file in a folder, for detecting concurrent changes.
 #[derive(Debug, PartialEq)]
 struct Trace(BTreeMap<OsString, (u64, u64, Option<SystemTime>)>);
 
 impl Trace {
     fn of(folder: &Path) -> Trace {
         let entries = std::fs::read_dir(folder).into_iter().flatten().flatten();
-        // What vanishes meanwhile is not there.
+        // Skip files deleted since the listing.
         let seen = entries.filter_map(|entry| {
             let meta = entry.metadata().ok()?;
             Some((entry.file_name(), (meta.ino(), meta.len(), meta.modified().ok())))
@@ -171,7 +172,7 @@ impl Trace {
         Trace(seen.collect())
     }
 
-    /// Whether batches that were there are not, or elsewhere: a log file vanished, was replaced, or cut.
+    /// Returns whether a `.log` file was deleted, replaced or truncated.
     fn went_to(&self, after: &Trace) -> bool {
         let logs = self.0.iter().filter(|(name, _)| name.to_string_lossy().ends_with(".log"));
         logs.into_iter().any(|(name, (file, len, _))| {

@@ -75,7 +75,7 @@ impl Output {
         }
         let text = sections.map_or_else(String::new, |s| {
             let (dirty, end) = (s.first_dirty.offset, s.first_uncleanable_offset);
-            // A log whose start was moved is dirty from there on, which may lie in the active segment.
+            // The first dirty offset can be in the active segment if the log start offset has advanced.
             let offsets = if dirty < end {
                 format!("dirty offsets {dirty} to {end}")
             } else {

@@ -1,14 +1,14 @@
-//! How a run of the tool ends before its last file.
+//! Errors that end `compat dump-log` early.
 
 use std::fmt;
 use std::io;
 
-/// Why the run stops. What was printed stays, also half a line.
+/// The reason a dump stops. Earlier output, including a partial line, is kept.
 #[derive(Debug)]
 pub(super) enum Abort {
-    /// An exception that nobody catches: its class and message go to standard error, exit code 1.
+    /// An uncaught Java exception. It is printed to standard error, and the exit code is 1.
     Exception { class: &'static str, message: Option<String> },
-    /// Standard output is gone; nobody is told.
+    /// Standard output is closed. Nothing is reported.
     Pipe,
 }
 
@@ -49,7 +49,7 @@ impl Abort {
         Abort::new("java.nio.file.NoSuchFileException", path)
     }
 
-    /// An error of an open or a read, in the class that the runtime uses for it.
+    /// Maps an open or read error to the corresponding Java exception.
     pub(super) fn io(path: &str, error: &io::Error) -> Abort {
         match error.kind() {
             io::ErrorKind::NotFound => Abort::no_such_file(path),
@@ -71,7 +71,7 @@ impl fmt::Display for Abort {
     }
 }
 
-/// Only writes to standard output fail with a bare I/O error here, and then there is nobody to print for.
+/// Treats the error as a closed pipe. Only writes to standard output use this conversion.
 impl From<io::Error> for Abort {
     fn from(_: io::Error) -> Abort {
         Abort::Pipe

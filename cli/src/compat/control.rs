@@ -1,4 +1,4 @@
-//! Control records as Kafka's tool shows them: the marker of a transaction, or a message of KRaft as JSON.
+//! Formats control records like kafka-dump-log: transaction markers as text and KRaft messages as JSON.
 //!
 //! Source: Kafka `ControlRecordType`, `EndTransactionMarker`, and the generated JSON converters of `LeaderChangeMessage`,
 //! `SnapshotHeaderRecord`, `SnapshotFooterRecord`, `KRaftVersionRecord`, `VotersRecord`.
@@ -12,7 +12,7 @@ use kseg_format::Record;
 use super::abort::Abort;
 use super::java;
 
-/// Prints what belongs behind the metadata of a control record.
+/// Prints the part of a control record's line that follows the metadata.
 pub(super) fn print(record: &Record<'_>, out: &mut impl Write) -> Result<(), Abort> {
     let kind = kind(record.key())?;
     match kind {
@@ -31,7 +31,7 @@ pub(super) fn print(record: &Record<'_>, out: &mut impl Write) -> Result<(), Abo
     Ok(())
 }
 
-/// The type in the key of a control record.
+/// Reads the control type from a record key.
 fn kind(key: Option<&[u8]>) -> Result<i16, Abort> {
     let Some(key) = key else { return Err(Abort::silent("java.lang.NullPointerException")) };
     let Some(&[v0, v1, t0, t1]) = key.first_chunk() else {
@@ -61,13 +61,13 @@ fn coordinator_epoch(value: Option<&[u8]>) -> Result<i32, Abort> {
     reader.i32()
 }
 
-/// The JSON of a KRaft message. Bytes behind it are not looked at.
+/// Formats a KRaft message as JSON, ignoring trailing bytes.
 fn message(record: &Record<'_>, read: fn(&mut Reader<'_>) -> Result<String, Abort>) -> Result<String, Abort> {
     let Some(value) = record.value() else { return Err(Abort::silent("java.lang.NullPointerException")) };
     read(&mut Reader { rest: value })
 }
 
-/// Read as schema 0, written as the schema that its first field names.
+/// Decodes with schema version 0, but prints with the version in the first field.
 fn leader_change(reader: &mut Reader<'_>) -> Result<String, Abort> {
     let version = reader.i16()?;
     let leader = reader.i32()?;
@@ -138,7 +138,7 @@ fn uuid(bytes: &[u8; 16]) -> String {
     URL_SAFE_NO_PAD.encode(bytes)
 }
 
-/// Fields of a flexible message: big-endian numbers, lengths as unsigned varints of one more.
+/// A reader for Kafka's flexible encoding: big-endian numbers, and lengths plus one as unsigned varints.
 #[derive(Debug)]
 struct Reader<'r> {
     rest: &'r [u8],
@@ -175,7 +175,7 @@ impl Reader<'_> {
         Err(Abort::illegal_argument("Varint is too long"))
     }
 
-    /// A length; `None` where it stands for null.
+    /// Reads the length of a non-nullable field.
     fn length(&mut self, field: &str) -> Result<usize, Abort> {
         let Some(len) = self.uvarint()?.checked_sub(1) else {
             return Err(Abort::new(
@@ -210,7 +210,7 @@ impl Reader<'_> {
         Ok(java::utf8(text).into_owned())
     }
 
-    /// Fields that this schema does not know.
+    /// Skips tagged fields.
     fn tags(&mut self) -> Result<(), Abort> {
         for _ in 0..self.uvarint()? {
             self.uvarint()?;

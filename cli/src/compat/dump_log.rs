@@ -1,4 +1,4 @@
-//! `kseg compat dump-log`: a run of the tool over its files.
+//! The entry point of `kseg compat dump-log`.
 //!
 //! Source: Kafka 4.3.1 `DumpLogSegments`.
 
@@ -12,7 +12,7 @@ use super::options::{self, Options, Parsed};
 use super::{indexes, java, records};
 use crate::tell::{say, tell};
 
-/// Runs the tool. Exit code 0 also where mismatches were found, as the original has it; 1 for everything else.
+/// Runs the tool. As in Kafka, mismatches exit with 0 and errors exit with 1.
 pub(super) fn run(args: &[OsString]) -> ExitCode {
     let options = match options::parse(args) {
         Ok(Parsed::Run(options)) => options,
@@ -29,7 +29,7 @@ pub(super) fn run(args: &[OsString]) -> ExitCode {
     let mut out = BufWriter::with_capacity(1 << 16, io::stdout().lock());
     let mut findings = Findings::default();
     let done = dump_files(&options, &mut out, &mut findings);
-    // What was printed before an exception is seen, be it half a line.
+    // Flush the output that preceded an exception, even a partial line.
     let flushed = out.flush();
     match done.and_then(|complete| flushed.map(|()| complete).map_err(Abort::from)) {
         Ok(complete) => {
@@ -54,7 +54,7 @@ fn print_version() -> ExitCode {
     }
 }
 
-/// Dumps the files in order; whether all of them could be.
+/// Dumps the files in order. Returns `false` if a file type is unsupported.
 fn dump_files(options: &Options, out: &mut impl Write, findings: &mut Findings) -> Result<bool, Abort> {
     let mut complete = true;
     for path in &options.files {
@@ -79,7 +79,7 @@ fn dump_files(options: &Options, out: &mut impl Write, findings: &mut Findings) 
     Ok(complete)
 }
 
-/// What was found to be wrong, by file in the order of the command line. It is told at the very end, or never.
+/// Mismatches by file, in command-line order. They are printed at the end unless an exception occurs.
 #[derive(Debug, Default)]
 pub(super) struct Findings {
     index_mismatches: ByFile<BTreeMap<i64, i64>>,

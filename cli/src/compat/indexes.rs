@@ -1,6 +1,6 @@
 //! `.index` and `.timeindex` files as Kafka's tool dumps them.
 //!
-//! Nothing is written: an index of an odd length is left as it is, a missing one is not made.
+//! Unlike Kafka's tool, this never trims an index or creates a missing one.
 //!
 //! Source: Kafka 4.3.1 `DumpLogSegments.dumpIndex`, `dumpTimeIndex`.
 
@@ -18,7 +18,7 @@ use super::records;
 const OFFSET_ENTRY: usize = 8;
 const TIME_ENTRY: usize = 12;
 
-/// Entries at the end of an offset index that a search looks at first: those in 8 KiB.
+/// The number of entries in the last 8 KiB of an offset index, which Kafka searches first.
 const WARM_ENTRIES: usize = 8192 / OFFSET_ENTRY;
 
 /// Dumps an `.index` file.
@@ -111,14 +111,14 @@ pub(super) fn dump_times(
     Ok(())
 }
 
-/// An entry of an offset index, whatever it says.
+/// An unvalidated offset index entry.
 #[derive(Debug, Clone, Copy)]
 struct OffsetEntry {
     offset: i64,
     position: i32,
 }
 
-/// An entry of a time index, whatever it says.
+/// An unvalidated time index entry.
 #[derive(Debug, Clone, Copy)]
 struct TimeEntry {
     timestamp: i64,
@@ -147,9 +147,9 @@ fn time_entries(base: i64, bytes: &[u8]) -> Vec<TimeEntry> {
     bytes.as_chunks().0.iter().map(entry).collect()
 }
 
-/// Position of the greatest entry at or below `target`, 0 where there is none.
+/// Returns the position of the greatest entry at or below `target`, or 0.
 ///
-/// Step by step as in the original, because the entries need not be in order: padding is not.
+/// Follows Kafka's search step by step, because padding and corrupt entries are not sorted.
 ///
 /// Source: Kafka `AbstractIndex.indexSlotRangeFor`.
 fn lookup(entries: &[OffsetEntry], target: i64) -> i32 {
@@ -173,7 +173,7 @@ fn lookup(entries: &[OffsetEntry], target: i64) -> i32 {
     entries[low].position
 }
 
-/// The first batch of `slice` that ends at or above `offset`, and where it ends.
+/// Returns the first batch of `slice` that ends at or above `offset`, and its last offset.
 fn first_reaching<'f>(
     log: &'f LogFile,
     slice: Slice,
@@ -190,10 +190,10 @@ fn first_reaching<'f>(
     Ok(None)
 }
 
-/// Positions from which the batches have been listed to the end of the log.
+/// The positions from which the log has already been scanned to its end.
 ///
-/// The tool lists them anew for every entry, before it looks for one, and fails where the list does. What lies behind a
-/// position is the same for every way to it, so that each part of the log is walked once.
+/// Kafka's tool rescans for every index entry and fails if the scan does. Remembering positions gives the
+/// same errors while reading each batch once.
 #[derive(Debug, Default)]
 struct Walks {
     seen: HashSet<u64>,
@@ -214,7 +214,7 @@ impl Walks {
 
 fn read_index(file: &str) -> Result<Vec<u8>, Abort> {
     std::fs::read(file).map_err(|error| match error.kind() {
-        // The original makes an empty file here, and then has no room to map it in.
+        // Kafka's tool creates an empty file here and then fails to map it.
         std::io::ErrorKind::NotFound => Abort::illegal_argument("Invalid max index size: -1"),
         _ => Abort::io(file, &error),
     })

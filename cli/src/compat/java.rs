@@ -1,4 +1,4 @@
-//! What the Java runtime does with names, numbers and text on the way to standard output.
+//! Emulates Java's handling of paths, numbers and strings.
 
 use std::borrow::Cow;
 use std::fmt::Write as _;
@@ -7,7 +7,7 @@ use kseg_format::Header;
 
 use super::abort::Abort;
 
-/// A path as `java.io.File` shows it: repeated slashes are one, a slash at the end is dropped.
+/// Normalizes a path like `java.io.File`: collapses repeated slashes and drops a trailing one.
 pub(super) fn file(path: &str) -> String {
     let mut shown = String::with_capacity(path.len());
     for c in path.chars() {
@@ -21,23 +21,23 @@ pub(super) fn file(path: &str) -> String {
     shown
 }
 
-/// The text behind the last slash.
+/// Returns the text after the last slash.
 pub(super) fn name(file: &str) -> &str {
     file.rsplit('/').next().unwrap_or(file)
 }
 
-/// The text before the first dot of a file's name.
+/// Returns the file name up to its first dot.
 pub(super) fn stem(file: &str) -> &str {
     name(file).split('.').next().unwrap_or_default()
 }
 
-/// The base offset that a file's name stands for: the text before the first dot.
+/// Parses the base offset from a file name.
 pub(super) fn base_offset(file: &str) -> Result<i64, Abort> {
     let stem = stem(file);
     stem.parse().map_err(|_| Abort::number_format(stem))
 }
 
-/// The path with the working directory in front of it, unless it begins with a slash.
+/// Resolves a path against the working directory.
 pub(super) fn absolute(file: &str) -> String {
     if file.starts_with('/') {
         return file.to_owned();
@@ -47,19 +47,19 @@ pub(super) fn absolute(file: &str) -> String {
     if file.is_empty() { here.into_owned() } else { format!("{}/{file}", here.trim_end_matches('/')) }
 }
 
-/// A file in the same folder: `stem` of `file`, with another suffix.
+/// Returns the absolute path of the file with the same stem and the given suffix.
 pub(super) fn sibling(file: &str, suffix: &str) -> String {
     let absolute = absolute(file);
     let folder = absolute.rsplit_once('/').map_or("", |(folder, _)| folder);
     format!("{folder}/{}{suffix}", stem(file))
 }
 
-/// `new String(bytes, UTF_8)`: what is no UTF-8 becomes U+FFFD, one for each part that Java's decoder gives up on.
+/// Decodes like `new String(bytes, UTF_8)`, with one U+FFFD for each sequence that Java rejects.
 pub(super) fn utf8(bytes: &[u8]) -> Cow<'_, str> {
     Header { key: bytes, value: None }.key_lossy()
 }
 
-/// A JSON string as Jackson writes it: text outside ASCII as it is, control characters as `\u00XX`.
+/// Quotes a JSON string like Jackson: control characters are escaped and non-ASCII text is not.
 pub(super) fn json_string(text: &str) -> String {
     let mut json = String::with_capacity(text.len() + 2);
     json.push('"');

@@ -1,7 +1,7 @@
-//! A log file as Kafka's tool sees it: no field is checked before it is shown.
+//! Reads a log file like Kafka's tool, which prints fields without validating them.
 //!
-//! A magic above 2 is read with the layout of 2, one below 0 as a message of old; the 61 bytes of a header are read
-//! whatever the size field says.
+//! A magic above 2 is read as magic 2, and a negative one as a legacy message. All 61 header bytes are read
+//! regardless of the size field.
 //!
 //! Source: Kafka `FileRecords`, `FileLogInputStream`, `DefaultRecordBatch`, `AbstractLegacyRecordBatch`.
 
@@ -17,7 +17,7 @@ const HEADER_UP_TO_MAGIC: u64 = 17;
 const MIN_SIZE_FIELD: i32 = 14;
 const BATCH_OVERHEAD: usize = 61;
 
-/// A log file open for reading, and how long it was then.
+/// A read-only log file and its size when opened.
 #[derive(Debug)]
 pub(super) struct LogFile {
     file: File,
@@ -25,7 +25,7 @@ pub(super) struct LogFile {
     size: i32,
 }
 
-/// A part of a log file, from a position to another.
+/// A byte range of a log file.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Slice {
     start: u64,
@@ -43,7 +43,7 @@ impl Slice {
 }
 
 impl LogFile {
-    /// Opens the file that messages call `shown`.
+    /// Opens the file at `shown`, which is also its name in messages.
     pub(super) fn open(shown: &str) -> Result<LogFile, Abort> {
         let failed = |error| Abort::io(shown, &error);
         let file = File::open(shown).map_err(failed)?;
@@ -56,7 +56,7 @@ impl LogFile {
         Ok(LogFile { file, shown: shown.to_owned(), size })
     }
 
-    /// At most `size` bytes from `position`.
+    /// Returns a slice of at most `size` bytes from `position`.
     pub(super) fn slice(&self, position: i32, size: i32) -> Result<Slice, Abort> {
         let me = || format!("FileRecords(size={}, file={}, start=0, end=2147483647)", self.size, self.shown);
         let Ok(start) = u64::try_from(position) else {
@@ -77,7 +77,7 @@ impl LogFile {
         Ok(Slice { start, end: (start + size).min(self.size as u64) })
     }
 
-    /// The batch at `position` of `slice`; `None` where the rest is no whole batch.
+    /// Returns the batch at `position`, or `None` if no whole batch remains in `slice`.
     pub(super) fn batch(&self, slice: Slice, position: u64) -> Result<Option<FileBatch<'_>>, Abort> {
         if position + HEADER_UP_TO_MAGIC >= slice.end {
             return Ok(None);
@@ -111,7 +111,7 @@ impl LogFile {
     }
 }
 
-/// A batch, or a message of old, at a place of a file. Only where it lies is known.
+/// The location of a batch or legacy message. Its contents are read on demand.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct FileBatch<'f> {
     file: &'f LogFile,
@@ -126,7 +126,7 @@ impl FileBatch<'_> {
         self.position
     }
 
-    /// Bytes, the offset and the size field included.
+    /// Returns the size in bytes, including the offset and size fields.
     pub(super) fn size(&self) -> u64 {
         self.size
     }
@@ -139,19 +139,19 @@ impl FileBatch<'_> {
         self.magic < 2
     }
 
-    /// The last offset, which for a message of old is its only one.
+    /// Returns the last offset of a batch, or the offset of a legacy message.
     pub(super) fn last_offset(&self) -> Result<i64, Abort> {
         if self.is_legacy() { Ok(self.offset) } else { Ok(self.header()?.last_offset()) }
     }
 
-    /// The header of the layout of magic 2.
+    /// Reads the header as magic 2.
     pub(super) fn header(&self) -> Result<Header, Abort> {
         let mut bytes = [0; BATCH_OVERHEAD];
         self.file.read(&mut bytes, self.position, "record batch")?;
         Ok(Header { bytes })
     }
 
-    /// The header of a message of old.
+    /// Reads the header of a legacy message.
     pub(super) fn legacy_header(&self) -> Result<LegacyHeader, Abort> {
         let len = match self.magic {
             0 => 18,
@@ -165,16 +165,16 @@ impl FileBatch<'_> {
         Ok(LegacyHeader { bytes })
     }
 
-    /// All bytes of the batch.
+    /// Reads the whole batch.
     pub(super) fn load(&self) -> Result<Vec<u8>, Abort> {
-        // Not more than the file has: the batch lies inside it.
+        // The allocation is bounded by the file size.
         let mut bytes = vec![0; self.size as usize];
         self.file.read(&mut bytes, self.position, "full record batch")?;
         Ok(bytes)
     }
 }
 
-/// 61 bytes, whatever they are, read as the header of a batch of magic 2.
+/// An unvalidated magic 2 batch header.
 #[derive(Debug)]
 pub(super) struct Header {
     bytes: [u8; BATCH_OVERHEAD],
@@ -251,7 +251,7 @@ impl Header {
         i32::from_be_bytes(self.field(53))
     }
 
-    /// Base sequence plus last offset delta, in a ring of 2^31 numbers computed with the wrap of 32 bits.
+    /// Returns the base sequence plus the last offset delta, wrapping as Kafka's 32-bit arithmetic does.
     pub(super) fn last_sequence(&self) -> i32 {
         let (base, delta) = (self.base_sequence(), self.last_offset_delta());
         if base == -1 {
@@ -309,12 +309,12 @@ impl LegacyHeader {
     }
 }
 
-/// Whether a whole batch of the layout of magic 2 is as long as a header and has the right checksum.
+/// Returns whether a batch, read as magic 2, has a complete header and a valid checksum.
 pub(super) fn is_valid(batch: &[u8]) -> bool {
     Batch::parse(&as_magic_2(batch)).and_then(Batch::verify).is_ok()
 }
 
-/// The batch with a magic of 2, which lies outside its checksum.
+/// Returns a copy with the magic set to 2. The checksum does not cover the magic.
 pub(super) fn as_magic_2(batch: &[u8]) -> Vec<u8> {
     let mut bytes = batch.to_vec();
     if let Some(magic) = bytes.get_mut(HEADER_UP_TO_MAGIC as usize - 1) {

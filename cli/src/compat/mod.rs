@@ -1,7 +1,6 @@
-//! `kseg compat`: what another tool prints, line for line, for programs that parse its output.
+//! `kseg compat`: reproduces the output of Kafka's tools for programs that parse it.
 //!
-//! Nothing here is shared with the other commands: a compatible tool repeats the answers of the other one, its mistakes
-//! included, where `kseg dump` says what is right.
+//! This code is separate from `kseg dump` because it must also reproduce the original's bugs.
 
 mod abort;
 mod control;
@@ -18,7 +17,7 @@ use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
 
-/// The tools that can be stood in for.
+/// The Kafka tool to emulate.
 #[derive(Debug, Args)]
 pub(crate) struct CompatArgs {
     #[command(subcommand)]
@@ -27,10 +26,10 @@ pub(crate) struct CompatArgs {
 
 #[derive(Debug, Subcommand)]
 enum Tool {
-    /// Prints what kafka-dump-log of Kafka 4.3.1 prints, with its options and its exit codes.
+    /// Emulates the output, options and exit codes of kafka-dump-log from Kafka 4.3.1.
     ///
-    /// Reads .log, .index and .timeindex files and writes to none. Differences: `--help` speaks of these options only;
-    /// decoders other than text are refused; an exception has no stack trace.
+    /// Reads .log, .index and .timeindex files without modifying them. Differences: `--help` lists only the
+    /// supported options, only the text decoder is available, and exceptions have no stack trace.
     ///
     /// Example: kseg compat dump-log --files data/t-0/00000000000000000000.log --print-data-log
     #[command(disable_help_flag = true, disable_version_flag = true)]
@@ -41,7 +40,7 @@ enum Tool {
     },
 }
 
-/// Runs the tool that was asked for; the exit code is the one of the tool that it stands for.
+/// Runs the selected tool and returns the exit code that the original would.
 pub(crate) fn run(args: &CompatArgs) -> ExitCode {
     match &args.tool {
         Tool::DumpLog { options } => dump_log::run(options),

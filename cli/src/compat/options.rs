@@ -28,12 +28,12 @@ const UNSUPPORTED: &[&str] = &[
     "share-group-state-decoder",
 ];
 
-/// What to do with the command line.
+/// The action that the command line requests.
 #[derive(Debug)]
 pub(super) enum Parsed {
     /// Print the usage text and fail.
     Usage {
-        /// A sentence in front of it.
+        /// The message printed before the usage text.
         why: String,
     },
     /// Print the version and succeed.
@@ -42,10 +42,10 @@ pub(super) enum Parsed {
     Run(Options),
 }
 
-/// A command line that can be run.
+/// The parsed options.
 #[derive(Debug, Default)]
 pub(super) struct Options {
-    /// The files in order, one of them possibly without a name.
+    /// The files in order. A name may be empty.
     pub(super) files: Vec<String>,
     pub(super) deep: bool,
     pub(super) print: bool,
@@ -57,19 +57,19 @@ pub(super) struct Options {
 }
 
 impl Options {
-    /// Bytes of a log file to look at. Converted when it is first needed, as everything here is: a word instead of a
-    /// number fails behind the lines that need none.
+    /// Returns the number of log bytes to read. As in Kafka's tool, it is parsed on first use, so output may
+    /// precede the error.
     pub(super) fn max_bytes(&self) -> Result<i32, Abort> {
         number("max-bytes", self.max_bytes.as_deref(), i32::MAX)
     }
 
-    /// Bytes to read at the position of an index entry.
+    /// Returns the number of bytes to read at each index entry's position.
     pub(super) fn max_message_size(&self) -> Result<i32, Abort> {
         number("max-message-size", self.max_message_size.as_deref(), 5_242_880)
     }
 }
 
-/// Reads the command line.
+/// Parses the command line.
 pub(super) fn parse(args: &[OsString]) -> Result<Parsed, Abort> {
     let mut options = Options::default();
     let (mut files, mut help, mut version) = (Vec::new(), args.is_empty(), false);
@@ -136,7 +136,7 @@ pub(super) fn parse(args: &[OsString]) -> Result<Parsed, Abort> {
     Ok(Parsed::Run(options))
 }
 
-/// The table of options, a line each.
+/// Returns the usage text, one option per line.
 pub(super) fn usage() -> String {
     let mut text = String::new();
     for (name, about) in VALUES {
@@ -162,7 +162,7 @@ fn single(name: &str, mut values: Vec<String>) -> Result<Option<String>, Abort> 
     Ok(values.pop())
 }
 
-/// Splits at commas; items without text at the end are no items, unless there is nothing else at all.
+/// Splits at commas like Java: trailing empty items are dropped, but an empty string yields one item.
 fn split(list: &str) -> Vec<String> {
     let kept = list.trim_end_matches(',');
     if kept.is_empty() && !list.is_empty() {

@@ -1,4 +1,4 @@
-//! `.log` files as Kafka's tool dumps them: a line a batch, a line a record.
+//! Dumps `.log` files like Kafka's tool, with one line per batch and per record.
 //!
 //! Source: Kafka 4.3.1 `DumpLogSegments.dumpLog`, `printBatchLevel`.
 
@@ -14,7 +14,7 @@ use super::legacy;
 use super::log_file::{self, FileBatch, LogFile};
 use super::options::Options;
 
-/// Decompressed bytes of a batch at most: what the arrays of the original can hold.
+/// The maximum decompressed batch size, which is the limit of a Java array.
 const DECOMPRESSED_MAX: usize = i32::MAX as usize;
 
 /// Dumps a `.log` file.
@@ -44,7 +44,7 @@ pub(super) fn dump(
     Ok(())
 }
 
-/// Largest timestamp of the records of a batch, -1 where there is none.
+/// Returns the largest record timestamp in a batch, or -1.
 pub(super) fn largest_timestamp(batch: &FileBatch<'_>) -> Result<i64, Abort> {
     let bytes = batch.load()?;
     let mut largest = -1;
@@ -57,7 +57,7 @@ pub(super) fn largest_timestamp(batch: &FileBatch<'_>) -> Result<i64, Abort> {
     Ok(largest)
 }
 
-/// The batch in a form that the format crate reads: magics above 2 are taken for 2.
+/// Parses a batch, treating a magic above 2 as 2.
 fn parse<'b>(batch: &FileBatch<'_>, bytes: &'b [u8], copy: &'b mut Vec<u8>) -> Result<Batch<'b>, Abort> {
     let bytes = if batch.magic() > 2 {
         *copy = log_file::as_magic_2(bytes);
@@ -68,7 +68,7 @@ fn parse<'b>(batch: &FileBatch<'_>, bytes: &'b [u8], copy: &'b mut Vec<u8>) -> R
     Batch::parse(bytes).map_err(failed)
 }
 
-/// The line of a batch. What is asked of it before a field that raises stays printed.
+/// Prints a batch's line. An invalid field leaves a partial line, as in Kafka's tool.
 fn batch_line(batch: &FileBatch<'_>, out: &mut impl Write) -> Result<(), Abort> {
     let (label, max_timestamp, codec, crc, valid);
     if batch.is_legacy() {
@@ -112,12 +112,12 @@ fn batch_line(batch: &FileBatch<'_>, out: &mut impl Write) -> Result<(), Abort> 
     Ok(())
 }
 
-/// The record lines of a file.
+/// The printer of one file's record lines.
 #[derive(Debug)]
 struct RecordLines<'o> {
     file: &'o str,
     options: &'o Options,
-    /// Offset of the record before; -1 in front of the first.
+    /// The previous record's offset, initially -1.
     last_offset: i64,
     scratch: Vec<u8>,
     findings: &'o mut Findings,
@@ -141,7 +141,7 @@ impl RecordLines<'_> {
         } else {
             let header = batch.header()?;
             if header.is_compressed() {
-                // The plain iterator hands out nothing of a compressed batch before it has read all of it.
+                // Kafka's iterator decodes a whole compressed batch before yielding any record.
                 for record in parsed.records(&mut scratch, DECOMPRESSED_MAX).map_err(failed)? {
                     record.map_err(failed)?;
                 }
@@ -152,7 +152,7 @@ impl RecordLines<'_> {
         let mut records =
             parsed.records(&mut scratch, DECOMPRESSED_MAX).map_err(failed)?.enumerate().peekable();
         while let Some((n, record)) = records.next() {
-            // The last record is not handed out before what lies behind it was looked at.
+            // Kafka checks for trailing bytes before yielding the last record.
             if count.is_some_and(|count| i64::from(count) == n as i64 + 1)
                 && let Some((_, Err(error))) = records.peek()
             {
@@ -219,12 +219,12 @@ impl RecordLines<'_> {
     }
 }
 
-/// What the lines of a batch's records have in common.
+/// The batch properties needed to print its records.
 #[derive(Debug)]
 struct Kind {
     label: &'static str,
     control: bool,
-    /// Of each message of old: whether it is valid, and its checksum.
+    /// The validity and checksum of each legacy message.
     checksums: Option<Vec<(bool, u32)>>,
 }
 
@@ -236,7 +236,7 @@ fn size(field: Option<&[u8]>) -> i64 {
     field.map_or(-1, |bytes| bytes.len() as i64)
 }
 
-/// The exception of a batch or record that cannot be read.
+/// Maps a decoding error to Kafka's exception.
 fn failed(error: DecodeError) -> Abort {
     match error.kafka_name() {
         "CorruptRecordException" => Abort::corrupt_record(error.to_string()),

@@ -1,4 +1,4 @@
-//! `.txnindex` files: aborted transactions, compared with the markers in the log file beside them.
+//! Dumps `.txnindex` files and checks them against the abort markers in the segment's `.log` file.
 
 use std::collections::{BTreeMap, HashSet};
 use std::path::Path;
@@ -17,7 +17,7 @@ const ENTRY: usize = AbortedTransaction::LEN;
 pub(super) fn dump(path: &Path, base: Option<Offset>, report: &mut Report) -> Result<()> {
     let mut index = Index::open(path, base, ENTRY, report)?;
     let mut aborts = index.log().and_then(|mut log| Aborts::read(&mut log));
-    // The marker of the entry before, and how far it says that the log was stable.
+    // The previous entry's marker offset and last stable offset.
     let (mut before, mut stable) = (index.base.get() - 1, 0);
     while let Some(bytes) = index.next::<ENTRY>()? {
         let place = Place::Byte(index.at - ENTRY as u64);
@@ -44,14 +44,14 @@ pub(super) fn dump(path: &Path, base: Option<Offset>, report: &mut Report) -> Re
             report.finding(Finding { problem, path, place, offset: Some(last), expected, found })
         };
         if last <= before {
-            tell(Problem::TxnOrder, format!("a marker behind offset {before}"), last.to_string())?;
+            tell(Problem::TxnOrder, format!("a marker after offset {before}"), last.to_string())?;
         }
         if !(0..=last).contains(&first) {
             let expected = format!("a first offset from 0 to the marker's {last}");
             tell(Problem::TxnRange, expected, first.to_string())?;
         }
         if !(stable..=last.saturating_add(1)).contains(&last_stable) {
-            let expected = format!("a last stable offset from {stable} to the marker's {last} and one");
+            let expected = format!("a last stable offset from {stable} to the marker's offset {last} plus 1");
             tell(Problem::TxnRange, expected, last_stable.to_string())?;
         }
         (before, stable) = (last, last_stable);
@@ -59,7 +59,7 @@ pub(super) fn dump(path: &Path, base: Option<Offset>, report: &mut Report) -> Re
             match aborts.markers.remove(&last) {
                 Some(marker) if marker.producer == Some(producer) => {}
                 Some(Marker { producer: other, .. }) => {
-                    let expected = format!("producer {} of the marker there", ProducerId::to_raw(other));
+                    let expected = format!("the abort marker's producer {}", ProducerId::to_raw(other));
                     tell(Problem::TxnMismatch, expected, producer.to_string())?;
                 }
                 None if last >= aborts.read_to => {}
@@ -77,7 +77,10 @@ pub(super) fn dump(path: &Path, base: Option<Offset>, report: &mut Report) -> Re
                 path,
                 place: Place::Byte(index.at),
                 offset: Some(offset),
-                expected: format!("producer {}, aborted here", ProducerId::to_raw(marker.producer)),
+                expected: format!(
+                    "an entry for the aborted transaction of producer {}",
+                    ProducerId::to_raw(marker.producer)
+                ),
                 found: "no entry".to_owned(),
             })?;
         }
@@ -89,17 +92,17 @@ pub(super) fn dump(path: &Path, base: Option<Offset>, report: &mut Report) -> Re
 /// The abort markers of a log file.
 #[derive(Debug)]
 struct Aborts {
-    /// By offset, those that no entry has told of.
+    /// The markers not yet matched by an index entry, by offset.
     markers: BTreeMap<i64, Marker>,
-    /// Nothing is known of what lies here and behind: it cannot be read.
+    /// The offset from which the log is unreadable.
     read_to: i64,
 }
 
 #[derive(Debug)]
 struct Marker {
     producer: Option<ProducerId>,
-    /// Whether the file has records of the transaction. A transaction without any has no entry; nor has one that lost them
-    /// to compaction.
+    /// Whether the file has records of this transaction. An empty or fully compacted transaction needs no
+    /// index entry.
     ends_records: bool,
 }
 

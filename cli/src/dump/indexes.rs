@@ -1,4 +1,4 @@
-//! `.index` and `.timeindex` files: their entries, compared with the log file beside them.
+//! Dumps `.index` and `.timeindex` files and checks them against the segment's `.log` file.
 
 use std::path::{Path, PathBuf};
 
@@ -128,7 +128,7 @@ pub(super) fn dump_times(path: &Path, base: Option<Offset>, report: &mut Report)
                     report.finding(here(Problem::TimeMismatch, expected, timestamp.to_string()))?;
                 }
                 None => {
-                    let expected = "an offset that the log has".to_owned();
+                    let expected = "an offset present in the log".to_owned();
                     report.finding(here(Problem::TimeOffset, expected, offset.to_string()))?;
                 }
             }
@@ -139,7 +139,7 @@ pub(super) fn dump_times(path: &Path, base: Option<Offset>, report: &mut Report)
     log.map(|_| ())
 }
 
-/// An index file that is gone through from its first entry.
+/// A sequential reader of an index file.
 #[derive(Debug)]
 pub(super) struct Index<'p> {
     path: &'p Path,
@@ -147,10 +147,10 @@ pub(super) struct Index<'p> {
     file: BufferedFile,
     len: u64,
     entry: usize,
-    /// Behind the entry that was read last.
+    /// The position after the last entry read.
     pub(super) at: u64,
     pub(super) entries: u64,
-    /// Problems told before this file.
+    /// The number of problems reported before this file.
     problems: u64,
 }
 
@@ -168,7 +168,7 @@ impl<'p> Index<'p> {
         Ok(Index { path, base: base.unwrap_or(Offset::ZERO), file, len, entry, at: 0, entries: 0, problems })
     }
 
-    /// The log file beside the index, under the same suffix if it has one.
+    /// Opens the segment's `.log` file, with the same suffix (such as `.swap`) as the index.
     pub(super) fn log(&self) -> Result<Scanner> {
         let name = self.path.file_name().unwrap_or_default().to_string_lossy();
         let mut words: Vec<&str> = name.split('.').collect();
@@ -207,20 +207,20 @@ impl<'p> Index<'p> {
         }
     }
 
-    /// The entry read last was padding.
+    /// Finishes a file whose padding starts at the last entry read.
     fn end_of_padding(mut self, problem: Problem, report: &mut Report) -> Result<()> {
         self.at -= self.entry as u64;
         let found = format!("{} bytes of zeros, which are padding", self.len.saturating_sub(self.at));
-        self.tell(problem, "entries or the end", found, report)?;
+        self.tell(problem, "an entry or the end of the file", found, report)?;
         report.file_end(self.path, "entries", self.entries, self.problems)
     }
 
-    /// No whole entry is left.
+    /// Finishes a file, reporting a partial last entry.
     pub(super) fn end(&self, problem: Problem, report: &mut Report) -> Result<()> {
         let rest = self.len.saturating_sub(self.at);
         if rest > 0 {
             let expected = format!("whole entries of {} bytes", self.entry);
-            self.tell(problem, &expected, format!("{rest} bytes more"), report)?;
+            self.tell(problem, &expected, format!("{rest} trailing bytes"), report)?;
         }
         report.file_end(self.path, "entries", self.entries, self.problems)
     }
@@ -237,7 +237,7 @@ impl<'p> Index<'p> {
     }
 }
 
-/// The last offset of the batch at a position, or what is there instead.
+/// Returns the last offset of the batch at `position`, or the reason there is no batch.
 fn ends_at(log: &mut Scanner, position: i64) -> Result<Result<Offset, String>> {
     let end = log.end();
     match u64::try_from(position) {
@@ -246,7 +246,7 @@ fn ends_at(log: &mut Scanner, position: i64) -> Result<Result<Offset, String>> {
     }
     match log.peek() {
         Ok(Step::Batch(header)) => Ok(Ok(header.last_offset())),
-        Ok(Step::Torn { .. }) => Ok(Err("where a batch is not whole".to_owned())),
+        Ok(Step::Torn { .. }) => Ok(Err("where the batch is incomplete".to_owned())),
         Ok(Step::Zeros { .. }) => Ok(Err("where the log has zeros".to_owned())),
         Ok(Step::End) => Ok(Err("where the log ends".to_owned())),
         Err(ScanError::Decode(error)) => {
@@ -257,9 +257,10 @@ fn ends_at(log: &mut Scanner, position: i64) -> Result<Result<Offset, String>> {
     }
 }
 
-/// The largest timestamp of the batch that holds `offset`, -1 where it has none; `None` where there is no such batch.
+/// Returns the largest timestamp (or -1) of the batch that contains `offset`, or `None` if there is no such
+/// batch.
 ///
-/// Entries ascend, so the walk goes on where it is; it begins anew for one that goes back.
+/// The scan continues from its current position, and restarts if an entry is out of order.
 fn largest_timestamp(log: &mut Scanner, offset: Offset) -> Result<Option<i64>> {
     let mut anew = log.position() == 0;
     loop {

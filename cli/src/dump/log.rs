@@ -1,4 +1,4 @@
-//! A `.log` file: its batches, and what is wrong between and in them.
+//! Dumps and validates the batches of a `.log` file.
 
 use std::path::Path;
 
@@ -9,7 +9,7 @@ use super::report::{Finding, Place, Report};
 use crate::error::{Result, words};
 use crate::read::{DECOMPRESSED_MAX, ScanError, Scanner, Step, open_file};
 
-/// Shows a log file whose name says that it begins at `base`.
+/// Dumps a log file. `base` is the offset in its name.
 pub(super) fn dump(path: &Path, base: Option<Offset>, records: bool, report: &mut Report) -> Result<()> {
     let walk = Scanner::new(open_file(path)?);
     let problems = report.problems();
@@ -23,7 +23,7 @@ pub(super) fn dump(path: &Path, base: Option<Offset>, records: bool, report: &mu
 struct Dump<'d> {
     path: &'d Path,
     walk: Scanner,
-    /// What the next batch must reach at least.
+    /// The lowest valid offset for the next batch.
     floor: Option<Offset>,
     records: bool,
     scratch: Vec<u8>,
@@ -31,7 +31,7 @@ struct Dump<'d> {
 }
 
 impl Dump<'_> {
-    /// Goes through the file; how many batches there were.
+    /// Dumps all batches and returns their number.
     fn batches(&mut self) -> Result<u64> {
         let mut count = 0;
         loop {
@@ -46,7 +46,7 @@ impl Dump<'_> {
                     let expected =
                         needed.map_or("a whole batch".to_owned(), |n| format!("a batch of {n} bytes"));
                     self.finding(Problem::TornTail, expected, format!("{have} bytes"))?;
-                    // A damaged size field reaches past the end too.
+                    // The size field may be corrupt instead, in which case valid batches can follow.
                     if !self.next_good_batch()? {
                         return Ok(count);
                     }
@@ -55,7 +55,7 @@ impl Dump<'_> {
                     if self.zeros_to_the_end()? {
                         self.finding(
                             Problem::PreallocTail,
-                            "a batch or the end",
+                            "a batch or the end of the file",
                             format!("{have} bytes of zeros"),
                         )?;
                         return Ok(count);
@@ -115,7 +115,7 @@ impl Dump<'_> {
         let lowest = header.base_offset().unwrap_or(header.last_offset());
         if let Some(floor) = self.floor.filter(|floor| lowest < *floor || header.last_offset() < lowest) {
             let found = format!("{lowest} to {}", header.last_offset());
-            self.at(header, Problem::OffsetOrder, format!("offsets of {floor} and up"), found)?;
+            self.at(header, Problem::OffsetOrder, format!("offsets of at least {floor}"), found)?;
         } else if intact {
             self.floor = Some(header.next_offset());
         }
@@ -127,14 +127,14 @@ impl Dump<'_> {
         self.at(header, Problem::of_batch(error), expected, found)
     }
 
-    /// A problem of the batch at the walk's position.
+    /// Reports a problem in the current batch.
     fn at(&mut self, header: &BatchHeader, problem: Problem, expected: String, found: String) -> Result<()> {
         let offset = header.base_offset().unwrap_or(header.last_offset());
         let (path, place) = (self.path, Place::Byte(self.walk.position()));
         self.report.finding(Finding { problem, path, place, offset: Some(offset.get()), expected, found })
     }
 
-    /// A problem at the walk's position, where no batch is.
+    /// Reports a problem at the current position, where there is no readable header.
     fn finding(
         &mut self,
         problem: Problem,
@@ -165,20 +165,20 @@ impl Dump<'_> {
         }
     }
 
-    /// Moves behind damage, to the next place that holds a batch of magic 2 with a right checksum. Whether there is one.
+    /// Skips to the next magic 2 batch with a valid checksum. Returns whether there is one.
     fn next_good_batch(&mut self) -> Result<bool> {
         let damaged = self.walk.position();
         let Some(found) = self.walk.next_valid_batch()? else { return Ok(false) };
-        self.finding(Problem::Skipped, "batches", format!("{} bytes that are none", found - damaged))?;
+        self.finding(Problem::Skipped, "batches", format!("{} invalid bytes", found - damaged))?;
         self.walk.seek(found);
         Ok(true)
     }
 }
 
-/// Bytes looked at at once where zeros are counted.
+/// The read size when scanning for zeros.
 const SCAN: usize = 64 * 1024;
 
-/// Shows the records of a batch up to one that cannot be read, whose error is returned.
+/// Prints a batch's records. Stops at the first decoding error and returns it.
 fn print_records(
     path: &Path,
     batch: &Batch<'_>,

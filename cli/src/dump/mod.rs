@@ -1,4 +1,4 @@
-//! `kseg dump`: what is in a file, and what is wrong with it.
+//! `kseg dump`: prints and validates files.
 
 mod aborted;
 mod indexes;
@@ -18,26 +18,29 @@ use crate::tell::tell;
 use report::Report;
 use small::Small;
 
-/// Shows the files of a partition and of a data directory, and names what is wrong in them.
+/// Prints the contents of Kafka's storage files and checks them for corruption.
 ///
-/// Only reads. A .log is shown a batch a line, and so is the .checkpoint of a metadata log; every checksum is compared, offsets
-/// must ascend, and behind damage the next batch with a right checksum is looked for. Every entry of an .index, .timeindex or
-/// .txnindex is compared with the .log beside it. A .snapshot is shown a producer a line. The small files are
-/// leader-epoch-checkpoint, the four offset checkpoints, partition.metadata, meta.properties and .kafka_cleanshutdown. Files with
-/// the suffix .deleted, .cleaned, .swap, .cut, .tmp or .damaged are shown as what they were.
+/// Files are never modified. A .log file, or a metadata log's .checkpoint, is printed one batch per line.
+/// Checksums and offset order are verified, and after corrupt data the dump continues at the next valid
+/// batch. Each entry of an .index, .timeindex or .txnindex is checked against the segment's .log file. A
+/// .snapshot is printed one producer per line.
 ///
-/// With --json every line is an object with a type (batch, record, control, index_entry, time_index_entry, aborted, producer,
-/// leader_epoch, checkpoint, partition_metadata, meta_properties, clean_shutdown, finding, file) and "v":1; bytes are
-/// {"enc":"utf8"|"base64","data":..}.
+/// Also supported: leader-epoch-checkpoint, the four offset checkpoints, partition.metadata, meta.properties
+/// and .kafka_cleanshutdown. The suffixes .deleted, .cleaned, .swap, .cut, .tmp and .damaged are ignored when
+/// detecting the file type.
 ///
-/// Exit code: 0 everything is well, 1 a problem was found or a file could not be read, 2 wrong usage.
+/// With --json, each line is an object with "v":1 and a type: batch, record, control, index_entry,
+/// time_index_entry, aborted, producer, leader_epoch, checkpoint, partition_metadata, meta_properties,
+/// clean_shutdown, finding or file. Bytes are encoded as {"enc":"utf8"|"base64","data":..}.
+///
+/// Exit codes: 0 no problems, 1 a problem was found or a file could not be read, 2 usage error.
 #[derive(Debug, Args)]
 #[command(after_long_help = PROBLEMS_AND_EXAMPLES)]
 pub(crate) struct DumpArgs {
     /// Files to show
     #[arg(required = true, value_name = "FILE")]
     files: Vec<PathBuf>,
-    /// Also show records, decompressed if need be
+    /// Also print records, decompressing them if needed
     #[arg(long, short)]
     records: bool,
     /// Do not shorten long keys and values
@@ -48,36 +51,36 @@ pub(crate) struct DumpArgs {
     json: bool,
 }
 
-const PROBLEMS_AND_EXAMPLES: &str = r#"Problems have a code and a name; info does not count as one:
-  K001 file-name       the name is no base offset
-  K002 content         a line of a small file cannot be read
+const PROBLEMS_AND_EXAMPLES: &str = r#"Problem codes (those marked info do not affect the exit code):
+  K001 file-name       the file name is not a base offset
+  K002 content         a checkpoint or metadata file has a malformed line
   K010 checksum        the CRC of a batch is wrong
-  K011 framing         no batch where one should be
-  K012 torn-tail       the last batch is not whole
-  K013 offset-order    offsets go back
-  K014 attributes      a codec that does not exist
-  K017 prealloc-tail   info: zeros up to the end
-  K018 skipped         info: bytes up to the next good batch
-  K020 record          a record cannot be read (looked for with --records)
-  K030 index-length    the file is not made of whole entries
-  K031 index-order     entries do not ascend
-  K032 index-mismatch  the batch at the position ends with another offset
+  K011 framing         a batch header is invalid
+  K012 torn-tail       the last batch is incomplete
+  K013 offset-order    offsets are out of order
+  K014 attributes      the compression codec is unknown
+  K017 prealloc-tail   info: the file ends with preallocated zeros
+  K018 skipped         info: bytes were skipped to reach the next valid batch
+  K020 record          a record cannot be read (checked only with --records)
+  K030 index-length    the file ends with a partial entry
+  K031 index-order     entries are out of order
+  K032 index-mismatch  the batch at the position has a different last offset
   K033 index-position  there is no batch at the position
-  K035 index-padding   info: zeros behind the entries
-  K040 time-length     the file is not made of whole entries
-  K041 time-order      entries do not ascend
-  K042 time-mismatch   the batch with the offset has another largest timestamp
+  K035 index-padding   info: zero padding follows the entries
+  K040 time-length     the file ends with a partial entry
+  K041 time-order      entries are out of order
+  K042 time-mismatch   the batch with the offset has a different largest timestamp
   K043 time-offset     the log does not have the offset
-  K045 time-padding    info: zeros behind the entries
-  K050 txn-length      the file is not made of whole entries
-  K051 txn-order       markers do not ascend, or lie below the segment
-  K052 txn-range       a first or last stable offset that cannot be
-  K053 txn-version     an entry of a later version
+  K045 time-padding    info: zero padding follows the entries
+  K050 txn-length      the file ends with a partial entry
+  K051 txn-order       marker offsets are out of order or below the base offset
+  K052 txn-range       the first offset or last stable offset is out of range
+  K053 txn-version     an entry has an unsupported version
   K054 txn-mismatch    the log has no such abort marker
-  K055 txn-missing     the log has an abort marker, and records that it ends, without an entry
-  K060 snapshot        the snapshot cannot be read; nothing of it is shown
-  K061 snapshot-offset an offset that the name says is not covered
-  K070 epoch-order     epochs or their first offsets do not ascend
+  K055 txn-missing     an aborted transaction in the log has no index entry
+  K060 snapshot        the producer snapshot cannot be decoded
+  K061 snapshot-offset a producer's offset is not below the offset in the file name
+  K070 epoch-order     epochs or their start offsets are out of order
 
 Examples:
   kseg dump data/words-0/00000000000000000000.log
@@ -85,7 +88,7 @@ Examples:
   kseg dump data/words-0/*.index data/words-0/*.timeindex
   kseg dump data/*-checkpoint data/words-0/*.snapshot data/words-0/leader-epoch-checkpoint"#;
 
-/// Runs the command; whether no problem was found.
+/// Runs the command. Returns whether all files are readable and valid.
 pub(crate) fn run(args: &DumpArgs) -> Result<bool> {
     let mut report = Report::new(args.json, args.full);
     let mut good = true;
@@ -94,7 +97,7 @@ pub(crate) fn run(args: &DumpArgs) -> Result<bool> {
             Ok(()) => {}
             Err(error @ (Error::OutputClosed | Error::Output(_))) => return Err(error),
             Err(error) => {
-                // What was printed of this file comes first.
+                // Print this file's buffered output before the error.
                 report.send()?;
                 tell!("kseg: {error}");
                 good = false;
@@ -105,12 +108,12 @@ pub(crate) fn run(args: &DumpArgs) -> Result<bool> {
     Ok(good && report.problems() == 0)
 }
 
-/// What a file holds, by its name.
+/// A file's type, as determined by its name.
 #[derive(Debug, PartialEq, Eq)]
 enum Content {
     /// A file of a partition, and the offset in its name if there is one.
     Partition(FileKind, Option<Offset>),
-    /// Batches that a metadata log begins with, from offset 0 on.
+    /// A KRaft snapshot, whose batches start at offset 0.
     MetadataSnapshot,
     Small(Small),
 }
@@ -119,10 +122,9 @@ enum Content {
 fn dump(path: &Path, args: &DumpArgs, report: &mut Report) -> Result<()> {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     let Some(content) = content(&name) else {
-        let expected = "a file of a kind that is shown (kseg dump --help)";
-        // A file that is not there is missed rather than misnamed.
+        // Report a missing file in preference to an unsupported name.
         std::fs::metadata(path).map_err(|error| Error::io(path, "open", error))?;
-        return Err(Error::bad(path, expected, format!("{name:?}")));
+        return Err(Error::invalid(path, "unsupported file type; see kseg dump --help"));
     };
     match content {
         Content::Partition(FileKind::Log, base) => log::dump(path, base, args.records, report),
@@ -135,12 +137,12 @@ fn dump(path: &Path, args: &DumpArgs, report: &mut Report) -> Result<()> {
     }
 }
 
-/// What a name says.
+/// Determines a file's type from its name.
 fn content(name: &str) -> Option<Content> {
     if let Some(small) = Small::of(name) {
         return Some(Content::Small(small));
     }
-    // The second cut of a file ends in .cut.1, and so on.
+    // Repeated truncations of a file are saved as .cut.1, .cut.2 and so on.
     let name = match name.rsplit_once('.') {
         Some((cut, number)) if cut.ends_with(".cut") && number.bytes().all(|b| b.is_ascii_digit()) => cut,
         _ => name,

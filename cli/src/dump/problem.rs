@@ -1,4 +1,4 @@
-//! The problems that a dump can find, by code and name. Codes are never used for something else.
+//! The problem codes of `kseg dump`. A code's meaning never changes.
 
 use kseg_format::DecodeError;
 
@@ -37,7 +37,7 @@ pub(super) enum Problem {
 }
 
 impl Problem {
-    /// Code and name.
+    /// Returns the code and the name.
     pub(super) fn names(self) -> (&'static str, &'static str) {
         match self {
             Problem::FileName => ("K001", "file-name"),
@@ -72,7 +72,7 @@ impl Problem {
         }
     }
 
-    /// Whether it is told for information only.
+    /// Returns whether the finding is informational and does not affect the exit code.
     pub(super) fn is_info(self) -> bool {
         matches!(
             self,
@@ -80,7 +80,7 @@ impl Problem {
         )
     }
 
-    /// The kind of what is wrong with a batch's header or checksum.
+    /// Classifies an error in a batch's header or checksum.
     pub(super) fn of_batch(error: &DecodeError) -> Problem {
         match error {
             DecodeError::Checksum { .. } => Problem::Checksum,

@@ -1,4 +1,4 @@
-//! The lines of a dump, as text for people or as JSON.
+//! The output of `kseg dump`, as text or JSON.
 
 use std::fmt::Write as _;
 use std::io::{self, Write as _};
@@ -14,13 +14,13 @@ use crate::error::{Error, Result};
 use crate::json::Line;
 use crate::time;
 
-/// Bytes of a key or value that are shown where they may be shortened.
+/// The length to which keys and values are shortened without `--full`.
 const SHOWN: usize = 80;
 
-/// Bytes of lines that are written at once.
+/// The size of the output buffer.
 const LINES_SIZE: usize = 64 * 1024;
 
-/// Where the lines go, and how many problems were told.
+/// Buffered output and a count of reported problems.
 #[derive(Debug)]
 pub(super) struct Report {
     json: bool,
@@ -29,7 +29,7 @@ pub(super) struct Report {
     problems: u64,
 }
 
-/// A problem with its place.
+/// A problem and its location.
 #[derive(Debug)]
 pub(super) struct Finding<'p> {
     pub(super) problem: Problem,
@@ -40,21 +40,21 @@ pub(super) struct Finding<'p> {
     pub(super) found: String,
 }
 
-/// Where in a file.
+/// A location in a file.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Place {
-    /// Bytes from its start.
+    /// A byte position.
     Byte(u64),
     /// A line, counted from 1.
     Line(u64),
 }
 
-/// A named part of an entry. As text it is `name=value`, and left out where there is none.
+/// A field of an entry. Text output prints `name=value` and omits absent values.
 #[derive(Debug)]
 pub(super) enum Field<'f> {
     Number(&'static str, i64),
     Maybe(&'static str, Option<i64>),
-    /// Milliseconds: a time for people, `ts` in JSON.
+    /// A timestamp in milliseconds, printed as a date in text and as `ts` in JSON.
     Time(Option<i64>),
     Text(&'static str, Option<&'f str>),
 }
@@ -64,12 +64,12 @@ impl Report {
         Report { json, full, lines: Vec::with_capacity(2 * LINES_SIZE), problems: 0 }
     }
 
-    /// Problems told so far, those for information aside.
+    /// Returns the number of problems reported, excluding informational findings.
     pub(super) fn problems(&self) -> u64 {
         self.problems
     }
 
-    /// Writes what is waiting.
+    /// Flushes the buffered output.
     pub(super) fn send(&mut self) -> Result<()> {
         let mut out = io::stdout().lock();
         let sent = out.write_all(&self.lines).and_then(|()| out.flush());
@@ -87,7 +87,7 @@ impl Report {
         self.sent_if_many()
     }
 
-    /// The heading of a file; JSON has none.
+    /// Prints a file's heading in text mode.
     pub(super) fn heading(&mut self, path: &Path, base: Option<Offset>, size: u64) -> Result<()> {
         if self.json {
             return Ok(());
@@ -96,7 +96,7 @@ impl Report {
         self.text(&format!("{}: {size} bytes{base}", path.display()))
     }
 
-    /// The heading of a file whose name begins with an offset; one that does not is a problem.
+    /// Prints a file's heading, and reports a problem if its name has no offset.
     pub(super) fn named(&mut self, path: &Path, base: Option<Offset>, size: u64) -> Result<()> {
         self.heading(path, base, size)?;
         if base.is_some() {
@@ -112,7 +112,8 @@ impl Report {
         })
     }
 
-    /// The last line of a file. `what` is counted, `problems` is the count from before the file.
+    /// Prints a file's summary. `what` names the counted items, and `problems` is the problem count before
+    /// this file.
     pub(super) fn file_end(&mut self, path: &Path, what: &str, count: u64, problems: u64) -> Result<()> {
         let problems = self.problems - problems;
         if self.json {
@@ -127,7 +128,7 @@ impl Report {
         self.text(&format!("  {count} {what}, {problems}"))
     }
 
-    /// A batch and whether its checksum is right.
+    /// Prints a batch and whether its checksum is valid.
     pub(super) fn batch(&mut self, path: &Path, position: u64, batch: &Batch<'_>, valid: bool) -> Result<()> {
         let codec = batch.codec().map_or_else(|_| "unknown".to_owned(), |codec| codec.to_string());
         let kind = batch.timestamp_type().map(|kind| match kind {
@@ -190,7 +191,7 @@ impl Report {
         self.text(&line)
     }
 
-    /// A record of a batch.
+    /// Prints a record.
     pub(super) fn record(&mut self, path: &Path, batch: &Batch<'_>, record: &Record<'_>) -> Result<()> {
         if self.json {
             if let Some(kind) = control_type(batch, record) {
@@ -246,7 +247,7 @@ impl Report {
         self.text(&line)
     }
 
-    /// An entry of a file; `kind` is its type in JSON.
+    /// Prints an entry. `kind` is its JSON type.
     pub(super) fn entry(&mut self, kind: &str, path: &Path, fields: &[Field<'_>]) -> Result<()> {
         if self.json {
             let mut line = Line::new(&mut self.lines, kind);
@@ -278,7 +279,7 @@ impl Report {
         self.text(&line)
     }
 
-    /// A problem.
+    /// Prints and counts a problem.
     pub(super) fn finding(&mut self, finding: Finding<'_>) -> Result<()> {
         let Finding { problem, path, place, offset, expected, found } = finding;
         let (code, name) = problem.names();
@@ -297,12 +298,12 @@ impl Report {
         }
         let error = match place {
             Place::Byte(position) => Error::at(path, Some(position), offset, expected, found),
-            Place::Line(number) => Error::line(path, number, expected, found),
+            Place::Line(number) => Error::line(path, number, format!("expected {expected}, found {found}")),
         };
         self.text(&format!("  {level} {code} {name}: {error}"))
     }
 
-    /// Bytes for people: quoted text, else hexadecimal; long ones shortened and counted.
+    /// Formats bytes as quoted text or hexadecimal. A shortened value ends with the number of omitted bytes.
     fn shown(&self, bytes: Option<&[u8]>) -> String {
         let Some(bytes) = bytes else { return "null".to_owned() };
         let limit = if self.full { usize::MAX } else { SHOWN };
@@ -327,7 +328,7 @@ impl Report {
     }
 }
 
-/// The type of a control record, if its batch has those and the key is one.
+/// Returns the control type, or `None` if this is not a valid control record.
 pub(super) fn control_type(header: &BatchHeader, record: &Record<'_>) -> Option<ControlType> {
     if !header.is_control() {
         return None;
@@ -346,7 +347,7 @@ fn magic(batch: &Batch<'_>) -> u8 {
     batch.as_bytes().get(kseg_format::HEADER_UP_TO_MAGIC - 1).copied().unwrap_or_default()
 }
 
-/// Appends to a line; memory does not fail.
+/// Appends to a string, which cannot fail.
 fn put(line: &mut String, text: std::fmt::Arguments<'_>) {
     let _ = line.write_fmt(text);
 }

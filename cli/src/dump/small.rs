@@ -1,4 +1,4 @@
-//! The small files of a partition and of a data directory: producer snapshots, checkpoints, metadata, markers.
+//! Dumps producer snapshots, checkpoints, metadata files and the clean shutdown marker.
 
 use std::path::Path;
 
@@ -15,10 +15,10 @@ use super::report::{Field, Finding, Place, Report};
 use crate::error::{Error, Result};
 use crate::read::{BufferedFile, open_file};
 
-/// A file that is longer is none of these.
+/// The maximum size of a file that is read whole.
 const SIZE_MAX: u64 = i32::MAX as u64;
 
-/// A kind of small file.
+/// The type of a checkpoint, metadata or marker file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Small {
     LeaderEpochs,
@@ -29,8 +29,7 @@ pub(super) enum Small {
 }
 
 impl Small {
-    /// The kind of a name; what is written beside such a file until it takes its place, and what was kept as damaged, is
-    /// one too.
+    /// Determines the type from a file name, ignoring a `.tmp` or `.damaged` suffix.
     pub(super) fn of(name: &str) -> Option<Small> {
         let name = [".tmp", ".damaged"].iter().find_map(|suffix| name.strip_suffix(suffix)).unwrap_or(name);
         Some(match name {
@@ -44,7 +43,7 @@ impl Small {
     }
 }
 
-/// Shows a small file.
+/// Dumps a checkpoint, metadata or marker file.
 pub(super) fn dump(path: &Path, small: Small, report: &mut Report) -> Result<()> {
     let problems = report.problems();
     let (mut file, len) = open(path)?;
@@ -78,7 +77,7 @@ pub(super) fn dump(path: &Path, small: Small, report: &mut Report) -> Result<()>
             }
             Err(error) => unreadable(path, error.line, error.expected, &error.found, report)?,
         },
-        // Whatever it holds, it says that the stop was an orderly one.
+        // The marker indicates a clean shutdown regardless of its contents.
         Small::CleanShutdown => {
             let epoch = CleanShutdown::parse(bytes).broker_epoch;
             report.entry("clean_shutdown", path, &[Field::Maybe("broker_epoch", epoch)])?;
@@ -88,7 +87,7 @@ pub(super) fn dump(path: &Path, small: Small, report: &mut Report) -> Result<()>
     report.file_end(path, "entries", shown, problems)
 }
 
-/// Shows a producer snapshot, of the producers of what lies before `end`.
+/// Dumps a producer snapshot that covers the offsets below `end`.
 pub(super) fn dump_snapshot(path: &Path, end: Option<Offset>, report: &mut Report) -> Result<()> {
     let problems = report.problems();
     let (mut file, len) = open(path)?;
@@ -156,7 +155,7 @@ fn epochs(path: &Path, bytes: &[u8], report: &mut Report) -> Result<u64> {
                 path,
                 place: Place::Line(line),
                 offset: Some(start),
-                expected: format!("an epoch above {last_epoch} that starts behind offset {last_start}"),
+                expected: format!("an epoch above {last_epoch} that starts after offset {last_start}"),
                 found: format!("epoch {epoch} from offset {start}"),
             })?;
         }
@@ -181,17 +180,20 @@ fn offsets(path: &Path, bytes: &[u8], report: &mut Report) -> Result<u64> {
     Ok(entries.len() as u64)
 }
 
-/// A file and how long it is.
+/// Opens a file and returns it with its size.
 fn open(path: &Path) -> Result<(BufferedFile, u64)> {
     let file = open_file(path)?;
     let len = file.size();
     if len > SIZE_MAX {
-        return Err(Error::bad(path, format!("at most {SIZE_MAX} bytes"), format!("{len} bytes")));
+        return Err(Error::invalid(
+            path,
+            format!("file too large: {len} bytes exceeds the limit of {SIZE_MAX}"),
+        ));
     }
     Ok((file, len))
 }
 
-/// Tells of a line that cannot be read; no entry was shown.
+/// Reports a malformed line. Returns 0, the number of entries printed.
 fn unreadable(path: &Path, line: usize, expected: &str, found: &str, report: &mut Report) -> Result<u64> {
     report.finding(Finding {
         problem: Problem::Content,
@@ -204,7 +206,7 @@ fn unreadable(path: &Path, line: usize, expected: &str, found: &str, report: &mu
     Ok(0)
 }
 
-/// Where a snapshot cannot be read, what should be there, and what is.
+/// Returns the position, expected value and actual value of a snapshot error.
 fn words(error: &SnapshotError) -> (u64, String, String) {
     match *error {
         SnapshotError::Short { needed, found } => {
@@ -214,9 +216,7 @@ fn words(error: &SnapshotError) -> (u64, String, String) {
         SnapshotError::Crc { expected, found } => {
             (2, format!("checksum {found} for these bytes"), format!("{expected} stored"))
         }
-        SnapshotError::Count { found } => {
-            (6, "a number of entries of 0 and up".to_owned(), found.to_string())
-        }
+        SnapshotError::Count { found } => (6, "a non-negative entry count".to_owned(), found.to_string()),
         ref other => (0, "a producer snapshot".to_owned(), other.to_string()),
     }
 }

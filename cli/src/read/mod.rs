@@ -26,10 +26,9 @@ pub(crate) fn log_end(dir: &Path) -> Result<Offset> {
 pub(crate) fn open_file(path: &Path) -> Result<BufferedFile> {
     let metadata = fs::metadata(path).map_err(|error| Error::io(path, "open", error))?;
     if !metadata.is_file() {
-        return Err(Error::bad(
+        return Err(Error::invalid(
             path,
-            "a file",
-            if metadata.is_dir() { "a directory" } else { "a special file" },
+            if metadata.is_dir() { "is a directory" } else { "not a regular file" },
         ));
     }
     Ok(BufferedFile::open(&StdBackend::new(), path)?)
@@ -46,17 +45,18 @@ impl From<ReadError> for Error {
         match error {
             ReadError::Log(kseg_log::Error::Io(error)) => error.into(),
             ReadError::Log(kseg_log::Error::NotADirectory { path, found }) => {
-                Error::bad(&path, "a partition folder", found)
+                Error::invalid(&path, format!("not a partition folder (found {found})"))
             }
             ReadError::Log(kseg_log::Error::OffsetOutOfRange { dir, offset, log_start, log_end }) => {
-                Error::bad(&dir, format!("an offset from {log_start} to {log_end}"), offset.to_string())
+                Error::invalid(
+                    &dir,
+                    format!("offset {offset} is outside the log's range {log_start} to {log_end}"),
+                )
             }
             ReadError::Log(error) => error.into(),
-            ReadError::NoSegments { dir } => Error::bad(
-                &dir,
-                "a partition folder with segments such as 00000000000000000000.log",
-                "no segment",
-            ),
+            ReadError::NoSegments { dir } => {
+                Error::invalid(&dir, "not a partition folder: it has no .log segment files")
+            }
             ReadError::InvalidBatch { path, position, offset, source } => {
                 Error::batch(&path, position, Some(offset.get()), &source)
             }

@@ -40,7 +40,7 @@ fn the_line_limit_is_exact_and_earlier_lines_are_kept() {
             let (f, limit) = (Fixture::new(), line.len());
             let args = format!("append d/t-0 --format {format} --max-line-bytes {limit}");
             let refused = f.run(&args, &format!("{line}\n{line} {end}"), 1);
-            assert_has(&refused.err, &format!("at line 2: expected a line of at most {limit} bytes"));
+            assert_has(&refused.err, &format!("at line 2: line exceeds {limit} bytes"));
             assert_eq!(f.count("t-0"), 1);
         }
     }
@@ -52,9 +52,9 @@ fn huge_lines_are_refused_within_a_memory_limit() {
     f.write("values", &format!("[{}0]", "0,".repeat(15_000_000)));
     f.write("timestamp", &format!("{}\tv", "\x01".repeat(1_000_000)));
     for (options, expected) in [
-        ("--format lines < /dev/zero", "at most 67108864 bytes"),
-        ("--format key-value < /dev/zero", "at most 67108864 bytes"),
-        ("--format json --input /dev/zero", "at most 67108864 bytes"),
+        ("--format lines < /dev/zero", "line exceeds 67108864 bytes"),
+        ("--format key-value < /dev/zero", "line exceeds 67108864 bytes"),
+        ("--format json --input /dev/zero", "line exceeds 67108864 bytes"),
         ("--format json < values", "at most 500000 JSON values"),
         ("--timestamps field < timestamp", "expected a timestamp"),
     ] {

@@ -25,14 +25,11 @@ fn a_folder_that_is_no_partition_is_refused() {
     fs::create_dir(dir.path().join("empty-0")).expect("folder");
     fs::write(dir.path().join("file-0"), b"").expect("file");
     let told = bad(dir.path(), &["cat", "empty-0"], 1);
-    assert!(told.contains("empty-0: expected a partition folder with segments"), "{told}");
+    assert!(told.contains("empty-0: not a partition folder: it has no .log segment files"), "{told}");
     let told = bad(dir.path(), &["cat", "file-0"], 1);
-    assert!(told.contains("file-0: expected a partition folder, found a file"), "{told}");
+    assert!(told.contains("file-0: not a partition folder (found a file)"), "{told}");
     let told = bad(dir.path(), &["cat", "missing-0"], 1);
-    assert!(
-        told.contains("missing-0: expected a partition folder, found nothing: it does not exist"),
-        "{told}"
-    );
+    assert!(told.contains("missing-0: not a partition folder (found nothing: it does not exist)"), "{told}");
     for name in ["file-0", "file-0/t-0"] {
         let told = bad(dir.path(), &["append", name], 1);
         assert!(told.contains("file-0"), "{told}");
@@ -59,7 +56,7 @@ fn names_that_no_partition_can_have_are_refused_and_nothing_is_made() {
         &long,
     ] {
         let told = bad(dir.path(), &["append", name], 1);
-        assert!(told.starts_with("kseg: ") && told.contains("expected"), "{name}: {told}");
+        assert!(told.starts_with("kseg: ") && told.contains("the folder name must"), "{name}: {told}");
         assert!(!dir.path().join("data").exists(), "{name}");
     }
     let told = bad(dir.path(), &["append", "data/a b-0"], 1);
@@ -98,18 +95,18 @@ fn a_bad_line_is_named_and_the_lines_before_it_are_kept() {
         kseg_in(dir.path(), &["append", "t-0", "--format", "key-value"], b"a\tb\nc\td\nno tab\ne\tf\n");
     let told = String::from_utf8_lossy(&output.stderr).into_owned();
     assert_eq!(output.status.code(), Some(1), "{told}");
-    assert!(told.contains("standard input: at line 3: expected key<TAB>value, found no tab"), "{told}");
+    assert!(told.contains("standard input: at line 3: missing tab between key and value"), "{told}");
     assert!(told.contains("appended 2 records"), "{told}");
     assert_eq!(good(dir.path(), &["cat", "t-0", "--key"], b""), b"a\tb\nc\td\n");
     let output =
         kseg_in(dir.path(), &["append", "j-0", "--format", "json"], b"{\"value\":\"a\"}\n{\"value\":b}\n");
     let told = String::from_utf8_lossy(&output.stderr).into_owned();
-    let expected = "at line 2: expected a JSON object, found what is none: expected value at column 10";
+    let expected = "at line 2: invalid JSON: expected value at column 10";
     assert!(told.contains(expected), "{told}");
     let told = bad(dir.path(), &["append", "t-0", "--input", "missing.txt"], 1);
     assert!(told.contains("missing.txt: open: No such file"), "{told}");
     let told = bad(dir.path(), &["append", "t-0", "--input", "."], 1);
-    assert!(told.contains("expected a file of lines, found a directory"), "{told}");
+    assert!(told.contains("--input must be a file, not a directory"), "{told}");
 }
 
 #[test]
@@ -149,7 +146,7 @@ fn an_offset_outside_the_log_is_refused() {
     let dir = folder();
     good(dir.path(), &["append", "t-0"], b"a\nb\n");
     let told = bad(dir.path(), &["cat", "t-0", "--offset", "3"], 1);
-    assert!(told.contains("expected an offset from 0 to 2, found 3"), "{told}");
+    assert!(told.contains("offset 3 is outside the log's range 0 to 2"), "{told}");
 }
 
 #[test]
@@ -371,8 +368,8 @@ fn of_a_log_that_can_neither_be_closed_nor_read_nothing_is_told_as_lost() {
     let lines: Vec<_> = (0..5000).map(|n| format!("line {n}").into_bytes()).collect();
     let removed = |folder: &Path| fs::remove_dir_all(folder).expect("removed");
     let Some(told) = told_by_one_that_cannot_close(dir.path(), &lines, removed) else { return };
-    assert!(told.contains("t-0: which of the offsets 0.."), "{told}");
-    assert!(told.contains(" the log has cannot be read: ") && !told.contains("lost"), "{told}");
+    assert!(told.contains("t-0: cannot determine which of the offsets 0.."), "{told}");
+    assert!(told.contains(" were written: ") && !told.contains("lost"), "{told}");
 }
 
 #[test]

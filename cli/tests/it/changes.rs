@@ -114,7 +114,7 @@ fn every_command_reports_repairs_and_missing_data() {
     check(|f| f.write("d/t-0/00000000000000000010.log.cleaned", "x"), "10.log.cleaned: removed");
     check(|f| f.remove("d/t-0/partition.metadata"), "restored the missing topic id");
     check(|f| fs::remove_dir_all(f.path("d/t-0")).expect("remove"), "d/t-0: the folder is missing");
-    check(|f| f.write("d/t-0/\x1b[2J", ""), "d/t-0/\\u{1b}[2J: not a file of a log");
+    check(|f| f.write("d/t-0/\x1b[2J", ""), "d/t-0/\\u{1b}[2J: unrecognized file, ignored");
 }
 
 #[test]

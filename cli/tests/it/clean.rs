@@ -182,7 +182,7 @@ fn a_policy_by_hand_takes_partitions() {
     let before = all(&at.join("data"));
     let by_hand = ["--write", "--roll", "--all", "--set", "cleanup.policy=compact"];
     let refused = bad(at, &[&["clean", "run", "data"], &by_hand[..]].concat(), 2);
-    assert!(refused.contains("expected partitions to clean"), "{refused}");
+    assert!(refused.contains("name the partitions to clean"), "{refused}");
     assert!(all(&at.join("data")) == before);
     let done = text(good(at, &[&["clean", "run", "data", "t-0"], &by_hand[..]].concat(), b""));
     assert!(done.contains("cleaned log t-0") && !done.contains("kept-0"), "{done}");

@@ -162,11 +162,11 @@ fn what_is_no_data_directory_is_refused() {
     fs::create_dir(at.join("empty")).expect("a folder");
     let before = all(at);
     for (place, found) in [
-        ("data/b-0", "found the folder of partition b-0: its data directory is "),
-        ("home", "found a directory of something else"),
-        ("home/notes.txt", "found a file"),
-        ("empty", "found an empty directory"),
-        ("nowhere", "found nothing"),
+        ("data/b-0", "it is the folder of partition b-0; use its parent "),
+        ("home", "it has no partition folders"),
+        ("home/notes.txt", "it is a file"),
+        ("empty", "it is empty"),
+        ("nowhere", "it does not exist"),
     ] {
         for args in [
             &["topics", "list", place][..],
@@ -178,14 +178,11 @@ fn what_is_no_data_directory_is_refused() {
             &["clean", "run", place, "--write"],
         ] {
             let told = bad(at, args, 1);
-            assert!(
-                told.contains(&format!("{place}: expected a data directory, {found}")),
-                "{args:?}: {told}"
-            );
+            assert!(told.contains(&format!("{place}: not a data directory: {found}")), "{args:?}: {told}");
         }
         if place.contains("data") || place.contains("home") {
             let told = bad(at, &["topics", "create", place, "new"], 1);
-            assert!(told.contains("expected a data directory"), "{told}");
+            assert!(told.contains("not a data directory"), "{told}");
         }
     }
     let told = bad(at, &["append", "data/b-0/c-0"], 1);

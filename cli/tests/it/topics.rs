@@ -86,7 +86,7 @@ fn what_cannot_be_is_refused_and_changes_nothing() {
         (&["topics", "create", "data", "x/y"], 1, "x/y"),
         (&["topics", "create", "data", "t", "--partitions", "0"], 1, "0 partitions"),
         (&["topics", "create", "data", "t", "--config", "segment.bytes=13"], 1, "segment.bytes"),
-        (&["topics", "create", "data", "t", "--config", "segment.bytes"], 2, "found no ="),
+        (&["topics", "create", "data", "t", "--config", "segment.bytes"], 2, "missing '='"),
         (&["topics", "alter", "data", "t", "--config", "segment.ms=5"], 1, "there is no such topic"),
         (&["topics", "alter", "data", "a.b"], 2, "expected --config"),
         (&["topics", "alter", "data", "a.b", "--partitions", "1"], 1, "expected at least 2"),
@@ -96,7 +96,7 @@ fn what_cannot_be_is_refused_and_changes_nothing() {
             "expected at least 2",
         ),
         (&["topics", "alter", "data", "a.b", "--delete-config", "segment.ms"], 1, "no value for segment.ms"),
-        (&["topics", "describe", "data", "t"], 1, "a topic t"),
+        (&["topics", "describe", "data", "t"], 1, "topic t does not exist"),
         (&["topics", "delete", "data", "t"], 1, "there is no such topic"),
         (&["topics", "list", "nowhere"], 1, "nowhere"),
     ] {
@@ -133,7 +133,10 @@ fn a_brokers_directory_is_changed_only_where_that_was_said() {
         &["topics", "delete", "data", "t"],
     ] {
         let told = bad(dir.path(), args, 2);
-        assert!(told.contains("data/meta.properties is there): say --write"), "{told}");
+        assert!(
+            told.contains("data/meta.properties exists) without updating its metadata log; pass --write"),
+            "{told}"
+        );
         assert!(all(dir.path()) == before, "{args:?}");
     }
     for args in [
