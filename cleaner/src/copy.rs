@@ -13,14 +13,14 @@ use kseg_format::{
 use kseg_log::{LastRecord, Sealed};
 
 use crate::error::{Error, Result};
-use crate::keys::KeyCheck;
+use crate::key_check::KeyCheck;
 use crate::offset_map::OffsetMap;
 use crate::options::NullKey;
+use crate::reader::{Source, check_offsets};
 use crate::round::{Cleaner, Work, millis};
-use crate::source::{Source, check_offsets};
 use crate::stats::RoundStats;
 use crate::transactions::Transactions;
-use crate::writes::{Order, Writes};
+use crate::writer::{Order, Writes};
 
 impl Cleaner {
     /// Filters the next group of segments from `source` and sends the result to `writes`.

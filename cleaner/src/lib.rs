@@ -50,35 +50,35 @@
 mod readme {}
 
 mod backpressure;
-mod build;
+mod build_map;
 mod checkpoints;
 mod copy;
 mod dirty;
 mod error;
-mod facts;
 mod grouping;
-mod keys;
+mod inspect;
+mod key_check;
 mod manager;
+mod monotonic_clock;
 mod offset_map;
 mod options;
+mod reader;
 mod round;
 mod select;
-mod source;
 mod states;
 mod stats;
 mod status;
-mod steady;
 mod sync;
 mod throttle;
 mod transactions;
-mod writes;
+mod writer;
 
 pub use dirty::{FirstDirty, LogFacts, Reset, Rules, Sections, SegmentFacts};
 pub use error::{Error, Result};
 pub use grouping::{GroupFacts, GroupLimits, group};
 #[cfg(loom)]
 #[doc(hidden)]
-pub use manager::model::ModelThreads;
+pub use manager::loom_hooks::ModelThreads;
 pub use manager::{Manager, ManagerOptions, Pass, Threads, Totals};
 pub use offset_map::{MapFull, OffsetMap, SLOT_BYTES};
 pub use options::{CleanerOptions, NullKey};

@@ -5,11 +5,11 @@
 //!
 //! Source: Kafka `LogCleanerManager`, `LogCleaner`.
 
-mod hold;
+mod dir_events;
 #[cfg(loom)]
-pub(crate) mod model;
-mod told;
-mod work;
+pub(crate) mod loom_hooks;
+mod pause;
+mod threads;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fmt;
@@ -25,15 +25,15 @@ use crate::backpressure::Backpressure;
 use crate::checkpoints::Checkpoints;
 use crate::dirty::{Rules, Sections};
 use crate::error::{Error, Result};
+use crate::monotonic_clock::Steady;
 use crate::options::CleanerOptions;
 use crate::select::{Selection, select};
 use crate::states::{PartitionState, States};
 use crate::stats::RoundStats;
 use crate::status::{Next, Status, Uncleanable};
-use crate::steady::Steady;
 use crate::sync::{AtomicU64, Condvar, Mutex, MutexGuard, Ordering};
 use crate::throttle::Throttle;
-pub use work::{Pass, Threads, Totals};
+pub use threads::{Pass, Threads, Totals};
 
 /// Options for a [`Manager`].
 #[derive(Debug, Clone, PartialEq)]

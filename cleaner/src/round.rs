@@ -16,11 +16,11 @@ use crate::error::{Error, Result};
 use crate::grouping::{GroupFacts, GroupLimits, group};
 use crate::offset_map::OffsetMap;
 use crate::options::CleanerOptions;
-use crate::source::Source;
+use crate::reader::Source;
 use crate::stats::RoundStats;
 use crate::sync::scope;
 use crate::transactions::Transactions;
-use crate::writes::{Order, Writes};
+use crate::writer::{Order, Writes};
 
 /// Callbacks that cancel or throttle a compaction round.
 pub trait Pace {

@@ -15,7 +15,7 @@ use rustix::io::Errno;
 use crate::error::{Error, Result};
 use crate::json::Line;
 use crate::read::{DECOMPRESSED_MAX, open_log};
-use crate::tell::tell;
+use crate::stderr::tell;
 use crate::time;
 
 /// Prints the record values of a partition, one per line.

@@ -11,7 +11,7 @@ use kseg_segment::{FileKind, Suffix, file_name, parse_file_name};
 
 use crate::data_dir::Access;
 use crate::json::Line;
-use crate::tell::tell;
+use crate::stderr::tell;
 
 /// The category of a [`Change`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -1,6 +1,6 @@
 //! `kseg clean`: compaction of the logs of a data directory.
 
-mod look;
+mod dry_run;
 mod output;
 mod run;
 mod scratch;
@@ -17,7 +17,7 @@ use kseg_log::{ConfigSources, SystemClock, TopicPartition};
 use crate::config::SourceArgs;
 use crate::data_dir::DataDir;
 use crate::error::{Error, Result};
-use crate::stop::Stop;
+use crate::signal::Stop;
 use output::Output;
 
 /// Compacts the logs of a data directory, or explains why they are not compacted.
@@ -154,7 +154,7 @@ pub(crate) fn run(args: &CleanArgs) -> Result<bool> {
     }
     let work = Work { mode, common, sources, cleaning, roll, rate };
     let stop = Stop::listen().map_err(|error| Error::io(&common.dir, "listen for signals", error))?;
-    let done = if mode == Mode::Run { run::run(&work, &stop) } else { look::over(&work, &stop) }?;
+    let done = if mode == Mode::Run { run::run(&work, &stop) } else { dry_run::over(&work, &stop) }?;
     if let Some(signal) = stop.asked() {
         std::process::exit(128 + signal);
     }

@@ -14,7 +14,7 @@ use kseg_log::{
 
 use crate::changes::{self, Change, Kind};
 use crate::error::{Error, Result};
-use crate::tell::tell;
+use crate::stderr::tell;
 
 /// The access that a command needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -14,8 +14,8 @@ mod dump;
 mod error;
 mod json;
 mod read;
-mod stop;
-mod tell;
+mod signal;
+mod stderr;
 mod time;
 mod topics;
 
@@ -24,7 +24,7 @@ use std::process::ExitCode;
 use clap::{Parser, Subcommand};
 
 use error::Error;
-use tell::tell;
+use stderr::tell;
 
 /// Inspects, reads, appends to and compacts Kafka's data directories.
 ///
@@ -52,7 +52,7 @@ enum Command {
 
 fn main() -> ExitCode {
     let command = Cli::parse().command;
-    if let Err(error) = stop::outlive_size_limit() {
+    if let Err(error) = signal::outlive_size_limit() {
         tell!("kseg: cannot listen for signals: {error}");
         return ExitCode::FAILURE;
     }

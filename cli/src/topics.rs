@@ -15,7 +15,7 @@ use crate::config::{SourceArgs, UNKNOWN_HINT, key_values};
 use crate::data_dir::{self, Access};
 use crate::error::{Error, Result};
 use crate::json::Line;
-use crate::tell::tell;
+use crate::stderr::tell;
 
 /// Creates, lists, describes, alters and deletes the topics of a data directory.
 ///

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use kseg_io_backends::{Backend, Call, Fault, Faulty, Loss, MemoryBackend, Moment, PowerLoss, Watched};
 use kseg_log::{Log, LogConfig, OpenOptions};
 
-use crate::bed::*;
+use crate::fixture::*;
 
 /// Three sealed segments of which each is a group of its own, with superseded keys and an aborted transaction.
 fn filled(backend: Arc<dyn Backend>, parallel: bool) -> Bed {

@@ -1,10 +1,9 @@
-//! What is dirty in a log, and which log is cleaned first.
+//! Integration tests of compaction.
 
-mod bed;
-mod beside;
 mod cases;
-mod edges;
+mod concurrency;
 mod faults;
+mod fixture;
 mod manager;
 mod mapping;
 mod properties;

@@ -14,7 +14,7 @@ use kseg_log::{
     OpenOptions, TopicPartition,
 };
 
-use crate::bed::{Entry, NOW, batch, gone, kv};
+use crate::fixture::{Entry, NOW, batch, gone, kv};
 
 const HOUR: i64 = 3_600_000;
 
@@ -427,7 +427,7 @@ fn cleaner_edge_137_and_138_and_119_a_log_under_both_policies_is_cleaned_then_ex
 fn cleaner_edge_69_nothing_behind_an_open_transaction_is_cleaned() {
     let mut pool = Pool::new();
     let log = pool.log("/d0", 0, &[]);
-    let open = crate::bed::producer(1, 0, 0, true);
+    let open = crate::fixture::producer(1, 0, 0, true);
     log.append_as_leader(batch(open, &[NOW], &[kv("k", "1")]), LeaderEpoch::new(0), Origin::Client).unwrap();
     fill(&log, 4);
     assert_eq!(pool.cleaned(), None);

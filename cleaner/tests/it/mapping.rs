@@ -5,7 +5,7 @@ use kseg_cleaner::{Cleaner, CleanerOptions, Dirty, GroupFacts, GroupLimits, grou
 use kseg_format::{Offset, Timestamp};
 use kseg_io_backends::Backend;
 
-use crate::bed::*;
+use crate::fixture::*;
 
 fn facts(segments: &[(i64, u64, u64, u64)]) -> Vec<GroupFacts> {
     let fact = |&(base, size, offset_index_size, time_index_size)| GroupFacts {

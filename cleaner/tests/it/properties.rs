@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, HashMap};
 
 use proptest::prelude::*;
 
-use crate::bed::*;
+use crate::fixture::*;
 
 /// A record of data as a reader of committed transactions sees it.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -15,7 +15,7 @@ use kseg_format::{
 };
 use kseg_io_backends::{Call, MemoryBackend, Moment, OpenHow, Watched, write_all};
 
-use crate::bed::*;
+use crate::fixture::*;
 
 fn strings(data: &[(i64, String, Option<String>)]) -> Vec<String> {
     data.iter()

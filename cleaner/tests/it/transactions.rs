@@ -3,7 +3,7 @@
 use kseg_format::Offset;
 use kseg_log::TransactionVersion;
 
-use crate::bed::*;
+use crate::fixture::*;
 
 #[test]
 fn cleaner_edge_43_and_44_and_45_and_46_last_batch_of_each_producer_keeps_its_header() {

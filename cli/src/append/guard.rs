@@ -7,7 +7,7 @@ use super::{AppendArgs, place};
 use crate::config::UNKNOWN_HINT;
 use crate::data_dir::DataDir;
 use crate::error::{Error, Result};
-use crate::tell::tell;
+use crate::stderr::tell;
 
 /// Refuses a broker's internal topic unless `--force` is given. Changes nothing.
 pub(super) fn refuse_internal_topic(

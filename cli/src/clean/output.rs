@@ -12,7 +12,7 @@ use crate::changes::Change;
 use crate::data_dir::Access;
 use crate::error::{Error, Result};
 use crate::json::Line;
-use crate::tell::tell;
+use crate::stderr::tell;
 
 /// Buffered output. A dry run also buffers its messages, because it starts over if the files change under it.
 pub(super) struct Output {

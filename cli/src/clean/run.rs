@@ -10,7 +10,7 @@ use super::output::Output;
 use super::{Work, end_rounds, steps};
 use crate::data_dir::{self, Access, DataDir};
 use crate::error::Result;
-use crate::stop::Stop;
+use crate::signal::Stop;
 
 /// Opens the directory, cleans it and shuts it down. Returns whether every log succeeded.
 pub(super) fn run(work: &Work<'_>, stop: &Stop) -> Result<bool> {

@@ -11,7 +11,7 @@ use crate::changes::{Change, Kind};
 use crate::config::UNKNOWN_HINT;
 use crate::data_dir::DataDir;
 use crate::error::Result;
-use crate::stop::Stop;
+use crate::signal::Stop;
 
 /// Returns why the partition is not compacted, or `None` if it is.
 pub(super) fn exclusion(data: &DataDir, partition: &TopicPartition) -> Option<String> {

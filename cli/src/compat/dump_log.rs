@@ -10,7 +10,7 @@ use std::process::ExitCode;
 use super::abort::Abort;
 use super::options::{self, Options, Parsed};
 use super::{indexes, java, records};
-use crate::tell::{say, tell};
+use crate::stderr::{say, tell};
 
 /// Runs the tool. As in Kafka, mismatches exit with 0 and errors exit with 1.
 pub(super) fn run(args: &[OsString]) -> ExitCode {

@@ -1,11 +1,11 @@
 //! `kseg dump`: prints and validates files.
 
-mod aborted;
 mod indexes;
 mod log;
+mod metadata;
 mod problem;
 mod report;
-mod small;
+mod txn_index;
 
 use std::path::{Path, PathBuf};
 
@@ -14,9 +14,9 @@ use kseg_format::Offset;
 use kseg_segment::{FileKind, Suffix, parse_file_name};
 
 use crate::error::{Error, Result};
-use crate::tell::tell;
+use crate::stderr::tell;
+use metadata::Small;
 use report::Report;
-use small::Small;
 
 /// Prints the contents of Kafka's storage files and checks them for corruption.
 ///
@@ -130,10 +130,10 @@ fn dump(path: &Path, args: &DumpArgs, report: &mut Report) -> Result<()> {
         Content::Partition(FileKind::Log, base) => log::dump(path, base, args.records, report),
         Content::Partition(FileKind::OffsetIndex, base) => indexes::dump_offsets(path, base, report),
         Content::Partition(FileKind::TimeIndex, base) => indexes::dump_times(path, base, report),
-        Content::Partition(FileKind::TxnIndex, base) => aborted::dump(path, base, report),
-        Content::Partition(FileKind::Snapshot, end) => small::dump_snapshot(path, end, report),
+        Content::Partition(FileKind::TxnIndex, base) => txn_index::dump(path, base, report),
+        Content::Partition(FileKind::Snapshot, end) => metadata::dump_snapshot(path, end, report),
         Content::MetadataSnapshot => log::dump(path, Some(Offset::ZERO), args.records, report),
-        Content::Small(small) => small::dump(path, small, report),
+        Content::Small(small) => metadata::dump(path, small, report),
     }
 }
 

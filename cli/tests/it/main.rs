@@ -5,7 +5,7 @@ mod bad_input;
 mod broker_dir;
 mod changes;
 mod clean;
-mod closed;
+mod closed_pipes;
 mod compat;
 mod data_dir;
 mod dump;

@@ -5,7 +5,7 @@ use std::io::Write as _;
 
 /// Prints a line to standard error like [`eprintln!`], ignoring write errors.
 macro_rules! tell {
-    ($($words:tt)*) => { $crate::tell::say(format_args!("{}\n", format_args!($($words)*))) };
+    ($($words:tt)*) => { $crate::stderr::say(format_args!("{}\n", format_args!($($words)*))) };
 }
 pub(crate) use tell;
 

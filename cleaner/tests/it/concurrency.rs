@@ -13,7 +13,7 @@ use kseg_format::{BatchOptions, LeaderEpoch, Offset, Origin, Timestamp};
 use kseg_io_backends::{Backend, MemoryBackend, Moment, Watched};
 use kseg_log::{Log, LogConfig};
 
-use crate::bed::*;
+use crate::fixture::*;
 
 /// What happens beside a round.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -7,8 +7,8 @@ use kseg_log::Sealed;
 
 use crate::error::{Error, Result};
 use crate::offset_map::OffsetMap;
+use crate::reader::{Source, check_offsets};
 use crate::round::{Cleaner, Work};
-use crate::source::{Source, check_offsets};
 use crate::stats::RoundStats;
 use crate::transactions::Transactions;
 

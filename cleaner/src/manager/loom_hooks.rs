@@ -4,7 +4,7 @@ use kseg_format::Offset;
 use kseg_log::TopicPartition;
 
 use super::Manager;
-use super::work::Stop;
+use super::threads::Stop;
 use crate::error::Result;
 use crate::states::Ended;
 

@@ -21,7 +21,7 @@ use super::scratch::Scratch;
 use super::{Mode, Work, end_rounds, steps};
 use crate::data_dir::{self, Access, DataDir};
 use crate::error::Result;
-use crate::stop::Stop;
+use crate::signal::Stop;
 
 /// The maximum number of attempts per partition. The last result is reported even if files changed.
 const LOOKS: u32 = 30;
