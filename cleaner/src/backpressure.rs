@@ -5,7 +5,7 @@ use kseg_log::Pressure;
 use crate::sync::Mutex;
 
 /// The minimum interval between two latency samples.
-const LOOK_MS: i64 = 10;
+const SAMPLE_INTERVAL_MS: i64 = 10;
 /// The bounds of one wait. The upper bound guarantees progress, so logs cannot fill a slow device.
 const WAIT_MS_MIN: u64 = 5;
 const WAIT_MS_MAX: u64 = 100;
@@ -23,7 +23,7 @@ pub(crate) struct Backpressure {
 
 #[derive(Debug, Clone, Copy)]
 struct State {
-    looked_ms: i64,
+    sampled_ms: i64,
     seen: Option<Pressure>,
     wait_ms: u64,
     waited_ms: u64,
@@ -31,7 +31,7 @@ struct State {
 
 impl Backpressure {
     pub(crate) fn new(limit_ms: Option<f64>, now_ms: i64) -> Backpressure {
-        let state = State { looked_ms: now_ms, seen: None, wait_ms: 0, waited_ms: 0 };
+        let state = State { sampled_ms: now_ms, seen: None, wait_ms: 0, waited_ms: 0 };
         Backpressure { limit_ms, state: Mutex::new(state) }
     }
 
@@ -39,11 +39,12 @@ impl Backpressure {
     pub(crate) fn wait_ms(&self, pressure: impl FnOnce() -> Pressure, now_ms: i64) -> u64 {
         let Some(limit) = self.limit_ms else { return 0 };
         let mut state = self.state.lock();
-        if state.seen.is_some() && (0..LOOK_MS).contains(&now_ms.saturating_sub(state.looked_ms)) {
+        if state.seen.is_some() && (0..SAMPLE_INTERVAL_MS).contains(&now_ms.saturating_sub(state.sampled_ms))
+        {
             return 0;
         }
         let now = pressure();
-        state.looked_ms = now_ms;
+        state.sampled_ms = now_ms;
         // Counters from different directories cannot be compared.
         let Some(before) = state.seen.replace(now).filter(|before| follows(before, &now)) else { return 0 };
         let mean = |count: u64, ms: u64| if count == 0 { 0.0 } else { ms as f64 / count as f64 };
@@ -90,7 +91,7 @@ mod tests {
         let mut seen = Pressure::default();
         let mut now_ms = 0;
         let mut look = |appends, each_ms| {
-            now_ms += LOOK_MS;
+            now_ms += SAMPLE_INTERVAL_MS;
             seen = after(seen, appends, each_ms);
             pressure.wait_ms(|| seen, now_ms)
         };
@@ -109,16 +110,16 @@ mod tests {
         let slow = |n: u64| after(Pressure::default(), n, 1000);
         let pressure = Backpressure::new(Some(20.0), 0);
         assert_eq!(pressure.wait_ms(|| slow(1), 0), 0);
-        assert_eq!(pressure.wait_ms(|| panic!("too early"), LOOK_MS - 1), 0);
-        assert_eq!(pressure.wait_ms(|| slow(2), LOOK_MS), 5);
+        assert_eq!(pressure.wait_ms(|| panic!("too early"), SAMPLE_INTERVAL_MS - 1), 0);
+        assert_eq!(pressure.wait_ms(|| slow(2), SAMPLE_INTERVAL_MS), 5);
         // A clock that was set back is looked at from there on.
         let back = Backpressure::new(Some(20.0), 1_000_000);
         assert_eq!(back.wait_ms(|| slow(1), 1_000_000), 0);
         assert_eq!(back.wait_ms(|| slow(2), 0), 5);
-        assert_eq!(back.wait_ms(|| panic!("too early"), LOOK_MS - 1), 0);
+        assert_eq!(back.wait_ms(|| panic!("too early"), SAMPLE_INTERVAL_MS - 1), 0);
         // Another directory.
-        assert_eq!(pressure.wait_ms(|| slow(1), 2 * LOOK_MS), 0);
-        assert_eq!(pressure.wait_ms(|| slow(2), 3 * LOOK_MS), 10);
+        assert_eq!(pressure.wait_ms(|| slow(1), 2 * SAMPLE_INTERVAL_MS), 0);
+        assert_eq!(pressure.wait_ms(|| slow(2), 3 * SAMPLE_INTERVAL_MS), 10);
         assert_eq!(Backpressure::new(None, 0).wait_ms(|| panic!("nobody asked"), 100), 0);
     }
 
@@ -128,6 +129,6 @@ mod tests {
         let mut now = Pressure::default();
         assert_eq!(pressure.wait_ms(|| now, 0), 0);
         (now.appends, now.flushes, now.flush_ms) = (100, 2, 60);
-        assert_eq!(pressure.wait_ms(|| now, LOOK_MS), 5);
+        assert_eq!(pressure.wait_ms(|| now, SAMPLE_INTERVAL_MS), 5);
     }
 }

@@ -7,8 +7,8 @@ use kseg_log::Sealed;
 
 use crate::error::{Error, Result};
 use crate::offset_map::OffsetMap;
-use crate::reader::{Source, check_offsets};
-use crate::round::{Cleaner, Work};
+use crate::reader::{ChunkStream, check_offsets};
+use crate::round::{Cleaner, RoundContext};
 use crate::stats::RoundStats;
 use crate::transactions::Transactions;
 
@@ -16,9 +16,9 @@ impl Cleaner {
     /// Adds the dirty keys of `segments`, read from `source`, until the map is full or the segments end.
     pub(crate) fn build_map(
         &mut self,
-        work: &Work<'_>,
+        work: &RoundContext<'_>,
         segments: &[Sealed],
-        source: &mut Source<'_>,
+        source: &mut ChunkStream<'_>,
         stats: &mut RoundStats,
     ) -> Result<()> {
         let (first, end) = (work.dirty.first, work.bound);
@@ -30,7 +30,7 @@ impl Cleaner {
             aborted.retain(|transaction| transaction.last_offset >= first);
             transactions.expect(aborted);
         }
-        let mut indexing = Indexing {
+        let mut indexing = MapBuilder {
             map: &mut self.map,
             usable: self.usable,
             first,
@@ -44,15 +44,15 @@ impl Cleaner {
             let path = sealed.segment().path();
             loop {
                 work.pace.check()?;
-                let Some(piece) = source.next()? else { break };
-                work.pace.moved(piece.bytes.len() as u64);
-                let mut walk = Batches::new(piece.bytes);
+                let Some(chunk) = source.next()? else { break };
+                work.pace.moved(chunk.bytes.len() as u64);
+                let mut walk = Batches::new(chunk.bytes);
                 loop {
                     let position = walk.position();
-                    let corrupt = |source| Error::corrupt(&path, piece.at + position as u64, source);
+                    let corrupt = |source| Error::corrupt(&path, chunk.at + position as u64, source);
                     let Some(batch) = walk.next() else { break };
                     let batch = batch.map_err(corrupt)?;
-                    if !piece.verified {
+                    if !chunk.verified {
                         batch.verify().map_err(corrupt)?;
                     }
                     check_offsets(sealed, &batch).map_err(corrupt)?;
@@ -73,7 +73,7 @@ impl Cleaner {
 }
 
 /// The state of the map-building pass.
-struct Indexing<'i> {
+struct MapBuilder<'i> {
     map: &'i mut OffsetMap,
     usable: usize,
     first: Offset,
@@ -83,7 +83,7 @@ struct Indexing<'i> {
     stats: &'i mut RoundStats,
 }
 
-impl Indexing<'_> {
+impl MapBuilder<'_> {
     /// Adds the keys of a verified batch. Returns `false` if the map is full.
     fn batch(&mut self, batch: &Batch<'_>) -> Result<bool, kseg_format::DecodeError> {
         if batch.is_control() {

@@ -38,8 +38,8 @@ impl Checkpoints {
         let mut file = OffsetCheckpoint::new(dir.join(CLEANER_OFFSETS));
         let names = self.backend.names();
         match names.stat(file.path())? {
-            None => file.write(names, []).map_err(own)?,
-            Some(_) => drop(file.read(names).map_err(own)?),
+            None => file.write(names, []).map_err(from_log_error)?,
+            Some(_) => drop(file.read(names).map_err(from_log_error)?),
         }
         self.dirs.insert(dir.to_path_buf(), file);
         Ok(())
@@ -53,37 +53,37 @@ impl Checkpoints {
     /// Returns a directory's entries, or none if it is unregistered or its file is malformed.
     pub(crate) fn read(&mut self, dir: &Path) -> Result<Offsets> {
         match self.dirs.get_mut(dir) {
-            Some(file) => file.read(self.backend.names()).map_err(own),
+            Some(file) => file.read(self.backend.names()).map_err(from_log_error),
             None => Ok(Offsets::new()),
         }
     }
 
-    /// Rewrites a directory's file: drops the partitions rejected by `there`, then applies `set` and
+    /// Rewrites a directory's file: drops the partitions rejected by `retain`, then applies `set` and
     /// `remove`.
     pub(crate) fn update(
         &mut self,
         dir: &Path,
-        there: impl Fn(&TopicPartition) -> bool,
+        retain: impl Fn(&TopicPartition) -> bool,
         set: Option<(&TopicPartition, Offset)>,
         remove: Option<&TopicPartition>,
     ) -> Result<()> {
         let Some(file) = self.dirs.get_mut(dir) else { return Ok(()) };
-        let mut offsets = file.read(self.backend.names()).map_err(own)?;
-        offsets.retain(|partition, _| there(partition));
+        let mut offsets = file.read(self.backend.names()).map_err(from_log_error)?;
+        offsets.retain(|partition, _| retain(partition));
         if let Some((partition, offset)) = set {
             offsets.insert(partition.clone(), offset);
         }
         if let Some(partition) = remove {
             offsets.remove(partition);
         }
-        file.write(self.backend.names(), offsets.iter().map(|(p, &o)| (p, o))).map_err(own)
+        file.write(self.backend.names(), offsets.iter().map(|(p, &o)| (p, o))).map_err(from_log_error)
     }
 
     /// Removes a partition's entry, even if the directory is not registered.
     pub(crate) fn remove(&mut self, dir: &Path, partition: &TopicPartition) -> Result<()> {
         let mut other = OffsetCheckpoint::new(dir.join(CLEANER_OFFSETS));
         let file = self.dirs.get_mut(dir).unwrap_or(&mut other);
-        file.set(self.backend.names(), partition, None).map_err(own)
+        file.set(self.backend.names(), partition, None).map_err(from_log_error)
     }
 
     /// Returns the errors of files that were malformed when last read.
@@ -93,7 +93,7 @@ impl Checkpoints {
 }
 
 /// Converts a log error, mapping I/O errors to [`Error::Io`].
-fn own(error: kseg_log::Error) -> Error {
+fn from_log_error(error: kseg_log::Error) -> Error {
     match error {
         kseg_log::Error::Io(error) => Error::Io(error),
         other => Error::Log(other),

@@ -16,21 +16,21 @@ use crate::error::{Error, Result};
 use crate::key_check::KeyCheck;
 use crate::offset_map::OffsetMap;
 use crate::options::NullKey;
-use crate::reader::{Source, check_offsets};
-use crate::round::{Cleaner, Work, millis};
+use crate::reader::{ChunkStream, check_offsets};
+use crate::round::{Cleaner, RoundContext, millis};
 use crate::stats::RoundStats;
 use crate::transactions::Transactions;
-use crate::writer::{Order, Writes};
+use crate::writer::{WriteCommand, WriteSink};
 
 impl Cleaner {
     /// Filters the next group of segments from `source` and sends the result to `writes`.
     pub(crate) fn copy_group<'w>(
         &mut self,
-        work: &Work<'w>,
+        work: &RoundContext<'w>,
         group: &'w [Sealed],
         transactions: &mut Transactions,
-        source: &mut Source<'_>,
-        writes: &mut Writes<'w>,
+        source: &mut ChunkStream<'_>,
+        writes: &mut WriteSink<'w>,
         stats: &mut RoundStats,
     ) -> Result<()> {
         let (Some(first), Some(last)) = (group.first(), group.last()) else { return Ok(()) };
@@ -43,7 +43,7 @@ impl Cleaner {
             output_limit: self.options.io_buffer_bytes,
         };
         let modified = last.segment().modified()?;
-        writes.give(Order::Begin { base: first.base_offset(), modified })?;
+        writes.submit(WriteCommand::Begin { base: first.base_offset(), modified })?;
         let mut out = BytesMut::new();
         for sealed in group {
             // Cover the whole segment, even past the end of the map, so the new transaction index is
@@ -51,7 +51,7 @@ impl Cleaner {
             transactions.expect(log.aborted_for_cleaning(sealed.base_offset(), sealed.end_offset())?);
             let segment = sealed.segment();
             let path = segment.path();
-            let mut keep = Keep {
+            let mut keep = RetentionRules {
                 sealed,
                 map: &self.map,
                 transactions: &mut *transactions,
@@ -71,14 +71,14 @@ impl Cleaner {
             };
             loop {
                 work.pace.check()?;
-                let Some(piece) = source.next()? else { break };
-                work.pace.moved(piece.bytes.len() as u64);
-                keep.verified = piece.verified;
+                let Some(chunk) = source.next()? else { break };
+                work.pace.moved(chunk.bytes.len() as u64);
+                keep.verified = chunk.verified;
                 let mut read = 0;
-                while read < piece.bytes.len() {
-                    let at = piece.at + read as u64;
+                while read < chunk.bytes.len() {
+                    let at = chunk.at + read as u64;
                     keep.position = at;
-                    let filtered = self.filter.run(&piece.bytes[read..], &mut keep, &mut out);
+                    let filtered = self.filter.run(&chunk.bytes[read..], &mut keep, &mut out);
                     if let Some(error) = keep.failed.take() {
                         return Err(error.placed(&path));
                     }
@@ -93,7 +93,7 @@ impl Cleaner {
                     stats.records_written += filtered.records_retained;
                     let ended = keep.transactions.take_ended();
                     if !ended.is_empty() {
-                        writes.give(Order::Aborted(ended))?;
+                        writes.submit(WriteCommand::Aborted(ended))?;
                     }
                     if out.is_empty() {
                         continue;
@@ -101,7 +101,7 @@ impl Cleaner {
                     if work.write {
                         let batches = out.split().freeze();
                         let written = batches.len() as u64;
-                        writes.give(Order::Batches(batches))?;
+                        writes.submit(WriteCommand::Batches(batches))?;
                         work.pace.moved(written);
                     } else {
                         out.clear();
@@ -117,7 +117,7 @@ impl Cleaner {
         }
         stats.segments_read += group.len() as u64;
         stats.segments_written += u64::from(!work.write);
-        writes.give(Order::Complete(group))
+        writes.submit(WriteCommand::Complete(group))
     }
 }
 
@@ -146,7 +146,7 @@ impl Failure {
 }
 
 /// The rules that decide which batches and records of one segment are retained.
-struct Keep<'k> {
+struct RetentionRules<'k> {
     sealed: &'k Sealed,
     map: &'k OffsetMap,
     transactions: &'k mut Transactions,
@@ -169,7 +169,7 @@ struct Keep<'k> {
     failed: Option<Failure>,
 }
 
-impl Keep<'_> {
+impl RetentionRules<'_> {
     fn judge(&mut self, batch: &Batch<'_>) -> Result<BatchFate, DecodeError> {
         if !self.verified {
             batch.verify()?;
@@ -207,7 +207,7 @@ impl Keep<'_> {
     fn is_latest(&mut self, key: &[u8], offset: Offset) -> bool {
         let Some(found) = self.map.get(key).filter(|found| *found > offset) else { return true };
         let Some(keys) = &mut self.keys else { return false };
-        match keys.is(key, found) {
+        match keys.matches(key, found) {
             Ok(true) => false,
             Ok(false) => {
                 self.collisions += 1;
@@ -221,7 +221,7 @@ impl Keep<'_> {
     }
 }
 
-impl Retention for Keep<'_> {
+impl Retention for RetentionRules<'_> {
     fn batch(&mut self, batch: &Batch<'_>) -> BatchFate {
         if self.failed.is_some() {
             return BatchFate::Delete;

@@ -9,7 +9,7 @@ use kseg_log::{Isolation, Log};
 use crate::error::{Error, Result};
 
 /// The size limit of the key cache. The most recently used batch is cached even if it is larger.
-const KEPT_BYTES: usize = 8 << 20;
+const CACHE_BYTES: usize = 8 << 20;
 
 /// A lookup of keys by offset, with an LRU cache that avoids decompressing a batch for each record.
 #[derive(Debug)]
@@ -18,10 +18,10 @@ pub(crate) struct KeyCheck<'l> {
     bytes: Vec<u8>,
     scratch: Vec<u8>,
     /// Cached batches by last offset.
-    kept: BTreeMap<Offset, Keys>,
-    kept_bytes: usize,
+    cache: BTreeMap<Offset, Keys>,
+    cache_bytes: usize,
     limit: usize,
-    looks: u64,
+    lookups: u64,
     /// The number of batches read.
     reads: u64,
     #[cfg(test)]
@@ -57,7 +57,7 @@ impl Keys {
         Ok(found)
     }
 
-    fn is(&self, key: &[u8], offset: Offset) -> bool {
+    fn matches(&self, key: &[u8], offset: Offset) -> bool {
         let at = self.records.binary_search_by_key(&offset, |(offset, _)| *offset);
         at.is_ok_and(|at| self.keys[self.records[at].1.clone()] == *key)
     }
@@ -73,10 +73,10 @@ impl<'l> KeyCheck<'l> {
             log,
             bytes: Vec::new(),
             scratch: Vec::new(),
-            kept: BTreeMap::new(),
-            kept_bytes: 0,
-            limit: KEPT_BYTES,
-            looks: 0,
+            cache: BTreeMap::new(),
+            cache_bytes: 0,
+            limit: CACHE_BYTES,
+            lookups: 0,
             reads: 0,
             #[cfg(test)]
             decoded: 0,
@@ -84,12 +84,13 @@ impl<'l> KeyCheck<'l> {
     }
 
     /// Returns whether a record with this key exists at `offset`.
-    pub(crate) fn is(&mut self, key: &[u8], offset: Offset) -> Result<bool> {
-        self.looks += 1;
-        if let Some((_, keys)) = self.kept.range_mut(offset..).next().filter(|(_, keys)| keys.first <= offset)
+    pub(crate) fn matches(&mut self, key: &[u8], offset: Offset) -> Result<bool> {
+        self.lookups += 1;
+        if let Some((_, keys)) =
+            self.cache.range_mut(offset..).next().filter(|(_, keys)| keys.first <= offset)
         {
-            keys.used = self.looks;
-            return Ok(keys.is(key, offset));
+            keys.used = self.lookups;
+            return Ok(keys.matches(key, offset));
         }
         // The log start offset may have advanced. A deleted record supersedes nothing.
         if offset < self.log.log_start_offset() {
@@ -112,19 +113,19 @@ impl<'l> KeyCheck<'l> {
         {
             self.decoded += 1;
         }
-        keys.used = self.looks;
-        let same = keys.is(key, offset);
-        self.kept_bytes += keys.bytes();
-        if let Some(replaced) = self.kept.insert(last, keys) {
-            self.kept_bytes -= replaced.bytes();
+        keys.used = self.lookups;
+        let same = keys.matches(key, offset);
+        self.cache_bytes += keys.bytes();
+        if let Some(replaced) = self.cache.insert(last, keys) {
+            self.cache_bytes -= replaced.bytes();
         }
-        while self.kept_bytes > self.limit && self.kept.len() > 1 {
-            let Some(oldest) = self.kept.iter().min_by_key(|(_, keys)| keys.used).map(|(last, _)| *last)
+        while self.cache_bytes > self.limit && self.cache.len() > 1 {
+            let Some(oldest) = self.cache.iter().min_by_key(|(_, keys)| keys.used).map(|(last, _)| *last)
             else {
                 break;
             };
-            if let Some(gone) = self.kept.remove(&oldest) {
-                self.kept_bytes -= gone.bytes();
+            if let Some(gone) = self.cache.remove(&oldest) {
+                self.cache_bytes -= gone.bytes();
             }
         }
         Ok(same)
@@ -212,11 +213,11 @@ mod tests {
         // Those of one batch after another, and of all in turns.
         for offset in (0..400).chain((0..100).flat_map(|n| [n, 100 + n, 200 + n, 300 + n])) {
             let key = (offset % 100).to_string();
-            assert!(check.is(key.as_bytes(), Offset::new(offset)).unwrap(), "{offset}");
-            assert!(!check.is(b"another", Offset::new(offset)).unwrap(), "{offset}");
+            assert!(check.matches(key.as_bytes(), Offset::new(offset)).unwrap(), "{offset}");
+            assert!(!check.matches(b"another", Offset::new(offset)).unwrap(), "{offset}");
         }
         assert_eq!(check.decoded, 4);
-        assert!(!check.is(b"0", Offset::new(400)).unwrap());
+        assert!(!check.matches(b"0", Offset::new(400)).unwrap());
     }
 
     #[test]
@@ -230,26 +231,28 @@ mod tests {
         let file = backend.open(&path, OpenHow::Write).unwrap();
         write_all(&*file, at + 61, Bytes::from_static(&[0; 10]).into()).unwrap();
         let mut check = KeyCheck::new(&log);
-        assert!(check.is(b"7", Offset::new(7)).unwrap());
-        let told = check.is(b"7", Offset::new(107)).unwrap_err().to_string();
-        assert!(told.starts_with(&format!("{}: at position {at}: ", path.display())), "{told}");
+        assert!(check.matches(b"7", Offset::new(7)).unwrap());
+        let message = check.matches(b"7", Offset::new(107)).unwrap_err().to_string();
+        assert!(message.starts_with(&format!("{}: at position {at}: ", path.display())), "{message}");
     }
 
     #[test]
     fn the_keys_that_are_kept_are_bounded() {
         let log = batches(4, 100);
         let mut check = KeyCheck::new(&log);
-        assert!(check.is(b"7", Offset::new(7)).unwrap());
-        let each = check.kept_bytes;
+        assert!(check.matches(b"7", Offset::new(7)).unwrap());
+        let each = check.cache_bytes;
         check.limit = 2 * each;
         for offset in [7, 107, 207, 307, 207, 307, 7] {
-            assert!(check.is(b"7", Offset::new(offset)).unwrap());
-            assert!(check.kept.len() <= 2 && check.kept_bytes <= 2 * each);
+            assert!(check.matches(b"7", Offset::new(offset)).unwrap());
+            assert!(check.cache.len() <= 2 && check.cache_bytes <= 2 * each);
         }
         assert_eq!(check.decoded, 5);
         check.limit = 0;
-        assert!(check.is(b"7", Offset::new(107)).unwrap() && check.is(b"8", Offset::new(108)).unwrap());
-        assert_eq!((check.decoded, check.kept.len()), (6, 1));
+        assert!(
+            check.matches(b"7", Offset::new(107)).unwrap() && check.matches(b"8", Offset::new(108)).unwrap()
+        );
+        assert_eq!((check.decoded, check.cache.len()), (6, 1));
     }
 
     #[test]

@@ -25,7 +25,7 @@ use crate::backpressure::Backpressure;
 use crate::checkpoints::Checkpoints;
 use crate::dirty::{Rules, Sections};
 use crate::error::{Error, Result};
-use crate::monotonic_clock::Steady;
+use crate::monotonic_clock::MonotonicClock;
 use crate::options::CleanerOptions;
 use crate::select::{Selection, select};
 use crate::states::{PartitionState, States};
@@ -96,7 +96,7 @@ pub struct Manager {
     options: ManagerOptions,
     clock: Arc<dyn Clock>,
     /// The clock for measuring durations.
-    steady: Steady,
+    monotonic: MonotonicClock,
     shared: Mutex<Shared>,
     /// Notified when a partition's state changes or threads must stop.
     changed: Condvar,
@@ -107,7 +107,7 @@ pub struct Manager {
 }
 
 struct Shared {
-    logs: BTreeMap<TopicPartition, Pooled>,
+    logs: BTreeMap<TopicPartition, ManagedLog>,
     /// Unregistered partitions whose checkpoint entries are preserved.
     absent: BTreeSet<(PathBuf, TopicPartition)>,
     /// Logs handed over by their directory rather than by [`Manager::add`]. They are released when it detaches.
@@ -116,7 +116,7 @@ struct Shared {
     /// Whether the caller drives the manager with [`Manager::pass`].
     driven_by_caller: bool,
     states: States,
-    marks: HashMap<TopicPartition, Mark>,
+    marks: HashMap<TopicPartition, UncleanableMark>,
     checkpoints: Checkpoints,
     rounds: HashMap<TopicPartition, (Offset, RoundStats)>,
     totals: Totals,
@@ -127,14 +127,14 @@ struct Shared {
 }
 
 /// The record of an uncleanable partition. It is kept during a retry to preserve the failure count.
-struct Mark {
-    told: Uncleanable,
+struct UncleanableMark {
+    failure: Uncleanable,
     /// The monotonic time of the next retry.
     due_ms: Option<i64>,
 }
 
 #[derive(Clone)]
-struct Pooled {
+struct ManagedLog {
     log: Arc<Log>,
     dir: PathBuf,
 }
@@ -159,14 +159,14 @@ impl Manager {
         clock: Arc<dyn Clock>,
     ) -> Result<Arc<Manager>> {
         options.validate()?;
-        let steady = Steady::new(clock.clone());
-        let now_ms = steady.now_ms();
+        let monotonic = MonotonicClock::new(clock.clone());
+        let now_ms = monotonic.now_ms();
         Ok(Arc::new(Manager {
             throttle: Throttle::new(options.max_bytes_per_second, now_ms),
             backpressure: Backpressure::new(options.yield_above_ms, now_ms),
             options,
             clock,
-            steady,
+            monotonic,
             shared: Mutex::new(Shared {
                 logs: BTreeMap::new(),
                 absent: BTreeSet::new(),
@@ -233,8 +233,8 @@ impl Manager {
     /// [`Error::Io`] if the checkpoint file cannot be read.
     pub fn checkpoint(&self, partition: &TopicPartition) -> Result<Option<Offset>> {
         let mut shared = self.shared.lock();
-        let Some(pooled) = shared.logs.get(partition).cloned() else { return Ok(None) };
-        Ok(shared.checkpoints.read(&pooled.dir)?.get(partition).copied())
+        let Some(managed) = shared.logs.get(partition).cloned() else { return Ok(None) };
+        Ok(shared.checkpoints.read(&managed.dir)?.get(partition).copied())
     }
 
     /// Returns the parse errors of checkpoint files that have not been rewritten yet.
@@ -250,13 +250,13 @@ impl Manager {
         let mut shared = self.shared.lock();
         shared.checkpoints.forget(dir);
         shared.absent.retain(|(of, _)| of != dir);
-        shared.logs.retain(|_, pooled| pooled.dir != dir);
+        shared.logs.retain(|_, managed| managed.dir != dir);
     }
 
     /// Returns the partitions that are skipped because cleaning failed, each with its failure.
     pub fn uncleanable(&self) -> Vec<(TopicPartition, Uncleanable)> {
         let mut marks: Vec<_> =
-            self.shared.lock().marks.iter().map(|(p, mark)| (p.clone(), mark.told.clone())).collect();
+            self.shared.lock().marks.iter().map(|(p, mark)| (p.clone(), mark.failure.clone())).collect();
         marks.sort_by(|a, b| a.0.cmp(&b.0));
         marks
     }
@@ -266,11 +266,11 @@ impl Manager {
     pub fn uncleanable_bytes(&self) -> u64 {
         let mut shared = self.shared.lock();
         let now = Timestamp::new(self.clock.now_ms());
-        let marked: Vec<Pooled> =
+        let marked: Vec<ManagedLog> =
             shared.marks.keys().filter_map(|partition| shared.logs.get(partition).cloned()).collect();
         let mut bytes: u64 = 0;
-        for pooled in marked {
-            if let Ok((sections, _)) = shared.sections(&pooled, now) {
+        for managed in marked {
+            if let Ok((sections, _)) = shared.sections(&managed, now) {
                 bytes = bytes.saturating_add(sections.cleanable_bytes);
             }
         }
@@ -298,7 +298,7 @@ impl Manager {
     /// none.
     pub fn since_last_run_ms(&self) -> u64 {
         let last = self.shared.lock().last_run_ms;
-        u64::try_from(self.steady.now_ms().saturating_sub(last)).unwrap_or(0)
+        u64::try_from(self.monotonic.now_ms().saturating_sub(last)).unwrap_or(0)
     }
 
     /// Returns statistics accumulated since the manager was created.
@@ -314,8 +314,8 @@ impl Manager {
     pub fn status(&self) -> Vec<Status> {
         let now = Timestamp::new(self.clock.now_ms());
         let mut shared = self.shared.lock();
-        let logs: Vec<_> = shared.logs.iter().map(|(p, pooled)| (p.clone(), pooled.clone())).collect();
-        logs.into_iter().map(|(partition, pooled)| shared.status(partition, &pooled, now)).collect()
+        let logs: Vec<_> = shared.logs.iter().map(|(p, managed)| (p.clone(), managed.clone())).collect();
+        logs.into_iter().map(|(partition, managed)| shared.status(partition, &managed, now)).collect()
     }
 
     /// Selects the dirtiest eligible log and marks it as in progress.
@@ -325,17 +325,17 @@ impl Manager {
     fn select(&self, failed: &mut Vec<(TopicPartition, Error)>) -> Option<Job> {
         let now_ms = self.clock.now_ms();
         let mut shared = self.shared.lock();
-        let steady_ms = self.steady.now_ms();
-        shared.last_run_ms = steady_ms;
+        let monotonic_ms = self.monotonic.now_ms();
+        shared.last_run_ms = monotonic_ms;
         shared.forget_old_marks();
-        let candidates = shared.candidates(steady_ms);
+        let candidates = shared.candidates(monotonic_ms);
         let (mut seen, mut jobs) = (Vec::new(), Vec::new());
-        for (partition, pooled) in candidates {
-            let looked = shared.sections(&pooled, Timestamp::new(now_ms));
-            let sections = match looked.and_then(|(sections, reset)| {
+        for (partition, managed) in candidates {
+            let inspected = shared.sections(&managed, Timestamp::new(now_ms));
+            let sections = match inspected.and_then(|(sections, reset)| {
                 if reset {
                     let first = sections.first_dirty.offset;
-                    shared.write_checkpoint(&partition, &pooled.dir, Some(first), None)?;
+                    shared.write_checkpoint(&partition, &managed.dir, Some(first), None)?;
                 }
                 Ok(sections)
             }) {
@@ -346,10 +346,10 @@ impl Manager {
                     continue;
                 }
             };
-            seen.push((sections, Rules::of(&pooled.log.config())));
+            seen.push((sections, Rules::of(&managed.log.config())));
             jobs.push(Job {
                 partition,
-                log: pooled.log,
+                log: managed.log,
                 first_dirty: sections.first_dirty.offset,
                 first_uncleanable: sections.first_uncleanable_offset,
             });
@@ -364,13 +364,13 @@ impl Manager {
     /// Records a failure and marks the partition uncleanable.
     fn mark(&self, shared: &mut MutexGuard<'_, Shared>, partition: &TopicPartition, error: &Error) {
         let now_ms = self.clock.now_ms();
-        let failures = shared.marks.get(partition).map_or(0, |mark| mark.told.failures).saturating_add(1);
+        let failures = shared.marks.get(partition).map_or(0, |mark| mark.failure.failures).saturating_add(1);
         let wait_ms = self.options.retry_ms.map(|after| {
             const DAY_MS: i64 = 86_400_000;
             let times = 1_i64 << (failures - 1).min(16);
             after.saturating_mul(times).min(DAY_MS.max(after))
         });
-        let told = Uncleanable {
+        let failure = Uncleanable {
             reason: error.to_string(),
             kafka_name: error.kafka_name(),
             since_ms: now_ms,
@@ -378,13 +378,13 @@ impl Manager {
             retry_ms: wait_ms.map(|wait_ms| now_ms.saturating_add(wait_ms)),
         };
         shared.totals.troubles += 1;
-        shared.last_trouble = Some((partition.clone(), told.clone()));
+        shared.last_trouble = Some((partition.clone(), failure.clone()));
         if error.io().is_some_and(IoError::is_resource_limit) {
             // The partition is not at fault, so the next pass tries again.
             return;
         }
-        let due_ms = wait_ms.map(|wait_ms| self.steady.now_ms().saturating_add(wait_ms));
-        shared.marks.insert(partition.clone(), Mark { told, due_ms });
+        let due_ms = wait_ms.map(|wait_ms| self.monotonic.now_ms().saturating_add(wait_ms));
+        shared.marks.insert(partition.clone(), UncleanableMark { failure, due_ms });
     }
 }
 
@@ -392,18 +392,18 @@ impl Shared {
     fn add(&mut self, dir: &Path, log: Arc<Log>) -> Result<()> {
         self.checkpoints.add(dir)?;
         self.absent.remove(&(dir.to_path_buf(), log.partition().clone()));
-        self.logs.insert(log.partition().clone(), Pooled { log, dir: dir.to_path_buf() });
+        self.logs.insert(log.partition().clone(), ManagedLog { log, dir: dir.to_path_buf() });
         Ok(())
     }
 
     /// Returns the idle compacted logs that are not waiting for a retry at monotonic time `now_ms`.
-    fn candidates(&self, now_ms: i64) -> Vec<(TopicPartition, Pooled)> {
-        let free = self.logs.iter().filter(|(partition, pooled)| {
-            pooled.log.config().cleanup_policy.compact
+    fn candidates(&self, now_ms: i64) -> Vec<(TopicPartition, ManagedLog)> {
+        let free = self.logs.iter().filter(|(partition, managed)| {
+            managed.log.config().cleanup_policy.compact
                 && self.states.get(partition).is_none()
                 && self.marks.get(partition).is_none_or(|mark| mark.due_ms.is_some_and(|due| due <= now_ms))
         });
-        free.map(|(partition, pooled)| (partition.clone(), pooled.clone())).collect()
+        free.map(|(partition, managed)| (partition.clone(), managed.clone())).collect()
     }
 
     /// Drops the marks of removed partitions.
@@ -413,9 +413,9 @@ impl Shared {
     }
 
     /// Returns a log's sections and whether its checkpoint must be reset.
-    fn sections(&mut self, pooled: &Pooled, now: Timestamp) -> Result<(Sections, bool)> {
-        let checkpoint = self.checkpoints.read(&pooled.dir)?.get(pooled.log.partition()).copied();
-        let sections = Sections::of_log(&pooled.log, checkpoint, now)?;
+    fn sections(&mut self, managed: &ManagedLog, now: Timestamp) -> Result<(Sections, bool)> {
+        let checkpoint = self.checkpoints.read(&managed.dir)?.get(managed.log.partition()).copied();
+        let sections = Sections::of_log(&managed.log, checkpoint, now)?;
         Ok((sections, sections.first_dirty.reset.is_some()))
     }
 
@@ -428,29 +428,29 @@ impl Shared {
     ) -> Result<()> {
         let Shared { logs, absent, checkpoints, .. } = self;
         let there = |p: &TopicPartition| {
-            logs.get(p).is_some_and(|pooled| pooled.dir == dir)
+            logs.get(p).is_some_and(|managed| managed.dir == dir)
                 || (!absent.is_empty() && absent.contains(&(dir.to_path_buf(), p.clone())))
         };
         checkpoints.update(dir, there, set.map(|offset| (partition, offset)), remove)
     }
 
-    fn status(&mut self, partition: TopicPartition, pooled: &Pooled, now: Timestamp) -> Status {
+    fn status(&mut self, partition: TopicPartition, managed: &ManagedLog, now: Timestamp) -> Status {
         let last_round = self.rounds.get(&partition).copied();
-        let config = pooled.log.config();
-        let looked = self.sections(pooled, now).and_then(|(sections, _)| {
-            let active = (pooled.log.sealed_segments()?.1, pooled.log.active_size()?);
+        let config = managed.log.config();
+        let inspected = self.sections(managed, now).and_then(|(sections, _)| {
+            let active = (managed.log.sealed_segments()?.1, managed.log.active_size()?);
             Ok((sections, active))
         });
-        let next = match (&looked, self.states.get(&partition), self.marks.get(&partition)) {
+        let next = match (&inspected, self.states.get(&partition), self.marks.get(&partition)) {
             _ if !config.cleanup_policy.compact => Next::NotCompacted,
             (_, Some(state), _) => Next::Taken(state),
-            (_, None, Some(mark)) => Next::Uncleanable(mark.told.clone()),
+            (_, None, Some(mark)) => Next::Uncleanable(mark.failure.clone()),
             (Err(error), None, None) => Next::Unknown { reason: error.to_string() },
             (Ok((sections, active)), None, None) => {
-                Next::of(sections, &Rules::of(&config), pooled.log.last_stable_offset(), *active)
+                Next::of(sections, &Rules::of(&config), managed.log.last_stable_offset(), *active)
             }
         };
-        Status { partition, next, sections: looked.ok().map(|(sections, _)| sections), last_round }
+        Status { partition, next, sections: inspected.ok().map(|(sections, _)| sections), last_round }
     }
 }
 

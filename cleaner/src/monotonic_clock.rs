@@ -8,7 +8,7 @@ use crate::sync::Mutex;
 
 /// A clock that ignores backward steps, so they do not delay throttling periods or retries.
 #[derive(Debug)]
-pub(crate) struct Steady {
+pub(crate) struct MonotonicClock {
     clock: Arc<dyn Clock>,
     seen: Mutex<Seen>,
 }
@@ -16,14 +16,14 @@ pub(crate) struct Steady {
 #[derive(Debug)]
 struct Seen {
     clock_ms: i64,
-    steady_ms: i64,
+    monotonic_ms: i64,
 }
 
-impl Steady {
+impl MonotonicClock {
     /// Creates a clock that starts at the current wall-clock time.
-    pub(crate) fn new(clock: Arc<dyn Clock>) -> Steady {
+    pub(crate) fn new(clock: Arc<dyn Clock>) -> MonotonicClock {
         let now_ms = clock.now_ms();
-        Steady { clock, seen: Mutex::new(Seen { clock_ms: now_ms, steady_ms: now_ms }) }
+        MonotonicClock { clock, seen: Mutex::new(Seen { clock_ms: now_ms, monotonic_ms: now_ms }) }
     }
 
     /// Returns the current time, which never decreases.
@@ -32,9 +32,9 @@ impl Steady {
         let mut seen = self.seen.lock();
         let now_ms = self.clock.now_ms();
         let passed = now_ms.saturating_sub(seen.clock_ms).max(0);
-        seen.steady_ms = seen.steady_ms.saturating_add(passed);
+        seen.monotonic_ms = seen.monotonic_ms.saturating_add(passed);
         seen.clock_ms = now_ms;
-        seen.steady_ms
+        seen.monotonic_ms
     }
 }
 
@@ -47,12 +47,12 @@ mod tests {
     #[test]
     fn a_clock_that_is_set_back_goes_on_from_there() {
         let clock = Arc::new(ManualClock::new(1000));
-        let steady = Steady::new(clock.clone());
+        let monotonic = MonotonicClock::new(clock.clone());
         let shown = |now_ms| {
             clock.set(now_ms);
-            steady.now_ms()
+            monotonic.now_ms()
         };
-        assert_eq!((steady.now_ms(), shown(1500), shown(100)), (1000, 1500, 1500));
+        assert_eq!((monotonic.now_ms(), shown(1500), shown(100)), (1000, 1500, 1500));
         assert_eq!((shown(130), shown(130), shown(120), shown(140)), (1530, 1530, 1530, 1550));
         assert_eq!((shown(i64::MAX), shown(i64::MIN), shown(i64::MAX)), (i64::MAX, i64::MAX, i64::MAX));
     }

@@ -22,7 +22,7 @@ const BUFFERS: usize = 4;
 
 /// A chunk of whole batches from one segment.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Piece<'p> {
+pub(crate) struct Chunk<'p> {
     /// The file position of the first batch.
     pub(crate) at: u64,
     pub(crate) bytes: &'p [u8],
@@ -31,14 +31,14 @@ pub(crate) struct Piece<'p> {
 }
 
 /// A stream of chunks from consecutive segments.
-pub(crate) struct Source<'s> {
-    how: How<'s>,
+pub(crate) struct ChunkStream<'s> {
+    how: ReadMode<'s>,
     /// The buffer of the current chunk.
     buffer: Vec<u8>,
 }
 
-enum How<'s> {
-    Here(Reader<'s>),
+enum ReadMode<'s> {
+    Inline(Reader<'s>),
     Ahead {
         read: Receiver<Message>,
         spare: Sender<Vec<u8>>,
@@ -49,12 +49,12 @@ enum How<'s> {
 
 /// A message from the read-ahead thread.
 enum Message {
-    Piece { at: u64, len: usize, buffer: Vec<u8>, verified: bool },
+    Chunk { at: u64, len: usize, buffer: Vec<u8>, verified: bool },
     EndOfSegment,
     Failed(Error),
 }
 
-impl<'s> Source<'s> {
+impl<'s> ChunkStream<'s> {
     /// Creates a stream of chunks of about `size` bytes, starting at the batch that contains `from`. Reads
     /// ahead if `scope` is given and a thread can be spawned.
     pub(crate) fn of<'scope>(
@@ -62,7 +62,7 @@ impl<'s> Source<'s> {
         segments: &'s [Sealed],
         from: Option<Offset>,
         size: usize,
-    ) -> Source<'s>
+    ) -> ChunkStream<'s>
     where
         's: 'scope,
     {
@@ -72,30 +72,30 @@ impl<'s> Source<'s> {
             let reader = Reader::new(segments, from, size);
             let thread = move || read_ahead(reader, &send, &returned);
             crate::sync::spawn_scoped(scope, "kseg-cleaner-read", thread).ok()?;
-            Some(How::Ahead { read, spare, left: segments.len() })
+            Some(ReadMode::Ahead { read, spare, left: segments.len() })
         });
-        let how = ahead.unwrap_or_else(|| How::Here(Reader::new(segments, from, size)));
-        Source { how, buffer: Vec::new() }
+        let how = ahead.unwrap_or_else(|| ReadMode::Inline(Reader::new(segments, from, size)));
+        ChunkStream { how, buffer: Vec::new() }
     }
 
     /// Returns the next chunk, or `None` once at the end of each segment.
     ///
     /// # Errors
     /// [`Error::Corrupt`] if no whole batch follows, or [`Error::Io`] or [`Error::Thread`] if reading fails.
-    pub(crate) fn next(&mut self) -> Result<Option<Piece<'_>>> {
+    pub(crate) fn next(&mut self) -> Result<Option<Chunk<'_>>> {
         let (at, len, verified) = match &mut self.how {
-            How::Here(reader) => match reader.step(&mut self.buffer)? {
+            ReadMode::Inline(reader) => match reader.step(&mut self.buffer)? {
                 Some((at, len)) => (at, len, false),
                 None => return Ok(None),
             },
-            How::Ahead { read, spare, left } => {
+            ReadMode::Ahead { read, spare, left } => {
                 let used = std::mem::take(&mut self.buffer);
                 if used.capacity() > 0 {
                     // Fails only if the thread has exited.
                     drop(spare.send(used));
                 }
                 match read.recv() {
-                    Ok(Message::Piece { at, len, buffer, verified }) => {
+                    Ok(Message::Chunk { at, len, buffer, verified }) => {
                         self.buffer = buffer;
                         (at, len, verified)
                     }
@@ -110,7 +110,7 @@ impl<'s> Source<'s> {
                 }
             }
         };
-        Ok(Some(Piece { at, bytes: &self.buffer[..len], verified }))
+        Ok(Some(Chunk { at, bytes: &self.buffer[..len], verified }))
     }
 }
 
@@ -123,8 +123,8 @@ fn read_ahead(mut reader: Reader<'_>, send: &Sender<Message>, returned: &Receive
             Ok(Some((at, len))) => {
                 // Verify only while the caller has a chunk queued. The caller reports a bad checksum if it
                 // reaches that batch.
-                let verified = !send.is_empty() && all_right(&buffer[..len]);
-                (Message::Piece { at, len, buffer, verified }, len > reader.size)
+                let verified = !send.is_empty() && checksums_valid(&buffer[..len]);
+                (Message::Chunk { at, len, buffer, verified }, len > reader.size)
             }
             Ok(None) => {
                 free.push(buffer);
@@ -173,7 +173,7 @@ pub(crate) fn check_offsets(sealed: &Sealed, batch: &Batch<'_>) -> Result<(), De
 /// The position of the last offset delta in a magic 2 batch header.
 const LAST_OFFSET_DELTA: usize = 23;
 
-fn all_right(bytes: &[u8]) -> bool {
+fn checksums_valid(bytes: &[u8]) -> bool {
     Batches::new(bytes).all(|batch| batch.is_ok_and(|batch| batch.verify().is_ok()))
 }
 
@@ -212,9 +212,9 @@ impl<'s> Reader<'s> {
             self.segments = &self.segments[1..];
             return Ok(None);
         }
-        let piece = At { sealed, region: &region, position, left };
-        let len = piece.read(buffer, self.size)?;
-        let at = piece.position();
+        let chunk = Cursor { sealed, region: &region, position, left };
+        let len = chunk.read(buffer, self.size)?;
+        let at = chunk.position();
         self.open = Some((region, position + len));
         Ok(Some((at, len)))
     }
@@ -229,14 +229,14 @@ impl<'s> Reader<'s> {
 }
 
 /// A position in a segment that has unread bytes.
-struct At<'a> {
+struct Cursor<'a> {
     sealed: &'a Sealed,
     region: &'a FileRegion,
     position: usize,
     left: usize,
 }
 
-impl At<'_> {
+impl Cursor<'_> {
     /// Returns the file position.
     fn position(&self) -> u64 {
         self.region.position() + self.position as u64
@@ -245,13 +245,13 @@ impl At<'_> {
     /// Reads about `size` bytes, and at least one batch. Returns the length of the whole batches read.
     fn read(&self, buffer: &mut Vec<u8>, size: usize) -> Result<usize> {
         if self.left <= HEADER_UP_TO_MAGIC {
-            return Err(self.cut_off(self.left as u64));
+            return Err(self.truncated(self.left as u64));
         }
         let mut want = self.left.min(size);
         self.fill(buffer, 0, want)?;
         let first = match frame(&buffer[..want], self.left as u64) {
             Ok(Framed::Whole { size, .. }) => size,
-            Ok(Framed::Torn { .. } | Framed::End) => return Err(self.cut_off(want as u64)),
+            Ok(Framed::Torn { .. } | Framed::End) => return Err(self.truncated(want as u64)),
             Err(source) => {
                 return Err(Error::corrupt(&self.sealed.segment().path(), self.position(), source));
             }
@@ -286,7 +286,7 @@ impl At<'_> {
             part.resize(want, 0);
             let got = self.region.read_at(&mut part, self.position + at)?;
             if got < want {
-                return Err(self.cut_off((at + got) as u64));
+                return Err(self.truncated((at + got) as u64));
             }
             checksum.add(&part);
             at += want;
@@ -300,10 +300,10 @@ impl At<'_> {
             buffer.resize(to, 0);
         }
         let got = self.region.read_at(&mut buffer[from..to], self.position + from)?;
-        if got < to - from { Err(self.cut_off((from + got) as u64)) } else { Ok(()) }
+        if got < to - from { Err(self.truncated((from + got) as u64)) } else { Ok(()) }
     }
 
-    fn cut_off(&self, left: u64) -> Error {
+    fn truncated(&self, left: u64) -> Error {
         let source = DecodeError::Corrupt {
             field: "batch length",
             place: Place::Batch(8),

@@ -16,11 +16,11 @@ use crate::error::{Error, Result};
 use crate::grouping::{GroupFacts, GroupLimits, group};
 use crate::offset_map::OffsetMap;
 use crate::options::CleanerOptions;
-use crate::reader::Source;
+use crate::reader::ChunkStream;
 use crate::stats::RoundStats;
 use crate::sync::scope;
 use crate::transactions::Transactions;
-use crate::writer::{Order, Writes};
+use crate::writer::{WriteCommand, WriteSink};
 
 /// Callbacks that cancel or throttle a compaction round.
 pub trait Pace {
@@ -142,7 +142,7 @@ impl Cleaner {
     ///
     /// After an error, completed segment swaps remain and the rest of the log is unchanged.
     pub fn clean(&mut self, log: &Log, dirty: Dirty, pace: &dyn Pace) -> Result<Round> {
-        self.go(log, dirty, pace, true)
+        self.run_round(log, dirty, pace, true)
     }
 
     /// Performs a dry run of [`clean`](Self::clean), which reads the same data but writes nothing.
@@ -150,10 +150,10 @@ impl Cleaner {
     /// # Errors
     /// The errors of `clean`, except write errors.
     pub fn plan(&mut self, log: &Log, dirty: Dirty, pace: &dyn Pace) -> Result<Round> {
-        self.go(log, dirty, pace, false)
+        self.run_round(log, dirty, pace, false)
     }
 
-    fn go(&mut self, log: &Log, dirty: Dirty, pace: &dyn Pace, write: bool) -> Result<Round> {
+    fn run_round(&mut self, log: &Log, dirty: Dirty, pace: &dyn Pace, write: bool) -> Result<Round> {
         let begun = Instant::now();
         let mut stats = RoundStats::default();
         let (sealed, active) = log.sealed_segments()?;
@@ -167,11 +167,11 @@ impl Cleaner {
         }
         self.map.clear();
         let keep_deletes_after = self.legacy_horizon(log, &sealed, dirty.first)?;
-        let work = Work { log, dirty, bound, pace, write, keep_deletes_after };
+        let work = RoundContext { log, dirty, bound, pace, write, keep_deletes_after };
         let (size, parallel) = (self.options.io_buffer_bytes, self.options.parallel);
         let mapped = range(&sealed, dirty.first, bound);
         scope(|threads| {
-            let mut source = Source::of(parallel.then_some(threads), mapped, Some(dirty.first), size);
+            let mut source = ChunkStream::of(parallel.then_some(threads), mapped, Some(dirty.first), size);
             self.build_map(&work, mapped, &mut source, &mut stats)
         })?;
         stats.map_time = begun.elapsed();
@@ -184,8 +184,8 @@ impl Cleaner {
         let groups = group(&facts(log, copied)?, &limits(log, bound));
         let done = scope(|threads| {
             let threads = parallel.then_some(threads);
-            let mut writes = if write { Writes::to(threads, log) } else { Writes::Nowhere };
-            let mut source = Source::of(threads, copied, None, size);
+            let mut writes = if write { WriteSink::to(threads, log) } else { WriteSink::Discard };
+            let mut source = ChunkStream::of(threads, copied, None, size);
             let done = self.copy(&work, copied, groups, &mut source, &mut writes, &mut stats);
             drop(source);
             // Wait for the writer even if copying failed.
@@ -208,11 +208,11 @@ impl Cleaner {
     /// Copies each group in order.
     fn copy<'w>(
         &mut self,
-        work: &Work<'w>,
+        work: &RoundContext<'w>,
         copied: &'w [Sealed],
         groups: Vec<usize>,
-        source: &mut Source<'_>,
-        writes: &mut Writes<'w>,
+        source: &mut ChunkStream<'_>,
+        writes: &mut WriteSink<'w>,
         stats: &mut RoundStats,
     ) -> Result<()> {
         let mut transactions = Transactions::default();
@@ -222,7 +222,7 @@ impl Cleaner {
             start += count;
             self.copy_group(work, group, &mut transactions, source, writes, stats)?;
         }
-        writes.give(Order::Last)
+        writes.submit(WriteCommand::Last)
     }
 
     /// Returns the time limit for legacy (magic 0 and 1) tombstones. Segments not modified after it lose
@@ -245,7 +245,7 @@ impl fmt::Debug for Cleaner {
 }
 
 /// The parameters shared by all groups of a round.
-pub(crate) struct Work<'w> {
+pub(crate) struct RoundContext<'w> {
     pub(crate) log: &'w Log,
     pub(crate) dirty: Dirty,
     /// The end of the range, at a segment's boundary.

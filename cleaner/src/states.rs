@@ -34,9 +34,9 @@ impl fmt::Display for PartitionState {
 
 /// How work on a partition ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Ended {
+pub(crate) enum Outcome {
     /// The work was not aborted.
-    Whole,
+    Completed,
     /// The work was aborted, and the partition is now paused.
     Aborted,
 }
@@ -89,15 +89,15 @@ impl States {
     }
 
     /// Ends the running work. Fails with [`Error::State`] if there is none.
-    pub(crate) fn done(&mut self, partition: &TopicPartition) -> Result<Ended> {
+    pub(crate) fn done(&mut self, partition: &TopicPartition) -> Result<Outcome> {
         match self.get(partition) {
             Some(PartitionState::InProgress) => {
                 self.0.remove(partition);
-                Ok(Ended::Whole)
+                Ok(Outcome::Completed)
             }
             Some(PartitionState::Aborted(by)) => {
                 self.0.insert(partition.clone(), PartitionState::Paused(by));
-                Ok(Ended::Aborted)
+                Ok(Outcome::Aborted)
             }
             other => Err(wrong(partition, "in progress or being stopped", other)),
         }
@@ -139,13 +139,13 @@ mod tests {
         assert!(states.done(&p()).is_err());
         states.resume(&p()).unwrap();
         assert!(states.begin(&p()) && !states.begin(&p()));
-        assert_eq!(states.done(&p()).unwrap(), Ended::Whole);
+        assert_eq!(states.done(&p()).unwrap(), Outcome::Completed);
         assert_eq!(states.get(&p()), None);
         assert!(states.begin(&p()));
         states.check(&p()).unwrap();
         assert!(!states.pause(&p()));
         assert_eq!(states.check(&p()).unwrap_err().kafka_name(), "LogCleaningAbortedException");
-        assert_eq!(states.done(&p()).unwrap(), Ended::Aborted);
+        assert_eq!(states.done(&p()).unwrap(), Outcome::Aborted);
         assert_eq!(states.get(&p()), Some(PartitionState::Paused(1)));
         states.check(&p()).unwrap();
     }

@@ -14,10 +14,10 @@ use crate::error::{Error, Result};
 use crate::sync::{Receiver, Scope, Sender, bounded};
 
 /// The capacity of the command queue. A command holds at most about one chunk.
-const WAITING: usize = 4;
+const QUEUE_CAPACITY: usize = 4;
 
 /// A command for the writer. Each group sends them in this order.
-pub(crate) enum Order<'g> {
+pub(crate) enum WriteCommand<'g> {
     /// Starts the copy of a group.
     Begin { base: Offset, modified: Option<SystemTime> },
     /// Lists the aborted transactions that end in the next batches.
@@ -37,38 +37,38 @@ const ENDED: Error = Error::Thread { work: "writing" };
 const SWAPPED_MAX: usize = 256;
 
 /// The destination of write commands.
-pub(crate) enum Writes<'l> {
+pub(crate) enum WriteSink<'l> {
     /// A dry run, which discards commands.
-    Nowhere,
-    Here(Box<Writer<'l>>),
-    Behind {
-        orders: Sender<Order<'l>>,
+    Discard,
+    Inline(Box<Writer<'l>>),
+    Background {
+        commands: Sender<WriteCommand<'l>>,
         ended: Receiver<Result<u64>>,
     },
 }
 
-impl<'l> Writes<'l> {
+impl<'l> WriteSink<'l> {
     /// Creates a writer. It runs in the background if `scope` is given and a thread can be spawned.
-    pub(crate) fn to<'scope>(scope: Option<&'scope Scope<'scope, '_>>, log: &'l Log) -> Writes<'l>
+    pub(crate) fn to<'scope>(scope: Option<&'scope Scope<'scope, '_>>, log: &'l Log) -> WriteSink<'l>
     where
         'l: 'scope,
     {
         let behind = scope.and_then(|scope| {
-            let (orders, taken) = bounded(WAITING);
+            let (commands, taken) = bounded(QUEUE_CAPACITY);
             let (end, ended) = bounded(1);
-            let thread = move || drop(end.send(carry_out(Writer::new(log), &taken)));
+            let thread = move || drop(end.send(run_writer(Writer::new(log), &taken)));
             crate::sync::spawn_scoped(scope, "kseg-cleaner-write", thread).ok()?;
-            Some(Writes::Behind { orders, ended })
+            Some(WriteSink::Background { commands, ended })
         });
-        behind.unwrap_or_else(|| Writes::Here(Box::new(Writer::new(log))))
+        behind.unwrap_or_else(|| WriteSink::Inline(Box::new(Writer::new(log))))
     }
 
     /// Submits a command. May return the error of an earlier command.
-    pub(crate) fn give(&mut self, order: Order<'l>) -> Result<()> {
+    pub(crate) fn submit(&mut self, command: WriteCommand<'l>) -> Result<()> {
         match self {
-            Writes::Nowhere => Ok(()),
-            Writes::Here(writer) => writer.take(order),
-            Writes::Behind { orders, ended } => match orders.send(order) {
+            WriteSink::Discard => Ok(()),
+            WriteSink::Inline(writer) => writer.take(command),
+            WriteSink::Background { commands, ended } => match commands.send(command) {
                 Ok(()) => Ok(()),
                 Err(_) => Err(ended.recv().ok().and_then(Result::err).unwrap_or(ENDED)),
             },
@@ -78,19 +78,19 @@ impl<'l> Writes<'l> {
     /// Waits for all commands and returns the number of segments swapped in, or the first error.
     pub(crate) fn end(self) -> Result<u64> {
         match self {
-            Writes::Nowhere => Ok(0),
-            Writes::Here(writer) => Ok(writer.segments_written),
-            Writes::Behind { orders, ended } => {
-                drop(orders);
+            WriteSink::Discard => Ok(0),
+            WriteSink::Inline(writer) => Ok(writer.segments_written),
+            WriteSink::Background { commands, ended } => {
+                drop(commands);
                 ended.recv().unwrap_or(Err(ENDED))
             }
         }
     }
 }
 
-fn carry_out<'l>(mut writer: Writer<'l>, orders: &Receiver<Order<'l>>) -> Result<u64> {
-    for order in orders {
-        writer.take(order)?;
+fn run_writer<'l>(mut writer: Writer<'l>, commands: &Receiver<WriteCommand<'l>>) -> Result<u64> {
+    for command in commands {
+        writer.take(command)?;
     }
     Ok(writer.segments_written)
 }
@@ -112,14 +112,14 @@ impl<'l> Writer<'l> {
         Writer { log, output: None, complete: Default::default(), swap_bytes, segments_written: 0 }
     }
 
-    fn take(&mut self, order: Order<'_>) -> Result<()> {
-        match (order, &mut self.output) {
-            (Order::Begin { base, modified }, _) => {
+    fn take(&mut self, command: WriteCommand<'_>) -> Result<()> {
+        match (command, &mut self.output) {
+            (WriteCommand::Begin { base, modified }, _) => {
                 self.output = Some(Output::begin(self.log, base, modified)?);
             }
-            (Order::Aborted(ended), Some(output)) => output.aborted.extend(ended),
-            (Order::Batches(batches), Some(output)) => output.write(batches)?,
-            (Order::Complete(group), output) => {
+            (WriteCommand::Aborted(ended), Some(output)) => output.aborted.extend(ended),
+            (WriteCommand::Batches(batches), Some(output)) => output.write(batches)?,
+            (WriteCommand::Complete(group), output) => {
                 if let Some(output) = output.take() {
                     self.complete.1.extend(output.finish()?);
                     self.complete.0.extend_from_slice(group);
@@ -129,7 +129,7 @@ impl<'l> Writer<'l> {
                     self.swap_in()?;
                 }
             }
-            (Order::Last, _) => self.swap_in()?,
+            (WriteCommand::Last, _) => self.swap_in()?,
             (_, None) => {}
         }
         Ok(())

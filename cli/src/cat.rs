@@ -15,7 +15,7 @@ use rustix::io::Errno;
 use crate::error::{Error, Result};
 use crate::json::Line;
 use crate::read::{DECOMPRESSED_MAX, open_log};
-use crate::stderr::tell;
+use crate::stderr::errln;
 use crate::time;
 
 /// Prints the record values of a partition, one per line.
@@ -39,7 +39,7 @@ pub(crate) struct CatArgs {
     dir: PathBuf,
     /// Start position: an offset, earliest or latest
     #[arg(long, short, default_value = "earliest", value_name = "OFFSET", allow_negative_numbers = true)]
-    offset: Place,
+    offset: StartPosition,
     /// Start at the first record at or after this time: milliseconds since the Unix epoch, or RFC 3339
     #[arg(long, value_name = "TIME", value_parser = parse_time, conflicts_with = "offset", allow_negative_numbers = true)]
     time: Option<Timestamp>,
@@ -79,7 +79,7 @@ const FOLLOW_PAUSE: Duration = Duration::from_millis(50);
 const POLLS_BEFORE_TAIL_CHECK: u64 = 20;
 
 /// A batch to print, with its location for error messages.
-struct Found<'a> {
+struct LocatedBatch<'a> {
     batch: Batch<'a>,
     from: Offset,
     path: &'a Path,
@@ -87,21 +87,21 @@ struct Found<'a> {
 }
 
 #[derive(Debug, Clone, Copy)]
-enum Place {
+enum StartPosition {
     Earliest,
     Latest,
     At(Offset),
 }
 
-impl FromStr for Place {
+impl FromStr for StartPosition {
     type Err = String;
 
-    fn from_str(text: &str) -> Result<Place, String> {
+    fn from_str(text: &str) -> Result<StartPosition, String> {
         match text {
-            "earliest" | "beginning" => Ok(Place::Earliest),
-            "latest" | "end" => Ok(Place::Latest),
+            "earliest" | "beginning" => Ok(StartPosition::Earliest),
+            "latest" | "end" => Ok(StartPosition::Latest),
             number => match number.parse() {
-                Ok(offset) if offset >= 0 => Ok(Place::At(Offset::new(offset))),
+                Ok(offset) if offset >= 0 => Ok(StartPosition::At(Offset::new(offset))),
                 _ => Err("expected an offset of 0 or more, earliest or latest".to_owned()),
             },
         }
@@ -118,9 +118,9 @@ pub(crate) fn run(args: &CatArgs) -> Result<bool> {
     let mut reader = open_log(&args.dir)?;
     match (args.time, args.offset) {
         (Some(time), _) => reader.seek_to_timestamp(time)?,
-        (None, Place::Earliest) => {}
-        (None, Place::Latest) => reader.seek(reader.log_end_offset()?)?,
-        (None, Place::At(offset)) => reader.seek(offset)?,
+        (None, StartPosition::Earliest) => {}
+        (None, StartPosition::Latest) => reader.seek(reader.log_end_offset()?)?,
+        (None, StartPosition::At(offset)) => reader.seek(offset)?,
     }
     let mut out = io::stdout().lock();
     let mut lines = Vec::with_capacity(LINES_SIZE);
@@ -148,7 +148,7 @@ fn print_log(
                 idle_polls = 0;
                 print_batch(
                     args,
-                    &Found { batch, from, path, position },
+                    &LocatedBatch { batch, from, path, position },
                     &mut scratch,
                     lines,
                     out,
@@ -157,7 +157,7 @@ fn print_log(
             }
             Some(ReadEvent::Warning(warning)) => {
                 send(out, lines)?;
-                tell!("kseg: {}: warning: {warning}", args.dir.display());
+                errln!("kseg: {}: warning: {warning}", args.dir.display());
                 complete &= !matches!(warning, ReadWarning::MissingSegment { .. } | ReadWarning::Deleted(_));
             }
             Some(_) => {}
@@ -169,7 +169,7 @@ fn print_log(
                 if idle_polls == POLLS_BEFORE_TAIL_CHECK
                     && let Err(error) = reader.check_tail()
                 {
-                    tell!("kseg: warning: {error}; still waiting");
+                    errln!("kseg: warning: {error}; still waiting");
                 }
                 pause(out, backoff.clamp(FOLLOW_PAUSE, Duration::from_secs(1)))?;
             }
@@ -205,7 +205,7 @@ fn send(out: &mut impl Write, lines: &mut Vec<u8>) -> Result<()> {
 /// Prints up to `left` records of a batch. Some output may remain buffered in `lines`.
 fn print_batch(
     args: &CatArgs,
-    found: &Found<'_>,
+    found: &LocatedBatch<'_>,
     scratch: &mut Vec<u8>,
     lines: &mut Vec<u8>,
     out: &mut impl Write,
@@ -266,7 +266,7 @@ fn text_line(args: &CatArgs, record: &Record<'_>, lines: &mut Vec<u8>) {
     lines.push(b'\n');
 }
 
-fn json_line(found: &Found<'_>, record: &Record<'_>, lines: &mut Vec<u8>) {
+fn json_line(found: &LocatedBatch<'_>, record: &Record<'_>, lines: &mut Vec<u8>) {
     Line::new(lines, "record")
         .number("offset", record.offset().get())
         .maybe("ts", record.timestamp().map(Timestamp::get))

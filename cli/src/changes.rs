@@ -11,7 +11,7 @@ use kseg_segment::{FileKind, Suffix, file_name, parse_file_name};
 
 use crate::data_dir::Access;
 use crate::json::Line;
-use crate::stderr::tell;
+use crate::stderr::errln;
 
 /// The category of a [`Change`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -49,9 +49,9 @@ impl Change {
         Change { from: Some(from), to, ..self }
     }
 
-    /// Returns one line of text. Changes made under [`Access::Look`] never reach the disk and are marked as a dry run.
+    /// Returns one line of text. Changes made under [`Access::ReadOnly`] never reach the disk and are marked as a dry run.
     pub(crate) fn text(&self, access: Access) -> String {
-        let simulated = access == Access::Look && !matches!(self.kind, Kind::Missing | Kind::Warning);
+        let simulated = access == Access::ReadOnly && !matches!(self.kind, Kind::Missing | Kind::Warning);
         let mut text = String::from(if simulated { "(dry run) " } else { "" });
         // File names can contain terminal control characters.
         for c in format!("{}: {}", self.path.display(), self.message).chars() {
@@ -62,7 +62,7 @@ impl Change {
 
     /// Prints the change on standard error.
     pub(crate) fn report(&self, access: Access) {
-        tell!("kseg: {}", self.text(access));
+        errln!("kseg: {}", self.text(access));
     }
 
     /// Appends a JSON line to `out` if the change concerns records.
@@ -79,7 +79,7 @@ impl Change {
             .maybe("from", self.from.map(Offset::get))
             .maybe("to", self.to.map(Offset::get))
             .text("message", &self.message)
-            .flag("dry_run", access == Access::Look)
+            .flag("dry_run", access == Access::ReadOnly)
             .end();
     }
 }

@@ -17,7 +17,7 @@ use kseg_log::{ConfigSources, SystemClock, TopicPartition};
 use crate::config::SourceArgs;
 use crate::data_dir::DataDir;
 use crate::error::{Error, Result};
-use crate::signal::Stop;
+use crate::signal::StopSignal;
 use output::Output;
 
 /// Compacts the logs of a data directory, or explains why they are not compacted.
@@ -152,10 +152,10 @@ pub(crate) fn run(args: &CleanArgs) -> Result<bool> {
             "--set cleanup.policy would apply to every topic: name the partitions to clean".to_owned(),
         ));
     }
-    let work = Work { mode, common, sources, cleaning, roll, rate };
-    let stop = Stop::listen().map_err(|error| Error::io(&common.dir, "listen for signals", error))?;
-    let done = if mode == Mode::Run { run::run(&work, &stop) } else { dry_run::over(&work, &stop) }?;
-    if let Some(signal) = stop.asked() {
+    let work = CleanCommand { mode, common, sources, cleaning, roll, rate };
+    let stop = StopSignal::listen().map_err(|error| Error::io(&common.dir, "listen for signals", error))?;
+    let done = if mode == Mode::Run { run::run(&work, &stop) } else { dry_run::run(&work, &stop) }?;
+    if let Some(signal) = stop.received() {
         std::process::exit(128 + signal);
     }
     Ok(done)
@@ -169,7 +169,7 @@ enum Mode {
 }
 
 /// The validated command line.
-struct Work<'a> {
+struct CleanCommand<'a> {
     mode: Mode,
     common: &'a Common,
     sources: ConfigSources,
@@ -178,7 +178,7 @@ struct Work<'a> {
     rate: Option<f64>,
 }
 
-impl Work<'_> {
+impl CleanCommand<'_> {
     fn all(&self) -> bool {
         self.cleaning.is_some_and(|cleaning| cleaning.all)
     }

@@ -14,17 +14,17 @@ use kseg_log::{
 
 use crate::changes::{self, Change, Kind};
 use crate::error::{Error, Result};
-use crate::stderr::tell;
+use crate::stderr::errln;
 
 /// The access that a command needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Access {
     /// Takes no lock. Any writes stay in memory.
-    Look,
+    ReadOnly,
     /// Locks the directory and may modify it.
-    Change,
+    Write,
     /// Like `Write`, but creates the directory if it is missing.
-    Make,
+    Create,
 }
 
 impl Access {
@@ -32,8 +32,8 @@ impl Access {
     pub(crate) fn backend(self) -> Arc<dyn Backend> {
         let files: Arc<dyn Backend> = Arc::new(StdBackend::new());
         match self {
-            Access::Look => Arc::new(Overlay::new(files)),
-            Access::Change | Access::Make => files,
+            Access::ReadOnly => Arc::new(Overlay::new(files)),
+            Access::Write | Access::Create => files,
         }
     }
 }
@@ -77,7 +77,7 @@ impl DataDir {
     /// Reports damaged checkpoints, unusable configuration and renamed folders.
     pub(crate) fn report_opening(&self) {
         for damage in self.dir.damaged_checkpoints() {
-            tell_damaged(damage, self.access);
+            warn_damaged(damage, self.access);
         }
         for warning in self.config.warnings() {
             Change::new(Kind::Warning, self.dir.path(), warning).report(self.access);
@@ -142,7 +142,7 @@ impl DataDir {
         base.with_pairs(overrides).map(drop).map_err(|error| Error::Usage(format!("--set: {error}")))
     }
 
-    /// Opens a log and passes each change to `report`, even if opening fails. [`Access::Make`] creates a missing log.
+    /// Opens a log and passes each change to `report`, even if opening fails. [`Access::Create`] creates a missing log.
     pub(crate) fn open_log(
         &self,
         partition: &TopicPartition,
@@ -151,8 +151,8 @@ impl DataDir {
         let folder = self.dir.path().join(partition.to_string());
         let before = list(&*self.backend, &folder);
         let opened = match self.access {
-            Access::Make => self.dir.get_or_create(partition, None).map(Some),
-            Access::Look | Access::Change => self.dir.get(partition),
+            Access::Create => self.dir.get_or_create(partition, None).map(Some),
+            Access::ReadOnly | Access::Write => self.dir.get(partition),
         };
         if let (Some(before), Some(after)) = (before, list(&*self.backend, &folder)) {
             let id_file = PartitionMetadata::FILE_NAME;
@@ -189,7 +189,7 @@ impl DataDir {
     pub(crate) fn close(self) -> Result<()> {
         let closed = self.dir.shutdown();
         for (name, renamed) in self.vanished_folders() {
-            if renamed.is_none() && self.access != Access::Look {
+            if renamed.is_none() && self.access != Access::ReadOnly {
                 Change::new(
                     Kind::Maintenance,
                     &self.dir.path().join(name),
@@ -232,26 +232,26 @@ pub(crate) fn ended<T>(done: Result<T>, closed: Result<()>) -> Result<T> {
         (Ok(done), closed) => closed.map(|()| done),
         (Err(error), Ok(())) => Err(error),
         (Err(error), Err(also)) => {
-            tell!("kseg: {also}");
+            errln!("kseg: {also}");
             Err(error)
         }
     }
 }
 
 /// Warns about a malformed checkpoint file.
-pub(crate) fn tell_damaged(damage: &kseg_format::CheckpointError, access: Access) {
+pub(crate) fn warn_damaged(damage: &kseg_format::CheckpointError, access: Access) {
     let kept = match access {
-        Access::Look => "",
-        Access::Change | Access::Make => "; a .damaged copy is saved before it is rewritten",
+        Access::ReadOnly => "",
+        Access::Write | Access::Create => "; a .damaged copy is saved before it is rewritten",
     };
-    tell!("kseg: {damage}; treating the checkpoint as empty{kept}");
+    errln!("kseg: {damage}; treating the checkpoint as empty{kept}");
 }
 
 /// Checks that `path` is a data directory, before anything is created in it.
 pub(crate) fn check(path: &Path, access: Access, backend: &dyn Backend) -> Result<()> {
     let reason = match LogDir::look(backend, path)? {
         DirLook::DataDir => return Ok(()),
-        DirLook::Missing | DirLook::Empty if access == Access::Make => return Ok(()),
+        DirLook::Missing | DirLook::Empty if access == Access::Create => return Ok(()),
         DirLook::Missing => "it does not exist".to_owned(),
         DirLook::File => "it is a file".to_owned(),
         DirLook::Empty => "it is empty".to_owned(),

@@ -14,7 +14,7 @@ pub(crate) type Result<T, E = Error> = std::result::Result<T, E>;
 #[non_exhaustive]
 pub(crate) enum Error {
     /// A file, directory or input line is invalid.
-    Damage(Box<Damage>),
+    InvalidData(Box<InvalidData>),
     /// A system call failed. `what` names the operation.
     Io { path: PathBuf, what: &'static str, source: io::Error },
     /// A log operation failed. The message names the file or directory.
@@ -31,7 +31,7 @@ pub(crate) enum Error {
 
 /// A description of invalid data and its location.
 #[derive(Debug)]
-pub(crate) struct Damage {
+pub(crate) struct InvalidData {
     /// The file, directory, or name of an input.
     pub(crate) path: PathBuf,
     /// The byte position in the file.
@@ -47,7 +47,7 @@ pub(crate) struct Damage {
 impl Error {
     /// Creates an error about a whole file or directory.
     pub(crate) fn invalid(path: &Path, message: impl Into<String>) -> Error {
-        Error::Damage(Box::new(Damage {
+        Error::InvalidData(Box::new(InvalidData {
             path: path.to_owned(),
             position: None,
             offset: None,
@@ -64,7 +64,7 @@ impl Error {
         expected: impl Into<String>,
         found: impl Into<String>,
     ) -> Error {
-        Error::Damage(Box::new(Damage {
+        Error::InvalidData(Box::new(InvalidData {
             path: path.to_owned(),
             position,
             offset,
@@ -75,7 +75,7 @@ impl Error {
 
     /// Creates an error for an invalid line.
     pub(crate) fn line(path: &Path, line: u64, message: impl Into<String>) -> Error {
-        Error::Damage(Box::new(Damage {
+        Error::InvalidData(Box::new(InvalidData {
             path: path.to_owned(),
             position: None,
             offset: None,
@@ -86,7 +86,7 @@ impl Error {
 
     /// Creates an error for an undecodable batch at `position`.
     pub(crate) fn batch(path: &Path, position: u64, offset: Option<i64>, error: &DecodeError) -> Error {
-        let (expected, found) = words(error);
+        let (expected, found) = expected_and_found(error);
         Error::at(path, Some(position), offset, expected, found)
     }
 
@@ -101,7 +101,7 @@ impl Error {
 }
 
 /// Returns the expected and actual values of a decoding error.
-pub(crate) fn words(error: &DecodeError) -> (String, String) {
+pub(crate) fn expected_and_found(error: &DecodeError) -> (String, String) {
     match error {
         DecodeError::Corrupt { field, place, expected, found }
         | DecodeError::InvalidRecord { field, place, expected, found }
@@ -122,7 +122,7 @@ pub(crate) fn words(error: &DecodeError) -> (String, String) {
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Error::Damage(damage) => damage.fmt(f),
+            Error::InvalidData(damage) => damage.fmt(f),
             Error::Io { path, what, source } => write!(f, "{}: {what}: {source}", path.display()),
             Error::Log(error) => error.fmt(f),
             Error::Refused { input, first, last, source } => {
@@ -139,7 +139,7 @@ impl fmt::Display for Error {
     }
 }
 
-impl fmt::Display for Damage {
+impl fmt::Display for InvalidData {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}: ", self.path.display())?;
         match (self.line, self.position, self.offset) {
@@ -158,7 +158,7 @@ impl std::error::Error for Error {
         match self {
             Error::Io { source, .. } | Error::Output(source) => Some(source),
             Error::Log(error) | Error::Refused { source: error, .. } => Some(&**error),
-            Error::Damage(_) | Error::Usage(_) | Error::OutputClosed => None,
+            Error::InvalidData(_) | Error::Usage(_) | Error::OutputClosed => None,
         }
     }
 }

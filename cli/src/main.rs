@@ -24,7 +24,7 @@ use std::process::ExitCode;
 use clap::{Parser, Subcommand};
 
 use error::Error;
-use stderr::tell;
+use stderr::errln;
 
 /// Inspects, reads, appends to and compacts Kafka's data directories.
 ///
@@ -52,8 +52,8 @@ enum Command {
 
 fn main() -> ExitCode {
     let command = Cli::parse().command;
-    if let Err(error) = signal::outlive_size_limit() {
-        tell!("kseg: cannot listen for signals: {error}");
+    if let Err(error) = signal::ignore_sigxfsz() {
+        errln!("kseg: cannot listen for signals: {error}");
         return ExitCode::FAILURE;
     }
     let done = match &command {
@@ -68,7 +68,7 @@ fn main() -> ExitCode {
         Ok(true) | Err(Error::OutputClosed) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
         Err(error) => {
-            tell!("kseg: {error}");
+            errln!("kseg: {error}");
             ExitCode::from(if matches!(error, Error::Usage(_)) { 2 } else { 1 })
         }
     }

@@ -13,17 +13,17 @@ use signal_hook::flag;
 const CHECK: Duration = Duration::from_millis(50);
 
 /// Handles SIGXFSZ, so that a write beyond `ulimit -f` returns an error instead of killing the process.
-pub(crate) fn outlive_size_limit() -> io::Result<()> {
+pub(crate) fn ignore_sigxfsz() -> io::Result<()> {
     flag::register(SIGXFSZ, Arc::new(AtomicBool::new(false))).map(|_| ())
 }
 
 /// The termination signal received, if any.
 #[derive(Debug)]
-pub(crate) struct Stop(Arc<AtomicUsize>);
+pub(crate) struct StopSignal(Arc<AtomicUsize>);
 
-impl Stop {
+impl StopSignal {
     /// Installs handlers for SIGINT and SIGTERM.
-    pub(crate) fn listen() -> io::Result<Stop> {
+    pub(crate) fn listen() -> io::Result<StopSignal> {
         let number = Arc::new(AtomicUsize::new(0));
         for signal in [SIGINT, SIGTERM] {
             let again = Arc::new(AtomicBool::new(false));
@@ -32,17 +32,17 @@ impl Stop {
             flag::register(signal, again)?;
             flag::register_usize(signal, number.clone(), signal.unsigned_abs() as usize)?;
         }
-        Ok(Stop(number))
+        Ok(StopSignal(number))
     }
 
     /// Runs `work`. If a signal arrives, calls `end` on another thread to cancel it.
-    pub(crate) fn ending<T>(&self, end: impl FnOnce() + Send, work: impl FnOnce() -> T) -> T {
+    pub(crate) fn run_cancellable<T>(&self, end: impl FnOnce() + Send, work: impl FnOnce() -> T) -> T {
         let done = AtomicBool::new(false);
         thread::scope(|threads| {
             let watch = threads.spawn(|| {
                 // Relaxed: the flag does not synchronize other data.
                 while !done.load(Ordering::Relaxed) {
-                    if self.asked().is_some() {
+                    if self.received().is_some() {
                         return end();
                     }
                     thread::park_timeout(CHECK);
@@ -56,7 +56,7 @@ impl Stop {
     }
 
     /// Returns the number of the received signal, if any.
-    pub(crate) fn asked(&self) -> Option<i32> {
+    pub(crate) fn received(&self) -> Option<i32> {
         match self.0.load(Ordering::Relaxed) {
             0 => None,
             number => i32::try_from(number).ok(),

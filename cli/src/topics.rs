@@ -15,7 +15,7 @@ use crate::config::{SourceArgs, UNKNOWN_HINT, key_values};
 use crate::data_dir::{self, Access};
 use crate::error::{Error, Result};
 use crate::json::Line;
-use crate::stderr::tell;
+use crate::stderr::errln;
 
 /// Creates, lists, describes, alters and deletes the topics of a data directory.
 ///
@@ -124,8 +124,8 @@ pub(crate) fn run(args: &TopicsArgs) -> Result<bool> {
             allowed("create", dir, *write)?;
             let config = key_values("--config", config)?;
             let made =
-                change(dir, sources, Access::Make, |open| open.create_topic(topic, *partitions, config))?;
-            tell!("kseg: created topic {topic} with {} partitions, id {}", made.partitions, made.id);
+                change(dir, sources, Access::Create, |open| open.create_topic(topic, *partitions, config))?;
+            errln!("kseg: created topic {topic} with {} partitions, id {}", made.partitions, made.id);
         }
         Action::List { dir, json } => return list(dir, sources, *json),
         Action::Describe { dir, topic, all, json } => {
@@ -138,12 +138,12 @@ pub(crate) fn run(args: &TopicsArgs) -> Result<bool> {
                 let what = "alter requires --config, --delete-config or --partitions".to_owned();
                 return Err(Error::Usage(what));
             }
-            let altered = change(dir, sources, Access::Change, |open| {
+            let altered = change(dir, sources, Access::Write, |open| {
                 open.change_topic(topic, set, delete_config.iter().map(String::as_str), *partitions)
             })?;
             // The open directory's configuration includes this command's own deletion delay.
-            let config = ConfigResolver::read(&*Access::Look.backend(), dir, sources)?.topic(topic);
-            tell!(
+            let config = ConfigResolver::read(&*Access::ReadOnly.backend(), dir, sources)?.topic(topic);
+            errln!(
                 "kseg: topic {topic}: {} partitions, {}",
                 altered.partitions,
                 Settings::of(&altered, &config, false)
@@ -151,8 +151,8 @@ pub(crate) fn run(args: &TopicsArgs) -> Result<bool> {
         }
         Action::Delete { dir, topic, write } => {
             allowed("delete", dir, *write)?;
-            change(dir, sources, Access::Change, |open| open.delete_topic(topic))?;
-            tell!("kseg: deleted topic {topic}");
+            change(dir, sources, Access::Write, |open| open.delete_topic(topic))?;
+            errln!("kseg: deleted topic {topic}");
         }
     }
     Ok(true)
@@ -191,13 +191,13 @@ fn change<T>(
 
 /// Reads the directory's topics without changing it, and reports unreadable partitions.
 fn survey(dir: &Path, sources: &ConfigSources) -> Result<(TopicSurvey, ConfigResolver)> {
-    let options = LogDirOptions::new(Access::Look.backend());
-    let (found, resolver) = data_dir::with(dir, Access::Look, options, sources, |data| {
-        data.missing_partitions(|_| true)?.iter().for_each(|missing| missing.report(Access::Look));
+    let options = LogDirOptions::new(Access::ReadOnly.backend());
+    let (found, resolver) = data_dir::with(dir, Access::ReadOnly, options, sources, |data| {
+        data.missing_partitions(|_| true)?.iter().for_each(|missing| missing.report(Access::ReadOnly));
         Ok((data.dir.survey()?, data.dir.resolver()))
     })?;
     for (partition, error) in &found.failed {
-        tell!("kseg: {partition}: {error}");
+        errln!("kseg: {partition}: {error}");
     }
     Ok((found, resolver))
 }
@@ -249,7 +249,7 @@ fn describe(dir: &Path, sources: &ConfigSources, topic: Option<&str>, all: bool,
         }
     }
     if incomplete {
-        tell!("kseg: {}: some topic configuration is unknown; {UNKNOWN_HINT}", dir.display());
+        errln!("kseg: {}: some topic configuration is unknown; {UNKNOWN_HINT}", dir.display());
     }
     print(&out)?;
     Ok(!found.failed.iter().any(|(partition, _)| asked(&partition.topic)))

@@ -18,10 +18,10 @@ impl Compaction for Manager {
 
     fn opened(&self, dir: &Path, log: &Arc<Log>) -> kseg_log::Result<()> {
         let mut shared = self.shared.lock();
-        if shared.logs.get(log.partition()).is_some_and(|pooled| Arc::ptr_eq(&pooled.log, log)) {
+        if shared.logs.get(log.partition()).is_some_and(|managed| Arc::ptr_eq(&managed.log, log)) {
             return Ok(());
         }
-        told(shared.add(dir, log.clone()))?;
+        to_log_result(shared.add(dir, log.clone()))?;
         shared.attached.insert(log.partition().clone());
         Ok(())
     }
@@ -30,7 +30,7 @@ impl Compaction for Manager {
         let partitions: Vec<_> = {
             let shared = self.shared.lock();
             let in_dir = |partition: &&TopicPartition| {
-                shared.logs.get(partition).is_some_and(|pooled| pooled.dir == dir)
+                shared.logs.get(partition).is_some_and(|managed| managed.dir == dir)
             };
             shared.attached.iter().filter(in_dir).cloned().collect()
         };
@@ -57,19 +57,19 @@ impl Compaction for Manager {
     }
 
     fn resume(&self, partition: &TopicPartition) -> kseg_log::Result<()> {
-        told(Manager::resume(self, partition))
+        to_log_result(Manager::resume(self, partition))
     }
 
     fn cut(&self, partition: &TopicPartition, active: Offset) -> kseg_log::Result<()> {
-        told(self.lower_checkpoint(partition, active))
+        to_log_result(self.lower_checkpoint(partition, active))
     }
 
     fn configured(&self, partition: &TopicPartition, ended: bool) -> kseg_log::Result<()> {
-        if ended { told(self.abort(partition)) } else { Ok(()) }
+        if ended { to_log_result(self.abort(partition)) } else { Ok(()) }
     }
 
     fn leaves(&self, partition: &TopicPartition, dir: &Path) -> kseg_log::Result<()> {
-        told(self.leave(partition, dir))
+        to_log_result(self.leave(partition, dir))
     }
 
     fn moved(&self, partition: &TopicPartition, dir: &Path, log: &Arc<Log>) -> kseg_log::Result<()> {
@@ -77,12 +77,12 @@ impl Compaction for Manager {
         if self.log(partition).is_none() {
             return Ok(());
         }
-        told(Manager::moved(self, partition, dir, log.clone()))
+        to_log_result(Manager::moved(self, partition, dir, log.clone()))
     }
 }
 
 /// Converts the error to the log crate's error type.
-fn told<T>(result: Result<T>) -> kseg_log::Result<T> {
+fn to_log_result<T>(result: Result<T>) -> kseg_log::Result<T> {
     result.map_err(|error| match error {
         Error::Log(error) => error,
         Error::Io(error) => kseg_log::Error::Io(error),

@@ -4,21 +4,21 @@ use kseg_format::Offset;
 use kseg_log::TopicPartition;
 
 use super::Manager;
-use super::threads::Stop;
+use super::threads::StopFlag;
 use crate::error::Result;
-use crate::states::Ended;
+use crate::states::Outcome;
 
 /// The stop flag of one set of threads.
 #[doc(hidden)]
 #[derive(Debug)]
-pub struct ModelThreads(Stop);
+pub struct ModelThreads(StopFlag);
 
 #[doc(hidden)]
 impl ModelThreads {
     /// Creates an unset stop flag.
     #[allow(clippy::new_without_default, reason = "used only by loom models")]
     pub fn new() -> Self {
-        ModelThreads(Stop::new())
+        ModelThreads(StopFlag::new())
     }
 }
 
@@ -39,7 +39,7 @@ impl Manager {
     /// # Errors
     /// Fails if no round is running or the checkpoint cannot be written.
     pub fn model_done(&self, partition: &TopicPartition, end: Option<Offset>) -> Result<bool> {
-        Ok(self.done_cleaning(partition, end)? == Ended::Whole)
+        Ok(self.done_cleaning(partition, end)? == Outcome::Completed)
     }
 
     /// Waits like an idle cleaner thread.
@@ -49,6 +49,6 @@ impl Manager {
 
     /// Signals the threads to stop.
     pub fn model_stop(&self, threads: &ModelThreads) {
-        self.tell_to_stop(&threads.0);
+        self.request_stop(&threads.0);
     }
 }

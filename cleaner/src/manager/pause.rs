@@ -10,20 +10,20 @@ use crate::error::{Error, Result};
 use crate::states::PartitionState;
 
 /// A guard that resumes a paused partition when dropped, even after a panic.
-struct Held<'m> {
+struct PauseGuard<'m> {
     manager: &'m Manager,
     partition: &'m TopicPartition,
     resumed: bool,
 }
 
-impl Held<'_> {
+impl PauseGuard<'_> {
     fn resume(mut self) -> Result<()> {
         self.resumed = true;
         self.manager.resume(self.partition)
     }
 }
 
-impl Drop for Held<'_> {
+impl Drop for PauseGuard<'_> {
     fn drop(&mut self) {
         if !self.resumed
             && let Err(error) = self.manager.resume(self.partition)
@@ -72,7 +72,7 @@ impl Manager {
     /// Any error returned by `f`.
     pub fn while_paused<T>(&self, partition: &TopicPartition, f: impl FnOnce() -> Result<T>) -> Result<T> {
         self.abort_and_pause(partition);
-        let held = Held { manager: self, partition, resumed: false };
+        let held = PauseGuard { manager: self, partition, resumed: false };
         let done = f();
         held.resume()?;
         done
@@ -123,13 +123,13 @@ impl Manager {
     /// [`Error::Io`] if the checkpoint file cannot be read or written.
     pub fn lower_checkpoint(&self, partition: &TopicPartition, offset: Offset) -> Result<()> {
         let mut shared = self.shared.lock();
-        let Some(pooled) = shared.logs.get(partition).cloned() else { return Ok(()) };
-        if !pooled.log.config().cleanup_policy.compact {
+        let Some(managed) = shared.logs.get(partition).cloned() else { return Ok(()) };
+        if !managed.log.config().cleanup_policy.compact {
             return Ok(());
         }
-        let known = shared.checkpoints.read(&pooled.dir)?.get(partition).copied();
+        let known = shared.checkpoints.read(&managed.dir)?.get(partition).copied();
         if known.is_some_and(|known| known > offset) {
-            shared.write_checkpoint(partition, &pooled.dir, Some(offset), None)?;
+            shared.write_checkpoint(partition, &managed.dir, Some(offset), None)?;
         }
         Ok(())
     }
@@ -151,15 +151,15 @@ impl Manager {
     /// # Errors
     /// [`Error::Io`] if the checkpoint cannot be written. The log is still unregistered.
     pub fn remove(&self, partition: &TopicPartition) -> Result<Option<Arc<Log>>> {
-        let Some(pooled) = self.shared.lock().logs.remove(partition) else { return Ok(None) };
+        let Some(managed) = self.shared.lock().logs.remove(partition) else { return Ok(None) };
         self.while_paused(partition, || {
             let mut shared = self.shared.lock();
             shared.attached.remove(partition);
             shared.marks.remove(partition);
             shared.rounds.remove(partition);
-            shared.write_checkpoint(partition, &pooled.dir, None, Some(partition))
+            shared.write_checkpoint(partition, &managed.dir, None, Some(partition))
         })?;
-        Ok(Some(pooled.log))
+        Ok(Some(managed.log))
     }
 
     /// Calls [`remove`](Self::remove), and drops the checkpoint entry in `dir` even if the partition is not
@@ -184,12 +184,12 @@ impl Manager {
             }
         }
         shared.checkpoints.add(dir)?;
-        let from = shared.logs.get(partition).map(|pooled| pooled.dir.clone());
+        let from = shared.logs.get(partition).map(|managed| managed.dir.clone());
         let offset = match &from {
             Some(from) => shared.checkpoints.read(from)?.get(partition).copied(),
             None => None,
         };
-        shared.logs.insert(partition.clone(), super::Pooled { log, dir: dir.to_path_buf() });
+        shared.logs.insert(partition.clone(), super::ManagedLog { log, dir: dir.to_path_buf() });
         shared.write_checkpoint(partition, dir, offset, None)?;
         match from.filter(|from| from != dir) {
             Some(from) => shared.write_checkpoint(partition, &from, None, Some(partition)),
@@ -206,13 +206,13 @@ impl Manager {
         let deleting: Vec<_> = shared
             .logs
             .iter()
-            .filter(|(_, pooled)| !pooled.log.config().cleanup_policy.compact)
-            .map(|(partition, pooled)| (partition.clone(), pooled.log.clone()))
+            .filter(|(_, managed)| !managed.log.config().cleanup_policy.compact)
+            .map(|(partition, managed)| (partition.clone(), managed.log.clone()))
             .collect();
         deleting.into_iter().filter(|(partition, _)| shared.states.pause_free(partition)).collect()
     }
 
     pub(super) fn log(&self, partition: &TopicPartition) -> Option<Arc<Log>> {
-        self.shared.lock().logs.get(partition).map(|pooled| pooled.log.clone())
+        self.shared.lock().logs.get(partition).map(|managed| managed.log.clone())
     }
 }

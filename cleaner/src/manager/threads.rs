@@ -9,7 +9,7 @@ use kseg_log::{Log, TopicPartition};
 use super::{Job, Manager};
 use crate::error::{Error, Result};
 use crate::round::{Cleaner, Dirty, Pace, Round};
-use crate::states::Ended;
+use crate::states::Outcome;
 use crate::stats::RoundStats;
 use crate::sync::{AtomicBool, JoinHandle, Ordering, panicking, sleep, spawn};
 
@@ -66,21 +66,21 @@ impl Pass {
 
 /// The stop flag of one set of threads.
 #[derive(Debug)]
-pub(super) struct Stop(AtomicBool);
+pub(super) struct StopFlag(AtomicBool);
 
-impl Stop {
-    pub(super) fn new() -> Stop {
-        Stop(AtomicBool::new(false))
+impl StopFlag {
+    pub(super) fn new() -> StopFlag {
+        StopFlag(AtomicBool::new(false))
     }
 
-    fn told(&self) -> bool {
-        // Pairs with the Release of `tell_to_stop`.
+    fn is_set(&self) -> bool {
+        // Pairs with the Release of `request_stop`.
         self.0.load(Ordering::Acquire)
     }
 }
 
 /// A guard that ends a partition's in-progress state, even after a panic, so that waiters are released.
-struct Taken<'m> {
+struct InProgressGuard<'m> {
     manager: &'m Manager,
     partition: TopicPartition,
     /// `true` for compaction, `false` for retention.
@@ -88,23 +88,23 @@ struct Taken<'m> {
     ended: bool,
 }
 
-impl<'m> Taken<'m> {
+impl<'m> InProgressGuard<'m> {
     fn new(manager: &'m Manager, partition: TopicPartition, round: bool) -> Self {
-        Taken { manager, partition, round, ended: false }
+        InProgressGuard { manager, partition, round, ended: false }
     }
 
-    fn cleaned(mut self, end: Option<Offset>) -> Result<Ended> {
+    fn cleaned(mut self, end: Option<Offset>) -> Result<Outcome> {
         self.ended = true;
         self.manager.done_cleaning(&self.partition, end)
     }
 
-    fn deleted(mut self) -> Result<Ended> {
+    fn deleted(mut self) -> Result<Outcome> {
         self.ended = true;
         self.manager.done_deleting(&self.partition)
     }
 }
 
-impl Drop for Taken<'_> {
+impl Drop for InProgressGuard<'_> {
     fn drop(&mut self) {
         if self.ended {
             return;
@@ -121,30 +121,30 @@ impl Drop for Taken<'_> {
 }
 
 /// The manager's cancellation and throttling of one round.
-struct Watched<'m> {
+struct ManagedPace<'m> {
     manager: &'m Manager,
-    stop: &'m Stop,
+    stop: &'m StopFlag,
     partition: &'m TopicPartition,
     log: &'m Log,
 }
 
-impl Pace for Watched<'_> {
+impl Pace for ManagedPace<'_> {
     fn check(&self) -> Result<()> {
-        if self.stop.told() {
+        if self.stop.is_set() {
             return Err(Error::ShuttingDown);
         }
         self.manager.shared.lock().states.check(self.partition)
     }
 
     fn moved(&self, bytes: u64) {
-        let now_ms = self.manager.steady.now_ms();
+        let now_ms = self.manager.monotonic.now_ms();
         let mut wait = self.manager.throttle.moved(bytes, now_ms);
         wait = wait.max(self.manager.backpressure.wait_ms(|| self.log.pressure(), now_ms));
         // Sleep in short steps so that an abort takes effect promptly.
         while wait > 0 && self.check().is_ok() {
-            let piece = wait.min(50);
-            sleep(Duration::from_millis(piece));
-            wait -= piece;
+            let chunk = wait.min(50);
+            sleep(Duration::from_millis(chunk));
+            wait -= chunk;
         }
     }
 }
@@ -155,10 +155,10 @@ impl Manager {
     /// Errors are returned in [`Pass::failed`]. If the round fails, retention is postponed to the next pass.
     pub fn pass(&self, cleaner: &mut Cleaner) -> Pass {
         self.shared.lock().driven_by_caller = true;
-        self.pass_until(&Stop::new(), cleaner)
+        self.pass_until(&StopFlag::new(), cleaner)
     }
 
-    fn pass_until(&self, stop: &Stop, cleaner: &mut Cleaner) -> Pass {
+    fn pass_until(&self, stop: &StopFlag, cleaner: &mut Cleaner) -> Pass {
         let mut pass = Pass::default();
         let good = match self.select(&mut pass.failed) {
             Some(job) => self.clean(&job, stop, cleaner, &mut pass),
@@ -171,15 +171,15 @@ impl Manager {
     }
 
     /// Runs one round and records its outcome. Returns `false` on failure.
-    fn clean(&self, job: &Job, stop: &Stop, cleaner: &mut Cleaner, pass: &mut Pass) -> bool {
-        let taken = Taken::new(self, job.partition.clone(), true);
+    fn clean(&self, job: &Job, stop: &StopFlag, cleaner: &mut Cleaner, pass: &mut Pass) -> bool {
+        let taken = InProgressGuard::new(self, job.partition.clone(), true);
         let dirty = Dirty {
             first: job.first_dirty,
             first_uncleanable: job.first_uncleanable,
             now: Timestamp::new(self.clock.now_ms()),
         };
-        let watched = Watched { manager: self, stop, partition: &job.partition, log: &job.log };
-        let cleaned = cleaner.clean(&job.log, dirty, &watched);
+        let pace = ManagedPace { manager: self, stop, partition: &job.partition, log: &job.log };
+        let cleaned = cleaner.clean(&job.log, dirty, &pace);
         let end = cleaned.as_ref().ok().and_then(|round| round.end);
         let ended = taken.cleaned(end);
         let mut shared = self.shared.lock();
@@ -219,12 +219,12 @@ impl Manager {
     ///
     /// # Errors
     /// [`Error::State`] if no round is running, or [`Error::Io`] if the checkpoint cannot be written.
-    pub(crate) fn done_cleaning(&self, partition: &TopicPartition, end: Option<Offset>) -> Result<Ended> {
+    pub(crate) fn done_cleaning(&self, partition: &TopicPartition, end: Option<Offset>) -> Result<Outcome> {
         let mut shared = self.shared.lock();
         let ended = shared.states.done(partition);
         let written = match (&ended, end, shared.logs.get(partition).cloned()) {
-            (Ok(Ended::Whole), Some(end), Some(pooled)) => {
-                shared.write_checkpoint(partition, &pooled.dir, Some(end), None)
+            (Ok(Outcome::Completed), Some(end), Some(managed)) => {
+                shared.write_checkpoint(partition, &managed.dir, Some(end), None)
             }
             _ => Ok(()),
         };
@@ -238,13 +238,13 @@ impl Manager {
     /// Claims all idle compacted logs for retention, except those marked uncleanable.
     ///
     /// Source: Kafka `LogCleanerManager.deletableLogs`.
-    fn take_deletable(&self) -> Vec<(Taken<'_>, Arc<Log>)> {
+    fn take_deletable(&self) -> Vec<(InProgressGuard<'_>, Arc<Log>)> {
         let mut taken = Vec::new();
-        let now_ms = self.steady.now_ms();
+        let now_ms = self.monotonic.now_ms();
         let mut shared = self.shared.lock();
-        for (partition, pooled) in shared.candidates(now_ms) {
+        for (partition, managed) in shared.candidates(now_ms) {
             if shared.states.begin(&partition) {
-                taken.push((Taken::new(self, partition, false), pooled.log));
+                taken.push((InProgressGuard::new(self, partition, false), managed.log));
             }
         }
         taken
@@ -254,16 +254,17 @@ impl Manager {
     ///
     /// # Errors
     /// [`Error::State`].
-    fn done_deleting(&self, partition: &TopicPartition) -> Result<Ended> {
+    fn done_deleting(&self, partition: &TopicPartition) -> Result<Outcome> {
         let ended = self.shared.lock().states.done(partition);
         self.changed.notify_all();
         ended
     }
 
-    fn delete_old_segments(&self, stop: &Stop, pass: &mut Pass) {
+    fn delete_old_segments(&self, stop: &StopFlag, pass: &mut Pass) {
         for (taken, log) in self.take_deletable() {
             let partition = taken.partition.clone();
-            let stopped = Watched { manager: self, stop, partition: &partition, log: &log }.check().is_err();
+            let stopped =
+                ManagedPace { manager: self, stop, partition: &partition, log: &log }.check().is_err();
             let deleted = if stopped { Ok(0) } else { log.delete_old_segments().map(|done| done.deleted) };
             let ended = taken.deleted();
             let mut shared = self.shared.lock();
@@ -302,17 +303,17 @@ impl Manager {
             let (name, expected) = ("threads", "1 or more".to_owned());
             return Err(Error::Config { name, expected, found: "0".to_owned() });
         }
-        let stop = Arc::new(Stop::new());
+        let stop = Arc::new(StopFlag::new());
         let mut threads = Threads { manager: self.clone(), stop: stop.clone(), handles: Vec::new() };
         for number in 0..count {
-            let (living, stop) = (Living::new(self.clone()), stop.clone());
+            let (guard, stop) = (ThreadGuard::new(self.clone()), stop.clone());
             let mut cleaner = Cleaner::new(self.options.cleaner.clone())?;
             let started = spawn(format!("kseg-cleaner-{number}"), move || {
-                while !stop.told() {
+                while !stop.is_set() {
                     // The pass records its own errors in the manager.
-                    let pass = living.0.pass_until(&stop, &mut cleaner);
+                    let pass = guard.0.pass_until(&stop, &mut cleaner);
                     if !pass.did_something() || !pass.failed.is_empty() {
-                        living.0.back_off(&stop);
+                        guard.0.back_off(&stop);
                     }
                 }
             });
@@ -327,33 +328,33 @@ impl Manager {
         Ok(threads)
     }
 
-    pub(super) fn tell_to_stop(&self, stop: &Stop) {
-        // Pairs with the Acquire of `told`.
+    pub(super) fn request_stop(&self, stop: &StopFlag) {
+        // Pairs with the Acquire of `is_set`.
         stop.0.store(true, Ordering::Release);
         // Locking prevents a lost wakeup: a thread holds the lock from checking the flag until it waits.
         let _shared = self.shared.lock();
         self.changed.notify_all();
     }
 
-    pub(super) fn back_off(&self, stop: &Stop) {
+    pub(super) fn back_off(&self, stop: &StopFlag) {
         let shared = self.shared.lock();
-        if !stop.told() {
+        if !stop.is_set() {
             drop(self.changed.wait_for(shared, Duration::from_millis(self.options.backoff_ms)));
         }
     }
 }
 
 /// A guard that counts a thread as running, and as dead if it panics.
-struct Living(Arc<Manager>);
+struct ThreadGuard(Arc<Manager>);
 
-impl Living {
+impl ThreadGuard {
     fn new(manager: Arc<Manager>) -> Self {
         manager.shared.lock().running_threads += 1;
-        Living(manager)
+        ThreadGuard(manager)
     }
 }
 
-impl Drop for Living {
+impl Drop for ThreadGuard {
     fn drop(&mut self) {
         self.0.shared.lock().running_threads -= 1;
         if panicking() {
@@ -378,7 +379,7 @@ impl Totals {
 #[must_use = "the cleaner threads stop when this handle is dropped"]
 pub struct Threads {
     manager: Arc<Manager>,
-    stop: Arc<Stop>,
+    stop: Arc<StopFlag>,
     handles: Vec<JoinHandle>,
 }
 
@@ -390,16 +391,16 @@ impl Threads {
 
     /// Stops the threads and waits for them to exit.
     pub fn stop(self) {
-        self.manager.tell_to_stop(&self.stop);
+        self.manager.request_stop(&self.stop);
     }
 }
 
 impl Drop for Threads {
     fn drop(&mut self) {
-        if !self.stop.told() {
+        if !self.stop.is_set() {
             tracing::warn!("stopping the cleaner threads because their handle was dropped");
         }
-        self.manager.tell_to_stop(&self.stop);
+        self.manager.request_stop(&self.stop);
         for handle in self.handles.drain(..) {
             let _ = handle.join();
         }

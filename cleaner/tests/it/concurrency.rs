@@ -75,18 +75,18 @@ impl Beside {
 }
 
 /// Three sealed segments of five records with three keys, and an active one of one record. Each segment is a group.
-fn filled(backend: Arc<dyn Backend>, parallel: bool) -> Bed {
+fn filled(backend: Arc<dyn Backend>, parallel: bool) -> Fixture {
     let pairs =
         [("internal.segment.bytes", "400"), ("segment.index.bytes", "240"), ("file.delete.delay.ms", "0")];
-    let mut bed = Bed::on(backend, &pairs);
-    (bed.options.io_buffer_bytes, bed.options.parallel) = (512, parallel);
+    let mut fixture = Fixture::on(backend, &pairs);
+    (fixture.options.io_buffer_bytes, fixture.options.parallel) = (512, parallel);
     for n in 0..3 {
-        bed.keys([1, 2, 3, 1, 10 + n]);
-        bed.roll();
+        fixture.keys([1, 2, 3, 1, 10 + n]);
+        fixture.roll();
     }
-    bed.keys([99]);
-    bed.log.flush(true).unwrap();
-    bed
+    fixture.keys([99]);
+    fixture.log.flush(true).unwrap();
+    fixture
 }
 
 type Data = Vec<(i64, String, Option<String>)>;
@@ -96,9 +96,9 @@ fn latest(data: &Data) -> BTreeMap<String, i64> {
 }
 
 /// What the log has to have after `what` happened at any step of a round over `before`.
-fn check(bed: &Bed, before: &Data, what: Beside, stopped: bool, at: &str) {
-    let after = bed.data();
-    let (start, end) = (bed.log.log_start_offset().get(), bed.log.log_end_offset().get());
+fn check(fixture: &Fixture, before: &Data, what: Beside, stopped: bool, at: &str) {
+    let after = fixture.data();
+    let (start, end) = (fixture.log.log_start_offset().get(), fixture.log.log_end_offset().get());
     let (from, to) = match what {
         Beside::Truncate => (0, CUT),
         Beside::TruncateFully => (AGAIN, AGAIN),
@@ -124,22 +124,22 @@ fn check(bed: &Bed, before: &Data, what: Beside, stopped: bool, at: &str) {
 }
 
 /// The log as it is, as it is after a stop, and after another round.
-fn check_all(bed: Bed, before: &Data, what: Beside, at: &str) {
+fn check_all(fixture: Fixture, before: &Data, what: Beside, at: &str) {
     if what != Beside::Close {
-        check(&bed, before, what, false, at);
+        check(&fixture, before, what, false, at);
     }
-    let bed = bed.opened_again(true, true);
-    check(&bed, before, what, true, at);
+    let fixture = fixture.opened_again(true, true);
+    check(&fixture, before, what, true, at);
     let leftover = |name: &str| [".cleaned", ".swap", ".sources"].iter().any(|part| name.contains(part));
-    assert!(bed.files().iter().all(|(name, _)| !leftover(name)), "{at}: {:?}", bed.files());
-    bed.clean_at(bed.log.log_start_offset().get(), NOW);
+    assert!(fixture.files().iter().all(|(name, _)| !leftover(name)), "{at}: {:?}", fixture.files());
+    fixture.clean_at(fixture.log.log_start_offset().get(), NOW);
     if what != Beside::Append {
-        check(&bed, before, what, true, at);
+        check(&fixture, before, what, true, at);
     }
 }
 
-fn dirty(bed: &Bed) -> Dirty {
-    let first_uncleanable = Offset::new(bed.active());
+fn dirty(fixture: &Fixture) -> Dirty {
+    let first_uncleanable = Offset::new(fixture.active());
     Dirty { first: Offset::ZERO, first_uncleanable, now: Timestamp::new(NOW) }
 }
 
@@ -174,17 +174,18 @@ impl Pace for At<'_> {
 fn whatever_happens_between_two_reads_of_a_round_harms_nothing() {
     for (parallel, what) in [false, true].into_iter().flat_map(|p| ALL.map(|what| (p, what))) {
         for step in 1.. {
-            let bed = filled(Arc::new(MemoryBackend::new()), parallel);
-            let before = bed.data();
-            let at = At { left: Cell::new(step), what, log: &bed.log };
-            let round = Cleaner::new(bed.options.clone()).unwrap().clean(&bed.log, dirty(&bed), &at);
+            let fixture = filled(Arc::new(MemoryBackend::new()), parallel);
+            let before = fixture.data();
+            let at = At { left: Cell::new(step), what, log: &fixture.log };
+            let round =
+                Cleaner::new(fixture.options.clone()).unwrap().clean(&fixture.log, dirty(&fixture), &at);
             if (1..=step).contains(&at.left.get()) {
                 round.unwrap();
                 assert!(step > 10, "{step}");
                 break;
             }
             check_all(
-                bed,
+                fixture,
                 &before,
                 what,
                 &format!("{what:?} at step {step}, parallel {parallel}: {round:?}"),
@@ -219,9 +220,9 @@ fn whatever_happens_at_any_call_of_a_round_harms_nothing() {
                     let _ = held.lock().unwrap().recv_timeout(MOMENT);
                 }
             });
-            let bed = filled(Arc::new(watched), parallel);
-            let (before, dirty) = (bed.data(), dirty(&bed));
-            let (log, options) = (bed.log.clone(), bed.options.clone());
+            let fixture = filled(Arc::new(watched), parallel);
+            let (before, dirty) = (fixture.data(), dirty(&fixture));
+            let (log, options) = (fixture.log.clone(), fixture.options.clone());
             left.store(call, Ordering::SeqCst);
             let (round, reached) = std::thread::scope(|scope| {
                 scope.spawn(move || {
@@ -232,7 +233,7 @@ fn whatever_happens_at_any_call_of_a_round_harms_nothing() {
                     }
                 });
                 let mut cleaner = Cleaner::new(options).unwrap();
-                let round = cleaner.clean(&bed.log, dirty, &kseg_cleaner::Unhindered);
+                let round = cleaner.clean(&fixture.log, dirty, &kseg_cleaner::Unhindered);
                 let reached = left.swap(0, Ordering::SeqCst) == 0;
                 // Nobody listens where it has happened.
                 let _ = over.send(false);
@@ -244,7 +245,7 @@ fn whatever_happens_at_any_call_of_a_round_harms_nothing() {
                 break;
             }
             check_all(
-                bed,
+                fixture,
                 &before,
                 what,
                 &format!("{what:?} at call {call}, parallel {parallel}: {round:?}"),

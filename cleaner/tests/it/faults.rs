@@ -10,26 +10,26 @@ use kseg_log::{Log, LogConfig, OpenOptions};
 use crate::fixture::*;
 
 /// Three sealed segments of which each is a group of its own, with superseded keys and an aborted transaction.
-fn filled(backend: Arc<dyn Backend>, parallel: bool) -> Bed {
+fn filled(backend: Arc<dyn Backend>, parallel: bool) -> Fixture {
     let pairs =
         [("internal.segment.bytes", "400"), ("segment.index.bytes", "240"), ("file.delete.delay.ms", "0")];
-    let mut bed = Bed::on(backend, &pairs);
-    bed.options.parallel = parallel;
+    let mut fixture = Fixture::on(backend, &pairs);
+    fixture.options.parallel = parallel;
     for _ in 0..3 {
-        bed.keys([1, 2, 3]);
-        bed.txn(1, &[4]);
-        bed.abort(1);
-        bed.roll();
+        fixture.keys([1, 2, 3]);
+        fixture.txn(1, &[4]);
+        fixture.abort(1);
+        fixture.roll();
     }
-    bed.log.flush(true).unwrap();
-    bed
+    fixture.log.flush(true).unwrap();
+    fixture
 }
 
 /// The last value of each key, of what a reader of committed transactions sees.
-fn last_values(bed: &Bed) -> Vec<(i64, String, Option<String>)> {
+fn last_values(fixture: &Fixture) -> Vec<(i64, String, Option<String>)> {
     let aborted = [3, 8, 13];
     let mut last = std::collections::BTreeMap::new();
-    for (offset, key, value) in bed.data() {
+    for (offset, key, value) in fixture.data() {
         if !aborted.contains(&offset) {
             last.insert(key.clone(), (offset, key, value));
         }
@@ -71,12 +71,12 @@ fn fault_at_any_call(parallel: bool) {
     for call in calls {
         for nth in 1..200 {
             let faulty = Arc::new(Faulty::new(Arc::new(MemoryBackend::new())));
-            let bed = filled(faulty.clone(), parallel);
+            let fixture = filled(faulty.clone(), parallel);
             faulty.inject(Fault::on(call).nth(nth));
-            let round = bed.round(0, NOW);
+            let round = fixture.round(0, NOW);
             let fired = faulty.fired();
             faulty.clear();
-            assert_eq!(last_values(&bed), expected, "{call:?} {nth}");
+            assert_eq!(last_values(&fixture), expected, "{call:?} {nth}");
             if fired == 0 {
                 break;
             }
@@ -85,17 +85,21 @@ fn fault_at_any_call(parallel: bool) {
                 assert!(!error.is_abort() && error.io().is_some(), "{call:?} {nth}: {error}");
             }
             // Where the log takes changes, the next round comes to its end; else opening it settles what it is.
-            if bed.log.begin_replacement(kseg_format::Offset::ZERO).is_ok() {
-                bed.log.remove_unfinished_replacements().unwrap();
-                bed.round(0, NOW).unwrap_or_else(|e| panic!("{call:?} {nth}: {e}"));
+            if fixture.log.begin_replacement(kseg_format::Offset::ZERO).is_ok() {
+                fixture.log.remove_unfinished_replacements().unwrap();
+                fixture.round(0, NOW).unwrap_or_else(|e| panic!("{call:?} {nth}: {e}"));
             } else {
                 fenced += 1;
             }
-            let bed = bed.reopened(true, true);
-            assert_eq!(last_values(&bed), expected, "{call:?} {nth}");
+            let fixture = fixture.reopened(true, true);
+            assert_eq!(last_values(&fixture), expected, "{call:?} {nth}");
             let leftover =
                 |name: &str| [".cleaned", ".swap", ".sources"].iter().any(|part| name.contains(part));
-            assert!(bed.files().iter().all(|(name, _)| !leftover(name)), "{call:?} {nth}: {:?}", bed.files());
+            assert!(
+                fixture.files().iter().all(|(name, _)| !leftover(name)),
+                "{call:?} {nth}: {:?}",
+                fixture.files()
+            );
         }
     }
     assert!(failed > 50 && fenced > 5, "{failed} {fenced}");
@@ -121,20 +125,20 @@ fn power_gone_at_any_call(parallel: bool) {
         disk
     };
     let whole = disk();
-    let bed = filled(whole.clone(), parallel);
-    let expected = last_values(&bed);
-    let end = bed.log.log_end_offset();
+    let fixture = filled(whole.clone(), parallel);
+    let expected = last_values(&fixture);
+    let end = fixture.log.log_end_offset();
     let begun = whole.calls();
-    bed.round(0, NOW).unwrap();
+    fixture.round(0, NOW).unwrap();
     let calls = whole.calls() - begun;
     assert!(calls > 60, "{calls}");
     let mut stopped = 0;
     // With threads the n-th call is now this and now that one.
     for n in (0..=calls).step_by(if parallel { 4 } else { 1 }) {
         let disk = disk();
-        let bed = filled(disk.clone(), parallel);
+        let fixture = filled(disk.clone(), parallel);
         disk.cut_at(begun + n);
-        let round = bed.round(0, NOW);
+        let round = fixture.round(0, NOW);
         stopped += u64::from(round.is_err());
         let losses = [Loss::Nothing, Loss::Everything, Loss::Names, Loss::Bytes];
         for loss in losses.into_iter().chain((0..3).map(|seed| Loss::Random(n << 16 | seed))) {
@@ -150,11 +154,11 @@ fn power_gone_at_any_call(parallel: bool) {
                 Log::open(std::path::Path::new(DIR), open).unwrap_or_else(|e| panic!("{n} {loss:?}: {e}"));
             assert_eq!(log.log_end_offset(), end, "{n} {loss:?}");
             drop(log);
-            let bed = Bed::on(found, &[("segment.index.bytes", "240")]);
-            assert_eq!(last_values(&bed), expected, "cut at call {n}, {loss:?}");
-            bed.log.update_high_watermark(end);
-            bed.round(0, NOW).unwrap_or_else(|e| panic!("{n} {loss:?}: {e}"));
-            assert_eq!(last_values(&bed), expected, "cut at call {n}, {loss:?}, cleaned");
+            let fixture = Fixture::on(found, &[("segment.index.bytes", "240")]);
+            assert_eq!(last_values(&fixture), expected, "cut at call {n}, {loss:?}");
+            fixture.log.update_high_watermark(end);
+            fixture.round(0, NOW).unwrap_or_else(|e| panic!("{n} {loss:?}: {e}"));
+            assert_eq!(last_values(&fixture), expected, "cut at call {n}, {loss:?}, cleaned");
         }
     }
     assert!(stopped > if parallel { 15 } else { 60 }, "{stopped}");
@@ -175,20 +179,20 @@ fn a_panic_in_a_thread_of_a_round_loses_nothing() {
                         == Ok(1);
                 assert!(!there, "a fault below the cleaner");
             });
-            let mut bed = filled(Arc::new(watched), true);
-            bed.options.io_buffer_bytes = 512;
-            let expected = last_values(&bed);
+            let mut fixture = filled(Arc::new(watched), true);
+            fixture.options.io_buffer_bytes = 512;
+            let expected = last_values(&fixture);
             left.store(nth, Ordering::SeqCst);
-            let round = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| bed.round(0, NOW)));
-            assert_eq!(last_values(&bed), expected, "{thread}, call {nth}");
+            let round = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| fixture.round(0, NOW)));
+            assert_eq!(last_values(&fixture), expected, "{thread}, call {nth}");
             if left.swap(0, Ordering::SeqCst) > 0 {
                 round.expect("nothing panicked").unwrap();
                 break;
             }
             assert!(round.is_err(), "whoever asked for the round hears of it");
             reached = nth;
-            bed.round(0, NOW).unwrap();
-            assert_eq!(last_values(&bed), expected, "{thread}, call {nth}, and the round after it");
+            fixture.round(0, NOW).unwrap();
+            assert_eq!(last_values(&fixture), expected, "{thread}, call {nth}, and the round after it");
         }
         assert!(reached > 5, "{thread}: {reached} calls");
     }

@@ -31,7 +31,7 @@ pub(crate) fn gone(key: &str) -> Entry<'_> {
     (Some(key), None)
 }
 
-pub(crate) struct Bed {
+pub(crate) struct Fixture {
     pub(crate) backend: Arc<dyn Backend>,
     pub(crate) clock: Arc<ManualClock>,
     pub(crate) scheduler: Arc<ManualScheduler>,
@@ -48,13 +48,13 @@ pub(crate) fn options(slots: usize) -> CleanerOptions {
     options
 }
 
-impl Bed {
+impl Fixture {
     /// A compacted log.
-    pub(crate) fn new(pairs: &[(&str, &str)]) -> Bed {
-        Bed::on(Arc::new(MemoryBackend::new()), pairs)
+    pub(crate) fn new(pairs: &[(&str, &str)]) -> Fixture {
+        Fixture::on(Arc::new(MemoryBackend::new()), pairs)
     }
 
-    pub(crate) fn on(backend: Arc<dyn Backend>, pairs: &[(&str, &str)]) -> Bed {
+    pub(crate) fn on(backend: Arc<dyn Backend>, pairs: &[(&str, &str)]) -> Fixture {
         let clock = Arc::new(ManualClock::new(NOW));
         let scheduler = ManualScheduler::new(clock.clone());
         let mut all = vec![("cleanup.policy", "compact"), ("segment.index.bytes", "4096")];
@@ -67,19 +67,19 @@ impl Bed {
         };
         let log = Arc::new(Log::open(Path::new(DIR), open).unwrap());
         let producers = RefCell::default();
-        Bed { backend, clock, scheduler, log, options: options(10_000), producers }
+        Fixture { backend, clock, scheduler, log, options: options(10_000), producers }
     }
 
     /// Closes the log and opens it again, or drops it as a crash does; without snapshots if asked. It ends where it did.
-    pub(crate) fn reopened(self, crash: bool, snapshots: bool) -> Bed {
+    pub(crate) fn reopened(self, crash: bool, snapshots: bool) -> Fixture {
         let end = self.log.log_end_offset();
-        let bed = self.opened_again(crash, snapshots);
-        assert_eq!(bed.log.log_end_offset(), end);
-        bed
+        let fixture = self.opened_again(crash, snapshots);
+        assert_eq!(fixture.log.log_end_offset(), end);
+        fixture
     }
 
     /// The same, wherever it ends.
-    pub(crate) fn opened_again(self, crash: bool, snapshots: bool) -> Bed {
+    pub(crate) fn opened_again(self, crash: bool, snapshots: bool) -> Fixture {
         let config = (*self.log.config()).clone();
         let start = self.log.log_start_offset();
         if crash {
@@ -104,7 +104,7 @@ impl Bed {
         };
         let log = Arc::new(Log::open(Path::new(DIR), open).unwrap());
         log.update_high_watermark(log.log_end_offset());
-        Bed { log, ..self }
+        Fixture { log, ..self }
     }
 
     pub(crate) fn path(&self, name: &str) -> PathBuf {

@@ -39,15 +39,15 @@ struct Played {
     transactions: Vec<(Vec<i64>, i64)>,
 }
 
-fn view(bed: &Bed, played: &Played) -> View {
+fn view(fixture: &Fixture, played: &Played) -> View {
     let data: Vec<Seen> =
-        bed.data().into_iter().map(|(offset, key, value)| Seen { offset, key, value }).collect();
-    let markers = bed.all_offsets().into_iter().filter(|o| data.iter().all(|s| s.offset != *o)).collect();
+        fixture.data().into_iter().map(|(offset, key, value)| Seen { offset, key, value }).collect();
+    let markers = fixture.all_offsets().into_iter().filter(|o| data.iter().all(|s| s.offset != *o)).collect();
     let aborted = data.iter().map(|s| s.offset).filter(|o| played.aborted.contains(o)).collect();
     let transactions = played.transactions.clone();
-    let sequences = PRODUCERS.map(|id| (id, bed.last_sequence(id))).collect();
-    let end = bed.log.log_end_offset().get();
-    View { data, aborted, transactions, sequences, markers, batches: bed.batches(), end }
+    let sequences = PRODUCERS.map(|id| (id, fixture.last_sequence(id))).collect();
+    let end = fixture.log.log_end_offset().get();
+    View { data, aborted, transactions, sequences, markers, batches: fixture.batches(), end }
 }
 
 /// The first rule that `after` breaks. `clean_end`: up to where rounds have gone. `window`: tombstones may not be gone yet.
@@ -130,12 +130,12 @@ fn op() -> impl Strategy<Value = Op> {
 }
 
 /// Plays it. All transactions are decided in the end.
-fn play(bed: &Bed, ops: &[Op]) -> Played {
+fn play(fixture: &Fixture, ops: &[Op]) -> Played {
     let mut open: BTreeMap<u8, Vec<i64>> = BTreeMap::new();
     let mut played = Played::default();
     let end = |producer: u8, commit: bool, open: &mut BTreeMap<u8, Vec<i64>>, played: &mut Played| {
         if let Some(offsets) = open.remove(&producer) {
-            let marker = bed.marker(i64::from(producer), commit);
+            let marker = fixture.marker(i64::from(producer), commit);
             if !commit {
                 played.aborted.extend(&offsets);
             }
@@ -145,7 +145,7 @@ fn play(bed: &Bed, ops: &[Op]) -> Played {
     for op in ops {
         match op {
             Op::Put { producer: id, keys } => {
-                let first = bed.log.log_end_offset().get();
+                let first = fixture.log.log_end_offset().get();
                 let texts: Vec<(String, Option<String>)> = keys
                     .iter()
                     .enumerate()
@@ -155,19 +155,19 @@ fn play(bed: &Bed, ops: &[Op]) -> Played {
                     .collect();
                 let entries: Vec<Entry<'_>> = texts.iter().map(|(k, v)| (Some(&**k), v.as_deref())).collect();
                 if *id == 0 {
-                    bed.put(&entries);
+                    fixture.put(&entries);
                 } else {
-                    let (epoch, sequence) = bed.producer(i64::from(*id));
+                    let (epoch, sequence) = fixture.producer(i64::from(*id));
                     let transactional = *id <= TRANSACTIONAL;
-                    bed.append(producer(i64::from(*id), epoch, sequence, transactional), &entries);
-                    bed.set_producer(i64::from(*id), epoch, sequence + entries.len() as i32);
+                    fixture.append(producer(i64::from(*id), epoch, sequence, transactional), &entries);
+                    fixture.set_producer(i64::from(*id), epoch, sequence + entries.len() as i32);
                     if transactional {
                         open.entry(*id).or_default().extend(first..first + entries.len() as i64);
                     }
                 }
             }
             Op::End { producer, commit } => end(*producer, *commit, &mut open, &mut played),
-            Op::Roll => bed.roll(),
+            Op::Roll => fixture.roll(),
         }
     }
     for producer in 1..=TRANSACTIONAL {
@@ -186,55 +186,55 @@ proptest! {
         crash in any::<bool>(),
         parallel in any::<bool>(),
     ) {
-        let mut bed = Bed::new(&[("delete.retention.ms", "1000")]);
-        let played = play(&bed, &ops);
-        bed.options = options(slots);
-        bed.options.parallel = parallel;
-        bed.roll();
-        let before = view(&bed, &played);
+        let mut fixture = Fixture::new(&[("delete.retention.ms", "1000")]);
+        let played = play(&fixture, &ops);
+        fixture.options = options(slots);
+        fixture.options.parallel = parallel;
+        fixture.roll();
+        let before = view(&fixture, &played);
         let mut first = 0;
         // Rounds with a small map, up to the end of what is sealed.
-        while first < bed.active() {
-            let round = bed.round(first, NOW).unwrap();
+        while first < fixture.active() {
+            let round = fixture.round(first, NOW).unwrap();
             prop_assert!(round.end.unwrap().get() > first);
             first = round.end.unwrap().get();
-            let after = view(&bed, &played);
+            let after = view(&fixture, &played);
             prop_assert_eq!(broken(&before, &after, 0, true), None);
         }
-        bed.options = options(1000);
-        bed.options.parallel = !parallel;
-        bed.round(0, NOW + 999).unwrap();
-        let whole = view(&bed, &played);
+        fixture.options = options(1000);
+        fixture.options.parallel = !parallel;
+        fixture.round(0, NOW + 999).unwrap();
+        let whole = view(&fixture, &played);
         prop_assert_eq!(broken(&before, &whole, first, true), None);
         // What every round keeps: a second one at the same time changes nothing more than markers and headers.
-        bed.round(0, NOW + 999).unwrap();
-        let again = view(&bed, &played);
+        fixture.round(0, NOW + 999).unwrap();
+        let again = view(&fixture, &played);
         prop_assert_eq!(&again.data, &whole.data);
-        bed.round(0, NOW + 5000).unwrap();
-        bed.round(0, NOW + 50_000).unwrap();
-        let after = view(&bed, &played);
+        fixture.round(0, NOW + 5000).unwrap();
+        fixture.round(0, NOW + 50_000).unwrap();
+        let after = view(&fixture, &played);
         prop_assert_eq!(broken(&before, &after, first, false), None);
         prop_assert!(after.data.iter().all(|s| s.value.is_some()), "tombstones are gone");
-        let bed = bed.reopened(crash, !crash);
-        prop_assert_eq!(view(&bed, &played).data, after.data);
-        prop_assert_eq!(bed.log.first_unstable_offset(), None);
+        let fixture = fixture.reopened(crash, !crash);
+        prop_assert_eq!(view(&fixture, &played).data, after.data);
+        prop_assert_eq!(fixture.log.first_unstable_offset(), None);
     }
 }
 
 #[test]
 fn each_rule_catches_a_log_that_breaks_it() {
-    let bed = Bed::new(&[]);
-    bed.put(&[kv("a", "0")]);
-    bed.put(&[kv("a", "1"), gone("b")]);
-    bed.txn(1, &[7]);
-    bed.abort(1);
-    bed.txn(2, &[8]);
-    bed.commit(2);
+    let fixture = Fixture::new(&[]);
+    fixture.put(&[kv("a", "0")]);
+    fixture.put(&[kv("a", "1"), gone("b")]);
+    fixture.txn(1, &[7]);
+    fixture.abort(1);
+    fixture.txn(2, &[8]);
+    fixture.commit(2);
     let played = Played { aborted: vec![3], transactions: vec![(vec![3], 4), (vec![5], 6)] };
-    let before = view(&bed, &played);
-    bed.clean();
-    let after = view(&bed, &played);
-    let end = bed.active();
+    let before = view(&fixture, &played);
+    fixture.clean();
+    let after = view(&fixture, &played);
+    let end = fixture.active();
     assert_eq!(broken(&before, &after, end, true), None);
     let breaking = |change: &dyn Fn(&mut View), rule: &str| {
         let mut changed = after.clone();

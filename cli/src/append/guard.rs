@@ -3,11 +3,11 @@
 use kseg_io_backends::Backend;
 use kseg_log::{ConfigResolver, ConfigSources, TopicPartition};
 
-use super::{AppendArgs, place};
+use super::{AppendArgs, split_partition_path};
 use crate::config::UNKNOWN_HINT;
 use crate::data_dir::DataDir;
 use crate::error::{Error, Result};
-use crate::stderr::tell;
+use crate::stderr::errln;
 
 /// Refuses a broker's internal topic unless `--force` is given. Changes nothing.
 pub(super) fn refuse_internal_topic(
@@ -19,8 +19,8 @@ pub(super) fn refuse_internal_topic(
         return Ok(());
     }
     // A symbolic link can lead into a broker's directory under another name.
-    let target = args.dir.canonicalize().ok().and_then(|target| place(&target).ok());
-    for (dir, TopicPartition { topic, .. }) in [place(&args.dir)?].into_iter().chain(target) {
+    let target = args.dir.canonicalize().ok().and_then(|target| split_partition_path(&target).ok());
+    for (dir, TopicPartition { topic, .. }) in [split_partition_path(&args.dir)?].into_iter().chain(target) {
         if topic.starts_with("__")
             && dir.is_dir()
             && ConfigResolver::read(backend, &dir, sources)?.is_broker_dir()
@@ -40,17 +40,17 @@ pub(super) fn warn(data: &DataDir, partition: &TopicPartition) -> Result<()> {
     if !data.config.is_broker_dir() {
         return Ok(());
     }
-    tell!(
+    errln!(
         "kseg: warning: {} is a broker's directory: the records are neither replicated nor committed, and the broker \
          discards them if another replica leads {partition}",
         data.dir.path().display()
     );
     if !data.dir.has(partition)? {
-        tell!(
+        errln!(
             "kseg: warning: creating {partition}: the broker discards a partition that its cluster did not assign to it"
         );
     } else if data.config.partition(partition).get("cleanup.policy").is_none() {
-        tell!(
+        errln!(
             "kseg: warning: the configuration of {partition} is unknown, so records may violate it; {UNKNOWN_HINT}"
         );
     }

@@ -34,17 +34,17 @@ pub(crate) struct Fields {
 
 /// The reason an input line is invalid.
 #[derive(Debug)]
-pub(crate) struct Wrong(pub(crate) String);
+pub(crate) struct LineError(pub(crate) String);
 
-impl Wrong {
+impl LineError {
     /// Creates an error that quotes the start of an unexpected value.
-    fn mismatch(expected: impl Into<String>, found: impl Display) -> Wrong {
+    fn mismatch(expected: impl Into<String>, found: impl Display) -> LineError {
         let mut quote = [0; QUOTE_MAX];
         let mut free = &mut quote[..];
         let ellipsis = if write!(free, "{found}").is_ok() { "" } else { "..." };
         let len = QUOTE_MAX - free.len();
         let found = String::from_utf8_lossy(&quote[..len]);
-        Wrong(format!("expected {}, found {found}{ellipsis}", expected.into()))
+        LineError(format!("expected {}, found {found}{ellipsis}", expected.into()))
     }
 }
 
@@ -54,14 +54,14 @@ pub(crate) fn parse<'l>(
     format: Format,
     timestamps: Timestamps,
     fields: &'l mut Fields,
-) -> Result<Parsed<'l>, Wrong> {
+) -> Result<Parsed<'l>, LineError> {
     if format == Format::Json {
         return json(line, timestamps, fields);
     }
     let (timestamp, line) = match timestamps {
         Timestamps::Field => {
             let (field, rest) =
-                at_tab(line).ok_or_else(|| Wrong("missing tab after the timestamp".into()))?;
+                at_tab(line).ok_or_else(|| LineError("missing tab after the timestamp".into()))?;
             (milliseconds(field)?, rest)
         }
         Timestamps::Now | Timestamps::None => (None, line),
@@ -69,7 +69,7 @@ pub(crate) fn parse<'l>(
     let (key, value) = match format {
         Format::KeyValue => {
             let (key, value) =
-                at_tab(line).ok_or_else(|| Wrong("missing tab between key and value".into()))?;
+                at_tab(line).ok_or_else(|| LineError("missing tab between key and value".into()))?;
             (Some(key), value)
         }
         Format::Lines | Format::Json => (None, line),
@@ -83,29 +83,30 @@ fn at_tab(line: &[u8]) -> Option<(&[u8], &[u8])> {
 }
 
 /// Parses milliseconds since the Unix epoch. As in the output of `cat`, -1 means no timestamp.
-fn milliseconds(field: &[u8]) -> Result<Option<Timestamp>, Wrong> {
+fn milliseconds(field: &[u8]) -> Result<Option<Timestamp>, LineError> {
     let text = String::from_utf8_lossy(field);
-    let found = || Wrong::mismatch("a timestamp in milliseconds, or -1 for none", format_args!("{text:?}"));
+    let found =
+        || LineError::mismatch("a timestamp in milliseconds, or -1 for none", format_args!("{text:?}"));
     text.parse().ok().filter(|ms| *ms >= -1).map(Timestamp::from_raw).ok_or_else(found)
 }
 
-fn json<'l>(line: &[u8], timestamps: Timestamps, fields: &'l mut Fields) -> Result<Parsed<'l>, Wrong> {
+fn json<'l>(line: &[u8], timestamps: Timestamps, fields: &'l mut Fields) -> Result<Parsed<'l>, LineError> {
     if line.len() > JSON_VALUES_MAX && count_json_values(line) > JSON_VALUES_MAX {
-        return Err(Wrong(format!("a line may contain at most {JSON_VALUES_MAX} JSON values")));
+        return Err(LineError(format!("a line may contain at most {JSON_VALUES_MAX} JSON values")));
     }
     let value: Value = serde_json::from_slice(line).map_err(|error| {
         // serde_json sees one line at a time, so its line number is always 1.
         let why = error.to_string().replace(" at line 1 column ", " at column ");
-        Wrong(format!("invalid JSON: {why}"))
+        LineError(format!("invalid JSON: {why}"))
     })?;
     let Value::Object(mut object) = value else {
-        return Err(Wrong::mismatch("a JSON object", kind(&value)));
+        return Err(LineError::mismatch("a JSON object", kind(&value)));
     };
     let timestamp = match (timestamps, object.get("ts")) {
         (Timestamps::Field, None | Some(Value::Null)) => None,
         (Timestamps::Field, Some(ts)) => {
             let ms = ts.as_i64().filter(|ms| *ms >= -1);
-            let wrong = || Wrong::mismatch("ts in milliseconds, -1 or null for none", ts);
+            let wrong = || LineError::mismatch("ts in milliseconds, -1 or null for none", ts);
             Timestamp::from_raw(ms.ok_or_else(wrong)?)
         }
         _ => None,
@@ -113,7 +114,7 @@ fn json<'l>(line: &[u8], timestamps: Timestamps, fields: &'l mut Fields) -> Resu
     fields.key = bytes("key", object.remove("key").unwrap_or(Value::Null))?;
     fields.value = match object.remove("value") {
         Some(value) => bytes("value", value)?,
-        None => return Err(Wrong("missing field \"value\"; use null for a tombstone".into())),
+        None => return Err(LineError("missing field \"value\"; use null for a tombstone".into())),
     };
     fields.headers = headers(object.remove("headers").unwrap_or(Value::Null))?;
     Ok(Parsed {
@@ -139,7 +140,7 @@ fn count_json_values(line: &[u8]) -> usize {
 }
 
 /// Decodes a string, null, or `{"enc":"utf8"|"base64"|"hex","data":"..."}`.
-fn bytes(field: &str, value: Value) -> Result<Option<Vec<u8>>, Wrong> {
+fn bytes(field: &str, value: Value) -> Result<Option<Vec<u8>>, LineError> {
     let expected = || format!("{field} to be a string, null, or {{\"enc\":..,\"data\":..}}");
     match value {
         Value::Null => Ok(None),
@@ -148,34 +149,34 @@ fn bytes(field: &str, value: Value) -> Result<Option<Vec<u8>>, Wrong> {
             let (Some(Value::String(encoding)), Some(Value::String(data))) =
                 (object.get("enc"), object.get("data"))
             else {
-                return Err(Wrong::mismatch(expected(), Value::Object(object)));
+                return Err(LineError::mismatch(expected(), Value::Object(object)));
             };
             let decoded = match encoding.as_str() {
                 "utf8" => Some(data.clone().into_bytes()),
                 "base64" => STANDARD.decode(data).ok(),
                 "hex" => hex(data),
                 other => {
-                    return Err(Wrong::mismatch(
+                    return Err(LineError::mismatch(
                         format!("{field} in utf8, base64 or hex"),
                         format_args!("{other:?}"),
                     ));
                 }
             };
-            decoded
-                .map(Some)
-                .ok_or_else(|| Wrong::mismatch(format!("{field} in {encoding}"), format_args!("{data:?}")))
+            decoded.map(Some).ok_or_else(|| {
+                LineError::mismatch(format!("{field} in {encoding}"), format_args!("{data:?}"))
+            })
         }
-        other => Err(Wrong::mismatch(expected(), other)),
+        other => Err(LineError::mismatch(expected(), other)),
     }
 }
 
 type OwnedHeader = (Vec<u8>, Option<Vec<u8>>);
 
 /// Decodes a list of `[name, value]` pairs, or an object that maps names to values.
-fn headers(value: Value) -> Result<Vec<OwnedHeader>, Wrong> {
+fn headers(value: Value) -> Result<Vec<OwnedHeader>, LineError> {
     let pair = |name, value| match bytes("a header's name", name)? {
         Some(name) => Ok((name, bytes("a header's value", value)?)),
-        None => Err(Wrong("a header name cannot be null".into())),
+        None => Err(LineError("a header name cannot be null".into())),
     };
     match value {
         Value::Null => Ok(Vec::new()),
@@ -187,12 +188,12 @@ fn headers(value: Value) -> Result<Vec<OwnedHeader>, Wrong> {
             .map(|item| match item {
                 Value::Array(two) => match <[Value; 2]>::try_from(two) {
                     Ok([name, value]) => pair(name, value),
-                    Err(other) => Err(Wrong::mismatch("headers as [name, value]", Value::Array(other))),
+                    Err(other) => Err(LineError::mismatch("headers as [name, value]", Value::Array(other))),
                 },
-                other => Err(Wrong::mismatch("headers as [name, value]", other)),
+                other => Err(LineError::mismatch("headers as [name, value]", other)),
             })
             .collect(),
-        other => Err(Wrong::mismatch("headers as a list of [name, value] or an object", other)),
+        other => Err(LineError::mismatch("headers as a list of [name, value] or an object", other)),
     }
 }
 

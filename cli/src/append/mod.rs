@@ -25,11 +25,11 @@ use crate::config::SourceArgs;
 use crate::data_dir::{self, Access, DataDir};
 use crate::error::{Error, Result};
 use crate::read::log_end;
-use crate::signal::Stop;
-use crate::stderr::tell;
+use crate::signal::StopSignal;
+use crate::stderr::errln;
 use commit::Commits;
 use input::{Input, Wait};
-use line::{Fields, Wrong};
+use line::{Fields, LineError};
 use progress::Progress;
 use totals::Totals;
 
@@ -133,7 +133,7 @@ const SIGNAL_CHECK: Duration = Duration::from_millis(100);
 
 /// Runs the command.
 pub(crate) fn run(args: &AppendArgs) -> Result<bool> {
-    let (data_dir, partition) = place(&args.dir)?;
+    let (data_dir, partition) = split_partition_path(&args.dir)?;
     let mut sources = args.sources.sources(&args.settings)?;
     if args.durable {
         sources.overrides.insert("flush.messages".to_owned(), "1".to_owned());
@@ -143,8 +143,8 @@ pub(crate) fn run(args: &AppendArgs) -> Result<bool> {
     let clock = options.clock.clone();
     // Open the input first, so that a missing file creates no directory.
     let mut input = Input::open(args.input.as_deref())?;
-    let stop = Stop::listen().map_err(|error| Error::io(&data_dir, "listen for signals", error))?;
-    let data = DataDir::open(&data_dir, Access::Make, options, &sources)?;
+    let stop = StopSignal::listen().map_err(|error| Error::io(&data_dir, "listen for signals", error))?;
+    let data = DataDir::open(&data_dir, Access::Create, options, &sources)?;
     data.report_opening();
     let log = match open_log(&data, &partition) {
         Ok(log) => log,
@@ -169,15 +169,17 @@ pub(crate) fn run(args: &AppendArgs) -> Result<bool> {
         Ok(kept) if args.quiet && kept == next && durable == next => {}
         Ok(kept) => {
             let text = summary(first..next, kept, durable, &totals, begun.elapsed());
-            tell!("{partition}: {text}");
+            errln!("{partition}: {text}");
         }
         Err(error) => {
             let last = next.get() - 1;
-            tell!("{partition}: cannot determine which of the offsets {first}..{last} were written: {error}");
+            errln!(
+                "{partition}: cannot determine which of the offsets {first}..{last} were written: {error}"
+            );
         }
     }
     data_dir::ended(done, closed)?;
-    if let Some(signal) = stop.asked() {
+    if let Some(signal) = stop.received() {
         std::process::exit(128 + signal);
     }
     Ok(true)
@@ -188,13 +190,13 @@ fn open_log(data: &DataDir, partition: &TopicPartition) -> Result<Arc<Log>> {
     data.check_overrides(partition)?;
     guard::warn(data, partition)?;
     for missing in data.missing_partitions(|other| other == partition)? {
-        missing.report(Access::Make);
+        missing.report(Access::Create);
     }
-    data.open_log(partition, |change| change.report(Access::Make))
+    data.open_log(partition, |change| change.report(Access::Create))
 }
 
 /// Splits a partition folder's path into the data directory and the partition.
-fn place(dir: &Path) -> Result<(PathBuf, TopicPartition)> {
+fn split_partition_path(dir: &Path) -> Result<(PathBuf, TopicPartition)> {
     let invalid_name = "the folder name must be TOPIC-PARTITION, such as orders-0";
     let whole = std::path::absolute(dir).map_err(|error| Error::io(dir, "resolve", error))?;
     let name = whole.file_name().and_then(|name| name.to_str());
@@ -227,9 +229,9 @@ fn log_dir_options(args: &AppendArgs) -> Result<LogDirOptions> {
     let spec: BackendSpec = args.backend.parse().map_err(refused)?;
     let opened = spec.open_in(&args.dir).map_err(refused)?;
     if opened.got != spec && !args.quiet {
-        tell!("kseg: backend {spec} resolved to {}", opened.got);
+        errln!("kseg: backend {spec} resolved to {}", opened.got);
         for (_, error) in &opened.passed_over {
-            tell!("kseg: skipped a backend: {error}");
+            errln!("kseg: skipped a backend: {error}");
         }
     }
     let backend = opened.backend;
@@ -248,7 +250,7 @@ fn append_all(
     input: &mut Input,
     log: &Arc<Log>,
     clock: &dyn Clock,
-    stop: &Stop,
+    stop: &StopSignal,
     totals: &mut Totals,
     commits: &mut Commits<'_>,
 ) -> Result<()> {
@@ -267,7 +269,7 @@ fn append_all(
     let mut fields = Fields::default();
     let limit = line_limit(args, largest);
     let done = loop {
-        if stop.asked().is_some() {
+        if stop.received().is_some() {
             break Ok(());
         }
         let linger = Duration::from_millis(args.linger.unsigned_abs());
@@ -305,7 +307,7 @@ fn append_all(
             Ok(Wait::TooLong(len)) => {
                 totals.read(len);
                 let message = format!("line exceeds {limit} bytes; raise --max-line-bytes to accept it");
-                break Err(totals.malformed(&name, Wrong(message)));
+                break Err(totals.malformed(&name, LineError(message)));
             }
             Ok(Wait::End) => break Ok(()),
             Err(error) => break Err(error),

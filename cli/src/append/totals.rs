@@ -5,7 +5,7 @@ use std::path::Path;
 use kseg_format::Offset;
 use kseg_log::{AppendInfo, BatchWriter};
 
-use super::line::Wrong;
+use super::line::LineError;
 use crate::error::{Error, Result};
 
 /// A line count and a byte count that excludes newlines.
@@ -62,7 +62,7 @@ impl Totals {
     }
 
     /// Counts the current line as refused and returns its parse error.
-    pub(crate) fn malformed(&mut self, input: &Path, wrong: Wrong) -> Error {
+    pub(crate) fn malformed(&mut self, input: &Path, wrong: LineError) -> Error {
         let line = self.lines();
         self.refused.add(std::mem::take(&mut self.current));
         Error::line(input, line, wrong.0)

@@ -18,43 +18,45 @@ use kseg_log::{Log, LogDirOptions, TopicPartition};
 
 use super::output::Output;
 use super::scratch::Scratch;
-use super::{Mode, Work, end_rounds, steps};
+use super::{CleanCommand, Mode, end_rounds, steps};
 use crate::data_dir::{self, Access, DataDir};
 use crate::error::Result;
-use crate::signal::Stop;
+use crate::signal::StopSignal;
 
 /// The maximum number of attempts per partition. The last result is reported even if files changed.
-const LOOKS: u32 = 30;
+const MAX_ATTEMPTS: u32 = 30;
 /// The maximum delay between attempts.
 const PAUSE_MAX: Duration = Duration::from_millis(200);
 
 /// Prints the status or plan of each selected partition. Returns whether all of them could be read.
-pub(super) fn over(work: &Work<'_>, stop: &Stop) -> Result<bool> {
+pub(super) fn run(work: &CleanCommand<'_>, stop: &StopSignal) -> Result<bool> {
     let path = &work.common.dir;
     let cleaner = (work.mode == Mode::Plan).then(|| work.cleaner()).transpose()?;
-    data_dir::check(path, Access::Look, &StdBackend::new())?;
+    data_dir::check(path, Access::ReadOnly, &StdBackend::new())?;
     let mut view = View::open(work)?;
     view.data.report_opening();
     let mut all = Output::new(work);
     let mut left = work.partitions(&view.data, &mut all)?;
     let mut inspector = Inspector { work, stop, cleaner, damage_reported: false };
     let mut outputs = BTreeMap::new();
-    for look in 1..=LOOKS {
+    for attempt in 1..=MAX_ATTEMPTS {
         let mut again = Vec::new();
         for partition in left {
             let folder = path.join(partition.to_string());
-            let before = Trace::of(&folder);
+            let before = FolderSnapshot::of(&folder);
             let mut out = Output::new(work);
             if let Err(error) = inspector.partition(&view, &partition, &mut out) {
                 out.error(&partition, error);
             }
             view.scratch.forget(&folder).map_err(kseg_log::Error::from)?;
-            if stop.asked().is_some() {
+            if stop.received().is_some() {
                 return Ok(false);
             }
-            let after = Trace::of(&folder);
+            let after = FolderSnapshot::of(&folder);
             // Any concurrent change may have caused a failure.
-            if look < LOOKS && (if out.failed { before != after } else { before.went_to(&after) }) {
+            if attempt < MAX_ATTEMPTS
+                && (if out.failed { before != after } else { before.invalidated_by(&after) })
+            {
                 again.push(partition);
             } else {
                 outputs.insert(partition, out);
@@ -64,7 +66,7 @@ pub(super) fn over(work: &Work<'_>, stop: &Stop) -> Result<bool> {
             break;
         }
         left = again;
-        thread::sleep(PAUSE_MAX.min(Duration::from_millis(5) * look));
+        thread::sleep(PAUSE_MAX.min(Duration::from_millis(5) * attempt));
         view = View::open(work)?;
     }
     outputs.into_values().for_each(|out| all.extend(out));
@@ -79,15 +81,15 @@ struct View {
 }
 
 impl View {
-    fn open(work: &Work<'_>) -> Result<View> {
+    fn open(work: &CleanCommand<'_>) -> Result<View> {
         let path = &work.common.dir;
-        let mut look = 1;
+        let mut attempt = 1;
         loop {
-            let before = Trace::of(path);
+            let before = FolderSnapshot::of(path);
             let scratch = Arc::new(Scratch::new());
-            match DataDir::open(path, Access::Look, LogDirOptions::new(scratch.clone()), &work.sources) {
+            match DataDir::open(path, Access::ReadOnly, LogDirOptions::new(scratch.clone()), &work.sources) {
                 Ok(data) => return Ok(View { scratch, partitions: data.dir.partitions()?, data }),
-                Err(_) if look < LOOKS && Trace::of(path) != before => look += 1,
+                Err(_) if attempt < MAX_ATTEMPTS && FolderSnapshot::of(path) != before => attempt += 1,
                 Err(error) => return Err(error),
             }
         }
@@ -96,8 +98,8 @@ impl View {
 
 /// State shared by the inspections of all partitions.
 struct Inspector<'a> {
-    work: &'a Work<'a>,
-    stop: &'a Stop,
+    work: &'a CleanCommand<'a>,
+    stop: &'a StopSignal,
     /// `None` for `status`.
     cleaner: Option<Cleaner>,
     damage_reported: bool,
@@ -127,7 +129,7 @@ impl Inspector<'_> {
         let Some(status) = manager.status().pop() else { return Ok(()) };
         if !self.damage_reported {
             for damage in manager.damaged_checkpoints() {
-                data_dir::tell_damaged(&damage, Access::Look);
+                data_dir::warn_damaged(&damage, Access::ReadOnly);
                 self.damage_reported = true;
             }
         }
@@ -147,7 +149,7 @@ impl Inspector<'_> {
                 for other in &view.partitions {
                     manager.keep_checkpoint(data.dir.path(), other);
                 }
-                self.stop.ending(
+                self.stop.run_cancellable(
                     || end_rounds(&manager),
                     || steps::clean(&manager, cleaner, log, Some(&view.scratch), out),
                 );
@@ -159,21 +161,21 @@ impl Inspector<'_> {
 
 /// The inode, length and modification time of each file in a folder, for detecting concurrent changes.
 #[derive(Debug, PartialEq)]
-struct Trace(BTreeMap<OsString, (u64, u64, Option<SystemTime>)>);
+struct FolderSnapshot(BTreeMap<OsString, (u64, u64, Option<SystemTime>)>);
 
-impl Trace {
-    fn of(folder: &Path) -> Trace {
+impl FolderSnapshot {
+    fn of(folder: &Path) -> FolderSnapshot {
         let entries = std::fs::read_dir(folder).into_iter().flatten().flatten();
         // Skip files deleted since the listing.
         let seen = entries.filter_map(|entry| {
             let meta = entry.metadata().ok()?;
             Some((entry.file_name(), (meta.ino(), meta.len(), meta.modified().ok())))
         });
-        Trace(seen.collect())
+        FolderSnapshot(seen.collect())
     }
 
     /// Returns whether a `.log` file was deleted, replaced or truncated.
-    fn went_to(&self, after: &Trace) -> bool {
+    fn invalidated_by(&self, after: &FolderSnapshot) -> bool {
         let logs = self.0.iter().filter(|(name, _)| name.to_string_lossy().ends_with(".log"));
         logs.into_iter().any(|(name, (file, len, _))| {
             after.0.get(name).is_none_or(|(now, now_len, _)| now != file || now_len < len)

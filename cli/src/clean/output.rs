@@ -7,12 +7,12 @@ use kseg_cleaner::{Round, RoundReport, Status};
 use kseg_format::Offset;
 use kseg_log::TopicPartition;
 
-use super::{Mode, Work};
+use super::{CleanCommand, Mode};
 use crate::changes::Change;
 use crate::data_dir::Access;
 use crate::error::{Error, Result};
 use crate::json::Line;
-use crate::stderr::tell;
+use crate::stderr::errln;
 
 /// Buffered output. A dry run also buffers its messages, because it starts over if the files change under it.
 pub(super) struct Output {
@@ -24,7 +24,7 @@ pub(super) struct Output {
 }
 
 impl Output {
-    pub(super) fn new(work: &Work<'_>) -> Output {
+    pub(super) fn new(work: &CleanCommand<'_>) -> Output {
         Output {
             mode: work.mode,
             json: work.common.json,
@@ -35,7 +35,7 @@ impl Output {
     }
 
     fn message(&mut self, text: String) {
-        if self.mode == Mode::Run { tell!("kseg: {text}") } else { self.messages.push(text) }
+        if self.mode == Mode::Run { errln!("kseg: {text}") } else { self.messages.push(text) }
     }
 
     fn line(&mut self, text: impl Display) {
@@ -48,7 +48,7 @@ impl Output {
     }
 
     pub(super) fn change(&mut self, change: Change) {
-        let access = if self.mode == Mode::Run { Access::Change } else { Access::Look };
+        let access = if self.mode == Mode::Run { Access::Write } else { Access::ReadOnly };
         if self.json && self.mode != Mode::Status {
             change.write_json(access, &mut self.data);
         }
@@ -147,7 +147,7 @@ impl Output {
     /// Prints the buffered output. Returns whether every partition succeeded.
     pub(super) fn print(self) -> Result<bool> {
         for message in &self.messages {
-            tell!("kseg: {message}");
+            errln!("kseg: {message}");
         }
         std::io::stdout().write_all(&self.data).map_err(Error::output)?;
         Ok(!self.failed)

@@ -7,30 +7,30 @@ use kseg_cleaner::{Cleaner, Manager, Status};
 use kseg_log::{Log, LogDirOptions, TopicPartition};
 
 use super::output::Output;
-use super::{Work, end_rounds, steps};
+use super::{CleanCommand, end_rounds, steps};
 use crate::data_dir::{self, Access, DataDir};
 use crate::error::Result;
-use crate::signal::Stop;
+use crate::signal::StopSignal;
 
 /// Opens the directory, cleans it and shuts it down. Returns whether every log succeeded.
-pub(super) fn run(work: &Work<'_>, stop: &Stop) -> Result<bool> {
+pub(super) fn run(work: &CleanCommand<'_>, stop: &StopSignal) -> Result<bool> {
     // Invalid options are refused before anything is changed.
     let mut cleaner = work.cleaner()?;
-    let mut options = LogDirOptions::new(Access::Change.backend());
+    let mut options = LogDirOptions::new(Access::Write.backend());
     // Folders of deleted partitions are not part of the plan, however long the run takes.
     options.config.file_delete_delay_ms = i64::MAX;
     let manager = work.manager(options.backend.clone())?;
     let mut out = Output::new(work);
-    let done = data_dir::with(&work.common.dir, Access::Change, options, &work.sources, |data| {
+    let done = data_dir::with(&work.common.dir, Access::Write, options, &work.sources, |data| {
         let logs = open_logs(work, data, &manager, &mut out)?;
-        stop.ending(|| end_rounds(&manager), || clean_logs(&manager, &mut cleaner, &logs, &mut out))
+        stop.run_cancellable(|| end_rounds(&manager), || clean_logs(&manager, &mut cleaner, &logs, &mut out))
     });
     done.and(out.print())
 }
 
 /// Opens and prepares the selected logs. Returns those that are compacted.
 fn open_logs(
-    work: &Work<'_>,
+    work: &CleanCommand<'_>,
     data: &DataDir,
     manager: &Manager,
     out: &mut Output,
@@ -78,7 +78,7 @@ fn clean_logs(
     let mut order = manager.status();
     order.sort_by(|a, b| ratio(b).total_cmp(&ratio(a)));
     for damage in manager.damaged_checkpoints() {
-        data_dir::tell_damaged(&damage, Access::Change);
+        data_dir::warn_damaged(&damage, Access::Write);
     }
     // Pauses nest, so a log paused by a signal stays paused after `resume`.
     end_rounds(manager);

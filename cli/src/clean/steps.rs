@@ -4,14 +4,14 @@ use kseg_cleaner::{Cleaner, Dirty, Manager, Next, Pace, Round, Status};
 use kseg_format::{Offset, Timestamp};
 use kseg_log::{Log, TopicPartition};
 
-use super::Work;
+use super::CleanCommand;
 use super::output::Output;
 use super::scratch::Scratch;
 use crate::changes::{Change, Kind};
 use crate::config::UNKNOWN_HINT;
 use crate::data_dir::DataDir;
 use crate::error::Result;
-use crate::signal::Stop;
+use crate::signal::StopSignal;
 
 /// Returns why the partition is not compacted, or `None` if it is.
 pub(super) fn exclusion(data: &DataDir, partition: &TopicPartition) -> Option<String> {
@@ -32,7 +32,7 @@ pub(super) fn is_untouched(data: &DataDir, partition: &TopicPartition) -> bool {
 }
 
 /// Applies the command line to an open log, rolls it if asked, and commits it if it is to be compacted.
-pub(super) fn prepare(work: &Work<'_>, data: &DataDir, log: &Log, out: &mut Output) -> Result<()> {
+pub(super) fn prepare(work: &CleanCommand<'_>, data: &DataDir, log: &Log, out: &mut Output) -> Result<()> {
     let mut config = (*log.config()).clone();
     if work.all() && !work.sources.overrides.contains_key("min.cleanable.dirty.ratio") {
         config.min_cleanable_dirty_ratio = 0.0;
@@ -118,7 +118,7 @@ pub(super) fn only_round(
     cleaner: &mut Cleaner,
     log: &Log,
     status: &Status,
-    stop: &Stop,
+    stop: &StopSignal,
 ) -> Result<Option<(Offset, Round)>> {
     let (Next::Waiting { .. }, Some(sections)) = (&status.next, status.sections) else { return Ok(None) };
     let config = log.config();
@@ -134,9 +134,9 @@ pub(super) fn only_round(
     Ok((round.end >= Some(first_uncleanable)).then_some((first, round)))
 }
 
-impl Pace for Stop {
+impl Pace for StopSignal {
     fn check(&self) -> kseg_cleaner::Result<()> {
-        self.asked().map_or(Ok(()), |_| Err(kseg_cleaner::Error::ShuttingDown))
+        self.received().map_or(Ok(()), |_| Err(kseg_cleaner::Error::ShuttingDown))
     }
 
     fn moved(&self, _bytes: u64) {}

@@ -10,7 +10,7 @@ use std::process::ExitCode;
 use super::abort::Abort;
 use super::options::{self, Options, Parsed};
 use super::{indexes, java, records};
-use crate::stderr::{say, tell};
+use crate::stderr::{errln, write_stderr};
 
 /// Runs the tool. As in Kafka, mismatches exit with 0 and errors exit with 1.
 pub(super) fn run(args: &[OsString]) -> ExitCode {
@@ -18,11 +18,11 @@ pub(super) fn run(args: &[OsString]) -> ExitCode {
         Ok(Parsed::Run(options)) => options,
         Ok(Parsed::Version) => return print_version(),
         Ok(Parsed::Usage { why }) => {
-            say(format_args!("{why}\n{}", options::usage()));
+            write_stderr(format_args!("{why}\n{}", options::usage()));
             return ExitCode::FAILURE;
         }
         Err(abort) => {
-            tell!("{abort}");
+            errln!("{abort}");
             return ExitCode::FAILURE;
         }
     };
@@ -33,12 +33,12 @@ pub(super) fn run(args: &[OsString]) -> ExitCode {
     let flushed = out.flush();
     match done.and_then(|complete| flushed.map(|()| complete).map_err(Abort::from)) {
         Ok(complete) => {
-            say(findings.report());
+            write_stderr(findings.report());
             if complete { ExitCode::SUCCESS } else { ExitCode::FAILURE }
         }
         Err(Abort::Pipe) => ExitCode::SUCCESS,
         Err(abort) => {
-            tell!("{abort}");
+            errln!("{abort}");
             ExitCode::FAILURE
         }
     }
@@ -48,7 +48,7 @@ fn print_version() -> ExitCode {
     match writeln!(io::stdout(), "4.3.1").map_err(Abort::from) {
         Ok(()) | Err(Abort::Pipe) => ExitCode::SUCCESS,
         Err(abort) => {
-            tell!("{abort}");
+            errln!("{abort}");
             ExitCode::FAILURE
         }
     }
@@ -67,12 +67,12 @@ fn dump_files(options: &Options, out: &mut impl Write, findings: &mut Findings) 
             ".timeindex" => indexes::dump_times(&file, options, out, findings)?,
             suffix @ (".snapshot" | ".txnindex" | ".checkpoint") => {
                 out.flush()?;
-                tell!("kseg: {file}: {suffix} files are not supported");
+                errln!("kseg: {file}: {suffix} files are not supported");
                 complete = false;
             }
             _ => {
                 out.flush()?;
-                tell!("Ignoring unknown file {file}");
+                errln!("Ignoring unknown file {file}");
             }
         }
     }

@@ -6,7 +6,7 @@ use kseg_format::{Offset, Timestamp};
 
 use super::problem::Problem;
 use super::report::{Field, Finding, Place, Report};
-use crate::error::{Result, words};
+use crate::error::{Result, expected_and_found};
 use crate::read::{BufferedFile, ScanError, Scanner, Step, open_file};
 
 const OFFSET_ENTRY: usize = 8;
@@ -211,7 +211,7 @@ impl<'p> Index<'p> {
     fn end_of_padding(mut self, problem: Problem, report: &mut Report) -> Result<()> {
         self.at -= self.entry as u64;
         let found = format!("{} bytes of zeros, which are padding", self.len.saturating_sub(self.at));
-        self.tell(problem, "an entry or the end of the file", found, report)?;
+        self.report_problem(problem, "an entry or the end of the file", found, report)?;
         report.file_end(self.path, "entries", self.entries, self.problems)
     }
 
@@ -220,12 +220,18 @@ impl<'p> Index<'p> {
         let rest = self.len.saturating_sub(self.at);
         if rest > 0 {
             let expected = format!("whole entries of {} bytes", self.entry);
-            self.tell(problem, &expected, format!("{rest} trailing bytes"), report)?;
+            self.report_problem(problem, &expected, format!("{rest} trailing bytes"), report)?;
         }
         report.file_end(self.path, "entries", self.entries, self.problems)
     }
 
-    fn tell(&self, problem: Problem, expected: &str, found: String, report: &mut Report) -> Result<()> {
+    fn report_problem(
+        &self,
+        problem: Problem,
+        expected: &str,
+        found: String,
+        report: &mut Report,
+    ) -> Result<()> {
         report.finding(Finding {
             problem,
             path: self.path,
@@ -250,7 +256,7 @@ fn ends_at(log: &mut Scanner, position: i64) -> Result<Result<Offset, String>> {
         Ok(Step::Zeros { .. }) => Ok(Err("where the log has zeros".to_owned())),
         Ok(Step::End) => Ok(Err("where the log ends".to_owned())),
         Err(ScanError::Decode(error)) => {
-            let (expected, found) = words(&error);
+            let (expected, found) = expected_and_found(&error);
             Ok(Err(format!("where the log has {found} instead of {expected}")))
         }
         Err(ScanError::Io(error)) => Err(error.into()),
@@ -262,17 +268,17 @@ fn ends_at(log: &mut Scanner, position: i64) -> Result<Result<Offset, String>> {
 ///
 /// The scan continues from its current position, and restarts if an entry is out of order.
 fn largest_timestamp(log: &mut Scanner, offset: Offset) -> Result<Option<i64>> {
-    let mut anew = log.position() == 0;
+    let mut from_start = log.position() == 0;
     loop {
         match log.peek() {
             Ok(Step::Batch(header)) => {
                 let lowest = header.base_offset().unwrap_or(header.last_offset());
                 if offset < lowest && header.base_offset().is_some() {
-                    if anew {
+                    if from_start {
                         return Ok(None);
                     }
                     log.seek(0);
-                    anew = true;
+                    from_start = true;
                 } else if offset <= header.last_offset() {
                     return Ok(Some(Timestamp::to_raw(header.max_timestamp())));
                 } else {
@@ -280,11 +286,11 @@ fn largest_timestamp(log: &mut Scanner, offset: Offset) -> Result<Option<i64>> {
                 }
             }
             Ok(_) => {
-                if anew {
+                if from_start {
                     return Ok(None);
                 }
                 log.seek(0);
-                anew = true;
+                from_start = true;
             }
             // The dump of the log file reports the damage.
             Err(ScanError::Decode(_)) => return Ok(None),

@@ -6,7 +6,7 @@ use kseg_format::{Batch, BatchHeader, DecodeError, Offset};
 
 use super::problem::Problem;
 use super::report::{Finding, Place, Report};
-use crate::error::{Result, words};
+use crate::error::{Result, expected_and_found};
 use crate::read::{DECOMPRESSED_MAX, ScanError, Scanner, Step, open_file};
 
 /// Dumps a log file. `base` is the offset in its name.
@@ -71,7 +71,7 @@ impl Dump<'_> {
                             self.finding(Problem::TornTail, "a batch", format!("zeros from {zeros} on"))?
                         }
                         None => {
-                            let (expected, found) = words(&error);
+                            let (expected, found) = expected_and_found(&error);
                             self.finding(Problem::of_batch(&error), expected, found)?;
                         }
                     }
@@ -109,7 +109,7 @@ impl Dump<'_> {
         } else if let Err(error) = header.codec() {
             self.wrong(&error, header)?;
         } else if let Some(error) = unreadable {
-            let (expected, found) = words(&error);
+            let (expected, found) = expected_and_found(&error);
             self.at(header, Problem::Record, expected, found)?;
         }
         let lowest = header.base_offset().unwrap_or(header.last_offset());
@@ -123,7 +123,7 @@ impl Dump<'_> {
     }
 
     fn wrong(&mut self, error: &DecodeError, header: &BatchHeader) -> Result<()> {
-        let (expected, found) = words(error);
+        let (expected, found) = expected_and_found(error);
         self.at(header, Problem::of_batch(error), expected, found)
     }
 

@@ -20,7 +20,7 @@ const SIZE_MAX: u64 = i32::MAX as u64;
 
 /// The type of a checkpoint, metadata or marker file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Small {
+pub(super) enum MetadataFile {
     LeaderEpochs,
     Offsets,
     PartitionMetadata,
@@ -28,31 +28,31 @@ pub(super) enum Small {
     CleanShutdown,
 }
 
-impl Small {
+impl MetadataFile {
     /// Determines the type from a file name, ignoring a `.tmp` or `.damaged` suffix.
-    pub(super) fn of(name: &str) -> Option<Small> {
+    pub(super) fn of(name: &str) -> Option<MetadataFile> {
         let name = [".tmp", ".damaged"].iter().find_map(|suffix| name.strip_suffix(suffix)).unwrap_or(name);
         Some(match name {
-            LEADER_EPOCHS => Small::LeaderEpochs,
-            RECOVERY_POINTS | LOG_STARTS | HIGH_WATERMARKS | CLEANER_OFFSETS => Small::Offsets,
-            PartitionMetadata::FILE_NAME => Small::PartitionMetadata,
-            MetaProperties::FILE_NAME => Small::MetaProperties,
-            CleanShutdown::FILE_NAME => Small::CleanShutdown,
+            LEADER_EPOCHS => MetadataFile::LeaderEpochs,
+            RECOVERY_POINTS | LOG_STARTS | HIGH_WATERMARKS | CLEANER_OFFSETS => MetadataFile::Offsets,
+            PartitionMetadata::FILE_NAME => MetadataFile::PartitionMetadata,
+            MetaProperties::FILE_NAME => MetadataFile::MetaProperties,
+            CleanShutdown::FILE_NAME => MetadataFile::CleanShutdown,
             _ => return None,
         })
     }
 }
 
 /// Dumps a checkpoint, metadata or marker file.
-pub(super) fn dump(path: &Path, small: Small, report: &mut Report) -> Result<()> {
+pub(super) fn dump(path: &Path, kind: MetadataFile, report: &mut Report) -> Result<()> {
     let problems = report.problems();
     let (mut file, len) = open(path)?;
     report.heading(path, None, len)?;
     let bytes = file.bytes(0, len as usize)?;
-    let shown = match small {
-        Small::LeaderEpochs => epochs(path, bytes, report)?,
-        Small::Offsets => offsets(path, bytes, report)?,
-        Small::PartitionMetadata => match PartitionMetadata::parse(bytes) {
+    let shown = match kind {
+        MetadataFile::LeaderEpochs => epochs(path, bytes, report)?,
+        MetadataFile::Offsets => offsets(path, bytes, report)?,
+        MetadataFile::PartitionMetadata => match PartitionMetadata::parse(bytes) {
             Ok(metadata) => {
                 let fields = [
                     Field::Number("version", metadata.version.into()),
@@ -63,7 +63,7 @@ pub(super) fn dump(path: &Path, small: Small, report: &mut Report) -> Result<()>
             }
             Err(error) => unreadable(path, error.line, error.expected, &error.found, report)?,
         },
-        Small::MetaProperties => match MetaProperties::parse(bytes) {
+        MetadataFile::MetaProperties => match MetaProperties::parse(bytes) {
             Ok(properties) => {
                 let directory = properties.directory_id.map(|id| id.to_string());
                 let fields = [
@@ -78,7 +78,7 @@ pub(super) fn dump(path: &Path, small: Small, report: &mut Report) -> Result<()>
             Err(error) => unreadable(path, error.line, error.expected, &error.found, report)?,
         },
         // The marker indicates a clean shutdown regardless of its contents.
-        Small::CleanShutdown => {
+        MetadataFile::CleanShutdown => {
             let epoch = CleanShutdown::parse(bytes).broker_epoch;
             report.entry("clean_shutdown", path, &[Field::Maybe("broker_epoch", epoch)])?;
             1
@@ -96,7 +96,7 @@ pub(super) fn dump_snapshot(path: &Path, end: Option<Offset>, report: &mut Repor
     let producers = match decode_snapshot(bytes) {
         Ok(producers) => producers,
         Err(error) => {
-            let (at, expected, found) = words(&error);
+            let (at, expected, found) = expected_and_found(&error);
             let (problem, place) = (Problem::Snapshot, Place::Byte(at));
             report.finding(Finding { problem, path, place, offset: None, expected, found })?;
             Vec::new()
@@ -207,7 +207,7 @@ fn unreadable(path: &Path, line: usize, expected: &str, found: &str, report: &mu
 }
 
 /// Returns the position, expected value and actual value of a snapshot error.
-fn words(error: &SnapshotError) -> (u64, String, String) {
+fn expected_and_found(error: &SnapshotError) -> (u64, String, String) {
     match *error {
         SnapshotError::Short { needed, found } => {
             (found, format!("{needed} bytes"), format!("{found} bytes"))

@@ -14,8 +14,8 @@ use kseg_format::Offset;
 use kseg_segment::{FileKind, Suffix, parse_file_name};
 
 use crate::error::{Error, Result};
-use crate::stderr::tell;
-use metadata::Small;
+use crate::stderr::errln;
+use metadata::MetadataFile;
 use report::Report;
 
 /// Prints the contents of Kafka's storage files and checks them for corruption.
@@ -99,7 +99,7 @@ pub(crate) fn run(args: &DumpArgs) -> Result<bool> {
             Err(error) => {
                 // Print this file's buffered output before the error.
                 report.send()?;
-                tell!("kseg: {error}");
+                errln!("kseg: {error}");
                 good = false;
             }
         }
@@ -115,7 +115,7 @@ enum Content {
     Partition(FileKind, Option<Offset>),
     /// A KRaft snapshot, whose batches start at offset 0.
     MetadataSnapshot,
-    Small(Small),
+    MetadataFile(MetadataFile),
 }
 
 /// Shows a file.
@@ -133,14 +133,14 @@ fn dump(path: &Path, args: &DumpArgs, report: &mut Report) -> Result<()> {
         Content::Partition(FileKind::TxnIndex, base) => txn_index::dump(path, base, report),
         Content::Partition(FileKind::Snapshot, end) => metadata::dump_snapshot(path, end, report),
         Content::MetadataSnapshot => log::dump(path, Some(Offset::ZERO), args.records, report),
-        Content::Small(small) => metadata::dump(path, small, report),
+        Content::MetadataFile(kind) => metadata::dump(path, kind, report),
     }
 }
 
 /// Determines a file's type from its name.
 fn content(name: &str) -> Option<Content> {
-    if let Some(small) = Small::of(name) {
-        return Some(Content::Small(small));
+    if let Some(kind) = MetadataFile::of(name) {
+        return Some(Content::MetadataFile(kind));
     }
     // Repeated truncations of a file are saved as .cut.1, .cut.2 and so on.
     let name = match name.rsplit_once('.') {

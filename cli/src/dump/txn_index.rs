@@ -40,19 +40,19 @@ pub(super) fn dump(path: &Path, base: Option<Offset>, report: &mut Report) -> Re
                 Field::Number("last_stable", last_stable),
             ],
         )?;
-        let mut tell = |problem, expected, found: String| {
+        let mut report_problem = |problem, expected, found: String| {
             report.finding(Finding { problem, path, place, offset: Some(last), expected, found })
         };
         if last <= before {
-            tell(Problem::TxnOrder, format!("a marker after offset {before}"), last.to_string())?;
+            report_problem(Problem::TxnOrder, format!("a marker after offset {before}"), last.to_string())?;
         }
         if !(0..=last).contains(&first) {
             let expected = format!("a first offset from 0 to the marker's {last}");
-            tell(Problem::TxnRange, expected, first.to_string())?;
+            report_problem(Problem::TxnRange, expected, first.to_string())?;
         }
         if !(stable..=last.saturating_add(1)).contains(&last_stable) {
             let expected = format!("a last stable offset from {stable} to the marker's offset {last} plus 1");
-            tell(Problem::TxnRange, expected, last_stable.to_string())?;
+            report_problem(Problem::TxnRange, expected, last_stable.to_string())?;
         }
         (before, stable) = (last, last_stable);
         if let Ok(aborts) = &mut aborts {
@@ -60,12 +60,12 @@ pub(super) fn dump(path: &Path, base: Option<Offset>, report: &mut Report) -> Re
                 Some(marker) if marker.producer == Some(producer) => {}
                 Some(Marker { producer: other, .. }) => {
                     let expected = format!("the abort marker's producer {}", ProducerId::to_raw(other));
-                    tell(Problem::TxnMismatch, expected, producer.to_string())?;
+                    report_problem(Problem::TxnMismatch, expected, producer.to_string())?;
                 }
                 None if last >= aborts.read_to => {}
                 None => {
                     let expected = format!("an abort marker of producer {producer} in the log");
-                    tell(Problem::TxnMismatch, expected, format!("none at offset {last}"))?;
+                    report_problem(Problem::TxnMismatch, expected, format!("none at offset {last}"))?;
                 }
             }
         }
