@@ -471,7 +471,7 @@ mod tests {
         assert!(data.is_empty());
     }
 
-    /// A record of these parts, its length field `off` too large, with bytes behind it.
+    /// Builds a record whose length field is `off` too large, followed by padding.
     fn record(deltas: (i64, i64), key: Option<&[u8]>, value: Option<&[u8]>, off: i64) -> Vec<u8> {
         let mut body = vec![7];
         let put = |bytes: &mut Vec<u8>, number: i64| {
@@ -532,7 +532,7 @@ mod tests {
             refused(&record((0, 0), Some(b"key"), Some(b"value"), off));
             refused(&record((0, 0), None, Some(b"value"), off));
         }
-        // A header, and nothing behind the record.
+        // One header and no trailing bytes.
         let mut bytes = record((0, 0), Some(b"key"), Some(b"value"), 0);
         let end = bytes.len() - 16;
         bytes[end - 1] = 2;
@@ -543,7 +543,7 @@ mod tests {
 
     #[test]
     fn the_place_of_a_fault_counts_from_the_front() {
-        // Length 8, of which a key of 105 bytes cannot come.
+        // A record of length 8 cannot hold a 105-byte key.
         let bytes = [0x10, 0x00, 0x00, 0x00, 0xd2, 0x01, 0x61, 0x00, 0x00];
         let mut data = &bytes[..];
         let error = take_record(&mut data).unwrap_err().at(|rest| Place::Batch(61 + bytes.len() - rest));

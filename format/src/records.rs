@@ -351,7 +351,7 @@ mod tests {
         out
     }
 
-    /// What a walk from record to record says; `None` where it ends with an error.
+    /// Computes the summary by decoding each record, or returns `None` on error.
     fn walked(batch: &Batch<'_>) -> Option<Survey> {
         let mut records = V2Records::uncompressed(batch).unwrap();
         let mut all = Survey { count: 0, oldest: i64::MAX, newest: i64::MIN, null_key: false };

@@ -361,7 +361,7 @@ mod tests {
             if let Some((one, three)) = front {
                 prop_assert_eq!((Some(one), Some(three), at), (first, third, place));
                 prop_assert!(second.is_some() && at <= 5);
-                // What is left is what stands behind.
+                // The window must hold the unread bytes.
                 prop_assert_eq!(window.byte(&mut at), bytes[place]);
             }
         }

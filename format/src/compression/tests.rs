@@ -2,13 +2,13 @@ use proptest::prelude::*;
 
 use super::*;
 
-/// Room enough for everything that the tests decode on purpose.
+/// A limit large enough for all valid test payloads.
 const LIMIT: usize = 16 * 1024 * 1024;
 
 /// The text of the worked examples.
 pub(super) const TEXT: &[u8] = b"hello hello hello hello";
 
-/// Puts what `input` decompresses to, at most `limit` bytes, into `out`.
+/// Decompresses `input` into `out`, up to `limit` bytes.
 pub(super) fn decompress(
     codec: Codec,
     magic: Magic,
@@ -25,7 +25,7 @@ pub(super) fn read(codec: Codec, payload: &[u8]) -> Result<Vec<u8>, DecodeError>
     decompress(codec, Magic::V2, payload, &mut out, LIMIT).map(|()| out)
 }
 
-/// Whether a payload is refused as one that the codec does not accept.
+/// Asserts that decoding fails with a codec error.
 #[track_caller]
 pub(super) fn assert_refused(codec: Codec, payload: &[u8]) {
     match read(codec, payload) {
@@ -52,14 +52,14 @@ pub(super) fn write_with(codec: Codec, level: Option<i32>, magic: Magic, input: 
     out.as_slice().to_vec()
 }
 
-/// Bytes written as in the specification: hexadecimal, blanks anywhere.
+/// Parses hexadecimal bytes, ignoring whitespace.
 #[cfg(any(feature = "gzip", feature = "lz4", feature = "snappy", feature = "zstd"))]
 pub(super) fn hex(text: &str) -> Vec<u8> {
     let digits: Vec<u8> = text.chars().filter_map(|c| c.to_digit(16)).map(|digit| digit as u8).collect();
     digits.chunks(2).map(|pair| pair[0] << 4 | pair[1]).collect()
 }
 
-/// Bytes without a pattern, the same in every run.
+/// Returns deterministic pseudo-random bytes.
 pub(super) fn noise(len: usize) -> Vec<u8> {
     let mut state = 0x9e37_79b9_7f4a_7c15_u64;
     let mut next = || {
@@ -71,7 +71,7 @@ pub(super) fn noise(len: usize) -> Vec<u8> {
     (0..len).map(|_| next()).collect()
 }
 
-/// Bytes as records have them: some repetition, some not.
+/// Returns partly repetitive bytes that resemble records.
 fn record_like(len: usize) -> Vec<u8> {
     let noise = noise(len / 4 + 1);
     let mut bytes: Vec<u8> = noise.iter().flat_map(|byte| [b'k', b'=', *byte, b'\n']).collect();
@@ -115,7 +115,7 @@ fn what_is_decoded_is_all_that_a_vector_holds_then() {
             decompress(codec, Magic::V2, payload, &mut out, LIMIT).unwrap();
             assert!(out == read(codec, payload).unwrap(), "{codec}");
         }
-        // Nor does anything of an earlier payload stand behind what came out in front of a fault.
+        // No stale bytes from an earlier payload remain after an error.
         decompress(codec, Magic::V2, &long, &mut out, LIMIT).unwrap();
         decompress(codec, Magic::V2, &long, &mut out, 100).unwrap_err();
         assert!(out.len() <= 100 && noise(200_000).starts_with(&out), "{codec}");

@@ -4,7 +4,7 @@ use crate::codec::Magic;
 
 const EXAMPLE: &str = "1f 8b 08 00 00 00 00 00 00 ff cb 48 cd c9 c9 57 c8 40 27 01 e3 51 3d 8d 17 00 00 00";
 
-/// A member around the example's data: its header is `flags`, a time, extra flags and a system, then `options`.
+/// Builds a member for the example text with the given header `flags` and optional fields.
 fn member(flags: u8, options: &[u8]) -> Vec<u8> {
     let mut member = vec![0x1f, 0x8b, 8, flags, 1, 2, 3, 4, 5, 6];
     member.extend_from_slice(options);
@@ -12,7 +12,7 @@ fn member(flags: u8, options: &[u8]) -> Vec<u8> {
     member
 }
 
-/// The checksum over a header of flags and options, as it stands behind them.
+/// Returns the encoded header checksum for the given flags and optional fields.
 fn header_crc(flags: u8, options: &[u8]) -> [u8; 2] {
     let mut header = vec![0x1f, 0x8b, 8, flags, 1, 2, 3, 4, 5, 6];
     header.extend_from_slice(options);
@@ -72,7 +72,7 @@ fn format_edge_161_eighteen_bytes_of_a_second_member_are_ignored() {
     for len in 19..one.len() {
         assert_refused(Gzip, &[&one[..], &one[..len]].concat());
     }
-    // Whole ones count again.
+    // Complete members are decoded.
     assert_eq!(read(Gzip, &[&one[..], &one].concat()).unwrap(), TEXT.repeat(2));
 }
 
@@ -81,7 +81,7 @@ fn format_edge_59_garbage_second_member_and_a_cut_trailer() {
     let one = hex(EXAMPLE);
     assert_eq!(read(Gzip, &[&one[..], b"8 bytes!"].concat()).unwrap(), TEXT);
     assert_eq!(read(Gzip, &[&one[..], &noise(5_000)].concat()).unwrap(), TEXT);
-    // A header that is damaged or cut is no header: the rest is ignored.
+    // A corrupt or truncated header ends the stream, and the rest is ignored.
     let mut other_method = one.clone();
     other_method[2] = 7;
     assert_eq!(read(Gzip, &[&one[..], &other_method].concat()).unwrap(), TEXT);
@@ -211,7 +211,7 @@ fn a_wrong_size_is_told_behind_the_checksum() {
 
 #[test]
 fn a_run_may_end_behind_the_room_that_was_made_for_it() {
-    // What is left of it comes out without a byte more being taken.
+    // The remaining output is produced without consuming more input.
     for len in 4090..4400 {
         let run = vec![0; len];
         assert_eq!(read(Gzip, &write(Gzip, &run)).unwrap(), run);
@@ -220,7 +220,7 @@ fn a_run_may_end_behind_the_room_that_was_made_for_it() {
 
 #[test]
 fn what_does_not_shrink_is_compressed_in_pieces() {
-    // Room is made for a mebibyte at a time.
+    // Output space is reserved 1 MiB at a time.
     let input = noise(4 << 20);
     assert_eq!(read(Gzip, &write(Gzip, &input)).unwrap(), input);
 }

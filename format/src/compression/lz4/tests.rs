@@ -11,7 +11,7 @@ const EXAMPLE: &str =
 /// Block checksums, content size and content checksum.
 const OPTIONS: u8 = FLG_BLOCK_CHECKSUM | FLG_CONTENT_SIZE | FLG_CONTENT_CHECKSUM;
 
-/// A frame's header with a right checksum; a content size of garbage where the flags ask for one.
+/// Builds a frame header with a valid checksum, and an arbitrary content size if the flags require one.
 fn header(flg: u8, bd: u8) -> Vec<u8> {
     let mut header = vec![0x04, 0x22, 0x4d, 0x18, flg, bd];
     if flg & FLG_CONTENT_SIZE != 0 {
@@ -21,7 +21,7 @@ fn header(flg: u8, bd: u8) -> Vec<u8> {
     header
 }
 
-/// Block size, bytes and, where the flags ask for one, a right checksum.
+/// Builds a block, with a valid checksum if the flags require one.
 fn block(flg: u8, size: u32, bytes: &[u8]) -> Vec<u8> {
     let mut block = [&to_le_bytes(size)[..], bytes].concat();
     if flg & FLG_BLOCK_CHECKSUM != 0 {
@@ -205,13 +205,13 @@ fn format_edge_163_cut_payloads_and_blocks_too_large() {
     let large = vec![0; 65_537];
     assert_refused(Lz4, &[header(FLG, BD), stored(FLG, &large), vec![0; 4]].concat());
     assert_refused(Lz4, &[header(FLG, BD), compressed(FLG, &large), vec![0; 4]].concat());
-    // It is the frame's bound that such a block is beyond where the caller's is the same, and the caller's where that is less.
+    // The error refers to the frame's block limit unless the caller's limit is lower.
     let payload = [header(FLG, BD), compressed(FLG, &large), vec![0; 4]].concat();
     for (limit, name) in [(65_536, "KafkaException"), (65_535, "InvalidRecordException")] {
         let error = decompress(Lz4, Magic::V2, &payload, &mut Vec::new(), limit).unwrap_err();
         assert_eq!(error.kafka_name(), name, "{limit}");
     }
-    // A wider frame takes them.
+    // A frame with a larger block limit accepts them.
     let wide = [header(FLG, 5 << 4), stored(FLG, &large), compressed(FLG, &large), vec![0; 4]].concat();
     assert_eq!(read(Lz4, &wide).unwrap(), vec![0; 2 * 65_537]);
 }
@@ -232,7 +232,7 @@ fn format_edge_184_a_frame_without_all_of_its_end_mark_is_refused_behind_its_dat
 
 #[test]
 fn format_edge_144_a_compressed_block_that_decodes_to_nothing_is_refused() {
-    // Kafka reads on behind the data.
+    // Kafka reads past the end of the data.
     assert_refused(Lz4, &[header(FLG, BD), block(FLG, 1, &[0]), vec![0; 4]].concat());
     assert_refused(Lz4, &[header(FLG, BD), compressed(FLG, TEXT), block(FLG, 1, &[0]), vec![0; 4]].concat());
 }
@@ -247,7 +247,7 @@ fn a_block_that_refers_to_the_one_before_is_refused() {
 
 #[test]
 fn a_match_at_distance_0_is_refused() {
-    // liblz4 makes bytes of nothing of it.
+    // liblz4 accepts this and produces arbitrary bytes.
     let nowhere = [0x10, b'a', 0, 0, 0x50, 1, 2, 3, 4, 5];
     let block = block(FLG, nowhere.len() as u32, &nowhere);
     assert_refused(Lz4, &[header(FLG, BD), block, vec![0; 4]].concat());

@@ -81,12 +81,12 @@ fn format_edge_143_the_versions_of_the_first_header_do_not_count() {
 #[test]
 fn format_edge_143_and_162_further_headers() {
     let one = hex(EXAMPLE);
-    // With nothing behind, and cut.
+    // With no following data, and truncated.
     assert_eq!(read(Snappy, &[&one[..], &header()].concat()).unwrap(), TEXT);
     for len in 4..HEADER_LEN {
         assert_refused(Snappy, &[&one[..], &header()[..len]].concat());
     }
-    // Only the first version counts, and only upwards.
+    // Only the first version field is checked, and only against a minimum.
     for (version, read_it) in [(1_i32, true), (2, true), (99, true), (0, false), (-1, false)] {
         let mut second = hex(EXAMPLE);
         second[8..12].copy_from_slice(&version.to_be_bytes());
@@ -94,7 +94,7 @@ fn format_edge_143_and_162_further_headers() {
         let payload = [&one[..], &second].concat();
         assert_eq!(read(Snappy, &payload).is_ok(), read_it, "{version}");
     }
-    // snappy-java takes this for a passing end of the stream, which no writer makes.
+    // snappy-java treats this as a temporary end of stream. No writer produces it.
     let mut wrong = one.clone();
     wrong[5] = b'?';
     assert_refused(Snappy, &[&one[..], &wrong].concat());
@@ -120,7 +120,7 @@ fn format_edge_162_blocks_with_a_wrong_length() {
         decompress(Snappy, crate::codec::Magic::V2, &forged, &mut out, usize::MAX).unwrap_err();
         assert!(out.capacity() < 1024);
     }
-    // Longer than need be, but right.
+    // A valid non-minimal encoding.
     assert_eq!(read(Snappy, &[&[0x97, 0x00], &block[1..]].concat()).unwrap(), TEXT);
 }
 
@@ -128,7 +128,7 @@ fn format_edge_162_blocks_with_a_wrong_length() {
 fn format_edge_162_large_and_empty_chunks() {
     let large = noise(100_000);
     assert_eq!(read(Snappy, &stream(&[&raw(&large)])).unwrap(), large);
-    // A block that decodes to nothing is passed over, a chunk of no bytes is not.
+    // A block with empty output is skipped, but an empty chunk is an error.
     assert_eq!(read(Snappy, &stream(&[&raw(TEXT), &[0], &raw(TEXT)])).unwrap(), TEXT.repeat(2));
     assert_eq!(read(Snappy, &[0]).unwrap(), b"");
     assert_refused(Snappy, &stream(&[&raw(TEXT), b""]));

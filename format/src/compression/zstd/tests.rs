@@ -64,7 +64,7 @@ fn a_context_is_as_new_after_every_payload() {
         assert_refused(Zstd, broken);
         assert_eq!(read(Zstd, &alone).unwrap(), input);
     }
-    // Nor do the tables of small inputs stay.
+    // Table sizes chosen for small inputs are reset too.
     let numbers = (0..60_000u32).map(|n| format!("{} ", n.wrapping_mul(2_654_435_761) >> 14));
     let large: Vec<u8> = numbers.collect::<String>().into_bytes();
     let alone_large = write(Zstd, &large);
@@ -114,7 +114,7 @@ fn format_edge_160_the_first_frame_must_be_whole() {
             assert_refused(Zstd, &whole[..len]);
         }
     }
-    // Flushed but not ended; behind an empty frame that is a cut one like any other.
+    // Flushed but not ended. After an empty frame, this is an ordinary truncated frame.
     let flushed = &hex(EXAMPLE)[..hex(EXAMPLE).len() - 3];
     assert_refused(Zstd, flushed);
     assert_eq!(read(Zstd, &[&write(Zstd, b"")[..], flushed].concat()).unwrap(), TEXT);
@@ -134,7 +134,7 @@ fn format_edge_160_a_further_frame_may_be_cut() {
     for len in 1..12 {
         assert_eq!(read(Zstd, &[&one[..], &hex(SKIPPABLE)[..len]].concat()).unwrap(), TEXT, "{len}");
     }
-    // A missing checksum is not missed, a wrong one is.
+    // A missing checksum is ignored, but a wrong one is an error.
     let checked = checked();
     for cut in 1..=4 {
         let payload = [&one[..], &checked[..checked.len() - cut]].concat();
@@ -269,7 +269,7 @@ fn what_a_whole_frame_may_hold_stands_in_its_headers() {
         let frame = |blocks: &[u8]| [&hex("28 b5 2f fd")[..], &hex(head), blocks].concat();
         assert_eq!(contents_len_max(&frame(&one)), most, "{head}");
         let two = [block(false, 1, block_len, b"x"), one].concat();
-        // A single segment's is its contents, whatever the blocks say.
+        // For a single segment, the bound is the content size, regardless of the blocks.
         let most = most.filter(|_| !head.starts_with("00"));
         assert_eq!(contents_len_max(&frame(&two)), most, "{head}");
     }
@@ -335,7 +335,7 @@ fn a_fault_in_a_whole_frame_is_told_as_in_any_other() {
             other => panic!("{other}"),
         }
     };
-    // Behind another frame nothing is decoded at once.
+    // One-shot decoding is not used after another frame.
     let skippable = hex(SKIPPABLE);
     let (at, what, out) = refused(&[&skippable[..], &payload].concat());
     assert!(refused(&payload) == (at - skippable.len(), what, out));
@@ -354,7 +354,8 @@ fn what_is_left_when_all_input_is_taken_comes_out_piece_by_piece() {
 
 #[test]
 fn of_a_cut_frame_all_that_is_whole_comes_out_whatever_the_room() {
-    // A block of 128 KiB that is one byte, over and over, and no end; all of it is taken long before all has come out.
+    // Repeated 128 KiB RLE blocks with no last block. The input is consumed long before the output is
+    // complete.
     let cut = hex("28 b5 2f fd 00 58 02 00 10 61");
     let expected = [TEXT, &[0x61; 1 << 17]].concat();
     let payload = [&hex(EXAMPLE)[..], &cut].concat();
