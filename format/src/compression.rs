@@ -25,14 +25,14 @@ mod gzip;
 #[cfg(feature = "lz4")]
 mod lz4;
 mod output;
-mod pieces;
+mod buffered;
 #[cfg(feature = "snappy")]
 mod snappy;
 #[cfg(feature = "zstd")]
 mod zstd;
 
 pub(crate) use output::Output;
-pub(crate) use pieces::Pieces;
+pub(crate) use buffered::Pieces;
 
 /// A decompressor for one payload, read incrementally or all at once.
 pub(crate) struct Stream<'a> {

@@ -34,7 +34,7 @@ use crate::batch::builder::{BatchOptions, RecordBatchBuilder};
 use crate::control::{ControlType, finish_some};
 use crate::error::{DecodeError, EncodeError, Expected, Found, Place};
 use crate::number::{LeaderEpoch, Offset, Timestamp};
-use crate::small_files::Uuid;
+use crate::metadata_files::Uuid;
 pub use metadata::MetadataRecord;
 use wire::{Reader, Writer};
 

@@ -50,7 +50,7 @@
 #[doc = include_str!("../README.md")]
 mod readme {}
 
-mod aborted;
+mod transaction_index;
 mod batch;
 mod batches;
 mod checkpoint;
@@ -67,11 +67,11 @@ mod number;
 mod producer_snapshot;
 mod record;
 mod records;
-mod small_files;
+mod metadata_files;
 mod validate;
 mod varint;
 
-pub use aborted::{AbortedError, AbortedTransaction};
+pub use transaction_index::{AbortedError, AbortedTransaction};
 pub use batch::builder::{BatchOptions, Producer, RecordBatchBuilder};
 pub use batch::header::{BATCH_OVERHEAD, BatchHeader, HEADER_UP_TO_MAGIC, LOG_OVERHEAD, MIN_SIZE_FIELD};
 pub use batch::mutate::BatchMut;
@@ -91,7 +91,7 @@ pub use number::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, RelativeOffset,
 pub use producer_snapshot::{SnapshotBatch, SnapshotEntry, SnapshotError, decode_snapshot, encode_snapshot};
 pub use record::{Header, Headers, OwnedHeader, OwnedRecord, Record};
 pub use records::{RecordStream, Records};
-pub use small_files::{
+pub use metadata_files::{
     CleanShutdown, MetaProperties, PartitionMetadata, SmallFileError, Uuid, UuidError, parse_properties,
 };
 pub use validate::{

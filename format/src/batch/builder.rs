@@ -6,7 +6,7 @@
 //! [`RecordBatchBuilder::exchange`] swaps buffers with the caller.
 
 mod copy;
-mod room;
+mod estimate;
 
 use std::mem;
 

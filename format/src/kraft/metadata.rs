@@ -5,7 +5,7 @@
 
 use super::wire::Reader;
 use crate::error::{DecodeError, Expected, Found};
-use crate::small_files::Uuid;
+use crate::metadata_files::Uuid;
 
 const FRAME_VERSION: u32 = 1;
 

@@ -2,7 +2,7 @@
 
 use super::{Endpoint, LeaderChange, Voter, Voters};
 use crate::error::{DecodeError, Expected, Found, Place};
-use crate::small_files::Uuid;
+use crate::metadata_files::Uuid;
 use crate::varint::{self, VarintFault};
 
 /// A sequential message decoder.

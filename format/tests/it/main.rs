@@ -5,10 +5,9 @@
 )]
 
 mod builder;
-mod cases;
+mod bug_reports;
 mod control;
 mod describe;
-mod edges;
 mod examples;
 mod filter;
 mod framing;
