@@ -56,7 +56,7 @@ impl<'a> Batch<'a> {
     /// the slow path.
     #[inline(always)]
     pub(crate) fn whole_v2(bytes: &'a [u8], limit: i32) -> Option<Batch<'a>> {
-        let header = BatchHeader::usual(bytes.first_chunk()?, limit)?;
+        let header = BatchHeader::read_fast(bytes.first_chunk()?, limit)?;
         Some(Batch { header, bytes: bytes.get(..header.size())? })
     }
 

@@ -82,7 +82,7 @@ impl<'a> Batches<'a> {
     /// hundreds from memory. Batches often have equal sizes, so advancing by the previous size turns that
     /// data dependency into a predictable branch. `black_box` stops the compiler from undoing this.
     #[inline(always)]
-    fn usual(&mut self) -> Option<Batch<'a>> {
+    fn read_fast(&mut self) -> Option<Batch<'a>> {
         let batch = Batch::whole_v2(self.rest, self.limit)?;
         let size = batch.as_bytes().len();
         if size != self.size {
@@ -97,7 +97,7 @@ impl<'a> Batches<'a> {
 /// Parses the first batch in `rest` on the slow path. By-value arguments and a distinct return type let the
 /// caller keep the iterator and its batch in registers.
 #[inline(never)]
-fn any(rest: &[u8], limit: i32) -> Result<Option<Batch<'_>>, DecodeError> {
+fn read_slow(rest: &[u8], limit: i32) -> Result<Option<Batch<'_>>, DecodeError> {
     if let Some(size) = rest.get(LENGTH..LOG_OVERHEAD) {
         let size = i64::from(i32_at(size, 0));
         if size > i64::from(limit) {
@@ -133,14 +133,14 @@ impl<'a> Iterator for Batches<'a> {
         if self.ended {
             return None;
         }
-        if let Some(batch) = self.usual() {
+        if let Some(batch) = self.read_fast() {
             return Some(Ok(batch));
         }
         if self.rest.is_empty() {
             self.ended = true;
             return None;
         }
-        let item = any(self.rest, self.limit).transpose();
+        let item = read_slow(self.rest, self.limit).transpose();
         match &item {
             Some(Ok(batch)) => self.rest = &self.rest[batch.size()..],
             _ => self.ended = true,

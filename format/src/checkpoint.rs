@@ -39,7 +39,7 @@ pub mod checkpoint_files {
 }
 
 /// A topic name and partition number, displayed as `topic-partition`.
-#[allow(clippy::exhaustive_structs, reason = "a partition is this pair")]
+#[allow(clippy::exhaustive_structs, reason = "a topic and a number identify a partition")]
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TopicPartition {
     /// The topic name. It is not validated.
@@ -67,7 +67,7 @@ impl fmt::Display for TopicPartition {
 }
 
 /// A leader epoch and the first offset that was written under it.
-#[allow(clippy::exhaustive_structs, reason = "an entry is this pair")]
+#[allow(clippy::exhaustive_structs, reason = "fixed by the file format")]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct EpochEntry {
     /// The leader epoch.
@@ -157,23 +157,23 @@ struct Line<'a> {
 }
 
 impl Line<'_> {
-    fn error(&self, flaw: Flaw, expected: impl Into<String>) -> CheckpointError {
+    fn error(&self, kind: ErrorKind, expected: impl Into<String>) -> CheckpointError {
         CheckpointError {
             path: None,
             line: self.number,
             expected: expected.into(),
             found: excerpt(self.text),
-            flaw,
+            kind,
         }
     }
 
     fn shape(&self) -> CheckpointError {
-        self.error(Flaw::Format, format!("{:?} and nothing else", self.shape))
+        self.error(ErrorKind::Format, format!("{:?} and nothing else", self.shape))
     }
 
     fn number<N: FromStr>(&self, name: &str, field: &str) -> Result<N, CheckpointError> {
         let expected = || format!("{:?} with a {}-bit number for {name}", self.shape, 8 * size_of::<N>());
-        field.parse().map_err(|_| self.error(Flaw::Number, expected()))
+        field.parse().map_err(|_| self.error(ErrorKind::Number, expected()))
     }
 }
 
@@ -189,20 +189,20 @@ fn parse<'a>(
             line,
             expected: "UTF-8".to_owned(),
             found: format!("byte 0x{:02x}", bytes[error.valid_up_to()]),
-            flaw: Flaw::Format,
+            kind: ErrorKind::Format,
         }
     })?;
     let mut lines = Lines::new(text).enumerate().map(|(index, text)| Line { number: index + 1, text, shape });
 
     let Some(version) = lines.next() else { return Ok(()) };
     if version.text.parse() != Ok(VERSION) {
-        return Err(version.error(Flaw::Format, format!("version {VERSION}")));
+        return Err(version.error(ErrorKind::Format, format!("version {VERSION}")));
     }
     let Some(count_line) = lines.next() else { return Ok(()) };
     let count: i32 =
-        count_line.text.parse().map_err(|_| count_line.error(Flaw::Format, "the number of entries"))?;
+        count_line.text.parse().map_err(|_| count_line.error(ErrorKind::Format, "the number of entries"))?;
     if count < 0 {
-        return Err(count_line.error(Flaw::Negative, "the number of entries, 0 and up"));
+        return Err(count_line.error(ErrorKind::Negative, "a non-negative number of entries"));
     }
 
     let mut fields = Vec::with_capacity(3);
@@ -219,7 +219,7 @@ fn parse<'a>(
             line: 2,
             expected: format!("{count} entries"),
             found: format!("{found}"),
-            flaw: Flaw::Format,
+            kind: ErrorKind::Format,
         });
     }
     Ok(())
@@ -297,12 +297,12 @@ pub struct CheckpointError {
     line: usize,
     expected: String,
     found: String,
-    flaw: Flaw,
+    kind: ErrorKind,
 }
 
 /// The kind of parse error. Kafka throws a different exception for each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Flaw {
+enum ErrorKind {
     Format,
     Number,
     Negative,
@@ -340,10 +340,10 @@ impl CheckpointError {
     /// Kafka treats a malformed file as an I/O error and takes the directory offline. A non-numeric entry
     /// field or a negative count causes an unchecked exception instead.
     pub fn kafka_name(&self) -> &'static str {
-        match self.flaw {
-            Flaw::Format => "KafkaStorageException",
-            Flaw::Number => "NumberFormatException",
-            Flaw::Negative => "IllegalArgumentException",
+        match self.kind {
+            ErrorKind::Format => "KafkaStorageException",
+            ErrorKind::Number => "NumberFormatException",
+            ErrorKind::Negative => "IllegalArgumentException",
         }
     }
 }

@@ -239,7 +239,7 @@ mod tests {
             }
         }
         let words = Codec::Gzip.check_level(0).expect_err("refused").to_string();
-        assert_eq!(words, "gzip level 0: expected -1 to 9, without 0");
+        assert_eq!(words, "gzip level 0: expected -1 to 9, excluding 0");
     }
 
     #[test]

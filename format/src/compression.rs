@@ -20,19 +20,19 @@ use std::fmt;
 use crate::codec::{Codec, Magic};
 use crate::error::{DecodeError, EncodeError};
 
+mod buffered;
 #[cfg(feature = "gzip")]
 mod gzip;
 #[cfg(feature = "lz4")]
 mod lz4;
 mod output;
-mod buffered;
 #[cfg(feature = "snappy")]
 mod snappy;
 #[cfg(feature = "zstd")]
 mod zstd;
 
+pub(crate) use buffered::BufferedStream;
 pub(crate) use output::Output;
-pub(crate) use buffered::Pieces;
 
 /// A decompressor for one payload, read incrementally or all at once.
 pub(crate) struct Stream<'a> {
@@ -260,7 +260,7 @@ impl Fault {
     #[cfg(any(feature = "gzip", feature = "lz4", feature = "snappy", feature = "zstd"))]
     #[cold]
     fn undecodable(at: usize, field: &'static str, why: impl fmt::Display) -> Fault {
-        Fault::unexpected(at, field, "one that can be decoded", why)
+        Fault::unexpected(at, field, "valid compressed data", format_args!("corrupt data ({why})"))
     }
 }
 
@@ -279,7 +279,7 @@ struct Sink<'a> {
     /// The maximum number of bytes to reserve per step.
     #[cfg_attr(
         not(any(feature = "gzip", feature = "zstd")),
-        allow(dead_code, reason = "only these two ask")
+        allow(dead_code, reason = "used only by gzip and zstd")
     )]
     step_max: usize,
 }

@@ -119,7 +119,9 @@ impl ControlKey {
     /// [`EncodeError::Contradiction`] if the type is unknown.
     pub fn encode(self) -> Result<[u8; 4], EncodeError> {
         if let ControlType::Unknown(_) = self.kind {
-            return Err(EncodeError::Contradiction { what: "a control record of unknown type" });
+            return Err(EncodeError::Contradiction {
+                what: "cannot encode a control record of unknown type",
+            });
         }
         let ([a, b], [c, d]) = (self.version.to_be_bytes(), self.kind.get().to_be_bytes());
         Ok([a, b, c, d])
@@ -254,7 +256,7 @@ impl RecordBatchBuilder {
         let options = self.options();
         if !options.transactional || options.producer.is_none_or(|producer| producer.id.get() == -1) {
             return Err(EncodeError::Contradiction {
-                what: "a transaction marker in a batch that is not a producer's transactional one",
+                what: "a transaction marker requires a transactional batch with a producer id",
             });
         }
         self.append_control(timestamp, marker.kind(), &marker.encode_value())
@@ -272,11 +274,13 @@ impl RecordBatchBuilder {
         value: &[u8],
     ) -> Result<Offset, EncodeError> {
         if !self.options().control {
-            return Err(EncodeError::Contradiction { what: "a control record in a batch of data" });
+            return Err(EncodeError::Contradiction {
+                what: "cannot append a control record to a data batch",
+            });
         }
         if kind == ControlType::LeaderChange && self.options().leader_epoch.is_none() {
             return Err(EncodeError::Contradiction {
-                what: "a leader change in a batch without a leader epoch",
+                what: "a leader change record requires a batch with a leader epoch",
             });
         }
         let key = ControlKey { version: 0, kind }.encode()?;

@@ -234,18 +234,18 @@ impl fmt::Display for DecodeError {
             }
             DecodeError::Checksum { magic, stored, computed, base_offset, last_offset } => write!(
                 f,
-                "checksum of the batch at base offset {base_offset} (magic {magic}, last offset {last_offset}): \
+                "checksum mismatch in the batch at base offset {base_offset} (magic {magic}, last offset {last_offset}): \
                  stored {stored:#010x}, computed {computed:#010x}"
             ),
             DecodeError::UnknownCodec { id, place } => {
-                write!(f, "codec in the attributes at {place}: expected 0 to 4, found {id}")
+                write!(f, "unknown compression codec id at {place}: expected 0 to 4, found {id}")
             }
             DecodeError::Codec { codec, place, what } => write!(f, "{codec} at {place}: {what}"),
             DecodeError::TooLarge { codec, limit } => {
-                write!(f, "{codec}: decompressed records: expected at most {limit} bytes, found more")
+                write!(f, "{codec}: decompressed records exceed the limit of {limit} bytes")
             }
             DecodeError::CodecDisabled { codec } => {
-                write!(f, "{codec}: this build lacks the feature `{codec}` of kseg-format")
+                write!(f, "{codec} support is disabled; enable the feature `{codec}` of kseg-format")
             }
         }
     }
@@ -356,31 +356,36 @@ impl fmt::Display for EncodeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             EncodeError::OffsetNotIncreasing { last, found } => {
-                write!(f, "offset {found} is not above {last}, the offset of the record before")
+                write!(f, "offset {found} must be greater than the previous record's offset {last}")
             }
             EncodeError::OffsetOutOfRange { base, found } => {
                 write!(f, "offset {found} is too far from the base offset {base}")
             }
             EncodeError::NegativeTimestamp { found } => {
-                write!(f, "timestamp {found}: expected 0 or more, or none")
+                write!(f, "invalid timestamp {found}: must be non-negative or unset")
             }
             EncodeError::Contradiction { what } => f.write_str(what),
-            EncodeError::Unsupported { magic, what } => write!(f, "magic {magic} has no {what}"),
+            EncodeError::Unsupported { magic, what } => {
+                write!(f, "not supported by format version (magic) {magic}: {what}")
+            }
             EncodeError::TooLarge { size } => {
-                write!(f, "a batch of {size} bytes: expected at most {} bytes", i32::MAX)
+                write!(f, "batch size of {size} bytes exceeds the maximum of {} bytes", i32::MAX)
             }
             EncodeError::Level { codec, level, lowest, highest } => {
                 write!(f, "{codec} level {level}: expected {lowest} to {highest}")?;
-                if *codec == Codec::Gzip { f.write_str(", without 0") } else { Ok(()) }
+                if *codec == Codec::Gzip { f.write_str(", excluding 0") } else { Ok(()) }
             }
             EncodeError::NoLevels { codec, level } => {
-                write!(f, "{codec} level {level}: expected none, the codec has no levels")
+                write!(
+                    f,
+                    "{codec} level {level}: expected no level, because this codec does not support compression levels"
+                )
             }
             EncodeError::Codec { codec, what } => write!(f, "{codec}: {what}"),
             EncodeError::CodecDisabled { codec } => {
-                write!(f, "{codec}: this build lacks the feature `{codec}` of kseg-format")
+                write!(f, "{codec} support is disabled; enable the feature `{codec}` of kseg-format")
             }
-            EncodeError::Damaged(_) => f.write_str("the batch to be changed is damaged"),
+            EncodeError::Damaged(_) => f.write_str("cannot modify a corrupt batch"),
         }
     }
 }

@@ -31,7 +31,7 @@ use crate::record::Record;
 use crate::records::Records;
 
 /// The action that a filter takes for a batch, chosen before its records are read.
-#[allow(clippy::exhaustive_enums, reason = "Kafka's three answers")]
+#[allow(clippy::exhaustive_enums, reason = "mirrors Kafka's three retention modes")]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum BatchFate {
     /// Drop the batch without decoding its records.
@@ -140,7 +140,7 @@ impl Filtered {
 ///
 /// let mut builder = RecordBatchBuilder::new(BatchOptions::default());
 /// builder.append(None, Some(b"key"), Some(b"value"), &[])?;
-/// builder.append(None, None, Some(b"nobody's"), &[])?;
+/// builder.append(None, None, Some(b"no key"), &[])?;
 /// let mut batches = BytesMut::new();
 /// builder.finish(&mut batches)?;
 ///
@@ -161,7 +161,7 @@ pub struct BatchFilter {
 }
 
 /// A summary of the records kept from one batch.
-struct Kept {
+struct RetainedRecords {
     count: u64,
     tombstone: bool,
     first: i64,
@@ -233,11 +233,11 @@ impl BatchFilter {
             .records(&mut scratch, self.options.decompressed_limit)
             .map_err(Fault::from)
             .and_then(|records| {
-                let kept = self.look_at(batch, records.clone(), retention, &mut done.records_read)?;
+                let kept = self.select_records(batch, records.clone(), retention, &mut done.records_read)?;
                 if kept.count > 0 {
                     self.keep(batch, records, &kept, marker, out, done)
                 } else if fate == BatchFate::RetainEmpty {
-                    self.header_alone(batch, out, done)
+                    self.keep_header(batch, out, done)
                 } else {
                     Ok(())
                 }
@@ -247,14 +247,14 @@ impl BatchFilter {
     }
 
     /// Applies the retention policy to each record.
-    fn look_at(
+    fn select_records(
         &mut self,
         batch: &Batch<'_>,
         records: Records<'_>,
         retention: &mut impl Retention,
         read: &mut u64,
-    ) -> Result<Kept, DecodeError> {
-        let mut kept = Kept { count: 0, tombstone: false, first: 0, last: 0 };
+    ) -> Result<RetainedRecords, DecodeError> {
+        let mut kept = RetainedRecords { count: 0, tombstone: false, first: 0, last: 0 };
         self.kept.clear();
         for record in records {
             let record = record?;
@@ -279,7 +279,7 @@ impl BatchFilter {
         &mut self,
         batch: &Batch<'_>,
         records: Records<'_>,
-        kept: &Kept,
+        kept: &RetainedRecords,
         marker: bool,
         out: &mut BytesMut,
         done: &mut Filtered,
@@ -304,7 +304,7 @@ impl BatchFilter {
         &mut self,
         batch: &Batch<'_>,
         records: Records<'_>,
-        kept: &Kept,
+        kept: &RetainedRecords,
         horizon: Option<i64>,
         out: &mut BytesMut,
         done: &mut Filtered,
@@ -334,7 +334,7 @@ impl BatchFilter {
         Ok(())
     }
 
-    fn header_alone(
+    fn keep_header(
         &mut self,
         batch: &Batch<'_>,
         out: &mut BytesMut,

@@ -11,7 +11,7 @@ use crate::codec::Magic;
 use crate::error::DecodeError;
 
 /// The result of [`frame`]: a complete batch, an incomplete batch or the end of the region.
-#[allow(clippy::exhaustive_enums, reason = "whole, torn and nothing is all there can be")]
+#[allow(clippy::exhaustive_enums, reason = "no other outcome is possible")]
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Framed {
     /// A complete batch. Only its length and magic have been checked.
@@ -52,7 +52,7 @@ pub enum Framed {
 /// assert_eq!(frame(&file[..17], size as u64)?, Framed::Whole { size, magic: Magic::V2 });
 /// assert_eq!(frame(&file[..17], 40)?, Framed::Torn { needed: Some(size as u64) });
 /// assert_eq!(frame(&[], 0)?, Framed::End);
-/// assert!(frame(&[0; 17], 4096).is_err(), "zeroes are no batch");
+/// assert!(frame(&[0; 17], 4096).is_err(), "zeros are not a valid batch");
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 ///

@@ -23,7 +23,7 @@
 //! encode(&LegacyOptions::default(), &[message(5), message(7)], &mut old)?;
 //!
 //! let mut builder = RecordBatchBuilder::new(BatchOptions { base_offset: Offset::new(5), ..BatchOptions::default() });
-//! let mut scratch = Vec::new(); // takes what a wrapper decompresses to
+//! let mut scratch = Vec::new(); // decompression buffer
 //! for batch in Batches::new(&old) {
 //!     for record in batch?.verify()?.records(&mut scratch, 1 << 20)? {
 //!         let record = record?;

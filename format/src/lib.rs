@@ -50,7 +50,6 @@
 #[doc = include_str!("../README.md")]
 mod readme {}
 
-mod transaction_index;
 mod batch;
 mod batches;
 mod checkpoint;
@@ -63,15 +62,15 @@ mod filter;
 mod framing;
 pub mod kraft;
 pub mod legacy;
+mod metadata_files;
 mod number;
 mod producer_snapshot;
 mod record;
 mod records;
-mod metadata_files;
+mod transaction_index;
 mod validate;
 mod varint;
 
-pub use transaction_index::{AbortedError, AbortedTransaction};
 pub use batch::builder::{BatchOptions, Producer, RecordBatchBuilder};
 pub use batch::header::{BATCH_OVERHEAD, BatchHeader, HEADER_UP_TO_MAGIC, LOG_OVERHEAD, MIN_SIZE_FIELD};
 pub use batch::mutate::BatchMut;
@@ -87,13 +86,14 @@ pub use crc::BatchChecksum;
 pub use error::{DecodeError, EncodeError, Expected, Found, Place};
 pub use filter::{BatchFate, BatchFilter, FilterError, FilterOptions, Filtered, Retention};
 pub use framing::{Framed, first_batch_size, frame};
+pub use metadata_files::{
+    CleanShutdown, MetaProperties, PartitionMetadata, SmallFileError, Uuid, UuidError, parse_properties,
+};
 pub use number::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, RelativeOffset, Sequence, Timestamp};
 pub use producer_snapshot::{SnapshotBatch, SnapshotEntry, SnapshotError, decode_snapshot, encode_snapshot};
 pub use record::{Header, Headers, OwnedHeader, OwnedRecord, Record};
 pub use records::{RecordStream, Records};
-pub use metadata_files::{
-    CleanShutdown, MetaProperties, PartitionMetadata, SmallFileError, Uuid, UuidError, parse_properties,
-};
+pub use transaction_index::{AbortedError, AbortedTransaction};
 pub use validate::{
     Assigned, BatchFault, LeaderRules, Levels, Origin, RecordFault, RecordFaultKind, Rejections, ScanError,
     ScanRules, Scanned, ValidationError, assign_offsets, scan_append,

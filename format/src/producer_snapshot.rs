@@ -225,21 +225,27 @@ impl fmt::Display for SnapshotError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             SnapshotError::Short { needed, found } => {
-                write!(f, "producer snapshot at byte {found}: expected {needed} bytes, found {found}")
+                write!(
+                    f,
+                    "truncated producer snapshot at byte {found}: expected {needed} bytes, found {found}"
+                )
             }
             SnapshotError::Version { expected, found } => {
-                write!(f, "version at byte 0 of the producer snapshot: expected {expected}, found {found}")
+                write!(
+                    f,
+                    "unsupported version at byte 0 of the producer snapshot: expected {expected}, found {found}"
+                )
             }
             SnapshotError::Count { found } => {
                 write!(
                     f,
-                    "number of entries at byte 6 of the producer snapshot: expected 0 or more, found {found}"
+                    "invalid number of entries at byte 6 of the producer snapshot: expected 0 or more, found {found}"
                 )
             }
             SnapshotError::Crc { expected, found } => {
                 write!(
                     f,
-                    "checksum at byte 2 of the producer snapshot: expected {expected:#010x}, found {found:#010x}"
+                    "checksum mismatch at byte 2 of the producer snapshot: expected {expected:#010x}, found {found:#010x}"
                 )
             }
         }

@@ -87,7 +87,7 @@ impl<'s> Record<'s> {
 }
 
 /// A record header: a key and a nullable value.
-#[allow(clippy::exhaustive_structs, reason = "a header is this pair")]
+#[allow(clippy::exhaustive_structs, reason = "fixed by the record format")]
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Header<'s> {
     /// The header key. It should be UTF-8, but this is not checked.
@@ -219,7 +219,7 @@ pub(crate) struct RawRecord<'s> {
 /// it. Varints are read from 8-byte windows with one bounds check per load. The record length is checked at
 /// the end.
 #[inline(always)]
-pub(crate) fn take_usual<'s>(data: &mut &'s [u8]) -> Option<RawRecord<'s>> {
+pub(crate) fn take_fast<'s>(data: &mut &'s [u8]) -> Option<RawRecord<'s>> {
     let bytes = *data;
     let mut at = 0;
     let length = Window::at(bytes, at)?.take(&mut at)?;
@@ -255,30 +255,30 @@ pub(crate) fn take_usual<'s>(data: &mut &'s [u8]) -> Option<RawRecord<'s>> {
 
 /// The fields that validation needs from a skipped record.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Passed {
+pub(crate) struct SkippedRecord {
     pub(crate) timestamp_delta: i64,
     pub(crate) null_key: bool,
 }
 
 /// Skips one record and returns its summary and the remaining bytes, or `None` if it is invalid.
 #[inline(always)]
-pub(crate) fn pass_record(bytes: &[u8]) -> Option<(Passed, &[u8])> {
-    match pass_usual(bytes) {
-        None => pass_any(bytes),
+pub(crate) fn skip_record(bytes: &[u8]) -> Option<(SkippedRecord, &[u8])> {
+    match skip_fast(bytes) {
+        None => skip_slow(bytes),
         passed => passed,
     }
 }
 
 #[inline(never)]
-fn pass_any(bytes: &[u8]) -> Option<(Passed, &[u8])> {
+fn skip_slow(bytes: &[u8]) -> Option<(SkippedRecord, &[u8])> {
     let mut rest = bytes;
     let record = take_record(&mut rest).ok()?;
-    Some((Passed { timestamp_delta: record.timestamp_delta, null_key: record.key.is_none() }, rest))
+    Some((SkippedRecord { timestamp_delta: record.timestamp_delta, null_key: record.key.is_none() }, rest))
 }
 
-/// Skips a record on the fast path, under the same conditions as [`take_usual`].
+/// Skips a record on the fast path, under the same conditions as [`take_fast`].
 #[inline(always)]
-fn pass_usual(bytes: &[u8]) -> Option<(Passed, &[u8])> {
+fn skip_fast(bytes: &[u8]) -> Option<(SkippedRecord, &[u8])> {
     // One bounds check usually covers all fields before the value, if the key is null.
     let front = bytes.first_chunk::<16>()?;
     let mut at = 0;
@@ -310,7 +310,10 @@ fn pass_usual(bytes: &[u8]) -> Option<(Passed, &[u8])> {
     if at + 1 != end || bytes[at] != 0 || length & 1 != 0 {
         return None;
     }
-    Some((Passed { timestamp_delta: i64::from(varint::unzigzag32(timestamp_delta)), null_key }, behind))
+    Some((
+        SkippedRecord { timestamp_delta: i64::from(varint::unzigzag32(timestamp_delta)), null_key },
+        behind,
+    ))
 }
 
 /// Returns the bytes for a zig-zag `length` and advances `at`. An odd value is negative and means null.
@@ -506,13 +509,13 @@ mod tests {
                     let (mut usual, mut any) = (&bytes[..], &bytes[..]);
                     let expected = take_record(&mut any).unwrap();
                     assert_eq!((expected.key, expected.value, expected.attributes), (key, value, 7));
-                    assert_eq!(take_usual(&mut usual), Some(expected));
+                    assert_eq!(take_fast(&mut usual), Some(expected));
                     assert_eq!(usual, any);
-                    let passed = Passed { timestamp_delta: deltas.0, null_key: key.is_none() };
+                    let passed = SkippedRecord { timestamp_delta: deltas.0, null_key: key.is_none() };
                     let size = expected.size as usize;
-                    assert_eq!(pass_usual(&bytes), Some((passed, &bytes[size..])));
-                    assert_eq!(pass_any(&bytes), Some((passed, &bytes[size..])));
-                    assert_eq!(pass_record(&bytes), Some((passed, &bytes[size..])));
+                    assert_eq!(skip_fast(&bytes), Some((passed, &bytes[size..])));
+                    assert_eq!(skip_slow(&bytes), Some((passed, &bytes[size..])));
+                    assert_eq!(skip_record(&bytes), Some((passed, &bytes[size..])));
                 }
             }
         }
@@ -522,7 +525,7 @@ mod tests {
     fn what_is_not_usual_is_not_taken_at_once() {
         let refused = |bytes: &[u8]| {
             let mut data = bytes;
-            assert_eq!((take_usual(&mut data), pass_usual(bytes)), (None, None), "{bytes:?}");
+            assert_eq!((take_fast(&mut data), skip_fast(bytes)), (None, None), "{bytes:?}");
             assert_eq!(data, bytes);
         };
         // A delta of four bytes, and lengths that do not fit.

@@ -11,7 +11,7 @@ use crate::compression::Stream;
 use crate::error::{DecodeError, Expected, Found, Place};
 use crate::legacy::read as legacy;
 use crate::number::Sequence;
-use crate::record::{Fault, RawRecord, Record, pass_record, take_record, take_usual};
+use crate::record::{Fault, RawRecord, Record, skip_record, take_fast, take_record};
 
 pub use stream::RecordStream;
 
@@ -39,7 +39,7 @@ impl<'s> Records<'s> {
     /// Decodes the next record on the slow path. The distinct return type lets the caller keep its record in
     /// registers.
     #[inline(never)]
-    fn next_any(&mut self) -> Result<Option<Record<'s>>, DecodeError> {
+    fn next_slow(&mut self) -> Result<Option<Record<'s>>, DecodeError> {
         match &mut self.inner {
             Inner::V2(records) => records.next(),
             Inner::Single(record) => record.next(),
@@ -55,11 +55,11 @@ impl<'s> Iterator for Records<'s> {
     #[inline]
     fn next(&mut self) -> Option<Self::Item> {
         if let Inner::V2(records) = &mut self.inner
-            && let Some(record) = records.next_usual()
+            && let Some(record) = records.next_fast()
         {
             return Some(Ok(record));
         }
-        self.next_any().transpose()
+        self.next_slow().transpose()
     }
 }
 
@@ -67,7 +67,7 @@ impl FusedIterator for Records<'_> {}
 
 /// A summary of a batch's records, used for fast validation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Survey {
+pub(crate) struct RecordsSummary {
     pub(crate) count: u64,
     /// Smallest and largest timestamp, raw.
     pub(crate) oldest: i64,
@@ -79,10 +79,10 @@ pub(crate) struct Survey {
 /// Summarizes an uncompressed magic 2 batch. Returns `None` if a record is invalid, the count is wrong or
 /// zero, or a timestamp overflows. The caller must then check each record.
 #[inline]
-pub(crate) fn survey(batch: &Batch<'_>) -> Option<Survey> {
+pub(crate) fn summarize(batch: &Batch<'_>) -> Option<RecordsSummary> {
     let header = batch.header();
     let count = u32::try_from(header.raw_records_count()).ok()?;
-    let (oldest, newest, null_key) = pass_all(batch.as_bytes().get(BATCH_OVERHEAD..)?, count)?;
+    let (oldest, newest, null_key) = skip_all(batch.as_bytes().get(BATCH_OVERHEAD..)?, count)?;
     let (oldest, newest) = match header.attributes().timestamp_type() {
         TimestampType::LogAppendTime => (header.raw_max_timestamp(), header.raw_max_timestamp()),
         TimestampType::CreateTime => {
@@ -90,16 +90,16 @@ pub(crate) fn survey(batch: &Batch<'_>) -> Option<Survey> {
             (base.checked_add(oldest)?, base.checked_add(newest)?)
         }
     };
-    Some(Survey { count: count.into(), oldest, newest, null_key })
+    Some(RecordsSummary { count: count.into(), oldest, newest, null_key })
 }
 
 /// Skips `count` records, which must fill `data`. Returns the minimum and maximum timestamp delta and whether
 /// any key is null. Not inlined, so that the loop state stays in registers.
 #[inline(never)]
-fn pass_all(data: &[u8], count: u32) -> Option<(i64, i64, bool)> {
+fn skip_all(data: &[u8], count: u32) -> Option<(i64, i64, bool)> {
     let (mut rest, mut oldest, mut newest, mut null_key) = (data, i64::MAX, i64::MIN, false);
     for _ in 0..count {
-        let (record, behind) = pass_record(rest)?;
+        let (record, behind) = skip_record(rest)?;
         rest = behind;
         oldest = oldest.min(record.timestamp_delta);
         newest = newest.max(record.timestamp_delta);
@@ -193,25 +193,25 @@ impl<'s> V2Records<'s> {
     /// Returns the next record with unresolved deltas, applying the same checks as [`Records`].
     #[inline(always)]
     pub(crate) fn next_raw(&mut self) -> Option<Result<RawRecord<'s>, DecodeError>> {
-        match self.next_usual_raw() {
+        match self.next_fast_raw() {
             Some(record) => Some(Ok(record)),
-            None => self.next_any_raw().transpose(),
+            None => self.next_slow_raw().transpose(),
         }
     }
 
-    /// Decodes the next record with [`take_usual`]. On `None`, the caller must use the slow path.
+    /// Decodes the next record with [`take_fast`]. On `None`, the caller must use the slow path.
     #[inline(always)]
-    fn next_usual_raw(&mut self) -> Option<RawRecord<'s>> {
+    fn next_fast_raw(&mut self) -> Option<RawRecord<'s>> {
         if self.left == 0 {
             return None;
         }
-        let record = take_usual(&mut self.data)?;
+        let record = take_fast(&mut self.data)?;
         self.left -= 1;
         Some(record)
     }
 
     #[inline(never)]
-    fn next_any_raw(&mut self) -> Result<Option<RawRecord<'s>>, DecodeError> {
+    fn next_slow_raw(&mut self) -> Result<Option<RawRecord<'s>>, DecodeError> {
         if self.left == 0 {
             return self.end().map_or(Ok(None), Err);
         }
@@ -265,10 +265,10 @@ impl<'s> V2Records<'s> {
         Some(raw.map(|raw| self.record(raw)))
     }
 
-    /// Decodes the next record with [`take_usual`]. On `None`, the caller must use the slow path.
+    /// Decodes the next record with [`take_fast`]. On `None`, the caller must use the slow path.
     #[inline(always)]
-    fn next_usual(&mut self) -> Option<Record<'s>> {
-        let raw = self.next_usual_raw()?;
+    fn next_fast(&mut self) -> Option<Record<'s>> {
+        let raw = self.next_fast_raw()?;
         Some(self.record(raw))
     }
 
@@ -352,9 +352,9 @@ mod tests {
     }
 
     /// Computes the summary by decoding each record, or returns `None` on error.
-    fn walked(batch: &Batch<'_>) -> Option<Survey> {
+    fn walked(batch: &Batch<'_>) -> Option<RecordsSummary> {
         let mut records = V2Records::uncompressed(batch).unwrap();
-        let mut all = Survey { count: 0, oldest: i64::MAX, newest: i64::MIN, null_key: false };
+        let mut all = RecordsSummary { count: 0, oldest: i64::MAX, newest: i64::MIN, null_key: false };
         while let Some(record) = records.next_raw() {
             let record = record.ok()?;
             let time = records.timestamp(record.timestamp_delta);
@@ -386,8 +386,8 @@ mod tests {
                 bytes[BATCH_OVERHEAD + at.index(records)] = byte;
             }
             let batch = Batch::parse(&bytes).unwrap();
-            match survey(&batch) {
-                Some(survey) => prop_assert_eq!(Some(survey), walked(&batch)),
+            match summarize(&batch) {
+                Some(summarize) => prop_assert_eq!(Some(summarize), walked(&batch)),
                 None => prop_assert!(!whole, "records without a fault are surveyed"),
             }
         }
@@ -397,11 +397,11 @@ mod tests {
     fn a_survey_knows_no_timestamps_that_go_round() {
         let mut bytes = batch(&[(1, None, None, false), (2, None, None, true)]);
         let usual = Batch::parse(&bytes).unwrap();
-        let expected = Survey { count: 2, oldest: 1, newest: 2, null_key: true };
-        assert_eq!((survey(&usual), walked(&usual)), (Some(expected), Some(expected)));
+        let expected = RecordsSummary { count: 2, oldest: 1, newest: 2, null_key: true };
+        assert_eq!((summarize(&usual), walked(&usual)), (Some(expected), Some(expected)));
         put_at(&mut bytes, BASE_TIMESTAMP, i64::MAX.to_be_bytes());
         let late = Batch::parse(&bytes).unwrap();
-        assert_eq!(survey(&late), None);
+        assert_eq!(summarize(&late), None);
         assert_eq!(walked(&late).unwrap().oldest, i64::MIN);
     }
 }

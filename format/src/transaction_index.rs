@@ -205,16 +205,22 @@ impl fmt::Display for AbortedError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             AbortedError::Version { at, found } => {
-                write!(f, "version of the aborted transaction at byte {at}: expected 0, found {found}")
+                write!(
+                    f,
+                    "unsupported version in the transaction index entry at byte {at}: expected 0, found {found}"
+                )
             }
             AbortedError::BelowBase { at, base, found } => write!(
                 f,
-                "last offset of the aborted transaction at byte {at}: expected at least the base offset {base}, \
+                "invalid last offset in the transaction index entry at byte {at}: expected at least the base offset {base}, \
                  found {found}"
             ),
             AbortedError::Short { at, found } => {
                 let expected = AbortedTransaction::LEN;
-                write!(f, "aborted transaction at byte {at}: expected {expected} bytes, found {found}")
+                write!(
+                    f,
+                    "truncated transaction index entry at byte {at}: expected {expected} bytes, found {found}"
+                )
             }
         }
     }
@@ -288,7 +294,10 @@ mod tests {
             assert_eq!(with_version(accepted), Ok(entry(1, 2, 3, 4)));
         }
         let error = with_version([1, 0]).unwrap_err();
-        assert_eq!(error.to_string(), "version of the aborted transaction at byte 68: expected 0, found 256");
+        assert_eq!(
+            error.to_string(),
+            "unsupported version in the transaction index entry at byte 68: expected 0, found 256"
+        );
     }
 
     #[test]

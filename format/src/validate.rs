@@ -35,7 +35,7 @@ use crate::codec::{Codec, Magic, TimestampType};
 use crate::legacy::read::{Inner, WrapperStream};
 use crate::number::{Offset, ProducerEpoch, ProducerId, Timestamp};
 use crate::record::Record;
-use crate::records::{V2Records, survey};
+use crate::records::{V2Records, summarize};
 use error::Faults;
 use rules::check_batch;
 
@@ -105,7 +105,7 @@ pub fn assign_offsets(
     let batch = only_batch(batches, source_codec)?;
     let head = *batch.header();
     if source_codec == Codec::None && target_codec == Codec::None && head.magic() == Magic::V2 {
-        let seen = look_at_uncompressed(batch, rules)?;
+        let seen = check_uncompressed(batch, rules)?;
         return stamp(batches, head, first, seen, rules);
     }
     assign_decoded(batches, head, first, (source_codec, target_codec), rules)
@@ -123,7 +123,7 @@ fn assign_decoded(
     if source_codec == Codec::None && target_codec == Codec::None {
         return convert(batches, &head, first, rules);
     }
-    let mut walk = Walk { rules, count: 0, uncompressed: 0, largest: -1, consecutive: true };
+    let mut walk = RecordValidator { rules, count: 0, uncompressed: 0, largest: -1, consecutive: true };
     walk.all(batches, &head)?;
 
     let same = source_codec == target_codec && head.magic() == Magic::V2;
@@ -194,18 +194,18 @@ fn first_batch(bytes: &[u8], source_codec: Codec) -> Result<Batch<'_>, Validatio
 
 /// Checks the records for path A. Returns their count and largest timestamp, or -1 for no timestamp.
 #[inline]
-fn look_at_uncompressed(batch: Batch<'_>, rules: &LeaderRules) -> Result<(u64, i64), ValidationError> {
+fn check_uncompressed(batch: Batch<'_>, rules: &LeaderRules) -> Result<(u64, i64), ValidationError> {
     let head = batch.header();
     check_batch(head, head, rules.origin)?;
-    match survey(&batch) {
+    match summarize(&batch) {
         Some(all) if rules.record_checks(head).admit(&all) => Ok((all.count, all.newest.max(-1))),
-        _ => look_at_each(batch, rules),
+        _ => check_each(batch, rules),
     }
 }
 
 /// Checks records one at a time, when the summary cannot prove that they are valid.
 #[cold]
-fn look_at_each(batch: Batch<'_>, rules: &LeaderRules) -> Result<(u64, i64), ValidationError> {
+fn check_each(batch: Batch<'_>, rules: &LeaderRules) -> Result<(u64, i64), ValidationError> {
     let checks = rules.record_checks(batch.header());
     let mut records = V2Records::uncompressed(&batch)?;
     let mut faults = Faults::default();
@@ -258,7 +258,7 @@ fn after(first: Offset, count: u64) -> Offset {
 }
 
 /// The first pass of path C, which decodes and checks every record without storing it.
-struct Walk<'r> {
+struct RecordValidator<'r> {
     rules: &'r LeaderRules,
     count: u64,
     /// Bytes of the records, and 61 for each batch.
@@ -268,7 +268,7 @@ struct Walk<'r> {
     consecutive: bool,
 }
 
-impl Walk<'_> {
+impl RecordValidator<'_> {
     fn all(&mut self, bytes: &[u8], head: &BatchHeader) -> Result<(), ValidationError> {
         for batch in Batches::new(bytes) {
             let batch = batch?;

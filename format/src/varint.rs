@@ -184,7 +184,7 @@ impl Short {
 
     /// Prepends `byte`.
     #[inline(always)]
-    pub(crate) const fn behind(self, byte: u8) -> Short {
+    pub(crate) const fn with_prefix(self, byte: u8) -> Short {
         Short { word: self.word << 8 | byte as u32, len: self.len + 1 }
     }
 
@@ -308,7 +308,7 @@ mod tests {
                 bytes[1..at].to_vec()
             };
             assert_eq!(written(short), encoded(value), "{value}");
-            assert_eq!(written(short.behind(0xa5)), [&[0xa5], &encoded(value)[..]].concat(), "{value}");
+            assert_eq!(written(short.with_prefix(0xa5)), [&[0xa5], &encoded(value)[..]].concat(), "{value}");
         }
     }
 

@@ -62,7 +62,10 @@ fn all(arguments: &Arguments) -> Result<(), Box<dyn std::error::Error>> {
     let plan = Plan { rounds, slice: Duration::from_secs_f64(seconds) };
     if arguments.alone {
         let all = contests();
-        let contest = all.iter().find(|contest| asked(&contest.name)).ok_or("no benchmark matches --contests; see --list")?;
+        let contest = all
+            .iter()
+            .find(|contest| asked(&contest.name))
+            .ok_or("no benchmark matches --contests; see --list")?;
         let mut entrants = entrants(contest)?;
         entrants.truncate(2);
         for line in std::io::stdin().lines() {

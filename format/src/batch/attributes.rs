@@ -127,7 +127,7 @@ mod tests {
             assert_eq!(error.kafka_name(), "IllegalArgumentException");
             assert_eq!(
                 error.to_string(),
-                format!("codec in the attributes at byte 21 of the batch: expected 0 to 4, found {id}")
+                format!("unknown compression codec id at byte 21 of the batch: expected 0 to 4, found {id}")
             );
         }
     }

@@ -102,7 +102,7 @@ pub struct RecordBatchBuilder {
     /// The base timestamp for the fast path. [`NO_BASE`] disables that path by making every delta large. It
     /// is used if there are no records, or if the base is below -1, when a small delta could hide a negative
     /// timestamp.
-    usual_base: i64,
+    fast_path_base: i64,
     max_timestamp: i64,
 }
 
@@ -124,7 +124,7 @@ impl RecordBatchBuilder {
             next_delta: 0,
             skipped: 0,
             base_timestamp: 0,
-            usual_base: NO_BASE,
+            fast_path_base: NO_BASE,
             max_timestamp: -1,
         }
     }
@@ -187,18 +187,18 @@ impl RecordBatchBuilder {
         headers: &[(&[u8], Option<&[u8]>)],
     ) -> Result<Offset, EncodeError> {
         if headers.is_empty()
-            && let Some(offset) = self.append_usual(Timestamp::to_raw(timestamp), key, value)
+            && let Some(offset) = self.append_fast(Timestamp::to_raw(timestamp), key, value)
         {
             return Ok(offset);
         }
-        self.append_any(timestamp, key, value, headers)
+        self.append_slow(timestamp, key, value, headers)
     }
 
     /// Appends a record on the fast path: not the first record, no headers, and all deltas and lengths below
     /// 8192. Returns `None` without changes for any other record.
     #[inline(always)]
-    fn append_usual(&mut self, time: i64, key: Option<&[u8]>, value: Option<&[u8]>) -> Option<Offset> {
-        let timestamp_delta = time.wrapping_sub(self.usual_base) as u64;
+    fn append_fast(&mut self, time: i64, key: Option<&[u8]>, value: Option<&[u8]>) -> Option<Offset> {
+        let timestamp_delta = time.wrapping_sub(self.fast_path_base) as u64;
         let offset_delta = self.next_delta as u64;
         let (key_len, value_len) = (key.map_or(0, <[u8]>::len), value.map_or(0, <[u8]>::len));
         let together = key_len + value_len;
@@ -206,7 +206,7 @@ impl RecordBatchBuilder {
             return None;
         }
         // The attributes are 0.
-        let timestamp_field = Short::new(timestamp_delta as usize).behind(0);
+        let timestamp_field = Short::new(timestamp_delta as usize).with_prefix(0);
         let offset_field = Short::new(offset_delta as usize);
         let value_field = if value.is_some() { Short::new(value_len) } else { Short::NULL };
         let key_field = if key.is_some() { Short::new(key_len) } else { Short::NULL };
@@ -228,7 +228,7 @@ impl RecordBatchBuilder {
             at += key_len;
             value_field.put(into, &mut at);
         } else {
-            value_field.behind(1).put(front, &mut at);
+            value_field.with_prefix(1).put(front, &mut at);
         }
         if let Some(value) = value {
             into[at..at + value_len].copy_from_slice(value);
@@ -244,7 +244,7 @@ impl RecordBatchBuilder {
     }
 
     #[inline(never)]
-    fn append_any(
+    fn append_slow(
         &mut self,
         timestamp: Option<Timestamp>,
         key: Option<&[u8]>,
@@ -307,7 +307,7 @@ impl RecordBatchBuilder {
         if self.is_empty() {
             self.base_offset = base_offset;
             self.base_timestamp = base_timestamp;
-            self.usual_base = if base_timestamp < -1 { NO_BASE } else { base_timestamp };
+            self.fast_path_base = if base_timestamp < -1 { NO_BASE } else { base_timestamp };
             self.max_timestamp = -1;
         }
         let count = self.record_count() as i64 + 1;
@@ -366,7 +366,7 @@ impl RecordBatchBuilder {
         self.len = BATCH_OVERHEAD;
         self.next_delta = 0;
         self.skipped = 0;
-        self.usual_base = NO_BASE;
+        self.fast_path_base = NO_BASE;
         self.max_timestamp = -1;
     }
 
@@ -578,10 +578,12 @@ fn seal(batch: &mut [u8]) -> Result<usize, EncodeError> {
 fn check_producer(options: &BatchOptions) -> Result<(), EncodeError> {
     let producer = options.producer.filter(|producer| producer.id.get() != -1);
     let what = match producer {
-        None if options.transactional => "a transactional batch without a producer id",
-        Some(producer) if producer.epoch.get() == -1 => "a producer id without an epoch",
+        None if options.transactional => "a transactional batch requires a producer id",
+        Some(producer) if producer.epoch.get() == -1 => {
+            "a batch with a producer id requires a producer epoch"
+        }
         Some(producer) if Sequence::to_raw(producer.base_sequence) < 0 && !options.control => {
-            "a producer id without a base sequence"
+            "a batch with a producer id requires a base sequence"
         }
         _ => return Ok(()),
     };

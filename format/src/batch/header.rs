@@ -105,7 +105,7 @@ impl BatchHeader {
     /// Decodes a header on the fast path: magic 2, a length field in `49..=limit`, and a total size that fits
     /// in an `i32`.
     #[inline(always)]
-    pub(super) fn usual(bytes: &[u8; RECORDS], limit: i32) -> Option<BatchHeader> {
+    pub(super) fn read_fast(bytes: &[u8; RECORDS], limit: i32) -> Option<BatchHeader> {
         let size = i32_at(bytes, LENGTH);
         let largest = limit.min(i32::MAX - LOG_OVERHEAD as i32);
         if bytes[MAGIC] != 2 || size < (RECORDS - LOG_OVERHEAD) as i32 || size > largest {
@@ -439,7 +439,7 @@ mod tests {
             (most + 1, i32::MAX, false),
         ] {
             put_at(&mut bytes, LENGTH, i32::to_be_bytes(size));
-            let header = BatchHeader::usual(&bytes, limit);
+            let header = BatchHeader::read_fast(&bytes, limit);
             let expected = if taken { BatchHeader::read(&bytes).ok() } else { None };
             assert_eq!(header, expected, "{size} {limit}");
             assert_eq!(header.is_some(), taken, "{size} {limit}");

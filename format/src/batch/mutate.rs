@@ -69,7 +69,7 @@ impl<'a> BatchMut<'a> {
         if self.header.base_offset().is_none() {
             return Err(EncodeError::Unsupported {
                 magic: self.header.magic(),
-                what: "base offset in a wrapper",
+                what: "setting the base offset of a compressed message",
             });
         }
         self.put_base_offset(offset.get());

@@ -5,7 +5,7 @@ use crate::error::DecodeError;
 
 /// A decompressor with a sliding buffer of its output.
 #[derive(Debug)]
-pub(crate) struct Pieces<'a> {
+pub(crate) struct BufferedStream<'a> {
     /// The decompressor, or `None` once it has finished.
     stream: Option<Stream<'a>>,
     bytes: Vec<u8>,
@@ -17,9 +17,9 @@ pub(crate) struct Pieces<'a> {
     kept: usize,
 }
 
-impl<'a> Pieces<'a> {
-    pub(crate) fn new(stream: Stream<'a>, kept: usize) -> Pieces<'a> {
-        Pieces { stream: Some(stream), bytes: Vec::new(), taken: 0, dropped: 0, kept }
+impl<'a> BufferedStream<'a> {
+    pub(crate) fn new(stream: Stream<'a>, kept: usize) -> BufferedStream<'a> {
+        BufferedStream { stream: Some(stream), bytes: Vec::new(), taken: 0, dropped: 0, kept }
     }
 
     /// Returns the unconsumed output.

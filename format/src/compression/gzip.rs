@@ -119,7 +119,7 @@ fn deflate(deflater: &mut Compress, input: &[u8], out: &mut Output) -> Result<()
             Ok(Status::StreamEnd) => return Ok(()),
             // The output buffer is full, so grow it.
             Ok(_) if written == step => step = (step * 2).min(STEP_MAX),
-            Ok(_) => return Err("the compressor stopped in the middle".into()),
+            Ok(_) => return Err("the compressor stopped before the end of the input".into()),
             Err(error) => return Err(error.to_string().into()),
         }
     }
@@ -183,7 +183,7 @@ fn inflate(
         Ok(Status::StreamEnd) => Ok(false),
         // The library leaves output space unused only if it has run out of input.
         Ok(_) if !full => {
-            Err(Fault::unexpected(input.len(), "deflate stream", "its end", "that of the payload"))
+            Err(Fault::unexpected(input.len(), "deflate stream", "more data", "the end of the payload"))
         }
         Ok(_) => Ok(true),
         Err(error) => Err(Fault::undecodable(*at, "deflate stream", error)),
@@ -210,17 +210,17 @@ fn trailer(input: &[u8], at: usize, crc: u32, size: u64) -> Result<usize, Fault>
     Ok(at + TRAILER_LEN)
 }
 
-#[expect(clippy::little_endian_bytes, reason = "RFC 1952 has it so")]
+#[expect(clippy::little_endian_bytes, reason = "required by RFC 1952")]
 fn le_u16(bytes: [u8; 2]) -> u16 {
     u16::from_le_bytes(bytes)
 }
 
-#[expect(clippy::little_endian_bytes, reason = "RFC 1952 has it so")]
+#[expect(clippy::little_endian_bytes, reason = "required by RFC 1952")]
 fn le_u32(bytes: [u8; 4]) -> u32 {
     u32::from_le_bytes(bytes)
 }
 
-#[expect(clippy::little_endian_bytes, reason = "RFC 1952 has it so")]
+#[expect(clippy::little_endian_bytes, reason = "required by RFC 1952")]
 fn to_le_bytes(value: u32) -> [u8; 4] {
     value.to_le_bytes()
 }

@@ -177,7 +177,7 @@ impl Frame {
             return Err(Fault::other_bytes(0, "magic of the frame", &MAGIC, input));
         }
         if flg & FLG_RESERVED_MASK != 0 {
-            return Err(wrong_flags("no reserved ones and no dictionary"));
+            return Err(wrong_flags("no reserved or dictionary flags"));
         }
         if flg & FLG_INDEPENDENT_BLOCKS == 0 {
             return Err(wrong_flags("independent blocks"));
@@ -221,7 +221,7 @@ fn decode_block(block: &[u8], at: usize, len_max: usize, sink: &mut Sink<'_>) ->
     let mut len = block.len().saturating_mul(EXPANSION_GUESS).min(bound).min(room);
     loop {
         match sink.fill(len, |room| decompress_into(block, room)) {
-            Ok(0) => return Err(Fault::unexpected(at, "block", "at least 1 byte out of it", "none")),
+            Ok(0) => return Err(Fault::unexpected(at, "block", "at least 1 decompressed byte", "none")),
             Ok(_) => return Ok(()),
             Err(DecompressError::OutputTooSmall { .. }) if len < bound.min(room) => len = bound.min(room),
             Err(DecompressError::OutputTooSmall { .. }) if room < bound => return Err(Fault::TooLarge),
@@ -235,12 +235,12 @@ fn header_checksum(covered: &[u8]) -> u8 {
     (XxHash32::oneshot(0, covered) >> 8) as u8
 }
 
-#[expect(clippy::little_endian_bytes, reason = "the LZ4 frame format has it so")]
+#[expect(clippy::little_endian_bytes, reason = "required by the LZ4 frame format")]
 fn u32_at(input: &[u8], at: usize) -> Option<u32> {
     Some(u32::from_le_bytes(*input.get(at..)?.first_chunk()?))
 }
 
-#[expect(clippy::little_endian_bytes, reason = "the LZ4 frame format has it so")]
+#[expect(clippy::little_endian_bytes, reason = "required by the LZ4 frame format")]
 fn to_le_bytes(value: u32) -> [u8; 4] {
     value.to_le_bytes()
 }

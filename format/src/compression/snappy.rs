@@ -104,16 +104,16 @@ fn further_header(input: &[u8], at: usize) -> Result<usize, Fault> {
     let rest = &input[at..];
     let header = rest
         .get(..HEADER_LEN)
-        .ok_or_else(|| Fault::cut(at, "header of a further stream", HEADER_LEN, rest.len()))?;
+        .ok_or_else(|| Fault::cut(at, "header of a concatenated stream", HEADER_LEN, rest.len()))?;
     if !header.starts_with(&MAGIC) {
-        return Err(Fault::other_bytes(at, "magic of a further stream", &MAGIC, header));
+        return Err(Fault::other_bytes(at, "magic of a concatenated stream", &MAGIC, header));
     }
     match i32_at(header, MAGIC.len()) {
         Some(version) if version < VERSION => {
             let at = at + MAGIC.len();
             Err(Fault::unexpected(
                 at,
-                "version of a further stream",
+                "version of a concatenated stream",
                 format_args!("at least {VERSION}"),
                 version,
             ))

@@ -367,7 +367,7 @@ fn a_refusal_says_what_was_expected_where() {
             &hex("04 22 4d 18 60 40 82 04 00 00 80 61"),
         ),
         (
-            "zstd at byte 0 of the compressed payload: bytes of the window: expected at most 134217728, \
+            "zstd at byte 0 of the compressed payload: window size: expected at most 134217728, \
              found 150994944"
                 .to_owned(),
             Codec::Zstd,
@@ -377,5 +377,5 @@ fn a_refusal_says_what_was_expected_where() {
         assert_eq!(refused(codec, payload), words);
     }
     let error = decompress(Codec::Gzip, Magic::V2, &gzip, &mut Vec::new(), 4).unwrap_err();
-    assert_eq!(error.to_string(), "gzip: decompressed records: expected at most 4 bytes, found more");
+    assert_eq!(error.to_string(), "gzip: decompressed records exceed the limit of 4 bytes");
 }

@@ -78,7 +78,7 @@ impl<'a> Decoder<'a> {
             let kept = DECODER.try_with(Cell::take).ok().flatten();
             decoder.context = kept.or_else(DCtx::try_create);
             if decoder.context.is_none() {
-                return Err(Fault::Broken { at: 0, what: "no memory for a decompressor".into() });
+                return Err(Fault::Broken { at: 0, what: "failed to allocate a decompressor".into() });
             }
         }
         Ok(decoder)
@@ -95,12 +95,12 @@ impl<'a> Decoder<'a> {
             if let Some(len) = window_len(&input[begin..]).filter(|len| *len > WINDOW_LEN_MAX) {
                 return Err(Fault::unexpected(
                     begin,
-                    "bytes of the window",
+                    "window size",
                     format_args!("at most {WINDOW_LEN_MAX}"),
                     len,
                 ));
             }
-            if begin == 0 && at_once(context, input, sink) {
+            if begin == 0 && decode_one_shot(context, input, sink) {
                 self.at = input.len();
                 return Ok(false);
             }
@@ -116,7 +116,12 @@ impl<'a> Decoder<'a> {
             Piece::Cut => {
                 let last_piece = (input.len() - 1) / PIECE_LEN * PIECE_LEN;
                 if self.whole_until.is_none_or(|end| end <= last_piece) {
-                    return Err(Fault::unexpected(input.len(), "frame", "its end", "that of the payload"));
+                    return Err(Fault::unexpected(
+                        input.len(),
+                        "frame",
+                        "more data",
+                        "the end of the payload",
+                    ));
                 }
                 return Ok(false);
             }
@@ -138,7 +143,7 @@ impl Drop for Decoder<'_> {
 pub(super) fn compress(level: Option<i32>, input: &[u8], out: &mut Output) -> Result<(), Cow<'static, str>> {
     let kept = ENCODER.try_with(Cell::take).ok().flatten();
     let Some(mut context) = kept.or_else(CCtx::try_create) else {
-        return Err("no memory for a compressor".into());
+        return Err("failed to allocate a compressor".into());
     };
     let compressed = frame(&mut context, level.unwrap_or(LEVEL_DEFAULT), input, out);
     if context.sizeof() <= KEPT_LEN_MAX {
@@ -157,7 +162,7 @@ enum Piece {
 
 /// Decodes a single-frame payload directly into `sink`, avoiding a copy through the library's window. Returns
 /// `false` with no output if that fails. The streaming decoder then runs and reports any error.
-fn at_once(context: &mut DCtx<'_>, input: &[u8], sink: &mut Sink<'_>) -> bool {
+fn decode_one_shot(context: &mut DCtx<'_>, input: &[u8], sink: &mut Sink<'_>) -> bool {
     if sink.step_max < usize::MAX {
         return false;
     }

@@ -57,13 +57,15 @@ impl FilterError {
 impl fmt::Display for FilterError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            FilterError::Decode { position, .. } => write!(f, "the batch at byte {position} cannot be read"),
+            FilterError::Decode { position, .. } => {
+                write!(f, "failed to decode the batch at byte {position}")
+            }
             FilterError::Encode { position, .. } => {
-                write!(f, "the batch at byte {position} cannot be built anew")
+                write!(f, "failed to rebuild the batch at byte {position}")
             }
             FilterError::EmptiedLegacy { position, magic } => write!(
                 f,
-                "the batch at byte {position}: expected magic 2 to keep a header alone, found magic {magic}"
+                "cannot keep an empty batch at byte {position}: empty batches require magic 2, found magic {magic}"
             ),
         }
     }

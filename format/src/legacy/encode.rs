@@ -76,7 +76,7 @@ pub fn encode(
     let result = if options.magic == Magic::V2 {
         Err(EncodeError::Unsupported { magic: Magic::V2, what: "legacy messages" })
     } else if options.codec == Codec::Zstd {
-        Err(EncodeError::Contradiction { what: "zstd in a message of magic 0 or 1" })
+        Err(EncodeError::Contradiction { what: "zstd compression requires magic 2" })
     } else {
         match options.codec {
             Codec::None => plain(options, records, false, out).map(drop),

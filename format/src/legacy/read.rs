@@ -11,7 +11,7 @@
 use crate::batch::Batch;
 use crate::batch::header::{BatchHeader, LENGTH, LOG_OVERHEAD, MIN_SIZE_FIELD, i32_at, i64_at};
 use crate::codec::{Codec, Magic, TimestampType};
-use crate::compression::{Pieces, Stream};
+use crate::compression::{BufferedStream, Stream};
 use crate::error::{DecodeError, Expected, Found, Place};
 use crate::number::Offset;
 use crate::record::Record;
@@ -180,17 +180,17 @@ impl<'s> Inner<'s> {
 
 /// Values that inner messages inherit from their wrapper.
 #[derive(Clone, Copy, Debug)]
-struct Outer {
+struct WrapperContext {
     /// The base added to inner offsets. If it is negative, inner offsets are absolute.
     base: i64,
     /// The append time that overrides the timestamps of magic 1 messages.
     append_time: Option<i64>,
 }
 
-impl Outer {
+impl WrapperContext {
     /// Derives the values from the wrapper's header. `last` is the last inner offset, and `len` the
     /// decompressed size.
-    fn of(header: &BatchHeader, last: Option<i64>, len: usize) -> Result<Outer, DecodeError> {
+    fn of(header: &BatchHeader, last: Option<i64>, len: usize) -> Result<WrapperContext, DecodeError> {
         let Some(last) = last else {
             let expected = Expected::Words("one message or more");
             let found = Found::Bytes(len as u64);
@@ -210,7 +210,7 @@ impl Outer {
             Some(TimestampType::LogAppendTime) => Some(header.raw_max_timestamp()),
             _ => None,
         };
-        Ok(Outer { base, append_time })
+        Ok(WrapperContext { base, append_time })
     }
 
     /// Resolves the offset and timestamp of an inner message. Nested compression is an error.
@@ -242,7 +242,7 @@ impl Outer {
 pub(crate) struct Wrapped<'s> {
     data: &'s [u8],
     at: usize,
-    outer: Outer,
+    outer: WrapperContext,
     ended: bool,
 }
 
@@ -265,7 +265,7 @@ impl<'s> Wrapped<'s> {
             at += message.size();
         }
         decompressed?;
-        Ok(Wrapped { data, at: 0, outer: Outer::of(header, last, data.len())?, ended: false })
+        Ok(Wrapped { data, at: 0, outer: WrapperContext::of(header, last, data.len())?, ended: false })
     }
 
     /// Returns the offset of the first message.
@@ -296,8 +296,8 @@ impl<'s> Wrapped<'s> {
 /// [`KEPT_LEN`] bytes is then decompressed a second time.
 #[derive(Debug)]
 pub(crate) struct WrapperStream<'a> {
-    pieces: Pieces<'a>,
-    outer: Outer,
+    pieces: BufferedStream<'a>,
+    outer: WrapperContext,
     /// The number of remaining messages.
     left: u64,
 }
@@ -311,7 +311,7 @@ impl<'a> WrapperStream<'a> {
         let header = batch.header();
         let (codec, payload) = payload_of(batch)?;
         let open = || Stream::open(codec, header.magic(), payload, limit);
-        let mut pieces = Pieces::new(open()?, KEPT_LEN);
+        let mut pieces = BufferedStream::new(open()?, KEPT_LEN);
         let (mut last, mut left) = (None, 0);
         loop {
             pieces.until(|rest| rest.len() >= LOG_OVERHEAD)?;
@@ -322,9 +322,9 @@ impl<'a> WrapperStream<'a> {
             last = Some(offset);
             left += 1;
         }
-        let outer = Outer::of(header, last, pieces.produced())?;
+        let outer = WrapperContext::of(header, last, pieces.produced())?;
         if !pieces.rewind() {
-            pieces = Pieces::new(open()?, 0);
+            pieces = BufferedStream::new(open()?, 0);
         }
         Ok(WrapperStream { pieces, outer, left })
     }
@@ -343,7 +343,10 @@ impl<'a> WrapperStream<'a> {
     }
 }
 
-fn next_of<'s>(pieces: &'s mut Pieces<'_>, outer: Outer) -> Result<Option<Inner<'s>>, DecodeError> {
+fn next_of<'s>(
+    pieces: &'s mut BufferedStream<'_>,
+    outer: WrapperContext,
+) -> Result<Option<Inner<'s>>, DecodeError> {
     pieces.until(|rest| !matches!(entry(rest, 0), Ok(None)))?;
     let at = pieces.position();
     let (rest, taken) = pieces.rest_and_taken();

@@ -6,9 +6,9 @@
 /// Only replicated clusters use the broker epoch.
 ///
 /// ```text
-/// {"version":0,"brokerEpoch":10}      without a line end
+/// {"version":0,"brokerEpoch":10}      (no trailing newline)
 /// ```
-#[allow(clippy::exhaustive_structs, reason = "what the file tells")]
+#[allow(clippy::exhaustive_structs, reason = "fixed by the file format")]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CleanShutdown {
     /// The broker epoch at shutdown, or `None` if the file does not contain one. `None` is written as -1.

@@ -7,7 +7,7 @@ use crate::checkpoint::{Lines, excerpt};
 ///
 /// ```text
 /// version: 0
-/// topic_id: AAAAAAAAAAAAAAAAAAAAAQ      without a line end
+/// topic_id: AAAAAAAAAAAAAAAAAAAAAQ      (no trailing newline)
 /// ```
 ///
 /// ```
@@ -54,7 +54,7 @@ impl PartitionMetadata {
             }
         };
 
-        let (version, error) = value(1, "version: <a number, 0 and up>")?;
+        let (version, error) = value(1, "version: <non-negative integer>")?;
         let version = version.parse().ok().filter(|version: &i32| *version >= 0).ok_or(error)?;
         let (id, error) = value(2, "topic_id: <22 characters, not zero>")?;
         let topic_id = id.parse().ok().filter(|id| *id != Uuid::ZERO).ok_or(error)?;

@@ -103,7 +103,7 @@ impl UuidError {
 
 impl fmt::Display for UuidError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "an id has 22 characters of A-Z, a-z, 0-9, - and _, found {}", self.found)
+        write!(f, "invalid id: expected 22 characters of A-Z, a-z, 0-9, - and _, found {}", self.found)
     }
 }
 

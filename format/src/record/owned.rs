@@ -54,7 +54,7 @@ pub struct OwnedRecord {
 }
 
 /// A record's header that owns its bytes.
-#[allow(clippy::exhaustive_structs, reason = "a header is this pair")]
+#[allow(clippy::exhaustive_structs, reason = "fixed by the record format")]
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct OwnedHeader {

@@ -2,7 +2,7 @@
 
 use crate::batch::Batch;
 use crate::codec::{Codec, Magic};
-use crate::compression::Pieces;
+use crate::compression::BufferedStream;
 use crate::error::DecodeError;
 use crate::legacy::read as legacy;
 use crate::record::Record;
@@ -47,12 +47,12 @@ pub struct RecordStream<'a> {
 }
 
 #[derive(Debug)]
-#[allow(clippy::large_enum_variant, reason = "one stands in each stream, and a stream is not moved about")]
+#[allow(clippy::large_enum_variant, reason = "there is one per stream, and streams are rarely moved")]
 enum Source<'a> {
     /// An uncompressed or empty batch.
     Plain(Records<'a>),
     /// The decompression buffer, and the iterator state without its input.
-    Compressed(Pieces<'a>, V2Records<'static>),
+    Compressed(BufferedStream<'a>, V2Records<'static>),
     Wrapper(legacy::WrapperStream<'a>),
 }
 
@@ -69,7 +69,7 @@ impl<'a> RecordStream<'a> {
                 _ => Records::new(Inner::Single(legacy::Single::open(batch))),
             })
         } else {
-            let pieces = Pieces::new(open_payload(batch, codec, limit)?, 0);
+            let pieces = BufferedStream::new(open_payload(batch, codec, limit)?, 0);
             Source::Compressed(pieces, V2Records::over(header, &[], count))
         };
         Ok(RecordStream { source })
@@ -78,7 +78,7 @@ impl<'a> RecordStream<'a> {
     /// Returns the next record, which borrows from the stream.
     #[allow(
         clippy::should_implement_trait,
-        reason = "the records lend from the stream, which an iterator's cannot"
+        reason = "records borrow from the stream, which `Iterator` cannot express"
     )]
     pub fn next(&mut self) -> Option<Result<Record<'_>, DecodeError>> {
         match &mut self.source {
@@ -126,7 +126,7 @@ impl RecordStream<'_> {
             let (rest, taken) = pieces.rest_and_taken();
             let mut records = V2Records { data: rest, total, ..state.clone() };
             loop {
-                if let Some(record) = records.next_usual() {
+                if let Some(record) = records.next_fast() {
                     visit(&record)?;
                 } else if !over && !is_ready(records.data, records.left > 0) {
                     break;

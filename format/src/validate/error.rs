@@ -42,19 +42,19 @@ impl fmt::Display for RecordFaultKind {
         match self {
             RecordFaultKind::Timestamp { found, least, most } => write!(
                 f,
-                "timestamp {found}: expected {least} to {most} (message.timestamp.before.max.ms and \
-                 message.timestamp.after.max.ms from now)"
+                "timestamp {found}: expected {least} to {most} (the range allowed by message.timestamp.before.max.ms and \
+                 message.timestamp.after.max.ms)"
             ),
             RecordFaultKind::AppendTime { found } => {
                 let found = Timestamp::to_raw(*found);
                 write!(
                     f,
-                    "timestamp {found}: expected the time of a producer, found one of a broker's append"
+                    "timestamp {found}: producers must use CreateTime, but the batch uses LogAppendTime"
                 )
             }
-            RecordFaultKind::Key => f.write_str("a compacted topic takes no record without a key"),
+            RecordFaultKind::Key => f.write_str("records in a compacted topic must have a key"),
             RecordFaultKind::Magic { expected, found } => {
-                write!(f, "magic: expected {expected} as in the wrapper, found {found}")
+                write!(f, "inner message has magic {found}, but its wrapper has magic {expected}")
             }
         }
     }
@@ -148,7 +148,7 @@ impl fmt::Display for ValidationError {
         match self {
             ValidationError::Batch { fault } => fault.fmt(f),
             ValidationError::Records { faults } => {
-                write!(f, "{} records may not be appended", faults.len())?;
+                write!(f, "{} record(s) failed validation", faults.len())?;
                 for (i, fault) in faults.iter().take(3).enumerate() {
                     let separator = if i == 0 { ": " } else { "; " };
                     write!(f, "{separator}record {}: {}", fault.batch_index, fault.kind)?;
@@ -157,10 +157,10 @@ impl fmt::Display for ValidationError {
             }
             ValidationError::InnerChecksum { batch_index, stored, computed } => write!(
                 f,
-                "checksum of message {batch_index} of the wrapper: stored {stored:#010x}, computed {computed:#010x}"
+                "checksum mismatch in record {batch_index} of a compressed legacy message: stored {stored:#010x}, computed {computed:#010x}"
             ),
-            ValidationError::Decode(_) => f.write_str("the records cannot be read"),
-            ValidationError::Encode(_) => f.write_str("the batch cannot be built anew"),
+            ValidationError::Decode(_) => f.write_str("failed to decode the records"),
+            ValidationError::Encode(_) => f.write_str("failed to rebuild the batch"),
         }
     }
 }

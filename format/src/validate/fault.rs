@@ -55,24 +55,26 @@ pub enum BatchFault {
 impl fmt::Display for BatchFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            BatchFault::Missing => f.write_str("expected a batch, found none"),
-            BatchFault::Second => f.write_str("expected one batch, found more"),
+            BatchFault::Missing => f.write_str("the append contains no complete batch"),
+            BatchFault::Second => f.write_str("the append must contain exactly one batch"),
             BatchFault::Magic { expected, found } => {
-                write!(f, "magic: expected {expected} as in the first batch, found {found}")
+                write!(f, "batch has magic {found}, but the first batch has magic {expected}")
             }
             BatchFault::LastOffset { base, found } => {
                 write!(f, "last offset: expected at least the base offset {base}, found {found}")
             }
-            BatchFault::Count { found } => write!(f, "records count: expected at least 1, found {found}"),
-            BatchFault::CountAndOffsets { expected, found } => {
-                write!(f, "records count: expected {expected} by the offsets, found {found}")
+            BatchFault::Count { found } => {
+                write!(f, "invalid record count: expected at least 1, found {found}")
             }
-            BatchFault::Control => f.write_str("attributes: expected no control batch from a client"),
+            BatchFault::CountAndOffsets { expected, found } => {
+                write!(f, "record count does not match the offset range: expected {expected}, found {found}")
+            }
+            BatchFault::Control => f.write_str("clients cannot append control batches"),
             BatchFault::Sequence { found } => {
-                write!(f, "base sequence: expected at least 0 beside a producer id, found {found}")
+                write!(f, "a batch with a producer id requires a non-negative base sequence, found {found}")
             }
             BatchFault::OffsetDeltas => {
-                f.write_str("offset deltas: expected 0, 1, 2 and so on in a compressed batch")
+                f.write_str("records in a compressed batch must have consecutive offsets starting at 0")
             }
         }
     }
@@ -83,7 +85,7 @@ impl fmt::Display for BatchFault {
 /// Rejected bytes are not included. Use the size of the whole append for that metric.
 ///
 /// Source: Kafka `LogValidator.MetricsRecorder`, `BrokerTopicMetrics`.
-#[allow(clippy::exhaustive_structs, reason = "the four meters of validation")]
+#[allow(clippy::exhaustive_structs, reason = "mirrors Kafka's four validation metrics")]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 pub struct Rejections {
     /// The number of checksum mismatches (`InvalidMessageCrcRecordsPerSec`).

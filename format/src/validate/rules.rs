@@ -5,7 +5,7 @@ use super::fault::BatchFault;
 use crate::batch::header::BatchHeader;
 use crate::codec::{Codec, TimestampType};
 use crate::number::{LeaderEpoch, Offset, Timestamp};
-use crate::records::Survey;
+use crate::records::RecordsSummary;
 
 /// The source of an append, which determines how it is validated.
 #[allow(clippy::exhaustive_enums, reason = "the origins that Kafka's log knows")]
@@ -188,7 +188,7 @@ impl RecordChecks {
     /// Returns `true` if the summary proves that all records are valid. Otherwise each record must be
     /// checked.
     #[inline]
-    pub(super) fn admit(&self, records: &Survey) -> bool {
+    pub(super) fn admit(&self, records: &RecordsSummary) -> bool {
         if self.flagged || self.key_needed && records.null_key {
             return false;
         }
@@ -265,14 +265,14 @@ mod tests {
             (now, before_max, after_max) in (number(), number(), number()),
         ) {
             let checks = RecordChecks { key_needed, create_time, flagged, now, before_max, after_max };
-            let survey = Survey {
+            let summary = RecordsSummary {
                 count: records.len() as u64,
                 oldest: records.iter().map(|record| record.1).min().unwrap_or_default(),
                 newest: records.iter().map(|record| record.1).max().unwrap_or_default(),
                 null_key: records.iter().any(|record| !record.0),
             };
             let at_fault = records.iter().any(|record| checks.fault(record.0, record.1).is_some());
-            prop_assert!(!(checks.admit(&survey) && at_fault));
+            prop_assert!(!(checks.admit(&summary) && at_fault));
         }
     }
 
@@ -287,9 +287,9 @@ mod tests {
             before_max: rules.timestamp_before_max_ms,
             after_max: rules.timestamp_after_max_ms,
         };
-        let survey = Survey { count: 2, oldest: 0, newest: 1_000_100, null_key: true };
-        assert!(checks.admit(&survey));
-        assert!(!RecordChecks { key_needed: true, ..checks }.admit(&survey));
-        assert!(!checks.admit(&Survey { newest: 5_000_000, ..survey }));
+        let summary = RecordsSummary { count: 2, oldest: 0, newest: 1_000_100, null_key: true };
+        assert!(checks.admit(&summary));
+        assert!(!RecordChecks { key_needed: true, ..checks }.admit(&summary));
+        assert!(!checks.admit(&RecordsSummary { newest: 5_000_000, ..summary }));
     }
 }

@@ -10,7 +10,7 @@ use crate::error::DecodeError;
 use crate::number::{LeaderEpoch, Offset, Timestamp};
 
 /// Settings for [`scan_append`].
-#[allow(clippy::exhaustive_structs, reason = "three facts about an append")]
+#[allow(clippy::exhaustive_structs, reason = "constructed by callers")]
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ScanRules {
     /// The source of the append.
@@ -205,9 +205,9 @@ impl ScanError {
 
 impl fmt::Display for ScanError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "the batch at byte {}: ", self.position())?;
+        write!(f, "invalid batch at byte {}: ", self.position())?;
         match self {
-            ScanError::Decode { .. } => f.write_str("it cannot be read"),
+            ScanError::Decode { .. } => f.write_str("decoding failed"),
             ScanError::LeaderEpoch { expected, found, .. } => {
                 let found = LeaderEpoch::to_raw(*found);
                 write!(f, "leader epoch: expected {expected}, found {found}")
@@ -217,10 +217,10 @@ impl fmt::Display for ScanError {
                 write!(f, "last offset: expected at least the base offset {base}, found {found}")
             }
             ScanError::TooLarge { size, limit, .. } => {
-                write!(f, "size: expected at most {limit} bytes, found {size}")
+                write!(f, "size of {size} bytes exceeds the limit of {limit} bytes")
             }
             ScanError::OutOfOrder { before, last_offset, .. } => {
-                write!(f, "last offset: expected above {before}, found {last_offset}")
+                write!(f, "out of order: last offset {last_offset} must be greater than {before}")
             }
         }
     }

@@ -4,8 +4,8 @@
     allow(dead_code, unused_imports, reason = "some tests are about a codec that is off")
 )]
 
-mod builder;
 mod bug_reports;
+mod builder;
 mod control;
 mod describe;
 mod examples;

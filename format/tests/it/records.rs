@@ -314,7 +314,7 @@ fn a_batch_larger_than_the_limit_is_refused() {
     let batch = build(options, &[(0, None, Some(&value))]);
     let mut scratch = Vec::new();
     let error = Batch::parse(&batch).unwrap().records(&mut scratch, 1 << 20).unwrap_err();
-    assert_eq!(error.to_string(), "zstd: decompressed records: expected at most 1048576 bytes, found more");
+    assert_eq!(error.to_string(), "zstd: decompressed records exceed the limit of 1048576 bytes");
     assert!(Batch::parse(&batch).unwrap().records(&mut scratch, (1 << 20) + 16).is_ok());
 }
 

@@ -128,7 +128,7 @@ fn format_edge_87_88_91_and_92_faults_and_their_order() {
     assert_eq!(error, expected);
     assert_eq!(
         error.to_string(),
-        "the batch at byte 0: last offset: expected at least the base offset 5, found 3"
+        "invalid batch at byte 0: last offset: expected at least the base offset 5, found 3"
     );
     // What Kafka refuses of such a batch comes first.
     let bytes_of = |change: fn(&mut Vec<u8>)| forge(&backwards, change);

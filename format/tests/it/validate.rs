@@ -113,7 +113,7 @@ fn format_edge_74_a_gap_in_the_offsets_counts_once() {
     let error = refused(&bytes, Codec::None, &rules());
     let fault = BatchFault::CountAndOffsets { expected: 3, found: 2 };
     assert_eq!(error, ValidationError::Batch { fault });
-    assert_eq!(error.to_string(), "records count: expected 3 by the offsets, found 2");
+    assert_eq!(error.to_string(), "record count does not match the offset range: expected 3, found 2");
     assert_eq!(Rejections::from(&error).invalid_offset_or_sequence, 1);
 }
 
@@ -216,12 +216,12 @@ fn format_edge_80_timestamps_out_of_range_are_all_listed() {
         }
     }
     let four = build(BatchOptions::default(), &[(0, None, None); 4]);
-    let reason = "timestamp 0: expected 999000 to 1000500 (message.timestamp.before.max.ms and \
-                  message.timestamp.after.max.ms from now)";
+    let reason = "timestamp 0: expected 999000 to 1000500 (the range allowed by message.timestamp.before.max.ms and \
+                  message.timestamp.after.max.ms)";
     assert_eq!(
         refused(&four, Codec::None, &rules).to_string(),
         format!(
-            "4 records may not be appended: record 0: {reason}; record 1: {reason}; record 2: {reason}; ..."
+            "4 record(s) failed validation: record 0: {reason}; record 1: {reason}; record 2: {reason}; ..."
         )
     );
 }
@@ -295,12 +295,12 @@ fn format_edge_84_append_time() {
         };
         let error = refused(&three(flagged), codec, &topic);
         assert_eq!(error.cause_name(), "InvalidTimestampException");
-        let words = "timestamp 1000000: expected the time of a producer, found one of a broker's append";
+        let words = "timestamp 1000000: producers must use CreateTime, but the batch uses LogAppendTime";
         assert!(error.record_faults().iter().all(|fault| fault.kind.to_string() == words), "{error}");
         // Without a time it is the flag that is wrong, whatever the topic's type.
         let without = build(BatchOptions { log_append_time: None, ..flagged }, &[(-1, None, None)]);
-        let words = "1 records may not be appended: record 0: timestamp -1: expected the time of a producer, \
-                     found one of a broker's append";
+        let words = "1 record(s) failed validation: record 0: timestamp -1: producers must use CreateTime, \
+                     but the batch uses LogAppendTime";
         for rules in [&topic, &rules()] {
             assert_eq!(refused(&without, codec, rules).to_string(), words);
         }

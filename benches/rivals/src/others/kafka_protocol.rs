@@ -52,7 +52,8 @@ impl Coder for Encode {
         };
         self.out.clear();
         let options = RecordEncodeOptions { version: 2, compression };
-        RecordBatchEncoder::encode(&mut self.out, &self.records, &options).map_err(|e| failed(CRATE_NAME, e))?;
+        RecordBatchEncoder::encode(&mut self.out, &self.records, &options)
+            .map_err(|e| failed(CRATE_NAME, e))?;
         Ok(u64::from(self.out[17]))
     }
 
@@ -79,7 +80,8 @@ pub(crate) struct Headers(pub(crate) Bytes);
 
 impl Coder for Headers {
     fn pass(&mut self) -> Result<u64, BenchError> {
-        let infos = RecordBatchDecoder::decode_batch_info(&mut self.0.clone()).map_err(|e| failed(CRATE_NAME, e))?;
+        let infos =
+            RecordBatchDecoder::decode_batch_info(&mut self.0.clone()).map_err(|e| failed(CRATE_NAME, e))?;
         Ok(infos.iter().map(|info| info.record_count as u64).sum())
     }
 }

@@ -9,7 +9,7 @@ use crate::varint;
 /// The safety margin applied to estimates of the compressed size.
 ///
 /// Source: Kafka `MemoryRecordsBuilder.COMPRESSION_RATE_ESTIMATION_FACTOR`.
-const CAUTION: f32 = 1.05;
+const SAFETY_FACTOR: f32 = 1.05;
 
 impl RecordBatchBuilder {
     /// Estimates the size of the finished batch in bytes.
@@ -22,7 +22,7 @@ impl RecordBatchBuilder {
         let records = self.uncompressed_size() - BATCH_OVERHEAD;
         match self.options().codec {
             Codec::None => BATCH_OVERHEAD + records,
-            _ => BATCH_OVERHEAD + (records as f32 * ratio * CAUTION) as usize,
+            _ => BATCH_OVERHEAD + (records as f32 * ratio * SAFETY_FACTOR) as usize,
         }
     }
 

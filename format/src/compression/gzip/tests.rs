@@ -232,7 +232,7 @@ fn a_stream_that_is_cut_where_the_limit_is_reached_is_cut() {
     let mut out = Vec::new();
     let error = decompress(Gzip, Magic::V2, &cut, &mut out, 5).unwrap_err().to_string();
     let words = format!(
-        "gzip at byte {} of the compressed payload: deflate stream: expected its end, found that of the payload",
+        "gzip at byte {} of the compressed payload: deflate stream: expected more data, found the end of the payload",
         cut.len()
     );
     assert_eq!((error, &out[..]), (words, &b"bytes"[..]));

@@ -165,11 +165,11 @@ fn a_fault_is_told_with_its_place() {
     for (payload, words) in [
         (
             further(&header()[..5]),
-            "31 of the compressed payload: header of a further stream: expected 16 bytes, found 5 bytes",
+            "31 of the compressed payload: header of a concatenated stream: expected 16 bytes, found 5 bytes",
         ),
         (
             further(&version),
-            "39 of the compressed payload: version of a further stream: expected at least 1, found 0",
+            "39 of the compressed payload: version of a concatenated stream: expected at least 1, found 0",
         ),
         (
             [header(), hex("20 00 00 00")].concat(),

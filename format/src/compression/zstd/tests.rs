@@ -2,7 +2,7 @@ use super::super::tests::{
     TEXT, assert_bounded, assert_refused, decompress, hex, noise, read, write, write_with,
 };
 use super::super::{DecodeError, Stream};
-use super::{DCtx, DECODER, ENCODER, PIECE_LEN, Sink, at_once, contents_len_max};
+use super::{DCtx, DECODER, ENCODER, PIECE_LEN, Sink, contents_len_max, decode_one_shot};
 use crate::codec::Codec::Zstd;
 use crate::codec::Magic;
 use crate::error::Place;
@@ -295,7 +295,7 @@ fn a_whole_frame_goes_where_it_is_wanted_and_no_further_than_allowed() {
         let mut sink = Sink { out: &mut out, len: 0, before: 0, limit: most, step_max: usize::MAX };
         // Not the zeros: they would take too much room for so few bytes.
         let expected = input.len() < 1 << 20;
-        assert_eq!(at_once(&mut DCtx::create(), &payload, &mut sink), expected);
+        assert_eq!(decode_one_shot(&mut DCtx::create(), &payload, &mut sink), expected);
         assert_eq!(out == input, expected);
         for capacity in [0, 4 << 20] {
             let mut out = Vec::with_capacity(capacity);
