@@ -1,5 +1,5 @@
-//! A consumer that reads committed transactions only: it stops before the first one that is open, and leaves out those that were
-//! aborted, of which a read brings the list.
+//! A read-committed consumer. It stops at the first open transaction and skips the aborted ones that each
+//! read reports.
 //!
 //! `cargo run -p kseg-log --example committed`
 
@@ -14,10 +14,10 @@ use kseg_format::{
 };
 use kseg_log::{Isolation, Log, OpenOptions};
 
-/// Values, and where they are.
+/// Record offsets and values.
 type Records = Vec<(Offset, String)>;
 
-/// Reads committed records from an offset on.
+/// A reader of committed records.
 struct Consumer<'l> {
     log: &'l Log,
     next: Offset,
@@ -25,12 +25,12 @@ struct Consumer<'l> {
 }
 
 impl Consumer<'_> {
-    /// The next committed records, or none where the rest is not decided.
+    /// Returns the next committed records, up to the first open transaction.
     fn poll(&mut self) -> Result<Records, Box<dyn Error>> {
         let fetch = self.log.read(self.next, 1 << 20, Isolation::Committed, true)?;
         let (mut found, mut ignored) = (Vec::new(), HashSet::new());
         let Some(region) = fetch.region else { return Ok(found) };
-        // By where they begin.
+        // Process aborted transactions in order of their first offset.
         let mut aborted = fetch.aborted.unwrap_or_default();
         aborted.sort_by_key(|transaction| transaction.first_offset);
         let mut aborted = aborted.into_iter().peekable();
@@ -42,7 +42,7 @@ impl Consumer<'_> {
             }
             let producer = header.producer_id();
             if header.is_control() {
-                // A transaction of this producer ends; what follows is of another one.
+                // An abort marker ends the range in which this producer's batches are skipped.
                 if let Some(record) = batch.records(&mut self.scratch, 1 << 20)?.next() {
                     let record = record?;
                     let marker = EndTransactionMarker::parse(record.key(), record.value())?;
@@ -94,7 +94,7 @@ fn end(log: &Log, producer: i64, committed: bool) -> Result<(), Box<dyn Error>> 
         &mut batch,
     )?;
     log.append_as_leader(batch, LeaderEpoch::new(0), Origin::Coordinator)?;
-    // There are no replicas: what is in the log is committed.
+    // Without replicas, every appended record is committed.
     log.advance_high_watermark(log.log_end_offset());
     Ok(())
 }

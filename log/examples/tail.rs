@@ -1,7 +1,7 @@
-//! A reader at the tail of a log: it sees each record once it is committed, and sleeps while there is none.
+//! A reader that follows a log and sleeps until new records are committed.
 //!
-//! `cargo run -p kseg-log --example tail` prints what a writer beside it appends. The high watermark is what readers wait for; the
-//! log tells of each change, and where it moves while a reader looks, the reader finds word of it and looks again.
+//! `cargo run -p kseg-log --example tail` prints the records of a concurrent writer. An observer signals each
+//! high watermark change through a channel, so a change during a read is not missed.
 
 use std::error::Error;
 use std::path::Path;
@@ -12,7 +12,7 @@ use crossbeam_channel::{Receiver, bounded};
 use kseg_format::{Batches, Offset};
 use kseg_log::{BatchWriter, Isolation, Log, Observer, OpenOptions, WriterOptions};
 
-/// Follows a log from an offset on.
+/// A reader that follows the end of a log.
 struct Tail {
     log: Arc<Log>,
     next: Offset,
@@ -21,18 +21,18 @@ struct Tail {
 }
 
 impl Tail {
-    /// A log has one observer: programs with more readers tell them from there.
+    /// Installs the log's only observer. With several readers, that observer would notify them all.
     fn new(log: Arc<Log>, from: Offset) -> Tail {
-        // One word is enough, however often the watermark moves before it is read.
-        let (tell, moved) = bounded(1);
+        // One pending notification covers any number of changes.
+        let (notify, moved) = bounded(1);
         log.observe(Some(Observer::new(move |_| {
-            // Full: there is word already. Without a receiver nobody wants to know.
-            tell.try_send(()).unwrap_or(());
+            // Sending fails only if a notification is pending or the reader is gone.
+            notify.try_send(()).unwrap_or(());
         })));
         Tail { log, next: from, moved, scratch: Vec::new() }
     }
 
-    /// Hands on what is committed and was not seen yet; waits for it where there is nothing.
+    /// Passes new committed records to `record`, blocking until there are some.
     fn records(&mut self, mut record: impl FnMut(Offset, &[u8])) -> Result<(), Box<dyn Error>> {
         let region = loop {
             match self.log.read(self.next, 1 << 20, Isolation::HighWatermark, true)?.region {
@@ -44,7 +44,7 @@ impl Tail {
             let batch = batch?.verify()?;
             for each in batch.records(&mut self.scratch, 1 << 30)? {
                 let each = each?;
-                // A read begins with a whole batch.
+                // The first batch may start before the requested offset.
                 if each.offset() >= self.next {
                     record(each.offset(), each.value().unwrap_or_default());
                 }
@@ -65,7 +65,7 @@ fn run(count: i64) -> Result<Vec<(Offset, String)>, Box<dyn Error>> {
             writer.append(None, None, Some(format!("line {n}").as_bytes()), &[])?;
             if n % 7 == 6 || n + 1 == count {
                 writer.flush()?;
-                // There are no replicas: what is in the log is committed.
+                // Without replicas, every appended record is committed.
                 writer.log().advance_high_watermark(writer.log().log_end_offset());
             }
         }

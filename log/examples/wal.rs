@@ -1,7 +1,7 @@
-//! A write-ahead log: an entry is acknowledged once it survives a loss of power, and all entries are read back at the start.
+//! A write-ahead log that acknowledges entries once they are durable and replays them on startup.
 //!
-//! `cargo run -p kseg-log --example wal -- FOLDER` appends a hundred entries to those that are there. They are awaited, by tasks
-//! of an executor of a few lines; any other will do. Entries that are awaited at the same time share a flush.
+//! `cargo run -p kseg-log --example wal -- FOLDER` appends 100 entries. Concurrent appends share a flush. The
+//! example includes a minimal executor, but any executor works.
 
 use std::error::Error;
 use std::future::Future;
@@ -24,7 +24,7 @@ struct Wal {
 }
 
 impl Wal {
-    /// Opens the log; what a crash left is recovered.
+    /// Opens the log, recovering it after a crash.
     fn open(path: &Path) -> Result<Wal, Box<dyn Error>> {
         let options = LogDirOptions {
             config: LogConfig::from_pairs([("retention.ms", "-1")])?,
@@ -37,7 +37,7 @@ impl Wal {
         Ok(Wal { dir, log })
     }
 
-    /// Hands every entry from `from` on to `entry`, with its offset.
+    /// Calls `entry` with the offset and value of each entry, starting at `from`.
     fn replay(&self, from: Offset, mut entry: impl FnMut(Offset, &[u8])) -> Result<(), Box<dyn Error>> {
         let (mut next, mut scratch) = (from, Vec::new());
         while let Some(region) = self.log.read(next, 1 << 20, Isolation::LogEnd, true)?.region {
@@ -45,7 +45,7 @@ impl Wal {
                 let batch = batch?.verify()?;
                 for record in batch.records(&mut scratch, 1 << 30)? {
                     let record = record?;
-                    // A read begins with a whole batch.
+                    // The first batch may start before the requested offset.
                     if record.offset() >= from {
                         entry(record.offset(), record.value().unwrap_or_default());
                     }
@@ -56,7 +56,7 @@ impl Wal {
         Ok(())
     }
 
-    /// Appends an entry; it is in order with all others at once, and durable when the future is ready.
+    /// Appends an entry and returns its offset once it is durable.
     async fn append(&self, entry: &[u8]) -> Result<Offset, Box<dyn Error>> {
         let mut builder = RecordBatchBuilder::new(BatchOptions::default());
         builder.append(None, None, Some(entry), &[])?;
@@ -98,7 +98,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// Runs the futures side by side until all are ready.
+/// Runs the futures concurrently and returns their results.
 fn all<F: Future>(futures: impl Iterator<Item = F>) -> Vec<F::Output> {
     let mut tasks: Vec<_> = futures.map(|task| (Box::pin(task), None)).collect();
     let everyone = std::future::poll_fn(|context| {

@@ -1,8 +1,8 @@
-//! Configuration of a log and of a data directory, under Kafka's keys.
+//! Log and data directory configuration, using Kafka's keys.
 //!
-//! A key's field has the key's name with underscores for dots. Text is read by [`LogConfig::from_pairs`] and written by
-//! [`LogConfig::to_pairs`]; both, and the names, come from one table at the end of this file, so they cannot disagree.
-//! Ranges and rules across keys are in [`LogConfig::validate`], which also checks values that were set in code.
+//! Each field is named after its key, with underscores for dots. Parsing and printing are generated from one
+//! table at the end of this file. [`LogConfig::validate`] checks ranges and cross-key rules, including for
+//! values set in code.
 
 mod broker;
 mod cluster;
@@ -27,88 +27,99 @@ pub use value::{CleanupPolicy, CompressionType, ThrottledReplicas};
 
 use value::Value;
 
-/// Topic-level configuration: what one log is told.
+/// The topic-level configuration of a log.
 ///
-/// Keys that say nothing to storage (replication, tiering) are kept as given, so that a topic's configuration passes
-/// through unchanged.
+/// Replication and tiered storage keys have no effect, but are preserved so that a topic's configuration
+/// round-trips.
 ///
 /// Source: Kafka `LogConfig`, `TopicConfig`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct LogConfig {
-    /// Bytes of batches at which a segment is rolled; the most one append may hold; the size preallocated.
-    /// Default: 1 GiB (1073741824). Range: 1048576 and up.
+    /// The segment size in bytes that triggers a roll. Also the limit for one append and the preallocation
+    /// size. Default: 1 GiB (1073741824). Range: 1048576 and up.
     pub segment_bytes: i32,
-    /// Taken instead of `segment_bytes` where it is set: segments smaller than that allows, for tests.
-    /// Default: unset. Range: any.
+    /// An override for `segment_bytes` that allows smaller segments in tests. Default: unset. Range: any.
     pub internal_segment_bytes: Option<i32>,
-    /// Age, by the batches' timestamps, at which a segment is rolled, in ms. Default: 7 days (604800000). Range: 1 and up.
+    /// The segment age in ms that triggers a roll, measured by batch timestamps. Default: 7 days (604800000).
+    /// Range: 1 and up.
     pub segment_ms: i64,
-    /// Most that is taken off `segment_ms` at random, in ms, so that logs do not roll together.
+    /// The maximum random amount subtracted from `segment_ms`, in ms, so that logs do not roll together.
     /// Default: 0. Range: 0 and up.
     pub segment_jitter_ms: i64,
-    /// Bytes preallocated for each index of the active segment. Default: 10485760. Range: 12 and up, one
-    /// entry of either (Kafka takes 4 and up, and fails at the first roll below 12); below 24 nothing fits.
+    /// The bytes preallocated for each index of the active segment. Default: 10485760. Range: 12 and up.
+    ///
+    /// Below 24 the time index is always full. Kafka accepts 4 and up, but fails at the first roll below 12.
     pub segment_index_bytes: i32,
-    /// Bytes of batches between two index entries. Default: 4096. Range: 0 and up.
+    /// The number of log bytes between index entries. Default: 4096. Range: 0 and up.
     pub index_interval_bytes: i32,
-    /// Records after which an append flushes. Default: never (9223372036854775807). Range: 1 and up.
+    /// The number of unflushed records at which an append flushes the log. Default: never
+    /// (9223372036854775807). Range: 1 and up.
     pub flush_messages: i64,
-    /// Age of the last flush at which the flusher flushes, in ms. Default: never (9223372036854775807). Range: 0 and up.
+    /// The time since the last flush after which the log is flushed, in ms. Default: never
+    /// (9223372036854775807). Range: 0 and up.
     pub flush_ms: i64,
-    /// Bytes above which the oldest segments are removed. Default: -1. Range: any; below 0 is no limit.
+    /// The log size in bytes above which the oldest segments are deleted. Default: -1. Range: any; below 0 is
+    /// no limit.
     pub retention_bytes: i64,
     /// Age above which segments are removed, in ms. Default: 7 days (604800000). Range: -1 and up; -1 is no limit.
     pub retention_ms: i64,
-    /// What may remove records. Default: delete. Range: any of delete and compact, or nothing.
+    /// Whether old records are removed by retention, compaction, both or neither. Default: delete.
     pub cleanup_policy: CleanupPolicy,
     /// How long compaction keeps tombstones and markers, in ms. Default: 1 day (86400000). Range: 0 and up.
     pub delete_retention_ms: i64,
     /// Age below which records are not compacted, in ms. Default: 0. Range: 0 to `max_compaction_lag_ms`.
     pub min_compaction_lag_ms: i64,
-    /// Age at which a record must have been compacted, in ms; rolls the segment if need be.
+    /// The record age in ms at which compaction becomes due, rolling the active segment if necessary.
     /// Default: never (9223372036854775807). Range: 1 and up.
     pub max_compaction_lag_ms: i64,
-    /// Share of cleanable bytes at which a log is compacted. Default: 0.5. Range: 0 to 1.
+    /// The fraction of uncompacted bytes above which a log is eligible for compaction. Default: 0.5. Range: 0
+    /// to 1.
     pub min_cleanable_dirty_ratio: f64,
-    /// How long a removed segment's files stay under `.deleted`, in ms. Default: 60000. Range: 0 and up.
+    /// The delay between renaming a segment's files to `.deleted` and removing them, in ms. Default: 60000.
+    /// Range: 0 and up.
     pub file_delete_delay_ms: i64,
-    /// Largest batch that a leader takes, header included. Default: 1048588 (1 MiB + 12). Range: 0 and up.
+    /// The largest batch a leader accepts, in bytes including the header. Default: 1048588 (1 MiB + 12).
+    /// Range: 0 and up.
     pub max_message_bytes: i32,
-    /// Codec that batches of clients are stored with. Default: producer.
-    /// Range: uncompressed, zstd, lz4, snappy, gzip, producer.
+    /// The codec used to store client batches. Default: producer. Range: uncompressed, zstd, lz4, snappy,
+    /// gzip, producer.
     pub compression_type: CompressionType,
-    /// gzip level. Default: -1, the library's own. Range: -1, or 1 to 9.
+    /// The gzip compression level. Default: -1, the library's default. Range: -1, or 1 to 9.
     pub compression_gzip_level: i32,
     /// lz4 level. Default: 9. Range: 1 to 17.
     pub compression_lz4_level: i32,
     /// zstd level. Default: 3. Range: -131072 to 22.
     pub compression_zstd_level: i32,
-    /// Whether a new segment's file is given its full size at once. Default: false.
+    /// Whether new segment files are preallocated to their full size. Default: false.
     pub preallocate: bool,
-    /// Whose clock a record's timestamp comes from. Default: CreateTime. Range: CreateTime, LogAppendTime.
+    /// Whether record timestamps are set by the producer or by the log on append. Default: CreateTime. Range:
+    /// CreateTime, LogAppendTime.
     pub message_timestamp_type: TimestampType,
-    /// How far in the past a client's timestamp may lie, in ms. Default: any (9223372036854775807). Range: 0 and up.
+    /// How far in the past a client's timestamp may be, in ms. Default: any (9223372036854775807). Range: 0
+    /// and up.
     pub message_timestamp_before_max_ms: i64,
-    /// How far in the future a client's timestamp may lie, in ms. Default: 1 h (3600000). Range: 0 and up.
+    /// How far in the future a client's timestamp may be, in ms. Default: 1 h (3600000). Range: 0 and up.
     pub message_timestamp_after_max_ms: i64,
-    /// Replicas that must have a record before it counts as written. Not storage: kept.
-    /// Default: 1. Range: 1 and up.
+    /// The number of replicas that must acknowledge a write. Has no effect in kseg. Default: 1. Range: 1 and
+    /// up.
     pub min_insync_replicas: i32,
-    /// Whether a replica that lags may become leader. Not storage: kept. Default: false.
+    /// Whether an out-of-sync replica may become leader. Has no effect in kseg. Default: false.
     pub unclean_leader_election_enable: bool,
-    /// Whether segments are copied to a remote tier. There is none here. Default: false. Range: false.
+    /// Whether tiered storage is enabled. Must be false, the default, because kseg does not support it.
     pub remote_storage_enable: bool,
-    /// Local share of `retention_ms` with a remote tier. Kept. Default: -2, the same. Range: -2 and up.
+    /// The local retention time with tiered storage. Has no effect in kseg. Default: -2 (use `retention_ms`).
+    /// Range: -2 and up.
     pub local_retention_ms: i64,
-    /// Local share of `retention_bytes` with a remote tier. Kept. Default: -2, the same. Range: -2 and up.
+    /// The local retention size with tiered storage. Has no effect in kseg. Default: -2 (use
+    /// `retention_bytes`). Range: -2 and up.
     pub local_retention_bytes: i64,
-    /// Whether copying to a remote tier is stopped. Kept. Default: false.
+    /// Whether uploads to tiered storage are disabled. Has no effect in kseg. Default: false.
     pub remote_log_copy_disable: bool,
-    /// Whether the remote tier's copy goes when the tier is switched off. Kept. Default: false.
+    /// Whether remote data is deleted when tiered storage is disabled. Has no effect in kseg. Default: false.
     pub remote_log_delete_on_disable: bool,
-    /// Throttled replicas on the leader's side. Not storage: kept. Default: empty.
+    /// The replicas throttled on the leader. Has no effect in kseg. Default: empty.
     pub leader_replication_throttled_replicas: ThrottledReplicas,
-    /// Throttled replicas on the follower's side. Not storage: kept. Default: empty.
+    /// The replicas throttled on the follower. Has no effect in kseg. Default: empty.
     pub follower_replication_throttled_replicas: ThrottledReplicas,
 }
 
@@ -154,21 +165,21 @@ impl Default for LogConfig {
 }
 
 impl LogConfig {
-    /// Reads a configuration from keys and values; what is not named keeps its default. Of two values for one key the
-    /// later counts.
+    /// Parses a configuration from key-value pairs. Missing keys keep their defaults, and the last value of a
+    /// repeated key wins.
     ///
     /// # Errors
-    /// The first key that is unknown, has a value of the wrong type or outside its range, or contradicts another.
+    /// Fails on the first unknown key, invalid value or conflict between keys.
     pub fn from_pairs<'a>(
         pairs: impl IntoIterator<Item = (&'a str, &'a str)>,
     ) -> Result<LogConfig, ConfigError> {
         LogConfig::default().with_pairs(pairs)
     }
 
-    /// This configuration with some keys set anew: a topic's own settings over the directory's defaults.
+    /// Returns this configuration with the given keys overridden.
     ///
     /// # Errors
-    /// As [`LogConfig::from_pairs`]; the rules are checked on the merged configuration.
+    /// Those of [`LogConfig::from_pairs`]. Validation applies to the merged configuration.
     pub fn with_pairs<'a>(
         mut self,
         pairs: impl IntoIterator<Item = (&'a str, &'a str)>,
@@ -180,18 +191,18 @@ impl LogConfig {
         Ok(self)
     }
 
-    /// Every key with its value as text, in the order of Kafka's documentation; keys without a value are left out.
-    /// [`LogConfig::from_pairs`] makes an equal configuration of it.
+    /// Returns all keys that have a value, in the order of Kafka's documentation. [`LogConfig::from_pairs`]
+    /// parses the result back into an equal configuration.
     pub fn to_pairs(&self) -> Vec<(&'static str, String)> {
         let mut pairs = Vec::with_capacity(Self::KEYS.len());
         self.print_into(&mut pairs);
         pairs
     }
 
-    /// Checks ranges and the rules across keys.
+    /// Checks value ranges and cross-key rules.
     ///
     /// # Errors
-    /// The first key that breaks one.
+    /// Returns an error for the first invalid key.
     pub fn validate(&self) -> Result<(), ConfigError> {
         at_least("segment.bytes", self.segment_bytes, 1024 * 1024)?;
         at_least("segment.ms", self.segment_ms, 1)?;
@@ -228,7 +239,7 @@ impl LogConfig {
             return Err(ConfigError::invalid(
                 "remote.storage.enable",
                 true,
-                "false: there is no remote tier",
+                "false (tiered storage is not supported)",
             ));
         }
         if self.min_compaction_lag_ms > self.max_compaction_lag_ms {
@@ -241,30 +252,30 @@ impl LogConfig {
         Ok(())
     }
 
-    /// The size at which segments are rolled: `internal_segment_bytes` where it is set, else `segment_bytes`.
+    /// Returns the size at which segments roll: `internal_segment_bytes` if set, otherwise `segment_bytes`.
     pub fn segment_size_max(&self) -> i32 {
         self.internal_segment_bytes.unwrap_or(self.segment_bytes)
     }
 
-    /// Bytes that retention keeps; `None` is no limit.
+    /// Returns the retention size limit in bytes, or `None` if unlimited.
     pub fn retention_size_max(&self) -> Option<u64> {
         u64::try_from(self.retention_bytes).ok()
     }
 
-    /// Age that retention keeps, in ms; `None` is no limit.
+    /// Returns the retention time in ms, or `None` if unlimited.
     pub fn retention_age_ms_max(&self) -> Option<i64> {
         (self.retention_ms >= 0).then_some(self.retention_ms)
     }
 
-    /// What a new segment takes off `segment_ms`, in ms, given a random number: less than the smaller of
-    /// `segment_jitter_ms` and `segment_ms`.
+    /// Maps `random` to the jitter in ms that a new segment subtracts from `segment_ms`. The result is 0, or
+    /// less than both `segment_jitter_ms` and `segment_ms`.
     pub fn segment_jitter(&self, random: u32) -> i64 {
         let bound = self.segment_jitter_ms.min(self.segment_ms);
         if bound <= 0 { 0 } else { i64::from(random >> 1) % bound }
     }
 
-    /// Settings as one line for a log or a report: sorted by key, the values of unknown keys left out (they may be
-    /// another component's secrets).
+    /// Formats settings as one line, sorted by key. Values of unknown keys are redacted because they may be
+    /// secrets.
     pub fn loggable<'a>(pairs: impl IntoIterator<Item = (&'a str, &'a str)>) -> String {
         let sorted: std::collections::BTreeMap<&str, &str> = pairs.into_iter().collect();
         let shown: Vec<String> = sorted
@@ -289,7 +300,7 @@ impl LogConfig {
     }
 }
 
-/// The keys that a misspelt one may mean, the likeliest first, in words.
+/// Returns a hint that lists the keys most similar to a misspelled one.
 fn nearest(key: &str, keys: &[&str]) -> String {
     const SHOWN: usize = 3;
     let key = key.to_ascii_lowercase().replace('_', ".");
@@ -301,18 +312,18 @@ fn nearest(key: &str, keys: &[&str]) -> String {
             near.push((distance, known));
         }
     }
-    // Of two that are as near the first in the table.
+    // Ties keep the table order.
     near.sort_by_key(|(distance, _)| *distance);
     let shown = if near.first().is_some_and(|(distance, _)| *distance == 0) { 1 } else { SHOWN };
     let near: Vec<&str> = near.into_iter().take(shown).map(|(_, known)| known).collect();
     if near.is_empty() {
-        "no key is like it".to_owned()
+        "no similar key exists".to_owned()
     } else {
         format!("did you mean {}?", near.join(" or "))
     }
 }
 
-/// How many characters have to be put in, taken out or changed to make `b` of `a`.
+/// Returns the Levenshtein distance between `a` and `b`.
 fn distance(a: &str, b: &str) -> usize {
     let mut row: Vec<usize> = (0..=b.len()).collect();
     for (i, x) in a.bytes().enumerate() {
@@ -338,14 +349,14 @@ fn between(key: &str, value: i32, least: i32, most: i32) -> Result<(), ConfigErr
     }
 }
 
-/// Makes reading and writing of all keys from one table.
+/// Generates parsing and printing for all keys from one table.
 macro_rules! keys {
     ($($key:literal => $field:ident,)*) => {
         impl LogConfig {
             /// The names of all keys, in the order of Kafka's documentation.
             pub const KEYS: &'static [&'static str] = &[$($key),*];
 
-            /// Sets one key from text. Ranges are not looked at.
+            /// Parses and sets one key without checking its range.
             fn set(&mut self, key: &str, value: &str) -> Result<(), ConfigError> {
                 match key {
                     $($key => self.$field = read(key, value)?,)*

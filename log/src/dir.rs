@@ -1,25 +1,22 @@
-//! A data directory: many partition logs, one lock, the marker of a clean stop, and the checkpoints.
+//! A data directory: partition logs with a shared lock, checkpoints and clean shutdown marker.
 //!
-//! | file | content |
+//! | File | Purpose |
 //! |---|---|
-//! | `.lock` | held for as long as the directory is open |
-//! | `.kafka_cleanshutdown` | there after an orderly stop; taken away when the directory is opened |
-//! | `recovery-point-offset-checkpoint` | the first offset of each partition that is not known to be durable |
-//! | `log-start-offset-checkpoint` | the log start offset, of partitions where it is not the first segment's base |
-//! | `replication-offset-checkpoint` | the high watermark of each partition |
-//! | `kseg-topics.json` | the topics and their configuration, where no cluster keeps them |
-//! | `kseg-config.json` | saved directory defaults and partition configurations |
+//! | `.lock` | Locked while the directory is open |
+//! | `.kafka_cleanshutdown` | Written by a clean shutdown and removed on open |
+//! | `recovery-point-offset-checkpoint` | The first offset of each partition that is not known to be durable |
+//! | `log-start-offset-checkpoint` | Log start offsets that are above the first segment's base offset |
+//! | `replication-offset-checkpoint` | The high watermark of each partition |
+//! | `kseg-topics.json` | The topics of a standalone directory and their configuration |
+//! | `kseg-config.json` | Saved directory defaults and partition configurations |
 //!
-//! A checkpoint that cannot be read is taken for one without entries, and kept aside before it is written anew; see
-//! [`OffsetCheckpoint`].
+//! Logs are opened on demand, or all at once by [`LogDir::load_all`]. Checkpoint entries of unopened logs are
+//! preserved.
 //!
-//! Logs are opened when they are asked for, or all at once by [`LogDir::load_all`]. What the checkpoints say of those that are
-//! not stays as it is.
+//! The first device error takes the whole directory offline. Calls then fail with [`Error::Offline`] until it
+//! is reopened.
 //!
-//! The first error of the device takes the whole directory out of service: every call then fails with
-//! [`Error::Offline`] until it is opened again.
-//!
-//! Lock order: a partition's turn, then the configuration, then the tables; a table's lock is never held across I/O.
+//! Lock order: the partition lock, the configuration, then the maps. A map's lock is never held across I/O.
 //!
 //! Source: Kafka `LogManager`.
 
@@ -72,24 +69,52 @@ const LOCK: &str = ".lock";
 
 const MARKER_SIZE_MAX: u64 = 64 * 1024;
 
-/// A data directory that is open: no broker and no other process can open it meanwhile.
+/// An open data directory, locked against brokers and other processes.
 ///
-/// Shared by reference, as in an `Arc`: also [`shutdown`](Self::shutdown) takes no more. Dropping it without one is as if the
-/// process had died: the next one to open it recovers.
+/// All methods, including [`shutdown`](Self::shutdown), take `&self`, so it can be shared in an `Arc`.
+/// Dropping it without a shutdown is equivalent to a crash: the next open runs recovery.
+///
+/// # Examples
+///
+/// ```rust
+/// use std::path::Path;
+/// use std::sync::Arc;
+/// use kseg_log::{BatchWriter, BrokerConfig, LoadOptions, LogDir, LogDirOptions, TopicPartition, WriterOptions};
+///
+/// fn main() -> Result<(), Box<dyn std::error::Error>> {
+///     let backend = kseg_io_backends::open("memory")?;
+///     backend.names().create_dir_all(Path::new("/data"))?;
+///     let dir = LogDir::open(Path::new("/data"), LogDirOptions::new(backend))?;
+///     dir.load_all(LoadOptions::default())?; // opens and recovers logs in parallel
+///     dir.start_background(&BrokerConfig::default()); // retention, flushes, checkpoints, on a thread
+///
+///     if !dir.topics()?.contains_key("orders") {
+///         dir.create_topic("orders", 3, [("retention.ms", "86400000")])?;
+///     }
+///     let log = dir.get_or_create(&TopicPartition::new("orders", 0), None)?;
+///     log.advance_high_watermark(log.log_end_offset()); // commit recovered records
+///     let mut writer = BatchWriter::new(Arc::clone(&log), WriterOptions::default());
+///     writer.append(None, Some(b"key"), Some(b"value"), &[])?;
+///     writer.flush()?;
+///     log.advance_high_watermark(log.log_end_offset());
+///     dir.shutdown()?; // flushes, and writes the clean shutdown marker
+///     Ok(())
+/// }
+/// ```
 pub struct LogDir {
     pub(crate) inner: Arc<DirInner>,
 }
 
-/// What background tasks share with the handle.
+/// The state shared between a [`LogDir`] and its background tasks.
 pub(crate) struct DirInner {
     pub(crate) path: PathBuf,
     pub(crate) options: LogDirOptions,
     clean: bool,
     marker: CleanShutdown,
     damaged_checkpoints: Vec<CheckpointError>,
-    /// Who compacts the logs.
+    /// The attached cleaner.
     compaction: Mutex<Option<Arc<dyn Compaction>>>,
-    /// What the checkpoints said, for the logs that are not open.
+    /// The checkpointed offsets, used for logs that are not open.
     marks: Mutex<CheckpointedOffsets>,
     pub(crate) config: Mutex<ConfigResolver>,
     /// Whether the directory belonged to a broker when it was opened. Housekeeping is then left to the broker.
@@ -97,63 +122,63 @@ pub(crate) struct DirInner {
     warnings: Mutex<BTreeSet<String>>,
     pub(crate) health: Arc<DirHealth>,
     pub(crate) background_errors: BackgroundErrors,
-    /// Ended by an orderly stop.
+    /// The calls that a shutdown must wait for.
     calls: ActiveCalls,
-    /// What came of the orderly stop: whether the marker was written. Held while it is going on.
+    /// After a shutdown, whether the marker was written. Locked during the shutdown.
     stopped: Mutex<Option<bool>>,
     /// The logs that are open. Held for a lookup, never across I/O.
     pub(crate) logs: Mutex<BTreeMap<TopicPartition, Arc<Log>>>,
-    /// Copies that are being moved in.
+    /// Future logs: copies of partitions being moved into this directory.
     pub(crate) futures: Mutex<BTreeMap<TopicPartition, Arc<Log>>>,
-    /// What is held while one partition's log is opened, which may take as long as a recovery does: others go on.
+    /// Per-partition locks, so that a slow recovery does not block other partitions.
     opening: Mutex<BTreeMap<TopicPartition, Arc<Mutex<()>>>>,
-    /// Partitions that another directory of the node has too, and which: nobody knows which is the right one.
+    /// Partitions with a conflicting copy in another data directory, and that directory's path.
     duplicates: Mutex<BTreeMap<TopicPartition, PathBuf>>,
     /// Released once this has been shut down or dropped, and every log in it closed or dropped.
     lock: Mutex<Option<DirLock>>,
     /// Held while the checkpoints are written.
     checkpoints: Mutex<Checkpoints>,
-    /// Names found at opening that are no partition's and none of ours.
+    /// Unrecognized entries found when the directory was opened.
     pub(crate) unknown: Vec<String>,
 }
 
 impl LogDir {
-    /// The directory.
+    /// Returns the path of the data directory.
     pub fn path(&self) -> &Path {
         &self.inner.path
     }
 
-    /// The checkpoints that could not be read when the directory was opened, each with its file and line.
+    /// Returns an error, with file and line, for each checkpoint that was malformed when the directory was
+    /// opened.
     pub fn damaged_checkpoints(&self) -> &[CheckpointError] {
         &self.inner.damaged_checkpoints
     }
 
-    /// The broker's epoch in the marker that the directory had when it was opened; `None` without a marker, or where it
-    /// tells of none. The next orderly stop writes the same one.
+    /// Returns the broker epoch from the clean shutdown marker found on open, if any. The next clean shutdown
+    /// writes the same epoch.
     pub fn broker_epoch(&self) -> Option<i64> {
         self.inner.marker.broker_epoch
     }
 
-    /// Whether the directory had been stopped in an orderly way, or was new.
+    /// Returns whether the directory was new or had been shut down cleanly when it was opened.
     pub fn was_clean(&self) -> bool {
         self.inner.clean
     }
 
-    /// Why the directory is out of service; `None` while it serves.
+    /// Returns the reason the directory is offline, or `None` if it is online.
     pub fn offline(&self) -> Option<String> {
         self.inner.health.cause()
     }
 
-    /// Names found when the directory was opened that are neither a partition's nor a file of Kafka's or of this crate.
-    /// They are left alone.
+    /// Returns the names of unrecognized files and directories found on open. They are never modified.
     pub fn unknown(&self) -> &[String] {
         &self.inner.unknown
     }
 
-    /// The id of the directory and its node, where it has been formatted for a broker.
+    /// Reads the directory and node ids from `meta.properties`. Returns `None` if the file does not exist.
     ///
     /// # Errors
-    /// [`Error::SmallFile`] for a malformed `meta.properties`; [`Error::Io`].
+    /// [`Error::SmallFile`] if the file is malformed, or [`Error::Io`] if it cannot be read.
     pub fn meta_properties(&self) -> Result<Option<MetaProperties>> {
         let _call = self.inner.enter()?;
         let path = self.inner.path.join(MetaProperties::FILE_NAME);
@@ -173,24 +198,19 @@ impl Drop for LogDir {
 }
 
 impl DirInner {
-    /// Begins a call: it may make others of its own, whatever comes meanwhile.
-    ///
-    /// # Errors
-    /// [`Error::ShutDown`].
+    /// Registers a call that a shutdown must wait for. Fails once a shutdown has started, unless the call is
+    /// nested.
     pub(crate) fn enter(&self) -> Result<CallGuard<'_>> {
         self.calls.enter().ok_or_else(|| Error::ShutDown { dir: self.path.clone() })
     }
 
-    /// Begins a call for which the directory must be in service.
-    ///
-    /// # Errors
-    /// [`Error::Offline`], [`Error::ShutDown`].
+    /// Registers a call like `enter`, but also fails if the directory is offline.
     pub(crate) fn serve(&self) -> Result<CallGuard<'_>> {
         self.health.check()?;
         self.enter()
     }
 
-    /// The result, of which the directory's health takes note.
+    /// Returns `result`, first taking the directory offline if it is a device failure.
     pub(crate) fn track_health<T>(&self, result: Result<T>) -> Result<T> {
         if let Err(e) = &result {
             self.health.note(e);

@@ -1,4 +1,4 @@
-//! What can go wrong with a log or a data directory.
+//! The error types of this crate.
 
 mod config;
 mod producer;
@@ -17,14 +17,14 @@ pub use self::producer::ProducerStateError;
 pub(crate) use self::topic::TOPIC_LEN_MAX;
 pub use self::topic::{CLUSTER_METADATA_TOPIC, DirNameError, TopicNameError, TopicProblem};
 
-/// Short form of a result of this crate.
+/// A result whose error type defaults to [`Error`].
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
-/// An error of a log or a data directory.
+/// An error from a log or a data directory.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum Error {
-    /// A call to the operating system failed; the inner error names the operation, file and place.
+    /// An I/O operation failed. The inner error names the operation, file and position.
     Io(IoError),
     /// A segment of the log reported an error.
     Segment {
@@ -33,29 +33,29 @@ pub enum Error {
         /// The segment's error, with file and position.
         source: kseg_segment::Error,
     },
-    /// Batches given to an append are not what batches must be. Nothing was written.
+    /// The bytes passed to an append are not valid record batches. Nothing was written.
     Decode {
         /// The partition's directory.
         dir: PathBuf,
-        /// Byte at which the batch begins in what was given.
+        /// The byte position of the invalid batch in the input.
         position: usize,
-        /// What was expected and found, and where in the batch.
+        /// The decoding error.
         source: DecodeError,
     },
-    /// Batches given to a leader's append break a rule of the topic. Nothing was written.
+    /// A leader append failed record validation. Nothing was written.
     Validation {
         /// The partition's directory.
         dir: PathBuf,
-        /// Which records break which rule.
+        /// The invalid records and the rules they violate.
         source: ValidationError,
     },
-    /// A batch given to an append does not fit its origin. Nothing was written.
+    /// A batch is not valid for the origin of the append, such as a client. Nothing was written.
     InvalidRecord {
         /// The partition's directory.
         dir: PathBuf,
-        /// What was expected.
+        /// A description of the expected value.
         expected: String,
-        /// What was found.
+        /// A description of the actual value.
         found: String,
     },
     /// A batch is larger than `max.message.bytes`. Nothing was written.
@@ -64,87 +64,87 @@ pub enum Error {
         dir: PathBuf,
         /// Size of the batch in bytes.
         size: usize,
-        /// The limit.
+        /// The value of `max.message.bytes`.
         limit: i32,
     },
     /// The batches of one append are larger than `segment.bytes`. Nothing was written.
     RecordSetTooLarge {
         /// The partition's directory.
         dir: PathBuf,
-        /// Their size in bytes.
+        /// The total size of the batches in bytes.
         size: usize,
-        /// The limit.
+        /// The maximum segment size in bytes.
         limit: u64,
     },
-    /// The offsets given with batches do not ascend from batch to batch. Nothing was written.
+    /// The offsets in an append do not increase from batch to batch. Nothing was written.
     OffsetsOutOfOrder {
         /// The partition's directory.
         dir: PathBuf,
-        /// Byte at which the batch begins in what was given.
+        /// The byte position of the out-of-order batch in the input.
         position: usize,
-        /// Its last offset.
+        /// The last offset of that batch.
         last_offset: Offset,
     },
-    /// The offsets given with batches begin below the log end offset. Nothing was written.
+    /// The offsets in an append start below the log end offset. Nothing was written.
     UnexpectedAppendOffset {
         /// The partition's directory.
         dir: PathBuf,
-        /// First offset given.
+        /// The first offset of the append.
         first: Offset,
-        /// Last offset given.
+        /// The last offset of the append.
         last: Offset,
-        /// What the first offset has to reach.
+        /// The log end offset, which is the lowest offset that can be appended.
         log_end: Offset,
     },
-    /// A producer's batch breaks the rules of its sequence, epoch or transaction. Nothing was written.
+    /// A batch failed its producer's sequence, epoch or transaction check. Nothing was written.
     Producer {
         /// The partition's directory.
         dir: PathBuf,
-        /// The rule, with what was expected and found.
+        /// The check that failed.
         source: ProducerStateError,
     },
-    /// An offset lies outside the log.
+    /// An offset is outside the valid range.
     OffsetOutOfRange {
         /// The partition's directory.
         dir: PathBuf,
-        /// The offset asked for.
+        /// The requested offset.
         offset: Offset,
         /// The first offset allowed.
         log_start: Offset,
         /// The last offset allowed.
         log_end: Offset,
     },
-    /// Records of this log are not a client's to delete.
+    /// This topic does not allow deleting records by offset.
     Policy {
         /// The partition's directory.
         dir: PathBuf,
-        /// Why.
+        /// The reason deletion is not allowed.
         reason: PolicyReason,
     },
-    /// A roll to a base offset that is taken, or lies below the active segment.
+    /// A roll failed because the new base offset is already in use or is below the active segment.
     Roll {
         /// The partition's directory.
         dir: PathBuf,
-        /// The base offset wanted.
+        /// The requested base offset.
         base: Offset,
         /// Base offset of the active segment.
         active: Offset,
     },
-    /// A write or sync of this log failed before; it takes no changes until it is opened again.
+    /// The log is read-only because an earlier write or sync failed. Reopen it to recover.
     Fenced {
         /// The partition's directory.
         dir: PathBuf,
-        /// The first error, in words.
+        /// The message of the original error.
         cause: String,
     },
-    /// Records are not known to be durable, and will not be told to be: a flush failed, they were truncated, or the log was
+    /// Durability cannot be confirmed because a flush failed, the records were truncated, or the log was
     /// abandoned.
     NotDurable {
         /// The partition's directory.
         dir: PathBuf,
-        /// The records lie below this offset.
+        /// The exclusive end offset of the affected records.
         end: Offset,
-        /// Why, in words.
+        /// A description of the cause.
         cause: String,
     },
     /// The log has been closed.
@@ -152,76 +152,76 @@ pub enum Error {
         /// The partition's directory.
         dir: PathBuf,
     },
-    /// A segment that was to be replaced is not any more what it was when its replacement was begun.
+    /// A segment was truncated or replaced while its replacement was being written.
     Replaced {
         /// The partition's directory.
         dir: PathBuf,
         /// Base offset of the segment.
         base: Offset,
     },
-    /// The caller asked for something that has no meaning.
+    /// An argument is invalid.
     InvalidArgument {
-        /// What was wrong with it.
+        /// A description of the problem.
         what: String,
     },
-    /// A configuration is out of range or contradicts itself.
+    /// A configuration is invalid.
     Config(ConfigError),
-    /// A directory's name is not that of a partition.
+    /// A directory name is not a valid partition directory name.
     DirName {
         /// The directory.
         dir: PathBuf,
-        /// What is wrong with its name.
+        /// The reason the name is invalid.
         source: DirNameError,
     },
-    /// A path that has to be a directory is something else, or is missing.
+    /// A path is missing or is not a directory.
     NotADirectory {
         /// The path.
         path: PathBuf,
-        /// What was found there.
+        /// A description of the entry at the path, such as "a file".
         found: &'static str,
     },
-    /// A path that has to be a data directory is a partition's folder. Nothing was changed.
+    /// A partition directory was passed instead of a data directory. Nothing was changed.
     PartitionFolder {
         /// The path.
         path: PathBuf,
     },
-    /// A topic has a name that Kafka refuses.
+    /// A topic name is invalid.
     TopicName {
-        /// The name.
+        /// The invalid name.
         topic: String,
-        /// Which rule it breaks.
+        /// The reason the name is invalid.
         source: TopicNameError,
     },
     /// A checkpoint file is malformed.
     Checkpoint(CheckpointError),
-    /// One of the small files of a directory is malformed.
+    /// A metadata file such as `partition.metadata` or `meta.properties` is malformed.
     SmallFile {
         /// The file.
         path: PathBuf,
-        /// What was expected and found.
+        /// The parse error.
         source: SmallFileError,
     },
-    /// The file with a directory's topics is malformed.
+    /// `kseg-topics.json` or `kseg-config.json` is invalid.
     Topics {
         /// The file.
         path: PathBuf,
-        /// What was expected and found, and where.
+        /// A description of the problem and its location.
         what: String,
     },
-    /// A topic cannot be made, found or changed as asked. Nothing was changed.
+    /// A request to create, alter or delete a topic was rejected. Nothing was changed.
     Topic {
         /// The topic.
         topic: String,
-        /// Why not.
+        /// The reason the request was rejected.
         problem: TopicProblem,
     },
     /// A partition's directory belongs to another topic of the same name.
     TopicId {
         /// The partition's directory.
         dir: PathBuf,
-        /// The id asked for.
+        /// The id of the topic.
         expected: Uuid,
-        /// The id in its `partition.metadata`.
+        /// The id stored in the directory's `partition.metadata`.
         found: Uuid,
     },
     /// Two directories hold the same partition.
@@ -231,11 +231,11 @@ pub enum Error {
         /// The directories.
         dirs: [PathBuf; 2],
     },
-    /// The data directory has failed: none of its logs can be used until it is opened again.
+    /// The data directory is offline after an I/O failure. Its logs are unavailable until it is reopened.
     Offline {
         /// The data directory.
         dir: PathBuf,
-        /// The first error, in words.
+        /// The message of the error that took the directory offline.
         cause: String,
     },
     /// The data directory has been shut down.
@@ -243,12 +243,12 @@ pub enum Error {
         /// The data directory.
         dir: PathBuf,
     },
-    /// The log is open already, in this process.
+    /// The log is already open in this process.
     AlreadyOpen {
         /// The partition's directory.
         dir: PathBuf,
     },
-    /// Somebody else has the data directory open.
+    /// The directory is locked by a broker, another process, or another handle in this process.
     Locked {
         /// The lock file.
         path: PathBuf,
@@ -262,19 +262,19 @@ pub enum Error {
     },
 }
 
-/// Why a client may not delete records.
+/// The reason a topic does not allow deleting records by offset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum PolicyReason {
-    /// Records of a log that is only compacted go by their keys.
+    /// The topic's `cleanup.policy` is `compact` without `delete`.
     CompactOnly,
-    /// Kafka's own topics are not touched.
+    /// The topic is a Kafka internal topic.
     InternalTopic,
 }
 
 impl Error {
-    /// Simple name of the exception that Kafka raises in this place; for errors of the storage the cause's, as
-    /// `IOException`.
+    /// Returns the name of the equivalent Kafka exception. For a storage error this is the underlying cause,
+    /// such as `IOException`.
     pub fn kafka_name(&self) -> &'static str {
         match self {
             Error::Io(_) => "IOException",
@@ -312,7 +312,8 @@ impl Error {
         }
     }
 
-    /// Whether the log may not be written any more: a sync failed, or a write whose extent is not known.
+    /// Returns whether the error makes the log read-only: a sync failed, or a write left the file in an
+    /// unknown state.
     pub(crate) fn fences(&self) -> bool {
         use kseg_io_backends::Verdict;
         let io = match self {
@@ -329,53 +330,57 @@ impl fmt::Display for Error {
             Error::Io(source) => source.fmt(f),
             Error::Segment { source, .. } => source.fmt(f),
             Error::Decode { dir, position, source } => {
-                write!(f, "{}: in an append, batch at byte {position}: {source}", dir.display())
+                write!(f, "{}: append rejected: batch at byte {position}: {source}", dir.display())
             }
-            Error::Validation { dir, source } => write!(f, "{}: in an append: {source}", dir.display()),
+            Error::Validation { dir, source } => write!(f, "{}: append rejected: {source}", dir.display()),
             Error::InvalidRecord { dir, expected, found } => {
-                write!(f, "{}: in an append: expected {expected}, found {found}", dir.display())
+                write!(f, "{}: append rejected: expected {expected}, found {found}", dir.display())
             }
             Error::RecordTooLarge { dir, size, limit } => write!(
                 f,
-                "{}: in an append: a batch of {size} bytes: expected at most max.message.bytes = {limit}",
+                "{}: append rejected: a batch of {size} bytes exceeds max.message.bytes = {limit}",
                 dir.display()
             ),
             Error::RecordSetTooLarge { dir, size, limit } => write!(
                 f,
-                "{}: in an append: batches of {size} bytes: expected at most segment.bytes = {limit}",
+                "{}: append rejected: the total size of {size} bytes exceeds segment.bytes = {limit}",
                 dir.display()
             ),
             Error::OffsetsOutOfOrder { dir, position, last_offset } => write!(
                 f,
-                "{}: in an append, batch at byte {position}: last offset {last_offset} is not above that of the batch before it",
+                "{}: append rejected: batch at byte {position}: last offset {last_offset} must be greater than the previous batch's last offset",
                 dir.display()
             ),
             Error::UnexpectedAppendOffset { dir, first, last, log_end } => write!(
                 f,
-                "{}: in an append: offsets {first} to {last}: expected {log_end} or higher",
+                "{}: append rejected: offsets {first} to {last} start below the log end offset {log_end}",
                 dir.display()
             ),
-            Error::Producer { dir, source } => write!(f, "{}: in an append: {source}", dir.display()),
+            Error::Producer { dir, source } => write!(f, "{}: append rejected: {source}", dir.display()),
             Error::OffsetOutOfRange { dir, offset, log_start, log_end } => {
-                write!(f, "{}: offset {offset}: expected {log_start} to {log_end}", dir.display())
+                write!(
+                    f,
+                    "{}: offset {offset} is out of range: expected {log_start} to {log_end}",
+                    dir.display()
+                )
             }
             Error::Policy { dir, reason } => {
                 let why = match reason {
                     PolicyReason::CompactOnly => {
-                        "cleanup.policy is compact: expected one with delete, or none"
+                        "cleanup.policy is compact; it must include delete or be empty"
                     }
-                    PolicyReason::InternalTopic => "the topic is one of Kafka's own",
+                    PolicyReason::InternalTopic => "this is a Kafka internal topic",
                 };
                 write!(f, "{}: records cannot be deleted by offset: {why}", dir.display())
             }
             Error::Roll { dir, base, active } => write!(
                 f,
-                "{}: cannot start a segment at offset {base}: the active one begins at {active}",
+                "{}: cannot start a segment at offset {base}: it must be above the active segment's base offset {active}",
                 dir.display()
             ),
             Error::Fenced { dir, cause } => write!(
                 f,
-                "{}: read-only since a write or sync failed ({cause}); opening the log again recovers it",
+                "{}: the log is read-only because a write or sync failed ({cause}); reopen it to recover",
                 dir.display()
             ),
             Error::NotDurable { dir, end, cause } => {
@@ -388,7 +393,7 @@ impl fmt::Display for Error {
             Error::Closed { dir } => write!(f, "{}: the log is closed", dir.display()),
             Error::Replaced { dir, base } => write!(
                 f,
-                "{}: the segment at offset {base} was truncated or replaced while a replacement was written",
+                "{}: the segment at offset {base} was truncated or replaced while its replacement was being written",
                 dir.display()
             ),
             Error::InvalidArgument { what } => f.write_str(what),
@@ -398,7 +403,11 @@ impl fmt::Display for Error {
                 write!(f, "{}: expected a directory, found {found}", path.display())
             }
             Error::PartitionFolder { path } => {
-                write!(f, "{}: expected a data directory, found a partition's folder", path.display())
+                write!(
+                    f,
+                    "{}: expected a data directory, found a partition directory; use its parent",
+                    path.display()
+                )
             }
             Error::TopicName { source, .. } => source.fmt(f),
             Error::Checkpoint(source) => source.fmt(f),
@@ -406,30 +415,32 @@ impl fmt::Display for Error {
             Error::Topics { path, what } => write!(f, "{}: {what}", path.display()),
             Error::Topic { topic, problem } => write!(f, "topic {topic}: {problem}"),
             Error::TopicId { dir, expected, found } => {
-                write!(f, "{}: topic id {found}: expected {expected}", dir.display())
+                write!(
+                    f,
+                    "{}: topic id mismatch in partition.metadata: expected {expected}, found {found}",
+                    dir.display()
+                )
             }
             Error::Duplicate { partition, dirs: [one, other] } => write!(
                 f,
-                "{partition}: in {} and in {}: expected in one; remove one by hand",
+                "{partition}: the partition exists in both {} and {}; remove one copy manually",
                 one.display(),
                 other.display()
             ),
             Error::Offline { dir, cause } => {
-                write!(f, "{}: the data directory is out of service since: {cause}", dir.display())
+                write!(f, "{}: the data directory is offline after an error: {cause}", dir.display())
             }
             Error::ShutDown { dir } => {
                 write!(f, "{}: the data directory has been shut down: open it again", dir.display())
             }
             Error::Metadata { path, cause } => write!(f, "{}: {cause}", path.display()),
-            Error::AlreadyOpen { dir } => write!(
-                f,
-                "{}: expected a log that is not open, found one that is open already in this process",
-                dir.display()
-            ),
+            Error::AlreadyOpen { dir } => {
+                write!(f, "{}: the log is already open in this process", dir.display())
+            }
             Error::Locked { path } => {
                 write!(
                     f,
-                    "{}: held by another process, or by this one: the data directory is in use",
+                    "{}: locked by this or another process: the data directory is in use",
                     path.display()
                 )
             }

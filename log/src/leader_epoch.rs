@@ -1,8 +1,8 @@
-//! Leader epochs of a log: which epoch began at which offset.
+//! The start offset of each leader epoch in a log.
 //!
-//! Entries ascend strictly in both epoch and start offset. The cache does no I/O: an operation reports what the
-//! checkpoint file owes it. An assignment must be in the file before its batch is readable; a removal may reach it later,
-//! since a file with entries too many is cut again at the next start, while one with entries too few could not be healed.
+//! Entries increase strictly in both epoch and offset. The cache does no I/O: each operation reports whether
+//! the checkpoint file must be written. A new entry must be persisted before its batch is readable. A removal
+//! may be persisted later, because opening a log trims extra entries but cannot restore missing ones.
 //!
 //! Source: Kafka `LeaderEpochFileCache`.
 
@@ -10,33 +10,33 @@ use std::fmt;
 
 use kseg_format::{EpochEntry, LeaderEpoch, Offset};
 
-/// The end of an epoch: the answer to where two logs part.
+/// The end of a leader epoch, used to find where two replicas diverge.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct EpochEnd {
-    /// The largest known epoch that is not above the one asked for; the one asked for if all known ones are above it.
+    /// The largest known epoch at or below the requested one, or the requested epoch if there is none.
     pub epoch: LeaderEpoch,
-    /// First offset behind that epoch.
+    /// The exclusive end offset of the epoch.
     pub end_offset: Offset,
 }
 
-/// What the checkpoint file owes to a change of the cache.
+/// The checkpoint file update that a change to the leader epoch cache requires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum FileWrite {
-    /// Nothing.
+    /// No write is needed.
     None,
-    /// The file is to be replaced some time; a directory that has vanished meanwhile is no error.
+    /// The file can be rewritten later. The write may be skipped if the directory no longer exists.
     Background,
-    /// The file must be replaced and durable before the operation counts as done.
+    /// The file must be rewritten durably before the operation completes.
     Now,
 }
 
-/// What an operation did.
+/// The effect of an operation on a [`LeaderEpochCache`].
 #[must_use = "the checkpoint file may have to be written"]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct EpochChange {
-    /// Whether the entries are others than before.
+    /// Whether the entries changed.
     pub changed: bool,
-    /// Whether the file must be written.
+    /// Whether and when the checkpoint file must be written.
     pub write: FileWrite,
 }
 
@@ -44,22 +44,23 @@ impl EpochChange {
     const NONE: EpochChange = EpochChange { changed: false, write: FileWrite::None };
 }
 
-/// The leader epochs of one log, in memory.
+/// An in-memory list of a log's leader epochs and their start offsets.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LeaderEpochCache {
     entries: Vec<EpochEntry>,
 }
 
 impl LeaderEpochCache {
-    /// A cache without entries.
+    /// Creates an empty cache.
     pub fn new() -> LeaderEpochCache {
         LeaderEpochCache::default()
     }
 
-    /// The cache that a checkpoint's entries give, each assigned in turn: entries that contradict a later one go.
+    /// Builds a cache by calling [`assign`](Self::assign) for each entry in order. Later entries replace
+    /// conflicting earlier ones.
     ///
     /// # Errors
-    /// [`LeaderEpochError`] on a negative epoch or offset.
+    /// [`LeaderEpochError`] for a negative epoch or offset.
     pub fn from_entries(
         entries: impl IntoIterator<Item = EpochEntry>,
     ) -> Result<LeaderEpochCache, LeaderEpochError> {
@@ -70,8 +71,10 @@ impl LeaderEpochCache {
         Ok(cache)
     }
 
-    /// Notes that `epoch` begins at `start_offset`, unless the latest entry is of this epoch and begins no later.
-    /// Entries that the new one contradicts (same or higher epoch, or same or later start) are removed from the end.
+    /// Records that `epoch` starts at `start_offset`.
+    ///
+    /// Does nothing if `epoch` is already the latest and starts at or before that offset. Otherwise first
+    /// removes entries with an equal or higher epoch or start offset.
     ///
     /// # Errors
     /// [`LeaderEpochError`] on a negative epoch or offset; nothing is changed.
@@ -96,7 +99,7 @@ impl LeaderEpochCache {
         self.latest().is_some_and(|last| last.epoch == epoch && last.start_offset <= start_offset)
     }
 
-    /// Removes the entries that begin at `end_offset` or later: the log now ends there. Below 0 nothing is done.
+    /// Removes the entries that start at or after `end_offset`. Does nothing for a negative offset.
     pub fn truncate_from_end(&mut self, end_offset: Offset) -> EpochChange {
         if end_offset.get() < 0 || !self.pop_while(|entry| entry.start_offset >= end_offset) {
             return EpochChange::NONE;
@@ -104,9 +107,10 @@ impl LeaderEpochCache {
         EpochChange { changed: true, write: FileWrite::Background }
     }
 
-    /// Removes the entries that begin at `start_offset` or before: the log now begins there. The last of them stays,
-    /// with `start_offset` for its start, since its records may go on beyond it. Where that changes nothing the file has
-    /// nothing to be told (Kafka writes it all the same, at each opening of a log).
+    /// Trims the cache to a new log start offset.
+    ///
+    /// The epoch that contains `start_offset` now starts there, and earlier epochs are removed. Unlike Kafka,
+    /// this requests no file write if nothing changed.
     pub fn truncate_from_start(&mut self, start_offset: Offset) -> EpochChange {
         let removed = self.entries.partition_point(|entry| entry.start_offset <= start_offset);
         if removed == 0 {
@@ -120,20 +124,22 @@ impl LeaderEpochCache {
         EpochChange { changed, write }
     }
 
-    /// Forgets all entries, without a word to the file.
+    /// Removes all entries without requesting a checkpoint write.
     pub fn clear(&mut self) -> EpochChange {
         let changed = !self.entries.is_empty();
         self.entries.clear();
         EpochChange { changed, write: FileWrite::None }
     }
 
-    /// Forgets all entries, and in the file too. The file is written also when there were none: it may be of length 0.
+    /// Removes all entries and requests an immediate checkpoint write. The write is requested even for an
+    /// empty cache, because the file may have zero length.
     pub fn clear_and_flush(&mut self) -> EpochChange {
         EpochChange { write: FileWrite::Now, ..self.clear() }
     }
 
-    /// Where `epoch` ends in this log, whose end is `log_end_offset`; `None` where the log cannot tell: an unknown epoch
-    /// (-1), or one above all that are known.
+    /// Returns where `epoch` ends. The latest epoch ends at `log_end_offset`.
+    ///
+    /// Returns `None` if `epoch` is -1 (undefined) or above all known epochs.
     pub fn end_offset_for(&self, epoch: LeaderEpoch, log_end_offset: Offset) -> Option<EpochEnd> {
         if epoch.get() == -1 {
             return None;
@@ -147,44 +153,44 @@ impl LeaderEpochCache {
         Some(EpochEnd { epoch: floor, end_offset })
     }
 
-    /// The epoch that the record at `offset` was written under; `None` below the first entry.
+    /// Returns the epoch that contains `offset`, or `None` if the offset precedes the first entry.
     pub fn epoch_for_offset(&self, offset: Offset) -> Option<LeaderEpoch> {
         let after = self.entries.partition_point(|entry| entry.start_offset <= offset);
         after.checked_sub(1).map(|index| self.entries[index].epoch)
     }
 
-    /// The entry of `epoch`, if there is one.
+    /// Returns the entry for `epoch`, if any.
     pub fn entry(&self, epoch: LeaderEpoch) -> Option<EpochEntry> {
         self.entries.iter().copied().find(|entry| entry.epoch == epoch)
     }
 
-    /// The latest entry.
+    /// Returns the entry with the highest epoch.
     pub fn latest(&self) -> Option<EpochEntry> {
         self.entries.last().copied()
     }
 
-    /// The earliest entry.
+    /// Returns the entry with the lowest epoch.
     pub fn earliest(&self) -> Option<EpochEntry> {
         self.entries.first().copied()
     }
 
-    /// The last entry below `epoch`.
+    /// Returns the last entry below `epoch`.
     pub fn previous(&self, epoch: LeaderEpoch) -> Option<EpochEntry> {
         let from = self.entries.partition_point(|entry| entry.epoch < epoch);
         from.checked_sub(1).map(|index| self.entries[index])
     }
 
-    /// The first entry above `epoch`.
+    /// Returns the first entry above `epoch`.
     pub fn next(&self, epoch: LeaderEpoch) -> Option<EpochEntry> {
         self.entries.get(self.above(epoch)).copied()
     }
 
-    /// All entries, ascending.
+    /// Returns all entries in ascending order.
     pub fn entries(&self) -> &[EpochEntry] {
         &self.entries
     }
 
-    /// Whether there are no entries.
+    /// Returns whether the cache has no entries.
     pub fn is_empty(&self) -> bool {
         self.entries.is_empty()
     }
@@ -194,7 +200,7 @@ impl LeaderEpochCache {
         self.entries.partition_point(|entry| entry.epoch <= epoch)
     }
 
-    /// Removes entries from the end while `goes` holds; whether any went.
+    /// Removes trailing entries that match `goes`. Returns whether any were removed.
     fn pop_while(&mut self, goes: impl Fn(&EpochEntry) -> bool) -> bool {
         let kept = self.entries.iter().rposition(|entry| !goes(entry)).map_or(0, |index| index + 1);
         let removed = kept < self.entries.len();
@@ -203,7 +209,7 @@ impl LeaderEpochCache {
     }
 }
 
-/// An epoch or start offset below 0, which no record can have.
+/// An error for a negative leader epoch or start offset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LeaderEpochError {
     /// The epoch.
@@ -213,7 +219,7 @@ pub struct LeaderEpochError {
 }
 
 impl LeaderEpochError {
-    /// Kafka's name for this error.
+    /// Returns the name of the equivalent Kafka exception.
     pub fn kafka_name(&self) -> &'static str {
         "IllegalArgumentException"
     }
@@ -223,7 +229,7 @@ impl fmt::Display for LeaderEpochError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "leader epoch {} from offset {}: neither may be negative",
+            "invalid leader epoch {} with start offset {}: neither may be negative",
             self.epoch.get(),
             self.start_offset.get()
         )

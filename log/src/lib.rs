@@ -1,15 +1,20 @@
-//! A Kafka partition log on real files.
+//! Kafka-compatible partition logs and data directories.
 //!
-//! [`Log`] is one partition: whole record batches go in at the end, as a leader or as a follower, and are found again by
-//! offset and by time; segments roll, are recovered after a crash, truncated and removed by retention. [`LogDir`] is a
-//! data directory of many logs with its lock, its marker of a clean stop and its checkpoints. [`BatchWriter`] takes single
-//! records and makes batches of them. The files are Kafka's: a broker opens what this crate wrote, and the reverse.
+//! | Type | Purpose |
+//! |---|---|
+//! | [`Log`] | One partition: append, read by offset or time, roll, recover, truncate and apply retention |
+//! | [`BatchWriter`] | Collects single records into batches and appends them |
+//! | [`LogReader`] | Read-only access, safe next to a live writer |
+//! | [`LogDir`] | A data directory with its logs, lock, checkpoints and clean shutdown marker |
+//! | [`LogManager`] | Several data directories |
 //!
-//! The high watermark is the caller's to move ([`Log::advance_high_watermark`]): consumers' reads end there, and nothing at or
-//! above it is removed or compacted. Without replicas it follows the log end.
+//! A Kafka broker can open the files this crate writes, and vice versa.
 //!
-//! Time and background work come in from outside ([`Clock`], [`Scheduler`]): the crate starts no thread of its own accord,
-//! and tests drive both by hand.
+//! The caller must advance the high watermark with [`Log::advance_high_watermark`]. Consumer reads stop
+//! there, and records at or above it are never deleted by retention or compaction. Without replicas, advance
+//! it to the log end offset.
+//!
+//! Time comes from a [`Clock`] and background tasks run on a [`Scheduler`]. The caller can replace both.
 //!
 //! ```
 //! use bytes::BytesMut;
@@ -37,7 +42,7 @@
 //! ```
 #![forbid(unsafe_code)]
 
-/// The examples of the crate's README are tests.
+/// Runs the README examples as doctests.
 #[cfg(doctest)]
 #[doc = include_str!("../README.md")]
 mod readme {}

@@ -1,4 +1,4 @@
-//! Several data directories as one: which partition lies where, and which directory serves.
+//! Partition placement and failure handling across several data directories.
 
 mod duplicates;
 mod move_partition;
@@ -25,9 +25,11 @@ use crate::sync::{Mutex, for_each};
 
 /// The data directories of one node.
 ///
-/// Each knows all topics that any of them has in its list; where they say different things of one, the first given is right. A
-/// partition lies in one of them: the one that has its folder, else the one with the fewest partitions. A directory that cannot be opened, or fails later, is out of service; the others go on.
-/// While one is, no partition is made that might lie there.
+/// Each partition is stored in one directory, and new partitions go to the directory with the fewest. Every
+/// directory lists all topics. If the lists disagree, the first directory takes precedence.
+///
+/// A directory that cannot be opened or fails later goes offline while the others keep working. No partition
+/// is created while a directory is offline, because it might already exist there.
 ///
 /// Source: Kafka `LogManager`.
 pub struct LogManager {
@@ -38,23 +40,23 @@ pub struct LogManager {
 
 struct ManagedDir {
     path: PathBuf,
-    /// Why it could not be opened, or the directory.
+    /// The open directory, or the reason it could not be opened.
     dir: Result<LogDir, String>,
-    /// Takes no new partitions.
+    /// Whether the directory is closed to new partitions.
     cordoned: Mutex<bool>,
 }
 
-/// What a manager says of one of its directories.
+/// The status of one data directory of a [`LogManager`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct DirStatus {
-    /// Its path.
+    /// The path of the directory.
     pub path: PathBuf,
-    /// Why it is out of service; `None` while it serves.
+    /// The reason the directory is offline, or `None` if it is online.
     pub offline: Option<String>,
-    /// How many partitions it has, those that are being moved in included; 0 out of service.
+    /// The number of partitions, including those being moved in. 0 if the directory is offline.
     pub partitions: usize,
-    /// Whether it takes no new partitions.
+    /// Whether the directory is closed to new partitions.
     pub cordoned: bool,
 }
 
@@ -70,18 +72,22 @@ impl From<DirStatus> for DirMetrics {
 }
 
 impl LogManager {
-    /// Opens the directories at `paths`, which are made where they are missing.
+    /// Opens the data directories at `paths`, creating them if necessary.
     ///
-    /// One that cannot be opened for an error of the file system is out of service from the start, see
-    /// [`dirs`](Self::dirs).
+    /// A directory that fails with a file system error starts offline. See [`dirs`](Self::dirs).
     ///
-    /// A partition that two of them hold, as a crash at the end of a move leaves it, is in one of them afterwards where one
-    /// folder has all that the other has; else its log cannot be had ([`Error::Duplicate`]), and all others can.
+    /// A crash at the end of a move can leave a partition in two directories. If one copy contains all the
+    /// data of the other, the redundant copy is deleted. Otherwise access to that partition fails with
+    /// [`Error::Duplicate`].
     ///
     /// # Errors
-    /// [`Error::InvalidArgument`] for two paths of one directory, or none at all; [`Error::Locked`] where one is in use;
-    /// [`Error::PartitionFolder`]; [`Error::Topics`] for a malformed file, and for two that give one topic different ids: every
-    /// directory is as it was then, the marker of its clean stop included. Where no directory serves, the first one's error.
+    /// These errors leave all directories unchanged, including their clean shutdown markers:
+    /// - [`Error::InvalidArgument`] if `paths` is empty or lists a directory twice.
+    /// - [`Error::Locked`] if a directory is in use.
+    /// - [`Error::PartitionFolder`] if a path is a partition directory.
+    /// - [`Error::Topics`] if a topics file is malformed, or two directories disagree on a topic id.
+    ///
+    /// If no directory can be opened, returns the first error.
     pub fn open(paths: &[PathBuf], options: &LogDirOptions) -> Result<LogManager> {
         LogManager::open_with(paths, options, &ConfigSources::default())
     }
@@ -103,11 +109,11 @@ impl LogManager {
             first.get_or_insert(error);
             cause
         };
-        // All are locked and read before any is changed: where one cannot be had, the others are left as they were.
+        // Lock and read all directories before changing any, so that a failure leaves them untouched.
         for path in paths {
             let path = plain(path);
             if found.iter().any(|(other, _)| *other == path) {
-                let what = format!("{}: given twice: expected each data directory once", path.display());
+                let what = format!("{}: the data directory is given twice", path.display());
                 return Err(Error::InvalidArgument { what });
             }
             let prepared = match LogDir::prepare(&path, options.clone(), sources) {
@@ -134,7 +140,7 @@ impl LogManager {
         }
         if dirs.iter().all(|place| place.dir.is_err()) {
             let none =
-                || Error::InvalidArgument { what: "no data directory: expected at least one".to_owned() };
+                || Error::InvalidArgument { what: "at least one data directory is required".to_owned() };
             return Err(first.unwrap_or_else(none));
         }
         let manager = LogManager { dirs, placing: Mutex::default() };
@@ -143,9 +149,10 @@ impl LogManager {
         Ok(manager)
     }
 
-    /// Every directory knows all topics, and the same of each. One that is new, or was not there when a topic was made, takes
-    /// them up. Where a crash came between the writes of a change, the first directory has it and another has not: what the
-    /// first says holds, and the larger number of partitions, of which folders may be there.
+    /// Gives every directory the same topic list.
+    ///
+    /// A crash during an update can leave later directories stale, so the first one wins. The largest
+    /// partition count is kept, because those partitions may already exist.
     fn share_topics(&self) {
         let mut all: BTreeMap<String, (Topic, &LogDir)> = BTreeMap::new();
         for dir in self.live() {
@@ -156,7 +163,7 @@ impl LogManager {
                 }
                 let (file, other) = (first.path().join(TOPICS), dir.path().join(TOPICS));
                 let (file, other) = (file.display(), other.display());
-                warn!(topic = name, %file, has = ?known, %other, found = ?topic, "what the first says of a topic holds");
+                warn!(topic = name, %file, has = ?known, %other, found = ?topic, "data directories disagree about a topic; using the first");
                 known.partitions = known.partitions.max(topic.partitions);
             }
         }
@@ -164,7 +171,7 @@ impl LogManager {
         self.live().for_each(|dir| dir.inner.adopt_topics(&all));
     }
 
-    /// A topic that has an entry, which then is in all directories, or folders in any.
+    /// Looks up a topic's entry, falling back to its partition directories.
     fn topic(&self, name: &str) -> Result<Option<Topic>> {
         let entry = self.live().find_map(|dir| dir.inner.config.lock().entry(name));
         if entry.is_some() {
@@ -181,15 +188,15 @@ impl LogManager {
         Ok((partitions > 0).then_some(Topic { id, partitions, config: BTreeMap::new() }))
     }
 
-    /// The directories that serve, in the order in which they were given.
+    /// Returns the online directories, in the order passed to [`open`](Self::open).
     pub fn live(&self) -> impl Iterator<Item = &LogDir> {
         self.dirs.iter().filter_map(|place| place.dir.as_ref().ok()).filter(|dir| dir.offline().is_none())
     }
 
-    /// The state of every directory, in the order in which they were given.
+    /// Returns the status of every directory, in the order passed to [`open`](Self::open).
     ///
     /// # Errors
-    /// [`Error::Io`] where one that serves cannot be listed.
+    /// [`Error::Io`] if an online directory cannot be listed.
     pub fn dirs(&self) -> Result<Vec<DirStatus>> {
         self.dirs
             .iter()
@@ -208,11 +215,7 @@ impl LogManager {
             .collect()
     }
 
-    /// Begins a call on all directories that serve: what it does to one of them it can do to the others, whatever comes
-    /// meanwhile.
-    ///
-    /// # Errors
-    /// [`Error::ShutDown`].
+    /// Registers a call on all online directories, so that a shutdown cannot interrupt it halfway.
     fn enter(&self) -> Result<Vec<CallGuard<'_>>> {
         self.live().map(|dir| dir.inner.enter()).collect()
     }
@@ -227,26 +230,27 @@ impl LogManager {
         })
     }
 
-    /// Lets a directory take new partitions, or not.
+    /// Sets whether a directory is cordoned, that is, closed to new partitions.
     ///
-    /// Where none but cordoned directories serve, the first of them takes new partitions all the same.
+    /// If all online directories are cordoned, the first one still receives new partitions.
     ///
     /// # Errors
-    /// [`Error::InvalidArgument`] for a path that is none of this manager's.
+    /// [`Error::InvalidArgument`] if `path` is not one of the manager's directories.
     pub fn set_cordoned(&self, path: &Path, cordoned: bool) -> Result<()> {
         *self.place(path)?.cordoned.lock() = cordoned;
         Ok(())
     }
 
-    /// Cordons the directories in `list`, as `cordoned.log.dirs` has it: paths with commas between them, `*` alone for all,
-    /// nothing for none. All others take new partitions again.
+    /// Closes the directories in `list` to new partitions, and opens all others to them.
+    ///
+    /// `list` has the format of `cordoned.log.dirs`: comma-separated paths, `*` for all, or empty for none.
     ///
     /// # Errors
-    /// [`Error::InvalidArgument`] for a path that is none of this manager's, or `*` beside a path; nothing is changed.
+    /// [`Error::InvalidArgument`] for an unknown path, or `*` combined with a path. Nothing is changed.
     pub fn set_cordoned_list(&self, list: &str) -> Result<()> {
         let items: Vec<&str> = list.split(',').map(str::trim).filter(|item| !item.is_empty()).collect();
         if items.contains(&"*") && items.len() > 1 {
-            let what = format!("cordoned.log.dirs={list}: expected * alone, or directories");
+            let what = format!("cordoned.log.dirs={list}: * cannot be combined with directory paths");
             return Err(Error::InvalidArgument { what });
         }
         let all = items == ["*"];
@@ -263,8 +267,8 @@ impl LogManager {
         Ok(())
     }
 
-    /// The broker's epoch at the last orderly stop, as the markers of all directories had it; `None` where one is out of
-    /// service, has had no marker or one without an epoch, or two differ.
+    /// Returns the broker epoch recorded by the last clean shutdown. Returns `None` unless all directories
+    /// are online and recorded the same epoch.
     pub fn broker_epoch(&self) -> Option<i64> {
         let mut epochs = self.dirs.iter().map(|place| {
             let dir = place.dir.as_ref().ok().filter(|dir| dir.offline().is_none());
@@ -277,14 +281,13 @@ impl LogManager {
     fn place(&self, path: &Path) -> Result<&ManagedDir> {
         let path = plain(path);
         self.dirs.iter().find(|place| place.path == path).ok_or_else(|| Error::InvalidArgument {
-            what: format!("{}: expected one of the data directories", path.display()),
+            what: format!("{}: not one of the configured data directories", path.display()),
         })
     }
 
-    /// Opens every log of every directory that serves, of all at the same time, each on `options.threads` threads.
+    /// Opens all logs of all online directories in parallel, with `options.threads` threads per directory.
     ///
-    /// # Errors
-    /// None of a single directory: where one fails it is out of service, and its logs are among the failed.
+    /// Logs that cannot be opened are listed in the summary. A directory that fails goes offline.
     pub fn load_all(&self, options: LoadOptions<'_>) -> LoadSummary {
         let dirs: Vec<_> = self.live().collect();
         let all = Mutex::new(LoadSummary::default());
@@ -295,7 +298,7 @@ impl LogManager {
                 all.stray.extend(summary.stray);
                 all.failed.extend(summary.failed);
             }
-            // Nothing failed: it is being stopped in an orderly way.
+            // A concurrent shutdown is not a failure.
             Err(Error::ShutDown { .. }) => {}
             Err(Error::Io(error)) if error.is_resource_limit() => {
                 let partitions = dir.inner.config.lock().partitions();
@@ -314,15 +317,15 @@ impl LogManager {
         all
     }
 
-    /// Begins the periodic work of every directory, see [`LogDir::start_background`].
+    /// Starts the periodic tasks of every online directory. See [`LogDir::start_background`].
     pub fn start_background(&self, config: &BrokerConfig) {
         self.live().for_each(|dir| dir.start_background(config));
     }
 
-    /// The directory that has the partition's folder.
+    /// Returns the online directory that contains the partition, if any.
     ///
     /// # Errors
-    /// [`Error::Io`].
+    /// [`Error::Io`] if a lookup fails.
     pub fn dir_of(&self, partition: &TopicPartition) -> Result<Option<&LogDir>> {
         for dir in self.live() {
             if dir.has(partition)? {
@@ -332,10 +335,10 @@ impl LogManager {
         Ok(None)
     }
 
-    /// The log of a partition; `None` where no directory that serves has it.
+    /// Returns a partition's log, or `None` if no online directory contains it.
     ///
     /// # Errors
-    /// As [`LogDir::get`].
+    /// Those of [`LogDir::get`].
     pub fn get(&self, partition: &TopicPartition) -> Result<Option<Arc<Log>>> {
         match self.dir_of(partition)? {
             Some(dir) => dir.get(partition),
@@ -343,18 +346,17 @@ impl LogManager {
         }
     }
 
-    /// The log of a partition; made, in the directory with the fewest partitions, where there is none. Where that
-    /// directory fails at it, the next one is tried.
+    /// Returns a partition's log, creating it in the directory with the fewest partitions if necessary. If
+    /// that directory goes offline, the next one is tried.
     ///
     /// # Errors
-    /// [`Error::Offline`] where the partition is not found and a directory that might have it is out of service, or none
-    /// serves; else as [`LogDir::get_or_create`].
+    /// [`Error::Offline`] if the partition is not found and any directory is offline. Otherwise those of
+    /// [`LogDir::get_or_create`].
     pub fn get_or_create(&self, partition: &TopicPartition) -> Result<Arc<Log>> {
         self.get_or_place(partition, &mut Vec::new())
     }
 
-    /// As [`get_or_create`](Self::get_or_create), of one of several partitions: what the directories hold is looked up once and
-    /// counted on in `candidates`, which are none at first.
+    /// Implements `get_or_create`. `candidates` starts empty and caches the partition counts across calls.
     fn get_or_place<'a>(
         &'a self,
         partition: &TopicPartition,
@@ -374,7 +376,7 @@ impl LogManager {
         if candidates.is_empty() {
             *candidates = self.candidates()?;
         }
-        // Stable: of those with as many the first given.
+        // The sort is stable, so ties keep their order.
         candidates.sort_by_key(|(partitions, _)| *partitions);
         let mut last = None;
         for (partitions, dir) in candidates {
@@ -390,7 +392,7 @@ impl LogManager {
         Err(last.unwrap_or_else(gone))
     }
 
-    /// The directories that may take a partition, in the order given, with how many each has.
+    /// Returns the directories that accept new partitions, with their partition counts.
     fn candidates(&self) -> Result<Vec<(usize, &LogDir)>> {
         let mut open = Vec::new();
         for place in &self.dirs {
@@ -407,10 +409,11 @@ impl LogManager {
         Ok(open)
     }
 
-    /// Deletes a partition, see [`LogDir::delete`], and the copy of it that is being moved. Returns whether there was one.
+    /// Deletes a partition and cancels any move of it. Returns whether the partition existed.
     ///
     /// # Errors
-    /// [`Error::Offline`] where it is not found and a directory is out of service; else as there.
+    /// [`Error::Offline`] if the partition is not found and any directory is offline. Otherwise those of
+    /// [`LogDir::delete`].
     pub fn delete(&self, partition: &TopicPartition) -> Result<bool> {
         let _call = self.enter()?;
         let mut moves = self.placing.lock();
@@ -424,31 +427,31 @@ impl LogManager {
         if deleted { Ok(true) } else { self.any_offline().map_or(Ok(false), Err) }
     }
 
-    /// Tells `compaction` of what happens to the logs of every directory, see [`LogDir::set_compaction`].
+    /// Attaches a cleaner to every online directory. See [`LogDir::set_compaction`].
     pub fn set_compaction(&self, compaction: Option<&Arc<dyn Compaction>>) {
         self.live().for_each(|dir| dir.set_compaction(compaction.cloned()));
     }
 
-    /// The partitions of all directories that serve, ascending.
+    /// Returns the partitions of all online directories, sorted.
     ///
     /// # Errors
-    /// [`Error::Io`].
+    /// [`Error::Io`] if a directory cannot be listed.
     pub fn partitions(&self) -> Result<Vec<TopicPartition>> {
         let mut all = Vec::new();
         for dir in self.live() {
             all.extend(dir.partitions()?);
         }
         all.sort();
-        // One may be in two.
+        // An interrupted move can leave a partition in two directories.
         all.dedup();
         Ok(all)
     }
 
-    /// Makes a topic: in the list of every directory, so that each can stand alone, and its partitions each where there is
-    /// room.
+    /// Creates a topic and distributes its partitions across the directories. Every directory lists the
+    /// topic, so each can also be opened alone.
     ///
     /// # Errors
-    /// As [`LogDir::create_topic`]; [`Error::Offline`] where a directory is out of service.
+    /// [`Error::Offline`] if any directory is offline. Otherwise those of [`LogDir::create_topic`].
     pub fn create_topic<'a>(
         &self,
         name: &str,
@@ -471,10 +474,10 @@ impl LogManager {
         Ok(topic)
     }
 
-    /// Changes a topic's configuration in every directory, see [`LogDir::alter_topic`].
+    /// Changes a topic's configuration in every directory.
     ///
     /// # Errors
-    /// As there; [`Error::Offline`] where a directory is out of service.
+    /// [`Error::Offline`] if any directory is offline. Otherwise those of [`LogDir::alter_topic`].
     pub fn alter_topic(&self, name: &str, set: &[(&str, &str)], unset: &[&str]) -> Result<()> {
         let _call = self.enter()?;
         if let Some(offline) = self.any_offline() {
@@ -483,7 +486,7 @@ impl LogManager {
         let topic = self.topic(name)?.ok_or_else(|| problem(name, TopicProblem::Unknown))?;
         let one = BTreeMap::from([(name.to_owned(), topic.clone())]);
         for dir in self.live() {
-            // Refused before anything is changed.
+            // Validate before changing anything.
             let (set, unset) = (set.iter().copied(), unset.iter().copied());
             topic.clone().changed(name, set, unset, &dir.inner.options.config)?;
         }
@@ -497,10 +500,10 @@ impl LogManager {
         Ok(())
     }
 
-    /// Deletes a topic in every directory, see [`LogDir::delete_topic`].
+    /// Deletes a topic from every directory.
     ///
     /// # Errors
-    /// As there; [`Error::Offline`] where a directory is out of service.
+    /// [`Error::Offline`] if any directory is offline. Otherwise those of [`LogDir::delete_topic`].
     pub fn delete_topic(&self, name: &str) -> Result<()> {
         let _call = self.enter()?;
         if let Some(offline) = self.any_offline() {
@@ -515,14 +518,14 @@ impl LogManager {
             return Err(problem(name, TopicProblem::Unknown));
         }
         moves.retain(|partition, _| partition.topic != name);
-        // Also where there is nothing but a copy of one of its partitions.
+        // Include directories that only have a future log of the topic.
         self.live().try_for_each(|dir| dir.inner.delete_topic(name))
     }
 
-    /// What there is to measure, of every directory and log that is open.
+    /// Returns the metrics of all directories and open logs.
     ///
     /// # Errors
-    /// [`Error::Io`] where a directory that serves cannot be listed.
+    /// [`Error::Io`] if an online directory cannot be listed.
     pub fn metrics(&self) -> Result<Metrics> {
         let mut metrics = Metrics::default();
         for status in self.dirs()? {
@@ -534,8 +537,10 @@ impl LogManager {
         Ok(metrics)
     }
 
-    /// Stops all directories in an orderly way, at the same time, whatever becomes of the others; the reports are in the order
-    /// of the directories that could be opened. Calls are refused from then on, as [`LogDir::shutdown`] says.
+    /// Shuts down all directories in parallel with [`LogDir::shutdown`]. A failure in one does not stop the
+    /// others.
+    ///
+    /// Returns one result per opened directory, in the order passed to [`open`](Self::open).
     pub fn shutdown(&self) -> Vec<(PathBuf, Result<ShutdownReport>)> {
         let opened: Vec<_> =
             self.dirs.iter().filter_map(|place| place.dir.as_ref().ok()).enumerate().collect();
@@ -556,7 +561,7 @@ impl fmt::Debug for LogManager {
     }
 }
 
-/// One name must stand for one topic in all directories: nobody could tell whose records a partition has.
+/// Checks that each topic has the same id in all directories.
 fn one_id_for_each(found: &[(PathBuf, Result<LockedDir, String>)]) -> Result<()> {
     let mut ids = BTreeMap::new();
     for (path, prepared) in found {
@@ -565,7 +570,8 @@ fn one_id_for_each(found: &[(PathBuf, Result<LockedDir, String>)]) -> Result<()>
             let (id, other) = ids.entry(name.clone()).or_insert((topic.id, path));
             if *id != topic.id {
                 let other = other.join(TOPICS);
-                let what = format!("topic {name}: id {}: expected {id}, as in {}", topic.id, other.display());
+                let what =
+                    format!("topic {name}: id {} differs from id {id} in {}", topic.id, other.display());
                 return Err(Error::Topics { path: path.join(TOPICS), what });
             }
         }
@@ -573,7 +579,7 @@ fn one_id_for_each(found: &[(PathBuf, Result<LockedDir, String>)]) -> Result<()>
     Ok(())
 }
 
-/// The path without a slash at its end and without `.` in it, so that one directory has one name. Links are not followed.
+/// Normalizes a path by removing `.` components and trailing slashes. Symlinks are not resolved.
 fn plain(path: &Path) -> PathBuf {
     path.components().filter(|part| !matches!(part, std::path::Component::CurDir)).collect()
 }

@@ -1,4 +1,4 @@
-//! Locks, atomics and threads of this crate: parking_lot's and std's, or loom's under `--cfg loom`, with one interface.
+//! Locks, atomics and threads. These come from parking_lot and std, or from loom under `--cfg loom`.
 
 #[cfg(not(loom))]
 mod imp {
@@ -17,17 +17,17 @@ mod imp {
         std::thread::current()
     }
 
-    /// Holds the calling thread until it is unparked, or for no reason at all not that long.
+    /// Blocks until the thread is unparked. May wake spuriously.
     pub(crate) fn park() {
         std::thread::park();
     }
 
-    /// Lets others run.
+    /// Yields to other threads.
     pub(crate) fn yield_now() {
         std::thread::yield_now();
     }
 
-    /// As `park`, for about `time` at most.
+    /// Parks the thread for at most about `time`.
     pub(crate) fn park_timeout(time: std::time::Duration) {
         std::thread::park_timeout(time);
     }
@@ -51,22 +51,22 @@ mod imp {
         loom::thread::current()
     }
 
-    /// Holds the calling thread until it is unparked, or for no reason at all not that long.
+    /// Blocks until the thread is unparked. May wake spuriously.
     pub(crate) fn park() {
         loom::thread::park();
     }
 
-    /// Lets others run.
+    /// Yields to other threads.
     pub(crate) fn yield_now() {
         loom::thread::yield_now();
     }
 
-    /// As `park`, for no time at all.
+    /// Yields, as if the timeout expired immediately.
     pub(crate) fn park_timeout(_time: std::time::Duration) {
         yield_now();
     }
 
-    /// A point in time, of which there are two: one that is now, and one that is long past once another thread has run.
+    /// A stand-in for `Instant` that always reports a long elapsed time.
     #[derive(Clone, Copy, Debug)]
     pub(crate) struct Moment;
 
@@ -121,27 +121,26 @@ mod imp {
     }
 }
 
-/// The channel that feeds the scheduler's thread. Models drive background work by hand and start no such thread, so it is
-/// the same in both halves.
+/// The channel to the scheduler thread. Loom models never start that thread, so there is no loom version.
 pub(crate) use crossbeam_channel::{RecvTimeoutError, Sender, unbounded};
 pub(crate) use imp::{
     AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Moment, Mutex, MutexGuard, RwLock, Thread, ThreadId,
     current, park, park_timeout, yield_now,
 };
 pub(crate) use std::sync::atomic::Ordering;
-/// A thread that runs background work; models drive that work by hand instead.
+/// A handle to a background thread. Not used by loom models.
 pub(crate) type JoinHandle = std::thread::JoinHandle<()>;
 
 pub(crate) fn spawn(name: &str, f: impl FnOnce() + Send + 'static) -> std::io::Result<JoinHandle> {
     std::thread::Builder::new().name(name.to_string()).spawn(f)
 }
 
-/// Does `work` to each of `items`, on up to `threads` threads, of which the caller's is one, and waits for all. Fewer threads,
-/// where the system gives no more, do the same work.
+/// Runs `work` on every item using up to `threads` threads, including the caller's. Uses fewer if spawning
+/// fails.
 pub(crate) fn for_each<T: Sync>(threads: usize, items: &[T], work: impl Fn(&T) + Sync) {
     let next = AtomicUsize::new(0);
     let some = || {
-        // One number is handed out at a time; what they stand for is not shared: Relaxed.
+        // Relaxed: the counter only hands out distinct indexes.
         while let Some(item) = items.get(next.fetch_add(1, Ordering::Relaxed)) {
             work(item);
         }

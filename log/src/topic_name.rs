@@ -1,8 +1,7 @@
-//! Topic names, and the names of partition directories.
+//! Topic names and partition directory names.
 //!
-//! A partition's directory says which partition it holds and in which state: in use, a copy that is being moved in
-//! (`-future`), renamed for deletion (`-delete`), or set aside (`-stray`). A `-delete` or `-stray` name is cut to 255
-//! bytes, so its topic may be a prefix of the real one.
+//! A directory name encodes the partition and its [`DirKind`]. `-delete` and `-stray` names are limited to
+//! 255 bytes, so they may contain only a prefix of the topic name.
 //!
 //! Source: Kafka `Topic`, `LocalLog.parseTopicPartitionName`, `LocalLog.logDeleteDirName`.
 
@@ -13,26 +12,26 @@ use crate::error::{DirNameError, TOPIC_LEN_MAX, TopicNameError};
 
 /// Longest name of a file or directory, in bytes.
 const NAME_LEN_MAX: usize = 255;
-/// A folder of a data directory that holds no partition: indexes of remote segments.
+/// The name of the subdirectory in which a broker caches the indexes of remote segments.
 pub const REMOTE_LOG_INDEX_CACHE: &str = "remote-log-index-cache";
 
-/// The state of a partition directory, as its name tells.
+/// The state of a partition directory, encoded in the suffix of its name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum DirKind {
-    /// In use.
+    /// The directory in use for the partition.
     Current,
-    /// Waits for physical deletion.
+    /// A directory awaiting deletion.
     Deleted,
-    /// Belongs to no partition of this broker; kept, not served.
+    /// A partition that is not assigned to this broker. Its data is kept but not served.
     Stray,
-    /// A copy that will replace the current one.
+    /// A copy that will replace the current directory when a move completes.
     Future,
 }
 
 impl DirKind {
     const SUFFIXED: [DirKind; 3] = [DirKind::Deleted, DirKind::Future, DirKind::Stray];
 
-    /// What the directory's name ends with; nothing for the current one.
+    /// Returns the directory name suffix, which is empty for [`DirKind::Current`].
     pub fn suffix(self) -> &'static str {
         match self {
             DirKind::Current => "",
@@ -43,11 +42,11 @@ impl DirKind {
     }
 }
 
-/// Name of the partition directory of `partition` in the state `kind`.
+/// Returns the directory name for `partition` in the state `kind`.
 ///
-/// `unique` is a random number that keeps names apart (printed as 32 hexadecimal digits); the current directory has
-/// none. `-delete` and `-stray` names are cut to 255 bytes, a `-future` name is not: that of a long topic may be too
-/// long for the file system.
+/// `unique` should be random. It is included as 32 hexadecimal digits, except for [`DirKind::Current`].
+/// `-delete` and `-stray` names are shortened to 255 bytes. A `-future` name is not, so it may exceed the
+/// file system's limit.
 pub fn dir_name(partition: &TopicPartition, kind: DirKind, unique: u128) -> String {
     let TopicPartition { topic, partition } = partition;
     if kind == DirKind::Current {
@@ -64,17 +63,18 @@ pub fn dir_name(partition: &TopicPartition, kind: DirKind, unique: u128) -> Stri
     format!("{}{tail}", &topic[..kept])
 }
 
-/// Reads a partition directory's name.
+/// Parses a partition directory name.
 ///
 /// # Errors
-/// [`DirNameError`] where the name is no partition directory's; Kafka refuses to start on a directory that holds one.
+/// [`DirNameError`] if the name is invalid. Kafka refuses to start if a data directory has such a
+/// subdirectory.
 pub fn parse_dir_name(name: &str) -> Result<(TopicPartition, DirKind), DirNameError> {
     let refuse = |reason| Err(DirNameError { name: name.to_owned(), reason });
     if name.is_empty() {
         return refuse("it is empty");
     }
     if !name.contains('-') {
-        return refuse("there is no - in it");
+        return refuse("expected <topic>-<partition>");
     }
     let kind = DirKind::SUFFIXED.into_iter().find(|kind| name.ends_with(kind.suffix()));
     let plain = match kind {
@@ -82,14 +82,14 @@ pub fn parse_dir_name(name: &str) -> Result<(TopicPartition, DirKind), DirNameEr
         Some(kind) => {
             let body = &name[..name.len() - kind.suffix().len()];
             if !has_unique_part(body) {
-                return refuse("before its suffix it must read topic-partition.unique");
+                return refuse("expected <topic>-<partition>.<id> before the suffix");
             }
-            // The suffixes have no dot, so the last one lies in the body.
+            // The suffixes contain no dot, so the last dot is in the body.
             name.rsplit_once('.').map_or(name, |(before, _)| before)
         }
     };
     let Some((topic, partition)) = plain.rsplit_once('-') else {
-        return refuse("there is no - before the unique part");
+        return refuse("expected <topic>-<partition> before the unique id");
     };
     if topic.is_empty() {
         return refuse("the topic is empty");
@@ -98,7 +98,7 @@ pub fn parse_dir_name(name: &str) -> Result<(TopicPartition, DirKind), DirNameEr
         return refuse("the partition is empty");
     }
     let Ok(partition) = partition.parse() else {
-        return refuse("the partition is no number of 32 bits");
+        return refuse("the partition is not a 32-bit integer");
     };
     Ok((TopicPartition::new(topic, partition), kind.unwrap_or(DirKind::Current)))
 }
@@ -110,17 +110,19 @@ fn has_unique_part(body: &str) -> bool {
     if bytes.iter().any(|&byte| blank(byte)) {
         return false;
     }
-    // The leftmost dash and the rightmost dot that leave something before and behind them.
+    // Find the leftmost dash after the first byte, and the rightmost dot before the last byte.
     let dash = bytes.iter().skip(1).position(|&byte| byte == b'-').map(|at| at + 1);
     let dot = bytes[..bytes.len().saturating_sub(1)].iter().rposition(|&byte| byte == b'.');
     matches!((dash, dot), (Some(dash), Some(dot)) if dash + 1 < dot)
 }
 
-/// Checks that `name` may be a topic's name: 1 to 249 of `a-z A-Z 0-9 . _ -`, and neither `.` nor `..`, nor that of the
-/// metadata quorum's topic.
+/// Validates a topic name.
+///
+/// A name has 1 to 249 characters from `a-z A-Z 0-9 . _ -`, and is not `.`, `..` or
+/// [`CLUSTER_METADATA_TOPIC`].
 ///
 /// # Errors
-/// The rule that is broken.
+/// Returns the first rule that the name violates.
 ///
 /// Source: Kafka `Topic.validate`, `ControllerApis.createTopics`.
 pub fn check_topic_name(name: &str) -> Result<(), TopicNameError> {
@@ -144,7 +146,8 @@ pub fn check_topic_name(name: &str) -> Result<(), TopicNameError> {
     }
 }
 
-/// Whether two topics cannot exist beside each other: their names differ at most in `.` against `_`.
+/// Returns whether two topic names are equal when `.` and `_` are treated as the same character. Such topics
+/// cannot coexist.
 ///
 /// Source: Kafka `Topic.hasCollision`.
 pub fn topic_names_collide(one: &str, other: &str) -> bool {

@@ -1,24 +1,23 @@
-//! What a data directory is told: its own settings, and the defaults of its logs under their broker names.
+//! Broker-level configuration: data directory settings and topic defaults.
 
 use super::resolved::Settings;
 use super::{ConfigError, LogConfig, at_least, read};
 
-/// Configuration of a data directory, under Kafka's broker keys.
+/// The configuration of a data directory, using Kafka's broker keys.
 ///
-/// Only keys that this crate acts on are taken. The broker names of topic keys (`log.segment.bytes`, `log.roll.hours`,
-/// ...) set [`BrokerConfig::topic_defaults`], from which a topic's own configuration is derived with
-/// [`LogConfig::with_pairs`].
+/// Only keys related to log storage are accepted. Broker-level synonyms of topic keys, such as
+/// `log.segment.bytes`, set [`BrokerConfig::topic_defaults`].
 ///
 /// Source: Kafka `AbstractKafkaConfig`, `ServerLogConfigs`, `ServerTopicConfigSynonyms`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct BrokerConfig {
-    /// Configuration of a log whose topic has none of its own.
+    /// The defaults for keys that a topic does not override.
     pub topic_defaults: LogConfig,
     /// Threads that load, recover and close the logs of one directory. Default: 2. Range: 1 and up.
     pub num_recovery_threads_per_data_dir: i32,
-    /// How often retention looks at the logs, in ms. Default: 300000. Range: 1 and up.
+    /// The interval between retention checks, in ms. Default: 300000. Range: 1 and up.
     pub log_retention_check_interval_ms: i64,
-    /// How often the flusher looks at the logs, in ms. Range: any.
+    /// The interval between checks for logs to flush, in ms. Range: any.
     /// Default: 9223372036854775807, which flushes each log when its `flush.ms` has passed.
     pub log_flush_scheduler_interval_ms: i64,
     /// How often the recovery points are written, in ms. Default: 60000. Range: 0 and up.
@@ -32,14 +31,15 @@ pub struct BrokerConfig {
     /// Has no effect and raises a warning if changed: a [`Scheduler`](crate::Scheduler) runs one task at a time.
     /// Default: 10. Range: 1 and up.
     pub background_threads: i32,
-    /// How long an idle producer is remembered, in ms. Default: 1 day (86400000). Range: 1 and up.
+    /// The idle time after which a producer's state expires, in ms. Default: 1 day (86400000). Range: 1 and
+    /// up.
     pub producer_id_expiration_ms: i32,
-    /// How often idle producers are looked for, in ms. Default: 600000. Range: 1 and up.
+    /// The interval between checks for expired producers, in ms. Default: 600000. Range: 1 and up.
     pub producer_id_expiration_check_interval_ms: i32,
-    /// Longest time a producer may keep a transaction open, in ms; what is older by 5 minutes is late.
+    /// The maximum duration of a transaction, in ms. A transaction open 5 minutes longer counts as late.
     /// Only a transaction coordinator enforces it, so changing it raises a warning. Default: 900000. Range: 1 and up.
     pub transaction_max_timeout_ms: i32,
-    /// Whether a transaction may begin only once its coordinator has said that it is under way. Default: true.
+    /// Whether a transaction must be verified with its coordinator before its first append. Default: true.
     pub transaction_partition_verification_enable: bool,
 }
 
@@ -63,8 +63,8 @@ impl Default for BrokerConfig {
     }
 }
 
-/// Topic keys and their broker names, the first that is set counts. The number is what a value in that name's unit is
-/// multiplied by to give the topic key's unit.
+/// Topic keys and their broker synonyms in order of precedence, each with the factor that converts it to the
+/// topic key's unit.
 const SYNONYMS: &[(&str, &[(&str, i64)])] = &[
     ("segment.bytes", &[("log.segment.bytes", 1)]),
     ("segment.ms", &[("log.roll.ms", 1), ("log.roll.hours", HOUR_MS)]),
@@ -102,14 +102,14 @@ const SYNONYMS: &[(&str, &[(&str, i64)])] = &[
 const HOUR_MS: i64 = 60 * 60 * 1000;
 
 impl BrokerConfig {
-    /// Reads a configuration from keys and values; what is not named keeps its default.
+    /// Parses a configuration from key-value pairs. Missing keys keep their defaults.
     ///
-    /// Where several names stand for one topic key, the finer unit counts (`log.roll.ms` over `log.roll.hours`). A
-    /// negative retention time is no limit.
+    /// Among synonyms the finer unit wins, so `log.roll.ms` overrides `log.roll.hours`. A negative retention
+    /// time means unlimited.
     ///
     /// # Errors
-    /// The first key that this crate has no use for, or whose value is of the wrong type, outside its range, or
-    /// contradicts another. The error names the key as given.
+    /// Fails on the first unsupported key, invalid value or conflict between keys. The error names the key as
+    /// given.
     pub fn from_pairs<'a>(
         pairs: impl IntoIterator<Item = (&'a str, &'a str)>,
     ) -> Result<BrokerConfig, ConfigError> {
@@ -121,7 +121,7 @@ impl BrokerConfig {
                 return Err(ConfigError::UnknownKey {
                     key: key.to_owned(),
                     value: value.to_owned(),
-                    allowed: "no broker key that log storage uses".to_owned(),
+                    allowed: "not a broker setting used by log storage".to_owned(),
                 });
             }
             given.push((key, value));
@@ -129,7 +129,7 @@ impl BrokerConfig {
 
         let mut names = Vec::new();
         for (topic_key, synonyms) in SYNONYMS {
-            // The last value given for a name counts, the first name of the list before the others.
+            // Use the last value of the highest-precedence synonym.
             let chosen = synonyms.iter().find_map(|(name, unit)| {
                 given.iter().rev().find(|(key, _)| key == name).map(|(_, value)| (*name, *unit, *value))
             });
@@ -149,10 +149,10 @@ impl BrokerConfig {
         Ok(config)
     }
 
-    /// Checks ranges and the rules across keys, of the topic defaults too.
+    /// Checks value ranges and cross-key rules, including those of the topic defaults.
     ///
     /// # Errors
-    /// The first key that breaks one, topic keys by their topic name.
+    /// Returns an error for the first invalid key. Topic defaults are reported under their topic-level names.
     pub fn validate(&self) -> Result<(), ConfigError> {
         self.validate_own()?;
         self.topic_defaults.validate()
@@ -178,7 +178,7 @@ impl BrokerConfig {
         at_least("transaction.max.timeout.ms", self.transaction_max_timeout_ms, 1)
     }
 
-    /// Sets a key of the directory itself; false where it is none.
+    /// Sets a directory-level key. Returns false for any other key.
     fn set(&mut self, key: &str, value: &str) -> Result<bool, ConfigError> {
         match key {
             "num.recovery.threads.per.data.dir" => {

@@ -22,7 +22,7 @@ fn no_pairs_give_kafka_s_defaults() {
 #[test]
 fn an_error_names_key_value_and_what_is_allowed() {
     let error = with("segment.bytes", "13").unwrap_err();
-    assert_eq!(error.to_string(), "segment.bytes=13 is refused: it takes 1048576 and up");
+    assert_eq!(error.to_string(), "segment.bytes=13 is invalid: expected 1048576 and up");
     assert_eq!(error.key(), "segment.bytes");
     let error = with("segment.byte", "13").unwrap_err().to_string();
     assert!(error.contains("segment.byte=13") && error.contains("segment.bytes"), "{error}");
@@ -269,9 +269,9 @@ fn a_misspelt_key_is_answered_with_those_that_it_may_mean() {
         ("cleanup.polcy", "did you mean cleanup.policy?"),
         ("min.clenable.dirty.ratoi", "did you mean min.cleanable.dirty.ratio?"),
         ("insync.replicas", "did you mean min.insync.replicas?"),
-        ("ms", "no key is like it"),
-        ("", "no key is like it"),
-        ("colour", "no key is like it"),
+        ("ms", "no similar key exists"),
+        ("", "no similar key exists"),
+        ("colour", "no similar key exists"),
         ("message.format.version", "Kafka 4.0 removed it"),
     ] {
         let refused = LogConfig::from_pairs([(key, "1")]).expect_err("no such key").to_string();

@@ -1,11 +1,11 @@
-//! The topics of a data directory that has no cluster to keep them: `kseg-topics.json`, beside the checkpoints.
+//! `kseg-topics.json`: the topics of a standalone data directory.
 //!
 //! ```json
 //! { "version": 1,
 //!   "topics": { "orders": { "id": "Vb0Tcq3IRd2gqDXp4Fh9zA", "partitions": 3, "config": { "cleanup.policy": "compact" } } } }
 //! ```
 //!
-//! Replaced as a whole, atomically and durably. Kafka ignores the file: in a cluster the metadata log says all this.
+//! The file is replaced atomically and durably. Kafka ignores it and uses the metadata log instead.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -21,27 +21,24 @@ use crate::topic_name::{check_topic_name, topic_names_collide};
 
 /// The file's name.
 pub(crate) const TOPICS: &str = "kseg-topics.json";
-/// Longest file that is read: far above a line for each of a hundred thousand topics.
+/// The size limit for reading the file, ample for 100,000 topics.
 const SIZE_MAX: u64 = 64 * 1024 * 1024;
 const VERSION: u32 = 1;
 
-/// What a standalone data directory knows of a topic.
+/// The id, partition count and configuration of a topic.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Topic {
     /// The id in the `partition.metadata` of its partitions, or [`Uuid::ZERO`] if they have none.
     pub id: Uuid,
-    /// How many partitions it has: those from 0 on.
+    /// The number of partitions, which are numbered from 0.
     pub partitions: i32,
-    /// Its own configuration, by key; all else is the directory's.
+    /// The topic's configuration overrides. Other keys use the directory's defaults.
     pub config: BTreeMap<String, String>,
 }
 
 impl Topic {
-    /// A new topic, with a random id.
-    ///
-    /// # Errors
-    /// [`Error::Topic`] for less than one partition.
+    /// Creates a topic with a random id. Fails if `partitions` is below 1.
     pub(crate) fn new<'a>(
         name: &str,
         partitions: i32,
@@ -54,19 +51,17 @@ impl Topic {
         Ok(Topic { id: new_id(), partitions, config })
     }
 
-    /// The configuration in force, over `defaults`.
+    /// Returns `defaults` with the topic's overrides applied.
     ///
     /// # Errors
-    /// [`Error::Config`] where it is out of range or contradicts itself.
+    /// [`Error::Config`] if the resulting configuration is invalid.
     pub fn log_config(&self, defaults: &LogConfig) -> Result<LogConfig> {
         let pairs = self.config.iter().map(|(key, value)| (key.as_str(), value.as_str()));
         Ok(defaults.clone().with_pairs(pairs)?)
     }
 
-    /// The topic with the keys of `set`, then without those of `unset`.
-    ///
-    /// # Errors
-    /// [`Error::Topic`] where a key of `unset` has no value; [`Error::Config`].
+    /// Applies `set` and then removes the keys in `unset`. Fails if such a key is not set or the result is
+    /// invalid.
     pub(crate) fn changed<'a>(
         mut self,
         name: &str,
@@ -118,7 +113,7 @@ impl Topics {
         let refuse = |what: String| Error::Topics { path: path.to_path_buf(), what };
         let file: File = serde_json::from_slice(bytes).map_err(|e| refuse(e.to_string()))?;
         if file.version != VERSION {
-            return Err(refuse(format!("version {}: expected {VERSION}", file.version)));
+            return Err(refuse(format!("unsupported version {}: expected {VERSION}", file.version)));
         }
         let mut topics = BTreeMap::new();
         for (name, entry) in file.topics {
@@ -150,7 +145,7 @@ impl Topics {
         Ok(())
     }
 
-    /// Whether a topic of this name may be made beside these and `others`, which have folders but no entry.
+    /// Checks that `name` is valid and collides with neither a registered topic nor one in `others`.
     pub(crate) fn check_new<'a>(&'a self, name: &str, others: impl Iterator<Item = &'a str>) -> Result<()> {
         check_topic_name(name).map_err(|source| Error::TopicName { topic: name.to_owned(), source })?;
         for other in self.0.keys().map(String::as_str).chain(others) {
@@ -165,7 +160,8 @@ impl Topics {
     }
 }
 
-/// An id that is none of those that Kafka reserves, and does not begin with a dash, which tools take for an option.
+/// Returns a random id that is not reserved and does not start with a dash, which tools would parse as an
+/// option.
 ///
 /// Source: Kafka `Uuid.randomUuid`.
 fn new_id() -> Uuid {

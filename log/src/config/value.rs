@@ -1,6 +1,7 @@
-//! Typed values of configuration keys: how each is read from text and written back.
+//! Parsing and printing of configuration values.
 //!
-//! Numbers and booleans are trimmed before they are read, words are not; both as Kafka's `ConfigDef.parseType` has it.
+//! Numbers and booleans are trimmed before parsing, but keywords are not. This follows Kafka's
+//! `ConfigDef.parseType`.
 
 use std::fmt;
 
@@ -8,7 +9,7 @@ use kseg_format::{Codec, TimestampType};
 
 /// A value that a configuration key can have.
 pub(crate) trait Value: Sized {
-    /// What the text must be, for the error message.
+    /// A description of the accepted syntax, for error messages.
     const SHAPE: &'static str;
     fn read(text: &str) -> Option<Self>;
     /// `None` for a key that is not set.
@@ -16,7 +17,7 @@ pub(crate) trait Value: Sized {
 }
 
 impl Value for i32 {
-    const SHAPE: &'static str = "a whole number of 32 bits";
+    const SHAPE: &'static str = "a 32-bit integer";
     fn read(text: &str) -> Option<Self> {
         text.trim().parse().ok()
     }
@@ -26,7 +27,7 @@ impl Value for i32 {
 }
 
 impl Value for i64 {
-    const SHAPE: &'static str = "a whole number of 64 bits";
+    const SHAPE: &'static str = "a 64-bit integer";
     fn read(text: &str) -> Option<Self> {
         text.trim().parse().ok()
     }
@@ -87,23 +88,23 @@ impl Value for TimestampType {
     }
 }
 
-/// What may remove records from a log: nothing, retention, compaction, or both.
+/// The mechanisms that remove old records from a log: retention, compaction, both or neither.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct CleanupPolicy {
-    /// Whole segments go by time and size.
+    /// Whether retention deletes whole segments by age and size.
     pub delete: bool,
-    /// Records go when a later one has the same key.
+    /// Whether compaction removes records superseded by a later record with the same key.
     pub compact: bool,
 }
 
 impl CleanupPolicy {
-    /// Nothing is removed but what lies below the log start offset.
+    /// No cleanup, except for segments below the log start offset.
     pub const NONE: CleanupPolicy = CleanupPolicy { delete: false, compact: false };
-    /// Retention alone, the default.
+    /// Retention only. This is the default.
     pub const DELETE: CleanupPolicy = CleanupPolicy { delete: true, compact: false };
-    /// Compaction alone.
+    /// Compaction only.
     pub const COMPACT: CleanupPolicy = CleanupPolicy { delete: false, compact: true };
-    /// Both.
+    /// Both compaction and retention.
     pub const COMPACT_AND_DELETE: CleanupPolicy = CleanupPolicy { delete: true, compact: true };
 }
 
@@ -119,7 +120,7 @@ impl fmt::Display for CleanupPolicy {
 }
 
 impl Value for CleanupPolicy {
-    const SHAPE: &'static str = "a list of delete and compact, or nothing";
+    const SHAPE: &'static str = "delete, compact, both (comma-separated), or an empty value";
     fn read(text: &str) -> Option<Self> {
         let mut policy = CleanupPolicy::NONE;
         for item in list(text) {
@@ -136,20 +137,20 @@ impl Value for CleanupPolicy {
     }
 }
 
-/// The codec that batches of clients are stored with.
+/// The codec used to store client batches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum CompressionType {
-    /// Whatever the producer chose.
+    /// Keeps the codec chosen by the producer.
     Producer,
-    /// Not compressed.
+    /// Stores batches uncompressed.
     Uncompressed,
-    /// gzip.
+    /// Stores batches compressed with gzip.
     Gzip,
-    /// snappy.
+    /// Stores batches compressed with Snappy.
     Snappy,
-    /// lz4.
+    /// Stores batches compressed with LZ4.
     Lz4,
-    /// zstd.
+    /// Stores batches compressed with Zstandard.
     Zstd,
 }
 
@@ -163,7 +164,7 @@ impl CompressionType {
         (CompressionType::Zstd, "zstd"),
     ];
 
-    /// The codec that is asked for; `None` leaves the producer's.
+    /// Returns the target codec, or `None` to keep the producer's.
     pub fn codec(self) -> Option<Codec> {
         match self {
             CompressionType::Producer => None,
@@ -195,7 +196,7 @@ impl Value for CompressionType {
 
 /// Replicas whose replication is throttled: `partition:broker` items, or all of them (`*`).
 ///
-/// Kept for whoever replicates; this crate does not look at it.
+/// This crate stores the list for a replication layer but does not use it.
 ///
 /// Source: Kafka `ThrottledReplicaListValidator`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -204,7 +205,7 @@ pub struct ThrottledReplicas {
 }
 
 impl ThrottledReplicas {
-    /// The items as given, without the blanks around them.
+    /// Returns the list items, with surrounding whitespace removed.
     pub fn items(&self) -> &[String] {
         &self.items
     }
@@ -232,7 +233,7 @@ impl Value for ThrottledReplicas {
     }
 }
 
-/// The items of a list: nothing for a blank text, else what lies between the commas, blanks around a comma dropped.
+/// Splits a comma-separated list and trims each item. Blank text has no items.
 fn list(text: &str) -> impl Iterator<Item = &str> {
     let text = text.trim();
     text.split(',').map(str::trim).skip(usize::from(text.is_empty()))

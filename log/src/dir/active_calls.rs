@@ -1,25 +1,25 @@
-//! [`ActiveCalls`]: the calls of a directory that are under way, and whether there may be more.
+//! Tracking of calls in progress, so that a shutdown can wait for them.
 //!
-//! An orderly stop first refuses whatever comes, then waits for what is under way: so nobody opens a log behind its back, and
-//! nobody writes to the directory once its lock is gone. A call that was let in may make others, as a truncation writes the
-//! checkpoints: they are let in for its sake, or it would be left half done.
+//! A shutdown rejects new calls and then waits for the active ones, so nothing opens a log or writes after
+//! the lock is released. Nested calls, such as a truncation writing checkpoints, are still admitted so that
+//! the outer call can finish.
 
 use crate::sync::{Mutex, Thread, ThreadId, current, park};
 
-/// Counts calls until it is ended.
+/// The calls in progress on a data directory.
 #[derive(Debug, Default)]
 pub(super) struct ActiveCalls(Mutex<State>);
 
 #[derive(Debug, Default)]
 struct State {
-    /// On which thread each call is under way; the one that it is made for is on the same.
+    /// The thread of each active call. Nested calls repeat the thread.
     under_way: Vec<ThreadId>,
     ended: bool,
-    /// Who waits for the last of them to leave.
+    /// The thread waiting for the last call to finish.
     waiting: Option<Thread>,
 }
 
-/// A call that is under way, until this is dropped.
+/// A guard that marks a call as active until it is dropped.
 #[derive(Debug)]
 #[must_use = "the call is over when it is dropped"]
 pub(crate) struct CallGuard<'c> {
@@ -28,7 +28,7 @@ pub(crate) struct CallGuard<'c> {
 }
 
 impl ActiveCalls {
-    /// Counts a call; `None` once there are to be no more, but for those that a call under way makes.
+    /// Registers a call. Returns `None` after `end`, unless this thread already has an active call.
     pub(super) fn enter(&self) -> Option<CallGuard<'_>> {
         let thread = current().id();
         let mut state = self.0.lock();
@@ -39,8 +39,8 @@ impl ActiveCalls {
         Some(CallGuard { calls: self, thread })
     }
 
-    /// Refuses calls from here on, and waits until none is under way. One thread at a time may ask for it, and from outside
-    /// of any call.
+    /// Rejects new calls and waits for the active ones. Must not be called concurrently or from within an
+    /// active call.
     pub(super) fn end(&self) {
         loop {
             let mut state = self.0.lock();
@@ -56,7 +56,7 @@ impl ActiveCalls {
 }
 
 impl CallGuard<'_> {
-    /// The part of the call that is done on this thread.
+    /// Extends the call to the current worker thread.
     pub(super) fn here(&self) -> CallGuard<'_> {
         let thread = current().id();
         self.calls.0.lock().under_way.push(thread);

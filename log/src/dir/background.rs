@@ -1,4 +1,4 @@
-//! The periodic work of a directory: retention, flushes, checkpoints, forgetting idle producers.
+//! The periodic tasks of a data directory: retention, flushes, checkpoints and producer expiration.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use crate::runtime::background_error::BackgroundError;
 /// The longest time before the flusher notices a new log or a changed `flush.ms`.
 const FLUSH_POLL_MS: i64 = 100;
 
-/// One kind of periodic work.
+/// A periodic task.
 #[derive(Clone, Copy)]
 struct Periodic {
     name: &'static str,
@@ -21,24 +21,25 @@ struct Periodic {
 }
 
 impl LogDir {
-    /// Begins the periodic work on the directory's scheduler: first after `log.initial.task.delay.ms`, then each in its own
-    /// interval, until the directory is shut down, dropped or out of service.
+    /// Starts the periodic tasks on the directory's scheduler. They first run after
+    /// `log.initial.task.delay.ms`, and repeat until the directory is shut down, dropped or offline.
     ///
-    /// | work | interval |
+    /// | Task | Interval |
     /// |---|---|
-    /// | retention, except of compacted logs that a running cleaner serves | `log.retention.check.interval.ms` |
-    /// | flush of logs not flushed for `flush.ms` | `log.flush.scheduler.interval.ms` if set, otherwise when due |
-    /// | recovery points | `log.flush.offset.checkpoint.interval.ms` |
-    /// | log start offsets | `log.flush.start.offset.checkpoint.interval.ms` |
-    /// | high watermarks | `replica.high.watermark.checkpoint.interval.ms` |
-    /// | files of sealed segments that nobody has read since the last time | `log.retention.check.interval.ms` |
-    /// | idle producers | `producer.id.expiration.check.interval.ms` |
+    /// | Apply retention, except to compacted logs handled by a running cleaner | `log.retention.check.interval.ms` |
+    /// | Flush logs whose `flush.ms` has passed | `log.flush.scheduler.interval.ms` if set, otherwise when due |
+    /// | Checkpoint recovery points | `log.flush.offset.checkpoint.interval.ms` |
+    /// | Checkpoint log start offsets | `log.flush.start.offset.checkpoint.interval.ms` |
+    /// | Checkpoint high watermarks | `replica.high.watermark.checkpoint.interval.ms` |
+    /// | Close sealed segments not read since the previous run | `log.retention.check.interval.ms` |
+    /// | Expire idle producers | `producer.id.expiration.check.interval.ms` |
     ///
     /// Topic defaults in `config` that differ from Kafka's are applied first, like
     /// [`LogDirOptions::config`](crate::LogDirOptions::config). If that fails, retention is not started. Settings without
     /// effect are listed in [`warnings`](Self::warnings).
     ///
-    /// An error ends neither the work nor that on other logs; the last is in [`last_trouble`](Self::last_trouble).
+    /// An error does not stop a task. The most recent one is available from
+    /// [`last_trouble`](Self::last_trouble).
     ///
     /// Source: Kafka `LogManager.startupWithConfigOverrides`.
     pub fn start_background(&self, config: &BrokerConfig) {
@@ -78,13 +79,13 @@ impl LogDir {
             ),
         ];
         for (name, every_ms, work) in all {
-            // An interval of 0 would have the scheduler do nothing else.
+            // An interval of 0 would starve other tasks.
             let periodic = Periodic { name, every_ms: ms(every_ms).max(1), work };
             self.inner.again(periodic, ms(config.log_initial_task_delay_ms).max(1));
         }
     }
 
-    /// The last error of the periodic work, if there was one.
+    /// Returns the most recent error from the directory's background tasks.
     pub fn last_trouble(&self) -> Option<BackgroundError> {
         self.inner.background_errors.last()
     }

@@ -20,7 +20,7 @@ pub(super) struct CheckpointedOffsets {
     pub(super) high_watermarks: Offsets,
 }
 
-/// The files that the directory itself keeps.
+/// The checkpoint files owned by the directory.
 #[derive(Debug)]
 pub(super) struct Checkpoints {
     pub(super) recovery_points: OffsetCheckpoint,
@@ -45,23 +45,25 @@ impl Checkpoints {
 }
 
 impl LogDir {
-    /// Writes the three checkpoints, each atomically and durably.
+    /// Writes the recovery point, log start offset and high watermark checkpoints, each atomically and
+    /// durably.
     ///
     /// # Errors
-    /// [`Error::Io`]; a checkpoint that could not be written has its old content. [`Error::Offline`].
+    /// [`Error::Io`](crate::Error::Io) if a write fails, in which case that file keeps its old contents.
+    /// [`Error::Offline`](crate::Error::Offline) if the directory is offline.
     pub fn checkpoint(&self) -> Result<()> {
         self.inner.checkpoint(&[RECOVERY_POINTS, LOG_STARTS, HIGH_WATERMARKS])
     }
 }
 
 impl DirInner {
-    /// Writes the checkpoints of these names, as a call of its own.
+    /// Registers a call and writes the named checkpoints.
     pub(crate) fn checkpoint(&self, which: &[&str]) -> Result<()> {
         let _call = self.serve()?;
         self.write_checkpoints(which)
     }
 
-    /// Writes the checkpoints of these names.
+    /// Writes the named checkpoints.
     pub(crate) fn write_checkpoints(&self, which: &[&str]) -> Result<()> {
         self.health.check()?;
         let mut files = self.checkpoints.lock();
@@ -93,13 +95,13 @@ impl DirInner {
         Ok(())
     }
 
-    /// Up to where a partition was compacted, as the file of whoever compacts the logs says.
+    /// Reads the offset up to which a partition was compacted from the cleaner checkpoint.
     pub(crate) fn compacted(&self, partition: &TopicPartition) -> Result<Option<Offset>> {
         let mut file = OffsetCheckpoint::new(self.path.join(CLEANER_OFFSETS));
         Ok(file.read(self.options.backend.names())?.get(partition).copied())
     }
 
-    /// Writes that in the place of whoever compacts the logs, where there is nobody who does; `None` takes the line out.
+    /// Sets or removes a partition's cleaner checkpoint entry. Used only when no cleaner is attached.
     pub(crate) fn set_cleaner_offset(
         &self,
         partition: &TopicPartition,
@@ -110,7 +112,7 @@ impl DirInner {
         file.set(self.options.backend.names(), partition, offset)
     }
 
-    /// The checkpoints know the partition no more.
+    /// Removes the in-memory state of a partition, so that later checkpoints omit it.
     pub(crate) fn forget(&self, partition: &TopicPartition) {
         self.config.lock().remove_folder(partition);
         self.duplicates.lock().remove(partition);
@@ -120,7 +122,7 @@ impl DirInner {
         marks.high_watermarks.remove(partition);
     }
 
-    /// What the checkpoints will say of a partition whose log is closed for a while.
+    /// Records a log's offsets, so that checkpoints include them while the log is closed.
     pub(crate) fn remember(&self, partition: &TopicPartition, log: &Log) {
         let now = log.inner.marks();
         let mut marks = self.marks.lock();

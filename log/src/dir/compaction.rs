@@ -1,4 +1,4 @@
-//! Whoever compacts the logs of data directories, as far as a directory has to tell of what it does to them.
+//! The interface between a data directory and a log cleaner.
 
 use std::fmt::Debug;
 use std::path::Path;
@@ -11,11 +11,12 @@ use super::{DirInner, LogDir};
 use crate::error::Result;
 use crate::partition::Log;
 
-/// Is told of what a data directory does to the logs that somebody compacts: before, so that nothing is compacted
-/// meanwhile, and after, so that what is known of a log goes by what it is now.
+/// Callbacks through which a data directory coordinates with a log cleaner.
 ///
-/// A directory calls it without holding any of its locks but a partition's turn; it may read from the log, and must not call
-/// the directory.
+/// The directory pauses compaction before it truncates or moves a log, and reports the change afterwards.
+///
+/// The directory may hold the partition's lock during a callback. An implementation may read the log, but
+/// must not call back into the directory.
 ///
 /// Source: Kafka `LogManager`, the calls to its `LogCleaner`.
 pub trait Compaction: Debug + Send + Sync {
@@ -39,40 +40,43 @@ pub trait Compaction: Debug + Send + Sync {
         true
     }
 
-    /// Holds compaction of a partition off, and waits until none is under way. Counts.
+    /// Pauses compaction of a partition and waits for any running pass to stop. Each call needs a matching
+    /// [`resume`](Self::resume).
     fn pause(&self, partition: &TopicPartition);
 
-    /// Takes one pause back.
+    /// Undoes one call to [`pause`](Self::pause).
     ///
     /// # Errors
-    /// Where there is none.
+    /// Fails if the partition is not paused.
     fn resume(&self, partition: &TopicPartition) -> Result<()>;
 
-    /// A log has lost its end, while compaction was held off: its active segment begins at `active` now, and what comes to lie
-    /// behind it was not compacted.
+    /// Reports that a paused log was truncated. Its active segment now starts at `active`, and offsets from
+    /// there on must be treated as not compacted.
     ///
     /// # Errors
-    /// Where it cannot be noted durably.
+    /// Fails if the change cannot be persisted.
     fn cut(&self, partition: &TopicPartition, active: Offset) -> Result<()>;
 
-    /// The configuration of a log has changed, and is in force. `ended`: it was to be compacted before, and is not now.
+    /// Reports that a log's configuration changed. `ended` is true if the change disabled compaction.
     ///
     /// # Errors
-    /// Where what is under way cannot be stopped.
+    /// Fails if a running compaction cannot be stopped.
     fn configured(&self, partition: &TopicPartition, ended: bool) -> Result<()>;
 
-    /// A partition leaves the data directory `dir`: nothing is compacted there from now on, and what is known of it is forgotten,
-    /// how far it was compacted with it: one that is made anew under its name is another. It is still open, if it ever was, and may
-    /// be one that was never told of.
+    /// Reports that a partition is being removed from the data directory `dir`.
+    ///
+    /// The cleaner must stop compacting it and discard its progress, so that a new partition with the same
+    /// name starts afresh. This is called before the log is closed, and also for partitions that the cleaner
+    /// has never seen.
     ///
     /// # Errors
-    /// Where that cannot be noted durably.
+    /// Fails if the change cannot be persisted.
     fn leaves(&self, partition: &TopicPartition, dir: &Path) -> Result<()>;
 
-    /// A partition moves: its log is `log` now, in the data directory `dir`. Compaction is held off.
+    /// Reports that a paused partition has moved to the data directory `dir`, where its log is `log`.
     ///
     /// # Errors
-    /// Where that cannot be noted durably.
+    /// Fails if the change cannot be persisted.
     fn moved(&self, partition: &TopicPartition, dir: &Path, log: &Arc<Log>) -> Result<()>;
 }
 
@@ -107,7 +111,7 @@ impl DirInner {
     }
 }
 
-/// Runs `f` while a partition is not compacted.
+/// Runs `f` with compaction of the partition paused.
 pub(crate) fn paused<T>(
     compaction: &dyn Compaction,
     partition: &TopicPartition,
@@ -120,7 +124,7 @@ pub(crate) fn paused<T>(
     done
 }
 
-/// A pause, which ends with this even where what is done in it panics.
+/// A guard that resumes compaction even after a panic.
 struct PauseGuard<'c> {
     compaction: &'c dyn Compaction,
     partition: &'c TopicPartition,
@@ -139,7 +143,7 @@ impl Drop for PauseGuard<'_> {
         if !self.resumed
             && let Err(error) = self.compaction.resume(self.partition)
         {
-            warn!(partition = %self.partition, %error, "compaction not resumed after a panic");
+            warn!(partition = %self.partition, %error, "failed to resume compaction after a panic");
         }
     }
 }

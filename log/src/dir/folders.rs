@@ -17,20 +17,20 @@ use crate::topic_name::{
 };
 
 impl LogDir {
-    /// The partitions that have a folder here, ascending: those in use, not the ones renamed for deletion, set aside or
-    /// being moved in.
+    /// Returns the partitions in this data directory, sorted. Skips `-delete`, `-stray` and `-future`
+    /// directories.
     ///
     /// # Errors
-    /// [`Error::Io`].
+    /// [`Error::Io`] if the directory cannot be listed.
     pub fn partitions(&self) -> Result<Vec<TopicPartition>> {
         let _call = self.inner.enter()?;
         self.inner.partitions()
     }
 
-    /// Whether the partition has a folder here.
+    /// Returns whether the partition exists in this data directory.
     ///
     /// # Errors
-    /// [`Error::Io`].
+    /// [`Error::Io`] if the lookup fails.
     pub fn has(&self, partition: &TopicPartition) -> Result<bool> {
         check_partition(partition)?;
         let dir = &self.inner;
@@ -40,7 +40,7 @@ impl LogDir {
             .is_some())
     }
 
-    /// How many partitions are here, those that are being moved in included.
+    /// Returns the number of partitions, including those being moved in.
     pub(crate) fn load(&self) -> Result<usize> {
         let _call = self.inner.enter()?;
         let counts = |kind: &DirKind| matches!(kind, DirKind::Current | DirKind::Future);
@@ -53,15 +53,15 @@ impl DirInner {
         self.path.join(partition.to_string())
     }
 
-    /// The folders of partitions, and the state that their names tell.
+    /// Lists the partition directories that have canonical names.
     pub(crate) fn folders(&self) -> Result<Vec<(String, TopicPartition, DirKind)>> {
         let mut folders = self.all_folders()?;
         folders.retain(|(name, partition, kind)| has_canonical_name(name, partition, *kind));
         Ok(folders)
     }
 
-    /// Gives the folders of partitions in use the names by which they are looked for: Kafka takes `t-007` and `t-+7` for
-    /// partition 7 too. One whose place is taken is left alone.
+    /// Renames directories such as `t-007` or `t-+7`, which Kafka accepts, to `t-7`, unless that name is
+    /// taken.
     pub(super) fn normalize_folder_names(&self) -> Result<()> {
         let names = self.options.backend.names();
         let mut renamed = false;
@@ -69,7 +69,7 @@ impl DirInner {
             let folder = self.folder(&partition);
             if !has_canonical_name(&name, &partition, kind) && names.stat(&folder)?.is_none() {
                 names.rename(&self.path.join(&name), &folder)?;
-                info!(dir = %self.path.display(), name, to = %partition, "partition's folder given its usual name");
+                info!(dir = %self.path.display(), name, to = %partition, "renamed partition directory to its canonical name");
                 renamed = true;
             }
         }
@@ -100,8 +100,8 @@ impl DirInner {
         Ok(found)
     }
 
-    /// Makes a partition's folder, durably, with its topic's id where there is one. What the checkpoints say of a log that was
-    /// there once is not of the new one.
+    /// Durably creates a partition directory, and discards the offsets and configuration of any earlier log
+    /// of that name.
     pub(crate) fn make_folder(&self, partition: &TopicPartition, id: Option<Uuid>) -> Result<()> {
         self.forget(partition);
         self.save_partition_config(partition, None)?;
@@ -125,22 +125,22 @@ impl DirInner {
     }
 }
 
-/// Names that Kafka refuses, and numbers that a folder's name cannot hold, never become a path.
+/// Rejects invalid topic names and negative partition numbers before they are used in a path.
 pub(super) fn check_partition(partition: &TopicPartition) -> Result<()> {
     let topic = &partition.topic;
     check_topic_name(topic).map_err(|source| Error::TopicName { topic: topic.clone(), source })?;
     if partition.partition < 0 {
         return Err(Error::InvalidArgument {
-            what: format!("partition {partition}: expected a number from 0 on"),
+            what: format!("partition {partition}: the partition number must not be negative"),
         });
     }
     Ok(())
 }
 
-/// Checkpoints of a data directory, the cleaner's among them.
+/// All checkpoint files of a data directory, including the cleaner's.
 const CHECKPOINTS: [&str; 4] = [RECOVERY_POINTS, LOG_STARTS, HIGH_WATERMARKS, CLEANER_OFFSETS];
 
-/// Whether a name belongs to a data directory, apart from the partitions' folders.
+/// Returns whether `name` is a standard data directory entry other than a partition.
 pub(super) fn is_known_name(name: &str) -> bool {
     let others = [
         LOCK,
@@ -156,7 +156,7 @@ pub(super) fn is_known_name(name: &str) -> bool {
         || CHECKPOINTS.iter().any(|ours| *ours == plain || OffsetCheckpoint::is_backup_name(plain, ours))
 }
 
-/// Names that are neither a partition's folder nor a file that belongs here.
+/// Lists the entries that are neither partitions nor standard files.
 pub(super) fn unknown_names(backend: &dyn Backend, path: &Path) -> Result<Vec<String>> {
     let mut unknown = Vec::new();
     for entry in backend.names().list(path)? {
@@ -172,7 +172,7 @@ pub(super) fn unknown_names(backend: &dyn Backend, path: &Path) -> Result<Vec<St
     Ok(unknown)
 }
 
-/// Whether any folder in the directory is a partition's, other than the metadata quorum's.
+/// Returns whether the directory contains a partition other than the KRaft metadata log.
 pub(super) fn has_partitions(backend: &dyn Backend, path: &Path) -> Result<bool> {
     let is_one = |name: &str| {
         parse_dir_name(name).is_ok_and(|(partition, _)| partition.topic != CLUSTER_METADATA_TOPIC)
@@ -181,7 +181,7 @@ pub(super) fn has_partitions(backend: &dyn Backend, path: &Path) -> Result<bool>
     Ok(entries.iter().any(|e| e.kind == Kind::Dir && e.name.to_str().is_some_and(is_one)))
 }
 
-/// Whether the folder of a partition in use has the name by which it is looked for; the others have names of their own.
+/// Returns false for a current partition directory that is not named exactly `<topic>-<partition>`.
 fn has_canonical_name(name: &str, partition: &TopicPartition, kind: DirKind) -> bool {
     kind != DirKind::Current || *name == partition.to_string()
 }

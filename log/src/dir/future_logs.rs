@@ -1,4 +1,4 @@
-//! Copies of partitions that are being moved in from another directory.
+//! Future logs: copies of partitions being moved in from another data directory.
 
 use std::sync::Arc;
 
@@ -15,19 +15,17 @@ use crate::runtime::random::unique;
 use crate::topic_name::{DirKind, dir_name};
 
 impl DirInner {
-    /// The copy of a partition that is being moved in; `None` where none was begun since the directory was opened.
+    /// Returns the partition's future log, if one was created since the directory was opened.
     pub(crate) fn future(&self, partition: &TopicPartition) -> Option<Arc<Log>> {
         self.futures.lock().get(partition).cloned()
     }
 
-    /// Begins the copy of a partition that is to be moved in, of which there must be none: an empty log from `start` on, with
-    /// `config` and the topic's id.
+    /// Creates an empty future log starting at `start`. The partition must not already have one.
     ///
-    /// It is filled by [`append_as_follower`](Log::append_as_follower) and takes the partition's place with
-    /// [`promote`](Self::promote).
+    /// The caller fills it with [`Log::append_as_follower`] and then calls [`promote`](Self::promote).
     ///
     /// # Errors
-    /// As [`Log::open`]; the name of a long topic's copy may be too long for the file system.
+    /// Those of [`Log::open`]. With a long topic name, the directory name may exceed the file system's limit.
     ///
     /// Source: Kafka `LogManager.getOrCreateLog` with `isFuture`.
     pub(crate) fn begin_future(
@@ -40,7 +38,7 @@ impl DirInner {
         let _call = self.serve()?;
         self.with_partition_lock(partition, || {
             let folder = self.path.join(dir_name(partition, DirKind::Future, unique()));
-            // With its id from the beginning: a broker does not start on a copy without one.
+            // Write the topic id first: a broker refuses to start if a future log has none.
             self.track_health(self.make_folder_at(&folder, id))?;
             let options = OpenOptions { config, ..self.log_options() };
             let log = self.track_health(self.open_at(&folder, options))?;
@@ -52,10 +50,7 @@ impl DirInner {
         })
     }
 
-    /// Gives up the copies of a partition, as [`delete`](Self::delete) does a partition, whoever made them.
-    ///
-    /// # Errors
-    /// [`Error::Io`]; [`Error::Offline`].
+    /// Deletes all future logs of a partition, including those left by other processes.
     pub(crate) fn delete_future(self: &Arc<Self>, partition: &TopicPartition) -> Result<()> {
         let _call = self.serve()?;
         for (folder, of, kind) in self.track_health(self.folders())? {
@@ -66,7 +61,7 @@ impl DirInner {
         Ok(())
     }
 
-    /// Gives up the copy of a partition that is in this folder.
+    /// Deletes the future log in `folder`.
     pub(super) fn discard_future_log(
         self: &Arc<Self>,
         partition: &TopicPartition,
@@ -86,11 +81,11 @@ impl DirInner {
         Ok(())
     }
 
-    /// Makes the copy of a partition the partition: it is closed, its folder renamed, durably, and opened again. The
-    /// partition must not be in this directory. Returns its log.
+    /// Makes the future log the current log by closing, durably renaming and reopening it.
     ///
     /// # Errors
-    /// [`Error::InvalidArgument`] where there is no copy, or the partition is here already; [`Error::Io`].
+    /// [`Error::InvalidArgument`] if there is no future log or the partition already exists here.
+    /// [`Error::Io`] on an I/O failure.
     ///
     /// Source: Kafka `LogManager.replaceCurrentWithFutureLog`.
     pub(crate) fn promote(&self, partition: &TopicPartition) -> Result<Arc<Log>> {
@@ -104,7 +99,7 @@ impl DirInner {
         let refuse =
             |what: &str| Err(Error::InvalidArgument { what: format!("{}: {what}", folder.display()) });
         if names.stat(&folder)?.is_some() {
-            return refuse("the partition is here already");
+            return refuse("cannot finish the move: the partition already exists here");
         }
         let Some(future) = self.futures.lock().remove(partition) else {
             return refuse("no copy of the partition is being moved in");
@@ -112,7 +107,7 @@ impl DirInner {
         future.flush(true)?;
         self.remember(partition, &future);
         future.close()?;
-        // Before the folder has the partition's name: after a crash it is not opened with the marks of another.
+        // Checkpoint before the rename, so that a crash cannot pair this log with stale offsets.
         self.write_checkpoints(&[RECOVERY_POINTS, LOG_STARTS, HIGH_WATERMARKS])?;
         names.rename(future.dir(), &folder)?;
         names.sync_dir(&self.path)?;

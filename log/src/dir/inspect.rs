@@ -1,4 +1,4 @@
-//! What a directory is, as far as the names in it tell.
+//! Classifying a path from its directory listing.
 
 use std::path::Path;
 
@@ -12,30 +12,32 @@ use super::folders::is_known_name;
 use crate::error::Result;
 use crate::topic_name::{check_topic_name, parse_dir_name};
 
-/// What there is at a path that is to be a data directory.
+/// The contents of a path, as classified by [`LogDir::look`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum DirContents {
-    /// Nothing.
+    /// The path does not exist.
     Missing,
-    /// Something that is no directory.
+    /// The path exists but is not a directory.
     File,
-    /// A directory without anything in it.
+    /// An empty directory.
     Empty,
-    /// A data directory: it holds partitions' folders, or files of Kafka's or of this crate.
+    /// A data directory: it contains partitions, or Kafka or kseg metadata files.
     DataDir,
-    /// A partition's folder.
+    /// The directory of a single partition.
     Partition,
-    /// A directory of something else.
+    /// A directory with unrelated contents.
     Other,
 }
 
 impl LogDir {
-    /// Says what there is at `path`, and changes nothing there: [`open`](Self::open) makes of every directory a data
-    /// directory, but for a partition's folder.
+    /// Classifies the contents of `path` without modifying it.
+    ///
+    /// Use this to check a path before [`open`](Self::open), which turns any directory except a partition's
+    /// into a data directory.
     ///
     /// # Errors
-    /// [`Error::Io`](crate::Error::Io) where it cannot be listed.
+    /// [`Error::Io`](crate::Error::Io) if the directory cannot be listed.
     pub fn look(backend: &dyn Backend, path: &Path) -> Result<DirContents> {
         let names = backend.names();
         match names.stat(path)? {
@@ -49,12 +51,12 @@ impl LogDir {
             return Ok(DirContents::Partition);
         }
         let ours = entries.iter().any(|entry| is_known_name(&entry.name.to_string_lossy()));
-        // A name such as linux-6 alone is no partition; a folder that cannot be looked into may be one.
+        // A name such as `linux-6` does not prove a partition. An unreadable directory is assumed to be one.
         if ours || folders().any(|entry| names.list(&path.join(&entry.name)).map_or(true, |e| holds_log(&e)))
         {
             return Ok(DirContents::DataDir);
         }
-        // A new file system has a folder of its own.
+        // A new file system contains `lost+found`.
         let empty = entries.iter().all(|entry| entry.name == "lost+found");
         Ok(if empty { DirContents::Empty } else { DirContents::Other })
     }

@@ -12,15 +12,16 @@ use crate::error::{Error, Result};
 use crate::partition::Log;
 use crate::sync::{AtomicUsize, Mutex, Ordering, for_each};
 
-/// What to do while all logs of a directory are opened.
+/// Options for [`LogDir::load_all`].
 #[derive(Clone, Copy)]
 pub struct LoadOptions<'a> {
-    /// Threads that open the logs of a directory (`num.recovery.threads.per.data.dir`). Default: 2; 0 is taken for 1.
+    /// The number of threads that open logs (`num.recovery.threads.per.data.dir`). Default: 2. 0 is treated
+    /// as 1.
     pub threads: usize,
-    /// Says whether a partition, of which the folder tells the topic's id, is none of this node's and has to be set aside.
-    /// Default: none is.
+    /// A predicate called with each partition and its stored topic id. If it returns true, the partition is
+    /// renamed to `-stray` instead of being opened. Default: always false.
     pub is_stray: &'a (dyn Fn(&TopicPartition, Option<Uuid>) -> bool + Sync),
-    /// Is told of each log when it has been opened, on the thread that did it. Default: nothing.
+    /// A callback invoked on the loading thread after each attempt to open a log. Default: does nothing.
     pub progress: &'a (dyn Fn(Loaded<'_>) + Sync),
 }
 
@@ -36,33 +37,33 @@ impl fmt::Debug for LoadOptions<'_> {
     }
 }
 
-/// A log that has been opened, or could not be.
+/// A progress report for one attempt to open a log.
 #[derive(Clone, Copy, Debug)]
 pub struct Loaded<'a> {
     /// The partition.
     pub partition: &'a TopicPartition,
-    /// How many logs of its directory have been looked at, this one included.
+    /// The number of logs processed so far in this data directory, including this one.
     pub done: usize,
-    /// How many that has.
+    /// The total number of logs in this data directory.
     pub of: usize,
-    /// The log, with its load report; or why it could not be opened.
+    /// The opened log, or the error from opening it.
     pub result: Result<&'a Log, &'a Error>,
 }
 
-/// What opening all logs came to.
+/// The outcome of [`LogDir::load_all`].
 #[derive(Debug, Default)]
 #[non_exhaustive]
 pub struct LoadSummary {
-    /// How many logs are open.
+    /// The number of logs opened.
     pub opened: usize,
-    /// Partitions that were set aside.
+    /// The partitions that were renamed to `-stray`.
     pub stray: Vec<TopicPartition>,
     /// Logs that could not be opened, with the error.
     pub failed: Vec<(TopicPartition, Error)>,
 }
 
 impl LoadSummary {
-    /// By partition: in which order threads came to them is chance.
+    /// Sorts by partition, so that the result does not depend on thread timing.
     pub(crate) fn sort(&mut self) {
         self.stray.sort();
         self.failed.sort_by(|a, b| a.0.cmp(&b.0));
@@ -70,12 +71,13 @@ impl LoadSummary {
 }
 
 impl LogDir {
-    /// Opens every log of the directory, on several threads, whatever becomes of the others.
+    /// Opens all logs of the directory in parallel. A log that fails does not stop the others.
     ///
-    /// After an orderly stop no log data is read; else each log is recovered from its recovery point on.
+    /// After a clean shutdown no recovery is needed. Otherwise each log is recovered from its recovery point.
     ///
     /// # Errors
-    /// [`Error::Io`] where the directory cannot be listed; [`Error::Offline`]. What becomes of one log is in the summary.
+    /// [`Error::Io`] if the directory cannot be listed, or [`Error::Offline`]. Errors of individual logs are
+    /// returned in the summary.
     ///
     /// Source: Kafka `LogManager.loadLogs`.
     pub fn load_all(&self, options: LoadOptions<'_>) -> Result<LoadSummary> {
@@ -86,7 +88,7 @@ impl LogDir {
         for_each(options.threads, &partitions, |partition| {
             let _call = inside.here();
             let loaded = self.load_one(partition, &options);
-            // Counted, and nothing told by it: Relaxed.
+            // Relaxed: the counter publishes no other data.
             let done = done.fetch_add(1, Ordering::Relaxed) + 1;
             let log = match &loaded {
                 Ok(None) => {
@@ -105,7 +107,7 @@ impl LogDir {
         });
         let mut summary = std::mem::take(&mut *summary.lock());
         for (partition, error) in &summary.failed {
-            error!(%partition, %error, "log not opened");
+            error!(%partition, %error, "failed to open log");
         }
         let (dir, opened) = (self.path().display(), summary.opened);
         info!(%dir, opened, failed = summary.failed.len(), clean = self.was_clean(), "all logs loaded");
@@ -113,7 +115,7 @@ impl LogDir {
         Ok(summary)
     }
 
-    /// `None` for one that was set aside.
+    /// Opens one log. Returns `None` for a stray partition.
     fn load_one(&self, partition: &TopicPartition, options: &LoadOptions<'_>) -> Result<Option<Arc<Log>>> {
         if (options.is_stray)(partition, self.inner.track_health(self.topic_id(partition))?) {
             self.set_aside(partition)?;

@@ -16,17 +16,17 @@ use crate::partition::open::OpenOptions;
 use crate::sync::Mutex;
 
 impl LogDir {
-    /// The log of a partition, opened if it is not yet; `None` where it has no folder.
+    /// Returns a partition's log, opening it if necessary, or `None` if the partition does not exist.
     ///
-    /// A call for a log that another thread is opening waits for it; one for any other log does not.
+    /// Blocks while another thread is opening the same log.
     ///
     /// # Errors
-    /// As [`Log::open`]; [`Error::Offline`].
+    /// Those of [`Log::open`], or [`Error::Offline`].
     pub fn get(&self, partition: &TopicPartition) -> Result<Option<Arc<Log>>> {
         self.inner.get(partition)
     }
 
-    /// The log of a partition; made, with `config`, where there is none.
+    /// Returns a partition's log, creating it with `config` if it does not exist.
     ///
     /// A `config` is applied even if the log is already open. It is saved, so it also applies after a restart, until it is
     /// replaced, the same keys are altered for the topic, or [`clear_saved_config`](Self::clear_saved_config) is called.
@@ -34,7 +34,7 @@ impl LogDir {
     /// [`get`](Self::get) does. The folder's name is durable on return.
     ///
     /// # Errors
-    /// [`Error::TopicName`] for a name that Kafka refuses; else as [`Log::open`]; [`Error::Offline`].
+    /// [`Error::TopicName`] for an invalid topic name, [`Error::Offline`], or an error from [`Log::open`].
     pub fn get_or_create(&self, partition: &TopicPartition, config: Option<LogConfig>) -> Result<Arc<Log>> {
         self.inner.get_or_create(partition, config)
     }
@@ -72,7 +72,7 @@ impl DirInner {
             }
             self.open_log(partition, config.as_ref()).map(Some)
         })?;
-        // There is always one: it was made above.
+        // The closure above never returns `None`.
         let log = opened.ok_or(Error::Closed { dir: folder })?;
         if was_open && config.is_some() {
             self.save_partition_config(partition, config.as_ref())?;
@@ -81,8 +81,8 @@ impl DirInner {
         Ok(log)
     }
 
-    /// The log of a partition from the table, or what `open` gives, which then is in the table. One thread at a time opens
-    /// the log of one partition.
+    /// Returns the log if it is open. Otherwise calls `open` under the partition lock and registers the
+    /// result.
     fn opened_once(
         &self,
         partition: &TopicPartition,
@@ -118,7 +118,7 @@ impl DirInner {
         })
     }
 
-    /// Does what one thread at a time may do for a partition: opening its log, removing it.
+    /// Runs `f` under the lock that serializes opening and removing a partition.
     pub(crate) fn with_partition_lock<T>(
         &self,
         partition: &TopicPartition,
@@ -127,7 +127,7 @@ impl DirInner {
         loop {
             let turn = self.partition_lock(partition);
             let _held = turn.lock();
-            // A turn that was given back while this thread waited is nobody's any more.
+            // The previous holder may have removed this lock from the map while we waited.
             if !Arc::ptr_eq(&turn, &self.partition_lock(partition)) {
                 continue;
             }
@@ -137,7 +137,7 @@ impl DirInner {
         }
     }
 
-    /// What is held while the log of a partition is opened.
+    /// Returns the partition's lock, creating it if necessary.
     fn partition_lock(&self, partition: &TopicPartition) -> Arc<Mutex<()>> {
         let mut opening = self.opening.lock();
         opening.entry(partition.clone()).or_insert_with(|| Arc::new(Mutex::new(()))).clone()
@@ -168,10 +168,11 @@ impl DirInner {
         Ok(log)
     }
 
-    /// Holds the id in a partition's folder against its topic's. Where the folder has lost it, it is written again.
+    /// Checks the id in `partition.metadata` against the topic's id, and restores the file if it is missing.
     ///
     /// # Errors
-    /// [`Error::TopicId`]; [`Error::SmallFile`] for a malformed file: nobody knows whose records these are then.
+    /// [`Error::TopicId`] on a mismatch. [`Error::SmallFile`] if the file is malformed, because the records'
+    /// topic is then unknown.
     ///
     /// Source: Kafka `UnifiedLog.initializeTopicId`.
     fn check_id(&self, partition: &TopicPartition) -> Result<()> {
@@ -187,14 +188,14 @@ impl DirInner {
             }
             (Some(expected), None) => {
                 let folder = self.folder(partition);
-                warn!(dir = %folder.display(), id = %expected, "partition.metadata was missing; written again");
+                warn!(dir = %folder.display(), id = %expected, "partition.metadata was missing and is being restored");
                 self.write_id(&folder, expected)
             }
             _ => Ok(()),
         }
     }
 
-    /// Options of a log that is new, or was closed in an orderly way.
+    /// Returns the options for a new or cleanly closed log.
     pub(crate) fn log_options(&self) -> OpenOptions {
         OpenOptions {
             config: self.options.config.clone(),
@@ -213,7 +214,7 @@ impl DirInner {
         Ok(Arc::new(log))
     }
 
-    /// Another directory has the partition too: its log is not to be had from here.
+    /// Blocks access to a partition that also exists in the data directory `other`.
     pub(crate) fn mark_duplicate(&self, partition: &TopicPartition, other: &Path) {
         self.duplicates.lock().insert(partition.clone(), other.to_path_buf());
     }

@@ -1,4 +1,4 @@
-//! What there is to measure, as plain numbers that any library can export.
+//! Metrics as plain numbers that any library can export.
 
 use std::path::PathBuf;
 
@@ -8,25 +8,26 @@ use crate::dir::LogDir;
 use crate::partition::Log;
 use crate::partition::counters::Counts;
 
-/// A snapshot: directories, logs that are open, and counts since the directories were opened.
+/// A snapshot of the metrics of data directories and their open logs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Metrics {
-    /// Each data directory.
+    /// The metrics of each data directory.
     pub dirs: Vec<DirMetrics>,
-    /// Each log that is open, ascending within a directory.
+    /// The metrics of each open log, sorted by partition within a directory.
     pub logs: Vec<LogMetrics>,
-    /// What was refused and flushed.
+    /// Counts of rejected appends and of flushes since the directories were opened.
     pub counts: Counts,
 }
 
 impl Metrics {
-    /// Data directories that are out of service (Kafka's `OfflineLogDirectoryCount`).
+    /// Returns the number of offline data directories (Kafka's `OfflineLogDirectoryCount`).
     pub fn offline_dirs(&self) -> usize {
         self.dirs.iter().filter(|dir| dir.offline).count()
     }
 
-    /// Data directories that take no new partitions (Kafka's `CordonedLogDirectoryCount`).
+    /// Returns the number of data directories that accept no new partitions (Kafka's
+    /// `CordonedLogDirectoryCount`).
     pub fn cordoned_dirs(&self) -> usize {
         self.dirs.iter().filter(|dir| dir.cordoned).count()
     }
@@ -37,44 +38,45 @@ impl Metrics {
     }
 }
 
-/// One data directory.
+/// The metrics of one data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct DirMetrics {
-    /// Its path.
+    /// The path of the directory.
     pub path: PathBuf,
-    /// Whether it is out of service (Kafka's `LogDirectoryOffline`).
+    /// Whether the directory is offline (Kafka's `LogDirectoryOffline`).
     pub offline: bool,
-    /// Whether it takes no new partitions (Kafka's `LogDirectoryCordoned`).
+    /// Whether the directory is closed to new partitions (Kafka's `LogDirectoryCordoned`).
     pub cordoned: bool,
-    /// How many partitions it has.
+    /// The number of partitions.
     pub partitions: usize,
 }
 
-/// One log.
+/// The metrics of one log. The names in parentheses are the equivalent Kafka metrics.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LogMetrics {
     /// The partition.
     pub partition: TopicPartition,
-    /// Whether it is a copy that is being moved in (Kafka's tag `is-future`).
+    /// Whether the log is a copy being moved in from another data directory (Kafka's tag `is-future`).
     pub is_future: bool,
-    /// Bytes in its segments (`Size`).
+    /// The total size of the segments in bytes (`Size`).
     pub size: u64,
-    /// How many segments it has (`NumLogSegments`).
+    /// The number of segments (`NumLogSegments`).
     pub segments: usize,
     /// The first offset that may be read (`LogStartOffset`).
     pub log_start_offset: Offset,
     /// The next offset to be written (`LogEndOffset`).
     pub log_end_offset: Offset,
-    /// Size in percent of `retention.bytes`, rounded down; 0 without a limit (`RetentionSizeInPercent`).
+    /// The log size as a percentage of `retention.bytes`, rounded down, or 0 without a limit
+    /// (`RetentionSizeInPercent`).
     pub retention_size_percent: u64,
-    /// Producers that it remembers (`ProducerIdCount` is the sum).
+    /// The number of tracked producers (`ProducerIdCount` is the sum over all logs).
     pub producers: usize,
 }
 
 impl LogDir {
-    /// What there is to measure, of the directory and the logs that are open in it.
+    /// Returns the metrics of the directory and its open logs.
     pub fn metrics(&self) -> Metrics {
         let dir = &self.inner;
         let open = dir.open_logs();

@@ -20,14 +20,19 @@ use crate::sync::Mutex;
 use crate::topic_name::DirKind;
 
 impl LogDir {
-    /// Opens the data directory at `path`, which is made where it is missing, and takes its lock.
+    /// Opens and locks the data directory at `path`, creating it if necessary.
+    ///
+    /// A malformed checkpoint is treated as empty, so recovery starts at offset 0 and each log starts at its
+    /// first segment. The file is listed in [`damaged_checkpoints`](Self::damaged_checkpoints) and saved as
+    /// `<name>.damaged` before it is overwritten.
     ///
     /// # Errors
-    /// [`Error::Locked`] where a broker, another process or this one has it open; [`Error::NotADirectory`];
-    /// [`Error::PartitionFolder`], in which nothing is made; [`Error::Io`]; [`Error::Topics`]. The marker of a clean stop is
-    /// still there then, unless only its removal failed. A malformed checkpoint is no error: it is taken for one without entries, so that recovery begins at
-    /// offset 0 and a log at its first segment, [`damaged_checkpoints`](Self::damaged_checkpoints) names it, and it is kept
-    /// aside before it is written anew.
+    /// - [`Error::Locked`] if the directory is already open in any process.
+    /// - [`Error::NotADirectory`] or [`Error::PartitionFolder`] if `path` is a file or a partition directory.
+    /// - [`Error::Topics`] if `kseg-topics.json` is malformed.
+    /// - [`Error::Io`] on an I/O failure.
+    ///
+    /// A failed open leaves the clean shutdown marker in place, unless it failed while removing the marker.
     pub fn open(path: &Path, options: LogDirOptions) -> Result<LogDir> {
         LogDir::open_with(path, options, &ConfigSources::default())
     }
@@ -42,8 +47,7 @@ impl LogDir {
         LogDir::prepare(path, options, sources)?.begin()
     }
 
-    /// Does what [`open`](Self::open) does as far as it changes nothing: the directory is made where it is missing, locked and
-    /// read.
+    /// Runs the first phase of opening: creates, locks and reads the directory without changing its data.
     pub(crate) fn prepare(path: &Path, options: LogDirOptions, sources: &ConfigSources) -> Result<LockedDir> {
         options.config.validate()?;
         let names = options.backend.names();
@@ -111,7 +115,7 @@ impl LockedDir {
         &self.0.config
     }
 
-    /// Takes the marker of a clean stop away, and what the last process left undone in hand.
+    /// Finishes opening: removes the clean shutdown marker and resumes pending deletions.
     pub(crate) fn begin(self) -> Result<LogDir> {
         let LockedDir(mut dir) = self;
         let (is_broker_dir, warnings) = {
@@ -126,18 +130,18 @@ impl LockedDir {
         }
         dir.unknown = unknown_names(&*dir.options.backend, &dir.path)?;
         let folders = dir.folders()?;
-        // From here on only an orderly stop makes the directory clean again.
+        // From here on, the next open recovers unless a clean shutdown happens first.
         if dir.options.backend.names().remove(&dir.path.join(CleanShutdown::FILE_NAME))? {
             dir.options.backend.names().sync_dir(&dir.path)?;
         }
         let path = dir.path.display();
         if dir.clean {
-            info!(dir = %path, "stopped in an orderly way: no log is recovered");
+            info!(dir = %path, "previous shutdown was clean: skipping recovery");
         } else {
-            info!(dir = %path, "not stopped in an orderly way: logs are recovered when they are opened");
+            info!(dir = %path, "unclean shutdown detected: logs will be recovered when opened");
         }
         for name in &dir.unknown {
-            warn!(dir = %path, name, "not a name of a data directory; left alone");
+            warn!(dir = %path, name, "ignoring unrecognized entry in the data directory");
         }
         let dir = Arc::new(dir);
         for (name, _, kind) in folders {
@@ -145,7 +149,7 @@ impl LockedDir {
                 DirKind::Deleted if !is_broker_dir => dir.remove_later(name),
                 DirKind::Future => {
                     let dir = dir.path.display();
-                    info!(%dir, name, "the copy of an interrupted move: it goes when the partition is moved again or deleted");
+                    info!(%dir, name, "found a copy from an interrupted move; moving or deleting the partition removes it");
                 }
                 DirKind::Current | DirKind::Stray | DirKind::Deleted => {}
             }

@@ -9,7 +9,7 @@ use crate::partition::open::OpenOptions;
 use crate::runtime::clock::Clock;
 use crate::runtime::scheduler::{InlineScheduler, Scheduler};
 
-/// How a data directory is opened.
+/// Options for [`LogDir::open`](crate::LogDir::open).
 #[derive(Clone, Debug)]
 pub struct LogDirOptions {
     /// The I/O backend.
@@ -17,25 +17,27 @@ pub struct LogDirOptions {
     /// Defaults for all topics. They never enable cleanup of a broker's topic whose own settings are unknown.
     ///
     /// In a standalone directory, values that keep data longer than Kafka's defaults are saved. They apply until another
-    /// non-default value is passed or [`LogDir::clear_saved_config`] is called.
+    /// non-default value is passed or [`LogDir::clear_saved_config`](crate::LogDir::clear_saved_config) is
+    /// called.
     pub config: LogConfig,
-    /// The clock.
+    /// The source of the current time.
     pub clock: Arc<dyn Clock>,
-    /// Takes background work. Default: [`InlineScheduler`].
+    /// The scheduler for background tasks. Default: [`InlineScheduler`].
     pub scheduler: Arc<dyn Scheduler>,
-    /// How long an idle producer is remembered, in milliseconds; see [`OpenOptions`].
+    /// The idle time after which a producer's state expires, in milliseconds. See [`OpenOptions`].
     pub producer_expiration_ms: i64,
-    /// How often idle producers are looked for, in milliseconds; see [`OpenOptions`].
+    /// The interval between checks for expired producers, in milliseconds. See [`OpenOptions`].
     pub producer_expiration_check_ms: u64,
-    /// Whether a client's transaction may begin only once it has been verified; see [`OpenOptions`].
+    /// Whether a client's transaction must be verified before its first append. See [`OpenOptions`].
     pub verify_transactions: bool,
-    /// Threads that close the logs of a directory at an orderly stop (`num.recovery.threads.per.data.dir`). Default: 2; 0 is
-    /// taken for 1.
+    /// The number of threads that close logs during shutdown (`num.recovery.threads.per.data.dir`). Default:
+    /// 2. 0 is treated as 1.
     pub shutdown_threads: usize,
 }
 
 impl LogDirOptions {
-    /// The defaults, on `backend`; those of [`OpenOptions`], but for the scheduler.
+    /// Returns the default options for `backend`. They match those of [`OpenOptions`], except for the
+    /// scheduler.
     pub fn new(backend: Arc<dyn Backend>) -> Self {
         let OpenOptions {
             backend,
@@ -58,8 +60,8 @@ impl LogDirOptions {
         }
     }
 
-    /// The same, with what a broker's configuration says of topics, of producers and of the threads of an orderly stop:
-    /// transactions are then verified unless it says otherwise.
+    /// Applies a broker's topic defaults, producer expiration settings and shutdown thread count. Also
+    /// enables transaction verification, unless `config` disables it.
     pub fn for_broker(self, config: &BrokerConfig) -> Self {
         LogDirOptions {
             config: config.topic_defaults.clone(),

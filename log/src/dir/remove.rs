@@ -1,4 +1,4 @@
-//! Taking partitions out of a directory: for good, or aside.
+//! Deleting partitions and marking them as stray.
 
 use std::sync::{Arc, Weak};
 
@@ -15,36 +15,40 @@ use crate::runtime::random::unique;
 use crate::topic_name::{DirKind, dir_name};
 
 impl LogDir {
-    /// Deletes a partition, and the copy of it that was being moved in: folders are renamed at once, and removed after
-    /// `file.delete.delay.ms` of the directory's own configuration. Returns whether there was one.
+    /// Deletes a partition and any copy of it being moved in. Returns whether the partition existed.
     ///
-    /// The log takes no further call; regions that readers hold can still be read. The partition may be made anew at once.
-    /// A folder that is still there after a crash is removed by whoever opens the directory next.
+    /// The partition directory is renamed immediately, and removed after the data directory's
+    /// `file.delete.delay.ms`. After a crash, the next open finishes the removal.
+    ///
+    /// The log is closed, but regions already returned to readers stay readable. The partition can be
+    /// recreated immediately.
     ///
     /// # Errors
-    /// [`Error::Io`]: the partition is still there, and closed; [`Error::NotADirectory`] where a file is in its place, which
-    /// stays; [`Error::Offline`].
+    /// - [`Error::Io`] on an I/O failure. The log is closed, but its files remain.
+    /// - [`Error::NotADirectory`] if the partition's path is a file, which is left in place.
+    /// - [`Error::Offline`] if the directory is offline.
     ///
     /// Source: Kafka `LogManager.asyncDelete`.
     pub fn delete(&self, partition: &TopicPartition) -> Result<bool> {
         self.inner.delete(partition, true)
     }
 
-    /// Sets a partition aside: its folder is renamed to `-stray`, is not served, and is kept. Returns whether there was one.
+    /// Closes a partition and renames its directory to `-stray`, keeping the data. Returns whether the
+    /// partition existed.
     ///
     /// # Errors
-    /// As [`delete`](Self::delete).
+    /// Those of [`delete`](Self::delete).
     ///
     /// Source: Kafka `LogManager.asyncDelete` with `isStray`.
     pub fn set_aside(&self, partition: &TopicPartition) -> Result<bool> {
         Ok(self.inner.rename_away(partition, DirKind::Stray, true)?.is_some())
     }
 
-    /// The topic's id as the partition's folder has it; `None` where it has none, which is to say that nothing was ever
-    /// appended by a broker.
+    /// Reads the topic id from the partition's `partition.metadata`. Returns `None` if the file does not
+    /// exist.
     ///
     /// # Errors
-    /// [`Error::SmallFile`] for a malformed file; [`Error::Io`].
+    /// [`Error::SmallFile`] if the file is malformed, or [`Error::Io`] if it cannot be read.
     pub fn topic_id(&self, partition: &TopicPartition) -> Result<Option<Uuid>> {
         let _call = self.inner.enter()?;
         self.inner.topic_id(partition)
@@ -52,7 +56,7 @@ impl LogDir {
 }
 
 impl DirInner {
-    /// Longest `partition.metadata` that is read.
+    /// The size limit for reading `partition.metadata`.
     const METADATA_SIZE_MAX: u64 = 64 * 1024;
 
     pub(super) fn topic_id(&self, partition: &TopicPartition) -> Result<Option<Uuid>> {
@@ -66,7 +70,8 @@ impl DirInner {
         }
     }
 
-    /// Deletes a partition and its copy; without `notify` one that has moved, of which whoever compacts it knows.
+    /// Deletes a partition and its future logs. `notify` is false after a move, which the cleaner already
+    /// knows about.
     pub(crate) fn delete(self: &Arc<Self>, partition: &TopicPartition, notify: bool) -> Result<bool> {
         let _call = self.serve()?;
         self.delete_future(partition)?;
@@ -79,8 +84,8 @@ impl DirInner {
         Ok(true)
     }
 
-    /// Closes a partition's log and gives its folder the name of `kind`, durably; the folder's new name, if there was one.
-    /// With `notify` whoever compacts it is told.
+    /// Closes a log and durably renames its directory with the suffix of `kind`. Returns the new name if the
+    /// partition existed. Notifies the cleaner if `notify` is set.
     fn rename_away(
         self: &Arc<Self>,
         partition: &TopicPartition,
@@ -111,7 +116,7 @@ impl DirInner {
             self.forget(partition);
             self.save_partition_config(partition, None)?;
             match kind {
-                DirKind::Stray => warn!(dir = %folder.display(), to = name, "partition set aside"),
+                DirKind::Stray => warn!(dir = %folder.display(), to = name, "partition renamed as stray"),
                 _ => info!(dir = %folder.display(), to = name, "partition renamed for deletion"),
             }
             Ok(Some(name))
@@ -122,12 +127,12 @@ impl DirInner {
         Ok(renamed)
     }
 
-    /// Nobody takes a partition that is made anew for one that was compacted.
+    /// Discards compaction progress, so that a recreated partition is not treated as already compacted.
     ///
     /// Source: Kafka `LogManager.asyncDelete`, `LogCleaner.updateCheckpoints`.
     fn notify_removal(&self, partition: &TopicPartition) -> Result<()> {
         match self.compaction() {
-            // The file is written by nobody else then.
+            // An attached cleaner is the only writer of its checkpoint.
             Some(compaction) => compaction.leaves(partition, &self.path),
             None => self.set_cleaner_offset(partition, None),
         }
@@ -141,7 +146,7 @@ impl DirInner {
                 && let Ok(_call) = dir.serve()
             {
                 let removed = dir.options.backend.names().remove_dir_all(&dir.path.join(&name));
-                // What is left is removed when the directory is opened next.
+                // The next open removes any leftovers.
                 match dir.track_health(removed.map_err(Error::from)) {
                     Ok(()) => info!(dir = %dir.path.display(), name, "partition deleted"),
                     Err(error) => dir.background_errors.note("kafka-delete-logs", Err::<(), _>(error)),

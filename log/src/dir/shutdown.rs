@@ -8,30 +8,35 @@ use super::{DirInner, LOCK, LogDir};
 use crate::error::{Error, Result};
 use crate::sync::{Mutex, for_each};
 
-/// What an orderly stop left undone.
+/// The outcome of [`LogDir::shutdown`].
 #[derive(Debug, Default)]
 #[non_exhaustive]
 pub struct ShutdownReport {
-    /// Logs that did not close, with the error. The directory then has no marker of a clean stop.
+    /// The logs that failed to close, with their errors. Any failure prevents the clean shutdown marker.
     pub failed: Vec<(TopicPartition, Error)>,
-    /// Whether the marker of a clean stop was written.
+    /// Whether the clean shutdown marker was written.
     pub clean: bool,
 }
 
 impl LogDir {
-    /// Stops in an orderly way: waits for the calls of other threads that are under way, flushes and closes every log that is
-    /// open, on [`shutdown_threads`](LogDirOptions::shutdown_threads) threads, then writes the checkpoints, then the marker of a
-    /// clean stop, and lets go of the lock.
+    /// Shuts the directory down cleanly.
     ///
-    /// Where the directory had not been stopped in an orderly way before, the marker is written only if every partition
-    /// in it has been opened, and so recovered. A directory that is out of service gets neither checkpoints nor marker;
-    /// its logs are let go of as they are.
+    /// 1. Waits for calls in progress on other threads.
+    /// 2. Flushes and closes all open logs, using
+    ///    [`shutdown_threads`](crate::LogDirOptions::shutdown_threads) threads.
+    /// 3. Writes the checkpoints and then the clean shutdown marker.
+    /// 4. Releases the lock.
     ///
-    /// Whatever becomes of it, the directory is not to be used any more: calls are refused with [`Error::ShutDown`], and a second
-    /// stop does nothing. Not to be called by what a call of the directory calls, as a [`Compaction`].
+    /// If the previous shutdown was unclean, the marker is written only if every partition has since been
+    /// opened and recovered. An offline directory releases its logs without writing anything.
+    ///
+    /// Later calls fail with [`Error::ShutDown`], even if the shutdown failed. A second shutdown does
+    /// nothing. Do not call this from one of the directory's callbacks, such as a
+    /// [`Compaction`](crate::Compaction) method.
     ///
     /// # Errors
-    /// [`Error::Io`] where a checkpoint or the marker cannot be written. A log that does not close is in the report.
+    /// [`Error::Io`] if a checkpoint or the marker cannot be written. Logs that fail to close are listed in
+    /// the report.
     pub fn shutdown(&self) -> Result<ShutdownReport> {
         let dir = &self.inner;
         let mut stopped = dir.stopped.lock();
@@ -50,7 +55,7 @@ impl LogDir {
 }
 
 impl DirInner {
-    /// Closes the logs and leaves the directory in order. No call is under way.
+    /// Closes the logs and writes the checkpoints and marker. No other call may be active.
     fn stop(&self) -> Result<ShutdownReport> {
         let mut report = ShutdownReport::default();
         let logs = self.open_logs();
@@ -61,9 +66,9 @@ impl DirInner {
         }
         let all: Vec<_> = logs.iter().chain(&futures).collect();
         let failed = Mutex::new(Vec::new());
-        // All of them, also behind one that fails.
+        // Continue with the other logs after a failure.
         for_each(self.options.shutdown_threads, &all, |(partition, log)| {
-            // One that cannot be flushed is let go of all the same, and of the lock with it.
+            // Close even if the flush fails, so that the log releases the directory lock.
             let flushed = log.flush(true);
             if let Err(e) = flushed.and(log.close()) {
                 failed.lock().push((partition.clone(), e));
@@ -73,7 +78,7 @@ impl DirInner {
         report.failed.sort_by(|a, b| a.0.cmp(&b.0));
         if !report.failed.is_empty() {
             for (partition, error) in &report.failed {
-                warn!(dir = %self.path.display(), %partition, %error, "log not closed: no marker of a clean stop");
+                warn!(dir = %self.path.display(), %partition, %error, "failed to close log; skipping the clean shutdown marker");
             }
             return Ok(report);
         }
@@ -86,7 +91,7 @@ impl DirInner {
             names.sync_dir(&self.path)?;
             report.clean = true;
         }
-        // As Kafka does: the file goes, then the lock on it.
+        // Like Kafka, remove the file before releasing its lock.
         names.remove(&self.path.join(LOCK))?;
         Ok(report)
     }

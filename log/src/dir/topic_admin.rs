@@ -1,4 +1,4 @@
-//! Making, changing and deleting the topics of a directory.
+//! Listing, creating, altering and deleting the topics of a data directory.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,35 +13,35 @@ use crate::config::topics_file::{TOPICS, Topic, problem};
 use crate::error::{Error, Result, TopicProblem};
 use crate::topic_name::DirKind;
 
-/// What could be found out of the topics of a directory.
+/// The topics found by [`LogDir::survey`], with any errors from reading their ids.
 #[derive(Debug, Default)]
 #[non_exhaustive]
 pub struct TopicSurvey {
-    /// The topics, by name. One whose id nobody knows has [`Uuid::ZERO`].
+    /// The topics by name. An unknown id is [`Uuid::ZERO`].
     pub topics: BTreeMap<String, Topic>,
-    /// Partitions whose folder should have told the topic's id and could not be read, with the error.
+    /// The partitions whose topic id could not be read, with their errors.
     pub failed: Vec<(TopicPartition, Error)>,
 }
 
 impl LogDir {
-    /// Name of the file in which a directory that stands alone keeps its topics and their configuration.
+    /// The name of the file that stores a standalone directory's topics and their configuration.
     pub const TOPICS_FILE: &str = TOPICS;
 
-    /// The topics of the directory, by name: those of `kseg-topics.json`, and those that only have folders, as a broker
-    /// leaves them. One whose folders tell of no id has [`Uuid::ZERO`].
+    /// Returns the topics by name: those in `kseg-topics.json`, and those that only have partition
+    /// directories, such as a broker's. An unknown id is [`Uuid::ZERO`].
     ///
     /// # Errors
-    /// [`Error::Io`]; [`Error::SmallFile`] for a malformed `partition.metadata`: [`survey`](Self::survey) then still tells
-    /// of the others.
+    /// [`Error::Io`], or [`Error::SmallFile`] for a malformed `partition.metadata`. Use
+    /// [`survey`](Self::survey) to list topics despite such files.
     pub fn topics(&self) -> Result<BTreeMap<String, Topic>> {
         let TopicSurvey { topics, failed } = self.survey()?;
         failed.into_iter().next().map_or(Ok(topics), |(_, error)| Err(error))
     }
 
-    /// As [`topics`](Self::topics), whatever becomes of single ones.
+    /// Lists topics like [`topics`](Self::topics), but collects per-partition errors instead of failing.
     ///
     /// # Errors
-    /// [`Error::Io`] where the directory cannot be listed.
+    /// [`Error::Io`] if the directory cannot be listed.
     pub fn survey(&self) -> Result<TopicSurvey> {
         let _call = self.inner.enter()?;
         let entries: BTreeMap<_, _> = {
@@ -63,13 +63,15 @@ impl LogDir {
         Ok(self.inner.config.lock().topic(topic).effective().clone())
     }
 
-    /// Makes a topic with `partitions` partitions, and their folders. Durable on return.
+    /// Durably creates a topic and its partition directories.
     ///
     /// # Errors
-    /// [`Error::TopicName`]; [`Error::Topic`] where there is one, its name
-    /// collides with another's, or the number is below 1; [`Error::Config`]: nothing was changed.
-    /// [`Error::Io`], [`Error::NotADirectory`] where a file is in the place of a
-    /// folder: the topic is there where its entry could be written, and its folders are made when their logs are asked for.
+    /// These errors change nothing:
+    /// - [`Error::TopicName`] or [`Error::Config`] for an invalid name or configuration.
+    /// - [`Error::Topic`] if the topic exists, its name collides with another, or `partitions` is below 1.
+    ///
+    /// After [`Error::Io`], or [`Error::NotADirectory`] for a file at a partition's path, the topic may
+    /// already be registered. [`get_or_create`](Self::get_or_create) then creates the missing partitions.
     pub fn create_topic<'a>(
         &self,
         name: &str,
@@ -84,15 +86,15 @@ impl LogDir {
         Ok(topic)
     }
 
-    /// Changes a topic's configuration: sets the keys of `set`, then takes back those of `unset`. In force at once for logs
-    /// that are open, as [`Log::update_config`](crate::Log::update_config) says.
+    /// Changes a topic's configuration by applying `set` and then removing the keys in `unset`. Open logs are
+    /// updated immediately, as by [`Log::update_config`](crate::Log::update_config).
     ///
     /// A topic that has only folders gets an entry and keeps its id, or lack of one. A broker does not see the change,
     /// and a later change of the same key in the metadata log takes precedence.
     ///
     /// # Errors
-    /// [`Error::Topic`] where there is none, or a key of `unset` has no value;
-    /// [`Error::Config`]; nothing was changed. [`Error::Io`].
+    /// [`Error::Topic`] if the topic does not exist or a key in `unset` is not set, and [`Error::Config`] for
+    /// an invalid configuration. Neither changes anything. [`Error::Io`] if a write fails.
     ///
     /// Source: Kafka `kafka-configs --alter`.
     pub fn alter_topic<'a>(
@@ -104,11 +106,10 @@ impl LogDir {
         self.change_topic(name, set, unset, None)
     }
 
-    /// Does what [`alter_topic`](Self::alter_topic) does and, with `partitions`, what [`add_partitions`](Self::add_partitions)
-    /// does, as one: both are written or neither.
+    /// Changes a topic's configuration and, optionally, its partition count in one atomic update.
     ///
     /// # Errors
-    /// As there.
+    /// Those of [`alter_topic`](Self::alter_topic) and [`add_partitions`](Self::add_partitions).
     pub fn change_topic<'a>(
         &self,
         name: &str,
@@ -139,22 +140,22 @@ impl LogDir {
         Ok(topic)
     }
 
-    /// Gives a topic more partitions, `partitions` in all, and makes their folders.
+    /// Increases a topic's partition count to `partitions` and creates the new partition directories.
     ///
     /// # Errors
-    /// [`Error::Topic`] where there is none, or it has as many already.
-    /// [`Error::Io`].
+    /// [`Error::Topic`] if the topic does not exist or already has at least that many partitions.
+    /// [`Error::Io`] if a write fails.
     ///
     /// Source: Kafka `kafka-topics --alter --partitions`.
     pub fn add_partitions(&self, name: &str, partitions: i32) -> Result<Topic> {
         self.change_topic(name, [], [], Some(partitions))
     }
 
-    /// Deletes a topic: its entry at once, its partitions as [`delete`](Self::delete) does.
+    /// Deletes a topic and all its partitions. See [`delete`](Self::delete).
     ///
     /// # Errors
-    /// [`Error::Topic`] where there is none. [`Error::Io`]: partitions may be left,
-    /// which a second call deletes.
+    /// [`Error::Topic`] if the topic does not exist. After [`Error::Io`] some partitions may remain; call
+    /// again to delete them.
     pub fn delete_topic(&self, name: &str) -> Result<()> {
         let _call = self.inner.enter()?;
         if !self.inner.knows(name)? {
@@ -165,17 +166,14 @@ impl LogDir {
 }
 
 impl DirInner {
-    /// Whether there is an entry or a folder of the topic.
-    ///
-    /// # Errors
-    /// [`Error::Io`](crate::Error::Io) where the directory cannot be listed.
+    /// Returns whether the topic is registered or has a partition directory.
     pub(crate) fn knows(&self, topic: &str) -> Result<bool> {
         let _call = self.enter()?;
         Ok(self.config.lock().topics.0.contains_key(topic)
             || self.partitions()?.iter().any(|p| p.topic == topic))
     }
 
-    /// Deletes what there is of a topic.
+    /// Deletes a topic's partitions, future logs and entry, if any.
     pub(crate) fn delete_topic(self: &Arc<Self>, name: &str) -> Result<()> {
         let _call = self.serve()?;
         for (folder, partition, kind) in self.folders()?.into_iter().filter(|(_, p, _)| p.topic == name) {
@@ -188,7 +186,7 @@ impl DirInner {
         self.save_config(|config| config.remove_topic(name))
     }
 
-    /// Makes the entry of a new topic; `folders` are the topics that have folders.
+    /// Registers a new topic. `folders` names the topics that have partition directories.
     pub(crate) fn note_topic(&self, name: &str, topic: &Topic, folders: &BTreeSet<String>) -> Result<()> {
         topic.log_config(&self.options.config)?;
         self.try_save_config(|config| {
@@ -198,8 +196,8 @@ impl DirInner {
         })
     }
 
-    /// Takes up the topics of the node, in the place of what is said of them here: a partition of theirs may come here. They are
-    /// in force also where the file cannot be written; the next change writes it.
+    /// Overwrites local topic entries with the node's, because their partitions may be placed here. If the
+    /// write fails they still apply, and the next change saves them.
     pub(crate) fn adopt_topics(&self, all: &BTreeMap<String, Topic>) {
         let topics = &mut self.config.lock().topics;
         let before = topics.clone();
@@ -208,7 +206,7 @@ impl DirInner {
             && !self.is_broker_dir
             && let Err(error) = self.track_health(topics.write(&*self.options.backend, &self.path))
         {
-            warn!(dir = %self.path.display(), %error, "topics of other directories not written");
+            warn!(dir = %self.path.display(), %error, "failed to save topics from the other data directories");
         }
     }
 
@@ -230,7 +228,7 @@ impl DirInner {
         Ok(())
     }
 
-    /// A topic by its entry, or else by its folders.
+    /// Looks up a topic's entry, falling back to its partition directories.
     fn known_topic(&self, name: &str) -> Result<Topic> {
         if let Some(topic) = self.config.lock().entry(name) {
             return Ok(topic);
@@ -242,7 +240,7 @@ impl DirInner {
         topics.remove(name).ok_or_else(|| problem(name, TopicProblem::Unknown))
     }
 
-    /// What the folders tell of the topics that are `asked` for.
+    /// Derives the topics selected by `asked` from their partition directories.
     fn topics_of_folders(&self, asked: impl Fn(&str) -> bool) -> Result<TopicSurvey> {
         let mut found = TopicSurvey::default();
         for partition in self.partitions()?.into_iter().filter(|partition| asked(&partition.topic)) {

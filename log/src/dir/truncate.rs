@@ -8,11 +8,13 @@ use crate::error::Result;
 use crate::partition::Log;
 
 impl LogDir {
-    /// Truncates a partition's log and writes the recovery points at once: one above the log end would let recovery pass
-    /// over what is written later. Where a sealed segment is reached, compaction of the log is held off meanwhile.
+    /// Truncates a partition with [`Log::truncate_to`] and writes the checkpoints.
+    ///
+    /// The checkpoint is needed because a recovery point above the log end would make recovery skip later
+    /// writes. Compaction is paused if the truncation reaches a sealed segment.
     ///
     /// # Errors
-    /// As [`Log::truncate_to`] and [`checkpoint`](Self::checkpoint).
+    /// Those of [`Log::truncate_to`] and [`checkpoint`](Self::checkpoint).
     pub fn truncate_to(&self, partition: &TopicPartition, offset: Offset) -> Result<bool> {
         let _call = self.inner.serve()?;
         let Some(log) = self.get(partition)? else { return Ok(false) };
@@ -24,10 +26,10 @@ impl LogDir {
         Ok(truncated)
     }
 
-    /// As [`Log::truncate_fully_and_start_at`], with compaction held off, and writes the recovery points at once.
+    /// Empties a partition and restarts it at `offset` with compaction paused, then writes the checkpoints.
     ///
     /// # Errors
-    /// As there, and as [`checkpoint`](Self::checkpoint).
+    /// Those of [`Log::truncate_fully_and_start_at`] and [`checkpoint`](Self::checkpoint).
     pub fn truncate_fully_and_start_at(
         &self,
         partition: &TopicPartition,
@@ -42,7 +44,7 @@ impl LogDir {
 }
 
 impl DirInner {
-    /// Runs `truncate` while the log is not compacted, and tells where its active segment begins then.
+    /// Runs `truncate` with compaction paused, then reports the new active base offset to the cleaner.
     fn cut<T>(
         &self,
         partition: &TopicPartition,

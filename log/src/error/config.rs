@@ -1,8 +1,8 @@
-//! What is wrong with a configuration.
+//! Configuration errors.
 
 use std::fmt;
 
-/// A configuration that is refused: which key, what was given, what would be right.
+/// An invalid configuration, with the key, the value and a hint for correcting it.
 ///
 /// Source: Kafka `ConfigException` and `InvalidConfigurationException`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -14,7 +14,7 @@ pub enum ConfigError {
         key: String,
         /// Its value as given.
         value: String,
-        /// Which keys it may mean, or what became of this one.
+        /// A hint, such as similar keys or a note that Kafka removed the key.
         allowed: String,
     },
     /// The value is not of the key's type, or outside its range.
@@ -23,14 +23,14 @@ pub enum ConfigError {
         key: String,
         /// The value as given.
         value: String,
-        /// What the key takes.
+        /// A description of the valid values.
         allowed: String,
     },
-    /// Two values, each allowed, that do not go together.
+    /// Two individually valid values conflict with each other.
     Conflict {
-        /// The key that is refused.
+        /// The rejected key.
         key: String,
-        /// Its value.
+        /// The value of the rejected key.
         value: String,
         /// The relation that must hold, with the other key and its value.
         allowed: String,
@@ -46,7 +46,7 @@ impl ConfigError {
         }
     }
 
-    /// The key that is refused.
+    /// Returns the rejected key.
     pub fn key(&self) -> &str {
         match self {
             ConfigError::UnknownKey { key, .. }
@@ -55,7 +55,7 @@ impl ConfigError {
         }
     }
 
-    /// Kafka's name for this error.
+    /// Returns the name of the equivalent Kafka exception.
     pub fn kafka_name(&self) -> &'static str {
         match self {
             ConfigError::UnknownKey { .. } | ConfigError::Conflict { .. } => "InvalidConfigurationException",
@@ -63,7 +63,7 @@ impl ConfigError {
         }
     }
 
-    /// The same error under the name by which the value was given.
+    /// Replaces the key in the error with the synonym that the caller used.
     pub(crate) fn renamed(mut self, name: &str) -> ConfigError {
         match &mut self {
             ConfigError::UnknownKey { key, .. }
@@ -81,10 +81,10 @@ impl fmt::Display for ConfigError {
                 write!(f, "unknown configuration key {key} (given as {key}={value}): {allowed}")
             }
             ConfigError::InvalidValue { key, value, allowed } => {
-                write!(f, "{key}={value} is refused: it takes {allowed}")
+                write!(f, "{key}={value} is invalid: expected {allowed}")
             }
             ConfigError::Conflict { key, value, allowed } => {
-                write!(f, "{key}={value} is refused: {allowed}")
+                write!(f, "{key}={value} is invalid: {allowed}")
             }
         }
     }

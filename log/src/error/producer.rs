@@ -1,30 +1,30 @@
-//! Batches that a producer must not append.
+//! Errors from idempotence and transaction checks.
 
 use std::fmt;
 
 use kseg_format::{Offset, ProducerId};
 
-/// A batch that contradicts what is known of its producer. Nothing of its append counts.
+/// An error for a batch that conflicts with its producer's state. The whole append is rejected.
 ///
-/// Epochs and sequences are shown as they lie in batches: -1 is none.
+/// Epochs and sequences are the raw values from the batch, where -1 means none.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ProducerStateError {
-    /// The producer's epoch is below the one known, or a marker's not above it that has to raise it: another producer has taken
-    /// over the id.
+    /// The batch has a stale producer epoch, usually because another producer has taken over the id. Also
+    /// returned for a transaction marker that must increase the epoch but does not.
     InvalidProducerEpoch {
-        /// The producer.
+        /// The producer id.
         producer: ProducerId,
         /// Base offset of the batch.
         offset: Offset,
         /// The batch's epoch.
         epoch: i16,
-        /// The known epoch.
+        /// The producer's current epoch.
         known: i16,
     },
-    /// The batch's first sequence does not follow the last one known: a batch is missing, or came twice.
+    /// The batch does not start with the next expected sequence number, so a batch is missing or repeated.
     OutOfOrderSequence {
-        /// The producer.
+        /// The producer id.
         producer: ProducerId,
         /// Base offset of the batch.
         offset: Offset,
@@ -32,54 +32,54 @@ pub enum ProducerStateError {
         epoch: i16,
         /// The batch's first sequence.
         found: i32,
-        /// The one that must come next.
+        /// The next expected sequence number.
         expected: i32,
     },
-    /// A batch outside any transaction, of a producer that has one open.
+    /// A producer with an open transaction sent a non-transactional batch.
     InvalidTxnState {
-        /// The producer.
+        /// The producer id.
         producer: ProducerId,
         /// Base offset of the batch.
         offset: Offset,
         /// First offset of the open transaction.
         transaction_start: Offset,
     },
-    /// The first batch of a transaction that has not been verified, or whose verification a batch or marker has ended.
+    /// A batch starts a transaction that was never verified, or whose verification is no longer valid.
     Unverified {
-        /// The producer.
+        /// The producer id.
         producer: ProducerId,
         /// Base offset of the batch.
         offset: Offset,
     },
-    /// A marker of a transaction coordinator that another one has replaced.
+    /// A transaction marker comes from a coordinator that has been replaced.
     TransactionCoordinatorFenced {
-        /// The producer.
+        /// The producer id.
         producer: ProducerId,
         /// Offset of the marker.
         offset: Offset,
         /// The marker's coordinator epoch.
         coordinator_epoch: i32,
-        /// The known coordinator epoch.
+        /// The current coordinator epoch.
         known: i32,
     },
-    /// A marker from a coordinator without the transaction version, on which the check of its epoch depends.
+    /// A coordinator appended a marker without a transaction version, which is needed to check its epoch.
     MissingTransactionVersion {
-        /// The producer.
+        /// The producer id.
         producer: ProducerId,
         /// Offset of the marker.
         offset: Offset,
     },
-    /// A transaction is completed that is not among the open ones.
+    /// The transaction being completed is not open.
     UnknownTransaction {
-        /// The producer.
+        /// The producer id.
         producer: ProducerId,
-        /// Its first offset.
+        /// The first offset of the transaction.
         first_offset: Offset,
     },
 }
 
 impl ProducerStateError {
-    /// Kafka's name for this error.
+    /// Returns the name of the equivalent Kafka exception.
     pub fn kafka_name(&self) -> &'static str {
         match self {
             ProducerStateError::InvalidProducerEpoch { .. } => "InvalidProducerEpochException",
@@ -101,8 +101,8 @@ impl fmt::Display for ProducerStateError {
         match self {
             ProducerStateError::InvalidProducerEpoch { producer, offset, epoch, known } => write!(
                 f,
-                "producer {producer} at offset {offset}: its epoch {epoch} is {} the known one, {known}",
-                // A marker that ends a transaction has to raise it.
+                "producer {producer} at offset {offset}: epoch {epoch} is {} the current epoch {known}",
+                // An equal epoch is an error for a marker that must increase it.
                 if epoch < known { "below" } else { "not above" }
             ),
             ProducerStateError::OutOfOrderSequence { producer, offset, epoch, found, expected } => write!(
@@ -111,13 +111,13 @@ impl fmt::Display for ProducerStateError {
             ),
             ProducerStateError::InvalidTxnState { producer, offset, transaction_start } => write!(
                 f,
-                "producer {producer} at offset {offset}: a batch outside a transaction, but one is open since \
+                "producer {producer} at offset {offset}: non-transactional batch inside the transaction that started at \
                  offset {transaction_start}"
             ),
             ProducerStateError::Unverified { producer, offset } => {
                 write!(
                     f,
-                    "producer {producer} at offset {offset}: the transaction that it begins is not verified"
+                    "producer {producer} at offset {offset}: the batch starts a transaction that is not verified"
                 )
             }
             ProducerStateError::TransactionCoordinatorFenced {
@@ -128,13 +128,16 @@ impl fmt::Display for ProducerStateError {
             } => write!(
                 f,
                 "producer {producer} at offset {offset}: the marker's coordinator epoch {coordinator_epoch} is \
-                 below the known one, {known}"
+                 below the current coordinator epoch {known}"
             ),
             ProducerStateError::MissingTransactionVersion { producer, offset } => {
-                write!(f, "producer {producer} at offset {offset}: a marker without a transaction version")
+                write!(
+                    f,
+                    "producer {producer} at offset {offset}: a transaction version is required to append a marker"
+                )
             }
             ProducerStateError::UnknownTransaction { producer, first_offset } => {
-                write!(f, "producer {producer}: no transaction is open since offset {first_offset}")
+                write!(f, "producer {producer}: no open transaction starts at offset {first_offset}")
             }
         }
     }

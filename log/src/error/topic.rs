@@ -2,24 +2,24 @@
 
 use std::fmt;
 
-/// Longest name of a topic, in characters; leaves room in a directory's name for what is appended to it.
+/// The maximum topic name length in characters. Leaves room for the partition number in a directory name.
 pub(crate) const TOPIC_LEN_MAX: usize = 249;
 
-/// The topic of the metadata quorum; its log is not a data directory's to manage.
+/// The name of the KRaft metadata topic. A data directory does not manage its log.
 pub const CLUSTER_METADATA_TOPIC: &str = "__cluster_metadata";
 
-/// A directory's name that names no partition.
+/// An error for an invalid partition directory name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct DirNameError {
-    /// The name.
+    /// The invalid name.
     pub name: String,
-    /// What is wrong with it.
+    /// The reason the name is invalid.
     pub reason: &'static str,
 }
 
 impl DirNameError {
-    /// Kafka's name for this error.
+    /// Returns the name of the equivalent Kafka exception.
     pub fn kafka_name(&self) -> &'static str {
         "KafkaException"
     }
@@ -33,37 +33,37 @@ impl fmt::Display for DirNameError {
 
 impl std::error::Error for DirNameError {}
 
-/// Why a name may not be a topic's.
+/// An error for an invalid topic name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum TopicNameError {
-    /// It is empty.
+    /// The name is empty.
     Empty,
-    /// It is `.` or `..`.
+    /// The name is `.` or `..`.
     Dots {
         /// The name.
         name: String,
     },
-    /// It is [`CLUSTER_METADATA_TOPIC`].
+    /// The name is [`CLUSTER_METADATA_TOPIC`], which is reserved.
     ClusterMetadata,
-    /// It has more than 249 characters.
+    /// The name is longer than 249 characters.
     TooLong {
-        /// How many it has.
+        /// The length of the name in characters.
         len: usize,
     },
-    /// It has a character other than `a-z A-Z 0-9 . _ -`.
+    /// The name contains a character other than `a-z A-Z 0-9 . _ -`.
     Character {
         /// The name.
         name: String,
-        /// Where the character begins, in bytes.
+        /// The byte position of the invalid character.
         at: usize,
-        /// The character.
+        /// The invalid character.
         found: char,
     },
 }
 
 impl TopicNameError {
-    /// Kafka's name for this error.
+    /// Returns the name of the equivalent Kafka exception.
     pub fn kafka_name(&self) -> &'static str {
         match self {
             TopicNameError::ClusterMetadata => "InvalidRequestException",
@@ -75,20 +75,17 @@ impl TopicNameError {
 impl fmt::Display for TopicNameError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            TopicNameError::Empty => f.write_str("a topic's name must not be empty"),
-            TopicNameError::Dots { name } => write!(f, "a topic's name must not be {name:?}"),
+            TopicNameError::Empty => f.write_str("a topic name must not be empty"),
+            TopicNameError::Dots { name } => write!(f, "a topic name must not be {name:?}"),
             TopicNameError::ClusterMetadata => {
-                write!(
-                    f,
-                    "{CLUSTER_METADATA_TOPIC} is the metadata quorum's, and no topic of a data directory"
-                )
+                write!(f, "{CLUSTER_METADATA_TOPIC} is reserved for the KRaft metadata log")
             }
             TopicNameError::TooLong { len } => {
-                write!(f, "a topic's name has at most {TOPIC_LEN_MAX} characters, this one has {len}")
+                write!(f, "topic name is too long: {len} characters, the limit is {TOPIC_LEN_MAX}")
             }
             TopicNameError::Character { name, at, found } => write!(
                 f,
-                "a topic's name consists of a-z, A-Z, 0-9, '.', '_' and '-': {name:?} has {found:?} at {at}"
+                "a topic name may only contain a-z, A-Z, 0-9, '.', '_' and '-': {name:?} has {found:?} at byte {at}"
             ),
         }
     }
@@ -96,27 +93,27 @@ impl fmt::Display for TopicNameError {
 
 impl std::error::Error for TopicNameError {}
 
-/// A topic that cannot be made, found or changed as asked. Nothing was changed.
+/// The reason a request to create, alter or delete a topic was rejected.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum TopicProblem {
-    /// There is one of this name.
+    /// The topic already exists.
     Exists,
-    /// There is none of this name.
+    /// The topic does not exist.
     Unknown,
-    /// Its name differs from that of another topic in `.` against `_` alone.
+    /// The name equals that of an existing topic when `.` and `_` are treated as the same character.
     Collides {
         /// The other topic.
         with: String,
     },
-    /// The number of partitions is below 1, or not above what there is.
+    /// The partition count is below 1, or is not an increase for an existing topic.
     Partitions {
-        /// How many were asked for.
+        /// The requested partition count.
         asked: i32,
-        /// The fewest allowed.
+        /// The minimum valid partition count.
         at_least: i32,
     },
-    /// A configuration key that is to be taken away has no value.
+    /// The configuration key to remove is not set on the topic.
     NoSuchKey {
         /// The key.
         key: String,
@@ -138,13 +135,15 @@ impl TopicProblem {
 impl fmt::Display for TopicProblem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            TopicProblem::Exists => f.write_str("there is one already"),
+            TopicProblem::Exists => f.write_str("already exists"),
             TopicProblem::Unknown => f.write_str("there is no such topic"),
-            TopicProblem::Collides { with } => write!(f, "its name collides with that of {with}"),
+            TopicProblem::Collides { with } => {
+                write!(f, "the name collides with topic {with} ('.' and '_' are equivalent)")
+            }
             TopicProblem::Partitions { asked, at_least } => {
                 write!(f, "{asked} partitions: expected at least {at_least}")
             }
-            TopicProblem::NoSuchKey { key } => write!(f, "it has no value for {key}"),
+            TopicProblem::NoSuchKey { key } => write!(f, "cannot remove {key} because it is not set"),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Partitions that two data directories hold, as a crash between the two renames that end a move leaves them.
+//! Resolving partitions left in two data directories by a crash between the final renames of a move.
 
 use std::collections::BTreeMap;
 
@@ -12,8 +12,8 @@ use crate::partition::Log;
 use crate::partition::read::Isolation;
 
 impl LogManager {
-    /// Deletes of two folders of a partition the one of which the other has everything. Where each has something of its own
-    /// nobody is given either. A directory that cannot be listed is out of service.
+    /// Deletes redundant copies, and blocks access to partitions whose copies have diverged. A directory that
+    /// cannot be listed goes offline.
     pub(super) fn resolve_duplicates(&self) -> Result<()> {
         let mut seen: BTreeMap<TopicPartition, &LogDir> = BTreeMap::new();
         for dir in self.live() {
@@ -37,10 +37,10 @@ impl LogManager {
                     undecided => {
                         let why = match undecided {
                             Err(error) => error.to_string(),
-                            Ok(_) => "each has something that the other has not".to_owned(),
+                            Ok(_) => "the copies have diverged".to_owned(),
                         };
                         let dirs = [other.path().display(), dir.path().display()];
-                        error!(%partition, one = %dirs[0], other = %dirs[1], why, "a partition in two directories");
+                        error!(%partition, one = %dirs[0], other = %dirs[1], why, "partition exists in two data directories");
                         other.inner.mark_duplicate(&partition, dir.path());
                         dir.inner.mark_duplicate(&partition, other.path());
                     }
@@ -51,7 +51,7 @@ impl LogManager {
     }
 }
 
-/// The directory that keeps the partition, where one of the two has all that the other has: the other's is deleted.
+/// Deletes one copy if the other contains all its data. Returns the directory of the remaining copy.
 fn settle<'d>(partition: &TopicPartition, dirs: [&'d LogDir; 2]) -> Result<Option<&'d LogDir>> {
     let [one, other] = dirs;
     if one.topic_id(partition)? != other.topic_id(partition)? {
@@ -71,12 +71,14 @@ fn settle<'d>(partition: &TopicPartition, dirs: [&'d LogDir; 2]) -> Result<Optio
     kept.checkpoint()?;
     spare.inner.delete(partition, false)?;
     let dirs = [kept.path().display(), spare.path().display()];
-    info!(%partition, kept = %dirs[0], deleted = %dirs[1], "a move that was interrupted has been ended");
+    info!(%partition, kept = %dirs[0], deleted = %dirs[1], "resolved an interrupted partition move");
     Ok(Some(kept))
 }
 
-/// Whether `log` has, byte for byte, all that can be read of `other`, but for what lies below its log start: that was raised in
-/// one of them and may not have come to the checkpoint of the other.
+/// Returns whether `log` contains every readable batch of `other`, byte for byte.
+///
+/// Offsets below either log start are ignored, because a raised log start may have reached only one
+/// checkpoint.
 fn holds(log: &Log, other: &Log) -> Result<bool> {
     let (start, end) = (other.log_start_offset(), other.log_end_offset());
     let mut next = start.max(log.log_start_offset());
@@ -92,7 +94,7 @@ fn holds(log: &Log, other: &Log) -> Result<bool> {
         let Some(ours) = bytes(log, next)? else { return Ok(false) };
         let from = next;
         for (ours, theirs) in Batches::new(&ours).zip(Batches::new(&theirs)) {
-            // The last of a read may be a part of a batch; the first is whole.
+            // The last batch of a read may be incomplete, but the first never is.
             let (Ok(ours), Ok(theirs)) = (ours, theirs) else { break };
             if ours.as_bytes() != theirs.as_bytes() {
                 return Ok(false);

@@ -1,4 +1,4 @@
-//! Moving a partition from one data directory to another: a copy is made beside it, in steps, and takes its place.
+//! Moving a partition between data directories by copying it in steps and then switching to the copy.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -13,10 +13,10 @@ use crate::error::{Error, Result};
 use crate::partition::Log;
 use crate::partition::read::Isolation;
 
-/// The copies that are being made, of each partition one at most.
+/// The moves in progress, at most one per partition.
 pub(super) type Moves = BTreeMap<TopicPartition, Move>;
 
-/// A copy, and the log that all of it comes from.
+/// The source and destination logs of a move.
 pub(super) struct Move {
     from: Weak<Log>,
     copy: Weak<Log>,
@@ -24,26 +24,27 @@ pub(super) struct Move {
 
 impl Move {
     fn is_of(&self, from: &Arc<Log>, copy: &Arc<Log>) -> bool {
-        // What a weak pointer points at is not given to another value, however dead it is.
+        // A weak pointer keeps its allocation alive, so the address cannot be reused.
         self.from.as_ptr() == Arc::as_ptr(from) && self.copy.as_ptr() == Arc::as_ptr(copy)
     }
 }
 
 impl LogManager {
-    /// Copies a step of a partition to the directory at `to`, at least one batch and at most about `max_bytes`; once the copy
-    /// has caught up it becomes the partition, and the old one is deleted. Returns how many bytes are still to be copied: 0
-    /// when the move is done.
+    /// Performs one step of moving a partition to the data directory `to`. Returns the bytes left to copy, or
+    /// 0 when the move is complete.
     ///
-    /// A copy is gone on with while this manager is there. One that it finds was left by another process, or by a move to
-    /// somewhere else: nothing tells whether the partition still has what is in it, since a crash may have taken the
-    /// partition's end, or the topic may have been made anew. It is deleted, and the move begins again.
+    /// A step copies up to about `max_bytes`, and at least one batch. Appends may continue between steps. The
+    /// last step blocks appends, switches to the copy and deletes the original. Callers must then get the new
+    /// log from the manager.
     ///
-    /// Appends may go on between steps. Between the last step and the return the partition takes none: the old log is
-    /// closed, and whoever holds it asks the manager for the new one.
+    /// Only the manager that started a move can continue it. A copy left by another process or an earlier
+    /// move may be stale, so it is deleted and the move restarts.
     ///
     /// # Errors
-    /// [`Error::InvalidArgument`] where the partition is in no directory, or in that one already. [`Error::Duplicate`].
-    /// [`Error::Io`]: the partition is where it was, unless the copy had its place already and only what follows failed.
+    /// - [`Error::InvalidArgument`] if the partition does not exist or is already in `to`.
+    /// - [`Error::Duplicate`] if two directories contain the partition.
+    /// - [`Error::Io`] on an I/O failure. The partition stays in its original directory unless the switch had
+    ///   already happened.
     ///
     /// Source: Kafka `LogManager.replaceCurrentWithFutureLog`, KIP-113.
     pub fn move_step(&self, partition: &TopicPartition, to: &Path, max_bytes: usize) -> Result<u64> {
@@ -54,15 +55,15 @@ impl LogManager {
         let _call = self.enter()?;
         let mut moves = self.placing.lock();
         let refuse = |what| Err(Error::InvalidArgument { what: format!("{partition}: {what}") });
-        let Some(source) = self.dir_of(partition)? else { return refuse("in no data directory") };
+        let Some(source) = self.dir_of(partition)? else { return refuse("cannot move: partition not found") };
         if source.path() == target.path() {
-            return refuse("in that data directory already");
+            return refuse("cannot move: already in the target data directory");
         }
-        let Some(log) = source.get(partition)? else { return refuse("in no data directory") };
+        let Some(log) = source.get(partition)? else { return refuse("cannot move: partition not found") };
         let future = self.copy_of(&mut moves, partition, (source, &log), target)?;
         let start = first_offset(&log)?;
         if future.log_end_offset() < start {
-            // Retention has gone past what was copied.
+            // Retention has deleted everything copied so far.
             future.truncate_fully_and_start_at(start, None)?;
         }
         agree(&log, &future)?;
@@ -75,7 +76,7 @@ impl LogManager {
         let saved = source.inner.config.lock().saved.clone();
         target.inner.save_config(|config| config.save_moved_partition(partition, &saved))?;
         let mut promoted = None;
-        // The source takes nothing meanwhile, and nothing at all once the copy has taken its place.
+        // Appends to the source block during the switch and fail after it.
         let mut take_its_place = || {
             log.close_after(|| {
                 agree(&log, &future)?;
@@ -100,15 +101,15 @@ impl LogManager {
             }),
         };
         if promoted.is_none() {
-            // Of the two folders that the partition may have by now, the old one is in service.
+            // The switch failed. The source stays current, so remove any copy that was already renamed.
             if target.offline().is_none()
                 && let Err(error) = target.inner.delete(partition, false)
             {
-                warn!(dir = %target.path().display(), %partition, %error, "what a failed move left is still there");
+                warn!(dir = %target.path().display(), %partition, %error, "failed to clean up after a failed move");
             }
             return moved.map(|()| 0);
         }
-        // Of the two folders the new one is in service, whatever could not be noted.
+        // The copy is now current, even if the cleaner checkpoint could not be updated.
         let deleted = source.inner.delete(partition, false);
         if deleted.is_err() {
             source.inner.mark_duplicate(partition, target.path());
@@ -118,8 +119,8 @@ impl LogManager {
         Ok(0)
     }
 
-    /// The copy that this manager is making of `log` in `target`; begun where there is none. Any other copy of the partition,
-    /// wherever it is, is given up.
+    /// Returns this manager's future log for `log` in `target`. If there is none, discards stale copies and
+    /// creates one.
     fn copy_of(
         &self,
         moves: &mut Moves,
@@ -134,7 +135,7 @@ impl LogManager {
             return Ok(copy);
         }
         self.discard_future_logs(moves, partition)?;
-        // What was truncated before does not matter to a copy that has nothing yet.
+        // Earlier truncations do not affect an empty copy.
         log.take_dropped();
         let (config, id) = ((*log.config()).clone(), source.topic_id(partition)?);
         let copy = target.inner.begin_future(partition, config, first_offset(log)?, id)?;
@@ -142,22 +143,24 @@ impl LogManager {
         Ok(copy)
     }
 
-    /// Deletes the copies of a partition in all directories that serve. Those in another are of no use to anybody when it is back.
+    /// Deletes a partition's future logs in all online directories. Those in offline directories are never
+    /// reused.
     pub(super) fn discard_future_logs(&self, moves: &mut Moves, partition: &TopicPartition) -> Result<()> {
         moves.remove(partition);
         self.live().try_for_each(|dir| dir.inner.delete_future(partition))
     }
 }
 
-/// Where a copy of a log begins: whole batches are copied, and the first may begin below the log start.
+/// Returns the offset at which a copy starts. Batches are copied whole, so it may be below the log start
+/// offset.
 fn first_offset(log: &Log) -> Result<Offset> {
     let first = log.read(log.log_start_offset(), 1, Isolation::LogEnd, true)?.offset;
     Ok(first.min(log.log_start_offset()))
 }
 
-/// Drops of `copy` what was truncated in `from` since it was copied.
+/// Applies to `copy` any truncation of `from` since the last step.
 ///
-/// Source: Kafka `ReplicaAlterLogDirsThread`, which is told of truncations.
+/// Source: Kafka `ReplicaAlterLogDirsThread`.
 fn agree(from: &Log, copy: &Log) -> Result<()> {
     let mut end = from.log_end_offset();
     if let Some(dropped) = from.take_dropped() {
@@ -169,9 +172,9 @@ fn agree(from: &Log, copy: &Log) -> Result<()> {
     Ok(())
 }
 
-/// Appends to `to` what `from` has behind its end, at most about `max_bytes` but at least a batch.
+/// Copies the next batches from `from` to `to`: up to about `max_bytes`, and at least one batch.
 fn copy(from: &Log, to: &Log, max_bytes: usize) -> Result<()> {
-    /// One read's worth.
+    /// The maximum size of one read.
     const STEP: usize = 1 << 20;
     let mut left = max_bytes;
     loop {
@@ -181,12 +184,12 @@ fn copy(from: &Log, to: &Log, max_bytes: usize) -> Result<()> {
         }
         let fetch = from.read(next.max(from.log_start_offset()), left.min(STEP), Isolation::LogEnd, true)?;
         let Some(region) = fetch.region else {
-            // What lies between here and the end holds no batch.
+            // The remaining offsets contain no batches.
             return to.end_at(from.log_end_offset());
         };
         let bytes = region.to_bytes().map_err(Error::Io)?;
         left = left.saturating_sub(bytes.len());
-        // What is in the log goes along, also of an epoch that its epoch file has lost.
+        // Accept every epoch, including any missing from the source's epoch checkpoint.
         to.append_as_follower(bytes, LeaderEpoch::new(i32::MAX))?;
     }
 }

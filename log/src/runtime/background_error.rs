@@ -1,6 +1,4 @@
-//! What background work could not do.
-//!
-//! Nobody waits for that work, so nobody can be given its error: the last one is kept for whoever asks.
+//! Errors from background tasks. These have no caller to return to, so the most recent one is stored.
 
 use std::fmt;
 use std::sync::Arc;
@@ -9,17 +7,19 @@ use tracing::warn;
 use crate::runtime::clock::Clock;
 use crate::sync::Mutex;
 
-/// An error of work that a log does in the background.
+/// An error from a background task.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct BackgroundError {
-    /// What was done: `flush-log`, `delete-file`, `delete-producer-snapshot` or `leader-epoch-cache-flush`, as Kafka names
-    /// its tasks; `roll` where a file of the new segment's name was in the way;
-    /// `rebuild-producers` where a truncation found a batch that contradicts its producer's state.
+    /// The name of the task, such as `flush-log`, `delete-file`, `delete-producer-snapshot` or
+    /// `leader-epoch-cache-flush`.
+    ///
+    /// `roll` means that a leftover file had the new segment's name. `rebuild-producers` means that a
+    /// truncation found a batch that conflicts with its producer's state.
     pub task: &'static str,
-    /// The clock's time, in milliseconds.
+    /// The time of the failure, in milliseconds since the Unix epoch.
     pub at_ms: i64,
-    /// The error in words, with the file.
+    /// The error message, including the file path.
     pub error: String,
 }
 
@@ -29,7 +29,7 @@ impl fmt::Display for BackgroundError {
     }
 }
 
-/// Where background work leaves its errors; clones share it.
+/// A slot for the most recent background error, shared between clones.
 #[derive(Clone)]
 pub(crate) struct BackgroundErrors {
     last: Arc<Mutex<Option<BackgroundError>>>,
@@ -41,7 +41,7 @@ impl BackgroundErrors {
         BackgroundErrors { last: Arc::new(Mutex::new(None)), clock }
     }
 
-    /// Keeps the error of a result, if it is one.
+    /// Logs and stores the error in `result`, if any.
     pub(crate) fn note<T>(&self, task: &'static str, result: Result<T, impl fmt::Display>) {
         if let Err(error) = result {
             warn!(task, %error, "background work failed");

@@ -1,24 +1,24 @@
-//! Time comes in from outside.
+//! Replaceable time sources.
 
 use std::fmt;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use crate::sync::{AtomicI64, Ordering};
 
-/// Tells the time, in milliseconds since the epoch.
+/// A source of wall-clock time.
 pub trait Clock: fmt::Debug + Send + Sync {
-    /// Milliseconds since 1970-01-01T00:00:00Z.
+    /// Returns the current time in milliseconds since the Unix epoch.
     fn now_ms(&self) -> i64;
 }
 
-/// The machine's clock.
+/// The operating system's clock.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SystemClock;
 
 impl Clock for SystemClock {
     fn now_ms(&self) -> i64 {
         match SystemTime::now().duration_since(UNIX_EPOCH) {
-            // As `as_millis`, but in 64 bits.
+            // Equivalent to `as_millis`, without 128-bit arithmetic.
             Ok(since) => i64::try_from(since.as_secs())
                 .unwrap_or(i64::MAX)
                 .saturating_mul(1000)
@@ -28,19 +28,19 @@ impl Clock for SystemClock {
     }
 }
 
-/// A clock that stands still until it is set.
+/// A clock for tests that changes only when it is set.
 #[derive(Debug)]
 pub struct ManualClock(AtomicI64);
 
 impl ManualClock {
-    /// A clock that shows `now_ms`.
+    /// Creates a clock set to `now_ms`.
     pub fn new(now_ms: i64) -> Self {
         ManualClock(AtomicI64::new(now_ms))
     }
 
-    /// Sets it, forwards or back.
+    /// Sets the time, which may move backwards.
     pub fn set(&self, now_ms: i64) {
-        // Nothing is published by the time: Relaxed.
+        // Relaxed: the time publishes no other data.
         self.0.store(now_ms, Ordering::Relaxed);
     }
 }

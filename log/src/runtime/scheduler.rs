@@ -1,5 +1,4 @@
-//! Background work goes out to a scheduler that comes in from outside: one that runs on a thread, or one that is
-//! driven by hand.
+//! Schedulers for background tasks.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -12,32 +11,33 @@ use tracing::warn;
 use crate::runtime::clock::{Clock, ManualClock};
 use crate::sync::{JoinHandle, Mutex, RecvTimeoutError, Sender, is_current, spawn, unbounded};
 
-/// A piece of background work: it runs once.
+/// A background task that runs once.
 pub type Task = Box<dyn FnOnce() + Send>;
 
-/// Takes background work: flushing after a roll, removing files, writing checkpoints.
+/// An executor for background tasks, such as flushing after a roll, deleting files and writing checkpoints.
 ///
-/// A log hands over tasks with no lock of its own held, so that a scheduler may run a task before it returns. Tasks of
-/// one scheduler run one after the other, in the order in which they fall due.
+/// A log submits tasks after releasing its writer lock, so a scheduler may run them inline. Tasks run one at
+/// a time, in order of due time.
 pub trait Scheduler: fmt::Debug + Send + Sync {
-    /// Runs `task` once `delay_ms` milliseconds have passed; with 0 as soon as may be. `name` is for messages.
+    /// Runs `task` after `delay_ms` milliseconds, or as soon as possible for 0. `name` identifies the task in
+    /// log messages.
     fn schedule(&self, name: &'static str, delay_ms: u64, task: Task);
 }
 
-/// A scheduler on a thread of its own.
+/// A scheduler that runs tasks on a dedicated thread.
 ///
-/// When it is dropped, what is due has been run; what is not is dropped (files that were to be removed are removed
-/// when their log is opened again).
+/// Dropping it runs the tasks that are due and discards the rest. Files awaiting deletion are then removed
+/// when their log is next opened.
 pub struct ThreadScheduler {
     sender: Option<Sender<ScheduledTask<Instant>>>,
     thread: Option<JoinHandle>,
 }
 
 impl ThreadScheduler {
-    /// Starts the thread.
+    /// Starts the scheduler thread.
     ///
     /// # Errors
-    /// Where the system gives no thread.
+    /// Fails if the thread cannot be spawned.
     pub fn start() -> std::io::Result<Arc<Self>> {
         let (sender, receiver) = unbounded::<ScheduledTask<Instant>>();
         let thread = spawn("kseg-scheduler", move || {
@@ -79,7 +79,7 @@ impl ThreadScheduler {
 impl Scheduler for ThreadScheduler {
     fn schedule(&self, _name: &'static str, delay_ms: u64, task: Task) {
         let now = Instant::now();
-        // A delay beyond what the clock can hold is as good as never.
+        // Treat a delay that overflows the clock as never due.
         let at =
             now.checked_add(Duration::from_millis(delay_ms)).unwrap_or(now + Duration::from_secs(1 << 32));
         if let Some(sender) = &self.sender {
@@ -107,11 +107,11 @@ impl fmt::Debug for ThreadScheduler {
     }
 }
 
-/// Runs work without a delay at once, inside the call that schedules it, and starts a [`ThreadScheduler`] for the rest when
-/// the first of it comes.
+/// A scheduler that runs tasks without a delay on the calling thread, and delayed tasks on a lazily started
+/// [`ThreadScheduler`].
 ///
-/// What a directory has where it is given no other. A flush after a roll is then part of the append that rolled; with a
-/// [`ThreadScheduler`] it is not.
+/// This is the default for data directories. An append that rolls a segment therefore also waits for its
+/// flush. Use a [`ThreadScheduler`] to avoid that.
 #[derive(Debug, Default)]
 pub struct InlineScheduler {
     later: Mutex<Option<Arc<ThreadScheduler>>>,
@@ -128,7 +128,7 @@ impl Scheduler for InlineScheduler {
                 match ThreadScheduler::start() {
                     Ok(started) => *later = Some(started),
                     Err(error) => {
-                        warn!(task = name, %error, "no thread for background work, which is left undone")
+                        warn!(task = name, %error, "failed to start the scheduler thread; task dropped")
                     }
                 }
             }
@@ -140,23 +140,24 @@ impl Scheduler for InlineScheduler {
     }
 }
 
-/// A scheduler that is driven by hand, on a [`ManualClock`].
+/// A deterministic scheduler driven by a [`ManualClock`].
 ///
-/// Work without a delay runs at once, inside the call that scheduled it; the rest when the clock is moved with
-/// [`advance`](Self::advance), in the order in which it falls due.
+/// Tasks without a delay run immediately on the calling thread. Delayed tasks run during
+/// [`advance`](Self::advance), in order of due time.
 pub struct ManualScheduler {
     clock: Arc<ManualClock>,
     queue: Mutex<(u64, BinaryHeap<Reverse<ScheduledTask<i64>>>)>,
 }
 
 impl ManualScheduler {
-    /// A scheduler with nothing to do.
+    /// Creates a scheduler with no pending tasks.
     pub fn new(clock: Arc<ManualClock>) -> Arc<Self> {
         Arc::new(ManualScheduler { clock, queue: Mutex::new((0, BinaryHeap::new())) })
     }
 
-    /// Moves the clock forward by `ms`, and runs what falls due on the way, the clock at each task's due time. The last moment of
-    /// all stands for what lies beyond it, where periodic work is always due again, and does not come.
+    /// Advances the clock by `ms` and runs the tasks that become due.
+    ///
+    /// Each task sees the clock at its own due time. Tasks due at `i64::MAX` or later never run.
     pub fn advance(&self, ms: i64) {
         let until = self.clock.now_ms().saturating_add(ms);
         loop {
@@ -176,7 +177,7 @@ impl ManualScheduler {
         self.clock.set(until);
     }
 
-    /// How many tasks wait.
+    /// Returns the number of pending tasks.
     pub fn waiting(&self) -> usize {
         self.queue.lock().1.len()
     }
@@ -202,7 +203,7 @@ impl fmt::Debug for ManualScheduler {
     }
 }
 
-/// A task with its time; equal times run in the order of their numbers.
+/// A queued task, ordered by due time and then by submission number.
 struct ScheduledTask<T> {
     at: T,
     number: u64,

@@ -16,7 +16,7 @@ use kseg_log::{
     TransactionVersion, WriterOptions,
 };
 
-use crate::places;
+use crate::backends;
 use crate::support::*;
 
 /// Far longer than anything here takes: what meets it hangs.
@@ -58,7 +58,7 @@ fn cause(result: kseg_log::Result<()>) -> String {
 
 #[test]
 fn one_flush_serves_all_who_asked_before_it() {
-    places::with_each(|spec, backend, dir| {
+    backends::with_each(|spec, backend, dir| {
         let metered = Arc::new(Metered::new(backend));
         let bench = Bench::below(dir, metered.clone(), &[]);
         let log = bench.open();
@@ -184,7 +184,7 @@ fn records_that_were_deleted_before_a_flush_take_no_later_ones_with_them() {
 
 #[test]
 fn a_failed_sync_reaches_everybody_and_names_the_first_error() {
-    places::with_each(|spec, backend, dir| {
+    backends::with_each(|spec, backend, dir| {
         let faulty = Arc::new(Faulty::new(backend));
         let bench = Bench::below(dir, faulty.clone(), &[]);
         let log = bench.open();
@@ -256,7 +256,7 @@ fn a_truncation_answers_those_it_cuts_and_no_others() {
 
 #[test]
 fn a_close_keeps_the_promise_and_an_abandoned_log_says_that_it_does_not() {
-    places::with_each(|spec, backend, dir| {
+    backends::with_each(|spec, backend, dir| {
         let bench = Bench::below(dir, backend, &[]);
         let log = bench.open();
         let (asked, awaited) = (ask(&log, 100), ask(&log, 100));
@@ -337,7 +337,7 @@ fn handles_that_are_only_awaited_are_served_by_the_scheduler() {
 
 #[test]
 fn many_producers_are_all_told_and_never_too_early() {
-    places::with_each(|spec, backend, dir| {
+    backends::with_each(|spec, backend, dir| {
         let metered = Arc::new(Metered::new(backend));
         let bench = Bench::below(dir, metered.clone(), &[("internal.segment.bytes", "20000")]);
         let log = bench.open();

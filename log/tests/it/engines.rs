@@ -8,7 +8,7 @@ use kseg_format::{LeaderEpoch, Offset, Origin};
 use kseg_io_backends::{Backend, BackendSpec, Call, Fault, Faulty, Metered};
 use kseg_log::{Isolation, Log, LogDir, LogDirOptions, OpenOptions, TimestampQuery, TopicPartition};
 
-use crate::places;
+use crate::backends;
 use crate::support::*;
 
 /// How many descriptors of this process lead below `dir`.
@@ -29,7 +29,7 @@ fn twelve(n: i64) -> Vec<(i64, i64)> {
 
 #[test]
 fn iob_01_reads_of_seven_bytes_read_and_recover_the_same_log() {
-    places::with_each(|spec, backend, dir| {
+    backends::with_each(|spec, backend, dir| {
         let faulty = Arc::new(Faulty::new(backend));
         let bench = Bench::below(dir, faulty.clone(), &[]);
         let log = bench.open();
@@ -46,7 +46,7 @@ fn iob_01_reads_of_seven_bytes_read_and_recover_the_same_log() {
 
 #[test]
 fn iob_02_short_writes_leave_the_same_bytes_and_none_at_all_is_an_error() {
-    places::with_each(|spec, backend, dir| {
+    backends::with_each(|spec, backend, dir| {
         let mut whole: Option<Vec<u8>> = None;
         for short in [None, Some(1), Some(511), Some(512), Some(999)] {
             let faulty = Arc::new(Faulty::new(backend.clone()));
@@ -75,7 +75,7 @@ fn iob_02_short_writes_leave_the_same_bytes_and_none_at_all_is_an_error() {
 
 #[test]
 fn iob_03_thousands_of_tiny_batches_at_once_lie_in_order() {
-    places::with_each(|spec, backend, dir| {
+    backends::with_each(|spec, backend, dir| {
         for count in [1024, 1025, 2048, 3000] {
             let bench = Bench::below(&dir.join(count.to_string()), backend.clone(), &[]);
             let log = bench.open();
@@ -93,7 +93,7 @@ fn iob_03_thousands_of_tiny_batches_at_once_lie_in_order() {
 
 #[test]
 fn iob_04_a_log_that_is_let_go_of_leaves_what_was_appended_or_a_beginning_of_it() {
-    places::with_each(|spec, backend, dir| {
+    backends::with_each(|spec, backend, dir| {
         for round in 0..20 {
             let bench = Bench::below(&dir.join(round.to_string()), backend.clone(), &[]);
             let log = bench.open();
@@ -141,7 +141,7 @@ fn iob_07_where_there_are_no_direct_writes_it_is_told_at_the_open_and_no_append_
 
 #[test]
 fn iob_08_after_a_failed_sync_everything_fails_with_the_first_error_until_it_is_opened_again() {
-    places::with(&["memory", "std", "std+direct", "uring", "uring+direct"], |spec, backend, dir| {
+    backends::with(&["memory", "std", "std+direct", "uring", "uring+direct"], |spec, backend, dir| {
         let faulty = Arc::new(Faulty::new(backend));
         let options = || LogDirOptions::new(faulty.clone() as Arc<dyn Backend>);
         let path = dir.join("data");
@@ -172,7 +172,7 @@ fn iob_08_after_a_failed_sync_everything_fails_with_the_first_error_until_it_is_
 
 #[test]
 fn iob_09_nothing_is_accepted_behind_a_write_of_unknown_extent() {
-    places::with(&["memory", "std", "std+direct", "uring", "uring+direct"], |spec, backend, dir| {
+    backends::with(&["memory", "std", "std+direct", "uring", "uring+direct"], |spec, backend, dir| {
         let reached = Arc::new(Metered::new(backend));
         let faulty = Arc::new(Faulty::new(reached.clone() as Arc<dyn Backend>));
         let bench = Bench::below(dir, faulty.clone(), &[]);
@@ -198,7 +198,7 @@ fn iob_09_nothing_is_accepted_behind_a_write_of_unknown_extent() {
 
 #[test]
 fn iob_06_batches_lie_back_to_back_whatever_the_blocks_are() {
-    places::with_each(|spec, backend, dir| {
+    backends::with_each(|spec, backend, dir| {
         let bench = Bench::below(dir, backend, &[]);
         let log = bench.open();
         for n in 1..=5 {
@@ -272,7 +272,7 @@ impl Lived {
 fn whatever_call_fails_over_real_files_nothing_acknowledged_is_lost_and_nothing_leaks() {
     // Every so many-th call meets one of the faults; with `KSEG_LIVES` all meet all of them.
     let all = std::env::var_os("KSEG_LIVES").is_some();
-    places::with(&["std", "std+direct", "uring", "uring+direct"], |spec, backend, dir| {
+    backends::with(&["std", "std+direct", "uring", "uring+direct"], |spec, backend, dir| {
         for (first, (name, fault)) in (1..).zip(faults()) {
             let step = if all { 1 } else { 23 };
             for n in (if all { 1 } else { first }..).step_by(step) {
@@ -316,7 +316,7 @@ fn acknowledged(log: &Log) -> kseg_log::Result<()> {
 
 #[test]
 fn iob_10_a_full_disk_is_told_and_what_is_there_stays_readable() {
-    places::with_each(|spec, backend, dir| {
+    backends::with_each(|spec, backend, dir| {
         let faulty = Arc::new(Faulty::new(backend));
         let bench = Bench::below(dir, faulty.clone(), &[]);
         let log = bench.open();
@@ -356,7 +356,7 @@ fn iob_10_a_full_disk_is_told_and_what_is_there_stays_readable() {
 
 #[test]
 fn iob_10_a_file_that_may_not_grow_is_told_and_what_is_there_stays() {
-    places::with_each(|spec, backend, dir| {
+    backends::with_each(|spec, backend, dir| {
         let faulty = Arc::new(Faulty::new(backend));
         let bench = Bench::below(dir, faulty.clone(), &[]);
         let log = bench.open();
@@ -385,7 +385,7 @@ fn iob_10_a_file_that_may_not_grow_is_told_and_what_is_there_stays() {
 
 #[test]
 fn a_log_that_rolls_often_holds_no_more_files_for_it() {
-    places::with_each(|spec, backend, dir| {
+    backends::with_each(|spec, backend, dir| {
         let bench = Bench::below(dir, backend, &[("internal.segment.bytes", "1000")]);
         let log = bench.open();
         for n in 0..40 {

@@ -1,23 +1,23 @@
 //! Behaviour of a log, one module a behaviour.
 
 mod append;
-mod beside;
+mod backends;
 mod closing;
+mod concurrency;
+mod corruption;
+mod crash_points;
 mod dir;
 mod directories;
-mod distrust;
 mod durability;
-mod edges;
 mod engines;
 mod faults;
+mod io_order;
 mod known_config;
-mod life;
+mod last_stable_offset;
 mod load;
 mod manager;
 mod messages;
 mod moves;
-mod order;
-mod places;
 mod process_limits;
 mod producers;
 mod read;
@@ -28,7 +28,6 @@ mod retain;
 mod rolls;
 mod safe_defaults;
 mod split;
-mod stable;
 mod support;
 mod swap;
 mod transactions;

@@ -896,7 +896,7 @@ fn two_directories_with_different_topics_of_one_name_are_refused_as_they_are() {
     for _ in 0..2 {
         let error = refused(LogManager::open(&paths(2), &options(&bench))).to_string();
         let expected = format!(
-            "/disk1/kseg-topics.json: topic t: id {}: expected {}, as in /disk0/kseg-topics.json",
+            "/disk1/kseg-topics.json: topic t: id {} differs from id {} in /disk0/kseg-topics.json",
             ids[1], ids[0]
         );
         assert!(error.contains(&expected), "{error}");

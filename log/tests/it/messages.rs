@@ -134,13 +134,13 @@ fn what_happens_to_a_directory_is_told() {
             lead(&dir.get_or_create(&partition(n), None).expect("a log"), 1, 1, 100);
         }
         dir.delete(&partition(0)).expect("deleted");
-        dir.set_aside(&partition(1)).expect("set aside");
+        dir.set_aside(&partition(1)).expect("renamed as stray");
         bench.scheduler.advance(60_000);
         dir
     });
-    told(&lines, &["WARN", "lost+found", "left alone"]);
+    told(&lines, &["WARN", "lost+found", "ignoring unrecognized entry"]);
     told(&lines, &["INFO", "renamed for deletion", "/disk/t-0", "-delete"]);
-    told(&lines, &["WARN", "set aside", "/disk/t-1", "-stray"]);
+    told(&lines, &["WARN", "renamed as stray", "/disk/t-1", "-stray"]);
     told(&lines, &["INFO", "partition deleted", "-delete"]);
     let ((), lines) = Lines::of(|| {
         faulty.inject(Fault::on(Call::Flush).role("log"));

@@ -293,10 +293,7 @@ fn a_log_that_lost_what_was_durable_says_so() {
 fn check_refused(options: OpenOptions, path: &Path) {
     let error = Log::open(path, options).expect_err("the log is open already");
     assert!(matches!(&error, Error::AlreadyOpen { dir } if dir == path), "{error:?}");
-    let told = format!(
-        "{}: expected a log that is not open, found one that is open already in this process",
-        path.display()
-    );
+    let told = format!("{}: the log is already open in this process", path.display());
     assert_eq!((error.to_string(), error.kafka_name()), (told, "KafkaException"));
 }
 

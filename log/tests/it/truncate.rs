@@ -1,6 +1,6 @@
 use kseg_format::{LeaderEpoch, Offset, Origin};
 
-use crate::places;
+use crate::backends;
 use crate::support::*;
 
 #[test]
@@ -207,7 +207,7 @@ fn con_11_a_late_removal_leaves_newer_files_of_the_same_name_alone() {
 
 #[test]
 fn a_segment_that_is_cut_off_goes_with_all_its_bytes_whatever_was_in_memory() {
-    places::with_each(|spec, backend, dir| {
+    backends::with_each(|spec, backend, dir| {
         let bench = Bench::below(dir, backend, &[]);
         let log = bench.open();
         let size = |n: i64| (n as usize + 1) * 777;

@@ -10,7 +10,7 @@ use kseg_format::{LeaderEpoch, Offset, Origin, Timestamp};
 use kseg_io_backends::{Backend, Call, Moment, Watched};
 use kseg_log::{Isolation, Log, LogDir, LogDirOptions, ThreadScheduler, TimestampQuery, TopicPartition};
 
-use crate::places;
+use crate::backends;
 use crate::support::*;
 
 /// Far longer than anything here takes: what meets it hangs.
@@ -18,7 +18,7 @@ const NEVER: Duration = Duration::from_secs(60);
 
 #[test]
 fn con_01_con_03_con_08_whatever_was_published_is_readable_once_and_in_order_and_nothing_beyond() {
-    places::with_each(|spec, backend, dir| {
+    backends::with_each(|spec, backend, dir| {
         let bench = Bench::below(dir, backend, &[("internal.segment.bytes", "30000")]);
         let log = bench.open();
         let done = AtomicBool::new(false);
@@ -58,7 +58,7 @@ fn con_01_con_03_con_08_whatever_was_published_is_readable_once_and_in_order_and
 
 #[test]
 fn con_06_the_largest_time_comes_with_its_own_offset() {
-    places::with_each(|spec, backend, dir| {
+    backends::with_each(|spec, backend, dir| {
         let log = Bench::below(dir, backend, &[]).open();
         let done = AtomicBool::new(false);
         thread::scope(|scope| {
@@ -106,7 +106,7 @@ fn held_sync(backend: Arc<dyn Backend>, otherwise: &'static str) -> HeldSync {
 
 #[test]
 fn con_10_no_lock_is_held_across_a_sync() {
-    places::with(&["memory", "std", "std+direct", "uring", "uring+direct"], |spec, backend, dir| {
+    backends::with(&["memory", "std", "std+direct", "uring", "uring+direct"], |spec, backend, dir| {
         let HeldSync { watched, armed, at_sync, go_on } =
             held_sync(backend, "a lock is held across the sync");
         let log = Bench::below(dir, Arc::new(watched), &[]).open();
@@ -132,7 +132,7 @@ fn con_10_no_lock_is_held_across_a_sync() {
 
 #[test]
 fn con_05_a_flush_in_the_background_of_a_partition_that_is_deleted_ends_quietly() {
-    places::with(&["memory", "std", "std+direct", "uring", "uring+direct"], |spec, backend, dir| {
+    backends::with(&["memory", "std", "std+direct", "uring", "uring+direct"], |spec, backend, dir| {
         let HeldSync { watched, armed, at_sync, go_on } =
             held_sync(backend, "the deletion waits for the flush");
         let scheduler = ThreadScheduler::start().expect("a thread");
@@ -186,7 +186,7 @@ impl Opens {
 
 #[test]
 fn con_04_a_sealed_segments_index_is_opened_once_whoever_comes_first_and_whatever_becomes_of_it() {
-    places::with(&["memory", "std", "std+direct", "uring", "uring+direct"], |spec, backend, dir| {
+    backends::with(&["memory", "std", "std+direct", "uring", "uring+direct"], |spec, backend, dir| {
         let opens = Opens::over(backend);
         let options = || {
             let config = config(&[
@@ -278,7 +278,7 @@ fn con_12_appends_rolls_checkpoints_and_retention_do_not_wait_for_each_other_in_
     // Ten seconds in the nightly run, which sets `KSEG_LIVES`.
     let long = std::env::var_os("KSEG_LIVES").is_some();
     let within = Duration::from_millis(if long { 10_000 } else { 400 });
-    places::with(&["memory", "std", "std+direct", "uring", "uring+direct"], |spec, backend, dir| {
+    backends::with(&["memory", "std", "std+direct", "uring", "uring+direct"], |spec, backend, dir| {
         let config = config(&[
             ("internal.segment.bytes", "20000"),
             ("index.interval.bytes", "500"),
