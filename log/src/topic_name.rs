@@ -248,7 +248,7 @@ mod tests {
         );
         let error = check_topic_name("ab/c").unwrap_err();
         assert_eq!(error, TopicNameError::Character { name: "ab/c".into(), at: 2, found: '/' });
-        assert!(error.to_string().ends_with("\"ab/c\" has '/' at 2"));
+        assert!(error.to_string().ends_with("\"ab/c\" has '/' at byte 2"));
         assert_eq!(error.kafka_name(), "InvalidTopicException");
     }
 
