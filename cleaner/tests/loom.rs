@@ -1,8 +1,7 @@
-//! Models of who has a partition: rounds, pauses, truncations, configuration, threads that stop. Run with
-//! `cargo xtask loom kseg-cleaner`.
+//! Loom models of partition states: rounds, pauses, truncation, reconfiguration and shutdown. Run with `cargo
+//! xtask loom kseg-cleaner`.
 //!
-//! A round is driven by hand, step by step: it begins, looks whether it is to go on, and ends. That nobody waits for ever is for
-//! loom to find: a model in which nobody can run fails. The swap beside readers and appends is modelled in `kseg-log`.
+//! The models call a round's steps directly, and loom detects deadlocks. `kseg-log` models the segment swap.
 #![cfg(loom)]
 
 use std::path::Path;

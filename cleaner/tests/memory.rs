@@ -1,4 +1,4 @@
-//! That a log of more keys than the map can hold is cleaned over many rounds in a fixed amount of memory.
+//! Checks that a log with more keys than the map holds is cleaned over many rounds in bounded memory.
 //!
 //! `KSEG_UNIQUE=512/8` is 512 MiB of records with unique keys of 100 bytes, under a map of 8 MiB. By default 48/1.
 #![cfg(all(not(loom), target_os = "linux"))]

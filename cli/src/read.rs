@@ -44,8 +44,9 @@ impl From<ReadError> for Error {
     fn from(error: ReadError) -> Error {
         match error {
             ReadError::Log(kseg_log::Error::Io(error)) => error.into(),
-            ReadError::Log(kseg_log::Error::NotADirectory { path, found }) => {
-                Error::invalid(&path, format!("not a partition folder (found {found})"))
+            ReadError::Log(kseg_log::Error::NotADirectory { path, .. }) => {
+                let reason = if path.exists() { "it is a file" } else { "it does not exist" };
+                Error::invalid(&path, format!("not a partition folder: {reason}"))
             }
             ReadError::Log(kseg_log::Error::OffsetOutOfRange { dir, offset, log_start, log_end }) => {
                 Error::invalid(

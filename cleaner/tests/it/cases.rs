@@ -1,4 +1,4 @@
-//! Faults that were reported against cleaners, as far as they lie in the decision what to clean.
+//! Regression tests for known cleaner bugs in log selection.
 
 use kseg_cleaner::{LogFacts, Reset, Rules, Sections, SegmentFacts, select};
 use kseg_format::{Offset, Timestamp};

@@ -1,5 +1,4 @@
-//! Truncation, retention, a close, appends and another configuration at every step of a round: what the log owes its readers is
-//! there, and nothing else.
+//! Truncation, retention, close, appends and reconfiguration at every step of a round.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;

@@ -1,5 +1,5 @@
-//! A fault at each call of a round, and the power gone at each: the log is as it was, or cleaned in part, and right. Of a round
-//! that makes its calls in a fixed order, and of one whose threads make them beside each other.
+//! Injects an I/O error or a power loss at each call of a sequential or parallel round. The log must stay
+//! valid.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

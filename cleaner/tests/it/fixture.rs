@@ -1,4 +1,4 @@
-//! Logs on a backend in memory, filled by producers, and what is left of them after a round.
+//! An in-memory log with helpers to fill, compact and inspect it.
 
 use std::cell::RefCell;
 use std::collections::HashMap;

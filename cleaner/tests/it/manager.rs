@@ -1,4 +1,4 @@
-//! Many logs: selection, states, checkpoints, partitions that are left alone, retention, threads.
+//! The manager: selection, states, checkpoints, uncleanable partitions, retention and threads.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! Building the map, rounds that it ends early, and which segments are copied together.
+//! Offset map construction, full maps and segment grouping.
 
 use bytes::BytesMut;
 use kseg_cleaner::{Cleaner, CleanerOptions, Dirty, GroupFacts, GroupLimits, group};

@@ -1,5 +1,4 @@
-//! What must hold of a compacted log, judged by what went in and what came out alone, for random logs of many producers over
-//! several rounds; and that each rule catches a log that breaks it.
+//! Compaction invariants on random multi-producer logs, and checks that each invariant detects a violation.
 
 use std::collections::{BTreeMap, HashMap};
 

@@ -1,4 +1,4 @@
-//! What the program says of input that it cannot use: file, position, offset, expected and found.
+//! Error messages for invalid input.
 
 use std::fs;
 use std::io::Write;
@@ -27,9 +27,9 @@ fn a_folder_that_is_no_partition_is_refused() {
     let told = bad(dir.path(), &["cat", "empty-0"], 1);
     assert!(told.contains("empty-0: not a partition folder: it has no .log segment files"), "{told}");
     let told = bad(dir.path(), &["cat", "file-0"], 1);
-    assert!(told.contains("file-0: not a partition folder (found a file)"), "{told}");
+    assert!(told.contains("file-0: not a partition folder: it is a file"), "{told}");
     let told = bad(dir.path(), &["cat", "missing-0"], 1);
-    assert!(told.contains("missing-0: not a partition folder (found nothing: it does not exist)"), "{told}");
+    assert!(told.contains("missing-0: not a partition folder: it does not exist"), "{told}");
     for name in ["file-0", "file-0/t-0"] {
         let told = bad(dir.path(), &["append", name], 1);
         assert!(told.contains("file-0"), "{told}");

@@ -1,4 +1,4 @@
-//! Pipes that nobody reads: no error, and no panic.
+//! A closed output pipe causes neither an error nor a panic.
 
 use std::fs;
 use std::io::pipe;

@@ -1,4 +1,4 @@
-//! `kseg compat dump-log` beside what Kafka's own tool printed, recorded under `tests/golden`.
+//! Compares `kseg compat dump-log` with Kafka's output recorded in `tests/golden`.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! What commands do to a data directory that is damaged, somebody else's, or none.
+//! Commands on damaged, locked or invalid data directories.
 
 use std::fs;
 use std::path::Path;

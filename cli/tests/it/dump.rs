@@ -1,4 +1,4 @@
-//! `kseg dump`: what is shown, and which problems are named.
+//! The output and problem codes of `kseg dump`.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! Reading beside a writer.
+//! Reading concurrently with a writer.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};

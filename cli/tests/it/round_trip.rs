@@ -196,7 +196,7 @@ fn every_backend_is_named_by_the_help_and_writes_the_same_file_or_says_why_it_ca
         let output = kseg_in(data, &args, &input);
         let told = String::from_utf8(output.stderr).expect("text");
         // Another engine is told of.
-        let stood_for = told.starts_with(&format!("kseg: backend {spec} is "));
+        let stood_for = told.starts_with(&format!("kseg: backend {spec} resolved to "));
         assert_eq!(stood_for, spec.starts_with("auto") && output.status.success(), "{told}");
         if !output.status.success() {
             assert_eq!(output.status.code(), Some(2), "{told}");

@@ -1,4 +1,4 @@
-//! Topics of a data directory that stands alone.
+//! Topics of a standalone data directory.
 
 use crate::run::{all, bad, folder, good, kseg_in};
 
