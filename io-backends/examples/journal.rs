@@ -1,7 +1,6 @@
-//! A journal of entries over whichever backend is named: appended, durable when they are to be, found again after any stop, read
-//! from the file, from a map of it, and sent to a socket by the kernel.
+//! A crash-safe journal that shows durable appends, recovery, memory maps and `sendfile` on any backend.
 //!
-//! `cargo run -p kseg-io-backends --example journal -- FOLDER uring+direct` appends ten entries to those that are there.
+//! `cargo run -p kseg-io-backends --example journal -- DIR uring+direct` appends ten entries.
 
 use std::error::Error;
 use std::io::Read;
@@ -17,17 +16,17 @@ use kseg_io_backends::{
     Appender, Backend, BackendSpec, Durability, Held, IoError, OpenHow, RawFile, Verdict, appender,
 };
 
-/// Bytes before each entry: its size, so that the next one is found, and what all its bytes come to, so that a torn one is.
+/// The size of an entry's header: its length, and a checksum to detect torn writes.
 const HEAD: u64 = 8;
 
 struct Journal {
     log: Arc<dyn Appender>,
-    /// Nobody else has it open.
+    /// Excludes other writers.
     _lock: Box<dyn Held>,
 }
 
 impl Journal {
-    /// Opens the journal in `dir`, without what a crash left of an entry that was never durable.
+    /// Opens the journal in `dir` and removes any torn entry at its end.
     fn open(backend: &Arc<dyn Backend>, dir: &Path) -> Result<Journal, IoError> {
         backend.names().create_dir_durably(dir)?;
         let lock = backend.names().lock(&dir.join(".lock"))?;
@@ -38,13 +37,13 @@ impl Journal {
         }
         let log = appender(file, end)?;
         log.truncate(end)?;
-        // What was read may have been in a cache only, and the name, if it is new, in no directory yet.
+        // The recovered entries, and the name of a new file, may not be durable yet.
         log.flush()?;
         backend.names().sync_dir(dir)?;
         Ok(Journal { log, _lock: lock })
     }
 
-    /// Appends an entry: it can be read at once, and is durable when the handle says so.
+    /// Appends an entry. It is readable immediately, and durable when the handle resolves.
     fn append(&self, entry: &[u8]) -> Result<Durability, IoError> {
         let mut head = [0; HEAD as usize];
         head[..4].copy_from_slice(&(entry.len() as u32).to_be_bytes());
@@ -56,9 +55,9 @@ impl Journal {
             Err(error) => {
                 match error.verdict() {
                     Verdict::NoSpace => {
-                        eprintln!("nothing was appended, and may be once there is space: {error}")
+                        eprintln!("append failed; free disk space and retry: {error}")
                     }
-                    _ => eprintln!("nothing more is appended until the journal is opened again: {error}"),
+                    _ => eprintln!("append failed; reopen the journal: {error}"),
                 }
                 Err(error)
             }
@@ -78,20 +77,20 @@ impl Journal {
         Ok(entries)
     }
 
-    /// The file as it is when no more is appended to it, and durable: reserved space is gone.
+    /// Releases preallocated space, syncs the file and returns it.
     fn seal(self) -> Result<Arc<dyn RawFile>, IoError> {
         self.log.seal()?;
-        // Behind the seal: the length is part of what is made durable.
+        // Flush after sealing, so that the final length is durable.
         self.log.flush()?;
         Ok(Arc::clone(self.log.file()))
     }
 }
 
-/// The entry at `at`, if a whole one is there.
+/// Returns the entry at `at` if it is complete.
 fn entry_at(file: &dyn RawFile, at: u64) -> Result<Option<Vec<u8>>, IoError> {
     let mut head = [0; HEAD as usize];
     let left = file.len()?.saturating_sub(at + HEAD);
-    // Zeros are space that was taken ahead.
+    // An all-zero header is preallocated space.
     if file.read_at(&mut head, at)? < head.len()
         || head == [0; HEAD as usize]
         || u64::from(size_in(&head)) > left
@@ -114,17 +113,17 @@ fn sum(bytes: &[u8]) -> u32 {
 }
 
 fn run(dir: &Path, spec: &str) -> Result<Vec<String>, Box<dyn Error>> {
-    // What cannot be had on this file system is an error that says what would help; `auto` takes the next.
+    // An unsupported backend is an error that suggests a remedy. `auto` falls back instead.
     let opened = spec.parse::<BackendSpec>()?.open_in(dir)?;
     for (wish, error) in &opened.passed_over {
-        println!("not {wish}: {error}");
+        println!("skipped {wish}: {error}");
     }
     let journal = Journal::open(&opened.backend, dir)?;
     let known = journal.entries()?.len();
     let handles: Vec<Durability> = (known..known + 10)
         .map(|number| journal.append(format!("entry {number}").as_bytes()))
         .collect::<Result<_, IoError>>()?;
-    // One sync for all of them. They can be awaited as well, and asked with `check`.
+    // One sync covers all handles. They can also be awaited.
     for durable in handles {
         durable.wait()?;
     }
@@ -132,7 +131,7 @@ fn run(dir: &Path, spec: &str) -> Result<Vec<String>, Box<dyn Error>> {
 
     let file = journal.seal()?;
     let len = file.len()?;
-    // Without a copy where the engine can: the file must not change while somebody looks at them.
+    // A zero-copy view if the engine supports it. The file must not change while the view is alive.
     let mapped = file.map_bytes(0..len)?;
     let (near, mut far) = UnixStream::pair()?;
     let receiver = thread::spawn(move || {
@@ -146,21 +145,21 @@ fn run(dir: &Path, spec: &str) -> Result<Vec<String>, Box<dyn Error>> {
     Ok(entries)
 }
 
-fn told() -> Result<(), Box<dyn Error>> {
+fn try_main() -> Result<(), Box<dyn Error>> {
     let mut args = std::env::args_os().skip(1);
-    let dir = args.next().map(PathBuf::from).ok_or("expected a folder, and the name of a backend")?;
+    let dir = args.next().map(PathBuf::from).ok_or("usage: journal DIR [BACKEND]")?;
     let spec =
-        args.next().map_or(Ok("auto".to_owned()), |spec| spec.into_string()).map_err(|_| "not a name")?;
+        args.next().map_or(Ok("auto".to_owned()), |spec| spec.into_string()).map_err(|_| "the backend name is not valid UTF-8")?;
     let entries = run(&dir, &spec)?;
     println!("{} entries, the last one {:?}", entries.len(), entries.last());
     Ok(())
 }
 
 fn main() -> ExitCode {
-    match told() {
+    match try_main() {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            // As text, which says what would help.
+            // The `Display` form includes the remedy.
             eprintln!("journal: {error}");
             ExitCode::FAILURE
         }
@@ -177,7 +176,7 @@ fn entries_are_there_after_each_start_whichever_backend_is_next() {
             (0..starts * 10).map(|number| format!("entry {number}")).collect::<Vec<_>>(),
             "{spec}"
         );
-        // What a crash left of an entry, and zeros behind it, are not taken for one.
+        // A torn entry followed by zeros must not be read as an entry.
         let path = folder.path().join("0.journal");
         let mut bytes = std::fs::read(&path).expect("the file");
         bytes.extend([&[0, 0, 0, 5, 1, 2, 3, 4, b'h', b'a'][..], &[0; 5000]].concat());

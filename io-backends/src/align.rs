@@ -2,28 +2,28 @@
 
 use std::num::NonZeroU32;
 
-/// Alignments of one file, in bytes. All 1 for files that go through the page cache.
+/// The alignment that writes to a file require, in bytes. All fields are 1 for buffered I/O.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub struct Align {
-    /// Of positions and sizes of writes.
+    /// The required alignment of write positions and sizes.
     pub offset: NonZeroU32,
-    /// Of the memory that is written from.
+    /// The required alignment of buffer addresses.
     pub memory: NonZeroU32,
-    /// The unit in which writes are best issued: a multiple of `offset`.
+    /// The preferred write unit, a multiple of `offset`.
     pub block: NonZeroU32,
 }
 
 impl Align {
-    /// Anything goes.
+    /// No alignment requirement.
     pub const NONE: Align = Align::new(NonZeroU32::MIN, NonZeroU32::MIN, NonZeroU32::MIN);
 
-    /// Alignments of positions and sizes, of memory, and of the best unit.
+    /// Creates an alignment from the position alignment, buffer alignment and preferred write unit.
     pub const fn new(offset: NonZeroU32, memory: NonZeroU32, block: NonZeroU32) -> Self {
         Self { offset, memory, block }
     }
 
-    /// Whether anything goes: such a file is appended to by a plain appender.
+    /// Returns whether writes can use any position, size and buffer address.
     pub fn is_none(&self) -> bool {
         self.offset.get() == 1 && self.memory.get() == 1
     }

@@ -1,4 +1,4 @@
-//! [`Appender`]: the append side of one file, with its three marks and its fence.
+//! The [`Appender`] trait and helpers shared by its implementations.
 
 mod fsync;
 pub(crate) mod group_commit;
@@ -23,78 +23,88 @@ use crate::backend::RawFile;
 use crate::error::IoError;
 use crate::op::{Advice, Gather, Op};
 
-/// Files are no longer than Java's `long` can say.
+/// The maximum file length: the largest Java `long`.
 pub(crate) const LEN_MAX: u64 = i64::MAX as u64;
 
-/// The append side of one file above [`RawFile`].
+/// An append-only writer for one [`RawFile`] that also serves reads of the appended bytes.
 ///
-/// Marks only rise, but for [`Appender::truncate`]. Once fenced, by the first failed sync or the first write whose
-/// extent is not known, every append, flush, truncation and seal fails with the first error, without asking the
-/// operating system; reading goes on.
+/// Its [`Marks`] only increase, except on [`Appender::truncate`]. A failed sync, or a failed write that may
+/// have been partly applied, *fences* the appender. From then on, `append`, `flush`, `truncate` and `seal`
+/// report the first error without doing any I/O. Reads still work.
 pub trait Appender: Debug + Send + Sync {
-    /// Appends `data` and returns the range of positions it took.
+    /// Appends `data` and returns the byte range it occupies in the file.
     ///
-    /// The positions are final and the bytes readable through [`Appender::read_at`] on return; durable after a
-    /// [`Appender::flush`] that began later. One write call, unless the data needs more, or a write was short.
-    /// Appends are one at a time: the caller serialises them, and a second one at the same moment waits.
+    /// On return, the range is final and readable through [`Appender::read_at`]. It becomes durable with the
+    /// next [`Appender::flush`]. An append makes one write call, unless the data is too large or the write is
+    /// short. Concurrent appends run one at a time, so the caller must order them if order matters.
     ///
     /// # Errors
-    /// [`Verdict::NoSpace`](crate::Verdict::NoSpace) or a [resource limit](IoError::is_resource_limit):
-    /// nothing was appended, and a later append may succeed. Any other error of the write
-    /// fences the file: how far it got is not known.
+    /// After [`Verdict::NoSpace`](crate::Verdict::NoSpace) or a [resource limit](IoError::is_resource_limit),
+    /// nothing was appended and a later append may succeed. Any other write error fences the file, because
+    /// part of the data may have been written.
     fn append(&self, data: Gather) -> Result<Range<u64>, IoError>;
 
-    /// The marks, to be read by anybody.
+    /// Returns the file's accepted, stable and durable marks.
     fn marks(&self) -> &Marks;
 
-    /// Reads at `at` what was accepted; never past that mark, even where the file is longer. Fewer bytes than asked
-    /// only at the mark, 0 at or behind it.
+    /// Reads appended bytes at position `at` and returns the number read.
+    ///
+    /// The read stops at the accepted mark, even if the file is longer. That is the only cause of a short
+    /// read.
     ///
     /// # Errors
-    /// [`Verdict::Damaged`](crate::Verdict::Damaged) where the file ends before the mark: somebody else has cut it.
+    /// Returns [`Verdict::Damaged`](crate::Verdict::Damaged) if the file was truncated externally and ends
+    /// before the mark.
     fn read_at(&self, into: &mut [u8], at: u64) -> Result<usize, IoError>;
 
-    /// Makes durable the bytes, and the length, that were stable when it began, and returns the durable mark. No
-    /// call to the operating system where nothing was appended or cut since the last one. Appends go on meanwhile.
+    /// Makes all earlier appends and the file length durable, and returns the durable mark.
+    ///
+    /// Makes no system call if nothing was appended or truncated since the last flush. Appends can run
+    /// concurrently.
     ///
     /// # Errors
-    /// The sync failed: the file is fenced, the durable mark stays. [`Verdict::NoSpace`](crate::Verdict::NoSpace): some of what was accepted is in
-    /// memory still, where it can be read; a later flush tries again.
+    /// A failed sync fences the file and leaves the durable mark unchanged. After
+    /// [`Verdict::NoSpace`](crate::Verdict::NoSpace), the unwritten bytes stay readable in memory and the
+    /// next flush retries them.
     fn flush(&self) -> Result<u64, IoError>;
 
-    /// A handle on bytes below `upto`, which were accepted before, becoming durable; asks for nothing yet. The sync that makes
-    /// them so serves all who wait at that time, flushes included. On bytes that are not there it answers with
-    /// [`Verdict::Misuse`](crate::Verdict::Misuse). See [`Durability`].
+    /// Returns a handle that resolves when the bytes before position `upto` are durable. Does not start a
+    /// sync.
+    ///
+    /// The handle fails with [`Verdict::Misuse`](crate::Verdict::Misuse) if those bytes have not been
+    /// appended yet. See [`Durability`].
     fn durability(self: Arc<Self>, upto: u64) -> Durability;
 
-    /// Drops what lies behind `len`. Waits for a sync that is going on. The operating system is asked only where
-    /// the file is longer, or space was taken ahead. The new length is durable after the next flush.
+    /// Truncates the file to `len` bytes, after waiting for any running sync.
+    ///
+    /// The file is resized only if it is longer or has preallocated space. The new length is durable after
+    /// the next flush.
     ///
     /// # Errors
-    /// [`Verdict::Misuse`](crate::Verdict::Misuse) for a `len` beyond the accepted mark, or one that would cut a live view: nothing changed.
-    /// Any other error fences the file.
+    /// Returns [`Verdict::Misuse`](crate::Verdict::Misuse) and changes nothing if `len` exceeds the accepted
+    /// mark, or if a live [`RawFile::map_bytes`] view covers the removed bytes. Other errors fence the file.
     fn truncate(&self, len: u64) -> Result<(), IoError>;
 
-    /// Cuts reserved space behind the accepted mark and returns the length. Durable after the next flush, in this
-    /// order: a length that is cut after its sync may come back.
+    /// Writes any buffered bytes, releases preallocated space and returns the file length.
     ///
-    /// It closes nothing: a later append is taken, and may take space ahead again.
+    /// Call [`Appender::flush`] afterwards to make the length durable. Sealing does not close the file: a
+    /// later append succeeds and may preallocate again.
     ///
     /// # Errors
-    /// As [`Appender::truncate`].
+    /// Same as [`Appender::truncate`], except that a full disk or a resource limit does not fence the file.
     fn seal(&self) -> Result<u64, IoError>;
 
-    /// The file below.
+    /// Returns the underlying file.
     fn file(&self) -> &Arc<dyn RawFile>;
 }
 
 impl dyn Appender {
-    /// Appends `data`, as [`Appender::append`], and returns also the handle on its becoming durable.
+    /// Appends `data` like [`Appender::append`], and also returns a handle that resolves when it is durable.
     ///
     /// # Errors
-    /// Those of the append; those of the sync go to the handle.
+    /// Same as [`Appender::append`]. The handle reports sync errors.
     pub fn append_durable(self: &Arc<Self>, data: Gather) -> Result<(Range<u64>, Durability), IoError> {
-        // Before the append: the handle tells of a cut right behind it, which may have taken the bytes.
+        // Read before the append, so that the handle detects a truncation immediately after it.
         let cuts = self.marks().cuts();
         let range = self.append(data)?;
         let durability = Arc::clone(self).durability(range.end).appended_after(cuts);
@@ -102,14 +112,15 @@ impl dyn Appender {
     }
 }
 
-/// The appender that fits `file`, whose bytes below `len` are there; what lies behind `len` is reserved space and
-/// will be overwritten.
+/// Creates an appender that continues `file` at position `len`. Bytes after `len` are treated as preallocated
+/// space and overwritten.
 ///
-/// One at a time for a file: each goes by its own marks, so a second one writes over what the first appends, and neither notices.
-/// [`Namespace::lock`](crate::Namespace::lock) and [`claim`](crate::Namespace::claim) are there to keep others away.
+/// Use only one appender per file: two would silently overwrite each other's data.
+/// [`Namespace::lock`](crate::Namespace::lock) and [`claim`](crate::Namespace::claim) can exclude other
+/// writers.
 ///
 /// # Errors
-/// [`Verdict::Damaged`](crate::Verdict::Damaged) for a file shorter than `len`.
+/// Returns [`Verdict::Damaged`](crate::Verdict::Damaged) if the file is shorter than `len`.
 pub fn appender(file: Arc<dyn RawFile>, len: u64) -> Result<Arc<dyn Appender>, IoError> {
     let physical = file.len()?;
     if physical < len || len > LEN_MAX {
@@ -123,15 +134,16 @@ pub fn appender(file: Arc<dyn RawFile>, len: u64) -> Result<Arc<dyn Appender>, I
     }
 }
 
-/// Where `size` bytes at `start` end.
+/// Returns `start + size`, or an error if that exceeds the maximum file length.
 pub(crate) fn end_of(file: &dyn RawFile, start: u64, size: u64) -> Result<u64, IoError> {
     start.checked_add(size).filter(|end| *end <= LEN_MAX).ok_or_else(|| {
-        let error = IoError::because("append", file.path(), io::ErrorKind::FileTooLarge, "beyond 2^63");
+        let error = IoError::because("append", file.path(), io::ErrorKind::FileTooLarge, "the file would exceed the maximum length of 2^63 - 1 bytes");
         error.with_range(start, size)
     })
 }
 
-/// What a failed write of an append leads to that nothing is in flight behind: all or nothing, or the fence.
+/// Handles a failed append with no later write in flight: rolls it back after a shortage, otherwise fences
+/// the file.
 #[cold]
 pub(crate) fn append_failed(
     file: &dyn RawFile,
@@ -146,20 +158,21 @@ pub(crate) fn append_failed(
     }
 }
 
-/// Has the kernel begin to write back what lies before `upto`, once that is `step` bytes more than it was told of; never for 0.
+/// Starts kernel writeback up to `upto` once `step` new bytes have accumulated. A `step` of 0 disables it.
 #[inline]
 pub(crate) fn write_behind(file: &dyn RawFile, step: u32, behind: &mut u64, upto: u64) {
     if step > 0 && upto >= *behind + u64::from(step) {
-        // A hint: what it does not do a sync will.
+        // Only a hint: the next sync covers anything it misses.
         let op = Op::Advise { range: *behind..upto, how: Advice::WriteBack };
         drop(file.submit(op).wait());
         *behind = upto;
     }
 }
 
-/// Reads at `at` what was accepted, in pieces that `read` gives. Where it finds nothing though there should be something,
-/// `missing` tells what is wrong, if it is no truncation that has not lowered the mark yet, and else the mark. `settled` waits
-/// for a truncation that is going on: of a page that is being cut the kernel may give zeros.
+/// Reads accepted bytes at `at` through `read`, and retries if a truncation interferes.
+///
+/// On an early end of file, `missing` returns the current accepted mark, or an error if the file was
+/// truncated externally. `settled` waits for a running truncation, during which the kernel may return zeros.
 #[inline]
 pub(crate) fn read_accepted(
     marks: &Marks,
@@ -175,7 +188,7 @@ pub(crate) fn read_accepted(
             settled();
             continue;
         }
-        // Read once: the answer ends at the mark seen here, however far the writer gets meanwhile.
+        // Load the mark once, so that the read does not chase a concurrent writer.
         let mut accepted = marks.accepted();
         let mut done = 0;
         loop {
@@ -190,37 +203,37 @@ pub(crate) fn read_accepted(
                 count => done += count,
             }
         }
-        // Where something was cut off meanwhile, and perhaps appended to anew, what was read may be of both, or zeros.
+        // After a concurrent truncation, the buffer may hold zeros or a mix of old and new bytes.
         if marks.cutting() == cutting {
             return Ok(done);
         }
     }
 }
 
-/// The error of a read of `want` bytes at `place` that found the end of the file there.
+/// Builds the error for a read that reached the end of the file before the accepted mark.
 #[cold]
 pub(crate) fn unexpected_eof(file: &dyn RawFile, place: u64, want: usize, accepted: u64) -> IoError {
-    let why = format!("the file ends before its accepted mark, {accepted}");
+    let why = format!("the file is shorter than the {accepted} bytes appended; it was truncated externally");
     IoError::because("read", file.path(), io::ErrorKind::UnexpectedEof, why).with_range(place, want as u64)
 }
 
-/// The error of a truncation to a length that the file does not have.
+/// Builds the error for a truncation beyond the end of the file.
 #[cold]
 pub(crate) fn truncate_beyond(file: &dyn RawFile, len: u64, accepted: u64) -> IoError {
     let why = format!("cannot truncate to {len}: the file ends at {accepted}");
     IoError::because("truncate", file.path(), io::ErrorKind::InvalidInput, why)
 }
 
-/// The error of a wait for bytes below `upto` that a truncation interrupted.
+/// Builds the error for a durability wait that a truncation interrupted.
 #[cold]
 pub(crate) fn truncated(file: &dyn RawFile, upto: u64) -> IoError {
     let why = "the file was truncated before these bytes were known to be durable";
     IoError::because("flush", file.path(), io::ErrorKind::Interrupted, why).with_range(0, upto)
 }
 
-/// The error of a wait for bytes below `upto` that are not there.
+/// Builds the error for a durability wait on bytes that were never appended.
 #[cold]
 pub(crate) fn not_appended(file: &dyn RawFile, upto: u64) -> IoError {
-    let why = "not all of these bytes had been appended when they were asked for";
+    let why = "durability was requested for bytes that had not been appended";
     IoError::because("flush", file.path(), io::ErrorKind::InvalidInput, why).with_range(0, upto)
 }

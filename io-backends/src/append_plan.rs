@@ -1,59 +1,65 @@
-//! [`AppendPlan`]: how a file is best appended to, as its engine and the options of its specification say.
+//! The settings that an engine passes to the appender of each file.
 
-/// How space is taken ahead of the end of a file that is appended to. Complete.
+/// A strategy for preallocating space after the end of a file.
 ///
-/// Steps are in bytes, 0 for none. Space that was taken and not used goes back when the file is sealed, or its appender dropped.
+/// Each value is a step size in bytes. Unused space is released when the file is sealed or its appender is
+/// dropped.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
 pub enum Space {
-    /// None is taken ahead.
+    /// No preallocation.
     #[default]
     None,
-    /// Blocks, in steps; the length of the file stays exact. A full disk is noticed before an append is accepted.
+    /// Allocates blocks without changing the file length. A full disk is detected before an append is
+    /// accepted.
     Blocks(u32),
-    /// As `Blocks`, but none for an append that is written at once: that notices a full disk by itself. So is every append to a
-    /// file whose writes are done when they return, and of others those of [`AppendPlan::at_once`].
+    /// Like `Blocks`, but only for queued appends. An append that is written before it returns (on a blocking
+    /// file, or below [`AppendPlan::at_once`]) detects a full disk itself.
     Queued(u32),
-    /// As `Queued`, in steps of a quarter of what the file holds, of 2 MiB at least and so many bytes at most. An append that is
-    /// written at once takes some too, from 8 MiB on, since writes go faster into blocks that are there; but none where a flush
-    /// has come within a step: a sync has less to do where the file system has not promised blocks before. Where there is no
-    /// space, such an append goes on without.
+    /// Like `Queued`, with a step of a quarter of the file size, between 2 MiB and the given maximum.
+    ///
+    /// Once the file reaches 8 MiB, appends that are written immediately also preallocate, because that
+    /// speeds up writes. They skip it if the disk is full, or if the last flush was less than a step ago,
+    /// because it slows down syncs.
     Grown(u32),
-    /// Blocks in steps, and the length goes ahead with them between two flushes; a flush sets it right.
+    /// Allocates blocks and extends the file length. A flush trims the file to its contents.
     Ahead(u32),
-    /// Blocks in steps, written with zeros, so that an append changes no metadata; the length goes ahead with them
-    /// until the file is sealed.
+    /// Allocates blocks and fills them with zeros, so that appends change no metadata. The file is longer
+    /// than its contents until it is sealed.
     Zeroed(u32),
 }
 
-/// How a file is best appended to.
+/// The settings that control how an [`Appender`](crate::Appender) writes to a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub struct AppendPlan {
-    /// Space ahead of the end.
+    /// The preallocation strategy.
     pub space: Space,
-    /// Writes in flight at a time, where they may overlap. At least 1.
+    /// The maximum number of writes in flight, if the file supports concurrent writes. At least 1.
     pub depth: u32,
-    /// Bytes of one write, at most, where the appender cuts them; where writes are aligned, also how many are
-    /// gathered before a write begins without a flush.
+    /// The maximum size of one queued write, in bytes. With aligned writes, also the amount buffered before a
+    /// write starts without a flush.
     pub chunk: u32,
-    /// Bytes before the stable mark that stay in memory for readers.
+    /// The number of already written bytes to keep in memory for readers.
     pub tail: u32,
-    /// Writes of fewer bytes are done by the thread that asks for them. An append of so few is written before it returns;
-    /// but where several of them come between two flushes, as those of many who wait together, they are kept and written by
-    /// the flush, in few calls. 0 for files whose writes all complete later.
+    /// The size below which an append is written on the calling thread before it returns, or 0 for never.
+    ///
+    /// If several such appends occur between two flushes, later ones are buffered and the flush writes them
+    /// together.
     pub at_once: u32,
-    /// Where writes are aligned: a flush of fewer bytes writes them as they are, and a larger one does so with what is left
-    /// behind its last whole block. Nothing is padded then, so nothing has to be cut off again. For files that take such
-    /// writes, by another way than the aligned ones; the appender never has both in flight. 0 for never.
+    /// The size below which a flush of an aligned file uses an unaligned write, or 0 to always pad to whole
+    /// blocks.
+    ///
+    /// A larger flush writes only its partial last block unaligned. This avoids padding and then trimming the
+    /// file. The file must support unaligned writes. The appender never has both kinds in flight.
     pub unaligned: u32,
-    /// Whether each write is durable by itself: [`Through::Data`](crate::Through::Data).
+    /// Whether each write is durable on completion. See [`Through::Data`](crate::Through::Data).
     pub through: bool,
-    /// Bytes after which the kernel is told to begin writing back what it has; 0 for never.
+    /// The number of new bytes after which kernel writeback is started, or 0 for never.
     pub write_behind: u32,
 }
 
 impl AppendPlan {
-    /// One write at a time, nothing ahead, nothing kept.
+    /// The default plan: one write at a time, with no preallocation or buffering.
     pub const PLAIN: AppendPlan = AppendPlan {
         space: Space::None,
         depth: 1,

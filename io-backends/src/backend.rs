@@ -1,15 +1,15 @@
-//! The three traits an engine implements: [`Backend`], [`Namespace`], [`RawFile`].
+//! The three traits an engine implements: [`Backend`], [`Namespace`] and [`RawFile`].
 //!
-//! They are object-safe and every method is required, except [`RawFile::write`] and [`Namespace::lock_subdir`]: a wrapper
-//! that forgets one does not compile, and no engine inherits an answer that is wrong for it. Nothing here knows what a record is.
+//! They are object-safe and know nothing about records. All methods are required except [`RawFile::write`]
+//! and [`Namespace::lock_subdir`], so that a wrapper cannot inherit a wrong default by accident.
 //!
-//! Rules that hold for every engine:
-//! - A file is its inode, not its name: handles and maps stay usable after a rename or a removal.
-//! - All methods take `&self` and may be called from several threads. Order among writes is the business of whoever
-//!   writes; an engine may complete operations in any order.
-//! - Durability is asked for. Without a flush, and for names without a directory sync, power loss may take back
-//!   anything since the last one, in any order.
-//! - `EINTR` is never seen by a caller.
+//! Every engine follows these rules:
+//! - Handles and maps stay usable after their file is renamed or removed.
+//! - Methods can be called from several threads. Operations may complete in any order, so the caller orders
+//!   its writes.
+//! - Power loss may undo any change since the last flush (for contents) or directory sync (for names), in any
+//!   order.
+//! - `EINTR` is never returned.
 
 use std::ffi::OsString;
 use std::fmt::Debug;
@@ -29,104 +29,114 @@ use crate::os::lock::Held;
 use crate::os::mmap::{MapAccess, MappedRegion};
 use crate::ticket::Ticket;
 
-/// An engine: how files are named, opened and written. Chosen at run time, shared by everything that stands on it.
+/// An implementation of file I/O, selected at run time and shared between threads.
 pub trait Backend: Debug + Send + Sync + 'static {
-    /// What it is called in a specification: `"std"`, `"memory"`.
+    /// Returns the backend's name, such as `"std"` or `"memory"`.
     fn name(&self) -> &str;
 
-    /// Directories and whole small files.
+    /// Returns the interface for directory and whole-file operations.
     fn names(&self) -> &dyn Namespace;
 
-    /// Opens a file. Never changes its contents.
+    /// Opens a file without changing its contents.
     ///
     /// # Errors
-    /// [`Verdict::Absent`](crate::Verdict::Absent) for a file, or its directory, that is not there;
-    /// [`Verdict::Misuse`](crate::Verdict::Misuse) for a directory, and for [`OpenHow::CreateNew`] on a file that
-    /// exists; [`Verdict::Denied`](crate::Verdict::Denied) without permission.
+    /// - [`Verdict::Absent`](crate::Verdict::Absent) if the file or its directory does not exist.
+    /// - [`Verdict::Misuse`](crate::Verdict::Misuse) if the path is a directory, or exists with
+    ///   [`OpenHow::CreateNew`].
+    /// - [`Verdict::Denied`](crate::Verdict::Denied) if permission is denied.
     fn open(&self, path: &Path, how: OpenHow) -> Result<Arc<dyn RawFile>, IoError>;
 
-    /// Processes completions on the calling thread, waiting at most `max_wait` for the first, and returns how many
-    /// there were. Engines whose [`RawFile::submit`] returns ready tickets return 0 at once.
+    /// Processes completed operations on the calling thread and returns their number.
+    ///
+    /// Waits at most `max_wait` for the first. Blocking engines return 0 immediately.
     ///
     /// # Errors
-    /// When the engine itself is broken; the error of one operation goes to its ticket.
+    /// Fails only if the engine itself is broken. An operation's error is reported through its ticket.
     fn drive(&self, max_wait: Duration) -> Result<usize, IoError>;
 }
 
-/// How [`Backend::open`] treats a file that exists or does not. Complete.
+/// The access and creation mode for [`Backend::open`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum OpenHow {
-    /// An existing file, to read.
+    /// Opens an existing file for reading.
     Read,
-    /// An existing file, to read and write.
+    /// Opens an existing file for reading and writing.
     Write,
-    /// To read and write; made empty if it is missing, and kept as it is if it is not.
+    /// Opens a file for reading and writing, creating it if it is missing. Existing contents are kept.
     Create,
-    /// To read and write; an error if it exists.
+    /// Creates a file for reading and writing. Fails if it exists.
     CreateNew,
 }
 
-/// Names: directories, renames, and small files that are read and written whole.
+/// The path-based operations of a backend: directories, renames, locks, and whole-file reads and writes.
 ///
-/// A name is durable after [`Namespace::sync_dir`] of its directory and not before; the contents of a file are a
-/// matter of their own.
+/// A directory entry is durable only after [`Namespace::sync_dir`] on its directory. File contents are synced
+/// separately.
 pub trait Namespace: Debug + Send + Sync {
-    /// Makes a directory and its missing parents. One that exists already is fine. Their names are durable once the directories
-    /// above them are synced: `create_dir_durably` does both.
+    /// Creates a directory and any missing parents. Succeeds if it already exists.
+    ///
+    /// The new directories are not durable until their parents are synced. `create_dir_durably` does both.
     fn create_dir_all(&self, dir: &Path) -> Result<(), IoError>;
 
-    /// What is in a directory, sorted by name. An entry that vanishes meanwhile is left out.
+    /// Returns a directory's entries, sorted by name. Entries removed during the call are skipped.
     fn list(&self, dir: &Path) -> Result<Vec<Entry>, IoError>;
 
-    /// Kind, length and time of last change; `None` where nothing has this name. Symbolic links are followed.
+    /// Returns the metadata of `path`, or `None` if it does not exist. Follows symbolic links.
     fn stat(&self, path: &Path) -> Result<Option<Stat>, IoError>;
 
-    /// Gives a file or a directory another name, replacing a file, or an empty directory, of that name. Atomic
-    /// beside readers: they see the old one or the new one. Open handles stay what they are.
+    /// Atomically renames a file or directory, replacing any file or empty directory at `to`. Open handles
+    /// are unaffected.
     fn rename(&self, from: &Path, to: &Path) -> Result<(), IoError>;
 
-    /// Removes a file; `false` if there was none. Open handles and maps stay readable.
+    /// Removes a file and returns whether it existed. Open handles and maps stay readable.
     fn remove(&self, path: &Path) -> Result<bool, IoError>;
 
-    /// Removes a directory with all that is in it. One that is absent is fine. Not atomic.
+    /// Removes a directory and its contents, not atomically. Succeeds if it does not exist.
     fn remove_dir_all(&self, dir: &Path) -> Result<(), IoError>;
 
-    /// Makes durable which names a directory has.
+    /// Makes a directory's entries durable.
     ///
     /// # Errors
-    /// [`Verdict::Absent`](crate::Verdict::Absent) for one that is gone: the caller knows whether that is a
-    /// mistake.
+    /// Returns [`Verdict::Absent`](crate::Verdict::Absent) if the directory does not exist.
     fn sync_dir(&self, dir: &Path) -> Result<(), IoError>;
 
-    /// Makes durable a file's contents and length, through a handle of its own. For files without a writer: it does
-    /// not see errors that another handle's writes ran into before.
+    /// Opens a file and makes its contents and length durable.
+    ///
+    /// Use it only for files without a writer: it can miss earlier write errors on other handles.
     fn sync_file(&self, path: &Path) -> Result<(), IoError>;
 
-    /// The whole contents of a file; `None` where there is none.
+    /// Reads a whole file, or returns `None` if it does not exist.
     ///
     /// # Errors
-    /// One longer than `limit` bytes is refused before memory is taken for it, with the kind
-    /// [`FileTooLarge`](std::io::ErrorKind::FileTooLarge).
+    /// Returns [`FileTooLarge`](std::io::ErrorKind::FileTooLarge), before allocating, if the file exceeds
+    /// `limit` bytes.
     fn read(&self, path: &Path, limit: u64) -> Result<Option<Vec<u8>>, IoError>;
 
-    /// Writes a whole file, in place, made if missing; durable in contents if `sync`. Neither atomic beside readers
-    /// nor beside power loss: see [`Namespace::replace`].
+    /// Overwrites a whole file in place, creating it if it is missing. Makes the contents durable if `sync`
+    /// is set.
+    ///
+    /// A concurrent reader or a power loss can expose a partial write. Use [`Namespace::replace`] to avoid
+    /// that.
     fn write(&self, path: &Path, contents: &[u8], sync: bool) -> Result<(), IoError>;
 
-    /// Writes a whole file so that at every moment, power loss included, its name leads to the old contents or to
-    /// the new ones: writes `<name>.tmp`, syncs it, renames it, syncs the directory. Durable on return. One call at a time
-    /// for a name: two would write the same file beside it.
+    /// Replaces a file's contents atomically and durably. Even after power loss, it has either the old or the
+    /// new contents.
+    ///
+    /// Writes and syncs `<name>.tmp`, renames it, then syncs the directory. Calls for the same path must not
+    /// overlap, because they share the temporary file.
     ///
     /// # Errors
-    /// The old contents are still there, and `<name>.tmp` may be; unless only the last step failed: then the new
-    /// contents are there, and not known to be durable.
+    /// If only the directory sync fails, the new contents are in place but may not be durable. Otherwise the
+    /// old contents remain, and `<name>.tmp` may be left over.
     fn replace(&self, path: &Path, contents: &[u8]) -> Result<(), IoError>;
 
-    /// Locks a file, made if missing, against other processes and against this one, until the result is dropped.
-    /// Does not wait. The file stays.
+    /// Locks a file exclusively until the result is dropped. Does not wait.
+    ///
+    /// The lock excludes other processes and other callers in this process. The file is created if it is
+    /// missing and is never removed.
     ///
     /// # Errors
-    /// Kind [`WouldBlock`](std::io::ErrorKind::WouldBlock) when it is held, by whomever.
+    /// Returns [`WouldBlock`](std::io::ErrorKind::WouldBlock) if the lock is already held.
     fn lock(&self, path: &Path) -> Result<Box<dyn Held>, IoError>;
 
     /// Locks the existing directory `dir` exclusively, and takes a shared lock on the file `parent_lock` in its parent, until the
@@ -150,24 +160,27 @@ pub trait Namespace: Debug + Send + Sync {
         self.lock(Path::new(&own))
     }
 
-    /// Claims a directory, which is there, against everybody else in this process, until the result is dropped. Whatever path
-    /// leads to it, and whatever name it gets meanwhile. Does not wait, takes no descriptor, and leaves nothing on the disk, so
-    /// other processes do not see it: they are what [`Namespace::lock`] is for.
+    /// Claims an existing directory for exclusive use within this process, until the result is dropped. Does
+    /// not wait.
+    ///
+    /// The claim covers every path to the directory and survives renames. It uses no descriptor and writes
+    /// nothing to disk. Use [`Namespace::lock`] to exclude other processes.
     ///
     /// # Errors
-    /// Kind [`WouldBlock`](std::io::ErrorKind::WouldBlock) when it is claimed.
+    /// Returns [`WouldBlock`](std::io::ErrorKind::WouldBlock) if the directory is already claimed.
     fn claim(&self, dir: &Path) -> Result<Box<dyn Held>, IoError>;
 
-    /// Sets the time of last change that [`Namespace::stat`] tells, to the resolution of the file system.
+    /// Sets the modification time of `path`, rounded to the file system's resolution.
     fn set_modified(&self, path: &Path, to: SystemTime) -> Result<(), IoError>;
 }
 
 impl<'n> dyn Namespace + 'n {
-    /// As [`Namespace::create_dir_all`], and the names of the directories that were missing are durable on return: a file in one
-    /// whose name is lost is lost with it, however well it was synced itself.
+    /// Creates a directory and any missing parents, and makes the new directories durable.
+    ///
+    /// Otherwise, power loss can remove a new directory together with the synced files in it.
     ///
     /// # Errors
-    /// Some of the directories may be there.
+    /// On failure, some of the directories may have been created.
     pub fn create_dir_durably(&self, dir: &Path) -> Result<(), IoError> {
         let (mut above, mut there) = (Vec::new(), dir);
         while self.stat(there)?.is_none() {
@@ -183,114 +196,117 @@ impl<'n> dyn Namespace + 'n {
     }
 }
 
-/// One name in a directory.
+/// A directory entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Entry {
     /// The name, without the directory.
     pub name: OsString,
-    /// What it is; symbolic links are followed.
+    /// The entry's type, after following symbolic links.
     pub kind: Kind,
-    /// Bytes of a file; of anything else, whatever the file system says.
+    /// The file size in bytes. For other types, the value depends on the file system.
     pub len: u64,
 }
 
 impl Entry {
-    /// An entry, for engines outside this crate.
+    /// Creates an entry. Intended for custom backends.
     pub fn new(name: impl Into<OsString>, kind: Kind, len: u64) -> Self {
         Self { name: name.into(), kind, len }
     }
 }
 
-/// What a name leads to. Complete: [`Kind::Other`] is the rest.
+/// The type of a directory entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Kind {
     /// A regular file.
     File,
     /// A directory.
     Dir,
-    /// Anything else: a pipe, a device, a link to nowhere.
+    /// Any other type, such as a pipe, a device or a dangling symbolic link.
     Other,
 }
 
-/// What [`Namespace::stat`] tells.
+/// The metadata returned by [`Namespace::stat`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Stat {
-    /// What it is.
+    /// The entry's type.
     pub kind: Kind,
-    /// Bytes of a file; of anything else, whatever the file system says.
+    /// The file size in bytes. For other types, the value depends on the file system.
     pub len: u64,
-    /// When the contents changed last. Changes through a memory map may move it late or not at all.
+    /// The last modification time. Writes through a memory map may update it late or not at all.
     pub modified: SystemTime,
 }
 
 impl Stat {
-    /// A stat, for engines outside this crate.
+    /// Creates a metadata value. Intended for custom backends.
     pub fn new(kind: Kind, len: u64, modified: SystemTime) -> Self {
         Self { kind, len, modified }
     }
 }
 
-/// One open file: operations at positions. Appending, and what may be read, are the business of the
-/// [`Appender`](crate::Appender) above.
-#[allow(clippy::len_without_is_empty, reason = "the length is asked of the file system, and may fail")]
+/// An open file with positional reads and writes. Wrap it in an [`Appender`](crate::Appender) to append and
+/// track durability.
+#[allow(clippy::len_without_is_empty, reason = "`len` is a fallible file system query")]
 pub trait RawFile: Debug + Send + Sync {
-    /// The path by which it was opened; renames are not followed.
+    /// Returns the path that the file was opened with, even after a rename.
     fn path(&self) -> PathBuf;
 
-    /// What positions, sizes and addresses of writes must be multiples of, but for those that
-    /// [`AppendPlan::unaligned`](crate::AppendPlan::unaligned) allows. Fixed for the life of the handle.
+    /// Returns the alignment that writes require, except those allowed by
+    /// [`AppendPlan::unaligned`](crate::AppendPlan::unaligned). It never changes for a handle.
     fn align(&self) -> Align;
 
-    /// What this file can do beyond the required. Fixed for the life of the handle.
+    /// Returns the file's optional capabilities. They never change for a handle.
     fn caps(&self) -> FileCaps;
 
-    /// Starts an operation; [`Op`] says what each does and answers. Blocking engines do it on the calling thread
-    /// and return a ready ticket. Two operations that were not waited for may complete in either order.
+    /// Starts an operation and returns a ticket for its result.
+    ///
+    /// Blocking engines run it on the calling thread and return a ready ticket. Pending operations may
+    /// complete in any order.
     fn submit(&self, op: Op) -> Ticket;
 
-    /// Submits an [`Op::Write`] and waits for it. A blocking engine has no need of an operation and a ticket for that.
+    /// Submits an [`Op::Write`] and waits for it. Blocking engines can override this to skip the ticket.
     fn write(&self, at: u64, data: Gather, through: Through) -> Done {
         self.submit(Op::Write { at, data, through }).wait()
     }
 
-    /// Reads at `at` until `into` is full or the file ends, and returns how many bytes that were: fewer than asked
-    /// only at the end of the file, 0 at or behind it. Holes read as zeros. Bytes of a write that is going on may be
-    /// old or new.
+    /// Reads at position `at` until `into` is full or the file ends, and returns the number of bytes read.
+    ///
+    /// Holes read as zeros. Bytes that are being written concurrently may be old or new.
     fn read_at(&self, into: &mut [u8], at: u64) -> Result<usize, IoError>;
 
-    /// The length the file system knows, reserved space included; what counts as data is for the layers above.
+    /// Returns the file length reported by the file system, which can include preallocated space.
     fn len(&self) -> Result<u64, IoError>;
 
-    /// Maps the first `len` bytes as words that can be loaded, and stored unless `access` is [`MapAccess::Read`].
+    /// Memory-maps the first `len` bytes for word-sized loads and, if `access` allows, stores.
     ///
-    /// What is stored is what [`RawFile::read_at`] returns, and what is written is what is loaded. The region stays
-    /// usable after the handle is dropped and the file removed. Cutting the file detaches the part of the region
-    /// that was cut: what is loaded from there is unspecified, what is stored there is lost; map again after growing.
+    /// The map is coherent with reads and writes of the file. It stays usable after the handle is dropped or
+    /// the file is removed. Truncation detaches the removed part: loads from it are unspecified and stores to
+    /// it are lost. Map the file again after it grows.
     ///
     /// # Errors
-    /// [`Verdict::Misuse`](crate::Verdict::Misuse) for a `len` beyond the length, and for a writable map where views
-    /// of [`RawFile::map_bytes`] are alive.
+    /// Returns [`Verdict::Misuse`](crate::Verdict::Misuse) if `len` exceeds the file length, or for a
+    /// writable map while a [`RawFile::map_bytes`] view is alive.
     fn map(&self, len: usize, access: MapAccess) -> Result<MappedRegion, IoError>;
 
-    /// The bytes of `range` as a view that does not change, without a copy where the engine can.
+    /// Returns an immutable view of `range`, without copying if the engine supports that. The `memory` engine
+    /// copies.
     ///
-    /// For sealed files only: while the view is alive, this engine refuses to write, cut or map for writing what it
-    /// shows; where writes go past the page cache, not that the block which was only begun is written again with what
-    /// follows. The engine `memory` copies.
+    /// Use it for sealed files. While the view is alive, the engine refuses to overwrite, truncate or
+    /// writably map its bytes. A direct I/O append can still complete the partial last block.
     ///
     /// # Errors
-    /// [`Verdict::Misuse`](crate::Verdict::Misuse) for a range beyond the length, or one that overlaps a writable
-    /// map.
+    /// Returns [`Verdict::Misuse`](crate::Verdict::Misuse) if the range extends past the end of the file or
+    /// overlaps a writable map.
     fn map_bytes(&self, range: Range<u64>) -> Result<Bytes, IoError>;
 
-    /// The file's descriptor, to send ranges of it to a socket by the kernel; `None` where there is none. Writing
-    /// or cutting the file through it goes round every check of this crate and is not allowed.
+    /// Returns the file descriptor, if there is one, for use with `sendfile`.
+    ///
+    /// Do not write or truncate through it: that bypasses this crate's safety checks.
     fn as_fd(&self) -> Option<BorrowedFd<'_>>;
 }
 
-/// What a file can do beyond the required. For an engine outside this crate:
+/// The optional capabilities of a file. A custom backend starts from [`FileCaps::NONE`]:
 ///
 /// ```
 /// # use kseg_io_backends::{AppendPlan, FileCaps};
@@ -302,32 +318,32 @@ pub trait RawFile: Debug + Send + Sync {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub struct FileCaps {
-    /// [`Through::Data`](crate::Through::Data) is one call; elsewhere it is a write and a sync.
+    /// Whether a [`Through::Data`](crate::Through::Data) write takes one call instead of a write and a sync.
     pub write_through: bool,
-    /// [`RawFile::as_fd`] gives a descriptor.
+    /// Whether [`RawFile::as_fd`] returns a descriptor.
     pub descriptor: bool,
-    /// Writes behind the end may be in flight at the same time and overlap.
+    /// Whether several writes past the end of the file can be in flight at once.
     pub parallel_append: bool,
-    /// How it is best appended to.
+    /// The settings for this file's appender.
     pub plan: AppendPlan,
 }
 
 impl FileCaps {
-    /// Nothing beyond the required.
+    /// No optional capabilities.
     pub const NONE: FileCaps =
         FileCaps { write_through: false, descriptor: false, parallel_append: false, plan: AppendPlan::PLAIN };
 }
 
-/// Writes all of `data` at `at`, going on after short writes, and returns how many calls it took.
+/// Writes all of `data` at position `at`, resuming after short writes. Returns the number of write calls.
 ///
 /// # Errors
-/// Of the call that failed; which bytes of the range were written is not known. A call that claims to have written
-/// nothing is an error of the kind [`WriteZero`](std::io::ErrorKind::WriteZero), not a reason to try again.
+/// Returns the first write error, after which any part of the range may have been written. A call that writes
+/// no bytes fails with [`WriteZero`](std::io::ErrorKind::WriteZero).
 pub fn write_all(file: &dyn RawFile, at: u64, data: Gather) -> Result<u32, IoError> {
     write_through(file, at, data, Through::No)
 }
 
-/// [`write_all`], with how durable each call is by itself.
+/// Like [`write_all`], with the given durability for each call.
 pub(crate) fn write_through(
     file: &dyn RawFile,
     at: u64,
@@ -349,9 +365,9 @@ pub(crate) fn write_through(
             IoError::because("write", file.path(), std::io::ErrorKind::WriteZero, what).with_range(at, left)
         };
         if written == 0 || written > left {
-            return Err(wrong(format!("{written} bytes written where {left} were asked for")));
+            return Err(wrong(format!("the write reported {written} bytes written, expected {left}")));
         }
-        data = done.data.ok_or_else(|| wrong("a short write did not give its parts back".to_owned()))?;
+        data = done.data.ok_or_else(|| wrong("the backend did not return the buffers after a short write".to_owned()))?;
         data.advance(written);
         at += written;
         left -= written;

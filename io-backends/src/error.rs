@@ -1,4 +1,4 @@
-//! [`IoError`]: which operation failed, on which file, where, and what to do about it.
+//! The I/O error type and its classification.
 
 use std::error::Error;
 use std::fmt;
@@ -8,28 +8,30 @@ use std::sync::Arc;
 
 use rustix::io::Errno;
 
-/// What an [`IoError`] means for whoever asked: decided once, here, so that no layer above looks at error numbers.
+/// The category of an [`IoError`]. Callers use it to choose a response without inspecting error numbers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Verdict {
-    /// The file system or a quota is full, or the file would be longer than this process may make one (`RLIMIT_FSIZE`) or than
-    /// the file system takes. What was there before stays; trying again is fine after space was freed, or with less.
+    /// The disk or a quota is full, or the file reached the size limit of the process (`RLIMIT_FSIZE`) or
+    /// file system. Existing data is intact. Retry after freeing space, or with less data.
     ///
-    /// The system sends `SIGXFSZ` to a process that meets its limit, which ends it unless the signal is ignored or handled.
+    /// At `RLIMIT_FSIZE` the kernel also sends `SIGXFSZ`, which kills the process unless it is ignored or
+    /// handled.
     NoSpace,
-    /// This file, file system or kernel cannot do it. Asking again gives the same answer.
+    /// The file, file system or kernel does not support the operation. Retrying does not help.
     Unsupported,
-    /// The caller asked for something that the contract forbids. Nothing was done.
+    /// The call violated the method's contract. Nothing was changed.
     Misuse,
-    /// The device or the file is not what it was: a failed sync or write, a file cut behind our back, bytes missing.
+    /// Data may be lost or corrupt: a sync or write failed, or the file is shorter than expected.
     Damaged,
-    /// The file was fenced by an earlier error, see [`IoError::fenced_by`]. Nothing was tried.
+    /// The operation was not attempted, because an earlier error disabled writing. See
+    /// [`IoError::fenced_by`].
     Fenced,
-    /// No file or directory of this name.
+    /// The file or directory does not exist.
     Absent,
-    /// The file, the directory or the mount does not permit it.
+    /// Permission was denied, or the file system is read-only.
     Denied,
-    /// None of the others: [`IoError::kind`] and the source say more.
+    /// Any other error. See [`IoError::kind`] and the source for details.
     Other,
 }
 
@@ -38,7 +40,7 @@ impl Verdict {
         use io::ErrorKind as Kind;
         match source.kind() {
             Kind::StorageFull | Kind::QuotaExceeded => Verdict::NoSpace,
-            // The system's word. Of this crate's own it is a position that no file has.
+            // `EFBIG` from the kernel. Without an error number, this kind means an invalid request.
             Kind::FileTooLarge if source.raw_os_error().is_some() => Verdict::NoSpace,
             Kind::Unsupported => Verdict::Unsupported,
             Kind::InvalidInput
@@ -55,7 +57,7 @@ impl Verdict {
             }
             Kind::NotFound => Verdict::Absent,
             Kind::PermissionDenied | Kind::ReadOnlyFilesystem => Verdict::Denied,
-            // By numbers: not each that an engine may hand in is an `Errno`.
+            // Compare raw numbers: a custom engine may supply one that is not a valid `Errno`.
             _ => match source.raw_os_error() {
                 Some(number) if number == Errno::BADF.raw_os_error() => Verdict::Misuse,
                 Some(number) if DEVICE.iter().any(|errno| errno.raw_os_error() == number) => Verdict::Damaged,
@@ -65,8 +67,8 @@ impl Verdict {
     }
 }
 
-/// What a block device says that has failed, which calls past the page cache hear as it is, and a file system that finds its
-/// own structures wrong.
+/// Errors from a failed block device, which direct I/O passes through unchanged, or from a corrupt file
+/// system.
 ///
 /// Source: Linux `block/blk-core.c`, `blk_errors`; EFSCORRUPTED and EFSBADCRC of ext4 and xfs.
 const DEVICE: &[Errno] = &[
@@ -97,7 +99,7 @@ impl fmt::Display for Verdict {
     }
 }
 
-/// A failed operation on a file or a directory. One pointer wide.
+/// An error from an operation on a file or directory. It is the size of one pointer.
 #[derive(Debug)]
 pub struct IoError(Box<Inner>);
 
@@ -112,14 +114,14 @@ struct Inner {
 }
 
 impl IoError {
-    /// An error of the operation `op` on `path`; the verdict follows from `source`.
+    /// Creates an error for the operation `op` on `path`. The [`Verdict`] is derived from `source`.
     #[cold]
     pub fn new(op: &'static str, path: impl Into<PathBuf>, source: io::Error) -> Self {
         let verdict = Verdict::of(&source);
         Self(Box::new(Inner { op, path: path.into(), at: None, size: None, source, verdict }))
     }
 
-    /// An error that no system call reported: the caller's, or the file's.
+    /// Creates an error with a custom message, for a failure that no system call reported.
     #[cold]
     pub(crate) fn because(
         op: &'static str,
@@ -130,14 +132,14 @@ impl IoError {
         Self::new(op, path, io::Error::new(kind, why.into()))
     }
 
-    /// The error of an operation on a fenced file: carries the error that fenced it.
+    /// Creates the error for an operation on a file that was fenced by `first`.
     #[cold]
     pub(crate) fn fenced(op: &'static str, path: impl Into<PathBuf>, first: Arc<IoError>) -> Self {
         let source = io::Error::new(first.kind(), FencedBy(first));
         Self::new(op, path, source).with_verdict(Verdict::Fenced)
     }
 
-    /// The same error once more, for whoever saw it first, while a fence keeps the original.
+    /// Returns an owned copy of a shared error.
     pub(crate) fn copy_of(original: &Arc<IoError>) -> Self {
         let Inner { op, path, at, size, source, verdict } = &*original.0;
         let source = match source.raw_os_error() {
@@ -147,7 +149,7 @@ impl IoError {
         Self(Box::new(Inner { op, path: path.clone(), at: *at, size: *size, source, verdict: *verdict }))
     }
 
-    /// Adds the byte range the operation was about: where it begins, and its size in bytes.
+    /// Adds the start position and size, in bytes, of the failed operation.
     #[must_use]
     pub fn with_range(mut self, at: u64, size: u64) -> Self {
         self.0.at = Some(at);
@@ -155,35 +157,35 @@ impl IoError {
         self
     }
 
-    /// Replaces the verdict, where the operation says more than the error number: a failed sync is always
-    /// [`Verdict::Damaged`].
+    /// Overrides the error's category. For example, a failed sync is [`Verdict::Damaged`] regardless of its
+    /// error number.
     #[must_use]
     pub fn with_verdict(mut self, verdict: Verdict) -> Self {
         self.0.verdict = verdict;
         self
     }
 
-    /// The operation's name, for people: `"write"`, `"sync"`, `"rename"`.
+    /// Returns the name of the failed operation for display, such as `"write"` or `"rename"`.
     pub fn op(&self) -> &'static str {
         self.0.op
     }
 
-    /// The file or directory, as it was opened or named.
+    /// Returns the path of the file or directory, as the caller supplied it.
     pub fn path(&self) -> &Path {
         &self.0.path
     }
 
-    /// Where in the file the operation began, if it had a place.
+    /// Returns the file position of the failed operation, if it had one.
     pub fn at(&self) -> Option<u64> {
         self.0.at
     }
 
-    /// How many bytes the operation was about, if it had a size.
+    /// Returns the size of the failed operation in bytes, if it had one.
     pub fn size(&self) -> Option<u64> {
         self.0.size
     }
 
-    /// What the error means for whoever asked.
+    /// Returns the error's category.
     pub fn verdict(&self) -> Verdict {
         self.0.verdict
     }
@@ -206,17 +208,17 @@ impl IoError {
         self.verdict() == Verdict::NoSpace || self.is_resource_limit()
     }
 
-    /// The kind of the underlying error.
+    /// Returns the kind of the underlying error.
     pub fn kind(&self) -> io::ErrorKind {
         self.0.source.kind()
     }
 
-    /// The underlying error; its `raw_os_error` is the error number, where the operating system reported it.
+    /// Returns the underlying error, which holds the operating system's error number if there is one.
     pub fn io_error(&self) -> &io::Error {
         &self.0.source
     }
 
-    /// On an error with [`Verdict::Fenced`]: the first error, which set the fence.
+    /// Returns the earlier error that disabled writing, if this error is [`Verdict::Fenced`].
     pub fn fenced_by(&self) -> Option<&IoError> {
         let inner = self.0.source.get_ref()?.downcast_ref::<FencedBy>()?;
         Some(&inner.0)
@@ -234,7 +236,7 @@ impl fmt::Display for IoError {
             write!(f, ", {size} bytes")?;
         }
         write!(f, ": {source}")?;
-        // Most verdicts say again what the error says.
+        // The other verdicts would only repeat the message.
         if *verdict == Verdict::Damaged { write!(f, " ({verdict})") } else { Ok(()) }
     }
 }
@@ -251,7 +253,7 @@ impl From<IoError> for io::Error {
     }
 }
 
-/// Sits inside the `io::Error` of a fenced operation, so that `source()` walks down to the first error.
+/// Links the error of a fenced operation to the first error through `source()`.
 #[derive(Debug)]
 struct FencedBy(Arc<IoError>);
 
@@ -267,7 +269,7 @@ impl Error for FencedBy {
     }
 }
 
-/// The source of a copied error that no error number stands for.
+/// The source of a copied error that has no error number.
 #[derive(Debug)]
 struct SharedError(Arc<IoError>);
 

@@ -1,11 +1,12 @@
-//! Append-only files over interchangeable I/O backends, with marks for what is accepted, stable and durable.
+//! Append-only files over interchangeable I/O backends.
 //!
-//! A [`Backend`] is an engine with a cache mode and options, chosen at run time by a value, [`BackendSpec`]:
-//! [`open`]`("std")` for files of the operating system, `"uring+direct"` for the same through an io_uring and past the
-//! page cache, `"memory"` for a file system in memory. It opens [`RawFile`]s, on which operations are submitted at
-//! positions, and has a [`Namespace`] for directories and whole small files. Above a file stands an [`Appender`],
-//! whose [`Marks`] tell what was accepted, what the file itself returns, and what survives power loss; after a failed
-//! sync it is fenced and acknowledges nothing any more.
+//! A [`Backend`] is selected at run time with [`open`] or a [`BackendSpec`]: `"std"` uses blocking system
+//! calls, `"uring+direct"` uses io_uring with direct I/O, and `"memory"` is an in-memory file system. A
+//! backend opens [`RawFile`]s for positional I/O and has a [`Namespace`] for directories and small files.
+//!
+//! An [`Appender`] appends to one file. Its [`Marks`] report how many bytes are *accepted* (readable through
+//! the appender), *stable* (written to the file) and *durable* (safe from power loss). After a failed sync
+//! the appender is *fenced*: it rejects all further writes and flushes.
 //!
 //! ```
 //! use std::path::Path;

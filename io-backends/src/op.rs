@@ -1,4 +1,4 @@
-//! [`Op`]: what can be asked of a file; [`Gather`]: the bytes of a write; [`Done`]: the answer.
+//! File operations, their data and their results.
 
 use std::ops::Range;
 
@@ -6,20 +6,20 @@ use bytes::{Buf, Bytes};
 
 use crate::error::IoError;
 
-/// The bytes of one write: immutable, shared parts, written one after the other.
+/// The data of one write: one or more immutable buffers, written consecutively.
 ///
-/// A part is never copied on its way to a blocking engine's system call, and an engine whose writes complete later
-/// owns the parts until the kernel is done with them. Complete: there is nothing between one part and many.
+/// A blocking engine passes the buffers to the system call without copying. An asynchronous engine owns them
+/// until the kernel has finished.
 #[derive(Debug, Clone)]
 pub enum Gather {
-    /// One part: the usual case, without an allocation.
+    /// A single buffer. This common case needs no allocation.
     One(Bytes),
-    /// Parts in the order in which they are written; empty parts are allowed.
+    /// Several buffers, in write order. Empty buffers are allowed.
     Many(Vec<Bytes>),
 }
 
 impl Gather {
-    /// Bytes in all parts together.
+    /// Returns the total number of bytes.
     #[inline]
     pub fn len(&self) -> u64 {
         match self {
@@ -28,12 +28,12 @@ impl Gather {
         }
     }
 
-    /// Whether there are no bytes at all.
+    /// Returns whether all buffers are empty.
     pub fn is_empty(&self) -> bool {
         self.parts().iter().all(Bytes::is_empty)
     }
 
-    /// The parts, in order.
+    /// Returns the buffers in write order.
     pub fn parts(&self) -> &[Bytes] {
         match self {
             Gather::One(part) => std::slice::from_ref(part),
@@ -41,13 +41,13 @@ impl Gather {
         }
     }
 
-    /// Drops the first `count` bytes: what is left to write after a short write.
+    /// Removes the first `count` bytes, for example after a short write.
     ///
     /// # Panics
-    /// If there are fewer than `count` bytes.
+    /// Panics if there are fewer than `count` bytes.
     pub fn advance(&mut self, count: u64) {
         match self {
-            Gather::One(part) => part.advance(usize::try_from(count).expect("inside the parts")),
+            Gather::One(part) => part.advance(usize::try_from(count).expect("count is within the buffers")),
             Gather::Many(parts) => {
                 let mut left = count;
                 let mut whole = 0;
@@ -80,44 +80,43 @@ impl From<Vec<Bytes>> for Gather {
     }
 }
 
-/// Whether a write is durable by itself. Complete.
+/// The write-through mode: whether a write is durable without a flush.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Through {
     /// The write may stay in a cache until a flush.
     No,
-    /// The written bytes, and the length if it grew, survive power loss once the write is done. Says nothing about
-    /// other writes.
+    /// Once the write completes, its bytes and any increase in file length survive power loss. Other writes
+    /// are not covered.
     Data,
 }
 
-/// How to reserve space ahead of the end of a file. Complete.
+/// The way in which [`Op::Reserve`] preallocates space.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Reserve {
-    /// Blocks only; the length does not change. A write into them does not fail for lack of space.
+    /// Allocates blocks without changing the file length. Writes to them do not run out of space.
     Blocks,
-    /// Blocks, and the length grows to the end of the range, with zeros.
+    /// Allocates blocks and extends the file to the end of the range. The new bytes read as zeros.
     BlocksAndLen,
-    /// As before, and the blocks are written with zeros, so that later writes into them change no metadata. The
-    /// bytes of the range are lost: it must lie behind everything that counts.
+    /// Like `BlocksAndLen`, but also writes zeros, so that later writes change no metadata. Overwrites any
+    /// data in the range.
     Zeroed,
 }
 
-/// How a range is going to be used: a hint that changes no result.
+/// A hint about how a file range will be used. It affects only performance.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Advice {
-    /// No particular way; undoes the others.
+    /// No particular access pattern. Resets earlier hints.
     Normal,
-    /// From front to back: read ahead more.
+    /// Sequential reads: increase readahead.
     Sequential,
-    /// Here and there: do not read ahead.
+    /// Random reads: disable readahead.
     Random,
-    /// Soon: start reading now.
+    /// The range will be read soon: start loading it.
     WillNeed,
-    /// Not again: clean pages may leave the cache.
+    /// The range will not be read again: its clean pages can be evicted.
     DontNeed,
-    /// Not about reading: what was written there may go to the device now, without anybody waiting. Makes nothing
-    /// durable.
+    /// Starts writing the range's dirty pages to the device, without waiting. Does not make them durable.
     WriteBack,
 }
 
@@ -125,70 +124,71 @@ pub enum Advice {
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub enum Op {
-    /// Writes `data` at `at`: one write call.
+    /// Writes `data` at position `at` with one call. The result is the number of bytes written, at least 1
+    /// unless `data` is empty.
     ///
-    /// The answer is the number of bytes written, from the front, at least 1 unless `data` is empty. It may be less
-    /// than asked, as with `pwrite(2)`: too many parts or bytes for one call, a signal, a disk that is nearly full.
-    /// Going on is the caller's part, and [`write_all`](crate::write_all) does it. A gap between the old end and
-    /// `at` reads as zeros. Not atomic beside readers of the same range. After an error it is not known which bytes
-    /// of the range were written; bytes outside it are as before.
+    /// As with `pwrite(2)`, the write can be short. [`write_all`](crate::write_all) handles that. A gap
+    /// between the old end of the file and `at` reads as zeros. Concurrent readers can see a partial write.
+    /// After an error, the contents of the range are unspecified and all other bytes are unchanged.
     Write {
         /// Position of the first byte.
         at: u64,
-        /// What to write.
+        /// The bytes to write.
         data: Gather,
-        /// Whether the write is durable by itself.
+        /// Whether the write is durable without a flush.
         through: Through,
     },
-    /// Makes durable every write that was done before this was submitted, with the length needed to read it.
+    /// Makes all previously completed writes durable, including the file length needed to read them. The
+    /// result is 0.
     ///
-    /// The answer is 0. An error means that any of those writes may be lost, now or later, though they can still be
-    /// read; a second try proves nothing and must not be made.
+    /// After an error, any of those writes may be lost even if they are still readable. Do not retry: a
+    /// second flush can succeed without saving them.
     Flush {
-        /// Also times and a length that shrank: `fsync` instead of `fdatasync`.
+        /// Whether to also sync timestamps and a reduced length (`fsync` instead of `fdatasync`).
         metadata: bool,
     },
-    /// Sets the length. Cut bytes are gone, new ones are zeros. The answer is the new length.
+    /// Truncates the file or extends it with zeros. The result is the new length.
     ///
-    /// Refused as misuse where it would cut a live view made by [`RawFile::map_bytes`](crate::RawFile::map_bytes).
+    /// Fails with [`Verdict::Misuse`](crate::Verdict::Misuse) if it would remove bytes of a live
+    /// [`RawFile::map_bytes`](crate::RawFile::map_bytes) view.
     SetLen {
         /// The new length in bytes.
         len: u64,
     },
-    /// Takes space for `range`. The answer is the length of the file afterwards.
+    /// Preallocates disk space for `range`. The result is the new file length.
     Reserve {
-        /// Which bytes.
+        /// The byte range to allocate.
         range: Range<u64>,
-        /// How much to do for them.
+        /// The preallocation mode.
         how: Reserve,
     },
-    /// Says how `range` is going to be read. The answer is 0, also where the engine has no use for it.
+    /// Gives a hint about how `range` will be used. The result is 0, even if the engine ignores the hint.
     Advise {
-        /// Which bytes.
+        /// The byte range that the hint applies to.
         range: Range<u64>,
-        /// How they are going to be read.
+        /// The expected use.
         how: Advice,
     },
 }
 
-/// The answer to one [`Op`].
+/// The result of a completed [`Op`].
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Done {
-    /// Bytes written, or the new length, or 0: each [`Op`] says which.
+    /// The number of bytes written, the new file length, or 0, depending on the [`Op`].
     pub result: Result<u64, IoError>,
-    /// The parts of a write, given back as they were so that a short write can be continued without keeping a copy
-    /// of the handles. None for other operations.
+    /// The unchanged buffers of a write, returned so that the caller can resume a short write. `None` for
+    /// other operations.
     pub data: Option<Gather>,
 }
 
 impl Done {
-    /// An answer without parts to give back.
+    /// Creates the result of an operation other than a write.
     pub fn new(result: Result<u64, IoError>) -> Self {
         Self { result, data: None }
     }
 
-    /// The answer to a write, with its parts.
+    /// Creates the result of a write, which returns its buffers to the caller.
     pub fn written(result: Result<u64, IoError>, data: Gather) -> Self {
         Self { result, data: Some(data) }
     }

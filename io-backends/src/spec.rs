@@ -1,4 +1,4 @@
-//! [`BackendSpec`]: an engine with its options as a value, from text and to text.
+//! Parses backend specifications such as `uring+direct,depth=16` and opens the backends they describe.
 
 pub(crate) mod options;
 mod probe_dir;
@@ -17,42 +17,42 @@ use crate::error::IoError;
 use crate::os::probe::Unavailable;
 use crate::spec::options::Options;
 
-/// Flushes of fewer bytes go through the page cache as they are, where others go past it: a block that is padded costs a
-/// cut and a sync of the length, which is more than the copy.
+/// With direct I/O, smaller flushes go through the page cache. Padding would require a truncation and a
+/// metadata sync, which cost more than the copy.
 const UNALIGNED_MAX: u32 = 64 << 10;
 
-/// Who does the work of a backend.
+/// The I/O mechanism that a backend uses.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Engine {
-    /// Files of the operating system; each call is done by the thread that asks for it. The default.
+    /// Blocking system calls on the calling thread. The default.
     #[default]
     Std,
-    /// Files of the operating system, written through an io_uring.
+    /// Asynchronous writes through io_uring.
     Uring,
-    /// Files in this process's memory, for as long as the backend lives.
+    /// An in-memory file system that lasts as long as the backend.
     Memory,
-    /// The best of the others that can be had where the files are: `uring+direct`, else `std+direct`, else `std`.
+    /// The first of `uring+direct`, `std+direct` and `std` that the kernel and file system support.
     Auto,
 }
 
-/// What written bytes do to the page cache.
+/// The way in which writes use the page cache.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Cache {
-    /// They go through it and stay. The default.
+    /// Written data stays in the page cache. The default.
     #[default]
     Buffered,
-    /// They go past it: O_DIRECT.
+    /// Writes bypass the page cache (`O_DIRECT`).
     Direct,
-    /// They go through it and leave it: `RWF_DONTCACHE`.
+    /// Written data is evicted from the page cache after writeback (`RWF_DONTCACHE`).
     DontCache,
 }
 
-/// Which engine, and how: what a command line names.
+/// A description of a backend: its engine, cache mode and options.
 ///
-/// It parses from, and prints as, an engine's name, `+` and a cache mode, and options behind commas:
-/// `std`, `std+direct`, `std+dontcache`, `uring`, `uring+direct,depth=16`, `memory`, `auto`. See [`Options`].
+/// The text form is `ENGINE[+CACHE][,KEY=VALUE...]`, for example `std`, `std+dontcache`,
+/// `uring+direct,depth=16`, `memory` or `auto`. See [`Options`] for the keys.
 ///
 /// ```
 /// use kseg_io_backends::BackendSpec;
@@ -65,15 +65,15 @@ pub enum Cache {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub struct BackendSpec {
-    /// Who does the work.
+    /// The I/O mechanism.
     pub engine: Engine,
-    /// What becomes of the page cache.
+    /// The page cache mode.
     pub cache: Cache,
-    /// The rest.
+    /// The tuning options.
     pub options: Options,
 }
 
-/// Names, engines and cache modes, in the order in which comparisons list them.
+/// The valid backend names, in the order used by benchmark reports.
 const NAMES: [(&str, Engine, Cache); 8] = [
     ("std", Engine::Std, Cache::Buffered),
     ("std+direct", Engine::Std, Cache::Direct),
@@ -85,33 +85,35 @@ const NAMES: [(&str, Engine, Cache); 8] = [
     ("auto", Engine::Auto, Cache::Buffered),
 ];
 
-/// A backend, and what it is.
+/// An opened backend, with the specification that was selected.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct Opened {
     /// The backend.
     pub backend: Arc<dyn Backend>,
-    /// What it is: the same as was asked for, but for `auto`.
+    /// The specification in effect. It differs from the requested one only for `auto`.
     pub got: BackendSpec,
-    /// What `auto` could not have before it took this, in the order of its wishes.
+    /// The backends that `auto` tried first, in order, each with the reason it was unavailable.
     pub passed_over: Vec<(BackendSpec, SpecError)>,
 }
 
 impl BackendSpec {
-    /// The specifications without options that there are, in the order in which comparisons list them.
+    /// Returns every valid combination of engine and cache mode, with default options, in the order used by
+    /// benchmark reports.
     pub fn all() -> impl Iterator<Item = BackendSpec> {
         NAMES.iter().map(|(_, engine, cache)| BackendSpec::new(*engine, *cache))
     }
 
-    /// An engine and a cache mode, without options.
+    /// Creates a specification with default options.
     pub fn new(engine: Engine, cache: Cache) -> Self {
         Self { engine, cache, options: Options::default() }
     }
 
-    /// Many specifications, separated by commas as their options are: `std,uring+direct,depth=16,memory` are three.
+    /// Parses a comma-separated list of specifications. A `key=value` item belongs to the preceding backend,
+    /// so `std,uring+direct,depth=16,memory` has three entries.
     ///
     /// # Errors
-    /// Of the first that is none.
+    /// Returns the error of the first invalid specification.
     pub fn parse_list(text: &str) -> Result<Vec<BackendSpec>, SpecError> {
         let mut each: Vec<String> = Vec::new();
         for item in text.split(',').map(str::trim) {
@@ -126,44 +128,46 @@ impl BackendSpec {
         each.iter().map(|item| item.parse()).collect()
     }
 
-    /// A backend of this kind, for files in the current directory and on file systems like its. Each of `memory` begins
-    /// empty.
+    /// Opens the backend. `auto` probes the current directory. Each `memory` backend starts empty.
     ///
     /// # Errors
-    /// As [`open_in`](Self::open_in), but that nothing is known of the file system.
+    /// Same as [`open_in`](Self::open_in), except that an unsupported cache mode is only detected when a file
+    /// is opened.
     pub fn open(self) -> Result<Opened, SpecError> {
         self.open_at(None)
     }
 
-    /// A backend of this kind, for files below `dir`, which is asked what it can do; its nearest parent, if it is not
-    /// there yet. Each of `memory` begins empty.
+    /// Opens the backend after checking that the file system of `dir` supports it.
+    ///
+    /// If `dir` does not exist, its nearest existing ancestor is checked. `auto` falls back to the next
+    /// backend and drops the options that do not apply to it: see [`Opened::got`]. Each `memory` backend
+    /// starts empty.
     ///
     /// # Errors
-    /// What was asked for by name cannot be had here: [`SpecError::unavailable`] says why, and what would help. `auto`
-    /// takes the next best instead, without the options that it has no use for: [`Opened::got`] says which it has. A value that
-    /// no text stands for, as one with an option that does not go with the rest of it.
+    /// Fails if the combination of engine, cache mode and options is invalid, or if the backend is
+    /// unavailable. [`SpecError::unavailable`] then gives the cause and a remedy.
     pub fn open_in(self, dir: &Path) -> Result<Opened, SpecError> {
         self.open_at(Some(dir))
     }
 
     fn open_at(self, dir: Option<&Path>) -> Result<Opened, SpecError> {
-        // The fields can be set to what no text says: nothing of that is passed over in silence.
+        // The fields are public, so validate them by parsing their text form.
         self.to_string().parse::<BackendSpec>()?;
         if self.engine != Engine::Auto {
             let backend = self.make(dir)?;
             return Ok(Opened { backend, got: self, passed_over: Vec::new() });
         }
-        let wishes =
+        let candidates =
             [(Engine::Uring, Cache::Direct), (Engine::Std, Cache::Direct), (Engine::Std, Cache::Buffered)];
         let mut passed_over = Vec::new();
-        for (engine, cache) in wishes {
+        for (engine, cache) in candidates {
             let got = BackendSpec { engine, cache, options: self.options.suiting(engine, cache) };
             match got.make(Some(dir.unwrap_or(Path::new(".")))) {
                 Ok(backend) => return Ok(Opened { backend, got, passed_over }),
                 Err(error) => passed_over.push((got, error)),
             }
         }
-        Err(passed_over.pop().expect("wishes were refused").1)
+        Err(passed_over.pop().expect("every candidate failed").1)
     }
 
     fn make(self, dir: Option<&Path>) -> Result<Arc<dyn Backend>, SpecError> {
@@ -207,12 +211,12 @@ impl BackendSpec {
         SpecError { given: self.to_string(), why }
     }
 
-    /// Writes through the page cache of fewer bytes are done by who asks for them.
+    /// Returns the size below which buffered writes run on the calling thread.
     fn inline(self) -> u32 {
         self.options.inline.unwrap_or(64 << 10)
     }
 
-    /// How files of this kind are opened.
+    /// Returns the modes in which this backend opens files.
     pub(crate) fn modes(self) -> FileModes {
         FileModes {
             direct: self.cache == Cache::Direct,
@@ -221,7 +225,7 @@ impl BackendSpec {
         }
     }
 
-    /// How files of this kind are appended to.
+    /// Returns the append settings for this backend's files.
     fn plan(self) -> AppendPlan {
         let Options { depth, chunk, tail, preallocate, zeroed, dsync, write_behind, .. } = self.options;
         let direct = self.cache == Cache::Direct;
@@ -235,7 +239,7 @@ impl BackendSpec {
                 ..AppendPlan::PLAIN
             },
             (engine, false) => {
-                // What is durable by itself is like a flush each time.
+                // Write-through behaves like a flush after every write.
                 let space = if through { Space::Queued(1 << 20) } else { Space::Grown(16 << 20) };
                 let (depth, chunk) = if engine == Engine::Uring { (8, 1 << 20) } else { (1, 1 << 30) };
                 AppendPlan { space, depth, chunk, ..AppendPlan::PLAIN }
@@ -249,7 +253,7 @@ impl BackendSpec {
         };
         let chunk = chunk.unwrap_or(base.chunk);
         let inline = self.engine == Engine::Uring && self.cache == Cache::Buffered && !through;
-        // Zeros that stay ahead are what a block is padded with: nothing is cut off there.
+        // In a zero-filled file, padding needs no truncation afterwards.
         let padded = !direct || matches!(space, Space::Zeroed(_));
         AppendPlan {
             space,
@@ -283,8 +287,8 @@ impl FromStr for BackendSpec {
 }
 
 impl StdBackend {
-    /// The engine as it is by default: through the page cache, without options. It has no state of its own: any
-    /// number of them are the same. See [`BackendSpec`](crate::BackendSpec) for the others.
+    /// Creates the `std` backend with buffered I/O and default options. It is stateless, so all instances are
+    /// equivalent. Use [`BackendSpec`] for other settings.
     pub fn new() -> Self {
         let spec = BackendSpec::default();
         Self::with(spec.to_string(), spec.modes())
@@ -312,19 +316,19 @@ impl fmt::Display for BackendSpec {
     }
 }
 
-/// The backend that `spec` names, for files in the current directory and on file systems like its.
+/// Parses `spec`, such as `"std"` or `"uring+direct"`, and opens that backend. See [`BackendSpec::open`].
 ///
 /// # Errors
-/// Text that names none, with the names there are; one that cannot be had here, with the reason.
+/// Fails if `spec` is invalid or the backend is unavailable on this system.
 pub fn open(spec: &str) -> Result<Arc<dyn Backend>, SpecError> {
     Ok(spec.parse::<BackendSpec>()?.open()?.backend)
 }
 
-/// No backend can be had for this text.
+/// An error for a backend specification that is invalid or unavailable on this system.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct SpecError {
-    /// The text.
+    /// The rejected specification.
     pub given: String,
     why: Reason,
 }
@@ -333,13 +337,13 @@ pub struct SpecError {
 enum Reason {
     Name,
     Option(String),
-    /// In that directory, if it is a matter of one.
+    /// Includes the probed directory if the cause is its file system.
     Unavailable(Unavailable, Option<PathBuf>),
     Place(String),
 }
 
 impl SpecError {
-    /// Where the text is right and the thing is not to be had here: the probe that said so, its error, and a remedy.
+    /// Returns the cause and a remedy if the specification is valid but this system does not support it.
     pub fn unavailable(&self) -> Option<&Unavailable> {
         match &self.why {
             Reason::Unavailable(unavailable, _) => Some(unavailable),
@@ -352,7 +356,7 @@ impl fmt::Display for SpecError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.why {
             Reason::Name => {
-                write!(f, "no backend is called {:?}; there are", self.given)?;
+                write!(f, "unknown backend {:?}; valid backends:", self.given)?;
                 for (index, (name, ..)) in NAMES.iter().enumerate() {
                     write!(f, "{}{name}", if index == 0 { " " } else { ", " })?;
                 }
@@ -437,7 +441,7 @@ mod tests {
             assert_ne!(*wish, opened.got);
             assert!(error.unavailable().is_some(), "{error}");
         }
-        // Of options that what it took has no use for nothing is said there.
+        // Options that do not apply to the selected backend are dropped.
         for text in [
             "auto,depth=16,chunk=64k,tail=0,registered=off,entries=8,zeroed=64k",
             "auto,preallocate=1m,dsync=on",

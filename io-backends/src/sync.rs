@@ -1,11 +1,10 @@
-//! Locks and atomics of this crate, in two halves with the same names.
+//! The crate's locks, atomics and threads: from parking_lot and std normally, and from loom under
+//! `cfg(loom)`.
 //!
-//! Normally they are parking_lot's and std's; under `cfg(loom)` they are loom's, so that a model drives them.
-//! Outside this file nothing mentions the cfg, and nothing names `std::sync` but its `Arc`: handles to trait
-//! objects stay std's, because loom's cannot hold unsized values.
+//! Other modules use only `Arc` from `std::sync`, because loom's `Arc` cannot hold trait objects.
 //!
-//! [`real`] is the exception: words that the kernel shares through a memory map, and tables that live as long as
-//! the process. No model touches either, so they are the same in both halves.
+//! The types in [`real`] are never replaced. They are for memory-mapped words and process-wide tables, which
+//! no model uses.
 
 #[cfg(not(loom))]
 mod imp {
@@ -24,17 +23,17 @@ mod imp {
         std::thread::current()
     }
 
-    /// Holds the calling thread until it is unparked, or for no reason at all not that long.
+    /// Blocks until the thread is unparked. May wake spuriously.
     pub(crate) fn park() {
         std::thread::park();
     }
 
-    /// The time of day.
+    /// Returns the wall-clock time.
     pub(crate) fn now() -> std::time::SystemTime {
         std::time::SystemTime::now()
     }
 
-    /// Holds the calling thread.
+    /// Blocks the calling thread for `time`.
     #[cfg(feature = "testing")]
     pub(crate) fn sleep(time: std::time::Duration) {
         std::thread::sleep(time);
@@ -49,13 +48,13 @@ mod imp {
         MutexGuard::unlocked(guard, work)
     }
 
-    /// Lets others run.
+    /// Yields to other threads.
     pub(crate) fn yield_now() {
         std::thread::yield_now();
     }
 
-    /// Runs `job` on a thread of this process's few background threads, which are started when first needed, and on
-    /// this one where no thread can be had.
+    /// Runs `job` on the lazily started background pool, or on the calling thread if no thread can be
+    /// spawned.
     pub(crate) fn in_background(job: impl FnOnce() + Send + 'static) {
         let mut job = Some(job);
         repeat_in_background(move || {
@@ -66,22 +65,22 @@ mod imp {
         });
     }
 
-    /// Runs `job` there for as long as it asks for another turn, which comes after those of all others who wait for one.
+    /// Runs `job` in the background until it returns `false`, requeueing it after each run.
     pub(crate) fn repeat_in_background(job: impl FnMut() -> bool + Send + 'static) {
         super::pool::POOL.run(Box::new(job));
     }
 }
 
-/// The background threads: for operations that nobody blocks on.
+/// A thread pool for operations that no caller blocks on.
 #[cfg(not(loom))]
 mod pool {
     use std::collections::VecDeque;
     use std::sync::LazyLock;
 
-    /// Most threads. A job is a wait for a device; more of them than this are not needed for it to be busy.
+    /// The maximum number of threads. Jobs mostly wait for the device, and this many keep it busy.
     const THREADS_MAX: usize = 4;
 
-    /// Says whether it wants another turn.
+    /// A job, which returns `true` to run again.
     type Job = Box<dyn FnMut() -> bool + Send>;
 
     pub(super) static POOL: LazyLock<Pool> = LazyLock::new(Pool::default);
@@ -157,19 +156,19 @@ mod imp {
         loom::thread::current()
     }
 
-    /// Holds the calling thread until it is unparked, or for no reason at all not that long.
+    /// Blocks until the thread is unparked. May wake spuriously.
     pub(crate) fn park() {
         loom::thread::park();
     }
 
-    /// A time that only counts: a model has no clock.
+    /// Returns a counter as the time, because loom has no clock.
     pub(crate) fn now() -> std::time::SystemTime {
         static COUNT: super::real::AtomicU64 = super::real::AtomicU64::new(0);
         let count = COUNT.fetch_add(1, super::Ordering::Relaxed);
         std::time::SystemTime::UNIX_EPOCH + std::time::Duration::from_millis(count)
     }
 
-    /// Lets others go first: a model has no clock.
+    /// Yields instead of sleeping, because loom has no clock.
     #[cfg(feature = "testing")]
     pub(crate) fn sleep(_time: std::time::Duration) {
         loom::thread::yield_now();
@@ -187,7 +186,7 @@ mod imp {
         result
     }
 
-    /// Lets others run.
+    /// Yields to other threads.
     pub(crate) fn yield_now() {
         loom::thread::yield_now();
     }
@@ -197,7 +196,7 @@ mod imp {
         loom::thread::spawn(job);
     }
 
-    /// Runs `job` on a thread of its own for as long as it asks for another turn.
+    /// Runs `job` on a new thread until it returns `false`.
     pub(crate) fn repeat_in_background(mut job: impl FnMut() -> bool + Send + 'static) {
         loom::thread::spawn(move || while job() {});
     }
@@ -206,7 +205,7 @@ mod imp {
     #[derive(Debug)]
     pub(crate) struct Mutex<T>(loom::sync::Mutex<T>);
 
-    /// What [`Mutex::lock`] returns. Empty only while [`Condvar::wait`] holds the lock's guard.
+    /// A mutex guard. Empty only while the lock is temporarily released.
     #[derive(Debug)]
     pub(crate) struct MutexGuard<'a, T>(Option<loom::sync::MutexGuard<'a, T>>);
 
@@ -280,7 +279,7 @@ mod imp {
 
 pub(crate) use imp::*;
 
-/// Shared with the kernel, or with the whole process: never loom's.
+/// Types for state shared with the kernel or the whole process. Never replaced by loom's.
 pub(crate) mod real {
     pub(crate) type AtomicU32 = std::sync::atomic::AtomicU32;
     pub(crate) type AtomicU64 = std::sync::atomic::AtomicU64;

@@ -1,4 +1,4 @@
-//! [`Ticket`]: the handle of one submitted operation, at once waitable, pollable and a `Future`.
+//! Handles for the results of submitted operations.
 
 use std::fmt;
 use std::future::Future;
@@ -12,22 +12,21 @@ use crate::error::IoError;
 use crate::op::Done;
 use crate::sync::{Condvar, Mutex, in_background};
 
-/// What makes the operations of an engine finish whose completions must be fetched by somebody: whoever waits for a
-/// ticket fetches them, on its own thread.
+/// An engine whose completions are processed by the threads that wait for its tickets.
 pub(crate) trait Driver: Send + Sync + 'static {
-    /// Processes completions, of any operation, until `done` says so.
+    /// Processes completions of any operation until `done` returns `true`.
     fn drive_until(&self, done: &dyn Fn() -> bool);
 
-    /// Processes the completions that are there, unless another thread is at it.
+    /// Processes available completions, unless another thread is already doing so.
     fn poke(&self);
 }
 
-/// One submitted operation.
+/// A handle for the result of a submitted operation. It can be waited on, polled or awaited.
 ///
-/// A blocking engine returns it ready, without an allocation. An engine that completes later keeps the
-/// [`Completer`] with the operation and answers through it. Dropping a ticket detaches it: the operation goes on,
-/// what it owns is freed when it is done, and nobody hears of the result.
-#[must_use = "the operation may have failed: take the answer, or drop the ticket on purpose"]
+/// A blocking engine returns a ready ticket without allocating. An asynchronous engine delivers the result
+/// through a [`Completer`]. Dropping a ticket discards the result but does not cancel the operation, which
+/// frees its buffers on completion.
+#[must_use = "the operation may have failed: check the result, or drop the ticket explicitly"]
 pub struct Ticket(State);
 
 enum State {
@@ -37,28 +36,28 @@ enum State {
 }
 
 impl Ticket {
-    /// A ticket whose operation is done.
+    /// Creates a ticket for an operation that has already completed.
     pub fn ready(done: Done) -> Self {
         Self(State::Ready(done))
     }
 
-    /// A ticket whose operation is going on, and the end by which the engine answers.
+    /// Creates a pending ticket and the [`Completer`] that delivers its result.
     pub fn pending() -> (Completer, Ticket) {
         let slot = Slot::new();
         (Completer(Some(Arc::clone(&slot))), Ticket(State::Pending(slot, None)))
     }
 
-    /// A ticket whose waiter drives the engine. The completer does not hold the driver, so that operations in flight
-    /// do not keep their engine alive.
+    /// Creates a ticket whose waiter drives the engine. The completer does not hold the driver, so in-flight
+    /// operations do not keep the engine alive.
     pub(crate) fn driven(driver: Arc<dyn Driver>) -> (Completer, Ticket) {
         let slot = Slot::new();
         (Completer(Some(Arc::clone(&slot))), Ticket(State::Pending(slot, Some(driver))))
     }
 
-    /// Blocks until the operation is done.
+    /// Blocks until the operation completes and returns its result.
     ///
     /// # Panics
-    /// If the answer was taken before, by [`Ticket::try_take`] or as a future.
+    /// Panics if the result was already taken by [`Ticket::try_take`] or by awaiting the ticket.
     pub fn wait(self) -> Done {
         match self.0 {
             State::Ready(done) => done,
@@ -67,11 +66,12 @@ impl Ticket {
                 driver.drive_until(&|| slot.is_given());
                 slot.wait()
             }
-            State::Taken => panic!("the ticket's answer was taken before"),
+            State::Taken => panic!("the ticket's result was already taken"),
         }
     }
 
-    /// The answer, if the operation is done and the answer was not taken before.
+    /// Takes the result without blocking. Returns `None` if the operation is pending or the result was
+    /// already taken.
     pub fn try_take(&mut self) -> Option<Done> {
         match mem::replace(&mut self.0, State::Taken) {
             State::Ready(done) => Some(done),
@@ -95,14 +95,14 @@ impl Future for Ticket {
     type Output = Done;
 
     /// # Panics
-    /// If the answer was taken before.
+    /// Panics if the result was already taken.
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Done> {
         match mem::replace(&mut self.0, State::Taken) {
             State::Ready(done) => Poll::Ready(done),
             State::Pending(slot, driver) => match slot.poll(context.waker()) {
                 Some(done) => Poll::Ready(done),
                 None => {
-                    // Nobody may ever block on this ticket: a thread of the background does, once.
+                    // No thread may ever block on this ticket, so start one background job to drive it.
                     if let Some(driver) = driver.clone().filter(|_| slot.attend()) {
                         let slot = Arc::clone(&slot);
                         in_background(move || driver.drive_until(&|| slot.is_given()));
@@ -111,7 +111,7 @@ impl Future for Ticket {
                     Poll::Pending
                 }
             },
-            State::Taken => panic!("the ticket's answer was taken before"),
+            State::Taken => panic!("the ticket's result was already taken"),
         }
     }
 }
@@ -127,13 +127,13 @@ impl fmt::Debug for Ticket {
     }
 }
 
-/// The engine's end of a pending [`Ticket`]. Dropped without an answer, it answers with an error, so that nobody
-/// waits for ever.
+/// The sending half of a pending [`Ticket`], held by the engine. Dropping it fails the operation, so that the
+/// waiter does not hang.
 #[must_use = "dropping it fails the operation"]
 pub struct Completer(Option<Arc<Slot>>);
 
 impl Completer {
-    /// Gives the answer and wakes whoever waits.
+    /// Delivers the result to the ticket and wakes its waiter.
     pub fn complete(mut self, done: Done) {
         if let Some(slot) = self.0.take() {
             slot.answer(done);
@@ -177,12 +177,12 @@ impl Slot {
         })
     }
 
-    /// Whether the answer was given, taken or not.
+    /// Returns whether the operation has completed, even if its result was taken.
     fn is_given(&self) -> bool {
         !matches!(*self.answer.lock(), Answer::Awaited(_))
     }
 
-    /// Whether this is the first time that somebody asks.
+    /// Returns `true` on the first call only.
     fn attend(&self) -> bool {
         !mem::replace(&mut *self.attended.lock(), true)
     }

@@ -1,4 +1,4 @@
-//! What of a file is durable, and the one sync that makes it so: the same for every appender.
+//! Syncs a file and advances its durable mark.
 
 use crate::append::marks::Marks;
 use crate::backend::RawFile;
@@ -6,26 +6,27 @@ use crate::error::{IoError, Verdict};
 use crate::op::Op;
 use crate::sync::{AtomicBool, Ordering};
 
-/// Held behind the appender's sync lock, so that at most one sync of a file is in flight.
+/// The sync state of a file. Guarded by the appender's sync lock, so at most one sync runs at a time.
 #[derive(Debug)]
 pub(crate) struct Syncer {
     /// The durable mark.
     pub(crate) durable: u64,
-    /// Whether there was a sync through this appender. Before it, what is there may be in a cache only.
+    /// Whether this appender has synced yet. Until then, existing contents may only be cached.
     ever: bool,
 }
 
 impl Syncer {
-    /// Nothing is known to be durable.
+    /// Creates the state for a file with no bytes known to be durable.
     pub(crate) fn new() -> Self {
         Self { durable: 0, ever: false }
     }
 
-    /// Makes durable what is stable below `target`, and the length where `resized` says that it shrank; publishes the
-    /// durable mark and returns it. With `through`, writes were durable by themselves.
+    /// Makes the stable bytes before `target` durable, then publishes and returns the durable mark.
+    ///
+    /// Also syncs the length if `resized` is set. `through` means that each write was already durable.
     ///
     /// # Errors
-    /// A sync that failed: the file is fenced, and no other is tried.
+    /// A failed sync fences the file and is never retried.
     pub(crate) fn bring_to(
         &mut self,
         target: u64,
@@ -34,12 +35,12 @@ impl Syncer {
         resized: &AtomicBool,
         through: bool,
     ) -> Result<u64, IoError> {
-        // Pairs with the store where the file is cut: a cut seen here happened before the sync below.
+        // Pairs with the store in `truncate_file`: a truncation seen here happened before the sync below.
         let resized = resized.swap(false, Ordering::AcqRel);
         if self.ever && !resized && self.durable >= target {
             return Ok(self.durable);
         }
-        // Each write since the last sync was durable by itself.
+        // With write-through, every write since the last sync is already durable.
         let covered = through && self.ever && !resized;
         let result = if covered { Ok(0) } else { file.submit(Op::Flush { metadata: resized }).wait().result };
         match result {

@@ -1,12 +1,13 @@
-//! Group commit: one sync serves all who wait, and [`Durability`], the handle on a sync that is still to come.
+//! Group commit for one file: a single sync serves all waiters.
 //!
-//! There is at most one sync at a time. Whoever blocks while none is going on runs it on its own thread, for all whose
-//! bytes were there when it began; whoever comes meanwhile waits for the end of it, and the first of those who need
-//! more runs the next one. A handle that is only polled or awaited is served by whoever runs a sync, and if nobody
-//! does, by a thread of the background.
+//! At most one sync runs at a time. A thread that blocks while none is running becomes the leader and syncs
+//! all bytes accepted so far. Later arrivals wait for it, and the first that needs more leads the next sync.
+//! An awaited [`Durability`] handle is served by a leader, or by a background thread if there is none.
 //!
-//! Invariants, each with a model in `tests/loom.rs`: nothing is acknowledged before a sync that began after it was
-//! written; everybody wakes; a fence reaches everybody.
+//! Invariants, each modelled in `tests/loom.rs`:
+//! - A write is acknowledged only by a sync that started after it.
+//! - Every waiter wakes.
+//! - Every waiter observes a fence.
 
 use std::fmt;
 use std::future::Future;
@@ -23,12 +24,12 @@ use crate::sync::{
     AtomicBool, Mutex, MutexGuard, Ordering, Thread, current, park, repeat_in_background, yield_now,
 };
 
-/// Turns that a leader gives to those who were served with it last time, so that they share the next sync, too: no more
-/// than this for each of them, and no more once so many in a row have brought nothing. A lone writer's leader gives none.
+/// A leader yields so that the previous sync's waiters can join: at most `TURNS_EACH` times per waiter, and
+/// at most `TURNS_IDLE` times in a row without progress. A lone writer never yields.
 const TURNS_EACH: usize = 4;
 const TURNS_IDLE: usize = 3;
 
-/// What is committed: the append side of one file.
+/// An appender as seen by group commit.
 pub(crate) trait SyncTarget: Send + Sync + 'static {
     /// Who waits.
     fn committer(&self) -> &GroupCommit;
@@ -39,10 +40,10 @@ pub(crate) trait SyncTarget: Send + Sync + 'static {
     /// Whether the file was cut to a length that no sync has covered.
     fn is_cut(&self) -> bool;
 
-    /// Runs one sync over all that was accepted before, and moves the durable mark. Never called twice at a time.
+    /// Syncs all bytes accepted so far and advances the durable mark. Never called concurrently.
     ///
     /// # Errors
-    /// The file is fenced then, unless it was only space that was missing.
+    /// An error fences the file, unless it is a full disk or a resource limit.
     fn sync(&self) -> Result<u64, IoError>;
 
     /// The error of whoever meets the fence.
@@ -52,7 +53,7 @@ pub(crate) trait SyncTarget: Send + Sync + 'static {
     fn file(&self) -> &dyn RawFile;
 }
 
-/// Who waits for syncs of one file.
+/// The threads and tasks waiting for a sync of one file.
 #[derive(Debug)]
 pub(crate) struct GroupCommit {
     state: Mutex<State>,
@@ -60,18 +61,18 @@ pub(crate) struct GroupCommit {
 
 #[derive(Debug, Default)]
 struct State {
-    /// Syncs that were begun, and that were ended.
+    /// The numbers of syncs started and finished.
     begun: u64,
     ended: u64,
     /// Threads that wait for the end of a sync.
     waiting: Vec<Arc<ThreadWaiter>>,
-    /// How many the last sync served beside the thread that ran it.
+    /// The number of waiters served by the last sync, excluding the leader.
     served: usize,
     wakers: Vec<TaskWaiter>,
-    /// What those are told that were woken by a sync that failed without a fence, by their numbers.
+    /// Errors for tasks whose sync failed without fencing the file, by waiter ID.
     told: Vec<(u64, Arc<IoError>)>,
     last_id: u64,
-    /// A thread of the background looks after the wakers.
+    /// Whether a background thread is serving `wakers`.
     attended: bool,
 }
 
@@ -82,7 +83,7 @@ struct TaskWaiter {
     waker: Waker,
 }
 
-/// A thread that waits. Woken by itself, and not through a lock that all of them would queue for.
+/// A blocked thread. Each is unparked individually to avoid contention on a shared lock.
 #[derive(Debug)]
 struct ThreadWaiter {
     thread: Thread,
@@ -100,14 +101,14 @@ impl GroupCommit {
         Self { state: Mutex::new(State::default()) }
     }
 
-    /// Waits until what is accepted now is durable, or runs the sync; returns the durable mark.
+    /// Waits for or leads a sync of all bytes accepted so far, and returns the durable mark.
     pub(crate) fn flush(on: &(impl SyncTarget + ?Sized)) -> Result<u64, IoError> {
         let committer = on.committer();
-        // Of what is written and accepted at once, either mark may be seen to move first.
+        // For an inline write, either mark may be seen to advance first.
         let upto = on.marks().accepted().max(on.marks().stable());
         let cuts = on.marks().cuts();
         let was_cut = on.is_cut();
-        // Of a file that nobody has synced yet, and of a cut, the marks do not say all.
+        // The marks alone are not enough for a file that was never synced or was truncated.
         let covered = || {
             let durable = on.marks().durable();
             let says = durable >= upto && upto > 0 && !on.is_cut() && on.marks().cuts() == cuts;
@@ -117,7 +118,8 @@ impl GroupCommit {
             let state = committer.state.lock();
             if state.syncing() {
                 Self::wait_for_end(state);
-                // A sync that is going on may be the one that covers a cut from before.
+                // After an earlier truncation, recheck under the lock: the sync that covers it may still be
+                // running.
                 if let Some(durable) = covered().filter(|_| !was_cut) {
                     return Ok(durable);
                 }
@@ -133,7 +135,7 @@ impl GroupCommit {
         }
     }
 
-    /// Waits until bytes below `upto` are durable, running syncs where nobody else does.
+    /// Waits until the requested bytes are durable, leading a sync whenever none is running.
     fn wait(on: &dyn SyncTarget, wanted: SyncRequest) -> Result<u64, IoError> {
         let committer = on.committer();
         loop {
@@ -152,18 +154,18 @@ impl GroupCommit {
         }
     }
 
-    /// Waits until the sync that is going on has ended, or somebody disturbs.
+    /// Waits until the running sync finishes or the file is truncated.
     fn wait_for_end(mut state: MutexGuard<'_, State>) {
         let waiting = Arc::new(ThreadWaiter { thread: current(), woken: AtomicBool::new(false) });
         state.waiting.push(Arc::clone(&waiting));
         drop(state);
-        // Pairs with the store in `wake`: who is woken sees the marks that the sync has moved.
+        // Pairs with the store in `wake`: a woken thread sees the updated marks.
         while !waiting.woken.load(Ordering::Acquire) {
             park();
         }
     }
 
-    /// Runs a sync for all who wait. `state` says that none is going on.
+    /// Runs a sync for all waiters. No other sync may be running.
     fn lead<'a>(
         &'a self,
         on: &(impl SyncTarget + ?Sized),
@@ -179,7 +181,7 @@ impl GroupCommit {
         let ready = |watcher: &TaskWaiter| result.is_err() || on.marks().durable() >= watcher.upto;
         let wakers: Vec<TaskWaiter> = state.wakers.extract_if(.., |watcher| ready(watcher)).collect();
         let result = match result {
-            // Where there is a fence they find that.
+            // If the file is fenced, the tasks get the error from the fence instead.
             Err(error) if on.refused("flush").is_none() => {
                 let error = Arc::new(error);
                 state.told.extend(wakers.iter().map(|watcher| (watcher.id, Arc::clone(&error))));
@@ -194,7 +196,7 @@ impl GroupCommit {
         result
     }
 
-    /// Lets those run who were served by the last sync and are about to append again.
+    /// Yields so that the previous sync's waiters can append again and share this sync.
     fn gather(&self, marks: &Marks, served: usize) {
         let (mut before, mut idle) = ((0, 0), 0);
         for _ in 0..served * TURNS_EACH {
@@ -211,7 +213,7 @@ impl GroupCommit {
         }
     }
 
-    /// Wakes everybody to look again: the file was cut.
+    /// Wakes all waiters after a truncation so that they recheck their requests.
     pub(crate) fn disturb(&self) {
         let mut state = self.state.lock();
         let (waiting, wakers) = (mem::take(&mut state.waiting), mem::take(&mut state.wakers));
@@ -219,7 +221,7 @@ impl GroupCommit {
         wake(waiting, wakers);
     }
 
-    /// Sees to one sync, and says whether there is more to do: not once nobody waits for one by a waker alone.
+    /// Runs or waits for one sync on a background thread. Returns `false` once no task is waiting.
     fn attend(on: &dyn SyncTarget) -> bool {
         let committer = on.committer();
         let mut state = committer.state.lock();
@@ -230,7 +232,7 @@ impl GroupCommit {
         if state.syncing() {
             Self::wait_for_end(state);
         } else {
-            // A failure has woken everybody, who find the fence or are told; nobody is left to serve then.
+            // `lead` has already delivered any error to the waiters.
             let _ = committer.lead(on, state);
         }
         true
@@ -246,21 +248,21 @@ fn wake(waiting: Vec<Arc<ThreadWaiter>>, wakers: Vec<TaskWaiter>) {
     wakers.into_iter().for_each(|watcher| watcher.waker.wake());
 }
 
-/// The bytes that a handle is about: those below `upto`, as they were when the file's cuts were so many.
+/// A request to make the bytes before `upto` durable. Valid while the truncation counter equals `cuts`.
 #[derive(Debug, Clone, Copy)]
 struct SyncRequest {
     upto: u64,
     cuts: u64,
-    /// They had been accepted when the handle was made. No sync brings others.
+    /// Whether the bytes had been appended when the handle was created.
     accepted: bool,
 }
 
-/// What is known of bytes without a sync.
+/// Returns the result of a request if it is known without another sync.
 fn outcome(on: &dyn SyncTarget, wanted: SyncRequest) -> Option<Result<u64, IoError>> {
-    // Durable before fenced: what a sync has covered stays acknowledged.
+    // Check durability before the fence: synced bytes stay acknowledged.
     let durable = on.marks().durable();
     let refused = if durable >= wanted.upto { None } else { on.refused("flush") };
-    // After the mark: one that rose by bytes appended behind a cut is seen with the cut.
+    // Load the counter after the mark, so that a mark raised after a truncation is never trusted.
     if on.marks().cuts() != wanted.cuts {
         return Some(Err(truncated(on.file(), wanted.upto)));
     }
@@ -270,50 +272,54 @@ fn outcome(on: &dyn SyncTarget, wanted: SyncRequest) -> Option<Result<u64, IoErr
     if durable >= wanted.upto { Some(Ok(durable)) } else { refused.map(Err) }
 }
 
-/// The promise that bytes of a file will be durable: to be waited on, asked, or awaited.
+/// A handle that resolves when appended bytes are durable.
 ///
-/// It is kept by one sync that serves all who wait at the same time. Dropping it takes nothing back. While nobody
-/// waits, asks or awaits, no sync is run for its sake.
+/// Call [`wait`](Self::wait) or await the handle to trigger a sync, which all concurrent waiters share.
+/// Dropping the handle does not undo the append. On success, the result is the file's durable mark, which is
+/// at least [`position`](Self::position).
 ///
-/// The answer is the durable mark, at or behind the bytes it is about. An error says that they are not known to be
-/// durable: the sync failed and the file is fenced, or there was no space to write them and a later handle may have more
-/// luck, or the file was truncated meanwhile, wherever that was; or they had never been appended.
-#[must_use = "nothing becomes durable by it until it is waited on or awaited"]
+/// An error means that the bytes are not known to be durable, for one of these reasons:
+/// - The sync failed and the file is fenced.
+/// - The disk is full. A later handle may succeed.
+/// - The file was truncated in the meantime, at any position.
+/// - The bytes had not been appended when the handle was created.
+#[must_use = "the handle does not start a sync until it is waited on or awaited"]
 pub struct Durability {
     on: Arc<dyn SyncTarget>,
     wanted: SyncRequest,
-    /// The number of its waker, once it has one.
+    /// The waiter ID, assigned on the first pending poll.
     id: Option<u64>,
 }
 
 impl Durability {
     pub(crate) fn new(on: Arc<dyn SyncTarget>, upto: u64) -> Self {
         let cuts = on.marks().cuts();
-        // After the cuts: a cut in between is told of, at worst, though it left the bytes.
+        // Load the mark after the counter: at worst, a harmless truncation in between is reported.
         let accepted = on.marks().accepted() >= upto;
         Self { on, wanted: SyncRequest { upto, cuts, accepted }, id: None }
     }
 
-    /// The same handle on bytes that were appended when the file's cuts were so many.
+    /// Sets the value that the truncation counter had before the bytes were appended.
     pub(crate) fn appended_after(mut self, cuts: u64) -> Self {
         self.wanted.cuts = cuts;
         self
     }
 
-    /// The position below which bytes will be durable.
+    /// Returns the file position up to which this handle requires durability.
     pub fn position(&self) -> u64 {
         self.wanted.upto
     }
 
-    /// Blocks until it is so; runs the sync itself, for all who wait, if no other thread does.
+    /// Blocks until the bytes are durable and returns the durable mark. Runs the sync on this thread if no
+    /// other thread is running one.
     ///
     /// # Errors
-    /// The bytes are not known to be durable.
+    /// Fails if the bytes are not known to be durable. [`Durability`] lists the causes.
     pub fn wait(self) -> Result<u64, IoError> {
         GroupCommit::wait(&*self.on, self.wanted)
     }
 
-    /// The answer, if there is one already. Runs no sync.
+    /// Returns the result if it is already known. Does not block or start a sync.
     pub fn check(&self) -> Option<Result<u64, IoError>> {
         outcome(&*self.on, self.wanted)
     }
@@ -328,7 +334,7 @@ impl Future for Durability {
         }
         let on = Arc::clone(&self.on);
         let mut state = on.committer().state.lock();
-        // Once more under the lock: from here on whoever ends a sync sees the waker.
+        // Recheck under the lock: any sync that finishes after this sees the waker.
         if let Some(outcome) = self.check() {
             return Poll::Ready(outcome);
         }
@@ -347,7 +353,7 @@ impl Future for Durability {
         if !mem::replace(&mut state.attended, true) {
             let on = Arc::clone(&on);
             drop(state);
-            // In turns: other files have theirs to be attended to, too.
+            // One sync per turn, so that other files are not starved.
             repeat_in_background(move || GroupCommit::attend(&*on));
         }
         Poll::Pending

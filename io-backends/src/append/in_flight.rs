@@ -1,10 +1,10 @@
-//! [`InFlightWrites`]: the writes of one file that are in flight, and the order in which their ends become stable.
+//! Tracks the in-flight writes of one file and advances the stable mark in order.
 //!
-//! Writes complete in any order; the stable mark moves over the completed front only. Short writes go on in their
-//! place. After a failure nothing behind it ever counts, whatever its completion says: the file is fenced. A write that
-//! found no space is no such failure: it and those behind it do not count, and go again from the stable mark.
+//! Writes complete in any order, but the mark only covers the completed prefix. A short write is resumed and
+//! keeps its queue position. A failure fences the file, and later completions are ignored. A full disk does
+//! not fence: everything after the stable mark is written again.
 //!
-//! Whoever needs the front takes its ticket out and waits without the lock; others wait for that thread.
+//! One thread takes the oldest write's ticket and waits without the lock. Other threads wait for that thread.
 
 use std::collections::VecDeque;
 use std::io;
@@ -18,7 +18,7 @@ use crate::op::{Done, Gather, Op, Through};
 use crate::sync::{Condvar, Mutex, MutexGuard, unlocked};
 use crate::ticket::Ticket;
 
-/// Short writes of one flight that are continued; more of them are an error, not a reason to go on for ever.
+/// The maximum number of times that one write is resumed after a short write.
 const SHORT_MAX: u32 = 4096;
 
 #[derive(Debug)]
@@ -30,19 +30,19 @@ pub(crate) struct InFlightWrites {
 #[derive(Debug)]
 struct State {
     queue: VecDeque<InFlightWrite>,
-    /// Some write found no space: nothing that lands counts until all that is in flight has been taken back.
+    /// Set when a write runs out of space. Completions are ignored until `back_off` clears it.
     full: Option<Arc<IoError>>,
 }
 
 /// One write in flight.
 #[derive(Debug)]
 struct InFlightWrite {
-    /// Where the rest of it begins in the file, and how much that is.
+    /// The position and size of the unwritten part.
     at: u64,
     size: u64,
-    /// What is stable once it is done.
+    /// The stable mark once this write completes.
     end: u64,
-    /// Positions at which it can be continued are multiples of this.
+    /// The alignment required to resume a short write.
     block: u64,
     through: Through,
     shorts: u32,
@@ -62,7 +62,7 @@ impl InFlightWrites {
         Self { state: Mutex::new(State { queue: VecDeque::new(), full: None }), landed: Condvar::new() }
     }
 
-    /// Starts a write of `data` at `at`, behind all others; the file is stable up to `end` once it is done.
+    /// Submits a write of `data` at `at` and queues it. Its completion makes the file stable up to `end`.
     pub(crate) fn start(
         &self,
         file: &dyn RawFile,
@@ -77,12 +77,13 @@ impl InFlightWrites {
         self.state.lock().queue.push_back(InFlightWrite { at, size, end, block, through, shorts: 0, stage });
     }
 
-    /// Writes in flight, those included whose completion nobody has looked at.
+    /// Returns the number of queued writes, including completed ones not yet collected.
     pub(crate) fn len(&self) -> usize {
         self.state.lock().queue.len()
     }
 
-    /// Moves the stable mark over what has landed, without waiting. Says whether some write found no space.
+    /// Advances the stable mark over completed writes without blocking. Returns whether a write ran out of
+    /// space.
     pub(crate) fn collect(&self, file: &dyn RawFile, marks: &Marks) -> bool {
         let mut state = self.state.lock();
         self.land(&mut state, file, marks);
@@ -92,7 +93,7 @@ impl InFlightWrites {
     /// Waits until bytes below `upto` are stable, or nothing is in flight.
     ///
     /// # Errors
-    /// A write failed, now or before: the file is fenced. Or one found no space, and nothing was taken back yet.
+    /// Fails if the file is fenced, or if a write ran out of space and `back_off` has not run since.
     pub(crate) fn settle(&self, file: &dyn RawFile, marks: &Marks, upto: u64) -> Result<(), IoError> {
         let mut state = self.state.lock();
         loop {
@@ -123,7 +124,7 @@ impl InFlightWrites {
         Ok(())
     }
 
-    /// Waits until nothing is in flight, however it ends.
+    /// Waits for all in-flight writes, whether they succeed or fail.
     pub(crate) fn drain(&self, file: &dyn RawFile, marks: &Marks) {
         let mut state = self.state.lock();
         loop {
@@ -134,8 +135,8 @@ impl InFlightWrites {
         }
     }
 
-    /// Where a write found no space: waits until nothing is in flight, and says so. What was sent behind the stable mark is
-    /// to be sent again.
+    /// If a write ran out of space, drains the queue and returns `true`. The caller must then resubmit
+    /// everything after the stable mark.
     pub(crate) fn back_off(&self, file: &dyn RawFile, marks: &Marks) -> bool {
         let mut state = self.state.lock();
         self.land(&mut state, file, marks);
@@ -149,13 +150,13 @@ impl InFlightWrites {
         true
     }
 
-    /// Waits for the completion of the first write, on this thread or for the one that does. False if there is none.
+    /// Waits for the oldest write to complete. Returns `false` if the queue is empty.
     fn wait_for_front<'a>(&'a self, state: &mut MutexGuard<'a, State>) -> bool {
         let Some(front) = state.queue.front_mut() else { return false };
         match mem::replace(&mut front.stage, Stage::Awaited) {
             Stage::Pending(ticket) => {
                 let done = unlocked(&self.state, state, || ticket.wait());
-                // Nobody takes an awaited one away, so it is still in front.
+                // An awaited write is never removed, so it is still at the front.
                 if let Some(front) = state.queue.front_mut() {
                     front.stage = Stage::Landed(done);
                 }
@@ -167,7 +168,7 @@ impl InFlightWrites {
         true
     }
 
-    /// Takes off the front what has landed.
+    /// Removes completed writes from the front of the queue.
     fn land(&self, state: &mut State, file: &dyn RawFile, marks: &Marks) {
         let State { queue, full } = state;
         while let Some(front) = queue.front_mut() {
@@ -186,7 +187,7 @@ impl InFlightWrites {
             match front.landed(file, done) {
                 Some(Ok(())) if !marks.fenced() && full.is_none() => marks.settle(end),
                 Some(Ok(())) => {}
-                // Also of a write that is durable by itself: all of it is written anew, not only synced again.
+                // Safe for write-through too: the data is rewritten, not merely synced again.
                 Some(Err(error)) if error.is_shortage() => {
                     full.get_or_insert_with(|| Arc::new(error.with_range(at, size)));
                 }
@@ -201,7 +202,7 @@ impl InFlightWrites {
 }
 
 impl State {
-    /// Why what is waited for will not come.
+    /// Fails if the file is fenced or a write ran out of space.
     fn refused(&self, file: &dyn RawFile, marks: &Marks) -> Result<(), IoError> {
         marks.check("write", || file.path())?;
         self.full.as_ref().map_or(Ok(()), |full| Err(IoError::copy_of(full)))
@@ -209,7 +210,7 @@ impl State {
 }
 
 impl InFlightWrite {
-    /// What a completion means: the end of the write, or, for a short one that goes on, nothing yet.
+    /// Handles a completion. Returns the final result, or `None` after resuming a short write.
     fn landed(&mut self, file: &dyn RawFile, done: Done) -> Option<Result<(), IoError>> {
         let wrong =
             |why: String| Some(Err(IoError::because("write", file.path(), io::ErrorKind::WriteZero, why)));
@@ -221,13 +222,13 @@ impl InFlightWrite {
             return Some(Ok(()));
         }
         let Some(mut data) = done.data.filter(|_| written > 0 && written < self.size) else {
-            return wrong(format!("{written} bytes written where {} were asked for", self.size));
+            return wrong(format!("the write reported {written} bytes written, expected {}", self.size));
         };
         self.shorts += 1;
         if self.shorts > SHORT_MAX {
-            return wrong(format!("the write at {} does not come to an end", self.at));
+            return wrong(format!("the write at {} is incomplete after {SHORT_MAX} retries", self.at));
         }
-        // From the unit that was only begun: its bytes before are the same.
+        // Resume at the start of the partial block. The rewritten bytes are identical.
         let whole = written - written % self.block;
         data.advance(whole);
         self.at += whole;

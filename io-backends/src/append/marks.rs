@@ -1,4 +1,4 @@
-//! [`Marks`]: how far a file is accepted, stable and durable, and whether it is fenced.
+//! The accepted, stable and durable positions of a file, and its fence.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -6,10 +6,10 @@ use std::sync::Arc;
 use crate::error::{IoError, Verdict};
 use crate::sync::{AtomicBool, AtomicU64, Mutex, Ordering};
 
-/// The three marks of an append-only file, and its fence. Read without a lock, from any thread.
+/// The write progress of an append-only file: three byte positions that any thread can read without locking.
 ///
-/// `durable <= stable <= accepted`, except while a truncation lowers them. Each is read on its own: two of them read
-/// one after the other may lie on both sides of an append.
+/// `durable <= stable <= accepted` holds, except while a truncation lowers them. The marks are loaded
+/// independently, so an append can happen between two reads.
 #[derive(Debug)]
 pub struct Marks {
     accepted: AtomicU64,
@@ -17,25 +17,25 @@ pub struct Marks {
     durable: AtomicU64,
     fenced: AtomicBool,
     cuts: AtomicU64,
-    /// Odd while the file is being cut.
+    /// A sequence counter that is odd during a truncation.
     cutting: AtomicU64,
     first: Mutex<Option<Arc<IoError>>>,
 }
 
-/// A cut of the file that is going on.
+/// A guard that marks a truncation as in progress.
 #[derive(Debug)]
-#[must_use = "the cut is over when it is dropped"]
+#[must_use = "dropping the guard ends the truncation"]
 pub(crate) struct TruncateGuard<'m>(&'m Marks);
 
 impl Drop for TruncateGuard<'_> {
     fn drop(&mut self) {
-        // Behind the marks, which are lowered by then. Pairs with the load in `cutting`.
+        // The marks have already been lowered. Pairs with the load in `cutting`.
         self.0.cutting.fetch_add(1, Ordering::SeqCst);
     }
 }
 
 impl Marks {
-    /// Marks of a file whose bytes below `len` are there, and not known to be durable.
+    /// Creates the marks for a file with `len` existing bytes, none known to be durable.
     pub(crate) fn new(len: u64) -> Self {
         Self {
             accepted: AtomicU64::new(len),
@@ -48,94 +48,94 @@ impl Marks {
         }
     }
 
-    /// Bytes taken by an append; their positions are final, and the appender's `read_at` returns them.
+    /// Returns the number of bytes appended. They can be read through the appender but may not be in the file
+    /// yet.
     pub fn accepted(&self) -> u64 {
-        // Pairs with the store in `accept`: who sees the mark sees the bytes below it.
+        // Pairs with the store in `accept`: a thread that sees the mark also sees the bytes before it.
         self.accepted.load(Ordering::Acquire)
     }
 
-    /// Bytes that the file itself returns. What lies between this and accepted is served by the appender.
+    /// Returns the number of bytes written to the file. The appender serves later accepted bytes from memory.
     pub fn stable(&self) -> u64 {
         // Pairs with the store in `accept`.
         self.stable.load(Ordering::Acquire)
     }
 
-    /// Bytes that survive power loss.
+    /// Returns the number of bytes that are guaranteed to survive power loss.
     pub fn durable(&self) -> u64 {
         // Pairs with the store in `sync_to`.
         self.durable.load(Ordering::Acquire)
     }
 
-    /// Whether an error has closed the file for writing, for ever.
+    /// Returns whether an I/O error has permanently disabled writing through this appender.
     pub fn fenced(&self) -> bool {
         // Pairs with the store in `fence`.
         self.fenced.load(Ordering::Acquire)
     }
 
-    /// The error that set the fence.
+    /// Returns the error that disabled writing, if any.
     pub fn fenced_by(&self) -> Option<Arc<IoError>> {
         if self.fenced() { self.first.lock().clone() } else { None }
     }
 
-    /// Bytes up to `to` are written, and may be read.
+    /// Advances both the stable and the accepted mark to `to`.
     pub(crate) fn accept(&self, to: u64) {
-        // The file first: whoever sees accepted may look at stable next. Both pair with their loads above.
+        // Store `stable` first: a reader may load it right after `accepted`. Both pair with the loads above.
         self.stable.store(to, Ordering::Release);
         self.accepted.store(to, Ordering::Release);
     }
 
-    /// Bytes up to `to` are taken, and the appender returns them.
+    /// Advances only the accepted mark to `to`.
     pub(crate) fn take(&self, to: u64) {
         // Pairs with the load in `accepted`.
         self.accepted.store(to, Ordering::Release);
     }
 
-    /// Bytes up to `to`, which were accepted, are in the file. One thread at a time.
+    /// Advances the stable mark to `to`. Must not be called concurrently.
     pub(crate) fn settle(&self, to: u64) {
         // Pairs with the load in `stable`.
         self.stable.store(to, Ordering::Release);
     }
 
-    /// Bytes up to `to` are durable. One sync at a time.
+    /// Advances the durable mark to `to`. Must not be called concurrently.
     pub(crate) fn sync_to(&self, to: u64) {
         // Pairs with the load in `durable`.
         self.durable.store(to, Ordering::Release);
     }
 
-    /// The file was cut to `len`, of which `durable` bytes are durable and `stable` in the file. No append and no sync is going
-    /// on.
+    /// Lowers the marks after a truncation to `len`. No append or sync may be running.
     pub(crate) fn cut(&self, len: u64, stable: u64, durable: u64) {
-        // First, so that whoever finds lower marks, or bytes appended afterwards, finds the cut. Pairs with the load
-        // in `cuts`.
+        // Count first, so that a thread that sees lower marks or later appends also sees the truncation.
+        // Pairs with the load in `cuts`.
         self.cuts.fetch_add(1, Ordering::Release);
         self.durable.store(durable, Ordering::Release);
         self.stable.store(stable, Ordering::Release);
         self.accepted.store(len, Ordering::Release);
-        // And last: who counted after the first may have seen marks from before.
+        // Count again: a thread that saw the first increment may still have seen the old marks.
         self.cuts.fetch_add(1, Ordering::Release);
     }
 
-    /// A number that rises with each cut.
+    /// Returns a counter that increases with each truncation.
     pub(crate) fn cuts(&self) -> u64 {
         // Pairs with the addition in `cut`.
         self.cuts.load(Ordering::Acquire)
     }
 
-    /// The file is being cut, until the result is dropped. One at a time.
+    /// Marks a truncation as in progress until the guard is dropped. Truncations must not overlap.
     pub(crate) fn begin_truncate(&self) -> TruncateGuard<'_> {
-        // Before the file is touched, and in one order with it: who read a byte that the cut has changed finds this number.
-        // Pairs with the load in `cutting`.
+        // Ordered before the file changes, so that a reader of a changed byte sees this increment. Pairs with
+        // the load in `cutting`.
         self.cutting.fetch_add(1, Ordering::SeqCst);
         TruncateGuard(self)
     }
 
-    /// A number that is odd while the file is being cut, and another one afterwards.
+    /// Returns the sequence counter, which is odd during a truncation.
     pub(crate) fn cutting(&self) -> u64 {
         // Pairs with the additions in `begin_truncate` and at its end.
         self.cutting.load(Ordering::SeqCst)
     }
 
-    /// Sets the fence, unless it is set, and gives the error back as the operation's own.
+    /// Fences the file unless it is already fenced, and returns the error to report for `op`.
     pub(crate) fn fence(&self, op: &'static str, path: &Path, error: IoError) -> IoError {
         let mut first = self.first.lock();
         if let Some(first) = &*first {

@@ -1,10 +1,10 @@
-//! [`PlainAppender`]: appends through writes that are done when they return.
+//! The appender for files with blocking writes and no alignment requirement.
 //!
-//! Accepted and stable are one. What its writer and its sync know of the marks they hold under their own locks, and
-//! only publish through the marks: they never load what they store. (A model depends on that, too: loom forgets that
-//! another thread has loaded an atomic once the storing thread loads it.) Lock order: the sync lock, then the writer
-//! lock; neither is held while the other side waits for the device, except that a truncation waits for the sync that
-//! is going on.
+//! The accepted and stable marks are always equal. The writer and the syncer keep their own copies of the
+//! marks under their locks and never load what they store. The loom models rely on this: loom forgets another
+//! thread's load of an atomic once the storing thread loads it.
+//!
+//! Lock order: sync, then writer. Appends and syncs do not block each other. A truncation waits for both.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -27,7 +27,7 @@ pub(crate) struct PlainAppender {
     file: Arc<dyn RawFile>,
     plan: AppendPlan,
     marks: Marks,
-    /// Held across the write of an append and the cut of a truncation.
+    /// Held during an append or a truncation.
     writer: Mutex<Writer>,
     /// Held across a sync, so that there is at most one in flight.
     sync: Mutex<Syncer>,
@@ -41,15 +41,15 @@ struct Writer {
     /// The accepted mark.
     accepted: u64,
     reserved: Preallocator,
-    /// Bytes for which the kernel was told to begin writing back.
+    /// The position up to which writeback has been started.
     behind: u64,
 }
 
 impl PlainAppender {
-    /// An appender of a file that has at least `len` bytes.
+    /// Creates an appender for a file of at least `len` bytes.
     pub(crate) fn new(file: Arc<dyn RawFile>, len: u64) -> Self {
         let plan = file.caps().plan;
-        // A length that goes ahead between flushes is for those who write several blocks at a time.
+        // Extending the length early only helps when several writes are in flight.
         let space = match plan.space {
             Space::Ahead(step) => Space::Blocks(step),
             space => space,
@@ -66,14 +66,14 @@ impl PlainAppender {
         }
     }
 
-    /// What a failed write of `[start, start + size)` leads to: all or nothing, or the fence.
+    /// Rolls back a failed write of `[start, start + size)`, or fences the file.
     #[cold]
     fn write_failed(&self, writer: &mut Writer, start: u64, size: u64, error: IoError) -> IoError {
         let error = error.with_range(start, size);
         append_failed(&*self.file, &self.marks, error, || self.cut_file(writer, start))
     }
 
-    /// Cuts the file, not the marks, if it is longer than `len`, or has space behind it.
+    /// Truncates the file to `len` and releases preallocated space. Leaves the marks unchanged.
     fn cut_file(&self, writer: &mut Writer, len: u64) -> Result<(), IoError> {
         if writer.reserved.cut_file(&*self.file, len)? {
             // Read by the next flush, which either is not running yet or leaves it to the one after. Pairs with the
@@ -84,11 +84,11 @@ impl PlainAppender {
         Ok(())
     }
 
-    /// Cuts the file for a caller who can be told that nothing changed.
+    /// Truncates the file, and fences it on any error that may have changed its contents.
     fn cut_or_fence(&self, writer: &mut Writer, op: &'static str, len: u64) -> Result<(), IoError> {
         self.cut_file(writer, len).map_err(|error| match error.verdict() {
             Verdict::Misuse => error,
-            // Only preallocated space was to be cut.
+            // Only preallocated space was being released.
             _ if len == writer.accepted && error.is_resource_limit() => error,
             _ => self.marks.fence(op, &self.file.path(), error),
         })
@@ -212,15 +212,15 @@ impl SyncTarget for PlainAppender {
 }
 
 impl Drop for PlainAppender {
-    /// Gives back the space that was taken ahead.
+    /// Releases preallocated space.
     fn drop(&mut self) {
         let mut writer = self.writer.lock();
-        // A step that is being taken holds the file; then it is waited for, and cut with the rest.
+        // Wait for background zeroing, so that its range is released too.
         let settled = writer.reserved.settle().is_ok();
         let len = writer.accepted;
         let ahead = writer.reserved.is_ahead() || writer.reserved.holds_behind(len);
         if settled && ahead && !self.marks.fenced() {
-            // Nobody is left to hear of an error; zeros behind the end are expected after a stop.
+            // The error cannot be reported, and recovery tolerates trailing zeros.
             let _ = self.cut_file(&mut writer, len);
         }
     }

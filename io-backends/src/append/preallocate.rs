@@ -1,9 +1,11 @@
-//! [`Preallocator`]: space ahead of the end of a file, taken in steps.
+//! Preallocates space after the end of a file, in steps.
 //!
-//! Zeros are written ahead of need by a thread of the background, while half of the last step is left; whoever needs them
-//! before they are there waits, and where no thread has come to them yet, writes them itself: the threads of the background
-//! may be waiting for the writer. No sync is made for them here: an error of the device is told to a descriptor once, and
-//! must be told to the one who makes appended bytes durable.
+//! With [`Space::Zeroed`], a background thread zeroes the next step once half of the current one is used. A
+//! writer that needs the space sooner waits for the job, or does the work itself if the job has not started,
+//! because the background threads may be waiting for that writer.
+//!
+//! Nothing is synced here. The kernel reports a device error once per descriptor, and the flush must receive
+//! it.
 
 use std::mem;
 use std::ops::Range;
@@ -15,30 +17,30 @@ use crate::error::{IoError, Verdict};
 use crate::op::{Op, Reserve};
 use crate::sync::{Condvar, Mutex, in_background};
 
-/// [`Space::Grown`]: a step is this part of what the file holds, and none is taken for less than so many bytes: to take it costs
-/// as much as it saves writes of 1 MiB.
+/// For [`Space::Grown`], a step is the file size divided by `GROWN_PART`. Steps below `GROWN_LEAST` cost
+/// about as much as they save.
 const GROWN_PART: u64 = 4;
 const GROWN_LEAST: u64 = 2 << 20;
 
-/// Keeps the taken space ahead of what is appended. Used under the writer's lock.
+/// The preallocation state of one file. Guarded by the writer lock.
 #[derive(Debug)]
 pub(crate) struct Preallocator {
     space: Space,
-    /// Up to here space is taken.
+    /// The end of the allocated space.
     end: u64,
-    /// Whatever ends up to here takes none.
+    /// Inline appends that end at or before this position skip preallocation.
     idle: u64,
-    /// The length went ahead with it.
+    /// Whether preallocation has extended the file length.
     extended: bool,
-    /// Blocks up to here may have been taken that the length does not tell of; 0 for none.
+    /// The end of the blocks that may be allocated beyond the file length, or 0.
     blocks: u64,
-    /// Where the last flush that set the length right was, and whether such flushes come soon after each other.
+    /// The position of the last flush that made the length exact, and whether such flushes are frequent.
     flushed: u64,
     often: bool,
     coming: Option<Arc<ZeroFillJob>>,
 }
 
-/// A step that the background takes.
+/// A range to be zeroed by a background thread.
 #[derive(Debug)]
 struct ZeroFillJob {
     range: Range<u64>,
@@ -48,17 +50,17 @@ struct ZeroFillJob {
 
 #[derive(Debug)]
 enum Stage {
-    /// No thread has come to it yet.
+    /// Queued but not started.
     Asked,
-    /// Nor will one: it was needed before.
+    /// Cancelled before it started.
     Withdrawn,
     Begun,
     Ended(Result<(), IoError>),
 }
 
 impl Preallocator {
-    /// Space ahead of `len`, in whole blocks: where writes go past the page cache, that is not to hold what lies in a block
-    /// beside one of theirs.
+    /// Creates the state for a file of `len` bytes. Steps are rounded to whole blocks, so that the page cache
+    /// never holds part of a block that is written with direct I/O.
     pub(crate) fn new(space: Space, len: u64, block: u32) -> Self {
         let end = len.next_multiple_of(block.into());
         let whole = |step: u32| step.checked_next_multiple_of(block).unwrap_or(step - step % block);
@@ -83,17 +85,18 @@ impl Preallocator {
         self.extended
     }
 
-    /// Whether space may have been taken behind `len` that the file's length does not tell of. It goes back when the file is
-    /// given its length once more.
+    /// Returns whether blocks may be allocated after `len` without showing in the length. Setting the length
+    /// releases them.
     pub(crate) fn holds_behind(&self, len: u64) -> bool {
         self.blocks > len
     }
 
-    /// Takes space, if need be, so that it reaches `end`, for an append that is written `at_once` or later, in a file that is
-    /// `durable` up to there.
+    /// Preallocates up to `end` if needed. `at_once` says whether the append is written inline, and `durable`
+    /// returns the durable mark.
     ///
     /// # Errors
-    /// There is no space: nothing changed. A file system that takes none ahead is not an error; it is not asked again.
+    /// Fails if the disk is full. If the file system does not support preallocation, it is disabled without
+    /// an error.
     #[inline]
     pub(crate) fn reach(
         &mut self,
@@ -111,7 +114,7 @@ impl Preallocator {
         }
     }
 
-    /// [`Space::Grown`] for an append that is written at once: what is taken is not needed, only welcome.
+    /// Applies [`Space::Grown`] to an inline append, for which preallocation is only an optimization.
     #[cold]
     fn grow(&mut self, file: &Arc<dyn RawFile>, end: u64, most: u64, durable: u64) -> Result<(), IoError> {
         let (step, least) = ((end / GROWN_PART).min(most), GROWN_LEAST.min(most));
@@ -121,7 +124,7 @@ impl Preallocator {
         }
         let far = end.saturating_add(step).min(crate::append::LEN_MAX);
         self.idle = far;
-        // Where flushes are frequent none is taken: a sync has less to do where the file system has not promised blocks.
+        // Skip it if flushes are frequent: preallocated blocks make each sync slower.
         if durable.saturating_add(step) > end {
             self.end = end;
             return Ok(());
@@ -129,7 +132,7 @@ impl Preallocator {
         self.blocks = self.blocks.max(far);
         match take(&**file, self.end..far, Reserve::Blocks) {
             Ok(()) => self.end = far,
-            // Not asked again before the file is cut.
+            // Do not try again until the file is truncated.
             Err(error)
                 if matches!(error.verdict(), Verdict::NoSpace | Verdict::Misuse | Verdict::Unsupported) =>
             {
@@ -143,8 +146,8 @@ impl Preallocator {
     fn reach_ahead(&mut self, file: &Arc<dyn RawFile>, end: u64) -> Result<(), IoError> {
         let (step, how) = match self.space {
             Space::None => return Ok(()),
-            // Each flush that cuts the file gives back what was taken: where they are frequent, taking it costs more than
-            // it brings.
+            // A flush that trims the file releases the space, so preallocation is wasted if flushes are
+            // frequent.
             Space::Blocks(step) | Space::Ahead(step)
                 if self.often && end - self.flushed < u64::from(step) =>
             {
@@ -174,14 +177,14 @@ impl Preallocator {
         }
         if end > self.end {
             let far = end.saturating_add(step).min(crate::append::LEN_MAX);
-            // Also where there is too little of it: some may have been taken.
+            // Record it first: even a failed call may allocate some blocks.
             match how {
                 Reserve::Blocks => self.blocks = self.blocks.max(far),
                 Reserve::BlocksAndLen | Reserve::Zeroed => self.extended = true,
             }
             self.end = take(&**file, self.end..far, how).map(|()| far).or_else(|error| {
                 match error.verdict() {
-                    // As much as is needed may still be there.
+                    // There may still be room for this append alone.
                     Verdict::NoSpace => take(&**file, self.end..end, how).map(|()| end),
                     _ => Err(error),
                 }
@@ -193,7 +196,7 @@ impl Preallocator {
         Ok(())
     }
 
-    /// Has the background take one more step.
+    /// Starts zeroing the next step in the background.
     fn begin(&mut self, file: &Arc<dyn RawFile>, step: u64) {
         let range = self.end..self.end.saturating_add(step).min(crate::append::LEN_MAX);
         let coming =
@@ -211,8 +214,8 @@ impl Preallocator {
         });
     }
 
-    /// Sees to it that no step is coming: waits for one that was begun. A full disk there is no error yet: what is needed may
-    /// fit.
+    /// Cancels the background job, or waits for it if it has started. Ignores a full disk, because the next
+    /// append may still fit.
     pub(crate) fn settle(&mut self) -> Result<(), IoError> {
         let Some(coming) = self.coming.take() else { return Ok(()) };
         let mut stage = coming.stage.lock();
@@ -235,16 +238,17 @@ impl Preallocator {
         Ok(())
     }
 
-    /// Bytes up to `end` were written, whether space was taken for them before or not.
+    /// Records that the bytes up to `end` were written.
     pub(crate) fn written(&mut self, end: u64) {
         self.end = self.end.max(end);
     }
 
-    /// A flush has made the file exactly `len` bytes long, for which it was `cut` or not.
+    /// Records that a flush left the file exactly `len` bytes long. `cut` says whether it had to trim the
+    /// file.
     pub(crate) fn flushed(&mut self, len: u64, cut: bool) {
         let step = match self.space {
             Space::Ahead(step) => step,
-            // What is never given back costs nothing.
+            // Frequent flushes only matter if they release the space.
             Space::Blocks(step) if cut => step,
             _ => return,
         };
@@ -252,7 +256,7 @@ impl Preallocator {
         self.flushed = len;
     }
 
-    /// Cuts the file if it is longer than `len`, or has space behind it. Whether it was.
+    /// Truncates the file if it has data or preallocated space after `len`. Returns whether it did.
     pub(crate) fn cut_file(&mut self, file: &dyn RawFile, len: u64) -> Result<bool, IoError> {
         self.settle()?;
         let longer = file.len()? > len || self.holds_behind(len);
@@ -262,7 +266,7 @@ impl Preallocator {
         Ok(longer)
     }
 
-    /// The file was cut to `len`, and with it what was taken behind. No step is coming.
+    /// Resets the state after a truncation to `len`. No background job may be pending.
     pub(crate) fn cut(&mut self, len: u64) {
         (self.end, self.idle) = (len, 0);
         self.flushed = self.flushed.min(len);

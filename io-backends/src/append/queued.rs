@@ -1,23 +1,22 @@
-//! [`QueuedAppender`]: appends through writes that complete later, that must be aligned, or both.
+//! The appender for files whose writes are asynchronous, must be aligned, or both.
 //!
-//! An append is accepted when its bytes are in the tail, where readers find them; writes carry them to the file,
-//! several at a time, and the stable mark follows the completed front. A write that is done when it was submitted
-//! (`at_once` in the plan) goes past the tail, if none is before it: its bytes are found in the file. Where several such
-//! come between two flushes, those who wait for the flush are many, and the next ones stay in the tail until it writes them
-//! together: a call for each would cost more than the sync. Where writes must be aligned, whole blocks go as they fill up to a
-//! chunk. When a flush, a seal or a truncation needs the last, partial block, it goes as it is, by the file's other way
-//! (`unaligned` in the plan), so that the file ends with it; where there is none, or zeros stay ahead, it goes padded. It is
-//! written again with what follows. No two writes in flight touch the same block, and none is in flight beside one that goes
-//! the other way: the page cache, which that leads through, is not to hold what is being written past it.
+//! An append is accepted once its bytes are in the tail buffer, where readers find them. Several writes can
+//! be in flight, and the stable mark follows the completed prefix.
 //!
-//! Space is taken ahead, so that a full disk is noticed before an append is accepted: what was accepted can only be lost
-//! to a failed write, and that fences the file. Where there is no space all the same (it was not taken ahead, or what the
-//! file system notes of a write takes some), what was accepted stays in the tail, nothing more is accepted, and each call
-//! that needs it in the file tries again from the stable mark.
+//! - **Inline writes** (`AppendPlan::at_once`) bypass the buffer if no write is pending. If several occur
+//!   between two flushes, later ones are buffered and the flush writes them together.
+//! - **Aligned writes** carry whole blocks and start when a chunk is full. A flush, seal or truncation writes
+//!   the partial last block through the page cache (`AppendPlan::unaligned`), or pads it if the plan forbids
+//!   that. The block is rewritten with the next data.
+//! - **No two in-flight writes touch the same block**, and an unaligned write is always alone in flight. The
+//!   page cache must not hold a block during a direct write to it.
+//! - **A full disk** is normally detected by preallocation, before the append is accepted. If a write still
+//!   runs out of space, its bytes stay buffered and new appends fail. Each call that needs the bytes in the
+//!   file retries from the stable mark.
 //!
-//! Lock order: the sync lock, the writer's, then that of the in_flight or that of the tail. The writer's is held while
-//! an append waits for room among the writes in flight, which bounds the memory that is bound by them; never by a
-//! reader, unless the file ended before its mark.
+//! Lock order: sync, writer, then `in_flight` or `tail`. An append holds the writer lock while it waits for
+//! room in the queue, which bounds memory use. A reader takes it only during a truncation or on an early end
+//! of file.
 
 use std::fmt;
 use std::io;
@@ -44,7 +43,7 @@ use crate::op::{Advice, Gather, Op, Through};
 use crate::os::aligned_buf::Pool;
 use crate::sync::{AtomicBool, Mutex, Ordering, RwLock};
 
-/// How often a call tries to write what found no space: what it hears of first may have happened long before.
+/// Attempts per call on a full disk. The first error may be a stale one from an earlier write.
 const NO_SPACE_TRIES: u32 = 2;
 
 #[derive(Debug)]
@@ -67,24 +66,25 @@ pub(crate) struct QueuedAppender {
 struct Writer {
     /// The accepted mark.
     accepted: u64,
-    /// Where the bytes end for which a write was begun.
+    /// The end of the bytes submitted for writing.
     sent: u64,
-    /// The begun block before `sent`: what a write of it begins with.
+    /// The partial block that ends at `sent`. The next aligned write starts with it.
     begun: Vec<u8>,
-    /// The write that was begun last was not aligned, though others are.
+    /// Whether the last write was an unaligned one on an aligned file.
     unaligned: bool,
-    /// From here on the page cache may hold what was written so.
+    /// The position from which unaligned writes may remain in the page cache.
     cached: u64,
     reserved: Preallocator,
-    /// The file may be longer than `accepted`; and once something is appended to it, as it was when it was opened.
+    /// `ahead`: the file may be longer than `accepted`. `longer`: it was longer when opened, which sets
+    /// `ahead` on the first append.
     ahead: bool,
     longer: bool,
-    /// Bytes for which the kernel was told to begin writing back.
+    /// The position up to which writeback has been started.
     behind: u64,
-    /// Where the last flush was, and how many appends there were since.
+    /// The position of the last flush, and the number of appends since.
     flushed: u64,
     appends: u64,
-    /// What could be written at once stays in the tail until a flush writes it.
+    /// Whether small appends are buffered until the next flush instead of written inline.
     gathers: bool,
 }
 
@@ -97,19 +97,19 @@ impl fmt::Debug for Writer {
     }
 }
 
-/// How much a call sends.
+/// How much buffered data to submit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum SubmitMode {
-    /// Whole chunks, or where writes need no alignment, everything.
+    /// Whole chunks, or everything if writes need no alignment.
     Ready,
-    /// What is written in whole blocks.
+    /// Whole blocks.
     Blocks,
     /// Everything.
     All,
 }
 
 impl QueuedAppender {
-    /// An appender of a file that has at least `len` bytes, and more where it is `longer`.
+    /// Creates an appender for a file of `len` bytes, or more if `longer` is set.
     pub(crate) fn new(file: Arc<dyn RawFile>, len: u64, longer: bool) -> Result<Self, IoError> {
         let (align, plan) = (file.align(), file.caps().plan);
         let begun = begun_block(&*file, &align, len)?;
@@ -147,13 +147,13 @@ impl QueuedAppender {
         u64::from(self.align.block.get())
     }
 
-    /// Begins writes of what was accepted and not sent yet.
+    /// Submits writes for bytes that are accepted but not yet submitted.
     fn send(&self, writer: &mut Writer, accepted: u64, how: SubmitMode) -> Result<(), IoError> {
         let block = self.block();
         let chunk = u64::from(self.plan.chunk).max(block).next_multiple_of(block);
-        // What is flushed without padding.
+        // Less data than this is flushed without padding.
         let few = if self.plan.unaligned > 0 { u64::from(self.plan.unaligned).max(block) } else { 0 };
-        // What was kept for a flush is written in calls that are done at once: whoever flushes waits anyhow.
+        // Write buffered appends in pieces small enough to run inline: the flush has to wait anyway.
         let at_once = u64::from(self.plan.at_once).saturating_sub(1);
         let most = if how == SubmitMode::All && block == 1 && at_once > 0 { at_once } else { chunk };
         loop {
@@ -165,7 +165,7 @@ impl QueuedAppender {
                 if left < chunk {
                     return Ok(());
                 }
-                // So much without a flush: nobody waits for one.
+                // A whole chunk without a flush means that no producer is waiting for one.
                 writer.gathers = false;
             }
             if block > 1 {
@@ -181,7 +181,8 @@ impl QueuedAppender {
             if end <= writer.sent {
                 return Ok(());
             }
-            // Room for one more; and where the block was begun before, its write must have landed.
+            // Wait for room in the queue. Drain it before rewriting a partial block, and around an unaligned
+            // write.
             let apart = unaligned || writer.unaligned || !writer.begun.is_empty();
             let flying = if apart { 0 } else { self.plan.depth.max(1) as usize - 1 };
             self.in_flight.thin_out(&*self.file, &self.marks, flying)?;
@@ -200,14 +201,14 @@ impl QueuedAppender {
         }
     }
 
-    /// Whether the next append, of `size` bytes, is done when it was submitted, and has nothing before it: then the tail has
-    /// no use for its bytes.
+    /// Returns whether an append of `size` bytes can bypass the tail buffer: it runs inline and no write is
+    /// pending.
     fn goes_past_tail(&self, writer: &Writer, size: u64) -> bool {
         let at_once = size < u64::from(self.plan.at_once) && self.block() == 1 && self.plan.tail == 0;
         at_once && !writer.gathers && self.marks.stable() == writer.accepted
     }
 
-    /// Such an append.
+    /// Writes an append inline, bypassing the tail buffer.
     fn append_past_tail(
         &self,
         writer: &mut Writer,
@@ -219,7 +220,7 @@ impl QueuedAppender {
             let error = error.with_range(start, end - start);
             return Err(append_failed(&*self.file, &self.marks, error, || self.cut_file(writer, start)));
         }
-        // Before the mark: who sees that looks here first.
+        // Update the buffer before the mark: readers check the buffer first.
         self.tail.write().skip(end);
         writer.reserved.written(end);
         (writer.sent, writer.accepted) = (end, end);
@@ -232,7 +233,7 @@ impl QueuedAppender {
         if self.plan.through { Through::Data } else { Through::No }
     }
 
-    /// `slices`, which end at `end`, as they are. Keeps what of the last block is only begun.
+    /// Returns `slices`, which end at `end`, without padding. Saves the partial last block.
     fn unpadded(&self, writer: &mut Writer, slices: Vec<Bytes>, end: u64) -> Gather {
         let begun = end - end % self.block();
         if begun >= writer.sent {
@@ -247,7 +248,7 @@ impl QueuedAppender {
         Gather::from(slices)
     }
 
-    /// Begins the writes that a flush of all that is accepted needs; appends go on while it waits for some of them.
+    /// Submits all accepted bytes for a flush. Releases the writer lock while waiting for whole blocks.
     fn send_for_flush(&self) -> Result<(), IoError> {
         let mut writer = self.writer.lock();
         self.back_off(&mut writer)?;
@@ -264,18 +265,18 @@ impl QueuedAppender {
         self.send(&mut writer, accepted, SubmitMode::All)
     }
 
-    /// Has the page cache give back what was written through it, where others write past it, once it is `durable`.
+    /// Evicts the unaligned writes of a direct I/O file from the page cache once they are durable.
     fn uncache(&self, writer: &mut Writer, durable: u64) {
         if self.plan.unaligned > 0 && durable >= writer.cached + u64::from(self.plan.chunk) {
-            // A hint: what it does not do the cache does when it needs the space.
+            // Only a hint: the kernel evicts the pages anyway when it needs memory.
             let range = writer.cached - writer.cached % self.block()..durable;
             drop(self.file.submit(Op::Advise { range, how: Advice::DontNeed }).wait());
             writer.cached = durable;
         }
     }
 
-    /// One aligned buffer with the blocks of `[from, end)`: the begun one, `slices`, and zeros. Keeps what of the last
-    /// block is only begun.
+    /// Copies the saved partial block and `slices` into an aligned, zero-padded buffer for `[from, end)`.
+    /// Saves the new partial last block.
     fn padded(&self, writer: &mut Writer, slices: Vec<Bytes>, from: u64, end: u64) -> Gather {
         let block = self.block();
         let size = (end.next_multiple_of(block) - from) as usize;
@@ -292,7 +293,7 @@ impl QueuedAppender {
         Gather::One(Bytes::from_owner(buf))
     }
 
-    /// After a write that found no space: what was sent behind the stable mark is to be sent again.
+    /// Rewinds to the stable mark if a write ran out of space, so that the rest is submitted again.
     fn back_off(&self, writer: &mut Writer) -> Result<(), IoError> {
         if !self.in_flight.back_off(&*self.file, &self.marks) {
             return Ok(());
@@ -301,12 +302,12 @@ impl QueuedAppender {
         let begun = begun_block(&*self.file, &self.align, stable);
         writer.begun = self.or_fence("write", begun)?;
         writer.sent = stable;
-        // Writes behind the one that failed may have been made.
+        // Writes after the failed one may have succeeded.
         writer.ahead = true;
         Ok(())
     }
 
-    /// Sends all, and waits until the file has it.
+    /// Submits all accepted bytes and waits until they are stable.
     fn settle_all(&self, writer: &mut Writer) -> Result<(), IoError> {
         let mut tries = NO_SPACE_TRIES;
         loop {
@@ -321,7 +322,7 @@ impl QueuedAppender {
         Ok(())
     }
 
-    /// Forgets what readers find in the file.
+    /// Drops buffered bytes that readers can get from the file.
     fn forget(&self) {
         let kept = self.marks.stable().saturating_sub(u64::from(self.plan.tail));
         let slack = u64::from(self.plan.chunk.min(self.plan.tail)) / 2;
@@ -330,7 +331,8 @@ impl QueuedAppender {
         }
     }
 
-    /// Cuts the file, not the marks, if it is longer than `len`, or has space behind it. Nothing is in flight.
+    /// Truncates the file to `len` and releases preallocated space. Leaves the marks unchanged. No write may
+    /// be in flight.
     fn cut_file(&self, writer: &mut Writer, len: u64) -> Result<(), IoError> {
         if writer.reserved.cut_file(&*self.file, len)? {
             // Read by the next flush, which either is not running yet or leaves it to the one after. Pairs with the
@@ -342,7 +344,7 @@ impl QueuedAppender {
         Ok(())
     }
 
-    /// An error of taking space: a full disk changes nothing, any other fences.
+    /// Fences on a preallocation error, unless it is a full disk or a resource limit.
     fn unless_full(&self, op: &'static str, result: Result<(), IoError>) -> Result<(), IoError> {
         match result {
             Err(error) if error.is_shortage() => Err(error),
@@ -369,7 +371,7 @@ impl QueuedAppender {
         self.marks.check(op, || self.file.path())
     }
 
-    /// Sends all, waits, and cuts what is ahead: the file is then exactly what was accepted.
+    /// Writes all buffered bytes and trims the file to exactly the accepted bytes.
     fn finish(&self, writer: &mut Writer, op: &'static str, len: u64) -> Result<(), IoError> {
         self.settle_all(writer)?;
         let cut = self.cut_file(writer, len);
@@ -386,7 +388,7 @@ impl Appender for QueuedAppender {
         let size = data.len();
         let end = end_of(&*self.file, start, size)?;
         if full {
-            // What was accepted comes first.
+            // Write the bytes already accepted before accepting more.
             self.settle_all(&mut writer)?;
         }
         let past_tail = self.goes_past_tail(&writer, size);
@@ -406,11 +408,11 @@ impl Appender for QueuedAppender {
                 Gather::Many(parts) => parts.into_iter().for_each(|part| tail.push(part)),
             }
         }
-        // Before any of it is sent, and may be found to have landed.
+        // Publish before submitting, so that the stable mark cannot pass the accepted mark.
         writer.accepted = end;
         self.marks.take(end);
         match self.send(&mut writer, end, SubmitMode::Ready) {
-            // An earlier write found no space: this one is in the tail, too, and the next append is refused.
+            // An earlier write ran out of space. This append is buffered, and the next one fails.
             Err(error) if error.is_shortage() => {}
             sent => sent?,
         }
@@ -434,7 +436,7 @@ impl Appender for QueuedAppender {
                 }
                 tail.start()
             };
-            // What lies before the tail is in the file, and stays there.
+            // Bytes before the buffer are always in the file.
             let want = into.len().min(usize::try_from(start - place).unwrap_or(usize::MAX));
             self.file.read_at(&mut into[..want], place)
         };
@@ -468,7 +470,7 @@ impl Appender for QueuedAppender {
             return Err(truncate_beyond(&*self.file, len, writer.accepted));
         }
         let kept = match self.settle_all(&mut writer) {
-            // What stays and is not in the file yet stays where it is; cutting may be what makes space.
+            // Keep the unwritten bytes buffered and continue: the truncation may free space.
             Err(error) if error.is_shortage() => {
                 self.back_off(&mut writer)?;
                 self.marks.stable().min(len)
@@ -478,7 +480,7 @@ impl Appender for QueuedAppender {
         let cutting = self.marks.begin_truncate();
         let cut = self.cut_file(&mut writer, kept);
         self.or_fence("truncate", cut)?;
-        // No space is taken below what is still to be written.
+        // Resume preallocation after the bytes that are still buffered.
         writer.reserved.cut(len.next_multiple_of(self.block()));
         let begun = begun_block(&*self.file, &self.align, kept);
         writer.begun = self.or_fence("truncate", begun)?;
@@ -529,7 +531,7 @@ impl SyncTarget for QueuedAppender {
         self.check("flush")?;
         let target = self.marks.accepted();
         let mut tries = NO_SPACE_TRIES;
-        // Again where an append that met a full disk has taken back what was waited for.
+        // Loop, because a concurrent append may rewind these writes after a full disk.
         while self.marks.stable() < target {
             let sent = self.send_for_flush();
             match sent.and_then(|()| self.in_flight.settle(&*self.file, &self.marks, target)) {
@@ -539,7 +541,7 @@ impl SyncTarget for QueuedAppender {
         }
         {
             let mut writer = self.writer.lock();
-            // With later appends under way the length is set right by the flush that covers them.
+            // If there are later appends, the flush that covers them trims the file.
             let alone = writer.accepted == target && writer.sent == target && self.in_flight.len() == 0;
             if alone && !writer.reserved.stays_ahead() {
                 let ahead = writer.ahead || writer.reserved.is_ahead();
@@ -570,12 +572,11 @@ impl SyncTarget for QueuedAppender {
 }
 
 impl Drop for QueuedAppender {
-    /// What was accepted reaches the file, as it does where writes are done when they return. Nothing becomes durable
-    /// by it.
+    /// Writes the buffered bytes to the file. Does not sync.
     fn drop(&mut self) {
         let mut writer = self.writer.lock();
         if !self.marks.fenced() {
-            // Nobody is left to hear of an error; what is missing then was never durable.
+            // The error cannot be reported. Any lost bytes were never acknowledged as durable.
             let settled = self.settle_all(&mut writer).is_ok();
             self.in_flight.drain(&*self.file, &self.marks);
             let len = if settled { writer.accepted } else { self.marks.stable() };
@@ -588,7 +589,7 @@ impl Drop for QueuedAppender {
     }
 }
 
-/// The block before `len` that is only begun there, as the file has it.
+/// Reads the partial block that ends at `len` from the file.
 fn begun_block(file: &dyn RawFile, align: &Align, len: u64) -> Result<Vec<u8>, IoError> {
     let size = len % u64::from(align.block.get());
     let mut begun = vec![0; size as usize];
@@ -600,7 +601,7 @@ fn begun_block(file: &dyn RawFile, align: &Align, len: u64) -> Result<Vec<u8>, I
         }
     }
     if count < begun.len() {
-        let why = format!("the file ends before {len}");
+        let why = format!("the file is shorter than the expected {len} bytes");
         let error = IoError::because("read", file.path(), io::ErrorKind::UnexpectedEof, why);
         return Err(error.with_range(len - size, size));
     }

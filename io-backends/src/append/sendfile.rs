@@ -1,11 +1,7 @@
-//! Bytes of a file to a socket, by the kernel where it can: they go from the page cache to the network without being
-//! copied through this process.
+//! Sends file ranges to a socket, without copying if `sendfile(2)` is available.
 //!
-//! `sendfile(2)` does it, which measured faster than a memory map that is written, and than a read and a write. `splice(2)`
-//! is not used: over loopback, from the page cache, it had 0.84 of sendfile's rate in pieces of 16 KiB, 0.90 in pieces of
-//! 128 KiB, and 1.1 in pieces of 1 MiB with an interval on both sides of 1 (paired slices, Linux 6.18), and it wants a pipe for each
-//! connection: two descriptors, and memory of the kernel's as large as the piece. Pages that are on their way stay those of the file: what is changed in it meanwhile may be
-//! what arrives. Only what is stable is sent so; the rest comes from the appender's memory.
+//! Pages in transit are shared with the file, so the receiver may see later changes to them. Only stable
+//! bytes are sent this way. The rest is copied from the appender's memory.
 
 use std::io;
 use std::ops::Range;
@@ -17,20 +13,22 @@ use crate::append::Appender;
 use crate::backend::RawFile;
 use crate::error::IoError;
 
-/// Bytes of one copy, where the kernel does not do it alone.
+/// The buffer size of the copying fallback.
 const COPY: usize = 64 << 10;
 
 impl dyn Appender {
-    /// Sends `range`, as far as it was accepted, to `socket`: a socket, a pipe or a file. Returns how many bytes went;
-    /// fewer than asked at the accepted mark, and where a socket that does not block takes no more.
+    /// Sends the bytes in `range` to a socket, pipe or file, and returns the number sent.
+    ///
+    /// Stops early at the accepted mark, or when a non-blocking socket is full.
     ///
     /// # Errors
-    /// Kind [`WouldBlock`](io::ErrorKind::WouldBlock) where a socket that does not block took nothing; whatever the
-    /// socket says, and [`Verdict::Damaged`](crate::Verdict::Damaged) where the file ended before its mark.
+    /// Returns [`WouldBlock`](io::ErrorKind::WouldBlock) if a non-blocking socket accepts nothing, and
+    /// [`Verdict::Damaged`](crate::Verdict::Damaged) if the file ends before the mark. Other socket errors
+    /// are passed on.
     pub fn send_to(&self, socket: BorrowedFd<'_>, range: Range<u64>) -> Result<u64, IoError> {
         let marks = self.marks();
         let end = range.end.min(marks.accepted());
-        // Not beyond the mark that was seen: that of the next append may have moved since.
+        // A concurrent append may already have moved the stable mark past `end`.
         let stable = end.min(marks.stable());
         let sent = if range.start < stable { send(&**self.file(), socket, range.start..stable)? } else { 0 };
         let at = range.start + sent;
@@ -46,12 +44,14 @@ impl dyn Appender {
     }
 }
 
-/// Sends `range` of `file` to `socket`: a socket, a pipe or a file. Returns how many bytes went; fewer than asked where
-/// a socket that does not block takes no more.
+/// Sends `range` of `file` to a socket, pipe or file, and returns the number of bytes sent.
+///
+/// Stops early when a non-blocking socket is full.
 ///
 /// # Errors
-/// Kind [`WouldBlock`](io::ErrorKind::WouldBlock) where a socket that does not block took nothing; whatever the socket
-/// says, and [`Verdict::Damaged`](crate::Verdict::Damaged) where the file ends before the range does.
+/// Returns [`WouldBlock`](io::ErrorKind::WouldBlock) if a non-blocking socket accepts nothing, and
+/// [`Verdict::Damaged`](crate::Verdict::Damaged) if the range extends past the end of the file. Other socket
+/// errors are passed on.
 ///
 /// Source: sendfile(2); Kafka `FileRecords.writeTo`.
 pub fn send(file: &dyn RawFile, socket: BorrowedFd<'_>, range: Range<u64>) -> Result<u64, IoError> {
@@ -63,7 +63,7 @@ pub fn send(file: &dyn RawFile, socket: BorrowedFd<'_>, range: Range<u64>) -> Re
     result.map_err(|error| error.on(file, range))
 }
 
-/// Why no more was sent.
+/// The reason a send failed.
 enum SendError {
     Socket(io::Error),
     File(IoError),
@@ -80,7 +80,7 @@ impl SendError {
                 IoError::new("send", file.path(), error).with_range(range.start, size)
             }
             SendError::Ended => {
-                let why = "the file ends before the range does";
+                let why = "the range extends past the end of the file";
                 let kind = io::ErrorKind::UnexpectedEof;
                 IoError::because("send", file.path(), kind, why).with_range(range.start, size)
             }
@@ -95,7 +95,7 @@ fn by_kernel(
     socket: BorrowedFd<'_>,
     range: Range<u64>,
 ) -> Result<u64, SendError> {
-    /// What one call takes at most: 2 GiB less a page.
+    /// The maximum size of one call: 2 GiB minus one page.
     const MOST: u64 = 2_147_479_552;
 
     let mut at = range.start;
@@ -105,7 +105,8 @@ fn by_kernel(
             Ok(0) => return Err(SendError::Ended),
             Ok(_) | Err(Errno::INTR) => {}
             Err(Errno::AGAIN) if at > range.start => break,
-            // Not from this file system, or not to that: a file that is opened to be appended to, for one.
+            // The source or destination does not support `sendfile`, for example a file opened with
+            // `O_APPEND`.
             Err(Errno::INVAL | Errno::NOSYS) if at == range.start => {
                 return copy(socket, range, |into, at| file.read_at(into, at));
             }
@@ -115,7 +116,7 @@ fn by_kernel(
     Ok(at - range.start)
 }
 
-/// Through memory of this process.
+/// Sends `range` by reading it into a buffer.
 fn copy(
     socket: BorrowedFd<'_>,
     range: Range<u64>,

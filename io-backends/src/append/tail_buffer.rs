@@ -1,10 +1,10 @@
-//! [`TailBuffer`]: the last bytes of a file, in memory, for readers beside the writer.
+//! Keeps the most recently appended bytes in memory for concurrent readers.
 
 use std::collections::VecDeque;
 
 use bytes::Bytes;
 
-/// Bytes `[start, end)` of a file, as the pieces that were appended. Shared with the writes that carry them, not copied.
+/// The bytes `[start, end)` of a file. The pieces are shared with in-flight writes, not copied.
 #[derive(Debug)]
 pub(crate) struct TailBuffer {
     start: u64,
@@ -13,17 +13,17 @@ pub(crate) struct TailBuffer {
 }
 
 impl TailBuffer {
-    /// Nothing, at `end`.
+    /// Creates an empty buffer at position `end`.
     pub(crate) fn new(end: u64) -> Self {
         Self { start: end, end, pieces: VecDeque::new() }
     }
 
-    /// Where the bytes here begin: what lies before is in the file.
+    /// Returns the first buffered position. Earlier bytes are in the file.
     pub(crate) fn start(&self) -> u64 {
         self.start
     }
 
-    /// Where the bytes here end.
+    /// Returns the end of the buffered bytes.
     #[cfg(test)]
     fn end(&self) -> u64 {
         self.end
@@ -38,13 +38,13 @@ impl TailBuffer {
         }
     }
 
-    /// Bytes up to `to` went past here: they and all before them are in the file.
+    /// Empties the buffer and moves it to `to`. All earlier bytes must be in the file.
     pub(crate) fn skip(&mut self, to: u64) {
         self.pieces.clear();
         (self.start, self.end) = (to, to);
     }
 
-    /// Copies from `at`, not before the start, until `into` is full or the end reached. Returns how many bytes.
+    /// Copies bytes from `at`, which must not precede the start, and returns the number copied.
     pub(crate) fn read(&self, into: &mut [u8], at: u64) -> usize {
         let mut done = 0;
         for (bytes, skip) in self.from(at) {
@@ -58,7 +58,7 @@ impl TailBuffer {
         done
     }
 
-    /// The bytes of `[from, to)`, which lies here, as pieces.
+    /// Returns the pieces for `[from, to)`, which must be buffered.
     pub(crate) fn slices(&self, from: u64, to: u64) -> Vec<Bytes> {
         let mut left = (to - from) as usize;
         let mut slices = Vec::new();
@@ -73,7 +73,7 @@ impl TailBuffer {
         slices
     }
 
-    /// Forgets whole pieces below `to`.
+    /// Drops the pieces that end at or before `to`.
     pub(crate) fn forget_below(&mut self, to: u64) {
         while let Some((at, bytes)) = self.pieces.front() {
             let end = at + bytes.len() as u64;
@@ -85,7 +85,7 @@ impl TailBuffer {
         }
     }
 
-    /// Forgets what lies at and behind `len`.
+    /// Drops the bytes at and after `len`.
     pub(crate) fn cut(&mut self, len: u64) {
         while let Some((at, bytes)) = self.pieces.back_mut() {
             if *at < len {

@@ -1,10 +1,9 @@
-//! The engine `memory`: a file system in this process's memory.
+//! The `memory` engine: an in-memory file system for tests, models, examples and benchmark baselines.
 //!
-//! For tests, models and examples, and as the cost of everything above the device. It keeps every promise of the
-//! traits that does not speak of power loss: a flush changes nothing, and all is gone with the last handle. Names
-//! are paths from one root; relative ones start there, too.
+//! It meets every contract of the traits except durability: a flush does nothing. Relative paths start at the
+//! root.
 //!
-//! Locks: the tree's, then a file's; never two files' at once.
+//! Lock order: the tree, then one file. Two files are never locked at once.
 
 mod contents;
 mod lock;
@@ -32,20 +31,20 @@ use crate::os::mmap::{MapAccess, MappedRegion};
 use crate::sync::{RwLock, now};
 use crate::ticket::Ticket;
 
-/// Files in this process's memory, for as long as the backend, or a handle, lives.
+/// A backend that stores files in memory. A file lasts as long as the backend or one of its handles.
 #[derive(Debug)]
 pub struct MemoryBackend {
     tree: Tree,
 }
 
 impl MemoryBackend {
-    /// An empty file system. Times of change are the system clock's; under loom a counter's, as a model has no
-    /// clock.
+    /// Creates an empty file system. Modification times come from the system clock, or from a counter under
+    /// loom.
     pub fn new() -> Self {
         Self::with_clock(now)
     }
 
-    /// An empty file system whose times of change come from `clock`.
+    /// Creates an empty file system that takes modification times from `clock`.
     pub fn with_clock(clock: impl Fn() -> SystemTime + Send + Sync + 'static) -> Self {
         Self { tree: Tree::new(Clock(Arc::new(clock))) }
     }
@@ -78,7 +77,7 @@ impl Backend for MemoryBackend {
     }
 }
 
-/// Where times of change come from.
+/// The source of modification times.
 #[derive(Clone)]
 struct Clock(Arc<dyn Fn() -> SystemTime + Send + Sync>);
 
@@ -94,7 +93,7 @@ impl fmt::Debug for Clock {
     }
 }
 
-/// What a name of the tree and the handles of a file share.
+/// The state shared by a file's directory entry and its handles.
 #[derive(Debug)]
 struct Inode {
     contents: RwLock<Contents>,
@@ -216,7 +215,7 @@ impl RawFile for MemoryFile {
 
 fn inside(end: u64, len: u64) -> io::Result<()> {
     if end > len {
-        let why = format!("the file has {len} bytes, and {end} were to be mapped");
+        let why = format!("cannot map {end} bytes: the file has only {len}");
         return Err(io::Error::new(io::ErrorKind::InvalidInput, why));
     }
     Ok(())

@@ -1,7 +1,7 @@
-//! [`Overlay`]: a backend over another, of which nothing is changed there.
+//! A copy-on-write layer over another backend.
 //!
-//! What is made, written or renamed through it stays in this process's memory, and is gone with it. So whatever opens files in
-//! order to look at them, and mends them on the way, can be let loose on a directory that is somebody else's.
+//! All changes stay in memory. Code that repairs files while opening them can therefore inspect a directory
+//! without modifying it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -26,18 +26,18 @@ use crate::ticket::Ticket;
 
 /// The largest file that is copied into memory for a write to it; holes do not count.
 const COPIED_MAX: u64 = 256 << 20;
-/// What is copied at a time; holes, and parts of nothing but zeros, are not.
+/// The copy unit. Holes and all-zero units are skipped.
 const PART: usize = 64 << 10;
 
-/// A backend in which all that is below can be read, and changed as far as whoever uses it can see, while nothing below is
-/// written, made, renamed, removed or locked.
+/// A copy-on-write backend that reads from another backend and keeps all changes in memory. It never modifies
+/// or locks the underlying files.
 ///
-/// A file from below that is cut or renamed is still read from there; one that is written to, or mapped, is copied into memory
-/// first, up to 256 MiB, without its holes.
+/// Truncating or renaming a file does not copy it. Writing or mapping it copies it into memory first, up to
+/// 256 MiB excluding holes.
 ///
-/// It may be laid over files that others change meanwhile: a file ends where it ended when it was first opened, whatever is
-/// appended to it later. One that others cut, rename or remove is met as an error; whoever wants to can look again, after
-/// [`forget`](Self::forget), or through a new overlay.
+/// Other programs may change the underlying files. Each file keeps the length it had when first opened, so
+/// later appends are invisible. An external truncation, rename or removal can cause an error. Call
+/// [`forget`](Self::forget) or create a new overlay to see the current state.
 ///
 /// ```
 /// use std::path::Path;
@@ -60,7 +60,7 @@ pub struct Overlay {
     names: Names,
 }
 
-/// The names, which files keep for when they are copied.
+/// The overlay's namespace. Open files hold a clone for copy-on-write.
 #[derive(Debug, Clone)]
 struct Names(Arc<Inner>);
 
@@ -72,39 +72,39 @@ struct Inner {
     tree: Mutex<Tree>,
 }
 
-/// What has become of names from below. Whatever is above counts first.
+/// Changes to the lower layer's paths. Entries in the upper layer take precedence.
 #[derive(Debug, Default)]
 struct Tree {
-    /// Names that are not there any more, with all that lies in them.
+    /// Removed paths, including their descendants.
     hidden: BTreeSet<PathBuf>,
-    /// Names that stand for another one below; they count before the hidden ones.
+    /// Renames, from the new path to the lower path. They take precedence over `hidden`.
     moved: BTreeMap<PathBuf, PathBuf>,
-    /// What has become of files, by their names below.
+    /// Changes to files, by lower path.
     changed: BTreeMap<PathBuf, Arc<RwLock<Change>>>,
     /// Counts files that were copied.
     copies: u64,
 }
 
-/// What has become of a file from below.
+/// The changes to one file of the lower layer.
 #[derive(Debug, Default)]
 struct Change {
-    /// Where it ends, once it has been opened.
+    /// The visible length, set when the file is first opened.
     len: Option<u64>,
     modified: Option<SystemTime>,
-    /// Its copy, which is the file from then on.
+    /// The in-memory copy, which replaces the lower file once it exists.
     copy: Option<Arc<dyn RawFile>>,
 }
 
 impl Overlay {
-    /// An overlay over `below` in which nothing has changed yet.
+    /// Creates an overlay over `below` with no changes.
     pub fn new(below: Arc<dyn Backend>) -> Self {
         let name = format!("overlay of {}", below.name());
         let (above, tree) = (MemoryBackend::new(), Mutex::new(Tree::default()));
         Self { names: Names(Arc::new(Inner { name, below, above, tree })) }
     }
 
-    /// Forgets what was changed in a directory, at any depth, and how long its files were: it is as it is below. For when all
-    /// its files have been let go of.
+    /// Discards all changes and recorded file lengths under `dir`, so that it shows the underlying backend
+    /// again. Close its files first.
     ///
     /// # Errors
     /// Kind [`NotADirectory`](io::ErrorKind::NotADirectory) for a file.
@@ -158,13 +158,13 @@ impl Backend for Overlay {
     }
 }
 
-/// The path without dots and doubled slashes, so that one name has one form.
+/// Normalizes a path by removing `.` components and repeated slashes.
 fn plain(path: &Path) -> PathBuf {
     path.components().collect()
 }
 
 impl Tree {
-    /// Where a name leads below; `None` where it is hidden.
+    /// Resolves a path to the lower layer. Returns `None` if it is hidden.
     fn below(&self, path: &Path) -> Option<PathBuf> {
         for above in path.ancestors() {
             if let Some(to) = self.moved.get(above) {
@@ -178,13 +178,13 @@ impl Tree {
         Some(path.to_path_buf())
     }
 
-    /// What has become of a file.
+    /// Returns a file's change record, creating it if needed.
     fn change(&mut self, below: &Path) -> Arc<RwLock<Change>> {
         let new = || Arc::new(RwLock::new(Change::default()));
         self.changed.entry(below.to_path_buf()).or_insert_with(new).clone()
     }
 
-    /// A name goes, and all in it.
+    /// Hides a path and its descendants.
     fn hide(&mut self, path: &Path) {
         self.moved.retain(|name, _| !name.starts_with(path));
         // Descendants sort directly after their directory.
@@ -195,7 +195,7 @@ impl Tree {
         self.hidden.insert(path.to_path_buf());
     }
 
-    /// What is known of names in `from` is known of them in `to`.
+    /// Moves the records under `from` to `to`.
     fn rename(&mut self, from: &Path, to: &Path) {
         let renamed = |name: &Path| name.strip_prefix(from).map(|rest| to.join(rest)).ok();
         let hidden: Vec<_> = self.hidden.iter().filter(|n| *n != from).filter_map(|n| renamed(n)).collect();
@@ -208,7 +208,7 @@ impl Tree {
 }
 
 impl Inner {
-    /// Where the file of this name lies below, if that is the one it leads to.
+    /// Returns the lower path if `path` refers to a file in the lower layer.
     fn file_below(&self, tree: &Tree, path: &Path) -> Result<Option<PathBuf>, IoError> {
         if self.above.names().stat(path)?.is_some_and(|stat| stat.kind == Kind::File) {
             return Ok(None);
@@ -223,7 +223,7 @@ impl Inner {
 
     fn stat(&self, tree: &Tree, path: &Path) -> Result<Option<Stat>, IoError> {
         let above = self.above.names().stat(path)?;
-        // The root of what is above is there from the beginning.
+        // Prefer the lower layer for directories: the upper root always exists.
         let root = above.as_ref().is_some_and(|stat| stat.kind == Kind::Dir);
         if above.is_some() && !root {
             return Ok(above);
@@ -245,7 +245,7 @@ impl Inner {
         Ok(Some(stat))
     }
 
-    /// Makes the directory above a name in memory, where it is there below.
+    /// Creates the parent of `path` in the upper layer if it exists in the lower one.
     fn make_parent(&self, tree: &Tree, op: &'static str, path: &Path) -> Result<(), IoError> {
         let Some(parent) = path.parent() else { return Ok(()) };
         match self.stat(tree, parent)?.map(|stat| stat.kind) {
@@ -361,7 +361,7 @@ impl Namespace for Names {
             above.rename(&from, &to)?;
         }
         tree.rename(&from, &to);
-        // A file in memory has nothing below it.
+        // A file in the upper layer needs no link to the lower one.
         let copied = in_memory.is_some_and(|stat| stat.kind == Kind::File);
         if let Some(below) = below.filter(|_| !copied) {
             tree.moved.insert(to, below);
@@ -422,10 +422,10 @@ impl Namespace for Names {
             return inner.below.names().read(&below, limit);
         };
         if len > limit {
-            let why = format!("the file has {len} bytes, and at most {limit} are read");
+            let why = format!("the file has {len} bytes, which exceeds the read limit of {limit}");
             return Err(IoError::because("read", path, io::ErrorKind::FileTooLarge, why));
         }
-        // As it was when it was opened, however long it has become below.
+        // Read only the recorded length, even if the lower file has grown.
         let file = inner.below.open(&below, OpenHow::Read)?;
         let mut bytes = Vec::new();
         let size = usize::try_from(len).unwrap_or(usize::MAX);
@@ -494,10 +494,11 @@ impl Namespace for Names {
     }
 }
 
-/// Where the next bytes are that lie in no hole, from `at` on; `len` where there are none, and `at` where nobody tells.
+/// Returns the first position from `at` that is not in a hole: `len` if there is none, or `at` if holes
+/// cannot be detected.
 #[cfg(target_os = "linux")]
 fn data_from(file: &dyn RawFile, at: u64, len: u64) -> u64 {
-    // It moves the descriptor's own position, which no read of this crate goes by.
+    // This moves the descriptor's offset, which no read in this crate uses.
     match file.as_fd().map(|fd| rustix::fs::seek(fd, rustix::fs::SeekFrom::Data(at))) {
         Some(Ok(data)) => data,
         Some(Err(Errno::NXIO)) => len,
@@ -510,7 +511,7 @@ fn data_from(_file: &dyn RawFile, at: u64, _len: u64) -> u64 {
     at
 }
 
-/// A file from below.
+/// An open file of the lower layer.
 #[derive(Debug)]
 struct OverlayFile {
     names: Names,
@@ -526,7 +527,7 @@ impl OverlayFile {
         self.change.read().copy.clone()
     }
 
-    /// The file in memory, in the place of the one below from now on.
+    /// Returns the in-memory copy, creating it on first use.
     fn copy(&self) -> Result<Arc<dyn RawFile>, IoError> {
         if !self.writable {
             return Err(self.error("write", Errno::BADF.into()));
@@ -545,7 +546,7 @@ impl OverlayFile {
             inner.above.names().remove(&place)?;
             return Err(error);
         }
-        // Under the name that it has now; without one it is a file that was removed.
+        // Store the copy under the file's current name. A removed file has none.
         let renamed =
             tree.moved.iter().find(|(_, below)| **below == self.below).map(|(name, _)| name.clone());
         let name = renamed.or_else(|| tree.below(&self.below).filter(|below| *below == self.below));
@@ -561,7 +562,7 @@ impl OverlayFile {
         Ok(copy)
     }
 
-    /// Gives `copy`, which is empty, the first `len` bytes.
+    /// Copies the first `len` bytes into the empty file `copy`.
     fn copy_to(&self, copy: &dyn RawFile, len: u64) -> Result<(), IoError> {
         copy.submit(Op::SetLen { len }).wait().result?;
         let (mut at, mut copied) = (data_from(&*self.file, 0, len), 0);
@@ -569,7 +570,7 @@ impl OverlayFile {
             let want = usize::try_from(len - at).unwrap_or(PART).min(PART);
             copied += want as u64;
             if copied > COPIED_MAX {
-                let why = format!("more than {COPIED_MAX} bytes would have to be copied into memory");
+                let why = format!("the file exceeds the overlay's in-memory copy limit of {COPIED_MAX} bytes");
                 let error = io::Error::new(io::ErrorKind::FileTooLarge, why);
                 return Err(self.error("copy", error).with_range(0, len));
             }
@@ -595,7 +596,7 @@ impl OverlayFile {
         if let Op::SetLen { len } = op
             && self.writable
         {
-            // Whoever copies the file meanwhile copies it before, or as it is then.
+            // The lock orders this truncation with a concurrent copy.
             let mut change = self.change.write();
             if change.copy.is_none() && len <= change.len.map_or_else(|| self.file.len(), Ok)? {
                 change.len = Some(len);
@@ -654,7 +655,7 @@ impl RawFile for OverlayFile {
             Some(copy) => copy.map(len, access),
             None if self.writable => self.copy()?.map(len, access),
             None if access == MapAccess::Read => {
-                // A copy of its own: a map of what others cut would kill the process.
+                // Map a private copy: an external truncation of a mapped file would raise SIGBUS.
                 let copy = MemoryBackend::new().open(Path::new("/copy"), OpenHow::CreateNew)?;
                 self.copy_to(&*copy, self.len()?)?;
                 copy.map(len, access)
@@ -669,10 +670,10 @@ impl RawFile for OverlayFile {
         }
         let len = self.len()?;
         if range.start > range.end || range.end > len {
-            let why = format!("bytes {} to {} of a file of {len}", range.start, range.end);
+            let why = format!("range {}..{} is invalid for a file of {len} bytes", range.start, range.end);
             return Err(self.error("map", io::Error::new(io::ErrorKind::InvalidInput, why)));
         }
-        // A copy: what lies below is not ours to be kept from changing.
+        // Copy, because other programs can change the lower file.
         let size = usize::try_from(range.end - range.start)
             .map_err(|_| self.error("map", io::ErrorKind::OutOfMemory.into()))?;
         let mut bytes = vec![0; size];

@@ -1,19 +1,19 @@
-//! [`SlotTable`]: the operations in flight of an engine whose completions come later.
+//! Storage for the in-flight operations of an asynchronous engine.
 
 use std::fmt;
 
 use crate::sync::Mutex;
 
-/// Bits of a key that tell the place; the others are a generation.
+/// The number of key bits for the slot index. The rest hold the generation.
 const PLACE_BITS: u32 = 24;
 const PLACE_MASK: u64 = (1 << PLACE_BITS) - 1;
 
-/// Owns what the kernel, or another thread, may still use: an operation's buffers go in when it is submitted and come
-/// out when its completion was seen, once, and at no other time.
+/// A bounded table that owns the buffers of in-flight operations while the kernel or another thread uses
+/// them.
 ///
-/// A key is a place and a generation: a completion that comes late, or twice, does not reach the operation that has
-/// taken the place meanwhile. The table never holds more operations than its capacity, so that there is room for all
-/// completions. What is in it when it is dropped is dropped: see [`SlotTable::drain`].
+/// Insert an operation on submission and remove it on completion. Each key includes a generation, so a late
+/// or duplicate completion cannot match a reused slot. Use the completion queue's size as the capacity to
+/// prevent overflow. Dropping the table drops its operations: see [`SlotTable::drain`].
 ///
 /// ```
 /// use kseg_io_backends::SlotTable;
@@ -41,13 +41,13 @@ struct Slot<T> {
 }
 
 impl<T> SlotTable<T> {
-    /// A table for at most `capacity` operations at a time; no more than 2^24.
+    /// Creates a table for up to `capacity` operations. The capacity is capped at 2^24.
     pub fn new(capacity: usize) -> Self {
         let inner = Inner { slots: Vec::new(), free: Vec::new(), flying: 0 };
         Self { capacity: capacity.min(1 << PLACE_BITS), inner: Mutex::new(inner) }
     }
 
-    /// Takes an operation in, and returns the key under which it completes; gives it back where the table is full.
+    /// Inserts an operation and returns its key. Returns the operation as the error if the table is full.
     pub fn insert(&self, operation: T) -> Result<u64, T> {
         let mut inner = self.inner.lock();
         if inner.flying == self.capacity {
@@ -63,19 +63,20 @@ impl<T> SlotTable<T> {
         Ok(slot.key(place))
     }
 
-    /// Gives out the operation with this key, whose completion was seen. None for one that completed before.
+    /// Removes and returns the operation for `key`, or `None` if it was already removed.
     pub fn complete(&self, key: u64) -> Option<T> {
         self.inner.lock().complete(key)
     }
 
-    /// As [`complete`](Self::complete), but its place stays taken: by [`again`](Self::again) it goes back there, by
-    /// [`release`](Self::release) the place is free. So an operation that takes several calls never has to wait between them
-    /// for room that others have filled.
+    /// Removes an operation like [`complete`](Self::complete), but keeps its slot reserved, so that a
+    /// multi-step operation never waits for a free slot.
+    ///
+    /// Follow it with [`again`](Self::again) to reuse the slot or [`release`](Self::release) to free it.
     pub fn land(&self, key: u64) -> Option<T> {
         self.inner.lock().land(key)
     }
 
-    /// Takes an operation that [`land`](Self::land) gave out under `key` back into its place, and returns its next key.
+    /// Puts an operation into the slot that [`land`](Self::land) reserved for `key`, and returns its new key.
     pub fn again(&self, key: u64, operation: T) -> u64 {
         let mut inner = self.inner.lock();
         let place = (key & PLACE_MASK) as usize;
@@ -85,23 +86,24 @@ impl<T> SlotTable<T> {
         slot.key(place)
     }
 
-    /// Gives the place back of what [`land`](Self::land) gave out under `key`.
+    /// Frees the slot that [`land`](Self::land) reserved for `key`.
     pub fn release(&self, key: u64) {
         self.inner.lock().release(key);
     }
 
-    /// Operations in flight.
+    /// Returns the number of operations in flight.
     pub fn len(&self) -> usize {
         self.inner.lock().flying
     }
 
-    /// Whether nothing is in flight.
+    /// Returns whether no operation is in flight.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// Gives out all operations though their completions were not seen, and which then come too late: for an engine that
-    /// has broken down. What the kernel may still use of them must be leaked, not dropped.
+    /// Removes and returns all operations without waiting for them, for use after an engine failure.
+    ///
+    /// Their keys become invalid. The caller must leak any buffer that the kernel may still use.
     pub fn drain(&self) -> Vec<T> {
         let mut inner = self.inner.lock();
         let keys: Vec<u64> = inner.slots.iter().enumerate().map(|(place, slot)| slot.key(place)).collect();

@@ -1,8 +1,7 @@
-//! The engine `std`: files of the operating system through the page cache, each operation done by the thread that
-//! asks for it.
+//! The `std` engine: blocking system calls on the calling thread.
 //!
-//! One write call per submitted write and no other: `pwrite` for one part, `pwritev` for more, with at most
-//! [`PARTS_MAX`] parts and [`BYTES_MAX`] bytes each. What a call did not take, the caller submits again.
+//! Each write is one `pwrite` or `pwritev` call of at most [`PARTS_MAX`] buffers and [`BYTES_MAX`] bytes. The
+//! caller resubmits the rest.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, IoSlice};
@@ -34,16 +33,16 @@ use crate::os::syscalls;
 use crate::sync::real;
 use crate::ticket::Ticket;
 
-/// Most parts of one call: Linux's `IOV_MAX`.
+/// The maximum number of buffers per call: Linux's `IOV_MAX`.
 pub(crate) const PARTS_MAX: usize = 1024;
-/// Most bytes of one call: Linux's `MAX_RW_COUNT`, 2 GiB less a page.
+/// The maximum number of bytes per call: Linux's `MAX_RW_COUNT`, 2 GiB minus one page.
 pub(crate) const BYTES_MAX: usize = 2_147_479_552;
-/// Buffers of zeros in one call.
+/// The number of zero buffers per call.
 const ZERO_PARTS: usize = 16;
-/// Parts for which the call's array stands on the stack.
+/// Up to this many buffers, the `iovec` array is on the stack.
 const PARTS_FEW: usize = 16;
 
-/// Files of the operating system, through the page cache or, with `direct`, past it.
+/// A backend that uses blocking system calls, with buffered or direct I/O.
 #[derive(Debug, Clone)]
 pub struct StdBackend {
     name: String,
@@ -51,10 +50,10 @@ pub struct StdBackend {
     modes: FileModes,
 }
 
-/// How an engine opens the files of the operating system.
+/// The settings with which an engine opens files.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct FileModes {
-    /// Writes go past the page cache where they are aligned.
+    /// Whether aligned writes use direct I/O.
     pub(crate) direct: bool,
     /// Written pages do not stay in the page cache.
     pub(crate) dont_cache: bool,
@@ -88,7 +87,7 @@ impl Backend for StdBackend {
 #[derive(Debug)]
 pub(crate) struct StdFile {
     file: Arc<File>,
-    /// The same file, opened to be written past the page cache.
+    /// A second descriptor for direct I/O.
     direct: Option<Direct>,
     path: Arc<Path>,
     inode: Arc<Inode>,
@@ -109,7 +108,7 @@ impl StdFile {
             };
             StdFile::of(file, path, how, modes).inspect_err(|_| {
                 if created {
-                    // Nobody is to meet a file that was never had. What is left behind is an empty one.
+                    // A failed open should not leave a new file. At worst, an empty one remains.
                     let _ = std::fs::remove_file(path);
                 }
             })
@@ -117,7 +116,7 @@ impl StdFile {
         opened().map_err(|error| IoError::new("open", path, error))
     }
 
-    /// What was opened as `path`.
+    /// Wraps a file that was opened at `path`.
     fn of(file: File, path: &Path, how: OpenHow, modes: FileModes) -> io::Result<Self> {
         let writable = how != OpenHow::Read;
         let metadata = file.metadata()?;
@@ -141,7 +140,7 @@ impl StdFile {
         })
     }
 
-    /// The descriptor to write `data` at `at` through.
+    /// Returns the descriptor to use for writing `data` at `at`.
     pub(crate) fn target(&self, at: u64, data: &Gather) -> &Arc<File> {
         match &self.direct {
             Some(direct) if direct.takes(at, data) => direct.file(),
@@ -149,7 +148,7 @@ impl StdFile {
         }
     }
 
-    /// The descriptor that most writes go through.
+    /// Returns the descriptor that most writes use.
     pub(crate) fn usual_target(&self) -> &Arc<File> {
         self.direct.as_ref().map_or(&self.file, Direct::file)
     }
@@ -172,8 +171,8 @@ impl StdFile {
 
     fn write_once(&self, at: u64, data: &Gather, through: Through) -> io::Result<u64> {
         if at.checked_add(data.len()).is_none_or(|end| end > LEN_MAX) {
-            // To `pwritev2` the largest of them means "where the last call ended".
-            return Err(io::Error::new(io::ErrorKind::InvalidInput, "no file is so long"));
+            // `pwritev2` would treat `u64::MAX` as the current file offset.
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, "the file would exceed the maximum length of 2^63 - 1 bytes"));
         }
         let _writing = match Inode::writing(&*self.inode, at) {
             Err(error) => return self.write_behind_views(at, data, through, error),
@@ -189,8 +188,8 @@ impl StdFile {
         Ok(count as u64)
     }
 
-    /// A write that was `refused` because a view shows what it begins with. Where that is a block that was only begun, which is
-    /// written again with what follows, the bytes are the same: what is new goes by the way that needs no alignment.
+    /// Handles a direct write that was `refused` because it overlaps a live view. If it only rewrites a
+    /// partial block with identical bytes, the new bytes are written through the page cache.
     #[cold]
     fn write_behind_views(
         &self,
@@ -204,14 +203,14 @@ impl StdFile {
         if self.direct.is_none() || shown >= block.min(size) {
             return Err(refused);
         }
-        // Of a view that has come since then it is refused.
+        // Fails if a view created in the meantime covers the new bytes.
         let _writing = Inode::writing(&*self.inode, at + shown)?;
-        let (mut mapping_cache, mut given) = (vec![0; shown as usize], Vec::with_capacity(shown as usize));
+        let (mut existing, mut given) = (vec![0; shown as usize], Vec::with_capacity(shown as usize));
         for part in data.parts() {
-            given.extend_from_slice(&part[..part.len().min(mapping_cache.len() - given.len())]);
+            given.extend_from_slice(&part[..part.len().min(existing.len() - given.len())]);
         }
-        let count = read_full(&mut mapping_cache, at, |into, at| self.file.read_at(into, at))?;
-        if mapping_cache[..count] != given {
+        let count = read_full(&mut existing, at, |into, at| self.file.read_at(into, at))?;
+        if existing[..count] != given {
             return Err(refused);
         }
         let mut rest = data.clone();
@@ -223,13 +222,13 @@ impl StdFile {
     }
 
     fn flush(&self, metadata: bool) -> io::Result<u64> {
-        // Not tried again after EINTR by hand: std does, and no other error is tried again.
+        // The standard library retries `EINTR`. No other error may be retried.
         if metadata { self.file.sync_all() } else { self.file.sync_data() }?;
         Ok(0)
     }
 
     fn set_len(&self, len: u64) -> io::Result<u64> {
-        // Asked before any map is detached for its sake.
+        // Check before `resize` detaches any map.
         if !self.writable {
             return Err(Errno::BADF.into());
         }
@@ -239,7 +238,7 @@ impl StdFile {
 
     fn reserve(&self, range: &Range<u64>, how: Reserve) -> io::Result<u64> {
         let size = range.end.saturating_sub(range.start);
-        // Space ahead of the length is given whatever the process's limit on that; what lies beyond could not be written.
+        // `KEEP_SIZE` ignores `RLIMIT_FSIZE`, but writes beyond that limit would fail.
         if how == Reserve::Blocks && beyond_limit(range.end) {
             return Err(Errno::FBIG.into());
         }
@@ -249,7 +248,7 @@ impl StdFile {
                 Reserve::BlocksAndLen | Reserve::Zeroed => FallocateFlags::empty(),
             };
             match retried(|| fallocate(&self.file, flags, range.start, size).map_err(io::Error::from)) {
-                // Zeros take space too, if not ahead.
+                // Writing the zeros allocates the space anyway.
                 Err(error) if how == Reserve::Zeroed && error.kind() == io::ErrorKind::Unsupported => {}
                 result => result?,
             }
@@ -272,7 +271,7 @@ impl StdFile {
             let first = left.min(ZEROS.0.len());
             let zeros = Gather::One(Bytes::from_static(&ZEROS.0[..first]));
             let file = self.target(at, &zeros);
-            // Whole buffers in one call, and what is left over in one of its own.
+            // Write whole buffers in one call and the remainder in another.
             let parts = (left / ZEROS.0.len()).min(ZERO_PARTS);
             let written = match parts {
                 0 => retried(|| file.write_at(&ZEROS.0[..first], at))?,
@@ -283,7 +282,7 @@ impl StdFile {
                 written => at += written as u64,
             }
         }
-        // A hint: what it does not do the next sync will.
+        // Only a hint: the next sync covers anything it misses.
         let _ = syscalls::write_back(&self.file, range);
         Ok(())
     }
@@ -297,14 +296,14 @@ impl StdFile {
             Advice::DontNeed => OsAdvice::DontNeed,
             Advice::WriteBack => return syscalls::write_back(&self.file, range).map(|()| 0),
         };
-        // No length means "to the end of the file" to the system call.
+        // The system call treats a length of 0 as "to the end of the file".
         if let Some(size) = std::num::NonZeroU64::new(range.end.saturating_sub(range.start)) {
             rustix::fs::fadvise(&self.file, range.start, Some(size), advice)?;
         }
         Ok(0)
     }
 
-    /// [`RawFile::map_bytes`], with what is done while it waits for writes.
+    /// Like [`RawFile::map_bytes`], but calls `pause` while waiting for in-flight writes.
     pub(crate) fn map_bytes_pausing(&self, range: Range<u64>, pause: impl Fn()) -> Result<Bytes, IoError> {
         self.inode.map_bytes(&self.file, &self.mapping_cache, range.clone(), pause).map_err(|source| {
             self.error("map", source).with_range(range.start, range.end.saturating_sub(range.start))
@@ -318,7 +317,7 @@ impl StdFile {
                 op,
                 &*self.path,
                 io::ErrorKind::InvalidInput,
-                "it was opened to be read",
+                "the file was opened read-only",
             );
         }
         IoError::new(op, &*self.path, source)
@@ -327,7 +326,7 @@ impl StdFile {
     #[cold]
     fn write_error(&self, source: io::Error, at: u64, size: u64, through: Through) -> IoError {
         let error = self.error("write", limited(source, at.saturating_add(size))).with_range(at, size);
-        // The sync in it may be what failed, and takes other writes with it.
+        // The implied sync may have failed, which can also lose other writes.
         match (through, error.verdict()) {
             (Through::Data, Verdict::Other) => error.with_verdict(Verdict::Damaged),
             _ => error,
@@ -346,7 +345,7 @@ impl RawFile for StdFile {
 
     fn caps(&self) -> FileCaps {
         let mut plan = self.modes.plan;
-        // Asked here and not at the open: most files are not appended to.
+        // Probe here instead of on open, because most files are never appended to.
         if matches!(plan.space, Space::Grown(_)) && !probe::benefits_from_preallocation(&self.file) {
             plan.space = Space::Queued(1 << 20);
         }
@@ -404,8 +403,8 @@ impl RawFile for StdFile {
     }
 }
 
-/// The error of a write that was to reach to `end`. Where the process's limit on the size of a file lies in the middle of a
-/// direct write, the system cuts the write there, and then refuses what is left because it is not aligned.
+/// Maps `EINVAL` to `EFBIG` if a write ending at `end` crosses `RLIMIT_FSIZE`. The kernel shortens such a
+/// direct write and then rejects it as unaligned.
 #[cold]
 pub(crate) fn limited(error: io::Error, end: u64) -> io::Error {
     if error.raw_os_error() == Some(Errno::INVAL.raw_os_error()) && beyond_limit(end) {
@@ -415,12 +414,12 @@ pub(crate) fn limited(error: io::Error, end: u64) -> io::Error {
     }
 }
 
-/// Whether this process may make no file as long as `end`.
+/// Returns whether `end` exceeds the process's file size limit.
 fn beyond_limit(end: u64) -> bool {
     getrlimit(Resource::Fsize).current.is_some_and(|limit| end > limit)
 }
 
-/// Reads until `into` is full or `read` says that the file ended, going on after short reads and interruptions.
+/// Reads until `into` is full or the file ends, resuming after short reads and interruptions.
 pub(crate) fn read_full(
     into: &mut [u8],
     at: u64,
@@ -436,7 +435,7 @@ pub(crate) fn read_full(
     Ok(done)
 }
 
-/// Tries again for as long as a signal interrupts.
+/// Retries `call` on `EINTR`.
 pub(crate) fn retried<T>(mut call: impl FnMut() -> io::Result<T>) -> io::Result<T> {
     loop {
         match call() {
@@ -446,8 +445,8 @@ pub(crate) fn retried<T>(mut call: impl FnMut() -> io::Result<T>) -> io::Result<
     }
 }
 
-/// Calls `write` with the slices of one call: from the front, without empty ones, at most `parts_max` of them and at
-/// most `bytes_max` bytes; the last may be cut.
+/// Calls `write` with the leading non-empty buffers, limited to `parts_max` buffers and `bytes_max` bytes.
+/// The last may be shortened.
 fn with_slices<T>(
     parts: &[Bytes],
     parts_max: usize,
@@ -486,7 +485,7 @@ fn write_slices(
     let mut flags = if dont_cache { probe::DONT_CACHE } else { Flags::empty() };
     if through == Through::Data {
         match rustix::io::pwritev2(file, slices, at, flags | Flags::DSYNC) {
-            // Without the flag it is two calls.
+            // Fall back to a write followed by a sync.
             Err(Errno::OPNOTSUPP | Errno::NOSYS) => {}
             result => return Ok(result?),
         }
@@ -542,7 +541,7 @@ mod tests {
         let mut into = vec![0; 1000];
         assert_eq!(read_full(&mut into, 5000, &mut read).unwrap(), 1000);
         assert_eq!(into, file[5000..6000]);
-        // The end of the file in the middle of the range is told, not filled with zeros.
+        // The end of the file causes a short read, not zero fill.
         assert_eq!(read_full(&mut into, 11_500, &mut read).unwrap(), 500);
         assert_eq!(read_full(&mut into, 20_000, &mut read).unwrap(), 0);
     }

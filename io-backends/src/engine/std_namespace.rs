@@ -1,4 +1,4 @@
-//! The namespace of the engine `std`: the operating system's.
+//! Directory and whole-file operations for the `std` and `uring` engines.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -77,12 +77,12 @@ impl Namespace for StdNames {
             if len <= limit {
                 let size = usize::try_from(len).map_err(|_| io::ErrorKind::OutOfMemory)?;
                 contents.try_reserve_exact(size).map_err(|_| io::ErrorKind::OutOfMemory)?;
-                // One byte more than allowed, to see that the file has it.
+                // Read one extra byte to detect a file that exceeds the limit.
                 file.take(limit.saturating_add(1)).read_to_end(&mut contents)?;
             }
             let len = len.max(contents.len() as u64);
             if len > limit {
-                let why = format!("the file has {len} bytes, and at most {limit} are read");
+                let why = format!("the file has {len} bytes, which exceeds the read limit of {limit}");
                 return Err(io::Error::new(io::ErrorKind::FileTooLarge, why));
             }
             Ok(Some(contents))
@@ -133,7 +133,7 @@ impl Namespace for StdNames {
     }
 }
 
-/// Writes the new contents beside `path` and makes them durable, gives them the name, and makes the name durable.
+/// Writes and syncs a temporary file, renames it to `path` and syncs the directory.
 fn replace_by(names: &dyn Namespace, path: &Path, contents: &[u8]) -> Result<(), IoError> {
     let (dir, beside) = dir_and_temp_path(path)?;
     names.write(&beside, contents, true)?;
@@ -141,12 +141,12 @@ fn replace_by(names: &dyn Namespace, path: &Path, contents: &[u8]) -> Result<(),
     names.sync_dir(&dir)
 }
 
-/// The directory of `path`, and the name beside it under which its next contents are written.
+/// Returns the directory of `path` and the temporary path used to replace it.
 ///
 /// Source: Kafka `CheckpointFile`, whose temporary files are `<name>.tmp`.
 pub(crate) fn dir_and_temp_path(path: &Path) -> Result<(PathBuf, PathBuf), IoError> {
     let Some(name) = path.file_name() else {
-        return Err(IoError::because("replace", path, io::ErrorKind::InvalidInput, "not the name of a file"));
+        return Err(IoError::because("replace", path, io::ErrorKind::InvalidInput, "the path has no file name"));
     };
     let mut beside = name.to_os_string();
     beside.push(".tmp");
@@ -161,7 +161,7 @@ fn named<T>(op: &'static str, path: &Path, call: impl FnOnce() -> io::Result<T>)
     call().map_err(|source| IoError::new(op, path, source))
 }
 
-/// Whether there was something to do it to.
+/// Maps success to `true` and `NotFound` to `false`.
 fn present(result: io::Result<()>) -> io::Result<bool> {
     match result {
         Ok(()) => Ok(true),
@@ -172,7 +172,7 @@ fn present(result: io::Result<()>) -> io::Result<bool> {
 
 fn stat(path: &Path) -> io::Result<Option<Stat>> {
     let metadata = match fs::metadata(path) {
-        // A link to nowhere is there, too.
+        // A dangling symbolic link counts as existing.
         Err(error) if error.kind() == io::ErrorKind::NotFound => fs::symlink_metadata(path),
         result => result,
     };

@@ -1,15 +1,13 @@
-//! The engine `uring`: writes go to the kernel through an io_uring and complete later; all else is done as by the
-//! engine `std`, on the thread that asks for it.
+//! The `uring` engine: asynchronous writes through io_uring. All other operations are those of the `std`
+//! engine.
 //!
-//! Measured reasons: a read of cached bytes and a sync gain nothing from the ring (both are handed to a thread of the
-//! kernel there), and neither does anything that changes the size of a file, nor a small write through the page cache: a
-//! copy to memory that is handed to another thread. Such writes are done at once, too; and so are small ones past it, which
-//! are begun for a flush: the kernel hands those that extend a file to a thread of its own, and the caller waits anyhow.
+//! Reads, syncs, resizing and small writes run on the calling thread. The ring would hand most of them to a
+//! kernel worker, which costs more than it saves.
 //!
-//! One ring serves all files of a backend. Any thread submits; whoever waits for a ticket fetches completions, one
-//! thread at a time ([`ring`]), so no thread stands between a write and who waits for it.
+//! One [`ring`] serves all files of a backend. Any thread can submit, and waiting threads take turns reaping
+//! completions, so there is no dedicated I/O thread.
 
-#[allow(unsafe_code, reason = "buffers that the kernel uses, and queues that are shared with it")]
+#[allow(unsafe_code, reason = "shares buffers and queues with the kernel")]
 mod ring;
 
 use std::ops::Range;
@@ -32,21 +30,21 @@ use crate::os::mmap::{MapAccess, MappedRegion};
 use crate::os::probe::Unavailable;
 use crate::ticket::Ticket;
 
-/// How the engine is set up.
+/// The engine's settings.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Setup {
-    /// Of the submission queue.
+    /// The size of the submission queue.
     pub(crate) entries: u32,
-    /// Writes through the page cache of fewer bytes are done by who asks for them.
+    /// The size below which buffered writes run on the calling thread.
     pub(crate) inline: u64,
-    /// Files and buffers are registered with the ring, where the kernel takes them.
+    /// Whether to register files and buffers with the ring, if the kernel allows it.
     pub(crate) registered: bool,
 }
 
-/// Writes past the page cache of fewer bytes are done by who asks for them: for more of them at a time the ring pays.
+/// The size below which direct writes run on the calling thread.
 const DIRECT_INLINE: u32 = 16 << 10;
 
-/// Files of the operating system, written through an io_uring.
+/// A backend that writes files asynchronously through io_uring.
 #[derive(Debug)]
 pub struct UringBackend {
     name: String,
@@ -61,11 +59,11 @@ impl UringBackend {
     pub(crate) fn with(name: String, modes: FileModes, setup: Setup) -> Result<Self, Unavailable> {
         let ring = Arc::new(Ring::new(setup.entries, setup.registered)?);
         let inline = match modes {
-            // What is to leave the page cache begins to be written at once: that may take long.
+            // `RWF_DONTCACHE` starts writeback immediately, which can block for long.
             FileModes { dont_cache: true, .. } => 0,
             FileModes { .. } => setup.inline,
         };
-        // Less than a chunk is written only for somebody who waits for it.
+        // Less than a chunk is only written when a caller is waiting for it.
         let direct_inline = u64::from(modes.plan.chunk.min(DIRECT_INLINE));
         Ok(Self { name, names: StdNames, ring, modes, inline, direct_inline })
     }
@@ -96,7 +94,7 @@ impl Backend for UringBackend {
 struct UringFile {
     file: StdFile,
     ring: Arc<Ring>,
-    /// The ring's own handle of what writes usually go to.
+    /// The ring's registration of the usual write descriptor.
     fixed: Option<Arc<FixedFile>>,
     inline: u64,
     direct_inline: u64,
@@ -128,11 +126,11 @@ impl RawFile for UringFile {
         let path = self.file.shared_path();
         let refused = |error| IoError::new("write", &**path, error).with_range(at, size);
         if at.checked_add(size).is_none_or(|end| end > i64::MAX as u64) {
-            let error = std::io::Error::new(std::io::ErrorKind::InvalidInput, "beyond 2^63");
+            let error = std::io::Error::new(std::io::ErrorKind::InvalidInput, "the file would exceed the maximum length of 2^63 - 1 bytes");
             return Ticket::ready(Done::written(Err(refused(error)), data));
         }
         match Inode::writing(Arc::clone(self.file.inode()), at) {
-            // Most of it, or all, is shown by a view: what remains is done, or refused, there.
+            // The write overlaps a live view. `StdFile` writes the remainder or rejects it.
             Err(_) => self.file.submit(Op::Write { at, data, through }),
             Ok(_) if size == 0 => Ticket::ready(Done::written(Ok(0), data)),
             Ok(writing) => {
@@ -170,7 +168,7 @@ impl RawFile for UringFile {
     }
 
     fn map_bytes(&self, range: Range<u64>) -> Result<Bytes, IoError> {
-        // Writes that are in flight end only if somebody fetches their completions.
+        // In-flight writes only finish when a thread reaps their completions.
         self.file.map_bytes_pausing(range, || self.ring.pause())
     }
 

@@ -1,52 +1,61 @@
-//! [`Options`] of a backend's specification.
+//! Parsing and validation of backend options.
 
 use std::fmt;
 use std::str::FromStr;
 
 use crate::spec::{Cache, Engine};
 
-/// What can be set behind a backend's name: `key=value`, separated by commas. Sizes are bytes, with `k` or `m` behind
-/// them for KiB or MiB. What is not set is as the engine likes it best.
+/// The tuning options of a backend, written after its name as comma-separated `key=value` pairs.
+///
+/// Sizes are in bytes, with an optional suffix `k` (KiB) or `m` (MiB). `None` selects the default.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub struct Options {
-    /// `depth`: writes of one file in flight at a time. 1 to 1024; engine `uring`. Default: 8.
+    /// `depth`: the maximum number of in-flight writes per file. Range: 1 to 1024. Default: 8. Requires
+    /// `uring`.
     pub depth: Option<u32>,
-    /// `entries`: of the ring's submission queue. 1 to 32768; engine `uring`. Default: 64.
+    /// `entries`: the size of the submission queue. Range: 1 to 32768. Default: 64. Requires `uring`.
     pub entries: Option<u32>,
-    /// `inline`: writes through the page cache of fewer bytes are done by the thread that asks for them, as by `std`: they would be
-    /// handed to a thread of the kernel, which costs more than they do. 0 for none. At most 64m; engine `uring` without
-    /// `direct`, which does so with what is smaller than 16k and than a chunk. Default: 64k.
+    /// `inline`: the size below which buffered writes run on the calling thread, which is cheaper than using
+    /// the ring. Range: 0 (never) to 64m. Default: 64k. Requires `uring` without `+direct`.
+    ///
+    /// With `+direct`, the threshold is the smaller of 16k and `chunk`.
     pub inline: Option<u32>,
-    /// `registered`: `off` for a ring without registered files and buffers. Engine `uring`. Default: on, where the kernel has
-    /// them.
+    /// `registered`: whether to register files and buffers with the ring. Default: `on` if the kernel
+    /// supports it. Requires `uring`.
     pub registered: Option<bool>,
-    /// `chunk`: bytes of one write at most; with `direct` also how many are gathered before a write begins by itself.
-    /// 4k to 64m. Default: 128k with `direct`, else 1m; engine `uring` or `direct`.
+    /// `chunk`: the maximum size of one write. With `+direct`, also the amount buffered before a write starts
+    /// without a flush. Range: 4k to 64m. Default: 128k with `+direct`, otherwise 1m. Requires `uring` or
+    /// `+direct`.
     pub chunk: Option<u32>,
-    /// `tail`: bytes that stay in memory for readers beside the writer. 0 to 1024m. Default: 1m; with `direct`.
+    /// `tail`: the number of recently written bytes kept in memory for readers. Range: 0 to 1024m. Default:
+    /// 1m. Requires `+direct`.
     pub tail: Option<u32>,
-    /// `preallocate`: blocks are taken ahead in steps of so many bytes; the file's length stays exact. 0 for none. At
-    /// most 1024m. Default: through the page cache on ext4 a quarter of what the file holds, from 8 MiB on and at most 16m, while
-    /// no flush comes within such a step; writes go faster into blocks that are there. `uring` also takes them, 1m elsewhere, for
-    /// what is not written at once, whose place on the disk must be sure. With `direct` it is 16m, by which the length goes ahead
-    /// between two flushes; where flushes come often, and each cuts the file, none are taken. Else none. What is not used goes
-    /// back when the file is sealed or closed.
+    /// `preallocate`: the step size for allocating blocks in advance, without changing the file length.
+    /// Range: 0 (off) to 1024m. Unused space is released when the file is sealed or closed.
+    ///
+    /// | Case | Default |
+    /// |---|---|
+    /// | buffered on ext4 | a quarter of the file size, up to 16m, once the file has 8 MiB and while flushes are rare |
+    /// | queued `uring` writes | always on: the same step (at least 2m) on ext4, 1m elsewhere |
+    /// | `+direct` | 16m, extending the length between flushes; off while flushes are frequent |
+    /// | otherwise | off |
     pub preallocate: Option<u32>,
-    /// `zeroed`: zeros are written ahead in steps of so many bytes, so that small durable appends change no metadata. The
-    /// file is longer than its contents until it is sealed. 4k to 1024m; not with `preallocate`. Default: none.
+    /// `zeroed`: the step size for writing zeros in advance, so that small durable appends change no
+    /// metadata. The file is longer than its contents until it is sealed. Range: 4k to 1024m. Default: off.
+    /// Conflicts with `preallocate`.
     pub zeroed: Option<u32>,
-    /// `dsync`: `on` for writes that are each durable by themselves, `RWF_DSYNC`. Default: off.
+    /// `dsync`: whether every write is durable on completion (`RWF_DSYNC`). Default: `off`.
     pub dsync: Option<bool>,
-    /// `writebehind`: the kernel is told to begin writing back after so many bytes. 64k to 1024m; not with `direct`.
-    /// Default: never.
+    /// `writebehind`: the number of new bytes after which kernel writeback is started. Range: 64k to 1024m.
+    /// Default: off. Conflicts with `+direct`.
     pub write_behind: Option<u32>,
 }
 
 const GIB: u32 = 1 << 30;
 
 impl Options {
-    /// Whether an engine has a use for what is set.
+    /// Checks that every option that is set applies to the engine and cache mode.
     pub(crate) fn suit(&self, engine: Engine, cache: Cache) -> Result<(), String> {
         let (uring, direct) = (engine == Engine::Uring, cache == Cache::Direct);
         let auto = engine == Engine::Auto;
@@ -54,27 +63,27 @@ impl Options {
         let misplaced = [
             ("depth", self.depth.is_some(), uring || auto, "uring"),
             ("entries", self.entries.is_some(), uring || auto, "uring"),
-            ("inline", self.inline.is_some(), uring && !direct, "uring without direct"),
+            ("inline", self.inline.is_some(), uring && !direct, "uring without +direct"),
             ("registered", self.registered.is_some(), uring || auto, "uring"),
-            ("chunk", self.chunk.is_some(), uring || direct || auto, "uring or direct"),
-            ("tail", self.tail.is_some(), direct || auto, "direct"),
-            ("preallocate", self.preallocate.is_some(), files, "files"),
+            ("chunk", self.chunk.is_some(), uring || direct || auto, "uring or +direct"),
+            ("tail", self.tail.is_some(), direct || auto, "+direct"),
+            ("preallocate", self.preallocate.is_some(), files, "a backend other than memory"),
             (
                 "zeroed",
                 self.zeroed.is_some(),
                 files && self.preallocate.is_none(),
-                "files without preallocate",
+                "a backend other than memory, and conflicts with preallocate",
             ),
-            ("dsync", self.dsync.is_some(), files, "files"),
-            ("writebehind", self.write_behind.is_some(), files && !direct && !auto, "files without direct"),
+            ("dsync", self.dsync.is_some(), files, "a backend other than memory"),
+            ("writebehind", self.write_behind.is_some(), files && !direct && !auto, "std or uring without +direct"),
         ];
         match misplaced.into_iter().find(|(_, set, suits, _)| *set && !suits) {
-            Some((key, .., with)) => Err(format!("{key} does not go with the rest of it, only with {with}")),
+            Some((key, .., with)) => Err(format!("option {key} requires {with}")),
             None => Ok(()),
         }
     }
 
-    /// Those that an engine has a use for.
+    /// Returns only the options that apply to the engine and cache mode.
     pub(crate) fn suiting(&self, engine: Engine, cache: Cache) -> Options {
         let text = self.to_string();
         text.split(',').skip(1).fold(Options::default(), |kept, item| {
@@ -84,7 +93,7 @@ impl Options {
         })
     }
 
-    /// Whether the option of this name is set.
+    /// Returns whether the option `key` is set.
     fn has(&self, key: &str) -> bool {
         self.to_string().split(',').any(|item| item.split_once('=').is_some_and(|(other, _)| other == key))
     }
@@ -98,7 +107,7 @@ impl Options {
         let switch = || match value {
             "on" => Ok(Some(true)),
             "off" => Ok(Some(false)),
-            _ => Err(format!("{key} is on or off, not {value:?}")),
+            _ => Err(format!("{key} must be on or off, not {value:?}")),
         };
         match key {
             "depth" => self.depth = number(1, 1024)?,
@@ -113,14 +122,14 @@ impl Options {
             "dsync" => self.dsync = switch()?,
             _ => {
                 let known = "depth, entries, inline, registered, chunk, tail, preallocate, zeroed, dsync, writebehind";
-                return Err(format!("no option is called {key:?}; there are {known}"));
+                return Err(format!("unknown option {key:?}; valid options: {known}"));
             }
         }
         Ok(())
     }
 }
 
-/// A number with an optional `k` or `m`.
+/// Parses a number with an optional `k` or `m` suffix and checks its range.
 fn in_range(value: &str, from: u32, to: u32) -> Result<u32, String> {
     let (digits, unit) = match value.as_bytes().last() {
         Some(b'k') => (&value[..value.len() - 1], 1 << 10),
@@ -134,7 +143,7 @@ fn in_range(value: &str, from: u32, to: u32) -> Result<u32, String> {
         .ok_or_else(|| format!("{value:?} is not a number from {} to {}", Size(from), Size(to)))
 }
 
-/// A number of bytes, as it is written in a specification.
+/// A byte count that displays with a `k` or `m` suffix.
 struct Size(u32);
 
 impl fmt::Display for Size {
@@ -159,7 +168,7 @@ impl FromStr for Options {
 }
 
 impl fmt::Display for Options {
-    /// Nothing, or each option that is set with a comma before it.
+    /// Writes `,key=value` for each option that is set.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (key, count) in [("depth", self.depth), ("entries", self.entries)] {
             if let Some(count) = count {
@@ -218,11 +227,11 @@ mod tests {
         for (text, reason) in [
             ("std,", "is not key=value"),
             ("std,depth", "is not key=value"),
-            ("std,depth=4", "depth does not go"),
-            ("memory,zeroed=1m", "zeroed does not go"),
-            ("std,preallocate=1m,zeroed=1m", "zeroed does not go"),
-            ("std,tail=1m", "tail does not go"),
-            ("std,depth=4", "only with uring"),
+            ("std,depth=4", "depth requires"),
+            ("memory,zeroed=1m", "zeroed requires"),
+            ("std,preallocate=1m,zeroed=1m", "zeroed requires"),
+            ("std,tail=1m", "tail requires"),
+            ("std,depth=4", "requires uring"),
             ("uring,depth=4,depth=8", "depth is given twice"),
             ("std,zeroed=1m,dsync=on,zeroed=1m", "zeroed is given twice"),
             ("uring,depth=0", "from 1 to 1k"),
@@ -233,12 +242,12 @@ mod tests {
             ("uring,entries=4294967296", "is not a number"),
             ("std,zeroed=4194304k", "from 4k to 1024m"),
             ("std,zeroed=1g", "is not a number"),
-            ("std,dsync=yes", "dsync is on or off"),
-            ("uring,registered=1", "registered is on or off"),
-            ("std,registered=off", "registered does not go"),
-            ("uring+direct,inline=4k", "inline does not go"),
-            ("auto,inline=4k", "inline does not go"),
-            ("std,linger=4", "there are depth"),
+            ("std,dsync=yes", "dsync must be on or off"),
+            ("uring,registered=1", "registered must be on or off"),
+            ("std,registered=off", "registered requires"),
+            ("uring+direct,inline=4k", "inline requires"),
+            ("auto,inline=4k", "inline requires"),
+            ("std,linger=4", "valid options: depth"),
         ] {
             let error = text.parse::<BackendSpec>().unwrap_err().to_string();
             assert!(error.contains(reason), "{text}: {error}");

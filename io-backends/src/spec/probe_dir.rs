@@ -12,29 +12,28 @@ use crate::error::{IoError, Verdict};
 use crate::os::aligned_buf::Pool;
 use crate::sync::{Ordering, real};
 
-/// How often this process has asked about a directory.
+/// A counter that makes probe file names unique within the process.
 static NEXT_PROBE_ID: real::AtomicU64 = real::AtomicU64::new(0);
 
-/// Asks whether files in `dir` can be written past the page cache, or out of it, by means of one that is removed again.
-/// Where `dir` is not there yet, its nearest parent that is stands for it. A full disk says nothing against it: each file is
-/// asked once more when it is opened.
+/// Checks that `dir`, or its nearest existing ancestor, supports the cache mode. A full disk passes, because
+/// each file is checked again when it is opened.
 ///
 /// # Errors
-/// They cannot, or no file can be made there.
+/// Fails if the mode is unsupported or the temporary file cannot be created.
 pub(super) fn check(dir: &Path, direct: bool, without_cache: bool) -> Result<(), IoError> {
     let there = dir.ancestors().find(|dir| dir.is_dir()).unwrap_or(Path::new("."));
     let modes = FileModes { direct, dont_cache: without_cache, ..FileModes::default() };
     let probed = loop {
-        // A name of its own: others may ask at the same moment.
+        // Use a unique name, because probes can run concurrently.
         let number = NEXT_PROBE_ID.fetch_add(1, Ordering::Relaxed);
         let path = there.join(format!(".kseg-probe-{}-{number}", std::process::id()));
         match StdFile::open(&path, OpenHow::CreateNew, modes) {
-            // A process of this number, elsewhere or one that was killed, has it.
+            // The file belongs to a process with the same ID: a dead one, or one in another namespace.
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
             Err(error) => break Err(error),
             Ok(file) => {
                 let probed = try_out(&file);
-                // What is left behind is a file of a page, whose name says what it was.
+                // At worst, a small and clearly named file is left over.
                 let _ = std::fs::remove_file(&path);
                 break probed;
             }
@@ -46,7 +45,7 @@ pub(super) fn check(dir: &Path, direct: bool, without_cache: bool) -> Result<(),
     }
 }
 
-/// One write, in the unit that the file asks for, and a look at what came of it.
+/// Writes one block and reads it back.
 fn try_out(file: &StdFile) -> Result<(), IoError> {
     let size = file.align().block.get().max(512) as usize;
     let mut written = Arc::new(Pool::default()).take(size);
@@ -58,6 +57,6 @@ fn try_out(file: &StdFile) -> Result<(), IoError> {
     if count == size && read == data {
         return Ok(());
     }
-    let why = "what was written was not read back";
+    let why = "the data read back differs from the data written";
     Err(IoError::because("probe", file.path(), io::ErrorKind::InvalidData, why))
 }

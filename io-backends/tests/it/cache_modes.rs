@@ -1,4 +1,4 @@
-//! What the options and cache modes ask of the kernel, by what it was asked and by what came of it.
+//! The system calls and effects of each option and cache mode.
 
 use std::io::IoSliceMut;
 use std::path::Path;

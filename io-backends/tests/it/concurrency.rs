@@ -1,4 +1,4 @@
-//! Readers, flushes and cuts beside writers, over every backend that is to be had.
+//! Reads, flushes and truncations concurrent with appends, on every available backend.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, LazyLock, Mutex};

@@ -1,4 +1,4 @@
-//! Writes past the page cache: blocks, their remains, and what others see of the file.
+//! Direct I/O: whole blocks, partial blocks and the file as other readers see it.
 
 use std::os::unix::fs::FileExt;
 use std::path::Path;

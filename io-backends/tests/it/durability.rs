@@ -1,4 +1,4 @@
-//! Handles on bytes becoming durable, and the sync that serves all who wait.
+//! Durability handles and group commit.
 
 use std::future::Future;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! What a failing device leads to.
+//! Behaviour under injected I/O errors.
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -412,7 +412,7 @@ fn a_write_to_what_was_opened_to_be_read_says_so() {
             let error = file.submit(op).wait().result.unwrap_err();
             assert_eq!(error.verdict(), Verdict::Misuse, "{spec}: {error}");
             let told = error.to_string();
-            assert!(told.contains("0.log") && told.ends_with("it was opened to be read"), "{spec}: {told}");
+            assert!(told.contains("0.log") && told.ends_with("the file was opened read-only"), "{spec}: {told}");
         }
     });
 }

@@ -1,4 +1,4 @@
-//! Directories on file systems of several kinds, and backends for them; what is not to be had here is skipped, and said.
+//! Test directories on several file systems, and their backends. Unavailable ones are reported and skipped.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;

@@ -1,4 +1,4 @@
-//! Maps of real files: what is refused, and what a cut leaves behind.
+//! Memory maps of real files: rejected operations and truncation.
 
 use std::io::ErrorKind;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! How many calls the work takes.
+//! The number of backend calls per operation.
 
 use std::path::Path;
 use std::sync::Arc;

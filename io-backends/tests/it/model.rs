@@ -1,4 +1,4 @@
-//! Random work on an appender, with short writes and a disk that is full now and then, held against a `Vec` of bytes.
+//! Random appender operations with short writes and full disks, compared with a `Vec<u8>`.
 
 use std::fmt;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! A backend over another: what is done through it shows in it, and nothing of it below.
+//! Changes are visible in an overlay and never reach the underlying backend.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

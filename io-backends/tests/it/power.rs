@@ -1,4 +1,4 @@
-//! What may be gone after a cut of the power, and what may not.
+//! The data that survives a simulated power loss.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Bytes of a file to a socket: all of them, in order, and by the kernel.
+//! Sending file ranges to a socket.
 
 use std::io::Read;
 use std::os::fd::AsFd;

@@ -1,4 +1,4 @@
-//! Space that is taken ahead, and files that are longer than what counts in them.
+//! Preallocation, and files that are longer than their contents.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;

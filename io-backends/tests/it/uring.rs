@@ -1,4 +1,4 @@
-//! The ring under more than it has room for, and at its end.
+//! The io_uring engine under overload and at shutdown.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Files of tests stand in front of another file, and most calls are that one's.
+//! Forwards the methods of a test wrapper to its inner file.
 
 /// All calls of [`RawFile`](kseg_io_backends::RawFile) but `align`, `caps` and `submit`, which go to the field of this name.
 macro_rules! forward_to {

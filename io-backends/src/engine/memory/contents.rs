@@ -1,8 +1,7 @@
-//! The bytes of one file in memory: chunks of a fixed size, the missing ones holes.
+//! The contents of an in-memory file, as fixed-size chunks. Missing chunks are holes.
 //!
-//! A chunk is plain bytes until a part of the file is mapped; from then on the mapped chunks are words that the
-//! regions share. Invariant: every byte of a chunk behind the length is zero, but for what a region that was cut
-//! stores there; growing makes those zero, too.
+//! Mapping converts a chunk from plain bytes to atomic words shared with the map. Bytes after the file length
+//! are zero, unless a truncated map stored to them. Growing the file zeroes those too.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -14,7 +13,7 @@ use bytes::Bytes;
 
 use crate::os::mmap::Block;
 
-/// As `off_t` has it.
+/// The largest `off_t`.
 const LEN_MAX: u64 = i64::MAX as u64;
 const CHUNK: u64 = Block::LEN as u64;
 
@@ -39,7 +38,7 @@ impl Contents {
         self.len
     }
 
-    /// Writes `parts` one after the other from `at` on, and returns how many bytes they are.
+    /// Writes `parts` consecutively at `at` and returns their total size.
     pub(super) fn write(&mut self, at: u64, parts: &[Bytes]) -> io::Result<u64> {
         let size = parts.iter().map(|part| part.len() as u64).sum::<u64>();
         let end = at.checked_add(size).filter(|end| *end <= LEN_MAX).ok_or(io::ErrorKind::FileTooLarge)?;
@@ -81,7 +80,7 @@ impl Contents {
         size
     }
 
-    /// A copy of `size` bytes at `at`, which are there.
+    /// Copies `size` bytes at `at`. The range must be within the file.
     pub(super) fn copy(&self, at: u64, size: u64) -> io::Result<Vec<u8>> {
         let mut bytes = Vec::new();
         let size = usize::try_from(size).map_err(|_| io::ErrorKind::OutOfMemory)?;
@@ -131,7 +130,7 @@ impl Contents {
         }
     }
 
-    /// The words of the first `len` bytes, shared from now on.
+    /// Converts the first `len` bytes to shared words and returns their blocks.
     pub(super) fn blocks(&mut self, len: usize) -> Box<[Arc<Block>]> {
         (0..len.div_ceil(Block::LEN) as u64)
             .map(|index| {
@@ -184,7 +183,7 @@ impl std::fmt::Debug for Chunk {
     }
 }
 
-/// The chunk of a position, and where in it.
+/// Returns the chunk index of a position and the offset within that chunk.
 fn place(at: u64) -> (u64, usize) {
     (at / CHUNK, (at % CHUNK) as usize)
 }

@@ -1,6 +1,6 @@
-//! The names of the engine `memory`: one table from path to directory or file.
+//! The namespace of the `memory` engine: a sorted map from paths to directories and files.
 //!
-//! Paths are compared part by part, so what lies in a directory, at any depth, follows it in the table.
+//! Paths sort by component, so a directory's descendants directly follow it.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -21,7 +21,7 @@ use crate::sync::{AtomicBool, Mutex, Ordering};
 
 #[derive(Debug)]
 pub(super) struct Tree {
-    /// By normal path. The root, the empty path, is always there; so is the directory of every name.
+    /// Keyed by normalized path. The root (the empty path) and the parent of every entry always exist.
     nodes: Mutex<BTreeMap<PathBuf, Node>>,
     clock: Clock,
 }
@@ -234,7 +234,7 @@ impl Namespace for Tree {
             let contents = file.contents.read();
             let len = contents.len();
             if len > limit {
-                let why = format!("the file has {len} bytes, and at most {limit} are read");
+                let why = format!("the file has {len} bytes, which exceeds the read limit of {limit}");
                 return Err(io::Error::new(io::ErrorKind::FileTooLarge, why));
             }
             contents.copy(0, len).map(Some)
@@ -275,7 +275,7 @@ impl Namespace for Tree {
     fn claim(&self, dir: &Path) -> Result<Box<dyn Held>, IoError> {
         let failed = |source: io::Error| IoError::new("claim", dir, source);
         let flag = self.dir(dir).map_err(failed)?.claimed;
-        // Acquire and Release as any lock.
+        // The usual lock ordering: acquire here, release on drop.
         if flag.swap(true, Ordering::Acquire) {
             return Err(failed(claimed()));
         }
@@ -326,7 +326,7 @@ fn parent_is_dir(nodes: &Nodes, path: &Path) -> io::Result<()> {
     }
 }
 
-/// Everything in a directory, at any depth.
+/// Returns all descendants of a directory.
 fn below<'a>(nodes: &'a Nodes, dir: &'a Path) -> impl Iterator<Item = (&'a PathBuf, &'a Node)> {
     nodes
         .range::<Path, _>((Bound::Excluded(dir), Bound::Unbounded))

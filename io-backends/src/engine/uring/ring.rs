@@ -1,17 +1,17 @@
-//! [`Ring`]: an io_uring, its queues, and the operations in flight.
+//! The submission and completion queues of a shared io_uring.
 //!
-//! # What makes it sound
-//! - Whatever the kernel may use of an operation, its bytes, the array that lists them, the open file, lies in the slot
-//!   table from before the entry is pushed until its completion was taken from the queue. Nothing else frees it: not
-//!   a dropped ticket, a failed system call, or the end of the backend, which waits, and where that does not help leaks.
-//! - The bytes are [`Bytes`](bytes::Bytes): shared, immutable, and at the same address wherever the handle moves.
-//! - The submission queue is used under its lock; the completion queue by the one thread that holds the reaper's role.
-//! - There are never more operations in flight than completions fit into the queue.
+//! # Soundness
+//! - The slot table owns everything the kernel may use (buffers, `iovec` array, file) from before submission
+//!   until the completion is reaped. A dropped ticket or a failed system call does not free it. Dropping the
+//!   ring waits, and leaks on timeout.
+//! - Buffers are [`Bytes`](bytes::Bytes), which are immutable and have a stable address.
+//! - The submission queue is only used under its lock, and the completion queue only by the reaper.
+//! - The number of in-flight operations never exceeds the size of the completion queue.
 //!
-//! # Who fetches completions
-//! Whoever waits. One thread at a time has the role and sleeps in the kernel; others that wait sleep until it gives the
-//! role back, which it does after each batch, and look whether theirs was among it. A thread that does not want to
-//! wait fetches only where the role is free: what it took away could be what a sleeper waits for.
+//! # Reaping
+//! One waiting thread at a time is the reaper and sleeps in the kernel. It gives up the role after each batch
+//! and wakes the other waiters, which check their own operations. A non-blocking caller reaps only if the
+//! role is free, because it could otherwise consume the completion that the reaper is waiting for.
 
 mod fixed_file;
 mod request;
@@ -34,9 +34,9 @@ use crate::engine::slot_table::SlotTable;
 use crate::error::{IoError, Verdict};
 use crate::op::{Done, Through};
 use crate::sync::{AtomicBool, Condvar, Mutex, Ordering, yield_now};
-use crate::ticket::{Completer, Driver, Ticket};
+use crate::ticket::{Driver, Ticket};
 
-/// How long the end of a ring waits for what is in flight.
+/// How long dropping a ring waits for in-flight operations.
 const SHUTDOWN_MAX: Duration = Duration::from_secs(30);
 
 /// An io_uring that any thread may use.
@@ -45,27 +45,27 @@ pub(super) struct Ring {
     in_flight: SlotTable<Box<Request>>,
     /// Held while the submission queue is used.
     submission: Mutex<()>,
-    /// Whether some thread fetches completions.
+    /// Whether a thread holds the reaper role.
     reaping: Mutex<bool>,
     reaped: Condvar,
-    /// Cleared by the first file system that does not know the flag.
+    /// Whether to use `RWF_DSYNC`. Cleared when any file system rejects it.
     dsync: AtomicBool,
-    /// The kernel did not take what is in the submission queue, when it was asked last.
+    /// Whether the kernel refused the last submission.
     refused: AtomicBool,
-    /// The aligned buffers are known to the kernel: it need not look up and hold their pages for each write.
+    /// Whether the aligned buffers are registered, which avoids pinning pages for each write.
     buffers: bool,
-    /// Free places in the table of files that the kernel holds for the ring; none where it has no such table.
+    /// Free slots in the registered file table. Empty if there is no table.
     files: Mutex<Vec<u32>>,
-    /// What tests have the kernel say.
+    /// Kernel errors injected by tests.
     #[cfg(all(test, not(loom)))]
     injected: Mutex<tests::InjectedErrors>,
 }
 
 impl Ring {
-    /// Begins a write.
+    /// Submits a write.
     pub(super) fn write(self: &Arc<Self>, write: Write) -> Ticket {
         let (completer, ticket) = Ticket::driven(Arc::clone(self) as Arc<dyn Driver>);
-        // A hint, as every file of the ring shares it.
+        // Only a hint, shared by all files of the ring.
         let dsync = write.through == Through::Data && self.dsync.load(Ordering::Relaxed);
         let mut request = Box::new(Request {
             write,
@@ -77,7 +77,7 @@ impl Ring {
             completer,
         });
         while let Err(back) = self.launch(request) {
-            // As many in flight as completions fit: one must land first.
+            // The table is full, so wait for a completion.
             request = back;
             self.drive_until(&|| self.in_flight.len() < self.capacity());
         }
@@ -88,7 +88,7 @@ impl Ring {
         self.uring.params().cq_entries() as usize
     }
 
-    /// Gives an operation to the kernel; gives it back where there are too many.
+    /// Submits a request, or returns it if the table is full.
     fn launch(&self, mut request: Box<Request>) -> Result<(), Box<Request>> {
         let entry = request.entry(self.buffers);
         let key = self.in_flight.insert(request)?;
@@ -96,15 +96,15 @@ impl Ring {
         Ok(())
     }
 
-    /// Puts an entry into the submission queue, and makes the kernel take it. What it points to lies in the slot that its
-    /// user data names.
+    /// Queues and submits an entry. The slot named by its user data must own all memory that it points to.
     fn push(&self, entry: &squeue::Entry) {
         let _queue = self.submission.lock();
         loop {
-            // SAFETY: no other one exists: all are made under the lock that is held.
+            // SAFETY: submission queue handles are only created under the lock held here, so this is the only
+            // one.
             let mut queue = unsafe { self.uring.submission_shared() };
-            // What the entry points to lies in the slot of its key, in a box that does not move what it holds.
-            // SAFETY: it stays there until the completion with this key is taken from the queue.
+            // SAFETY: the entry points into a boxed request, which stays in its slot until its completion is
+            // reaped.
             let pushed = unsafe { queue.push(entry) };
             drop(queue);
             if pushed.is_ok() {
@@ -115,16 +115,16 @@ impl Ring {
         self.enter();
     }
 
-    /// Makes the kernel take what is in the submission queue.
+    /// Submits the queued entries to the kernel.
     fn enter(&self) {
         loop {
             match self.call(Wait::No) {
                 Ok(_) => return,
                 Err(error) => match error.raw_os_error().map(Errno::from_raw_os_error) {
                     Some(Errno::INTR) => {}
-                    // It cannot take more now: whoever reaps or asks next enters again with what is left in the queue.
+                    // The kernel is busy. The next wait or poll submits the remaining entries.
                     Some(Errno::AGAIN | Errno::BUSY | Errno::NOMEM) => {
-                        // A hint: who does not see it asks again.
+                        // Only a hint: a poller that misses it polls again.
                         self.refused.store(true, Ordering::Relaxed);
                         yield_now();
                         return;
@@ -135,7 +135,7 @@ impl Ring {
         }
     }
 
-    /// The system call: has the kernel take what is in the submission queue, and waits for a completion.
+    /// Calls `io_uring_enter` to submit queued entries and optionally wait for a completion.
     fn call(&self, wait: Wait) -> io::Result<usize> {
         #[cfg(all(test, not(loom)))]
         if let Some(refusal) = self.injected.lock().refused(self.in_flight.len()) {
@@ -151,7 +151,7 @@ impl Ring {
         }
     }
 
-    /// Waits for a completion, `max_wait` at most, and processes all that are there. For the thread with the role.
+    /// Waits up to `max_wait` for a completion and processes all available ones. Requires the reaper role.
     fn reap(&self, max_wait: Option<Duration>) -> usize {
         let landed = self.fetch();
         if landed > 0 {
@@ -171,17 +171,17 @@ impl Ring {
         self.fetch()
     }
 
-    /// Processes the completions that are in the queue. For the thread with the role.
+    /// Processes the available completions. Requires the reaper role.
     fn fetch(&self) -> usize {
         let mut landed = Vec::new();
         {
-            // SAFETY: no other one exists: only the thread with the role makes one, and drops it before it gives the
-            // role back.
+            // SAFETY: only the reaper creates a completion queue handle, and drops it before giving up the
+            // role.
             let mut queue = unsafe { self.uring.completion_shared() };
             queue.sync();
             landed.extend((&mut queue).map(|entry| (entry.user_data(), entry.result())));
         }
-        // With the queue free again: what a completion wakes may submit.
+        // Release the queue first: a woken task may submit again.
         for (key, result) in &landed {
             if let Some(request) = self.in_flight.land(*key) {
                 self.landed(*key, request, *result);
@@ -190,7 +190,7 @@ impl Ring {
         landed.len()
     }
 
-    /// What a completion means: the end of the operation, whose place is free then, or the next call for it.
+    /// Handles a completion by finishing the request or submitting its next step.
     fn landed(&self, key: u64, mut request: Box<Request>, result: i32) {
         #[cfg(all(test, not(loom)))]
         let result = self.injected.lock().of_completion(result);
@@ -210,19 +210,19 @@ impl Ring {
         self.push(&entry.user_data(key));
     }
 
-    /// The ring is of no use any more: every operation fails, and what the kernel may still use is leaked.
+    /// Fails all requests after a fatal ring error, and leaks the memory that the kernel may still use.
     #[cold]
     fn break_down(&self, error: &io::Error) {
         for request in self.in_flight.drain() {
             let Request { write, slices, completer, .. } = *request;
-            let why = io::Error::new(error.kind(), format!("the ring broke down: {error}"));
+            let why = io::Error::new(error.kind(), format!("io_uring failed and is no longer usable: {error}"));
             let failed = IoError::new("write", &*write.path, why).with_range(write.at, write.size);
             mem::forget((write.target, write.data, slices));
             completer.complete(Done::new(Err(failed.with_verdict(Verdict::Damaged))));
         }
     }
 
-    /// Reaps, and gives the role back, which the caller has taken.
+    /// Reaps completions, then gives up the reaper role that the caller took.
     fn reap_in_role(&self, max_wait: Option<Duration>) -> usize {
         let landed = self.reap(max_wait);
         *self.reaping.lock() = false;
@@ -230,7 +230,8 @@ impl Ring {
         landed
     }
 
-    /// Processes completions, waiting at most `max_wait` for the first. 0 at once where nothing is in flight.
+    /// Processes completions, waiting up to `max_wait` for the first. Returns 0 immediately if nothing is in
+    /// flight.
     pub(super) fn drive(&self, max_wait: Duration) -> io::Result<usize> {
         if self.in_flight.is_empty() || mem::replace(&mut *self.reaping.lock(), true) {
             return Ok(0);
@@ -238,7 +239,7 @@ impl Ring {
         Ok(self.reap_in_role(Some(max_wait)))
     }
 
-    /// Between two looks at what is in flight: fetches what is there, and lets others run.
+    /// Reaps available completions and yields. For use in polling loops.
     pub(super) fn pause(&self) {
         self.poke();
         yield_now();
@@ -248,7 +249,7 @@ impl Ring {
 impl Driver for Ring {
     fn drive_until(&self, done: &dyn Fn() -> bool) {
         let mut reaping = self.reaping.lock();
-        // Looked at under the lock: whoever reaps gives the role back under it, after the answers were given.
+        // Check under the lock: the reaper delivers results before it takes the lock to give up the role.
         while !done() {
             if *reaping {
                 self.reaped.wait(&mut reaping);
@@ -265,7 +266,7 @@ impl Driver for Ring {
         if mem::replace(&mut *self.reaping.lock(), true) {
             return;
         }
-        // Whoever only asks, and never waits, is to get an answer, too.
+        // Resubmit refused entries, so that a caller that only polls still makes progress.
         if self.fetch() == 0 && self.refused.load(Ordering::Relaxed) {
             self.refused.store(false, Ordering::Relaxed);
             self.enter();
@@ -281,7 +282,7 @@ impl Drop for Ring {
         while !self.in_flight.is_empty() {
             let left = deadline.saturating_duration_since(Instant::now());
             if left.is_zero() {
-                // Closing the ring is no barrier: the kernel may go on using what these own.
+                // Leak the requests: the kernel may use their buffers even after the ring is closed.
                 mem::forget(self.in_flight.drain());
                 return;
             }
@@ -317,7 +318,7 @@ mod tests {
     use crate::op::Gather;
     use crate::os::inode::Inode;
 
-    /// What the kernel is made to say: to a call, told how many operations are in flight, and of a completion.
+    /// Errors to inject into system calls and completions.
     #[derive(Default)]
     pub(super) struct InjectedErrors {
         calls: u64,
@@ -334,7 +335,7 @@ mod tests {
             self.refusal.and_then(|refusal| refusal(self.calls))
         }
 
-        /// A write that has been made, and of which this is not told, is made again.
+        /// Optionally replaces a result with an error, which makes the ring repeat the write.
         pub(super) fn of_completion(&mut self, result: i32) -> i32 {
             self.completions += 1;
             self.again.and_then(|again| again(self.completions)).map_or(result, |errno| -errno.raw_os_error())
@@ -349,7 +350,7 @@ mod tests {
         Write { target, fixed: None, path, writing, at, data, size, through, dont_cache: false, block: 1 }
     }
 
-    /// Runs `work` on a thread of its own. Far longer than it takes: what meets it hangs.
+    /// Runs `work` on a new thread and panics if it hangs.
     fn in_time(work: impl FnOnce() + Send + 'static) {
         let (done, ended) = mpsc::channel();
         let worker = thread::spawn(move || {

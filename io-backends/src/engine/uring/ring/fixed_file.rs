@@ -7,14 +7,14 @@ use std::sync::{Arc, Weak};
 
 use super::Ring;
 
-/// A file that the kernel holds for the ring, by its place in the table.
+/// A slot in a ring's registered file table, freed on drop.
 pub(crate) struct FixedFile {
     uring: Weak<Ring>,
     pub(super) place: u32,
 }
 
 impl Ring {
-    /// Has the kernel hold `file` for the ring; none where it does not, or there is no more room.
+    /// Registers `file` with the ring. Returns `None` if the table is full or the kernel refuses.
     pub(crate) fn register(self: &Arc<Self>, file: &File) -> Option<Arc<FixedFile>> {
         let place = self.files.lock().pop()?;
         match self.uring.submitter().register_files_update(place, &[file.as_raw_fd()]) {
@@ -35,9 +35,9 @@ impl fmt::Debug for FixedFile {
 
 impl Drop for FixedFile {
     fn drop(&mut self) {
-        // Where the ring is gone, so is its table.
+        // A dropped ring has already freed its table.
         let Some(ring) = self.uring.upgrade() else { return };
-        // Writes in flight hold the file for themselves.
+        // In-flight writes hold their own reference to the file.
         if ring.uring.submitter().register_files_update(self.place, &[-1]).is_ok() {
             ring.files.lock().push(self.place);
         }

@@ -18,17 +18,17 @@ use crate::os::aligned_buf;
 use crate::os::inode::{Inode, WriteGuard};
 use crate::ticket::Completer;
 
-/// Tries of one operation that the kernel interrupts, cancels or puts off, before that is an error.
+/// The maximum number of retries after `EINTR`, `EAGAIN`, `ECANCELED` or a write without progress.
 const TRIES_MAX: u32 = 1000;
 
 const RWF_DSYNC: i32 = 0x2;
 const RWF_DONTCACHE: i32 = 0x80;
 
-/// A write, as it is asked for.
+/// The parameters of a write.
 #[derive(Debug)]
 pub(crate) struct Write {
     pub(crate) target: Arc<File>,
-    /// The same by its place in the ring, where it has one.
+    /// The ring's registration of `target`, if any.
     pub(crate) fixed: Option<Arc<FixedFile>>,
     pub(crate) path: Arc<Path>,
     pub(crate) writing: WriteGuard<Arc<Inode>>,
@@ -38,19 +38,19 @@ pub(crate) struct Write {
     pub(crate) size: u64,
     pub(crate) through: Through,
     pub(crate) dont_cache: bool,
-    /// Positions at which it can be continued are multiples of this.
+    /// The alignment required to resume a short write.
     pub(crate) block: u64,
 }
 
-/// An operation that the kernel has, or is about to have. Boxed by who holds it: it moves in and out of the table.
+/// The state of a submitted write. Boxed, because it moves in and out of the slot table.
 pub(super) struct Request {
     pub(super) write: Write,
-    /// Bytes that are written for certain.
+    /// The number of bytes known to be written.
     pub(super) done: u64,
-    /// What is left, as the kernel reads it; points into `write.data`.
+    /// The `iovec` array for the remaining bytes. Points into `write.data`.
     pub(super) slices: Vec<libc::iovec>,
     pub(super) phase: Phase,
-    /// The kernel is to block on a thread of its own instead of saying "again".
+    /// Whether to force a kernel worker (`IOSQE_ASYNC`), after an `EAGAIN`.
     pub(super) blocking: bool,
     pub(super) tries: u32,
     pub(super) completer: Completer,
@@ -58,15 +58,15 @@ pub(super) struct Request {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Phase {
-    /// One call, durable by itself if the flag is set.
+    /// A write call, with `RWF_DSYNC` if `dsync` is set.
     Write { dsync: bool },
-    /// The sync that follows a write where the flag is unknown. Begun when the write is done: a link would save
-    /// nothing and a short write breaks it.
+    /// The sync after the write, if `RWF_DSYNC` is unsupported. It is not linked to the write: that saves
+    /// nothing, and a short write breaks the link.
     Sync,
 }
 
-// SAFETY: the pointers in `slices` lead into `write.data`, which it owns and which may be sent; nothing is read or
-// written through them but by the kernel.
+// SAFETY: `slices` points into `write.data`, which the request owns and which is `Send`. Only the kernel
+// dereferences the pointers.
 unsafe impl Send for Request {}
 
 pub(super) enum Step {
@@ -76,12 +76,12 @@ pub(super) enum Step {
 }
 
 impl Request {
-    /// The call for what is left of the operation. It points into `self`. With `buffers`, the arena of aligned buffers is
-    /// registered as the first and only one.
+    /// Builds the submission entry for the remaining work. It points into `self`. `buffers` says whether the
+    /// aligned arena is registered as buffer 0.
     pub(super) fn entry(&mut self, buffers: bool) -> squeue::Entry {
         let flags = if self.blocking { squeue::Flags::ASYNC } else { squeue::Flags::empty() };
         let (fd, flags) = match &self.write.fixed {
-            // A place in the table is at most FILES.
+            // The slot index is below `FILES`, so it fits.
             Some(fixed) => (Fd(fixed.place as i32), flags | squeue::Flags::FIXED_FILE),
             None => (Fd(self.write.target.as_raw_fd()), flags),
         };
@@ -126,12 +126,12 @@ impl Request {
         entry.flags(flags)
     }
 
-    /// Takes in the result of a call.
+    /// Applies a completion result and returns the next step.
     pub(super) fn step(&mut self, result: i32) -> Step {
         let Ok(count) = u64::try_from(result) else {
             let errno = Errno::from_raw_os_error(-result);
             return match (errno, self.phase) {
-                // What a thread has submitted that ends is canceled, where the kernel has not come to it yet.
+                // The kernel cancels unstarted requests when the submitting thread exits.
                 (Errno::INTR | Errno::AGAIN | Errno::CANCELED, _) if self.tries < TRIES_MAX => {
                     self.tries += 1;
                     self.blocking |= errno == Errno::AGAIN;
@@ -143,13 +143,13 @@ impl Request {
         };
         let Phase::Write { dsync } = self.phase else { return Step::End(Ok(())) };
         if count == 0 || count > self.write.size - self.done {
-            let why = format!("{count} bytes written where {} were asked for", self.write.size - self.done);
+            let why = format!("the write reported {count} bytes written, expected {}", self.write.size - self.done);
             return Step::End(Err(io::Error::new(io::ErrorKind::WriteZero, why)));
         }
         let before = self.done;
         self.done += count;
         if self.done < self.write.size {
-            // From the block that was only begun: its bytes before are the same.
+            // Resume at the start of the partial block. The rewritten bytes are identical.
             self.done -= (self.write.at + self.done) % self.write.block;
             self.done = self.done.max(before);
             self.tries += u32::from(self.done == before);
@@ -165,16 +165,16 @@ impl Request {
         Step::End(Ok(()))
     }
 
-    /// Answers, and frees what the operation owned.
+    /// Delivers the result and releases the request's resources.
     pub(super) fn end(self, result: io::Result<()>) {
         let Request { write, completer, .. } = self;
         let Write { path, writing, at, data, size, through, .. } = write;
-        // A view may come into being before anybody hears of the end.
+        // Release the guard first, so that the woken caller can create a view.
         drop(writing);
         let result = result.map(|()| size).map_err(|source| {
             let source = limited(source, at + size);
             let error = IoError::new("write", &*path, source).with_range(at, size);
-            // The sync in it may be what failed, and takes other writes with it.
+            // The implied sync may have failed, which can also lose other writes.
             match (through, error.verdict()) {
                 (Through::Data, Verdict::Other) => error.with_verdict(Verdict::Damaged),
                 _ => error,

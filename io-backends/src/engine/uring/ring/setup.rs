@@ -11,12 +11,12 @@ use crate::os::aligned_buf;
 use crate::os::probe::Unavailable;
 use crate::sync::{AtomicBool, Condvar, Mutex};
 
-/// Files that a ring can hold.
+/// The size of the registered file table.
 const FILES: u32 = 256;
 
 impl Ring {
-    /// A ring of `entries` submissions and four times as many completions, with as many of the features that help as
-    /// the kernel has.
+    /// Creates a ring with `entries` submission slots and four times as many completion slots. Enables the
+    /// optional features that the kernel supports.
     pub(crate) fn new(entries: u32, registered: bool) -> Result<Self, Unavailable> {
         let uring = set_up(entries)?;
         let params = uring.params();
@@ -33,10 +33,10 @@ impl Ring {
                 None,
             ));
         }
-        // With nothing to submit and nothing to wait for: whether it may be called at all.
+        // An empty submission checks that `io_uring_enter` is permitted.
         uring.submit().map_err(|error| unavailable("io_uring_enter(2)", Some(error)))?;
         let capacity = params.cq_entries() as usize;
-        // What the kernel does not take, for want of it or of locked memory, is done without.
+        // Registration is optional. It fails on older kernels or without enough locked memory.
         let buffers = registered && probe.is_supported(opcode::WriteFixed::CODE) && register_buffers(&uring);
         let has_files = registered && uring.submitter().register_files_sparse(FILES).is_ok();
         let files = if has_files { (0..FILES).rev().collect() } else { Vec::new() };
@@ -56,22 +56,22 @@ impl Ring {
     }
 }
 
-/// Tells the kernel of the memory that aligned buffers are made of.
+/// Registers the arena of aligned buffers and returns whether that succeeded.
 fn register_buffers(uring: &IoUring) -> bool {
     let Some((start, len)) = aligned_buf::arena() else { return false };
     let arena = libc::iovec { iov_base: start.cast(), iov_len: len };
-    // SAFETY: the memory is never given back.
+    // SAFETY: the arena is never freed.
     unsafe { uring.submitter().register_buffers(&[arena]) }.is_ok()
 }
 
-/// Makes a ring with the best flags that the kernel takes.
+/// Creates an io_uring with the best flags that the kernel supports.
 fn set_up(entries: u32) -> Result<IoUring, Unavailable> {
     let asked = "io_uring_setup(2)";
     let mut builder = IoUring::builder();
     builder.dontfork().setup_clamp().setup_cqsize(entries.saturating_mul(4)).setup_submit_all();
     match builder.build(entries) {
         Err(error) if error.raw_os_error() == Some(Errno::INVAL.raw_os_error()) => {
-            // Older than SUBMIT_ALL, 5.18.
+            // `SUBMIT_ALL` requires Linux 5.18.
             let mut plain = IoUring::builder();
             plain.dontfork().setup_clamp().setup_cqsize(entries.saturating_mul(4));
             plain.build(entries).map_err(|error| unavailable(asked, Some(error)))
@@ -84,10 +84,10 @@ fn unavailable(probe: &'static str, source: Option<io::Error>) -> Unavailable {
     let errno = source.and_then(|error| error.raw_os_error());
     let remedy = match errno.map(Errno::from_raw_os_error) {
         Some(Errno::PERM | Errno::ACCESS) => {
-            "set sysctl kernel.io_uring_disabled to 0, or where a container's seccomp profile blocks it, allow \
+            "set sysctl kernel.io_uring_disabled to 0, or if a container's seccomp profile blocks it, allow \
              io_uring_setup, io_uring_enter and io_uring_register"
         }
-        Some(Errno::NOMEM) => "raise RLIMIT_MEMLOCK (ulimit -l), or ask for fewer entries",
+        Some(Errno::NOMEM) => "raise RLIMIT_MEMLOCK (ulimit -l), or lower the entries option",
         Some(Errno::MFILE | Errno::NFILE) => "raise the limit of open files (ulimit -n)",
         Some(Errno::NOSYS) => "use a kernel with CONFIG_IO_URING, and no seccomp profile that hides it",
         _ => "use Linux 5.11 or later, or another backend",
@@ -101,7 +101,7 @@ mod tests {
 
     use super::*;
 
-    /// Refuses a system call to the calling thread, as a container's seccomp profile does. Whether it could.
+    /// Blocks a system call for the calling thread with seccomp. Returns whether the filter was installed.
     fn refuse_to_this_thread(call: libc::c_long) -> bool {
         let step = |code: u32, jt, jf, k| libc::sock_filter { code: code as u16, jt, jf, k };
         let errno = Errno::PERM.raw_os_error().unsigned_abs();
@@ -115,7 +115,7 @@ mod tests {
         let program = libc::sock_fprog { len: steps.len() as u16, filter: steps.as_mut_ptr() };
         // SAFETY: this call takes no pointers.
         let no_more = unsafe { libc::prctl(libc::PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) };
-        // SAFETY: `program` and the steps that it leads to outlive the call, which copies them.
+        // SAFETY: `program` and the instructions it points to outlive the call, which copies them.
         let filtered = unsafe { libc::prctl(libc::PR_SET_SECCOMP, libc::SECCOMP_MODE_FILTER, &program) };
         (no_more, filtered) == (0, 0)
     }
