@@ -1,4 +1,4 @@
-//! The handle of a partition log: what it consists of, its offsets, closing.
+//! The log of one partition: the [`Log`] handle and its shared state. Each operation has its own submodule.
 
 pub(crate) mod append;
 mod append_cache;
@@ -58,14 +58,15 @@ use crate::runtime::random::random;
 use crate::runtime::scheduler::Scheduler;
 use crate::sync::{AtomicBool, AtomicI64, AtomicU64, Mutex, Ordering, RwLock};
 
-/// A partition log: segments with ascending base offsets, of which the last one takes the appends.
+/// The log of one partition: a sequence of segments ordered by base offset. Appends go to the last, or
+/// active, segment.
 ///
-/// One thread at a time changes a log (its methods see to that with a mutex); any number may read beside it, and none
-/// of them waits for an append, a flush or a roll. Handles are cheap to share behind an `Arc`.
+/// Share a log between threads with an `Arc`. An internal mutex serializes writes. Reads run concurrently and
+/// do not wait for an append, flush or roll.
 ///
-/// What an append accepted can be read when the call returns. It is durable once [`flush`](Log::flush) has returned, or
-/// once the flush that a roll schedules has run; after a flush that failed the log takes no more appends until it is
-/// opened again.
+/// Records are readable as soon as the append returns. They are durable after [`flush`](Log::flush), or after
+/// the background flush that follows a roll. A failed flush *fences* the log: it rejects all changes until it
+/// is reopened.
 ///
 /// Source: Kafka `UnifiedLog` over `LocalLog`.
 pub struct Log {
@@ -73,7 +74,7 @@ pub struct Log {
     pub(crate) report: LoadReport,
 }
 
-/// What background tasks share with the handle.
+/// The state shared between a [`Log`] and its background tasks.
 pub(crate) struct Inner {
     pub(crate) dir: PathBuf,
     pub(crate) partition: TopicPartition,
@@ -82,66 +83,66 @@ pub(crate) struct Inner {
     pub(crate) scheduler: Arc<dyn Scheduler>,
     pub(crate) producer_expiration_ms: i64,
     pub(crate) config: Versioned<Arc<LogConfig>>,
-    /// Its `max.message.bytes`, for those who hold no lock; see [`batch_size_max`](Inner::batch_size_max).
+    /// A copy of `max.message.bytes` that can be read without a lock.
     pub(crate) batch_size_max: AtomicU64,
-    /// All offsets. Held for a copy or an assignment, never across I/O.
+    /// The log's offsets. The lock is never held across I/O.
     pub(crate) marks: Versioned<Marks>,
-    /// The segment list, replaced as a whole. A segment is in the list before a mark lies in it, and the log start has
-    /// moved on before a segment leaves: so a reader takes the marks first and the list second.
+    /// The copy-on-write segment list. Readers must load `marks` first and this list second. That order is
+    /// safe because a segment is added before any mark points into it, and removed only after the log start
+    /// has passed it.
     pub(crate) segments: Versioned<Arc<Segments>>,
     pub(crate) epochs: Versioned<LeaderEpochCache>,
-    /// The sealed segments' mutex: whoever removes, renames, cuts or replaces some holds it, also across syncs; appends and
-    /// rolls do not. Taken before the log's mutex.
+    /// Held while removing, renaming, truncating or replacing sealed segments, including across syncs.
+    /// Appends and rolls do not take it. Lock it before `writer`.
     pub(crate) sealed: Mutex<()>,
-    /// The log's mutex: whoever changes the log holds it.
+    /// The writer lock, held for every change to the log.
     pub(crate) writer: Mutex<Writer>,
     /// Set once by the first failed sync or write; the log is read-only from then on.
     pub(crate) fence: Fence,
-    /// The clock's time of the last flush, or of the opening. Orders nothing: Relaxed. Beside the log's mutex, so that
-    /// producers whom one sync has served do not queue for it.
+    /// The time of the last flush, or of opening. Relaxed, because it orders nothing. It is outside `writer`
+    /// so that producers woken by the same sync do not contend for that lock.
     pub(crate) last_flush_ms: AtomicI64,
-    /// Who waits for records to be durable.
+    /// The callers waiting for durability.
     pub(crate) group_commit: GroupCommit,
-    /// Errors of work that nobody waits for.
+    /// Errors from background tasks.
     pub(crate) background_errors: BackgroundErrors,
     pub(crate) closed: AtomicBool,
     /// Closed without a write, as if the process had died.
     pub(crate) abandoned: AtomicBool,
-    /// Transactions begin only with the guard of their verification.
+    /// Whether starting a transaction requires a verification guard.
     pub(crate) verify_transactions: AtomicBool,
-    /// Held while the epoch file is written: background work writes it too.
+    /// Serializes foreground and background writes of the leader epoch checkpoint.
     pub(crate) epoch_file: Mutex<()>,
-    /// Background work that changes files of the directory holds it shared, and looks first whether the log is closed. Who
-    /// closes the log takes it alone once: from then on another log may have the directory's name.
+    /// A background task that modifies files holds the read lock and first checks `closed`. Closing takes the
+    /// write lock once to wait for those tasks, after which another log may reuse the directory.
     pub(crate) file_tasks: RwLock<()>,
-    /// Counts what has changed the names in the directory: each made segment, each swap.
+    /// The number of changes to the directory's entries, from segment creation and swaps.
     pub(crate) dir_changes: AtomicU64,
-    /// The count at the beginning of the last sync of the directory.
+    /// The value of `dir_changes` when the last successful directory sync started.
     pub(crate) dir_changes_synced: AtomicU64,
-    /// How long appends and flushes take, of all logs of the directory.
+    /// Append and flush latency, shared by all logs in the data directory.
     pub(crate) pressure: Arc<PressureGauge>,
-    /// The state of the data directory that the log is in; none for a log on its own.
+    /// The health of the data directory, or `None` for a standalone log.
     pub(crate) health: Option<Arc<DirHealth>>,
     /// Present if the log has its own checkpoint file. Holds the last value written, and is locked before `marks`.
     pub(crate) checkpoint: Option<Mutex<Checkpoint>>,
-    /// What keeps others away, until the log is closed or abandoned. Last, so that all else is gone first where the log is
-    /// dropped.
+    /// Excludes other writers until the log is closed or abandoned. Declared last so that it is dropped last.
     pub(crate) folder_lock: Mutex<Option<FolderLock>>,
 }
 
-/// What keeps a partition's folder from others.
+/// The locks that give a log exclusive access to its partition directory.
 #[derive(Debug)]
 pub(crate) struct FolderLock {
-    /// The claim that nobody else in this process can have.
+    /// Excludes other logs in this process.
     pub(crate) _claim: Box<dyn Held>,
-    /// The data directory's lock, where the log is in one.
+    /// Excludes other processes.
     pub(crate) _lock: Option<DirLock>,
 }
 
 /// A data directory's lock, shared by the directory and the logs that are open in it.
 pub(crate) type DirLock = Arc<Box<dyn Held>>;
 
-/// What only the thread that changes the log looks at.
+/// The state protected by the writer lock.
 #[derive(Debug)]
 pub(crate) struct Writer {
     pub(crate) producers: ProducerState,
@@ -150,17 +151,17 @@ pub(crate) struct Writer {
     /// Counts appends.
     pub(crate) appends: u64,
     pub(crate) observer: Option<Observer>,
-    /// What the last append went by.
+    /// State cached by the last append.
     pub(crate) cache: Option<Box<AppendCache>>,
 }
 
 impl Inner {
-    /// Runs `f` under the log's mutex, then hands over the work that it put off.
+    /// Runs `f` under the writer lock, then submits its deferred tasks.
     pub(crate) fn locked<T>(&self, f: impl FnOnce(&mut Writer, &mut Deferred) -> Result<T>) -> Result<T> {
         let mut deferred = Deferred::default();
         let mut writer = self.writer.lock();
         let before = writer.observer.as_ref().map(|_| self.marks().high_watermark.offset);
-        // One value from here to the caller: it is as large as an error, and would be copied each time it is passed on.
+        // Build the result in place: it is as large as an error, so each move would be a sizable copy.
         let result = match self.check_health() {
             Ok(()) => f(&mut writer, &mut deferred),
             Err(offline) => Err(offline),
@@ -177,7 +178,7 @@ impl Inner {
         result
     }
 
-    /// As [`locked`](Self::locked), for whoever may remove, rename or cut sealed segments.
+    /// Like [`locked`](Self::locked), but also allows `f` to remove, rename or truncate sealed segments.
     pub(crate) fn locked_with_sealed<T>(
         &self,
         f: impl FnOnce(&mut Writer, &mut Deferred) -> Result<T>,
@@ -186,8 +187,7 @@ impl Inner {
         self.locked(f)
     }
 
-    /// # Errors
-    /// [`Error::Offline`] where the data directory has failed.
+    /// Returns [`Error::Offline`] if the data directory has failed.
     #[inline]
     pub(crate) fn check_health(&self) -> Result<()> {
         match &self.health {
@@ -196,7 +196,7 @@ impl Inner {
         }
     }
 
-    /// The data directory's health takes note of a result.
+    /// Reports an error in `result` to the data directory, which may go offline.
     #[inline]
     fn note<T>(&self, result: &Result<T>) {
         if let (Err(error), Some(health)) = (result, &self.health) {
@@ -204,7 +204,7 @@ impl Inner {
         }
     }
 
-    /// The result, of which the data directory's health takes note.
+    /// Calls [`note`](Self::note) and passes `result` through.
     #[inline]
     pub(crate) fn track_health<T>(&self, result: Result<T>) -> Result<T> {
         self.note(&result);
@@ -219,7 +219,7 @@ impl Inner {
         *self.marks.read()
     }
 
-    /// One of the marks, without a copy of all.
+    /// Returns the log end offset without copying the other marks.
     #[inline]
     pub(crate) fn log_end(&self) -> Offset {
         self.marks.read().log_end.offset
@@ -233,10 +233,10 @@ impl Inner {
         self.config.read().clone()
     }
 
-    /// The most bytes that a batch may have.
+    /// Returns the maximum batch size in bytes.
     #[inline]
     pub(crate) fn batch_size_max(&self) -> u64 {
-        // A number by itself, which publishes nothing: Relaxed.
+        // Relaxed: the value publishes no other data.
         self.batch_size_max.load(Ordering::Relaxed)
     }
 
@@ -244,7 +244,7 @@ impl Inner {
         let batch_size_max = batch_size_max(&config);
         let mut in_force = self.config.write();
         *in_force = Arc::new(config);
-        // Under the lock, so that of two changes at once the same one wins in both.
+        // Store under the lock, so that concurrent updates leave both values consistent.
         self.batch_size_max.store(batch_size_max, Ordering::Relaxed);
     }
 
@@ -253,10 +253,10 @@ impl Inner {
         active.ok_or_else(|| Error::Closed { dir: self.dir.clone() })
     }
 
-    /// Refuses a change of a log that is closed or fenced.
+    /// Fails if the log is closed or fenced.
     pub(crate) fn check_writable(&self) -> Result<()> {
-        // Both flags are set under the mutex that the caller holds, or by a flush beside it, whose failure need not be
-        // seen by an append that began before: Relaxed would do; Acquire pairs with the Release stores for readers.
+        // Both flags are set under the writer lock, which the caller holds, or by a concurrent flush, whose
+        // failure an earlier append need not see. Acquire is needed only for callers without the lock.
         if self.closed.load(Ordering::Acquire) {
             return Err(self.closed_error());
         }
@@ -271,13 +271,13 @@ impl Inner {
         Error::Closed { dir: self.dir.clone() }
     }
 
-    /// The error of whoever meets the fence.
+    /// Builds the error returned by a fenced log.
     #[cold]
     pub(crate) fn fenced(&self) -> Error {
         Error::Fenced { dir: self.dir.clone(), cause: self.fence.cause() }
     }
 
-    /// Takes note of an error of a write or sync: the log is read-only from then on.
+    /// Fences the log if `result` is a write or sync error that leaves the files in an unknown state.
     pub(crate) fn fence_on<T>(&self, result: Result<T>) -> Result<T> {
         if let Err(error) = &result
             && error.fences()
@@ -294,7 +294,8 @@ impl Inner {
     pub(crate) fn new_segment(&self, base: Offset) -> Result<Arc<Segment>> {
         let config = self.segment_config();
         let segment = Segment::create(self.backend.clone(), &self.dir, base, config, self.clock.now_ms());
-        // Before the segment is in the list: a flush that finds it there finds the count. Pairs with `sync_dir_changes`.
+        // Increment before the segment is published, so a flush that sees the segment also sees the count.
+        // Pairs with `sync_dir_changes`.
         self.dir_changes.fetch_add(1, Ordering::Release);
         Ok(Arc::new(segment.map_err(|e| self.wrap(e))?))
     }
@@ -305,7 +306,7 @@ impl Inner {
     }
 }
 
-/// The part of a topic's configuration that a segment takes over when it is opened.
+/// Extracts the segment settings from a topic configuration.
 pub(crate) fn segment_config(config: &LogConfig) -> SegmentConfig {
     SegmentConfig {
         index_interval_bytes: u32::try_from(config.index_interval_bytes).unwrap_or(0),
@@ -322,47 +323,48 @@ pub(crate) fn batch_size_max(config: &LogConfig) -> u64 {
 }
 
 impl Log {
-    /// The partition's directory.
+    /// Returns the partition directory.
     pub fn dir(&self) -> &Path {
         &self.inner.dir
     }
 
-    /// Topic and partition, from the directory's name.
+    /// Returns the topic and partition, as parsed from the directory name.
     pub fn partition(&self) -> &TopicPartition {
         &self.inner.partition
     }
 
-    /// What was found and done when the log was opened.
+    /// Returns the problems found and repairs made when the log was opened.
     pub fn load_report(&self) -> &LoadReport {
         &self.report
     }
 
-    /// Bytes in all segments.
+    /// Returns the total size of the segments in bytes.
     pub fn size(&self) -> u64 {
         self.inner.segments().size()
     }
 
-    /// The last error of work in the background, which no call returned: a flush that a roll had scheduled, the removal of a
-    /// file, the epoch file. It stays until the log is opened again.
+    /// Returns the most recent error from a background task, such as the flush after a roll, a file deletion
+    /// or a checkpoint write. Only reopening the log clears it.
     pub fn last_trouble(&self) -> Option<BackgroundError> {
         self.inner.background_errors.last()
     }
 
-    /// The configuration in force.
+    /// Returns the current configuration.
     pub fn config(&self) -> Arc<LogConfig> {
         self.inner.config()
     }
 
-    /// The clock's time of the last flush, or of the opening, in milliseconds.
+    /// Returns the time of the last flush in Unix milliseconds. Initially this is the time the log was
+    /// opened.
     pub fn last_flush_ms(&self) -> i64 {
         self.inner.last_flush_ms()
     }
 
-    /// Puts a new configuration in force: roll checks, retention and flushes go by it at once, index sizes and
-    /// intervals from the next segment on.
+    /// Replaces the configuration. Roll, retention and flush settings apply immediately. Index size and
+    /// interval apply from the next segment.
     ///
     /// # Errors
-    /// [`Error::Config`] where it is out of range or contradicts itself; the old one stays in force.
+    /// [`Error::Config`] if a value is out of range or conflicts with another. The old configuration is kept.
     pub fn update_config(&self, config: LogConfig) -> Result<()> {
         config.validate()?;
         self.inner.set_config(config);

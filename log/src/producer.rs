@@ -1,17 +1,19 @@
-//! What is known of a log's producers: for duplicates, order of sequences, and transactions.
+//! Producer state for duplicate detection, sequence validation and transactions.
 //!
-//! Model:
-//! - A *producer entry* holds a producer's epoch, its last five batches and the start of its open transaction. An append
-//!   works on copies ([`ProducerUpdate`]) and is committed once its batches are in the log.
-//! - *Ongoing* transactions are not decided; *completed* ones are, but their marker lies at or above the high watermark.
-//!   The smallest first offset of both is the *first unstable offset*; committed readers stop there.
-//! - The state describes all records below the *map end*. It is written to a snapshot at each roll, and rebuilt from
-//!   the newest snapshot and the batches behind it.
+//! - A *producer entry* holds a producer's epoch, its last five batches and the start of its open
+//!   transaction. An append modifies copies ([`ProducerUpdate`]), which are committed after the write.
+//! - An *ongoing* transaction has no marker yet. A *completed* one has a marker at or above the high
+//!   watermark. The earliest start among both is the *first unstable offset*, where read-committed consumers
+//!   stop.
+//! - The state covers all records below the *map end*. Each roll writes a snapshot. The state is rebuilt from
+//!   the newest snapshot and later batches.
 //!
-//! Invariants: every open transaction of an entry is in *ongoing* under its first offset; a first offset is in *ongoing*
-//! or in *completed*, not in both; the map end is at or above the last snapshot, except just after a full truncation.
+//! Invariants:
+//! - Every open transaction is in `ongoing`, keyed by its first offset.
+//! - No offset is in both `ongoing` and `completed`.
+//! - The map end is at or above the last snapshot, except just after a full truncation.
 //!
-//! Nothing here does I/O: snapshot files are behind [`SnapshotStore`].
+//! All I/O goes through [`SnapshotStore`].
 //!
 //! Source: Kafka `ProducerStateManager`.
 
@@ -31,10 +33,10 @@ pub use update::{BatchEffect, EndMarker, ProducerUpdate, TransactionVersion};
 use verification::Verification;
 pub use verification::{TransactionRequest, VerificationGuard};
 
-/// How much longer than the longest timeout a transaction may be open before it is late.
+/// The grace period after the maximum timeout before a transaction counts as late.
 const LATE_TRANSACTION_BUFFER_MS: i64 = 5 * 60 * 1000;
 
-/// Where in the log's files an offset lies.
+/// The physical location of a batch: a segment and a byte position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SegmentPosition {
     /// Base offset of the segment.
@@ -46,34 +48,38 @@ pub struct SegmentPosition {
 /// The beginning of a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TransactionStart {
-    /// Its producer.
+    /// The transaction's producer.
     pub producer: ProducerId,
-    /// Base offset of its first batch.
+    /// The base offset of the transaction's first batch.
     pub offset: Offset,
-    /// Where that batch lies; `None` where it was read from a snapshot.
+    /// The location of the first batch. `None` if unknown, for example after loading a snapshot.
     pub position: Option<SegmentPosition>,
 }
 
-/// A transaction that a marker has decided.
+/// A transaction that was committed or aborted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CompletedTransaction {
-    /// Its producer.
+    /// The transaction's producer.
     pub producer: ProducerId,
-    /// Base offset of its first batch.
+    /// The base offset of the transaction's first batch.
     pub first_offset: Offset,
-    /// Offset of its marker.
+    /// The offset of the commit or abort marker.
     pub last_offset: Offset,
-    /// Whether it was aborted; else it was committed.
+    /// `true` if the transaction was aborted, `false` if it was committed.
     pub aborted: bool,
 }
 
-/// The producers of one log. See the module's documentation.
+/// The producers and transactions of one log, used to detect duplicates, validate sequences and compute the
+/// last stable offset.
+///
+/// Validate an append with a [`ProducerUpdate`], write it, and then [`commit`](Self::commit) the update.
+/// Snapshots of the state are saved through a [`SnapshotStore`].
 #[derive(Debug)]
 pub struct ProducerState {
     producers: HashMap<ProducerId, ProducerEntry>,
     verifications: HashMap<ProducerId, Verification>,
     ongoing: BTreeMap<Offset, TransactionStart>,
-    /// Decided transactions with the offset of their marker.
+    /// Committed or aborted transactions, with their marker offsets.
     completed: BTreeMap<Offset, (TransactionStart, Offset)>,
     map_end: Offset,
     last_snapshot: Offset,
@@ -83,10 +89,10 @@ pub struct ProducerState {
 }
 
 impl ProducerState {
-    /// A state without producers whose map ends at offset 0, of a log without snapshots.
+    /// Creates an empty state at offset 0, with no snapshots.
     ///
-    /// `expiration_ms` is how long an idle producer is remembered, `transaction_timeout_ms_max` the longest timeout a
-    /// producer may ask for.
+    /// Idle producers expire after `expiration_ms`. `transaction_timeout_ms_max` is the longest transaction
+    /// timeout a producer may request.
     pub fn new(expiration_ms: i64, transaction_timeout_ms_max: i64) -> ProducerState {
         ProducerState {
             producers: HashMap::new(),
@@ -101,26 +107,28 @@ impl ProducerState {
         }
     }
 
-    /// What is known of one producer.
+    /// Returns the state of producer `id`, if it is tracked.
     pub fn producer(&self, id: ProducerId) -> Option<&ProducerEntry> {
         self.producers.get(&id)
     }
 
-    /// All producers, by ascending id.
+    /// Returns all producers, sorted by ID.
     pub fn producers(&self) -> Vec<&ProducerEntry> {
         let mut entries: Vec<&ProducerEntry> = self.producers.values().collect();
         entries.sort_unstable_by_key(|entry| entry.id());
         entries
     }
 
-    /// Whether no producer is known, and no transaction that has ended waits for the high watermark.
+    /// Returns `true` if there are no producers and no completed transactions waiting for the high watermark.
     pub fn is_empty(&self) -> bool {
         self.producers.is_empty() && self.completed.is_empty()
     }
 
-    /// Takes over an append whose batches are in the log: producers and started transactions. Returns the transactions
-    /// that it ended, in the order of their markers; each is to be passed to [`ProducerState::last_stable_offset`] and
-    /// then to [`ProducerState::complete`] before the next one.
+    /// Applies an update after its batches have been written. Returns the transactions it ended, in marker
+    /// order.
+    ///
+    /// For each transaction in turn, call [`ProducerState::last_stable_offset`] and then
+    /// [`ProducerState::complete`].
     pub fn commit(&mut self, update: ProducerUpdate) -> Vec<CompletedTransaction> {
         let (copies, completed) = update.into_parts();
         for copy in copies {
@@ -140,17 +148,19 @@ impl ProducerState {
         completed
     }
 
-    /// The last stable offset that a transaction's end is recorded with: the start of the earliest ongoing transaction
-    /// of another producer, else the offset behind the marker.
+    /// Returns the last stable offset to store in the transaction index for `completed`.
+    ///
+    /// This is the start of the earliest open transaction of another producer, or the offset after the marker
+    /// if there is none.
     pub fn last_stable_offset(&self, completed: &CompletedTransaction) -> Offset {
         let other = self.ongoing.values().find(|start| start.producer != completed.producer);
         other.map_or(completed.last_offset.next(), |start| start.offset)
     }
 
-    /// Moves a transaction from the ongoing to the completed ones.
+    /// Marks an open transaction as completed.
     ///
     /// # Errors
-    /// [`ProducerStateError::UnknownTransaction`] where it is not ongoing; nothing is changed.
+    /// [`ProducerStateError::UnknownTransaction`] if the transaction is not open. The state is unchanged.
     pub fn complete(&mut self, completed: &CompletedTransaction) -> Result<(), ProducerStateError> {
         let Some(start) = self.ongoing.remove(&completed.first_offset) else {
             return Err(ProducerStateError::UnknownTransaction {
@@ -162,8 +172,8 @@ impl ProducerState {
         Ok(())
     }
 
-    /// The first offset that is not stable: the start of the earliest transaction that is ongoing, or completed by a
-    /// marker not yet below the high watermark.
+    /// Returns the start of the earliest transaction that is open, or whose marker is not yet below the high
+    /// watermark.
     pub fn first_unstable(&self) -> Option<TransactionStart> {
         let undecided = self.ongoing.values().next();
         let unreplicated = self.completed.values().next().map(|(start, _)| start);
@@ -173,18 +183,18 @@ impl ProducerState {
         }
     }
 
-    /// The start of the earliest transaction that is not decided.
+    /// Returns the first offset of the earliest open transaction.
     pub fn first_undecided(&self) -> Option<Offset> {
         self.ongoing.keys().next().copied()
     }
 
-    /// Forgets completed transactions whose marker lies below the high watermark.
+    /// Stops tracking completed transactions whose marker is below `high_watermark`.
     pub fn high_watermark_moved(&mut self, high_watermark: Offset) {
         self.completed.retain(|_, (_, marker)| *marker >= high_watermark);
     }
 
-    /// Whether the earliest ongoing transaction is open for longer than any timeout allows, by 5 minutes: its coordinator
-    /// has lost it.
+    /// Returns `true` if the earliest open transaction appears to be hanging: its producer's last write is
+    /// older than the maximum transaction timeout plus 5 minutes.
     pub fn has_late_transaction(&self, now_ms: i64) -> bool {
         let Some(start) = self.ongoing.values().next() else { return false };
         let last = self.producer(start.producer).map_or(-1, ProducerEntry::raw_last_timestamp);
@@ -192,8 +202,8 @@ impl ProducerState {
         last > 0 && now_ms.wrapping_sub(last) > limit
     }
 
-    /// Forgets producers that have been idle too long and have no transaction open, and verifications begun as long ago.
-    /// Returns how many producers went.
+    /// Removes idle producers and pending verifications that have reached the expiration time. Producers with
+    /// an open transaction are kept. Returns the number of producers removed.
     pub fn expire(&mut self, now_ms: i64) -> usize {
         let before = self.producers.len();
         let expiration_ms = self.expiration_ms;
@@ -202,17 +212,18 @@ impl ProducerState {
         before - self.producers.len()
     }
 
-    /// The offset below which all records are accounted for.
+    /// Returns the exclusive end offset of the records that this state covers.
     pub fn map_end(&self) -> Offset {
         self.map_end
     }
 
-    /// Sets the map end: all records below `offset` have been accounted for.
+    /// Records that this state covers all records below `offset`.
     pub fn set_map_end(&mut self, offset: Offset) {
         self.map_end = offset;
     }
 
-    /// Forgets where in the files transactions begin that lie in segments with these base offsets.
+    /// Clears the cached positions of transactions that start in the segments with these base offsets. Call
+    /// this after replacing the segments.
     pub fn forget_positions(&mut self, segments: &[Offset]) {
         let completed = self.completed.values_mut().map(|(start, _)| start);
         for start in self.ongoing.values_mut().chain(completed) {

@@ -1,4 +1,4 @@
-//! Appending: check, assign, roll, write, publish.
+//! The append path: validate, assign offsets, roll if needed, write and publish.
 
 use std::sync::Arc;
 
@@ -21,27 +21,27 @@ use crate::producer::{ProducerBatch, TransactionRequest, TransactionVersion};
 
 const MAGIC_POSITION: usize = 16;
 
-/// What an append did.
+/// The result of an append.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct AppendInfo {
-    /// Offset of the first record; for batches of format versions 0 and 1 with offsets given, not known. Of a batch without
-    /// records the one that the next record gets.
+    /// The offset of the first record. For a batch without records, the offset that the next record will get.
+    /// `None` for empty input, and for format version 0 or 1 batches with preassigned offsets.
     pub first_offset: Option<Offset>,
-    /// Offset of the last record; `None` where nothing was appended.
+    /// The offset of the last record, or `None` if nothing was appended.
     pub last_offset: Option<Offset>,
     /// Largest timestamp of the batches.
     pub max_timestamp: Option<Timestamp>,
-    /// The clock's time that the records got, where the topic says `LogAppendTime`; of a batch that had been appended before,
-    /// its timestamp, whatever the topic says, as Kafka answers.
+    /// The timestamp assigned to the records, if the topic uses `LogAppendTime`. For a duplicate batch, this
+    /// is the original batch's timestamp regardless of the topic's setting, as in Kafka.
     pub log_append_time: Option<Timestamp>,
-    /// The log start offset at the time.
+    /// The log start offset at the time of the append.
     pub log_start_offset: Offset,
-    /// Bytes of whole batches in what was given.
+    /// The size in bytes of the complete batches in the input.
     pub size: usize,
 }
 
-/// An append on its way: what a look at the batches told, brought up to date as they are given their offsets.
+/// A summary of the batches being appended, updated when their offsets are assigned.
 #[derive(Clone, Copy, Debug)]
 struct Analysis {
     first_offset: Option<Offset>,
@@ -52,23 +52,23 @@ struct Analysis {
     valid_bytes: usize,
     source_codec: Codec,
     log_append_time: Option<Timestamp>,
-    /// The leader epoch of all batches; `None` where they differ, or one has none.
+    /// The leader epoch shared by all batches, if there is one.
     leader_epoch: Option<LeaderEpoch>,
-    /// Some batch has a producer.
+    /// Whether any batch has a producer ID.
     any_producer: bool,
     now_ms: i64,
-    /// The caller wants to know when it is durable.
+    /// Whether the caller requested a [`Durability`] handle.
     durable: bool,
 }
 
 impl Analysis {
-    /// The first offset; where it is not known, one that is not below it.
+    /// Returns the first offset, or an upper bound if it is unknown.
     fn first(&self) -> Offset {
         self.first_offset.unwrap_or(self.first_batch_last)
     }
 }
 
-/// An append that is done, before the flush that may be due: that is run when the log's mutex has been released.
+/// A completed write that may still need a flush. The flush runs after the writer lock is released.
 #[derive(Debug)]
 pub(crate) struct Appended {
     pub(crate) info: AppendInfo,
@@ -77,10 +77,7 @@ pub(crate) struct Appended {
 }
 
 impl Appended {
-    /// Runs the flush that is due.
-    ///
-    /// # Errors
-    /// Those of the flush; the records are in the log.
+    /// Flushes if the flush policy requires it. The records remain in the log if the flush fails.
     #[inline]
     pub(crate) fn finish(self) -> Result<AppendInfo> {
         if let (true, Some(durability)) = (self.flush_due, &self.durability) {
@@ -89,10 +86,10 @@ impl Appended {
         Ok(self.info)
     }
 
-    /// As [`finish`](Self::finish), with the handle.
+    /// Like [`finish`](Self::finish), but also returns a durability handle.
     pub(crate) fn finish_durable(mut self, log: &Arc<Inner>) -> Result<(AppendInfo, Durability)> {
-        // Where nothing was appended there is nothing to wait for.
-        let durability = self.durability.take().unwrap_or_else(|| log.ask(Offset::ZERO));
+        // An empty append gets a handle that is already complete.
+        let durability = self.durability.take().unwrap_or_else(|| log.register_durability(Offset::ZERO));
         if self.flush_due {
             durability.wait_for()?;
         }
@@ -101,26 +98,35 @@ impl Appended {
 }
 
 impl Log {
-    /// Appends whole batches as the partition's leader: their offsets are assigned from the log end offset on, and each
-    /// gets `leader_epoch`.
+    /// Appends batches as the partition leader, assigning offsets from the log end and setting `leader_epoch`
+    /// on each.
     ///
-    /// `batches` is what a producer sent: one batch of magic 2 with base offset 0 (or legacy messages, which are
-    /// rewritten as magic 2); other bytes are rejected. As in Kafka, a truncated batch at the
-    /// end is ignored; the durable variant rejects it. For [`Origin::RaftLeader`] the offsets and
-    /// epochs are given. On return the records can be read; they are durable after [`flush`](Log::flush). The bytes are
-    /// handed to the backend without a copy, in one write call; a caller who keeps a `BytesMut` and gives
-    /// `buffer.split()` gets its memory back with the next `reserve`.
+    /// `batches` is a producer's payload: one magic 2 batch with base offset 0, or legacy messages, which are
+    /// converted to magic 2. Other input is rejected. As in Kafka, a partial batch at the end is ignored,
+    /// although the durable variant rejects it. With [`Origin::RaftLeader`], the batches must already have
+    /// their offsets and epochs.
+    ///
+    /// The records are readable on return and durable after [`flush`](Log::flush). The bytes go to the
+    /// backend in one write, without a copy. To reuse the allocation, pass `buffer.split()` and then call
+    /// `buffer.reserve`.
+    ///
+    /// A duplicate of one of the producer's last five batches is not written again, and returns the original
+    /// offsets. As in Kafka, only the last batch is remembered across a restart.
     ///
     /// # Errors
-    /// [`Error::Decode`] on framing or a checksum; [`Error::Validation`] on contents, timestamps or missing keys, with
-    /// the index of each bad record; [`Error::RecordTooLarge`] above `max.message.bytes`;
-    /// [`Error::RecordSetTooLarge`] above `segment.bytes`; [`Error::InvalidRecord`] for a base offset that a producer does not
-    /// send; [`Error::Producer`] for a sequence out of order, a fenced epoch, or a transaction that was not verified. In all
-    /// these nothing is written and no offset is used. A batch that repeats one of its producer's last five is no error: it is
-    /// not written again, and the answer is that of the first time. After a restart only the last of them is known, as in Kafka.
-    /// [`Error::Segment`] where the write failed: on a full disk nothing is in the log and the next append may succeed, after
-    /// any other failure the log is fenced. [`Error::Fenced`] after a failed write or flush; [`Error::Closed`];
-    /// [`Error::Offline`] where the data directory is out of service.
+    /// Invalid input writes nothing and consumes no offsets.
+    ///
+    /// | Error | Cause |
+    /// |---|---|
+    /// | [`Error::Decode`] | Invalid framing or checksum |
+    /// | [`Error::Validation`] | Invalid contents or timestamps, or missing keys. Lists each invalid record |
+    /// | [`Error::RecordTooLarge`] | A batch exceeds `max.message.bytes` |
+    /// | [`Error::RecordSetTooLarge`] | The input exceeds `segment.bytes` |
+    /// | [`Error::InvalidRecord`] | The base offset is not 0, or the input is not a batch |
+    /// | [`Error::Producer`] | An out-of-order sequence, a stale producer epoch or an unverified transaction |
+    /// | [`Error::Segment`] | The write failed. A full disk leaves the log unchanged and usable. Other failures fence it |
+    /// | [`Error::Fenced`] | An earlier write or flush failed |
+    /// | [`Error::Closed`], [`Error::Offline`] | The log is closed, or its data directory is offline |
     ///
     /// Source: Kafka `UnifiedLog.appendAsLeader`.
     pub fn append_as_leader(
@@ -132,12 +138,14 @@ impl Log {
         self.append_as_leader_in(batches, leader_epoch, origin, TransactionVersion::V0)
     }
 
-    /// As [`append_as_leader`](Log::append_as_leader), with what the request that brought the batches says of their
-    /// transactions: the version, which decides which producer epochs a marker may have, and the guard of a transaction
-    /// that was verified (see [`start_verification`](Log::start_verification)). Either alone will do.
+    /// Appends like [`append_as_leader`](Log::append_as_leader), with transaction parameters.
+    ///
+    /// `request` is a [`TransactionVersion`], a guard from [`start_verification`](Log::start_verification),
+    /// or a [`TransactionRequest`] with both. The version determines which producer epochs are valid in a
+    /// transaction marker.
     ///
     /// # Errors
-    /// As there.
+    /// The same as [`append_as_leader`](Log::append_as_leader).
     pub fn append_as_leader_in(
         &self,
         batches: BytesMut,
@@ -152,11 +160,14 @@ impl Log {
         info
     }
 
-    /// As [`append_as_leader_in`](Log::append_as_leader_in), and asks for durability: the handle tells when what was
-    /// appended is durable. It says nothing of it where nobody waits for the handle or awaits it, and nothing else flushes.
+    /// Appends like [`append_as_leader_in`](Log::append_as_leader_in), and returns a handle that completes
+    /// when the records are durable.
+    ///
+    /// Creating the handle does not start a flush. Call [`Durability::wait`] or await it.
     ///
     /// # Errors
-    /// As there; those of the flush go to the handle.
+    /// The same as [`append_as_leader`](Log::append_as_leader). The handle reports errors from the flush it
+    /// waits for.
     ///
     /// ```
     /// # use bytes::BytesMut;
@@ -218,12 +229,11 @@ impl Log {
         })
     }
 
-    /// Appends one batch that the batching writer has just built, the first `size` of these bytes: with a right checksum, whole
-    /// records from offset 0 on, no producer, create times within the topic's limits and keys where the topic wants them.
-    /// Without a leader epoch it gets the latest. Returns the bytes too, unless somebody still holds them.
+    /// Appends the batch in `bytes[..size]`, built by a `BatchWriter`, without validating its contents.
     ///
-    /// # Errors
-    /// As [`append_as_leader`](Log::append_as_leader), without those on contents.
+    /// The batch must have a valid checksum, offsets from 0 and no producer ID, and must satisfy the topic's
+    /// timestamp and key rules. `leader_epoch` defaults to the latest epoch. Also returns the buffer for
+    /// reuse, unless it is still shared.
     pub(crate) fn append_built(
         &self,
         mut bytes: BytesMut,
@@ -271,16 +281,19 @@ impl Log {
         (appended, lent.and_then(|bytes| bytes.try_into_mut().ok()))
     }
 
-    /// Appends batches that have their offsets and leader epochs, as a follower does. Gaps above the log end offset are
-    /// accepted.
+    /// Appends batches as a follower, keeping their offsets and leader epochs. Gaps in the offsets are
+    /// allowed.
     ///
-    /// The first batch whose leader epoch is above `leader_epoch` and all behind it are left out, without an error
-    /// (KAFKA-18723). On return the records can be read; they are durable after [`flush`](Log::flush).
+    /// The first batch with a leader epoch above `leader_epoch` and all later batches are skipped without an
+    /// error (KAFKA-18723). The records are readable on return and durable after [`flush`](Log::flush).
     ///
     /// # Errors
-    /// As [`append_as_leader`](Log::append_as_leader), but without a limit on a batch;
-    /// [`Error::OffsetsOutOfOrder`] and [`Error::UnexpectedAppendOffset`] where offsets go back. Nothing is written; but of
-    /// messages of magic 0 and 1 whose offsets are too far apart for one segment, those that fit the first may be in the log.
+    /// The same as [`append_as_leader`](Log::append_as_leader), except that `max.message.bytes` does not
+    /// apply. Also [`Error::OffsetsOutOfOrder`] or [`Error::UnexpectedAppendOffset`] if offsets do not
+    /// increase.
+    ///
+    /// Nothing is written on error, with one exception: magic 0 and 1 messages whose offsets span several
+    /// segments may be partially appended.
     ///
     /// Source: Kafka `UnifiedLog.appendAsFollower`.
     pub fn append_as_follower(&self, batches: Bytes, leader_epoch: LeaderEpoch) -> Result<AppendInfo> {
@@ -290,11 +303,11 @@ impl Log {
         info
     }
 
-    /// As [`append_as_follower`](Log::append_as_follower), and asks for durability, as
-    /// [`append_as_leader_durable`](Log::append_as_leader_durable) does.
+    /// Appends like [`append_as_follower`](Log::append_as_follower), and returns a handle that completes when
+    /// the records are durable.
     ///
     /// # Errors
-    /// As there.
+    /// The same as [`append_as_follower`](Log::append_as_follower).
     pub fn append_as_follower_durable(
         &self,
         batches: Bytes,
@@ -318,7 +331,7 @@ impl Log {
         let left_out = batches.len() - seen.valid_bytes;
         if left_out > 0 {
             let (dir, epoch) = (log.dir.display(), leader_epoch.get());
-            info!(%dir, epoch, bytes = left_out, "batches of a newer leader epoch, or an incomplete one, left out");
+            info!(%dir, epoch, bytes = left_out, "skipped trailing batches that are incomplete or have a newer leader epoch");
         }
         seen.durable = durable;
         let batches = batches.slice(..seen.valid_bytes);
@@ -336,7 +349,7 @@ impl Log {
 }
 
 impl Inner {
-    /// Counts an append of `size` bytes where it was refused.
+    /// Updates the rejection counters if an append of `size` bytes failed.
     #[inline]
     pub(crate) fn meter<T>(&self, size: usize, result: &Result<T>) {
         if let (Err(error), Some(health)) = (result, &self.health) {
@@ -365,7 +378,7 @@ impl Inner {
         Appended { info, durability: None, flush_due: false }
     }
 
-    /// Looks at framing, checksums, sizes and order. `None` where there is no whole batch to append.
+    /// Validates framing, checksums, sizes and offset order. Returns `None` if there is no complete batch.
     fn analyze(&self, batches: &[u8], origin: Origin, leader_epoch: LeaderEpoch) -> Result<Option<Analysis>> {
         let now_ms = self.clock.now_ms();
         let batch_size_max = self.batch_size_max();
@@ -391,7 +404,7 @@ impl Inner {
         Error::Validation { dir: self.dir.clone(), source }
     }
 
-    /// The log's error for a batch that keeps an append from being made.
+    /// Converts a batch scan error to a log error.
     #[cold]
     fn scan_error(&self, error: ScanError) -> Error {
         let dir = self.dir.clone();
@@ -416,12 +429,12 @@ impl Inner {
             ScanError::OutOfOrder { position, last_offset, .. } => {
                 Error::OffsetsOutOfOrder { dir, position, last_offset }
             }
-            // What is new in the format is named by itself.
-            other => invalid("batches that can be appended".into(), other.to_string()),
+            // `ScanError` is non-exhaustive. Use its own message for other variants.
+            other => invalid("valid record batches".into(), other.to_string()),
         }
     }
 
-    /// Given offsets must begin at or above the log end offset.
+    /// Checks that preassigned offsets start at or above the log end offset.
     fn check_given(&self, log_end: Offset, seen: &Analysis, batches: &[u8]) -> Result<()> {
         let mut first = seen.first();
         if first < log_end {
@@ -429,7 +442,8 @@ impl Inner {
                 && let Some(Ok(batch)) = Batches::new(batches).next()
                 && let Ok(base) = batch.base_offset_deep(&mut Vec::new(), i32::MAX as usize)
             {
-                // Whoever starts the log over at the first offset needs the true one, which is inside.
+                // The caller may restart the log at this offset, so report the exact one from inside the
+                // wrapper.
                 first = base;
             }
             return Err(self.unexpected_offset(first, seen.last_offset, log_end));
@@ -442,18 +456,18 @@ impl Inner {
         Error::UnexpectedAppendOffset { dir: self.dir.clone(), first, last, log_end }
     }
 
-    /// The error for offsets that name no record, or too many.
+    /// Builds the error for an empty or overflowing offset range.
     #[cold]
     fn no_offsets(&self, first: Offset, last: Offset) -> Error {
         let what = format!(
-            "{}: in an append: offsets from {first} on: expected a last one of at least that and at most {}, found {last}",
+            "{}: append rejected: last offset {last} must be between the first offset {first} and {}",
             self.dir.display(),
             i64::MAX - 1,
         );
         Error::InvalidArgument { what }
     }
 
-    /// Gives a leader's batches their offsets, and appends them.
+    /// Assigns offsets to a leader's batches and appends them.
     fn append_led(
         self: &Arc<Self>,
         writer: &mut Writer,
@@ -474,7 +488,7 @@ impl Inner {
             cache.rules.leader_epoch = leader_epoch;
             let assigned = self.assign(&mut batches, first, seen.source_codec, &cache.rules)?;
             if batches.is_empty() {
-                // A batch without records, of which nothing is left where it has to be built anew.
+                // Re-encoding a batch without records produces no output.
                 writer.cache = Some(cache);
                 let nothing = self.nothing_appended();
                 let info = AppendInfo { first_offset: Some(first), size: seen.valid_bytes, ..nothing.info };
@@ -519,7 +533,7 @@ impl Inner {
         if batch.len() as u64 > limit { Err(self.set_too_large(batch.len(), limit)) } else { Ok(()) }
     }
 
-    /// Batches that were built anew may have become larger than the log takes.
+    /// Checks `max.message.bytes` again, because re-encoding can make a batch larger.
     #[inline(never)]
     fn check_sizes(&self, batches: &[u8]) -> Result<()> {
         for batch in Batches::new(batches) {
@@ -544,9 +558,9 @@ impl Inner {
         Error::RecordTooLarge { dir: self.dir.clone(), size, limit }
     }
 
-    /// The rest of an append, for batches whose offsets are final.
+    /// Completes an append whose offsets are final.
     ///
-    /// Not inlined: in one function with what comes before it few values stay in registers.
+    /// Not inlined, because merging it into its callers causes register spills.
     #[inline(never)]
     fn append_checked(
         self: &Arc<Self>,
@@ -558,12 +572,12 @@ impl Inner {
         mut cache: Box<AppendCache>,
     ) -> Result<Appended> {
         let (first, last) = (seen.first(), seen.last_offset);
-        // What goes on beyond the largest number there is begins again at the smallest.
+        // Offsets wrap on overflow, which shows up as `last < first`.
         if last.get() == i64::MAX || last < first {
             return Err(self.no_offsets(first, last));
         }
-        // The active segment may begin above the log end (a roll to a higher base that no append followed): nothing may be
-        // written below its base.
+        // After a roll to a higher base offset, the active segment starts above the log end. Reject offsets
+        // in that gap.
         let base = cache.active.base_offset();
         if first < base {
             return Err(self.unexpected_offset(first, last, base));
@@ -576,7 +590,8 @@ impl Inner {
             return Err(self.set_too_large(batches.len(), size_max));
         }
         if self.roll_is_due(&cache, seen, batches.len())? {
-            // The true first offset of an old compressed batch is inside it; this is a bound below it that fits.
+            // A compressed legacy batch has no first offset in its header. Use the lowest base that can index
+            // it.
             let fallback = Offset::new(seen.last_offset.get().saturating_sub(i64::from(i32::MAX)));
             self.roll(writer, deferred, Some(seen.first_offset.unwrap_or(fallback)))?;
             cache = self.take_append_cache(writer)?;
@@ -612,7 +627,7 @@ impl Inner {
         };
         let committed = self.commit_producers(writer, &cache.active, update, next);
         if let Err(error) = &committed {
-            // The marker is in the log: recovery makes the entry from it.
+            // The marker is already written, so recovery will rebuild its transaction index entry.
             self.fence.set(error);
         }
         committed?;
@@ -622,7 +637,7 @@ impl Inner {
         let flush_due = unflushed >= cache.flush_messages
             || cache.flush_ms.is_some_and(|ms| seen.now_ms.saturating_sub(self.last_flush_ms()) >= ms);
         writer.cache = Some(cache);
-        let durability = (seen.durable || flush_due).then(|| self.ask(next));
+        let durability = (seen.durable || flush_due).then(|| self.register_durability(next));
         let info = AppendInfo {
             first_offset: seen.first_offset,
             last_offset: Some(seen.last_offset),
@@ -634,10 +649,11 @@ impl Inner {
         Ok(Appended { info, durability, flush_due })
     }
 
-    /// Appends a follower's messages of magic 0 and 1 of which no segment can hold all: as many of them at a time as one can.
+    /// Appends a follower's magic 0 and 1 messages whose offset range is too wide for one segment, in several
+    /// parts.
     ///
-    /// Kafka writes them into one, which begins above the first of them: no timestamp finds those, and a log that was not closed
-    /// in order cannot be opened any more.
+    /// Kafka writes them to one segment whose base offset is above the first messages. Timestamp lookups then
+    /// miss those messages, and the log cannot be opened after a crash.
     #[cold]
     fn append_far_apart(
         self: &Arc<Self>,
@@ -655,10 +671,10 @@ impl Inner {
         let mut appended = self.nothing_appended();
         while !batches.is_empty() {
             let near = batches.split_to(self.len_for_one_segment(&batches)?);
-            let Some(looked_at) = self.analyze(&near, origin, leader_epoch)? else { break };
-            let looked_at = Analysis { durable: seen.durable, ..looked_at };
+            let Some(part) = self.analyze(&near, origin, leader_epoch)? else { break };
+            let part = Analysis { durable: seen.durable, ..part };
             let origin = (origin, TransactionRequest::default());
-            appended = self.append_checked(writer, deferred, near, &looked_at, origin, cache)?;
+            appended = self.append_checked(writer, deferred, near, &part, origin, cache)?;
             cache = self.take_append_cache(writer)?;
         }
         let (max_timestamp, size) = (seen.max_timestamp, seen.valid_bytes);
@@ -666,7 +682,7 @@ impl Inner {
         Ok(Appended { info, ..appended })
     }
 
-    /// Bytes of the batches, from the first on, whose last offsets one segment can hold.
+    /// Returns the size of the longest prefix of `batches` whose last offsets fit in one segment.
     fn len_for_one_segment(&self, batches: &[u8]) -> Result<usize> {
         let mut walk = Batches::new(batches);
         let mut first = None;
@@ -681,7 +697,7 @@ impl Inner {
         }
     }
 
-    /// The answer to an append that repeats `batch`, which is in the log.
+    /// Builds the result for a duplicate of `batch`.
     #[cold]
     fn repeated(self: &Arc<Self>, seen: &Analysis, batch: &ProducerBatch) -> Appended {
         let info = AppendInfo {
@@ -692,22 +708,22 @@ impl Inner {
             log_start_offset: self.marks().log_start,
             size: seen.valid_bytes,
         };
-        let durability = seen.durable.then(|| self.ask(batch.last_offset().next()));
+        let durability = seen.durable.then(|| self.register_durability(batch.last_offset().next()));
         Appended { info, durability, flush_due: false }
     }
 
-    /// The error of an append to `active`, which ended at `end` before.
+    /// Wraps a write error and fences the log if necessary. `end` is the end of `active` before the write.
     #[cold]
     fn append_failed(&self, active: &Segment, end: Place, source: kseg_segment::Error) -> Error {
         let error = self.wrap(source);
-        // Where the bytes are there, no offset names them: nothing may come behind them.
+        // Leftover bytes are not covered by the log end offset, so nothing may be appended after them.
         if error.fences() || active.size() != end.position {
             self.fence.set(&error);
         }
         error
     }
 
-    /// Each batch's leader epoch goes into the epoch cache; one of an older format empties it.
+    /// Adds each batch's leader epoch to the epoch cache. A legacy batch clears the cache.
     #[cold]
     fn note_epochs(&self, batches: &[u8]) -> Result<()> {
         for batch in Batches::new(batches) {
@@ -731,7 +747,7 @@ impl Inner {
         Ok(())
     }
 
-    /// Whether the active segment has to roll before an append of `size` bytes.
+    /// Returns whether the active segment must roll before appending `size` bytes.
     fn roll_is_due(&self, cache: &AppendCache, seen: &Analysis, size: usize) -> Result<bool> {
         let (size_max, age_max) = (cache.segment_size_max, cache.age_max_ms);
         let check = cache

@@ -1,7 +1,7 @@
-//! [`AppendCache`]: what appends ask of a log, kept from one to the next.
+//! Log state cached between appends to avoid locking.
 //!
-//! An append would take a lock for each of these and follow pointers through memory that the write before it has driven out
-//! of the processor's caches. Here they lie side by side, and counts of changes tell whether they still hold.
+//! Without the cache, an append would take one lock per value and follow pointers that the previous write
+//! evicted from the CPU cache. Version counters detect when the cached values are stale.
 
 use std::sync::Arc;
 
@@ -15,10 +15,11 @@ use crate::partition::{Inner, Writer};
 #[derive(Debug)]
 pub(crate) struct AppendCache {
     versions: Versions,
-    /// The count of the marks that `log_end` belongs to. They change with every append.
+    /// The version of the marks that `log_end` was read from. It changes with every append.
     marks: u64,
     pub(crate) log_end: Offset,
-    /// The latest leader epoch; `None` where it begins behind the log end, since an append may begin it earlier.
+    /// The latest leader epoch. `None` if it starts after the log end, because an append may move its start
+    /// back.
     pub(crate) epoch: Option<LeaderEpoch>,
     pub(crate) active: Arc<Segment>,
     pub(crate) segment_size_max: u64,
@@ -26,12 +27,12 @@ pub(crate) struct AppendCache {
     pub(crate) flush_messages: i64,
     /// `flush.ms`, if no data directory flushes the log.
     pub(crate) flush_ms: Option<i64>,
-    /// The topic's rules; what belongs to one append is set by it.
+    /// The topic's validation rules. Each append sets the origin, time and epoch.
     pub(crate) rules: LeaderRules,
 }
 
-/// Changes so far of what the rest of [`AppendCache`] is made of. Asked for before that is read, so that what is read is of these
-/// counts or newer.
+/// The versions of the cache's sources. They are loaded before the values, so the values are at least this
+/// new.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Versions {
     config: u64,
@@ -72,7 +73,7 @@ impl AppendCache {
         }))
     }
 
-    /// The log end has been set to `offset` by the holder of the marks, for the count that they have now.
+    /// Records a new log end offset. The caller must hold the write lock on the marks.
     #[inline]
     pub(crate) fn set_log_end(&mut self, offset: Offset, log: &Inner) {
         self.log_end = offset;
@@ -81,7 +82,7 @@ impl AppendCache {
 }
 
 impl Inner {
-    /// What appends go by, taken out of `writer`; an append that comes to its end puts it back.
+    /// Takes the cache from `writer`, refreshing it if stale. A successful append puts it back.
     #[inline]
     pub(crate) fn take_append_cache(&self, writer: &mut Writer) -> Result<Box<AppendCache>> {
         match writer.cache.take() {
@@ -115,8 +116,8 @@ pub(crate) fn rules(config: &LogConfig) -> LeaderRules {
     }
 }
 
-/// `segment.ms`; for a compacted topic with a `max.compaction.lag.ms` at most that, so that records get out of the
-/// active segment in time.
+/// Returns `segment.ms`. For a compacted topic it is capped at `max.compaction.lag.ms`, so that records
+/// become eligible for compaction in time.
 fn roll_age_max(config: &LogConfig) -> i64 {
     let lag = config.max_compaction_lag_ms;
     if config.cleanup_policy.compact && lag > 0 { config.segment_ms.min(lag) } else { config.segment_ms }
@@ -139,13 +140,13 @@ mod tests {
         log.append_as_leader(bytes, LeaderEpoch::new(epoch), Origin::Client).expect("an append");
     }
 
-    /// Whether the last append has left its copy, which is now as if it were new.
+    /// Asserts that the log's cache matches a freshly built one, and returns the latter.
     #[track_caller]
     fn check(log: &Log) -> AppendCache {
         let (writer, now) = (&mut log.inner.writer.lock(), AppendCache::new(&log.inner).expect("a copy"));
         let cache = log.inner.take_append_cache(writer).expect("a copy");
         assert!(Arc::ptr_eq(&cache.active, &now.active));
-        // What belongs to one append aside.
+        // Ignore the per-append fields.
         let (now_ms, leader_epoch) = (cache.rules.now, cache.rules.leader_epoch);
         let fields = |cache: &AppendCache| {
             let rules = LeaderRules { now: now_ms, leader_epoch, ..cache.rules.clone() };

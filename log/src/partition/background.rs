@@ -11,7 +11,7 @@ use crate::partition::{Inner, Writer};
 use crate::runtime::scheduler::Task;
 use crate::sync::Ordering;
 
-/// Work for the scheduler, handed over once the log's mutex has been released.
+/// Tasks to submit to the scheduler after the writer lock is released.
 #[derive(Default)]
 pub(crate) struct Deferred(Vec<(&'static str, u64, Task)>);
 
@@ -46,7 +46,7 @@ impl Inner {
         let mut renamed = Ok(());
         for segment in segments {
             if let Err(e) = segment.rename(Suffix::Deleted) {
-                // A file that still has its name may by then be another segment's: it is left.
+                // Do not delete a file that was not renamed: a new segment may have its name by then.
                 renamed = renamed.and(Err(self.wrap(e)));
                 continue;
             }
@@ -78,8 +78,8 @@ impl Inner {
         Ok(())
     }
 
-    /// Puts off work that changes files of the directory. It is not done once the log has been closed or dropped: what is
-    /// left is removed when the log is opened next.
+    /// Defers a task that modifies files. It is skipped if the log is closed or dropped first, and the next
+    /// open removes any leftovers.
     pub(crate) fn defer_file_task(
         self: &Arc<Self>,
         deferred: &mut Deferred,
@@ -97,12 +97,12 @@ impl Inner {
         });
     }
 
-    /// Waits for background work that changes files; the log has been closed, so that there will be no more of it.
+    /// Waits for running file tasks. The log must be closed, so that no new ones start.
     pub(super) fn wait_for_file_tasks(&self) {
         drop(self.file_tasks.write());
     }
 
-    /// Looks for idle producers every so often, until the log is closed or dropped.
+    /// Expires idle producers periodically, until the log is closed or dropped.
     pub(crate) fn expire_producers_every(self: &Arc<Self>, interval_ms: u64) {
         let log = Arc::downgrade(self);
         let task = move || {
@@ -113,7 +113,7 @@ impl Inner {
             log.expire_producers();
             log.expire_producers_every(interval_ms);
         };
-        // A scheduler by hand runs what has no delay at once: that would never end.
+        // `ManualScheduler` runs a task with no delay inline, which would recurse forever.
         self.scheduler.schedule("expire-producers", interval_ms.max(1), Box::new(task));
     }
 }

@@ -1,4 +1,4 @@
-//! Single records in, batches out.
+//! Buffering individual records into batches.
 
 use std::fmt;
 use std::mem;
@@ -18,21 +18,22 @@ use crate::partition::append::{AppendInfo, Appended};
 use crate::partition::group_commit::Durability;
 use crate::producer::TransactionRequest;
 
-/// How a [`BatchWriter`] makes batches.
+/// Options for a [`BatchWriter`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WriterOptions {
-    /// A batch goes out before it would exceed this many bytes, header included and before compression; a single record
-    /// may be larger. Default: 16384. The log's `max.message.bytes`, as it is when a batch begins, is kept to as well: what
-    /// is refused for its size is then a single record.
+    /// The maximum batch size in bytes, including the header and before compression. Default: 16384.
+    ///
+    /// A larger record gets a batch of its own. The size is also capped at the log's `max.message.bytes`, so
+    /// only an individual record can be rejected as too large.
     pub batch_size: usize,
-    /// A batch goes out once it is this many milliseconds old, when [`BatchWriter::poll`] looks. Default: 0.
+    /// The age in milliseconds at which [`BatchWriter::poll`] appends a partial batch. Default: 0.
     pub linger_ms: i64,
-    /// Compression. Default: none.
+    /// The compression codec. Default: none.
     pub codec: Codec,
-    /// Level of the compression; `None` for the codec's default.
+    /// The compression level, or `None` for the codec's default.
     pub level: Option<i32>,
-    /// Leader epoch that the batches get. Default: `None`, the latest that the log knows, 0 in a log that knows none: a lower
-    /// one would end those above it.
+    /// The leader epoch of the batches. The default, `None`, uses the log's latest epoch, or 0 if it has
+    /// none. Setting a lower epoch removes all higher ones from the log's epoch history.
     pub leader_epoch: Option<LeaderEpoch>,
 }
 
@@ -48,12 +49,13 @@ impl Default for WriterOptions {
     }
 }
 
-/// Takes single records and appends them to a log in batches: one write call a batch.
+/// A writer that buffers records and appends them to a log in batches, with one write per batch.
 ///
-/// A batch goes out when the next record would make it too large, when it has grown older than `linger_ms`
-/// ([`poll`](Self::poll)), and when [`flush`](Self::flush) asks. Records are in the log, and can be read, once their batch
-/// has gone out; dropping the writer flushes the rest. Call `flush` first to see errors, which a drop can only log
-/// and store in [`Log::last_trouble`]. Memory is reused from batch to batch.
+/// A batch is appended when it is full, when [`poll`](Self::poll) finds that `linger_ms` has elapsed, or on
+/// [`flush`](Self::flush). Records are not readable until then. Buffers are reused between batches.
+///
+/// Dropping the writer appends any buffered records, but can only log an error and store it in
+/// [`Log::last_trouble`]. Call `flush` first to handle errors.
 ///
 /// ```
 /// use std::sync::Arc;
@@ -76,11 +78,11 @@ pub struct BatchWriter {
     log: Arc<Log>,
     options: WriterOptions,
     builder: RecordBatchBuilder,
-    /// The memory of the batch that went out last, for the next but one.
+    /// The previous batch's buffer, swapped with the builder's on each append.
     buffer: BytesMut,
-    /// The log's configuration, and its count of changes then.
+    /// The cached log configuration and its version.
     config: (u64, Arc<LogConfig>),
-    /// When the first record of the batch came; `None` while it is empty.
+    /// The arrival time of the first buffered record, if any.
     since_ms: Option<i64>,
     limits: Limits,
     /// The last batch that was appended.
@@ -112,14 +114,14 @@ impl Limits {
     }
 }
 
-/// Most bytes that a record adds to a batch beside its key, value and headers (Kafka `DefaultRecord`: length, attributes,
-/// two deltas, and the lengths of key, value and headers).
+/// The maximum overhead of a record in bytes: length, attributes, two deltas, key length, value length and
+/// header count (Kafka `DefaultRecord`).
 const RECORD_OVERHEAD_MAX: usize = 5 + 1 + 10 + 5 + 5 + 5 + 5;
-/// Most bytes that a header adds beside its key and value.
+/// The maximum overhead of a record header in bytes.
 const HEADER_OVERHEAD_MAX: usize = 5 + 5;
 
 impl BatchWriter {
-    /// A writer onto `log`.
+    /// Creates a writer that appends to `log`.
     pub fn new(log: Arc<Log>, options: WriterOptions) -> Self {
         let builder = builder_for(options);
         let config = config_of(&log);
@@ -191,23 +193,26 @@ impl BatchWriter {
 
     #[cold]
     fn unencodable(&self, error: &EncodeError) -> Error {
-        Error::InvalidArgument { what: format!("a record for {}: {error}", self.log.partition()) }
+        Error::InvalidArgument {
+            what: format!("cannot encode a record for {}: {error}", self.log.partition()),
+        }
     }
 
     /// Reloads the log's configuration and returns `true` if it has changed.
     #[inline]
     fn refresh_config(&mut self) -> bool {
-        let changed = self.config.0 != self.log.inner.config.changes();
+        let changed = self.config.0 != self.log.inner.config.version();
         if changed {
             self.config = config_of(&self.log);
         }
         changed
     }
 
-    /// Sends the batch if it has grown older than `linger_ms`. For a loop or a timer of the caller's.
+    /// Appends the buffered batch if it is at least `linger_ms` old. The writer has no timer, so call this
+    /// periodically.
     ///
     /// # Errors
-    /// As [`flush`](Self::flush).
+    /// The same as [`flush`](Self::flush).
     pub fn poll(&mut self) -> Result<Option<AppendInfo>> {
         let now_ms = self.log.inner.clock.now_ms();
         match self.since_ms {
@@ -216,11 +221,12 @@ impl BatchWriter {
         }
     }
 
-    /// Sends what has been taken. On return it can be read; it is durable after [`Log::flush`], or see
-    /// [`flush_durable`](Self::flush_durable).
+    /// Appends the buffered records, making them readable. Returns `None` if there are none.
+    ///
+    /// To make them durable, call [`Log::flush`] afterwards or use [`flush_durable`](Self::flush_durable).
     ///
     /// # Errors
-    /// As [`Log::append_as_leader`]; the records of the batch are not in the log then, and have been dropped.
+    /// The same as [`Log::append_as_leader`]. If the append fails, the buffered records are discarded.
     pub fn flush(&mut self) -> Result<Option<AppendInfo>> {
         let sent = self.send(false)?.map(Appended::finish);
         sent.transpose()
@@ -245,7 +251,7 @@ impl BatchWriter {
     fn send(&mut self, durable: bool) -> Result<Option<Appended>> {
         self.since_ms = None;
         let encoded = self.builder.exchange(&mut self.buffer).map_err(|e| Error::InvalidArgument {
-            what: format!("a batch for {}: {e}", self.log.partition()),
+            what: format!("cannot encode a batch for {}: {e}", self.log.partition()),
         })?;
         let Some(size) = encoded else { return Ok(None) };
         let leader_epoch = self.options.leader_epoch;
@@ -256,7 +262,7 @@ impl BatchWriter {
             let bytes = mem::take(&mut self.buffer);
             let len = bytes.len();
             let (appended, bytes) = self.log.append_built(bytes, size, leader_epoch, now_ms, durable);
-            // A backend that is still writing has the bytes.
+            // Allocate a new buffer if the backend is still writing from the old one.
             self.buffer = bytes.unwrap_or_else(|| BytesMut::zeroed(len));
             appended
         } else {
@@ -277,19 +283,19 @@ impl BatchWriter {
             && config.compression_type.codec().is_none_or(|codec| codec == self.options.codec)
     }
 
-    /// How many records wait for their batch to go out.
+    /// Returns the number of buffered records.
     pub fn waiting(&self) -> usize {
         self.builder.record_count()
     }
 
-    /// The log.
+    /// Returns the log that this writer appends to.
     pub fn log(&self) -> &Arc<Log> {
         &self.log
     }
 }
 
 impl Log {
-    /// The latest leader epoch, or the first there is.
+    /// Returns the latest leader epoch, or epoch 0 if there is none.
     pub(crate) fn epoch_or_first(&self) -> LeaderEpoch {
         self.latest_epoch().unwrap_or(LeaderEpoch::new(0))
     }
@@ -304,8 +310,8 @@ fn builder_for(options: WriterOptions) -> RecordBatchBuilder {
 }
 
 fn config_of(log: &Log) -> (u64, Arc<LogConfig>) {
-    // The count first: what is read then is of this count, or newer.
-    (log.inner.config.changes(), log.config())
+    // Load the version first, so that the configuration is at least that new.
+    (log.inner.config.version(), log.config())
 }
 
 impl Drop for BatchWriter {

@@ -5,8 +5,8 @@ use crate::partition::Log;
 use crate::sync::Ordering;
 
 impl Log {
-    /// Lets `f` do the last thing before the log takes no more changes, with no append in between. Where it fails the log
-    /// goes on. What fails in `f` is not held against the log's directory.
+    /// Runs `f` and marks the log closed, with no append in between. If `f` fails, the log stays open and its
+    /// data directory stays online.
     pub(crate) fn close_after(&self, f: impl FnOnce() -> Result<()>) -> Result<()> {
         self.inner.locked_with_sealed(|_, _| {
             let done = f();
@@ -19,12 +19,14 @@ impl Log {
         })?
     }
 
-    /// Closes the log: a producer snapshot at the log end offset, the last index entries, index files cut, `.log` files
-    /// synced: all records are durable then, and whoever waits for that is told. A second close does nothing.
+    /// Makes all records durable and closes the log. Calling it again does nothing.
+    ///
+    /// This writes a producer snapshot, finalizes and trims the indexes, syncs the segments, and completes
+    /// all pending durability handles.
     ///
     /// # Errors
-    /// The first error; all files are closed all the same. [`Error::Closed`] for a log that was abandoned. [`Error::Fenced`] after a failed write or flush: nothing is
-    /// written then.
+    /// Returns the first error, but still closes every file. Returns [`Error::Closed`] if the log was
+    /// abandoned. Returns [`Error::Fenced`], without writing anything, if an earlier write or flush failed.
     ///
     /// Source: Kafka `UnifiedLog.close`.
     pub fn close(&self) -> Result<()> {
@@ -38,7 +40,8 @@ impl Log {
             self.inner.wait_for_file_tasks();
             writer.observer = None;
             if self.inner.fence.is_set() {
-                // What the files hold is not what this value knows: only recovery makes them agree, so nothing is written.
+                // The files may not match the in-memory state. Write nothing and leave the repair to
+                // recovery.
                 for segment in self.inner.segments().as_slice() {
                     segment.abandon();
                 }
@@ -72,13 +75,13 @@ impl Log {
             first
         });
         if matches!(closed, Err(Error::Offline { .. })) {
-            // Out of service: nothing more is written there, and nothing is held on to.
+            // The directory is offline, so release the files without writing.
             self.abandon();
         }
         closed
     }
 
-    /// Lets go of all files without a write, as if the process had died.
+    /// Closes all files without writing or syncing, as if the process had crashed.
     pub fn abandon(&self) {
         let _sealed = self.inner.sealed.lock();
         let mut writer = self.inner.writer.lock();

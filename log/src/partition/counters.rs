@@ -7,23 +7,26 @@ use kseg_format::Rejections;
 use crate::error::Error;
 use crate::sync::{AtomicU64, Ordering};
 
-/// Counts since a directory was opened.
+/// Rejection and flush counters since a data directory was opened. Each field names the equivalent Kafka
+/// metric.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Counts {
-    /// Bytes of appends that were refused for a batch above `max.message.bytes` (`BytesRejectedPerSec`).
+    /// The bytes rejected because a batch exceeded `max.message.bytes` (`BytesRejectedPerSec`).
     pub bytes_rejected: u64,
-    /// Records without a key on compacted topics (`NoKeyCompactedTopicRecordsPerSec`).
+    /// The number of records rejected by compacted topics for having no key
+    /// (`NoKeyCompactedTopicRecordsPerSec`).
     pub no_key_records: u64,
-    /// Records of the wrong format version (`InvalidMagicNumberRecordsPerSec`).
+    /// The number of records rejected for a wrong format version (`InvalidMagicNumberRecordsPerSec`).
     pub invalid_magic_records: u64,
-    /// Batches or records with a wrong checksum (`InvalidMessageCrcRecordsPerSec`).
+    /// The number of batches or records rejected for a checksum mismatch (`InvalidMessageCrcRecordsPerSec`).
     pub invalid_crc_records: u64,
-    /// Records whose offsets or sequences do not fit (`InvalidOffsetOrSequenceRecordsPerSec`).
+    /// The number of records rejected for an invalid offset or sequence
+    /// (`InvalidOffsetOrSequenceRecordsPerSec`).
     pub invalid_offset_or_sequence_records: u64,
-    /// Flushes of a segment (`LogFlushRateAndTimeMs`).
+    /// The number of segment flushes (`LogFlushRateAndTimeMs`).
     pub flushes: u64,
-    /// Time spent in them.
+    /// The total time spent flushing segments (`LogFlushRateAndTimeMs`).
     pub flush_time: Duration,
 }
 
@@ -39,7 +42,7 @@ impl Counts {
     }
 }
 
-/// The counters of a directory. Each counts by itself, and a snapshot may fall between two of them: Relaxed.
+/// The atomics behind [`Counts`]. They are independent and Relaxed, so a snapshot is not atomic.
 #[derive(Debug, Default)]
 pub(crate) struct Counters {
     bytes_rejected: AtomicU64,
@@ -52,7 +55,7 @@ pub(crate) struct Counters {
 }
 
 impl Counters {
-    /// Counts an append of `size` bytes that was refused.
+    /// Counts a rejected append of `size` bytes.
     #[cold]
     pub(crate) fn refused(&self, error: &Error, size: usize) {
         let rejections = match error {

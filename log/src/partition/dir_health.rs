@@ -1,5 +1,4 @@
-//! Whether a data directory can still be trusted: the first error of its device takes all its logs out of service.
-//! Beside it what the logs of the directory count.
+//! The health and counters of a data directory. The first device error takes all of its logs offline.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -13,15 +12,15 @@ use crate::partition::counters::Counters;
 use crate::partition::pressure::PressureGauge;
 use crate::sync::{AtomicBool, Mutex, Ordering};
 
-/// The state of a directory, shared by all who use it.
+/// The health of a data directory, shared by its logs.
 pub(crate) struct DirHealth {
     dir: PathBuf,
-    /// Set once, after the cause has been noted.
+    /// Set once, after `cause` is stored.
     offline: AtomicBool,
     cause: Mutex<Option<String>>,
-    /// How long appends and flushes take in the directory.
+    /// Append and flush latency.
     pub(crate) pressure: Arc<PressureGauge>,
-    /// What the directory's logs count.
+    /// Rejection and flush counters.
     pub(crate) counters: Counters,
 }
 
@@ -36,11 +35,10 @@ impl DirHealth {
         }
     }
 
-    /// # Errors
-    /// [`Error::Offline`] once the directory has failed.
+    /// Returns [`Error::Offline`] if the directory has failed.
     #[inline]
     pub(crate) fn check(&self) -> Result<()> {
-        // Pairs with the Release of `fail`: who sees the flag sees the cause.
+        // Pairs with the Release in `fail`, which publishes the cause.
         if self.offline.load(Ordering::Acquire) { Err(self.error()) } else { Ok(()) }
     }
 
@@ -49,13 +47,13 @@ impl DirHealth {
         Error::Offline { dir: self.dir.clone(), cause: self.cause().unwrap_or_default() }
     }
 
-    /// Why the directory is out of service; `None` while it serves.
+    /// Returns why the directory is offline, or `None` if it is online.
     pub(crate) fn cause(&self) -> Option<String> {
         self.cause.lock().clone()
     }
 
-    /// Takes the directory out of service if `error` says that it cannot be trusted. A full disk does not: what is there
-    /// can be read, and writing goes on when there is space.
+    /// Takes the directory offline if `error` is a device failure. A full disk is not: reads still work, and
+    /// writes resume when space is freed.
     pub(crate) fn note(&self, error: &Error) {
         let io = match error {
             Error::Io(io) | Error::Segment { source: kseg_segment::Error::Io(io), .. } => io,
@@ -69,15 +67,16 @@ impl DirHealth {
     pub(crate) fn fail(&self, cause: String) {
         let mut first = self.cause.lock();
         if first.is_none() {
-            error!(dir = %self.dir.display(), cause, "data directory out of service");
+            error!(dir = %self.dir.display(), cause, "data directory is now offline");
             *first = Some(cause);
             self.offline.store(true, Ordering::Release);
         }
     }
 }
 
-/// Kafka takes any I/O error for one; a full disk, a call without sense and a file that is not for us to open are not the
-/// device's fault. One that has become read-only is. Running out of descriptors or memory is not.
+/// Returns whether `io` is a device failure, which includes a file system that became read-only. Unlike in
+/// Kafka, a full disk, an invalid call, a permission error, and running out of descriptors or memory do not
+/// count.
 fn is_failure(io: &IoError) -> bool {
     use std::io::ErrorKind::{PermissionDenied, WouldBlock};
     !matches!(io.verdict(), Verdict::NoSpace | Verdict::Unsupported | Verdict::Misuse | Verdict::Fenced)

@@ -11,10 +11,11 @@ use crate::partition::background::Deferred;
 use crate::partition::{Inner, Log};
 
 impl Log {
-    /// Notes that `epoch` begins at `offset`, and writes the epoch file.
+    /// Records that leader epoch `epoch` starts at `offset`, and writes the leader epoch checkpoint.
     ///
     /// # Errors
-    /// [`Error::InvalidArgument`] for a negative epoch or offset; [`Error::Closed`], [`Error::Fenced`]; [`Error::Io`].
+    /// [`Error::InvalidArgument`] for a negative epoch or offset, [`Error::Closed`] or [`Error::Fenced`] if
+    /// the log is not writable, or [`Error::Io`] if the write fails.
     ///
     /// Source: Kafka `LeaderEpochFileCache.assign`.
     pub fn assign_epoch(&self, epoch: LeaderEpoch, offset: Offset) -> Result<()> {
@@ -24,7 +25,8 @@ impl Log {
         })
     }
 
-    /// The greatest epoch at or below `epoch`, and the offset at which it ends; `None` where nothing is known of it.
+    /// Returns the greatest leader epoch at or below `epoch` and its end offset, or `None` if that is
+    /// unknown.
     ///
     /// Source: Kafka `UnifiedLog.endOffsetForEpoch`.
     pub fn end_offset_for_epoch(&self, epoch: LeaderEpoch) -> Option<EpochEnd> {
@@ -32,7 +34,7 @@ impl Log {
         self.inner.epochs.read().end_offset_for(epoch, log_end)
     }
 
-    /// The newest leader epoch.
+    /// Returns the latest leader epoch, if any.
     pub fn latest_epoch(&self) -> Option<LeaderEpoch> {
         self.inner.epochs.read().latest().map(|e| e.epoch)
     }
@@ -54,18 +56,19 @@ impl Inner {
         if changed.write == FileWrite::Now
             && let Err(e) = self.write_epochs()
         {
-            // Not noted: the next one to try writes it.
+            // Roll back, so that a retry writes the file.
             *self.epochs.write() = before;
             return Err(e);
         }
         Ok(())
     }
 
-    /// Writes the epoch file in the background: the file may name epochs that are gone, never miss one.
+    /// Writes the epoch checkpoint in the background. Use this only for removals: the file may have stale
+    /// epochs, but must never lack one.
     pub(crate) fn write_epochs_later(self: &Arc<Self>, deferred: &mut Deferred) {
         self.defer_file_task(deferred, "leader-epoch-cache-flush", 0, |log| {
             let written = log.write_epochs();
-            // A directory that has vanished meanwhile needs no file.
+            // Ignore the error if the directory has been deleted.
             let vanished = written.is_err() && matches!(log.backend.names().stat(&log.dir), Ok(None));
             if vanished { Ok(()) } else { written }
         });

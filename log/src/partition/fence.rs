@@ -1,13 +1,13 @@
-//! [`Fence`]: a log that an error has closed for changes, and what the error was.
+//! The flag that makes a log read-only after an error.
 
 use std::fmt;
 
 use crate::sync::{AtomicBool, Mutex, Ordering};
 
-/// Set once, by the first failed sync or the first change of unknown extent; never taken back.
+/// A permanent flag, set by the first failed sync or partially applied change.
 #[derive(Default)]
 pub(crate) struct Fence {
-    /// Set after the cause has been noted.
+    /// Set after `cause` is stored.
     set: AtomicBool,
     cause: Mutex<String>,
 }
@@ -15,21 +15,21 @@ pub(crate) struct Fence {
 impl Fence {
     #[inline]
     pub(crate) fn is_set(&self) -> bool {
-        // Pairs with the Release of `set`: who sees the flag sees the cause.
+        // Pairs with the Release in `set`, which publishes the cause.
         self.set.load(Ordering::Acquire)
     }
 
     /// Sets the fence, unless it is set already.
     pub(crate) fn set(&self, cause: &impl fmt::Display) {
         let mut first = self.cause.lock();
-        // Set under the lock alone, so Relaxed.
+        // Relaxed: the flag is only written under the lock.
         if !self.set.load(Ordering::Relaxed) {
             *first = cause.to_string();
             self.set.store(true, Ordering::Release);
         }
     }
 
-    /// The first error in words; empty where there was none.
+    /// Returns the first error's message, or an empty string if the fence is not set.
     pub(crate) fn cause(&self) -> String {
         self.cause.lock().clone()
     }

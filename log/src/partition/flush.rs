@@ -12,15 +12,15 @@ use crate::partition::{Inner, Log};
 use crate::sync::Ordering;
 
 impl Log {
-    /// Makes everything below the log end offset durable, and moves the recovery point there. With `force_active` an
-    /// empty active segment is flushed too, as at an orderly stop.
+    /// Makes all records appended so far durable, and advances the recovery point past them.
     ///
-    /// Appends go on meanwhile; what they add is not covered. Whoever flushes or waits for records to be durable at the same
-    /// time is served by the same syncs.
+    /// With `force_active`, the active segment is synced even if it is empty, as on a clean shutdown. Appends
+    /// continue during the flush but are not guaranteed to be covered. Concurrent flushes and durability
+    /// handles share syncs.
     ///
     /// # Errors
-    /// [`Error::Segment`] where a sync fails: the log takes no more appends until it is opened again, and the recovery
-    /// point stays.
+    /// [`Error::Segment`] if a sync fails. The recovery point is unchanged, and the log rejects appends until
+    /// it is reopened.
     ///
     /// Source: Kafka `UnifiedLog.flush`.
     pub fn flush(&self, force_active: bool) -> Result<()> {
@@ -35,16 +35,16 @@ impl Log {
 }
 
 impl Inner {
-    /// Makes durable what lies below `end` (with `inclusive`, also a segment that begins there), then moves the recovery
-    /// point. Holds no lock across I/O; tells nobody who waits.
+    /// Syncs the records below `end` and advances the recovery point. With `inclusive`, also syncs a segment
+    /// that starts at `end`. Holds no lock across I/O and does not wake waiters.
     pub(crate) fn flush_to(&self, end: Offset, inclusive: bool) -> Result<()> {
         self.check_health()?;
         if self.closed.load(Ordering::Acquire) {
-            // One that is being closed in an orderly way is durable at the end of that.
+            // Wait for a close in progress, which makes the log durable.
             drop(self.writer.lock());
         }
         let flushed = self.track_health(self.flush_once(end, inclusive));
-        // Pairs with the store of `close`, which lets go of files that are still to be looked at here.
+        // Pairs with the store in `close`. A concurrent close may have released the files during the flush.
         if flushed.is_err() && self.closed.load(Ordering::Acquire) {
             drop(self.writer.lock());
             return if self.marks.read().durable >= end { Ok(()) } else { flushed };
@@ -52,9 +52,9 @@ impl Inner {
         flushed
     }
 
-    /// One round of syncs; moves no mark where a truncation came in between.
+    /// Runs one round of syncs. The marks do not advance if a truncation happened meanwhile.
     fn flush_once(&self, end: Offset, inclusive: bool) -> Result<()> {
-        // The marks come first: a truncation that is not in them shows when the sync is done.
+        // Copy the marks first, so that any later truncation is detected after the sync.
         let begun = self.marks();
         let flush_end = if inclusive { end.next() } else { end };
         if flush_end <= begun.durable {
@@ -64,7 +64,7 @@ impl Inner {
             return Err(self.fenced());
         }
         if self.closed.load(Ordering::Acquire) && !self.abandoned.load(Ordering::Acquire) {
-            // The partition has moved, and this is its old place.
+            // The partition has moved to another data directory.
             return Ok(());
         }
         let segments = self.segments();
@@ -79,14 +79,14 @@ impl Inner {
         Ok(())
     }
 
-    /// Flushes the segments of a list that may hold offsets of `[from, to)`.
+    /// Flushes the segments that overlap `[from, to)`.
     fn sync_segments(&self, segments: &Segments, from: Offset, to: Offset) -> Result<()> {
         let active = segments.active().map(|s| s.base_offset());
         for segment in segments.range(from, to)? {
             let sealed = active != Some(segment.base_offset());
             let begin = Instant::now();
             let flushed = self.fence_on(segment.flush(sealed).map_err(|e| self.wrap(e)));
-            // One that has left the log meanwhile need not be durable, and its files may be gone.
+            // A segment removed meanwhile need not be durable, and its files may be gone.
             let left = || !self.segments().as_slice().iter().any(|s| Arc::ptr_eq(s, segment));
             if flushed.is_err() && !self.fence.is_set() && left() {
                 continue;
@@ -101,20 +101,20 @@ impl Inner {
         Ok(())
     }
 
-    /// Makes durable the names of segments that were made since this was done last.
+    /// Syncs the directory if its entries have changed since the last sync.
     pub(crate) fn sync_dir_changes(&self) -> Result<()> {
-        // Pairs with the additions: what was counted has its name.
+        // Pairs with the increments, each of which follows its change.
         let made = self.dir_changes.load(Ordering::Acquire);
         if self.dir_changes_synced.load(Ordering::Acquire) >= made {
             return Ok(());
         }
         let synced = match self.backend.names().sync_dir(&self.dir) {
-            // It has been renamed or removed, and the log in it is about to go.
+            // The directory was renamed or removed, so this log is being deleted.
             Err(e) if e.verdict() == Verdict::Absent => Ok(()),
             synced => synced.map_err(Error::from),
         };
         if synced.is_ok() {
-            // Two may do this at a time, and the one that counted less may be the later one. Pairs with the load above.
+            // Concurrent syncs can finish out of order, hence `fetch_max`. Pairs with the load above.
             self.dir_changes_synced.fetch_max(made, Ordering::Release);
         }
         self.fence_on(synced)

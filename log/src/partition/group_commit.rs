@@ -1,22 +1,26 @@
-//! Group commit of a log, and [`Durability`], the handle on records that will be durable.
+//! Group commit: sharing one sync among all callers that wait for durability.
 //!
-//! What a handle waits for is a mark of the log (`marks.rs`, `durable`): it has passed a record once the record's bytes are
-//! durable, those of all records before it, and the names of the files that they are in, so that recovery finds them. One flush of the log
-//! serves all who wait: whoever blocks while none is going on runs it on its own thread, up to the log end as it is then;
-//! whoever comes meanwhile waits for its end, and the first who needs more runs the next. Handles that are only polled are
-//! served by whoever flushes, and if nobody does by a task of the log's scheduler. Whoever runs a flush waits, for less than
-//! two of them take, for those who were served by the one before and are about to share this one; it sleeps meanwhile, which
-//! leaves the processor to them, and is woken when nearly all are here.
+//! A [`Durability`] handle waits for `Marks::durable` to pass its records. At that point the records, all
+//! earlier records and their directory entries are synced, so recovery will find them.
 //!
-//! Each handle has an entry in the committer's table until it has its answer, which it gets before anything changes that it was
-//! about: a truncation answers those whose records it drops, a failed flush all that are waiting, and a close all there are. The
-//! entries lie there by their offsets: a flush takes those that it serves off together. What has been taken off and was not refused is
-//! durable, so most answers are nowhere but in that.
+//! - A caller that blocks while no flush is running becomes the *flush leader*. It flushes up to the current
+//!   log end on its own thread.
+//! - Later callers wait for that flush. The first one that it did not cover leads the next.
+//! - Awaited handles are completed by any flush. A scheduler task flushes for them if no other thread does.
+//! - The leader pauses briefly, so that callers woken by the previous flush can join the next. See
+//!   [`FlushPacing`].
 //!
-//! Invariants, each with a model in `tests/loom.rs`: nothing is acknowledged before a sync that began after it was
-//! written; everybody wakes; a fence reaches everybody.
+//! Pending handles are stored in a table ordered by offset, so a flush removes the completed ones in one
+//! operation. Only failures are recorded: a handle that is neither pending nor failed is durable. A handle is
+//! resolved before its records can change. A truncation fails the handles of the removed records, a failed
+//! flush fails all pending handles, and a close resolves all handles.
 //!
-//! *Lock order*: the log's mutex, the table, the offsets. Nothing here is held across a sync.
+//! Invariants, each with a model in `tests/loom.rs`:
+//! - A record is acknowledged only by a sync that started after it was written.
+//! - Every waiter is woken.
+//! - Every waiter observes a fence.
+//!
+//! Lock order: the writer lock, the table, the marks. None is held across a sync.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -35,21 +39,21 @@ use crate::sync::{
     yield_now,
 };
 
-/// The longest that a flush is put off for others, and of that without that one of them comes; less where a flush takes less.
-/// Who is to come at once has come by then, and a slow device does not make those wait longer who are there.
+/// Caps on the leader's pause: in total, and without a new arrival. They prevent a slow device from adding
+/// delay for callers that are already waiting.
 const WAIT_MAX: Duration = Duration::from_millis(1);
 const IDLE_MAX: Duration = Duration::from_micros(200);
 
-/// Who waits for records of one log to be durable.
+/// The group commit state of one log.
 #[derive(Debug)]
 pub(crate) struct GroupCommit {
     table: Mutex<CommitState>,
-    /// Threads and tasks that wait for a flush; of each moment, so that whoever runs the next one can watch them come
-    /// without the lock that they come by. Orders nothing: Relaxed.
+    /// The number of waiting threads and tasks, which the leader can watch without locking the table.
+    /// Relaxed, because it orders nothing.
     here: AtomicUsize,
 }
 
-/// A thread that waits. Woken by itself, and not through a lock that all of them would queue for.
+/// A blocked thread. Each is unparked individually, so that waking does not contend on a lock.
 #[derive(Debug)]
 struct Waiter {
     thread: Thread,
@@ -58,10 +62,9 @@ struct Waiter {
 
 #[derive(Debug, Default)]
 struct CommitState {
-    /// Handles without an answer, by the offset below which records are to be durable and their number; with the waker
-    /// of those that are awaited.
+    /// Unresolved handles by end offset and ID, each with its waker if it is being awaited.
     pending: BTreeMap<(Offset, u64), Option<Waker>>,
-    /// Those whose records are not known to be durable, and why. All others have been told that theirs are.
+    /// Failed handles by ID, with the cause.
     refused: BTreeMap<u64, Arc<str>>,
     last_id: u64,
     flushing: bool,
@@ -69,25 +72,24 @@ struct CommitState {
     waiting: Vec<Arc<Waiter>>,
     /// Pending handles that have a waker.
     awaited: usize,
-    /// A task of the scheduler looks after those that are only polled.
+    /// Whether a scheduler task is flushing for awaited handles.
     attended: bool,
     pace: FlushPacing,
-    /// Who is about to flush and sleeps until nearly all are here, or some time has passed.
+    /// The flush leader, while it sleeps waiting for other callers to join.
     gathering: Option<Thread>,
 }
 
-/// How long the next flush is put off for those whom the last one served: they may be about to append again, and to share
-/// it.
+/// Statistics that decide how long the leader waits for the previous flush's callers to append again.
 ///
-/// Not longer than two flushes take, and only while more of them come: a flush that is run beside them instead serves few, and
-/// slows down their writes. A lone writer is not waited for.
+/// Flushing immediately would serve few callers and slow down the others' writes. The leader waits for at
+/// most two flush durations, and only while callers keep arriving. A single writer never waits.
 #[derive(Clone, Copy, Debug, Default)]
 struct FlushPacing {
-    /// How many waited before the last flush was over.
+    /// The number of waiters at the end of the last flush.
     expected: usize,
-    /// When the last one was over before which anybody waited.
+    /// The end time of the last flush that had waiters.
     ended: Option<Moment>,
-    /// The least that a flush has taken of late.
+    /// The shortest recent flush duration.
     quickest: Duration,
 }
 
@@ -96,7 +98,7 @@ impl GroupCommit {
         Self { table: Mutex::new(CommitState::default()), here: AtomicUsize::new(0) }
     }
 
-    /// Waits until the flush that is going on has ended, or something else was answered.
+    /// Blocks until the running flush ends or another event resolves handles.
     fn wait_for_end(&self, mut table: MutexGuard<'_, CommitState>) {
         let waiting = Arc::new(Waiter { thread: current(), woken: AtomicBool::new(false) });
         table.waiting.push(Arc::clone(&waiting));
@@ -108,7 +110,7 @@ impl GroupCommit {
         }
     }
 
-    /// Takes note of how many wait. Under the lock of the table.
+    /// Publishes the number of waiters, and wakes the leader if nearly all have arrived.
     fn count(&self, table: &mut CommitState) {
         let here = table.waiting.len() + table.awaited;
         self.here.store(here, Ordering::Relaxed);
@@ -119,7 +121,7 @@ impl GroupCommit {
         }
     }
 
-    /// Puts the next flush off for those who are about to share it. `pace` is from when the caller began to lead.
+    /// Waits for other callers to join the next flush. `pace` is a copy taken when the caller became leader.
     fn gather(&self, pace: FlushPacing) {
         let Some(ended) = pace.ended else { return };
         let (mut before, mut since) = (None, ended);
@@ -144,19 +146,19 @@ impl GroupCommit {
 }
 
 impl FlushPacing {
-    /// Whether so many are here that the leader, if it sleeps, is to be woken: that takes as long as the last ones take.
+    /// Returns whether enough callers have arrived to wake the leader. The rest arrive while it wakes up.
     fn is_nearly(&self, here: usize) -> bool {
         here >= self.expected - self.expected / 8
     }
 
-    /// A flush that began at `begun` is over, before which `waited` waited beside who ran it.
+    /// Records a flush that started at `begun` and had `waited` waiters, excluding the leader.
     fn flushed(&mut self, begun: Moment, waited: usize) {
         self.expected = waited;
-        // Nobody will be waited for, and a lone writer's flush is not to be held up by a clock.
+        // Avoid reading the clock for a single writer, which never waits.
         if waited > 0 {
             let ended = Moment::now();
             let took = ended.duration_since(begun);
-            // Goes up slowly where flushes have become slower.
+            // Let the minimum drift upwards in case flushes have become slower.
             let before = self.quickest + self.quickest / 16 + Duration::from_micros(1);
             self.quickest = if self.ended.is_none() { took } else { took.min(before) };
             self.ended = Some(ended);
@@ -165,8 +167,8 @@ impl FlushPacing {
 }
 
 impl CommitState {
-    /// Answers the pending handles on records below `durable`, and with `not` those of the others that reach above its
-    /// offset; returns those to be woken for it.
+    /// Completes the handles that end at or below `durable`. If `not` is set, fails the remaining handles
+    /// that end above its offset. Returns the wakers to call.
     fn settle(&mut self, durable: Offset, not: Option<(Offset, Arc<str>)>) -> Vec<Waker> {
         let later = self.pending.split_off(&(durable.next(), 0));
         let served = std::mem::replace(&mut self.pending, later);
@@ -183,8 +185,9 @@ impl CommitState {
 }
 
 impl Inner {
-    /// A handle on all records below `end`. Under the log's mutex, or the records could be cut before anybody knows.
-    pub(crate) fn ask(self: &Arc<Self>, end: Offset) -> Durability {
+    /// Creates a handle for the records below `end`. The caller must hold the writer lock, so that a
+    /// truncation cannot miss the handle.
+    pub(crate) fn register_durability(self: &Arc<Self>, end: Offset) -> Durability {
         let mut table = self.group_commit.table.lock();
         table.last_id += 1;
         let id = table.last_id;
@@ -192,13 +195,12 @@ impl Inner {
         Durability { log: Arc::clone(self), id, end, served: false }
     }
 
-    /// Whether records below `end` are durable.
+    /// Returns whether the records below `end` are durable.
     fn reached(&self, end: Offset) -> bool {
         self.marks.read().durable >= end
     }
 
-    /// Answers, of those that have no answer yet, all that are durable, and with `not` those of the others that reach above
-    /// its offset.
+    /// Resolves handles with [`CommitState::settle`] and wakes their waiters.
     fn settle(&self, not: Option<(Offset, Arc<str>)>) {
         let mut table = self.group_commit.table.lock();
         let wakers = self.settle_in(&mut table, not);
@@ -208,30 +210,29 @@ impl Inner {
         wake(waiting, wakers);
     }
 
-    /// As [`settle`](Self::settle), but returns those to be woken.
+    /// Like [`settle`](Self::settle), but returns the wakers instead of calling them.
     fn settle_in(&self, table: &mut CommitState, not: Option<(Offset, Arc<str>)>) -> Vec<Waker> {
-        // Read under the table's lock: a mark from before a truncation would speak for whoever has asked since.
+        // Read under the table lock. A value from before a truncation could wrongly complete newer handles.
         let durable = self.marks.read().durable;
         table.settle(durable, not)
     }
 
-    /// More is durable: answers those that waited for it.
+    /// Completes the handles whose records have become durable.
     pub(crate) fn settle_durable(&self) {
         self.settle(None);
     }
 
-    /// The log is about to be cut at `to`: nobody will be told of records behind it that they are durable, but for those
-    /// that are so already.
+    /// Fails the handles that end above `to` and are not yet durable. Call this before truncating to `to`.
     pub(crate) fn settle_cut(&self, to: Offset) {
-        self.settle(Some((to, "they were truncated before they were known to be durable".into())));
+        self.settle(Some((to, "the records were truncated before a flush completed".into())));
     }
 
-    /// Nobody who waits will be told that anything is durable, but what is so already.
+    /// Fails all handles that are not yet durable.
     pub(crate) fn settle_failed(&self, cause: &impl fmt::Display) {
         self.settle(Some((Offset::ZERO, cause.to_string().into())));
     }
 
-    /// Runs a flush for all who wait. `table` says that none is going on.
+    /// Flushes as the leader. No other group flush may be running.
     fn lead(self: &Arc<Self>, mut table: MutexGuard<'_, CommitState>) -> Result<()> {
         table.flushing = true;
         let pace = table.pace;
@@ -254,13 +255,11 @@ impl Inner {
         result
     }
 
-    /// Makes durable what lies below `end`, or what a truncation leaves of it, by a flush that serves all who wait.
-    ///
-    /// # Errors
-    /// That of the flush.
+    /// Makes the records below `end` durable through group commit, excluding any that are truncated
+    /// meanwhile.
     pub(crate) fn flush_for(self: &Arc<Self>, end: Offset) -> Result<()> {
         self.check_health()?;
-        // Pairs with the stores of those that close: no flush moves a mark any more.
+        // Pairs with the stores on close, after which flushes no longer advance the marks.
         let closed = || self.closed.load(Ordering::Acquire);
         self.wait_until(|_| {
             if self.reached(end) || self.reached(self.log_end()) || closed() {
@@ -272,7 +271,7 @@ impl Inner {
         if closed() { self.flush_to(end, false) } else { Ok(()) }
     }
 
-    /// Waits for an answer, running flushes where nobody else does.
+    /// Blocks until `answer` returns a result, leading a flush whenever none is running.
     fn wait_until(self: &Arc<Self>, answer: impl Fn(&CommitState) -> Option<Result<()>>) -> Result<()> {
         loop {
             let table = self.group_commit.table.lock();
@@ -282,7 +281,7 @@ impl Inner {
             if table.flushing {
                 self.group_commit.wait_for_end(table);
             } else if let Err(error) = self.lead(table) {
-                // What it failed at may lie behind these records.
+                // The failure may affect only later records.
                 return match answer(&self.group_commit.table.lock()) {
                     Some(Ok(())) => Ok(()),
                     _ => Err(error),
@@ -291,8 +290,8 @@ impl Inner {
         }
     }
 
-    /// Runs a flush if anybody waits for one by a waker alone, and has itself called again then.
-    fn attend(self: &Arc<Self>) {
+    /// Flushes for awaited handles, and reschedules itself until there are none.
+    fn flush_awaited(self: &Arc<Self>) {
         let mut table = self.group_commit.table.lock();
         while table.flushing && table.awaited > 0 {
             self.group_commit.wait_for_end(table);
@@ -302,15 +301,15 @@ impl Inner {
             table.attended = false;
             return;
         }
-        // A failure has been told to all who wait.
+        // `lead` reports a failure to every waiter.
         let _ = self.lead(table);
-        // Other work of the scheduler has its turn in between.
-        self.attend_later();
+        // Reschedule instead of looping, so that other tasks can run.
+        self.schedule_flush_awaited();
     }
 
-    fn attend_later(self: &Arc<Self>) {
+    fn schedule_flush_awaited(self: &Arc<Self>) {
         let log = Arc::clone(self);
-        self.scheduler.schedule("sync-asked", 0, Box::new(move || log.attend()));
+        self.scheduler.schedule("sync-asked", 0, Box::new(move || log.flush_awaited()));
     }
 }
 
@@ -323,50 +322,53 @@ fn wake(waiting: Vec<Arc<Waiter>>, wakers: Vec<Waker>) {
     wakers.into_iter().for_each(Waker::wake);
 }
 
-/// The promise that records of a log will be durable: to be waited on, asked, or awaited.
+/// A handle that completes when appended records are durable. Call [`wait`](Self::wait) or await it.
 ///
-/// It is kept once the records survive a loss of power and will be found again by whoever opens the log: their bytes, all
-/// records before them, and the names of their segments are durable. One flush serves all who wait at the same time.
-/// Dropping it takes nothing back. While nobody waits or awaits, no flush is run for its sake.
+/// Durable records survive a power failure: their bytes, all earlier records and their segments' directory
+/// entries are synced. Concurrent waiters share one flush. The handle starts no flush until it is waited on
+/// or awaited, and dropping it does not undo the append.
 ///
-/// An error says that the records are not known to be durable: a flush failed, they were truncated, or the log was
-/// abandoned. They may be there all the same.
+/// An error means that a flush failed, the records were truncated, or the log was abandoned. The records may
+/// still be on disk.
 ///
-/// The future needs no runtime. Its flush is run by whoever waits for another handle or flushes the log, else as a task
-/// of the log's [`Scheduler`](crate::Scheduler): one that runs its tasks on a thread of its own, as
-/// [`ThreadScheduler`](crate::ThreadScheduler), or each poll waits for a flush for itself alone.
-#[must_use = "nothing becomes durable by it until it is waited on or awaited"]
+/// The future needs no async runtime. If no other thread flushes the log, the flush runs on the log's
+/// [`Scheduler`](crate::Scheduler). Use one with its own thread, such as
+/// [`ThreadScheduler`](crate::ThreadScheduler). With a scheduler that runs tasks inline, polling blocks for a
+/// whole flush.
+#[must_use = "a durability handle starts no flush unless you call `wait` or await it"]
 pub struct Durability {
     log: Arc<Inner>,
     id: u64,
     end: Offset,
-    /// Its answer was taken, and it has no entry any more.
+    /// Whether polling has seen the handle succeed and leave the table, so that `drop` can skip the lock.
     served: bool,
 }
 
 impl Log {
-    /// A handle on all records below the log end offset, as it is now.
+    /// Returns a handle that completes when all records appended so far are durable.
     ///
     /// # Errors
-    /// [`Error::Closed`], [`Error::Fenced`], [`Error::Offline`].
+    /// [`Error::Closed`], [`Error::Fenced`] or [`Error::Offline`] if the log is not writable.
     pub fn durability(&self) -> Result<Durability> {
         self.inner.locked(|_, _| {
             self.inner.check_writable()?;
-            Ok(self.inner.ask(self.inner.log_end()))
+            Ok(self.inner.register_durability(self.inner.log_end()))
         })
     }
 }
 
 impl Durability {
-    /// All records below this offset will be durable.
+    /// Returns the exclusive end offset of the records that this handle covers.
     pub fn end_offset(&self) -> Offset {
         self.end
     }
 
-    /// Blocks until it is so; runs the flush itself, for all who wait, if no other thread does.
+    /// Blocks until the records are durable. If no flush is running, the calling thread flushes for all
+    /// waiters.
     ///
     /// # Errors
-    /// [`Error::NotDurable`]; to the one that ran a flush that failed, its error.
+    /// The flush error if this thread's flush failed. Otherwise [`Error::NotDurable`] if durability cannot be
+    /// confirmed.
     pub fn wait(self) -> Result<()> {
         self.wait_for()
     }
@@ -375,8 +377,9 @@ impl Durability {
         self.log.wait_until(|table| self.answer(table))
     }
 
-    /// The answer, if there is one already. Runs no flush, and asks nobody for one: who looks again and again waits for ever
-    /// where nothing else flushes the log. Poll the future for that.
+    /// Returns the result if the handle has completed, or `None` if it is still pending.
+    ///
+    /// This does not start a flush. Call [`wait`](Self::wait) or await the handle to make progress.
     pub fn check(&self) -> Option<Result<()>> {
         self.answer(&self.log.group_commit.table.lock())
     }
@@ -386,16 +389,16 @@ impl Durability {
     }
 
     fn answer(&self, table: &CommitState) -> Option<Result<()>> {
-        if table.pending.contains_key(&self.key()) { self.foreseen() } else { Some(self.given(table)) }
+        if table.pending.contains_key(&self.key()) { self.early_result() } else { Some(self.given(table)) }
     }
 
-    /// The answer of a handle that is not pending any more.
+    /// Returns the result of a resolved handle.
     fn given(&self, table: &CommitState) -> Result<()> {
         table.refused.get(&self.id).map_or(Ok(()), |cause| Err(self.not(cause)))
     }
 
-    /// The answer that one that is pending is about to get, where the log's state already says so.
-    fn foreseen(&self) -> Option<Result<()>> {
+    /// Returns the result of a pending handle, if the log's state already determines it.
+    fn early_result(&self) -> Option<Result<()>> {
         if self.log.reached(self.end) {
             return Some(Ok(()));
         }
@@ -414,7 +417,7 @@ impl Future for Durability {
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let mut table = self.log.group_commit.table.lock();
         let before = match table.pending.get_mut(&self.key()) {
-            Some(entry) => match self.foreseen() {
+            Some(entry) => match self.early_result() {
                 Some(answer) => return Poll::Ready(answer),
                 None => entry.replace(context.waker().clone()),
             },
@@ -431,11 +434,11 @@ impl Future for Durability {
         }
         let attended = std::mem::replace(&mut table.attended, true);
         drop(table);
-        // Not under the lock: the last handle of a task may be what another handle is dropped with.
+        // Drop the waker outside the lock: it may drop a task that owns another handle.
         drop(before);
         if !attended {
-            self.log.attend_later();
-            // A scheduler may have run it at once.
+            self.log.schedule_flush_awaited();
+            // The scheduler may have run the flush inline.
             if let Some(answer) = self.check() {
                 return Poll::Ready(answer);
             }
@@ -462,7 +465,7 @@ impl Drop for Durability {
             table.awaited -= 1;
             group_commit.count(&mut table);
         }
-        // As in `poll`.
+        // Drop the waker outside the lock, as in `poll`.
         drop(table);
         drop(waker);
     }

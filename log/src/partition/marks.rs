@@ -1,29 +1,29 @@
-//! The offsets of a log: one value, changed as a whole, copied by readers.
+//! The offsets of a log, stored as one value so that readers get a consistent copy.
 
 use kseg_format::Offset;
 
-/// Where an offset lies.
+/// The physical location of an offset: a segment and a byte position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Place {
     /// Base offset of the segment.
     pub segment: Offset,
-    /// Byte position in its `.log` file.
+    /// The byte position in the segment's `.log` file.
     pub position: u64,
 }
 
-/// An offset and, where it has been looked up, its place (Kafka's `LogOffsetMetadata`).
+/// An offset with an optional cached location (Kafka's `LogOffsetMetadata`).
 ///
-/// The offset is what was set: finding its place never moves it, also where it lies inside a batch or in a gap.
+/// Resolving the location never changes the offset, even if it is inside a batch or in a gap.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Mark {
     /// The offset.
     pub(crate) offset: Offset,
-    /// Its place, if known.
+    /// The location, if known.
     pub(crate) place: Option<Place>,
 }
 
 impl Mark {
-    /// A mark whose place is not known.
+    /// Creates a mark with an unknown location.
     pub(crate) const fn at(offset: Offset) -> Self {
         Mark { offset, place: None }
     }
@@ -31,32 +31,33 @@ impl Mark {
 
 /// All offsets of a log.
 ///
-/// Normally `log_start <= last stable <= high_watermark <= log_end` and `recovery_point <= log_end`. A log that was
-/// truncated fully with a log start above its end has its log start and high watermark above the end until data come.
+/// Normally `log_start <= last stable <= high_watermark <= log_end` and `recovery_point <= log_end`. A full
+/// truncation can put the log start and high watermark above the log end, until appends catch up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Marks {
     /// First offset that may be read.
     pub(crate) log_start: Offset,
-    /// Next offset to be written; its place is always known.
+    /// The next offset to be written. Its location is always known.
     pub(crate) log_end: Mark,
     /// Exclusive bound of committed records.
     pub(crate) high_watermark: Mark,
-    /// First offset of a transaction that is not decided, or whose decision is not committed.
+    /// The start of the earliest transaction that is open, or whose marker is not below the high watermark.
     pub(crate) first_unstable: Option<Mark>,
     /// First offset not known to be durable, or the log start offset where that is higher.
     pub(crate) recovery_point: Offset,
-    /// All records below are durable, those that were deleted since included: what recovery may walk over.
+    /// All records below this offset are synced. Unlike `recovery_point`, it does not advance with the log
+    /// start, because recovery may still scan deleted records.
     pub(crate) durable: Offset,
-    /// The count of replacements that the places belong to, as the segment list has it.
+    /// The segment list's swap count that the cached locations are valid for.
     pub(crate) swaps: u64,
     /// Counts truncations.
     pub(crate) truncations: u64,
-    /// The lowest offset above which a truncation has dropped anything, since a move last asked.
+    /// The lowest truncation offset since the last `Log::take_dropped`. Used when moving a partition.
     pub(crate) dropped_from: Option<Offset>,
 }
 
 impl Marks {
-    /// Exclusive bound of decided transactions below the high watermark.
+    /// Returns the last stable offset: the lower of the first unstable offset and the high watermark.
     pub(crate) fn last_stable(&self) -> Mark {
         match self.first_unstable {
             Some(unstable) if unstable.offset < self.high_watermark.offset => unstable,
@@ -64,7 +65,7 @@ impl Marks {
         }
     }
 
-    /// Segments have been replaced: what lay in them lies elsewhere.
+    /// Clears cached locations that point into the replaced segments `gone`.
     pub(crate) fn forget_places(&mut self, gone: &[Offset], swaps: u64) {
         let forget = |mark: &mut Mark| {
             if mark.place.is_some_and(|place| gone.contains(&place.segment)) {
@@ -78,22 +79,23 @@ impl Marks {
         self.swaps = swaps;
     }
 
-    /// Sets the log end; the recovery point never lies behind it.
+    /// Sets the log end, and lowers the recovery point to it if necessary.
     pub(crate) fn set_log_end(&mut self, offset: Offset, place: Place) {
         self.log_end = Mark { offset, place: Some(place) };
         self.recovery_point = self.recovery_point.min(offset);
         self.durable = self.durable.min(offset);
     }
 
-    /// Sets the log end where a truncation has dropped what lay at or above `from`.
+    /// Sets the log end after a truncation removed the records at or above `from`.
     pub(crate) fn truncate(&mut self, from: Offset, offset: Offset, place: Place) {
         self.set_log_end(offset, place);
         self.truncations += 1;
         self.dropped_from = Some(self.dropped_from.map_or(from, |before| before.min(from)));
     }
 
-    /// Moves the recovery point up to `end`, of which the sync began when the marks were `begun`. What was truncated since may
-    /// have been written anew, beside the sync: then it stays. Returns whether it counted.
+    /// Advances the recovery point to `end` after a sync. `begun` holds the marks from before the sync.
+    /// Returns `false` and changes nothing if a truncation intervened, because those offsets may now hold
+    /// unsynced records.
     pub(crate) fn flushed(&mut self, end: Offset, begun: &Marks) -> bool {
         if self.truncations != begun.truncations {
             return false;
@@ -103,7 +105,7 @@ impl Marks {
         true
     }
 
-    /// Where the high watermark has reached the log end it goes on with it.
+    /// Sets the high watermark to the log end if it is at or above it. Returns whether the mark changed.
     pub(crate) fn refresh_high_watermark(&mut self) -> bool {
         if self.high_watermark.offset >= self.log_end.offset {
             let moved = self.high_watermark != self.log_end;
@@ -117,7 +119,7 @@ impl Marks {
     pub(crate) fn set_high_watermark(&mut self, offset: Offset) -> Offset {
         let mark = if offset < self.log_start { Mark::at(self.log_start) } else { Mark::at(offset) };
         self.high_watermark = if mark.offset >= self.log_end.offset {
-            // A log start above the log end (see above) keeps the high watermark with it.
+            // If the log start is above the log end, the high watermark stays at the log start.
             if mark.offset == self.log_start && self.log_start > self.log_end.offset {
                 mark
             } else {

@@ -1,22 +1,23 @@
-//! Whoever wants to know when the high watermark moves.
+//! High watermark notifications.
 
 use std::fmt;
 use std::sync::Arc;
 
 use kseg_format::Offset;
 
-/// Is told of a log's high watermark whenever it has changed, up or down, in the order of the changes.
+/// A callback invoked each time a log's high watermark rises or falls, in order.
 ///
-/// It is called with the log's mutex held: it may read from the log, and must not change it, nor take long.
+/// It runs while the log's writer lock is held. It may read records and offsets, but must not modify the log
+/// and should return quickly.
 ///
 /// Source: Kafka `LogOffsetsListener`.
 #[derive(Clone)]
 pub struct Observer(Arc<dyn Fn(Offset) + Send + Sync>);
 
 impl Observer {
-    /// One that calls `told`.
-    pub fn new(told: impl Fn(Offset) + Send + Sync + 'static) -> Observer {
-        Observer(Arc::new(told))
+    /// Creates an observer that calls `callback` with each new high watermark.
+    pub fn new(callback: impl Fn(Offset) + Send + Sync + 'static) -> Observer {
+        Observer(Arc::new(callback))
     }
 
     pub(crate) fn notify(&self, high_watermark: Offset) {

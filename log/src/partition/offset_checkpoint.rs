@@ -1,4 +1,4 @@
-//! [`OffsetCheckpoint`]: one file of offsets by partition, of which nothing is lost unseen.
+//! Reading and writing checkpoint files that map partitions to offsets.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -9,44 +9,43 @@ use tracing::warn;
 
 use crate::error::Result;
 
-/// Largest checkpoint that is read: far above a line for each of a million partitions.
+/// The maximum file size to read, ample for a million partitions.
 const SIZE_MAX: u64 = 512 * 1024 * 1024;
 
-/// What follows the name of a checkpoint that could not be read and has been replaced since.
+/// The suffix for the backup of a corrupt checkpoint.
 const DAMAGED: &str = ".damaged";
 
-/// A file of offsets by partition, as a data directory has four of them.
+/// A checkpoint file that maps partitions to offsets, such as `recovery-point-offset-checkpoint`.
 ///
-/// One that cannot be read is taken for one without entries, and said to be so; before something else is written in its place
-/// it is kept beside it as `<name>.damaged` (or `<name>.damaged.1` and so on where there is one already), which Kafka
-/// ignores.
+/// A corrupt file is treated as empty, and a warning is logged. Before it is overwritten, it is copied to
+/// `<name>.damaged`, or `<name>.damaged.1` and so on if that exists. Kafka ignores these copies.
 #[derive(Debug)]
 pub struct OffsetCheckpoint {
     path: PathBuf,
-    /// What is wrong with the file as it was last read; none once it has been written.
+    /// The parse error from the last read. Cleared by a write.
     damage: Option<CheckpointError>,
 }
 
 impl OffsetCheckpoint {
-    /// The file at `path`, which need not be there. Nothing is read yet.
+    /// Creates a handle for the file at `path`, which need not exist. This does no I/O.
     pub fn new(path: impl Into<PathBuf>) -> OffsetCheckpoint {
         OffsetCheckpoint { path: path.into(), damage: None }
     }
 
-    /// The file.
+    /// Returns the file's path.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// What is wrong with the file, with its line: as it was last read, and not written since.
+    /// Returns the parse error from the last read, including its line number. A successful write clears it.
     pub fn damage(&self) -> Option<&CheckpointError> {
         self.damage.as_ref()
     }
 
-    /// The entries; none where there is no file, or it is damaged.
+    /// Reads the entries. Returns an empty map if the file is missing or corrupt.
     ///
     /// # Errors
-    /// [`Error::Io`](crate::Error::Io).
+    /// [`Error::Io`](crate::Error::Io) if the read fails.
     pub fn read(&mut self, names: &dyn Namespace) -> Result<BTreeMap<TopicPartition, Offset>> {
         let bytes = names.read(&self.path, SIZE_MAX)?.unwrap_or_default();
         match parse_offsets(&bytes) {
@@ -57,7 +56,7 @@ impl OffsetCheckpoint {
             Err(error) => {
                 let error = error.in_file(&self.path);
                 if self.damage.as_ref() != Some(&error) {
-                    warn!(%error, "damaged checkpoint: taken for one without entries");
+                    warn!(%error, "treating corrupt checkpoint as empty");
                 }
                 self.damage = Some(error);
                 Ok(BTreeMap::new())
@@ -65,10 +64,11 @@ impl OffsetCheckpoint {
         }
     }
 
-    /// Puts these entries in the place of what the file holds, atomically and durably; a damaged file is kept aside first.
+    /// Replaces all entries, atomically and durably. If the last read found the file corrupt, it is backed up
+    /// first.
     ///
     /// # Errors
-    /// [`Error::Io`](crate::Error::Io): the file has its old content.
+    /// [`Error::Io`](crate::Error::Io) if the write fails. The file keeps its old contents.
     pub fn write<'a>(
         &mut self,
         names: &dyn Namespace,
@@ -82,10 +82,11 @@ impl OffsetCheckpoint {
         Ok(())
     }
 
-    /// Sets the entry of one partition, or takes it out; what is so already is not written.
+    /// Sets a partition's offset, or removes its entry if `offset` is `None`. Writes the file only if the
+    /// entry changes.
     ///
     /// # Errors
-    /// [`Error::Io`](crate::Error::Io): the file has its old content.
+    /// [`Error::Io`](crate::Error::Io) if the read or write fails. The file keeps its old contents.
     pub fn set(
         &mut self,
         names: &dyn Namespace,
@@ -110,7 +111,7 @@ impl OffsetCheckpoint {
         Ok(self.read(names)?.iter().filter(nonzero).eq(offsets.iter().filter(nonzero)))
     }
 
-    /// Whether a file of this name was kept aside by [`write`](Self::write) in the place of the checkpoint `name`.
+    /// Returns whether `file` is a backup that [`write`](Self::write) made of the checkpoint `name`.
     pub(crate) fn is_backup_name(file: &str, name: &str) -> bool {
         let behind = file.strip_prefix(name).and_then(|rest| rest.strip_prefix(DAMAGED));
         behind.is_some_and(|number| {
@@ -119,7 +120,7 @@ impl OffsetCheckpoint {
     }
 }
 
-/// Keeps a copy of the file beside it, durably; none where there is one of the same content already.
+/// Makes a durable backup of the file, unless an identical backup exists.
 fn keep(names: &dyn Namespace, path: &Path) -> Result<()> {
     let Some(bytes) = names.read(path, SIZE_MAX)? else { return Ok(()) };
     let mut number: u64 = 0;
@@ -127,7 +128,7 @@ fn keep(names: &dyn Namespace, path: &Path) -> Result<()> {
         let mut name = path.as_os_str().to_os_string();
         name.push(if number == 0 { DAMAGED.to_owned() } else { format!("{DAMAGED}.{number}") });
         let kept = PathBuf::from(name);
-        // One that is there may be from a write that came no further than this.
+        // An interrupted write may have left a backup already.
         match names.stat(&kept)? {
             None => {
                 names.write(&kept, &bytes, true)?;
@@ -143,7 +144,7 @@ fn keep(names: &dyn Namespace, path: &Path) -> Result<()> {
         if let Some(dir) = path.parent() {
             names.sync_dir(dir)?;
         }
-        warn!(file = %path.display(), kept = %kept.display(), "damaged checkpoint kept aside before it is written anew");
+        warn!(file = %path.display(), kept = %kept.display(), "backed up corrupt checkpoint before overwriting it");
         return Ok(());
     }
 }
@@ -172,7 +173,7 @@ mod tests {
             assert_eq!(text("/points"), Some(format!("0\n1\nt 0 {n}\n")));
             assert_eq!(file.read(names).expect("read")[&partition].get(), n as i64);
         }
-        // A good one leaves nothing behind; a damaged one of a content that is kept already is not kept again.
+        // A valid file is not backed up, and identical corrupt files are backed up once.
         file.write(names, []).expect("written");
         let kept = ["/points.damaged", "/points.damaged.1", "/points.damaged.2", "/points.damaged.3"];
         let kept: Vec<_> = kept.into_iter().map(text).collect();

@@ -13,33 +13,34 @@ use crate::partition::observer::Observer;
 use crate::partition::{Inner, Log, Writer};
 
 impl Log {
-    /// The first offset that may be read.
+    /// Returns the first readable offset.
     pub fn log_start_offset(&self) -> Offset {
         self.inner.marks().log_start
     }
 
-    /// The next offset to be written: every record below it can be read.
+    /// Returns the offset that the next appended record will get.
     pub fn log_end_offset(&self) -> Offset {
         self.inner.marks().log_end.offset
     }
 
-    /// Exclusive bound of committed records, as it was set.
+    /// Returns the high watermark. Records below it are committed.
     pub fn high_watermark(&self) -> Offset {
         self.inner.marks().high_watermark.offset
     }
 
-    /// Exclusive bound of decided transactions: the high watermark, or the first offset of a transaction below it that
-    /// is not decided.
+    /// Returns the offset at which read-committed consumers stop: the lower of the high watermark and the
+    /// [first unstable offset](Log::first_unstable_offset).
     pub fn last_stable_offset(&self) -> Offset {
         self.inner.marks().last_stable().offset
     }
 
-    /// First offset of a transaction that is not decided, or whose decision lies at or above the high watermark.
+    /// Returns the first offset of the earliest transaction that is still open, or whose commit or abort
+    /// marker is at or above the high watermark.
     pub fn first_unstable_offset(&self) -> Option<Offset> {
         self.inner.marks().first_unstable.map(|m| m.offset)
     }
 
-    /// First offset that is not known to be durable: recovery after a crash begins in its segment.
+    /// Returns the first offset not known to be durable. Crash recovery starts at the segment containing it.
     pub fn recovery_point(&self) -> Offset {
         self.inner.marks().recovery_point
     }
@@ -56,7 +57,7 @@ impl Log {
     /// A lower value hides committed records again. This is for followers; writers use
     /// [`advance_high_watermark`](Log::advance_high_watermark).
     ///
-    /// Source: Kafka `UnifiedLog.updateHighWatermark`; unlike there, a later lookup never moves it.
+    /// Source: Kafka `UnifiedLog.updateHighWatermark`. Unlike in Kafka, a later read never adjusts the value.
     pub fn update_high_watermark(&self, offset: Offset) -> Offset {
         self.move_high_watermark(|_| offset)
     }
@@ -75,22 +76,23 @@ impl Log {
             self.inner.high_watermark_moved(writer);
             Ok(set)
         });
-        // Refused where the directory is out of service: the mark stays where it is.
+        // The update fails if the directory is offline. Return the unchanged value.
         set.unwrap_or_else(|_| self.high_watermark())
     }
 
-    /// Puts `observer` in the place of the one that is told of the high watermark; it is told from the next change on.
+    /// Sets or removes the high watermark observer. A new observer is first called on the next change.
     pub fn observe(&self, observer: Option<Observer>) {
         self.inner.writer.lock().observer = observer;
     }
 
-    /// Raises the log start offset: what lies below can no longer be read, and segments wholly below go with the next
-    /// pass of retention. Returns whether it moved.
+    /// Raises the log start offset and returns `true` if it changed.
     ///
-    /// A lone log stores it before returning, unless the disk is full. A data directory stores it with its next checkpoint.
+    /// Earlier records become unreadable, and the next retention pass deletes segments entirely below the
+    /// offset. A standalone log persists the offset before returning, unless the disk is full. A data
+    /// directory persists it with its next checkpoint.
     ///
     /// # Errors
-    /// [`Error::OffsetOutOfRange`] above the high watermark.
+    /// [`Error::OffsetOutOfRange`] if `offset` is above the high watermark.
     ///
     /// Source: Kafka `UnifiedLog.maybeIncrementLogStartOffset`.
     pub fn increment_log_start_offset(&self, offset: Offset) -> Result<bool> {
@@ -100,7 +102,7 @@ impl Log {
         })
     }
 
-    /// The offset from which on truncations have dropped anything since this was last asked.
+    /// Returns the lowest truncation offset since the previous call.
     pub(crate) fn take_dropped(&self) -> Option<Offset> {
         self.inner.marks.write().dropped_from.take()
     }
@@ -139,7 +141,7 @@ impl Inner {
         Ok(true)
     }
 
-    /// What follows from a high watermark that moved.
+    /// Updates the transaction state after the high watermark changes.
     pub(crate) fn high_watermark_moved(&self, writer: &mut Writer) {
         let high_watermark = self.marks().high_watermark.offset;
         writer.producers.high_watermark_moved(high_watermark);

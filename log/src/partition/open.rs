@@ -1,8 +1,8 @@
-//! Opening a log: what interrupted operations left is finished or undone, segments are loaded, what may be damaged is
-//! recovered, the offsets are set.
+//! Opening a log: finish or roll back interrupted operations, load and recover the segments, and set the
+//! offsets.
 //!
-//! Source: Kafka `LogLoader`; where kseg differs (nothing that could be read is dropped, a strange file is no reason to
-//! refuse) the item says so.
+//! Source: Kafka `LogLoader`. Unlike Kafka, kseg saves the data it truncates and tolerates unrecognized
+//! files. `docs/recovery.md` lists every case.
 
 mod checkpoint;
 mod recovery;
@@ -60,25 +60,27 @@ pub struct OpenOptions {
     pub recovery_point: Offset,
     /// A lower bound for the log start offset. Default: 0.
     pub log_start_offset: Offset,
-    /// The clock. Default: the machine's.
+    /// The time source. Default: the system clock.
     pub clock: Arc<dyn Clock>,
-    /// Takes background work. Default: a [`ManualScheduler`] on a clock that stands still: what has no delay runs at
-    /// once in the call that caused it, and files that are to be removed later stay until the log is opened again.
+    /// The scheduler for background tasks. Default: a [`ManualScheduler`] whose clock never advances.
+    ///
+    /// With the default, immediate tasks run on the calling thread and delayed tasks never run. Files
+    /// awaiting deletion then remain until the log is reopened.
     pub scheduler: Arc<dyn Scheduler>,
     /// How long an idle producer is remembered, in milliseconds (`producer.id.expiration.ms`). Default: 86400000, a day.
     pub producer_expiration_ms: i64,
-    /// How often idle producers are looked for, in milliseconds (`producer.id.expiration.check.interval.ms`).
-    /// Default: 600000.
+    /// The interval between checks for idle producers, in milliseconds
+    /// (`producer.id.expiration.check.interval.ms`). Default: 600000.
     pub producer_expiration_check_ms: u64,
-    /// Whether a client's transaction may begin only once it has been verified
-    /// (`transaction.partition.verification.enable`). Default: no, since that takes somebody who verifies; a broker does.
+    /// Whether transactions must be verified before they start (`transaction.partition.verification.enable`).
+    /// Default: `false`, because verification requires a transaction coordinator.
     pub verify_transactions: bool,
-    /// Told of the high watermark when the log is open and whenever it has changed since. Default: nobody.
+    /// A callback invoked with the high watermark on open and after every change. Default: `None`.
     pub observer: Option<Observer>,
 }
 
 impl OpenOptions {
-    /// The defaults, on `backend`.
+    /// Creates the default options for `backend`.
     pub fn new(backend: Arc<dyn Backend>) -> Self {
         OpenOptions {
             backend,
@@ -231,7 +233,7 @@ impl Log {
             verify_transactions: AtomicBool::new(options.verify_transactions),
             epoch_file: Mutex::new(()),
             file_tasks: RwLock::new(()),
-            // Whoever had it open before may have left names that are not durable.
+            // Start at 1, because the previous owner may not have synced the directory.
             dir_changes: AtomicU64::new(1),
             dir_changes_synced: AtomicU64::new(0),
             pressure: health.as_ref().map_or_else(Arc::default, |health| health.pressure.clone()),
@@ -290,7 +292,7 @@ impl Log {
 }
 
 fn read_epochs(backend: &dyn Backend, dir: &Path) -> Result<LeaderEpochCache> {
-    /// An epoch takes a line of at most 32 bytes; a longer file is not one of ours.
+    /// A sanity limit on the file size. Each epoch takes at most 32 bytes.
     const LIMIT: u64 = 64 * 1024 * 1024;
     let path = dir.join(LEADER_EPOCHS);
     let Some(bytes) = backend.names().read(&path, LIMIT)? else {
@@ -304,22 +306,22 @@ fn read_epochs(backend: &dyn Backend, dir: &Path) -> Result<LeaderEpochCache> {
 
 struct Loading<'l> {
     log: &'l Arc<Inner>,
-    /// The log was closed in an orderly way, and its end is where that left it.
+    /// Whether the log was closed cleanly and its tail is intact.
     clean: bool,
     log_start: Offset,
     recovery_point: Offset,
-    /// Where the batches begin that are checked unless `clean`.
+    /// The offset where recovery starts, unless `clean` is set.
     unflushed: Offset,
     report: &'l mut LoadReport,
     doubts: ReplayWarnings,
-    /// The files of segments, as they were listed last.
+    /// The segment files in the latest directory listing.
     present: BTreeSet<(Offset, FileKind)>,
-    /// Segments with a transaction index of no bytes.
+    /// Segments with an empty transaction index file.
     emptied: BTreeSet<Offset>,
-    /// The last segment, where recovery found that it has to be split; its parts are ready.
+    /// The last segment's base offset, if recovery split it and the parts are ready to be swapped in.
     overflowed: Option<Offset>,
-    /// Base offset of the last part of a segment that recovery split. Kafka appends its batches there, and goes on from
-    /// where that left the distance to the next index entry.
+    /// The base offset of the last part of a segment split by recovery. To match Kafka, its index interval
+    /// continues from its last index entry.
     appended_part: Option<Offset>,
 }
 
@@ -328,7 +330,7 @@ impl Loading<'_> {
         self.log.dir.join(name)
     }
 
-    /// Phases 4 to 6.
+    /// Opens and recovers the segments, then initializes the offsets, leader epochs and producer state.
     fn load(&mut self, writer: &mut Writer, deferred: &mut Deferred, kind: DirKind) -> Result<()> {
         self.open_segments()?;
         if kind != DirKind::Deleted {

@@ -1,34 +1,35 @@
-//! How long appends and flushes take, for background work that makes way for them.
+//! Append and flush latency, used to throttle background work.
 
 use std::time::Duration;
 
 use crate::partition::{Inner, Log};
 use crate::sync::{AtomicU64, Ordering};
 
-/// Of so many appends the time of one is taken: reading a clock costs about as much as a small part of an append.
+/// One in this many appends is timed, because reading the clock has a measurable cost.
 const SAMPLED: u64 = 16;
 
-/// Longer than this a clock that was set may seem to say.
+/// The cap on one sample, which limits the effect of a clock adjustment.
 const TOOK_MS_MAX: i64 = 60_000;
 
-/// How long appends and flushes have taken in a data directory, all its logs together, since it was opened: a device's work
-/// slows all of them. Of a log on its own, its own ones.
+/// Cumulative append and flush latency since opening.
 ///
-/// What happened between two looks is the difference.
+/// The totals cover all logs in a data directory, because they share a device. A standalone log has its own
+/// totals. Subtract two readings to measure an interval.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Pressure {
-    /// Appends whose time was taken: one in sixteen.
+    /// The number of sampled appends. One append in 16 is sampled.
     pub appends: u64,
-    /// Milliseconds that they took, from the call to when they could be read.
+    /// The total duration of the sampled appends in milliseconds, from the call until the records were
+    /// readable.
     pub append_ms: u64,
-    /// Flushes of a segment.
+    /// The number of segment flushes.
     pub flushes: u64,
-    /// Milliseconds that they took.
+    /// The total duration of the flushes in milliseconds.
     pub flush_ms: u64,
 }
 
-/// The counters. Each counts by itself, and a look may fall between two of them: Relaxed.
+/// The atomics behind [`Pressure`]. They are independent and Relaxed, so a snapshot is not atomic.
 #[derive(Debug, Default)]
 pub(crate) struct PressureGauge {
     appends: AtomicU64,
@@ -60,14 +61,14 @@ impl PressureGauge {
 }
 
 impl Log {
-    /// How long appends and flushes have taken so far.
+    /// Returns the cumulative append and flush latency.
     pub fn pressure(&self) -> Pressure {
         self.inner.pressure.snapshot()
     }
 }
 
 impl Inner {
-    /// Takes note of an append that began at `begun_ms`, the `count`th of its log.
+    /// Records the duration of the log's `count`th append, if it is sampled.
     #[inline]
     pub(crate) fn note_append(&self, count: u64, begun_ms: i64) {
         if count.is_multiple_of(SAMPLED) {

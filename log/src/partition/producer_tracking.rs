@@ -1,4 +1,4 @@
-//! A log's producers and their snapshot files: checking an append, taking it over, rebuilding the state from batches.
+//! Connects a log to its producer state: validating appends, storing snapshots and replaying batches.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -21,16 +21,16 @@ use crate::producer::{
 use crate::runtime::random::random;
 use crate::sync::Ordering;
 
-/// How long an idle producer is remembered, how often idle ones are looked for, and the longest timeout of a transaction: Kafka's defaults
-/// (`producer.id.expiration.ms`, `producer.id.expiration.check.interval.ms`, `transaction.max.timeout.ms`).
+/// Kafka's defaults for `producer.id.expiration.ms`, `producer.id.expiration.check.interval.ms` and
+/// `transaction.max.timeout.ms`.
 pub(crate) const EXPIRATION_MS: i64 = 86_400_000;
 pub(crate) const EXPIRATION_CHECK_MS: u64 = 600_000;
 const TRANSACTION_TIMEOUT_MS_MAX: i64 = 900_000;
 
-/// Snapshots are 46 bytes a producer; a longer file is none.
+/// A sanity limit on the file size. Each producer takes 46 bytes.
 const SNAPSHOT_SIZE_MAX: u64 = i32::MAX as u64;
 
-/// The state of a log without snapshots.
+/// Creates an empty producer state.
 pub(crate) fn no_producers(expiration_ms: i64) -> ProducerState {
     ProducerState::new(expiration_ms, TRANSACTION_TIMEOUT_MS_MAX)
 }
@@ -64,7 +64,7 @@ impl SnapshotStore for Snapshots<'_> {
     }
 
     fn read(&mut self, offset: Offset) -> Result<Vec<u8>, IoError> {
-        // A file that is gone reads as one that is empty: damaged, and the next older one is tried.
+        // Treat a missing file as empty. It then fails to parse, and the previous snapshot is tried.
         let bytes = self.backend.names().read(&self.path(offset, Suffix::None), SNAPSHOT_SIZE_MAX)?;
         Ok(bytes.unwrap_or_default())
     }
@@ -87,7 +87,7 @@ impl SnapshotStore for Snapshots<'_> {
     }
 }
 
-/// The same files, none of which is changed: what is deleted or written is only forgotten or remembered by who asks for it.
+/// A snapshot store that ignores writes and deletions.
 struct ReadOnly<'l>(Snapshots<'l>);
 
 impl SnapshotStore for ReadOnly<'_> {
@@ -114,18 +114,18 @@ impl SnapshotStore for ReadOnly<'_> {
     }
 }
 
-/// An append as its producers see it.
+/// The result of validating an append against the producer state.
 pub(crate) enum ProducerCheck {
-    /// It may be written; the update, if it has one, counts once it is.
+    /// The append is valid. Commit the update, if any, after writing.
     Append(Option<ProducerUpdate>),
-    /// It repeats a batch that is in the log.
+    /// The append duplicates this batch.
     Duplicate(ProducerBatch),
 }
 
-/// The marker in a control batch of a producer, whether the batch is a transactional one or not; `None` for one of data, without a
-/// producer, or without a record.
+/// Parses the transaction marker of a control batch, whether or not it is flagged transactional. Returns
+/// `None` for a data batch, an empty batch or a batch without a producer ID.
 fn marker_of(batch: &Batch<'_>) -> Result<Option<EndMarker>, kseg_format::DecodeError> {
-    /// A control record is a few bytes; nothing compresses it.
+    /// A generous decompression limit. Control records are tiny and normally uncompressed.
     const LIMIT: usize = 1 << 20;
     let header = batch.header();
     if !header.is_control() || header.producer_id().is_none_or(|id| id.get() < 0) {
@@ -136,11 +136,11 @@ fn marker_of(batch: &Batch<'_>) -> Result<Option<EndMarker>, kseg_format::Decode
     EndMarker::of(&record?).map(Some)
 }
 
-/// Adds a batch that is in the log already. Returns the transactions that it ends, with the last stable offset at that
-/// moment.
+/// Replays a stored batch into `state`. Returns the transactions it ends, each with the last stable offset at
+/// that point.
 ///
 /// # Errors
-/// Why the batch was left out of the state: it stays in the log all the same.
+/// Returns the reason if the batch was skipped. It remains in the log.
 pub(crate) fn observe(
     state: &mut ProducerState,
     batch: &Batch<'_>,
@@ -157,13 +157,13 @@ pub(crate) fn observe(
         .map_err(DoubtReason::Producer)?;
     for completed in state.commit(update) {
         ended.push((completed, state.last_stable_offset(&completed)));
-        // A transaction that the state lost to a damaged snapshot has no entry to complete; that snapshot is reported.
+        // This fails if the transaction was lost with a corrupt snapshot, which is reported separately.
         let _ = state.complete(&completed);
     }
     Ok(ended)
 }
 
-/// The entry that an ended transaction leaves in the transaction index, if it was aborted.
+/// Returns the transaction index entry for a transaction, if it was aborted.
 pub(crate) fn aborted_entry((ended, stable): &(CompletedTransaction, Offset)) -> Option<AbortedTransaction> {
     ended.aborted.then_some(AbortedTransaction {
         producer_id: ended.producer,
@@ -178,15 +178,17 @@ fn position(place: Place) -> Option<SegmentPosition> {
 }
 
 impl Log {
-    /// Begins the verification of a producer's next transaction, or goes on with the one under way. The caller then asks the
-    /// transaction coordinator, and appends the transaction's first batch, whose first sequence is `sequence`, with the
-    /// guard. `None` where there is nothing to verify: the producer has a transaction open in this epoch.
+    /// Starts or continues the verification of a producer's next transaction, and returns its guard.
     ///
-    /// Without verification ([`verify_transactions`](Log::verify_transactions)) guards are given out and dropped just the
-    /// same, and nothing asks for them.
+    /// `sequence` is the base sequence of the transaction's first batch. Confirm the transaction with its
+    /// coordinator, then pass the guard when appending that batch. Returns `None` if the producer already has
+    /// an open transaction in this epoch.
+    ///
+    /// If [`verify_transactions`](Log::verify_transactions) is off, guards are still issued but appends do
+    /// not check them.
     ///
     /// # Errors
-    /// [`Error::Producer`] for an epoch below the one known.
+    /// [`Error::Producer`] if `epoch` is below the producer's current epoch.
     ///
     /// Source: Kafka `UnifiedLog.maybeStartTransactionVerification`.
     pub fn start_verification(
@@ -203,19 +205,20 @@ impl Log {
         guard.map_err(|source| Error::Producer { dir: log.dir.clone(), source })
     }
 
-    /// The guard that is kept for a producer: of a verification that no batch or marker has ended yet.
+    /// Returns the guard of the producer's pending verification, if any.
     pub fn verification_guard(&self, producer: ProducerId) -> Option<VerificationGuard> {
         self.inner.writer.lock().producers.verification_guard(producer)
     }
 
-    /// Whether a client's transaction may begin only with the guard of its verification, from the next append on.
+    /// Sets whether starting a transaction requires a guard from
+    /// [`start_verification`](Log::start_verification). Applies from the next append.
     pub fn verify_transactions(&self, on: bool) {
         self.inner.verify_transactions.store(on, Ordering::Relaxed);
     }
 }
 
 impl Inner {
-    /// Checks the producers of an append, of which the first byte will lie at `place`.
+    /// Validates an append against the producer state. `place` is where it will be written.
     pub(crate) fn check_producers(
         &self,
         writer: &Writer,
@@ -226,7 +229,7 @@ impl Inner {
     ) -> Result<ProducerCheck> {
         let version = (origin != Origin::Replication).then_some(request.version);
         let mut update = ProducerUpdate::new(origin, version);
-        // Whoever switches it off or on does so for the appends that follow: Relaxed.
+        // Relaxed: a change only needs to affect later appends.
         if self.verify_transactions.load(Ordering::Relaxed) {
             update = update.verified_by(request.guard);
         }
@@ -251,8 +254,8 @@ impl Inner {
         Ok(ProducerCheck::Append(Some(update)))
     }
 
-    /// Takes over an append that has been written to `active` up to offset `next`. A transaction that it aborts counts as
-    /// ended once it is in the transaction index: without that entry no reader would be told to pass its records over.
+    /// Applies an append that was written to `active` and ends before `next`. An aborted transaction is
+    /// indexed before it is completed, so that readers always know to skip its records.
     pub(crate) fn commit_producers(
         &self,
         writer: &mut Writer,
@@ -267,7 +270,7 @@ impl Inner {
                 if let Some(aborted) = aborted_entry(&(completed, stable)) {
                     active.append_aborted(&aborted).map_err(|e| self.wrap(e))?;
                 }
-                // A transaction that the state lost to a damaged snapshot has no entry to complete.
+                // This fails if the transaction was lost with a corrupt snapshot.
                 let _ = state.complete(&completed);
             }
         }
@@ -279,13 +282,13 @@ impl Inner {
         Snapshots::new(&*self.backend, &self.dir)
     }
 
-    /// Writes a producer snapshot at the map end, unless there is one.
+    /// Writes a snapshot of the current producer state, unless one exists.
     pub(crate) fn take_snapshot(&self, writer: &mut Writer, durable: bool) -> Result<()> {
         writer.producers.take_snapshot(&mut self.snapshots(), durable)?;
         Ok(())
     }
 
-    /// Makes a snapshot durable that was taken without; one that is gone needs not be.
+    /// Syncs the snapshot at `offset`, if it still exists.
     pub(crate) fn sync_snapshot(&self, offset: Offset) -> Result<()> {
         let (names, path) = (self.backend.names(), self.snapshots().path(offset, Suffix::None));
         if names.stat(&path)?.is_some() {
@@ -299,21 +302,21 @@ impl Inner {
         Ok(())
     }
 
-    /// Forgets all producers and removes all snapshots.
+    /// Clears the producer state and deletes all snapshots.
     pub(crate) fn reset_producers(&self, writer: &mut Writer, offset: Offset) -> Result<()> {
         writer.producers.truncate_fully_and_start_at(&mut self.snapshots(), offset)?;
         Ok(())
     }
 
-    /// A state that knows the snapshots of the directory and nothing else.
+    /// Creates an empty producer state with the directory's list of snapshots.
     pub(crate) fn list_producers(&self) -> Result<ProducerState> {
         let mut state = no_producers(self.producer_expiration_ms);
         state.list_snapshots(&mut self.snapshots())?;
         Ok(state)
     }
 
-    /// Brings the producer state to offset `end`, from the newest snapshot and the batches behind it; takes snapshots at
-    /// the bases of the last two segments and at `end`.
+    /// Rebuilds the producer state up to `end` from the newest snapshot and later batches. Takes snapshots at
+    /// `end` and at the base offsets of the last two segments.
     ///
     /// Source: Kafka `UnifiedLog.rebuildProducerState`.
     pub(crate) fn rebuild_producers(
@@ -327,7 +330,7 @@ impl Inner {
         self.rebuild_producers_over(&self.segments(), writer, log_start, end, clean, doubts)
     }
 
-    /// As [`rebuild_producers`](Self::rebuild_producers), for the segments that are known by then.
+    /// Like [`rebuild_producers`](Self::rebuild_producers), but uses only `segments`.
     pub(crate) fn rebuild_producers_over(
         &self,
         segments: &Segments,
@@ -378,7 +381,8 @@ impl Inner {
         self.take_snapshot(writer, true)
     }
 
-    /// As [`rebuild_producers`](Self::rebuild_producers), for a log that is open: it has no report to say what is doubtful.
+    /// Like [`rebuild_producers`](Self::rebuild_producers) for an open log. Warnings are reported as
+    /// background errors.
     pub(crate) fn rebuild_producers_again(
         &self,
         writer: &mut Writer,
@@ -393,7 +397,8 @@ impl Inner {
         Ok(())
     }
 
-    /// The producers as they were at offset `end`, from the newest usable snapshot and the batches behind it. Changes no file.
+    /// Computes the producer state at `end` from the newest usable snapshot and later batches, without
+    /// modifying files.
     pub(crate) fn producers_at(
         &self,
         log_start: Offset,
@@ -403,7 +408,7 @@ impl Inner {
         let mut store = ReadOnly(self.snapshots());
         let mut state = no_producers(self.producer_expiration_ms);
         state.list_snapshots(&mut store)?;
-        // A damaged snapshot is reported by whoever removes it.
+        // A corrupt snapshot is reported later, when it is deleted.
         let _ = state.truncate_and_reload(&mut store, log_start, end, self.clock.now_ms())?;
         for segment in self.segments().range(state.map_end(), end.max(state.map_end()))? {
             let start = segment.base_offset().max(state.map_end()).max(log_start);
@@ -412,7 +417,7 @@ impl Inner {
         Ok(state)
     }
 
-    /// Adds the batches of one segment from `start` to `end`, as one append.
+    /// Replays a segment's batches in `start..end` as a single update.
     pub(crate) fn scan_producers(
         &self,
         state: &mut ProducerState,
@@ -424,7 +429,7 @@ impl Inner {
         let from = match segment.translate(start) {
             Ok(Some(found)) => found.position,
             Ok(None) => return Ok(()),
-            // All of the segment is looked through then, and what lies below `start` left out.
+            // Scan from the beginning and skip batches below `start`.
             Err(kseg_segment::Error::Corrupt { .. }) => 0,
             Err(e) => return Err(self.wrap(e)),
         };
@@ -433,7 +438,7 @@ impl Inner {
         let mut update = ProducerUpdate::new(Origin::Replication, None);
         let mut next = start;
         loop {
-            // What it says of its producer is not known; the batches behind it are read all the same.
+            // Report an unreadable batch and continue with the next.
             let mut passed = |at, e| doubts.add(segment.path(), Some(at), next, DoubtReason::Batch(e));
             let found = walk.next_readable(&mut passed).map_err(|e| self.wrap(e))?;
             let Some((position_in_file, batch)) = found else { break };
@@ -454,7 +459,7 @@ impl Inner {
                     .append_batch(state, &header, marker.as_ref(), position(place))
                     .map_err(DoubtReason::Producer)
             });
-            // A batch that contradicts the state is in the log all the same.
+            // A batch that conflicts with the state is reported but stays in the log.
             if let Err(reason) = added {
                 let offset = header.base_offset().unwrap_or(header.last_offset());
                 doubts.add(segment.path(), Some(position_in_file), offset, reason);
@@ -466,7 +471,7 @@ impl Inner {
         Ok(())
     }
 
-    /// The first unstable offset, with its place.
+    /// Returns the first unstable offset and its location.
     pub(crate) fn first_unstable_mark(&self, writer: &Writer) -> Option<Mark> {
         writer.producers.first_unstable().map(|start| Mark {
             offset: start.offset,

@@ -1,4 +1,4 @@
-//! Reading: from an offset to a region of a file.
+//! The read path: resolving an offset to a region of a segment file.
 
 use std::sync::Arc;
 
@@ -11,42 +11,43 @@ use crate::partition::segment_list::Segments;
 use crate::partition::{Inner, Log};
 use crate::sync::yield_now;
 
-/// Up to where a read may see.
+/// The isolation level of a read, which determines the offset where it stops.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Isolation {
-    /// Up to the log end offset: followers.
+    /// Reads up to the log end offset. Used by followers.
     LogEnd,
-    /// Up to the high watermark: consumers that read what is committed to the replicas.
+    /// Reads up to the high watermark. Used by `read_uncommitted` consumers.
     HighWatermark,
-    /// Up to the last stable offset, with the list of aborted transactions: consumers that read committed transactions.
+    /// Reads up to the last stable offset and lists aborted transactions. Used by `read_committed` consumers.
     Committed,
 }
 
-/// What a read found.
+/// The result of [`Log::read`].
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Fetch {
-    /// Base offset of the first batch: at or below the offset asked for, or above it where that one lies in a gap. At
-    /// the end of what may be read, that end.
+    /// The base offset of the first batch. It is at or below the requested offset, unless that offset is in a
+    /// gap. For a read at the end of the readable range, it is that end offset.
     pub offset: Offset,
-    /// Where it lies; `None` where that is not known.
+    /// The segment and byte position of `offset`, if known.
     pub place: Option<Place>,
-    /// The bytes, which begin with a batch and may end inside one; `None` where there is nothing to read.
+    /// The data, or `None` if there is nothing to read. It starts at a batch boundary and may end with a
+    /// partial batch.
     pub region: Option<FileRegion>,
-    /// The region ends inside its first batch.
+    /// Whether the region is too short to hold its first batch.
     pub first_incomplete: bool,
-    /// Aborted transactions that may have records in the region (more than those, never fewer); `None` unless committed data
-    /// was asked for.
+    /// All aborted transactions with records in the region, and possibly others. Only set for
+    /// [`Isolation::Committed`].
     pub aborted: Option<Vec<AbortedTransaction>>,
 }
 
 impl Fetch {
-    /// How many bytes there are to read.
+    /// Returns the size of the data in bytes.
     pub fn len(&self) -> usize {
         self.region.as_ref().map_or(0, FileRegion::len)
     }
 
-    /// Whether there is nothing to read.
+    /// Returns `true` if the read returned no data.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
@@ -58,15 +59,17 @@ impl Fetch {
 }
 
 impl Log {
-    /// Reads from the batch that holds `start` on: at most `max_bytes` of one segment, and with `min_one` at least that
-    /// batch whole. The first records of the batch may lie below `start`; gaps are passed over.
+    /// Reads up to `max_bytes` from one segment, starting with the batch that contains `start`.
     ///
-    /// Takes no lock that an append, roll or flush holds across I/O. The region can be read after the segment has been
-    /// deleted or the log closed.
+    /// With `min_one`, the first batch is returned in full even if it exceeds `max_bytes`. That batch may
+    /// include records below `start`. If `start` is in a gap, the read begins at the next batch.
+    ///
+    /// A read does not wait for the I/O of an append, roll or flush. The returned region stays readable after
+    /// the segment is deleted or the log is closed.
     ///
     /// # Errors
-    /// [`Error::OffsetOutOfRange`] below the log start offset or above the log end offset; [`Error::Segment`] where a
-    /// batch header on the way cannot be read.
+    /// [`Error::OffsetOutOfRange`] if `start` is below the log start offset or above the log end offset.
+    /// [`Error::Segment`] if a batch header cannot be read.
     ///
     /// Source: Kafka `UnifiedLog.read`.
     pub fn read(
@@ -80,11 +83,14 @@ impl Log {
         self.inner.track_health(self.inner.read(start, max_bytes, isolation, min_one))
     }
 
-    /// The aborted transactions that begin below `to`, from the segment that holds `from` on; those that ended below `from`
-    /// in that segment are among them. Empty below the first segment.
+    /// Returns the aborted transactions that start below `to`, searching from the segment that contains
+    /// `from`.
+    ///
+    /// The result includes transactions that ended before `from` in that segment. It is empty if `from` is
+    /// below the first segment.
     ///
     /// # Errors
-    /// [`Error::Segment`] where a transaction index cannot be read.
+    /// [`Error::Segment`] if a transaction index cannot be read.
     ///
     /// Source: Kafka `UnifiedLog.collectAbortedTransactions`.
     pub fn aborted_transactions(&self, from: Offset, to: Offset) -> Result<Vec<AbortedTransaction>> {
@@ -103,7 +109,8 @@ impl Inner {
         loop {
             let (marks, segments) = (self.marks(), self.segments());
             if marks.swaps != segments.swaps() {
-                // Between the two steps of a replacement, which follow each other without I/O: whoever takes them may run.
+                // A swap has updated the list but not yet the marks. It does no I/O in between, so yield and
+                // retry.
                 yield_now();
                 continue;
             }
@@ -129,8 +136,8 @@ impl Inner {
         }
         let end = match isolation {
             Isolation::LogEnd => marks.log_end,
-            Isolation::HighWatermark => self.placed(segments, marks.high_watermark)?,
-            Isolation::Committed => self.placed(segments, marks.last_stable())?,
+            Isolation::HighWatermark => self.locate_mark(segments, marks.high_watermark)?,
+            Isolation::Committed => self.locate_mark(segments, marks.last_stable())?,
         };
         let floor = segments.floor_index(start);
         let (Some(floor), true) = (floor, start <= marks.log_end.offset) else {
@@ -154,7 +161,7 @@ impl Inner {
         Ok(Fetch { aborted: None, ..Fetch::nothing(marks.log_end, isolation) })
     }
 
-    /// Reads within one segment; again where a truncation came between.
+    /// Reads from one segment, retrying after a concurrent truncation.
     fn read_segment(
         &self,
         segment: &Segment,
@@ -191,7 +198,7 @@ impl Inner {
         }
     }
 
-    /// The aborted transactions of what a read found, from `start` on.
+    /// Returns the aborted transactions that may overlap `read` at or after `start`.
     fn aborted_in(
         &self,
         segment: &Segment,
@@ -207,7 +214,7 @@ impl Inner {
         self.collect_aborted(&segments, segment.base_offset(), start, upper)
     }
 
-    /// Aborted transactions that end at or behind `from` and begin below `upper`, of the segments from `base` on.
+    /// Collects the aborted transactions that overlap `from..upper`, searching from the segment at `base`.
     fn collect_aborted(
         &self,
         segments: &Segments,
@@ -225,7 +232,8 @@ impl Inner {
         Ok(found)
     }
 
-    /// From the segment that holds `from` on: those that end at or behind `least` and begin below `to`.
+    /// Collects the aborted transactions that overlap `least..to`, searching from the segment that contains
+    /// `from`.
     pub(crate) fn aborted_from_segment_of(
         &self,
         from: Offset,
@@ -238,8 +246,8 @@ impl Inner {
         self.collect_aborted(&segments, base, least, to)
     }
 
-    /// A mark with its place: looked up where it is not known, and kept. The offset stays what it is.
-    fn placed(&self, segments: &Segments, mark: Mark) -> Result<Mark> {
+    /// Resolves and caches the location of `mark`, without changing its offset.
+    fn locate_mark(&self, segments: &Segments, mark: Mark) -> Result<Mark> {
         if mark.place.is_some() {
             return Ok(mark);
         }
@@ -257,8 +265,8 @@ impl Inner {
         Ok(found)
     }
 
-    /// Where `offset` lies: the batch that holds it or the first one behind it, or the log end. Without a place where the
-    /// offset is out of range.
+    /// Locates the first batch that contains or follows `offset`, or else the log end. The result has no
+    /// location if `offset` is out of range.
     fn look_up(&self, segments: &Segments, offset: Offset) -> Result<Mark> {
         let log_end = self.marks().log_end;
         if offset >= log_end.offset {

@@ -1,7 +1,6 @@
-//! What a log keeps although it contradicts itself: batches that are in the file, and so in the log, but that say of their
-//! producers what cannot be.
+//! Warnings from rebuilding producer state.
 //!
-//! Nothing is cut for it: the records are whole. But what the log knows of the producer may be less than it was.
+//! They never cause truncation, but they mean that a producer's state may be incomplete.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -12,30 +11,31 @@ use kseg_format::{DecodeError, Offset};
 use crate::error::ProducerStateError;
 use crate::producer::DiscardedSnapshot;
 
-/// Something in a log that was read and left out of what the log knows of its producers.
+/// A warning that a batch or snapshot was skipped while rebuilding producer state.
 #[derive(Debug)]
 pub struct Doubt {
-    /// The file: a `.log` file, or a producer snapshot.
+    /// The path of the `.log` file or producer snapshot.
     pub path: PathBuf,
     /// Byte position of the batch in a `.log` file.
     pub position: Option<u64>,
-    /// Base offset of the batch (of legacy batches the last one), or the snapshot's offset.
+    /// The batch's base offset, a legacy batch's last offset, or the snapshot's offset.
     pub offset: Offset,
-    /// What was wrong with it.
+    /// The reason the batch or snapshot was skipped.
     pub reason: DoubtReason,
 }
 
-/// Why something was left out.
+/// The reason a batch or snapshot was skipped while rebuilding producer state.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum DoubtReason {
-    /// The batch contradicts what the batches before it say of its producer.
+    /// The batch conflicts with earlier batches from the same producer.
     Producer(ProducerStateError),
-    /// The bytes are no batch that can be read; the offset is the one behind the batch before it.
+    /// The batch is unreadable. [`Doubt::offset`] is the offset after the previous batch.
     Batch(kseg_segment::Error),
-    /// The control batch has no marker that can be read.
+    /// The control batch has no valid transaction marker.
     Marker(DecodeError),
-    /// The snapshot could not be read; it was removed, and an older one or the batches took its place.
+    /// The snapshot was corrupt and was deleted. The state was rebuilt from an older snapshot or from the
+    /// log.
     Snapshot(DiscardedSnapshot),
 }
 
@@ -46,25 +46,27 @@ impl fmt::Display for Doubt {
             write!(f, "at position {position} (offset {}): ", self.offset)?;
         }
         match &self.reason {
-            DoubtReason::Producer(e) => write!(f, "{e}; kept, and left out of the producer's state"),
-            DoubtReason::Batch(e) => write!(f, "{e}; kept, and left out of its producer's state"),
-            DoubtReason::Marker(e) => write!(f, "no transaction marker: {e}; kept, and ends no transaction"),
+            DoubtReason::Producer(e) => write!(f, "{e}; the batch was kept but ignored for producer state"),
+            DoubtReason::Batch(e) => write!(f, "{e}; the batch was kept but ignored for producer state"),
+            DoubtReason::Marker(e) => {
+                write!(f, "invalid transaction marker: {e}; the batch was kept but ends no transaction")
+            }
             DoubtReason::Snapshot(snapshot) => {
-                write!(f, "{}; the producers were read from the batches", snapshot.reason)
+                write!(f, "{}; producer state was rebuilt from the log", snapshot.reason)
             }
         }
     }
 }
 
-/// The first doubts of an opening, each once, and how many there were.
+/// A bounded, deduplicated collection of replay warnings.
 #[derive(Debug, Default)]
 pub(crate) struct ReplayWarnings {
-    /// By offset and position: a batch may be met more than once.
+    /// Keyed by offset and position, because a batch may be replayed more than once.
     first: BTreeMap<(Offset, Option<u64>), Doubt>,
     more: u64,
 }
 
-/// So many are kept: a log that is wrong throughout must not fill the memory.
+/// The maximum number of stored warnings, which bounds memory use on a badly corrupted log.
 const WARNINGS_MAX: usize = 100;
 
 impl ReplayWarnings {
@@ -76,7 +78,7 @@ impl ReplayWarnings {
         }
     }
 
-    /// The doubts kept, ascending by offset, and the number of those beyond.
+    /// Returns the stored warnings in offset order, and the number omitted.
     pub(crate) fn into_parts(self) -> (Vec<Doubt>, u64) {
         (self.first.into_values().collect(), self.more)
     }

@@ -1,4 +1,4 @@
-//! Carrying out retention: which segments go is decided in `retention/policy.rs`.
+//! Deleting old segments and records. `retention/policy.rs` selects the segments.
 
 pub(crate) mod policy;
 
@@ -13,27 +13,29 @@ use crate::partition::background::Deferred;
 use crate::partition::retention::policy::{HeldBack, Limit, SegmentFacts, decide};
 use crate::partition::{Inner, Log, Writer};
 
-/// What a pass of retention did.
+/// The result of a retention pass.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Retained {
     /// Number of segments that were removed.
     pub deleted: usize,
-    /// For each limit looked at: the first segment that stayed, and why. A segment whose largest timestamp lies in the
-    /// future shows here.
+    /// For each limit applied, the base offset of the oldest segment kept and the reason. Use this to find a
+    /// segment whose future timestamp blocks retention.
     pub held_back: Vec<(Limit, Offset, HeldBack)>,
 }
 
 impl Log {
-    /// Removes whole segments, oldest first, that lie below the log start offset or beyond `retention.bytes` or
-    /// `retention.ms`: never one that reaches the high watermark, never leaving a hole. Where all data is to go the log
-    /// rolls first, so that the active segment goes as a sealed one.
+    /// Deletes the oldest segments that are below the log start offset or exceed `retention.bytes` or
+    /// `retention.ms`.
     ///
-    /// The log start offset moves up before segments leave. Files are renamed now and removed after
-    /// `file.delete.delay.ms`; readers that hold a region keep reading. Size and time count only where
-    /// `cleanup.policy` has `delete`.
+    /// The size and time limits apply only if `cleanup.policy` includes `delete`. Only a prefix of the log is
+    /// deleted, and never a segment with records at or above the high watermark. If every segment qualifies,
+    /// the log rolls first.
+    ///
+    /// The log start offset is raised before segments are removed. Files are renamed immediately and deleted
+    /// after `file.delete.delay.ms`. Regions from earlier reads stay readable.
     ///
     /// # Errors
-    /// [`Error::Segment`](crate::Error::Segment), [`Error::Io`](crate::Error::Io).
+    /// [`Error::Segment`] or [`Error::Io`] if a file operation fails.
     ///
     /// Source: Kafka `UnifiedLog.deleteOldSegments`.
     pub fn delete_old_segments(&self) -> Result<Retained> {
@@ -63,13 +65,14 @@ impl Log {
         })
     }
 
-    /// Deletes the records below `offset` for a client, or with `None` all below the high watermark. Returns the log start
-    /// offset, below which nothing can be read from now on; the space is freed by later passes of retention, segment by
-    /// segment.
+    /// Deletes the records below `offset`, or below the high watermark if it is `None`. Returns the new log
+    /// start offset.
+    ///
+    /// The records become unreadable immediately. Later retention passes free the space in whole segments.
     ///
     /// # Errors
-    /// [`Error::OffsetOutOfRange`] for a negative offset or one above the high watermark; [`Error::Policy`] where
-    /// `cleanup.policy` has `compact` and not `delete`, or the topic is one of Kafka's own.
+    /// [`Error::OffsetOutOfRange`] if `offset` is negative or above the high watermark. [`Error::Policy`] for
+    /// a Kafka internal topic, or if `cleanup.policy` is `compact` without `delete`.
     ///
     /// Source: Kafka `Partition.deleteRecordsOnLeader`, `ReplicaManager.deleteRecordsOnLocalLog`.
     pub fn delete_records_before(&self, offset: Option<Offset>) -> Result<Offset> {

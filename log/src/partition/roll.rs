@@ -13,13 +13,14 @@ use crate::partition::{Inner, Log, Writer};
 use crate::sync::Ordering;
 
 impl Log {
-    /// Seals the active segment and starts a new one at the log end offset, or at `expected` where that is higher.
-    /// Returns the new base offset. An empty active segment with that base is replaced.
+    /// Seals the active segment, starts a new one and returns its base offset.
     ///
-    /// The sealed segment is flushed in the background; nothing is synced here.
+    /// The base offset is the log end offset or `expected`, whichever is higher. An empty active segment with
+    /// the same base offset is replaced. The flush of the sealed segment is submitted to the log's scheduler.
     ///
     /// # Errors
-    /// [`Error::Roll`] where a segment with data has the new base already, or the active one begins above it.
+    /// [`Error::Roll`] if a non-empty segment already has the new base offset, or the active segment starts
+    /// above it.
     ///
     /// Source: Kafka `UnifiedLog.roll`, `LocalLog.roll`.
     pub fn roll(&self, expected: Option<Offset>) -> Result<Offset> {
@@ -29,7 +30,7 @@ impl Log {
         })
     }
 
-    /// Lets the log end at `offset`, where that is higher: a gap at its end, which a segment that begins behind it keeps.
+    /// Raises the log end to `offset` by rolling there, which preserves a trailing gap in the offsets.
     pub(crate) fn end_at(&self, offset: Offset) -> Result<()> {
         self.inner.locked(|writer, deferred| {
             self.inner.check_writable()?;
@@ -57,8 +58,8 @@ impl Inner {
             if active.base_offset() != base || active.size() > 0 {
                 return Err(Error::Roll { dir: self.dir.clone(), base, active: active.base_offset() });
             }
-            // Its index is full although it holds nothing: a fresh one takes its place (KAFKA-6388). Kafka opens both
-            // indexes for its warning, so both files exist.
+            // An empty segment can have a full index, so replace it (KAFKA-6388). Kafka opens both indexes to
+            // log a warning, so create both files here too.
             active.open_indexes().map_err(|e| self.wrap(e))?;
             self.replace_empty(active, deferred)?
         } else if base < active.base_offset() {
@@ -67,7 +68,7 @@ impl Inner {
             for kind in FileKind::OF_SEGMENT {
                 let path = self.dir.join(file_name(base, kind, Suffix::None));
                 if self.backend.names().remove(&path)? {
-                    let why = "a file of the new segment's name was there, and has been removed";
+                    let why = "deleted a stale file that had the new segment's name";
                     self.background_errors.note("roll", Err::<(), _>(format!("{}: {why}", path.display())));
                 }
             }
@@ -87,14 +88,14 @@ impl Inner {
         let log = Arc::downgrade(self);
         deferred.push("flush-log", 0, move || {
             let Some(log) = log.upgrade() else { return };
-            // A log that is closed is flushed, or its partition is gone.
+            // A closed log is already flushed or deleted.
             let closed = || log.closed.load(Ordering::Acquire);
             if closed() {
                 return;
             }
-            // A snapshot that is not durable keeps the recovery point where it is.
+            // The snapshot must be durable before the recovery point advances.
             let synced = log.sync_snapshot(base);
-            // A flush that fails also fences the log, and the next append or flush says so.
+            // A failed flush fences the log, so the next append or flush reports it.
             let flushed = synced.and_then(|()| log.flush_to(base, false));
             log.settle_durable();
             let flushed = flushed.and_then(|()| log.release_left_behind());
@@ -108,7 +109,8 @@ impl Inner {
         Ok(base)
     }
 
-    /// Creates a segment in place of the empty active one. On failure the old one gets its file names back: it still takes appends.
+    /// Replaces the empty active segment. On failure, restores the old segment's file names so that appends
+    /// can continue.
     fn replace_empty(
         self: &Arc<Self>,
         active: Arc<Segment>,
@@ -117,9 +119,9 @@ impl Inner {
         let rename = |suffix| active.rename(suffix).map_err(|e| self.wrap(e));
         let created = rename(Suffix::Deleted).and_then(|()| self.new_segment(active.base_offset()));
         if created.is_ok() {
-            self.whole(self.delete_later(vec![active], deferred))?;
+            self.finish_or_fence(self.delete_later(vec![active], deferred))?;
         } else {
-            self.whole(rename(Suffix::None))?;
+            self.finish_or_fence(rename(Suffix::None))?;
             // The next flush syncs the directory. Pairs with `sync_dir_changes`.
             self.dir_changes.fetch_add(1, Ordering::Release);
         }
@@ -143,7 +145,7 @@ mod tests {
         let mut bytes = bytes::BytesMut::new();
         batch.finish(&mut bytes).expect("a batch");
         log.append_as_leader(bytes, LeaderEpoch::new(0), Origin::Client).expect("an append");
-        // As if the append had not moved the end: no call leaves a log like that.
+        // Force a state that the API cannot produce: data beyond the log end offset.
         log.inner.marks.write().log_end.offset = Offset::ZERO;
         let refused = log.roll(None).expect_err("the base is taken");
         assert_eq!((refused.kafka_name(), log.size()), ("KafkaException", 69));

@@ -1,4 +1,4 @@
-//! The segments of a log, by base offset: an immutable list, replaced as a whole, that readers hold on to.
+//! The copy-on-write list of a log's segments.
 
 use std::sync::Arc;
 
@@ -11,14 +11,14 @@ use crate::error::{Error, Result};
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Segments {
     list: Vec<Arc<Segment>>,
-    /// Their base offsets, side by side: a search among many segments touches none of them.
+    /// The base offsets, stored contiguously so that a search dereferences no segment.
     bases: Vec<Offset>,
-    /// How often segments have been replaced by others that hold the same offsets at other places.
+    /// The number of segment swaps so far.
     swaps: u64,
 }
 
 impl Segments {
-    /// The list with `segment` put in, in the place of one with the same base offset.
+    /// Returns a copy with `segment` inserted, replacing any segment with the same base offset.
     pub(crate) fn with(&self, segment: Arc<Segment>) -> Segments {
         let base = segment.base_offset();
         let at = self.bases.partition_point(|&b| b < base);
@@ -30,20 +30,20 @@ impl Segments {
         }
     }
 
-    /// The list without those for which `gone` is true.
+    /// Returns a copy without the segments that match `gone`.
     pub(crate) fn without(&self, gone: impl Fn(&Segment) -> bool) -> Segments {
         let kept: Segments = self.list.iter().filter(|s| !gone(s)).cloned().collect();
         Segments { swaps: self.swaps, ..kept }
     }
 
-    /// The list with `new` in the place of `old`.
+    /// Returns a copy with `old` replaced by `new`.
     pub(crate) fn swapped(&self, old: &[Arc<Segment>], new: Vec<Arc<Segment>>) -> Segments {
         let kept = self.without(|s| old.iter().any(|o| o.base_offset() == s.base_offset()));
         let list = new.into_iter().fold(kept, |list, segment| list.with(segment));
         Segments { swaps: self.swaps + 1, ..list }
     }
 
-    /// How often segments have been replaced: places in marks of another count are of other files.
+    /// Returns the swap count. Locations cached under a different count may refer to replaced files.
     pub(crate) fn swaps(&self) -> u64 {
         self.swaps
     }
@@ -52,7 +52,7 @@ impl Segments {
         &self.list
     }
 
-    /// The one with the greatest base offset.
+    /// Returns the last segment.
     pub(crate) fn active(&self) -> Option<&Arc<Segment>> {
         self.list.last()
     }
@@ -62,31 +62,30 @@ impl Segments {
         (self.bases[at] == base).then(|| &self.list[at])
     }
 
-    /// Index of the segment with the greatest base offset at or below `offset`.
+    /// Returns the index of the segment with the greatest base offset at or below `offset`.
     pub(crate) fn floor_index(&self, offset: Offset) -> Option<usize> {
         self.bases.partition_point(|&base| base <= offset).checked_sub(1)
     }
 
-    /// Those whose base offset is above `offset`.
+    /// Returns the segments whose base offset is above `offset`.
     pub(crate) fn above(&self, offset: Offset) -> &[Arc<Segment>] {
         &self.list[self.floor_index(offset).map_or(0, |index| index + 1)..]
     }
 
-    /// Sum of the segments' sizes in bytes.
+    /// Returns the total size in bytes.
     pub(crate) fn size(&self) -> u64 {
         self.list.iter().map(|s| s.size()).sum()
     }
 
-    /// Those that may hold offsets of `[from, to)`: the one that contains `from` included.
+    /// Returns the segments that overlap `[from, to)`.
     ///
     /// # Errors
-    /// [`Error::InvalidArgument`] where `to` is below `from`.
+    /// [`Error::InvalidArgument`] if `to` is below `from`.
     ///
     /// Source: Kafka `LogSegments.values`.
     pub(crate) fn range(&self, from: Offset, to: Offset) -> Result<&[Arc<Segment>]> {
         if to < from {
-            let what =
-                format!("a range of offsets from {from} to {to}: expected an end at or above its start");
+            let what = format!("invalid offset range: end {to} is below start {from}");
             return Err(Error::InvalidArgument { what });
         }
         if from == to {
@@ -99,7 +98,7 @@ impl Segments {
 }
 
 impl FromIterator<Arc<Segment>> for Segments {
-    /// Takes them in any order; of those with the same base offset the last one counts.
+    /// Sorts the segments. If several have the same base offset, keeps the last.
     fn from_iter<I: IntoIterator<Item = Arc<Segment>>>(segments: I) -> Self {
         let mut list: Vec<Arc<Segment>> = segments.into_iter().collect();
         list.sort_by_key(|segment| segment.base_offset());
@@ -201,7 +200,7 @@ mod tests {
         let odd = list(&[1, 3, 5, 7, 9]);
         assert_eq!(above(&odd, 0), [1, 3, 5, 7, 9]);
         assert_eq!((above(&odd, 1), above(&odd, 8), above(&odd, 9)), (vec![3, 5, 7, 9], vec![9], vec![]));
-        // The sealed ones from an offset on: all but the active one, which the last of a range is.
+        // The sealed segments from an offset onwards.
         let sealed = |list: &Segments, from: i64| {
             let active = list.active().expect("a segment").base_offset();
             list.range(Offset::new(from), active.max(Offset::new(from))).map(bases).expect("a range")

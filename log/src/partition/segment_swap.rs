@@ -1,24 +1,23 @@
-//! What compaction needs of a log: its sealed segments, the last records of its producers, and a swap of segments that a
-//! stop at any point leaves either undone or done.
+//! The log's interface for compaction: listing sealed segments and producers, and swapping segments
+//! atomically.
 //!
-//! A swap in steps; names are durable where the table says so:
-//!
-//! | step | files | after a stop |
+//! | Step | Action | After a crash |
 //! |---|---|---|
-//! | the new segments are written | `.cleaned` beside the old ones | removed: nothing has happened |
-//! | the list of both is written | `.sources.cleaned` | the same |
-//! | names synced | | |
-//! | `.cleaned` becomes `.swap`, in descending order, the list last | some of each | the same, while anything is `.cleaned` |
-//! | names synced: **the swap has happened** | `.swap` beside the old ones | the old ones go, `.swap` gets its final name |
-//! | old ones become `.deleted` | | the same |
-//! | `.swap` gets its final name, in ascending order, `.log` first | | the same |
-//! | names synced, the list removed | | |
+//! | 1 | Write the new segments as `.cleaned` | Rolled back |
+//! | 2 | Write the manifest, `.sources.cleaned`, and sync the directory | Rolled back |
+//! | 3 | Rename `.cleaned` to `.swap` in descending order, the manifest last | Rolled back while the manifest is `.cleaned` |
+//! | 4 | Sync the directory. **The swap is now committed** | Finished |
+//! | 5 | Rename the old segments to `.deleted` | Finished |
+//! | 6 | Remove the `.swap` suffixes in ascending order, `.log` first | Finished |
+//! | 7 | Sync the directory and delete the manifest | Finished |
 //!
-//! The list is what makes the last steps independent of their order on the disk, and of what the new segments hold: without
-//! it, an old segment of which no record was kept would stay, and a `.txnindex` could be either segment's. Kafka knows no
-//! such file: it goes by the offsets in the `.swap` files, which is right as long as its steps reach the disk in order. It
-//! takes the list for one more file of the swap: removes it with a swap that has not happened, and otherwise leaves it under
-//! the name `.sources`, which nobody reads.
+//! The manifest ([`SwapList`]) makes recovery independent of the new segments' contents and of the order in
+//! which renames reach the disk. Without it, an old segment with no surviving records would remain, and a
+//! `.txnindex` could belong to either segment.
+//!
+//! Kafka has no manifest. It uses the offsets in the `.swap` files, which is correct if renames reach the
+//! disk in order. It treats kseg's manifest like any other swap file: it deletes it on rollback, or else
+//! renames it to `.sources` and ignores it.
 //!
 //! Source: Kafka `LocalLog.replaceSegments`, `LogLoader`.
 
@@ -35,10 +34,11 @@ use crate::partition::background::Deferred;
 use crate::partition::{Inner, Log, Writer};
 use crate::sync::Ordering;
 
-/// What stands in the place of a kind in the name of a list.
+/// The file extension of a swap manifest.
 const LIST: &str = "sources";
 
-/// A sealed segment as compaction saw it: it can be replaced only while it is still that.
+/// A reference to a sealed (no longer active) segment. [`Log::replace_segments`] rejects it if the segment
+/// has changed since it was listed.
 #[derive(Clone, Debug)]
 pub struct Sealed {
     segment: Arc<Segment>,
@@ -48,42 +48,43 @@ pub struct Sealed {
 }
 
 impl Sealed {
-    /// The segment.
+    /// Returns the segment.
     pub fn segment(&self) -> &Arc<Segment> {
         &self.segment
     }
 
-    /// Its base offset.
+    /// Returns the segment's base offset.
     pub fn base_offset(&self) -> Offset {
         self.segment.base_offset()
     }
 
-    /// The base offset of the segment behind it: above every offset in it.
+    /// Returns the segment's exclusive end offset, which is the next segment's base offset.
     pub fn end_offset(&self) -> Offset {
         self.end
     }
 
-    /// Bytes of its `.log` file.
+    /// Returns the size of the segment's `.log` file in bytes.
     pub fn size(&self) -> u64 {
         self.size
     }
 }
 
-/// The last thing that a log knows of a producer.
+/// A producer's last data offset and epoch, which compaction uses to preserve its state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(clippy::exhaustive_structs, reason = "what compaction compares with")]
+#[allow(clippy::exhaustive_structs, reason = "compaction needs exactly these two fields")]
 pub struct LastRecord {
-    /// Last offset of its last batch of data; `None` where none is known, as after a transaction that raised its epoch.
+    /// The last offset of the producer's latest data batch. `None` if unknown, for example after a
+    /// transaction marker bumped the epoch.
     pub data: Option<Offset>,
-    /// Its epoch.
+    /// The producer's current epoch.
     pub epoch: Option<ProducerEpoch>,
 }
 
 impl Log {
-    /// The sealed segments, oldest first, and the base offset of the active one.
+    /// Returns the sealed segments, oldest first, and the active segment's base offset.
     ///
     /// # Errors
-    /// [`Error::Closed`].
+    /// [`Error::Closed`] if the log has no active segment.
     pub fn sealed_segments(&self) -> Result<(Vec<Sealed>, Offset)> {
         let writer = self.inner.writer.lock();
         let segments = self.inner.segments();
@@ -98,40 +99,42 @@ impl Log {
         Ok((sealed.collect(), active))
     }
 
-    /// Lets go of the descriptor of a sealed segment, for a caller that goes through all of them, of which there may be more than
-    /// the process may have descriptors. One that is not known to be durable keeps it. Returns whether there was one.
+    /// Releases a sealed segment's file descriptor, and returns `true` if one was released.
+    ///
+    /// Call this while scanning many segments to stay within the descriptor limit. A segment that is not yet
+    /// durable stays open.
     pub fn let_go(&self, sealed: &Sealed) -> bool {
         let log = &self.inner;
         if sealed.end > log.marks().recovery_point {
             return false;
         }
-        // Under the mutex that changes take: a truncation may be about to make the segment active.
+        // Take the writer lock, because a truncation could make the segment active.
         let _writer = log.writer.lock();
         log.check_writable().is_ok() && sealed.segment.let_go()
     }
 
-    /// What the log's clock says, in milliseconds since the epoch.
+    /// Returns the current time of the log's clock in Unix milliseconds.
     pub fn now_ms(&self) -> i64 {
         self.inner.clock.now_ms()
     }
 
-    /// Base offset of the active segment.
+    /// Returns the active segment's base offset.
     ///
     /// # Errors
-    /// [`Error::Closed`].
+    /// [`Error::Closed`] if the log has no active segment.
     pub fn active_base_offset(&self) -> Result<Offset> {
         Ok(self.inner.active()?.base_offset())
     }
 
-    /// Size of the active segment in bytes.
+    /// Returns the active segment's size in bytes.
     ///
     /// # Errors
-    /// [`Error::Closed`].
+    /// [`Error::Closed`] if the log has no active segment.
     pub fn active_size(&self) -> Result<u64> {
         Ok(self.inner.active()?.size())
     }
 
-    /// What is known of each producer now.
+    /// Returns the last data offset and epoch of every tracked producer.
     ///
     /// Source: Kafka `UnifiedLog.lastRecordsOfActiveProducers`.
     pub fn last_records_of_producers(&self) -> HashMap<ProducerId, LastRecord> {
@@ -144,19 +147,21 @@ impl Log {
             .collect()
     }
 
-    /// The aborted transactions that begin below `to`, from the segment that holds `from` on, whatever the log start is:
-    /// the data of a transaction and its marker leave together.
+    /// Returns the same as [`aborted_transactions`](Log::aborted_transactions), plus transactions that end
+    /// below the log start offset. Compaction needs them to remove aborted data together with its marker.
     ///
     /// # Errors
-    /// [`Error::Segment`] where a transaction index cannot be read.
+    /// [`Error::Segment`] if a transaction index cannot be read.
     pub fn aborted_for_cleaning(&self, from: Offset, to: Offset) -> Result<Vec<AbortedTransaction>> {
         self.inner.aborted_from_segment_of(from, Offset::ZERO, to)
     }
 
-    /// Begins a segment that is to take the place of others.
+    /// Creates a temporary `.cleaned` segment with base offset `base`, for use with
+    /// [`replace_segments`](Log::replace_segments).
     ///
     /// # Errors
-    /// [`Error::Closed`], [`Error::Fenced`], [`Error::Segment`].
+    /// [`Error::Closed`] or [`Error::Fenced`] if the log is not writable. [`Error::Segment`] if the files
+    /// cannot be created.
     pub fn begin_replacement(&self, base: Offset) -> Result<Replacement> {
         self.inner.check_writable()?;
         let (backend, dir) = (self.inner.backend.clone(), &self.inner.dir);
@@ -165,35 +170,42 @@ impl Log {
             .map_err(|e| self.inner.wrap(e))
     }
 
-    /// Removes the files of replacements that came to nothing; returns how many there were. Nobody may be writing one.
+    /// Deletes the files of abandoned replacement segments and returns their number. Do not call this while a
+    /// replacement is being written.
     ///
-    /// One that stayed would, at a later stop, make a complete swap look like one that is not.
+    /// After a crash, a leftover file could make a committed swap look incomplete.
     ///
     /// # Errors
-    /// [`Error::Io`], which is also in the log's [`last_trouble`](crate::LogState::last_trouble); [`Error::Closed`],
-    /// [`Error::Fenced`].
+    /// [`Error::Closed`] or [`Error::Fenced`] if the log is not writable. [`Error::Io`] if a deletion fails,
+    /// which is also recorded in [`last_trouble`](Log::last_trouble).
     pub fn remove_unfinished_replacements(&self) -> Result<usize> {
         self.inner.locked_with_sealed(|_, _| {
             self.inner.check_writable()?;
             let removed = self.inner.remove_with(Suffix::Cleaned);
             let removed = removed.and_then(|removed| Ok(removed + self.inner.remove_lists()?));
-            // Also for a caller that has an error of its own to tell of.
+            // Record the error, because a caller that is handling another error may discard it.
             self.inner.background_errors.note("remove-unfinished-replacements", removed.as_ref());
             removed
         })
     }
 
-    /// Puts `new` in the place of `old`: both in ascending order, `new` in the range of `old` and not empty. Appends and reads
-    /// go on meanwhile, truncation, retention and a close wait; regions that readers hold stay readable. Durable on return.
+    /// Replaces the `old` segments with `new`, atomically and durably.
     ///
-    /// Old segments that retention has removed before are passed over.
+    /// Both must be in ascending order. `new` must be non-empty and within the offset range of `old`. Old
+    /// segments that retention has already deleted are skipped.
+    ///
+    /// Appends and reads continue during the swap, and regions from earlier reads stay readable. Truncation,
+    /// retention and close wait for it.
     ///
     /// # Errors
-    /// [`Error::InvalidArgument`] for a new segment outside the range of `old`: nothing was looked at.
-    /// [`Error::Replaced`] where an old segment was truncated or replaced since it was listed; [`Error::Closed`],
-    /// [`Error::Fenced`]; [`Error::Io`], [`Error::Segment`]. The log is as it was, and the files of `new` are gone; unless
-    /// the swap had happened and only its last steps failed, or it is not known whether it has: then the log takes no more
-    /// changes, and both is settled when it is opened again.
+    /// - [`Error::InvalidArgument`] if a new segment is outside the range of `old`. No file is touched.
+    /// - [`Error::Replaced`] if an old segment was truncated or replaced after it was listed.
+    /// - [`Error::Closed`] or [`Error::Fenced`] if the log is not writable.
+    /// - [`Error::Io`] or [`Error::Segment`] if a file operation fails.
+    ///
+    /// A swap that fails before it commits leaves the log unchanged and deletes the files of `new`. If it
+    /// fails during or after the commit, the log becomes read-only. Reopening it finishes or rolls back the
+    /// swap.
     ///
     /// Source: Kafka `LocalLog.replaceSegments`.
     pub fn replace_segments(&self, old: &[Sealed], new: &[Finished]) -> Result<()> {
@@ -202,8 +214,9 @@ impl Log {
         if let Some(outside) =
             new.iter().find(|n| range.as_ref().is_none_or(|range| !range.contains(&n.base)))
         {
+            let range = range.map_or_else(|| "empty".to_owned(), |r| format!("{}..{}", r.start, r.end));
             let what = format!(
-                "{}: a new segment at {}: expected one in {range:?}",
+                "{}: replacement segment {} is outside the offset range of the segments it replaces ({range})",
                 log.dir.display(),
                 outside.base
             );
@@ -214,11 +227,11 @@ impl Log {
     }
 }
 
-/// A swap that did not come to happen.
+/// A failure to commit a swap.
 enum SwapFailure {
-    /// It has not happened.
+    /// The swap was not committed.
     Before(Error),
-    /// Only opening the log tells whether it has.
+    /// The outcome is unknown until the log is reopened.
     Unknown(Error),
 }
 
@@ -233,19 +246,19 @@ impl Inner {
         self.dir.join(list_name(base, suffix))
     }
 
-    /// A swap, by the one who holds the mutex of the sealed segments: so none of them goes meanwhile, and the log's own mutex,
-    /// which appends take, is held for a look and for the moment in which the list changes.
+    /// Performs a swap. The caller holds the `sealed` lock, so no old segment can be removed meanwhile. The
+    /// writer lock is taken only to validate `old` and to publish the new list.
     fn replace(self: &Arc<Self>, old: &[Sealed], new: &[Finished]) -> Result<()> {
         let there = self.locked(|writer, _| {
             self.check_writable()?;
-            Ok(self.still_there(writer, old))
+            Ok(self.unchanged_segments(writer, old))
         })?;
         if let Err(error) = self.check_descriptors() {
             // By name, because listing the directory takes a descriptor.
             for segment in new {
                 for &kind in &segment.kinds {
                     let path = self.dir.join(file_name(segment.base, kind, Suffix::Cleaned));
-                    self.whole(self.backend.names().remove(&path).map_err(Error::Io))?;
+                    self.finish_or_fence(self.backend.names().remove(&path).map_err(Error::Io))?;
                 }
             }
             return Err(error);
@@ -259,7 +272,7 @@ impl Inner {
             Err(SwapFailure::Before(error)) => {
                 let undone = self.undo_swap();
                 if let Err(error) = &undone {
-                    // What is left may look like a swap that has happened, once more names are lost or gained.
+                    // After further directory changes, the leftovers could look like a committed swap.
                     self.fence.set(error);
                 }
                 return Err(error);
@@ -269,17 +282,20 @@ impl Inner {
                 return Err(error);
             }
         };
-        // Nothing is removed that a log which is half way still reads.
+        // Submit deletions only on success, because a half-swapped log still reads the old files.
         let mut later = Deferred::default();
-        self.whole(self.finish_swap(&mut later, going, new))?;
+        self.finish_or_fence(self.finish_swap(&mut later, going, new))?;
         self.submit_deferred(later);
         Ok(())
     }
 
-    /// Up to where the swap has happened.
+    /// Runs the swap up to and including its commit.
     fn begin_swap(&self, going: &[Arc<Segment>], new: &[Finished]) -> Result<(), SwapFailure> {
         let Some(first) = new.first() else {
-            return Err(Error::InvalidArgument { what: "a swap without a new segment".to_owned() }.into());
+            return Err(Error::InvalidArgument {
+                what: "a segment swap requires at least one new segment".to_owned(),
+            }
+            .into());
         };
         let names = self.backend.names();
         let io = |e| Error::Io(e);
@@ -300,8 +316,9 @@ impl Inner {
         names.sync_dir(&self.dir).map_err(|e| SwapFailure::Unknown(Error::Io(e)))
     }
 
-    /// Those of `old` that are in the log as they were; the others must lie below the log start.
-    fn still_there(&self, writer: &Writer, old: &[Sealed]) -> Result<Vec<Arc<Segment>>> {
+    /// Returns the segments of `old` that are still in the log. Fails if one has changed, or is missing but
+    /// not below the log start.
+    fn unchanged_segments(&self, writer: &Writer, old: &[Sealed]) -> Result<Vec<Arc<Segment>>> {
         let (segments, log_start) = (self.segments(), self.marks().log_start);
         let mut there = Vec::new();
         for sealed in old {
@@ -317,11 +334,11 @@ impl Inner {
         Ok(there)
     }
 
-    /// Takes back what was done of a swap that has not happened.
+    /// Rolls back an uncommitted swap.
     fn undo_swap(&self) -> Result<()> {
         self.remove_with(Suffix::Swap)?;
         self.remove_with(Suffix::Cleaned)?;
-        // The list goes last: as long as it is `.cleaned`, nothing has happened.
+        // Delete the manifest last, because its `.cleaned` suffix marks the swap as uncommitted.
         self.backend.names().sync_dir(&self.dir)?;
         self.remove_lists()?;
         Ok(())
@@ -347,7 +364,7 @@ impl Inner {
         Ok(removed)
     }
 
-    /// The steps after a swap has happened.
+    /// Runs the steps after the commit.
     fn finish_swap(
         self: &Arc<Self>,
         later: &mut Deferred,
@@ -375,7 +392,7 @@ impl Inner {
         }
         names.sync_dir(&self.dir)?;
         self.locked(|writer, _| {
-            // The list and then the marks: a reader that finds them apart waits for the second.
+            // Update the list, then the marks. A reader that sees different swap counts retries.
             let list = Arc::new(self.segments().swapped(&old, segments));
             let swaps = list.swaps();
             *self.segments.write() = list;
@@ -383,29 +400,30 @@ impl Inner {
             writer.producers.forget_positions(&gone);
             let lost: Vec<Offset> =
                 gone.iter().copied().filter(|base| new.iter().all(|n| n.base != *base)).collect();
-            // What fails here leaves files that nobody reads.
+            // A failure here only leaves unused files.
             let deleted = self.delete_snapshots_later(writer, &lost, later);
             self.background_errors.note("delete-producer-snapshot", deleted);
             Ok(())
         })?;
-        // The swap is done. A list that stayed would be read when the log is opened, and what began at an old base by then
-        // would go: such a log takes no change. Nothing begins there as long as the sealed segments' mutex is held.
+        // A leftover manifest would make the next open delete any new segment at an old base offset, so a
+        // failure here fences the log. No such segment can be created while the `sealed` lock is held.
         if let Some(first) = new.first() {
             names.remove(&self.list_path(first.base, Suffix::Swap))?;
         }
-        // The next flush makes it durable that the list is gone, before anything that a second reading of it could undo.
+        // The next flush syncs the manifest's deletion before acknowledging data that replaying it could
+        // delete.
         self.dir_changes.fetch_add(1, Ordering::Release);
         Ok(())
     }
 }
 
-/// The segments of a swap, as a file beside it.
+/// The manifest of a swap, which lists its old and new segments.
 ///
 /// ```text
 /// 0                              version
-/// old 0                          a segment that goes
+/// old 0                          a segment to delete
 /// old 100
-/// new 0 log index timeindex      one that comes, and its files
+/// new 0 log index timeindex      a new segment and its files
 /// end
 /// ```
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -431,7 +449,7 @@ impl SwapList {
         text
     }
 
-    /// `None` for what is no such list, or not all of one.
+    /// Parses a manifest. Returns `None` if it is invalid or incomplete.
     pub(crate) fn parse(bytes: &[u8]) -> Option<SwapList> {
         let text = std::str::from_utf8(bytes).ok()?;
         let mut lines = text.lines();
@@ -455,12 +473,12 @@ impl SwapList {
     }
 }
 
-/// The name of a list.
+/// Returns the file name of a manifest.
 pub(crate) fn list_name(base: Offset, suffix: Suffix) -> String {
     format!("{:020}.{LIST}{}", base.get(), suffix.as_str())
 }
 
-/// The base offset and the suffix in the name of a list; also of one that Kafka left without a suffix.
+/// Parses a manifest's file name into its base offset and suffix. Kafka may have removed the suffix.
 pub(crate) fn parse_list_name(name: &str) -> Option<(Offset, Suffix)> {
     let (number, rest) = name.split_once('.')?;
     if !number.bytes().all(|b| b.is_ascii_digit()) {

@@ -11,7 +11,7 @@ use crate::partition::{Inner, Log};
 use crate::producer::ProducerBatch;
 use crate::runtime::background_error::BackgroundError;
 
-/// All that a log knows of itself.
+/// A snapshot of a log's offsets, leader epochs, producers and segments.
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
 pub struct LogState {
@@ -21,13 +21,13 @@ pub struct LogState {
     pub log_end: Offset,
     /// Exclusive bound of committed records.
     pub high_watermark: Offset,
-    /// Exclusive bound of decided transactions.
+    /// The offset at which read-committed consumers stop.
     pub last_stable: Offset,
-    /// First offset of a transaction that is not decided or not committed.
+    /// The start of the earliest transaction that is open, or whose marker is at or above the high watermark.
     pub first_unstable: Option<Offset>,
     /// First offset not known to be durable.
     pub recovery_point: Offset,
-    /// Bytes in all segments.
+    /// The total size of the segments in bytes.
     pub size: u64,
     /// Leader epochs, ascending.
     pub epochs: Vec<EpochEntry>,
@@ -35,52 +35,54 @@ pub struct LogState {
     pub producers: Vec<ProducerInfo>,
     /// Segments, by ascending base offset.
     pub segments: Vec<SegmentState>,
-    /// The last error of work in the background.
+    /// The most recent error from a background task.
     pub last_trouble: Option<BackgroundError>,
 }
 
-/// What a log knows of one producer.
+/// A snapshot of one producer's state.
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
 pub struct ProducerInfo {
-    /// Its id.
+    /// The producer ID.
     pub id: ProducerId,
-    /// Its epoch; -1 where none is known.
+    /// The producer epoch, or -1 if unknown.
     pub epoch: i16,
-    /// Epoch of the coordinator that wrote its last marker; -1 where none is known.
+    /// The epoch of the coordinator that wrote the producer's last transaction marker, or -1 if unknown.
     pub coordinator_epoch: i32,
-    /// Timestamp of its last batch or marker.
+    /// The timestamp of the producer's last batch or transaction marker.
     pub last_timestamp: Option<Timestamp>,
-    /// First offset of its open transaction.
+    /// The first offset of the producer's open transaction, if any.
     pub transaction_start: Option<Offset>,
-    /// Its last batches, oldest first, five at most.
+    /// Up to five of the producer's most recent batches, oldest first.
     pub batches: Vec<ProducerBatch>,
 }
 
-/// What a log knows of one segment.
+/// A snapshot of one segment's state.
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
 pub struct SegmentState {
-    /// Its base offset.
+    /// The segment's base offset.
     pub base_offset: Offset,
-    /// Its size in bytes.
+    /// The segment's size in bytes.
     pub size: u64,
-    /// The largest timestamp of its batches.
+    /// The largest timestamp in the segment.
     pub largest_timestamp: Option<Timestamp>,
-    /// Entries of its offset index, if asked for.
+    /// The offset index entries. Empty unless [`Log::state`] was called with `with_indexes`.
     pub offset_entries: Vec<OffsetPosition>,
-    /// Entries of its time index, if asked for.
+    /// The time index entries. Empty unless [`Log::state`] was called with `with_indexes`.
     pub time_entries: Vec<TimestampOffset>,
-    /// Its aborted transactions, if the index entries were asked for.
+    /// The aborted transactions. Empty unless [`Log::state`] was called with `with_indexes`.
     pub aborted: Vec<AbortedTransaction>,
 }
 
 impl Log {
-    /// The log's state, with the index entries of all segments if `with_indexes`. Opens every time index, and then also
-    /// every offset index, which makes files that are missing.
+    /// Returns a snapshot of the log's state, including all index entries if `with_indexes` is set.
+    ///
+    /// This opens every time index and, with `with_indexes`, every offset index. Missing index files are
+    /// created.
     ///
     /// # Errors
-    /// [`Error::Segment`](crate::Error::Segment) where an index cannot be opened.
+    /// [`Error::Segment`](crate::Error::Segment) if an index cannot be opened.
     pub fn state(&self, with_indexes: bool) -> Result<LogState> {
         let log = &self.inner;
         let writer = log.writer.lock();
@@ -126,26 +128,30 @@ impl Log {
         })
     }
 
-    /// Forgets producers that have been idle too long, and verifications begun as long ago. Returns how many producers are
-    /// left. The scheduler does it too, every `producer_expiration_check_ms`.
+    /// Removes idle producers and pending verifications older than `producer_expiration_ms`. Returns the
+    /// number of remaining producers.
+    ///
+    /// The scheduler also does this every `producer_expiration_check_ms`.
     pub fn expire_producers(&self) -> usize {
         self.inner.expire_producers()
     }
 
-    /// Lets go of the descriptors and maps of sealed segments that are durable and that nobody has read since the last call:
-    /// a log holds files for what is in use, however many segments it has. Returns for how many. Reads open them again. A log
-    /// that is closed or fenced is left as it is.
+    /// Closes the files and memory maps of sealed, durable segments that have not been read since the
+    /// previous call. Returns the number of segments released.
+    ///
+    /// Reads reopen segments on demand. This does nothing if the log is closed or fenced.
     ///
     /// # Errors
-    /// [`Error::Segment`](crate::Error::Segment) where index entries cannot be made durable; the files stay open.
+    /// [`Error::Segment`](crate::Error::Segment) if an index cannot be synced. The files then stay open.
     pub fn release_idle_segments(&self) -> Result<usize> {
         self.inner.release_idle(|segments| segments.windows(2).collect())
     }
 
-    /// Writes a producer snapshot at the log end offset, unless there is one.
+    /// Writes a producer snapshot at the log end offset, unless one already exists there.
     ///
     /// # Errors
-    /// [`Error::Closed`](crate::Error::Closed), [`Error::Fenced`](crate::Error::Fenced); [`Error::Io`](crate::Error::Io).
+    /// [`Error::Closed`](crate::Error::Closed) or [`Error::Fenced`](crate::Error::Fenced) if the log is not
+    /// writable. [`Error::Io`](crate::Error::Io) if the write fails.
     pub fn take_producer_snapshot(&self) -> Result<()> {
         self.inner.locked(|writer, _| {
             self.inner.check_writable()?;
@@ -154,22 +160,22 @@ impl Log {
     }
 }
 
-/// Sealed segments right before the active one that a roll leaves open: readers follow close behind.
+/// The number of recent sealed segments that a roll keeps open for tail readers.
 const LEFT_OPEN: usize = 8;
-/// Open segments that a roll looks at, however many are in use.
-const LOOKED_AT: usize = 64;
+/// The maximum number of open segments that a roll checks for idleness.
+const IDLE_CHECKS_MAX: usize = 64;
 
 impl Inner {
-    /// As [`Log::release_idle_segments`], of the newest segments that are no longer next to the active one: a log that rolls often
-    /// holds no more files for it.
+    /// Releases idle segments just before the newest [`LEFT_OPEN`], so that frequent rolls do not accumulate
+    /// open files.
     pub(crate) fn release_left_behind(&self) -> Result<usize> {
         self.release_idle(|segments| {
             let pairs = segments.windows(2).rev().skip(LEFT_OPEN);
-            pairs.take(LOOKED_AT).take_while(|pair| pair[0].is_open()).collect()
+            pairs.take(IDLE_CHECKS_MAX).take_while(|pair| pair[0].is_open()).collect()
         })
     }
 
-    /// Lets go of idle segments among those that `choose` takes of the list, each with the one behind it.
+    /// Releases the idle segments among those selected by `choose`, which pairs each with its successor.
     fn release_idle(&self, choose: impl FnOnce(&[Arc<Segment>]) -> Vec<&[Arc<Segment>]>) -> Result<usize> {
         if self.check_writable().is_err() {
             return Ok(0);
@@ -178,7 +184,7 @@ impl Inner {
         let segments = self.segments();
         let mut idle = Vec::new();
         for pair in choose(segments.as_slice()) {
-            // Durable: all of it lies below the recovery point. The last is the active one.
+            // A segment is durable if its successor starts at or below the recovery point.
             if pair[1].base_offset() <= recovery_point && pair[0].is_idle().map_err(|e| self.wrap(e))? {
                 idle.push(pair[0].clone());
             }
@@ -186,7 +192,7 @@ impl Inner {
         if idle.is_empty() {
             return Ok(0);
         }
-        // With the lock that changes of segments take: a truncation may be about to make one of them active.
+        // Take the writer lock, because a truncation could make one of the segments active.
         self.locked(|_, _| {
             let open = self.check_writable().is_ok();
             Ok(if open { idle.iter().filter(|segment| segment.rest()).count() } else { 0 })

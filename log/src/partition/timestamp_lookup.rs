@@ -1,4 +1,4 @@
-//! From a timestamp to an offset.
+//! Looking up offsets by timestamp.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use crate::error::Result;
 use crate::partition::segment_list::Segments;
 use crate::partition::{Inner, Log};
 
-/// What to look for.
+/// A query for [`Log::offset_for_timestamp`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum TimestampQuery {
     /// The first record whose timestamp is at or above this one.
@@ -18,28 +18,28 @@ pub enum TimestampQuery {
     Latest,
     /// The log start offset.
     Earliest,
-    /// The first offset whose records are in this log's own files: nothing is tiered here, so the log start offset.
+    /// The first locally stored offset. kseg has no tiered storage, so this is the log start offset.
     EarliestLocal,
-    /// The last offset that a remote tier has: there is none.
+    /// The last offset in remote storage. kseg has no tiered storage, so the result is always `None`.
     LatestTiered,
-    /// The first offset that waits to be copied to a remote tier: there is none.
+    /// The first offset awaiting upload to remote storage. kseg has no tiered storage, so the result is
+    /// always `None`.
     EarliestPendingUpload,
-    /// The first record with the largest timestamp of all.
+    /// The first record with the log's largest timestamp.
     Max,
 }
 
 impl Log {
-    /// Finds an offset by time; `None` where no record answers.
+    /// Returns the offset that matches `query`, or `None` (-1 in Kafka's protocol) if there is no match.
     ///
-    /// For [`TimestampQuery::At`] the first segment is searched whose largest timestamp (where it has none, the time its
-    /// file was last changed) reaches the one asked for, and only that one. [`TimestampQuery::Max`] may answer with an
-    /// offset below the log start offset while its segment is still there. [`TimestampQuery::Latest`],
-    /// [`TimestampQuery::Earliest`] and [`TimestampQuery::EarliestLocal`] answer without a timestamp; to
-    /// [`TimestampQuery::LatestTiered`] and [`TimestampQuery::EarliestPendingUpload`] there is no answer (Kafka's protocol
-    /// says -1 then, for offset, timestamp and epoch).
+    /// - [`TimestampQuery::At`] searches only the first segment whose largest timestamp is at or above the
+    ///   target. For a segment without timestamps, the file modification time is used.
+    /// - [`TimestampQuery::Max`] can return an offset below the log start offset, until its segment is
+    ///   deleted.
+    /// - The other queries return no timestamp.
     ///
     /// # Errors
-    /// [`Error::Segment`](crate::Error::Segment) where an index or a batch cannot be read.
+    /// [`Error::Segment`](crate::Error::Segment) if an index or batch cannot be read.
     ///
     /// Source: Kafka `UnifiedLog.fetchOffsetByTimestamp`.
     pub fn offset_for_timestamp(&self, query: TimestampQuery) -> Result<Option<TimestampedOffset>> {
@@ -93,8 +93,8 @@ impl Log {
 }
 
 impl Inner {
-    /// Looks into the segments, and again where that failed and the list is another by now: a segment that was replaced or
-    /// deleted may be gone by the time it is opened.
+    /// Runs `look` on the segment list. Retries on error if the list has changed, because a segment may have
+    /// been replaced or deleted before it was opened.
     fn on_segments<T>(&self, look: impl Fn(&Segments) -> Result<T>) -> Result<T> {
         loop {
             let segments = self.segments();

@@ -1,4 +1,4 @@
-//! Dropping a suffix of the log, or all of it.
+//! Truncating a log, partially or fully.
 
 use std::sync::Arc;
 
@@ -14,35 +14,38 @@ use crate::partition::marks::{Mark, Place};
 use crate::partition::{Inner, Log, Writer};
 
 impl Log {
-    /// Drops every batch that holds or lies above `offset`: the log ends at `offset` then. Returns whether anything was
-    /// dropped; at or above the log end only leader epochs without data go.
+    /// Truncates the log so that it ends at `offset`. A batch that contains `offset` is removed entirely.
     ///
-    /// On return the truncation is durable: what is appended next cannot mix with what was cut.
+    /// Returns `false` if `offset` is at or above the log end. In that case only leader epochs without
+    /// records are removed.
     ///
-    /// Segments that go are renamed now and removed after `file.delete.delay.ms`. Regions that readers hold of what was
-    /// dropped from the segment that stays give other bytes from then on.
+    /// The truncation is durable on return. Removed segments are renamed immediately and deleted after
+    /// `file.delete.delay.ms`. A region from an earlier read may return different bytes if it overlaps the
+    /// truncated part of the last remaining segment.
     ///
     /// # Errors
-    /// [`Error::InvalidArgument`] below 0; [`Error::Segment`], [`Error::Io`].
+    /// [`Error::InvalidArgument`] if `offset` is negative. [`Error::Segment`] or [`Error::Io`] if a file
+    /// operation fails.
     ///
     /// Source: Kafka `UnifiedLog.truncateTo`.
     pub fn truncate_to(&self, offset: Offset) -> Result<bool> {
         if offset < Offset::ZERO {
             return Err(Error::InvalidArgument {
-                what: format!("truncation to offset {offset}: expected 0 or more"),
+                what: format!("cannot truncate to offset {offset}: offsets must not be negative"),
             });
         }
         self.inner.locked_with_sealed(|writer, deferred| {
             self.inner.check_writable()?;
             self.inner.check_descriptors()?;
-            self.inner.whole(self.inner.truncate_to(writer, deferred, offset))
+            self.inner.finish_or_fence(self.inner.truncate_to(writer, deferred, offset))
         })
     }
 
-    /// As [`truncate_to`](Self::truncate_to) where no sealed segment is reached; `None`, and nothing is changed, where one is.
+    /// Truncates like [`truncate_to`](Self::truncate_to), but only within the active segment. Returns `None`
+    /// and changes nothing if `offset` is below that segment.
     ///
     /// # Errors
-    /// As there.
+    /// [`Error::Segment`] or [`Error::Io`] if a file operation fails.
     pub fn truncate_active_to(&self, offset: Offset) -> Result<Option<bool>> {
         self.inner.locked(|writer, deferred| {
             self.inner.check_writable()?;
@@ -50,26 +53,28 @@ impl Log {
                 return Ok(None);
             }
             self.inner.check_descriptors()?;
-            self.inner.whole(self.inner.truncate_to(writer, deferred, offset)).map(Some)
+            self.inner.finish_or_fence(self.inner.truncate_to(writer, deferred, offset)).map(Some)
         })
     }
 
-    /// Drops everything; the log then ends at `offset`, and begins there or at `log_start`.
+    /// Deletes all records and sets the log end offset to `offset`. The log start offset becomes `log_start`,
+    /// which defaults to `offset`.
     ///
     /// # Errors
-    /// [`Error::InvalidArgument`] for a negative offset; [`Error::Segment`], [`Error::Io`].
+    /// [`Error::InvalidArgument`] if either offset is negative. [`Error::Segment`] or [`Error::Io`] if a file
+    /// operation fails.
     ///
     /// Source: Kafka `UnifiedLog.truncateFullyAndStartAt`.
     pub fn truncate_fully_and_start_at(&self, offset: Offset, log_start: Option<Offset>) -> Result<()> {
         if offset < Offset::ZERO || log_start.is_some_and(|s| s < Offset::ZERO) {
             return Err(Error::InvalidArgument {
-                what: format!("truncation to offset {offset}: expected 0 or more"),
+                what: format!("cannot truncate to offset {offset}: offsets must not be negative"),
             });
         }
         self.inner.locked_with_sealed(|writer, deferred| {
             self.inner.check_writable()?;
             self.inner.check_descriptors()?;
-            self.inner.whole(self.inner.truncate_fully(writer, deferred, offset, log_start))
+            self.inner.finish_or_fence(self.inner.truncate_fully(writer, deferred, offset, log_start))
         })
     }
 }
@@ -86,8 +91,9 @@ impl Inner {
         }
     }
 
-    /// A truncation that failed half way leaves a log that only opening it again can make whole: it takes no change.
-    pub(crate) fn whole<T>(&self, result: Result<T>) -> Result<T> {
+    /// Completes a multi-step change by lowering the checkpoint if needed. Any error fences the log, because
+    /// only reopening can repair a partial change.
+    pub(crate) fn finish_or_fence<T>(&self, result: Result<T>) -> Result<T> {
         let result = result.and_then(|value| self.checkpoint_truncated().map(|()| value));
         if let Err(error) = &result {
             self.fence.set(error);
@@ -129,7 +135,8 @@ impl Inner {
         let active = self.active()?;
         self.settle_cut(offset);
         {
-            // Readers stop at the new end before bytes go; its position is known only when they have gone.
+            // Lower the end offset first, so that readers stop there. Its position is known only after
+            // truncating.
             let mut marks = self.marks.write();
             let position = active.size();
             marks.truncate(offset, offset, Place { segment: active.base_offset(), position });
@@ -144,7 +151,7 @@ impl Inner {
         }
         let bases: Vec<_> = gone.iter().map(|s| s.base_offset()).collect();
         self.delete_later(gone, deferred)?;
-        self.cut_is_durable(&active)?;
+        self.sync_truncation(&active)?;
         self.delete_snapshots_later(writer, &bases, deferred)?;
         if self.epochs.write().truncate_from_end(offset).write == FileWrite::Background {
             self.write_epochs_later(deferred);
@@ -158,9 +165,8 @@ impl Inner {
         Ok(true)
     }
 
-    /// Makes a truncation durable: else, after a loss of power, batches that were cut could be back between those that
-    /// came in their place.
-    fn cut_is_durable(&self, active: &Segment) -> Result<()> {
+    /// Syncs a truncation. Otherwise, after a power failure, removed batches could reappear among newer ones.
+    fn sync_truncation(&self, active: &Segment) -> Result<()> {
         self.backend.names().sync_dir(&self.dir)?;
         self.fence_on(active.flush(false).map_err(|e| self.wrap(e)))
     }
@@ -176,7 +182,7 @@ impl Inner {
         self.settle_cut(Offset::ZERO);
         let segments = self.segments();
         let all = segments.as_slice().to_vec();
-        // A segment with the new base has to give up its file names first.
+        // Rename the old files first, because one segment may have the new base offset.
         self.delete_later(all, deferred)?;
         let segment = self.new_segment(offset)?;
         self.backend.names().sync_dir(&self.dir)?;

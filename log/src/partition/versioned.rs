@@ -1,7 +1,7 @@
-//! [`Versioned`]: a value behind a lock that counts its changes.
+//! A lock-protected value with a version counter.
 //!
-//! Whoever keeps a copy of the value, or of a part of it, learns from one load whether the copy still holds, and takes the
-//! lock only where it does not.
+//! A caller that caches the value can detect changes with one atomic load, and takes the lock only to refresh
+//! its copy.
 
 use std::ops::{Deref, DerefMut};
 
@@ -22,18 +22,19 @@ impl<T> Versioned<T> {
         self.value.read()
     }
 
-    /// The value, to be changed; counted as a change whatever becomes of it.
+    /// Locks the value for writing and increments the version, whether or not the value is then modified.
     pub(crate) fn write(&self) -> impl DerefMut<Target = T> + '_ {
         let value = self.value.write();
-        // Stored under the lock alone, hence no addition in one step. Release: pairs with the load in `version`.
+        // The lock excludes other writers, so no atomic increment is needed. Release: pairs with the load in
+        // `version`.
         self.version.store(self.version.load(Ordering::Relaxed) + 1, Ordering::Release);
         value
     }
 
-    /// How often the value has been changed. A copy that was made at another count may be of another value; one of the same
-    /// count holds, but for changes that go on beside the caller.
+    /// Returns the number of writes so far. A copy made at the same version is current, apart from concurrent
+    /// writes.
     ///
-    /// To learn the count of what is read it is to be asked for while the value is held.
+    /// To get the exact version of a value, call this while holding its lock.
     #[inline]
     pub(crate) fn version(&self) -> u64 {
         // Pairs with the store in `write`.
@@ -52,7 +53,7 @@ mod tests {
         assert_eq!((*value.read(), value.version()), (1, before));
         *value.write() = 2;
         assert_eq!((*value.read(), value.version()), (2, before + 1));
-        // Also one that changes nothing: nobody can tell.
+        // A write lock counts even if the value is unchanged.
         drop(value.write());
         assert_eq!(value.version(), before + 2);
     }

@@ -1,4 +1,4 @@
-//! What is known of one producer.
+//! The state of one producer.
 
 use std::fmt;
 
@@ -6,10 +6,10 @@ use kseg_format::{
     BatchHeader, Offset, ProducerEpoch, ProducerId, Sequence, SnapshotBatch, SnapshotEntry, Timestamp,
 };
 
-/// How many batches of a producer are remembered: as many as a client has under way.
+/// The number of batches tracked per producer, which equals a client's maximum number of in-flight requests.
 pub(crate) const BATCHES_KEPT: usize = 5;
 
-/// A batch that a producer has appended: enough to know it again.
+/// The metadata of an appended batch, used to detect duplicates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ProducerBatch {
     last_sequence: i32,
@@ -28,32 +28,33 @@ impl ProducerBatch {
         ProducerBatch { last_sequence, offset_delta, last_offset, timestamp }
     }
 
-    /// Sequence of its first record; `None` where it has none (a coordinator's batch).
+    /// Returns the first record's sequence number, or `None` for a batch without sequences, such as a
+    /// coordinator's.
     pub fn first_sequence(&self) -> Option<Sequence> {
         self.last_sequence().map(|_| self.raw_first_sequence())
     }
 
-    /// Sequence of its last record.
+    /// Returns the last record's sequence number, if the batch has sequences.
     pub fn last_sequence(&self) -> Option<Sequence> {
         Sequence::from_raw(self.last_sequence)
     }
 
-    /// Its base offset.
+    /// Returns the batch's base offset.
     pub fn first_offset(&self) -> Offset {
         Offset::new(self.last_offset.get().wrapping_sub(i64::from(self.offset_delta)))
     }
 
-    /// Its last offset.
+    /// Returns the batch's last offset.
     pub fn last_offset(&self) -> Offset {
         self.last_offset
     }
 
-    /// Last offset minus base offset.
+    /// Returns the last offset minus the base offset.
     pub fn offset_delta(&self) -> i32 {
         self.offset_delta
     }
 
-    /// Its largest timestamp.
+    /// Returns the batch's largest timestamp.
     pub fn timestamp(&self) -> Option<Timestamp> {
         Timestamp::from_raw(self.timestamp)
     }
@@ -94,9 +95,9 @@ impl fmt::Debug for RecentBatches {
     }
 }
 
-/// What is known of one producer.
+/// The state of one producer: its epoch, recent batches and open transaction.
 ///
-/// The batches are those of the current epoch; any change of epoch forgets them, also one downwards.
+/// Any change of epoch, including a decrease, clears the recent batches.
 ///
 /// Source: Kafka `ProducerStateEntry`.
 #[derive(Clone, Debug)]
@@ -121,18 +122,18 @@ impl PartialEq for ProducerEntry {
 impl Eq for ProducerEntry {}
 
 impl From<SnapshotEntry> for ProducerEntry {
-    /// What a snapshot tells of a producer; of its batches only the last.
-    fn from(told: SnapshotEntry) -> ProducerEntry {
-        let timestamp = Timestamp::to_raw(told.timestamp);
+    /// Restores a producer from a snapshot, which stores only its last batch.
+    fn from(snapshot: SnapshotEntry) -> ProducerEntry {
+        let timestamp = Timestamp::to_raw(snapshot.timestamp);
         let mut entry = ProducerEntry {
-            id: told.producer_id,
-            epoch: ProducerEpoch::to_raw(told.producer_epoch),
-            coordinator_epoch: told.coordinator_epoch.unwrap_or(-1),
+            id: snapshot.producer_id,
+            epoch: ProducerEpoch::to_raw(snapshot.producer_epoch),
+            coordinator_epoch: snapshot.coordinator_epoch.unwrap_or(-1),
             last_timestamp: timestamp,
-            transaction_start: told.transaction_start,
+            transaction_start: snapshot.transaction_start,
             batches: RecentBatches::EMPTY,
         };
-        if let Some(SnapshotBatch { last_sequence, last_offset, offset_delta }) = told.last_batch {
+        if let Some(SnapshotBatch { last_sequence, last_offset, offset_delta }) = snapshot.last_batch {
             let last_sequence = Sequence::to_raw(last_sequence);
             entry.batches.push(ProducerBatch::new(last_sequence, last_offset, offset_delta, timestamp));
         }
@@ -158,7 +159,7 @@ impl From<&ProducerEntry> for SnapshotEntry {
 }
 
 impl ProducerEntry {
-    /// A producer of which nothing is known.
+    /// Creates an empty entry for a new producer.
     pub(crate) fn unknown(id: ProducerId) -> ProducerEntry {
         ProducerEntry {
             id,
@@ -170,57 +171,57 @@ impl ProducerEntry {
         }
     }
 
-    /// The producer.
+    /// Returns the producer ID.
     pub fn id(&self) -> ProducerId {
         self.id
     }
 
-    /// Its epoch; `None` where only markers that say nothing were met.
+    /// Returns the producer epoch, or `None` if no batch or marker has set one.
     pub fn epoch(&self) -> Option<ProducerEpoch> {
         ProducerEpoch::from_raw(self.epoch)
     }
 
-    /// Epoch of the coordinator that wrote its last marker.
+    /// Returns the epoch of the coordinator that wrote the producer's last transaction marker.
     pub fn coordinator_epoch(&self) -> Option<i32> {
         (self.coordinator_epoch != -1).then_some(self.coordinator_epoch)
     }
 
-    /// Timestamp of its last batch or marker.
+    /// Returns the timestamp of the producer's last batch or transaction marker.
     pub fn last_timestamp(&self) -> Option<Timestamp> {
         Timestamp::from_raw(self.last_timestamp)
     }
 
-    /// First offset of its open transaction.
+    /// Returns the first offset of the producer's open transaction, if any.
     pub fn transaction_start(&self) -> Option<Offset> {
         self.transaction_start
     }
 
-    /// Its last batches, at most five, oldest first.
+    /// Returns up to five of the producer's most recent batches, oldest first.
     pub fn batches(&self) -> &[ProducerBatch] {
         self.batches.as_slice()
     }
 
-    /// Sequence of the first record that is remembered.
+    /// Returns the first sequence number of the oldest tracked batch.
     pub fn first_sequence(&self) -> Option<Sequence> {
         self.batches().first().and_then(ProducerBatch::first_sequence)
     }
 
-    /// Sequence of its last record.
+    /// Returns the last sequence number of the newest batch.
     pub fn last_sequence(&self) -> Option<Sequence> {
         Sequence::from_raw(self.raw_last_sequence())
     }
 
-    /// Offset of the first record that is remembered.
+    /// Returns the base offset of the oldest tracked batch.
     pub fn first_data_offset(&self) -> Option<Offset> {
         self.batches().first().map(ProducerBatch::first_offset)
     }
 
-    /// Offset of its last record.
+    /// Returns the last offset of the newest batch.
     pub fn last_data_offset(&self) -> Option<Offset> {
         self.batches().last().map(ProducerBatch::last_offset)
     }
 
-    /// The remembered batch that `header` repeats: same epoch, first and last sequence.
+    /// Returns the recent batch with the same producer epoch and sequence range as `header`, if any.
     pub fn duplicate_of(&self, header: &BatchHeader) -> Option<ProducerBatch> {
         if ProducerEpoch::to_raw(header.producer_epoch()) != self.epoch {
             return None;
@@ -232,7 +233,7 @@ impl ProducerEntry {
         self.batches().iter().find(same).copied()
     }
 
-    /// Whether it has been idle for `expiration_ms` at `now_ms`. A producer with an open transaction never is.
+    /// Returns whether the producer has been idle for `expiration_ms` and has no open transaction.
     pub(crate) fn is_expired(&self, now_ms: i64, expiration_ms: i64) -> bool {
         self.transaction_start.is_none() && now_ms.wrapping_sub(self.last_timestamp) >= expiration_ms
     }
@@ -253,7 +254,7 @@ impl ProducerEntry {
         self.batches().last().map_or(-1, |batch| batch.last_sequence)
     }
 
-    /// This entry without its batches: what an append works on.
+    /// Returns a copy without the batches, for an append to modify.
     pub(crate) fn working_copy(&self) -> ProducerEntry {
         ProducerEntry { batches: RecentBatches::EMPTY, ..self.clone() }
     }
@@ -268,7 +269,7 @@ impl ProducerEntry {
         self.transaction_start = Some(start);
     }
 
-    /// A marker: takes over epoch, coordinator epoch and time, and closes the transaction.
+    /// Applies a transaction marker: updates both epochs and the timestamp, and closes the transaction.
     pub(crate) fn end_transaction(&mut self, epoch: i16, coordinator_epoch: i32, timestamp: i64) {
         self.take_epoch(epoch);
         self.coordinator_epoch = coordinator_epoch;
@@ -276,7 +277,8 @@ impl ProducerEntry {
         self.transaction_start = None;
     }
 
-    /// Takes over a working copy. Its batches are added to those known, unless it ends in another epoch.
+    /// Applies a working copy. Its batches are added to the existing ones, or replace them if the epoch
+    /// changed.
     pub(crate) fn merge(&mut self, copy: ProducerEntry) {
         self.take_epoch(copy.epoch);
         for batch in copy.batches() {
@@ -301,7 +303,7 @@ mod tests {
 
     #[test]
     fn a_snapshot_tells_of_the_last_batch_and_the_open_transaction() {
-        let told = SnapshotEntry {
+        let snapshot = SnapshotEntry {
             producer_id: ProducerId::new(1001),
             producer_epoch: Some(ProducerEpoch::new(2)),
             last_batch: Some(SnapshotBatch {
@@ -313,14 +315,18 @@ mod tests {
             coordinator_epoch: None,
             transaction_start: Some(Offset::new(100)),
         };
-        let entry = ProducerEntry::from(told);
+        let entry = ProducerEntry::from(snapshot);
         assert_eq!(entry.first_sequence(), Some(Sequence::new(2_147_483_646)));
         assert_eq!(entry.first_data_offset(), Some(Offset::new(100)));
         assert_eq!((entry.coordinator_epoch(), entry.transaction_start()), (None, Some(Offset::new(100))));
-        assert_eq!(SnapshotEntry::from(&entry), told);
+        assert_eq!(SnapshotEntry::from(&entry), snapshot);
 
-        let marked =
-            SnapshotEntry { last_batch: None, coordinator_epoch: Some(13), transaction_start: None, ..told };
+        let marked = SnapshotEntry {
+            last_batch: None,
+            coordinator_epoch: Some(13),
+            transaction_start: None,
+            ..snapshot
+        };
         let entry = ProducerEntry::from(marked);
         assert_eq!((entry.batches().len(), entry.transaction_start()), (0, None));
         assert_eq!(SnapshotEntry::from(&entry), marked);

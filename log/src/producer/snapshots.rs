@@ -1,7 +1,7 @@
-//! Snapshots of the state: when they are taken, loaded and removed.
+//! Writing, loading and deleting producer snapshots.
 //!
-//! A snapshot is named by its *offset*: it tells of all records below. The set of snapshots in memory and the files are
-//! two things: the set is listed when asked for, and kept up by what is done here.
+//! A snapshot is identified by an offset and covers all records below it. The list of snapshots is cached in
+//! memory. These methods keep it up to date, and only an explicit listing rereads the directory.
 
 use std::collections::BTreeSet;
 
@@ -9,41 +9,41 @@ use kseg_format::{Offset, SnapshotEntry, SnapshotError, decode_snapshot, encode_
 
 use super::{ProducerEntry, ProducerState, TransactionStart};
 
-/// The snapshot files of a partition directory.
+/// Storage for a partition's producer snapshots, each identified by its offset.
 pub trait SnapshotStore {
-    /// What can go wrong with a file.
+    /// The error returned by storage operations.
     type Error;
 
-    /// Offsets of all snapshots, in any order.
+    /// Returns the offsets of all snapshots, in any order.
     fn list(&mut self) -> Result<Vec<Offset>, Self::Error>;
 
-    /// Content of a snapshot. One that is missing is an error.
+    /// Reads a snapshot. Fails if it does not exist.
     fn read(&mut self, offset: Offset) -> Result<Vec<u8>, Self::Error>;
 
-    /// Writes a snapshot, over one that is there; on return durable if `durable` says so.
+    /// Creates or overwrites a snapshot. If `durable` is set, syncs it before returning.
     fn write(&mut self, offset: Offset, bytes: &[u8], durable: bool) -> Result<(), Self::Error>;
 
-    /// Removes a snapshot. One that is missing is no error.
+    /// Deletes a snapshot. Succeeds if it does not exist.
     fn delete(&mut self, offset: Offset) -> Result<(), Self::Error>;
 
-    /// Renames a snapshot to `.deleted`; false where it is missing.
+    /// Adds the `.deleted` suffix to a snapshot's file name. Returns `false` if it does not exist.
     fn mark_deleted(&mut self, offset: Offset) -> Result<bool, Self::Error>;
 }
 
-/// A snapshot that could not be used, and was removed.
+/// A producer snapshot that was deleted because it could not be decoded.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DiscardedSnapshot {
-    /// Its offset.
+    /// The snapshot's offset.
     pub offset: Offset,
-    /// What was wrong with it.
+    /// The decoding error.
     pub reason: SnapshotError,
 }
 
 impl ProducerState {
-    /// Lists the snapshots anew.
+    /// Reloads the list of snapshots from `store`.
     ///
     /// # Errors
-    /// That of the store.
+    /// Returns any error from `store`.
     pub fn list_snapshots<S: SnapshotStore>(&mut self, store: &mut S) -> Result<(), S::Error> {
         self.snapshots = store.list()?.into_iter().collect();
         Ok(())
@@ -54,25 +54,26 @@ impl ProducerState {
         self.snapshots = std::mem::replace(self, empty).snapshots;
     }
 
-    /// Offsets of the known snapshots, ascending.
+    /// Returns the offsets of the known snapshots in ascending order.
     pub fn snapshots(&self) -> impl DoubleEndedIterator<Item = Offset> + '_ {
         self.snapshots.iter().copied()
     }
 
-    /// Offset of the newest known snapshot.
+    /// Returns the offset of the newest known snapshot.
     pub fn latest_snapshot(&self) -> Option<Offset> {
         self.snapshots.last().copied()
     }
 
-    /// Offset of the oldest known snapshot.
+    /// Returns the offset of the oldest known snapshot.
     pub fn oldest_snapshot(&self) -> Option<Offset> {
         self.snapshots.first().copied()
     }
 
-    /// Writes a snapshot at the map end, unless there is one at or above it. Returns its offset.
+    /// Writes a snapshot at [`map_end`](Self::map_end) and returns its offset. Returns `None` if the last
+    /// snapshot is already at or above that offset.
     ///
     /// # Errors
-    /// That of the store; the state is as before.
+    /// Returns any error from `store`, leaving the state unchanged.
     pub fn take_snapshot<S: SnapshotStore>(
         &mut self,
         store: &mut S,
@@ -88,15 +89,15 @@ impl ProducerState {
         Ok(Some(self.map_end))
     }
 
-    /// Brings the state back to where the log is truncated to: between `log_start` and `log_end`.
+    /// Resets the state for a log that now spans `log_start..log_end`. Returns any corrupt snapshots that
+    /// were deleted.
     ///
-    /// Snapshots at or below `log_start` and above `log_end` are removed. Where the map ends elsewhere than the log, all
-    /// is forgotten and the newest usable snapshot loaded, without producers that have expired by `now_ms`; the caller
-    /// goes on with the batches from [`ProducerState::map_end`] to `log_end`. Returns the snapshots that were removed
-    /// because they were damaged.
+    /// Snapshots at or below `log_start` or above `log_end` are deleted. Unless the state already ends at
+    /// `log_end`, it is reloaded from the newest valid snapshot, omitting producers that have expired by
+    /// `now_ms`. The caller must then replay the batches from [`ProducerState::map_end`] to `log_end`.
     ///
     /// # Errors
-    /// That of the store.
+    /// Returns any error from `store`.
     pub fn truncate_and_reload<S: SnapshotStore>(
         &mut self,
         store: &mut S,
@@ -155,10 +156,11 @@ impl ProducerState {
         }
     }
 
-    /// Forgets everything, removes all snapshots, and lets the map end at `offset`.
+    /// Clears all producers and transactions, deletes all snapshots, and sets [`map_end`](Self::map_end) to
+    /// `offset`.
     ///
     /// # Errors
-    /// That of the store.
+    /// Returns any error from `store`.
     pub fn truncate_fully_and_start_at<S: SnapshotStore>(
         &mut self,
         store: &mut S,
@@ -173,18 +175,21 @@ impl ProducerState {
         Ok(())
     }
 
-    /// The log now begins at `log_start`: forgets completed transactions whose marker lies below. Producers stay.
+    /// Applies a new log start offset, dropping completed transactions whose marker is below it. Producers
+    /// are kept.
     pub fn log_start_moved(&mut self, log_start: Offset) {
         self.completed.retain(|_, (_, marker)| *marker >= log_start);
         self.map_end = self.map_end.max(log_start);
         self.last_snapshot = self.latest_snapshot().unwrap_or(log_start);
     }
 
-    /// Lists the snapshots anew and removes strays: those at no segment's base offset, except the newest of them if it
-    /// is not below the newest segment's base. Returns what was removed.
+    /// Reloads the list of snapshots and deletes those that match no segment's base offset. Returns the
+    /// deleted offsets.
+    ///
+    /// The newest such snapshot is kept if it is above the last segment's base offset.
     ///
     /// # Errors
-    /// That of the store.
+    /// Returns any error from `store`.
     pub fn remove_stray_snapshots<S: SnapshotStore>(
         &mut self,
         store: &mut S,
@@ -204,7 +209,7 @@ impl ProducerState {
     /// Removes the snapshots below `offset`.
     ///
     /// # Errors
-    /// That of the store.
+    /// Returns any error from `store`.
     pub fn delete_snapshots_before<S: SnapshotStore>(
         &mut self,
         store: &mut S,
@@ -216,11 +221,11 @@ impl ProducerState {
         Ok(())
     }
 
-    /// Forgets the snapshot at `offset` and renames its file to `.deleted`. False where there is no such snapshot, or
-    /// its file has gone.
+    /// Stops tracking the snapshot at `offset` and adds the `.deleted` suffix to its file. Returns `false` if
+    /// the snapshot or its file does not exist.
     ///
     /// # Errors
-    /// That of the store.
+    /// Returns any error from `store`.
     pub fn mark_snapshot_deleted<S: SnapshotStore>(
         &mut self,
         store: &mut S,

@@ -15,7 +15,7 @@ const V2: Option<TransactionVersion> = Some(TransactionVersion::V2);
 const TRANSACTIONAL: u8 = 0x10;
 const CONTROL: u8 = 0x20;
 
-/// A batch as far as producers are concerned.
+/// The producer-related fields of a batch.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct TestBatch {
     pub(super) id: i64,
@@ -712,7 +712,7 @@ proptest! {
         }
     }
 
-    /// Headers of arbitrary bytes: an answer, never a panic.
+    /// Arbitrary header bytes never cause a panic.
     #[test]
     fn any_header_has_an_answer(
         fields in prop::collection::vec(prop::array::uniform20(any::<u8>()), 0..8), origin in 0..3usize,

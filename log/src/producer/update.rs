@@ -1,4 +1,4 @@
-//! One append against the known producers: checks, and the working copies that hold its effect until it is written.
+//! Validating an append against the producer state, and staging its changes until it is written.
 
 use std::collections::HashMap;
 
@@ -11,80 +11,81 @@ use super::entry::{ProducerBatch, ProducerEntry};
 use super::verification::{Verification, VerificationGuard};
 use super::{CompletedTransaction, ProducerState, ProducerStateError, SegmentPosition, TransactionStart};
 
-/// Above this many producers in one append their copies are found by a map.
-const SEARCHED_IN_TURN: usize = 16;
+/// The number of producers in one append above which a hash map replaces linear search.
+const LINEAR_SEARCH_MAX: usize = 16;
 
-/// The protocol between a transaction's producer, its coordinator and the brokers. Travels with the request that writes
-/// a marker, and is not in the log.
+/// The version of the transaction protocol. It is part of the request that writes a transaction marker, and
+/// is not stored in the log.
 ///
 /// Source: Kafka `TransactionVersion`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TransactionVersion(u16);
 
 impl TransactionVersion {
-    /// Version 0, the first.
+    /// Version 0, the original protocol.
     pub const V0: TransactionVersion = TransactionVersion(0);
-    /// Version 1: flexible fields in the coordinator's records; the same at this layer.
+    /// Version 1, which adds flexible fields to coordinator records. The log treats it like version 0.
     pub const V1: TransactionVersion = TransactionVersion(1);
-    /// Version 2: every transaction has an epoch of its own (KIP-890).
+    /// Version 2, which bumps the producer epoch after every transaction (KIP-890).
     pub const V2: TransactionVersion = TransactionVersion(2);
 
-    /// The version of this number.
+    /// Creates a version from its number.
     pub const fn new(number: u16) -> TransactionVersion {
         TransactionVersion(number)
     }
 
-    /// Whether a marker must carry a higher epoch than the transaction's batches.
+    /// Returns `true` if a marker must have a higher producer epoch than the transaction's batches.
     pub const fn bumps_epochs(self) -> bool {
         self.0 >= 2
     }
 }
 
-/// The first record of a control batch of a producer: the end of a transaction, and when it was written.
+/// A transaction's commit or abort marker and its timestamp, from the first record of a control batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EndMarker {
-    /// How the transaction ended, and under which coordinator.
+    /// The transaction's outcome and the coordinator epoch.
     pub marker: EndTransactionMarker,
     /// The record's timestamp.
     pub timestamp: Option<Timestamp>,
 }
 
 impl EndMarker {
-    /// Reads the marker from its record.
+    /// Parses a marker from a control record.
     ///
     /// # Errors
-    /// Those of [`EndTransactionMarker::parse`].
+    /// The same as [`EndTransactionMarker::parse`].
     pub fn of(record: &Record<'_>) -> Result<EndMarker, DecodeError> {
         let marker = EndTransactionMarker::parse(record.key(), record.value())?;
         Ok(EndMarker { marker, timestamp: record.timestamp() })
     }
 }
 
-/// What a batch means to its producer's state.
+/// The effect of a batch on its producer's state.
 #[must_use = "a duplicate must not be appended"]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BatchEffect {
-    /// It has no producer id, or is a control batch without records.
+    /// No effect: the batch has no producer ID, or is an empty control batch.
     Nothing,
-    /// Data that follows what is known.
+    /// The batch is valid new data.
     Data,
-    /// A marker, with the transaction that it ends if one was open.
+    /// The batch is a commit or abort marker. Contains the transaction it ends, if one was open.
     Marker(Option<CompletedTransaction>),
-    /// It repeats this batch, which is in the log already: the append ends here and nothing of it is written.
+    /// The batch duplicates this earlier batch. The caller must discard the whole append.
     Duplicate(ProducerBatch),
 }
 
-/// One append: the producers it touches, each as a copy that counts once it is committed.
+/// The staged producer state changes of one append.
 ///
-/// A dropped update leaves no trace. Each producer's copy begins with what was committed when its first batch of this
-/// append was met, without the batches; several batches of one append build on each other.
+/// The changes take effect in [`ProducerState::commit`], and dropping the update discards them. Each
+/// producer's committed state is copied on first use, so later batches in the append are validated against
+/// earlier ones.
 ///
 /// Source: Kafka `ProducerAppendInfo`, `UnifiedLog.analyzeAndValidateProducerState`.
 #[derive(Debug)]
 pub struct ProducerUpdate {
     origin: Origin,
     version: Option<TransactionVersion>,
-    /// Set where a transaction may begin only once it has been verified: the guard that the append brings.
+    /// `Some` if verification is required. Contains the guard supplied with the append.
     verified: Option<Option<VerificationGuard>>,
     copies: Vec<WorkingCopy>,
     by_id: HashMap<ProducerId, usize>,
@@ -95,11 +96,11 @@ pub struct ProducerUpdate {
 pub(super) struct WorkingCopy {
     pub(super) entry: ProducerEntry,
     pub(super) started: Vec<TransactionStart>,
-    /// A batch ends the verification that was under way.
+    /// Whether the append ends the pending verification.
     pub(super) settles_verification: bool,
-    /// The verification under way when the append began.
+    /// The verification that was pending when the append began.
     verification: Option<Verification>,
-    /// Epoch and last sequence of the committed entry, -1 where there is none.
+    /// The committed epoch and last sequence, or -1 if there is none.
     committed_epoch: i16,
     committed_last_sequence: i32,
     /// The committed entry has no batch.
@@ -107,34 +108,37 @@ pub(super) struct WorkingCopy {
 }
 
 impl ProducerUpdate {
-    /// An append from `origin`. `version` is that of the request's transactions; replication and recovery have none.
+    /// Creates an empty update for an append from `origin`. `version` is the request's transaction version,
+    /// or `None` for replication and recovery.
     pub fn new(origin: Origin, version: Option<TransactionVersion>) -> ProducerUpdate {
         let (copies, by_id, completed) = (Vec::new(), HashMap::new(), Vec::new());
         ProducerUpdate { origin, version, verified: None, copies, by_id, completed }
     }
 
-    /// The same, where a client's transaction may begin only with the guard that is kept for its producer; `guard` is the
-    /// one that this append brings.
+    /// Enables verification: a batch may start a transaction only if `guard` matches its producer's pending
+    /// guard.
     pub fn verified_by(mut self, guard: Option<VerificationGuard>) -> ProducerUpdate {
         self.verified = Some(guard);
         self
     }
 
-    /// Checks one batch and adds its effect to this update.
+    /// Validates a batch and stages its effect. Drop the update after an error or a duplicate.
     ///
-    /// `header` is the batch's, with its final offsets; `marker` the first record of a control batch, `None` where that
-    /// has no records; `position` where the batch lies or will lie, if that is known. After an error or a duplicate the
-    /// update is to be dropped.
+    /// `header` must have its final offsets. `marker` is the first record of a control batch, if any.
+    /// `position` is the batch's location in the log, if known.
     ///
-    /// | origin | epochs | sequences, duplicates | verification, if asked for | no plain batch in a transaction |
-    /// |---|---|---|---|---|
-    /// | client | checked | checked | checked | checked |
-    /// | coordinator | checked | - | checked | checked |
-    /// | raft leader | checked | - | - | checked |
-    /// | replication, recovery | taken over as they are | - | - | checked |
+    /// A non-transactional batch is always rejected while its producer has an open transaction. Other checks
+    /// depend on the origin:
+    ///
+    /// | Origin | Epochs | Sequences and duplicates | Verification, if enabled |
+    /// |---|---|---|---|
+    /// | Client | yes | yes | yes |
+    /// | Coordinator | yes | no | yes |
+    /// | Raft leader | yes | no | no |
+    /// | Replication, recovery | no | no | no |
     ///
     /// # Errors
-    /// [`ProducerStateError`] where the batch contradicts what is known of its producer.
+    /// [`ProducerStateError`] if a check fails.
     pub fn append_batch(
         &mut self,
         state: &ProducerState,
@@ -177,22 +181,22 @@ impl ProducerUpdate {
         Ok(BatchEffect::Marker(completed))
     }
 
-    /// Whether no batch with a producer was met.
+    /// Returns `true` if the update affects no producer.
     pub fn is_empty(&self) -> bool {
         self.copies.is_empty()
     }
 
-    /// The producers this append touches, as they will be once it is committed; batches are those of the append alone.
+    /// Returns the staged state of each affected producer. The entries list only the batches of this append.
     pub fn working_copies(&self) -> impl Iterator<Item = &ProducerEntry> {
         self.copies.iter().map(|copy| &copy.entry)
     }
 
-    /// Transactions that began in this append, by producer and offset.
+    /// Returns the transactions started by this append, grouped by producer and then in offset order.
     pub fn started_transactions(&self) -> impl Iterator<Item = &TransactionStart> {
         self.copies.iter().flat_map(|copy| &copy.started)
     }
 
-    /// Transactions that ended in this append, in the order of their markers.
+    /// Returns the transactions ended by this append, in marker order.
     pub fn completed_transactions(&self) -> &[CompletedTransaction] {
         &self.completed
     }
@@ -217,7 +221,7 @@ impl ProducerUpdate {
             self.copies.push(WorkingCopy::new(id, committed, verification.copied()));
             if !self.by_id.is_empty() {
                 self.by_id.insert(id, index);
-            } else if self.copies.len() > SEARCHED_IN_TURN {
+            } else if self.copies.len() > LINEAR_SEARCH_MAX {
                 self.by_id =
                     self.copies.iter().enumerate().map(|(index, copy)| (copy.entry.id(), index)).collect();
             }
@@ -320,7 +324,7 @@ impl WorkingCopy {
             return Err(ProducerStateError::MissingTransactionVersion { producer, offset });
         };
         let known = self.entry.raw_epoch();
-        // The same epoch again: a repeated marker, or an epoch that cannot grow any more.
+        // With epoch bumps, an equal epoch is valid only for a retried marker or at the maximum epoch.
         let equal_is_fine =
             !version.bumps_epochs() || self.entry.transaction_start().is_none() || epoch == i16::MAX;
         if epoch < known || (epoch == known && !equal_is_fine) {
@@ -358,7 +362,7 @@ impl WorkingCopy {
         }
         let known = self.entry.raw_epoch();
         if epoch != known {
-            // A new epoch begins at 0; of a producer that is not known, or known by nothing but its id, all is believed.
+            // A new epoch starts at sequence 0. A producer with no known epoch may start at any sequence.
             return if first == 0 || known == -1 { Ok(()) } else { error(0) };
         }
         let last = if !self.entry.batches().is_empty() {
@@ -375,14 +379,14 @@ impl WorkingCopy {
     }
 }
 
-/// The producer of a batch and its base offset. An id below 0 is none; batches without an id of their own have none.
+/// Returns a batch's producer ID and base offset, or `None` if the ID is missing or negative.
 fn producer_and_offset(header: &BatchHeader) -> Option<(ProducerId, Offset)> {
     let id = header.producer_id().filter(|id| id.get() >= 0)?;
     Some((id, header.base_offset()?))
 }
 
-/// Whether a transactional batch begins a transaction: its producer has none open in this epoch. Its epoch must then not
-/// be below the known one.
+/// Returns whether a transactional batch starts a transaction, because its producer has none open in this
+/// epoch. Fails if the epoch is stale.
 fn check_start_of_transaction(
     committed: Option<&ProducerEntry>,
     header: &BatchHeader,

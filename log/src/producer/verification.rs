@@ -1,10 +1,9 @@
-//! Verified transactions (KIP-890): a guard against a transactional batch that arrives when its transaction is over.
+//! Transaction verification (KIP-890), which rejects a batch that arrives after its transaction has ended.
 //!
-//! Before the first batch of a transaction whoever fronts the log asks the transaction coordinator whether the producer
-//! may write here. It first takes a *guard* from the log, and gives it back with the batch: only a batch with the guard that
-//! is still kept may begin a transaction. A batch or marker of the producer that comes between drops the guard, so that a
-//! late batch finds none and begins nothing. The guard also remembers the lowest sequence that was asked about, so that of
-//! several batches under way none overtakes.
+//! The caller gets a *guard* from the log, confirms the transaction with its coordinator, and passes the
+//! guard with the first batch. An intervening batch or marker from the producer invalidates the guard, so a
+//! late batch cannot start a transaction. The verification also tracks the lowest requested sequence, so that
+//! in-flight batches cannot be reordered.
 //!
 //! Source: Kafka `VerificationGuard`, `VerificationStateEntry`, `ProducerStateManager`.
 
@@ -13,29 +12,30 @@ use kseg_format::{ProducerEpoch, ProducerId, Sequence};
 use super::update::TransactionVersion;
 use super::{ProducerState, ProducerStateError};
 
-/// Stands for one verification: equal to itself alone.
+/// A unique token that identifies one transaction verification. See
+/// [`Log::start_verification`](crate::Log::start_verification).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct VerificationGuard(u64);
 
 impl VerificationGuard {
-    /// The guard of this number, which the caller draws so that none comes twice.
+    /// Creates a guard from `number`, which the caller must not reuse.
     pub const fn new(number: u64) -> VerificationGuard {
         VerificationGuard(number)
     }
 
-    /// Whether a batch that brings `given` may begin a transaction where `kept` is the producer's guard: there is one, and
-    /// it is that one.
+    /// Returns `true` if the producer's pending guard `kept` exists and equals `given`, the guard supplied
+    /// with a batch.
     pub fn allows(kept: Option<VerificationGuard>, given: Option<VerificationGuard>) -> bool {
         kept.is_some() && kept == given
     }
 }
 
-/// What a request says of the transactional batches that it brings.
+/// The transaction parameters of an append.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TransactionRequest {
-    /// The version of its transactions; decides which epochs a marker may have. Default: 0.
+    /// The transaction protocol version, which determines the producer epochs valid in a marker. Default: 0.
     pub version: TransactionVersion,
-    /// The guard that was given out for it. Default: none.
+    /// The guard from the transaction's verification. Default: `None`.
     pub guard: Option<VerificationGuard>,
 }
 
@@ -57,11 +57,11 @@ impl From<VerificationGuard> for TransactionRequest {
     }
 }
 
-/// A verification that is under way for a producer.
+/// A producer's pending verification.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Verification {
     pub(super) guard: VerificationGuard,
-    /// The producer has an epoch for each transaction.
+    /// Whether the producer epoch is bumped after every transaction.
     pub(super) bumps_epochs: bool,
     pub(super) lowest_sequence: i32,
     pub(super) epoch: i16,
@@ -77,7 +77,7 @@ impl Verification {
         }
     }
 
-    /// Whether a marker of this epoch leaves it: it is that of the transaction before.
+    /// Returns whether a marker with `epoch` ends the previous transaction, leaving this verification valid.
     pub(super) fn outlives_marker(&self, epoch: i16) -> bool {
         self.bumps_epochs && self.epoch == epoch
     }
@@ -88,12 +88,14 @@ impl Verification {
 }
 
 impl ProducerState {
-    /// Begins the verification of a producer's next transaction, or goes on with the one under way: the guard to bring
-    /// with its first batch, whose first sequence is `sequence`. `None` where the producer has a transaction open in this
-    /// epoch: nothing is to be verified. `fresh` is the guard if a new one is needed.
+    /// Starts or continues the verification of a producer's next transaction. Returns the guard to pass with
+    /// its first batch, or `None` if the producer already has an open transaction in this epoch.
+    ///
+    /// `sequence` is the first batch's base sequence. `fresh` becomes the guard if no verification is
+    /// pending.
     ///
     /// # Errors
-    /// [`ProducerStateError::InvalidProducerEpoch`] for an epoch below the one known.
+    /// [`ProducerStateError::InvalidProducerEpoch`] if `epoch` is below the producer's current epoch.
     pub fn start_verification(
         &mut self,
         producer: ProducerId,
@@ -124,7 +126,7 @@ impl ProducerState {
         Ok(Some(verification.guard))
     }
 
-    /// The guard that is kept for a producer.
+    /// Returns the guard of the producer's pending verification, if any.
     pub fn verification_guard(&self, producer: ProducerId) -> Option<VerificationGuard> {
         self.verifications.get(&producer).map(|verification| verification.guard)
     }

@@ -1,6 +1,6 @@
 //! The checkpoint file of a log that is opened without a data directory.
 //!
-//! Kafka stores these offsets per data directory. A lone log stores them in `kseg-state` in its own folder, which a broker
+//! Kafka stores these offsets per data directory. A standalone log stores them in `kseg-state` in its own folder, which a broker
 //! ignores. The file is replaced atomically. `docs/on-disk-format.md` describes its format.
 
 use std::path::Path;
@@ -70,7 +70,7 @@ impl Checkpoint {
         format!("{text}crc {:08x}\n", crc32c::crc32c(text.as_bytes()))
     }
 
-    /// Completes `options` for a lone log. A clean shutdown is only assumed if the checkpoint confirms it.
+    /// Completes `options` for a standalone log. A clean shutdown is only assumed if the checkpoint confirms it.
     pub(super) fn load(
         dir: &Path,
         partition: &TopicPartition,
@@ -110,7 +110,7 @@ impl Checkpoint {
         Ok(checkpoint)
     }
 
-    /// Merges the checkpoint of a formerly lone log, if there is one, into the `options` from a data directory.
+    /// Merges the checkpoint of a formerly standalone log, if there is one, into the `options` from a data directory.
     pub(super) fn adopt(dir: &Path, options: &mut OpenOptions) -> Result<Option<Checkpoint>> {
         Ok(Checkpoint::read(&*options.backend, dir)?.inspect(|stored| {
             options.log_start_offset = options.log_start_offset.max(stored.log_start);
@@ -122,12 +122,12 @@ impl Checkpoint {
     }
 }
 
-/// Returns the log start offset that a lone log stored in `dir`.
+/// Returns the log start offset that a standalone log stored in `dir`.
 pub(crate) fn stored_log_start(backend: &dyn Backend, dir: &Path) -> Result<Option<Offset>> {
     Ok(Checkpoint::read(backend, dir)?.map(|stored| stored.log_start))
 }
 
-/// Removes the parent's clean-shutdown marker, which stops being true once a lone log writes below it.
+/// Removes the parent's clean-shutdown marker, which stops being true once a standalone log writes below it.
 pub(super) fn remove_parent_marker(backend: &dyn Backend, dir: &Path, report: &mut LoadReport) -> Result<()> {
     let (names, marker) = (backend.names(), dir.with_file_name(CleanShutdown::FILE_NAME));
     if names.stat(&marker)?.is_some() && names.remove(&marker)? {

@@ -1,4 +1,4 @@
-//! What may be damaged is checked: the end of the log, what lies behind the recovery point, transaction indexes.
+//! Crash recovery: validating unflushed segments, truncating a torn tail and repairing transaction indexes.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,15 +15,15 @@ use crate::partition::producer_tracking::{aborted_entry, observe};
 use crate::partition::segment_list::Segments;
 
 impl Loading<'_> {
-    /// Whether the segment will be checked batch by batch.
+    /// Returns whether recovery will validate every batch of the segment at `base`.
     pub(super) fn is_to_recover(&self, segments: &Segments, base: Offset) -> bool {
         !self.clean && base >= self.first_unflushed(segments)
     }
 
-    /// After an orderly stop the log ends at its recovery point, if there is one: no checksum covers the offsets that say so.
-    /// Where it does not, and the last segment is damaged, that is checked batch by batch, as after a crash.
+    /// Checks that a cleanly closed log ends at its recovery point, because checksums do not cover base
+    /// offsets. If it does not and the last segment is corrupt, marks that segment for recovery.
     ///
-    /// Kafka takes the end as it comes, and gives offsets out again, or leaves the good batches below its log start.
+    /// Kafka trusts the end offset, so it can reuse offsets or leave valid batches below the log start.
     pub(super) fn verify_log_tail(&mut self) -> Result<()> {
         let log = self.log;
         let segments = log.segments();
@@ -36,13 +36,14 @@ impl Loading<'_> {
         Ok(())
     }
 
-    /// Base offset of the first segment that recovery checks.
+    /// Returns the base offset of the first segment to recover.
     fn first_unflushed(&self, segments: &Segments) -> Offset {
         let index = segments.floor_index(self.unflushed).unwrap_or(0);
         segments.as_slice().get(index).map_or(Offset::ZERO, |s| s.base_offset())
     }
 
-    /// Phase 5. Returns the log end offset; `None` where there is no segment.
+    /// Recovers the unflushed segments, or only the tail after a clean shutdown. Returns the log end offset,
+    /// or `None` if no segment remains or a split is pending.
     pub(super) fn recover(&mut self, writer: &mut Writer) -> Result<Option<Offset>> {
         let log = self.log;
         let segments = log.segments();
@@ -67,8 +68,8 @@ impl Loading<'_> {
                     break;
                 }
             }
-            // One of them is enough: no flush moves the recovery point to below the newest, and a stop before the next flush
-            // makes them all anew.
+            // Syncing the newest snapshot is enough. The next flush moves the recovery point to it or beyond,
+            // and a crash before then rebuilds all of them.
             if let (true, Some(newest)) = (end.is_some(), writer.producers.latest_snapshot()) {
                 log.sync_snapshot(newest)?;
             }
@@ -93,9 +94,9 @@ impl Loading<'_> {
         Ok(end)
     }
 
-    /// A transaction index that cannot be its segment's is made anew: a reader that goes by it is given aborted records as
-    /// good ones. One of no bytes may be what a truncation left, or have lost what it held: the markers say. Those of segments
-    /// that were recovered have just been made.
+    /// Rebuilds invalid transaction indexes, which would expose aborted records to readers. An empty index
+    /// can result from truncation or corruption, so it is checked against the markers. Recovered segments are
+    /// skipped, because their indexes are new.
     pub(super) fn check_aborted(&mut self, log_end: Offset) -> Result<()> {
         let log = self.log;
         let segments = log.segments();
@@ -119,7 +120,7 @@ impl Loading<'_> {
         Ok(())
     }
 
-    /// The aborted transactions that end in a segment, by its markers and the producers that were known when it began.
+    /// Replays a segment and returns the aborted transactions that end in it.
     pub(super) fn aborted_of(&mut self, segment: &Segment) -> Result<Vec<AbortedTransaction>> {
         let log = self.log;
         let base = segment.base_offset();
@@ -127,17 +128,17 @@ impl Loading<'_> {
         let mut aborted = Vec::new();
         let all = segment.region_from(None).map_err(|e| log.wrap(e))?;
         let mut walk = BatchReader::new(&**all.file(), 0, segment.size());
-        // What cannot be read is reported when it is read.
+        // Skip corrupt batches. A read that reaches one reports it.
         while let Some((position, batch)) = walk.next_readable(&mut |_, _| {}).map_err(|e| log.wrap(e))? {
-            // Doubts about a batch are noted when the producers are rebuilt.
+            // Replay warnings are recorded later, when the producer state is rebuilt.
             let ended = observe(&mut state, &batch, Place { segment: base, position });
             aborted.extend(ended.unwrap_or_default().iter().filter_map(aborted_entry));
         }
         Ok(aborted)
     }
 
-    /// Checks one segment, with the leader epochs and producers of its batches. Where it is damaged the segments behind it
-    /// leave the log first: were they still there when only the cut had been made, the log would have a hole.
+    /// Validates one segment and replays its leader epochs and producers. If it is corrupt, the `later`
+    /// segments are removed before it is truncated, so that a crash in between cannot leave a gap.
     fn recover_segment(
         &mut self,
         writer: &mut Writer,
@@ -156,17 +157,16 @@ impl Loading<'_> {
         let base = segment.base_offset();
         let mut known = log.segments();
         if !self.present.contains(&(base, FileKind::OffsetIndex)) {
-            // Kafka finds it while it opens the segments one by one: none from this one on is known to it yet.
+            // Match Kafka, which recovers such a segment while it has loaded only the earlier ones.
             known = Arc::new(known.without(|s| s.base_offset() >= base));
         }
         log.rebuild_producers_over(&known, writer, self.log_start, base, false, &mut self.doubts)?;
         let producers = &mut writer.producers;
         let mut latest = log.epochs.read().latest().map(|entry| entry.epoch);
         let mut epochs_changed = false;
-        let mut track_health = Ok(());
+        let mut indexed = Ok(());
         let doubts = &mut self.doubts;
-        // Batches that are too far were split off when the segments were opened, but for the last one: any other that is
-        // left is damaged.
+        // Overflowing segments other than the last were already split, so overflow in them is corruption.
         let checked = segment.check(Overflow::Cut, &mut |position, batch| {
             let header = batch.header();
             if header.magic() != Magic::V2 {
@@ -186,19 +186,20 @@ impl Loading<'_> {
                 Vec::new()
             });
             for ended in ended {
-                if let (Some(aborted), true) = (aborted_entry(&ended), track_health.is_ok()) {
-                    track_health = segment.append_aborted(&aborted);
+                if let (Some(aborted), true) = (aborted_entry(&ended), indexed.is_ok()) {
+                    indexed = segment.append_aborted(&aborted);
                 }
             }
         });
-        track_health.map_err(|e| log.wrap(e))?;
+        indexed.map_err(|e| log.wrap(e))?;
         let checked = checked.map_err(|e| log.wrap(e))?;
         if later.is_empty() && matches!(checked.damage, Some(CutReason::TooFar { .. })) {
             let parts = segment.overflow(None).map_err(|e| log.wrap(e))?;
             if !parts.is_empty() {
                 segment.split(&parts).map_err(|e| log.wrap(e))?;
                 self.overflowed = Some(base);
-                // Without an index Kafka has split it before, while it opened the segments, and opens the parts.
+                // Without an index, Kafka splits while loading and reopens the parts, resetting the index
+                // interval.
                 let with_index = self.present.contains(&(base, FileKind::OffsetIndex));
                 self.appended_part = parts.last().filter(|_| with_index).map(|part| part.base);
                 return Ok((base, None));
@@ -212,8 +213,8 @@ impl Loading<'_> {
             log.write_epochs()?;
         }
         writer.producers.set_map_end(recovered.next_offset.max(writer.producers.map_end()));
-        // The snapshot at the base of a segment that has left the log goes with it. A new one would tell of the last batch of
-        // each producer only, where the batches tell of five.
+        // Do not recreate the snapshot of a removed segment. A snapshot holds one batch per producer, whereas
+        // replay recovers five.
         let left = recovered.cut.is_some() && later.iter().any(|s| s.base_offset() == recovered.next_offset);
         if !left {
             log.take_snapshot(writer, false)?;
@@ -221,7 +222,7 @@ impl Loading<'_> {
         Ok((recovered.next_offset, recovered.cut))
     }
 
-    /// Segments leave the log; their batches are kept aside, their indexes are not.
+    /// Removes segments from the log, saving their data as `.cut` files and deleting their indexes.
     fn set_aside(&mut self, gone: &[Arc<Segment>]) -> Result<()> {
         if gone.is_empty() {
             return Ok(());
@@ -233,7 +234,7 @@ impl Loading<'_> {
             let snapshot = self.path(&file_name(segment.base_offset(), FileKind::Snapshot, Suffix::None));
             names.remove(&snapshot)?;
         }
-        // Before anything takes their place: were their names still there, the log would have a hole.
+        // Sync before any new write. If the segments reappeared after a crash, the log would have a gap.
         names.sync_dir(&log.dir)?;
         let gone: BTreeSet<Offset> = gone.iter().map(|s| s.base_offset()).collect();
         let kept = log.segments().without(|s| gone.contains(&s.base_offset()));

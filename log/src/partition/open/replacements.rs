@@ -1,4 +1,4 @@
-//! What interrupted deletions, compactions, swaps and splits left in the directory is finished or undone.
+//! Finishing or rolling back interrupted deletions, compactions, swaps and splits.
 
 use kseg_format::checkpoint_files::LEADER_EPOCHS;
 use kseg_format::{Offset, PartitionMetadata};
@@ -10,7 +10,8 @@ use crate::error::Result;
 use crate::partition::segment_swap::{SwapList, parse_list_name};
 
 impl Loading<'_> {
-    /// The regular files of the directory, taken apart; names that are none of ours, and folders, are noted once.
+    /// Lists the segment files with their parsed names and sizes. Reports unrecognized files and
+    /// subdirectories.
     pub(super) fn files(&mut self) -> Result<Vec<(String, FileName, u64)>> {
         let mut files = Vec::new();
         let mut unknown = Vec::new();
@@ -21,9 +22,9 @@ impl Loading<'_> {
             };
             match parse_file_name(name) {
                 Some(parsed) => files.push((name.to_string(), parsed, entry.len)),
-                // The epochs are in the file that it was to replace.
+                // An unfinished checkpoint write. The original file is still valid.
                 None if name.strip_suffix(".tmp") == Some(LEADER_EPOCHS) => self.remove(name)?,
-                None if is_kept_beside(name) || parse_list_name(name).is_some() => {}
+                None if is_auxiliary_file(name) || parse_list_name(name).is_some() => {}
                 None => unknown.push(self.path(name)),
             }
         }
@@ -33,8 +34,8 @@ impl Loading<'_> {
         Ok(files)
     }
 
-    /// Phases 1 to 3: files of interrupted deletions, compactions and swaps. What happened to a swap of ours is in its list
-    /// (see `cleaning.rs`); one without is Kafka's, and the offsets in its files tell.
+    /// Resolves interrupted operations. A kseg swap is described by its manifest (see `segment_swap.rs`). A
+    /// swap without one is Kafka's, and is resolved from the offsets in its files.
     pub(super) fn finish_replacements(&mut self) -> Result<()> {
         let lists = self.lists()?;
         if let Some((_, list)) = lists.iter().find(|(suffix, _)| *suffix == Suffix::Swap)
@@ -46,7 +47,7 @@ impl Loading<'_> {
             self.finish_swaps_of_kafka(undone)?;
         }
         if !lists.is_empty() {
-            // What they tell is done, and stays so, before they go.
+            // Make the outcome durable before deleting the manifests.
             self.log.backend.names().sync_dir(&self.log.dir)?;
             self.log.remove_lists()?;
             self.log.backend.names().sync_dir(&self.log.dir)?;
@@ -54,9 +55,9 @@ impl Loading<'_> {
         Ok(())
     }
 
-    /// The lists of swaps in the directory.
+    /// Reads the swap manifests in the directory.
     fn lists(&self) -> Result<Vec<(Suffix, Option<SwapList>)>> {
-        /// A line of at most 64 bytes for each segment; a longer file is not one of ours.
+        /// A sanity limit on the file size. Each segment takes at most 64 bytes.
         const LIMIT: u64 = 16 * 1024 * 1024;
         let names = self.log.backend.names();
         let mut lists = Vec::new();
@@ -68,7 +69,7 @@ impl Loading<'_> {
         Ok(lists)
     }
 
-    /// Ends a swap that has happened: the old segments go, the new ones get their names.
+    /// Finishes a committed swap by deleting the old segments and renaming the new ones.
     fn finish_swap(&mut self, list: &SwapList) -> Result<()> {
         let files = self.files()?;
         let present = |offset, kind, suffix| {
@@ -96,7 +97,7 @@ impl Loading<'_> {
                         self.log.backend.names().rename(&self.path(&swap), &to)?;
                         self.report.completed.push(to);
                     }
-                    // The old segment's, of a kind that the new one has not.
+                    // A file of the old segment that has no counterpart in the new one.
                     (None, Some(name)) if !kinds.contains(&kind) => self.remove(&name)?,
                     _ => {}
                 }
@@ -105,14 +106,14 @@ impl Loading<'_> {
         Ok(())
     }
 
-    /// `undone`: nothing that is `.swap` counts.
+    /// Resolves swaps by Kafka's rules. If `undone` is set, all `.swap` files are discarded.
     fn finish_swaps_of_kafka(&mut self, undone: bool) -> Result<()> {
         let files = self.files()?;
         let min_cleaned = files.iter().filter(|f| f.1.suffix == Suffix::Cleaned).map(|f| f.1.offset).min();
         for (name, parsed, _) in &files {
             let goes = match parsed.suffix {
                 Suffix::Deleted | Suffix::Cleaned => true,
-                // A replacement is complete only once no part of it is `.cleaned` any more.
+                // A replacement is incomplete while any part of it is still `.cleaned`.
                 Suffix::Swap => undone || min_cleaned.is_some_and(|min| parsed.offset >= min),
                 Suffix::None => false,
             };
@@ -147,7 +148,7 @@ impl Loading<'_> {
         Ok(())
     }
 
-    /// The offset behind the last batch of a `.log.swap` file, by a walk over its headers.
+    /// Scans the batch headers of a `.log.swap` file and returns the offset after its last batch.
     fn next_offset_of_swap(&self, base: Offset, size: u64) -> Result<Offset> {
         let path = self.path(&file_name(base, FileKind::Log, Suffix::Swap));
         let file = self.log.backend.open(&path, OpenHow::Read)?;
@@ -156,7 +157,7 @@ impl Loading<'_> {
         loop {
             match walk.next() {
                 Ok(Some((_, header))) => next = header.next_offset(),
-                // What is no batch, such as the space that was taken ahead of the batches of a split segment, retires nothing.
+                // Trailing bytes, such as preallocated space in a split segment, do not extend the range.
                 Ok(None) | Err(kseg_segment::Error::Corrupt { .. }) => return Ok(next),
                 Err(e) => return Err(self.log.wrap(e)),
             }
@@ -171,8 +172,9 @@ impl Loading<'_> {
     }
 }
 
-/// Files of a partition directory that are no segment's: checkpoints, their leftovers, and what was kept aside.
-fn is_kept_beside(name: &str) -> bool {
+/// Returns whether `name` is a known non-segment file: metadata, a checkpoint, its temporary file or a `.cut`
+/// file.
+fn is_auxiliary_file(name: &str) -> bool {
     let base = name.strip_suffix(".tmp").unwrap_or(name);
     base == LEADER_EPOCHS
         || base == super::checkpoint::FILE_NAME
@@ -181,7 +183,7 @@ fn is_kept_beside(name: &str) -> bool {
         || is_cut(name)
 }
 
-/// A name for what was kept aside ([`Cut::kept`], [`Segment::set_aside`]).
+/// Returns whether `name` ends in `.cut` or `.cut.N`.
 fn is_cut(name: &str) -> bool {
     let base = match name.rsplit_once('.') {
         Some((base, number)) if !number.is_empty() && number.bytes().all(|b| b.is_ascii_digit()) => base,

@@ -1,4 +1,4 @@
-//! What opening a log has found and done.
+//! The report produced by opening a log.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -9,44 +9,46 @@ use tracing::{error, info, warn};
 
 use crate::partition::replay_warnings::Doubt;
 
-/// What was found and done when a log was opened.
+/// The problems found and repairs made while opening a log.
 #[derive(Debug, Default)]
 #[non_exhaustive]
 pub struct LoadReport {
-    /// Base offsets of the segments that were checked batch by batch.
+    /// The base offsets of the segments that recovery fully validated.
     pub recovered: Vec<Offset>,
-    /// What was cut from `.log` files, and why.
+    /// The truncations of `.log` files, with their reasons.
     pub cuts: Vec<Cut>,
-    /// Files that hold whole segments which left the log: those behind a cut, and those of a log that ended below its start.
+    /// The `.cut` files holding segments removed from the log, either because they followed a corrupt batch
+    /// or because the log ended below its start offset.
     pub set_aside: Vec<PathBuf>,
-    /// Files of interrupted operations that were removed, and index files without a `.log` file.
+    /// Deleted files, such as leftovers of interrupted operations and indexes without a `.log` file.
     pub removed: Vec<PathBuf>,
-    /// Files that were given their final name, to complete an interrupted replacement.
+    /// Files renamed to finish an interrupted segment swap.
     pub completed: Vec<PathBuf>,
-    /// Base offsets of segments whose offsets reached too far from it, and that have been split.
+    /// The base offsets of segments that were split because their offsets exceeded the range of an index.
     pub split: Vec<Offset>,
-    /// Segments whose index files were missing and have been rebuilt.
+    /// The base offsets of segments whose missing index files were rebuilt.
     pub rebuilt: Vec<Offset>,
-    /// Segments whose transaction index could not be theirs, or was missing beside a missing offset index, and has been made anew
-    /// from the markers.
+    /// The base offsets of segments whose transaction index was rebuilt, because it was invalid or was
+    /// missing along with the offset index.
     pub aborted_rebuilt: Vec<Offset>,
-    /// Files whose names are none of a log's; they are left alone.
+    /// Unrecognized files, which were left in place.
     pub unknown: Vec<PathBuf>,
-    /// Batches that contradict their producers' state, markers and snapshots that cannot be read, ascending by offset: the
-    /// first hundred.
+    /// Up to 100 warnings about batches and snapshots skipped while rebuilding producer state, ordered by
+    /// offset.
     pub doubts: Vec<Doubt>,
-    /// How many more there are.
+    /// The number of further warnings omitted from `doubts`.
     pub more_doubts: u64,
-    /// The log ended below its log start offset, so that it begins anew there; its segments are among those set aside.
+    /// Whether the log ended below its start offset and was reset to an empty log there. Its old segments are
+    /// listed in `set_aside`.
     pub emptied: bool,
-    /// The log ends below its recovery point: what had been made durable is gone, up to this offset.
+    /// The recovery point, if the log ends below it. This means that durable records were lost.
     pub missing_up_to: Option<Offset>,
-    /// After an orderly stop the log ends above its recovery point, this offset, where that stop had left its end.
+    /// The recovery point, if the log ends above it despite a clean shutdown. The two should be equal.
     pub left_at: Option<Offset>,
 }
 
 impl LoadReport {
-    /// Tells what an operator looks for.
+    /// Logs the report for operators.
     pub(super) fn log_events(&self, dir: &Path) {
         let dir = dir.display();
         for base in &self.recovered {
@@ -62,7 +64,8 @@ impl LoadReport {
             warn!("{line}");
         }
     }
-    /// Whether anything was out of the ordinary for a log that was closed in an orderly way.
+    /// Returns `true` if the report has no warnings. Routine recovery, file cleanup, and rebuilt offset or
+    /// time indexes are not warnings.
     pub fn is_quiet(&self) -> bool {
         self.cuts.is_empty()
             && self.set_aside.is_empty()
@@ -77,46 +80,43 @@ impl LoadReport {
 }
 
 impl fmt::Display for LoadReport {
-    /// A line for each thing of note; nothing for a quiet report.
+    /// Writes one line per warning.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for cut in &self.cuts {
             writeln!(f, "{cut}")?;
         }
         for path in &self.set_aside {
-            writeln!(f, "{}: a whole segment, kept aside", path.display())?;
+            writeln!(f, "{}: segment removed from the log and saved in this file", path.display())?;
         }
         for base in &self.aborted_rebuilt {
-            writeln!(
-                f,
-                "segment {base}: its transaction index was missing or not its own, and has been made anew"
-            )?;
+            writeln!(f, "segment {base}: rebuilt the missing or invalid transaction index")?;
         }
         for path in &self.unknown {
-            writeln!(f, "{}: not a file of a log, left alone", path.display())?;
+            writeln!(f, "{}: ignoring unrecognized file", path.display())?;
         }
         for base in &self.split {
-            writeln!(f, "the segment at {base} was split: its offsets reached too far from there")?;
+            writeln!(f, "segment {base}: split because its offsets exceeded the range of an index")?;
         }
         for doubt in &self.doubts {
             writeln!(f, "{doubt}")?;
         }
         if self.more_doubts > 0 {
-            writeln!(f, "and {} more of that kind", self.more_doubts)?;
+            writeln!(f, "{} more producer state warnings omitted", self.more_doubts)?;
         }
         if self.emptied {
-            writeln!(f, "the log ended below its log start offset, and begins anew there")?;
+            writeln!(f, "the log ended below its start offset and was reset to an empty log")?;
         }
         if let Some(offset) = self.missing_up_to {
             writeln!(
                 f,
-                "the log ends below offset {offset}, up to which it had been made durable: records are missing"
+                "durable records are missing: the log ends below offset {offset}, its recovery point"
             )?;
         }
         if let Some(offset) = self.left_at {
             writeln!(
                 f,
-                "the log ends above offset {offset}, its recovery point, where an orderly stop leaves its end: the checkpoint is \
-                 not this log's, or its last offsets are not those that were given"
+                "the log ends above its recovery point {offset} despite a clean shutdown: the checkpoint does \
+                 not match this log, or the last offsets are corrupt"
             )?;
         }
         Ok(())

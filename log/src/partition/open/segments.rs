@@ -1,4 +1,4 @@
-//! The files of the directory become segments: missing indexes are made, what reaches too far from its base is split.
+//! Loading segments, rebuilding missing indexes and splitting segments with offset overflow.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use crate::partition::Writer;
 use crate::partition::background::Deferred;
 
 impl Loading<'_> {
-    /// Phase 4: every `.log` file is a segment; an index file without one goes.
+    /// Opens each `.log` file as a segment, and deletes orphaned index files.
     pub(super) fn open_segments(&mut self) -> Result<()> {
         let files = self.files()?;
         let present: BTreeSet<(Offset, FileKind)> = files.iter().map(|f| (f.1.offset, f.1.kind)).collect();
@@ -25,7 +25,7 @@ impl Loading<'_> {
                     let now_ms = log.clock.now_ms();
                     let canonical = file_name(parsed.offset, FileKind::Log, Suffix::None);
                     if *name != canonical && files.iter().any(|(other, ..)| *other == canonical) {
-                        // Two files claim one base offset: the one with Kafka's name is the segment.
+                        // Two files have the same base offset. Use the one with the canonical name.
                         self.report.unknown.push(self.path(name));
                         continue;
                     }
@@ -58,16 +58,16 @@ impl Loading<'_> {
         Ok(())
     }
 
-    /// Whether the segment has no offset index, or no time index.
+    /// Returns whether the segment's offset index or time index is missing.
     pub(super) fn lacks_index(&self, base: Offset) -> bool {
         [FileKind::OffsetIndex, FileKind::TimeIndex].iter().any(|&kind| !self.present.contains(&(base, kind)))
     }
 
-    /// Makes the index files that are missing, but for those that recovery makes anyway.
+    /// Rebuilds missing indexes, except for segments that will be recovered anyway.
     ///
-    /// A segment without an offset index has its producers looked through as well, and the snapshots behind it are
-    /// forgotten: they tell of the last batch of each producer only, where batches tell of five. So has an empty one, as a
-    /// roll leaves it that no append has followed: without any snapshot, its producers are those of the batches before it.
+    /// If the offset index is missing, the segment's producers are also replayed and later snapshots are
+    /// discarded. A snapshot holds one batch per producer, whereas replay recovers five. This includes an
+    /// empty segment left by a roll, whose producer state comes from earlier batches if there is no snapshot.
     ///
     /// Source: Kafka `LogLoader.loadSegmentFiles`, which recovers such a segment.
     pub(super) fn rebuild_missing(&mut self, writer: &mut Writer) -> Result<()> {
@@ -86,7 +86,7 @@ impl Loading<'_> {
             if self.present.contains(&(base, FileKind::OffsetIndex)) {
                 continue;
             }
-            // What lost its index may have lost its aborted transactions as well: that there are none looks the same.
+            // The transaction index may have been lost too. Only a replay can show whether there was one.
             if !self.present.contains(&(base, FileKind::TxnIndex)) {
                 let aborted = self.aborted_of(segment)?;
                 if !aborted.is_empty() {
@@ -102,13 +102,14 @@ impl Loading<'_> {
                 None => segment.next_offset().map_err(|e| log.wrap(e))?,
             };
             if end <= self.log_start {
-                // None of its batches is the log's any more, and the snapshots behind it know producers that only they know.
+                // The segment is below the log start. Later snapshots may be the only record of its
+                // producers.
                 continue;
             }
             writer.producers = log.list_producers()?;
             let known = segments.without(|s| s.base_offset() >= base);
             log.rebuild_producers_over(&known, writer, self.log_start, base, false, &mut self.doubts)?;
-            // All of the segment, what lies below the log start as well: so does recovery.
+            // Like recovery, scan the whole segment, including batches below the log start.
             log.scan_producers(&mut writer.producers, segment, base, end, &mut self.doubts)?;
             writer.producers.set_map_end(end.max(writer.producers.map_end()));
             log.take_snapshot(writer, true)?;
@@ -116,11 +117,10 @@ impl Loading<'_> {
         Ok(())
     }
 
-    /// Splits the first segment, of those whose batches will all be looked at, that has offsets too far from its base.
-    /// Returns its base.
+    /// Splits the first segment that needs a full scan and has offset overflow. Returns its base offset. The
+    /// last segment is handled during recovery instead.
     ///
-    /// Source: Kafka `LogLoader.retryOnOffsetOverflow`. The last segment is looked at when
-    /// recovery finds a batch that is too far.
+    /// Source: Kafka `LogLoader.retryOnOffsetOverflow`.
     pub(super) fn split_one(&mut self) -> Result<Option<Offset>> {
         let log = self.log;
         let segments = log.segments();
@@ -142,8 +142,8 @@ impl Loading<'_> {
         Ok(None)
     }
 
-    /// Puts the parts of a segment in its place. The first part has its base, so that the replacement is whole wherever it
-    /// stops; where no batch fits that base it is empty, and goes.
+    /// Replaces a split segment with its parts. The first part keeps the original base offset, which makes
+    /// the swap crash-safe. It is deleted afterwards if it is empty.
     pub(super) fn finish_split(&mut self, base: Offset, deferred: &mut Deferred) -> Result<()> {
         self.report.split.push(base);
         for segment in self.log.segments().as_slice() {

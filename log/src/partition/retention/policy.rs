@@ -1,4 +1,4 @@
-//! Which segments retention removes: pure decisions over facts, oldest segment first.
+//! The retention policy: a pure function that selects the segments to delete.
 //!
 //! Source: Kafka `UnifiedLog.deleteOldSegments` and `deletableSegments`.
 
@@ -6,86 +6,90 @@ use std::fmt;
 
 use kseg_format::Offset;
 
-/// What a decision looks at in one segment.
+/// The properties of a segment that retention decisions use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SegmentFacts {
-    /// Its base offset.
+    /// The segment's base offset.
     pub base_offset: Offset,
-    /// Where the next segment begins; the log end offset for the last one.
+    /// The next segment's base offset, or the log end offset for the active segment.
     pub end_offset: Offset,
-    /// Its size in bytes.
+    /// The segment's size in bytes.
     pub size: u64,
-    /// It is the last one: the active segment.
+    /// Whether this is the active segment.
     pub last: bool,
-    /// The time retention goes by, in milliseconds: its largest timestamp, or the time its file was last changed.
-    /// Looked at by [`Limit::Time`] alone.
+    /// The segment's largest timestamp in milliseconds, or its file modification time if it has none. Used
+    /// only by [`Limit::Time`].
     pub time_ms: i64,
 }
 
-/// One limit to keep.
+/// A retention limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Limit {
-    /// Segments wholly below the log start offset go; never the last one.
+    /// Deletes sealed segments that are entirely below this log start offset.
     StartOffset(Offset),
-    /// The oldest segment goes while what stays is at least `limit` bytes (`retention.bytes`; negative: no limit).
+    /// Deletes the oldest segments as long as at least `limit` bytes remain (`retention.bytes`).
     Size {
-        /// Bytes in all segments.
+        /// The total size of the log in bytes.
         total: u64,
-        /// The limit in bytes.
+        /// The limit in bytes. A negative value disables it.
         limit: i64,
     },
-    /// A segment goes once it is older than `limit_ms` (`retention.ms`; negative: no limit).
+    /// Deletes segments older than `limit_ms` (`retention.ms`).
     Time {
-        /// The clock, in milliseconds.
+        /// The current time in Unix milliseconds.
         now_ms: i64,
-        /// The limit in milliseconds.
+        /// The maximum age in milliseconds. A negative value disables the limit.
         limit_ms: i64,
     },
 }
 
-/// Why a scan ended before the last segment.
+/// The reason retention kept a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum HeldBack {
-    /// The segment reaches to the high watermark or beyond.
+    /// The segment has offsets at or above the high watermark.
     HighWatermark,
-    /// The segment is within the limit. Those behind it stay too: the log never has a hole.
+    /// The segment is within the limit. Later segments are also kept, so that the log has no gap.
     WithinLimit {
-        /// The time that retention goes by in it, where the limit is one of time. One that lies in the future keeps
-        /// everything behind it.
+        /// The segment's timestamp, for a time limit. A timestamp in the future blocks deletion of all later
+        /// segments.
         time_ms: Option<i64>,
     },
-    /// It is the active segment, which has no data.
+    /// The segment is active and empty.
     EmptyActive,
 }
 
-/// How many segments, from the oldest on, one limit removes; and what held the rest back, with the base offset of
-/// the first one that stays.
+/// The result of applying one retention limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Decision {
-    /// Number of segments to remove.
+    /// The number of segments to delete, starting with the oldest.
     pub count: usize,
-    /// The first segment that stays, and why; `None` where none stays.
+    /// The base offset of the oldest segment kept, and the reason. `None` if all segments are deleted, the
+    /// limit is disabled, or the log is smaller than the size limit.
     pub held_back: Option<(Offset, HeldBack)>,
 }
 
 impl fmt::Display for HeldBack {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            HeldBack::HighWatermark => f.write_str("it reaches beyond the high watermark"),
+            HeldBack::HighWatermark => f.write_str("the segment extends past the high watermark"),
             HeldBack::WithinLimit { time_ms: Some(ms) } => {
-                write!(f, "its largest time is {ms}, within the limit")
+                write!(f, "the segment's largest timestamp {ms} is within the retention time")
             }
-            HeldBack::WithinLimit { time_ms: None } => f.write_str("it is within the limit"),
-            HeldBack::EmptyActive => f.write_str("it is the active segment and empty"),
+            HeldBack::WithinLimit { time_ms: None } => {
+                f.write_str("the segment is within the retention limit")
+            }
+            HeldBack::EmptyActive => f.write_str("the segment is active and empty"),
         }
     }
 }
 
-/// Decides. `segments` come oldest first; the scan takes no more of them than it needs.
+/// Computes how many of the oldest segments to delete under `limit`.
+///
+/// `segments` must be ordered oldest first. Iteration stops at the first segment to keep.
 ///
 /// # Errors
-/// The first error of the iterator.
+/// Returns the first error from `segments`.
 pub fn decide<E>(
     segments: impl Iterator<Item = Result<SegmentFacts, E>>,
     high_watermark: Offset,
@@ -115,7 +119,7 @@ pub fn decide<E>(
                     }
                     None => (false, None),
                 },
-                // In 128 bits: the difference of two clocks may exceed 64.
+                // The difference between two timestamps can overflow `i64`.
                 Limit::Time { now_ms, limit_ms } => {
                     let age = i128::from(now_ms) - i128::from(segment.time_ms);
                     (age > i128::from(limit_ms), Some(segment.time_ms))

@@ -56,7 +56,7 @@ fn reload(state: &mut ProducerState, files: &mut Files, start: i64, end: i64) ->
     state.truncate_and_reload(files, Offset::new(start), Offset::new(end), 0).unwrap()
 }
 
-/// Snapshots at each of `offsets`, each telling of a plain batch just below.
+/// Snapshots at each of `offsets`, each ending with a non-transactional batch.
 fn with_snapshots(offsets: &[i64]) -> (ProducerState, Files) {
     let (mut state, mut files) = (ProducerState::for_tests(), Files::default());
     for (index, offset) in offsets.iter().enumerate() {
@@ -66,7 +66,7 @@ fn with_snapshots(offsets: &[i64]) -> (ProducerState, Files) {
     (state, files)
 }
 
-/// A state that knows nothing but the files.
+/// An empty state with the list of snapshot files.
 fn fresh(files: &mut Files) -> ProducerState {
     let mut state = ProducerState::for_tests();
     state.list_snapshots(files).unwrap();
