@@ -15,12 +15,12 @@ pub(crate) struct Random {
 }
 
 impl Random {
-    /// A generator whose numbers depend on `seed` alone.
+    /// Creates a generator whose output depends only on `seed`.
     pub(crate) fn new(seed: u64) -> Random {
         Random { state: seed }
     }
 
-    /// The next number, all 64 bits of it random.
+    /// Returns 64 random bits.
     #[allow(clippy::should_implement_trait, reason = "an endless source is no iterator here")]
     pub(crate) fn next(&mut self) -> u64 {
         self.state = self.state.wrapping_add(0x9E37_79B9_7F4A_7C15);
@@ -30,13 +30,13 @@ impl Random {
         z ^ (z >> 31)
     }
 
-    /// A number below `bound`, which is not 0.
+    /// Returns a number below `bound`, which must not be 0.
     pub(crate) fn below(&mut self, bound: u64) -> u64 {
         // The high half of a 128-bit product: even to within bound / 2^64.
         ((u128::from(self.next()) * u128::from(bound)) >> 64) as u64
     }
 
-    /// `len` bytes that no codec makes smaller.
+    /// Returns `len` incompressible bytes.
     pub(crate) fn noise(&mut self, len: usize) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(len + 8);
         while bytes.len() < len {
@@ -46,7 +46,7 @@ impl Random {
         bytes
     }
 
-    /// `len` bytes like lines of a program's log: words from a small vocabulary and numbers. Codecs halve it or better.
+    /// Returns `len` bytes of log-like text, which compresses to half or less.
     pub(crate) fn text(&mut self, len: usize) -> Vec<u8> {
         const WORDS: [&str; 24] = [
             "accepted",
@@ -87,7 +87,7 @@ impl Random {
     }
 }
 
-/// How many records with values of `value_len` bytes make a batch of about `batch_bytes` bytes; at least one.
+/// Returns how many records with `value_len` bytes fit in `batch_bytes`, and at least one.
 pub(crate) fn records_for(batch_bytes: usize, value_len: usize) -> usize {
     // A record without key and headers: length, attributes, timestamp, offset, key, value length, header count.
     let record = value_len + 9;
@@ -105,7 +105,7 @@ pub(crate) fn batch(values: &[Vec<u8>], codec: Codec) -> Result<Bytes, BenchErro
     Ok(out.freeze())
 }
 
-/// `how_many` different batches of the same shape: about `batch_bytes` bytes of records with `value_len` bytes of noise.
+/// Returns `how_many` distinct batches of about `batch_bytes`, with random values of `value_len` bytes.
 pub(crate) fn batches(
     seed: u64,
     how_many: usize,

@@ -1,4 +1,4 @@
-//! Scenarios run tiny: what counts is that results are right and that nothing is left.
+//! Runs the scenarios at a tiny scale and checks their results and clean-up.
 
 use std::sync::Arc;
 use std::time::Duration;

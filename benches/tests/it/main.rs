@@ -1,4 +1,4 @@
-//! The harness over the backends there are, and the program around it.
+//! Integration tests of the harness and the program.
 
 mod harness;
 mod program;

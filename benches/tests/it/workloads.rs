@@ -10,8 +10,8 @@ use kseg_bench::{Bench, Category, Plan, RowResult, Scale, Workload};
 use kseg_format::Codec;
 use kseg_io_backends::{Backend, BackendSpec, Call, Fault, Faulty, Moment, Watched, open};
 
-/// A write in the middle of a timed slice: the check before the first slice makes 32.
-const TIMED_WRITE: usize = 36;
+/// The index of the first timed write. It follows 32 writes of the check and one of the warm-up.
+const TIMED_WRITE: usize = 33;
 
 fn run(backends: Vec<Arc<dyn Backend>>, workload: &Workload) -> RowResult {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
@@ -69,7 +69,7 @@ fn only_workloads_with_equal_durability_can_be_ranked() {
 #[test]
 fn a_lost_append_fails_the_scenario() {
     let faulty = Faulty::new(open("std").unwrap());
-    faulty.inject(Fault::on(Call::Write).role("log").nth(TIMED_WRITE as u64).lost());
+    faulty.inject(Fault::on(Call::Write).role("log").nth(TIMED_WRITE as u64 + 1).lost());
     let result = run(vec![Arc::new(faulty)], &Workload::default());
     assert!(matches!(&result, RowResult::Failed(why) if why.contains("number of batches")), "{result:?}");
 }
