@@ -88,7 +88,7 @@ fn what_cannot_be_is_refused_and_changes_nothing() {
         (&["topics", "create", "data", "t", "--config", "segment.bytes=13"], 1, "segment.bytes"),
         (&["topics", "create", "data", "t", "--config", "segment.bytes"], 2, "missing '='"),
         (&["topics", "alter", "data", "t", "--config", "segment.ms=5"], 1, "there is no such topic"),
-        (&["topics", "alter", "data", "a.b"], 2, "expected --config"),
+        (&["topics", "alter", "data", "a.b"], 2, "alter requires --config"),
         (&["topics", "alter", "data", "a.b", "--partitions", "1"], 1, "expected at least 2"),
         (
             &["topics", "alter", "data", "a.b", "--config", "retention.ms=5", "--partitions", "1"],
