@@ -387,7 +387,7 @@ mod tests {
             }
             let batch = Batch::parse(&bytes).unwrap();
             match summarize(&batch) {
-                Some(summarize) => prop_assert_eq!(Some(summarize), walked(&batch)),
+                Some(summary) => prop_assert_eq!(Some(summary), walked(&batch)),
                 None => prop_assert!(!whole, "records without a fault are surveyed"),
             }
         }

@@ -346,7 +346,7 @@ fn what_is_left_when_all_input_is_taken_comes_out_piece_by_piece() {
     // One block of 128 KiB that is one byte, over and over.
     let payload = hex("28 b5 2f fd 00 58 03 00 10 61");
     let stream = Stream::open(Zstd, Magic::V2, &payload, 1 << 20).unwrap();
-    let mut pieces = crate::compression::Pieces::new(stream, 0);
+    let mut pieces = crate::compression::BufferedStream::new(stream, 0);
     pieces.until(|rest| rest.len() > 1 << 17).unwrap();
     assert!(pieces.is_over());
     assert_eq!(pieces.rest(), [0x61; 1 << 17]);
