@@ -115,7 +115,7 @@ fn what_no_log_start_reaches_is_kept_aside_whole() {
             report.set_aside.iter().map(|p| p.file_name().expect("a name").to_owned()).collect();
         assert_eq!(kept, [name(0, "log.cut").as_str(), name(3, "log.cut").as_str()]);
         assert_eq!([contents(&bench, &name(0, "log.cut")), contents(&bench, &name(3, "log.cut"))], before);
-        assert!(report.to_string().contains("begins anew there"), "{report}");
+        assert!(report.to_string().contains("was reset to an empty log"), "{report}");
         lead(&log, 1, 1, 100);
         log.close().expect("closed");
         let log = bench.open_at(true, 100_000, 99_999);
@@ -321,7 +321,7 @@ fn a_batch_that_cannot_be_read_keeps_no_log_closed() {
         let log = bench.open_at(true, 4, 0);
         assert_eq!((log.log_end_offset().get(), read(&log, 3).0), (4, 3));
         let report = log.load_report().to_string();
-        assert!(report.contains("left out of its producer's state"), "{report}");
+        assert!(report.contains("kept but ignored for producer state"), "{report}");
         assert_eq!(producers(&log), [(7, 2, None)], "what lies behind it is read");
         assert!(refused(&log, 1).contains("magic"));
         assert_eq!(contents(&bench, &name(0, "log")), bytes);

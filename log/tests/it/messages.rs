@@ -146,5 +146,5 @@ fn what_happens_to_a_directory_is_told() {
         faulty.inject(Fault::on(Call::Flush).role("log"));
         dir.get(&partition(2)).expect("open").expect("a log").flush(true).expect_err("a failed sync");
     });
-    told(&lines, &["ERROR", "out of service", "/disk", "00000000000000000000.log"]);
+    told(&lines, &["ERROR", "data directory is now offline", "/disk", "00000000000000000000.log"]);
 }
