@@ -70,7 +70,7 @@ impl ProducerState {
         ProducerState::new(DAY_MS, 900_000)
     }
 
-    /// What an append of `batch` would do, without committing it.
+    /// Returns the effect of appending `batch`, without committing it.
     fn check(&self, origin: Origin, batch: TestBatch) -> Result<BatchEffect, ProducerStateError> {
         ProducerUpdate::new(origin, V0).append_batch(self, &batch.header(), None, None)
     }
@@ -256,8 +256,8 @@ fn an_epoch_that_is_not_above_the_known_one_is_not_called_below_it() {
         let (producer, offset) = (ProducerId::new(1), Offset::new(3));
         ProducerStateError::InvalidProducerEpoch { producer, offset, epoch, known }.to_string()
     };
-    assert_eq!(told(0, 0), "producer 1 at offset 3: its epoch 0 is not above the known one, 0");
-    assert_eq!(told(0, 1), "producer 1 at offset 3: its epoch 0 is below the known one, 1");
+    assert_eq!(told(0, 0), "producer 1 at offset 3: epoch 0 is not above the current epoch 0");
+    assert_eq!(told(0, 1), "producer 1 at offset 3: epoch 0 is below the current epoch 1");
 }
 
 #[test]
