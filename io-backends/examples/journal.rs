@@ -148,8 +148,10 @@ fn run(dir: &Path, spec: &str) -> Result<Vec<String>, Box<dyn Error>> {
 fn try_main() -> Result<(), Box<dyn Error>> {
     let mut args = std::env::args_os().skip(1);
     let dir = args.next().map(PathBuf::from).ok_or("usage: journal DIR [BACKEND]")?;
-    let spec =
-        args.next().map_or(Ok("auto".to_owned()), |spec| spec.into_string()).map_err(|_| "the backend name is not valid UTF-8")?;
+    let spec = args
+        .next()
+        .map_or(Ok("auto".to_owned()), |spec| spec.into_string())
+        .map_err(|_| "the backend name is not valid UTF-8")?;
     let entries = run(&dir, &spec)?;
     println!("{} entries, the last one {:?}", entries.len(), entries.last());
     Ok(())

@@ -8,7 +8,9 @@ mod plain;
 mod preallocate;
 mod queued;
 pub(crate) mod sendfile;
+mod state;
 mod tail_buffer;
+mod truncate;
 
 use std::fmt::Debug;
 use std::io;
@@ -137,7 +139,12 @@ pub fn appender(file: Arc<dyn RawFile>, len: u64) -> Result<Arc<dyn Appender>, I
 /// Returns `start + size`, or an error if that exceeds the maximum file length.
 pub(crate) fn end_of(file: &dyn RawFile, start: u64, size: u64) -> Result<u64, IoError> {
     start.checked_add(size).filter(|end| *end <= LEN_MAX).ok_or_else(|| {
-        let error = IoError::because("append", file.path(), io::ErrorKind::FileTooLarge, "the file would exceed the maximum length of 2^63 - 1 bytes");
+        let error = IoError::because(
+            "append",
+            file.path(),
+            io::ErrorKind::FileTooLarge,
+            "the file would exceed the maximum length of 2^63 - 1 bytes",
+        );
         error.with_range(start, size)
     })
 }
@@ -215,13 +222,6 @@ pub(crate) fn read_accepted(
 pub(crate) fn unexpected_eof(file: &dyn RawFile, place: u64, want: usize, accepted: u64) -> IoError {
     let why = format!("the file is shorter than the {accepted} bytes appended; it was truncated externally");
     IoError::because("read", file.path(), io::ErrorKind::UnexpectedEof, why).with_range(place, want as u64)
-}
-
-/// Builds the error for a truncation beyond the end of the file.
-#[cold]
-pub(crate) fn truncate_beyond(file: &dyn RawFile, len: u64, accepted: u64) -> IoError {
-    let why = format!("cannot truncate to {len}: the file ends at {accepted}");
-    IoError::because("truncate", file.path(), io::ErrorKind::InvalidInput, why)
 }
 
 /// Builds the error for a durability wait that a truncation interrupted.

@@ -367,7 +367,9 @@ pub(crate) fn write_through(
         if written == 0 || written > left {
             return Err(wrong(format!("the write reported {written} bytes written, expected {left}")));
         }
-        data = done.data.ok_or_else(|| wrong("the backend did not return the buffers after a short write".to_owned()))?;
+        data = done
+            .data
+            .ok_or_else(|| wrong("the backend did not return the buffers after a short write".to_owned()))?;
         data.advance(written);
         at += written;
         left -= written;

@@ -33,10 +33,11 @@
 //! ```
 //!
 //! # Features
-//! - `testing`: `conformance`, the suite that every engine passes, `Metered`, which counts calls, `Faulty`, which
-//!   makes them fail, `Watched`, which tells of each, and `PowerLoss`, a backend in memory whose power can be cut.
+//! - `testing` adds the `conformance` suite for backends and the test doubles `Metered` (counts calls),
+//!   `Faulty` (injects faults), `Watched` (reports calls to a callback) and `PowerLoss` (simulates power
+//!   loss).
 
-/// The examples of the crate's README are tests.
+/// Runs the README's examples as doctests.
 #[cfg(doctest)]
 #[doc = include_str!("../README.md")]
 mod readme {}

@@ -161,7 +161,7 @@ impl BackendSpec {
             [(Engine::Uring, Cache::Direct), (Engine::Std, Cache::Direct), (Engine::Std, Cache::Buffered)];
         let mut passed_over = Vec::new();
         for (engine, cache) in candidates {
-            let got = BackendSpec { engine, cache, options: self.options.suiting(engine, cache) };
+            let got = BackendSpec { engine, cache, options: self.options.applicable_to(engine, cache) };
             match got.make(Some(dir.unwrap_or(Path::new(".")))) {
                 Ok(backend) => return Ok(Opened { backend, got, passed_over }),
                 Err(error) => passed_over.push((got, error)),
@@ -175,7 +175,7 @@ impl BackendSpec {
         let refused =
             |unavailable| SpecError { given: self.to_string(), why: Reason::Unavailable(unavailable, None) };
         if let Some(dir) = dir.filter(|_| modes.direct || modes.dont_cache) {
-            probe_dir::check(dir, modes.direct, modes.dont_cache).map_err(|error| self.no_place(error))?;
+            probe_dir::check(dir, modes.direct, modes.dont_cache).map_err(|error| self.probe_error(error))?;
         }
         match self.engine {
             Engine::Std | Engine::Auto => Ok(Arc::new(StdBackend::with(self.to_string(), modes))),
@@ -200,13 +200,13 @@ impl BackendSpec {
     }
 
     #[cold]
-    fn no_place(self, error: IoError) -> SpecError {
+    fn probe_error(self, error: IoError) -> SpecError {
         let unavailable = error.io_error().get_ref().and_then(|error| error.downcast_ref::<Unavailable>());
         let why = match unavailable {
             Some(unavailable) => {
                 Reason::Unavailable(unavailable.clone(), error.path().parent().map(PathBuf::from))
             }
-            None => Reason::Place(error.to_string()),
+            None => Reason::Probe(error.to_string()),
         };
         SpecError { given: self.to_string(), why }
     }
@@ -281,7 +281,7 @@ impl FromStr for BackendSpec {
             None => Options::default(),
         };
         let spec = BackendSpec { engine: *engine, cache: *cache, options };
-        options.suit(*engine, *cache).map_err(|why| wrong(Reason::Option(why)))?;
+        options.validate(*engine, *cache).map_err(|why| wrong(Reason::Option(why)))?;
         Ok(spec)
     }
 }
@@ -339,7 +339,7 @@ enum Reason {
     Option(String),
     /// Includes the probed directory if the cause is its file system.
     Unavailable(Unavailable, Option<PathBuf>),
-    Place(String),
+    Probe(String),
 }
 
 impl SpecError {
@@ -367,7 +367,7 @@ impl fmt::Display for SpecError {
             Reason::Unavailable(unavailable, Some(dir)) => {
                 write!(f, "backend {} in {}: {unavailable}", self.given, dir.display())
             }
-            Reason::Place(why) => write!(f, "backend {}: {why}", self.given),
+            Reason::Probe(why) => write!(f, "backend {}: {why}", self.given),
         }
     }
 }

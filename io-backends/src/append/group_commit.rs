@@ -17,8 +17,8 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use crate::append::marks::Marks;
+use crate::append::state::FileState;
 use crate::append::{not_appended, truncated};
-use crate::backend::RawFile;
 use crate::error::IoError;
 use crate::sync::{
     AtomicBool, Mutex, MutexGuard, Ordering, Thread, current, park, repeat_in_background, yield_now,
@@ -31,26 +31,14 @@ const TURNS_IDLE: usize = 3;
 
 /// An appender as seen by group commit.
 pub(crate) trait SyncTarget: Send + Sync + 'static {
-    /// Who waits.
-    fn committer(&self) -> &GroupCommit;
-
-    /// How far the file is.
-    fn marks(&self) -> &Marks;
-
-    /// Whether the file was cut to a length that no sync has covered.
-    fn is_cut(&self) -> bool;
+    /// Returns the file's marks and sync state.
+    fn state(&self) -> &FileState;
 
     /// Syncs all bytes accepted so far and advances the durable mark. Never called concurrently.
     ///
     /// # Errors
     /// An error fences the file, unless it is a full disk or a resource limit.
     fn sync(&self) -> Result<u64, IoError>;
-
-    /// The error of whoever meets the fence.
-    fn refused(&self, op: &'static str) -> Option<IoError>;
-
-    /// What is synced.
-    fn file(&self) -> &dyn RawFile;
 }
 
 /// The threads and tasks waiting for a sync of one file.
@@ -70,7 +58,7 @@ struct State {
     served: usize,
     wakers: Vec<TaskWaiter>,
     /// Errors for tasks whose sync failed without fencing the file, by waiter ID.
-    told: Vec<(u64, Arc<IoError>)>,
+    errors: Vec<(u64, Arc<IoError>)>,
     last_id: u64,
     /// Whether a background thread is serving `wakers`.
     attended: bool,
@@ -103,15 +91,16 @@ impl GroupCommit {
 
     /// Waits for or leads a sync of all bytes accepted so far, and returns the durable mark.
     pub(crate) fn flush(on: &(impl SyncTarget + ?Sized)) -> Result<u64, IoError> {
-        let committer = on.committer();
+        let committer = &on.state().committer;
         // For an inline write, either mark may be seen to advance first.
-        let upto = on.marks().accepted().max(on.marks().stable());
-        let cuts = on.marks().cuts();
-        let was_cut = on.is_cut();
+        let upto = on.state().marks.accepted().max(on.state().marks.stable());
+        let cuts = on.state().marks.cuts();
+        let was_cut = on.state().is_resized();
         // The marks alone are not enough for a file that was never synced or was truncated.
         let covered = || {
-            let durable = on.marks().durable();
-            let says = durable >= upto && upto > 0 && !on.is_cut() && on.marks().cuts() == cuts;
+            let durable = on.state().marks.durable();
+            let says =
+                durable >= upto && upto > 0 && !on.state().is_resized() && on.state().marks.cuts() == cuts;
             says.then_some(durable)
         };
         loop {
@@ -128,16 +117,14 @@ impl GroupCommit {
             if let Some(durable) = covered() {
                 return Ok(durable);
             }
-            return match on.refused("flush") {
-                Some(error) => Err(error),
-                None => committer.lead(on, state),
-            };
+            on.state().check("flush")?;
+            return committer.lead(on, state);
         }
     }
 
     /// Waits until the requested bytes are durable, leading a sync whenever none is running.
     fn wait(on: &dyn SyncTarget, wanted: SyncRequest) -> Result<u64, IoError> {
-        let committer = on.committer();
+        let committer = &on.state().committer;
         loop {
             if let Some(outcome) = outcome(on, wanted) {
                 return outcome;
@@ -174,17 +161,17 @@ impl GroupCommit {
         state.begun += 1;
         let served = state.served;
         drop(state);
-        self.gather(on.marks(), served);
+        self.gather(&on.state().marks, served);
         let result = on.sync();
         let mut state = self.state.lock();
         state.ended = state.begun;
-        let ready = |watcher: &TaskWaiter| result.is_err() || on.marks().durable() >= watcher.upto;
-        let wakers: Vec<TaskWaiter> = state.wakers.extract_if(.., |watcher| ready(watcher)).collect();
+        let ready = |task: &TaskWaiter| result.is_err() || on.state().marks.durable() >= task.upto;
+        let wakers: Vec<TaskWaiter> = state.wakers.extract_if(.., |task| ready(task)).collect();
         let result = match result {
             // If the file is fenced, the tasks get the error from the fence instead.
-            Err(error) if on.refused("flush").is_none() => {
+            Err(error) if on.state().check("flush").is_ok() => {
                 let error = Arc::new(error);
-                state.told.extend(wakers.iter().map(|watcher| (watcher.id, Arc::clone(&error))));
+                state.errors.extend(wakers.iter().map(|task| (task.id, Arc::clone(&error))));
                 Err(IoError::copy_of(&error))
             }
             result => result,
@@ -214,7 +201,7 @@ impl GroupCommit {
     }
 
     /// Wakes all waiters after a truncation so that they recheck their requests.
-    pub(crate) fn disturb(&self) {
+    pub(crate) fn wake_all(&self) {
         let mut state = self.state.lock();
         let (waiting, wakers) = (mem::take(&mut state.waiting), mem::take(&mut state.wakers));
         drop(state);
@@ -223,7 +210,7 @@ impl GroupCommit {
 
     /// Runs or waits for one sync on a background thread. Returns `false` once no task is waiting.
     fn attend(on: &dyn SyncTarget) -> bool {
-        let committer = on.committer();
+        let committer = &on.state().committer;
         let mut state = committer.state.lock();
         if state.wakers.is_empty() {
             state.attended = false;
@@ -245,7 +232,7 @@ fn wake(waiting: Vec<Arc<ThreadWaiter>>, wakers: Vec<TaskWaiter>) {
         waiting.woken.store(true, Ordering::Release);
         waiting.thread.unpark();
     }
-    wakers.into_iter().for_each(|watcher| watcher.waker.wake());
+    wakers.into_iter().for_each(|task| task.waker.wake());
 }
 
 /// A request to make the bytes before `upto` durable. Valid while the truncation counter equals `cuts`.
@@ -260,14 +247,14 @@ struct SyncRequest {
 /// Returns the result of a request if it is known without another sync.
 fn outcome(on: &dyn SyncTarget, wanted: SyncRequest) -> Option<Result<u64, IoError>> {
     // Check durability before the fence: synced bytes stay acknowledged.
-    let durable = on.marks().durable();
-    let refused = if durable >= wanted.upto { None } else { on.refused("flush") };
+    let durable = on.state().marks.durable();
+    let refused = if durable >= wanted.upto { None } else { on.state().check("flush").err() };
     // Load the counter after the mark, so that a mark raised after a truncation is never trusted.
-    if on.marks().cuts() != wanted.cuts {
-        return Some(Err(truncated(on.file(), wanted.upto)));
+    if on.state().marks.cuts() != wanted.cuts {
+        return Some(Err(truncated(&*on.state().file, wanted.upto)));
     }
     if !wanted.accepted {
-        return Some(Err(not_appended(on.file(), wanted.upto)));
+        return Some(Err(not_appended(&*on.state().file, wanted.upto)));
     }
     if durable >= wanted.upto { Some(Ok(durable)) } else { refused.map(Err) }
 }
@@ -293,9 +280,9 @@ pub struct Durability {
 
 impl Durability {
     pub(crate) fn new(on: Arc<dyn SyncTarget>, upto: u64) -> Self {
-        let cuts = on.marks().cuts();
+        let cuts = on.state().marks.cuts();
         // Load the mark after the counter: at worst, a harmless truncation in between is reported.
-        let accepted = on.marks().accepted() >= upto;
+        let accepted = on.state().marks.accepted() >= upto;
         Self { on, wanted: SyncRequest { upto, cuts, accepted }, id: None }
     }
 
@@ -333,21 +320,21 @@ impl Future for Durability {
             return Poll::Ready(outcome);
         }
         let on = Arc::clone(&self.on);
-        let mut state = on.committer().state.lock();
+        let mut state = on.state().committer.state.lock();
         // Recheck under the lock: any sync that finishes after this sees the waker.
         if let Some(outcome) = self.check() {
             return Poll::Ready(outcome);
         }
-        if let Some(at) = state.told.iter().position(|(id, _)| Some(*id) == self.id) {
-            return Poll::Ready(Err(IoError::copy_of(&state.told.swap_remove(at).1)));
+        if let Some(at) = state.errors.iter().position(|(id, _)| Some(*id) == self.id) {
+            return Poll::Ready(Err(IoError::copy_of(&state.errors.swap_remove(at).1)));
         }
         let id = *self.id.get_or_insert_with(|| {
             state.last_id += 1;
             state.last_id
         });
         let waker = context.waker().clone();
-        match state.wakers.iter_mut().find(|watcher| watcher.id == id) {
-            Some(watcher) => watcher.waker = waker,
+        match state.wakers.iter_mut().find(|task| task.id == id) {
+            Some(task) => task.waker = waker,
             None => state.wakers.push(TaskWaiter { id, upto: self.wanted.upto, waker }),
         }
         if !mem::replace(&mut state.attended, true) {
@@ -363,9 +350,9 @@ impl Future for Durability {
 impl Drop for Durability {
     fn drop(&mut self) {
         if let Some(id) = self.id {
-            let mut state = self.on.committer().state.lock();
-            state.wakers.retain(|watcher| watcher.id != id);
-            state.told.retain(|(told, _)| *told != id);
+            let mut state = self.on.state().committer.state.lock();
+            state.wakers.retain(|task| task.id != id);
+            state.errors.retain(|(other, _)| *other != id);
         }
     }
 }

@@ -27,43 +27,36 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::align::Align;
-use crate::append::fsync::Syncer;
 use crate::append::group_commit::{Durability, GroupCommit, SyncTarget};
 use crate::append::in_flight::InFlightWrites;
 use crate::append::marks::Marks;
 use crate::append::preallocate::Preallocator;
+use crate::append::state::FileState;
 use crate::append::tail_buffer::TailBuffer;
-use crate::append::{
-    Appender, append_failed, end_of, read_accepted, truncate_beyond, unexpected_eof, write_behind,
-};
+use crate::append::truncate::{self, Truncate};
+use crate::append::{Appender, append_failed, end_of, read_accepted, unexpected_eof, write_behind};
 use crate::append_plan::AppendPlan;
 use crate::backend::{RawFile, write_through};
 use crate::error::{IoError, Verdict};
 use crate::op::{Advice, Gather, Op, Through};
 use crate::os::aligned_buf::Pool;
-use crate::sync::{AtomicBool, Mutex, Ordering, RwLock};
+use crate::sync::{Mutex, RwLock};
 
 /// Attempts per call on a full disk. The first error may be a stale one from an earlier write.
 const NO_SPACE_TRIES: u32 = 2;
 
 #[derive(Debug)]
 pub(crate) struct QueuedAppender {
-    file: Arc<dyn RawFile>,
+    state: FileState,
     align: Align,
     plan: AppendPlan,
-    marks: Marks,
     writer: Mutex<Writer>,
     tail: RwLock<TailBuffer>,
     in_flight: InFlightWrites,
-    /// Held across a sync, so that there is at most one in flight.
-    sync: Mutex<Syncer>,
-    /// Set by a cut, whose length no sync has covered yet.
-    resized: AtomicBool,
-    committer: GroupCommit,
     pool: Arc<Pool>,
 }
 
-struct Writer {
+pub(super) struct Writer {
     /// The accepted mark.
     accepted: u64,
     /// The end of the bytes submitted for writing.
@@ -129,16 +122,12 @@ impl QueuedAppender {
             gathers: false,
         };
         Ok(Self {
-            file,
+            state: FileState::new(file, len),
             align,
             plan,
-            marks: Marks::new(len),
             writer: Mutex::new(writer),
             tail: RwLock::new(TailBuffer::new(len)),
             in_flight: InFlightWrites::new(),
-            sync: Mutex::new(Syncer::new()),
-            resized: AtomicBool::new(false),
-            committer: GroupCommit::new(),
             pool: Arc::default(),
         })
     }
@@ -185,7 +174,7 @@ impl QueuedAppender {
             // write.
             let apart = unaligned || writer.unaligned || !writer.begun.is_empty();
             let flying = if apart { 0 } else { self.plan.depth.max(1) as usize - 1 };
-            self.in_flight.thin_out(&*self.file, &self.marks, flying)?;
+            self.in_flight.thin_out(&*self.state.file, &self.state.marks, flying)?;
             let slices = self.tail.read().slices(writer.sent, end);
             let (at, unit, data) = if unaligned {
                 (writer.sent, 1, self.unpadded(writer, slices, end))
@@ -197,7 +186,7 @@ impl QueuedAppender {
             writer.ahead |= !unaligned && !end.is_multiple_of(block);
             writer.unaligned = unaligned;
             writer.sent = end;
-            self.in_flight.start(&*self.file, at, data, end, unit.into(), self.through());
+            self.in_flight.start(&*self.state.file, at, data, end, unit.into(), self.through());
         }
     }
 
@@ -205,7 +194,7 @@ impl QueuedAppender {
     /// pending.
     fn goes_past_tail(&self, writer: &Writer, size: u64) -> bool {
         let at_once = size < u64::from(self.plan.at_once) && self.block() == 1 && self.plan.tail == 0;
-        at_once && !writer.gathers && self.marks.stable() == writer.accepted
+        at_once && !writer.gathers && self.state.marks.stable() == writer.accepted
     }
 
     /// Writes an append inline, bypassing the tail buffer.
@@ -216,16 +205,23 @@ impl QueuedAppender {
         data: Gather,
     ) -> Result<Range<u64>, IoError> {
         let Range { start, end } = range;
-        if let Err(error) = write_through(&*self.file, start, data, self.through()) {
+        if let Err(error) = write_through(&*self.state.file, start, data, self.through()) {
             let error = error.with_range(start, end - start);
-            return Err(append_failed(&*self.file, &self.marks, error, || self.cut_file(writer, start)));
+            return Err(append_failed(&*self.state.file, &self.state.marks, error, || {
+                self.cut_file(writer, start)
+            }));
         }
         // Update the buffer before the mark: readers check the buffer first.
         self.tail.write().skip(end);
         writer.reserved.written(end);
         (writer.sent, writer.accepted) = (end, end);
-        self.marks.accept(end);
-        write_behind(&*self.file, self.plan.write_behind, &mut writer.behind, self.marks.stable());
+        self.state.marks.accept(end);
+        write_behind(
+            &*self.state.file,
+            self.plan.write_behind,
+            &mut writer.behind,
+            self.state.marks.stable(),
+        );
         Ok(start..end)
     }
 
@@ -258,7 +254,7 @@ impl QueuedAppender {
             if self.in_flight.len() > 0 {
                 let sent = writer.sent;
                 drop(writer);
-                self.in_flight.settle(&*self.file, &self.marks, sent)?;
+                self.in_flight.settle(&*self.state.file, &self.state.marks, sent)?;
                 writer = self.writer.lock();
             }
         }
@@ -270,7 +266,7 @@ impl QueuedAppender {
         if self.plan.unaligned > 0 && durable >= writer.cached + u64::from(self.plan.chunk) {
             // Only a hint: the kernel evicts the pages anyway when it needs memory.
             let range = writer.cached - writer.cached % self.block()..durable;
-            drop(self.file.submit(Op::Advise { range, how: Advice::DontNeed }).wait());
+            drop(self.state.file.submit(Op::Advise { range, how: Advice::DontNeed }).wait());
             writer.cached = durable;
         }
     }
@@ -295,11 +291,11 @@ impl QueuedAppender {
 
     /// Rewinds to the stable mark if a write ran out of space, so that the rest is submitted again.
     fn back_off(&self, writer: &mut Writer) -> Result<(), IoError> {
-        if !self.in_flight.back_off(&*self.file, &self.marks) {
+        if !self.in_flight.back_off(&*self.state.file, &self.state.marks) {
             return Ok(());
         }
-        let stable = self.marks.stable();
-        let begun = begun_block(&*self.file, &self.align, stable);
+        let stable = self.state.marks.stable();
+        let begun = begun_block(&*self.state.file, &self.align, stable);
         writer.begun = self.or_fence("write", begun)?;
         writer.sent = stable;
         // Writes after the failed one may have succeeded.
@@ -313,7 +309,9 @@ impl QueuedAppender {
         loop {
             self.back_off(writer)?;
             let sent = self.send(writer, writer.accepted, SubmitMode::All);
-            match sent.and_then(|()| self.in_flight.settle(&*self.file, &self.marks, writer.accepted)) {
+            match sent
+                .and_then(|()| self.in_flight.settle(&*self.state.file, &self.state.marks, writer.accepted))
+            {
                 Err(error) if error.is_shortage() && tries > 1 => tries -= 1,
                 settled => break settled?,
             }
@@ -324,7 +322,7 @@ impl QueuedAppender {
 
     /// Drops buffered bytes that readers can get from the file.
     fn forget(&self) {
-        let kept = self.marks.stable().saturating_sub(u64::from(self.plan.tail));
+        let kept = self.state.marks.stable().saturating_sub(u64::from(self.plan.tail));
         let slack = u64::from(self.plan.chunk.min(self.plan.tail)) / 2;
         if self.tail.read().start() + slack < kept {
             self.tail.write().forget_below(kept);
@@ -334,11 +332,7 @@ impl QueuedAppender {
     /// Truncates the file to `len` and releases preallocated space. Leaves the marks unchanged. No write may
     /// be in flight.
     fn cut_file(&self, writer: &mut Writer, len: u64) -> Result<(), IoError> {
-        if writer.reserved.cut_file(&*self.file, len)? {
-            // Read by the next flush, which either is not running yet or leaves it to the one after. Pairs with the
-            // swap there.
-            self.resized.store(true, Ordering::Release);
-        }
+        self.state.truncate_file(&mut writer.reserved, len)?;
         writer.reserved.cut(len.next_multiple_of(self.block()));
         (writer.ahead, writer.longer) = (false, false);
         Ok(())
@@ -363,38 +357,27 @@ impl QueuedAppender {
     fn or_fence<T>(&self, op: &'static str, result: Result<T, IoError>) -> Result<T, IoError> {
         result.map_err(|error| match error.verdict() {
             Verdict::Misuse | Verdict::Fenced => error,
-            _ => self.marks.fence(op, &self.file.path(), error),
+            _ => self.state.fence(op, error),
         })
-    }
-
-    fn check(&self, op: &'static str) -> Result<(), IoError> {
-        self.marks.check(op, || self.file.path())
-    }
-
-    /// Writes all buffered bytes and trims the file to exactly the accepted bytes.
-    fn finish(&self, writer: &mut Writer, op: &'static str, len: u64) -> Result<(), IoError> {
-        self.settle_all(writer)?;
-        let cut = self.cut_file(writer, len);
-        self.unless_limit(op, cut)
     }
 }
 
 impl Appender for QueuedAppender {
     fn append(&self, data: Gather) -> Result<Range<u64>, IoError> {
         let mut writer = self.writer.lock();
-        let full = self.in_flight.collect(&*self.file, &self.marks);
-        self.check("append")?;
+        let full = self.in_flight.collect(&*self.state.file, &self.state.marks);
+        self.state.check("append")?;
         let start = writer.accepted;
         let size = data.len();
-        let end = end_of(&*self.file, start, size)?;
+        let end = end_of(&*self.state.file, start, size)?;
         if full {
             // Write the bytes already accepted before accepting more.
             self.settle_all(&mut writer)?;
         }
         let past_tail = self.goes_past_tail(&writer, size);
         let reach = end.checked_next_multiple_of(self.block()).unwrap_or(end);
-        let durable = || self.marks.durable();
-        let reached = writer.reserved.reach(&self.file, reach, past_tail, durable);
+        let durable = || self.state.marks.durable();
+        let reached = writer.reserved.reach(&self.state.file, reach, past_tail, durable);
         self.unless_full("append", reached.map_err(|error| error.with_range(start, size)))?;
         writer.appends += 1;
         writer.ahead |= mem::take(&mut writer.longer);
@@ -410,21 +393,26 @@ impl Appender for QueuedAppender {
         }
         // Publish before submitting, so that the stable mark cannot pass the accepted mark.
         writer.accepted = end;
-        self.marks.take(end);
+        self.state.marks.take(end);
         match self.send(&mut writer, end, SubmitMode::Ready) {
             // An earlier write ran out of space. This append is buffered, and the next one fails.
             Err(error) if error.is_shortage() => {}
             sent => sent?,
         }
-        self.in_flight.collect(&*self.file, &self.marks);
-        self.check("append")?;
+        self.in_flight.collect(&*self.state.file, &self.state.marks);
+        self.state.check("append")?;
         self.forget();
-        write_behind(&*self.file, self.plan.write_behind, &mut writer.behind, self.marks.stable());
+        write_behind(
+            &*self.state.file,
+            self.plan.write_behind,
+            &mut writer.behind,
+            self.state.marks.stable(),
+        );
         Ok(start..end)
     }
 
     fn marks(&self) -> &Marks {
-        &self.marks
+        &self.state.marks
     }
 
     fn read_at(&self, into: &mut [u8], at: u64) -> Result<usize, IoError> {
@@ -438,23 +426,23 @@ impl Appender for QueuedAppender {
             };
             // Bytes before the buffer are always in the file.
             let want = into.len().min(usize::try_from(start - place).unwrap_or(usize::MAX));
-            self.file.read_at(&mut into[..want], place)
+            self.state.file.read_at(&mut into[..want], place)
         };
         let missing = |place, want| {
             let writer = self.writer.lock();
-            let in_file = self.marks.stable().min(writer.accepted);
-            let cut_by_others = place < in_file && self.file.len()? <= place;
+            let in_file = self.state.marks.stable().min(writer.accepted);
+            let cut_by_others = place < in_file && self.state.file.len()? <= place;
             if cut_by_others {
-                Err(unexpected_eof(&*self.file, place, want, writer.accepted))
+                Err(unexpected_eof(&*self.state.file, place, want, writer.accepted))
             } else {
                 Ok(writer.accepted)
             }
         };
-        read_accepted(&self.marks, into, at, read, missing, || drop(self.writer.lock()))
+        read_accepted(&self.state.marks, into, at, read, missing, || drop(self.writer.lock()))
     }
 
     fn flush(&self) -> Result<u64, IoError> {
-        self.check("flush")?;
+        self.state.check("flush")?;
         GroupCommit::flush(self)
     }
 
@@ -463,78 +451,78 @@ impl Appender for QueuedAppender {
     }
 
     fn truncate(&self, len: u64) -> Result<(), IoError> {
-        let mut synced = self.sync.lock();
-        let mut writer = self.writer.lock();
-        self.check("truncate")?;
-        if len > writer.accepted {
-            return Err(truncate_beyond(&*self.file, len, writer.accepted));
-        }
-        let kept = match self.settle_all(&mut writer) {
-            // Keep the unwritten bytes buffered and continue: the truncation may free space.
-            Err(error) if error.is_shortage() => {
-                self.back_off(&mut writer)?;
-                self.marks.stable().min(len)
-            }
-            result => result.map(|()| len)?,
-        };
-        let cutting = self.marks.begin_truncate();
-        let cut = self.cut_file(&mut writer, kept);
-        self.or_fence("truncate", cut)?;
-        // Resume preallocation after the bytes that are still buffered.
-        writer.reserved.cut(len.next_multiple_of(self.block()));
-        let begun = begun_block(&*self.file, &self.align, kept);
-        writer.begun = self.or_fence("truncate", begun)?;
-        writer.accepted = len;
-        writer.sent = kept;
-        writer.behind = writer.behind.min(kept);
-        writer.cached = writer.cached.min(kept);
-        synced.durable = synced.durable.min(kept);
-        self.tail.write().cut(len);
-        self.marks.cut(len, kept, synced.durable);
-        drop(cutting);
-        drop((writer, synced));
-        self.committer.disturb();
-        Ok(())
+        truncate::truncate(self, len)
     }
 
     fn seal(&self) -> Result<u64, IoError> {
-        let _syncing = self.sync.lock();
-        let mut writer = self.writer.lock();
-        self.check("seal")?;
-        let len = writer.accepted;
-        self.finish(&mut writer, "seal", len)?;
-        self.tail.write().forget_below(len);
-        Ok(len)
+        truncate::seal(self)
     }
 
     fn file(&self) -> &Arc<dyn RawFile> {
-        &self.file
+        &self.state.file
+    }
+}
+
+impl Truncate for QueuedAppender {
+    type Writer = Writer;
+
+    fn writer(&self) -> &Mutex<Writer> {
+        &self.writer
+    }
+
+    fn accepted(writer: &Writer) -> u64 {
+        writer.accepted
+    }
+
+    fn finish_writes(&self, writer: &mut Writer, len: u64) -> Result<u64, IoError> {
+        match self.settle_all(writer) {
+            // Keep the unwritten bytes buffered and continue: the truncation may free space.
+            Err(error) if error.is_shortage() => {
+                self.back_off(writer)?;
+                Ok(self.state.marks.stable().min(len))
+            }
+            result => result.map(|()| len),
+        }
+    }
+
+    fn shrink(&self, writer: &mut Writer, len: u64, stable: u64) -> Result<(), IoError> {
+        let cut = self.cut_file(writer, stable);
+        self.or_fence("truncate", cut)?;
+        // Resume preallocation after the bytes that are still buffered.
+        writer.reserved.cut(len.next_multiple_of(self.block()));
+        let begun = begun_block(&*self.state.file, &self.align, stable);
+        writer.begun = self.or_fence("truncate", begun)?;
+        writer.accepted = len;
+        writer.sent = stable;
+        writer.behind = writer.behind.min(stable);
+        writer.cached = writer.cached.min(stable);
+        self.tail.write().cut(len);
+        Ok(())
+    }
+
+    fn trim(&self, writer: &mut Writer, len: u64) -> Result<(), IoError> {
+        self.settle_all(writer)?;
+        let cut = self.cut_file(writer, len);
+        self.unless_limit("seal", cut)?;
+        self.tail.write().forget_below(len);
+        Ok(())
     }
 }
 
 impl SyncTarget for QueuedAppender {
-    fn committer(&self) -> &GroupCommit {
-        &self.committer
-    }
-
-    fn marks(&self) -> &Marks {
-        &self.marks
-    }
-
-    fn is_cut(&self) -> bool {
-        // Pairs with the store in `cut_file`.
-        self.resized.load(Ordering::Acquire)
+    fn state(&self) -> &FileState {
+        &self.state
     }
 
     fn sync(&self) -> Result<u64, IoError> {
-        let mut synced = self.sync.lock();
-        self.check("flush")?;
-        let target = self.marks.accepted();
+        let mut synced = self.state.sync.lock();
+        self.state.check("flush")?;
+        let target = self.state.marks.accepted();
         let mut tries = NO_SPACE_TRIES;
         // Loop, because a concurrent append may rewind these writes after a full disk.
-        while self.marks.stable() < target {
+        while self.state.marks.stable() < target {
             let sent = self.send_for_flush();
-            match sent.and_then(|()| self.in_flight.settle(&*self.file, &self.marks, target)) {
+            match sent.and_then(|()| self.in_flight.settle(&*self.state.file, &self.state.marks, target)) {
                 Err(error) if error.is_shortage() && tries > 1 => tries -= 1,
                 settled => settled?,
             }
@@ -559,15 +547,7 @@ impl SyncTarget for QueuedAppender {
             writer.gathers = small && writer.appends > 1;
             (writer.flushed, writer.appends) = (writer.accepted, 0);
         }
-        synced.bring_to(target, &*self.file, &self.marks, &self.resized, self.plan.through)
-    }
-
-    fn refused(&self, op: &'static str) -> Option<IoError> {
-        self.check(op).err()
-    }
-
-    fn file(&self) -> &dyn RawFile {
-        &*self.file
+        synced.bring_to(target, &*self.state.file, &self.state.marks, &self.state.resized, self.plan.through)
     }
 }
 
@@ -575,17 +555,17 @@ impl Drop for QueuedAppender {
     /// Writes the buffered bytes to the file. Does not sync.
     fn drop(&mut self) {
         let mut writer = self.writer.lock();
-        if !self.marks.fenced() {
+        if !self.state.marks.fenced() {
             // The error cannot be reported. Any lost bytes were never acknowledged as durable.
             let settled = self.settle_all(&mut writer).is_ok();
-            self.in_flight.drain(&*self.file, &self.marks);
-            let len = if settled { writer.accepted } else { self.marks.stable() };
+            self.in_flight.drain(&*self.state.file, &self.state.marks);
+            let len = if settled { writer.accepted } else { self.state.marks.stable() };
             let ahead = writer.ahead || writer.reserved.is_ahead() || writer.reserved.holds_behind(len);
-            if (ahead || !settled) && self.check("close").is_ok() {
+            if (ahead || !settled) && self.state.check("close").is_ok() {
                 let _ = self.cut_file(&mut writer, len);
             }
         }
-        self.in_flight.drain(&*self.file, &self.marks);
+        self.in_flight.drain(&*self.state.file, &self.state.marks);
     }
 }
 

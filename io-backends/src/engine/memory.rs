@@ -215,7 +215,7 @@ impl RawFile for MemoryFile {
 
 fn inside(end: u64, len: u64) -> io::Result<()> {
     if end > len {
-        let why = format!("cannot map {end} bytes: the file has only {len}");
+        let why = format!("cannot map up to position {end}: the file has {len} bytes");
         return Err(io::Error::new(io::ErrorKind::InvalidInput, why));
     }
     Ok(())

@@ -570,7 +570,8 @@ impl OverlayFile {
             let want = usize::try_from(len - at).unwrap_or(PART).min(PART);
             copied += want as u64;
             if copied > COPIED_MAX {
-                let why = format!("the file exceeds the overlay's in-memory copy limit of {COPIED_MAX} bytes");
+                let why =
+                    format!("the file exceeds the overlay's in-memory copy limit of {COPIED_MAX} bytes");
                 let error = io::Error::new(io::ErrorKind::FileTooLarge, why);
                 return Err(self.error("copy", error).with_range(0, len));
             }

@@ -172,7 +172,10 @@ impl StdFile {
     fn write_once(&self, at: u64, data: &Gather, through: Through) -> io::Result<u64> {
         if at.checked_add(data.len()).is_none_or(|end| end > LEN_MAX) {
             // `pwritev2` would treat `u64::MAX` as the current file offset.
-            return Err(io::Error::new(io::ErrorKind::InvalidInput, "the file would exceed the maximum length of 2^63 - 1 bytes"));
+            return Err(io::Error::new(
+                io::ErrorKind::InvalidInput,
+                "the file would exceed the maximum length of 2^63 - 1 bytes",
+            ));
         }
         let _writing = match Inode::writing(&*self.inode, at) {
             Err(error) => return self.write_behind_views(at, data, through, error),

@@ -146,7 +146,12 @@ fn replace_by(names: &dyn Namespace, path: &Path, contents: &[u8]) -> Result<(),
 /// Source: Kafka `CheckpointFile`, whose temporary files are `<name>.tmp`.
 pub(crate) fn dir_and_temp_path(path: &Path) -> Result<(PathBuf, PathBuf), IoError> {
     let Some(name) = path.file_name() else {
-        return Err(IoError::because("replace", path, io::ErrorKind::InvalidInput, "the path has no file name"));
+        return Err(IoError::because(
+            "replace",
+            path,
+            io::ErrorKind::InvalidInput,
+            "the path has no file name",
+        ));
     };
     let mut beside = name.to_os_string();
     beside.push(".tmp");

@@ -126,7 +126,10 @@ impl RawFile for UringFile {
         let path = self.file.shared_path();
         let refused = |error| IoError::new("write", &**path, error).with_range(at, size);
         if at.checked_add(size).is_none_or(|end| end > i64::MAX as u64) {
-            let error = std::io::Error::new(std::io::ErrorKind::InvalidInput, "the file would exceed the maximum length of 2^63 - 1 bytes");
+            let error = std::io::Error::new(
+                std::io::ErrorKind::InvalidInput,
+                "the file would exceed the maximum length of 2^63 - 1 bytes",
+            );
             return Ticket::ready(Done::written(Err(refused(error)), data));
         }
         match Inode::writing(Arc::clone(self.file.inode()), at) {

@@ -56,7 +56,7 @@ const GIB: u32 = 1 << 30;
 
 impl Options {
     /// Checks that every option that is set applies to the engine and cache mode.
-    pub(crate) fn suit(&self, engine: Engine, cache: Cache) -> Result<(), String> {
+    pub(crate) fn validate(&self, engine: Engine, cache: Cache) -> Result<(), String> {
         let (uring, direct) = (engine == Engine::Uring, cache == Cache::Direct);
         let auto = engine == Engine::Auto;
         let files = engine != Engine::Memory;
@@ -75,7 +75,12 @@ impl Options {
                 "a backend other than memory, and conflicts with preallocate",
             ),
             ("dsync", self.dsync.is_some(), files, "a backend other than memory"),
-            ("writebehind", self.write_behind.is_some(), files && !direct && !auto, "std or uring without +direct"),
+            (
+                "writebehind",
+                self.write_behind.is_some(),
+                files && !direct && !auto,
+                "std or uring without +direct",
+            ),
         ];
         match misplaced.into_iter().find(|(_, set, suits, _)| *set && !suits) {
             Some((key, .., with)) => Err(format!("option {key} requires {with}")),
@@ -84,11 +89,11 @@ impl Options {
     }
 
     /// Returns only the options that apply to the engine and cache mode.
-    pub(crate) fn suiting(&self, engine: Engine, cache: Cache) -> Options {
+    pub(crate) fn applicable_to(&self, engine: Engine, cache: Cache) -> Options {
         let text = self.to_string();
         text.split(',').skip(1).fold(Options::default(), |kept, item| {
             let mut more = kept;
-            let suits = more.set(item).and_then(|()| more.suit(engine, cache));
+            let suits = more.set(item).and_then(|()| more.validate(engine, cache));
             if suits.is_ok() { more } else { kept }
         })
     }

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use kseg_io_backends::{Appender, Backend, OpenHow, appender};
 use rustix::io::{Errno, ReadWriteFlags};
 
-use crate::places;
+use crate::fixtures;
 
 const SIZE: usize = 70_000;
 

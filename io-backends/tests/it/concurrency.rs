@@ -7,7 +7,7 @@ use std::thread;
 use bytes::Bytes;
 use kseg_io_backends::{Appender, OpenHow, appender};
 
-use crate::places;
+use crate::fixtures;
 
 /// What belongs in a file, whoever appends it, and however often it was cut.
 static ALL: LazyLock<Bytes> = LazyLock::new(|| Vec::from_iter(0..251_u8).repeat(150_000).into());

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use kseg_io_backends::{Backend, Faulty, MemoryBackend, Metered, Overlay, conformance};
 
-use crate::places;
+use crate::fixtures;
 
 /// Runs the suite for each backend that is to be had in `dir`, and returns how many those were.
 fn run_in(dir: &Path) -> usize {

@@ -11,7 +11,7 @@ use kseg_io_backends::{
     appender, open,
 };
 
-use crate::places;
+use crate::fixtures;
 
 /// A file that takes aligned writes only, and holds its appender to that.
 #[derive(Debug)]

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kseg_io_backends::{Appender, IoError, Op, OpenHow, RawFile, Reserve, Verdict, appender, open};
 
-use crate::places;
+use crate::fixtures;
 
 /// A file that takes all space but for about `left` bytes.
 fn ballast(dir: &Path, left: u64) -> Arc<dyn RawFile> {

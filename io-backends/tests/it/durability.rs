@@ -15,7 +15,7 @@ use kseg_io_backends::{
     Moment, Op, OpenHow, RawFile, Ticket, Verdict, Watched, appender,
 };
 
-use crate::places;
+use crate::fixtures;
 
 fn on(backend: &dyn Backend, dir: &Path) -> Arc<dyn Appender> {
     backend.names().create_dir_all(dir).unwrap();

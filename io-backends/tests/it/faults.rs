@@ -10,7 +10,7 @@ use kseg_io_backends::{
     StdBackend, Through, Verdict, appender,
 };
 
-use crate::places;
+use crate::fixtures;
 
 struct Place {
     _dir: tempfile::TempDir,
@@ -412,7 +412,10 @@ fn a_write_to_what_was_opened_to_be_read_says_so() {
             let error = file.submit(op).wait().result.unwrap_err();
             assert_eq!(error.verdict(), Verdict::Misuse, "{spec}: {error}");
             let told = error.to_string();
-            assert!(told.contains("0.log") && told.ends_with("the file was opened read-only"), "{spec}: {told}");
+            assert!(
+                told.contains("0.log") && told.ends_with("the file was opened read-only"),
+                "{spec}: {told}"
+            );
         }
     });
 }

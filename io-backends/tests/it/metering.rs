@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kseg_io_backends::{Appender, Backend, Call, Gather, Metered, Op, OpenHow, StdBackend, appender};
 
-use crate::places;
+use crate::fixtures;
 
 fn metered(dir: &Path) -> (Arc<Metered>, Arc<dyn Appender>) {
     let metered = Arc::new(Metered::new(Arc::new(StdBackend::new())));

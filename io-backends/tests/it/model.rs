@@ -11,7 +11,7 @@ use kseg_io_backends::{
 use proptest::prelude::*;
 use proptest::test_runner::TestRunner;
 
-use crate::places;
+use crate::fixtures;
 
 #[derive(Clone)]
 enum Step {

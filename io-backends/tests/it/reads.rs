@@ -9,7 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kseg_io_backends::{Appender, Backend, MemoryBackend, OpenHow, Verdict, appender, send};
 
-use crate::places;
+use crate::fixtures;
 
 fn bytes(len: usize) -> Vec<u8> {
     (0..len).map(|place| (place * 31 % 251) as u8).collect()

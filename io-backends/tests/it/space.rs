@@ -8,7 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kseg_io_backends::{Appender, Backend, OpenHow, Verdict, appender, open};
 
-use crate::places;
+use crate::fixtures;
 
 /// Bytes that the file system has given to a file.
 fn taken(path: &Path) -> u64 {

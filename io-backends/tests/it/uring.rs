@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kseg_io_backends::{Appender, Backend, Op, OpenHow, Through, appender};
 
-use crate::places;
+use crate::fixtures;
 
 fn with_uring(spec: &str, test: impl Fn(Arc<dyn Backend>, &Path)) {
     let dir = fixtures::on_disk();

@@ -215,7 +215,8 @@ impl Ring {
     fn break_down(&self, error: &io::Error) {
         for request in self.in_flight.drain() {
             let Request { write, slices, completer, .. } = *request;
-            let why = io::Error::new(error.kind(), format!("io_uring failed and is no longer usable: {error}"));
+            let why =
+                io::Error::new(error.kind(), format!("io_uring failed and is no longer usable: {error}"));
             let failed = IoError::new("write", &*write.path, why).with_range(write.at, write.size);
             mem::forget((write.target, write.data, slices));
             completer.complete(Done::new(Err(failed.with_verdict(Verdict::Damaged))));

@@ -143,7 +143,8 @@ impl Request {
         };
         let Phase::Write { dsync } = self.phase else { return Step::End(Ok(())) };
         if count == 0 || count > self.write.size - self.done {
-            let why = format!("the write reported {count} bytes written, expected {}", self.write.size - self.done);
+            let why =
+                format!("the write reported {count} bytes written, expected {}", self.write.size - self.done);
             return Step::End(Err(io::Error::new(io::ErrorKind::WriteZero, why)));
         }
         let before = self.done;
