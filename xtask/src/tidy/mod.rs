@@ -1,6 +1,8 @@
-//! `cargo xtask tidy`: the rules of this workspace that no tool knows.
+//! `cargo xtask tidy`: checks project conventions that rustfmt and clippy do not cover.
 //!
-//! Only files that git knows are looked at. Every rule collects what it finds; all findings are printed together.
+//! The rules apply to files tracked by Git. All violations are reported together.
+
+mod module_layers;
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -12,9 +14,9 @@ use crate::shell;
 use crate::workspace::{self, LIBRARIES, Package};
 
 pub(crate) const ABOUT: &str =
-    "checks the rules that no tool knows: layers, manifests, crate pages, paths, locks, .gitignore";
+    "Check project conventions: crate and module layers, manifests, READMEs, paths, locks, .gitignore";
 
-/// Which crates a crate may use, besides in its tests. A package that is not listed is a leaf and may use all.
+/// The workspace crates that each library may depend on outside its tests. An unlisted package may use any.
 const LAYERS: &[(&str, &[&str])] = &[
     ("kseg-format", &[]),
     ("kseg-io-backends", &[]),
@@ -24,11 +26,11 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("kseg-cleaner", &["kseg-log", "kseg-segment", "kseg-index", "kseg-format", "kseg-io-backends"]),
 ];
 
-/// The one crate with unsafe code.
+/// The only crate that may contain unsafe code.
 const UNSAFE: &str = "kseg-io-backends";
 
-/// Names that a careless `.gitignore` would swallow.
-const KINDS: &[&str] = &[
+/// Sample paths that `.gitignore` must not match.
+const SAMPLE_PATHS: &[&str] = &[
     "log/src/any.rs",
     "log/tests/golden/any.log",
     "xtask/kafka/golden/any/topic-0/00000000000000000000.log",
@@ -48,10 +50,7 @@ pub(crate) fn run(flags: Flags) -> Outcome {
     check()
 }
 
-/// All rules.
-///
-/// # Errors
-/// The list of what was found.
+/// Checks every rule and fails with the list of violations.
 pub(crate) fn check() -> Outcome {
     let workspace = workspace::load()?;
     let files = tracked()?;
@@ -74,13 +73,14 @@ pub(crate) fn check() -> Outcome {
             }
         }
     }
+    found.extend(module_layers::check(&|file| shell::text(&workspace::root().join(file)).ok()));
     gitignore(&files, &mut found)?;
     footprint(&mut found)?;
     if found.is_empty() {
-        println!("tidy: {} files, nothing found", files.len());
+        println!("tidy: {} files, no violations", files.len());
         return Ok(());
     }
-    Err(format!("tidy found\n  {}", found.join("\n  ")))
+    Err(format!("tidy found violations:\n  {}", found.join("\n  ")))
 }
 
 fn tracked() -> Result<Vec<PathBuf>, String> {
@@ -97,9 +97,9 @@ fn manifest(package: &Package, found: &mut Vec<String>) {
     for dependency in package.dependencies.iter().filter(|d| d.internal) {
         let asked = &dependency.name;
         if dependency.dev {
-            // Cargo drops a dependency without a version on publishing, so that tests may point upwards.
+            // Cargo drops unversioned dev-dependencies when publishing, which lets tests use higher layers.
             if dependency.version != "*" {
-                found.push(format!("{name}: dev-dependency {asked} has a version; only a path, please"));
+                found.push(format!("{name}: dev-dependency {asked} has a version; specify only a path"));
             }
             continue;
         }
@@ -131,14 +131,14 @@ fn pages(package: &Package, found: &mut Vec<String>) {
     }
 }
 
-/// Folders that only one machine has. Put together here, so that this file does not find itself.
+/// Reports machine-specific paths. The patterns are built at run time so that this file does not match.
 fn machine_paths(file: &Path, text: &str, found: &mut Vec<String>) {
     let folders = ["work", "root", "home", "Users"].map(|f| format!("/{f}/"));
     for (n, line) in text.lines().enumerate() {
         let starts =
             |at: usize| !line[..at].ends_with(|c: char| c.is_alphanumeric() || "._-~/}>*".contains(c));
         if folders.iter().any(|f| line.match_indices(f.as_str()).any(|(at, _)| starts(at))) {
-            found.push(format!("{}:{}: a path of one machine", file.display(), n + 1));
+            found.push(format!("{}:{}: machine-specific path", file.display(), n + 1));
         }
     }
 }
@@ -148,12 +148,12 @@ fn ignored_tests(file: &Path, text: &str, found: &mut Vec<String>) {
     let example = format!("```{}", "ignore");
     for (n, line) in text.lines().enumerate() {
         if line.trim_start().starts_with(&attribute) || line.contains(&example) {
-            found.push(format!("{}:{}: an ignored test", file.display(), n + 1));
+            found.push(format!("{}:{}: ignored tests are not allowed", file.display(), n + 1));
         }
     }
 }
 
-/// Rules for the sources of a crate: what stands in `lib.rs`, and where locks and threads come from.
+/// Checks that a library's `lib.rs` defines no items, and that locks and threads come from its `sync.rs`.
 fn source(package: &Package, file: &Path, text: &str, found: &mut Vec<String>) {
     if !LIBRARIES.contains(&package.name.as_str()) {
         return;
@@ -171,7 +171,7 @@ fn source(package: &Package, file: &Path, text: &str, found: &mut Vec<String>) {
                 || item.starts_with("macro_rules!")
             {
                 found.push(format!(
-                    "{}:{}: an item in lib.rs; it holds modules and re-exports only",
+                    "{}:{}: lib.rs may contain only modules and re-exports",
                     file.display(),
                     n + 1
                 ));
@@ -188,7 +188,7 @@ fn source(package: &Package, file: &Path, text: &str, found: &mut Vec<String>) {
     for (n, line) in text[..tests_begin.unwrap_or(text.len())].lines().enumerate() {
         if takes_locks(line.split("//").next().unwrap_or_default()) {
             found.push(format!(
-                "{}:{}: locks, atomics and threads come from the crate's sync.rs",
+                "{}:{}: import locks, atomics and threads from the crate's sync.rs",
                 file.display(),
                 n + 1
             ));
@@ -196,8 +196,8 @@ fn source(package: &Package, file: &Path, text: &str, found: &mut Vec<String>) {
     }
 }
 
-/// Whether a line names a lock, an atomic, a channel or a thread by its real path. Handles that are shared with users
-/// of the crate stay std's, and so do process-wide statics, which no model can reset.
+/// Returns whether a line uses a lock, atomic, channel or thread without going through `sync.rs`. `Arc` and
+/// `Weak` are allowed because they appear in public APIs, and `LazyLock` because loom cannot reset statics.
 fn takes_locks(code: &str) -> bool {
     const STAY: &[&str] = &["Arc", "Weak", "LazyLock"];
     let std_sync = code.split("std::sync::").skip(1).any(|rest| {
@@ -210,7 +210,7 @@ fn takes_locks(code: &str) -> bool {
     std_sync || ["parking_lot::", "crossbeam_channel::", "std::thread"].iter().any(|l| code.contains(l))
 }
 
-/// How many packages whoever takes a crate builds, itself among them: with default features, and with none.
+/// The maximum size of a crate's dependency tree, including the crate: with default features, and with none.
 const FOOTPRINTS: &[(&str, usize, usize)] = &[("kseg-format", 16, 5)];
 
 fn footprint(found: &mut Vec<String>) -> Outcome {
@@ -228,16 +228,16 @@ fn footprint(found: &mut Vec<String>) -> Outcome {
     Ok(())
 }
 
-/// The packages that a tree without prefixes names, each once.
+/// Counts the distinct packages in the output of `cargo tree --prefix none`.
 fn packages(tree: &str) -> usize {
     let name = |line: &str| line.trim_end_matches(" (*)").to_owned();
     tree.lines().filter(|line| !line.is_empty()).map(name).collect::<BTreeSet<_>>().len()
 }
 
-/// Nothing tracked, and nothing of a kind that we track, may be ignored.
+/// Checks that `.gitignore` matches neither a tracked file nor a sample path.
 fn gitignore(files: &[PathBuf], found: &mut Vec<String>) -> Outcome {
     let mut names: Vec<u8> = Vec::new();
-    for name in files.iter().map(PathBuf::as_path).chain(KINDS.iter().map(Path::new)) {
+    for name in files.iter().map(PathBuf::as_path).chain(SAMPLE_PATHS.iter().map(Path::new)) {
         names.extend_from_slice(name.as_os_str().as_encoded_bytes());
         names.push(0);
     }
@@ -252,7 +252,7 @@ fn gitignore(files: &[PathBuf], found: &mut Vec<String>) -> Outcome {
         return Err(format!("git check-ignore: {}\n{}", done.status, String::from_utf8_lossy(&done.stderr)));
     }
     for name in String::from_utf8_lossy(&done.stdout).split('\0').filter(|n| !n.is_empty()) {
-        found.push(format!("{name}: swallowed by .gitignore"));
+        found.push(format!("{name}: must not be matched by .gitignore"));
     }
     Ok(())
 }
