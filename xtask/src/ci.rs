@@ -1,21 +1,21 @@
-//! `cargo xtask ci`: all that CI runs, in order, each step with its time; the first failure ends it.
+//! `cargo xtask ci`: runs and times the CI steps in order, and stops at the first failure.
 //!
-//! Every step shares one target folder, so later steps find what earlier ones have built; only loom has its own.
-//! Warnings are denied through clippy's and rustdoc's own flags, not through `RUSTFLAGS`, which would rebuild everything.
+//! Most steps share a target directory to reuse earlier builds. Warnings are denied with clippy and rustdoc
+//! flags, because changing `RUSTFLAGS` would rebuild everything.
 
 use std::time::{Duration, Instant};
 
-use crate::conformance::Asked;
+use crate::conformance::Selection;
 use crate::flags::Flags;
 use crate::workspace::{LIBRARIES, Workspace};
 use crate::{Outcome, conformance, crash, fuzz, loom, rivals, semver, shell, tidy, workspace};
 
-pub(crate) const ABOUT: &str = "runs all that CI runs, in order, and stops at the first failure
-  --list             prints the steps
-  --only STEP        one step
-  --from STEP        this step and those after it
-  --without-tests    leaves out `cargo test --workspace` (for a caller that has run it)
-  --skip-live        leaves out what needs Java";
+pub(crate) const ABOUT: &str = "Run the CI steps in order and stop at the first failure
+  --list             List the steps
+  --only STEP        Run one step
+  --from STEP        Start at this step
+  --without-tests    Skip `cargo test --workspace`
+  --skip-live        Skip the checks that need Java";
 
 struct Step {
     name: &'static str,
@@ -30,40 +30,32 @@ struct Context {
 
 const STEPS: &[Step] = &[
     Step { name: "fmt", about: "rustfmt, --check", run: fmt },
-    Step { name: "tidy", about: "the rules that no tool knows", run: |_| tidy::check() },
+    Step { name: "tidy", about: "project conventions", run: |_| tidy::check() },
     Step { name: "clippy", about: "clippy, warnings denied, all targets and features", run: clippy },
     Step { name: "test", about: "all tests, debug", run: test },
     Step { name: "doc", about: "rustdoc, warnings denied", run: doc },
     Step { name: "features", about: "each feature alone, and none", run: features },
-    Step { name: "msrv", about: "the library crates with the oldest toolchain they promise", run: msrv },
+    Step { name: "msrv", about: "the libraries compile with the minimum Rust version", run: msrv },
     Step {
         name: "semver",
         about: "the library APIs are compatible with the last release",
         run: |c| semver::check(&c.workspace),
     },
-    Step {
-        name: "loom",
-        about: "models of what runs beside a writer",
-        run: |c| loom::models(&c.workspace, None, 2, None),
-    },
-    Step {
-        name: "kills",
-        about: "writers killed while they wait for durability, over every backend",
-        run: kills,
-    },
+    Step { name: "loom", about: "concurrency models", run: |c| loom::models(&c.workspace, None, 2, None) },
+    Step { name: "kills", about: "durable appends survive SIGKILL on every backend", run: kills },
     Step {
         name: "conformance",
-        about: "golden stories over three backends, and a real Kafka",
-        run: held_against_kafka,
+        about: "recorded stories on three backends, then a running Kafka",
+        run: compare_with_kafka,
     },
     Step {
         name: "bench",
-        about: "every benchmark, tiny; 512 MiB of unique keys under a map of 8 MiB",
+        about: "benchmark smoke tests; compact 512 MiB of unique keys with an 8 MiB map",
         run: bench,
     },
     Step { name: "fuzz", about: "the fuzz targets compile", run: |_| fuzz::compile() },
-    Step { name: "rivals", about: "the bench beside other crates compiles", run: |_| rivals::compile() },
-    Step { name: "package", about: "every crate packs", run: package },
+    Step { name: "rivals", about: "the comparison benchmarks compile", run: |_| rivals::compile() },
+    Step { name: "package", about: "every crate can be packaged", run: package },
 ];
 
 pub(crate) fn run(mut flags: Flags) -> Outcome {
@@ -79,8 +71,9 @@ pub(crate) fn run(mut flags: Flags) -> Outcome {
         }
         return Ok(());
     }
-    let place =
-        |name: &str| STEPS.iter().position(|s| s.name == name).ok_or(format!("no step {name}; see --list"));
+    let place = |name: &str| {
+        STEPS.iter().position(|s| s.name == name).ok_or(format!("unknown step {name}; see --list"))
+    };
     let mut steps: Vec<&Step> = STEPS.iter().collect();
     if let Some(name) = only {
         steps = vec![&STEPS[place(&name)?]];
@@ -108,7 +101,7 @@ pub(crate) fn run(mut flags: Flags) -> Outcome {
     for (name, time) in &times {
         println!("{name:<12} {:>7.1} s", time.as_secs_f64());
     }
-    println!("{:<12} {:>7.1} s", "in all", times.iter().map(|(_, t)| t.as_secs_f64()).sum::<f64>());
+    println!("{:<12} {:>7.1} s", "total", times.iter().map(|(_, t)| t.as_secs_f64()).sum::<f64>());
     Ok(())
 }
 
@@ -128,15 +121,15 @@ fn clippy(_: &Context) -> Outcome {
     ]))
 }
 
-/// Where they can be mounted, tests want an xfs and an ext4 of their own; what makes an xfs is installed for them. Where that
-/// fails they say what they skip.
+/// Installs `mkfs.xfs` when running as root, so that tests can mount XFS as well as ext4. If the installation
+/// fails, those tests report what they skip.
 fn file_systems() {
     let root = shell::output(shell::command("id").arg("-u")).is_ok_and(|id| id.trim() == "0");
-    if root && !shell::answers("mkfs.xfs", "-V") {
+    if root && !shell::succeeds("mkfs.xfs", "-V") {
         let mut install = shell::command("apt-get");
         install.args(["install", "--yes", "--no-install-recommends", "xfsprogs"]);
         if let Err(error) = shell::run(&mut install) {
-            println!("tests do without xfs: {error}");
+            println!("cannot install xfsprogs, so the XFS tests will be skipped: {error}");
         }
     }
 }
@@ -151,7 +144,7 @@ fn doc(_: &Context) -> Outcome {
     shell::run(cargo.env("RUSTDOCFLAGS", "-D warnings"))
 }
 
-/// Clippy once without features and once for each feature, of every library crate that has any.
+/// Runs clippy on each library crate that has features: with none, then with each feature alone.
 fn features(context: &Context) -> Outcome {
     for package in context.workspace.packages.iter().filter(|p| LIBRARIES.contains(&p.name.as_str())) {
         let named: Vec<&str> =
@@ -173,16 +166,15 @@ fn features(context: &Context) -> Outcome {
 /// Checks the library crates with the toolchain of `rust-version`, which rustup installs if it is missing.
 fn msrv(context: &Context) -> Outcome {
     let version = context.workspace.rust_version.as_str();
-    if !shell::answers("rustup", "--version") {
+    if !shell::succeeds("rustup", "--version") {
         return Err(format!("rustup is not on the PATH; it is needed to check with Rust {version}"));
     }
     let there = shell::output(shell::command("rustup").args(["run", version, "rustc", "--version"])).is_ok();
     if !there {
         let mut install = shell::command("rustup");
         install.args(["toolchain", "install", version, "--profile", "minimal", "--no-self-update"]);
-        shell::run(&mut install).map_err(|e| {
-            format!("Rust {version}, the oldest toolchain that the library crates promise, cannot be installed: {e}")
-        })?;
+        shell::run(&mut install)
+            .map_err(|e| format!("cannot install Rust {version}, the minimum supported version: {e}"))?;
     }
     let mut cargo = shell::command("rustup");
     cargo.args(["run", version, "cargo", "check", "--all-features"]);
@@ -196,12 +188,12 @@ fn kills(_: &Context) -> Outcome {
     crash::BACKENDS.iter().try_for_each(|backend| crash::kill_acknowledged(backend, 20, 1))
 }
 
-fn held_against_kafka(context: &Context) -> Outcome {
+fn compare_with_kafka(context: &Context) -> Outcome {
     conformance::golden_over_backends(false)?;
-    conformance::compare(&Asked { live: !context.skip_live, ..Asked::default() })
+    conformance::compare(&Selection { live: !context.skip_live, ..Selection::default() })
 }
 
-/// The benchmark program at its smallest, then every criterion target in its test mode: each body once.
+/// Runs the smallest benchmark configuration, the cleaner's memory test, and each criterion benchmark once.
 fn bench(context: &Context) -> Outcome {
     let mut tiny = shell::cargo(["run", "--release", "-p", "kseg-bench", "--"]);
     shell::run(tiny.args(["--tiny", "--full", "--out", "target/bench-tiny"]))?;
@@ -217,7 +209,7 @@ fn bench(context: &Context) -> Outcome {
     Ok(())
 }
 
-/// Packs every crate that is published. Building the packed crates is the nightly run's.
+/// Packages every published crate. Only the nightly run builds the packages.
 fn package(context: &Context) -> Outcome {
     let mut cargo = shell::cargo(["package", "--workspace", "--no-verify", "--allow-dirty"]);
     for package in context.workspace.packages.iter().filter(|p| !p.publish) {

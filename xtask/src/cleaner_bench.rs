@@ -1,11 +1,13 @@
-//! `cargo xtask rivals --kafka-clean`: the same dirty directory cleaned by Kafka's cleaner and by kseg's, in turns.
+//! `cargo xtask rivals --kafka-clean`: times Kafka's cleaner and kseg's on the same log.
 //!
-//! Kafka makes the directory. Each round copies it, synced and in the page cache, for either side, one after the other and every
-//! second round the other way round; what is timed is one round of the cleaner alone (`Cleaner.doClean`, `Cleaner::clean`): reading
-//! twice, writing, syncing, swapping. Each side has a map of 128 MiB, made before, and the same buffers; what they keep has to be as
-//! many bytes. kseg looks at every checksum, twice, which Kafka does not, and syncs the directory at each swap's commit. Kafka's
-//! side is one JVM that lives for all rounds and has cleaned twice before the first that counts; it has its collector's threads,
-//! kseg two of its own.
+//! Kafka creates the log. In each round, both sides get a copy that is synced and in the page cache, and they
+//! alternate in going first. Only the cleaning call is timed (`Cleaner.doClean`, `Cleaner::clean`): two read
+//! passes, writing, syncing and swapping. Both use a preallocated 128 MiB map and equal buffers, and must
+//! retain the same number of bytes.
+//!
+//! Unlike Kafka, kseg verifies every checksum twice and syncs the directory when it commits a swap. Kafka
+//! runs in one JVM for all rounds, with two warm-up rounds and its garbage collector threads. kseg uses two
+//! helper threads.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -22,13 +24,13 @@ use crate::flags::Flags;
 use crate::shell;
 use crate::workspace;
 
-/// What the project asks of the ratio: it fails where all of the interval lies below.
+/// The target speedup. The task fails if the whole confidence interval is below it.
 const GOAL: f64 = 2.5;
-/// Rounds before the first that counts.
-const WARMING: usize = 2;
+/// The number of unmeasured warm-up rounds.
+const WARMUP_ROUNDS: usize = 2;
 const SEGMENT_BYTES: &str = "67108864";
 
-/// Bytes of the dirty log, and how many keys it has.
+/// The size of the uncompacted log.
 struct Size {
     bytes: u64,
     keys: u64,
@@ -44,7 +46,7 @@ pub(crate) fn run(mut flags: Flags) -> Outcome {
     flags.finish()?;
     if cfg!(debug_assertions) {
         return Err(
-            "rivals --kafka-clean times this very program: cargo run --release -p xtask -- rivals …".into()
+            "rivals --kafka-clean needs a release build: cargo run --release -p xtask -- rivals …".into()
         );
     }
     let failed = |e: std::io::Error| e.to_string();
@@ -53,7 +55,7 @@ pub(crate) fn run(mut flags: Flags) -> Outcome {
     let mut kafka = Kafka::start(folder.path(), rounds)?;
     let mut ratios = Vec::new();
     let mut rates = (Vec::new(), Vec::new());
-    for round in 0..rounds + WARMING {
+    for round in 0..rounds + WARMUP_ROUNDS {
         let ours_first = round % 2 == 0;
         let mut kseg = None;
         if ours_first {
@@ -66,11 +68,11 @@ pub(crate) fn run(mut flags: Flags) -> Outcome {
         };
         if kseg.bytes_written != theirs.bytes_written {
             return Err(format!(
-                "{} bytes were kept here and {} by Kafka",
+                "kseg retained {} bytes, but Kafka retained {}",
                 kseg.bytes_written, theirs.bytes_written
             ));
         }
-        if round >= WARMING {
+        if round >= WARMUP_ROUNDS {
             ratios.push(theirs.seconds / kseg.seconds);
             rates.0.push(kseg.bytes as f64 / kseg.seconds / 1e9);
             rates.1.push(theirs.bytes as f64 / theirs.seconds / 1e9);
@@ -81,9 +83,9 @@ pub(crate) fn run(mut flags: Flags) -> Outcome {
         "clean, {} MiB, {} keys, values of 1 KiB: kseg {:.2} GB/s, Kafka {:.2} GB/s; ratio {:.2} [{low:.2}, {high:.2}] of {rounds} rounds",
         size.bytes >> 20,
         size.keys,
-        middle(&mut rates.0),
-        middle(&mut rates.1),
-        middle(&mut ratios),
+        median(&mut rates.0),
+        median(&mut rates.1),
+        median(&mut ratios),
     );
     if high < GOAL {
         return Err(format!("the cleaner: expected {GOAL} times Kafka's rate, found at most {high:.2}"));
@@ -91,8 +93,8 @@ pub(crate) fn run(mut flags: Flags) -> Outcome {
     Ok(())
 }
 
-/// One round of a cleaner.
-struct Cleaned {
+/// The measurements of one cleaning round.
+struct Measurement {
     seconds: f64,
     bytes: u64,
     bytes_written: u64,
@@ -107,15 +109,15 @@ fn bench(folder: &Path, works: &str, size: Option<&Size>) -> Command {
     kafka
 }
 
-/// Has Kafka fill a log.
+/// Creates the uncompacted log with Kafka.
 fn make_dirty(folder: &Path, size: &Size) -> Result<PathBuf, String> {
     shell::output(&mut bench(folder, "dirty", Some(size)))?;
     Ok(folder.join("dirty-0"))
 }
 
-/// A copy whose contents are on the disk and in the page cache.
+/// Copies a directory and syncs the copy, which stays in the page cache.
 fn copy(from: &Path, to: &Path) -> Result<(), String> {
-    let failed = |e: std::io::Error| format!("a copy of {}: {e}", from.display());
+    let failed = |e: std::io::Error| format!("cannot copy {}: {e}", from.display());
     if to.exists() {
         fs::remove_dir_all(to).map_err(failed)?;
     }
@@ -129,7 +131,7 @@ fn copy(from: &Path, to: &Path) -> Result<(), String> {
     File::open(to).and_then(|dir| dir.sync_all()).map_err(failed)
 }
 
-/// Kafka's side, which cleans `clean-0` whenever it is told to.
+/// A Kafka process that cleans `clean-0` on request.
 struct Kafka {
     oracle: Oracle,
     place: PathBuf,
@@ -142,11 +144,11 @@ impl Kafka {
         Ok(Kafka { oracle: Oracle::of(command)?, place: folder.join("clean-0") })
     }
 
-    fn clean(&mut self, dirty: &Path) -> Result<Cleaned, String> {
+    fn clean(&mut self, dirty: &Path) -> Result<Measurement, String> {
         copy(dirty, &self.place)?;
         let row = self.oracle.ask("clean")?;
         let number = |name: &str| row[name].as_f64().ok_or_else(|| format!("no {name} in {row}"));
-        Ok(Cleaned {
+        Ok(Measurement {
             seconds: number("seconds")?,
             bytes: number("bytes")? as u64,
             bytes_written: number("bytesWritten")? as u64,
@@ -154,7 +156,7 @@ impl Kafka {
     }
 }
 
-fn ours(dirty: &Path, folder: &Path, parallel: bool) -> Result<Cleaned, String> {
+fn ours(dirty: &Path, folder: &Path, parallel: bool) -> Result<Measurement, String> {
     let place = folder.join("kseg").join("clean-0");
     copy(dirty, &place)?;
     let failed = |e: kseg_log::Error| e.to_string();
@@ -181,24 +183,26 @@ fn ours(dirty: &Path, folder: &Path, parallel: bool) -> Result<Cleaned, String> 
     log.close().map_err(failed)?;
     drop(log);
     fs::remove_dir_all(&place).map_err(|e| e.to_string())?;
-    Ok(Cleaned { seconds, bytes, bytes_written: round.stats.bytes_written })
+    Ok(Measurement { seconds, bytes, bytes_written: round.stats.bytes_written })
 }
 
-/// The median.
-pub(crate) fn middle(values: &mut [f64]) -> f64 {
+/// Sorts `values` and returns the median.
+pub(crate) fn median(values: &mut [f64]) -> f64 {
     values.sort_by(f64::total_cmp);
     values.get(values.len() / 2).copied().unwrap_or_default()
 }
 
-/// The interval that holds the true median with 95 % confidence, whatever the distribution; all of them where they are too few.
+/// Returns a distribution-free 95% confidence interval for the median, or the full range if there are too few
+/// values.
 pub(crate) fn interval(values: &mut [f64]) -> (f64, f64) {
     values.sort_by(f64::total_cmp);
     let count = values.len();
-    // So many of fair coins at most fall on one side, with a chance of 2.5 %.
-    let (mut below, mut chance, mut sum) = (0, 0.5_f64.powi(i32::try_from(count).unwrap_or(i32::MAX)), 0.0);
-    while below < count && sum + chance <= 0.025 {
-        sum += chance;
-        chance *= (count - below) as f64 / (below + 1) as f64;
+    // Find the 2.5% quantile of the binomial distribution with p = 0.5.
+    let (mut below, mut probability, mut sum) =
+        (0, 0.5_f64.powi(i32::try_from(count).unwrap_or(i32::MAX)), 0.0);
+    while below < count && sum + probability <= 0.025 {
+        sum += probability;
+        probability *= (count - below) as f64 / (below + 1) as f64;
         below += 1;
     }
     let low = below.saturating_sub(1);
@@ -211,7 +215,7 @@ mod tests {
     #[test]
     fn the_interval_is_that_of_order_statistics() {
         let mut values: Vec<f64> = (1..=15).map(f64::from).collect();
-        assert_eq!((super::interval(&mut values), super::middle(&mut values)), ((4.0, 12.0), 8.0));
+        assert_eq!((super::interval(&mut values), super::median(&mut values)), ((4.0, 12.0), 8.0));
         assert_eq!(super::interval(&mut [1.0, 3.0, 2.0]), (1.0, 3.0));
     }
 }

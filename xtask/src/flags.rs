@@ -1,8 +1,8 @@
-//! The arguments of a task: switches, options with a value, and the rest by position.
+//! Parses a task's switches, options and positional arguments.
 //!
-//! Each question takes what it recognises out of the list; [`Flags::finish`] refuses whatever nobody asked for.
+//! Each method consumes the arguments it recognizes. [`Flags::finish`] rejects the rest.
 
-/// What is left of a command line.
+/// The unconsumed command-line arguments.
 #[derive(Debug)]
 pub(crate) struct Flags {
     rest: Vec<String>,
@@ -13,22 +13,22 @@ impl Flags {
         Flags { rest }
     }
 
-    /// Whether help was asked for.
+    /// Returns whether `--help` or `-h` was given.
     pub(crate) fn help(&mut self) -> bool {
         self.switch("--help") | self.switch("-h")
     }
 
-    /// Takes `name` out; true if it was there.
+    /// Consumes `name` and returns whether it was present.
     pub(crate) fn switch(&mut self, name: &str) -> bool {
         let before = self.rest.len();
         self.rest.retain(|argument| argument != name);
         self.rest.len() < before
     }
 
-    /// Takes `name VALUE` or `name=VALUE` out.
+    /// Consumes `name VALUE` or `name=VALUE`.
     ///
     /// # Errors
-    /// The option stands at the end, without a value.
+    /// The value is missing.
     pub(crate) fn value(&mut self, name: &str) -> Result<Option<String>, String> {
         let Some(at) = self
             .rest
@@ -42,29 +42,28 @@ impl Flags {
             return Ok(Some(value.to_owned()));
         }
         if at == self.rest.len() {
-            return Err(format!("{name} wants a value"));
+            return Err(format!("{name} requires a value"));
         }
         Ok(Some(self.rest.remove(at)))
     }
 
-    /// Takes `name NUMBER` out.
+    /// Consumes `name NUMBER`.
     ///
     /// # Errors
-    /// No value, or one that is no number.
+    /// The value is missing or is not a number.
     pub(crate) fn number(&mut self, name: &str) -> Result<Option<u64>, String> {
         self.value(name)?
-            .map(|v| v.parse().map_err(|_| format!("{name} wants a number, not {v}")))
+            .map(|v| v.parse().map_err(|_| format!("{name} requires a number, not {v}")))
             .transpose()
     }
 
-    /// Takes the first argument that is no option.
+    /// Consumes the first argument that is not an option.
     pub(crate) fn positional(&mut self) -> Option<String> {
         let at = self.rest.iter().position(|a| !a.starts_with('-'))?;
         Some(self.rest.remove(at))
     }
 
-    /// # Errors
-    /// Arguments are left that no task has asked for.
+    /// Fails if any argument has not been consumed.
     pub(crate) fn finish(self) -> Result<(), String> {
         if self.rest.is_empty() { Ok(()) } else { Err(format!("unknown arguments: {}", self.rest.join(" "))) }
     }
@@ -89,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn what_nobody_asked_for_is_refused() {
+    fn invalid_arguments_are_rejected() {
         assert!(flags("--nonsense").finish().is_err());
         assert!(flags("--rounds x").number("--rounds").is_err());
         assert!(flags("--story").value("--story").is_err());

@@ -1,17 +1,17 @@
-//! `cargo xtask fuzz`: the fuzz targets of `format/fuzz`, by cargo-fuzz with a nightly toolchain.
+//! `cargo xtask fuzz`: runs the targets in `format/fuzz` with cargo-fuzz and a nightly toolchain.
 //!
-//! The bodies are those of the property tests, in `format/tests/it/fuzzed.rs`. What is found stays in
-//! `format/fuzz/artifacts`, what the fuzzer has learned in `format/fuzz/corpus`.
+//! The targets share their code with the property tests of `kseg-format`. Failing inputs are saved in
+//! `format/fuzz/artifacts`, and the corpus in `format/fuzz/corpus`.
 
 use crate::Outcome;
 use crate::flags::Flags;
 use crate::shell;
 use crate::workspace;
 
-pub(crate) const ABOUT: &str = "runs fuzz targets: walk, decode, decompress, legacy, snapshot, checkpoints
-  [TARGET]           only this one (default: one after the other)
-  --seconds N        how long each (default 60)
-  --check            only compiles them, with the usual toolchain and without libFuzzer";
+pub(crate) const ABOUT: &str = "Run the fuzz targets: walk, decode, decompress, legacy, snapshot, checkpoints
+  [TARGET]           Run only this target (default: all)
+  --seconds N        Time per target (default 60)
+  --check            Only compile the targets, with the default toolchain and without libFuzzer";
 
 const TARGETS: &[&str] = &["walk", "decode", "decompress", "legacy", "snapshot", "checkpoints"];
 const FOLDER: &str = "format/fuzz";
@@ -24,7 +24,7 @@ pub(crate) fn run(mut flags: Flags) -> Outcome {
     if let Some(name) = &only
         && !TARGETS.contains(&name.as_str())
     {
-        return Err(format!("no target {name}; there are {}", TARGETS.join(", ")));
+        return Err(format!("unknown target {name}; choose from {}", TARGETS.join(", ")));
     }
     if check {
         return compile();
@@ -34,7 +34,7 @@ pub(crate) fn run(mut flags: Flags) -> Outcome {
         let mut cargo = shell::command("cargo");
         cargo.args(["+nightly", "fuzz", "run", "--fuzz-dir", FOLDER, target, "--"]);
         cargo.arg(format!("-max_total_time={seconds}"));
-        // Batches of some records; more would only be slower.
+        // 4 KiB holds a batch of several records. Larger inputs only slow the fuzzer down.
         shell::run(cargo.args(["-max_len=4096", "-print_final_stats=1"]))?;
     }
     Ok(())
@@ -49,12 +49,13 @@ pub(crate) fn compile() -> Outcome {
     shell::run(cargo.arg(target))
 }
 
-/// Sees to a nightly toolchain, cargo-fuzz and a C++ compiler, which libFuzzer is built with.
+/// Checks for the C++ compiler that libFuzzer needs, and installs a nightly toolchain and cargo-fuzz if
+/// missing.
 fn prepare() -> Outcome {
     let works =
         |program: &str, arguments: &[&str]| shell::output(shell::command(program).args(arguments)).is_ok();
     if !works("c++", &["--version"]) {
-        return Err("there is no c++ on the PATH; libFuzzer is built with it (Debian: g++)".to_owned());
+        return Err("libFuzzer needs a c++ compiler on the PATH (Debian: g++)".to_owned());
     }
     if !works("rustup", &["run", "nightly", "rustc", "--version"]) {
         let install = ["toolchain", "install", "nightly", "--profile", "minimal", "--no-self-update"];

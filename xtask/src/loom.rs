@@ -1,17 +1,17 @@
-//! `cargo xtask loom`: the models of every crate that has `tests/loom.rs`, each interleaving up to a bound.
+//! `cargo xtask loom`: runs each crate's `tests/loom.rs` models with a preemption bound.
 //!
-//! `--cfg loom` reaches every crate of the build, so the models have a target folder of their own beside the usual one;
-//! otherwise each switch would rebuild the workspace.
+//! `--cfg loom` affects every crate, so the models use a separate target directory to avoid rebuilding the
+//! workspace.
 
 use crate::Outcome;
 use crate::flags::Flags;
 use crate::shell;
 use crate::workspace::{self, Workspace};
 
-pub(crate) const ABOUT: &str = "runs the loom models
-  [CRATE]            only this package (default: all that have tests/loom.rs)
-  --preemptions N    how often a thread may be interrupted (default 2)
-  --filter TEXT      only models whose name contains TEXT";
+pub(crate) const ABOUT: &str = "Run the loom concurrency models
+  [CRATE]            Test only this package (default: all that have tests/loom.rs)
+  --preemptions N    Maximum thread preemptions per execution (default 2)
+  --filter TEXT      Run only models whose name contains TEXT";
 
 pub(crate) fn run(mut flags: Flags) -> Outcome {
     let preemptions = flags.number("--preemptions")?.unwrap_or(2);
@@ -41,7 +41,7 @@ pub(crate) fn models(
         cargo.arg(&package.name).arg("--").args(filter);
         cargo.env("RUSTFLAGS", "--cfg loom").env("CARGO_TARGET_DIR", target);
         cargo.env("LOOM_MAX_PREEMPTIONS", preemptions.to_string());
-        // Linked once, run once: link-time optimisation would cost more than it saves.
+        // Each binary runs once, so link-time optimization would cost more time than it saves.
         cargo.env("CARGO_PROFILE_RELEASE_LTO", "off").env("CARGO_PROFILE_RELEASE_DEBUG_ASSERTIONS", "true");
         shell::run(&mut cargo)?;
     }

@@ -1,7 +1,7 @@
-//! Every development task of this workspace: `cargo xtask TASK`, `cargo xtask --help`.
+//! Development tasks for the workspace. `cargo xtask --help` lists them.
 //!
-//! A task is a module with one `run(Flags) -> Outcome`. Tasks start the tools that a developer would start by hand
-//! (cargo, git, java), print what they start, and end with an error at the first thing that is wrong.
+//! Each task is a module with a `run(Flags) -> Outcome` function. Tasks call ordinary tools (cargo, git,
+//! java) and print the commands they run.
 #![forbid(unsafe_code)]
 
 mod ci;
@@ -25,7 +25,7 @@ use std::process::ExitCode;
 
 use flags::Flags;
 
-/// What a task ends with; the text of an error is printed as it is.
+/// The result of a task. An error is printed verbatim.
 type Outcome = Result<(), String>;
 
 struct Task {
@@ -66,7 +66,7 @@ fn main() -> ExitCode {
             Ok(())
         }
         Some(name) => match TASKS.iter().find(|task| task.name == name) {
-            None => Err(format!("no task {name}\n{}", usage())),
+            None => Err(format!("unknown task {name}\n{}", usage())),
             Some(task) if flags.help() => {
                 println!("cargo xtask {name}: {}", task.about);
                 Ok(())

@@ -1,37 +1,36 @@
-//! `cargo xtask nightly`: the longer versions of what CI runs, for a machine that has the night.
+//! `cargo xtask nightly`: long-running versions of the CI checks.
 //!
-//! Each part runs alone too (`--only`). All are run, whatever becomes of those before; what failed is told at the end.
+//! All parts run even if one fails, and failures are reported at the end. `--only` selects one part.
 
 use std::path::Path;
 use std::time::Instant;
 
-use crate::conformance::Asked;
+use crate::conformance::Selection;
 use crate::flags::Flags;
 use crate::workspace::{LIBRARIES, Workspace};
 use crate::{Outcome, conformance, crash, loom, shell, workspace};
 
-pub(crate) const ABOUT: &str = "longer versions of what CI runs, part by part; goes on behind a failure
-  --list             prints the parts
-  --only PART        one part
-  --cases N          tests: random cases a property (default 4096)
-  --preemptions N    loom: how often a thread may be interrupted (default 3)
-  --kills N          kills: runs of kseg append that are killed, and a tenth as many writers that wait for durability
-                     over each backend (default 2000)
-  --losses N         power: random losses after each cut (default 50)
-  --scale N          scale: partitions, and segments (default 10000)
-  --random N         stories: random stories put to a live Kafka as well (default 1000)
-  --seed N           kills, stories: the first of the random numbers (default: another each time, which is printed)
-  --lines N          lines: lines a partition for a live broker (default 1000000)
-  --file PATH        mutants: one source file (default: those that little code stands on and much depends on)
-  --shard K/N        mutants: the K-th of N shares, from 0";
+pub(crate) const ABOUT: &str = "Run the long checks and report all failures at the end
+  --list             List the parts
+  --only PART        Run one part
+  --cases N          tests: random cases per property (default 4096)
+  --preemptions N    loom: maximum thread preemptions per execution (default 3)
+  --kills N          kills: kill `kseg append` N times, and N/10 durable writers per backend (default 2000)
+  --losses N         power: random data-loss patterns per power failure (default 50)
+  --scale N          scale: number of partitions and of segments (default 10000)
+  --random N         stories: number of random stories (default 1000)
+  --seed N           kills, stories: random seed (default: differs per run and is printed)
+  --lines N          lines: lines per partition in the broker check (default 1000000)
+  --file PATH        mutants: source file to mutate (default: a list of critical files)
+  --shard K/N        mutants: run shard K of N, counting from 0";
 
 struct Part {
     name: &'static str,
     about: &'static str,
-    run: fn(&Wanted) -> Outcome,
+    run: fn(&Options) -> Outcome,
 }
 
-struct Wanted {
+struct Options {
     workspace: Workspace,
     cases: u64,
     preemptions: u64,
@@ -48,44 +47,36 @@ struct Wanted {
 const PARTS: &[Part] = &[
     Part { name: "tests", about: "all tests, optimized, with many random cases", run: tests },
     Part { name: "powerset", about: "every set of features of every library crate", run: powerset },
-    Part { name: "loom", about: "the models, with more preemptions", run: models },
-    Part { name: "kills", about: "writers killed at random moments, over every backend", run: kills },
-    Part {
-        name: "power",
-        about: "the power cut, and every fault, at every call of a log's life",
-        run: power,
-    },
+    Part { name: "loom", about: "concurrency models with more preemptions", run: models },
+    Part { name: "kills", about: "writers killed at random times, on every backend", run: kills },
+    Part { name: "power", about: "power loss and injected faults at every I/O call", run: power },
     Part {
         name: "sanitizer",
-        about: "the ring, direct writes and a full disk under the address sanitizer",
+        about: "io_uring, direct I/O and full-disk tests under AddressSanitizer",
         run: sanitizer,
     },
-    Part { name: "keys", about: "8 GiB of unique keys under a map of 128 MiB", run: keys },
+    Part { name: "keys", about: "compact 8 GiB of unique keys with a 128 MiB map", run: keys },
     Part {
         name: "scale",
-        about: "what idle partitions and sealed segments hold, and the recovery of 4 GiB",
+        about: "resource use of idle partitions and sealed segments; recovery of 4 GiB",
         run: scale,
     },
     Part {
         name: "stories",
-        about: "golden stories over every backend, and random ones beside a live Kafka",
+        about: "recorded stories on every backend; random stories against Kafka",
         run: stories,
     },
-    Part { name: "lines", about: "a live broker adopts large partitions", run: lines },
-    Part { name: "mutants", about: "changes to the code that no test notices", run: mutants },
+    Part { name: "lines", about: "a broker serves large partitions written by kseg", run: lines },
+    Part { name: "mutants", about: "mutation testing", run: mutants },
     Part { name: "bench", about: "the full benchmarks", run: bench },
-    Part {
-        name: "kafka-clean",
-        about: "the cleaner beside Kafka's, timed on the same directory",
-        run: kafka_clean,
-    },
-    Part { name: "package", about: "packed crates are built", run: package },
+    Part { name: "kafka-clean", about: "cleaner throughput compared with Kafka's", run: kafka_clean },
+    Part { name: "package", about: "the packaged crates build", run: package },
 ];
 
 pub(crate) fn run(mut flags: Flags) -> Outcome {
     let only = flags.value("--only")?;
     let list = flags.switch("--list");
-    let wanted = Wanted {
+    let options = Options {
         workspace: workspace::load()?,
         cases: flags.number("--cases")?.unwrap_or(4096),
         preemptions: flags.number("--preemptions")?.unwrap_or(3),
@@ -105,14 +96,14 @@ pub(crate) fn run(mut flags: Flags) -> Outcome {
     }
     let parts: Vec<&Part> = PARTS.iter().filter(|p| only.as_deref().is_none_or(|o| o == p.name)).collect();
     if parts.is_empty() {
-        return Err(format!("no part {}; see --list", only.unwrap_or_default()));
+        return Err(format!("unknown part {}; see --list", only.unwrap_or_default()));
     }
-    println!("seed {}", wanted.seed);
+    println!("seed {}", options.seed);
     let mut failed = Vec::new();
     for part in parts {
         println!("== {}: {}", part.name, part.about);
         let start = Instant::now();
-        let outcome = (part.run)(&wanted);
+        let outcome = (part.run)(&options);
         let word = if outcome.is_ok() { "ok" } else { "FAILED" };
         println!("== {}: {word} in {:.1} s", part.name, start.elapsed().as_secs_f64());
         failed.extend(outcome.err().map(|e| format!("{}: {e}", part.name)));
@@ -120,14 +111,14 @@ pub(crate) fn run(mut flags: Flags) -> Outcome {
     if failed.is_empty() { Ok(()) } else { Err(failed.join("\n")) }
 }
 
-fn tests(wanted: &Wanted) -> Outcome {
+fn tests(options: &Options) -> Outcome {
     let mut tests = shell::cargo(["test", "--workspace", "--release"]);
-    shell::run(tests.env("PROPTEST_CASES", wanted.cases.to_string()))
+    shell::run(tests.env("PROPTEST_CASES", options.cases.to_string()))
 }
 
-/// Clippy over every set of features but those that CI looks at: none, and each alone.
-fn powerset(wanted: &Wanted) -> Outcome {
-    for package in wanted.workspace.packages.iter().filter(|p| LIBRARIES.contains(&p.name.as_str())) {
+/// Runs clippy on the feature combinations that CI does not cover.
+fn powerset(options: &Options) -> Outcome {
+    for package in options.workspace.packages.iter().filter(|p| LIBRARIES.contains(&p.name.as_str())) {
         for set in sets(&package.features) {
             let mut cargo = shell::cargo(["clippy", "-p", &package.name, "--no-default-features"]);
             shell::run(cargo.args(["--features", &set.join(","), "--", "-D", "warnings"]))?;
@@ -136,95 +127,103 @@ fn powerset(wanted: &Wanted) -> Outcome {
     Ok(())
 }
 
-/// Every set of two or more of the features, `default` aside.
+/// Returns every set of two or more features, excluding `default`.
 fn sets(features: &[String]) -> Vec<Vec<&str>> {
     let named: Vec<&str> = features.iter().map(String::as_str).filter(|f| *f != "default").collect();
     let set = |bits: usize| (0..named.len()).filter(move |n| bits >> n & 1 == 1).map(|n| named[n]).collect();
     (0..1_usize << named.len()).map(set).filter(|set: &Vec<&str>| set.len() > 1).collect()
 }
 
-fn models(wanted: &Wanted) -> Outcome {
-    loom::models(&wanted.workspace, None, wanted.preemptions, None)
+fn models(options: &Options) -> Outcome {
+    loom::models(&options.workspace, None, options.preemptions, None)
 }
 
-fn kills(wanted: &Wanted) -> Outcome {
-    crash::kill_lines(wanted.kills, wanted.seed)?;
-    let each = |backend: &&str| crash::kill_acknowledged(backend, wanted.kills.div_ceil(10), wanted.seed);
+fn kills(options: &Options) -> Outcome {
+    crash::kill_lines(options.kills, options.seed)?;
+    let each = |backend: &&str| crash::kill_acknowledged(backend, options.kills.div_ceil(10), options.seed);
     crash::BACKENDS.iter().try_for_each(each)
 }
 
-/// Optimized: the cuts are many, and each is followed by as many openings.
-fn power(wanted: &Wanted) -> Outcome {
+/// Runs the power-loss and fault-injection tests in release mode, because they reopen the log many times.
+fn power(options: &Options) -> Outcome {
     let mut tests = shell::cargo(["test", "--release", "-p", "kseg-log", "--test", "it", "--"]);
-    tests.args(["life::", "whatever_call_fails", "con_12"]);
-    shell::run(tests.env("KSEG_LIVES", wanted.losses.to_string()))
+    tests.args(["crash_points::", "whatever_call_fails", "con_12"]);
+    shell::run(tests.env("KSEG_LIVES", options.losses.to_string()))
 }
 
-/// With a nightly toolchain and a target folder of its own. Nothing the kernel may still use is freed: the buffers of writes that
-/// nobody waits for among them.
-fn sanitizer(wanted: &Wanted) -> Outcome {
-    let mut target = wanted.workspace.target.clone().into_os_string();
+/// Runs the I/O tests under AddressSanitizer, with a nightly toolchain and a separate target directory. They
+/// check that buffers outlive their writes, including writes that no caller waits for.
+fn sanitizer(options: &Options) -> Outcome {
+    let mut target = options.workspace.target.clone().into_os_string();
     target.push("-asan");
     let mut tests = shell::command("rustup");
     tests.args(["run", "nightly", "cargo", "test", "-p", "kseg-io-backends", "--features", "testing"]);
     tests.args(["--target", "x86_64-unknown-linux-gnu", "--lib", "--test", "it", "--"]);
-    tests.args(["uring::", "slots::", "direct::", "durability::", "model::", "full::"]);
+    tests.args([
+        "uring::",
+        "slot_table::",
+        "direct::",
+        "direct_io::",
+        "durability::",
+        "model::",
+        "disk_full::",
+    ]);
     shell::run(tests.env("RUSTFLAGS", "-Zsanitizer=address").env("CARGO_TARGET_DIR", target))
 }
 
-fn keys(_: &Wanted) -> Outcome {
+fn keys(_: &Options) -> Outcome {
     let mut tests =
         shell::cargo(["test", "--release", "-p", "kseg-cleaner", "--test", "memory", "--", "--nocapture"]);
     shell::run(tests.env("KSEG_UNIQUE", "8192/128"))
 }
 
-/// Times this program, which has to be an optimized one.
-fn kafka_clean(_: &Wanted) -> Outcome {
+/// Runs the cleaner benchmark, which needs a release build of xtask.
+fn kafka_clean(_: &Options) -> Outcome {
     shell::run(&mut shell::cargo(["run", "--release", "-p", "xtask", "--", "rivals", "--kafka-clean"]))
 }
 
-fn scale(wanted: &Wanted) -> Outcome {
+fn scale(options: &Options) -> Outcome {
     let mut tests =
         shell::cargo(["test", "--release", "-p", "kseg-log", "--test", "scale", "--", "--nocapture"]);
-    shell::run(tests.env("KSEG_SCALE", wanted.scale.to_string()).env("KSEG_RECOVER", "4096"))
+    shell::run(tests.env("KSEG_SCALE", options.scale.to_string()).env("KSEG_RECOVER", "4096"))
 }
 
-fn stories(wanted: &Wanted) -> Outcome {
+fn stories(options: &Options) -> Outcome {
     conformance::golden_over_backends(true)?;
-    conformance::compare(&Asked { random: wanted.random, seed: wanted.seed, ..Asked::default() })
+    conformance::compare(&Selection { random: options.random, seed: options.seed, ..Selection::default() })
 }
 
-fn lines(wanted: &Wanted) -> Outcome {
-    conformance::compare(&Asked {
+fn lines(options: &Options) -> Outcome {
+    conformance::compare(&Selection {
         golden: false,
         part: Some("broker".to_owned()),
-        lines: Some(wanted.lines),
-        ..Asked::default()
+        lines: Some(options.lines),
+        ..Selection::default()
     })
 }
 
-/// Files whose every branch a test must hold: searches, arithmetic of offsets, what is read from disk first.
+/// The default files for mutation testing: searches, offset arithmetic and the first stage of parsing.
 const CRITICAL: &[&str] = &[
     "format/src/varint.rs",
     "format/src/framing.rs",
     "format/src/number.rs",
     "index/src/*.rs",
     "segment/src/lookup.rs",
-    "segment/src/roll.rs",
+    "segment/src/roll_decision.rs",
     "segment/src/scan.rs",
-    "log/src/marks.rs",
-    "log/src/retention.rs",
-    "log/src/segments.rs",
+    "log/src/partition/marks.rs",
+    "log/src/partition/retention/policy.rs",
+    "log/src/partition/segment_list.rs",
 ];
 
-/// Changes the code a thousandfold, and runs the package's tests on each change.
-fn mutants(wanted: &Wanted) -> Outcome {
+/// Runs `cargo mutants`, which tests the package after each small change to its code.
+fn mutants(options: &Options) -> Outcome {
     if shell::output(&mut shell::cargo(["mutants", "--version"])).is_err() {
         shell::run(&mut shell::cargo(["install", "--locked", "cargo-mutants"]))?;
     }
-    let files: Vec<&str> = wanted.file.as_deref().map_or(CRITICAL.to_vec(), |file| vec![file]);
+    let files: Vec<&str> = options.file.as_deref().map_or(CRITICAL.to_vec(), |file| vec![file]);
     let mut failed = Vec::new();
-    for package in &wanted.workspace.packages {
+    for package in &options.workspace.packages {
         let folder = package.folder.strip_prefix(workspace::root()).unwrap_or(Path::new(""));
         let own: Vec<&str> = files.iter().copied().filter(|f| Path::new(f).starts_with(folder)).collect();
         if own.is_empty() {
@@ -232,32 +231,39 @@ fn mutants(wanted: &Wanted) -> Outcome {
         }
         let mut cargo =
             shell::cargo(["mutants", "--package", &package.name, "--no-shuffle", "--timeout", "120"]);
-        cargo.arg("--output").arg(wanted.workspace.target.join("mutants").join(&package.name));
+        cargo.arg("--output").arg(options.workspace.target.join("mutants").join(&package.name));
         for file in own {
             cargo.args(["--file", file]);
         }
-        if let Some(shard) = &wanted.shard {
+        if let Some(shard) = &options.shard {
             cargo.args(["--shard", shard]);
         }
-        std::fs::create_dir_all(wanted.workspace.target.join("mutants").join(&package.name))
-            .map_err(|e| format!("folder for the mutants: {e}"))?;
+        std::fs::create_dir_all(options.workspace.target.join("mutants").join(&package.name))
+            .map_err(|e| format!("cannot create the mutants output directory: {e}"))?;
         failed.extend(shell::run(&mut cargo).err());
     }
     if failed.is_empty() { Ok(()) } else { Err(failed.join("\n")) }
 }
 
-fn bench(_: &Wanted) -> Outcome {
+fn bench(_: &Options) -> Outcome {
     shell::run(&mut shell::cargo(["run", "--release", "-p", "kseg-bench", "--", "--full", "--check"]))?;
     shell::run(&mut shell::cargo(["bench", "--workspace", "--benches"]))
 }
 
-fn package(_: &Wanted) -> Outcome {
+fn package(_: &Options) -> Outcome {
     shell::run(&mut shell::cargo(["package", "--workspace", "--allow-dirty", "--exclude", "xtask"]))
 }
 
 #[cfg(test)]
 mod tests {
-    use super::sets;
+    use super::{CRITICAL, sets, workspace};
+
+    #[test]
+    fn the_files_to_mutate_exist() {
+        for file in CRITICAL {
+            assert!(workspace::root().join(file.trim_end_matches("*.rs")).exists(), "{file}");
+        }
+    }
 
     #[test]
     fn every_set_of_features_is_met_once() {

@@ -1,26 +1,31 @@
-//! `cargo xtask rivals`: kseg-format beside other crates, beside bare loops, and beside Kafka's own classes.
+//! `cargo xtask rivals`: benchmarks kseg-format against other crates, baseline loops and Kafka's classes.
 //!
-//! The other crates are compiled in a workspace of their own, `benches/rivals`. Kafka's classes run in a JVM, one for each cell,
-//! beside a process of kseg-format. Both write, or read, the same batch; slice follows slice, either side first in every second
-//! round, and the ratio is taken round by round. Neither side's first slices count: in them the JVM compiles.
+//! The other crates are built in a separate workspace, `benches/rivals`. For Kafka, each benchmark starts one
+//! JVM and one kseg-format process, which encode or decode the same batch. They run in turn, alternate in
+//! going first, and give one ratio per round. The first rounds are discarded while the JVM warms up.
 
 use std::path::Path;
 
 use crate::Outcome;
-use crate::cleaner_bench::{self, interval, middle};
+use crate::cleaner_bench::{self, interval, median};
 use crate::conformance::Oracle;
 use crate::flags::Flags;
 use crate::shell;
 use crate::workspace;
 
-pub(crate) const ABOUT: &str = "holds kseg-format against other crates that read and write record batches
-  --contests NAMES   by comma, or beginnings with a star (default: all; --list names them)
-  --rounds N, --seconds S, --tiny
-  --check            only compiles, the criterion bench included
-  --crc-fast         kseg-format with the feature of that name
-  --kafka            instead, against Kafka's own classes (wants Java; of the contests those that encode and decode)
-  --kafka-clean      instead, kseg's cleaner against Kafka's on the same directory (wants Java; --rounds, default 15;
-                     --bytes, --keys; --one-thread: without threads beside the cleaner's)";
+pub(crate) const ABOUT: &str = "Benchmark kseg against other record batch crates or against Kafka
+  --contests NAMES   Comma-separated benchmark names, or prefixes ending in * (default: all)
+  --list             List the benchmarks
+  --rounds N         Number of measured rounds (default 15 against Kafka)
+  --seconds S        Duration of each measurement
+  --tiny             Run a quick smoke test
+  --check            Only compile, including the criterion benchmark
+  --crc-fast         Enable kseg-format's crc-fast feature
+  --kafka            Compare encoding and decoding with Kafka's classes (needs Java)
+  --kafka-clean      Compare the cleaner with Kafka's on the same log (needs Java)
+  --bytes N          With --kafka-clean, the log size in bytes (default 1 GiB)
+  --keys N           With --kafka-clean, the number of distinct keys (default 100000)
+  --one-thread       With --kafka-clean, disable the cleaner's helper threads";
 
 const MANIFEST: &str = "benches/rivals/Cargo.toml";
 
@@ -34,13 +39,13 @@ pub(crate) fn run(mut flags: Flags) -> Outcome {
         return cleaner_bench::run(flags);
     }
     if flags.switch("--kafka") {
-        let asked = BesideKafka {
+        let bench = KafkaBench {
             contests: flags.value("--contests")?.unwrap_or_else(|| "*".to_owned()),
             rounds: flags.number("--rounds")?.unwrap_or(15) as usize,
             seconds: flags.value("--seconds")?.unwrap_or_else(|| "0.3".to_owned()),
         };
         flags.finish()?;
-        return asked.run(crc_fast);
+        return bench.run(crc_fast);
     }
     let mut rest = Vec::new();
     for name in ["--contests", "--rounds", "--seconds"] {
@@ -55,11 +60,11 @@ pub(crate) fn run(mut flags: Flags) -> Outcome {
 
 /// Compiles the program and the criterion bench without running them.
 pub(crate) fn compile() -> Outcome {
-    shell::run(apart("check").arg("--all-targets"))
+    shell::run(rivals_cargo("check").arg("--all-targets"))
 }
 
 fn cargo(what: &str, crc_fast: bool) -> std::process::Command {
-    let mut cargo = apart(what);
+    let mut cargo = rivals_cargo(what);
     cargo.arg("--release");
     if crc_fast {
         cargo.args(["--features", "crc-fast"]);
@@ -67,24 +72,25 @@ fn cargo(what: &str, crc_fast: bool) -> std::process::Command {
     cargo
 }
 
-/// Cargo for the workspace of the other crates. One of them says that it needs a newer compiler than it does.
-fn apart(what: &str) -> std::process::Command {
+/// Returns a cargo command for the `benches/rivals` workspace. Ignores `rust-version`, which one crate
+/// overstates.
+fn rivals_cargo(what: &str) -> std::process::Command {
     let mut cargo = shell::cargo([what, "--ignore-rust-version", "--manifest-path", MANIFEST]);
     cargo.arg("--target-dir").arg(workspace::root().join("target/rivals"));
     cargo
 }
 
-/// What is to be held against Kafka's classes.
-struct BesideKafka {
+/// The options of a benchmark against Kafka's classes.
+struct KafkaBench {
     contests: String,
     rounds: usize,
     seconds: String,
 }
 
-/// Rounds before the first that counts.
-const WARMING: usize = 6;
+/// The number of unmeasured warm-up rounds.
+const WARMUP_ROUNDS: usize = 6;
 
-impl BesideKafka {
+impl KafkaBench {
     fn run(&self, crc_fast: bool) -> Outcome {
         shell::run(&mut cargo("build", crc_fast))?;
         let program = workspace::root().join("target/rivals/release/kseg-bench-rivals");
@@ -92,11 +98,14 @@ impl BesideKafka {
         let mut batches = shell::command(&program);
         batches.arg("--batches").arg(folder.path()).args(["--contests", &self.contests]);
         let names = shell::output(&mut batches)?;
-        println!("Kafka's rate over kseg-format's: median and 95 % interval of {} rounds", self.rounds);
+        println!(
+            "Kafka's throughput divided by kseg-format's: median and 95 % interval of {} rounds",
+            self.rounds
+        );
         names.lines().try_for_each(|name| self.cell(&program, folder.path(), name))
     }
 
-    /// One cell, whose batch is a file of its name.
+    /// Runs one benchmark on the batch in the file `name`.
     fn cell(&self, program: &Path, folder: &Path, name: &str) -> Outcome {
         let work = name.split('-').next().unwrap_or_default();
         let mut kafka = shell::command(workspace::root().join("xtask/kafka/kafka"));
@@ -104,7 +113,7 @@ impl BesideKafka {
             format!("works={work}"),
             format!("batch={}", folder.join(name).display()),
             format!("seconds={}", self.seconds),
-            format!("rounds={}", WARMING + self.rounds),
+            format!("rounds={}", WARMUP_ROUNDS + self.rounds),
             "given=true".to_owned(),
         ]);
         let mut kseg = shell::command(program);
@@ -112,14 +121,14 @@ impl BesideKafka {
         let (mut kafka, mut kseg) = (Oracle::of(kafka)?, Oracle::of(kseg)?);
         let mut slice = |theirs: bool| {
             let answer = if theirs { kafka.ask("slice")?["rate"].clone() } else { kseg.ask("slice")? };
-            answer.as_f64().ok_or_else(|| format!("{name}: no rate but {answer}"))
+            answer.as_f64().ok_or_else(|| format!("{name}: expected a rate, found {answer}"))
         };
         let (mut ratios, mut ours, mut theirs) = (Vec::new(), Vec::new(), Vec::new());
-        for round in 0..WARMING + self.rounds {
+        for round in 0..WARMUP_ROUNDS + self.rounds {
             let kafka_first = round % 2 == 0;
             let (first, second) = (slice(kafka_first)?, slice(!kafka_first)?);
             let (kafka, kseg) = if kafka_first { (first, second) } else { (second, first) };
-            if round >= WARMING {
+            if round >= WARMUP_ROUNDS {
                 ratios.push(kafka / kseg);
                 ours.push(kseg / 1e9);
                 theirs.push(kafka / 1e9);
@@ -128,9 +137,9 @@ impl BesideKafka {
         let (low, high) = interval(&mut ratios);
         println!(
             "{name:24} {:.2} [{low:.2}, {high:.2}]   kseg-format {:.3} GB/s, Kafka {:.3} GB/s of values",
-            middle(&mut ratios),
-            middle(&mut ours),
-            middle(&mut theirs),
+            median(&mut ratios),
+            median(&mut ours),
+            median(&mut theirs),
         );
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! Starting other programs: printed before they run, an error if they fail.
+//! Helpers for running other programs.
 
 use std::ffi::OsStr;
 use std::path::Path;
@@ -7,14 +7,14 @@ use std::process::{Command, Stdio};
 use crate::Outcome;
 use crate::workspace;
 
-/// A command in the root of the workspace.
+/// Returns a command that runs in the workspace root.
 pub(crate) fn command(program: impl AsRef<OsStr>) -> Command {
     let mut command = Command::new(program);
     command.current_dir(workspace::root());
     command
 }
 
-/// `cargo` with the given arguments, in the root.
+/// Returns a `cargo` command that runs in the workspace root.
 pub(crate) fn cargo<I>(arguments: I) -> Command
 where
     I: IntoIterator,
@@ -25,7 +25,7 @@ where
     cargo
 }
 
-/// How a command is shown: its own variables, then the line.
+/// Formats a command with its environment overrides.
 pub(crate) fn shown(command: &Command) -> String {
     let mut parts = Vec::new();
     for (name, value) in command.get_envs() {
@@ -47,10 +47,10 @@ fn quoted(word: &OsStr) -> String {
     }
 }
 
-/// Prints and runs a command, its output going where ours goes.
+/// Prints and runs a command with inherited output.
 ///
 /// # Errors
-/// It cannot be started, or ends with another code than 0.
+/// The command cannot start or exits with a failure status.
 pub(crate) fn run(command: &mut Command) -> Outcome {
     println!("$ {}", shown(command));
     let status = command.status().map_err(|e| format!("{}: {e}", shown(command)))?;
@@ -60,7 +60,7 @@ pub(crate) fn run(command: &mut Command) -> Outcome {
 /// Runs a command quietly and returns its standard output.
 ///
 /// # Errors
-/// It cannot be started, ends with another code than 0 (with what it wrote to standard error), or prints no UTF-8.
+/// The command cannot start, prints invalid UTF-8, or fails. A failure includes its standard error.
 pub(crate) fn output(command: &mut Command) -> Result<String, String> {
     let shown = shown(command);
     let done = command.stdin(Stdio::null()).output().map_err(|e| format!("{shown}: {e}"))?;
@@ -70,8 +70,8 @@ pub(crate) fn output(command: &mut Command) -> Result<String, String> {
     String::from_utf8(done.stdout).map_err(|e| format!("{shown}: {e}"))
 }
 
-/// Whether a program answers when started with `argument`.
-pub(crate) fn answers(program: &str, argument: &str) -> bool {
+/// Returns whether a program runs successfully with `argument`.
+pub(crate) fn succeeds(program: &str, argument: &str) -> bool {
     let quiet = |c: &mut Command| c.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).status();
     quiet(command(program).arg(argument)).is_ok_and(|status| status.success())
 }
@@ -86,10 +86,7 @@ pub(crate) fn unpack(archive: &Path) -> Result<tempfile::TempDir, String> {
     Ok(dir)
 }
 
-/// Reads a text file.
-///
-/// # Errors
-/// It cannot be read, or is no UTF-8; the path is in the message.
+/// Reads a UTF-8 file. An error includes the path.
 pub(crate) fn text(path: &Path) -> Result<String, String> {
     std::fs::read_to_string(path).map_err(|e| format!("{}: {e}", path.display()))
 }

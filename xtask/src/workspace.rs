@@ -1,4 +1,4 @@
-//! What this workspace consists of: its root, its packages and their targets, as `cargo metadata` tells.
+//! The workspace's packages and targets, read from `cargo metadata`.
 
 use std::path::{Path, PathBuf};
 
@@ -6,11 +6,11 @@ use serde_json::Value;
 
 use crate::shell;
 
-/// The crates that others build on. They keep the MSRV, have a feature check each and are modelled with loom.
+/// The library crates, which the MSRV, feature and source checks apply to.
 pub(crate) const LIBRARIES: &[&str] =
     &["kseg-format", "kseg-io-backends", "kseg-index", "kseg-segment", "kseg-log", "kseg-cleaner"];
 
-/// The root of the workspace.
+/// Returns the workspace root.
 pub(crate) fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap_or(Path::new("."))
 }
@@ -27,14 +27,14 @@ pub(crate) struct Package {
     pub(crate) dependencies: Vec<Dependency>,
 }
 
-/// What a package asks for.
+/// A dependency of a package.
 #[derive(Debug)]
 pub(crate) struct Dependency {
     pub(crate) name: String,
     pub(crate) dev: bool,
-    /// Whether it is one of ours, given by path.
+    /// Whether this is a path dependency on a workspace crate.
     pub(crate) internal: bool,
-    /// The version asked for; `*` where only a path is given.
+    /// The version requirement, or `*` if only a path is given.
     pub(crate) version: String,
 }
 
@@ -46,10 +46,7 @@ pub(crate) struct Workspace {
     pub(crate) rust_version: String,
 }
 
-/// Asks cargo.
-///
-/// # Errors
-/// `cargo metadata` fails, as with a manifest that does not parse.
+/// Runs `cargo metadata` and parses its output.
 pub(crate) fn load() -> Result<Workspace, String> {
     let text = shell::output(&mut shell::cargo(["metadata", "--no-deps", "--format-version", "1"]))?;
     let json: Value = serde_json::from_str(&text).map_err(|e| format!("cargo metadata: {e}"))?;

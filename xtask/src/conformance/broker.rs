@@ -1,5 +1,5 @@
-//! A real broker adopts folders that `kseg append` has made, a real consumer reads the lines, a real producer adds some,
-//! and `kseg cat` reads those.
+//! Checks that a real broker serves partitions written by `kseg append`, and that `kseg cat` reads the
+//! records that a real producer then adds.
 
 use std::fs;
 use std::net::TcpListener;
@@ -8,15 +8,15 @@ use std::process::{Command, Stdio};
 
 use serde_json::{Value, json};
 
-use super::golden::temporary;
+use super::golden::temp_dir;
 use super::oracle::{Oracle, kafka};
 use super::{broker_config, broker_locks, broker_round_trip, dump};
-use crate::replay::{base64, decoded};
+use crate::replay::{base64, decode_base64};
 use crate::{Outcome, shell, workspace};
 
 pub(super) const CODECS: &[&str] = &["none", "gzip", "snappy", "lz4", "zstd"];
 
-/// Files of a data directory that a broker and kseg both keep beside the partitions.
+/// The checkpoint files that both a broker and kseg store in a data directory.
 const CHECKPOINTS: &[&str] = &[
     "recovery-point-offset-checkpoint",
     "log-start-offset-checkpoint",
@@ -24,8 +24,8 @@ const CHECKPOINTS: &[&str] = &[
     "cleaner-offset-checkpoint",
 ];
 
-/// What a broker says when it does not like a folder. A clean adoption has none of these.
-const COMPLAINTS: &[&str] = &[
+/// Broker log fragments that indicate a problem with a partition.
+const PROBLEM_PATTERNS: &[&str] = &[
     "stray",
     "Found invalid messages",
     "Rebuilding",
@@ -35,10 +35,10 @@ const COMPLAINTS: &[&str] = &[
     "No producer snapshot",
 ];
 
-/// The classes that load logs; what they warn of counts.
+/// The Kafka classes that load logs. Any warning from them fails the check.
 const LOADERS: &[&str] = &["LogLoader", "LogManager", "LogSegment", "UnifiedLog", "ProducerStateManager"];
 
-/// A broker in a folder; stopped when it is dropped, however that comes.
+/// A broker process and its directory. Dropping it kills the process.
 pub(super) struct Broker {
     pub(super) folder: PathBuf,
     port: u16,
@@ -46,41 +46,41 @@ pub(super) struct Broker {
 }
 
 impl Broker {
-    fn order(&self, action: &str) -> Command {
+    fn command(&self, action: &str) -> Command {
         let mut command = kafka(["broker"]);
         command.arg(&self.folder).arg(action).env("KSEG_KAFKA_PORT", self.port.to_string());
         command
     }
 
-    /// Formats an empty cluster of one.
+    /// Formats an empty single-node cluster.
     pub(super) fn new(folder: &Path) -> Result<Broker, String> {
         let broker = Broker { folder: folder.to_path_buf(), port: free_ports()?, running: false };
-        shell::output(&mut broker.order("new"))?;
+        shell::output(&mut broker.command("new"))?;
         Ok(broker)
     }
 
     pub(super) fn start(&mut self) -> Outcome {
         self.running = true;
-        // Its output must not be ours: the broker would keep it open.
-        let mut order = self.order("start");
-        order.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
-        let status = order.status().map_err(|e| e.to_string())?;
+        // The broker must not inherit our output streams, because it would keep them open.
+        let mut command = self.command("start");
+        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+        let status = command.status().map_err(|e| e.to_string())?;
         if status.success() {
             Ok(())
         } else {
-            Err(format!("the broker does not start: {}", self.last_lines()))
+            Err(format!("the broker failed to start: {}", self.last_lines()))
         }
     }
 
     pub(super) fn stop(&mut self) -> Outcome {
-        shell::output(&mut self.order("stop"))?;
+        shell::output(&mut self.command("stop"))?;
         self.running = false;
         Ok(())
     }
 
-    /// As if the machine had lost it: kill -9.
+    /// Kills the broker with SIGKILL.
     pub(super) fn kill(&mut self) -> Outcome {
-        shell::output(&mut self.order("kill"))?;
+        shell::output(&mut self.command("kill"))?;
         self.running = false;
         Ok(())
     }
@@ -103,33 +103,33 @@ impl Broker {
 impl Drop for Broker {
     fn drop(&mut self) {
         if self.running {
-            let _ = shell::output(&mut self.order("kill"));
+            let _ = shell::output(&mut self.command("kill"));
         }
     }
 }
 
-/// Two ports in a row that nobody listens on: the broker's and its controller's.
+/// Returns the first of two consecutive free ports, for the broker and its controller.
 fn free_ports() -> Result<u16, String> {
     for _ in 0..100 {
-        let first = TcpListener::bind(("127.0.0.1", 0)).map_err(|e| format!("a port: {e}"))?;
-        let port = first.local_addr().map_err(|e| format!("a port: {e}"))?.port();
+        let first =
+            TcpListener::bind(("127.0.0.1", 0)).map_err(|e| format!("cannot find a free port: {e}"))?;
+        let port = first.local_addr().map_err(|e| format!("cannot find a free port: {e}"))?.port();
         if port < u16::MAX && TcpListener::bind(("127.0.0.1", port + 1)).is_ok() {
             return Ok(port);
         }
     }
-    Err("no two free ports in a row".to_owned())
+    Err("cannot find two consecutive free ports".to_owned())
 }
 
-/// # Errors
-/// The first thing that is not as it should be.
+/// Runs all checks that need a broker, and stops at the first failure.
 pub(crate) fn run(count: Option<u64>) -> Outcome {
     adopted_lines(count)?;
     broker_round_trip::run()
 }
 
 fn adopted_lines(count: Option<u64>) -> Outcome {
-    let kseg = dump::built()?;
-    let folder = temporary()?;
+    let kseg = dump::build_kseg()?;
+    let folder = temp_dir()?;
     let ours = folder.path().join("kseg");
     let text = match count {
         None => lines()?,
@@ -145,10 +145,10 @@ fn adopted_lines(count: Option<u64>) -> Outcome {
     broker.start()?;
     let mut client = broker.client()?;
     for codec in CODECS {
-        asked(&mut client, json!({"op": "createTopic", "topic": format!("lines-{codec}")}))?;
+        request(&mut client, json!({"op": "createTopic", "topic": format!("lines-{codec}")}))?;
     }
     let config = json!({"cleanup.policy": "compact"});
-    asked(&mut client, json!({"op": "createTopic", "topic": COMPACTED, "config": config}))?;
+    request(&mut client, json!({"op": "createTopic", "topic": COMPACTED, "config": config}))?;
     drop(client);
     broker.stop()?;
     let said_before = broker.log().len();
@@ -158,7 +158,7 @@ fn adopted_lines(count: Option<u64>) -> Outcome {
     broker_locks::broker_excludes_kseg(&broker, "lines-none-0")?;
 
     let mut client = broker.client()?;
-    asked(&mut client, json!({"op": "producer", "name": "p"}))?;
+    request(&mut client, json!({"op": "producer", "name": "p"}))?;
     for codec in CODECS {
         let topic = format!("lines-{codec}");
         for (n, part) in text.chunks(FETCHED_AT_ONCE).enumerate() {
@@ -168,24 +168,24 @@ fn adopted_lines(count: Option<u64>) -> Outcome {
                 "offset": n * FETCHED_AT_ONCE,
                 "max": FETCHED_AT_ONCE
             });
-            let fetched = values(&asked(&mut client, fetch)?)?;
-            same(&topic, n * FETCHED_AT_ONCE, part, &fetched)?;
+            let fetched = values(&request(&mut client, fetch)?)?;
+            expect_equal(&topic, n * FETCHED_AT_ONCE, part, &fetched)?;
         }
-        // Nothing behind the last line.
+        // No record may follow the last line.
         let fetch = json!({"op": "fetch", "topic": topic, "offset": text.len()});
-        same(&topic, text.len(), &[], &values(&asked(&mut client, fetch)?)?)?;
+        expect_equal(&topic, text.len(), &[], &values(&request(&mut client, fetch)?)?)?;
         let more =
             json!([{"value": base64(b"one more")}, {"value": base64("and a last \u{1f980}".as_bytes())}]);
-        asked(&mut client, json!({"op": "send", "name": "p", "topic": topic, "records": more}))?;
+        request(&mut client, json!({"op": "send", "name": "p", "topic": topic, "records": more}))?;
     }
-    let fetched = values(&asked(&mut client, json!({"op": "fetch", "topic": COMPACTED}))?)?;
-    same(COMPACTED, 0, &left, &fetched)?;
+    let fetched = values(&request(&mut client, json!({"op": "fetch", "topic": COMPACTED}))?)?;
+    expect_equal(COMPACTED, 0, &left, &fetched)?;
     broker_config::compare_with_running(&broker, &mut client)?;
     drop(client);
     broker.stop()?;
     broker_config::compare_snapshots(&broker)?;
     let said = &broker.log()[said_before..];
-    complaints(said)?;
+    check_clean_load(said)?;
     from_snapshots(said, text.len())?;
 
     let grown: Vec<String> =
@@ -194,29 +194,29 @@ fn adopted_lines(count: Option<u64>) -> Outcome {
         let topic = format!("lines-{codec}");
         let partition = broker.folder.join("data").join(format!("{topic}-0"));
         let printed = shell::output(Command::new(&kseg).arg("cat").arg(&partition))?;
-        same(&topic, 0, &grown, &printed.lines().map(str::to_owned).collect::<Vec<_>>())?;
+        expect_equal(&topic, 0, &grown, &printed.lines().map(str::to_owned).collect::<Vec<_>>())?;
     }
     println!(
-        "broker adopted {} partitions of {} lines, and kseg read them back with what it added",
+        "broker: served {} partitions of {} lines, and kseg read the records it appended",
         CODECS.len(),
         text.len()
     );
     broker_locks::kseg_excludes_broker(&mut broker, "lines-none-0")
 }
 
-/// Records that a consumer is asked for at once: its answer is one line of JSON.
+/// The number of records per fetch. Each response is a single JSON line.
 const FETCHED_AT_ONCE: usize = 50_000;
 
-/// Where the texts of the machine's documentation lie.
+/// The system documentation directory, used as sample text.
 const TEXTS: &str = "/usr/share/doc";
 
-/// As many lines, from the machine's documentation and this workspace's own text, again from the start where these are too
-/// few. No line is empty or has a carriage return, so that they can be told apart as lines.
+/// Returns `count` lines from the workspace and the system documentation, repeated if necessary. No line is
+/// empty or contains a carriage return.
 fn many_lines(count: usize) -> Result<Vec<String>, String> {
     let mut out = lines()?;
     let mut folders = vec![PathBuf::from(TEXTS)];
     while let Some(folder) = folders.pop().filter(|_| out.len() < count) {
-        // A machine may have no documentation, or some that is not ours to read.
+        // The documentation may be missing or unreadable.
         let Ok(entries) = fs::read_dir(&folder) else { continue };
         let mut paths: Vec<PathBuf> = entries.filter_map(|e| Some(e.ok()?.path())).collect();
         paths.sort();
@@ -233,7 +233,7 @@ fn many_lines(count: usize) -> Result<Vec<String>, String> {
     }
     let real = out.len();
     println!(
-        "broker: {count} lines, {} of them from {TEXTS} and this workspace, the rest again",
+        "broker: {count} lines, {} of them from {TEXTS} and this workspace, the rest repeated",
         real.min(count)
     );
     out.truncate(count);
@@ -243,7 +243,7 @@ fn many_lines(count: usize) -> Result<Vec<String>, String> {
     Ok(out)
 }
 
-/// Real lines: this workspace's own text. No line is empty, so that `kseg cat` shows one for each.
+/// Returns the non-empty lines of some workspace files, as realistic record values.
 fn lines() -> Result<Vec<String>, String> {
     let mut out = Vec::new();
     for file in ["LICENSE", "xtask/kafka/README.md", "Cargo.lock"] {
@@ -268,7 +268,7 @@ fn append(kseg: &Path, partition: &Path, codec: &str, text: &[String]) -> Outcom
     }
 }
 
-/// The topic that is compacted here before the broker gets it.
+/// The topic that kseg compacts before the broker loads it.
 const COMPACTED: &str = "compacted";
 
 /// Appends each key many times, compacts the partition, and returns the values that are left.
@@ -287,14 +287,14 @@ fn compacted(kseg: &Path, ours: &Path) -> Result<Vec<String>, String> {
     Ok((all - KEYS..all).map(|n| format!("value {n}")).collect())
 }
 
-/// Puts kseg's partitions and checkpoints in the place of the broker's, which keep only the id of their topic.
+/// Replaces the broker's partitions and checkpoints with kseg's, keeping the broker's topic ids.
 fn hand_over(ours: &Path, data: &Path) -> Outcome {
     for name in CODECS.iter().map(|codec| format!("lines-{codec}-0")).chain([format!("{COMPACTED}-0")]) {
         let (from, to) = (ours.join(&name), data.join(&name));
         let failed = |e: std::io::Error| format!("{}: {e}", to.display());
         let id = fs::read(to.join("partition.metadata")).map_err(failed)?;
         fs::remove_dir_all(&to).map_err(failed)?;
-        super::folders::copied(&from, &to)?;
+        super::folders::copy_dir(&from, &to)?;
         fs::write(to.join("partition.metadata"), id).map_err(failed)?;
     }
     for name in CHECKPOINTS {
@@ -306,31 +306,28 @@ fn hand_over(ours: &Path, data: &Path) -> Outcome {
     Ok(())
 }
 
-/// What the client answers.
-///
-/// # Errors
-/// It fails.
-pub(super) fn asked(client: &mut Oracle, op: Value) -> Result<Value, String> {
+/// Sends an operation to the client and returns its `ok` value.
+pub(super) fn request(client: &mut Oracle, op: Value) -> Result<Value, String> {
     let answer = client.ask(&op.to_string())?;
     answer.get("ok").cloned().ok_or_else(|| format!("{op}: {answer}"))
 }
 
 fn values(fetched: &Value) -> Result<Vec<String>, String> {
     let text = |record: &Value| {
-        let bytes = decoded(&record["value"]).map_err(|e| e.message)?;
+        let bytes = decode_base64(&record["value"]).map_err(|e| e.message)?;
         String::from_utf8(bytes).map_err(|e| e.to_string())
     };
     fetched.as_array().into_iter().flatten().map(text).collect()
 }
 
 /// Compares what was read with the lines from `first` on.
-fn same(topic: &str, first: usize, expected: &[String], read: &[String]) -> Outcome {
+fn expect_equal(topic: &str, first: usize, expected: &[String], read: &[String]) -> Outcome {
     if expected == read {
         return Ok(());
     }
     let at = expected.iter().zip(read).position(|(a, b)| a != b).unwrap_or(expected.len().min(read.len()));
     Err(format!(
-        "{topic}, from line {first}: {} lines went in, {} come out; line {} is {:?}, and was {:?}",
+        "{topic}, from line {first}: wrote {} lines, read {}; line {} is {:?}, expected {:?}",
         expected.len(),
         read.len(),
         first + at,
@@ -339,28 +336,26 @@ fn same(topic: &str, first: usize, expected: &[String], read: &[String]) -> Outc
     ))
 }
 
-/// What the broker did not like while it loaded a directory that had been stopped in an orderly way.
-///
-/// # Errors
-/// The first complaints, or that nothing tells of an orderly stop.
-pub(super) fn complaints(log: &str) -> Outcome {
-    // The broker's own metadata log is not what is looked at.
+/// Checks in the broker's log that it loaded the directory without warnings and skipped recovery.
+pub(super) fn check_clean_load(log: &str) -> Outcome {
+    // Ignore the broker's own metadata log.
     let ours: Vec<&str> = log.lines().filter(|l| !l.contains("__cluster_metadata")).collect();
     let bad = |line: &&&str| {
         let loud = line.contains(" WARN ") || line.contains(" ERROR ");
-        (loud && LOADERS.iter().any(|l| line.contains(l))) || COMPLAINTS.iter().any(|c| line.contains(c))
+        (loud && LOADERS.iter().any(|l| line.contains(l)))
+            || PROBLEM_PATTERNS.iter().any(|c| line.contains(c))
     };
     let found: Vec<&str> = ours.iter().filter(bad).take(5).copied().collect();
     if !found.is_empty() {
-        return Err(format!("the broker complains:\n    {}", found.join("\n    ")));
+        return Err(format!("the broker logged problems:\n    {}", found.join("\n    ")));
     }
     if !ours.iter().any(|l| l.contains("Skipping recovery of")) {
-        return Err("the broker does not say that it skips recovery".to_owned());
+        return Err("the broker did not log that it skipped recovery".to_owned());
     }
     Ok(())
 }
 
-/// Whether partitions of `lines` records each were loaded from the snapshot at their end: there was nothing to rebuild.
+/// Checks that each partition loaded its producer state from the snapshot at offset `lines`, its log end.
 fn from_snapshots(log: &str, lines: usize) -> Outcome {
     let loaded = format!("rebuilding producer state from offset {lines} ");
     let clean = log.lines().filter(|l| l.contains(&loaded)).count();

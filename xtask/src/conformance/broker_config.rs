@@ -8,9 +8,9 @@ use kseg_io_backends::StdBackend;
 use kseg_log::{ClusterMetadata, ConfigOrigin, ConfigResolver, ConfigSources};
 use serde_json::{Value, json};
 
-use super::broker::{Broker, asked};
+use super::broker::{Broker, request};
 use super::folders;
-use super::golden::temporary;
+use super::golden::temp_dir;
 use super::oracle::Oracle;
 use crate::{Outcome, shell};
 
@@ -57,9 +57,9 @@ pub(super) fn compare_with_running(broker: &Broker, client: &mut Oracle) -> Outc
 
 /// Checks that a stopped broker's metadata is the same when replayed from each of its snapshots, and from offset 0.
 pub(super) fn compare_snapshots(broker: &Broker) -> Outcome {
-    let copy = temporary()?;
+    let copy = temp_dir()?;
     let log = copy.path().join(METADATA_LOG);
-    folders::copied(&broker.folder.join(METADATA_LOG), &log)?;
+    folders::copy_dir(&broker.folder.join(METADATA_LOG), &log)?;
     let (expected, snapshots) = (read_metadata(&log)?, snapshots(&log)?);
     for snapshot in snapshots.iter().rev() {
         fs::remove_file(snapshot).map_err(|e| format!("{}: {e}", snapshot.display()))?;
@@ -109,7 +109,7 @@ fn stages() -> [(&'static str, Vec<Value>); 5] {
 
 /// Runs a client operation. If it creates or deletes a topic, checks the topic id on disk.
 fn apply(broker: &Broker, client: &mut Oracle, op: Value) -> Outcome {
-    let response = asked(client, op.clone())?;
+    let response = request(client, op.clone())?;
     if let (Some("createTopic" | "deleteTopic"), Some(topic)) = (op["op"].as_str(), op["topic"].as_str()) {
         let expected = response["topicId"].as_str();
         let found = read_metadata(&broker.folder.join("meta"))?.topic_id(topic).map(|id| id.to_string());
@@ -124,7 +124,10 @@ fn apply(broker: &Broker, client: &mut Oracle, op: Value) -> Outcome {
 fn wait_for_broker(client: &mut Oracle, stage: usize) -> Outcome {
     // A marker can become visible while the changes published with it are still being applied, so a second one follows.
     for marker in [2 * stage + 1, 2 * stage + 2].map(|n| n.to_string()) {
-        asked(client, json!({"op": "setConfig", "topic": ALTERED, "config": {"segment.jitter.ms": marker}}))?;
+        request(
+            client,
+            json!({"op": "setConfig", "topic": ALTERED, "config": {"segment.jitter.ms": marker}}),
+        )?;
         wait_until("the broker to apply a change", || {
             Ok(describe(client, ALTERED)?["segment.jitter.ms"]["value"] == marker)
         })?;
@@ -144,7 +147,7 @@ fn wait_until(event: &str, mut happened: impl FnMut() -> Result<bool, String>) -
 }
 
 fn describe(client: &mut Oracle, topic: &str) -> Result<Value, String> {
-    asked(client, json!({"op": "describeConfig", "topic": topic}))
+    request(client, json!({"op": "describeConfig", "topic": topic}))
 }
 
 /// Compares every key that the broker reports, and returns their number. Without `server.properties`, kseg must

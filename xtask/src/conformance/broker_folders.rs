@@ -1,5 +1,5 @@
-//! Data directories that a real broker left, stopped or killed: every record, offset, lookup by time and committed read is
-//! what a real consumer saw.
+//! Opens the recorded data directories of a stopped and a killed broker. Records, offsets, timestamp lookups
+//! and committed reads must match what a real consumer saw.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -14,16 +14,13 @@ use kseg_log::{Isolation, Log, LogDir, LogDirOptions, TimestampQuery, TopicParti
 use serde_json::{Value, json};
 
 use super::story;
-use crate::replay::Ground;
+use crate::replay::Storage;
 use crate::shell;
 
 /// The directories under `kafka/golden-broker`.
 pub(crate) const ALL: [&str; 2] = ["clean", "killed"];
 
-/// Opens a copy of one directory, and says in what it differs from what the consumer saw.
-///
-/// # Errors
-/// The directory cannot be unpacked, or does not open.
+/// Opens a copy of one directory and returns the differences from the consumer's results.
 pub(crate) fn check(name: &str) -> Result<Vec<String>, String> {
     let golden = story::harness().join("golden-broker");
     let expected = golden.join(format!("{name}.expected.json.gz"));
@@ -31,30 +28,30 @@ pub(crate) fn check(name: &str) -> Result<Vec<String>, String> {
         serde_json::from_slice(&unpacked(&expected)?).map_err(|e| format!("{}: {e}", expected.display()))?;
     let folder = shell::unpack(&golden.join(format!("{name}.tar.gz")))?;
     let data = folder.path().join(name).join("data");
-    let ground = Ground::new()?;
-    ground.take(&data)?;
-    // What a killed process leaves is the file, not the lock on it.
-    let options = LogDirOptions::new(ground.backend().clone());
+    let storage = Storage::new()?;
+    storage.import(&data)?;
+    // A killed process leaves the lock file but does not hold the lock.
+    let options = LogDirOptions::new(storage.backend().clone());
     let dir = LogDir::open(&data, options).map_err(|e| e.to_string())?;
     let mut wrong = Vec::new();
     if dir.was_clean() != (name == "clean") {
-        wrong.push(format!("{name}: taken for clean: {}", dir.was_clean()));
+        wrong.push(format!("{name}: wrong clean-shutdown status: {}", dir.was_clean()));
     }
-    let expected = expected.as_object().ok_or("expected: no object")?;
+    let expected = expected.as_object().ok_or("the recorded results are not a JSON object")?;
     let partitions: BTreeSet<&str> = expected.keys().filter_map(|key| key.split(' ').next()).collect();
     for partition in &partitions {
         let (topic, number) =
-            partition.rsplit_once('-').ok_or_else(|| format!("{partition}: no partition"))?;
+            partition.rsplit_once('-').ok_or_else(|| format!("{partition}: invalid partition name"))?;
         let number = number.parse().map_err(|e| format!("{partition}: {e}"))?;
         let log = dir.get(&TopicPartition::new(topic, number)).map_err(|e| e.to_string())?;
         let Some(log) = log else {
-            wrong.push(format!("{name}: {partition}: not there"));
+            wrong.push(format!("{name}: {partition}: partition not found"));
             continue;
         };
         for line in log.load_report().to_string().lines() {
             wrong.push(format!("{name}: {partition}: {line}"));
         }
-        // The only replica: its leader takes all there is for committed.
+        // With a single replica, every record is committed.
         log.update_high_watermark(log.log_end_offset());
         let times = expected.get(&format!("{partition} times")).and_then(Value::as_array);
         let times: Vec<i64> = times.into_iter().flatten().filter_map(|pair| pair[0].as_i64()).collect();
@@ -67,7 +64,7 @@ pub(crate) fn check(name: &str) -> Result<Vec<String>, String> {
         }
     }
     let report = dir.shutdown().map_err(|e| e.to_string())?;
-    wrong.extend(report.failed.into_iter().map(|(p, e)| format!("{name}: {p} does not close: {e}")));
+    wrong.extend(report.failed.into_iter().map(|(p, e)| format!("{name}: cannot close {p}: {e}")));
     Ok(wrong)
 }
 
@@ -78,10 +75,8 @@ fn unpacked(path: &Path) -> Result<Vec<u8>, String> {
     Ok(bytes)
 }
 
-/// What a client would see: records of both isolations, first and last offsets, and what lies at each of `times`.
-///
-/// # Errors
-/// The log cannot be read.
+/// Returns a client's view of the log: the records at both isolation levels, the first and last offsets, and
+/// the lookup result for each of `times`.
 pub(super) fn seen(log: &Log, times: &[i64]) -> Result<[(&'static str, Value); 4], String> {
     let at = |time: &i64| Ok(json!([time, found(log, TimestampQuery::At(Timestamp::new(*time)))?]));
     Ok([
@@ -92,7 +87,7 @@ pub(super) fn seen(log: &Log, times: &[i64]) -> Result<[(&'static str, Value); 4
     ])
 }
 
-/// The records as a consumer of this isolation gets them.
+/// Returns the records that a consumer receives at this isolation level.
 fn records(log: &Log, isolation: Isolation) -> Result<Vec<Value>, String> {
     let mut out = Vec::new();
     let mut scratch = Vec::new();
@@ -122,7 +117,7 @@ fn records(log: &Log, isolation: Isolation) -> Result<Vec<Value>, String> {
     }
 }
 
-/// Whether a consumer of committed records leaves the batch out: its producer's transaction around it was aborted.
+/// Returns whether the batch belongs to an aborted transaction.
 fn is_aborted(batch: &BatchHeader, aborted: &[AbortedTransaction]) -> bool {
     let base = batch.base_offset().unwrap_or(Offset::ZERO);
     batch.is_transactional()
@@ -169,7 +164,7 @@ fn found(log: &Log, query: TimestampQuery) -> Result<Value, String> {
     Ok(json!({"offset": offset, "timestamp": timestamp}))
 }
 
-/// Where two answers first differ.
+/// Describes the first difference between two responses.
 pub(super) fn difference(expected: &Value, seen: &Value) -> Option<String> {
     if expected == seen {
         return None;
@@ -180,34 +175,31 @@ pub(super) fn difference(expected: &Value, seen: &Value) -> Option<String> {
         let (want, have) = (expected.get(at), seen.get(at));
         let (all, found) = (expected.len(), seen.len());
         return Some(format!(
-            "of {all} records {found} are found; at {at} expected {want:?}, found {have:?}"
+            "read {found} of {all} records; at index {at} expected {want:?}, found {have:?}"
         ));
     }
     Some(format!("expected {expected}, found {seen}"))
 }
 
-/// Every directory.
-///
-/// # Errors
-/// What differs, or why a directory cannot be looked at.
+/// Checks every recorded directory.
 pub(crate) fn run() -> Result<(), String> {
     let mut wrong = Vec::new();
     for name in ALL {
         wrong.extend(check(name)?);
     }
-    println!("golden: {} data directories of a broker opened", ALL.len());
+    println!("golden: opened {} broker data directories", ALL.len());
     if wrong.is_empty() { Ok(()) } else { Err(wrong.join("\n  ")) }
 }
 
 #[cfg(test)]
 mod tests {
     #[test]
-    fn a_directory_that_a_broker_stopped_in_order_reads_as_its_consumer_saw() {
+    fn a_stopped_brokers_directory_matches_its_consumer() {
         assert_eq!(super::check("clean").expect("opened"), Vec::<String>::new());
     }
 
     #[test]
-    fn a_directory_of_a_killed_broker_reads_as_its_consumer_saw() {
+    fn a_killed_brokers_directory_matches_its_consumer() {
         assert_eq!(super::check("killed").expect("opened"), Vec::<String>::new());
     }
 }

@@ -1,4 +1,4 @@
-//! Comparing answers and folders, with a path to each thing that differs.
+//! Compares responses and directories, and reports the path of each difference.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -6,46 +6,46 @@ use std::path::Path;
 
 use serde_json::{Map, Value};
 
-use super::differences::ACCIDENTS;
-use crate::replay::is_kept_aside;
+use super::differences::JVM_ARTIFACTS;
+use crate::replay::is_cut_file;
 
-/// How much of an answer is looked at.
+/// The parts of a response to compare.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum View {
-    /// All of it.
+    /// Everything.
     Whole,
-    /// Not the producers, their snapshots, their transactions and what follows from these.
+    /// Everything except producers, snapshots, transactions and values derived from them.
     WithoutProducers,
 }
 
-/// What is looked at in one story.
+/// The comparison rules for one story. Row numbers refer to `kafka/differences.md`.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Focus {
+pub(crate) struct Rules {
     pub(crate) view: View,
-    /// Kafka leaves old entries behind the end of an index somewhere (row 15): the bytes of indexes that are open, or
-    /// were when they were deleted, are not compared.
+    /// Compare only the length of open or deleted indexes, because Kafka leaves stale entries in them (row
+    /// 15).
     pub(crate) stale_entries: bool,
-    /// Kafka deletes segments that kseg keeps aside (row 3): a deleted `.log` is compared with the `.cut` one.
-    pub(crate) kept_aside: bool,
-    /// The backend takes space ahead of what is appended (row 29): how many zeros lie behind the batches of a `.log` file
-    /// that is open, or was when it was deleted, is not compared.
-    pub(crate) zeros_behind: bool,
-    /// Kafka's lookups leave traces that kseg's do not. A mark may lie in a gap between batches, where Kafka's moves to the batch
-    /// behind it as soon as somebody looks (row 6); a committed read may name aborted transactions behind its end (row 32).
+    /// Compare each `.log` that Kafka deleted with the `.cut` file that kseg saved (row 3).
+    pub(crate) cut_files: bool,
+    /// Ignore trailing zeros in open or deleted `.log` files, because the backend preallocates space (row
+    /// 29).
+    pub(crate) trailing_zeros: bool,
+    /// Allow for side effects of Kafka's lookups: a watermark in an offset gap moves to the next batch (row
+    /// 6), and a committed read may list aborted transactions past its end (row 32).
     pub(crate) lookups: bool,
 }
 
-impl Focus {
-    /// Whether a file is not compared by its name.
+impl Rules {
+    /// Returns whether the file is excluded from the comparison.
     fn leaves_out(self, name: &str) -> bool {
         let bare = name.strip_suffix(".deleted").unwrap_or(name);
         let producers = bare.ends_with(".snapshot") || bare.ends_with(".txnindex");
-        is_kept_aside(name)
+        is_cut_file(name)
             || (producers && self.view == View::WithoutProducers)
-            || (self.kept_aside && name.ends_with(".deleted"))
+            || (self.cut_files && name.ends_with(".deleted"))
     }
 
-    /// Whether only the length of a file is compared.
+    /// Returns whether only the file's length is compared.
     fn only_length(self, name: &str, open: bool) -> bool {
         let deleted = name.strip_suffix(".deleted");
         let bare = deleted.unwrap_or(name);
@@ -54,18 +54,19 @@ impl Focus {
             && (bare.ends_with(".index") || bare.ends_with(".timeindex"))
     }
 
-    /// Whether the zeros at the end of a file are not counted.
+    /// Returns whether the file's trailing zeros are ignored.
     fn without_zeros(self, name: &str, open: bool) -> bool {
-        self.zeros_behind && (name.ends_with(".log.deleted") || (open && name.ends_with(".log")))
+        self.trailing_zeros && (name.ends_with(".log.deleted") || (open && name.ends_with(".log")))
     }
 }
 
-/// What differs between two answers to `op`; nothing if they agree. Message texts are not compared. `open`: the log is.
-pub(crate) fn answers(op: &str, kafka: &Value, kseg: &Value, focus: Focus, open: bool) -> Vec<String> {
+/// Returns the differences between two responses to `op`, ignoring error messages. `open` is whether the log
+/// is open.
+pub(crate) fn answers(op: &str, kafka: &Value, kseg: &Value, rules: Rules, open: bool) -> Vec<String> {
     let mut found = Vec::new();
     match (kafka.get("error"), kseg.get("error")) {
         (Some(theirs), Some(ours)) => {
-            if theirs != ours && !accident(theirs) {
+            if theirs != ours && !is_jvm_artifact(theirs) {
                 found.push(format!("error: Kafka {theirs}, kseg {ours} ({})", text(kseg.get("message"))));
             }
         }
@@ -80,10 +81,10 @@ pub(crate) fn answers(op: &str, kafka: &Value, kseg: &Value, focus: Focus, open:
             short(kafka)
         )),
         (None, None) => {
-            let theirs = seen(op, &kafka["ok"], focus, open);
-            let mut ours = seen(op, &kseg["ok"], focus, open);
+            let theirs = seen(op, &kafka["ok"], rules, open);
+            let mut ours = seen(op, &kseg["ok"], rules, open);
             if op == "files" {
-                as_long_as(&theirs, &mut ours, |name| focus.without_zeros(name, open));
+                ignore_trailing_zeros(&theirs, &mut ours, |name| rules.without_zeros(name, open));
             }
             values("", &theirs, &ours, &mut found);
         }
@@ -91,22 +92,22 @@ pub(crate) fn answers(op: &str, kafka: &Value, kseg: &Value, focus: Focus, open:
     found
 }
 
-/// An error class that is an accident of the JVM: only the refusal is compared.
-fn accident(class: &Value) -> bool {
-    class.as_str().is_some_and(|c| ACCIDENTS.contains(&c))
+/// Returns whether the error class is a JVM artifact, which matches any kseg error.
+fn is_jvm_artifact(class: &Value) -> bool {
+    class.as_str().is_some_and(|c| JVM_ARTIFACTS.contains(&c))
 }
 
 fn text(value: Option<&Value>) -> &str {
     value.and_then(Value::as_str).unwrap_or_default()
 }
 
-/// The part of an answer that is looked at. A list of files becomes an object by name.
-fn seen(op: &str, ok: &Value, focus: Focus, open: bool) -> Value {
+/// Returns the comparable part of a response. A file list becomes an object keyed by file name.
+fn seen(op: &str, ok: &Value, rules: Rules, open: bool) -> Value {
     let mut ok = ok.clone();
     if let Some(fields) = ok.as_object_mut() {
-        // The bytes of a described batch are compared where they are built.
+        // `Story::play` compares these bytes when it builds the batch.
         fields.remove("given");
-        if focus.view == View::WithoutProducers {
+        if rules.view == View::WithoutProducers {
             for name in ["producers", "firstUnstable", "lastStable", "aborted"] {
                 fields.remove(name);
             }
@@ -123,11 +124,11 @@ fn seen(op: &str, ok: &Value, focus: Focus, open: bool) -> Value {
         let mut kept = Map::new();
         for file in files {
             let name = text(file.get("file"));
-            if focus.leaves_out(name) {
+            if rules.leaves_out(name) {
                 continue;
             }
             let mut file = file.clone();
-            if focus.only_length(name, open) {
+            if rules.only_length(name, open) {
                 file["crc32c"] = Value::Null;
             }
             kept.insert(name.to_owned(), file);
@@ -137,8 +138,8 @@ fn seen(op: &str, ok: &Value, focus: Focus, open: bool) -> Value {
     ok
 }
 
-/// Gives those of our files that `which` names the size and checksum of Kafka's, where zeros are all that tells them apart.
-fn as_long_as(theirs: &Value, ours: &mut Value, which: impl Fn(&str) -> bool) {
+/// Replaces each kseg entry selected by `which` with Kafka's, if the files differ only in trailing zeros.
+fn ignore_trailing_zeros(theirs: &Value, ours: &mut Value, which: impl Fn(&str) -> bool) {
     let of = |file: &Value| Some((file["size"].as_u64()?, u32::try_from(file["crc32c"].as_u64()?).ok()?));
     let with_zeros = |(size, sum): (u64, u32), to: u64| {
         let zeros = usize::try_from(to.saturating_sub(size)).unwrap_or(0);
@@ -155,22 +156,22 @@ fn as_long_as(theirs: &Value, ours: &mut Value, which: impl Fn(&str) -> bool) {
     }
 }
 
-/// The marks of a log that Kafka looks up.
+/// The offsets that Kafka's lookups can move.
 const MARKS: [&str; 3] = ["highWatermark", "lastStable", "firstUnstable"];
 
-/// Kafka's answer, with a mark of kseg's in the place of one of Kafka's where nothing but a gap lies between them: `behind` names
-/// the offset of the first batch that ends behind a mark, which is Kafka's own mark then.
+/// Returns Kafka's response with kseg's watermarks substituted where only an offset gap separates the two.
+/// `next_batch` returns the base offset of the first batch that ends at or after an offset.
 pub(crate) fn marks_in_gaps(
     kafka: &Value,
     kseg: &Value,
-    mut behind: impl FnMut(i64) -> Option<i64>,
+    mut next_batch: impl FnMut(i64) -> Option<i64>,
 ) -> Value {
     let mut expected = kafka.clone();
     for mark in MARKS {
         let of = |answer: &Value| answer["ok"][mark].as_i64();
         if let (Some(theirs), Some(ours)) = (of(kafka), of(kseg))
             && theirs > ours
-            && behind(ours) == Some(theirs)
+            && next_batch(ours) == Some(theirs)
         {
             expected["ok"][mark] = Value::from(ours);
         }
@@ -178,9 +179,9 @@ pub(crate) fn marks_in_gaps(
     expected
 }
 
-/// Kafka's answer to a committed read, without the aborted transactions that kseg does not name and that begin at `end`, where
-/// what was read ends, or behind it.
-pub(crate) fn aborted_behind(kafka: &Value, kseg: &Value, end: i64) -> Value {
+/// Returns Kafka's response to a committed read, without the aborted transactions that start at or after
+/// `end` and that kseg omits.
+pub(crate) fn without_aborted_after(kafka: &Value, kseg: &Value, end: i64) -> Value {
     let mut expected = kafka.clone();
     if let Some(theirs) = expected["ok"]["aborted"].as_array_mut() {
         let ours = kseg["ok"]["aborted"].as_array();
@@ -220,7 +221,7 @@ fn part(value: Option<&Value>) -> String {
     value.map_or_else(|| "nothing".to_owned(), short)
 }
 
-/// A value, cut to what fits on a line.
+/// Formats a value, truncated to fit on a line.
 pub(crate) fn short(value: &Value) -> String {
     let text = value.to_string();
     match text.char_indices().nth(160) {
@@ -229,16 +230,13 @@ pub(crate) fn short(value: &Value) -> String {
     }
 }
 
-/// Bytes without the zeros at their end.
+/// Strips trailing zeros.
 fn trimmed(bytes: &[u8]) -> &[u8] {
     let end = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |at| at + 1);
     &bytes[..end]
 }
 
-/// The regular files of a folder with their contents.
-///
-/// # Errors
-/// The folder or a file cannot be read.
+/// Reads all regular files in a directory.
 fn contents(folder: &Path) -> Result<BTreeMap<String, Vec<u8>>, String> {
     let failed = |e: std::io::Error| format!("{}: {e}", folder.display());
     let mut out = BTreeMap::new();
@@ -252,18 +250,15 @@ fn contents(folder: &Path) -> Result<BTreeMap<String, Vec<u8>>, String> {
     Ok(out)
 }
 
-/// What differs between two folders: names, lengths, the first byte that differs.
-///
-/// # Errors
-/// A folder cannot be read.
-pub(crate) fn folders(kafka: &Path, kseg: &Path, focus: Focus) -> Result<Vec<String>, String> {
+/// Returns the differences between two directories: file names, lengths and the first differing byte.
+pub(crate) fn folders(kafka: &Path, kseg: &Path, rules: Rules) -> Result<Vec<String>, String> {
     let (theirs, ours) = (contents(kafka)?, contents(kseg)?);
     let names: BTreeSet<&String> = theirs.keys().chain(ours.keys()).collect();
     let mut found = Vec::new();
-    for name in names.into_iter().filter(|n| !focus.leaves_out(n)) {
+    for name in names.into_iter().filter(|n| !rules.leaves_out(n)) {
         match (theirs.get(name), ours.get(name)) {
-            (Some(a), Some(b)) if a == b || (a.len() == b.len() && focus.only_length(name, false)) => {}
-            (Some(a), Some(b)) if focus.without_zeros(name, false) && trimmed(a) == trimmed(b) => {}
+            (Some(a), Some(b)) if a == b || (a.len() == b.len() && rules.only_length(name, false)) => {}
+            (Some(a), Some(b)) if rules.without_zeros(name, false) && trimmed(a) == trimmed(b) => {}
             (Some(a), Some(b)) => {
                 let at = a.iter().zip(b).position(|(a, b)| a != b).unwrap_or(a.len().min(b.len()));
                 found.push(format!(
@@ -278,11 +273,11 @@ pub(crate) fn folders(kafka: &Path, kseg: &Path, focus: Focus) -> Result<Vec<Str
             }
         }
     }
-    if focus.kept_aside {
+    if rules.cut_files {
         for (name, bytes) in &theirs {
             let Some(log) = name.strip_suffix(".deleted").filter(|n| n.ends_with(".log")) else { continue };
             if ours.get(&format!("{log}.cut")) != Some(bytes) {
-                found.push(format!("file {log}: deleted by Kafka, and not kept aside by kseg"));
+                found.push(format!("file {log}: deleted by Kafka, but kseg has no matching .cut file"));
             }
         }
     }
@@ -293,16 +288,16 @@ pub(crate) fn folders(kafka: &Path, kseg: &Path, focus: Focus) -> Result<Vec<Str
 mod tests {
     use serde_json::json;
 
-    use super::{Focus, View, aborted_behind, answers, marks_in_gaps};
+    use super::{Rules, View, answers, marks_in_gaps, without_aborted_after};
 
-    const WHOLE: Focus = Focus {
+    const WHOLE: Rules = Rules {
         view: View::Whole,
         stale_entries: false,
-        kept_aside: false,
-        zeros_behind: false,
+        cut_files: false,
+        trailing_zeros: false,
         lookups: false,
     };
-    const WITHOUT: Focus = Focus { view: View::WithoutProducers, ..WHOLE };
+    const WITHOUT: Rules = Rules { view: View::WithoutProducers, ..WHOLE };
 
     #[test]
     fn message_texts_may_differ_and_classes_may_not() {
@@ -334,10 +329,10 @@ mod tests {
     }
 
     #[test]
-    fn zeros_behind_an_open_file_count_only_where_no_space_is_taken_ahead() {
+    fn trailing_zeros_are_ignored_only_with_preallocation() {
         let files = |name: &str, bytes: &[u8]| json!({"ok": [{"file": name, "size": bytes.len(), "crc32c": crc32c::crc32c(bytes)}]});
-        let ahead = Focus { zeros_behind: true, ..WHOLE };
-        for (name, focus, open, differ) in [
+        let ahead = Rules { trailing_zeros: true, ..WHOLE };
+        for (name, rules, open, differ) in [
             ("0.log", ahead, true, false),
             ("0.log.deleted", ahead, false, false),
             ("0.log", ahead, false, true),
@@ -345,18 +340,18 @@ mod tests {
             ("0.log", WHOLE, true, true),
         ] {
             for (kafka, kseg) in [(&b"ab\0\0"[..], &b"ab"[..]), (b"ab", b"ab\0"), (b"", b"\0")] {
-                let found = answers("files", &files(name, kafka), &files(name, kseg), focus, open);
+                let found = answers("files", &files(name, kafka), &files(name, kseg), rules, open);
                 assert_eq!(!found.is_empty(), differ, "{name}, open: {open}");
             }
-            let found = answers("files", &files(name, b"ab\0"), &files(name, b"ac"), focus, open);
+            let found = answers("files", &files(name, b"ab\0"), &files(name, b"ac"), rules, open);
             assert!(!found.is_empty(), "other bytes are never taken for zeros");
         }
     }
 
     #[test]
-    fn a_mark_in_a_gap_may_stay_and_any_other_one_may_not() {
+    fn watermarks_may_differ_only_by_a_gap() {
         // Batches at 0 to 4 and 10 to 14.
-        let behind =
+        let next_batch =
             |offset: i64| [(4, 0), (14, 10)].iter().find(|(last, _)| *last >= offset).map(|(_, b)| *b);
         let answer =
             |high: i64, stable: Option<i64>| json!({"ok": {"highWatermark": high, "firstUnstable": stable}});
@@ -371,13 +366,13 @@ mod tests {
             ((20, None), (15, None), false),
         ] {
             let (kafka, kseg) = (answer(kafka.0, kafka.1), answer(kseg.0, kseg.1));
-            let expected = marks_in_gaps(&kafka, &kseg, behind);
+            let expected = marks_in_gaps(&kafka, &kseg, next_batch);
             assert_eq!(answers("state", &expected, &kseg, WHOLE, true).is_empty(), agree, "{kafka} {kseg}");
         }
     }
 
     #[test]
-    fn aborted_transactions_behind_a_read_may_be_named_and_any_other_one_must() {
+    fn only_aborted_transactions_after_the_read_are_optional() {
         for (kafka, kseg, agree) in [
             (json!([[1, 2], [3, 10]]), json!([[1, 2]]), true),
             (json!([[1, 2], [3, 9]]), json!([[1, 2]]), false),
@@ -388,7 +383,7 @@ mod tests {
             (json!(null), json!(null), true),
         ] {
             let (kafka, kseg) = (json!({"ok": {"aborted": kafka}}), json!({"ok": {"aborted": kseg}}));
-            let expected = aborted_behind(&kafka, &kseg, 10);
+            let expected = without_aborted_after(&kafka, &kseg, 10);
             assert_eq!(answers("read", &expected, &kseg, WHOLE, true).is_empty(), agree, "{kafka} {kseg}");
         }
     }

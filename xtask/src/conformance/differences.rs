@@ -1,11 +1,11 @@
-//! The table of `kafka/differences.md` as the comparison reads it, and which stories are held.
+//! The stories that must match Kafka, and the exceptions that `kafka/differences.md` allows.
 //!
-//! A story that is not listed here is run all the same, and reported when it agrees, so that it can be added.
+//! An unlisted story still runs. If it matches, the output suggests adding it.
 
 use super::compare::View;
 
-/// Error classes that are accidents of the JVM (row 16): that kseg refuses too is all that is asked.
-pub(crate) const ACCIDENTS: &[&str] = &[
+/// Error classes that are JVM artifacts (row 16). kseg must fail too, with any class.
+pub(crate) const JVM_ARTIFACTS: &[&str] = &[
     "OutOfMemoryError",
     "BufferUnderflowException",
     "NegativeArraySizeException",
@@ -15,8 +15,8 @@ pub(crate) const ACCIDENTS: &[&str] = &[
     "SnappyError",
 ];
 
-/// Stories whose every answer and every file agree with Kafka's.
-pub(crate) const HELD: &[&str] = &[
+/// Stories whose responses and files must all match Kafka's.
+pub(crate) const REQUIRED: &[&str] = &[
     "aborted-bound",
     "append-empty",
     "clean-full-map",
@@ -82,63 +82,64 @@ pub(crate) const HELD: &[&str] = &[
     "verification",
 ];
 
-/// Stories that agree in all but the producers: after a crash Kafka reads the last segment again behind its snapshot, which
-/// tells of one batch a producer; after an orderly stop kseg reads it behind the one before.
-pub(crate) const HELD_WITHOUT_PRODUCERS: &[&str] = &["recover-clean-torn-tail"];
+/// Stories that must match except for producer state. After a crash, Kafka replays the last segment from its
+/// snapshot, which stores one batch per producer. After a clean shutdown, kseg replays it from the previous
+/// snapshot.
+pub(crate) const REQUIRED_WITHOUT_PRODUCERS: &[&str] = &["recover-clean-torn-tail"];
 
-/// Stories that need an operation that is not there at all: not run, only their folders are opened.
+/// Stories that need an unsupported operation. They do not run, but their recorded directories are opened.
 pub(crate) const NOT_RUN: &[&str] = &[];
 
-/// How much of a story is held, if any of it is.
-pub(crate) fn held(story: &str) -> Option<View> {
-    if HELD.contains(&story) {
+/// Returns how much of a story must match, or `None` if it is unlisted.
+pub(crate) fn required(story: &str) -> Option<View> {
+    if REQUIRED.contains(&story) {
         Some(View::Whole)
-    } else if HELD_WITHOUT_PRODUCERS.contains(&story) {
+    } else if REQUIRED_WITHOUT_PRODUCERS.contains(&story) {
         Some(View::WithoutProducers)
     } else {
         None
     }
 }
 
-/// A story whose answers are meant to be those of another one, from the line after its last `damage` on.
+/// A story that must produce another story's responses after its last `damage` operation.
 #[derive(Debug)]
-pub(crate) struct Instead {
+pub(crate) struct Substitution {
     /// The row of `kafka/differences.md`.
     pub(crate) row: u32,
     pub(crate) story: &'static str,
-    /// The story that Kafka answers as kseg answers this one.
+    /// The story that provides the expected responses.
     pub(crate) answers_of: &'static str,
-    /// The recovery point that `open` and `state` show, which is another one after a clean stop.
+    /// The expected recovery point in `open` and `state`, which differs after a clean shutdown.
     pub(crate) recovery_point: i64,
 }
 
-/// Rows 1, 2 and 4: after a clean stop, kseg finds and mends what Kafka mends only after a crash.
-pub(crate) const INSTEAD: &[Instead] = &[
-    Instead {
+/// Rows 1, 2 and 4: kseg repairs damage after a clean shutdown that Kafka repairs only after a crash.
+pub(crate) const SUBSTITUTIONS: &[Substitution] = &[
+    Substitution {
         row: 1,
         story: "recover-clean-zero-tail",
         answers_of: "recover-crash-zero-tail",
         recovery_point: 18,
     },
-    Instead {
+    Substitution {
         row: 2,
         story: "recover-clean-torn-tail",
         answers_of: "recover-crash-torn-tail",
         recovery_point: 16,
     },
-    Instead {
+    Substitution {
         row: 4,
         story: "recover-clean-garbage-index",
         answers_of: "recover-crash-garbage-index",
         recovery_point: 18,
     },
-    Instead {
+    Substitution {
         row: 4,
         story: "recover-clean-garbage-timeindex",
         answers_of: "recover-crash-garbage-timeindex",
         recovery_point: 18,
     },
-    Instead {
+    Substitution {
         row: 4,
         story: "recover-clean-short-index",
         answers_of: "recover-crash-short-index",
@@ -146,38 +147,39 @@ pub(crate) const INSTEAD: &[Instead] = &[
     },
 ];
 
-/// Row 3: stories in which Kafka deletes segments behind damage that kseg keeps aside.
-pub(crate) const KEPT_ASIDE: &[&str] = &["recover-crash-flipped-byte", "recover-crash-flipped-early"];
+/// Row 3: stories in which Kafka deletes the segments after the damage, and kseg saves them as `.cut` files.
+pub(crate) const CUT_FILES: &[&str] = &["recover-crash-flipped-byte", "recover-crash-flipped-early"];
 
-/// Row 15: what lies behind the entries of an index of an open or abandoned log. Stories in which Kafka leaves old
-/// entries there. Random stories are compared like that too.
+/// Row 15: stories in which Kafka leaves stale entries in the index of an open or abandoned log. The same
+/// exception applies to all random stories.
 pub(crate) const STALE_INDEX_BYTES: &[&str] = &["truncate"];
 
-/// Stories in which Kafka's lookups leave traces that kseg's do not. Row 6: a mark comes to lie in a gap between batches, where
-/// kseg's stays and Kafka's moves to the batch behind the gap; in random stories where a segment begins with a gap and the log
-/// start moves to its base. Row 32: a committed read that ends where an index entry is.
+/// Stories in which Kafka's lookups have side effects: a watermark is in an offset gap (row 6), or a
+/// committed read ends at an index entry (row 32). The same exception applies to all random stories.
 pub(crate) const LOOKUPS: &[&str] = &["aborted-bound", "marks-in-gaps"];
 
 #[cfg(test)]
 mod tests {
-    use super::{HELD, HELD_WITHOUT_PRODUCERS, INSTEAD, KEPT_ASIDE, LOOKUPS, NOT_RUN, STALE_INDEX_BYTES};
+    use super::{
+        CUT_FILES, LOOKUPS, NOT_RUN, REQUIRED, REQUIRED_WITHOUT_PRODUCERS, STALE_INDEX_BYTES, SUBSTITUTIONS,
+    };
     use crate::conformance::story;
 
     #[test]
     fn every_story_that_is_named_exists() {
-        let lists = [HELD, HELD_WITHOUT_PRODUCERS, KEPT_ASIDE, LOOKUPS, NOT_RUN, STALE_INDEX_BYTES];
+        let lists = [REQUIRED, REQUIRED_WITHOUT_PRODUCERS, CUT_FILES, LOOKUPS, NOT_RUN, STALE_INDEX_BYTES];
         let named = lists.into_iter().flatten().copied();
-        let instead = INSTEAD.iter().flat_map(|i| [i.story, i.answers_of]);
+        let substitution = SUBSTITUTIONS.iter().flat_map(|i| [i.story, i.answers_of]);
         let there = story::names().unwrap();
-        for name in named.chain(instead) {
-            assert!(there.iter().any(|n| n == name), "no story {name}");
+        for name in named.chain(substitution) {
+            assert!(there.iter().any(|n| n == name), "unknown story {name}");
         }
     }
 
     #[test]
-    fn every_row_that_is_named_stands_in_the_table() {
+    fn every_referenced_row_exists() {
         let table = std::fs::read_to_string(story::harness().join("differences.md")).unwrap();
-        for row in INSTEAD.iter().map(|i| i.row).chain([3, 6, 15, 16, 29, 30, 32]) {
+        for row in SUBSTITUTIONS.iter().map(|i| i.row).chain([3, 6, 15, 16, 29, 30, 32]) {
             assert!(table.contains(&format!("\n| {row} | ")), "no row {row}");
         }
     }

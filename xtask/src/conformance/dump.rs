@@ -1,20 +1,20 @@
-//! Kafka's dump tool: over folders that kseg wrote it must find nothing wrong, and over those and Kafka's own folders
-//! `kseg compat dump-log` must print the same lines.
+//! Checks that Kafka's dump tool finds no errors in kseg's files, and that `kseg compat dump-log` prints the
+//! same output for both kseg's and Kafka's files.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 
 use super::compare::View;
-use super::differences::HELD;
-use super::folders::copied;
-use super::golden::{partitions, temporary};
+use super::differences::REQUIRED;
+use super::folders::copy_dir;
+use super::golden::{partitions, temp_dir};
 use super::oracle::kafka;
 use super::story::{self, Story};
 use crate::{Outcome, shell, workspace};
 
-/// Each way of asking, by the options besides the files.
-const WAYS: &[&[&str]] = &[
+/// The option sets to compare.
+const OPTION_SETS: &[&[&str]] = &[
     &[],
     &["--deep-iteration"],
     &["--print-data-log"],
@@ -23,11 +23,11 @@ const WAYS: &[&[&str]] = &[
     &["--index-sanity-check"],
 ];
 
-/// Those that look for what is wrong.
+/// The option sets that validate files.
 const CHECKS: &[&[&str]] = &[&["--deep-iteration"], &["--verify-index-only"], &["--index-sanity-check"]];
 
-/// What the tool writes to standard error when an index disagrees with its log.
-const WRONG: &[&str] = &[
+/// Fragments that the tool prints to standard error when an index does not match its log.
+const ERROR_PATTERNS: &[&str] = &[
     "Mismatches in",
     "Found timestamp mismatch",
     "Found out of order timestamp",
@@ -35,50 +35,46 @@ const WRONG: &[&str] = &[
     "Exception",
 ];
 
-/// Stories whose golden folders hold damage on purpose: the tool ends at the first of it.
+/// The prefix of stories with deliberately damaged files, at which the tool would stop.
 const DAMAGED: &str = "recover-";
 
-/// # Errors
-/// Findings of Kafka's tool, and lines that differ.
+/// Runs both tools on the files of the stories and reports all differences.
 pub(crate) fn run() -> Outcome {
-    let kseg = built()?;
-    let folder = temporary()?;
+    let kseg = build_kseg()?;
+    let folder = temp_dir()?;
     let ours = folder.path().join("kseg");
-    for name in HELD {
+    for name in REQUIRED {
         let story = Story::load(name)?;
         let place = ours.join(name);
         fs::create_dir_all(&place).map_err(|e| format!("{}: {e}", place.display()))?;
-        // What differs in the answers is told where stories are compared.
+        // The story comparison reports differences in the responses.
         story.play(&place, &story.expected(story.golden_answers()?)?, View::Whole)?;
     }
-    // Copies: the tool may write to what it reads.
+    // Use copies, because the tool may modify its input.
     let theirs = folder.path().join("kafka");
     for name in story::names()?.iter().filter(|n| !n.starts_with(DAMAGED)) {
         for partition in partitions(&story::harness().join("golden").join(name))? {
-            copied(&partition, &theirs.join(name).join(partition.file_name().unwrap_or_default()))?;
+            copy_dir(&partition, &theirs.join(name).join(partition.file_name().unwrap_or_default()))?;
         }
     }
     let mut wrong = Vec::new();
     for (whose, place) in [("kseg", &ours), ("Kafka", &theirs)] {
         let files = files(place)?;
-        for way in WAYS {
+        for way in OPTION_SETS {
             compare(&kseg, whose, &files, way, &mut wrong)?;
         }
-        println!("dump   {} files of {whose}, {} ways", files.len(), WAYS.len());
+        println!("dump   {} files written by {whose}, {} option sets", files.len(), OPTION_SETS.len());
     }
     if wrong.is_empty() { Ok(()) } else { Err(wrong.join("\n  ")) }
 }
 
-/// The tool `kseg`, built.
-///
-/// # Errors
-/// It does not build.
-pub(crate) fn built() -> Result<PathBuf, String> {
+/// Builds the `kseg` binary and returns its path.
+pub(crate) fn build_kseg() -> Result<PathBuf, String> {
     shell::run(&mut shell::cargo(["build", "-p", "kseg"]))?;
     Ok(workspace::load()?.target.join("debug/kseg"))
 }
 
-/// All files of the kinds that the tool knows and kseg prints, below a folder of stories.
+/// Lists the files to dump in a directory of stories.
 fn files(place: &Path) -> Result<Vec<String>, String> {
     let mut out = Vec::new();
     for story in partitions(place)? {
@@ -89,8 +85,8 @@ fn files(place: &Path) -> Result<Vec<String>, String> {
     Ok(out)
 }
 
-/// Those of one partition. A time index whose offset index nobody has opened yet is left out: Kafka's tool looks its entries
-/// up there, and fails to make that file.
+/// Lists a partition's files to dump. Omits a time index whose offset index does not exist yet, because
+/// Kafka's tool fails on it.
 fn known_files(partition: &Path) -> Result<Vec<String>, String> {
     let entries = fs::read_dir(partition).map_err(|e| format!("{}: {e}", partition.display()))?;
     let mut names: Vec<PathBuf> = entries.filter_map(Result::ok).map(|e| e.path()).collect();
@@ -102,11 +98,8 @@ fn known_files(partition: &Path) -> Result<Vec<String>, String> {
     Ok(names.iter().filter(|p| known(p)).map(|p| p.to_string_lossy().into_owned()).collect())
 }
 
-/// Whether Kafka's tool finds nothing wrong in the partitions of a data directory.
-///
-/// # Errors
-/// What it finds.
-pub(super) fn sound(data: &Path) -> Outcome {
+/// Validates every partition of a data directory with Kafka's tool.
+pub(super) fn validate(data: &Path) -> Outcome {
     let mut files = Vec::new();
     for partition in partitions(data)? {
         files.extend(known_files(&partition)?);
@@ -115,11 +108,11 @@ pub(super) fn sound(data: &Path) -> Outcome {
         let mut tool = kafka(["dump", "--files", &files.join(",")]);
         let done = output(tool.args(*way))?;
         let said = String::from_utf8_lossy(&done.stderr).into_owned();
-        let wrong = said.lines().find(|line| WRONG.iter().any(|w| line.contains(w)));
+        let wrong = said.lines().find(|line| ERROR_PATTERNS.iter().any(|w| line.contains(w)));
         if wrong.is_some() || !done.status.success() {
             let line = wrong.or_else(|| said.lines().last()).unwrap_or_default();
             return Err(format!(
-                "{}, {way:?}: Kafka's tool ends with {}: {line}",
+                "{}, {way:?}: Kafka's tool exited with {}: {line}",
                 data.display(),
                 done.status
             ));
@@ -134,20 +127,20 @@ fn compare(kseg: &Path, whose: &str, files: &[String], way: &[&str], wrong: &mut
     ours.args(["compat", "dump-log", "--files", &list]).args(way);
     let mut theirs = kafka(["dump", "--files", &list]);
     theirs.args(way);
-    // kseg first: Kafka's tool may mend what it reads.
+    // Run kseg first, because Kafka's tool may repair its input.
     let (ours, theirs) = (output(&mut ours)?, output(&mut theirs)?);
     let label = format!("files of {whose}, {way:?}");
     let complaints = String::from_utf8_lossy(&theirs.stderr).into_owned();
-    let complaint = complaints.lines().find(|l| WRONG.iter().any(|w| l.contains(w)));
+    let complaint = complaints.lines().find(|l| ERROR_PATTERNS.iter().any(|w| l.contains(w)));
     if whose == "kseg"
         && let Some(line) = complaint
     {
-        wrong.push(format!("{label}: Kafka's tool finds: {line}"));
+        wrong.push(format!("{label}: Kafka's tool reported: {line}"));
     }
     if ours.status.success() != theirs.status.success() {
         let own = String::from_utf8_lossy(&ours.stderr).into_owned();
         wrong.push(format!(
-            "{label}: Kafka's tool ends with {} ({}), kseg with {} ({})",
+            "{label}: Kafka's tool exited with {} ({}), kseg with {} ({})",
             theirs.status,
             complaint.unwrap_or_default(),
             ours.status,
@@ -167,7 +160,7 @@ fn output(command: &mut Command) -> Result<Output, String> {
         .map_err(|e| format!("{}: {e}", command.get_program().to_string_lossy()))
 }
 
-/// The first line that differs, below the file that it is about.
+/// Describes the first differing line and names the file being dumped.
 fn first_difference(kafka: &[u8], kseg: &[u8]) -> String {
     let lines = |bytes: &[u8]| String::from_utf8_lossy(bytes).lines().map(str::to_owned).collect::<Vec<_>>();
     let (theirs, ours) = (lines(kafka), lines(kseg));

@@ -1,19 +1,16 @@
-//! Folders that Kafka wrote: each is opened by kseg, as after a clean stop and as after a crash, and read from its first
-//! offset to its last; the batches must be those that stand in its files.
+//! Opens each partition that Kafka wrote, with and without crash recovery. Reading the whole log must return
+//! the batches stored in its files.
 
 use std::fs;
 use std::path::Path;
 
 use serde_json::{Value, json};
 
-use super::golden::{partitions, temporary};
+use super::golden::{partitions, temp_dir};
 use super::story;
 use crate::replay::{self, Replay};
 
-/// Opens the golden folders of one story.
-///
-/// # Errors
-/// A folder cannot be copied.
+/// Checks the recorded partitions of one story and returns the differences.
 pub(crate) fn open(name: &str) -> Result<Vec<String>, String> {
     let mut found = Vec::new();
     for partition in partitions(&story::harness().join("golden").join(name))? {
@@ -27,25 +24,25 @@ pub(crate) fn open(name: &str) -> Result<Vec<String>, String> {
     Ok(found)
 }
 
-/// Opens a copy of `partition` and compares what it reads with what stands in the files.
+/// Opens a copy of `partition` and compares the batches read with those in the files.
 fn read(partition: &Path, clean: bool) -> Result<Vec<String>, String> {
-    let expected = standing(partition, !clean)?;
-    let folder = temporary()?;
+    let expected = stored_batches(partition, !clean)?;
+    let folder = temp_dir()?;
     let name = partition.file_name().unwrap_or_default();
     let copy = folder.path().join(name);
-    copied(partition, &copy)?;
+    copy_dir(partition, &copy)?;
 
     let mut replay = Replay::new()?;
-    replay.ground().take(folder.path())?;
+    replay.storage().import(folder.path())?;
     let mut ask = |op: Value| replay.answer(&op.to_string()).unwrap_or(Value::Null);
     let opened = ask(json!({
         "op": "open", "dir": copy.to_string_lossy(), "clean": clean, "now": 1_700_000_000_000_i64,
-        // None is known; after a clean stop nothing is recovered all the same.
+        // The recovery point is unknown. A clean open skips recovery regardless.
         "recoveryPoint": 0,
         "config": {"segment.bytes": "1048576", "segment.index.bytes": "8192", "index.interval.bytes": "256"},
     }));
     let (Some(mut at), Some(end)) = (number(&opened, "/ok/logStart"), number(&opened, "/ok/logEnd")) else {
-        return Ok(vec![format!("does not open: {opened}")]);
+        return Ok(vec![format!("cannot open the log: {opened}")]);
     };
     let start = at;
     let mut seen = Vec::new();
@@ -70,16 +67,16 @@ fn read(partition: &Path, clean: bool) -> Result<Vec<String>, String> {
         expected.into_iter().filter(|b| number(b, "/lastOffset").is_some_and(|l| l >= start)).collect();
     let seen: Vec<Value> = seen.into_iter().map(without_position).collect();
     if seen.len() != expected.len() {
-        wrong.push(format!("{} batches stand in the files, {} are read", expected.len(), seen.len()));
+        wrong.push(format!("the files contain {} batches, but {} were read", expected.len(), seen.len()));
     } else if let Some(n) = (0..seen.len()).find(|n| seen[*n] != expected[*n]) {
-        wrong.push(format!("batch {n} reads as {}, and is {}", seen[n], expected[n]));
+        wrong.push(format!("batch {n} was read as {}, expected {}", seen[n], expected[n]));
     }
     Ok(wrong)
 }
 
-/// The batches that stand in the segments of a folder, in order of offsets. After a crash, those before the first that
-/// is not whole and right; otherwise of each segment those before the first that is no batch at all.
-fn standing(partition: &Path, crashed: bool) -> Result<Vec<Value>, String> {
+/// Returns the stored batches in offset order. With `crashed`, the log ends at the first incomplete or
+/// invalid batch. Otherwise each segment ends where parsing fails.
+fn stored_batches(partition: &Path, crashed: bool) -> Result<Vec<Value>, String> {
     let mut names: Vec<_> = fs::read_dir(partition)
         .and_then(|entries| entries.map(|e| e.map(|e| e.path())).collect::<Result<Vec<_>, _>>())
         .map_err(|e| format!("{}: {e}", partition.display()))?;
@@ -113,17 +110,14 @@ fn number(value: &Value, pointer: &str) -> Option<i64> {
     value.pointer(pointer).and_then(Value::as_i64)
 }
 
-/// Copies the files of a folder into a new one.
-///
-/// # Errors
-/// A file cannot be read or written.
-pub(crate) fn copied(from: &Path, to: &Path) -> Result<(), String> {
+/// Copies the regular files of a directory into a new directory.
+pub(crate) fn copy_dir(from: &Path, to: &Path) -> Result<(), String> {
     let failed = |e: std::io::Error| format!("{} to {}: {e}", from.display(), to.display());
     fs::create_dir_all(to).map_err(failed)?;
     for entry in fs::read_dir(from).map_err(failed)? {
         let path = entry.map_err(failed)?.path();
         if let Some(name) = path.file_name().filter(|_| path.is_file()) {
-            // Written anew, so that a read-only original makes no read-only copy.
+            // `fs::copy` would preserve read-only permissions.
             fs::write(to.join(name), fs::read(&path).map_err(failed)?).map_err(failed)?;
         }
     }

@@ -1,4 +1,4 @@
-//! The part of the comparison that needs no Java: recorded answers, recorded folders.
+//! Compares kseg with Kafka's recorded responses and directories. Does not need Java.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -6,31 +6,31 @@ use std::path::{Path, PathBuf};
 use serde_json::Value;
 
 use super::compare::{self, View};
-use super::differences::{NOT_RUN, held};
+use super::differences::{NOT_RUN, required};
 use super::folders;
 use super::story::{self, Story};
 
-/// What became of one story.
+/// The result of one story.
 #[derive(Debug)]
 pub(crate) struct Verdict {
-    /// How much of it is held; `None` where nothing is.
-    pub(crate) held: Option<View>,
-    /// What differs under that view; for a story that is not held, under the widest view that was tried.
+    /// How much of the story must match, or `None` if it is unlisted.
+    pub(crate) required: Option<View>,
+    /// The differences under the widest view.
     pub(crate) found: Vec<String>,
-    /// The widest view under which it agrees.
+    /// The widest view under which the story matches.
     pub(crate) agrees: Option<View>,
 }
 
 impl Verdict {
     pub(crate) fn failed(&self) -> bool {
-        self.held.is_some() && self.agrees.is_none()
+        self.required.is_some() && self.agrees.is_none()
     }
 }
 
-/// Plays one story against Kafka's recorded answers.
+/// Replays one story against Kafka's recorded responses.
 ///
 /// # Errors
-/// The harness is not complete, or a temporary folder cannot be had.
+/// The recorded data is incomplete, or a temporary directory cannot be created.
 pub(crate) fn story(name: &str) -> Result<Verdict, String> {
     let story = Story::load(name)?;
     let kafka = story.golden_answers()?;
@@ -38,26 +38,26 @@ pub(crate) fn story(name: &str) -> Result<Verdict, String> {
     verdict(&story, &expected, &story.expected_folders())
 }
 
-/// Plays a story under each view until it agrees, the widest first; one that is held wholly under that view only.
+/// Replays a story under each permitted view, widest first, until it matches.
 ///
 /// # Errors
 /// As for [`story()`].
 pub(crate) fn verdict(story: &Story, expected: &[Value], left: &Path) -> Result<Verdict, String> {
-    let held = held(&story.name);
+    let required = required(&story.name);
     let views: &[View] =
-        if held == Some(View::Whole) { &[View::Whole] } else { &[View::Whole, View::WithoutProducers] };
+        if required == Some(View::Whole) { &[View::Whole] } else { &[View::Whole, View::WithoutProducers] };
     let mut widest = None;
     for view in views {
         let found = differences(story, expected, left, *view)?;
         if found.is_empty() {
-            return Ok(Verdict { held, found: widest.unwrap_or_default(), agrees: Some(*view) });
+            return Ok(Verdict { required, found: widest.unwrap_or_default(), agrees: Some(*view) });
         }
         widest.get_or_insert(found);
     }
-    Ok(Verdict { held, found: widest.unwrap_or_default(), agrees: None })
+    Ok(Verdict { required, found: widest.unwrap_or_default(), agrees: None })
 }
 
-/// Plays a story under one view: what differs in the answers and in the folders that are left.
+/// Replays a story under one view and returns the differences in its responses and files.
 ///
 /// # Errors
 /// As for [`story()`].
@@ -67,7 +67,7 @@ pub(super) fn differences(
     left: &Path,
     view: View,
 ) -> Result<Vec<String>, String> {
-    let folder = temporary()?;
+    let folder = temp_dir()?;
     let mut found = story.play(folder.path(), expected, view)?;
     found.extend(left_folders(story, left, folder.path(), view)?);
     Ok(found)
@@ -83,16 +83,13 @@ fn left_folders(story: &Story, kafka: &Path, kseg: &Path, view: View) -> Result<
             found.push(format!("{}: no folder {}", story.name, name.to_string_lossy()));
             continue;
         }
-        let differ = compare::folders(&partition, &ours, story.focus(view))?;
+        let differ = compare::folders(&partition, &ours, story.rules(view))?;
         found.extend(differ.into_iter().map(|d| format!("{}: {}/{d}", story.name, name.to_string_lossy())));
     }
     Ok(found)
 }
 
-/// The sub-folders of a folder, sorted.
-///
-/// # Errors
-/// It cannot be read.
+/// Returns the subdirectories, sorted.
 pub(crate) fn partitions(folder: &Path) -> Result<Vec<PathBuf>, String> {
     let failed = |e: std::io::Error| format!("{}: {e}", folder.display());
     let mut out = Vec::new();
@@ -106,35 +103,32 @@ pub(crate) fn partitions(folder: &Path) -> Result<Vec<PathBuf>, String> {
     Ok(out)
 }
 
-/// A folder that goes away with its handle.
-///
-/// # Errors
-/// It cannot be made.
-pub(crate) fn temporary() -> Result<tempfile::TempDir, String> {
+/// Creates a directory that is deleted on drop.
+pub(crate) fn temp_dir() -> Result<tempfile::TempDir, String> {
     tempfile::Builder::new()
         .prefix("kseg-conformance-")
         .tempdir()
         .map_err(|e| format!("temporary folder: {e}"))
 }
 
-/// Runs every story, or the one named, and opens every golden folder. Prints a line a story.
+/// Runs every story, or only the named one, and opens its recorded directories. Prints one line per story.
 ///
 /// # Errors
-/// What differs in the stories that are held, and in the folders.
+/// A required story or a recorded directory does not match.
 pub(crate) fn run(only: Option<&str>) -> Result<(), String> {
     let names: Vec<String> = story::names()?.into_iter().filter(|n| only.is_none_or(|o| o == n)).collect();
     if names.is_empty() {
-        return Err(format!("no story {}", only.unwrap_or_default()));
+        return Err(format!("unknown story {}", only.unwrap_or_default()));
     }
     let mut failed = Vec::new();
-    let mut held = 0;
+    let mut required = 0;
     for name in &names {
         if NOT_RUN.contains(&name.as_str()) {
-            println!("golden {name:<34} not run: needs an operation that is not there yet");
+            println!("golden {name:<34} not run: needs an unsupported operation");
         } else {
             let verdict = story(name)?;
-            held += u32::from(verdict.held.is_some());
-            println!("golden {name:<34} {}{}", told(&verdict), story::instead(name));
+            required += u32::from(verdict.required.is_some());
+            println!("golden {name:<34} {}{}", summary(&verdict), story::substitution_note(name));
             if verdict.failed() {
                 failed.extend(verdict.found.clone());
             } else if only.is_some() {
@@ -143,7 +137,11 @@ pub(crate) fn run(only: Option<&str>) -> Result<(), String> {
         }
         failed.extend(folders::open(name)?);
     }
-    println!("golden: {held} of {} stories held, {} folders opened", names.len(), names.len());
+    println!(
+        "golden: {required} of {} stories required to match, {} folders opened",
+        names.len(),
+        names.len()
+    );
     if failed.is_empty() {
         Ok(())
     } else {
@@ -151,31 +149,31 @@ pub(crate) fn run(only: Option<&str>) -> Result<(), String> {
     }
 }
 
-/// A verdict in words.
-pub(crate) fn told(verdict: &Verdict) -> String {
+/// Formats a verdict for the output.
+pub(crate) fn summary(verdict: &Verdict) -> String {
     let view = |v: &View| match v {
-        View::Whole => "agrees",
-        View::WithoutProducers => "agrees but for producers",
+        View::Whole => "matches",
+        View::WithoutProducers => "matches except for producer state",
     };
-    match (&verdict.held, &verdict.agrees) {
-        (Some(held), Some(v)) if held == v => view(v).to_owned(),
-        (Some(_), Some(v)) => format!("{}, which is more than the list says: change it there", view(v)),
+    match (&verdict.required, &verdict.agrees) {
+        (Some(required), Some(v)) if required == v => view(v).to_owned(),
+        (Some(_), Some(v)) => format!("{}; move it to REQUIRED in differences.rs", view(v)),
         (Some(_), None) => format!("DIFFERS in {} places", verdict.found.len()),
-        (None, Some(v)) => format!("{}, and is not in the list of stories held: add it", view(v)),
-        (None, None) => format!("not held; differs in {} places", verdict.found.len()),
+        (None, Some(v)) => format!("{}, but is unlisted; add it to differences.rs", view(v)),
+        (None, None) => format!("not required; differs in {} places", verdict.found.len()),
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::story;
-    use crate::conformance::differences::{HELD, HELD_WITHOUT_PRODUCERS};
+    use crate::conformance::differences::{REQUIRED, REQUIRED_WITHOUT_PRODUCERS};
     use crate::conformance::{folders, story as stories};
 
     #[test]
-    fn held_stories_have_kafkas_answers_and_files() {
+    fn required_stories_match_kafka() {
         let mut found = Vec::new();
-        for name in HELD.iter().chain(HELD_WITHOUT_PRODUCERS) {
+        for name in REQUIRED.iter().chain(REQUIRED_WITHOUT_PRODUCERS) {
             let verdict = story(name).unwrap();
             if verdict.failed() {
                 found.extend(verdict.found);

@@ -1,4 +1,4 @@
-//! The part of the comparison that needs Java.
+//! Compares kseg with a running Kafka. Needs Java.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, PoisonError};
@@ -7,37 +7,34 @@ use std::thread;
 use serde_json::Value;
 
 use super::differences::NOT_RUN;
-use super::golden::{Verdict, temporary, told, verdict};
+use super::golden::{Verdict, summary, temp_dir, verdict};
 use super::oracle::{Oracle, kafka};
 use super::story::{self, Story};
-use super::{Asked, broker, dump, random};
+use super::{Selection, broker, dump, random};
 use crate::{Outcome, shell};
 
-/// Stories at a time: one waits for its oracle while the other works.
-const SIDE_BY_SIDE: usize = 2;
+/// The number of concurrent stories. One can run while the other waits for Kafka.
+const JOBS: usize = 2;
 
-/// One folder that both clean for so many random stories.
-const FOLDERS_OF: u64 = 8;
+/// The number of random stories per `same-folder` comparison.
+const STORIES_PER_FOLDER: u64 = 8;
 
-/// What the live part consists of.
+/// The values of `--part`.
 pub(crate) const PARTS: &[&str] = &["stories", "random", "same-folder", "dump-tool", "broker"];
 
-/// Every story, or one; without a name also the dump tool and the broker.
-///
-/// # Errors
-/// What differs, and what did not run.
-pub(crate) fn run(asked: &Asked) -> Outcome {
-    let only = asked.story.as_deref();
-    let wanted = |part: &str| asked.part.as_deref().is_none_or(|p| p == part);
+/// Runs the selected live checks and reports all differences.
+pub(crate) fn run(selection: &Selection) -> Outcome {
+    let only = selection.story.as_deref();
+    let wanted = |part: &str| selection.part.as_deref().is_none_or(|p| p == part);
     println!("live: {}", shell::output(&mut kafka(["build"]))?.trim());
     let mut failed = Vec::new();
     let names: Vec<String> = story::names()?
         .into_iter()
         .filter(|n| wanted("stories") && only.is_none_or(|o| o == n) && !NOT_RUN.contains(&n.as_str()))
         .collect();
-    for (name, verdict) in names.iter().zip(side_by_side(&names, |name| put_to_both(name))) {
+    for (name, verdict) in names.iter().zip(parallel_map(&names, |name| replay_on_both(name))) {
         let verdict = verdict?;
-        println!("live   {name:<34} {}{}", told(&verdict), story::instead(name));
+        println!("live   {name:<34} {}{}", summary(&verdict), story::substitution_note(name));
         if verdict.failed() {
             failed.extend(verdict.found);
         } else if only.is_some() {
@@ -47,21 +44,21 @@ pub(crate) fn run(asked: &Asked) -> Outcome {
     if only.is_none() {
         type Part<'a> = (&'a str, &'a dyn Fn() -> Outcome);
         let seeds = random::Seeds {
-            first: asked.seed,
-            count: asked.random,
+            first: selection.seed,
+            count: selection.random,
             steps: random::STEPS,
-            jobs: SIDE_BY_SIDE,
+            jobs: JOBS,
         };
-        let folders = random::Seeds { count: asked.random.div_ceil(FOLDERS_OF), ..seeds };
+        let folders = random::Seeds { count: selection.random.div_ceil(STORIES_PER_FOLDER), ..seeds };
         let parts: [Part<'_>; 4] = [
             ("random", &|| random::run(&seeds)),
             ("same-folder", &|| random::run_same_folder(&folders)),
             ("dump-tool", &|| dump::run()),
-            ("broker", &|| broker::run(asked.lines)),
+            ("broker", &|| broker::run(selection.lines)),
         ];
         for (what, run) in parts.into_iter().filter(|(what, _)| wanted(what)) {
             let outcome = run();
-            println!("live   {what:<34} {}", if outcome.is_ok() { "agrees" } else { "DIFFERS" });
+            println!("live   {what:<34} {}", if outcome.is_ok() { "matches" } else { "DIFFERS" });
             failed.extend(outcome.err());
         }
     }
@@ -72,12 +69,12 @@ pub(crate) fn run(asked: &Asked) -> Outcome {
     }
 }
 
-/// Applies `work` to each, a few at a time. Results in order.
-fn side_by_side<T: Sync, R: Send>(of: &[T], work: impl Fn(&T) -> R + Sync) -> Vec<R> {
+/// Applies `work` to the items in parallel and returns the results in order.
+fn parallel_map<T: Sync, R: Send>(of: &[T], work: impl Fn(&T) -> R + Sync) -> Vec<R> {
     let next = AtomicUsize::new(0);
     let done: Mutex<Vec<(usize, R)>> = Mutex::new(Vec::new());
     thread::scope(|scope| {
-        for _ in 0..SIDE_BY_SIDE {
+        for _ in 0..JOBS {
             scope.spawn(|| {
                 while let Some((n, one)) =
                     Some(next.fetch_add(1, Ordering::Relaxed)).and_then(|n| Some((n, of.get(n)?)))
@@ -93,10 +90,10 @@ fn side_by_side<T: Sync, R: Send>(of: &[T], work: impl Fn(&T) -> R + Sync) -> Ve
     done.into_iter().map(|(_, result)| result).collect()
 }
 
-/// Plays a story to Kafka in one folder, then to kseg in another.
-fn put_to_both(name: &str) -> Result<Verdict, String> {
+/// Replays a story on Kafka and then on kseg, in separate directories.
+fn replay_on_both(name: &str) -> Result<Verdict, String> {
     let story = Story::load(name)?;
-    let folder = temporary()?;
+    let folder = temp_dir()?;
     let place = folder.path().to_string_lossy().into_owned();
     let mut oracle = Oracle::start(&["replay"])?;
     let mut answers: Vec<Value> = Vec::new();

@@ -1,8 +1,8 @@
-//! `cargo xtask conformance`: kseg held against a real Kafka.
+//! `cargo xtask conformance`: compares kseg with Apache Kafka.
 //!
-//! Without Java: the recorded answers and folders under `kafka/` (module `golden`), which the tests of this package run
-//! too. With Java: the same stories put to a live Kafka, Kafka's dump tool over what kseg wrote, and a broker that
-//! adopts a folder of kseg's (module `live`). Where kseg means to differ stands in one table (module `differences`).
+//! A *story* is a test scenario: a sequence of replay operations. `golden` checks stories against the
+//! recordings in `kafka/`, and also runs in `cargo test`. `live` needs Java and uses Kafka's log classes, its
+//! dump tool and a broker. `differences` lists the deliberate exceptions.
 
 mod broker;
 mod broker_config;
@@ -26,47 +26,55 @@ use kseg_io_backends::BackendSpec;
 use crate::flags::Flags;
 use crate::{Outcome, shell};
 
-pub(crate) const ABOUT: &str = "compares kseg with Kafka: recorded answers and folders, then a live one
-  --story NAME       one story only (and nothing besides stories)
-  --random N         how many random stories (default 100)
-  --seed N           the number of the first of them (default 1)
-  --part NAME        one part of the live ones: stories, random, same-folder, dump-tool or broker
-  --lines N          how many lines a partition the broker is given, from the texts under /usr/share/doc
-                     (default: this workspace's own text)
-  --backend SPEC     kseg's side stands on this I/O backend (default std)
-  --skip-live        leaves out what needs Java
-  --only-live        leaves out what does not";
+pub(crate) const ABOUT: &str = "Compare kseg with Kafka's recorded results and with a running Kafka
+  --story NAME       Run only this story (a test scenario in xtask/kafka/stories)
+  --random N         Number of random stories (default 100)
+  --seed N           Seed of the first random story (default 1)
+  --part NAME        Run one live check: stories, random, same-folder, dump-tool or broker
+  --lines N          Lines per partition in the broker check, taken from /usr/share/doc
+                     (default: only text from this workspace)
+  --backend SPEC     I/O backend for kseg (default std)
+  --skip-live        Skip the checks that need Java
+  --only-live        Run only the checks that need Java";
 
-/// How many random stories CI plays, and the number of the first.
+/// The default number of random stories.
 const RANDOM: u64 = 100;
 const SEED: u64 = 1;
 
-/// What to compare.
+/// The checks to run.
 #[derive(Debug)]
-pub(crate) struct Asked {
-    /// One story only, and nothing besides stories.
+pub(crate) struct Selection {
+    /// Run only this story.
     pub(crate) story: Option<String>,
-    /// The part that needs no Java.
+    /// Compare with the recordings.
     pub(crate) golden: bool,
-    /// The part that does.
+    /// Compare with a running Kafka.
     pub(crate) live: bool,
-    /// Random stories: how many, and the number of the first.
+    /// The number of random stories, starting at `seed`.
     pub(crate) random: u64,
     pub(crate) seed: u64,
-    /// One part of the live ones, by name.
+    /// Run only this live check.
     pub(crate) part: Option<String>,
-    /// Lines a partition that the broker is given; `None` for this workspace's own text.
+    /// The number of lines per partition in the broker check. `None` uses only text from the workspace.
     pub(crate) lines: Option<u64>,
 }
 
-impl Default for Asked {
-    fn default() -> Asked {
-        Asked { story: None, golden: true, live: true, random: RANDOM, seed: SEED, part: None, lines: None }
+impl Default for Selection {
+    fn default() -> Selection {
+        Selection {
+            story: None,
+            golden: true,
+            live: true,
+            random: RANDOM,
+            seed: SEED,
+            part: None,
+            lines: None,
+        }
     }
 }
 
 pub(crate) fn run(mut flags: Flags) -> Outcome {
-    let asked = Asked {
+    let selection = Selection {
         story: flags.value("--story")?,
         golden: !flags.switch("--only-live"),
         live: !flags.switch("--skip-live"),
@@ -75,37 +83,34 @@ pub(crate) fn run(mut flags: Flags) -> Outcome {
         part: flags.value("--part")?,
         lines: flags.number("--lines")?,
     };
-    crate::replay::choose(&mut flags)?;
+    crate::replay::select_backend(&mut flags)?;
     flags.finish()?;
-    if let Some(part) = asked.part.as_deref().filter(|part| !live::PARTS.contains(part)) {
-        return Err(format!("no live part {part}: expected one of {}", live::PARTS.join(", ")));
+    if let Some(part) = selection.part.as_deref().filter(|part| !live::PARTS.contains(part)) {
+        return Err(format!("unknown live part {part}: expected one of {}", live::PARTS.join(", ")));
     }
-    compare(&asked)
+    compare(&selection)
 }
 
-/// The backends besides the default over which the golden stories are played, those that CI takes the time for first.
+/// Additional backends for the recorded stories. The ones that CI uses come first.
 const BACKENDS: &[&str] = &["uring+direct", "memory", "uring", "std+direct", "std+dontcache"];
-/// How many of them CI plays over.
+/// The number of [`BACKENDS`] that CI uses.
 const BACKENDS_OF_CI: usize = 2;
 
-/// Plays the golden stories over backends of every kind, or over some of each, each in a process of its own; where one
-/// is not to be had here, that is told.
-///
-/// # Errors
-/// What differs.
+/// Replays the recorded stories on all additional backends, or only on CI's, with one process per backend.
+/// Reports and skips unavailable backends.
 pub(crate) fn golden_over_backends(all: bool) -> Outcome {
-    let folder = golden::temporary()?;
-    let this = std::env::current_exe().map_err(|e| format!("the path of this program: {e}"))?;
+    let folder = golden::temp_dir()?;
+    let this = std::env::current_exe().map_err(|e| format!("cannot locate the xtask executable: {e}"))?;
     for name in &BACKENDS[..if all { BACKENDS.len() } else { BACKENDS_OF_CI }] {
         let spec: BackendSpec = name.parse().map_err(|e| format!("{name}: {e}"))?;
         match spec.open_in(folder.path()) {
             Ok(_) => {
                 let mut stories = std::process::Command::new(&this);
                 stories.args(["conformance", "--skip-live", "--backend", name]);
-                shell::run(&mut stories).map_err(|e| format!("over {name}: {e}"))?;
+                shell::run(&mut stories).map_err(|e| format!("backend {name}: {e}"))?;
             }
             Err(error) if error.unavailable().is_some() => {
-                println!("golden stories: not over {name}: {error}");
+                println!("golden stories: skipped backend {name}: {error}");
             }
             Err(error) => return Err(format!("{name}: {error}")),
         }
@@ -113,26 +118,26 @@ pub(crate) fn golden_over_backends(all: bool) -> Outcome {
     Ok(())
 }
 
-/// The recorded part, the live part, or both. Each is run to its end before the differences of either are told.
+/// Runs all selected checks to completion.
 ///
 /// # Errors
-/// What differs, and that Java is missing where the live part was asked for.
-pub(crate) fn compare(asked: &Asked) -> Outcome {
+/// The results differ, or live checks were selected and Java or Maven is missing.
+pub(crate) fn compare(selection: &Selection) -> Outcome {
     let mut failed = Vec::new();
-    if asked.golden {
-        failed.extend(golden::run(asked.story.as_deref()).err());
-        if asked.story.is_none() {
+    if selection.golden {
+        failed.extend(golden::run(selection.story.as_deref()).err());
+        if selection.story.is_none() {
             failed.extend(broker_folders::run().err());
         }
     }
-    if !asked.live {
-        println!("live: left out");
-    } else if !shell::answers("java", "-version") || !shell::answers("mvn", "--version") {
-        let missing = "java (17 or later) and mvn are needed for the live part and are not both on the PATH; \
-                       --skip-live leaves it out";
+    if !selection.live {
+        println!("live: skipped");
+    } else if !shell::succeeds("java", "-version") || !shell::succeeds("mvn", "--version") {
+        let missing = "the live checks need java (17 or later) and mvn on the PATH; \
+                       install them or pass --skip-live";
         failed.push(missing.to_owned());
     } else {
-        failed.extend(live::run(asked).err());
+        failed.extend(live::run(selection).err());
     }
     if failed.is_empty() { Ok(()) } else { Err(failed.join("\n")) }
 }

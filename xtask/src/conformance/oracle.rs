@@ -1,4 +1,4 @@
-//! The real Kafka: the script of the harness, and a process of it that answers the replay protocol.
+//! Runs Kafka through the `kafka/kafka` script.
 
 use std::ffi::OsStr;
 use std::io::{BufRead, BufReader, Write};
@@ -9,7 +9,7 @@ use serde_json::Value;
 use super::story;
 use crate::shell;
 
-/// The script with arguments.
+/// Returns a command that runs the script with `arguments`.
 pub(crate) fn kafka<I>(arguments: I) -> Command
 where
     I: IntoIterator,
@@ -17,13 +17,13 @@ where
 {
     let mut command = shell::command(story::harness().join("kafka"));
     command.args(arguments);
-    // Most runs are short: start fast. The encoding is that of what is printed.
+    // Most runs are short, so tune the JVM for startup time. Force UTF-8 output.
     command.env("KSEG_KAFKA_JVM", "-Xmx1g -XX:+UseSerialGC -XX:TieredStopAtLevel=1 -Dfile.encoding=UTF-8");
     command.env("LC_ALL", "C.UTF-8");
     command
 }
 
-/// A Java process that reads a line and answers one.
+/// A child process that responds to each input line with one JSON line.
 #[derive(Debug)]
 pub(crate) struct Oracle {
     child: Child,
@@ -45,33 +45,33 @@ impl Oracle {
     /// # Errors
     /// It cannot be started.
     pub(crate) fn of(mut command: Command) -> Result<Oracle, String> {
-        // Kafka's log lines; what it answers comes on standard output.
+        // Discard Kafka's logging. Responses arrive on standard output.
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
         let mut child = command.spawn().map_err(|e| format!("{}: {e}", shell::shown(&command)))?;
         let to = child.stdin.take();
-        let from = child.stdout.take().ok_or("no standard output of the oracle")?;
+        let from = child.stdout.take().ok_or("the child process has no standard output")?;
         Ok(Oracle { child, to, from: BufReader::new(from) })
     }
 
-    /// Puts one line to it.
+    /// Sends one line and returns the response.
     ///
     /// # Errors
-    /// It has ended, or answers no JSON.
+    /// The process has exited, or its response is not JSON.
     pub(crate) fn ask(&mut self, line: &str) -> Result<Value, String> {
-        let failed = |e: std::io::Error| format!("the oracle: {e}");
-        let to = self.to.as_mut().ok_or("the oracle has been closed")?;
+        let failed = |e: std::io::Error| format!("cannot communicate with the child process: {e}");
+        let to = self.to.as_mut().ok_or("the child process's input is closed")?;
         writeln!(to, "{line}").and_then(|()| to.flush()).map_err(failed)?;
         let mut answer = String::new();
         if self.from.read_line(&mut answer).map_err(failed)? == 0 {
-            return Err(format!("the oracle ended at {line:.200}"));
+            return Err(format!("the child process exited without responding to {line:.200}"));
         }
-        serde_json::from_str(&answer).map_err(|e| format!("the oracle's answer {answer:.200}: {e}"))
+        serde_json::from_str(&answer).map_err(|e| format!("invalid JSON response {answer:.200}: {e}"))
     }
 }
 
 impl Drop for Oracle {
     fn drop(&mut self) {
-        // Killed before its input ends: a client that sees the end aborts the transaction that it has under way.
+        // Kill before closing the input, because a client aborts its open transaction at end of input.
         let _ = self.child.kill();
         drop(self.to.take());
         let _ = self.child.wait();

@@ -1,25 +1,22 @@
-//! Stories: sequences of operations, Kafka's answers to them, the folders that it left, and playing one to kseg.
+//! Loads stories and their recorded results, and replays them on kseg.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
 
-use super::compare::{self, Focus, View};
-use super::differences::{INSTEAD, KEPT_ASIDE, LOOKUPS, STALE_INDEX_BYTES};
+use super::compare::{self, Rules, View};
+use super::differences::{CUT_FILES, LOOKUPS, STALE_INDEX_BYTES, SUBSTITUTIONS};
 use super::random;
-use crate::replay::{Replay, goes_ahead};
+use crate::replay::{Replay, buffers_or_preallocates};
 use crate::{shell, workspace};
 
-/// The folder of the harness.
+/// Returns the directory of the Kafka harness.
 pub(crate) fn harness() -> PathBuf {
     workspace::root().join("xtask/kafka")
 }
 
-/// The names of all stories, sorted.
-///
-/// # Errors
-/// The folder cannot be read.
+/// Returns the names of all stories, sorted.
 pub(crate) fn names() -> Result<Vec<String>, String> {
     let folder = harness().join("stories");
     let failed = |e: std::io::Error| format!("{}: {e}", folder.display());
@@ -34,37 +31,35 @@ pub(crate) fn names() -> Result<Vec<String>, String> {
     Ok(names)
 }
 
-/// A remark for a story whose answers are meant to be another one's.
-pub(crate) fn instead(name: &str) -> String {
-    let found = INSTEAD.iter().find(|i| i.story == name);
-    found.map_or_else(String::new, |i| format!(" (with {}, row {} of the differences)", i.answers_of, i.row))
+/// Returns a note for the output if the story is compared with another story's responses.
+pub(crate) fn substitution_note(name: &str) -> String {
+    let found = SUBSTITUTIONS.iter().find(|i| i.story == name);
+    found.map_or_else(String::new, |i| {
+        format!(" (compared with {}, see row {} of differences.md)", i.answers_of, i.row)
+    })
 }
 
-/// One story.
+/// A test scenario: a sequence of replay operations.
 #[derive(Debug)]
 pub(crate) struct Story {
     pub(crate) name: String,
-    /// Its lines without comments, `$DIR` in the place of the folder.
+    /// The operations, without comments. `$DIR` is a placeholder for the working directory.
     pub(crate) lines: Vec<String>,
 }
 
 impl Story {
-    /// # Errors
-    /// There is no such story.
+    /// Reads a story from `kafka/stories`.
     pub(crate) fn load(name: &str) -> Result<Story, String> {
         let path = harness().join("stories").join(format!("{name}.jsonl"));
         Ok(Story { name: name.to_owned(), lines: lines(&shell::text(&path)?) })
     }
 
-    /// The folder with Kafka's answers and what it left.
+    /// Returns the directory with Kafka's recorded responses and files.
     pub(crate) fn golden(&self) -> PathBuf {
         harness().join("golden").join(&self.name)
     }
 
-    /// Kafka's recorded answers, a line each.
-    ///
-    /// # Errors
-    /// They cannot be read, or there are more or fewer than lines.
+    /// Reads Kafka's recorded responses and checks that there is one per operation.
     pub(crate) fn golden_answers(&self) -> Result<Vec<Value>, String> {
         let path = self.golden().join("answers.jsonl");
         let parse =
@@ -72,7 +67,7 @@ impl Story {
         let answers: Vec<Value> = lines(&shell::text(&path)?).iter().map(parse).collect::<Result<_, _>>()?;
         if answers.len() != self.lines.len() {
             return Err(format!(
-                "{}: {} answers to {} lines",
+                "{}: {} responses for {} operations",
                 path.display(),
                 answers.len(),
                 self.lines.len()
@@ -81,52 +76,48 @@ impl Story {
         Ok(answers)
     }
 
-    /// What kseg is meant to answer: Kafka's answers, or those of the story that the table names instead.
-    ///
-    /// # Errors
-    /// A golden file cannot be read.
+    /// Returns the responses expected from kseg: Kafka's, with [`SUBSTITUTIONS`] applied.
     pub(crate) fn expected(&self, kafka: Vec<Value>) -> Result<Vec<Value>, String> {
-        let Some(instead) = INSTEAD.iter().find(|i| i.story == self.name) else { return Ok(kafka) };
-        let mended = Story::load(instead.answers_of)?.golden_answers()?;
+        let Some(substitution) = SUBSTITUTIONS.iter().find(|i| i.story == self.name) else {
+            return Ok(kafka);
+        };
+        let repaired = Story::load(substitution.answers_of)?.golden_answers()?;
         let damaged = self.lines.iter().rposition(|l| l.contains("\"op\":\"damage\"")).map_or(0, |n| n + 1);
-        // Counted from the end: the stories may differ in how the damage is done.
+        // Align the stories at their ends, because their `damage` operations may differ.
         let tail = self.lines.len() - damaged;
         let mut expected = kafka;
         for n in 0..tail {
-            let mut answer = mended[mended.len() - tail + n].clone();
+            let mut answer = repaired[repaired.len() - tail + n].clone();
             if let Some(point) = answer.pointer_mut("/ok/recoveryPoint") {
-                *point = json!(instead.recovery_point);
+                *point = json!(substitution.recovery_point);
             }
             expected[damaged + n] = answer;
         }
         Ok(expected)
     }
 
-    /// The folders that are meant to be left: Kafka's own, or those of the story that the table names instead.
+    /// Returns the directory of expected files, with [`SUBSTITUTIONS`] applied.
     pub(crate) fn expected_folders(&self) -> PathBuf {
-        let instead = INSTEAD.iter().find(|i| i.story == self.name).map(|i| i.answers_of);
-        harness().join("golden").join(instead.unwrap_or(&self.name))
+        let substitution = SUBSTITUTIONS.iter().find(|i| i.story == self.name).map(|i| i.answers_of);
+        harness().join("golden").join(substitution.unwrap_or(&self.name))
     }
 
-    /// What is looked at in it under `view`.
-    pub(crate) fn focus(&self, view: View) -> Focus {
+    /// Returns the story's comparison rules under `view`.
+    pub(crate) fn rules(&self, view: View) -> Rules {
         let name = self.name.as_str();
         let random = name.starts_with(random::PREFIX);
         let stale_entries = STALE_INDEX_BYTES.contains(&name) || random;
-        let kept_aside = KEPT_ASIDE.contains(&name);
+        let cut_files = CUT_FILES.contains(&name);
         let lookups = LOOKUPS.contains(&name) || random;
-        Focus { view, stale_entries, kept_aside, zeros_behind: goes_ahead(), lookups }
+        Rules { view, stale_entries, cut_files, trailing_zeros: buffers_or_preallocates(), lookups }
     }
 
-    /// Plays the story to kseg in `folder` and compares each answer with `expected`, whose `given` bytes are appended
-    /// in the place of a description.
-    ///
-    /// # Errors
-    /// A line of the story is no JSON.
+    /// Replays the story on kseg in `folder` and returns the differences from `expected`. Appends use the
+    /// `given` bytes of the expected response where it has them.
     pub(crate) fn play(&self, folder: &Path, expected: &[Value], view: View) -> Result<Vec<String>, String> {
-        let focus = self.focus(view);
+        let rules = self.rules(view);
         let mut replay = Replay::new()?;
-        replay.ground().take(folder)?;
+        replay.storage().import(folder)?;
         let mut found = Vec::new();
         let mut open = false;
         for (n, (line, expected)) in self.lines.iter().zip(expected).enumerate() {
@@ -147,20 +138,20 @@ impl Story {
                 "close" => open = false,
                 _ => {}
             }
-            let expected = if focus.lookups {
-                without_traces(&mut replay, &op, expected, &answer)
+            let expected = if rules.lookups {
+                without_lookup_effects(&mut replay, &op, expected, &answer)
             } else {
                 expected.clone()
             };
-            place(compare::answers(&name, &expected, &answer, focus, open));
+            place(compare::answers(&name, &expected, &answer, rules, open));
         }
-        replay.ground().give(folder)?;
+        replay.storage().export(folder)?;
         Ok(found)
     }
 }
 
-/// Kafka's answer without what its lookups alone have left in it (rows 6 and 32).
-fn without_traces(replay: &mut Replay, op: &Value, kafka: &Value, kseg: &Value) -> Value {
+/// Returns Kafka's response without the side effects of its lookups (rows 6 and 32).
+fn without_lookup_effects(replay: &mut Replay, op: &Value, kafka: &Value, kseg: &Value) -> Value {
     let mut batches = |read: Value| {
         let answer = replay.answer(&read.to_string())?;
         answer.pointer("/ok/batches").and_then(Value::as_array).cloned()
@@ -174,7 +165,7 @@ fn without_traces(replay: &mut Replay, op: &Value, kafka: &Value, kseg: &Value) 
             let mut read = op.clone();
             read["records"] = json!(true);
             let last = batches(read).and_then(|found| found.last()?["lastOffset"].as_i64());
-            last.map_or_else(|| kafka.clone(), |last| compare::aborted_behind(kafka, kseg, last + 1))
+            last.map_or_else(|| kafka.clone(), |last| compare::without_aborted_after(kafka, kseg, last + 1))
         }
         _ => kafka.clone(),
     }
@@ -184,8 +175,8 @@ fn lines(text: &str) -> Vec<String> {
     text.lines().filter(|l| !l.trim().is_empty() && !l.starts_with('#')).map(str::to_owned).collect()
 }
 
-/// Puts the bytes that Kafka built in the place of the description, and compares what kseg builds from it: equal bytes
-/// where nothing is compressed, equal contents where something is.
+/// Replaces a batch description with the bytes that Kafka built, and returns the differences from the batch
+/// that kseg builds. Uncompressed batches must have equal bytes, and compressed ones equal contents.
 fn given_batch(replay: &mut Replay, op: &mut Value, given: &str) -> Vec<String> {
     let Some(fields) = op.as_object_mut() else { return Vec::new() };
     let (kind, described) = match (fields.remove("batch"), fields.remove("marker")) {
@@ -198,14 +189,14 @@ fn given_batch(replay: &mut Replay, op: &mut Value, given: &str) -> Vec<String> 
     build["op"] = Value::from(kind);
     let built = replay.answer(&build.to_string()).unwrap_or(Value::Null);
     let Some(bytes) = built.pointer("/ok/bytes").and_then(Value::as_str) else {
-        return vec![format!("kseg does not build the batch: {}", compare::short(&built))];
+        return vec![format!("kseg cannot build the batch: {}", compare::short(&built))];
     };
     if bytes == given {
         return Vec::new();
     }
     let compressed = build["codec"].as_str().is_some_and(|c| c != "none");
     if !compressed {
-        return vec!["kseg builds other bytes of the batch".to_owned()];
+        return vec!["kseg encodes the batch differently".to_owned()];
     }
     let mut contents = |bytes: &str| {
         let mut answer =
@@ -218,11 +209,11 @@ fn given_batch(replay: &mut Replay, op: &mut Value, given: &str) -> Vec<String> 
         answer
     };
     let (theirs, ours) = (contents(given), contents(bytes));
-    let whole = Focus {
+    let whole = Rules {
         view: View::Whole,
         stale_entries: false,
-        kept_aside: false,
-        zeros_behind: false,
+        cut_files: false,
+        trailing_zeros: false,
         lookups: false,
     };
     compare::answers("build", &theirs, &ours, whole, false)

@@ -1,7 +1,7 @@
-//! `cargo xtask crash`: writers are killed with SIGKILL again and again, and what they have left is read.
+//! `cargo xtask crash`: kills writers with SIGKILL and verifies their logs.
 //!
-//! The page cache outlives a killed process, so this says nothing about power cuts; it says that whatever order the
-//! writes came in, recovery ends at a whole batch, and that what was acknowledged had left the process.
+//! The test shows that recovery ends at a complete batch and that acknowledged data has left the process. It
+//! does not simulate power loss, because the page cache survives the process.
 
 mod acknowledged;
 mod lines;
@@ -12,12 +12,13 @@ use crate::flags::Flags;
 pub(crate) use acknowledged::{BACKENDS, kill_loop as kill_acknowledged};
 pub(crate) use lines::kill_loop as kill_lines;
 
-pub(crate) const ABOUT: &str = "kills writers at random moments and reads what is left
-  --rounds N         how often, each (default 20)
-  --seed N           the first of the random numbers (default 1)
-  --backend SPEC     only writers that wait for durability, over this I/O backend
-                     (default: kseg append, and such writers over a backend of each kind)
-  --writer FOLDER    is such a writer, until it is killed; --from N,N.. says where its producers go on";
+pub(crate) const ABOUT: &str = "Kill writers at random times and verify their logs
+  --rounds N         Kills per kind of writer (default 20)
+  --seed N           Random seed (default 1)
+  --backend SPEC     Test only durable appends on this I/O backend
+                     (default: `kseg append`, then durable appends on every backend)
+  --writer FOLDER    Run as the child process, which appends until it is killed
+  --from N,N..       With --writer, the first record number of each producer";
 
 pub(crate) fn run(mut flags: Flags) -> Outcome {
     let rounds = flags.number("--rounds")?.unwrap_or(20);
@@ -40,10 +41,10 @@ pub(crate) fn run(mut flags: Flags) -> Outcome {
     }
 }
 
-/// A linear congruential generator: enough to spread moments and sizes, and repeatable.
-struct Chance(u64);
+/// A seeded linear congruential generator for delays and sizes.
+struct Rng(u64);
 
-impl Chance {
+impl Rng {
     fn below(&mut self, end: u64) -> u64 {
         self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         (self.0 >> 33) % end

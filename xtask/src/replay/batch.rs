@@ -1,4 +1,4 @@
-//! Batches built from their descriptions, as Kafka's own builders write them.
+//! Builds batches from JSON descriptions, matching the output of Kafka's builders.
 
 use bytes::BytesMut;
 use kseg_format::kraft::{Endpoint, LeaderChange, Message, Voter, Voters};
@@ -7,7 +7,7 @@ use kseg_format::{
     ProducerId, RecordBatchBuilder, Sequence, Timestamp, TimestampType, Uuid,
 };
 
-use super::protocol::{Failure, Fields, decoded};
+use super::protocol::{Failure, Fields, decode_base64};
 
 impl From<EncodeError> for Failure {
     fn from(error: EncodeError) -> Failure {
@@ -15,11 +15,11 @@ impl From<EncodeError> for Failure {
     }
 }
 
-/// A header, its value or null.
+/// A header name and its nullable value.
 type OwnedHeader = (Vec<u8>, Option<Vec<u8>>);
 
-/// A record as described.
-pub(crate) struct Described {
+/// A parsed record description.
+pub(crate) struct RecordSpec {
     pub(crate) offset: i64,
     pub(crate) timestamp: i64,
     pub(crate) key: Option<Vec<u8>>,
@@ -27,7 +27,7 @@ pub(crate) struct Described {
     headers: Vec<OwnedHeader>,
 }
 
-/// The batches of an append: bytes as given, or one batch or one marker as described.
+/// Returns the bytes to append, from the operation's `bytes`, `marker` or `batch` field.
 ///
 /// # Errors
 /// The description is incomplete, or Kafka would refuse to build it.
@@ -41,7 +41,7 @@ pub(crate) fn given(op: Fields<'_>) -> Result<Vec<u8>, Failure> {
     }
 }
 
-/// A batch of any magic. No records and no `lastOffset`: no bytes.
+/// Builds a batch of any magic. Returns no bytes if there are no records and no `lastOffset`.
 ///
 /// # Errors
 /// Kafka would refuse to build it.
@@ -76,7 +76,7 @@ pub(crate) fn build(op: Fields<'_>) -> Result<Vec<u8>, Failure> {
     Ok(out.to_vec())
 }
 
-fn described(op: Fields<'_>) -> Result<Vec<Described>, Failure> {
+fn described(op: Fields<'_>) -> Result<Vec<RecordSpec>, Failure> {
     let mut next = op.long_or("baseOffset", 0);
     let mut out = Vec::new();
     for record in op.list("records").iter().map(Fields) {
@@ -84,11 +84,11 @@ fn described(op: Fields<'_>) -> Result<Vec<Described>, Failure> {
         let mut headers = Vec::new();
         for header in record.list("headers") {
             let name = header[0].as_str().unwrap_or_default().as_bytes().to_vec();
-            let value = if header[1].is_null() { None } else { Some(decoded(&header[1])?) };
+            let value = if header[1].is_null() { None } else { Some(decode_base64(&header[1])?) };
             headers.push((name, value));
         }
         let timestamp = record.long_or("timestamp", 0);
-        out.push(Described {
+        out.push(RecordSpec {
             offset,
             timestamp,
             key: record.bytes("key")?,
@@ -105,7 +105,7 @@ fn codec(op: Fields<'_>) -> Result<Codec, Failure> {
     name.parse().map_err(|_| Failure::argument(format!("unknown codec {name}")))
 }
 
-/// What the timestamps of the batch mean.
+/// Parses the `timestampType` field.
 pub(crate) fn timestamp_type(op: Fields<'_>) -> TimestampType {
     if op.text("timestampType") == Some("append") {
         TimestampType::LogAppendTime
@@ -135,7 +135,7 @@ fn options(op: Fields<'_>, codec: Codec) -> BatchOptions {
     }
 }
 
-/// The end of a transaction.
+/// Builds a commit or abort marker.
 ///
 /// # Errors
 /// The description lacks the producer, or Kafka would refuse to build it.
@@ -160,7 +160,7 @@ pub(crate) fn marker(op: Fields<'_>) -> Result<Vec<u8>, Failure> {
     Ok(out.to_vec())
 }
 
-/// A control batch of the metadata log, its contents as the protocol fixes them.
+/// Builds a KRaft control batch with the fixed contents that the protocol defines.
 ///
 /// # Errors
 /// The kind is unknown.

@@ -1,4 +1,4 @@
-//! One round of the cleaner, and nothing around it.
+//! The `clean` operation: one cleaning round, without log selection or checkpoints.
 
 use kseg_cleaner::{Cleaner, CleanerOptions, Dirty, Error, NullKey, Unhindered};
 use kseg_format::{Offset, Timestamp};
@@ -7,7 +7,7 @@ use serde_json::json;
 
 use super::protocol::{Answer, Failure, Fields};
 
-/// Cleans the log as the line says, with Kafka's rule for records without a key.
+/// Cleans the log. Discards records without a key, as Kafka does.
 pub(crate) fn round(log: &Log, op: Fields<'_>) -> Answer {
     let (sealed, active) = log.sealed_segments()?;
     drop(sealed);

@@ -1,4 +1,5 @@
-//! Batches and records as the protocol shows them: fields in Kafka's order, raw numbers, -1 where there is none.
+//! Converts batches and records to the protocol's JSON. Fields are in Kafka's order, with -1 for absent
+//! numbers.
 
 use std::borrow::Cow;
 
@@ -10,7 +11,7 @@ use serde_json::{Map, Value, json};
 
 use super::protocol::{Failure, base64, base64_or_null};
 
-/// The most that one batch may decompress to; stories stay far below.
+/// The maximum decompressed size of a batch, far above what stories use.
 pub(crate) const DECOMPRESSED_LIMIT: usize = 256 << 20;
 
 impl From<DecodeError> for Failure {
@@ -19,10 +20,10 @@ impl From<DecodeError> for Failure {
     }
 }
 
-/// The batches of a buffer, up to a torn one.
+/// Describes the batches in a buffer, ignoring an incomplete last batch.
 ///
 /// # Errors
-/// The first error of any batch; what was read before it is not shown.
+/// Returns the first decoding error, without the batches before it.
 pub(crate) fn buffer(bytes: &[u8]) -> Result<Value, Failure> {
     let mut batches = Batches::new(bytes);
     let mut out = Vec::new();
@@ -35,7 +36,7 @@ pub(crate) fn buffer(bytes: &[u8]) -> Result<Value, Failure> {
     }
 }
 
-/// The batches of a whole file, by the rules of a file: a torn tail ends it quietly.
+/// Describes the batches in a segment file, ignoring a torn tail.
 ///
 /// # Errors
 /// As for [`buffer`].
@@ -44,13 +45,13 @@ pub(crate) fn file(bytes: &[u8], records: bool) -> Result<Value, Failure> {
     end.map(|_| Value::Array(batches))
 }
 
-/// The batches of a file up to whatever ends it, and whether that is the end of the file.
+/// Returns a file's readable batches, and whether they fill the file.
 pub(crate) fn batches_before_damage(bytes: &[u8]) -> (Vec<Value>, bool) {
     let (batches, end) = walk(bytes, true);
     (batches, end.is_ok_and(|end| end == bytes.len()))
 }
 
-/// The batches, and the place where they end or why.
+/// Returns the readable batches, and either their end position or the error that stopped the scan.
 fn walk(bytes: &[u8], records: bool) -> (Vec<Value>, Result<usize, Failure>) {
     let mut out = Vec::new();
     let mut position = 0;

@@ -1,4 +1,4 @@
-//! Operations on files: what one holds, what a folder holds, and the damage that a crash or a bad disk does.
+//! The `file`, `files` and `damage` operations.
 
 use std::path::{Path, PathBuf};
 
@@ -10,12 +10,12 @@ use kseg_log::{Error, Isolation, Log};
 use serde_json::{Value, json};
 
 use super::describe;
-use super::storage::FILE_MAX;
 use super::protocol::{Answer, Failure, Fields};
+use super::storage::FILE_MAX;
 
-/// Bytes of an entry of an aborted-transaction index.
+/// The size of a transaction index entry.
 const ABORTED_LEN: usize = 34;
-/// Bytes of the head of a producer snapshot, and of each of its entries.
+/// The size of a producer snapshot's header.
 const SNAPSHOT_HEAD: usize = 10;
 const SNAPSHOT_ENTRY: usize = 46;
 
@@ -25,20 +25,20 @@ impl From<IndexError> for Failure {
     }
 }
 
-/// Whether a file is one that recovery kept aside: `.cut`, `.cut.1` and so on.
-pub(crate) fn is_kept_aside(name: &str) -> bool {
+/// Returns whether recovery saved this file: `.cut`, `.cut.1` and so on.
+pub(crate) fn is_cut_file(name: &str) -> bool {
     name.ends_with(".cut") || name.contains(".cut.")
 }
 
-/// The regular files of a folder by name: size and CRC-32C. Files kept aside by recovery are left out. Of the
-/// segment to which `open` appends it is those of what the log has accepted, which the file may not have yet.
+/// Lists the name, size and CRC-32C of each regular file, except `.cut` files. The active segment of `open`
+/// is read through the log, because its file may not have all appended bytes yet.
 pub(crate) fn list(names: &dyn Namespace, folder: &Path, open: Option<&Log>) -> Answer {
     let entries = names.list(folder).map_err(|e| failure("IOException", folder, &e))?;
     let active = open.map(|log| accepted(names, folder, log)).transpose()?;
     let mut out = Vec::new();
     for entry in entries.into_iter().filter(|entry| entry.kind == Kind::File) {
         let name = entry.name.to_string_lossy().into_owned();
-        if is_kept_aside(&name) {
+        if is_cut_file(&name) {
             continue;
         }
         let bytes = match &active {
@@ -50,8 +50,8 @@ pub(crate) fn list(names: &dyn Namespace, folder: &Path, open: Option<&Log>) -> 
     Ok(Value::Array(out))
 }
 
-/// The name of the file to which a log appends, and what readers of the log find in it. What lies below the log start no
-/// reader finds: that is as it is in the file.
+/// Returns the active segment's file name and its contents as readers see them. Bytes below the log start
+/// come directly from the file.
 fn accepted(names: &dyn Namespace, folder: &Path, log: &Log) -> Result<(String, Vec<u8>), Failure> {
     let state = log.state(false)?;
     let active = state.segments.last().ok_or_else(|| Failure::new("IllegalStateException", "no segment"))?;
@@ -81,7 +81,7 @@ fn contents(names: &dyn Namespace, path: &Path) -> Result<Vec<u8>, Failure> {
     bytes.ok_or_else(|| Failure::io(path, &std::io::ErrorKind::NotFound.into()))
 }
 
-/// What stands in one file, by its suffix. The base offset comes from the name.
+/// Describes a file according to its extension. The base offset comes from its name.
 pub(crate) fn file(names: &dyn Namespace, path: &Path, records: bool) -> Answer {
     let name = path.file_name().map(|n| n.to_string_lossy().into_owned()).unwrap_or_default();
     let bytes = contents(names, path)?;
@@ -102,7 +102,7 @@ pub(crate) fn file(names: &dyn Namespace, path: &Path, records: bool) -> Answer 
     Ok(out)
 }
 
-/// The number at the beginning of a file name.
+/// Parses the base offset in a file name.
 fn base(name: &str) -> Result<Offset, Failure> {
     let digits = name.split('.').next().unwrap_or_default();
     digits
@@ -112,10 +112,10 @@ fn base(name: &str) -> Result<Offset, Failure> {
 }
 
 fn text(bytes: &[u8]) -> Result<String, Failure> {
-    String::from_utf8(bytes.to_vec()).map_err(|_| Failure::new("MalformedInputException", "no UTF-8"))
+    String::from_utf8(bytes.to_vec()).map_err(|_| Failure::new("MalformedInputException", "invalid UTF-8"))
 }
 
-/// A copy of an index file in memory.
+/// Copies an index file into memory.
 fn region(bytes: &[u8]) -> MemoryRegion {
     let words = bytes.len() / 4;
     let region = MemoryRegion::new(words * 4);
@@ -137,7 +137,7 @@ fn time_index(base: Offset, bytes: &[u8]) -> Result<TimeIndex<MemoryRegion>, Fai
     Ok(TimeIndex::new(base, region(bytes), bytes.len() / len))
 }
 
-/// The entries of an offset index, `[offset, position]`.
+/// Returns the `[offset, position]` entries of an offset index.
 fn offset_entries<R: Region>(index: &OffsetIndex<R>) -> Answer {
     let mut out = Vec::new();
     for n in 0..index.entries() {
@@ -147,7 +147,7 @@ fn offset_entries<R: Region>(index: &OffsetIndex<R>) -> Answer {
     Ok(Value::Array(out))
 }
 
-/// The entries of a time index, `[timestamp, offset]`.
+/// Returns the `[timestamp, offset]` entries of a time index.
 fn time_entries<R: Region>(index: &TimeIndex<R>) -> Answer {
     let mut out = Vec::new();
     for n in 0..index.entries() {
@@ -157,11 +157,11 @@ fn time_entries<R: Region>(index: &TimeIndex<R>) -> Answer {
     Ok(Value::Array(out))
 }
 
-/// The entries of an aborted-transaction index; a fragment at the end is none.
+/// Returns the entries of a transaction index, ignoring a partial last entry.
 fn aborted(bytes: &[u8]) -> Answer {
     let mut out = Vec::new();
     for entry in bytes.chunks_exact(ABORTED_LEN) {
-        // Kafka's accessor looks at one byte of the two.
+        // Kafka reads only the first byte of the two-byte version.
         if entry[0] > 0 {
             return Err(Failure::new(
                 "KafkaException",
@@ -173,7 +173,7 @@ fn aborted(bytes: &[u8]) -> Answer {
     Ok(Value::Array(out))
 }
 
-/// The producers of a snapshot, by id.
+/// Returns the producers in a snapshot, sorted by id.
 fn producers(bytes: &[u8]) -> Answer {
     let corrupt = |what: &str| Failure::new("CorruptSnapshotException", format!("snapshot: {what}"));
     if bytes.len() < SNAPSHOT_HEAD {
@@ -188,7 +188,7 @@ fn producers(bytes: &[u8]) -> Answer {
     let entries = &bytes[SNAPSHOT_HEAD..];
     let count = usize::try_from(int(bytes, 6)).map_err(|_| corrupt("negative count"))?;
     if entries.len() / SNAPSHOT_ENTRY < count {
-        return Err(corrupt("fewer entries than counted"));
+        return Err(corrupt("fewer entries than the header declares"));
     }
     let mut found: Vec<(i64, Value)> =
         entries.chunks_exact(SNAPSHOT_ENTRY).take(count).map(producer).collect();
@@ -200,7 +200,7 @@ fn producer(entry: &[u8]) -> (i64, Value) {
     let (id, last_sequence, last_offset, delta) =
         (long(entry, 0), int(entry, 10), long(entry, 14), int(entry, 22));
     let (timestamp, transaction) = (long(entry, 26), long(entry, 38));
-    // Sequence numbers go on with 0 after 2^31 - 1.
+    // Sequence numbers wrap to 0 after 2^31 - 1.
     let first_sequence = if last_sequence < delta {
         i32::MAX.wrapping_sub(delta.wrapping_sub(last_sequence)).wrapping_add(1)
     } else {
@@ -245,7 +245,7 @@ fn long(bytes: &[u8], at: usize) -> i64 {
     i64::from_be_bytes(eight)
 }
 
-/// Cuts a file, lengthens it with zeros, overwrites bytes of it, removes it. A missing file is made, its folder is not.
+/// Truncates, extends, overwrites or removes a file. Creates a missing file, but not its directory.
 pub(crate) fn damage(backend: &dyn Backend, op: Fields<'_>, folder: &str) -> Answer {
     let path = match op.text("path") {
         Some(path) => PathBuf::from(path),
@@ -278,8 +278,8 @@ pub(crate) fn damage(backend: &dyn Backend, op: Fields<'_>, folder: &str) -> Ans
     }
     if let Some(at) = op.long("at") {
         let at = if at < 0 { len()? + at } else { at };
-        let at =
-            u64::try_from(at).map_err(|_| Failure::new("IOException", "a place before the beginning"))?;
+        let at = u64::try_from(at)
+            .map_err(|_| Failure::new("IOException", "the position is before the start of the file"))?;
         write_all(&*file, at, Bytes::from(op.need_bytes("bytes")?).into()).map_err(failed)?;
     }
     Ok(json!({}))
@@ -305,12 +305,12 @@ mod tests {
         assert!(damage(&StdBackend::new(), Fields(&json!({"file": "f", "remove": true})), &name).is_err());
         let existing = json!({"file": "f", "grow": 1, "existing": true});
         assert!(damage(&StdBackend::new(), Fields(&existing), &name).is_err());
-        // Of no log: it would be a file of whoever runs this.
+        // Without a log, the name would resolve in the user's working directory.
         assert!(damage(&StdBackend::new(), Fields(&json!({"file": "f"})), "").is_err());
     }
 
     #[test]
-    fn files_are_listed_by_name_without_what_recovery_kept_aside() {
+    fn files_are_listed_by_name_without_cut_files() {
         let folder = tempfile::tempdir().unwrap();
         for name in ["b", "a", "a.cut", "a.cut.1"] {
             std::fs::write(folder.path().join(name), name).unwrap();

@@ -1,13 +1,13 @@
-//! Messages of magic 0 and 1 from their descriptions.
+//! Builds magic 0 and 1 messages from JSON descriptions.
 
 use bytes::BytesMut;
 use kseg_format::legacy::{self, LegacyOptions, LegacyRecord};
 use kseg_format::{Codec, Magic, Offset, Timestamp};
 
-use super::batch::Described;
+use super::batch::RecordSpec;
 use super::protocol::{Failure, Fields};
 
-/// Plain messages, or with a codec one wrapper around all of them.
+/// Builds plain messages, or one wrapper message if a codec is set.
 ///
 /// # Errors
 /// Kafka would refuse to build it.
@@ -15,7 +15,7 @@ pub(crate) fn build(
     op: Fields<'_>,
     magic: i64,
     codec: Codec,
-    records: &[Described],
+    records: &[RecordSpec],
 ) -> Result<Vec<u8>, Failure> {
     let options = LegacyOptions {
         magic: if magic == 0 { Magic::V0 } else { Magic::V1 },
@@ -25,7 +25,7 @@ pub(crate) fn build(
         log_append_time: Timestamp::from_raw(op.long_or("logAppendTime", -1)),
         base_offset: Offset::new(op.long_or("baseOffset", 0)),
     };
-    let stamped = |r: &Described| match options.magic {
+    let stamped = |r: &RecordSpec| match options.magic {
         Magic::V0 => None,
         _ => Timestamp::from_raw(r.timestamp),
     };

@@ -18,7 +18,7 @@ use super::protocol::{Answer, Failure, Fields, base64};
 use super::time::Time;
 use super::{batch, describe};
 
-/// A described batch with more text than this has no `given` in its answer.
+/// The base64 length from which a response omits `given`.
 const GIVEN_LIMIT: usize = 200_000;
 
 impl From<Error> for Failure {
@@ -59,10 +59,7 @@ fn config(op: Fields<'_>) -> Result<LogConfig, Failure> {
     Ok(LogConfig::from_pairs(pairs.iter().map(|(k, v)| (*k, v.as_str())))?)
 }
 
-/// An operation that needs an open log.
-///
-/// # Errors
-/// As Kafka fails.
+/// Applies an operation that needs an open log.
 pub(crate) fn on_log(log: &Log, op: Fields<'_>, guard: Option<VerificationGuard>) -> Answer {
     let offset = || op.need_long("offset").map(Offset::new);
     let name = op.need_text("op")?;
@@ -95,7 +92,7 @@ pub(crate) fn on_log(log: &Log, op: Fields<'_>, guard: Option<VerificationGuard>
         }
         "read" => read(log, op),
         "timestamp" => timestamp(log, op),
-        "state" => shown(log, op.bool_or("indexes", true)),
+        "state" => describe_state(log, op.bool_or("indexes", true)),
         "clean" => clean::round(log, op),
         "expire" => Ok(json!({"producers": log.expire_producers()})),
         "snapshot" => {
@@ -110,15 +107,12 @@ pub(crate) fn on_log(log: &Log, op: Fields<'_>, guard: Option<VerificationGuard>
     }
 }
 
-/// An aborted transaction: producer, first, last, last stable offset.
+/// Formats an aborted transaction as `[producer, first, last, last stable offset]`.
 fn aborted_entry(t: &AbortedTransaction) -> Value {
     json!([t.producer_id.get(), t.first_offset.get(), t.last_offset.get(), t.last_stable_offset.get()])
 }
 
-/// The guard of a transaction that is to be verified; none where it has begun.
-///
-/// # Errors
-/// As Kafka fails.
+/// Starts verifying a transaction. Returns `None` if the transaction is already open.
 pub(crate) fn verify(log: &Log, op: Fields<'_>) -> Result<Option<VerificationGuard>, Failure> {
     let producer = ProducerId::new(op.need_long("producerId")?);
     let epoch = ProducerEpoch::new(op.short_or("epoch", 0));
@@ -149,7 +143,7 @@ fn append(log: &Log, op: Fields<'_>, guard: Option<VerificationGuard>, follower:
 
 fn appended(info: &AppendInfo) -> Value {
     let first = info.first_offset.map_or(-1, Offset::get);
-    // Of a batch without records Kafka tells the offset in front of the next.
+    // For an empty batch, Kafka reports the next offset minus one.
     let last = info.last_offset.map_or((first - 1).max(-1), Offset::get);
     json!({
         "first": first,
@@ -158,7 +152,7 @@ fn appended(info: &AppendInfo) -> Value {
         "logAppendTime": Timestamp::to_raw(info.log_append_time),
         "logStart": info.log_start_offset.get(),
         "bytes": info.size,
-        // The mark moves by itself only where a leader counts replicas.
+        // An append alone never moves the high watermark.
         "highWatermark": "NONE",
     })
 }
@@ -179,7 +173,7 @@ fn read(log: &Log, op: Fields<'_>) -> Answer {
         _ => Isolation::LogEnd,
     };
     let max = usize::try_from(op.int_or("max", 1 << 20))
-        .map_err(|_| Failure::argument("a negative size to read"))?;
+        .map_err(|_| Failure::argument("max must not be negative"))?;
     let fetch = log.read(Offset::new(op.need_long("offset")?), max, isolation, op.bool_or("minOne", true))?;
     let bytes = match &fetch.region {
         Some(region) => region.to_bytes().map_err(Error::from)?,
@@ -227,8 +221,8 @@ fn timestamp(log: &Log, op: Fields<'_>) -> Answer {
     }))
 }
 
-/// The state of a log; with `indexes` each segment's entries too.
-pub(crate) fn shown(log: &Log, indexes: bool) -> Answer {
+/// Describes the log's state, including index entries if `indexes` is set.
+pub(crate) fn describe_state(log: &Log, indexes: bool) -> Answer {
     let state = log.state(indexes)?;
     let epochs: Vec<Value> =
         state.epochs.iter().map(|e| json!([e.epoch.get(), e.start_offset.get()])).collect();

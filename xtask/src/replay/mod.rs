@@ -1,16 +1,16 @@
-//! `cargo xtask replay`: this project's side of the protocol in `kafka/README.md`.
+//! `cargo xtask replay`: kseg's implementation of the replay protocol in `kafka/README.md`.
 //!
-//! One JSON object a line in, one answer a line out. Everything goes through the public API of the crates, so what an
-//! operation needs a user has too. Time stands still; tasks run inside the line that lets them come due.
+//! Each JSON input line produces one response line. Operations use only public APIs. The clock is manual, and
+//! a scheduled task runs during the operation that makes it due.
 
 mod batch;
 mod clean;
 mod describe;
 mod files;
-mod storage;
 mod legacy;
-mod protocol;
 mod log_ops;
+mod protocol;
+mod storage;
 mod time;
 
 use std::collections::BTreeMap;
@@ -25,22 +25,22 @@ use crate::Outcome;
 use crate::conformance::random;
 use crate::flags::Flags;
 pub(crate) use describe::batches_before_damage;
-pub(crate) use files::is_kept_aside;
-pub(crate) use storage::{Ground, choose, goes_ahead};
+pub(crate) use files::is_cut_file;
 use protocol::{Answer, Failure, Fields};
-pub(crate) use protocol::{base64, decoded};
+pub(crate) use protocol::{base64, decode_base64};
+pub(crate) use storage::{Storage, buffers_or_preallocates, select_backend};
 use time::Time;
 
 pub(crate) const ABOUT: &str =
-    "answers the replay protocol of xtask/kafka/README.md, lines from stdin, answers to stdout
-  --backend SPEC     over this I/O backend (default std)
-  --random SEEDS     instead: puts the random stories of these seeds (FIRST..END, or one) to a live Kafka and to kseg;
-                     one that differs is made short and kept under target/
-  --steps N          operations of a random story (default 200)
-  --jobs N           random stories at a time (default 2)";
+    "Run replay operations from stdin and print the responses (see xtask/kafka/README.md)
+  --backend SPEC     I/O backend (default std)
+  --random SEEDS     Instead, compare random stories with a running Kafka. SEEDS is FIRST..END or one number.
+                     A failing story is shrunk and saved under target/
+  --steps N          Steps per random story (default 200)
+  --jobs N           Random stories to run concurrently (default 2)";
 
 pub(crate) fn run(mut flags: Flags) -> Outcome {
-    choose(&mut flags)?;
+    select_backend(&mut flags)?;
     if let Some(seeds) = flags.value("--random")? {
         let mut seeds = random::Seeds::parse(&seeds)?;
         seeds.steps =
@@ -64,41 +64,35 @@ pub(crate) fn run(mut flags: Flags) -> Outcome {
     Ok(())
 }
 
-/// An operation on a log that is open, as a line describes it.
-///
-/// # Errors
-/// As Kafka fails.
+/// Applies a protocol operation to an open log.
 pub(crate) fn on_log(log: &Log, op: &Value) -> Result<Value, Failure> {
     log_ops::on_log(log, Fields(op), None)
 }
 
-/// The logs that the lines so far have opened, and their common time.
+/// A replay session: the open logs and their shared clock.
 #[derive(Debug)]
 pub(crate) struct Replay {
-    ground: Ground,
+    storage: Storage,
     time: Arc<Time>,
     logs: BTreeMap<String, Log>,
     current: String,
-    /// Handed out, by number.
+    /// The verification guards issued so far, indexed by their protocol number.
     guards: Vec<VerificationGuard>,
 }
 
 impl Replay {
-    /// No log is open, the clock stands at 0.
-    ///
-    /// # Errors
-    /// The backend for files cannot be had.
+    /// Creates a session with no logs and the clock at 0. Fails if the backend is unavailable.
     pub(crate) fn new() -> Result<Replay, String> {
         let (time, logs) = (Arc::new(Time::default()), BTreeMap::new());
-        Ok(Replay { ground: Ground::new()?, time, logs, current: String::new(), guards: Vec::new() })
+        Ok(Replay { storage: Storage::new()?, time, logs, current: String::new(), guards: Vec::new() })
     }
 
-    /// What its logs stand on.
-    pub(crate) fn ground(&self) -> &Ground {
-        &self.ground
+    /// Returns the session's storage.
+    pub(crate) fn storage(&self) -> &Storage {
+        &self.storage
     }
 
-    /// The answer to a line; none to an empty line or a comment.
+    /// Runs one line and returns its response, or `None` for a blank line or a comment.
     pub(crate) fn answer(&mut self, line: &str) -> Option<Value> {
         if line.trim().is_empty() || line.starts_with('#') {
             return None;
@@ -116,16 +110,16 @@ impl Replay {
             "kraft" => Ok(json!({"bytes": base64(&batch::kraft(op)?)})),
             "describe" => describe::buffer(&op.need_bytes("bytes")?),
             "file" => files::file(
-                self.ground.names(),
+                self.storage.names(),
                 Path::new(op.need_text("path")?),
                 op.bool_or("records", true),
             ),
             "files" => {
                 let dir = op.text("dir").unwrap_or(&self.current);
-                let open = self.logs.get(dir).filter(|_| goes_ahead());
-                files::list(self.ground.names(), Path::new(dir), open)
+                let open = self.logs.get(dir).filter(|_| buffers_or_preallocates());
+                files::list(self.storage.names(), Path::new(dir), open)
             }
-            "damage" => files::damage(&**self.ground.backend(), op, &self.current),
+            "damage" => files::damage(&**self.storage.backend(), op, &self.current),
             "time" => {
                 self.time.set(op.need_long("ms")?);
                 Ok(json!({"now": self.time.now_ms()}))
@@ -169,7 +163,7 @@ impl Replay {
         }
     }
 
-    /// Guards go by the order in which they were handed out.
+    /// Returns a guard's number. Guards are numbered in the order they were first issued.
     fn number_of(&mut self, guard: VerificationGuard) -> usize {
         self.guards.iter().position(|g| *g == guard).unwrap_or_else(|| {
             self.guards.push(guard);
@@ -189,8 +183,8 @@ impl Replay {
         if self.logs.contains_key(dir) {
             return Err(Failure::new("IllegalStateException", format!("already open: {dir}")));
         }
-        let log = log_ops::open(self.ground.backend(), &self.time, op)?;
-        let state = log_ops::shown(&log, op.bool_or("indexes", false))?;
+        let log = log_ops::open(self.storage.backend(), &self.time, op)?;
+        let state = log_ops::describe_state(&log, op.bool_or("indexes", false))?;
         self.logs.insert(dir.to_owned(), log);
         self.current = dir.to_owned();
         Ok(state)

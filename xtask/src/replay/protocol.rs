@@ -1,10 +1,10 @@
-//! The lines of the protocol: fields of an operation, answers, and errors by Kafka's names.
+//! Request fields, responses and errors of the replay protocol.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
-/// An operation that failed: the simple name of the exception that Kafka would raise, and a text of ours.
+/// A failed operation: the simple name of Kafka's exception class, and kseg's message.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Failure {
     pub(crate) class: String,
@@ -16,12 +16,12 @@ impl Failure {
         Failure { class: class.to_owned(), message: message.into() }
     }
 
-    /// An argument that makes no sense.
+    /// Creates an invalid-argument failure.
     pub(crate) fn argument(message: impl Into<String>) -> Failure {
         Failure::new("IllegalArgumentException", message)
     }
 
-    /// A file that cannot be read or written.
+    /// Creates an I/O failure.
     pub(crate) fn io(path: &std::path::Path, error: &std::io::Error) -> Failure {
         let class = match error.kind() {
             std::io::ErrorKind::NotFound => "NoSuchFileException",
@@ -31,10 +31,10 @@ impl Failure {
     }
 }
 
-/// What an operation answers: the value of `ok`, or a failure.
+/// The result of an operation: the `ok` value or a failure.
 pub(crate) type Answer = Result<Value, Failure>;
 
-/// The line to print.
+/// Converts a result to a response line.
 pub(crate) fn line(answer: Answer) -> Value {
     match answer {
         Ok(value) => json!({ "ok": value }),
@@ -42,17 +42,17 @@ pub(crate) fn line(answer: Answer) -> Value {
     }
 }
 
-/// Bytes as the protocol writes them.
+/// Encodes bytes as base64.
 pub(crate) fn base64(bytes: &[u8]) -> String {
     STANDARD.encode(bytes)
 }
 
-/// Bytes or null.
+/// Encodes bytes as base64, and `None` as null.
 pub(crate) fn base64_or_null(bytes: Option<&[u8]>) -> Value {
     bytes.map_or(Value::Null, |b| Value::String(base64(b)))
 }
 
-/// A JSON object of the protocol with its fields by type. A field that is null counts as absent.
+/// Typed access to the fields of a JSON object. A null field counts as absent.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Fields<'a>(pub(crate) &'a Value);
 
@@ -65,42 +65,39 @@ impl<'a> Fields<'a> {
         self.get(name).is_some()
     }
 
-    /// # Errors
-    /// The field is absent.
+    /// Returns a required field.
     pub(crate) fn need(&self, name: &str) -> Result<&'a Value, Failure> {
-        self.get(name).ok_or_else(|| Failure::new("NullPointerException", format!("no field {name}")))
+        self.get(name).ok_or_else(|| Failure::new("NullPointerException", format!("missing field {name}")))
     }
 
     pub(crate) fn text(&self, name: &str) -> Option<&'a str> {
         self.get(name).and_then(Value::as_str)
     }
 
-    /// # Errors
-    /// The field is absent or no text.
+    /// Returns a required string.
     pub(crate) fn need_text(&self, name: &str) -> Result<&'a str, Failure> {
-        self.need(name)?.as_str().ok_or_else(|| Failure::argument(format!("{name} is no text")))
+        self.need(name)?.as_str().ok_or_else(|| Failure::argument(format!("{name} must be a string")))
     }
 
     pub(crate) fn long(&self, name: &str) -> Option<i64> {
         self.get(name).and_then(Value::as_i64)
     }
 
-    /// # Errors
-    /// The field is absent or no integer of 64 bits.
+    /// Returns a required 64-bit integer.
     pub(crate) fn need_long(&self, name: &str) -> Result<i64, Failure> {
-        self.need(name)?.as_i64().ok_or_else(|| Failure::argument(format!("{name} is no number")))
+        self.need(name)?.as_i64().ok_or_else(|| Failure::argument(format!("{name} must be an integer")))
     }
 
     pub(crate) fn long_or(&self, name: &str, otherwise: i64) -> i64 {
         self.long(name).unwrap_or(otherwise)
     }
 
-    /// A 32-bit number; more than that is cut as a Java cast cuts it.
+    /// Returns an integer truncated to 32 bits, like a Java cast.
     pub(crate) fn int_or(&self, name: &str, otherwise: i32) -> i32 {
         self.long(name).map_or(otherwise, |v| v as i32)
     }
 
-    /// A 16-bit number, cut likewise.
+    /// Returns an integer truncated to 16 bits, like a Java cast.
     pub(crate) fn short_or(&self, name: &str, otherwise: i16) -> i16 {
         self.long(name).map_or(otherwise, |v| v as i16)
     }
@@ -109,35 +106,30 @@ impl<'a> Fields<'a> {
         self.get(name).and_then(Value::as_bool).unwrap_or(otherwise)
     }
 
-    /// A number with a fraction.
+    /// Returns a floating-point number.
     pub(crate) fn float_or(&self, name: &str, otherwise: f64) -> f64 {
         self.get(name).and_then(Value::as_f64).unwrap_or(otherwise)
     }
 
-    /// The bytes of a field; `None` where it is null or absent.
-    ///
-    /// # Errors
-    /// No base64.
+    /// Decodes an optional base64 field.
     pub(crate) fn bytes(&self, name: &str) -> Result<Option<Vec<u8>>, Failure> {
-        self.get(name).map(decoded).transpose()
+        self.get(name).map(decode_base64).transpose()
     }
 
-    /// # Errors
-    /// The field is absent, or no base64.
+    /// Decodes a required base64 field.
     pub(crate) fn need_bytes(&self, name: &str) -> Result<Vec<u8>, Failure> {
-        decoded(self.need(name)?)
+        decode_base64(self.need(name)?)
     }
 
-    /// The elements of a list; none where the field is absent.
+    /// Returns the elements of an array, or an empty slice if the field is absent.
     pub(crate) fn list(&self, name: &str) -> &'a [Value] {
         self.get(name).and_then(Value::as_array).map(Vec::as_slice).unwrap_or_default()
     }
 }
 
-/// # Errors
-/// `value` is no text of base64.
-pub(crate) fn decoded(value: &Value) -> Result<Vec<u8>, Failure> {
-    let text = value.as_str().ok_or_else(|| Failure::argument("bytes are text of base64"))?;
+/// Decodes a base64 string.
+pub(crate) fn decode_base64(value: &Value) -> Result<Vec<u8>, Failure> {
+    let text = value.as_str().ok_or_else(|| Failure::argument("bytes must be a base64 string"))?;
     STANDARD.decode(text).map_err(|e| Failure::argument(format!("base64: {e}")))
 }
 

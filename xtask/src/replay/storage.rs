@@ -1,4 +1,4 @@
-//! [`Ground`]: the I/O backend that a replay stands on. Which kind is chosen once for the process.
+//! The I/O backend for replays, selected once per process.
 
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
@@ -8,49 +8,46 @@ use kseg_io_backends::{Backend, BackendSpec, Cache, Engine, Kind, Namespace, Std
 use crate::Outcome;
 use crate::flags::Flags;
 
-/// More than any file of a story has.
+/// A read limit larger than any file in a story.
 pub(super) const FILE_MAX: u64 = 1 << 31;
 
 static CHOSEN: OnceLock<BackendSpec> = OnceLock::new();
 
-/// The kind of backend that everything here stands on.
+/// Returns the selected backend specification.
 fn chosen() -> BackendSpec {
     CHOSEN.get().copied().unwrap_or_default()
 }
 
-/// Has every replay of this process stand on the backend that `--backend` names.
-pub(crate) fn choose(flags: &mut Flags) -> Outcome {
+/// Applies `--backend` to every replay in this process.
+pub(crate) fn select_backend(flags: &mut Flags) -> Outcome {
     if let Some(text) = flags.value("--backend")? {
         let spec = text.parse::<BackendSpec>().map_err(|error| error.to_string())?;
-        CHOSEN.set(spec).map_err(|spec| format!("--backend {spec}: chosen before"))?;
+        CHOSEN.set(spec).map_err(|spec| format!("--backend {spec}: a backend is already selected"))?;
     }
     Ok(())
 }
 
-/// Whether a file that a log has open may be shorter than what the log has accepted, or longer: its bytes are compared
-/// as readers of the log see them, and how many zeros lie behind them is not.
-pub(crate) fn goes_ahead() -> bool {
+/// Returns whether the backend buffers appends or preallocates space, so that an open file can be shorter or
+/// longer than its segment.
+pub(crate) fn buffers_or_preallocates() -> bool {
     let spec = chosen();
     spec.engine == Engine::Uring || spec.cache == Cache::Direct || spec.options.zeroed.is_some()
 }
 
-/// A backend, and its way from and to the file system.
+/// A backend whose files can be imported from and exported to the file system.
 #[derive(Debug)]
-pub(crate) struct Ground {
+pub(crate) struct Storage {
     backend: Arc<dyn Backend>,
-    /// Its files are in this process alone.
-    apart: bool,
+    /// Whether the files exist only in this process.
+    in_memory: bool,
 }
 
-impl Ground {
-    /// One of the chosen kind.
-    ///
-    /// # Errors
-    /// It is not to be had here.
-    pub(crate) fn new() -> Result<Ground, String> {
+impl Storage {
+    /// Opens the selected backend. Fails if it is unavailable.
+    pub(crate) fn new() -> Result<Storage, String> {
         let spec = chosen();
         let backend = spec.open().map_err(|e| e.to_string())?.backend;
-        Ok(Ground { backend, apart: spec.engine == Engine::Memory })
+        Ok(Storage { backend, in_memory: spec.engine == Engine::Memory })
     }
 
     pub(crate) fn backend(&self) -> &Arc<dyn Backend> {
@@ -61,34 +58,29 @@ impl Ground {
         self.backend.names()
     }
 
-    /// Takes over what lies below a folder of the file system, unless it sees that anyhow.
-    ///
-    /// # Errors
-    /// A file cannot be read or written.
-    pub(crate) fn take(&self, folder: &Path) -> Outcome {
-        if self.apart { copied(StdBackend::new().names(), self.names(), folder) } else { Ok(()) }
+    /// Copies a directory tree into an in-memory backend. Does nothing for other backends.
+    pub(crate) fn import(&self, folder: &Path) -> Outcome {
+        if self.in_memory { copy_dir(StdBackend::new().names(), self.names(), folder) } else { Ok(()) }
     }
 
-    /// Puts what it has below a folder into the file system, unless it is there.
-    ///
-    /// # Errors
-    /// A file cannot be read or written.
-    pub(crate) fn give(&self, folder: &Path) -> Outcome {
-        if self.apart { copied(self.names(), StdBackend::new().names(), folder) } else { Ok(()) }
+    /// Copies a directory tree from an in-memory backend to the file system. Does nothing for other backends.
+    pub(crate) fn export(&self, folder: &Path) -> Outcome {
+        if self.in_memory { copy_dir(self.names(), StdBackend::new().names(), folder) } else { Ok(()) }
     }
 }
 
-/// Copies all files below a folder, to where they have the same names.
-fn copied(from: &dyn Namespace, to: &dyn Namespace, folder: &Path) -> Outcome {
+/// Copies a directory tree to the same path in another namespace.
+fn copy_dir(from: &dyn Namespace, to: &dyn Namespace, folder: &Path) -> Outcome {
     let failed = |e: kseg_io_backends::IoError| e.to_string();
     to.create_dir_all(folder).map_err(failed)?;
     for entry in from.list(folder).map_err(failed)? {
         let path = folder.join(&entry.name);
         match entry.kind {
-            Kind::Dir => copied(from, to, &path)?,
+            Kind::Dir => copy_dir(from, to, &path)?,
             Kind::File => {
                 let bytes = from.read(&path, FILE_MAX).map_err(failed)?;
-                let bytes = bytes.ok_or_else(|| format!("{}: gone", path.display()))?;
+                let bytes =
+                    bytes.ok_or_else(|| format!("{}: file disappeared while copying", path.display()))?;
                 to.write(&path, &bytes, false).map_err(failed)?;
             }
             Kind::Other => return Err(format!("{}: neither a file nor a folder", path.display())),
@@ -99,26 +91,26 @@ fn copied(from: &dyn Namespace, to: &dyn Namespace, folder: &Path) -> Outcome {
 
 #[cfg(test)]
 mod tests {
-    use super::{Ground, StdBackend};
+    use super::{StdBackend, Storage};
 
     #[test]
-    fn what_lies_in_memory_is_given_to_the_file_system_and_taken_from_it() {
+    fn in_memory_files_survive_import_and_export() {
         let memory = || {
             let backend = kseg_io_backends::open("memory").unwrap();
-            Ground { backend, apart: true }
+            Storage { backend, in_memory: true }
         };
         let folder = tempfile::tempdir().unwrap();
         let deep = folder.path().join("t-0/deep");
         std::fs::create_dir_all(&deep).unwrap();
         std::fs::write(deep.join("a"), b"contents").unwrap();
-        let ground = memory();
-        ground.take(folder.path()).unwrap();
+        let storage = memory();
+        storage.import(folder.path()).unwrap();
         std::fs::remove_dir_all(folder.path().join("t-0")).unwrap();
-        ground.give(folder.path()).unwrap();
+        storage.export(folder.path()).unwrap();
         assert_eq!(std::fs::read(deep.join("a")).unwrap(), b"contents");
-        // What sees the file system copies nothing.
-        let plain = Ground { backend: std::sync::Arc::new(StdBackend::new()), apart: false };
-        plain.take(folder.path()).unwrap();
+        // A file system backend needs no copy.
+        let plain = Storage { backend: std::sync::Arc::new(StdBackend::new()), in_memory: false };
+        plain.import(folder.path()).unwrap();
         assert_eq!(plain.names().list(folder.path()).unwrap().len(), 1);
     }
 }

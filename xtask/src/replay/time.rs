@@ -1,4 +1,4 @@
-//! A clock that stands still until told, and tasks that run when it comes past them.
+//! A manual clock and scheduler.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -7,11 +7,11 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use kseg_log::{Clock, Scheduler, Task};
 
-/// The time of a story, shared by all of its logs.
+/// The clock and scheduler shared by all logs in a story.
 ///
-/// What has no delay runs before [`Scheduler::schedule`] returns. Everything else waits for [`Time::sleep`]: tasks run
-/// in the order in which they are due, those due together in the order in which they came, each with the clock at its
-/// own due time. A task outlives the log that scheduled it.
+/// A task without a delay runs before [`Scheduler::schedule`] returns. Other tasks run in [`Time::sleep`],
+/// ordered by due time and then by submission, with the clock set to their due time. A task outlives the log
+/// that scheduled it.
 #[derive(Default)]
 pub(crate) struct Time {
     now: AtomicI64,
@@ -25,12 +25,12 @@ struct Tasks {
 }
 
 impl Time {
-    /// Sets the clock and runs nothing.
+    /// Sets the clock without running tasks.
     pub(crate) fn set(&self, now: i64) {
         self.now.store(now, Ordering::SeqCst);
     }
 
-    /// Advances the clock and runs what comes due.
+    /// Advances the clock and runs the tasks that become due.
     pub(crate) fn sleep(&self, ms: i64) {
         let until = self.now_ms().saturating_add(ms);
         while let Some((due, task)) = self.take(until) {
@@ -40,7 +40,7 @@ impl Time {
         self.set(until);
     }
 
-    /// The first task that is due. The list is unlocked while a task runs.
+    /// Removes the first due task, so that the caller can run it without the lock.
     fn take(&self, until: i64) -> Option<(i64, Task)> {
         let mut tasks = self.lock();
         let first = tasks.due.first_entry()?;

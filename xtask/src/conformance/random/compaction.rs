@@ -1,27 +1,31 @@
-//! Stories of compaction: many producers with and without transactions, tombstones, records without keys, rounds of
-//! the cleaner with large and with small maps, crashes and truncations between them.
+//! Generates compaction stories with transactions, tombstones, null keys, large and small offset maps,
+//! crashes and truncations.
 //!
-//! Nothing is compressed: what a rebuilt batch takes depends on the library, and with it positions and index entries. Index
-//! files are large enough for every round (row 8 of the table), transactions begin behind the log start (row 9), marks lie at
-//! ends of batches that no round has touched (row 6), and a round begins with a segment (row 35).
+//! Batches are uncompressed, because compressed sizes depend on the library and affect positions and index
+//! entries. The stories also avoid these rows of `kafka/differences.md`:
+//!
+//! - Row 6: watermarks are at the ends of batches that have not been cleaned.
+//! - Row 8: indexes are large enough for every round.
+//! - Row 9: transactions start after the log start.
+//! - Row 35: rounds start at a segment boundary.
 
 use std::path::Path;
 
 use serde_json::{Map, Value, json};
 
 use super::super::compare::View;
-use super::super::folders::copied;
-use super::super::golden::temporary;
+use super::super::folders::copy_dir;
+use super::super::golden::temp_dir;
 use super::super::story::Story;
-use super::recorder::{Chance, Tale};
+use super::recorder::{Recorder, Rng};
 use crate::replay::base64;
 
-/// The partition.
+/// The partition directory.
 const FOLDER: &str = "random-0";
 const PRODUCERS: usize = 5;
 const KEYS: u64 = 9;
 
-/// A producer as the story knows it.
+/// The generator's model of a producer.
 #[derive(Debug, Clone, Copy, Default)]
 struct Producer {
     epoch: i64,
@@ -31,9 +35,9 @@ struct Producer {
     open: bool,
 }
 
-/// A story in the making.
-struct Making<'a> {
-    tale: Tale<'a>,
+/// The state of a story being generated.
+struct Generator<'a> {
+    recorder: Recorder<'a>,
     producers: [Producer; PRODUCERS],
     /// Markers carry the next epoch (KIP-890).
     version_2: bool,
@@ -49,53 +53,51 @@ struct Making<'a> {
     written: u64,
 }
 
-/// Makes a story: its lines and Kafka's answers.
-///
-/// # Errors
-/// The oracle ends.
-pub(super) fn made(tale: Tale<'_>, steps: u32) -> Result<(Story, Vec<Value>), String> {
-    let mut making = Making::begin(tale);
-    making.open(true, 0)?;
+/// Generates a story and returns it with Kafka's responses.
+pub(super) fn generate(recorder: Recorder<'_>, steps: u32) -> Result<(Story, Vec<Value>), String> {
+    let mut generator = Generator::begin(recorder);
+    generator.open(true, 0)?;
     for _ in 0..steps {
-        making.step()?;
+        generator.step()?;
     }
-    making.end()
+    generator.end()
 }
 
-/// Has Kafka fill a folder below `place` as a story says, and lets Kafka clean it, and kseg a copy of it: the same records at
-/// the same offsets, in the same files. Returns how many lines there were, and what differs.
-///
-/// # Errors
-/// As [`made`], or a file cannot be read or written.
-pub(super) fn same_folder(tale: Tale<'_>, steps: u32, place: &Path) -> Result<(usize, Vec<String>), String> {
-    let copy = temporary()?;
-    let mut making = Making::begin(tale);
-    making.open(true, 0)?;
+/// Fills a partition under `place` with Kafka, then cleans it with Kafka and a copy of it with kseg. Returns
+/// the number of operations and the differences in records, offsets and files.
+pub(super) fn same_folder(
+    recorder: Recorder<'_>,
+    steps: u32,
+    place: &Path,
+) -> Result<(usize, Vec<String>), String> {
+    let copy = temp_dir()?;
+    let mut generator = Generator::begin(recorder);
+    generator.open(true, 0)?;
     for _ in 0..steps {
-        making.step()?;
+        generator.step()?;
     }
-    making.put(json!({"op": "close"}))?;
-    copied(&place.join(FOLDER), &copy.path().join(FOLDER))?;
-    let begun = making.tale.story.lines.len();
-    making.open(true, 1 << 40)?;
-    making.dirty = 0;
-    let (mut story, mut answers) = making.end()?;
+    generator.send(json!({"op": "close"}))?;
+    copy_dir(&place.join(FOLDER), &copy.path().join(FOLDER))?;
+    let begun = generator.recorder.story.lines.len();
+    generator.open(true, 1 << 40)?;
+    generator.dirty = 0;
+    let (mut story, mut answers) = generator.end()?;
     let lines = story.lines.len();
     story.lines.drain(..begun);
     Ok((lines, story.play(copy.path(), &answers.split_off(begun), View::Whole)?))
 }
 
-impl<'a> Making<'a> {
-    /// A story that begins in a folder that is empty.
-    fn begin(mut tale: Tale<'a>) -> Making<'a> {
+impl<'a> Generator<'a> {
+    /// Starts a story in an empty directory.
+    fn begin(mut recorder: Recorder<'a>) -> Generator<'a> {
         let mut producers = [Producer::default(); PRODUCERS];
         for producer in producers.iter_mut().skip(1) {
-            producer.transactional = tale.chance.one_in(2);
+            producer.transactional = recorder.rng.one_in(2);
         }
-        let version_2 = tale.chance.one_in(3);
-        let config = config(&mut tale.chance);
-        Making {
-            tale,
+        let version_2 = recorder.rng.one_in(3);
+        let config = config(&mut recorder.rng);
+        Generator {
+            recorder,
             producers,
             version_2,
             config,
@@ -109,55 +111,55 @@ impl<'a> Making<'a> {
         }
     }
 
-    /// A last round, and all that it left.
+    /// Runs a final cleaning round and records the resulting files.
     fn end(mut self) -> Result<(Story, Vec<Value>), String> {
         self.clean()?;
-        self.put(json!({"op": "aborted", "from": 0, "to": self.end}))?;
-        self.put(json!({"op": "sleep", "ms": 60_000}))?;
-        self.put(json!({"op": "close"}))?;
-        self.put(json!({"op": "files"}))?;
-        Ok((self.tale.story, self.tale.answers))
+        self.send(json!({"op": "aborted", "from": 0, "to": self.end}))?;
+        self.send(json!({"op": "sleep", "ms": 60_000}))?;
+        self.send(json!({"op": "close"}))?;
+        self.send(json!({"op": "files"}))?;
+        Ok((self.recorder.story, self.recorder.answers))
     }
 }
 
-fn config(chance: &mut Chance) -> Value {
+fn config(rng: &mut Rng) -> Value {
     let mut config = Map::new();
     let mut set = |key: &str, value: i64| {
         config.insert(key.to_owned(), Value::String(value.to_string()));
     };
-    set("internal.segment.bytes", 300 + chance.long(1500));
-    set("index.interval.bytes", chance.long(400));
+    set("internal.segment.bytes", 300 + rng.long(1500));
+    set("index.interval.bytes", rng.long(400));
     set("segment.index.bytes", 8192);
-    set("file.delete.delay.ms", if chance.one_in(2) { 0 } else { 1000 });
-    set("delete.retention.ms", 500 + chance.long(4000));
-    if chance.one_in(4) {
+    set("file.delete.delay.ms", if rng.one_in(2) { 0 } else { 1000 });
+    set("delete.retention.ms", 500 + rng.long(4000));
+    if rng.one_in(4) {
         config.insert("message.timestamp.type".to_owned(), Value::from("LogAppendTime"));
     }
-    if chance.one_in(5) {
+    if rng.one_in(5) {
         config.insert("preallocate".to_owned(), Value::from("true"));
     }
     Value::Object(config)
 }
 
-impl Making<'_> {
-    /// Puts one operation to Kafka.
-    fn put(&mut self, op: Value) -> Result<Value, String> {
-        self.tale.put(op)
+impl Generator<'_> {
+    /// Sends one operation to Kafka.
+    fn send(&mut self, op: Value) -> Result<Value, String> {
+        self.recorder.send(op)
     }
 
     fn open(&mut self, clean: bool, recovery_point: i64) -> Result<(), String> {
         let config = self.config.clone();
-        self.put(json!({
+        self.send(json!({
             "op": "open", "dir": "$DIR/random-0", "config": config, "clean": clean,
-            "recoveryPoint": recovery_point, "now": self.tale.now,
+            "recoveryPoint": recovery_point, "now": self.recorder.now,
         }))?;
-        self.look()
+        self.sync_state()
     }
 
-    fn look(&mut self) -> Result<(), String> {
-        self.put(json!({"op": "highWatermark", "offset": self.end + 1}))?;
-        let op = json!({"op": "state", "indexes": self.tale.chance.one_in(2)});
-        let state = self.put(op)?;
+    fn sync_state(&mut self) -> Result<(), String> {
+        self.send(json!({"op": "highWatermark", "offset": self.end + 1}))?;
+        let op = json!({"op": "state", "indexes": self.recorder.rng.one_in(2)});
+        let state = self.send(op)?;
         let number = |name: &str| state["ok"][name].as_i64();
         self.end = number("logEnd").unwrap_or(self.end);
         self.stable = number("lastStable").unwrap_or(self.stable);
@@ -169,23 +171,23 @@ impl Making<'_> {
     }
 
     fn records(&mut self) -> Vec<Value> {
-        let count = 1 + self.tale.chance.below(4);
+        let count = 1 + self.recorder.rng.below(4);
         (0..count)
             .map(|_| {
-                let key = base64(format!("key{}", self.tale.chance.below(KEYS)).as_bytes());
-                let key = if self.tale.chance.one_in(25) { Value::Null } else { Value::from(key) };
-                let size = usize::try_from(self.tale.chance.below(80)).unwrap_or(0);
+                let key = base64(format!("key{}", self.recorder.rng.below(KEYS)).as_bytes());
+                let key = if self.recorder.rng.one_in(25) { Value::Null } else { Value::from(key) };
+                let size = usize::try_from(self.recorder.rng.below(80)).unwrap_or(0);
                 self.written += 1;
                 let value = base64(&[format!("{}-", self.written).as_bytes(), &vec![b'v'; size]].concat());
-                let value = if self.tale.chance.one_in(6) { Value::Null } else { Value::from(value) };
-                json!({"timestamp": self.tale.now - 2000 + self.tale.chance.long(4000), "key": key, "value": value})
+                let value = if self.recorder.rng.one_in(6) { Value::Null } else { Value::from(value) };
+                json!({"timestamp": self.recorder.now - 2000 + self.recorder.rng.long(4000), "key": key, "value": value})
             })
             .collect()
     }
 
-    /// A batch of one of the producers; number 0 writes without an id.
+    /// Appends a batch from a random producer. Producer 0 has no producer id.
     fn append(&mut self) -> Result<(), String> {
-        let number = usize::try_from(self.tale.chance.below(PRODUCERS as u64)).unwrap_or(0);
+        let number = usize::try_from(self.recorder.rng.below(PRODUCERS as u64)).unwrap_or(0);
         let records = self.records();
         let mut batch = json!({"records": records});
         let producer = self.producers[number];
@@ -197,7 +199,7 @@ impl Making<'_> {
                 batch["transactional"] = json!(true);
             }
         }
-        let answer = self.put(json!({"op": "append", "epoch": 0, "batch": batch}))?;
+        let answer = self.send(json!({"op": "append", "epoch": 0, "batch": batch}))?;
         if let Some(last) = answer["ok"]["last"].as_i64().filter(|last| *last >= 0) {
             self.end = self.end.max(last + 1);
             self.producers[number].sequence += records.len() as i64;
@@ -208,19 +210,19 @@ impl Making<'_> {
 
     fn end_transaction(&mut self) -> Result<(), String> {
         let open: Vec<usize> = (0..PRODUCERS).filter(|n| self.producers[*n].open).collect();
-        let number = match self.tale.chance.pick(&open) {
+        let number = match self.recorder.rng.pick(&open) {
             Some(number) => *number,
-            // A marker of nothing, now and then.
-            None if self.tale.chance.one_in(4) => 1,
+            // Occasionally write a marker without an open transaction.
+            None if self.recorder.rng.one_in(4) => 1,
             None => return Ok(()),
         };
-        let kind = if self.tale.chance.one_in(2) { "commit" } else { "abort" };
+        let kind = if self.recorder.rng.one_in(2) { "commit" } else { "abort" };
         let epoch = self.producers[number].epoch + i64::from(self.version_2);
         let marker = json!({
-            "kind": kind, "producerId": number, "producerEpoch": epoch, "timestamp": self.tale.now, "coordinatorEpoch": 0,
+            "kind": kind, "producerId": number, "producerEpoch": epoch, "timestamp": self.recorder.now, "coordinatorEpoch": 0,
         });
         let version = if self.version_2 { 2 } else { 0 };
-        let answer = self.put(json!({
+        let answer = self.send(json!({
             "op": "append", "epoch": 0, "origin": "coordinator", "marker": marker, "transactionVersion": version,
         }))?;
         if answer.get("ok").is_some() {
@@ -235,65 +237,65 @@ impl Making<'_> {
         Ok(())
     }
 
-    /// A round up to the last stable offset, from where the last one ended.
+    /// Cleans from the end of the previous round to the last stable offset.
     fn clean(&mut self) -> Result<(), String> {
-        self.look()?;
+        self.sync_state()?;
         let uncleanable = self.stable.min(self.active);
         if self.dirty > uncleanable {
             self.dirty = 0;
         }
         let mut op = json!({"op": "clean", "dirty": self.dirty, "uncleanable": uncleanable});
-        if self.tale.chance.one_in(3) {
-            op["mapBytes"] = json!(24 * (3 + self.tale.chance.below(9)));
+        if self.recorder.rng.one_in(3) {
+            op["mapBytes"] = json!(24 * (3 + self.recorder.rng.below(9)));
         }
-        let answer = self.put(op)?;
+        let answer = self.send(op)?;
         if let Some(next) = answer["ok"]["nextDirty"].as_i64().filter(|next| *next > 0) {
             self.dirty = next;
         }
-        self.look()?;
-        // From inside a segment Kafka may take committed transactions for aborted (row 35).
+        self.sync_state()?;
+        // If a round starts inside a segment, Kafka may treat committed transactions as aborted (row 35).
         self.dirty = self.bases.iter().copied().filter(|base| *base <= self.dirty).max().unwrap_or(0);
         let read =
             json!({"op": "read", "offset": 0, "max": 1 << 20, "records": true, "isolation": "committed"});
-        self.put(read)?;
+        self.send(read)?;
         Ok(())
     }
 
     fn step(&mut self) -> Result<(), String> {
-        match self.tale.chance.below(40) {
+        match self.recorder.rng.below(40) {
             0..=17 => self.append()?,
             18..=23 => self.end_transaction()?,
-            24..=27 => drop(self.put(json!({"op": "roll"}))?),
+            24..=27 => drop(self.send(json!({"op": "roll"}))?),
             28..=32 => self.clean()?,
             33 | 34 => {
-                let op = json!({"op": "sleep", "ms": 1 + self.tale.chance.long(3000)});
-                self.put(op)?;
+                let op = json!({"op": "sleep", "ms": 1 + self.recorder.rng.long(3000)});
+                self.send(op)?;
             }
             35 => {
-                let op = json!({"op": "timestamp", "timestamp": self.tale.now - 3000 + self.tale.chance.long(4000)});
-                self.put(op)?;
+                let op = json!({"op": "timestamp", "timestamp": self.recorder.now - 3000 + self.recorder.rng.long(4000)});
+                self.send(op)?;
             }
             36 => {
-                let offset = self.tale.chance.long(self.end + 1);
-                self.put(json!({"op": "read", "offset": offset, "max": 2000, "records": true}))?;
+                let offset = self.recorder.rng.long(self.end + 1);
+                self.send(json!({"op": "read", "offset": offset, "max": 2000, "records": true}))?;
             }
             37 => {
-                self.tale.let_delays_pass()?;
-                self.put(json!({"op": "close"}))?;
+                self.recorder.run_pending_deletions()?;
+                self.send(json!({"op": "close"}))?;
                 self.open(true, 1 << 40)?;
             }
             38 => {
-                self.tale.let_delays_pass()?;
-                self.put(json!({"op": "abandon"}))?;
+                self.recorder.run_pending_deletions()?;
+                self.send(json!({"op": "abandon"}))?;
                 self.open(false, 0)?;
             }
             39 if self.marked < self.active => {
-                // The active segment's batches go; were a marker among them, its transaction would be open again though a
-                // round has dropped its data.
+                // Truncate the active segment. It must not contain a marker, or a transaction whose data was
+                // already cleaned would reopen.
                 let to = self.active;
-                self.put(json!({"op": "truncate", "offset": to}))?;
+                self.send(json!({"op": "truncate", "offset": to}))?;
                 self.producers.iter_mut().for_each(|p| p.open = false);
-                self.look()?;
+                self.sync_state()?;
             }
             _ => {}
         }

@@ -1,10 +1,12 @@
-//! Random stories: operations drawn by chance are put to Kafka one by one, each chosen with its answers so far in mind,
-//! and the story that comes of it is then played to kseg. Where they differ the story is made short, and kept.
+//! Differential testing with random stories.
+//!
+//! A generator sends random operations to Kafka, choosing each from the responses so far. The resulting story
+//! is replayed on kseg. A failing story is shrunk and saved.
 
 mod compaction;
-mod single_log;
-mod shrink;
 mod recorder;
+mod shrink;
+mod single_log;
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -17,67 +19,59 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 
 use super::compare::View;
-use super::golden::{self, temporary};
+use super::golden::{self, temp_dir};
 use super::oracle::{Oracle, kafka};
 use super::story::Story;
 use crate::{Outcome, shell, workspace};
-use recorder::Tale;
+use recorder::Recorder;
 
-/// The beginning of every random story's name; its `files` are compared without the stale bytes of open indexes.
+/// The name prefix of random stories.
 pub(crate) const PREFIX: &str = "random-";
 
-/// Operations of a story, where nothing else is asked for.
+/// The default number of steps per story.
 pub(crate) const STEPS: u32 = 200;
 
-/// How long one story is made shorter.
-const SHRINKING: Duration = Duration::from_secs(120);
+/// The time limit for shrinking one story.
+const SHRINK_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// What random stories are asked for.
+/// The random stories to run.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Seeds {
     pub(crate) first: u64,
     pub(crate) count: u64,
     pub(crate) steps: u32,
-    /// How many at a time, each beside a Kafka of its own.
+    /// The number of concurrent stories, each with its own Kafka process.
     pub(crate) jobs: usize,
 }
 
 impl Seeds {
-    /// `FIRST..END`, or a single number.
-    ///
-    /// # Errors
-    /// Neither.
+    /// Parses a non-empty range `FIRST..END` or a single number.
     pub(crate) fn parse(text: &str) -> Result<Seeds, String> {
-        let number =
-            |n: &str| n.parse::<u64>().map_err(|_| format!("seeds are FIRST..END or one number, not {text}"));
+        let number = |n: &str| {
+            n.parse::<u64>().map_err(|_| format!("invalid seeds {text}: use FIRST..END or one number"))
+        };
         let (first, end) = match text.split_once("..") {
             Some((first, end)) => (number(first)?, number(end)?),
             None => (number(text)?, number(text)?.saturating_add(1)),
         };
         if end <= first {
-            return Err(format!("no seeds in {text}"));
+            return Err(format!("the seed range {text} is empty"));
         }
         Ok(Seeds { first, count: end - first, steps: STEPS, jobs: 2 })
     }
 }
 
-/// Makes the story of every seed and plays it; a line is printed for each that differs, and one in the end.
-///
-/// # Errors
-/// What differs, or why a story could not be made.
+/// Generates and replays one story per seed. Prints each failing seed and a summary.
 pub(crate) fn run(seeds: &Seeds) -> Outcome {
     each(seeds, "random stories", story)
 }
 
-/// Has Kafka make a dirty folder for every seed, and both clean it.
-///
-/// # Errors
-/// As [`run`].
+/// Creates one log per seed with Kafka, and compares how Kafka and kseg clean it.
 pub(crate) fn run_same_folder(seeds: &Seeds) -> Outcome {
     each(seeds, "folders cleaned by both", same_folder)
 }
 
-/// One story: how many lines it has, and what differs.
+/// A function that runs one seed and returns the number of operations and the differences.
 type Work = fn(u64, u32, &mut Oracle) -> Result<(usize, Vec<String>), String>;
 
 fn each(seeds: &Seeds, what: &str, story: Work) -> Outcome {
@@ -113,45 +107,45 @@ fn each(seeds: &Seeds, what: &str, story: Work) -> Outcome {
         seeds.first,
         seeds.first + seeds.count,
         lines.into_inner(),
-        if failed.is_empty() { "all agree" } else { "not all agree" }
+        if failed.is_empty() { "all match" } else { "some differ" }
     );
     if failed.is_empty() { Ok(()) } else { Err(failed.join("\n  ")) }
 }
 
-/// Makes the story of `seed` and plays it: how many lines it has, and what differs.
+/// Generates and replays the story of `seed`.
 fn story(seed: u64, steps: u32, oracle: &mut Oracle) -> Result<(usize, Vec<String>), String> {
-    let folder = temporary()?;
+    let folder = temp_dir()?;
     let place = folder.path().to_string_lossy().into_owned();
-    let tale = Tale::new(format!("{PREFIX}{seed}"), seed, place, oracle)?;
+    let recorder = Recorder::new(format!("{PREFIX}{seed}"), seed, place, oracle)?;
     let (story, answers) = match seed % 4 {
-        0 => single_log::made(tale, steps, single_log::Kind::Plain)?,
-        1 => single_log::made(tale, steps, single_log::Kind::Producers)?,
-        2 => single_log::made(tale, steps, single_log::Kind::Damage)?,
-        _ => compaction::made(tale, steps)?,
+        0 => single_log::generate(recorder, steps, single_log::Kind::Plain)?,
+        1 => single_log::generate(recorder, steps, single_log::Kind::Producers)?,
+        2 => single_log::generate(recorder, steps, single_log::Kind::Damage)?,
+        _ => compaction::generate(recorder, steps)?,
     };
     let found = differences(&story, &answers, folder.path())?;
     let lines = story.lines.len();
     if found.is_empty() {
         return Ok((lines, found));
     }
-    Ok((lines, kept(&story, found, oracle)?))
+    Ok((lines, shrink_and_save(&story, found, oracle)?))
 }
 
 fn same_folder(seed: u64, steps: u32, oracle: &mut Oracle) -> Result<(usize, Vec<String>), String> {
-    let folder = temporary()?;
+    let folder = temp_dir()?;
     let place = folder.path().to_string_lossy().into_owned();
-    let tale = Tale::new(format!("{PREFIX}folder-{seed}"), seed, place, oracle)?;
-    compaction::same_folder(tale, steps, folder.path())
+    let recorder = Recorder::new(format!("{PREFIX}folder-{seed}"), seed, place, oracle)?;
+    compaction::same_folder(recorder, steps, folder.path())
 }
 
-/// Plays a story to kseg and compares: answers and what is left.
+/// Replays a story on kseg and compares its responses and files with Kafka's.
 fn differences(story: &Story, answers: &[Value], left: &Path) -> Result<Vec<String>, String> {
     golden::differences(story, answers, left, View::Whole)
 }
 
-/// Plays a story to both: in what they differ.
-fn put_to_both(story: &Story, oracle: &mut Oracle) -> Result<Vec<String>, String> {
-    let folder = temporary()?;
+/// Replays a story on both Kafka and kseg, and returns the differences.
+fn replay_on_both(story: &Story, oracle: &mut Oracle) -> Result<Vec<String>, String> {
+    let folder = temp_dir()?;
     let place = folder.path().to_string_lossy().into_owned();
     oracle.ask(&json!({"op": "reset"}).to_string())?;
     let answers: Vec<Value> =
@@ -159,26 +153,26 @@ fn put_to_both(story: &Story, oracle: &mut Oracle) -> Result<Vec<String>, String
     differences(story, &answers, folder.path())
 }
 
-/// What the first line that differs differs in.
-fn about(found: &[String]) -> BTreeSet<String> {
+/// Returns the signatures of the differences in the first failing operation.
+fn signature(found: &[String]) -> BTreeSet<String> {
     let line = |f: &String| f.split_once(" line ").and_then(|(_, l)| l.split(' ').next().map(str::to_owned));
     let first = found.first().and_then(line);
-    found.iter().filter(|f| line(f) == first).map(|f| shrink::about(f)).collect()
+    found.iter().filter(|f| line(f) == first).map(|f| shrink::signature(f)).collect()
 }
 
-/// Makes a story short that differs, and keeps it as one that can be played again: what it differs in, and where it is.
-fn kept(story: &Story, found: Vec<String>, oracle: &mut Oracle) -> Result<Vec<String>, String> {
+/// Shrinks a failing story and saves it. Returns its first differences and the paths of the saved files.
+fn shrink_and_save(story: &Story, found: Vec<String>, oracle: &mut Oracle) -> Result<Vec<String>, String> {
     let target = workspace::load()?.target;
     let whole = write(&target, story, "whole", &found)?;
-    let end = Instant::now() + SHRINKING;
-    let wanted = about(&found);
+    let end = Instant::now() + SHRINK_TIMEOUT;
+    let wanted = signature(&found);
     let mut last = found;
-    let lines = shrink::shrunk(
+    let lines = shrink::shrink(
         &story.lines,
         |lines| {
             let shorter = Story { name: story.name.clone(), lines: lines.to_vec() };
-            let found = put_to_both(&shorter, oracle)?;
-            let same = about(&found).iter().any(|a| wanted.contains(a));
+            let found = replay_on_both(&shorter, oracle)?;
+            let same = signature(&found).iter().any(|a| wanted.contains(a));
             if same {
                 last = found;
             }
@@ -190,7 +184,7 @@ fn kept(story: &Story, found: Vec<String>, oracle: &mut Oracle) -> Result<Vec<St
     let place = write(&target, &short, "", &last)?;
     last.truncate(5);
     last.push(format!(
-        "{}: {} of {} lines kept as {} (all of them as {})",
+        "{}: shrunk to {} of {} lines and saved as {} (full story: {})",
         story.name,
         short.lines.len(),
         story.lines.len(),
@@ -200,7 +194,7 @@ fn kept(story: &Story, found: Vec<String>, oracle: &mut Oracle) -> Result<Vec<St
     Ok(last)
 }
 
-/// Writes a story as one is read.
+/// Writes a story in the replay format.
 fn write(target: &Path, story: &Story, suffix: &str, found: &[String]) -> Result<PathBuf, String> {
     let dash = if suffix.is_empty() { "" } else { "-" };
     let path = target.join(format!("{}{dash}{suffix}.jsonl", story.name));
@@ -213,7 +207,7 @@ fn write(target: &Path, story: &Story, suffix: &str, found: &[String]) -> Result
 
 #[cfg(test)]
 mod tests {
-    use super::{Seeds, about};
+    use super::{Seeds, signature};
 
     #[test]
     fn seeds_are_a_range_or_one_number() {
@@ -233,6 +227,6 @@ mod tests {
             "random-1 line 3 read: .segment: Kafka 1, kseg 2".to_owned(),
             "random-1 line 9 state: .size: Kafka 1, kseg 2".to_owned(),
         ];
-        assert_eq!(about(&found).into_iter().collect::<Vec<_>>(), ["read: .bytes", "read: .segment"]);
+        assert_eq!(signature(&found).into_iter().collect::<Vec<_>>(), ["read: .bytes", "read: .segment"]);
     }
 }

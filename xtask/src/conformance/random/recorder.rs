@@ -1,23 +1,23 @@
-//! A story in the making: each operation is chosen with Kafka's answers so far in mind.
+//! Records the operations that a generator sends to Kafka, and Kafka's responses.
 
 use serde_json::{Value, json};
 
 use super::super::oracle::Oracle;
 use super::super::story::Story;
 
-/// When every random story begins.
+/// The initial clock value of every random story.
 pub(super) const START: i64 = 1_700_000_000_000;
 
-/// Repeatable numbers, spread well enough for choosing (xorshift64*).
+/// A seeded xorshift64* random number generator.
 #[derive(Debug)]
-pub(super) struct Chance(u64);
+pub(super) struct Rng(u64);
 
-impl Chance {
-    pub(super) fn new(seed: u64) -> Chance {
-        Chance(seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) | 1)
+impl Rng {
+    pub(super) fn new(seed: u64) -> Rng {
+        Rng(seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) | 1)
     }
 
-    /// A number below `bound`.
+    /// Returns a number below `bound`.
     pub(super) fn below(&mut self, bound: u64) -> u64 {
         self.0 ^= self.0 >> 12;
         self.0 ^= self.0 << 25;
@@ -39,9 +39,9 @@ impl Chance {
     }
 }
 
-/// Lines, and Kafka's answers to them.
-pub(super) struct Tale<'a> {
-    pub(super) chance: Chance,
+/// A story being recorded, with Kafka's responses.
+pub(super) struct Recorder<'a> {
+    pub(super) rng: Rng,
     oracle: &'a mut Oracle,
     place: String,
     pub(super) story: Story,
@@ -51,37 +51,23 @@ pub(super) struct Tale<'a> {
     delay: i64,
 }
 
-impl<'a> Tale<'a> {
-    /// Nothing is open yet; logs will be below `place`.
-    ///
-    /// # Errors
-    /// The oracle has ended.
+impl<'a> Recorder<'a> {
+    /// Resets Kafka and starts an empty story whose logs are under `place`.
     pub(super) fn new(
         name: String,
         seed: u64,
         place: String,
         oracle: &'a mut Oracle,
-    ) -> Result<Tale<'a>, String> {
+    ) -> Result<Recorder<'a>, String> {
         oracle.ask(&json!({"op": "reset"}).to_string())?;
         let story = Story { name, lines: Vec::new() };
-        Ok(Tale {
-            chance: Chance::new(seed),
-            oracle,
-            place,
-            story,
-            answers: Vec::new(),
-            now: START,
-            delay: 0,
-        })
+        Ok(Recorder { rng: Rng::new(seed), oracle, place, story, answers: Vec::new(), now: START, delay: 0 })
     }
 
-    /// Puts one operation to Kafka.
-    ///
-    /// # Errors
-    /// The oracle has ended.
-    pub(super) fn put(&mut self, op: Value) -> Result<Value, String> {
+    /// Sends one operation to Kafka and records it with its response.
+    pub(super) fn send(&mut self, op: Value) -> Result<Value, String> {
         if let Some(delay) = op.pointer("/config/file.delete.delay.ms").and_then(Value::as_str) {
-            // What is no number is refused, and delays nothing.
+            // Kafka rejects a non-numeric value, so it adds no delay.
             self.delay = self.delay.max(delay.parse().unwrap_or(0));
         }
         let line = op.to_string();
@@ -94,14 +80,11 @@ impl<'a> Tale<'a> {
         Ok(answer)
     }
 
-    /// Has done what was put off, before a log is closed or abandoned. Kafka's tasks outlive their log, also one whose process is said
-    /// to have died, and remove files of those names that its next life has made; kseg's do not (row 43).
-    ///
-    /// # Errors
-    /// The oracle has ended.
-    pub(super) fn let_delays_pass(&mut self) -> Result<(), String> {
+    /// Runs pending deletions before the log is closed or abandoned. Unlike kseg's, Kafka's tasks outlive
+    /// their log and could delete files that the reopened log creates (row 43).
+    pub(super) fn run_pending_deletions(&mut self) -> Result<(), String> {
         if self.delay > 0 {
-            self.put(json!({"op": "sleep", "ms": self.delay}))?;
+            self.send(json!({"op": "sleep", "ms": self.delay}))?;
         }
         Ok(())
     }

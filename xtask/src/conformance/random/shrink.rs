@@ -1,23 +1,20 @@
-//! Makes a story that differs short, so that one can see why.
+//! Shrinks a failing story to a small reproduction.
 
-/// Leaves lines out as long as what is left `differs`: halves, quarters and so on, then one after the other, until none can
-/// be spared or there is no more time (`goes_on` says so before each attempt).
-///
-/// # Errors
-/// Those of `differs`.
-pub(super) fn shrunk<E>(
+/// Removes ever smaller runs of lines while `differs` still returns true. Stops when no line can be removed,
+/// or when `has_time` returns false before an attempt.
+pub(super) fn shrink<E>(
     lines: &[String],
     mut differs: impl FnMut(&[String]) -> Result<bool, E>,
-    mut goes_on: impl FnMut() -> bool,
+    mut has_time: impl FnMut() -> bool,
 ) -> Result<Vec<String>, E> {
     let mut kept = lines.to_vec();
     let mut size = kept.len().div_ceil(2);
     while size > 0 {
         let before = kept.len();
-        // From the end: what comes late matters to little.
+        // Start at the end, because fewer operations depend on later lines.
         let mut end = kept.len();
         while end > 0 {
-            if !goes_on() {
+            if !has_time() {
                 return Ok(kept);
             }
             let first = end.saturating_sub(size);
@@ -27,7 +24,7 @@ pub(super) fn shrunk<E>(
             }
             end = first;
         }
-        // Where a single line could be spared, another one may be superfluous now.
+        // Removing one line can make another removable, so repeat the single-line pass.
         if size > 1 || kept.len() == before {
             size /= 2;
         }
@@ -35,8 +32,8 @@ pub(super) fn shrunk<E>(
     Ok(kept)
 }
 
-/// What a difference is about, without numbers and values: a shorter story must differ in this, not in something else.
-pub(super) fn about(found: &str) -> String {
+/// Strips the numbers and values from a difference. A shrunk story must fail with the same signature.
+pub(super) fn signature(found: &str) -> String {
     // "NAME line N OP: ..." or "NAME: FOLDER/file ..."
     let what = found
         .split_once(" line ")
@@ -49,13 +46,13 @@ pub(super) fn about(found: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::{about, shrunk};
+    use super::{shrink, signature};
 
     fn story(lines: usize) -> Vec<String> {
         (0..lines).map(|n| format!("line {n}")).collect()
     }
 
-    /// Differs where `wanted` are all there, in order, and counts how often it was asked.
+    /// Returns whether all `wanted` lines are present in order, and counts its calls.
     fn planted(wanted: &[usize], asked: &mut u32, lines: &[String]) -> bool {
         *asked += 1;
         let mut rest = lines.iter();
@@ -67,7 +64,7 @@ mod tests {
         for wanted in [&[0, 57, 58, 199][..], &[100], &[3, 4, 5], &[]] {
             let mut asked = 0;
             let short =
-                shrunk::<()>(&story(200), |l| Ok(planted(wanted, &mut asked, l)), || true).expect("shrunk");
+                shrink::<()>(&story(200), |l| Ok(planted(wanted, &mut asked, l)), || true).expect("shrunk");
             let expected: Vec<String> = wanted.iter().map(|n| format!("line {n}")).collect();
             assert_eq!(short, expected);
             assert!(asked < 200, "{asked} attempts");
@@ -75,30 +72,31 @@ mod tests {
     }
 
     #[test]
-    fn a_line_that_can_go_only_behind_another_one_goes_too() {
-        // Lines in pairs: the later one alone makes no sense, and is met first.
+    fn removing_one_line_can_make_another_removable() {
+        // Line 5 is tried first, but can be removed only after line 3.
         let differs = |lines: &[String]| {
             let there = |n: usize| lines.contains(&format!("line {n}"));
             Ok::<_, ()>(there(7) && (!there(3) || there(5)))
         };
-        assert_eq!(shrunk(&story(8), differs, || true), Ok(vec!["line 7".to_owned()]));
+        assert_eq!(shrink(&story(8), differs, || true), Ok(vec!["line 7".to_owned()]));
     }
 
     #[test]
     fn it_ends_when_there_is_no_more_time() {
         let mut left = 3;
-        let goes_on = || {
+        let has_time = || {
             left -= 1;
             left >= 0
         };
         let mut asked = 0;
-        let short = shrunk::<()>(&story(64), |l| Ok(planted(&[60], &mut asked, l)), goes_on).expect("shrunk");
+        let short =
+            shrink::<()>(&story(64), |l| Ok(planted(&[60], &mut asked, l)), has_time).expect("shrunk");
         assert_eq!(asked, 3);
         assert!(short.len() < 64 && short.contains(&"line 60".to_owned()), "{short:?}");
     }
 
     #[test]
-    fn what_a_difference_is_about_has_no_numbers_in_it() {
+    fn signatures_omit_numbers_and_values() {
         let pairs = [
             (
                 "random-7 line 12 state: .segments[0].index[3][1]: Kafka 2, kseg 3",
@@ -115,7 +113,7 @@ mod tests {
             ("random-7: random-0/file 0012.log: Kafka 10 bytes, kseg 12, first", "random-/file .log"),
         ];
         for (found, what) in pairs {
-            assert_eq!(about(found), what);
+            assert_eq!(signature(found), what);
         }
     }
 }

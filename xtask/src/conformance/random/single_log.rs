@@ -1,41 +1,42 @@
-//! Stories of one log: appends of many producers and of a leader, transactions, markers, verifications, rolls, truncation,
-//! retention, epochs, expiry, orderly and other reopening, and damage in between.
+//! Generates stories for one log: leader and follower appends, transactions, verification, rolls, truncation,
+//! retention, epochs, producer expiry, restarts and file damage.
 //!
-//! Marks and truncations stay at ends of batches: inside one, kseg means to differ (row 6 of the table). Damage comes only
-//! where both recover: after an orderly stop kseg mends what Kafka takes as it is (rows 1, 2 and 4).
+//! Row numbers refer to `kafka/differences.md`. Watermarks and truncations stay at batch boundaries (row 6).
+//! Segments are damaged only after a crash, because only kseg repairs them after a clean shutdown (rows 1, 2
+//! and 4).
 
 use serde_json::{Map, Value, json};
 
 use super::super::story::Story;
-use super::recorder::Tale;
-use crate::replay::{base64, decoded};
+use super::recorder::Recorder;
+use crate::replay::{base64, decode_base64};
 
-/// Bytes of an index that hold an entry for every batch of the largest segment there is here: 1800 bytes, of batches of at
-/// least 69.
+/// An index size with room for one entry per batch. Segments have at most 1800 bytes, and batches at least
+/// 69.
 const INDEX_ROOM: u64 = 400;
 
-/// Producers with an id, 1 and up; below 16, where Kafka's snapshots have them in order (row 14).
+/// The number of producers. Ids start at 1 and stay below 16, so Kafka's snapshots are sorted (row 14).
 const PRODUCERS: usize = 5;
 
-/// Sequences go round behind 2^31 - 1.
+/// Sequence numbers wrap after 2^31 - 1.
 const SEQUENCES: i64 = 1 << 31;
 
-/// What a story is about.
+/// The operations that a story includes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
-    /// Batches without producers.
+    /// Batches without producer ids.
     Plain,
-    /// Idempotent and transactional producers too.
+    /// Adds idempotent and transactional producers.
     Producers,
-    /// As that, and files are damaged when the process has died.
+    /// Adds producers and file damage after crashes.
     Damage,
 }
 
-/// A producer as the story knows it.
+/// The generator's model of a producer.
 #[derive(Debug, Clone, Default)]
 struct Producer {
     epoch: i64,
-    /// The next one.
+    /// The next sequence number.
     sequence: i64,
     /// Uses transactions.
     transactional: bool,
@@ -43,23 +44,23 @@ struct Producer {
     coordinator_epoch: i64,
     /// The guard of its next transaction.
     guard: Option<i64>,
-    /// Batches of late, to be sent again.
+    /// Recent batches, for resending as duplicates.
     sent: Vec<Value>,
 }
 
-/// A story in the making.
-struct Making<'a> {
-    tale: Tale<'a>,
+/// The state of a story being generated.
+struct Generator<'a> {
+    recorder: Recorder<'a>,
     kind: Kind,
     producers: [Producer; PRODUCERS],
     /// Transactions begin only when verified.
     verification: bool,
     /// Each transaction has an epoch of its own (KIP-890).
     version_2: bool,
-    /// Several batches come in one append; then an index always has room for all of them (row 7).
+    /// Appends may contain several batches. Indexes then always have room for all of them (row 7).
     sets: bool,
     expiration: i64,
-    /// The offsets behind batches that are there, ascending.
+    /// The exclusive end offsets of the batches in the log, ascending.
     ends: Vec<i64>,
     segments: Vec<i64>,
     start: i64,
@@ -69,23 +70,24 @@ struct Making<'a> {
     flushed: i64,
 }
 
-/// Makes a story: its lines and Kafka's answers.
-///
-/// # Errors
-/// The oracle ends.
-pub(super) fn made(mut tale: Tale<'_>, steps: u32, kind: Kind) -> Result<(Story, Vec<Value>), String> {
+/// Generates a story and returns it with Kafka's responses.
+pub(super) fn generate(
+    mut recorder: Recorder<'_>,
+    steps: u32,
+    kind: Kind,
+) -> Result<(Story, Vec<Value>), String> {
     let mut producers: [Producer; PRODUCERS] = Default::default();
     for producer in &mut producers {
-        producer.transactional = tale.chance.one_in(2);
-        if tale.chance.one_in(4) {
-            producer.sequence = SEQUENCES - 1 - tale.chance.long(12);
+        producer.transactional = recorder.rng.one_in(2);
+        if recorder.rng.one_in(4) {
+            producer.sequence = SEQUENCES - 1 - recorder.rng.long(12);
         }
     }
-    let (verification, version_2) = (tale.chance.one_in(3), tale.chance.one_in(2));
-    let sets = tale.chance.one_in(3);
-    let expiration = if tale.chance.one_in(3) { 1000 + tale.chance.long(600_000) } else { 86_400_000 };
-    let mut making = Making {
-        tale,
+    let (verification, version_2) = (recorder.rng.one_in(3), recorder.rng.one_in(2));
+    let sets = recorder.rng.one_in(3);
+    let expiration = if recorder.rng.one_in(3) { 1000 + recorder.rng.long(600_000) } else { 86_400_000 };
+    let mut generator = Generator {
+        recorder,
         kind,
         producers,
         verification,
@@ -100,27 +102,27 @@ pub(super) fn made(mut tale: Tale<'_>, steps: u32, kind: Kind) -> Result<(Story,
         epoch: 0,
         flushed: 0,
     };
-    let mut config = making.config();
-    making.open(&config, true, 0, 0)?;
+    let mut config = generator.config();
+    generator.open(&config, true, 0, 0)?;
     for _ in 0..steps {
-        making.step(&mut config)?;
+        generator.step(&mut config)?;
     }
-    making.put(json!({"op": "state"}))?;
-    making.put(json!({"op": "close"}))?;
-    making.put(json!({"op": "files"}))?;
-    Ok((making.tale.story, making.tale.answers))
+    generator.send(json!({"op": "state"}))?;
+    generator.send(json!({"op": "close"}))?;
+    generator.send(json!({"op": "files"}))?;
+    Ok((generator.recorder.story, generator.recorder.answers))
 }
 
-impl Making<'_> {
-    /// Puts one operation to Kafka.
-    fn put(&mut self, op: Value) -> Result<Value, String> {
-        self.tale.put(op)
+impl Generator<'_> {
+    /// Sends one operation to Kafka.
+    fn send(&mut self, op: Value) -> Result<Value, String> {
+        self.recorder.send(op)
     }
 
-    /// Asks for the offsets and producers as they are, which an operation may have moved.
-    fn look(&mut self) -> Result<(), String> {
-        let op = json!({"op": "state", "indexes": self.tale.chance.one_in(2)});
-        let state = self.put(op)?;
+    /// Updates the model from Kafka's current offsets and producers.
+    fn sync_state(&mut self) -> Result<(), String> {
+        let op = json!({"op": "state", "indexes": self.recorder.rng.one_in(2)});
+        let state = self.send(op)?;
         let number = |name: &str| state["ok"][name].as_i64();
         self.start = number("logStart").unwrap_or(self.start);
         self.end = number("logEnd").unwrap_or(self.end);
@@ -143,10 +145,10 @@ impl Making<'_> {
         Ok(())
     }
 
-    /// After a truncation: Kafka finds the first unstable offset anew when the high watermark is set or a read looks for it.
+    /// Sets the high watermark after a truncation, which makes Kafka recompute the first unstable offset.
     fn refresh(&mut self, end: i64) -> Result<(), String> {
-        self.put(json!({"op": "highWatermark", "offset": self.high.min(end)}))?;
-        self.look()
+        self.send(json!({"op": "highWatermark", "offset": self.high.min(end)}))?;
+        self.sync_state()
     }
 
     fn config(&mut self) -> Value {
@@ -154,35 +156,35 @@ impl Making<'_> {
         let mut set = |key: &str, value: i64| {
             config.insert(key.to_owned(), Value::String(value.to_string()));
         };
-        set("internal.segment.bytes", 300 + self.tale.chance.long(1500));
-        set("index.interval.bytes", self.tale.chance.long(400));
+        set("internal.segment.bytes", 300 + self.recorder.rng.long(1500));
+        set("index.interval.bytes", self.recorder.rng.long(400));
         let least = if self.sets { INDEX_ROOM.cast_signed() } else { 48 };
-        set("segment.index.bytes", least + self.tale.chance.long(400));
-        // What Kafka cuts away it deletes, and kseg keeps it (row 3): not to be seen where it is deleted at once.
+        set("segment.index.bytes", least + self.recorder.rng.long(400));
+        // Deleting without delay hides the segments that Kafka deletes and kseg saves (row 3).
         let delays = if self.kind == Kind::Damage { 1 } else { 3 };
         set(
             "file.delete.delay.ms",
-            [0, 1000, 60_000][usize::try_from(self.tale.chance.below(delays)).unwrap_or(0)],
+            [0, 1000, 60_000][usize::try_from(self.recorder.rng.below(delays)).unwrap_or(0)],
         );
-        if self.tale.chance.one_in(2) {
-            set("retention.bytes", 500 + self.tale.chance.long(3000));
+        if self.recorder.rng.one_in(2) {
+            set("retention.bytes", 500 + self.recorder.rng.long(3000));
         }
-        if self.tale.chance.one_in(2) {
-            set("retention.ms", 1000 + self.tale.chance.long(20_000));
+        if self.recorder.rng.one_in(2) {
+            set("retention.ms", 1000 + self.recorder.rng.long(20_000));
         }
-        if self.tale.chance.one_in(3) {
-            set("segment.ms", 500 + self.tale.chance.long(10_000));
+        if self.recorder.rng.one_in(3) {
+            set("segment.ms", 500 + self.recorder.rng.long(10_000));
         }
-        if self.tale.chance.one_in(4) {
+        if self.recorder.rng.one_in(4) {
             config.insert("message.timestamp.type".to_owned(), Value::from("LogAppendTime"));
         }
-        if self.tale.chance.one_in(5) {
+        if self.recorder.rng.one_in(5) {
             config.insert("preallocate".to_owned(), Value::from("true"));
         }
         Value::Object(config)
     }
 
-    /// With room for indexes of `least` bytes.
+    /// Opens the log with a `segment.index.bytes` of `least` or more.
     fn open(&mut self, config: &Value, clean: bool, recovery_point: i64, least: u64) -> Result<(), String> {
         let start = self.start;
         let mut config = config.clone();
@@ -190,23 +192,23 @@ impl Making<'_> {
         if room < least {
             config["segment.index.bytes"] = Value::from(least.to_string());
         }
-        self.put(json!({
+        self.send(json!({
             "op": "open", "dir": "$DIR/random-0", "config": config, "clean": clean,
-            "recoveryPoint": recovery_point, "logStart": start, "now": self.tale.now,
+            "recoveryPoint": recovery_point, "logStart": start, "now": self.recorder.now,
             "verification": self.verification, "producerExpirationMs": self.expiration,
         }))?;
         self.producers.iter_mut().for_each(|p| p.guard = None);
-        self.look()
+        self.sync_state()
     }
 
     fn records(&mut self) -> Value {
-        let count = 1 + self.tale.chance.below(4);
-        let codec = if self.tale.chance.one_in(5) { "gzip" } else { "none" };
+        let count = 1 + self.recorder.rng.below(4);
+        let codec = if self.recorder.rng.one_in(5) { "gzip" } else { "none" };
         let records: Vec<Value> = (0..count)
             .map(|_| {
-                let size = usize::try_from(self.tale.chance.below(120)).unwrap_or(0);
-                let value = if self.tale.chance.one_in(10) { Value::Null } else { Value::from(base64(&vec![b'v'; size])) };
-                json!({"timestamp": self.tale.now - 2000 + self.tale.chance.long(4000), "key": base64(b"k"), "value": value})
+                let size = usize::try_from(self.recorder.rng.below(120)).unwrap_or(0);
+                let value = if self.recorder.rng.one_in(10) { Value::Null } else { Value::from(base64(&vec![b'v'; size])) };
+                json!({"timestamp": self.recorder.now - 2000 + self.recorder.rng.long(4000), "key": base64(b"k"), "value": value})
             })
             .collect();
         json!({"codec": codec, "records": records})
@@ -214,111 +216,112 @@ impl Making<'_> {
 
     fn step(&mut self, config: &mut Value) -> Result<(), String> {
         let ops = if self.kind == Kind::Plain { 40 } else { 64 };
-        match self.tale.chance.below(ops) {
+        match self.recorder.rng.below(ops) {
             0..=11 => {
-                if self.tale.chance.one_in(12) {
-                    self.epoch += 1 + self.tale.chance.long(2);
+                if self.recorder.rng.one_in(12) {
+                    self.epoch += 1 + self.recorder.rng.long(2);
                 }
                 let batch = self.records();
-                let answer = self.put(json!({"op": "append", "epoch": self.epoch, "batch": batch}))?;
+                let answer = self.send(json!({"op": "append", "epoch": self.epoch, "batch": batch}))?;
                 self.appended(&answer);
             }
-            12..=14 if self.sets && self.tale.chance.one_in(3) => self.follow_set()?,
+            12..=14 if self.sets && self.recorder.rng.one_in(3) => self.follow_set()?,
             12..=14 => {
                 let mut batch = self.records();
-                // A gap behind a mark would leave that mark in it.
+                // A gap directly after a watermark would leave the watermark inside the gap.
                 let marked = self.high == self.end || self.start == self.end;
-                let far = if self.tale.chance.one_in(20) { 3 << 30 } else { 50 };
-                let gap = if !marked && self.tale.chance.one_in(3) { self.tale.chance.long(far) } else { 0 };
+                let far = if self.recorder.rng.one_in(20) { 3 << 30 } else { 50 };
+                let gap =
+                    if !marked && self.recorder.rng.one_in(3) { self.recorder.rng.long(far) } else { 0 };
                 if gap > 0 {
                     let end = self.end;
                     self.ends.retain(|e| *e != end);
                 }
                 batch["baseOffset"] = json!(self.end + gap);
                 batch["leaderEpoch"] = json!(self.epoch);
-                if self.tale.chance.one_in(8) {
-                    let far = if self.tale.chance.one_in(4) { i64::from(i32::MAX) } else { 50 };
+                if self.recorder.rng.one_in(8) {
+                    let far = if self.recorder.rng.one_in(4) { i64::from(i32::MAX) } else { 50 };
                     self.sparse(&mut batch, far);
                 }
-                let answer = self.put(json!({"op": "follow", "epoch": self.epoch, "batch": batch}))?;
+                let answer = self.send(json!({"op": "follow", "epoch": self.epoch, "batch": batch}))?;
                 self.appended(&answer);
             }
-            15 => drop(self.put(json!({"op": "roll"}))?),
+            15 => drop(self.send(json!({"op": "roll"}))?),
             16 => {
-                let op = json!({"op": "flush", "force": self.tale.chance.one_in(2)});
-                let answer = self.put(op)?;
+                let op = json!({"op": "flush", "force": self.recorder.rng.one_in(2)});
+                let answer = self.send(op)?;
                 self.flushed = answer["ok"]["recoveryPoint"].as_i64().unwrap_or(self.flushed);
             }
             17..=19 => {
-                let to = self.tale.chance.pick(&self.ends).copied().unwrap_or(self.start);
-                self.put(json!({"op": "highWatermark", "offset": to}))?;
-                self.look()?;
+                let to = self.recorder.rng.pick(&self.ends).copied().unwrap_or(self.start);
+                self.send(json!({"op": "highWatermark", "offset": to}))?;
+                self.sync_state()?;
             }
             20 => {
                 let high = self.high;
                 let below: Vec<i64> = self.ends.iter().copied().filter(|e| *e <= high).collect();
-                let to = self.tale.chance.pick(&below).copied().unwrap_or(self.start);
-                self.put(json!({"op": "startOffset", "offset": to}))?;
-                self.look()?;
+                let to = self.recorder.rng.pick(&below).copied().unwrap_or(self.start);
+                self.send(json!({"op": "startOffset", "offset": to}))?;
+                self.sync_state()?;
             }
             21 => {
-                let to = self.tale.chance.pick(&self.ends).copied().unwrap_or(self.end);
-                self.put(json!({"op": "truncate", "offset": to}))?;
+                let to = self.recorder.rng.pick(&self.ends).copied().unwrap_or(self.end);
+                self.send(json!({"op": "truncate", "offset": to}))?;
                 self.refresh(to)?;
             }
-            22 if self.tale.chance.one_in(4) => {
-                let to = self.end + self.tale.chance.long(100);
-                self.put(json!({"op": "truncateFully", "offset": to}))?;
+            22 if self.recorder.rng.one_in(4) => {
+                let to = self.end + self.recorder.rng.long(100);
+                self.send(json!({"op": "truncateFully", "offset": to}))?;
                 self.refresh(to)?;
             }
             23 | 24 => {
-                self.put(json!({"op": "retain"}))?;
-                self.look()?;
+                self.send(json!({"op": "retain"}))?;
+                self.sync_state()?;
             }
             25 | 26 => {
-                let op = json!({"op": "sleep", "ms": 1 + self.tale.chance.long(5000)});
-                self.put(op)?;
+                let op = json!({"op": "sleep", "ms": 1 + self.recorder.rng.long(5000)});
+                self.send(op)?;
             }
             27 => {
                 *config = self.config();
-                self.put(json!({"op": "config", "config": config}))?;
+                self.send(json!({"op": "config", "config": config}))?;
             }
             28 => {
-                let op = json!({"op": "epochEnd", "epoch": self.tale.chance.long(self.epoch + 3) - 1});
-                self.put(op)?;
+                let op = json!({"op": "epochEnd", "epoch": self.recorder.rng.long(self.epoch + 3) - 1});
+                self.send(op)?;
             }
-            29 if self.tale.chance.one_in(3) => {
+            29 if self.recorder.rng.one_in(3) => {
                 self.epoch += 1;
-                self.put(json!({"op": "epoch", "epoch": self.epoch, "offset": self.end}))?;
+                self.send(json!({"op": "epoch", "epoch": self.epoch, "offset": self.end}))?;
             }
             30..=33 => {
                 let isolation = ["log_end", "high_watermark", "committed"];
-                let isolation = isolation[usize::try_from(self.tale.chance.below(3)).unwrap_or(0)];
-                let offset = self.start - 1 + self.tale.chance.long(self.end - self.start + 3);
-                let max = 1 + self.tale.chance.long(2000);
+                let isolation = isolation[usize::try_from(self.recorder.rng.below(3)).unwrap_or(0)];
+                let offset = self.start - 1 + self.recorder.rng.long(self.end - self.start + 3);
+                let max = 1 + self.recorder.rng.long(2000);
                 let op = json!({
                     "op": "read", "offset": offset, "max": max, "isolation": isolation,
-                    "minOne": self.tale.chance.one_in(2), "records": self.tale.chance.one_in(3),
+                    "minOne": self.recorder.rng.one_in(2), "records": self.recorder.rng.one_in(3),
                 });
-                self.put(op)?;
+                self.send(op)?;
             }
             34 | 35 => {
-                let at = if self.tale.chance.one_in(4) {
-                    -1 - self.tale.chance.long(4)
+                let at = if self.recorder.rng.one_in(4) {
+                    -1 - self.recorder.rng.long(4)
                 } else {
-                    self.tale.now - 10_000 + self.tale.chance.long(12_000)
+                    self.recorder.now - 10_000 + self.recorder.rng.long(12_000)
                 };
-                self.put(json!({"op": "timestamp", "timestamp": at}))?;
+                self.send(json!({"op": "timestamp", "timestamp": at}))?;
             }
-            36 => drop(self.put(json!({"op": "files"}))?),
-            37 => self.look()?,
+            36 => drop(self.send(json!({"op": "files"}))?),
+            37 => self.sync_state()?,
             38 => {
-                self.tale.let_delays_pass()?;
-                self.put(json!({"op": "close"}))?;
-                // Filled under other settings, perhaps: Kafka does not start where they have less room now (row 10).
+                self.recorder.run_pending_deletions()?;
+                self.send(json!({"op": "close"}))?;
+                // Kafka fails to start if an existing index exceeds the current size limit (row 10).
                 let filled = self.last_indexes()?;
-                if self.kind == Kind::Damage && self.tale.chance.one_in(2) {
-                    self.forget()?;
+                if self.kind == Kind::Damage && self.recorder.rng.one_in(2) {
+                    self.damage_rebuildable_file()?;
                 }
                 let all = 1 << 40;
                 self.open(&config.clone(), true, all, filled)?;
@@ -328,18 +331,18 @@ impl Making<'_> {
             51..=56 => self.end_transaction()?,
             57 => self.follow_producer()?,
             58 => {
-                let from = self.start + self.tale.chance.long(self.end - self.start + 1);
-                let to = from + self.tale.chance.long(self.end - from + 2);
-                self.put(json!({"op": "aborted", "from": from, "to": to}))?;
+                let from = self.start + self.recorder.rng.long(self.end - self.start + 1);
+                let to = from + self.recorder.rng.long(self.end - from + 2);
+                self.send(json!({"op": "aborted", "from": from, "to": to}))?;
             }
-            59 => drop(self.put(json!({"op": "snapshot"}))?),
+            59 => drop(self.send(json!({"op": "snapshot"}))?),
             60 => {
-                if self.tale.chance.one_in(2) {
-                    let op = json!({"op": "sleep", "ms": 1 + self.tale.chance.long(700_000)});
-                    self.put(op)?;
+                if self.recorder.rng.one_in(2) {
+                    let op = json!({"op": "sleep", "ms": 1 + self.recorder.rng.long(700_000)});
+                    self.send(op)?;
                 }
-                self.put(json!({"op": "expire"}))?;
-                self.look()?;
+                self.send(json!({"op": "expire"}))?;
+                self.sync_state()?;
             }
             61 | 62 => self.verify()?,
             63 if self.kind == Kind::Damage => self.crash(&config.clone())?,
@@ -349,62 +352,62 @@ impl Making<'_> {
     }
 
     fn appended(&mut self, answer: &Value) {
-        // A batch that was there already has its old offsets in the answer.
+        // The response to a duplicate batch has the original offsets.
         if let Some(last) = answer["ok"]["last"].as_i64().filter(|l| *l >= self.end) {
             self.end = last + 1;
             self.ends.push(last + 1);
         }
     }
 
-    /// Leaves gaps between the records of a batch whose base offset is known, `far` in all at most, as compaction does.
+    /// Inserts gaps of up to `far` offsets in total between a batch's records, as compaction does.
     fn sparse(&mut self, batch: &mut Value, far: i64) {
         let base = batch["baseOffset"].as_i64().unwrap_or(0);
         let count = batch["records"].as_array().map_or(0, Vec::len) as i64;
-        // As many offsets behind the records, ascending.
-        let mut gaps: Vec<i64> = (0..=count).map(|_| self.tale.chance.long(far - count)).collect();
+        // The cumulative gap at each record and at the end of the batch.
+        let mut gaps: Vec<i64> = (0..=count).map(|_| self.recorder.rng.long(far - count)).collect();
         gaps.sort_unstable();
         let records = batch["records"].as_array_mut().into_iter().flatten();
         for (n, (record, gap)) in (0_i64..).zip(records.zip(&gaps)) {
             record["offset"] = json!(base + n + gap);
         }
-        if self.tale.chance.one_in(2) {
+        if self.recorder.rng.one_in(2) {
             batch["lastOffset"] = json!(base + count - 1 + gaps.last().copied().unwrap_or(0));
         }
     }
 
-    /// A batch of a producer; now and then one that is not to be taken.
+    /// Appends a producer's batch, which is occasionally invalid.
     fn produce(&mut self) -> Result<(), String> {
-        let n = usize::try_from(self.tale.chance.below(PRODUCERS as u64)).unwrap_or(0);
+        let n = usize::try_from(self.recorder.rng.below(PRODUCERS as u64)).unwrap_or(0);
         let mut batch = self.records();
         let producer = self.producers[n].clone();
         let (mut epoch, mut sequence) = (producer.epoch, producer.sequence);
-        match self.tale.chance.below(40) {
+        match self.recorder.rng.below(40) {
             0..=2 => (epoch, sequence) = (epoch + 1, 0),
-            3 => (epoch, sequence) = (epoch + 1, self.tale.chance.long(3)),
+            3 => (epoch, sequence) = (epoch + 1, self.recorder.rng.long(3)),
             4 => epoch = (epoch - 1).max(0),
-            5 | 6 => sequence = (sequence + 1 + self.tale.chance.long(5)) % SEQUENCES,
+            5 | 6 => sequence = (sequence + 1 + self.recorder.rng.long(5)) % SEQUENCES,
             _ => {}
         }
         batch["producerId"] = json!(n + 1);
         batch["producerEpoch"] = json!(epoch);
         batch["baseSequence"] = json!(sequence);
-        let transactional = producer.transactional != self.tale.chance.one_in(40);
+        let transactional = producer.transactional != self.recorder.rng.one_in(40);
         if transactional {
             batch["transactional"] = json!(true);
         }
-        if self.tale.chance.one_in(8)
-            && let Some(sent) = self.tale.chance.pick(&producer.sent)
+        if self.recorder.rng.one_in(8)
+            && let Some(sent) = self.recorder.rng.pick(&producer.sent)
         {
             batch = sent.clone();
         }
         let mut op = json!({"op": "append", "epoch": self.epoch, "batch": batch});
-        if let Some(guard) = producer.guard.filter(|_| !self.tale.chance.one_in(20)) {
+        if let Some(guard) = producer.guard.filter(|_| !self.recorder.rng.one_in(20)) {
             op["guard"] = json!(guard);
         }
         if self.version_2 && transactional {
             op["transactionVersion"] = json!(2);
         }
-        let answer = self.put(op)?;
+        let answer = self.send(op)?;
         if answer["ok"]["last"].as_i64().is_some_and(|last| last >= self.end) {
             let count = batch["records"].as_array().map_or(0, Vec::len) as i64;
             let producer = &mut self.producers[n];
@@ -423,13 +426,13 @@ impl Making<'_> {
 
     /// Begins the verification of a producer's next transaction.
     fn verify(&mut self) -> Result<(), String> {
-        let n = usize::try_from(self.tale.chance.below(PRODUCERS as u64)).unwrap_or(0);
+        let n = usize::try_from(self.recorder.rng.below(PRODUCERS as u64)).unwrap_or(0);
         let producer = &self.producers[n];
         let (epoch, sequence) = (producer.epoch, producer.sequence);
-        let epoch = if self.tale.chance.one_in(10) { (epoch - 1).max(0) } else { epoch };
+        let epoch = if self.recorder.rng.one_in(10) { (epoch - 1).max(0) } else { epoch };
         let sequence =
-            if self.tale.chance.one_in(4) { sequence + self.tale.chance.long(4) } else { sequence };
-        let answer = self.put(json!({
+            if self.recorder.rng.one_in(4) { sequence + self.recorder.rng.long(4) } else { sequence };
+        let answer = self.send(json!({
             "op": "verify", "producerId": n + 1, "epoch": epoch, "sequence": sequence % SEQUENCES,
             "bumps": self.version_2,
         }))?;
@@ -437,18 +440,18 @@ impl Making<'_> {
         Ok(())
     }
 
-    /// The marker of a producer; now and then one of a coordinator or an epoch that is gone by.
+    /// Appends a transaction marker, occasionally with a stale producer or coordinator epoch.
     fn end_transaction(&mut self) -> Result<(), String> {
         let open: Vec<usize> = (0..PRODUCERS).filter(|n| self.producers[*n].open).collect();
-        let n = match self.tale.chance.pick(&open) {
+        let n = match self.recorder.rng.pick(&open) {
             Some(n) => *n,
-            // A marker of nothing, now and then.
-            None if self.tale.chance.one_in(3) => 0,
+            // Occasionally write a marker without an open transaction.
+            None if self.recorder.rng.one_in(3) => 0,
             None => return Ok(()),
         };
         let producer = self.producers[n].clone();
-        let kind = if self.tale.chance.one_in(2) { "commit" } else { "abort" };
-        let version = match self.tale.chance.below(12) {
+        let kind = if self.recorder.rng.one_in(2) { "commit" } else { "abort" };
+        let version = match self.recorder.rng.below(12) {
             0 => 1,
             1 => 2,
             _ if self.version_2 => 2,
@@ -456,7 +459,7 @@ impl Making<'_> {
         };
         let mut epoch = producer.epoch + i64::from(version == 2);
         let mut coordinator = producer.coordinator_epoch;
-        match self.tale.chance.below(24) {
+        match self.recorder.rng.below(24) {
             0 => epoch -= 1,
             1 => epoch += 1,
             2 => coordinator -= 1,
@@ -464,10 +467,10 @@ impl Making<'_> {
             _ => {}
         }
         let marker = json!({
-            "kind": kind, "producerId": n + 1, "producerEpoch": epoch.max(0), "timestamp": self.tale.now,
+            "kind": kind, "producerId": n + 1, "producerEpoch": epoch.max(0), "timestamp": self.recorder.now,
             "coordinatorEpoch": coordinator,
         });
-        let answer = self.put(json!({
+        let answer = self.send(json!({
             "op": "append", "epoch": self.epoch, "origin": "coordinator", "marker": marker,
             "transactionVersion": version,
         }))?;
@@ -483,19 +486,19 @@ impl Making<'_> {
         Ok(())
     }
 
-    /// Several batches in one append, as a fetch brings them: of nobody, of producers, and markers. The last ones may be of an
-    /// epoch that the follower does not know yet, and are left out.
+    /// Appends several batches and markers at once, as a follower does after a fetch. The last ones may have
+    /// an epoch that the follower does not know yet, in which case it drops them.
     fn follow_set(&mut self) -> Result<(), String> {
         let (mut next, mut epoch) = (self.end, self.epoch);
         let mut bytes = Vec::new();
-        for _ in 0..2 + self.tale.chance.below(3) {
-            if self.tale.chance.one_in(8) {
+        for _ in 0..2 + self.recorder.rng.below(3) {
+            if self.recorder.rng.one_in(8) {
                 epoch += 1;
             }
-            let (kind, mut given) = if self.kind == Kind::Plain || self.tale.chance.one_in(2) {
+            let (kind, mut given) = if self.kind == Kind::Plain || self.recorder.rng.one_in(2) {
                 ("build", self.records())
             } else {
-                self.of_producer(next)
+                self.replicated_batch(next)
             };
             let kind = if kind == "batch" { "build" } else { kind };
             given["op"] = json!(kind);
@@ -503,32 +506,32 @@ impl Making<'_> {
             given["leaderEpoch"] = json!(epoch);
             given[if kind == "build" { "baseOffset" } else { "offset" }] = json!(next);
             next += given["records"].as_array().map_or(1, Vec::len) as i64;
-            if self.tale.chance.one_in(6) {
-                next += self.tale.chance.long(20);
+            if self.recorder.rng.one_in(6) {
+                next += self.recorder.rng.long(20);
             }
-            let built = self.put(given)?;
+            let built = self.send(given)?;
             let built = built["ok"]["bytes"].as_str().map_or(Value::Null, Value::from);
-            bytes.extend(decoded(&built).map_err(|e| e.message)?);
+            bytes.extend(decode_base64(&built).map_err(|e| e.message)?);
         }
-        let known = self.epoch + self.tale.chance.long(2);
-        let answer = self.put(json!({"op": "follow", "epoch": known, "bytes": base64(&bytes)}))?;
+        let known = self.epoch + self.recorder.rng.long(2);
+        let answer = self.send(json!({"op": "follow", "epoch": known, "bytes": base64(&bytes)}))?;
         if answer["ok"]["last"].as_i64().is_some_and(|last| last >= self.end) {
             self.epoch = epoch.min(known);
         }
         self.appended(&answer);
-        self.look()
+        self.sync_state()
     }
 
-    /// A batch of a producer, or where a transaction is under way perhaps its marker, as a leader sends it: nothing is asked.
-    /// Which of the two, and what describes it.
-    fn of_producer(&mut self, offset: i64) -> (&'static str, Value) {
-        let n = usize::try_from(self.tale.chance.below(PRODUCERS as u64)).unwrap_or(0);
+    /// Describes a producer's replicated batch, or a marker for its open transaction. Returns the field name
+    /// (`batch` or `marker`) and its value.
+    fn replicated_batch(&mut self, offset: i64) -> (&'static str, Value) {
+        let n = usize::try_from(self.recorder.rng.below(PRODUCERS as u64)).unwrap_or(0);
         let producer = self.producers[n].clone();
-        if producer.open && self.tale.chance.one_in(2) {
-            let kind = if self.tale.chance.one_in(2) { "commit" } else { "abort" };
+        if producer.open && self.recorder.rng.one_in(2) {
+            let kind = if self.recorder.rng.one_in(2) { "commit" } else { "abort" };
             self.producers[n].open = false;
             let marker = json!({
-                "kind": kind, "producerId": n + 1, "producerEpoch": producer.epoch, "timestamp": self.tale.now,
+                "kind": kind, "producerId": n + 1, "producerEpoch": producer.epoch, "timestamp": self.recorder.now,
                 "coordinatorEpoch": producer.coordinator_epoch, "offset": offset, "leaderEpoch": self.epoch,
             });
             return ("marker", marker);
@@ -546,37 +549,37 @@ impl Making<'_> {
         ("batch", batch)
     }
 
-    /// A batch or a marker of a producer as a leader sends it.
+    /// Appends a producer's batch or marker as a follower.
     fn follow_producer(&mut self) -> Result<(), String> {
-        let (what, given) = self.of_producer(self.end);
-        let answer = self.put(json!({"op": "follow", "epoch": self.epoch, what: given}))?;
+        let (what, given) = self.replicated_batch(self.end);
+        let answer = self.send(json!({"op": "follow", "epoch": self.epoch, what: given}))?;
         self.appended(&answer);
-        self.look()
+        self.sync_state()
     }
 
-    /// The process dies, and something may have happened to the files.
+    /// Simulates a crash, possibly damages files, and reopens the log.
     fn crash(&mut self, config: &Value) -> Result<(), String> {
-        let (batch, tail) = (self.somewhere()?, self.tail()?);
-        self.tale.let_delays_pass()?;
-        self.put(json!({"op": "abandon"}))?;
-        let mut point = if self.tale.chance.one_in(2) { 0 } else { self.flushed.min(self.end) };
+        let (batch, tail) = (self.random_batch()?, self.tail()?);
+        self.recorder.run_pending_deletions()?;
+        self.send(json!({"op": "abandon"}))?;
+        let mut point = if self.recorder.rng.one_in(2) { 0 } else { self.flushed.min(self.end) };
         if self.kind == Kind::Damage {
-            // What was checked before is not looked at again by either.
+            // Neither side checks data below the recovery point.
             point = 0;
-            // One thing at a time: where two come together Kafka may not start.
-            if self.tale.chance.one_in(12) {
-                self.raise(&tail)?;
-            } else if !self.tale.chance.one_in(3) {
+            // Apply one fault at a time, because Kafka may fail to start after two.
+            if self.recorder.rng.one_in(12) {
+                self.overflow_offsets(&tail)?;
+            } else if !self.recorder.rng.one_in(3) {
                 self.damage(batch)?;
             }
         }
-        // As above; and what is recovered may get an entry for every batch.
+        // Recovery may index every batch, and Kafka fails to start if the index is too small (row 10).
         self.open(config, false, point, INDEX_ROOM)
     }
 
-    /// The size of the larger index of the last segment of a closed log.
+    /// Returns the size of the larger index in a closed log's last segment.
     fn last_indexes(&mut self) -> Result<u64, String> {
-        let listed = self.put(json!({"op": "files"}))?;
+        let listed = self.send(json!({"op": "files"}))?;
         let files = listed["ok"].as_array().into_iter().flatten();
         let of = |file: &Value| {
             let name = file["file"].as_str()?;
@@ -587,32 +590,32 @@ impl Making<'_> {
         Ok(files.filter_map(of).max_by(|a, b| (&a.0, a.1).cmp(&(&b.0, b.1))).map_or(0, |(_, size)| size))
     }
 
-    /// A batch that is there: its segment, its position in it and its size.
-    fn somewhere(&mut self) -> Result<Option<(i64, i64, i64)>, String> {
+    /// Returns the segment, position and size of a random batch.
+    fn random_batch(&mut self) -> Result<Option<(i64, i64, i64)>, String> {
         if self.kind != Kind::Damage || self.end == self.start {
             return Ok(None);
         }
-        let offset = self.start + self.tale.chance.long(self.end - self.start);
-        let answer = self.put(json!({"op": "read", "offset": offset, "max": 1, "records": true}))?;
+        let offset = self.start + self.recorder.rng.long(self.end - self.start);
+        let answer = self.send(json!({"op": "read", "offset": offset, "max": 1, "records": true}))?;
         let number = |of: &str| answer.pointer(of).and_then(Value::as_i64);
         let size = number("/ok/batches/0/size");
         Ok(number("/ok/segment").zip(number("/ok/position")).zip(size).map(|((s, p), n)| (s, p, n)))
     }
 
-    /// The batches of the last segment: position, base offset, last offset. None where something lies behind them (Kafka does
-    /// not start where such a segment is to be split: row 33), or a gap before them (row 34).
+    /// Returns the position, base offset and last offset of each batch in the last segment. Returns nothing
+    /// if the segment has trailing bytes (row 33) or starts with a gap (row 34).
     fn tail(&mut self) -> Result<Vec<(i64, i64, i64)>, String> {
         if self.kind != Kind::Damage {
             return Ok(Vec::new());
         }
         // An append may have rolled since.
-        self.look()?;
+        self.sync_state()?;
         let base = self.segments.last().copied().unwrap_or(0);
         if self.end == base || base < self.start {
             return Ok(Vec::new());
         }
-        let answer = self.put(json!({"op": "read", "offset": base, "max": 1 << 20, "records": true}))?;
-        let listed = self.put(json!({"op": "files"}))?;
+        let answer = self.send(json!({"op": "read", "offset": base, "max": 1 << 20, "records": true}))?;
+        let listed = self.send(json!({"op": "files"}))?;
         let name = format!("{base:020}.log");
         let mut files = listed["ok"].as_array().into_iter().flatten();
         let exact = files.any(|file| file["file"] == json!(name) && file["size"] == answer["ok"]["bytes"]);
@@ -628,89 +631,90 @@ impl Making<'_> {
         Ok(batches.filter_map(place).collect())
     }
 
-    /// Moves the last batches of a log so far from the base of their segment that it must be split, as releases before 1.1
-    /// could write it (KAFKA-6264). The base offset of a batch lies before what its checksum covers. Two at least: of one
-    /// alone kseg takes the offset for damaged (row 11).
-    fn raise(&mut self, tail: &[(i64, i64, i64)]) -> Result<(), String> {
+    /// Raises the offsets of the last batches until the segment must be split. Kafka wrote such segments
+    /// before 1.1 (KAFKA-6264). Checksums stay valid, because they do not cover the base offset.
+    ///
+    /// Changes at least two batches, because kseg treats a single outlier as corruption (row 11).
+    fn overflow_offsets(&mut self, tail: &[(i64, i64, i64)]) -> Result<(), String> {
         let Some(file) = self.segments.last().map(|base| format!("{base:020}.log")) else { return Ok(()) };
         let Some(choices) = tail.len().checked_sub(1) else { return Ok(()) };
-        let first = usize::try_from(self.tale.chance.below(choices as u64)).unwrap_or(0);
-        let by = i64::from(i32::MAX) + 1 + self.tale.chance.long(1 << 31);
+        let first = usize::try_from(self.recorder.rng.below(choices as u64)).unwrap_or(0);
+        let by = i64::from(i32::MAX) + 1 + self.recorder.rng.long(1 << 31);
         for (position, base, last) in tail.get(first..).filter(|far| far.len() > 1).into_iter().flatten() {
             let bytes = base64(&(base + by).to_be_bytes());
-            self.damaged(json!({"file": file, "at": position, "bytes": bytes}))?;
+            self.send_damage(json!({"file": file, "at": position, "bytes": bytes}))?;
             self.ends.retain(|end| end != base && *end != last + 1);
             self.ends.push(last + 1 + by);
         }
         Ok(())
     }
 
-    fn a_segment(&mut self) -> i64 {
-        self.tale.chance.pick(&self.segments).copied().unwrap_or(0)
+    fn random_segment(&mut self) -> i64 {
+        self.recorder.rng.pick(&self.segments).copied().unwrap_or(0)
     }
 
-    /// Something that a crash or a bad disk does.
+    /// Damages a random file, as a crash or a faulty disk would.
     fn damage(&mut self, batch: Option<(i64, i64, i64)>) -> Result<(), String> {
-        let (any, last) = (self.a_segment(), self.segments.last().copied().unwrap_or(0));
-        let garbage = base64(&self.tale.chance.below(1 << 40).to_be_bytes());
-        let op = match self.tale.chance.below(14) {
-            0 | 1 => json!({"file": format!("{last:020}.log"), "grow": 1 + self.tale.chance.long(300)}),
+        let (any, last) = (self.random_segment(), self.segments.last().copied().unwrap_or(0));
+        let garbage = base64(&self.recorder.rng.below(1 << 40).to_be_bytes());
+        let op = match self.recorder.rng.below(14) {
+            0 | 1 => json!({"file": format!("{last:020}.log"), "grow": 1 + self.recorder.rng.long(300)}),
             2..=5 => {
                 let Some((segment, position, size)) = batch else { return Ok(()) };
                 let file = format!("{segment:020}.log");
-                if self.tale.chance.one_in(3) {
-                    json!({"file": file, "length": position + self.tale.chance.long(size)})
+                if self.recorder.rng.one_in(3) {
+                    json!({"file": file, "length": position + self.recorder.rng.long(size)})
                 } else {
-                    // Under the checksum, which itself may be hit; the offset before it is not (row 11).
-                    let at = position + 17 + self.tale.chance.long(size - 17);
-                    let byte = [u8::try_from(self.tale.chance.below(256)).unwrap_or(0)];
+                    // Damage the checksum or the bytes it covers, but not the base offset (row 11).
+                    let at = position + 17 + self.recorder.rng.long(size - 17);
+                    let byte = [u8::try_from(self.recorder.rng.below(256)).unwrap_or(0)];
                     json!({"file": file, "at": at, "bytes": base64(&byte)})
                 }
             }
             6 => {
-                json!({"file": format!("{any:020}.index"), "at": self.tale.chance.long(32), "bytes": garbage})
+                json!({"file": format!("{any:020}.index"), "at": self.recorder.rng.long(32), "bytes": garbage})
             }
             7 => {
-                json!({"file": format!("{any:020}.timeindex"), "at": self.tale.chance.long(48), "bytes": garbage})
+                json!({"file": format!("{any:020}.timeindex"), "at": self.recorder.rng.long(48), "bytes": garbage})
             }
-            8 => json!({"file": format!("{any:020}.index"), "length": self.tale.chance.long(40)}),
-            9 => json!({"file": format!("{any:020}.timeindex"), "length": self.tale.chance.long(40)}),
+            8 => json!({"file": format!("{any:020}.index"), "length": self.recorder.rng.long(40)}),
+            9 => json!({"file": format!("{any:020}.timeindex"), "length": self.recorder.rng.long(40)}),
             10 => {
-                // Of another process, or left behind.
+                // A leftover temporary file.
                 let kinds =
                     ["log.cleaned", "index.cleaned", "timeindex.cleaned", "log.deleted", "snapshot.tmp"];
-                let kind = self.tale.chance.pick(&kinds).copied().unwrap_or_default();
-                let grow = self.tale.chance.long(100);
-                self.put(json!({"op": "damage", "file": format!("{any:020}.{kind}"), "grow": grow}))?;
+                let kind = self.recorder.rng.pick(&kinds).copied().unwrap_or_default();
+                let grow = self.recorder.rng.long(100);
+                self.send(json!({"op": "damage", "file": format!("{any:020}.{kind}"), "grow": grow}))?;
                 return Ok(());
             }
-            _ => return self.forget(),
+            _ => return self.damage_rebuildable_file(),
         };
-        self.damaged(op)
+        self.send_damage(op)
     }
 
-    /// A file is gone that can be made anew, or holds something else. One that is not there is not touched. Not an `.index`
-    /// (row 30): the stories `recover-clean-no-index*` have that.
-    fn forget(&mut self) -> Result<(), String> {
-        let listed = self.put(json!({"op": "files"}))?;
+    /// Removes or corrupts an existing file that can be rebuilt. Excludes `.index` files (row 30), which the
+    /// `recover-clean-no-index*` stories cover.
+    fn damage_rebuildable_file(&mut self) -> Result<(), String> {
+        let listed = self.send(json!({"op": "files"}))?;
         let names = listed["ok"].as_array().into_iter().flatten().filter_map(|f| f["file"].as_str());
         let kinds = [".snapshot", "leader-epoch-checkpoint"];
         let there: Vec<String> =
             names.filter(|n| kinds.iter().any(|k| n.ends_with(k))).map(str::to_owned).collect();
-        let Some(file) = self.tale.chance.pick(&there).cloned() else { return Ok(()) };
-        let op = if file.ends_with(".snapshot") && self.tale.chance.one_in(2) {
-            let byte = [u8::try_from(self.tale.chance.below(256)).unwrap_or(0)];
-            json!({"file": file, "at": self.tale.chance.long(60), "bytes": base64(&byte)})
+        let Some(file) = self.recorder.rng.pick(&there).cloned() else { return Ok(()) };
+        let op = if file.ends_with(".snapshot") && self.recorder.rng.one_in(2) {
+            let byte = [u8::try_from(self.recorder.rng.below(256)).unwrap_or(0)];
+            json!({"file": file, "at": self.recorder.rng.long(60), "bytes": base64(&byte)})
         } else {
             json!({"file": file, "remove": true})
         };
-        self.damaged(op)
+        self.send_damage(op)
     }
 
-    fn damaged(&mut self, mut op: Value) -> Result<(), String> {
+    fn send_damage(&mut self, mut op: Value) -> Result<(), String> {
         op["op"] = Value::from("damage");
         op["existing"] = Value::from(true);
-        self.put(op)?;
+        self.send(op)?;
         Ok(())
     }
 }
