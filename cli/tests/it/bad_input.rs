@@ -256,11 +256,11 @@ fn a_level_that_the_codec_does_not_have_is_refused_before_anything_is_made() {
     let dir = folder();
     for (codec, level, words) in [
         ("gzip", "10", "gzip level 10: expected -1 to 9"),
-        ("gzip", "0", "gzip level 0: expected -1 to 9, without 0"),
+        ("gzip", "0", "gzip level 0: expected -1 to 9, excluding 0"),
         ("lz4", "0", "lz4 level 0: expected 1 to 17"),
         ("zstd", "23", "zstd level 23: expected -131072 to 22"),
-        ("snappy", "1", "snappy level 1: expected none"),
-        ("none", "1", "none level 1: expected none"),
+        ("snappy", "1", "snappy level 1: expected no level"),
+        ("none", "1", "none level 1: expected no level"),
     ] {
         let told = bad(dir.path(), &["append", "data/t-0", "--codec", codec, "--level", level], 2);
         assert!(told.contains(words), "{told}");

@@ -186,7 +186,7 @@ fn what_is_no_data_directory_is_refused() {
         }
     }
     let told = bad(at, &["append", "data/b-0/c-0"], 1);
-    assert!(told.contains("data/b-0: expected a data directory, found a partition's folder"), "{told}");
+    assert!(told.contains("data/b-0: expected a data directory, found a partition directory"), "{told}");
     assert!(all(at) == before);
     good(at, &["topics", "create", "empty", "new"], b"");
     good(at, &["topics", "create", "nowhere", "new"], b"");

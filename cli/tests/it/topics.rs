@@ -81,8 +81,8 @@ fn what_cannot_be_is_refused_and_changes_nothing() {
     let dir = folder();
     good(dir.path(), &["topics", "create", "data", "a.b"], b"");
     for (args, code, expected) in [
-        (&["topics", "create", "data", "a.b"][..], 1, "there is one already"),
-        (&["topics", "create", "data", "a_b"], 1, "collides with that of a.b"),
+        (&["topics", "create", "data", "a.b"][..], 1, "already exists"),
+        (&["topics", "create", "data", "a_b"], 1, "collides with topic a.b"),
         (&["topics", "create", "data", "x/y"], 1, "x/y"),
         (&["topics", "create", "data", "t", "--partitions", "0"], 1, "0 partitions"),
         (&["topics", "create", "data", "t", "--config", "segment.bytes=13"], 1, "segment.bytes"),
@@ -95,7 +95,11 @@ fn what_cannot_be_is_refused_and_changes_nothing() {
             1,
             "expected at least 2",
         ),
-        (&["topics", "alter", "data", "a.b", "--delete-config", "segment.ms"], 1, "no value for segment.ms"),
+        (
+            &["topics", "alter", "data", "a.b", "--delete-config", "segment.ms"],
+            1,
+            "cannot remove segment.ms because it is not set",
+        ),
         (&["topics", "describe", "data", "t"], 1, "topic t does not exist"),
         (&["topics", "delete", "data", "t"], 1, "there is no such topic"),
         (&["topics", "list", "nowhere"], 1, "nowhere"),

@@ -1,4 +1,4 @@
-//! Creation of files and directories with the owner and mode of their surroundings. The README lists the rules.
+//! Creation of files and directories with the owner and mode of their surroundings. See `docs/backend-internals.md`.
 //!
 //! Only an entry that the call created is changed, through its descriptor and before any data is written.
 
