@@ -26,7 +26,7 @@ use crate::time;
 ///
 /// Missing offsets, truncation and a recreated topic are reported on standard error, and reading continues. The exit code
 /// is 1 if a segment is known to be lost or if retention deleted records before they were read. Gaps left by compaction
-/// are not errors.
+/// are not errors. --follow fails if it finds the partition deleted.
 ///
 /// --offsets, --timestamps, --headers and --key add tab-separated fields before the value, in that order. A
 /// null key or value prints as empty; use --json to distinguish the two.

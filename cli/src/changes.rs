@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use kseg_format::Offset;
-use kseg_log::{CutReason, Log};
+use kseg_log::{CutReason, Log, ReadWarning};
 use kseg_segment::{FileKind, Suffix, file_name, parse_file_name};
 
 use crate::data_dir::Access;
@@ -84,8 +84,23 @@ impl Change {
     }
 }
 
-/// Returns the changes and findings from opening `log`.
-pub(crate) fn from_recovery(log: &Log) -> Vec<Change> {
+/// Returns the gaps between the segments in `folder`. Compaction would make them look legitimate.
+pub(crate) fn gaps(folder: &Path) -> Vec<Change> {
+    // Opening or reading the log reports damaged files.
+    let Ok(reader) = crate::read::open_log(folder) else { return Vec::new() };
+    let change = |warning: ReadWarning| {
+        let change = Change::new(Kind::Missing, folder, warning.to_string());
+        match warning {
+            ReadWarning::MissingSegment { from, until } => change.offsets(from, until),
+            ReadWarning::UnexplainedGap(range) => change.offsets(range.start, Some(range.end)),
+            _ => change,
+        }
+    };
+    reader.gaps().flatten().map(change).collect()
+}
+
+/// Returns the changes and findings from opening `log`, and those of the earlier `gaps` that they do not cover.
+pub(crate) fn from_recovery(log: &Log, mut gaps: Vec<Change>) -> Vec<Change> {
     let (report, dir) = (log.load_report(), log.dir());
     let segment = |base: &Offset| dir.join(file_name(*base, FileKind::Log, Suffix::None));
     let mut changes = Vec::new();
@@ -146,6 +161,8 @@ pub(crate) fn from_recovery(log: &Log) -> Vec<Change> {
     if report.more_doubts > 0 {
         add(Kind::Warning, format!("{} more producer state inconsistencies", report.more_doubts));
     }
+    gaps.retain(|gap| changes.iter().all(|change| change.from != gap.from));
+    changes.extend(gaps);
     changes
 }
 

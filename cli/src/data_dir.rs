@@ -150,6 +150,7 @@ impl DataDir {
     ) -> Result<Arc<Log>> {
         let folder = self.dir.path().join(partition.to_string());
         let before = list(&*self.backend, &folder);
+        let gaps = changes::gaps(&folder);
         let opened = match self.access {
             Access::Create => self.dir.get_or_create(partition, None).map(Some),
             Access::ReadOnly | Access::Write => self.dir.get(partition),
@@ -173,7 +174,7 @@ impl DataDir {
             }
         }
         let log = opened?.ok_or_else(|| Error::invalid(&folder, "no such partition"))?;
-        changes::from_recovery(&log).into_iter().for_each(report);
+        changes::from_recovery(&log, gaps).into_iter().for_each(report);
         Ok(log)
     }
 
@@ -182,7 +183,7 @@ impl DataDir {
     /// A broker's high watermark depends on the other replicas, so it is never raised.
     pub(crate) fn commit(&self, log: &Log) -> bool {
         let before = log.high_watermark();
-        !self.config.is_broker_dir() && log.update_high_watermark(log.log_end_offset()) > before
+        !self.config.is_broker_dir() && log.advance_high_watermark(log.log_end_offset()) > before
     }
 
     /// Shuts the directory down cleanly and reports the partition folders that were removed.

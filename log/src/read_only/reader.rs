@@ -148,6 +148,16 @@ impl LogReader {
         retry(|| search::log_end(&self.partition, &self.layout.reload(&self.partition)?))
     }
 
+    /// Returns the gaps between segments that compaction does not explain. Reads only the end of each segment.
+    ///
+    /// Yields an error for a segment that is damaged or has changed since the last read, and continues with the next one.
+    pub fn gaps(&self) -> impl Iterator<Item = Result<ReadWarning, ReadError>> {
+        self.layout
+            .segments
+            .iter()
+            .filter_map(|segment| search::gap_after(&self.partition, &self.layout, segment).transpose())
+    }
+
     /// Moves to `offset`. Seek to [`log_end_offset`](Self::log_end_offset) to read only new records.
     ///
     /// # Errors

@@ -22,6 +22,21 @@ pub(super) fn log_end(partition: &Partition, layout: &Layout) -> Result<Offset> 
     Ok(cursor.floor.max(layout.start()))
 }
 
+/// Checks for missing offsets between a sealed segment and its successor.
+pub(super) fn gap_after(
+    partition: &Partition,
+    layout: &Layout,
+    segment: &SegmentFile,
+) -> Result<Option<ReadWarning>> {
+    let Some(next_base) = segment.next_base else { return Ok(None) };
+    let mut cursor = Cursor::open(partition, segment, Offset::new(i64::MAX))?;
+    while let Some(header) = cursor.header()? {
+        cursor.advance(&header);
+    }
+    cursor.check_sealed_end()?;
+    Ok(gaps::after_segment(partition, layout, segment, cursor.floor.max(layout.start())..next_base, false))
+}
+
 /// Returns the offset of the first record at or after `target`, or the log end offset.
 ///
 /// The warning describes a gap directly before the result, which may have held an earlier match.
