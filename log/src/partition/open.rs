@@ -35,8 +35,8 @@ use crate::partition::segment_list::Segments;
 use crate::partition::versioned::Versioned;
 use crate::partition::{DirLock, FolderLock, Inner, Log, Writer, batch_size_max};
 use crate::runtime::background_error::BackgroundErrors;
-use crate::runtime::clock::{Clock, ManualClock, SystemClock};
-use crate::runtime::scheduler::{ManualScheduler, Scheduler};
+use crate::runtime::clock::{Clock, SystemClock};
+use crate::runtime::scheduler::{LazyScheduler, Scheduler};
 use crate::sync::{AtomicBool, AtomicI64, AtomicU64, Mutex, Ordering, RwLock};
 use crate::topic_name::{DirKind, parse_dir_name};
 
@@ -62,10 +62,8 @@ pub struct OpenOptions {
     pub log_start_offset: Offset,
     /// The time source. Default: the system clock.
     pub clock: Arc<dyn Clock>,
-    /// The scheduler for background tasks. Default: a [`ManualScheduler`] whose clock never advances.
-    ///
-    /// With the default, immediate tasks run on the calling thread and delayed tasks never run. Files
-    /// awaiting deletion then remain until the log is reopened.
+    /// The scheduler for background work. The default has no thread: immediate tasks run in the call that causes them.
+    /// Delayed tasks, such as removing deleted files, run at the first roll or deletion after they are due.
     pub scheduler: Arc<dyn Scheduler>,
     /// How long an idle producer is remembered, in milliseconds (`producer.id.expiration.ms`). Default: 86400000, a day.
     pub producer_expiration_ms: i64,
@@ -89,7 +87,7 @@ impl OpenOptions {
             recovery_point: Offset::ZERO,
             log_start_offset: Offset::ZERO,
             clock: Arc::new(SystemClock),
-            scheduler: ManualScheduler::new(Arc::new(ManualClock::new(0))),
+            scheduler: LazyScheduler::new(),
             producer_expiration_ms: EXPIRATION_MS,
             producer_expiration_check_ms: EXPIRATION_CHECK_MS,
             verify_transactions: false,

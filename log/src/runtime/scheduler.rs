@@ -197,6 +197,31 @@ impl Scheduler for ManualScheduler {
     }
 }
 
+/// The default scheduler of a lone log. It has no thread, so a delayed task runs when another is scheduled after its due time.
+#[derive(Debug)]
+pub(crate) struct LazyScheduler {
+    started: Instant,
+    tasks: Arc<ManualScheduler>,
+}
+
+impl LazyScheduler {
+    pub(crate) fn new() -> Arc<Self> {
+        Arc::new(LazyScheduler {
+            started: Instant::now(),
+            tasks: ManualScheduler::new(Arc::new(ManualClock::new(0))),
+        })
+    }
+}
+
+impl Scheduler for LazyScheduler {
+    fn schedule(&self, name: &'static str, delay_ms: u64, task: Task) {
+        let now_ms = i64::try_from(self.started.elapsed().as_millis()).unwrap_or(i64::MAX);
+        self.tasks.clock.set(now_ms);
+        self.tasks.schedule(name, delay_ms, task);
+        self.tasks.advance(0);
+    }
+}
+
 impl fmt::Debug for ManualScheduler {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("ManualScheduler").field("waiting", &self.waiting()).finish_non_exhaustive()

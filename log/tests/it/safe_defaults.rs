@@ -216,3 +216,17 @@ fn a_lone_log_in_a_brokers_directory_gets_no_default_retention() {
         assert_eq!(log.delete_old_segments().unwrap().deleted, deleted);
     }
 }
+
+#[test]
+fn the_default_scheduler_frees_the_space_of_deleted_segments() {
+    let bench = Bench::new(&[("file.delete.delay.ms", "1")]);
+    let options = OpenOptions { config: bench.config.clone(), ..OpenOptions::new(bench.backend.clone()) };
+    let log = Log::open(&bench.dir, options).unwrap();
+    lead(&log, 1, 1, 100);
+    log.advance_high_watermark(log.log_end_offset());
+    assert_eq!(log.delete_old_segments().unwrap().deleted, 1);
+    std::thread::sleep(std::time::Duration::from_millis(3));
+    lead(&log, 1, 1, 100);
+    log.roll(None).unwrap();
+    assert_eq!(bench.files().iter().find(|(name, _)| name.ends_with(".deleted")), None);
+}
