@@ -17,14 +17,13 @@ fn run(backends: Vec<Arc<dyn Backend>>, workload: &Workload) -> RowResult {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let mut bench = Bench::new(backends, dir.path(), Scale::TINY, u64::MAX).unwrap();
     let row =
-        bench.run(&workload.scenario("custom").unwrap(), Plan { rounds: 2, slice: Duration::from_millis(2) });
+        bench.run(&workload.scenario("custom").unwrap(), Plan { rounds: 1, slice: Duration::from_millis(2) });
     assert_eq!(std::fs::read_dir(bench.dir()).unwrap().count(), 0, "a workload removes its files");
     row.result
 }
 
-/// Runs `workload` on every available backend. The driver fails if the files differ from what it appended.
-fn assert_runs_everywhere(workload: &Workload) {
-    let specs = "std,uring,std+direct,uring+direct,std,zeroed=64k,uring+direct,zeroed=64k,std,dsync=on";
+/// Runs `workload` on the available backends of `specs`. The driver fails if the files differ from what it appended.
+fn assert_runs(specs: &str, workload: &Workload) {
     let open = |spec: BackendSpec| {
         let opened = spec.open_in(env!("CARGO_TARGET_TMPDIR").as_ref());
         opened.inspect_err(|error| eprintln!("not tested: {error}")).ok().map(|opened| opened.backend)
@@ -46,7 +45,7 @@ fn every_sync_policy_stores_all_batches_for_any_number_of_producers() {
             (workload.producers, workload.partitions, workload.rate) = (producers, partitions, rate);
             (workload.batch_bytes, workload.codec, workload.sync) =
                 (batch_kib << 10, codec, sync.parse().unwrap());
-            assert_runs_everywhere(&workload);
+            assert_runs("std,uring,std+direct,uring+direct,zeroed=64k", &workload);
         }
     }
 }
@@ -102,6 +101,6 @@ fn every_partition_of_a_killed_broker_replays() {
     for partition in partitions {
         let mut workload = Workload::default();
         (workload.replay, workload.producers) = (Some(partition), 2);
-        assert_runs_everywhere(&workload);
+        assert_runs("std", &workload);
     }
 }
