@@ -35,10 +35,10 @@ fn manager() -> Arc<Manager> {
     manager
 }
 
-/// How many rounds are under way on the log.
+/// The number of rounds running on the log.
 type Running = Arc<AtomicUsize>;
 
-/// A round of some reads, if it can begin; nobody else has one meanwhile. Returns whether it came to its end.
+/// Tries to run a round and checks that no other runs concurrently. Returns whether it completed.
 fn round(manager: &Manager, running: &Running, end: i64) -> bool {
     let p = partition();
     if !manager.model_begin(&p) {
@@ -120,7 +120,7 @@ fn two_who_pause_beside_a_round_both_come_through() {
     });
 }
 
-/// Whatever a round that ends beside a truncation says: what was cut does not count as cleaned.
+/// Truncated offsets never count as cleaned, even if a round finishes during the truncation.
 #[test]
 fn a_checkpoint_is_never_above_what_a_truncation_left() {
     model(|| {
@@ -134,7 +134,7 @@ fn a_checkpoint_is_never_above_what_a_truncation_left() {
         compaction.resume(&partition()).expect("it is paused");
         let late = cleaner.join().expect("no panic");
         let after = manager.checkpoint(&partition()).expect("read");
-        // One that began after the truncation cleaned what there was then.
+        // A round that started after the truncation may have a higher checkpoint.
         assert!(late || after.is_none_or(|offset| offset <= Offset::new(4)), "{after:?}");
     });
 }

@@ -2,9 +2,9 @@
 //!
 //! `RUSTFLAGS="--cfg loom" LOOM_MAX_PREEMPTIONS=2 cargo test -p kseg-index --test loom --release`
 //!
-//! The reader is the spawned thread on purpose. Of the loads of an atomic, loom remembers the last one only when it looks
-//! for a race with a store, and the writer loads the entry count before it stores it: were the reader to run first, its
-//! loads would be forgotten and nothing explored.
+//! The reader must be the spawned thread. Loom checks a store for races against only the last load of the
+//! atomic, and the writer loads the entry count before storing it. If the reader ran first, loom would forget
+//! its loads and explore nothing.
 #![cfg(loom)]
 
 use kseg_format::{Offset, Timestamp};

@@ -1,7 +1,6 @@
-//! Models of the crate's own concurrency. Run with `RUSTFLAGS="--cfg loom"`.
+//! Loom models of the backends. Run with `RUSTFLAGS="--cfg loom"`.
 //!
-//! Each also says which outcomes it must have met: a model whose threads never interleave proves nothing, and looks
-//! the same.
+//! Each model lists its expected outcomes, so that it cannot pass without its threads interleaving.
 #![cfg(loom)]
 
 #[macro_use]
@@ -42,8 +41,8 @@ fn model<T: Ord + Debug + Send + 'static>(outcomes: impl IntoIterator<Item = T>,
     assert_eq!(*met.lock().unwrap(), outcomes.into_iter().collect());
 }
 
-/// Reads beside two appends. The mark seen first, and how many bytes were read then: it may rise in between, and an append is seen
-/// whole or not at all.
+/// Reads concurrently with two appends. Returns the accepted mark before the read and the number of bytes
+/// read. The mark may advance in between, but each append becomes visible atomically.
 fn read_beside_appends(log: &Arc<dyn Appender>) -> (u64, usize) {
     let writer = {
         let log = Arc::clone(log);
@@ -61,16 +60,16 @@ fn read_beside_appends(log: &Arc<dyn Appender>) -> (u64, usize) {
     (accepted, count)
 }
 
-/// All that [`read_beside_appends`] may find.
+/// The possible results of [`read_beside_appends`].
 const FOUND_BESIDE_APPENDS: [(u64, usize); 6] = [(0, 0), (0, 3), (0, 8), (3, 3), (3, 8), (8, 8)];
 
-/// Every byte below the accepted mark is there, and nothing behind the mark is given out.
+/// Reads return every byte below the accepted mark and none after it.
 #[test]
 fn reader_never_sees_past_accepted() {
     model(FOUND_BESIDE_APPENDS, || read_beside_appends(&log()));
 }
 
-/// A file that notes how long it was when its last sync began, and whose syncs fail when told to.
+/// A file that records its length at the start of each sync and can inject sync failures.
 #[derive(Debug)]
 struct Watched {
     file: Arc<dyn RawFile>,
@@ -120,10 +119,10 @@ impl RawFile for Watched {
     }
 }
 
-/// A sync makes durable what was stable when it began, and not what is appended meanwhile.
+/// A sync covers the bytes that were stable when it started, and no concurrent appends.
 #[test]
 fn durable_never_passes_what_was_stable_when_the_sync_began() {
-    // What was stable before, what the file held when the sync began, and what the flush says is durable.
+    // Outcome: (initial stable mark, file length at the start of the sync, reported durable mark).
     model([(3, 3, 3), (3, 5, 3), (3, 5, 5), (5, 5, 5)], || {
         let file = Watched::new(false);
         let log = appender(Arc::clone(&file) as Arc<dyn RawFile>, 0).unwrap();
@@ -143,7 +142,7 @@ fn durable_never_passes_what_was_stable_when_the_sync_began() {
     });
 }
 
-/// A flush answers for all that was stable before it, also where the writer has only just published it.
+/// A flush covers all stable bytes, including those the writer has only just published.
 #[test]
 fn a_flush_answers_for_all_that_was_stable() {
     model([(1, 1), (1, 2), (2, 2)], || {
@@ -162,7 +161,7 @@ fn a_flush_answers_for_all_that_was_stable() {
     });
 }
 
-/// Who awaits in a model: woken once, or for ever asleep, which loom finds.
+/// A waker for models. Loom reports a lost wake-up as a deadlock.
 #[derive(Default)]
 struct Signal {
     woken: loom::sync::Mutex<bool>,
@@ -190,8 +189,7 @@ fn await_it<F: Future + Unpin>(mut future: F) -> F::Output {
     }
 }
 
-/// Two writers who wait for their bytes: each is answered after a sync that began when they were there, and one sync
-/// may serve both.
+/// Each of two writers is acknowledged by a sync that started after its write. They may share one sync.
 #[test]
 fn group_commit_acknowledges_nothing_before_its_sync() {
     // How many syncs it took.
@@ -214,7 +212,7 @@ fn group_commit_acknowledges_nothing_before_its_sync() {
     });
 }
 
-/// One thread blocks and one task awaits: both are woken, whoever ran the sync.
+/// A blocked thread and an awaiting task are both woken, regardless of which thread syncs.
 #[test]
 fn group_commit_wakes_who_blocks_and_who_awaits() {
     model([1, 2], || {
@@ -234,7 +232,7 @@ fn group_commit_wakes_who_blocks_and_who_awaits() {
     });
 }
 
-/// A handle that is awaited alone is served by a thread of the background.
+/// A background thread flushes for a handle that is only awaited.
 #[test]
 fn a_handle_that_is_only_awaited_is_served() {
     model([1], || {
@@ -246,7 +244,7 @@ fn a_handle_that_is_only_awaited_is_served() {
     });
 }
 
-/// The sync fails once, is not tried again, and all who wait hear of it.
+/// A failed sync is not retried, and every waiter receives the error.
 #[test]
 fn a_fence_reaches_everyone_who_waits() {
     // Whether the other one could still append.
@@ -272,17 +270,17 @@ fn a_fence_reaches_everyone_who_waits() {
     });
 }
 
-/// A file whose writes must be aligned, and complete later, in any order, each by a thread of its own. With `unaligned`
-/// flushes may write otherwise, but not beside another write.
+/// A file with aligned writes that complete in any order on separate threads. With `unaligned`, flushes may
+/// issue an unaligned write if no other write is in flight.
 #[derive(Debug)]
 struct Late {
     file: Arc<dyn RawFile>,
     unaligned: bool,
-    /// Writes in flight, and whether one of them is not aligned. No model is about this: it is not loom's.
+    /// The number of writes in flight, and whether one is unaligned. Deliberately not tracked by loom.
     flying: Arc<std::sync::Mutex<(u32, bool)>>,
 }
 
-/// The unit of its writes.
+/// The write alignment.
 const BLOCK: u32 = 4;
 
 impl Late {
@@ -344,11 +342,11 @@ impl RawFile for Late {
     }
 }
 
-/// What was accepted is read at every moment, whether it lies in the tail, in a write that is going on, or in the file;
-/// and what is stable the file itself returns, in whatever order the writes complete.
+/// Accepted bytes are always readable, from the tail, an in-flight write or the file. Stable bytes are in the
+/// file regardless of completion order.
 #[test]
 fn tail_beside_readers_and_writes_that_complete_in_any_order() {
-    // Accepted before, and how much was read then.
+    // Outcome: (accepted mark before the read, bytes read).
     model([(0, 0), (0, 5), (0, 9), (5, 5), (5, 9), (9, 9)], || {
         let (file, log) = Late::appender();
         let writer = {
@@ -371,7 +369,7 @@ fn tail_beside_readers_and_writes_that_complete_in_any_order() {
     });
 }
 
-/// A flush beside an append waits for the writes that it covers, and what is durable was stable.
+/// A flush concurrent with an append waits for the writes it covers. Only stable bytes become durable.
 #[test]
 fn a_flush_covers_what_was_accepted_though_writes_complete_later() {
     model([5, 7], || {
@@ -391,8 +389,7 @@ fn a_flush_covers_what_was_accepted_though_writes_complete_later() {
     });
 }
 
-/// The same where what is left behind the last whole block is written as it is: never beside another write, and what is
-/// appended meanwhile follows it.
+/// An unpadded write of the final partial block runs exclusively. Concurrent appends are written after it.
 #[test]
 fn what_is_not_aligned_is_written_by_itself() {
     model([3, 5], || {
@@ -412,7 +409,7 @@ fn what_is_not_aligned_is_written_by_itself() {
     });
 }
 
-/// A file whose writes may be in flight at the same time, and are done at once.
+/// A file that allows concurrent writes and completes them immediately.
 #[derive(Debug)]
 struct AtOnce(Arc<dyn RawFile>);
 
@@ -435,7 +432,7 @@ impl RawFile for AtOnce {
     }
 }
 
-/// What went past the tail, because its write was done at once, is found in the file as soon as it is accepted.
+/// A write that completes immediately bypasses the tail and is readable as soon as it is accepted.
 #[test]
 fn a_reader_finds_what_went_past_the_tail() {
     model(FOUND_BESIDE_APPENDS, || {
@@ -447,11 +444,10 @@ fn a_reader_finds_what_went_past_the_tail() {
     });
 }
 
-/// What was kept for a flush, as several came between two of them, is read meanwhile, and written by the flush that covers
-/// it.
+/// Appends buffered between flushes are readable, and the flush that covers them writes them.
 #[test]
 fn what_is_kept_for_a_flush_is_read_before_and_covered_by_it() {
-    // What is durable, and how much was read before.
+    // Outcome: (durable mark, bytes read earlier).
     model([(2, 2), (4, 2), (4, 4)], || {
         let file = MemoryBackend::new().open(Path::new("0.log"), OpenHow::Create).unwrap();
         let log = appender(Arc::new(AtOnce(Arc::clone(&file))), 0).unwrap();
@@ -473,8 +469,8 @@ fn what_is_kept_for_a_flush_is_read_before_and_covered_by_it() {
     });
 }
 
-/// What an operation owns is freed once its completion was seen and not before, whatever else goes on in the table; and
-/// a completion that comes twice does not reach the next operation in the same place.
+/// An operation's resources are freed only by its own completion. A duplicate completion does not affect the
+/// next operation in the same slot.
 #[test]
 fn slots_of_operations_in_flight_are_freed_by_their_own_completion_alone() {
     struct Buffer(Arc<loom::sync::atomic::AtomicBool>);
@@ -514,7 +510,7 @@ fn slots_of_operations_in_flight_are_freed_by_their_own_completion_alone() {
     });
 }
 
-/// A truncation beside a reader gives it the old bytes or fewer, never an error.
+/// A read concurrent with a truncation returns a prefix of the old bytes and never fails.
 #[test]
 fn a_truncation_does_not_fail_a_reader() {
     model([3, 8], || {
@@ -533,10 +529,10 @@ fn a_truncation_does_not_fail_a_reader() {
     });
 }
 
-/// The handle of an append tells of the cut behind it, and never of what is appended in its place.
+/// An append's handle reports a later truncation, never the durability of replacement bytes.
 #[test]
 fn a_handle_is_not_answered_for_what_took_the_place_of_its_bytes() {
-    // Whether the cut came behind the append, and whether the handle tells of it; one before it may be told of, too.
+    // Outcome: (truncated after the append, truncation reported). An earlier truncation may be reported too.
     model([(false, false), (false, true), (true, true)], || {
         let log = log();
         append(&*log, b"abc");
@@ -553,7 +549,7 @@ fn a_handle_is_not_answered_for_what_took_the_place_of_its_bytes() {
     });
 }
 
-/// A file that is appended to with zeros ahead, and notes where they were asked for.
+/// A file that uses zero-filled preallocation and records the requested ranges.
 #[derive(Debug)]
 struct ZerosAhead(Arc<dyn RawFile>, Mutex<Vec<std::ops::Range<u64>>>);
 
@@ -578,11 +574,11 @@ impl RawFile for ZerosAhead {
     }
 }
 
-/// Space that the background was asked to take is taken by it, or by the append that needs it and finds that no thread has
-/// come to it: once, and never over what was appended.
+/// Preallocation runs once, in the background or in the append that needs the space first. It never
+/// overwrites appended data.
 #[test]
 fn space_ahead_is_taken_by_the_background_or_by_who_needs_it() {
-    // Where zeros were asked for, beside those of the first append.
+    // Outcome: the zeroed ranges, excluding those of the first append.
     model([vec![14..22], vec![14..26]].map(|ranges| format!("{ranges:?}")), || {
         let file = MemoryBackend::new().open(Path::new("0.log"), OpenHow::Create).unwrap();
         let zeros = Arc::new(ZerosAhead(file, Mutex::default()));
@@ -600,8 +596,7 @@ fn space_ahead_is_taken_by_the_background_or_by_who_needs_it() {
     });
 }
 
-/// A read beside a cut and an append in its place gives what was there before or what is there then, and nothing of the zeros
-/// that are ahead of the new end.
+/// A read concurrent with a truncation and an append returns old or new data, never preallocated zeros.
 #[test]
 fn a_read_beside_a_truncation_and_an_append_is_of_one_of_them() {
     model(["abcdefgh", "abc", "abcx"].map(String::from), || {
@@ -622,7 +617,7 @@ fn a_read_beside_a_truncation_and_an_append_is_of_one_of_them() {
     });
 }
 
-/// A file of which a cut sets the bytes to zero before it takes them away, as the kernel does with those of a page.
+/// A file whose truncation zeroes bytes before removing them, as the kernel does within a page.
 #[derive(Debug)]
 struct ZeroedFirst(Arc<dyn RawFile>);
 
@@ -646,7 +641,7 @@ impl RawFile for ZeroedFirst {
     }
 }
 
-/// A read beside a cut gives none of the zeros that are there in the midst of it.
+/// A read never returns the transient zeros of a concurrent truncation.
 #[test]
 fn a_read_beside_a_truncation_gives_no_zeros() {
     model(["abcde", "abc"].map(String::from), || {
@@ -664,7 +659,7 @@ fn a_read_beside_a_truncation_gives_no_zeros() {
     });
 }
 
-/// A cut of a file below an overlay is kept though another handle's write has the file copied meanwhile.
+/// A truncation in an overlay survives a concurrent copy-on-write through another handle.
 #[test]
 fn an_overlay_keeps_a_cut_beside_a_copy() {
     model([()], || {
@@ -685,7 +680,7 @@ fn an_overlay_keeps_a_cut_beside_a_copy() {
     });
 }
 
-/// Words of a mapped file are whole, and what a region stores the file returns.
+/// Words in a mapped file are never torn, and file reads see stores to the region.
 #[test]
 fn a_region_beside_reads_of_the_file() {
     let words = ["abcdefgh", "abcd\0\0\0\0", "\0\0\0\0efgh", "\0\0\0\0\0\0\0\0"];
@@ -706,10 +701,10 @@ fn a_region_beside_reads_of_the_file() {
     });
 }
 
-/// Whoever waits for a ticket is woken by its answer, given before or after.
+/// Waiting for a ticket returns whether it completes before or during the wait.
 #[test]
 fn a_ticket_loses_no_wake_up() {
-    // Whether the answer was there before it was waited for.
+    // Outcome: whether the ticket completed before the wait.
     model([false, true], || {
         let (completer, mut ticket) = Ticket::pending();
         let engine = thread::spawn(move || completer.complete(Done::new(Ok(7))));

@@ -1,4 +1,4 @@
-//! Models of a log with readers beside its writer. Run with `cargo xtask loom kseg-log`.
+//! Loom models of a log with a writer and concurrent readers. Run with `cargo xtask loom kseg-log`.
 #![cfg(loom)]
 
 use std::future::Future;
@@ -73,10 +73,10 @@ fn bases(log: &Log, from: i64) -> Vec<i64> {
     bases
 }
 
-/// Runs `body` in every interleaving and fails if there were too few for anything to have been explored.
+/// Runs `body` in every interleaving and fails if too few were explored.
 ///
-/// The reader is the spawned thread: of the loads of an atomic, loom remembers only the last one when it looks for a race
-/// with a store, so a reader that ran first would be forgotten.
+/// The reader must be the spawned thread. Loom checks a store for races against only the last load of the
+/// atomic, so it would forget a reader that ran first.
 fn model(body: impl Fn() + Send + Sync + 'static) {
     check(&loom::model::Builder::new(), body);
 }
@@ -173,7 +173,7 @@ fn high_watermark_is_seen_with_what_lies_below_it() {
     });
 }
 
-/// Which writes of `.log` files a sync that began after them has ended for.
+/// A record of which `.log` writes are covered by a completed sync.
 #[derive(Default)]
 struct Syncs {
     written: AtomicU64,
@@ -181,7 +181,7 @@ struct Syncs {
     synced: AtomicU64,
 }
 
-/// A log that counts, and the count. What is counted is no part of the model: the calls tell it in their order.
+/// Returns a log and its sync counters. The counters follow call order and are not part of the model.
 fn counting() -> (Arc<Log>, Arc<Syncs>) {
     let syncs = Arc::new(Syncs::default());
     let count = syncs.clone();
@@ -233,7 +233,7 @@ impl Wake for Bell {
     }
 }
 
-/// Awaits a handle; one that nobody wakes is a deadlock, which loom finds.
+/// Awaits a handle. Loom reports a lost wake-up as a deadlock.
 fn block_on(mut handle: Durability) -> kseg_log::Result<()> {
     let bell = Arc::new(Bell::default());
     let waker = Waker::from(bell.clone());
@@ -285,7 +285,8 @@ fn a_truncation_answers_whoever_waits_for_what_it_cuts() {
         let other = thread::spawn(move || cut.wait());
         log.truncate_to(Offset::new(1)).expect("cut");
         let again = append_durable(&log, 1);
-        // Either answer, but not that of the batch that has taken its place, which is not asked for yet.
+        // Either result is valid, but it must not refer to the replacement batch, which has no flush request
+        // yet.
         let told = other.join().expect("no panic");
         if told.is_err() {
             again.wait().expect("durable");
@@ -304,7 +305,7 @@ fn sealed() -> Arc<Log> {
     log
 }
 
-/// Takes the first batch out of the segment that is sealed from the beginning; `false` where it no longer is.
+/// Removes the first batch from the initially sealed segment. Returns `false` if it is no longer sealed.
 fn swap(log: &Log) -> kseg_log::Result<bool> {
     let (mut old, _) = log.sealed_segments()?;
     old.truncate(1);
@@ -316,8 +317,8 @@ fn swap(log: &Log) -> kseg_log::Result<bool> {
     log.replace_segments(&old, &[into.finish(None).expect("finished")]).map(|()| true)
 }
 
-/// As [`model`], of so many steps that loom takes them for a loop; a thread is interrupted once at most, and of the
-/// interleavings no more than so many are tried.
+/// Like [`model`], for models that exceed loom's default branch limit. Allows one preemption and caps the
+/// number of interleavings.
 fn long_model(body: impl Fn() + Send + Sync + 'static) {
     let mut builder = loom::model::Builder::new();
     builder.max_branches = 100_000;
@@ -363,7 +364,7 @@ fn an_append_beside_a_swap_is_there_with_what_the_swap_left() {
 
 #[test]
 fn an_orderly_stop_closes_the_log_of_whoever_was_let_in() {
-    // Of as many steps as `long_model`, of which few are about the same thing.
+    // As many steps as in `long_model`, but few of them conflict.
     let mut builder = loom::model::Builder::new();
     builder.max_branches = 100_000;
     check(&builder, || {
@@ -401,7 +402,7 @@ fn a_call_that_was_let_in_is_done_when_an_orderly_stop_returns() {
             ..LogDirOptions::new(backend.clone())
         };
         let dir = Arc::new(LogDir::open(Path::new("/data"), options).expect("a directory"));
-        // Lists what there is, writes the topic's entry and makes its folder, each of which is a call.
+        // Listing the directory, writing the topic entry and creating its folder are separate calls.
         let maker = thread::spawn({
             let dir = dir.clone();
             move || dir.create_topic("t", 1, [])
@@ -427,7 +428,8 @@ fn a_truncation_beside_a_swap_comes_before_it_or_after() {
         });
         let swapped = swap(&log);
         cutter.join().expect("no panic");
-        // Before: the swap is refused. After: it took the first batch out, and the truncation the rest.
+        // If the truncation runs first, the swap is rejected. Otherwise the swap removes the first batch and
+        // the truncation removes the rest.
         let left = bases(&log, 0);
         match swapped {
             Ok(true) => assert!(left.is_empty(), "{left:?}"),

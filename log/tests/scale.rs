@@ -1,7 +1,6 @@
-//! Many partitions, and many segments in one log: what a process holds for them when they are idle; and what it holds while
-//! it recovers a large log.
+//! Resource usage with many idle partitions, with many segments, and during recovery of a large log.
 //!
-//! One test, in a process of its own: it looks at the process's memory, descriptors and maps.
+//! This is a single test in its own process because it measures process-wide memory, descriptors and maps.
 #![cfg(all(target_os = "linux", not(loom)))]
 
 use std::path::Path;
@@ -61,9 +60,9 @@ fn maps() -> usize {
 
 #[test]
 fn what_is_idle_or_recovered_holds_little() {
-    // First, while the process holds nothing that it could use again; as large as is asked for, so on the disk.
+    // Run first, before there is freed memory to reuse. The log may be large, so store it on disk.
     recovery(&tempfile::tempdir().expect("a directory").path().join("unclean-0"));
-    // Where there is memory for files: thousands of syncs of a disk tell nothing here.
+    // Prefer tmpfs: disk syncs are irrelevant to this test.
     let memory = Path::new("/dev/shm");
     let temp = if memory.is_dir() { tempfile::tempdir_in(memory) } else { tempfile::tempdir() };
     let temp = temp.expect("a directory");
@@ -121,7 +120,7 @@ fn many_segments(path: &Path) {
     }
     log.flush(true).expect("flushed");
     assert_eq!(log.state(false).expect("state").segments.len(), count);
-    // What was written and then nobody read is let go of, and opened again for who reads.
+    // Unread segments are closed and reopened on demand.
     assert!(descriptors() < 30, "{} descriptors after {count} rolls", descriptors());
     let first = log.release_idle_segments().expect("looked at");
     let second = log.release_idle_segments().expect("let go");
@@ -150,7 +149,7 @@ fn many_segments(path: &Path) {
     }
 }
 
-/// Recovers a log of which nothing is known to be durable, beside a thread that looks at the process's memory.
+/// Recovers a log from the start while another thread samples memory usage.
 fn recovery(path: &Path) {
     let bytes = (number("KSEG_RECOVER", RECOVERED_MIB) << 20) as u64;
     let options = OpenOptions::new(kseg_io_backends::open("std").expect("std"));

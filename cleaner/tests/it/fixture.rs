@@ -15,9 +15,9 @@ use kseg_io_backends::{Backend, MemoryBackend};
 use kseg_log::{Log, LogConfig, ManualClock, ManualScheduler, OpenOptions, TransactionVersion};
 
 pub(crate) const DIR: &str = "/data/t-0";
-/// A day and a millisecond: behind every horizon that was set with the default retention.
+/// One day plus 1 ms, enough to pass a delete horizon with the default retention.
 pub(crate) const DAY: i64 = 86_400_001;
-/// The time of the first round, such that horizons lie behind it.
+/// The time of the first round. Delete horizons are later.
 pub(crate) const NOW: i64 = 1_000_000_000_000;
 
 /// A key and a value; `None` for none.
@@ -70,7 +70,7 @@ impl Fixture {
         Fixture { backend, clock, scheduler, log, options: options(10_000), producers }
     }
 
-    /// Closes the log and opens it again, or drops it as a crash does; without snapshots if asked. It ends where it did.
+    /// Reopens the log after a close or crash, optionally without snapshots. The log end must be unchanged.
     pub(crate) fn reopened(self, crash: bool, snapshots: bool) -> Fixture {
         let end = self.log.log_end_offset();
         let fixture = self.opened_again(crash, snapshots);
@@ -78,7 +78,7 @@ impl Fixture {
         fixture
     }
 
-    /// The same, wherever it ends.
+    /// Like `reopened`, without checking the log end.
     pub(crate) fn opened_again(self, crash: bool, snapshots: bool) -> Fixture {
         let config = (*self.log.config()).clone();
         let start = self.log.log_start_offset();
@@ -133,7 +133,7 @@ impl Fixture {
         self.append(BatchOptions::default(), entries)
     }
 
-    /// One batch a key, with the offset as the value.
+    /// Appends one batch per key, with the offset as the value.
     pub(crate) fn keys(&self, keys: impl IntoIterator<Item = i64>) {
         for key in keys {
             let value = self.log.log_end_offset().to_string();
@@ -141,7 +141,7 @@ impl Fixture {
         }
     }
 
-    /// One batch of a producer, whose sequence goes on.
+    /// Appends a batch with the producer's next sequence number.
     pub(crate) fn by(&self, id: i64, transactional: bool, keys: &[i64]) -> i64 {
         let keys: Vec<String> = keys.iter().map(i64::to_string).collect();
         let entries: Vec<Entry<'_>> = keys.iter().map(|key| kv(key, "v")).collect();
@@ -234,7 +234,7 @@ impl Fixture {
         self.log.state(false).unwrap().segments.iter().map(|s| s.base_offset.get()).collect()
     }
 
-    /// The bytes of all segments, in order, log start or not.
+    /// Returns the bytes of all segments in order, including those below the log start.
     pub(crate) fn bytes(&self) -> Vec<Bytes> {
         let (sealed, active) = self.log.sealed_segments().unwrap();
         let whole = |s: &kseg_log::Sealed| s.segment().region_from(None).unwrap().to_bytes().unwrap();

@@ -26,7 +26,7 @@ pub(crate) fn kseg_in(dir: &Path, args: &[&str], input: &[u8]) -> Output {
         .expect("start kseg");
     let mut stdin = child.stdin.take().expect("stdin");
     let input = input.to_vec();
-    // A program that does not read its input closes it, which is not this writer's business.
+    // Ignore write errors: the program may close its input without reading it.
     let feeder = thread::spawn(move || stdin.write_all(&input).unwrap_or(()));
     let output = child.wait_with_output().expect("kseg ends");
     feeder.join().expect("feeder");
@@ -48,7 +48,7 @@ pub(crate) fn bad(dir: &Path, args: &[&str], code: i32) -> String {
     stderr
 }
 
-/// Starts the program in `dir`, to be written to as the test goes on. What it tells is kept.
+/// Spawns the program in `dir` with piped input and captures its messages.
 pub(crate) fn writing(dir: &Path, args: &[&str]) -> (Child, ChildStdin) {
     let mut child = command()
         .args(args)
@@ -61,7 +61,7 @@ pub(crate) fn writing(dir: &Path, args: &[&str]) -> (Child, ChildStdin) {
     (child, stdin)
 }
 
-/// Starts the program in `dir`, to be read from as the test goes on.
+/// Spawns the program in `dir` with piped output.
 pub(crate) fn reading(dir: &Path, args: &[&str]) -> (Child, ChildStdout) {
     let mut child = command().args(args).current_dir(dir).stdout(Stdio::piped()).spawn().expect("start kseg");
     let stdout = child.stdout.take().expect("stdout");
@@ -73,7 +73,7 @@ pub(crate) fn folder() -> tempfile::TempDir {
     tempfile::tempdir().expect("temporary folder")
 }
 
-/// `count` lines, some empty, some that are no text, none with a newline in it.
+/// Returns `count` lines without newlines, including empty and binary ones.
 pub(crate) fn lines(count: usize) -> Vec<Vec<u8>> {
     let line = |n: usize| match n % 7 {
         0 => Vec::new(),
@@ -88,7 +88,7 @@ pub(crate) fn joined(lines: &[Vec<u8>]) -> Vec<u8> {
     lines.iter().flat_map(|line| line.iter().copied().chain([b'\n'])).collect()
 }
 
-/// A file's content, none of a folder, and the seconds and nanoseconds of its last change.
+/// A file's contents (`None` for a folder) and the time of its last change in seconds and nanoseconds.
 type Found = (Option<Vec<u8>>, (i64, i64));
 
 /// Names, contents and times of everything below a folder, itself included.
@@ -108,14 +108,14 @@ pub(crate) fn all(folder: &Path) -> BTreeMap<PathBuf, Found> {
     found
 }
 
-/// The program in the hands of a user whom permissions bind, who owns all that is in `dir`.
+/// A runner that uses an unprivileged user who owns everything in `dir`.
 pub(crate) struct Bound {
     program: PathBuf,
     dir: PathBuf,
     root: bool,
 }
 
-/// Whom nothing belongs to, on every Linux.
+/// The user id of `nobody` on Linux.
 const NOBODY: u32 = 65534;
 
 impl Bound {

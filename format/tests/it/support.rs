@@ -3,7 +3,7 @@
 use bytes::BytesMut;
 use kseg_format::{Batch, BatchOptions, DecodeError, Offset, Record, RecordBatchBuilder, Timestamp};
 
-/// No payload of the tests is larger decompressed.
+/// An upper bound on the decompressed size of test payloads.
 pub(crate) const LIMIT: usize = 64 << 20;
 
 /// Bytes from hexadecimal digits, blanks between them ignored.
@@ -99,7 +99,7 @@ pub(crate) fn three(options: BatchOptions) -> BytesMut {
     )
 }
 
-/// Changes bytes of a batch of magic 2 and makes its length and checksum right again.
+/// Edits a magic 2 batch and recomputes its length and checksum.
 pub(crate) fn forge(batch: &[u8], change: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
     let mut bytes = batch.to_vec();
     change(&mut bytes);
@@ -110,7 +110,7 @@ pub(crate) fn forge(batch: &[u8], change: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> 
     bytes
 }
 
-/// A batch of magic 2 around these record bytes, with a right checksum.
+/// Wraps record bytes in a magic 2 batch with a valid checksum.
 pub(crate) fn around(count: i32, last_offset_delta: i32, records: &[u8]) -> Vec<u8> {
     forge(&three(BatchOptions::default()), |bytes| {
         bytes.truncate(61);

@@ -23,7 +23,7 @@ pub(crate) const SPECS: [&str; 13] = [
     "uring+direct,chunk=8k,depth=4,zeroed=256k,tail=32k,dsync=on",
 ];
 
-/// The backend that `spec` names for files in `dir`; none where a probe says that it is not to be had there.
+/// Opens the backend `spec` for `dir`, or returns `None` if it is unavailable there.
 pub(crate) fn backend(spec: &str, dir: &Path) -> Option<Arc<dyn Backend>> {
     match spec.parse::<BackendSpec>().unwrap().open_in(dir) {
         Ok(opened) => Some(opened.backend),
@@ -49,8 +49,8 @@ pub(crate) fn on_tmpfs() -> Option<tempfile::TempDir> {
     made.ok()
 }
 
-/// A new file system of this kind (`ext4`, `xfs`) in a file of so many bytes, behind a block device whose blocks have
-/// `sector` bytes, mounted as long as the result lives. It takes root, and the program that makes such file systems.
+/// Creates a `kind` file system (`ext4`, `xfs`) of `size` bytes on a loop device with `sector`-byte blocks.
+/// It is unmounted on drop. Requires root and the matching `mkfs`.
 pub(crate) fn on_loop(kind: &str, sector: u32, size: u64) -> Option<Mounted> {
     let dir = tempfile::tempdir().unwrap();
     let (image, mount) = (dir.path().join("image"), dir.path().join("mount"));
@@ -69,7 +69,7 @@ pub(crate) fn on_loop(kind: &str, sector: u32, size: u64) -> Option<Mounted> {
             let device = Path::new(&device);
             let mounted = run(&format!("mkfs.{kind}"), &[quiet], &[device])
                 .and_then(|_| run("mount", &[], &[device, &mount]));
-            // It goes with the mount, or now.
+            // The device detaches on unmount, or now if mounting failed.
             run("losetup", &["--detach"], &[device]).and(mounted)
         });
     match made {
@@ -91,7 +91,7 @@ impl Mounted {
         &self.mount
     }
 
-    /// How often the device below was told to make durable what it was given.
+    /// Returns the number of flush requests the device has received.
     pub(crate) fn flushes(&self) -> u64 {
         let mounts = std::fs::read_to_string("/proc/self/mounts").unwrap();
         let mount = self.mount.to_str().unwrap();
@@ -105,7 +105,7 @@ impl Mounted {
 
 impl Drop for Mounted {
     fn drop(&mut self) {
-        // Whoever still holds a file there keeps the file system until then.
+        // A lazy unmount keeps the file system alive until its open files are closed.
         let unmounted = Command::new("umount").arg("--lazy").arg(&self.mount).status();
         assert!(
             std::thread::panicking() || unmounted.is_ok_and(|status| status.success()),
@@ -114,7 +114,7 @@ impl Drop for Mounted {
     }
 }
 
-/// Runs `test` for each backend that is to be had on the disk.
+/// Runs `test` for each backend available on the disk.
 pub(crate) fn with_each(test: impl Fn(&str, Arc<dyn Backend>, &Path)) {
     let dir = on_disk();
     for (index, spec) in SPECS.iter().enumerate() {
@@ -126,8 +126,8 @@ pub(crate) fn with_each(test: impl Fn(&str, Arc<dyn Backend>, &Path)) {
     }
 }
 
-/// Runs one test of this program in `dir` under strace, and returns what it told of the calls in `trace`; nothing where strace
-/// cannot be had.
+/// Runs a test in `dir` under strace, tracing the calls in `trace`. Returns the output, or `None` if strace
+/// is unavailable.
 pub(crate) fn traced(test: &str, trace: &str, dir: &Path) -> Option<String> {
     let file = dir.join("trace");
     let output = Command::new("strace")

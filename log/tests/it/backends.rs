@@ -1,4 +1,4 @@
-//! Backends of every kind, each with a directory of its own; one that is not to be had here is skipped, and said.
+//! Test backends, each with its own directory. Unavailable ones are reported and skipped.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ pub(crate) const SPECS: [&str; 8] = [
     "uring+direct,chunk=8k,depth=4,zeroed=256k,tail=32k,dsync=on",
 ];
 
-/// The backend that `spec` names for files in `dir`; none, and a line of output, where it is not to be had there.
+/// Opens the backend `spec` for `dir`. Prints a message and returns `None` if it is unavailable.
 pub(crate) fn backend(spec: &str, dir: &Path) -> Option<Arc<dyn Backend>> {
     match spec.parse::<BackendSpec>().expect("a specification").open_in(dir) {
         Ok(opened) => Some(opened.backend),
@@ -29,7 +29,7 @@ pub(crate) fn backend(spec: &str, dir: &Path) -> Option<Arc<dyn Backend>> {
     }
 }
 
-/// Runs `test` for each backend that is to be had in the temporary directory, with an empty directory.
+/// Runs `test` for each available backend in an empty temporary directory.
 pub(crate) fn with_each(test: impl FnMut(&str, Arc<dyn Backend>, &Path)) {
     with(&SPECS, test);
 }

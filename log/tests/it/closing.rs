@@ -1,4 +1,4 @@
-//! Closing, once and again, and what is refused afterwards.
+//! Closing a log, closing it twice, and calls rejected after a close.
 
 use std::collections::HashSet;
 use std::path::Path;
@@ -80,7 +80,7 @@ fn a_log_that_does_not_flush_lets_go_of_its_directory() {
     let dir = open().expect("open");
     let log = dir.get_or_create(&TopicPartition::new("t", 0), None).expect("a log");
     lead(&log, 2, 1, 100);
-    // A full disk fences the log, and takes no directory out of service.
+    // A full disk fences the log but does not take the directory offline.
     faulty.inject(Fault::on(Call::Flush).role("log").error(28));
     let report = dir.shutdown().expect("stopped");
     assert_eq!((report.clean, report.failed.len()), (false, 1));
@@ -89,7 +89,7 @@ fn a_log_that_does_not_flush_lets_go_of_its_directory() {
     assert_eq!(read(&dir.get(log.partition()).expect("opened").expect("a log"), 0).1, 100);
 }
 
-/// Keeps all work until it is asked for.
+/// A scheduler that queues tasks until the test runs them.
 #[derive(Default)]
 struct Queue(Mutex<Vec<Task>>);
 
@@ -109,7 +109,7 @@ impl Scheduler for Queue {
 fn a_log_that_has_gone_changes_nothing_in_the_folder_of_the_next() {
     let next = |dir: &LogDir, partition: &TopicPartition| {
         let log = dir.get_or_create(partition, None).expect("a log");
-        // Files of the names that the old one has put off removing, and an epoch file of its own.
+        // Reuse the file names that the old log has scheduled for deletion, and write a new epoch file.
         log.truncate_fully_and_start_at(Offset::ZERO, None).expect("emptied");
         log.append_as_leader(batch(1, 1, 100), LeaderEpoch::new(7), Origin::Client).expect("an append");
         log
@@ -167,7 +167,7 @@ fn a_directory_that_is_shared_can_be_shut_down_and_takes_no_call_after_it() {
     let log = dir.get_or_create(&at, None).expect("a log");
     lead(&log, 2, 1, 100);
     assert!(dir.shutdown().expect("stopped").clean);
-    // The handle and a log are still there, and keep nobody out.
+    // The remaining handle and log do not hold the lock.
     let next = LogDir::open(path, LogDirOptions::new(bench.backend.clone())).expect("open");
     assert!(next.was_clean());
     let again = dir.shutdown().expect("a second stop does nothing");
@@ -207,7 +207,7 @@ fn files(bench: &Bench) -> Vec<String> {
     entries.into_iter().map(|e| e.name.to_string_lossy().into_owned()).collect()
 }
 
-/// With thousands of logs the syncs of one thread take as long as they do one after the other.
+/// Syncing thousands of logs sequentially would be slow.
 #[test]
 fn logs_are_closed_on_as_many_threads_as_asked_and_the_marker_is_written_last() {
     let seen = Arc::new(Mutex::new(Vec::new()));
@@ -247,7 +247,7 @@ fn logs_are_closed_on_as_many_threads_as_asked_and_the_marker_is_written_last() 
     assert!(last_of("/t-").is_some() && last_of("cleanshutdown") < first_of(".lock"), "{seen:?}");
 }
 
-/// Or the marker would speak for a log that is open.
+/// Otherwise the clean shutdown marker would cover an open log.
 #[test]
 fn an_orderly_stop_waits_for_a_log_that_is_being_opened() {
     let (begun, go_on) = (Arc::new(Barrier::new(2)), Arc::new(Barrier::new(2)));
@@ -266,7 +266,7 @@ fn an_orderly_stop_waits_for_a_log_that_is_being_opened() {
         let opener = threads.spawn(|| dir.get_or_create(&TopicPartition::new("t", 0), None));
         begun.wait();
         let stopper = threads.spawn(|| dir.shutdown());
-        // Time enough for one that does not wait.
+        // Long enough for a shutdown that does not wait to finish.
         for _ in 0..100 {
             if !stopper.is_finished() {
                 thread::sleep(Duration::from_millis(1));
@@ -298,7 +298,7 @@ fn directories_that_are_shared_can_be_shut_down() {
     assert!(LogManager::open(&paths, &options).is_ok());
 }
 
-/// A backend in memory on which the first `call` to a file of this name, below `dir`, waits from the first barrier to the second.
+/// Returns an in-memory backend that blocks the first `call` on `name` under `dir` between two barriers.
 fn held(dir: &'static str, call: Call, name: &'static str) -> (Arc<Watched>, Arc<Barrier>, Arc<Barrier>) {
     let (begun, go_on) = (Arc::new(Barrier::new(2)), Arc::new(Barrier::new(2)));
     let (at_begin, at_end) = (begun.clone(), go_on.clone());
@@ -314,7 +314,7 @@ fn held(dir: &'static str, call: Call, name: &'static str) -> (Arc<Watched>, Arc
     (Arc::new(backend), begun, go_on)
 }
 
-/// Does `call`; once it has come to where it is held, `stop` is begun, and once that refuses what comes to `dirs`, `call` goes on.
+/// Runs `call` until it blocks, starts `stop`, and resumes `call` once `dirs` reject new requests.
 fn beside_a_stop<T: Send, S: Send>(
     (begun, go_on): (&Barrier, &Barrier),
     dirs: &[&LogDir],

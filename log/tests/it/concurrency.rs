@@ -1,4 +1,4 @@
-//! Readers, flushes and deletions beside a writer, over every backend that is to be had.
+//! Reads, flushes and deletions concurrent with a writer, on every available backend.
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -13,7 +13,7 @@ use kseg_log::{Isolation, Log, LogDir, LogDirOptions, ThreadScheduler, Timestamp
 use crate::backends;
 use crate::support::*;
 
-/// Far longer than anything here takes: what meets it hangs.
+/// The timeout for detecting a hang.
 const NEVER: Duration = Duration::from_secs(60);
 
 #[test]
@@ -78,16 +78,16 @@ fn con_06_the_largest_time_comes_with_its_own_offset() {
     });
 }
 
-/// A backend that, once armed, holds the next sync of a `.log` file until it is told to go on.
+/// A backend that, once armed, blocks the next `.log` sync until released.
 struct HeldSync {
     watched: Watched,
     armed: Arc<AtomicBool>,
-    /// Tells that the sync is about to be made.
+    /// Signals that the sync is about to start.
     at_sync: mpsc::Receiver<()>,
     go_on: mpsc::Sender<()>,
 }
 
-/// `otherwise` says what is wrong where nobody lets the sync go on.
+/// `otherwise` is the failure message if the sync is never released.
 fn held_sync(backend: Arc<dyn Backend>, otherwise: &'static str) -> HeldSync {
     let (begun, at_sync) = mpsc::channel();
     let (go_on, held) = mpsc::channel();
@@ -115,7 +115,7 @@ fn con_10_no_lock_is_held_across_a_sync() {
         thread::scope(|scope| {
             let flush = scope.spawn(|| log.flush(false));
             at_sync.recv_timeout(NEVER).expect(spec);
-            // While the sync does not end, whatever needs none goes on.
+            // Operations that need no sync proceed while the sync is blocked.
             lead(&log, 1, 1, 100);
             assert_eq!(spans(&log, 0).len(), 2, "{spec}");
             log.update_high_watermark(Offset::new(2));

@@ -1,5 +1,5 @@
-//! Damage that an orderly stop would have hidden: offsets that no checksum covers, files that are gone or short, checkpoints that
-//! are another log's. Nothing that was acknowledged is lost or named again, and what was done is said.
+//! Corruption that a clean shutdown could hide: offsets outside the checksum, missing or short files, and
+//! checkpoints of another log. No acknowledged record is lost, no offset is reused, and repairs are reported.
 
 use kseg_format::{LeaderEpoch, Offset, Origin, Timestamp};
 use kseg_log::{CutReason, Isolation, Log, TimestampQuery};
@@ -9,7 +9,7 @@ use crate::support::*;
 /// Size of each batch.
 const SIZE: usize = 100;
 
-/// A log of ten batches of one record each, closed in an orderly way; offsets in an index entry for every third.
+/// Creates a cleanly closed log of ten single-record batches, with every third batch indexed.
 fn ten() -> Bench {
     let bench = Bench::new(&[("index.interval.bytes", "200")]);
     let log = bench.open();
@@ -42,7 +42,7 @@ fn a_last_batch_with_a_damaged_offset_is_cut_after_an_orderly_stop_and_kept() {
     let harms: [fn(&Bench); 4] = [
         |bench| set_base(bench, 9, 0),
         |bench| set_base(bench, 9, 5),
-        // The checksum is right: only the recovery point tells.
+        // The checksum is valid, so only the recovery point reveals the corruption.
         |bench| set_base(bench, 9, i64::MAX - 1),
         |bench| harm(bench, 9, LAST_OFFSET_DELTA, &[0x7f]),
     ];

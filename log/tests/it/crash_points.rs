@@ -1,6 +1,5 @@
-//! A partition's life, with something going wrong at every call of it: the power is cut, and every kind of loss follows;
-//! or the call fails in one of the ways in which it can. What was promised is there afterwards, byte for byte, and
-//! nothing is there that was never written.
+//! Injects a power loss or an I/O error at each call in a partition's lifecycle. Acknowledged data must
+//! survive byte for byte, and the log must contain only data that was written.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -52,14 +51,14 @@ fn open(bench: &Bench) -> Result<(LogDir, Arc<Log>)> {
     Ok((dir, log))
 }
 
-/// What the log owes its user.
+/// The expected contents of the log.
 #[derive(Default)]
 struct Owed {
     /// Every batch that was ever given an offset, by that offset.
     written: BTreeMap<i64, Vec<Bytes>>,
-    /// Those appended and not cut since.
+    /// Batches appended and not truncated since.
     live: BTreeMap<i64, Bytes>,
-    /// Those that must be there after a cut.
+    /// Batches that must survive a power loss.
     durable: BTreeMap<i64, Bytes>,
 }
 
@@ -74,7 +73,7 @@ impl Owed {
             batch.set_last_offset(Offset::new(end + count as i64 - 1));
             sent.freeze()
         };
-        // Also where the call failed: it may be there.
+        // A failed append may still have written the batch.
         self.written.entry(end).or_default().push(stored.clone());
         assert_eq!(info?.first_offset, Some(Offset::new(end)));
         self.live.insert(end, stored);
@@ -109,7 +108,7 @@ impl Owed {
     }
 
     fn cut(&mut self, dir: &LogDir, to: i64) -> Result<()> {
-        // From the call on, nobody is owed what lies behind.
+        // Batches after the truncation point may disappear as soon as the call starts.
         self.live.split_off(&to);
         self.durable.split_off(&to);
         dir.truncate_to(&partition(), Offset::new(to))?;
@@ -137,8 +136,8 @@ fn stop(dir: LogDir) -> Result<()> {
     }
 }
 
-/// Everything that changes files: rolls, flushes, checkpoints, truncation, retention, delayed deletion, an orderly stop, a
-/// start after it.
+/// Runs every operation that changes files: rolls, flushes, checkpoints, truncation, retention, delayed
+/// deletion, clean shutdown and restart.
 fn life(bench: &Bench, owed: &mut Owed) -> Result<()> {
     let (dir, log) = open(bench)?;
     for n in 0..4 {
@@ -210,7 +209,7 @@ fn batches(log: &Log, what: &str) -> BTreeMap<i64, Bytes> {
     found
 }
 
-/// `must` is there, and what else is there was written.
+/// Checks that the log contains `must` and only batches that were written.
 fn check(found: Arc<dyn Backend>, owed: &Owed, must: &BTreeMap<i64, Bytes>, what: &str) {
     let bench = bench(found);
     let (dir, log) = open(&bench).unwrap_or_else(|e| panic!("{what}: it does not open: {e}"));
@@ -234,7 +233,7 @@ fn check(found: Arc<dyn Backend>, owed: &Owed, must: &BTreeMap<i64, Bytes>, what
         }
         after = last.get() + 1;
     }
-    // Life goes on behind what was found.
+    // The recovered log accepts appends.
     let end = log.log_end_offset();
     assert_eq!(lead(&log, 1, 9999, 200).first_offset, Some(end), "{what}");
     log.flush(true).unwrap_or_else(|e| panic!("{what}: {e}"));
@@ -266,7 +265,7 @@ fn iob_11_rec_nothing_durable_is_lost_wherever_the_power_goes() {
     }
 }
 
-/// The number of a call that a signal broke off.
+/// The errno of an interrupted call.
 const EINTR: i32 = 4;
 
 #[test]
@@ -299,7 +298,7 @@ fn whatever_call_fails_what_was_acknowledged_is_there() {
                     "{what}: the error names no file: {error}"
                 );
             }
-            // The process goes on and stops without a word: what the caches hold is there.
+            // The process exits without a shutdown, so cached writes survive.
             check(memory, &owed, &owed.live, &what);
         }
     }

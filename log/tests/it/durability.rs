@@ -1,4 +1,4 @@
-//! Handles on records that will be durable: waited on, asked, awaited; across rolls, truncations, fences and closes.
+//! Waiting on, checking and awaiting durability handles across rolls, truncations, fences and closes.
 
 use std::future::Future;
 use std::path::Path;
@@ -19,7 +19,7 @@ use kseg_log::{
 use crate::backends;
 use crate::support::*;
 
-/// Far longer than anything here takes: what meets it hangs.
+/// The timeout for detecting a hang.
 const NEVER: Duration = Duration::from_secs(30);
 
 fn ask(log: &Log, size: usize) -> Durability {
@@ -85,7 +85,7 @@ fn one_flush_serves_all_who_asked_before_it() {
 fn a_handle_reaches_back_over_rolls_and_over_the_names_of_their_files() {
     let watched = Arc::new(Metered::new(kseg_io_backends::open("memory").expect("memory")));
     let bench = Bench::on(watched.clone(), &[("file.delete.delay.ms", "1")]);
-    // Its flushes after a roll do not come to run.
+    // A scheduler that never runs the flush after a roll.
     struct Never;
     impl std::fmt::Debug for Never {
         fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -177,7 +177,7 @@ fn records_that_were_deleted_before_a_flush_take_no_later_ones_with_them() {
     assert_eq!(log.recovery_point().get(), 5, "as in Kafka");
     log.roll(None).expect("a roll");
     ask(&log, 100).wait().expect("durable");
-    // No checkpoint tells of the log start: recovery walks over the deleted ones, too.
+    // The log start is not checkpointed, so recovery also scans the deleted segments.
     let (_dir, log) = open(Arc::new(disk.after(Loss::Everything)));
     assert_eq!(log.log_end_offset().get(), 6);
 }
@@ -229,7 +229,7 @@ fn a_truncation_answers_those_it_cuts_and_no_others() {
     let log = bench.open();
     let handles: Vec<_> = (0..4).map(|_| ask(&log, 100)).collect();
     log.truncate_to(Offset::new(2)).expect("cut");
-    // The same offsets again: that they are durable is not what was asked about.
+    // The old handle does not cover new records at the same offsets.
     ask(&log, 100).wait().expect("durable");
     ask(&log, 100).wait().expect("durable");
     let told: Vec<_> = handles.into_iter().map(|handle| block_on(handle).is_ok()).collect();
@@ -365,7 +365,7 @@ fn many_producers_are_all_told_and_never_too_early() {
 
 #[test]
 fn a_flush_that_is_due_runs_without_the_logs_mutex_and_serves_all() {
-    // While the first sync is held, others append: their syncs are one.
+    // Appends made while the first sync is blocked share one sync.
     let (begun, at_sync) = mpsc::channel();
     let (go_on, held) = mpsc::channel();
     let held = std::sync::Mutex::new(held);

@@ -1,4 +1,4 @@
-//! Bad reads, writes and syncs beneath a log, over every backend that is to be had: the same answers, and nothing leaks.
+//! Read, write and sync failures. Every available backend must give the same results and leak nothing.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -101,7 +101,7 @@ fn iob_04_a_log_that_is_let_go_of_leaves_what_was_appended_or_a_beginning_of_it(
             log.append_as_leader(sent, LeaderEpoch::new(0), Origin::Client).expect(spec);
             log.abandon();
             drop(log);
-            // Memory that would be taken again, had a write let go of it.
+            // These allocations would reuse a write buffer that was freed too early.
             std::hint::black_box((0..200).map(|_| vec![0x55_u8; 1000]).collect::<Vec<_>>());
             let log = bench.open_unclean(0);
             assert!(log.load_report().to_string().is_empty(), "{spec}: {}", log.load_report());
@@ -154,7 +154,7 @@ fn iob_08_after_a_failed_sync_everything_fails_with_the_first_error_until_it_is_
             assert_eq!(flushed.is_ok(), n < 3, "{spec}: flush {n}");
             if let Err(error) = flushed {
                 let text = first.get_or_insert_with(|| error.to_string());
-                // A failing device takes its directory out of service: that, too, tells of the first error.
+                // A device failure takes the directory offline. That error also includes the original cause.
                 let cause = text.rsplit(": ").next().unwrap_or_default();
                 assert!(error.to_string().contains(cause), "{spec}: {error}: expected {cause}");
             }

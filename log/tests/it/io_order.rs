@@ -1,4 +1,4 @@
-//! What waits for what, and what comes before what: seen through a backend that tells of every call.
+//! Ordering and blocking of I/O, observed through a backend that reports every call.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -43,8 +43,7 @@ impl Gate {
         self.armed.store(true, Ordering::SeqCst);
     }
 
-    /// Runs `held`, which the gate holds back, and beside it `free`, which it must not: what `free` answered, or `None`
-    /// where it answers only behind the gate.
+    /// Runs `free` while the gate blocks `held`. Returns the result of `free`, or `None` if it blocked too.
     fn beside<T: Send>(&self, held: impl FnOnce() + Send, free: impl FnOnce() -> T + Send) -> Option<T> {
         /// Long enough for any machine; a run in which nothing waits takes none of it.
         const PATIENCE: Duration = Duration::from_secs(20);
@@ -86,7 +85,7 @@ fn appends_do_not_wait_for_a_flush() {
     lead(&log, 2, 5, 200);
     let first = gate.beside(|| log.flush(false).expect("flushed"), || lead(&log, 1, 9, 100).first_offset);
     assert_eq!(first, Some(Some(Offset::new(2))));
-    // What came beside it is not covered.
+    // The concurrent append is not covered.
     assert_eq!(log.recovery_point().get(), 2);
 }
 
@@ -131,7 +130,7 @@ fn the_epoch_file_has_one_writer_at_a_time() {
             return;
         }
         seen.fetch_add(inside.fetch_add(1, Ordering::SeqCst), Ordering::SeqCst);
-        // Whoever else may come in now does.
+        // Let other threads run.
         (0..10).for_each(|_| std::thread::yield_now());
     }));
     let bench = Bench::on(backend, &[]);

@@ -1,4 +1,4 @@
-//! Transactions: which offsets are decided, and which transactions a committed read is told of.
+//! The last stable offset and the aborted transactions returned by committed reads.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

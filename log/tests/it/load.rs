@@ -1,4 +1,4 @@
-//! What opening a log makes of the files that it finds.
+//! Loading existing files when a log is opened.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -1,4 +1,4 @@
-//! What an operator is told of, by way of `tracing`.
+//! Operator messages emitted through `tracing`.
 
 use std::fmt::Write as _;
 use std::path::Path;
@@ -54,10 +54,10 @@ impl Subscriber for Lines {
 }
 
 impl Lines {
-    /// What `f` tells.
+    /// Runs `f` and captures its messages.
     fn of<T>(f: impl FnOnce() -> T) -> (T, Vec<String>) {
-        // While there is one subscriber alone, tracing asks the thread that first comes to a message whether anybody wants
-        // it, and remembers the answer: beside tests that have none the message would be lost. So there are always two.
+        // With a single subscriber, tracing caches the interest of the first thread to reach a callsite. A
+        // concurrent test without a subscriber would disable the message, so keep a second subscriber alive.
         static SECOND: OnceLock<Dispatch> = OnceLock::new();
         SECOND.get_or_init(|| Dispatch::new(Lines::default()));
         let lines = Lines::default();

@@ -1,4 +1,4 @@
-//! Copies of partitions that move between data directories: which are gone on with, and what a stop in the middle leaves.
+//! Partition moves between data directories: resuming copies and recovering from interruptions.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -120,7 +120,7 @@ fn a_topic_made_anew_gets_nothing_of_a_copy_of_the_old_one() {
 #[test]
 fn a_copy_is_of_the_log_that_it_was_begun_from() {
     let (bench, two) = half_moved(2, 400);
-    // Past the manager, which knows nothing of it.
+    // Bypass the manager.
     let disk0 = two.live().next().expect("one");
     assert!(disk0.delete(&p(0)).expect("deleted"));
     fill(&disk0.get_or_create(&p(0), None).expect("a log"), 10, 2);
@@ -132,7 +132,7 @@ fn a_copy_is_of_the_log_that_it_was_begun_from() {
 fn what_a_crash_took_from_a_partition_does_not_come_back_with_its_copy() {
     let (bench, two) = half_moved(2, 700);
     drop(two);
-    // The power goes, and with it what was not durable. No epoch tells of it.
+    // A power loss drops unsynced data without an epoch change.
     let path = Path::new("/disk0/t-0").join(name(0, "log"));
     let names = bench.backend.names();
     let bytes = names.read(&path, 1 << 20).expect("read").expect("a file");
@@ -155,7 +155,7 @@ fn a_partition_has_one_copy_at_a_time() {
     let (bench, three) = half_moved(3, 800);
     opened(&three).truncate_to(Offset::new(4)).expect("truncated");
     fill(&opened(&three), 6, 2);
-    // That it was truncated is told once, to the copy of the day.
+    // The truncation is reported only once, to the current copy.
     assert!(step(&three, "/disk2", 200) > 0);
     assert_eq!(copies(&bench), 1);
     assert_eq!(content(&finish(&three, "/disk1")), expected(&[(0..4, 1), (4..10, 2)]));
@@ -182,7 +182,7 @@ fn interrupted() -> Bench {
     bench
 }
 
-/// Appends to the folder that one of the directories has, as whoever knows of that one alone would.
+/// Appends to the partition in `dir` without opening the other directories.
 fn append_in(bench: &Bench, dir: &str, time: i64) {
     let dir = kseg_log::LogDir::open(Path::new(dir), options(bench)).expect("open");
     fill(&dir.get(&p(0)).expect("open").expect("a log"), 1, time);
@@ -237,7 +237,7 @@ fn of_two_folders_that_differ_neither_is_had_and_all_other_partitions_are() {
     other.append_as_leader(batch(1, 1, 100), LeaderEpoch::new(0), Origin::Client).expect("an append");
     drop(other);
     assert!(two.shutdown().into_iter().all(|(_, report)| report.expect("stopped").clean));
-    // Whoever has removed one by hand has the other.
+    // After one copy is removed manually, the other is used.
     bench.backend.names().remove_dir_all(Path::new("/disk0/t-0")).expect("removed");
     let two = manager(&bench, 2);
     assert_eq!(content(&opened(&two)).last(), Some(&(6, 3)));

@@ -1,4 +1,4 @@
-//! Start-up after a crash or after damage: nothing good is lost, and what was done is said.
+//! Recovery after a crash or corruption keeps valid data and reports its repairs.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -108,7 +108,7 @@ fn rec_03_only_what_is_not_known_to_be_durable_is_read() {
     let log = bench.open_at(true, 250, 0);
     assert!(log.load_report().recovered.is_empty());
     assert_eq!(bytes_of_0.load(Ordering::SeqCst), 0, "the damaged segment was not looked at");
-    // Whoever reads with a check is told.
+    // A verifying read reports the corruption.
     let damaged = bytes_of(&log, 20).expect("data");
     let checked = Batches::new(&damaged).next().expect("a batch").expect("framing").verify();
     assert_eq!(checked.expect_err("a wrong checksum").kafka_name(), "CorruptRecordException");

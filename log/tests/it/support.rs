@@ -38,7 +38,7 @@ impl Bench {
         Bench { backend, clock, scheduler, config: config(pairs), dir: DIR.into() }
     }
 
-    /// With the log in a directory of a file system, below `above`.
+    /// Places the log in a subdirectory of `above`.
     pub(crate) fn below(above: &Path, backend: Arc<dyn Backend>, pairs: &[(&str, &str)]) -> Bench {
         Bench { dir: above.join("t-0"), ..Bench::on(backend, pairs) }
     }
@@ -110,7 +110,7 @@ pub(crate) fn batch_at(base: i64, count: usize, time: i64, size: usize) -> Bytes
         }
         let mut bytes = BytesMut::new();
         builder.finish(&mut bytes).expect("a batch");
-        // A few sizes cannot be had, where the length of a length grows: the next smaller one does.
+        // Some sizes are unreachable because a length varint grows. Use the next smaller size.
         if bytes.len() < size && !beyond {
             room += size - bytes.len();
         } else if bytes.len() > size && room > 0 {
@@ -155,7 +155,7 @@ pub(crate) fn offsets(log: &Log) -> (i64, i64, i64) {
     (log.log_start_offset().get(), log.high_watermark().get(), log.log_end_offset().get())
 }
 
-/// A batch to be made: as many records of one byte as there are times.
+/// A batch builder with a one-byte record per timestamp.
 #[derive(Clone)]
 pub(crate) struct Draft {
     options: BatchOptions,
@@ -176,7 +176,7 @@ impl Draft {
         self
     }
 
-    /// Of producer `id` in `epoch`, the first record with `sequence`.
+    /// Sets the producer id, epoch and base sequence.
     pub(crate) fn of(mut self, id: i64, epoch: i16, sequence: i32) -> Draft {
         self.options.producer = Some(Producer {
             id: ProducerId::new(id),
@@ -206,7 +206,7 @@ impl Draft {
         self
     }
 
-    /// Keeps these records alone, counted from the base offset; the batch ends where it did.
+    /// Keeps only the records at these offset deltas. The last offset is unchanged.
     pub(crate) fn only(mut self, kept: &[i64]) -> Draft {
         let last = self.options.base_offset.get() + self.offsets.len() as i64 - 1;
         self.options.last_offset = Some(Offset::new(last));
@@ -243,7 +243,7 @@ impl Draft {
         bytes
     }
 
-    /// Appends it as a client's.
+    /// Appends the batch as the leader, with client origin.
     pub(crate) fn lead(&self, log: &Log) -> kseg_log::Result<AppendInfo> {
         log.append_as_leader(self.bytes(), LeaderEpoch::new(0), Origin::Client)
     }
@@ -373,7 +373,7 @@ pub(crate) fn paths(count: usize) -> Vec<PathBuf> {
     (0..count).map(|n| format!("/disk{n}").into()).collect()
 }
 
-/// A node with so many of them.
+/// Opens a manager with `count` data directories.
 pub(crate) fn manager(bench: &Bench, count: usize) -> LogManager {
     LogManager::open(&paths(count), &options(bench)).expect("a manager")
 }

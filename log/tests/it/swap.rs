@@ -1,4 +1,4 @@
-//! Segments that take the place of others: what is read, what a fault or a stop leaves.
+//! Segment replacement: reads, I/O errors and crashes.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, mpsc};
@@ -135,7 +135,7 @@ fn con_07_a_segment_that_was_truncated_meanwhile_is_not_replaced() {
     assert_eq!(there(&log), [0, 1, 2, 3, 4]);
     assert!(leftovers(&bench).iter().all(|name| !name.contains(".cleaned") && !name.contains(".swap")));
     lead(&log, 1, 1, 100);
-    // Truncated to nothing and written anew, with segments at the same bases.
+    // Fully truncated and rewritten with the same segment base offsets.
     let (sealed, finished) = compacted(&log).expect("a replacement");
     log.truncate_fully_and_start_at(Offset::ZERO, None).expect("a truncation");
     fill(&log);
@@ -249,7 +249,7 @@ fn a_segment_whose_index_would_overflow_says_how_much_it_takes() {
     assert_eq!((finished.size, size), (400, 400));
 }
 
-/// A fault at each call of a swap: the log is as it was, or takes no more changes and is one or the other when opened.
+/// Fails each call of a swap. The log is either unchanged, or fenced and reopens in the old or new state.
 #[test]
 fn a_swap_that_fails_leaves_the_log_as_it_was_or_to_be_opened_again() {
     let calls =
@@ -286,7 +286,7 @@ fn a_swap_that_fails_leaves_the_log_as_it_was_or_to_be_opened_again() {
     assert!(unchanged > 10 && fenced > 5, "{unchanged} {fenced}");
 }
 
-/// The power goes at every call of a swap: the log is before it or after it.
+/// A power loss at any call of a swap leaves the old or the new state.
 #[test]
 fn a_swap_has_happened_or_has_not_wherever_the_power_goes() {
     let run = |disk: &Arc<PowerLoss>, cut: Option<u64>| {

@@ -69,7 +69,7 @@ pub(crate) fn batch(base: i64, times: &[Option<i64>], size: Option<usize>) -> By
         let mut bytes = BytesMut::new();
         builder.finish(&mut bytes).expect("a batch");
         match size {
-            // A few sizes cannot be had, where the length of a length grows: the next smaller one does.
+            // Some sizes are unreachable because a length varint grows. Use the next smaller size.
             Some(size) if bytes.len() < size && !beyond => room += size - bytes.len(),
             Some(size) if bytes.len() > size && room > 0 => (room, beyond) = (room - 1, true),
             _ => return bytes.freeze(),
@@ -102,7 +102,7 @@ pub(crate) fn time_entries(segment: &Segment) -> Vec<(i64, i64)> {
     entries.iter().map(|e| (Timestamp::to_raw(e.timestamp), e.offset.get())).collect()
 }
 
-/// Position of the batch that holds the offset, or the first behind it.
+/// Returns the position of the batch containing the offset, or of the next batch.
 pub(crate) fn position_of(segment: &Segment, offset: i64) -> Option<u64> {
     segment.translate(Offset::new(offset)).expect("a lookup").map(|p| p.position)
 }
