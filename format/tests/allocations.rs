@@ -20,7 +20,7 @@ fn fill(builder: &mut RecordBatchBuilder, count: i64) {
     }
 }
 
-/// Three batches behind each other.
+/// Returns three consecutive batches.
 fn batches() -> BytesMut {
     let mut out = BytesMut::new();
     let mut builder = RecordBatchBuilder::new(BatchOptions::default());
@@ -61,7 +61,7 @@ fn walking_and_checking_allocate_nothing() {
 fn a_batch_is_checked_without_a_look_at_its_records() {
     let mut bytes = batches();
     let size = Batch::parse(&bytes).unwrap().size();
-    // Records that are none, under a right checksum.
+    // Invalid records with a valid checksum.
     bytes.truncate(size);
     bytes[61..].fill(0xff);
     let crc = crc32c::crc32c(&bytes[21..]);
@@ -114,7 +114,7 @@ fn a_builder_allocates_its_buffer_once() {
         fill(&mut builder, 50);
         assert!(builder.build().unwrap().is_some());
     });
-    // The buffer is the only thing, and grows to it by doubling.
+    // The buffer is the only allocation and grows by doubling.
     assert_eq!(first.count_current, 1);
     assert!(first.count_total <= 4, "{first:?}");
     for _ in 0..3 {
@@ -184,8 +184,7 @@ fn scratch_is_used_again_for_compressed_batches() {
     }
 }
 
-/// The most bytes that were held at a time while a stream read so many records, with offsets from `first` on and values of `len`
-/// bytes.
+/// Returns the peak memory used to stream `count` records from offset `first`, with values of `len` bytes.
 #[track_caller]
 fn held(batch: &[u8], first: i64, count: usize, len: usize) -> u64 {
     let batch = Batch::parse(batch).unwrap();
@@ -232,7 +231,7 @@ fn a_stream_holds_a_window_of_a_legacy_wrapper() {
         for magic in [Magic::V0, Magic::V1] {
             let large = held(&wrapper(magic, codec, 500), 50, 500, 8_000);
             assert!(large < 2 << 20, "{codec}: {large} bytes of 4 MB");
-            // One that fits the window is kept for the second look.
+            // A payload that fits the window is cached for the second pass.
             assert!(held(&wrapper(magic, codec, 60), 50, 60, 8_000) < 2 << 20);
         }
     }
@@ -241,7 +240,7 @@ fn a_stream_holds_a_window_of_a_legacy_wrapper() {
 #[test]
 #[cfg(feature = "gzip")]
 fn a_size_that_is_only_declared_in_a_legacy_wrapper_is_not_held() {
-    // The second message is to have 2 GiB, and 16 MiB of it are there: it is cut.
+    // The second message claims 2 GiB but is truncated at 16 MiB.
     let mut inner = message(0, &[7; 8_000]);
     inner.extend(1i64.to_be_bytes());
     inner.extend(i32::MAX.to_be_bytes());

@@ -14,7 +14,7 @@ use kseg_log::{Log, LogConfig};
 
 use crate::fixture::*;
 
-/// What happens beside a round.
+/// An operation concurrent with a round.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Beside {
     Truncate,
@@ -105,7 +105,7 @@ fn check(fixture: &Fixture, before: &Data, what: Beside, stopped: bool, at: &str
         Beside::Append => (0, 18),
         Beside::Close | Beside::Configure => (0, 16),
     };
-    // A gap at the end, where a truncation has cut into what had been compacted, does not outlive a stop.
+    // A trailing gap left by truncating compacted data does not survive a restart.
     let gap = what == Beside::Truncate && stopped && end < to;
     assert_eq!((start, if gap { to } else { end }), (from, to), "{at}");
     assert!(after.is_sorted_by(|a, b| a.0 < b.0), "{at}: {after:?}");
@@ -122,7 +122,7 @@ fn check(fixture: &Fixture, before: &Data, what: Beside, stopped: bool, at: &str
     assert_eq!(late, if what == Beside::Append { 2 } else { 0 }, "{at}");
 }
 
-/// The log as it is, as it is after a stop, and after another round.
+/// Checks the log now, after a restart, and after another round.
 fn check_all(fixture: Fixture, before: &Data, what: Beside, at: &str) {
     if what != Beside::Close {
         check(&fixture, before, what, false, at);
@@ -142,7 +142,7 @@ fn dirty(fixture: &Fixture) -> Dirty {
     Dirty { first: Offset::ZERO, first_uncleanable, now: Timestamp::new(NOW) }
 }
 
-/// Lets something happen at one of a round's own looks around.
+/// A hook that runs an operation at one of the round's periodic checks.
 struct At<'a> {
     left: Cell<u32>,
     what: Beside,
@@ -193,8 +193,8 @@ fn whatever_happens_between_two_reads_of_a_round_harms_nothing() {
     }
 }
 
-/// Another thread does it while a call of the round is held back: for as long as it takes, or for a moment where it has to
-/// wait for the swap that the call is a part of.
+/// Another thread runs the operation while a call of the round is blocked. The call resumes when the
+/// operation finishes, or after a timeout if the operation waits for the swap.
 #[test]
 fn whatever_happens_at_any_call_of_a_round_harms_nothing() {
     const MOMENT: Duration = Duration::from_millis(3);
@@ -227,14 +227,14 @@ fn whatever_happens_at_any_call_of_a_round_harms_nothing() {
                 scope.spawn(move || {
                     if at_call.recv().unwrap() {
                         what.happen(&log);
-                        // Nobody listens where the moment is over.
+                        // The receiver may have timed out.
                         let _ = done.send(());
                     }
                 });
                 let mut cleaner = Cleaner::new(options).unwrap();
                 let round = cleaner.clean(&fixture.log, dirty, &kseg_cleaner::Unhindered);
                 let reached = left.swap(0, Ordering::SeqCst) == 0;
-                // Nobody listens where it has happened.
+                // The receiver is gone if the operation already ran.
                 let _ = over.send(false);
                 (round, reached)
             });

@@ -84,7 +84,7 @@ fn fault_at_any_call(parallel: bool) {
                 failed += 1;
                 assert!(!error.is_abort() && error.io().is_some(), "{call:?} {nth}: {error}");
             }
-            // Where the log takes changes, the next round comes to its end; else opening it settles what it is.
+            // If the log is writable, the next round completes. Otherwise reopening recovers it.
             if fixture.log.begin_replacement(kseg_format::Offset::ZERO).is_ok() {
                 fixture.log.remove_unfinished_replacements().unwrap();
                 fixture.round(0, NOW).unwrap_or_else(|e| panic!("{call:?} {nth}: {e}"));
@@ -133,7 +133,7 @@ fn power_gone_at_any_call(parallel: bool) {
     let calls = whole.calls() - begun;
     assert!(calls > 60, "{calls}");
     let mut stopped = 0;
-    // With threads the n-th call is now this and now that one.
+    // With threads, the call order is nondeterministic.
     for n in (0..=calls).step_by(if parallel { 4 } else { 1 }) {
         let disk = disk();
         let fixture = filled(disk.clone(), parallel);

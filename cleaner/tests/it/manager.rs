@@ -85,7 +85,7 @@ impl Pool {
         self.backend.names().replace(&path, text.as_bytes()).unwrap();
     }
 
-    /// The checkpoint that was damaged, once it has been written anew.
+    /// Returns the saved copy of a corrupt checkpoint after it was rewritten.
     fn kept(&self, dir: &str) -> Option<String> {
         let path = Path::new(dir).join("cleaner-offset-checkpoint.damaged");
         self.backend.names().read(&path, 1 << 20).unwrap().map(|bytes| String::from_utf8(bytes).unwrap())
@@ -112,7 +112,7 @@ fn put(log: &Log, time: i64, entries: &[Entry<'_>]) {
     log.update_high_watermark(log.log_end_offset());
 }
 
-/// The same key so often, in a segment of its own.
+/// Appends one key `count` times in its own segment.
 fn fill(log: &Log, count: usize) {
     for n in 0..count {
         put(log, NOW, &[kv("k", &n.to_string())]);
@@ -153,7 +153,7 @@ fn cln_13_cleaner_edge_102_and_134_and_135_and_167_a_bad_partition_is_left_alone
     assert!(matches!(pool.next(0), Next::Uncleanable(_)));
     pool.manager.remove(&p(0)).unwrap();
     assert_eq!(pool.manager.uncleanable().len(), 1);
-    // Somebody mended it, and says so.
+    // Repair the log and notify the manager.
     damage(&pool, "/d0", 1, 16, &[2]);
     assert!(pool.manager.clear_uncleanable(&p(1)) && !pool.manager.clear_uncleanable(&p(1)));
     assert_eq!(pool.cleaned(), Some(1));
@@ -314,7 +314,7 @@ fn cleaner_edge_164_and_165_and_166_a_bad_checkpoint_file_stops_nothing() {
     assert!(told.contains("cleaner-offset-checkpoint") && told.contains("line 1"), "{told}");
 }
 
-/// It is known to be damaged before anything asks for an entry, and a log that is not here does not lose its line.
+/// Corruption is detected before the first lookup, and entries of absent logs are preserved.
 #[test]
 fn a_checkpoint_is_looked_at_when_its_directory_is_taken_in() {
     let mut pool = Pool::new();
@@ -475,7 +475,7 @@ fn cleaner_edge_176_a_failed_round_puts_retention_off() {
     assert_eq!(pool.pass().deleted, 1);
 }
 
-/// Something that is in the way of a file: a directory with something in it.
+/// Blocks a file path with a non-empty directory.
 fn in_the_way(pool: &Pool, path: &str) {
     pool.backend.names().create_dir_all(&Path::new(path).join("x")).unwrap();
 }
@@ -501,7 +501,7 @@ fn what_goes_wrong_in_selection_is_told_of_every_log_and_the_others_are_cleaned(
     assert_eq!(pool.manager.totals().troubles, 2);
     let (partition, trouble) = pool.manager.last_trouble().unwrap();
     assert_eq!((partition, trouble.failures, trouble.since_ms), (p(1), 1, NOW));
-    // They are left alone, and told of once.
+    // They are skipped and reported only once.
     assert!(pool.pass().failed.is_empty());
 }
 
@@ -541,7 +541,7 @@ fn a_checkpoint_that_cannot_be_written_is_told_of_and_its_log_is_left_alone() {
     assert!(pass.cleaned.is_some());
     assert_eq!(partitions(&pass.failed), [0]);
     assert!(pass.failed[0].1.to_string().contains("cleaner-offset-checkpoint"), "{}", pass.failed[0].1);
-    // The same bytes are not cleaned again before its time, and then later and later.
+    // The same bytes are retried with increasing backoff.
     for (after_ms, rounds) in [(0, 1), (600_000, 2), (1_200_000, 2), (1_800_000, 3)] {
         pool.clock.set(NOW + after_ms);
         pool.pass();
@@ -549,7 +549,7 @@ fn a_checkpoint_that_cannot_be_written_is_told_of_and_its_log_is_left_alone() {
         assert_eq!((totals.rounds, totals.troubles), (rounds, rounds), "after {after_ms} ms");
     }
     assert!(matches!(pool.next(0), Next::Uncleanable(mark) if mark.failures == 3));
-    // Threads say it in the same places.
+    // Background threads report it the same way.
     let threaded = Pool::new();
     fill(&threaded.log("/d0", 0, &[]), 4);
     in_the_way(&threaded, "/d0/cleaner-offset-checkpoint.tmp");
@@ -561,7 +561,7 @@ fn a_checkpoint_that_cannot_be_written_is_told_of_and_its_log_is_left_alone() {
     assert_eq!(threaded.manager.uncleanable().len(), 1);
 }
 
-/// Waits for what threads do, and not for ever.
+/// Waits for a condition, with a timeout.
 fn until(there: impl Fn() -> bool) {
     for _ in 0..60_000 {
         if there() {
@@ -615,7 +615,7 @@ fn a_panic_ends_the_work_and_nobody_waits_for_it() {
     assert!(trouble.reason.contains("t-0") && trouble.reason.contains("panic"), "{}", trouble.reason);
     let totals = pool.manager.totals();
     assert_eq!((totals.failed, totals.troubles, totals.rounds), (1, 1, 0));
-    // It is tried again when its time has come.
+    // It is retried after the backoff.
     assert_eq!(pool.cleaned(), None);
     pool.clock.set(NOW + 600_000);
     assert_eq!(pool.cleaned(), Some(0));
@@ -730,7 +730,7 @@ fn truncation_holds_cleaning_off_and_lowers_the_checkpoint() {
     assert_eq!(pool.manager.state(&p(0)), None);
 }
 
-/// What is done to logs through their directories is known to the manager, and done while nothing is cleaned.
+/// Directory operations on logs notify the manager and do not overlap with cleaning.
 #[test]
 fn what_a_directory_does_to_its_logs_is_known_here() {
     let mut pool = Pool::new();
@@ -786,7 +786,7 @@ fn what_a_directory_does_to_its_logs_is_known_here() {
     pool.write("/d0", "0\n3\nt 1 2\nt 3 5\nt 4 6\n");
     assert!(source.delete(&p(3)).unwrap() && source.delete(&p(4)).unwrap());
     assert_eq!(pool.text("/d0"), "0\n1\nt 1 2\n");
-    // The end of compaction ends what is under way, and is no error where nothing is.
+    // Disabling compaction aborts the running round, if any.
     logs.alter_topic("t", &[("cleanup.policy", "delete")], &[]).unwrap();
     assert!(matches!(pool.next(2), Next::NotCompacted));
     assert_eq!(pool.manager.state(&p(2)), None);
@@ -855,7 +855,7 @@ fn the_directory_applies_retention_after_the_threads_stop() {
     assert!(dir.warnings()[0].contains("needs a running cleaner"));
 }
 
-/// Writes that take so many milliseconds of the clock by hand, and a manager that makes way above 20.
+/// Simulates writes that take `write_ms` on a manual clock, with a manager that yields above 20 ms.
 fn yielded(write_ms: i64, limit: Option<f64>) -> u64 {
     let clock = Arc::new(ManualClock::new(NOW));
     let scheduler = ManualScheduler::new(clock.clone());
@@ -884,7 +884,7 @@ fn yielded(write_ms: i64, limit: Option<f64>) -> u64 {
     fill(&log, 60);
     let mut cleaner = Cleaner::new(options.cleaner).unwrap();
     for _ in 0..3 {
-        // Of sixteen appends the time of one is taken.
+        // One append in sixteen is timed.
         for n in 0..16 {
             put(&log, NOW, &[kv("other", &n.to_string())]);
         }

@@ -35,7 +35,7 @@ fn cleaner_edge_6_and_7_and_8_groups_grow_to_their_limits() {
 
 #[test]
 fn cleaner_edge_9_and_10_and_11_offsets_of_a_group_stay_in_the_range_of_a_relative_offset() {
-    // The base behind a segment bounds its last offset, inclusive.
+    // The next segment's base offset bounds the last offset, inclusive.
     assert_eq!(grouped(&[(0, 100, 8, 12), (MAX - 1, 100, 8, 12)], 10_000, 10_000, MAX + 1), [2]);
     assert_eq!(grouped(&[(0, 100, 8, 12), (MAX - 1, 100, 8, 12)], 10_000, 10_000, MAX + 2), [1, 1]);
     let four = [(0, 100, 8, 12), (MAX - 1, 100, 8, 12), (MAX + 2, 100, 8, 12), (MAX + 3, 100, 8, 12)];
@@ -51,7 +51,7 @@ fn cleaner_edge_12_and_13_empty_segments_join_whatever_the_distance() {
         grouped(&[(0, 0, 0, 0), (far, 0, 0, 0), (2 * far, 100, 0, 0)], 10_000, 10_000, 3 * far),
         [2, 1]
     );
-    // An index without entries tells nothing of the last offset.
+    // An empty index gives no information about the last offset.
     assert_eq!(grouped(&[(0, 100, 0, 0), (MAX / 2, 100, 0, 0)], 10_000, 10_000, MAX + 2), [1, 1]);
 
     // Over two rounds, the empty ones are merged away.

@@ -14,10 +14,10 @@ struct Seen {
     value: Option<String>,
 }
 
-/// What the rules look at.
+/// The log state that the invariants check.
 #[derive(Debug, Clone, Default)]
 struct View {
-    /// All records, and the offsets of the markers, as they lie.
+    /// All records and marker offsets, as stored.
     data: Vec<Seen>,
     /// Offsets of data whose transaction was aborted.
     aborted: Vec<i64>,
@@ -31,7 +31,7 @@ struct View {
     end: i64,
 }
 
-/// What was put into a log, as far as the log does not tell.
+/// Facts about the input that cannot be read back from the log.
 #[derive(Debug, Clone, Default)]
 struct Played {
     aborted: Vec<i64>,
@@ -128,7 +128,7 @@ fn op() -> impl Strategy<Value = Op> {
     ]
 }
 
-/// Plays it. All transactions are decided in the end.
+/// Applies the operations and completes all transactions.
 fn play(fixture: &Fixture, ops: &[Op]) -> Played {
     let mut open: BTreeMap<u8, Vec<i64>> = BTreeMap::new();
     let mut played = Played::default();

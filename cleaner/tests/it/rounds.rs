@@ -40,7 +40,7 @@ fn cleaner_edge_1_and_2_and_160_what_is_superseded_goes_and_the_last_batch_keeps
     assert_eq!((round.stats.records_read, round.stats.records_written), (17, 5));
     assert_eq!((round.stats.segments_read, round.stats.segments_written), (4, 1));
 
-    // Of a log of which nothing is kept, the header of the last batch is.
+    // If no record survives, the last batch's header is kept.
     let fixture = Fixture::new(&[("cleanup.policy", "delete")]);
     for _ in 0..3 {
         fixture.put(&[(None, Some("a"))]);
@@ -134,7 +134,7 @@ fn cleaner_edge_15_and_42_what_is_not_cleanable_stays_byte_for_byte() {
     let after = fixture.bytes();
     assert_eq!((after.len(), &after[1..]), (5, &before[2..]));
     assert!(after[0].len() < before[0].len());
-    // The newest of key 1 lies behind: the older ones follow the map alone.
+    // The newest record of key 1 is beyond the mapped range, so it does not affect the older ones.
     assert_eq!(fixture.offsets()[..2], [6, 7]);
 }
 
@@ -270,7 +270,7 @@ fn cln_06_and_cln_07_cleaner_edge_37_and_38_and_39_life_of_a_tombstone() {
     // Superseded once more, the batch keeps a horizon that is over and that nothing in it needs.
     assert_eq!(fixture.horizons()[5], Some(87_400_000));
 
-    // Behind what the map reaches a tombstone is not looked at, and its batch gets a horizon all the same.
+    // A tombstone beyond the mapped range is not examined, but its batch still gets a delete horizon.
     let mut fixture = Fixture::new(&[]);
     fixture.options = options(2);
     fixture.put(&[kv("a", "1")]);

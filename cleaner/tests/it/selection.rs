@@ -4,7 +4,7 @@ use kseg_cleaner::{Rules, Sections, select};
 
 use crate::{HOUR, TestLog, ratio};
 
-/// Ten clean bytes a segment, `dirty` cleanable segments behind two clean ones.
+/// Two clean segments followed by `dirty` cleanable ones, ten bytes each.
 fn log_with(dirty: i64) -> Sections {
     TestLog::new(2 + dirty + 1, 10).checkpoint(20).sections(&Rules::default(), 5000)
 }

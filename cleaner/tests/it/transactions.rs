@@ -18,7 +18,7 @@ fn cleaner_edge_43_and_44_and_45_and_46_last_batch_of_each_producer_keeps_its_he
     assert_eq!(sequences(&fixture), [Some(2), Some(2), Some(1)]);
     let fixture = fixture.reopened(true, false);
     assert_eq!(sequences(&fixture), [Some(2), Some(2), Some(1)]);
-    // Sent once more, each is known: nothing is appended.
+    // Each retry is detected as a duplicate and is not appended.
     let again = |fixture: &Fixture, id, count| {
         let entries = vec![kv("k", "v"); count];
         fixture.append(producer(id, 0, 0, false), &entries)
@@ -123,7 +123,7 @@ fn cleaner_edge_51_and_70_transactions_over_many_rounds_with_a_small_map() {
     let bases = |fixture: &Fixture| fixture.batches().iter().map(|b| b.0).collect::<Vec<_>>();
     let rest = |from: &[i64]| [from, &[15, 16, 17, 18, 19]].concat();
     assert_eq!(fixture.round(0, NOW).unwrap().end.unwrap().get(), 4);
-    // The data of aborted transactions is gone behind the map's reach too, and the index is whole.
+    // Aborted data is also removed beyond the mapped range, and the index is complete.
     let all = [0, 2, 4, 6, 7, 10, 13, 15, 16, 17, 19];
     assert_eq!(
         (bases(&fixture), fixture.offsets()),
@@ -303,7 +303,7 @@ fn cleaner_edge_147_and_148_and_149_and_169_markers_of_version_2_stand_for_their
     let fixture = Fixture::new(&[
         ("delete.retention.ms", "1000"),
         ("cleanup.policy", "compact,delete"),
-        // The map's pass begins at the very batch.
+        // Makes the mapping pass start exactly at the batch.
         ("index.interval.bytes", "0"),
     ]);
     fixture.txn(1, &[1, 2]);
@@ -328,7 +328,7 @@ fn cleaner_edge_147_and_148_and_149_and_169_markers_of_version_2_stand_for_their
     let fixture = Fixture::new(&[
         ("delete.retention.ms", "1000"),
         ("cleanup.policy", "compact,delete"),
-        // So that the map's pass begins at the very batch.
+        // Makes the mapping pass start exactly at the batch.
         ("index.interval.bytes", "0"),
     ]);
     fixture.txn(1, &[1]);
@@ -346,7 +346,7 @@ fn cleaner_edge_147_and_148_and_149_and_169_markers_of_version_2_stand_for_their
     fixture.clean_at(0, NOW + 1000);
     assert_eq!(fixture.batch(1), None);
 
-    // A producer that has expired is nobody's last.
+    // An expired producer's last batch is not retained.
     let fixture = Fixture::new(&[]);
     fixture.by(1, false, &[1]);
     fixture.keys([1]);
@@ -363,7 +363,7 @@ fn cleaner_edge_162_and_181_after_a_stop_the_producers_are_what_the_log_tells() 
     let fixture = Fixture::new(&[
         ("delete.retention.ms", "1000"),
         ("cleanup.policy", "compact,delete"),
-        // So that the map's pass begins at the very batch.
+        // Makes the mapping pass start exactly at the batch.
         ("index.interval.bytes", "0"),
     ]);
     fixture.txn(1, &[1]);
@@ -390,7 +390,7 @@ fn cleaner_edge_180_aborted_data_below_the_log_start_leaves_with_its_marker() {
     let fixture = Fixture::new(&[
         ("delete.retention.ms", "1000"),
         ("cleanup.policy", "compact,delete"),
-        // So that the map's pass begins at the very batch.
+        // Makes the mapping pass start exactly at the batch.
         ("index.interval.bytes", "0"),
     ]);
     fixture.txn(1, &[1]);
@@ -414,7 +414,7 @@ fn deleted_behind_an_aborted_transaction() -> Fixture {
     let fixture = Fixture::new(&[
         ("delete.retention.ms", "1000"),
         ("cleanup.policy", "compact,delete"),
-        // So that the map's pass begins at the very batch.
+        // Makes the mapping pass start exactly at the batch.
         ("index.interval.bytes", "0"),
     ]);
     let by_one = |sequence, entry| fixture.append(producer(1, 0, sequence, true), &[entry]);
@@ -429,7 +429,7 @@ fn deleted_behind_an_aborted_transaction() -> Fixture {
     fixture
 }
 
-/// What is left once every horizon has passed: of rounds that begin where the one before ended.
+/// Returns the keys left by consecutive rounds after every delete horizon has passed.
 fn keys_in_the_end(fixture: &Fixture) -> Vec<String> {
     for n in 1..4 {
         let dirty = fixture.active();
@@ -450,7 +450,7 @@ fn an_abort_below_the_log_start_says_nothing_of_later_transactions() {
 
 #[test]
 fn an_abort_below_the_dirty_section_says_nothing_of_later_transactions() {
-    // Where a full map has ended the round before: in the segment, behind the marker, before the tombstone.
+    // A full map ended the previous round mid-segment, between the marker and the tombstone.
     for first in 2..=3 {
         let fixture = deleted_behind_an_aborted_transaction();
         fixture.round(first, NOW).unwrap();

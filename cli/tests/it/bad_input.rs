@@ -195,7 +195,7 @@ fn damage_in_a_sealed_segment_is_no_quiet_end() {
     fs::write(&segments[0], [&whole[..], &[0; 200]].concat()).expect("zeros");
     let told = bad(dir.path(), &["cat", "t-0"], 1);
     assert!(told.contains("zeros in a segment that has a successor"), "{told}");
-    // Behind the damage everything can be had.
+    // Records after the corruption are readable.
     let base: usize = segments[1].file_stem().expect("stem").to_string_lossy().parse().expect("base");
     let rest = good(dir.path(), &["cat", "t-0", "--offset", &base.to_string()], b"");
     assert_eq!(rest, joined(&lines(400)[base..]));
@@ -241,7 +241,7 @@ fn a_batch_of_the_last_segment_that_reaches_beyond_it_hides_nothing_quietly() {
         let told = String::from_utf8_lossy(&output.stderr);
         assert_eq!((output.status.code(), &*output.stdout), (Some(1), shown), "{told}");
         assert!(told.contains(position) && told.contains("expected a batch of 16"), "{told}");
-        // Asked for no more than what is before it, nothing is wrong.
+        // A read that stops before the damage succeeds.
         let count = shown.len() / 4;
         good(dir.path(), &["cat", "t-0", "--count", &count.to_string()], b"");
     }
@@ -311,15 +311,15 @@ fn a_limit_on_the_size_of_files_is_an_error_that_names_the_file() {
     told_is_there(dir.path(), &told, &lines);
 }
 
-/// What is told as appended can be read.
+/// Checks that records reported as appended are readable.
 fn told_is_there(dir: &Path, told: &str, lines: &[Vec<u8>]) {
     let (_, appended) = told.split_once("t-0: appended ").expect("a summary");
     let count = appended.split(' ').next().and_then(|count| count.parse().ok()).expect("a count");
     assert_eq!(good(dir, &["cat", "t-0"], b""), joined(&lines[..count]), "{told}");
 }
 
-/// What a writer tells that keeps its last bytes in memory and cannot write them when it closes the log, to whose folder
-/// `meanwhile` is done before. `None` where there are no direct writes.
+/// Returns the messages of a writer that fails to write its buffered bytes on close. `meanwhile` runs on the
+/// log's folder before the close. Returns `None` if direct I/O is unavailable.
 fn told_by_one_that_cannot_close(
     dir: &Path,
     lines: &[Vec<u8>],
@@ -329,7 +329,7 @@ fn told_by_one_that_cannot_close(
         writing(dir, &["append", "t-0", "--backend", "std+direct", "--batch-size", "2000", "-q"]);
     stdin.write_all(&joined(lines)).expect("written");
     stdin.flush().expect("flushed");
-    // An index entry is made when its batch has been taken; by then space is set aside, and half of the lines is enough.
+    // An index entry shows that its batch was accepted and space was preallocated. Half the lines are enough.
     let index = dir.join("t-0/00000000000000000000.index");
     while fs::read(&index).map_or(true, |index| index.iter().take(80).all(|byte| *byte == 0)) {
         if writer.try_wait().expect("a writer").is_some() {

@@ -128,7 +128,7 @@ fn a_topic_made_anew_does_not_count_as_cleaned() {
     }
 }
 
-/// Neither after an orderly stop, nor after a crash with a torn batch at the end, nor beside whoever has the directory open.
+/// Covers a clean shutdown, a crash with a torn final batch, and a directory that is open elsewhere.
 #[test]
 fn status_and_plan_change_nothing() {
     let folder = folder();
@@ -172,7 +172,7 @@ fn a_partition_that_cannot_be_cleaned_is_named() {
     assert!(none.contains("u-0"), "{none}");
 }
 
-/// Without partitions named, a policy from the command line would be in force for topics that are to be kept whole.
+/// Without explicit partitions, a command-line policy would apply to topics that must not be cleaned.
 #[test]
 fn a_policy_by_hand_takes_partitions() {
     let folder = folder();
@@ -187,7 +187,7 @@ fn a_policy_by_hand_takes_partitions() {
     let done = text(good(at, &[&["clean", "run", "data", "t-0"], &by_hand[..]].concat(), b""));
     assert!(done.contains("cleaned log t-0") && !done.contains("kept-0"), "{done}");
     assert_eq!(text(good(at, &["cat", "data/kept-0"], b"")), "one\ntwo\n");
-    // Other settings are a matter of the run.
+    // Other settings may apply to the whole run.
     good(at, &["clean", "run", "data", "--write", "--set", "min.cleanable.dirty.ratio=0.1"], b"");
 }
 
@@ -229,7 +229,7 @@ fn a_plan_is_of_the_logs_that_a_run_would_clean() {
     assert!(told.contains("--all"), "{told}");
 }
 
-/// The log start divides the only segment: it counts as clean and as dirty, and is told so.
+/// The log start is inside the only segment, which is reported as both clean and dirty.
 #[test]
 fn status_tells_clean_and_dirty_bytes_apart() {
     let folder = folder();
@@ -266,8 +266,7 @@ fn limited(at: &Path, limit: &str, args: &[&str]) -> String {
     told
 }
 
-/// Not a descriptor a segment: neither for the reading of a round, nor for what is asked of segments before it, nor for looks at
-/// keys all over the log.
+/// Cleaning, segment inspection and key lookups must not hold one descriptor per segment.
 #[test]
 fn a_log_may_have_more_segments_than_there_are_descriptors() {
     for lag in ["max.compaction.lag.ms=1", "min.compaction.lag.ms=1"] {
@@ -288,7 +287,7 @@ fn a_log_may_have_more_segments_than_there_are_descriptors() {
     }
 }
 
-/// An index that a broker leaves has its full size, and nothing in it; and partitions are looked at one by one.
+/// A broker leaves full-size empty indexes. Partitions are inspected one at a time.
 #[test]
 fn a_look_takes_no_memory_for_what_is_empty() {
     let folder = folder();
@@ -323,7 +322,7 @@ fn a_look_takes_no_memory_for_what_is_empty() {
     }
 }
 
-/// A partition that nobody asked for is not opened.
+/// Only the requested partitions are opened.
 #[test]
 fn a_look_at_one_partition_needs_no_other() {
     let folder = folder();
@@ -334,14 +333,14 @@ fn a_look_at_one_partition_needs_no_other() {
         .expect("metadata");
     for what in ["status", "plan"] {
         assert!(text(good(at, &["clean", what, "data", "t-0"], b"")).contains("active segment"));
-        // With it the others are still told of.
+        // When it is included, the other partitions are still reported.
         let output = kseg_in(at, &["clean", what, "data"], b"");
         assert_eq!(output.status.code(), Some(1));
         assert!(text(output.stdout).contains("t-0") && text(output.stderr).contains("u-0"), "{what}");
     }
 }
 
-/// Whoever appends, rolls and cleans meanwhile, a look sees a log that is whole.
+/// An inspection sees a consistent log during concurrent appends, rolls and cleaning.
 #[test]
 fn looks_beside_a_writer_succeed() {
     let folder = folder();
@@ -416,7 +415,8 @@ fn a_log_start_inside_the_only_segment_leaves_it_all_active() {
     assert!(status.contains("active segment") && !status.contains("since the last round"), "{status}");
 }
 
-/// A signal ends a round at its next read; the directory is left in order, and the next run does the rest.
+/// A signal stops a round at its next read. The directory shuts down cleanly and the next run finishes the
+/// work.
 #[test]
 fn a_signal_ends_a_run_in_order() {
     let folder = folder();
@@ -439,14 +439,14 @@ fn a_signal_ends_a_run_in_order() {
     let left: Vec<_> = names.map(|entry| entry.expect("an entry").file_name()).collect();
     assert!(left.iter().all(|name| !name.to_string_lossy().contains(".cleaned")), "{left:?}");
     assert!(at.join("data/.kafka_cleanshutdown").exists(), "the marker of a clean stop");
-    // The log is as it was, or as it is to be, if the round came to its end before the signal was seen.
+    // The log is unchanged, or compacted if the round finished before the signal arrived.
     let left = text(good(at, &["cat", "data/t-0"], b"")).lines().count();
     assert!([20_000, 10].contains(&left), "{left}");
     good(at, &["clean", "run", "data", "--write", "--all"], b"");
     assert_eq!(text(good(at, &["cat", "data/t-0"], b"")).lines().count(), 10);
 }
 
-/// A length that is damaged is no reason to take memory for it.
+/// A corrupt length must not cause a large allocation.
 #[test]
 fn a_batch_is_not_as_long_as_it_says() {
     const CLAIMED: u32 = 390 << 20;
@@ -479,7 +479,7 @@ fn a_batch_is_not_as_long_as_it_says() {
     }
 }
 
-/// What is dirty begins behind the active segment's base then.
+/// The dirty section then starts after the active segment's base offset.
 #[test]
 fn the_status_of_a_trimmed_log_names_no_range_that_goes_back() {
     let folder = folder();

@@ -6,7 +6,7 @@ use std::process::Stdio;
 
 use crate::run::{command, folder, good};
 
-/// With nobody on standard error each command ends as it does with somebody there.
+/// Closing standard error does not change a command's result.
 #[test]
 fn a_closed_standard_error_changes_nothing() {
     let dir = folder();

@@ -8,7 +8,7 @@ use crate::run::kseg_in;
 
 fn golden() -> PathBuf {
     let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden");
-    // The program names the folder that it runs in without links.
+    // The program prints its working directory with symlinks resolved.
     golden.canonicalize().expect("golden folder")
 }
 
@@ -58,7 +58,7 @@ impl Run {
         }
     }
 
-    /// What differs, in words; standard output and exit code always, findings on standard error where there are any.
+    /// Describes any difference in standard output, exit code or findings on standard error.
     fn differs_from(&self, ours: &Output, dir: &Path) -> Option<String> {
         let stderr = String::from_utf8_lossy(&ours.stderr).replace(&*dir.to_string_lossy(), "$DIR");
         if ours.status.code() != Some(self.code) {

@@ -29,7 +29,7 @@ fn data(at: &Path) {
     good(at, &["clean", "run", "data", "--write", "--roll"], b"");
 }
 
-/// The commands that only look, on the data directory of [`data`].
+/// Read-only commands for the directory created by [`data`].
 const LOOKING: [&[&str]; 7] = [
     &["topics", "list", "data"],
     &["topics", "list", "data", "--json"],
@@ -76,7 +76,7 @@ fn a_damaged_checkpoint_is_named_and_never_overwritten_unseen() {
             assert!(!named(args).contains(".damaged"), "{args:?}");
         }
         assert!(all(&at.join("data")) == before, "{name}");
-        // Whoever writes it anew keeps what was there.
+        // A command that rewrites the file saves the old contents.
         let writes: &[&str] = if cleaners {
             &["clean", "run", "data", "--write", "--roll", "--all"]
         } else {
@@ -89,7 +89,7 @@ fn a_damaged_checkpoint_is_named_and_never_overwritten_unseen() {
     }
 }
 
-/// What the checkpoint of log starts says decides which records there are.
+/// The log start checkpoint determines which records are visible.
 #[test]
 fn a_damaged_log_start_brings_records_back_and_says_so() {
     let dir = folder();
@@ -126,13 +126,13 @@ fn commands_that_look_leave_no_trace() {
     fs::remove_file(at.join(MARKER)).expect("a marker");
     look();
     fs::write(at.join(MARKER), marker).expect("a marker");
-    // Beside somebody who has it locked.
+    // While the directory is locked.
     let backend = kseg_io_backends::open("std").expect("std is always there");
     let held = LogDir::open(&at.join("data"), LogDirOptions::new(backend)).expect("a directory");
     assert!(bad(at, &["topics", "delete", "data", "a"], 1).contains(".lock"));
     look();
     held.shutdown().expect("closed");
-    // As somebody who may not write.
+    // As a user without write permission.
     let bound = Bound::new(at);
     for path in all(&at.join("data")).into_keys() {
         bound.permit(&path, if path.is_dir() { 0o555 } else { 0o444 });
@@ -150,7 +150,8 @@ fn commands_that_look_leave_no_trace() {
     }
 }
 
-/// A partition's folder, a folder of something else, a file, an empty folder, none: refused, and nothing is made there.
+/// Rejects a partition folder, an unrelated folder, a file, an empty folder and a missing path without
+/// creating anything.
 #[test]
 fn what_is_no_data_directory_is_refused() {
     let dir = folder();
@@ -192,7 +193,7 @@ fn what_is_no_data_directory_is_refused() {
     good(at, &["topics", "create", "nowhere", "new"], b"");
 }
 
-/// One log that cannot be opened, for its damage or for want of permission, does not keep the others from being looked at.
+/// A corrupt or inaccessible log does not prevent inspecting the others.
 #[test]
 fn one_bad_log_stops_nothing_but_itself() {
     let dir = folder();
@@ -252,7 +253,7 @@ fn one_bad_log_stops_nothing_but_itself() {
     assert!(at.join(MARKER).exists());
 }
 
-/// A directory that had not been stopped in an orderly way does not become clean by a command that fails.
+/// A failed command must not write a clean shutdown marker in an unclean directory.
 #[test]
 fn a_failed_command_makes_no_marker() {
     let dir = folder();
@@ -265,7 +266,7 @@ fn a_failed_command_makes_no_marker() {
     assert!(!at.join(MARKER).exists());
 }
 
-/// A partition that is made anew has nothing of what the checkpoints say of one that was removed by hand.
+/// A recreated partition ignores the checkpoint entries of a manually removed one.
 #[test]
 fn a_new_partition_begins_at_0() {
     let dir = folder();

@@ -19,7 +19,8 @@ fn parsed(json: &[u8]) -> Vec<Value> {
     std::str::from_utf8(json).expect("text").lines().map(|line| line.parse().expect("JSON")).collect()
 }
 
-/// Codes of the findings in a file that holds `bytes`, under this name, beside the first segment of the golden transactions.
+/// Returns the finding codes for a file with this name and contents, placed next to the first golden
+/// transaction segment.
 fn found_in(name: &str, bytes: &[u8]) -> Vec<String> {
     let dir = folder();
     fs::copy(golden("transactions").join(file("log")), dir.path().join(file("log"))).expect("copy");
@@ -316,7 +317,7 @@ fn what_is_wrong_in_a_transaction_index_is_named() {
     ] {
         assert_eq!(found_in(&file("txnindex"), &bytes), codes, "{what}");
     }
-    // Without a log to compare with, which is missed as it is for the other indexes, entries are shown all the same.
+    // A missing log is reported as for other indexes, and the entries are still shown.
     let dir = folder();
     fs::write(dir.path().join(file("txnindex")), &right).expect("index");
     let output = kseg_in(dir.path(), &["dump", &file("txnindex")], b"");
@@ -330,7 +331,7 @@ fn what_lies_behind_damage_in_the_log_says_nothing_of_its_transaction_index() {
     let dir = folder();
     let mut log = fs::read(golden("transactions").join(file("log"))).expect("log");
     fs::copy(golden("transactions").join(file("txnindex")), dir.path().join(file("txnindex"))).expect("copy");
-    // The second batch's magic: both markers are behind it.
+    // The second batch's magic byte. Both markers come after it.
     let second = 12 + u32::from_be_bytes(log[8..12].try_into().expect("four bytes")) as usize;
     log[second + 16] = 9;
     fs::write(dir.path().join(file("log")), &log).expect("log");

@@ -68,14 +68,14 @@ fn a_tail_that_is_not_whole_is_left_out_quietly() {
         let shown = good(dir.path(), &["cat", "t-0"], b"");
         assert!(shown == b"one\ntwo\n" || shown == b"one\n", "{end}: {shown:?}");
     }
-    // Space set aside ahead of the end.
+    // Preallocated space after the log end.
     for zeros in [1, 17, 18, 61, 100_000] {
         fs::write(&log, [&whole[..], &vec![0; zeros]].concat()).expect("zeros");
         assert_eq!(good(dir.path(), &["cat", "t-0"], b""), b"one\ntwo\nthree\n", "{zeros}");
     }
 }
 
-/// As a writer leaves it that writes whole blocks into space set aside before: the last batch is there up to a block.
+/// Simulates whole-block writes into preallocated space: the last batch stops at a block boundary.
 #[test]
 fn a_batch_that_is_written_up_to_a_block_is_left_out_quietly() {
     let dir = folder();
@@ -101,7 +101,7 @@ fn a_batch_that_is_written_up_to_a_block_is_left_out_quietly() {
         let told = String::from_utf8_lossy(&told.stdout).into_owned();
         assert!(told.contains("K012") && told.contains(&format!("zeros from {written} on")), "{told}");
         assert!(!told.contains("K010"), "{told}");
-        // With more behind it, it is damage.
+        // If more data follows, it is corruption.
         for zeros in [20_000, 100_000] {
             fs::write(&log, [&whole[..written], &vec![0; zeros], &whole[..before]].concat()).expect("damage");
             let told = bad(dir.path(), &["cat", "t-0"], 1);
@@ -117,7 +117,8 @@ fn a_batch_of_which_not_even_the_header_is_written_is_left_out_quietly() {
         fs::metadata(dir.join("t-0/00000000000000000000.log")).expect("log").len() as usize
     };
     let overhead = size_with(300, folder().path()) - 300;
-    // Bytes of the header before the block: inside the offset, the size, the leader epoch, behind the magic byte.
+    // Header bytes before the block boundary, which falls in the offset, size or leader epoch, or after the
+    // magic byte.
     for begun in [1, 7, 8, 9, 10, 12, 15, 16, 17, 30, 60] {
         let dir = folder();
         assert_eq!(size_with(512 - begun - overhead, dir.path()), 512 - begun);
@@ -182,7 +183,7 @@ fn what_was_told_as_appended_survives_a_killed_writer() {
     writer.kill().expect("killed");
     writer.wait().expect("writer ends");
     assert_eq!(good(dir.path(), &["cat", "t-0"], b""), joined(&lines));
-    // The next writer recovers and goes on behind it.
+    // The next writer recovers the log and appends to it.
     good(dir.path(), &["append", "t-0"], b"more\n");
     assert_eq!(good(dir.path(), &["cat", "t-0", "-o", "3000"], b""), b"more\n");
     assert_eq!(good(dir.path(), &["cat", "t-0", "--count", "3000"], b""), joined(&lines));
@@ -228,14 +229,14 @@ fn a_follower_ends_when_nobody_reads_its_output_any_more() {
     let mut line = String::new();
     shown.read_line(&mut line).expect("a line");
     drop(shown);
-    // Nothing more is appended, so nothing more is written: it must find out by itself.
+    // With no new records to print, the reader must detect the closed pipe without writing.
     for _ in 0..400 {
         if reader.try_wait().expect("asked").is_some() {
             break;
         }
         thread::sleep(std::time::Duration::from_millis(50));
     }
-    // Where it still runs, this ends it, and the code says so.
+    // If the reader is still running, its exit code shows that it was killed.
     reader.kill().expect("killed, or ended before");
     let output = reader.wait_with_output().expect("reader ends");
     assert_eq!((line.as_str(), output.status.code(), output.stderr), ("one\n", Some(0), Vec::new()));

@@ -113,7 +113,7 @@ fn json_lines_carry_everything() {
     assert_eq!((&shown[1]["key"], &shown[1]["value"]), (&serde_json::Value::Null, &serde_json::Value::Null));
     assert_eq!(shown[2]["key"], serde_json::json!({"enc": "utf8", "data": ""}));
     assert_eq!(shown[3]["key"], serde_json::json!({"enc": "base64", "data": "/wA="}));
-    // What was printed can be taken in again.
+    // The output is valid input.
     good(dir.path(), &["append", "b-0", "--format", "json", "--timestamps", "field"], &json);
     assert_eq!(good(dir.path(), &["cat", "b-0", "--json"], b""), json);
     let text = good(dir.path(), &["cat", "a-0", "--offsets", "--timestamps", "--headers", "--key"], b"");
@@ -124,7 +124,7 @@ fn json_lines_carry_everything() {
 fn records_are_found_by_time() {
     let dir = folder();
     let mut text = String::new();
-    // Times ascend by ten, with one that lies far behind the others.
+    // Timestamps increase by ten, with one outlier.
     for n in 0..3000 {
         let ms = 1_700_000_000_000_i64 + if n == 1500 { 5 } else { n * 10 };
         text.push_str(&format!("{ms}\tline {n}\n"));
@@ -195,7 +195,7 @@ fn every_backend_is_named_by_the_help_and_writes_the_same_file_or_says_why_it_ca
         fs::create_dir_all(data).expect("a folder");
         let output = kseg_in(data, &args, &input);
         let told = String::from_utf8(output.stderr).expect("text");
-        // Another engine is told of.
+        // Resolving to a different engine is reported.
         let stood_for = told.starts_with(&format!("kseg: backend {spec} resolved to "));
         assert_eq!(stood_for, spec.starts_with("auto") && output.status.success(), "{told}");
         if !output.status.success() {

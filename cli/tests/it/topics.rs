@@ -67,7 +67,7 @@ fn a_topics_configuration_is_in_force_for_append() {
         files.filter(|f| f.as_ref().expect("a file").path().extension().is_some_and(|e| e == "log")).count()
     };
     assert!(logs() > 3, "{}", logs());
-    // The command line goes over it.
+    // The command line overrides it.
     good(dir.path(), &["append", "data/u-0", "--batch-size", "1000"], input.as_bytes());
     let before = logs();
     let args = ["append", "data/t-0", "--batch-size", "1000", "--set", "internal.segment.bytes=1000000"];
@@ -123,7 +123,7 @@ fn what_cannot_be_is_refused_and_changes_nothing() {
     );
 }
 
-/// What a broker's metadata log does not know of is not done by a slip.
+/// Changes that bypass a broker's metadata log must be requested explicitly.
 #[test]
 fn a_brokers_directory_is_changed_only_where_that_was_said() {
     let dir = folder();

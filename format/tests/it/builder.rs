@@ -382,7 +382,7 @@ fn a_batch_that_is_given_away_is_the_one_that_is_copied() {
             assert!(gives.is_empty());
             memory.push(buffer.as_ptr());
         }
-        // What was given back is written into again.
+        // The returned buffer is reused.
         if codec == Codec::None {
             assert_eq!((memory[0], memory[1]), (memory[2], memory[3]));
         }

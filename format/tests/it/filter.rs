@@ -13,7 +13,7 @@ use crate::support::{Owned, build, forge, offsets, records, three, timestamps};
 const NOW: i64 = 1000;
 const RETENTION: i64 = 500;
 
-/// A retention that asks a closure about records.
+/// A retention policy that filters records with a closure.
 struct Keep<F> {
     fate: BatchFate,
     marker: bool,
@@ -289,13 +289,13 @@ fn format_edge_52_filtering_stops_behind_the_batch_that_exceeds_the_limit() {
         at += filtered.bytes_read;
     }
     assert_eq!(out, all[..]);
-    // So many are no more than so many.
+    // The limit is inclusive.
     for (limit, batches) in [(all.len() / 2, 3), (all.len() / 2 - 1, 2)] {
         let mut filter = BatchFilter::new(FilterOptions { output_limit: limit, ..options() });
         let filtered = filter.run(&all, &mut retention, &mut BytesMut::new()).unwrap();
         assert_eq!(filtered.bytes_read, batches * all.len() / 4);
     }
-    // What is deleted does not count, and a cut batch is not read.
+    // Deleted batches do not count, and a truncated batch is not read.
     let mut retention = Keep { fate: BatchFate::Delete, marker: false, wanted: |_: &Record<'_>| true };
     let cut = &all[..all.len() - 1];
     let filtered = filter.run(cut, &mut retention, &mut BytesMut::new()).unwrap();
@@ -403,7 +403,7 @@ fn cleaner_edge_77_78_and_79_what_is_told_of_several_batches() {
 #[test]
 fn an_untouched_batch_comes_out_byte_for_byte() {
     for codec in codecs() {
-        // Its producer's level, its attributes without a meaning and its wrong maximum are left alone.
+        // The producer's compression level, unused attribute bits and wrong maximum are preserved.
         let bytes = forge(&three(BatchOptions { codec, ..from(0) }), |bytes| {
             bytes[21] = 0x81;
             bytes[35..43].copy_from_slice(&99i64.to_be_bytes());

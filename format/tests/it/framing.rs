@@ -109,7 +109,7 @@ fn format_edge_8_9_and_156_a_batch_shorter_than_its_header_is_corrupt() {
             error.to_string(),
             format!("batch length at byte 8 of the batch: expected at least 49, found {size}")
         );
-        // The framing of a file does not know it yet.
+        // File framing does not detect this.
         assert_eq!(framed(&short), Ok(Framed::Whole { size: 12 + size as usize, magic: Magic::V2 }));
     }
     assert_eq!(walk(&sized(&bytes, 0, 10)), (0, CORRUPT));
@@ -154,7 +154,7 @@ fn format_edge_132_a_file_with_another_magic_is_corrupt() {
     for magic in [9, -3i8 as u8] {
         let bytes = forge(&three(BatchOptions::default()), |bytes| bytes[16] = magic);
         assert_eq!(framed(&bytes), Err("CorruptRecordException"));
-        // Where the batch is not whole, that is what is said of it.
+        // An incomplete batch is reported as torn.
         assert!(matches!(framed(&bytes[..40]), Ok(Framed::Torn { .. })));
     }
 }
@@ -180,7 +180,7 @@ fn format_edge_167_buffers_that_a_follower_may_be_given() {
 #[test]
 fn format_edge_133_a_batch_shorter_than_its_header_in_a_file() {
     let batch = three(BatchOptions::default());
-    // 32 bytes at the very end, and with another batch behind, whose fields would stand in the rest of the header.
+    // A 32-byte batch at the end, or followed by a batch that could be misread as the rest of its header.
     let short = sized(&batch, 0, 20)[..32].to_vec();
     let followed = [&short[..], &batch].concat();
     for bytes in [&short, &followed] {

@@ -40,7 +40,7 @@ pub(crate) fn decode(bytes: &[u8]) {
         let _ = batch.verify();
         let _ = batch.base_offset_deep(&mut scratch, SMALL);
         assert!(scratch.len() <= SMALL);
-        // Decompressed piece by piece it is the same records, or an error as well.
+        // Streaming decompression gives the same records or also fails.
         let whole: Result<Vec<Offset>, _> = batch.records(&mut scratch, SMALL).and_then(|records| {
             records.map(|record| record.inspect(look_at).map(|record| record.offset())).collect()
         });
@@ -107,7 +107,7 @@ fn look_at(record: &Record<'_>) {
     let _ = EndTransactionMarker::parse(record.key(), record.value());
 }
 
-/// Decompresses the bytes behind the first one, whose lowest bits choose the codec, as a batch of one record.
+/// Decompresses `bytes[1..]` as a single-record batch. The low bits of the first byte select the codec.
 pub(crate) fn decompress(bytes: &[u8]) {
     let Some((codec, payload)) = bytes.split_first() else { return };
     let mut builder = RecordBatchBuilder::new(BatchOptions::default());
@@ -120,8 +120,8 @@ pub(crate) fn decompress(bytes: &[u8]) {
     decode(&batch);
 }
 
-/// Reads the bytes behind the first one as a message of magic 0 or 1, by its lowest bit, and what was read once more after
-/// a leader has made one batch of it.
+/// Decodes `bytes[1..]` as a legacy message, and again after a leader converts it to a batch. The low bit of
+/// the first byte selects the magic.
 pub(crate) fn legacy(bytes: &[u8]) {
     let Some((magic, rest)) = bytes.split_first() else { return };
     let mut message = vec![0; 17];

@@ -55,11 +55,11 @@ fn read_lines(file: &[u8]) -> Vec<Line> {
 /// Lines that Kafka reads and this crate refuses, with the reason. None so far.
 const STRICTER: &[(usize, &str)] = &[];
 
-/// Lines with a fault of the codec shortly behind a fault of the records, where Kafka's buffers decide which of the two
-/// comes first: the refusal counts, not its class.
+/// Lines with a codec error shortly after a record error. Kafka's buffering decides which is reported, so the
+/// error class is not compared.
 const TWO_FAULTS: &[usize] = &[137, 151, 166, 215, 290, 308];
 
-/// Exceptions that are accidents of the JVM: the refusal counts, not its class.
+/// Returns whether the exception is a JVM artifact, whose class is not compared.
 fn is_accident(damage: &str, class: &str) -> bool {
     match class {
         "OutOfMemoryError"
@@ -215,7 +215,7 @@ fn rebuilt_legacy(batches: &[Value], codec: Codec) -> BytesMut {
     out
 }
 
-/// What a description says apart from what compressed bytes decide.
+/// Returns the description without the fields that depend on compressed bytes.
 fn content(mut batches: Value) -> Value {
     for batch in batches.as_array_mut().unwrap() {
         let batch = batch.as_object_mut().unwrap();

@@ -41,7 +41,7 @@ fn format_edge_13_17_and_21_the_timestamp_is_set_under_a_new_checksum() {
         bytes[21] = 0xff;
         bytes[22] |= 0x80;
     });
-    // Bits without a meaning are read over.
+    // Unused bits are ignored.
     assert_eq!(records(&bytes).unwrap().len(), 3);
     let mut batch = BatchMut::parse(&mut bytes).unwrap();
     batch.set_max_timestamp(TimestampType::LogAppendTime, Some(Timestamp::new(15))).unwrap();

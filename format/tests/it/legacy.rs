@@ -41,7 +41,7 @@ fn sealed(mut bytes: Vec<u8>) -> Vec<u8> {
     bytes
 }
 
-/// A message of these bytes behind the attributes, with a right size and checksum.
+/// Builds a message with `rest` after the attributes and a valid size and checksum.
 fn message(offset: i64, magic: u8, attributes: u8, rest: &[u8]) -> Vec<u8> {
     let mut bytes = offset.to_be_bytes().to_vec();
     bytes.extend([0; 8]);
@@ -269,7 +269,7 @@ fn a_wrapper_beyond_the_window_is_read_as_a_stream_as_it_is_whole() {
     let all: Vec<u8> = (0..COUNT).flat_map(large).collect();
     let size = all.len() / COUNT as usize;
     let (tenth, last) = (9 * size, 11 * size);
-    // What is changed where, how many records are read, and the error behind them, if there is one.
+    // Each case has an edit, the number of records read, and any error that follows.
     let cases = [
         (0, &[0][..], 12, ""),
         (tenth + 8, &[0, 0, 0, 13], 0, CORRUPT),
@@ -302,7 +302,7 @@ fn a_wrapper_beyond_the_window_is_read_as_a_stream_as_it_is_whole() {
     refused(&wrapper(40, 1, 0, &all), all.len() - 1, INVALID);
     let payload = crate::records::gzip(&all);
     refused(&wrap(40, 1, 1, &payload[..payload.len() - 9]), all.len(), "KafkaException");
-    // What is wrong in front of the codec's fault comes first.
+    // An error located before the codec error is reported first.
     let mut inner = all.clone();
     inner[size + 11] = 13;
     inner[size + 8..size + 11].fill(0);

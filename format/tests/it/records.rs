@@ -11,7 +11,7 @@ use crate::support::{streamed, whole};
 
 const INVALID: &str = "InvalidRecordException";
 
-/// Says that one record of these bytes is refused, plain and compressed.
+/// Asserts that this record is rejected, both plain and compressed.
 fn refused(record: &str) {
     let record = hex(record);
     assert_eq!(failure(&around(1, 0, &record)), (0, INVALID), "{record:x?}");
@@ -197,7 +197,7 @@ fn format_edge_61_an_empty_payload_holds_no_record() {
     for codec in Codec::ALL.into_iter().filter(|codec| codec.is_enabled()) {
         let bytes = forge(&around(1, 0, &[]), |bytes| bytes[22] = codec.id());
         let refused = match codec {
-            // Nothing compressed is nothing, which ends too early.
+            // An empty payload decompresses to nothing, so the records end early.
             Codec::None | Codec::Zstd => INVALID,
             Codec::Gzip | Codec::Snappy | Codec::Lz4 => "KafkaException",
         };
@@ -246,7 +246,7 @@ fn a_payload_is_opened_before_a_negative_count_is_refused_but_not_zstd() {
     for codec in Codec::ALL.into_iter().filter(|codec| codec.is_enabled() && *codec != Codec::None) {
         let broken = forge(&around(-1, 0, b"nothing of a codec"), |bytes| bytes[22] = codec.id());
         let options = BatchOptions { codec, ..BatchOptions::default() };
-        // Cut, which shows only behind the beginning.
+        // The truncation is detected only after decoding starts.
         let whole = build(options, &[(1, None, Some(&[7; 100][..]))]);
         let begun = forge(&around(-1, 0, &whole[61..whole.len() - 5]), |bytes| bytes[22] = codec.id());
         // Without its header a snappy payload is one block.

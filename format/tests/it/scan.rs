@@ -97,7 +97,7 @@ fn format_edge_90_newer_epochs_are_left_out_with_all_behind_them() {
     let seen = scan_append(&bytes, &rules(Origin::Replication)).unwrap().unwrap();
     assert_eq!((seen.last_offset.get(), seen.leader_epoch.unwrap().get()), (2, 3));
     assert_eq!(scan_append(&batch(0, 4), &rules(Origin::Replication)), Ok(None));
-    // Nobody else is held against the epoch but the leader of the metadata log, which gives it.
+    // The only other origin checked against the epoch is the metadata log's leader, which assigns it.
     assert!(scan_append(&batch(0, 4), &rules(Origin::Coordinator)).unwrap().is_some());
     assert_eq!(name(&batch(0, 4), rules(Origin::RaftLeader)), (0, "InvalidRecordException"));
     assert!(scan_append(&batch(0, 3), &rules(Origin::RaftLeader)).unwrap().is_some());
@@ -130,7 +130,7 @@ fn format_edge_87_88_91_and_92_faults_and_their_order() {
         error.to_string(),
         "invalid batch at byte 0: last offset: expected at least the base offset 5, found 3"
     );
-    // What Kafka refuses of such a batch comes first.
+    // Errors that Kafka also reports take precedence.
     let bytes_of = |change: fn(&mut Vec<u8>)| forge(&backwards, change);
     let mut wrong = backwards.clone();
     wrong[40] ^= 1;

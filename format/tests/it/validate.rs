@@ -1,4 +1,4 @@
-//! A leader's append.
+//! Batch validation for a leader's append.
 
 use bytes::BytesMut;
 use kseg_format::legacy::{self, LegacyOptions, LegacyRecord};
@@ -92,7 +92,7 @@ fn format_edge_73_the_count_and_the_last_offset_must_agree() {
         for (delta, count) in [(0, 3), (15, 3), (-3, 3), (5, 6), (1, 2), (2, 0), (2, -1)] {
             let error = refused(&with(delta, count), Codec::None, &to(target));
             assert_eq!(error.kafka_name(), INVALID, "{delta} {count}");
-            // Where count and offsets agree it is the records that show it, and no meter counts that.
+            // If count and offsets agree, only the records reveal the error, and no metric counts it.
             let ticks = u64::from(!matches!((delta, count), (5, 6) | (1, 2)));
             let expected = Rejections { invalid_offset_or_sequence: ticks, ..Rejections::default() };
             assert_eq!(Rejections::from(&error), expected, "{delta} {count}");
@@ -261,7 +261,7 @@ fn format_edge_83_86_and_188_a_wrong_maximum_is_corrected() {
             assert_eq!((assigned.record_count, assigned.log_append_time), (3, None));
             assert_eq!(assigned.next_offset, Offset::new(1_234_570));
             assert_eq!(assigned.sizes_may_have_changed, codec != target);
-            // Looked at and built anew, or looked at only, or neither.
+            // Validated and rebuilt, only validated, or neither.
             let plain = 61 + 3 * 9;
             assert_eq!(
                 (assigned.converted_records, assigned.temporary_bytes),
@@ -616,7 +616,7 @@ fn a_fault_far_inside_a_compressed_append_has_its_place() {
     let mut headed = payload.to_vec();
     headed[2 * size - 1] = 2;
     failed(&headed, 3, "record headers count", 2 * size - 1);
-    // What looks like the length of a record that goes on and on.
+    // Bytes that parse as a huge record length.
     let more = [&payload[..size], &hex("fe ff ff ff 0f"), &[0; 200_000]].concat();
     failed(&more, 1, "end of the records", size);
 }

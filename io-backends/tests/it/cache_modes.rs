@@ -13,7 +13,7 @@ use crate::fixtures;
 
 const SIZE: usize = 70_000;
 
-/// What each of them asks for on its file.
+/// The calls each backend is expected to make on its file.
 const ASKED: [(&str, &[&str]); 7] = [
     ("std,dsync=on", &["pwritev2(", "RWF_DSYNC"]),
     ("std,writebehind=64k", &["sync_file_range(", "SYNC_FILE_RANGE_WRITE"]),
@@ -24,7 +24,7 @@ const ASKED: [(&str, &[&str]); 7] = [
     ("uring+direct", &["openat(", "O_DIRECT"]),
 ];
 
-/// Appends and flushes what is the same for each.
+/// Runs a fixed append and flush workload.
 fn live(backend: &dyn Backend, dir: &Path) -> Arc<dyn Appender> {
     std::fs::create_dir_all(dir).unwrap();
     let log = appender(backend.open(&dir.join("0.log"), OpenHow::CreateNew).unwrap(), 0).unwrap();
@@ -98,14 +98,14 @@ fn what_is_not_to_stay_in_the_page_cache_leaves_it() {
         log.seal().unwrap();
         let file = std::fs::File::open(dir.join("0.log")).unwrap();
         let mut byte = [0];
-        // A read that takes nothing from the device. It may have the kernel do that for the next one, and pages that were
-        // written leave soon after: one time is enough.
+        // A cache-only read. It may trigger readahead, and written pages are evicted with a delay, so one
+        // miss is enough.
         let mut absent = || {
             let read =
                 rustix::io::preadv2(&file, &mut [IoSliceMut::new(&mut byte)], 0, ReadWriteFlags::NOWAIT);
             matches!(read, Err(Errno::AGAIN))
         };
-        // They leave when the kernel comes to it.
+        // The kernel evicts pages asynchronously.
         let waits = if leaves { 5000 } else { 50 };
         let left = (0..waits).any(|_| {
             absent() || {

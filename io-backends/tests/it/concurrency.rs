@@ -9,14 +9,14 @@ use kseg_io_backends::{Appender, OpenHow, appender};
 
 use crate::fixtures;
 
-/// What belongs in a file, whoever appends it, and however often it was cut.
+/// The expected file contents, independent of the writer and of truncations.
 static ALL: LazyLock<Bytes> = LazyLock::new(|| Vec::from_iter(0..251_u8).repeat(150_000).into());
 
 fn bytes(at: u64, len: usize) -> Bytes {
     ALL.slice(at as usize..at as usize + len)
 }
 
-/// Numbers that look as if they were drawn.
+/// A pseudorandom number generator.
 struct Drawn(u64);
 
 impl Drawn {
@@ -28,7 +28,7 @@ impl Drawn {
     }
 }
 
-/// Appends at the end, where nobody else changes it meanwhile.
+/// Appends while holding the lock on the file's end.
 fn append(log: &Arc<dyn Appender>, end: &Mutex<()>, len: usize, waits: bool) {
     let handle = {
         let _held = end.lock().unwrap();

@@ -8,7 +8,7 @@ use kseg_io_backends::{Backend, Faulty, MemoryBackend, Metered, Overlay, conform
 
 use crate::fixtures;
 
-/// Runs the suite for each backend that is to be had in `dir`, and returns how many those were.
+/// Runs the suite for each backend available in `dir` and returns their number.
 fn run_in(dir: &Path) -> usize {
     let count = Cell::new(0);
     let run = |spec: &str| {

@@ -13,11 +13,11 @@ use kseg_io_backends::{
 
 use crate::fixtures;
 
-/// A file that takes aligned writes only, and holds its appender to that.
+/// A file that requires aligned writes.
 #[derive(Debug)]
 struct Strict(Arc<dyn RawFile>);
 
-/// A file that writes down what it is asked for.
+/// A file that records its operations.
 #[derive(Debug)]
 struct Told(Arc<dyn RawFile>, Mutex<Vec<Op>>);
 
@@ -94,7 +94,7 @@ fn space_ahead_is_taken_in_whole_blocks() {
     }
 }
 
-/// Runs `test` for each backend that writes past the page cache, where there is one.
+/// Runs `test` for each available direct I/O backend.
 fn with_each_direct(test: impl Fn(&str, &dyn Backend, &Path)) {
     fixtures::with_each(|spec, backend, dir| {
         if spec.contains("direct") {
@@ -161,7 +161,7 @@ fn a_flush_writes_few_bytes_as_they_are_and_cuts_nothing() {
             assert!(std::fs::read(dir.join("0.log")).unwrap() == bytes(0, end), "{spec}: at {end}");
             (end as u64, std::mem::take(&mut *file.1.lock().unwrap()))
         };
-        // What was taken ahead before it was known that flushes come often is given back.
+        // Preallocated space is released once flushes turn out to be frequent.
         flushed(10);
         let mut dropped = 0;
         for _ in 0..2 * chunk / 1000 + 2 {
@@ -183,7 +183,7 @@ fn a_flush_writes_few_bytes_as_they_are_and_cuts_nothing() {
                 others => panic!("{spec}: {others:?}"),
             }
         }
-        // Of many bytes only those behind the last whole block.
+        // For a large append, only the bytes after the last whole block.
         let (end, asked) = flushed(3 * chunk as usize + 1);
         let mut unaligned = 0;
         for op in asked {
@@ -231,7 +231,7 @@ fn another_handle_reads_what_was_flushed_however_it_was_written() {
                     log.flush().unwrap();
                 }
             });
-            // A writer that fails does not leave the reader behind.
+            // Stop the reader even if the writer fails.
             let ended = writer.join();
             done.store(true, Ordering::Release);
             ended.unwrap();
@@ -254,7 +254,8 @@ fn partial_last_blocks_of_any_length_survive_every_kind_of_stop() {
             log.append(Bytes::from(bytes(len, adding)).into()).unwrap();
             len += adding;
             match round % 4 {
-                // Closed in order; flushed and dropped; dropped only; and as after a crash: zeros, or more, behind.
+                // Cases: closed cleanly, flushed and dropped, only dropped, and crashed with trailing zeros
+                // or data.
                 0 => {
                     log.seal().unwrap();
                     log.flush().unwrap();
@@ -309,7 +310,7 @@ fn iob_07_alignment_is_what_the_file_system_says_and_every_write_obeys_it() {
             assert!(file.align().block.get().is_multiple_of(sector), "{kind}, {spec}");
             drop(file);
             let log = strict(&*backend, &path, 0);
-            // Memory that is off by half a kilobyte, and sizes that are no blocks.
+            // A buffer misaligned by 512 bytes, and sizes that are not block multiples.
             let all = Bytes::from(bytes(0, 300_000));
             let mut at = 0;
             for size in [1000, 4096, 511, 70_000, 1, 8192, 131_072, 513] {
@@ -365,7 +366,7 @@ fn a_view_does_not_stop_who_appends_to_the_block_that_it_ends_in() {
         for view in &views {
             assert!(*view == bytes(0, view.len()), "{spec}");
         }
-        // What is shown is kept from every other change.
+        // The viewed bytes are protected from other changes.
         let other = backend.open(&path, OpenHow::Write).unwrap();
         let begun = len - len % other.align().block.get() as usize;
         let mut changed = bytes(begun, 1 << 16);

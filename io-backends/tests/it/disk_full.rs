@@ -59,7 +59,7 @@ fn iob_10_a_disk_that_is_really_full_refuses_appends_and_takes_them_again_when_t
             append(600).unwrap();
             assert_eq!(log.flush().unwrap(), 1000);
             let ballast = ballast(disk.path(), 400 << 10);
-            // A backend can be had there all the same.
+            // A backend can still be opened there.
             let mut rest = Vec::new();
             while let Ok(file) = tempfile::tempfile_in(disk.path())
                 && file.write_all_at(&[7; 4096], 0).is_ok()
@@ -68,7 +68,7 @@ fn iob_10_a_disk_that_is_really_full_refuses_appends_and_takes_them_again_when_t
             }
             assert!(fixtures::backend(spec, disk.path()).is_some(), "{what}");
             drop(rest);
-            // Twice: a file system may find some more when it has thought about it.
+            // Try twice: the file system may free more space after a delay.
             for len in [10_000, 50_000] {
                 let refused = loop {
                     match append(len) {
@@ -82,7 +82,7 @@ fn iob_10_a_disk_that_is_really_full_refuses_appends_and_takes_them_again_when_t
             assert!(!log.marks().fenced(), "{what}");
             let accepted = log.marks().accepted();
             assert!(accepted > 50_000, "{what}: nothing was accepted: {accepted}");
-            // What was accepted is there, is written when it can be, and can be cut.
+            // Accepted bytes are readable, are written when possible, and can be truncated.
             assert!(all(&*log) == bytes(0, accepted as usize), "{what}");
             match log.flush() {
                 Ok(durable) => assert_eq!(durable, accepted, "{what}"),
@@ -117,7 +117,7 @@ fn iob_10_a_limit_on_the_size_of_files_refuses_appends_and_fences_nothing() {
     }
     // In blocks of 512 bytes, no multiple of what engines write at a time; and in the middle of such a block.
     for limit in ["ulimit -f 2001", "prlimit --pid $$ --fsize=1000001"] {
-        // The limit is the process's: one of its own meets it, which ignores the signal that comes with the error.
+        // The limit is per process, so use a child that ignores SIGXFSZ.
         let dir = fixtures::on_disk();
         let script = format!("{limit} || exit 77; trap '' XFSZ; exec \"$0\" --exact {name} --nocapture");
         let mut shell = Command::new("sh");
@@ -161,7 +161,7 @@ fn meet_the_limit(spec: &str, dir: &Path) {
     let (accepted, durable) = (log.marks().accepted(), log.marks().durable());
     assert!(durable > 500_000, "{spec}: {durable}");
     assert!(all(&*log) == bytes(0, accepted as usize), "{spec}");
-    // What was acknowledged stays, also where what came behind it is cut.
+    // Acknowledged bytes survive the truncation of later bytes.
     log.truncate(durable - 50_000).unwrap();
     append(30_000).unwrap();
     let len = durable - 20_000;
@@ -169,7 +169,7 @@ fn meet_the_limit(spec: &str, dir: &Path) {
     assert_eq!(log.seal().unwrap(), len, "{spec}");
     drop(log);
     assert!(std::fs::read(&path).unwrap() == bytes(0, len as usize), "{spec}");
-    // Without a flush in between: where space is taken ahead, what is accepted has it.
+    // No flush in between: with preallocation, accepted bytes already have space.
     if spec.contains("preallocate=0") {
         return println!("{spec} met it");
     }

@@ -44,7 +44,7 @@ fn block_on<F: Future + Unpin>(mut future: F) -> F::Output {
     }
 }
 
-/// Runs `work` on a thread of its own. Far longer than it takes: what meets it hangs.
+/// Runs `work` on its own thread, with a timeout to detect hangs.
 fn in_time(work: impl FnOnce() + Send + 'static) {
     let (done, ended) = mpsc::channel();
     let worker = thread::spawn(move || {
@@ -82,7 +82,7 @@ fn a_handle_is_waited_on_asked_or_awaited_on_every_backend() {
         assert_eq!(log.flush().unwrap(), 40);
         assert_eq!(asked.check().unwrap().unwrap(), 40);
         assert_eq!(log.marks().durable(), 40);
-        // Bytes that were durable before need nobody.
+        // Bytes that are already durable need no flush.
         assert_eq!(Arc::clone(&log).durability(5).check().unwrap().unwrap(), 40);
     });
 }
@@ -151,7 +151,7 @@ fn a_truncation_ends_the_handles_that_were_not_answered() {
     assert_eq!(early.check().unwrap().unwrap(), 10);
     let cut = ask(&log);
     log.truncate(15).unwrap();
-    // The same positions again: what is durable now is not what was asked about.
+    // The old handle does not cover new bytes at the same positions.
     let again = ask(&log);
     assert_eq!(again.wait().unwrap(), 25);
     assert_eq!(cut.wait().unwrap_err().kind(), std::io::ErrorKind::Interrupted);
@@ -160,7 +160,7 @@ fn a_truncation_ends_the_handles_that_were_not_answered() {
 #[test]
 fn a_full_disk_fails_those_who_wait_and_fences_nothing() {
     fixtures::with_each(|spec, backend, dir| {
-        // Where writes are done when they return, a full disk is told by the append.
+        // With synchronous writes, the append itself reports a full disk.
         let later = spec.contains("direct") || spec.contains("uring");
         let faulty = Arc::new(Faulty::new(backend));
         let log = on(&*faulty, &dir.join("d"));
@@ -172,11 +172,11 @@ fn a_full_disk_fails_those_who_wait_and_fences_nothing() {
             assert_eq!(asked.unwrap_err().verdict(), Verdict::NoSpace, "{spec}");
         } else if let Ok((range, handle)) = asked {
             assert_eq!(range, 5000..10_000, "{spec}");
-            // The one who waits, and the one who awaits.
+            // One blocking waiter and one async waiter.
             let other = Arc::clone(&log).durability(10_000);
             assert_eq!(handle.wait().unwrap_err().verdict(), Verdict::NoSpace, "{spec}");
             assert_eq!(block_on(other).unwrap_err().verdict(), Verdict::NoSpace, "{spec}");
-            // Nothing more is taken, and what was taken is there.
+            // New appends are rejected. Accepted bytes remain readable.
             let refused = log.append(Bytes::from(vec![3; 5000]).into()).unwrap_err();
             assert_eq!(refused.verdict(), Verdict::NoSpace, "{spec}: {refused}");
             let mut seen = vec![0; 20_000];
@@ -211,7 +211,7 @@ fn a_handle_on_bytes_that_are_not_there_is_refused() {
     });
 }
 
-/// A waker that asks for the next bytes at once, so that somebody always waits for its log.
+/// A waker that immediately requests the next bytes, so its log always has a waiter.
 struct Chain {
     log: Arc<dyn Appender>,
     next: Mutex<Option<Durability>>,
@@ -259,7 +259,7 @@ fn space_ahead_is_taken_though_all_threads_of_the_background_are_busy() {
         if !spec.contains("zeroed") {
             return;
         }
-        // As many syncs as there are threads, and more, that last until all is over.
+        // More syncs than threads, all blocked until the end of the test.
         let gate = Arc::new(Barrier::new(2));
         let held = Arc::new(Mutex::new(()));
         let stuck = {

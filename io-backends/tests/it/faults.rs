@@ -15,7 +15,7 @@ use crate::fixtures;
 struct Place {
     _dir: tempfile::TempDir,
     faulty: Arc<Faulty>,
-    /// Sits below the faults: what reached the engine.
+    /// Counts the calls that pass the fault injector and reach the engine.
     reached: Arc<Metered>,
     log: Arc<dyn Appender>,
 }
@@ -188,7 +188,7 @@ fn iob_09_a_write_of_unknown_extent_fences_at_once() {
         let mut bytes = vec![0; 9000];
         assert_eq!(place.log.read_at(&mut bytes, 0).unwrap(), 5000);
         assert_eq!(bytes[..5000], Place::expected(5));
-        // On disk lies a torn tail, for recovery to cut.
+        // The file has a torn tail for recovery to truncate.
         assert_eq!(place.contents().len(), 5400);
     });
 }
@@ -204,7 +204,7 @@ fn iob_10_a_full_disk_is_told_and_appends_go_on_when_there_is_space_again() {
             let error = place.append(10).unwrap_err();
             assert_eq!(error.verdict(), Verdict::NoSpace, "{error}");
             assert!(!place.log.marks().fenced());
-            // What fitted of it was taken back.
+            // The partial write was rolled back.
             assert_eq!(place.contents(), Place::expected(10));
         }
         let mut bytes = vec![0; 20_000];
@@ -222,7 +222,7 @@ fn iob_10_a_full_disk_is_told_and_appends_go_on_when_there_is_space_again() {
 #[test]
 fn iob_10_what_was_accepted_and_finds_no_space_when_it_is_flushed_is_written_when_there_is_some() {
     on_every_engine(|place| {
-        // Two between two flushes: the next ones need not be written before somebody waits for them.
+        // After two appends between flushes, later appends may be buffered until a caller waits.
         place.append(0).unwrap();
         place.append(1).unwrap();
         assert_eq!(place.log.flush().unwrap(), 2000);
@@ -264,7 +264,7 @@ fn iob_10_of_several_writes_the_first_finds_no_space_and_those_behind_it_do_not_
                 assert_eq!(range, 1000..3_001_000, "{spec}");
                 assert_eq!(log.marks().stable(), 1000, "{spec}");
             }
-            // Done at once, and taken back.
+            // The write ran synchronously and was rolled back.
             Err(error) => assert_eq!(error.verdict(), Verdict::NoSpace, "{spec}: {error}"),
         }
         assert_eq!((faulty.fired(), log.marks().fenced()), (1, false), "{spec}");

@@ -87,7 +87,7 @@ fn cutting_a_file_under_its_regions_kills_nobody_at_any_moment() {
                 scope.spawn(|| {
                     let mut mapped = 0;
                     while mapped < 50 {
-                        // Mapped before, during and after cuts.
+                        // Mapped before, during and after truncations.
                         let Ok(region) = file.map(LEN, MapAccess::Write) else { continue };
                         mapped += 1;
                         for at in (0..LEN - 4).step_by(4096) {
@@ -129,7 +129,7 @@ fn a_file_stays_mapped_between_views_while_its_handle_lives() {
     assert_eq!(maps_of(dir.path()), 1);
     drop((first, second));
     assert_eq!(maps_of(dir.path()), 1);
-    // Written again, cut and grown meanwhile: a view shows what the file has when it is made.
+    // After rewrites, truncation and growth, a new view shows the current contents.
     write(&*file, 4999).unwrap();
     assert_eq!(&file.map_bytes(4998..5001).unwrap()[..], &[7, b'x', 7]);
     file.submit(Op::SetLen { len: 4000 }).wait().result.unwrap();

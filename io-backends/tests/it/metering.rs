@@ -61,19 +61,19 @@ fn a_lone_writer_asks_for_no_space_and_those_who_wait_together_share_their_write
     assert_eq!(round(63), (4, 0, 1));
     assert_eq!(round(1), (1, 0, 1));
     assert_eq!(round(64), (64, 0, 1), "alone again before");
-    // So much without a flush that nobody can be waiting for one: what is left of it is written as it comes.
+    // After this much data without a flush, appends are written immediately.
     assert_eq!(round(2), (1, 0, 1));
     let (writes, ..) = round(300);
     assert!((2..=46).contains(&writes), "{writes}");
     let (writes, ..) = round(3);
     assert_eq!(writes, 3);
-    // What is kept in memory for a flush that does not come has a bound.
+    // Buffering is bounded even if no flush comes.
     round(64);
     let begin = log.marks().accepted();
     for _ in 0..600 {
         log.append(Bytes::from(vec![1; 4100]).into()).unwrap();
         let kept = log.marks().accepted() - log.marks().stable();
-        // And a few writes that are on their way.
+        // Allow for a few writes in flight.
         assert!(kept <= (1 << 20) + (64 << 10), "{kept}");
     }
     assert!(log.marks().stable() > begin);

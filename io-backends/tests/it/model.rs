@@ -30,7 +30,7 @@ enum Step {
 }
 
 impl fmt::Debug for Step {
-    /// Without the bytes: what counts is how many they are.
+    /// Prints lengths instead of contents.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Step::Append(parts) => write!(f, "Append({:?})", parts.iter().map(Vec::len).collect::<Vec<_>>()),
@@ -64,7 +64,7 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// The answer; none where the disk is full, which is said as such.
+/// Returns the value, or `None` for a disk-full error.
 fn unless_full<T>(result: Result<T, IoError>) -> Option<T> {
     match result {
         Ok(answer) => Some(answer),
@@ -105,7 +105,7 @@ fn run(backend: Arc<dyn Backend>, path: &std::path::Path, steps: &[Step]) {
                 assert_eq!(bytes[..count], model[at..model.len().min(at + len)]);
             }
             Step::Reserve(size) => {
-                // Who writes to the file past the appender waits until that has nothing in flight.
+                // Wait for in-flight writes before bypassing the appender.
                 if unless_full(log.flush()).is_none() {
                     continue;
                 }
@@ -138,7 +138,7 @@ fn run(backend: Arc<dyn Backend>, path: &std::path::Path, steps: &[Step]) {
                 assert!(seen == model, "{} bytes of {}, first at {differ:?}", seen.len(), model.len());
             }
             Step::Reopen => {
-                // What was accepted is in the file once nobody appends to it.
+                // All accepted bytes are in the file once appending ends.
                 faulty.clear();
                 drop(log);
                 log = open(model.len() as u64);

@@ -71,7 +71,7 @@ fn whatever_is_done_shows_above_and_not_below() {
     overlay.names().create_dir_all(p("/d/again")).unwrap();
     assert_eq!(names(&overlay, "/d/again"), []);
 
-    // Contents: a cut, a write, a map.
+    // Contents: truncate, write and map.
     let file = overlay.open(p("/d/uno"), OpenHow::Write).unwrap();
     file.submit(Op::SetLen { len: 4 }).wait().result.unwrap();
     assert_eq!((file.len().unwrap(), read(&overlay, "/d/uno").as_deref()), (4, Some("firs")));
@@ -85,7 +85,7 @@ fn whatever_is_done_shows_above_and_not_below() {
     overlay.names().set_modified(p("/d/uno"), time).unwrap();
     assert_eq!(overlay.names().stat(p("/d/uno")).unwrap().unwrap().modified, time);
 
-    // A lock is nobody else's.
+    // Locks are private to the overlay.
     let held = overlay.names().lock(p("/d/.lock")).unwrap();
     assert!(overlay.names().lock(p("/d/.lock")).is_err());
     drop((below.names().lock(p("/elsewhere")).unwrap(), held));
@@ -113,7 +113,7 @@ fn a_handle_of_a_file_that_others_copied_or_removed_is_that_file() {
     assert_eq!((&writer.map_bytes(0..6).unwrap()[..], read(&overlay, "/d/two")), (&b"Second"[..], None));
 }
 
-/// Whoever looks beside a writer sees a whole: what was there when the file was opened.
+/// With a concurrent writer, a reader sees the file as it was when opened.
 #[test]
 fn a_file_that_grows_below_ends_where_it_was_opened() {
     let below = open("memory").unwrap();
@@ -127,7 +127,7 @@ fn a_file_that_grows_below_ends_where_it_was_opened() {
     assert_eq!(overlay.names().stat(path).unwrap().unwrap().len, 2);
     assert_eq!(overlay.open(path, OpenHow::Read).unwrap().map(2, MapAccess::Read).unwrap().len(), 2);
     assert!(file.map_bytes(0..4).is_err());
-    // Cut below: told, not made up for.
+    // Truncation of the underlying file is reported.
     theirs.submit(Op::SetLen { len: 1 }).wait().result.unwrap();
     let cut = file.map(2, MapAccess::Write).unwrap_err();
     assert_eq!(cut.kind(), std::io::ErrorKind::UnexpectedEof);
@@ -158,7 +158,7 @@ fn what_was_changed_in_a_directory_is_forgotten() {
     assert_eq!(names(&overlay, "/d"), names(&*below, "/d"));
 }
 
-/// An index that was given its full size is a hole but for its beginning: one of a tebibyte takes no memory, and no time.
+/// A preallocated index is mostly a hole. Even at 1 TiB, copying it must be cheap.
 #[cfg(target_os = "linux")]
 #[test]
 fn holes_are_not_copied() {

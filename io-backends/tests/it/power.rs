@@ -198,7 +198,7 @@ fn when_the_power_is_off_nothing_answers() {
     assert!(error.contains("the power is off") && error.contains(FILE), "{error}");
 }
 
-/// A file of the model that is appended to as an engine's is whose writes are aligned, or complete later.
+/// A simulated file that mimics an engine with aligned or asynchronous writes.
 #[derive(Debug)]
 struct Shaped {
     file: Arc<dyn RawFile>,
@@ -240,7 +240,7 @@ fn byte(at: usize) -> u8 {
     (at * 31 % 251) as u8 + 1
 }
 
-/// Appends, flushes and a truncation, until the power goes; `durable` is what a flush has answered for.
+/// Appends, flushes and truncates until power is lost. `durable` tracks the acknowledged length.
 fn grow(log: &dyn Appender, durable: &mut u64) -> Result<(), IoError> {
     let sizes = [300, 90, 700, 1, 2048, 20, 30, 5000, 9000, 2, 3000, 12_288, 64, 65, 100, 7000, 3, 4, 5];
     for (index, size) in sizes.into_iter().enumerate() {
@@ -306,7 +306,7 @@ fn iob_11_what_a_flush_answered_for_is_there_however_the_file_is_appended_to() {
         assert_eq!(seen, writes, "{what}");
         for cut in 0..=calls {
             let (lived, durable, made, _, disk) = live(Some(cut));
-            // Which of the zeros ahead the background writes is chance, and so is how many calls there are.
+            // Background zero-filling is nondeterministic, so the call count varies.
             assert!(lived.is_err() || made <= cut, "{what}: cut at {cut} of {made}, and nobody noticed");
             for loss in losses().take(28) {
                 let found = contents(&disk.after(loss), FILE).unwrap();

@@ -85,7 +85,7 @@ fn space_ahead_is_a_part_of_what_the_file_holds_and_none_where_flushes_are_frequ
         } else {
             assert!(bare.contains(&held), "{what}: {held}");
         }
-        // Cut, it holds what it has; and goes on taking where it is.
+        // Truncation releases preallocated space. Preallocation resumes from the new end.
         log.truncate(LEN / 2).unwrap();
         assert!(taken(&path) <= LEN / 2 + (64 << 10), "{what}");
         for _ in 0..160 {
@@ -97,7 +97,7 @@ fn space_ahead_is_a_part_of_what_the_file_holds_and_none_where_flushes_are_frequ
         drop(log);
         fs::remove_file(&path).unwrap();
     }
-    // Let go of without being sealed.
+    // Dropped without being sealed.
     drop(appended(&*open("std").unwrap(), &path, 1000));
     fs::File::open(&path).unwrap().sync_all().unwrap();
     assert!(bare.contains(&taken(&path)), "{} when closed", taken(&path));
@@ -167,7 +167,7 @@ fn iob_10_space_that_is_only_welcome_and_not_there_refuses_no_append() {
 #[test]
 fn what_lay_behind_the_end_when_a_file_was_opened_is_gone_with_the_first_flush_of_an_append() {
     fixtures::with_each(|spec, backend, dir| {
-        // Zeros stay ahead; and where writes are done when they return, what is there stays until it is sealed.
+        // Preallocated zeros remain. With synchronous writes, existing bytes remain until the file is sealed.
         if spec.contains("zeroed") || !(spec.contains("direct") || spec.contains("uring")) {
             return;
         }
@@ -187,7 +187,7 @@ fn what_lay_behind_the_end_when_a_file_was_opened_is_gone_with_the_first_flush_o
             drop(log);
             assert_eq!(len(), end + 100, "{spec}");
         }
-        // Who appends nothing changes nothing.
+        // Opening without appending changes nothing.
         let log = reopened(5000);
         log.flush().unwrap();
         drop(log);

@@ -52,7 +52,7 @@ fn iob_04_what_is_in_flight_is_written_though_everybody_has_gone() {
         for index in 0..200_u64 {
             let data = Bytes::from(vec![0xaa; 1000]).into();
             drop(file.submit(Op::Write { at: index * 1000, data, through: Through::No }));
-            // Memory that would be taken again, had the write let go of it.
+            // This allocation would reuse a write buffer that was freed too early.
             std::hint::black_box(vec![0x55_u8; 1000]);
         }
         drop(file);
@@ -132,7 +132,7 @@ fn more_files_than_a_ring_holds_are_written_each_with_its_own() {
         let open =
             |index: u32| (index, backend.open(&dir.join(index.to_string()), OpenHow::CreateNew).unwrap());
         let mut files: Vec<_> = (0..300).map(open).collect();
-        // The places of those that are gone go to others.
+        // Slots of closed files are reused.
         files.retain(|(index, _)| index % 3 != 0);
         files.extend((300..500).map(open));
         for (index, file) in &files {

@@ -439,7 +439,7 @@ fn a_configuration_that_contradicts_itself_is_not_put_in_force() {
 fn format_edge_87_a_client_s_batch_begins_at_0() {
     let bench = Bench::new(&[("max.message.bytes", "200")]);
     let log = bench.open();
-    // Nor does its size count yet, or its checksum.
+    // Its size and checksum are not checked yet either.
     let mut bytes = batch_at(5, 1, 1, 300);
     bytes[17] ^= 1;
     let refused =
@@ -522,7 +522,7 @@ fn format_edge_93_an_old_message_empties_the_leader_epochs() {
     }
 }
 
-/// A message of magic 1 at each of these offsets, its time ten thousand times its place among them.
+/// Returns a magic 1 message per offset, with a timestamp of 10,000 times its position in the list.
 fn messages_at(offsets: &[i64]) -> Bytes {
     let mut bytes = BytesMut::new();
     for (time, offset) in (0..).step_by(10_000).zip(offsets) {

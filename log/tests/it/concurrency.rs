@@ -146,7 +146,7 @@ fn con_05_a_flush_in_the_background_of_a_partition_that_is_deleted_ends_quietly(
         at_sync.recv_timeout(NEVER).expect(spec);
         assert!(data.delete(&going).expect(spec), "{spec}");
         go_on.send(()).expect("somebody waits");
-        // The scheduler has come to the end of the flush when this has been served.
+        // Once this request completes, the scheduler has finished the flush.
         let other = data.get_or_create(&staying, None).expect(spec);
         lead(&other, 1, 1, 100);
         other.roll(None).expect(spec);
@@ -224,7 +224,7 @@ fn con_04_a_sealed_segments_index_is_opened_once_whoever_comes_first_and_whateve
                             assert_eq!(fetch.offset.get(), offset, "{spec}: a wrong position");
                             let time = TimestampQuery::At(Timestamp::new(10 + offset));
                             match log.offset_for_timestamp(time)? {
-                                // Where the segment has gone meanwhile, it is the first that is left.
+                                // If the segment was deleted meanwhile, the first remaining one is used.
                                 Some(found) => {
                                     assert!([offset, 10].contains(&found.offset.get()), "{spec}: {found:?}");
                                 }

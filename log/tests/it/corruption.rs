@@ -20,7 +20,7 @@ fn ten() -> Bench {
     bench
 }
 
-/// Puts bytes over those at `at` in the batch number `n`.
+/// Overwrites bytes at position `at` of batch `n`.
 fn harm(bench: &Bench, n: usize, at: usize, with: &[u8]) {
     let mut bytes = contents(bench, &name(0, "log"));
     bytes[n * SIZE + at..][..with.len()].copy_from_slice(with);
@@ -162,7 +162,7 @@ fn a_damaged_offset_within_the_last_segment_stays_out_of_indexes_made_anew() {
 
 #[test]
 fn an_index_that_refuses_what_was_appended_is_made_anew() {
-    // As a version before this one left it: the entries of a batch with a damaged last offset.
+    // Simulates the entries that an older version wrote for a batch with a corrupt last offset.
     let bench = ten();
     harm(&bench, 7, LAST_OFFSET_DELTA, &[0x7f]);
     let mut index = [7i32.to_be_bytes(), 700i32.to_be_bytes()].concat();
@@ -183,7 +183,7 @@ fn an_index_that_refuses_what_was_appended_is_made_anew() {
 
 #[test]
 fn a_read_follows_no_offset_that_cannot_be() {
-    // Upwards beyond the end, and back: both hide the batches behind or the damaged one itself.
+    // A base offset that is too high or too low hides either later batches or the corrupt one.
     for (base, found) in [((1 << 40) + 4, "found 1099511627780"), (1, "found 1")] {
         for rolled in [false, true] {
             let bench = Bench::new(&[]);
@@ -254,7 +254,8 @@ fn a_transaction_index_of_half_an_entry_or_with_an_impossible_one_is_made_anew()
     let harms: [fn(&mut Vec<u8>); 5] = [
         |bytes| bytes.truncate(ENTRY + 19),
         |bytes| bytes.truncate(19),
-        // The first offset, negative; the last stable offset beyond the marker, and before that of the entry in front.
+        // Cases: a negative first offset, and a last stable offset above the marker or below the previous
+        // entry's.
         |bytes| bytes[10] = 0xff,
         |bytes| bytes[ENTRY - 1] = 99,
         |bytes| bytes[2 * ENTRY - 1] = 0,
@@ -316,7 +317,7 @@ fn a_batch_that_cannot_be_read_keeps_no_log_closed() {
                 remove(&bench, &name);
             }
         }
-        // Without any snapshot the producers would be those of a new log: one from before is there.
+        // Provide an older snapshot. Without one, producer state would start empty.
         overwrite(&bench, &name(0, "snapshot"), &[]);
         let log = bench.open_at(true, 4, 0);
         assert_eq!((log.log_end_offset().get(), read(&log, 3).0), (4, 3));

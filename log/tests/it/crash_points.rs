@@ -13,7 +13,7 @@ use kseg_log::{Isolation, Log, LogDir, LogDirOptions, Result, TopicPartition};
 use crate::support::*;
 
 const DATA: &str = "/mnt/disk/data";
-/// How many random losses follow each cut. More, and every fault at every call, where `KSEG_LIVES` gives a number.
+/// Random loss patterns per power loss. `KSEG_LIVES` increases this and injects every fault at every call.
 const SEEDS: u64 = 1;
 
 fn lives() -> Option<u64> {
@@ -80,10 +80,10 @@ impl Owed {
         Ok(())
     }
 
-    /// As [`append`](Self::append), and waits until it is durable; with it all that came before.
+    /// Like [`append`](Self::append), then waits until this and all earlier batches are durable.
     fn append_durable(&mut self, log: &Log, count: usize, tag: i64) -> Result<()> {
         self.append(log, count, tag)?;
-        // Of the log end, so that what the call before has done cannot be told of another batch.
+        // Wait on the log end, so the result cannot refer to a different batch.
         log.durability()?.wait()?;
         self.durable = self.live.clone();
         Ok(())
@@ -193,7 +193,8 @@ fn batches(log: &Log, what: &str) -> BTreeMap<i64, Bytes> {
     while next < log.log_end_offset() {
         let fetch = log.read(next, 1 << 20, Isolation::LogEnd, true).expect("a read");
         let Some(region) = fetch.region else {
-            // The tail of a sealed segment may be gone where the next one is empty: the log ends behind the gap.
+            // A sealed segment may lose its tail while the next one is empty. The log then ends after the
+            // gap.
             assert_eq!(fetch.offset, log.log_end_offset(), "{what}: nothing at {next}");
             break;
         };
@@ -277,7 +278,7 @@ fn whatever_call_fails_what_was_acknowledged_is_there() {
         ("EIO after 100 bytes", Fault::on_any().error_after(100, Fault::EIO)),
         ("short", Fault::on_any().short(100)),
     ];
-    // Every call meets one of the faults; with `KSEG_LIVES` each meets all of them.
+    // Inject one fault per call, or every fault with `KSEG_LIVES`.
     let step = if lives().is_some() { 1 } else { faults.len() };
     for (first, (name, fault)) in (1..).zip(faults) {
         for n in (first..).step_by(step) {

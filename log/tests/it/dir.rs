@@ -138,7 +138,7 @@ fn a_malformed_checkpoint_is_named_with_its_line_and_kept() {
     assert!(dir.damaged_checkpoints().is_empty() && dir.unknown().is_empty(), "{:?}", dir.unknown());
 }
 
-/// Without room for the copy the file stays what it is.
+/// If there is no space for the copy, the file is left unchanged.
 #[test]
 fn a_malformed_checkpoint_that_cannot_be_kept_is_not_overwritten() {
     let faulty = Arc::new(Faulty::new(kseg_io_backends::open("memory").expect("memory")));
@@ -207,7 +207,7 @@ fn a_directory_is_told_by_the_names_in_it() {
     }
 }
 
-/// A file that may not be opened is the business of its log; a device that has become read-only is that of all.
+/// A permission error affects one log. A read-only device affects the whole directory.
 #[test]
 fn a_file_without_permission_is_no_failure_of_the_directory() {
     let faulty = Arc::new(Faulty::new(kseg_io_backends::open("memory").expect("memory")));
@@ -229,7 +229,7 @@ fn a_file_without_permission_is_no_failure_of_the_directory() {
     }
 }
 
-/// One whose folder cannot be read is named, and so are the others.
+/// All topics are listed, including one with an unreadable folder.
 #[test]
 fn topics_are_told_as_far_as_their_folders_can_be_read() {
     let bench = Bench::new(&[]);
@@ -254,13 +254,13 @@ fn topics_are_told_as_far_as_their_folders_can_be_read() {
     assert_eq!(failed.len(), 1);
     assert_eq!(failed[0].0, "bad-1");
     dir.topics().expect_err("one of them cannot be read");
-    // What is asked of a topic hangs on its own folders alone.
+    // A topic operation depends only on that topic's folders.
     dir.alter_topic("bad", [("retention.ms", "7")], []).expect_err("it cannot be read");
     let none = dir.alter_topic("none", [("retention.ms", "7")], []).expect("changed");
     assert_eq!(none.id, Uuid::ZERO);
 }
 
-/// Where nobody compacts the logs the directory itself keeps right how far they were.
+/// Without a cleaner, the directory maintains the cleaner checkpoint itself.
 #[test]
 fn a_partition_that_leaves_is_in_no_cleaners_checkpoint_and_a_move_takes_its_line_along() {
     let bench = Bench::new(&[]);
@@ -330,7 +330,7 @@ fn a_name_never_leads_out_of_the_directory() {
     {
         assert!(dir.get(&partition).is_err() && dir.get_or_create(&partition, None).is_err(), "{partition}");
     }
-    // A folder that somebody else made is no partition of ours, and does not end up in a checkpoint.
+    // An unrelated folder is not treated as a partition or checkpointed.
     bench.backend.names().create_dir_all(&Path::new(DATA).join("my topic-0")).expect("a folder");
     assert!(dir.partitions().expect("list").is_empty());
 }

@@ -55,7 +55,7 @@ fn log_edge_91_and_161_and_279_a_deleted_log_takes_nothing_and_goes_later() {
         let folder = names(&bench, "/disk0").into_iter().find(|n| n.ends_with("-delete")).expect("renamed");
         let append = log.append_as_leader(batch(1, 1, 100), LeaderEpoch::new(9), Origin::Client);
         assert_eq!((kafka_name(append), log.log_end_offset().get()), ("KafkaStorageException", 3));
-        // Retention and the flusher go on, and do not meet it.
+        // Retention and the flusher keep running and skip it.
         bench.scheduler.advance(400_000);
         assert!(!names(&bench, "/disk0").contains(&folder));
         assert!(dir.last_trouble().is_none() && dir.offline().is_none() && log.last_trouble().is_none());
@@ -95,7 +95,7 @@ fn log_edge_162_a_file_in_the_place_of_a_folder_is_not_deleted() {
     write(&bench, "/disk0/t-0", b"a file");
     let refused = dir.delete(&p(0)).expect_err("a file");
     assert!(refused.to_string().contains("/disk0/t-0"), "{refused}");
-    // In Kafka the whole directory goes out of service; here a file of somebody's is no reason for that.
+    // Kafka takes the whole directory offline. Here a stray file does not.
     lead(&dir.get_or_create(&p(1), None).expect("others are served"), 1, 1, 100);
     let left = bench.backend.names().read(Path::new("/disk0/t-0"), 100).expect("read");
     assert_eq!(left.as_deref(), Some(&b"a file"[..]));
@@ -110,7 +110,7 @@ fn log_edge_199_what_fails_while_logs_are_loaded() {
     }
     let of_0: Vec<_> = both.live().next().expect("a directory").partitions().expect("list");
     drop(both);
-    // A log that makes no sense fails alone, and its directory serves.
+    // A corrupt log fails alone. Its directory stays online.
     let damaged = format!("/disk0/{}/leader-epoch-checkpoint", of_0[0]);
     let good = bench.backend.names().read(Path::new(&damaged), 1000).expect("read").expect("a file");
     write(&bench, &damaged, b"damaged");
@@ -119,7 +119,7 @@ fn log_edge_199_what_fails_while_logs_are_loaded() {
     assert_eq!((summary.opened, summary.failed.len()), (3, 1));
     assert_eq!(both.live().count(), 2);
     drop(both);
-    // An I/O error takes the directory out of service, and the other goes on.
+    // An I/O error takes this directory offline. The other stays online.
     write(&bench, &damaged, &good);
     let both = manager(&bench, 2);
     faulty.inject(Fault::on(Call::ReadFile).under("/disk0").error(5));
@@ -223,7 +223,7 @@ fn log_edge_310_and_311_directories_are_known_by_their_ids() {
     };
     with(id(4)).expect("it is known").get_or_create(&p(0), None).expect("a log");
     assert_eq!(placed(&five, 0), PathBuf::from("/disk4"));
-    // Of an id that no directory has, or of none, any directory takes it.
+    // With an unknown id or no id, any directory may be chosen.
     assert!(with(id(9)).is_none());
     assert_eq!(placed(&five, 1), PathBuf::from("/disk0"));
 }
@@ -396,7 +396,7 @@ fn the_metadata_quorums_folder_is_nobodys_partition() {
     assert!(dir.delete_topic(&quorum.topic).is_err());
     assert!(dir.shutdown().expect("stopped").clean);
     assert_eq!(names(&bench, "/disk0/__cluster_metadata-0"), ["00000000000000000000.log"]);
-    // A manager places nothing by it either.
+    // The manager does not count it for placement either.
     assert_eq!(manager(&bench, 1).dirs().expect("dirs")[0].partitions, 0);
 }
 

@@ -111,7 +111,7 @@ fn a_handle_reaches_back_over_rolls_and_over_the_names_of_their_files() {
 
 #[test]
 fn iob_11_an_acknowledged_handle_is_kept_through_a_loss_of_power_wherever_its_segment_is() {
-    // The roll lies before the append, between it and the wait, or nowhere.
+    // Roll before the append, between the append and the wait, or never.
     for roll in 0..3 {
         for await_it in [false, true] {
             let disk = Arc::new(PowerLoss::new());
@@ -244,7 +244,7 @@ fn a_truncation_answers_those_it_cuts_and_no_others() {
     log.flush(false).expect("durable");
     assert_eq!(log.recovery_point().get(), 102);
     block_on(&mut told).expect("durable");
-    // What was promised was kept, whenever and however often somebody asks.
+    // A handle that succeeded keeps reporting success.
     log.truncate_to(Offset::new(100)).expect("cut");
     for _ in 0..2 {
         assert!(matches!((told.check(), untold.check()), (Some(Ok(())), Some(Ok(())))));
@@ -278,7 +278,7 @@ fn a_close_keeps_the_promise_and_an_abandoned_log_says_that_it_does_not() {
 
 #[test]
 fn a_sync_that_a_truncation_overtakes_tells_nothing_of_what_came_later() {
-    // A sync of the log's file is held until the log has been cut and has grown again.
+    // Block a sync until the log has been truncated and has grown again.
     let (begun, at_sync) = mpsc::channel();
     let (go_on, cut) = mpsc::channel();
     let cut = std::sync::Mutex::new(cut);
@@ -394,7 +394,7 @@ fn a_flush_that_is_due_runs_without_the_logs_mutex_and_serves_all() {
         go_on.send(()).expect("somebody waits");
     });
     assert_eq!(log.recovery_point().get(), 7);
-    // One of those that waited may have been the next leader before the last had asked.
+    // A waiter may have become the next flush leader before the last request arrived.
     assert!(syncs.load(Ordering::SeqCst) <= 3, "{syncs:?}");
 }
 

@@ -11,7 +11,7 @@ use kseg_log::{Isolation, Log, LogDir, LogDirOptions, OpenOptions, TimestampQuer
 use crate::backends;
 use crate::support::*;
 
-/// How many descriptors of this process lead below `dir`.
+/// Counts this process's open descriptors under `dir`.
 fn descriptors(dir: &Path) -> usize {
     let open = std::fs::read_dir("/proc/self/fd").expect("the process's descriptors");
     open.filter_map(|entry| std::fs::read_link(entry.ok()?.path()).ok())
@@ -120,7 +120,7 @@ fn iob_07_where_there_are_no_direct_writes_it_is_told_at_the_open_and_no_append_
         return println!("skipped: no tmpfs at /dev/shm");
     };
     for spec in ["std+direct", "uring+direct"] {
-        // Found out beforehand, or by the first file.
+        // Detected up front or when the first file is opened.
         let asked: BackendSpec = spec.parse().expect("a specification");
         let refused = asked.open_in(tmpfs.path()).expect_err("no direct writes");
         assert!(refused.unavailable().is_some(), "{spec}: {refused}");
@@ -270,7 +270,7 @@ impl Lived {
 
 #[test]
 fn whatever_call_fails_over_real_files_nothing_acknowledged_is_lost_and_nothing_leaks() {
-    // Every so many-th call meets one of the faults; with `KSEG_LIVES` all meet all of them.
+    // Inject one fault at every nth call, or every fault at every call with `KSEG_LIVES`.
     let all = std::env::var_os("KSEG_LIVES").is_some();
     backends::with(&["std", "std+direct", "uring", "uring+direct"], |spec, backend, dir| {
         for (first, (name, fault)) in (1..).zip(faults()) {
@@ -322,7 +322,7 @@ fn iob_10_a_full_disk_is_told_and_what_is_there_stays_readable() {
         let log = bench.open();
         let acknowledged = || acknowledged(&log);
         acknowledged().expect(spec);
-        // What is about epochs has been written. Whole blocks take more than what is appended.
+        // The epoch file is already written. Direct I/O needs extra space for whole blocks.
         faulty.set_space(Some(if spec.contains("direct") { 60_000 } else { 9_000 }));
         let mut count = 1;
         while acknowledged().is_ok() {

@@ -79,7 +79,7 @@ fn a_segment_that_could_not_be_renamed_is_not_removed_later() {
     }
     faulty.inject(Fault::on(Call::Rename).role("log"));
     log.truncate_to(Offset::new(8)).expect_err("a failed rename");
-    // Half done: the log takes nothing more, and nothing is removed behind its back.
+    // After a partial failure, the log rejects appends and no files are removed.
     assert!(log.append_as_leader(batch(1, 1, 100), LeaderEpoch::new(0), Origin::Client).is_err());
     bench.scheduler.advance(3_600_000);
     assert!(bench.size_of("00000000000000000010.log").is_some());
@@ -165,7 +165,7 @@ fn an_append_for_whose_index_entries_there_is_no_space_is_refused() {
     }
     // Both at the first, then the offset index once and the time index twice.
     assert!((4..=5).contains(&refusals), "{refusals}");
-    // The entry that ends the time index has its space as well.
+    // Space for the final time index entry is reserved too.
     faulty.inject(Fault::on(Call::Reserve).error(Fault::ENOSPC));
     log.close().expect("closed");
     faulty.clear();
@@ -184,7 +184,7 @@ fn indexes_take_what_they_need_where_there_is_no_more() {
     let mut refused = 0;
     for n in 1..1200 {
         let before = faulty.fired();
-        // The next request alone: for a page each, the second is granted.
+        // Only the next reservation fails. The single-page retry succeeds.
         faulty.inject(Fault::on(Call::Reserve).error(Fault::ENOSPC));
         lead(&log, 1, n, 100);
         refused += faulty.fired() - before;
@@ -196,7 +196,7 @@ fn indexes_take_what_they_need_where_there_is_no_more() {
     assert_eq!((spans(&log, 0).len(), log.load_report().is_quiet()), (1200, true));
 }
 
-/// As on a small disk of which the log file has taken all that was left.
+/// Simulates a small disk filled by the log file's preallocation.
 #[test]
 fn space_that_a_log_file_has_taken_ahead_is_given_back_for_index_entries() {
     let above = tempfile::tempdir().expect("a folder");
@@ -250,7 +250,7 @@ fn indexes_that_are_made_anew_take_their_space_first() {
         assert_eq!(contents(&bench, &name(0, "log")), before);
         let log = open(clean).expect("a log");
         assert_eq!(spans(&log, 0).len(), 20);
-        // No space is asked for where the batches that stay have their entries.
+        // No space is reserved if the remaining batches are already indexed.
         faulty.inject(Fault::on(Call::Reserve).error(Fault::ENOSPC));
         log.close().expect("closed");
         faulty.clear();

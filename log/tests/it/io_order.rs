@@ -15,7 +15,7 @@ fn memory() -> Arc<dyn Backend> {
     kseg_io_backends::open("memory").expect("memory is always there")
 }
 
-/// Holds back the first call of a kind that is made once it is armed, until it is let go.
+/// A gate that, once armed, blocks the first matching call until released.
 struct Gate {
     armed: Arc<AtomicBool>,
     reached: mpsc::Receiver<()>,
@@ -111,7 +111,7 @@ fn a_log_is_opened_while_another_one_recovers() {
         },
     );
     assert_eq!(end, Some(4));
-    // All who asked for the one that recovered got the same log.
+    // Every caller that requested the recovering partition got the same log.
     let opened = opened.into_inner().expect("logs");
     assert_eq!((opened.len(), opened[0].log_end_offset().get()), (4, 3));
     assert!(opened.iter().all(|log| Arc::ptr_eq(log, &opened[0])));
@@ -142,7 +142,7 @@ fn the_epoch_file_has_one_writer_at_a_time() {
     }
     log.update_high_watermark(Offset::new(EPOCHS.into()));
     std::thread::scope(|scope| {
-        // The log's mutex is held while a new epoch is written, and not while what is owed is.
+        // The log's mutex is held while writing a new epoch, but not during a deferred write.
         scope.spawn(|| {
             for epoch in EPOCHS..2 * EPOCHS {
                 log.assign_epoch(LeaderEpoch::new(epoch), Offset::new(epoch.into())).expect("noted");
@@ -236,7 +236,8 @@ fn iob_11_a_directory_is_synced_when_names_in_it_have_to_last() {
     assert_eq!(since()[..2], ["CreateDir /data/t-0", "SyncDir /data"]);
     lead(&log, 10, 1, 200);
     log.roll(None).expect("a roll");
-    // The flush that a roll schedules makes the new segment's name last; those behind it have nothing to add.
+    // The flush scheduled by a roll makes the new segment's name durable. Later flushes need no directory
+    // sync.
     assert_eq!(since().iter().filter(|c| *c == "SyncDir /data/t-0").count(), 1);
     lead(&log, 10, 1, 200);
     log.flush(false).expect("flushed");

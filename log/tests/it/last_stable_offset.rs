@@ -187,7 +187,7 @@ fn log_edge_113_and_294_four_producers_side_by_side() {
         for (high_watermark, unstable) in [(30, Some(8)), (75, Some(36)), (90, None)] {
             log.update_high_watermark(Offset::new(high_watermark));
             assert_eq!(log.first_unstable_offset().map(Offset::get), unstable);
-            // A read that may go no farther tells where that is.
+            // A read at the last stable offset reports its position.
             let fetch = log.read(log.last_stable_offset(), 1, Isolation::Committed, true).expect("a read");
             assert!(fetch.place.is_some() && fetch.is_empty());
         }
@@ -332,7 +332,7 @@ fn a_transaction_index_of_another_segment_is_made_anew_when_the_log_is_opened() 
         (contents(&bench, &name(19, "txnindex")), contents(&bench, &name(49, "txnindex"))),
         (low, high)
     );
-    // Bytes that are no entries, and entries that reach beyond the log.
+    // Invalid entries, and entries beyond the log end.
     for junk in [vec![1; 34], [vec![0; 2], vec![0x7f; 32]].concat()] {
         overwrite(&bench, &name(49, "txnindex"), &junk);
         assert_eq!(aborted(&bench.open()), TWO_ABORTED);

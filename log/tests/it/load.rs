@@ -384,7 +384,7 @@ fn log_edge_257_a_sealed_segment_without_its_index_after_a_crash() {
     assert_eq!(snapshots(&bench), [2, 4, 6, 8, 10]);
     remove(&bench, &name(2, "index"));
     let log = bench.open_unclean(9);
-    // Those that Kafka removes and makes again (4 at its end, 6 and 8 as the last two bases, 10) never go.
+    // Snapshots that Kafka deletes and recreates (4 at its end, 6 and 8 as the last two bases, 10) are kept.
     assert_eq!((snapshots(&bench), producers(&log)), (vec![2, 4, 6, 8, 10], vec![(1, 9, None)]));
     assert_eq!((log.load_report().rebuilt.clone(), bases(&log)), (vec![Offset::new(2)], vec![0, 2, 4, 6, 8]));
 }

@@ -1,4 +1,4 @@
-//! Several data directories: placing, failing, deleting, moving, and what is left for the next start.
+//! Multiple data directories: placement, failures, deletion, moves and restarts.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -92,7 +92,7 @@ fn log_edge_205_a_directory_that_cannot_be_made_is_out_of_service_and_the_others
     let status = three.dirs().expect("dirs");
     assert_eq!(status.iter().map(|dir| dir.offline.is_some()).collect::<Vec<_>>(), [false, true, false]);
     assert!(status[1].offline.as_ref().is_some_and(|cause| cause.contains("/disk1")), "{status:?}");
-    // A partition that is not found might lie there.
+    // A missing partition might be in the offline directory.
     let error = refused(three.get_or_create(&p(0)));
     assert_eq!((error.kafka_name(), error.to_string().contains("/disk1")), ("KafkaStorageException", true));
     // A path that no file system takes.
@@ -303,7 +303,7 @@ fn log_edge_214_a_deleted_partition_is_renamed_now_and_removed_later() {
     let renamed = |bench: &Bench| names(bench, "/disk0").into_iter().find(|n| n.ends_with("-delete"));
     let name = renamed(&bench).expect("the folder, renamed");
     assert!(name.starts_with("t-0.") && name.len() == "t-0.".len() + 32 + "-delete".len(), "{name}");
-    // Nothing is appended to what has been deleted; what is held can be read.
+    // A deleted log rejects writes, but data fetched earlier stays readable.
     assert_eq!(refused(log.flush(true).and(log.roll(None))).kafka_name(), "KafkaStorageException");
     assert_eq!(held.to_bytes().expect("bytes").len(), 100);
     bench.scheduler.advance(59_999);
@@ -397,7 +397,7 @@ fn log_edge_218_strays_are_set_aside() {
     lead(&dir.get_or_create(&TopicPartition::new("without-id", 0), None).expect("a log"), 1, 1, 100);
     assert!(dir.shutdown().expect("stopped").clean);
     let dir = LogDir::open(Path::new("/disk0"), options(&bench)).expect("open");
-    // What a broker asks of its metadata.
+    // Simulates a broker's metadata lookup.
     let is_stray = |partition: &TopicPartition, id| match partition.topic.as_str() {
         "elsewhere" => true,
         _ => id != Some(known.id),
@@ -711,7 +711,7 @@ fn a_topic_has_its_configuration_and_its_id_in_every_directory() {
     one.get_or_create(&TopicPartition::new("found", 0)).expect("a log");
     one.create_topic("made", 1, [("segment.ms", "7")]).expect("a topic");
     one.shutdown();
-    // Another disk comes.
+    // Add a disk.
     let two = manager(&bench, 2);
     two.alter_topic("found", &[("segment.ms", "8")], &[]).expect("changed");
     two.alter_topic("made", &[("segment.bytes", "2000000")], &[]).expect("changed");
@@ -749,7 +749,7 @@ fn a_move_keeps_the_end_of_a_log_that_ends_in_a_gap() {
     for n in 0..3 {
         lead(&log, 4, n, 200);
     }
-    // Inside a batch, which goes as a whole.
+    // Truncating inside a batch removes the whole batch.
     log.truncate_to(Offset::new(10)).expect("truncated");
     assert_eq!(log.log_end_offset().get(), 10);
     for n in 0.. {
@@ -873,7 +873,7 @@ fn a_directory_that_is_given_no_scheduler_does_its_periodic_work() {
     dir.shutdown().expect("stopped");
 }
 
-/// Each of two directories with a topic of this name of its own.
+/// Creates distinct topics with the same name in two directories.
 fn each_with_its_own(bench: &Bench) {
     for path in paths(2) {
         let dir = LogDir::open(&path, options(bench)).expect("open");
@@ -914,7 +914,7 @@ fn a_topic_of_which_directories_say_different_things_is_what_the_first_says() {
     let both = manager(&bench, 2);
     both.create_topic("t", 2, [("retention.ms", "1000")]).expect("a topic");
     both.shutdown();
-    // As a crash leaves it that came before the second directory was written.
+    // Simulates a crash before the second directory was written.
     let alone = |dir: &str, keys: &[(&str, &str)], partitions| {
         let dir = LogDir::open(Path::new(dir), options(&bench)).expect("open");
         dir.change_topic("t", keys.iter().copied(), [], partitions).expect("changed");

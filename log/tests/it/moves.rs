@@ -71,7 +71,7 @@ fn finish(manager: &LogManager, to: &str) -> Arc<Log> {
     moved
 }
 
-/// Directories, the first of which has a partition of ten records; of those at least so many bytes have been copied to the second.
+/// Creates a ten-record partition in the first directory and copies at least `bytes` of it to the second.
 fn half_moved(dirs: usize, bytes: usize) -> (Bench, LogManager) {
     let bench = Bench::new(&[]);
     let manager = manager(&bench, dirs);

@@ -9,7 +9,7 @@ fn first_and_last(info: &AppendInfo) -> (i64, i64) {
     (info.first_offset.expect("first").get(), info.last_offset.expect("last").get())
 }
 
-/// (first, last) offset of the batches that are remembered of the one producer.
+/// Returns the (first, last) offsets of the only producer's cached batches.
 fn remembered(log: &Log) -> Vec<(i64, i64)> {
     let state = log.state(false).expect("state");
     state.producers[0].batches.iter().map(|b| (b.first_offset().get(), b.last_offset().get())).collect()
@@ -98,7 +98,7 @@ fn log_edge_146_the_latest_snapshot_after_a_truncation() {
         }
         assert_eq!(snapshots(&bench), [2, 3]);
         log.truncate_to(Offset::new(to)).expect("truncated");
-        // None of those that were there is above the new end; the rebuilt state has one of its own.
+        // No old snapshot remains above the new end. The rebuilt state has its own snapshot.
         assert_eq!(snapshots(&bench), left, "{to}");
     }
 }

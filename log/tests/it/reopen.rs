@@ -104,7 +104,7 @@ fn what_lies_behind_damage_is_kept_aside_after_a_crash() {
     assert_eq!(kept, expected.map(|(n, l)| (n.to_string(), l)));
     let report = log.load_report().to_string();
     assert!(report.contains("position 400") && report.contains("checksum"), "{report}");
-    // The files that were kept are no reason for a complaint at the next start.
+    // The saved files cause no warning at the next start.
     log.close().expect("closed");
     assert!(bench.open().load_report().is_quiet());
 }
@@ -288,7 +288,7 @@ fn a_log_that_lost_what_was_durable_says_so() {
     assert!(log.load_report().to_string().contains("below offset 3"));
 }
 
-/// That the folder is refused to a second log, whatever path leads there, and what the error says.
+/// Checks that opening the folder a second time fails by any path, and checks the message.
 #[track_caller]
 fn check_refused(options: OpenOptions, path: &Path) {
     let error = Log::open(path, options).expect_err("the log is open already");
@@ -310,7 +310,7 @@ fn a_log_is_open_once_in_a_process() {
         for path in [bench.dir.clone(), beside.join("../t-0")] {
             check_refused(bench.options(), &path);
         }
-        // What was refused has left the log, and its claim, as they were.
+        // The failed open did not affect the log or its lock.
         lead(&log, 1, 1, 100);
         check_refused(bench.options(), &bench.dir);
         log.close().expect("closed");
@@ -321,11 +321,11 @@ fn a_log_is_open_once_in_a_process() {
         assert_eq!(bench.open().log_end_offset(), Offset::new(4));
         drop(other);
     }
-    // A world in memory is no part of another.
+    // In-memory backends have separate namespaces.
     let log = memory.open();
     let elsewhere = Bench::new(&[]).open();
     drop((log, elsewhere));
-    // Any two backends on files are of the same world, and a link leads to the folder it leads to.
+    // File backends share one namespace, and symlinks are resolved.
     let log = std.open();
     let link = above.path().join("link-0");
     std::os::unix::fs::symlink(&std.dir, &link).expect("a link");
@@ -358,7 +358,7 @@ fn a_log_of_a_data_directory_is_open_for_all_others_too() {
     let partition = TopicPartition::new("t", 0);
     let log = dir.get_or_create(&partition, None).expect("a log");
     check_refused(bench.options(), &bench.dir);
-    // The folder that was renamed for its deletion is not in the way of the next one of its name.
+    // A folder renamed for deletion does not block recreating the partition.
     assert!(dir.delete(&partition).expect("deleted"));
     let new = dir.get_or_create(&partition, None).expect("a log");
     check_refused(bench.options(), &bench.dir);

@@ -155,7 +155,7 @@ fn log_edge_147_and_148_time_removes_what_lies_below_the_high_watermark() {
 
 #[test]
 fn log_edge_149_the_start_offset_goes_before_the_time() {
-    // 1000 is the older of the two times; retention 900 and a clock 901 behind it.
+    // The older timestamp is 1000. Retention is 900 ms and the clock is 901 ms later.
     let bench = Bench::new(&[("retention.ms", "900")]);
     let log = bench.open();
     for (n, time) in [1100, 1000, 1100].into_iter().enumerate() {

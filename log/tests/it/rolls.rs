@@ -107,7 +107,7 @@ fn log_edge_123_an_empty_segment_whose_index_is_full_is_replaced() {
     let log = bench.open();
     lead(&log, 1, 1, 100);
     log.roll(None).expect("a roll");
-    // Nobody has opened the new segment's index yet: it is then taken for full, with room for nothing.
+    // The new segment's index is not open yet. An empty file has no capacity and counts as full.
     overwrite(&bench, &name(1, "index"), b"");
     assert_eq!(lead(&log, 1, 1, 100).first_offset, Some(Offset::new(1)));
     assert_eq!((bases(&log), bench.size_of(&name(1, "index"))), (vec![0, 1], Some(10_485_760)));

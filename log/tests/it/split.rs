@@ -1,4 +1,4 @@
-//! Segments whose offsets reach too far from their base are split when the log is opened.
+//! Segments with relative offset overflow are split when the log is opened.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -26,7 +26,7 @@ fn aborted(last: i64) -> AbortedTransaction {
     }
 }
 
-/// A partition with batches at these offsets in the segment at 0, and one in the segment behind it.
+/// Creates a partition with batches at these offsets in segment 0, and one batch in the next segment.
 fn compacted(bench: &Bench, offsets: &[i64]) {
     bench.open().close().expect("closed");
     let bytes: Vec<u8> = offsets.iter().flat_map(|&o| batch_at(o, 1, o, 100).to_vec()).collect();
@@ -54,7 +54,7 @@ fn batches(log: &Log) -> Vec<i64> {
 fn a_segment_that_reaches_too_far_is_split_where_its_batches_no_longer_fit() {
     for (offsets, expected) in [
         (vec![0, M, M + 1, M + 2], vec![0, M + 1, NEXT]),
-        // No batch fits the old base, which goes.
+        // No batch fits the old base offset, so that segment is removed.
         (vec![M + 5, M + 6], vec![M + 5, NEXT]),
         (vec![3, M + 3, M + 4], vec![0, M + 3, NEXT]),
     ] {

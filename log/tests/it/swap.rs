@@ -113,7 +113,7 @@ fn the_new_segment_is_read_in_the_place_of_the_old_ones() {
     bench.scheduler.advance(60_000);
     assert_eq!(leftovers(&bench), Vec::<String>::new());
     assert_eq!(held.to_bytes().expect("still there"), before);
-    // Snapshots of bases that are gone have gone.
+    // Snapshots at removed base offsets are deleted.
     let snapshots = bench.files().into_iter().filter(|(name, _)| name.ends_with(".snapshot")).count();
     assert_eq!(snapshots, 1, "{:?}", bench.files());
     log.close().expect("closed");
@@ -335,7 +335,7 @@ fn rename(bench: &Bench, from: &str, to: &str) {
     bench.backend.names().rename(&path(from), &path(to)).expect("a rename");
 }
 
-/// What Kafka leaves of a swap, without a list of ours.
+/// Files from an interrupted Kafka swap, which has no swap list.
 #[test]
 fn cleaner_edge_091_to_096_swaps_of_kafka_are_undone_or_finished_by_what_is_there() {
     let base = |n: i64, rest: &str| format!("{n:020}.{rest}");
@@ -390,7 +390,7 @@ fn a_list_that_says_nothing_is_removed() {
     }
 }
 
-/// A swap that stopped right after it had happened, of a new segment with the batches below `end`.
+/// Interrupts a swap just after it commits. The new segment has the batches below `end`.
 fn stopped_after_swap(end: i64) -> Bench {
     let faulty = Arc::new(Faulty::new(open("memory").expect("memory")));
     let bench = Bench::on(faulty.clone(), &[]);
@@ -423,7 +423,7 @@ fn cleaner_edge_177_and_178_old_segments_of_which_nothing_was_kept_do_not_come_b
 
 #[test]
 fn cleaner_edge_97_and_98_and_163_files_of_swaps_that_did_not_happen_do_no_harm() {
-    // Two new segments, of which one has its next name: neither counts.
+    // Only one of two new segments was renamed, so neither is used.
     let bench = Bench::new(&[]);
     let log = filled(&bench);
     let one = log.begin_replacement(Offset::ZERO).expect("one").finish(None).expect("finished");
@@ -438,7 +438,7 @@ fn cleaner_edge_97_and_98_and_163_files_of_swaps_that_did_not_happen_do_no_harm(
     assert_eq!((there(&log), leftovers(&bench)), (BEFORE.to_vec(), vec![]));
     log.close().expect("closed");
 
-    // A snapshot in the range of a swap that has happened goes.
+    // A snapshot within a committed swap's range is deleted.
     let bench = stopped_after_swap(2);
     let stale = std::path::Path::new(DIR).join(format!("{:020}.snapshot", 6));
     bench.backend.names().write(&stale, b"stale", false).expect("a file");
@@ -476,7 +476,7 @@ fn a_list_that_cannot_be_removed_does_no_harm_to_a_segment_of_an_old_base() {
     swap(&log).expect_err("the list is there");
     faulty.clear();
     assert_eq!(there(&log), AFTER);
-    // A segment that begins where an old one did would go with the next opening.
+    // A segment at an old base offset would be deleted at the next open.
     assert!(matches!(log.truncate_to(Offset::new(6)), Err(Error::Fenced { .. })));
     log.abandon();
     let log = bench.open_unclean(0);

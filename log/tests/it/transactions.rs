@@ -51,7 +51,7 @@ fn log_11_a_marker_of_an_empty_transaction_leaves_no_entry() {
     marker(&log, 2, false);
     log.update_high_watermark(log.log_end_offset());
     assert_eq!((aborted(&log), log.last_stable_offset().get()), (vec![(2, 1, 3, 4)], 4));
-    // After a crash the index is made anew from the markers.
+    // After a crash, the index is rebuilt from the markers.
     log.abandon();
     bench
         .backend
@@ -95,12 +95,12 @@ fn log_edge_114_an_aborted_transaction_over_two_segments_is_in_the_list() {
         [(7, 0)]
     );
     assert!(fetch.region.is_some());
-    // It lives with the marker.
+    // The index entry is in the marker's segment.
     assert!(bench.size_of("00000000000000000000.txnindex").is_none());
     assert_eq!(bench.size_of("00000000000000000003.txnindex"), Some(34));
 }
 
-/// A batch of producer 7, as it lies in a log.
+/// Returns a batch of producer 7 in its stored form.
 fn raw(base: i64, transactional: bool, control: bool) -> BytesMut {
     let mut builder = RecordBatchBuilder::new(BatchOptions {
         base_offset: Offset::new(base),
@@ -150,7 +150,7 @@ fn a_control_batch_of_a_producer_is_a_marker_without_the_transactional_flag_too(
     assert_eq!(kafka_name(other), "IllegalArgumentException");
     let other = log.append_as_leader(control(0, 7, ControlType::LeaderChange), epoch, Origin::Coordinator);
     assert_eq!((kafka_name(other), log.log_end_offset().get()), ("IllegalArgumentException", 2));
-    // Control batches of nobody are none of a transaction's.
+    // Control batches without a producer belong to no transaction.
     for (base, nobody) in [(2, -1), (3, -2)] {
         let kind = ControlType::SnapshotFooter;
         log.append_as_follower(control(base, nobody, kind).freeze(), epoch).expect("an append");
@@ -175,7 +175,7 @@ fn what_contradicts_its_producers_state_is_kept_and_reported() {
         bench.open().close().expect("closed");
         let path = std::path::Path::new(DIR).join("00000000000000000000.log");
         bench.backend.names().write(&path, &batches.concat(), false).expect("written");
-        // Without a snapshot a clean opening believes that there are no producers.
+        // Without a snapshot, a clean open assumes there are no producers.
         let unreadable = std::path::Path::new(DIR).join("00000000000000000002.snapshot");
         bench.backend.names().write(&unreadable, b"no snapshot", false).expect("written");
         let log = if clean { bench.open() } else { bench.open_unclean(0) };

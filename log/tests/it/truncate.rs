@@ -103,7 +103,7 @@ fn format_edge_127_a_directory_that_has_vanished_is_no_trouble_for_the_epochs() 
     };
     let log = kseg_log::Log::open_with_checkpoints(&dir, bench.options()).expect("a log");
     lead(&log, 3, 1, 100);
-    // Something in the way is a trouble.
+    // An obstructed path is reported as an error.
     let file = dir.join("leader-epoch-checkpoint");
     std::fs::remove_file(&file).expect("gone");
     std::fs::create_dir_all(file.join("in the way")).expect("made");
@@ -132,7 +132,7 @@ fn log_edge_99_a_full_truncation_leaves_one_empty_segment() {
     log.truncate_fully_and_start_at(Offset::new(10), None).expect("truncated");
     let deleted = bench.files().into_iter().filter(|(name, _)| name.ends_with(".log.deleted")).count();
     assert_eq!((deleted, bases(&log), log.log_end_offset().get()), (5, vec![10], 10));
-    // What the rolls have flushed lies above: the recovery point comes down to the end.
+    // The rolls flushed beyond the new end, so the recovery point is lowered to it.
     assert_eq!(log.recovery_point().get(), 10);
 }
 

@@ -1,4 +1,4 @@
-//! Verified transactions: the first batch brings the guard of its verification.
+//! Transaction verification: the first batch must carry its verification guard.
 
 use kseg_format::{LeaderEpoch, Offset, Origin, ProducerEpoch, ProducerId, Sequence};
 use kseg_log::{

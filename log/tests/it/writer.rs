@@ -168,7 +168,7 @@ fn a_record_that_is_too_large_takes_no_other_with_it() {
 
 #[test]
 fn batches_carry_on_the_latest_leader_epoch() {
-    // With gzip the log makes the batch anew, without it takes it as it was built.
+    // With gzip the log rebuilds the batch. Otherwise it stores the batch as built.
     for codec in ["producer", "gzip"] {
         let bench = Bench::new(&[("compression.type", codec)]);
         let log = Arc::new(bench.open());

@@ -138,7 +138,7 @@ fn log_edge_30_an_entry_that_goes_back_is_refused() {
         assert!(refused.to_string().contains(".txnindex"), "{refused}");
     }
     assert_eq!(segment.aborted().expect("read"), [entry(1, 5, 15, 16)]);
-    // Only what this value has added counts: whoever opens the file anew may add anything first.
+    // Only entries added through this instance are compared. After reopening, any first entry is accepted.
     reopen(backend, 0, config(4096, 1024)).append_aborted(&entry(2, 5, 10, 16)).expect("added");
 }
 
@@ -194,7 +194,7 @@ fn log_edge_33_truncation_goes_by_the_marker() {
         assert_eq!(segment.aborted().expect("read"), four()[..left], "{to}");
     }
     assert_eq!(len(&*backend, 0, FileKind::TxnIndex), Some(0));
-    // What was dropped may come again.
+    // A dropped entry can be added again.
     segment.append_aborted(&entry(9, 0, 3, 4)).expect("added");
 }
 

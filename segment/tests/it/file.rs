@@ -73,7 +73,7 @@ fn a_sealed_segment_that_nobody_uses_lets_go_of_its_files() {
     assert_eq!(position_of(&segment, 79), Some(79 * 69));
     assert_eq!((offset_entries(&segment), opened() - before), (entries, 1));
 
-    // Where a truncation makes it the last one again, it takes appends.
+    // The segment accepts appends if a truncation makes it active again.
     assert_eq!([idle(), idle(), segment.rest()], [false, true, true]);
     segment.activate().expect("active");
     assert!(!segment.rest());

@@ -70,7 +70,7 @@ fn log_edge_81_a_search_by_time_finds_the_first_record_that_reaches_it() {
             continue;
         }
         assert_eq!(offsets, [Some(5), Some(5), Some(6), None], "{magic:?}");
-        // Only batches of format 2 tell of a leader epoch.
+        // Only magic 2 batches have a leader epoch.
         assert_eq!(find(9).and_then(|f| f.leader_epoch).is_some(), magic == Magic::V2);
     }
 }
@@ -278,7 +278,7 @@ fn a_read_that_its_bound_leaves_nothing_of_says_that_the_batch_is_larger_than_wh
     assert_eq!(read(100, Some(100), false), (50, 0, false));
     assert_eq!(read(99, Some(100), true), (50, 0, false));
     assert_eq!(read(99, Some(200), false), (50, 99, true));
-    // Without a bound, or where nothing was asked for, only the place is told.
+    // Without a bound, or for a zero-length read, only the position is returned.
     assert_eq!(read(99, None, false), (50, 0, false));
     assert_eq!(read(0, Some(200), false), (50, 0, false));
 }

@@ -49,7 +49,7 @@ fn what_is_cut_is_kept_aside_byte_for_byte() {
     let kept = cut.kept.expect("kept");
     assert_eq!(kept.file_name().and_then(|n| n.to_str()), Some("00000000000000000000.log.cut"));
     assert_eq!(backend.names().read(&kept, 1 << 20).expect("read"), Some(log[400..].to_vec()));
-    // A second cut does not overwrite the first.
+    // A second `.cut` file does not overwrite the first.
     overwrite(&*backend, 0, FileKind::Log, &log[..450]);
     let again = reopen(backend, 0, config(4096, 1024)).recover(&mut |_, _| {}).expect("a recovery");
     let cut = again.cut.expect("a cut");
