@@ -419,7 +419,7 @@ fn two_signals_at_once_still_report_the_finished_scenarios() {
     let mut printed = BufReader::new(child.stdout.take().unwrap()).lines().map(Result::unwrap);
     assert!(printed.any(|line| line.contains("results equal")));
     // Different signals, because the kernel merges pending signals of one kind.
-    for signal in [Signal::INT, Signal::TERM] {
+    for signal in [Signal::STOP, Signal::INT, Signal::TERM, Signal::CONT] {
         kill_process(Pid::from_child(&child), signal).unwrap();
     }
     assert!(matches!(child.wait().unwrap().code(), Some(130 | 143)));

@@ -7,7 +7,7 @@ use kseg_format::{PartitionMetadata, TopicPartition, Uuid};
 use kseg_io_backends::{Backend, Kind};
 
 use super::resolved::{Layer, Settings, pairs};
-use super::saved::{BrokerState, CONFIG_FILE, Entry, SavedConfig};
+use super::saved::{BrokerState, CONFIG_FILE, Entry, SavedConfig, protective_settings};
 use super::sources::{BrokerSources, has_broker_files};
 use super::{ConfigOrigin, ConfigSources, LogConfig, ResolvedConfig};
 use crate::config::topics_file::{TOPICS, Topic, Topics};
@@ -165,7 +165,15 @@ impl ConfigResolver {
         let server = self.broker.static_defaults.as_ref();
         let kafka = LogConfig::default().settings();
         let own = self.topic_settings(topic, broker);
-        let partition = partition.map(|entry| entry.settings(kafka.clone(), broker));
+        let partition = partition.map(|entry| {
+            let mut base = kafka.clone();
+            if local {
+                // A value left at Kafka's default must not shorten the topic's retention.
+                let protective = protective_settings(self.resolve(topic, None, None).effective());
+                base.retain(|key, _| !protective.contains_key(key));
+            }
+            entry.settings(base, broker)
+        });
         let sources = [
             (Some(&kafka), ConfigOrigin::Default, local || (defaults_known && server.is_some())),
             (server, ConfigOrigin::ServerProperties, defaults_known),

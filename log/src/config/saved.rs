@@ -137,14 +137,23 @@ impl SavedConfig {
     /// Records the defaults that protect data. A shorter retention is not saved, because it would keep deleting
     /// after the caller stopped passing it.
     pub(super) fn set_defaults(&mut self, config: &LogConfig) {
-        let kafka = LogConfig::default();
-        self.defaults = config.non_default_settings();
-        self.defaults.retain(|key, _| match key.as_str() {
-            POLICY => !config.cleanup_policy.delete,
-            "retention.ms" => config.retention_age_ms_max().is_none_or(|ms| ms > kafka.retention_ms),
-            "delete.retention.ms" => config.delete_retention_ms > kafka.delete_retention_ms,
-            "min.compaction.lag.ms" => true,
-            _ => false,
-        });
+        let mut config = config.clone();
+        // Compaction removes records too, so only the absence of retention is saved.
+        config.cleanup_policy.compact = false;
+        self.defaults = protective_settings(&config);
     }
+}
+
+/// Returns the settings of `config` that keep data longer than Kafka's defaults.
+pub(super) fn protective_settings(config: &LogConfig) -> Settings {
+    let kafka = LogConfig::default();
+    let mut settings = config.non_default_settings();
+    settings.retain(|key, _| match key.as_str() {
+        POLICY => !config.cleanup_policy.delete,
+        "retention.ms" => config.retention_age_ms_max().is_none_or(|ms| ms > kafka.retention_ms),
+        "delete.retention.ms" => config.delete_retention_ms > kafka.delete_retention_ms,
+        "min.compaction.lag.ms" => true,
+        _ => false,
+    });
+    settings
 }

@@ -30,7 +30,8 @@ impl LogDir {
     ///
     /// A `config` is applied even if the log is already open. It is saved, so it also applies after a restart, until it is
     /// replaced, the same keys are altered for the topic, or [`clear_saved_config`](Self::clear_saved_config) is called.
-    /// For a broker's topic, cleanup settings left at Kafka's defaults are ignored. `None` changes nothing. Waits as
+    /// A cleanup setting left at Kafka's default is ignored for a broker's topic, and if the topic keeps data longer.
+    /// `None` changes nothing. Waits as
     /// [`get`](Self::get) does. The folder's name is durable on return.
     ///
     /// # Errors
@@ -163,7 +164,7 @@ impl DirInner {
         };
         let log = self.open_at(&self.folder(partition), options)?;
         if let Some(high_watermark) = high_watermark {
-            log.update_high_watermark(high_watermark);
+            log.advance_high_watermark(high_watermark);
         }
         Ok(log)
     }

@@ -8,7 +8,7 @@ use tracing::info;
 
 use crate::error::Result;
 use crate::partition::{Inner, Writer};
-use crate::runtime::scheduler::Task;
+use crate::runtime::scheduler::{EXPIRE_PRODUCERS, Task};
 use crate::sync::Ordering;
 
 /// Tasks to submit to the scheduler after the writer lock is released.
@@ -114,6 +114,6 @@ impl Inner {
             log.expire_producers_every(interval_ms);
         };
         // `ManualScheduler` runs a task with no delay inline, which would recurse forever.
-        self.scheduler.schedule("expire-producers", interval_ms.max(1), Box::new(task));
+        self.scheduler.schedule(EXPIRE_PRODUCERS, interval_ms.max(1), Box::new(task));
     }
 }

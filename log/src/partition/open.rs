@@ -63,7 +63,7 @@ pub struct OpenOptions {
     /// The time source. Default: the system clock.
     pub clock: Arc<dyn Clock>,
     /// The scheduler for background work. The default has no thread: immediate tasks run in the call that causes them.
-    /// Delayed tasks, such as removing deleted files, run at the first roll or deletion after they are due.
+    /// Deleted files are removed at the first roll or deletion after their delay. Idle producers do not expire.
     pub scheduler: Arc<dyn Scheduler>,
     /// How long an idle producer is remembered, in milliseconds (`producer.id.expiration.ms`). Default: 86400000, a day.
     pub producer_expiration_ms: i64,

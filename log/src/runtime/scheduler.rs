@@ -197,6 +197,8 @@ impl Scheduler for ManualScheduler {
     }
 }
 
+pub(crate) const EXPIRE_PRODUCERS: &str = "expire-producers";
+
 /// The default scheduler of a lone log. It has no thread, so a delayed task runs when another is scheduled after its due time.
 #[derive(Debug)]
 pub(crate) struct LazyScheduler {
@@ -215,6 +217,10 @@ impl LazyScheduler {
 
 impl Scheduler for LazyScheduler {
     fn schedule(&self, name: &'static str, delay_ms: u64, task: Task) {
+        // That task locks its log, and an observer of that log may be the caller.
+        if name == EXPIRE_PRODUCERS {
+            return;
+        }
         let now_ms = i64::try_from(self.started.elapsed().as_millis()).unwrap_or(i64::MAX);
         self.tasks.clock.set(now_ms);
         self.tasks.schedule(name, delay_ms, task);

@@ -6,7 +6,10 @@ use std::sync::Arc;
 use bytes::BytesMut;
 use kseg_format::{Batches, LeaderEpoch, Offset, Origin};
 use kseg_io_backends::{Backend, Loss, PowerLoss};
-use kseg_log::{BatchWriter, Error, Log, LogDir, OpenOptions, TransactionVersion, WriterOptions};
+use kseg_log::{
+    BatchWriter, Error, Log, LogDir, LogDirOptions, OpenOptions, TopicPartition, TransactionVersion,
+    WriterOptions,
+};
 
 use crate::support::*;
 
@@ -229,4 +232,32 @@ fn the_default_scheduler_frees_the_space_of_deleted_segments() {
     lead(&log, 1, 1, 100);
     log.roll(None).unwrap();
     assert_eq!(bench.files().iter().find(|(name, _)| name.ends_with(".deleted")), None);
+}
+
+#[test]
+fn a_directory_keeps_what_a_lone_log_committed() {
+    let (bench, partition) = (Bench::new(&[]), TopicPartition::new("t", 0));
+    let open_dir = || LogDir::open(bench.dir.parent().unwrap(), options(&bench)).unwrap();
+    let dir = open_dir();
+    lead(&dir.get_or_create(&partition, None).unwrap(), 2, 1, 100);
+    dir.shutdown().unwrap();
+    let log = open(&bench);
+    log.advance_high_watermark(log.log_end_offset());
+    log.close().unwrap();
+    assert_eq!(open_dir().get_or_create(&partition, None).unwrap().high_watermark().get(), 2);
+}
+
+#[test]
+fn configuration_for_one_purpose_does_not_enable_cleanup_elsewhere() {
+    let bench = Bench::new(&[]);
+    let open_dir = |pairs: &[(&str, &str)]| {
+        LogDir::open(bench.dir.parent().unwrap(), LogDirOptions { config: config(pairs), ..options(&bench) })
+            .unwrap()
+    };
+    open_dir(&[("cleanup.policy", "compact")]).shutdown().unwrap();
+    let dir = open_dir(&[]);
+    dir.create_topic("t", 1, [("retention.ms", "-1")]).unwrap();
+    let log = dir.get_or_create(&TopicPartition::new("t", 0), Some(config(&[("segment.ms", "5")]))).unwrap();
+    let config = log.config();
+    assert_eq!((config.segment_ms, config.retention_ms, config.cleanup_policy.compact), (5, -1, false));
 }
