@@ -194,19 +194,13 @@ fn compare_with_kafka(context: &Context) -> Outcome {
 }
 
 /// Runs the smallest benchmark configuration, the cleaner's memory test, and each criterion benchmark once.
-fn bench(context: &Context) -> Outcome {
+fn bench(_: &Context) -> Outcome {
     let mut tiny = shell::cargo(["run", "--release", "-p", "kseg-bench", "--"]);
     shell::run(tiny.args(["--tiny", "--full", "--out", "target/bench-tiny"]))?;
     let mut keys = shell::cargo(["test", "--release", "-p", "kseg-cleaner", "--test", "memory"]);
     shell::run(keys.env("KSEG_UNIQUE", "512/8"))?;
-    for package in context.workspace.packages.iter().filter(|p| !p.benches.is_empty()) {
-        let mut cargo = shell::cargo(["bench", "-p", &package.name]);
-        for bench in &package.benches {
-            cargo.args(["--bench", bench]);
-        }
-        shell::run(cargo.args(["--", "--test"]))?;
-    }
-    Ok(())
+    // The test profile reuses the build of the tests.
+    shell::run(&mut shell::cargo(["test", "--workspace", "--bench", "*"]))
 }
 
 /// Packages every published crate. Only the nightly run builds the packages.

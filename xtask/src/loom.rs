@@ -29,24 +29,20 @@ pub(crate) fn models(
     filter: Option<&str>,
 ) -> Outcome {
     let named = |name: &str| only.is_none_or(|o| name == o || name.strip_prefix("kseg-") == Some(o));
-    let mut found = false;
-    for package in workspace.packages.iter().filter(|p| named(&p.name)) {
-        if !package.folder.join("tests/loom.rs").exists() {
-            continue;
-        }
-        found = true;
+    let packages =
+        workspace.packages.iter().filter(|p| named(&p.name) && p.folder.join("tests/loom.rs").exists());
+    let packages: Vec<&str> = packages.flat_map(|package| ["-p", &package.name]).collect();
+    if !packages.is_empty() {
         let mut target = workspace.target.clone().into_os_string();
         target.push("-loom");
-        let mut cargo = shell::cargo(["test", "--release", "--test", "loom", "-p"]);
-        cargo.arg(&package.name).arg("--").args(filter);
+        // One invocation compiles the dependencies once.
+        let mut cargo = shell::cargo(["test", "--release", "--no-fail-fast", "--test", "loom"]);
+        cargo.args(packages).arg("--").args(filter);
         cargo.env("RUSTFLAGS", "--cfg loom").env("CARGO_TARGET_DIR", target);
         cargo.env("LOOM_MAX_PREEMPTIONS", preemptions.to_string());
         // Each binary runs once, so link-time optimization would cost more time than it saves.
         cargo.env("CARGO_PROFILE_RELEASE_LTO", "off").env("CARGO_PROFILE_RELEASE_DEBUG_ASSERTIONS", "true");
-        shell::run(&mut cargo)?;
-    }
-    if found {
-        Ok(())
+        shell::run(&mut cargo)
     } else {
         Err(format!("no package {}with tests/loom.rs", only.map(|o| format!("{o} ")).unwrap_or_default()))
     }

@@ -22,7 +22,6 @@ pub(crate) struct Package {
     pub(crate) folder: PathBuf,
     pub(crate) publish: bool,
     pub(crate) features: Vec<String>,
-    pub(crate) benches: Vec<String>,
     pub(crate) docs_rs: bool,
     pub(crate) dependencies: Vec<Dependency>,
 }
@@ -61,16 +60,11 @@ pub(crate) fn load() -> Result<Workspace, String> {
 }
 
 fn package(json: &Value) -> Package {
-    let targets = |kind: &str| {
-        let of_kind = |t: &&Value| list(&t["kind"]).iter().any(|k| k == kind);
-        list(&json["targets"]).iter().filter(of_kind).map(|t| word(&t["name"])).collect()
-    };
     Package {
         name: word(&json["name"]),
         folder: Path::new(&word(&json["manifest_path"])).parent().map(Path::to_path_buf).unwrap_or_default(),
         publish: json["publish"].is_null(),
         features: json["features"].as_object().map(|f| f.keys().cloned().collect()).unwrap_or_default(),
-        benches: targets("bench"),
         docs_rs: json["metadata"]["docs"]["rs"].is_object(),
         dependencies: list(&json["dependencies"]).iter().map(dependency).collect(),
     }
