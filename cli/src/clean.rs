@@ -94,6 +94,7 @@ enum Action {
 #[derive(Debug, Args)]
 struct Common {
     /// The data directory
+    #[arg(value_name = "DATA")]
     dir: PathBuf,
     /// Partitions to process, as TOPIC-PARTITION; all by default
     partitions: Vec<String>,

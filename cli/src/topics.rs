@@ -1,11 +1,12 @@
 //! `kseg topics`: the topics of a data directory and their configuration.
 
 use std::fmt;
-use std::io::{ErrorKind, Write as _};
+use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
-use kseg_format::{MetaProperties, Uuid};
+use kseg_format::Uuid;
+use kseg_io_backends::StdBackend;
 use kseg_log::{
     ConfigOrigin, ConfigResolver, ConfigSources, LogConfig, LogDir, LogDirOptions, ResolvedConfig, Topic,
     TopicSurvey,
@@ -24,7 +25,7 @@ use crate::stderr::errln;
 /// (--metadata-dir) and --server-properties; any other value is shown as unknown, or as null in JSON.
 ///
 /// `list` and `describe` change nothing, take no lock, and work while a broker is running. The other actions
-/// lock the directory. In a broker's directory (one with meta.properties) they require --write, because they
+/// lock the directory. In a broker's directory they require --write, because they
 /// do not update the broker's metadata log.
 ///
 /// Exit codes: 0 success, 1 failure (readable topics are still printed), 2 usage error.
@@ -51,6 +52,7 @@ enum Action {
     /// Creates a topic and its partition folders
     Create {
         /// The data directory; created if missing
+        #[arg(value_name = "DATA")]
         dir: PathBuf,
         /// The topic's name
         topic: String,
@@ -67,6 +69,7 @@ enum Action {
     /// Prints the topics' names
     List {
         /// The data directory
+        #[arg(value_name = "DATA")]
         dir: PathBuf,
         /// Print JSON lines
         #[arg(long)]
@@ -75,6 +78,7 @@ enum Action {
     /// Prints a topic's partition count, id and configuration
     Describe {
         /// The data directory
+        #[arg(value_name = "DATA")]
         dir: PathBuf,
         /// The topic's name; all topics by default
         topic: Option<String>,
@@ -88,6 +92,7 @@ enum Action {
     /// Changes a topic's configuration or adds partitions
     Alter {
         /// The data directory
+        #[arg(value_name = "DATA")]
         dir: PathBuf,
         /// The topic's name
         topic: String,
@@ -107,6 +112,7 @@ enum Action {
     /// Deletes a topic and the folders of its partitions
     Delete {
         /// The data directory
+        #[arg(value_name = "DATA")]
         dir: PathBuf,
         /// The topic's name
         topic: String,
@@ -160,19 +166,16 @@ pub(crate) fn run(args: &TopicsArgs) -> Result<bool> {
 
 /// Refuses `action` in a broker's directory unless `--write` was given.
 fn allowed(action: &str, dir: &Path, write: bool) -> Result<()> {
-    let broker = dir.join(MetaProperties::FILE_NAME);
-    if write {
+    // Opening the directory reports an invalid path.
+    if write
+        || !dir.is_dir()
+        || !ConfigResolver::read(&StdBackend::new(), dir, &ConfigSources::default())?.is_broker_dir()
+    {
         return Ok(());
     }
-    match std::fs::metadata(&broker) {
-        Ok(_) => {}
-        // Opening the directory reports an invalid path.
-        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => return Ok(()),
-        Err(error) => return Err(Error::io(&broker, "stat", error)),
-    }
     Err(Error::Usage(format!(
-        "topics {action} would change a broker's directory ({} exists) without updating its metadata log; pass --write to proceed",
-        broker.display()
+        "topics {action} would change a broker's directory ({}) without updating its metadata log; pass --write to proceed",
+        dir.display()
     )))
 }
 

@@ -336,13 +336,13 @@ fn summary(taken: Range<Offset>, kept: Offset, durable: Offset, totals: &Totals,
     let (appended, lines) = (kept - first, totals.lines());
     let mut text = if kept < next {
         let lost = format!("lost {} records, offsets {kept}..{}", next - kept, next - 1);
-        format!("appended {appended} records of {lines} lines, {offsets}; {lost}, when the log was closed")
+        format!("appended {appended} records from {lines} lines, {offsets}; {lost}, when the log was closed")
     } else {
         let seconds = time.as_secs_f64();
         let bytes = totals.appended_bytes();
         let rate = bytes as f64 / 1e6 / seconds.max(1e-9);
         format!(
-            "appended {appended} records of {lines} lines, {bytes} bytes, {offsets}, in {seconds:.3} s ({rate:.1} MB/s)"
+            "appended {appended} records from {lines} lines, {bytes} bytes, {offsets}, in {seconds:.3} s ({rate:.1} MB/s)"
         )
     };
     if durable < kept {

@@ -282,7 +282,7 @@ fn a_refused_line_is_named_and_not_counted_as_appended() {
     let output = kseg_in(dir.path(), &args, input.as_bytes());
     let told = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(1), "{told}");
-    assert!(told.contains("appended 2 records of 3 lines, 34 bytes, offsets 0..1"), "{told}");
+    assert!(told.contains("appended 2 records from 3 lines, 34 bytes, offsets 0..1"), "{told}");
     assert!(told.contains("; refused 1 lines, 7 bytes"), "{told}");
     assert!(told.contains("standard input: at line 3: "), "{told}");
     assert_eq!(good(dir.path(), &["cat", "t-0"], b""), b"one\ntwo\n");

@@ -146,3 +146,18 @@ fn the_metadata_log_is_never_changed() {
     f.run("append d/__cluster_metadata-0 --force", "x\n", 1);
     assert!(all(&log) == before);
 }
+
+#[test]
+fn deleting_a_topic_needs_write_for_any_sign_of_a_broker() {
+    let f = Fixture::new();
+    f.fill("t-0", 30);
+    f.write("d/bootstrap.checkpoint", "");
+    let output = std::process::Command::new(env!("CARGO_BIN_EXE_kseg"))
+        .args(["topics", "delete"])
+        .arg(f.path("d"))
+        .arg("t")
+        .output()
+        .expect("run");
+    assert!(String::from_utf8_lossy(&output.stderr).contains("--write"), "{output:?}");
+    assert_eq!(f.count("t-0"), 30);
+}

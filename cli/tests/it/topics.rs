@@ -137,10 +137,7 @@ fn a_brokers_directory_is_changed_only_where_that_was_said() {
         &["topics", "delete", "data", "t"],
     ] {
         let told = bad(dir.path(), args, 2);
-        assert!(
-            told.contains("data/meta.properties exists) without updating its metadata log; pass --write"),
-            "{told}"
-        );
+        assert!(told.contains("data) without updating its metadata log; pass --write"), "{told}");
         assert!(all(dir.path()) == before, "{args:?}");
     }
     for args in [
