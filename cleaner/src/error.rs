@@ -134,10 +134,10 @@ impl fmt::Display for Error {
             Error::Segment(source) => source.fmt(f),
             Error::Io(source) => source.fmt(f),
             Error::Corrupt { path, position, source } => {
-                write!(f, "{}: at position {position}: {source}", path.display())
+                write!(f, "{}: corrupt batch at position {position}: {source}", path.display())
             }
             Error::Rebuild { path, position, source } => {
-                write!(f, "{}: at position {position}: {source}", path.display())
+                write!(f, "{}: cannot rebuild the batch at position {position}: {source}", path.display())
             }
             Error::Aborted { partition } => write!(f, "{partition}: cleaning was aborted"),
             Error::ShuttingDown => f.write_str("the cleaner is shutting down"),

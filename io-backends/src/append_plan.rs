@@ -43,8 +43,8 @@ pub struct AppendPlan {
     pub tail: u32,
     /// The size below which an append is written on the calling thread before it returns, or 0 for never.
     ///
-    /// If several such appends occur between two flushes, later ones are buffered and the flush writes them
-    /// together.
+    /// After a flush that covers two or more such appends, further ones are buffered and the next flush
+    /// writes them together.
     pub at_once: u32,
     /// The size below which a flush of an aligned file uses an unaligned write, or 0 to always pad to whole
     /// blocks.

@@ -36,7 +36,9 @@ pub(crate) fn overview(run: &Run, max_backends: usize) -> Vec<Table> {
         if run.measured().any(|scenario| !matches!(Verdict::of(run, scenario), Verdict::Unranked)) {
             last.notes.push(format!("{UNBEATEN} Not beaten round by round (paired 95 % interval). A winner beats all other backends."));
         }
-        last.notes.push("bare loop: the fastest way found to do the same I/O without a log.".into());
+        last.notes.push(
+            "bare loop: the fastest reference without a log, over all I/O modes of the workload.".into(),
+        );
         if run.measured().flat_map(Scenario::backends).any(|backend| backend.label.ends_with(ZEROED)) {
             last.notes.push(format!(
                 "{ZEROED}: writes zeros 1 MiB ahead, so that a sync has no file metadata to update."
