@@ -233,7 +233,10 @@ mod tests {
         let mut check = KeyCheck::new(&log);
         assert!(check.matches(b"7", Offset::new(7)).unwrap());
         let message = check.matches(b"7", Offset::new(107)).unwrap_err().to_string();
-        assert!(message.starts_with(&format!("{}: at position {at}: ", path.display())), "{message}");
+        assert!(
+            message.starts_with(&format!("{}: corrupt batch at position {at}: ", path.display())),
+            "{message}"
+        );
     }
 
     #[test]
