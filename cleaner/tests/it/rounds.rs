@@ -725,7 +725,7 @@ fn a_batch_whose_offsets_cannot_be_where_it_is_ends_the_round_and_changes_nothin
                 let before = fixture.files();
                 let error = fixture.round(first, NOW).unwrap_err().to_string();
                 assert!(
-                    error.contains(&format!("00000000000000000000.log: at position {at}: ")),
+                    error.contains(&format!("00000000000000000000.log: corrupt batch at position {at}: ")),
                     "{n}: {error}"
                 );
                 assert!(error.contains(expected), "{n}: {error}");
