@@ -1,9 +1,9 @@
-//! Records the compiler version and commit for the reports.
+//! Records the compiler version and commit for the reports. The build script of `rivals/logs` also calls it.
 
 use std::path::Path;
 use std::process::Command;
 
-fn main() {
+pub(crate) fn main() {
     println!("cargo:rerun-if-changed=build.rs");
     // An edit in any measured crate changes the uncommitted-changes note.
     rerun_if_changed("src");
@@ -24,8 +24,8 @@ fn main() {
 }
 
 fn rerun_if_changed(path: &str) {
-    if Path::new(path).exists() {
-        println!("cargo:rerun-if-changed={path}");
+    if let Ok(path) = Path::new(path).canonicalize() {
+        println!("cargo:rerun-if-changed={}", path.display());
     }
 }
 

@@ -1,0 +1,91 @@
+//! Hand-written loops over the segment files with kseg-format. They skip the log's locks, index and filters.
+
+use std::fs::{self, File};
+use std::os::unix::fs::FileExt;
+use std::path::PathBuf;
+
+use kseg_format::Batches;
+use kseg_io_backends::OpenHow;
+
+use super::{Candidate, Entry, Job, Visit, Work, store};
+use crate::Result;
+use crate::error::expect;
+use crate::rows::Workload;
+
+pub(super) fn entries(workload: Workload) -> Vec<Entry> {
+    let entry = |name, about, buffer: Option<usize>| {
+        Entry::new(name, about, move |job| store::fill(job).and_then(|()| Loop::new(job, buffer)))
+    };
+    match workload {
+        Workload::Scan => vec![
+            entry("loop-256k", "`pread` into a reused 256 KiB buffer", Some(256 << 10)),
+            entry("loop-1m", "`pread` into a reused 1 MiB buffer", Some(1 << 20)),
+            entry("loop-mmap", "one mapping per segment and pass", None),
+        ],
+        _ => Vec::new(),
+    }
+}
+
+/// Reads the files that a kseg candidate wrote.
+pub(super) fn read_files(job: &Job, visit: Visit<'_>) -> Result<()> {
+    Loop::new(job, Some(1 << 20))?.read(visit)
+}
+
+struct Loop {
+    segments: Vec<PathBuf>,
+    /// The read buffer, or `None` to map the files.
+    buffer: Option<Vec<u8>>,
+}
+
+impl Loop {
+    fn new(job: &Job, buffer: Option<usize>) -> Result<Loop> {
+        let paths = fs::read_dir(job.dir.join(store::PARTITION))?.map(|entry| Ok(entry?.path()));
+        let mut segments = paths.collect::<Result<Vec<_>>>()?;
+        segments.retain(|path| path.extension().is_some_and(|extension| extension == "log"));
+        segments.sort();
+        Ok(Loop { segments, buffer: buffer.map(|len| vec![0; len]) })
+    }
+
+    fn read(&mut self, mut visit: impl FnMut(u64, &[u8])) -> Result<()> {
+        for path in &self.segments {
+            let (len, mut position) = (fs::metadata(path)?.len(), 0);
+            if let Some(buffer) = &mut self.buffer {
+                let (file, mut filled) = (File::open(path)?, 0);
+                while let read @ 1.. = file.read_at(&mut buffer[filled..], position + filled as u64)? {
+                    filled += read;
+                    let used = decode(&buffer[..filled], &mut visit)?;
+                    buffer.copy_within(used..filled, 0);
+                    filled -= used;
+                    position += used as u64;
+                }
+            } else {
+                let file = kseg_io_backends::open("std")?.open(path, OpenHow::Read)?;
+                position = decode(&file.map_bytes(0..len)?, &mut visit)? as u64;
+            }
+            expect("the bytes decoded from a segment", len, position)?;
+        }
+        Ok(())
+    }
+}
+
+/// Verifies and visits the whole batches in `bytes`, and returns their size.
+fn decode(bytes: &[u8], visit: &mut impl FnMut(u64, &[u8])) -> Result<usize> {
+    let (mut batches, mut scratch) = (Batches::new(bytes), Vec::new());
+    for batch in batches.by_ref() {
+        for record in batch?.verify()?.records(&mut scratch, 1 << 20)? {
+            let record = record?;
+            visit(record.offset().get() as u64, record.value().unwrap_or_default());
+        }
+    }
+    Ok(batches.position())
+}
+
+impl Candidate for Loop {
+    fn run(&mut self, job: &Job) -> Result<Work> {
+        job.scan(|sum| self.read(|offset, value| *sum += offset + value.len() as u64))
+    }
+
+    fn read_back(mut self: Box<Self>, _: &Job, visit: Visit<'_>) -> Result<()> {
+        self.read(visit)
+    }
+}
