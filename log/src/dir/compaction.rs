@@ -4,7 +4,7 @@ use std::fmt::Debug;
 use std::path::Path;
 use std::sync::Arc;
 
-use kseg_format::{Offset, TopicPartition};
+use kseg_format::{Offset, Timestamp, TopicPartition};
 use tracing::warn;
 
 use super::{DirInner, LogDir};
@@ -102,6 +102,17 @@ impl LogDir {
             })
         });
         dir.background_errors.note("attach-cleaner", attached);
+    }
+}
+
+impl Log {
+    /// Returns the timestamp of the first batch in the active segment, which compaction cannot reach until the
+    /// log rolls. Returns `None` if the segment is empty.
+    ///
+    /// # Errors
+    /// [`Error::Segment`](crate::Error::Segment) if the batch cannot be read.
+    pub fn active_first_timestamp(&self) -> Result<Option<Timestamp>> {
+        self.inner.active()?.first_batch_timestamp().map_err(|error| self.inner.wrap(error))
     }
 }
 

@@ -1,0 +1,179 @@
+//! Store options and opening.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use kseg_io_backends::Kind;
+use kseg_log::{
+    ConfigOrigin, ConfigResolver, ConfigSources, DirContents, LogConfig, LogDir, LogDirOptions, ManualClock,
+    ManualScheduler, Scheduler, ThreadScheduler, parse_dir_name,
+};
+
+use crate::catalog::Catalog;
+use crate::config::{base_config, millis};
+use crate::maintenance::Maintenance;
+use crate::positions::Positions;
+use crate::queue::Limits;
+use crate::store::Shared;
+use crate::sync::Mutex;
+use crate::{Backend, Error, ReadOnlyStore, Result, Store, recovery};
+
+/// Options for opening a [`Store`]. Unlike topic settings, they are not persisted.
+#[derive(Clone, Debug)]
+#[must_use]
+pub struct StoreBuilder {
+    backend: BackendChoice,
+    limits: Limits,
+    maintenance_interval: Duration,
+}
+
+#[derive(Clone, Debug)]
+enum BackendChoice {
+    Named(String),
+    Custom(Arc<dyn Backend>),
+}
+
+impl Default for StoreBuilder {
+    fn default() -> Self {
+        StoreBuilder {
+            backend: BackendChoice::Named("std".to_owned()),
+            limits: Limits::default(),
+            maintenance_interval: Duration::from_secs(10),
+        }
+    }
+}
+
+impl StoreBuilder {
+    /// Selects the I/O backend, such as `uring`, `uring+direct` or `memory`. Default: `std`.
+    pub fn backend(mut self, spec: &str) -> Self {
+        self.backend = BackendChoice::Named(spec.to_owned());
+        self
+    }
+
+    /// Uses an existing backend, such as one that injects faults.
+    pub fn custom_backend(mut self, backend: Arc<dyn Backend>) -> Self {
+        self.backend = BackendChoice::Custom(backend);
+        self
+    }
+
+    /// Sets the size in bytes up to which records are combined into one batch. Default: 64 KiB.
+    pub fn batch_size(mut self, bytes: usize) -> Self {
+        self.limits.batch_bytes = bytes;
+        self
+    }
+
+    /// Sets the number of queued bytes per partition above which appends wait. Default: 1 MiB.
+    ///
+    /// As many bytes again may be in the process of being written.
+    pub fn queue_size(mut self, bytes: usize) -> Self {
+        self.limits.queue_bytes = bytes;
+        self
+    }
+
+    /// Sets the interval between checks for retention, compaction and checkpoints. Default: 10 seconds.
+    ///
+    /// The first check runs after a tenth of the interval.
+    pub fn maintenance_interval(mut self, interval: Duration) -> Self {
+        self.maintenance_interval = interval;
+        self
+    }
+
+    /// Creates the directory if necessary, locks it, recovers every partition and starts background tasks.
+    ///
+    /// [`Store::recovery`] reports anything that recovery removed.
+    ///
+    /// # Errors
+    /// - [`Error::Locked`] if the store is already open.
+    /// - [`Error::InvalidInput`] if an option is invalid, or `path` is a file, a partition or a Kafka broker's
+    ///   directory. Nothing is changed.
+    /// - [`Error::Storage`] if a partition cannot be opened.
+    pub fn open(self, path: impl AsRef<Path>) -> Result<Store> {
+        let path = path.as_ref();
+        for (name, is_zero) in [
+            ("batch_size", self.limits.batch_bytes == 0),
+            ("queue_size", self.limits.queue_bytes == 0),
+            ("maintenance_interval", self.maintenance_interval.is_zero()),
+        ] {
+            if is_zero {
+                return Err(Error::invalid(format!("{name} must be greater than zero")));
+            }
+        }
+        let backend = self.open_backend()?;
+        let threads = if cfg!(loom) { 1 } else { 4 };
+        let options = LogDirOptions {
+            config: inspect(&*backend, path)?,
+            scheduler: start_scheduler()?,
+            shutdown_threads: threads,
+            ..LogDirOptions::new(backend.clone())
+        };
+        let (timer, scheduler) = (start_scheduler()?, start_scheduler()?);
+        let catalog = Arc::new(Catalog::new(LogDir::open(path, options)?, timer, self.limits));
+        let shared = Arc::new(Shared {
+            maintenance: Maintenance::new(catalog.clone(), backend.clone())?,
+            catalog,
+            scheduler,
+            positions: Mutex::new(Positions::default()),
+            closed: Mutex::new(None),
+        });
+        let recovery = Arc::new(recovery::recover(&shared, &*backend, threads)?);
+        if !cfg!(loom) {
+            shared.maintenance.start(&shared.scheduler, millis(self.maintenance_interval).unsigned_abs());
+        }
+        Ok(Store { shared, recovery })
+    }
+
+    /// Opens a store or a broker's directory without locking or modifying it. Only the backend option applies.
+    pub fn open_read_only(self, path: impl AsRef<Path>) -> Result<ReadOnlyStore> {
+        ReadOnlyStore::open(path.as_ref(), self.open_backend()?)
+    }
+
+    fn open_backend(&self) -> Result<Arc<dyn Backend>> {
+        match &self.backend {
+            BackendChoice::Named(spec) => kseg_io_backends::open(spec).map_err(Error::invalid),
+            BackendChoice::Custom(backend) => Ok(backend.clone()),
+        }
+    }
+}
+
+/// Starts a scheduler thread. Loom models get a scheduler that never runs delayed tasks.
+fn start_scheduler() -> Result<Arc<dyn Scheduler>> {
+    if cfg!(loom) {
+        return Ok(ManualScheduler::new(Arc::new(ManualClock::new(0))));
+    }
+    Ok(ThreadScheduler::start()
+        .map_err(|error| Error::storage(format!("failed to start a background thread: {error}")))?)
+}
+
+/// Checks that it is safe to write to `path`, and returns the directory defaults to open it with.
+fn inspect(backend: &dyn Backend, path: &Path) -> Result<LogConfig> {
+    if path.as_os_str().is_empty() {
+        return Err(Error::invalid("the store's path is empty"));
+    }
+    let refuse = |reason: &str| Err(Error::invalid(format!("{}: {reason}", path.display())));
+    match LogDir::look(backend, path)? {
+        DirContents::DataDir => {
+            let resolver = ConfigResolver::read(backend, path, &ConfigSources::default())?;
+            if resolver.is_broker_dir() {
+                return refuse("the directory belongs to a Kafka broker; use Store::open_read_only");
+            }
+            // No topic has an empty name, so this resolves the saved directory default.
+            if let Some((_, ConfigOrigin::Directory)) = resolver.topic("").get("retention.ms") {
+                return Ok(base_config());
+            }
+        }
+        DirContents::Other => {
+            for entry in backend.names().list(path).map_err(Error::storage)? {
+                let name = entry.name.to_string_lossy();
+                if entry.kind == Kind::Dir && parse_dir_name(&name).is_ok() {
+                    return refuse(&format!(
+                        "{name:?} would be mistaken for a partition; use a new directory"
+                    ));
+                }
+            }
+        }
+        _ => {}
+    }
+    // Topics created by other tools would otherwise get Kafka's default of seven days.
+    Ok(LogConfig { retention_ms: -1, ..base_config() })
+}

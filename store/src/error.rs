@@ -1,0 +1,148 @@
+//! The error type of this crate.
+
+use std::fmt;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+/// A result whose error type defaults to [`Error`].
+pub type Result<T, E = Error> = std::result::Result<T, E>;
+
+/// An error from a store.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub enum Error {
+    /// The store was closed, or the topic was deleted.
+    Closed {
+        /// The directory of the store or partition.
+        path: PathBuf,
+    },
+    /// The store is already open for writing, in this process or another.
+    Locked {
+        /// The lock file.
+        path: PathBuf,
+    },
+    /// A record, or a group of records appended atomically, is too large. It was not written.
+    RecordTooLarge {
+        /// The partition's directory.
+        path: PathBuf,
+        /// The encoded size in bytes.
+        size: usize,
+        /// The largest size allowed.
+        limit: usize,
+    },
+    /// A name, setting, record or other argument is invalid.
+    InvalidInput {
+        /// A description of the problem.
+        message: String,
+    },
+    /// Appends failed after their [`Ack`](crate::Ack) was dropped.
+    RecordsLost {
+        /// The partition's directory.
+        path: PathBuf,
+        /// The number of records.
+        count: u64,
+        /// The cause of the failure.
+        source: Arc<Error>,
+    },
+    /// An offset has been deleted or is beyond the end of the partition.
+    OffsetOutOfRange {
+        /// The partition's directory.
+        path: PathBuf,
+        /// The requested offset.
+        offset: u64,
+        /// The nearest valid offset.
+        resume_from: u64,
+    },
+    /// An I/O operation failed or stored data is corrupt.
+    Storage(Arc<dyn std::error::Error + Send + Sync>),
+    /// Two or more errors occurred.
+    Multiple(Vec<Error>),
+}
+
+impl Error {
+    pub(crate) fn storage(error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Error {
+        Error::Storage(error.into().into())
+    }
+
+    pub(crate) fn invalid(message: impl fmt::Display) -> Error {
+        Error::InvalidInput { message: message.to_string() }
+    }
+
+    /// Returns `Ok` if `errors` is empty.
+    pub(crate) fn combine(mut errors: Vec<Error>) -> Result<()> {
+        if errors.len() > 1 { Err(Error::Multiple(errors)) } else { errors.pop().map_or(Ok(()), Err) }
+    }
+}
+
+impl fmt::Display for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Error::Closed { path } => {
+                write!(f, "{}: the store was closed or the topic was deleted", path.display())
+            }
+            Error::Locked { path } => write!(
+                f,
+                "{}: the store is already open; clone its handle or use Store::open_read_only",
+                path.display()
+            ),
+            Error::RecordTooLarge { path, size, limit } => write!(
+                f,
+                "{}: an append of {size} bytes exceeds the limit of {limit} bytes \
+                 (max.message.bytes or segment.bytes)",
+                path.display()
+            ),
+            Error::InvalidInput { message } => f.write_str(message),
+            Error::RecordsLost { path, count, source } => {
+                write!(f, "{}: failed to store {count} unacknowledged records: {source}", path.display())
+            }
+            Error::OffsetOutOfRange { path, offset, resume_from } => {
+                write!(f, "{}: offset {offset} is out of range; resume from {resume_from}", path.display())
+            }
+            Error::Storage(source) => source.fmt(f),
+            Error::Multiple(errors) => {
+                write!(f, "{} errors:", errors.len())?;
+                errors.iter().try_for_each(|error| write!(f, "\n- {error}"))
+            }
+        }
+    }
+}
+
+impl std::error::Error for Error {
+    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
+        match self {
+            Error::RecordsLost { source, .. } => Some(&**source),
+            Error::Storage(source) => source.source(),
+            _ => None,
+        }
+    }
+}
+
+impl From<kseg_log::Error> for Error {
+    fn from(error: kseg_log::Error) -> Error {
+        use kseg_log::Error as E;
+        match error {
+            E::Closed { dir } | E::ShutDown { dir } => Error::Closed { path: dir },
+            E::Locked { path } => Error::Locked { path },
+            E::RecordTooLarge { dir, size, limit } => {
+                Error::RecordTooLarge { path: dir, size, limit: limit.try_into().unwrap_or(0) }
+            }
+            E::RecordSetTooLarge { dir, size, limit } => {
+                Error::RecordTooLarge { path: dir, size, limit: limit.try_into().unwrap_or(usize::MAX) }
+            }
+            E::OffsetOutOfRange { dir, offset, log_start, log_end } => Error::OffsetOutOfRange {
+                path: dir,
+                offset: offset.get().try_into().unwrap_or(0),
+                resume_from: offset.min(log_end).max(log_start).get().try_into().unwrap_or(0),
+            },
+            E::Validation { .. }
+            | E::InvalidRecord { .. }
+            | E::InvalidArgument { .. }
+            | E::Config(_)
+            | E::NotADirectory { .. }
+            | E::PartitionFolder { .. }
+            | E::TopicName { .. }
+            | E::Topic { .. } => Error::invalid(error),
+            _ => Error::storage(error),
+        }
+    }
+}

@@ -1,0 +1,37 @@
+#![doc = include_str!("../README.md")]
+#![forbid(unsafe_code)]
+
+mod ack;
+mod background_errors;
+mod builder;
+mod catalog;
+mod config;
+mod error;
+mod maintenance;
+mod partition;
+mod partitioner;
+mod positions;
+mod queue;
+mod read_only;
+mod reader;
+mod record;
+mod recovery;
+mod store;
+mod sync;
+mod tail;
+mod topic;
+
+pub use ack::Ack;
+pub use builder::StoreBuilder;
+pub use config::{Durability, TopicConfig};
+pub use error::{Error, Result};
+pub use kseg_format::Codec;
+pub use kseg_io_backends::Backend;
+pub use partition::Partition;
+pub use read_only::{ReadOnlyPartition, ReadOnlyStore, ReadOnlyTopic};
+pub use reader::{Reader, RecordRef, StoredRecord};
+pub use record::{IntoBytes, Record};
+pub use recovery::RecoveryReport;
+pub use store::Store;
+pub use tail::{RecordStream, Tail};
+pub use topic::Topic;

@@ -1,0 +1,167 @@
+//! Periodic segment rolls, retention, compaction and checkpoints. A run with nothing to do writes nothing.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use kseg_cleaner::{Cleaner, Manager, ManagerOptions, Rules, Sections};
+use kseg_format::{Offset, Timestamp, Uuid};
+use kseg_log::{Log, LogConfig, Scheduler, SystemClock, TopicPartition};
+
+use crate::catalog::Catalog;
+use crate::sync::Mutex;
+use crate::{Backend, Error, Result};
+
+/// The age at which the active segment of a compacted log is rolled.
+const COMPACTION_ROLL_MS: i64 = 60 * 60 * 1000;
+/// The smallest active segment of a compacted log that is rolled because of its size.
+const COMPACTION_ROLL_BYTES: u64 = 1 << 20;
+/// The number of segments into which a retention limit is divided.
+const SEGMENTS_PER_LIMIT: u8 = 4;
+
+pub(crate) struct Maintenance {
+    catalog: Arc<Catalog>,
+    manager: Arc<Manager>,
+    /// Held during a run.
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    stopped: bool,
+    /// The offsets of all logs at the last checkpoint.
+    checkpointed: Vec<(Uuid, [Offset; 3])>,
+    /// The logs that need no compaction until these offsets or their configuration change.
+    clean: BTreeMap<TopicPartition, ([Offset; 3], Arc<LogConfig>)>,
+}
+
+impl Maintenance {
+    pub(crate) fn new(catalog: Arc<Catalog>, backend: Arc<dyn Backend>) -> Result<Arc<Self>> {
+        let mut options = ManagerOptions::default();
+        // Helper threads would leave their buffers in separate allocator arenas.
+        options.cleaner.parallel = false;
+        let manager = Manager::new(options, backend, Arc::new(SystemClock)).map_err(Error::storage)?;
+        Ok(Arc::new(Maintenance { catalog, manager, state: Mutex::new(State::default()) }))
+    }
+
+    pub(crate) fn start(self: &Arc<Self>, scheduler: &Arc<dyn Scheduler>, interval_ms: u64) {
+        self.catalog.dir.set_compaction(Some(self.manager.clone()));
+        self.schedule(scheduler, interval_ms.div_ceil(10), interval_ms);
+    }
+
+    fn schedule(self: &Arc<Self>, scheduler: &Arc<dyn Scheduler>, delay_ms: u64, interval_ms: u64) {
+        let (this, weak_scheduler) = (self.clone(), Arc::downgrade(scheduler));
+        let task = move || {
+            let mut state = this.state.lock();
+            if state.stopped || this.catalog.dir.offline().is_some() {
+                return;
+            }
+            this.run_locked(&mut state).into_iter().for_each(|error| this.catalog.errors.push(error));
+            this.catalog.poll_errors();
+            if let Some(scheduler) = weak_scheduler.upgrade() {
+                this.schedule(&scheduler, interval_ms, interval_ms);
+            }
+        };
+        scheduler.schedule("maintenance", delay_ms, Box::new(task));
+    }
+
+    /// Aborts a running compaction, waits for the current run and prevents further ones.
+    pub(crate) fn stop(&self) {
+        self.catalog.dir.set_compaction(None);
+        self.state.lock().stopped = true;
+    }
+
+    pub(crate) fn run(&self) -> Result<()> {
+        let mut state = self.state.lock();
+        if state.stopped {
+            return Err(self.catalog.closed_error());
+        }
+        Error::combine(self.run_locked(&mut state))
+    }
+
+    fn run_locked(&self, state: &mut State) -> Vec<Error> {
+        let (mut errors, mut offsets) = (Vec::new(), Vec::new());
+        let mut compactable = 0;
+        state.clean.retain(|partition, _| self.catalog.get(&partition.topic).is_some());
+        for topic in self.catalog.topics() {
+            for log in topic.logs() {
+                match maintain(log).and_then(|()| self.needs_compaction(log, state)) {
+                    Ok(needed) => compactable += usize::from(needed),
+                    Err(error) if self.catalog.topic_of(log).is_some() => errors.push(error),
+                    Err(_) => {}
+                }
+                offsets
+                    .push((topic.id, [log.log_start_offset(), log.recovery_point(), log.high_watermark()]));
+            }
+        }
+        if offsets != state.checkpointed {
+            match self.catalog.dir.checkpoint() {
+                Ok(()) => state.checkpointed = offsets,
+                Err(error) => errors.push(error.into()),
+            }
+        }
+        for _ in 0..compactable {
+            // Each pass has its own cleaner, so that an idle store holds no offset map.
+            match Cleaner::new(self.manager.options().cleaner.clone()) {
+                Ok(mut cleaner) => {
+                    let failed = self.manager.pass(&mut cleaner).failed;
+                    errors.extend(failed.into_iter().map(|(_, error)| Error::storage(error)));
+                }
+                Err(error) => errors.push(Error::storage(error)),
+            }
+        }
+        errors
+    }
+
+    fn needs_compaction(&self, log: &Log, state: &mut State) -> Result<bool> {
+        let config = log.config();
+        let active = log.active_base_offset()?;
+        let offsets = [log.log_start_offset(), active, log.last_stable_offset().min(active)];
+        let unchanged = state
+            .clean
+            .get(log.partition())
+            .is_some_and(|seen| seen.0 == offsets && Arc::ptr_eq(&seen.1, &config));
+        if !config.cleanup_policy.compact || unchanged {
+            return Ok(false);
+        }
+        let checkpoint = self.manager.checkpoint(log.partition()).map_err(Error::storage)?;
+        let sections =
+            Sections::of_log(log, checkpoint, Timestamp::new(log.now_ms())).map_err(Error::storage)?;
+        let eligible = sections.is_eligible(&Rules::of(&config));
+        let depends_on_time = sections.first_dirty.offset < active
+            && (config.min_compaction_lag_ms > 0 || config.max_compaction_lag_ms < i64::MAX);
+        if !eligible && !depends_on_time {
+            state.clean.insert(log.partition().clone(), (offsets, config));
+        }
+        Ok(eligible)
+    }
+}
+
+fn maintain(log: &Log) -> Result<()> {
+    if needs_roll(log)? {
+        log.roll(None)?;
+    }
+    log.delete_old_segments()?;
+    log.release_idle_segments()?;
+    Ok(())
+}
+
+/// Returns whether the active segment delays retention or compaction, which work on whole segments.
+fn needs_roll(log: &Log) -> Result<bool> {
+    let (config, size) = (log.config(), log.active_size()?);
+    let (mut max_age_ms, mut max_size) = (i64::MAX, u64::MAX);
+    if config.cleanup_policy.delete {
+        max_age_ms =
+            config.retention_age_ms_max().map_or(max_age_ms, |ms| ms / i64::from(SEGMENTS_PER_LIMIT));
+        max_size =
+            config.retention_size_max().map_or(max_size, |bytes| bytes / u64::from(SEGMENTS_PER_LIMIT));
+    }
+    if config.cleanup_policy.compact {
+        max_age_ms = max_age_ms.min(COMPACTION_ROLL_MS).min(config.max_compaction_lag_ms);
+        max_size = max_size.min(COMPACTION_ROLL_BYTES.max(log.size() / 2));
+    }
+    if size == 0 || max_age_ms == i64::MAX || size > max_size {
+        return Ok(size > max_size);
+    }
+    let first_ms = log.active_first_timestamp()?.map(Timestamp::get);
+    Ok(first_ms.is_some_and(|ms| log.now_ms().saturating_sub(ms) >= max_age_ms.min(config.segment_ms)))
+}

@@ -1,0 +1,52 @@
+//! Loading the topics of a store and reporting repairs.
+
+use std::fmt;
+use std::sync::Arc;
+
+use kseg_log::LoadOptions;
+
+use crate::store::Shared;
+use crate::{Backend, Error, Result, positions};
+
+/// The problems found and repairs made when a store was opened. Displays as one line per warning.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct RecoveryReport {
+    /// Whether the store was new or had been shut down cleanly.
+    pub clean_shutdown: bool,
+    /// Descriptions of truncated files, missing records and other repairs. Each is also logged through `tracing`.
+    pub warnings: Vec<String>,
+}
+
+impl fmt::Display for RecoveryReport {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.warnings.iter().try_for_each(|warning| writeln!(f, "{warning}"))
+    }
+}
+
+pub(crate) fn recover(store: &Arc<Shared>, backend: &dyn Backend, threads: usize) -> Result<RecoveryReport> {
+    let dir = &store.catalog.dir;
+    if !dir.was_clean() {
+        // A killed process may have created a partition without syncing its name.
+        backend.names().sync_dir(dir.path()).map_err(Error::storage)?;
+    }
+    let loaded = dir.load_all(LoadOptions { threads, ..LoadOptions::default() })?;
+    Error::combine(loaded.failed.into_iter().map(|(_, error)| error.into()).collect())?;
+    let present = dir.partitions()?;
+    let mut warnings: Vec<_> = dir.damaged_checkpoints().iter().map(ToString::to_string).collect();
+    for (name, entry) in dir.topics()? {
+        for log in store.catalog.load(&name, &entry)?.logs() {
+            let partition = log.partition();
+            if present.binary_search(partition).is_err() {
+                warnings.push(format!("{partition}: the directory was missing; created an empty partition"));
+            }
+            warnings.extend(log.load_report().to_string().lines().map(|line| format!("{partition}: {line}")));
+        }
+    }
+    warnings.extend(positions::reconcile(store)?);
+    let report = RecoveryReport { clean_shutdown: dir.was_clean(), warnings };
+    if !report.warnings.is_empty() {
+        tracing::warn!(dir = %dir.path().display(), %report, "opened the store with warnings");
+    }
+    Ok(report)
+}

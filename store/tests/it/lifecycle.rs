@@ -1,0 +1,153 @@
+//! Opening, recovery, background errors, idle cost and shutdown.
+
+use std::fs;
+use std::sync::Arc;
+use std::time::Duration;
+
+use kseg_io_backends::{Call, Fault, Faulty, Loss, Metered, PowerLoss};
+use kseg_store::{Durability, Error, Record, Store, TopicConfig};
+
+use crate::examples::in_child;
+use crate::topics::{append, eventually, first, memory, offsets, open};
+
+const EIO: i32 = 5;
+const ENOSPC: i32 = 28;
+
+#[test]
+fn the_last_handle_shuts_down_cleanly() {
+    let dir = tempfile::tempdir().unwrap();
+    let partition = first(&Store::open(&dir).unwrap(), "t", TopicConfig::new());
+    assert!(matches!(Store::open(&dir), Err(Error::Locked { .. })));
+    let _ack = partition.append(Record::new("queued")).unwrap();
+    drop(partition);
+
+    let store = Store::open(&dir).unwrap();
+    assert!(store.recovery().clean_shutdown && store.recovery().warnings.is_empty());
+    let partition = first(&store, "t", TopicConfig::new());
+    assert_eq!(offsets(&partition), [0]);
+    store.close().unwrap();
+    for result in [
+        partition.append(Record::new("")).map(drop),
+        partition.save_position("c", 0),
+        store.topic("t").map(drop),
+        store.delete_topic("t"),
+        store.run_maintenance(),
+    ] {
+        assert!(matches!(result, Err(Error::Closed { .. })), "{result:?}");
+    }
+    Store::open(&dir).unwrap();
+}
+
+#[test]
+fn recovered_records_are_synced_before_they_are_visible() {
+    let disk = Arc::new(PowerLoss::new());
+    let faulty = Arc::new(Faulty::new(disk.clone()));
+    let store = open(faulty.clone());
+    append(&first(&store, "t", TopicConfig::new().durability(Durability::Buffered)), 0);
+    // The process ends without a sync, but the page cache survives.
+    faulty.inject(Fault::on_any().always().error(EIO));
+    store.close().unwrap_err();
+    let survivors =
+        || offsets(&first(&open(Arc::new(disk.after(Loss::Everything))), "t", TopicConfig::new()));
+    assert_eq!(survivors(), [0; 0]);
+
+    let store = open(disk.clone());
+    assert!(!store.recovery().clean_shutdown);
+    assert_eq!(offsets(&first(&store, "t", TopicConfig::new())), [0]);
+    assert_eq!(survivors(), [0]);
+}
+
+#[test]
+fn interval_topics_are_synced_without_further_appends() {
+    let disk = Arc::new(PowerLoss::new());
+    let config = TopicConfig::new().durability(Durability::Interval(Duration::from_millis(50)));
+    let partition = first(&open(disk.clone()), "t", config);
+    for end in [2, 4] {
+        (0..2).for_each(|_| append(&partition, 0));
+        eventually(|| {
+            first(&open(Arc::new(disk.after(Loss::Everything))), "t", TopicConfig::new()).end_offset() == end
+        });
+    }
+}
+
+#[test]
+fn foreign_directories_and_invalid_options_are_rejected_without_changes() {
+    let dir = tempfile::tempdir().unwrap();
+    for builder in [Store::builder().backend("floppy"), Store::builder().maintenance_interval(Duration::ZERO)]
+    {
+        assert!(matches!(builder.open(&dir), Err(Error::InvalidInput { .. })));
+    }
+    fs::create_dir(dir.path().join("photos-2024")).unwrap();
+    assert!(Store::open(&dir).unwrap_err().to_string().contains("photos-2024"));
+    fs::write(dir.path().join("meta.properties"), "version=1\nnode.id=1\ncluster.id=c\n").unwrap();
+    assert!(Store::open(&dir).unwrap_err().to_string().contains("Kafka broker"));
+    assert_eq!(fs::read_dir(&dir).unwrap().count(), 2);
+    assert_eq!(fs::read_dir(dir.path().join("photos-2024")).unwrap().count(), 0);
+}
+
+#[test]
+fn background_errors_reach_the_caller() {
+    let expiring = TopicConfig::new().retention_bytes(0).set("file.delete.delay.ms", 0);
+    for (fault, config, expected) in [
+        (Fault::on_any().under("/data/replication-offset-checkpoint"), TopicConfig::new(), "checkpoint"),
+        (Fault::on(Call::Write).role("cleaned"), TopicConfig::new().compacted(true), ".cleaned"),
+        (Fault::on(Call::Remove).role("deleted"), expiring, ".deleted"),
+    ] {
+        let faulty = Arc::new(Faulty::new(memory()));
+        let builder = Store::builder().custom_backend(faulty.clone());
+        let store = builder.maintenance_interval(Duration::from_millis(2)).open("/data").unwrap();
+        faulty.inject(fault.always().error(ENOSPC));
+        append(&first(&store, "t", config), 1);
+        eventually(|| {
+            store.take_background_errors().iter().any(|error| error.to_string().contains(expected))
+        });
+    }
+}
+
+#[test]
+fn close_returns_background_and_shutdown_errors() {
+    let faulty = Arc::new(Faulty::new(memory()));
+    let builder = Store::builder().custom_backend(faulty.clone());
+    let store = builder.maintenance_interval(Duration::from_millis(2)).open("/data").unwrap();
+    faulty.inject(Fault::on_any().under("/data/replication-offset-checkpoint").error(ENOSPC));
+    append(&first(&store, "t", TopicConfig::new().durability(Durability::Buffered)), 0);
+    eventually(|| faulty.fired() == 1);
+    faulty.inject(Fault::on(Call::Flush).role("log").always().error(EIO));
+    let message = store.close().unwrap_err().to_string();
+    assert!(message.contains("replication-offset-checkpoint") && message.contains("0.log"), "{message}");
+    assert_eq!(store.close().unwrap_err().to_string(), message);
+}
+
+#[test]
+fn idle_maintenance_does_no_io() {
+    let metered = Arc::new(Metered::new(memory()));
+    let store = open(metered.clone());
+    let partition = first(&store, "t", TopicConfig::new().compacted(true));
+    append(&partition, 0);
+    partition.save_position("c", 1).unwrap();
+    store.run_maintenance().unwrap();
+    metered.reset();
+    store.run_maintenance().unwrap();
+    assert_eq!(metered.total(), 0, "{:?}", metered.tallies());
+}
+
+#[test]
+fn compaction_releases_its_memory() {
+    in_child("lifecycle::compaction_releases_its_memory", tempfile::tempdir().unwrap().path(), || {
+        let store = Store::builder().maintenance_interval(Duration::MAX).open("data").unwrap();
+        // This many keys need a 24 MiB map. glibc tends to keep such a block the second time it is freed.
+        for name in ["a", "b"] {
+            let partition = first(&store, name, TopicConfig::new().compacted(true));
+            for key in (0..200_000_u32).chain([0]) {
+                drop(partition.append(Record::new("").key(key.to_be_bytes())).unwrap());
+            }
+            partition.flush().unwrap();
+            store.run_maintenance().unwrap();
+            assert!(partition.get(0).unwrap().is_none());
+        }
+        let status = fs::read_to_string("/proc/self/status").unwrap();
+        let kib: u64 =
+            status.split_once("RssAnon:").unwrap().1.split_whitespace().next().unwrap().parse().unwrap();
+        assert!(kib < 10 << 10, "{kib} KiB");
+    });
+}

@@ -1,0 +1,12 @@
+//! Integration tests of the public API.
+#![cfg(not(loom))]
+
+mod append;
+mod examples;
+mod kill;
+mod lifecycle;
+mod positions;
+mod power_loss;
+mod read;
+mod read_only;
+mod topics;

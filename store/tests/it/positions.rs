@@ -1,0 +1,78 @@
+//! Named consumer positions.
+
+use std::fs;
+use std::path::Path;
+use std::sync::Arc;
+
+use futures::executor::block_on;
+use kseg_io_backends::{Loss, PowerLoss};
+use kseg_store::{Durability, Error, Store, TopicConfig};
+
+use crate::topics::{append, first, memory, open};
+
+#[test]
+fn a_position_and_the_records_before_it_survive_power_loss() {
+    let disk = Arc::new(PowerLoss::new());
+    let config = TopicConfig::new().partitions(2).durability(Durability::Buffered);
+    let partition = first(&open(disk.clone()), "t", config);
+    for next in [1, 2] {
+        append(&partition, 0);
+        match next {
+            1 => block_on(partition.save_position_async("a:b", next)).unwrap(),
+            _ => partition.save_position("a:b", next).unwrap(),
+        }
+        let store = open(Arc::new(disk.after(Loss::Everything)));
+        assert_eq!(store.topics(), ["t"]);
+        let [zero, one] = store.topic("t").unwrap().partitions().try_into().unwrap();
+        assert_eq!((zero.position("a:b").unwrap(), zero.end_offset()), (Some(next), next));
+        assert_eq!((zero.position("a").unwrap(), one.position("a:b").unwrap()), (None, None));
+    }
+    assert!(matches!(partition.save_position("a", 3), Err(Error::OffsetOutOfRange { resume_from: 2, .. })));
+    assert!(matches!(partition.save_position("", 0), Err(Error::InvalidInput { .. })));
+}
+
+#[test]
+fn deleting_a_topic_forgets_its_positions() {
+    let store = open(memory());
+    let [old, other] = ["t", "t2"].map(|name| first(&store, name, TopicConfig::new()));
+    append(&old, 0);
+    old.save_position("c", 1).unwrap();
+    other.save_position("c", 0).unwrap();
+    store.delete_topic("t").unwrap();
+    let new = first(&store, "t", TopicConfig::new());
+    assert!(matches!(old.save_position("c", 1), Err(Error::Closed { .. })));
+    assert_eq!((new.position("c").unwrap(), new.end_offset()), (None, 0));
+    assert_eq!(other.position("c").unwrap(), Some(0));
+    store.close().unwrap();
+}
+
+#[test]
+fn truncation_is_reported_and_lowers_positions_permanently() {
+    let dir = tempfile::tempdir().unwrap();
+    let reopen = || first(&Store::open(&dir).unwrap(), "t", TopicConfig::new());
+    (0..2).for_each(|_| append(&reopen(), 0));
+    reopen().save_position("c", 2).unwrap();
+    let file = fs::File::options().write(true).open(dir.path().join("t-0/00000000000000000000.log")).unwrap();
+    file.set_len(file.metadata().unwrap().len() - 1).unwrap();
+
+    let report = Store::open(&dir).unwrap().recovery().to_string();
+    for expected in [".cut", "t-0: durable records are missing", "t-0: lowered position \"c\" from 2"] {
+        assert!(report.contains(expected), "{report}");
+    }
+    append(&reopen(), 0);
+    assert_eq!(reopen().position("c").unwrap(), Some(1));
+}
+
+#[test]
+fn old_positions_are_compacted() {
+    let backend = memory();
+    let store = open(backend.clone());
+    let (partition, name) = (first(&store, &"t".repeat(200), TopicConfig::new()), "c".repeat(255));
+    append(&partition, 0);
+    partition.save_position("early", 1).unwrap();
+    (0..2000).for_each(|n| partition.save_position(&name, n % 2).unwrap());
+    store.run_maintenance().unwrap();
+    let segment = Path::new("/data/__kseg_positions-0/00000000000000000000.log");
+    assert!(backend.names().read(segment, 2 << 20).unwrap().unwrap().len() < 1000);
+    assert_eq!(["early", &name].map(|name| partition.position(name).unwrap()), [Some(1); 2]);
+}
