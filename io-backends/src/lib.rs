@@ -56,6 +56,7 @@ mod sync;
 mod testing;
 mod ticket;
 
+pub use crate::sync::spawn_blocking;
 pub use crate::{
     align::Align,
     append::group_commit::Durability,

@@ -67,78 +67,22 @@ mod imp {
 
     /// Runs `job` in the background until it returns `false`, requeueing it after each run.
     pub(crate) fn repeat_in_background(job: impl FnMut() -> bool + Send + 'static) {
-        super::pool::POOL.run(Box::new(job));
+        super::pool::INTERNAL.run(Box::new(job));
     }
 }
 
-/// A thread pool for operations that no caller blocks on.
 #[cfg(not(loom))]
-mod pool {
-    use std::collections::VecDeque;
-    use std::sync::LazyLock;
+mod pool;
 
-    /// The maximum number of threads. Jobs mostly wait for the device, and this many keep it busy.
-    const THREADS_MAX: usize = 4;
-
-    /// A job, which returns `true` to run again.
-    type Job = Box<dyn FnMut() -> bool + Send>;
-
-    pub(super) static POOL: LazyLock<Pool> = LazyLock::new(Pool::default);
-
-    #[derive(Default)]
-    pub(super) struct Pool {
-        state: parking_lot::Mutex<State>,
-        more: parking_lot::Condvar,
-    }
-
-    #[derive(Default)]
-    struct State {
-        jobs: VecDeque<Job>,
-        idle: usize,
-        threads: usize,
-    }
-
-    impl Pool {
-        pub(super) fn run(&'static self, job: Job) {
-            let mut state = self.state.lock();
-            state.jobs.push_back(job);
-            if state.idle >= state.jobs.len() {
-                self.more.notify_one();
-                return;
-            }
-            if state.threads < THREADS_MAX {
-                let name = format!("kseg-io-{}", state.threads);
-                if std::thread::Builder::new().name(name).spawn(|| self.work()).is_ok() {
-                    state.threads += 1;
-                } else if state.threads == 0 {
-                    let job = state.jobs.pop_back();
-                    drop(state);
-                    job.into_iter().for_each(|mut job| while job() {});
-                }
-            }
-        }
-
-        fn work(&self) {
-            let mut state = self.state.lock();
-            loop {
-                match state.jobs.pop_front() {
-                    Some(mut job) => {
-                        drop(state);
-                        let again = job();
-                        state = self.state.lock();
-                        if again {
-                            state.jobs.push_back(job);
-                        }
-                    }
-                    None => {
-                        state.idle += 1;
-                        self.more.wait(&mut state);
-                        state.idle -= 1;
-                    }
-                }
-            }
-        }
-    }
+/// Runs blocking I/O on a process-wide pool of at most 64 threads, which start on demand and exit when idle.
+///
+/// `job` returns `true` to run again after the jobs that are already queued. It runs on the calling thread if no
+/// thread can be spawned. A job must not wait for another job that has not started.
+pub fn spawn_blocking(job: impl FnMut() -> bool + Send + 'static) {
+    #[cfg(not(loom))]
+    pool::CALLERS.run(Box::new(job));
+    #[cfg(loom)]
+    repeat_in_background(job);
 }
 
 #[cfg(loom)]

@@ -151,6 +151,26 @@ impl BatchWriter {
         value: Option<&[u8]>,
         headers: &[(&[u8], Option<&[u8]>)],
     ) -> Result<Option<AppendInfo>> {
+        let mut sent = None;
+        while !self.try_buffer(timestamp, key, value, headers)? {
+            sent = self.flush()?;
+        }
+        Ok(sent)
+    }
+
+    /// Buffers a record without any I/O. Returns `false` and does nothing if the batch is full. An empty batch is
+    /// never full.
+    ///
+    /// # Errors
+    /// The validation errors of [`append`](Self::append). Buffered records are kept.
+    #[inline]
+    pub fn try_buffer(
+        &mut self,
+        timestamp: Option<Timestamp>,
+        key: Option<&[u8]>,
+        value: Option<&[u8]>,
+        headers: &[(&[u8], Option<&[u8]>)],
+    ) -> Result<bool> {
         let mut size = RECORD_OVERHEAD_MAX + key.map_or(0, <[u8]>::len) + value.map_or(0, <[u8]>::len);
         for (key, value) in headers {
             size += HEADER_OVERHEAD_MAX + key.len() + value.map_or(0, <[u8]>::len);
@@ -166,15 +186,22 @@ impl BatchWriter {
             self.validate(|alone| alone.append(timestamp, key, value, headers).map(drop))?;
         }
         let size_max = self.options.batch_size.min(self.limits.batch_bytes);
-        let full = !self.builder.is_empty() && self.builder.uncompressed_size() + size > size_max;
-        let sent = if full { self.flush()? } else { None };
+        if !self.builder.is_empty() && self.builder.uncompressed_size() + size > size_max {
+            return Ok(false);
+        }
         self.builder.append(timestamp, key, value, headers).map_err(|error| self.unencodable(&error))?;
         if self.since_ms.is_none() {
             // Without a linger time, the age does not matter.
             let lingers = self.options.linger_ms > 0;
             self.since_ms = Some(if lingers { self.log.inner.clock.now_ms() } else { i64::MIN });
         }
-        Ok(sent)
+        Ok(true)
+    }
+
+    /// Discards the buffered records.
+    pub fn clear(&mut self) {
+        self.builder.clear();
+        self.since_ms = None;
     }
 
     /// Runs the log's validation on a batch that holds only the record that `add` appends.

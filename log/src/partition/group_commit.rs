@@ -26,7 +26,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
@@ -34,6 +34,7 @@ use kseg_format::Offset;
 
 use crate::error::{Error, Result};
 use crate::partition::{Inner, Log};
+use crate::runtime::scheduler::Scheduler;
 use crate::sync::{
     AtomicBool, AtomicUsize, Moment, Mutex, MutexGuard, Ordering, Thread, current, park, park_timeout,
     yield_now,
@@ -51,6 +52,17 @@ pub(crate) struct GroupCommit {
     /// The number of waiting threads and tasks, which the leader can watch without locking the table.
     /// Relaxed, because it orders nothing.
     here: AtomicUsize,
+    /// Held while the task that flushes for awaited handles has a reference to the log.
+    task: Arc<Mutex<()>>,
+}
+
+/// A guard that waits for a running flush task when dropped, so that a dropped log can be reopened immediately.
+pub(crate) struct FlushTaskGuard(Arc<Mutex<()>>);
+
+impl Drop for FlushTaskGuard {
+    fn drop(&mut self) {
+        drop(self.0.lock());
+    }
 }
 
 /// A blocked thread. Each is unparked individually, so that waking does not contend on a lock.
@@ -95,7 +107,11 @@ struct FlushPacing {
 
 impl GroupCommit {
     pub(crate) fn new() -> Self {
-        Self { table: Mutex::new(CommitState::default()), here: AtomicUsize::new(0) }
+        Self { table: Mutex::new(CommitState::default()), here: AtomicUsize::new(0), task: Arc::default() }
+    }
+
+    pub(crate) fn task_guard(&self) -> FlushTaskGuard {
+        FlushTaskGuard(Arc::clone(&self.task))
     }
 
     /// Blocks until the running flush ends or another event resolves handles.
@@ -232,8 +248,8 @@ impl Inner {
         self.settle(Some((Offset::ZERO, cause.to_string().into())));
     }
 
-    /// Flushes as the leader. No other group flush may be running.
-    fn lead(self: &Arc<Self>, mut table: MutexGuard<'_, CommitState>) -> Result<()> {
+    /// Flushes as the leader, and returns the wakers that the caller must call. No other group flush may be running.
+    fn lead(self: &Arc<Self>, mut table: MutexGuard<'_, CommitState>) -> (Result<()>, Vec<Waker>) {
         table.flushing = true;
         let pace = table.pace;
         table.gathering = Some(current());
@@ -251,8 +267,8 @@ impl Inner {
         let waiting = std::mem::take(&mut table.waiting);
         self.group_commit.count(&mut table);
         drop(table);
-        wake(waiting, wakers);
-        result
+        wake(waiting, Vec::new());
+        (result, wakers)
     }
 
     /// Makes the records below `end` durable through group commit, excluding any that are truncated
@@ -280,7 +296,11 @@ impl Inner {
             }
             if table.flushing {
                 self.group_commit.wait_for_end(table);
-            } else if let Err(error) = self.lead(table) {
+                continue;
+            }
+            let (result, wakers) = self.lead(table);
+            wake(Vec::new(), wakers);
+            if let Err(error) = result {
                 // The failure may affect only later records.
                 return match answer(&self.group_commit.table.lock()) {
                     Some(Ok(())) => Ok(()),
@@ -290,26 +310,55 @@ impl Inner {
         }
     }
 
-    /// Flushes for awaited handles, and reschedules itself until there are none.
-    fn flush_awaited(self: &Arc<Self>) {
+    /// Flushes once for awaited handles. Returns their wakers, and whether others are still waiting.
+    fn flush_awaited(self: &Arc<Self>) -> (Vec<Waker>, bool) {
         let mut table = self.group_commit.table.lock();
         while table.flushing && table.awaited > 0 {
             self.group_commit.wait_for_end(table);
             table = self.group_commit.table.lock();
         }
-        if table.awaited == 0 {
-            table.attended = false;
-            return;
+        let mut wakers = Vec::new();
+        if table.awaited > 0 {
+            // `lead` reports a failure to every waiter.
+            (_, wakers) = self.lead(table);
+            table = self.group_commit.table.lock();
         }
-        // `lead` reports a failure to every waiter.
-        let _ = self.lead(table);
-        // Reschedule instead of looping, so that other tasks can run.
-        self.schedule_flush_awaited();
+        table.attended = table.awaited > 0;
+        (wakers, table.attended)
     }
 
     fn schedule_flush_awaited(self: &Arc<Self>) {
-        let log = Arc::clone(self);
-        self.scheduler.schedule("sync-asked", 0, Box::new(move || log.flush_awaited()));
+        FlushTask {
+            log: Arc::downgrade(self),
+            running: Arc::clone(&self.group_commit.task),
+            scheduler: Arc::clone(&self.scheduler),
+        }
+        .spawn();
+    }
+}
+
+/// The task that flushes for awaited handles.
+struct FlushTask {
+    log: Weak<Inner>,
+    running: Arc<Mutex<()>>,
+    scheduler: Arc<dyn Scheduler>,
+}
+
+impl FlushTask {
+    fn spawn(self) {
+        Arc::clone(&self.scheduler).spawn_blocking("sync-asked", Box::new(move || self.run()));
+    }
+
+    fn run(self) {
+        let running = self.running.lock();
+        let (wakers, again) = self.log.upgrade().map(|log| log.flush_awaited()).unwrap_or_default();
+        // A waker may drop the log, which takes this lock.
+        drop(running);
+        wake(Vec::new(), wakers);
+        // Reschedule instead of looping, so that other logs get a turn.
+        if again {
+            self.spawn();
+        }
     }
 }
 
@@ -331,10 +380,8 @@ fn wake(waiting: Vec<Arc<Waiter>>, wakers: Vec<Waker>) {
 /// An error means that a flush failed, the records were truncated, or the log was abandoned. The records may
 /// still be on disk.
 ///
-/// The future needs no async runtime. If no other thread flushes the log, the flush runs on the log's
-/// [`Scheduler`](crate::Scheduler). Use one with its own thread, such as
-/// [`ThreadScheduler`](crate::ThreadScheduler). With a scheduler that runs tasks inline, polling blocks for a
-/// whole flush.
+/// The future works on any executor and does not block it. If no other thread flushes the log, the flush runs
+/// through [`Scheduler::spawn_blocking`], concurrently with the flushes of other logs.
 #[must_use = "a durability handle starts no flush unless you call `wait` or await it"]
 pub struct Durability {
     log: Arc<Inner>,

@@ -22,6 +22,24 @@ pub trait Scheduler: fmt::Debug + Send + Sync {
     /// Runs `task` after `delay_ms` milliseconds, or as soon as possible for 0. `name` identifies the task in
     /// log messages.
     fn schedule(&self, name: &'static str, delay_ms: u64, task: Task);
+
+    /// Runs blocking I/O that a future is waiting for. These tasks may run concurrently with any other.
+    ///
+    /// The default implementation calls [`schedule`](Self::schedule) with no delay. This crate's schedulers, except
+    /// [`ManualScheduler`], use the bounded pool of [`kseg_io_backends::spawn_blocking`].
+    fn spawn_blocking(&self, name: &'static str, task: Task) {
+        self.schedule(name, 0, task);
+    }
+}
+
+fn run_on_pool(task: Task) {
+    let mut task = Some(task);
+    kseg_io_backends::spawn_blocking(move || {
+        if let Some(task) = task.take() {
+            task();
+        }
+        false
+    });
 }
 
 /// A scheduler that runs tasks on a dedicated thread.
@@ -77,6 +95,10 @@ impl ThreadScheduler {
 }
 
 impl Scheduler for ThreadScheduler {
+    fn spawn_blocking(&self, _name: &'static str, task: Task) {
+        run_on_pool(task);
+    }
+
     fn schedule(&self, _name: &'static str, delay_ms: u64, task: Task) {
         let now = Instant::now();
         // Treat a delay that overflows the clock as never due.
@@ -118,6 +140,10 @@ pub struct InlineScheduler {
 }
 
 impl Scheduler for InlineScheduler {
+    fn spawn_blocking(&self, _name: &'static str, task: Task) {
+        run_on_pool(task);
+    }
+
     fn schedule(&self, name: &'static str, delay_ms: u64, task: Task) {
         if delay_ms == 0 {
             return task();
@@ -216,6 +242,10 @@ impl LazyScheduler {
 }
 
 impl Scheduler for LazyScheduler {
+    fn spawn_blocking(&self, _name: &'static str, task: Task) {
+        run_on_pool(task);
+    }
+
     fn schedule(&self, name: &'static str, delay_ms: u64, task: Task) {
         // That task locks its log, and an observer of that log may be the caller.
         if name == EXPIRE_PRODUCERS {

@@ -336,6 +336,42 @@ fn handles_that_are_only_awaited_are_served_by_the_scheduler() {
 }
 
 #[test]
+fn polling_does_not_sync_and_partitions_sync_concurrently() {
+    const LOGS: usize = 20;
+    for scheduler in [None, Some(ThreadScheduler::start().unwrap())] {
+        let gate = Arc::new(std::sync::RwLock::new(()));
+        let (started, syncs) = mpsc::channel();
+        let (poller, waiting) = (thread::current().id(), gate.clone());
+        let backend =
+            Arc::new(Watched::new(kseg_io_backends::open("memory").unwrap(), move |moment, call, _| {
+                if (moment, call) == (Moment::Before, Call::Flush) && thread::current().id() != poller {
+                    started.send(()).unwrap();
+                    drop(waiting.read());
+                }
+            }));
+        let open = |n| {
+            let mut options = OpenOptions::new(backend.clone());
+            if let Some(scheduler) = &scheduler {
+                options.scheduler = scheduler.clone();
+            }
+            Log::open(Path::new(&format!("/data/t-{n}")), options).unwrap()
+        };
+        let logs: Vec<_> = (0..LOGS).map(open).collect();
+        let mut handles: Vec<_> = logs.iter().flat_map(|log| [(); 5].map(|()| ask(log, 100))).collect();
+        let closed = gate.write().unwrap();
+        for handle in &mut handles {
+            assert!(pin!(handle).poll(&mut Context::from_waker(Waker::noop())).is_pending());
+        }
+        (0..LOGS).for_each(|_| syncs.recv_timeout(NEVER).expect("all syncs start before one ends"));
+        drop(closed);
+        handles.into_iter().for_each(|handle| block_on(handle).unwrap());
+        assert_eq!(syncs.try_iter().count(), 0, "one sync per log");
+        drop(logs);
+        (0..LOGS).for_each(|n| assert_eq!(open(n).log_end_offset().get(), 5));
+    }
+}
+
+#[test]
 fn many_producers_are_all_told_and_never_too_early() {
     backends::with_each(|spec, backend, dir| {
         let metered = Arc::new(Metered::new(backend));
