@@ -1,0 +1,123 @@
+//! Acknowledgements of queued records.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
+use std::{fmt, mem};
+
+use crate::error::{Error, Result};
+use crate::queue::Queue;
+use crate::sync::{Mutex, block_on};
+
+/// The records that are written and synced together, as seen by their waiters.
+pub(crate) struct Commit {
+    queue: Arc<Queue>,
+    state: Mutex<CommitState>,
+}
+
+enum CommitState {
+    Pending(Vec<Waker>),
+    Finished(Outcome),
+}
+
+#[derive(Clone)]
+pub(crate) struct Outcome {
+    pub(crate) first_offset: u64,
+    /// The number of leading records that succeeded. The rest failed with `error`.
+    pub(crate) committed: u64,
+    pub(crate) error: Option<Error>,
+}
+
+impl Commit {
+    pub(crate) fn new(queue: Arc<Queue>) -> Arc<Commit> {
+        Arc::new(Commit { queue, state: Mutex::new(CommitState::Pending(Vec::new())) })
+    }
+
+    pub(crate) fn finish(&self, outcome: Outcome) {
+        let previous = mem::replace(&mut *self.state.lock(), CommitState::Finished(outcome));
+        if let CommitState::Pending(wakers) = previous {
+            wakers.into_iter().for_each(Waker::wake);
+        }
+    }
+}
+
+impl fmt::Debug for Commit {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Commit").field("partition", self.queue.log().partition()).finish_non_exhaustive()
+    }
+}
+
+/// Stores a future's waker, reusing its `slot` from an earlier poll. Returns the old waker, to drop after unlocking.
+pub(crate) fn register(wakers: &mut Vec<Waker>, slot: &mut Option<usize>, waker: &Waker) -> Option<Waker> {
+    let slot = *slot.get_or_insert(wakers.len());
+    if let Some(old) = wakers.get_mut(slot) {
+        return Some(mem::replace(old, waker.clone()));
+    }
+    wakers.push(waker.clone());
+    None
+}
+
+/// A pending acknowledgement of an append. Call [`wait`](Self::wait) or await it to get the offset.
+///
+/// An acknowledged record is visible to readers and, with the default [`Durability`](crate::Durability), survives a
+/// power failure. The future works on any executor and does not block it.
+///
+/// Dropping an `Ack` does not cancel the append: the write starts within about 10 ms. If it fails, the partition's next
+/// append, its next flush and [`Store::close`](crate::Store::close) return [`Error::RecordsLost`].
+#[derive(Debug)]
+#[must_use = "the record is not durable yet: call `wait`, await this, or flush the partition later"]
+pub struct Ack {
+    commit: Arc<Commit>,
+    /// The position of the first record in the commit.
+    index: u64,
+    records: u64,
+    slot: Option<usize>,
+}
+
+impl Ack {
+    pub(crate) fn new(commit: Arc<Commit>, index: u64, records: u64) -> Ack {
+        Ack { commit, index, records, slot: None }
+    }
+
+    /// Returns the index of the partition that the record was appended to.
+    pub fn partition(&self) -> u32 {
+        self.commit.queue.log().partition().partition.unsigned_abs()
+    }
+
+    /// Blocks until the append is acknowledged, and returns the offset of its first record.
+    ///
+    /// # Errors
+    /// Fails if the write or sync failed, or if that of an earlier queued record did. A record whose sync failed may
+    /// still be stored. After a full disk, free some space and append again. After a device error, reopen the store.
+    pub fn wait(self) -> Result<u64> {
+        self.commit.queue.start(&self.commit, true);
+        block_on(self)
+    }
+}
+
+impl Future for Ack {
+    type Output = Result<u64>;
+
+    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Result<u64>> {
+        let Ack { commit, index, records, slot } = self.get_mut();
+        let mut state = commit.state.lock();
+        match &mut *state {
+            CommitState::Pending(wakers) => {
+                let first = wakers.is_empty();
+                let _replaced = register(wakers, slot, context.waker());
+                drop(state);
+                if first {
+                    commit.queue.start(commit, false);
+                }
+                Poll::Pending
+            }
+            CommitState::Finished(Outcome { committed, error: Some(error), .. }) if *index >= *committed => {
+                let error = error.clone();
+                drop(state);
+                commit.queue.reported(mem::take(records));
+                Poll::Ready(Err(error))
+            }
+            CommitState::Finished(outcome) => Poll::Ready(Ok(outcome.first_offset + *index)),
+        }
+    }
+}

@@ -1,0 +1,114 @@
+//! The handle to one partition, and its append methods.
+
+use std::fmt;
+use std::sync::Arc;
+
+use kseg_log::Log;
+
+use crate::ack::Ack;
+use crate::error::Result;
+use crate::queue::{Group, Queue};
+use crate::record::Record;
+use crate::store::Shared;
+use crate::sync::block_on;
+
+/// An ordered sequence of records, each identified by its offset.
+///
+/// Clones are cheap and keep the store open. Concurrent appends are combined into batches and share syncs.
+#[derive(Clone)]
+pub struct Partition {
+    pub(crate) queue: Arc<Queue>,
+    pub(crate) store: Arc<Shared>,
+}
+
+impl Partition {
+    /// Queues a record. Wait for the returned [`Ack`], or await it, to know that the record is stored.
+    ///
+    /// Records are stored in the order of the calls. This does no I/O, but blocks while the
+    /// [queue](crate::StoreBuilder::queue_size) is full. Async code should use [`append_async`](Self::append_async).
+    ///
+    /// # Errors
+    /// The record is not queued after an error, and other records are not affected.
+    ///
+    /// | Error | Cause |
+    /// |---|---|
+    /// | [`RecordTooLarge`](crate::Error::RecordTooLarge) | The record exceeds `max.message.bytes`, by default 1 MiB |
+    /// | [`InvalidInput`](crate::Error::InvalidInput) | A compacted topic needs a key, or the timestamp is out of range |
+    /// | [`RecordsLost`](crate::Error::RecordsLost) | Earlier appends failed, and their `Ack`s have not reported it |
+    /// | [`Closed`](crate::Error::Closed) | The store was closed or the topic was deleted |
+    #[inline]
+    pub fn append(&self, record: Record<'_>) -> Result<Ack> {
+        self.queue.append(&record)
+    }
+
+    /// Queues a record like [`append`](Self::append), but yields while the queue is full.
+    ///
+    /// If the future is dropped before it completes, the record is not appended.
+    ///
+    /// # Errors
+    /// The same as [`append`](Self::append).
+    pub async fn append_async(&self, record: Record<'_>) -> Result<Ack> {
+        self.queue.append_async(&record).await
+    }
+
+    /// Queues records atomically. They get consecutive offsets, and readers see all of them or none, even after a crash.
+    ///
+    /// # Errors
+    /// The same as [`append`](Self::append). The size limit applies to the records together, before compression.
+    pub fn append_all<'a>(&self, records: impl IntoIterator<Item = Record<'a>>) -> Result<Ack> {
+        block_on(self.append_all_async(records))
+    }
+
+    /// Queues records like [`append_all`](Self::append_all), but yields while the queue is full.
+    ///
+    /// # Errors
+    /// The same as [`append_all`](Self::append_all).
+    pub async fn append_all_async<'a>(&self, records: impl IntoIterator<Item = Record<'a>>) -> Result<Ack> {
+        let group = Group::new(self.log(), records)?;
+        self.queue.append_group(group).await
+    }
+
+    /// Blocks until all records appended so far are durable and visible, whatever the topic's durability.
+    ///
+    /// # Errors
+    /// Fails if a write or sync fails, or if an append has failed since the last flush and its `Ack` has not reported it.
+    pub fn flush(&self) -> Result<()> {
+        self.queue.end_flush(self.queue.begin_flush(false)?.wait())
+    }
+
+    /// Flushes like [`flush`](Self::flush), without blocking the executor.
+    ///
+    /// # Errors
+    /// The same as [`flush`](Self::flush).
+    pub async fn flush_async(&self) -> Result<()> {
+        self.queue.end_flush(self.queue.begin_flush(false)?.await)
+    }
+
+    /// Returns the index of this partition in its topic.
+    pub fn index(&self) -> u32 {
+        self.log().partition().partition.unsigned_abs()
+    }
+
+    /// Returns the first offset that retention has not deleted.
+    pub fn start_offset(&self) -> u64 {
+        self.log().log_start_offset().get().unsigned_abs()
+    }
+
+    /// Returns the offset after the last visible record.
+    pub fn end_offset(&self) -> u64 {
+        self.log().high_watermark().get().unsigned_abs()
+    }
+
+    pub(crate) fn log(&self) -> &Arc<Log> {
+        self.queue.log()
+    }
+}
+
+impl fmt::Debug for Partition {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Partition")
+            .field("path", &self.log().dir())
+            .field("offsets", &(self.start_offset()..self.end_offset()))
+            .finish()
+    }
+}

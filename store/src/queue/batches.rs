@@ -1,0 +1,146 @@
+//! Encoding queued records into batches, and reusing their buffers.
+
+use std::mem;
+use std::sync::Arc;
+
+use kseg_format::{BATCH_OVERHEAD, Codec, Timestamp};
+use kseg_log::{BatchWriter, Clock, Log, SystemClock, WriterOptions};
+
+use crate::error::{Error, Result};
+use crate::record::Record;
+
+/// The smallest buffer that a batch allocates.
+const MIN_ALLOCATION: usize = 4096;
+
+/// An unwritten batch. Unlike a bare `BatchWriter`, it discards its records when dropped.
+#[derive(Debug)]
+pub(crate) struct Batch {
+    pub(super) writer: Box<BatchWriter>,
+    options: WriterOptions,
+}
+
+impl Batch {
+    fn new(log: &Arc<Log>, options: WriterOptions) -> Batch {
+        Batch { writer: Box::new(BatchWriter::new(Arc::clone(log), options)), options }
+    }
+}
+
+impl Drop for Batch {
+    fn drop(&mut self) {
+        self.writer.clear();
+    }
+}
+
+/// Returns the options for a batch of at most `batch_size` bytes that the log will accept.
+fn options(log: &Log, batch_size: usize) -> WriterOptions {
+    let config = log.config();
+    let codec = config.compression_type.codec().unwrap_or(Codec::None);
+    let level = match codec {
+        Codec::Gzip => Some(config.compression_gzip_level),
+        Codec::Lz4 => Some(config.compression_lz4_level),
+        Codec::Zstd => Some(config.compression_zstd_level),
+        _ => None,
+    };
+    let mut limit = usize::try_from(config.max_message_bytes.min(config.segment_size_max())).unwrap_or(0);
+    if codec != Codec::None {
+        // Compression expands random data. Snappy has the highest bound: a sixth, plus framing.
+        limit = (limit - limit / 6).saturating_sub(64);
+    }
+    WriterOptions { batch_size: batch_size.min(limit), codec, level, ..WriterOptions::default() }
+}
+
+/// The records of an atomic append. They share one batch, which recovery keeps or removes as a whole.
+pub(crate) struct Group {
+    batch: Batch,
+    size: usize,
+}
+
+impl Group {
+    pub(crate) fn new<'a>(log: &Arc<Log>, records: impl IntoIterator<Item = Record<'a>>) -> Result<Group> {
+        let mut batch = Batch::new(log, options(log, usize::MAX));
+        let (now_ms, mut size) = (SystemClock.now_ms(), BATCH_OVERHEAD);
+        for record in records {
+            size += record.size();
+            if !record.add_to(&mut batch.writer, record.timestamp_or(|| now_ms))? {
+                let limit = batch.options.batch_size;
+                return Err(Error::RecordTooLarge {
+                    path: log.dir().into(),
+                    size: size.max(limit + 1),
+                    limit,
+                });
+            }
+        }
+        Ok(Group { batch, size })
+    }
+
+    pub(super) fn len(&self) -> u64 {
+        self.batch.writer.waiting() as u64
+    }
+}
+
+/// The batches of the next commit.
+#[derive(Debug, Default)]
+pub(super) struct Batches {
+    full: Vec<Batch>,
+    open: Option<Batch>,
+    spare: Vec<Batch>,
+    /// The memory used by the queued records, in bytes.
+    pub(super) size: usize,
+}
+
+impl Batches {
+    #[inline]
+    pub(super) fn push(
+        &mut self,
+        log: &Arc<Log>,
+        batch_size: usize,
+        record: &Record<'_>,
+        time: Timestamp,
+    ) -> Result<()> {
+        loop {
+            if let Some(open) = &mut self.open
+                && record.add_to(&mut open.writer, time)?
+            {
+                self.size += record.size();
+                return Ok(());
+            }
+            self.start_batch(log, batch_size);
+        }
+    }
+
+    #[cold]
+    fn start_batch(&mut self, log: &Arc<Log>, batch_size: usize) {
+        let options = options(log, batch_size);
+        let spare = self.spare.pop().filter(|spare| spare.options == options);
+        self.full.extend(self.open.replace(spare.unwrap_or_else(|| Batch::new(log, options))));
+        self.size += MIN_ALLOCATION.saturating_sub(options.batch_size);
+    }
+
+    pub(super) fn push_group(&mut self, group: Group) {
+        // The open batch ends early, but keeps its whole buffer.
+        self.size +=
+            group.size.max(MIN_ALLOCATION) + self.open.as_ref().map_or(0, |open| open.options.batch_size);
+        self.full.extend(self.open.take());
+        self.full.push(group.batch);
+    }
+
+    pub(super) fn has_full_batch(&self) -> bool {
+        !self.full.is_empty()
+    }
+
+    pub(super) fn take(&mut self) -> Vec<Batch> {
+        self.size = 0;
+        self.full.extend(self.open.take());
+        mem::take(&mut self.full)
+    }
+
+    /// Keeps written batches for reuse, up to `limit` in total.
+    pub(super) fn recycle(&mut self, written: Vec<Batch>, limit: usize) {
+        self.spare.extend(written);
+        self.spare.truncate(limit);
+    }
+
+    pub(super) fn release_buffers(&mut self) {
+        self.spare = Vec::new();
+    }
+}

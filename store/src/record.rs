@@ -1,0 +1,125 @@
+//! Records to append.
+
+use std::borrow::Cow;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use kseg_format::Timestamp;
+use kseg_log::BatchWriter;
+
+use crate::error::Result;
+
+/// Borrowed or owned bytes for a key, value or header: `&str`, `&[u8]`, `String`, `Vec<u8>`, an array, or a reference
+/// to any of them.
+pub trait IntoBytes<'a> {
+    /// Returns the bytes.
+    fn into_cow(self) -> Cow<'a, [u8]>;
+}
+
+impl<'a, T: AsRef<[u8]> + ?Sized> IntoBytes<'a> for &'a T {
+    fn into_cow(self) -> Cow<'a, [u8]> {
+        Cow::Borrowed(self.as_ref())
+    }
+}
+
+impl<'a> IntoBytes<'a> for Vec<u8> {
+    fn into_cow(self) -> Cow<'a, [u8]> {
+        Cow::Owned(self)
+    }
+}
+
+impl<'a> IntoBytes<'a> for String {
+    fn into_cow(self) -> Cow<'a, [u8]> {
+        Cow::Owned(self.into_bytes())
+    }
+}
+
+impl<'a, const N: usize> IntoBytes<'a> for [u8; N] {
+    fn into_cow(self) -> Cow<'a, [u8]> {
+        Cow::Owned(self.into())
+    }
+}
+
+/// A record to append: a value with an optional key, headers and timestamp.
+///
+/// ```
+/// let record = kseg_store::Record::new(format!("{} apples", 3)).key("order-7").header("source", "web");
+/// ```
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[must_use]
+pub struct Record<'a> {
+    key: Option<Cow<'a, [u8]>>,
+    value: Option<Cow<'a, [u8]>>,
+    headers: Vec<(Cow<'a, str>, Cow<'a, [u8]>)>,
+    timestamp_ms: Option<i64>,
+}
+
+/// The bytes counted for the framing of a record or header.
+const OVERHEAD: usize = 12;
+
+impl<'a> Record<'a> {
+    /// Creates a record without a key.
+    pub fn new(value: impl IntoBytes<'a>) -> Self {
+        Record { key: None, value: Some(value.into_cow()), headers: Vec::new(), timestamp_ms: None }
+    }
+
+    /// Creates a record without a value. In a compacted topic, it deletes `key`.
+    pub fn tombstone(key: impl IntoBytes<'a>) -> Self {
+        Record { key: Some(key.into_cow()), value: None, headers: Vec::new(), timestamp_ms: None }
+    }
+
+    /// Sets the key. A compacted topic requires one.
+    pub fn key(mut self, key: impl IntoBytes<'a>) -> Self {
+        self.key = Some(key.into_cow());
+        self
+    }
+
+    /// Adds a header. Names may repeat.
+    pub fn header(mut self, name: impl Into<Cow<'a, str>>, value: impl IntoBytes<'a>) -> Self {
+        self.headers.push((name.into(), value.into_cow()));
+        self
+    }
+
+    /// Sets the timestamp, rounded down to a millisecond. Default: the time of the append.
+    ///
+    /// The append fails if it is before 1970 or, by default, more than an hour in the future.
+    pub fn timestamp(mut self, time: SystemTime) -> Self {
+        let millis = |time: std::time::Duration| i64::try_from(time.as_millis()).unwrap_or(i64::MAX);
+        // -1 would be accepted as "no timestamp".
+        let ms =
+            time.duration_since(UNIX_EPOCH).map_or_else(|early| -millis(early.duration()).max(2), millis);
+        self.timestamp_ms = Some(ms);
+        self
+    }
+
+    pub(crate) fn key_bytes(&self) -> Option<&[u8]> {
+        self.key.as_deref()
+    }
+
+    /// Returns the approximate encoded size.
+    #[inline]
+    pub(crate) fn size(&self) -> usize {
+        let headers: usize =
+            self.headers.iter().map(|(name, value)| OVERHEAD + name.len() + value.len()).sum();
+        OVERHEAD
+            + self.key_bytes().map_or(0, <[u8]>::len)
+            + self.value.as_deref().map_or(0, <[u8]>::len)
+            + headers
+    }
+
+    #[inline]
+    pub(crate) fn timestamp_or(&self, now_ms: impl FnOnce() -> i64) -> Timestamp {
+        Timestamp::new(self.timestamp_ms.unwrap_or_else(now_ms))
+    }
+
+    /// Validates the record and copies it into `batch`. Returns `false` if the batch is full.
+    #[inline]
+    pub(crate) fn add_to(&self, batch: &mut BatchWriter, timestamp: Timestamp) -> Result<bool> {
+        let collected: Vec<_>;
+        let mut headers = &[][..];
+        if !self.headers.is_empty() {
+            collected = self.headers.iter().map(|(name, value)| (name.as_bytes(), Some(&**value))).collect();
+            headers = &collected;
+        }
+        Ok(batch.try_buffer(Some(timestamp), self.key_bytes(), self.value.as_deref(), headers)?)
+    }
+}

@@ -1,0 +1,72 @@
+//! Locks, atomics and threads. These come from parking_lot and std, or from loom under `--cfg loom`.
+
+use std::pin::pin;
+use std::sync::Arc;
+pub(crate) use std::sync::atomic::Ordering;
+use std::task::{Context, Poll, Wake, Waker};
+
+pub(crate) use imp::{AtomicUsize, Mutex, MutexGuard};
+
+#[cfg(not(loom))]
+mod imp {
+    pub(crate) use std::sync::atomic::AtomicUsize;
+
+    pub(crate) use parking_lot::{Mutex, MutexGuard};
+
+    pub(super) struct Parker(std::thread::Thread);
+
+    impl Parker {
+        pub(super) fn new() -> Self {
+            Parker(std::thread::current())
+        }
+
+        pub(super) fn wait(&self) {
+            std::thread::park();
+        }
+
+        pub(super) fn notify(&self) {
+            self.0.unpark();
+        }
+    }
+}
+
+#[cfg(loom)]
+mod imp {
+    pub(crate) use loom::sync::MutexGuard;
+    pub(super) use loom::sync::Notify as Parker;
+    pub(crate) use loom::sync::atomic::AtomicUsize;
+
+    #[derive(Debug, Default)]
+    pub(crate) struct Mutex<T>(loom::sync::Mutex<T>);
+
+    impl<T> Mutex<T> {
+        pub(crate) fn new(value: T) -> Self {
+            Mutex(loom::sync::Mutex::new(value))
+        }
+
+        pub(crate) fn lock(&self) -> MutexGuard<'_, T> {
+            self.0.lock().expect("a model does not poison")
+        }
+    }
+}
+
+struct ThreadWaker(imp::Parker);
+
+impl Wake for ThreadWaker {
+    fn wake(self: Arc<Self>) {
+        self.0.notify();
+    }
+}
+
+/// Blocks the calling thread until `future` completes.
+pub(crate) fn block_on<F: Future>(future: F) -> F::Output {
+    let thread = Arc::new(ThreadWaker(imp::Parker::new()));
+    let waker = Waker::from(Arc::clone(&thread));
+    let mut future = pin!(future);
+    loop {
+        match future.as_mut().poll(&mut Context::from_waker(&waker)) {
+            Poll::Ready(output) => return output,
+            Poll::Pending => thread.0.wait(),
+        }
+    }
+}
