@@ -93,6 +93,9 @@ fn run(args: &Args) -> Result<()> {
         return Ok(writeln!(io::stdout(), "{}: CPU time and memory of an idle store.", idle::NAME)?);
     }
 
+    if args.backend.as_deref().is_some_and(|spec| spec.starts_with("memory")) {
+        return Err("the memory backend has no files to verify; use --dir on a tmpfs instead".into());
+    }
     let mut text = String::new();
     let mut print = |part: String| {
         text += &part;

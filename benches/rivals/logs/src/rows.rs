@@ -30,7 +30,7 @@ pub(crate) const ROWS: &[Row] = &[
         workload: Workload::Buffered { batch_bytes: 64 << 10 },
         value_len: 100,
         target: 0.7,
-        time: Duration::from_millis(50),
+        time: Duration::from_millis(40),
     },
     Row {
         name: "durable-100b",

@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 
-use kseg_format::Batches;
+use kseg_format::{Batches, Offset, RecordCursor};
 use kseg_io_backends::OpenHow;
 
 use super::{Candidate, Entry, Job, Visit, Work, store};
@@ -70,14 +70,18 @@ impl Loop {
 
 /// Verifies and visits the whole batches in `bytes`, and returns their size.
 fn decode(bytes: &[u8], visit: &mut impl FnMut(u64, &[u8])) -> Result<usize> {
-    let (mut batches, mut scratch) = (Batches::new(bytes), Vec::new());
-    for batch in batches.by_ref() {
-        for record in batch?.verify()?.records(&mut scratch, 1 << 20)? {
-            let record = record?;
+    // The store uses this cursor too. It is always inlined, unlike the `Records` iterator.
+    let (mut cursor, mut start) = (RecordCursor::default(), 0);
+    for batch in Batches::new(bytes) {
+        let batch = batch?;
+        batch.verify()?;
+        cursor.open(&batch, bytes, start, Offset::ZERO, 1 << 20)?;
+        start += batch.size();
+        while let Some(record) = cursor.next(bytes)? {
             visit(record.offset().get() as u64, record.value().unwrap_or_default());
         }
     }
-    Ok(batches.position())
+    Ok(start)
 }
 
 impl Candidate for Loop {
