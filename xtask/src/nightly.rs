@@ -8,7 +8,7 @@ use std::time::Instant;
 use crate::conformance::Selection;
 use crate::flags::Flags;
 use crate::workspace::{LIBRARIES, Workspace};
-use crate::{Outcome, conformance, crash, loom, shell, workspace};
+use crate::{Outcome, conformance, crash, loom, rivals, shell, workspace};
 
 pub(crate) const ABOUT: &str = "Run the long checks and report all failures at the end
   --list             List the parts
@@ -113,7 +113,8 @@ pub(crate) fn run(mut flags: Flags) -> Outcome {
 
 fn tests(options: &Options) -> Outcome {
     let mut tests = shell::cargo(["test", "--workspace", "--release"]);
-    shell::run(tests.env("PROPTEST_CASES", options.cases.to_string()))
+    shell::run(tests.env("PROPTEST_CASES", options.cases.to_string()))?;
+    rivals::test()
 }
 
 /// Runs clippy on the feature combinations that CI does not cover.

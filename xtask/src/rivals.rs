@@ -28,6 +28,7 @@ pub(crate) const ABOUT: &str = "Benchmark kseg against other record batch crates
   --one-thread       With --kafka-clean, disable the cleaner's helper threads";
 
 const MANIFEST: &str = "benches/rivals/Cargo.toml";
+const LOGS_MANIFEST: &str = "benches/rivals/logs/Cargo.toml";
 
 pub(crate) fn run(mut flags: Flags) -> Outcome {
     if flags.switch("--check") {
@@ -58,13 +59,19 @@ pub(crate) fn run(mut flags: Flags) -> Outcome {
     shell::run(cargo("run", crc_fast).arg("--").args(rest))
 }
 
-/// Compiles the program and the criterion bench without running them.
+/// Compiles the programs and the criterion bench without running them.
 pub(crate) fn compile() -> Outcome {
-    shell::run(rivals_cargo("check").arg("--all-targets"))
+    shell::run(rivals_cargo("check", MANIFEST).arg("--all-targets"))?;
+    shell::run(rivals_cargo("check", LOGS_MANIFEST).arg("--all-targets"))
+}
+
+/// Runs the tests of the store benchmark.
+pub(crate) fn test() -> Outcome {
+    shell::run(&mut rivals_cargo("test", LOGS_MANIFEST))
 }
 
 fn cargo(what: &str, crc_fast: bool) -> std::process::Command {
-    let mut cargo = rivals_cargo(what);
+    let mut cargo = rivals_cargo(what, MANIFEST);
     cargo.arg("--release");
     if crc_fast {
         cargo.args(["--features", "crc-fast"]);
@@ -72,10 +79,10 @@ fn cargo(what: &str, crc_fast: bool) -> std::process::Command {
     cargo
 }
 
-/// Returns a cargo command for the `benches/rivals` workspace. Ignores `rust-version`, which one crate
+/// Returns a cargo command for a workspace in `benches/rivals`. Ignores `rust-version`, which one crate
 /// overstates.
-fn rivals_cargo(what: &str) -> std::process::Command {
-    let mut cargo = shell::cargo([what, "--ignore-rust-version", "--manifest-path", MANIFEST]);
+fn rivals_cargo(what: &str, manifest: &str) -> std::process::Command {
+    let mut cargo = shell::cargo([what, "--ignore-rust-version", "--manifest-path", manifest]);
     cargo.arg("--target-dir").arg(workspace::root().join("target/rivals"));
     cargo
 }

@@ -6,7 +6,10 @@ use crate::{Outcome, shell};
 /// The commit of the last release.
 const BASELINE: &str = "c5a4a6de6e6c07fb07346d1fd8ba10e5fcbf2ee6";
 
-/// Checks every library crate as a minor release, whatever its version number says.
+/// The libraries that do not exist in [`BASELINE`].
+const UNRELEASED: &[&str] = &["kseg-store"];
+
+/// Checks every released library crate as a minor release, whatever its version number says.
 ///
 /// # Errors
 /// An API change breaks existing callers, or the tool or the baseline is missing.
@@ -23,7 +26,7 @@ pub(crate) fn check(workspace: &Workspace) -> Outcome {
         "minor",
         "--all-features",
     ]);
-    for package in LIBRARIES.iter().chain(&["kseg-bench"]) {
+    for package in LIBRARIES.iter().filter(|name| !UNRELEASED.contains(name)).chain(&["kseg-bench"]) {
         cargo.args(["-p", package]);
     }
     // Without a shared build directory, the tool compiles the dependencies twice for each crate.

@@ -7,8 +7,15 @@ use serde_json::Value;
 use crate::shell;
 
 /// The library crates, which the MSRV, feature and source checks apply to.
-pub(crate) const LIBRARIES: &[&str] =
-    &["kseg-format", "kseg-io-backends", "kseg-index", "kseg-segment", "kseg-log", "kseg-cleaner"];
+pub(crate) const LIBRARIES: &[&str] = &[
+    "kseg-format",
+    "kseg-io-backends",
+    "kseg-index",
+    "kseg-segment",
+    "kseg-log",
+    "kseg-cleaner",
+    "kseg-store",
+];
 
 /// Returns the workspace root.
 pub(crate) fn root() -> &'static Path {

@@ -59,6 +59,27 @@ impl Broker {
         Ok(broker)
     }
 
+    /// Formats a cluster of two nodes with additional `properties`. Node 2 is also the controller, so node 1 can
+    /// stop without stopping the cluster.
+    pub(super) fn pair(folder: &Path, properties: &str) -> Result<[Broker; 2], String> {
+        let (first, mut second) = (free_ports()?, free_ports()?);
+        while first.abs_diff(second) < 2 {
+            second = free_ports()?;
+        }
+        let node = |id: u8, port: u16, role: &str| {
+            let broker = Broker { folder: folder.join(format!("broker-{id}")), port, running: false };
+            let voters = format!("controller.quorum.voters=2@127.0.0.1:{}", second + 1);
+            let extra = format!("node.id={id}\n{voters}\n{role}\n{properties}");
+            fs::create_dir_all(&broker.folder)
+                .and_then(|()| fs::write(broker.folder.join("extra.properties"), extra))
+                .map_err(|e| format!("{}: {e}", broker.folder.display()))?;
+            shell::output(broker.command("new").env("KSEG_KAFKA_CLUSTER", "kseg-two-node-clusterA"))?;
+            Ok::<_, String>(broker)
+        };
+        let broker_only = format!("process.roles=broker\nlisteners=PLAINTEXT://127.0.0.1:{first}");
+        Ok([node(1, first, &broker_only)?, node(2, second, "")?])
+    }
+
     pub(super) fn start(&mut self) -> Outcome {
         self.running = true;
         // The broker must not inherit our output streams, because it would keep them open.

@@ -135,7 +135,7 @@ fn wait_for_broker(client: &mut Oracle, stage: usize) -> Outcome {
     Ok(())
 }
 
-fn wait_until(event: &str, mut happened: impl FnMut() -> Result<bool, String>) -> Outcome {
+pub(super) fn wait_until(event: &str, mut happened: impl FnMut() -> Result<bool, String>) -> Outcome {
     let deadline = Instant::now() + Duration::from_secs(60);
     while !happened()? {
         if Instant::now() > deadline {

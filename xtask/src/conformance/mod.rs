@@ -9,6 +9,7 @@ mod broker_config;
 mod broker_folders;
 mod broker_locks;
 mod broker_round_trip;
+mod broker_store;
 mod compare;
 mod differences;
 mod dump;
@@ -30,7 +31,7 @@ pub(crate) const ABOUT: &str = "Compare kseg with Kafka's recorded results and w
   --story NAME       Run only this story (a test scenario in xtask/kafka/stories)
   --random N         Number of random stories (default 100)
   --seed N           Seed of the first random story (default 1)
-  --part NAME        Run one live check: stories, random, same-folder, dump-tool or broker
+  --part NAME        Run one live check: stories, random, same-folder, dump-tool, broker or store
   --lines N          Lines per partition in the broker check, taken from /usr/share/doc
                      (default: only text from this workspace)
   --backend SPEC     I/O backend for kseg (default std)

@@ -24,6 +24,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("kseg-segment", &["kseg-index", "kseg-format", "kseg-io-backends"]),
     ("kseg-log", &["kseg-segment", "kseg-index", "kseg-format", "kseg-io-backends"]),
     ("kseg-cleaner", &["kseg-log", "kseg-segment", "kseg-index", "kseg-format", "kseg-io-backends"]),
+    ("kseg-store", &["kseg-cleaner", "kseg-log", "kseg-format", "kseg-io-backends"]),
 ];
 
 /// The only crate that may contain unsafe code.

@@ -1,0 +1,223 @@
+//! Follows `docs/moving-to-a-broker.md`: broker 1 adopts a store, broker 2 replicates it, and a consumer reads
+//! from broker 2 after broker 1 has stopped. Also compares the store's partitioner with the Java producer's.
+
+use std::collections::BTreeMap;
+use std::error::Error;
+use std::path::Path;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use kseg_store::{Codec, Partition, Record, Store, TopicConfig};
+use serde_json::{Value, json};
+
+use super::broker::{Broker, check_clean_load, request};
+use super::broker_config::wait_until;
+use super::broker_folders::difference;
+use super::golden::temp_dir;
+use super::oracle::Oracle;
+use crate::replay::base64;
+use crate::{Outcome, shell, workspace};
+
+type Result<T = ()> = std::result::Result<T, Box<dyn Error>>;
+
+const GUIDE: &str = "docs/moving-to-a-broker.md";
+const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+const FREQUENT_CLEANUP: &str =
+    "log.initial.task.delay.ms=0\nlog.retention.check.interval.ms=200\nlog.cleaner.backoff.ms=200\n";
+
+/// A topic that the cluster creates without the store's configuration. Its expiry shows that retention has run.
+const CONTROL: &str = "control";
+
+/// The contents of a topic when the store was closed.
+struct Snapshot {
+    name: &'static str,
+    config: BTreeMap<String, String>,
+    /// The records of each partition.
+    records: Vec<Vec<Value>>,
+    /// The partition of each of [`keys`].
+    routes: Vec<u32>,
+}
+
+pub(super) fn run() -> Outcome {
+    migrate().map_err(|e| format!("store: {e}"))
+}
+
+fn migrate() -> Result {
+    let folder = temp_dir()?;
+    let store = folder.path().join("store");
+    let topics = write_store(&store)?;
+
+    let [mut first, mut second] = Broker::pair(folder.path(), FREQUENT_CLEANUP)?;
+    second.start()?;
+    first.start()?;
+    let client = &mut second.client()?;
+    topics.iter().try_for_each(|topic| create_topic(client, topic))?;
+    first.stop()?;
+    let logged = first.log().len();
+    copy_partitions(&store, &first.folder.join("data"))?;
+    first.start()?;
+    wait_for_retention(client)?;
+    check_clean_load(&first.log()[logged..])?;
+    replicate(client, &topics, &folder.path().join("replicas.json"))?;
+    first.stop()?;
+
+    request(client, json!({"op": "producer", "name": "p"}))?;
+    let expired = json!([{"timestamp": 1, "value": ""}]);
+    request(client, json!({"op": "send", "name": "p", "topic": CONTROL, "records": expired}))?;
+    wait_for_retention(client)?;
+
+    let mut count = 0;
+    for topic in topics.iter().filter(|topic| topic.name != CONTROL) {
+        compare_records(client, topic)?;
+        if topic.records.len() > 1 {
+            compare_routes(client, topic)?;
+        }
+        count += topic.records.iter().map(Vec::len).sum::<usize>();
+    }
+    println!("store: read {count} records from the replica; {} keys are routed as in Java", keys().count());
+    Ok(())
+}
+
+/// Returns binary keys of every length from 0 to 40 bytes.
+fn keys() -> impl Iterator<Item = Vec<u8>> {
+    (0..10_000_u32).map(|n| (0..n % 41).map(|i| crc32c::crc32c(&(n * 41 + i).to_be_bytes()) as u8).collect())
+}
+
+/// Writes records that are older than Kafka's default retention of 7 days, and closes the store.
+fn write_store(path: &Path) -> Result<Vec<Snapshot>> {
+    let daily = || TopicConfig::new().set("segment.ms", "86400000");
+    let configs = [
+        ("defaults", TopicConfig::new()),
+        ("partitioned", TopicConfig::new().partitions(7).segment_bytes(1 << 20)),
+        ("compressed", TopicConfig::new().partitions(2).codec(Codec::Zstd)),
+        ("compacted", daily().compacted(true)),
+        ("trimmed", daily().retention(25 * DAY)),
+        (CONTROL, TopicConfig::new()),
+    ];
+    let store = Store::open(path)?;
+    let mut snapshots = Vec::new();
+    for (name, config) in configs {
+        let topic = store.topic_with(name, config)?;
+        // Each round fills one daily segment. Only the first repeats keys.
+        for (age, count) in [(30, 400), (20, 100), (10, 100)] {
+            let time = SystemTime::now() - age * DAY;
+            let acks = (0..count).map(|n| {
+                let key = format!("key-{age}-{}", n % 100);
+                let record = match n % 9 {
+                    0 => Record::tombstone(key),
+                    _ => Record::new(format!("value {n}")).key(key).header("topic", name),
+                };
+                topic.append(record.timestamp(time))
+            });
+            for ack in acks.collect::<Vec<_>>() {
+                ack?.wait()?;
+            }
+        }
+        topic.partition(0)?.save_position("consumer", 1)?;
+        let expected = match name {
+            "compacted" => 300,
+            "trimmed" => 200,
+            _ => 600,
+        };
+        store.run_maintenance()?;
+        let records = topic.partitions().iter().map(read).collect::<Result<Vec<_>>>()?;
+        let found: usize = records.iter().map(Vec::len).sum();
+        if found != expected {
+            return Err(
+                format!("{name}: expected {expected} records after maintenance, found {found}").into()
+            );
+        }
+        let routes = keys().map(|key| topic.partition_for(key)).collect();
+        let config = if name == CONTROL { BTreeMap::new() } else { topic.kafka_config() };
+        snapshots.push(Snapshot { name, config, records, routes });
+    }
+    store.close()?;
+    Ok(snapshots)
+}
+
+/// Returns each record as `[offset, timestamp, key, value, headers]`.
+fn read(partition: &Partition) -> Result<Vec<Value>> {
+    let mut records = Vec::new();
+    for record in partition.read_all()? {
+        let record = record?;
+        let time = record.timestamp().duration_since(UNIX_EPOCH)?.as_millis();
+        let headers: Value = record
+            .headers()
+            .map(|(name, value)| json!([String::from_utf8_lossy(name), value.map(base64)]))
+            .collect();
+        let (key, value) = (record.key().map(base64), record.value().map(base64));
+        records.push(json!([record.offset(), time, key, value, headers]));
+    }
+    Ok(records)
+}
+
+fn create_topic(client: &mut Oracle, topic: &Snapshot) -> Result {
+    let assignment = vec!["1"; topic.records.len()].join(",");
+    let settings: Vec<String> = topic.config.iter().map(|(key, value)| format!("{key}={value}")).collect();
+    let mut args = vec!["--create", "--topic", topic.name, "--replica-assignment", &assignment];
+    args.extend(settings.iter().flat_map(|setting| ["--config", setting]));
+    request(client, json!({"op": "tool", "class": "TopicCommand", "args": args}))?;
+    Ok(())
+}
+
+/// Runs the guide's shell loop twice. The second run must leave the copied records alone.
+fn copy_partitions(store: &Path, log_dir: &Path) -> Result {
+    let guide = shell::text(&workspace::root().join(GUIDE))?;
+    let script =
+        guide.split("```").filter_map(|block| block.strip_prefix("sh")).find(|s| s.contains("LOG_DIR"));
+    let mut sh = shell::command("sh");
+    sh.args(["-ec", script.ok_or(format!("{GUIDE} has no copy script"))?]);
+    sh.env("STORE", store).env("LOG_DIR", log_dir);
+    shell::output(&mut sh)?;
+    if shell::output(&mut sh)?.contains("copied") {
+        return Err("the copy script overwrote a partition that has records".into());
+    }
+    Ok(())
+}
+
+/// Waits until the leader of [`CONTROL`] has deleted all its records.
+fn wait_for_retention(client: &mut Oracle) -> Outcome {
+    wait_until("the broker's retention to run", || {
+        let mut offset = |at| request(client, json!({"op": "offset", "topic": CONTROL, "at": at}));
+        let (start, end) = (offset("earliest")?, offset("latest")?);
+        Ok(start["offset"] != 0 && start["offset"] == end["offset"])
+    })
+}
+
+fn replicate(client: &mut Oracle, topics: &[Snapshot], plan: &Path) -> Result {
+    let partitions: Vec<Value> = topics
+        .iter()
+        .flat_map(|t| {
+            (0..t.records.len()).map(|n| json!({"topic": t.name, "partition": n, "replicas": [1, 2]}))
+        })
+        .collect();
+    std::fs::write(plan, json!({"version": 1, "partitions": partitions}).to_string())?;
+    let mut reassign = |action| {
+        let args = json!(["--reassignment-json-file", plan, action]);
+        request(client, json!({"op": "tool", "class": "reassign.ReassignPartitionsCommand", "args": args}))
+    };
+    reassign("--execute")?;
+    Ok(wait_until("the reassignment", || {
+        Ok(reassign("--verify")?.to_string().matches("is completed").count() == partitions.len())
+    })?)
+}
+
+fn compare_records(client: &mut Oracle, topic: &Snapshot) -> Result {
+    for (n, expected) in topic.records.iter().enumerate() {
+        let fetched = request(client, json!({"op": "fetch", "topic": topic.name, "partition": n}))?;
+        let fields = |r: &Value| json!([r["offset"], r["timestamp"], r["key"], r["value"], r["headers"]]);
+        let fetched = fetched.as_array().into_iter().flatten().map(fields).collect();
+        if let Some(difference) = difference(&json!(expected), &fetched) {
+            return Err(format!("{}-{n}: {difference}", topic.name).into());
+        }
+    }
+    Ok(())
+}
+
+fn compare_routes(client: &mut Oracle, topic: &Snapshot) -> Result {
+    let keys: Value = keys().map(|key| base64(&key)).collect();
+    let routed = request(client, json!({"op": "route", "name": "p", "topic": topic.name, "keys": keys}))?;
+    match difference(&routed["partitions"], &json!(topic.routes)) {
+        Some(difference) => Err(format!("{}: the partitioners differ: {difference}", topic.name).into()),
+        None => Ok(()),
+    }
+}
