@@ -335,6 +335,20 @@ fn targets_appear_only_with_check() {
 }
 
 #[test]
+fn render_keeps_the_sections_of_other_programs() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("figures.md");
+    std::fs::write(dir.path().join("run.json"), recorded(&[("std", 1.0)]).to_string()).unwrap();
+    let render = || {
+        assert!(bench(&["--render", "run.json"], dir.path()).status.success());
+        std::fs::read_to_string(&path).unwrap()
+    };
+    let (own, sections) = (render(), "\n<!-- section: a -->\nA\n\n<!-- section: b -->\nB\n");
+    std::fs::write(&path, format!("# Old figures\n{sections}")).unwrap();
+    assert_eq!(render(), own + sections);
+}
+
+#[test]
 fn names_stay_text_and_figures_omit_paths() {
     let mut run = recorded(&[("=1<script>\u{1b}|", 1.0), ("std", 1.0)]);
     run["environment"]["dir"] = json!("/private/<script>");

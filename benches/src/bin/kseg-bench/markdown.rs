@@ -48,6 +48,11 @@ pub(crate) fn render(run: &Run) -> String {
     text
 }
 
+/// Returns the sections that other programs added to the end of a page. Each starts with `<!-- section: NAME -->`.
+pub(crate) fn other_sections(page: &str) -> &str {
+    page.find("\n<!-- section: ").map_or("", |start| &page[start..])
+}
+
 /// Replaces the paths in a command line with `PATH`. Returns those that name a directory, longest first.
 fn take_paths(arguments: &mut [String]) -> Vec<String> {
     let mut paths = Vec::new();

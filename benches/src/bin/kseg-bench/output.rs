@@ -59,7 +59,11 @@ impl Output {
         if run.scenarios.iter().any(|scenario| !scenario.candidates().is_empty()) {
             for (name, render) in self.formats {
                 let path = self.dir.join(name);
-                self.replace(&path, &render(run, changes)?).map_err(failed(&path))?;
+                let mut text = render(run, changes)?;
+                if *name == FIGURES.0 && path.exists() {
+                    text += markdown::other_sections(&fs::read_to_string(&path).map_err(failed(&path))?);
+                }
+                self.replace(&path, &text).map_err(failed(&path))?;
                 written.push(path);
             }
         }
