@@ -58,6 +58,9 @@ pub(crate) type Hasher = fn(u64, &[u8]) -> u128;
 const SLOTS_FIRST: usize = 1 << 12;
 /// The factor by which the table grows.
 const GROWTH: usize = 4;
+/// The table size above which address space for the whole budget is reserved. glibc may keep freed blocks of up
+/// to 32 MiB, but returns larger ones to the operating system.
+const RESERVE_ALL_ABOVE_BYTES: usize = 1 << 20;
 
 /// The error returned when an [`OffsetMap`] has no free slot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -212,6 +215,10 @@ impl OffsetMap {
         let after = self.slots_max.min(before.saturating_mul(GROWTH));
         if after <= before {
             return;
+        }
+        if after * SLOT_BYTES > RESERVE_ALL_ABOVE_BYTES {
+            // Untouched pages cost no memory. If this fails, the smaller reservation below is enough.
+            let _ = self.slots.try_reserve_exact(self.slots_max - before);
         }
         self.slots.reserve_exact(after - before);
         self.slots.resize(after, EMPTY);

@@ -901,3 +901,26 @@ fn cleaning_makes_way_while_appends_are_slow() {
     assert_eq!(yielded(0, Some(20.0)), 0);
     assert_eq!(yielded(50, None), 0);
 }
+
+#[test]
+fn sealed_segments_are_flushed_before_they_are_compacted() {
+    #[derive(Debug)]
+    struct Stalled;
+    impl kseg_log::Scheduler for Stalled {
+        fn schedule(&self, _: &'static str, _: u64, _: kseg_log::Task) {}
+    }
+    let mut pool = Pool::new();
+    let options = OpenOptions {
+        config: LogConfig::from_pairs([("cleanup.policy", "compact")]).unwrap(),
+        scheduler: Arc::new(Stalled),
+        ..OpenOptions::new(pool.backend.clone())
+    };
+    let log = Arc::new(Log::open(Path::new("/d0/t-0"), options).unwrap());
+    pool.manager.add(Path::new("/d0"), log.clone()).unwrap();
+    let bytes = batch(BatchOptions::default(), &[NOW], &[kv("k", "v")]);
+    log.append_as_leader(bytes, LeaderEpoch::new(0), Origin::Client).unwrap();
+    log.advance_high_watermark(log.roll(None).unwrap());
+    assert_eq!(log.recovery_point(), Offset::ZERO);
+    assert_eq!(pool.cleaned(), Some(0));
+    assert_eq!(log.recovery_point(), Offset::new(1));
+}
