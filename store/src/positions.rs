@@ -154,7 +154,10 @@ fn internal_partition(store: &Arc<Shared>, state: Arc<TopicState>) -> Result<Par
 }
 
 fn create(catalog: &Catalog) -> Result<Arc<TopicState>> {
-    catalog.configure(TOPIC, &TopicConfig::new().compacted(true).segment_bytes(1 << 20))
+    catalog.configure(
+        TOPIC,
+        &TopicConfig::new().compacted(true).segment_bytes(1 << 20).set("segment.index.bytes", 4096),
+    )
 }
 
 async fn create_async(catalog: &Arc<Catalog>) -> Result<Arc<TopicState>> {
