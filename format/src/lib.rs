@@ -92,6 +92,8 @@ pub use metadata_files::{
 pub use number::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, RelativeOffset, Sequence, Timestamp};
 pub use producer_snapshot::{SnapshotBatch, SnapshotEntry, SnapshotError, decode_snapshot, encode_snapshot};
 pub use record::{Header, Headers, OwnedHeader, OwnedRecord, Record};
+#[doc(hidden)]
+pub use records::RecordCursor;
 pub use records::{RecordStream, Records};
 pub use transaction_index::{AbortedError, AbortedTransaction};
 pub use validate::{

@@ -1,5 +1,6 @@
 //! Iteration over the records of a batch.
 
+mod cursor;
 mod stream;
 
 use std::iter::FusedIterator;
@@ -13,6 +14,7 @@ use crate::legacy::read as legacy;
 use crate::number::Sequence;
 use crate::record::{Fault, RawRecord, Record, skip_record, take_fast, take_record};
 
+pub use cursor::RecordCursor;
 pub use stream::RecordStream;
 
 /// An iterator over the records of a batch. It does not allocate, and it ends after the first error.
@@ -109,7 +111,7 @@ fn skip_all(data: &[u8], count: u32) -> Option<(i64, i64, bool)> {
 }
 
 /// The records of a batch of magic 2.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct V2Records<'s> {
     data: &'s [u8],
     total: usize,

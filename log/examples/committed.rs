@@ -1,68 +1,30 @@
-//! A read-committed consumer. It stops at the first open transaction and skips the aborted ones that each
-//! read reports.
+//! A read-committed consumer. It stops at the first open transaction and skips aborted ones.
 //!
 //! `cargo run -p kseg-log --example committed`
 
-use std::collections::HashSet;
 use std::error::Error;
 use std::path::Path;
 
 use bytes::BytesMut;
 use kseg_format::{
-    BatchOptions, Batches, EndTransactionMarker, LeaderEpoch, Offset, Origin, Producer, ProducerEpoch,
-    ProducerId, RecordBatchBuilder, Sequence, Timestamp,
+    BatchOptions, EndTransactionMarker, LeaderEpoch, Offset, Origin, Producer, ProducerEpoch, ProducerId,
+    RecordBatchBuilder, Sequence, Timestamp,
 };
-use kseg_log::{Isolation, Log, OpenOptions};
+use kseg_log::{Isolation, Log, OpenOptions, RecordReader};
 
 /// Record offsets and values.
 type Records = Vec<(Offset, String)>;
 
-/// A reader of committed records.
-struct Consumer<'l> {
-    log: &'l Log,
-    next: Offset,
-    scratch: Vec<u8>,
-}
-
-impl Consumer<'_> {
-    /// Returns the next committed records, up to the first open transaction.
-    fn poll(&mut self) -> Result<Records, Box<dyn Error>> {
-        let fetch = self.log.read(self.next, 1 << 20, Isolation::Committed, true)?;
-        let (mut found, mut ignored) = (Vec::new(), HashSet::new());
-        let Some(region) = fetch.region else { return Ok(found) };
-        // Process aborted transactions in order of their first offset.
-        let mut aborted = fetch.aborted.unwrap_or_default();
-        aborted.sort_by_key(|transaction| transaction.first_offset);
-        let mut aborted = aborted.into_iter().peekable();
-        for batch in Batches::new(&region.to_bytes()?) {
-            let batch = batch?.verify()?;
-            let header = batch.header();
-            while let Some(begun) = aborted.next_if(|it| it.first_offset <= header.last_offset()) {
-                ignored.insert(begun.producer_id);
-            }
-            let producer = header.producer_id();
-            if header.is_control() {
-                // An abort marker ends the range in which this producer's batches are skipped.
-                if let Some(record) = batch.records(&mut self.scratch, 1 << 20)?.next() {
-                    let record = record?;
-                    let marker = EndTransactionMarker::parse(record.key(), record.value())?;
-                    if let Some(producer) = producer.filter(|_| !marker.committed) {
-                        ignored.remove(&producer);
-                    }
-                }
-            } else if !(header.is_transactional() && producer.is_some_and(|it| ignored.contains(&it))) {
-                for record in batch.records(&mut self.scratch, 1 << 30)? {
-                    let record = record?;
-                    if record.offset() >= self.next {
-                        let value = String::from_utf8_lossy(record.value().unwrap_or_default()).into_owned();
-                        found.push((record.offset(), value));
-                    }
-                }
-            }
-            self.next = header.next_offset();
-        }
-        Ok(found)
+/// Returns the next committed records, up to the first open transaction.
+fn poll(reader: &mut RecordReader) -> kseg_log::Result<Records> {
+    let mut found = Vec::new();
+    while let Some(record) = reader.next_ref()? {
+        found.push((
+            record.offset(),
+            String::from_utf8_lossy(record.value().unwrap_or_default()).into_owned(),
+        ));
     }
+    Ok(found)
 }
 
 /// Appends a batch of one record in a producer's transaction.
@@ -110,10 +72,10 @@ fn run() -> Result<[Records; 2], Box<dyn Error>> {
     send(&log, 2, 2, "kept, of the next transaction")?;
     send(&log, 1, 1, "not decided yet")?;
     end(&log, 2, true)?;
-    let mut consumer = Consumer { log: &log, next: Offset::ZERO, scratch: Vec::new() };
-    let first = consumer.poll()?;
+    let mut consumer = log.records(Offset::ZERO, Isolation::Committed)?;
+    let first = poll(&mut consumer)?;
     end(&log, 1, true)?;
-    let second = consumer.poll()?;
+    let second = poll(&mut consumer)?;
     log.close()?;
     Ok([first, second])
 }

@@ -11,10 +11,9 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
 use std::thread::{self, Thread};
 
-use bytes::BytesMut;
-use kseg_format::{BatchOptions, Batches, LeaderEpoch, Offset, Origin, RecordBatchBuilder};
 use kseg_log::{
-    Isolation, Log, LogConfig, LogDir, LogDirOptions, ThreadScheduler, TopicPartition, TransactionVersion,
+    BatchOptions, BytesMut, Isolation, LeaderEpoch, Log, LogConfig, LogDir, LogDirOptions, Offset, Origin,
+    RecordBatchBuilder, ThreadScheduler, TopicPartition, TransactionVersion,
 };
 
 /// A directory with one partition.
@@ -28,7 +27,7 @@ impl Wal {
     fn open(path: &Path) -> Result<Wal, Box<dyn Error>> {
         let options = LogDirOptions {
             config: LogConfig::from_pairs([("retention.ms", "-1")])?,
-            // Runs the flushes for entries that are awaited.
+            // Runs the flush after each roll.
             scheduler: ThreadScheduler::start()?,
             ..LogDirOptions::new(kseg_io_backends::open("std")?)
         };
@@ -39,19 +38,9 @@ impl Wal {
 
     /// Calls `entry` with the offset and value of each entry, starting at `from`.
     fn replay(&self, from: Offset, mut entry: impl FnMut(Offset, &[u8])) -> Result<(), Box<dyn Error>> {
-        let (mut next, mut scratch) = (from, Vec::new());
-        while let Some(region) = self.log.read(next, 1 << 20, Isolation::LogEnd, true)?.region {
-            for batch in Batches::new(&region.to_bytes()?) {
-                let batch = batch?.verify()?;
-                for record in batch.records(&mut scratch, 1 << 30)? {
-                    let record = record?;
-                    // The first batch may start before the requested offset.
-                    if record.offset() >= from {
-                        entry(record.offset(), record.value().unwrap_or_default());
-                    }
-                }
-                next = batch.header().next_offset();
-            }
+        let mut records = self.log.records(from, Isolation::LogEnd)?;
+        while let Some(record) = records.next_ref()? {
+            entry(record.offset(), record.value().unwrap_or_default());
         }
         Ok(())
     }

@@ -260,6 +260,15 @@ pub enum Error {
         /// A description of the problem.
         cause: String,
     },
+    /// Retention deleted records that a reader had not reached, or the log was truncated below its position.
+    Overtaken {
+        /// The partition's directory.
+        dir: PathBuf,
+        /// The reader's position.
+        offset: Offset,
+        /// The offset at which to continue. Records already read from this offset on are no longer in the log.
+        resume_from: Offset,
+    },
 }
 
 /// The reason a topic does not allow deleting records by offset.
@@ -287,7 +296,7 @@ impl Error {
             Error::OffsetsOutOfOrder { .. } => "OffsetsOutOfOrderException",
             Error::UnexpectedAppendOffset { .. } => "UnexpectedAppendOffsetException",
             Error::Producer { source, .. } => source.kafka_name(),
-            Error::OffsetOutOfRange { .. } => "OffsetOutOfRangeException",
+            Error::OffsetOutOfRange { .. } | Error::Overtaken { .. } => "OffsetOutOfRangeException",
             Error::Policy { reason: PolicyReason::CompactOnly, .. } => "PolicyViolationException",
             Error::Policy { reason: PolicyReason::InternalTopic, .. } => "InvalidTopicException",
             Error::Roll { .. } | Error::DirName { .. } | Error::AlreadyOpen { .. } | Error::Locked { .. } => {
@@ -364,6 +373,11 @@ impl fmt::Display for Error {
                     dir.display()
                 )
             }
+            Error::Overtaken { dir, offset, resume_from } => write!(
+                f,
+                "{}: retention or truncation overtook the reader at offset {offset}; resume from offset {resume_from}",
+                dir.display()
+            ),
             Error::Policy { dir, reason } => {
                 let why = match reason {
                     PolicyReason::CompactOnly => {

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | [`Log`] | One partition: append, read by offset or time, roll, recover, truncate and apply retention |
 //! | [`BatchWriter`] | Collects single records into batches and appends them |
+//! | [`RecordReader`] | Reads records from an offset or a time, and waits for new ones |
 //! | [`LogReader`] | Read-only access, safe next to a live writer |
 //! | [`LogDir`] | A data directory with its logs, lock, checkpoints and clean shutdown marker |
 //! | [`LogManager`] | Several data directories |
@@ -17,9 +18,8 @@
 //! Time comes from a [`Clock`] and background tasks run on a [`Scheduler`]. The caller can replace both.
 //!
 //! ```
-//! use bytes::BytesMut;
-//! use kseg_format::{BatchOptions, LeaderEpoch, Offset, Origin, RecordBatchBuilder, Timestamp};
-//! use kseg_log::{Isolation, Log, OpenOptions};
+//! use kseg_log::{BatchOptions, BytesMut, LeaderEpoch, Offset, Origin, RecordBatchBuilder, Timestamp};
+//! use kseg_log::{Isolation, Log, OpenOptions, kseg_io_backends};
 //!
 //! # fn main() -> Result<(), Box<dyn std::error::Error>> {
 //! let backend = kseg_io_backends::open("memory")?;
@@ -34,8 +34,8 @@
 //! assert_eq!(info.first_offset, Some(Offset::ZERO));
 //! log.flush(false)?; // durable from here on
 //!
-//! let fetch = log.read(Offset::ZERO, 1 << 20, Isolation::LogEnd, true)?;
-//! assert_eq!(fetch.len() as u64, log.size());
+//! let mut records = log.records(Offset::ZERO, Isolation::LogEnd)?;
+//! assert_eq!(records.next_ref()?.and_then(|record| record.value()), Some(&b"value"[..]));
 //! log.close()?;
 //! # Ok(())
 //! # }
@@ -55,10 +55,12 @@ mod manager;
 mod partition;
 mod producer;
 mod read_only;
+mod record_reader;
 mod runtime;
 mod sync;
 mod topic_name;
 
+pub use bytes::{Bytes, BytesMut};
 pub use config::topics_file::Topic;
 pub use config::{
     BrokerConfig, CleanupPolicy, ClusterMetadata, CompressionType, ConfigOrigin, ConfigResolver,
@@ -72,8 +74,12 @@ pub use error::{
     ConfigError, DirNameError, Error, PolicyReason, ProducerStateError, Result, TopicNameError, TopicProblem,
 };
 pub use kseg_format::{
-    AbortedTransaction, EpochEntry, SnapshotBatch, SnapshotEntry, SnapshotError, TopicPartition,
+    AbortedTransaction, Batch, BatchHeader, BatchOptions, CheckpointError, Codec, DecodeError, EncodeError,
+    EpochEntry, Header, Headers, LeaderEpoch, Offset, Origin, OwnedHeader, OwnedRecord, Producer,
+    ProducerEpoch, ProducerId, Record, RecordBatchBuilder, Sequence, SmallFileError, SnapshotBatch,
+    SnapshotEntry, SnapshotError, Timestamp, TimestampType, TopicPartition, Uuid, ValidationError,
 };
+pub use kseg_io_backends::{Backend, IoError};
 pub use kseg_segment::{Cut, CutReason, FileRegion as Region, Finished, Replacement, TimestampedOffset};
 pub use leader_epoch::{EpochChange, EpochEnd, FileWrite, LeaderEpochCache, LeaderEpochError};
 pub use manager::{DirStatus, LogManager};
@@ -94,12 +100,14 @@ pub use partition::retention::policy::{Decision, HeldBack, Limit, SegmentFacts, 
 pub use partition::segment_swap::{LastRecord, Sealed};
 pub use partition::state::{LogState, ProducerInfo, SegmentState};
 pub use partition::timestamp_lookup::TimestampQuery;
+pub use partition::waiters::Readable;
 pub use producer::{
     BatchEffect, CompletedTransaction, DiscardedSnapshot, EndMarker, ProducerBatch, ProducerEntry,
     ProducerState, ProducerUpdate, SegmentPosition, SnapshotStore, TransactionRequest, TransactionStart,
     TransactionVersion, VerificationGuard,
 };
 pub use read_only::{LogReader, ReadError, ReadEvent, ReadWarning, file_scan};
+pub use record_reader::RecordReader;
 pub use runtime::background_error::BackgroundError;
 pub use runtime::clock::{Clock, ManualClock, SystemClock};
 pub use runtime::scheduler::{InlineScheduler, ManualScheduler, Scheduler, Task, ThreadScheduler};
@@ -107,6 +115,16 @@ pub use topic_name::{
     CLUSTER_METADATA_TOPIC, DirKind, REMOTE_LOG_INDEX_CACHE, check_topic_name, dir_name, parse_dir_name,
     topic_names_collide,
 };
+
+// The crates whose types appear in this crate's signatures.
+pub use {bytes, kseg_format, kseg_index, kseg_io_backends, kseg_segment};
+
+/// The parts of a record reader, shared with `kseg-store`. Not part of the stable API.
+#[doc(hidden)]
+pub mod reader_parts {
+    pub use crate::record_reader::files::FileSource;
+    pub use crate::record_reader::{LogSource, RecordBuffer};
+}
 
 // Names from 0.1.0.
 pub use dir::DirContents as DirLook;

@@ -28,6 +28,7 @@ pub(crate) mod state;
 pub(crate) mod timestamp_lookup;
 mod truncate;
 mod versioned;
+pub(crate) mod waiters;
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -51,7 +52,9 @@ use crate::partition::open::{Checkpoint, LoadReport};
 use crate::partition::pressure::PressureGauge;
 use crate::partition::segment_list::Segments;
 use crate::partition::versioned::Versioned;
+use crate::partition::waiters::Waiters;
 use crate::producer::ProducerState;
+use crate::record_reader::truncations::Truncations;
 use crate::runtime::background_error::{BackgroundError, BackgroundErrors};
 use crate::runtime::clock::Clock;
 use crate::runtime::random::random;
@@ -72,6 +75,8 @@ use crate::sync::{AtomicBool, AtomicI64, AtomicU64, Mutex, Ordering, RwLock};
 pub struct Log {
     pub(crate) inner: Arc<Inner>,
     pub(crate) report: LoadReport,
+    /// Must be dropped after `inner`.
+    pub(crate) _flush_task: group_commit::FlushTaskGuard,
 }
 
 /// The state shared between a [`Log`] and its background tasks.
@@ -104,6 +109,10 @@ pub(crate) struct Inner {
     pub(crate) last_flush_ms: AtomicI64,
     /// The callers waiting for durability.
     pub(crate) group_commit: GroupCommit,
+    /// The readers waiting for records.
+    pub(crate) waiters: Arc<Waiters>,
+    /// Write-locked during a truncation, after `writer`. Read-locked while a record reader fills its buffer.
+    pub(crate) truncations: RwLock<Truncations>,
     /// Errors from background tasks.
     pub(crate) background_errors: BackgroundErrors,
     pub(crate) closed: AtomicBool,
@@ -174,6 +183,7 @@ impl Inner {
             }
         }
         drop(writer);
+        self.wake_readers();
         self.submit_deferred(deferred);
         result
     }
@@ -251,6 +261,12 @@ impl Inner {
     pub(crate) fn active(&self) -> Result<Arc<Segment>> {
         let active = self.segments.read().active().cloned();
         active.ok_or_else(|| Error::Closed { dir: self.dir.clone() })
+    }
+
+    /// Fails if the log is closed.
+    #[inline]
+    pub(crate) fn check_open(&self) -> Result<()> {
+        if self.closed.load(Ordering::Acquire) { Err(self.closed_error()) } else { Ok(()) }
     }
 
     /// Fails if the log is closed or fenced.

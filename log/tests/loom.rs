@@ -234,7 +234,7 @@ impl Wake for Bell {
 }
 
 /// Awaits a handle. Loom reports a lost wake-up as a deadlock.
-fn block_on(mut handle: Durability) -> kseg_log::Result<()> {
+fn block_on(mut handle: impl Future<Output = kseg_log::Result<()>> + Unpin) -> kseg_log::Result<()> {
     let bell = Arc::new(Bell::default());
     let waker = Waker::from(bell.clone());
     let mut context = Context::from_waker(&waker);
@@ -440,5 +440,31 @@ fn a_truncation_beside_a_swap_comes_before_it_or_after() {
             }
         }
         assert_eq!(log.log_end_offset().get(), 1);
+    });
+}
+
+#[test]
+fn a_commit_wakes_a_waiting_reader() {
+    model(|| {
+        let log = log();
+        append(&log, 0);
+        let readable = log.readable(Offset::ZERO, Isolation::HighWatermark);
+        let reader = thread::spawn(move || block_on(readable));
+        log.advance_high_watermark(Offset::new(1));
+        reader.join().expect("no panic").expect("readable");
+    });
+}
+
+#[test]
+fn a_close_wakes_waiting_readers_and_hides_no_commit() {
+    long_model(|| {
+        let log = log();
+        append(&log, 0);
+        let [first, second] =
+            [0, 1].map(|offset| log.readable(Offset::new(offset), Isolation::HighWatermark));
+        let reader = thread::spawn(move || (block_on(first), block_on(second)));
+        log.advance_high_watermark(Offset::new(1));
+        log.close().expect("closed");
+        assert!(matches!(reader.join().expect("no panic"), (Ok(()), Err(Error::Closed { .. }))));
     });
 }

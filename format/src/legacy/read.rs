@@ -283,6 +283,11 @@ impl<'s> Wrapped<'s> {
         record
     }
 
+    /// Returns the same position in `data`.
+    pub(crate) fn with_data<'d>(&self, data: &'d [u8]) -> Wrapped<'d> {
+        Wrapped { data, at: self.at, outer: self.outer, ended: self.ended }
+    }
+
     fn step(&mut self) -> Result<Option<Inner<'s>>, DecodeError> {
         let Some((offset, message)) = entry(&self.data[self.at..], self.at)? else { return Ok(None) };
         self.at += message.size();

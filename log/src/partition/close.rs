@@ -16,7 +16,9 @@ impl Log {
                 self.inner.settle_failed(&"the partition has moved to another data directory");
             }
             Ok(done)
-        })?
+        })??;
+        self.inner.waiters.wake_all();
+        Ok(())
     }
 
     /// Makes all records durable and closes the log. Calling it again does nothing.
@@ -78,12 +80,13 @@ impl Log {
             // The directory is offline, so release the files without writing.
             self.abandon();
         }
+        self.inner.waiters.wake_all();
         closed
     }
 
     /// Closes all files without writing or syncing, as if the process had crashed.
     pub fn abandon(&self) {
-        let _sealed = self.inner.sealed.lock();
+        let sealed = self.inner.sealed.lock();
         let mut writer = self.inner.writer.lock();
         if !self.inner.closed.swap(true, Ordering::AcqRel) {
             self.inner.abandoned.store(true, Ordering::Release);
@@ -95,5 +98,7 @@ impl Log {
         }
         self.inner.settle_failed(&"the log was abandoned");
         *self.inner.folder_lock.lock() = None;
+        drop((writer, sealed));
+        self.inner.waiters.wake_all();
     }
 }

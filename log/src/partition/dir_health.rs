@@ -2,7 +2,8 @@
 
 use std::fmt;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
+use std::task::Waker;
 
 use kseg_io_backends::{IoError, Verdict};
 use tracing::error;
@@ -10,7 +11,8 @@ use tracing::error;
 use crate::error::{Error, Result};
 use crate::partition::counters::Counters;
 use crate::partition::pressure::PressureGauge;
-use crate::sync::{AtomicBool, Mutex, Ordering};
+use crate::partition::waiters::Waiters;
+use crate::sync::{AtomicBool, Mutex, Ordering, spawn};
 
 /// The health of a data directory, shared by its logs.
 pub(crate) struct DirHealth {
@@ -18,6 +20,8 @@ pub(crate) struct DirHealth {
     /// Set once, after `cause` is stored.
     offline: AtomicBool,
     cause: Mutex<Option<String>>,
+    /// The waiting readers of each log.
+    waiters: Mutex<Vec<Weak<Waiters>>>,
     /// Append and flush latency.
     pub(crate) pressure: Arc<PressureGauge>,
     /// Rejection and flush counters.
@@ -30,6 +34,7 @@ impl DirHealth {
             dir: dir.to_path_buf(),
             offline: AtomicBool::new(false),
             cause: Mutex::new(None),
+            waiters: Mutex::default(),
             pressure: Arc::default(),
             counters: Counters::default(),
         }
@@ -70,6 +75,30 @@ impl DirHealth {
             error!(dir = %self.dir.display(), cause, "data directory is now offline");
             *first = Some(cause);
             self.offline.store(true, Ordering::Release);
+            drop(first);
+            self.wake_readers();
+        }
+    }
+
+    /// Creates a log's table of waiting readers, which are woken if the directory fails.
+    pub(crate) fn new_waiters(&self) -> Arc<Waiters> {
+        let (waiters, mut all) = (Arc::default(), self.waiters.lock());
+        if all.len() == all.capacity() {
+            all.retain(|waiters| waiters.strong_count() > 0);
+        }
+        all.push(Arc::downgrade(&waiters));
+        waiters
+    }
+
+    /// Wakes all readers, from a new thread if possible, because the caller may hold a writer lock.
+    fn wake_readers(&self) {
+        let wakers: Vec<_> =
+            self.waiters.lock().iter().filter_map(Weak::upgrade).flat_map(|log| log.take_all()).collect();
+        if !wakers.is_empty() {
+            let wake = move || wakers.into_iter().for_each(Waker::wake);
+            if spawn("kseg-offline", wake.clone()).is_err() {
+                wake();
+            }
         }
     }
 }

@@ -2,6 +2,8 @@
 
 use kseg_format::Offset;
 
+use crate::partition::read::Isolation;
+
 /// The physical location of an offset: a segment and a byte position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Place {
@@ -63,6 +65,16 @@ impl Marks {
             Some(unstable) if unstable.offset < self.high_watermark.offset => unstable,
             _ => self.high_watermark,
         }
+    }
+
+    /// Returns the offset at which reads under `isolation` stop.
+    pub(crate) fn readable_end(&self, isolation: Isolation) -> Offset {
+        let end = match isolation {
+            Isolation::LogEnd => self.log_end,
+            Isolation::HighWatermark => self.high_watermark,
+            Isolation::Committed => self.last_stable(),
+        };
+        end.offset.min(self.log_end.offset)
     }
 
     /// Clears cached locations that point into the replaced segments `gone`.

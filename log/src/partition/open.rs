@@ -226,6 +226,8 @@ impl Log {
             fence: Fence::default(),
             last_flush_ms: AtomicI64::new(0),
             group_commit: GroupCommit::new(),
+            waiters: health.as_ref().map_or_else(Arc::default, |health| health.new_waiters()),
+            truncations: RwLock::new(Default::default()),
             closed: AtomicBool::new(false),
             abandoned: AtomicBool::new(false),
             verify_transactions: AtomicBool::new(options.verify_transactions),
@@ -285,7 +287,7 @@ impl Log {
             clean = options.clean,
             "log loaded"
         );
-        Ok(Log { inner, report })
+        Ok(Log { _flush_task: inner.group_commit.task_guard(), inner, report })
     }
 }
 

@@ -93,6 +93,23 @@ impl Log {
 }
 
 impl Inner {
+    /// Returns the offset of the first record at or after `timestamp`, or else the log end offset. Unlike
+    /// Kafka's lookup, this continues after a segment whose only matches are below the log start offset.
+    pub(crate) fn first_offset_since(&self, timestamp: Timestamp) -> Result<Offset> {
+        let marks = self.marks();
+        self.on_segments(|segments| {
+            for segment in segments.as_slice() {
+                if segment.largest().map_err(|e| self.wrap(e))?.timestamp >= Some(timestamp)
+                    && let Some(found) =
+                        segment.find_by_timestamp(timestamp, marks.log_start).map_err(|e| self.wrap(e))?
+                {
+                    return Ok(found.offset);
+                }
+            }
+            Ok(marks.log_end.offset.max(marks.log_start))
+        })
+    }
+
     /// Runs `look` on the segment list. Retries on error if the list has changed, because a segment may have
     /// been replaced or deleted before it was opened.
     fn on_segments<T>(&self, look: impl Fn(&Segments) -> Result<T>) -> Result<T> {

@@ -130,10 +130,12 @@ impl Inner {
         }
         let gone: Vec<_> = segments.as_slice().iter().filter(|s| s.base_offset() > offset).cloned().collect();
         writer.cuts += u64::from(!gone.is_empty());
+        self.settle_cut(offset);
+        let mut truncations = self.truncations.write();
+        truncations.push(self.marks().truncations, offset);
         let kept = Arc::new(segments.without(|s| s.base_offset() > offset));
         *self.segments.write() = kept;
         let active = self.active()?;
-        self.settle_cut(offset);
         {
             // Lower the end offset first, so that readers stop there. Its position is known only after
             // truncating.
@@ -180,6 +182,8 @@ impl Inner {
     ) -> Result<()> {
         writer.cuts += 1;
         self.settle_cut(Offset::ZERO);
+        let mut truncations = self.truncations.write();
+        truncations.push(self.marks().truncations, Offset::ZERO);
         let segments = self.segments();
         let all = segments.as_slice().to_vec();
         // Rename the old files first, because one segment may have the new base offset.

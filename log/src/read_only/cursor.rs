@@ -110,7 +110,7 @@ impl Cursor {
     }
 
     /// Checks that an incomplete batch at the current position looks like an interrupted append.
-    pub(super) fn check_active_end(&mut self) -> Result<()> {
+    pub(super) fn check_active_end(&mut self, require_batch: bool) -> Result<()> {
         let (expected, found) = match (self.scanner.peek(), self.scanner.unwritten_from()?) {
             (Ok(Step::Torn { have, needed: Some(needed) }), _) => {
                 (batch_of(needed), format!("{have} bytes to the end of the file"))
@@ -126,7 +126,7 @@ impl Cursor {
             Some(position) => {
                 Err(self.invalid(expected, format!("{found}, and a whole batch at {position}")))
             }
-            None if only_batch => Err(self.invalid(expected, found)),
+            None if only_batch && require_batch => Err(self.invalid(expected, found)),
             None => Ok(()),
         }
     }

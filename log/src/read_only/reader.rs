@@ -1,6 +1,7 @@
 //! Sequential reads across the segments of a log that may change at any time.
 
 use std::collections::VecDeque;
+use std::io::ErrorKind;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -193,6 +194,54 @@ impl LogReader {
     /// Fails on an I/O error, if the directory was removed, or at damaged data. Use [`seek`](Self::seek) to continue after damage.
     pub fn next_event(&mut self) -> Result<Option<ReadEvent<'_>>, ReadError> {
         let header = retry(|| self.find_batch().inspect_err(|_| self.stale = true))?;
+        self.take(header)
+    }
+
+    /// Returns the batch that directly follows the previous one in its file. Leaves everything else, including
+    /// damage, to [`next_event`](Self::next_event).
+    pub(crate) fn next_in_segment(&mut self) -> Result<Option<ReadEvent<'_>>> {
+        match self.find_in_segment().inspect_err(|_| self.stale = true) {
+            Ok(header @ Some(_)) => self.take(header),
+            _ => Ok(None),
+        }
+    }
+
+    pub(crate) fn dir(&self) -> &Path {
+        &self.partition.dir
+    }
+
+    pub(crate) fn topic_id(&self) -> Option<Uuid> {
+        self.topic_id
+    }
+
+    /// Makes the log durable up to the reader's position. Takes and returns the offset known to be durable.
+    pub(crate) fn sync(&self, durable: Option<Offset>) -> Result<Offset> {
+        let from = durable.or_else(|| self.partition.checkpoint(RECOVERY_POINTS).ok()?).unwrap_or_default();
+        if self.next <= from {
+            return Ok(from);
+        }
+        let names = self.partition.backend.names();
+        let (mut reached, mut new_file) = (self.next, durable.is_none());
+        // Include earlier segments, because recovery drops everything after an incomplete one.
+        for segment in &self.layout.segments {
+            if segment.base < self.next && segment.next_base.is_none_or(|end| end >= from) {
+                match names.sync_file(&segment.path) {
+                    // Retention and compaction remove only committed segments.
+                    Err(error) if error.kind() == ErrorKind::NotFound => {}
+                    synced => synced?,
+                }
+                new_file |= segment.base >= from;
+                reached = reached.max(segment.next_base.unwrap_or(reached));
+            }
+        }
+        if new_file {
+            names.sync_dir(self.dir())?;
+        }
+        Ok(reached)
+    }
+
+    /// Consumes the batch at the cursor, or the next warning if there is no `header`.
+    fn take(&mut self, header: Option<BatchHeader>) -> Result<Option<ReadEvent<'_>>> {
         let (Some(header), Some(cursor)) = (header, &mut self.cursor) else {
             return Ok(self.warnings.pop_front().map(ReadEvent::Warning));
         };
@@ -219,12 +268,17 @@ impl LogReader {
     /// # Errors
     /// Fails with [`ReadError::InvalidSegment`] if a valid batch follows, or if the file ends inside its first batch.
     pub fn check_tail(&self) -> Result<(), ReadError> {
+        self.check_tail_with(true)
+    }
+
+    /// Checks the tail. A file that ends inside its first batch is an error only with `require_batch`.
+    pub(crate) fn check_tail_with(&self, require_batch: bool) -> Result<()> {
         let Some(current) = self.cursor.as_ref().filter(|cursor| cursor.is_active()) else { return Ok(()) };
         let checked = retry(|| {
             let mut cursor = Cursor::open(&self.partition, &current.segment, self.next)?;
             self.history.resume(&mut cursor)?;
             cursor.skip_to(self.next)?;
-            cursor.check_active_end()
+            cursor.check_active_end(require_batch)
         });
         match checked {
             // A writer has removed or replaced the tail since it was read.

@@ -1,0 +1,201 @@
+//! Decoding and filtering of buffered batches.
+
+use std::fmt;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+
+use kseg_format::{
+    AbortedTransaction, Batch, DecodeError, Expected, Found, Offset, Place, Record, RecordCursor,
+};
+use kseg_io_backends::IoError;
+use kseg_segment::FileRegion;
+
+use crate::error::{Error, Result};
+use crate::read_only::file_scan::DECOMPRESSED_MAX;
+
+/// The largest read, unless one batch is larger.
+const READ_MAX: usize = 256 * 1024;
+
+/// Consecutive batches of one segment, and a position among their records.
+///
+/// Errors are boxed to keep the per-record results small.
+#[derive(Default)]
+pub struct RecordBuffer {
+    cursor: RecordCursor,
+    position: Offset,
+    /// Valid up to `len`. The rest is kept to avoid zeroing it again.
+    bytes: Vec<u8>,
+    len: usize,
+    /// The start of the next batch in `bytes`.
+    next_batch: usize,
+    batch_size: usize,
+    /// The offset after the current batch.
+    batch_end: Offset,
+    /// An upper bound for valid offsets.
+    log_end: Offset,
+    /// The total size of the batches opened so far.
+    consumed: usize,
+    /// Sorted by producer and offset.
+    aborted: Vec<AbortedTransaction>,
+    path: PathBuf,
+    file_position: u64,
+}
+
+impl RecordBuffer {
+    /// Creates an empty buffer whose first record will be at or after `position`.
+    pub fn new(position: Offset) -> Self {
+        RecordBuffer { position, batch_end: position, ..Self::default() }
+    }
+
+    /// Returns the offset from which reading continues.
+    #[inline]
+    pub fn position(&self) -> Offset {
+        if self.has_record() { self.position } else { self.batch_end }
+    }
+
+    /// Returns whether the current batch has another record.
+    #[inline(always)]
+    pub fn has_record(&self) -> bool {
+        self.cursor.has_next()
+    }
+
+    /// Returns the next record of the current batch.
+    #[inline(always)]
+    pub fn take(&mut self) -> Result<Option<Record<'_>>, Box<Error>> {
+        match self.cursor.next(&self.bytes) {
+            Ok(Some(record)) => {
+                self.position = record.offset().next();
+                Ok(Some(record))
+            }
+            Ok(None) => Ok(None),
+            Err(error) => Err(corrupt(
+                &self.path,
+                self.file_position + (self.next_batch - self.batch_size) as u64,
+                *error,
+            )),
+        }
+    }
+
+    /// Moves to a batch that has a record to return. Returns `false` if the buffer is exhausted, or if the next
+    /// batch starts at or after `end`.
+    #[inline]
+    pub fn advance(&mut self, end: Option<Offset>) -> Result<bool, Box<Error>> {
+        while !self.has_record() {
+            match self.open_batch(end) {
+                Ok(true) => {}
+                Ok(false) => return Ok(false),
+                Err(error) => {
+                    return Err(corrupt(&self.path, self.file_position + self.next_batch as u64, error));
+                }
+            }
+        }
+        Ok(true)
+    }
+
+    #[inline]
+    fn open_batch(&mut self, end: Option<Offset>) -> Result<bool, DecodeError> {
+        let (start, from) = (self.next_batch, self.batch_end);
+        if end.is_some_and(|end| from >= end) {
+            return Ok(false);
+        }
+        let batch = match Batch::parse(&self.bytes[start..self.len]) {
+            Ok(batch) => batch,
+            // Only the first batch is known to be complete. The next read starts with this one.
+            Err(_) if start > 0 || self.len == 0 => return Ok(false),
+            Err(error) => return Err(error),
+        };
+        batch.verify()?;
+        // The checksum does not cover the base offset.
+        let last = batch.last_offset();
+        let first = batch.base_offset().unwrap_or(last);
+        if !(from..self.log_end).contains(&last) || (start > 0 && first < from) {
+            return Err(DecodeError::Corrupt {
+                field: "base offset",
+                place: Place::Batch(0),
+                expected: Expected::Between(from.get(), self.log_end.get().saturating_sub(1)),
+                found: Found::Value(first.get()),
+            });
+        }
+        if let Some(end) = end.filter(|&end| first >= end) {
+            self.batch_end = end;
+            return Ok(false);
+        }
+        if !(batch.is_control() || batch.is_transactional() && self.is_aborted(&batch)) {
+            self.cursor.open(&batch, &self.bytes, start, from, DECOMPRESSED_MAX)?;
+        }
+        (self.position, self.batch_end) = (from, batch.next_offset());
+        self.batch_size = batch.size();
+        self.next_batch += batch.size();
+        self.consumed = self.consumed.saturating_add(batch.size());
+        Ok(true)
+    }
+
+    fn is_aborted(&self, batch: &Batch<'_>) -> bool {
+        let (producer, offset) = (batch.producer_id(), batch.last_offset());
+        let index =
+            self.aborted.partition_point(|txn| (Some(txn.producer_id), txn.last_offset) < (producer, offset));
+        self.aborted
+            .get(index)
+            .is_some_and(|txn| Some(txn.producer_id) == producer && txn.first_offset <= offset)
+    }
+
+    /// Returns the number of bytes to read next. It starts at one batch, which suits point reads, and grows.
+    /// It is a multiple of the last batch size, because a partial batch has to be read again.
+    pub(super) fn read_size(&self) -> usize {
+        let size = self.consumed.saturating_mul(8).min(READ_MAX);
+        if (1..READ_MAX / 4).contains(&self.batch_size) { size - size % self.batch_size } else { 1 }
+    }
+
+    pub(super) fn clear(&mut self) {
+        (self.len, self.next_batch) = (0, 0);
+    }
+
+    /// Replaces the contents with `region` of the file at `path`, and returns the bytes read.
+    pub(super) fn load(
+        &mut self,
+        path: PathBuf,
+        region: &FileRegion,
+        mut aborted: Vec<AbortedTransaction>,
+        log_end: Offset,
+    ) -> Result<&[u8]> {
+        self.clear();
+        let len = region.len();
+        let error = |kind: ErrorKind| {
+            IoError::new("read", &path, kind.into()).with_range(region.position(), len as u64)
+        };
+        if let Some(more) = len.checked_sub(self.bytes.len()) {
+            self.bytes.try_reserve_exact(more).map_err(|_| error(ErrorKind::OutOfMemory))?;
+            self.bytes.resize(len, 0);
+        }
+        if region.read_at(&mut self.bytes[..len], 0)? < len {
+            return Err(error(ErrorKind::UnexpectedEof).into());
+        }
+        aborted.sort_unstable_by_key(|txn| (txn.producer_id, txn.last_offset));
+        (self.path, self.file_position) = (path, region.position());
+        (self.len, self.aborted, self.log_end) = (len, aborted, log_end);
+        Ok(&self.bytes[..len])
+    }
+
+    /// Adds the batch at `position` of the file at `path`. Returns whether there is room for more.
+    pub(super) fn push(&mut self, batch: &Batch<'_>, path: &Path, position: u64) -> bool {
+        if self.len == 0 {
+            self.bytes.clear();
+            (self.path, self.file_position) = (path.to_owned(), position);
+        }
+        self.bytes.extend_from_slice(batch.as_bytes());
+        (self.len, self.log_end) = (self.bytes.len(), batch.next_offset());
+        self.len < READ_MAX
+    }
+}
+
+#[cold]
+fn corrupt(path: &Path, position: u64, source: DecodeError) -> Box<Error> {
+    let source = kseg_segment::Error::Corrupt { path: path.to_owned(), position, source };
+    Box::new(Error::Segment { dir: path.parent().unwrap_or(path).to_owned(), source })
+}
+
+impl fmt::Debug for RecordBuffer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("RecordBuffer").field("position", &self.position()).finish_non_exhaustive()
+    }
+}
