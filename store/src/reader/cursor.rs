@@ -1,0 +1,126 @@
+//! The read position shared by readers, tails and streams.
+
+use std::path::PathBuf;
+
+use kseg_log::reader_parts::{FileSource, LogSource, RecordBuffer};
+use kseg_log::{LogReader, Offset, ReadError, RecordReader, Uuid};
+
+use super::RecordRef;
+use crate::error::{Error, Result};
+
+/// A position in a partition. Only [`fill`](Self::fill) and [`advance`](Self::advance) do I/O.
+#[derive(Debug)]
+pub(crate) struct Cursor {
+    pub(crate) buffer: RecordBuffer,
+    pub(crate) source: Source,
+    /// The batch boundary at which reading ends, if any.
+    pub(crate) end: Option<Offset>,
+}
+
+#[derive(Debug)]
+pub(crate) enum Source {
+    /// A log that is open in this process. The topic id identifies its files after it closes.
+    Open(LogSource, Option<Uuid>),
+    /// The files of a log that was closed while it had unread records.
+    Closed(FileSource, PathBuf),
+    /// The files of a read-only store.
+    ReadOnly(FileSource),
+}
+
+impl Cursor {
+    pub(crate) fn open(reader: RecordReader) -> Result<Self> {
+        let (log, buffer) = reader.into_parts();
+        let topic_id = log.topic_id()?;
+        Ok(Cursor { buffer, source: Source::Open(log, topic_id), end: None })
+    }
+
+    pub(crate) fn read_only(reader: LogReader) -> Self {
+        let buffer = RecordBuffer::new(reader.position());
+        Cursor { buffer, source: Source::ReadOnly(FileSource::new(reader)), end: None }
+    }
+
+    pub(crate) fn position(&self) -> u64 {
+        self.buffer.position().get().cast_unsigned()
+    }
+
+    #[inline]
+    fn at_end(&self) -> bool {
+        self.end.is_some_and(|end| self.buffer.position() >= end)
+    }
+
+    /// Moves to the next buffered record, and returns whether there is one.
+    #[inline]
+    pub(crate) fn advance_buffered(&mut self) -> Result<bool> {
+        self.buffer.advance(self.end).map_err(|error| log_error(*error))
+    }
+
+    /// Moves to the next record, and returns whether there is one.
+    #[inline(never)]
+    pub(crate) fn advance(&mut self) -> Result<bool> {
+        while !self.advance_buffered()? {
+            if self.at_end() {
+                if let Source::ReadOnly(files) = &mut self.source {
+                    files.check_end(&self.buffer).map_err(read_error)?;
+                }
+                return Ok(false);
+            }
+            if !self.fill()? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Returns the record that the cursor has moved to.
+    #[inline(always)]
+    pub(crate) fn take(&mut self) -> Result<Option<RecordRef<'_>>> {
+        match self.buffer.take() {
+            Ok(record) => Ok(record.map(RecordRef)),
+            Err(error) => Err(log_error(*error)),
+        }
+    }
+
+    fn fill(&mut self) -> Result<bool> {
+        match &mut self.source {
+            Source::Open(log, topic_id) => match log.fill(&mut self.buffer) {
+                Err(kseg_log::Error::Closed { dir }) => {
+                    let Some(files) = topic_id.and_then(|id| log.reopen(self.buffer.position(), id)) else {
+                        return Err(Error::Closed { path: dir });
+                    };
+                    self.end.get_or_insert(log.readable_end());
+                    self.source = Source::Closed(files, dir);
+                    self.fill()
+                }
+                filled => filled.map_err(log_error),
+            },
+            Source::Closed(files, path) => {
+                let filled = files.fill(&mut self.buffer).map_err(read_error)?;
+                if filled || Some(files.reader().position()) >= self.end {
+                    Ok(filled)
+                } else {
+                    Err(Error::Closed { path: path.clone() })
+                }
+            }
+            Source::ReadOnly(files) => files.fill(&mut self.buffer).map_err(read_error),
+        }
+    }
+}
+
+#[cold]
+pub(crate) fn log_error(error: kseg_log::Error) -> Error {
+    match error {
+        kseg_log::Error::Overtaken { dir, offset, resume_from } => Error::OffsetOutOfRange {
+            path: dir,
+            offset: offset.get().cast_unsigned(),
+            resume_from: resume_from.get().cast_unsigned(),
+        },
+        other => other.into(),
+    }
+}
+
+pub(crate) fn read_error(error: ReadError) -> Error {
+    match error {
+        ReadError::Log(error) => log_error(error),
+        other => Error::storage(other),
+    }
+}

@@ -1,0 +1,119 @@
+//! The records that readers return.
+
+use std::fmt;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use kseg_format::{OwnedRecord, Timestamp};
+
+/// A record borrowed from a [`Reader`](crate::Reader)'s buffer.
+#[derive(Clone, Copy)]
+pub struct RecordRef<'a>(pub(super) kseg_format::Record<'a>);
+
+impl<'a> RecordRef<'a> {
+    /// Returns the record's offset in its partition.
+    #[inline]
+    pub fn offset(&self) -> u64 {
+        self.0.offset().get().cast_unsigned()
+    }
+
+    /// Returns the key, if the record has one.
+    #[inline]
+    pub fn key(&self) -> Option<&'a [u8]> {
+        self.0.key()
+    }
+
+    /// Returns the value, or `None` for a tombstone.
+    #[inline]
+    pub fn value(&self) -> Option<&'a [u8]> {
+        self.0.value()
+    }
+
+    /// Returns the timestamp, with millisecond precision. A record that another program wrote without a valid
+    /// timestamp reports the Unix epoch.
+    #[inline]
+    pub fn timestamp(&self) -> SystemTime {
+        system_time(self.0.timestamp())
+    }
+
+    /// Returns the header names and values, in order.
+    #[inline]
+    pub fn headers(&self) -> impl ExactSizeIterator<Item = (&'a [u8], Option<&'a [u8]>)> + use<'a> {
+        self.0.headers().map(|header| (header.key, header.value))
+    }
+}
+
+/// A record that was read from a partition and owns its data.
+#[derive(Clone, PartialEq, Eq, Hash)]
+pub struct StoredRecord(OwnedRecord);
+
+impl StoredRecord {
+    /// Returns the record's offset in its partition.
+    pub fn offset(&self) -> u64 {
+        self.0.offset.get().cast_unsigned()
+    }
+
+    /// Returns the key, if the record has one.
+    pub fn key(&self) -> Option<&[u8]> {
+        self.0.key.as_deref()
+    }
+
+    /// Returns the value, or `None` for a tombstone.
+    pub fn value(&self) -> Option<&[u8]> {
+        self.0.value.as_deref()
+    }
+
+    /// Returns the timestamp. See [`RecordRef::timestamp`].
+    pub fn timestamp(&self) -> SystemTime {
+        system_time(self.0.timestamp)
+    }
+
+    /// Returns the header names and values, in order.
+    pub fn headers(&self) -> impl ExactSizeIterator<Item = (&[u8], Option<&[u8]>)> {
+        self.0.headers.iter().map(|header| (&*header.key, header.value.as_deref()))
+    }
+}
+
+impl From<RecordRef<'_>> for StoredRecord {
+    fn from(record: RecordRef<'_>) -> Self {
+        StoredRecord(record.0.into())
+    }
+}
+
+fn system_time(timestamp: Option<Timestamp>) -> SystemTime {
+    let ms = timestamp.map_or(0, Timestamp::get);
+    let distance = Duration::from_millis(ms.unsigned_abs());
+    if ms < 0 { UNIX_EPOCH.checked_sub(distance) } else { UNIX_EPOCH.checked_add(distance) }
+        .unwrap_or(UNIX_EPOCH)
+}
+
+impl fmt::Debug for RecordRef<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        StoredRecord::from(*self).fmt(f)
+    }
+}
+
+impl fmt::Debug for StoredRecord {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let headers: Vec<_> = self.headers().map(|(name, value)| (Text(Some(name)), Text(value))).collect();
+        f.debug_struct("Record")
+            .field("offset", &self.offset())
+            .field("timestamp_ms", &Timestamp::to_raw(self.0.timestamp))
+            .field("key", &Text(self.key()))
+            .field("value", &Text(self.value()))
+            .field("headers", &headers)
+            .finish()
+    }
+}
+
+/// Nullable bytes, formatted as escaped text.
+struct Text<'a>(Option<&'a [u8]>);
+
+impl fmt::Debug for Text<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Some(bytes) = self.0 else { return f.write_str("None") };
+        match str::from_utf8(bytes) {
+            Ok(text) => write!(f, "{text:?}"),
+            Err(_) => write!(f, "b\"{}\"", bytes.escape_ascii()),
+        }
+    }
+}

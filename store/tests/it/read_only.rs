@@ -1,0 +1,125 @@
+//! Reading a store next to its writer.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::thread;
+use std::time::{Duration, UNIX_EPOCH};
+
+use kseg_io_backends::{Backend, Fault, Faulty, Loss, PowerLoss};
+use kseg_store::{Durability, Error, ReadOnlyPartition, Store, TopicConfig};
+
+use crate::read::{append, append_segments, memory, offsets, open, small_segments};
+
+fn view(backend: Arc<dyn Backend>) -> ReadOnlyPartition {
+    let store = Store::builder().custom_backend(backend).open_read_only("/data").unwrap();
+    store.topic("t").unwrap().partition(0).unwrap()
+}
+
+#[test]
+fn lists_reads_and_follows_across_a_restart_of_the_writer() {
+    let dir = tempfile::tempdir().unwrap();
+    let open = || Store::open(dir.path()).unwrap().topic("t").unwrap().partition(0).unwrap();
+    let writer = open();
+    append(&writer, 0..3, 1);
+    writer.save_position("consumer", 1).unwrap();
+
+    assert!(matches!(Store::open_read_only(dir.path().join("none")), Err(Error::InvalidInput { .. })));
+    let store = Store::open_read_only(dir.path()).unwrap();
+    assert_eq!(store.topics().unwrap(), ["t"]);
+    assert!(store.topic("none").is_err() && store.topic("t").unwrap().partition(1).is_err());
+    let view = store.topic("t").unwrap().partition(0).unwrap();
+    assert_eq!((view.start_offset().unwrap(), view.end_offset().unwrap()), (0, 3));
+    assert_eq!(offsets(view.read_from(1).unwrap()), [1, 2]);
+    assert_eq!(offsets(view.read_since(UNIX_EPOCH + Duration::from_secs(2)).unwrap()), [2]);
+    assert_eq!(view.get(1).unwrap(), writer.get(1).unwrap());
+    assert!(matches!(view.read_from(4), Err(Error::OffsetOutOfRange { resume_from: 3, .. })));
+
+    let mut tail = view.tail_from(3).unwrap();
+    assert_eq!(tail.next_timeout(Duration::from_millis(2)).unwrap(), None);
+    let follower = thread::spawn(|| offsets(tail.take(2)));
+    append(&writer, 3..4, 1);
+    drop(writer);
+    append(&open(), 4..5, 1);
+    assert_eq!(follower.join().unwrap(), [3, 4]);
+}
+
+#[test]
+fn a_returned_record_survives_a_power_loss() {
+    let disk = Arc::new(PowerLoss::new());
+    let (_store, writer) = open(disk.clone(), small_segments().durability(Durability::Buffered));
+    let surviving = || open(Arc::new(disk.after(Loss::Everything)), TopicConfig::new()).1.end_offset();
+    append(&writer, 0..1, 600_000);
+    assert_eq!(surviving(), 0);
+    let mut tail = view(disk.clone()).tail_from(1).unwrap();
+    for (n, size) in [(1, 600_000), (2, 1), (3, 600_000), (4, 1)] {
+        append(&writer, n..n + 1, size);
+        assert_eq!(tail.next().unwrap().unwrap().offset(), n);
+        assert_eq!(surviving(), n + 1);
+    }
+}
+
+#[test]
+fn a_failed_call_skips_nothing() {
+    let backend = memory();
+    let (_store, writer) = open(backend.clone(), TopicConfig::new());
+    (0..3).for_each(|n| append(&writer, n..n + 1, 1));
+    for nth in 1.. {
+        let faulty = Arc::new(Faulty::new(backend.clone()));
+        let mut reader = view(faulty.clone()).read_all().unwrap();
+        faulty.inject(Fault::on_any().nth(nth).error(5));
+        let seen: Vec<_> = (0..5).filter_map(|_| Some(reader.next_ref().ok()??.offset())).collect();
+        assert_eq!(seen, [0, 1, 2], "call {nth}");
+        if faulty.fired() == 0 {
+            assert!(nth > 3);
+            break;
+        }
+    }
+}
+
+#[test]
+fn retention_reports_where_to_resume() {
+    let backend = memory();
+    let (store, writer) = open(backend.clone(), small_segments().retention_bytes(500_000));
+    let tails = [writer.tail_from(0).unwrap(), view(backend).tail_from(0).unwrap()];
+    append_segments(&writer, 3);
+    store.run_maintenance().unwrap();
+    for tail in tails {
+        let items: Vec<_> = tail.take(2).collect();
+        assert!(matches!(items[..], [Err(Error::OffsetOutOfRange { offset: 0, resume_from: 2, .. })]));
+    }
+}
+
+#[test]
+fn compaction_gaps_are_skipped() {
+    let backend = memory();
+    let (store, writer) = open(backend.clone(), small_segments().compacted(true));
+    append_segments(&writer, 4);
+    let readers = [writer.read_all().unwrap(), view(backend).read_all().unwrap()];
+    store.run_maintenance().unwrap();
+    assert_eq!(readers.map(offsets), [[3]; 2]);
+    assert_eq!(writer.get(1).unwrap(), None);
+}
+
+#[test]
+fn damage_is_an_error_and_a_torn_append_is_not() {
+    let backend = memory();
+    let (store, writer) = open(backend.clone(), TopicConfig::new());
+    (0..3).for_each(|n| append(&writer, n..n + 1, 1));
+    store.close().unwrap();
+    let path = Path::new("/data/t-0/00000000000000000000.log");
+    let good = backend.names().read(path, 1 << 20).unwrap().unwrap();
+    let read = |bytes: &[u8]| {
+        backend.names().write(path, bytes, false).unwrap();
+        view(backend.clone()).read_all().unwrap().map(|record| record.is_ok()).collect::<Vec<_>>()
+    };
+    // The length, magic and checksum of the second batch.
+    for field in [10, 16, 18] {
+        let mut bytes = good.clone();
+        bytes[good.len() / 3 + field] ^= 0x40;
+        assert_eq!(read(&bytes), [true, false], "byte {field}");
+    }
+    assert_eq!(read(&good[..good.len() - 1]), [true, true, false], "a checkpointed record is lost");
+    assert_eq!(read(&[&good, &good[..30]].concat()), [true; 3]);
+    backend.names().write(&path.with_file_name("00000000000000000003.log"), &good[..30], false).unwrap();
+    assert_eq!(read(&good), [true; 3]);
+}
