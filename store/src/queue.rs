@@ -143,7 +143,7 @@ impl Queue {
     }
 
     /// Queues a record, or returns `None` if the queue is full.
-    #[inline]
+    #[inline(always)]
     fn try_append(self: &Arc<Self>, record: &Record<'_>) -> Result<Option<Ack>> {
         let time = record.timestamp_or(|| SystemClock.now_ms());
         let Some(mut state) = self.admit()? else { return Ok(None) };

@@ -163,7 +163,7 @@ impl BatchWriter {
     ///
     /// # Errors
     /// The validation errors of [`append`](Self::append). Buffered records are kept.
-    #[inline]
+    #[inline(always)]
     pub fn try_buffer(
         &mut self,
         timestamp: Option<Timestamp>,

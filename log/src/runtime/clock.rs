@@ -1,7 +1,8 @@
 //! Replaceable time sources.
 
 use std::fmt;
-use std::time::{SystemTime, UNIX_EPOCH};
+
+use rustix::time::{ClockId, clock_gettime};
 
 use crate::sync::{AtomicI64, Ordering};
 
@@ -16,15 +17,11 @@ pub trait Clock: fmt::Debug + Send + Sync {
 pub struct SystemClock;
 
 impl Clock for SystemClock {
+    #[inline]
     fn now_ms(&self) -> i64 {
-        match SystemTime::now().duration_since(UNIX_EPOCH) {
-            // Equivalent to `as_millis`, without 128-bit arithmetic.
-            Ok(since) => i64::try_from(since.as_secs())
-                .unwrap_or(i64::MAX)
-                .saturating_mul(1000)
-                .saturating_add(since.subsec_millis().into()),
-            Err(_) => 0,
-        }
+        // This runs once per record, and going through `SystemTime` doubles its cost.
+        let now = clock_gettime(ClockId::Realtime);
+        now.tv_sec.saturating_mul(1000).saturating_add((now.tv_nsec as u32 / 1_000_000).into()).max(0)
     }
 }
 

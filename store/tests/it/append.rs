@@ -68,7 +68,7 @@ fn concurrent_records_share_a_write_and_a_sync_and_are_hidden_until_then() {
 fn a_full_queue_holds_back_blocking_and_async_appends() {
     let (partition, (queued, blocked)) = with_blocked(memory(), Call::Flush, |partition| {
         let queued = (0..100)
-            .map_while(|_| partition.append_async(Record::new(&[0; 100 << 10])).now_or_never())
+            .map_while(|_| partition.append_async(Record::new(vec![0; 100 << 10])).now_or_never())
             .count();
         let partition = partition.clone();
         let blocked = thread::spawn(move || partition.append(Record::new("last")));
@@ -120,7 +120,7 @@ fn an_invalid_append_fails_alone() {
         assert!(matches!(partition.append_all([valid("partial"), invalid]), Err(Error::InvalidInput { .. })));
     }
     for result in [
-        partition.append(Record::new(&[0; 1000]).key("k")),
+        partition.append(Record::new([0; 1000]).key("k")),
         partition.append_all(std::iter::repeat(valid("v"))),
     ] {
         assert!(matches!(result, Err(Error::RecordTooLarge { limit: 1000, size: 1001.., .. })), "{result:?}");
