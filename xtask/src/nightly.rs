@@ -149,7 +149,9 @@ fn kills(options: &Options) -> Outcome {
 fn power(options: &Options) -> Outcome {
     let mut tests = shell::cargo(["test", "--release", "-p", "kseg-log", "--test", "it", "--"]);
     tests.args(["crash_points::", "whatever_call_fails", "con_12"]);
-    shell::run(tests.env("KSEG_LIVES", options.losses.to_string()))
+    shell::run(tests.env("KSEG_LIVES", options.losses.to_string()))?;
+    let mut tests = shell::cargo(["test", "--release", "-p", "kseg-store", "--test", "it", "power_loss::"]);
+    shell::run(tests.env("KSEG_LOSSES", options.losses.to_string()))
 }
 
 /// Runs the I/O tests under AddressSanitizer, with a nightly toolchain and a separate target directory. They

@@ -181,7 +181,7 @@ fn source(package: &Package, file: &Path, text: &str, found: &mut Vec<String>) {
     }
     let suite = file.components().any(|c| c.as_os_str() == "conformance");
     let tests = name.starts_with("test") || name.ends_with("_test.rs") || name.ends_with("_tests.rs");
-    if name == "sync.rs" || suite || tests {
+    if name == "sync.rs" || file.parent().is_some_and(|dir| dir.ends_with("src/sync")) || suite || tests {
         return;
     }
     let tests_begin =

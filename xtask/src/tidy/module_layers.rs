@@ -12,8 +12,8 @@ use proc_macro2::{Delimiter, TokenStream, TokenTree};
 const ORDERS: &[(&str, &str)] = &[
     (
         "log/src",
-        "manager > dir > record_reader > read_only > partition > producer, leader_epoch, config > topic_name \
-         > runtime > error > sync",
+        "manager, reader_parts > dir > record_reader > read_only > partition \
+         > producer, leader_epoch, config > topic_name > runtime > error > sync",
     ),
     (
         "io-backends/src",

@@ -1,0 +1,130 @@
+//! Kills a process that appends to and tails a store with default options, and checks what it reported.
+
+use std::collections::BTreeMap;
+use std::io::{BufRead, BufReader, Read};
+use std::os::unix::process::ExitStatusExt;
+use std::path::Path;
+use std::process::{self, Command, Stdio};
+use std::time::Duration;
+use std::{env, io, thread};
+
+use kseg_store::{Partition, Record, Store, StoredRecord};
+
+/// The store's path. Setting it makes the test run as the child process.
+const CHILD: &str = "KSEG_KILL_STORE";
+
+/// The number of records in an atomic append. They all have the same value.
+const GROUP: usize = 3;
+
+fn open(path: &Path) -> Partition {
+    Store::open(path).unwrap().topic("events").unwrap().partition(0).unwrap()
+}
+
+fn text(record: &StoredRecord) -> String {
+    String::from_utf8(record.value().unwrap().to_vec()).unwrap()
+}
+
+/// Prints every record that is acknowledged or read, and every saved position, until the process is killed.
+fn child(path: &Path) -> ! {
+    std::panic::set_hook(Box::new(|panic| {
+        eprintln!("{panic}");
+        process::exit(1);
+    }));
+    println!("\nopening");
+    let partition = &open(path);
+    let start = partition.end_offset();
+    thread::scope(|scope| {
+        for (writer, atomic) in [false, false, true].into_iter().enumerate() {
+            scope.spawn(move || {
+                for n in 0_u64.. {
+                    let value = format!("{}-{start}-{writer}-{n}", if atomic { "group" } else { "single" });
+                    let record = || Record::new(value.as_str());
+                    let ack = if atomic {
+                        partition.append_all((0..GROUP).map(|_| record()))
+                    } else {
+                        partition.append(record())
+                    };
+                    println!("record {} {value}", ack.unwrap().wait().unwrap());
+                }
+            });
+        }
+        scope.spawn(|| {
+            for record in partition.tail_from(start).unwrap().map(Result::unwrap) {
+                println!("record {} {}", record.offset(), text(&record));
+                if record.offset() % 16 == 0 {
+                    partition.save_position("tail", record.offset() + 1).unwrap();
+                    println!("position {}", record.offset() + 1);
+                }
+            }
+        });
+        // Standard input closes if the parent fails.
+        io::stdin().read_to_end(&mut Vec::new()).unwrap();
+        process::exit(1)
+    })
+}
+
+/// Starts a child, kills it `delay` after its first `reports` lines, and returns its complete lines.
+fn run_and_kill(path: &Path, reports: u64, delay: Duration) -> String {
+    let mut child = Command::new(env::current_exe().unwrap())
+        .args(["--exact", "kill::reported_records_survive_sigkill", "--nocapture"])
+        .env(CHILD, path)
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .spawn()
+        .unwrap();
+    let mut stdout = BufReader::new(child.stdout.take().unwrap());
+    assert!(stdout.by_ref().lines().any(|line| line.unwrap() == "opening"));
+    let mut output = String::new();
+    for _ in 0..reports {
+        stdout.read_line(&mut output).unwrap();
+    }
+    thread::sleep(delay);
+    child.kill().unwrap();
+    stdout.read_to_string(&mut output).unwrap();
+    assert_eq!(child.wait().unwrap().signal(), Some(9), "the child failed before it was killed");
+    output.truncate(output.rfind('\n').unwrap_or(0));
+    output
+}
+
+#[test]
+fn reported_records_survive_sigkill() {
+    if let Some(path) = env::var_os(CHILD) {
+        child(path.as_ref());
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let (mut reported, mut position) = (BTreeMap::<usize, String>::new(), None);
+    for round in 0..24 {
+        // Every fourth child is killed just after it starts to create or recover the store.
+        let delay = Duration::from_micros(500 + round * 170);
+        for line in run_and_kill(dir.path(), round % 4 * 40, delay).lines() {
+            match line.split(' ').collect::<Vec<_>>()[..] {
+                ["record", offset, value] => {
+                    let first = reported.entry(offset.parse().unwrap()).or_insert_with(|| value.to_owned());
+                    assert_eq!(first, value, "round {round}: offset {offset} was reused");
+                }
+                ["position", offset] => position = Some(offset.parse().unwrap()),
+                _ => panic!("unexpected output: {line}"),
+            }
+        }
+        // Checking shuts the store down cleanly, so most rounds leave recovery to the next child.
+        if round % 3 != 2 {
+            continue;
+        }
+        let partition = open(dir.path());
+        let values: Vec<String> =
+            partition.read_all().unwrap().map(|record| text(&record.unwrap())).collect();
+        assert_eq!(partition.end_offset(), values.len() as u64, "round {round}");
+        for (offset, value) in &reported {
+            assert_eq!(values.get(*offset), Some(value), "round {round}, offset {offset}");
+        }
+        for run in values.chunk_by(|a, b| a == b) {
+            assert_eq!(run.len(), if run[0].starts_with("group") { GROUP } else { 1 }, "{run:?}");
+        }
+        let saved = partition.position("tail").unwrap();
+        assert!(
+            (position..=Some(partition.end_offset())).contains(&saved),
+            "{saved:?}, reported {position:?}"
+        );
+    }
+    assert!(reported.len() > 500 && position.is_some());
+}

@@ -1,0 +1,158 @@
+//! Interrupts a workload at every modifying backend call, and checks what the reopened store contains.
+
+use std::sync::Arc;
+use std::time::{Duration, UNIX_EPOCH};
+
+use kseg_io_backends::{Backend, Loss, PowerLoss};
+use kseg_store::{Partition, Record, Result, Store, TopicConfig};
+
+const TOPIC: &str = "events";
+const CONSUMER: &str = "consumer";
+
+/// The progress of a workload.
+#[derive(Debug, Default, Clone)]
+struct History {
+    created: bool,
+    /// The end offset of each attempted append.
+    ends: Vec<u64>,
+    /// The end of the records that were acknowledged or read.
+    durable: u64,
+    /// The last position that was acknowledged or read.
+    position: Option<u64>,
+    attempted_position: Option<u64>,
+}
+
+fn open(disk: &Arc<PowerLoss>) -> Result<Store> {
+    Store::builder().custom_backend(disk.clone()).open("/parent/store")
+}
+
+/// Returns a value that spans sectors, so that its write can be torn.
+fn value(offset: u64) -> String {
+    format!("{offset:04}").repeat(150)
+}
+
+/// Returns records three days apart, so that segments roll at the default age of seven days.
+fn record(offset: u64) -> Record<'static> {
+    Record::new(value(offset)).timestamp(UNIX_EPOCH + Duration::from_secs((offset + 1) * 3 * 86_400))
+}
+
+/// Checks each visible record and advances `end` past it.
+fn read(partition: &Partition, end: &mut u64) -> Result<()> {
+    for (offset, record) in (0..).zip(partition.read_all()?) {
+        let record = record?;
+        assert_eq!((record.offset(), record.value()), (offset, Some(value(offset).as_bytes())));
+        *end = (offset + 1).max(*end);
+    }
+    Ok(())
+}
+
+/// Creates a store, writes to it and closes it, then does the same with the existing store.
+fn workload(disk: &Arc<PowerLoss>, history: &mut History) -> Result<()> {
+    for counts in [&[1, 3, 1][..], &[2]] {
+        let store = open(disk)?;
+        let partition = store.topic_with(TOPIC, defaults())?.partition(0)?;
+        history.created = true;
+        for &count in counts {
+            let (first, end) = (history.durable, history.durable + count);
+            history.ends.push(end);
+            let ack = match count {
+                1 => partition.append(record(first))?,
+                _ => partition.append_all((first..end).map(record))?,
+            };
+            let acknowledged = ack.wait();
+            // Reads fail without power, but the end offset still shows what a reader could have seen.
+            history.durable = history.durable.max(partition.end_offset());
+            assert_eq!(acknowledged?, first);
+            assert_eq!(history.durable, end, "acknowledged records are hidden");
+            history.attempted_position = Some(end);
+            partition.save_position(CONSUMER, end)?;
+            history.position = Some(end);
+        }
+        store.close()?;
+    }
+    Ok(())
+}
+
+/// Opens the store, checks it against `history`, and adds what it read to `history`.
+fn recover(disk: &Arc<PowerLoss>, history: &mut History, case: &str) -> Partition {
+    let case = format!("{case}, {history:?}");
+    let store = open(disk).expect(&case);
+    assert!(!history.created || store.topics().len() == 1, "the topic is lost: {case}");
+    let topic = store.topic_with(TOPIC, defaults()).expect(&case);
+    assert_eq!(topic.kafka_config()["retention.ms"], "-1", "{case}");
+    let partition = topic.partition(0).expect(&case);
+
+    let mut end = 0;
+    read(&partition, &mut end).expect(&case);
+    assert!(end >= history.durable, "only {end} records are visible: {case}");
+    assert!(end == 0 || history.ends.contains(&end), "an atomic append is split at {end}: {case}");
+    assert_eq!(partition.end_offset(), end, "{case}");
+    let position = partition.position(CONSUMER).expect(&case);
+    assert!([history.position, history.attempted_position].contains(&position), "{position:?}: {case}");
+    (history.created, history.durable, history.position) = (true, end, position);
+    partition
+}
+
+fn append_next(partition: &Partition, history: &mut History, case: &str) {
+    let ack = partition.append(record(history.durable)).expect(case);
+    assert_eq!(ack.wait().expect(case), history.durable, "{case}");
+    history.durable += 1;
+    history.ends.push(history.durable);
+}
+
+/// Calls `check` with the disk as the workload left it after each number of calls, up to a complete run.
+fn at_every_call(check: fn(&Arc<PowerLoss>, History, u64)) {
+    for call in 0.. {
+        let disk = Arc::new(PowerLoss::new());
+        disk.cut_at(call);
+        let mut history = History::default();
+        let result = workload(&disk, &mut history);
+        if !disk.is_off() {
+            result.expect("the uninterrupted workload");
+            let files = disk.names().list(format!("/parent/store/{TOPIC}-0").as_ref()).unwrap();
+            assert_eq!(files.iter().filter(|file| file.name.to_string_lossy().ends_with(".log")).count(), 3);
+            return check(&disk, history, call);
+        }
+        check(&disk, history, call);
+    }
+}
+
+fn lose_power(disk: &Arc<PowerLoss>, history: History, call: u64) {
+    let mut losses = vec![Loss::Everything, Loss::Random(call)];
+    // `cargo xtask nightly` asks for more patterns.
+    if let Ok(count) = std::env::var("KSEG_LOSSES") {
+        losses.extend([Loss::Names, Loss::Bytes]);
+        losses.extend((1..count.parse().unwrap()).map(|n: u64| Loss::Random((n << 32) | call)));
+    }
+    for loss in losses {
+        let (case, mut history) = (format!("{loss:?} lost at call {call}"), history.clone());
+        let partition = recover(&Arc::new(disk.after(loss)), &mut history, &case);
+        append_next(&partition, &mut history, &case);
+    }
+}
+
+/// Restarts with the unsynced changes still in the page cache, then loses power after a read and after an append.
+fn crash_then_lose_power(disk: &Arc<PowerLoss>, mut history: History, call: u64) {
+    disk.cut_at(u64::MAX);
+    let case = format!("crash at call {call}");
+    let partition = recover(disk, &mut history, &case);
+    let restart = || Arc::new(disk.after(Loss::Everything));
+    recover(&restart(), &mut history.clone(), &format!("{case}, read, power loss"));
+    append_next(&partition, &mut history, &case);
+    recover(&restart(), &mut history, &format!("{case}, append, power loss"));
+}
+
+/// Returns the default settings with small index files, because the simulated disk copies their unused space.
+fn defaults() -> TopicConfig {
+    TopicConfig::new().set("segment.index.bytes", 120)
+}
+
+#[test]
+fn power_loss_keeps_acknowledged_records() {
+    at_every_call(lose_power);
+}
+
+#[test]
+fn records_read_after_a_crash_survive_power_loss() {
+    at_every_call(crash_then_lose_power);
+}
