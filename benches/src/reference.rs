@@ -59,7 +59,7 @@ impl Store {
 /// Returns whether the CRC-32C of a v2 batch is valid.
 pub(crate) fn crc_is_right(batch: &[u8]) -> bool {
     let stored = u32::from_be_bytes([batch[17], batch[18], batch[19], batch[20]]);
-    crc32c::crc32c(&batch[21..]) == stored
+    crc_fast::crc32_iscsi(&batch[21..]) == stored
 }
 
 /// Returns the error for a corrupt batch at position `at`.
@@ -222,7 +222,7 @@ impl Reader for ReadLoop {
         }
         match self.how {
             Use::Copy => drop(black_box(&self.buffer)),
-            Use::CopyAndCrc => drop(black_box(crc32c::crc32c(&self.buffer[..len]))),
+            Use::CopyAndCrc => drop(black_box(crc_fast::crc32_iscsi(&self.buffer[..len]))),
             Use::Sum if matches!(self.store, Store::File(..)) => drop(black_box(sum(&self.buffer[..len]))),
             Use::Sum => (),
         }
@@ -409,9 +409,9 @@ impl CrcLoop {
 
     fn pass(&mut self) -> u32 {
         let values = black_box(&self.values);
-        let Some(copy) = &mut self.copy else { return crc32c::crc32c(values) };
+        let Some(copy) = &mut self.copy else { return crc_fast::crc32_iscsi(values) };
         copy.copy_from_slice(values);
-        crc32c::crc32c(copy)
+        crc_fast::crc32_iscsi(copy)
     }
 }
 
@@ -462,7 +462,7 @@ mod tests {
         for how in [Use::Copy, Use::CopyAndCrc, Use::Sum] {
             let mut file = ReadLoop::new(Store::open(&path).unwrap(), len, how);
             let mut memory = ReadLoop::new(Store::Memory(bytes.clone().into()), len, how);
-            assert_eq!(file.check().unwrap(), u64::from(crc32c::crc32c(&bytes)));
+            assert_eq!(file.check().unwrap(), u64::from(crc_fast::crc32_iscsi(&bytes)));
             assert_eq!(file.check().unwrap(), memory.check().unwrap());
             // Three chunks cover the store, then the loop wraps around.
             let pieces: Vec<u64> = (0..4).map(|_| memory.step().unwrap()).collect();
@@ -566,7 +566,7 @@ mod tests {
     fn crc_loops_checksum_all_values() {
         let values = [b"ab".to_vec(), Vec::new(), b"cde".to_vec()];
         for mut work in [CrcLoop::copying(&values), CrcLoop::in_place(&values)] {
-            assert_eq!(work.check().unwrap(), u64::from(crc32c::crc32c(b"abcde")));
+            assert_eq!(work.check().unwrap(), u64::from(crc_fast::crc32_iscsi(b"abcde")));
             assert_eq!(work.slice(MOMENT).unwrap().units % 5, 0);
         }
     }

@@ -187,7 +187,7 @@ impl Work for ReadAndCheck {
     fn slice(&mut self, at_least: Duration) -> Result<Slice, BenchError> {
         repeat(at_least, || {
             self.pass(|chunk| {
-                black_box(crc32c::crc32c(chunk));
+                black_box(crc_fast::crc32_iscsi(chunk));
             })
         })
     }

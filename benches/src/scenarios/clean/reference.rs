@@ -133,7 +133,7 @@ impl CompactionLoop {
             let writer = scope.spawn(move || {
                 let mut file = BareFile::create(self.dirty.scratch.join("retained"))?.with_write_behind();
                 for mut buffer in retained {
-                    black_box(crc32c::crc32c(&buffer));
+                    black_box(crc_fast::crc32_iscsi(&buffer));
                     file.append(&buffer)?;
                     buffer.clear();
                     drop(recycle.send(buffer));
@@ -164,7 +164,7 @@ impl CompactionLoop {
 impl Work for CompactionLoop {
     fn check(&mut self) -> Result<u64, BenchError> {
         let output = self.compact()?;
-        let hash = crc32c::crc32c(&output.read_from(0)?);
+        let hash = crc_fast::crc32_iscsi(&output.read_from(0)?);
         output.remove()?;
         Ok(hash.into())
     }
