@@ -260,6 +260,16 @@ pub enum Error {
         /// A description of the problem.
         cause: String,
     },
+    /// Recovery found damage below the recovery point and did not truncate the log. See
+    /// [`LogDir::protect_durable_records`](crate::LogDir::protect_durable_records).
+    DurableRecordsCorrupt {
+        /// The `.log` file.
+        path: PathBuf,
+        /// The position of the damaged batch.
+        position: u64,
+        /// The first offset that truncation would remove.
+        offset: Offset,
+    },
     /// Retention deleted records that a reader had not reached, or the log was truncated below its position.
     Overtaken {
         /// The partition's directory.
@@ -296,6 +306,7 @@ impl Error {
             Error::OffsetsOutOfOrder { .. } => "OffsetsOutOfOrderException",
             Error::UnexpectedAppendOffset { .. } => "UnexpectedAppendOffsetException",
             Error::Producer { source, .. } => source.kafka_name(),
+            Error::DurableRecordsCorrupt { .. } => "CorruptRecordException",
             Error::OffsetOutOfRange { .. } | Error::Overtaken { .. } => "OffsetOutOfRangeException",
             Error::Policy { reason: PolicyReason::CompactOnly, .. } => "PolicyViolationException",
             Error::Policy { reason: PolicyReason::InternalTopic, .. } => "InvalidTopicException",
@@ -373,6 +384,12 @@ impl fmt::Display for Error {
                     dir.display()
                 )
             }
+            Error::DurableRecordsCorrupt { path, position, offset } => write!(
+                f,
+                "{}: durable records are corrupt at position {position} (offset {offset}); nothing was truncated; \
+                 run `kseg repair` on the data directory to remove only the damaged batches",
+                path.display()
+            ),
             Error::Overtaken { dir, offset, resume_from } => write!(
                 f,
                 "{}: retention or truncation overtook the reader at offset {offset}; resume from offset {resume_from}",

@@ -1,6 +1,6 @@
 //! Store options and opening.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -26,6 +26,7 @@ pub struct StoreBuilder {
     backend: BackendChoice,
     limits: Limits,
     maintenance_interval: Duration,
+    truncate_corrupt: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -40,6 +41,7 @@ impl Default for StoreBuilder {
             backend: BackendChoice::Named("std".to_owned()),
             limits: Limits::default(),
             maintenance_interval: Duration::from_secs(10),
+            truncate_corrupt: false,
         }
     }
 }
@@ -79,6 +81,15 @@ impl StoreBuilder {
         self
     }
 
+    /// Allows recovery to truncate a partition at a corrupt record that was known to be durable. Default: `false`.
+    ///
+    /// All later records then move to `.cut` files, and their offsets are reused. By default, opening fails instead.
+    /// An incomplete write from a crash is always truncated.
+    pub fn truncate_corrupt(mut self, allow: bool) -> Self {
+        self.truncate_corrupt = allow;
+        self
+    }
+
     /// Creates the directory if necessary, locks it, recovers every partition and starts background tasks.
     ///
     /// [`Store::recovery`] reports anything that recovery removed.
@@ -89,7 +100,7 @@ impl StoreBuilder {
     ///   directory. Nothing is changed.
     /// - [`Error::Storage`] if a partition cannot be opened.
     pub fn open(self, path: impl AsRef<Path>) -> Result<Store> {
-        let path = path.as_ref();
+        let path = &absolute(path.as_ref())?;
         for (name, is_zero) in [
             ("batch_size", self.limits.batch_bytes == 0),
             ("queue_size", self.limits.queue_bytes == 0),
@@ -109,6 +120,9 @@ impl StoreBuilder {
         };
         let (timer, scheduler) = (start_scheduler()?, start_scheduler()?);
         let catalog = Arc::new(Catalog::new(LogDir::open(path, options)?, timer, self.limits));
+        if !self.truncate_corrupt {
+            catalog.dir.protect_durable_records();
+        }
         let shared = Arc::new(Shared {
             maintenance: Maintenance::new(catalog.clone(), backend.clone())?,
             catalog,
@@ -125,7 +139,7 @@ impl StoreBuilder {
 
     /// Opens a store or a broker's directory without locking or modifying it. Only the backend option applies.
     pub fn open_read_only(self, path: impl AsRef<Path>) -> Result<ReadOnlyStore> {
-        ReadOnlyStore::open(path.as_ref(), self.open_backend()?)
+        ReadOnlyStore::open(&absolute(path.as_ref())?, self.open_backend()?)
     }
 
     fn open_backend(&self) -> Result<Arc<dyn Backend>> {
@@ -145,16 +159,28 @@ fn start_scheduler() -> Result<Arc<dyn Scheduler>> {
         .map_err(|error| Error::storage(format!("failed to start a background thread: {error}")))?)
 }
 
+/// Resolves `path` once, so that the store is not affected if the working directory changes.
+fn absolute(path: &Path) -> Result<PathBuf> {
+    std::path::absolute(path).map_err(|error| Error::invalid(format!("invalid store path {path:?}: {error}")))
+}
+
 /// Checks that it is safe to write to `path`, and returns the directory defaults to open it with.
 fn inspect(backend: &dyn Backend, path: &Path) -> Result<LogConfig> {
-    if path.as_os_str().is_empty() {
-        return Err(Error::invalid("the store's path is empty"));
-    }
     let refuse = |reason: &str| Err(Error::invalid(format!("{}: {reason}", path.display())));
+    let has = |dir: &Path, file| matches!(backend.names().stat(&dir.join(file)), Ok(Some(_)));
+    if path.parent().is_some_and(|parent| has(parent, LogDir::TOPICS_FILE)) {
+        return refuse("the path is inside another store; open its parent or use a separate directory");
+    }
     match LogDir::look(backend, path)? {
         DirContents::DataDir => {
             let resolver = ConfigResolver::read(backend, path, &ConfigSources::default())?;
             if resolver.is_broker_dir() {
+                if has(path, "kseg-config.json")
+                    && !has(path, LogDir::TOPICS_FILE)
+                    && !has(path, "meta.properties")
+                {
+                    return refuse("kseg-topics.json is missing; restore it, or use Store::open_read_only");
+                }
                 return refuse("the directory belongs to a Kafka broker; use Store::open_read_only");
             }
             // No topic has an empty name, so this resolves the saved directory default.

@@ -186,7 +186,10 @@ impl Catalog {
     }
 
     pub(crate) fn delete(&self, name: &str) -> Result<()> {
-        let _closed = self.closed.lock();
+        let closed = self.closed.lock();
+        if *closed {
+            return Err(Error::Closed { path: self.dir.path().to_owned() });
+        }
         let topic = self.topics.lock().remove(name);
         if let Some(topic) = topic {
             // Errors concern only the records being deleted.

@@ -8,7 +8,7 @@ use std::sync::Arc;
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
 /// An error from a store.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 #[non_exhaustive]
 pub enum Error {
     /// The store was closed, or the topic was deleted.
@@ -71,6 +71,13 @@ impl Error {
     /// Returns `Ok` if `errors` is empty.
     pub(crate) fn combine(mut errors: Vec<Error>) -> Result<()> {
         if errors.len() > 1 { Err(Error::Multiple(errors)) } else { errors.pop().map_or(Ok(()), Err) }
+    }
+}
+
+/// Shows the message, because this is the form that `unwrap` and `main` print.
+impl fmt::Debug for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
     }
 }
 

@@ -122,7 +122,10 @@ pub(crate) fn reconcile(store: &Arc<Shared>) -> Result<Vec<String>> {
     let Some(topic) = store.catalog.get(TOPIC) else { return Ok(Vec::new()) };
     let internal = internal_partition(store, topic)?;
     let mut positions = store.positions.lock();
-    positions.catch_up(&internal)?;
+    if let Err(error) = positions.catch_up(&internal) {
+        // The topics stay usable, and `position` returns the error.
+        return Ok(vec![format!("cannot read the consumer positions; run `kseg repair`: {error}")]);
+    }
     let (mut acks, mut warnings) = (Vec::new(), Vec::new());
     for (key, &position) in &positions.saved {
         match resolve(store, key) {

@@ -71,6 +71,14 @@ impl LoadSummary {
 }
 
 impl LogDir {
+    /// Makes logs fail to open with [`Error::DurableRecordsCorrupt`] if recovery finds damage below the recovery point.
+    ///
+    /// A crash cannot cause such damage. By default, as in Kafka, recovery truncates there and relies on a replica for the
+    /// later records. Call this before opening logs that have no replica.
+    pub fn protect_durable_records(&self) {
+        self.inner.health.protect_durable.store(true, Ordering::Relaxed);
+    }
+
     /// Opens all logs of the directory in parallel. A log that fails does not stop the others.
     ///
     /// After a clean shutdown no recovery is needed. Otherwise each log is recovered from its recovery point.

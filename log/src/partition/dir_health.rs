@@ -20,6 +20,8 @@ pub(crate) struct DirHealth {
     /// Set once, after `cause` is stored.
     offline: AtomicBool,
     cause: Mutex<Option<String>>,
+    /// Whether recovery fails instead of truncating below the recovery point. Relaxed: it publishes no data.
+    pub(crate) protect_durable: AtomicBool,
     /// The waiting readers of each log.
     waiters: Mutex<Vec<Weak<Waiters>>>,
     /// Append and flush latency.
@@ -34,6 +36,7 @@ impl DirHealth {
             dir: dir.to_path_buf(),
             offline: AtomicBool::new(false),
             cause: Mutex::new(None),
+            protect_durable: AtomicBool::new(false),
             waiters: Mutex::default(),
             pressure: Arc::default(),
             counters: Counters::default(),

@@ -151,3 +151,48 @@ fn compaction_releases_its_memory() {
         assert!(kib < 10 << 10, "{kib} KiB");
     });
 }
+
+/// Writes three records and a position, then flips a bit in the first record of `partition`.
+fn corrupt_store(partition: &str) -> (tempfile::TempDir, std::path::PathBuf) {
+    let dir = tempfile::tempdir().unwrap();
+    let records = first(&Store::open(&dir).unwrap(), "t", TopicConfig::new());
+    (0..3).for_each(|_| append(&records, 0));
+    records.save_position("c", 1).unwrap();
+    drop(records);
+    let file = dir.path().join(partition).join("00000000000000000000.log");
+    let mut bytes = fs::read(&file).unwrap();
+    bytes[65] ^= 1;
+    fs::write(&file, bytes).unwrap();
+    (dir, file)
+}
+
+#[test]
+fn old_damage_does_not_truncate_later_records_after_a_crash() {
+    let (dir, file) = corrupt_store("t-0");
+    fs::remove_file(dir.path().join(".kafka_cleanshutdown")).unwrap();
+    let before = fs::read(&file).unwrap();
+    for _ in 0..2 {
+        let error = format!("{:?}", Store::open(&dir).unwrap_err());
+        assert!(error.contains("durable records are corrupt at position 0 (offset 0)"), "{error}");
+        assert_eq!(fs::read(&file).unwrap(), before);
+    }
+}
+
+#[test]
+fn corrupt_positions_leave_the_topics_usable() {
+    let (dir, _) = corrupt_store("__kseg_positions-0");
+    let store = Store::open(&dir).unwrap();
+    assert!(store.recovery().to_string().contains("cannot read the consumer positions"));
+    let partition = first(&store, "t", TopicConfig::new());
+    assert_eq!(offsets(&partition), [0, 1, 2]);
+    assert!(partition.position("c").is_err());
+}
+
+#[test]
+fn paths_are_absolute_and_stores_do_not_nest() {
+    let builder = Store::builder().custom_backend(memory());
+    let store = builder.clone().open("data").unwrap();
+    assert_eq!(store.path(), std::env::current_dir().unwrap().join("data"));
+    store.topic("t").unwrap();
+    assert!(builder.open("data/sub-1").unwrap_err().to_string().contains("inside another store"));
+}

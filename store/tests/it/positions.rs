@@ -55,7 +55,7 @@ fn truncation_is_reported_and_lowers_positions_permanently() {
     let file = fs::File::options().write(true).open(dir.path().join("t-0/00000000000000000000.log")).unwrap();
     file.set_len(file.metadata().unwrap().len() - 1).unwrap();
 
-    let report = Store::open(&dir).unwrap().recovery().to_string();
+    let report = Store::builder().truncate_corrupt(true).open(&dir).unwrap().recovery().to_string();
     for expected in [".cut", "t-0: durable records are missing", "t-0: lowered position \"c\" from 2"] {
         assert!(report.contains(expected), "{report}");
     }

@@ -7,12 +7,13 @@ use kseg_format::{AbortedTransaction, Magic, Offset};
 use kseg_segment::{BatchReader, Cut, CutReason, FileKind, Overflow, Segment, Suffix, file_name};
 
 use super::Loading;
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::leader_epoch::FileWrite;
 use crate::partition::Writer;
 use crate::partition::marks::Place;
 use crate::partition::producer_tracking::{aborted_entry, observe};
 use crate::partition::segment_list::Segments;
+use crate::sync::Ordering;
 
 impl Loading<'_> {
     /// Returns whether recovery will validate every batch of the segment at `base`.
@@ -206,6 +207,12 @@ impl Loading<'_> {
             }
         }
         if checked.damage.is_some() {
+            let protected =
+                log.health.as_ref().is_some_and(|dir| dir.protect_durable.load(Ordering::Relaxed));
+            if protected && checked.next_offset < self.recovery_point {
+                let (position, offset) = (checked.valid_bytes, checked.next_offset);
+                return Err(Error::DurableRecordsCorrupt { path: segment.path(), position, offset });
+            }
             self.set_aside(later)?;
         }
         let recovered = segment.cut(checked).map_err(|e| log.wrap(e))?;
