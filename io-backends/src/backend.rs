@@ -194,6 +194,25 @@ impl<'n> dyn Namespace + 'n {
         self.create_dir_all(dir)?;
         above.into_iter().try_for_each(|dir| self.sync_dir(dir))
     }
+
+    /// Makes the path to `dir` durable, including directories that another program created without a sync.
+    ///
+    /// # Errors
+    /// Fails if a sync fails. Ancestors that are unreadable or on a read-only file system are skipped.
+    pub fn sync_ancestors(&self, dir: &Path) -> Result<(), IoError> {
+        use std::io::ErrorKind::{InvalidInput, PermissionDenied, ReadOnlyFilesystem, Unsupported};
+        for parent in dir.ancestors().skip(1) {
+            match self.sync_dir(if parent.as_os_str().is_empty() { Path::new(".") } else { parent }) {
+                Err(e)
+                    if matches!(
+                        e.kind(),
+                        InvalidInput | PermissionDenied | ReadOnlyFilesystem | Unsupported
+                    ) => {}
+                result => result?,
+            }
+        }
+        Ok(())
+    }
 }
 
 /// A directory entry.

@@ -84,7 +84,7 @@ impl Tail {
             (Source::Closed(_, path), _) => Err(Error::Closed { path: path.clone() }),
             (Source::ReadOnly(_), Some(Duration::ZERO)) => Ok(false),
             (Source::ReadOnly(_), _) => {
-                std::thread::sleep(timeout.unwrap_or(POLL_MAX).min(*pause));
+                crate::sync::sleep(timeout.unwrap_or(POLL_MAX).min(*pause));
                 *pause = POLL_MAX.min(*pause * 2);
                 Ok(true)
             }

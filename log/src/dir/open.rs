@@ -52,7 +52,7 @@ impl LogDir {
         options.config.validate()?;
         let names = options.backend.names();
         match names.stat(path)? {
-            None => names.create_dir_durably(path)?,
+            None => names.create_dir_all(path)?,
             Some(stat) if stat.kind != Kind::Dir => {
                 return Err(Error::NotADirectory { path: path.to_path_buf(), found: "a file" });
             }
@@ -69,6 +69,9 @@ impl LogDir {
         let marker_path = path.join(CleanShutdown::FILE_NAME);
         let marker = names.read(&marker_path, MARKER_SIZE_MAX)?;
         let clean = marker.is_some() || !has_partitions(&*options.backend, path)?;
+        if marker.is_none() {
+            names.sync_ancestors(path)?;
+        }
         let mut checkpoints = Checkpoints::of(path);
         let marks = CheckpointedOffsets {
             recovery_points: checkpoints.recovery_points.read(names)?,

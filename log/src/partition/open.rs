@@ -176,6 +176,10 @@ impl Log {
                 })?))
             }
         };
+        if owner == Owner::Log && names.stat(&dir.join(LEADER_EPOCHS))?.is_none() {
+            // This is the first open, and the caller may have created the directories.
+            names.sync_ancestors(dir)?;
+        }
         let mut report = LoadReport::default();
         let checkpoint = match owner {
             Owner::Log => {
