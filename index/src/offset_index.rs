@@ -163,6 +163,23 @@ impl<R: Region> OffsetIndex<R> {
         (entry, (next < self.entries()).then(|| self.at(next)))
     }
 
+    /// Returns the last entry below `target`, or (base offset, 0), and the two entries after it. The batch
+    /// containing `target` lies between the first and third positions. Not part of the stable API.
+    #[doc(hidden)]
+    #[inline]
+    pub fn entries_around(
+        &self,
+        target: Offset,
+    ) -> (OffsetPosition, Option<OffsetPosition>, Option<OffsetPosition>) {
+        let (before, next) = match self.lower_bound(Offset::new(target.get().saturating_sub(1))) {
+            Some(slot) => (self.at(slot), slot + 1),
+            None => (OffsetPosition { offset: self.base, position: 0 }, 0),
+        };
+        let entries = self.entries();
+        let get = |slot| (slot < entries).then(|| self.at(slot));
+        (before, get(next), get(next + 1))
+    }
+
     /// Returns the first entry whose position is at least `position + size`, if any. The sum cannot overflow.
     ///
     /// The entry's offset is an upper bound on the offsets returned by reading `size` bytes from `position`.

@@ -2,6 +2,8 @@
 
 mod buffer;
 pub(crate) mod files;
+mod gaps;
+mod point;
 pub(crate) mod truncations;
 
 use std::fmt;

@@ -45,6 +45,7 @@ mod indexes;
 mod lifecycle;
 mod log_file;
 mod lookup;
+mod point_read;
 mod recovery;
 mod replacement;
 mod roll_decision;

@@ -15,7 +15,7 @@ use crate::segment::Segment;
 
 /// The largest gap between index entries that is fetched in one read, which is cheaper than a second system
 /// call. It covers the default `index.interval.bytes` plus a batch of the same size.
-const SINGLE_READ_MAX: u64 = 2 * 4096;
+pub(crate) const SINGLE_READ_MAX: u64 = 2 * 4096;
 
 /// The position and header of a batch in a `.log` file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -136,29 +136,30 @@ impl ReadOnlyPartition {
 
     /// Returns all records that the partition currently holds.
     pub fn read_all(&self) -> Result<Reader> {
-        self.open().map(read_to_end)
+        self.open().map(|log| self.read_to_end(log))
     }
 
     /// Returns the records from `offset` to the current end of the partition.
     pub fn read_from(&self, offset: u64) -> Result<Reader> {
-        self.open_at(offset).map(read_to_end)
+        self.open_at(offset).map(|log| self.read_to_end(log))
     }
 
     /// Returns the first record whose timestamp is at least `time`, and all records after it.
     pub fn read_since(&self, time: SystemTime) -> Result<Reader> {
         let mut log = self.open()?;
         log.seek_to_timestamp(to_timestamp(time)).map_err(read_error)?;
-        Ok(read_to_end(log))
+        Ok(self.read_to_end(log))
     }
 
     /// Returns the record at `offset`, if there is one.
     pub fn get(&self, offset: u64) -> Result<Option<StoredRecord>> {
-        record_at(offset, || self.read_from(offset)?.next().transpose())
+        let cursor = self.open_at(offset).map(|log| Cursor::read_only(log, self.backend.clone()));
+        record_at(offset, cursor, |record| record.into())
     }
 
     /// Returns a blocking iterator over the records from `offset` on, including future ones.
     pub fn tail_from(&self, offset: u64) -> Result<Tail> {
-        Ok(Tail::new(Cursor::read_only(self.open_at(offset)?), None))
+        Ok(Tail::new(Cursor::read_only(self.open_at(offset)?, self.backend.clone()), None))
     }
 
     fn open(&self) -> Result<LogReader> {
@@ -170,10 +171,10 @@ impl ReadOnlyPartition {
         at_offset(offset, |offset| log.seek(offset).map_err(read_error))?;
         Ok(log)
     }
-}
 
-fn read_to_end(log: LogReader) -> Reader {
-    // If the end is unreadable, return the records before the damage and then the error.
-    let end = log.log_end_offset().ok();
-    Reader::new(Cursor { end, ..Cursor::read_only(log) }, None)
+    fn read_to_end(&self, log: LogReader) -> Reader {
+        // If the end is unreadable, return the records before the damage and then the error.
+        let end = log.log_end_offset().ok();
+        Reader::new(Cursor { end, ..Cursor::read_only(log, self.backend.clone()) }, None)
+    }
 }

@@ -3,14 +3,20 @@
 pub(crate) mod cursor;
 mod record;
 
+use std::cell::Cell;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use kseg_log::{Isolation, Offset, RecordReader, Timestamp};
 
-use self::cursor::Cursor;
+use self::cursor::{Cursor, Source};
 pub use self::record::{RecordRef, StoredRecord};
 use crate::error::{Error, Result};
 use crate::partition::Partition;
+
+thread_local! {
+    /// The buffer for point reads, kept to avoid allocating and zeroing it for each read.
+    static BUFFER: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
+}
 
 impl Partition {
     /// Returns the records from `offset` to the current end of the partition.
@@ -45,16 +51,34 @@ impl Partition {
         self.reader(self.log().records_since(to_timestamp(time), Isolation::Committed)?)
     }
 
-    /// Returns the record at `offset`, or `None` if it was removed or has not been acknowledged yet. Reads
-    /// only the batch that holds the record.
+    /// Returns the record at `offset`, or `None` if it was removed or has not been acknowledged yet.
+    ///
+    /// This reads and verifies the record's whole batch, normally with one system call. Each calling thread
+    /// keeps a read buffer of at most 256 KiB.
     ///
     /// # Errors
     /// Fails if the store is closed, or if the batch is corrupt or cannot be read.
     pub fn get(&self, offset: u64) -> Result<Option<StoredRecord>> {
-        record_at(offset, || {
-            let mut records = self.records(offset)?;
-            Ok(records.next_ref().map_err(cursor::log_error)?.map(|record| RecordRef(record).into()))
-        })
+        self.get_with(offset, |record| record.into())
+    }
+
+    /// Works like [`get`](Self::get), but passes the record to `f` instead of copying it. No lock is held
+    /// while `f` runs.
+    ///
+    /// # Errors
+    /// The same as [`get`](Self::get).
+    pub fn get_with<T>(&self, offset: u64, f: impl FnOnce(RecordRef<'_>) -> T) -> Result<Option<T>> {
+        let (mut buffer, mut scratch) = (BUFFER.try_with(Cell::take).unwrap_or_default(), Vec::new());
+        let result = match self.log().try_record_at(to_offset(offset), &mut buffer, &mut scratch) {
+            Some(record) => Ok(Some(f(RecordRef(record)))),
+            None => {
+                let parts = self.records(offset).map(RecordReader::into_parts);
+                record_at(offset, parts.map(|(log, buffer)| Cursor::new(Source::Open(log, None), buffer)), f)
+            }
+        };
+        // This fails only while the thread exits.
+        let _ = BUFFER.try_with(|slot| slot.set(buffer));
+        result
     }
 
     pub(crate) fn records(&self, offset: u64) -> Result<RecordReader> {
@@ -76,8 +100,11 @@ impl Partition {
 /// If retention deletes records before the reader reaches them, it returns [`Error::OffsetOutOfRange`] with
 /// the offset to resume from. The iterator ends after any error.
 ///
-/// Compaction may remove an unread record whose key was written again after the reader was created. To see
-/// the new value, continue from [`next_offset`](Self::next_offset).
+/// Compaction may remove an unread record whose key was written again after the reader was created. A reader
+/// that has skipped compacted offsets therefore also reads the segments completed since then, and misses no
+/// key. To see every tombstone, it must finish within `delete.retention.ms`, by default one day.
+///
+/// Missing offsets are an error in a topic for which compaction was never configured.
 #[derive(Debug)]
 pub struct Reader {
     cursor: Cursor,
@@ -124,7 +151,7 @@ impl Iterator for Reader {
 
 /// Calls `seek` with `offset` clamped to Kafka's range, and reports the original offset if it is out of range.
 pub(crate) fn at_offset<T>(offset: u64, seek: impl FnOnce(Offset) -> Result<T>) -> Result<T> {
-    seek(Offset::new(offset.try_into().unwrap_or(i64::MAX))).map_err(|error| match error {
+    seek(to_offset(offset)).map_err(|error| match error {
         Error::OffsetOutOfRange { path, resume_from, .. } => {
             Error::OffsetOutOfRange { path, offset, resume_from }
         }
@@ -132,15 +159,23 @@ pub(crate) fn at_offset<T>(offset: u64, seek: impl FnOnce(Offset) -> Result<T>) 
     })
 }
 
-/// Returns the record that `read` finds if it is at exactly `offset`.
-pub(crate) fn record_at(
+/// Passes the first record of `cursor` to `f` if it is at exactly `offset`.
+pub(crate) fn record_at<T>(
     offset: u64,
-    read: impl FnOnce() -> Result<Option<StoredRecord>>,
-) -> Result<Option<StoredRecord>> {
-    match read() {
+    cursor: Result<Cursor>,
+    f: impl FnOnce(RecordRef<'_>) -> T,
+) -> Result<Option<T>> {
+    let found = cursor.and_then(|cursor| {
+        Ok(Reader::new(cursor, None).next_ref()?.filter(|record| record.offset() == offset).map(f))
+    });
+    match found {
         Err(Error::OffsetOutOfRange { .. }) => Ok(None),
-        record => Ok(record?.filter(|record| record.offset() == offset)),
+        other => other,
     }
+}
+
+fn to_offset(offset: u64) -> Offset {
+    Offset::new(offset.try_into().unwrap_or(i64::MAX))
 }
 
 pub(crate) fn to_timestamp(time: SystemTime) -> Timestamp {

@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::io::ErrorKind;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use kseg_format::{
@@ -39,6 +40,10 @@ pub struct RecordBuffer {
     aborted: Vec<AbortedTransaction>,
     path: PathBuf,
     file_position: u64,
+    stop_at_gaps: bool,
+    /// The offsets missing before the next batch, if the buffer has stopped there.
+    gap: Option<Range<Offset>>,
+    skipped: bool,
 }
 
 impl RecordBuffer {
@@ -51,6 +56,26 @@ impl RecordBuffer {
     #[inline]
     pub fn position(&self) -> Offset {
         if self.has_record() { self.position } else { self.batch_end }
+    }
+
+    /// Sets whether [`advance`](Self::advance) returns `false` at a gap between batches.
+    pub fn stop_at_gaps(&mut self, stop: bool) {
+        (self.stop_at_gaps, self.gap) = (stop, None);
+    }
+
+    /// Returns the gap at which the buffer has stopped.
+    pub fn gap(&self) -> Option<Range<Offset>> {
+        self.gap.clone()
+    }
+
+    /// Returns whether offsets were missing, between or inside batches, since the flag was cleared.
+    pub fn skipped(&self) -> bool {
+        self.skipped
+    }
+
+    /// Clears the flag that [`skipped`](Self::skipped) returns.
+    pub fn clear_skipped(&mut self) {
+        self.skipped = false;
     }
 
     /// Returns whether the current batch has another record.
@@ -108,7 +133,8 @@ impl RecordBuffer {
         // The checksum does not cover the base offset.
         let last = batch.last_offset();
         let first = batch.base_offset().unwrap_or(last);
-        if !(from..self.log_end).contains(&last) || (start > 0 && first < from) {
+        let follows_batch = start > 0 || (self.stop_at_gaps && self.consumed > 0);
+        if !(from..self.log_end).contains(&last) || (follows_batch && first < from) {
             return Err(DecodeError::Corrupt {
                 field: "base offset",
                 place: Place::Batch(0),
@@ -116,6 +142,12 @@ impl RecordBuffer {
                 found: Found::Value(first.get()),
             });
         }
+        if self.stop_at_gaps && batch.base_offset() > Some(from) {
+            self.gap = Some(from..first);
+            return Ok(false);
+        }
+        self.skipped |=
+            first > from || batch.records_count().is_some_and(|count| count <= batch.last_offset_delta());
         if let Some(end) = end.filter(|&end| first >= end) {
             self.batch_end = end;
             return Ok(false);

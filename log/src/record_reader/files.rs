@@ -1,6 +1,9 @@
 //! Reading durable records from the files of a log that is closed, or open in another process.
 
+use std::sync::Arc;
+
 use kseg_format::{Offset, PartitionMetadata, Uuid};
+use kseg_io_backends::Backend;
 use tracing::warn;
 
 use super::{LogSource, RecordBuffer};
@@ -12,6 +15,7 @@ use crate::read_only::{LogReader, ReadError, ReadEvent, ReadWarning};
 #[derive(Debug)]
 pub struct FileSource {
     reader: LogReader,
+    pub(super) backend: Arc<dyn Backend>,
     /// The offset below which the log is known to be durable.
     durable: Option<Offset>,
     /// Whether `reader` is ahead of the buffer, because the last fill failed.
@@ -37,14 +41,15 @@ impl LogSource {
         let mut reader = Log::open_read_only(&self.log.dir, self.log.backend.clone()).ok()?;
         reader.seek(offset).ok()?;
         let durable = Some(self.log.marks().durable);
-        (reader.topic_id() == Some(topic_id)).then(|| FileSource { durable, ..FileSource::new(reader) })
+        (reader.topic_id() == Some(topic_id))
+            .then(|| FileSource { durable, ..FileSource::new(reader, self.log.backend.clone()) })
     }
 }
 
 impl FileSource {
     /// Creates a source that starts at the reader's position.
-    pub fn new(reader: LogReader) -> Self {
-        FileSource { reader, durable: None, rewind: false, checked: None, loss: None }
+    pub fn new(reader: LogReader, backend: Arc<dyn Backend>) -> Self {
+        FileSource { reader, backend, durable: None, rewind: false, checked: None, loss: None }
     }
 
     /// Returns the underlying reader.

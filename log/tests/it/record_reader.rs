@@ -211,3 +211,60 @@ fn going_offline_wakes_the_waiters_of_every_log() {
         assert!(matches!(readable.wait(), Err(Error::Offline { .. })));
     }
 }
+
+/// Returns the offsets that the point read answers, after comparing each answer with the reader's.
+fn point_reads(log: &Log) -> Vec<i64> {
+    let (mut buffer, mut scratch) = (Vec::new(), Vec::new());
+    let answered = |&offset: &i64| {
+        let offset = Offset::new(offset);
+        let Some(record) = log.try_record_at(offset, &mut buffer, &mut scratch) else { return false };
+        assert_eq!(log.records(offset, Committed).unwrap().next().unwrap().unwrap(), record.into());
+        true
+    };
+    let offsets = (-1..log.log_end_offset().get() + 2).filter(answered).collect();
+    assert!(buffer.capacity() <= 256 << 10);
+    offsets
+}
+
+#[test]
+fn point_reads_respect_gaps_bounds_transactions_and_truncation() {
+    let log = Bench::new(&[]).open();
+    for size in [100, 9000, 9000, 200, 5000, 100, 20_000, 100] {
+        lead(&log, 2, 1, size);
+    }
+    log.advance_high_watermark(Offset::new(15));
+    assert_eq!(point_reads(&log), Vec::from_iter(0..14));
+    log.truncate_to(Offset::new(4)).unwrap();
+    let follow = |bytes: Bytes| log.append_as_follower(bytes, LeaderEpoch::new(0)).unwrap();
+    let codec = if cfg!(feature = "gzip") { Codec::Gzip } else { Codec::None };
+    follow(Draft::new(2).base(6).codec(codec).bytes().freeze());
+    Draft::new(1).of(1, 0, 0).transactional().lead(&log).unwrap();
+    lead(&log, 1, 1, 100);
+    log.advance_high_watermark(log.log_end_offset());
+    log.increment_log_start_offset(Offset::new(1)).unwrap();
+    assert_eq!(point_reads(&log), [1, 2, 3, 6, 7]);
+    follow(marker_bytes(10, (1, 0), false, 0).freeze());
+    log.roll(None).unwrap();
+    lead(&log, 1, 1, 300_000);
+    log.advance_high_watermark(log.log_end_offset());
+    assert_eq!(point_reads(&log), [1, 2, 3, 6, 7, 9]);
+    log.close().unwrap();
+    assert!(point_reads(&log).is_empty());
+}
+
+#[test]
+fn point_reads_agree_with_the_reader_on_damaged_files() {
+    for (extension, positions) in [("log", 200..400), ("index", 0..24)] {
+        for (at, mask) in positions.flat_map(|at| [(at, 1), (at, 4), (at, 0x80)]) {
+            let bench = Bench::new(&[("index.interval.bytes", "150"), ("segment.index.bytes", "120")]);
+            let log = bench.open();
+            (0..8).for_each(|time| _ = lead(&log, 2, time, 100));
+            log.advance_high_watermark(log.log_end_offset());
+            let file = bench.backend.open(&bench.dir.join(name(0, extension)), OpenHow::Write).unwrap();
+            let mut byte = [0];
+            file.read_at(&mut byte, at).unwrap();
+            file.write(at, Bytes::from(vec![byte[0] ^ mask]).into(), Through::No).result.unwrap();
+            assert!(point_reads(&log).len() >= 2, "{extension} {at} {mask}");
+        }
+    }
+}

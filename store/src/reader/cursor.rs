@@ -1,7 +1,10 @@
 //! The read position shared by readers, tails and streams.
 
+use std::ops::Range;
 use std::path::PathBuf;
+use std::sync::Arc;
 
+use kseg_io_backends::Backend;
 use kseg_log::reader_parts::{FileSource, LogSource, RecordBuffer};
 use kseg_log::{LogReader, Offset, ReadError, RecordReader, Uuid};
 
@@ -28,15 +31,20 @@ pub(crate) enum Source {
 }
 
 impl Cursor {
+    pub(crate) fn new(source: Source, mut buffer: RecordBuffer) -> Self {
+        buffer.stop_at_gaps(true);
+        Cursor { buffer, source, end: None }
+    }
+
     pub(crate) fn open(reader: RecordReader) -> Result<Self> {
         let (log, buffer) = reader.into_parts();
         let topic_id = log.topic_id()?;
-        Ok(Cursor { buffer, source: Source::Open(log, topic_id), end: None })
+        Ok(Cursor::new(Source::Open(log, topic_id), buffer))
     }
 
-    pub(crate) fn read_only(reader: LogReader) -> Self {
+    pub(crate) fn read_only(reader: LogReader, backend: Arc<dyn Backend>) -> Self {
         let buffer = RecordBuffer::new(reader.position());
-        Cursor { buffer, source: Source::ReadOnly(FileSource::new(reader)), end: None }
+        Cursor::new(Source::ReadOnly(FileSource::new(reader, backend)), buffer)
     }
 
     pub(crate) fn position(&self) -> u64 {
@@ -58,17 +66,46 @@ impl Cursor {
     #[inline(never)]
     pub(crate) fn advance(&mut self) -> Result<bool> {
         while !self.advance_buffered()? {
-            if self.at_end() {
+            if let Some(gap) = self.buffer.gap() {
+                self.check_gap(gap)?;
+                self.buffer.stop_at_gaps(false);
+            } else if self.at_end() {
+                if self.buffer.skipped() && self.extend_end()? {
+                    continue;
+                }
                 if let Source::ReadOnly(files) = &mut self.source {
                     files.check_end(&self.buffer).map_err(read_error)?;
                 }
                 return Ok(false);
-            }
-            if !self.fill()? {
-                return Ok(false);
+            } else if !self.fill()? {
+                let Some(end) = self.end.filter(|_| !self.at_end()) else { return Ok(false) };
+                self.check_gap(self.buffer.position()..end)?;
+                if !self.extend_end()? {
+                    self.end = Some(self.buffer.position());
+                    return Ok(false);
+                }
             }
         }
         Ok(true)
+    }
+
+    fn check_gap(&self, gap: Range<Offset>) -> Result<()> {
+        Ok(match &self.source {
+            Source::Open(log, _) => log.check_gap(gap),
+            Source::Closed(files, _) | Source::ReadOnly(files) => files.check_gap(gap),
+        }?)
+    }
+
+    /// Moves the end past every record that may have replaced a skipped one. Returns whether it moved.
+    fn extend_end(&mut self) -> Result<bool> {
+        let bound = match &self.source {
+            Source::Open(log, _) => log.compaction_bound(),
+            Source::Closed(files, _) | Source::ReadOnly(files) => files.compaction_bound()?,
+        };
+        self.buffer.clear_skipped();
+        let moved = bound > self.end;
+        self.end = self.end.max(bound);
+        Ok(moved)
     }
 
     /// Returns the record that the cursor has moved to.
@@ -120,6 +157,7 @@ pub(crate) fn log_error(error: kseg_log::Error) -> Error {
 
 pub(crate) fn read_error(error: ReadError) -> Error {
     match error {
+        ReadError::Log(kseg_log::Error::NotADirectory { path, .. }) => Error::Closed { path },
         ReadError::Log(error) => log_error(error),
         other => Error::storage(other),
     }

@@ -163,3 +163,27 @@ fn a_device_failure_ends_a_waiting_stream_with_an_error() {
     let (item, _) = block_on(futures::future::join(stream.next(), fail));
     assert!(item.unwrap().unwrap_err().to_string().contains("offline"));
 }
+
+#[test]
+fn get_makes_one_backend_call() {
+    for (count, size) in [(1, 100), (3, 100), (1, 1024), (4, 1024), (16, 1024)] {
+        let backend = Arc::new(Metered::new(memory()));
+        let (_store, partition) = open(backend.clone(), TopicConfig::new());
+        (0..40).for_each(|n| append(&partition, n * count..(n + 1) * count, size));
+        for record in partition.read_all().unwrap().map(Result::unwrap) {
+            backend.reset();
+            assert_eq!(partition.get(record.offset()).unwrap().as_ref(), Some(&record));
+            // The first batch of a segment has no index entry.
+            let reads = if count == 16 && record.offset() < count { 2 } else { 1 };
+            assert_eq!(
+                backend.calls(Call::Read, "log").calls,
+                reads,
+                "{count} x {size}: {}",
+                record.offset()
+            );
+        }
+        let nested =
+            partition.get_with(1, |outer| (partition.get(30).unwrap().unwrap().offset(), outer.offset()));
+        assert_eq!(nested.unwrap(), Some((30, 1)));
+    }
+}

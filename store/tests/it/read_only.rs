@@ -6,7 +6,7 @@ use std::thread;
 use std::time::{Duration, UNIX_EPOCH};
 
 use kseg_io_backends::{Backend, Fault, Faulty, Loss, PowerLoss};
-use kseg_store::{Durability, Error, ReadOnlyPartition, Store, TopicConfig};
+use kseg_store::{Durability, Error, ReadOnlyPartition, Record, Store, TopicConfig};
 
 use crate::read::{append, append_segments, memory, offsets, open, small_segments};
 
@@ -122,4 +122,64 @@ fn damage_is_an_error_and_a_torn_append_is_not() {
     assert_eq!(read(&[&good, &good[..30]].concat()), [true; 3]);
     backend.names().write(&path.with_file_name("00000000000000000003.log"), &good[..30], false).unwrap();
     assert_eq!(read(&good), [true; 3]);
+}
+
+#[test]
+fn compaction_during_a_read_hides_no_key() {
+    // The removed record is a whole batch or the end of one.
+    for (keys, close) in [(&["k"][..], false), (&["other", "k"], false), (&["other", "k"], true)] {
+        let backend = memory();
+        let (store, writer) = open(backend.clone(), small_segments().compacted(true));
+        writer.append_all(keys.iter().map(|&key| Record::new("old").key(key))).unwrap().wait().unwrap();
+        let readers = [writer.read_all().unwrap(), view(backend).read_all().unwrap()];
+        for key in ["k", "filler"] {
+            writer.append(Record::new(vec![0; 600_000]).key(key)).unwrap().wait().unwrap();
+        }
+        store.run_maintenance().unwrap();
+        assert_eq!(writer.get(keys.len() as u64 - 1).unwrap(), None);
+        if close {
+            store.close().unwrap();
+        }
+        for reader in readers {
+            let values = reader.map(Result::unwrap).filter(|record| record.key() == Some(b"k"));
+            assert_eq!(values.map(|record| record.value().unwrap().len()).collect::<Vec<_>>(), [600_000]);
+        }
+    }
+}
+
+#[test]
+fn a_gap_in_an_uncompacted_topic_is_an_error() {
+    for damage in ["removed", "emptied", "renumbered"] {
+        let backend = memory();
+        let (store, writer) = open(backend.clone(), small_segments());
+        for (n, size) in [(0, 600_000), (1, 600_000), (2, 1), (3, 600_000)] {
+            append(&writer, n..n + 1, size);
+        }
+        store.close().unwrap();
+        let (names, path) = (backend.names(), Path::new("/data/t-0/00000000000000000001.log"));
+        let mut bytes = names.read(path, 1 << 20).unwrap().unwrap();
+        bytes[7] += 1;
+        match damage {
+            "removed" => _ = names.remove(path).unwrap(),
+            "emptied" => names.write(path, &[], false).unwrap(),
+            _ => names.write(path, &bytes, false).unwrap(),
+        }
+        let (_store, writer) = open(backend.clone(), small_segments());
+        for reader in [writer.read_all().unwrap(), view(backend).read_all().unwrap()] {
+            let items: Vec<_> = reader.map(|record| record.map(|record| record.offset())).collect();
+            let [Ok(0), Err(error)] = &items[..] else { panic!("{damage}: {items:?}") };
+            assert!(error.to_string().contains("offsets 1 to"), "{error}");
+        }
+        assert!(writer.get(1).is_err());
+        assert_eq!(offsets(writer.read_from(3).unwrap()), [3]);
+    }
+}
+
+#[test]
+fn a_tail_reports_that_its_topic_was_deleted() {
+    let backend = memory();
+    let (store, _writer) = open(backend.clone(), TopicConfig::new());
+    let mut tail = view(backend).tail_from(0).unwrap();
+    store.delete_topic("t").unwrap();
+    assert!(tail.next().unwrap().unwrap_err().to_string().contains("topic was deleted"));
 }

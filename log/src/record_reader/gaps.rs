@@ -1,0 +1,66 @@
+//! The facts that a reader needs when it finds that offsets are missing.
+
+use std::io::ErrorKind;
+use std::ops::Range;
+use std::path::Path;
+
+use kseg_format::checkpoint_files::CLEANER_OFFSETS;
+use kseg_format::{Offset, Uuid};
+use kseg_io_backends::{Backend, IoError};
+use kseg_segment::{FileKind, parse_file_name};
+
+use super::LogSource;
+use super::files::FileSource;
+use crate::config::LogConfig;
+use crate::config::topics_file::Topics;
+use crate::error::Result;
+use crate::partition::offset_checkpoint::OffsetCheckpoint;
+use crate::topic_name::parse_dir_name;
+
+impl LogSource {
+    /// Fails unless compaction may have removed the offsets in `gap`.
+    pub fn check_gap(&self, gap: Range<Offset>) -> Result<()> {
+        if self.log.config().cleanup_policy.compact {
+            return Ok(());
+        }
+        check_gap(&*self.log.backend, &self.log.dir, gap)
+    }
+
+    /// Returns an offset that compaction has not read beyond.
+    pub fn compaction_bound(&self) -> Option<Offset> {
+        Some(self.log.segments().active()?.base_offset().min(self.readable_end()))
+    }
+}
+
+impl FileSource {
+    /// Fails unless compaction may have removed the offsets in `gap`.
+    pub fn check_gap(&self, gap: Range<Offset>) -> Result<()> {
+        check_gap(&*self.backend, self.reader().dir(), gap)
+    }
+
+    /// Returns an offset that compaction has not read beyond.
+    pub fn compaction_bound(&self) -> Result<Option<Offset>> {
+        let entries = self.backend.names().list(self.reader().dir())?;
+        let files = entries.iter().filter_map(|entry| parse_file_name(entry.name.to_str()?));
+        Ok(files.filter(|file| file.kind == FileKind::Log).map(|file| file.offset).max())
+    }
+}
+
+/// Fails if the topic was created in this data directory, never had a cleanup policy set, and was never cleaned.
+fn check_gap(backend: &dyn Backend, dir: &Path, gap: Range<Offset>) -> Result<()> {
+    let name = dir.file_name().and_then(|name| parse_dir_name(name.to_str()?).ok());
+    let (Some(parent), Some((partition, _))) = (dir.parent(), name) else { return Ok(()) };
+    let topics = Topics::read(backend, parent, &LogConfig::default())?;
+    let topic = topics.0.get(&partition.topic);
+    if topic.is_none_or(|topic| topic.id == Uuid::ZERO || topic.config.contains_key("cleanup.policy"))
+        || OffsetCheckpoint::new(parent.join(CLEANER_OFFSETS)).read(backend.names())?.contains_key(&partition)
+    {
+        return Ok(());
+    }
+    let message = format!(
+        "offsets {} to {} are missing from a topic that was never compacted: a segment file is lost or damaged",
+        gap.start,
+        gap.end.get() - 1
+    );
+    Err(IoError::new("read", dir, std::io::Error::new(ErrorKind::InvalidData, message)).into())
+}

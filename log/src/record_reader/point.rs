@@ -1,0 +1,45 @@
+//! The fast path for reading one record.
+
+use kseg_format::{Offset, Record};
+
+use crate::partition::Log;
+use crate::partition::read::Isolation;
+use crate::read_only::file_scan::DECOMPRESSED_MAX;
+
+impl Log {
+    /// Returns the verified, committed record at `offset`, normally with one read. Not part of the stable API.
+    ///
+    /// `None` means that the caller must use [`records`](Self::records), which handles gaps, transactions and
+    /// errors. `buffer` grows to at most 256 KiB. `scratch` holds the decompressed batch.
+    #[doc(hidden)]
+    pub fn try_record_at<'b>(
+        &self,
+        offset: Offset,
+        buffer: &'b mut Vec<u8>,
+        scratch: &'b mut Vec<u8>,
+    ) -> Option<Record<'b>> {
+        let log = &*self.inner;
+        log.check_health().ok()?;
+        log.check_open().ok()?;
+        // Excludes truncation. A swap needs no lock, because no position is carried from one segment to another.
+        let truncations = log.truncations.read();
+        let readable = {
+            let marks = log.marks.read();
+            marks.log_start..marks.readable_end(Isolation::Committed)
+        };
+        if !readable.contains(&offset) {
+            return None;
+        }
+        let segments = log.segments();
+        let (segment, later) = segments.as_slice()[segments.floor_index(offset)?..].split_first()?;
+        let end = later.first().map_or(readable.end, |next| next.base_offset().min(readable.end));
+        let batch = segment.try_read_batch(offset, buffer)?;
+        drop(truncations);
+        if batch.last_offset() >= end || batch.is_transactional() || batch.is_control() {
+            return None;
+        }
+        let records = batch.verify().ok()?.records(scratch, DECOMPRESSED_MAX).ok()?;
+        let record = records.map_while(Result::ok).find(|record| record.offset() >= offset)?;
+        (record.offset() == offset).then_some(record)
+    }
+}
