@@ -63,6 +63,11 @@ impl Flags {
         Some(self.rest.remove(at))
     }
 
+    /// Returns the remaining arguments.
+    pub(crate) fn into_rest(self) -> Vec<String> {
+        self.rest
+    }
+
     /// Fails if any argument has not been consumed.
     pub(crate) fn finish(self) -> Result<(), String> {
         if self.rest.is_empty() { Ok(()) } else { Err(format!("unknown arguments: {}", self.rest.join(" "))) }

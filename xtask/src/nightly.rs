@@ -68,6 +68,11 @@ const PARTS: &[Part] = &[
     },
     Part { name: "lines", about: "a broker serves large partitions written by kseg", run: lines },
     Part { name: "mutants", about: "mutation testing", run: mutants },
+    Part {
+        name: "logs",
+        about: "the comparison with other logs (needs Java and strace)",
+        run: |_| rivals::verify_logs(),
+    },
     Part { name: "bench", about: "the full benchmarks", run: bench },
     Part { name: "kafka-clean", about: "cleaner throughput compared with Kafka's", run: kafka_clean },
     Part { name: "package", about: "the packaged crates build", run: package },

@@ -13,7 +13,9 @@ use crate::flags::Flags;
 use crate::shell;
 use crate::workspace;
 
-pub(crate) const ABOUT: &str = "Benchmark kseg against other record batch crates or against Kafka
+pub(crate) const ABOUT: &str = "Benchmark kseg against other record batch crates, other logs or Kafka
+  --logs             Compare with other logs. Passes the other flags to kseg-bench-logs, such as
+                     --rows LIST, --candidates LIST, --kafka, --check-sync and --update FILE
   --contests NAMES   Comma-separated benchmark names, or prefixes ending in * (default: all)
   --list             List the benchmarks
   --rounds N         Number of measured rounds (default 15 against Kafka)
@@ -31,6 +33,9 @@ const MANIFEST: &str = "benches/rivals/Cargo.toml";
 const LOGS_MANIFEST: &str = "benches/rivals/logs/Cargo.toml";
 
 pub(crate) fn run(mut flags: Flags) -> Outcome {
+    if flags.switch("--logs") {
+        return shell::run(logs().args(flags.into_rest()));
+    }
     if flags.switch("--check") {
         flags.finish()?;
         return compile();
@@ -59,15 +64,26 @@ pub(crate) fn run(mut flags: Flags) -> Outcome {
     shell::run(cargo("run", crc_fast).arg("--").args(rest))
 }
 
-/// Compiles the programs and the criterion bench without running them.
+/// Compiles the programs and the criterion bench without running them. Skips the other logs.
 pub(crate) fn compile() -> Outcome {
     shell::run(rivals_cargo("check", MANIFEST).arg("--all-targets"))?;
-    shell::run(rivals_cargo("check", LOGS_MANIFEST).arg("--all-targets"))
+    shell::run(rivals_cargo("check", LOGS_MANIFEST).args(["--all-targets", "--no-default-features"]))
 }
 
-/// Runs the tests of the store benchmark.
+/// Runs the tests of the log benchmark, which include every row on every Rust log.
 pub(crate) fn test() -> Outcome {
-    shell::run(&mut rivals_cargo("test", LOGS_MANIFEST))
+    shell::run(rivals_cargo("test", LOGS_MANIFEST).arg("--release"))
+}
+
+/// Verifies every row of the log benchmark, including Kafka, and checks that durable appends sync.
+pub(crate) fn verify_logs() -> Outcome {
+    ["--tiny", "--check-sync"].iter().try_for_each(|flag| shell::run(logs().args(["--kafka", flag])))
+}
+
+fn logs() -> std::process::Command {
+    let mut cargo = rivals_cargo("run", LOGS_MANIFEST);
+    cargo.args(["--release", "--"]);
+    cargo
 }
 
 fn cargo(what: &str, crc_fast: bool) -> std::process::Command {

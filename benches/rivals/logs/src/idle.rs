@@ -79,12 +79,8 @@ pub(crate) fn child(args: &Args, dir: &Path) -> Result<String> {
     let [cpu_verdict, rss_verdict] =
         [cpu < MAX_CPU_PERCENT, rss < MAX_RSS_MIB].map(|met| if met { "met" } else { "missed" });
     Ok(format!(
-        "\n### {NAME}\n\nA process with a plain and a compacted topic, after {records} appends to each, compaction and reading. \
-         Measured once over {window:?}, with maintenance every {interval:?}.\n\n\
-         | Measure | Value | Target |\n|---|---|---|\n\
-         | CPU, share of one core | {cpu:.3} % | under {MAX_CPU_PERCENT} %: {cpu_verdict} |\n\
-         | Resident memory | {rss:.1} MiB | under {MAX_RSS_MIB} MiB: {rss_verdict} |\n\
-         | Peak resident memory during use | {peak:.1} MiB | - |\n\
-         | Threads | {threads} | - |\n"
+        "\nAn idle process with a plain and a compacted topic uses {cpu:.3} % of a core (target {MAX_CPU_PERCENT} %: {cpu_verdict}), \
+         {rss:.1} MiB of resident memory (target {MAX_RSS_MIB} MiB: {rss_verdict}) and {threads} threads, measured once over {window:?}. \
+         Its peak during {records} appends to each topic, compaction and reading was {peak:.1} MiB.\n"
     ))
 }

@@ -1,4 +1,4 @@
-//! Compares kseg-store with other ways to write and read the same records. See `docs/benchmark-method.md`.
+//! Compares kseg with other logs and other ways to write and read the same records. See `docs/benchmark-method.md`.
 #![forbid(unsafe_code)]
 
 mod candidates;
@@ -6,6 +6,8 @@ mod idle;
 mod measure;
 mod report;
 mod rows;
+mod summary;
+mod sync_check;
 
 /// Modules of kseg-bench. Depending on that crate would rebuild all of it after every change to kseg-log.
 #[allow(dead_code, reason = "only a part of each module is needed here")]
@@ -24,12 +26,11 @@ use std::time::Duration;
 
 use clap::Parser;
 
-use crate::rows::ROWS;
 use crate::shared::{environment, error, payload, stats};
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>>;
 
-/// Benchmarks kseg-store and prints Markdown tables.
+/// Benchmarks kseg against other logs and prints Markdown tables.
 #[derive(Parser)]
 struct Args {
     /// List the rows and their candidates
@@ -57,7 +58,13 @@ struct Args {
     /// Only verify results, with little data
     #[arg(long)]
     tiny: bool,
-    /// Also replace or add this program's section in an existing Markdown file
+    /// Include Kafka's log classes (needs Java and Maven)
+    #[arg(long)]
+    kafka: bool,
+    /// Only check that each log's durable append syncs its data (needs strace)
+    #[arg(long, conflicts_with_all = ["backend", "rows", "candidates", "update", "list"])]
+    check_sync: bool,
+    /// Also write the summary to this program's section of an existing Markdown file
     #[arg(long, value_name = "FILE")]
     update: Option<PathBuf>,
 }
@@ -78,11 +85,16 @@ fn run(args: &Args) -> Result<()> {
         return Ok(write!(io::stdout(), "{}", idle::child(args, dir.as_ref())?)?);
     }
     let selected = |list: &[String], name: &str| list.is_empty() || list.iter().any(|item| item == name);
-    let mut rows: Vec<_> = ROWS.iter().map(|row| (row, candidates::of(row))).collect();
+    let (all, jvm) = (rows::all(), args.kafka.then(Default::default));
+    if args.check_sync {
+        let row = all.iter().find(|row| row.name == "durable-1").ok_or("there is no row durable-1")?;
+        return sync_check::run(args, row, candidates::of(row, jvm.as_ref()));
+    }
+    let mut rows: Vec<_> = all.iter().map(|row| (row, candidates::of(row, jvm.as_ref()))).collect();
     rows.retain(|(row, _)| selected(&args.rows, row.name));
-    check_names("row", &args.rows, ROWS.iter().map(|row| row.name).chain([idle::NAME]))?;
+    check_names("row", &args.rows, all.iter().map(|row| row.name).chain([idle::NAME]))?;
     let names = rows.iter().flat_map(|(_, entries)| entries).map(|entry| entry.name);
-    check_names("candidate", &args.candidates, names.chain([candidates::SUBJECT]))?;
+    check_names("candidate", &args.candidates, names.chain([rows::STORE]))?;
     if args.list {
         for (row, entries) in rows {
             writeln!(io::stdout(), "{}: {}", row.name, row.about)?;
@@ -96,23 +108,25 @@ fn run(args: &Args) -> Result<()> {
     if args.backend.as_deref().is_some_and(|spec| spec.starts_with("memory")) {
         return Err("the memory backend has no files to verify; use --dir on a tmpfs instead".into());
     }
-    let mut text = String::new();
-    let mut print = |part: String| {
-        text += &part;
-        write!(io::stdout(), "{part}")
-    };
-    print(report::header(args, &environment::Environment::of(&args.dir)?))?;
+    let header = report::header(args, &environment::Environment::of(&args.dir)?);
+    write!(io::stdout(), "{header}")?;
+    let mut results = Vec::new();
     for (row, mut entries) in rows {
         entries.retain(|entry| selected(&args.candidates, entry.name));
         if !entries.is_empty() {
-            print(report::table(args, row, &entries, &measure::rounds(args, row, &entries)?))?;
+            let measured = measure::Measured { row, samples: measure::rounds(args, row, &entries)?, entries };
+            write!(io::stdout(), "{}", report::table(args, &measured))?;
+            results.push(measured);
         }
     }
-    if selected(&args.rows, idle::NAME) && selected(&args.candidates, candidates::SUBJECT) {
-        print(idle::run(args)?)?;
+    let mut text = summary::tables(&results);
+    if selected(&args.rows, idle::NAME) && selected(&args.candidates, rows::STORE) {
+        text += &idle::run(args)?;
     }
+    write!(io::stdout(), "\n### Summary\n{text}")?;
     if let Some(path) = &args.update {
-        report::update(path, &text).map_err(|error| format!("cannot update {}: {error}", path.display()))?;
+        report::update(path, &(header + &text))
+            .map_err(|error| format!("cannot update {}: {error}", path.display()))?;
     }
     Ok(())
 }

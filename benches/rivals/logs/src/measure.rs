@@ -1,15 +1,34 @@
 //! Paired rounds, timing and verification.
 
 use std::fs::{self, File};
-use std::time::Instant;
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+use std::time::{Duration, Instant};
 
 use rustix::time::{ClockId, clock_gettime};
 use tempfile::TempDir;
 
-use crate::candidates::{Candidate, Entry, Job, Values, Work};
+use crate::candidates::{Candidate, Entry, Job, Values, Work, kafka};
 use crate::error::expect;
 use crate::rows::{Row, Workload};
 use crate::{Args, Result};
+
+/// How long the JVM repeats a row before the first round.
+const JVM_WARM_UP: Duration = Duration::from_secs(5);
+
+/// A row's results.
+pub(crate) struct Measured<'a> {
+    pub(crate) row: &'a Row,
+    pub(crate) entries: Vec<Entry>,
+    pub(crate) samples: Vec<Vec<Sample>>,
+}
+
+impl Measured<'_> {
+    /// Returns a candidate's samples, or none if it did not run.
+    pub(crate) fn of(&self, name: &str) -> &[Sample] {
+        self.entries.iter().position(|entry| entry.name == name).map_or(&[], |index| &self.samples[index])
+    }
+}
 
 /// One candidate's figures in one round.
 #[derive(Clone)]
@@ -29,32 +48,49 @@ pub(crate) fn scratch(args: &Args) -> Result<TempDir> {
     Ok(TempDir::with_prefix_in("kseg-bench-logs-", &args.dir)?)
 }
 
-/// Returns each entry's samples in round order, after one round of warm-up.
-pub(crate) fn rounds(args: &Args, row: &Row, entries: &[Entry]) -> Result<Vec<Vec<Sample>>> {
-    let scratch = scratch(args)?;
-    let job = Job {
-        dir: scratch.path().join("data"),
+pub(crate) fn job(args: &Args, row: &Row, scratch: &Path) -> Job {
+    let mib = if row.workload.has_peers() { 64 } else { 128 };
+    Job {
+        dir: scratch.join("data"),
+        workload: row.workload,
         backend: args.backend.clone(),
         time: args.seconds.unwrap_or(row.time),
         values: Values::new(row.value_len),
-        stored: if args.tiny { 2 << 20 } else { 128 << 20 } / row.value_len as u64,
-    };
+        stored: (if args.tiny { 2 } else { mib } << 20) / row.value_len as u64,
+    }
+}
+
+/// Returns each entry's samples in round order, after one round of warm-up.
+pub(crate) fn rounds(args: &Args, row: &Row, entries: &[Entry]) -> Result<Vec<Vec<Sample>>> {
+    let scratch = scratch(args)?;
+    let job = job(args, row, scratch.path());
     let rounds = usize::from(args.rounds);
     let mut readers: Vec<Option<Box<dyn Candidate>>> = entries.iter().map(|_| None).collect();
     let mut turn = |index: usize, round: usize| -> Result<Sample> {
         fs::create_dir_all(&job.dir)?;
         let mut candidate = readers[index].take().map_or_else(|| (entries[index].open)(&job), Ok)?;
         let (work, sample) = time(&mut *candidate, &job)?;
-        if row.workload != Workload::Scan {
+        if round > 0 && !args.tiny {
+            candidate.settle()?;
+        }
+        if !row.workload.reads() || row.workload == Workload::Recover {
             verify(candidate, &job, &work)?;
             fs::remove_dir_all(&job.dir)?;
         } else if round == rounds {
-            verify(candidate, &job, &Work { records: job.stored, ..work })?;
+            verify(candidate, &job, &Work::of(job.stored))?;
         } else {
             readers[index] = Some(candidate);
         }
         Ok(sample)
     };
+    if let Some(index) = entries.iter().position(|entry| entry.name == kafka::NAME).filter(|_| !args.tiny) {
+        // The first turn may start the JVM.
+        turn(index, 0)?;
+        let start = Instant::now();
+        while start.elapsed() < JVM_WARM_UP {
+            turn(index, 0)?;
+        }
+    }
     let mut samples = vec![Vec::new(); entries.len()];
     for round in 0..=rounds {
         let mut order: Vec<usize> = (0..entries.len()).collect();
@@ -69,7 +105,32 @@ pub(crate) fn rounds(args: &Args, row: &Row, entries: &[Entry]) -> Result<Vec<Ve
             samples[index].extend((round > 0).then_some(sample));
         }
     }
+    if row.workload == Workload::Recover {
+        entries.iter().try_for_each(|entry| verify_recovery(entry, &job))?;
+    }
     Ok(samples)
+}
+
+/// Checks that recovery reads the records, by damaging one in the middle of the log.
+fn verify_recovery(entry: &Entry, job: &Job) -> Result<()> {
+    fs::create_dir(&job.dir)?;
+    let mut candidate = (entry.open)(job)?;
+    damage(&job.dir, job.stored_bytes() / 2)?;
+    if candidate.run(job).is_ok() {
+        return Err(format!("the recovery of {} did not detect a damaged record", entry.name).into());
+    }
+    drop(candidate);
+    Ok(fs::remove_dir_all(&job.dir)?)
+}
+
+/// Overwrites a few bytes at `position` in every file that is long enough.
+fn damage(path: &Path, position: u64) -> Result<()> {
+    if path.is_dir() {
+        fs::read_dir(path)?.try_for_each(|entry| damage(&entry?.path(), position))?;
+    } else if path.metadata()?.len() > position {
+        File::options().write(true).open(path)?.write_all_at(b"damage", position)?;
+    }
+    Ok(())
 }
 
 fn time(candidate: &mut dyn Candidate, job: &Job) -> Result<(Work, Sample)> {
@@ -79,6 +140,7 @@ fn time(candidate: &mut dyn Candidate, job: &Job) -> Result<(Work, Sample)> {
     let work = candidate.run(job)?;
     let (seconds, cpu) = (start.elapsed().as_secs_f64(), cpu_seconds() - cpu);
     let mut latencies: Vec<_> = work.receipts.iter().flatten().map(|receipt| receipt.latency).collect();
+    latencies.extend(&work.latencies);
     let rank = (latencies.len() * 99).div_ceil(100).checked_sub(1);
     let sample = Sample {
         records_per_second: work.records as f64 / seconds,
@@ -88,15 +150,23 @@ fn time(candidate: &mut dyn Candidate, job: &Job) -> Result<(Work, Sample)> {
     Ok((work, sample))
 }
 
-/// Checks that the log holds exactly the counted records, each at its acknowledged offset.
+/// Checks that the log holds exactly the counted records, each at its acknowledged offset or in its thread's order.
 fn verify(candidate: Box<dyn Candidate>, job: &Job, work: &Work) -> Result<()> {
     let mut acknowledged: Vec<_> =
         work.receipts.iter().flatten().map(|receipt| (receipt.offset, receipt.value)).collect();
     acknowledged.sort_unstable();
     let (mut count, mut wrong) = (0, None);
+    let mut seen = vec![0; work.threads.len()];
     candidate.read_back(job, &mut |offset, value| {
-        let (expected_offset, number) = acknowledged.get(count as usize).copied().unwrap_or((count, count));
-        if (offset, value) != (expected_offset, job.values.get(number)) {
+        let correct = if let Some(&(expected, number)) = acknowledged.get(count as usize) {
+            (offset, value) == (expected, job.values.get(number))
+        } else {
+            let next = |thread: usize| job.values.get(seen[thread] * seen.len() as u64 + thread as u64);
+            let thread =
+                (0..seen.len()).find(|&thread| seen[thread] < work.threads[thread] && value == next(thread));
+            thread.inspect(|&thread| seen[thread] += 1).is_some() && offset == count
+        };
+        if !correct {
             wrong.get_or_insert(offset);
         }
         count += 1;

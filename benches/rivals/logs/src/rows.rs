@@ -4,12 +4,68 @@ use std::time::Duration;
 
 #[derive(Clone, Copy, PartialEq)]
 pub(crate) enum Workload {
+    /// Each thread passes `batch` records per call.
+    Append { threads: u64, batch: u64, ack: Ack },
+    /// Verified reads of random records from a cached log with `batch` records per batch.
+    Get { batch: u64 },
+    /// Verified passes over each candidate's own cached log.
+    Replay,
+    /// Opening and verifying a cached log that was not closed.
+    Recover,
     /// One thread appends single records without syncing.
     Buffered { batch_bytes: usize },
-    /// Each producer waits until its record is durable before it appends the next.
+    /// Each task waits until its record is durable before it appends the next.
     Durable { producers: u64 },
-    /// Whole passes over a cached log, with checksums verified.
+    /// One durable task per partition.
+    Partitions(u32),
+    /// Verified passes over one cached log that all candidates share.
     Scan,
+}
+
+impl Workload {
+    pub(crate) fn reads(self) -> bool {
+        matches!(self, Self::Get { .. } | Self::Replay | Self::Recover | Self::Scan)
+    }
+
+    /// Returns whether other logs run this workload.
+    pub(crate) fn has_peers(self) -> bool {
+        matches!(self, Self::Append { .. } | Self::Get { .. } | Self::Replay | Self::Recover)
+    }
+
+    /// Returns the number of records per append call in a workload with peers.
+    pub(crate) fn batch(self) -> u64 {
+        match self {
+            Self::Append { batch, .. } | Self::Get { batch } => batch,
+            _ => 16,
+        }
+    }
+
+    pub(crate) fn ack(self) -> Ack {
+        if let Self::Append { ack, .. } = self { ack } else { Ack::Written }
+    }
+}
+
+/// The minimum guarantee when an append call returns.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Ack {
+    /// The record's place in the log is fixed. It is written before the clock stops.
+    Ordered,
+    /// The record is in the page cache.
+    Written,
+    /// The record is on disk.
+    Synced,
+}
+
+/// The minimum ratio of the subject's rate to another candidate's.
+#[derive(Clone, Copy)]
+pub(crate) enum Target {
+    None,
+    /// Compared with the fastest peer, or with the fastest reference in a row without peers.
+    Best(f64),
+    /// Compared with the named candidate.
+    Named(f64, &'static str),
+    /// Like `Best`, but also met with half the CPU time per record.
+    BestOrHalfCpu(f64),
 }
 
 pub(crate) struct Row {
@@ -17,35 +73,40 @@ pub(crate) struct Row {
     pub(crate) about: &'static str,
     pub(crate) workload: Workload,
     pub(crate) value_len: usize,
-    /// The minimum ratio of the store's rate to each other candidate's.
-    pub(crate) target: f64,
+    /// The candidate that the target applies to.
+    pub(crate) subject: &'static str,
+    pub(crate) target: Target,
     /// The default time per candidate and round.
     pub(crate) time: Duration,
 }
 
-pub(crate) const ROWS: &[Row] = &[
-    Row {
-        name: "buffered-100b",
-        about: "One thread appends single 100-byte records, which are written in 64 KiB batches without a sync.",
-        workload: Workload::Buffered { batch_bytes: 64 << 10 },
-        value_len: 100,
-        target: 0.7,
-        time: Duration::from_millis(40),
-    },
-    Row {
-        name: "durable-100b",
-        about: "1,000 tasks each await one durable 100-byte record at a time, compared with a single writer.",
-        workload: Workload::Durable { producers: 1000 },
-        value_len: 100,
-        target: 100.0,
-        time: Duration::from_millis(150),
-    },
-    Row {
-        name: "scan-100b",
-        about: "One thread reads a cached log of 100-byte records and verifies the checksums.",
-        workload: Workload::Scan,
-        value_len: 100,
-        target: 0.9,
-        time: Duration::from_millis(80),
-    },
-];
+pub(crate) const STORE: &str = "store";
+pub(crate) const STORE_URING: &str = "store-uring";
+/// kseg-log without the store.
+pub(crate) const LOG: &str = "kseg-log";
+pub(crate) const PREAD: &str = "pread-crc";
+
+#[rustfmt::skip]
+pub(crate) fn all() -> Vec<Row> {
+    use {Ack::*, Target::*, Workload::*};
+    let append = |threads, batch, ack| Append { threads, batch, ack };
+    let row = |name, about, workload, value_len, subject, target, ms| {
+        Row { name, about, workload, value_len, subject, target, time: Duration::from_millis(ms) }
+    };
+    vec![
+        row("durable-1",     "Durable 4 KiB appends, 1 thread",          append(1, 1, Synced),    4096, STORE, Best(1.0), 200),
+        row("durable-64",    "Durable 4 KiB appends, 64 threads",        append(64, 1, Synced),   4096, STORE, Best(2.0), 150),
+        row("append-16k",    "Buffered batches of 16 x 1 KiB",           append(1, 16, Written),  1024, LOG,   Best(1.0), 30),
+        row("append-128k",   "Buffered batches of 128 x 1 KiB",          append(1, 128, Written), 1024, LOG,   None, 30),
+        row("append-100b",   "One 100-byte record per write",            append(1, 1, Written),   100,  LOG,   Best(0.9), 30),
+        row("two-threads",   "Buffered 1 KiB appends, 2 threads",        append(2, 1, Ordered),   1024, STORE, Best(2.0), 40),
+        row("get-1",         "Random 1 KiB reads, 1 record per batch",   Get { batch: 1 },        1024, STORE, Best(0.9), 30),
+        row("get-16",        "Random 1 KiB reads, 16 records per batch", Get { batch: 16 },       1024, STORE, Named(0.8, PREAD), 30),
+        row("scan-1k",       "Scan of 1 KiB records",                    Replay,                  1024, STORE, None, 40),
+        row("recover",       "Crash recovery of 1 KiB records",          Recover,                 1024, LOG,   None, 0),
+        row("partitions-50", "Durable 4 KiB appends, 50 partitions",     Partitions(50),          4096, STORE_URING, BestOrHalfCpu(1.5), 250),
+        row("buffered-100b", "Buffered 100-byte appends",       Buffered { batch_bytes: 64 << 10 }, 100, STORE, Best(0.7), 40),
+        row("durable-100b",  "Durable 100-byte appends, 1,000 tasks", Durable { producers: 1000 }, 100, STORE, Best(100.0), 150),
+        row("scan-100b",     "Scan of 100-byte records",                 Scan,                    100,  STORE, Best(0.9), 80),
+    ]
+}

@@ -19,9 +19,15 @@ fn all_rows_verify_and_update_only_their_section() {
         |own: &str| format!("# A\n\n<!-- section: kseg-bench-logs -->\n\n{own}\n<!-- section: b -->\nB\n");
     fs::write(&path, page("old\n")).unwrap();
     let printed = run(dir.path(), "--update page.md").unwrap();
-    let rows: Vec<_> = printed.lines().filter_map(|line| line.strip_prefix("### ")).collect();
-    assert_eq!(rows, ["buffered-100b", "durable-100b", "scan-100b", "idle"]);
-    assert_eq!(fs::read_to_string(path).unwrap(), page(&printed));
+    let (header, _) = printed.split_once("\n### ").unwrap();
+    let (_, summary) = printed.split_once("### Summary\n").unwrap();
+    // Two table heads, ten rows with peers and four without.
+    assert_eq!(summary.lines().filter(|line| line.starts_with("| ")).count(), 16, "{summary}");
+    assert_eq!(
+        summary.contains("| commitlog | okaywal | raft-engine | seglog | wal-db |"),
+        cfg!(feature = "peers")
+    );
+    assert_eq!(fs::read_to_string(path).unwrap(), page(&format!("{header}{summary}")));
     assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
 }
 

@@ -2,7 +2,7 @@
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use kseg_format::{Batches, Offset, RecordCursor};
 use kseg_io_backends::OpenHow;
@@ -14,7 +14,9 @@ use crate::rows::Workload;
 
 pub(super) fn entries(workload: Workload) -> Vec<Entry> {
     let entry = |name, about, buffer: Option<usize>| {
-        Entry::new(name, about, move |job| store::fill(job).and_then(|()| Loop::new(job, buffer)))
+        Entry::new(name, about, move |job| {
+            store::fill(job).and_then(|()| Loop::new(&job.dir.join(store::PARTITION), buffer))
+        })
     };
     match workload {
         Workload::Scan => vec![
@@ -26,9 +28,9 @@ pub(super) fn entries(workload: Workload) -> Vec<Entry> {
     }
 }
 
-/// Reads the files that a kseg candidate wrote.
-pub(super) fn read_files(job: &Job, visit: Visit<'_>) -> Result<()> {
-    Loop::new(job, Some(1 << 20))?.read(visit)
+/// Reads the segments of a closed partition.
+pub(super) fn read_files(dir: &Path, visit: Visit<'_>) -> Result<()> {
+    Loop::new(dir, Some(1 << 20))?.read(visit)
 }
 
 struct Loop {
@@ -38,8 +40,8 @@ struct Loop {
 }
 
 impl Loop {
-    fn new(job: &Job, buffer: Option<usize>) -> Result<Loop> {
-        let paths = fs::read_dir(job.dir.join(store::PARTITION))?.map(|entry| Ok(entry?.path()));
+    fn new(dir: &Path, buffer: Option<usize>) -> Result<Loop> {
+        let paths = fs::read_dir(dir)?.map(|entry| Ok(entry?.path()));
         let mut segments = paths.collect::<Result<Vec<_>>>()?;
         segments.retain(|path| path.extension().is_some_and(|extension| extension == "log"));
         segments.sort();
@@ -69,7 +71,7 @@ impl Loop {
 }
 
 /// Verifies and visits the whole batches in `bytes`, and returns their size.
-fn decode(bytes: &[u8], visit: &mut impl FnMut(u64, &[u8])) -> Result<usize> {
+pub(super) fn decode(bytes: &[u8], visit: &mut impl FnMut(u64, &[u8])) -> Result<usize> {
     // The store uses this cursor too. It is always inlined, unlike the `Records` iterator.
     let (mut cursor, mut start) = (RecordCursor::default(), 0);
     for batch in Batches::new(bytes) {

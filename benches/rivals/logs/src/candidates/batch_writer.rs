@@ -55,11 +55,11 @@ struct Opened {
     batch_bytes: usize,
 }
 
-fn now() -> Timestamp {
+pub(super) fn now() -> Timestamp {
     Timestamp::new(SystemClock.now_ms())
 }
 
-fn append(
+pub(super) fn append(
     writer: &mut BatchWriter,
     job: &Job,
     numbers: Range<u64>,
@@ -121,6 +121,6 @@ impl Candidate for Opened {
 
     fn read_back(self: Box<Self>, job: &Job, visit: Visit<'_>) -> Result<()> {
         self.log.close()?;
-        batch_loop::read_files(job, visit)
+        batch_loop::read_files(&job.dir.join(store::PARTITION), visit)
     }
 }

@@ -1,37 +1,50 @@
-//! kseg-store through its public API.
+//! kseg-store in the rows without peers.
 
 use std::time::Instant;
 
 use kseg_store::{Durability, Partition, Record, Store, StoreBuilder, TopicConfig};
 use tokio::runtime::Runtime;
 
-use super::{Candidate, Entry, Job, Receipt, SUBJECT, Values, Visit, Work, batch_loop};
+use super::{Candidate, Entry, Job, Receipt, Values, Visit, Work, batch_loop};
 use crate::Result;
-use crate::rows::Workload;
+use crate::rows::{STORE, STORE_URING, Workload};
 
-const TOPIC: &str = "bench";
+pub(super) const TOPIC: &str = "bench";
 /// The partition's directory in [`Job::dir`].
 pub(super) const PARTITION: &str = "bench-0";
 
 pub(super) fn entries(workload: Workload) -> Vec<Entry> {
     match workload {
         Workload::Buffered { batch_bytes } => {
-            vec![Entry::new(SUBJECT, "`append`, then `wait` on the last `Ack`", move |job| {
+            vec![Entry::new(STORE, "`append`, then `wait` on the last `Ack`", move |job| {
                 Opened::new(job, Mode::Buffered { batch_bytes })
             })]
         }
         Workload::Durable { producers } => vec![
-            Entry::new(SUBJECT, "tokio tasks, `append_async`", move |job| {
+            Entry::new(STORE, "tokio tasks, `append_async`", move |job| {
                 Opened::new(job, Mode::Tasks(Runtime::new()?, producers))
             }),
             Entry::new("store-single", "one thread, `append` and `wait`", |job| {
                 Opened::new(job, Mode::Single)
             }),
         ],
-        Workload::Scan => vec![Entry::new(SUBJECT, "`Reader::next_ref`", |job| {
+        Workload::Scan => vec![Entry::new(STORE, "`Reader::next_ref`", |job| {
             fill(job)?;
             Opened::new(job, Mode::Scan)
         })],
+        Workload::Partitions(count) => {
+            Vec::from([(STORE_URING, "uring"), ("store-std", "std")].map(|(name, backend)| {
+                Entry::new(name, "one tokio task per partition", move |job| {
+                    let backend =
+                        job.backend.as_deref().filter(|spec| spec.starts_with(backend)).unwrap_or(backend);
+                    let store = builder(Some(backend)).open(&job.dir)?;
+                    let partitions =
+                        store.topic_with(TOPIC, TopicConfig::new().partitions(count))?.partitions();
+                    Ok(Opened { store, partitions, mode: Mode::Tasks(Runtime::new()?, count.into()) })
+                })
+            }))
+        }
+        _ => Vec::new(),
     }
 }
 
@@ -42,9 +55,9 @@ pub(crate) fn builder(backend: Option<&str>) -> StoreBuilder {
 /// Writes the log of a reading workload, unless another candidate has written it.
 pub(super) fn fill(job: &Job) -> Result<()> {
     if !job.dir.join(PARTITION).exists() {
-        let Opened { store, partition, .. } = Opened::new(job, Mode::Scan)?;
+        let Opened { store, partitions, .. } = Opened::new(job, Mode::Scan)?;
         (0..job.stored)
-            .try_for_each(|number| partition.append(Record::new(job.values.get(number))).map(drop))?;
+            .try_for_each(|number| partitions[0].append(Record::new(job.values.get(number))).map(drop))?;
         store.close()?;
     }
     Ok(())
@@ -59,7 +72,7 @@ enum Mode {
 
 struct Opened {
     store: Store,
-    partition: Partition,
+    partitions: Vec<Partition>,
     mode: Mode,
 }
 
@@ -71,26 +84,32 @@ impl Opened {
             config = config.durability(Durability::Buffered);
         }
         let store = builder.open(&job.dir)?;
-        Ok(Opened { partition: store.topic_with(TOPIC, config)?.partition(0)?, store, mode })
+        Ok(Opened { partitions: store.topic_with(TOPIC, config)?.partitions(), store, mode })
     }
+}
 
-    fn read(&self, mut visit: impl FnMut(u64, &[u8])) -> Result<()> {
-        let mut reader = self.partition.read_from(0)?;
-        while let Some(record) = reader.next_ref()? {
-            visit(record.offset(), record.value().unwrap_or_default());
-        }
-        Ok(())
+pub(super) fn read(partition: &Partition, mut visit: impl FnMut(u64, &[u8])) -> Result<()> {
+    let mut reader = partition.read_from(0)?;
+    while let Some(record) = reader.next_ref()? {
+        visit(record.offset(), record.value().unwrap_or_default());
     }
+    Ok(())
+}
+
+/// Returns an offset that is unique across partitions.
+fn global(partition: &Partition, offset: u64) -> u64 {
+    u64::from(partition.index()) << 48 | offset
 }
 
 impl Candidate for Opened {
     fn run(&mut self, job: &Job) -> Result<Work> {
+        let partition = &self.partitions[0];
         match &self.mode {
             Mode::Buffered { .. } => {
                 let mut last = None;
                 let work = job.repeat(1024, |numbers| {
                     for number in numbers {
-                        last = Some(self.partition.append(Record::new(job.values.get(number)))?);
+                        last = Some(partition.append(Record::new(job.values.get(number)))?);
                     }
                     Ok(())
                 })?;
@@ -101,7 +120,12 @@ impl Candidate for Opened {
                 let end = Instant::now() + job.time;
                 let spawn = |first: u64| {
                     let numbers = (first..).step_by(*count as usize);
-                    tokio::spawn(produce(self.partition.clone(), job.values.clone(), numbers, end))
+                    tokio::spawn(produce(
+                        self.partitions[first as usize % self.partitions.len()].clone(),
+                        job.values.clone(),
+                        numbers,
+                        end,
+                    ))
                 };
                 let mut receipts = Vec::new();
                 for task in (0..*count).map(spawn).collect::<Vec<_>>() {
@@ -109,18 +133,23 @@ impl Candidate for Opened {
                 }
                 Ok(Work::durable(receipts))
             }),
-            Mode::Single => job.one_writer(|value| Ok(self.partition.append(Record::new(value))?.wait()?)),
-            Mode::Scan => job.scan(|sum| self.read(|offset, value| *sum += offset + value.len() as u64)),
+            Mode::Single => job.one_writer(|value| Ok(partition.append(Record::new(value))?.wait()?)),
+            Mode::Scan => {
+                job.scan(|sum| read(partition, |offset, value| *sum += offset + value.len() as u64))
+            }
         }
     }
 
     fn read_back(self: Box<Self>, job: &Job, visit: Visit<'_>) -> Result<()> {
         if matches!(self.mode, Mode::Scan) {
-            self.read(visit)?;
+            read(&self.partitions[0], visit)?;
             return Ok(self.store.close()?);
         }
         self.store.close()?;
-        batch_loop::read_files(job, visit)
+        self.partitions.iter().try_for_each(|partition| {
+            let dir = job.dir.join(format!("{TOPIC}-{}", partition.index()));
+            batch_loop::read_files(&dir, &mut |offset, value| visit(global(partition, offset), value))
+        })
     }
 }
 
@@ -133,7 +162,7 @@ async fn produce(
     let (mut receipts, mut start) = (Vec::new(), Instant::now());
     for value in numbers {
         let ack = partition.append_async(Record::new(values.get(value))).await?;
-        let offset = ack.await?;
+        let offset = global(&partition, ack.await?);
         let now = Instant::now();
         receipts.push(Receipt { offset, value, latency: now - start });
         start = now;

@@ -1,0 +1,74 @@
+//! The raft-engine crate.
+
+use std::ops::Range;
+use std::path::Path;
+
+// Entries must be protobuf messages. This predefined one has an integer and a byte string, like a Raft entry.
+use protobuf::descriptor::UninterpretedOption as Message;
+use raft_engine::{Config, Engine, LogBatch, MessageExt, ReadableSize};
+
+use crate::Result;
+use crate::candidates::Job;
+use crate::candidates::driver::Adapter;
+use crate::rows::Ack;
+
+/// An engine with one Raft group per thread. `SEPARATE_SYNC` uses `Engine::sync` instead of a synced write.
+pub(super) struct Log<const SEPARATE_SYNC: bool = false>(Engine);
+
+struct Indexed;
+
+impl MessageExt for Indexed {
+    type Entry = Message;
+
+    fn index(entry: &Message) -> u64 {
+        entry.get_positive_int_value()
+    }
+}
+
+impl<const SEPARATE_SYNC: bool> Adapter for Log<SEPARATE_SYNC> {
+    fn open(_: &Job, dir: &Path) -> Result<Self> {
+        let dir = dir.to_str().ok_or("raft-engine needs a UTF-8 path")?.to_owned();
+        Ok(Log(Engine::open(Config {
+            dir,
+            batch_compression_threshold: ReadableSize(0),
+            ..Config::default()
+        })?))
+    }
+
+    fn appender(&self, job: &Job, group: u64) -> impl FnMut(Range<u64>) -> Result<()> {
+        let (mut batch, mut index) = (LogBatch::default(), self.0.last_index(group).unwrap_or(0));
+        let mut entries = vec![Message::new(); job.workload.batch() as usize];
+        move |numbers| {
+            for (entry, number) in entries.iter_mut().zip(numbers) {
+                index += 1;
+                entry.set_positive_int_value(index);
+                job.values.get(number).clone_into(entry.mut_string_value());
+            }
+            batch.add_entries::<Indexed>(group, &entries)?;
+            self.0.write(&mut batch, job.workload.ack() == Ack::Synced && !SEPARATE_SYNC)?;
+            if SEPARATE_SYNC {
+                self.0.sync()?;
+            }
+            Ok(())
+        }
+    }
+
+    fn scan(&mut self, _: &Job, mut visit: impl FnMut(&[u8])) -> Result<()> {
+        let mut entries = Vec::new();
+        for group in self.0.raft_groups() {
+            let end = self.0.last_index(group).unwrap_or(0) + 1;
+            for start in (1..end).step_by(64) {
+                self.0.fetch_entries_to::<Indexed>(group, start, end.min(start + 64), None, &mut entries)?;
+                entries.drain(..).for_each(|entry| visit(entry.get_string_value()));
+            }
+        }
+        Ok(())
+    }
+
+    fn holds(&mut self, number: u64, expected: &[u8]) -> Result<bool> {
+        Ok(self
+            .0
+            .get_entry::<Indexed>(0, number + 1)?
+            .is_some_and(|entry| entry.get_string_value() == expected))
+    }
+}
