@@ -6,13 +6,11 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use kseg_io_backends::{Advice, Backend, Op, OpenHow, StdBackend};
 use serde_json::Value;
 
 use crate::contest::{Slice, Work};
 use crate::error::{BenchError, expect};
-
-/// The shortest run. fio measures in milliseconds.
-const LEAST: Duration = Duration::from_millis(20);
 
 /// Sequential overwrites of a zeroed file with the settings of `uring+direct`: depth 8, registered files and buffers.
 #[derive(Debug)]
@@ -23,38 +21,39 @@ pub(crate) struct Fio {
 }
 
 impl Fio {
-    /// Prepares a file of about `bytes` for writes of `block` bytes. Returns `None` if fio is not installed.
-    pub(crate) fn new(path: PathBuf, block: usize, bytes: u64) -> Result<Option<Fio>, BenchError> {
+    /// Configures passes of about `bytes` in writes of `block` bytes. Returns `None` if fio is not installed.
+    pub(crate) fn new(path: PathBuf, block: usize, bytes: u64) -> Option<Fio> {
         let there = Command::new("fio").arg("--version").output().is_ok_and(|output| output.status.success());
-        if !there {
-            return Ok(None);
-        }
-        let blocks = (bytes / block as u64).max(1);
-        let fio = Fio { path, size: blocks * block as u64, block };
-        let zeros = vec![0; block];
-        let zeroed = File::create(&fio.path).and_then(|file| {
-            (0..blocks).try_for_each(|index| file.write_all_at(&zeros, index * block as u64))?;
-            file.sync_all()
-        });
-        zeroed.map_err(BenchError::io("write zeros to", &fio.path))?;
-        Ok(Some(fio))
+        there.then(|| Fio { path, size: (bytes / block as u64).max(1) * block as u64, block })
     }
 
-    fn run(&self, at_least: Duration) -> Result<Slice, BenchError> {
+    /// Zeroes the file, then times one overwrite and a sync, like a pass of the other candidates.
+    ///
+    /// A time limit would let fio write more per sync, and rewrite blocks that are still in the device's cache.
+    fn pass(&self) -> Result<Slice, BenchError> {
+        let file = File::create(&self.path).map_err(BenchError::io("create", &self.path))?;
+        let zeros = vec![0; self.block];
+        let zeroed = (0..self.size).step_by(self.block).try_for_each(|at| file.write_all_at(&zeros, at));
+        zeroed.and_then(|()| file.sync_all()).map_err(BenchError::io("write zeros to", &self.path))?;
+        // Otherwise fio would evict the cached zeros while its clock runs.
+        let evict = Op::Advise { range: 0..self.size, how: Advice::DontNeed };
+        StdBackend::default().open(&self.path, OpenHow::Read)?.submit(evict).wait().result?;
+        let mut slice = self.run()?;
+        expect("the bytes that fio wrote", self.size, slice.units)?;
+        let start = Instant::now();
+        file.sync_data().map_err(BenchError::io("sync", &self.path))?;
+        slice.seconds += start.elapsed().as_secs_f64();
+        Ok(slice)
+    }
+
+    fn run(&self) -> Result<Slice, BenchError> {
         let mut command = Command::new("fio");
         command.args(["--name=kseg", "--rw=write", "--ioengine=io_uring", "--direct=1", "--overwrite=1"]);
-        command.args([
-            "--registerfiles",
-            "--fixedbufs",
-            "--iodepth=8",
-            "--time_based",
-            "--output-format=json",
-        ]);
+        command.args(["--registerfiles", "--fixedbufs", "--iodepth=8", "--output-format=json"]);
         // fio splits file names at colons.
         command.arg(format!("--filename={}", self.path.display()).replace(':', "\\:"));
         command.arg(format!("--bs={}", self.block));
         command.arg(format!("--size={}", self.size));
-        command.arg(format!("--runtime={}ms", at_least.max(LEAST).as_millis()));
         let output = command.output().map_err(BenchError::io("run fio on", &self.path))?;
         let failed = |why: &str| BenchError::Asked(format!("fio: {why}"));
         if !output.status.success() {
@@ -82,7 +81,7 @@ fn slice(report: &Value) -> Option<Slice> {
 impl Work for Fio {
     /// Checks that fio overwrote the zeros at the start of the file.
     fn check(&mut self) -> Result<u64, BenchError> {
-        self.run(LEAST)?;
+        self.pass()?;
         let file = File::open(&self.path).map_err(BenchError::io("open", &self.path))?;
         let mut first = vec![0; 512];
         file.read_exact_at(&mut first, 0).map_err(BenchError::io("read", &self.path))?;
@@ -95,13 +94,13 @@ impl Work for Fio {
     }
 
     fn slice(&mut self, at_least: Duration) -> Result<Slice, BenchError> {
-        let mut slice = self.run(at_least)?;
-        // The final sync is timed here, so that it counts as it does for the other candidates.
-        let start = Instant::now();
-        File::open(&self.path)
-            .and_then(|file| file.sync_data())
-            .map_err(BenchError::io("sync", &self.path))?;
-        slice.seconds += start.elapsed().as_secs_f64();
+        let mut slice = self.pass()?;
+        while slice.seconds < at_least.as_secs_f64() {
+            let pass = self.pass()?;
+            slice.units += pass.units;
+            slice.seconds += pass.seconds;
+            slice.cpu_seconds += pass.cpu_seconds;
+        }
         Ok(slice)
     }
 }

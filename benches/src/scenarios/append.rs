@@ -73,7 +73,7 @@ pub(super) fn others() -> Vec<Scenario> {
         to_one(tasks()).scenario("append-durable-4k-64-tasks-to-1", Job::candidates),
         prepared(job(4, EveryAppend), false, 64).scenario("append-durable-4k-unwritten", Job::candidates),
         prepared(job(4, EveryAppend), true, 64).scenario("append-durable-4k-zeroed", Job::candidates),
-        prepared(job(128, AtEnd), true, 512).scenario("append-128k-direct", against_fio),
+        prepared(job(128, AtEnd), true, 128).scenario("append-128k-direct", against_fio),
         with_readers(Some(0.9)).scenario("append-128k-tailed", Job::candidates_without_readers),
     ];
     ranked
@@ -96,7 +96,7 @@ fn against_fio(job: &Job, bench: &Bench) -> Result<Vec<Entrant>, BenchError> {
     }
     kseg_io_backends::open("uring").map_err(|error| BenchError::Unsuited(error.to_string()))?;
     let mut entrants = job.candidates_for(bench, &backends)?;
-    match Fio::new(bench.dir().join("fio"), job.workload.batch_bytes, job.pass_bytes(bench.scale()))? {
+    match Fio::new(bench.dir().join("fio"), job.workload.batch_bytes, job.pass_bytes(bench.scale())) {
         Some(fio) => {
             entrants[0].name = "(bare ring)".to_owned();
             entrants.iter_mut().for_each(|entrant| entrant.reference = Some(0));

@@ -314,7 +314,9 @@ impl Work for Driver {
         let mut measurement =
             Measurement::new(if rate.is_some() { at_least.saturating_mul(5) / 2 } else { at_least });
         if sync == SyncPolicy::AtEnd && rate.is_none() {
-            let bytes = self.volume_for(at_least)?;
+            // Prepared space is written in whole passes, so that each sync covers as much as fio's.
+            let step = if self.job.prepared.is_some() { self.shared.pass_bytes } else { 1 };
+            let bytes = self.volume_for(at_least)?.next_multiple_of(step);
             measurement = self.write_volume(bytes)?;
         } else {
             loop {
