@@ -7,17 +7,15 @@ use std::{fmt, mem};
 
 use crate::error::{Error, Result};
 use crate::queue::Queue;
-use crate::sync::{Mutex, block_on};
+use crate::sync::{Mutex, OnceLock};
 
 /// The records that are written and synced together, as seen by their waiters.
 pub(crate) struct Commit {
     queue: Arc<Queue>,
-    state: Mutex<CommitState>,
-}
-
-enum CommitState {
-    Pending(Vec<Waker>),
-    Finished(Outcome),
+    /// Threads block on this, so that one system call wakes them all.
+    outcome: OnceLock<Outcome>,
+    /// The waiting tasks. Taken after `outcome` is set.
+    wakers: Mutex<Vec<Waker>>,
 }
 
 #[derive(Clone)]
@@ -30,14 +28,14 @@ pub(crate) struct Outcome {
 
 impl Commit {
     pub(crate) fn new(queue: Arc<Queue>) -> Arc<Commit> {
-        Arc::new(Commit { queue, state: Mutex::new(CommitState::Pending(Vec::new())) })
+        Arc::new(Commit { queue, outcome: OnceLock::new(), wakers: Mutex::default() })
     }
 
     pub(crate) fn finish(&self, outcome: Outcome) {
-        let previous = mem::replace(&mut *self.state.lock(), CommitState::Finished(outcome));
-        if let CommitState::Pending(wakers) = previous {
-            wakers.into_iter().for_each(Waker::wake);
-        }
+        // A commit is taken from the queue once, so this cannot fail.
+        let _ = self.outcome.set(outcome);
+        let wakers = mem::take(&mut *self.wakers.lock());
+        wakers.into_iter().for_each(Waker::wake);
     }
 }
 
@@ -89,35 +87,42 @@ impl Ack {
     /// # Errors
     /// Fails if the write or sync failed, or if that of an earlier queued record did. A record whose sync failed may
     /// still be stored. After a full disk, free some space and append again. After a device error, reopen the store.
-    pub fn wait(self) -> Result<u64> {
+    pub fn wait(mut self) -> Result<u64> {
         self.commit.queue.start(&self.commit, true);
-        block_on(self)
+        self.result()
+    }
+
+    /// Blocks until the commit has finished, and returns this append's result.
+    fn result(&mut self) -> Result<u64> {
+        let outcome = self.commit.outcome.wait();
+        match &outcome.error {
+            Some(error) if self.index >= outcome.committed => {
+                self.commit.queue.reported(mem::take(&mut self.records));
+                Err(error.clone())
+            }
+            _ => Ok(outcome.first_offset + self.index),
+        }
     }
 }
 
 impl Future for Ack {
     type Output = Result<u64>;
 
-    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Result<u64>> {
-        let Ack { commit, index, records, slot } = self.get_mut();
-        let mut state = commit.state.lock();
-        match &mut *state {
-            CommitState::Pending(wakers) => {
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Result<u64>> {
+        let Ack { commit, slot, .. } = &mut *self;
+        if commit.outcome.get().is_none() {
+            let mut wakers = commit.wakers.lock();
+            // Check again under the lock, because `finish` may have taken the wakers.
+            if commit.outcome.get().is_none() {
                 let first = wakers.is_empty();
-                let _replaced = register(wakers, slot, context.waker());
-                drop(state);
+                let _replaced = register(&mut wakers, slot, context.waker());
+                drop(wakers);
                 if first {
                     commit.queue.start(commit, false);
                 }
-                Poll::Pending
+                return Poll::Pending;
             }
-            CommitState::Finished(Outcome { committed, error: Some(error), .. }) if *index >= *committed => {
-                let error = error.clone();
-                drop(state);
-                commit.queue.reported(mem::take(records));
-                Poll::Ready(Err(error))
-            }
-            CommitState::Finished(outcome) => Poll::Ready(Ok(outcome.first_offset + *index)),
         }
+        Poll::Ready(self.result())
     }
 }

@@ -7,7 +7,7 @@ use kseg_log::Log;
 
 use crate::ack::Ack;
 use crate::error::Result;
-use crate::queue::{Group, Queue};
+use crate::queue::Queue;
 use crate::record::Record;
 use crate::store::Shared;
 use crate::sync::block_on;
@@ -64,8 +64,7 @@ impl Partition {
     /// # Errors
     /// The same as [`append_all`](Self::append_all).
     pub async fn append_all_async<'a>(&self, records: impl IntoIterator<Item = Record<'a>>) -> Result<Ack> {
-        let group = Group::new(self.log(), records)?;
-        self.queue.append_group(group).await
+        self.queue.append_all(records).await
     }
 
     /// Blocks until all records appended so far are durable and visible, whatever the topic's durability.

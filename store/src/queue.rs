@@ -20,8 +20,7 @@ use std::task::{Poll, Waker};
 
 use kseg_log::{Clock, Log, Scheduler, SystemClock};
 
-pub(crate) use self::batches::Group;
-use self::batches::{Batch, Batches};
+use self::batches::{Batch, Batches, Group};
 use crate::ack::{Ack, Commit, Outcome, register};
 use crate::error::{Error, Result};
 use crate::record::Record;
@@ -131,7 +130,12 @@ impl Queue {
         }
     }
 
-    pub(crate) async fn append_group(self: &Arc<Self>, group: Group) -> Result<Ack> {
+    pub(crate) async fn append_all<'a>(
+        self: &Arc<Self>,
+        records: impl IntoIterator<Item = Record<'a>>,
+    ) -> Result<Ack> {
+        let batch = self.state.lock().batches.empty_batch(&self.log, usize::MAX);
+        let group = Group::new(batch, records)?;
         loop {
             if let Some(mut state) = self.admit()? {
                 let records = group.len();

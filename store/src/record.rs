@@ -91,6 +91,7 @@ impl<'a> Record<'a> {
         self
     }
 
+    #[inline]
     pub(crate) fn key_bytes(&self) -> Option<&[u8]> {
         self.key.as_deref()
     }

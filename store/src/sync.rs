@@ -6,10 +6,11 @@ pub(crate) use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, Wake, Waker};
 pub(crate) use std::thread::sleep;
 
-pub(crate) use imp::{AtomicUsize, Mutex, MutexGuard};
+pub(crate) use imp::{AtomicUsize, Mutex, MutexGuard, OnceLock};
 
 #[cfg(not(loom))]
 mod imp {
+    pub(crate) use std::sync::OnceLock;
     pub(crate) use std::sync::atomic::AtomicUsize;
 
     pub(crate) use parking_lot::{Mutex, MutexGuard};
@@ -36,6 +37,34 @@ mod imp {
     pub(crate) use loom::sync::MutexGuard;
     pub(super) use loom::sync::Notify as Parker;
     pub(crate) use loom::sync::atomic::AtomicUsize;
+
+    /// `std::sync::OnceLock`, with each access visible to loom.
+    pub(crate) struct OnceLock<T>(std::sync::OnceLock<T>, Mutex<()>, loom::sync::Condvar);
+
+    impl<T> OnceLock<T> {
+        pub(crate) fn new() -> Self {
+            OnceLock(Default::default(), Mutex::new(()), Default::default())
+        }
+
+        pub(crate) fn get(&self) -> Option<&T> {
+            let _guard = self.1.lock();
+            self.0.get()
+        }
+
+        pub(crate) fn set(&self, value: T) -> Result<(), T> {
+            let _guard = self.1.lock();
+            self.2.notify_all();
+            self.0.set(value)
+        }
+
+        pub(crate) fn wait(&self) -> &T {
+            let mut guard = self.1.lock();
+            while self.0.get().is_none() {
+                guard = self.2.wait(guard).expect("a model does not poison");
+            }
+            self.0.wait()
+        }
+    }
 
     #[derive(Debug, Default)]
     pub(crate) struct Mutex<T>(loom::sync::Mutex<T>);

@@ -126,7 +126,7 @@ impl BatchWriter {
         let builder = builder_for(options);
         let config = config_of(&log);
         BatchWriter {
-            limits: Limits::new(&config.1, 0),
+            limits: Limits::new(&config.1, log.inner.clock.now_ms()),
             log,
             options,
             builder,
@@ -175,8 +175,9 @@ impl BatchWriter {
         for (key, value) in headers {
             size += HEADER_OVERHEAD_MAX + key.len() + value.map_or(0, <[u8]>::len);
         }
-        let changed = self.refresh_config();
-        if changed || self.since_ms.is_none() {
+        // An old clock reading only makes the limits stricter, unless the topic rejects old timestamps.
+        let rejects_old = self.config.1.message_timestamp_before_max_ms < i64::MAX;
+        if self.refresh_config() || (rejects_old && self.since_ms.is_none()) {
             self.limits = Limits::new(&self.config.1, self.log.inner.clock.now_ms());
         }
         if BATCH_OVERHEAD + size > self.limits.batch_bytes
@@ -207,9 +208,10 @@ impl BatchWriter {
     /// Runs the log's validation on a batch that holds only the record that `add` appends.
     #[cold]
     fn validate(
-        &self,
+        &mut self,
         add: impl FnOnce(&mut RecordBatchBuilder) -> std::result::Result<(), EncodeError>,
     ) -> Result<()> {
+        self.limits = Limits::new(&self.config.1, self.log.inner.clock.now_ms());
         let (mut alone, mut batch) = (builder_for(self.options), BytesMut::new());
         add(&mut alone).and_then(|()| alone.finish(&mut batch)).map_err(|error| self.unencodable(&error))?;
         let size = batch.len();

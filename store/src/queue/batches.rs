@@ -14,7 +14,7 @@ const MIN_ALLOCATION: usize = 4096;
 
 /// An unwritten batch. Unlike a bare `BatchWriter`, it discards its records when dropped.
 #[derive(Debug)]
-pub(crate) struct Batch {
+pub(super) struct Batch {
     pub(super) writer: Box<BatchWriter>,
     options: WriterOptions,
 }
@@ -50,21 +50,21 @@ fn options(log: &Log, batch_size: usize) -> WriterOptions {
 }
 
 /// The records of an atomic append. They share one batch, which recovery keeps or removes as a whole.
-pub(crate) struct Group {
+pub(super) struct Group {
     batch: Batch,
     size: usize,
 }
 
 impl Group {
-    pub(crate) fn new<'a>(log: &Arc<Log>, records: impl IntoIterator<Item = Record<'a>>) -> Result<Group> {
-        let mut batch = Batch::new(log, options(log, usize::MAX));
+    /// Encodes `records` into `batch`, which must be empty.
+    pub(super) fn new<'a>(mut batch: Batch, records: impl IntoIterator<Item = Record<'a>>) -> Result<Group> {
         let (now_ms, mut size) = (SystemClock.now_ms(), BATCH_OVERHEAD);
         for record in records {
             size += record.size();
             if !record.add_to(&mut batch.writer, record.timestamp_or(|| now_ms))? {
                 let limit = batch.options.batch_size;
                 return Err(Error::RecordTooLarge {
-                    path: log.dir().into(),
+                    path: batch.writer.log().dir().into(),
                     size: size.max(limit + 1),
                     limit,
                 });
@@ -108,12 +108,16 @@ impl Batches {
         }
     }
 
+    pub(super) fn empty_batch(&mut self, log: &Arc<Log>, batch_size: usize) -> Batch {
+        let options = options(log, batch_size);
+        self.spare.pop().filter(|spare| spare.options == options).unwrap_or_else(|| Batch::new(log, options))
+    }
+
     #[cold]
     fn start_batch(&mut self, log: &Arc<Log>, batch_size: usize) {
-        let options = options(log, batch_size);
-        let spare = self.spare.pop().filter(|spare| spare.options == options);
-        self.full.extend(self.open.replace(spare.unwrap_or_else(|| Batch::new(log, options))));
-        self.size += MIN_ALLOCATION.saturating_sub(options.batch_size);
+        let batch = self.empty_batch(log, batch_size);
+        self.size += MIN_ALLOCATION.saturating_sub(batch.options.batch_size);
+        self.full.extend(self.open.replace(batch));
     }
 
     pub(super) fn push_group(&mut self, group: Group) {
