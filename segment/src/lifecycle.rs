@@ -31,7 +31,7 @@ impl Segment {
     }
 
     /// Marks the segment as no longer active. Adds the final time index entry and trims unused space from the
-    /// indexes and the `.log` file. Does not sync.
+    /// indexes and the `.log` file. Syncs only if needed to make the trimmed length of a flushed `.log` file durable.
     ///
     /// # Errors
     /// [`Error::Io`] if a step fails. Earlier steps are not undone, and the segment stays readable.

@@ -18,6 +18,8 @@ pub(crate) struct LogFile {
     /// The size of all completed appends. Stored with Release once they are readable, and loaded with
     /// Acquire.
     size: AtomicU64,
+    /// The size of the file when the segment was opened.
+    initial_size: u64,
     /// Whether the file was accessed since [`forget_use`](Self::forget_use). Readers have their own handles,
     /// so this is only a hint and Relaxed.
     used: AtomicBool,
@@ -74,6 +76,7 @@ impl LogFile {
         Ok(LogFile {
             backend,
             size: AtomicU64::new(0),
+            initial_size: 0,
             used: AtomicBool::new(true),
             usage: Usage::default(),
             state,
@@ -89,6 +92,7 @@ impl LogFile {
         Ok(LogFile {
             backend,
             size: AtomicU64::new(size),
+            initial_size: size,
             used: AtomicBool::new(false),
             usage: Usage::default(),
             state,
@@ -214,9 +218,24 @@ impl LogFile {
         Ok(())
     }
 
-    /// Truncates preallocated space.
+    /// Truncates preallocated space, and syncs the new length if the file has durable data.
+    ///
+    /// Later flushes of the log skip a segment whose records are all durable. If its zeros reappeared after a
+    /// power loss, recovery would drop every later segment.
     pub(crate) fn seal(self: &Arc<Self>) -> Result<()> {
-        self.open()?.seal()?;
+        let open = self.open()?;
+        let padded = open.file().len()? > self.size();
+        let len = open.seal()?;
+        // Sealing waits for a running sync, so any sync that this mark omits covers the new length.
+        let durable = open.marks().durable();
+        if len > 0 && len == self.initial_size {
+            // A process that crashed may have truncated the file without syncing it.
+            open.flush()?;
+            open.file().submit(Op::Flush { metadata: true }).wait().result?;
+        } else if durable > 0 && (padded || durable == len) {
+            open.flush()?;
+        }
+        drop(open);
         self.state.write().role = Role::Written;
         self.admit();
         Ok(())

@@ -133,6 +133,8 @@ impl Segment {
         let reason = if kept.is_none() { CutReason::ZeroTail } else { reason };
         self.forget_next_offset();
         self.log.truncate(position)?;
+        // Otherwise, a power loss could bring back removed batches directly after newly appended ones.
+        self.log.flush()?;
         Ok(Cut { path, position, len, offset, reason, kept })
     }
 
