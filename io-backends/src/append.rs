@@ -11,6 +11,7 @@ pub(crate) mod sendfile;
 mod state;
 mod tail_buffer;
 mod truncate;
+mod zero_fill;
 
 use std::fmt::Debug;
 use std::io;

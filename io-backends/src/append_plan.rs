@@ -56,6 +56,11 @@ pub struct AppendPlan {
     pub through: bool,
     /// The number of new bytes after which kernel writeback is started, or 0 for never.
     pub write_behind: u32,
+    /// Whether to write zeros ahead of the data while the file receives repeated small syncs.
+    ///
+    /// The zeros stay until the file is sealed or truncated, even if its appender is dropped. Ignored for files
+    /// with aligned or concurrent writes.
+    pub zeroed_auto: bool,
 }
 
 impl AppendPlan {
@@ -69,6 +74,7 @@ impl AppendPlan {
         unaligned: 0,
         through: false,
         write_behind: 0,
+        zeroed_auto: false,
     };
 }
 

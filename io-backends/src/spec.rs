@@ -264,6 +264,7 @@ impl BackendSpec {
             unaligned: if padded { 0 } else { UNALIGNED_MAX.min(chunk) },
             through,
             write_behind: write_behind.unwrap_or(base.write_behind),
+            zeroed_auto: self.options.zeroed_auto,
         }
     }
 }

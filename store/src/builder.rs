@@ -38,7 +38,7 @@ enum BackendChoice {
 impl Default for StoreBuilder {
     fn default() -> Self {
         StoreBuilder {
-            backend: BackendChoice::Named("std".to_owned()),
+            backend: BackendChoice::Named("std,zeroed=auto".to_owned()),
             limits: Limits::default(),
             maintenance_interval: Duration::from_secs(10),
             truncate_corrupt: false,
@@ -47,7 +47,10 @@ impl Default for StoreBuilder {
 }
 
 impl StoreBuilder {
-    /// Selects the I/O backend, such as `uring`, `uring+direct` or `memory`. Default: `std`.
+    /// Selects the I/O backend, such as `uring`, `uring+direct` or `memory`. Default: `std,zeroed=auto`.
+    ///
+    /// The default speeds up small durable appends by writing up to 260 KiB of zeros after the end of an active
+    /// segment. With `std`, files always have their exact length.
     pub fn backend(mut self, spec: &str) -> Self {
         self.backend = BackendChoice::Named(spec.to_owned());
         self

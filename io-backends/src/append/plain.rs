@@ -14,6 +14,7 @@ use crate::append::marks::Marks;
 use crate::append::preallocate::Preallocator;
 use crate::append::state::FileState;
 use crate::append::truncate::{self, Truncate};
+use crate::append::zero_fill::ZeroFill;
 use crate::append::{Appender, append_failed, end_of, read_accepted, unexpected_eof, write_behind};
 use crate::append_plan::{AppendPlan, Space};
 use crate::backend::{RawFile, write_through};
@@ -34,6 +35,7 @@ pub(super) struct Writer {
     /// The accepted mark.
     accepted: u64,
     reserved: Preallocator,
+    zeros: ZeroFill,
     /// The position up to which writeback has been started.
     behind: u64,
 }
@@ -47,7 +49,8 @@ impl PlainAppender {
             Space::Ahead(step) => Space::Blocks(step),
             space => space,
         };
-        let writer = Writer { accepted: len, reserved: Preallocator::new(space, len, 1), behind: len };
+        let reserved = Preallocator::new(space, len, 1);
+        let writer = Writer { accepted: len, reserved, zeros: ZeroFill::default(), behind: len };
         Self { state: FileState::new(file, len), plan, writer: Mutex::new(writer) }
     }
 
@@ -62,6 +65,7 @@ impl PlainAppender {
     fn cut_file(&self, writer: &mut Writer, len: u64) -> Result<(), IoError> {
         self.state.truncate_file(&mut writer.reserved, len)?;
         writer.reserved.cut(len);
+        writer.zeros = ZeroFill::default();
         Ok(())
     }
 
@@ -90,6 +94,10 @@ impl Appender for PlainAppender {
                 _ => self.state.fence("append", error),
             },
         )?;
+        if self.plan.zeroed_auto {
+            let prepared = writer.zeros.prepare(&*self.state.file, start, end, self.state.marks.durable());
+            prepared.map_err(|error| self.state.fence("append", error))?;
+        }
         let through = if self.plan.through { Through::Data } else { Through::No };
         match write_through(&*self.state.file, start, data, through) {
             Ok(_) => {

@@ -352,6 +352,7 @@ impl RawFile for StdFile {
         if matches!(plan.space, Space::Grown(_)) && !probe::benefits_from_preallocation(&self.file) {
             plan.space = Space::Queued(1 << 20);
         }
+        plan.zeroed_auto = plan.zeroed_auto && probe::overwrites_in_place(&self.file);
         FileCaps { write_through: cfg!(target_os = "linux"), descriptor: true, plan, ..FileCaps::NONE }
     }
 

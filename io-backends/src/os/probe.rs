@@ -15,6 +15,10 @@ use crate::align::Align;
 /// `RWF_DONTCACHE`, Linux 6.14.
 pub(crate) const DONT_CACHE: ReadWriteFlags = ReadWriteFlags::from_bits_retain(0x80);
 
+/// File system types from `statfs(2)`.
+const EXT4: u32 = 0xef53;
+const XFS: u32 = 0x5846_5342;
+
 /// An error indicating that a requested I/O feature is not available on this system.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
@@ -94,15 +98,23 @@ pub(crate) fn dont_cache(file: &File) -> io::Result<()> {
 /// Returns whether preallocating blocks speeds up buffered writes, which was measured only on ext4. XFS
 /// preallocates by itself, and on tmpfs it would consume memory.
 pub(crate) fn benefits_from_preallocation(file: &File) -> bool {
+    file_system(file) == Some(EXT4)
+}
+
+/// Returns whether the file system is known to sync an overwrite without allocating blocks.
+pub(crate) fn overwrites_in_place(file: &File) -> bool {
+    matches!(file_system(file), Some(EXT4 | XFS))
+}
+
+/// Returns the type of the file system, on Linux only.
+fn file_system(file: &File) -> Option<u32> {
     #[cfg(target_os = "linux")]
     {
-        // EXT4_SUPER_MAGIC of statfs(2).
-        const EXT4: rustix::fs::FsWord = 0xef53;
-        rustix::fs::fstatfs(file).is_ok_and(|stat| stat.f_type == EXT4)
+        rustix::fs::fstatfs(file).ok()?.f_type.try_into().ok()
     }
     #[cfg(not(target_os = "linux"))]
     {
         let _ = file;
-        false
+        None
     }
 }

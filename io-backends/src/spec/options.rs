@@ -45,6 +45,9 @@ pub struct Options {
     /// metadata. The file is longer than its contents until it is sealed. Range: 4k to 1024m. Default: off.
     /// Conflicts with `preallocate`.
     pub zeroed: Option<u32>,
+    /// `zeroed=auto`: writes zeros in advance only on ext4 and XFS, after eight consecutive syncs of at most 16 KiB.
+    /// The step grows with the data, up to 256 KiB. Requires `std` without a cache mode or `dsync`.
+    pub zeroed_auto: bool,
     /// `dsync`: whether every write is durable on completion (`RWF_DSYNC`). Default: `off`.
     pub dsync: Option<bool>,
     /// `writebehind`: the number of new bytes after which kernel writeback is started. Range: 64k to 1024m.
@@ -73,6 +76,12 @@ impl Options {
                 self.zeroed.is_some(),
                 files && self.preallocate.is_none(),
                 "a backend other than memory, and conflicts with preallocate",
+            ),
+            (
+                "zeroed=auto",
+                self.zeroed_auto,
+                (engine, cache) == (Engine::Std, Cache::Buffered) && self.dsync != Some(true),
+                "std without a cache mode or dsync",
             ),
             ("dsync", self.dsync.is_some(), files, "a backend other than memory"),
             (
@@ -122,6 +131,7 @@ impl Options {
             "chunk" => self.chunk = number(4 << 10, 64 << 20)?,
             "tail" => self.tail = number(0, GIB)?,
             "preallocate" => self.preallocate = number(0, GIB)?,
+            "zeroed" if value == "auto" => self.zeroed_auto = true,
             "zeroed" => self.zeroed = number(4 << 10, GIB)?,
             "writebehind" => self.write_behind = number(64 << 10, GIB)?,
             "dsync" => self.dsync = switch()?,
@@ -193,6 +203,9 @@ impl fmt::Display for Options {
                 write!(f, ",{key}={}", Size(bytes))?;
             }
         }
+        if self.zeroed_auto {
+            f.write_str(",zeroed=auto")?;
+        }
         for (key, on) in [("registered", self.registered), ("dsync", self.dsync)] {
             if let Some(on) = on {
                 write!(f, ",{key}={}", if on { "on" } else { "off" })?;
@@ -211,6 +224,7 @@ mod tests {
         for text in [
             "std,preallocate=16m",
             "std,zeroed=1m,dsync=on",
+            "std,zeroed=auto",
             "std,writebehind=1m",
             "std+direct,chunk=64k,tail=0",
             "uring,depth=16,entries=8,chunk=1000k,dsync=off",
@@ -235,6 +249,8 @@ mod tests {
             ("std,depth=4", "depth requires"),
             ("memory,zeroed=1m", "zeroed requires"),
             ("std,preallocate=1m,zeroed=1m", "zeroed requires"),
+            ("uring,zeroed=auto", "zeroed=auto requires std"),
+            ("std,zeroed=auto,zeroed=1m", "zeroed is given twice"),
             ("std,tail=1m", "tail requires"),
             ("std,depth=4", "requires uring"),
             ("uring,depth=4,depth=8", "depth is given twice"),

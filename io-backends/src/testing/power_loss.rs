@@ -20,6 +20,7 @@ use std::time::{Duration, SystemTime};
 use bytes::Bytes;
 
 use crate::align::Align;
+use crate::append_plan::AppendPlan;
 use crate::backend::{Backend, Entry, FileCaps, Namespace, OpenHow, RawFile, Stat};
 use crate::engine::memory::MemoryBackend;
 use crate::engine::std_namespace::dir_and_temp_path;
@@ -64,6 +65,7 @@ use crate::ticket::Ticket;
 /// Source: `fsync(2)` and `rename(2)`. Directory changes are ordered as in a journaling file system.
 pub struct PowerLoss {
     inner: MemoryBackend,
+    plan: AppendPlan,
     state: Arc<Mutex<State>>,
 }
 
@@ -102,8 +104,13 @@ impl State {
 impl PowerLoss {
     /// Creates an empty file system with no power loss scheduled.
     pub fn new() -> Self {
+        Self::with_plan(AppendPlan::PLAIN)
+    }
+
+    /// Creates an empty file system whose appenders follow `plan`, also [`after`](Self::after) a power loss.
+    pub fn with_plan(plan: AppendPlan) -> Self {
         let state = State { disk: Disk::new(), calls: 0, cut_at: u64::MAX };
-        Self { inner: MemoryBackend::new(), state: Arc::new(Mutex::new(state)) }
+        Self { inner: MemoryBackend::new(), plan, state: Arc::new(Mutex::new(state)) }
     }
 
     /// Schedules a power loss for when [`calls`](Self::calls) reaches the given total. All later calls fail.
@@ -127,7 +134,7 @@ impl PowerLoss {
     /// `loss` selects the unsynced changes to discard. Everything in the copy is durable, and `self` is
     /// unchanged.
     pub fn after(&self, loss: Loss) -> PowerLoss {
-        let found = PowerLoss::new();
+        let found = PowerLoss::with_plan(self.plan);
         let state = self.state.lock();
         for (path, node) in state.disk.after(loss) {
             let made = match node {
@@ -206,7 +213,7 @@ impl Backend for PowerLoss {
             })?
         };
         let id = id.ok_or_else(|| IoError::new("open", path, io::ErrorKind::NotFound.into()))?;
-        Ok(Arc::new(PowerFile { inner: file, id, state: self.state.clone() }))
+        Ok(Arc::new(PowerFile { inner: file, id, plan: self.plan, state: self.state.clone() }))
     }
 
     fn drive(&self, max_wait: Duration) -> Result<usize, IoError> {
@@ -317,6 +324,7 @@ impl Namespace for PowerLoss {
 struct PowerFile {
     inner: Arc<dyn RawFile>,
     id: Id,
+    plan: AppendPlan,
     state: Arc<Mutex<State>>,
 }
 
@@ -336,7 +344,7 @@ impl RawFile for PowerFile {
     }
 
     fn caps(&self) -> FileCaps {
-        self.inner.caps()
+        FileCaps { plan: self.plan, ..self.inner.caps() }
     }
 
     fn submit(&self, op: Op) -> Ticket {

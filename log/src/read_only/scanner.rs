@@ -167,6 +167,7 @@ impl Scanner {
     /// Returns the position at which the zeros start if the current batch is only partly written.
     ///
     /// A writer that fills preallocated space block by block leaves an invalid batch with only zeros after a block boundary.
+    /// A copy into the page cache can pause at any byte. That is recognized only if the zeros continue after the batch.
     pub fn unwritten_from(&mut self) -> Result<Option<u64>, IoError> {
         let size = match self.peek() {
             Ok(Step::Batch(header)) if !self.is_valid()? => header.size(),
@@ -184,7 +185,9 @@ impl Scanner {
                 written = at + last as u64 + 1;
             }
         }
-        Ok(Some(written.next_multiple_of(BLOCK)).filter(|zeros| *zeros < batch_end))
+        // One zero is no evidence, because a complete batch usually ends with a header count of zero.
+        let paused = (written + 1 < batch_end && batch_end < self.end()).then_some(written);
+        Ok(Some(written.next_multiple_of(BLOCK)).filter(|zeros| *zeros < batch_end).or(paused))
     }
 
     /// Returns the position of the first valid v2 batch after the current position, without moving the scanner.

@@ -6,9 +6,11 @@ use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
 use std::process::{self, Command, Stdio};
 use std::time::Duration;
-use std::{env, io, thread};
+use std::{env, fs, io, thread};
 
 use kseg_store::{Partition, Record, Store, StoredRecord};
+
+use crate::zeroed::{SEGMENT, is_supported};
 
 /// The store's path. Setting it makes the test run as the child process.
 const CHILD: &str = "KSEG_KILL_STORE";
@@ -93,6 +95,7 @@ fn reported_records_survive_sigkill() {
     }
     let dir = tempfile::tempdir().unwrap();
     let (mut reported, mut position) = (BTreeMap::<usize, String>::new(), None);
+    let mut zero_tails = 0;
     for round in 0..24 {
         // Every fourth child is killed just after it starts to create or recover the store.
         let delay = Duration::from_micros(500 + round * 170);
@@ -106,6 +109,8 @@ fn reported_records_survive_sigkill() {
                 _ => panic!("unexpected output: {line}"),
             }
         }
+        zero_tails +=
+            u32::from(fs::read(dir.path().join(SEGMENT)).is_ok_and(|bytes| bytes.ends_with(&[0; 64])));
         // Checking shuts the store down cleanly, so most rounds leave recovery to the next child.
         if round % 3 != 2 {
             continue;
@@ -126,5 +131,6 @@ fn reported_records_survive_sigkill() {
             "{saved:?}, reported {position:?}"
         );
     }
+    assert_eq!(zero_tails > 0, is_supported(dir.path()));
     assert!(reported.len() > 500 && position.is_some());
 }

@@ -10,3 +10,4 @@ mod power_loss;
 mod read;
 mod read_only;
 mod topics;
+mod zeroed;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
-use kseg_io_backends::{Backend, Loss, PowerLoss};
+use kseg_io_backends::{AppendPlan, Backend, Loss, PowerLoss};
 use kseg_store::{Partition, Record, Result, Store, TopicConfig};
 
 const TOPIC: &str = "events";
@@ -145,6 +145,99 @@ fn crash_then_lose_power(disk: &Arc<PowerLoss>, mut history: History, call: u64)
 /// Returns the default settings with small index files, because the simulated disk copies their unused space.
 fn defaults() -> TopicConfig {
     TopicConfig::new().set("segment.index.bytes", 120)
+}
+
+/// Returns whether the first segment ends in zeroed space.
+fn has_zero_tail(disk: &PowerLoss) -> bool {
+    let path = format!("/parent/store/{TOPIC}-0/{:020}.log", 0);
+    let bytes = disk.names().read(path.as_ref(), 1 << 20).unwrap().unwrap();
+    bytes.ends_with(&[0; 64])
+}
+
+/// Interrupts each call while a segment is zeroed, overwritten, and then sealed with all its records durable.
+fn at_every_zeroed_call(plan: AppendPlan, check: fn(&Arc<PowerLoss>, History, u64)) {
+    for call in 0.. {
+        let disk = Arc::new(PowerLoss::with_plan(plan));
+        let partition = open(&disk).unwrap().topic_with(TOPIC, defaults()).unwrap().partition(0).unwrap();
+        let mut history = History { created: true, ..History::default() };
+        let result: Result<()> = (0..13).try_for_each(|offset| {
+            if offset == 8 {
+                disk.cut_at(disk.calls() + call);
+            }
+            if offset > 8 && !disk.is_off() {
+                assert_eq!(has_zero_tail(&disk.after(Loss::Nothing)), offset <= 11, "offset {offset}");
+            }
+            history.ends.push(offset + 1);
+            let time = UNIX_EPOCH + Duration::from_secs(if offset < 11 { 1 } else { 30 * 86_400 });
+            partition.append(record(offset).timestamp(time))?.wait()?;
+            history.durable += 1;
+            Ok(())
+        });
+        assert!(result.is_ok() || disk.is_off(), "{result:?}");
+        disk.cut_at(0);
+        drop(partition);
+        let restarted = Arc::new(disk.after(Loss::Everything));
+        assert_eq!(open(&restarted).unwrap().recovery().to_string(), "", "call {call}");
+        assert!(!has_zero_tail(&restarted), "call {call}");
+        check(&disk, history, call);
+        if result.is_ok() {
+            return;
+        }
+    }
+}
+
+#[test]
+fn zeroed_space_loses_no_acknowledged_records() {
+    let mut plan = AppendPlan::PLAIN;
+    plan.zeroed_auto = true;
+    at_every_zeroed_call(plan, |disk, history, call| {
+        for seed in 0..3 {
+            lose_power(disk, history.clone(), call + 1000 * seed);
+        }
+        crash_then_lose_power(disk, history, call);
+    });
+}
+
+#[test]
+fn a_preallocated_segment_is_trimmed_durably_before_the_next_one_is_used() {
+    let disk = Arc::new(PowerLoss::new());
+    let config = defaults().segment_bytes(1 << 20).set("preallocate", true);
+    let partition = open(&disk).unwrap().topic_with(TOPIC, config).unwrap().partition(0).unwrap();
+    let mut history = History::default();
+    for _ in 0..4 {
+        append_next(&partition, &mut history, "before the power loss");
+    }
+    recover(&Arc::new(disk.after(Loss::Everything)), &mut history, "after a roll");
+}
+
+#[test]
+fn a_batch_after_a_lost_write_never_reappears() {
+    let disk = Arc::new(PowerLoss::new());
+    let mut history = History::default();
+    let partition = recover(&disk, &mut history, "new");
+    for _ in 0..2 {
+        append_next(&partition, &mut history, "new");
+    }
+    // Only the second of two writes into zeroed space reached the disk.
+    let torn = disk.after(Loss::Nothing);
+    let path = format!("/parent/store/{TOPIC}-0/{:020}.log", 0);
+    let mut bytes = torn.names().read(path.as_ref(), 1 << 20).unwrap().unwrap();
+    let batch_len = bytes.len() / 2;
+    bytes[..batch_len].fill(0);
+    torn.names().write(path.as_ref(), &bytes, true).unwrap();
+
+    // Fill the hole exactly, and lose power directly after that write.
+    let contents = |disk: PowerLoss| disk.names().read(path.as_ref(), 1 << 20).unwrap().unwrap();
+    let refilled = (1..100).find_map(|calls| {
+        let disk = Arc::new(torn.after(Loss::Nothing));
+        let partition = recover(&disk, &mut History::default(), "torn");
+        disk.cut_at(disk.calls() + calls);
+        partition.append(record(0)).and_then(|ack| ack.wait()).unwrap_err();
+        (!contents(disk.after(Loss::Nothing)).is_empty()).then_some(disk)
+    });
+    let disk = refilled.unwrap();
+    let lengths = (0..48).map(|seed| contents(disk.after(Loss::Random(seed))).len());
+    assert_eq!(lengths.max(), Some(batch_len));
 }
 
 #[test]

@@ -4,7 +4,7 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 
 use kseg_format::Offset;
-use kseg_segment::Cut;
+use kseg_segment::{Cut, CutReason};
 use tracing::{error, info, warn};
 
 use crate::partition::replay_warnings::Doubt;
@@ -64,10 +64,17 @@ impl LoadReport {
             warn!("{line}");
         }
     }
+
+    /// Returns the truncations, except those of preallocated space after a crash.
+    fn damage(&self) -> impl Iterator<Item = &Cut> {
+        let routine = !self.recovered.is_empty() && self.set_aside.is_empty() && self.missing_up_to.is_none();
+        self.cuts.iter().filter(move |cut| !(routine && matches!(cut.reason, CutReason::ZeroTail)))
+    }
+
     /// Returns `true` if the report has no warnings. Routine recovery, file cleanup, and rebuilt offset or
     /// time indexes are not warnings.
     pub fn is_quiet(&self) -> bool {
-        self.cuts.is_empty()
+        self.damage().next().is_none()
             && self.set_aside.is_empty()
             && self.unknown.is_empty()
             && self.split.is_empty()
@@ -82,7 +89,7 @@ impl LoadReport {
 impl fmt::Display for LoadReport {
     /// Writes one line per warning.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for cut in &self.cuts {
+        for cut in self.damage() {
             writeln!(f, "{cut}")?;
         }
         for path in &self.set_aside {

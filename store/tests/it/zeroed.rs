@@ -1,0 +1,106 @@
+//! Zeroed space after the end of the active segment.
+
+use std::fs::{self, File};
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+use std::sync::Arc;
+use std::thread;
+use std::time::Duration;
+
+use kseg_io_backends::{AppendPlan, Call, Fault, Faulty, OpenHow, PowerLoss};
+use kseg_store::{Partition, Record, Result, Store, TopicConfig};
+
+pub(crate) const SEGMENT: &str = "events-0/00000000000000000000.log";
+
+/// Returns whether the default backend writes zeros on the file system of `dir`.
+pub(crate) fn is_supported(dir: &Path) -> bool {
+    let file = tempfile::NamedTempFile::new_in(dir).unwrap();
+    let backend = kseg_io_backends::open("std,zeroed=auto").unwrap();
+    backend.open(file.path(), OpenHow::Write).unwrap().caps().plan.zeroed_auto
+}
+
+fn events(store: &Store) -> Partition {
+    let config = TopicConfig::new().segment_bytes(1 << 20).set("segment.index.bytes", 4096);
+    store.topic_with("events", config).unwrap().partition(0).unwrap()
+}
+
+fn append(partition: &Partition, count: usize, size: usize) -> Result<()> {
+    (0..count).try_for_each(|_| partition.append(Record::new(vec![7; size]))?.wait().map(drop))
+}
+
+#[test]
+fn only_repeated_small_syncs_get_zeros_and_close_removes_them() {
+    for (count, size, expected) in
+        [(8, 10, 0..=0), (20, 10, 1..=4096), (200, 4096, 1..=260 << 10), (20, 20_000, 0..=0)]
+    {
+        let dir = tempfile::tempdir().unwrap();
+        let store = Store::open(dir.path()).unwrap();
+        append(&events(&store), count, size).unwrap();
+        let before = fs::read(dir.path().join(SEGMENT)).unwrap();
+        store.close().unwrap();
+        let after = fs::read(dir.path().join(SEGMENT)).unwrap();
+        assert!(before.starts_with(&after) && after.ends_with(&[7, 0]));
+        let expected = if is_supported(dir.path()) { expected } else { 0..=0 };
+        assert!(expected.contains(&(before.len() - after.len())), "{count} x {size}: {}", before.len());
+    }
+    #[cfg(target_os = "linux")]
+    assert!(!is_supported("/dev/shm".as_ref()));
+}
+
+#[test]
+fn a_full_disk_rejects_only_appends_that_do_not_fit() {
+    let mut plan = AppendPlan::PLAIN;
+    plan.zeroed_auto = true;
+    let disk = Arc::new(Faulty::new(Arc::new(PowerLoss::with_plan(plan))));
+    let store = Store::builder().custom_backend(disk.clone()).open("/store").unwrap();
+    let partition = events(&store);
+    append(&partition, 8, 100).unwrap();
+    // The next write is the first step of zeros.
+    disk.inject(Fault::on(Call::Write).error(Fault::ENOSPC));
+    append(&partition, 8, 100).unwrap();
+    assert_eq!(disk.fired(), 1);
+    disk.set_space(Some(50));
+    append(&partition, 1, 100).unwrap_err();
+    disk.set_space(None);
+    append(&partition, 20, 100).unwrap();
+    assert_eq!(partition.read_all().unwrap().map(Result::unwrap).count(), 36);
+    store.close().unwrap();
+}
+
+#[test]
+fn a_read_only_tail_follows_overwrites_and_rolls() {
+    let dir = tempfile::tempdir().unwrap();
+    let partition = events(&Store::open(dir.path()).unwrap());
+    let follower = Store::open_read_only(dir.path()).unwrap().topic("events").unwrap().partition(0).unwrap();
+    let mut tail = follower.tail_from(0).unwrap();
+    thread::scope(|scope| {
+        scope.spawn(|| append(&partition, 600, 4096).unwrap());
+        for offset in 0..600 {
+            let record = tail.next_timeout(Duration::from_secs(60)).unwrap().unwrap();
+            assert_eq!((record.offset(), record.value()), (offset, Some(&[7; 4096][..])));
+        }
+    });
+}
+
+#[test]
+fn a_write_paused_at_any_byte_is_not_corruption() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = Store::open(dir.path()).unwrap();
+    append(&events(&store), 1, 20).unwrap();
+    store.close().unwrap();
+    let mut batch = fs::read(dir.path().join(SEGMENT)).unwrap();
+    batch[..8].copy_from_slice(&1_u64.to_be_bytes());
+    let (file, at) =
+        (File::options().write(true).open(dir.path().join(SEGMENT)).unwrap(), batch.len() as u64);
+    file.set_len(4096).unwrap();
+    let follower = Store::open_read_only(dir.path()).unwrap().topic("events").unwrap().partition(0).unwrap();
+    let count = || follower.read_all()?.try_fold(0, |count, record| record.map(|_| count + 1));
+    for written in 0..=batch.len() {
+        file.write_all_at(&batch[..written], at).unwrap();
+        // The last byte of the batch is zero.
+        let expected = if written + 1 < batch.len() { 1 } else { 2 };
+        assert_eq!((count().unwrap(), follower.end_offset().unwrap()), (expected, expected), "{written}");
+    }
+    file.write_all_at(&[8], 2 * at - 5).unwrap();
+    count().expect_err("a complete batch with a wrong checksum is corrupt");
+}
