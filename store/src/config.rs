@@ -165,8 +165,9 @@ impl TopicConfig {
 }
 
 /// Returns Kafka's defaults, with a deletion delay that also lets short-lived programs free disk space.
+/// The denser index makes `Partition::get` read fewer bytes.
 pub(crate) fn base_config() -> LogConfig {
-    LogConfig { file_delete_delay_ms: 1000, ..LogConfig::default() }
+    LogConfig { file_delete_delay_ms: 1000, index_interval_bytes: 1024, ..LogConfig::default() }
 }
 
 /// Converts to milliseconds, rounding up and saturating.
