@@ -4,7 +4,6 @@ mod buffer;
 pub(crate) mod files;
 mod gaps;
 mod point;
-pub(crate) mod truncations;
 
 use std::fmt;
 use std::sync::Arc;

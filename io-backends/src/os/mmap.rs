@@ -103,7 +103,7 @@ impl MappedRegion {
     ///
     /// # Panics
     /// Panics if the range is out of bounds or `at` is not a multiple of 4.
-    #[inline]
+    #[inline(always)]
     pub fn load<const N: usize>(&self, at: usize) -> [u8; N] {
         self.check::<N>(at);
         let mut bytes = [0; N];
@@ -149,7 +149,7 @@ impl MappedRegion {
         );
     }
 
-    #[inline]
+    #[inline(always)]
     fn load_word(&self, index: usize) -> [u8; WORD] {
         match &self.words {
             Words::File(mapping) => word_bytes(mapping.word(index).load(Ordering::Relaxed)),

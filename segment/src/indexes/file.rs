@@ -47,7 +47,7 @@ impl Region for MapRegion {
         self.0.len()
     }
 
-    #[inline]
+    #[inline(always)]
     fn load<const N: usize>(&self, at: usize) -> [u8; N] {
         self.0.load(at)
     }
