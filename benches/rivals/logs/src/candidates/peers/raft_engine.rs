@@ -26,13 +26,15 @@ impl MessageExt for Indexed {
 }
 
 impl<const SEPARATE_SYNC: bool> Adapter for Log<SEPARATE_SYNC> {
-    fn open(_: &Job, dir: &Path) -> Result<Self> {
+    fn open(job: &Job, dir: &Path) -> Result<Self> {
         let dir = dir.to_str().ok_or("raft-engine needs a UTF-8 path")?.to_owned();
-        Ok(Log(Engine::open(Config {
-            dir,
-            batch_compression_threshold: ReadableSize(0),
-            ..Config::default()
-        })?))
+        let mut config = Config { dir, batch_compression_threshold: ReadableSize(0), ..Config::default() };
+        if job.workload.ack() == Ack::Synced {
+            config.prefill_for_recycle = true;
+            config.target_file_size = ReadableSize::mb(2);
+            config.prefill_limit = Some(ReadableSize::mb(16));
+        }
+        Ok(Log(Engine::open(config)?))
     }
 
     fn appender(&self, job: &Job, group: u64) -> impl FnMut(Range<u64>) -> Result<()> {
