@@ -1,0 +1,187 @@
+//! A sequential reader of index entries that checks their length and order.
+
+use std::io::ErrorKind;
+use std::ops::Range;
+use std::path::PathBuf;
+
+use kseg_io_backends::Backend;
+
+use super::problem::Problem;
+use super::report::{Finding, Report};
+use super::window::Window;
+
+/// An entry of one of the three indexes.
+pub(super) trait Entry: Copy {
+    const LEN: u64;
+    const LENGTH: Problem;
+    const ORDER: Problem;
+    /// The problem of an entry that refers to no batch.
+    const DANGLING: Problem;
+    /// The problem of trailing zeros, if writers preallocate this index.
+    const PADDING: Option<Problem>;
+
+    fn decode(bytes: &[u8], base: i64) -> Self;
+    /// Returns the position or offset at which the entry is compared with the log.
+    fn key(&self) -> i64;
+    fn precedes(&self, other: &Self) -> bool;
+    fn dangling(&self) -> String;
+}
+
+/// A cursor over an index file. It skips entries that are out of order, so that they do not hide the others.
+pub(super) struct Entries<E> {
+    pub(super) path: PathBuf,
+    pub(super) report: Report,
+    pub(super) absent: bool,
+    /// The last entry that matched the log.
+    pub(super) confirmed: Option<E>,
+    /// The position of the current entry.
+    pub(super) at: u64,
+    file: Option<Window>,
+    pub(super) base: i64,
+    end: u64,
+    current: Option<E>,
+}
+
+impl<E: Entry> Entries<E> {
+    pub(super) fn open(backend: &dyn Backend, path: PathBuf, base: i64) -> Self {
+        let opened = Window::open(backend, &path).and_then(|mut file| {
+            let used =
+                if E::PADDING.is_some() { file.data_end()?.next_multiple_of(E::LEN) } else { file.size };
+            Ok((used.min(file.size - file.size % E::LEN), file))
+        });
+        let absent = opened.as_ref().is_err_and(|error| error.kind() == ErrorKind::NotFound);
+        let mut report = Report::default();
+        let (end, file) = report.readable(opened).unzip();
+        let mut entries = Self {
+            path,
+            report,
+            absent,
+            confirmed: None,
+            at: 0,
+            file,
+            base,
+            end: end.unwrap_or(0),
+            current: None,
+        };
+        entries.load();
+        entries
+    }
+
+    #[inline]
+    fn read(&mut self, ahead: u64) -> Option<E> {
+        let len = ((ahead + 1) * E::LEN) as usize;
+        if self.at + len as u64 > self.end {
+            return None;
+        }
+        match self.file.as_mut()?.at_least(self.at, len) {
+            Ok(bytes) => Some(E::decode(bytes.get(len - E::LEN as usize..len)?, self.base)),
+            Err(error) => {
+                self.file = None;
+                self.report.readable(Err(error))
+            }
+        }
+    }
+
+    fn load(&mut self) {
+        let confirmed = self.confirmed;
+        let possible = |entry: &E| confirmed.is_none_or(|before| before.precedes(entry));
+        loop {
+            self.current = self.read(0);
+            let Some(entry) = self.current else { return };
+            let wrong = if !possible(&entry) {
+                1
+            } else if self.read(1).is_none_or(|next| entry.precedes(&next) || !possible(&next)) {
+                return;
+            } else if self.read(2).is_some_and(|third| !entry.precedes(&third)) {
+                1
+            } else {
+                // Either of the two entries can be the wrong one.
+                2
+            };
+            let bytes = self.at..self.at + wrong * E::LEN;
+            self.at = bytes.end;
+            self.error(E::ORDER, bytes, "index entries are out of order".to_owned());
+        }
+    }
+
+    /// Returns the current entry if its key is below `end`.
+    #[inline]
+    pub(super) fn before(&self, end: i64) -> Option<E> {
+        self.current.filter(|entry| entry.key() < end)
+    }
+
+    pub(super) fn bytes(&self) -> Range<u64> {
+        self.at..self.at + E::LEN
+    }
+
+    fn advance(&mut self) {
+        self.at += E::LEN;
+        self.load();
+    }
+
+    pub(super) fn accept(&mut self) {
+        self.confirmed = self.current;
+        self.advance();
+    }
+
+    pub(super) fn reject(&mut self, problem: Problem, message: String) {
+        self.error(problem, self.bytes(), message);
+        self.advance();
+    }
+
+    /// Skips the entries with a key below `end`, which refer to a damaged part of the log.
+    pub(super) fn skip(&mut self, end: i64) {
+        while self.before(end).is_some() {
+            self.advance();
+        }
+    }
+
+    /// Reports an error, or extends the previous finding if it is adjacent and of the same kind.
+    pub(super) fn error(&mut self, problem: Problem, bytes: Range<u64>, message: String) {
+        let last = self
+            .report
+            .findings
+            .last_mut()
+            .filter(|last| last.problem == problem && self.report.warnings == 0);
+        match last.and_then(|last| last.bytes.as_mut()).filter(|last| last.end == bytes.start) {
+            Some(last) => last.end = bytes.end,
+            None => self.report.add(Finding::new(problem, &self.path, message).at(bytes)),
+        }
+    }
+
+    /// Reports the first entry of a form that only some broker versions write.
+    pub(super) fn unusual(&mut self, problem: Problem, bytes: Range<u64>, message: &str) {
+        if self.report.warnings == 0 {
+            self.report.add(Finding::new(problem, &self.path, message).at(bytes).error_if(false));
+        }
+    }
+
+    /// Rejects the remaining entries and returns whether there were any.
+    pub(super) fn reject_rest(&mut self) -> bool {
+        let any = self.current.is_some();
+        while let Some(entry) = self.current {
+            self.reject(E::DANGLING, entry.dangling());
+        }
+        any
+    }
+
+    /// Checks the end of the file. `padding` says whether zeros there are an error, a warning or expected (`None`).
+    pub(super) fn finish(mut self, padding: Option<bool>) -> Report {
+        let size = self.file.as_ref().map_or(0, |file| file.size);
+        let partial = size % E::LEN;
+        if partial > 0 {
+            self.error(
+                E::LENGTH,
+                size - partial..size,
+                format!("expected an entry of {} bytes, found {partial} bytes", E::LEN),
+            );
+        }
+        if let Some((problem, damage)) = E::PADDING.zip(padding)
+            && self.end < size - partial
+        {
+            let finding = Finding::new(problem, &self.path, "the index of a closed segment ends with zeros");
+            self.report.add(finding.at(self.end..size).error_if(damage));
+        }
+        self.report
+    }
+}

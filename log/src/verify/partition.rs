@@ -1,0 +1,346 @@
+//! The files of one partition and the checks that span its segments.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+
+use kseg_format::checkpoint_files::{CLEANER_OFFSETS, LEADER_EPOCHS, LOG_STARTS, RECOVERY_POINTS};
+use kseg_format::{EpochEntry, Offset, TopicPartition};
+use kseg_io_backends::{Backend, Entry, Kind};
+use kseg_segment::{FileKind, Suffix, file_name, parse_file_name};
+
+use super::problem::Problem;
+use super::report::{Finding, Report};
+use super::segment::{Segment, Summary, batches_only};
+use super::side_files::{self, CHECKPOINTS, Checkpoints, FIRST_ENTRY_LINE};
+use super::transactions::Transactions;
+use super::window::Result;
+use crate::partition::open::{STATE_FILE, stored_log_start};
+use crate::sync::Mutex;
+use crate::topic_name::{DirKind, parse_dir_name};
+
+/// A unit of parallel work, as an index into one of a partition's file lists.
+#[derive(Clone, Copy)]
+pub(super) enum Job {
+    Segment(usize),
+    Snapshot(usize),
+    Batches(usize),
+}
+
+/// A partition being verified.
+pub(super) struct Partition<'a> {
+    backend: &'a dyn Backend,
+    checkpoints: &'a Checkpoints,
+    pub(super) dir: &'a Path,
+    /// The partition's key in the checkpoints.
+    key: Option<TopicPartition>,
+    fingerprint: u64,
+    segments: Vec<(i64, String)>,
+    snapshots: Vec<(i64, String)>,
+    /// KRaft snapshots and `.log.swap` files.
+    batch_files: Vec<String>,
+    /// The base offsets of indexes without a `.log` file.
+    orphans: BTreeSet<i64>,
+    /// The base offsets of segments that are being deleted or replaced.
+    renamed: BTreeSet<i64>,
+    epochs: Option<Vec<EpochEntry>>,
+    log_start: i64,
+    state: Mutex<State>,
+}
+
+/// The results so far. Segments finish in any order and are joined in offset order.
+#[derive(Default)]
+struct State {
+    report: Report,
+    waiting: BTreeMap<usize, Option<Summary>>,
+    joined: usize,
+    transactions: Transactions,
+    last_epoch_line: Option<u64>,
+}
+
+/// Returns a hash of the names and sizes that does not depend on their order.
+fn fingerprint(entries: &[Entry]) -> u64 {
+    let hasher = BuildHasherDefault::<DefaultHasher>::default();
+    entries.iter().fold(0, |hash, entry| hash ^ hasher.hash_one((&entry.name, entry.len)))
+}
+
+impl<'a> Partition<'a> {
+    pub(super) fn list(
+        backend: &'a dyn Backend,
+        dir: &'a Path,
+        checkpoints: &'a Checkpoints,
+    ) -> Result<Self> {
+        let mut report = Report { partitions: 1, ..Report::default() };
+        let entries = backend.names().list(dir)?;
+        let name = dir.file_name().and_then(|name| parse_dir_name(name.to_str()?).ok());
+        let mut partition = Self {
+            backend,
+            checkpoints,
+            dir,
+            key: name
+                .filter(|(_, kind)| matches!(kind, DirKind::Current | DirKind::Future))
+                .map(|(key, _)| key),
+            fingerprint: fingerprint(&entries),
+            segments: Vec::new(),
+            snapshots: Vec::new(),
+            batch_files: Vec::new(),
+            orphans: BTreeSet::new(),
+            renamed: BTreeSet::new(),
+            epochs: side_files::epochs(backend, &dir.join(LEADER_EPOCHS), &mut report),
+            log_start: 0,
+            state: Mutex::new(State::default()),
+        };
+        for entry in entries.into_iter().filter(|entry| entry.kind == Kind::File) {
+            partition.add_file(entry.name.to_string_lossy().into_owned(), &mut report);
+        }
+        partition.segments.sort();
+        for base in partition.segments.iter().map(|(base, _)| base).chain(&partition.renamed) {
+            partition.orphans.remove(base);
+        }
+        let stored = stored_log_start(backend, dir).unwrap_or_else(|error| {
+            report.add(Finding::new(Problem::Content, &dir.join(STATE_FILE), error.to_string()));
+            None
+        });
+        partition.log_start = partition.checkpoint(LOG_STARTS).max(stored.map(Offset::get)).unwrap_or(0);
+        let first = partition.segments.first().map_or(i64::MAX, |(base, _)| *base);
+        if partition.log_start < first {
+            partition.report_orphans(0..first, &mut report);
+        }
+        let mut state = State { report, ..State::default() };
+        state.transactions.dense_from = first;
+        Ok(Self { state: Mutex::new(state), ..partition })
+    }
+
+    fn add_file(&mut self, name: String, report: &mut Report) {
+        let Some(file) = parse_file_name(&name) else {
+            let extension = name.rsplit_once('.').map(|(_, extension)| extension);
+            if extension == Some("checkpoint") {
+                self.batch_files.push(name);
+            } else if FileKind::ALL.iter().any(|kind| Some(kind.extension()) == extension) {
+                let message = "the name is not an offset, so a broker cannot load the partition; move the file elsewhere";
+                report.add(Finding::new(Problem::FileName, &self.dir.join(name), message));
+            }
+            return;
+        };
+        let offset = file.offset.get();
+        match (file.kind, file.suffix) {
+            (FileKind::Log, Suffix::None) => self.segments.push((offset, name)),
+            (FileKind::Snapshot, Suffix::None) => self.snapshots.push((offset, name)),
+            (FileKind::Snapshot, _) | (_, Suffix::Cleaned) => {}
+            (_, Suffix::None) => self.orphans.extend([offset]),
+            (kind, suffix) => {
+                self.renamed.insert(offset);
+                self.batch_files.extend(((kind, suffix) == (FileKind::Log, Suffix::Swap)).then_some(name));
+            }
+        }
+    }
+
+    fn checkpoint(&self, name: &str) -> Option<i64> {
+        self.checkpoints.get(name, self.key.as_ref()?)
+    }
+
+    fn path(&self, segment: usize) -> PathBuf {
+        self.dir.join(&self.segments[segment].1)
+    }
+
+    fn base(&self, segment: usize) -> Option<i64> {
+        self.segments.get(segment).map(|(base, _)| *base)
+    }
+
+    pub(super) fn jobs(&self) -> impl Iterator<Item = Job> {
+        (0..self.segments.len())
+            .map(Job::Segment)
+            .chain((0..self.snapshots.len()).map(Job::Snapshot))
+            .chain((0..self.batch_files.len()).map(Job::Batches))
+    }
+
+    /// Returns whether a writer has added, removed or resized files since the listing.
+    pub(super) fn has_changed(&self) -> bool {
+        !self.backend.names().list(self.dir).is_ok_and(|entries| fingerprint(&entries) == self.fingerprint)
+    }
+
+    pub(super) fn add(&self, report: Report) {
+        self.state.lock().report.merge(report);
+    }
+
+    pub(super) fn take_report(&self) -> Report {
+        std::mem::take(&mut self.state.lock().report)
+    }
+
+    pub(super) fn run(&self, job: Job, deep: bool, progress: &dyn Fn(u64)) -> Report {
+        let mut report = Report::default();
+        let result = match job {
+            Job::Batches(index) => {
+                batches_only(self.backend, &self.dir.join(&self.batch_files[index]), deep, &mut report)
+            }
+            Job::Snapshot(index) => {
+                let (end, name) = &self.snapshots[index];
+                side_files::snapshot(self.backend, &self.dir.join(name), Offset::new(*end), &mut report)
+            }
+            Job::Segment(index) => {
+                let summary = self.segment(index, &self.path(index), deep).check(&mut report, progress);
+                let state = &mut *self.state.lock();
+                state.waiting.insert(index, report.readable(summary));
+                while let Some(summary) = state.waiting.remove(&state.joined) {
+                    self.join(state, summary, &mut report);
+                    state.joined += 1;
+                }
+                Ok(())
+            }
+        };
+        report.readable(result);
+        report
+    }
+
+    /// Checks only the segment at `base`, and those of its indexes that exist.
+    pub(super) fn run_one(&self, base: i64, deep: bool, progress: &dyn Fn(u64)) -> Result<Report> {
+        let mut report = Report::default();
+        let Some(index) = self.segments.iter().position(|segment| segment.0 == base) else {
+            report.add(self.missing_log(base));
+            return Ok(report);
+        };
+        let path = self.path(index);
+        let summary = Segment { needs_indexes: false, ..self.segment(index, &path, deep) }
+            .check(&mut report, progress)?;
+        let mut earlier = Transactions::default();
+        earlier.interrupt(base);
+        earlier.extend(
+            summary.transactions,
+            base,
+            &path.with_extension(FileKind::TxnIndex.extension()),
+            self.log_start,
+            &mut report,
+        );
+        Ok(report)
+    }
+
+    fn segment<'s>(&'s self, index: usize, path: &'s Path, deep: bool) -> Segment<'s> {
+        let (base, next_base) = (self.segments[index].0, self.base(index + 1));
+        let flushed = self.checkpoints.clean_shutdown
+            || (next_base.is_some() && next_base <= self.checkpoint(RECOVERY_POINTS));
+        Segment {
+            backend: self.backend,
+            path,
+            base,
+            next_base,
+            log_start: self.log_start,
+            epochs: self.epochs.as_deref(),
+            flushed,
+            needs_indexes: !self.renamed.contains(&base),
+            deep,
+        }
+    }
+
+    /// Runs the checks that relate the next segment in offset order to the others.
+    fn join(&self, state: &mut State, summary: Option<Summary>, report: &mut Report) {
+        let (base, path) = (self.segments[state.joined].0, self.path(state.joined));
+        let next_base = self.base(state.joined + 1);
+        let until = next_base.unwrap_or(i64::MAX);
+        let Some(mut summary) = summary else { return state.transactions.interrupt(until) };
+        let index = path.with_extension(FileKind::TxnIndex.extension());
+        state.transactions.extend(
+            std::mem::take(&mut summary.transactions),
+            base,
+            &index,
+            self.log_start,
+            report,
+        );
+        if let Some(finding) =
+            summary.epoch_mismatch.take().filter(|finding| finding.line != state.last_epoch_line)
+        {
+            state.last_epoch_line = finding.line;
+            report.add(finding);
+        }
+        // Compaction leaves many gaps, and updates its checkpoint only after it has replaced the segments.
+        let explained_to = self.checkpoint(CLEANER_OFFSETS).unwrap_or(0).max(self.log_start);
+        let compacted = summary.gaps > 1 || self.renamed.range(base..until).next().is_some();
+        let gap = |offsets: Range<i64>, bytes, lost: bool| {
+            let message = if lost {
+                "the file ends early: other files refer to the missing offsets"
+            } else {
+                "offsets are missing, which is expected only after compaction or a repair"
+            };
+            (lost || (!compacted && offsets.end > explained_to)).then(|| {
+                Finding::new(Problem::OffsetGap, &path, message).at(bytes).covering(offsets).error_if(lost)
+            })
+        };
+        let inner = summary.first_gap.clone().and_then(|(offsets, bytes)| gap(offsets, bytes, false));
+        let orphaned = self.report_orphans(summary.end.min(until)..until, report);
+        let last = match next_base {
+            _ if summary.open_ended => None,
+            None => self
+                .check_end(&summary, report)
+                .and_then(|end| gap(summary.end..end, summary.tail.clone(), true)),
+            Some(next) if summary.end < next => {
+                gap(summary.end..next, summary.tail.clone(), summary.index_overruns && next > explained_to)
+            }
+            Some(_) => None,
+        };
+        if orphaned || summary.open_ended || last.is_some() || (summary.end < until && until > explained_to) {
+            state.transactions.interrupt(until);
+        } else if summary.end < until {
+            state.transactions.dense_from = until;
+        }
+        inner.into_iter().chain(last.filter(|_| !orphaned)).for_each(|finding| report.add(finding));
+    }
+
+    fn missing_log(&self, base: i64) -> Finding {
+        let path = self.dir.join(file_name(Offset::new(base), FileKind::Log, Suffix::None));
+        Finding::new(Problem::MissingLog, &path, "the segment has an index but no .log file")
+    }
+
+    /// Reports the missing segments in `gap` and returns whether there are any.
+    fn report_orphans(&self, gap: Range<i64>, report: &mut Report) -> bool {
+        let mut bases = self.orphans.range(gap.clone()).copied().peekable();
+        let any = bases.peek().is_some();
+        while let Some(base) = bases.next() {
+            let end = bases.peek().copied().unwrap_or(if gap.end == i64::MAX { base } else { gap.end });
+            report.add(self.missing_log(base).covering(base..end));
+        }
+        any
+    }
+
+    /// Reports the files that refer to offsets after the log end. Returns the former log end if several agree that it was later.
+    fn check_end(&self, summary: &Summary, report: &mut Report) -> Option<i64> {
+        let (end, clean) = (summary.end, self.checkpoints.clean_shutdown);
+        let mut later = Vec::new();
+        for (offset, name) in self.snapshots.iter().filter(|(offset, _)| *offset > end) {
+            let message = format!("the snapshot is for offset {offset}, but the log ends at {end}");
+            report.add(Finding::new(Problem::SnapshotOffset, &self.dir.join(name), message));
+            later.push(*offset);
+        }
+        for (line, entry) in (FIRST_ENTRY_LINE..)
+            .zip(self.epochs.iter().flatten())
+            .filter(|(_, entry)| entry.start_offset.get() > end)
+        {
+            let message = format!(
+                "epoch {} starts at offset {}, but the log ends at {end}",
+                entry.epoch, entry.start_offset
+            );
+            report.add(
+                Finding::new(Problem::EpochMismatch, &self.dir.join(LEADER_EPOCHS), message)
+                    .on_line(line)
+                    .error_if(clean),
+            );
+        }
+        for name in CHECKPOINTS {
+            let Some((key, offset)) = self.key.as_ref().zip(self.checkpoint(name)) else { continue };
+            if !(0..=end).contains(&offset) {
+                let message =
+                    format!("expected an offset of {key} from 0 to the log end {end}, found {offset}");
+                let finding =
+                    Finding::new(Problem::CheckpointOffset, &self.checkpoints.dir.join(name), message)
+                        .covering(end..offset);
+                let line = self.checkpoints.line(self.backend, name, key);
+                // The other two can be ahead of the flushed data after a power failure.
+                report.add(
+                    Finding { line, ..finding }
+                        .error_if(clean || [RECOVERY_POINTS, LOG_STARTS].contains(&name)),
+                );
+                later.extend((offset > end).then_some(offset));
+            }
+        }
+        later.iter().copied().min().filter(|_| later.len() + usize::from(summary.index_overruns) > 1)
+    }
+}

@@ -1,0 +1,132 @@
+//! Checks of the files that can be judged without the log.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use kseg_format::checkpoint_files::{CLEANER_OFFSETS, HIGH_WATERMARKS, LOG_STARTS, RECOVERY_POINTS};
+use kseg_format::{
+    CheckpointError, CleanShutdown, EpochEntry, Offset, SmallFileError, SnapshotEntry, TopicPartition,
+    decode_snapshot, parse_epochs, parse_offsets,
+};
+use kseg_io_backends::Backend;
+
+use super::problem::Problem;
+use super::report::{Finding, Report};
+use super::window::{Result, Window, field};
+
+pub(super) const CHECKPOINTS: [&str; 4] = [RECOVERY_POINTS, LOG_STARTS, HIGH_WATERMARKS, CLEANER_OFFSETS];
+/// The line of the first entry in a checkpoint file.
+pub(super) const FIRST_ENTRY_LINE: usize = 3;
+/// The size limit for text files.
+const TEXT_MAX: u64 = 16 * 1024 * 1024;
+/// Larger snapshots are checksummed without decoding their entries.
+const SNAPSHOT_DECODE_MAX: u64 = 256 * 1024;
+
+fn read(backend: &dyn Backend, path: &Path, report: &mut Report) -> Option<Vec<u8>> {
+    report.readable(backend.names().read(path, TEXT_MAX))?
+}
+
+fn invalid(path: &Path, line: usize, expected: &str, found: &str) -> Finding {
+    Finding::new(Problem::Content, path, format!("expected {expected}, found {found}")).on_line(line)
+}
+
+/// Parses a checkpoint file. Returns `None` if it is absent or invalid.
+pub(super) fn checkpoint<T>(
+    backend: &dyn Backend,
+    path: &Path,
+    parse: fn(&[u8]) -> std::result::Result<T, CheckpointError>,
+    report: &mut Report,
+) -> Option<T> {
+    parse(&read(backend, path, report)?)
+        .map_err(|error| report.add(invalid(path, error.line(), error.expected(), error.found())))
+        .ok()
+}
+
+/// Parses a metadata file. Returns `None` if it is absent or invalid.
+pub(super) fn metadata<T>(
+    backend: &dyn Backend,
+    path: &Path,
+    parse: fn(&[u8]) -> std::result::Result<T, SmallFileError>,
+    report: &mut Report,
+) -> Option<T> {
+    parse(&read(backend, path, report)?)
+        .map_err(|error| report.add(invalid(path, error.line, error.expected, &error.found)))
+        .ok()
+}
+
+/// Returns the leader epochs, which are empty if the file is absent, or `None` if it is invalid.
+pub(super) fn epochs(backend: &dyn Backend, path: &Path, report: &mut Report) -> Option<Vec<EpochEntry>> {
+    let errors = report.errors;
+    let entries = checkpoint(backend, path, parse_epochs, report).unwrap_or_default();
+    let mut before = (-1, 0);
+    for (line, entry) in (FIRST_ENTRY_LINE..).zip(&entries) {
+        let (epoch, start) = (entry.epoch.get(), entry.start_offset.get());
+        if epoch <= before.0 || start < before.1 {
+            let message = format!(
+                "expected an epoch above {} from offset {} or later, found epoch {epoch} from offset {start}",
+                before.0, before.1
+            );
+            report.add(Finding::new(Problem::EpochOrder, path, message).on_line(line));
+        }
+        before = (epoch, start);
+    }
+    (report.errors == errors).then_some(entries)
+}
+
+/// Checks a producer snapshot that is named after offset `end`.
+pub(super) fn snapshot(backend: &dyn Backend, path: &Path, end: Offset, report: &mut Report) -> Result<()> {
+    let mut file = Window::open(backend, path)?;
+    let size = file.size;
+    let corrupt = |message: String| Finding::new(Problem::Snapshot, path, message).at(0..size);
+    if size > SNAPSHOT_DECODE_MAX {
+        let (header, mut crc) = (field::<6>(file.bytes(0, 6)?, 0), 0);
+        file.stream(6..size, |piece| crc = crc32c::crc32c_append(crc, piece))?;
+        if header[..2] != [0, 1] || header[2..] != crc.to_be_bytes() {
+            report.add(corrupt("the producer snapshot has a wrong version or checksum".to_owned()));
+        }
+        return Ok(());
+    }
+    let producers = decode_snapshot(file.bytes(0, size as usize)?)
+        .map_err(|error| report.add(corrupt(error.to_string())));
+    for (index, producer) in producers.iter().flatten().enumerate() {
+        let newest = producer.last_batch.map(|batch| batch.last_offset).max(producer.transaction_start);
+        if let Some(offset) = newest.filter(|offset| *offset >= end) {
+            let message =
+                format!("expected offsets of producer {} below {end}, found {offset}", producer.producer_id);
+            let bytes = SnapshotEntry::position(index) as u64..SnapshotEntry::position(index + 1) as u64;
+            report.add(Finding::new(Problem::SnapshotOffset, path, message).at(bytes));
+        }
+    }
+    Ok(())
+}
+
+/// The offset checkpoints of a data directory. They are read before the logs, which a writer only extends.
+pub(super) struct Checkpoints {
+    pub(super) dir: PathBuf,
+    pub(super) clean_shutdown: bool,
+    files: BTreeMap<&'static str, BTreeMap<TopicPartition, Offset>>,
+}
+
+impl Checkpoints {
+    pub(super) fn read(backend: &dyn Backend, dir: &Path, report: &mut Report) -> Self {
+        let files = CHECKPOINTS.map(|name| {
+            (name, checkpoint(backend, &dir.join(name), parse_offsets, report).unwrap_or_default())
+        });
+        let clean_shutdown = matches!(backend.names().stat(&dir.join(CleanShutdown::FILE_NAME)), Ok(Some(_)));
+        Self { dir: dir.to_owned(), clean_shutdown, files: files.into() }
+    }
+
+    pub(super) fn get(&self, name: &str, partition: &TopicPartition) -> Option<i64> {
+        Some(self.files.get(name)?.get(partition)?.get())
+    }
+
+    /// Returns the line of a partition's entry.
+    pub(super) fn line(&self, backend: &dyn Backend, name: &str, partition: &TopicPartition) -> Option<u64> {
+        let bytes = backend.names().read(&self.dir.join(name), TEXT_MAX).ok()??;
+        let prefix = format!("{} {} ", partition.topic, partition.partition);
+        Some(
+            bytes.split(|byte| *byte == b'\n').position(|line| line.starts_with(prefix.as_bytes()))? as u64
+                + 1,
+        )
+    }
+}

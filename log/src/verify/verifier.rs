@@ -1,0 +1,276 @@
+//! The entry points and the scheduling of parallel work.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::{fmt, io};
+
+use kseg_format::checkpoint_files::LEADER_EPOCHS;
+use kseg_format::{CleanShutdown, MetaProperties, PartitionMetadata, parse_offsets};
+use kseg_io_backends::{Backend, IoError, Kind};
+use kseg_segment::{FileKind, Suffix, parse_file_name};
+
+use super::partition::Partition;
+use super::problem::Problem;
+use super::report::{FINDINGS_MAX, Finding, Report};
+use super::segment::batches_only;
+use super::side_files::{self, CHECKPOINTS, Checkpoints};
+use crate::sync::{AtomicU64, AtomicUsize, Ordering, for_each};
+use crate::topic_name::{DirKind, REMOTE_LOG_INDEX_CACHE, parse_dir_name};
+
+/// The thread limit, which bounds memory and open files.
+const THREADS_MAX: usize = 32;
+/// Partitions are listed and verified in groups of about this many files.
+const GROUP_JOBS: usize = 4096;
+
+/// A read-only check of a file, a partition or a data directory.
+#[derive(Clone, Copy)]
+pub struct Verifier<'a> {
+    backend: &'a dyn Backend,
+    deep: bool,
+    threads: usize,
+    progress: Option<&'a (dyn Fn(u64, u64) + Sync)>,
+}
+
+impl<'a> Verifier<'a> {
+    /// Creates a verifier that uses one thread and does not decode records.
+    pub fn new(backend: &'a dyn Backend) -> Self {
+        Self { backend, deep: false, threads: 1, progress: None }
+    }
+
+    /// Sets whether records are decompressed and decoded. Each thread then holds a whole batch in memory.
+    #[must_use]
+    pub fn deep(self, deep: bool) -> Self {
+        Self { deep, ..self }
+    }
+
+    /// Sets the number of segments that are checked concurrently, from 1 to 32.
+    #[must_use]
+    pub fn threads(self, threads: usize) -> Self {
+        Self { threads: threads.clamp(1, THREADS_MAX), ..self }
+    }
+
+    /// Sets a callback that receives the bytes checked so far and the total.
+    #[must_use]
+    pub fn progress(self, progress: &'a (dyn Fn(u64, u64) + Sync)) -> Self {
+        Self { progress: Some(progress), ..self }
+    }
+
+    /// Verifies one file. A `.log` file or index is verified with the other files of its segment.
+    ///
+    /// Fails if the file cannot be read or its name is not one that a data directory contains.
+    pub fn file(&self, path: &Path) -> Result<Report, IoError> {
+        let backend = self.backend;
+        let refuse =
+            |reason| IoError::new("verify", path, io::Error::new(io::ErrorKind::InvalidInput, reason));
+        let stat = backend
+            .names()
+            .stat(path)?
+            .ok_or_else(|| IoError::new("open", path, io::ErrorKind::NotFound.into()))?;
+        if stat.kind != Kind::File {
+            return Err(refuse("not a regular file"));
+        }
+        let name = &*path.file_name().unwrap_or_default().to_string_lossy();
+        let mut report = Report::default();
+        match (parse_file_name(name), name) {
+            (Some(file), _) if file.kind == FileKind::Snapshot => {
+                side_files::snapshot(backend, path, file.offset, &mut report)?
+            }
+            (Some(file), _) if file.suffix == Suffix::None => {
+                let dir = parent(path);
+                let size = backend.names().stat(&path.with_extension("log"))?.map_or(0, |stat| stat.len);
+                let checkpoints = Checkpoints::read(backend, &parent(&dir), &mut Report::default());
+                let partition = Partition::list(backend, &dir, &checkpoints)?;
+                report = partition.run_one(file.offset.get(), self.deep, &self.counter(size))?;
+                if !report.findings.is_empty() && partition.has_changed() {
+                    let again = Partition::list(backend, &dir, &checkpoints)?.run_one(
+                        file.offset.get(),
+                        self.deep,
+                        &|_| {},
+                    )?;
+                    report.keep_repeated(&again);
+                }
+            }
+            (_, LEADER_EPOCHS) => _ = side_files::epochs(backend, path, &mut report),
+            (_, PartitionMetadata::FILE_NAME) => {
+                _ = side_files::metadata(backend, path, PartitionMetadata::parse, &mut report)
+            }
+            (_, MetaProperties::FILE_NAME) => {
+                _ = side_files::metadata(backend, path, MetaProperties::parse, &mut report)
+            }
+            // A broker accepts any content in this file.
+            (_, CleanShutdown::FILE_NAME) => {}
+            _ if CHECKPOINTS.contains(&name) => {
+                _ = side_files::checkpoint(backend, path, parse_offsets, &mut report)
+            }
+            _ if name.split('.').skip(1).any(|part| matches!(part, "log" | "checkpoint")) => {
+                batches_only(backend, path, self.deep, &mut report)?
+            }
+            _ => return Err(refuse("not a segment, index, snapshot, checkpoint or metadata file")),
+        }
+        Ok(report.sorted())
+    }
+
+    /// Verifies a partition folder and its entries in the checkpoints of the parent directory.
+    ///
+    /// Fails only if the folder cannot be listed. Other I/O errors are findings.
+    pub fn partition(&self, dir: &Path) -> Result<Report, IoError> {
+        self.backend.names().list(dir)?;
+        let checkpoints = Checkpoints::read(self.backend, &parent(dir), &mut Report::default());
+        Ok(self.partitions(&[dir.to_owned()], &checkpoints, Report::default()))
+    }
+
+    /// Verifies a data directory, except for the `-delete` and `-stray` folders, which a broker does not serve.
+    ///
+    /// Fails only if the directory cannot be listed. Other I/O errors are findings.
+    pub fn directory(&self, dir: &Path) -> Result<Report, IoError> {
+        let entries = self.backend.names().list(dir)?;
+        let mut report = Report::default();
+        let checkpoints = Checkpoints::read(self.backend, dir, &mut report);
+        let broker = side_files::metadata(
+            self.backend,
+            &dir.join(MetaProperties::FILE_NAME),
+            MetaProperties::parse,
+            &mut report,
+        );
+        let mut folders = Vec::new();
+        for entry in entries {
+            let (name, path) = (entry.name.to_string_lossy(), dir.join(&entry.name));
+            if entry.kind == Kind::File && name.ends_with(".checkpoint") {
+                let result = batches_only(self.backend, &path, self.deep, &mut report);
+                report.readable(result);
+            } else if entry.kind == Kind::Dir && name != REMOTE_LOG_INDEX_CACHE {
+                match parse_dir_name(&name) {
+                    Ok((_, DirKind::Current | DirKind::Future)) => folders.push(path),
+                    Ok(_) => {}
+                    Err(_) => {
+                        let message = "the folder is not named TOPIC-PARTITION, so a broker does not start; move it elsewhere";
+                        report
+                            .add(Finding::new(Problem::FileName, &path, message).error_if(broker.is_some()));
+                    }
+                }
+            }
+        }
+        folders.sort();
+        Ok(self.partitions(&folders, &checkpoints, report))
+    }
+
+    /// Returns a function that adds to the number of checked bytes.
+    fn counter(&self, total: u64) -> impl Fn(u64) + Sync {
+        let done = AtomicU64::new(0);
+        move |bytes| {
+            if let Some(progress) = self.progress {
+                progress((done.fetch_add(bytes, Ordering::Relaxed) + bytes).min(total), total);
+            }
+        }
+    }
+
+    fn partitions(&self, folders: &[PathBuf], checkpoints: &Checkpoints, mut report: Report) -> Report {
+        self.check_topic_ids(folders, &mut report);
+        let files = self
+            .progress
+            .iter()
+            .flat_map(|_| folders)
+            .flat_map(|dir| self.backend.names().list(dir).unwrap_or_default());
+        let progress = self.counter(
+            files.filter(|file| file.name.as_encoded_bytes().ends_with(b".log")).map(|file| file.len).sum(),
+        );
+        let mut folders = folders.iter();
+        while folders.len() > 0 {
+            let (mut group, mut jobs) = (Vec::new(), 0);
+            while jobs < GROUP_JOBS
+                && let Some(dir) = folders.next()
+            {
+                let partition = report.readable(Partition::list(self.backend, dir, checkpoints));
+                jobs += 1 + partition.iter().flat_map(Partition::jobs).count();
+                group.extend(partition);
+            }
+            self.run(&group, &progress);
+            for partition in group {
+                let first = partition.take_report();
+                let changed = first.errors + first.warnings > 0 && partition.has_changed();
+                report.merge(if changed {
+                    self.confirm(partition.dir, &checkpoints.dir, &first)
+                } else {
+                    first
+                });
+            }
+        }
+        report.sorted()
+    }
+
+    fn run(&self, group: &[Partition<'_>], progress: &(dyn Fn(u64) + Sync)) {
+        let jobs: Vec<_> =
+            group.iter().flat_map(|partition| partition.jobs().map(move |job| (partition, job))).collect();
+        let findings = AtomicUsize::new(0);
+        for_each(self.threads, &jobs, |(partition, job)| {
+            let mut report = partition.run(*job, self.deep, progress);
+            report.truncate(
+                FINDINGS_MAX.saturating_sub(findings.fetch_add(report.findings.len(), Ordering::Relaxed)),
+            );
+            partition.add(report);
+        });
+    }
+
+    /// Verifies a partition again after a writer changed it, and keeps the findings of both runs.
+    fn confirm(&self, dir: &Path, parent: &Path, first: &Report) -> Report {
+        let checkpoints = Checkpoints::read(self.backend, parent, &mut Report::default());
+        let mut report = Report::default();
+        if let Some(partition) = report.readable(Partition::list(self.backend, dir, &checkpoints)) {
+            self.run(std::slice::from_ref(&partition), &|_| {});
+            report = partition.take_report();
+            report.keep_repeated(first);
+        }
+        report
+    }
+
+    /// Checks each `partition.metadata`, and reports the topic ids that are not the majority in their topic.
+    fn check_topic_ids(&self, folders: &[PathBuf], report: &mut Report) {
+        let mut topics = BTreeMap::<_, BTreeMap<_, Vec<_>>>::new();
+        for dir in folders {
+            let metadata = side_files::metadata(
+                self.backend,
+                &dir.join(PartitionMetadata::FILE_NAME),
+                PartitionMetadata::parse,
+                report,
+            );
+            let name = dir.file_name().and_then(|name| parse_dir_name(name.to_str()?).ok());
+            if let Some((metadata, (key, _))) = metadata.zip(name) {
+                topics
+                    .entry(key.topic)
+                    .or_default()
+                    .entry(metadata.topic_id.to_string())
+                    .or_default()
+                    .push(dir);
+            }
+        }
+        for ids in topics.values() {
+            let total: usize = ids.values().map(Vec::len).sum();
+            for (id, dirs) in ids.iter().filter(|(_, dirs)| dirs.len() * 2 <= total) {
+                for dir in dirs {
+                    let message = format!("topic id {id} differs from that of other partitions of the topic");
+                    report.add(
+                        Finding::new(Problem::TopicId, &dir.join(PartitionMetadata::FILE_NAME), message)
+                            .on_line(2),
+                    );
+                }
+            }
+        }
+    }
+}
+
+fn parent(path: &Path) -> PathBuf {
+    match path.file_name().and(path.parent()) {
+        Some(parent) if parent.as_os_str().is_empty() => ".".into(),
+        Some(parent) => parent.into(),
+        None => path.join(".."),
+    }
+}
+
+impl fmt::Debug for Verifier<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Verifier")
+            .field("deep", &self.deep)
+            .field("threads", &self.threads)
+            .finish_non_exhaustive()
+    }
+}
