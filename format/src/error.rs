@@ -25,6 +25,8 @@ pub enum Place {
     Control(usize),
     /// A byte position in a metadata record's value.
     Value(usize),
+    /// A byte position in the key of a data record.
+    Key(usize),
 }
 
 impl fmt::Display for Place {
@@ -34,6 +36,7 @@ impl fmt::Display for Place {
             Place::Payload(at) => write!(f, "byte {at} of the compressed payload"),
             Place::Records(at) => write!(f, "byte {at} of the decompressed records"),
             Place::Control(at) => write!(f, "byte {at} of the control record"),
+            Place::Key(at) => write!(f, "byte {at} of the record key"),
             Place::Value(at) => write!(f, "byte {at} of the record value"),
         }
     }

@@ -26,7 +26,7 @@
 //! `SnapshotFooterRecord.json`, `KRaftVersionRecord.json`, `VotersRecord.json`.
 
 mod metadata;
-mod wire;
+pub(crate) mod wire;
 
 use bytes::BytesMut;
 

@@ -7,6 +7,7 @@
 //! - [`Batches`] iterates over a buffer, and [`frame`] finds batch boundaries in a file.
 //! - [`RecordBatchBuilder`] builds new batches.
 //! - [`assign_offsets`] validates a client's records and assigns offsets, as a partition leader does.
+//! - [`internal_topics`] decodes committed offsets, transaction state and cluster metadata.
 //!
 //! The crate also encodes and decodes producer snapshots, transaction indexes, checkpoints,
 //! `partition.metadata` and `meta.properties`.
@@ -60,6 +61,7 @@ mod crc;
 mod error;
 mod filter;
 mod framing;
+pub mod internal_topics;
 pub mod kraft;
 pub mod legacy;
 mod metadata_files;

@@ -5,6 +5,7 @@
 
 use super::wire::Reader;
 use crate::error::{DecodeError, Expected, Found};
+use crate::internal_topics::InternalTopic;
 use crate::metadata_files::Uuid;
 
 const FRAME_VERSION: u32 = 1;
@@ -84,7 +85,7 @@ impl MetadataRecord {
         reader.unsigned_in("metadata frame version", FRAME_VERSION, FRAME_VERSION)?;
         let at_type = reader.clone();
         let record_type = reader.unsigned("metadata record type")?;
-        let latest = latest_version(record_type).ok_or_else(|| {
+        let latest = InternalTopic::ClusterMetadata.latest_version(record_type).ok_or_else(|| {
             let expected = Expected::Words("a type defined by Kafka 4.3");
             at_type.invalid("metadata record type", expected, Found::Value(record_type.into()))
         })?;
@@ -117,20 +118,6 @@ fn config_record(reader: &mut Reader<'_>) -> Result<MetadataRecord, DecodeError>
         BROKER_RESOURCE => MetadataRecord::BrokerConfig { broker: name, key, value },
         _ => MetadataRecord::Other,
     })
-}
-
-/// Returns the latest version of a record type, as listed by Kafka 4.3's `MetadataRecordType`.
-fn latest_version(record_type: u32) -> Option<u32> {
-    match record_type {
-        // RegisterBroker
-        0 => Some(4),
-        // Partition, PartitionChange
-        3 | 5 => Some(2),
-        // BrokerRegistrationChange
-        17 => Some(3),
-        1 | 2 | 4 | 7..=12 | 14 | 15 | 18..=28 => Some(0),
-        _ => None,
-    }
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@ use crate::varint::{self, VarintFault};
 
 /// A sequential message decoder.
 #[derive(Clone)]
-pub(super) struct Reader<'a> {
+pub(crate) struct Reader<'a> {
     rest: &'a [u8],
     total: usize,
     place: fn(usize) -> Place,
@@ -19,12 +19,26 @@ impl<'a> Reader<'a> {
     }
 
     /// Creates a reader for the value of a data record.
-    pub(super) fn for_value(bytes: &'a [u8]) -> Reader<'a> {
+    pub(crate) fn for_value(bytes: &'a [u8]) -> Reader<'a> {
         Reader { place: Place::Value, ..Reader::new(bytes) }
     }
 
+    /// Creates a reader for the key of a data record.
+    pub(crate) fn for_key(bytes: &'a [u8]) -> Reader<'a> {
+        Reader { place: Place::Key, ..Reader::new(bytes) }
+    }
+
+    pub(crate) fn remaining(&self) -> usize {
+        self.rest.len()
+    }
+
+    pub(crate) fn bytes(&mut self, field: &'static str, len: usize) -> Result<&'a [u8], DecodeError> {
+        let found = Found::Bytes(self.rest.len() as u64);
+        self.rest.split_off(..len).ok_or_else(|| self.invalid(field, Expected::Bytes(len as u64), found))
+    }
+
     /// Checks that no bytes are left.
-    pub(super) fn finish(self) -> Result<(), DecodeError> {
+    pub(crate) fn finish(self) -> Result<(), DecodeError> {
         match self.rest.len() as u64 {
             0 => Ok(()),
             left => Err(self.invalid("trailing data", Expected::Bytes(0), Found::Bytes(left))),
@@ -32,7 +46,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads an unsigned varint that must be in `min..=max`.
-    pub(super) fn unsigned_in(
+    pub(crate) fn unsigned_in(
         &mut self,
         field: &'static str,
         min: u32,
@@ -51,11 +65,11 @@ impl<'a> Reader<'a> {
         Err(start.invalid(field, expected, Found::Value(value.into())))
     }
 
-    pub(super) fn invalid(&self, field: &'static str, expected: Expected, found: Found) -> DecodeError {
+    pub(crate) fn invalid(&self, field: &'static str, expected: Expected, found: Found) -> DecodeError {
         DecodeError::invalid(field, (self.place)(self.total - self.rest.len()), expected, found)
     }
 
-    pub(super) fn take<const N: usize>(&mut self, field: &'static str) -> Result<[u8; N], DecodeError> {
+    pub(crate) fn take<const N: usize>(&mut self, field: &'static str) -> Result<[u8; N], DecodeError> {
         match self.rest.split_first_chunk::<N>() {
             Some((bytes, rest)) => {
                 self.rest = rest;
@@ -68,19 +82,19 @@ impl<'a> Reader<'a> {
         }
     }
 
-    pub(super) fn i16(&mut self, field: &'static str) -> Result<i16, DecodeError> {
+    pub(crate) fn i16(&mut self, field: &'static str) -> Result<i16, DecodeError> {
         self.take(field).map(i16::from_be_bytes)
     }
 
-    fn i32(&mut self, field: &'static str) -> Result<i32, DecodeError> {
+    pub(crate) fn i32(&mut self, field: &'static str) -> Result<i32, DecodeError> {
         self.take(field).map(i32::from_be_bytes)
     }
 
-    pub(super) fn i64(&mut self, field: &'static str) -> Result<i64, DecodeError> {
+    pub(crate) fn i64(&mut self, field: &'static str) -> Result<i64, DecodeError> {
         self.take(field).map(i64::from_be_bytes)
     }
 
-    pub(super) fn unsigned(&mut self, field: &'static str) -> Result<u32, DecodeError> {
+    pub(crate) fn unsigned(&mut self, field: &'static str) -> Result<u32, DecodeError> {
         varint::take_u32(&mut self.rest).map_err(|fault| {
             let found = match fault {
                 VarintFault::End => Found::Bytes(self.rest.len() as u64),

@@ -15,6 +15,7 @@ mod fuzzed;
 #[cfg(all(feature = "gzip", feature = "snappy", feature = "lz4", feature = "zstd"))]
 mod golden;
 mod header;
+mod internal_topics;
 mod legacy;
 mod owned;
 mod properties;
