@@ -1,52 +1,70 @@
 //! `kseg cat`: prints a partition's records, one per line.
 
-use std::io::{self, Write};
-use std::os::fd::AsFd;
+mod filter;
+mod output;
+mod select;
+mod source;
+mod transactions;
+
+use std::ops::ControlFlow::{Break, Continue};
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::time::{Duration, Instant};
 
-use clap::Args;
-use kseg_format::{Batch, Offset, Record, Timestamp};
-use kseg_log::{LogReader, ReadEvent, ReadWarning};
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use rustix::io::Errno;
+use clap::{Args, ValueEnum};
+use kseg_format::{Offset, Timestamp};
+use kseg_log::{DirKind, ReadWarning};
 
 use crate::error::{Error, Result};
-use crate::json::Line;
-use crate::read::{DECOMPRESSED_MAX, open_log};
-use crate::stderr::errln;
+use crate::read::open_log;
+use crate::target::{Partition, Target};
 use crate::time;
+use filter::Filter;
+use output::{Output, pause};
+use select::{Selection, Status};
+use transactions::Transaction;
 
-/// Prints the record values of a partition, one per line.
+/// Prints the record values of a partition, segment file or data directory, one per line.
 ///
 /// Safe while a broker or kseg append writes to the partition: it writes nothing, maps nothing and takes no lock. An
 /// incomplete batch at the end of the log is not printed. A damaged batch is an error that names the file, position and
-/// offset. Transaction markers are not shown; records of aborted transactions are.
+/// offset. Transaction markers are not shown; records of aborted transactions are, unless you pass --isolation read_committed.
+///
+/// A data directory is printed one partition at a time, and each line starts with the partition. Start and end positions
+/// apply to each partition, and --count applies to the total.
 ///
 /// Missing offsets, truncation and a recreated topic are reported on standard error, and reading continues. The exit code
 /// is 1 if a segment is known to be lost or if retention deleted records before they were read. Gaps left by compaction
 /// are not errors. --follow fails if it finds the partition deleted.
 ///
 /// --offsets, --timestamps, --headers and --key add tab-separated fields before the value, in that order. A
-/// null key or value prints as empty; use --json to distinguish the two.
+/// null key or value prints as empty; use --json to distinguish the two. Control characters are escaped only on a terminal.
 ///
 /// Exit codes: 0 success (including a closed output pipe), 1 some data could not be read, 2 usage error.
 #[derive(Debug, Args)]
 #[command(after_long_help = EXAMPLES)]
 pub(crate) struct CatArgs {
-    /// The partition's folder, such as data/topic-0
-    dir: PathBuf,
-    /// Start position: an offset, earliest or latest
+    /// A partition folder such as data/topic-0, a .log file or a data directory
+    path: PathBuf,
+    /// Start position: an offset, earliest, latest, or -N for the last N records that the other options select
     #[arg(long, short, default_value = "earliest", value_name = "OFFSET", allow_negative_numbers = true)]
     offset: StartPosition,
     /// Start at the first record at or after this time: milliseconds since the Unix epoch, or RFC 3339
-    #[arg(long, value_name = "TIME", value_parser = parse_time, conflicts_with = "offset", allow_negative_numbers = true)]
+    #[arg(long, value_name = "TIME", value_parser = time::parse_arg, conflicts_with = "offset", allow_negative_numbers = true)]
     time: Option<Timestamp>,
+    /// Stop before this offset
+    #[arg(long, value_name = "OFFSET", value_parser = clap::value_parser!(i64).range(0..))]
+    end_offset: Option<i64>,
+    /// Stop before the first record at or after this time
+    #[arg(long, value_name = "TIME", value_parser = time::parse_arg, allow_negative_numbers = true)]
+    end_time: Option<Timestamp>,
+    /// Which transactional records to print
+    #[arg(long, value_enum, ignore_case = true, value_name = "LEVEL", default_value_t = Isolation::ReadUncommitted)]
+    isolation: Isolation,
     /// Stop after this many records
     #[arg(long, short, value_name = "N")]
     count: Option<u64>,
-    /// Wait for new records at the end of the log
+    /// Wait for new records at the end of the log; requires a partition folder
     #[arg(long, short)]
     follow: bool,
     /// Print keys
@@ -64,12 +82,17 @@ pub(crate) struct CatArgs {
     /// Print each record as a JSON line with all fields
     #[arg(long)]
     json: bool,
+    #[command(flatten)]
+    filter: Filter,
 }
 
 const EXAMPLES: &str = "\
 Examples:
   kseg cat data/words-0 --offset 1000 --count 10
   kseg cat data/words-0 --time 2024-10-05T02:00:00Z --timestamps
+  kseg cat data/orders-0 -o -10 --isolation read_committed
+  kseg cat data/orders-0 --time 2024-10-05 --end-time 2024-10-06 --value-contains refund
+  kseg cat data --key-equals customer-42 --offsets
   kseg cat data/words-0 --offset latest --follow --json";
 
 /// The minimum polling interval of `--follow`.
@@ -78,12 +101,15 @@ const FOLLOW_PAUSE: Duration = Duration::from_millis(50);
 /// The number of polls without progress after which `--follow` checks whether damage is blocking it.
 const POLLS_BEFORE_TAIL_CHECK: u64 = 20;
 
-/// A batch to print, with its location for error messages.
-struct LocatedBatch<'a> {
-    batch: Batch<'a>,
-    from: Offset,
-    path: &'a Path,
-    position: u64,
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+#[value(rename_all = "snake_case")]
+enum Isolation {
+    /// All records
+    #[value(alias = "read-uncommitted")]
+    ReadUncommitted,
+    /// Skip aborted records and stop at the first open transaction, or wait for it with --follow
+    #[value(alias = "read-committed")]
+    ReadCommitted,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -91,6 +117,7 @@ enum StartPosition {
     Earliest,
     Latest,
     At(Offset),
+    Last(u64),
 }
 
 impl FromStr for StartPosition {
@@ -100,81 +127,114 @@ impl FromStr for StartPosition {
         match text {
             "earliest" | "beginning" => Ok(StartPosition::Earliest),
             "latest" | "end" => Ok(StartPosition::Latest),
-            number => match number.parse() {
+            number => match number.parse::<i64>() {
                 Ok(offset) if offset >= 0 => Ok(StartPosition::At(Offset::new(offset))),
-                _ => Err("expected an offset of 0 or more, earliest or latest".to_owned()),
+                Ok(count) => Ok(StartPosition::Last(count.unsigned_abs())),
+                Err(_) => Err("expected an offset, -N for the last N records, earliest or latest".to_owned()),
             },
         }
     }
 }
 
-fn parse_time(text: &str) -> Result<Timestamp, String> {
-    let expected = "expected milliseconds since 1970, or a time such as 2024-10-05T02:00:00Z";
-    time::parse(text).map(Timestamp::new).ok_or_else(|| expected.to_owned())
-}
-
 /// Runs the command.
 pub(crate) fn run(args: &CatArgs) -> Result<bool> {
-    let mut reader = open_log(&args.dir)?;
-    match (args.time, args.offset) {
-        (Some(time), _) => reader.seek_to_timestamp(time)?,
-        (None, StartPosition::Earliest) => {}
-        (None, StartPosition::Latest) => reader.seek(reader.log_end_offset()?)?,
-        (None, StartPosition::At(offset)) => reader.seek(offset)?,
+    if matches!((args.offset, args.end_offset), (StartPosition::At(start), Some(end)) if end < start.get()) {
+        return Err(Error::Usage("--end-offset is before --offset".into()));
     }
-    let mut out = io::stdout().lock();
-    let mut lines = Vec::with_capacity(LINES_SIZE);
-    let complete = print_log(args, &mut reader, &mut lines, &mut out);
+    if args.time.zip(args.end_time).is_some_and(|(start, end)| end < start) {
+        return Err(Error::Usage("--end-time is before --time".into()));
+    }
+    let mut out = Output::new(args);
+    let complete = match Target::resolve(&args.path) {
+        Ok(Target::DataDir { partitions, .. }) if open_log(&args.path).is_err() => {
+            print_all(args, &partitions, &mut out)
+        }
+        // Opening the path reports why it is unusable.
+        _ => print_log(args, &args.path, None, &mut out),
+    };
     // Records read before an error are still printed.
-    send(&mut out, &mut lines)?;
+    out.flush()?;
     complete
 }
 
-/// Prints records and warnings. Returns `false` if records are known to be missing from the output.
-fn print_log(
-    args: &CatArgs,
-    reader: &mut LogReader,
-    lines: &mut Vec<u8>,
-    out: &mut (impl Write + AsFd),
-) -> Result<bool> {
-    let mut left = args.count.unwrap_or(u64::MAX);
-    let mut scratch = Vec::new();
+fn refuse_follow(args: &CatArgs) -> Result<()> {
+    if args.follow {
+        return Err(Error::invalid(
+            &args.path,
+            "--follow requires a partition folder, such as data/orders-0",
+        ));
+    }
+    Ok(())
+}
+
+/// Prints the current partitions of a data directory. Continues after an unreadable one.
+fn print_all(args: &CatArgs, partitions: &[Partition], out: &mut Output<'_>) -> Result<bool> {
+    refuse_follow(args)?;
     let mut complete = true;
-    let mut idle_polls = 0;
-    while left > 0 {
-        let poll_started = (idle_polls > 0).then(Instant::now);
-        match reader.next_event()? {
-            Some(ReadEvent::Batch { batch, from, path, position, .. }) => {
-                idle_polls = 0;
-                print_batch(
-                    args,
-                    &LocatedBatch { batch, from, path, position },
-                    &mut scratch,
-                    lines,
-                    out,
-                    &mut left,
-                )?;
+    for partition in partitions.iter().filter(|partition| partition.kind == DirKind::Current) {
+        if out.left == 0 {
+            break;
+        }
+        complete &= match print_log(args, &partition.path, Some(partition), out) {
+            Ok(complete) => complete,
+            Err(error @ (Error::Output(_) | Error::OutputClosed)) => return Err(error),
+            Err(error) => {
+                out.message(&error.to_string())?;
+                // A running broker may delete a partition at any time.
+                matches!(partition.path.try_exists(), Ok(false))
             }
-            Some(ReadEvent::Warning(warning)) => {
-                send(out, lines)?;
-                errln!("kseg: {}: warning: {warning}", args.dir.display());
+        };
+    }
+    Ok(complete)
+}
+
+/// Prints records and warnings. Returns `false` if records are known to be missing from the output.
+fn print_log(args: &CatArgs, path: &Path, label: Option<&Partition>, out: &mut Output<'_>) -> Result<bool> {
+    if path.is_file() {
+        refuse_follow(args)?;
+    }
+    let mut selection = Selection::open(args, path, label.is_some())?;
+    // A concurrent writer must not extend the last N records.
+    let mut room = match args.offset {
+        StartPosition::Last(count) if !args.follow => count,
+        _ => u64::MAX,
+    };
+    let (mut complete, mut idle_polls) = (true, 0);
+    while out.left > 0 {
+        let poll_started = (idle_polls > 0).then(Instant::now);
+        let status = selection.step(|batch, record| {
+            if room == 0 || out.left == 0 {
+                return Ok(Break(()));
+            }
+            room -= 1;
+            out.record(label, batch, record).map(Continue)
+        })?;
+        match status {
+            Status::Read(bytes) => {
+                idle_polls = 0;
+                out.advance(bytes)?;
+            }
+            Status::Warning(warning) => {
+                out.message(&format!("{}: warning: {warning}", path.display()))?;
                 complete &= !matches!(warning, ReadWarning::MissingSegment { .. } | ReadWarning::Deleted(_));
             }
-            Some(_) => {}
-            None if args.follow => {
+            Status::Done(_) => break,
+            Status::Idle | Status::Blocked(_) if args.follow => {
                 // A poll lists the directory, so poll less often when there are many segments.
                 let backoff = poll_started.map_or(Duration::ZERO, |started| started.elapsed() * 4);
-                send(out, lines)?;
+                out.flush()?;
                 idle_polls += 1;
-                if idle_polls == POLLS_BEFORE_TAIL_CHECK
-                    && let Err(error) = reader.check_tail()
-                {
-                    errln!("kseg: warning: {error}; still waiting");
+                if idle_polls == POLLS_BEFORE_TAIL_CHECK {
+                    match selection.check_tail() {
+                        Ok(()) => report_blocked(&status, path, "waiting for", out)?,
+                        Err(error) => out.message(&format!("warning: {error}; still waiting"))?,
+                    }
                 }
-                pause(out, backoff.clamp(FOLLOW_PAUSE, Duration::from_secs(1)))?;
+                pause(backoff.clamp(FOLLOW_PAUSE, Duration::from_secs(1)))?;
             }
-            None => {
-                reader.check_tail()?;
+            Status::Idle | Status::Blocked(_) => {
+                selection.check_tail()?;
+                report_blocked(&status, path, "stopped at", out)?;
                 break;
             }
         }
@@ -182,98 +242,10 @@ fn print_log(
     Ok(complete)
 }
 
-/// Waits for `time`, or until the output is closed.
-fn pause(out: &impl AsFd, time: Duration) -> Result<()> {
-    let nothing_but_errors = PollFlags::empty();
-    let timeout = Timespec::try_from(time).ok();
-    match poll(&mut [PollFd::new(out, nothing_but_errors)], timeout.as_ref()) {
-        Ok(0) | Err(Errno::INTR) => Ok(()),
-        Ok(_) => Err(Error::OutputClosed),
-        Err(error) => Err(Error::Output(error.into())),
-    }
-}
-
-/// The size of the output buffer.
-const LINES_SIZE: usize = 64 * 1024;
-
-fn send(out: &mut impl Write, lines: &mut Vec<u8>) -> Result<()> {
-    let written = out.write_all(lines).and_then(|()| out.flush());
-    lines.clear();
-    written.map_err(Error::output)
-}
-
-/// Prints up to `left` records of a batch. Some output may remain buffered in `lines`.
-fn print_batch(
-    args: &CatArgs,
-    found: &LocatedBatch<'_>,
-    scratch: &mut Vec<u8>,
-    lines: &mut Vec<u8>,
-    out: &mut impl Write,
-    left: &mut u64,
-) -> Result<()> {
-    if found.batch.is_control() {
-        return Ok(());
-    }
-    let mut next = found.from;
-    let wrong = |error, offset: Offset| Error::batch(found.path, found.position, Some(offset.get()), &error);
-    for record in found.batch.records(scratch, DECOMPRESSED_MAX).map_err(|error| wrong(error, next))? {
-        let record = record.map_err(|error| wrong(error, next))?;
-        if record.offset() < found.from {
-            continue;
-        }
-        if *left == 0 {
-            break;
-        }
-        *left -= 1;
-        next = record.offset().next();
-        if args.json {
-            json_line(found, &record, lines);
-        } else {
-            text_line(args, &record, lines);
-        }
-        if lines.len() >= LINES_SIZE {
-            send(out, lines)?;
-        }
-    }
-    Ok(())
-}
-
-fn text_line(args: &CatArgs, record: &Record<'_>, lines: &mut Vec<u8>) {
-    if args.offsets {
-        lines.extend_from_slice(record.offset().to_string().as_bytes());
-        lines.push(b'\t');
-    }
-    if args.timestamps {
-        lines.extend_from_slice(Timestamp::to_raw(record.timestamp()).to_string().as_bytes());
-        lines.push(b'\t');
-    }
-    if args.headers {
-        for (n, header) in record.headers().enumerate() {
-            if n > 0 {
-                lines.push(b',');
-            }
-            lines.extend_from_slice(header.key);
-            lines.push(b'=');
-            lines.extend_from_slice(header.value.unwrap_or_default());
-        }
-        lines.push(b'\t');
-    }
-    if args.key {
-        lines.extend_from_slice(record.key().unwrap_or_default());
-        lines.push(b'\t');
-    }
-    lines.extend_from_slice(record.value().unwrap_or_default());
-    lines.push(b'\n');
-}
-
-fn json_line(found: &LocatedBatch<'_>, record: &Record<'_>, lines: &mut Vec<u8>) {
-    Line::new(lines, "record")
-        .number("offset", record.offset().get())
-        .maybe("ts", record.timestamp().map(Timestamp::get))
-        .bytes("key", record.key())
-        .bytes("value", record.value())
-        .pairs("headers", record.headers().map(|header| (header.key, header.value)))
-        .maybe("seq", record.sequence().map(kseg_format::Sequence::get))
-        .maybe("batch", found.batch.base_offset().map(Offset::get))
-        .end();
+fn report_blocked(status: &Status, path: &Path, action: &str, out: &mut Output<'_>) -> Result<()> {
+    let Status::Blocked(Transaction { offset, producer }) = status else { return Ok(()) };
+    out.message(&format!(
+        "{}: {action} the open transaction of producer {producer} at offset {offset}",
+        path.display()
+    ))
 }

@@ -75,7 +75,7 @@ fn wrong_usage_is_exit_code_2() {
         &["append", "t-0", "--backend", "tape"],
         &["append", "t-0", "--linger", "-1"],
         &["append", "t-0", "--format", "xml"],
-        &["cat", "t-0", "--offset", "-5"],
+        &["cat", "t-0", "--offset", "-5.5"],
         &["cat", "t-0", "--offset", "first"],
         &["cat", "t-0", "--time", "yesterday"],
         &["cat", "t-0", "--time", "5", "--offset", "5"],

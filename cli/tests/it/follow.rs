@@ -320,3 +320,37 @@ fn a_follower_reports_and_reads_a_replaced_partition() {
         "{output:?}"
     );
 }
+
+#[test]
+fn a_follower_sees_records_that_overwrite_a_zero_tail() {
+    const EXT4_AND_XFS: [i128; 2] = [0xef53, 0x5846_5342];
+    for backend in ["std,zeroed=auto", "std,zeroed=64k"] {
+        let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("folder");
+        good(dir.path(), &["append", "t-0"], b"");
+        let (mut reader, stdout) = reading(dir.path(), &["cat", "t-0", "--follow", "--count", "200"]);
+        let args = format!(
+            "append t-0 --backend {backend} --durable --linger 0 --batch-size 1 --set internal.segment.bytes=40000"
+        );
+        let (mut writer, mut stdin) = writing(dir.path(), &args.split(' ').collect::<Vec<_>>());
+        let mut shown = BufReader::new(stdout).lines();
+        let mut zero_tails = 0;
+        // The follower reaches the tail after each round, and the next round overwrites it.
+        for round in 0..10 {
+            let lines: Vec<_> = (0..20).map(|n| format!("{round} {n} {}", "x".repeat(n * 40))).collect();
+            writeln!(stdin, "{}", lines.join("\n")).expect("write");
+            for line in lines {
+                assert_eq!(shown.next().expect("line").expect("text"), line, "{backend}");
+            }
+            let active = segments(&dir.path().join("t-0")).pop().expect("segment");
+            zero_tails += usize::from(fs::read(active).expect("read").ends_with(&[0; 64]));
+        }
+        drop(stdin);
+        assert!(writer.wait().expect("writer").success() && reader.wait().expect("reader").success());
+        assert!(segments(&dir.path().join("t-0")).len() > 1);
+        // `auto` writes zeros only on ext4 and XFS. The fixed size covers other file systems.
+        let file_system = i128::from(rustix::fs::statfs(dir.path()).expect("statfs").f_type);
+        if EXT4_AND_XFS.contains(&file_system) || !backend.ends_with("auto") {
+            assert!(zero_tails > 0, "{backend}");
+        }
+    }
+}

@@ -1,0 +1,205 @@
+//! Selects records by position, content and transaction outcome.
+
+use std::ops::ControlFlow::{self, Break, Continue};
+use std::ops::Range;
+use std::path::Path;
+
+use kseg_format::{BatchHeader, Offset, Record};
+use kseg_log::ReadWarning;
+
+use super::source::{Event, Source};
+use super::transactions::{Lookahead, Outcome, Transaction, open_before};
+use super::{CatArgs, Isolation, StartPosition};
+use crate::error::Result;
+
+/// The result of one [`Selection::step`].
+pub(super) enum Status {
+    /// The reader advanced by this many bytes.
+    Read(usize),
+    Warning(ReadWarning),
+    /// The reader is at the current end of the log.
+    Idle,
+    /// The reader is waiting for an open transaction.
+    Blocked(Transaction),
+    /// The end offset, the end time or the visitor stopped the reader at this offset.
+    Done(Offset),
+}
+
+/// A reader of the records that the arguments select from one partition or file.
+pub(super) struct Selection<'a> {
+    args: &'a CatArgs,
+    path: &'a Path,
+    source: Source,
+    end: Offset,
+    lookahead: Lookahead,
+    /// The transactions that must end before reading continues, newest first.
+    waiting: Vec<Transaction>,
+    scratch: Vec<u8>,
+}
+
+impl<'a> Selection<'a> {
+    fn new(args: &'a CatArgs, path: &'a Path) -> Result<Self> {
+        let (source, lookahead) = (Source::open(path)?, Lookahead::new(path));
+        let end = Offset::new(args.end_offset.unwrap_or(i64::MAX));
+        Ok(Self { args, path, source, end, lookahead, waiting: Vec::new(), scratch: Vec::new() })
+    }
+
+    /// Opens `path` at the start position. With `clamp`, an offset outside the log selects its nearest end.
+    pub(super) fn open(args: &'a CatArgs, path: &'a Path, clamp: bool) -> Result<Self> {
+        let mut selection = Self::new(args, path)?;
+        let source = &mut selection.source;
+        let earliest = source.position();
+        match (args.time, args.offset) {
+            (Some(time), _) => source.seek_to_timestamp(time)?,
+            (None, StartPosition::Earliest) => {}
+            (None, StartPosition::At(offset)) if clamp => {
+                source.seek(offset.min(source.range()?.end).max(earliest))?
+            }
+            (None, StartPosition::At(offset)) => source.seek(offset)?,
+            (None, StartPosition::Latest) => source.seek(stable_end(args, path, source.range()?.end)?)?,
+            (None, StartPosition::Last(count)) => {
+                if let Some(offset) = Self::new(args, path)?.start_of_last(count)? {
+                    source.seek(offset)?;
+                }
+                return Ok(selection);
+            }
+        }
+        if args.isolation == Isolation::ReadCommitted && source.position() > earliest {
+            selection.waiting = open_before(path, source.position())?;
+        }
+        Ok(selection)
+    }
+
+    /// Reads at most one batch and passes its selected records to `visit`.
+    pub(super) fn step(
+        &mut self,
+        mut visit: impl FnMut(&BatchHeader, &Record<'_>) -> Result<ControlFlow<()>>,
+    ) -> Result<Status> {
+        if self.source.position() >= self.end {
+            return Ok(Status::Done(self.end));
+        }
+        if let Some(transaction) = self.blocker()? {
+            return Ok(Status::Blocked(transaction));
+        }
+        let found = match self.source.read()? {
+            Some(Event::Batch(found)) => found,
+            Some(Event::Warning(warning)) => {
+                self.lookahead.reset();
+                return Ok(Status::Warning(warning));
+            }
+            Some(Event::Other) => return Ok(Status::Read(0)),
+            None => return Ok(Status::Idle),
+        };
+        let read = Status::Read(found.batch.size());
+        if found.first_offset() >= self.end {
+            return Ok(Status::Done(self.end));
+        }
+        if found.batch.is_control() {
+            self.lookahead.evict(&found.batch);
+            return Ok(read);
+        }
+        if self.args.isolation == Isolation::ReadCommitted
+            && let Some(transaction) = Transaction::of(&found)
+        {
+            match self.lookahead.outcome(transaction.producer, transaction.offset)? {
+                Outcome::Committed => {}
+                Outcome::Aborted => return Ok(read),
+                outcome @ (Outcome::Open | Outcome::Stale) => {
+                    // Read the batch again later, because it may be truncated in the meantime.
+                    self.source.seek(transaction.offset)?;
+                    self.waiting.extend((outcome == Outcome::Open).then_some(transaction));
+                    return Ok(Status::Read(0));
+                }
+            }
+        }
+        let stopped = found.each(&mut self.scratch, |record| {
+            let stop = record.offset() >= self.end
+                || self.args.end_time.is_some_and(|time| record.timestamp() >= Some(time))
+                || (self.args.filter.matches(record) && visit(&found.batch, record)?.is_break());
+            Ok(if stop { Break(record.offset()) } else { Continue(()) })
+        })?;
+        Ok(stopped.map_or(read, Status::Done))
+    }
+
+    /// Returns the oldest transaction that still prevents reading.
+    fn blocker(&mut self) -> Result<Option<Transaction>> {
+        let position = self.source.position();
+        while let Some(&transaction) = self.waiting.last() {
+            let deleted = matches!(&self.source, Source::Log(log) if log.log_start_offset()? > position);
+            match if deleted {
+                Outcome::Stale
+            } else {
+                self.lookahead.outcome(transaction.producer, position)?
+            } {
+                Outcome::Open => return Ok(Some(transaction)),
+                Outcome::Committed | Outcome::Aborted => _ = self.waiting.pop(),
+                Outcome::Stale => {
+                    self.waiting.clear();
+                    self.lookahead.reset();
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    /// Fails if damage is the reason why the reader is idle or blocked.
+    pub(super) fn check_tail(&mut self) -> Result<()> {
+        if self.waiting.is_empty() { self.source.check_tail() } else { self.lookahead.check_tail() }
+    }
+
+    /// Returns the offset at which the last `count` selected records start, or `None` if there are fewer.
+    ///
+    /// Compaction, markers and filters make offsets sparse, so this counts records in growing windows from the end.
+    fn start_of_last(mut self, mut count: u64) -> Result<Option<Offset>> {
+        let range = self.source.range()?;
+        let mut end = range.end.min(self.end);
+        if let Some(time) = self.args.end_time {
+            self.source.seek_to_timestamp(time)?;
+            end = end.min(self.count(self.source.position()..end, u64::MAX)?.1);
+        }
+        end = stable_end(self.args, self.path, end)?;
+        let mut width = i64::try_from(count).unwrap_or(i64::MAX);
+        while end > range.start {
+            let start = Offset::new(end.get().saturating_sub(width)).max(range.start);
+            let (found, _) = self.count(start..end, u64::MAX)?;
+            if found >= count {
+                return Ok(Some(self.count(start..end, found - count + 1)?.1));
+            }
+            (count, end, width) = (count - found, start, width.saturating_mul(4));
+        }
+        Ok(None)
+    }
+
+    /// Counts up to `limit` selected records in `window`. Also returns the offset at which counting stopped.
+    fn count(&mut self, window: Range<Offset>, limit: u64) -> Result<(u64, Offset)> {
+        self.source.seek(window.start)?;
+        self.end = window.end;
+        self.lookahead.reset();
+        self.waiting.clear();
+        let mut count = 0;
+        loop {
+            let status = self.step(|_, _| {
+                count += 1;
+                Ok(if count == limit { Break(()) } else { Continue(()) })
+            })?;
+            match status {
+                Status::Read(_) | Status::Warning(_) => {}
+                Status::Done(offset) => return Ok((count, offset)),
+                Status::Idle | Status::Blocked(_) => return Ok((count, self.source.position())),
+            }
+        }
+    }
+}
+
+/// Limits `end` to the last stable offset if the isolation level requires it.
+fn stable_end(args: &CatArgs, path: &Path, end: Offset) -> Result<Offset> {
+    if args.isolation == Isolation::ReadCommitted {
+        let mut lookahead = Lookahead::new(path);
+        for transaction in open_before(path, end)?.into_iter().rev() {
+            if matches!(lookahead.outcome(transaction.producer, end)?, Outcome::Open | Outcome::Stale) {
+                return Ok(transaction.offset);
+            }
+        }
+    }
+    Ok(end)
+}

@@ -1,0 +1,208 @@
+//! Transaction outcomes for `--isolation read_committed`.
+//!
+//! A second reader runs ahead to each marker, so no records are buffered. Transaction indexes are not used: they cannot
+//! distinguish committed from open transactions, and a live writer updates them after the log.
+
+use std::collections::{BTreeMap, HashMap};
+use std::fs;
+use std::ops::ControlFlow;
+use std::path::{Path, PathBuf};
+
+use kseg_format::{BatchHeader, ControlKey, ControlType, Offset, ProducerId, decode_snapshot};
+use kseg_log::ReadWarning;
+
+use super::source::{Event, LocatedBatch, Source};
+use crate::error::{Error, Result};
+
+/// The most markers cached. Further markers are read again when they are needed.
+const MARKERS_MAX: usize = 1 << 16;
+/// The largest producer snapshot that is loaded instead of scanning the log.
+const SNAPSHOT_BYTES_MAX: u64 = 32 << 20;
+
+/// A transaction, identified by its producer and the offset of one of its records.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Transaction {
+    pub(super) offset: Offset,
+    pub(super) producer: ProducerId,
+}
+
+impl Transaction {
+    /// Returns the transaction of a data batch. An empty batch has none, because compaction may have removed its marker.
+    pub(super) fn of(found: &LocatedBatch<'_>) -> Option<Transaction> {
+        let batch = &found.batch;
+        let has_data = batch.is_transactional() && !batch.is_control() && batch.records_count() != Some(0);
+        Some(Transaction {
+            offset: found.first_offset(),
+            producer: batch.producer_id().filter(|_| has_data)?,
+        })
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Outcome {
+    Committed,
+    Aborted,
+    Open,
+    /// The log was truncated or replaced, so the transaction's records must be read again.
+    Stale,
+}
+
+/// A reader of the transaction markers after the main reader's position.
+pub(super) struct Lookahead {
+    path: PathBuf,
+    source: Option<Source>,
+    markers: BTreeMap<(ProducerId, Offset), Outcome>,
+    /// The first marker that did not fit in the cache.
+    overflow: Option<Offset>,
+}
+
+impl Lookahead {
+    pub(super) fn new(path: &Path) -> Self {
+        Self { path: path.to_owned(), source: None, markers: BTreeMap::new(), overflow: None }
+    }
+
+    pub(super) fn reset(&mut self) {
+        *self = Self::new(&self.path);
+    }
+
+    /// Evicts a marker that the main reader has reached.
+    pub(super) fn evict(&mut self, marker: &BatchHeader) {
+        if let Some(producer) = marker.producer_id() {
+            self.markers.remove(&(producer, marker.last_offset()));
+        }
+    }
+
+    pub(super) fn check_tail(&mut self) -> Result<()> {
+        self.source.as_mut().map_or(Ok(()), Source::check_tail)
+    }
+
+    /// Returns the outcome of the transaction that `producer` has open at offset `at`, which must not decrease between calls.
+    pub(super) fn outcome(&mut self, producer: ProducerId, at: Offset) -> Result<Outcome> {
+        if let Some((_, outcome)) =
+            self.markers.range((producer, at)..).next().filter(|(key, _)| key.0 == producer)
+        {
+            return Ok(*outcome);
+        }
+        let source = match &mut self.source {
+            Some(source) => source,
+            closed @ None => closed.insert(open_at(&self.path, at)?),
+        };
+        while let Some(event) = source.read()? {
+            match event {
+                Event::Batch(found) if found.batch.last_offset() >= at => {
+                    let Some((owner, outcome)) = marker(&found)? else { continue };
+                    let offset = found.batch.last_offset();
+                    if owner == producer || self.markers.len() < MARKERS_MAX {
+                        self.markers.insert((owner, offset), outcome);
+                    } else {
+                        self.overflow.get_or_insert(offset);
+                    }
+                    if owner == producer {
+                        if let Some(offset) = self.overflow.take() {
+                            source.seek(offset)?;
+                        }
+                        return Ok(outcome);
+                    }
+                }
+                // The producer's next marker may belong to a later transaction.
+                Event::Warning(warning @ ReadWarning::MissingSegment { until, .. })
+                    if until.is_none_or(|until| until > at) =>
+                {
+                    let message = format!(
+                        "the outcome of producer {producer}'s transaction at offset {at} is unknown: {warning}"
+                    );
+                    return Err(Error::invalid(&self.path, message));
+                }
+                Event::Warning(ReadWarning::Deleted(range)) if range.end <= at => {}
+                Event::Warning(
+                    ReadWarning::Deleted(_) | ReadWarning::Truncated { .. } | ReadWarning::Recreated,
+                ) => {
+                    self.reset();
+                    return Ok(Outcome::Stale);
+                }
+                _ => {}
+            }
+        }
+        Ok(Outcome::Open)
+    }
+}
+
+/// Opens `path` at `offset`. Prefers the partition of a segment file, because a marker can be in a later segment.
+fn open_at(path: &Path, offset: Offset) -> Result<Source> {
+    let open = |path: &Path| Source::open(path).and_then(|mut source| source.seek(offset).map(|()| source));
+    if path.is_file()
+        && named_offset(path, ".log").is_some()
+        && let Ok(partition) = open(&path.with_file_name("."))
+    {
+        return Ok(partition);
+    }
+    open(path)
+}
+
+fn named_offset(path: &Path, suffix: &str) -> Option<Offset> {
+    path.file_name()?
+        .to_str()?
+        .strip_suffix(suffix)
+        .filter(|digits| digits.len() == 20)?
+        .parse()
+        .ok()
+        .map(Offset::new)
+}
+
+/// Decodes a batch that ends a transaction.
+fn marker(found: &LocatedBatch<'_>) -> Result<Option<(ProducerId, Outcome)>> {
+    let Some(producer) = found.batch.producer_id().filter(|_| found.batch.is_control()) else {
+        return Ok(None);
+    };
+    found.each(&mut Vec::new(), |record| {
+        let key = ControlKey::parse(record.key().unwrap_or_default())
+            .map_err(|error| Error::batch(found.path, found.position, Some(record.offset().get()), &error))?;
+        Ok(match key.kind {
+            ControlType::Commit => ControlFlow::Break((producer, Outcome::Committed)),
+            ControlType::Abort => ControlFlow::Break((producer, Outcome::Aborted)),
+            _ => ControlFlow::Continue(()),
+        })
+    })
+}
+
+/// Returns the transactions that have records but no marker before `end`, newest first.
+pub(super) fn open_before(path: &Path, end: Offset) -> Result<Vec<Transaction>> {
+    let mut source = Source::open(path)?;
+    let mut open = HashMap::new();
+    if let Some((offset, transactions)) = snapshot(path, source.position(), end) {
+        source.seek(offset)?;
+        open = transactions;
+    }
+    while source.position() < end
+        && let Some(event) = source.read()?
+    {
+        if let Event::Batch(found) = event
+            && found.first_offset() < end
+        {
+            if let Some(transaction) = Transaction::of(&found) {
+                open.entry(transaction.producer).or_insert(transaction.offset);
+            } else if let Some((producer, _)) = marker(&found)? {
+                open.remove(&producer);
+            }
+        }
+    }
+    let mut open: Vec<_> =
+        open.into_iter().map(|(producer, offset)| Transaction { offset, producer }).collect();
+    open.sort_unstable_by(|a, b| b.cmp(a));
+    Ok(open)
+}
+
+/// Returns the offset and open transactions of the last producer snapshot in `start..=end`, if it is usable.
+fn snapshot(dir: &Path, start: Offset, end: Offset) -> Option<(Offset, HashMap<ProducerId, Offset>)> {
+    let (offset, path) = fs::read_dir(dir)
+        .ok()?
+        .flatten()
+        .filter_map(|entry| Some((named_offset(&entry.path(), ".snapshot")?, entry.path())))
+        .filter(|(offset, _)| (start..=end).contains(offset))
+        .max()?;
+    path.metadata().ok().filter(|file| file.is_file() && file.len() <= SNAPSHOT_BYTES_MAX)?;
+    let entries = decode_snapshot(&fs::read(path).ok()?).ok()?;
+    let open: HashMap<_, _> =
+        entries.iter().filter_map(|entry| Some((entry.producer_id, entry.transaction_start?))).collect();
+    open.values().all(|first| *first >= start).then_some((offset, open))
+}
