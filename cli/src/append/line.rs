@@ -3,15 +3,14 @@
 use std::fmt::Display;
 use std::io::Write as _;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use kseg_format::Timestamp;
-use serde_json::Value;
 
-use super::{Format, Timestamps};
+use super::json::{self, Fields};
+use super::warnings::{Warning, Warnings};
+use super::{AppendArgs, Format, Timestamps};
+use crate::{time, ui};
 
-/// The most array elements and object members in a JSON line. Each one takes far more memory parsed than as text.
-const JSON_VALUES_MAX: usize = 500_000;
+const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 /// The most bytes of input quoted in an error.
 const QUOTE_MAX: usize = 200;
 
@@ -24,45 +23,86 @@ pub(crate) struct Parsed<'l> {
     pub(crate) headers: Vec<(&'l [u8], Option<&'l [u8]>)>,
 }
 
-/// The decoded contents of a JSON line.
-#[derive(Debug, Default)]
-pub(crate) struct Fields {
-    key: Option<Vec<u8>>,
-    value: Option<Vec<u8>>,
-    headers: Vec<(Vec<u8>, Option<Vec<u8>>)>,
-}
-
 /// The reason an input line is invalid.
 #[derive(Debug)]
 pub(crate) struct LineError(pub(crate) String);
 
 impl LineError {
     /// Creates an error that quotes the start of an unexpected value.
-    fn mismatch(expected: impl Into<String>, found: impl Display) -> LineError {
+    pub(super) fn mismatch(expected: impl Into<String>, found: impl Display) -> LineError {
         let mut quote = [0; QUOTE_MAX];
         let mut free = &mut quote[..];
         let ellipsis = if write!(free, "{found}").is_ok() { "" } else { "..." };
         let len = QUOTE_MAX - free.len();
-        let found = String::from_utf8_lossy(&quote[..len]);
+        let found = ui::escape(&quote[..len]);
         LineError(format!("expected {}, found {found}{ellipsis}", expected.into()))
     }
 }
 
+/// Returns whether `line` starts with a UTF-16 byte order mark or with two ASCII characters in UTF-16.
+pub(super) fn is_utf16(line: &[u8]) -> bool {
+    matches!(
+        line,
+        [0xff, 0xfe, ..]
+            | [0xfe, 0xff, ..]
+            | [b' '..=b'~', 0, b' '..=b'~', 0, ..]
+            | [0, b' '..=b'~', 0, b' '..=b'~', ..]
+    )
+}
+
+/// Removes the bytes that are not part of the record. Returns `None` for a blank line that cannot be a record.
+pub(super) fn trim<'l>(
+    mut line: &'l [u8],
+    first: bool,
+    args: &AppendArgs,
+    warnings: &mut Warnings,
+) -> Option<&'l [u8]> {
+    let (json, timed) = (args.format == Format::Json, args.timestamps == Timestamps::Field);
+    match line.strip_prefix(BYTE_ORDER_MARK) {
+        Some(rest) if json || timed || args.strip_bom => line = rest,
+        Some(_) => warnings.raise(Warning::ByteOrderMark),
+        None => {}
+    }
+    let needs_tab = timed || args.format == Format::KeyValue;
+    if (json || needs_tab) && line.trim_ascii().is_empty() && (json || !line.contains(&b'\t')) {
+        return None;
+    }
+    if json {
+        return Some(line);
+    }
+    let content = line.strip_suffix(b"\r").unwrap_or(line);
+    if first && is_utf16(line) {
+        warnings.raise(Warning::Utf16);
+    } else if first && content.contains(&b'\r') {
+        warnings.raise(Warning::BareCr);
+    } else if content.len() < line.len() && !args.strip_cr {
+        warnings.raise(Warning::Crlf);
+    }
+    Some(if args.strip_cr { content } else { line })
+}
+
 /// Parses a line. JSON input is decoded into `fields`.
-pub(crate) fn parse<'l>(
+pub(super) fn parse<'l>(
     line: &'l [u8],
     format: Format,
     timestamps: Timestamps,
     fields: &'l mut Fields,
+    warnings: &mut Warnings,
 ) -> Result<Parsed<'l>, LineError> {
     if format == Format::Json {
-        return json(line, timestamps, fields);
+        *fields = json::decode(line, timestamps, warnings)?;
+        return Ok(Parsed {
+            timestamp: fields.timestamp,
+            key: fields.key.as_deref(),
+            value: fields.value.as_deref(),
+            headers: fields.headers.iter().map(|(name, value)| (name.as_slice(), value.as_deref())).collect(),
+        });
     }
     let (timestamp, line) = match timestamps {
         Timestamps::Field => {
             let (field, rest) =
                 at_tab(line).ok_or_else(|| LineError("missing tab after the timestamp".into()))?;
-            (milliseconds(field)?, rest)
+            (timestamp(&String::from_utf8_lossy(field), warnings)?, rest)
         }
         Timestamps::Now | Timestamps::None => (None, line),
     };
@@ -82,143 +122,37 @@ fn at_tab(line: &[u8]) -> Option<(&[u8], &[u8])> {
     Some((&line[..tab], &line[tab + 1..]))
 }
 
-/// Parses milliseconds since the Unix epoch. As in the output of `cat`, -1 means no timestamp.
-fn milliseconds(field: &[u8]) -> Result<Option<Timestamp>, LineError> {
-    let text = String::from_utf8_lossy(field);
-    let found =
-        || LineError::mismatch("a timestamp in milliseconds, or -1 for none", format_args!("{text:?}"));
-    text.parse().ok().filter(|ms| *ms >= -1).map(Timestamp::from_raw).ok_or_else(found)
-}
-
-fn json<'l>(line: &[u8], timestamps: Timestamps, fields: &'l mut Fields) -> Result<Parsed<'l>, LineError> {
-    if line.len() > JSON_VALUES_MAX && count_json_values(line) > JSON_VALUES_MAX {
-        return Err(LineError(format!("a line may contain at most {JSON_VALUES_MAX} JSON values")));
-    }
-    let value: Value = serde_json::from_slice(line).map_err(|error| {
-        // serde_json sees one line at a time, so its line number is always 1.
-        let why = error.to_string().replace(" at line 1 column ", " at column ");
-        LineError(format!("invalid JSON: {why}"))
-    })?;
-    let Value::Object(mut object) = value else {
-        return Err(LineError::mismatch("a JSON object", kind(&value)));
+/// Parses milliseconds since the Unix epoch, or RFC 3339. As in the output of `cat`, -1 means no timestamp.
+pub(super) fn timestamp(text: &str, warnings: &mut Warnings) -> Result<Option<Timestamp>, LineError> {
+    let text = text.trim();
+    let parsed = time::parse(text.strip_suffix(".0").unwrap_or(text)).or_else(|| {
+        // strftime's `%z` writes a zone without the colon.
+        let (time, minutes) = text.split_at_checked(text.rfind(['+', '-'])? + 3)?;
+        time::parse(&format!("{time}:{minutes}"))
+    });
+    let Some(ms) = parsed.filter(|ms| *ms >= -1) else {
+        let expected = "a timestamp in milliseconds, a time such as 2024-10-05T02:00:00Z, or -1 for none";
+        return Err(LineError::mismatch(expected, format_args!("{text:?}")));
     };
-    let timestamp = match (timestamps, object.get("ts")) {
-        (Timestamps::Field, None | Some(Value::Null)) => None,
-        (Timestamps::Field, Some(ts)) => {
-            let ms = ts.as_i64().filter(|ms| *ms >= -1);
-            let wrong = || LineError::mismatch("ts in milliseconds, -1 or null for none", ts);
-            Timestamp::from_raw(ms.ok_or_else(wrong)?)
-        }
-        _ => None,
-    };
-    fields.key = bytes("key", object.remove("key").unwrap_or(Value::Null))?;
-    fields.value = match object.remove("value") {
-        Some(value) => bytes("value", value)?,
-        None => return Err(LineError("missing field \"value\"; use null for a tombstone".into())),
-    };
-    fields.headers = headers(object.remove("headers").unwrap_or(Value::Null))?;
-    Ok(Parsed {
-        timestamp,
-        key: fields.key.as_deref(),
-        value: fields.value.as_deref(),
-        headers: fields.headers.iter().map(|(name, value)| (name.as_slice(), value.as_deref())).collect(),
-    })
-}
-
-/// Returns an upper bound on the array elements and object members in `line`, without allocating.
-fn count_json_values(line: &[u8]) -> usize {
-    let (mut count, mut in_string, mut bytes) = (0, false, line.iter());
-    while let Some(byte) = bytes.next() {
-        match byte {
-            b'\\' => _ = bytes.next(),
-            b'"' => in_string = !in_string,
-            b'[' | b'{' | b',' if !in_string => count += 1,
-            _ => {}
-        }
+    // Current times have 10 digits in seconds, and at least 16 in microseconds or nanoseconds.
+    if matches!(ms.checked_ilog10(), Some(9 | 15..)) {
+        warnings.raise(Warning::TimeUnit);
     }
-    count
-}
-
-/// Decodes a string, null, or `{"enc":"utf8"|"base64"|"hex","data":"..."}`.
-fn bytes(field: &str, value: Value) -> Result<Option<Vec<u8>>, LineError> {
-    let expected = || format!("{field} to be a string, null, or {{\"enc\":..,\"data\":..}}");
-    match value {
-        Value::Null => Ok(None),
-        Value::String(text) => Ok(Some(text.into_bytes())),
-        Value::Object(object) => {
-            let (Some(Value::String(encoding)), Some(Value::String(data))) =
-                (object.get("enc"), object.get("data"))
-            else {
-                return Err(LineError::mismatch(expected(), Value::Object(object)));
-            };
-            let decoded = match encoding.as_str() {
-                "utf8" => Some(data.clone().into_bytes()),
-                "base64" => STANDARD.decode(data).ok(),
-                "hex" => hex(data),
-                other => {
-                    return Err(LineError::mismatch(
-                        format!("{field} in utf8, base64 or hex"),
-                        format_args!("{other:?}"),
-                    ));
-                }
-            };
-            decoded.map(Some).ok_or_else(|| {
-                LineError::mismatch(format!("{field} in {encoding}"), format_args!("{data:?}"))
-            })
-        }
-        other => Err(LineError::mismatch(expected(), other)),
-    }
-}
-
-type OwnedHeader = (Vec<u8>, Option<Vec<u8>>);
-
-/// Decodes a list of `[name, value]` pairs, or an object that maps names to values.
-fn headers(value: Value) -> Result<Vec<OwnedHeader>, LineError> {
-    let pair = |name, value| match bytes("a header's name", name)? {
-        Some(name) => Ok((name, bytes("a header's value", value)?)),
-        None => Err(LineError("a header name cannot be null".into())),
-    };
-    match value {
-        Value::Null => Ok(Vec::new()),
-        Value::Object(object) => {
-            object.into_iter().map(|(name, value)| pair(Value::String(name), value)).collect()
-        }
-        Value::Array(list) => list
-            .into_iter()
-            .map(|item| match item {
-                Value::Array(two) => match <[Value; 2]>::try_from(two) {
-                    Ok([name, value]) => pair(name, value),
-                    Err(other) => Err(LineError::mismatch("headers as [name, value]", Value::Array(other))),
-                },
-                other => Err(LineError::mismatch("headers as [name, value]", other)),
-            })
-            .collect(),
-        other => Err(LineError::mismatch("headers as a list of [name, value] or an object", other)),
-    }
-}
-
-fn hex(text: &str) -> Option<Vec<u8>> {
-    let digit = |byte: u8| char::from(byte).to_digit(16);
-    let (pairs, rest) = text.as_bytes().as_chunks();
-    let all: Option<Vec<u8>> =
-        pairs.iter().map(|[high, low]| Some((digit(*high)? * 16 + digit(*low)?) as u8)).collect();
-    if rest.is_empty() { all } else { None }
-}
-
-fn kind(value: &Value) -> &'static str {
-    match value {
-        Value::Null => "null",
-        Value::Bool(_) => "a boolean",
-        Value::Number(_) => "a number",
-        Value::String(_) => "a string",
-        Value::Array(_) => "a list",
-        Value::Object(_) => "an object",
-    }
+    Ok(Timestamp::from_raw(ms))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn parse<'l>(
+        line: &'l [u8],
+        format: Format,
+        timestamps: Timestamps,
+        fields: &'l mut Fields,
+    ) -> Result<Parsed<'l>, LineError> {
+        super::parse(line, format, timestamps, fields, &mut Warnings::default())
+    }
 
     #[test]
     fn a_key_ends_at_the_first_tab() {
@@ -263,7 +197,7 @@ mod tests {
             "",
             "[]",
             "{}",
-            "{\"value\":1}",
+            "{\"value\":01}",
             "{\"value\":{\"enc\":\"hex\",\"data\":\"0\"}}",
             "{\"value\":\"\",\"headers\":[[\"a\"]]}",
             "{\"value\":\"\",\"headers\":[[null,\"b\"]]}",

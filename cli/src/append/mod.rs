@@ -3,9 +3,11 @@
 mod commit;
 mod guard;
 mod input;
+mod json;
 mod line;
 mod progress;
 mod totals;
+mod warnings;
 
 use std::num::NonZeroUsize;
 use std::ops::Range;
@@ -29,9 +31,11 @@ use crate::signal::StopSignal;
 use crate::stderr::errln;
 use commit::Commits;
 use input::{Input, Wait};
-use line::{Fields, LineError};
+use json::Fields;
+use line::LineError;
 use progress::Progress;
 use totals::Totals;
+use warnings::Warnings;
 
 /// Appends input lines to a partition as records, creating the partition if needed.
 ///
@@ -44,6 +48,9 @@ use totals::Totals;
 /// A line may contain any byte except a newline. The final newline is optional. A summary with the appended
 /// offsets is printed to standard error.
 ///
+/// In JSON input, blank lines are skipped. A key or value that is a number, boolean, array or object is stored as its
+/// JSON text. Write binary data as {"enc":"base64","data":"..."}.
+///
 /// Exit codes: 0 all lines were appended, 1 failure (records reported as appended are in the log), 2 usage
 /// error.
 #[derive(Debug, Args)]
@@ -52,14 +59,20 @@ pub(crate) struct AppendArgs {
     /// The partition's folder, such as data/topic-0
     dir: PathBuf,
     /// Compression: none, gzip, snappy, lz4 or zstd
-    #[arg(long, default_value = "none", value_name = "CODEC")]
+    #[arg(long, default_value = "none", value_name = "CODEC", value_parser = |name: &str| name.to_ascii_lowercase().parse::<Codec>())]
     codec: Codec,
     /// Compression level; the valid range depends on the codec
     #[arg(long, value_name = "N", allow_negative_numbers = true)]
     level: Option<i32>,
     /// Format of each input line
-    #[arg(long, value_enum, default_value_t = Format::Lines)]
+    #[arg(long, value_enum, ignore_case = true, default_value_t = Format::Lines)]
     format: Format,
+    /// Remove the carriage return from lines that end with CRLF
+    #[arg(long)]
+    strip_cr: bool,
+    /// Remove a UTF-8 byte order mark from the start of a line
+    #[arg(long)]
+    strip_bom: bool,
     /// File to read instead of standard input
     #[arg(long, value_name = "FILE")]
     input: Option<PathBuf>,
@@ -70,7 +83,7 @@ pub(crate) struct AppendArgs {
     #[arg(long, default_value_t = 5, value_name = "MS", value_parser = clap::value_parser!(i64).range(0..))]
     linger: i64,
     /// Source of the record timestamps
-    #[arg(long, value_enum, default_value_t = Timestamps::Now)]
+    #[arg(long, value_enum, ignore_case = true, default_value_t = Timestamps::Now)]
     timestamps: Timestamps,
     /// I/O backend: std, std+direct, std+dontcache, uring, uring+direct, uring+dontcache, memory, auto,
     /// optionally followed by settings, as in uring+direct,depth=16,zeroed=1m (depth, entries, inline,
@@ -110,7 +123,7 @@ pub(crate) enum Format {
     Lines,
     /// A key and a value, separated by a tab
     KeyValue,
-    /// A JSON object with value and optional key, headers and ts, as printed by kseg cat --json
+    /// A JSON object with value and optional key, headers and ts, as printed by kseg cat --json or kcat -J
     Json,
 }
 
@@ -121,7 +134,7 @@ pub(crate) enum Timestamps {
     Now,
     /// No timestamp
     None,
-    /// Milliseconds from the line's first tab-separated field, or from ts in JSON
+    /// Milliseconds or RFC 3339 from the line's first tab-separated field, or from ts or timestamp in JSON
     Field,
 }
 
@@ -204,8 +217,13 @@ fn split_partition_path(dir: &Path) -> Result<(PathBuf, TopicPartition)> {
         return Err(Error::invalid(dir, invalid_name));
     };
 
-    let (partition, kind) = parse_dir_name(name)
-        .map_err(|error| Error::invalid(dir, format!("{invalid_name}: {}", error.reason)))?;
+    let (partition, kind) = parse_dir_name(name).map_err(|error| {
+        let mut message = format!("{invalid_name}: {}", error.reason);
+        if check_topic_name(name).is_ok() {
+            message += &format!("; did you mean {}?", dir.with_file_name(format!("{name}-0")).display());
+        }
+        Error::invalid(dir, message)
+    })?;
     if kind != DirKind::Current || partition.partition < 0 || partition.to_string() != name {
         return Err(Error::invalid(dir, invalid_name));
     }
@@ -267,6 +285,7 @@ fn append_all(
     let progress = Progress::new(input.len(), args.quiet);
     let name = input.name().to_owned();
     let mut fields = Fields::default();
+    let mut warnings = Warnings::default();
     let limit = line_limit(args, largest);
     let done = loop {
         if stop.received().is_some() {
@@ -277,7 +296,20 @@ fn append_all(
         match input.next(limit, Some(wait)) {
             Ok(Wait::Line(line)) => {
                 totals.read(line.len());
-                let record = match line::parse(line, args.format, args.timestamps, &mut fields) {
+                let Some(line) = line::trim(line, totals.lines() == 1, args, &mut warnings) else {
+                    totals.skip();
+                    // A stream of blank lines must not delay the pending batch.
+                    let sent = writer.poll();
+                    match totals.sent(&name, sent, &writer).and_then(|()| commits.tick()) {
+                        Ok(()) => continue,
+                        Err(error) => break Err(error),
+                    }
+                };
+                let parsed = line::parse(line, args.format, args.timestamps, &mut fields, &mut warnings);
+                for warning in warnings.take_new() {
+                    errln!("kseg: warning: {}: at line {}: {warning}", name.display(), totals.lines());
+                }
+                let record = match parsed {
                     Ok(record) => record,
                     Err(wrong) => break Err(totals.malformed(&name, wrong)),
                 };

@@ -1,4 +1,4 @@
-//! Counts input lines by outcome: appended, pending or refused.
+//! Counts input lines by outcome: appended, pending, skipped or refused.
 
 use std::path::Path;
 
@@ -33,18 +33,29 @@ pub(crate) struct Totals {
     /// The current line, until its outcome is known.
     current: Lines,
     refused: Lines,
+    skipped: u64,
+    /// The first and last line numbers of the pending batch.
+    waiting_span: (u64, u64),
 }
 
 impl Totals {
     /// Creates empty totals for a log that ends at `end`.
     pub(crate) fn new(end: Offset) -> Totals {
         let none = Lines::default();
-        Totals { end, appended: none, waiting: none, current: none, refused: none }
+        Totals {
+            end,
+            appended: none,
+            waiting: none,
+            current: none,
+            refused: none,
+            skipped: 0,
+            waiting_span: (0, 0),
+        }
     }
 
     /// Returns the number of lines read.
     pub(crate) fn lines(&self) -> u64 {
-        self.appended.lines + self.waiting.lines + self.current.lines + self.refused.lines
+        self.appended.lines + self.waiting.lines + self.current.lines + self.refused.lines + self.skipped
     }
 
     pub(crate) fn appended_bytes(&self) -> u64 {
@@ -59,6 +70,11 @@ impl Totals {
     /// Starts a line of `len` bytes.
     pub(crate) fn read(&mut self, len: usize) {
         self.current = Lines { lines: 1, bytes: len as u64 };
+    }
+
+    /// Counts the current line as skipped.
+    pub(crate) fn skip(&mut self) {
+        self.skipped += std::mem::take(&mut self.current).lines;
     }
 
     /// Counts the current line as refused and returns its parse error.
@@ -97,6 +113,8 @@ impl Totals {
                 if refused {
                     self.refused.add(current)
                 } else {
+                    self.waiting_span =
+                        (if self.waiting.lines == 0 { alone } else { self.waiting_span.0 }, alone);
                     self.waiting.add(current)
                 }
                 sent
@@ -114,13 +132,13 @@ impl Totals {
         answer: kseg_log::Result<Option<AppendInfo>>,
         writer: &BatchWriter,
     ) -> Result<()> {
-        let through = self.lines();
+        let (first, last) = self.waiting_span;
         match answer {
             Ok(None) => Ok(()),
             Err(error) if !self.is_in_the_log(writer) => {
                 let lines = std::mem::take(&mut self.waiting);
                 self.refused.add(lines);
-                Err(refusal(input, through - lines.lines + 1, through, error))
+                Err(refusal(input, first, last, error))
             }
             answer => {
                 self.end = writer.log().log_end_offset();

@@ -1,11 +1,11 @@
-//! Commits and input limits of `kseg append`.
+//! Commits, input forms and input limits of `kseg append`.
 
 use std::io::Write as _;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
 use crate::fixture::{Fixture, assert_has};
-use crate::run::writing;
+use crate::run::{good, kseg_in, writing};
 
 const HIGH_WATERMARKS: &str = "d/replication-offset-checkpoint";
 
@@ -69,4 +69,77 @@ fn huge_lines_are_refused_within_a_memory_limit() {
         assert!(output.stderr.len() < 1000, "{options}");
         assert_has(&String::from_utf8_lossy(&output.stderr), expected);
     }
+}
+
+#[test]
+fn json_is_accepted_as_people_and_kcat_write_it() {
+    let cases: [(&[u8], &[u8]); 7] = [
+        (b"\xef\xbb\xbf{\"value\":\"a\",\"timestamp\":1700000000000}\r\n\n \t\r", b"1700000000000\t\t\ta"),
+        (br#"{"key":1.50,"value": {"b": 1e400,"a":"\u00e9"} ,"ts":"5"}"#, b"5\t\t1.50\t{\"b\": 1e400,\"a\":\"\\u00e9\"}"),
+        (br#"{"key":true,"value":[123456789012345678901],"ts":7.0}"#, b"7\t\ttrue\t[123456789012345678901]"),
+        (br#"{"value":"v","payload":"p","timestamp":"2023-11-14T23:13:20+0100"}"#, b"1700000000000\t\t\tv"),
+        (br#"{"topic":"t","partition":0,"offset":3,"tstype":"create","ts":9,"broker":1,"headers":["a","b","a",null],"key":"k","payload":"p"}"#, b"9\ta=b,a=\tk\tp"),
+        (b"{\"topic\":\"t\",\"offset\":4,\"ts\":9,\"key\":\"\xc3\xa9\",\"payload\":\"\\u0000\xff\"}", b"9\t\t\xc3\xa9\t\0\xff"),
+        (br#"{"value":"","headers":{"z":1,"a":"x"},"ts":null}"#, b"-1\tz=1,a=x\t\t"),
+    ];
+    let f = Fixture::new();
+    let args = ["append", "t-0", "-q", "--format", "json", "--timestamps", "field", "--codec", "ZSTD"];
+    let output = kseg_in(&f.path(""), &args, &cases.map(|case| case.0).join(&b'\n'));
+    assert_eq!((output.status.code(), &*String::from_utf8_lossy(&output.stderr)), (Some(0), ""));
+    let stored = good(&f.path(""), &["cat", "t-0", "--timestamps", "--headers", "--key"], b"");
+    assert_eq!(stored, cases.map(|case| [case.1, b"\n"].concat()).concat());
+}
+
+#[test]
+fn json_errors_name_the_line_and_cause() {
+    let f = Fixture::new();
+    for (input, cause) in [
+        (&b"[{\"value\":1}]"[..], "JSON array"),
+        (b"[\n", "JSON array"),
+        (b"# note", "comments"),
+        (b"{\"value\":NaN}", "NaN or Infinity"),
+        (b"{\"value\":1} // note", "comments"),
+        (b"{\"value\":1}\r{\"value\":2}\r", "carriage return"),
+        (b"{\n\"value\":1}", "pretty-printed"),
+        (b"{\"value\":\"http://a\",}", "trailing comma"),
+        (b"\xff\xfe{\0", "UTF-16"),
+        (b"{\"value\":\"\xe9\"}", "invalid UTF-8 at column 11"),
+        (b"{\"payload\":null,\"payload_error\":\"\"}", "kcat could not decode"),
+        (b"{\"payload\":null,\"headers\":[\"a\"]}", "expected headers"),
+    ] {
+        let output =
+            kseg_in(&f.path(""), &["append", "d/t-0", "--format", "json"], &[b"\n \n", input].concat());
+        let message = String::from_utf8_lossy(&output.stderr);
+        assert_eq!(output.status.code(), Some(1), "{cause}");
+        assert_has(&message, "at line 3: ");
+        assert_has(&message, cause);
+    }
+    assert_eq!(f.count("t-0"), 0);
+}
+
+#[test]
+fn suspicious_input_is_reported_once() {
+    for (args, line, stored, warning) in [
+        ("", "a\r\n", "a\r\n", "--strip-cr"),
+        ("", "a\rb\n", "a\rb\n", "does not end a line"),
+        ("", "\u{feff}a\n", "\u{feff}a\n", "--strip-bom"),
+        ("--strip-cr --strip-bom --format key-value", "\u{feff}k\ta\r\n\r\n", "a\n", ""),
+        ("--timestamps field", "1700000000\ta\n", "a\n", "another unit"),
+        ("--format json --timestamps field", "{\"value\":1}\n", "1\n", "without a timestamp"),
+        ("--format json", "{\"Key\":1,\"value\":1}\n", "1\n", "a field is ignored"),
+    ] {
+        let f = Fixture::new();
+        let messages = f.run(&format!("append d/t-0 -q {args}"), &line.repeat(2), 0).err;
+        assert_eq!(messages.lines().count(), usize::from(!warning.is_empty()), "{messages}");
+        assert_has(&messages, warning);
+        assert_eq!(f.ok("cat d/t-0").out, stored.repeat(2));
+    }
+}
+
+#[test]
+fn a_topic_name_suggests_its_first_partition() {
+    let f = Fixture::new();
+    assert_has(&f.run("append d/orders", "", 1).err, "did you mean d/orders-0?");
+    f.ok("append d/orders-0");
+    assert_has(&f.run("cat d/orders", "", 1).err, "did you mean d/orders-0?");
 }
