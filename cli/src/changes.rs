@@ -1,17 +1,20 @@
 //! Reports of everything a command truncates, removes, rewrites or finds missing.
 //!
-//! Every command reports through [`Change`]. No option suppresses a report.
+//! Every command reports through [`Change`] or [`print_plan`]. No option suppresses a report.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use kseg_format::Offset;
+use kseg_log::repair::{Plan, StepKind};
 use kseg_log::{CutReason, Log, ReadWarning};
 use kseg_segment::{FileKind, Suffix, file_name, parse_file_name};
 
 use crate::data_dir::Access;
+use crate::error::{Error, Result};
 use crate::json::Line;
 use crate::stderr::errln;
+use crate::ui::{self, Tone};
 
 /// The category of a [`Change`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -180,4 +183,37 @@ fn missing_segments(log: &Log) -> BTreeSet<Offset> {
         }
     }
     bases
+}
+
+/// Prints the steps of a repair or trim.
+pub(crate) fn print_plan(plan: &Plan, json: bool) -> Result<()> {
+    let mut out = Vec::new();
+    for step in plan.steps() {
+        let offsets = step.offsets.as_ref().map(|range| (range.start.get(), range.end.get() - 1));
+        if json {
+            Line::new(&mut out, "step")
+                .text("kind", step.kind.as_str())
+                .text("path", &step.path.to_string_lossy())
+                .maybe("first_offset", offsets.map(|(first, _)| first))
+                .maybe("last_offset", offsets.map(|(_, last)| last))
+                .text("message", &step.message)
+                .end();
+            continue;
+        }
+        let tone = match step.kind {
+            StepKind::Lost | StepKind::Aborted | StepKind::Refused => Tone::Bad,
+            StepKind::Delete | StepKind::Advice => Tone::Warning,
+            _ => Tone::Bold,
+        };
+        let kind = ui::paint(tone, format!("{:9}", step.kind.as_str().replace('_', " ")));
+        let offsets = offsets.map(|(first, last)| format!("offsets {first} to {last}: ")).unwrap_or_default();
+        out.extend(
+            format!("{kind} {}: {offsets}{}\n", ui::path(&step.path), ui::escape(&step.message)).bytes(),
+        );
+    }
+    match ui::print(out) {
+        // Stopping here would exit with success before the plan is applied.
+        Err(Error::OutputClosed) => Ok(()),
+        printed => printed,
+    }
 }

@@ -15,6 +15,7 @@ use kseg_log::{
 use crate::changes::{self, Change, Kind};
 use crate::error::{Error, Result};
 use crate::stderr::errln;
+use crate::target::{Target, parent};
 
 /// The access that a command needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -272,5 +273,20 @@ fn partition_folder(path: &Path) -> String {
     match place {
         Some((parent, name)) => format!("it is the folder of partition {name}; use its parent {parent}"),
         None => "it is a partition folder".to_owned(),
+    }
+}
+
+/// Resolves the argument of a command that changes whole partitions.
+pub(crate) fn offline_target(path: &Path) -> Result<Target> {
+    match Target::resolve(path)? {
+        Target::File(_) => Err(Error::invalid(
+            path,
+            format!("it is a file; pass its folder {}", crate::ui::path(parent(path))),
+        )),
+        // The lock and the checkpoints are in the parent, which a path such as `.` does not name.
+        Target::Partition(partition) if path.file_name().is_none() || partition.id.is_none() => {
+            Target::resolve(&path.canonicalize().map_err(|error| Error::io(path, "resolve", error))?)
+        }
+        target => Ok(target),
     }
 }

@@ -17,7 +17,7 @@ pub(crate) mod offset_checkpoint;
 mod offsets;
 pub(crate) mod open;
 pub(crate) mod pressure;
-mod producer_tracking;
+pub(crate) mod producer_tracking;
 pub(crate) mod read;
 pub(crate) mod replay_warnings;
 pub(crate) mod retention;

@@ -40,7 +40,8 @@ use crate::runtime::scheduler::{LazyScheduler, Scheduler};
 use crate::sync::{AtomicBool, AtomicI64, AtomicU64, Mutex, Ordering, RwLock};
 use crate::topic_name::{DirKind, parse_dir_name};
 
-pub(crate) use self::checkpoint::{Checkpoint, stored_log_start};
+pub(crate) use self::checkpoint::{Checkpoint, FILE_NAME as STATE_FILE, stored_log_start};
+pub(crate) use self::replacements::Folder;
 pub use self::report::LoadReport;
 
 /// The lock file of a data directory.
@@ -259,7 +260,8 @@ impl Log {
                 overflowed: None,
                 appended_part: None,
             };
-            let loaded = loading.finish_replacements().and_then(|()| loading.load(writer, deferred, kind));
+            let loaded =
+                loading.folder().finish_replacements().and_then(|()| loading.load(writer, deferred, kind));
             let loaded = loaded.and_then(|()| {
                 let Some(checkpoint) = checkpoint else { return Ok(()) };
                 inner.marks.write().set_high_watermark(checkpoint.high_watermark);
@@ -330,6 +332,10 @@ struct Loading<'l> {
 }
 
 impl Loading<'_> {
+    fn folder(&mut self) -> Folder<'_> {
+        Folder { backend: &*self.log.backend, dir: &self.log.dir, report: self.report }
+    }
+
     fn path(&self, name: &str) -> PathBuf {
         self.log.dir.join(name)
     }

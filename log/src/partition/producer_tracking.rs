@@ -124,7 +124,7 @@ pub(crate) enum ProducerCheck {
 
 /// Parses the transaction marker of a control batch, whether or not it is flagged transactional. Returns
 /// `None` for a data batch, an empty batch or a batch without a producer ID.
-fn marker_of(batch: &Batch<'_>) -> Result<Option<EndMarker>, kseg_format::DecodeError> {
+pub(crate) fn marker_of(batch: &Batch<'_>) -> Result<Option<EndMarker>, kseg_format::DecodeError> {
     /// A generous decompression limit. Control records are tiny and normally uncompressed.
     const LIMIT: usize = 1 << 20;
     let header = batch.header();

@@ -143,7 +143,7 @@ impl ProducerState {
         Ok(discarded)
     }
 
-    fn take_over(&mut self, entries: Vec<SnapshotEntry>, now_ms: i64) {
+    pub(crate) fn take_over(&mut self, entries: Vec<SnapshotEntry>, now_ms: i64) {
         for entry in entries.into_iter().map(ProducerEntry::from) {
             if entry.is_expired(now_ms, self.expiration_ms) {
                 continue;

@@ -25,6 +25,7 @@ mod read_only;
 mod record_reader;
 mod recover;
 mod reopen;
+mod repair;
 mod retain;
 mod rolls;
 mod safe_defaults;

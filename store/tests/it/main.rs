@@ -9,5 +9,6 @@ mod positions;
 mod power_loss;
 mod read;
 mod read_only;
+mod repair;
 mod topics;
 mod zeroed;

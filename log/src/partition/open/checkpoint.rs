@@ -38,7 +38,18 @@ impl Checkpoint {
         closed_at: None,
     };
 
-    fn read(backend: &dyn Backend, dir: &Path) -> Result<Option<Checkpoint>> {
+    pub(crate) fn recovery_point(&self) -> Offset {
+        self.recovery_point
+    }
+
+    /// Returns the file's contents for a log that was truncated to `end`.
+    pub(crate) fn truncated_to(&self, end: Offset) -> String {
+        let [log_start, recovery_point, high_watermark] =
+            [self.log_start, self.recovery_point, self.high_watermark].map(|offset| offset.min(end));
+        Checkpoint { log_start, recovery_point, high_watermark, closed_at: None }.print()
+    }
+
+    pub(crate) fn read(backend: &dyn Backend, dir: &Path) -> Result<Option<Checkpoint>> {
         let path = dir.join(FILE_NAME);
         let Some(bytes) = backend.names().read(&path, MAX_FILE_BYTES)? else { return Ok(None) };
         let cause =

@@ -1,23 +1,36 @@
 //! Finishing or rolling back interrupted deletions, compactions, swaps and splits.
 
+use std::path::{Path, PathBuf};
+
 use kseg_format::checkpoint_files::LEADER_EPOCHS;
 use kseg_format::{Offset, PartitionMetadata};
-use kseg_io_backends::{Kind, OpenHow};
+use kseg_io_backends::{Backend, Kind, OpenHow};
 use kseg_segment::{FileKind, FileName, Headers, Suffix, file_name, parse_file_name};
 
-use super::Loading;
-use crate::error::Result;
+use super::LoadReport;
+use crate::error::{Error, Result};
 use crate::partition::segment_swap::{SwapList, parse_list_name};
 
-impl Loading<'_> {
+/// A partition folder whose segments are not open.
+pub(crate) struct Folder<'a> {
+    pub(crate) backend: &'a dyn Backend,
+    pub(crate) dir: &'a Path,
+    pub(crate) report: &'a mut LoadReport,
+}
+
+impl Folder<'_> {
+    fn path(&self, name: &str) -> PathBuf {
+        self.dir.join(name)
+    }
+
     /// Lists the segment files with their parsed names and sizes. Reports unrecognized files and
     /// subdirectories.
     pub(super) fn files(&mut self) -> Result<Vec<(String, FileName, u64)>> {
         let mut files = Vec::new();
         let mut unknown = Vec::new();
-        for entry in self.log.backend.names().list(&self.log.dir)? {
+        for entry in self.backend.names().list(self.dir)? {
             let Some(name) = entry.name.to_str().filter(|_| entry.kind == Kind::File) else {
-                unknown.push(self.log.dir.join(&entry.name));
+                unknown.push(self.dir.join(&entry.name));
                 continue;
             };
             match parse_file_name(name) {
@@ -36,7 +49,7 @@ impl Loading<'_> {
 
     /// Resolves interrupted operations. A kseg swap is described by its manifest (see `segment_swap.rs`). A
     /// swap without one is Kafka's, and is resolved from the offsets in its files.
-    pub(super) fn finish_replacements(&mut self) -> Result<()> {
+    pub(crate) fn finish_replacements(&mut self) -> Result<()> {
         let lists = self.lists()?;
         if let Some((_, list)) = lists.iter().find(|(suffix, _)| *suffix == Suffix::Swap)
             && let Some(list) = list
@@ -48,9 +61,13 @@ impl Loading<'_> {
         }
         if !lists.is_empty() {
             // Make the outcome durable before deleting the manifests.
-            self.log.backend.names().sync_dir(&self.log.dir)?;
-            self.log.remove_lists()?;
-            self.log.backend.names().sync_dir(&self.log.dir)?;
+            self.backend.names().sync_dir(self.dir)?;
+            for entry in self.backend.names().list(self.dir)? {
+                if entry.name.to_str().and_then(parse_list_name).is_some() {
+                    self.backend.names().remove(&self.dir.join(entry.name))?;
+                }
+            }
+            self.backend.names().sync_dir(self.dir)?;
         }
         Ok(())
     }
@@ -59,11 +76,11 @@ impl Loading<'_> {
     fn lists(&self) -> Result<Vec<(Suffix, Option<SwapList>)>> {
         /// A sanity limit on the file size. Each segment takes at most 64 bytes.
         const LIMIT: u64 = 16 * 1024 * 1024;
-        let names = self.log.backend.names();
+        let names = self.backend.names();
         let mut lists = Vec::new();
-        for entry in names.list(&self.log.dir)? {
+        for entry in names.list(self.dir)? {
             let Some((_, suffix)) = entry.name.to_str().and_then(parse_list_name) else { continue };
-            let bytes = names.read(&self.log.dir.join(&entry.name), LIMIT)?;
+            let bytes = names.read(&self.dir.join(&entry.name), LIMIT)?;
             lists.push((suffix, bytes.and_then(|bytes| SwapList::parse(&bytes))));
         }
         Ok(lists)
@@ -94,7 +111,7 @@ impl Loading<'_> {
                 match (present(base, kind, Suffix::Swap), present(base, kind, Suffix::None)) {
                     (Some(swap), _) => {
                         let to = self.path(&file_name(base, kind, Suffix::None));
-                        self.log.backend.names().rename(&self.path(&swap), &to)?;
+                        self.backend.names().rename(&self.path(&swap), &to)?;
                         self.report.completed.push(to);
                     }
                     // A file of the old segment that has no counterpart in the new one.
@@ -139,11 +156,11 @@ impl Loading<'_> {
         }
         for (name, parsed, _) in files.iter().filter(|f| f.1.suffix == Suffix::Swap) {
             let to = self.path(&file_name(parsed.offset, parsed.kind, Suffix::None));
-            self.log.backend.names().rename(&self.path(name), &to)?;
+            self.backend.names().rename(&self.path(name), &to)?;
             self.report.completed.push(to);
         }
         if range.is_some() {
-            self.log.backend.names().sync_dir(&self.log.dir)?;
+            self.backend.names().sync_dir(self.dir)?;
         }
         Ok(())
     }
@@ -151,7 +168,7 @@ impl Loading<'_> {
     /// Scans the batch headers of a `.log.swap` file and returns the offset after its last batch.
     fn next_offset_of_swap(&self, base: Offset, size: u64) -> Result<Offset> {
         let path = self.path(&file_name(base, FileKind::Log, Suffix::Swap));
-        let file = self.log.backend.open(&path, OpenHow::Read)?;
+        let file = self.backend.open(&path, OpenHow::Read)?;
         let mut walk = Headers::new(&*file, 0, size);
         let mut next = base;
         loop {
@@ -159,14 +176,14 @@ impl Loading<'_> {
                 Ok(Some((_, header))) => next = header.next_offset(),
                 // Trailing bytes, such as preallocated space in a split segment, do not extend the range.
                 Ok(None) | Err(kseg_segment::Error::Corrupt { .. }) => return Ok(next),
-                Err(e) => return Err(self.log.wrap(e)),
+                Err(source) => return Err(Error::Segment { dir: self.dir.to_owned(), source }),
             }
         }
     }
 
     pub(super) fn remove(&mut self, name: &str) -> Result<()> {
         let path = self.path(name);
-        self.log.backend.names().remove(&path)?;
+        self.backend.names().remove(&path)?;
         self.report.removed.push(path);
         Ok(())
     }

@@ -14,7 +14,7 @@ use crate::partition::background::Deferred;
 impl Loading<'_> {
     /// Opens each `.log` file as a segment, and deletes orphaned index files.
     pub(super) fn open_segments(&mut self) -> Result<()> {
-        let files = self.files()?;
+        let files = self.folder().files()?;
         let present: BTreeSet<(Offset, FileKind)> = files.iter().map(|f| (f.1.offset, f.1.kind)).collect();
         let log = self.log;
         let config = log.segment_config();
@@ -45,7 +45,7 @@ impl Loading<'_> {
                 FileKind::OffsetIndex | FileKind::TimeIndex | FileKind::TxnIndex
                     if !present.contains(&(parsed.offset, FileKind::Log)) =>
                 {
-                    self.remove(name)?;
+                    self.folder().remove(name)?;
                 }
                 _ => {}
             }
@@ -149,7 +149,7 @@ impl Loading<'_> {
         for segment in self.log.segments().as_slice() {
             segment.abandon();
         }
-        self.finish_replacements()?;
+        self.folder().finish_replacements()?;
         self.open_segments()?;
         let segments = self.log.segments();
         if let Some(first) = segments.get(base).filter(|first| first.size() == 0) {

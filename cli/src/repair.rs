@@ -1,0 +1,119 @@
+//! `kseg repair`: plans and applies an offline repair.
+
+use std::path::PathBuf;
+
+use clap::Args;
+use kseg_log::repair::{Repair, StepKind};
+use kseg_log::verify::{Severity, Verifier};
+
+use crate::changes::print_plan;
+use crate::config::SourceArgs;
+use crate::data_dir::{Access, offline_target};
+use crate::error::Result;
+use crate::json::Line;
+use crate::stderr::errln;
+use crate::target::Target;
+use crate::ui::{self, Tone};
+
+/// Repairs a damaged partition or data directory
+///
+/// Prints a plan and changes nothing without --write. Stop the broker first. If records are lost and another broker has an
+/// in-sync replica, re-replicate instead: move the partition folder out of the data directory and start the broker.
+///
+/// Rebuilds indexes, snapshots and checkpoints. Removes only the damaged batches, and does not reuse their offsets. A
+/// transaction whose marker may be lost is aborted. Originals are saved as .cut or .damaged files, which a broker ignores.
+/// Rewriting a segment needs twice its size in free space. If a repair is interrupted, run it again before starting the broker.
+///
+/// Exit codes: 0 the data is healthy now, 1 damage remains.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  kseg repair /var/lib/kafka/data            Print the plan
+  kseg repair /var/lib/kafka/data --write    Apply it and verify the result")]
+pub(crate) struct RepairArgs {
+    /// A data directory or partition folder
+    path: PathBuf,
+    /// Lock the data directory and apply the plan
+    #[arg(long)]
+    write: bool,
+    /// Drop everything after a partition's first damage, as Kafka does; new records reuse the dropped offsets
+    #[arg(long)]
+    truncate: bool,
+    /// Also remove batches whose records cannot be decoded
+    #[arg(long)]
+    deep: bool,
+    /// Print JSON lines
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    sources: SourceArgs,
+}
+
+pub(crate) fn run(args: &RepairArgs) -> Result<bool> {
+    let target = offline_target(&args.path)?;
+    let backend = if args.write { Access::Write } else { Access::ReadOnly }.backend();
+    let mut repair = Repair::new(backend.clone());
+    (repair.truncate, repair.deep, repair.dry_run) = (args.truncate, args.deep, !args.write);
+    repair.sources = args.sources.sources(&[])?;
+    let bar = ui::progress("checking", target.partitions().len() as u64);
+    let mut plan = repair.plan_with_progress(target.path(), |done, _| bar.set_position(done as u64))?;
+    drop(bar);
+    print_plan(&plan, args.json)?;
+
+    let has_changes = !plan.is_empty();
+    let written = args.write && has_changes;
+    if written {
+        plan.apply().inspect_err(|_| {
+            errln!(
+                "kseg: the repair is incomplete; fix the cause and run it again before starting the broker"
+            )
+        })?;
+    }
+    let of_kind = |kind| plan.steps().iter().filter(move |step| step.kind == kind);
+    let lost: u64 = of_kind(StepKind::Lost)
+        .flat_map(|step| &step.offsets)
+        .map(|range| range.end.get().abs_diff(range.start.get()))
+        .sum();
+    let mut healthy = plan.is_empty() && of_kind(StepKind::Refused).next().is_none();
+    if plan.is_empty() {
+        let bar = ui::progress_bytes("verifying", 0);
+        let progress = |done, total| {
+            bar.set_length(total);
+            bar.set_position(done);
+        };
+        let verifier = Verifier::new(&*backend).deep(args.deep).progress(&progress);
+        let report = match &target {
+            Target::DataDir { path, .. } => verifier.directory(path),
+            _ => verifier.partition(target.path()),
+        };
+        bar.finish_and_clear();
+        let report = report.map_err(kseg_log::Error::from)?;
+        for finding in report.findings.iter().filter(|finding| finding.severity == Severity::Error) {
+            errln!("kseg: not repaired: {}: {}", ui::path(&finding.path), ui::escape(&finding.message));
+        }
+        healthy &= report.is_healthy();
+    }
+    let mut out = Vec::new();
+    if args.json {
+        Line::new(&mut out, "summary")
+            .flag("written", written)
+            .flag("healthy", healthy)
+            .number("lost_offsets", lost)
+            .end();
+    } else {
+        let lost = ui::count(lost, "offset");
+        let (tone, text) = match (healthy, has_changes) {
+            (true, true) => (Tone::Good, format!("Repaired and verified: {lost} lost.")),
+            (true, false) => (Tone::Good, "Nothing to repair.".to_owned()),
+            (false, true) if !written => (
+                Tone::Warning,
+                format!(
+                    "Nothing was changed. The plan loses {lost}. Stop the broker and add --write to apply it."
+                ),
+            ),
+            (false, _) => (Tone::Bad, "Damage remains: see the messages above.".to_owned()),
+        };
+        out = format!("{}\n", ui::paint(tone, text)).into_bytes();
+    }
+    // A closed pipe must not turn remaining damage into success.
+    ui::print(out).map(|()| healthy).or_else(|error| if healthy { Err(error) } else { Ok(false) })
+}

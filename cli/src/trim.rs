@@ -1,0 +1,103 @@
+//! `kseg trim`: offline retention.
+
+use std::path::PathBuf;
+
+use clap::{ArgGroup, Args};
+use kseg_format::{Offset, Timestamp};
+use kseg_log::repair::{StepKind, Trim};
+use kseg_log::{Clock, SystemClock};
+
+use crate::changes::print_plan;
+use crate::config::SourceArgs;
+use crate::data_dir::{Access, offline_target};
+use crate::error::Result;
+use crate::json::Line;
+use crate::{time, ui};
+
+/// Deletes the oldest segments by time, size or offset, even on a full disk
+///
+/// Prints a plan and changes nothing without --write. Stop the broker first. Deletion is permanent.
+///
+/// Deletes whole segments that any of the limits selects, and always keeps the active one. Skips compacted, tiered and internal
+/// topics, and stops before an open transaction or the high watermark. In a broker's directory, pass --server-properties so
+/// that kseg can tell which topics are compacted.
+///
+/// Exit codes: 0 success, 1 a requested deletion was refused or failed.
+#[derive(Debug, Args)]
+#[command(group = ArgGroup::new("limit").required(true).multiple(true), after_help = "Examples:
+  kseg trim data --older-than 7d --server-properties config/server.properties
+  kseg trim data --topic orders --max-size 10GiB
+  kseg trim data/orders-0 --before-offset 5000 --write")]
+pub(crate) struct TrimArgs {
+    /// A data directory or partition folder
+    path: PathBuf,
+    /// Delete records older than this, such as 90m, 12h or 7d
+    #[arg(long, group = "limit", value_name = "AGE", value_parser = parse_age)]
+    older_than: Option<i64>,
+    /// Delete records before this time, such as 2024-10-05T02:00:00Z
+    #[arg(long, group = "limit", value_name = "TIME", value_parser = time::parse_arg)]
+    before: Option<Timestamp>,
+    /// Reduce each partition to at most this size, such as 10GiB
+    #[arg(long, group = "limit", value_name = "SIZE", value_parser = |text: &str| parse_size::parse_size(text))]
+    max_size: Option<u64>,
+    /// Delete one partition's records below this offset
+    #[arg(long, group = "limit", value_name = "OFFSET", value_parser = clap::value_parser!(i64).range(0..))]
+    before_offset: Option<i64>,
+    /// Trim only this topic (repeatable)
+    #[arg(long)]
+    topic: Vec<String>,
+    /// Skip the safety checks for the named topics or partition
+    #[arg(long)]
+    force: bool,
+    /// Lock the data directory and apply the plan
+    #[arg(long)]
+    write: bool,
+    /// Print JSON lines
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    sources: SourceArgs,
+}
+
+/// Parses an age into milliseconds. The unit is required, because a wrong guess would delete too much.
+fn parse_age(text: &str) -> Result<i64, &'static str> {
+    [("ms", 1), ("s", 1000), ("m", 60_000), ("h", 3_600_000), ("d", 86_400_000)]
+        .into_iter()
+        .find_map(|(unit, ms)| text.strip_suffix(unit)?.trim().parse::<i64>().ok()?.checked_mul(ms))
+        .filter(|&age| age >= 0)
+        .ok_or("expected a whole number and one of the units ms, s, m, h and d, such as 7d")
+}
+
+pub(crate) fn run(args: &TrimArgs) -> Result<bool> {
+    let target = offline_target(&args.path)?;
+    let mut trim = Trim::new(if args.write { Access::Write } else { Access::ReadOnly }.backend());
+    trim.before_time =
+        args.before.max(args.older_than.map(|age| Timestamp::new(SystemClock.now_ms().saturating_sub(age))));
+    (trim.max_bytes, trim.before_offset) = (args.max_size, args.before_offset.map(Offset::new));
+    (trim.topics, trim.force, trim.dry_run) = (args.topic.clone(), args.force, !args.write);
+    trim.sources = args.sources.sources(&[])?;
+    let bar = ui::progress("checking", target.partitions().len() as u64);
+    let mut plan = trim.plan_with_progress(target.path(), |done, _| bar.set_position(done as u64))?;
+    drop(bar);
+    print_plan(&plan, args.json)?;
+    let written = args.write && !plan.is_empty();
+    if written {
+        plan.apply()?;
+    }
+    let (mut out, size) = (Vec::new(), ui::size(plan.freed_bytes()));
+    if args.json {
+        Line::new(&mut out, "summary")
+            .flag("written", written)
+            .number("freed_bytes", plan.freed_bytes())
+            .end();
+    } else if written {
+        out = format!("Freed {size}.\n").into();
+    } else if plan.is_empty() {
+        out = "Nothing to delete.\n".into();
+    } else {
+        out = format!("Nothing was changed. Stop the broker and add --write to delete {size} permanently.\n")
+            .into();
+    }
+    ui::print(out)?;
+    Ok(plan.steps().iter().all(|step| step.kind != StepKind::Refused))
+}

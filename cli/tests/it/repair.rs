@@ -1,0 +1,57 @@
+//! `kseg repair`.
+
+use std::fs;
+use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
+
+use kseg_io_backends::{Backend, StdBackend};
+
+use crate::fixture::{Fixture, assert_has};
+use crate::run::all;
+
+#[test]
+fn plans_then_repairs_under_the_lock_and_keeps_the_original() {
+    let fixture = Fixture::new();
+    fixture.fill("t-0", 30);
+    fixture.mark_as_broker();
+    let path = fixture.path("d/t-0/00000000000000000010.log");
+    let mut bytes = fs::read(&path).unwrap();
+    bytes[70] ^= 1;
+    fs::write(&path, &bytes).unwrap();
+    fs::set_permissions(&path, fs::Permissions::from_mode(0o640)).unwrap();
+    if path.metadata().unwrap().uid() == 0 {
+        chown(&path, Some(1234), Some(1234)).unwrap();
+    }
+    let attributes = |extension| {
+        path.with_extension(extension)
+            .metadata()
+            .map(|file| (file.uid(), file.gid(), file.mode(), file.modified().unwrap()))
+            .unwrap()
+    };
+    let (before, original) = (all(&fixture.path("d")), attributes("log"));
+
+    let plan = fixture.run("repair d", "", 1).out;
+    ["offsets 10 to 19", "re-replicating", "--write"].iter().for_each(|text| assert_has(&plan, text));
+    let lock = StdBackend::new().names().lock(&fixture.path("d/.lock")).unwrap();
+    assert_has(&fixture.run("repair d/t-0 --write", "", 1).err, ".lock");
+    assert_has(&fixture.run("trim d/t-0 --max-size 0 --force --write", "", 1).err, ".lock");
+    drop(lock);
+    assert!(all(&fixture.path("d")) == before);
+
+    let summary = fixture.ok("repair d --write --json").json().pop().unwrap();
+    assert_eq!(
+        summary,
+        serde_json::json!({"type": "summary", "written": true, "healthy": true, "lost_offsets": 10})
+    );
+    assert_eq!(fixture.count("t-0"), 20);
+    assert_eq!(fs::read(path.with_extension("log.cut")).unwrap(), bytes);
+    assert_eq!([attributes("log"), attributes("log.cut")], [original; 2]);
+    assert_eq!(fixture.ok("repair d").out, "Nothing to repair.\n");
+}
+
+#[test]
+fn a_healthy_broker_directory_needs_no_repair() {
+    let fixture = Fixture::from_kafka();
+    for args in ["repair d --deep", "repair meta"] {
+        assert_eq!(fixture.ok(args).out, "Nothing to repair.\n");
+    }
+}

@@ -1,0 +1,235 @@
+//! Plans a repair: selects the damaged partitions, and fixes the checkpoints and topic ids that they share.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+use std::sync::Arc;
+
+use kseg_format::checkpoint_files::{CLEANER_OFFSETS, HIGH_WATERMARKS, LOG_STARTS, RECOVERY_POINTS};
+use kseg_format::{
+    MetaProperties, Offset, PartitionMetadata, TopicPartition, Uuid, parse_offsets, print_offsets,
+};
+use kseg_io_backends::{Backend, Overlay};
+
+use super::action::Action;
+use super::files::{Files, SIDE_FILE_MAX, Scope, parent};
+use super::partition::Partition;
+use super::plan::{Draft, Plan, StepKind, refuse};
+use crate::config::{ClusterMetadata, ConfigResolver, ConfigSources};
+use crate::error::Result;
+use crate::topic_name::{CLUSTER_METADATA_TOPIC, DirKind, parse_dir_name};
+use crate::verify::partition::REPAIR_UNFINISHED;
+use crate::verify::{Problem, Severity, Verifier};
+
+const REPLICATE: &str = "if another broker has an in-sync replica, re-replicating is the better fix and loses nothing: move this folder out of the data directory and start the broker. A repaired replica differs from the others";
+
+/// Options for repairing a data directory or a partition folder.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Repair {
+    backend: Arc<dyn Backend>,
+    /// Whether to drop everything after a partition's first damage, as Kafka does. Default: `false`.
+    pub truncate: bool,
+    /// Whether to also remove batches whose records cannot be decoded. Default: `false`.
+    pub deep: bool,
+    /// Whether to plan without the lock. Such a plan cannot be applied. Default: `false`.
+    pub dry_run: bool,
+    /// Additional sources of topic configuration.
+    pub sources: ConfigSources,
+}
+
+/// The state shared by the partitions of one plan.
+struct Context<'a> {
+    scope: &'a Scope,
+    config: Option<ConfigResolver>,
+    /// The entries of each checkpoint file, or `None` if it is malformed.
+    checkpoints: BTreeMap<&'static str, Option<BTreeMap<TopicPartition, Offset>>>,
+    /// The new end offsets of the repaired partitions.
+    ends: BTreeMap<TopicPartition, Offset>,
+}
+
+impl Repair {
+    /// Creates the default options. The backend must use buffered I/O.
+    pub fn new(backend: Arc<dyn Backend>) -> Self {
+        Repair { backend, truncate: false, deep: false, dry_run: false, sources: ConfigSources::default() }
+    }
+
+    /// Locks and verifies `path`, and returns the changes that repair it.
+    ///
+    /// # Errors
+    /// Fails if `path` is unreadable or locked. A partition that cannot be repaired becomes a [`StepKind::Refused`] step.
+    pub fn plan(&self, path: &Path) -> Result<Plan> {
+        self.plan_with_progress(path, |_, _| {})
+    }
+
+    /// Plans like [`plan`](Self::plan), and reports the numbers of finished and selected partitions.
+    pub fn plan_with_progress(&self, path: &Path, mut progress: impl FnMut(usize, usize)) -> Result<Plan> {
+        let scope = Scope::open(&*self.backend, path, self.dry_run)?;
+        let read = |name| self.backend.names().read(&scope.root.join(name), SIDE_FILE_MAX);
+        let mut draft = Draft::default();
+        let config = ConfigResolver::read(&*self.backend, &scope.root, &self.sources);
+        let config = config.map_err(|error| draft.merge(&scope.root, Err(error))).ok();
+        let mut context =
+            Context { scope: &scope, config, checkpoints: BTreeMap::new(), ends: BTreeMap::new() };
+        for name in [RECOVERY_POINTS, HIGH_WATERMARKS, LOG_STARTS, CLEANER_OFFSETS] {
+            context.checkpoints.insert(name, parse_offsets(&read(name)?.unwrap_or_default()).ok());
+        }
+        if read(MetaProperties::FILE_NAME)?.is_some_and(|bytes| MetaProperties::parse(&bytes).is_err()) {
+            draft.note(StepKind::Refused, &scope.root.join(MetaProperties::FILE_NAME), "the node's identity cannot be rebuilt; restore the file, or write it again with version=1 and this broker's cluster.id and node.id");
+        }
+        for (n, (dir, id, kind)) in scope.partitions.iter().enumerate() {
+            progress(n, scope.partitions.len());
+            draft.merge(dir, self.partition(&mut context, dir, id, *kind));
+        }
+        draft.merge(&scope.root, self.topic_ids(&context));
+        for (name, stored) in context.checkpoints {
+            let mut offsets = stored.clone().unwrap_or_default();
+            offsets.retain(|_, offset| *offset >= Offset::ZERO);
+            for (id, &end) in &context.ends {
+                if offsets.get(id).is_some_and(|&offset| offset > end) {
+                    // A log start at the end would delete every record, and a cleaner offset there would skip them.
+                    let reset = name == CLEANER_OFFSETS || name == LOG_STARTS && !self.truncate;
+                    offsets.insert(id.clone(), if reset { Offset::ZERO } else { end });
+                }
+            }
+            let message = match (stored, name) {
+                (Some(stored), _) if stored == offsets => continue,
+                (_, LOG_STARTS) => {
+                    "reset the invalid entries; records that were deleted from a log's first segment may be readable again"
+                }
+                _ => "reset the invalid entries; they are recomputed after the next start",
+            };
+            draft.replace(
+                scope.root.join(name),
+                print_offsets(offsets.iter().map(|(id, &offset)| (id, offset))),
+                message,
+            );
+        }
+        Ok(Plan { backend: self.backend.clone(), lock: scope.lock, draft })
+    }
+
+    fn partition(
+        &self,
+        context: &mut Context<'_>,
+        dir: &Path,
+        id: &TopicPartition,
+        kind: DirKind,
+    ) -> Result<Draft> {
+        let (mut draft, mut backend) = (Draft::default(), self.backend.clone());
+        if Files::list(&*backend, dir)?.has_swap {
+            backend = Arc::new(Overlay::new(backend));
+            Action::FinishSwap(dir.to_owned()).apply(&*backend)?;
+            draft.note(StepKind::Rewrite, dir, "finish an interrupted compaction");
+            draft.actions.push(Action::FinishSwap(dir.to_owned()));
+        }
+        let report = Verifier::new(&*backend).deep(self.deep).partition(dir)?;
+        let resumed = backend.names().stat(&dir.join(REPAIR_UNFINISHED))?.is_some();
+        if report.findings.is_empty() && !resumed {
+            return Ok(draft);
+        }
+        for finding in &report.findings {
+            match finding.problem {
+                Problem::Unreadable => return refuse(&finding.path, &finding.message),
+                _ if finding.path.extension().is_some_and(|extension| extension == "checkpoint") => {
+                    return refuse(
+                        &finding.path,
+                        "a metadata snapshot cannot be rebuilt; restore it, or move the folder away so that the node fetches it from a healthy controller",
+                    );
+                }
+                Problem::FileName if finding.severity == Severity::Error && parent(&finding.path) == dir => {
+                    draft.set_aside(finding.path.clone(), &finding.message);
+                }
+                _ => {}
+            }
+        }
+        let stored =
+            |name| context.checkpoints[name].as_ref()?.get(id).copied().filter(|_| kind == DirKind::Current);
+        let config = context.config.as_ref().map(|config| config.partition(id));
+        let policy = config.as_ref().and_then(|config| config.get("cleanup.policy"));
+        let is_metadata = id.topic == CLUSTER_METADATA_TOPIC;
+        let partition = Partition {
+            files: Files::list(&*backend, dir)?,
+            report: &report,
+            reached: [RECOVERY_POINTS, HIGH_WATERMARKS].into_iter().filter_map(stored).collect(),
+            never_compacted: is_metadata
+                || stored(CLEANER_OFFSETS).is_none()
+                    && policy.is_some_and(|(policy, _)| !policy.contains("compact")),
+            is_metadata,
+            index_interval: config
+                .as_ref()
+                .map_or(4096, |config| config.effective().index_interval_bytes.unsigned_abs().into()),
+            resumed,
+            truncate: self.truncate && (!is_metadata || context.scope.single),
+            deep: self.deep,
+        };
+        let (changes, end) = partition.plan()?;
+        draft.merge(dir, Ok(changes));
+        if draft.steps.iter().any(|step| step.kind == StepKind::Lost) {
+            if id.is_internal() || policy.is_some_and(|(policy, _)| policy.contains("compact")) {
+                draft.note(
+                    StepKind::Advice,
+                    dir,
+                    "the topic is compacted: keys in the lost records revert to older values or disappear",
+                );
+            }
+            if !is_metadata && context.config.as_ref().is_none_or(|config| config.is_broker_topic(&id.topic))
+            {
+                draft.note(StepKind::Advice, dir, REPLICATE);
+            }
+        } else if policy.is_none()
+            && report.findings.iter().any(|finding| finding.problem == Problem::OffsetGap)
+        {
+            draft.note(StepKind::Advice, dir, "an offset gap is left, because the topic may be compacted; pass --metadata-dir and --server-properties to check");
+        }
+        if kind == DirKind::Current {
+            context.ends.insert(id.clone(), end);
+        }
+        Ok(draft)
+    }
+
+    /// Restores unreadable topic ids. A valid but different id may belong to an older topic, so it is only reported.
+    fn topic_ids(&self, context: &Context<'_>) -> Result<Draft> {
+        let (names, root) = (self.backend.names(), &context.scope.root);
+        let read = |dir: &Path| {
+            let bytes = names.read(&dir.join(PartitionMetadata::FILE_NAME), SIDE_FILE_MAX).ok()??;
+            Some(PartitionMetadata::parse(&bytes).map(|metadata| metadata.topic_id))
+        };
+        let mut ids: BTreeMap<String, BTreeSet<[u8; 16]>> = BTreeMap::new();
+        for entry in names.list(root)? {
+            if let Some(Ok((partition, DirKind::Current))) = entry.name.to_str().map(parse_dir_name)
+                && let Some(Ok(id)) = read(&root.join(&entry.name))
+            {
+                ids.entry(partition.topic).or_default().insert(id.to_bytes());
+            }
+        }
+        let cluster = std::cell::LazyCell::new(|| {
+            ClusterMetadata::read(&*self.backend, self.sources.metadata_dir.as_ref().unwrap_or(root))
+                .ok()
+                .flatten()
+        });
+        let mut draft = Draft::default();
+        for (dir, TopicPartition { topic, .. }, _) in &context.scope.partitions {
+            let (path, siblings) = (dir.join(PartitionMetadata::FILE_NAME), ids.get(topic));
+            let known = || {
+                let agreed = siblings
+                    .filter(|ids| ids.len() == 1)
+                    .and_then(|ids| ids.first().copied().map(Uuid::from_bytes));
+                let own = context.config.as_ref().and_then(|config| config.required_id(topic));
+                own.or_else(|| cluster.as_ref()?.topic_id(topic)).or(agreed)
+            };
+            match read(dir) {
+                Some(Err(_)) => match known() {
+                    Some(id) => draft.replace(path, PartitionMetadata::new(id).to_bytes(), format!("restore the topic id {id}")),
+                    None if topic == CLUSTER_METADATA_TOPIC || context.config.as_ref().is_some_and(|config| !config.is_broker_dir()) => {
+                        draft.set_aside(path, "it is damaged and not required");
+                    }
+                    None => draft.note(StepKind::Refused, &path, "the topic id is unknown, and a broker discards a partition without one; pass --metadata-dir, or copy this file from another replica"),
+                },
+                Some(Ok(id)) if siblings.is_some_and(|ids| ids.len() > 1) && known() != Some(id) => {
+                    draft.note(StepKind::Refused, &path, "the topic's partitions have different ids; if this folder is not from a deleted topic, empty this file and repair again");
+                }
+                _ => {}
+            }
+        }
+        Ok(draft)
+    }
+}

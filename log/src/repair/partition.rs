@@ -1,0 +1,256 @@
+//! Plans the repair of one partition.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::path::Path;
+
+use kseg_format::checkpoint_files::LEADER_EPOCHS;
+use kseg_format::{AbortedTransaction, EpochEntry, Offset, print_epochs};
+use kseg_segment::{FileKind, parse_file_name};
+
+use super::action::{Action, Edit};
+use super::files::{Files, epochs_within};
+use super::plan::{Draft, StepKind, refuse};
+use super::replay::Replay;
+use super::survey::{Expectations, Survey};
+use crate::error::{Error, Result};
+use crate::partition::open::{Checkpoint, STATE_FILE};
+use crate::verify::partition::REPAIR_UNFINISHED;
+use crate::verify::walk::leader_epochs;
+use crate::verify::{Finding, Problem, Report, Severity};
+
+/// A partition and what is known about it.
+pub(super) struct Partition<'a> {
+    pub(super) files: Files<'a>,
+    pub(super) report: &'a Report,
+    /// The recovery point and high watermark in the data directory's checkpoints.
+    pub(super) reached: Vec<Offset>,
+    pub(super) never_compacted: bool,
+    pub(super) is_metadata: bool,
+    pub(super) index_interval: u64,
+    pub(super) resumed: bool,
+    pub(super) truncate: bool,
+    pub(super) deep: bool,
+}
+
+impl Partition<'_> {
+    fn is_damaged(&self, path: &Path) -> bool {
+        // A healthy follower's transaction index can have this warning.
+        let is_benign =
+            |finding: &Finding| (finding.problem, finding.severity) == (Problem::TxnRange, Severity::Warning);
+        self.report
+            .findings
+            .iter()
+            .any(|finding| finding.path.file_name() == path.file_name() && !is_benign(finding))
+    }
+
+    /// Returns the changes and the new log end offset.
+    pub(super) fn plan(&self) -> Result<(Draft, Offset)> {
+        let (files, dir) = (&self.files, self.files.dir);
+        let first_log = files.offsets(FileKind::Log).first().copied();
+        let mut stored_epochs = leader_epochs(files.backend, dir);
+        let indexed = self.transaction_indexes()?;
+        let state = match Checkpoint::read(files.backend, dir) {
+            Err(Error::Metadata { .. }) => None,
+            state => Some(state?),
+        };
+        let survey = self.survey(&stored_epochs, &indexed, state.flatten())?;
+        let is_epoch_error =
+            |finding: &Finding| finding.severity == Severity::Error && finding.path.ends_with(LEADER_EPOCHS);
+        if self.report.findings.iter().any(is_epoch_error) {
+            stored_epochs.clear();
+        }
+        let start = survey.segments.first().map_or(Offset::ZERO, |segment| segment.base);
+        let cut = survey.holes.first().filter(|_| self.truncate).map(|hole| hole.offsets.clone());
+        let mut replay = Replay::new(files, start, &stored_epochs, &indexed, self.resumed)?;
+        let (mut rewrites, mut side) = (Vec::new(), Draft::default());
+        let mut last = start;
+        for (n, segment) in survey.segments.iter().enumerate() {
+            let (base, log) = (segment.base, files.path(segment.base, FileKind::Log));
+            let mut edits = replay.segment(segment, &survey.holes[segment.holes.clone()], self.truncate)?;
+            if n + 1 == survey.segments.len() {
+                let (bytes, batches) =
+                    (segment.size..files.size(base, FileKind::Log).unwrap_or(0), replay.finish()?.freeze());
+                edits.extend((!batches.is_empty()).then_some(Edit { bytes, batches }));
+            }
+            let is_stale =
+                |kind| self.resumed || self.report.omitted > 0 || self.is_damaged(&files.path(base, kind));
+            if !edits.is_empty() || is_stale(FileKind::OffsetIndex) || is_stale(FileKind::TimeIndex) {
+                side.note(StepKind::Rebuild, &log, "rebuild the offset index and the time index");
+                side.actions.push(Action::Reindex { log: log.clone(), base, interval: self.index_interval });
+            }
+            if !edits.is_empty() {
+                let removed: u64 = edits.iter().map(|edit| edit.bytes.end - edit.bytes.start).sum();
+                let message = match removed {
+                    0 => "write batches that stand in for the missing data".to_owned(),
+                    _ => format!("remove {removed} bytes; the original data is saved in a .cut file"),
+                };
+                replay.draft.note(StepKind::Rewrite, &log, message);
+                rewrites.push(Action::Rewrite(log.clone(), edits));
+            }
+            let (path, aborted) = (files.path(base, FileKind::TxnIndex), std::mem::take(&mut replay.aborted));
+            if (!rewrites.is_empty() || is_stale(FileKind::TxnIndex) || self.is_damaged(&log))
+                && files.read(&path)? != aborted
+            {
+                side.replace(path, aborted, "rebuild from the transaction markers");
+            }
+            last = base;
+        }
+
+        let (mut draft, end) = (std::mem::take(&mut replay.draft), replay.end);
+        if let Some(cut) = cut.clone().filter(|cut| !cut.is_empty()) {
+            draft.range(
+                StepKind::Lost,
+                dir,
+                cut,
+                "truncate at the first damage; new records will reuse these offsets",
+            );
+        }
+        if let Some(lost) =
+            draft.steps.iter().find(|step| step.kind == StepKind::Lost).and_then(|step| step.offsets.as_ref())
+            && self.is_metadata
+            && !self.truncate
+        {
+            return refuse(
+                dir,
+                format!(
+                    "the metadata log is damaged at offset {}, and later records depend on the lost ones. If a healthy controller has a copy, move this folder out of the data directory so that the node fetches it again. Otherwise restore a backup, or as a last resort repair this folder alone with --truncate",
+                    lost.start
+                ),
+            );
+        }
+        if let Some(missing) = self
+            .missing_segments()
+            .first()
+            .zip(first_log)
+            .map(|(&from, to)| from..to)
+            .filter(|range| !range.is_empty())
+        {
+            draft.range(
+                StepKind::Lost,
+                dir,
+                missing,
+                "the first segment is missing; the log starts after it",
+            );
+        }
+        // Newest first: a crash leaves no gap after a truncation, and a hole is filled only after the markers that depend on it.
+        let (kept_end, bases) = (
+            cut.map_or(end, |cut| cut.start),
+            BTreeSet::from_iter(survey.segments.iter().map(|segment| segment.base)),
+        );
+        for &(offset, kind) in files.sizes.keys().rev() {
+            let path = files.path(offset, kind);
+            match kind {
+                FileKind::Snapshot if offset > kept_end || offset < start && self.is_damaged(&path) => {
+                    side.set_aside(path, "it is outside the log")
+                }
+                FileKind::Snapshot => {}
+                _ if offset > last => draft.set_aside(path, "it is after the end of the log"),
+                _ if !bases.contains(&offset) => side.set_aside(path, "it has no segment"),
+                _ => {}
+            }
+        }
+        for producer in replay.open().into_iter().filter(|_| !rewrites.is_empty()) {
+            let (id, first) = (producer.id(), producer.transaction_start().unwrap_or(end));
+            side.note(StepKind::Advice, dir, format!("the transaction of producer {id} at offset {first} is still open; if its coordinator does not end it, use kafka-transactions.sh find-hanging and abort"));
+        }
+        draft.actions.extend(rewrites.into_iter().rev());
+        for (offset, contents) in replay.snapshots {
+            side.replace(files.path(offset, FileKind::Snapshot), contents, "rebuild the producer state");
+        }
+        let path = dir.join(LEADER_EPOCHS);
+        let epochs = if self.is_damaged(&path) {
+            replay.epochs
+        } else {
+            epochs_within(&stored_epochs, start..end.next())
+        };
+        if (self.is_damaged(&path) || epochs != stored_epochs) && files.read(&path)? != print_epochs(&epochs)
+        {
+            side.replace(path, print_epochs(&epochs), "rebuild the leader epochs");
+        }
+        match state {
+            None => {
+                side.set_aside(dir.join(STATE_FILE), "it is damaged; the log will start at its first segment")
+            }
+            Some(Some(state)) if state.recovery_point() > end => side.replace(
+                dir.join(STATE_FILE),
+                state.truncated_to(end).into_bytes(),
+                "lower the offsets to the log end",
+            ),
+            Some(_) => {}
+        }
+        if self.resumed || !draft.actions.is_empty() {
+            draft.actions.insert(0, Action::Replace(dir.join(REPAIR_UNFINISHED), Vec::new()));
+            side.actions.push(Action::Delete(vec![dir.join(REPAIR_UNFINISHED)]));
+        }
+        draft.merge(dir, Ok(side));
+        Ok((draft, end))
+    }
+
+    fn missing_segments(&self) -> BTreeSet<Offset> {
+        let missing = self.report.findings.iter().filter(|finding| finding.problem == Problem::MissingLog);
+        missing
+            .filter_map(|finding| Some(parse_file_name(finding.path.file_name()?.to_str()?)?.offset))
+            .collect()
+    }
+
+    fn transaction_indexes(&self) -> Result<BTreeMap<Offset, Vec<AbortedTransaction>>> {
+        let mut indexes = BTreeMap::new();
+        for base in self.files.offsets(FileKind::TxnIndex) {
+            let path = self.files.path(base, FileKind::TxnIndex);
+            if !self.is_damaged(&path) {
+                indexes.insert(
+                    base,
+                    AbortedTransaction::decode_all(&self.files.read(&path)?).map_while(Result::ok).collect(),
+                );
+            }
+        }
+        Ok(indexes)
+    }
+
+    fn survey(
+        &self,
+        epochs: &[EpochEntry],
+        indexed: &BTreeMap<Offset, Vec<AbortedTransaction>>,
+        state: Option<Checkpoint>,
+    ) -> Result<Survey> {
+        let files = &self.files;
+        let mut reached = self.reached.clone();
+        reached.extend(state.map(|state| state.recovery_point()));
+        reached.extend(indexed.values().flatten().map(|entry| entry.last_offset.next()).max());
+        for offset in files.offsets(FileKind::Snapshot).into_iter().rev().take(2) {
+            reached.extend(files.snapshot(offset)?.map(|_| offset));
+        }
+        let mut bases = files.offsets(FileKind::Log);
+        let first = bases.first().copied();
+        bases.extend(self.missing_segments().into_iter().filter(|&base| Some(base) > first));
+        bases.sort();
+        if bases.is_empty() && reached.iter().any(|&offset| offset > Offset::ZERO) {
+            bases.push(epochs.first().map_or(Offset::ZERO, |entry| entry.start_offset));
+        }
+        let is_loss = |gap: Range<Offset>| {
+            let mut gaps = self.report.findings.iter().filter(|finding| {
+                finding.problem == Problem::OffsetGap
+                    && finding.offsets.as_ref().is_some_and(|offsets| offsets.contains(&gap.start))
+            });
+            gaps.any(|finding| self.never_compacted || finding.severity == Severity::Error)
+        };
+        let expected = Expectations {
+            bases: &bases,
+            epochs,
+            reached,
+            is_loss: &is_loss,
+            deep: self.deep,
+            truncate: self.truncate,
+        };
+        let mut survey = Survey::run(files, &expected)?;
+        if let Some(n) = survey.segments.iter().position(|segment| self.truncate && !segment.holes.is_empty())
+        {
+            survey.segments.truncate(n + 1);
+            let (segment, hole) = (&mut survey.segments[n], &mut survey.holes[0]);
+            (segment.holes, segment.size) = (0..1, files.size(segment.base, FileKind::Log).unwrap_or(0));
+            (hole.bytes.end, hole.offsets.end) = (segment.size, survey.end);
+        }
+        Ok(survey)
+    }
+}

@@ -1,0 +1,350 @@
+//! The second pass over a damaged partition: fills the holes and derives the side files from the result.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+use bytes::BytesMut;
+use kseg_format::{
+    AbortedTransaction, Batch, BatchOptions, Batches, ControlType, EncodeError, EndTransactionMarker,
+    EpochEntry, LeaderEpoch, Offset, ProducerEpoch, ProducerId, RecordBatchBuilder, SnapshotEntry, Timestamp,
+    encode_snapshot,
+};
+use kseg_segment::FileKind;
+
+use super::action::Edit;
+use super::files::Files;
+use super::plan::{Draft, StepKind, refuse};
+use super::salvage::{self, MARKER_BYTES};
+use super::survey::{Hole, Segment};
+use crate::error::Result;
+use crate::partition::marks::Place;
+use crate::partition::producer_tracking::{aborted_entry, marker_of, observe};
+use crate::producer::{ProducerEntry, ProducerState};
+use crate::read_only::file_scan::BufferedFile;
+
+pub(super) struct Replay<'a> {
+    files: &'a Files<'a>,
+    stored_epochs: &'a [EpochEntry],
+    /// The entries of the valid transaction indexes, by segment.
+    indexed: &'a BTreeMap<Offset, Vec<AbortedTransaction>>,
+    producers: ProducerState,
+    /// Producers whose next marker must abort, because a hole had no room for one.
+    doomed: BTreeSet<ProducerId>,
+    /// The snapshots that the replay has not reached.
+    unvisited: BTreeSet<Offset>,
+    base: Offset,
+    timestamp: Option<Timestamp>,
+    /// Whether a hole has been passed.
+    edited: bool,
+    pub(super) draft: Draft,
+    /// The offset after the last batch.
+    pub(super) end: Offset,
+    pub(super) epochs: Vec<EpochEntry>,
+    /// The transaction index of the current segment.
+    pub(super) aborted: Vec<u8>,
+    /// The new contents of the snapshots that need to change.
+    pub(super) snapshots: Vec<(Offset, Vec<u8>)>,
+}
+
+impl<'a> Replay<'a> {
+    pub(super) fn new(
+        files: &'a Files<'a>,
+        start: Offset,
+        stored_epochs: &'a [EpochEntry],
+        indexed: &'a BTreeMap<Offset, Vec<AbortedTransaction>>,
+        resumed: bool,
+    ) -> Result<Self> {
+        Ok(Replay {
+            files,
+            stored_epochs,
+            indexed,
+            producers: files.producers(start)?,
+            doomed: BTreeSet::new(),
+            unvisited: files
+                .offsets(FileKind::Snapshot)
+                .into_iter()
+                .filter(|&offset| offset >= start)
+                .collect(),
+            base: start,
+            timestamp: None,
+            edited: resumed,
+            draft: Draft::default(),
+            end: start,
+            epochs: Vec::new(),
+            aborted: Vec::new(),
+            snapshots: Vec::new(),
+        })
+    }
+
+    /// Replays a segment and returns its edits. With `truncate`, the log ends at the first hole.
+    pub(super) fn segment(&mut self, segment: &Segment, holes: &[Hole], truncate: bool) -> Result<Vec<Edit>> {
+        (self.base, self.end) = (segment.base, segment.base);
+        let (mut edits, mut position) = (Vec::new(), 0);
+        for hole in holes {
+            self.keep(position..hole.bytes.start, &mut edits)?;
+            self.edited = true;
+            let batches = if truncate { self.abort_all(hole)? } else { self.fill(hole)? }.freeze();
+            Batches::new(&batches).flatten().try_for_each(|batch| self.observe(&batch))?;
+            edits.push(Edit { bytes: hole.bytes.clone(), batches });
+            position = hole.bytes.end;
+        }
+        self.keep(position..segment.size, &mut edits)?;
+        self.check_snapshots(self.end)?;
+        Ok(edits)
+    }
+
+    /// Returns the producers that have an open transaction.
+    pub(super) fn open(&self) -> Vec<&ProducerEntry> {
+        self.producers.producers().into_iter().filter(|entry| entry.transaction_start().is_some()).collect()
+    }
+
+    fn keep(&mut self, bytes: Range<u64>, edits: &mut Vec<Edit>) -> Result<()> {
+        let files = self.files;
+        files.batches(self.base, bytes, |position, batch| {
+            if let Some(producer) = batch.producer_id().zip(batch.producer_epoch())
+                && self.doomed.contains(&producer.0)
+                && let Ok(Some(end)) = marker_of(&batch)
+                && end.marker.committed
+            {
+                let (offset, mut out) = (batch.last_offset(), BytesMut::new());
+                let abort = EndTransactionMarker { committed: false, ..end.marker };
+                let time = end.timestamp.unwrap_or(Timestamp::new(0));
+                self.encoded(abort.encode_batch(offset, time, batch.leader_epoch(), producer, &mut out))?;
+                self.report_abort(
+                    producer.0,
+                    offset,
+                    "its commit marker could also commit earlier, aborted records",
+                );
+                Batches::new(&out).flatten().try_for_each(|batch| self.observe(&batch))?;
+                edits.push(Edit { bytes: position..position + batch.size() as u64, batches: out.freeze() });
+                return Ok(());
+            }
+            self.observe(&batch)
+        })
+    }
+
+    fn observe(&mut self, batch: &Batch<'_>) -> Result<()> {
+        self.check_snapshots(batch.last_offset())?;
+        // Like recovery, skip a batch that contradicts its producer's state.
+        let ended = observe(&mut self.producers, batch, Place { segment: self.base, position: 0 })
+            .unwrap_or_default();
+        for ended in &ended {
+            self.doomed.remove(&ended.0.producer);
+            self.aborted.extend(aborted_entry(ended).iter().flat_map(AbortedTransaction::encode));
+        }
+        if let Some((epoch, start_offset)) = batch.leader_epoch().zip(batch.base_offset())
+            && epoch.get() >= 0
+            && self.epochs.last().is_none_or(|last| last.epoch < epoch)
+        {
+            self.epochs.push(EpochEntry { epoch, start_offset });
+        }
+        self.timestamp = batch.max_timestamp().filter(|time| time.get() >= 0).or(self.timestamp);
+        self.end = batch.next_offset();
+        Ok(())
+    }
+
+    /// Checks the snapshots up to `offset`. A valid one keeps its sequence numbers, so that producers can continue after lost batches.
+    fn check_snapshots(&mut self, offset: Offset) -> Result<()> {
+        while let Some(at) = self.unvisited.first().copied().filter(|&at| at <= offset) {
+            self.unvisited.pop_first();
+            let is_possible = |entry: &SnapshotEntry| {
+                entry.last_batch.map(|batch| batch.last_offset).max(entry.transaction_start) < Some(at)
+            };
+            let stored = self.files.snapshot(at)?.filter(|entries| entries.iter().all(is_possible));
+            let mut entries = stored
+                .clone()
+                .unwrap_or_else(|| self.producers.producers().into_iter().map(SnapshotEntry::from).collect());
+            for entry in entries.iter_mut().filter(|_| self.edited) {
+                entry.transaction_start =
+                    self.producers.producer(entry.producer_id).and_then(ProducerEntry::transaction_start);
+            }
+            if stored.as_ref() != Some(&entries) {
+                self.snapshots.push((at, encode_snapshot(entries)));
+            }
+        }
+        Ok(())
+    }
+
+    fn epoch_at(&self, offset: Offset) -> Option<LeaderEpoch> {
+        let stored = self.stored_epochs.iter().rfind(|entry| entry.start_offset <= offset);
+        stored.into_iter().chain(self.epochs.last()).map(|entry| entry.epoch).max()
+    }
+
+    /// Returns batches that cover exactly the offsets of `hole`.
+    fn fill(&mut self, hole: &Hole) -> Result<BytesMut> {
+        let (path, Range { start, end }) = (self.files.path(self.base, FileKind::Log), hole.offsets.clone());
+        let (mut out, mut only_data) = (BytesMut::new(), false);
+        if start == end {
+            return Ok(out);
+        }
+        if !hole.bytes.is_empty() {
+            let mut file = BufferedFile::open(self.files.backend, &path)?;
+            let mut restored = salvage::batch(&mut file, hole, self.epoch_at(start))?;
+            if restored.is_none() && start.next() == end {
+                restored = salvage::marker(
+                    file.bytes(hole.bytes.start, MARKER_BYTES)?,
+                    &self.open(),
+                    start,
+                    self.epoch_at(start),
+                );
+            }
+            if let Some(restored) = restored {
+                self.draft.range(
+                    StepKind::Rebuild,
+                    &path,
+                    start..end,
+                    "restore the batch from its undamaged parts",
+                );
+                return Ok(restored);
+            }
+            only_data = salvage::is_only_data(&mut file, hole)?;
+        }
+        self.draft.range(
+            StepKind::Lost,
+            &path,
+            start..end,
+            format!("at position {}: {}", hole.bytes.start, hole.cause),
+        );
+        let markers = self.place_markers(hole, only_data)?;
+        let mut bounds: BTreeSet<Offset> =
+            markers.keys().flat_map(|&offset| [offset, offset.next()]).collect();
+        bounds.extend(self.stored_epochs.iter().map(|entry| entry.start_offset).chain([end]));
+        bounds.extend(self.unvisited.range(start..end));
+        let mut next = start;
+        for &bound in bounds.range(start.next()..=end) {
+            if let Some(&producer) = markers.get(&next) {
+                self.abort(producer, next, self.epoch_at(next), &mut out)?;
+            } else {
+                let options = BatchOptions {
+                    base_offset: next,
+                    leader_epoch: self.epoch_at(next),
+                    ..BatchOptions::default()
+                };
+                self.encoded(RecordBatchBuilder::new(options).finish_empty(
+                    &mut out,
+                    Offset::new(bound.get() - 1),
+                    self.timestamp,
+                ))?;
+            }
+            next = bound;
+        }
+        Ok(out)
+    }
+
+    /// Chooses an offset in the hole for an abort marker of each transaction that may have ended there.
+    fn place_markers(&mut self, hole: &Hole, only_data: bool) -> Result<BTreeMap<Offset, ProducerId>> {
+        let Range { start, end } = hole.offsets;
+        let snapshot =
+            self.unvisited.range(end..).next().map(|&at| self.files.snapshot(at)).transpose()?.flatten();
+        // An index with an entry after the hole also lists every abort inside the hole.
+        let index_is_complete = self
+            .indexed
+            .get(&self.base)
+            .and_then(|entries| entries.last())
+            .is_some_and(|last| last.last_offset >= end);
+        let (mut markers, mut unknown) = (BTreeMap::new(), Vec::new());
+        for producer in self.open() {
+            let (id, first) = (producer.id(), producer.transaction_start());
+            let sequel = hole.sequels.get(&id).copied().unwrap_or_default();
+            let mut later = self.indexed.range(self.base..).flat_map(|(_, entries)| entries);
+            let abort = later.find(|entry| {
+                entry.producer_id == id && entry.last_offset >= start && Some(entry.first_offset) <= first
+            });
+            let continues = only_data
+                || snapshot.iter().flatten().any(|entry| entry.producer_id == id && entry.transaction_start.is_some() && entry.transaction_start <= first)
+                // One offset cannot hold both a marker and the data that the next marker ends.
+                || start.next() == end && sequel.marker.is_some() && !sequel.has_data
+                || index_is_complete && sequel.marker == Some(ControlType::Commit);
+            match abort {
+                Some(abort) if abort.last_offset < end => drop(markers.insert(abort.last_offset, id)),
+                None if !continues => unknown.push((id, sequel.marker)),
+                _ => {}
+            }
+        }
+        if markers.len() as i64 == end.get() - start.get() {
+            return Ok(markers);
+        }
+        // If offsets are scarce, use them for the transactions that no later marker ends.
+        unknown.sort_by_key(|&(_, marker)| (marker.is_some(), marker == Some(ControlType::Abort)));
+        let mut offsets = (start.get()..end.get()).map(Offset::new);
+        for (id, next_marker) in unknown {
+            match (offsets.find(|offset| !markers.contains_key(offset)), next_marker) {
+                (Some(offset), _) => drop(markers.insert(offset, id)),
+                (None, Some(ControlType::Abort)) => drop(self.doomed.insert(id)),
+                (None, _) => {
+                    self.doomed.insert(id);
+                    continue;
+                }
+            }
+            self.report_abort(id, start, "its marker may be among the lost offsets");
+        }
+        Ok(markers)
+    }
+
+    /// Returns markers that abort the transactions that a truncation at `hole` would reopen.
+    fn abort_all(&mut self, hole: &Hole) -> Result<BytesMut> {
+        self.check_snapshots(self.end)?;
+        self.unvisited.clear();
+        if !hole.offsets.is_empty() {
+            self.doomed = self.open().iter().map(|producer| producer.id()).collect();
+        }
+        self.abort_doomed()
+    }
+
+    /// Returns the markers to append for the transactions that must abort and are still open at the end of the log.
+    pub(super) fn finish(&mut self) -> Result<BytesMut> {
+        // The index may be the only trace of a marker that was at the end of the log.
+        let index = self.files.read(&self.files.path(self.base, FileKind::TxnIndex))?;
+        for entry in AbortedTransaction::decode_all(&index).map_while(Result::ok) {
+            let first = self.producers.producer(entry.producer_id).and_then(ProducerEntry::transaction_start);
+            self.doomed.extend((first == Some(entry.first_offset)).then_some(entry.producer_id));
+        }
+        let out = self.abort_doomed()?;
+        Batches::new(&out).flatten().try_for_each(|batch| self.observe(&batch))?;
+        Ok(out)
+    }
+
+    fn abort_doomed(&mut self) -> Result<BytesMut> {
+        let (mut out, mut offset) = (BytesMut::new(), self.end);
+        for producer in std::mem::take(&mut self.doomed) {
+            self.abort(producer, offset, self.epoch_at(offset), &mut out)?;
+            self.report_abort(producer, self.end, "its marker may be among the lost offsets");
+            offset = offset.next();
+        }
+        Ok(out)
+    }
+
+    fn abort(
+        &self,
+        id: ProducerId,
+        offset: Offset,
+        leader_epoch: Option<LeaderEpoch>,
+        out: &mut BytesMut,
+    ) -> Result<()> {
+        let producer = self.producers.producer(id);
+        let epoch = producer.and_then(ProducerEntry::epoch).unwrap_or(ProducerEpoch::new(0));
+        let coordinator_epoch = producer.and_then(ProducerEntry::coordinator_epoch).unwrap_or(0);
+        let time = self.timestamp.unwrap_or(Timestamp::new(0));
+        self.encoded(EndTransactionMarker { committed: false, coordinator_epoch }.encode_batch(
+            offset,
+            time,
+            leader_epoch,
+            (id, epoch),
+            out,
+        ))
+    }
+
+    fn encoded(&self, result: Result<usize, EncodeError>) -> Result<()> {
+        result
+            .map(drop)
+            .or_else(|error| refuse(self.files.dir, format!("cannot encode a replacement batch: {error}")))
+    }
+
+    fn report_abort(&mut self, id: ProducerId, end: Offset, reason: &str) {
+        let start = self.producers.producer(id).and_then(ProducerEntry::transaction_start).unwrap_or(end);
+        let message = format!(
+            "abort the transaction of producer {id}, because {reason}; it may have been committed, but read_committed consumers will skip it"
+        );
+        self.draft.range(StepKind::Aborted, self.files.dir, start..end, message);
+    }
+}

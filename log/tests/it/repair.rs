@@ -1,0 +1,247 @@
+//! Offline repair and trimming.
+
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use kseg_io_backends::{Backend, Faulty, Loss, MemoryBackend, PowerLoss};
+use kseg_log::repair::{Plan, Repair, StepKind, Trim};
+use kseg_log::verify::Verifier;
+use kseg_log::{BytesMut, Isolation, Offset};
+
+use crate::support::{Bench, Draft, contents, marker_bytes, name, overwrite, remove};
+
+/// A log with one batch of one offset per word of a script.
+///
+/// `x` is plain data. `d1`, `c1` and `a1` are data, a commit and an abort of producer 1. `|` rolls.
+struct Script {
+    bench: Bench,
+    places: Vec<(String, Range<usize>)>,
+}
+
+fn bench(backend: Arc<dyn Backend>) -> Bench {
+    Bench::on(backend, &[("index.interval.bytes", "100"), ("segment.index.bytes", "1024")])
+}
+
+impl Script {
+    fn new(script: &str) -> Script {
+        let bench = bench(Arc::new(MemoryBackend::new()));
+        let (log, mut places, mut base, mut position) = (bench.open(), Vec::new(), 0, 0);
+        for word in script.split(' ') {
+            let (offset, id) = (places.len() as i64, word[1..].parse().unwrap_or(0));
+            let data = Draft::new(1).base(offset).value(40);
+            let mut bytes: BytesMut = match &word[..1] {
+                "|" => {
+                    log.roll(None).unwrap();
+                    (base, position) = (offset, 0);
+                    continue;
+                }
+                "x" => data.bytes(),
+                "d" => data.of(id, 0, offset as i32).transactional().bytes(),
+                kind => marker_bytes(offset, (id, 0), kind == "c", 0),
+            };
+            bytes[12..16].fill(0);
+            places.push((name(base, "log"), position..position + bytes.len()));
+            position += bytes.len();
+            log.append_as_follower(bytes.freeze(), kseg_log::LeaderEpoch::new(0)).unwrap();
+        }
+        log.close().unwrap();
+        Script { bench, places }
+    }
+
+    fn damage(&self, offset: usize, change: impl FnOnce(&mut [u8])) {
+        let (file, range) = &self.places[offset];
+        let mut bytes = contents(&self.bench, file);
+        change(&mut bytes[range.clone()]);
+        overwrite(&self.bench, file, &bytes);
+    }
+
+    fn destroy(self, offsets: &[usize]) -> Script {
+        offsets.iter().for_each(|&offset| self.damage(offset, |bytes| bytes.fill(0xee)));
+        self
+    }
+
+    /// Returns a durable copy of the files in `dir`.
+    fn copy_to(&self, dir: &Path) -> Arc<PowerLoss> {
+        let disk = PowerLoss::new();
+        disk.names().create_dir_durably(dir).unwrap();
+        for entry in self.bench.backend.names().list(&self.bench.dir).unwrap() {
+            disk.names()
+                .write(&dir.join(&entry.name), &contents(&self.bench, entry.name.to_str().unwrap()), true)
+                .unwrap();
+        }
+        Arc::new(disk.after(Loss::Nothing))
+    }
+
+    /// Cuts the power at every modifying call of `work`, and passes each possible result to `check`.
+    fn crash_everywhere(&self, work: impl Fn(&Bench) -> kseg_log::Result<Plan>, check: impl Fn(&Bench)) {
+        for cut in 0.. {
+            let disk = self.copy_to(&self.bench.dir);
+            disk.cut_at(disk.calls() + cut);
+            let done = work(&bench(disk.clone())).is_ok();
+            assert!(done || disk.is_off());
+            for loss in [Loss::Nothing, Loss::Everything, Loss::Bytes, Loss::Random(cut)] {
+                check(&bench(Arc::new(disk.after(loss))));
+            }
+            if done {
+                return assert!(cut > 8);
+            }
+        }
+    }
+}
+
+fn repair(bench: &Bench, truncate: bool) -> kseg_log::Result<Plan> {
+    let mut options = Repair::new(bench.backend.clone());
+    options.truncate = truncate;
+    let mut plan = options.plan(&bench.dir)?;
+    plan.apply().map(|()| plan)
+}
+
+fn trim(bench: &Bench, offset: i64, force: bool) -> kseg_log::Result<Plan> {
+    let mut options = Trim::new(bench.backend.clone());
+    (options.before_offset, options.force) = (Some(Offset::new(offset)), force);
+    let mut plan = options.plan(&bench.dir)?;
+    plan.apply().map(|()| plan)
+}
+
+fn count(plan: kseg_log::Result<Plan>, kind: StepKind) -> usize {
+    plan.unwrap().steps().iter().filter(|step| step.kind == kind).count()
+}
+
+/// Returns the committed offsets and the log end offset.
+fn committed(bench: &Bench) -> (Vec<i64>, i64) {
+    let log = bench.open();
+    log.advance_high_watermark(log.log_end_offset());
+    let (mut reader, mut offsets) =
+        (log.records(log.log_start_offset(), Isolation::Committed).unwrap(), Vec::new());
+    while let Some(record) = reader.next_ref().unwrap() {
+        offsets.push(record.offset().get());
+    }
+    (offsets, log.log_end_offset().get())
+}
+
+#[track_caller]
+fn verified(bench: &Bench) -> (Vec<i64>, i64) {
+    let report = Verifier::new(&*bench.backend).threads(1).deep(true).partition(&bench.dir).unwrap();
+    assert!(report.findings.is_empty(), "{:#?}", report.findings);
+    assert!(Repair::new(bench.backend.clone()).plan(&bench.dir).unwrap().is_empty());
+    committed(bench)
+}
+
+#[test]
+fn a_lost_marker_never_commits_aborted_records() {
+    for (script, destroyed, has_index, guesses, expected) in [
+        ("d1 a1 d1 c1 x", &[1][..], true, 0, &[2, 4][..]),
+        ("d1 a1 d1 c1 x", &[1], false, 1, &[2, 4]),
+        ("d1 a1 d1 c1 x", &[1, 2], false, 1, &[4]),
+        ("d1 a1 x d1 c1", &[1, 3], false, 1, &[2]),
+        ("d1 c1 x", &[1], true, 1, &[2]),
+        ("d1 x a1", &[2], false, 1, &[1]),
+        ("d1 d1 a1 x", &[0], true, 0, &[3]),
+        ("d1 x c1", &[1], true, 0, &[0]),
+        ("d1 x x d1 | c1", &[1, 2], true, 0, &[0, 3]),
+        ("d1 d2 a2 d1 d2 c1 c2 x", &[2], true, 0, &[0, 3, 4, 7]),
+        ("d1 d2 a2 d1 d2 c1 c2 x", &[2], false, 2, &[3, 7]),
+        ("d1 d2 a2 x", &[2], false, 2, &[3]),
+    ] {
+        let Script { bench, places } = Script::new(script).destroy(destroyed);
+        if !has_index {
+            remove(&bench, &name(0, "txnindex"));
+            remove(&bench, &name(places.len() as i64, "snapshot"));
+        }
+        assert_eq!(count(repair(&bench, false), StepKind::Aborted), guesses, "{script}");
+        assert_eq!(verified(&bench).0, expected, "{script}");
+    }
+}
+
+#[test]
+fn one_flipped_bit_changes_no_transaction_outcome() {
+    for (offset, byte) in (2..5).flat_map(|offset| (0..78).map(move |byte| (offset, byte))) {
+        let script = Script::new("d2 d3 x c2 a3 d2 d3 a2 c3");
+        script.damage(offset, |bytes| bytes[byte] ^= 1);
+        remove(&script.bench, &name(0, "txnindex"));
+        let expected =
+            if count(repair(&script.bench, false), StepKind::Lost) == 0 { vec![0, 2, 6] } else { vec![0, 6] };
+        assert_eq!(verified(&script.bench), (expected, 9), "offset {offset}, byte {byte}");
+    }
+}
+
+#[test]
+fn a_second_repair_finishes_after_power_loss() {
+    let script = Script::new("x d1 | x a1 x d1 | x x | c1 x x").destroy(&[3, 10]);
+    remove(&script.bench, &name(6, "log"));
+    let original = contents(&script.bench, &name(2, "log"));
+    for (truncate, expected) in [(false, (vec![0, 2, 4, 5, 9], 11)), (true, (vec![0, 2], 4))] {
+        script.crash_everywhere(
+            |bench| repair(bench, truncate),
+            |bench| {
+                assert_eq!(count(repair(bench, truncate), StepKind::Refused), 0);
+                assert_eq!(verified(bench), expected);
+                assert_eq!(contents(bench, &name(2, "log.cut")), original);
+            },
+        );
+    }
+}
+
+#[test]
+fn an_interrupted_compaction_is_finished_first() {
+    let Script { bench, .. } = Script::new("x x x | x").destroy(&[1]);
+    bench
+        .backend
+        .names()
+        .rename(&bench.dir.join(name(0, "log")), &bench.dir.join(name(0, "log.swap")))
+        .unwrap();
+    assert_eq!(count(repair(&bench, false), StepKind::Lost), 1);
+    assert_eq!(verified(&bench), (vec![0, 2, 3], 4));
+}
+
+#[test]
+fn the_metadata_log_gets_no_holes_and_is_never_trimmed() {
+    let (script, dir) = (Script::new("x x x | x").destroy(&[1]), PathBuf::from("/d/__cluster_metadata-0"));
+    let mut bench = bench(script.copy_to(&dir));
+    bench.dir = dir;
+    assert_eq!(count(repair(&bench, false), StepKind::Refused), 1);
+    assert_eq!(count(trim(&bench, 3, true), StepKind::Refused), 1);
+    let mut whole_directory = Repair::new(bench.backend.clone());
+    whole_directory.truncate = true;
+    assert!(whole_directory.plan("/d".as_ref()).unwrap().is_empty());
+    assert_eq!(bench.files(), script.bench.files());
+}
+
+#[test]
+fn a_full_disk_stops_repair_without_loss_but_not_trim() {
+    let script = Script::new("x x x | x | x").destroy(&[1]);
+    let disk = Arc::new(Faulty::new(script.bench.backend.clone()));
+    disk.set_space(Some(0));
+    let (full, original) = (bench(disk), contents(&script.bench, &name(0, "log")));
+    assert!(repair(&full, false).is_err());
+    assert_eq!(contents(&full, &name(0, "log")), original);
+    assert!(trim(&full, 3, false).unwrap().freed_bytes() > original.len() as u64);
+    assert!(full.files().iter().all(|(name, _)| !name.ends_with(".tmp")));
+    assert_eq!(committed(&script.bench), (vec![3, 4], 5));
+}
+
+#[test]
+fn trim_leaves_no_gap_after_power_loss() {
+    let script = Script::new("x d1 a1 | x | x d1 | a1 x");
+    script.crash_everywhere(
+        |bench| trim(bench, 6, false),
+        |bench| assert!([0, 3, 4, 7].ends_with(&committed(bench).0)),
+    );
+    script.crash_everywhere(
+        |bench| trim(bench, 6, false),
+        |bench| {
+            assert_eq!(count(trim(bench, 6, false), StepKind::Refused), 0);
+            assert_eq!(verified(bench), (vec![7], 8));
+        },
+    );
+}
+
+#[test]
+fn trim_stops_before_an_open_transaction() {
+    let Script { bench, .. } = Script::new("x | x d1 | x | x");
+    assert_eq!(count(trim(&bench, 9, false), StepKind::Refused), 1);
+    assert_eq!(bench.open().log_start_offset().get(), 1);
+    assert_eq!(count(trim(&bench, 9, true), StepKind::Refused), 0);
+    assert_eq!(bench.open().log_start_offset().get(), 4);
+}

@@ -1,0 +1,55 @@
+//! A damaged store opens and reads through after an offline repair.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use kseg_io_backends::{Backend, MemoryBackend};
+use kseg_log::repair::Repair;
+use kseg_store::{Record, Store, TopicConfig};
+
+#[test]
+fn a_repaired_store_serves_the_undamaged_records() {
+    let segment = |base: u64, extension| format!("/s/events-0/{base:020}.{extension}");
+    let whole = ["log", "index", "timeindex", "snapshot"];
+    for (flipped, removed, lost, position) in [
+        (Some(segment(3, "log")), vec![], 5..6, 2),
+        (Some(segment(6, "log")), vec![], 8..9, 2),
+        (None, vec![segment(0, "log")], 0..3, 2),
+        (None, vec![segment(3, "log")], 3..6, 2),
+        (None, whole.map(|kind| segment(3, kind)).into(), 3..6, 2),
+        (None, whole.map(|kind| segment(6, kind)).into(), 6..9, 2),
+        (Some(format!("/s/__kseg_positions-0/{:020}.log", 0)), vec![], 0..0, 1),
+    ] {
+        let disk = Arc::new(MemoryBackend::new());
+        let open = || {
+            let store = Store::builder().custom_backend(disk.clone()).open("/s").unwrap();
+            let config = TopicConfig::new().segment_bytes(1 << 20).set("segment.index.bytes", 4096);
+            (store.topic_with("events", config).unwrap().partition(0).unwrap(), store)
+        };
+        let (events, store) = open();
+        for _ in 0..9 {
+            events.append(Record::new(vec![7; 300_000])).unwrap().wait().unwrap();
+        }
+        (1..=2).for_each(|offset| events.save_position("reader", offset).unwrap());
+        store.close().unwrap();
+        let names = disk.names();
+        if let Some(path) = flipped.as_ref().map(Path::new) {
+            let mut bytes = names.read(path, u64::MAX).unwrap().unwrap();
+            *bytes.last_mut().unwrap() ^= 1;
+            names.write(path, &bytes, true).unwrap();
+        }
+        for path in removed.iter().map(String::as_str).chain(["/s/.kafka_cleanshutdown"]) {
+            assert!(names.remove(path.as_ref()).unwrap(), "{path}");
+        }
+
+        Repair::new(disk.clone()).plan("/s".as_ref()).unwrap().apply().unwrap();
+        let (events, _store) = open();
+        events.append(Record::new("new")).unwrap().wait().unwrap();
+        let (mut reader, mut offsets) = (events.read_from(events.start_offset()).unwrap(), Vec::new());
+        while let Some(record) = reader.next_ref().unwrap() {
+            offsets.push(record.offset());
+        }
+        assert_eq!(offsets, Vec::from_iter((0..10).filter(|offset| !lost.contains(offset))));
+        assert_eq!(events.position("reader").unwrap(), Some(position));
+    }
+}
