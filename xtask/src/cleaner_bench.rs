@@ -189,7 +189,8 @@ fn ours(dirty: &Path, folder: &Path, parallel: bool) -> Result<Measurement, Stri
 /// Sorts `values` and returns the median.
 pub(crate) fn median(values: &mut [f64]) -> f64 {
     values.sort_by(f64::total_cmp);
-    values.get(values.len() / 2).copied().unwrap_or_default()
+    let at = |n: usize| values.get(n).copied().unwrap_or_default();
+    f64::midpoint(at(values.len().saturating_sub(1) / 2), at(values.len() / 2))
 }
 
 /// Returns a distribution-free 95% confidence interval for the median, or the full range if there are too few
@@ -217,5 +218,6 @@ mod tests {
         let mut values: Vec<f64> = (1..=15).map(f64::from).collect();
         assert_eq!((super::interval(&mut values), super::median(&mut values)), ((4.0, 12.0), 8.0));
         assert_eq!(super::interval(&mut [1.0, 3.0, 2.0]), (1.0, 3.0));
+        assert_eq!(super::median(&mut [4.0, 1.0, 3.0, 2.0]), 2.5);
     }
 }

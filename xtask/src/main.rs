@@ -19,6 +19,7 @@ mod rivals;
 mod semver;
 mod shell;
 mod tidy;
+mod tool_bench;
 mod workspace;
 
 use std::process::ExitCode;
@@ -44,6 +45,7 @@ const TASKS: &[Task] = &[
     Task { name: "replay", about: replay::ABOUT, run: replay::run },
     Task { name: "rivals", about: rivals::ABOUT, run: rivals::run },
     Task { name: "tidy", about: tidy::ABOUT, run: tidy::run },
+    Task { name: "tool-bench", about: tool_bench::ABOUT, run: tool_bench::run },
 ];
 
 fn usage() -> String {

@@ -19,7 +19,7 @@ pub(crate) const ABOUT: &str = "Run the long checks and report all failures at t
   --losses N         power: random data-loss patterns per power failure (default 50)
   --scale N          scale: number of partitions and of segments (default 10000)
   --random N         stories: number of random stories (default 1000)
-  --seed N           kills, stories: random seed (default: differs per run and is printed)
+  --seed N           kills, stories, damage: random seed (default: differs per run and is printed)
   --lines N          lines: lines per partition in the broker check (default 1000000)
   --file PATH        mutants: source file to mutate (default: a list of critical files)
   --shard K/N        mutants: run shard K of N, counting from 0";
@@ -67,6 +67,7 @@ const PARTS: &[Part] = &[
         run: stories,
     },
     Part { name: "lines", about: "a broker serves large partitions written by kseg", run: lines },
+    Part { name: "damage", about: "verify and repair with 100 seeds; every case on a broker", run: damage },
     Part { name: "mutants", about: "mutation testing", run: mutants },
     Part {
         name: "logs",
@@ -208,6 +209,12 @@ fn lines(options: &Options) -> Outcome {
         lines: Some(options.lines),
         ..Selection::default()
     })
+}
+
+fn damage(&Options { seed, .. }: &Options) -> Outcome {
+    let mut tests = shell::cargo(["test", "--release", "-p", "kseg", "--test", "it", "damage::"]);
+    shell::run(tests.env("KSEG_DAMAGE_SEEDS", format!("{seed}..{}", seed + 100)))?;
+    (seed..seed + conformance::broker_repair::STRIDE).try_for_each(conformance::broker_repair::run)
 }
 
 /// The default files for mutation testing: searches, offset arithmetic and the first stage of parsing.

@@ -10,7 +10,7 @@ use super::differences::NOT_RUN;
 use super::golden::{Verdict, summary, temp_dir, verdict};
 use super::oracle::{Oracle, kafka};
 use super::story::{self, Story};
-use super::{Selection, broker, broker_store, dump, random};
+use super::{Selection, broker, broker_repair, broker_store, dump, random};
 use crate::{Outcome, shell};
 
 /// The number of concurrent stories. One can run while the other waits for Kafka.
@@ -20,7 +20,8 @@ const JOBS: usize = 2;
 const STORIES_PER_FOLDER: u64 = 8;
 
 /// The values of `--part`.
-pub(crate) const PARTS: &[&str] = &["stories", "random", "same-folder", "dump-tool", "broker", "store"];
+pub(crate) const PARTS: &[&str] =
+    &["stories", "random", "same-folder", "dump-tool", "broker", "store", "repair"];
 
 /// Runs the selected live checks and reports all differences.
 pub(crate) fn run(selection: &Selection) -> Outcome {
@@ -50,12 +51,13 @@ pub(crate) fn run(selection: &Selection) -> Outcome {
             jobs: JOBS,
         };
         let folders = random::Seeds { count: selection.random.div_ceil(STORIES_PER_FOLDER), ..seeds };
-        let parts: [Part<'_>; 5] = [
+        let parts: [Part<'_>; 6] = [
             ("random", &|| random::run(&seeds)),
             ("same-folder", &|| random::run_same_folder(&folders)),
             ("dump-tool", &|| dump::run()),
             ("broker", &|| broker::run(selection.lines)),
             ("store", &|| broker_store::run()),
+            ("repair", &|| broker_repair::run(selection.seed)),
         ];
         for (what, run) in parts.into_iter().filter(|(what, _)| wanted(what)) {
             let outcome = run();

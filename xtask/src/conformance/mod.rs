@@ -8,6 +8,7 @@ mod broker;
 mod broker_config;
 mod broker_folders;
 mod broker_locks;
+pub(crate) mod broker_repair;
 mod broker_round_trip;
 mod broker_store;
 mod compare;
@@ -30,8 +31,8 @@ use crate::{Outcome, shell};
 pub(crate) const ABOUT: &str = "Compare kseg with Kafka's recorded results and with a running Kafka
   --story NAME       Run only this story (a test scenario in xtask/kafka/stories)
   --random N         Number of random stories (default 100)
-  --seed N           Seed of the first random story (default 1)
-  --part NAME        Run one live check: stories, random, same-folder, dump-tool, broker or store
+  --seed N           Seed of the first random story, and of the damage to repair (default 1)
+  --part NAME        Run one live check: stories, random, same-folder, dump-tool, broker, store or repair
   --lines N          Lines per partition in the broker check, taken from /usr/share/doc
                      (default: only text from this workspace)
   --backend SPEC     I/O backend for kseg (default std)
