@@ -10,30 +10,57 @@ mod clean;
 mod compat;
 mod config;
 mod data_dir;
+mod diff;
+mod doctor;
+mod du;
 mod dump;
 mod error;
+mod find;
+mod groups;
 mod json;
+mod ls;
+mod manual;
 mod read;
+mod repair;
+mod rows;
 mod signal;
+mod source;
+mod stats;
 mod stderr;
+mod target;
 mod time;
 mod topics;
+mod trim;
+mod ui;
+mod verify;
 
 use std::process::ExitCode;
 
-use clap::{Parser, Subcommand};
+use clap::{CommandFactory, Parser, Subcommand};
 
 use error::Error;
 use stderr::errln;
 
-/// Inspects, reads, appends to and compacts Kafka's data directories.
+const SYMPTOMS: &str = "\
+Where to start (DIR is one of the broker's log.dirs):
+  The cause is unknown        kseg doctor DIR           ranks the problems
+  The broker does not start   kseg verify DIR           locates the damage
+    or reports corruption     kseg repair DIR           prints a plan
+                              kseg repair DIR --write   applies the plan
+  The disk is filling         kseg du DIR, kseg doctor DIR, kseg trim --help
+  A consumer is stuck         kseg groups DIR, kseg doctor DIR
+  Replicas disagree           kseg diff DIR/orders-0 OTHER/orders-0
+
+Stop the broker before using --write. `kseg COMMAND --help` has examples.";
+
+/// Inspects, verifies, repairs, appends to and compacts Kafka's data directories.
 ///
 /// Read-only commands are safe to use while a broker is running. Data goes to standard output and messages go
 /// to standard error.
 ///
 /// Exit codes: 0 success, 1 a problem was found or an operation failed, 2 usage error.
 #[derive(Debug, Parser)]
-#[command(name = "kseg", version, propagate_version = true)]
+#[command(name = "kseg", version, propagate_version = true, after_help = SYMPTOMS)]
 struct Cli {
     #[command(subcommand)]
     command: Command,
@@ -41,13 +68,25 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    Append(append::AppendArgs),
+    Doctor(doctor::DoctorArgs),
+    Verify(verify::VerifyArgs),
+    Repair(repair::RepairArgs),
+    Trim(trim::TrimArgs),
+    Ls(ls::LsArgs),
+    Du(du::DuArgs),
+    Stats(stats::StatsArgs),
+    Find(find::FindArgs),
     Cat(cat::CatArgs),
-    Clean(clean::CleanArgs),
     Dump(dump::DumpArgs),
+    Diff(diff::DiffArgs),
+    Groups(groups::GroupsArgs),
+    Append(append::AppendArgs),
+    Clean(clean::CleanArgs),
     Topics(topics::TopicsArgs),
     /// Emulates a Kafka tool, with identical output
     Compat(compat::CompatArgs),
+    Completions(manual::CompletionsArgs),
+    Man(manual::ManArgs),
 }
 
 fn main() -> ExitCode {
@@ -57,12 +96,24 @@ fn main() -> ExitCode {
         return ExitCode::FAILURE;
     }
     let done = match &command {
-        Command::Append(args) => append::run(args),
+        Command::Doctor(args) => doctor::run(args),
+        Command::Verify(args) => verify::run(args),
+        Command::Repair(args) => repair::run(args),
+        Command::Trim(args) => trim::run(args),
+        Command::Ls(args) => ls::run(args),
+        Command::Du(args) => du::run(args),
+        Command::Stats(args) => stats::run(args),
+        Command::Find(args) => find::run(args),
         Command::Cat(args) => cat::run(args),
-        Command::Clean(args) => clean::run(args),
         Command::Dump(args) => dump::run(args),
+        Command::Diff(args) => diff::run(args),
+        Command::Groups(args) => groups::run(args),
+        Command::Append(args) => append::run(args),
+        Command::Clean(args) => clean::run(args),
         Command::Topics(args) => topics::run(args),
         Command::Compat(args) => return compat::run(args),
+        Command::Completions(args) => manual::completions(args, Cli::command()),
+        Command::Man(args) => manual::man(args, Cli::command()),
     };
     match done {
         Ok(true) | Err(Error::OutputClosed) => ExitCode::SUCCESS,

@@ -11,6 +11,7 @@ use kseg_log::{Log, LogReader, ReadError};
 pub(crate) use kseg_log::file_scan::{BufferedFile, DECOMPRESSED_MAX, ScanError, Scanner, Step};
 
 use crate::error::{Error, Result};
+use crate::target::suggestion;
 
 /// Opens a partition for reading.
 pub(crate) fn open_log(dir: &Path) -> Result<LogReader> {
@@ -46,7 +47,7 @@ impl From<ReadError> for Error {
             ReadError::Log(kseg_log::Error::Io(error)) => error.into(),
             ReadError::Log(kseg_log::Error::NotADirectory { path, .. }) => {
                 let reason = if path.exists() { "it is a file" } else { "it does not exist" };
-                Error::invalid(&path, format!("not a partition folder: {reason}"))
+                Error::invalid(&path, format!("not a partition folder: {reason}{}", suggestion(&path)))
             }
             ReadError::Log(kseg_log::Error::OffsetOutOfRange { dir, offset, log_start, log_end }) => {
                 Error::invalid(

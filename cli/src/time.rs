@@ -1,5 +1,7 @@
 //! Converts between Unix milliseconds and RFC 3339.
 
+use kseg_format::Timestamp;
+
 const MS_PER_DAY: i64 = 86_400_000;
 
 /// Parses Unix milliseconds or a time such as `2024-10-05T02:00:00.123Z`, `2024-10-05 02:00+02:00` or
@@ -8,6 +10,13 @@ const MS_PER_DAY: i64 = 86_400_000;
 /// The default zone is UTC. Fractions are truncated to milliseconds. Returns `None` for invalid input.
 pub(crate) fn parse(text: &str) -> Option<i64> {
     text.parse().ok().or_else(|| rfc3339(text))
+}
+
+/// Parses a command-line argument with [`parse`].
+pub(crate) fn parse_arg(text: &str) -> Result<Timestamp, &'static str> {
+    parse(text)
+        .map(Timestamp::new)
+        .ok_or("expected milliseconds since 1970, or a time such as 2024-10-05T02:00:00Z")
 }
 
 /// Formats a time as `2024-10-05T02:00:00.123Z`, or as a number with `ms` outside the years 0 to 9999.

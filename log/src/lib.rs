@@ -56,9 +56,11 @@ mod partition;
 mod producer;
 mod read_only;
 mod record_reader;
+pub mod repair;
 mod runtime;
 mod sync;
 mod topic_name;
+pub mod verify;
 
 pub use bytes::{Bytes, BytesMut};
 pub use config::topics_file::Topic;

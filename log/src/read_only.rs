@@ -13,13 +13,19 @@ mod partition;
 mod reader;
 mod scanner;
 mod search;
+mod survey;
 
 pub use event::{ReadError, ReadEvent, ReadWarning};
 pub use reader::LogReader;
 
-/// Single-file scanning, shared with `kseg dump`. Not part of the stable API.
+/// File scanning, shared with the `kseg` tool. Not part of the stable API.
 #[doc(hidden)]
 pub mod file_scan {
     pub use super::file::BufferedFile;
+    pub use super::hints::IndexEntry;
+    pub use super::layout::SegmentFile;
+    pub use super::reader::{locate, open_segment, segments};
     pub use super::scanner::{DECOMPRESSED_MAX, ScanError, Scanner, Step};
+    pub use super::search::LookupStep;
+    pub use super::survey::{SegmentSummary, Survey, index_entries};
 }

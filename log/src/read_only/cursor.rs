@@ -1,9 +1,9 @@
 //! Validated iteration over the batches of one segment.
 
-use kseg_format::{BatchHeader, Offset};
+use kseg_format::{BatchHeader, Offset, Timestamp};
 
 use super::event::{ReadError, Result};
-use super::hints;
+use super::hints::{self, IndexEntry};
 use super::layout::SegmentFile;
 use super::partition::Partition;
 use super::scanner::{ScanError, Scanner, Step};
@@ -15,17 +15,29 @@ pub(super) struct Cursor {
     pub(super) scanner: Scanner,
     /// The lowest offset that the next batch may have.
     pub(super) floor: Offset,
+    /// The position at which the cursor was opened, and the index entries consulted to find it.
+    pub(super) opened_at: u64,
+    pub(super) index_entry: Option<IndexEntry>,
+    pub(super) time_entry: Option<(Timestamp, Offset)>,
 }
 
 impl Cursor {
     /// Opens `segment` at or before the batch that holds `target`.
     pub(super) fn open(partition: &Partition, segment: &SegmentFile, target: Offset) -> Result<Self> {
         let scanner = partition.scan(&segment.path)?;
-        let mut cursor = Self { segment: segment.clone(), scanner, floor: segment.base };
+        let mut cursor = Self {
+            segment: segment.clone(),
+            scanner,
+            floor: segment.base,
+            opened_at: 0,
+            index_entry: None,
+            time_entry: None,
+        };
         if !cursor.is_active() && cursor.scanner.end() != segment.size {
             return Err(cursor.changed());
         }
-        hints::seek_offset(&*partition.backend, &mut cursor.scanner, segment, target)?;
+        cursor.index_entry = hints::seek_offset(&*partition.backend, &mut cursor.scanner, segment, target)?;
+        cursor.opened_at = cursor.scanner.position();
         Ok(cursor)
     }
 

@@ -20,12 +20,16 @@ pub(super) const CHANGE_RETRIES: u32 = 100;
 
 /// The `.log` or `.log.swap` file of a segment.
 #[derive(Debug, Clone)]
-pub(super) struct SegmentFile {
-    pub(super) base: Offset,
+#[non_exhaustive]
+pub struct SegmentFile {
+    /// The base offset.
+    pub base: Offset,
     /// The base offset of the next segment, or `None` for the active segment.
-    pub(super) next_base: Option<Offset>,
-    pub(super) path: PathBuf,
-    pub(super) size: u64,
+    pub next_base: Option<Offset>,
+    /// The file.
+    pub path: PathBuf,
+    /// The size of the file when it was listed.
+    pub size: u64,
 }
 
 /// A snapshot of a partition directory.
@@ -47,8 +51,34 @@ pub(super) struct Layout {
 impl Layout {
     /// Takes a new snapshot.
     pub(super) fn reload(&self, partition: &Partition) -> Result<Layout> {
+        if partition.is_file {
+            return Layout::of_file(partition);
+        }
         let (stored_start, start_warning) = partition.stored_start();
-        let listing = self.listing.reload(partition)?;
+        Layout::from_listing(partition, self.listing.reload(partition)?, stored_start, start_warning)
+    }
+
+    fn of_file(partition: &Partition) -> Result<Layout> {
+        let path = partition.dir.clone();
+        let mut scanner = partition.scan(&path)?;
+        let base = match path.file_name().and_then(|name| parse_file_name(name.to_str()?)) {
+            Some(name) => name.offset,
+            None => scanner
+                .header()?
+                .and_then(|header| header.base_offset())
+                .unwrap_or_default()
+                .max(Offset::ZERO),
+        };
+        let segments = vec![SegmentFile { base, next_base: None, path, size: scanner.end() }];
+        Ok(Layout { segments, stored_start: base, ..Layout::default() })
+    }
+
+    pub(super) fn from_listing(
+        partition: &Partition,
+        listing: Listing,
+        stored_start: Offset,
+        start_warning: Option<ReadWarning>,
+    ) -> Result<Layout> {
         let swap = listing.committed_swap(partition)?;
         let mut retired = swap.old;
         let mut logs = BTreeMap::new();
@@ -111,11 +141,30 @@ struct Swap {
 
 /// The recognized files of a partition directory.
 #[derive(Debug, Default)]
-struct Listing {
+pub(super) struct Listing {
     /// The name and size of each segment file.
     files: BTreeMap<FileName, (String, u64)>,
     /// The name of each `.sources` file.
     swap_lists: BTreeMap<(Offset, Suffix), String>,
+}
+
+impl FromIterator<(String, u64)> for Listing {
+    fn from_iter<I: IntoIterator<Item = (String, u64)>>(files: I) -> Listing {
+        let mut listing = Listing::default();
+        for (name, len) in files {
+            if let Some(file) = parse_file_name(&name) {
+                // If two names parse to the same offset, the zero-padded one wins.
+                if !listing.files.contains_key(&file)
+                    || name == file_name(file.offset, file.kind, file.suffix)
+                {
+                    listing.files.insert(file, (name, len));
+                }
+            } else if let Some(list) = parse_list_name(&name) {
+                listing.swap_lists.insert(list, name);
+            }
+        }
+        listing
+    }
 }
 
 impl Listing {
@@ -153,21 +202,8 @@ impl Listing {
             ErrorKind::NotADirectory => not_a_directory("a file"),
             _ => error.into(),
         })?;
-        let mut listing = Listing::default();
-        for entry in entries.into_iter().filter(|entry| entry.kind == Kind::File) {
-            let Ok(name) = entry.name.into_string() else { continue };
-            if let Some(file) = parse_file_name(&name) {
-                // If two names parse to the same offset, the zero-padded one wins.
-                if !listing.files.contains_key(&file)
-                    || name == file_name(file.offset, file.kind, file.suffix)
-                {
-                    listing.files.insert(file, (name, entry.len));
-                }
-            } else if let Some(list) = parse_list_name(&name) {
-                listing.swap_lists.insert(list, name);
-            }
-        }
-        Ok(listing)
+        let files = entries.into_iter().filter(|entry| entry.kind == Kind::File);
+        Ok(files.filter_map(|entry| Some((entry.name.into_string().ok()?, entry.len))).collect())
     }
 
     fn offsets(&self, kind: FileKind, suffix: Suffix) -> impl Iterator<Item = Offset> {

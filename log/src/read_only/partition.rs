@@ -27,6 +27,8 @@ const SMALL_FILE_MAX: u64 = 64 * 1024 * 1024;
 pub(super) struct Partition {
     pub(super) backend: Arc<dyn Backend>,
     pub(super) dir: PathBuf,
+    /// Whether `dir` is one `.log` file that is read as a whole log.
+    pub(super) is_file: bool,
     /// The parent directory and the partition's key in its checkpoints. `None` for a copy under another name.
     parent: Option<(PathBuf, TopicPartition)>,
 }
@@ -39,7 +41,11 @@ impl Partition {
         };
         // A path such as `.` or a symbolic link can hide the name of the partition.
         let parent = split(dir).or_else(|| split(&dir.canonicalize().ok()?));
-        Self { backend, dir: dir.to_owned(), parent }
+        Self { backend, dir: dir.to_owned(), is_file: false, parent }
+    }
+
+    pub(super) fn single_file(path: &Path, backend: Arc<dyn Backend>) -> Self {
+        Self { backend, dir: path.to_owned(), is_file: true, parent: None }
     }
 
     /// Opens a `.log` file for a header scan. Fails with [`ReadError::Changed`] if it no longer exists.

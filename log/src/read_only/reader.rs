@@ -13,7 +13,7 @@ use kseg_io_backends::Backend;
 use super::cursor::Cursor;
 use super::event::{ReadError, ReadEvent, ReadWarning, Result};
 use super::history::History;
-use super::layout::{CHANGE_RETRIES, Layout};
+use super::layout::{CHANGE_RETRIES, Layout, SegmentFile};
 use super::partition::Partition;
 use super::{gaps, search};
 use crate::error::Error;
@@ -64,12 +64,41 @@ impl Log {
     /// # Errors
     /// Fails if `dir` cannot be listed or contains no segments.
     pub fn open_read_only(dir: &Path, backend: Arc<dyn Backend>) -> Result<LogReader, ReadError> {
-        let partition = Partition::new(dir, backend);
+        LogReader::open(Partition::new(dir, backend))
+    }
+}
+
+/// Opens one `.log` file as if it were the only segment of a log.
+pub fn open_segment(path: &Path, backend: Arc<dyn Backend>) -> Result<LogReader> {
+    LogReader::open(Partition::single_file(path, backend))
+}
+
+/// Returns the segments in the reader's latest listing.
+pub fn segments(reader: &LogReader) -> &[SegmentFile] {
+    &reader.layout.segments
+}
+
+/// Moves `reader` to the first record at or after both `from` and `timestamp`, and returns the steps of the search.
+pub fn locate(
+    reader: &mut LogReader,
+    from: Offset,
+    timestamp: Option<Timestamp>,
+) -> Result<Vec<search::LookupStep>> {
+    let mut steps = Vec::new();
+    reader.seek_with(|partition, layout| {
+        steps.clear();
+        search::first_record(partition, layout, from, timestamp, |step| steps.push(step))
+    })?;
+    Ok(steps)
+}
+
+impl LogReader {
+    fn open(partition: Partition) -> Result<LogReader> {
         let topic_id = partition.topic_id();
         let recovery_point = partition.checkpoint(RECOVERY_POINTS).ok().flatten();
         let layout = retry(|| Layout::default().reload(&partition))?;
         if layout.segments.is_empty() {
-            return Err(ReadError::NoSegments { dir: dir.to_owned() });
+            return Err(ReadError::NoSegments { dir: partition.dir });
         }
         Ok(LogReader {
             next: layout.start(),
@@ -183,7 +212,9 @@ impl LogReader {
     /// # Errors
     /// Fails if the search reaches an unreadable batch.
     pub fn seek_to_timestamp(&mut self, timestamp: Timestamp) -> Result<(), ReadError> {
-        self.seek_with(|partition, layout| search::by_timestamp(partition, layout, timestamp))
+        self.seek_with(|partition, layout| {
+            search::first_record(partition, layout, Offset::ZERO, Some(timestamp), drop)
+        })
     }
 
     /// Returns the next batch or warning, or `None` at the current end of the log. Call it again later to follow a writer.
@@ -289,7 +320,7 @@ impl LogReader {
 
     fn seek_with(
         &mut self,
-        find: impl Fn(&Partition, &Layout) -> Result<(Offset, Option<ReadWarning>)>,
+        mut find: impl FnMut(&Partition, &Layout) -> Result<(Offset, Option<ReadWarning>)>,
     ) -> Result<()> {
         retry(|| {
             let topic_id = self.partition.topic_id();

@@ -1,4 +1,7 @@
-//! Searches for the log end offset and for timestamps.
+//! Searches for the log end offset, and for records by offset or timestamp.
+
+use std::ops::Range;
+use std::path::PathBuf;
 
 use kseg_format::{BatchHeader, Offset, Timestamp};
 
@@ -8,6 +11,27 @@ use super::layout::{Layout, SegmentFile};
 use super::partition::Partition;
 use super::scanner::{DECOMPRESSED_MAX, ScanError, Scanner};
 use super::{gaps, hints};
+
+/// The work that a lookup did in one segment.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct LookupStep {
+    /// The segment file.
+    pub path: PathBuf,
+    /// The time index entry that was used.
+    pub time_entry: Option<(Timestamp, Offset)>,
+    /// The offset index entry that was found. It was rejected if the scan starts elsewhere.
+    pub index_entry: Option<hints::IndexEntry>,
+    /// The byte range of the batches that were scanned, including a matching one.
+    pub scanned: Range<u64>,
+}
+
+impl From<Cursor> for LookupStep {
+    fn from(cursor: Cursor) -> Self {
+        let Cursor { segment, scanner, opened_at, index_entry, time_entry, .. } = cursor;
+        Self { path: segment.path, time_entry, index_entry, scanned: opened_at..scanner.position() }
+    }
+}
 
 /// Returns the offset after the last complete batch.
 pub(super) fn log_end(partition: &Partition, layout: &Layout) -> Result<Offset> {
@@ -37,27 +61,34 @@ pub(super) fn gap_after(
     Ok(gaps::after_segment(partition, layout, segment, cursor.floor.max(layout.start())..next_base, false))
 }
 
-/// Returns the offset of the first record at or after `target`, or the log end offset.
+/// Returns the offset of the first record at or after both `from` and `target`, or the log end offset.
 ///
 /// The warning describes a gap directly before the result, which may have held an earlier match.
-pub(super) fn by_timestamp(
+pub(super) fn first_record(
     partition: &Partition,
     layout: &Layout,
-    target: Timestamp,
+    from: Offset,
+    target: Option<Timestamp>,
+    mut trace: impl FnMut(LookupStep),
 ) -> Result<(Offset, Option<ReadWarning>)> {
-    let start = layout.start();
+    let start = layout.start().max(from);
     let mut end = start;
     let mut gap = gaps::at_start(partition, layout);
     for segment in layout.segments.iter().filter(|segment| segment.next_base.is_none_or(|next| next > start))
     {
-        let mut cursor = open_before(partition, segment, target)?;
+        let mut cursor = match target {
+            Some(target) => open_before(partition, segment, target)?,
+            None => Cursor::open(partition, segment, start)?,
+        };
         while let Some(header) = cursor.header()? {
-            if header.next_offset() > start && header.max_timestamp() >= Some(target) {
+            if header.next_offset() > start && header.max_timestamp() >= target {
                 if !cursor.verify(&header)? {
                     break;
                 }
                 let found = first_match(&mut cursor.scanner, &header, target, start);
                 if let Some(offset) = found.map_err(|error| cursor.scanner.error(error, cursor.floor))? {
+                    cursor.advance(&header);
+                    trace(cursor.into());
                     return Ok((offset, gap));
                 }
             }
@@ -65,6 +96,7 @@ pub(super) fn by_timestamp(
             cursor.advance(&header);
         }
         end = cursor.floor.max(start);
+        trace(cursor.into());
         if let Some(next_base) = segment.next_base {
             gap = gap.or_else(|| gaps::after_segment(partition, layout, segment, end..next_base, false));
         }
@@ -74,11 +106,12 @@ pub(super) fn by_timestamp(
 }
 
 /// Opens `segment` at a position before which all timestamps are below `target`.
-fn open_before(partition: &Partition, segment: &SegmentFile, target: Timestamp) -> Result<Cursor> {
+pub(super) fn open_before(partition: &Partition, segment: &SegmentFile, target: Timestamp) -> Result<Cursor> {
     if let Some((timestamp, offset)) = hints::time_entry(&*partition.backend, segment, target) {
         let mut cursor = Cursor::open(partition, segment, offset)?;
         let header = cursor.skip_to(offset)?;
         if header.is_some_and(|header| header.max_timestamp() == Some(timestamp)) {
+            cursor.time_entry = Some((timestamp, offset));
             return Ok(cursor);
         }
     }
@@ -88,13 +121,13 @@ fn open_before(partition: &Partition, segment: &SegmentFile, target: Timestamp) 
 fn first_match(
     scanner: &mut Scanner,
     header: &BatchHeader,
-    target: Timestamp,
+    target: Option<Timestamp>,
     start: Offset,
 ) -> Result<Option<Offset>, ScanError> {
     let mut scratch = Vec::new();
     for record in scanner.batch(header)?.records(&mut scratch, DECOMPRESSED_MAX)? {
         let record = record?;
-        if record.offset() >= start && record.timestamp() >= Some(target) {
+        if record.offset() >= start && record.timestamp() >= target {
             return Ok(Some(record.offset()));
         }
     }

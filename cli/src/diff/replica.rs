@@ -1,0 +1,78 @@
+//! One side of a comparison, read record by record.
+
+use std::collections::VecDeque;
+use std::ops::Range;
+
+use kseg_format::{BatchHeader, Offset, OwnedRecord};
+use kseg_log::{LogReader, ReadEvent, ReadWarning};
+
+use crate::error::{Error, Result};
+use crate::source::{Located, Source};
+
+/// A record with the header of its batch.
+#[derive(Debug)]
+pub(super) struct Entry {
+    pub(super) record: OwnedRecord,
+    pub(super) batch: BatchHeader,
+}
+
+pub(super) struct Replica<'a> {
+    source: &'a Source,
+    reader: LogReader,
+    /// The log start and end offsets when the replica was opened.
+    pub(super) range: Range<Offset>,
+    /// The unread records of the current batch.
+    records: VecDeque<Entry>,
+    exhausted: bool,
+    scratch: Vec<u8>,
+}
+
+impl<'a> Replica<'a> {
+    pub(super) fn open(source: &'a Source) -> Result<Self> {
+        let reader = source.open()?;
+        let range = reader.position()..reader.log_end_offset()?;
+        Ok(Replica { source, reader, range, records: VecDeque::new(), exhausted: false, scratch: Vec::new() })
+    }
+
+    pub(super) fn seek(&mut self, offset: Offset) -> Result<()> {
+        Ok(self.reader.seek(offset)?)
+    }
+
+    /// Returns the offset of the next record.
+    pub(super) fn peek(&mut self) -> Result<Option<Offset>> {
+        while self.records.is_empty() && !self.exhausted {
+            match self.reader.next_event()? {
+                Some(ReadEvent::Batch { batch, from, path, position, .. }) => {
+                    Located { batch, from, path, position }.records(&mut self.scratch, |record| {
+                        self.records.push_back(Entry { record: record.into(), batch: *batch.header() });
+                        Ok(())
+                    })?;
+                }
+                Some(ReadEvent::Warning(
+                    change @ (ReadWarning::Deleted(_)
+                    | ReadWarning::Truncated { .. }
+                    | ReadWarning::Recreated),
+                )) => {
+                    let message = format!("changed during the comparison ({change}); try again");
+                    return Err(Error::invalid(self.source.path(), message));
+                }
+                // A lost end must not pass as lag.
+                Some(ReadEvent::Warning(
+                    loss @ (ReadWarning::MissingTail(_) | ReadWarning::MissingSegment { until: None, .. }),
+                )) => return Err(Error::invalid(self.source.path(), loss.to_string())),
+                // The comparison itself reports gaps.
+                Some(_) => {}
+                None => {
+                    self.reader.check_tail()?;
+                    self.exhausted = true;
+                }
+            }
+        }
+        Ok(self.records.front().map(|entry| entry.record.offset))
+    }
+
+    /// Removes the next record if it has this offset.
+    pub(super) fn take(&mut self, offset: Offset) -> Option<Entry> {
+        if self.records.front()?.record.offset == offset { self.records.pop_front() } else { None }
+    }
+}

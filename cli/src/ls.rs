@@ -1,0 +1,184 @@
+//! `kseg ls`: lists topics, partitions or segments.
+
+use std::sync::Arc;
+use std::{fs, io};
+
+use clap::{Args, ValueEnum};
+use kseg_format::Offset;
+use kseg_format::checkpoint_files::LOG_STARTS;
+use kseg_io_backends::StdBackend;
+use kseg_log::file_scan::{SegmentFile, SegmentSummary, Survey};
+use kseg_log::{DirKind, ReadError};
+
+use crate::error::{Error, Result};
+use crate::rows::{Cell, Rows};
+use crate::source::{Scan, Selection, Source};
+use crate::target::Target;
+use crate::ui;
+
+/// Lists topics, partitions or segments with their offsets and times.
+///
+/// END is the offset after the last record. SIZE counts .log files only; `kseg du` counts everything. FIRST_TS is the time
+/// of the first stored batch. LAST_TS is the largest time in the newest segment with data, and MAX_TS is the largest in one
+/// segment. Only the ends of files are read, so use `kseg verify` to find damage.
+///
+/// Exit codes: 0 success, 1 some data could not be read, 2 usage error.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  kseg ls data\n  kseg ls data --by topic\n  kseg ls data/orders-0")]
+pub(crate) struct LsArgs {
+    #[command(flatten)]
+    selection: Selection,
+    /// The unit of a row [default: partition for a data directory, otherwise segment]
+    #[arg(long, value_name = "UNIT")]
+    by: Option<Unit>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Unit {
+    Topic,
+    Partition,
+    Segment,
+}
+
+impl Unit {
+    pub(crate) fn default_for(target: &Target) -> Unit {
+        if matches!(target, Target::DataDir { .. }) { Unit::Partition } else { Unit::Segment }
+    }
+}
+
+pub(crate) fn run(args: &LsArgs) -> Result<bool> {
+    let target = args.selection.resolve()?;
+    let unit = args.by.unwrap_or(Unit::default_for(&target));
+    let mut sources = Source::all(&target)?;
+    sources.retain(|source| unit != Unit::Topic || source.partition.kind == DirKind::Current);
+    let mut scan = Scan::new(ui::progress("listing", sources.len() as u64));
+    let mut rows = Rows::new(args.selection.json, &scan.bar);
+    let Some(first) = sources.first() else {
+        scan.note(format_args!("{}: no partitions", target.path().display()));
+        return Ok(true);
+    };
+    let starts = scan.check(first.checkpoint(LOG_STARTS))?.unwrap_or_default();
+    for topic in sources.chunk_by(|a, b| a.partition.topic() == b.partition.topic()) {
+        let (mut topic_segments, mut topic_size, mut earliest, mut latest) = (0, 0, None, None);
+        for source in topic {
+            scan.bar.inc(1);
+            let id = source.partition.id.as_ref().filter(|_| source.partition.kind == DirKind::Current);
+            let start = id.and_then(|id| starts.get(id)).copied().unwrap_or_default();
+            let Some(survey) = scan.check(survey(source, start))? else { continue };
+            if unit == Unit::Segment {
+                list_segments(source, &survey, &mut scan, &mut rows)?;
+                continue;
+            }
+            let segments = survey.segments();
+            let size = segments.iter().map(|segment| segment.size).sum();
+            let active = summary(&survey, segments.last(), &mut scan)?;
+            let sealed = || segments.iter().filter(|segment| segment.size > 0 && segment.next_base.is_some());
+            let oldest = match sealed().next() {
+                None => active,
+                first => summary(&survey, first, &mut scan)?,
+            };
+            let first_ts = oldest.and_then(|oldest| oldest.first_timestamp);
+            let last_ts = match active.and_then(|active| active.max_timestamp) {
+                None => summary(&survey, sealed().next_back(), &mut scan)?.and_then(|s| s.max_timestamp),
+                known => known,
+            };
+            topic_segments += segments.len() as u64;
+            topic_size += size;
+            earliest = earliest.into_iter().chain(first_ts).min();
+            latest = last_ts.max(latest);
+            if unit == Unit::Partition {
+                let cells = [
+                    ("partition", Cell::Text(&source.partition.name)),
+                    ("segments", Cell::Count(segments.len() as u64)),
+                    ("start", Cell::Offset(Some(survey.start()))),
+                    ("end", Cell::Offset(active.map(|active| active.end.max(survey.start())))),
+                    ("size", Cell::Size(size)),
+                    ("first_ts", Cell::Time(first_ts)),
+                    ("last_ts", Cell::Time(last_ts)),
+                ];
+                rows.push("partition", &cells)?;
+            }
+        }
+        if unit == Unit::Topic {
+            let cells = [
+                ("topic", Cell::Text(topic[0].partition.topic())),
+                ("partitions", Cell::Count(topic.len() as u64)),
+                ("segments", Cell::Count(topic_segments)),
+                ("size", Cell::Size(topic_size)),
+                ("first_ts", Cell::Time(earliest)),
+                ("last_ts", Cell::Time(latest)),
+            ];
+            rows.push("topic", &cells)?;
+        }
+    }
+    rows.flush()?;
+    Ok(scan.complete)
+}
+
+fn list_segments(source: &Source, survey: &Survey, scan: &mut Scan, rows: &mut Rows) -> Result<()> {
+    for segment in survey.segments() {
+        let summary = summary(survey, Some(segment), scan)?;
+        let cells = [
+            ("partition", Cell::Text(&source.partition.name)),
+            ("file", Cell::File(&segment.path)),
+            ("base", Cell::Offset(Some(segment.base))),
+            ("end", Cell::Offset(summary.map(|summary| summary.end))),
+            ("size", Cell::Size(segment.size)),
+            ("first_ts", Cell::Time(summary.and_then(|summary| summary.first_timestamp))),
+            ("max_ts", Cell::Time(summary.and_then(|summary| summary.max_timestamp))),
+        ];
+        rows.push("segment", &cells)?;
+    }
+    Ok(())
+}
+
+/// Returns `None` for a segment that is unreadable, or that a writer has replaced since the listing.
+fn summary(
+    survey: &Survey,
+    segment: Option<&SegmentFile>,
+    scan: &mut Scan,
+) -> Result<Option<SegmentSummary>> {
+    match segment.map(|segment| survey.summary(segment)) {
+        None | Some(Err(ReadError::Changed { .. })) => Ok(None),
+        Some(summary) => scan.check(summary),
+    }
+}
+
+fn survey(source: &Source, start: Offset) -> Result<Survey> {
+    let (path, backend) = (source.path(), Arc::new(StdBackend::new()));
+    if source.file.is_some() {
+        return Ok(Survey::of_file(path, backend)?);
+    }
+    let list = || {
+        let mut files = Vec::new();
+        for entry in if_present(fs::read_dir(path))?.into_iter().flatten() {
+            let entry = entry?;
+            // Skipping indexes and snapshots saves most of the system calls.
+            if let Ok(name) = entry.file_name().into_string()
+                && !name.ends_with("index")
+                && !name.ends_with(".snapshot")
+            {
+                let is_link = entry.file_type().is_ok_and(|kind| kind.is_symlink());
+                let metadata = if_present(if is_link { entry.path().metadata() } else { entry.metadata() })?;
+                files.extend(metadata.filter(fs::Metadata::is_file).map(|metadata| (name, metadata.len())));
+            }
+        }
+        Ok(files)
+    };
+    let attempt = || -> Result<_> {
+        Ok(Survey::new(path, backend.clone(), list().map_err(|error| Error::io(path, "list", error))?, start))
+    };
+    Ok(match attempt()? {
+        // The cleaner finished a swap after the listing.
+        Err(ReadError::Changed { .. }) => attempt()??,
+        survey => survey?,
+    })
+}
+
+/// Maps the error for a file that no longer exists to `None`.
+pub(crate) fn if_present<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        other => other.map(Some),
+    }
+}

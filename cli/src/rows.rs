@@ -1,0 +1,101 @@
+//! Rows that are printed either as tables or as JSON lines.
+
+use std::path::Path;
+
+use indicatif::ProgressBar;
+use kseg_format::{Offset, Timestamp};
+
+use crate::error::Result;
+use crate::json::Line;
+use crate::time;
+use crate::ui::{self, Table};
+
+/// The buffer limits. A longer table is printed in pages.
+const PAGE_ROWS: usize = 10_000;
+const JSON_BYTES: usize = 64 * 1024;
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Cell<'a> {
+    Text(&'a str),
+    /// A path, of which a table shows only the last component.
+    File(&'a Path),
+    Bytes(Option<&'a [u8]>),
+    Count(u64),
+    Size(u64),
+    Offset(Option<Offset>),
+    Time(Option<Timestamp>),
+    Flag(bool),
+}
+
+/// A buffered writer of rows.
+#[derive(Debug)]
+pub(crate) struct Rows {
+    json: Option<Vec<u8>>,
+    /// The current table and its number of rows.
+    table: Option<(Table, usize)>,
+    kind: Option<&'static str>,
+    bar: ProgressBar,
+}
+
+impl Rows {
+    /// Creates a writer that hides `bar` while it prints.
+    pub(crate) fn new(json: bool, bar: &ProgressBar) -> Rows {
+        Rows { json: json.then(Vec::new), table: None, kind: None, bar: bar.clone() }
+    }
+
+    /// Adds a row. The names are JSON fields and, in upper case, headings. A new `kind` starts a new table.
+    pub(crate) fn push(&mut self, kind: &'static str, cells: &[(&str, Cell<'_>)]) -> Result<()> {
+        if let Some(out) = &mut self.json {
+            let mut line = Line::new(out, kind);
+            for &(name, cell) in cells {
+                match cell {
+                    Cell::Text(text) => line.text(name, text),
+                    Cell::File(path) => line.text(name, &path.to_string_lossy()),
+                    Cell::Bytes(bytes) => line.bytes(name, bytes),
+                    Cell::Count(n) | Cell::Size(n) => line.number(name, n),
+                    Cell::Offset(offset) => line.maybe(name, offset.map(Offset::get)),
+                    Cell::Time(time) => line.maybe(name, time.map(Timestamp::get)),
+                    Cell::Flag(flag) => line.flag(name, flag),
+                };
+            }
+            line.end();
+            return if out.len() < JSON_BYTES { Ok(()) } else { self.flush() };
+        }
+        if self.kind.replace(kind).is_some_and(|previous| previous != kind) {
+            self.flush()?;
+            self.bar.suspend(|| ui::print("\n"))?;
+        }
+        let (table, rows) = self.table.get_or_insert_with(|| (table_for(cells), 0));
+        table.row(cells.iter().map(|&(_, cell)| match cell {
+            Cell::Text(text) => text.to_owned(),
+            Cell::File(path) => ui::path(path.file_name().map_or(path, Path::new)),
+            Cell::Bytes(bytes) => ui::preview(bytes),
+            Cell::Count(n) => n.to_string(),
+            Cell::Size(n) => ui::size(n),
+            Cell::Offset(Some(offset)) => offset.to_string(),
+            Cell::Time(Some(time)) => time::format(time.get()),
+            Cell::Offset(None) | Cell::Time(None) => "-".to_owned(),
+            Cell::Flag(flag) => if flag { "yes" } else { "no" }.to_owned(),
+        }));
+        *rows += 1;
+        if *rows < PAGE_ROWS { Ok(()) } else { self.flush() }
+    }
+
+    /// Prints the buffered rows.
+    pub(crate) fn flush(&mut self) -> Result<()> {
+        self.bar.suspend(|| match (&mut self.json, self.table.take()) {
+            (Some(out), _) => ui::print(out.drain(..)),
+            (None, Some((table, _))) => table.print(),
+            (None, None) => Ok(()),
+        })
+    }
+}
+
+fn table_for(cells: &[(&str, Cell<'_>)]) -> Table {
+    let heading = |(name, cell): &(&str, Cell<'_>)| {
+        let align = if matches!(cell, Cell::Count(_) | Cell::Size(_) | Cell::Offset(_)) { ">" } else { "" };
+        format!("{align}{}", name.to_uppercase())
+    };
+    let headings: Vec<_> = cells.iter().map(heading).collect();
+    Table::new(&headings.iter().map(String::as_str).collect::<Vec<_>>())
+}

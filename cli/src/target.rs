@@ -1,0 +1,143 @@
+//! Resolves a path argument to a file, a partition folder or a data directory.
+
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+use kseg_format::TopicPartition;
+use kseg_log::{DirKind, parse_dir_name};
+use kseg_segment::parse_file_name;
+
+use crate::error::{Error, Result};
+use crate::ui;
+
+/// Files that identify a data directory that has no partitions.
+const DATA_DIR_FILES: [&str; 4] =
+    ["meta.properties", ".lock", "recovery-point-offset-checkpoint", "log-start-offset-checkpoint"];
+
+/// The object that a path argument names.
+#[derive(Clone, Debug)]
+pub(crate) enum Target {
+    File(PathBuf),
+    Partition(Partition),
+    /// A data directory. The partitions are sorted by topic and number, and include folders of every [`DirKind`].
+    DataDir {
+        path: PathBuf,
+        partitions: Vec<Partition>,
+    },
+}
+
+/// A partition folder.
+#[derive(Clone, Debug)]
+pub(crate) struct Partition {
+    pub(crate) path: PathBuf,
+    /// The folder's name, not escaped.
+    pub(crate) name: String,
+    /// `None` if the folder was given directly and is not named `TOPIC-NUMBER`.
+    pub(crate) id: Option<TopicPartition>,
+    pub(crate) kind: DirKind,
+}
+
+impl Partition {
+    /// Describes the folder at `path` from its name.
+    pub(crate) fn at(path: &Path) -> Partition {
+        let name_of = |path: &Path| Some(path.file_name()?.to_string_lossy().into_owned());
+        let name = name_of(path).or_else(|| name_of(&path.canonicalize().ok()?)).unwrap_or_default();
+        let (id, kind) =
+            parse_dir_name(&name).map_or((None, DirKind::Current), |(id, kind)| (Some(id), kind));
+        Partition { path: path.to_owned(), name, id, kind }
+    }
+
+    /// Returns the topic, or the folder's name if it contains no topic.
+    pub(crate) fn topic(&self) -> &str {
+        self.id.as_ref().map_or(&self.name, |id| &id.topic)
+    }
+
+    /// Returns the partition number.
+    pub(crate) fn number(&self) -> Option<i32> {
+        self.id.as_ref().map(|id| id.partition)
+    }
+}
+
+impl Target {
+    /// Classifies `path` by its contents. The error suggests a nearby path if there is one.
+    pub(crate) fn resolve(path: &Path) -> Result<Target> {
+        let metadata = fs::metadata(path).map_err(|error| match error.kind() {
+            io::ErrorKind::NotFound => Error::invalid(path, format!("does not exist{}", suggestion(path))),
+            _ => Error::io(path, "open", error),
+        })?;
+        if metadata.is_file() {
+            return Ok(Target::File(path.to_owned()));
+        }
+        if !metadata.is_dir() {
+            return Err(Error::invalid(path, "not a regular file or directory"));
+        }
+        let entries = list(path).map_err(|error| Error::io(path, "list", error))?;
+        let has_segments = entries
+            .iter()
+            .any(|entry| entry.file_name().and_then(|name| parse_file_name(name.to_str()?)).is_some());
+        let (this, partitions) = (Partition::at(path), partitions_among(&entries));
+        if is_marked(path) || !(partitions.is_empty() || has_segments && this.id.is_some()) {
+            // A parent such as /var/lib/kafka contains `data-1`, which only looks like a partition.
+            if is_marked(path) || !partitions.iter().all(|partition| is_marked(&partition.path)) {
+                return Ok(Target::DataDir { path: path.to_owned(), partitions });
+            }
+        } else if has_segments || this.id.is_some() {
+            return Ok(Target::Partition(this));
+        }
+        let hint = did_you_mean(entries.iter().filter(|entry| is_marked(entry)).min());
+        Err(Error::invalid(path, format!("not a partition folder or data directory{hint}")))
+    }
+
+    pub(crate) fn path(&self) -> &Path {
+        match self {
+            Target::File(path) | Target::Partition(Partition { path, .. }) | Target::DataDir { path, .. } => {
+                path
+            }
+        }
+    }
+
+    /// Returns the partition folders. A file has none.
+    pub(crate) fn partitions(&self) -> &[Partition] {
+        match self {
+            Target::File(_) => &[],
+            Target::Partition(partition) => std::slice::from_ref(partition),
+            Target::DataDir { partitions, .. } => partitions,
+        }
+    }
+}
+
+/// Returns `; did you mean data/orders-0?` for `data/orders`, or an empty string if the topic has no folder.
+pub(crate) fn suggestion(path: &Path) -> String {
+    let siblings = partitions_among(&list(parent(path)).unwrap_or_default());
+    let first = siblings.iter().find(|partition| {
+        partition.kind == DirKind::Current && path.file_name().is_some_and(|name| name == partition.topic())
+    });
+    did_you_mean(first.map(|partition| path.with_file_name(&partition.name)).as_ref())
+}
+
+/// Returns the directory that contains `path`, which is `.` for a bare name.
+pub(crate) fn parent(path: &Path) -> &Path {
+    path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
+}
+
+fn did_you_mean(path: Option<&PathBuf>) -> String {
+    path.map(|path| format!("; did you mean {}?", ui::path(path))).unwrap_or_default()
+}
+
+fn is_marked(dir: &Path) -> bool {
+    DATA_DIR_FILES.iter().any(|name| dir.join(name).exists())
+}
+
+fn list(dir: &Path) -> io::Result<Vec<PathBuf>> {
+    fs::read_dir(dir)?.map(|entry| Ok(entry?.path())).collect()
+}
+
+fn partitions_among(entries: &[PathBuf]) -> Vec<Partition> {
+    let mut partitions: Vec<_> = entries
+        .iter()
+        .map(|path| Partition::at(path))
+        .filter(|partition| partition.id.is_some() && partition.path.is_dir())
+        .collect();
+    partitions.sort_by(|a, b| (a.topic(), a.number(), &a.name).cmp(&(b.topic(), b.number(), &b.name)));
+    partitions
+}

@@ -1,0 +1,109 @@
+//! Segment listings and summaries that read as little as possible.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use kseg_format::{BatchHeader, Offset, Timestamp, TimestampType};
+use kseg_io_backends::Backend;
+
+use super::cursor::Cursor;
+use super::event::Result;
+use super::layout::{Layout, SegmentFile};
+use super::partition::Partition;
+use super::{hints, search};
+use crate::partition::open::stored_log_start;
+
+/// The segments of a partition at one moment. It keeps no file open.
+#[derive(Debug)]
+pub struct Survey {
+    partition: Partition,
+    layout: Layout,
+}
+
+/// The offset and time range of a segment.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct SegmentSummary {
+    /// The offset after the last complete batch.
+    pub end: Offset,
+    /// The timestamp of the first batch.
+    pub first_timestamp: Option<Timestamp>,
+    /// The largest timestamp. For a large sealed segment it comes from the time index, as it does for retention.
+    pub max_timestamp: Option<Timestamp>,
+}
+
+impl Survey {
+    /// Creates a survey from the names and sizes of the files in `dir`. Live indexes and snapshots may be omitted.
+    ///
+    /// `start` is the partition's entry in the log start checkpoint, which the caller reads once for all partitions.
+    pub fn new(
+        dir: &Path,
+        backend: Arc<dyn Backend>,
+        files: Vec<(String, u64)>,
+        start: Offset,
+    ) -> Result<Self> {
+        let own_start = stored_log_start(&*backend, dir).ok().flatten().unwrap_or(start);
+        let partition = Partition::new(dir, backend);
+        let layout =
+            Layout::from_listing(&partition, files.into_iter().collect(), start.max(own_start), None)?;
+        Ok(Self { partition, layout })
+    }
+
+    /// Creates a survey of one `.log` file.
+    pub fn of_file(path: &Path, backend: Arc<dyn Backend>) -> Result<Self> {
+        let partition = Partition::single_file(path, backend);
+        Ok(Self { layout: Layout::default().reload(&partition)?, partition })
+    }
+
+    /// Returns the log start offset.
+    pub fn start(&self) -> Offset {
+        self.layout.start()
+    }
+
+    /// Returns the segments in offset order.
+    pub fn segments(&self) -> &[SegmentFile] {
+        &self.layout.segments
+    }
+
+    /// Reads both ends of a segment. Without usable indexes it reads every batch header.
+    pub fn summary(&self, segment: &SegmentFile) -> Result<SegmentSummary> {
+        let backend = &*self.partition.backend;
+        let mut cursor = Cursor::open(&self.partition, segment, segment.base)?;
+        let first_timestamp = cursor.header()?.and_then(|header| {
+            header.base_timestamp().filter(|_| has_first_timestamp(&header)).or(header.max_timestamp())
+        });
+        let mut max_timestamp = None;
+        if segment.size > SCAN_WHOLE_MAX {
+            if cursor.is_active() {
+                cursor = search::open_before(&self.partition, segment, Timestamp::new(i64::MAX))?;
+            } else if let Some(timestamp) = hints::last_time(backend, segment) {
+                max_timestamp = Some(timestamp);
+                hints::seek_offset(backend, &mut cursor.scanner, segment, Offset::new(i64::MAX))?;
+            }
+        }
+        while let Some(header) = cursor.header()? {
+            if cursor.is_unwritten()? {
+                break;
+            }
+            max_timestamp = max_timestamp.max(header.max_timestamp());
+            cursor.advance(&header);
+        }
+        if !cursor.is_active() {
+            cursor.check_sealed_end()?;
+        }
+        Ok(SegmentSummary { end: cursor.floor, first_timestamp, max_timestamp })
+    }
+}
+
+/// Up to this size, reading a whole segment is cheaper than opening its indexes.
+const SCAN_WHOLE_MAX: u64 = 16 * 1024;
+
+/// Returns whether the base timestamp of a batch is the time of its first record.
+fn has_first_timestamp(header: &BatchHeader) -> bool {
+    header.delete_horizon().is_none() && header.timestamp_type() == Some(TimestampType::CreateTime)
+}
+
+/// Returns the number of entries in a segment's offset index, without preallocated space.
+pub fn index_entries(backend: &dyn Backend, segment: &SegmentFile) -> u64 {
+    hints::offset_entry(backend, segment, Offset::new(i64::MAX)).map_or(0, |entry| entry.slot + 1)
+}
