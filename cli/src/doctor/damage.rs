@@ -1,0 +1,217 @@
+//! Runs the verifier within a read budget and groups its findings by partition.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Write as _;
+use std::path::{Path, PathBuf};
+
+use kseg_format::MetaProperties;
+use kseg_io_backends::{IoError, StdBackend};
+use kseg_log::DirKind;
+use kseg_log::verify::{self, Problem, Verifier};
+use kseg_segment::FileKind;
+
+use super::report::{Kind, Report, Severity, quote, some_of};
+use super::startup::RESTORE_IDENTITY;
+use super::survey::{CHECKPOINTS, Folder, PARTITION_FILES};
+use crate::error::Result;
+use crate::target::{self, Target};
+use crate::ui;
+
+/// The number of the verifier's findings kept per group.
+const LINES_MAX: usize = 100;
+/// The number of segments sampled per partition. The verifier lists the folder again for each one.
+const SAMPLED_SEGMENTS: usize = 8;
+
+/// The verifier's findings by folder and kind.
+#[derive(Default)]
+struct Damage {
+    groups: BTreeMap<(PathBuf, Kind), Vec<String>>,
+    data_dir: Option<PathBuf>,
+    warnings: u64,
+    omitted: u64,
+}
+
+/// Reports damage and returns the folders that contain it.
+pub(super) fn check(
+    target: &Target,
+    folders: &[Folder<'_>],
+    budget: u64,
+    report: &mut Report,
+) -> Result<BTreeSet<PathBuf>> {
+    let (backend, path) = (StdBackend::new(), target.path());
+    let bar = ui::progress_bytes("verifying", 0);
+    let progress = |done, total| {
+        bar.set_length(total);
+        bar.set_position(done);
+    };
+    let threads = std::thread::available_parallelism().map_or(1, |cores| cores.get().min(4));
+    let verifier = Verifier::new(&backend).threads(threads).progress(&progress);
+    let data_dir = matches!(target, Target::DataDir { .. }).then(|| path.to_owned());
+    let mut damage = Damage { data_dir, ..Damage::default() };
+    // Like a broker, the verifier skips the `-delete` and `-stray` folders of a data directory.
+    let loaded = |folder: &&Folder<'_>| {
+        folder.path() == path || matches!(folder.partition.kind, DirKind::Current | DirKind::Future)
+    };
+    let folders: Vec<_> = folders.iter().filter(loaded).collect();
+    report.verified_bytes = folders.iter().fold(0, |sum, folder| sum.saturating_add(folder.size));
+    match target {
+        Target::File(_) => {
+            let found = verifier.file(path)?;
+            (report.log_bytes, report.verified_bytes) = (found.bytes, found.bytes);
+            damage.add(path, Ok(found));
+        }
+        _ if report.verified_bytes > budget => {
+            sample(&verifier, target, folders, budget, &mut damage, report)
+        }
+        Target::Partition(_) => damage.add(path, verifier.partition(path)),
+        Target::DataDir { .. } => damage.add(path, verifier.directory(path)),
+    }
+    for ((folder, kind), lines) in &damage.groups {
+        describe(folder, *kind, lines, report);
+    }
+    if damage.data_dir.is_some() && damage.groups.len() > 1 {
+        report.note("repair-all", format!("to plan all repairs at once: kseg repair {}", quote(path)));
+    }
+    if damage.omitted > 0 {
+        report.note(
+            "verify-omitted",
+            format!("{} more findings of the verifier are not included", damage.omitted),
+        );
+    }
+    if damage.warnings > 0 {
+        let warnings = ui::count(damage.warnings, "warning");
+        report.note(
+            "verify-warnings",
+            format!("the verifier has {warnings}; see: kseg verify {}", quote(path)),
+        );
+    }
+    Ok(damage.groups.into_keys().map(|(folder, _)| folder).collect())
+}
+
+/// Verifies the smallest partitions with half of the budget, and the most recently written segments with the rest.
+fn sample(
+    verifier: &Verifier<'_>,
+    target: &Target,
+    mut folders: Vec<&Folder<'_>>,
+    budget: u64,
+    damage: &mut Damage,
+    report: &mut Report,
+) {
+    folders.sort_by_key(|folder| folder.size);
+    let mut left = budget;
+    folders.retain(|folder| {
+        let fits = folder.size <= left - budget / 2;
+        if fits {
+            left -= folder.size;
+            damage.add(folder.path(), verifier.partition(folder.path()));
+        }
+        !fits
+    });
+    let names = CHECKPOINTS.into_iter().chain([MetaProperties::FILE_NAME]);
+    let mut files: Vec<_> = names.map(|name| target.path().join(name)).collect();
+    let mut segments = Vec::new();
+    for folder in &folders {
+        files.extend(PARTITION_FILES.map(|name| folder.path().join(name)));
+        files.extend(folder.latest_snapshot.map(|offset| folder.file(offset, FileKind::Snapshot)));
+        if let Some(index) = &folder.suspect_index {
+            damage.push(index, Kind::CorruptIndex, format!("{} ends inside an entry", index.display()));
+        }
+        segments.extend(folder.segments.iter().rev().take(SAMPLED_SEGMENTS).map(|segment| (folder, segment)));
+    }
+    segments.sort_by_key(|(_, segment)| Reverse((segment.modified, segment.base)));
+    for (folder, segment) in segments {
+        if segment.size <= left {
+            left -= segment.size;
+            files.push(folder.file(segment.base, FileKind::Log));
+        }
+    }
+    for file in files.iter().filter(|file| file.exists()) {
+        damage.add(file, verifier.file(file));
+    }
+    report.verified_bytes = budget - left;
+    let (unread, names) = (
+        ui::size(report.log_bytes - report.verified_bytes),
+        some_of(folders.iter().rev().map(|folder| folder.partition.name.as_str())),
+    );
+    let path = quote(target.path());
+    report.note(
+        "not-verified",
+        format!("--max-read left {unread} in {names} unverified; to check everything: kseg verify {path}"),
+    );
+}
+
+impl Damage {
+    fn add(&mut self, path: &Path, result: Result<verify::Report, IoError>) {
+        let found = match result {
+            Ok(found) => found,
+            // A running broker deleted it.
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => return,
+            Err(error) => return self.push(path, Kind::Unreadable, error.to_string()),
+        };
+        let is_error = |finding: &verify::Finding| finding.severity == verify::Severity::Error;
+        if found.errors > 0 && !found.findings.iter().any(is_error) {
+            self.push(path, Kind::CorruptLog, format!("{} errors exceed the verifier's list", found.errors));
+        }
+        self.omitted += found.omitted;
+        for finding in &found.findings {
+            // The startup check reports stray folders.
+            if finding.problem == Problem::FileName
+                && finding.path.is_dir()
+                && finding.path.parent() == self.data_dir.as_deref()
+            {
+                continue;
+            }
+            if !is_error(finding) {
+                self.warnings += 1;
+                continue;
+            }
+            let mut line = finding.path.file_name().unwrap_or_default().to_string_lossy().into_owned();
+            let kind = match line.rsplit('.').next() {
+                _ if finding.problem == Problem::Unreadable => Kind::Unreadable,
+                _ if line == MetaProperties::FILE_NAME => Kind::NodeIdentity,
+                Some("log") => Kind::CorruptLog,
+                Some("index" | "timeindex" | "txnindex") => Kind::CorruptIndex,
+                _ => Kind::CorruptMetadata,
+            };
+            line.extend(finding.bytes.iter().map(|bytes| format!(" at position {}", bytes.start)));
+            line.extend(finding.line.map(|number| format!(" at line {number}")));
+            if let Some(offsets) = finding.offsets.as_ref().filter(|offsets| !offsets.is_empty()) {
+                let _ = write!(line, " (offsets {} to {})", offsets.start, offsets.end.get() - 1);
+            }
+            self.push(&finding.path, kind, format!("{line}: {} {}", finding.problem.code(), finding.message));
+        }
+    }
+
+    fn push(&mut self, path: &Path, kind: Kind, line: String) {
+        let folder = if path.is_dir() { path } else { target::parent(path) };
+        let lines = self.groups.entry((folder.to_owned(), kind)).or_default();
+        if lines.len() < LINES_MAX { lines.push(line) } else { self.omitted += 1 }
+    }
+}
+
+fn describe(folder: &Path, kind: Kind, lines: &[String], report: &mut Report) {
+    let message = match kind {
+        Kind::Unreadable => "some files cannot be read",
+        Kind::NodeIdentity => "a broker does not start with an invalid meta.properties",
+        Kind::CorruptLog => "the log is damaged",
+        Kind::CorruptIndex => "indexes are damaged or missing, and can be rebuilt from the log",
+        _ => "checkpoints, snapshots or metadata files are damaged",
+    };
+    let finding = report.add(Severity::Error, kind, folder, message).examples(lines.iter().cloned());
+    let folder = quote(folder);
+    match kind {
+        Kind::Unreadable => finding.command(
+            "check the permissions, run kseg as the broker's user, and look for disk errors in dmesg",
+            format!("ls -la {folder}"),
+        ),
+        Kind::NodeIdentity => finding.action(RESTORE_IDENTITY),
+        _ => finding.command(
+            "preview the repair, then stop the broker and add --write",
+            format!("kseg repair {folder}"),
+        ),
+    };
+    if kind == Kind::CorruptLog {
+        finding.action("if another broker has an in-sync replica, re-replicate instead: that also restores the damaged records");
+    }
+}

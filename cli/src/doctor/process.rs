@@ -1,0 +1,76 @@
+//! The process that has a data directory open, as shown by Linux's `/proc`.
+
+use std::fs::{self, File};
+use std::io::{BufRead, BufReader};
+use std::path::Path;
+
+use rustix::fs::{major, minor};
+
+use crate::error::{Error, Result};
+
+/// A running broker. A field is `None` if it cannot be read.
+pub(super) struct Process {
+    pub(super) pid: u32,
+    /// The user id and group ids.
+    pub(super) user: Option<(u32, Vec<u32>)>,
+    pub(super) descriptor_limit: Option<u64>,
+    pub(super) descriptors: Option<u64>,
+    pub(super) mappings: Option<u64>,
+}
+
+impl Process {
+    /// Returns the process `pid`, or else the holder of the directory's lock. Does not touch the lock.
+    pub(super) fn find(dir: &Path, pid: Option<u32>) -> Result<Option<Process>> {
+        if let Some(pid) = pid.filter(|pid| !Path::new(&format!("/proc/{pid}")).exists()) {
+            return Err(Error::Usage(format!("--pid {pid}: no such process in /proc")));
+        }
+        Ok(pid.or_else(|| lock_holder(dir)).map(Process::read))
+    }
+
+    fn read(pid: u32) -> Process {
+        let path = |name| format!("/proc/{pid}/{name}");
+        let [status, limits] =
+            ["status", "limits"].map(|name| fs::read_to_string(path(name)).unwrap_or_default());
+        // The last id on each line is the one used for file access.
+        let groups = numbers(&status, "Groups:").chain(numbers(&status, "Gid:").last()).collect();
+        Process {
+            pid,
+            user: numbers(&status, "Uid:").last().map(|uid| (uid, groups)),
+            descriptor_limit: numbers(&limits, "Max open files").next().map(u64::from),
+            descriptors: fs::read_dir(path("fd")).ok().map(|entries| entries.count() as u64),
+            mappings: File::open(path("maps"))
+                .ok()
+                .map(|file| BufReader::new(file).split(b'\n').map_while(Result::ok).count() as u64),
+        }
+    }
+}
+
+/// Returns the numbers that follow `label` on its line.
+fn numbers(text: &str, label: &str) -> impl Iterator<Item = u32> {
+    let line = text.lines().find_map(|line| line.strip_prefix(label)).unwrap_or_default();
+    line.split_whitespace().map_while(|word| word.parse().ok())
+}
+
+fn lock_holder(dir: &Path) -> Option<u32> {
+    let path = dir.join(".lock").canonicalize().ok()?;
+    let file = rustix::fs::stat(&path).ok()?;
+    let device = format!("{:02x}:{:02x}", major(file.st_dev), minor(file.st_dev));
+    let has_open = |pid: &u32| {
+        let mut descriptors = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
+        descriptors.any(|entry| entry.path().read_link().is_ok_and(|target| target == path))
+    };
+    fs::read_to_string("/proc/locks").ok()?.lines().find_map(|line| {
+        let mut words = line.split_whitespace().skip(4);
+        let (pid, (locked_device, inode)) = (words.next()?, words.next()?.rsplit_once(':')?);
+        match pid.parse() {
+            _ if inode.parse() != Ok(file.st_ino) => None,
+            // Btrfs and overlayfs list another device than `stat` returns.
+            Ok(pid @ 1..) => (locked_device == device || has_open(&pid)).then_some(pid),
+            // An open file description lock, which kseg takes, has no process id.
+            _ => {
+                let entries = fs::read_dir("/proc").ok()?.flatten();
+                entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).find(has_open)
+            }
+        }
+    })
+}

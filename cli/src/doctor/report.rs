@@ -1,0 +1,260 @@
+//! Findings, their ranking and their output.
+
+use std::cmp::Reverse;
+use std::fmt::Write as _;
+use std::path::{Path, PathBuf};
+
+use serde_json::json;
+
+use crate::ui::{self, Tone};
+
+/// The number of findings of one kind that the text output shows by default.
+const SHOWN: usize = 3;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Severity {
+    /// Damage, or something that stops a broker from starting.
+    Error,
+    /// A condition that can lead to an outage.
+    Warning,
+    Advice,
+}
+
+impl Severity {
+    fn style(self) -> (&'static str, Tone) {
+        match self {
+            Severity::Error => ("error", Tone::Bad),
+            Severity::Warning => ("warning", Tone::Warning),
+            Severity::Advice => ("advice", Tone::Bold),
+        }
+    }
+}
+
+/// The kinds of findings, in the order in which to fix them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Kind {
+    FileOwner,
+    Unreadable,
+    StrayFolder,
+    NodeIdentity,
+    CorruptLog,
+    CorruptIndex,
+    CorruptMetadata,
+    DiskFilling,
+    DescriptorLimit,
+    MmapLimit,
+    HangingTransaction,
+    FutureTimestamp,
+    Retention,
+    Compaction,
+    UnusedFolder,
+    SlowStart,
+    SmallSegments,
+    TinyBatches,
+}
+
+impl Kind {
+    fn name(self) -> &'static str {
+        match self {
+            Kind::FileOwner => "file-owner",
+            Kind::Unreadable => "unreadable",
+            Kind::StrayFolder => "stray-folder",
+            Kind::NodeIdentity => "node-identity",
+            Kind::CorruptLog => "corrupt-log",
+            Kind::CorruptIndex => "corrupt-index",
+            Kind::CorruptMetadata => "corrupt-metadata",
+            Kind::DiskFilling => "disk-filling",
+            Kind::DescriptorLimit => "descriptor-limit",
+            Kind::MmapLimit => "mmap-limit",
+            Kind::HangingTransaction => "hanging-transaction",
+            Kind::FutureTimestamp => "future-timestamp",
+            Kind::Retention => "retention",
+            Kind::Compaction => "compaction",
+            Kind::UnusedFolder => "unused-folder",
+            Kind::SlowStart => "slow-start",
+            Kind::SmallSegments => "small-segments",
+            Kind::TinyBatches => "tiny-batches",
+        }
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Finding {
+    severity: Severity,
+    kind: Kind,
+    path: PathBuf,
+    message: String,
+    /// The affected bytes, which rank findings of one kind.
+    bytes: Option<u64>,
+    evidence: Vec<String>,
+    /// Each action, with its shell command if it has one.
+    next: Vec<(String, Option<String>)>,
+}
+
+impl Finding {
+    pub(super) fn bytes(&mut self, bytes: u64) -> &mut Self {
+        self.bytes = Some(bytes);
+        self
+    }
+
+    pub(super) fn evidence(&mut self, text: impl Into<String>) -> &mut Self {
+        self.evidence.push(text.into());
+        self
+    }
+
+    /// Adds the first few of `items` as evidence and counts the rest.
+    pub(super) fn examples(&mut self, mut items: impl ExactSizeIterator<Item = String>) -> &mut Self {
+        self.evidence.extend(items.by_ref().take(SHOWN));
+        if items.len() > 0 { self.evidence(format!("and {} more", items.len())) } else { self }
+    }
+
+    pub(super) fn action(&mut self, action: impl Into<String>) -> &mut Self {
+        self.next.push((action.into(), None));
+        self
+    }
+
+    pub(super) fn command(&mut self, action: impl Into<String>, command: String) -> &mut Self {
+        self.next.push((action.into(), Some(command)));
+        self
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Report {
+    findings: Vec<Finding>,
+    /// The name and text of each remark, such as a check that could not run.
+    notes: Vec<(&'static str, String)>,
+    pub(super) partitions: u64,
+    pub(super) log_bytes: u64,
+    pub(super) verified_bytes: u64,
+}
+
+impl Report {
+    pub(super) fn add(
+        &mut self,
+        severity: Severity,
+        kind: Kind,
+        path: &Path,
+        message: impl Into<String>,
+    ) -> &mut Finding {
+        let (path, message, index) = (path.to_owned(), message.into(), self.findings.len());
+        self.findings.push(Finding {
+            severity,
+            kind,
+            path,
+            message,
+            bytes: None,
+            evidence: vec![],
+            next: vec![],
+        });
+        &mut self.findings[index]
+    }
+
+    pub(super) fn note(&mut self, name: &'static str, text: impl Into<String>) {
+        self.notes.push((name, text.into()));
+    }
+
+    pub(super) fn count(&self, severity: Severity) -> u64 {
+        self.findings.iter().filter(|finding| finding.severity == severity).count() as u64
+    }
+
+    pub(super) fn rank(&mut self) {
+        self.findings.sort_by_key(|finding| (finding.severity, finding.kind, Reverse(finding.bytes)));
+    }
+
+    pub(super) fn json(&self) -> String {
+        let findings = self.findings.iter().zip(1_u64..).map(|(finding, rank)| {
+            let next = finding.next.iter().map(|(action, command)| json!({"action": action, "command": command}));
+            json!({
+                "type": "finding", "v": 1, "rank": rank, "severity": finding.severity.style().0,
+                "name": finding.kind.name(), "path": finding.path.to_string_lossy(), "message": finding.message,
+                "bytes": finding.bytes, "evidence": finding.evidence, "next": next.collect::<Vec<_>>(),
+            })
+        });
+        let notes = self
+            .notes
+            .iter()
+            .map(|(name, text)| json!({"type": "note", "v": 1, "name": name, "message": text}));
+        let summary = json!({
+            "type": "summary", "v": 1, "errors": self.count(Severity::Error),
+            "warnings": self.count(Severity::Warning), "advice": self.count(Severity::Advice),
+            "partitions": self.partitions, "log_bytes": self.log_bytes, "verified_bytes": self.verified_bytes,
+        });
+        findings.chain(notes).chain([summary]).map(|line| line.to_string() + "\n").collect()
+    }
+
+    pub(super) fn text(&self, all: bool) -> String {
+        let (mut out, mut first) = (String::new(), 1);
+        for group in self.findings.chunk_by(|a, b| (a.severity, a.kind) == (b.severity, b.kind)) {
+            let (shown, hidden) = group.split_at(if all { group.len() } else { SHOWN.min(group.len()) });
+            for (finding, rank) in shown.iter().zip(first..) {
+                let (severity, tone) = finding.severity.style();
+                let label = ui::paint(tone, format!("{severity}[{}]", finding.kind.name()));
+                let _ = writeln!(
+                    out,
+                    "{rank}. {label} {}: {}",
+                    ui::path(&finding.path),
+                    ui::escape(&finding.message)
+                );
+                for line in &finding.evidence {
+                    let _ = writeln!(out, "   - {}", ui::escape(line));
+                }
+                for (action, command) in &finding.next {
+                    let _ = writeln!(out, "   next: {}", ui::escape(action));
+                    if let Some(command) = command {
+                        let _ = writeln!(out, "     $ {}", ui::paint(Tone::Bold, command));
+                    }
+                }
+                out.push('\n');
+            }
+            if let Some(next) = hidden.first() {
+                let _ = writeln!(
+                    out,
+                    "... and {} more of {}; --all lists them\n",
+                    hidden.len(),
+                    next.kind.name()
+                );
+            }
+            first += group.len();
+        }
+        for (_, text) in &self.notes {
+            let _ = writeln!(out, "note: {}", ui::escape(text));
+        }
+        let verdict = if !self.findings.is_empty() {
+            let counts = [
+                (Severity::Error, "error"),
+                (Severity::Warning, "warning"),
+                (Severity::Advice, "suggestion"),
+            ];
+            counts.map(|(severity, noun)| ui::count(self.count(severity), noun)).join(", ")
+        } else if self.verified_bytes < self.log_bytes {
+            "No problems found in the data that was read".to_owned()
+        } else {
+            ui::paint(Tone::Good, "No problems found")
+        };
+        let [verified, total] = [self.verified_bytes, self.log_bytes].map(ui::size);
+        let _ = writeln!(
+            out,
+            "{verdict} ({}, {verified} of {total} verified)",
+            ui::count(self.partitions, "partition")
+        );
+        out
+    }
+}
+
+/// Formats a duration in its largest unit, such as `3 days`.
+pub(super) fn duration(ms: i64) -> String {
+    indicatif::HumanDuration(std::time::Duration::from_millis(ms.max(0).unsigned_abs())).to_string()
+}
+
+/// Joins the first few names and counts the rest.
+pub(super) fn some_of<'a>(mut names: impl ExactSizeIterator<Item = &'a str>) -> String {
+    let first = names.by_ref().take(SHOWN).collect::<Vec<_>>().join(", ");
+    if names.len() > 0 { format!("{first} and {} more", names.len()) } else { first }
+}
+
+/// Returns a path as a shell word that cannot be mistaken for an option.
+pub(super) fn quote(path: &Path) -> String {
+    let dashed = path.as_os_str().as_encoded_bytes().starts_with(b"-");
+    ui::shell_word(&Path::new(if dashed { "." } else { "" }).join(path))
+}

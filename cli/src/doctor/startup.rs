@@ -1,0 +1,100 @@
+//! Finds what prevents or delays the start of a broker, apart from damaged files.
+
+use std::fs;
+
+use kseg_format::{CleanShutdown, MetaProperties};
+use kseg_log::{REMOTE_LOG_INDEX_CACHE, parse_dir_name};
+
+use super::report::{Kind, Report, Severity, quote};
+use super::survey::{Folder, Survey, size_of};
+use crate::ui;
+
+const SLOW_RECOVERY_BYTES: u64 = 1 << 30;
+const MANY_SEGMENTS: u64 = 500;
+const SMALL_SEGMENT_BYTES: u64 = 1 << 20;
+
+pub(super) const RESTORE_IDENTITY: &str = "restore meta.properties from a backup; without one, move any damaged copy \
+    away and run `kafka-storage.sh format --ignore-formatted` with this cluster's id";
+
+pub(super) fn blockers(survey: &Survey<'_>, report: &mut Report) {
+    let dir = &survey.dir;
+    let severity = if survey.is_broker { Severity::Error } else { Severity::Warning };
+    let mut names: Vec<_> =
+        fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.file_name()).collect();
+    names.sort();
+    for name in names {
+        let path = dir.join(&name);
+        if name == REMOTE_LOG_INDEX_CACHE || parse_dir_name(&name.to_string_lossy()).is_ok() || !path.is_dir()
+        {
+            continue;
+        }
+        let finding =
+            report.add(severity, Kind::StrayFolder, &path, "this folder stops a broker from starting");
+        finding.evidence("Kafka requires every folder in a data directory to be named TOPIC-PARTITION");
+        finding.command(
+            "move it out of the data directory",
+            format!("mv -n {} {}", quote(&path), quote(&dir.join(".."))),
+        );
+        if name == "lost+found" {
+            finding.action(
+                "fsck recreates this folder, so keep the data and log.dirs in a subfolder of the mount point",
+            );
+        }
+    }
+    let identity = dir.join(MetaProperties::FILE_NAME);
+    if dir.join("bootstrap.checkpoint").exists() && !identity.exists() {
+        report
+            .add(Severity::Error, Kind::NodeIdentity, &identity, "a broker does not start without this file")
+            .evidence("the file is missing, but bootstrap.checkpoint shows that the directory was formatted")
+            .action(RESTORE_IDENTITY);
+    }
+}
+
+pub(super) fn recovery(survey: &Survey<'_>, report: &mut Report) {
+    if survey.process.is_some() || survey.dir.join(CleanShutdown::FILE_NAME).exists() {
+        return;
+    }
+    let (mut segments, mut bytes, mut unlisted) = (0, 0_u64, 0);
+    for folder in survey.folders.iter().filter(|folder| folder.is_served() && folder.size > 0) {
+        let unflushed = folder.segments_from(folder.recovery_point);
+        segments += unflushed.len() as u64;
+        bytes = bytes.saturating_add(size_of(unflushed));
+        unlisted += u64::from(folder.recovery_point.is_none());
+    }
+    let message =
+        format!("the next start recovers {} in {}", ui::size(bytes), ui::count(segments, "segment"));
+    let cause = "there is no clean shutdown marker, and no running broker is visible";
+    if bytes >= SLOW_RECOVERY_BYTES || segments >= MANY_SEGMENTS {
+        let finding =
+            report.add(Severity::Advice, Kind::SlowStart, &survey.dir, message).bytes(bytes).evidence(cause);
+        if unlisted > 0 {
+            finding.evidence(format!(
+                "{} without a recovery point will be read in full",
+                ui::count(unlisted, "partition")
+            ));
+        }
+        finding.action(
+            "raise num.recovery.threads.per.data.dir in server.properties, up to the number of cores",
+        );
+        finding.action("give the broker time to shut down (TimeoutStopSec, terminationGracePeriodSeconds)");
+    } else if segments > 0 {
+        report.note("unclean-shutdown", format!("{cause}; {message}"));
+    }
+}
+
+pub(super) fn small_segments(survey: &Survey<'_>, folder: &Folder<'_>, report: &mut Report) {
+    let count = folder.segments.len() as u64;
+    if count >= MANY_SEGMENTS && folder.size / count < SMALL_SEGMENT_BYTES {
+        report
+            .add(
+                Severity::Advice,
+                Kind::SmallSegments,
+                folder.path(),
+                "many small segments slow down every start",
+            )
+            .bytes(folder.size)
+            .evidence(format!("{count} segments average {}", ui::size(folder.size / count)))
+            .command("roll less often", survey.alter(folder, "segment.ms=604800000"))
+            .action("also check segment.bytes, and look for producers that mix old and new timestamps");
+    }
+}
