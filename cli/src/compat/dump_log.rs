@@ -9,7 +9,7 @@ use std::process::ExitCode;
 
 use super::abort::Abort;
 use super::options::{self, Options, Parsed};
-use super::{indexes, java, records};
+use super::{indexes, java, producers, records};
 use crate::stderr::{errln, write_stderr};
 
 /// Runs the tool. As in Kafka, mismatches exit with 0 and errors exit with 1.
@@ -31,10 +31,10 @@ pub(super) fn run(args: &[OsString]) -> ExitCode {
     let done = dump_files(&options, &mut out, &mut findings);
     // Flush the output that preceded an exception, even a partial line.
     let flushed = out.flush();
-    match done.and_then(|complete| flushed.map(|()| complete).map_err(Abort::from)) {
-        Ok(complete) => {
+    match done.and(flushed.map_err(Abort::from)) {
+        Ok(()) => {
             write_stderr(findings.report());
-            if complete { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+            ExitCode::SUCCESS
         }
         Err(Abort::Pipe) => ExitCode::SUCCESS,
         Err(abort) => {
@@ -54,29 +54,25 @@ fn print_version() -> ExitCode {
     }
 }
 
-/// Dumps the files in order. Returns `false` if a file type is unsupported.
-fn dump_files(options: &Options, out: &mut impl Write, findings: &mut Findings) -> Result<bool, Abort> {
-    let mut complete = true;
+/// Dumps the files in order.
+fn dump_files(options: &Options, out: &mut impl Write, findings: &mut Findings) -> Result<(), Abort> {
     for path in &options.files {
         let file = java::file(path);
         writeln!(out, "Dumping {file}")?;
         let name = java::name(&file);
         match name.rfind('.').map_or("", |dot| &name[dot..]) {
-            ".log" => records::dump(&file, options, out, findings)?,
+            ".log" | ".checkpoint" => records::dump(&file, options, out, findings)?,
             ".index" => indexes::dump_offsets(&file, options, out, findings)?,
             ".timeindex" => indexes::dump_times(&file, options, out, findings)?,
-            suffix @ (".snapshot" | ".txnindex" | ".checkpoint") => {
-                out.flush()?;
-                errln!("kseg: {file}: {suffix} files are not supported");
-                complete = false;
-            }
+            ".snapshot" => producers::dump_snapshot(&file, out)?,
+            ".txnindex" => producers::dump_aborted(&file, out)?,
             _ => {
                 out.flush()?;
                 errln!("Ignoring unknown file {file}");
             }
         }
     }
-    Ok(complete)
+    Ok(())
 }
 
 /// Mismatches by file, in command-line order. They are printed at the end unless an exception occurs.
@@ -150,7 +146,7 @@ impl Findings {
 
 fn entry<'m, T: Default>(map: &'m mut ByFile<T>, file: &str) -> &'m mut T {
     let file = java::absolute(file);
-    let at = match map.iter().position(|(name, _)| *name == file) {
+    let at = match map.iter().rposition(|(name, _)| *name == file) {
         Some(at) => at,
         None => {
             map.push((file, T::default()));

@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 use std::fmt::Write as _;
+use std::{fs, io};
 
 use kseg_format::Header;
 
@@ -80,6 +81,27 @@ pub(super) fn json_string(text: &str) -> String {
     }
     json.push('"');
     json
+}
+
+/// Formats a double like Jackson: scientific notation outside 0.001 to 10^7, and quotes if it is not finite.
+pub(super) fn json_double(value: f64) -> String {
+    if !value.is_finite() {
+        return format!("\"{value}\"").replace("inf", "Infinity");
+    }
+    if value == 0.0 || (1e-3..1e7).contains(&value.abs()) {
+        return format!("{value:?}");
+    }
+    let text = format!("{value:E}");
+    if text.contains('.') { text } else { text.replace('E', ".0E") }
+}
+
+/// Reads a regular file that fits in a Java array.
+pub(super) fn read_all_bytes(file: &str) -> io::Result<Vec<u8>> {
+    let metadata = fs::metadata(file)?;
+    if !metadata.is_file() || i32::try_from(metadata.len()).is_err() {
+        return Err(io::Error::other("not a regular file smaller than 2 GiB"));
+    }
+    fs::read(file)
 }
 
 #[cfg(test)]

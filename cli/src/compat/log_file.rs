@@ -5,10 +5,10 @@
 //!
 //! Source: Kafka `FileRecords`, `FileLogInputStream`, `DefaultRecordBatch`, `AbstractLegacyRecordBatch`.
 
+use std::cell::RefCell;
 use std::fs::File;
+use std::io;
 use std::os::unix::fs::FileExt;
-
-use kseg_format::Batch;
 
 use super::abort::Abort;
 
@@ -16,6 +16,8 @@ const LOG_OVERHEAD: u64 = 12;
 const HEADER_UP_TO_MAGIC: u64 = 17;
 const MIN_SIZE_FIELD: i32 = 14;
 const BATCH_OVERHEAD: usize = 61;
+/// The read-ahead, which lets small batches share a system call.
+const WINDOW: usize = 32 * 1024;
 
 /// A read-only log file and its size when opened.
 #[derive(Debug)]
@@ -23,6 +25,8 @@ pub(super) struct LogFile {
     file: File,
     shown: String,
     size: i32,
+    /// The position and contents of the last read-ahead.
+    window: RefCell<(u64, Vec<u8>)>,
 }
 
 /// A byte range of a log file.
@@ -53,7 +57,7 @@ impl LogFile {
                 "The size of segment {shown} ({len}) is larger than the maximum allowed segment size of 2147483647"
             ))
         })?;
-        Ok(LogFile { file, shown: shown.to_owned(), size })
+        Ok(LogFile { file, shown: shown.to_owned(), size, window: RefCell::default() })
     }
 
     /// Returns a slice of at most `size` bytes from `position`.
@@ -100,9 +104,30 @@ impl LogFile {
         Ok(Some(FileBatch { file: self, offset, magic: magic as i8, position, size }))
     }
 
+    fn read_buffered(&self, mut into: &mut [u8], mut at: u64) -> io::Result<()> {
+        let (start, window) = &mut *self.window.borrow_mut();
+        loop {
+            let buffered =
+                at.checked_sub(*start).and_then(|skip| window.get(skip as usize..)).unwrap_or_default();
+            let len = buffered.len().min(into.len());
+            into[..len].copy_from_slice(&buffered[..len]);
+            (into, at) = (&mut into[len..], at + len as u64);
+            if into.is_empty() || into.len() >= WINDOW {
+                return self.file.read_exact_at(into, at);
+            }
+            window.resize(WINDOW, 0);
+            let read = self.file.read_at(window, at).inspect_err(|_| window.clear())?;
+            window.truncate(read);
+            *start = at;
+            if read == 0 {
+                return Err(io::ErrorKind::UnexpectedEof.into());
+            }
+        }
+    }
+
     fn read(&self, into: &mut [u8], at: u64, what: &str) -> Result<(), Abort> {
-        self.file.read_exact_at(into, at).map_err(|error| match error.kind() {
-            std::io::ErrorKind::UnexpectedEof => Abort::kafka(format!(
+        self.read_buffered(into, at).map_err(|error| match error.kind() {
+            io::ErrorKind::UnexpectedEof => Abort::kafka(format!(
                 "Failed to load {what} at position {at} from FileRecords(size={}, file={}, start=0, end=2147483647)",
                 self.size, self.shown
             )),
@@ -165,12 +190,14 @@ impl FileBatch<'_> {
         Ok(LegacyHeader { bytes })
     }
 
-    /// Reads the whole batch.
-    pub(super) fn load(&self) -> Result<Vec<u8>, Abort> {
+    /// Replaces `bytes` with the whole batch. A magic above 2 is changed to 2.
+    pub(super) fn load(&self, bytes: &mut Vec<u8>) -> Result<(), Abort> {
         // The allocation is bounded by the file size.
-        let mut bytes = vec![0; self.size as usize];
-        self.file.read(&mut bytes, self.position, "full record batch")?;
-        Ok(bytes)
+        bytes.resize(self.size as usize, 0);
+        self.file.read(bytes, self.position, "full record batch")?;
+        // The checksum of a batch does not cover its magic.
+        bytes[HEADER_UP_TO_MAGIC as usize - 1] = self.magic.min(2).cast_unsigned();
+        Ok(())
     }
 }
 
@@ -307,20 +334,6 @@ impl LegacyHeader {
         field.copy_from_slice(&self.bytes[18..26]);
         i64::from_be_bytes(field)
     }
-}
-
-/// Returns whether a batch, read as magic 2, has a complete header and a valid checksum.
-pub(super) fn is_valid(batch: &[u8]) -> bool {
-    Batch::parse(&as_magic_2(batch)).and_then(Batch::verify).is_ok()
-}
-
-/// Returns a copy with the magic set to 2. The checksum does not cover the magic.
-pub(super) fn as_magic_2(batch: &[u8]) -> Vec<u8> {
-    let mut bytes = batch.to_vec();
-    if let Some(magic) = bytes.get_mut(HEADER_UP_TO_MAGIC as usize - 1) {
-        *magic = 2;
-    }
-    bytes
 }
 
 fn codec(attributes: u8) -> Result<&'static str, Abort> {

@@ -4,18 +4,23 @@
 
 mod abort;
 mod control;
+mod decoded;
 mod dump_log;
 mod indexes;
 mod java;
 mod legacy;
 mod log_file;
 mod options;
+mod producers;
+mod put;
 mod records;
 
 use std::ffi::OsString;
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
+
+pub(crate) use decoded::Json;
 
 /// The Kafka tool to emulate.
 #[derive(Debug, Args)]
@@ -28,8 +33,8 @@ pub(crate) struct CompatArgs {
 enum Tool {
     /// Emulates the output, options and exit codes of kafka-dump-log from Kafka 4.3.1.
     ///
-    /// Reads .log, .index and .timeindex files without modifying them. Differences: `--help` lists only the
-    /// supported options, only the text decoder is available, and exceptions have no stack trace.
+    /// Files are never modified. Differences: custom decoder classes and the remote log and share state decoders are
+    /// not supported, and exceptions have no stack trace.
     ///
     /// Example: kseg compat dump-log --files data/t-0/00000000000000000000.log --print-data-log
     #[command(disable_help_flag = true, disable_version_flag = true)]

@@ -2,11 +2,16 @@
 
 use std::ffi::OsString;
 
+use kseg_format::internal_topics::InternalTopic;
+
 use super::abort::Abort;
 
 const FLAGS: &[(&str, &str)] = &[
     ("deep-iteration", "also list records"),
     ("print-data-log", "also print keys and payloads; implies --deep-iteration"),
+    ("offsets-decoder", "decode and print records of __consumer_offsets"),
+    ("transaction-log-decoder", "decode and print records of __transaction_state"),
+    ("cluster-metadata-decoder", "decode and print records of __cluster_metadata"),
     ("skip-record-metadata", "omit the metadata of record lines"),
     ("verify-index-only", "check index entries, print no entry lines"),
     ("index-sanity-check", "run only the basic check of an index file"),
@@ -14,19 +19,12 @@ const FLAGS: &[(&str, &str)] = &[
     ("version", "print the version of Kafka that this stands for"),
 ];
 const VALUES: &[(&str, &str)] = &[
-    ("files", "REQUIRED: comma separated list of .log, .index and .timeindex files"),
+    ("files", "REQUIRED: comma-separated .log, .index, .timeindex, .txnindex, .snapshot, .checkpoint"),
     ("max-bytes", "read only this many bytes of a .log (default 2147483647)"),
     ("max-message-size", "bytes read at each entry of an .index (default 5242880)"),
 ];
-const UNSUPPORTED: &[&str] = &[
-    "key-decoder-class",
-    "value-decoder-class",
-    "offsets-decoder",
-    "transaction-log-decoder",
-    "cluster-metadata-decoder",
-    "remote-log-metadata-decoder",
-    "share-group-state-decoder",
-];
+const UNSUPPORTED: &[&str] =
+    &["key-decoder-class", "value-decoder-class", "remote-log-metadata-decoder", "share-group-state-decoder"];
 
 /// The action that the command line requests.
 #[derive(Debug)]
@@ -49,6 +47,7 @@ pub(super) struct Options {
     pub(super) files: Vec<String>,
     pub(super) deep: bool,
     pub(super) print: bool,
+    pub(super) decoder: Option<InternalTopic>,
     pub(super) skip_metadata: bool,
     pub(super) verify_only: bool,
     pub(super) sanity_only: bool,
@@ -73,6 +72,8 @@ impl Options {
 pub(super) fn parse(args: &[OsString]) -> Result<Parsed, Abort> {
     let mut options = Options::default();
     let (mut files, mut help, mut version) = (Vec::new(), args.is_empty(), false);
+    // If several decoders are given, the first in this array is used.
+    let mut decoders = [None; 3];
     let mut max_bytes = Vec::new();
     let mut max_message_size = Vec::new();
     let mut args = args.iter().map(|arg| arg.to_string_lossy().into_owned());
@@ -113,6 +114,9 @@ pub(super) fn parse(args: &[OsString]) -> Result<Parsed, Abort> {
             "skip-record-metadata" => options.skip_metadata = true,
             "verify-index-only" => options.verify_only = true,
             "index-sanity-check" => options.sanity_only = true,
+            "offsets-decoder" => decoders[0] = Some(InternalTopic::ConsumerOffsets),
+            "transaction-log-decoder" => decoders[1] = Some(InternalTopic::TransactionState),
+            "cluster-metadata-decoder" => decoders[2] = Some(InternalTopic::ClusterMetadata),
             "help" => help = true,
             "version" => version = true,
             _ => return Err(unrecognized(name)),
@@ -130,6 +134,8 @@ pub(super) fn parse(args: &[OsString]) -> Result<Parsed, Abort> {
         return Ok(Parsed::Usage { why: "Missing required argument \"[files]\"".to_owned() });
     };
     options.files = split(&list);
+    options.decoder = decoders.into_iter().flatten().next();
+    options.print |= options.decoder.is_some();
     options.deep |= options.print;
     options.max_bytes = single("max-bytes", max_bytes)?;
     options.max_message_size = single("max-message-size", max_message_size)?;

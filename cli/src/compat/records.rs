@@ -8,16 +8,18 @@ use kseg_format::{Batch, DecodeError, Record, Sequence, Timestamp};
 
 use super::abort::Abort;
 use super::control;
+use super::decoded;
 use super::dump_log::Findings;
 use super::java;
 use super::legacy;
-use super::log_file::{self, FileBatch, LogFile};
+use super::log_file::{FileBatch, LogFile};
 use super::options::Options;
+use super::put::put;
 
 /// The maximum decompressed batch size, which is the limit of a Java array.
 const DECOMPRESSED_MAX: usize = i32::MAX as usize;
 
-/// Dumps a `.log` file.
+/// Dumps a `.log` or `.checkpoint` file.
 pub(super) fn dump(
     file: &str,
     options: &Options,
@@ -25,15 +27,16 @@ pub(super) fn dump(
     findings: &mut Findings,
 ) -> Result<(), Abort> {
     let max_bytes = options.max_bytes()?;
-    writeln!(out, "Log starting offset: {}", java::base_offset(file)?)?;
+    writeln!(out, "{}", heading(file)?)?;
     let log = LogFile::open(file)?;
     let slice = log.slice(0, max_bytes)?;
-    let mut records = RecordLines { file, options, last_offset: -1, scratch: Vec::new(), findings };
-    let mut position = 0;
+    let mut records =
+        RecordLines { file: java::absolute(file), options, last_offset: -1, scratch: Vec::new(), findings };
+    let (mut position, mut bytes) = (0, Vec::new());
     while let Some(batch) = log.batch(slice, position)? {
-        batch_line(&batch, out)?;
+        batch_line(&batch, &mut bytes, out)?;
         if options.deep {
-            records.print(&batch, out)?;
+            records.print(&batch, &bytes, out)?;
         }
         position += batch.size();
     }
@@ -44,78 +47,73 @@ pub(super) fn dump(
     Ok(())
 }
 
+/// Describes a file by its name.
+fn heading(file: &str) -> Result<String, Abort> {
+    let name = java::name(file);
+    if name.ends_with(".log") {
+        return Ok(format!("Log starting offset: {}", java::base_offset(file)?));
+    }
+    if name == "bootstrap.checkpoint" {
+        return Ok("KRaft bootstrap snapshot".to_owned());
+    }
+    let Some((offset, epoch)) = name.get(..20).zip(name.get(21..31)) else {
+        return Err(Abort::new(
+            "java.lang.StringIndexOutOfBoundsException",
+            format!("{name} is not named OFFSET-EPOCH"),
+        ));
+    };
+    let offset: i64 = offset.parse().map_err(|_| Abort::number_format(offset))?;
+    let epoch: i32 = epoch.parse().map_err(|_| Abort::number_format(epoch))?;
+    Ok(format!("Snapshot end offset: {offset}, epoch: {epoch}"))
+}
+
 /// Returns the largest record timestamp in a batch, or -1.
 pub(super) fn largest_timestamp(batch: &FileBatch<'_>) -> Result<i64, Abort> {
-    let bytes = batch.load()?;
+    let mut bytes = Vec::new();
+    batch.load(&mut bytes)?;
     let mut largest = -1;
     let mut scratch = Vec::new();
     for record in
-        parse(batch, &bytes, &mut Vec::new())?.records(&mut scratch, DECOMPRESSED_MAX).map_err(failed)?
+        Batch::parse(&bytes).map_err(failed)?.records(&mut scratch, DECOMPRESSED_MAX).map_err(failed)?
     {
         largest = largest.max(timestamp(&record.map_err(failed)?));
     }
     Ok(largest)
 }
 
-/// Parses a batch, treating a magic above 2 as 2.
-fn parse<'b>(batch: &FileBatch<'_>, bytes: &'b [u8], copy: &'b mut Vec<u8>) -> Result<Batch<'b>, Abort> {
-    let bytes = if batch.magic() > 2 {
-        *copy = log_file::as_magic_2(bytes);
-        copy
-    } else {
-        bytes
-    };
-    Batch::parse(bytes).map_err(failed)
-}
-
-/// Prints a batch's line. An invalid field leaves a partial line, as in Kafka's tool.
-fn batch_line(batch: &FileBatch<'_>, out: &mut impl Write) -> Result<(), Abort> {
+/// Loads a batch and prints its line. An invalid field leaves a partial line, as in Kafka's tool.
+fn batch_line(batch: &FileBatch<'_>, bytes: &mut Vec<u8>, out: &mut impl Write) -> Result<(), Abort> {
     let (label, max_timestamp, codec, crc, valid);
     if batch.is_legacy() {
         write!(out, "offset: {}", batch.last_offset()?)?;
         let header = batch.legacy_header()?;
         (label, max_timestamp) = (header.timestamp_type(), header.max_timestamp());
         (codec, crc) = (header.codec()?, header.crc());
-        valid = legacy::is_valid(&batch.load()?, crc);
+        batch.load(bytes)?;
+        valid = legacy::is_valid(bytes, crc);
     } else {
         let header = batch.header()?;
-        write!(
-            out,
-            "baseOffset: {} lastOffset: {} count: {} baseSequence: {} lastSequence: {} producerId: {} producerEpoch: {} \
-             partitionLeaderEpoch: {} isTransactional: {} isControl: {} deleteHorizonMs: ",
-            header.base_offset(),
-            header.last_offset(),
-            header.count(),
-            header.base_sequence(),
-            header.last_sequence(),
-            header.producer_id(),
-            header.producer_epoch(),
-            header.leader_epoch(),
-            header.is_transactional(),
-            header.is_control(),
-        )?;
-        match header.delete_horizon() {
-            Some(horizon) => write!(out, "OptionalLong[{horizon}]")?,
-            None => write!(out, "OptionalLong.empty")?,
-        }
+        put!(out, "baseOffset: ", header.base_offset(), " lastOffset: ", header.last_offset());
+        put!(out, " count: ", header.count(), " baseSequence: ", header.base_sequence());
+        put!(out, " lastSequence: ", header.last_sequence(), " producerId: ", header.producer_id());
+        put!(out, " producerEpoch: ", header.producer_epoch());
+        put!(out, " partitionLeaderEpoch: ", header.leader_epoch());
+        put!(out, " isTransactional: ", header.is_transactional(), " isControl: ", header.is_control());
+        put!(out, " deleteHorizonMs: ", header.delete_horizon());
         (label, max_timestamp) = (header.timestamp_type(), header.max_timestamp());
         (codec, crc) = (header.codec()?, header.crc());
-        valid = log_file::is_valid(&batch.load()?);
+        batch.load(bytes)?;
+        valid = Batch::parse(bytes).and_then(Batch::verify).is_ok();
     }
-    writeln!(
-        out,
-        " position: {} {label}: {max_timestamp} size: {} magic: {} compresscodec: {codec} crc: {crc} isvalid: {valid}",
-        batch.position(),
-        batch.size(),
-        batch.magic(),
-    )?;
+    put!(out, " position: ", batch.position(), " ", label, ": ", max_timestamp, " size: ", batch.size());
+    put!(out, " magic: ", batch.magic(), " compresscodec: ", codec, " crc: ", crc, " isvalid: ", valid, "\n");
     Ok(())
 }
 
 /// The printer of one file's record lines.
 #[derive(Debug)]
 struct RecordLines<'o> {
-    file: &'o str,
+    file: String,
     options: &'o Options,
     /// The previous record's offset, initially -1.
     last_offset: i64,
@@ -124,41 +122,38 @@ struct RecordLines<'o> {
 }
 
 impl RecordLines<'_> {
-    fn print(&mut self, batch: &FileBatch<'_>, out: &mut impl Write) -> Result<(), Abort> {
-        let bytes = batch.load()?;
-        let mut copy = Vec::new();
+    fn print(&mut self, batch: &FileBatch<'_>, bytes: &[u8], out: &mut impl Write) -> Result<(), Abort> {
         let mut scratch = std::mem::take(&mut self.scratch);
-        let parsed = parse(batch, &bytes, &mut copy)?;
+        let parsed = Batch::parse(bytes).map_err(failed)?;
         let kind = if batch.is_legacy() {
             let header = batch.legacy_header()?;
             let checksums = if header.is_compressed() {
                 parsed.records(&mut scratch, DECOMPRESSED_MAX).map_err(failed)?;
                 legacy::checksums(&scratch)
             } else {
-                legacy::checksums(&bytes)
+                legacy::checksums(bytes)
             };
             Kind { label: header.timestamp_type(), control: false, checksums: Some(checksums) }
         } else {
             let header = batch.header()?;
-            if header.is_compressed() {
-                // Kafka's iterator decodes a whole compressed batch before yielding any record.
-                for record in parsed.records(&mut scratch, DECOMPRESSED_MAX).map_err(failed)? {
-                    record.map_err(failed)?;
-                }
-            }
             Kind { label: header.timestamp_type(), control: header.is_control(), checksums: None }
         };
         let count = parsed.records_count();
-        let mut records =
-            parsed.records(&mut scratch, DECOMPRESSED_MAX).map_err(failed)?.enumerate().peekable();
+        let records = parsed.records(&mut scratch, DECOMPRESSED_MAX).map_err(failed)?;
+        if !batch.is_legacy() && batch.header()?.is_compressed() {
+            // Kafka's iterator decodes a whole compressed batch before yielding any record.
+            records.clone().try_for_each(|record| record.map(drop)).map_err(failed)?;
+        }
+        let mut records = records.enumerate();
         while let Some((n, record)) = records.next() {
+            let record = record.map_err(failed)?;
             // Kafka checks for trailing bytes before yielding the last record.
             if count.is_some_and(|count| i64::from(count) == n as i64 + 1)
-                && let Some((_, Err(error))) = records.peek()
+                && let Some((_, Err(error))) = records.clone().next()
             {
-                return Err(failed(error.clone()));
+                return Err(failed(error));
             }
-            self.line(&kind, n, &record.map_err(failed)?, out)?;
+            self.line(&kind, n, &record, out)?;
         }
         self.scratch = scratch;
         Ok(())
@@ -173,19 +168,13 @@ impl RecordLines<'_> {
     ) -> Result<(), Abort> {
         let offset = record.offset().get();
         if offset != self.last_offset.wrapping_add(1) {
-            self.findings.gap(self.file, self.last_offset, offset);
+            self.findings.gap(&self.file, self.last_offset, offset);
         }
         self.last_offset = offset;
         let mut prefix = "| ";
         if !self.options.skip_metadata {
-            write!(
-                out,
-                "{prefix}offset: {offset} {}: {} keySize: {} valueSize: {}",
-                kind.label,
-                timestamp(record),
-                size(record.key()),
-                size(record.value()),
-            )?;
+            put!(out, "| offset: ", offset, " ", kind.label, ": ", timestamp(record));
+            put!(out, " keySize: ", size(record.key()), " valueSize: ", size(record.value()));
             prefix = " ";
             match &kind.checksums {
                 Some(checksums) => {
@@ -193,12 +182,12 @@ impl RecordLines<'_> {
                     write!(out, " isValid: {valid} crc: {crc}")?;
                 }
                 None => {
-                    write!(out, " sequence: {} headerKeys: [", Sequence::to_raw(record.sequence()))?;
+                    put!(out, " sequence: ", Sequence::to_raw(record.sequence()), " headerKeys: [");
                     for (n, header) in record.headers().enumerate() {
                         let comma = if n > 0 { "," } else { "" };
-                        write!(out, "{comma}{}", java::utf8(header.key))?;
+                        put!(out, comma, header.key);
                     }
-                    write!(out, "]")?;
+                    put!(out, "]");
                 }
             }
             if kind.control {
@@ -206,17 +195,32 @@ impl RecordLines<'_> {
             }
         }
         if self.options.print && !kind.control {
-            if let Some(key) = record.key() {
-                write!(out, "{prefix}key: {}", java::utf8(key))?;
-                prefix = " ";
-            }
-            if let Some(value) = record.value() {
-                write!(out, "{prefix}payload: {}", java::utf8(value))?;
+            match self.options.decoder {
+                Some(topic) => {
+                    let text = decoded::key_and_payload(topic, record)?;
+                    contents(prefix, text.each_ref().map(|text| text.as_deref().map(str::as_bytes)), out)?;
+                }
+                None => contents(prefix, [record.key(), record.value()], out)?,
             }
         }
-        writeln!(out)?;
+        put!(out, "\n");
         Ok(())
     }
+}
+
+fn contents(
+    mut prefix: &str,
+    [key, payload]: [Option<&[u8]>; 2],
+    out: &mut impl Write,
+) -> std::io::Result<()> {
+    if let Some(key) = key {
+        put!(out, prefix, "key: ", key);
+        prefix = " ";
+    }
+    if let Some(payload) = payload {
+        put!(out, prefix, "payload: ", payload);
+    }
+    Ok(())
 }
 
 /// The batch properties needed to print its records.

@@ -1,0 +1,117 @@
+//! Formats the records of internal topics like the decoders of Kafka's tool.
+
+use std::fmt;
+
+use base64::display::Base64Display;
+use base64::engine::general_purpose::STANDARD;
+use kseg_format::Record;
+use kseg_format::internal_topics::InternalRecordError::{
+    Malformed, MissingKey, UnknownFrame, UnknownType, UnknownVersion,
+};
+use kseg_format::internal_topics::{InternalRecord, InternalRecordError, InternalTopic, Value};
+
+use super::abort::Abort;
+use super::java;
+
+/// Returns the key and payload to print.
+pub(super) fn key_and_payload(
+    topic: InternalTopic,
+    record: &Record<'_>,
+) -> Result<[Option<String>; 2], Abort> {
+    let (decoded, offset) = (topic.decode_lenient(record.key(), record.value()), record.offset());
+    if topic == InternalTopic::ClusterMetadata {
+        let payload = match decoded {
+            Ok(record) => metadata(&record),
+            Err(error) => format!("Error at {offset}, skipping. {}", metadata_error(error)),
+        };
+        return Ok([None, Some(payload)]);
+    }
+    let cause = match decoded {
+        Ok(InternalRecord { type_id, key, version, value, .. }) => {
+            let payload = match version {
+                Some(version) => format!(r#"{{"version":"{version}","data":{}}}"#, Json(&value)),
+                None => "<DELETE>".to_owned(),
+            };
+            return Ok([Some(format!(r#"{{"type":"{type_id}","data":{}}}"#, Json(&key))), Some(payload)]);
+        }
+        Err(MissingKey) => {
+            return Err(Abort::new(
+                "java.lang.RuntimeException",
+                format!(
+                    "Failed to decode message at offset {offset} using the specified decoder (message had a missing key)"
+                ),
+            ));
+        }
+        Err(UnknownType { type_id }) => {
+            return Ok([Some(format!("Unknown record type {type_id} at offset {offset}, skipping.")), None]);
+        }
+        Err(UnknownVersion { type_id, version }) => {
+            format!("Found an unknown record version {version} for {type_id} type")
+        }
+        Err(Malformed { kafka_message, .. }) => kafka_message,
+        Err(other) => other.to_string(),
+    };
+    Ok([Some(format!("Error at offset {offset}, skipping. {cause}")), None])
+}
+
+fn metadata(record: &InternalRecord<'_>) -> String {
+    let mut name = String::new();
+    for c in record.name.chars() {
+        name.extend((c.is_ascii_uppercase() && !name.is_empty()).then_some('_'));
+        name.push(c.to_ascii_uppercase());
+    }
+    let version = record.version.unwrap_or_default();
+    format!(r#"{{"type":"{name}_RECORD","version":{version},"data":{}}}"#, Json(&record.value))
+}
+
+fn metadata_error(error: InternalRecordError) -> String {
+    match error {
+        UnknownFrame { version: 0 } => {
+            "Could not deserialize metadata record with frame version 0. Note that upgrades \
+             from the preview release of KRaft in 2.8 to newer versions are not supported."
+                .to_owned()
+        }
+        UnknownFrame { version } => format!(
+            "Could not deserialize metadata record due to unknown frame version {version}(only frame version 1 is supported)"
+        ),
+        UnknownType { type_id } => {
+            format!(
+                "org.apache.kafka.common.errors.UnsupportedVersionException: Unknown metadata id {type_id}"
+            )
+        }
+        Malformed { kafka_message, .. } => kafka_message,
+        other => other.to_string(),
+    }
+}
+
+/// A decoded value that displays as the JSON of Kafka's message converters.
+pub(crate) struct Json<'a>(pub(crate) &'a Value<'a>);
+
+impl fmt::Display for Json<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let comma = |n| if n > 0 { "," } else { "" };
+        match self.0 {
+            Value::Bool(value) => value.fmt(f),
+            Value::Int(value) => value.fmt(f),
+            Value::Float(value) => f.write_str(&java::json_double(*value)),
+            Value::Uuid(id) => write!(f, "\"{id}\""),
+            Value::Text(text) => f.write_str(&java::json_string(text)),
+            Value::Bytes(bytes) => write!(f, "\"{}\"", Base64Display::new(bytes, &STANDARD)),
+            Value::Array(items) => {
+                f.write_str("[")?;
+                for (n, item) in items.iter().enumerate() {
+                    write!(f, "{}{}", comma(n), Json(item))?;
+                }
+                f.write_str("]")
+            }
+            Value::Struct(fields) => {
+                f.write_str("{")?;
+                for (n, (name, value)) in fields.iter().enumerate() {
+                    write!(f, "{}\"{name}\":{}", comma(n), Json(value))?;
+                }
+                f.write_str("}")
+            }
+            _ => f.write_str("null"),
+        }
+    }
+}
