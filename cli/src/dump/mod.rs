@@ -7,14 +7,18 @@ mod problem;
 mod report;
 mod txn_index;
 
+use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
 
-use clap::Args;
+use clap::{Args, ValueEnum};
 use kseg_format::Offset;
+use kseg_format::internal_topics::InternalTopic;
 use kseg_segment::{FileKind, Suffix, parse_file_name};
 
 use crate::error::{Error, Result};
 use crate::stderr::errln;
+use crate::target::{self, Partition, Target};
+use crate::ui;
 use metadata::MetadataFile;
 use report::Report;
 
@@ -29,6 +33,11 @@ use report::Report;
 /// and .kafka_cleanshutdown. The suffixes .deleted, .cleaned, .swap, .cut, .tmp and .damaged are ignored when
 /// detecting the file type.
 ///
+/// A partition folder or data directory stands for all such files in it, except those with one of these suffixes.
+///
+/// With --records, the records of __consumer_offsets, __transaction_state and __cluster_metadata are decoded. A
+/// record of an unknown type or version is shown raw.
+///
 /// With --json, each line is an object with "v":1 and a type: batch, record, control, index_entry,
 /// time_index_entry, aborted, producer, leader_epoch, checkpoint, partition_metadata, meta_properties,
 /// clean_shutdown, finding or file. Bytes are encoded as {"enc":"utf8"|"base64","data":..}.
@@ -37,8 +46,8 @@ use report::Report;
 #[derive(Debug, Args)]
 #[command(after_long_help = PROBLEMS_AND_EXAMPLES)]
 pub(crate) struct DumpArgs {
-    /// Files to show
-    #[arg(required = true, value_name = "FILE")]
+    /// Files, partition folders or data directories to show
+    #[arg(required = true, value_name = "PATH")]
     files: Vec<PathBuf>,
     /// Also print records, decompressing them if needed
     #[arg(long, short)]
@@ -49,6 +58,17 @@ pub(crate) struct DumpArgs {
     /// Print JSON lines
     #[arg(long)]
     json: bool,
+    /// Print records with this decoder [default: chosen by the folder's name]
+    #[arg(long)]
+    decoder: Option<Decoder>,
+}
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum Decoder {
+    Offsets,
+    TransactionLog,
+    ClusterMetadata,
+    Raw,
 }
 
 const PROBLEMS_AND_EXAMPLES: &str = r#"Problem codes (those marked info do not affect the exit code):
@@ -83,6 +103,8 @@ const PROBLEMS_AND_EXAMPLES: &str = r#"Problem codes (those marked info do not a
   K070 epoch-order     epochs or their start offsets are out of order
 
 Examples:
+  kseg dump data/words-0
+  kseg dump data/__consumer_offsets-7 --records
   kseg dump data/words-0/00000000000000000000.log
   kseg dump data/words-0/*.log --records --json | jq 'select(.type == "finding")'
   kseg dump data/words-0/*.index data/words-0/*.timeindex
@@ -93,19 +115,71 @@ pub(crate) fn run(args: &DumpArgs) -> Result<bool> {
     let mut report = Report::new(args.json, args.full);
     let mut good = true;
     for path in &args.files {
-        match dump(path, args, &mut report) {
-            Ok(()) => {}
-            Err(error @ (Error::OutputClosed | Error::Output(_))) => return Err(error),
-            Err(error) => {
-                // Print this file's buffered output before the error.
-                report.send()?;
-                errln!("kseg: {error}");
-                good = false;
+        let listed = path.is_dir();
+        let mut files = Vec::new();
+        good &= succeeded(expand(path, &mut files), &mut report)?;
+        // On a terminal, the output itself shows progress.
+        let progress =
+            (listed && !std::io::stdout().is_terminal()).then(|| ui::progress("dumping", files.len() as u64));
+        for file in files {
+            let result = dump(&file, args, &mut report);
+            // A running broker can delete a segment after it was listed.
+            if !(listed && matches!(result, Err(Error::Io { .. })) && vanished(&file)) {
+                good &= succeeded(result, &mut report)?;
             }
+            progress.iter().for_each(|bar| bar.inc(1));
         }
     }
     report.send()?;
     Ok(good && report.problems() == 0)
+}
+
+/// Prints an input error after the buffered output and returns `false`. Output errors are returned.
+fn succeeded(result: Result<()>, report: &mut Report) -> Result<bool> {
+    match result {
+        Ok(()) => Ok(true),
+        Err(error @ (Error::OutputClosed | Error::Output(_))) => Err(error),
+        Err(error) => {
+            report.send()?;
+            errln!("kseg: {}", ui::escape(error.to_string()));
+            Ok(false)
+        }
+    }
+}
+
+fn vanished(path: &Path) -> bool {
+    path.symlink_metadata().is_err_and(|error| error.kind() == std::io::ErrorKind::NotFound)
+}
+
+/// Adds the files that a path argument stands for. An unreadable folder does not hide the others.
+fn expand(path: &Path, files: &mut Vec<PathBuf>) -> Result<()> {
+    if !path.is_dir() && (path.exists() || target::suggestion(path).is_empty()) {
+        files.push(path.to_owned());
+        return Ok(());
+    }
+    let target = Target::resolve(path)?;
+    let partitions = target.partitions().iter().map(|partition| &*partition.path).filter(|dir| *dir != path);
+    let mut result = Ok(());
+    for dir in std::iter::once(path).chain(partitions) {
+        match std::fs::read_dir(dir).and_then(|entries| entries.collect::<Result<Vec<_>, _>>()) {
+            Ok(mut entries) => {
+                entries.retain(|entry| entry.file_name().to_str().is_some_and(is_live));
+                entries.sort_by_cached_key(|entry| entry.file_name());
+                files.extend(entries.iter().map(|entry| entry.path()));
+            }
+            Err(_) if vanished(dir) => {}
+            Err(error) => result = result.and(Err(Error::io(dir, "list", error))),
+        }
+    }
+    result
+}
+
+/// Returns whether a broker uses a file of this name, as opposed to a temporary, deleted or unrelated file.
+fn is_live(name: &str) -> bool {
+    !matches!(content(name), None | Some(Content::Partition(_, None)))
+        && !name
+            .split('.')
+            .any(|part| ["deleted", "cleaned", "swap", "cut", "tmp", "damaged"].contains(&part))
 }
 
 /// A file's type, as determined by its name.
@@ -126,13 +200,22 @@ fn dump(path: &Path, args: &DumpArgs, report: &mut Report) -> Result<()> {
         std::fs::metadata(path).map_err(|error| Error::io(path, "open", error))?;
         return Err(Error::invalid(path, "unsupported file type; see kseg dump --help"));
     };
+    let records = args.records || args.decoder.is_some();
+    report.topic = match args.decoder {
+        Some(Decoder::Offsets) => Some(InternalTopic::ConsumerOffsets),
+        Some(Decoder::TransactionLog) => Some(InternalTopic::TransactionState),
+        Some(Decoder::ClusterMetadata) => Some(InternalTopic::ClusterMetadata),
+        Some(Decoder::Raw) => None,
+        None if content == Content::MetadataSnapshot => Some(InternalTopic::ClusterMetadata),
+        None => InternalTopic::from_name(Partition::at(target::parent(path)).topic()),
+    };
     match content {
-        Content::Partition(FileKind::Log, base) => log::dump(path, base, args.records, report),
+        Content::Partition(FileKind::Log, base) => log::dump(path, base, records, report),
         Content::Partition(FileKind::OffsetIndex, base) => indexes::dump_offsets(path, base, report),
         Content::Partition(FileKind::TimeIndex, base) => indexes::dump_times(path, base, report),
         Content::Partition(FileKind::TxnIndex, base) => txn_index::dump(path, base, report),
         Content::Partition(FileKind::Snapshot, end) => metadata::dump_snapshot(path, end, report),
-        Content::MetadataSnapshot => log::dump(path, Some(Offset::ZERO), args.records, report),
+        Content::MetadataSnapshot => log::dump(path, Some(Offset::ZERO), records, report),
         Content::MetadataFile(kind) => metadata::dump(path, kind, report),
     }
 }

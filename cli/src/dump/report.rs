@@ -4,15 +4,18 @@ use std::fmt::Write as _;
 use std::io::{self, Write as _};
 use std::path::Path;
 
+use kseg_format::internal_topics::{InternalRecord, InternalTopic, Value};
 use kseg_format::{
     Batch, BatchHeader, ControlKey, ControlType, EndTransactionMarker, LeaderEpoch, Offset, ProducerEpoch,
     ProducerId, Record, Sequence, Timestamp, TimestampType,
 };
 
-use super::problem::Problem;
+use super::problem::{Problem, is_info};
+use crate::compat::Json;
 use crate::error::{Error, Result};
 use crate::json::Line;
 use crate::time;
+use crate::ui::{self, Tone};
 
 /// The length to which keys and values are shortened without `--full`.
 const SHOWN: usize = 80;
@@ -23,6 +26,8 @@ const LINES_SIZE: usize = 64 * 1024;
 /// Buffered output and a count of reported problems.
 #[derive(Debug)]
 pub(super) struct Report {
+    /// The decoder for the current file's records.
+    pub(super) topic: Option<InternalTopic>,
     json: bool,
     full: bool,
     lines: Vec<u8>,
@@ -61,7 +66,7 @@ pub(super) enum Field<'f> {
 
 impl Report {
     pub(super) fn new(json: bool, full: bool) -> Report {
-        Report { json, full, lines: Vec::with_capacity(2 * LINES_SIZE), problems: 0 }
+        Report { topic: None, json, full, lines: Vec::with_capacity(2 * LINES_SIZE), problems: 0 }
     }
 
     /// Returns the number of problems reported, excluding informational findings.
@@ -93,7 +98,7 @@ impl Report {
             return Ok(());
         }
         let base = base.map_or(String::new(), |base| format!(", base offset {base}"));
-        self.text(&format!("{}: {size} bytes{base}", path.display()))
+        self.text(&ui::paint(Tone::Bold, format!("{}: {size} bytes{base}", path.display())))
     }
 
     /// Prints a file's heading, and reports a problem if its name has no offset.
@@ -193,6 +198,8 @@ impl Report {
 
     /// Prints a record.
     pub(super) fn record(&mut self, path: &Path, batch: &Batch<'_>, record: &Record<'_>) -> Result<()> {
+        let topic = self.topic.filter(|_| !batch.is_control());
+        let decoded = topic.map(|topic| topic.decode(record.key(), record.value()));
         if self.json {
             if let Some(kind) = control_type(batch, record) {
                 let epoch = coordinator_epoch(kind, record);
@@ -210,16 +217,25 @@ impl Report {
                     .end();
                 return self.sent_if_many();
             }
-            Line::new(&mut self.lines, "record")
-                .text("file", &path.to_string_lossy())
+            let mut line = Line::new(&mut self.lines, "record");
+            line.text("file", &path.to_string_lossy())
                 .number("offset", record.offset().get())
                 .maybe("ts", record.timestamp().map(Timestamp::get))
                 .bytes("key", record.key())
                 .bytes("value", record.value())
                 .pairs("headers", record.headers().map(|header| (header.key, header.value)))
                 .maybe("seq", record.sequence().map(Sequence::get))
-                .maybe("batch", batch.base_offset().map(Offset::get))
-                .end();
+                .maybe("batch", batch.base_offset().map(Offset::get));
+            match decoded {
+                Some(Ok(InternalRecord { name, version, key, value, .. })) => {
+                    line.text("record_type", name).maybe("record_version", version);
+                    // These fields are already JSON, and they end the line.
+                    let (key, value) = (Json(&key), Json(&value));
+                    let _ = writeln!(self.lines, r#","decoded_key":{key},"decoded_value":{value}}}"#);
+                }
+                Some(Err(error)) => line.text("decode_error", &error.to_string()).end(),
+                None => line.end(),
+            }
             return self.sent_if_many();
         }
         let mut line = format!("    @{}", record.offset());
@@ -236,8 +252,15 @@ impl Report {
             }
             return self.text(&line);
         }
-        put(&mut line, format_args!(" key={}", self.shown(record.key())));
-        put(&mut line, format_args!(" value={}", self.shown(record.value())));
+        if let Some(Ok(decoded)) = &decoded {
+            line += &decoded_text(decoded);
+        } else {
+            put(&mut line, format_args!(" key={}", self.shown(record.key())));
+            put(&mut line, format_args!(" value={}", self.shown(record.value())));
+        }
+        if let Some(Err(error)) = decoded {
+            put(&mut line, format_args!(" (not decoded: {error})"));
+        }
         for header in record.headers() {
             put(
                 &mut line,
@@ -282,9 +305,9 @@ impl Report {
     /// Prints and counts a problem.
     pub(super) fn finding(&mut self, finding: Finding<'_>) -> Result<()> {
         let Finding { problem, path, place, offset, expected, found } = finding;
-        let (code, name) = problem.names();
-        let level = if problem.is_info() { "info" } else { "error" };
-        self.problems += u64::from(!problem.is_info());
+        let (code, name) = (problem.code(), problem.name());
+        let level = if is_info(problem) { "info" } else { "error" };
+        self.problems += u64::from(!is_info(problem));
         if self.json {
             let mut line = Line::new(&mut self.lines, "finding");
             line.text("level", level).text("code", code).text("name", name);
@@ -300,7 +323,8 @@ impl Report {
             Place::Byte(position) => Error::at(path, Some(position), offset, expected, found),
             Place::Line(number) => Error::line(path, number, format!("expected {expected}, found {found}")),
         };
-        self.text(&format!("  {level} {code} {name}: {error}"))
+        let tone = if is_info(problem) { Tone::Plain } else { Tone::Bad };
+        self.text(&ui::paint(tone, format!("  {level} {code} {name}: {error}")))
     }
 
     /// Formats bytes as quoted text or hexadecimal. A shortened value ends with the number of omitted bytes.
@@ -326,6 +350,12 @@ impl Report {
             }
         }
     }
+}
+
+fn decoded_text(record: &InternalRecord<'_>) -> String {
+    let version = record.version.map(|version| format!(" v{version}")).unwrap_or_default();
+    let key = if record.key == Value::Null { String::new() } else { format!(" key={}", Json(&record.key)) };
+    ui::escape(format!(" {}{version}{key} value={}", record.name, Json(&record.value)))
 }
 
 /// Returns the control type, or `None` if this is not a valid control record.

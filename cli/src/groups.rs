@@ -1,0 +1,216 @@
+//! `kseg groups`: committed offsets and lag.
+
+mod replay;
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use kseg_format::{PartitionMetadata, TopicPartition, Uuid};
+use kseg_log::DirKind;
+
+use crate::error::{Error, Result};
+use crate::json::Line;
+use crate::stderr::errln;
+use crate::target::{self, Partition, Target};
+use crate::ui::{self, Table, Tone};
+use crate::{read, time};
+use replay::{Commits, Key, Replay};
+
+const OFFSETS_TOPIC: &str = "__consumer_offsets";
+
+/// Shows the committed offsets and lag of consumer groups.
+///
+/// Reads the __consumer_offsets partitions in the given paths, so groups stored on other brokers are not listed.
+/// Lag is the log end offset of the local replica minus the committed offset. It is unknown if the partition is not
+/// in these data directories. An offset in an open transaction is shown as pending.
+///
+/// Exit codes: 0 success, 1 data is missing or unreadable, 2 usage error.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  kseg groups /var/lib/kafka/data
+  kseg groups /disk1/kafka /disk2/kafka --group billing
+  kseg groups data --json | jq 'select(.lag > 1000)'")]
+pub(crate) struct GroupsArgs {
+    /// A broker's data directories, or folders or .log files of __consumer_offsets
+    #[arg(required = true, value_name = "PATH")]
+    paths: Vec<PathBuf>,
+    /// Show only this group
+    #[arg(long, short)]
+    group: Option<String>,
+    /// Show only this topic
+    #[arg(long, short)]
+    topic: Option<String>,
+    /// Print JSON lines
+    #[arg(long)]
+    json: bool,
+}
+
+/// Runs the command. Returns whether all data was readable.
+pub(crate) fn run(args: &GroupsArgs) -> Result<bool> {
+    let Inputs { sources, folders } = Inputs::find(&args.paths)?;
+    let (mut rows, mut complete) = (BTreeMap::new(), true);
+    let progress = ui::progress("reading offsets", sources.len() as u64);
+    for (dir, files) in progress.wrap_iter(sources.iter()) {
+        let mut replay = Replay::default();
+        let read = if files.is_empty() {
+            replay.partition(dir)
+        } else {
+            files.iter().try_for_each(|file| replay.file(file))
+        };
+        if read.inspect_err(|error| errln!("kseg: {error}")).is_err() || replay.incomplete {
+            errln!("kseg: offsets may be missing or outdated; run kseg verify {}", ui::shell_word(dir));
+            complete = false;
+        }
+        rows.extend(replay.offsets.into_iter().filter(|((group, id), _)| {
+            args.group.as_ref().is_none_or(|only| only == group)
+                && args.topic.as_ref().is_none_or(|only| *only == id.topic)
+        }));
+    }
+    drop(progress);
+    if rows.is_empty() {
+        errln!("kseg: no committed offsets found");
+        return Ok(complete);
+    }
+    let mut replicas = BTreeMap::new();
+    let mut table =
+        Table::new(&["GROUP", "TOPIC", ">PARTITION", ">COMMITTED", ">END", ">LAG", "COMMIT TIME", "NOTE"]);
+    for (key, commits) in &rows {
+        let replica = replicas.entry(&key.1).or_insert_with(|| {
+            Replica::read(folders.get(&key.1).ok_or("partition not here")?).map_err(|error| {
+                errln!("kseg: {error}");
+                complete = false;
+                "partition unreadable"
+            })
+        });
+        print_row(key, commits, *replica, (!args.json).then_some(&mut table))?;
+    }
+    if !args.json {
+        table.print()?;
+    }
+    Ok(complete)
+}
+
+/// The folders and files that the path arguments select.
+#[derive(Default)]
+struct Inputs {
+    /// Each folder of `__consumer_offsets`, with its sorted files if they were named individually.
+    sources: BTreeMap<PathBuf, Vec<PathBuf>>,
+    /// Every partition in the same data directories. Of several replicas, the first is used.
+    folders: BTreeMap<TopicPartition, PathBuf>,
+}
+
+impl Inputs {
+    fn find(paths: &[PathBuf]) -> Result<Inputs> {
+        let mut inputs = Inputs::default();
+        for path in paths {
+            let (folder, file) = match Target::resolve(path)? {
+                Target::DataDir { partitions, .. } => {
+                    inputs.add(&partitions, true);
+                    continue;
+                }
+                Target::Partition(partition) => (partition, None),
+                Target::File(file) => (Partition::at(target::parent(&file)), Some(file)),
+            };
+            let not_log = file.as_ref().is_some_and(|file| file.extension().is_none_or(|kind| kind != "log"));
+            if not_log || folder.id.is_some_and(|id| id.topic != OFFSETS_TOPIC) {
+                return Err(Error::invalid(
+                    path,
+                    format!("not a log of {OFFSETS_TOPIC}; pass the data directory"),
+                ));
+            }
+            if let Ok(parent) = Target::resolve(&folder.path.join("..")) {
+                inputs.add(parent.partitions(), false);
+            }
+            let files = inputs.sources.entry(folder.path).or_default();
+            files.extend(file);
+            files.sort();
+        }
+        if inputs.sources.is_empty() {
+            let message = format!("no {OFFSETS_TOPIC} partitions; pass all of the broker's log.dirs");
+            return Err(Error::invalid(&paths[0], message));
+        }
+        Ok(inputs)
+    }
+
+    fn add(&mut self, partitions: &[Partition], as_sources: bool) {
+        for Partition { id, path, .. } in partitions.iter().filter(|folder| folder.kind == DirKind::Current) {
+            let Some(id) = id else { continue };
+            let first = self.folders.entry(id.clone()).or_insert_with(|| path.clone());
+            if as_sources && id.topic == OFFSETS_TOPIC {
+                self.sources.insert(first.clone(), Vec::new());
+            }
+        }
+    }
+}
+
+/// The local replica of a consumed partition.
+#[derive(Clone, Copy)]
+struct Replica {
+    start: i64,
+    end: i64,
+    topic_id: Option<Uuid>,
+}
+
+impl Replica {
+    fn read(dir: &Path) -> Result<Replica> {
+        let log = read::open_log(dir)?;
+        let metadata = read::open_file(&dir.join(PartitionMetadata::FILE_NAME)).ok();
+        let topic_id = metadata
+            .and_then(|mut file| Some(PartitionMetadata::parse(file.bytes(0, 4096).ok()?).ok()?.topic_id));
+        Ok(Replica { start: log.log_start_offset()?.get(), end: log.log_end_offset()?.get(), topic_id })
+    }
+}
+
+/// Adds a row to `table`, or prints a JSON line if there is no table.
+fn print_row(
+    (group, id): &Key,
+    commits: &Commits,
+    replica: Result<Replica, &str>,
+    table: Option<&mut Table>,
+) -> Result<()> {
+    let commit = commits.committed.as_ref();
+    let (lag, note) = match (commit.filter(|commit| commit.offset >= 0), replica) {
+        (_, Err(note)) => (None, Some(note)),
+        (None, _) => (None, None),
+        (Some(commit), Ok(log)) if commit.topic_id.zip(log.topic_id).is_some_and(|(a, b)| a != b) => {
+            (None, Some("topic recreated"))
+        }
+        (Some(commit), Ok(log)) if commit.offset > log.end => (None, Some("after log end")),
+        (Some(commit), Ok(log)) => {
+            (Some(log.end - commit.offset), (commit.offset < log.start).then_some("before log start"))
+        }
+    };
+    let (offset, timestamp) =
+        (commit.map(|commit| commit.offset), commit.and_then(|commit| commit.timestamp));
+    let end = replica.ok().map(|log| log.end);
+    let pending = commits.pending.last().map(|(_, commit)| commit.offset);
+    let Some(table) = table else {
+        let mut line = Vec::new();
+        Line::new(&mut line, "group_offset")
+            .text("group", group)
+            .text("topic", &id.topic)
+            .number("partition", id.partition)
+            .maybe("committed", offset)
+            .maybe("end", end)
+            .maybe("lag", lag)
+            .maybe("ts", timestamp)
+            .maybe("pending", pending)
+            .maybe_text("metadata", commit.map(|commit| commit.metadata.as_str()))
+            .maybe_text("note", note)
+            .end();
+        return ui::print(line);
+    };
+    let tone = if note.is_some() && end.is_some() { Tone::Warning } else { Tone::Plain };
+    let notes: Vec<_> = note
+        .map(str::to_owned)
+        .into_iter()
+        .chain(pending.map(|offset| format!("{offset} pending")))
+        .collect();
+    let [number, offset, end] =
+        [Some(id.partition.into()), offset, end].map(|n| n.map_or("-".to_owned(), |n| n.to_string()));
+    let lag = lag.map_or("unknown".to_owned(), |lag| lag.to_string());
+    let time = timestamp.map_or("-".to_owned(), time::format);
+    table.toned_row(tone, [group, &id.topic, &number, &offset, &end, &lag, &time, &notes.join(", ")]);
+    Ok(())
+}
