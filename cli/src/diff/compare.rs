@@ -59,7 +59,7 @@ pub(super) fn compare(
     let mut pending = HashMap::<u64, (Offset, usize)>::new();
     while let Some(offset) = sides[0].peek()?.into_iter().chain(sides[1].peek()?).min().filter(|at| *at < end)
     {
-        if (result.equal + result.compacted) % 1024 == 0 {
+        if (result.equal + result.compacted).is_multiple_of(1024) {
             bar.set_position(offset.get().abs_diff(start.get()));
         }
         let entries = sides.each_mut().map(|side| side.take(offset));
