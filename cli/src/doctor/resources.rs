@@ -108,8 +108,8 @@ pub(super) fn limits(survey: &Survey<'_>, report: &mut Report) {
         let message = format!("{needed} file descriptors are needed and the limit is {limit}");
         let finding = report.add(Severity::Warning, Kind::DescriptorLimit, &survey.dir, message);
         finding.evidence(source).evidence(match open {
-            Some(open) => format!("{open} descriptors are open"),
-            None => format!("a broker opens each of the {segments} segments, and each connection"),
+            Some(open) if open >= segments => format!("{open} descriptors are open"),
+            _ => format!("a broker opens each of the {segments} segments, and each connection"),
         });
         finding.action(format!(
             "set LimitNOFILE={wanted} in the systemd unit, or `ulimit -n {wanted}` in the start script"
