@@ -3,13 +3,16 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Output, Stdio};
+use std::process::Command;
 
+use serde_json::{Value, json};
+
+use super::broker_folders;
 use super::compare::View;
 use super::differences::REQUIRED;
 use super::folders::copy_dir;
 use super::golden::{partitions, temp_dir};
-use super::oracle::kafka;
+use super::oracle::Oracle;
 use super::story::{self, Story};
 use crate::{Outcome, shell, workspace};
 
@@ -23,20 +26,31 @@ const OPTION_SETS: &[&[&str]] = &[
     &["--index-sanity-check"],
 ];
 
+/// The partition of each internal topic, and the option that decodes it.
+const DECODERS: [(&str, &str); 3] = [
+    ("__consumer_offsets-0", "--offsets-decoder"),
+    ("__transaction_state-0", "--transaction-log-decoder"),
+    ("__cluster_metadata-0", "--cluster-metadata-decoder"),
+];
+
 /// The option sets that validate files.
 const CHECKS: &[&[&str]] = &[&["--deep-iteration"], &["--verify-index-only"], &["--index-sanity-check"]];
 
-/// Fragments that the tool prints to standard error when an index does not match its log.
+/// Fragments that the tool prints to standard error when an index or snapshot is invalid.
 const ERROR_PATTERNS: &[&str] = &[
     "Mismatches in",
     "Found timestamp mismatch",
     "Found out of order timestamp",
     "indexed offsets are not found",
     "Exception",
+    "Snapshot ",
 ];
 
 /// The prefix of stories with deliberately damaged files, at which the tool would stop.
 const DAMAGED: &str = "recover-";
+
+/// An old snapshot that its story overwrites with garbage. Kafka also leaves it in place after a clean shutdown.
+const GARBAGE_SNAPSHOT: &str = "recover-clean-garbage-snapshot/r-0/00000000000000000012.snapshot";
 
 /// Runs both tools on the files of the stories and reports all differences.
 pub(crate) fn run() -> Outcome {
@@ -57,15 +71,18 @@ pub(crate) fn run() -> Outcome {
             copy_dir(&partition, &theirs.join(name).join(partition.file_name().unwrap_or_default()))?;
         }
     }
-    let mut wrong = Vec::new();
+    let mut tools = Tools { kseg, kafka: Oracle::start(&["dumps"])?, wrong: Vec::new() };
     for (whose, place) in [("kseg", &ours), ("Kafka", &theirs)] {
-        let files = files(place)?;
+        let mut files = files(place)?;
+        files.retain(|file| !file.ends_with(GARBAGE_SNAPSHOT));
         for way in OPTION_SETS {
-            compare(&kseg, whose, &files, way, &mut wrong)?;
+            tools.compare(whose, &files, way)?;
         }
         println!("dump   {} files written by {whose}, {} option sets", files.len(), OPTION_SETS.len());
     }
-    if wrong.is_empty() { Ok(()) } else { Err(wrong.join("\n  ")) }
+    tools.decoders(&folder.path().join("samples"))?;
+    tools.damaged_producer_files(&files(&theirs)?, folder.path())?;
+    if tools.wrong.is_empty() { Ok(()) } else { Err(tools.wrong.join("\n  ")) }
 }
 
 /// Builds the `kseg` binary and returns its path.
@@ -93,7 +110,8 @@ fn known_files(partition: &Path) -> Result<Vec<String>, String> {
     names.sort();
     let known = |p: &PathBuf| {
         let kind = p.extension().and_then(|e| e.to_str()).unwrap_or_default();
-        ["log", "index"].contains(&kind) || kind == "timeindex" && p.with_extension("index").exists()
+        ["log", "index", "txnindex", "snapshot", "checkpoint"].contains(&kind)
+            || kind == "timeindex" && p.with_extension("index").exists()
     };
     Ok(names.iter().filter(|p| known(p)).map(|p| p.to_string_lossy().into_owned()).collect())
 }
@@ -104,60 +122,134 @@ pub(super) fn validate(data: &Path) -> Outcome {
     for partition in partitions(data)? {
         files.extend(known_files(&partition)?);
     }
+    let mut kafka = Oracle::start(&["dumps"])?;
     for way in CHECKS {
-        let mut tool = kafka(["dump", "--files", &files.join(",")]);
-        let done = output(tool.args(*way))?;
-        let said = String::from_utf8_lossy(&done.stderr).into_owned();
-        let wrong = said.lines().find(|line| ERROR_PATTERNS.iter().any(|w| line.contains(w)));
-        if wrong.is_some() || !done.status.success() {
-            let line = wrong.or_else(|| said.lines().last()).unwrap_or_default();
-            return Err(format!(
-                "{}, {way:?}: Kafka's tool exited with {}: {line}",
-                data.display(),
-                done.status
-            ));
+        let printed = Printed::request(&mut kafka, &json!({"args": arguments(&files, way)}))?;
+        if !printed.ok || printed.complaint().is_some() {
+            let line = printed.complaint().unwrap_or(&printed.err);
+            return Err(format!("{}, {way:?}: Kafka's tool reported: {line}", data.display()));
         }
     }
     Ok(())
 }
 
-fn compare(kseg: &Path, whose: &str, files: &[String], way: &[&str], wrong: &mut Vec<String>) -> Outcome {
-    let list = files.join(",");
-    let mut ours = Command::new(kseg);
-    ours.args(["compat", "dump-log", "--files", &list]).args(way);
-    let mut theirs = kafka(["dump", "--files", &list]);
-    theirs.args(way);
-    // Run kseg first, because Kafka's tool may repair its input.
-    let (ours, theirs) = (output(&mut ours)?, output(&mut theirs)?);
-    let label = format!("files of {whose}, {way:?}");
-    let complaints = String::from_utf8_lossy(&theirs.stderr).into_owned();
-    let complaint = complaints.lines().find(|l| ERROR_PATTERNS.iter().any(|w| l.contains(w)));
-    if whose == "kseg"
-        && let Some(line) = complaint
-    {
-        wrong.push(format!("{label}: Kafka's tool reported: {line}"));
-    }
-    if ours.status.success() != theirs.status.success() {
-        let own = String::from_utf8_lossy(&ours.stderr).into_owned();
-        wrong.push(format!(
-            "{label}: Kafka's tool exited with {} ({}), kseg with {} ({})",
-            theirs.status,
-            complaint.unwrap_or_default(),
-            ours.status,
-            own.lines().last().unwrap_or_default()
-        ));
-    }
-    if ours.stdout != theirs.stdout {
-        wrong.push(format!("{label}: {}", first_difference(&theirs.stdout, &ours.stdout)));
-    }
-    Ok(())
+fn arguments(files: &[String], way: &[&str]) -> Vec<String> {
+    ["--files", &files.join(",")].iter().chain(way).map(|&argument| argument.to_owned()).collect()
 }
 
-fn output(command: &mut Command) -> Result<Output, String> {
-    command
-        .stdin(Stdio::null())
-        .output()
-        .map_err(|e| format!("{}: {e}", command.get_program().to_string_lossy()))
+/// The result of one run of Kafka's tool.
+struct Printed {
+    ok: bool,
+    out: String,
+    err: String,
+}
+
+impl Printed {
+    fn request(kafka: &mut Oracle, request: &Value) -> Result<Printed, String> {
+        let response = kafka.ask(&request.to_string())?;
+        let [out, err] = ["out", "err"].map(|name| response[name].as_str().unwrap_or_default().to_owned());
+        Ok(Printed { ok: response["ok"] == true, out, err })
+    }
+
+    fn complaint(&self) -> Option<&str> {
+        self.err.lines().find(|line| ERROR_PATTERNS.iter().any(|pattern| line.contains(pattern)))
+    }
+}
+
+/// Both tools, and the differences found so far. Every run of Kafka's tool shares one JVM.
+struct Tools {
+    kseg: PathBuf,
+    kafka: Oracle,
+    wrong: Vec<String>,
+}
+
+impl Tools {
+    /// Compares the decoders on samples of every record type and version, and on a broker's files.
+    fn decoders(&mut self, samples: &Path) -> Outcome {
+        let written = Printed::request(&mut self.kafka, &json!({"samples": samples}))?;
+        if !written.ok {
+            return Err(format!("cannot generate internal records: {}", written.err));
+        }
+        let brokers = broker_folders::ALL
+            .iter()
+            .map(|name| {
+                Ok((shell::unpack(&story::harness().join(format!("golden-broker/{name}.tar.gz")))?, name))
+            })
+            .collect::<Result<Vec<_>, String>>()?;
+        for (partition, decoder) in DECODERS {
+            let mut files = known_files(&samples.join(partition))?;
+            for (folder, name) in &brokers {
+                let is_metadata = partition.starts_with("__cluster");
+                let dir = folder.path().join(name).join(if is_metadata { "meta" } else { "data" });
+                files.extend(
+                    known_files(&dir.join(partition))?.into_iter().filter(|file| file.ends_with(".log")),
+                );
+                files.extend(is_metadata.then(|| dir.join("bootstrap.checkpoint").display().to_string()));
+            }
+            for way in [&[decoder][..], &[decoder, "--skip-record-metadata"]] {
+                if !self.compare("Kafka", &files, way)? {
+                    return Err(format!("{way:?}: Kafka's tool stopped before the last record"));
+                }
+            }
+            // The offsets decoder takes precedence. It meets other topics' records and a missing key.
+            self.compare("Kafka", &files, &[decoder, "--offsets-decoder"])?;
+        }
+        println!("dump   {} record types and versions of internal topics", written.out);
+        Ok(())
+    }
+
+    /// Compares the tools on a snapshot and a transaction index that are truncated or changed at each byte.
+    fn damaged_producer_files(&mut self, files: &[String], dir: &Path) -> Outcome {
+        for suffix in [".snapshot", ".txnindex"] {
+            let mut contents = files.iter().filter(|file| file.ends_with(suffix)).flat_map(fs::read);
+            let bytes = contents
+                .find(|bytes| (50..200).contains(&bytes.len()))
+                .ok_or(format!("no {suffix} sample"))?;
+            let mut damaged = Vec::new();
+            // Change the version last, because it stops the dump of a transaction index.
+            for (at, mask) in (0..bytes.len()).map(|at| (at, 0x80)).chain([(0, 1)]) {
+                let mut changed = bytes.clone();
+                changed[at] ^= mask;
+                for bytes in [&bytes[..at], &changed] {
+                    let path = format!("{}/{}{suffix}", dir.display(), damaged.len());
+                    fs::write(&path, bytes).map_err(|e| format!("{path}: {e}"))?;
+                    damaged.push(path);
+                }
+            }
+            self.compare("Kafka", &damaged, &[])?;
+        }
+        Ok(())
+    }
+
+    /// Runs both tools and records their differences. Returns whether Kafka's tool succeeded.
+    fn compare(&mut self, whose: &str, files: &[String], way: &[&str]) -> Result<bool, String> {
+        let arguments = arguments(files, way);
+        // Run kseg first, because Kafka's tool may repair its input.
+        let ours = Command::new(&self.kseg).args(["compat", "dump-log"]).args(&arguments).output();
+        let ours = ours.map_err(|e| format!("{}: {e}", self.kseg.display()))?;
+        let theirs = Printed::request(&mut self.kafka, &json!({"args": arguments}))?;
+        let mut wrong = |what: String| self.wrong.push(format!("files of {whose}, {way:?}: {what}"));
+        if let Some(line) = theirs.complaint().filter(|_| whose == "kseg") {
+            wrong(format!("Kafka's tool reported: {line}"));
+        }
+        let err = String::from_utf8_lossy(&ours.stderr);
+        if ours.status.success() != theirs.ok {
+            wrong(format!(
+                "only one tool failed: Kafka {:?}, kseg {:?}",
+                theirs.complaint(),
+                err.lines().last()
+            ));
+        }
+        let [their_errors, our_errors] = [&*theirs.err, &*err].map(|err| {
+            err.split_inclusive('\n').filter(|line| line.starts_with("Snapshot ")).collect::<String>()
+        });
+        for (theirs, ours) in [(&theirs.out, &*ours.stdout), (&their_errors, our_errors.as_bytes())] {
+            if theirs.as_bytes() != ours {
+                wrong(first_difference(theirs.as_bytes(), ours));
+            }
+        }
+        Ok(theirs.ok)
+    }
 }
 
 /// Describes the first differing line and names the file being dumped.
