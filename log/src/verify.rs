@@ -15,11 +15,11 @@
 
 mod entries;
 mod indexes;
-mod partition;
+pub(crate) mod partition;
 mod problem;
 mod report;
 mod segment;
-mod side_files;
+pub(crate) mod side_files;
 mod transactions;
 mod verifier;
 pub(crate) mod walk;

@@ -103,10 +103,6 @@ fn batches_inside_a_value_are_not_real() {
         let outer = batches[0].len()..batches[0].len() + batches[1].len();
         // The length, the magic, the checksum and the whole header.
         for field in [9..10, 16..17, 17..21, 0..61] {
-            // Without any header, the inner batch is indistinguishable from the one that had its offsets.
-            if inner == [2] && field.start == 0 {
-                continue;
-            }
             let mut log = batches.concat();
             log[outer.start..][field.clone()].fill(0x55);
             let report = verify(&partition(&log, None));

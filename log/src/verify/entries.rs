@@ -23,6 +23,9 @@ pub(super) trait Entry: Copy {
     fn decode(bytes: &[u8], base: i64) -> Self;
     /// Returns the position or offset at which the entry is compared with the log.
     fn key(&self) -> i64;
+    fn offset(&self) -> i64 {
+        self.key()
+    }
     fn precedes(&self, other: &Self) -> bool;
     fn dangling(&self) -> String;
 }
@@ -40,6 +43,8 @@ pub(super) struct Entries<E> {
     pub(super) base: i64,
     end: u64,
     current: Option<E>,
+    /// Whether the next entry conflicts with the current one. The log decides which of them is wrong.
+    contested: bool,
 }
 
 impl<E: Entry> Entries<E> {
@@ -62,6 +67,7 @@ impl<E: Entry> Entries<E> {
             base,
             end: end.unwrap_or(0),
             current: None,
+            contested: false,
         };
         entries.load();
         entries
@@ -83,22 +89,20 @@ impl<E: Entry> Entries<E> {
     }
 
     fn load(&mut self) {
-        let confirmed = self.confirmed;
-        let possible = |entry: &E| confirmed.is_none_or(|before| before.precedes(entry));
+        let (confirmed, base) = (self.confirmed, self.base);
+        let possible = |entry: &E| confirmed.map_or(entry.offset() >= base, |before| before.precedes(entry));
         loop {
             self.current = self.read(0);
             let Some(entry) = self.current else { return };
-            let wrong = if !possible(&entry) {
-                1
-            } else if self.read(1).is_none_or(|next| entry.precedes(&next) || !possible(&next)) {
-                return;
-            } else if self.read(2).is_some_and(|third| !entry.precedes(&third)) {
-                1
-            } else {
-                // Either of the two entries can be the wrong one.
-                2
-            };
-            let bytes = self.at..self.at + wrong * E::LEN;
+            if possible(&entry) {
+                let conflicting = self.read(1).filter(|next| !entry.precedes(next) && possible(next));
+                self.contested = conflicting.is_some();
+                let Some(next) = conflicting else { return };
+                if self.read(2).is_none_or(|third| entry.precedes(&third) || !next.precedes(&third)) {
+                    return;
+                }
+            }
+            let bytes = self.bytes();
             self.at = bytes.end;
             self.error(E::ORDER, bytes, "index entries are out of order".to_owned());
         }
@@ -126,6 +130,10 @@ impl<E: Entry> Entries<E> {
 
     pub(super) fn reject(&mut self, problem: Problem, message: String) {
         self.error(problem, self.bytes(), message);
+        if self.contested {
+            // The scan may have passed the batch of the next entry.
+            self.at += E::LEN;
+        }
         self.advance();
     }
 

@@ -30,6 +30,10 @@ impl Entry for OffsetEntry {
         self.position
     }
 
+    fn offset(&self) -> i64 {
+        self.offset
+    }
+
     fn precedes(&self, other: &Self) -> bool {
         self.offset < other.offset && self.position < other.position
     }

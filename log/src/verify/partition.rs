@@ -20,6 +20,9 @@ use crate::partition::open::{STATE_FILE, stored_log_start};
 use crate::sync::Mutex;
 use crate::topic_name::{DirKind, parse_dir_name};
 
+/// The file that exists in a partition folder while it is being repaired.
+pub(crate) const REPAIR_UNFINISHED: &str = "kseg-repair-unfinished";
+
 /// A unit of parallel work, as an index into one of a partition's file lists.
 #[derive(Clone, Copy)]
 pub(super) enum Job {
@@ -115,7 +118,13 @@ impl<'a> Partition<'a> {
     fn add_file(&mut self, name: String, report: &mut Report) {
         let Some(file) = parse_file_name(&name) else {
             let extension = name.rsplit_once('.').map(|(_, extension)| extension);
-            if extension == Some("checkpoint") {
+            if name == REPAIR_UNFINISHED {
+                report.add(Finding::new(
+                    Problem::Content,
+                    &self.dir.join(name),
+                    "a repair was interrupted; run kseg repair again",
+                ));
+            } else if extension == Some("checkpoint") {
                 self.batch_files.push(name);
             } else if FileKind::ALL.iter().any(|kind| Some(kind.extension()) == extension) {
                 let message = "the name is not an offset, so a broker cannot load the partition; move the file elsewhere";
@@ -259,7 +268,7 @@ impl<'a> Partition<'a> {
             let message = if lost {
                 "the file ends early: other files refer to the missing offsets"
             } else {
-                "offsets are missing, which is expected only after compaction or a repair"
+                "offsets are missing, which is expected only after compaction"
             };
             (lost || (!compacted && offsets.end > explained_to)).then(|| {
                 Finding::new(Problem::OffsetGap, &path, message).at(bytes).covering(offsets).error_if(lost)

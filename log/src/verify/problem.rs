@@ -64,7 +64,7 @@ problems! {
     EpochOrder "K070" "epoch-order" "Leader epoch entries that do not increase.",
     EpochMismatch "K071" "epoch-mismatch" "A leader epoch checkpoint that disagrees with the batches.",
     CheckpointOffset "K080" "checkpoint-offset" "A checkpointed offset outside the log.",
-    TopicId "K081" "topic-id" "Partitions of one topic with different topic ids.",
+    TopicId "K081" "topic-id" "Partitions of one topic with different or missing topic ids.",
 }
 
 impl Problem {

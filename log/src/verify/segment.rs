@@ -250,6 +250,9 @@ impl Segment<'_> {
         let Indexes { mut offsets, mut times, mut aborts, largest } = indexes;
         if !summary.open_ended {
             offsets.reject_pending();
+            if self.next_base.is_none_or(|next| next == summary.end) {
+                summary.transactions.reject_ahead(&mut aborts);
+            }
             summary.index_overruns =
                 offsets.entries.reject_rest() | times.reject_rest() | aborts.reject_rest();
         }

@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 
 use kseg_format::checkpoint_files::{CLEANER_OFFSETS, HIGH_WATERMARKS, LOG_STARTS, RECOVERY_POINTS};
 use kseg_format::{
-    CheckpointError, CleanShutdown, EpochEntry, Offset, SmallFileError, SnapshotEntry, TopicPartition,
-    decode_snapshot, parse_epochs, parse_offsets,
+    CheckpointError, CleanShutdown, EpochEntry, Offset, PartitionMetadata, SmallFileError, SnapshotEntry,
+    TopicPartition, decode_snapshot, parse_epochs, parse_offsets,
 };
 use kseg_io_backends::Backend;
 
@@ -30,6 +30,29 @@ fn invalid(path: &Path, line: usize, expected: &str, found: &str) -> Finding {
     Finding::new(Problem::Content, path, format!("expected {expected}, found {found}")).on_line(line)
 }
 
+/// Returns whether a checkpoint ends after its version. A broker reads it as empty, but never writes it.
+pub(crate) fn lacks_count(checkpoint: &[u8]) -> bool {
+    checkpoint.trim_ascii_end() == b"0"
+}
+
+/// Parses `partition.metadata` and also checks the field names, which a broker ignores.
+pub(crate) fn partition_metadata(bytes: &[u8]) -> std::result::Result<PartitionMetadata, SmallFileError> {
+    let metadata = PartitionMetadata::parse(bytes)?;
+    for ((line, expected), text) in
+        (1..).zip(["version: 0", "topic_id:"]).zip(bytes.split(|byte| *byte == b'\n'))
+    {
+        if !text.starts_with(expected.as_bytes()) {
+            let found = text[..text.len().min(expected.len())].escape_ascii().to_string();
+            // The error type has no constructor, so this adapts the error for an empty file.
+            return PartitionMetadata::parse(b"").map_err(|mut error| {
+                (error.line, error.expected, error.found) = (line, expected, found);
+                error
+            });
+        }
+    }
+    Ok(metadata)
+}
+
 /// Parses a checkpoint file. Returns `None` if it is absent or invalid.
 pub(super) fn checkpoint<T>(
     backend: &dyn Backend,
@@ -37,7 +60,12 @@ pub(super) fn checkpoint<T>(
     parse: fn(&[u8]) -> std::result::Result<T, CheckpointError>,
     report: &mut Report,
 ) -> Option<T> {
-    parse(&read(backend, path, report)?)
+    let bytes = read(backend, path, report)?;
+    if lacks_count(&bytes) {
+        report.add(invalid(path, 2, "the number of entries", "the end of the file"));
+        return None;
+    }
+    parse(&bytes)
         .map_err(|error| report.add(invalid(path, error.line(), error.expected(), error.found())))
         .ok()
 }

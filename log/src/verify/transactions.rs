@@ -93,6 +93,8 @@ pub(super) struct Transactions {
     first_markers: BTreeMap<i64, Option<Abort>>,
     /// Whether markers may have been missed, which invalidates the state of earlier segments.
     interrupted: bool,
+    /// An entry whose last stable offset is after its marker. A follower stores the start of a later transaction there.
+    ahead: Option<(TxnEntry, Range<u64>)>,
     /// The offset after the last gap.
     pub(super) dense_from: i64,
 }
@@ -117,6 +119,14 @@ impl Transactions {
             || (!self.interrupted && self.first_markers.len() >= PRODUCERS_MAX)
         {
             self.interrupt(offsets.start);
+        }
+        if let Some((entry, _)) = &self.ahead
+            && entry.stable < offsets.end
+        {
+            if entry.stable == offsets.start && !header.is_control() && !self.open.contains_key(&producer) {
+                self.ahead = None;
+            }
+            self.reject_ahead(index);
         }
         if !header.is_control() {
             if header.records_count() == Some(0) {
@@ -160,8 +170,25 @@ impl Transactions {
         }
     }
 
+    /// Reports the entry whose last stable offset turned out not to start a transaction.
+    pub(super) fn reject_ahead(&mut self, index: &mut Entries<TxnEntry>) {
+        if let Some((entry, bytes)) = self.ahead.take().filter(|(entry, _)| self.dense_from <= entry.last) {
+            index.error(
+                Problem::TxnRange,
+                bytes,
+                format!("no transaction starts at the last stable offset {}", entry.stable),
+            );
+        }
+    }
+
     /// Consumes the entry of an abort marker and returns whether it is valid.
-    fn check_entry(&self, entry: TxnEntry, producer: i64, index: &mut Entries<TxnEntry>, limit: i64) -> bool {
+    fn check_entry(
+        &mut self,
+        entry: TxnEntry,
+        producer: i64,
+        index: &mut Entries<TxnEntry>,
+        limit: i64,
+    ) -> bool {
         let oldest_open = self.open.values().min().copied();
         let stable = oldest_open.unwrap_or(entry.last + 1);
         let (problem, message) = if entry.version != 0 {
@@ -182,6 +209,7 @@ impl Transactions {
             (Problem::TxnRange, format!("expected last stable offset {stable}, found {}", entry.stable))
         } else {
             if entry.stable > stable {
+                self.ahead.get_or_insert((entry, index.bytes()));
                 let message =
                     "the last stable offset is after the marker, which is expected only on a follower";
                 index.unusual(Problem::TxnRange, index.bytes(), message);

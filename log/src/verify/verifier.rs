@@ -6,7 +6,7 @@ use std::{fmt, io};
 
 use kseg_format::checkpoint_files::LEADER_EPOCHS;
 use kseg_format::{CleanShutdown, MetaProperties, PartitionMetadata, parse_offsets};
-use kseg_io_backends::{Backend, IoError, Kind};
+use kseg_io_backends::{Backend, Entry, IoError, Kind};
 use kseg_segment::{FileKind, Suffix, parse_file_name};
 
 use super::partition::Partition;
@@ -92,7 +92,7 @@ impl<'a> Verifier<'a> {
             }
             (_, LEADER_EPOCHS) => _ = side_files::epochs(backend, path, &mut report),
             (_, PartitionMetadata::FILE_NAME) => {
-                _ = side_files::metadata(backend, path, PartitionMetadata::parse, &mut report)
+                _ = side_files::metadata(backend, path, side_files::partition_metadata, &mut report)
             }
             (_, MetaProperties::FILE_NAME) => {
                 _ = side_files::metadata(backend, path, MetaProperties::parse, &mut report)
@@ -171,9 +171,7 @@ impl<'a> Verifier<'a> {
             .iter()
             .flat_map(|_| folders)
             .flat_map(|dir| self.backend.names().list(dir).unwrap_or_default());
-        let progress = self.counter(
-            files.filter(|file| file.name.as_encoded_bytes().ends_with(b".log")).map(|file| file.len).sum(),
-        );
+        let progress = self.counter(files.filter(is_log).map(|file| file.len).sum());
         let mut folders = folders.iter();
         while folders.len() > 0 {
             let (mut group, mut jobs) = (Vec::new(), 0);
@@ -225,22 +223,38 @@ impl<'a> Verifier<'a> {
 
     /// Checks each `partition.metadata`, and reports the topic ids that are not the majority in their topic.
     fn check_topic_ids(&self, folders: &[PathBuf], report: &mut Report) {
+        let mut unidentified = Vec::new();
         let mut topics = BTreeMap::<_, BTreeMap<_, Vec<_>>>::new();
         for dir in folders {
             let metadata = side_files::metadata(
                 self.backend,
                 &dir.join(PartitionMetadata::FILE_NAME),
-                PartitionMetadata::parse,
+                side_files::partition_metadata,
                 report,
             );
             let name = dir.file_name().and_then(|name| parse_dir_name(name.to_str()?).ok());
-            if let Some((metadata, (key, _))) = metadata.zip(name) {
+            let Some((key, _)) = name else { continue };
+            if let Some(metadata) = metadata {
                 topics
                     .entry(key.topic)
                     .or_default()
                     .entry(metadata.topic_id.to_string())
                     .or_default()
                     .push(dir);
+            } else {
+                unidentified.push((key.topic, dir));
+            }
+        }
+        for (_, dir) in unidentified.into_iter().filter(|(topic, _)| topics.contains_key(topic)) {
+            let (names, path) = (self.backend.names(), dir.join(PartitionMetadata::FILE_NAME));
+            // A broker can delay writing the file until the first append.
+            let has_data =
+                names.list(dir).unwrap_or_default().iter().any(|file| is_log(file) && file.len > 0);
+            if has_data && matches!((names.stat(&path), names.stat(dir)), (Ok(None), Ok(Some(_)))) {
+                let broker =
+                    matches!(names.stat(&dir.with_file_name(MetaProperties::FILE_NAME)), Ok(Some(_)));
+                let message = "the file is missing, so a KRaft broker discards the partition";
+                report.add(Finding::new(Problem::TopicId, &path, message).error_if(broker));
             }
         }
         for ids in topics.values() {
@@ -256,6 +270,10 @@ impl<'a> Verifier<'a> {
             }
         }
     }
+}
+
+fn is_log(file: &Entry) -> bool {
+    file.name.as_encoded_bytes().ends_with(b".log")
 }
 
 fn parent(path: &Path) -> PathBuf {

@@ -76,6 +76,11 @@ impl Window {
         Ok(())
     }
 
+    /// Reads a few bytes without moving the buffer.
+    pub(super) fn peek(&self, at: u64, into: &mut [u8]) -> Result<usize> {
+        self.file.read_at(into, at)
+    }
+
     /// Parses the header at `at` without moving the buffer.
     pub(super) fn header(&mut self, at: u64) -> Result<Option<BatchHeader>> {
         let mut bytes = [0; BatchHeader::MAX_LEN];
@@ -85,7 +90,7 @@ impl Window {
         if at >= self.held.start && at + bytes.len() as u64 <= self.held.end {
             return Ok(BatchHeader::read(self.at_least(at, bytes.len())?).ok());
         }
-        let len = self.file.read_at(&mut bytes, at)?;
+        let len = self.peek(at, &mut bytes)?;
         Ok(BatchHeader::read(&bytes[..len]).ok())
     }
 

@@ -61,8 +61,11 @@ impl Walk<'_> {
             .filter(|offsets| self.fits(offsets));
         let found = self.resume(start..declared, header, claimed.as_ref().map(|offsets| offsets.end))?;
         let end = found.unwrap_or(if (data_end..=size).contains(&declared) { declared } else { size });
-        // A complete batch usually ends with one zero, its header count.
-        let torn = found.is_none() && (declared > size || data_end + 1 < declared);
+        // A complete batch usually ends with zeros: its header count, an empty value, or the value of a marker.
+        let usual_zeros =
+            if declared == size || header.is_some_and(|header| header.is_control()) { 8 } else { 2 };
+        let unwritten = self.next_base.is_none() && data_end + usual_zeros < declared;
+        let torn = found.is_none() && (declared > size || unwritten);
         let (problem, message) = match parsed {
             Ok(header) if torn => (
                 Problem::TornTail,
@@ -130,6 +133,12 @@ impl Walk<'_> {
             }
             let run = self.run(position, &first, if framed { stop } else { position + ANCHOR_BYTES })?;
             at = run.bytes.end;
+            let mut prefix = [0; 5];
+            self.file.peek(position.saturating_sub(prefix.len() as u64), &mut prefix)?;
+            if ends_with_length(&prefix, at - position) {
+                continue;
+            }
+            let near = run.offsets.start.abs_diff(self.floor) <= position - declared.start;
             if framed {
                 // The length is right unless real batches lead to the same place.
                 if at > stop
@@ -147,6 +156,9 @@ impl Walk<'_> {
                         run.anchored,
                         run.batches > 1,
                         run.offsets.start == end,
+                        // An uncompressed batch usually ends with a zero, and a length prefix never does.
+                        prefix[4] == 0,
+                        prefix[4] == 0 && near,
                         Some(run.offsets.end) == self.next_base,
                     ];
                     run.offsets.start < end || signs.into_iter().filter(|sign| *sign).count() < 2
@@ -156,7 +168,8 @@ impl Walk<'_> {
                     !run.anchored
                         && run.batches == 1
                         && self.next_base.is_none()
-                        && run.offsets.start.abs_diff(self.floor) > position - declared.start
+                        && !near
+                        && claimed_end != Some(run.offsets.start)
                 }
             };
             if !embedded && self.search.add(run) {
@@ -253,6 +266,12 @@ impl Walk<'_> {
         self.search.failed[class] += header.size() as u64;
         Ok(())
     }
+}
+
+/// Returns whether `prefix` ends with the varint that precedes a key or value of `len` bytes.
+fn ends_with_length(prefix: &[u8], len: u64) -> bool {
+    let groups = std::iter::successors(Some(len << 1), |rest| Some(rest >> 7).filter(|rest| *rest > 0));
+    prefix.ends_with(&groups.map(|rest| rest as u8 | u8::from(rest > 0x7f) << 7).collect::<Vec<_>>())
 }
 
 impl Search {
