@@ -1,4 +1,5 @@
 //! `kseg verify`: healthy directories, the attribution of damage, and the output.
+#![allow(clippy::single_range_in_vec_init, reason = "the tests compare lists of byte ranges")]
 
 use std::fs;
 use std::ops::Range;
