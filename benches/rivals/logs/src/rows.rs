@@ -96,17 +96,17 @@ pub(crate) fn all() -> Vec<Row> {
     vec![
         row("durable-1",     "Durable 4 KiB appends, 1 thread",          append(1, 1, Synced),    4096, STORE, Best(1.0), 200),
         row("durable-64",    "Durable 4 KiB appends, 64 threads",        append(64, 1, Synced),   4096, STORE, Best(2.0), 150),
-        row("append-16k",    "Buffered batches of 16 x 1 KiB",           append(1, 16, Written),  1024, LOG,   Best(1.0), 30),
-        row("append-128k",   "Buffered batches of 128 x 1 KiB",          append(1, 128, Written), 1024, LOG,   None, 30),
+        row("append-16k",    "Unsynced batches of 16 x 1 KiB",           append(1, 16, Written),  1024, LOG,   Best(1.0), 30),
+        row("append-128k",   "Unsynced batches of 128 x 1 KiB",          append(1, 128, Written), 1024, LOG,   None, 30),
         row("append-100b",   "One 100-byte record per write",            append(1, 1, Written),   100,  LOG,   Best(0.9), 30),
-        row("two-threads",   "Buffered 1 KiB appends, 2 threads",        append(2, 1, Ordered),   1024, STORE, Best(2.0), 40),
+        row("two-threads",   "1 KiB appends, 2 threads (store and seglog buffer in memory)", append(2, 1, Ordered),   1024, STORE, Best(2.0), 40),
         row("get-1",         "Random 1 KiB reads, 1 record per batch",   Get { batch: 1 },        1024, STORE, Best(0.9), 30),
         row("get-16",        "Random 1 KiB reads, 16 records per batch", Get { batch: 16 },       1024, STORE, Named(0.8, PREAD), 30),
         row("scan-1k",       "Scan of 1 KiB records",                    Replay,                  1024, STORE, None, 40),
         row("recover",       "Crash recovery of 1 KiB records",          Recover,                 1024, LOG,   None, 0),
         row("partitions-50", "Durable 4 KiB appends, 50 partitions",     Partitions(50),          4096, STORE_URING, BestOrHalfCpu(1.5), 250),
         row("buffered-100b", "Buffered 100-byte appends",       Buffered { batch_bytes: 64 << 10 }, 100, STORE, Best(0.7), 40),
-        row("durable-100b",  "Durable 100-byte appends, 1,000 tasks", Durable { producers: 1000 }, 100, STORE, Best(100.0), 150),
+        row("durable-100b",  "Durable 100-byte appends, 1,000 tasks against 1 writer", Durable { producers: 1000 }, 100, STORE, Best(100.0), 150),
         row("scan-100b",     "Scan of 100-byte records",                 Scan,                    100,  STORE, Best(0.9), 80),
     ]
 }

@@ -21,8 +21,8 @@ fn best(measured: &Measured) -> &'static str {
     others.max_by(|a, b| median(*a).total_cmp(&median(*b))).unwrap_or("-")
 }
 
-/// Returns the cells for the ratio to the best other candidate, the target and the result.
-fn comparison(measured: &Measured) -> [String; 3] {
+/// Returns the cells for the ratio to the best other candidate, and for the target with its result.
+fn comparison(measured: &Measured) -> [String; 2] {
     let (subject, best) = (measured.of(measured.row.subject), measured.of(best(measured)));
     let speed = |other| ratio(subject, other, |sample| sample.records_per_second);
     let (target, goals, detail) = match measured.row.target {
@@ -30,18 +30,21 @@ fn comparison(measured: &Measured) -> [String; 3] {
         Target::Best(goal) => (format!("{goal:.1}"), vec![(speed(best), goal)], String::new()),
         Target::Named(goal, name) => {
             let speed = speed(measured.of(name));
-            (format!("{goal:.1} of {name}"), vec![(speed, goal)], format!(": {}", cell(speed)))
+            (format!("{goal:.1} of {name}"), vec![(speed, goal)], format!(", {}", cell(speed)))
         }
         Target::BestOrHalfCpu(goal) => {
             let cpu = |a, b| ratio(a, b, |sample| sample.cpu_ns_per_record);
             let goals = vec![(speed(best), goal), (cpu(best, subject), 2.0)];
-            (format!("{goal:.1}, or CPU 0.5"), goals, format!(", CPU {}", cell(cpu(subject, best))))
+            (format!("{goal:.1} or half the CPU"), goals, format!(", CPU {}", cell(cpu(subject, best))))
         }
     };
     let verdicts: Vec<_> = goals.into_iter().filter_map(|(ratio, goal)| Some(ratio?.against(goal))).collect();
     let words = [(Verdict::Met, "met"), (Verdict::Open, "inconclusive"), (Verdict::Missed, "missed")];
     let word = words.iter().find(|(verdict, _)| verdicts.contains(verdict));
-    [cell(speed(best)), target, word.map_or("-".into(), |(_, word)| format!("{word}{detail}"))]
+    [
+        format!("{} / {}: {}", measured.row.subject, self::best(measured), cell(speed(best))),
+        word.map_or("-".into(), |(_, word)| format!("{target}: {word}{detail}")),
+    ]
 }
 
 fn table(intro: &str, head: &[&str], lines: impl Iterator<Item = Vec<String>>) -> String {
@@ -61,28 +64,22 @@ pub(crate) fn tables(results: &[Measured]) -> String {
     logs.sort_by_key(|name| (*name != STORE, *name != LOG, *name));
     logs.dedup();
     let peers = peers.into_iter().map(|measured| {
-        let rates = logs.iter().map(|&name| {
-            let mark = if name == measured.row.subject { "**" } else { "" };
-            format!("{mark}{}{mark}", cell(rate(measured.of(name))))
-        });
+        let rates = logs.iter().map(|name| cell(rate(measured.of(name))));
         [measured.row.about.into()].into_iter().chain(rates).chain(comparison(measured)).collect()
     });
     let own = own.into_iter().map(|measured| {
-        let named = |name| format!("{} ({name})", cell(rate(measured.of(name))));
-        [
-            [measured.row.about.into(), named(measured.row.subject), named(best(measured))],
-            comparison(measured),
-        ]
-        .concat()
+        let rates = [measured.row.subject, best(measured)].map(|name| cell(rate(measured.of(name))));
+        [measured.row.about.into()].into_iter().chain(rates).chain(comparison(measured)).collect()
     });
     table(
-        "Rates are in thousands of records per second. The ratio compares the bold figure with the fastest other log. \
+        "Rates are in thousands of records per second. A ratio above 1 means that the named kseg API beat the fastest other log. \
+         It is a median of paired rounds, so it can differ from the quotient of the rates. A target is the ratio that kseg aims for. \
          The [method](benchmark-method.md#other-logs) explains the settings and the empty cells.",
-        &[&["Workload"], &logs[..], &["Ratio to best peer", "Target", "Result"]].concat(),
+        &[&["Workload"], &logs[..], &["Ratio", "Target"]].concat(),
         peers,
     ) + &table(
-        "The store compared with other ways to use kseg, in thousands of records per second:",
-        &["Workload", "Store", "Fastest reference", "Ratio", "Target", "Result"],
+        "The store compared with the fastest of its references, in thousands of records per second:",
+        &["Workload", "Store", "Reference", "Ratio", "Target"],
         own,
     )
 }
