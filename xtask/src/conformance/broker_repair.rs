@@ -8,6 +8,7 @@ mod generator;
 mod oracle;
 
 use std::collections::BTreeMap;
+use std::fs;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -41,6 +42,9 @@ pub(crate) fn run(seed: u64) -> Outcome {
     let data = folder.path().join("data");
     let partition = |n: usize| data.join(format!("{TOPIC}-{n}"));
 
+    // `kseg trim` stops at the checkpointed high watermark.
+    fs::write(folder.path().join("extra.properties"), "replica.high.watermark.checkpoint.interval.ms=100\n")
+        .map_err(|e| format!("extra.properties: {e}"))?;
     let mut broker = Broker::new(folder.path())?;
     broker.start()?;
     let mut client = broker.client()?;
@@ -77,6 +81,8 @@ pub(crate) fn run(seed: u64) -> Outcome {
         log.iter().find(|batch| batch.file != log[0].file).ok_or("the log did not roll")?.offsets.start;
     let mut trim = shell::command(&kseg);
     trim.args(["trim", "--write", "--before-offset", &start.to_string()]).arg(partition(trimmed));
+    trim.arg("--server-properties").arg(folder.path().join("server.properties"));
+    trim.arg("--metadata-dir").arg(folder.path().join("meta"));
     failures.extend(shell::output(&mut trim).err());
     let findings = checks::verify(&kseg, &data, &["--deep"])?;
     failures.extend(damages.iter().filter_map(|damage| damage.check_repaired(&findings).err()));
