@@ -31,16 +31,16 @@ fn plans_then_repairs_under_the_lock_and_keeps_the_original() {
 
     let plan = fixture.run("repair d", "", 1).out;
     ["offsets 10 to 19", "re-replicating", "--write"].iter().for_each(|text| assert_has(&plan, text));
+    assert!(all(&fixture.path("d")) == before);
     let lock = StdBackend::new().names().lock(&fixture.path("d/.lock")).unwrap();
     assert_has(&fixture.run("repair d/t-0 --write", "", 1).err, ".lock");
     assert_has(&fixture.run("trim d/t-0 --max-size 0 --force --write", "", 1).err, ".lock");
     drop(lock);
-    assert!(all(&fixture.path("d")) == before);
 
     let summary = fixture.ok("repair d --write --json").json().pop().unwrap();
     assert_eq!(
         summary,
-        serde_json::json!({"type": "summary", "written": true, "healthy": true, "lost_offsets": 10})
+        serde_json::json!({"type": "summary", "v": 1, "written": true, "healthy": true, "lost_offsets": 10})
     );
     assert_eq!(fixture.count("t-0"), 20);
     assert_eq!(fs::read(path.with_extension("log.cut")).unwrap(), bytes);

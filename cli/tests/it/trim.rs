@@ -6,7 +6,7 @@ use crate::fixture::{Fixture, assert_has};
 fn each_limit_deletes_whole_segments() {
     for (limit, left) in [
         ("--before-offset 19", 20),
-        ("--before 1600000000019", 20),
+        ("--before 1600000000010", 20),
         ("--older-than 7d", 10),
         ("--max-size 450B", 20),
     ] {

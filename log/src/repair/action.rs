@@ -59,7 +59,7 @@ impl Action {
             }
             Action::ReplaceIfSpace(path, contents) => match names.replace(&path, &contents) {
                 Err(error) if error.verdict() == Verdict::NoSpace => {
-                    drop(names.remove(&suffixed(&path, "tmp"))?)
+                    names.remove(&suffixed(&path, "tmp"))?;
                 }
                 written => written?,
             },

@@ -18,6 +18,7 @@ use crate::config::{ClusterMetadata, ConfigResolver, ConfigSources};
 use crate::error::Result;
 use crate::topic_name::{CLUSTER_METADATA_TOPIC, DirKind, parse_dir_name};
 use crate::verify::partition::REPAIR_UNFINISHED;
+use crate::verify::side_files::{lacks_count, partition_metadata};
 use crate::verify::{Problem, Severity, Verifier};
 
 const REPLICATE: &str = "if another broker has an in-sync replica, re-replicating is the better fix and loses nothing: move this folder out of the data directory and start the broker. A repaired replica differs from the others";
@@ -71,7 +72,8 @@ impl Repair {
         let mut context =
             Context { scope: &scope, config, checkpoints: BTreeMap::new(), ends: BTreeMap::new() };
         for name in [RECOVERY_POINTS, HIGH_WATERMARKS, LOG_STARTS, CLEANER_OFFSETS] {
-            context.checkpoints.insert(name, parse_offsets(&read(name)?.unwrap_or_default()).ok());
+            let bytes = read(name)?.unwrap_or_default();
+            context.checkpoints.insert(name, parse_offsets(&bytes).ok().filter(|_| !lacks_count(&bytes)));
         }
         if read(MetaProperties::FILE_NAME)?.is_some_and(|bytes| MetaProperties::parse(&bytes).is_err()) {
             draft.note(StepKind::Refused, &scope.root.join(MetaProperties::FILE_NAME), "the node's identity cannot be rebuilt; restore the file, or write it again with version=1 and this broker's cluster.id and node.id");
@@ -186,12 +188,12 @@ impl Repair {
         Ok(draft)
     }
 
-    /// Restores unreadable topic ids. A valid but different id may belong to an older topic, so it is only reported.
+    /// Restores missing or unreadable topic ids. A valid but different id may belong to an older topic, so it is only reported.
     fn topic_ids(&self, context: &Context<'_>) -> Result<Draft> {
         let (names, root) = (self.backend.names(), &context.scope.root);
         let read = |dir: &Path| {
             let bytes = names.read(&dir.join(PartitionMetadata::FILE_NAME), SIDE_FILE_MAX).ok()??;
-            Some(PartitionMetadata::parse(&bytes).map(|metadata| metadata.topic_id))
+            Some(partition_metadata(&bytes).map(|metadata| metadata.topic_id))
         };
         let mut ids: BTreeMap<String, BTreeSet<[u8; 16]>> = BTreeMap::new();
         for entry in names.list(root)? {
@@ -217,9 +219,10 @@ impl Repair {
                 own.or_else(|| cluster.as_ref()?.topic_id(topic)).or(agreed)
             };
             match read(dir) {
-                Some(Err(_)) => match known() {
+                None if siblings.is_none() => {}
+None | Some(Err(_)) => match known() {
                     Some(id) => draft.replace(path, PartitionMetadata::new(id).to_bytes(), format!("restore the topic id {id}")),
-                    None if topic == CLUSTER_METADATA_TOPIC || context.config.as_ref().is_some_and(|config| !config.is_broker_dir()) => {
+                    None if siblings.is_none() && (topic == CLUSTER_METADATA_TOPIC || context.config.as_ref().is_some_and(|config| !config.is_broker_dir())) => {
                         draft.set_aside(path, "it is damaged and not required");
                     }
                     None => draft.note(StepKind::Refused, &path, "the topic id is unknown, and a broker discards a partition without one; pass --metadata-dir, or copy this file from another replica"),
