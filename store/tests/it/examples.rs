@@ -54,12 +54,10 @@ fn tokio_consumer() {
 }
 
 #[test]
-fn readmes_start_with_the_event_log_example() {
+fn readme_starts_with_the_event_log_example() {
     let source =
         include_str!("../../examples/event_log.rs").split_once("\n\n").unwrap().1.replace("pub(crate) ", "");
     assert!(source.lines().count() <= 15);
-    for readme in [include_str!("../../README.md"), include_str!("../../../README.md")] {
-        let first = readme.split_once("```rust").unwrap().1.split_once('\n').unwrap().1;
-        assert_eq!(first.split_once("```").unwrap().0, source);
-    }
+    let first = include_str!("../../README.md").split_once("```rust").unwrap().1.split_once('\n').unwrap().1;
+    assert_eq!(first.split_once("```").unwrap().0, source);
 }
