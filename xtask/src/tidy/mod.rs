@@ -3,6 +3,7 @@
 //! The rules apply to files tracked by Git. All violations are reported together.
 
 mod module_layers;
+mod publishing;
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -16,7 +17,7 @@ use crate::workspace::{self, LIBRARIES, Package};
 pub(crate) const ABOUT: &str =
     "Check project conventions: crate and module layers, manifests, READMEs, paths, locks, .gitignore";
 
-/// The workspace crates that each library may depend on outside its tests. An unlisted package may use any.
+/// The workspace crates that each library may depend on, also in tests. An unlisted package may use any.
 const LAYERS: &[(&str, &[&str])] = &[
     ("kseg-format", &[]),
     ("kseg-io-backends", &[]),
@@ -77,6 +78,7 @@ pub(crate) fn check() -> Outcome {
     found.extend(module_layers::check(&|file| shell::text(&workspace::root().join(file)).ok()));
     gitignore(&files, &mut found)?;
     footprint(&mut found)?;
+    publishing::check(&workspace, &mut found)?;
     if found.is_empty() {
         println!("tidy: {} files, no violations", files.len());
         return Ok(());
@@ -97,13 +99,7 @@ fn manifest(package: &Package, found: &mut Vec<String>) {
     let layer = LAYERS.iter().find(|(crate_name, _)| crate_name == name);
     for dependency in package.dependencies.iter().filter(|d| d.internal) {
         let asked = &dependency.name;
-        if dependency.dev {
-            // Cargo drops unversioned dev-dependencies when publishing, which lets tests use higher layers.
-            if dependency.version != "*" {
-                found.push(format!("{name}: dev-dependency {asked} has a version; specify only a path"));
-            }
-            continue;
-        }
+        // This includes dev-dependencies, which Cargo drops from the package if they have no version.
         if package.publish && dependency.version == "*" {
             found.push(format!("{name}: dependency {asked} has no version"));
         }

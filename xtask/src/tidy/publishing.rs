@@ -1,0 +1,74 @@
+//! Rules for published crates: optional dependencies stay optional, and READMEs work on crates.io.
+
+use crate::workspace::{self, LIBRARIES, Workspace};
+use crate::{Outcome, shell};
+
+/// The packages that `default-features = false` must leave out.
+const OPTIONAL: &[&str] = &["flate2", "snap", "lz4_flex", "zstd", "zstd-sys", "crc-fast"];
+
+pub(super) fn check(workspace: &Workspace, found: &mut Vec<String>) -> Outcome {
+    for package in workspace.packages.iter().filter(|package| package.publish) {
+        let name = package.name.as_str();
+        // Another rule reports a missing README.
+        let readme = shell::text(&package.folder.join("README.md")).unwrap_or_default();
+        for link in relative_links(&readme) {
+            found
+                .push(format!("{name}: README link {link} breaks on crates.io; name the file in plain text"));
+        }
+        for feature in package.features.iter().filter(|feature| *feature != "default") {
+            if !readme.contains(&format!("`{feature}`")) {
+                found.push(format!("{name}: README.md does not describe the feature `{feature}`"));
+            }
+        }
+        if LIBRARIES.contains(&name) {
+            let mut tree = shell::cargo(["tree", "--locked", "-e", "no-dev", "--prefix", "none"]);
+            let tree = shell::output(tree.args(["--no-default-features", "-p", name]))?;
+            for optional in optional_packages(&tree) {
+                found.push(format!("{name}: depends on {optional} with default-features = false"));
+            }
+        }
+    }
+    // The store's tests run this example, but a packaged test cannot read the workspace's README.
+    let read = |page| shell::text(&workspace::root().join(page));
+    if first_example(&read("README.md")?) != first_example(&read("store/README.md")?) {
+        found.push("README.md: the first Rust example differs from the one in store/README.md".to_owned());
+    }
+    Ok(())
+}
+
+fn first_example(markdown: &str) -> Option<&str> {
+    markdown.split_once("```rust")?.1.split_once('\n')?.1.split("```").next()
+}
+
+fn optional_packages(tree: &str) -> Vec<&'static str> {
+    let is_listed = |name: &&str| tree.lines().any(|line| line.split(' ').next() == Some(name));
+    OPTIONAL.iter().copied().filter(is_listed).collect()
+}
+
+/// Returns the link targets outside code that crates.io cannot resolve without a `repository` URL.
+fn relative_links(markdown: &str) -> Vec<&str> {
+    let prose = markdown.split("\n```").step_by(2).flat_map(|text| text.split('`').step_by(2));
+    prose
+        .flat_map(|text| ["](", "]: ", "href=\"", "src=\""].map(|start| text.split(start).skip(1)))
+        .flatten()
+        .filter_map(|rest| rest.split([')', '"', ' ', '\n']).next())
+        .filter(|target| !target.starts_with('#') && !target.contains("://"))
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{optional_packages, relative_links};
+
+    #[test]
+    fn relative_links_are_found_outside_code() {
+        let page = "[`a`](../a.md) [b](https://example.org) [c](#c) `f[0](x)`\n```rust\ng[0](y)\n```\n\
+                    [d]: examples/d.rs\n<img src=\"e.svg\">";
+        assert_eq!(relative_links(page), ["../a.md", "examples/d.rs", "e.svg"]);
+    }
+
+    #[test]
+    fn a_codec_is_found_by_its_whole_name() {
+        assert_eq!(optional_packages("kseg-log v0.1.0\nsnapshot v1.0\nzstd-sys v2.0 (*)\n"), ["zstd-sys"]);
+    }
+}
