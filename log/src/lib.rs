@@ -52,6 +52,8 @@ mod dir;
 mod error;
 mod leader_epoch;
 mod manager;
+#[cfg(loom)]
+pub mod model;
 mod partition;
 mod producer;
 mod read_only;

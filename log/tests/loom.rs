@@ -11,11 +11,7 @@ use std::task::{Context, Poll, Wake, Waker};
 use bytes::{Bytes, BytesMut};
 use kseg_format::{BatchOptions, Batches, LeaderEpoch, Offset, RecordBatchBuilder, Timestamp};
 use kseg_io_backends::{Backend, Call, Fault, Faulty, Moment, Watched};
-use kseg_log::{
-    Durability, Error, Isolation, Log, LogConfig, LogDir, LogDirOptions, ManualClock, ManualScheduler,
-    OpenOptions, TopicPartition,
-};
-use loom::thread;
+use kseg_log::{Durability, Error, Isolation, Log, LogDir, TopicPartition, model};
 
 fn log() -> Arc<Log> {
     log_on(memory())
@@ -26,14 +22,8 @@ fn memory() -> Arc<dyn Backend> {
 }
 
 fn log_on(backend: Arc<dyn Backend>) -> Arc<Log> {
-    let clock = Arc::new(ManualClock::new(1));
-    let options = OpenOptions {
-        config: LogConfig::from_pairs([("segment.index.bytes", "48"), ("index.interval.bytes", "0")])
-            .expect("valid"),
-        clock: clock.clone(),
-        scheduler: ManualScheduler::new(clock),
-        ..OpenOptions::new(backend)
-    };
+    let mut options = model::open_options(backend);
+    options.config.index_interval_bytes = 0;
     Arc::new(Log::open_with_checkpoints(Path::new("/t-0"), options).expect("a log"))
 }
 
@@ -78,13 +68,13 @@ fn bases(log: &Log, from: i64) -> Vec<i64> {
 /// The reader must be the spawned thread. Loom checks a store for races against only the last load of the
 /// atomic, so it would forget a reader that ran first.
 fn model(body: impl Fn() + Send + Sync + 'static) {
-    check(&loom::model::Builder::new(), body);
+    check(&model::builder(), body);
 }
 
 fn check(builder: &loom::model::Builder, body: impl Fn() + Send + Sync + 'static) {
     let runs = Arc::new(std::sync::atomic::AtomicUsize::new(0));
     let counted = runs.clone();
-    builder.check(move || {
+    model::check_with(builder, move || {
         counted.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
         body();
     });
@@ -100,7 +90,7 @@ fn concurrent_commits_never_hide_a_record() {
             assert!(log.advance_high_watermark(Offset::new(end)).get() >= end);
             assert!(log.high_watermark().get() >= end);
         };
-        let other = thread::spawn({
+        let other = model::spawn({
             let log = log.clone();
             move || commit(&log, 1)
         });
@@ -115,7 +105,7 @@ fn reader_never_sees_past_log_end_offset() {
     model(|| {
         let log = log();
         append(&log, 0);
-        let reader = thread::spawn({
+        let reader = model::spawn({
             let log = log.clone();
             move || {
                 let before = log.log_end_offset().get();
@@ -136,7 +126,7 @@ fn roll_does_not_hide_a_batch() {
     model(|| {
         let log = log();
         append(&log, 0);
-        let reader = thread::spawn({
+        let reader = model::spawn({
             let log = log.clone();
             move || {
                 let end = log.log_end_offset().get();
@@ -157,7 +147,7 @@ fn roll_does_not_hide_a_batch() {
 fn high_watermark_is_seen_with_what_lies_below_it() {
     model(|| {
         let log = log();
-        let reader = thread::spawn({
+        let reader = model::spawn({
             let log = log.clone();
             move || {
                 let high_watermark = log.high_watermark().get();
@@ -204,7 +194,7 @@ fn nothing_is_acknowledged_before_its_sync() {
     model(|| {
         let (log, syncs) = counting();
         let first = append_durable(&log, 0);
-        let other = thread::spawn({
+        let other = model::spawn({
             let (log, syncs) = (log.clone(), syncs.clone());
             move || {
                 first.wait().expect("durable");
@@ -254,7 +244,7 @@ fn everybody_who_waits_or_awaits_is_woken() {
     model(|| {
         let log = log();
         let (awaited, waited) = (append_durable(&log, 0), append_durable(&log, 1));
-        let other = thread::spawn(move || block_on(awaited).expect("durable"));
+        let other = model::spawn(move || block_on(awaited).expect("durable"));
         waited.wait().expect("durable");
         other.join().expect("no panic");
     });
@@ -268,7 +258,7 @@ fn a_fence_reaches_everybody() {
         let handles = [append_durable(&log, 0), append_durable(&log, 1)];
         faulty.inject(Fault::on(Call::Flush).role("log"));
         let [awaited, waited] = handles;
-        let other = thread::spawn(move || block_on(awaited).expect_err("it is not durable"));
+        let other = model::spawn(move || block_on(awaited).expect_err("it is not durable"));
         waited.wait().expect_err("it is not durable");
         other.join().expect("no panic");
         assert_eq!((faulty.fired(), log.recovery_point().get()), (1, 0));
@@ -282,7 +272,7 @@ fn a_truncation_answers_whoever_waits_for_what_it_cuts() {
         let log = log();
         append(&log, 0);
         let cut = append_durable(&log, 1);
-        let other = thread::spawn(move || cut.wait());
+        let other = model::spawn(move || cut.wait());
         log.truncate_to(Offset::new(1)).expect("cut");
         let again = append_durable(&log, 1);
         // Either result is valid, but it must not refer to the replacement batch, which has no flush request
@@ -317,11 +307,10 @@ fn swap(log: &Log) -> kseg_log::Result<bool> {
     log.replace_segments(&old, &[into.finish(None).expect("finished")]).map(|()| true)
 }
 
-/// Like [`model`], for models that exceed loom's default branch limit. Allows one preemption and caps the
+/// Like [`model`], for models with many conflicting steps. Allows one preemption and caps the
 /// number of interleavings.
 fn long_model(body: impl Fn() + Send + Sync + 'static) {
-    let mut builder = loom::model::Builder::new();
-    builder.max_branches = 100_000;
+    let mut builder = model::builder();
     builder.preemption_bound = Some(1);
     (builder.max_permutations, builder.checkpoint_interval) = (Some(3000), 500);
     check(&builder, body);
@@ -331,7 +320,7 @@ fn long_model(body: impl Fn() + Send + Sync + 'static) {
 fn a_swap_waits_for_no_reader_and_hides_nothing_from_it() {
     long_model(|| {
         let log = sealed();
-        let reader = thread::spawn({
+        let reader = model::spawn({
             let log = log.clone();
             move || {
                 let seen = bases(&log, 0);
@@ -348,7 +337,7 @@ fn a_swap_waits_for_no_reader_and_hides_nothing_from_it() {
 fn an_append_beside_a_swap_is_there_with_what_the_swap_left() {
     long_model(|| {
         let log = sealed();
-        let writer = thread::spawn({
+        let writer = model::spawn({
             let log = log.clone();
             move || {
                 append(&log, 3);
@@ -364,19 +353,10 @@ fn an_append_beside_a_swap_is_there_with_what_the_swap_left() {
 
 #[test]
 fn an_orderly_stop_closes_the_log_of_whoever_was_let_in() {
-    // As many steps as in `long_model`, but few of them conflict.
-    let mut builder = loom::model::Builder::new();
-    builder.max_branches = 100_000;
-    check(&builder, || {
-        let clock = Arc::new(ManualClock::new(1));
-        let options = LogDirOptions {
-            config: LogConfig::from_pairs([("segment.index.bytes", "48")]).expect("valid"),
-            clock: clock.clone(),
-            scheduler: ManualScheduler::new(clock),
-            ..LogDirOptions::new(memory())
-        };
+    model(|| {
+        let options = model::dir_options(memory());
         let dir = Arc::new(LogDir::open(Path::new("/data"), options).expect("a directory"));
-        let opener = thread::spawn({
+        let opener = model::spawn({
             let dir = dir.clone();
             move || dir.get_or_create(&TopicPartition::new("t", 0), None)
         });
@@ -395,15 +375,10 @@ fn an_orderly_stop_closes_the_log_of_whoever_was_let_in() {
 fn a_call_that_was_let_in_is_done_when_an_orderly_stop_returns() {
     model(|| {
         let backend = memory();
-        let clock = Arc::new(ManualClock::new(1));
-        let options = LogDirOptions {
-            clock: clock.clone(),
-            scheduler: ManualScheduler::new(clock),
-            ..LogDirOptions::new(backend.clone())
-        };
+        let options = model::dir_options(backend.clone());
         let dir = Arc::new(LogDir::open(Path::new("/data"), options).expect("a directory"));
         // Listing the directory, writing the topic entry and creating its folder are separate calls.
-        let maker = thread::spawn({
+        let maker = model::spawn({
             let dir = dir.clone();
             move || dir.create_topic("t", 1, [])
         });
@@ -422,7 +397,7 @@ fn a_call_that_was_let_in_is_done_when_an_orderly_stop_returns() {
 fn a_truncation_beside_a_swap_comes_before_it_or_after() {
     long_model(|| {
         let log = sealed();
-        let cutter = thread::spawn({
+        let cutter = model::spawn({
             let log = log.clone();
             move || assert!(log.truncate_to(Offset::new(1)).expect("a truncation"))
         });
@@ -449,7 +424,7 @@ fn a_commit_wakes_a_waiting_reader() {
         let log = log();
         append(&log, 0);
         let readable = log.readable(Offset::ZERO, Isolation::HighWatermark);
-        let reader = thread::spawn(move || block_on(readable));
+        let reader = model::spawn(move || block_on(readable));
         log.advance_high_watermark(Offset::new(1));
         reader.join().expect("no panic").expect("readable");
     });
@@ -462,7 +437,7 @@ fn a_close_wakes_waiting_readers_and_hides_no_commit() {
         append(&log, 0);
         let [first, second] =
             [0, 1].map(|offset| log.readable(Offset::new(offset), Isolation::HighWatermark));
-        let reader = thread::spawn(move || (block_on(first), block_on(second)));
+        let reader = model::spawn(move || (block_on(first), block_on(second)));
         log.advance_high_watermark(Offset::new(1));
         log.close().expect("closed");
         assert!(matches!(reader.join().expect("no panic"), (Ok(()), Err(Error::Closed { .. }))));

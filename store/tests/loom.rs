@@ -4,23 +4,19 @@
 use std::sync::Arc;
 
 use kseg_io_backends::{Call, Fault, Faulty};
+use kseg_log::model::spawn;
 use kseg_store::{Ack, Error, Partition, Record, Store};
 use loom::thread;
 
 /// Runs `body` on a new store in every interleaving.
 fn model(queue_size: usize, body: fn(Store, Partition, Arc<Faulty>)) {
-    let mut model = loom::model::Builder::new();
-    model.max_branches = 20_000;
-    model.check(move || {
-        let run = move || {
-            let backend = Arc::new(Faulty::new(kseg_io_backends::open("memory").unwrap()));
-            let store =
-                Store::builder().custom_backend(backend.clone()).queue_size(queue_size).open("/d").unwrap();
-            let config = kseg_store::TopicConfig::new().set("segment.index.bytes", "48");
-            let partition = store.topic_with("t", config).unwrap().partition(0).unwrap();
-            body(store, partition, backend);
-        };
-        thread::Builder::new().stack_size(1 << 15).spawn(run).unwrap().join().unwrap();
+    kseg_log::model::check(move || {
+        let backend = Arc::new(Faulty::new(kseg_io_backends::open("memory").unwrap()));
+        let store =
+            Store::builder().custom_backend(backend.clone()).queue_size(queue_size).open("/d").unwrap();
+        let config = kseg_store::TopicConfig::new().set("segment.index.bytes", "48");
+        let partition = store.topic_with("t", config).unwrap().partition(0).unwrap();
+        body(store, partition, backend);
     });
 }
 
@@ -32,7 +28,7 @@ fn append(partition: &Partition, value: &str) -> kseg_store::Result<u64> {
 
 fn append_concurrently(partition: &Partition) -> thread::JoinHandle<kseg_store::Result<u64>> {
     let partition = partition.clone();
-    thread::spawn(move || append(&partition, "other"))
+    spawn(move || append(&partition, "other"))
 }
 
 fn two_producers(_store: Store, partition: Partition, _: Arc<Faulty>) {
@@ -76,7 +72,7 @@ fn a_failed_sync_reaches_every_producer() {
 fn a_tail_is_woken_by_a_commit() {
     model(1 << 20, |_store, partition, _| {
         let mut tail = partition.tail_from(0).unwrap();
-        let reader = thread::spawn(move || tail.next().unwrap().unwrap().offset());
+        let reader = spawn(move || tail.next().unwrap().unwrap().offset());
         assert_eq!(append(&partition, "own").unwrap(), reader.join().unwrap());
     });
 }

@@ -1,0 +1,77 @@
+//! Set-up for [loom](https://docs.rs/loom) models of code that uses a [`Log`]. Requires `--cfg loom`.
+//!
+//! Run the model with [`check`], create its log with [`log`], and start its threads with [`spawn`]. Loom's default
+//! stacks are too small for a debug build, and a log's default indexes are too large, because loom tracks every word.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use kseg_io_backends::{Backend, MemoryBackend};
+use loom::model::Builder;
+use loom::thread::{self, JoinHandle};
+
+use crate::{Log, LogConfig, LogDirOptions, ManualClock, ManualScheduler, OpenOptions};
+
+/// Loom counts stack sizes in words, so this is 1 MiB on a 64-bit target.
+const STACK_WORDS: usize = 1 << 17;
+
+/// Runs `body` in every interleaving within the limits of [`builder`].
+///
+/// # Panics
+/// Panics if an interleaving panics or deadlocks.
+pub fn check(body: impl Fn() + Send + Sync + 'static) {
+    check_with(&builder(), body);
+}
+
+/// Runs `body` like [`check`], with the given limits.
+pub fn check_with(builder: &Builder, body: impl Fn() + Send + Sync + 'static) {
+    let body = Arc::new(body);
+    builder.check(move || {
+        let body = Arc::clone(&body);
+        // The stack of loom's first thread has a fixed size.
+        spawn(move || body()).join().expect("loom propagates panics");
+    });
+}
+
+/// Returns limits of 2 preemptions and 100,000 steps per interleaving.
+///
+/// `LOOM_MAX_PREEMPTIONS` and `LOOM_MAX_BRANCHES` override them.
+pub fn builder() -> Builder {
+    let mut builder = Builder::new();
+    builder.preemption_bound.get_or_insert(2);
+    if std::env::var_os("LOOM_MAX_BRANCHES").is_none() {
+        builder.max_branches = 100_000;
+    }
+    builder
+}
+
+/// Starts a loom thread with a stack that is large enough for a debug build.
+#[track_caller]
+pub fn spawn<T: Send + 'static>(body: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
+    thread::Builder::new().stack_size(STACK_WORDS).spawn(body).expect("loom threads always start")
+}
+
+/// Opens an empty log in memory with [`open_options`]. Must be called inside a model.
+pub fn log() -> Arc<Log> {
+    let options = open_options(Arc::new(MemoryBackend::new()));
+    Arc::new(Log::open(Path::new("/model-0"), options).expect("an empty in-memory log opens"))
+}
+
+/// Returns options with 48-byte indexes, a [`ManualClock`] and a [`ManualScheduler`].
+///
+/// `backend` must be a [`MemoryBackend`], or a wrapper of one, created inside the model.
+pub fn open_options(backend: Arc<dyn Backend>) -> OpenOptions {
+    let clock = Arc::new(ManualClock::new(1));
+    OpenOptions {
+        config: LogConfig { segment_index_bytes: 48, ..LogConfig::default() },
+        clock: clock.clone(),
+        scheduler: ManualScheduler::new(clock),
+        ..OpenOptions::new(backend)
+    }
+}
+
+/// Returns the settings of [`open_options`] for a data directory, which then shuts down on the calling thread.
+pub fn dir_options(backend: Arc<dyn Backend>) -> LogDirOptions {
+    let OpenOptions { backend, config, clock, scheduler, .. } = open_options(backend);
+    LogDirOptions { config, clock, scheduler, shutdown_threads: 1, ..LogDirOptions::new(backend) }
+}
