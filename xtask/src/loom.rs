@@ -3,6 +3,12 @@
 //! `--cfg loom` affects every crate, so the models use a separate target directory to avoid rebuilding the
 //! workspace.
 
+mod faults;
+mod mutation;
+
+use std::path::PathBuf;
+use std::process::Command;
+
 use crate::Outcome;
 use crate::flags::Flags;
 use crate::shell;
@@ -11,10 +17,17 @@ use crate::workspace::{self, Workspace};
 pub(crate) const ABOUT: &str = "Run the loom concurrency models
   [CRATE]            Test only this package (default: all that have tests/loom.rs)
   --preemptions N    Maximum thread preemptions per execution (default 2)
-  --filter TEXT      Run only models whose name contains TEXT";
+  --filter TEXT      Run only models whose name contains TEXT
+  --mutants          Check that the models catch deliberate faults (takes no other arguments)";
+
+const PREEMPTIONS: u64 = 2;
 
 pub(crate) fn run(mut flags: Flags) -> Outcome {
-    let preemptions = flags.number("--preemptions")?.unwrap_or(2);
+    if flags.switch("--mutants") {
+        flags.finish()?;
+        return mutants(&workspace::load()?);
+    }
+    let preemptions = flags.number("--preemptions")?.unwrap_or(PREEMPTIONS);
     let filter = flags.value("--filter")?;
     let only = flags.positional();
     flags.finish()?;
@@ -28,22 +41,64 @@ pub(crate) fn models(
     preemptions: u64,
     filter: Option<&str>,
 ) -> Outcome {
+    let mut cargo = test_models(workspace, only)?;
+    cargo.args(["--no-fail-fast", "--"]).args(filter);
+    shell::run(cargo.env("LOOM_MAX_PREEMPTIONS", preemptions.to_string()))
+}
+
+/// Runs the models of the example crate in a debug build, with the default limits.
+pub(crate) fn example(workspace: &Workspace) -> Outcome {
+    let folder = workspace::root().join("examples/loom");
+    // Use the workspace's dependency versions. Git ignores the copy.
+    std::fs::copy(workspace::root().join("Cargo.lock"), folder.join("Cargo.lock"))
+        .map_err(|e| format!("copying Cargo.lock to {}: {e}", folder.display()))?;
+    let mut cargo = cargo_test(workspace);
+    shell::run(
+        cargo.current_dir(folder).env("CARGO_PROFILE_DEV_DEBUG", "0").env_remove("LOOM_MAX_PREEMPTIONS"),
+    )
+}
+
+/// Fails unless a model catches each deliberate fault.
+pub(crate) fn mutants(workspace: &Workspace) -> Outcome {
+    mutation::check(test_models(workspace, None)?, &target(workspace).join("mutants"))
+}
+
+/// Returns a command that builds and runs the models of one crate or of all.
+fn test_models(workspace: &Workspace, only: Option<&str>) -> Result<Command, String> {
     let named = |name: &str| only.is_none_or(|o| name == o || name.strip_prefix("kseg-") == Some(o));
     let packages =
         workspace.packages.iter().filter(|p| named(&p.name) && p.folder.join("tests/loom.rs").exists());
     let packages: Vec<&str> = packages.flat_map(|package| ["-p", &package.name]).collect();
-    if !packages.is_empty() {
-        let mut target = workspace.target.clone().into_os_string();
-        target.push("-loom");
-        // One invocation compiles the dependencies once.
-        let mut cargo = shell::cargo(["test", "--release", "--no-fail-fast", "--test", "loom"]);
-        cargo.args(packages).arg("--").args(filter);
-        cargo.env("RUSTFLAGS", "--cfg loom").env("CARGO_TARGET_DIR", target);
-        cargo.env("LOOM_MAX_PREEMPTIONS", preemptions.to_string());
-        // Each binary runs once, so link-time optimization would cost more time than it saves.
-        cargo.env("CARGO_PROFILE_RELEASE_LTO", "off").env("CARGO_PROFILE_RELEASE_DEBUG_ASSERTIONS", "true");
-        shell::run(&mut cargo)
-    } else {
-        Err(format!("no package {}with tests/loom.rs", only.map(|o| format!("{o} ")).unwrap_or_default()))
+    if packages.is_empty() {
+        return Err(format!(
+            "no package {}with tests/loom.rs",
+            only.map(|o| format!("{o} ")).unwrap_or_default()
+        ));
     }
+    // Compiling takes longer than running, so leave out the codecs and optimize lightly.
+    let mut cargo = cargo_test(workspace);
+    cargo.args(["--release", "--no-default-features"]).args(packages);
+    let profile = [
+        ("OPT_LEVEL", "1"),
+        ("DEBUG", "0"),
+        ("CODEGEN_UNITS", "16"),
+        ("LTO", "off"),
+        ("DEBUG_ASSERTIONS", "true"),
+    ];
+    cargo.envs(profile.map(|(key, value)| (format!("CARGO_PROFILE_RELEASE_{key}"), value)));
+    Ok(cargo)
+}
+
+fn cargo_test(workspace: &Workspace) -> Command {
+    let mut cargo = shell::cargo(["test", "--test", "loom"]);
+    // The encoded flags would take precedence, and without `--cfg loom` there are no tests.
+    cargo.env_remove("CARGO_ENCODED_RUSTFLAGS").env("RUSTFLAGS", "--cfg loom");
+    cargo.env("CARGO_TARGET_DIR", target(workspace));
+    cargo
+}
+
+fn target(workspace: &Workspace) -> PathBuf {
+    let mut target = workspace.target.clone().into_os_string();
+    target.push("-loom");
+    target.into()
 }
