@@ -97,7 +97,10 @@ impl Filled {
     /// Maps the whole sealed segment.
     pub(crate) fn in_memory(&self) -> Result<Store, BenchError> {
         let file = self.backend.open(&self.segment("log"), OpenHow::Read)?;
-        Ok(Store::Memory(file.map_bytes(0..self.len)?))
+        #[expect(unsafe_code, reason = "measures mapped reads")]
+        // SAFETY: the benchmark created this segment in its own directory, and does not modify it while reading.
+        let view = unsafe { file.map_view(0..self.len) }?;
+        Ok(Store::Memory(view))
     }
 
     /// Evicts the sealed segment from the page cache. Mapped pages stay cached.

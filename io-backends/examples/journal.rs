@@ -1,4 +1,4 @@
-//! A crash-safe journal that shows durable appends, recovery, memory maps and `sendfile` on any backend.
+//! A crash-safe journal that shows durable appends, recovery and `sendfile` on any backend.
 //!
 //! `cargo run -p kseg-io-backends --example journal -- DIR uring+direct` appends ten entries.
 
@@ -131,8 +131,8 @@ fn run(dir: &Path, spec: &str) -> Result<Vec<String>, Box<dyn Error>> {
 
     let file = journal.seal()?;
     let len = file.len()?;
-    // A zero-copy view if the engine supports it. The file must not change while the view is alive.
-    let mapped = file.map_bytes(0..len)?;
+    let mut stored = vec![0; usize::try_from(len)?];
+    file.read_at(&mut stored, 0)?;
     let (near, mut far) = UnixStream::pair()?;
     let receiver = thread::spawn(move || {
         let mut all = Vec::new();
@@ -141,7 +141,7 @@ fn run(dir: &Path, spec: &str) -> Result<Vec<String>, Box<dyn Error>> {
     let sent = kseg_io_backends::send(&*file, near.as_fd(), 0..len)?;
     drop(near);
     let received = receiver.join().map_err(|_| "the receiver panicked")??;
-    assert!(sent == len && received == mapped);
+    assert!(sent == len && received == stored);
     Ok(entries)
 }
 

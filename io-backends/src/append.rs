@@ -85,7 +85,7 @@ pub trait Appender: Debug + Send + Sync {
     ///
     /// # Errors
     /// Returns [`Verdict::Misuse`](crate::Verdict::Misuse) and changes nothing if `len` exceeds the accepted
-    /// mark, or if a live [`RawFile::map_bytes`] view covers the removed bytes. Other errors fence the file.
+    /// mark, or if a live [`RawFile::map_view`] view covers the removed bytes. Other errors fence the file.
     fn truncate(&self, len: u64) -> Result<(), IoError>;
 
     /// Writes any buffered bytes, releases preallocated space and returns the file length.

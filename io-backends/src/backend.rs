@@ -133,7 +133,7 @@ pub trait Namespace: Debug + Send + Sync {
     /// Locks a file exclusively until the result is dropped. Does not wait.
     ///
     /// The lock excludes other processes and other callers in this process. The file is created if it is
-    /// missing and is never removed.
+    /// missing and is never removed. The lock is advisory: it does not stop code that does not take it.
     ///
     /// # Errors
     /// Returns [`WouldBlock`](std::io::ErrorKind::WouldBlock) if the lock is already held.
@@ -301,11 +301,12 @@ pub trait RawFile: Debug + Send + Sync {
     ///
     /// The map is coherent with reads and writes of the file. It stays usable after the handle is dropped or
     /// the file is removed. Truncation detaches the removed part: loads from it are unspecified and stores to
-    /// it are lost. Map the file again after it grows.
+    /// it are lost. Map the file again after it grows. Truncating it without this crate, or from another process,
+    /// makes accesses to the removed part raise `SIGBUS`.
     ///
     /// # Errors
     /// Returns [`Verdict::Misuse`](crate::Verdict::Misuse) if `len` exceeds the file length, or for a
-    /// writable map while a [`RawFile::map_bytes`] view is alive.
+    /// writable map while a [`RawFile::map_view`] view is alive.
     fn map(&self, len: usize, access: MapAccess) -> Result<MappedRegion, IoError>;
 
     /// Returns an immutable view of `range`, without copying if the engine supports that. The `memory` engine
@@ -317,6 +318,23 @@ pub trait RawFile: Debug + Send + Sync {
     /// # Errors
     /// Returns [`Verdict::Misuse`](crate::Verdict::Misuse) if the range extends past the end of the file or
     /// overlaps a writable map.
+    ///
+    /// # Safety
+    /// Until the view and all its clones and slices are dropped, nothing may overwrite or truncate `range` except
+    /// through this crate in this process. That rules out `std::fs`, [`RawFile::as_fd`] and other processes.
+    /// [`Namespace::lock`] does not ensure this, because locks are advisory.
+    ///
+    /// Overwriting the bytes is undefined behavior. Reading them after a truncation or a disk error raises `SIGBUS`.
+    #[allow(unsafe_code, deprecated, reason = "states the contract that `map_bytes` lacks")]
+    unsafe fn map_view(&self, range: Range<u64>) -> Result<Bytes, IoError> {
+        self.map_bytes(range)
+    }
+
+    /// Implements [`RawFile::map_view`]. Backends define this method, and wrappers forward it under
+    /// `#[allow(deprecated)]`.
+    ///
+    /// This method is unsound: callers must meet the safety contract of `map_view`, although it is not `unsafe`.
+    #[deprecated(note = "unsound if the file changes; use `read_at`, or the unsafe `map_view`")]
     fn map_bytes(&self, range: Range<u64>) -> Result<Bytes, IoError>;
 
     /// Returns the file descriptor, if there is one, for use with `sendfile`.

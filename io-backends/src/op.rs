@@ -93,7 +93,8 @@ pub enum Through {
 /// The way in which [`Op::Reserve`] preallocates space.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Reserve {
-    /// Allocates blocks without changing the file length. Writes to them do not run out of space.
+    /// Allocates blocks without changing the file length. Writes to them do not run out of space, except on
+    /// copy-on-write file systems such as ZFS.
     Blocks,
     /// Allocates blocks and extends the file to the end of the range. The new bytes read as zeros.
     BlocksAndLen,
@@ -150,7 +151,7 @@ pub enum Op {
     /// Truncates the file or extends it with zeros. The result is the new length.
     ///
     /// Fails with [`Verdict::Misuse`](crate::Verdict::Misuse) if it would remove bytes of a live
-    /// [`RawFile::map_bytes`](crate::RawFile::map_bytes) view.
+    /// [`RawFile::map_view`](crate::RawFile::map_view) view.
     SetLen {
         /// The new length in bytes.
         len: u64,

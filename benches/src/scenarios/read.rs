@@ -167,7 +167,10 @@ impl Reader for LogRead {
         let mapped;
         let bytes = if self.how == Use::Sum {
             let range = region.position()..region.position() + region.len() as u64;
-            mapped = region.file().file().map_bytes(range)?;
+            #[expect(unsafe_code, reason = "measures mapped reads")]
+            // SAFETY: the benchmark created this segment in its own directory, and does not modify it while reading.
+            let view = unsafe { region.file().file().map_view(range) }?;
+            mapped = view;
             &mapped[..]
         } else {
             let got = region.read_at(&mut self.buffer[..region.len()], 0)?;

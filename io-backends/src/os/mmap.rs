@@ -1,5 +1,5 @@
 //! Memory maps: [`MappedRegion`] for concurrent loads and stores, and the read-only views returned by
-//! [`RawFile::map_bytes`](crate::RawFile::map_bytes).
+//! [`RawFile::map_view`](crate::RawFile::map_view).
 //!
 //! # Soundness
 //! - A region never exposes references to its bytes. Every access is a relaxed atomic on an aligned 4-byte
@@ -15,8 +15,8 @@
 //!   another way.
 //!
 //! A library cannot stop other processes, or other code in this process, from modifying a mapped file
-//! directly. Views rely on the data directory lock, [`Namespace::lock`](crate::Namespace::lock), to exclude
-//! them.
+//! directly. Locks are advisory and do not prevent it. For a view, the caller of `map_view` must rule it out.
+//! For a region, a write only changes the words loaded, and a truncation raises SIGBUS.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -48,7 +48,8 @@ const WORD: usize = 4;
 /// Returns the system's memory page size in bytes.
 ///
 /// Storing to a mapped page requires disk space for the whole page, and raises SIGBUS if the disk is full.
-/// Allocate the page first with [`Op::Reserve`](crate::Op::Reserve), which returns an error instead.
+/// Allocate the page first with [`Op::Reserve`](crate::Op::Reserve), which returns an error instead. This is not
+/// sufficient on copy-on-write file systems such as ZFS, btrfs and APFS, where an overwrite needs new space.
 pub fn page_size() -> u64 {
     rustix::param::page_size() as u64
 }
@@ -128,6 +129,8 @@ impl MappedRegion {
 
     /// Syncs earlier stores to disk. Does not guarantee that the file's length is durable. Does nothing for a
     /// heap region.
+    ///
+    /// On macOS this does not flush the drive's cache. Follow it with [`Op::Flush`](crate::Op::Flush).
     ///
     /// # Errors
     /// Fails if the sync fails. The stored data may then be lost, even though loads still return it.
@@ -373,8 +376,8 @@ impl AsRef<[u8]> for View {
         debug_assert!(self.pages.hold(&self.range));
         let first = self.pages.raw.as_ptr().wrapping_add((start - self.pages.from) as usize);
         // SAFETY: the range is within the mapping (`MappingCache::pages`), which lives as long as `self`.
-        // Only views create references into it. The bytes cannot change: the inode rejects this process's
-        // writes and truncations, and the data directory lock excludes other processes.
+        // Only views create references into it. The bytes cannot change: the inode rejects this crate's
+        // writes and truncations, and the contract of `RawFile::map_view` rules out all others.
         unsafe { std::slice::from_raw_parts(first, (end - start) as usize) }
     }
 }

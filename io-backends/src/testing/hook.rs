@@ -454,6 +454,7 @@ impl<H: Hook> RawFile for HookedFile<H> {
         simple(&*self.hook, Call::Map, &self.path, || self.inner.map(len, access))
     }
 
+    #[allow(deprecated, reason = "forwards the call")]
     fn map_bytes(&self, range: Range<u64>) -> Result<Bytes, IoError> {
         simple(&*self.hook, Call::MapBytes, &self.path, || self.inner.map_bytes(range))
     }

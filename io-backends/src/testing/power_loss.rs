@@ -405,6 +405,7 @@ impl RawFile for PowerFile {
         Ok(region)
     }
 
+    #[allow(deprecated, reason = "forwards the call")]
     fn map_bytes(&self, range: Range<u64>) -> Result<Bytes, IoError> {
         self.state.lock().check("map", &self.inner.path())?;
         self.inner.map_bytes(range)

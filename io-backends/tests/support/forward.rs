@@ -23,6 +23,7 @@ macro_rules! forward_to {
             self.$field.map(len, access)
         }
 
+        #[allow(deprecated, reason = "forwards the call")]
         fn map_bytes(&self, range: std::ops::Range<u64>) -> Result<bytes::Bytes, kseg_io_backends::IoError> {
             self.$field.map_bytes(range)
         }

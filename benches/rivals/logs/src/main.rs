@@ -1,5 +1,5 @@
 //! Compares kseg with other logs and other ways to write and read the same records. See `docs/benchmark-method.md`.
-#![forbid(unsafe_code)]
+#![deny(unsafe_code)]
 
 mod candidates;
 mod idle;

@@ -62,7 +62,10 @@ impl Loop {
                 }
             } else {
                 let file = kseg_io_backends::open("std")?.open(path, OpenHow::Read)?;
-                position = decode(&file.map_bytes(0..len)?, &mut visit)? as u64;
+                #[expect(unsafe_code, reason = "measures mapped reads")]
+                // SAFETY: the benchmark created this segment in its own directory, and does not modify it while reading.
+                let view = unsafe { file.map_view(0..len) }?;
+                position = decode(&view, &mut visit)? as u64;
             }
             expect("the bytes decoded from a segment", len, position)?;
         }
