@@ -5,5 +5,5 @@ pub(crate) mod overlay;
 pub(crate) mod slot_table;
 pub(crate) mod std_file;
 pub(crate) mod std_namespace;
-#[cfg(target_os = "linux")]
+#[cfg(uring)]
 pub(crate) mod uring;

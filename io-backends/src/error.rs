@@ -73,11 +73,11 @@ impl Verdict {
 /// Source: Linux `block/blk-core.c`, `blk_errors`; EFSCORRUPTED and EFSBADCRC of ext4 and xfs.
 const DEVICE: &[Errno] = &[
     Errno::IO,
-    #[cfg(target_os = "linux")]
+    #[cfg(not(portable))]
     Errno::NODATA,
-    #[cfg(target_os = "linux")]
+    #[cfg(not(portable))]
     Errno::REMOTEIO,
-    #[cfg(target_os = "linux")]
+    #[cfg(not(portable))]
     Errno::UCLEAN,
     Errno::NOLINK,
     Errno::ILSEQ,

@@ -37,6 +37,8 @@
 //!   `Faulty` (injects faults), `Watched` (reports calls to a callback) and `PowerLoss` (simulates power
 //!   loss).
 
+#![cfg_attr(not(uring), allow(dead_code, reason = "some shared code is used only by the io_uring engine"))]
+
 /// Runs the README's examples as doctests.
 #[cfg(doctest)]
 #[doc = include_str!("../README.md")]
@@ -81,7 +83,7 @@ pub use crate::{
     ticket::{Completer, Ticket},
 };
 
-#[cfg(target_os = "linux")]
+#[cfg(uring)]
 pub use crate::engine::uring::UringBackend;
 
 #[cfg(feature = "testing")]

@@ -9,6 +9,7 @@ pub(crate) mod limits;
 pub(crate) mod lock;
 #[allow(unsafe_code, reason = "accesses memory-mapped files")]
 pub(crate) mod mmap;
+pub(crate) mod platform;
 pub(crate) mod probe;
 #[allow(unsafe_code, reason = "makes system calls that have no safe wrapper")]
 pub(crate) mod syscalls;

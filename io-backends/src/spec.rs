@@ -179,7 +179,7 @@ impl BackendSpec {
         }
         match self.engine {
             Engine::Std | Engine::Auto => Ok(Arc::new(StdBackend::with(self.to_string(), modes))),
-            #[cfg(target_os = "linux")]
+            #[cfg(uring)]
             Engine::Uring => {
                 let entries = self.options.entries.unwrap_or(64);
                 let inline = u64::from(self.inline());
@@ -188,12 +188,12 @@ impl BackendSpec {
                 let backend = crate::engine::uring::UringBackend::with(self.to_string(), modes, setup);
                 Ok(Arc::new(backend.map_err(refused)?))
             }
-            #[cfg(not(target_os = "linux"))]
+            #[cfg(not(uring))]
             Engine::Uring => Err(refused(Unavailable {
                 what: "io_uring",
-                probe: "the operating system",
+                probe: "this platform",
                 errno: None,
-                remedy: "use Linux, or the std backend",
+                remedy: "use 64-bit Linux, or the std backend",
             })),
             Engine::Memory => Ok(Arc::new(MemoryBackend::new())),
         }

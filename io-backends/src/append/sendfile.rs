@@ -12,6 +12,7 @@ use rustix::io::Errno;
 use crate::append::Appender;
 use crate::backend::RawFile;
 use crate::error::IoError;
+use crate::os::platform;
 
 /// The buffer size of the copying fallback.
 const COPY: usize = 64 << 10;
@@ -56,9 +57,8 @@ impl dyn Appender {
 /// Source: sendfile(2); Kafka `FileRecords.writeTo`.
 pub fn send(file: &dyn RawFile, socket: BorrowedFd<'_>, range: Range<u64>) -> Result<u64, IoError> {
     let result = match file.as_fd() {
-        #[cfg(target_os = "linux")]
         Some(from) => by_kernel(file, from, socket, range.clone()),
-        _ => copy(socket, range.clone(), |into, at| file.read_at(into, at)),
+        None => copy(socket, range.clone(), |into, at| file.read_at(into, at)),
     };
     result.map_err(|error| error.on(file, range))
 }
@@ -88,7 +88,6 @@ impl SendError {
     }
 }
 
-#[cfg(target_os = "linux")]
 fn by_kernel(
     file: &dyn RawFile,
     from: BorrowedFd<'_>,
@@ -101,11 +100,11 @@ fn by_kernel(
     let mut at = range.start;
     while at < range.end {
         let count = (range.end - at).min(MOST) as usize;
-        match rustix::fs::sendfile(socket, from, Some(&mut at), count) {
+        match platform::sendfile(socket, from, &mut at, count) {
             Ok(0) => return Err(SendError::Ended),
             Ok(_) | Err(Errno::INTR) => {}
             Err(Errno::AGAIN) if at > range.start => break,
-            // The source or destination does not support `sendfile`, for example a file opened with
+            // The platform, source or destination does not support `sendfile`, for example a file opened with
             // `O_APPEND`.
             Err(Errno::INVAL | Errno::NOSYS) if at == range.start => {
                 return copy(socket, range, |into, at| file.read_at(into, at));

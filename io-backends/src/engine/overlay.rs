@@ -21,6 +21,7 @@ use crate::error::IoError;
 use crate::op::{Done, Op};
 use crate::os::lock::Held;
 use crate::os::mmap::{MapAccess, MappedRegion};
+use crate::os::platform;
 use crate::sync::{Mutex, RwLock};
 use crate::ticket::Ticket;
 
@@ -496,19 +497,13 @@ impl Namespace for Names {
 
 /// Returns the first position from `at` that is not in a hole: `len` if there is none, or `at` if holes
 /// cannot be detected.
-#[cfg(target_os = "linux")]
 fn data_from(file: &dyn RawFile, at: u64, len: u64) -> u64 {
     // This moves the descriptor's offset, which no read in this crate uses.
-    match file.as_fd().map(|fd| rustix::fs::seek(fd, rustix::fs::SeekFrom::Data(at))) {
+    match file.as_fd().map(|fd| platform::seek_data(fd, at)) {
         Some(Ok(data)) => data,
         Some(Err(Errno::NXIO)) => len,
         Some(Err(_)) | None => at,
     }
-}
-
-#[cfg(not(target_os = "linux"))]
-fn data_from(_file: &dyn RawFile, at: u64, _len: u64) -> u64 {
-    at
 }
 
 /// An open file of the lower layer.
@@ -665,6 +660,7 @@ impl RawFile for OverlayFile {
         }
     }
 
+    #[allow(deprecated, reason = "forwards the call")]
     fn map_bytes(&self, range: Range<u64>) -> Result<Bytes, IoError> {
         if let Some(copy) = self.copied() {
             return copy.map_bytes(range);

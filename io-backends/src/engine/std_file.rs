@@ -13,7 +13,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use rustix::fs::{Advice as OsAdvice, FallocateFlags, fallocate};
 use rustix::io::Errno;
 use rustix::process::{Resource, getrlimit};
 
@@ -28,8 +27,7 @@ use crate::os::create;
 use crate::os::direct_io::Direct;
 use crate::os::inode::Inode;
 use crate::os::mmap::{MapAccess, MappedRegion, MappingCache};
-use crate::os::probe;
-use crate::os::syscalls;
+use crate::os::platform::{self, write_slices};
 use crate::sync::real;
 use crate::ticket::Ticket;
 
@@ -126,7 +124,7 @@ impl StdFile {
         let inode = Inode::of(&metadata);
         let direct = if modes.direct && writable { Some(Direct::of(&file, path)?) } else { None };
         if modes.dont_cache && writable {
-            probe::dont_cache(&file)?;
+            platform::dont_cache(&file)?;
         }
         let file = Arc::new(file);
         Ok(StdFile {
@@ -246,11 +244,10 @@ impl StdFile {
             return Err(Errno::FBIG.into());
         }
         if size > 0 {
-            let flags = match how {
-                Reserve::Blocks => FallocateFlags::KEEP_SIZE,
-                Reserve::BlocksAndLen | Reserve::Zeroed => FallocateFlags::empty(),
-            };
-            match retried(|| fallocate(&self.file, flags, range.start, size).map_err(io::Error::from)) {
+            if !self.writable {
+                return Err(Errno::BADF.into());
+            }
+            match retried(|| platform::allocate(&self.file, range.start, size, how)) {
                 // Writing the zeros allocates the space anyway.
                 Err(error) if how == Reserve::Zeroed && error.kind() == io::ErrorKind::Unsupported => {}
                 result => result?,
@@ -286,24 +283,8 @@ impl StdFile {
             }
         }
         // Only a hint: the next sync covers anything it misses.
-        let _ = syscalls::write_back(&self.file, range);
+        let _ = platform::advise(&self.file, range, Advice::WriteBack);
         Ok(())
-    }
-
-    fn advise(&self, range: &Range<u64>, advice: Advice) -> io::Result<u64> {
-        let advice = match advice {
-            Advice::Normal => OsAdvice::Normal,
-            Advice::Sequential => OsAdvice::Sequential,
-            Advice::Random => OsAdvice::Random,
-            Advice::WillNeed => OsAdvice::WillNeed,
-            Advice::DontNeed => OsAdvice::DontNeed,
-            Advice::WriteBack => return syscalls::write_back(&self.file, range).map(|()| 0),
-        };
-        // The system call treats a length of 0 as "to the end of the file".
-        if let Some(size) = std::num::NonZeroU64::new(range.end.saturating_sub(range.start)) {
-            rustix::fs::fadvise(&self.file, range.start, Some(size), advice)?;
-        }
-        Ok(0)
     }
 
     /// Like [`RawFile::map_bytes`], but calls `pause` while waiting for in-flight writes.
@@ -349,11 +330,11 @@ impl RawFile for StdFile {
     fn caps(&self) -> FileCaps {
         let mut plan = self.modes.plan;
         // Probe here instead of on open, because most files are never appended to.
-        if matches!(plan.space, Space::Grown(_)) && !probe::benefits_from_preallocation(&self.file) {
+        if matches!(plan.space, Space::Grown(_)) && !platform::benefits_from_preallocation(&self.file) {
             plan.space = Space::Queued(1 << 20);
         }
-        plan.zeroed_auto = plan.zeroed_auto && probe::overwrites_in_place(&self.file);
-        FileCaps { write_through: cfg!(target_os = "linux"), descriptor: true, plan, ..FileCaps::NONE }
+        plan.zeroed_auto = plan.zeroed_auto && platform::overwrites_in_place(&self.file);
+        FileCaps { write_through: cfg!(not(portable)), descriptor: true, plan, ..FileCaps::NONE }
     }
 
     fn submit(&self, op: Op) -> Ticket {
@@ -369,9 +350,11 @@ impl RawFile for StdFile {
             Op::Reserve { range, how } => Done::new(self.reserve(&range, how).map_err(|source| {
                 self.error("reserve", source).with_range(range.start, range.end.saturating_sub(range.start))
             })),
-            Op::Advise { range, how } => {
-                Done::new(self.advise(&range, how).map_err(|source| self.error("advise", source)))
-            }
+            Op::Advise { range, how } => Done::new(
+                platform::advise(&self.file, &range, how)
+                    .map(|()| 0)
+                    .map_err(|source| self.error("advise", source)),
+            ),
         };
         Ticket::ready(done)
     }
@@ -474,54 +457,6 @@ fn with_slices<T>(
     } else {
         write(&slices.collect::<Vec<_>>())
     }
-}
-
-#[cfg(target_os = "linux")]
-fn write_slices(
-    file: &File,
-    slices: &[IoSlice<'_>],
-    at: u64,
-    through: Through,
-    dont_cache: bool,
-) -> io::Result<usize> {
-    use rustix::io::ReadWriteFlags as Flags;
-
-    let mut flags = if dont_cache { probe::DONT_CACHE } else { Flags::empty() };
-    if through == Through::Data {
-        match rustix::io::pwritev2(file, slices, at, flags | Flags::DSYNC) {
-            // Fall back to a write followed by a sync.
-            Err(Errno::OPNOTSUPP | Errno::NOSYS) => {}
-            result => return Ok(result?),
-        }
-    }
-    let written = loop {
-        if flags.is_empty() {
-            break rustix::io::pwritev(file, slices, at)?;
-        }
-        match rustix::io::pwritev2(file, slices, at, flags) {
-            Err(Errno::OPNOTSUPP | Errno::NOSYS) => flags = Flags::empty(),
-            result => break result?,
-        }
-    };
-    if through == Through::Data {
-        file.sync_data()?;
-    }
-    Ok(written)
-}
-
-#[cfg(not(target_os = "linux"))]
-fn write_slices(
-    file: &File,
-    slices: &[IoSlice<'_>],
-    at: u64,
-    through: Through,
-    _dont_cache: bool,
-) -> io::Result<usize> {
-    let written = rustix::io::pwritev(file, slices, at)?;
-    if through == Through::Data {
-        file.sync_data()?;
-    }
-    Ok(written)
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@ use crate::backend::{Entry, Kind, Namespace, Stat};
 use crate::error::{IoError, Verdict};
 use crate::os::create;
 use crate::os::inode::Inode;
-use crate::os::lock::{Claim, FileLock, Held, LockMode, SubdirLock};
+use crate::os::lock::{Claim, Held, LockMode, SubdirLock, lock_file};
 
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct StdNames;
@@ -116,8 +116,7 @@ impl Namespace for StdNames {
     }
 
     fn lock(&self, path: &Path) -> Result<Box<dyn Held>, IoError> {
-        named("lock", path, || FileLock::take(path, LockMode::Exclusive))
-            .map(|lock| Box::new(lock) as Box<dyn Held>)
+        named("lock", path, || lock_file(path, LockMode::Exclusive))
     }
 
     fn lock_subdir(&self, dir: &Path, parent_lock: &str) -> Result<Box<dyn Held>, IoError> {

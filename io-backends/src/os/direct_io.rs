@@ -1,13 +1,12 @@
 //! A second descriptor for a file, opened for direct I/O.
 //!
-//! Support and alignment are queried with `statx(2)`. A successful open proves nothing: tmpfs accepts
-//! `O_DIRECT` and still caches. Unaligned writes use the page cache. The kernel keeps both paths coherent
-//! unless they write to the same page concurrently.
+//! Unaligned writes use the page cache. The kernel keeps both paths coherent unless they write to the same page
+//! concurrently.
 
-use std::fs::{File, OpenOptions};
+use std::fs::File;
 use std::io;
 use std::num::NonZeroU32;
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -15,11 +14,12 @@ use rustix::io::Errno;
 
 use crate::align::Align;
 use crate::op::Gather;
-use crate::os::probe;
+use crate::os::platform;
 
-/// The bounds to which the file system's reported block size is clamped.
-const BLOCK_MIN: u32 = 4096;
-const BLOCK_MAX: u32 = 64 << 10;
+/// Clamps the block size that a file system reports to a useful range.
+pub(crate) fn block_size(reported: u64) -> u32 {
+    reported.clamp(4096, 64 << 10) as u32
+}
 
 #[derive(Debug)]
 pub(crate) struct Direct {
@@ -33,21 +33,13 @@ impl Direct {
     /// # Errors
     /// Fails with kind `Unsupported` if the file system has no direct I/O.
     pub(crate) fn of(file: &File, path: &Path) -> io::Result<Self> {
-        let align = probe::direct_alignment(file)?;
-        let open = |path: &Path| {
-            OpenOptions::new().write(true).custom_flags(rustix::fs::OFlags::DIRECT.bits() as i32).open(path)
-        };
-        let direct =
-            open(path).map_err(|error| match error.raw_os_error().map(Errno::from_raw_os_error) {
-                Some(Errno::INVAL | Errno::OPNOTSUPP) => probe::no_direct("open(O_DIRECT)", Some(error)),
-                _ => error,
-            })?;
+        let (direct, align) = platform::open_direct(file, path)?;
         // The path may refer to a different file by now.
         let (ours, theirs) = (file.metadata()?, direct.metadata()?);
         if (ours.dev(), ours.ino()) != (theirs.dev(), theirs.ino()) {
             return Err(Errno::STALE.into());
         }
-        let block = u32::try_from(ours.blksize()).unwrap_or(BLOCK_MAX).clamp(BLOCK_MIN, BLOCK_MAX);
+        let block = block_size(ours.blksize());
         let block = NonZeroU32::new(block.next_multiple_of(align.offset.get())).unwrap_or(align.offset);
         Ok(Self { file: Arc::new(direct), align: Align::new(align.offset, align.memory, block) })
     }

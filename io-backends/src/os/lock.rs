@@ -1,11 +1,15 @@
 //! Locks on files, and claims of directories.
 //!
-//! File locks are open-file-description locks. They conflict with each other, also within a process, and with the classic
-//! fcntl locks that a Java broker takes. Closing another descriptor of the file does not release them.
+//! On Linux, file locks are open-file-description locks. They conflict with each other, also within a process, and with the classic
+//! fcntl locks that a Java broker takes. Closing another descriptor of the file does not release them. For other
+//! platforms, see `platform/portable.rs` and `lock/table.rs`.
 //!
 //! Locks are released explicitly: a forked child shares the description, so closing it is not enough.
 //!
 //! A claim is an exclusive lock on a directory that applies only within this process.
+
+#[cfg(portable)]
+mod table;
 
 use std::collections::HashSet;
 use std::fs::{self, File, Metadata, OpenOptions};
@@ -19,7 +23,7 @@ use rustix::fs::{FlockOperation, OFlags, flock};
 
 use crate::error::{IoError, Verdict};
 use crate::os::create::{open_dir, open_or_create};
-use crate::os::syscalls::set_lock;
+use crate::os::platform::set_lock;
 use crate::sync::real;
 
 /// A guard that releases a file lock or directory claim when dropped.
@@ -38,12 +42,21 @@ pub(crate) enum LockMode {
     Exclusive,
 }
 
+/// Locks the file at `path` without waiting, and creates it if it is missing.
+pub(crate) fn lock_file(path: &Path, mode: LockMode) -> io::Result<Box<dyn Held>> {
+    #[cfg(not(portable))]
+    let lock = FileLock::take(path, mode)?;
+    #[cfg(portable)]
+    let lock = table::Holder::take(path, mode)?;
+    Ok(Box::new(lock))
+}
+
 /// A lock on a file, released on drop.
 #[derive(Debug)]
-pub(crate) struct FileLock(File);
+struct FileLock(File);
 
 impl FileLock {
-    pub(crate) fn take(path: &Path, mode: LockMode) -> io::Result<FileLock> {
+    fn take(path: &Path, mode: LockMode) -> io::Result<FileLock> {
         let mut options = OpenOptions::new();
         // Without O_NONBLOCK, opening a FIFO of this name would hang.
         options.read(true).write(mode == LockMode::Exclusive).custom_flags(OFlags::NONBLOCK.bits() as i32);
@@ -80,7 +93,7 @@ impl Drop for FileLock {
 #[derive(Debug)]
 pub(crate) struct SubdirLock {
     dir: File,
-    _parent: Option<FileLock>,
+    _parent: Option<Box<dyn Held>>,
 }
 
 impl SubdirLock {
@@ -88,8 +101,7 @@ impl SubdirLock {
         let failed = |source| IoError::new("lock", path, source);
         let dir = open_dir(path, OFlags::empty()).map_err(failed)?;
         let file = fs::canonicalize(path).map_err(failed)?.with_file_name(parent_lock);
-        let parent = match FileLock::take(&file, LockMode::Shared).map_err(|e| IoError::new("lock", &file, e))
-        {
+        let parent = match lock_file(&file, LockMode::Shared).map_err(|e| IoError::new("lock", &file, e)) {
             Err(error) if error.verdict() == Verdict::Denied && matches!(file.try_exists(), Ok(false)) => {
                 None
             }

@@ -1,11 +1,12 @@
 //! System calls for which there is no safe wrapper.
 
-use std::fs::File;
 use std::io;
-use std::ops::Range;
+#[cfg(not(portable))]
+use std::{fs::File, ops::Range, os::fd::AsRawFd};
 
 use rustix::mm::{MapFlags, ProtFlags, mmap_anonymous};
 
+#[cfg(not(portable))]
 use crate::os::lock::LockMode;
 
 /// Atomically replaces the `len` bytes at `base` with private zero pages.
@@ -22,10 +23,8 @@ pub(crate) unsafe fn detach(base: *mut u8, len: usize, writable: bool) -> io::Re
 }
 
 /// Starts write-back of the range with `sync_file_range(2)`, without waiting for it.
-#[cfg(target_os = "linux")]
+#[cfg(not(portable))]
 pub(crate) fn write_back(file: &File, range: &Range<u64>) -> io::Result<()> {
-    use std::os::fd::AsRawFd;
-
     // Skip empty ranges: the system call treats length 0 as "to the end of the file".
     let size = range.end.saturating_sub(range.start);
     let (Ok(at), Ok(size @ 1..)) = (i64::try_from(range.start), i64::try_from(size)) else { return Ok(()) };
@@ -34,19 +33,17 @@ pub(crate) fn write_back(file: &File, range: &Range<u64>) -> io::Result<()> {
     if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
-/// Does nothing, because this platform has no equivalent hint.
-#[cfg(not(target_os = "linux"))]
-pub(crate) fn write_back(_file: &File, _range: &Range<u64>) -> io::Result<()> {
-    Ok(())
-}
-
 /// Takes an open-file-description lock on the whole file without waiting. `None` releases it.
-#[cfg(target_os = "linux")]
+#[cfg(not(portable))]
 pub(crate) fn set_lock(file: &File, mode: Option<LockMode>) -> io::Result<()> {
-    use std::os::fd::AsRawFd;
+    // The kernel expects 64-bit offsets, which glibc's `flock` lacks on 32-bit targets.
+    #[cfg(not(target_env = "gnu"))]
+    use libc::flock;
+    #[cfg(target_env = "gnu")]
+    use libc::flock64 as flock;
 
     // SAFETY: `flock` consists of integers, for which zero is valid. A zero origin, start and length cover the whole file.
-    let mut lock: libc::flock = unsafe { std::mem::zeroed() };
+    let mut lock: flock = unsafe { std::mem::zeroed() };
     lock.l_type = match mode {
         Some(LockMode::Shared) => libc::F_RDLCK,
         Some(LockMode::Exclusive) => libc::F_WRLCK,
@@ -55,17 +52,4 @@ pub(crate) fn set_lock(file: &File, mode: Option<LockMode>) -> io::Result<()> {
     // SAFETY: the descriptor is open, and F_OFD_SETLK only reads `lock`, which outlives the call.
     let result = unsafe { libc::fcntl(file.as_raw_fd(), libc::F_OFD_SETLK, &raw const lock) };
     if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
-}
-
-/// Takes or releases a `flock(2)` lock, which conflicts with fcntl locks on the BSDs.
-#[cfg(not(target_os = "linux"))]
-pub(crate) fn set_lock(file: &File, mode: Option<LockMode>) -> io::Result<()> {
-    use rustix::fs::{FlockOperation, flock};
-
-    let operation = match mode {
-        Some(LockMode::Shared) => FlockOperation::NonBlockingLockShared,
-        Some(LockMode::Exclusive) => FlockOperation::NonBlockingLockExclusive,
-        None => FlockOperation::Unlock,
-    };
-    Ok(flock(file, operation)?)
 }

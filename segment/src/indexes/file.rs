@@ -295,6 +295,10 @@ impl<I: Index> LazyIndex<I> {
             // msync also persists the file's length, but an empty file has no mapping to sync.
             if index.on().len() > 0 {
                 index.on().flush()?;
+                // On macOS, only a file sync (`F_FULLFSYNC`) flushes the drive's cache.
+                if cfg!(target_vendor = "apple") {
+                    self.file()?.submit(Op::Flush { metadata: false }).wait().result?;
+                }
             } else {
                 self.file()?.submit(Op::Flush { metadata: false }).wait().result?;
             }

@@ -1,0 +1,92 @@
+//! Substitutes for the functions in `linux.rs`, using only calls that are common to Unix systems.
+//!
+//! Hints are ignored. Other missing calls report that they are unsupported, and their callers fall back.
+
+use std::fs::File;
+use std::io::{self, IoSlice};
+use std::ops::Range;
+use std::os::fd::BorrowedFd;
+use std::path::Path;
+
+use rustix::fs::{FlockOperation, fcntl_lock, flock};
+use rustix::io::Errno;
+
+use crate::align::Align;
+use crate::op::{Advice, Reserve, Through};
+use crate::os::lock::LockMode;
+use crate::os::probe::Unavailable;
+
+/// Whether `flock` and fcntl locks conflict. If so, `flock` alone excludes a broker, and taking both would fail.
+const UNIFIED_LOCKS: bool = cfg!(any(
+    target_vendor = "apple",
+    target_os = "freebsd",
+    target_os = "netbsd",
+    target_os = "openbsd",
+    target_os = "dragonfly",
+    target_os = "illumos"
+));
+
+/// Locks the whole file without waiting. `None` releases the lock.
+pub(crate) fn set_lock(file: &File, mode: Option<LockMode>) -> io::Result<()> {
+    let operation = match mode {
+        Some(LockMode::Shared) => FlockOperation::NonBlockingLockShared,
+        Some(LockMode::Exclusive) => FlockOperation::NonBlockingLockExclusive,
+        None => FlockOperation::NonBlockingUnlock,
+    };
+    // If `flock` then fails, the caller closes the file, which releases the fcntl lock.
+    if !UNIFIED_LOCKS {
+        fcntl_lock(file, operation)?;
+    }
+    Ok(flock(file, operation)?)
+}
+
+pub(crate) fn write_slices(
+    file: &File,
+    slices: &[IoSlice<'_>],
+    at: u64,
+    through: Through,
+    _dont_cache: bool,
+) -> io::Result<usize> {
+    let written = rustix::io::pwritev(file, slices, at)?;
+    if through == Through::Data {
+        file.sync_data()?;
+    }
+    Ok(written)
+}
+
+pub(crate) fn advise(_: &File, _: &Range<u64>, _: Advice) -> io::Result<()> {
+    Ok(())
+}
+
+pub(crate) fn allocate(_: &File, _at: u64, _size: u64, _: Reserve) -> io::Result<()> {
+    Err(Errno::NOSYS.into())
+}
+
+pub(crate) fn sendfile(_: BorrowedFd<'_>, _: BorrowedFd<'_>, _: &mut u64, _: usize) -> Result<usize, Errno> {
+    Err(Errno::NOSYS)
+}
+
+pub(crate) fn seek_data(_: BorrowedFd<'_>, _at: u64) -> Result<u64, Errno> {
+    Err(Errno::NOSYS)
+}
+
+pub(crate) fn open_direct(_: &File, _: &Path) -> io::Result<(File, Align)> {
+    Err(linux_only("direct"))
+}
+
+pub(crate) fn dont_cache(_: &File) -> io::Result<()> {
+    Err(linux_only("dontcache"))
+}
+
+pub(crate) fn benefits_from_preallocation(_: &File) -> bool {
+    false
+}
+
+pub(crate) fn overwrites_in_place(_: &File) -> bool {
+    false
+}
+
+fn linux_only(what: &'static str) -> io::Error {
+    let remedy = "use Linux, or the std backend without a cache mode";
+    Unavailable { what, probe: "this platform", errno: None, remedy }.into()
+}
