@@ -1,23 +1,45 @@
-//! `cargo xtask fuzz`: runs the targets in `format/fuzz` with cargo-fuzz and a nightly toolchain.
+//! `cargo xtask fuzz`: runs the targets in `format/fuzz` with libFuzzer on the default toolchain.
 //!
-//! The targets share their code with the property tests of `kseg-format`. Failing inputs are saved in
-//! `format/fuzz/artifacts`, and the corpus in `format/fuzz/corpus`.
+//! The build has coverage instrumentation, debug assertions and overflow checks, but no sanitizer. Failing inputs are saved
+//! in `format/fuzz/artifacts`, and the corpus in `format/fuzz/corpus`.
 
-use crate::Outcome;
+use std::process::Command;
+
 use crate::flags::Flags;
-use crate::shell;
-use crate::workspace;
+use crate::{Outcome, shell, workspace};
 
-pub(crate) const ABOUT: &str = "Run the fuzz targets: walk, decode, decompress, legacy, snapshot, checkpoints
-  [TARGET]           Run only this target (default: all)
+pub(crate) const ABOUT: &str = "Fuzz the parsers, verify and repair
+  [TARGET]           walk, decode, decompress, legacy, snapshot, checkpoints, cursor, metadata, offsets,
+                     transactions, properties, state or repair (default: all)
   --seconds N        Time per target (default 60)
-  --check            Only compile the targets, with the default toolchain and without libFuzzer";
+  --input FILE       Run one saved input instead of fuzzing
+  --check            Only type-check the targets, without libFuzzer";
 
-const TARGETS: &[&str] = &["walk", "decode", "decompress", "legacy", "snapshot", "checkpoints"];
+const TARGETS: &[&str] = &[
+    "walk",
+    "decode",
+    "decompress",
+    "legacy",
+    "snapshot",
+    "checkpoints",
+    "cursor",
+    "metadata",
+    "offsets",
+    "transactions",
+    "properties",
+    "state",
+    "repair",
+];
 const FOLDER: &str = "format/fuzz";
+const BUILD_DIR: &str = "target/fuzz";
+const COVERAGE: &str = "-Cpasses=sancov-module -Cllvm-args=-sanitizer-coverage-level=4 \
+    -Cllvm-args=-sanitizer-coverage-inline-8bit-counters -Cllvm-args=-sanitizer-coverage-pc-table \
+    -Cllvm-args=-sanitizer-coverage-trace-compares";
 
 pub(crate) fn run(mut flags: Flags) -> Outcome {
     let seconds = flags.number("--seconds")?.unwrap_or(60);
+    let input =
+        flags.value("--input")?.map(std::path::absolute).transpose().map_err(|e| format!("--input: {e}"))?;
     let check = flags.switch("--check");
     let only = flags.positional();
     flags.finish()?;
@@ -29,42 +51,34 @@ pub(crate) fn run(mut flags: Flags) -> Outcome {
     if check {
         return compile();
     }
-    prepare()?;
-    for target in TARGETS.iter().filter(|target| only.as_deref().is_none_or(|only| only == **target)) {
-        let mut cargo = shell::command("cargo");
-        cargo.args(["+nightly", "fuzz", "run", "--fuzz-dir", FOLDER, target, "--"]);
-        cargo.arg(format!("-max_total_time={seconds}"));
-        // 4 KiB holds a batch of several records. Larger inputs only slow the fuzzer down.
-        shell::run(cargo.args(["-max_len=4096", "-print_final_stats=1"]))?;
-    }
-    Ok(())
-}
-
-/// Compiles the targets without running them, and without libFuzzer, in a target folder of their own.
-pub(crate) fn compile() -> Outcome {
-    let target = workspace::root().join("target/fuzz");
-    let manifest = format!("{FOLDER}/Cargo.toml");
-    let mut cargo = shell::cargo(["check", "--bins", "--no-default-features"]);
-    cargo.args(["--manifest-path", &manifest, "--target-dir"]);
-    shell::run(cargo.arg(target))
-}
-
-/// Checks for the C++ compiler that libFuzzer needs, and installs a nightly toolchain and cargo-fuzz if
-/// missing.
-fn prepare() -> Outcome {
-    let works =
-        |program: &str, arguments: &[&str]| shell::output(shell::command(program).args(arguments)).is_ok();
-    if !works("c++", &["--version"]) {
+    if !shell::succeeds("c++", "--version") {
         return Err("libFuzzer needs a c++ compiler on the PATH (Debian: g++)".to_owned());
     }
-    if !works("rustup", &["run", "nightly", "rustc", "--version"]) {
-        let install = ["toolchain", "install", "nightly", "--profile", "minimal", "--no-self-update"];
-        shell::run(shell::command("rustup").args(install))
-            .map_err(|e| format!("libFuzzer needs a nightly toolchain, which cannot be installed: {e}"))?;
-    }
-    if !works("cargo", &["fuzz", "--version"]) {
-        shell::run(&mut shell::cargo(["install", "cargo-fuzz", "--locked"]))
-            .map_err(|e| format!("cargo-fuzz cannot be installed: {e}"))?;
+    // An explicit target keeps the instrumentation out of build scripts.
+    let host = shell::output(shell::command("rustc").args(["--print", "host-tuple"]))?;
+    shell::run(cargo("build").args(["--target", host.trim()]).env("RUSTFLAGS", COVERAGE))?;
+    let program = workspace::root().join(BUILD_DIR).join(host.trim()).join("debug/kseg-fuzz");
+    let artifacts = workspace::root().join(FOLDER).join("artifacts");
+    std::fs::create_dir_all(&artifacts).map_err(|e| format!("{}: {e}", artifacts.display()))?;
+    for target in TARGETS.iter().filter(|target| only.as_deref().is_none_or(|only| only == **target)) {
+        let corpus = format!("{FOLDER}/corpus/{target}");
+        let mut fuzzer = shell::command(&program);
+        fuzzer.env("KSEG_FUZZ_TARGET", target).env("KSEG_FUZZ_SEEDS", &corpus);
+        fuzzer
+            .arg(format!("-max_total_time={seconds}"))
+            .arg(format!("-artifact_prefix={FOLDER}/artifacts/{target}-"));
+        // 4 KiB holds a batch of several records. Larger inputs only slow the fuzzer down.
+        fuzzer.args(["-max_len=4096", "-timeout=20", "-print_final_stats=1"]);
+        shell::run(fuzzer.arg(input.as_deref().unwrap_or(corpus.as_ref())))?;
     }
     Ok(())
+}
+
+/// Type-checks the targets without libFuzzer and the codecs.
+pub(crate) fn compile() -> Outcome {
+    shell::run(cargo("check").arg("--no-default-features"))
+}
+
+fn cargo(subcommand: &str) -> Command {
+    shell::cargo([subcommand, "--manifest-path", &format!("{FOLDER}/Cargo.toml"), "--target-dir", BUILD_DIR])
 }

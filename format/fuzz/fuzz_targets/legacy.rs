@@ -1,8 +1,0 @@
-//! Arbitrary bytes as messages of magic 0 and 1.
-#![no_main]
-
-#[path = "../../tests/it/fuzzed.rs"]
-#[allow(dead_code, reason = "the other targets' bodies")]
-mod fuzzed;
-
-libfuzzer_sys::fuzz_target!(|bytes: &[u8]| fuzzed::legacy(bytes));
