@@ -8,7 +8,9 @@ use std::time::{Duration, Instant};
 use crate::conformance::Selection;
 use crate::flags::Flags;
 use crate::workspace::{LIBRARIES, Workspace};
-use crate::{Outcome, conformance, crash, fuzz, loom, rivals, semver, shell, tidy, workspace};
+use crate::{
+    Outcome, conformance, crash, fuzz, loom, portable, release, rivals, semver, shell, tidy, workspace,
+};
 
 pub(crate) const ABOUT: &str = "Run the CI steps in order and stop at the first failure
   --list             List the steps
@@ -42,20 +44,26 @@ const STEPS: &[Step] = &[
         run: |c| semver::check(&c.workspace),
     },
     Step { name: "loom", about: "concurrency models", run: |c| loom::models(&c.workspace, None, 2, None) },
+    Step { name: "loom-example", about: "the example of docs/loom.md", run: |c| loom::example(&c.workspace) },
+    Step {
+        name: "portable",
+        about: "other targets compile; the portable code passes its tests",
+        run: |c| portable::check(&c.workspace),
+    },
     Step { name: "kills", about: "durable appends survive SIGKILL on every backend", run: kills },
     Step {
         name: "conformance",
         about: "recorded stories on three backends, then a running Kafka",
         run: compare_with_kafka,
     },
-    Step {
-        name: "bench",
-        about: "benchmark smoke tests; compact 512 MiB of unique keys with an 8 MiB map",
-        run: bench,
-    },
+    Step { name: "bench", about: "each criterion benchmark runs once", run: bench },
     Step { name: "fuzz", about: "the fuzz targets compile", run: |_| fuzz::compile() },
     Step { name: "rivals", about: "the comparison benchmarks compile", run: |_| rivals::compile() },
-    Step { name: "package", about: "every crate can be packaged", run: package },
+    Step {
+        name: "package",
+        about: "every crate can be packaged; licences are allowed",
+        run: |c| release::quick(&c.workspace),
+    },
 ];
 
 pub(crate) fn run(mut flags: Flags) -> Outcome {
@@ -145,6 +153,7 @@ fn doc(_: &Context) -> Outcome {
 }
 
 /// Runs clippy on each library crate that has features: with none, then with each feature alone.
+/// Higher crates only forward their features, so their combinations are left to the nightly run.
 fn features(context: &Context) -> Outcome {
     for package in context.workspace.packages.iter().filter(|p| LIBRARIES.contains(&p.name.as_str())) {
         let named: Vec<&str> =
@@ -152,7 +161,8 @@ fn features(context: &Context) -> Outcome {
         if named.is_empty() {
             continue;
         }
-        for feature in std::iter::once(None).chain(named.iter().map(Some)) {
+        let forwards = package.dependencies.iter().any(|dependency| dependency.internal && !dependency.dev);
+        for feature in std::iter::once(None).chain(named.iter().filter(|_| !forwards).map(Some)) {
             let mut cargo = shell::cargo(["clippy", "-p", &package.name, "--no-default-features"]);
             if let Some(feature) = feature {
                 cargo.args(["--features", feature]);
@@ -193,21 +203,7 @@ fn compare_with_kafka(context: &Context) -> Outcome {
     conformance::compare(&Selection { live: !context.skip_live, ..Selection::default() })
 }
 
-/// Runs the smallest benchmark configuration, the cleaner's memory test, and each criterion benchmark once.
 fn bench(_: &Context) -> Outcome {
-    let mut tiny = shell::cargo(["run", "--release", "-p", "kseg-bench", "--"]);
-    shell::run(tiny.args(["--tiny", "--full", "--out", "target/bench-tiny"]))?;
-    let mut keys = shell::cargo(["test", "--release", "-p", "kseg-cleaner", "--test", "memory"]);
-    shell::run(keys.env("KSEG_UNIQUE", "512/8"))?;
     // The test profile reuses the build of the tests.
     shell::run(&mut shell::cargo(["test", "--workspace", "--bench", "*"]))
-}
-
-/// Packages every published crate. Only the nightly run builds the packages.
-fn package(context: &Context) -> Outcome {
-    let mut cargo = shell::cargo(["package", "--workspace", "--no-verify", "--allow-dirty"]);
-    for package in context.workspace.packages.iter().filter(|p| !p.publish) {
-        cargo.args(["--exclude", &package.name]);
-    }
-    shell::run(&mut cargo)
 }

@@ -12,6 +12,9 @@ mod flags;
 mod fuzz;
 mod loom;
 mod nightly;
+mod portable;
+mod power_cut;
+mod release;
 #[cfg(test)]
 mod released_data;
 mod replay;
@@ -42,6 +45,8 @@ const TASKS: &[Task] = &[
     Task { name: "fuzz", about: fuzz::ABOUT, run: fuzz::run },
     Task { name: "loom", about: loom::ABOUT, run: loom::run },
     Task { name: "nightly", about: nightly::ABOUT, run: nightly::run },
+    Task { name: "power-cut", about: power_cut::ABOUT, run: power_cut::run },
+    Task { name: "release", about: release::ABOUT, run: release::run },
     Task { name: "replay", about: replay::ABOUT, run: replay::run },
     Task { name: "rivals", about: rivals::ABOUT, run: rivals::run },
     Task { name: "tidy", about: tidy::ABOUT, run: tidy::run },

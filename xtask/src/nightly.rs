@@ -8,7 +8,7 @@ use std::time::Instant;
 use crate::conformance::Selection;
 use crate::flags::Flags;
 use crate::workspace::{LIBRARIES, Workspace};
-use crate::{Outcome, conformance, crash, loom, rivals, shell, workspace};
+use crate::{Outcome, conformance, crash, loom, power_cut, release, rivals, shell, workspace};
 
 pub(crate) const ABOUT: &str = "Run the long checks and report all failures at the end
   --list             List the parts
@@ -48,6 +48,21 @@ const PARTS: &[Part] = &[
     Part { name: "tests", about: "all tests, optimized, with many random cases", run: tests },
     Part { name: "powerset", about: "every set of features of every library crate", run: powerset },
     Part { name: "loom", about: "concurrency models with more preemptions", run: models },
+    Part {
+        name: "loom-mutants",
+        about: "the models catch deliberate faults",
+        run: |o| loom::mutants(&o.workspace),
+    },
+    Part {
+        name: "missing-codec",
+        about: "a disabled codec is not treated as corruption",
+        run: missing_codec,
+    },
+    Part {
+        name: "power-cut",
+        about: "power loss under ext4 on every backend (needs root)",
+        run: |_| power_cut::all(),
+    },
     Part { name: "kills", about: "writers killed at random times, on every backend", run: kills },
     Part { name: "power", about: "power loss and injected faults at every I/O call", run: power },
     Part {
@@ -76,7 +91,7 @@ const PARTS: &[Part] = &[
     },
     Part { name: "bench", about: "the full benchmarks", run: bench },
     Part { name: "kafka-clean", about: "cleaner throughput compared with Kafka's", run: kafka_clean },
-    Part { name: "package", about: "the packaged crates build", run: package },
+    Part { name: "package", about: "the release dry run", run: |o| release::dry_run(&o.workspace) },
 ];
 
 pub(crate) fn run(mut flags: Flags) -> Outcome {
@@ -270,8 +285,15 @@ fn bench(_: &Options) -> Outcome {
     shell::run(&mut shell::cargo(["bench", "--workspace", "--benches"]))
 }
 
-fn package(_: &Options) -> Outcome {
-    shell::run(&mut shell::cargo(["package", "--workspace", "--allow-dirty", "--exclude", "xtask"]))
+fn missing_codec(_: &Options) -> Outcome {
+    shell::run(&mut shell::cargo([
+        "test",
+        "-p",
+        "kseg-cleaner",
+        "--no-default-features",
+        "--test",
+        "missing_codec",
+    ]))
 }
 
 #[cfg(test)]

@@ -85,8 +85,11 @@ pub(crate) fn run() -> Outcome {
     if tools.wrong.is_empty() { Ok(()) } else { Err(tools.wrong.join("\n  ")) }
 }
 
-/// Builds the `kseg` binary and returns its path.
+/// Builds the `kseg` binary and returns its path, unless `KSEG_BIN` names one.
 pub(crate) fn build_kseg() -> Result<PathBuf, String> {
+    if let Some(path) = std::env::var_os("KSEG_BIN") {
+        return Ok(path.into());
+    }
     shell::run(&mut shell::cargo(["build", "-p", "kseg"]))?;
     Ok(workspace::load()?.target.join("debug/kseg"))
 }
