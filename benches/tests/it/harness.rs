@@ -6,6 +6,8 @@ use std::time::Duration;
 use kseg_bench::{Bench, Plan, Row, RowResult, Scale, named};
 use kseg_io_backends::Backend;
 
+use crate::skip::skip;
+
 const PLAN: Plan = Plan { rounds: 2, slice: Duration::from_millis(1) };
 
 fn run(backends: &[&str], scenarios: &str) -> Vec<Row> {
@@ -82,7 +84,10 @@ fn direct_writes_stand_beside_fio_or_say_that_it_is_missing() {
     let (backend, is_direct) = match &opened {
         Ok(opened) => (Arc::clone(&opened.backend), true),
         // Where there is none, the scenario says so.
-        Err(_) => (kseg_io_backends::open("std").unwrap(), false),
+        Err(error) => {
+            skip(error.unavailable().unwrap_or_else(|| panic!("{error}")).what, error.to_string());
+            (kseg_io_backends::open("std").unwrap(), false)
+        }
     };
     let rows = run_in(vec![backend], "append-128k-direct,append-128k-tailed", dir.path(), u64::MAX);
     if !is_direct {

@@ -10,6 +10,8 @@ use kseg_bench::{Bench, Category, Plan, RowResult, Scale, Workload};
 use kseg_format::Codec;
 use kseg_io_backends::{Backend, BackendSpec, Call, Fault, Faulty, Moment, Watched, open};
 
+use crate::skip::skip;
+
 /// The index of the first timed write. It follows 32 writes of the check and one of the warm-up.
 const TIMED_WRITE: usize = 33;
 
@@ -26,7 +28,10 @@ fn run(backends: Vec<Arc<dyn Backend>>, workload: &Workload) -> RowResult {
 fn assert_runs(specs: &str, workload: &Workload) {
     let open = |spec: BackendSpec| {
         let opened = spec.open_in(env!("CARGO_TARGET_TMPDIR").as_ref());
-        opened.inspect_err(|error| eprintln!("not tested: {error}")).ok().map(|opened| opened.backend)
+        opened
+            .inspect_err(|error| skip(error.unavailable().unwrap_or_else(|| panic!("{error}")).what, error))
+            .ok()
+            .map(|opened| opened.backend)
     };
     let backends: Vec<_> = BackendSpec::parse_list(specs).unwrap().into_iter().filter_map(open).collect();
     let count = backends.len();

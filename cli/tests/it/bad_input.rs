@@ -9,6 +9,7 @@ use std::thread;
 use rustix::process::{Pid, Resource, Rlimit, prlimit};
 
 use crate::run::{bad, command, folder, good, joined, kseg_in, lines, segments, writing};
+use crate::skip::skip;
 
 /// A partition with some batches in more than one segment.
 fn partition(dir: &Path) -> Vec<std::path::PathBuf> {
@@ -336,7 +337,7 @@ fn told_by_one_that_cannot_close(
             let output = writer.wait_with_output().expect("output");
             let told = String::from_utf8_lossy(&output.stderr);
             assert!(told.contains("direct is unavailable"), "{told}");
-            println!("skipped: {told}");
+            skip("direct", told);
             return None;
         }
         thread::yield_now();
@@ -384,12 +385,12 @@ fn records_whose_sync_has_failed_are_told_as_such() {
     strace.args(["--durable", "--batch-size", "2000", "-q"]).current_dir(dir.path());
     let output = match strace.output() {
         Ok(output) => output,
-        Err(error) => return println!("skipped: strace does not run here: {error}"),
+        Err(error) => return skip("strace", error),
     };
     let told = String::from_utf8_lossy(&output.stderr);
     if !told.contains("t-0: appended ") {
         assert!(told.contains("strace: "), "{told}");
-        return println!("skipped: strace may not trace here: {told}");
+        return skip("strace", told);
     }
     assert_eq!(output.status.code(), Some(1), "{told}");
     told_is_there(dir.path(), &told, &lines);

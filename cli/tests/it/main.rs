@@ -20,6 +20,7 @@ mod groups;
 mod repair;
 mod round_trip;
 mod run;
+mod skip;
 mod topics;
 mod trim;
 mod troubleshooting;

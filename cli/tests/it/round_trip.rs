@@ -6,6 +6,7 @@ use std::path::Path;
 use kseg_io_backends::BackendSpec;
 
 use crate::run::{folder, good, joined, kseg_in, lines, segments};
+use crate::skip::skip;
 
 /// Small segments, so that a few thousand lines fill several.
 const SMALL: [&str; 4] = ["--set", "internal.segment.bytes=30000", "--batch-size", "2000"];
@@ -203,6 +204,10 @@ fn every_backend_is_named_by_the_help_and_writes_the_same_file_or_says_why_it_ca
             let why = ["is unavailable", "; "];
             assert!(told.contains(spec) && why.iter().all(|why| told.contains(why)), "{told}");
             assert!(!data.join("t-0").exists(), "{spec}");
+            if data.starts_with(dir.path()) {
+                let facility = told.split(" is unavailable").next().and_then(|text| text.rsplit(' ').next());
+                skip(facility.expect("the error names a facility"), &told);
+            }
         }
         output.status.success().then(|| fs::read(data.join("t-0/00000000000000000000.log")).ok())
     };
@@ -214,7 +219,7 @@ fn every_backend_is_named_by_the_help_and_writes_the_same_file_or_says_why_it_ca
             assert!(file == if spec == "memory" { None } else { expected.clone() }, "{spec}");
         }
     }
-    if let Ok(tmpfs) = tempfile::tempdir_in("/dev/shm") {
+    if let Ok(tmpfs) = tempfile::tempdir_in("/dev/shm").inspect_err(|error| skip("tmpfs", error)) {
         assert_eq!(appended(&tmpfs.path().join("refused"), "std+direct"), None);
         assert_eq!(appended(&tmpfs.path().join("auto"), "auto"), Some(expected));
     }

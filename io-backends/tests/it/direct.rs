@@ -12,6 +12,7 @@ use kseg_io_backends::{
 };
 
 use crate::fixtures;
+use crate::skip::skip;
 
 /// A file that requires aligned writes.
 #[derive(Debug)]
@@ -333,7 +334,7 @@ fn iob_07_alignment_is_what_the_file_system_says_and_every_write_obeys_it() {
 fn iob_07_a_file_system_without_direct_writes_is_told_at_the_open() {
     let Some(dir) = fixtures::on_tmpfs() else { return };
     for spec in ["std+direct", "uring+direct"] {
-        let Ok(backend) = open(spec) else { continue };
+        let Ok(backend) = open(spec).inspect_err(|error| skip("io_uring", error)) else { continue };
         let error = backend.open(&dir.path().join("0.log"), OpenHow::Create).unwrap_err();
         assert_eq!(error.verdict(), Verdict::Unsupported, "{error}");
         for part in ["direct", "statx(STATX_DIOALIGN)", "ext4", "0.log"] {

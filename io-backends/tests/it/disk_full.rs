@@ -10,6 +10,7 @@ use bytes::Bytes;
 use kseg_io_backends::{Appender, IoError, Op, OpenHow, RawFile, Reserve, Verdict, appender, open};
 
 use crate::fixtures;
+use crate::skip::skip;
 
 /// A file that takes all space but for about `left` bytes.
 fn ballast(dir: &Path, left: u64) -> Arc<dyn RawFile> {
@@ -126,7 +127,7 @@ fn iob_10_a_limit_on_the_size_of_files_refuses_appends_and_fences_nothing() {
         let told = String::from_utf8_lossy(&output.stdout);
         let error = String::from_utf8_lossy(&output.stderr);
         if output.status.code() == Some(77) {
-            println!("skipped: {limit}: {error}");
+            skip("rlimit", format_args!("{limit}: {error}"));
             continue;
         }
         assert!(output.status.success(), "{limit}: {told}{error}");

@@ -6,6 +6,8 @@ use std::sync::Arc;
 
 use kseg_io_backends::{Backend, BackendSpec};
 
+use crate::skip::skip;
+
 /// Backends over the operating system's files, of every kind and with each option that changes how they append.
 pub(crate) const SPECS: [&str; 13] = [
     "std",
@@ -28,8 +30,12 @@ pub(crate) fn backend(spec: &str, dir: &Path) -> Option<Arc<dyn Backend>> {
     match spec.parse::<BackendSpec>().unwrap().open_in(dir) {
         Ok(opened) => Some(opened.backend),
         Err(error) => {
-            assert!(error.unavailable().is_some(), "{error}");
-            println!("skipped: {spec} in {}: {error}", dir.display());
+            let facility = error.unavailable().unwrap_or_else(|| panic!("{error}")).what;
+            // Requiring a cache mode applies to disks, not to tmpfs.
+            let on_tmpfs = facility != "io_uring"
+                && dir.starts_with("/dev/shm")
+                && !dir.starts_with(std::env::temp_dir());
+            skip(if on_tmpfs { "tmpfs-modes" } else { facility }, &error);
             None
         }
     }
@@ -44,12 +50,12 @@ pub(crate) fn on_disk() -> tempfile::TempDir {
 pub(crate) fn on_tmpfs() -> Option<tempfile::TempDir> {
     let made = tempfile::tempdir_in("/dev/shm");
     if let Err(error) = &made {
-        println!("skipped: no tmpfs at /dev/shm: {error}");
+        skip("tmpfs", format_args!("/dev/shm: {error}"));
     }
     made.ok()
 }
 
-/// Creates a `kind` file system (`ext4`, `xfs`) of `size` bytes on a loop device with `sector`-byte blocks.
+/// Creates a `kind` file system (`ext4`, `xfs`, `btrfs`) of `size` bytes on a loop device with `sector`-byte blocks.
 /// It is unmounted on drop. Requires root and the matching `mkfs`.
 pub(crate) fn on_loop(kind: &str, sector: u32, size: u64) -> Option<Mounted> {
     let dir = tempfile::tempdir().unwrap();
@@ -63,7 +69,7 @@ pub(crate) fn on_loop(kind: &str, sector: u32, size: u64) -> Option<Mounted> {
         let said = String::from_utf8_lossy(&output.stdout).trim().to_owned();
         if output.status.success() { Ok(said) } else { Err(format!("{program}: {text}")) }
     };
-    let quiet = if kind == "xfs" { "-q" } else { "-qF" };
+    let quiet = if kind == "ext4" { "-qF" } else { "-q" };
     let made =
         run("losetup", &["--find", "--show", "-b", &sector.to_string()], &[&image]).and_then(|device| {
             let device = Path::new(&device);
@@ -75,7 +81,7 @@ pub(crate) fn on_loop(kind: &str, sector: u32, size: u64) -> Option<Mounted> {
     match made {
         Ok(_) => Some(Mounted { mount, _dir: dir }),
         Err(error) => {
-            println!("skipped: no {kind} with sectors of {sector} can be made and mounted here: {error}");
+            skip(kind, format_args!("cannot mount a loop device with {sector}-byte sectors: {error}"));
             None
         }
     }
@@ -140,13 +146,13 @@ pub(crate) fn traced(test: &str, trace: &str, dir: &Path) -> Option<String> {
     let output = match output {
         Ok(output) => output,
         Err(error) => {
-            println!("skipped: strace does not run here: {error}");
+            skip("strace", error);
             return None;
         }
     };
     let told = String::from_utf8_lossy(&output.stderr);
     if told.contains("PTRACE") || told.contains("ptrace") {
-        println!("skipped: strace may not trace here: {told}");
+        skip("strace", told);
         return None;
     }
     assert!(output.status.success(), "{told}");

@@ -1,5 +1,6 @@
 //! Behaviour of the crate, seen from outside.
 #![cfg(not(loom))]
+#![allow(deprecated, reason = "tests `map_bytes`, which backends implement")]
 
 #[macro_use]
 #[path = "../support/forward.rs"]
@@ -27,5 +28,8 @@ mod ownership;
 #[cfg(feature = "testing")]
 mod power;
 mod reads;
+#[path = "../support/skip.rs"]
+mod skip;
+mod skipping;
 mod space;
 mod uring;

@@ -5,6 +5,8 @@ use std::sync::Arc;
 
 use kseg_io_backends::{Backend, BackendSpec};
 
+use crate::skip::skip;
+
 /// Small chunks and queues, so that little data fills them.
 pub(crate) const SPECS: [&str; 8] = [
     "memory",
@@ -22,8 +24,7 @@ pub(crate) fn backend(spec: &str, dir: &Path) -> Option<Arc<dyn Backend>> {
     match spec.parse::<BackendSpec>().expect("a specification").open_in(dir) {
         Ok(opened) => Some(opened.backend),
         Err(error) => {
-            assert!(error.unavailable().is_some(), "{error}");
-            println!("skipped: {spec} in {}: {error}", dir.display());
+            skip(error.unavailable().unwrap_or_else(|| panic!("{error}")).what, &error);
             None
         }
     }

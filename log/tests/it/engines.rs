@@ -9,6 +9,7 @@ use kseg_io_backends::{Backend, BackendSpec, Call, Fault, Faulty, Metered};
 use kseg_log::{Isolation, Log, LogDir, LogDirOptions, OpenOptions, TimestampQuery, TopicPartition};
 
 use crate::backends;
+use crate::skip::skip;
 use crate::support::*;
 
 /// Counts this process's open descriptors under `dir`.
@@ -117,14 +118,16 @@ fn iob_04_a_log_that_is_let_go_of_leaves_what_was_appended_or_a_beginning_of_it(
 #[test]
 fn iob_07_where_there_are_no_direct_writes_it_is_told_at_the_open_and_no_append_fails() {
     let Ok(tmpfs) = tempfile::tempdir_in("/dev/shm") else {
-        return println!("skipped: no tmpfs at /dev/shm");
+        return skip("tmpfs", "cannot write to /dev/shm");
     };
     for spec in ["std+direct", "uring+direct"] {
         // Detected up front or when the first file is opened.
         let asked: BackendSpec = spec.parse().expect("a specification");
         let refused = asked.open_in(tmpfs.path()).expect_err("no direct writes");
         assert!(refused.unavailable().is_some(), "{spec}: {refused}");
-        let Ok(backend) = kseg_io_backends::open(spec) else { continue };
+        let Ok(backend) = kseg_io_backends::open(spec).inspect_err(|error| skip("io_uring", error)) else {
+            continue;
+        };
         let error = Log::open(&tmpfs.path().join("t-0"), OpenOptions::new(backend)).expect_err("no log");
         for part in ["direct", "STATX_DIOALIGN", "/dev/shm", "t-0/"] {
             assert!(error.to_string().contains(part), "{spec}: {part:?} is missing in {error}");

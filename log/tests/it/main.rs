@@ -29,6 +29,7 @@ mod repair;
 mod retain;
 mod rolls;
 mod safe_defaults;
+mod skip;
 mod split;
 mod support;
 mod swap;
