@@ -2,9 +2,22 @@
 //! [`RawFile`] and [`Appender`].
 //!
 //! To test your own backend, call [`run_suite`] with a function that returns the backend and an empty
-//! directory.
+//! directory. If it wraps another backend, also call [`run_durability`].
+//!
+//! # What the suite cannot see
+//!
+//! | Property | Limit |
+//! |---|---|
+//! | Durability | [`run_suite`] never cuts the power, so a backend that ignores every sync passes it. |
+//! | System calls and devices | [`run_durability`] sees only calls to the wrapped backend. An engine that makes its own system calls needs a block-level test, such as `cargo xtask power-cut` in kseg's repository. |
+//! | Interrupted operations | The power is cut between operations, so a `replace` that is not atomic passes. Use [`PowerLoss::cut_at`](crate::PowerLoss::cut_at). |
+//! | Memory maps | The durability of stores through a map is not checked. |
+//! | I/O errors | No case fills the disk or fails a sync. Use [`Faulty`](crate::Faulty). |
+//! | Races | Concurrent cases see only the interleavings that happen to occur, in one process. |
+#![allow(deprecated, reason = "tests `map_bytes`, which backends implement")]
 
 mod appending;
+mod durability;
 mod files;
 mod maps;
 mod names;
@@ -18,6 +31,8 @@ use crate::append::{Appender, appender};
 use crate::backend::{Backend, OpenHow, RawFile};
 use crate::error::IoError;
 use crate::op::{Gather, Op, Through};
+
+pub use durability::run_durability;
 
 /// Runs all conformance cases. Calls `make` before each one to get a backend and an empty directory.
 ///

@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use kseg_io_backends::{Backend, Faulty, MemoryBackend, Metered, Overlay, conformance};
+use kseg_io_backends::{Backend, Call, Fault, Faulty, MemoryBackend, Metered, Overlay, conformance};
 
 use crate::fixtures;
 
@@ -50,6 +50,13 @@ fn every_backend_passes_the_suite_on_ext4_with_large_sectors() {
     }
 }
 
+#[test]
+fn direct_io_passes_the_suite_on_btrfs() {
+    let Some(btrfs) = fixtures::on_loop("btrfs", 512, 400 << 20) else { return };
+    let backend = kseg_io_backends::open("std+direct").unwrap();
+    conformance::run_suite(&|| (Arc::clone(&backend), tempfile::tempdir_in(btrfs.path()).unwrap().keep()));
+}
+
 fn memory(wrap: impl Fn(Arc<dyn Backend>) -> Arc<dyn Backend>) -> impl Fn() -> (Arc<dyn Backend>, PathBuf) {
     move || {
         let memory = MemoryBackend::new();
@@ -71,4 +78,36 @@ fn an_overlay_passes_the_suite() {
 #[test]
 fn wrappers_that_change_nothing_pass_the_suite() {
     conformance::run_suite(&memory(|memory| Arc::new(Metered::new(Arc::new(Faulty::new(memory))))));
+}
+
+#[test]
+fn wrappers_that_forward_syncs_are_durable() {
+    conformance::run_durability(&|disk| disk);
+    conformance::run_durability(&|disk| Arc::new(Metered::new(Arc::new(Faulty::new(disk)))));
+}
+
+#[test]
+fn the_durability_check_names_each_ignored_sync() {
+    for (call, nth, operation) in [
+        (Call::Flush, 1, "Op::Flush { metadata: false }"),
+        (Call::Flush, 2, "Op::Flush { metadata: true }"),
+        (Call::Flush, 3, "Op::Flush after a truncation"),
+        (Call::Flush, 4, "Appender::flush"),
+        (Call::Flush, 5, "Appender::durability"),
+        (Call::SyncDir, 1, "sync_dir after a creation"),
+        (Call::SyncDir, 2, "sync_dir after a creation"),
+        (Call::SyncDir, 3, "sync_dir after a rename"),
+        (Call::SyncDir, 4, "sync_dir after a removal"),
+        (Call::SyncFile, 1, "sync_file"),
+    ] {
+        let result = std::panic::catch_unwind(|| {
+            conformance::run_durability(&|disk| {
+                let faulty = Faulty::new(disk);
+                faulty.inject(Fault::on(call).nth(nth).lost());
+                Arc::new(faulty)
+            });
+        });
+        let message = result.expect_err(operation).downcast::<String>().unwrap();
+        assert_eq!(*message, format!("{operation} is not durable: a power loss undid it"));
+    }
 }

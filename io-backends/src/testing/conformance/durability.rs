@@ -1,0 +1,87 @@
+//! Conformance cases that cut the power after each operation that promises durability.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::{Fixture, one_write, pattern, submit, write};
+use crate::append::appender;
+use crate::backend::{Backend, OpenHow};
+use crate::op::{Op, Through};
+use crate::testing::power_loss::{Loss, PowerLoss};
+
+/// Checks that a backend that wraps another one keeps every durability promise.
+///
+/// `wrap` receives a [`PowerLoss`] file system and returns your backend on top of it. After each kind of sync,
+/// the check discards all unsynced changes, calls `wrap` on the result and reads the data back through it.
+///
+/// ```
+/// use std::sync::Arc;
+/// use kseg_io_backends::{Metered, conformance};
+///
+/// conformance::run_durability(&|disk| Arc::new(Metered::new(disk)));
+/// ```
+///
+/// # Panics
+/// Panics at the first operation whose effect is lost, and names that operation.
+pub fn run_durability(wrap: &dyn Fn(Arc<dyn Backend>) -> Arc<dyn Backend>) {
+    let disk = Arc::new(PowerLoss::new());
+    let mount = |disk: Arc<PowerLoss>| Fixture { backend: wrap(disk), dir: "/case".into() };
+    let fixture = mount(Arc::clone(&disk));
+    let names = fixture.backend.names();
+    let survivor = |name| mount(Arc::new(disk.after(Loss::Everything))).contents(&fixture.path(name));
+    let require = |operation: &str, survived: bool| {
+        assert!(survived, "{operation} is not durable: a power loss undid it");
+    };
+    let data = pattern(0, 40_000);
+    let equals = |name, len: usize| survivor(name).is_some_and(|found| found == data[..len]);
+
+    names.create_dir_all(&fixture.dir).unwrap();
+    names.sync_dir("/".as_ref()).unwrap();
+    let [file, log] = ["0.log", "1.log"].map(|name| fixture.open(name, OpenHow::CreateNew));
+    names.write(&fixture.path("whole"), b"", false).unwrap();
+    names.sync_dir(&fixture.dir).unwrap();
+    require("sync_dir after a creation", survivor("0.log").is_some());
+
+    for (at, metadata) in [(0, false), (5000, true)] {
+        write(&file, at as u64, &data[at..at + 5000]);
+        submit(&file, Op::Flush { metadata }).unwrap();
+        require(&format!("Op::Flush {{ metadata: {metadata} }}"), equals("0.log", at + 5000));
+    }
+    submit(&file, Op::SetLen { len: 4096 }).unwrap();
+    submit(&file, Op::Flush { metadata: true }).unwrap();
+    require("Op::Flush after a truncation", equals("0.log", 4096));
+
+    let mut end = 4096;
+    end += one_write(&file, end as u64, &data[end..end + 4096], Through::Data).unwrap() as usize;
+    require("Op::Write with Through::Data", equals("0.log", end));
+    let next = Bytes::copy_from_slice(&data[end..end + 4096]);
+    end += file.write(end as u64, next.into(), Through::Data).result.unwrap() as usize;
+    require("RawFile::write with Through::Data", equals("0.log", end));
+
+    // An appender may preallocate, so only the start of its file is compared.
+    let starts_with = |len: usize| survivor("1.log").is_some_and(|found| found.starts_with(&data[..len]));
+    let log = appender(log, 0).unwrap();
+    log.append(Bytes::copy_from_slice(&data[..5000]).into()).unwrap();
+    log.flush().unwrap();
+    require("Appender::flush", starts_with(5000));
+    log.append(Bytes::copy_from_slice(&data[5000..]).into()).unwrap();
+    Arc::clone(&log).durability(data.len() as u64).wait().unwrap();
+    require("Appender::durability", starts_with(data.len()));
+
+    let whole = fixture.path("whole");
+    names.write(&whole, &data[..100], true).unwrap();
+    require("Namespace::write with sync", equals("whole", 100));
+    names.write(&whole, &data[..200], false).unwrap();
+    names.sync_file(&whole).unwrap();
+    require("sync_file", equals("whole", 200));
+    names.replace(&whole, &data[..300]).unwrap();
+    require("replace", equals("whole", 300));
+
+    names.rename(&whole, &fixture.path("renamed")).unwrap();
+    names.sync_dir(&fixture.dir).unwrap();
+    require("sync_dir after a rename", equals("renamed", 300) && survivor("whole").is_none());
+    names.remove(&fixture.path("renamed")).unwrap();
+    names.sync_dir(&fixture.dir).unwrap();
+    require("sync_dir after a removal", survivor("renamed").is_none());
+}
