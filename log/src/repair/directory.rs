@@ -177,10 +177,11 @@ impl Repair {
             {
                 draft.note(StepKind::Advice, dir, REPLICATE);
             }
-        } else if policy.is_none()
-            && report.findings.iter().any(|finding| finding.problem == Problem::OffsetGap)
-        {
-            draft.note(StepKind::Advice, dir, "an offset gap is left, because the topic may be compacted; pass --metadata-dir and --server-properties to check");
+        }
+        for gap in report.findings.iter().filter(|_| policy.is_none() && !partition.never_compacted) {
+            if (gap.problem, gap.severity) == (Problem::OffsetGap, Severity::Warning) {
+                draft.range(StepKind::Advice, dir, gap.offsets.clone().unwrap_or_default(), "these records are lost unless the topic is compacted, and the gap is left as it is; to decide, repair needs both --metadata-dir and --server-properties");
+            }
         }
         if kind == DirKind::Current {
             context.ends.insert(id.clone(), end);

@@ -1,6 +1,6 @@
 //! The partitions that a path selects, and the files of one partition.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -10,6 +10,7 @@ use kseg_io_backends::{Backend, Held, Kind, OpenHow};
 use kseg_segment::{BatchReader, FileKind, Suffix, file_name, parse_file_name};
 
 use super::plan::refuse;
+use super::salvage::field;
 use crate::dir::{DirContents, LogDir};
 use crate::error::{Error, Result};
 use crate::partition::producer_tracking::no_producers;
@@ -122,6 +123,21 @@ impl<'a> Files<'a> {
     /// Returns the snapshot at `offset`, if it exists and is valid.
     pub(super) fn snapshot(&self, offset: Offset) -> Result<Option<Vec<SnapshotEntry>>> {
         Ok(decode_snapshot(&self.read(&self.path(offset, FileKind::Snapshot))?).ok())
+    }
+
+    /// Returns the offset after the last batch that the indexes place at or after `position`.
+    pub(super) fn indexed_end(&self, base: Offset, position: u64) -> Option<Offset> {
+        let read = |kind| self.read(&self.path(base, kind)).unwrap_or_default();
+        let int = |entry: &[u8], at| u32::from_be_bytes(field(entry, at));
+        let timed: BTreeSet<u32> =
+            read(FileKind::TimeIndex).chunks_exact(12).map(|entry| int(entry, 8)).collect();
+        // Indexes have no checksum, so the position or the time index must confirm an entry.
+        let last = read(FileKind::OffsetIndex)
+            .chunks_exact(8)
+            .map(|entry| (int(entry, 0), u64::from(int(entry, 4))))
+            .filter(|&(offset, at)| at > 0 && (at == position || at > position && timed.contains(&offset)))
+            .max()?;
+        base.checked_add(i64::from(last.0) + 1)
     }
 
     /// Returns the producers in the snapshot at `offset`, or no producers.

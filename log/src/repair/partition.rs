@@ -86,6 +86,13 @@ impl Partition<'_> {
                     _ => format!("remove {removed} bytes; the original data is saved in a .cut file"),
                 };
                 replay.draft.note(StepKind::Rewrite, &log, message);
+                // Damage at the end may include preallocated space, which stays sparse in a copy.
+                let copied = match &edits[..] {
+                    [only] if only.batches.is_empty() && only.bytes.end >= segment.size => 0,
+                    [.., last] if last.bytes.end >= segment.size => last.bytes.start,
+                    _ => segment.size,
+                };
+                replay.draft.copies.push(copied);
                 rewrites.push(Action::Rewrite(log.clone(), edits));
             }
             let (path, aborted) = (files.path(base, FileKind::TxnIndex), std::mem::take(&mut replay.aborted));
@@ -133,6 +140,13 @@ impl Partition<'_> {
                 "the first segment is missing; the log starts after it",
             );
         }
+        if survey.written_end > survey.end {
+            draft.range(StepKind::Lost, dir, survey.end..survey.written_end, "the end of the log is incomplete; a follower fetches these offsets again, and a leader reuses them");
+        }
+        if survey.end_is_unknown {
+            let from = survey.written_end.max(survey.end);
+            draft.note(StepKind::Lost, dir, format!("the former log end is unknown: any records from offset {from} on are lost too, and their offsets are reused"));
+        }
         // Newest first: a crash leaves no gap after a truncation, and a hole is filled only after the markers that depend on it.
         let (kept_end, bases) = (
             cut.map_or(end, |cut| cut.start),
@@ -150,7 +164,7 @@ impl Partition<'_> {
                 _ => {}
             }
         }
-        for producer in replay.open().into_iter().filter(|_| !rewrites.is_empty()) {
+        for producer in replay.open().into_iter().filter(|_| !rewrites.is_empty() || survey.end_is_unknown) {
             let (id, first) = (producer.id(), producer.transaction_start().unwrap_or(end));
             side.note(StepKind::Advice, dir, format!("the transaction of producer {id} at offset {first} is still open; if its coordinator does not end it, use kafka-transactions.sh find-hanging and abort"));
         }

@@ -14,7 +14,7 @@ use crate::error::{Error, Result};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum StepKind {
-    /// The records in an offset range cannot be recovered from this copy.
+    /// The records in an offset range cannot be recovered from this copy. Without a range, the extent is unknown.
     Lost,
     /// A transaction is aborted because its outcome is unknown.
     Aborted,
@@ -68,6 +68,8 @@ pub(super) struct Draft {
     pub(super) steps: Vec<Step>,
     pub(super) actions: Vec<Action>,
     pub(super) freed: u64,
+    /// The sizes of the segments that are copied.
+    pub(super) copies: Vec<u64>,
 }
 
 impl Draft {
@@ -103,6 +105,7 @@ impl Draft {
                 self.steps.extend(other.steps);
                 self.actions.extend(other.actions);
                 self.freed += other.freed;
+                self.copies.extend(other.copies);
             }
             Err(Error::Metadata { path, cause }) => self.note(StepKind::Refused, &path, cause),
             Err(error) => self.note(StepKind::Refused, path, error.to_string()),
@@ -138,6 +141,16 @@ impl Plan {
     /// Returns the total size of the files that a trim deletes.
     pub fn freed_bytes(&self) -> u64 {
         self.draft.freed
+    }
+
+    /// Returns the minimum free space for the saved originals, one temporary segment and the side files.
+    pub fn required_bytes(&self) -> u64 {
+        let Draft { copies, actions, .. } = &self.draft;
+        let side_files = actions.iter().map(|action| match action {
+            Action::Replace(_, contents) => contents.len() as u64,
+            _ => 0,
+        });
+        copies.iter().chain(copies.iter().max()).copied().chain(side_files).sum()
     }
 
     /// Makes the changes durably and leaves the plan empty.

@@ -22,6 +22,21 @@ use crate::partition::producer_tracking::{aborted_entry, marker_of, observe};
 use crate::producer::{ProducerEntry, ProducerState};
 use crate::read_only::file_scan::BufferedFile;
 
+/// A marker that replaces a lost one.
+#[derive(Clone, Copy)]
+struct Marker {
+    producer: ProducerId,
+    committed: bool,
+    /// Whether the transaction index proves the outcome.
+    proven: bool,
+}
+
+impl Marker {
+    fn abort(producer: ProducerId, proven: bool) -> Self {
+        Marker { producer, committed: false, proven }
+    }
+}
+
 pub(super) struct Replay<'a> {
     files: &'a Files<'a>,
     stored_epochs: &'a [EpochEntry],
@@ -101,26 +116,32 @@ impl<'a> Replay<'a> {
     fn keep(&mut self, bytes: Range<u64>, edits: &mut Vec<Edit>) -> Result<()> {
         let files = self.files;
         files.batches(self.base, bytes, |position, batch| {
-            if let Some(producer) = batch.producer_id().zip(batch.producer_epoch())
-                && self.doomed.contains(&producer.0)
-                && let Ok(Some(end)) = marker_of(&batch)
-                && end.marker.committed
-            {
-                let (offset, mut out) = (batch.last_offset(), BytesMut::new());
-                let abort = EndTransactionMarker { committed: false, ..end.marker };
-                let time = end.timestamp.unwrap_or(Timestamp::new(0));
-                self.encoded(abort.encode_batch(offset, time, batch.leader_epoch(), producer, &mut out))?;
-                self.report_abort(
-                    producer.0,
-                    offset,
-                    "its commit marker could also commit earlier, aborted records",
-                );
-                Batches::new(&out).flatten().try_for_each(|batch| self.observe(&batch))?;
-                edits.push(Edit { bytes: position..position + batch.size() as u64, batches: out.freeze() });
-                return Ok(());
-            }
-            self.observe(&batch)
+            let Some(out) = self.abort_instead(&batch)? else { return self.observe(&batch) };
+            Batches::new(&out).flatten().try_for_each(|batch| self.observe(&batch))?;
+            edits.push(Edit { bytes: position..position + batch.size() as u64, batches: out.freeze() });
+            Ok(())
         })
+    }
+
+    /// Returns an abort marker to replace `batch`, if it commits a transaction that must abort.
+    fn abort_instead(&mut self, batch: &Batch<'_>) -> Result<Option<BytesMut>> {
+        if let Some(producer) = batch.producer_id().zip(batch.producer_epoch())
+            && self.doomed.contains(&producer.0)
+            && let Ok(Some(end)) = marker_of(batch)
+            && end.marker.committed
+        {
+            let (offset, mut out) = (batch.last_offset(), BytesMut::new());
+            let abort = EndTransactionMarker { committed: false, ..end.marker };
+            let time = end.timestamp.unwrap_or(Timestamp::new(0));
+            self.encoded(abort.encode_batch(offset, time, batch.leader_epoch(), producer, &mut out))?;
+            self.report_abort(
+                producer.0,
+                offset,
+                "its commit marker could also commit earlier, aborted records",
+            );
+            return Ok(Some(out));
+        }
+        Ok(None)
     }
 
     fn observe(&mut self, batch: &Batch<'_>) -> Result<()> {
@@ -195,25 +216,27 @@ impl<'a> Replay<'a> {
                     start..end,
                     "restore the batch from its undamaged parts",
                 );
-                return Ok(restored);
+                let abort = Batch::parse(&restored).map_or(Ok(None), |batch| self.abort_instead(&batch))?;
+                return Ok(abort.unwrap_or(restored));
             }
             only_data = salvage::is_only_data(&mut file, hole)?;
         }
-        self.draft.range(
-            StepKind::Lost,
-            &path,
-            start..end,
-            format!("at position {}: {}", hole.bytes.start, hole.cause),
-        );
         let markers = self.place_markers(hole, only_data)?;
+        let (kind, message) =
+            if markers.values().filter(|marker| marker.proven).count() as i64 == end.get() - start.get() {
+                (StepKind::Rebuild, "restore transaction markers from the transaction index".to_owned())
+            } else {
+                (StepKind::Lost, format!("at position {}: {}", hole.bytes.start, hole.cause))
+            };
+        self.draft.range(kind, &path, start..end, message);
         let mut bounds: BTreeSet<Offset> =
             markers.keys().flat_map(|&offset| [offset, offset.next()]).collect();
         bounds.extend(self.stored_epochs.iter().map(|entry| entry.start_offset).chain([end]));
         bounds.extend(self.unvisited.range(start..end));
         let mut next = start;
         for &bound in bounds.range(start.next()..=end) {
-            if let Some(&producer) = markers.get(&next) {
-                self.abort(producer, next, self.epoch_at(next), &mut out)?;
+            if let Some(&marker) = markers.get(&next) {
+                self.encode(marker, next, &mut out)?;
             } else {
                 let options = BatchOptions {
                     base_offset: next,
@@ -231,18 +254,15 @@ impl<'a> Replay<'a> {
         Ok(out)
     }
 
-    /// Chooses an offset in the hole for an abort marker of each transaction that may have ended there.
-    fn place_markers(&mut self, hole: &Hole, only_data: bool) -> Result<BTreeMap<Offset, ProducerId>> {
+    /// Chooses an offset in the hole for a marker of each transaction that may have ended there.
+    fn place_markers(&mut self, hole: &Hole, only_data: bool) -> Result<BTreeMap<Offset, Marker>> {
         let Range { start, end } = hole.offsets;
         let snapshot =
             self.unvisited.range(end..).next().map(|&at| self.files.snapshot(at)).transpose()?.flatten();
         // An index with an entry after the hole also lists every abort inside the hole.
-        let index_is_complete = self
-            .indexed
-            .get(&self.base)
-            .and_then(|entries| entries.last())
-            .is_some_and(|last| last.last_offset >= end);
-        let (mut markers, mut unknown) = (BTreeMap::new(), Vec::new());
+        let index = self.indexed.get(&self.base).map_or(&[][..], Vec::as_slice);
+        let index_is_complete = index.last().is_some_and(|last| last.last_offset >= end);
+        let (mut markers, mut unknown, mut commits) = (BTreeMap::new(), Vec::new(), Vec::new());
         for producer in self.open() {
             let (id, first) = (producer.id(), producer.transaction_start());
             let sequel = hole.sequels.get(&id).copied().unwrap_or_default();
@@ -256,20 +276,37 @@ impl<'a> Replay<'a> {
                 || start.next() == end && sequel.marker.is_some() && !sequel.has_data
                 || index_is_complete && sequel.marker == Some(ControlType::Commit);
             match abort {
-                Some(abort) if abort.last_offset < end => drop(markers.insert(abort.last_offset, id)),
+                Some(abort) if abort.last_offset < end => {
+                    drop(markers.insert(abort.last_offset, Marker::abort(id, true)))
+                }
+                None if !continues
+                    && !sequel.has_hole
+                    && first.is_some_and(|first| proves_commit(index, id, first, &hole.offsets)) =>
+                {
+                    commits.push((id, sequel.marker))
+                }
                 None if !continues => unknown.push((id, sequel.marker)),
                 _ => {}
             }
         }
-        if markers.len() as i64 == end.get() - start.get() {
+        let mut offsets = (start.get()..end.get()).map(Offset::new);
+        let mut all_placed = true;
+        for (producer, next_marker) in commits {
+            if let Some(offset) = offsets.find(|offset| !markers.contains_key(offset)) {
+                markers.insert(offset, Marker { producer, committed: true, proven: true });
+            } else {
+                unknown.push((producer, next_marker));
+                all_placed = false;
+            }
+        }
+        if all_placed && markers.len() as i64 == end.get() - start.get() {
             return Ok(markers);
         }
         // If offsets are scarce, use them for the transactions that no later marker ends.
         unknown.sort_by_key(|&(_, marker)| (marker.is_some(), marker == Some(ControlType::Abort)));
-        let mut offsets = (start.get()..end.get()).map(Offset::new);
         for (id, next_marker) in unknown {
             match (offsets.find(|offset| !markers.contains_key(offset)), next_marker) {
-                (Some(offset), _) => drop(markers.insert(offset, id)),
+                (Some(offset), _) => drop(markers.insert(offset, Marker::abort(id, false))),
                 (None, Some(ControlType::Abort)) => drop(self.doomed.insert(id)),
                 (None, _) => {
                     self.doomed.insert(id);
@@ -307,25 +344,20 @@ impl<'a> Replay<'a> {
     fn abort_doomed(&mut self) -> Result<BytesMut> {
         let (mut out, mut offset) = (BytesMut::new(), self.end);
         for producer in std::mem::take(&mut self.doomed) {
-            self.abort(producer, offset, self.epoch_at(offset), &mut out)?;
+            self.encode(Marker::abort(producer, false), offset, &mut out)?;
             self.report_abort(producer, self.end, "its marker may be among the lost offsets");
             offset = offset.next();
         }
         Ok(out)
     }
 
-    fn abort(
-        &self,
-        id: ProducerId,
-        offset: Offset,
-        leader_epoch: Option<LeaderEpoch>,
-        out: &mut BytesMut,
-    ) -> Result<()> {
+    fn encode(&self, marker: Marker, offset: Offset, out: &mut BytesMut) -> Result<()> {
+        let (Marker { producer: id, committed, .. }, leader_epoch) = (marker, self.epoch_at(offset));
         let producer = self.producers.producer(id);
         let epoch = producer.and_then(ProducerEntry::epoch).unwrap_or(ProducerEpoch::new(0));
         let coordinator_epoch = producer.and_then(ProducerEntry::coordinator_epoch).unwrap_or(0);
         let time = self.timestamp.unwrap_or(Timestamp::new(0));
-        self.encoded(EndTransactionMarker { committed: false, coordinator_epoch }.encode_batch(
+        self.encoded(EndTransactionMarker { committed, coordinator_epoch }.encode_batch(
             offset,
             time,
             leader_epoch,
@@ -342,9 +374,24 @@ impl<'a> Replay<'a> {
 
     fn report_abort(&mut self, id: ProducerId, end: Offset, reason: &str) {
         let start = self.producers.producer(id).and_then(ProducerEntry::transaction_start).unwrap_or(end);
+        let last = self.producers.producer(id).and_then(|entry| SnapshotEntry::from(entry).last_batch);
+        let end = last.map_or(end, |batch| batch.last_offset.next());
         let message = format!(
-            "abort the transaction of producer {id}, because {reason}; it may have been committed, but read_committed consumers will skip it"
+            "abort the transaction of producer {id}, because {reason}; it may have been committed, but read_committed consumers will skip this producer's records in the range"
         );
         self.draft.range(StepKind::Aborted, self.files.dir, start..end, message);
     }
+}
+
+/// Returns whether a segment's transaction index shows that the transaction at `first` ended without an abort.
+fn proves_commit(index: &[AbortedTransaction], id: ProducerId, first: Offset, hole: &Range<Offset>) -> bool {
+    // Entries inside the hole are unverified, so none may look damaged or resemble this transaction.
+    let is_other = |entry: &AbortedTransaction| {
+        (Offset::ZERO..entry.last_offset).contains(&entry.first_offset)
+            && entry.first_offset != first
+            && !(entry.producer_id == id && hole.contains(&entry.last_offset))
+    };
+    index.iter().all(is_other)
+        && index.is_sorted_by(|a, b| a.last_offset < b.last_offset)
+        && index.iter().any(|entry| entry.last_offset >= hole.end && entry.last_stable_offset > first)
 }

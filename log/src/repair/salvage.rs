@@ -2,14 +2,15 @@
 
 use bytes::BytesMut;
 use kseg_format::{
-    BATCH_OVERHEAD, Batch, BatchHeader, BatchMut, EndTransactionMarker, LOG_OVERHEAD, LeaderEpoch, Offset,
-    ProducerEpoch, Timestamp,
+    BATCH_OVERHEAD, Batch, BatchMut, EndTransactionMarker, LOG_OVERHEAD, LeaderEpoch, Offset, ProducerEpoch,
+    Timestamp,
 };
 
 use super::survey::Hole;
 use crate::error::Result;
 use crate::producer::ProducerEntry;
 use crate::read_only::file_scan::{BufferedFile, DECOMPRESSED_MAX};
+use crate::verify::walk::reframe::set_frame;
 
 /// The size of a batch that holds a transaction marker.
 pub(super) const MARKER_BYTES: usize = 78;
@@ -25,7 +26,7 @@ const SEQUENCE: usize = 53;
 const COUNT: usize = 57;
 const COORDINATOR_EPOCH: usize = 73;
 
-fn field<const N: usize>(bytes: &[u8], at: usize) -> [u8; N] {
+pub(super) fn field<const N: usize>(bytes: &[u8], at: usize) -> [u8; N] {
     bytes.get(at..).and_then(<[u8]>::first_chunk).copied().unwrap_or([0; N])
 }
 
@@ -40,15 +41,14 @@ pub(super) fn batch(
     hole: &Hole,
     epoch: Option<LeaderEpoch>,
 ) -> Result<Option<BytesMut>> {
-    let Ok(header) = BatchHeader::read(file.bytes(hole.bytes.start, BATCH_OVERHEAD)?) else {
-        return Ok(None);
-    };
-    if !hole.intact
-        || hole.offsets.start.checked_add(i64::from(header.last_offset_delta()) + 1) != Some(hole.offsets.end)
-    {
+    let Some(header) = hole.intact else { return Ok(None) };
+    if hole.offsets.start.checked_add(i64::from(header.last_offset_delta()) + 1) != Some(hole.offsets.end) {
         return Ok(None);
     }
     let mut bytes = BytesMut::from(file.bytes(hole.bytes.start, header.size())?);
+    if let Some(start) = bytes.first_chunk_mut().filter(|_| !header.magic().is_legacy()) {
+        set_frame(start, header.size() as u64);
+    }
     let corrected = BatchMut::parse(&mut bytes).is_ok_and(|mut batch| {
         batch.set_base_offset(hole.offsets.start).and_then(|()| batch.set_leader_epoch(epoch)).is_ok()
     });

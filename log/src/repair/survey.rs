@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use kseg_format::{BatchHeader, ControlType, EpochEntry, Offset, ProducerId};
+use kseg_format::{BatchHeader, ControlType, EpochEntry, LOG_OVERHEAD, Offset, ProducerId};
 use kseg_segment::FileKind;
 
 use super::files::Files;
@@ -19,8 +19,8 @@ pub(super) struct Hole {
     pub(super) bytes: Range<u64>,
     pub(super) offsets: Range<Offset>,
     pub(super) cause: String,
-    /// Whether the bytes are one batch with a valid checksum.
-    pub(super) intact: bool,
+    /// The header, if the bytes are one batch with a valid checksum.
+    pub(super) intact: Option<BatchHeader>,
     /// The continuation of each transaction that was open before the hole.
     pub(super) sequels: BTreeMap<ProducerId, Sequel>,
 }
@@ -29,6 +29,8 @@ pub(super) struct Hole {
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Sequel {
     pub(super) has_data: bool,
+    /// Whether another hole precedes the marker.
+    pub(super) has_hole: bool,
     pub(super) marker: Option<ControlType>,
 }
 
@@ -47,6 +49,11 @@ pub(super) struct Survey {
     pub(super) holes: Vec<Hole>,
     /// The offset after the last batch or hole.
     pub(super) end: Offset,
+    /// The offset up to which an incomplete batch or the indexes show writes. Offsets after `end` are not filled: after a
+    /// crash, a follower must fetch them again.
+    pub(super) written_end: Offset,
+    /// Whether more records may have been lost at the end of the log.
+    pub(super) end_is_unknown: bool,
     /// For each open transaction, the number of holes before its first batch.
     open: BTreeMap<ProducerId, usize>,
 }
@@ -100,17 +107,39 @@ impl Survey {
                         let start = match header.base_offset() {
                             Some(start) => start,
                             None if damage.is_some() => {
-                                super::salvage::legacy_start(walk.bytes(position, header.size())?)
+                                super::salvage::legacy_start(walk.decodable(position, &header)?)
                                     .unwrap_or(self.end)
                             }
                             None => self.end,
                         };
-                        if damage.is_some() || start > self.end && (expected.is_loss)(self.end..start) {
-                            self.add_hole(valid..position, start, damage.take());
+                        let is_gap =
+                            damage.is_none() && start > self.end && (expected.is_loss)(self.end..start);
+                        let bytes = position..position + header.size() as u64;
+                        // No bytes are missing and nothing confirms the offsets of the last batch, so they are the damage.
+                        if is_gap
+                            && next_base.is_none()
+                            && walk.bytes(bytes.end, LOG_OVERHEAD)?.iter().all(|&byte| byte == 0)
+                            && !expected.reached.contains(&header.next_offset())
+                            && files.indexed_end(base, position) != Some(header.next_offset())
+                        {
+                            let (offsets, message) =
+                                (self.end..self.end, "the base offset is wrong".to_owned());
+                            damage = Some(Damage {
+                                problem: Problem::OffsetOrder,
+                                bytes,
+                                offsets,
+                                header: Some(header),
+                                intact: true,
+                                message,
+                            });
+                            continue;
+                        }
+                        if damage.is_some() || is_gap {
+                            self.add_hole(valid..position, start, damage.take(), true);
                         }
                         let marker = if header.is_control() { walk.marker(position, &header)? } else { None };
                         self.track(&header, marker);
-                        (valid, self.end) = (position + header.size() as u64, header.next_offset());
+                        (valid, self.end) = (bytes.end, header.next_offset());
                     }
                     (Item::Damage(next), Some(first)) => {
                         let misplaced = first.problem == Problem::SegmentOverlap
@@ -146,18 +175,34 @@ impl Survey {
                         damage.header.is_some_and(|header| (base..self.end).contains(&header.last_offset()));
                     damage.intact &= known.is_some() || !is_copy;
                 }
+                let indexed = files.indexed_end(base, valid).filter(|&end| end > self.end && end <= limit);
+                self.measure_tail(damage.as_ref(), known.max(indexed), size);
                 (known.max(guessed).unwrap_or(self.end).min(limit), known.is_some() || damage.is_some())
             }
         };
         if is_hole || file_size.is_none() {
-            self.add_hole(valid..size, end, damage);
+            self.add_hole(valid..size, end, damage, next_base.is_some());
             valid = size;
         }
         self.segments.push(Segment { base, size: valid, holes: first_hole..self.holes.len() });
         Ok(())
     }
 
-    /// Estimates the number of offsets in damage at the end of the log. An incomplete write was never readable, so it has none.
+    /// Records how far the log extended after its last good batch. Other files refer to offsets up to `referenced`.
+    fn measure_tail(&mut self, damage: Option<&Damage>, referenced: Option<Offset>, size: u64) {
+        let claimed = damage
+            .filter(|damage| damage.header.is_some_and(|header| header.base_offset() == Some(self.end)))
+            .map(|damage| damage.offsets.end);
+        self.written_end = claimed.max(referenced).unwrap_or(self.end);
+        self.end_is_unknown = damage.map_or(referenced.is_some(), |damage| {
+            let len = size.saturating_sub(damage.bytes.start);
+            let is_one_batch = damage.header.is_some_and(|header| header.size() as u64 >= len)
+                && claimed >= referenced.or(Some(self.end.next()));
+            !(damage.intact || is_one_batch || len == MARKER_BYTES as u64)
+        });
+    }
+
+    /// Estimates the number of offsets to fill for damage at the end of the log. An incomplete write has none.
     fn tail_offsets(&self, damage: &Damage) -> i64 {
         let len = damage.bytes.end - damage.bytes.start;
         match damage.header {
@@ -175,17 +220,29 @@ impl Survey {
         }
     }
 
-    fn add_hole(&mut self, bytes: Range<u64>, end: Offset, damage: Option<Damage>) {
-        let offsets = self.end..end.max(self.end);
+    /// Adds a hole that extends to offset `end`. It is `enclosed` if a batch or segment follows it.
+    fn add_hole(&mut self, bytes: Range<u64>, end: Offset, damage: Option<Damage>, enclosed: bool) {
+        let mut offsets = self.end..end.max(self.end);
         self.end = offsets.end;
-        let intact = damage.as_ref().is_some_and(|damage| {
+        let whole = damage.as_ref().filter(|damage| {
             damage.intact && !matches!(damage.problem, Problem::Record | Problem::Attributes)
         });
+        let intact = whole.and_then(|damage| damage.header);
+        // In a compacted log, a batch need not cover all the offsets between its neighbours.
+        if let Some(header) = intact
+            && enclosed
+            && whole.is_some_and(|damage| matches!(damage.problem, Problem::Framing | Problem::BatchEpoch))
+            && let Some(start) = header.base_offset().filter(|start| offsets.contains(start))
+            && (start..offsets.end).contains(&header.last_offset())
+        {
+            offsets = start..header.next_offset();
+        }
         let cause = damage.map_or_else(|| "the data is missing".to_owned(), |damage| damage.message);
         // This hole may have held data of the transactions that were open at the previous one.
         if let Some(previous) = self.holes.last_mut() {
             for &producer in self.open.keys() {
-                previous.sequels.entry(producer).or_default().has_data = true;
+                let sequel = previous.sequels.entry(producer).or_default();
+                (sequel.has_data, sequel.has_hole) = (true, true);
             }
         }
         self.holes.push(Hole { bytes, offsets, cause, intact, sequels: BTreeMap::new() });

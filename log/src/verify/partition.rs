@@ -6,7 +6,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use kseg_format::checkpoint_files::{CLEANER_OFFSETS, LEADER_EPOCHS, LOG_STARTS, RECOVERY_POINTS};
-use kseg_format::{EpochEntry, Offset, TopicPartition};
+use kseg_format::{EpochEntry, Offset, SnapshotEntry, TopicPartition, decode_snapshot};
 use kseg_io_backends::{Backend, Entry, Kind};
 use kseg_segment::{FileKind, Suffix, file_name, parse_file_name};
 
@@ -15,6 +15,7 @@ use super::report::{Finding, Report};
 use super::segment::{Segment, Summary, batches_only};
 use super::side_files::{self, CHECKPOINTS, Checkpoints, FIRST_ENTRY_LINE};
 use super::transactions::Transactions;
+use super::walk::Walk;
 use super::window::Result;
 use crate::partition::open::{STATE_FILE, stored_log_start};
 use crate::sync::Mutex;
@@ -22,6 +23,9 @@ use crate::topic_name::{DirKind, parse_dir_name};
 
 /// The file that exists in a partition folder while it is being repaired.
 pub(crate) const REPAIR_UNFINISHED: &str = "kseg-repair-unfinished";
+
+/// The size limit for a snapshot that is read whole to explain a gap.
+const SNAPSHOT_MAX: u64 = 4 << 20;
 
 /// A unit of parallel work, as an index into one of a partition's file lists.
 #[derive(Clone, Copy)]
@@ -263,16 +267,18 @@ impl<'a> Partition<'a> {
         }
         // Compaction leaves many gaps, and updates its checkpoint only after it has replaced the segments.
         let explained_to = self.checkpoint(CLEANER_OFFSETS).unwrap_or(0).max(self.log_start);
-        let compacted = summary.gaps > 1 || self.renamed.range(base..until).next().is_some();
-        let gap = |offsets: Range<i64>, bytes, lost: bool| {
-            let message = if lost {
-                "the file ends early: other files refer to the missing offsets"
+        let replacing = self.renamed.range(base..until).next().is_some();
+        let gap = |offsets: Range<i64>, bytes, referenced: bool| {
+            let (lost, message) = if referenced {
+                (true, "the file ends early: other files refer to the missing offsets")
+            } else if replacing || summary.gaps > 1 || offsets.end <= explained_to {
+                return None;
+            } else if self.has_keyless_record(state.joined, offsets.start) {
+                (true, "offsets are skipped, and a record without a key shows that the log was not compacted")
             } else {
-                "offsets are missing, which is expected only after compaction"
+                (false, "offsets are missing, which is expected only after compaction")
             };
-            (lost || (!compacted && offsets.end > explained_to)).then(|| {
-                Finding::new(Problem::OffsetGap, &path, message).at(bytes).covering(offsets).error_if(lost)
-            })
+            Some(Finding::new(Problem::OffsetGap, &path, message).at(bytes).covering(offsets).error_if(lost))
         };
         let inner = summary.first_gap.clone().and_then(|(offsets, bytes)| gap(offsets, bytes, false));
         let orphaned = self.report_orphans(summary.end.min(until)..until, report);
@@ -282,7 +288,10 @@ impl<'a> Partition<'a> {
                 .check_end(&summary, report)
                 .and_then(|end| gap(summary.end..end, summary.tail.clone(), true)),
             Some(next) if summary.end < next => {
-                gap(summary.end..next, summary.tail.clone(), summary.index_overruns && next > explained_to)
+                // Compaction keeps a marker for as long as the transaction has records.
+                let referenced = summary.index_overruns && next > explained_to
+                    || !replacing && state.transactions.lacks_marker(|| self.snapshot(next), self.log_start);
+                gap(summary.end..next, summary.tail.clone(), referenced)
             }
             Some(_) => None,
         };
@@ -292,6 +301,19 @@ impl<'a> Partition<'a> {
             state.transactions.dense_from = until;
         }
         inner.into_iter().chain(last.filter(|_| !orphaned)).for_each(|finding| report.add(finding));
+    }
+
+    /// Samples a segment and the previous one for a record before `offset` that compaction would have removed.
+    fn has_keyless_record(&self, segment: usize, offset: i64) -> bool {
+        (segment.saturating_sub(1)..=segment).any(|n| {
+            Walk::open(self.backend, &self.path(n), Offset::new(self.segments[n].0), None, &[], false)
+                .is_ok_and(|mut walk| walk.is_keyless_before(offset) == Some(true))
+        })
+    }
+
+    fn snapshot(&self, offset: i64) -> Option<Vec<SnapshotEntry>> {
+        let path = self.dir.join(file_name(Offset::new(offset), FileKind::Snapshot, Suffix::None));
+        decode_snapshot(&self.backend.names().read(&path, SNAPSHOT_MAX).ok()??).ok()
     }
 
     fn missing_log(&self, base: i64) -> Finding {

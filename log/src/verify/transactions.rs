@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::Path;
 
-use kseg_format::{AbortedTransaction, BatchHeader, ControlType, ProducerId};
+use kseg_format::{AbortedTransaction, BatchHeader, ControlType, ProducerId, SnapshotEntry};
 
 use super::entries::{Entries, Entry};
 use super::problem::Problem;
@@ -104,6 +104,20 @@ impl Transactions {
     pub(super) fn interrupt(&mut self, offset: i64) {
         self.open.clear();
         (self.interrupted, self.dense_from) = (true, offset);
+    }
+
+    /// Returns whether a later snapshot shows that an open transaction has ended.
+    pub(super) fn lacks_marker(
+        &self,
+        snapshot: impl FnOnce() -> Option<Vec<SnapshotEntry>>,
+        log_start: i64,
+    ) -> bool {
+        !self.open.is_empty()
+            && snapshot().iter().flatten().any(|entry| {
+                self.open.get(&entry.producer_id.get()).is_some_and(|&first| {
+                    first >= log_start && entry.transaction_start.is_none_or(|start| start.get() > first)
+                })
+            })
     }
 
     /// Processes a transactional batch. `log` extends from the log start to the highest possible end of the segment.

@@ -1,6 +1,7 @@
 //! A scan of one `.log` file that separates valid batches from damaged ranges.
 
 mod blame;
+pub(crate) mod reframe;
 mod resync;
 
 use std::io;
@@ -111,13 +112,33 @@ impl<'a> Walk<'a> {
         self.file.bytes(position, len)
     }
 
+    /// Returns a batch's bytes for decoding. Fails if its codec is disabled, which must not look like damage.
+    pub(crate) fn decodable(&mut self, position: u64, header: &BatchHeader) -> Result<&[u8]> {
+        match header.codec() {
+            Ok(codec) if !codec.is_enabled() => Err(IoError::new(
+                "decode",
+                &self.path,
+                io::Error::other(DecodeError::CodecDisabled { codec }),
+            )),
+            _ => self.bytes(position, header.size()),
+        }
+    }
+
     /// Returns the type of a control batch, or `None` for a data batch or an empty one.
     pub(crate) fn marker(&mut self, position: u64, header: &BatchHeader) -> Result<Option<ControlType>> {
         let parse = |bytes| {
             let mut records = Batch::parse(bytes).ok()?.stream_records(DECOMPRESSED_MAX).ok()?;
             Some(ControlKey::parse(records.next()?.ok()?.key()?).ok()?.kind)
         };
-        Ok(if header.is_control() { parse(self.bytes(position, header.size())?) } else { None })
+        Ok(if header.is_control() { parse(self.decodable(position, header)?) } else { None })
+    }
+
+    /// Returns whether the next batch is before `offset` and starts with a record without a key.
+    pub(super) fn is_keyless_before(&mut self, offset: i64) -> Option<bool> {
+        let Item::Batch { position, header } = self.next().ok()?? else { return None };
+        let batch = Batch::parse(self.bytes(position, header.size()).ok()?).ok()?;
+        let mut records = batch.stream_records(DECOMPRESSED_MAX).ok()?;
+        Some(span(&header).end <= offset && records.next()?.ok()?.key().is_none())
     }
 
     /// Reads the file again and returns whether a valid batch now starts at `position`.
@@ -248,12 +269,7 @@ impl<'a> Walk<'a> {
             }
             Ok(None)
         };
-        match decode(self.file.bytes(position, header.size())?) {
-            // The batch may be valid, so it must not be reported as damage.
-            Err(error @ DecodeError::CodecDisabled { .. }) => {
-                Err(IoError::new("decode", &self.path, io::Error::other(error)))
-            }
-            result => Ok(result.unwrap_or_else(|error| Some(error.to_string()))),
-        }
+        Ok(decode(self.decodable(position, header)?)
+            .unwrap_or_else(|error: DecodeError| Some(error.to_string())))
     }
 }

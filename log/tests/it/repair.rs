@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use kseg_io_backends::{Backend, Faulty, Loss, MemoryBackend, PowerLoss};
 use kseg_log::repair::{Plan, Repair, StepKind, Trim};
-use kseg_log::verify::Verifier;
+use kseg_log::verify::{Problem, Severity, Verifier};
 use kseg_log::{BytesMut, Isolation, Offset};
 
 use crate::support::{Bench, Draft, contents, marker_bytes, name, overwrite, remove};
@@ -216,6 +216,10 @@ fn a_full_disk_stops_repair_without_loss_but_not_trim() {
     let disk = Arc::new(Faulty::new(script.bench.backend.clone()));
     disk.set_space(Some(0));
     let (full, original) = (bench(disk), contents(&script.bench, &name(0, "log")));
+    assert_eq!(
+        Repair::new(full.backend.clone()).plan(&full.dir).unwrap().required_bytes(),
+        2 * original.len() as u64
+    );
     assert!(repair(&full, false).is_err());
     assert_eq!(contents(&full, &name(0, "log")), original);
     assert!(trim(&full, 3, false).unwrap().freed_bytes() > original.len() as u64);
@@ -246,4 +250,107 @@ fn trim_stops_before_an_open_transaction() {
     assert_eq!(bench.open().log_start_offset().get(), 1);
     assert_eq!(count(trim(&bench, 9, true), StepKind::Refused), 0);
     assert_eq!(bench.open().log_start_offset().get(), 4);
+}
+
+impl Script {
+    /// Removes the files that record the log end, as after a crash.
+    fn killed(self) -> Script {
+        for (file, _) in self.bench.files() {
+            if file == name(self.places.len() as i64, "snapshot") || file.contains("kseg") {
+                remove(&self.bench, &file);
+            }
+        }
+        self
+    }
+
+    /// Repairs the log and returns the first and last offset of each step of one kind.
+    fn repair(&self, kind: StepKind) -> Vec<Option<(i64, i64)>> {
+        let plan = repair(&self.bench, false).unwrap();
+        let steps = plan.steps().iter().filter(|step| step.kind == kind);
+        steps
+            .map(|step| step.offsets.as_ref().map(|range| (range.start.get(), range.end.get() - 1)))
+            .collect()
+    }
+
+    fn truncate(&self, offset: usize, kept_bytes: usize) {
+        let (file, range) = &self.places[offset];
+        overwrite(&self.bench, file, &contents(&self.bench, file)[..range.start + kept_bytes]);
+    }
+}
+
+#[test]
+fn damage_outside_the_checksum_loses_nothing() {
+    for (offset, byte) in (0..4).flat_map(|offset| [6, 8, 9, 11, 16].map(|byte| (offset, byte))) {
+        let script = Script::new("x x | x x").killed();
+        script.damage(offset, |bytes| bytes[byte] ^= 2);
+        overwrite(&script.bench, &name(2, "timeindex"), &[]);
+        overwrite(
+            &script.bench,
+            &name(2, "log"),
+            &[&contents(&script.bench, &name(2, "log"))[..], &[0; 500]].concat(),
+        );
+        assert_eq!(script.repair(StepKind::Lost), [], "offset {offset}, byte {byte}");
+        assert_eq!(verified(&script.bench), (vec![0, 1, 2, 3], 4), "offset {offset}, byte {byte}");
+    }
+}
+
+#[test]
+fn a_snapshot_reveals_a_marker_lost_in_a_gap() {
+    let script = Script::new("c2 d1 a1 x | d1 c1");
+    script.truncate(2, 0);
+    ["index", "timeindex", "txnindex"].iter().for_each(|kind| remove(&script.bench, &name(0, kind)));
+    let report = Verifier::new(&*script.bench.backend).partition(&script.bench.dir).unwrap();
+    assert!(
+        report
+            .findings
+            .iter()
+            .any(|found| (found.problem, found.severity) == (Problem::OffsetGap, Severity::Error))
+    );
+    assert_eq!(script.repair(StepKind::Lost), [Some((2, 3))]);
+    assert_eq!(verified(&script.bench), (vec![4], 6));
+}
+
+#[test]
+fn loss_at_the_end_is_reported() {
+    let torn = Script::new("x x x").killed();
+    torn.truncate(2, 70);
+    assert_eq!(torn.repair(StepKind::Lost), [Some((2, 2))]);
+    assert_eq!(verified(&torn.bench), (vec![0, 1], 2));
+    for (kind, expected) in [(StepKind::Lost, &[Some((2, 2)), None][..]), (StepKind::Advice, &[None])] {
+        let zeroed = Script::new("x d1 c1 x").killed();
+        (2..4).for_each(|offset| zeroed.damage(offset, |bytes| bytes.fill(0)));
+        overwrite(&zeroed.bench, &name(0, "timeindex"), &[]);
+        assert_eq!(zeroed.repair(kind), expected);
+    }
+}
+
+#[test]
+fn the_transaction_index_restores_markers() {
+    for (script, expected) in
+        [("d1 c1 d1 a1 x", vec![0, 4]), ("d1 a1 d1 a1 x", vec![4]), ("d1 c1 d2 a2 x", vec![0, 4])]
+    {
+        let script = Script::new(script).destroy(&[1]);
+        assert_eq!(script.repair(StepKind::Lost), []);
+        assert_eq!(verified(&script.bench), (expected, 5));
+    }
+    assert_eq!(Script::new("d1 x x c1 x").destroy(&[3]).repair(StepKind::Aborted), [Some((0, 0))]);
+}
+
+#[test]
+fn the_next_segment_reveals_a_wrong_leader_epoch() {
+    let script = Script::new("x x | x x");
+    overwrite(&script.bench, "leader-epoch-checkpoint", b"0\n2\n0 0\n1 3\n");
+    [1, 3].into_iter().for_each(|offset| script.damage(offset, |bytes| bytes[15] = 1));
+    assert_eq!(script.repair(StepKind::Lost), []);
+    assert_eq!(verified(&script.bench), (vec![0, 1, 2, 3], 4));
+}
+
+#[test]
+fn garbage_that_parses_as_a_legacy_header_loses_one_batch() {
+    for start in [0, 4] {
+        let script = Script::new("x d1 c1 x");
+        script.damage(0, |bytes| bytes[start..41].fill(1));
+        assert_eq!(script.repair(StepKind::Lost), [Some((0, 0))]);
+        assert_eq!(verified(&script.bench), (vec![1, 3], 4));
+    }
 }

@@ -66,6 +66,13 @@ impl Walk<'_> {
             }
     }
 
+    /// Returns the leader epoch of the first batch of the next segment.
+    fn next_segment_epoch(&self) -> Option<i32> {
+        let path =
+            self.path.with_file_name(file_name(Offset::new(self.next_base?), FileKind::Log, Suffix::None));
+        Window::open(self.backend, &path).ok()?.header(0).ok()??.leader_epoch().map(LeaderEpoch::get)
+    }
+
     /// Describes the fault if the leader epoch of the batch before the current position is wrong.
     pub(super) fn wrong_epoch(&mut self, header: &BatchHeader) -> Result<Option<String>> {
         let epochs = self.epochs;
@@ -85,6 +92,14 @@ impl Walk<'_> {
         let is_listed = epochs.binary_search_by_key(&found, |entry| entry.epoch.get()).is_ok();
         let wrong = match (before, after) {
             _ if found < 0 => true,
+            (_, None)
+                if expected
+                    .or(before)
+                    .zip(self.next_segment_epoch())
+                    .is_some_and(|(earlier, later)| (earlier..found).contains(&later)) =>
+            {
+                true
+            }
             (_, Some(after)) if after == found => false,
             (Some(before), Some(after)) => found < before || (before..found).contains(&after),
             // The checkpoint can lag behind the active segment, and the start offset of an entry can be the damaged value.

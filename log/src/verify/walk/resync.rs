@@ -20,7 +20,7 @@ const RUNS_MAX: usize = 4096;
 /// The bytes of failed checksums allowed for each class of candidates, as a multiple of the file size.
 const FAILURE_BUDGET: u64 = 8;
 /// The position in a v2 batch at which the checksummed bytes start.
-const CHECKSUMMED_FROM: u64 = 21;
+pub(super) const CHECKSUMMED_FROM: u64 = 21;
 
 /// The state that is kept between searches.
 #[derive(Default)]
@@ -58,8 +58,12 @@ impl Walk<'_> {
         let claimed = header
             .filter(|header| header.records_count().is_none_or(|count| i64::from(count) == width(header)))
             .map(|header| span(&header))
-            .filter(|offsets| self.fits(offsets));
+            .filter(|offsets| self.fits(offsets) && offsets.start - self.floor <= i64::from(i32::MAX));
         let found = self.resume(start..declared, header, claimed.as_ref().map(|offsets| offsets.end))?;
+        let reframed = self.reframe(start, found)?;
+        let found = found.or(reframed.map(|header| start + header.size() as u64));
+        let claimed = reframed.map(|header| span(&header)).filter(|offsets| self.fits(offsets)).or(claimed);
+        let (header, intact) = (reframed.or(header), reframed.is_some());
         let end = found.unwrap_or(if (data_end..=size).contains(&declared) { declared } else { size });
         // A complete batch usually ends with zeros: its header count, an empty value, or the value of a marker.
         let usual_zeros =
@@ -67,6 +71,10 @@ impl Walk<'_> {
         let unwritten = self.next_base.is_none() && data_end + usual_zeros < declared;
         let torn = found.is_none() && (declared > size || unwritten);
         let (problem, message) = match parsed {
+            _ if intact => (
+                Problem::Framing,
+                "the batch has a wrong length or magic, but its records are intact".to_owned(),
+            ),
             Ok(header) if torn => (
                 Problem::TornTail,
                 format!(
@@ -94,7 +102,7 @@ impl Walk<'_> {
         let until = self.offset_at(end)?.or(claimed.map(|offsets| offsets.end)).unwrap_or(self.floor);
         (self.position, self.search.resumed_at) = (end, Some(end));
         let offsets = Offset::new(self.floor)..Offset::new(until);
-        Ok(Item::Damage(Damage { problem, bytes: start..end, offsets, header, intact: false, message }))
+        Ok(Item::Damage(Damage { problem, bytes: start..end, offsets, header, intact, message }))
     }
 
     /// Returns the position of the next batch. The damaged batch claims the bytes `declared` and offsets up to `claimed_end`.
@@ -161,7 +169,10 @@ impl Walk<'_> {
                         prefix[4] == 0 && near,
                         Some(run.offsets.end) == self.next_base,
                     ];
-                    run.offsets.start < end || signs.into_iter().filter(|sign| *sign).count() < 2
+                    // Garbage easily parses as a legacy header, so its offset cannot refute a v2 batch.
+                    let credible =
+                        first.magic().is_legacy() || header.is_some_and(|header| !header.magic().is_legacy());
+                    credible && run.offsets.start < end || signs.into_iter().filter(|sign| *sign).count() < 2
                 }
                 // No later offset can refute a run at the end of the log, so the gap before it must be explicable.
                 _ => {
