@@ -188,6 +188,9 @@ fn missing_segments(log: &Log) -> BTreeSet<Offset> {
 /// Prints the steps of a repair or trim.
 pub(crate) fn print_plan(plan: &Plan, json: bool) -> Result<()> {
     let mut out = Vec::new();
+    if !json && !plan.is_empty() {
+        out.extend(b"Plan:\n");
+    }
     for step in plan.steps() {
         let offsets = step.offsets.as_ref().map(|range| (range.start.get(), range.end.get() - 1));
         if json {
@@ -206,7 +209,15 @@ pub(crate) fn print_plan(plan: &Plan, json: bool) -> Result<()> {
             _ => Tone::Bold,
         };
         let kind = ui::paint(tone, format!("{:9}", step.kind.as_str().replace('_', " ")));
-        let offsets = offsets.map(|(first, last)| format!("offsets {first} to {last}: ")).unwrap_or_default();
+        let offsets = offsets
+            .map(|(first, last)| {
+                if first == last {
+                    format!("offset {first}: ")
+                } else {
+                    format!("offsets {first} to {last}: ")
+                }
+            })
+            .unwrap_or_default();
         out.extend(
             format!("{kind} {}: {offsets}{}\n", ui::path(&step.path), ui::escape(&step.message)).bytes(),
         );

@@ -21,6 +21,18 @@ pub(crate) struct SourceArgs {
 }
 
 impl SourceArgs {
+    /// Returns advice about unknown configuration that names only the options not given yet.
+    pub(crate) fn unknown_hint(&self) -> &'static str {
+        match (&self.metadata_dir, &self.server_properties) {
+            (None, None) => UNKNOWN_HINT,
+            (None, Some(_)) => "also pass --metadata-dir with the broker's metadata.log.dir",
+            (Some(_), None) => "also pass --server-properties",
+            (Some(_), Some(_)) => {
+                "check that the metadata log belongs to this cluster and lists these topics"
+            }
+        }
+    }
+
     /// Returns the configuration sources, with the validated `--set` values as overrides.
     pub(crate) fn sources(&self, settings: &[String]) -> Result<ConfigSources> {
         let pairs = key_values("--set", settings)?;

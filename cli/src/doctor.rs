@@ -16,7 +16,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 
-use crate::config::{SourceArgs, UNKNOWN_HINT};
+use crate::config::SourceArgs;
 use crate::error::{Error, Result};
 use crate::target::Target;
 use crate::ui;
@@ -90,7 +90,7 @@ pub(crate) fn run(args: &DoctorArgs) -> Result<bool> {
             resources::disk(&survey, args.disk_threshold, &mut report);
             resources::limits(&survey, &mut report);
         }
-        check_partitions(&survey, &damaged, args.max_read, &mut report);
+        check_partitions(&survey, &damaged, args, &mut report);
     }
     report.rank();
     match ui::print(if args.json { report.json() } else { report.text(args.all) }) {
@@ -100,7 +100,13 @@ pub(crate) fn run(args: &DoctorArgs) -> Result<bool> {
     }
 }
 
-fn check_partitions(survey: &Survey<'_>, damaged: &BTreeSet<PathBuf>, mut budget: u64, report: &mut Report) {
+fn check_partitions(
+    survey: &Survey<'_>,
+    damaged: &BTreeSet<PathBuf>,
+    args: &DoctorArgs,
+    report: &mut Report,
+) {
+    let mut budget = args.max_read;
     let mut folders: Vec<_> =
         survey.folders.iter().filter(|folder| folder.is_served() && folder.size > 0).collect();
     // Spend the budget first where a transaction was open at the last snapshot.
@@ -125,7 +131,7 @@ fn check_partitions(survey: &Survey<'_>, damaged: &BTreeSet<PathBuf>, mut budget
             unknown.insert(folder.partition.topic());
         }
     }
-    let hint = format!("retention and compaction were not fully checked; {UNKNOWN_HINT}");
+    let hint = format!("retention and compaction were not fully checked; {}", args.sources.unknown_hint());
     for (note, names, before, after) in [
         ("damaged-skipped", skipped, "only damage was checked in", "run doctor again after the repair"),
         (

@@ -91,6 +91,22 @@ pub(crate) fn run(args: &GroupsArgs) -> Result<bool> {
     Ok(complete)
 }
 
+/// Returns the groups and committed offsets of each partition, as far as the data directory `dir` stores them.
+pub(crate) fn positions(dir: &Path) -> BTreeMap<TopicPartition, Vec<(String, i64)>> {
+    let mut positions = BTreeMap::<_, Vec<_>>::new();
+    for folder in Inputs::find(&[dir.to_owned()]).unwrap_or_default().sources.keys() {
+        let mut replay = Replay::default();
+        if let Err(error) = replay.partition(folder) {
+            errln!("kseg: warning: some consumer groups were not checked: {error}");
+        }
+        for ((group, id), commits) in replay.offsets {
+            let commit = commits.committed.filter(|commit| commit.offset >= 0);
+            positions.entry(id).or_default().extend(commit.map(|commit| (group, commit.offset)));
+        }
+    }
+    positions
+}
+
 /// The folders and files that the path arguments select.
 #[derive(Default)]
 struct Inputs {

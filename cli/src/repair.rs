@@ -1,15 +1,15 @@
 //! `kseg repair`: plans and applies an offline repair.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::Args;
-use kseg_log::repair::{Repair, StepKind};
+use kseg_log::repair::{Plan, Repair, StepKind};
 use kseg_log::verify::{Severity, Verifier};
 
 use crate::changes::print_plan;
 use crate::config::SourceArgs;
 use crate::data_dir::{Access, offline_target};
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::json::Line;
 use crate::stderr::errln;
 use crate::target::Target;
@@ -20,8 +20,10 @@ use crate::ui::{self, Tone};
 /// Prints a plan and changes nothing without --write. Stop the broker first. If records are lost and another broker has an
 /// in-sync replica, re-replicate instead: move the partition folder out of the data directory and start the broker.
 ///
-/// Rebuilds indexes, snapshots and checkpoints. Removes only the damaged batches, and does not reuse their offsets. A
-/// transaction whose marker may be lost is aborted. Originals are saved as .cut or .damaged files, which a broker ignores.
+/// Rebuilds indexes, snapshots and checkpoints. Removes only the damaged batches. Lost offsets are reused only at the end
+/// of a log, and the plan says so. A transaction whose marker may be lost is aborted.
+///
+/// Originals are saved as .cut or .damaged files, which a broker ignores.
 /// Rewriting a segment needs twice its size in free space. If a repair is interrupted, run it again before starting the broker.
 ///
 /// Exit codes: 0 the data is healthy now, 1 damage remains.
@@ -57,6 +59,11 @@ pub(crate) fn run(args: &RepairArgs) -> Result<bool> {
     let bar = ui::progress("checking", target.partitions().len() as u64);
     let mut plan = repair.plan_with_progress(target.path(), |done, _| bar.set_position(done as u64))?;
     drop(bar);
+    match check_space(target.path(), plan.required_bytes()) {
+        Err(error) if args.write => return Err(error),
+        Err(error) => errln!("kseg: warning: {error}"),
+        Ok(()) => {}
+    }
     print_plan(&plan, args.json)?;
 
     let has_changes = !plan.is_empty();
@@ -64,7 +71,7 @@ pub(crate) fn run(args: &RepairArgs) -> Result<bool> {
     if written {
         plan.apply().inspect_err(|_| {
             errln!(
-                "kseg: the repair is incomplete; fix the cause and run it again before starting the broker"
+                "kseg: the repair is incomplete; fix the cause (for a full disk, see kseg trim --help) and run it again before starting the broker"
             )
         })?;
     }
@@ -98,9 +105,11 @@ pub(crate) fn run(args: &RepairArgs) -> Result<bool> {
             .flag("written", written)
             .flag("healthy", healthy)
             .number("lost_offsets", lost)
+            .number("aborted_transactions", of_kind(StepKind::Aborted).count() as u64)
             .end();
     } else {
-        let lost = ui::count(lost, "offset");
+        let unknown = of_kind(StepKind::Lost).any(|step| step.offsets.is_none());
+        let lost = ui::count(lost, "offset") + if unknown { " or more" } else { "" };
         let (tone, text) = match (healthy, has_changes) {
             (true, true) => (Tone::Good, format!("Repaired and verified: {lost} lost.")),
             (true, false) => (Tone::Good, "Nothing to repair.".to_owned()),
@@ -112,8 +121,37 @@ pub(crate) fn run(args: &RepairArgs) -> Result<bool> {
             ),
             (false, _) => (Tone::Bad, "Damage remains: see the messages above.".to_owned()),
         };
-        out = format!("{}\n", ui::paint(tone, text)).into_bytes();
+        out = format!("{}{}\n", caveats(&plan), ui::paint(tone, text)).into_bytes();
     }
     // A closed pipe must not turn remaining damage into success.
     ui::print(out).map(|()| healthy).or_else(|error| if healthy { Err(error) } else { Ok(false) })
+}
+
+/// Summarizes the consequences other than lost offsets.
+fn caveats(plan: &Plan) -> String {
+    [(StepKind::Aborted, "aborts", "transaction"), (StepKind::Advice, "leaves", "unexplained offset gap")]
+        .into_iter()
+        .filter_map(|(kind, verb, noun)| {
+            let count =
+                plan.steps().iter().filter(|step| step.kind == kind && step.offsets.is_some()).count();
+            (count > 0).then(|| format!("The plan {verb} {}.\n", ui::count(count as u64, noun)))
+        })
+        .collect()
+}
+
+/// Fails if the file system is known to have less than `required` bytes free.
+fn check_space(path: &Path, required: u64) -> Result<()> {
+    let Some(disk) = rustix::fs::statvfs(path).ok().filter(|disk| disk.f_blocks > 0) else { return Ok(()) };
+    let blocks = if rustix::process::geteuid().is_root() { disk.f_bfree } else { disk.f_bavail };
+    let free = blocks.saturating_mul(disk.f_frsize);
+    if free >= required {
+        return Ok(());
+    }
+    let [required, free] = [required, free].map(ui::size);
+    Err(Error::invalid(
+        path,
+        format!(
+            "the repair needs at least {required}, but {free} is free; nothing was changed. Free space first (see kseg trim --help), or repair one partition at a time"
+        ),
+    ))
 }

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::{ArgGroup, Args};
 use kseg_format::{Offset, Timestamp};
-use kseg_log::repair::{StepKind, Trim};
+use kseg_log::repair::{Plan, StepKind, Trim};
 use kseg_log::{Clock, SystemClock};
 
 use crate::changes::print_plan;
@@ -12,7 +12,9 @@ use crate::config::SourceArgs;
 use crate::data_dir::{Access, offline_target};
 use crate::error::Result;
 use crate::json::Line;
-use crate::{time, ui};
+use crate::stderr::errln;
+use crate::target::{self, Partition};
+use crate::{groups, time, ui};
 
 /// Deletes the oldest segments by time, size or offset, even on a full disk
 ///
@@ -80,6 +82,8 @@ pub(crate) fn run(args: &TrimArgs) -> Result<bool> {
     let mut plan = trim.plan_with_progress(target.path(), |done, _| bar.set_position(done as u64))?;
     drop(bar);
     print_plan(&plan, args.json)?;
+    warn_about_consumers(&plan);
+    let refused = plan.steps().iter().any(|step| step.kind == StepKind::Refused);
     let written = args.write && !plan.is_empty();
     if written {
         plan.apply()?;
@@ -92,6 +96,8 @@ pub(crate) fn run(args: &TrimArgs) -> Result<bool> {
             .end();
     } else if written {
         out = format!("Freed {size}.\n").into();
+    } else if plan.is_empty() && !plan.steps().is_empty() {
+        out = "Nothing was deleted: see the reasons above.\n".into();
     } else if plan.is_empty() {
         out = "Nothing to delete.\n".into();
     } else {
@@ -99,5 +105,24 @@ pub(crate) fn run(args: &TrimArgs) -> Result<bool> {
             .into();
     }
     ui::print(out)?;
-    Ok(plan.steps().iter().all(|step| step.kind != StepKind::Refused))
+    Ok(!refused)
+}
+
+/// Warns about each group that has not read records that the plan deletes.
+fn warn_about_consumers(plan: &Plan) {
+    let mut positions = None;
+    for step in plan.steps().iter().filter(|step| step.kind == StepKind::Delete) {
+        let (Some(deleted), Some(id)) = (&step.offsets, Partition::at(&step.path).id) else { continue };
+        let positions = positions.get_or_insert_with(|| groups::positions(target::parent(&step.path)));
+        for (group, offset) in positions.get(&id).into_iter().flatten() {
+            let (first, last) = (deleted.start.get().max(*offset), deleted.end.get() - 1);
+            if first <= last {
+                errln!(
+                    "kseg: warning: {}: group {} has not read offsets {first} to {last}",
+                    ui::path(&step.path),
+                    ui::escape(group)
+                );
+            }
+        }
+    }
 }

@@ -24,6 +24,7 @@ Examples:
   kseg verify data/orders-0 --deep --json
   kseg repair data/orders-0          prints a plan to fix what verify found";
 
+/// Finds and locates damage in a file, partition or data directory
 #[derive(Debug, clap::Args)]
 #[command(after_help = HELP)]
 pub(crate) struct VerifyArgs {

@@ -86,7 +86,12 @@ pub(super) fn check(
             format!("the verifier has {warnings}; see: kseg verify {}", quote(path)),
         );
     }
-    Ok(damage.groups.into_keys().map(|(folder, _)| folder).collect())
+    Ok(damage
+        .groups
+        .into_keys()
+        .filter(|(_, kind)| *kind != Kind::OffsetGap)
+        .map(|(folder, _)| folder)
+        .collect())
 }
 
 /// Verifies the smallest partitions with half of the budget, and the most recently written segments with the rest.
@@ -162,13 +167,14 @@ impl Damage {
             {
                 continue;
             }
-            if !is_error(finding) {
+            if !is_error(finding) && finding.problem != Problem::OffsetGap {
                 self.warnings += 1;
                 continue;
             }
             let mut line = finding.path.file_name().unwrap_or_default().to_string_lossy().into_owned();
             let kind = match line.rsplit('.').next() {
                 _ if finding.problem == Problem::Unreadable => Kind::Unreadable,
+                _ if !is_error(finding) => Kind::OffsetGap,
                 _ if line == MetaProperties::FILE_NAME => Kind::NodeIdentity,
                 Some("log") => Kind::CorruptLog,
                 Some("index" | "timeindex" | "txnindex") => Kind::CorruptIndex,
@@ -194,16 +200,22 @@ fn describe(folder: &Path, kind: Kind, lines: &[String], report: &mut Report) {
     let message = match kind {
         Kind::Unreadable => "some files cannot be read",
         Kind::NodeIdentity => "a broker does not start with an invalid meta.properties",
+        Kind::OffsetGap => "offsets are missing, so records are lost unless the topic is compacted",
         Kind::CorruptLog => "the log is damaged",
         Kind::CorruptIndex => "indexes are damaged or missing, and can be rebuilt from the log",
         _ => "checkpoints, snapshots or metadata files are damaged",
     };
-    let finding = report.add(Severity::Error, kind, folder, message).examples(lines.iter().cloned());
+    let severity = if kind == Kind::OffsetGap { Severity::Warning } else { Severity::Error };
+    let finding = report.add(severity, kind, folder, message).examples(lines.iter().cloned());
     let folder = quote(folder);
     match kind {
         Kind::Unreadable => finding.command(
             "check the permissions, run kseg as the broker's user, and look for disk errors in dmesg",
             format!("ls -la {folder}"),
+        ),
+        Kind::OffsetGap => finding.command(
+            "preview the repair; add --metadata-dir and --server-properties for a broker's directory",
+            format!("kseg repair {folder}"),
         ),
         Kind::NodeIdentity => finding.action(RESTORE_IDENTITY),
         _ => finding.command(

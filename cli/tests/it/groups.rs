@@ -149,3 +149,18 @@ fn dump_decodes_a_brokers_directories() {
     }
     assert_has(&f.run("dump d/txn", "", 1).err, "did you mean d/txn-0?");
 }
+
+#[test]
+fn trim_warns_about_unread_records() {
+    let f = OffsetsLog::default().commit("slow", 5, None).commit("fast", 30, None).fixture();
+    f.run(
+        "append d/t-0 -q --timestamps field --set segment.ms=1",
+        &format!("{}\tx\n", kseg_log::Clock::now_ms(&kseg_log::SystemClock) + 1000),
+        0,
+    );
+    for path in ["d", "d/t-0"] {
+        let warnings = f.ok(&format!("trim {path} --max-size 0")).err;
+        assert_has(&warnings, "group slow has not read offsets 5 to 29");
+        assert!(!warnings.contains("fast"), "{warnings}");
+    }
+}

@@ -40,7 +40,7 @@ fn plans_then_repairs_under_the_lock_and_keeps_the_original() {
     let summary = fixture.ok("repair d --write --json").json().pop().unwrap();
     assert_eq!(
         summary,
-        serde_json::json!({"type": "summary", "v": 1, "written": true, "healthy": true, "lost_offsets": 10})
+        serde_json::json!({"type": "summary", "v": 1, "written": true, "healthy": true, "lost_offsets": 10, "aborted_transactions": 0})
     );
     assert_eq!(fixture.count("t-0"), 20);
     assert_eq!(fs::read(path.with_extension("log.cut")).unwrap(), bytes);
@@ -54,4 +54,36 @@ fn a_healthy_broker_directory_needs_no_repair() {
     for args in ["repair d --deep", "repair meta"] {
         assert_eq!(fixture.ok(args).out, "Nothing to repair.\n");
     }
+}
+
+#[test]
+fn a_gap_is_a_loss_if_the_log_cannot_have_been_compacted() {
+    let fixture = Fixture::new();
+    fixture.fill("keyed-0", 30);
+    for time in 1..4 {
+        let lines = format!("16000000000{time}0\tx\n").repeat(10);
+        fixture.run("append d/keyless-0 -q --timestamps field --set segment.ms=1", &lines, 0);
+    }
+    fixture.mark_as_broker();
+    for topic in ["keyed", "keyless"] {
+        for kind in ["log", "index", "timeindex"] {
+            fixture.remove(&format!("d/{topic}-0/00000000000000000010.{kind}"));
+        }
+    }
+    assert_has(&fixture.run("verify d/keyless-0", "", 1).out, "K019");
+    assert_has(&fixture.ok("repair d/keyless-0 --write").out, "10 offsets lost");
+    let plan = fixture.ok("repair d/keyed-0").out;
+    ["offsets 10 to 19", "--metadata-dir", "1 unexplained offset gap"]
+        .iter()
+        .for_each(|text| assert_has(&plan, text));
+    fixture.write("server.properties", "node.id=1\nprocess.roles=broker\nlog.dirs=d\n");
+    let diagnosis = fixture.ok("doctor d/keyed-0 --json --server-properties server.properties").out;
+    ["offset-gap", "also pass --metadata-dir"].iter().for_each(|text| assert_has(&diagnosis, text));
+}
+
+#[test]
+fn every_command_has_a_description() {
+    let help = Fixture::new().ok("--help").out;
+    let commands = help.split_once("Commands:\n").unwrap().1.split_once("\n\n").unwrap().0;
+    assert!(commands.lines().all(|line| line.starts_with("   ") || line.trim().contains(' ')), "{commands}");
 }
