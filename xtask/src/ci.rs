@@ -35,6 +35,7 @@ const STEPS: &[Step] = &[
     Step { name: "tidy", about: "project conventions", run: |_| tidy::check() },
     Step { name: "clippy", about: "clippy, warnings denied, all targets and features", run: clippy },
     Step { name: "test", about: "all tests, debug", run: test },
+    Step { name: "bench", about: "each criterion benchmark runs once", run: bench },
     Step { name: "doc", about: "rustdoc, warnings denied", run: doc },
     Step { name: "features", about: "each feature alone, and none", run: features },
     Step { name: "msrv", about: "the libraries compile with the minimum Rust version", run: msrv },
@@ -56,7 +57,6 @@ const STEPS: &[Step] = &[
         about: "recorded stories on three backends, then a running Kafka",
         run: compare_with_kafka,
     },
-    Step { name: "bench", about: "each criterion benchmark runs once", run: bench },
     Step { name: "fuzz", about: "the fuzz targets compile", run: |_| fuzz::compile() },
     Step { name: "rivals", about: "the comparison benchmarks compile", run: |_| rivals::compile() },
     Step {
