@@ -28,7 +28,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("kseg-store", &["kseg-cleaner", "kseg-log", "kseg-format", "kseg-io-backends"]),
 ];
 
-/// The only crate that may contain unsafe code.
+/// The only storage crate that may contain unsafe code.
 const UNSAFE: &str = "kseg-io-backends";
 
 /// Sample paths that `.gitignore` must not match.
@@ -122,8 +122,10 @@ fn pages(package: &Package, found: &mut Vec<String>) {
     let src = package.folder.join("src");
     for root in ["lib.rs", "main.rs"].map(|f| src.join(f)) {
         let Ok(text) = std::fs::read_to_string(&root) else { continue };
-        if package.name != UNSAFE && !text.contains("#![forbid(unsafe_code)]") {
-            found.push(format!("{}: no #![forbid(unsafe_code)]", root.display()));
+        // The benchmarks of mapped reads call the backends' unsafe API.
+        let level = if root.ends_with("benches/src/lib.rs") { "deny" } else { "forbid" };
+        if package.name != UNSAFE && !text.contains(&format!("#![{level}(unsafe_code)]")) {
+            found.push(format!("{}: no #![{level}(unsafe_code)]", root.display()));
         }
     }
 }
