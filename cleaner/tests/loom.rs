@@ -10,7 +10,7 @@ use std::sync::Arc;
 use kseg_cleaner::{Manager, ManagerOptions, ModelThreads, PartitionState};
 use kseg_format::Offset;
 use kseg_io_backends::Backend;
-use kseg_log::{Compaction, Log, LogConfig, ManualClock, ManualScheduler, OpenOptions, TopicPartition};
+use kseg_log::{Compaction, Log, LogConfig, OpenOptions, TopicPartition, model};
 use loom::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use loom::thread;
 
@@ -21,14 +21,12 @@ fn partition() -> TopicPartition {
 /// A manager with one log.
 fn manager() -> Arc<Manager> {
     let backend: Arc<dyn Backend> = kseg_io_backends::open("memory").expect("memory is always there");
-    let clock = Arc::new(ManualClock::new(1));
     let options = OpenOptions {
         config: LogConfig::from_pairs([("cleanup.policy", "compact"), ("segment.index.bytes", "48")])
             .expect("valid"),
-        clock: clock.clone(),
-        scheduler: ManualScheduler::new(clock.clone()),
-        ..OpenOptions::new(backend.clone())
+        ..model::open_options(backend.clone())
     };
+    let clock = options.clock.clone();
     let log = Arc::new(Log::open(Path::new("/d/t-0"), options).expect("a log"));
     let manager = Manager::new(ManagerOptions::default(), backend, clock).expect("a manager");
     manager.add(Path::new("/d"), log).expect("a checkpoint");
@@ -53,17 +51,17 @@ fn round(manager: &Manager, running: &Running, end: i64) -> bool {
 /// A thread that tries one [`round`].
 fn begun(manager: &Arc<Manager>, running: &Running, end: i64) -> thread::JoinHandle<bool> {
     let (manager, running) = (manager.clone(), running.clone());
-    thread::spawn(move || round(&manager, &running, end))
+    model::spawn(move || round(&manager, &running, end))
 }
 
 fn model(body: impl Fn() + Send + Sync + 'static) {
     let runs = Arc::new(std::sync::atomic::AtomicUsize::new(0));
     let counted = runs.clone();
-    loom::model(move || {
+    model::check(move || {
         counted.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
         body();
     });
-    assert!(runs.load(std::sync::atomic::Ordering::Relaxed) > 1, "nothing was explored");
+    assert!(runs.load(std::sync::atomic::Ordering::Relaxed) > 2, "nothing was explored");
 }
 
 #[test]
@@ -82,7 +80,7 @@ fn there_are_never_two_rounds_on_one_log() {
 fn a_pause_always_comes_and_no_round_runs_in_it() {
     model(|| {
         let (manager, running) = (manager(), Running::default());
-        let cleaner = thread::spawn({
+        let cleaner = model::spawn({
             let (manager, running) = (manager.clone(), running.clone());
             move || {
                 round(&manager, &running, 1);
@@ -103,7 +101,7 @@ fn two_who_pause_beside_a_round_both_come_through() {
     model(|| {
         let (manager, running) = (manager(), Running::default());
         let cleaner = begun(&manager, &running, 1);
-        let other = thread::spawn({
+        let other = model::spawn({
             let manager = manager.clone();
             move || {
                 manager.abort_and_pause(&partition());
@@ -169,7 +167,7 @@ fn a_partition_that_leaves_is_cleaned_no_more() {
 fn a_stop_wakes_whoever_backs_off() {
     model(|| {
         let (manager, threads) = (manager(), Arc::new(ModelThreads::new()));
-        let waiting = thread::spawn({
+        let waiting = model::spawn({
             let (manager, threads) = (manager.clone(), threads.clone());
             move || manager.model_back_off(&threads)
         });

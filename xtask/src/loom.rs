@@ -42,6 +42,10 @@ pub(crate) fn models(
     filter: Option<&str>,
 ) -> Outcome {
     let mut cargo = test_models(workspace, only)?;
+    if preemptions > PREEMPTIONS {
+        // The run time grows exponentially with the bound, so optimizing everything pays off.
+        cargo.env("CARGO_PROFILE_DEV_OPT_LEVEL", "1");
+    }
     cargo.args(["--no-fail-fast", "--"]).args(filter);
     shell::run(cargo.env("LOOM_MAX_PREEMPTIONS", preemptions.to_string()))
 }
@@ -53,9 +57,7 @@ pub(crate) fn example(workspace: &Workspace) -> Outcome {
     std::fs::copy(workspace::root().join("Cargo.lock"), folder.join("Cargo.lock"))
         .map_err(|e| format!("copying Cargo.lock to {}: {e}", folder.display()))?;
     let mut cargo = cargo_test(workspace);
-    shell::run(
-        cargo.current_dir(folder).env("CARGO_PROFILE_DEV_DEBUG", "0").env_remove("LOOM_MAX_PREEMPTIONS"),
-    )
+    shell::run(cargo.current_dir(folder).env_remove("LOOM_MAX_PREEMPTIONS"))
 }
 
 /// Fails unless a model catches each deliberate fault.
@@ -75,17 +77,12 @@ fn test_models(workspace: &Workspace, only: Option<&str>) -> Result<Command, Str
             only.map(|o| format!("{o} ")).unwrap_or_default()
         ));
     }
-    // Compiling takes longer than running, so leave out the codecs and optimize lightly.
+    // Compiling takes longer than running, so leave out the codecs and optimize only the busiest crates.
     let mut cargo = cargo_test(workspace);
-    cargo.args(["--release", "--no-default-features"]).args(packages);
-    let profile = [
-        ("OPT_LEVEL", "1"),
-        ("DEBUG", "0"),
-        ("CODEGEN_UNITS", "16"),
-        ("LTO", "off"),
-        ("DEBUG_ASSERTIONS", "true"),
-    ];
-    cargo.envs(profile.map(|(key, value)| (format!("CARGO_PROFILE_RELEASE_{key}"), value)));
+    cargo.arg("--no-default-features").args(packages);
+    for package in ["loom", "generator", "kseg-io-backends"] {
+        cargo.arg(format!("--config=profile.dev.package.{package}.opt-level=1"));
+    }
     Ok(cargo)
 }
 
@@ -93,7 +90,7 @@ fn cargo_test(workspace: &Workspace) -> Command {
     let mut cargo = shell::cargo(["test", "--test", "loom"]);
     // The encoded flags would take precedence, and without `--cfg loom` there are no tests.
     cargo.env_remove("CARGO_ENCODED_RUSTFLAGS").env("RUSTFLAGS", "--cfg loom");
-    cargo.env("CARGO_TARGET_DIR", target(workspace));
+    cargo.env("CARGO_TARGET_DIR", target(workspace)).env("CARGO_PROFILE_DEV_DEBUG", "0");
     cargo
 }
 
