@@ -277,7 +277,7 @@ impl<'a> Replay<'a> {
                 || index_is_complete && sequel.marker == Some(ControlType::Commit);
             match abort {
                 Some(abort) if abort.last_offset < end => {
-                    drop(markers.insert(abort.last_offset, Marker::abort(id, true)))
+                    markers.insert(abort.last_offset, Marker::abort(id, true));
                 }
                 None if !continues
                     && !sequel.has_hole
