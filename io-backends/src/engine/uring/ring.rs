@@ -16,6 +16,9 @@
 mod fixed_file;
 mod request;
 mod setup;
+#[cfg(all(test, not(loom)))]
+#[path = "../../../tests/support/skip.rs"]
+mod skip;
 
 use std::fmt;
 use std::io;
@@ -367,7 +370,9 @@ mod tests {
     #[test]
     fn iob_05_ten_thousand_writes_complete_once_though_the_kernel_refuses_now_and_then() {
         const WRITES: usize = 2500;
-        let Ok(ring) = Ring::new(8, true) else { return println!("skipped: no io_uring here") };
+        let Ok(ring) = Ring::new(8, true) else {
+            return super::skip::skip("io_uring", "cannot create a ring");
+        };
         in_time(move || {
             let ring = Arc::new(ring);
             *ring.injected.lock() = InjectedErrors {
@@ -411,7 +416,9 @@ mod tests {
 
     #[test]
     fn a_write_that_the_kernel_did_not_take_is_made_for_who_only_asks() {
-        let Ok(ring) = Ring::new(8, true) else { return println!("skipped: no io_uring here") };
+        let Ok(ring) = Ring::new(8, true) else {
+            return super::skip::skip("io_uring", "cannot create a ring");
+        };
         in_time(move || {
             let ring = Arc::new(ring);
             ring.injected.lock().refusal = Some(|call| (call <= 2).then_some(Errno::AGAIN));
@@ -429,7 +436,9 @@ mod tests {
 
     #[test]
     fn iob_04_bytes_of_a_write_that_nobody_waits_for_stay_what_they_are_until_the_kernel_has_them() {
-        let Ok(ring) = Ring::new(8, true) else { return println!("skipped: no io_uring here") };
+        let Ok(ring) = Ring::new(8, true) else {
+            return super::skip::skip("io_uring", "cannot create a ring");
+        };
         in_time(move || {
             let ring = Arc::new(ring);
             let file = tempfile::tempfile().unwrap();

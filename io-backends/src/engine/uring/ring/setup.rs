@@ -130,7 +130,7 @@ mod tests {
             Some(Ring::new(8, true).err().map(|error| error.to_string()))
         });
         match refused.join().unwrap() {
-            None => println!("skipped: no io_uring, or no seccomp"),
+            None => super::super::skip::skip("seccomp", "cannot create a ring or install a filter"),
             Some(told) => {
                 let told = told.expect("a ring that cannot be used");
                 assert!(told.contains("io_uring_enter(2) failed with") && told.contains("seccomp"), "{told}");
