@@ -27,7 +27,8 @@ pub(crate) fn run(mut flags: Flags) -> Outcome {
 /// Checks the licenses and packages the working tree without building it.
 pub(crate) fn quick(workspace: &Workspace) -> Outcome {
     licenses(workspace::root())?;
-    shell::run(package(workspace).arg("--allow-dirty"))
+    // The license check has fetched the dependencies. Online, Cargo updates the index once per package.
+    shell::run(package(workspace).args(["--allow-dirty", "--offline"]))
 }
 
 /// Packages the last commit and runs every check on it. Keeps the temporary files if a check fails.
