@@ -21,7 +21,7 @@ pub enum Error {
     Segment(kseg_segment::Error),
     /// A call to the operating system failed.
     Io(IoError),
-    /// A batch is malformed or fails its checksum. None of its records were copied.
+    /// A batch is malformed, fails its checksum or needs a disabled codec. None of its records were copied.
     Corrupt {
         /// The `.log` file.
         path: PathBuf,
@@ -133,6 +133,9 @@ impl fmt::Display for Error {
             Error::Log(source) => source.fmt(f),
             Error::Segment(source) => source.fmt(f),
             Error::Io(source) => source.fmt(f),
+            Error::Corrupt { path, position, source: source @ DecodeError::CodecDisabled { .. } } => {
+                write!(f, "{}: cannot read the batch at position {position}: {source}", path.display())
+            }
             Error::Corrupt { path, position, source } => {
                 write!(f, "{}: corrupt batch at position {position}: {source}", path.display())
             }
