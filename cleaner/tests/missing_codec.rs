@@ -13,8 +13,8 @@ use bytes::BytesMut;
 use kseg_cleaner::{Cleaner, CleanerOptions, Dirty, Unhindered};
 use kseg_format::{BATCH_OVERHEAD, BatchOptions, Codec, Offset, RecordBatchBuilder, Timestamp};
 use kseg_io_backends::Backend;
-use kseg_log::repair::Repair;
-use kseg_log::verify::Verifier;
+use kseg_log::repair::{Plan, Repair, StepKind};
+use kseg_log::verify::{Problem, Verifier};
 use kseg_log::{Isolation, Log, LogConfig, OpenOptions};
 use tempfile::TempDir;
 
@@ -54,6 +54,12 @@ fn partition(segment: &[u8]) -> (TempDir, PathBuf) {
 
 fn backend() -> Arc<dyn Backend> {
     kseg_io_backends::open("std").unwrap()
+}
+
+/// Returns the reason why a plan leaves the partition unchanged, if it does.
+fn refusal(plan: Plan) -> Result<(), String> {
+    let refused = plan.steps().iter().find(|step| step.kind == StepKind::Refused);
+    refused.map_or(Ok(()), |step| Err(step.message.clone()))
 }
 
 #[track_caller]
@@ -97,12 +103,14 @@ fn repair_keeps_the_batches() {
     let (_root, dir) = partition(&[&stored, &batch(2)[..70]].concat());
     let mut repair = Repair::new(backend());
     repair.deep = true;
-    assert_needs_gzip(repair.plan(&dir));
+    assert_needs_gzip(refusal(repair.plan(&dir).unwrap()));
     repair.deep = false;
     repair.plan(&dir).unwrap().apply().unwrap();
     assert!(fs::read(dir.join(SEGMENT)).unwrap().starts_with(&stored));
     assert!(Verifier::new(&*backend()).partition(&dir).unwrap().is_healthy());
-    assert_needs_gzip(Verifier::new(&*backend()).deep(true).partition(&dir));
+    let report = Verifier::new(&*backend()).deep(true).partition(&dir).unwrap();
+    let unreadable = report.findings.iter().find(|finding| finding.problem == Problem::Unreadable);
+    assert_needs_gzip(unreadable.map_or(Ok(()), |finding| Err(&finding.message)));
 }
 
 /// The end of a lost range is the first offset inside the next compressed message.
@@ -116,5 +124,5 @@ fn repair_does_not_guess_the_offsets_of_a_legacy_message() {
     let mut messages = [0, 1, 2].map(wrapper);
     messages[1][40] ^= 1;
     let (_root, dir) = partition(&messages.concat());
-    assert_needs_gzip(Repair::new(backend()).plan(&dir));
+    assert_needs_gzip(refusal(Repair::new(backend()).plan(&dir).unwrap()));
 }
