@@ -128,11 +128,13 @@ mod tests {
     fn records_decode_and_every_truncation_is_rejected() {
         let id = Uuid::from_bytes(*b"0123456789abcdef");
         let broker = |value| MetadataRecord::BrokerConfig { broker: String::new(), key: "k".into(), value };
-        let cases: [(&[u8], _); 8] = [
+        let cases: [(&[u8], _); 9] = [
             (b"\x01\x02\x00\x02t0123456789abcdef\x00", MetadataRecord::Topic { name: "t".into(), id }),
             (b"\x01\x09\x000123456789abcdef\x00", MetadataRecord::RemoveTopic { id }),
             (b"\x01\x04\x00\x04\x01\x02k\x00\x00", broker(None)),
             (b"\x01\x04\x00\x04\x01\x02k\x01\x00", broker(Some(String::new()))),
+            // Java replaces an encoded surrogate with one character, not three.
+            (b"\x01\x04\x00\x04\x01\x02k\x04\xed\xa0\x80\x00", broker(Some("\u{fffd}".into()))),
             // A consumer group's configuration.
             (b"\x01\x04\x00\x20\x02g\x02k\x02v\x00", MetadataRecord::Other),
             // The transaction's name is a tagged field.

@@ -3,6 +3,7 @@
 use super::{Endpoint, LeaderChange, Voter, Voters};
 use crate::error::{DecodeError, Expected, Found, Place};
 use crate::metadata_files::Uuid;
+use crate::record::Header;
 use crate::varint::{self, VarintFault};
 
 /// A sequential message decoder.
@@ -121,7 +122,7 @@ impl<'a> Reader<'a> {
         let length = self.length(field)?;
         let (text, rest) = self.rest.split_at(length);
         self.rest = rest;
-        Ok(String::from_utf8_lossy(text).into_owned())
+        Ok(Header { key: text, value: None }.key_lossy().into_owned())
     }
 
     pub(super) fn nullable_string(&mut self, field: &'static str) -> Result<Option<String>, DecodeError> {

@@ -143,13 +143,14 @@ fn properties(text: &str) -> Vec<Property> {
             continue;
         }
         let line = number;
-        let mut logical = first.to_owned();
-        // An odd number of trailing backslashes continues the line.
-        while logical.bytes().rev().take_while(|&byte| byte == b'\\').count() % 2 == 1 {
+        let (mut logical, mut last) = (first.to_owned(), first);
+        // An odd number of trailing backslashes continues the line. Counting them in `logical` would take quadratic time.
+        while last.bytes().rev().take_while(|&byte| byte == b'\\').count() % 2 == 1 {
             logical.pop();
             let Some(next) = lines.next() else { break };
             number += 1;
-            logical.push_str(next.trim_start_matches(blank));
+            last = next.trim_start_matches(blank);
+            logical.push_str(last);
         }
         let (key, value) = divide(&logical);
         entries.push(Property { key: unescape(key), value: unescape(value), line });
@@ -274,6 +275,13 @@ mod tests {
         let properties = read(text).unwrap();
         assert_eq!(properties.cluster_id.as_deref(), Some("abc=d "));
         assert_eq!(properties.node_id, Some(2));
+    }
+
+    #[test]
+    fn continued_lines_of_backslashes_are_joined() {
+        let text = format!("a={}\nb=1", "\\\\\\\n".repeat(100_000));
+        let properties = parse_properties(text.as_bytes());
+        assert!(properties["a"] == "\\".repeat(100_000) && properties["b"] == "1");
     }
 
     proptest! {
