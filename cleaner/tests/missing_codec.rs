@@ -21,7 +21,6 @@ use tempfile::TempDir;
 const SEGMENT: &str = "00000000000000000000.log";
 
 /// Returns a gzip stream of one stored block, which needs no compressor.
-#[expect(clippy::little_endian_bytes, reason = "gzip is little-endian")]
 fn gzip(data: &[u8]) -> Vec<u8> {
     let len = data.len() as u16;
     let lengths = [len, !len].map(u16::to_le_bytes).concat();

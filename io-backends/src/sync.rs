@@ -137,12 +137,13 @@ mod imp {
 
     /// Runs `job` on a thread of its own.
     pub(crate) fn in_background(job: impl FnOnce() + Send + 'static) {
-        loom::thread::spawn(job);
+        // The size is in words. The default is too small for a debug build.
+        loom::thread::Builder::new().stack_size(1 << 17).spawn(job).expect("loom threads always start");
     }
 
     /// Runs `job` on a new thread until it returns `false`.
     pub(crate) fn repeat_in_background(mut job: impl FnMut() -> bool + Send + 'static) {
-        loom::thread::spawn(move || while job() {});
+        in_background(move || while job() {});
     }
 
     /// loom's mutex with parking_lot's signatures.
