@@ -36,20 +36,18 @@ fn other_backends_are_unavailable_and_auto_selects_std() {
     assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
 }
 
-#[test]
-#[ignore = "the child process of the lock tests"]
-fn hold_lock() {
+/// The body of a [`Holder`] process.
+fn hold_lock(kind: &str) {
     let hold = |taken| {
         eprintln!("{taken}");
         std::io::stdin().read_line(&mut String::new()).unwrap();
     };
-    match std::env::var("KSEG_TEST_HOLDER").as_deref() {
-        Ok("broker") => {
+    match kind {
+        "broker" => {
             let file = File::create(".lock").unwrap();
             hold(fcntl_lock(&file, FlockOperation::NonBlockingLockExclusive).is_ok());
         }
-        Ok(_) => hold(StdBackend::new().names().lock(".lock".as_ref()).is_ok()),
-        Err(_) => {}
+        _ => hold(StdBackend::new().names().lock(".lock".as_ref()).is_ok()),
     }
 }
 
@@ -60,7 +58,7 @@ impl Holder {
     /// Takes the lock as `"broker"` or `"kseg"` would. Returns `None` on a conflict.
     fn start(kind: &str, dir: &Path) -> Option<Holder> {
         let mut command = Command::new(std::env::current_exe().unwrap());
-        command.args(["--exact", "hold_lock", "--ignored", "--nocapture"]).env("KSEG_TEST_HOLDER", kind);
+        command.args(["locks_exclude_brokers", "--nocapture"]).env("KSEG_TEST_HOLDER", kind);
         command.current_dir(dir).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
         let mut holder = Holder(command.spawn().unwrap());
         let taken = BufReader::new(holder.0.stderr.as_mut().unwrap()).lines().next().unwrap().unwrap();
@@ -77,6 +75,9 @@ impl Drop for Holder {
 
 #[test]
 fn locks_exclude_brokers_and_other_processes_in_both_orders() {
+    if let Ok(kind) = std::env::var("KSEG_TEST_HOLDER") {
+        return hold_lock(&kind);
+    }
     for kind in ["broker", "kseg"] {
         let (dir, backend) = (tempfile::tempdir().unwrap(), StdBackend::new());
         let other = || Holder::start(kind, dir.path());
