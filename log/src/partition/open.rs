@@ -177,6 +177,11 @@ impl Log {
                 })?))
             }
         };
+        let marker = dir.join(REPAIR_UNFINISHED);
+        if names.stat(&marker)?.is_some() {
+            let cause = "a repair was interrupted; run `kseg repair --write` again".to_owned();
+            return Err(Error::Metadata { path: marker, cause });
+        }
         if owner == Owner::Log && names.stat(&dir.join(LEADER_EPOCHS))?.is_none() {
             // This is the first open, and the caller may have created the directories.
             names.sync_ancestors(dir)?;
@@ -296,6 +301,9 @@ impl Log {
         Ok(Log { _flush_task: inner.group_commit.task_guard(), inner, report })
     }
 }
+
+/// The file that exists in a partition folder while it is being repaired.
+pub(crate) const REPAIR_UNFINISHED: &str = "kseg-repair-unfinished";
 
 fn read_epochs(backend: &dyn Backend, dir: &Path) -> Result<LeaderEpochCache> {
     /// A sanity limit on the file size. Each epoch takes at most 32 bytes.

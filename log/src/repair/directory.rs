@@ -16,8 +16,8 @@ use super::partition::Partition;
 use super::plan::{Draft, Plan, StepKind, refuse};
 use crate::config::{ClusterMetadata, ConfigResolver, ConfigSources};
 use crate::error::Result;
+use crate::partition::open::REPAIR_UNFINISHED;
 use crate::topic_name::{CLUSTER_METADATA_TOPIC, DirKind, parse_dir_name};
-use crate::verify::partition::REPAIR_UNFINISHED;
 use crate::verify::side_files::{lacks_count, partition_metadata};
 use crate::verify::{Problem, Severity, Verifier};
 

@@ -14,8 +14,7 @@ use super::plan::{Draft, StepKind, refuse};
 use super::replay::Replay;
 use super::survey::{Expectations, Survey};
 use crate::error::{Error, Result};
-use crate::partition::open::{Checkpoint, STATE_FILE};
-use crate::verify::partition::REPAIR_UNFINISHED;
+use crate::partition::open::{Checkpoint, REPAIR_UNFINISHED, STATE_FILE};
 use crate::verify::walk::leader_epochs;
 use crate::verify::{Finding, Problem, Report, Severity};
 

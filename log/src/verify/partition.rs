@@ -17,12 +17,9 @@ use super::side_files::{self, CHECKPOINTS, Checkpoints, FIRST_ENTRY_LINE};
 use super::transactions::Transactions;
 use super::walk::Walk;
 use super::window::Result;
-use crate::partition::open::{STATE_FILE, stored_log_start};
+use crate::partition::open::{REPAIR_UNFINISHED, STATE_FILE, stored_log_start};
 use crate::sync::Mutex;
 use crate::topic_name::{DirKind, parse_dir_name};
-
-/// The file that exists in a partition folder while it is being repaired.
-pub(crate) const REPAIR_UNFINISHED: &str = "kseg-repair-unfinished";
 
 /// The size limit for a snapshot that is read whole to explain a gap.
 const SNAPSHOT_MAX: u64 = 4 << 20;

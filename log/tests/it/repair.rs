@@ -186,6 +186,16 @@ fn a_second_repair_finishes_after_power_loss() {
 }
 
 #[test]
+fn a_log_does_not_open_during_an_unfinished_repair() {
+    let Script { bench, .. } = Script::new("x x");
+    bench.backend.names().replace(&bench.dir.join("kseg-repair-unfinished"), b"").unwrap();
+    let error = kseg_log::Log::open(&bench.dir, bench.options()).unwrap_err();
+    assert!(error.to_string().contains("a repair was interrupted"), "{error}");
+    repair(&bench, false).unwrap();
+    assert_eq!(verified(&bench), (vec![0, 1], 2));
+}
+
+#[test]
 fn an_interrupted_compaction_is_finished_first() {
     let Script { bench, .. } = Script::new("x x x | x").destroy(&[1]);
     bench
