@@ -37,7 +37,7 @@ const STEPS: &[Step] = &[
     Step { name: "test", about: "all tests, debug", run: test },
     Step { name: "bench", about: "each criterion benchmark runs once", run: bench },
     Step { name: "doc", about: "rustdoc, warnings denied", run: doc },
-    Step { name: "features", about: "each feature alone, and none", run: features },
+    Step { name: "features", about: "no features; each feature of the lowest crates alone", run: features },
     Step { name: "msrv", about: "the libraries compile with the minimum Rust version", run: msrv },
     Step {
         name: "semver",

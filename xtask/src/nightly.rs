@@ -8,7 +8,7 @@ use std::time::Instant;
 use crate::conformance::Selection;
 use crate::flags::Flags;
 use crate::workspace::{LIBRARIES, Workspace};
-use crate::{Outcome, conformance, crash, loom, power_cut, release, rivals, shell, workspace};
+use crate::{Outcome, conformance, crash, fuzz, loom, power_cut, release, rivals, shell, workspace};
 
 pub(crate) const ABOUT: &str = "Run the long checks and report all failures at the end
   --list             List the parts
@@ -83,6 +83,11 @@ const PARTS: &[Part] = &[
     },
     Part { name: "lines", about: "a broker serves large partitions written by kseg", run: lines },
     Part { name: "damage", about: "verify and repair with 100 seeds; every case on a broker", run: damage },
+    Part {
+        name: "fuzz",
+        about: "each fuzz target for ten minutes",
+        run: |_| fuzz::run(Flags::new(vec!["--seconds".into(), "600".into()])),
+    },
     Part { name: "mutants", about: "mutation testing", run: mutants },
     Part {
         name: "logs",
@@ -149,11 +154,11 @@ fn powerset(options: &Options) -> Outcome {
     Ok(())
 }
 
-/// Returns every set of two or more features, excluding `default`.
+/// Returns every non-empty set of features, excluding `default`.
 fn sets(features: &[String]) -> Vec<Vec<&str>> {
     let named: Vec<&str> = features.iter().map(String::as_str).filter(|f| *f != "default").collect();
     let set = |bits: usize| (0..named.len()).filter(move |n| bits >> n & 1 == 1).map(|n| named[n]).collect();
-    (0..1_usize << named.len()).map(set).filter(|set: &Vec<&str>| set.len() > 1).collect()
+    (1..1_usize << named.len()).map(set).collect()
 }
 
 fn models(options: &Options) -> Outcome {
@@ -309,8 +314,8 @@ mod tests {
 
     #[test]
     fn every_set_of_features_is_met_once() {
-        let features = ["default", "a", "b", "c"].map(str::to_owned);
-        assert_eq!(sets(&features), [vec!["a", "b"], vec!["a", "c"], vec!["b", "c"], vec!["a", "b", "c"]]);
-        assert!(sets(&["default".to_owned(), "testing".to_owned()]).is_empty());
+        let features = ["default", "a", "b"].map(str::to_owned);
+        assert_eq!(sets(&features), [vec!["a"], vec!["b"], vec!["a", "b"]]);
+        assert!(sets(&["default".to_owned()]).is_empty());
     }
 }
