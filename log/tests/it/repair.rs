@@ -191,7 +191,7 @@ fn a_log_does_not_open_during_an_unfinished_repair() {
     bench.backend.names().replace(&bench.dir.join("kseg-repair-unfinished"), b"").unwrap();
     let error = kseg_log::Log::open(&bench.dir, bench.options()).unwrap_err();
     assert!(error.to_string().contains("a repair was interrupted"), "{error}");
-    repair(&bench, false).unwrap();
+    assert_eq!(count(repair(&bench, false), StepKind::Lost), 0);
     assert_eq!(verified(&bench), (vec![0, 1], 2));
 }
 
