@@ -225,7 +225,7 @@ fn a_full_disk_stops_repair_without_loss_but_not_trim() {
     let script = Script::new("x x x | x | x").destroy(&[1]);
     let disk = Arc::new(Faulty::new(script.bench.backend.clone()));
     disk.set_space(Some(0));
-    let (full, original) = (bench(disk), contents(&script.bench, &name(0, "log")));
+    let (full, original) = (bench(disk.clone()), contents(&script.bench, &name(0, "log")));
     assert_eq!(
         Repair::new(full.backend.clone()).plan(&full.dir).unwrap().required_bytes(),
         2 * original.len() as u64
@@ -234,7 +234,9 @@ fn a_full_disk_stops_repair_without_loss_but_not_trim() {
     assert_eq!(contents(&full, &name(0, "log")), original);
     assert!(trim(&full, 3, false).unwrap().freed_bytes() > original.len() as u64);
     assert!(full.files().iter().all(|(name, _)| !name.ends_with(".tmp")));
-    assert_eq!(committed(&script.bench), (vec![3, 4], 5));
+    disk.set_space(None);
+    assert_eq!(count(repair(&full, false), StepKind::Lost), 0);
+    assert_eq!(verified(&script.bench), (vec![3, 4], 5));
 }
 
 #[test]
