@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
+use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -105,20 +106,38 @@ pub(crate) struct Located<'a> {
 }
 
 impl Located<'_> {
+    /// Returns the first offset to use, excluding a gap before the batch.
+    pub(crate) fn first_offset(&self) -> Offset {
+        self.batch.base_offset().map_or(self.from, |base| base.max(self.from))
+    }
+
+    /// Visits the records at or after `from`. Returns the value with which `visit` breaks, if any.
+    pub(crate) fn each<T>(
+        &self,
+        scratch: &mut Vec<u8>,
+        mut visit: impl FnMut(&Record<'_>) -> Result<ControlFlow<T>>,
+    ) -> Result<Option<T>> {
+        let mut next = self.from;
+        let invalid = |error, at: Offset| Error::batch(self.path, self.position, Some(at.get()), &error);
+        for record in self.batch.records(scratch, DECOMPRESSED_MAX).map_err(|error| invalid(error, next))? {
+            let record = record.map_err(|error| invalid(error, next))?;
+            if record.offset() >= self.from {
+                next = record.offset().next();
+                if let ControlFlow::Break(value) = visit(&record)? {
+                    return Ok(Some(value));
+                }
+            }
+        }
+        Ok(None)
+    }
+
     /// Visits the records at or after `from`.
     pub(crate) fn records(
         &self,
         scratch: &mut Vec<u8>,
         mut visit: impl FnMut(Record<'_>) -> Result<()>,
     ) -> Result<()> {
-        let invalid = |error| Error::batch(self.path, self.position, Some(self.from.get()), &error);
-        for record in self.batch.records(scratch, DECOMPRESSED_MAX).map_err(invalid)? {
-            let record = record.map_err(invalid)?;
-            if record.offset() >= self.from {
-                visit(record)?;
-            }
-        }
-        Ok(())
+        self.each::<()>(scratch, |record| visit(*record).map(ControlFlow::Continue)).map(drop)
     }
 }
 

@@ -7,46 +7,11 @@ use kseg_format::{Batch, BatchHeader, Offset, Record, Timestamp};
 use kseg_log::{LogReader, ReadEvent, ReadWarning};
 
 use crate::error::{Error, Result};
-use crate::read::{DECOMPRESSED_MAX, ScanError, Scanner, Step, open_file, open_log};
-
-/// A verified batch, with its location for error messages.
-pub(super) struct LocatedBatch<'a> {
-    pub(super) batch: Batch<'a>,
-    /// The first offset to use.
-    pub(super) from: Offset,
-    pub(super) path: &'a Path,
-    pub(super) position: u64,
-}
-
-impl LocatedBatch<'_> {
-    /// Returns the first offset to use, excluding a gap before the batch.
-    pub(super) fn first_offset(&self) -> Offset {
-        self.batch.base_offset().map_or(self.from, |base| base.max(self.from))
-    }
-
-    /// Visits the records at or after `from`. Returns the value with which `visit` breaks, if any.
-    pub(super) fn each<T>(
-        &self,
-        scratch: &mut Vec<u8>,
-        mut visit: impl FnMut(&Record<'_>) -> Result<ControlFlow<T>>,
-    ) -> Result<Option<T>> {
-        let mut next = self.from;
-        let invalid = |error, at: Offset| Error::batch(self.path, self.position, Some(at.get()), &error);
-        for record in self.batch.records(scratch, DECOMPRESSED_MAX).map_err(|error| invalid(error, next))? {
-            let record = record.map_err(|error| invalid(error, next))?;
-            if record.offset() >= self.from {
-                next = record.offset().next();
-                if let ControlFlow::Break(value) = visit(&record)? {
-                    return Ok(Some(value));
-                }
-            }
-        }
-        Ok(None)
-    }
-}
+use crate::read::{ScanError, Scanner, Step, open_file, open_log};
+use crate::source::Located;
 
 pub(super) enum Event<'a> {
-    Batch(LocatedBatch<'a>),
+    Batch(Located<'a>),
     Warning(ReadWarning),
     /// An event that does not affect `cat`.
     Other,
@@ -124,7 +89,7 @@ impl Source {
             Source::File(file) => file.read()?.map(Event::Batch),
             Source::Log(log) => log.next_event()?.map(|event| match event {
                 ReadEvent::Batch { batch, from, path, position, .. } => {
-                    Event::Batch(LocatedBatch { batch, from, path, position })
+                    Event::Batch(Located { batch, from, path, position })
                 }
                 ReadEvent::Warning(warning) => Event::Warning(warning),
                 _ => Event::Other,
@@ -175,7 +140,7 @@ impl SegmentFile {
         }
     }
 
-    fn read(&mut self) -> Result<Option<LocatedBatch<'_>>> {
+    fn read(&mut self) -> Result<Option<Located<'_>>> {
         while let Some(header) = self.header()? {
             let (position, last) = (self.scanner.position(), header.last_offset());
             let first = header.base_offset().unwrap_or(last);
@@ -190,7 +155,7 @@ impl SegmentFile {
                 let from = std::mem::replace(&mut self.next, self.floor);
                 let batch = Batch::parse(self.scanner.bytes_at(position, header.size())?)
                     .map_err(|error| Error::batch(&self.path, position, Some(from.get()), &error))?;
-                return Ok(Some(LocatedBatch { batch, from, path: &self.path, position }));
+                return Ok(Some(Located { batch, from, path: &self.path, position }));
             }
         }
         Ok(None)

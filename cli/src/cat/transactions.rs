@@ -11,8 +11,9 @@ use std::path::{Path, PathBuf};
 use kseg_format::{BatchHeader, ControlKey, ControlType, Offset, ProducerId, decode_snapshot};
 use kseg_log::ReadWarning;
 
-use super::source::{Event, LocatedBatch, Source};
+use super::source::{Event, Source};
 use crate::error::{Error, Result};
+use crate::source::Located;
 
 /// The most markers cached. Further markers are read again when they are needed.
 const MARKERS_MAX: usize = 1 << 16;
@@ -28,7 +29,7 @@ pub(super) struct Transaction {
 
 impl Transaction {
     /// Returns the transaction of a data batch. An empty batch has none, because compaction may have removed its marker.
-    pub(super) fn of(found: &LocatedBatch<'_>) -> Option<Transaction> {
+    pub(super) fn of(found: &Located<'_>) -> Option<Transaction> {
         let batch = &found.batch;
         let has_data = batch.is_transactional() && !batch.is_control() && batch.records_count() != Some(0);
         Some(Transaction {
@@ -150,7 +151,7 @@ fn named_offset(path: &Path, suffix: &str) -> Option<Offset> {
 }
 
 /// Decodes a batch that ends a transaction.
-fn marker(found: &LocatedBatch<'_>) -> Result<Option<(ProducerId, Outcome)>> {
+fn marker(found: &Located<'_>) -> Result<Option<(ProducerId, Outcome)>> {
     let Some(producer) = found.batch.producer_id().filter(|_| found.batch.is_control()) else {
         return Ok(None);
     };
