@@ -22,6 +22,7 @@ use crate::append::group_commit::Durability;
 use crate::append::marks::Marks;
 use crate::append::plain::PlainAppender;
 use crate::append::queued::QueuedAppender;
+use crate::append::state::FileState;
 use crate::backend::RawFile;
 use crate::error::IoError;
 use crate::op::{Advice, Gather, Op};
@@ -179,25 +180,25 @@ pub(crate) fn write_behind(file: &dyn RawFile, step: u32, behind: &mut u64, upto
 
 /// Reads accepted bytes at `at` through `read`, and retries if a truncation interferes.
 ///
-/// On an early end of file, `missing` returns the current accepted mark, or an error if the file was
-/// truncated externally. `settled` waits for a running truncation, during which the kernel may return zeros.
+/// `settled` waits for a running truncation, during which the kernel may return zeros. Only the appender's own
+/// truncations cause a retry. Any other early end of file is an error, whatever length the file reports.
 #[inline]
 pub(crate) fn read_accepted(
-    marks: &Marks,
+    state: &FileState,
     into: &mut [u8],
     at: u64,
     read: impl Fn(&mut [u8], u64) -> Result<usize, IoError>,
-    missing: impl Fn(u64, usize) -> Result<u64, IoError>,
     settled: impl Fn(),
 ) -> Result<usize, IoError> {
-    loop {
+    let marks = &state.marks;
+    'retry: loop {
         let cutting = marks.cutting();
         if !cutting.is_multiple_of(2) {
             settled();
             continue;
         }
         // Load the mark once, so that the read does not chase a concurrent writer.
-        let mut accepted = marks.accepted();
+        let accepted = marks.accepted();
         let mut done = 0;
         loop {
             let place = at.saturating_add(done as u64);
@@ -207,7 +208,13 @@ pub(crate) fn read_accepted(
                 break;
             }
             match read(&mut into[done..done + want], place)? {
-                0 => accepted = accepted.min(missing(place, want)?),
+                0 => {
+                    settled();
+                    if marks.cutting() != cutting {
+                        continue 'retry;
+                    }
+                    return Err(unexpected_eof(&*state.file, place, want, accepted));
+                }
                 count => done += count,
             }
         }
@@ -220,7 +227,7 @@ pub(crate) fn read_accepted(
 
 /// Builds the error for a read that reached the end of the file before the accepted mark.
 #[cold]
-pub(crate) fn unexpected_eof(file: &dyn RawFile, place: u64, want: usize, accepted: u64) -> IoError {
+fn unexpected_eof(file: &dyn RawFile, place: u64, want: usize, accepted: u64) -> IoError {
     let why = format!("the file is shorter than the {accepted} bytes appended; it was truncated externally");
     IoError::because("read", file.path(), io::ErrorKind::UnexpectedEof, why).with_range(place, want as u64)
 }

@@ -15,7 +15,7 @@ use crate::append::preallocate::Preallocator;
 use crate::append::state::FileState;
 use crate::append::truncate::{self, Truncate};
 use crate::append::zero_fill::ZeroFill;
-use crate::append::{Appender, append_failed, end_of, read_accepted, unexpected_eof, write_behind};
+use crate::append::{Appender, append_failed, end_of, read_accepted, write_behind};
 use crate::append_plan::{AppendPlan, Space};
 use crate::backend::{RawFile, write_through};
 use crate::error::{IoError, Verdict};
@@ -116,16 +116,7 @@ impl Appender for PlainAppender {
 
     fn read_at(&self, into: &mut [u8], at: u64) -> Result<usize, IoError> {
         let read = |into: &mut [u8], place| self.state.file.read_at(into, place);
-        let missing = |place, want| {
-            let writer = self.writer.lock();
-            let cut_by_others = place < writer.accepted && self.state.file.len()? <= place;
-            if cut_by_others {
-                Err(unexpected_eof(&*self.state.file, place, want, writer.accepted))
-            } else {
-                Ok(writer.accepted)
-            }
-        };
-        read_accepted(&self.state.marks, into, at, read, missing, || drop(self.writer.lock()))
+        read_accepted(&self.state, into, at, read, || drop(self.writer.lock()))
     }
 
     fn flush(&self) -> Result<u64, IoError> {

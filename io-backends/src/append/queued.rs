@@ -34,7 +34,7 @@ use crate::append::preallocate::Preallocator;
 use crate::append::state::FileState;
 use crate::append::tail_buffer::TailBuffer;
 use crate::append::truncate::{self, Truncate};
-use crate::append::{Appender, append_failed, end_of, read_accepted, unexpected_eof, write_behind};
+use crate::append::{Appender, append_failed, end_of, read_accepted, write_behind};
 use crate::append_plan::AppendPlan;
 use crate::backend::{RawFile, write_through};
 use crate::error::{IoError, Verdict};
@@ -428,17 +428,7 @@ impl Appender for QueuedAppender {
             let want = into.len().min(usize::try_from(start - place).unwrap_or(usize::MAX));
             self.state.file.read_at(&mut into[..want], place)
         };
-        let missing = |place, want| {
-            let writer = self.writer.lock();
-            let in_file = self.state.marks.stable().min(writer.accepted);
-            let cut_by_others = place < in_file && self.state.file.len()? <= place;
-            if cut_by_others {
-                Err(unexpected_eof(&*self.state.file, place, want, writer.accepted))
-            } else {
-                Ok(writer.accepted)
-            }
-        };
-        read_accepted(&self.state.marks, into, at, read, missing, || drop(self.writer.lock()))
+        read_accepted(&self.state, into, at, read, || drop(self.writer.lock()))
     }
 
     fn flush(&self) -> Result<u64, IoError> {

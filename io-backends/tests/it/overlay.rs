@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use kseg_io_backends::{
-    Backend, Kind, MapAccess, MemoryBackend, Op, OpenHow, Overlay, Verdict, open, write_all,
+    Backend, Kind, MapAccess, MemoryBackend, Op, OpenHow, Overlay, Verdict, appender, open, write_all,
 };
 
 /// All names, with contents and times.
@@ -174,4 +174,16 @@ fn holes_are_not_copied() {
     assert_eq!((above.read_at(&mut seen, (1 << 30) - 1).unwrap(), &seen), (7, b"\0entry\0"));
     assert_eq!((above.read_at(&mut seen, 0).unwrap(), &seen), (7, b"mine\0\0\0"));
     assert_eq!(above.len().unwrap(), 1 << 40);
+}
+
+/// Compaction in another process does this. The overlay still reports the old length.
+#[test]
+fn reading_a_file_that_was_replaced_by_a_shorter_one_fails() {
+    let (below, path) = (below(), Path::new("/d/two"));
+    let overlay = Overlay::new(below.clone());
+    let len = overlay.open(path, OpenHow::Write).unwrap().len().unwrap();
+    below.names().replace(path, b"se").unwrap();
+    let file = appender(overlay.open(path, OpenHow::Write).unwrap(), len).unwrap();
+    let error = file.read_at(&mut [0; 6], 0).unwrap_err();
+    assert_eq!((error.verdict(), error.at(), error.size()), (Verdict::Damaged, Some(2), Some(4)));
 }
