@@ -3,6 +3,7 @@
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
 use std::time::Duration;
 
@@ -37,21 +38,18 @@ impl StopSignal {
 
     /// Runs `work`. If a signal arrives, calls `end` on another thread to cancel it.
     pub(crate) fn run_cancellable<T>(&self, end: impl FnOnce() + Send, work: impl FnOnce() -> T) -> T {
-        let done = AtomicBool::new(false);
         thread::scope(|threads| {
-            let watch = threads.spawn(|| {
-                // Relaxed: the flag does not synchronize other data.
-                while !done.load(Ordering::Relaxed) {
-                    if self.received().is_some() {
-                        return end();
+            // Dropping the sender stops the watcher, also if `work` panics.
+            let (_running, finished) = mpsc::channel::<()>();
+            threads.spawn(move || {
+                while self.received().is_none() {
+                    if finished.recv_timeout(CHECK) != Err(RecvTimeoutError::Timeout) {
+                        return;
                     }
-                    thread::park_timeout(CHECK);
                 }
+                end();
             });
-            let result = work();
-            done.store(true, Ordering::Relaxed);
-            watch.thread().unpark();
-            result
+            work()
         })
     }
 
@@ -61,5 +59,16 @@ impl StopSignal {
             0 => None,
             number => i32::try_from(number).ok(),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    #[should_panic(expected = "the work failed")]
+    fn a_panic_stops_the_watcher() {
+        StopSignal(Arc::default()).run_cancellable(|| (), || panic!("the work failed"));
     }
 }
