@@ -123,6 +123,7 @@ impl StoreBuilder {
         };
         let (timer, scheduler) = (start_scheduler()?, start_scheduler()?);
         let catalog = Arc::new(Catalog::new(LogDir::open(path, options)?, timer, self.limits));
+        catalog.dir.sync_before_roll();
         if !self.truncate_corrupt {
             catalog.dir.protect_durable_records();
         }

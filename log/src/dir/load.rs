@@ -79,6 +79,14 @@ impl LogDir {
         self.inner.health.protect_durable.store(true, Ordering::Relaxed);
     }
 
+    /// Makes logs sync a segment before they create the next one. Appends wait for that sync.
+    ///
+    /// By default, as in Kafka, the sync follows the roll. A power loss in between can leave a gap in the offsets, which
+    /// looks like a lost file.
+    pub fn sync_before_roll(&self) {
+        self.inner.health.sync_before_roll.store(true, Ordering::Relaxed);
+    }
+
     /// Opens all logs of the directory in parallel. A log that fails does not stop the others.
     ///
     /// After a clean shutdown no recovery is needed. Otherwise each log is recovered from its recovery point.

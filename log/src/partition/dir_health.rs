@@ -22,6 +22,8 @@ pub(crate) struct DirHealth {
     cause: Mutex<Option<String>>,
     /// Whether recovery fails instead of truncating below the recovery point. Relaxed: it publishes no data.
     pub(crate) protect_durable: AtomicBool,
+    /// Whether a segment is synced before its successor is created. Relaxed: it publishes no data.
+    pub(crate) sync_before_roll: AtomicBool,
     /// The waiting readers of each log.
     waiters: Mutex<Vec<Weak<Waiters>>>,
     /// Append and flush latency.
@@ -37,6 +39,7 @@ impl DirHealth {
             offline: AtomicBool::new(false),
             cause: Mutex::new(None),
             protect_durable: AtomicBool::new(false),
+            sync_before_roll: AtomicBool::new(false),
             waiters: Mutex::default(),
             pressure: Arc::default(),
             counters: Counters::default(),

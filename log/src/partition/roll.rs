@@ -73,6 +73,9 @@ impl Inner {
                 }
             }
             active.seal().map_err(|e| self.wrap(e))?;
+            if self.health.as_ref().is_some_and(|dir| dir.sync_before_roll.load(Ordering::Relaxed)) {
+                self.fence_on(active.flush(false).map_err(|e| self.wrap(e)))?;
+            }
             self.new_segment(base)?
         };
         *self.segments.write() = Arc::new(segments.with(segment));

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use kseg_io_backends::{AppendPlan, Backend, Loss, PowerLoss};
-use kseg_store::{Partition, Record, Result, Store, TopicConfig};
+use kseg_store::{Durability, Partition, Record, Result, Store, TopicConfig};
 
 const TOPIC: &str = "events";
 const CONSUMER: &str = "consumer";
@@ -23,7 +23,7 @@ struct History {
 }
 
 fn open(disk: &Arc<PowerLoss>) -> Result<Store> {
-    Store::builder().custom_backend(disk.clone()).open("/parent/store")
+    crate::topics::builder(disk.clone()).open("/parent/store")
 }
 
 /// Returns a value that spans sectors, so that its write can be torn.
@@ -248,4 +248,23 @@ fn power_loss_keeps_acknowledged_records() {
 #[test]
 fn records_read_after_a_crash_survive_power_loss() {
     at_every_call(crash_then_lose_power);
+}
+
+#[test]
+fn power_loss_during_a_roll_leaves_no_gap() {
+    for call in 0.. {
+        let disk = Arc::new(PowerLoss::new());
+        let config = defaults().durability(Durability::Buffered);
+        let partition = open(&disk).unwrap().topic_with(TOPIC, config).unwrap().partition(0).unwrap();
+        let append = |offset| partition.append(record(offset))?.wait().map(drop);
+        (0..3).try_for_each(append).unwrap();
+        disk.cut_at(disk.calls() + call);
+        let rolled = append(3);
+        disk.cut_at(0);
+        let mut history = History { created: true, ends: vec![1, 2, 3, 4], ..History::default() };
+        recover(&Arc::new(disk.after(Loss::Bytes)), &mut history, &format!("call {call}"));
+        if rolled.is_ok() {
+            return assert!(history.durable >= 3, "the sealed segment is not durable");
+        }
+    }
 }

@@ -15,7 +15,7 @@ pub(crate) fn memory() -> Arc<dyn Backend> {
 }
 
 pub(crate) fn open(backend: Arc<dyn Backend>, config: TopicConfig) -> (Store, Partition) {
-    let store = Store::builder().custom_backend(backend).open("/data").unwrap();
+    let store = crate::topics::builder(backend).open("/data").unwrap();
     let partition = store.topic_with("t", config).unwrap().partition(0).unwrap();
     (store, partition)
 }

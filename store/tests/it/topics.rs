@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use kseg_log::{LogConfig, LogDir, LogDirOptions, TopicPartition};
-use kseg_store::{Backend, Codec, Durability, Error, Partition, Record, Store, TopicConfig};
+use kseg_store::{Backend, Codec, Durability, Error, Partition, Record, Store, StoreBuilder, TopicConfig};
 
 pub(crate) const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
@@ -13,9 +13,13 @@ pub(crate) fn memory() -> Arc<dyn Backend> {
     kseg_io_backends::open("memory").unwrap()
 }
 
-/// Opens a store whose maintenance runs only on request.
+/// Configures a store whose maintenance runs only on request.
+pub(crate) fn builder(backend: Arc<dyn Backend>) -> StoreBuilder {
+    Store::builder().custom_backend(backend).maintenance_interval(Duration::MAX)
+}
+
 pub(crate) fn open(backend: Arc<dyn Backend>) -> Store {
-    Store::builder().custom_backend(backend).maintenance_interval(Duration::MAX).open("/data").unwrap()
+    builder(backend).open("/data").unwrap()
 }
 
 pub(crate) fn first(store: &Store, topic: &str, config: TopicConfig) -> Partition {

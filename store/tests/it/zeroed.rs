@@ -52,7 +52,7 @@ fn a_full_disk_rejects_only_appends_that_do_not_fit() {
     let mut plan = AppendPlan::PLAIN;
     plan.zeroed_auto = true;
     let disk = Arc::new(Faulty::new(Arc::new(PowerLoss::with_plan(plan))));
-    let store = Store::builder().custom_backend(disk.clone()).open("/store").unwrap();
+    let store = crate::topics::builder(disk.clone()).open("/store").unwrap();
     let partition = events(&store);
     append(&partition, 8, 100).unwrap();
     // The next write is the first step of zeros.
