@@ -1,6 +1,6 @@
 //! The open topics of a store: loading, creating, altering, deleting and closing them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use kseg_format::Uuid;
@@ -20,6 +20,8 @@ pub(crate) struct Catalog {
     limits: Limits,
     /// Whether the catalog is closed. Held while a topic is created, altered or deleted.
     closed: Mutex<bool>,
+    /// The topics whose deletion failed halfway. Changed only while `closed` is held.
+    half_deleted: Mutex<BTreeSet<String>>,
     /// Never held across I/O.
     topics: Mutex<BTreeMap<String, Arc<TopicState>>>,
 }
@@ -46,7 +48,15 @@ impl TopicState {
 impl Catalog {
     pub(crate) fn new(dir: LogDir, timer: Arc<dyn Scheduler>, limits: Limits) -> Self {
         let errors = Arc::new(BackgroundErrors::new());
-        Catalog { dir, errors, timer, limits, closed: Mutex::new(false), topics: Mutex::new(BTreeMap::new()) }
+        Catalog {
+            dir,
+            errors,
+            timer,
+            limits,
+            closed: Mutex::new(false),
+            half_deleted: Mutex::new(BTreeSet::new()),
+            topics: Mutex::new(BTreeMap::new()),
+        }
     }
 
     pub(crate) fn get(&self, name: &str) -> Option<Arc<TopicState>> {
@@ -111,14 +121,19 @@ impl Catalog {
         let topic = match self.get(name) {
             Some(topic) => topic,
             None => match self.dir.topics()?.get(name) {
-                // An earlier creation or deletion failed halfway.
+                // Reusing the topic id would apply old consumer positions to emptied partitions.
+                Some(_) if self.half_deleted.lock().contains(name) => {
+                    self.dir.delete_topic(name)?;
+                    return self.create(name, config);
+                }
+                // An earlier creation failed halfway.
                 Some(entry) => self.load(name, entry)?,
                 None => return self.create(name, config),
             },
         };
         config.partition_count(name, Some(topic.partitioner.count()))?;
         let old = topic.settings.lock().clone();
-        let new = config.merge(name, old.clone())?;
+        let new = config.merge(name, old.clone(), self.compacts(name))?;
         if new != old {
             let set = pairs(&new).filter(|&(key, value)| old.get(key).is_none_or(|old| old != value));
             let unset = old.keys().map(String::as_str).filter(|&key| !new.contains_key(key));
@@ -129,8 +144,9 @@ impl Catalog {
     }
 
     fn create(&self, name: &str, config: &TopicConfig) -> Result<Arc<TopicState>> {
+        self.half_deleted.lock().remove(name);
         let keep_forever = Settings::from([("retention.ms".to_owned(), "-1".to_owned())]);
-        let settings = config.merge(name, keep_forever)?;
+        let settings = config.merge(name, keep_forever, self.compacts(name))?;
         let entry = self.dir.create_topic(name, config.partition_count(name, None)?, pairs(&settings))?;
         // A topic that exceeds the file descriptor limit would also make every later open fail.
         self.load(name, &entry).inspect_err(|_| {
@@ -142,6 +158,11 @@ impl Catalog {
                 self.errors.push(error.into());
             }
         })
+    }
+
+    /// Returns whether the topic's current settings, inherited ones included, enable compaction.
+    fn compacts(&self, name: &str) -> bool {
+        self.dir.resolver().topic(name).effective().cleanup_policy.compact
     }
 
     fn apply_durability(&self, topic: &TopicState) -> Result<()> {
@@ -194,8 +215,11 @@ impl Catalog {
         if let Some(topic) = topic {
             // Errors concern only the records being deleted.
             topic.close();
+            self.half_deleted.lock().insert(name.to_owned());
         }
-        Ok(self.dir.delete_topic(name)?)
+        self.dir.delete_topic(name)?;
+        self.half_deleted.lock().remove(name);
+        Ok(())
     }
 
     /// Collects the errors of tasks that the directory and its logs scheduled themselves.

@@ -23,7 +23,8 @@ pub enum Durability {
     Sync,
     /// After the record is written. A sync starts within the interval. A zero interval means `Sync`.
     Interval(Duration),
-    /// After the record is written. It is synced by a flush, a segment roll or closing the store.
+    /// After the record is written. It is synced by a flush, a segment roll or closing the store. Writes
+    /// wait for the sync of a roll.
     Buffered,
 }
 
@@ -133,7 +134,12 @@ impl TopicConfig {
     }
 
     /// Applies this configuration to a topic's settings and validates the result.
-    pub(crate) fn merge(&self, topic: &str, mut settings: Settings) -> Result<Settings> {
+    pub(crate) fn merge(
+        &self,
+        topic: &str,
+        mut settings: Settings,
+        inherits_compaction: bool,
+    ) -> Result<Settings> {
         for (key, value) in &self.changes {
             match value {
                 Some(value) => settings.insert(key.clone(), value.clone()),
@@ -158,7 +164,10 @@ impl TopicConfig {
                 true if has_limit && (self.limits_retention || policy.delete) => "compact,delete",
                 true => "compact",
             };
-            settings.insert(POLICY.to_owned(), policy.to_owned());
+            // Readers accept gaps once the key exists, because the topic may have been compacted.
+            if policy != "delete" || settings.contains_key(POLICY) || inherits_compaction {
+                settings.insert(POLICY.to_owned(), policy.to_owned());
+            }
         }
         Ok(settings)
     }

@@ -83,7 +83,8 @@ impl Store {
 
     /// Deletes a topic with its records and saved positions. Its handles then return [`Error::Closed`].
     ///
-    /// After an I/O error or a crash, the topic may still exist with some partitions emptied. Delete it again.
+    /// If the call fails or the process crashes, the reopened store may still have the topic, with some partitions
+    /// emptied. Delete it again.
     ///
     /// # Errors
     /// [`Error::InvalidInput`] if the topic does not exist.

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use futures::executor::block_on;
-use kseg_io_backends::{Loss, PowerLoss};
+use kseg_io_backends::{Call, Fault, Faulty, Loss, PowerLoss};
 use kseg_store::{Durability, Error, Store, TopicConfig};
 
 use crate::topics::{append, first, memory, open};
@@ -75,4 +75,19 @@ fn old_positions_are_compacted() {
     let segment = Path::new("/data/__kseg_positions-0/00000000000000000000.log");
     assert!(backend.names().read(segment, 2 << 20).unwrap().unwrap().len() < 1000);
     assert_eq!(["early", &name].map(|name| partition.position(name).unwrap()), [Some(1); 2]);
+}
+
+#[test]
+fn a_topic_whose_deletion_failed_is_recreated_without_its_positions() {
+    let disk = Arc::new(Faulty::new(memory()));
+    let (store, config) = (open(disk.clone()), || TopicConfig::new().partitions(2));
+    for partition in store.topic_with("t", config()).unwrap().partitions() {
+        append(&partition, 0);
+        partition.save_position("c", 1).unwrap();
+    }
+    disk.inject(Fault::on(Call::Rename).under("/data/t-1").error(Fault::ENOSPC));
+    store.delete_topic("t").unwrap_err();
+    for partition in store.topic_with("t", config()).unwrap().partitions() {
+        assert_eq!((partition.position("c").unwrap(), partition.end_offset()), (None, 0));
+    }
 }
