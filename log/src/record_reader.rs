@@ -32,6 +32,7 @@ impl Log {
     ///
     /// # Errors
     /// [`Error::Segment`] if an index or batch cannot be read. [`Error::Closed`] if the log is closed.
+    /// [`Error::OffsetOutOfRange`] if retention or truncation removes the record during the call.
     pub fn records_since(&self, timestamp: Timestamp, isolation: Isolation) -> Result<RecordReader> {
         self.inner.check_open()?;
         self.records(self.inner.track_health(self.inner.first_offset_since(timestamp))?, isolation)
@@ -223,7 +224,12 @@ impl LogSource {
                 return Ok(false);
             };
             let path = log.dir.join(file_name(place.segment, FileKind::Log, Suffix::None));
-            let bytes = buffer.load(path, &region, fetch.aborted.unwrap_or_default(), log.log_end())?;
+            // Compaction may have merged segments, so the list bounds the offsets only if it is still current.
+            let next =
+                segments.floor_index(place.segment).and_then(|index| segments.as_slice().get(index + 1));
+            let next = next.filter(|_| Arc::ptr_eq(&segments, &log.segments()));
+            let offsets = place.segment..next.map_or_else(|| log.log_end(), |next| next.base_offset());
+            let bytes = buffer.load(path, &region, fetch.aborted.unwrap_or_default(), offsets)?;
             if isolation == self.seen.isolation
                 || !Batches::new(bytes).map_while(Result::ok).any(|batch| batch.is_transactional())
             {

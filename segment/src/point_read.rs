@@ -1,6 +1,6 @@
 //! Reading one batch with a single read, whose range comes from the offset index.
 
-use kseg_format::{Batch, Offset};
+use kseg_format::{Batch, BatchHeader, Offset};
 use kseg_index::OffsetPosition;
 
 use crate::lookup::SINGLE_READ_MAX;
@@ -19,7 +19,7 @@ impl Segment {
         let (before, at, after) = self.with_offset_index(|index| Ok(index.entries_around(offset))).ok()?;
         let (file, size) = (self.log.open().ok()?, self.size());
         let mut search = |from: OffsetPosition, to: Option<OffsetPosition>| {
-            let end = to.map_or(size, |to| size.min(to.position.into()));
+            let end = to.map_or(size, |to| size.min(u64::from(to.position) + BatchHeader::MAX_LEN as u64));
             let len = end.checked_sub(from.position.into()).filter(|&len| len <= RANGE_MAX)? as usize;
             if let Some(more) = len.checked_sub(buffer.len()) {
                 buffer.reserve_exact(more);
@@ -51,7 +51,7 @@ impl Segment {
                 return None;
             }
             if offset <= last {
-                return Some(start);
+                return (!batch.header().overlaps_next(&bytes[start + batch.size()..])).then_some(start);
             }
             (start, next) = (start + batch.size(), batch.next_offset());
         }

@@ -93,6 +93,15 @@ impl BatchHeader {
         }
     }
 
+    /// Returns whether `following`, the bytes after this batch, start with a header whose offsets are not above this one's.
+    ///
+    /// No checksum covers a base offset. After a seek or a gap, only the next batch can show that damage has raised it.
+    #[inline]
+    pub fn overlaps_next(&self, following: &[u8]) -> bool {
+        BatchHeader::read(following)
+            .is_ok_and(|next| next.base_offset().unwrap_or(next.last_offset()) <= self.last_offset())
+    }
+
     #[inline]
     fn read_v2(bytes: &[u8; RECORDS]) -> Result<BatchHeader, DecodeError> {
         let size = i32_at(bytes, LENGTH);

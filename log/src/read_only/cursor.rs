@@ -77,7 +77,13 @@ impl Cursor {
 
     /// Verifies the current batch. Returns `false` if the writer has not finished it.
     pub(super) fn verify(&mut self, header: &BatchHeader) -> Result<bool> {
+        let first = header.base_offset().unwrap_or(header.last_offset());
+        let overlaps = first > self.floor && self.scanner.overlaps_next(header)?;
         match self.scanner.batch(header).map(|batch| batch.header() == header) {
+            Ok(true) if overlaps => Err(self.invalid(
+                "offsets below those of the next batch".to_owned(),
+                format!("{first} to {}", header.last_offset()),
+            )),
             Ok(true) => Ok(true),
             Ok(false) => Err(self.changed()),
             Err(ScanError::Decode(_)) if self.is_unwritten()? => Ok(false),

@@ -154,6 +154,15 @@ impl Scanner {
         Ok(Batch::parse(self.bytes(header)?)?.verify()?)
     }
 
+    /// Returns whether the offsets of the current batch reach into the next one.
+    pub(super) fn overlaps_next(&mut self, header: &BatchHeader) -> Result<bool, IoError> {
+        // Keep the current batch in the buffer, unless its size needs to be verified first.
+        let kept = if header.size() > UNVERIFIED_MAX { 0 } else { header.size() };
+        let bytes =
+            self.file.bytes(self.position + (header.size() - kept) as u64, kept + BatchHeader::MAX_LEN)?;
+        Ok(header.overlaps_next(bytes.get(kept..).unwrap_or_default()))
+    }
+
     /// Returns whether a batch with a valid checksum starts at the current position.
     pub(super) fn is_valid(&mut self) -> Result<bool, IoError> {
         let Some(header) = self.header()? else { return Ok(false) };

@@ -6,7 +6,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use kseg_format::{
-    AbortedTransaction, Batch, DecodeError, Expected, Found, Offset, Place, Record, RecordCursor,
+    AbortedTransaction, Batch, BatchHeader, DecodeError, Expected, Found, Offset, Place, Record, RecordCursor,
 };
 use kseg_io_backends::IoError;
 use kseg_segment::FileRegion;
@@ -24,16 +24,18 @@ const READ_MAX: usize = 256 * 1024;
 pub struct RecordBuffer {
     cursor: RecordCursor,
     position: Offset,
-    /// Valid up to `len`. The rest is kept to avoid zeroing it again.
+    /// Valid up to `len + lookahead`. The rest is kept to avoid zeroing it again.
     bytes: Vec<u8>,
     len: usize,
+    /// The number of bytes after `len`, which are read only to see the next header.
+    lookahead: usize,
     /// The start of the next batch in `bytes`.
     next_batch: usize,
     batch_size: usize,
     /// The offset after the current batch.
     batch_end: Offset,
-    /// An upper bound for valid offsets.
-    log_end: Offset,
+    /// The offsets that the segment can hold.
+    offsets: Range<Offset>,
     /// The total size of the batches opened so far.
     consumed: usize,
     /// Sorted by producer and offset.
@@ -134,17 +136,24 @@ impl RecordBuffer {
         let last = batch.last_offset();
         let first = batch.base_offset().unwrap_or(last);
         let follows_batch = start > 0 || (self.stop_at_gaps && self.consumed > 0);
-        if !(from..self.log_end).contains(&last) || (follows_batch && first < from) {
-            return Err(DecodeError::Corrupt {
-                field: "base offset",
-                place: Place::Batch(0),
-                expected: Expected::Between(from.get(), self.log_end.get().saturating_sub(1)),
-                found: Found::Value(first.get()),
-            });
+        let misplaced = |expected| DecodeError::Corrupt {
+            field: "base offset",
+            place: Place::Batch(0),
+            expected,
+            found: Found::Value(first.get()),
+        };
+        if !(from..self.offsets.end).contains(&last) || (follows_batch && first < from) {
+            return Err(misplaced(Expected::Between(from.get(), self.offsets.end.get().saturating_sub(1))));
         }
         if self.stop_at_gaps && batch.base_offset() > Some(from) {
             self.gap = Some(from..first);
             return Ok(false);
+        }
+        let is_confirmed = (first == from && self.consumed > 0) || first == self.offsets.start;
+        if !is_confirmed
+            && batch.header().overlaps_next(&self.bytes[start + batch.size()..self.len + self.lookahead])
+        {
+            return Err(misplaced(Expected::Words("offsets below those of the next batch")));
         }
         self.skipped |=
             first > from || batch.records_count().is_some_and(|count| count <= batch.last_offset_delta());
@@ -179,7 +188,7 @@ impl RecordBuffer {
     }
 
     pub(super) fn clear(&mut self) {
-        (self.len, self.next_batch) = (0, 0);
+        (self.len, self.lookahead, self.next_batch) = (0, 0, 0);
     }
 
     /// Replaces the contents with `region` of the file at `path`, and returns the bytes read.
@@ -188,23 +197,23 @@ impl RecordBuffer {
         path: PathBuf,
         region: &FileRegion,
         mut aborted: Vec<AbortedTransaction>,
-        log_end: Offset,
+        offsets: Range<Offset>,
     ) -> Result<&[u8]> {
         self.clear();
         let len = region.len();
         let error = |kind: ErrorKind| {
             IoError::new("read", &path, kind.into()).with_range(region.position(), len as u64)
         };
-        if let Some(more) = len.checked_sub(self.bytes.len()) {
+        let wanted = len + BatchHeader::MAX_LEN;
+        if let Some(more) = wanted.checked_sub(self.bytes.len()) {
             self.bytes.try_reserve_exact(more).map_err(|_| error(ErrorKind::OutOfMemory))?;
-            self.bytes.resize(len, 0);
+            self.bytes.resize(wanted, 0);
         }
-        if region.read_at(&mut self.bytes[..len], 0)? < len {
-            return Err(error(ErrorKind::UnexpectedEof).into());
-        }
+        let read = region.file().read_at(&mut self.bytes[..wanted], region.position())?;
+        self.lookahead = read.checked_sub(len).ok_or_else(|| error(ErrorKind::UnexpectedEof))?;
         aborted.sort_unstable_by_key(|txn| (txn.producer_id, txn.last_offset));
         (self.path, self.file_position) = (path, region.position());
-        (self.len, self.aborted, self.log_end) = (len, aborted, log_end);
+        (self.len, self.aborted, self.offsets) = (len, aborted, offsets);
         Ok(&self.bytes[..len])
     }
 
@@ -215,7 +224,7 @@ impl RecordBuffer {
             (self.path, self.file_position) = (path.to_owned(), position);
         }
         self.bytes.extend_from_slice(batch.as_bytes());
-        (self.len, self.log_end) = (self.bytes.len(), batch.next_offset());
+        (self.len, self.offsets.end) = (self.bytes.len(), batch.next_offset());
         self.len < READ_MAX
     }
 }

@@ -152,8 +152,8 @@ fn compaction_releases_its_memory() {
     });
 }
 
-/// Writes three records and a position, then flips a bit in the first record of `partition`.
-fn corrupt_store(partition: &str) -> (tempfile::TempDir, std::path::PathBuf) {
+/// Writes three records and a position, then flips a bit in byte `at` of `partition`.
+fn corrupt_store(partition: &str, at: usize) -> (tempfile::TempDir, std::path::PathBuf) {
     let dir = tempfile::tempdir().unwrap();
     let records = first(&Store::open(&dir).unwrap(), "t", TopicConfig::new());
     (0..3).for_each(|_| append(&records, 0));
@@ -161,26 +161,29 @@ fn corrupt_store(partition: &str) -> (tempfile::TempDir, std::path::PathBuf) {
     drop(records);
     let file = dir.path().join(partition).join("00000000000000000000.log");
     let mut bytes = fs::read(&file).unwrap();
-    bytes[65] ^= 1;
+    bytes[at] ^= 1;
     fs::write(&file, bytes).unwrap();
     (dir, file)
 }
 
 #[test]
 fn old_damage_does_not_truncate_later_records_after_a_crash() {
-    let (dir, file) = corrupt_store("t-0");
-    fs::remove_file(dir.path().join(".kafka_cleanshutdown")).unwrap();
-    let before = fs::read(&file).unwrap();
-    for _ in 0..2 {
-        let error = format!("{:?}", Store::open(&dir).unwrap_err());
-        assert!(error.contains("durable records are corrupt at position 0 (offset 0)"), "{error}");
-        assert_eq!(fs::read(&file).unwrap(), before);
+    // The first record, and the base offset of its batch.
+    for at in [65, 5] {
+        let (dir, file) = corrupt_store("t-0", at);
+        fs::remove_file(dir.path().join(".kafka_cleanshutdown")).unwrap();
+        let before = fs::read(&file).unwrap();
+        for _ in 0..2 {
+            let error = format!("{:?}", Store::open(&dir).unwrap_err());
+            assert!(error.contains("durable records are corrupt at position 0 (offset 0)"), "{error}");
+            assert_eq!(fs::read(&file).unwrap(), before);
+        }
     }
 }
 
 #[test]
 fn corrupt_positions_leave_the_topics_usable() {
-    let (dir, _) = corrupt_store("__kseg_positions-0");
+    let (dir, _) = corrupt_store("__kseg_positions-0", 65);
     let store = Store::open(&dir).unwrap();
     assert!(store.recovery().to_string().contains("cannot read the consumer positions"));
     let partition = first(&store, "t", TopicConfig::new());

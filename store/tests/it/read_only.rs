@@ -151,7 +151,7 @@ fn compaction_during_a_read_hides_no_key() {
 fn a_gap_in_an_uncompacted_topic_is_an_error() {
     for damage in ["removed", "emptied", "renumbered"] {
         let backend = memory();
-        let (store, writer) = open(backend.clone(), small_segments());
+        let (store, writer) = open(backend.clone(), small_segments().compacted(false));
         for (n, size) in [(0, 600_000), (1, 600_000), (2, 1), (3, 600_000)] {
             append(&writer, n..n + 1, size);
         }
@@ -165,10 +165,11 @@ fn a_gap_in_an_uncompacted_topic_is_an_error() {
             _ => names.write(path, &bytes, false).unwrap(),
         }
         let (_store, writer) = open(backend.clone(), small_segments());
-        for reader in [writer.read_all().unwrap(), view(backend).read_all().unwrap()] {
-            let items: Vec<_> = reader.map(|record| record.map(|record| record.offset())).collect();
+        let in_view = if damage == "renumbered" { "below those of the next batch" } else { "offsets 1 to" };
+        for (reader, message) in [(writer.read_all(), "offsets 1 to"), (view(backend).read_all(), in_view)] {
+            let items: Vec<_> = reader.unwrap().map(|record| record.map(|record| record.offset())).collect();
             let [Ok(0), Err(error)] = &items[..] else { panic!("{damage}: {items:?}") };
-            assert!(error.to_string().contains("offsets 1 to"), "{error}");
+            assert!(error.to_string().contains(message), "{error}");
         }
         assert!(writer.get(1).is_err());
         assert_eq!(offsets(writer.read_from(3).unwrap()), [3]);
@@ -182,4 +183,34 @@ fn a_tail_reports_that_its_topic_was_deleted() {
     let mut tail = view(backend).tail_from(0).unwrap();
     store.delete_topic("t").unwrap();
     assert!(tail.next().unwrap().unwrap_err().to_string().contains("topic was deleted"));
+}
+
+/// Shifts each batch of a sealed segment, and starts every kind of read at every offset.
+#[test]
+fn a_damaged_base_offset_never_misnumbers_a_record() {
+    for (batch, shift) in (0..4).flat_map(|batch| [-2, 1, 3, 4].map(|shift| (batch, shift))) {
+        // Compaction would explain a gap, so the readers have only the neighbouring batches to compare.
+        let (backend, config) = (memory(), || TopicConfig::new().compacted(true).set("segment.ms", 12_000));
+        let (store, writer) = open(backend.clone(), config());
+        (0..8).for_each(|n| append(&writer, n * 3..n * 3 + 3, 200));
+        store.close().unwrap();
+        let path = Path::new("/data/t-0/00000000000000000000.log");
+        let mut bytes = backend.names().read(path, 1 << 20).unwrap().unwrap();
+        let at = bytes.len() / 5 * (batch + 1);
+        assert_eq!(usize::from(bytes[at + 7]), 3 * (batch + 1));
+        bytes[at + 7] = bytes[at + 7].wrapping_add_signed(shift);
+        backend.names().write(path, &bytes, false).unwrap();
+
+        let ((_store, writer), view) = (open(backend.clone(), config()), view(backend));
+        // A read may rebuild the index from the damaged header, so a second pass can take another path.
+        for from in (0..24).chain(0..24) {
+            let scanned = [writer.read_from(from), view.read_from(from)].into_iter().flatten().flatten();
+            for record in scanned.chain(writer.get(from).transpose()).flatten() {
+                let time = UNIX_EPOCH + Duration::from_secs(record.offset());
+                assert_eq!(record.timestamp(), time, "batch {batch}, shift {shift}, from {from}");
+            }
+        }
+        assert!(writer.read_all().unwrap().any(|record| record.is_err()), "batch {batch}, shift {shift}");
+        assert_eq!(offsets(writer.read_from(21).unwrap()), [21, 22, 23]);
+    }
 }

@@ -167,9 +167,13 @@ impl Loading<'_> {
         let mut epochs_changed = false;
         let mut indexed = Ok(());
         let doubts = &mut self.doubts;
+        // The position and expected offset of the latest batch, if a gap precedes it.
+        let (mut expected, mut after_gap) = (base, None);
         // Overflowing segments other than the last were already split, so overflow in them is corruption.
         let checked = segment.check(Overflow::Cut, &mut |position, batch| {
             let header = batch.header();
+            after_gap = (header.base_offset() > Some(expected)).then_some((position, expected));
+            expected = header.next_offset();
             if header.magic() != Magic::V2 {
                 return;
             }
@@ -209,8 +213,11 @@ impl Loading<'_> {
         if checked.damage.is_some() {
             let protected =
                 log.health.as_ref().is_some_and(|dir| dir.protect_durable.load(Ordering::Relaxed));
-            if protected && checked.next_offset < self.recovery_point {
-                let (position, offset) = (checked.valid_bytes, checked.next_offset);
+            // A raised base offset passes the check, and makes the next batch look out of order.
+            let (position, offset) = after_gap
+                .filter(|_| matches!(checked.damage, Some(CutReason::OffsetsGoBack { .. })))
+                .unwrap_or((checked.valid_bytes, checked.next_offset));
+            if protected && offset < self.recovery_point {
                 return Err(Error::DurableRecordsCorrupt { path: segment.path(), position, offset });
             }
             self.set_aside(later)?;
