@@ -15,6 +15,7 @@ mod batches;
 
 use std::future::poll_fn;
 use std::mem;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::task::{Poll, Waker};
 
@@ -299,8 +300,13 @@ impl Queue {
         let (mut current, mut batches) = state.take_next();
         let sync = state.durable || current.flush;
         drop(state);
-        current.blocked.drain(..).for_each(Waker::wake);
-        let outcome = self.write(&mut batches, sync);
+        let write = AssertUnwindSafe(|| {
+            current.blocked.drain(..).for_each(Waker::wake);
+            self.write(&mut batches, sync)
+        });
+        // Loom reports a failed model by panicking.
+        let outcome =
+            if cfg!(loom) { write() } else { catch_unwind(write).unwrap_or_else(|_| self.abandon()) };
 
         let mut state = self.state.lock();
         state.committing = false;
@@ -322,6 +328,15 @@ impl Queue {
         if let Some(commit) = current.commit {
             commit.finish(outcome);
         }
+    }
+
+    /// Closes the log after a panic in a backend or a waker, which leaves its state unknown.
+    #[cold]
+    fn abandon(&self) -> Outcome {
+        self.log.abandon();
+        let error =
+            Error::storage(format!("{}: a write panicked; reopen the store", self.log.dir().display()));
+        Outcome { first_offset: 0, committed: 0, error: Some(error) }
     }
 
     /// Appends the batches up to the first failure, syncs them if required, and only then makes them visible.

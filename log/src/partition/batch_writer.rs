@@ -93,6 +93,7 @@ pub struct BatchWriter {
 #[derive(Debug)]
 struct Limits {
     batch_bytes: usize,
+    recompresses: bool,
     key_required: bool,
     timestamps: RangeInclusive<i64>,
 }
@@ -103,6 +104,7 @@ impl Limits {
         Limits {
             batch_bytes: usize::try_from(config.max_message_bytes.min(config.segment_size_max()))
                 .unwrap_or(0),
+            recompresses: config.compression_type.codec().is_some_and(|codec| codec != Codec::None),
             key_required: config.cleanup_policy.compact,
             timestamps: match config.message_timestamp_type {
                 TimestampType::CreateTime => {
@@ -117,6 +119,8 @@ impl Limits {
 /// The maximum overhead of a record in bytes: length, attributes, two deltas, key length, value length and
 /// header count (Kafka `DefaultRecord`).
 const RECORD_OVERHEAD_MAX: usize = 5 + 1 + 10 + 5 + 5 + 5 + 5;
+/// An upper bound for the header and trailer of a compressed stream, in bytes.
+const CODEC_FRAMING_MAX: usize = 64;
 /// The maximum overhead of a record header in bytes.
 const HEADER_OVERHEAD_MAX: usize = 5 + 5;
 
@@ -180,7 +184,10 @@ impl BatchWriter {
         if self.refresh_config() || (rejects_old && self.since_ms.is_none()) {
             self.limits = Limits::new(&self.config.1, self.log.inner.clock.now_ms());
         }
-        if BATCH_OVERHEAD + size > self.limits.batch_bytes
+        // Compression can expand a record, so check the real size of any that comes near the limit.
+        let compressed = self.options.codec != Codec::None || self.limits.recompresses;
+        let expansion = if compressed { size / 5 + CODEC_FRAMING_MAX } else { 0 };
+        if BATCH_OVERHEAD + size + expansion > self.limits.batch_bytes
             || (self.limits.key_required && key.is_none())
             || timestamp.is_some_and(|timestamp| !self.limits.timestamps.contains(&timestamp.get()))
         {

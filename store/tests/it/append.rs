@@ -7,19 +7,11 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use futures::FutureExt;
 use futures::executor::block_on;
 use kseg_io_backends::{Backend, Call, Fault, Faulty, Metered, Moment, Watched};
-use kseg_store::{Codec, Durability, Error, Partition, Record, Store, TopicConfig};
+use kseg_store::{Codec, Durability, Error, Partition, Record, TopicConfig};
+
+use crate::read::{memory, open};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
-
-fn memory() -> Arc<dyn Backend> {
-    kseg_io_backends::open("memory").unwrap()
-}
-
-fn open(backend: Arc<dyn Backend>, config: TopicConfig) -> (Store, Partition) {
-    let store = Store::builder().custom_backend(backend).open("/data").unwrap();
-    let partition = store.topic_with("t", config).unwrap().partition(0).unwrap();
-    (store, partition)
-}
 
 fn values(partition: &Partition) -> Vec<String> {
     let records = partition.read_all().unwrap();
@@ -130,17 +122,43 @@ fn an_invalid_append_fails_alone() {
     assert_eq!(values(&partition), ["before", "after"]);
 }
 
+fn random(size: u64) -> Vec<u8> {
+    let mut seed = size;
+    let byte = |_| {
+        seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+        seed.to_be_bytes()[0]
+    };
+    (0..size).map(byte).collect()
+}
+
+#[test]
+fn a_record_that_compression_makes_too_large_fails_alone() {
+    for codec in [Codec::Gzip, Codec::Snappy, Codec::Lz4] {
+        let (_, partition) = open(memory(), TopicConfig::new().codec(codec));
+        let rejected = partition.append(Record::new(random(1_048_490)));
+        assert!(matches!(rejected, Err(Error::RecordTooLarge { .. })), "{codec}: {rejected:?}");
+        assert_eq!(partition.append(Record::new("after")).unwrap().wait().unwrap(), 0);
+    }
+}
+
+#[test]
+fn a_panic_in_the_backend_fails_the_append_and_does_not_block_closing() {
+    let backend = Watched::new(memory(), |_, call, path| {
+        assert!(call != Call::Write || path.extension().is_none_or(|extension| extension != "log"));
+    });
+    let (store, partition) = open(Arc::new(backend), TopicConfig::new());
+    let error = block_on(partition.append(Record::new("a")).unwrap()).unwrap_err();
+    assert!(error.to_string().contains("t-0: a write panicked"), "{error}");
+    assert!(partition.append(Record::new("b")).and_then(|ack| ack.wait()).is_err());
+    assert!(store.close().is_err());
+}
+
 #[test]
 fn random_data_near_the_size_limit_is_accepted_with_every_codec() {
     for codec in [Codec::Gzip, Codec::Snappy, Codec::Lz4, Codec::Zstd] {
         let (_, partition) = open(memory(), TopicConfig::new().codec(codec).set("max.message.bytes", "1000"));
-        let mut seed = 1_u64;
         for size in 420..480 {
-            let random = (0..size).map(|_| {
-                seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-                seed.to_be_bytes()[0]
-            });
-            drop(partition.append(Record::new(random.collect::<Vec<_>>())).unwrap());
+            drop(partition.append(Record::new(random(size))).unwrap());
         }
         partition.flush().unwrap();
         assert_eq!(values(&partition).len(), 60);
