@@ -183,7 +183,6 @@ impl Inner {
         writer.cuts += 1;
         self.settle_cut(Offset::ZERO);
         let mut truncations = self.truncations.write();
-        truncations.push(self.marks().truncations, Offset::ZERO);
         let segments = self.segments();
         let all = segments.as_slice().to_vec();
         // Rename the old files first, because one segment may have the new base offset.
@@ -192,6 +191,7 @@ impl Inner {
         self.backend.names().sync_dir(&self.dir)?;
         let list = segments.without(|_| true).with(segment);
         let log_start = log_start.unwrap_or(offset);
+        truncations.push(self.marks().truncations, Offset::ZERO);
         *self.segments.write() = Arc::new(list);
         {
             let mut marks = self.marks.write();
