@@ -42,6 +42,8 @@ fn unsafe_requests_are_refused() {
     fixture.mark_as_broker();
     assert_has(&fixture.run("trim d/t-0 --max-size 0 --write", "", 1).out, "may be compacted");
     assert_has(&fixture.run("trim d/t-0 --max-size 0", "", 1).out, "Nothing was deleted: see");
+    fixture.write("d/replication-offset-checkpoint", "junk\n");
+    assert_has(&fixture.run("trim d/t-0 --max-size 0", "", 1).err, "replication-offset-checkpoint");
     fixture.ok("trim d --topic table --max-size 0 --force --write");
     assert_eq!([fixture.count("table-0"), fixture.count("t-0")], [10, 30]);
 }

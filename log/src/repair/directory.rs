@@ -18,6 +18,7 @@ use crate::config::{ClusterMetadata, ConfigResolver, ConfigSources};
 use crate::error::Result;
 use crate::partition::open::REPAIR_UNFINISHED;
 use crate::topic_name::{CLUSTER_METADATA_TOPIC, DirKind, parse_dir_name};
+use crate::verify::partition::fingerprint;
 use crate::verify::side_files::{lacks_count, partition_metadata};
 use crate::verify::{Problem, Severity, Verifier};
 
@@ -80,7 +81,13 @@ impl Repair {
         }
         for (n, (dir, id, kind)) in scope.partitions.iter().enumerate() {
             progress(n, scope.partitions.len());
-            draft.merge(dir, self.partition(&mut context, dir, id, *kind));
+            let listing = || self.backend.names().list(dir).ok().map(|entries| fingerprint(&entries));
+            let (before, mut planned) = (listing(), self.partition(&mut context, dir, id, *kind));
+            if !planned.as_ref().is_ok_and(|draft| draft.steps.is_empty()) && listing() != before {
+                context.ends.remove(id);
+                planned = self.changing_partition(dir);
+            }
+            draft.merge(dir, planned);
         }
         draft.merge(&scope.root, self.topic_ids(&context));
         for (name, stored) in context.checkpoints {
@@ -107,6 +114,14 @@ impl Repair {
             );
         }
         Ok(Plan { backend: self.backend.clone(), lock: scope.lock, draft })
+    }
+
+    /// Replaces the plan of a partition that a writer changed, because that plan mixes old and new files.
+    fn changing_partition(&self, dir: &Path) -> Result<Draft> {
+        if Verifier::new(&*self.backend).deep(self.deep).partition(dir)?.is_healthy() {
+            return Ok(Draft::default());
+        }
+        refuse(dir, "another process is changing the partition; stop it to get a plan")
     }
 
     fn partition(

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::path::Path;
 
+use bytes::Bytes;
 use kseg_format::checkpoint_files::LEADER_EPOCHS;
 use kseg_format::{AbortedTransaction, EpochEntry, Offset, print_epochs};
 use kseg_segment::{FileKind, parse_file_name};
@@ -67,10 +68,13 @@ impl Partition<'_> {
         for (n, segment) in survey.segments.iter().enumerate() {
             let (base, log) = (segment.base, files.path(segment.base, FileKind::Log));
             let mut edits = replay.segment(segment, &survey.holes[segment.holes.clone()], self.truncate)?;
+            let bytes = segment.size..files.size(base, FileKind::Log).unwrap_or(0);
             if n + 1 == survey.segments.len() {
-                let (bytes, batches) =
-                    (segment.size..files.size(base, FileKind::Log).unwrap_or(0), replay.finish()?.freeze());
+                let batches = replay.finish()?.freeze();
                 edits.extend((!batches.is_empty()).then_some(Edit { bytes, batches }));
+            } else if !bytes.is_empty() {
+                // Only the active segment may end with zeros.
+                edits.push(Edit { bytes, batches: Bytes::new() });
             }
             let is_stale =
                 |kind| self.resumed || self.report.omitted > 0 || self.is_damaged(&files.path(base, kind));

@@ -274,7 +274,9 @@ impl<'a> Replay<'a> {
                 || snapshot.iter().flatten().any(|entry| entry.producer_id == id && entry.transaction_start.is_some() && entry.transaction_start <= first)
                 // One offset cannot hold both a marker and the data that the next marker ends.
                 || start.next() == end && sequel.marker.is_some() && !sequel.has_data
-                || index_is_complete && sequel.marker == Some(ControlType::Commit);
+                || index_is_complete
+                    && sequel.marker == Some(ControlType::Commit)
+                    && first.is_some_and(|first| excludes_abort(index, id, first, &hole.offsets));
             match abort {
                 Some(abort) if abort.last_offset < end => {
                     markers.insert(abort.last_offset, Marker::abort(id, true));
@@ -385,13 +387,17 @@ impl<'a> Replay<'a> {
 
 /// Returns whether a segment's transaction index shows that the transaction at `first` ended without an abort.
 fn proves_commit(index: &[AbortedTransaction], id: ProducerId, first: Offset, hole: &Range<Offset>) -> bool {
+    excludes_abort(index, id, first, hole)
+        && index.iter().any(|entry| entry.last_offset >= hole.end && entry.last_stable_offset > first)
+}
+
+/// Returns whether no entry of the index can be an abort of the transaction at `first`.
+fn excludes_abort(index: &[AbortedTransaction], id: ProducerId, first: Offset, hole: &Range<Offset>) -> bool {
     // Entries inside the hole are unverified, so none may look damaged or resemble this transaction.
     let is_other = |entry: &AbortedTransaction| {
         (Offset::ZERO..entry.last_offset).contains(&entry.first_offset)
             && entry.first_offset != first
             && !(entry.producer_id == id && hole.contains(&entry.last_offset))
     };
-    index.iter().all(is_other)
-        && index.is_sorted_by(|a, b| a.last_offset < b.last_offset)
-        && index.iter().any(|entry| entry.last_offset >= hole.end && entry.last_stable_offset > first)
+    index.iter().all(is_other) && index.is_sorted_by(|a, b| a.last_offset < b.last_offset)
 }

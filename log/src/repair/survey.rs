@@ -13,6 +13,8 @@ use crate::error::Result;
 use crate::verify::Problem;
 use crate::verify::walk::{Damage, Item, Walk};
 
+const MISPLACED: &str = "valid batches are outside the segment's offset range; check for a renamed or copied segment file, or re-replicate the partition";
+
 /// Damaged or missing data between two good batches of a segment, or at one of its ends.
 #[derive(Debug, Default)]
 pub(super) struct Hole {
@@ -141,14 +143,18 @@ impl Survey {
                         self.track(&header, marker);
                         (valid, self.end) = (bytes.end, header.next_offset());
                     }
+                    (Item::Damage(found), _)
+                        if found.problem == Problem::SegmentOverlap
+                            && found.offsets.start == self.end
+                            && !expected.truncate =>
+                    {
+                        return refuse(&path, MISPLACED);
+                    }
                     (Item::Damage(next), Some(first)) => {
                         let misplaced = first.problem == Problem::SegmentOverlap
                             || valid == 0 && first.problem == Problem::OffsetOrder;
                         if misplaced && first.intact && next.intact && !expected.truncate {
-                            return refuse(
-                                &path,
-                                "valid batches are outside the segment's offset range; check for a renamed or copied segment file, or re-replicate the partition",
-                            );
+                            return refuse(&path, MISPLACED);
                         }
                         first.intact = false;
                     }
@@ -161,7 +167,12 @@ impl Survey {
         let limit = Offset::new(base.get().saturating_add(i32::MAX.into()));
         let (end, is_hole) = match next_base {
             Some(next) => {
-                (next.min(limit), valid < size || next > self.end && (expected.is_loss)(self.end..next))
+                // Zeros after the last offset are no reason to drop the later segments.
+                let only_padding = expected.truncate && damage.is_none() && next == self.end;
+                (
+                    next.min(limit),
+                    valid < size && !only_padding || next > self.end && (expected.is_loss)(self.end..next),
+                )
             }
             None => {
                 // A larger offset cannot have been in this segment, so its source is corrupt.
@@ -251,6 +262,8 @@ impl Survey {
     fn track(&mut self, header: &BatchHeader, marker: Option<ControlType>) {
         let Some(producer) = header.producer_id().filter(|_| header.is_transactional()) else { return };
         let first = *self.open.entry(producer).or_insert(self.holes.len());
+        // `add_hole` has set `has_data` for all but the last hole.
+        let first = if header.is_control() { first } else { first.max(self.holes.len().saturating_sub(1)) };
         for hole in &mut self.holes[first..] {
             let sequel = hole.sequels.entry(producer).or_default();
             sequel.has_data |= !header.is_control();

@@ -86,7 +86,16 @@ impl Trim {
             return refuse(path, "an offset applies to one partition; pass its folder");
         }
         let resolver = ConfigResolver::read(backend, &scope.root, &self.sources)?;
-        let checkpoint = |name| OffsetCheckpoint::new(scope.root.join(name)).read(backend.names());
+        let checkpoint = |name| {
+            let mut file = OffsetCheckpoint::new(scope.root.join(name));
+            let offsets = file.read(backend.names())?;
+            match file.damage().filter(|_| resolver.is_broker_dir() && !self.force) {
+                Some(damage) => {
+                    refuse(&scope.root.join(name), format!("{damage}; --force trims without this checkpoint"))
+                }
+                None => Ok(offsets),
+            }
+        };
         let (cleaned, watermarks) = (checkpoint(CLEANER_OFFSETS)?, checkpoint(HIGH_WATERMARKS)?);
         let mut draft = Draft::default();
         for (n, (dir, id, _)) in scope.partitions.iter().enumerate() {
@@ -132,7 +141,10 @@ impl Trim {
 
     fn partition(&self, files: &Files<'_>, watermark: Option<Offset>) -> Result<Draft> {
         if files.has_swap {
-            return refuse(files.dir, "a compaction was interrupted; run kseg repair first");
+            return refuse(
+                files.dir,
+                "a compaction is unfinished; if no broker is running, run kseg repair first",
+            );
         }
         let (mut draft, bases) = (Draft::default(), files.offsets(FileKind::Log));
         let Some(&first) = bases.first() else { return Ok(draft) };

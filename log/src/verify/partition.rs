@@ -64,7 +64,7 @@ struct State {
 }
 
 /// Returns a hash of the names and sizes that does not depend on their order.
-fn fingerprint(entries: &[Entry]) -> u64 {
+pub(crate) fn fingerprint(entries: &[Entry]) -> u64 {
     let hasher = BuildHasherDefault::<DefaultHasher>::default();
     entries.iter().fold(0, |hash, entry| hash ^ hasher.hash_one((&entry.name, entry.len)))
 }
@@ -286,7 +286,9 @@ impl<'a> Partition<'a> {
                 .and_then(|end| gap(summary.end..end, summary.tail.clone(), true)),
             Some(next) if summary.end < next => {
                 // Compaction keeps a marker for as long as the transaction has records.
-                let referenced = summary.index_overruns && next > explained_to
+                // It also rewrites the indexes, so several that overrun the log cannot be its work.
+                let referenced = summary.overrun_indexes > 0 && next > explained_to
+                    || !replacing && summary.overrun_indexes > 1
                     || !replacing && state.transactions.lacks_marker(|| self.snapshot(next), self.log_start);
                 gap(summary.end..next, summary.tail.clone(), referenced)
             }
@@ -369,6 +371,6 @@ impl<'a> Partition<'a> {
                 later.extend((offset > end).then_some(offset));
             }
         }
-        later.iter().copied().min().filter(|_| later.len() + usize::from(summary.index_overruns) > 1)
+        later.iter().copied().min().filter(|_| later.len() + summary.overrun_indexes.min(1) > 1)
     }
 }

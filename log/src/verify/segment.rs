@@ -51,8 +51,8 @@ pub(super) struct Summary {
     pub(super) tail: Range<u64>,
     /// Whether the segment may continue after `end`, because of damage or a concurrent append.
     pub(super) open_ended: bool,
-    /// Whether an index has entries after the end of the log.
-    pub(super) index_overruns: bool,
+    /// The number of indexes with entries after the end of the log.
+    pub(super) overrun_indexes: usize,
     /// The number of offset gaps that are not caused by damage.
     pub(super) gaps: u64,
     /// The offsets of the first gap and the bytes of the batch after it.
@@ -253,8 +253,8 @@ impl Segment<'_> {
             if self.next_base.is_none_or(|next| next == summary.end) {
                 summary.transactions.reject_ahead(&mut aborts);
             }
-            summary.index_overruns =
-                offsets.entries.reject_rest() | times.reject_rest() | aborts.reject_rest();
+            let overruns = [offsets.entries.reject_rest(), times.reject_rest(), aborts.reject_rest()];
+            summary.overrun_indexes = overruns.into_iter().map(usize::from).sum();
         }
         let sealed = self.next_base.is_some();
         // An entry with timestamp 0 for the base offset looks like padding.

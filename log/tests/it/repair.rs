@@ -3,13 +3,14 @@
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
-use kseg_io_backends::{Backend, Faulty, Loss, MemoryBackend, PowerLoss};
+use kseg_io_backends::{Backend, Call, Faulty, Loss, MemoryBackend, Moment, PowerLoss, Watched};
 use kseg_log::repair::{Plan, Repair, StepKind, Trim};
 use kseg_log::verify::{Problem, Severity, Verifier};
 use kseg_log::{BytesMut, Isolation, Offset};
 
-use crate::support::{Bench, Draft, contents, marker_bytes, name, overwrite, remove};
+use crate::support::{Bench, Draft, contents, lead, marker_bytes, name, overwrite, remove};
 
 /// A log with one batch of one offset per word of a script.
 ///
@@ -364,5 +365,77 @@ fn garbage_that_parses_as_a_legacy_header_loses_one_batch() {
         script.damage(0, |bytes| bytes[start..41].fill(1));
         assert_eq!(script.repair(StepKind::Lost), [Some((0, 0))]);
         assert_eq!(verified(&script.bench), (vec![1, 3], 4));
+    }
+}
+
+#[test]
+fn a_damaged_index_entry_for_a_lost_marker_commits_nothing() {
+    for (byte, bit) in (0..34).flat_map(|byte| [1, 4, 128].map(|bit| (byte, bit))) {
+        let Script { bench, .. } = Script::new("x d1 a1 x d1 c1 d2 a2 x").destroy(&[2, 3]);
+        let mut index = contents(&bench, &name(0, "txnindex"));
+        index[byte] ^= bit;
+        overwrite(&bench, &name(0, "txnindex"), &index);
+        assert_eq!(count(repair(&bench, false), StepKind::Refused), 0);
+        let (offsets, _) = verified(&bench);
+        assert!(!offsets.contains(&1) && !offsets.contains(&6), "byte {byte}, bit {bit}: {offsets:?}");
+    }
+}
+
+#[test]
+fn compaction_does_not_explain_a_truncated_segment() {
+    let Script { bench, places } = Script::new("x d1 a1 x x | d1 c1");
+    overwrite(&bench, &name(0, "log"), &contents(&bench, &name(0, "log"))[..places[2].1.start]);
+    remove(&bench, &name(5, "snapshot"));
+    let partition = bench.dir.file_name().unwrap().to_str().unwrap().replace('-', " ");
+    let checkpoint = bench.dir.with_file_name("cleaner-offset-checkpoint");
+    bench.backend.names().replace(&checkpoint, format!("0\n1\n{partition} 5\n").as_bytes()).unwrap();
+    assert_eq!(count(repair(&bench, false), StepKind::Lost), 1);
+    assert_eq!(verified(&bench), (vec![0, 5], 7));
+}
+
+#[test]
+fn padding_in_a_closed_segment_loses_nothing() {
+    for truncate in [false, true] {
+        let Script { bench, .. } = Script::new("x x | x");
+        overwrite(&bench, &name(0, "log"), &[contents(&bench, &name(0, "log")), vec![0; 4096]].concat());
+        assert_eq!(count(repair(&bench, truncate), StepKind::Lost), 0);
+        assert_eq!(verified(&bench), (vec![0, 1, 2], 3));
+    }
+}
+
+#[test]
+fn a_stray_segment_does_not_cost_a_valid_batch() {
+    let Script { bench, .. } = Script::new("x x x | x");
+    bench.backend.names().replace(&bench.dir.join(name(2, "log")), b"").unwrap();
+    let files = bench.files();
+    assert_eq!(count(repair(&bench, false), StepKind::Refused), 1);
+    assert_eq!(bench.files(), files);
+}
+
+#[test]
+fn a_dry_run_does_not_mistake_a_concurrent_write_for_damage() {
+    for call in 0.. {
+        let Script { bench, .. } = Script::new("x x | x");
+        let (log, calls) = (bench.open(), Arc::new(AtomicU64::new(0)));
+        // A compaction in progress makes the plan read through an overlay.
+        let swap = bench.dir.join(name(0, "log.swap"));
+        bench.backend.names().replace(&swap, &contents(&bench, &name(0, "log"))).unwrap();
+        let (counter, disk) = (calls.clone(), bench.backend.clone());
+        let watched = Watched::new(bench.backend.clone(), move |moment, kind, _| {
+            if (moment, kind) == (Moment::Before, Call::Read)
+                && counter.fetch_add(1, Ordering::Relaxed) == call
+            {
+                disk.names().rename(&swap, &swap.with_extension("")).unwrap();
+                lead(&log, 1, 1, 100);
+                log.roll(None).unwrap();
+            }
+        });
+        let mut options = Repair::new(Arc::new(watched));
+        options.dry_run = true;
+        let plan = options.plan(&bench.dir).unwrap();
+        if calls.load(Ordering::Relaxed) <= call {
+            return assert!(call > 3);
+        }
+        assert!(plan.steps().is_empty(), "read {call}: {:?}", plan.steps());
     }
 }
