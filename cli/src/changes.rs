@@ -222,9 +222,5 @@ pub(crate) fn print_plan(plan: &Plan, json: bool) -> Result<()> {
             format!("{kind} {}: {offsets}{}\n", ui::path(&step.path), ui::escape(&step.message)).bytes(),
         );
     }
-    match ui::print(out) {
-        // Stopping here would exit with success before the plan is applied.
-        Err(Error::OutputClosed) => Ok(()),
-        printed => printed,
-    }
+    ui::print_verdict(out)
 }

@@ -278,13 +278,16 @@ fn partition_folder(path: &Path) -> String {
 
 /// Resolves the argument of a command that changes whole partitions.
 pub(crate) fn offline_target(path: &Path) -> Result<Target> {
+    let is_outside_link = path.components().as_path().is_symlink() && !crate::target::is_marked(parent(path));
     match Target::resolve(path)? {
         Target::File(_) => Err(Error::invalid(
             path,
             format!("it is a file; pass its folder {}", crate::ui::path(parent(path))),
         )),
-        // The lock and the checkpoints are in the parent, which a path such as `.` does not name.
-        Target::Partition(partition) if path.file_name().is_none() || partition.id.is_none() => {
+        // The lock and the checkpoints are in the parent, which `.` or a link from elsewhere does not name.
+        Target::Partition(partition)
+            if path.file_name().is_none() || partition.id.is_none() || is_outside_link =>
+        {
             Target::resolve(&path.canonicalize().map_err(|error| Error::io(path, "resolve", error))?)
         }
         target => Ok(target),

@@ -112,7 +112,7 @@ pub(crate) fn run(args: &DiffArgs) -> Result<bool> {
             }
             _ => continue,
         };
-        scan.bar.suspend(|| ui::print(output))?;
+        scan.bar.suspend(|| ui::print_verdict(output))?;
     }
     Ok(same && scan.complete)
 }

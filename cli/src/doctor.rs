@@ -4,7 +4,7 @@ mod cleanup;
 mod damage;
 mod headers;
 mod owners;
-mod process;
+pub(crate) mod process;
 mod producers;
 mod report;
 mod resources;
@@ -93,11 +93,8 @@ pub(crate) fn run(args: &DoctorArgs) -> Result<bool> {
         check_partitions(&survey, &damaged, args, &mut report);
     }
     report.rank();
-    match ui::print(if args.json { report.json() } else { report.text(args.all) }) {
-        // A closed pipe must not hide damage from the exit code.
-        Ok(()) | Err(Error::OutputClosed) => Ok(report.count(Severity::Error) == 0),
-        Err(error) => Err(error),
-    }
+    ui::print_verdict(if args.json { report.json() } else { report.text(args.all) })?;
+    Ok(report.count(Severity::Error) == 0)
 }
 
 fn check_partitions(

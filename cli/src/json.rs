@@ -3,10 +3,13 @@
 //! Every line is an object with a `type` and `"v":1`. Bytes are encoded losslessly, as
 //! `{"enc":"utf8","data":"..."}`, `{"enc":"base64","data":"..."}` or `null`.
 
-use std::io::Write as _;
+use std::io::{self, IsTerminal, Write as _};
+use std::sync::LazyLock;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+
+use crate::ui::is_unprintable;
 
 /// A line being written.
 #[derive(Debug)]
@@ -98,8 +101,19 @@ impl<'o> Line<'o> {
 }
 
 fn string(out: &mut Vec<u8>, text: &str) {
+    static TERMINAL: LazyLock<bool> = LazyLock::new(|| io::stdout().is_terminal());
+    if *TERMINAL {
+        return terminal_string(out, text);
+    }
     // Serializing a string to memory cannot fail.
     let _ = serde_json::to_writer(out, text);
+}
+
+/// Also escapes the control characters that JSON allows in a string.
+fn terminal_string(out: &mut Vec<u8>, text: &str) {
+    for c in serde_json::Value::from(text).to_string().chars() {
+        let _ = if is_unprintable(c) { write!(out, "\\u{:04x}", u32::from(c)) } else { write!(out, "{c}") };
+    }
 }
 
 fn bytes(out: &mut Vec<u8>, value: Option<&[u8]>) {
@@ -123,6 +137,13 @@ fn bytes(out: &mut Vec<u8>, value: Option<&[u8]>) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_terminal_gets_no_control_characters() {
+        let mut out = Vec::new();
+        terminal_string(&mut out, "é\x1b\u{9b}\u{202e}");
+        assert_eq!(out, r#""é\u001b\u009b\u202e""#.as_bytes());
+    }
 
     #[test]
     fn bytes_that_are_no_text_are_base64_and_null_is_null() {

@@ -1,18 +1,21 @@
 //! `kseg repair`: plans and applies an offline repair.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use clap::Args;
+use kseg_io_backends::StdBackend;
 use kseg_log::repair::{Plan, Repair, StepKind};
 use kseg_log::verify::{Severity, Verifier};
 
 use crate::changes::print_plan;
 use crate::config::SourceArgs;
-use crate::data_dir::{Access, offline_target};
+use crate::data_dir::offline_target;
+use crate::doctor::process::lock_holder;
 use crate::error::{Error, Result};
 use crate::json::Line;
 use crate::stderr::errln;
-use crate::target::Target;
+use crate::target::{Target, parent};
 use crate::ui::{self, Tone};
 
 /// Repairs a damaged partition or data directory
@@ -52,7 +55,8 @@ pub(crate) struct RepairArgs {
 
 pub(crate) fn run(args: &RepairArgs) -> Result<bool> {
     let target = offline_target(&args.path)?;
-    let backend = if args.write { Access::Write } else { Access::ReadOnly }.backend();
+    // An overlay would freeze file lengths, so that a concurrent append would look like damage.
+    let backend = Arc::new(StdBackend::new());
     let mut repair = Repair::new(backend.clone());
     (repair.truncate, repair.deep, repair.dry_run) = (args.truncate, args.deep, !args.write);
     repair.sources = args.sources.sources(&[])?;
@@ -65,6 +69,14 @@ pub(crate) fn run(args: &RepairArgs) -> Result<bool> {
         Ok(()) => {}
     }
     print_plan(&plan, args.json)?;
+    if !args.write
+        && !plan.steps().is_empty()
+        && let Some(pid) = [target.path(), parent(target.path())].into_iter().find_map(lock_holder)
+    {
+        errln!(
+            "kseg: warning: process {pid} is using the directory, so the plan may include its unfinished writes"
+        );
+    }
 
     let has_changes = !plan.is_empty();
     let written = args.write && has_changes;
@@ -123,8 +135,8 @@ pub(crate) fn run(args: &RepairArgs) -> Result<bool> {
         };
         out = format!("{}{}\n", caveats(&plan), ui::paint(tone, text)).into_bytes();
     }
-    // A closed pipe must not turn remaining damage into success.
-    ui::print(out).map(|()| healthy).or_else(|error| if healthy { Err(error) } else { Ok(false) })
+    ui::print_verdict(out)?;
+    Ok(healthy)
 }
 
 /// Summarizes the consequences other than lost offsets.

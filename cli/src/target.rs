@@ -124,7 +124,8 @@ fn did_you_mean(path: Option<&PathBuf>) -> String {
     path.map(|path| format!("; did you mean {}?", ui::path(path))).unwrap_or_default()
 }
 
-fn is_marked(dir: &Path) -> bool {
+/// Returns whether `dir` has a file that only a data directory has.
+pub(crate) fn is_marked(dir: &Path) -> bool {
     DATA_DIR_FILES.iter().any(|name| dir.join(name).exists())
 }
 

@@ -104,7 +104,7 @@ pub(crate) fn run(args: &TrimArgs) -> Result<bool> {
         out = format!("Nothing was changed. Stop the broker and add --write to delete {size} permanently.\n")
             .into();
     }
-    ui::print(out)?;
+    ui::print_verdict(out)?;
     Ok(!refused)
 }
 

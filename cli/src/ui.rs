@@ -2,6 +2,7 @@
 
 use std::fmt::Write as _;
 use std::io::Write as _;
+use std::os::unix::fs::FileTypeExt;
 use std::path::Path;
 
 use console::{Style, measure_text_width};
@@ -15,6 +16,19 @@ pub(crate) fn print(bytes: impl AsRef<[u8]>) -> Result<()> {
     out.write_all(bytes.as_ref()).and_then(|()| out.flush()).map_err(Error::output)
 }
 
+/// Prints like [`print()`], but ignores a closed pipe, which must not turn a failed check or unfinished work into success.
+pub(crate) fn print_verdict(bytes: impl AsRef<[u8]>) -> Result<()> {
+    match print(bytes) {
+        Err(Error::OutputClosed) => Ok(()),
+        printed => printed,
+    }
+}
+
+/// Returns whether a terminal may act on `c` instead of showing it.
+pub(crate) fn is_unprintable(c: char) -> bool {
+    c.is_control() || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+}
+
 /// Escapes control characters, text direction overrides and invalid UTF-8. Escaping twice changes nothing.
 pub(crate) fn escape(bytes: impl AsRef<[u8]>) -> String {
     let mut out = String::with_capacity(bytes.as_ref().len());
@@ -22,7 +36,7 @@ pub(crate) fn escape(bytes: impl AsRef<[u8]>) -> String {
         for c in chunk.valid().chars() {
             if c.is_ascii_control() {
                 let _ = write!(out, "{}", (c as u8).escape_ascii());
-            } else if c.is_control() || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}') {
+            } else if is_unprintable(c) {
                 out.extend(c.escape_unicode());
             } else {
                 out.push(c);
@@ -157,6 +171,10 @@ pub(crate) fn progress(label: &'static str, total: u64) -> ProgressBar {
 }
 
 fn bar(label: &'static str, total: u64, template: &str) -> ProgressBar {
+    // The other end of a pipe may write to the terminal too, which would garble the progress line.
+    if std::fs::metadata("/dev/stdout").is_ok_and(|out| out.file_type().is_fifo()) {
+        return ProgressBar::hidden();
+    }
     let style = ProgressStyle::with_template(template).unwrap_or_else(|_| ProgressStyle::default_bar());
     ProgressBar::new(total).with_style(style).with_message(label).with_finish(ProgressFinish::AndClear)
 }

@@ -44,7 +44,7 @@ pub(crate) struct VerifyArgs {
 pub(crate) fn run(args: &VerifyArgs) -> Result<bool> {
     let target = Target::resolve(&args.path)?;
     let report = verify(args, &target)?;
-    ui::print(if args.json { json(&report) } else { text(&report, &target).into_bytes() })?;
+    ui::print_verdict(if args.json { json(&report) } else { text(&report, &target).into_bytes() })?;
     Ok(report.is_healthy())
 }
 

@@ -29,13 +29,7 @@ pub(super) struct Output<'a> {
 impl<'a> Output<'a> {
     pub(super) fn new(args: &'a CatArgs) -> Self {
         let terminal = io::stdout().is_terminal();
-        // The other end of a pipe may write to the terminal too, which would garble the progress line.
-        let to_file = std::fs::metadata("/dev/stdout").is_ok_and(|out| out.is_file());
-        let progress = if (terminal || to_file) && !args.follow {
-            ui::progress_bytes("reading", 0)
-        } else {
-            ProgressBar::hidden()
-        };
+        let progress = if args.follow { ProgressBar::hidden() } else { ui::progress_bytes("reading", 0) };
         if let Ok(style) = progress.style().template("{spinner} {msg} {bytes} {bytes_per_sec}") {
             progress.set_style(style);
         }

@@ -51,7 +51,8 @@ fn numbers(text: &str, label: &str) -> impl Iterator<Item = u32> {
     line.split_whitespace().map_while(|word| word.parse().ok())
 }
 
-fn lock_holder(dir: &Path) -> Option<u32> {
+/// Returns the process that has locked a data directory.
+pub(crate) fn lock_holder(dir: &Path) -> Option<u32> {
     let path = dir.join(".lock").canonicalize().ok()?;
     let file = rustix::fs::stat(&path).ok()?;
     let device = format!("{:02x}:{:02x}", major(file.st_dev), minor(file.st_dev));
@@ -59,7 +60,9 @@ fn lock_holder(dir: &Path) -> Option<u32> {
         let mut descriptors = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
         descriptors.any(|entry| entry.path().read_link().is_ok_and(|target| target == path))
     };
-    fs::read_to_string("/proc/locks").ok()?.lines().find_map(|line| {
+    // Small reads can skip an entry if another lock is released between them.
+    let locks = BufReader::new(File::open("/proc/locks").ok()?);
+    locks.lines().map_while(Result::ok).find_map(|line| {
         let mut words = line.split_whitespace().skip(4);
         let (pid, (locked_device, inode)) = (words.next()?, words.next()?.rsplit_once(':')?);
         match pid.parse() {

@@ -8,6 +8,7 @@ mod report;
 mod txn_index;
 
 use std::io::IsTerminal;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, ValueEnum};
@@ -122,16 +123,23 @@ pub(crate) fn run(args: &DumpArgs) -> Result<bool> {
         let progress =
             (listed && !std::io::stdout().is_terminal()).then(|| ui::progress("dumping", files.len() as u64));
         for file in files {
+            let (before, problems) = (versions(&file), report.problems());
             let result = dump(&file, args, &mut report);
-            // A running broker can delete a segment after it was listed.
-            if !(listed && matches!(result, Err(Error::Io { .. })) && vanished(&file)) {
+            let unreadable = matches!(result, Err(Error::Io { .. }));
+            // A running broker can delete, replace or truncate a file after it was listed.
+            if !(listed && (vanished(&file) || was_replaced(before, versions(&file)))) {
+                good &= succeeded(result, &mut report)? && report.problems() == problems;
+            } else if report.problems() > problems {
+                report.send()?;
+                errln!("kseg: warning: {} changed while it was read; ignore its findings", ui::path(&file));
+            } else if !unreadable {
                 good &= succeeded(result, &mut report)?;
             }
             progress.iter().for_each(|bar| bar.inc(1));
         }
     }
     report.send()?;
-    Ok(good && report.problems() == 0)
+    Ok(good)
 }
 
 /// Prints an input error after the buffered output and returns `false`. Output errors are returned.
@@ -149,6 +157,21 @@ fn succeeded(result: Result<()>, report: &mut Report) -> Result<bool> {
 
 fn vanished(path: &Path) -> bool {
     path.symlink_metadata().is_err_and(|error| error.kind() == std::io::ErrorKind::NotFound)
+}
+
+/// The inode and length of a file and of its segment's `.log` file, if they exist.
+type Versions = [Option<(u64, u64)>; 2];
+
+fn versions(file: &Path) -> Versions {
+    [file, &file.with_extension("log")].map(|path| path.metadata().ok().map(|meta| (meta.ino(), meta.len())))
+}
+
+/// Returns whether either file changed by more than an append.
+fn was_replaced(before: Versions, after: Versions) -> bool {
+    before.into_iter().zip(after).any(|pair| match pair {
+        (Some((inode, len)), Some((new_inode, new_len))) => new_inode != inode || new_len < len,
+        (before, after) => before != after,
+    })
 }
 
 /// Adds the files that a path argument stands for. An unreadable folder does not hide the others.

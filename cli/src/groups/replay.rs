@@ -61,7 +61,7 @@ impl Replay {
                     self.incomplete = true;
                 }
                 Some(_) => {}
-                None => break,
+                None => return Ok(reader.check_tail()?),
             }
         }
         Ok(())

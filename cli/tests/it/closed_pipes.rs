@@ -73,3 +73,18 @@ fn a_closed_standard_output_ends_a_command_quietly() {
         assert!(output.status.success() && !told.contains("panicked"), "{args:?}: {told}");
     }
 }
+
+#[test]
+fn a_closed_standard_output_does_not_hide_a_failed_check() {
+    let dir = folder();
+    for (partition, line) in [("a/t-0", "one"), ("b/t-0", "two")] {
+        good(dir.path(), &["append", partition, "--quiet"], line.as_bytes());
+    }
+    fs::write(dir.path().join("a/t-0/00000000000000000000.index"), "odd").expect("an index");
+    for args in [&["verify", "a"][..], &["doctor", "a"], &["repair", "a"], &["diff", "a", "b"]] {
+        let (reader, writer) = pipe().expect("a pipe");
+        drop(reader);
+        let status = command().args(args).current_dir(dir.path()).stdout(writer).status();
+        assert_eq!(status.expect("kseg ends").code(), Some(1), "{args:?}");
+    }
+}

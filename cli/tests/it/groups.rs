@@ -115,9 +115,12 @@ fn an_incomplete_tail_is_accepted_and_damage_is_reported() {
     let len = log.bytes.len();
     fs::write(f.path(SEGMENT), &log.bytes[..len - 5]).expect("write");
     assert_eq!(rows(&f, "d", 0), json!([["g", 2, 28, null]]));
-    log.bytes[len / 2] ^= 1;
-    fs::write(f.path(SEGMENT), &log.bytes).expect("write");
-    assert_has(&f.run("groups d", "", 1).err, "offsets may be missing or outdated");
+    // A record, then the length of the first batch.
+    for at in [len / 2, 9] {
+        log.bytes[at] ^= 1;
+        fs::write(f.path(SEGMENT), &log.bytes).expect("write");
+        assert_has(&f.run("groups d", "", 1).err, "offsets may be missing or outdated");
+    }
 }
 
 #[test]

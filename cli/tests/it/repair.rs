@@ -35,6 +35,8 @@ fn plans_then_repairs_under_the_lock_and_keeps_the_original() {
     let lock = StdBackend::new().names().lock(&fixture.path("d/.lock")).unwrap();
     assert_has(&fixture.run("repair d/t-0 --write", "", 1).err, ".lock");
     assert_has(&fixture.run("trim d/t-0 --max-size 0 --force --write", "", 1).err, ".lock");
+    std::os::unix::fs::symlink("d/t-0", fixture.path("t-0")).unwrap();
+    assert_has(&fixture.run("repair t-0/ --write", "", 1).err, ".lock");
     drop(lock);
 
     let summary = fixture.ok("repair d --write --json").json().pop().unwrap();
