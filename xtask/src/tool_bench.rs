@@ -30,7 +30,7 @@ and runs crc-fast over it, without parsing or starting a process. It uses the fa
 - **ls:** partitions of 1,000 segments, each with one batch and two indexes, under `ulimit -n 1024`.
 - **dump-log:** batches of 100 values of 100 bytes. Both tools must print the same text for a smaller log.
 ";
-const ROUNDS: usize = 11;
+const ROUNDS: usize = 41;
 /// After three rounds, a row starts no round later than this.
 const BUDGET: Duration = Duration::from_secs(75);
 const TIME: i64 = 1_700_000_000_000;

@@ -18,6 +18,7 @@ use fastrand::Rng;
 use serde_json::{Value, json};
 
 use super::broker::{Broker, request};
+use super::broker_config::wait_until;
 use super::golden::temp_dir;
 use super::{Oracle, dump};
 use crate::replay::base64;
@@ -140,9 +141,11 @@ fn produce(client: &mut Oracle, partitions: usize) -> Result<Vec<Records>, Strin
         request(client, json!({"op": "producer", "name": name, "config": config}))?;
     }
     let (mut sent, mut open) = (vec![Records::new(); partitions], [false; 3]);
+    let mut end = 0;
     for (n, step) in generator::workload().into_iter().enumerate() {
         match step {
             Step::Send(name, size) => {
+                end += RECORDS;
                 if name > 0 && !std::mem::replace(&mut open[name], true) {
                     request(client, json!({"op": "begin", "name": name}))?;
                 }
@@ -160,10 +163,19 @@ fn produce(client: &mut Oracle, partitions: usize) -> Result<Vec<Records>, Strin
                 open[name] = false;
                 let op = if role == Role::Commit { "commit" } else { "abort" };
                 request(client, json!({"op": op, "name": name}))?;
+                // The marker is written later. Waiting for it gives a seed the same batches in every run.
+                end += 1;
+                for partition in 0..partitions {
+                    let latest =
+                        json!({"op": "offset", "topic": TOPIC, "partition": partition, "at": "latest"});
+                    wait_until("a transaction marker", || {
+                        Ok(request(client, latest.clone())?["offset"] == end)
+                    })?;
+                }
             }
         }
     }
-    // Markers are written asynchronously. Initializing a producer waits for those of its predecessor.
+    // Initializing a producer waits until the coordinator has completed the transaction of its predecessor.
     for name in ["producer-1", "producer-2"] {
         request(client, json!({"op": "producer", "name": name, "config": {"transactional.id": name}}))?;
     }

@@ -51,6 +51,13 @@ fn migrate() -> Result {
     first.start()?;
     let client = &mut second.client()?;
     topics.iter().try_for_each(|topic| create_topic(client, topic))?;
+    // Creating a topic waits only for the controller.
+    for topic in &topics {
+        for partition in 0..topic.records.len() {
+            let file = first.folder.join(format!("data/{}-{partition}/partition.metadata", topic.name));
+            wait_until("the broker to create its partitions", || Ok(file.exists()))?;
+        }
+    }
     first.stop()?;
     let logged = first.log().len();
     copy_partitions(&store, &first.folder.join("data"))?;
