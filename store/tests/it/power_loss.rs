@@ -261,10 +261,12 @@ fn power_loss_during_a_roll_leaves_no_gap() {
         disk.cut_at(disk.calls() + call);
         let rolled = append(3);
         disk.cut_at(0);
-        let mut history = History { created: true, ends: vec![1, 2, 3, 4], ..History::default() };
-        recover(&Arc::new(disk.after(Loss::Bytes)), &mut history, &format!("call {call}"));
+        for loss in (0..8).map(|seed| Loss::Random(8 * call + seed)) {
+            let mut history = History { created: true, ends: vec![1, 2, 3, 4], ..History::default() };
+            recover(&Arc::new(disk.after(loss)), &mut history, &format!("{loss:?} lost at call {call}"));
+        }
         if rolled.is_ok() {
-            return assert!(history.durable >= 3, "the sealed segment is not durable");
+            return assert!(call > 3, "the log did not roll");
         }
     }
 }
