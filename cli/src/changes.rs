@@ -11,7 +11,7 @@ use kseg_log::{CutReason, Log, ReadWarning};
 use kseg_segment::{FileKind, Suffix, file_name, parse_file_name};
 
 use crate::data_dir::Access;
-use crate::error::{Error, Result};
+use crate::error::Result;
 use crate::json::Line;
 use crate::stderr::errln;
 use crate::ui::{self, Tone};

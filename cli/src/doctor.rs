@@ -17,7 +17,7 @@ use std::path::PathBuf;
 use clap::Args;
 
 use crate::config::SourceArgs;
-use crate::error::{Error, Result};
+use crate::error::Result;
 use crate::target::Target;
 use crate::ui;
 use report::{Report, Severity, some_of};

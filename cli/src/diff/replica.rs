@@ -1,10 +1,12 @@
 //! One side of a comparison, read record by record.
 
 use std::collections::VecDeque;
+use std::fmt::Display;
+use std::io;
 use std::ops::Range;
 
 use kseg_format::{BatchHeader, Offset, OwnedRecord};
-use kseg_log::{LogReader, ReadEvent, ReadWarning};
+use kseg_log::{LogReader, ReadError, ReadEvent, ReadWarning};
 
 use crate::error::{Error, Result};
 use crate::source::{Located, Source};
@@ -35,7 +37,17 @@ impl<'a> Replica<'a> {
     }
 
     pub(super) fn seek(&mut self, offset: Offset) -> Result<()> {
-        Ok(self.reader.seek(offset)?)
+        self.reader.seek(offset).map_err(|error| match error {
+            ReadError::Log(kseg_log::Error::OffsetOutOfRange { .. }) => {
+                self.changed(format!("offset {offset} was removed"))
+            }
+            other => other.into(),
+        })
+    }
+
+    fn changed(&self, how: impl Display) -> Error {
+        let cause = io::Error::other(format!("changed during the comparison ({how}); try again"));
+        Error::io(self.source.path(), "read", cause)
     }
 
     /// Returns the offset of the next record.
@@ -52,10 +64,7 @@ impl<'a> Replica<'a> {
                     change @ (ReadWarning::Deleted(_)
                     | ReadWarning::Truncated { .. }
                     | ReadWarning::Recreated),
-                )) => {
-                    let message = format!("changed during the comparison ({change}); try again");
-                    return Err(Error::invalid(self.source.path(), message));
-                }
+                )) => return Err(self.changed(change)),
                 // A lost end must not pass as lag.
                 Some(ReadEvent::Warning(
                     loss @ (ReadWarning::MissingTail(_) | ReadWarning::MissingSegment { until: None, .. }),
