@@ -43,8 +43,12 @@ pub(super) struct Replay<'a> {
     /// The entries of the valid transaction indexes, by segment.
     indexed: &'a BTreeMap<Offset, Vec<AbortedTransaction>>,
     producers: ProducerState,
-    /// Producers whose next marker must abort, because a hole had no room for one.
+    /// Producers whose next marker must abort, because an earlier one is lost and was not replaced.
     doomed: BTreeSet<ProducerId>,
+    /// The offset of the first surviving records of each open transaction.
+    first_records: BTreeMap<ProducerId, Offset>,
+    /// The offset after the last hole or gap.
+    dense_from: Offset,
     /// The snapshots that the replay has not reached.
     unvisited: BTreeSet<Offset>,
     base: Offset,
@@ -75,6 +79,8 @@ impl<'a> Replay<'a> {
             indexed,
             producers: files.producers(start)?,
             doomed: BTreeSet::new(),
+            first_records: BTreeMap::new(),
+            dense_from: start,
             unvisited: files
                 .offsets(FileKind::Snapshot)
                 .into_iter()
@@ -93,11 +99,12 @@ impl<'a> Replay<'a> {
 
     /// Replays a segment and returns its edits. With `truncate`, the log ends at the first hole.
     pub(super) fn segment(&mut self, segment: &Segment, holes: &[Hole], truncate: bool) -> Result<Vec<Edit>> {
+        self.skip_to(segment.base)?;
         (self.base, self.end) = (segment.base, segment.base);
         let (mut edits, mut position) = (Vec::new(), 0);
         for hole in holes {
             self.keep(position..hole.bytes.start, &mut edits)?;
-            self.edited = true;
+            (self.edited, self.dense_from) = (true, hole.offsets.end);
             let batches = if truncate { self.abort_all(hole)? } else { self.fill(hole)? }.freeze();
             Batches::new(&batches).flatten().try_for_each(|batch| self.observe(&batch))?;
             edits.push(Edit { bytes: hole.bytes.clone(), batches });
@@ -116,11 +123,20 @@ impl<'a> Replay<'a> {
     fn keep(&mut self, bytes: Range<u64>, edits: &mut Vec<Edit>) -> Result<()> {
         let files = self.files;
         files.batches(self.base, bytes, |position, batch| {
+            self.skip_to(batch.base_offset().unwrap_or(self.end))?;
             let Some(out) = self.abort_instead(&batch)? else { return self.observe(&batch) };
             Batches::new(&out).flatten().try_for_each(|batch| self.observe(&batch))?;
             edits.push(Edit { bytes: position..position + batch.size() as u64, batches: out.freeze() });
             Ok(())
         })
+    }
+
+    /// Passes the gap before `offset`, if there is one, and the snapshots up to it.
+    fn skip_to(&mut self, offset: Offset) -> Result<()> {
+        if offset > self.end {
+            self.dense_from = offset;
+        }
+        self.check_snapshots(offset)
     }
 
     /// Returns an abort marker to replace `batch`, if it commits a transaction that must abort.
@@ -149,6 +165,13 @@ impl<'a> Replay<'a> {
         // Like recovery, skip a batch that contradicts its producer's state.
         let ended = observe(&mut self.producers, batch, Place { segment: self.base, position: 0 })
             .unwrap_or_default();
+        if let Some((producer, offset)) = batch.producer_id().zip(batch.base_offset()) {
+            if batch.is_control() {
+                self.first_records.remove(&producer);
+            } else if batch.is_transactional() && batch.records_count() != Some(0) {
+                self.first_records.entry(producer).or_insert(offset);
+            }
+        }
         for ended in &ended {
             self.doomed.remove(&ended.0.producer);
             self.aborted.extend(aborted_entry(ended).iter().flat_map(AbortedTransaction::encode));
@@ -172,6 +195,7 @@ impl<'a> Replay<'a> {
                 entry.last_batch.map(|batch| batch.last_offset).max(entry.transaction_start) < Some(at)
             };
             let stored = self.files.snapshot(at)?.filter(|entries| entries.iter().all(is_possible));
+            stored.iter().flatten().try_for_each(|entry| self.end_unmarked(entry, at))?;
             let mut entries = stored
                 .clone()
                 .unwrap_or_else(|| self.producers.producers().into_iter().map(SnapshotEntry::from).collect());
@@ -182,6 +206,31 @@ impl<'a> Replay<'a> {
             if stored.as_ref() != Some(&entries) {
                 self.snapshots.push((at, encode_snapshot(entries)));
             }
+        }
+        Ok(())
+    }
+
+    /// Ends a transaction that has no marker in the log, although the snapshot at `at` shows that it ended.
+    fn end_unmarked(&mut self, stored: &SnapshotEntry, at: Offset) -> Result<()> {
+        let producer = stored.producer_id;
+        let Some(start) = self.producers.producer(producer).and_then(ProducerEntry::transaction_start) else {
+            return Ok(());
+        };
+        let has_ended = |first| stored.transaction_start.is_none_or(|later| later > first);
+        match self.first_records.get(&producer) {
+            Some(&first) if has_ended(first) && self.edited && first < self.dense_from => {
+                self.doomed.insert(producer);
+            }
+            // Compaction removes a marker once its records are gone. Only the replay's state needs one.
+            None if has_ended(start) => {
+                let mut marker = BytesMut::new();
+                self.encode(Marker::abort(producer, true), at, &mut marker)?;
+                for batch in Batches::new(&marker).flatten() {
+                    let _ = observe(&mut self.producers, &batch, Place { segment: self.base, position: 0 });
+                }
+                self.doomed.remove(&producer);
+            }
+            _ => {}
         }
         Ok(())
     }
@@ -201,13 +250,14 @@ impl<'a> Replay<'a> {
         if !hole.bytes.is_empty() {
             let mut file = BufferedFile::open(self.files.backend, &path)?;
             let mut restored = salvage::batch(&mut file, hole, self.epoch_at(start))?;
-            if restored.is_none() && start.next() == end {
-                restored = salvage::marker(
-                    file.bytes(hole.bytes.start, MARKER_BYTES)?,
-                    &self.open(),
-                    start,
-                    self.epoch_at(start),
-                );
+            // Compaction can leave unused offsets around a marker.
+            let is_one_marker =
+                hole.bytes.end - hole.bytes.start == MARKER_BYTES as u64 && hole.bytes.end < file.size();
+            if restored.is_none() && (start.next() == end || is_one_marker) {
+                let damaged = file.bytes(hole.bytes.start, MARKER_BYTES)?;
+                let stored = Offset::new(i64::from_be_bytes(salvage::field(damaged, 0)));
+                let offset = if hole.offsets.contains(&stored) { stored } else { Offset::new(end.get() - 1) };
+                restored = salvage::marker(damaged, &self.open(), offset, self.epoch_at(offset));
             }
             if let Some(restored) = restored {
                 self.draft.range(
@@ -280,6 +330,10 @@ impl<'a> Replay<'a> {
             match abort {
                 Some(abort) if abort.last_offset < end => {
                     markers.insert(abort.last_offset, Marker::abort(id, true));
+                }
+                // Without its marker, the entry's last offset is unverified and may belong to this hole.
+                Some(_) if !continues && sequel.marker != Some(ControlType::Abort) => {
+                    unknown.push((id, sequel.marker))
                 }
                 None if !continues
                     && !sequel.has_hole

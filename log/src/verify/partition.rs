@@ -289,7 +289,7 @@ impl<'a> Partition<'a> {
                 // It also rewrites the indexes, so several that overrun the log cannot be its work.
                 let referenced = summary.overrun_indexes > 0 && next > explained_to
                     || !replacing && summary.overrun_indexes > 1
-                    || !replacing && state.transactions.lacks_marker(|| self.snapshot(next), self.log_start);
+                    || !replacing && state.transactions.lacks_marker(|| self.snapshot(next));
                 gap(summary.end..next, summary.tail.clone(), referenced)
             }
             Some(_) => None,

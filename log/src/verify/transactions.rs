@@ -53,7 +53,7 @@ impl Entry for TxnEntry {
 struct Abort {
     producer: i64,
     offset: i64,
-    /// The offset of the transaction's first record, if the log has one.
+    /// The offset of the transaction's first readable batch, if the log has one.
     first: Option<i64>,
     /// The first offset according to the entry, if there is an entry.
     indexed: Option<i64>,
@@ -66,16 +66,14 @@ impl Abort {
     fn check(self, path: &Path, log_start: i64, report: &mut Report) {
         let Some(first) = self.first.filter(|_| self.offset > log_start) else { return };
         let (problem, message) = match self.indexed {
-            None if first >= log_start => (
+            None => (
                 Problem::TxnMissing,
                 format!(
                     "the aborted transaction of producer {} has no entry, so consumers read it as committed",
                     self.producer
                 ),
             ),
-            Some(indexed)
-                if (indexed > first && first >= log_start) || (self.dense_from..first).contains(&indexed) =>
-            {
+            Some(indexed) if indexed > first || (self.dense_from..first).contains(&indexed) => {
                 (Problem::TxnRange, format!("expected first offset {first}, found {indexed}"))
             }
             _ => return,
@@ -107,16 +105,12 @@ impl Transactions {
     }
 
     /// Returns whether a later snapshot shows that an open transaction has ended.
-    pub(super) fn lacks_marker(
-        &self,
-        snapshot: impl FnOnce() -> Option<Vec<SnapshotEntry>>,
-        log_start: i64,
-    ) -> bool {
+    pub(super) fn lacks_marker(&self, snapshot: impl FnOnce() -> Option<Vec<SnapshotEntry>>) -> bool {
         !self.open.is_empty()
             && snapshot().iter().flatten().any(|entry| {
-                self.open.get(&entry.producer_id.get()).is_some_and(|&first| {
-                    first >= log_start && entry.transaction_start.is_none_or(|start| start.get() > first)
-                })
+                self.open
+                    .get(&entry.producer_id.get())
+                    .is_some_and(|&first| entry.transaction_start.is_none_or(|start| start.get() > first))
             })
     }
 
@@ -143,7 +137,7 @@ impl Transactions {
             self.reject_ahead(index);
         }
         if !header.is_control() {
-            if header.records_count() == Some(0) {
+            if header.records_count() == Some(0) || offsets.end <= log.start {
                 self.dense_from = offsets.end;
             } else {
                 self.open.entry(producer).or_insert(offsets.start);

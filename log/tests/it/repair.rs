@@ -1,5 +1,7 @@
 //! Offline repair and trimming.
 
+mod combined;
+
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -366,31 +368,6 @@ fn garbage_that_parses_as_a_legacy_header_loses_one_batch() {
         assert_eq!(script.repair(StepKind::Lost), [Some((0, 0))]);
         assert_eq!(verified(&script.bench), (vec![1, 3], 4));
     }
-}
-
-#[test]
-fn a_damaged_index_entry_for_a_lost_marker_commits_nothing() {
-    for (byte, bit) in (0..34).flat_map(|byte| [1, 4, 128].map(|bit| (byte, bit))) {
-        let Script { bench, .. } = Script::new("x d1 a1 x d1 c1 d2 a2 x").destroy(&[2, 3]);
-        let mut index = contents(&bench, &name(0, "txnindex"));
-        index[byte] ^= bit;
-        overwrite(&bench, &name(0, "txnindex"), &index);
-        assert_eq!(count(repair(&bench, false), StepKind::Refused), 0);
-        let (offsets, _) = verified(&bench);
-        assert!(!offsets.contains(&1) && !offsets.contains(&6), "byte {byte}, bit {bit}: {offsets:?}");
-    }
-}
-
-#[test]
-fn compaction_does_not_explain_a_truncated_segment() {
-    let Script { bench, places } = Script::new("x d1 a1 x x | d1 c1");
-    overwrite(&bench, &name(0, "log"), &contents(&bench, &name(0, "log"))[..places[2].1.start]);
-    remove(&bench, &name(5, "snapshot"));
-    let partition = bench.dir.file_name().unwrap().to_str().unwrap().replace('-', " ");
-    let checkpoint = bench.dir.with_file_name("cleaner-offset-checkpoint");
-    bench.backend.names().replace(&checkpoint, format!("0\n1\n{partition} 5\n").as_bytes()).unwrap();
-    assert_eq!(count(repair(&bench, false), StepKind::Lost), 1);
-    assert_eq!(verified(&bench), (vec![0, 5], 7));
 }
 
 #[test]

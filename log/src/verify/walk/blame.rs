@@ -26,13 +26,24 @@ impl Walk<'_> {
         let next = self.file.header(self.position)?;
         let Some(next) = next.filter(|next| span(next).start >= packed_end) else {
             let overflows = offsets.start - self.floor > i64::from(i32::MAX);
+            // The next batch may be damaged too. A wrong offset here would reject every batch after that one.
+            let later = self.next_valid()?.map(|later| span(&later).start);
             return Ok(overflows
+                || later.is_some_and(|later| (packed_end..offsets.end).contains(&later))
                 || !self.fits(&offsets)
                 || (self.next_base.is_none() && self.was_closed_at(packed_end, header)));
         };
         let following = span(&next);
         if following.start >= offsets.end {
-            return Ok(false);
+            // Both batches moved up if the third continues the log without a gap, unless the fourth disagrees.
+            let at = self.position + next.size() as u64;
+            let packed = packed_end.saturating_add(width(&next));
+            let Some(third) = self.file.header(at)?.filter(|third| span(third).start == packed) else {
+                return Ok(false);
+            };
+            return Ok(self
+                .offset_at(at + third.size() as u64)?
+                .is_none_or(|fourth| fourth == span(&third).end));
         }
         // Either this batch moved up or the next one moved down.
         let after = self.offset_at(self.position + next.size() as u64)?;
@@ -41,6 +52,12 @@ impl Walk<'_> {
             Some(after) if after <= next_moved_to => after < next_moved_to,
             _ => following.start == packed_end || offsets.start - self.floor > i64::from(i32::MAX),
         })
+    }
+
+    /// Returns the header of the first valid batch from the current position on.
+    fn next_valid(&mut self) -> Result<Option<BatchHeader>> {
+        let rest = self.position..self.file.data_end()?;
+        Ok(self.find(rest)?.map(|(_, header)| header))
     }
 
     /// Returns whether a snapshot or the last time index entry shows that the batch ended at `end`.
@@ -86,6 +103,7 @@ impl Walk<'_> {
             return Ok(None);
         }
         let next = self.file.header(self.position)?.filter(|next| span(next).start >= offsets.end);
+        let next = if next.is_some() { next } else { self.next_valid()? };
         let after =
             next.and_then(|next| next.leader_epoch()).map(LeaderEpoch::get).filter(|after| *after >= 0);
         let far_from = |epoch: i32| found.saturating_sub(epoch) > EPOCH_JUMP_MAX;
@@ -101,7 +119,12 @@ impl Walk<'_> {
                 true
             }
             (_, Some(after)) if after == found => false,
-            (Some(before), Some(after)) => found < before || (before..found).contains(&after),
+            (Some(before), Some(after)) => {
+                let third = self.file.header(self.position + next.map_or(0, |next| next.size() as u64))?;
+                // The next epoch may be wrong too, if neither is listed and the log then returns to the old one.
+                let returns = third.is_some_and(|third| LeaderEpoch::to_raw(third.leader_epoch()) == before);
+                found < before || (before..found).contains(&after) || (returns && !is_listed)
+            }
             // The checkpoint can lag behind the active segment, and the start offset of an entry can be the damaged value.
             (Some(before), None) => {
                 found < before

@@ -201,7 +201,7 @@ impl Walk<'_> {
     }
 
     /// Returns the first batch that starts in `range` and has possible offsets and a valid checksum.
-    fn find(&mut self, mut range: Range<u64>) -> Result<Option<(u64, BatchHeader)>> {
+    pub(super) fn find(&mut self, mut range: Range<u64>) -> Result<Option<(u64, BatchHeader)>> {
         let offsets = self.floor..=self.floor.saturating_add(i32::MAX.into());
         while !range.is_empty() {
             let prefixes = self.file.at_least(range.start, HEADER_UP_TO_MAGIC)?.windows(HEADER_UP_TO_MAGIC);
