@@ -17,7 +17,7 @@ use kseg_log::{DirKind, ReadWarning};
 
 use crate::error::{Error, Result};
 use crate::read::open_log;
-use crate::target::{Partition, Target};
+use crate::target::{Partition, Target, is_marked};
 use crate::time;
 use filter::Filter;
 use output::{Output, pause};
@@ -146,7 +146,9 @@ pub(crate) fn run(args: &CatArgs) -> Result<bool> {
     }
     let mut out = Output::new(args);
     let complete = match Target::resolve(&args.path) {
-        Ok(Target::DataDir { partitions, .. }) if open_log(&args.path).is_err() => {
+        Ok(Target::DataDir { partitions, .. })
+            if (is_marked(&args.path) && !partitions.is_empty()) || open_log(&args.path).is_err() =>
+        {
             print_all(args, &partitions, &mut out)
         }
         // Opening the path reports why it is unusable.

@@ -55,7 +55,7 @@ pub(crate) fn run(args: &FindArgs) -> Result<bool> {
     let decoded = decoded.map_err(|error| Error::Usage(format!("--key-base64: {error}")))?;
     let key = decoded.as_deref().or(args.key.as_ref().map(|key| key.as_encoded_bytes()));
     let offset = args.offset.map(Offset::new);
-    let sources = Source::all(&args.selection.resolve()?)?;
+    let sources = args.selection.served()?;
     let mut scan = Scan::new(ui::progress_bytes("searching", 0));
     let mut rows = Rows::new(args.selection.json, &scan.bar);
     let (mut any, mut scratch, mut range) = (false, Vec::new(), String::new());

@@ -9,8 +9,10 @@ use kseg_io_backends::{IoError, StdBackend};
 use kseg_log::{Log, LogReader, ReadError};
 
 pub(crate) use kseg_log::file_scan::{BufferedFile, DECOMPRESSED_MAX, ScanError, Scanner, Step};
+use kseg_segment::{FileKind, parse_file_name};
 
 use crate::error::{Error, Result};
+use crate::target::parent;
 use crate::target::suggestion;
 
 /// Opens a partition for reading.
@@ -68,4 +70,29 @@ impl From<ReadError> for Error {
             other => Error::io(Path::new("partition"), "read", io::Error::other(other)),
         }
     }
+}
+
+/// Fails if a segment that has a successor ends inside a batch. Read alone, it looks like an append in progress.
+pub(crate) fn check_sealed_file(path: &Path) -> Result<()> {
+    let base = |path: &Path| {
+        let name = parse_file_name(path.file_name()?.to_str()?)?;
+        (name.kind == FileKind::Log).then_some(name.offset)
+    };
+    let (own, mut siblings) = (base(path), parent(path).read_dir().into_iter().flatten().flatten());
+    if own.is_none() || !siblings.any(|entry| base(&entry.path()) > own) {
+        return Ok(());
+    }
+    let mut scanner = Scanner::new(open_file(path)?);
+    scanner.headers_only(true);
+    while let Ok(Step::Batch(header)) = scanner.peek() {
+        scanner.advance(&header);
+    }
+    let Ok(Step::Torn { have, .. }) = scanner.peek() else { return Ok(()) };
+    Err(Error::at(
+        path,
+        Some(scanner.position()),
+        None,
+        "a whole batch",
+        format!("{have} bytes to the end of the file"),
+    ))
 }

@@ -10,10 +10,10 @@ use clap::Args;
 use indicatif::ProgressBar;
 use kseg_format::{Batch, Offset, Record, TopicPartition, parse_offsets};
 use kseg_io_backends::{Backend, StdBackend};
-use kseg_log::{Log, LogReader, ReadError, ReadEvent, ReadWarning, file_scan};
+use kseg_log::{DirKind, Log, LogReader, ReadError, ReadEvent, ReadWarning, file_scan};
 
 use crate::error::{Error, Result};
-use crate::read::DECOMPRESSED_MAX;
+use crate::read::{DECOMPRESSED_MAX, check_sealed_file};
 use crate::stderr::errln;
 use crate::target::{Partition, Target, parent};
 use crate::ui;
@@ -44,6 +44,15 @@ impl Selection {
             partitions.retain(|partition| self.topic.iter().any(|topic| topic == partition.topic()));
         }
         Ok(target)
+    }
+
+    /// Returns the selected logs, without a data directory's deleted, stray and future folders.
+    pub(crate) fn served(&self) -> Result<Vec<Source>> {
+        let mut target = self.resolve()?;
+        if let Target::DataDir { partitions, .. } = &mut target {
+            partitions.retain(|partition| partition.kind == DirKind::Current);
+        }
+        Source::all(&target)
     }
 }
 
@@ -214,12 +223,27 @@ impl Scan {
                     self.complete &= !matches!(warning, ReadWarning::MissingSegment { .. });
                 }
                 Some(Some(_)) => {}
-                Some(None) => return self.check(reader.check_tail()).map(drop),
+                Some(None) => {
+                    if self.check(reader.check_tail())?.is_some()
+                        && let Some(file) = &source.file
+                    {
+                        self.check(check_sealed_file(file))?;
+                    }
+                    return Ok(());
+                }
                 None => {
                     // Damage after a segment's last batch leaves the reader at the next base offset already.
                     let at = reader.position();
                     let mut bases = file_scan::segments(reader).iter().map(|segment| segment.base);
-                    let Some(next) = bases.find(|base| *base >= at && *base > resumed) else { return Ok(()) };
+                    let next = bases.find(|base| *base >= at && *base > resumed);
+                    if next != Some(at) {
+                        let until = next.map_or("the end".to_owned(), |next| (next.get() - 1).to_string());
+                        self.note(format_args!(
+                            "{}: offsets {at} to {until} were not read",
+                            source.path().display()
+                        ));
+                    }
+                    let Some(next) = next else { return Ok(()) };
                     resumed = next;
                     if self.check(reader.seek(next))?.is_none() {
                         return Ok(());

@@ -134,7 +134,7 @@ impl Stats {
 }
 
 pub(crate) fn run(args: &StatsArgs) -> Result<bool> {
-    let sources = Source::all(&args.selection.resolve()?)?;
+    let sources = args.selection.served()?;
     let mut scan = Scan::new(ui::progress_bytes("reading", 0));
     let (mut stats, mut keys, mut scratch) = (Stats::default(), TopKeys::new(args.max_keys), Vec::new());
     for source in &sources {

@@ -78,7 +78,7 @@ impl Target {
         let (this, partitions) = (Partition::at(path), partitions_among(&entries));
         if is_marked(path) || !(partitions.is_empty() || has_segments && this.id.is_some()) {
             // A parent such as /var/lib/kafka contains `data-1`, which only looks like a partition.
-            if is_marked(path) || !partitions.iter().all(|partition| is_marked(&partition.path)) {
+            if is_marked(path) || !entries.iter().any(|entry| is_marked(entry)) {
                 return Ok(Target::DataDir { path: path.to_owned(), partitions });
             }
         } else if has_segments || this.id.is_some() {

@@ -1,5 +1,6 @@
 //! Decodes a JSON line, as written by hand, by `kseg cat --json` or by `kcat -J`.
 
+use std::cell::RefCell;
 use std::fmt;
 
 use base64::Engine as _;
@@ -101,7 +102,10 @@ pub(super) fn decode(
     }) {
         warnings.raise(Warning::FieldName);
     }
-    let time = object.get("ts").or_else(|| object.get("timestamp"));
+    let time = ["ts", "timestamp"]
+        .into_iter()
+        .filter_map(|name| object.get(name))
+        .min_by_key(|time| *time == "null");
     let timestamp = match time {
         _ if timestamps != Timestamps::Field => None,
         None => {
@@ -120,7 +124,7 @@ pub(super) fn decode(
                 .into(),
         ));
     };
-    let decoder = Decoder { widened: invalid.is_some() };
+    let decoder = Decoder { widened: invalid.is_some(), warnings: RefCell::new(warnings) };
     Ok(Fields {
         timestamp,
         key: decoder.bytes("key", object.get("key").unwrap_or("null"))?,
@@ -177,14 +181,14 @@ fn outside_strings(line: &[u8]) -> impl Iterator<Item = u8> {
 }
 
 /// A converter from JSON text to record bytes.
-#[derive(Clone, Copy)]
-struct Decoder {
+struct Decoder<'w> {
     /// Whether each character represents one byte.
     widened: bool,
+    warnings: RefCell<&'w mut Warnings>,
 }
 
-impl Decoder {
-    fn text(self, text: String) -> Result<Vec<u8>, LineError> {
+impl Decoder<'_> {
+    fn text(&self, text: String) -> Result<Vec<u8>, LineError> {
         if !self.widened {
             return Ok(text.into_bytes());
         }
@@ -193,7 +197,7 @@ impl Decoder {
     }
 
     /// Decodes a string, null, or `{"enc":"utf8"|"base64"|"hex","data":"..."}`. Returns other values as their JSON text.
-    fn bytes(self, field: &str, json: &str) -> Result<Option<Vec<u8>>, LineError> {
+    fn bytes(&self, field: &str, json: &str) -> Result<Option<Vec<u8>>, LineError> {
         let object = match json.as_bytes() {
             b"null" => return Ok(None),
             [b'"', ..] => return self.text(nested(field, json)?).map(Some),
@@ -203,6 +207,12 @@ impl Decoder {
         let (Some(encoding), Some(data)) = (object.string("enc")?, object.string("data")?) else {
             return self.text(json.to_owned()).map(Some);
         };
+        if object.0.len() > 2 {
+            if !["utf8", "base64", "hex"].contains(&encoding.as_str()) {
+                return self.text(json.to_owned()).map(Some);
+            }
+            self.warnings.borrow_mut().raise(Warning::ExtraMembers);
+        }
         let decoded = match encoding.as_str() {
             "utf8" => return self.text(data).map(Some),
             "base64" => STANDARD.decode(&data).ok(),
@@ -220,7 +230,7 @@ impl Decoder {
     }
 
     /// Decodes `{name: value, ...}`, `[[name, value], ...]` or kcat's `[name, value, ...]`.
-    fn headers(self, json: &str) -> Result<Vec<OwnedHeader>, LineError> {
+    fn headers(&self, json: &str) -> Result<Vec<OwnedHeader>, LineError> {
         let invalid =
             || LineError::mismatch("headers as [[name, value], ...], [name, value, ...] or an object", json);
         let value = |value: &RawValue| self.bytes("a header's value", value.get());

@@ -9,6 +9,7 @@ pub(super) enum Warning {
     ByteOrderMark,
     Utf16,
     FieldName,
+    ExtraMembers,
     NoTimeField,
     TimeUnit,
 }
@@ -21,6 +22,7 @@ impl fmt::Display for Warning {
             Self::ByteOrderMark => "a byte order mark is stored in the record; pass --strip-bom to remove it",
             Self::Utf16 => "the input looks like UTF-16; convert it with: iconv -f UTF-16 -t UTF-8",
             Self::FieldName => "a field is ignored; write key, value, payload, headers, ts and timestamp in lowercase, without spaces",
+            Self::ExtraMembers => "an object with \"enc\" and \"data\" is decoded, and its other members are dropped; write it as a string to keep them",
             Self::NoTimeField => "no \"ts\" or \"timestamp\" field; such records are stored without a timestamp",
             Self::TimeUnit => "the timestamp is read as milliseconds, but looks like another unit; this affects retention",
         })

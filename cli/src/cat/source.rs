@@ -7,7 +7,7 @@ use kseg_format::{Batch, BatchHeader, Offset, Record, Timestamp};
 use kseg_log::{LogReader, ReadEvent, ReadWarning};
 
 use crate::error::{Error, Result};
-use crate::read::{ScanError, Scanner, Step, open_file, open_log};
+use crate::read::{ScanError, Scanner, Step, check_sealed_file, open_file, open_log};
 use crate::source::Located;
 
 pub(super) enum Event<'a> {
@@ -167,7 +167,7 @@ impl SegmentFile {
             (Ok(Step::Torn { have, .. }), 0) => Some(format!("{have} bytes to the end of the file")),
             _ => self.scanner.next_valid_batch()?.map(|next| format!("damaged data up to position {next}")),
         };
-        found.map_or(Ok(()), |found| Err(self.invalid("a whole batch", found)))
+        found.map_or_else(|| check_sealed_file(&self.path), |found| Err(self.invalid("a whole batch", found)))
     }
 
     fn invalid(&self, expected: &str, found: String) -> Error {

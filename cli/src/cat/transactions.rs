@@ -106,9 +106,7 @@ impl Lookahead {
                     }
                 }
                 // The producer's next marker may belong to a later transaction.
-                Event::Warning(warning @ ReadWarning::MissingSegment { until, .. })
-                    if until.is_none_or(|until| until > at) =>
-                {
+                Event::Warning(warning) if may_hide_marker(&warning, at) => {
                     let message = format!(
                         "the outcome of producer {producer}'s transaction at offset {at} is unknown: {warning}"
                     );
@@ -125,6 +123,15 @@ impl Lookahead {
             }
         }
         Ok(Outcome::Open)
+    }
+}
+
+/// Returns whether batches after `at` may be lost.
+fn may_hide_marker(warning: &ReadWarning, at: Offset) -> bool {
+    match warning {
+        ReadWarning::MissingSegment { until, .. } => until.is_none_or(|until| until > at),
+        ReadWarning::UnexplainedGap(gap) => gap.end > at,
+        _ => false,
     }
 }
 

@@ -83,7 +83,10 @@ impl Cleanup<'_> {
             ))
             .command("find the record", format!("kseg find {path} --time {largest}"))
             .command("reject such records", survey.alter(folder, "message.timestamp.after.max.ms=3600000"));
-        match segments.next() {
+        // An offset limit ignores timestamps, so offer it only if the segment would have expired without this one.
+        let retention = value("retention.ms").and_then(|ms| ms.parse().ok());
+        let has_expired = retention.is_some_and(|ms| segment.modified.saturating_add(ms) < survey.now);
+        match segments.next().filter(|_| has_expired) {
             Some((next, _)) => finding.command(
                 "set retention.bytes, or preview the deletion of all records up to the end of that segment",
                 self.survey.with_sources(format!("kseg trim {path} --before-offset {}", next.base)),
@@ -115,6 +118,11 @@ impl Cleanup<'_> {
         finding.evidence(format!(
             "the records before offset {end} have exceeded {key}={limit} for over an hour"
         ));
+        // The times come from unverified indexes. With a time limit, `trim` checks the batches itself.
+        let option = match key {
+            "retention.ms" => format!("--before {}", time::format(self.settled.saturating_sub(ms))),
+            _ => format!("--before-offset {end}"),
+        };
         match folder.high_watermark.filter(|&mark| mark < end) {
             Some(mark) => finding
                 .evidence(format!("retention stops at the high watermark, {mark}"))
@@ -125,8 +133,7 @@ impl Cleanup<'_> {
                 )
                 .command(
                     "or preview the deletion offline",
-                    self.survey
-                        .with_sources(format!("kseg trim {} --before-offset {end}", quote(folder.path()))),
+                    self.survey.with_sources(format!("kseg trim {} {option}", quote(folder.path()))),
                 ),
         };
     }

@@ -167,13 +167,14 @@ impl Damage {
             {
                 continue;
             }
-            if !is_error(finding) && finding.problem != Problem::OffsetGap {
+            if !is_error(finding) && !matches!(finding.problem, Problem::OffsetGap | Problem::MissingLog) {
                 self.warnings += 1;
                 continue;
             }
             let mut line = finding.path.file_name().unwrap_or_default().to_string_lossy().into_owned();
             let kind = match line.rsplit('.').next() {
                 _ if finding.problem == Problem::Unreadable => Kind::Unreadable,
+                _ if !is_error(finding) && finding.problem == Problem::MissingLog => Kind::MissingPartition,
                 _ if !is_error(finding) => Kind::OffsetGap,
                 _ if line == MetaProperties::FILE_NAME => Kind::NodeIdentity,
                 Some("log") => Kind::CorruptLog,
@@ -201,11 +202,16 @@ fn describe(folder: &Path, kind: Kind, lines: &[String], report: &mut Report) {
         Kind::Unreadable => "some files cannot be read",
         Kind::NodeIdentity => "a broker does not start with an invalid meta.properties",
         Kind::OffsetGap => "offsets are missing, so records are lost unless the topic is compacted",
+        Kind::MissingPartition => "partition folders are missing",
         Kind::CorruptLog => "the log is damaged",
         Kind::CorruptIndex => "indexes are damaged or missing, and can be rebuilt from the log",
         _ => "checkpoints, snapshots or metadata files are damaged",
     };
-    let severity = if kind == Kind::OffsetGap { Severity::Warning } else { Severity::Error };
+    let severity = if matches!(kind, Kind::MissingPartition | Kind::OffsetGap) {
+        Severity::Warning
+    } else {
+        Severity::Error
+    };
     let finding = report.add(severity, kind, folder, message).examples(lines.iter().cloned());
     let folder = quote(folder);
     match kind {
@@ -217,6 +223,7 @@ fn describe(folder: &Path, kind: Kind, lines: &[String], report: &mut Report) {
             "preview the repair; add --metadata-dir and --server-properties for a broker's directory",
             format!("kseg repair {folder}"),
         ),
+        Kind::MissingPartition => finding.action("restore them under their original names, unless the topic was deleted or another broker has a replica"),
         Kind::NodeIdentity => finding.action(RESTORE_IDENTITY),
         _ => finding.command(
             "preview the repair, then stop the broker and add --write",

@@ -73,7 +73,8 @@ fn huge_lines_are_refused_within_a_memory_limit() {
 
 #[test]
 fn json_is_accepted_as_people_and_kcat_write_it() {
-    let cases: [(&[u8], &[u8]); 7] = [
+    let cases: [(&[u8], &[u8]); 8] = [
+        (br#"{"value":{"enc":"A256GCM","data":"a","iv":1},"ts":null,"timestamp":8}"#, b"8\t\t\t{\"enc\":\"A256GCM\",\"data\":\"a\",\"iv\":1}"),
         (b"\xef\xbb\xbf{\"value\":\"a\",\"timestamp\":1700000000000}\r\n\n \t\r", b"1700000000000\t\t\ta"),
         (br#"{"key":1.50,"value": {"b": 1e400,"a":"\u00e9"} ,"ts":"5"}"#, b"5\t\t1.50\t{\"b\": 1e400,\"a\":\"\\u00e9\"}"),
         (br#"{"key":true,"value":[123456789012345678901],"ts":7.0}"#, b"7\t\ttrue\t[123456789012345678901]"),
@@ -127,6 +128,7 @@ fn suspicious_input_is_reported_once() {
         ("--timestamps field", "1700000000\ta\n", "a\n", "another unit"),
         ("--format json --timestamps field", "{\"value\":1}\n", "1\n", "without a timestamp"),
         ("--format json", "{\"Key\":1,\"value\":1}\n", "1\n", "a field is ignored"),
+        ("--format json", "{\"value\":{\"enc\":\"hex\",\"data\":\"61\",\"n\":1}}\n", "a\n", "other members"),
     ] {
         let f = Fixture::new();
         let messages = f.run(&format!("append d/t-0 -q {args}"), &line.repeat(2), 0).err;

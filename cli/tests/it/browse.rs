@@ -188,3 +188,28 @@ fn completions_and_manual_cover_the_commands() {
     assert_has(&f.read("pages/kseg-diff.1"), "strict");
     f.run("man nothing", "", 2);
 }
+
+#[test]
+fn leftover_files_and_folders_do_not_change_what_is_read() {
+    let f = Fixture::new();
+    ["t-0", "t-1"].iter().for_each(|partition| f.fill(partition, 30));
+    fs::rename(f.path("d/t-1"), f.path(&format!("d/t-1.{:032}-delete", 0))).unwrap();
+    fs::copy(f.path("d/t-0/00000000000000000010.log"), f.path("d/00000000000000000010.log")).unwrap();
+    assert_eq!(f.ok("cat d").out.lines().count(), 30);
+    assert_eq!(f.ok("find d -o 3 --json").json().len(), 1);
+    fs::create_dir(f.path("backup-2024")).unwrap();
+    assert_has(&f.run("doctor .", "", 1).err, "did you mean ./d?");
+}
+
+#[test]
+fn a_sealed_segment_that_ends_inside_a_batch_is_incomplete() {
+    let (f, file) = (Fixture::new(), "d/t-0/00000000000000000010.log");
+    f.fill("t-0", 30);
+    let bytes = fs::read(f.path(file)).unwrap();
+    fs::write(f.path(file), [&bytes, &bytes[..70]].concat()).unwrap();
+    for command in ["cat", "stats"] {
+        assert_has(&f.run(&format!("{command} {file}"), "", 1).err, "70 bytes to the end of the file");
+    }
+    fs::write(f.path(file), &bytes[..70]).unwrap();
+    assert_has(&f.run("stats d", "", 1).err, "offsets 10 to 19 were not read");
+}

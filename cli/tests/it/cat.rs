@@ -150,11 +150,15 @@ fn read_committed_stops_at_the_last_stable_offset() {
 fn a_lost_marker_does_not_commit_a_transaction() {
     let f = Fixture::new();
     write(&f, 0, "0 1t1");
-    f.write("d/t-0/00000000000000000002.index", "");
     write(&f, 3, "3t1 4c1");
-    let printed = f.run(&format!("cat d/t-0 {COMMITTED}"), "", 1);
-    assert_eq!(printed.out, "0\n");
-    assert_has(&printed.err, "transaction at offset 1 is unknown");
+    f.mark_as_broker();
+    // The lost segment leaves no trace in the first run, and an index in the second.
+    for _ in 0..2 {
+        let printed = f.run(&format!("cat d/t-0 {COMMITTED}"), "", 1);
+        assert_eq!(printed.out, "0\n");
+        assert_has(&printed.err, "transaction at offset 1 is unknown");
+        f.write("d/t-0/00000000000000000002.index", "");
+    }
 }
 
 #[test]

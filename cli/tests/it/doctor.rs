@@ -288,3 +288,14 @@ fn the_limit_of_the_running_process_is_used() {
     orders.says("data", "note: there is no clean shutdown marker");
     orders.shell("kseg doctor data --pid 4294967295", 2);
 }
+
+#[test]
+fn no_suggested_command_deletes_unexpired_records() {
+    let orders = Orders::with_times(&[now() - 30 * DAY, FUTURE, now()]);
+    orders.age();
+    let advice = orders.f.ok("doctor data").out;
+    ["future-timestamp", "kseg trim data/orders-0 --before 2"]
+        .iter()
+        .for_each(|text| assert_has(&advice, text));
+    assert!(!advice.contains("--before-offset"), "{advice}");
+}

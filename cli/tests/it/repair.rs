@@ -89,3 +89,16 @@ fn every_command_has_a_description() {
     let commands = help.split_once("Commands:\n").unwrap().1.split_once("\n\n").unwrap().0;
     assert!(commands.lines().all(|line| line.starts_with("   ") || line.trim().contains(' ')), "{commands}");
 }
+
+#[test]
+fn a_partition_that_is_lost_whole_is_reported() {
+    let fixture = Fixture::new();
+    fixture.fill("t-0", 30);
+    fs::remove_dir_all(fixture.path("d/t-0")).unwrap();
+    for command in ["verify d", "doctor d"] {
+        assert_has(&fixture.ok(command).out, "has a recovery point but no folder");
+    }
+    fs::create_dir(fixture.path("d/t-0")).unwrap();
+    assert_has(&fixture.run("verify d", "", 1).out, "has a recovery point but no segments");
+    assert_has(&fixture.ok("repair d --write").out, "30 offsets or more lost");
+}

@@ -111,6 +111,15 @@ impl<'a> Partition<'a> {
         if partition.log_start < first {
             partition.report_orphans(0..first, &mut report);
         }
+        let is_empty =
+            partition.segments.is_empty() && partition.renamed.is_empty() && partition.orphans.is_empty();
+        if let Some(end) =
+            partition.checkpoint(RECOVERY_POINTS).filter(|&end| is_empty && end > partition.log_start)
+        {
+            let (start, message) =
+                (partition.log_start.max(0), "the partition has a recovery point but no segments".to_owned());
+            report.add(Finding { message, ..partition.missing_log(start) }.covering(start..end));
+        }
         let mut state = State { report, ..State::default() };
         state.transactions.dense_from = first;
         Ok(Self { state: Mutex::new(state), ..partition })

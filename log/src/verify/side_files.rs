@@ -1,6 +1,6 @@
 //! Checks of the files that can be judged without the log.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use kseg_format::checkpoint_files::{CLEANER_OFFSETS, HIGH_WATERMARKS, LOG_STARTS, RECOVERY_POINTS};
@@ -146,6 +146,12 @@ impl Checkpoints {
 
     pub(super) fn get(&self, name: &str, partition: &TopicPartition) -> Option<i64> {
         Some(self.files.get(name)?.get(partition)?.get())
+    }
+
+    /// Returns the partitions that had records at their last flush.
+    pub(super) fn flushed(&self) -> BTreeSet<&TopicPartition> {
+        let points = self.files.get(RECOVERY_POINTS).into_iter().flatten();
+        points.filter(|(_, point)| **point > Offset::ZERO).map(|(partition, _)| partition).collect()
     }
 
     /// Returns the line of a partition's entry.

@@ -132,14 +132,14 @@ impl<'a> Verifier<'a> {
             MetaProperties::parse,
             &mut report,
         );
-        let mut folders = Vec::new();
+        let (mut folders, mut missing) = (Vec::new(), checkpoints.flushed());
         for entry in entries {
             let (name, path) = (entry.name.to_string_lossy(), dir.join(&entry.name));
             if entry.kind == Kind::File && name.ends_with(".checkpoint") {
                 let result = batches_only(self.backend, &path, self.deep, &mut report);
                 report.readable(result);
             } else if entry.kind == Kind::Dir && name != REMOTE_LOG_INDEX_CACHE {
-                match parse_dir_name(&name) {
+                match parse_dir_name(&name).inspect(|(partition, _)| _ = missing.remove(partition)) {
                     Ok((_, DirKind::Current | DirKind::Future)) => folders.push(path),
                     Ok(_) => {}
                     Err(_) => {
@@ -149,6 +149,12 @@ impl<'a> Verifier<'a> {
                     }
                 }
             }
+        }
+        for partition in missing {
+            let message = "the partition has a recovery point but no folder; its records are lost unless it was moved or deleted";
+            report.add(
+                Finding::new(Problem::MissingLog, &dir.join(partition.to_string()), message).error_if(false),
+            );
         }
         folders.sort();
         Ok(self.partitions(&folders, &checkpoints, report))
