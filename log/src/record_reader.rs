@@ -32,10 +32,21 @@ impl Log {
     ///
     /// # Errors
     /// [`Error::Segment`] if an index or batch cannot be read. [`Error::Closed`] if the log is closed.
-    /// [`Error::OffsetOutOfRange`] if retention or truncation removes the record during the call.
     pub fn records_since(&self, timestamp: Timestamp, isolation: Isolation) -> Result<RecordReader> {
         self.inner.check_open()?;
-        self.records(self.inner.track_health(self.inner.first_offset_since(timestamp))?, isolation)
+        let removals = || {
+            let marks = self.inner.marks();
+            (marks.log_start, marks.truncations)
+        };
+        loop {
+            let before = removals();
+            match self.records(self.inner.track_health(self.inner.first_offset_since(timestamp))?, isolation)
+            {
+                // Retention or truncation removed the record during the search.
+                Err(Error::OffsetOutOfRange { .. }) if removals() != before => {}
+                reader => return reader,
+            }
+        }
     }
 }
 

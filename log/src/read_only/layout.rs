@@ -80,7 +80,7 @@ impl Layout {
         start_warning: Option<ReadWarning>,
     ) -> Result<Layout> {
         let swap = listing.committed_swap(partition)?;
-        let mut retired = swap.old;
+        let mut retired = swap.old.clone();
         let mut logs = BTreeMap::new();
         for (file, (name, size)) in listing.files.iter().filter(|(file, _)| file.kind == FileKind::Log) {
             let live = match file.suffix {
@@ -108,8 +108,10 @@ impl Layout {
         let orphans = [FileKind::OffsetIndex, FileKind::TimeIndex, FileKind::TxnIndex]
             .into_iter()
             .flat_map(|kind| {
-                // Deletion renames the `.log` file first. An index that has a `.deleted` twin belongs to a newer segment.
-                let renamed: BTreeSet<_> = listing.offsets(kind, Suffix::Deleted).collect();
+                // Deletion renames the `.log` file first. An index that has a `.deleted` twin belongs to a newer segment,
+                // which is lost unless compaction or retention is deleting it too.
+                let is_kept = |base: &Offset| !swap.old.contains(base) && logs.range(..base).next().is_some();
+                let renamed: BTreeSet<_> = listing.offsets(kind, Suffix::Deleted).filter(is_kept).collect();
                 let retired = &retired;
                 listing
                     .offsets(kind, Suffix::None)

@@ -1,13 +1,13 @@
 //! Reading records and waiting for new ones.
 
 use std::pin::Pin;
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, unbounded};
 use kseg_format::Magic;
-use kseg_io_backends::{Call, Fault, Faulty, OpenHow, Through};
+use kseg_io_backends::{Call, Fault, Faulty, Moment, OpenHow, Through, Watched};
 use kseg_log::Isolation::{Committed, HighWatermark, LogEnd};
 use kseg_log::{
     Bytes, Codec, Error, LeaderEpoch, Log, LogDir, Offset, Readable, RecordReader, Timestamp, TopicPartition,
@@ -267,4 +267,29 @@ fn point_reads_agree_with_the_reader_on_damaged_files() {
             assert!(point_reads(&log).len() >= 2, "{extension} {at} {mask}");
         }
     }
+}
+
+#[test]
+fn a_search_by_time_continues_after_concurrent_retention() {
+    let armed = Arc::new(Mutex::new(None::<Arc<Log>>));
+    let trigger = armed.clone();
+    let backend = Watched::new(kseg_io_backends::open("memory").unwrap(), move |moment, call, _| {
+        let log = trigger.lock().unwrap().take_if(|_| (moment, call) == (Moment::Done, Call::Read));
+        log.into_iter().for_each(|log| _ = log.increment_log_start_offset(Offset::new(2)).unwrap());
+    });
+    let log = Arc::new(Bench::on(Arc::new(backend), &[]).open());
+    (0..3).for_each(|_| _ = lead(&log, 1, 1, 100));
+    log.advance_high_watermark(Offset::new(3));
+    *armed.lock().unwrap() = Some(log.clone());
+    assert_eq!(rest(&mut log.records_since(Timestamp::new(0), LogEnd).unwrap()), [2]);
+}
+
+#[test]
+fn a_failed_full_truncation_does_not_overtake_new_readers() {
+    let backend = Arc::new(Faulty::new(kseg_io_backends::open("memory").unwrap()));
+    let log = Bench::on(backend.clone(), &[]).open();
+    (0..3).for_each(|_| _ = lead(&log, 1, 1, 100));
+    backend.inject(Fault::on(Call::Open).role("log").error(Fault::ENOSPC));
+    log.truncate_fully_and_start_at(Offset::new(9), None).unwrap_err();
+    assert_eq!(rest(&mut log.records(Offset::new(1), LogEnd).unwrap()), [1, 2]);
 }

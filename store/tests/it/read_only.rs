@@ -1,11 +1,11 @@
 //! Reading a store next to its writer.
 
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, mpsc};
 use std::thread;
 use std::time::{Duration, UNIX_EPOCH};
 
-use kseg_io_backends::{Backend, Fault, Faulty, Loss, PowerLoss};
+use kseg_io_backends::{Backend, Call, Fault, Faulty, Loss, Moment, PowerLoss, Watched};
 use kseg_store::{Durability, Error, ReadOnlyPartition, Record, Store, TopicConfig};
 
 use crate::read::{append, append_segments, memory, offsets, open, small_segments};
@@ -213,4 +213,23 @@ fn a_damaged_base_offset_never_misnumbers_a_record() {
         assert!(writer.read_all().unwrap().any(|record| record.is_err()), "batch {batch}, shift {shift}");
         assert_eq!(offsets(writer.read_from(21).unwrap()), [21, 22, 23]);
     }
+}
+
+#[test]
+fn every_step_of_repeated_compaction_is_readable() {
+    let (backend, (results, seen)) = (memory(), mpsc::channel());
+    let watched = Watched::new(backend.clone(), move |moment, call, path| {
+        if (moment, call) == (Moment::Done, Call::Rename) && path.to_string_lossy().contains("t-0/0") {
+            let read = view(backend.clone()).read_all().and_then(Iterator::collect::<Result<Vec<_>, _>>);
+            results.send(read.map(drop).map_err(|error| format!("{}: {error}", path.display()))).unwrap();
+        }
+    });
+    // The files that one round replaces are still there during the next.
+    let config = small_segments().compacted(true).set("file.delete.delay.ms", 3_600_000);
+    let (store, writer) = open(Arc::new(watched), config.set("min.cleanable.dirty.ratio", 0));
+    for n in 0..5 {
+        append(&writer, n..n + 1, 600_000);
+        store.run_maintenance().unwrap();
+    }
+    assert!(seen.try_iter().map(Result::unwrap).collect::<Vec<()>>().len() > 30);
 }
