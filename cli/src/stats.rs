@@ -11,7 +11,7 @@ use kseg_log::file_scan;
 
 use crate::error::Result;
 use crate::rows::{Cell, Rows};
-use crate::source::{Located, Scan, Selection, Source};
+use crate::source::{Located, Scan, Selection};
 use crate::ui;
 use top_keys::TopKeys;
 

@@ -288,10 +288,12 @@ impl<'a> Partition<'a> {
         };
         let inner = summary.first_gap.clone().and_then(|(offsets, bytes)| gap(offsets, bytes, false));
         let orphaned = self.report_orphans(summary.end.min(until)..until, report);
-        let last = match next_base {
+        let first_orphan = self.orphans.range(summary.end.min(until)..until).next().copied();
+        let last = match next_base.map(|next| first_orphan.unwrap_or(next)) {
             _ if summary.open_ended => None,
             None => self
                 .check_end(&summary, report)
+                .filter(|_| !orphaned)
                 .and_then(|end| gap(summary.end..end, summary.tail.clone(), true)),
             Some(next) if summary.end < next => {
                 // Compaction keeps a marker for as long as the transaction has records.
@@ -308,7 +310,7 @@ impl<'a> Partition<'a> {
         } else if summary.end < until {
             state.transactions.dense_from = until;
         }
-        inner.into_iter().chain(last.filter(|_| !orphaned)).for_each(|finding| report.add(finding));
+        inner.into_iter().chain(last).for_each(|finding| report.add(finding));
     }
 
     /// Samples a segment and the previous one for a record before `offset` that compaction would have removed.

@@ -127,3 +127,13 @@ fn a_commit_marker_after_a_compaction_gap_is_restored() {
         assert_eq!(verified(&script.bench).0, [0, 3, 4, 5]);
     }
 }
+
+#[test]
+fn a_truncated_segment_before_a_missing_one_is_filled_too() {
+    let script = Script::new("x x x | x x | x");
+    script.truncate(1, 0);
+    script.remove_files(3, &["log"]);
+    script.checkpoint(CLEANER_OFFSETS, 1);
+    assert_eq!(script.repair(StepKind::Lost), [Some((1, 2)), Some((3, 4))]);
+    assert_eq!(verified(&script.bench), (vec![0, 5], 6));
+}
