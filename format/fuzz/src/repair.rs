@@ -66,16 +66,18 @@ pub(crate) fn run(bytes: &[u8]) {
     assert!(repair.plan(DIR.as_ref()).unwrap().is_empty(), "a second repair has work to do: {history:#?}");
 
     let repaired = load(&*backend);
+    // The active segment may end with zeros.
     let kept: BTreeSet<_> = segments(&repaired)
-        .flat_map(|(_, bytes)| Batches::new(bytes))
-        .map(|batch| batch.unwrap().as_bytes())
+        .flat_map(|(_, bytes)| Batches::new(bytes).map_while(Result::ok))
+        .map(|batch| batch.as_bytes())
         .collect();
     let aborted = steps.iter().any(|step| step.kind == StepKind::Aborted);
     for (path, bytes) in segments(original).filter(|_| !repair.truncate) {
+        // Matches must not overlap: removing zeros at a boundary leaves two batches that share bytes.
+        let mut rest = damaged.get(path).map_or(&[][..], Vec::as_slice);
         for batch in Batches::new(bytes).map(Result::unwrap) {
-            let untouched = damaged
-                .get(path)
-                .is_some_and(|file| file.windows(batch.size()).any(|window| window == batch.as_bytes()));
+            let found = rest.windows(batch.size()).position(|window| window == batch.as_bytes());
+            let untouched = found.inspect(|at| rest = &rest[at + batch.size()..]).is_some();
             // A reported abort can replace a commit marker.
             let required = untouched && !(aborted && batch.is_control());
             assert!(
