@@ -149,7 +149,8 @@ pub(crate) fn apply(folder: &Path, (target, fault): (Target, Fault), rng: &mut R
         Target::Snapshot | Target::Text(_) => 0..before.len(),
     };
     let mut after = before.clone();
-    while after == before {
+    while after == before || is_plausible(&original, &file, &after, unit.start, (target, fault)) {
+        after.clone_from(&before);
         mutate(&mut after, unit.clone(), (target, fault), rng);
     }
     if fault == Fault::Delete { fs::remove_file(&file) } else { fs::write(&file, &after) }.expect("damage");
@@ -164,6 +165,27 @@ pub(crate) fn apply(folder: &Path, (target, fault): (Target, Fault), rng: &mut R
     };
     let damaged = damaged.iter().map(|batch| batch.offsets.start).collect();
     Damage { target, fault, file, position: start..changed + 1, original, damaged }
+}
+
+/// Returns whether a changed field has no checksum and a value that a healthy file could have.
+fn is_plausible(log: &[Batch], file: &Path, after: &[u8], start: usize, case: (Target, Fault)) -> bool {
+    let epoch = |batch: &[u8]| i32::from_be_bytes(batch[12..16].try_into().expect("a header"));
+    match case {
+        // A leader epoch between those of its neighbours looks like a wrong or lagging checkpoint.
+        (Target::Log(..), Fault::FlipField(12, 16)) => {
+            let n = log.iter().position(|b| b.file == file && b.span.start == start).expect("a batch");
+            let lowest = epoch(&log[n.saturating_sub(1)].bytes);
+            let highest = log.get(n + 1).map_or(lowest + 10_000, |next| epoch(&next.bytes));
+            (lowest..=highest).contains(&epoch(&after[start..]))
+        }
+        // A last stable offset in an earlier segment only makes a broker search further.
+        (Target::Index(_, "txnindex"), Fault::FlipField(26, 34)) => {
+            let first = log.iter().find(|b| b.file.file_stem() == file.file_stem()).expect("a batch");
+            let stable = i64::from_be_bytes(after[start + 26..start + 34].try_into().expect("an entry"));
+            (0..first.offsets.start).contains(&stable)
+        }
+        _ => false,
+    }
 }
 
 /// Applies a fault to the batch, entry or file that occupies `unit`.
@@ -183,13 +205,17 @@ fn mutate(bytes: &mut Vec<u8>, unit: Range<usize>, (target, fault): (Target, Fau
             Target::Index(_, "index" | "timeindex") => rng.u8(2..8),
             _ => rng.u8(..8),
         };
+    let non_ascii = if matches!(target, Target::Text(_)) { bit } else { 0 };
     match fault {
         Fault::FlipField(start, end) => bytes[unit.start + rng.usize(start..end)] ^= bit,
         Fault::FlipBody => bytes[rng.usize(body..unit.end)] ^= bit,
         Fault::Truncate => bytes.truncate(rng.usize(unit.start + 1..unit.end)),
         Fault::Zero => bytes[range].fill(0),
-        Fault::Garbage => rng.fill(&mut bytes[range]),
-        Fault::Append => bytes.extend((0..rng.usize(4..200)).map(|_| rng.u8(1..))),
+        Fault::Garbage => {
+            rng.fill(&mut bytes[range.clone()]);
+            bytes[range].iter_mut().for_each(|byte| *byte |= non_ascii);
+        }
+        Fault::Append => bytes.extend((0..rng.usize(4..200)).map(|_| rng.u8(1..) | non_ascii)),
         Fault::Delete => bytes.clear(),
     }
 }
