@@ -9,7 +9,7 @@ use kseg_io_backends::{IoError, StdBackend};
 use kseg_log::{Log, LogReader, ReadError};
 
 pub(crate) use kseg_log::file_scan::{BufferedFile, DECOMPRESSED_MAX, ScanError, Scanner, Step};
-use kseg_segment::{FileKind, parse_file_name};
+use kseg_segment::{FileKind, Suffix, parse_file_name};
 
 use crate::error::{Error, Result};
 use crate::target::parent;
@@ -76,7 +76,7 @@ impl From<ReadError> for Error {
 pub(crate) fn check_sealed_file(path: &Path) -> Result<()> {
     let base = |path: &Path| {
         let name = parse_file_name(path.file_name()?.to_str()?)?;
-        (name.kind == FileKind::Log).then_some(name.offset)
+        (name.kind == FileKind::Log && name.suffix == Suffix::None).then_some(name.offset)
     };
     let (own, mut siblings) = (base(path), parent(path).read_dir().into_iter().flatten().flatten());
     if own.is_none() || !siblings.any(|entry| base(&entry.path()) > own) {

@@ -14,6 +14,7 @@ use kseg_log::ReadWarning;
 use super::source::{Event, Source};
 use crate::error::{Error, Result};
 use crate::source::Located;
+use crate::target::parent;
 
 /// The most markers cached. Further markers are read again when they are needed.
 const MARKERS_MAX: usize = 1 << 16;
@@ -55,11 +56,19 @@ pub(super) struct Lookahead {
     markers: BTreeMap<(ProducerId, Offset), Outcome>,
     /// The first marker that did not fit in the cache.
     overflow: Option<Offset>,
+    /// The unexplained gaps by end offset, each with the first offsets of the transactions that were open there.
+    gaps: BTreeMap<Offset, (ReadWarning, HashMap<ProducerId, Offset>)>,
 }
 
 impl Lookahead {
     pub(super) fn new(path: &Path) -> Self {
-        Self { path: path.to_owned(), source: None, markers: BTreeMap::new(), overflow: None }
+        Self {
+            path: path.to_owned(),
+            source: None,
+            markers: BTreeMap::new(),
+            overflow: None,
+            gaps: BTreeMap::new(),
+        }
     }
 
     pub(super) fn reset(&mut self) {
@@ -79,10 +88,11 @@ impl Lookahead {
 
     /// Returns the outcome of the transaction that `producer` has open at offset `at`, which must not decrease between calls.
     pub(super) fn outcome(&mut self, producer: ProducerId, at: Offset) -> Result<Outcome> {
-        if let Some((_, outcome)) =
+        self.gaps.retain(|end, _| *end > at);
+        if let Some((&(_, offset), &outcome)) =
             self.markers.range((producer, at)..).next().filter(|(key, _)| key.0 == producer)
         {
-            return Ok(*outcome);
+            return self.check_gaps(producer, at, offset).map(|()| outcome);
         }
         let source = match &mut self.source {
             Some(source) => source,
@@ -102,15 +112,20 @@ impl Lookahead {
                         if let Some(offset) = self.overflow.take() {
                             source.seek(offset)?;
                         }
-                        return Ok(outcome);
+                        return self.check_gaps(producer, at, offset).map(|()| outcome);
                     }
                 }
                 // The producer's next marker may belong to a later transaction.
-                Event::Warning(warning) if may_hide_marker(&warning, at) => {
-                    let message = format!(
-                        "the outcome of producer {producer}'s transaction at offset {at} is unknown: {warning}"
-                    );
-                    return Err(Error::invalid(&self.path, message));
+                Event::Warning(warning @ ReadWarning::MissingSegment { until, .. })
+                    if until.is_none_or(|until| until > at) =>
+                {
+                    return Err(self.unknown(producer, at, &warning));
+                }
+                Event::Warning(ReadWarning::UnexplainedGap(gap)) if gap.end > at => {
+                    let dir = if self.path.is_file() { parent(&self.path) } else { &self.path };
+                    let found = snapshot(dir, Offset::ZERO, gap.end).filter(|(offset, _)| *offset == gap.end);
+                    self.gaps
+                        .insert(gap.end, (ReadWarning::UnexplainedGap(gap), found.unwrap_or_default().1));
                 }
                 Event::Warning(ReadWarning::Deleted(range)) if range.end <= at => {}
                 Event::Warning(
@@ -124,14 +139,19 @@ impl Lookahead {
         }
         Ok(Outcome::Open)
     }
-}
 
-/// Returns whether batches after `at` may be lost.
-fn may_hide_marker(warning: &ReadWarning, at: Offset) -> bool {
-    match warning {
-        ReadWarning::MissingSegment { until, .. } => until.is_none_or(|until| until > at),
-        ReadWarning::UnexplainedGap(gap) => gap.end > at,
-        _ => false,
+    /// Fails unless snapshots show that the transaction at `at` was still open after each gap before `marker`.
+    fn check_gaps(&self, producer: ProducerId, at: Offset, marker: Offset) -> Result<()> {
+        let mut gaps = self.gaps.range(..=marker).map(|(_, gap)| gap);
+        let doubtful = gaps.find(|(_, open)| open.get(&producer).is_none_or(|first| *first > at));
+        doubtful.map_or(Ok(()), |(warning, _)| Err(self.unknown(producer, at, warning)))
+    }
+
+    fn unknown(&self, producer: ProducerId, at: Offset, cause: &ReadWarning) -> Error {
+        Error::invalid(
+            &self.path,
+            format!("the outcome of producer {producer}'s transaction at offset {at} is unknown: {cause}"),
+        )
     }
 }
 

@@ -7,7 +7,7 @@ use std::process::Stdio;
 
 use kseg_format::{
     BatchOptions, EndTransactionMarker, Offset, Producer, ProducerEpoch, ProducerId, RecordBatchBuilder,
-    Sequence, Timestamp,
+    Sequence, SnapshotEntry, Timestamp, encode_snapshot,
 };
 
 use crate::fixture::{Fixture, assert_has};
@@ -159,6 +159,26 @@ fn a_lost_marker_does_not_commit_a_transaction() {
         assert_has(&printed.err, "transaction at offset 1 is unknown");
         f.write("d/t-0/00000000000000000002.index", "");
     }
+}
+
+#[test]
+fn a_snapshot_shows_which_transactions_span_a_gap() {
+    let f = Fixture::new();
+    write(&f, 0, "0t1 1t2");
+    write(&f, 3, "3t2 4c2 5c1");
+    f.mark_as_broker();
+    let open = SnapshotEntry {
+        producer_id: ProducerId::new(1),
+        producer_epoch: Some(ProducerEpoch::new(0)),
+        last_batch: None,
+        timestamp: None,
+        coordinator_epoch: None,
+        transaction_start: Some(Offset::ZERO),
+    };
+    fs::write(f.path("d/t-0/00000000000000000003.snapshot"), encode_snapshot(vec![open])).unwrap();
+    let printed = f.run(&format!("cat d/t-0 {COMMITTED}"), "", 1);
+    assert_eq!(printed.out, "0\n");
+    assert_has(&printed.err, "producer 2's transaction at offset 1 is unknown");
 }
 
 #[test]

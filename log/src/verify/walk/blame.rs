@@ -25,25 +25,23 @@ impl Walk<'_> {
         let packed_end = self.floor.saturating_add(width(header));
         let next = self.file.header(self.position)?;
         let Some(next) = next.filter(|next| span(next).start >= packed_end) else {
-            let overflows = offsets.start - self.floor > i64::from(i32::MAX);
+            if offsets.start - self.floor > i64::from(i32::MAX) || !self.fits(&offsets) {
+                return Ok(true);
+            }
             // The next batch may be damaged too. A wrong offset here would reject every batch after that one.
             let later = self.next_valid()?.map(|later| span(&later).start);
-            return Ok(overflows
-                || later.is_some_and(|later| (packed_end..offsets.end).contains(&later))
-                || !self.fits(&offsets)
+            return Ok(later.is_some_and(|later| (packed_end..offsets.end).contains(&later))
                 || (self.next_base.is_none() && self.was_closed_at(packed_end, header)));
         };
         let following = span(&next);
         if following.start >= offsets.end {
-            // Both batches moved up if the third continues the log without a gap, unless the fourth disagrees.
+            // Both batches moved up if the third and fourth continue the log without a gap.
             let at = self.position + next.size() as u64;
             let packed = packed_end.saturating_add(width(&next));
             let Some(third) = self.file.header(at)?.filter(|third| span(third).start == packed) else {
                 return Ok(false);
             };
-            return Ok(self
-                .offset_at(at + third.size() as u64)?
-                .is_none_or(|fourth| fourth == span(&third).end));
+            return Ok(self.offset_at(at + third.size() as u64)? == Some(span(&third).end));
         }
         // Either this batch moved up or the next one moved down.
         let after = self.offset_at(self.position + next.size() as u64)?;
