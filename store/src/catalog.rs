@@ -133,7 +133,7 @@ impl Catalog {
         };
         config.partition_count(name, Some(topic.partitioner.count()))?;
         let old = topic.settings.lock().clone();
-        let new = config.merge(name, old.clone(), self.compacts(name))?;
+        let new = config.merge(name, old.clone(), || self.compacts(name))?;
         if new != old {
             let set = pairs(&new).filter(|&(key, value)| old.get(key).is_none_or(|old| old != value));
             let unset = old.keys().map(String::as_str).filter(|&key| !new.contains_key(key));
@@ -146,7 +146,7 @@ impl Catalog {
     fn create(&self, name: &str, config: &TopicConfig) -> Result<Arc<TopicState>> {
         self.half_deleted.lock().remove(name);
         let keep_forever = Settings::from([("retention.ms".to_owned(), "-1".to_owned())]);
-        let settings = config.merge(name, keep_forever, self.compacts(name))?;
+        let settings = config.merge(name, keep_forever, || self.compacts(name))?;
         let entry = self.dir.create_topic(name, config.partition_count(name, None)?, pairs(&settings))?;
         // A topic that exceeds the file descriptor limit would also make every later open fail.
         self.load(name, &entry).inspect_err(|_| {

@@ -138,7 +138,7 @@ impl TopicConfig {
         &self,
         topic: &str,
         mut settings: Settings,
-        inherits_compaction: bool,
+        inherits_compaction: impl FnOnce() -> bool,
     ) -> Result<Settings> {
         for (key, value) in &self.changes {
             match value {
@@ -165,7 +165,7 @@ impl TopicConfig {
                 true => "compact",
             };
             // Readers accept gaps once the key exists, because the topic may have been compacted.
-            if policy != "delete" || settings.contains_key(POLICY) || inherits_compaction {
+            if policy != "delete" || settings.contains_key(POLICY) || inherits_compaction() {
                 settings.insert(POLICY.to_owned(), policy.to_owned());
             }
         }
