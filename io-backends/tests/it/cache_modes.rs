@@ -1,13 +1,11 @@
 //! The system calls and effects of each option and cache mode.
 
-use std::io::IoSliceMut;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use kseg_io_backends::{Appender, Backend, OpenHow, appender};
-use rustix::io::{Errno, ReadWriteFlags};
 
 use crate::fixtures;
 
@@ -86,6 +84,16 @@ fn a_write_that_is_durable_by_itself_reaches_the_device() {
     }
 }
 
+/// Checks without reading. Even a read with `RWF_NOWAIT` starts readahead, which loads the page.
+#[allow(unsafe_code, reason = "mincore has no safe wrapper")]
+fn is_first_page_cached(file: &std::fs::File) -> bool {
+    let (map, mut state) = (memmap2::MmapOptions::new().len(1).map_raw_read_only(file).unwrap(), 0);
+    // SAFETY: the address starts a live mapping, and one page needs one byte of output.
+    let result = unsafe { libc::mincore(map.as_mut_ptr().cast(), 1, &mut state) };
+    assert_eq!(result, 0, "mincore: {}", std::io::Error::last_os_error());
+    state & 1 == 1
+}
+
 #[test]
 fn what_is_not_to_stay_in_the_page_cache_leaves_it() {
     let dir = fixtures::on_disk();
@@ -97,18 +105,10 @@ fn what_is_not_to_stay_in_the_page_cache_leaves_it() {
         let log = live(&*backend, &dir);
         log.seal().unwrap();
         let file = std::fs::File::open(dir.join("0.log")).unwrap();
-        let mut byte = [0];
-        // A cache-only read. It may trigger readahead, and written pages are evicted with a delay, so one
-        // miss is enough.
-        let mut absent = || {
-            let read =
-                rustix::io::preadv2(&file, &mut [IoSliceMut::new(&mut byte)], 0, ReadWriteFlags::NOWAIT);
-            matches!(read, Err(Errno::AGAIN))
-        };
         // The kernel evicts pages asynchronously.
         let waits = if leaves { 5000 } else { 50 };
         let left = (0..waits).any(|_| {
-            absent() || {
+            !is_first_page_cached(&file) || {
                 std::thread::sleep(Duration::from_millis(1));
                 false
             }
