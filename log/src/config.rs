@@ -10,6 +10,7 @@ mod resolved;
 mod resolver;
 mod saved;
 mod sources;
+mod tiering;
 pub(crate) mod topics_file;
 mod value;
 
@@ -29,8 +30,8 @@ use value::Value;
 
 /// The topic-level configuration of a log.
 ///
-/// Replication and tiered storage keys have no effect, but are preserved so that a topic's configuration
-/// round-trips.
+/// Replication keys and the limits of tiered storage have no effect, but are preserved so that a topic's
+/// configuration round-trips.
 ///
 /// Source: Kafka `LogConfig`, `TopicConfig`.
 #[derive(Clone, Debug, PartialEq)]
@@ -105,7 +106,11 @@ pub struct LogConfig {
     pub min_insync_replicas: i32,
     /// Whether an out-of-sync replica may become leader. Has no effect in kseg. Default: false.
     pub unclean_leader_election_enable: bool,
-    /// Whether tiered storage is enabled. Must be false, the default, because kseg does not support it.
+    /// Whether a broker moves the topic's segments to remote storage. Default: false.
+    ///
+    /// kseg cannot upload segments, so [`validate`](Self::validate) rejects `true` for a new setting.
+    /// [`ConfigResolver`] sets it for a broker's tiered topic, and [`Log::open`](crate::Log::open) accepts it. Such a log
+    /// has no retention or compaction, and refuses to change its log start or earlier leader epochs.
     pub remote_storage_enable: bool,
     /// The local retention time with tiered storage. Has no effect in kseg. Default: -2 (use `retention_ms`).
     /// Range: -2 and up.
@@ -184,10 +189,11 @@ impl LogConfig {
         mut self,
         pairs: impl IntoIterator<Item = (&'a str, &'a str)>,
     ) -> Result<LogConfig, ConfigError> {
+        let was_tiered = self.remote_storage_enable;
         for (key, value) in pairs {
             self.set(key, value)?;
         }
-        self.validate()?;
+        self.validate_if_tiered(was_tiered)?;
         Ok(self)
     }
 
@@ -204,6 +210,11 @@ impl LogConfig {
     /// # Errors
     /// Returns an error for the first invalid key.
     pub fn validate(&self) -> Result<(), ConfigError> {
+        self.validate_if_tiered(false)
+    }
+
+    /// Like [`validate`](Self::validate), but accepts `remote_storage_enable` if the topic is already `tiered`.
+    pub(crate) fn validate_if_tiered(&self, tiered: bool) -> Result<(), ConfigError> {
         at_least("segment.bytes", self.segment_bytes, 1024 * 1024)?;
         at_least("segment.ms", self.segment_ms, 1)?;
         at_least("segment.jitter.ms", self.segment_jitter_ms, 0)?;
@@ -235,7 +246,7 @@ impl LogConfig {
         at_least("min.insync.replicas", self.min_insync_replicas, 1)?;
         at_least("local.retention.ms", self.local_retention_ms, -2)?;
         at_least("local.retention.bytes", self.local_retention_bytes, -2)?;
-        if self.remote_storage_enable {
+        if self.remote_storage_enable && !tiered {
             return Err(ConfigError::invalid(
                 "remote.storage.enable",
                 true,
@@ -250,6 +261,12 @@ impl LogConfig {
             });
         }
         Ok(())
+    }
+
+    /// Marks the topic as tiered. Kafka does not compact such topics.
+    pub(crate) fn set_tiered(&mut self) {
+        self.remote_storage_enable = true;
+        self.cleanup_policy.compact = false;
     }
 
     /// Returns the size at which segments roll: `internal_segment_bytes` if set, otherwise `segment_bytes`.

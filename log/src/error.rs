@@ -281,7 +281,7 @@ pub enum Error {
     },
 }
 
-/// The reason a topic does not allow deleting records by offset.
+/// The reason a topic does not allow deleting records or changing its history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum PolicyReason {
@@ -289,6 +289,8 @@ pub enum PolicyReason {
     CompactOnly,
     /// The topic is a Kafka internal topic.
     InternalTopic,
+    /// The topic uses tiered storage, and the change would orphan or delete its remote segments.
+    Tiered,
 }
 
 impl Error {
@@ -308,7 +310,9 @@ impl Error {
             Error::Producer { source, .. } => source.kafka_name(),
             Error::DurableRecordsCorrupt { .. } => "CorruptRecordException",
             Error::OffsetOutOfRange { .. } | Error::Overtaken { .. } => "OffsetOutOfRangeException",
-            Error::Policy { reason: PolicyReason::CompactOnly, .. } => "PolicyViolationException",
+            Error::Policy { reason: PolicyReason::CompactOnly | PolicyReason::Tiered, .. } => {
+                "PolicyViolationException"
+            }
             Error::Policy { reason: PolicyReason::InternalTopic, .. } => "InvalidTopicException",
             Error::Roll { .. } | Error::DirName { .. } | Error::AlreadyOpen { .. } | Error::Locked { .. } => {
                 "KafkaException"
@@ -401,6 +405,14 @@ impl fmt::Display for Error {
                         "cleanup.policy is compact; it must include delete or be empty"
                     }
                     PolicyReason::InternalTopic => "this is a Kafka internal topic",
+                    PolicyReason::Tiered => {
+                        return write!(
+                            f,
+                            "{}: cannot change the history of a topic in tiered storage; let the broker do it, \
+                             or provide the metadata log if the topic is not tiered",
+                            dir.display()
+                        );
+                    }
                 };
                 write!(f, "{}: records cannot be deleted by offset: {why}", dir.display())
             }

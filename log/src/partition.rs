@@ -251,12 +251,28 @@ impl Inner {
         self.batch_size_max.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn set_config(&self, config: LogConfig) {
+    pub(crate) fn set_config(&self, mut config: LogConfig) {
         let batch_size_max = batch_size_max(&config);
         let mut in_force = self.config.write();
+        if in_force.remote_storage_enable {
+            config.set_tiered();
+        }
         *in_force = Arc::new(config);
         // Store under the lock, so that concurrent updates leave both values consistent.
         self.batch_size_max.store(batch_size_max, Ordering::Relaxed);
+    }
+
+    /// Returns whether a broker keeps part of the log in remote storage. The log start offset in the marks is then the local one.
+    pub(crate) fn is_tiered(&self) -> bool {
+        self.config().remote_storage_enable
+    }
+
+    /// Fails for a tiered log. A broker deletes the remote segments that its log start and leader epochs do not cover.
+    pub(crate) fn check_not_tiered(&self) -> Result<()> {
+        if self.is_tiered() {
+            return Err(Error::Policy { dir: self.dir.clone(), reason: crate::error::PolicyReason::Tiered });
+        }
+        Ok(())
     }
 
     pub(crate) fn active(&self) -> Result<Arc<Segment>> {
@@ -383,7 +399,7 @@ impl Log {
     /// # Errors
     /// [`Error::Config`] if a value is out of range or conflicts with another. The old configuration is kept.
     pub fn update_config(&self, config: LogConfig) -> Result<()> {
-        config.validate()?;
+        config.validate_if_tiered(self.inner.is_tiered())?;
         self.inner.set_config(config);
         Ok(())
     }

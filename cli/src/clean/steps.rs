@@ -18,6 +18,9 @@ pub(super) fn exclusion(data: &DataDir, partition: &TopicPartition) -> Option<St
     let config = data.config.partition(partition);
     if config.compacts() {
         None
+    } else if config.effective().remote_storage_enable {
+        let doubt = if config.get("remote.storage.enable").is_some() { "uses" } else { "seems to use" };
+        Some(format!("not compacted: the topic {doubt} tiered storage"))
     } else if config.get("cleanup.policy").is_some() && !config.effective().cleanup_policy.compact {
         Some(Next::NotCompacted.to_string())
     } else {

@@ -86,7 +86,8 @@ impl Cleanup<'_> {
         // An offset limit ignores timestamps, so offer it only if the segment would have expired without this one.
         let retention = value("retention.ms").and_then(|ms| ms.parse().ok());
         let has_expired = retention.is_some_and(|ms| segment.modified.saturating_add(ms) < survey.now);
-        match segments.next().filter(|_| has_expired) {
+        let is_tiered = config.is_some_and(|config| config.effective().remote_storage_enable);
+        match segments.next().filter(|_| has_expired && !is_tiered) {
             Some((next, _)) => finding.command(
                 "set retention.bytes, or preview the deletion of all records up to the end of that segment",
                 self.survey.with_sources(format!("kseg trim {path} --before-offset {}", next.base)),

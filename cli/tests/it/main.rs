@@ -21,6 +21,7 @@ mod repair;
 mod round_trip;
 mod run;
 mod skip;
+mod tiered;
 mod topics;
 mod trim;
 mod troubleshooting;

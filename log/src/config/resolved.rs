@@ -9,6 +9,7 @@ use super::{CleanupPolicy, LogConfig};
 pub(crate) type Settings = BTreeMap<String, String>;
 
 pub(super) const POLICY: &str = "cleanup.policy";
+pub(super) const TIERED: &str = "remote.storage.enable";
 /// The keys that decide which segments retention deletes.
 pub(super) const RETENTION_KEYS: [&str; 2] = ["retention.ms", "retention.bytes"];
 /// The keys that decide which records compaction removes.
@@ -80,9 +81,10 @@ impl ResolvedConfig {
         for &key in LogConfig::KEYS {
             let found = layers.iter().rev().find_map(|layer| Some((layer.settings.get(key)?, layer.origin)));
             let Some((value, origin)) = found else { continue };
-            // A broker accepts values that this crate does not, such as `remote.storage.enable=true`.
+            // A broker may accept values that this crate does not.
             match resolved.effective.clone().with_pairs([(key, value.as_str())]) {
                 Ok(config) => resolved.effective = config,
+                Err(_) if key == TIERED => {}
                 Err(error) => {
                     resolved.rejected.push(error.to_string());
                     if key == POLICY || RETENTION_KEYS.contains(&key) || COMPACTION_KEYS.contains(&key) {
@@ -96,6 +98,15 @@ impl ResolvedConfig {
         }
         resolved.disable_unknown_cleanup();
         resolved
+    }
+
+    /// Marks the topic as tiered, whatever the layers say. `origin` is `None` if only its files show this.
+    pub(super) fn set_tiered(&mut self, origin: Option<ConfigOrigin>) {
+        self.effective.set_tiered();
+        match origin {
+            Some(origin) => self.known.insert(TIERED, ("true".to_owned(), origin)),
+            None => self.known.remove(TIERED),
+        };
     }
 
     fn disable_unknown_cleanup(&mut self) {
@@ -137,6 +148,7 @@ impl ResolvedConfig {
     /// | `cleanup.policy` | no retention and no compaction |
     /// | `retention.ms`, `retention.bytes` | no limit |
     /// | `min.compaction.lag.ms`, `delete.retention.ms` | no compaction, unless the caller set the topic's policy |
+    /// | `remote.storage.enable` | `true` if the files of a broker's topic show tiered storage |
     /// | any other | the directory's default |
     pub fn effective(&self) -> &LogConfig {
         &self.effective
@@ -166,7 +178,13 @@ impl ResolvedConfig {
         ];
         let mut warnings: Vec<_> =
             self.rejected.iter().map(|error| format!("setting ignored: {error}")).collect();
-        if !self.missing.is_empty() {
+        if self.effective.remote_storage_enable {
+            let cause = match self.get(TIERED) {
+                Some(_) => "remote.storage.enable is true",
+                None => "the files suggest tiered storage (provide the metadata log to confirm)",
+            };
+            warnings.push(format!("{cause}: retention and compaction are left to the broker"));
+        } else if !self.missing.is_empty() {
             warnings.push(format!(
                 "unknown {}: the retention or compaction that depends on it is disabled; \
                  provide the metadata log and server.properties, or set the values",
@@ -194,10 +212,12 @@ impl LogConfig {
     }
 
     /// Returns the settings that differ from Kafka's defaults. The others may simply not have been specified.
+    ///
+    /// Omits `remote.storage.enable`, which only a broker can set.
     pub(crate) fn non_default_settings(&self) -> Settings {
         let defaults = LogConfig::default().settings();
         let mut settings = self.settings();
-        settings.retain(|key, value| defaults.get(key) != Some(value));
+        settings.retain(|key, value| key != TIERED && defaults.get(key) != Some(value));
         settings
     }
 }

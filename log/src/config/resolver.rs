@@ -1,18 +1,19 @@
 //! Determines the configuration of each topic in a data directory, and whether it is known.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use kseg_format::{PartitionMetadata, TopicPartition, Uuid};
 use kseg_io_backends::{Backend, Kind};
 
-use super::resolved::{Layer, Settings, pairs};
+use super::resolved::{Layer, Settings, TIERED, pairs};
 use super::saved::{BrokerState, CONFIG_FILE, Entry, SavedConfig, protective_settings};
 use super::sources::{BrokerSources, has_broker_files};
+use super::tiering::{Evidence, log_starts};
 use super::{ConfigOrigin, ConfigSources, LogConfig, ResolvedConfig};
 use crate::config::topics_file::{TOPICS, Topic, Topics};
 use crate::error::Result;
-use crate::topic_name::{DirKind, check_topic_name, parse_dir_name};
+use crate::topic_name::{CLUSTER_METADATA_TOPIC, DirKind, check_topic_name, parse_dir_name};
 
 const PARTITION_METADATA_SIZE_MAX: u64 = 64 * 1024;
 
@@ -28,6 +29,10 @@ const PARTITION_METADATA_SIZE_MAX: u64 = 64 * 1024;
 /// | the metadata log and `server.properties` | all |
 ///
 /// Unknown values disable retention and compaction, see [`ResolvedConfig::effective`].
+///
+/// A broker's topic is tiered if the metadata log says so. Without the metadata log, it is treated as tiered if a partition has
+/// a leader epoch below its first segment, or a checkpointed log start that is not above that segment. The override
+/// `remote.storage.enable=false` rejects this evidence.
 #[derive(Clone, Debug)]
 pub struct ConfigResolver {
     pub(crate) topics: Topics,
@@ -38,6 +43,8 @@ pub struct ConfigResolver {
     overrides: Settings,
     /// The id in each folder, by topic and partition. An unreadable id is [`Uuid::ZERO`], which matches no topic.
     folder_ids: BTreeMap<String, BTreeMap<i32, Option<Uuid>>>,
+    /// The topics with unknown settings whose files show tiered storage.
+    seemingly_tiered: BTreeSet<String>,
 }
 
 impl ConfigResolver {
@@ -65,6 +72,7 @@ impl ConfigResolver {
             defaults: defaults.non_default_settings(),
             overrides: sources.overrides.clone(),
             folder_ids: BTreeMap::new(),
+            seemingly_tiered: BTreeSet::new(),
         };
         for entry in backend.names().list(dir)?.into_iter().filter(|entry| entry.kind == Kind::Dir) {
             let Some(Ok((partition, DirKind::Current))) = entry.name.to_str().map(parse_dir_name) else {
@@ -85,7 +93,48 @@ impl ConfigResolver {
                 partition.is_internal() && id.is_some() && resolver.listed_id(&partition.topic).is_none();
             resolver.set_folder_id(&partition, id);
         }
+        resolver.find_tiered(backend, dir);
         Ok(resolver)
+    }
+
+    fn find_tiered(&mut self, backend: &dyn Backend, dir: &Path) {
+        let starts = std::cell::LazyCell::new(|| log_starts(backend, dir));
+        for partition in self.partitions() {
+            // Kafka never tiers its internal topics.
+            if partition.is_internal()
+                || partition.topic == CLUSTER_METADATA_TOPIC
+                || self.seemingly_tiered.contains(&partition.topic)
+                || self.partition_state(&partition).is_none_or(|state| state.config.is_some())
+            {
+                continue;
+            }
+            let found =
+                Evidence::of(backend, &dir.join(partition.to_string()), starts.get(&partition).copied());
+            if found.earlier_epoch || found.checkpointed_start {
+                self.seemingly_tiered.insert(partition.topic);
+            }
+        }
+    }
+
+    /// Returns whether `folder` is a tiered partition of a broker, for a caller that stores its own checkpoints.
+    ///
+    /// Such a caller also supplies the configuration, so only both kinds of evidence together overrule it.
+    pub(crate) fn is_tiered_folder(
+        backend: &dyn Backend,
+        folder: &Path,
+        partition: &TopicPartition,
+    ) -> Result<bool> {
+        let dir = data_dir(folder);
+        if !has_broker_files(backend, dir)? {
+            return Ok(false);
+        }
+        let found = Evidence::of(backend, folder, log_starts(backend, dir).remove(partition));
+        Ok(found.earlier_epoch
+            && found.checkpointed_start
+            && Self::read(backend, dir, &ConfigSources::default())?
+                .partition(partition)
+                .effective()
+                .remote_storage_enable)
     }
 
     /// Returns the configuration for a log that is opened without its data directory.
@@ -97,7 +146,7 @@ impl ConfigResolver {
         partition: &TopicPartition,
         config: LogConfig,
     ) -> Result<LogConfig> {
-        let dir = folder.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
+        let dir = data_dir(folder);
         let mut managed = has_broker_files(backend, dir)?;
         for path in [folder.join(PartitionMetadata::FILE_NAME), dir.join(TOPICS), dir.join(CONFIG_FILE)] {
             managed |= backend.names().stat(&path)?.is_some();
@@ -191,7 +240,21 @@ impl ConfigResolver {
                 Some(Layer { settings: settings?, origin: known.then_some(origin) })
             })
             .collect();
-        ResolvedConfig::merge(&layers)
+        let mut resolved = ResolvedConfig::merge(&layers);
+        // Only the cluster knows whether segments are in remote storage, so no other layer can overrule it.
+        match cluster_topic {
+            Some(config) if config.get(TIERED).is_some_and(|on| on.trim().eq_ignore_ascii_case("true")) => {
+                resolved.set_tiered(Some(ConfigOrigin::ClusterTopic));
+            }
+            None if !local
+                && self.seemingly_tiered.contains(topic)
+                && !self.overrides.contains_key(TIERED) =>
+            {
+                resolved.set_tiered(None);
+            }
+            _ => {}
+        }
+        resolved
     }
 
     /// Returns the settings made through this crate. Those from before a broker adopted the topic no longer apply.
@@ -278,6 +341,7 @@ impl ConfigResolver {
             ids.remove(&partition.partition);
             if ids.is_empty() {
                 self.folder_ids.remove(&partition.topic);
+                self.seemingly_tiered.remove(&partition.topic);
             }
         }
     }
@@ -291,6 +355,7 @@ impl ConfigResolver {
         {
             self.broker.set_metadata(metadata.clone());
         }
+        self.seemingly_tiered.extend(other.seemingly_tiered.iter().cloned());
         add_missing(&mut self.saved.defaults, &other.saved.defaults);
         add_missing(&mut self.saved.local_topics, &other.saved.local_topics);
         add_missing(&mut self.saved.broker_topics, &other.saved.broker_topics);
@@ -378,6 +443,10 @@ impl ConfigResolver {
         self.saved.local_topics.remove(name);
         self.saved.broker_topics.remove(name);
     }
+}
+
+fn data_dir(folder: &Path) -> &Path {
+    folder.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
 fn add_missing<T: Clone>(to: &mut BTreeMap<String, T>, from: &BTreeMap<String, T>) {

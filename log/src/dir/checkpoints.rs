@@ -20,6 +20,25 @@ pub(super) struct CheckpointedOffsets {
     pub(super) high_watermarks: Offsets,
 }
 
+impl CheckpointedOffsets {
+    /// Takes over the current offsets of `log`.
+    fn update(&mut self, partition: TopicPartition, log: &Log) {
+        let marks = log.inner.marks();
+        self.recovery_points.insert(partition.clone(), marks.recovery_point);
+        self.high_watermarks.insert(partition.clone(), marks.high_watermark.offset);
+        // The stored start of a tiered log is in remote storage, and stays as the broker wrote it.
+        if log.inner.is_tiered() {
+            return;
+        }
+        if log.inner.segments().as_slice().first().is_some_and(|first| marks.log_start > first.base_offset())
+        {
+            self.log_starts.insert(partition, marks.log_start);
+        } else {
+            self.log_starts.remove(&partition);
+        }
+    }
+}
+
 /// The checkpoint files owned by the directory.
 #[derive(Debug)]
 pub(super) struct Checkpoints {
@@ -69,15 +88,7 @@ impl DirInner {
         let mut files = self.checkpoints.lock();
         let mut now = self.marks.lock().clone();
         for (partition, log) in self.open_logs() {
-            let marks = log.inner.marks();
-            now.recovery_points.insert(partition.clone(), marks.recovery_point);
-            now.high_watermarks.insert(partition.clone(), marks.high_watermark.offset);
-            let first = log.inner.segments().as_slice().first().map(|s| s.base_offset());
-            if first.is_some_and(|first| marks.log_start > first) {
-                now.log_starts.insert(partition, marks.log_start);
-            } else {
-                now.log_starts.remove(&partition);
-            }
+            now.update(partition, &log);
         }
         for name in which {
             let (file, offsets) = match *name {
@@ -124,10 +135,6 @@ impl DirInner {
 
     /// Records a log's offsets, so that checkpoints include them while the log is closed.
     pub(crate) fn remember(&self, partition: &TopicPartition, log: &Log) {
-        let now = log.inner.marks();
-        let mut marks = self.marks.lock();
-        marks.recovery_points.insert(partition.clone(), now.recovery_point);
-        marks.high_watermarks.insert(partition.clone(), now.high_watermark.offset);
-        marks.log_starts.insert(partition.clone(), now.log_start);
+        self.marks.lock().update(partition.clone(), log);
     }
 }

@@ -62,7 +62,10 @@ impl DirInner {
     ) -> Result<Arc<Log>> {
         check_partition(partition)?;
         let folder = self.folder(partition);
-        config.as_ref().map(LogConfig::validate).transpose()?;
+        if let Some(config) = &config {
+            let is_tiered = || self.config.lock().partition(partition).effective().remote_storage_enable;
+            config.validate_if_tiered(config.remote_storage_enable && is_tiered())?;
+        }
         let mut was_open = true;
         let opened = self.opened_once(partition, || {
             was_open = false;

@@ -58,6 +58,8 @@ fn settle<'d>(partition: &TopicPartition, dirs: [&'d LogDir; 2]) -> Result<Optio
         return Ok(None);
     }
     let (Some(first), Some(second)) = (one.get(partition)?, other.get(partition)?) else { return Ok(None) };
+    // Equal local data does not show which copy has the epochs of the remote segments.
+    first.inner.check_not_tiered().and(second.inner.check_not_tiered())?;
     let (kept, log, spare, lost) = if holds(&first, &second)? {
         (one, first, other, second)
     } else if holds(&second, &first)? {

@@ -42,6 +42,7 @@ impl LogManager {
     ///
     /// # Errors
     /// - [`Error::InvalidArgument`] if the partition does not exist or is already in `to`.
+    /// - [`Error::Policy`] if the topic is tiered, because the copy would lack its remote history.
     /// - [`Error::Duplicate`] if two directories contain the partition.
     /// - [`Error::Io`] on an I/O failure. The partition stays in its original directory unless the switch had
     ///   already happened.
@@ -60,6 +61,7 @@ impl LogManager {
             return refuse("cannot move: already in the target data directory");
         }
         let Some(log) = source.get(partition)? else { return refuse("cannot move: partition not found") };
+        log.inner.check_not_tiered()?;
         let future = self.copy_of(&mut moves, partition, (source, &log), target)?;
         let start = first_offset(&log)?;
         if future.log_end_offset() < start {

@@ -739,6 +739,7 @@ impl Inner {
             } else {
                 let had = !self.epochs.read().is_empty();
                 if had {
+                    self.check_not_tiered()?;
                     let _ = self.epochs.write().clear_and_flush();
                     self.write_epochs()?;
                 }

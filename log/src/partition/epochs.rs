@@ -15,7 +15,8 @@ impl Log {
     ///
     /// # Errors
     /// [`Error::InvalidArgument`] for a negative epoch or offset, [`Error::Closed`] or [`Error::Fenced`] if
-    /// the log is not writable, or [`Error::Io`] if the write fails.
+    /// the log is not writable, or [`Error::Io`] if the write fails. [`Error::Policy`] if the topic is tiered and
+    /// the epoch would replace one that has records.
     ///
     /// Source: Kafka `LeaderEpochFileCache.assign`.
     pub fn assign_epoch(&self, epoch: LeaderEpoch, offset: Offset) -> Result<()> {
@@ -51,6 +52,13 @@ impl Inner {
 
     pub(crate) fn assign_epoch(&self, epoch: LeaderEpoch, offset: Offset) -> Result<()> {
         let before = self.epochs.read().clone();
+        let log_end = self.marks().log_end.offset;
+        let last_used = before.entries().iter().rfind(|entry| entry.start_offset < log_end);
+        if !before.knows(epoch, offset)
+            && last_used.is_some_and(|last| last.epoch >= epoch || last.start_offset >= offset)
+        {
+            self.check_not_tiered()?;
+        }
         let changed = self.epochs.write().assign(epoch, offset);
         let changed = changed.map_err(|e| Error::InvalidArgument { what: e.to_string() })?;
         if changed.write == FileWrite::Now

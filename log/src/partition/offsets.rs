@@ -13,7 +13,7 @@ use crate::partition::observer::Observer;
 use crate::partition::{Inner, Log, Writer};
 
 impl Log {
-    /// Returns the first readable offset.
+    /// Returns the first readable offset. For a tiered topic, earlier records may be in remote storage.
     pub fn log_start_offset(&self) -> Offset {
         self.inner.marks().log_start
     }
@@ -92,7 +92,7 @@ impl Log {
     /// directory persists it with its next checkpoint.
     ///
     /// # Errors
-    /// [`Error::OffsetOutOfRange`] if `offset` is above the high watermark.
+    /// [`Error::OffsetOutOfRange`] if `offset` is above the high watermark. [`Error::Policy`] for a tiered topic.
     ///
     /// Source: Kafka `UnifiedLog.maybeIncrementLogStartOffset`.
     pub fn increment_log_start_offset(&self, offset: Offset) -> Result<bool> {
@@ -116,6 +116,7 @@ impl Inner {
         offset: Offset,
     ) -> Result<bool> {
         self.check_writable()?;
+        let not_tiered = self.check_not_tiered();
         {
             let mut marks = self.marks.write();
             if offset > marks.high_watermark.offset {
@@ -126,6 +127,7 @@ impl Inner {
             if offset <= marks.log_start {
                 return Ok(false);
             }
+            not_tiered?;
             marks.log_start = offset;
             if marks.high_watermark.offset < offset {
                 marks.high_watermark = Mark::at(offset);

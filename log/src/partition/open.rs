@@ -152,7 +152,8 @@ impl Log {
         lock: Option<DirLock>,
         health: Option<Arc<DirHealth>>,
     ) -> Result<Log> {
-        options.config.validate()?;
+        let mut tiered = options.config.remote_storage_enable;
+        options.config.validate_if_tiered(tiered)?;
         let name = dir.file_name().map(|n| n.to_string_lossy().into_owned()).unwrap_or_default();
         let (partition, kind) =
             parse_dir_name(&name).map_err(|source| Error::DirName { dir: dir.to_path_buf(), source })?;
@@ -195,8 +196,14 @@ impl Log {
                 Some(Checkpoint::load(dir, &partition, &mut options)?)
             }
             Owner::DataDir => Checkpoint::adopt(dir, &mut options)?,
-            Owner::Caller => None,
+            Owner::Caller => {
+                tiered = tiered || ConfigResolver::is_tiered_folder(&*options.backend, dir, &partition)?;
+                None
+            }
         };
+        if tiered {
+            options.config.set_tiered();
+        }
         if owner == Owner::Log && options.config.flush_ms < i64::MAX {
             warn!(dir = %dir.display(), "flush.ms is only checked on append; use a LogDir to also flush an idle log");
         }
@@ -354,6 +361,13 @@ impl Loading<'_> {
         if kind != DirKind::Deleted {
             self.verify_log_tail()?;
         }
+        let stored_start = self.log_start;
+        if self.log.is_tiered()
+            && let Some(first) = self.log.segments().as_slice().first()
+        {
+            // Recovery empties a log that ends below its start, which would drop the epochs of the remote segments.
+            self.log_start = stored_start.min(first.base_offset());
+        }
         let known_end = loop {
             while let Some(split) = self.split_one()? {
                 self.finish_split(split, deferred)?;
@@ -364,8 +378,21 @@ impl Loading<'_> {
             self.finish_split(split, deferred)?;
             self.report.recovered.clear();
         };
+        self.log_start = stored_start;
         let log = self.log;
+        if log.is_tiered() && known_end.is_some_and(|end| end < stored_start) {
+            let cause =
+                format!("the tiered partition ends below its log start {stored_start}; run `kseg repair`");
+            return Err(Error::Metadata { path: log.dir.clone(), cause });
+        }
         if log.segments().active().is_none() {
+            let latest_epoch_start = log.epochs.read().latest().map_or(Offset::ZERO, |e| e.start_offset);
+            if log.is_tiered() && self.recovery_point.max(latest_epoch_start) > self.log_start {
+                // A segment at the log start would reuse the remote offsets and drop their epochs.
+                let cause =
+                    "the tiered partition has no local segment; copy it from another replica".to_owned();
+                return Err(Error::Metadata { path: log.dir.clone(), cause });
+            }
             let segment = log.new_segment(self.log_start)?;
             *log.segments.write() = Arc::new(Segments::default().with(segment));
         }
@@ -395,7 +422,9 @@ impl Loading<'_> {
         if log.epochs.write().truncate_from_end(log_end).write == FileWrite::Background {
             log.write_epochs_later(deferred);
         }
-        if log.epochs.write().truncate_from_start(self.log_start).write == FileWrite::Background {
+        if !log.is_tiered()
+            && log.epochs.write().truncate_from_start(self.log_start).write == FileWrite::Background
+        {
             log.write_epochs_later(deferred);
         }
         {

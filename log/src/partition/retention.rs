@@ -29,7 +29,7 @@ impl Log {
     ///
     /// The size and time limits apply only if `cleanup.policy` includes `delete`. Only a prefix of the log is
     /// deleted, and never a segment with records at or above the high watermark. If every segment qualifies,
-    /// the log rolls first.
+    /// the log rolls first. A tiered topic loses nothing, because only its broker knows which segments are uploaded.
     ///
     /// The log start offset is raised before segments are removed. Files are renamed immediately and deleted
     /// after `file.delete.delay.ms`. Regions from earlier reads stay readable.
@@ -43,6 +43,9 @@ impl Log {
             self.inner.check_writable()?;
             let config = self.inner.config();
             let mut done = Retained::default();
+            if config.remote_storage_enable {
+                return Ok(done);
+            }
             let log_start = self.inner.marks().log_start;
             self.inner.retain(writer, deferred, Limit::StartOffset(log_start), &mut done)?;
             if config.cleanup_policy.delete {
@@ -72,11 +75,12 @@ impl Log {
     ///
     /// # Errors
     /// [`Error::OffsetOutOfRange`] if `offset` is negative or above the high watermark. [`Error::Policy`] for
-    /// a Kafka internal topic, or if `cleanup.policy` is `compact` without `delete`.
+    /// a Kafka internal topic, a tiered topic, or if `cleanup.policy` is `compact` without `delete`.
     ///
     /// Source: Kafka `Partition.deleteRecordsOnLeader`, `ReplicaManager.deleteRecordsOnLocalLog`.
     pub fn delete_records_before(&self, offset: Option<Offset>) -> Result<Offset> {
         let log = &self.inner;
+        log.check_not_tiered()?;
         let policy = log.config().cleanup_policy;
         let reason = if log.partition.is_internal() {
             Some(PolicyReason::InternalTopic)

@@ -161,9 +161,10 @@ impl Log {
     ///
     /// # Errors
     /// [`Error::Closed`] or [`Error::Fenced`] if the log is not writable. [`Error::Segment`] if the files
-    /// cannot be created.
+    /// cannot be created. [`Error::Policy`] for a tiered topic.
     pub fn begin_replacement(&self, base: Offset) -> Result<Replacement> {
         self.inner.check_writable()?;
+        self.inner.check_not_tiered()?;
         let (backend, dir) = (self.inner.backend.clone(), &self.inner.dir);
         let now_ms = self.inner.clock.now_ms();
         Replacement::create(backend, dir, base, self.inner.segment_config(), now_ms)

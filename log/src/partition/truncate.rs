@@ -25,7 +25,7 @@ impl Log {
     ///
     /// # Errors
     /// [`Error::InvalidArgument`] if `offset` is negative. [`Error::Segment`] or [`Error::Io`] if a file
-    /// operation fails.
+    /// operation fails. [`Error::Policy`] if the topic is tiered and `offset` is below the log start offset.
     ///
     /// Source: Kafka `UnifiedLog.truncateTo`.
     pub fn truncate_to(&self, offset: Offset) -> Result<bool> {
@@ -36,6 +36,9 @@ impl Log {
         }
         self.inner.locked_with_sealed(|writer, deferred| {
             self.inner.check_writable()?;
+            if offset < self.log_start_offset() {
+                self.inner.check_not_tiered()?;
+            }
             self.inner.check_descriptors()?;
             self.inner.finish_or_fence(self.inner.truncate_to(writer, deferred, offset))
         })
@@ -52,6 +55,9 @@ impl Log {
             if offset < self.inner.active()?.base_offset() {
                 return Ok(None);
             }
+            if offset < self.log_start_offset() {
+                self.inner.check_not_tiered()?;
+            }
             self.inner.check_descriptors()?;
             self.inner.finish_or_fence(self.inner.truncate_to(writer, deferred, offset)).map(Some)
         })
@@ -62,7 +68,7 @@ impl Log {
     ///
     /// # Errors
     /// [`Error::InvalidArgument`] if either offset is negative. [`Error::Segment`] or [`Error::Io`] if a file
-    /// operation fails.
+    /// operation fails. [`Error::Policy`] for a tiered topic.
     ///
     /// Source: Kafka `UnifiedLog.truncateFullyAndStartAt`.
     pub fn truncate_fully_and_start_at(&self, offset: Offset, log_start: Option<Offset>) -> Result<()> {
@@ -73,6 +79,7 @@ impl Log {
         }
         self.inner.locked_with_sealed(|writer, deferred| {
             self.inner.check_writable()?;
+            self.inner.check_not_tiered()?;
             self.inner.check_descriptors()?;
             self.inner.finish_or_fence(self.inner.truncate_fully(writer, deferred, offset, log_start))
         })

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use kseg_format::Offset;
 use kseg_io_backends::{Backend, IoError, Op, OpenHow, RawFile, Verdict, write_all};
-use kseg_segment::Headers;
+use kseg_segment::{FileKind, Headers};
 
 use super::files::{parent, segment_error};
 use crate::error::Result;
@@ -28,9 +28,10 @@ pub(super) enum Action {
     FinishSwap(PathBuf),
     /// Edits or creates a segment and saves the original. The edits are in file order.
     Rewrite(PathBuf, Vec<Edit>),
-    /// Builds the offset index and time index of a valid segment.
+    /// Builds the offset index, the time index or both for a valid segment.
     Reindex {
         log: PathBuf,
+        kinds: Vec<FileKind>,
         base: Offset,
         interval: u64,
     },
@@ -52,7 +53,7 @@ impl Action {
                 names.sync_dir(&dir)?;
             }
             Action::Rewrite(path, edits) => rewrite(backend, &path, edits)?,
-            Action::Reindex { log, base, interval } => reindex(backend, &log, base, interval)?,
+            Action::Reindex { log, kinds, base, interval } => reindex(backend, &log, &kinds, base, interval)?,
             Action::Replace(path, contents) => {
                 save(backend, &path, 0)?;
                 names.replace(&path, &contents)?;
@@ -168,7 +169,7 @@ fn rewrite(backend: &dyn Backend, path: &Path, edits: Vec<Edit>) -> Result<()> {
 }
 
 /// Builds the indexes in memory, so that each can be replaced atomically.
-fn reindex(backend: &dyn Backend, log: &Path, base: Offset, interval: u64) -> Result<()> {
+fn reindex(backend: &dyn Backend, log: &Path, kinds: &[FileKind], base: Offset, interval: u64) -> Result<()> {
     let file = backend.open(log, OpenHow::Read)?;
     let mut headers = Headers::new(&*file, 0, file.len()?);
     let (mut offsets, mut times) = (Vec::new(), Vec::new());
@@ -197,6 +198,10 @@ fn reindex(backend: &dyn Backend, log: &Path, base: Offset, interval: u64) -> Re
         }
     }
     times.append(&mut time_entry);
-    backend.names().replace(&log.with_extension("timeindex"), &times)?;
-    Ok(backend.names().replace(&log.with_extension("index"), &offsets)?)
+    for (kind, entries) in [(FileKind::TimeIndex, times), (FileKind::OffsetIndex, offsets)] {
+        if kinds.contains(&kind) {
+            backend.names().replace(&log.with_extension(kind.extension()), &entries)?;
+        }
+    }
+    Ok(())
 }

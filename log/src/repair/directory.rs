@@ -20,6 +20,7 @@ use crate::partition::open::REPAIR_UNFINISHED;
 use crate::topic_name::{CLUSTER_METADATA_TOPIC, DirKind, parse_dir_name};
 use crate::verify::partition::fingerprint;
 use crate::verify::side_files::{lacks_count, partition_metadata};
+use crate::verify::walk::leader_epochs;
 use crate::verify::{Problem, Severity, Verifier};
 
 const REPLICATE: &str = "if another broker has an in-sync replica, re-replicating is the better fix and loses nothing: move this folder out of the data directory and start the broker. A repaired replica differs from the others";
@@ -69,7 +70,12 @@ impl Repair {
         let read = |name| self.backend.names().read(&scope.root.join(name), SIDE_FILE_MAX);
         let mut draft = Draft::default();
         let config = ConfigResolver::read(&*self.backend, &scope.root, &self.sources);
-        let config = config.map_err(|error| draft.merge(&scope.root, Err(error))).ok();
+        // If a source is unusable, the directory alone may still show that a topic is tiered.
+        let config = config.or_else(|error| {
+            draft.merge(&scope.root, Err(error));
+            ConfigResolver::read(&*self.backend, &scope.root, &ConfigSources::default())
+        });
+        let config = config.ok();
         let mut context =
             Context { scope: &scope, config, checkpoints: BTreeMap::new(), ends: BTreeMap::new() };
         for name in [RECOVERY_POINTS, HIGH_WATERMARKS, LOG_STARTS, CLEANER_OFFSETS] {
@@ -90,7 +96,7 @@ impl Repair {
             draft.merge(dir, planned);
         }
         draft.merge(&scope.root, self.topic_ids(&context));
-        for (name, stored) in context.checkpoints {
+        for (&name, stored) in &context.checkpoints {
             let mut offsets = stored.clone().unwrap_or_default();
             offsets.retain(|_, offset| *offset >= Offset::ZERO);
             for (id, &end) in &context.ends {
@@ -100,8 +106,11 @@ impl Repair {
                     offsets.insert(id.clone(), if reset { Offset::ZERO } else { end });
                 }
             }
+            if name == LOG_STARTS {
+                self.restore_tiered_starts(&context, stored.as_ref(), &mut offsets);
+            }
             let message = match (stored, name) {
-                (Some(stored), _) if stored == offsets => continue,
+                (Some(stored), _) if *stored == offsets => continue,
                 (_, LOG_STARTS) => {
                     "reset the invalid entries; records that were deleted from a log's first segment may be readable again"
                 }
@@ -114,6 +123,26 @@ impl Repair {
             );
         }
         Ok(Plan { backend: self.backend.clone(), lock: scope.lock, draft })
+    }
+
+    /// Sets the lost or invalid log start of each tiered partition to the start of its first leader epoch.
+    fn restore_tiered_starts(
+        &self,
+        context: &Context<'_>,
+        stored: Option<&BTreeMap<TopicPartition, Offset>>,
+        offsets: &mut BTreeMap<TopicPartition, Offset>,
+    ) {
+        let Some(config) = &context.config else { return };
+        for id in config.partitions() {
+            if stored.is_none_or(|stored| stored.get(&id) != offsets.get(&id))
+                && config.partition(&id).effective().remote_storage_enable
+                && let Some(first) =
+                    leader_epochs(&*self.backend, &context.scope.root.join(id.to_string())).first()
+                && context.ends.get(&id).is_none_or(|&end| first.start_offset <= end)
+            {
+                offsets.insert(id, first.start_offset);
+            }
+        }
     }
 
     /// Replaces the plan of a partition that a writer changed, because that plan mixes old and new files.
@@ -171,6 +200,10 @@ impl Repair {
                 || stored(CLEANER_OFFSETS).is_none()
                     && policy.is_some_and(|(policy, _)| !policy.contains("compact")),
             is_metadata,
+            tiered_start: config
+                .as_ref()
+                .filter(|config| config.effective().remote_storage_enable)
+                .map(|_| stored(LOG_STARTS).unwrap_or(Offset::ZERO)),
             index_interval: config
                 .as_ref()
                 .map_or(4096, |config| config.effective().index_interval_bytes.unsigned_abs().into()),

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use bytes::Bytes;
 use kseg_format::checkpoint_files::LEADER_EPOCHS;
-use kseg_format::{AbortedTransaction, EpochEntry, Offset, print_epochs};
+use kseg_format::{AbortedTransaction, EpochEntry, LeaderEpoch, Offset, print_epochs};
 use kseg_segment::{FileKind, parse_file_name};
 
 use super::action::{Action, Edit};
@@ -27,6 +27,8 @@ pub(super) struct Partition<'a> {
     pub(super) reached: Vec<Offset>,
     pub(super) never_compacted: bool,
     pub(super) is_metadata: bool,
+    /// The checkpointed log start offset if the topic is tiered. Like a broker, this is 0 without an entry.
+    pub(super) tiered_start: Option<Offset>,
     pub(super) index_interval: u64,
     pub(super) resumed: bool,
     pub(super) truncate: bool,
@@ -48,6 +50,12 @@ impl Partition<'_> {
     pub(super) fn plan(&self) -> Result<(Draft, Offset)> {
         let (files, dir) = (&self.files, self.files.dir);
         let first_log = files.offsets(FileKind::Log).first().copied();
+        if self.tiered_start.is_some() && first_log.is_none() {
+            return refuse(
+                dir,
+                "the tiered partition has no local segment, and empty batches would hide its remote records; copy it from another replica",
+            );
+        }
         let mut stored_epochs = leader_epochs(files.backend, dir);
         let indexed = self.transaction_indexes()?;
         let state = match Checkpoint::read(files.backend, dir) {
@@ -57,10 +65,11 @@ impl Partition<'_> {
         let survey = self.survey(&stored_epochs, &indexed, state.flatten())?;
         let is_epoch_error =
             |finding: &Finding| finding.severity == Severity::Error && finding.path.ends_with(LEADER_EPOCHS);
+        let start = survey.segments.first().map_or(Offset::ZERO, |segment| segment.base);
+        let remote_epochs = self.remote_epochs(&stored_epochs, start);
         if self.report.findings.iter().any(is_epoch_error) {
             stored_epochs.clear();
         }
-        let start = survey.segments.first().map_or(Offset::ZERO, |segment| segment.base);
         let cut = survey.holes.first().filter(|_| self.truncate).map(|hole| hole.offsets.clone());
         let mut replay = Replay::new(files, start, &stored_epochs, &indexed, self.resumed)?;
         let (mut rewrites, mut side) = (Vec::new(), Draft::default());
@@ -78,9 +87,15 @@ impl Partition<'_> {
             }
             let is_stale =
                 |kind| self.resumed || self.report.omitted > 0 || self.is_damaged(&files.path(base, kind));
-            if !edits.is_empty() || is_stale(FileKind::OffsetIndex) || is_stale(FileKind::TimeIndex) {
-                side.note(StepKind::Rebuild, &log, "rebuild the offset index and the time index");
-                side.actions.push(Action::Reindex { log: log.clone(), base, interval: self.index_interval });
+            let (kinds, names): (Vec<_>, Vec<_>) =
+                [(FileKind::OffsetIndex, "the offset index"), (FileKind::TimeIndex, "the time index")]
+                    .into_iter()
+                    .filter(|&(kind, _)| !edits.is_empty() || is_stale(kind))
+                    .unzip();
+            if !kinds.is_empty() {
+                side.note(StepKind::Rebuild, &log, format!("rebuild {}", names.join(" and ")));
+                let interval = self.index_interval;
+                side.actions.push(Action::Reindex { log: log.clone(), kinds, base, interval });
             }
             if !edits.is_empty() {
                 let removed: u64 = edits.iter().map(|edit| edit.bytes.end - edit.bytes.start).sum();
@@ -140,7 +155,12 @@ impl Partition<'_> {
                 StepKind::Lost,
                 dir,
                 missing,
-                "the first segment is missing; the log starts after it",
+                match self.tiered_start {
+                    Some(_) => {
+                        "the first local segment is missing; its records are lost unless they were uploaded"
+                    }
+                    None => "the first segment is missing; the log starts after it",
+                },
             );
         }
         if survey.written_end > survey.end {
@@ -155,6 +175,8 @@ impl Partition<'_> {
             cut.map_or(end, |cut| cut.start),
             BTreeSet::from_iter(survey.segments.iter().map(|segment| segment.base)),
         );
+        let missing = self.missing_segments();
+        let may_have_finding = self.resumed || self.report.omitted > 0 || !rewrites.is_empty();
         for &(offset, kind) in files.sizes.keys().rev() {
             let path = files.path(offset, kind);
             match kind {
@@ -163,7 +185,9 @@ impl Partition<'_> {
                 }
                 FileKind::Snapshot => {}
                 _ if offset > last => draft.set_aside(path, "it is after the end of the log"),
-                _ if !bases.contains(&offset) => side.set_aside(path, "it has no segment"),
+                _ if !bases.contains(&offset) && (may_have_finding || missing.contains(&offset)) => {
+                    side.set_aside(path, "it has no segment")
+                }
                 _ => {}
             }
         }
@@ -176,14 +200,23 @@ impl Partition<'_> {
             side.replace(files.path(offset, FileKind::Snapshot), contents, "rebuild the producer state");
         }
         let path = dir.join(LEADER_EPOCHS);
-        let epochs = if self.is_damaged(&path) {
-            replay.epochs
-        } else {
-            epochs_within(&stored_epochs, start..end.next())
+        let epochs = match remote_epochs {
+            _ if !self.is_damaged(&path) => Some(epochs_within(&stored_epochs, Offset::ZERO..end.next()))
+                .filter(|kept| *kept != stored_epochs),
+            Some(mut epochs) => {
+                let latest = epochs.last().map(|entry| entry.epoch);
+                epochs.extend(replay.epochs.into_iter().filter(|entry| Some(entry.epoch) > latest));
+                Some(epochs)
+            }
+            None => {
+                side.note(StepKind::Refused, &path, "the epochs of the remote segments cannot be rebuilt from local batches, and a broker deletes remote segments whose epochs it does not know; copy this file from another replica");
+                None
+            }
         };
-        if (self.is_damaged(&path) || epochs != stored_epochs) && files.read(&path)? != print_epochs(&epochs)
+        if let Some(contents) = epochs.map(|epochs| print_epochs(&epochs))
+            && files.read(&path)? != contents
         {
-            side.replace(path, print_epochs(&epochs), "rebuild the leader epochs");
+            side.replace(path, contents, "rebuild the leader epochs");
         }
         match state {
             None => {
@@ -202,6 +235,27 @@ impl Partition<'_> {
         }
         draft.merge(dir, Ok(side));
         Ok((draft, end))
+    }
+
+    /// Returns the epochs that only remote segments confirm, or `None` if they are lost. The first local segment is at `start`.
+    fn remote_epochs(&self, stored: &[EpochEntry], start: Offset) -> Option<Vec<EpochEntry>> {
+        let Some(log_start) = self.tiered_start else { return Some(Vec::new()) };
+        let earlier: Vec<_> = stored.iter().copied().take_while(|entry| entry.start_offset < start).collect();
+        let first_local = self.first_batch_epoch(start);
+        let continues = |last: &EpochEntry| first_local.is_none_or(|epoch| last.epoch <= epoch);
+        match earlier.last() {
+            Some(last) => continues(last).then_some(earlier),
+            None => (log_start >= start).then_some(earlier),
+        }
+    }
+
+    fn first_batch_epoch(&self, base: Offset) -> Option<LeaderEpoch> {
+        let mut epoch = None;
+        let _ = self.files.scan(base, |_, _, header| {
+            epoch = epoch.or(header.leader_epoch());
+            Ok(())
+        });
+        epoch
     }
 
     fn missing_segments(&self) -> BTreeSet<Offset> {

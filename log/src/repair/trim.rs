@@ -37,7 +37,8 @@ pub struct Trim {
     /// The topics to trim. Default: empty, which means all.
     pub topics: Vec<String>,
     /// Whether to also trim compacted, tiered and internal topics, open transactions and unreplicated records. Requires
-    /// `topics` or a partition folder. The metadata log is never trimmed. Default: `false`.
+    /// `topics` or a partition folder. The metadata log is never trimmed, and a tiered partition keeps its log start and leader
+    /// epochs. Default: `false`.
     pub force: bool,
     /// Whether to plan without the lock. Such a plan cannot be applied. Default: `false`.
     pub dry_run: bool,
@@ -102,6 +103,7 @@ impl Trim {
             progress(n, scope.partitions.len());
             let config = resolver.partition(id);
             let value = |key| config.get(key).map(|(value, _)| value);
+            let tiered = config.effective().remote_storage_enable;
             let skipped = if named { StepKind::Refused } else { StepKind::Advice };
             let compacted =
                 (skipped, "a compacted topic's old segments hold current values; --force trims it anyway");
@@ -113,25 +115,25 @@ impl Trim {
                 _ if id.topic.starts_with("__") => {
                     Some((skipped, "the topic is internal; --force trims it anyway"))
                 }
+                policy if tiered => Some((
+                    if policy.is_some() { skipped } else { StepKind::Refused },
+                    "the segments may not be in tiered storage yet; --force trims them anyway",
+                )),
                 Some(policy) if policy.contains("compact") => Some(compacted),
                 None if cleaned.contains_key(id) => Some(compacted),
                 None => Some((
                     StepKind::Refused,
                     "the topic may be compacted; pass --server-properties and --metadata-dir to check, or --force",
                 )),
-                _ if value("remote.storage.enable").is_some_and(|on| on.eq_ignore_ascii_case("true")) => {
-                    Some((
-                        skipped,
-                        "the segments may not be in tiered storage yet; --force trims them anyway",
-                    ))
-                }
                 _ => None,
             };
             let watermark = watermarks.get(id).copied().filter(|_| resolver.is_broker_dir());
             match (guard, Files::list(backend, dir)) {
                 (Some(_), Ok(files)) if !named && files.offsets(FileKind::Log).len() < 2 => {}
                 (Some((kind, reason)), _) => draft.note(kind, dir, format!("skipped: {reason}")),
-                (None, files) => draft.merge(dir, files.and_then(|files| self.partition(&files, watermark))),
+                (None, files) => {
+                    draft.merge(dir, files.and_then(|files| self.partition(&files, watermark, tiered)))
+                }
             }
         }
         // Free the space before anything is written.
@@ -139,7 +141,7 @@ impl Trim {
         Ok(Plan { backend: self.backend.clone(), lock: scope.lock, draft })
     }
 
-    fn partition(&self, files: &Files<'_>, watermark: Option<Offset>) -> Result<Draft> {
+    fn partition(&self, files: &Files<'_>, watermark: Option<Offset>, tiered: bool) -> Result<Draft> {
         if files.has_swap {
             return refuse(
                 files.dir,
@@ -209,7 +211,8 @@ impl Trim {
         }
         let stored = leader_epochs(files.backend, files.dir);
         let epochs = epochs_within(&stored, start..Offset::new(i64::MAX));
-        if epochs != stored {
+        // A broker deletes the remote segments that are older than its first epoch.
+        if epochs != stored && !tiered {
             draft.actions.push(Action::ReplaceIfSpace(files.dir.join(LEADER_EPOCHS), print_epochs(&epochs)));
         }
         Ok(draft)

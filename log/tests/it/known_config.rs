@@ -169,7 +169,7 @@ fn sources_are_merged_in_kafkas_order() {
         DATA,
         &[
             (TOPIC, "t", "segment.ms", "1"),
-            (TOPIC, "t", "remote.storage.enable", "true"),
+            (TOPIC, "t", "segment.index.bytes", "4"),
             (TOPIC, "t", "key.of.a.newer.kafka", "1"),
             (BROKER, "", "log.roll.ms", "2"),
             (BROKER, "1", "log.retention.bytes", "20000"),
@@ -179,7 +179,7 @@ fn sources_are_merged_in_kafkas_order() {
     let dir = open_with(&bench, &server_properties(&bench, "log.retention.bytes=3\nlog.retention.hours=1 "));
     let resolved = dir.resolver().topic("t");
     assert_eq!(resolved.get("segment.ms"), Some(("1", ConfigOrigin::ClusterTopic)));
-    assert_eq!(resolved.get("remote.storage.enable"), Some(("true", ConfigOrigin::ClusterTopic)));
+    assert_eq!(resolved.get("segment.index.bytes"), Some(("4", ConfigOrigin::ClusterTopic)));
     assert_eq!(resolved.get("retention.bytes"), Some(("20000", ConfigOrigin::ClusterBroker)));
     assert_eq!(resolved.get("retention.ms"), Some(("3600000", ConfigOrigin::ServerProperties)));
     assert_eq!(resolved.get("cleanup.policy"), Some(("delete", ConfigOrigin::Default)));

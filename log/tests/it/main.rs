@@ -33,6 +33,7 @@ mod skip;
 mod split;
 mod support;
 mod swap;
+mod tiered;
 mod transactions;
 mod truncate;
 mod verification;

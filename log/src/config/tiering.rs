@@ -1,0 +1,49 @@
+//! Signs in a data directory that a broker moves a partition's segments to remote storage.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use kseg_format::checkpoint_files::{LEADER_EPOCHS, LOG_STARTS};
+use kseg_format::{Offset, TopicPartition, parse_epochs, parse_offsets};
+use kseg_io_backends::Backend;
+use kseg_segment::{FileKind, Suffix, parse_file_name};
+
+const FILE_SIZE_MAX: u64 = 64 * 1024 * 1024;
+
+/// The traces of tiered storage in one partition. Unreadable files leave none; opening the log reports them.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Evidence {
+    /// A leader epoch starts below the first local segment.
+    pub(super) earlier_epoch: bool,
+    /// The checkpointed log start is not above the first local segment. A broker omits such an entry for other topics.
+    pub(super) checkpointed_start: bool,
+}
+
+impl Evidence {
+    pub(super) fn of(backend: &dyn Backend, folder: &Path, log_start: Option<Offset>) -> Self {
+        let Ok(entries) = backend.names().list(folder) else { return Self::default() };
+        // An index counts as its segment: without the `.log` file it shows a loss, not an upload.
+        let first = entries
+            .iter()
+            .filter_map(|entry| parse_file_name(entry.name.to_str()?))
+            .filter(|file| file.suffix != Suffix::Deleted && FileKind::OF_SEGMENT.contains(&file.kind))
+            .map(|file| file.offset)
+            .min();
+        let epochs = read(backend, &folder.join(LEADER_EPOCHS));
+        let earliest = parse_epochs(&epochs).ok().and_then(|epochs| Some(epochs.first()?.start_offset));
+        Evidence {
+            earlier_epoch: earliest.is_some_and(|start| start >= Offset::ZERO && Some(start) < first),
+            checkpointed_start: log_start
+                .is_some_and(|start| start >= Offset::ZERO && first.is_none_or(|first| start <= first)),
+        }
+    }
+}
+
+/// Returns the checkpointed log start offsets of the data directory `dir`.
+pub(super) fn log_starts(backend: &dyn Backend, dir: &Path) -> BTreeMap<TopicPartition, Offset> {
+    parse_offsets(&read(backend, &dir.join(LOG_STARTS))).unwrap_or_default()
+}
+
+fn read(backend: &dyn Backend, path: &Path) -> Vec<u8> {
+    backend.names().read(path, FILE_SIZE_MAX).ok().flatten().unwrap_or_default()
+}
