@@ -70,6 +70,7 @@ const PARTS: &[Part] = &[
         about: "io_uring, direct I/O and full-disk tests under AddressSanitizer",
         run: sanitizer,
     },
+    Part { name: "tiered", about: "a broker with tiered storage keeps its remote segments", run: tiered },
     Part { name: "keys", about: "compact 8 GiB of unique keys with a 128 MiB map", run: keys },
     Part {
         name: "scale",
@@ -227,6 +228,14 @@ fn lines(options: &Options) -> Outcome {
         golden: false,
         part: Some("broker".to_owned()),
         lines: Some(options.lines),
+        ..Selection::default()
+    })
+}
+
+fn tiered(_: &Options) -> Outcome {
+    conformance::compare(&Selection {
+        golden: false,
+        part: Some("tiered".to_owned()),
         ..Selection::default()
     })
 }

@@ -11,6 +11,7 @@ mod broker_locks;
 pub(crate) mod broker_repair;
 mod broker_round_trip;
 mod broker_store;
+mod broker_tiered;
 mod compare;
 mod differences;
 mod dump;
@@ -32,7 +33,8 @@ pub(crate) const ABOUT: &str = "Compare kseg with Kafka's recorded results and w
   --story NAME       Run only this story (a test scenario in xtask/kafka/stories)
   --random N         Number of random stories (default 100)
   --seed N           Seed of the first random story, and of the damage to repair (default 1)
-  --part NAME        Run one live check: stories, random, same-folder, dump-tool, broker, store or repair
+  --part NAME        Run one live check: stories, random, same-folder, dump-tool, broker, store, repair
+                     or tiered (runs only if named)
   --lines N          Lines per partition in the broker check, taken from /usr/share/doc
                      (default: only text from this workspace)
   --backend SPEC     I/O backend for kseg (default std)
