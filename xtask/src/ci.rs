@@ -41,7 +41,7 @@ const STEPS: &[Step] = &[
     Step { name: "msrv", about: "the libraries compile with the minimum Rust version", run: msrv },
     Step {
         name: "semver",
-        about: "the library APIs are compatible with the last release",
+        about: "the library APIs are compatible with every release",
         run: |c| semver::check(&c.workspace),
     },
     Step { name: "loom", about: "concurrency models", run: |c| loom::models(&c.workspace, None, 2, None) },

@@ -1,4 +1,6 @@
-//! Tests that a data directory written by the last release still opens. `compatibility/generate` defines its contents.
+//! Tests that a data directory written by a release still opens. `compatibility/generate` defines its contents.
+
+mod store;
 
 use std::ops::Range;
 use std::path::Path;
