@@ -37,7 +37,7 @@ pub(crate) struct Setup {
     pub(crate) entries: u32,
     /// The size below which buffered writes run on the calling thread.
     pub(crate) inline: u64,
-    /// Whether to register files and buffers with the ring, if the kernel allows it.
+    /// Whether to register files, and the buffers of direct I/O, with the ring, if the kernel allows it.
     pub(crate) registered: bool,
 }
 
@@ -57,7 +57,9 @@ pub struct UringBackend {
 
 impl UringBackend {
     pub(crate) fn with(name: String, modes: FileModes, setup: Setup) -> Result<Self, Unavailable> {
-        let ring = Arc::new(Ring::new(setup.entries, setup.registered)?);
+        let ring = Arc::new(
+            Ring::new(setup.entries, setup.registered)?.with_buffers(setup.registered && modes.direct),
+        );
         let inline = match modes {
             // `RWF_DONTCACHE` starts writeback immediately, which can block for long.
             FileModes { dont_cache: true, .. } => 0,

@@ -21,7 +21,7 @@ pub struct Options {
     ///
     /// With `+direct`, the threshold is the smaller of 16k and `chunk`.
     pub inline: Option<u32>,
-    /// `registered`: whether to register files and buffers with the ring. Default: `on` if the kernel
+    /// `registered`: whether to register files, and the buffers of direct I/O, with the ring. Default: `on` if the kernel
     /// supports it. Requires `uring`.
     pub registered: Option<bool>,
     /// `chunk`: the maximum size of one write. With `+direct`, also the amount buffered before a write starts

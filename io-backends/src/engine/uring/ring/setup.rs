@@ -36,13 +36,12 @@ impl Ring {
         // An empty submission checks that `io_uring_enter` is permitted.
         uring.submit().map_err(|error| unavailable("io_uring_enter(2)", Some(error)))?;
         let capacity = params.cq_entries() as usize;
-        // Registration is optional. It fails on older kernels or without enough locked memory.
-        let buffers = registered && probe.is_supported(opcode::WriteFixed::CODE) && register_buffers(&uring);
+        // Registration is optional. It fails on older kernels.
         let has_files = registered && uring.submitter().register_files_sparse(FILES).is_ok();
         let files = if has_files { (0..FILES).rev().collect() } else { Vec::new() };
         Ok(Self {
             uring,
-            buffers,
+            buffers: false,
             files: Mutex::new(files),
             in_flight: SlotTable::new(capacity),
             submission: Mutex::new(()),
@@ -53,6 +52,12 @@ impl Ring {
             #[cfg(all(test, not(loom)))]
             injected: Mutex::default(),
         })
+    }
+
+    /// Registers the aligned buffers if `wanted` and enough locked memory is available. Only direct I/O uses them.
+    pub(crate) fn with_buffers(mut self, wanted: bool) -> Self {
+        self.buffers = wanted && register_buffers(&self.uring);
+        self
     }
 }
 

@@ -1,0 +1,16 @@
+//! The memory that backends pin. This is a separate program, because the kernel counts it per process.
+#![cfg(all(uring, not(loom)))]
+
+#[path = "support/skip.rs"]
+mod skip;
+
+#[test]
+fn buffered_rings_pin_no_memory() {
+    let rings = ["uring", "uring,registered=on", "uring+dontcache"].map(kseg_io_backends::open);
+    if let Err(error) = &rings[0] {
+        return skip::skip("io_uring", error);
+    }
+    let status = std::fs::read_to_string("/proc/self/status").unwrap();
+    let pinned = status.lines().find_map(|line| line.strip_prefix("VmPin:")).unwrap();
+    assert_eq!(pinned.trim(), "0 kB");
+}
