@@ -18,7 +18,7 @@ const RECORD_OVERHEAD: usize = 10;
 pub(super) fn entries(workload: Workload) -> Vec<Entry> {
     let entry = |name, about, mode: Mode, batch_bytes: usize| {
         Entry::new(name, about, move |job| {
-            let backend = kseg_io_backends::open(job.backend.as_deref().unwrap_or("std"))?;
+            let backend = super::kseg::open_backend(job, &job.dir)?;
             let log = Arc::new(Log::open(&job.dir.join(store::PARTITION), OpenOptions::new(backend))?);
             Ok(Opened { log, mode, batch_bytes })
         })

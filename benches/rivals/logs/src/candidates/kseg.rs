@@ -96,9 +96,15 @@ struct BareLog {
 
 const FIRST_SEGMENT: &str = "00000000000000000000.log";
 
+/// Opens the job's backend for the file system of `dir`.
+pub(super) fn open_backend(job: &Job, dir: &Path) -> Result<Arc<dyn kseg_io_backends::Backend>> {
+    let spec: kseg_io_backends::BackendSpec = job.backend.as_deref().unwrap_or("std").parse()?;
+    Ok(spec.open_in(dir)?.backend)
+}
+
 impl Adapter for BareLog {
     fn open(job: &Job, dir: &Path) -> Result<Self> {
-        let backend = kseg_io_backends::open(job.backend.as_deref().unwrap_or("std"))?;
+        let backend = open_backend(job, dir)?;
         let dir = dir.join(store::PARTITION);
         let log = Arc::new(Log::open(&dir, OpenOptions::new(backend))?);
         Ok(BareLog {
