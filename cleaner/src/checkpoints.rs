@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use kseg_format::checkpoint_files::CLEANER_OFFSETS;
 use kseg_format::{CheckpointError, Offset};
-use kseg_io_backends::Backend;
+use kseg_io_backends::{Backend, DirAnchor};
 use kseg_log::{OffsetCheckpoint, TopicPartition};
 
 use crate::error::{Error, Result};
@@ -22,12 +22,26 @@ type Offsets = BTreeMap<TopicPartition, Offset>;
 #[derive(Debug)]
 pub(crate) struct Checkpoints {
     backend: Arc<dyn Backend>,
+    /// `backend`, wrapped for each directory that has an anchor.
+    anchored: BTreeMap<PathBuf, Arc<dyn Backend>>,
     dirs: BTreeMap<PathBuf, OffsetCheckpoint>,
 }
 
 impl Checkpoints {
     pub(crate) fn new(backend: Arc<dyn Backend>) -> Checkpoints {
-        Checkpoints { backend, dirs: BTreeMap::new() }
+        Checkpoints { backend, anchored: BTreeMap::new(), dirs: BTreeMap::new() }
+    }
+
+    /// Sets the directory that the path `dir` stands for. Without an anchor, it is whichever directory has the path.
+    pub(crate) fn anchor(&mut self, dir: &Path, anchor: Option<&DirAnchor>) {
+        match anchor {
+            Some(anchor) => self.anchored.insert(dir.to_path_buf(), anchor.wrap(self.backend.clone())),
+            None => self.anchored.remove(dir),
+        };
+    }
+
+    fn backend(&self, dir: &Path) -> Arc<dyn Backend> {
+        self.anchored.get(dir).unwrap_or(&self.backend).clone()
     }
 
     /// Registers a directory. Creates its file if it is missing, and checks it otherwise.
@@ -36,7 +50,8 @@ impl Checkpoints {
             return Ok(());
         }
         let mut file = OffsetCheckpoint::new(dir.join(CLEANER_OFFSETS));
-        let names = self.backend.names();
+        let backend = self.backend(dir);
+        let names = backend.names();
         match names.stat(file.path())? {
             None => file.write(names, []).map_err(from_log_error)?,
             Some(_) => drop(file.read(names).map_err(from_log_error)?),
@@ -52,8 +67,9 @@ impl Checkpoints {
 
     /// Returns a directory's entries, or none if it is unregistered or its file is malformed.
     pub(crate) fn read(&mut self, dir: &Path) -> Result<Offsets> {
+        let backend = self.backend(dir);
         match self.dirs.get_mut(dir) {
-            Some(file) => file.read(self.backend.names()).map_err(from_log_error),
+            Some(file) => file.read(backend.names()).map_err(from_log_error),
             None => Ok(Offsets::new()),
         }
     }
@@ -67,8 +83,9 @@ impl Checkpoints {
         set: Option<(&TopicPartition, Offset)>,
         remove: Option<&TopicPartition>,
     ) -> Result<()> {
+        let backend = self.backend(dir);
         let Some(file) = self.dirs.get_mut(dir) else { return Ok(()) };
-        let mut offsets = file.read(self.backend.names()).map_err(from_log_error)?;
+        let mut offsets = file.read(backend.names()).map_err(from_log_error)?;
         offsets.retain(|partition, _| retain(partition));
         if let Some((partition, offset)) = set {
             offsets.insert(partition.clone(), offset);
@@ -76,14 +93,15 @@ impl Checkpoints {
         if let Some(partition) = remove {
             offsets.remove(partition);
         }
-        file.write(self.backend.names(), offsets.iter().map(|(p, &o)| (p, o))).map_err(from_log_error)
+        file.write(backend.names(), offsets.iter().map(|(p, &o)| (p, o))).map_err(from_log_error)
     }
 
     /// Removes a partition's entry, even if the directory is not registered.
     pub(crate) fn remove(&mut self, dir: &Path, partition: &TopicPartition) -> Result<()> {
+        let backend = self.backend(dir);
         let mut other = OffsetCheckpoint::new(dir.join(CLEANER_OFFSETS));
         let file = self.dirs.get_mut(dir).unwrap_or(&mut other);
-        file.set(self.backend.names(), partition, None).map_err(from_log_error)
+        file.set(backend.names(), partition, None).map_err(from_log_error)
     }
 
     /// Returns the errors of files that were malformed when last read.

@@ -1,5 +1,6 @@
 //! The implementations of [`Backend`](crate::Backend). A new backend goes here: see `docs/backend-internals.md`.
 
+pub(crate) mod anchored;
 pub(crate) mod memory;
 pub(crate) mod overlay;
 pub(crate) mod slot_table;

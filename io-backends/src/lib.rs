@@ -67,6 +67,7 @@ pub use crate::{
     append::{Appender, appender},
     append_plan::{AppendPlan, Space},
     backend::{Backend, Entry, FileCaps, Kind, Namespace, OpenHow, RawFile, Stat, write_all},
+    engine::anchored::DirAnchor,
     engine::memory::MemoryBackend,
     engine::overlay::Overlay,
     engine::slot_table::SlotTable,

@@ -2,6 +2,7 @@
 
 #[allow(unsafe_code, reason = "allocates aligned memory")]
 pub(crate) mod aligned_buf;
+pub(crate) mod anchor;
 pub(crate) mod create;
 pub(crate) mod direct_io;
 pub(crate) mod inode;

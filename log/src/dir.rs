@@ -52,6 +52,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use kseg_format::{CheckpointError, CleanShutdown, MetaProperties, TopicPartition};
+use kseg_io_backends::Backend;
 
 use self::active_calls::ActiveCalls;
 pub(crate) use self::active_calls::CallGuard;
@@ -146,6 +147,12 @@ impl LogDir {
     /// Returns the path of the data directory.
     pub fn path(&self) -> &Path {
         &self.inner.path
+    }
+
+    /// Returns the backend for accessing files in the directory. Unlike the backend in the options, it does not access
+    /// another directory that takes the path.
+    pub fn backend(&self) -> &Arc<dyn Backend> {
+        &self.inner.options.backend
     }
 
     /// Returns an error, with file and line, for each checkpoint that was malformed when the directory was

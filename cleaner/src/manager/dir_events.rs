@@ -4,6 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use kseg_format::Offset;
+use kseg_io_backends::DirAnchor;
 use kseg_log::{Compaction, Log, TopicPartition};
 
 use super::Manager;
@@ -12,6 +13,10 @@ use crate::error::{Error, Result};
 /// Lets a data directory notify the manager of changes to its logs. See
 /// [`LogDir::set_compaction`](kseg_log::LogDir::set_compaction).
 impl Compaction for Manager {
+    fn anchored(&self, dir: &Path, anchor: &DirAnchor) {
+        self.shared.lock().checkpoints.anchor(dir, Some(anchor));
+    }
+
     fn attached(&self, dir: &Path, partitions: &[TopicPartition]) {
         partitions.iter().for_each(|partition| self.keep_checkpoint(dir, partition));
     }

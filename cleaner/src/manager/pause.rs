@@ -183,6 +183,7 @@ impl Manager {
                 return Err(Error::State { partition: partition.clone(), expected: "paused", found });
             }
         }
+        shared.checkpoints.anchor(dir, log.dir_anchor());
         shared.checkpoints.add(dir)?;
         let from = shared.logs.get(partition).map(|managed| managed.dir.clone());
         let offset = match &from {

@@ -23,6 +23,7 @@ use crate::backend::{Backend, FileCaps, Namespace, OpenHow, RawFile};
 use crate::engine::std_namespace::StdNames;
 use crate::error::{IoError, Verdict};
 use crate::op::{Advice, Done, Gather, Op, Reserve, Through};
+use crate::os::anchor::resolve;
 use crate::os::create;
 use crate::os::direct_io::Direct;
 use crate::os::inode::Inode;
@@ -98,31 +99,32 @@ impl StdFile {
     pub(crate) fn open(path: &Path, how: OpenHow, modes: FileModes) -> Result<Self, IoError> {
         let mut options = OpenOptions::new();
         options.read(true).write(how != OpenHow::Read);
+        let real = &*resolve(path);
         let opened = || {
             let (file, created) = match how {
-                OpenHow::Read | OpenHow::Write => (options.open(path)?, false),
-                OpenHow::Create => create::open_or_create(path, &options)?,
-                OpenHow::CreateNew => (create::new_file(path)?, true),
+                OpenHow::Read | OpenHow::Write => (options.open(real)?, false),
+                OpenHow::Create => create::open_or_create(real, &options)?,
+                OpenHow::CreateNew => (create::new_file(real)?, true),
             };
-            StdFile::of(file, path, how, modes).inspect_err(|_| {
+            StdFile::of(file, path, real, how, modes).inspect_err(|_| {
                 if created {
                     // A failed open should not leave a new file. At worst, an empty one remains.
-                    let _ = std::fs::remove_file(path);
+                    let _ = std::fs::remove_file(real);
                 }
             })
         };
         opened().map_err(|error| IoError::new("open", path, error))
     }
 
-    /// Wraps a file that was opened at `path`.
-    fn of(file: File, path: &Path, how: OpenHow, modes: FileModes) -> io::Result<Self> {
+    /// Wraps a file that was opened at `path`, which resolves to `real`.
+    fn of(file: File, path: &Path, real: &Path, how: OpenHow, modes: FileModes) -> io::Result<Self> {
         let writable = how != OpenHow::Read;
         let metadata = file.metadata()?;
         if metadata.is_dir() {
             return Err(Errno::ISDIR.into());
         }
         let inode = Inode::of(&metadata);
-        let direct = if modes.direct && writable { Some(Direct::of(&file, path)?) } else { None };
+        let direct = if modes.direct && writable { Some(Direct::of(&file, real)?) } else { None };
         if modes.dont_cache && writable {
             platform::dont_cache(&file)?;
         }

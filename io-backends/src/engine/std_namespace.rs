@@ -9,6 +9,7 @@ use std::time::SystemTime;
 
 use crate::backend::{Entry, Kind, Namespace, Stat};
 use crate::error::{IoError, Verdict};
+use crate::os::anchor::resolve;
 use crate::os::create;
 use crate::os::inode::Inode;
 use crate::os::lock::{Claim, Held, LockMode, SubdirLock, lock_file};
@@ -18,12 +19,12 @@ pub(crate) struct StdNames;
 
 impl Namespace for StdNames {
     fn create_dir_all(&self, dir: &Path) -> Result<(), IoError> {
-        create::dir_all(dir).map_err(|source| IoError::new("make directory", dir, source))
+        named("make directory", dir, create::dir_all)
     }
 
     fn list(&self, dir: &Path) -> Result<Vec<Entry>, IoError> {
         let mut entries = Vec::new();
-        let read = || {
+        let read = |dir: &Path| {
             for entry in fs::read_dir(dir)? {
                 let entry = entry?;
                 if let Some(stat) = stat(&entry.path())? {
@@ -37,36 +38,37 @@ impl Namespace for StdNames {
     }
 
     fn stat(&self, path: &Path) -> Result<Option<Stat>, IoError> {
-        named("stat", path, || stat(path))
+        named("stat", path, stat)
     }
 
     fn rename(&self, from: &Path, to: &Path) -> Result<(), IoError> {
-        named("rename", from, || fs::rename(from, to))
+        named("rename", from, |from| fs::rename(from, resolve(to)))
     }
 
     fn remove(&self, path: &Path) -> Result<bool, IoError> {
-        named("remove", path, || present(fs::remove_file(path)))
+        named("remove", path, |path| present(fs::remove_file(path)))
     }
 
     fn remove_dir_all(&self, dir: &Path) -> Result<(), IoError> {
-        named("remove directory", dir, || present(fs::remove_dir_all(dir)).map(drop))
+        named("remove directory", dir, |dir| present(fs::remove_dir_all(dir)).map(drop))
     }
 
     fn sync_dir(&self, dir: &Path) -> Result<(), IoError> {
-        let file = named("sync directory", dir, || {
+        let file = named("sync directory", dir, |dir| {
             let file = File::open(dir)?;
             if file.metadata()?.is_dir() { Ok(file) } else { Err(io::ErrorKind::NotADirectory.into()) }
         })?;
-        named("sync directory", dir, || file.sync_all()).map_err(|error| error.with_verdict(Verdict::Damaged))
+        named("sync directory", dir, |_| file.sync_all())
+            .map_err(|error| error.with_verdict(Verdict::Damaged))
     }
 
     fn sync_file(&self, path: &Path) -> Result<(), IoError> {
-        let file = named("fsync", path, || File::open(path))?;
-        named("fsync", path, || file.sync_all()).map_err(|error| error.with_verdict(Verdict::Damaged))
+        let file = named("fsync", path, |path| File::open(path))?;
+        named("fsync", path, |_| file.sync_all()).map_err(|error| error.with_verdict(Verdict::Damaged))
     }
 
     fn read(&self, path: &Path, limit: u64) -> Result<Option<Vec<u8>>, IoError> {
-        let read = || {
+        let read = |path: &Path| {
             let file = match File::open(path) {
                 Ok(file) => file,
                 Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -91,7 +93,7 @@ impl Namespace for StdNames {
     }
 
     fn write(&self, path: &Path, contents: &[u8], sync: bool) -> Result<(), IoError> {
-        let file = named("write", path, || {
+        let file = named("write", path, |path| {
             let (file, _) = create::open_or_create(path, OpenOptions::new().write(true))?;
             let metadata = file.metadata()?;
             let inode = Inode::of(&metadata);
@@ -104,19 +106,20 @@ impl Namespace for StdNames {
             Ok(file)
         })?;
         if sync {
-            named("fsync", path, || file.sync_all()).map_err(|error| error.with_verdict(Verdict::Damaged))?;
+            named("fsync", path, |_| file.sync_all())
+                .map_err(|error| error.with_verdict(Verdict::Damaged))?;
         }
         Ok(())
     }
 
     fn replace(&self, path: &Path, contents: &[u8]) -> Result<(), IoError> {
         // A leftover temporary file would pass on its own owner and mode. If it cannot be removed, the rename fails too.
-        let _ = fs::remove_file(dir_and_temp_path(path)?.1);
+        let _ = fs::remove_file(resolve(&dir_and_temp_path(path)?.1));
         replace_by(self, path, contents)
     }
 
     fn lock(&self, path: &Path) -> Result<Box<dyn Held>, IoError> {
-        named("lock", path, || lock_file(path, LockMode::Exclusive))
+        named("lock", path, |path| lock_file(path, LockMode::Exclusive))
     }
 
     fn lock_subdir(&self, dir: &Path, parent_lock: &str) -> Result<Box<dyn Held>, IoError> {
@@ -124,11 +127,11 @@ impl Namespace for StdNames {
     }
 
     fn claim(&self, dir: &Path) -> Result<Box<dyn Held>, IoError> {
-        named("claim", dir, || Claim::take(dir)).map(|claim| Box::new(claim) as Box<dyn Held>)
+        named("claim", dir, Claim::take).map(|claim| Box::new(claim) as Box<dyn Held>)
     }
 
     fn set_modified(&self, path: &Path, to: SystemTime) -> Result<(), IoError> {
-        named("set time", path, || File::open(path)?.set_modified(to))
+        named("set time", path, |path| File::open(path)?.set_modified(to))
     }
 }
 
@@ -161,8 +164,9 @@ pub(crate) fn dir_and_temp_path(path: &Path) -> Result<(PathBuf, PathBuf), IoErr
     Ok((dir, path.with_file_name(beside)))
 }
 
-fn named<T>(op: &'static str, path: &Path, call: impl FnOnce() -> io::Result<T>) -> Result<T, IoError> {
-    call().map_err(|source| IoError::new(op, path, source))
+/// Passes the resolved form of `path` to `call`. An error names `path` itself.
+fn named<T>(op: &'static str, path: &Path, call: impl FnOnce(&Path) -> io::Result<T>) -> Result<T, IoError> {
+    call(&resolve(path)).map_err(|source| IoError::new(op, path, source))
 }
 
 /// Maps success to `true` and `NotFound` to `false`.

@@ -22,6 +22,7 @@ use std::time::SystemTime;
 use rustix::fs::{FlockOperation, OFlags, flock};
 
 use crate::error::{IoError, Verdict};
+use crate::os::anchor::resolve;
 use crate::os::create::{open_dir, open_or_create};
 use crate::os::platform::set_lock;
 use crate::sync::real;
@@ -99,7 +100,7 @@ pub(crate) struct SubdirLock {
 impl SubdirLock {
     pub(crate) fn take(path: &Path, parent_lock: &str) -> Result<SubdirLock, IoError> {
         let failed = |source| IoError::new("lock", path, source);
-        let dir = open_dir(path, OFlags::empty()).map_err(failed)?;
+        let dir = open_dir(&resolve(path), OFlags::empty()).map_err(failed)?;
         let file = fs::canonicalize(path).map_err(failed)?.with_file_name(parent_lock);
         let parent = match lock_file(&file, LockMode::Shared).map_err(|e| IoError::new("lock", &file, e)) {
             Err(error) if error.verdict() == Verdict::Denied && matches!(file.try_exists(), Ok(false)) => {

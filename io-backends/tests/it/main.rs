@@ -6,6 +6,7 @@
 #[path = "../support/forward.rs"]
 mod forward;
 
+mod anchor;
 mod cache_modes;
 mod concurrency;
 #[cfg(feature = "testing")]

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use kseg_format::{Offset, Timestamp, TopicPartition};
+use kseg_io_backends::DirAnchor;
 use tracing::warn;
 
 use super::{DirInner, LogDir};
@@ -20,6 +21,10 @@ use crate::partition::Log;
 ///
 /// Source: Kafka `LogManager`, the calls to its `LogCleaner`.
 pub trait Compaction: Debug + Send + Sync {
+    /// Passes the identity of the data directory `dir`, before any other callback for it. A cleaner that keeps files there
+    /// should [wrap](DirAnchor::wrap) its backend.
+    fn anchored(&self, _dir: &Path, _anchor: &DirAnchor) {}
+
     /// Announces the partitions of the data directory `dir`, open or not, when the cleaner is attached to it.
     fn attached(&self, _dir: &Path, _partitions: &[TopicPartition]) {}
 
@@ -87,6 +92,9 @@ impl LogDir {
     /// Errors are reported by [`last_trouble`](Self::last_trouble).
     pub fn set_compaction(&self, compaction: Option<Arc<dyn Compaction>>) {
         let dir = &self.inner;
+        if let Some(compaction) = &compaction {
+            compaction.anchored(&dir.path, &dir.health.anchor);
+        }
         let previous = std::mem::replace(&mut *dir.compaction.lock(), compaction.clone());
         if let Some(previous) = previous {
             previous.detached(&dir.path);
@@ -106,6 +114,11 @@ impl LogDir {
 }
 
 impl Log {
+    /// Returns the identity of the log's data directory, or `None` if the log was not opened by a [`LogDir`].
+    pub fn dir_anchor(&self) -> Option<&DirAnchor> {
+        self.inner.health.as_ref().map(|health| &health.anchor)
+    }
+
     /// Returns the timestamp of the first batch in the active segment, which compaction cannot reach until the
     /// log rolls. Returns `None` if the segment is empty.
     ///

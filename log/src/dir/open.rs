@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use kseg_format::CleanShutdown;
-use kseg_io_backends::Kind;
+use kseg_io_backends::{DirAnchor, Kind};
 use tracing::{info, warn};
 
 use super::active_calls::ActiveCalls;
@@ -25,6 +25,8 @@ impl LogDir {
     /// A malformed checkpoint is treated as empty, so recovery starts at offset 0 and each log starts at its
     /// first segment. The file is listed in [`damaged_checkpoints`](Self::damaged_checkpoints) and saved as
     /// `<name>.damaged` before it is overwritten.
+    ///
+    /// If another directory later takes the path, its files are not accessed. See [`DirAnchor`].
     ///
     /// # Errors
     /// - [`Error::Locked`] if the directory is already open in any process.
@@ -48,7 +50,11 @@ impl LogDir {
     }
 
     /// Runs the first phase of opening: creates, locks and reads the directory without changing its data.
-    pub(crate) fn prepare(path: &Path, options: LogDirOptions, sources: &ConfigSources) -> Result<LockedDir> {
+    pub(crate) fn prepare(
+        path: &Path,
+        mut options: LogDirOptions,
+        sources: &ConfigSources,
+    ) -> Result<LockedDir> {
         options.config.validate()?;
         let names = options.backend.names();
         match names.stat(path)? {
@@ -62,10 +68,13 @@ impl LogDir {
             Some(_) => {}
         }
         let lock_path = path.join(LOCK);
-        let lock = names.lock(&lock_path).map_err(|e| match e.kind() {
+        let locked = DirAnchor::lock(&options.backend, path, |names| names.lock(&lock_path));
+        let (anchor, lock) = locked.map_err(|e| match e.kind() {
             std::io::ErrorKind::WouldBlock => Error::Locked { path: lock_path.clone() },
             _ => Error::Io(e),
         })?;
+        options.backend = anchor.wrap(options.backend);
+        let names = options.backend.names();
         let marker_path = path.join(CleanShutdown::FILE_NAME);
         let marker = names.read(&marker_path, MARKER_SIZE_MAX)?;
         let clean = marker.is_some() || !has_partitions(&*options.backend, path)?;
@@ -90,7 +99,7 @@ impl LogDir {
             )?),
             is_broker_dir: false,
             warnings: Mutex::new(BTreeSet::new()),
-            health: Arc::new(DirHealth::new(path)),
+            health: Arc::new(DirHealth::new(path, anchor)),
             background_errors: BackgroundErrors::new(options.clock.clone()),
             calls: ActiveCalls::default(),
             stopped: Mutex::new(None),

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 use std::task::Waker;
 
-use kseg_io_backends::{IoError, Verdict};
+use kseg_io_backends::{DirAnchor, IoError, Verdict};
 use tracing::error;
 
 use crate::error::{Error, Result};
@@ -17,6 +17,8 @@ use crate::sync::{AtomicBool, Mutex, Ordering, spawn};
 /// The health of a data directory, shared by its logs.
 pub(crate) struct DirHealth {
     dir: PathBuf,
+    /// The identity of the directory that was locked.
+    pub(crate) anchor: DirAnchor,
     /// Set once, after `cause` is stored.
     offline: AtomicBool,
     cause: Mutex<Option<String>>,
@@ -33,9 +35,10 @@ pub(crate) struct DirHealth {
 }
 
 impl DirHealth {
-    pub(crate) fn new(dir: &Path) -> Self {
+    pub(crate) fn new(dir: &Path, anchor: DirAnchor) -> Self {
         DirHealth {
             dir: dir.to_path_buf(),
+            anchor,
             offline: AtomicBool::new(false),
             cause: Mutex::new(None),
             protect_durable: AtomicBool::new(false),

@@ -1,0 +1,187 @@
+//! A wrapper that keeps a backend's calls in the directory that was locked.
+
+use std::fs;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use crate::backend::{Backend, Entry, Namespace, OpenHow, RawFile, Stat};
+use crate::error::IoError;
+use crate::os::anchor::{Anchor, Scope};
+use crate::os::lock::Held;
+
+/// The identity of a locked directory. Backends that it [wraps](Self::wrap) do not access another directory that takes
+/// the same path.
+///
+/// | Case | After the directory's path changes |
+/// |---|---|
+/// | Linux, while the lock is held | Calls continue in the original directory. |
+/// | Other platforms, no `/proc`, or a released lock | Calls fail. The check precedes each call and is not atomic with it. |
+/// | A backend that does its own system calls, or forwards calls to another thread | The same as the previous case. |
+/// | A backend without real files, such as `memory` | Nothing is checked. |
+///
+/// Only calls that take a path are affected. Reads and writes of open files have no added cost.
+#[derive(Clone, Debug)]
+pub struct DirAnchor {
+    /// The path that callers use. A wrapping backend may pass another one to the engine.
+    dir: Arc<Path>,
+    anchor: Option<Arc<Anchor>>,
+}
+
+impl DirAnchor {
+    /// Identifies the directory `dir`, creating it if it is missing, and calls `lock` to lock that directory.
+    ///
+    /// The returned guard holds the lock and one more descriptor.
+    ///
+    /// # Errors
+    /// Fails if the directory cannot be opened, or with the error of `lock`.
+    pub fn lock(
+        backend: &Arc<dyn Backend>,
+        dir: &Path,
+        lock: impl FnOnce(&dyn Namespace) -> Result<Box<dyn Held>, IoError>,
+    ) -> Result<(DirAnchor, Box<dyn Held>), IoError> {
+        let names = backend.names();
+        let (stat, scope) = Scope::Trace(None).run(|| match names.stat(dir)? {
+            None => names.create_dir_all(dir).and_then(|()| names.stat(dir)),
+            found => Ok(found),
+        });
+        let modified = stat?.map(|stat| stat.modified);
+        let anchor = match scope {
+            Scope::Trace(Some(root)) if root.is_dir() => Some(Anchor::open(&root, true)),
+            // The call did not reach an engine. Equal times show that the backend uses the real directory anyway.
+            _ if fs::metadata(dir).and_then(|real| real.modified()).is_ok_and(|at| Some(at) == modified) => {
+                Some(Anchor::open(dir, false))
+            }
+            _ => None,
+        };
+        let anchor = anchor.transpose().map_err(|source| IoError::new("open", dir, source))?.map(Arc::new);
+        let this = DirAnchor { dir: dir.into(), anchor };
+        let lock = lock(this.wrap(Arc::clone(backend)).names())?;
+        let guard = AnchoredLock { _lock: lock, anchor: this.anchor.clone() };
+        Ok((this, Box::new(guard)))
+    }
+
+    /// Returns a backend that forwards to `backend` and applies this anchor to the paths in the directory.
+    pub fn wrap(&self, backend: Arc<dyn Backend>) -> Arc<dyn Backend> {
+        match self.anchor.clone() {
+            Some(anchor) => Arc::new(Anchored { inner: backend, dir: Arc::clone(&self.dir), anchor }),
+            None => backend,
+        }
+    }
+}
+
+#[derive(Debug)]
+struct AnchoredLock {
+    _lock: Box<dyn Held>,
+    anchor: Option<Arc<Anchor>>,
+}
+
+impl Held for AnchoredLock {}
+
+impl Drop for AnchoredLock {
+    fn drop(&mut self) {
+        if let Some(anchor) = &self.anchor {
+            anchor.release();
+        }
+    }
+}
+
+#[derive(Debug)]
+struct Anchored {
+    inner: Arc<dyn Backend>,
+    dir: Arc<Path>,
+    anchor: Arc<Anchor>,
+}
+
+impl Anchored {
+    fn call<T>(
+        &self,
+        op: &'static str,
+        path: &Path,
+        call: impl FnOnce(&dyn Namespace) -> Result<T, IoError>,
+    ) -> Result<T, IoError> {
+        let scope = if path.starts_with(&self.dir) { self.anchor.scope() } else { Ok(Scope::Plain) };
+        scope.map_err(|source| IoError::new(op, path, source))?.run(|| call(self.inner.names())).0
+    }
+}
+
+impl Backend for Anchored {
+    fn name(&self) -> &str {
+        self.inner.name()
+    }
+
+    fn names(&self) -> &dyn Namespace {
+        self
+    }
+
+    fn open(&self, path: &Path, how: OpenHow) -> Result<Arc<dyn RawFile>, IoError> {
+        self.call("open", path, |_| self.inner.open(path, how))
+    }
+
+    fn drive(&self, max_wait: Duration) -> Result<usize, IoError> {
+        self.inner.drive(max_wait)
+    }
+}
+
+impl Namespace for Anchored {
+    fn create_dir_all(&self, dir: &Path) -> Result<(), IoError> {
+        self.call("make directory", dir, |names| names.create_dir_all(dir))
+    }
+
+    fn list(&self, dir: &Path) -> Result<Vec<Entry>, IoError> {
+        self.call("list", dir, |names| names.list(dir))
+    }
+
+    fn stat(&self, path: &Path) -> Result<Option<Stat>, IoError> {
+        self.call("stat", path, |names| names.stat(path))
+    }
+
+    fn rename(&self, from: &Path, to: &Path) -> Result<(), IoError> {
+        let inside = if from.starts_with(&self.dir) { from } else { to };
+        self.call("rename", inside, |names| names.rename(from, to))
+    }
+
+    fn remove(&self, path: &Path) -> Result<bool, IoError> {
+        self.call("remove", path, |names| names.remove(path))
+    }
+
+    fn remove_dir_all(&self, dir: &Path) -> Result<(), IoError> {
+        self.call("remove directory", dir, |names| names.remove_dir_all(dir))
+    }
+
+    fn sync_dir(&self, dir: &Path) -> Result<(), IoError> {
+        self.call("sync directory", dir, |names| names.sync_dir(dir))
+    }
+
+    fn sync_file(&self, path: &Path) -> Result<(), IoError> {
+        self.call("fsync", path, |names| names.sync_file(path))
+    }
+
+    fn read(&self, path: &Path, limit: u64) -> Result<Option<Vec<u8>>, IoError> {
+        self.call("read", path, |names| names.read(path, limit))
+    }
+
+    fn write(&self, path: &Path, contents: &[u8], sync: bool) -> Result<(), IoError> {
+        self.call("write", path, |names| names.write(path, contents, sync))
+    }
+
+    fn replace(&self, path: &Path, contents: &[u8]) -> Result<(), IoError> {
+        self.call("replace", path, |names| names.replace(path, contents))
+    }
+
+    fn lock(&self, path: &Path) -> Result<Box<dyn Held>, IoError> {
+        self.call("lock", path, |names| names.lock(path))
+    }
+
+    fn lock_subdir(&self, dir: &Path, parent_lock: &str) -> Result<Box<dyn Held>, IoError> {
+        self.call("lock", dir, |names| names.lock_subdir(dir, parent_lock))
+    }
+
+    fn claim(&self, dir: &Path) -> Result<Box<dyn Held>, IoError> {
+        self.call("claim", dir, |names| names.claim(dir))
+    }
+
+    fn set_modified(&self, path: &Path, to: SystemTime) -> Result<(), IoError> {
+        self.call("set time", path, |names| names.set_modified(path, to))
+    }
+}
