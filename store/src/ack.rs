@@ -31,6 +31,11 @@ impl Commit {
         Arc::new(Commit { queue, outcome: OnceLock::new(), wakers: Mutex::default() })
     }
 
+    /// Blocks until the commit has finished. Does not start it.
+    pub(crate) fn wait(&self) -> &Outcome {
+        self.outcome.wait()
+    }
+
     pub(crate) fn finish(&self, outcome: Outcome) {
         // A commit is taken from the queue once, so this cannot fail.
         let _ = self.outcome.set(outcome);
@@ -94,7 +99,7 @@ impl Ack {
 
     /// Blocks until the commit has finished, and returns this append's result.
     fn result(&mut self) -> Result<u64> {
-        let outcome = self.commit.outcome.wait();
+        let outcome = self.commit.wait();
         match &outcome.error {
             Some(error) if self.index >= outcome.committed => {
                 self.commit.queue.reported(mem::take(&mut self.records));

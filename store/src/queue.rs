@@ -5,7 +5,7 @@
 //!
 //! | Trigger | The commit runs on |
 //! |---|---|
-//! | `Ack::wait` while no commit is running | the caller's thread |
+//! | `Ack::wait` while no commit is running, or `close` | the caller's thread |
 //! | any other wait, a full batch, a full queue, or the timer | the blocking pool |
 //!
 //! The queue must be the log's only writer, because a record's offset is derived from its position in the commit.
@@ -57,7 +57,8 @@ struct State {
     next: Next,
     /// The number of commits taken from the queue.
     generation: u64,
-    committing: bool,
+    /// The commit that a thread is writing.
+    running: Option<Arc<Commit>>,
     /// Whether the pool has a job for this queue.
     scheduled: bool,
     timer_armed: bool,
@@ -212,7 +213,7 @@ impl Queue {
             let Some(queue) = queue.upgrade() else { return };
             let mut state = queue.state.lock();
             state.timer_armed =
-                state.next.commit.is_some() || state.committing || state.generation != generation;
+                state.next.commit.is_some() || state.running.is_some() || state.generation != generation;
             if state.timer_armed {
                 queue.arm_timer(state.generation);
                 queue.request(state);
@@ -242,8 +243,15 @@ impl Queue {
     }
 
     /// Rejects further appends and makes the queued records durable. Later calls do nothing.
+    ///
+    /// Needs no free thread in the pool, because the caller may be a pool job or hold a lock that pool jobs wait for.
     pub(crate) fn close(self: &Arc<Self>) -> Result<()> {
-        self.begin_flush(true).map_or(Ok(()), |ack| self.end_flush(ack.wait()))
+        let Ok(ack) = self.begin_flush(true) else { return Ok(()) };
+        let running = self.state.lock().running.clone();
+        if let Some(running) = running {
+            running.wait();
+        }
+        self.end_flush(ack.wait())
     }
 
     #[cold]
@@ -268,7 +276,7 @@ impl Queue {
         if !state.next.commit.as_ref().is_some_and(|next| Arc::ptr_eq(next, commit)) {
             return;
         }
-        if may_block && !state.committing { self.commit(state) } else { self.request(state) }
+        if may_block && state.running.is_none() { self.commit(state) } else { self.request(state) }
     }
 
     /// Makes the next commit, if there is one, start on the pool as soon as possible.
@@ -279,14 +287,14 @@ impl Queue {
 
     /// Submits a job if a commit is due. A running commit calls this when it ends.
     fn schedule(self: &Arc<Self>, mut state: MutexGuard<'_, State>) {
-        if !state.next.due || state.committing || mem::replace(&mut state.scheduled, true) {
+        if !state.next.due || state.running.is_some() || mem::replace(&mut state.scheduled, true) {
             return;
         }
         drop(state);
         let queue = Arc::clone(self);
         kseg_io_backends::spawn_blocking(move || {
             let mut state = queue.state.lock();
-            let run = state.next.due && !state.committing;
+            let run = state.next.due && state.running.is_none();
             state.scheduled = run;
             if run {
                 queue.commit(state);
@@ -296,7 +304,7 @@ impl Queue {
     }
 
     fn commit(self: &Arc<Self>, mut state: MutexGuard<'_, State>) {
-        state.committing = true;
+        state.running = state.next.commit.clone();
         let (mut current, mut batches) = state.take_next();
         let sync = state.durable || current.flush;
         drop(state);
@@ -309,7 +317,7 @@ impl Queue {
             if cfg!(loom) { write() } else { catch_unwind(write).unwrap_or_else(|_| self.abandon()) };
 
         let mut state = self.state.lock();
-        state.committing = false;
+        state.running = None;
         let mut cancelled = Next::default();
         if let Some(error) = &outcome.error {
             // Fail the later records too. Otherwise a producer that waits only for its last record would miss a gap.

@@ -1,5 +1,8 @@
 //! Opening, recovery, background errors, idle cost and shutdown.
 
+mod pool;
+mod replaced;
+
 use std::fs;
 use std::sync::Arc;
 use std::time::Duration;
