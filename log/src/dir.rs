@@ -52,7 +52,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use kseg_format::{CheckpointError, CleanShutdown, MetaProperties, TopicPartition};
-use kseg_io_backends::Backend;
+use kseg_io_backends::DirAnchor;
 
 use self::active_calls::ActiveCalls;
 pub(crate) use self::active_calls::CallGuard;
@@ -149,10 +149,10 @@ impl LogDir {
         &self.inner.path
     }
 
-    /// Returns the backend for accessing files in the directory. Unlike the backend in the options, it does not access
-    /// another directory that takes the path.
-    pub fn backend(&self) -> &Arc<dyn Backend> {
-        &self.inner.options.backend
+    /// Returns the identity of the directory. A caller that keeps its own files there should [wrap](DirAnchor::wrap) its
+    /// backend.
+    pub fn anchor(&self) -> &DirAnchor {
+        &self.inner.health.anchor
     }
 
     /// Returns an error, with file and line, for each checkpoint that was malformed when the directory was
