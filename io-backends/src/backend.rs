@@ -1,7 +1,7 @@
 //! The three traits an engine implements: [`Backend`], [`Namespace`] and [`RawFile`].
 //!
-//! They are object-safe and know nothing about records. All methods are required except [`RawFile::write`]
-//! and [`Namespace::lock_subdir`], so that a wrapper cannot inherit a wrong default by accident.
+//! They are object-safe and know nothing about records. A method has a default only if that default is safe, so
+//! that a wrapper cannot inherit a wrong one by accident.
 //!
 //! Every engine follows these rules:
 //! - Handles and maps stay usable after their file is renamed or removed.
@@ -341,6 +341,18 @@ pub trait RawFile: Debug + Send + Sync {
     ///
     /// Do not write or truncate through it: that bypasses this crate's safety checks.
     fn as_fd(&self) -> Option<BorrowedFd<'_>>;
+
+    /// Returns `false` if a read of `range` would not come from a cache that can differ from the device.
+    ///
+    /// The default, `true`, is always safe. It makes recovery write unsynced data again instead of checking it.
+    fn may_be_cached(&self, _range: Range<u64>) -> bool {
+        true
+    }
+
+    /// Notifies a simulated disk that a wrapper made a sync of this file fail.
+    #[cfg(feature = "testing")]
+    #[doc(hidden)]
+    fn sync_failed(&self) {}
 }
 
 /// The optional capabilities of a file. A custom backend starts from [`FileCaps::NONE`]:

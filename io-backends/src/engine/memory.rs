@@ -211,6 +211,10 @@ impl RawFile for MemoryFile {
     fn as_fd(&self) -> Option<BorrowedFd<'_>> {
         None
     }
+
+    fn may_be_cached(&self, _range: Range<u64>) -> bool {
+        false
+    }
 }
 
 fn inside(end: u64, len: u64) -> io::Result<()> {

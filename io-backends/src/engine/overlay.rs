@@ -682,4 +682,8 @@ impl RawFile for OverlayFile {
     fn as_fd(&self) -> Option<BorrowedFd<'_>> {
         None
     }
+
+    fn may_be_cached(&self, _range: Range<u64>) -> bool {
+        false
+    }
 }

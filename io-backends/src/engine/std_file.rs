@@ -390,6 +390,10 @@ impl RawFile for StdFile {
     fn as_fd(&self) -> Option<BorrowedFd<'_>> {
         Some(self.file.as_fd())
     }
+
+    fn may_be_cached(&self, range: Range<u64>) -> bool {
+        platform::is_cached(&self.file, &range).unwrap_or(true)
+    }
 }
 
 /// Maps `EINVAL` to `EFBIG` if a write ending at `end` crosses `RLIMIT_FSIZE`. The kernel shortens such a

@@ -180,4 +180,8 @@ impl RawFile for UringFile {
     fn as_fd(&self) -> Option<BorrowedFd<'_>> {
         self.file.as_fd()
     }
+
+    fn may_be_cached(&self, range: Range<u64>) -> bool {
+        self.file.may_be_cached(range)
+    }
 }

@@ -33,6 +33,19 @@ pub(crate) fn write_back(file: &File, range: &Range<u64>) -> io::Result<()> {
     if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
+/// Returns whether a page of `range` is in the page cache, according to `mincore(2)`.
+#[cfg(not(portable))]
+pub(crate) fn is_cached(file: &File, range: &Range<u64>) -> io::Result<bool> {
+    let page = crate::os::mmap::page_size();
+    let start = range.start / page * page;
+    let len = usize::try_from(range.end.saturating_sub(start)).map_err(io::Error::other)?;
+    let map = memmap2::MmapOptions::new().offset(start).len(len).map_raw_read_only(file)?;
+    let mut pages = vec![0_u8; len.div_ceil(page as usize)];
+    // SAFETY: the mapping is page-aligned and has `len` bytes, and `pages` has one byte for each of its pages.
+    let result = unsafe { libc::mincore(map.as_mut_ptr().cast(), len, pages.as_mut_ptr()) };
+    if result == 0 { Ok(pages.iter().any(|page| page & 1 == 1)) } else { Err(io::Error::last_os_error()) }
+}
+
 /// Takes an open-file-description lock on the whole file without waiting. `None` releases it.
 #[cfg(not(portable))]
 pub(crate) fn set_lock(file: &File, mode: Option<LockMode>) -> io::Result<()> {

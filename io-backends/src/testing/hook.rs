@@ -424,6 +424,9 @@ impl<H: Hook> RawFile for HookedFile<H> {
                 _ => Ok(size),
             },
             Plan::Fail { first, error } => {
+                if call == Call::Flush {
+                    self.inner.sync_failed();
+                }
                 self.write_first(&op, first.min(size)).and(Err(failed(call, &self.path, error)))
             }
         };
@@ -461,6 +464,14 @@ impl<H: Hook> RawFile for HookedFile<H> {
 
     fn as_fd(&self) -> Option<BorrowedFd<'_>> {
         self.inner.as_fd()
+    }
+
+    fn may_be_cached(&self, range: Range<u64>) -> bool {
+        self.inner.may_be_cached(range)
+    }
+
+    fn sync_failed(&self) {
+        self.inner.sync_failed();
     }
 }
 

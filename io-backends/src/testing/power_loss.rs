@@ -5,7 +5,7 @@
 //! post-crash state from that model.
 //!
 //! Invariant: the durable state with all pending changes applied equals the current files. Stores through
-//! memory maps are not tracked and are exempt.
+//! memory maps and the writes of a failed sync are exempt.
 
 mod disk;
 
@@ -18,14 +18,15 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
+use rustix::io::Errno;
 
 use crate::align::Align;
 use crate::append_plan::AppendPlan;
 use crate::backend::{Backend, Entry, FileCaps, Namespace, OpenHow, RawFile, Stat};
 use crate::engine::memory::MemoryBackend;
 use crate::engine::std_namespace::dir_and_temp_path;
-use crate::error::IoError;
-use crate::op::{Done, Op, Reserve, Through};
+use crate::error::{IoError, Verdict};
+use crate::op::{Advice, Done, Op, Reserve, Through};
 use crate::os::lock::Held;
 use crate::os::mmap::{MapAccess, MappedRegion};
 use crate::sync::Mutex;
@@ -40,6 +41,9 @@ use crate::ticket::Ticket;
 /// - Changes to one directory persist in order, so the most recent are lost first.
 /// - If a directory entry is lost, so is the file or subtree that it names.
 /// - A file that was ever mapped for writing may contain arbitrary data in any sector.
+///
+/// As on Linux, the writes covered by a [failed sync](Self::fail_sync) stay readable, but no later sync saves them.
+/// This includes a sync that fails in a [`Faulty`](crate::Faulty) wrapper.
 ///
 /// ```
 /// use std::path::Path;
@@ -90,9 +94,24 @@ struct State {
     disk: Disk,
     calls: u64,
     cut_at: u64,
+    /// The number of file syncs that succeed before one fails.
+    syncs_before_failure: Option<u64>,
+    /// The files whose sync failed because the power was off.
+    interrupted: Vec<Id>,
 }
 
 impl State {
+    fn sync(&mut self, id: Id, metadata: bool, path: &Path) -> Result<(), IoError> {
+        let fails = self.syncs_before_failure == Some(0);
+        self.syncs_before_failure = self.syncs_before_failure.and_then(|left| left.checked_sub(1));
+        if fails {
+            self.disk.fail_flush(id);
+            return Err(IoError::new("sync", path, Errno::IO.into()).with_verdict(Verdict::Damaged));
+        }
+        self.disk.flush(id, metadata);
+        Ok(())
+    }
+
     fn check(&self, op: &'static str, path: &Path) -> Result<(), IoError> {
         if self.calls >= self.cut_at {
             return Err(IoError::new(op, path, io::Error::other("simulated power loss: the power is off")));
@@ -109,13 +128,39 @@ impl PowerLoss {
 
     /// Creates an empty file system whose appenders follow `plan`, also [`after`](Self::after) a power loss.
     pub fn with_plan(plan: AppendPlan) -> Self {
-        let state = State { disk: Disk::new(), calls: 0, cut_at: u64::MAX };
+        let state = State {
+            disk: Disk::new(),
+            calls: 0,
+            cut_at: u64::MAX,
+            syncs_before_failure: None,
+            interrupted: Vec::new(),
+        };
         Self { inner: MemoryBackend::new(), plan, state: Arc::new(Mutex::new(state)) }
     }
 
     /// Schedules a power loss for when [`calls`](Self::calls) reaches the given total. All later calls fail.
+    ///
+    /// Raising the total afterwards restores the device with its page cache intact. The syncs that failed meanwhile
+    /// then count as [failed syncs](Self::fail_sync).
     pub fn cut_at(&self, calls: u64) {
-        self.state.lock().cut_at = calls;
+        let state = &mut *self.state.lock();
+        state.cut_at = calls;
+        if state.calls < calls {
+            state.interrupted.drain(..).for_each(|id| state.disk.fail_flush(id));
+        }
+    }
+
+    /// Makes the `nth` file sync from now fail with `EIO`, counting from 1. 0 cancels a scheduled failure.
+    ///
+    /// The file's unsynced writes are then never saved, unless they are written again. Reads return them until
+    /// [`Advice::DontNeed`] evicts them.
+    pub fn fail_sync(&self, nth: u64) {
+        self.state.lock().syncs_before_failure = nth.checked_sub(1);
+    }
+
+    /// Returns whether the failure scheduled by [`fail_sync`](Self::fail_sync) is still to come.
+    pub fn will_fail_sync(&self) -> bool {
+        self.state.lock().syncs_before_failure.is_some()
     }
 
     /// Returns the number of modifying calls so far, including syncs.
@@ -140,7 +185,7 @@ impl PowerLoss {
             let made = match node {
                 None => found.inner.names().create_dir_all(&path),
                 Some(contents) => found.inner.names().write(&path, &contents, true).and_then(|()| {
-                    let file = found.inner.open(&path, OpenHow::Read)?;
+                    let file = found.inner.open(&path, OpenHow::Write)?;
                     found.state.lock().disk.add_file(&path, file, contents);
                     Ok(())
                 }),
@@ -271,13 +316,9 @@ impl Namespace for PowerLoss {
     }
 
     fn sync_file(&self, path: &Path) -> Result<(), IoError> {
-        self.step("sync", path, |disk| {
-            self.inner.names().sync_file(path)?;
-            if let Some(id) = disk.find(path) {
-                disk.flush(id, true);
-            }
-            Ok(())
-        })
+        let id =
+            self.step("sync", path, |disk| self.inner.names().sync_file(path).map(|()| disk.find(path)))?;
+        id.map_or(Ok(()), |id| self.state.lock().sync(id, true, path))
     }
 
     fn read(&self, path: &Path, limit: u64) -> Result<Option<Vec<u8>>, IoError> {
@@ -350,6 +391,9 @@ impl RawFile for PowerFile {
     fn submit(&self, op: Op) -> Ticket {
         let mut state = self.state.lock();
         if let Err(error) = state.check(Call::of(&op).name(), &self.inner.path()) {
+            if matches!(op, Op::Flush { .. }) {
+                state.interrupted.push(self.id);
+            }
             return Ticket::ready(match op {
                 Op::Write { data, .. } => Done::written(Err(error), data),
                 _ => Done::new(Err(error)),
@@ -357,6 +401,9 @@ impl RawFile for PowerFile {
         }
         if !matches!(op, Op::Advise { .. }) {
             state.calls += 1;
+        }
+        if let Op::Flush { metadata } = op {
+            return Ticket::ready(Done::new(state.sync(self.id, metadata, &self.inner.path()).map(|()| 0)));
         }
         let asked = op.clone();
         let mut done = self.inner.submit(op).wait();
@@ -368,7 +415,6 @@ impl RawFile for PowerFile {
                     bytes.truncate(usize::try_from(*result).unwrap_or(usize::MAX));
                     file.write(at, bytes, through == Through::Data);
                 }
-                Op::Flush { metadata } => file.flush(metadata),
                 Op::SetLen { len } => file.set_len(len),
                 Op::Reserve { range, how } => match how {
                     _ if range.is_empty() => {}
@@ -379,7 +425,8 @@ impl RawFile for PowerFile {
                         file.write(range.start, vec![0; size], false);
                     }
                 },
-                Op::Advise { .. } => {}
+                Op::Advise { range, how: Advice::DontNeed } => file.evict(&range),
+                Op::Advise { .. } | Op::Flush { .. } => {}
             }
         }
         Ticket::ready(done)
@@ -413,5 +460,13 @@ impl RawFile for PowerFile {
 
     fn as_fd(&self) -> Option<BorrowedFd<'_>> {
         None
+    }
+
+    fn may_be_cached(&self, range: Range<u64>) -> bool {
+        self.state.lock().disk.file_mut(self.id).has_unwritten(&range)
+    }
+
+    fn sync_failed(&self) {
+        self.state.lock().disk.fail_flush(self.id);
     }
 }

@@ -319,3 +319,24 @@ fn iob_11_what_a_flush_answered_for_is_there_however_the_file_is_appended_to() {
         }
     }
 }
+
+#[test]
+fn writes_covered_by_a_failed_sync_stay_readable_but_are_not_saved() {
+    use kseg_io_backends::{Advice, Op, write_all};
+
+    let (disk, path) = (PowerLoss::new(), Path::new("/file"));
+    let file = disk.open(path, OpenHow::Create).unwrap();
+    disk.names().sync_dir(Path::new("/")).unwrap();
+    let sync = || file.submit(Op::Flush { metadata: false }).wait().result;
+    let contents = |disk: &PowerLoss| disk.names().read(path, 2000).unwrap().unwrap();
+    write_all(&*file, 0, Bytes::from(vec![1; 1000]).into()).unwrap();
+    disk.fail_sync(1);
+    sync().unwrap_err();
+    // This write makes the second sector dirty again.
+    write_all(&*file, 1000, Bytes::from(vec![1; 100]).into()).unwrap();
+    sync().unwrap();
+    let saved = [vec![0; 512], vec![1; 588]].concat();
+    assert_eq!((contents(&disk), contents(&disk.after(Loss::Nothing))), (vec![1; 1100], saved.clone()));
+    file.submit(Op::Advise { range: 0..4096, how: Advice::DontNeed }).wait().result.unwrap();
+    assert_eq!(contents(&disk), saved);
+}

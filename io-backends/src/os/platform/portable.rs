@@ -90,3 +90,8 @@ fn linux_only(what: &'static str) -> io::Error {
     let remedy = "use Linux, or the std backend without a cache mode";
     Unavailable { what, probe: "this platform", errno: None, remedy }.into()
 }
+
+/// Reports that the contents of the page cache are unknown.
+pub(crate) fn is_cached(_file: &File, _range: &Range<u64>) -> io::Result<bool> {
+    Err(io::ErrorKind::Unsupported.into())
+}

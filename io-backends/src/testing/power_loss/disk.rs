@@ -1,12 +1,16 @@
 //! The model of durable state and unsynced changes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{OsStr, OsString};
 use std::fmt;
+use std::ops::Range;
 use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 
+use bytes::Bytes;
+
 use crate::backend::RawFile;
+use crate::op::Through;
 use crate::testing::power_loss::Loss;
 
 /// The size in bytes of an atomic device write.
@@ -42,6 +46,8 @@ pub(super) struct File {
     /// Length with everything pending applied.
     len: u64,
     mapped: bool,
+    /// The sectors that are clean in the cache although a sync failed to write them.
+    unwritten: BTreeSet<u64>,
 }
 
 enum Change {
@@ -171,6 +177,19 @@ impl Disk {
         }
     }
 
+    /// Discards the pending writes of a file, but keeps their effect on its length.
+    pub(super) fn fail_flush(&mut self, id: Id) {
+        let Node::File(file) = &mut self.nodes[id] else { return };
+        for change in &mut file.pending {
+            if let Change::Write { at, bytes, grew, through: false } = change {
+                let end = *at + bytes.len() as u64;
+                file.unwritten
+                    .extend(sectors(&(*at..end)).filter(|sector| sector * (SECTOR as u64) < file.len));
+                *change = Change::Write { at: end, bytes: Vec::new(), grew: *grew, through: false };
+            }
+        }
+    }
+
     /// Makes all pending changes durable.
     pub(super) fn settle(&mut self) {
         for node in &mut self.nodes {
@@ -235,7 +254,14 @@ fn apply(names: &mut BTreeMap<OsString, Id>, change: &[(OsString, Option<Id>)]) 
 impl File {
     fn new(handle: Arc<dyn RawFile>, contents: Vec<u8>) -> Self {
         let len = contents.len() as u64;
-        File { handle, durable: contents, pending: Vec::new(), len, mapped: false }
+        File {
+            handle,
+            durable: contents,
+            pending: Vec::new(),
+            len,
+            mapped: false,
+            unwritten: BTreeSet::new(),
+        }
     }
 
     pub(super) fn write(&mut self, at: u64, bytes: Vec<u8>, through: bool) {
@@ -245,11 +271,46 @@ impl File {
             self.len = end;
         }
         self.pending.push(Change::Write { at, bytes, grew, through });
+        // A write makes its whole sectors dirty again.
+        for sector in sectors(&(at..end)) {
+            if self.unwritten.remove(&sector) {
+                let at = sector * SECTOR as u64;
+                self.pending.push(Change::Write { at, bytes: self.cached(at, SECTOR), grew: false, through });
+            }
+        }
+    }
+
+    fn cached(&self, at: u64, len: usize) -> Vec<u8> {
+        let mut bytes = vec![0; len];
+        let count = self.handle.read_at(&mut bytes, at).unwrap_or(0);
+        bytes.truncate(count);
+        bytes
+    }
+
+    pub(super) fn has_unwritten(&self, range: &Range<u64>) -> bool {
+        self.unwritten.range(sectors(range)).next().is_some()
+    }
+
+    /// Replaces the cached contents of the unwritten sectors in `range` with those on the device.
+    pub(super) fn evict(&mut self, range: &Range<u64>) {
+        // Linux does not evict pages that are mapped.
+        if self.mapped {
+            return;
+        }
+        for sector in self.unwritten.range(sectors(range)).copied().collect::<Vec<_>>() {
+            self.unwritten.remove(&sector);
+            let at = sector * SECTOR as u64;
+            let mut bytes: Vec<u8> = self.durable.iter().skip(at as usize).take(SECTOR).copied().collect();
+            bytes.resize(SECTOR.min((self.len - at) as usize), 0);
+            let written = self.handle.write(at, Bytes::from(bytes).into(), Through::No);
+            written.result.expect("overwriting an in-memory file cannot fail");
+        }
     }
 
     pub(super) fn set_len(&mut self, len: u64) {
         let shrank = len < self.len;
         self.len = len;
+        self.unwritten.retain(|sector| sector * (SECTOR as u64) < len);
         self.pending.push(Change::Len { len, shrank });
     }
 
@@ -274,6 +335,10 @@ impl File {
             image.apply(&change, &mut Choice::All);
         }
         self.durable = image.finish();
+        if self.mapped && self.unwritten.is_empty() {
+            // A sync also saves stores through a map.
+            let _ = self.handle.read_at(&mut self.durable, 0);
+        }
     }
 
     fn after(&self, choice: &mut Choice) -> Vec<u8> {
@@ -420,6 +485,11 @@ impl SplitMix64 {
     fn one_in(&mut self, many: u64) -> bool {
         self.next().is_multiple_of(many)
     }
+}
+
+/// Returns the numbers of the sectors that overlap `range`.
+fn sectors(range: &Range<u64>) -> Range<u64> {
+    if range.is_empty() { 0..0 } else { range.start / SECTOR as u64..range.end.div_ceil(SECTOR as u64) }
 }
 
 /// Returns the normalised components of `path`, starting at the root.
