@@ -16,7 +16,7 @@ use crate::error::{Error, Result};
 use crate::eviction::{MAPS, is_limited};
 use crate::indexes::file::{LazyIndex, MapRegion};
 use crate::segment::Segment;
-use crate::sync::{AtomicU64, Ordering};
+use crate::sync::{AtomicBool, AtomicU64, Ordering};
 
 #[derive(Debug)]
 pub(crate) struct Indexes {
@@ -25,6 +25,8 @@ pub(crate) struct Indexes {
     /// Whether the segment accepts appends, in which case the index files have their maximum size.
     pub(crate) active: bool,
     pub(crate) closed: bool,
+    /// Whether the segment was sealed and its indexes have not been synced since. The index lock orders it.
+    pub(crate) unsynced: AtomicBool,
 }
 
 impl Indexes {

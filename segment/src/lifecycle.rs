@@ -9,7 +9,8 @@ impl Segment {
     /// Syncs the `.log` file to disk, and also the indexes if `with_indexes` is set. Creates missing index
     /// files.
     ///
-    /// The indexes of an active segment need no sync, because recovery rebuilds them after a crash.
+    /// The indexes of an active segment need no sync, because recovery rebuilds them after a crash. The first flush
+    /// after [`seal`](Self::seal) always syncs them.
     ///
     /// # Errors
     /// [`Error::Io`] if a sync fails. A failed sync of the `.log` file is never retried, and the file rejects
@@ -20,18 +21,27 @@ impl Segment {
         self.log.flush()?;
         let _pin = self.indexes.pin();
         self.open_indexes()?;
-        if !with_indexes {
-            return Ok(());
-        }
+        // Checked after the sync and under the lock that `seal` holds: either this sees the flag, or `seal` sees that
+        // the batches are durable.
+        let sealed = self.indexes().unsynced.load(Ordering::Relaxed);
+        if with_indexes || sealed { self.sync_indexes() } else { Ok(()) }
+    }
+
+    /// Syncs the transaction index and the open offset and time indexes.
+    fn sync_indexes(&self) -> Result<()> {
+        self.flush_aborted()?;
         let indexes = self.indexes();
         indexes.offset.flush()?;
         indexes.time.flush()?;
-        drop(indexes);
-        self.flush_aborted()
+        indexes.unsynced.store(false, Ordering::Relaxed);
+        Ok(())
     }
 
     /// Marks the segment as no longer active. Adds the final time index entry and trims unused space from the
-    /// indexes and the `.log` file. Syncs only if needed to make the trimmed length of a flushed `.log` file durable.
+    /// indexes and the `.log` file.
+    ///
+    /// If the batches are already durable, this syncs the indexes and the trimmed length, because later flushes and
+    /// recovery skip the segment. Otherwise the next [`flush`](Self::flush) does.
     ///
     /// # Errors
     /// [`Error::Io`] if a step fails. Earlier steps are not undone, and the segment stays readable.
@@ -47,8 +57,10 @@ impl Segment {
         indexes.time.trim(self.base)?;
         self.log.seal()?;
         indexes.active = false;
+        indexes.unsynced.store(true, Ordering::Relaxed);
         self.admit_indexes();
-        Ok(())
+        drop(indexes);
+        if self.log.is_durable()? { self.sync_indexes() } else { Ok(()) }
     }
 
     fn add_last_time_entry(&self) -> Result<()> {
@@ -75,6 +87,7 @@ impl Segment {
         self.open_indexes()?;
         let mut indexes = self.indexes_mut();
         indexes.active = true;
+        indexes.unsynced.store(false, Ordering::Relaxed);
         let size = self.config.index_size_max as usize;
         indexes.offset.resize(self.base, size)?;
         indexes.time.resize(self.base, size)
@@ -150,8 +163,13 @@ impl Segment {
         if self.indexes().closed {
             return Ok(());
         }
-        let aborts =
-            self.write_pending_aborts().and_then(|wrote| if wrote { self.flush_aborted() } else { Ok(()) });
+        let unsynced = self.indexes().unsynced.load(Ordering::Relaxed);
+        let aborts = match self.write_pending_aborts() {
+            Ok(_) if unsynced => self.flush(true),
+            // A clean shutdown also makes the transaction index of the active segment trusted.
+            Ok(wrote) if wrote || self.aborted_end.load(Ordering::Relaxed) > 0 => self.flush_aborted(),
+            other => other.map(drop),
+        };
         let known = self.tail.lock().largest.is_some();
         let entry = if known { self.add_last_time_entry() } else { Ok(()) };
         let mut indexes = self.indexes_mut();

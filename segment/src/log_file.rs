@@ -218,6 +218,11 @@ impl LogFile {
         Ok(())
     }
 
+    /// Returns whether the file has data and all of it has been synced through the current descriptor.
+    pub(crate) fn is_durable(self: &Arc<Self>) -> Result<bool> {
+        Ok(self.size() > 0 && self.open()?.marks().durable() == self.size())
+    }
+
     /// Truncates preallocated space, and syncs the new length if the file has durable data.
     ///
     /// Later flushes of the log skip a segment whose records are all durable. If its zeros reappeared after a

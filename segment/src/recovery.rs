@@ -1,6 +1,8 @@
 //! Segment recovery: validates the batches, finds where the valid data ends and rebuilds the indexes.
 
+mod persist;
 pub(crate) mod truncate_torn_tail;
+mod unwritten;
 
 use kseg_format::{BatchHeader, CheckedBatch, Offset};
 
@@ -83,6 +85,31 @@ impl Segment {
     /// [`Error::OffsetOverflow`] if a valid batch is too far above the base offset, in which case the segment
     /// may need to be split.
     pub fn check(&self, overflow: Overflow, each: &mut dyn FnMut(u64, CheckedBatch<'_>)) -> Result<Checked> {
+        self.check_from(None, overflow, each)
+    }
+
+    /// Works like [`check`](Self::check), and first makes the batches at or above `unsynced` durable.
+    ///
+    /// Use this after a crash or a failed sync. A flush is not enough, because the page cache can hold bytes that a
+    /// failed sync never wrote. They are read back from the device, and written again if they differ.
+    ///
+    /// # Errors
+    /// See [`check`](Self::check).
+    pub fn check_unsynced(
+        &self,
+        unsynced: Offset,
+        overflow: Overflow,
+        each: &mut dyn FnMut(u64, CheckedBatch<'_>),
+    ) -> Result<Checked> {
+        self.check_from(Some(unsynced), overflow, each)
+    }
+
+    fn check_from(
+        &self,
+        mut unsynced: Option<Offset>,
+        overflow: Overflow,
+        each: &mut dyn FnMut(u64, CheckedBatch<'_>),
+    ) -> Result<Checked> {
         let _pin = self.indexes.pin();
         self.with_fresh_indexes()?;
         self.reset_aborted()?;
@@ -106,6 +133,12 @@ impl Segment {
                 Err(e) => return Err(e),
             };
             let last = batch.header().last_offset();
+            if unsynced.take_if(|unsynced| last >= *unsynced).is_some() {
+                persist::persist(&**file.file(), at..size)?;
+                // Check the bytes as they are now. A page may have been evicted since it was read.
+                walk = BatchReader::new(&*file, at, size);
+                continue;
+            }
             if let Some(found) = out_of_order_offset(batch.header(), next) {
                 let after = after.unwrap_or(self.base);
                 break (Some(CutReason::OffsetsGoBack { after, found }), at);

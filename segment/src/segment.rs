@@ -138,6 +138,7 @@ impl Segment {
                 time: LazyIndex::new(backend.clone(), path(FileKind::TimeIndex)),
                 active: new,
                 closed: false,
+                unsynced: AtomicBool::new(false),
             }),
             tail: Mutex::new(AppendState { bytes_since_index_entry: 0, largest: None, created_ms: now_ms }),
             first_timestamp: FirstTimestamp::new(),

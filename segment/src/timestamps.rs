@@ -5,7 +5,7 @@ use std::time::SystemTime;
 use kseg_format::Timestamp;
 use kseg_index::TimestampOffset;
 
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::scan::Headers;
 use crate::segment::{AppendState, Segment};
 use crate::sync::{AtomicU64, Ordering};
@@ -61,7 +61,7 @@ impl Segment {
     /// Returns the largest timestamp in the first batch, or `None` if it is missing or negative.
     ///
     /// # Errors
-    /// [`Error::Io`](crate::Error::Io) or [`Error::Corrupt`](crate::Error::Corrupt) if the first batch cannot be read.
+    /// [`Error::Io`] or [`Error::Corrupt`] if the first batch cannot be read.
     pub fn first_batch_timestamp(&self) -> Result<Option<Timestamp>> {
         Ok(self.first_timestamp_in(&mut self.tail.lock())?.filter(|t| t.get() >= 0))
     }
@@ -70,7 +70,7 @@ impl Segment {
     /// first call opens the time index.
     ///
     /// # Errors
-    /// [`Error::Io`](crate::Error::Io) if the time index cannot be opened.
+    /// [`Error::Io`] if the time index cannot be opened.
     pub fn largest(&self) -> Result<TimestampOffset> {
         self.largest_in(&mut self.tail.lock())
     }
@@ -90,7 +90,7 @@ impl Segment {
     /// of the `.log` file.
     ///
     /// # Errors
-    /// [`Error::Io`](crate::Error::Io) if the time index or the file's metadata cannot be read.
+    /// [`Error::Io`] if the time index or the file's metadata cannot be read.
     ///
     /// Source: Kafka `LogSegment.largestTimestamp`.
     pub fn retention_time_ms(&self) -> Result<i64> {
@@ -107,10 +107,47 @@ impl Segment {
         })
     }
 
+    /// Returns [`retention_time_ms`](Self::retention_time_ms) after checking it against every batch header that
+    /// follows the last time index entry. Use this before deleting the segment, because an index can be stale.
+    ///
+    /// # Errors
+    /// [`Error::Io`] if the indexes or the `.log` file cannot be read.
+    pub fn verified_retention_time_ms(&self) -> Result<i64> {
+        let indexed = self.largest()?;
+        let entry = self.with_offset_index(|index| Ok(index.lookup(indexed.offset)))?;
+        let largest = self.largest_from(u64::from(entry.position), indexed)?;
+        if largest != indexed {
+            self.rebuild_indexes()?;
+            self.tail.lock().largest = Some(largest);
+        }
+        self.retention_time_ms()
+    }
+
+    /// Raises `largest` to the newest timestamp between `position` and the first unreadable header.
+    pub(crate) fn largest_from(
+        &self,
+        position: u64,
+        mut largest: TimestampOffset,
+    ) -> Result<TimestampOffset> {
+        let file = self.log.open()?;
+        let mut walk = Headers::new(&*file, position, self.size());
+        loop {
+            match walk.next() {
+                Ok(Some((_, header))) if header.max_timestamp() > largest.timestamp => {
+                    largest =
+                        TimestampOffset { timestamp: header.max_timestamp(), offset: header.last_offset() };
+                }
+                Ok(Some(_)) => {}
+                Ok(None) | Err(Error::Corrupt { .. }) => return Ok(largest),
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
     /// Returns the modification time of the `.log` file, or `None` if the file does not exist.
     ///
     /// # Errors
-    /// [`Error::Io`](crate::Error::Io) if the file's metadata cannot be read.
+    /// [`Error::Io`] if the file's metadata cannot be read.
     pub fn modified(&self) -> Result<Option<SystemTime>> {
         Ok(self.backend.names().stat(&self.path())?.map(|s| s.modified))
     }

@@ -4,7 +4,6 @@ use kseg_format::Offset;
 use kseg_index::TimestampOffset;
 
 use crate::error::Result;
-use crate::scan::Headers;
 use crate::segment::Segment;
 use crate::sync::Ordering;
 
@@ -61,15 +60,8 @@ impl Segment {
 
     /// Recomputes the largest timestamp from the last time index entry and the headers after it.
     fn largest_by_walk(&self) -> Result<TimestampOffset> {
-        let mut largest = self.with_time_index(|index| Ok(index.last_entry()))?;
+        let largest = self.with_time_index(|index| Ok(index.last_entry()))?;
         let entry = self.with_offset_index(|index| Ok(index.lookup(largest.offset)))?;
-        let file = self.log.open()?;
-        let mut walk = Headers::new(&*file, u64::from(entry.position), self.size());
-        while let Some((_, header)) = walk.next()? {
-            if header.max_timestamp() > largest.timestamp {
-                largest = TimestampOffset { timestamp: header.max_timestamp(), offset: header.last_offset() };
-            }
-        }
-        Ok(largest)
+        self.largest_from(u64::from(entry.position), largest)
     }
 }

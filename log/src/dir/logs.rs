@@ -3,7 +3,9 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use kseg_format::checkpoint_files::RECOVERY_POINTS;
 use kseg_format::{Offset, TopicPartition};
+use kseg_io_backends::Verdict;
 use tracing::warn;
 
 use super::checkpoints::Offsets;
@@ -168,6 +170,14 @@ impl DirInner {
         let log = self.open_at(&self.folder(partition), options)?;
         if let Some(high_watermark) = high_watermark {
             log.advance_high_watermark(high_watermark);
+        }
+        if log.load_report().missing_up_to.is_some() {
+            // The stored recovery point would cover the next appends before they are durable.
+            self.remember(partition, &log);
+            match self.write_checkpoints(&[RECOVERY_POINTS]) {
+                Err(Error::Io(error)) if error.verdict() == Verdict::NoSpace => {}
+                written => written?,
+            }
         }
         Ok(log)
     }

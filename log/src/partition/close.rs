@@ -53,7 +53,14 @@ impl Log {
                 return Err(fenced);
             }
             let mut first = self.inner.take_snapshot(writer, true);
-            for segment in self.inner.segments().as_slice() {
+            // The flush after a roll or a recovery may not have run yet.
+            let (segments, durable) = (self.inner.segments(), self.inner.marks().durable);
+            if let Some(active) = segments.active().map(|s| s.base_offset()).filter(|&base| base >= durable) {
+                first = first
+                    .and(self.inner.sync_segments(&segments, durable, active))
+                    .and(self.inner.sync_snapshots(&segments, durable, active.next()));
+            }
+            for segment in segments.as_slice() {
                 let closed = segment.close().map_err(|e| self.inner.wrap(e));
                 first = first.and(closed);
             }

@@ -72,6 +72,7 @@ impl Inner {
         // A truncation may have gone below `end`; a roll may have gone above the log end.
         let reached = end.min(begun.log_end.offset.max(active));
         self.sync_segments(&segments, begun.durable, flush_end)?;
+        self.sync_snapshots(&segments, begun.durable, flush_end)?;
         self.sync_dir_changes()?;
         if self.marks.write().flushed(reached, &begun) {
             self.last_flush_ms.store(self.clock.now_ms(), Ordering::Relaxed);
@@ -80,7 +81,7 @@ impl Inner {
     }
 
     /// Flushes the segments that overlap `[from, to)`.
-    fn sync_segments(&self, segments: &Segments, from: Offset, to: Offset) -> Result<()> {
+    pub(super) fn sync_segments(&self, segments: &Segments, from: Offset, to: Offset) -> Result<()> {
         let active = segments.active().map(|s| s.base_offset());
         for segment in segments.range(from, to)? {
             let sealed = active != Some(segment.base_offset());
@@ -99,6 +100,14 @@ impl Inner {
             }
         }
         Ok(())
+    }
+
+    /// Syncs the producer snapshots of the rolls in `[from, to)`. Recovery starts from such a snapshot.
+    pub(super) fn sync_snapshots(&self, segments: &Segments, from: Offset, to: Offset) -> Result<()> {
+        let bases = segments.range(from, to)?.iter().map(|segment| segment.base_offset());
+        bases
+            .filter(|&base| base >= from && base > Offset::ZERO)
+            .try_for_each(|base| self.sync_snapshot(base))
     }
 
     /// Syncs the directory if its entries have changed since the last sync.

@@ -290,11 +290,10 @@ impl Inner {
 
     /// Syncs the snapshot at `offset`, if it still exists.
     pub(crate) fn sync_snapshot(&self, offset: Offset) -> Result<()> {
-        let (names, path) = (self.backend.names(), self.snapshots().path(offset, Suffix::None));
-        if names.stat(&path)?.is_some() {
-            names.sync_file(&path)?;
+        match self.backend.names().sync_file(&self.snapshots().path(offset, Suffix::None)) {
+            Err(error) if error.verdict() == kseg_io_backends::Verdict::Absent => Ok(()),
+            synced => self.fence_on(synced.map_err(Error::from)),
         }
-        Ok(())
     }
 
     pub(crate) fn remove_stray_snapshots(&self, writer: &mut Writer, bases: &BTreeSet<Offset>) -> Result<()> {

@@ -117,7 +117,13 @@ impl Inner {
         let marks = self.marks();
         let facts = list.iter().enumerate().map(|(n, segment)| {
             let time_ms = match limit {
-                Limit::Time { .. } => segment.retention_time_ms().map_err(|e| self.wrap(e))?,
+                Limit::Time { now_ms, limit_ms } => match segment.retention_time_ms() {
+                    Ok(time_ms) if now_ms.saturating_sub(time_ms) > limit_ms => {
+                        segment.verified_retention_time_ms()
+                    }
+                    indexed => indexed,
+                }
+                .map_err(|e| self.wrap(e))?,
                 _ => 0,
             };
             Ok::<_, Error>(SegmentFacts {

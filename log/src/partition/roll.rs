@@ -72,7 +72,7 @@ impl Inner {
                     self.background_errors.note("roll", Err::<(), _>(format!("{}: {why}", path.display())));
                 }
             }
-            active.seal().map_err(|e| self.wrap(e))?;
+            self.fence_on(active.seal().map_err(|e| self.wrap(e)))?;
             if self.health.as_ref().is_some_and(|dir| dir.sync_before_roll.load(Ordering::Relaxed)) {
                 self.fence_on(active.flush(false).map_err(|e| self.wrap(e)))?;
             }

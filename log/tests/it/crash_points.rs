@@ -266,6 +266,25 @@ fn iob_11_rec_nothing_durable_is_lost_wherever_the_power_goes() {
     }
 }
 
+#[test]
+fn records_flushed_after_a_failed_sync_survive_power_loss() {
+    for nth in 1.. {
+        let (disk, mut owed) = (disk(), Owed::default());
+        disk.fail_sync(nth);
+        let lived = life(&bench(disk.clone()), &mut owed);
+        if disk.will_fail_sync() {
+            lived.expect("a run without a failure");
+            return assert!(nth > 50, "only {nth} syncs");
+        }
+        let what = format!("sync {nth} failed");
+        let (dir, log) = open(&bench(disk.clone())).expect(&what);
+        owed.append(&log, 1, 60).expect(&what);
+        log.flush(false).expect(&what);
+        dir.checkpoint().expect(&what);
+        check(Arc::new(disk.after(Loss::Everything)), &owed, &batches(&log, &what), &what);
+    }
+}
+
 /// The errno of an interrupted call.
 const EINTR: i32 = 4;
 

@@ -155,7 +155,7 @@ fn log_edge_144_each_roll_takes_a_snapshot_and_a_flush_removes_none() {
 }
 
 #[test]
-fn log_edge_145_a_snapshot_that_is_not_durable_keeps_the_recovery_point() {
+fn the_recovery_point_never_passes_a_snapshot_whose_sync_failed() {
     let faulty = Arc::new(Faulty::new(kseg_io_backends::open("memory").expect("memory")));
     let bench = Bench::on(faulty.clone(), &[]);
     let log = bench.open();
@@ -166,9 +166,9 @@ fn log_edge_145_a_snapshot_that_is_not_durable_keeps_the_recovery_point() {
     log.roll(None).expect("a roll");
     assert_eq!((faulty.fired(), log.recovery_point().get()), (1, 1));
     assert!(log.last_trouble().is_some_and(|t| t.task == "flush-log"));
-    assert_eq!(lead(&log, 1, 1, 100).first_offset, Some(Offset::new(2)));
-    log.flush(false).expect("flushed");
-    assert_eq!(log.recovery_point().get(), 3);
+    // A second sync would succeed without writing anything.
+    assert!(matches!(log.flush(false), Err(kseg_log::Error::Fenced { .. })));
+    assert_eq!(log.recovery_point().get(), 1);
 }
 
 #[test]

@@ -290,20 +290,18 @@ impl<I: Index> LazyIndex<I> {
         Ok(())
     }
 
+    /// Syncs the entries and the file's length.
     pub(crate) fn flush(&self) -> Result<()> {
-        if let Some(index) = &self.open {
-            // msync also persists the file's length, but an empty file has no mapping to sync.
-            if index.on().len() > 0 {
-                index.on().flush()?;
-                // On macOS, only a file sync (`F_FULLFSYNC`) flushes the drive's cache.
-                if cfg!(target_vendor = "apple") {
-                    self.file()?.submit(Op::Flush { metadata: false }).wait().result?;
-                }
-            } else {
-                self.file()?.submit(Op::Flush { metadata: false }).wait().result?;
+        match (self.sync(), &self.open) {
+            // The map needs neither a descriptor nor a name.
+            (Err(Error::Io(error)), Some(index))
+                if (error.is_resource_limit() || error.verdict() == Verdict::Absent)
+                    && index.on().len() > 0 =>
+            {
+                Ok(index.on().flush()?)
             }
+            (synced, _) => synced,
         }
-        Ok(())
     }
 
     /// Unmaps the file without a write.

@@ -60,6 +60,9 @@ impl Segment {
         if !indexes.active {
             indexes.offset.trim(self.base)?;
             indexes.time.trim(self.base)?;
+            // The recovery point may already be past this segment.
+            indexes.offset.flush()?;
+            indexes.time.flush()?;
         }
         Ok(())
     }

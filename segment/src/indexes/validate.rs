@@ -71,7 +71,8 @@ impl Segment {
         }
     }
 
-    /// Checks that the entries are complete and ordered, and that the last one matches its batch.
+    /// Checks that the entries are complete and ordered, that the last one matches its batch, and that none of the
+    /// last batches is newer.
     fn time_index_is_sound(&self, indexes: &mut Indexes) -> Result<bool> {
         let Some(index) = indexes.time.get() else { return Ok(true) };
         let last = index.last_entry();
@@ -92,11 +93,13 @@ impl Segment {
         let entry = index.lookup(last.offset);
         let file = self.log.open()?;
         let mut walk = Headers::new(&*file, u64::from(entry.position), self.size());
-        while let Ok(Some((_, header))) = walk.next() {
-            if header.last_offset() >= last.offset {
-                return Ok(header.last_offset() == last.offset && header.max_timestamp() == last.timestamp);
-            }
+        let mut headers = std::iter::from_fn(|| Some(walk.next().ok()??.1));
+        let indexed = headers.find(|header| header.last_offset() >= last.offset);
+        if !indexed.is_some_and(|h| h.last_offset() == last.offset && h.max_timestamp() == last.timestamp) {
+            return Ok(false);
         }
-        Ok(false)
+        // An index that missed its last writes is valid, but ends early.
+        let tail = u64::from(index.lookup(index.last_offset()).position);
+        Ok(self.largest_from(tail, last)? == last)
     }
 }

@@ -226,7 +226,7 @@ fn save_to_cut_file<F: ReadAt + ?Sized>(
 
 /// Calls `each` with the position and bytes of each chunk in `range`, until it returns `false` or the file
 /// ends. Returns the position reached.
-fn each_chunk<F: ReadAt + ?Sized>(
+pub(super) fn each_chunk<F: ReadAt + ?Sized>(
     file: &F,
     range: Range<u64>,
     mut each: impl FnMut(u64, &[u8]) -> Result<bool>,

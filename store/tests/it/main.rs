@@ -10,5 +10,6 @@ mod power_loss;
 mod read;
 mod read_only;
 mod repair;
+mod stale_files;
 mod topics;
 mod zeroed;

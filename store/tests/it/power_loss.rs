@@ -251,6 +251,44 @@ fn records_read_after_a_crash_survive_power_loss() {
 }
 
 #[test]
+fn records_acknowledged_after_a_failed_sync_survive_power_loss() {
+    for nth in 1.. {
+        let (disk, mut history) = (Arc::new(PowerLoss::new()), History::default());
+        disk.fail_sync(nth);
+        let result = workload(&disk, &mut history);
+        if disk.will_fail_sync() {
+            result.expect("the workload without a failure");
+            return assert!(nth > 20, "only {nth} syncs");
+        }
+        crash_then_lose_power(&disk, history, nth);
+    }
+}
+
+#[test]
+fn a_checkpoint_never_passes_an_unsynced_index_or_snapshot() {
+    for durability in [Durability::Sync, Durability::Buffered] {
+        let disk = Arc::new(PowerLoss::new());
+        let store = open(&disk).unwrap();
+        let config = defaults().set("index.interval.bytes", 1).durability(durability);
+        let partition = store.topic_with(TOPIC, config).unwrap().partition(0).unwrap();
+        for offset in 0..8 {
+            partition.append(record(offset)).unwrap().wait().unwrap();
+        }
+        partition.flush().unwrap();
+        let restarted = disk.after(Loss::Everything);
+        let sealed = [0, 3]
+            .into_iter()
+            .flat_map(|base| [(base, "index"), (base, "timeindex"), (base + 3, "snapshot")]);
+        for (base, kind) in sealed {
+            let path = format!("/parent/store/{TOPIC}-0/{base:020}.{kind}");
+            let read = |disk: &PowerLoss| disk.names().read(path.as_ref(), 1 << 20).unwrap().unwrap();
+            assert!(!read(&disk).is_empty(), "{path}");
+            assert_eq!(read(&restarted), read(&disk), "{path} with {durability:?}");
+        }
+    }
+}
+
+#[test]
 fn power_loss_during_a_roll_leaves_no_gap() {
     for call in 0.. {
         let disk = Arc::new(PowerLoss::new());

@@ -9,10 +9,10 @@ use kseg_segment::{BatchReader, Cut, CutReason, FileKind, Overflow, Segment, Suf
 use super::Loading;
 use crate::error::{Error, Result};
 use crate::leader_epoch::FileWrite;
-use crate::partition::Writer;
 use crate::partition::marks::Place;
 use crate::partition::producer_tracking::{aborted_entry, observe};
 use crate::partition::segment_list::Segments;
+use crate::partition::{Writer, batch_size_max};
 use crate::sync::Ordering;
 
 impl Loading<'_> {
@@ -170,7 +170,9 @@ impl Loading<'_> {
         // The position and expected offset of the latest batch, if a gap precedes it.
         let (mut expected, mut after_gap) = (base, None);
         // Overflowing segments other than the last were already split, so overflow in them is corruption.
-        let checked = segment.check(Overflow::Cut, &mut |position, batch| {
+        // The recovery point also advances with the log start, over records that were never synced.
+        let unsynced = if self.recovery_point > self.log_start { self.recovery_point } else { base };
+        let checked = segment.check_unsynced(unsynced, Overflow::Cut, &mut |position, batch| {
             let header = batch.header();
             after_gap = (header.base_offset() > Some(expected)).then_some((position, expected));
             expected = header.next_offset();
@@ -217,7 +219,14 @@ impl Loading<'_> {
             let (position, offset) = after_gap
                 .filter(|_| matches!(checked.damage, Some(CutReason::OffsetsGoBack { .. })))
                 .unwrap_or((checked.valid_bytes, checked.next_offset));
-            if protected && offset < self.recovery_point {
+            // A copy of a log that was being written can be older than its checkpoint.
+            let unwritten = || match later.iter().all(|segment| segment.size() == 0) {
+                true => segment
+                    .has_unwritten_tail(&checked, batch_size_max(&log.config()))
+                    .map_err(|e| log.wrap(e)),
+                false => Ok(false),
+            };
+            if protected && offset < self.recovery_point && !unwritten()? {
                 return Err(Error::DurableRecordsCorrupt { path: segment.path(), position, offset });
             }
             self.set_aside(later)?;

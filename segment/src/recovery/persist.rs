@@ -1,0 +1,48 @@
+//! Makes the device hold the unsynced bytes that recovery is about to accept.
+//!
+//! After a failed sync, Linux marks the pages clean and keeps their contents. Reads return them and later syncs
+//! succeed, in any process, although the device never received them.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use kseg_io_backends::{Advice, IoError, Op, RawFile, write_all};
+
+/// The unit of eviction. Linux evicts only whole folios, which are at most this large with 4 KiB pages.
+const CHUNK: u64 = 2 << 20;
+
+/// Ensures that the bytes which a read of `range` returns are durable.
+///
+/// Each cached chunk is evicted and read back from the device. It is written again if it differs, or if it could
+/// not be evicted.
+pub(super) fn persist(file: &dyn RawFile, range: Range<u64>) -> Result<(), IoError> {
+    let chunks = (range.start / CHUNK..range.end.div_ceil(CHUNK))
+        .map(|n| (n * CHUNK).max(range.start)..((n + 1) * CHUNK).min(range.end));
+    // Collect them first, because the reads below fill the cache.
+    let cached: Vec<_> =
+        chunks.filter(|chunk| !chunk.is_empty() && file.may_be_cached(chunk.clone())).collect();
+    if cached.is_empty() {
+        return Ok(());
+    }
+    let sync = || file.submit(Op::Flush { metadata: false }).wait().result.map(drop);
+    let read = |chunk: &Range<u64>| {
+        let mut bytes = vec![0; (chunk.end - chunk.start) as usize];
+        let count = file.read_at(&mut bytes, chunk.start)?;
+        bytes.truncate(count);
+        Ok::<_, IoError>(bytes)
+    };
+    // Dirty pages cannot be evicted.
+    sync()?;
+    let mut rewritten = false;
+    for chunk in cached {
+        let bytes = read(&chunk)?;
+        let start = chunk.start / CHUNK * CHUNK;
+        // Evict even before a rewrite: ext4 may treat the blocks of a page that stayed cached as initialized.
+        file.submit(Op::Advise { range: start..start + CHUNK, how: Advice::DontNeed }).wait().result?;
+        if file.may_be_cached(chunk.clone()) || read(&chunk)? != bytes {
+            write_all(file, chunk.start, Bytes::from(bytes).into())?;
+            rewritten = true;
+        }
+    }
+    if rewritten { sync() } else { Ok(()) }
+}
