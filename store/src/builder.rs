@@ -13,11 +13,13 @@ use kseg_log::{
 use crate::catalog::Catalog;
 use crate::config::{base_config, millis};
 use crate::maintenance::Maintenance;
-use crate::positions::Positions;
+use crate::positions::{Overflow, Positions};
 use crate::queue::Limits;
+use crate::removals::Removals;
+use crate::reserve::{Reserve, ReserveBackend};
 use crate::store::Shared;
 use crate::sync::Mutex;
-use crate::{Backend, Error, ReadOnlyStore, Result, Store, recovery};
+use crate::{Backend, Error, ReadOnlyStore, Result, Store, positions, recovery};
 
 /// Options for opening a [`Store`]. Unlike topic settings, they are not persisted.
 #[derive(Clone, Debug)]
@@ -114,15 +116,20 @@ impl StoreBuilder {
             }
         }
         let backend = self.open_backend()?;
+        let reserve = Reserve::find(backend, path);
+        let backend: Arc<dyn Backend> = Arc::new(ReserveBackend(reserve.clone()));
+        let removals = Removals::new(start_scheduler()?);
         let threads = if cfg!(loom) { 1 } else { 4 };
         let options = LogDirOptions {
             config: inspect(&*backend, path)?,
-            scheduler: start_scheduler()?,
+            scheduler: removals.clone(),
             shutdown_threads: threads,
             ..LogDirOptions::new(backend.clone())
         };
         let (timer, scheduler) = (start_scheduler()?, start_scheduler()?);
-        let catalog = Arc::new(Catalog::new(LogDir::open(path, options)?, timer, self.limits));
+        let dir = LogDir::open(path, options)?;
+        let overflow = Overflow::load(backend.clone(), path)?;
+        let catalog = Arc::new(Catalog::new(dir, backend.clone(), reserve, removals, timer, self.limits));
         catalog.dir.sync_before_roll();
         if !self.truncate_corrupt {
             catalog.dir.protect_durable_records();
@@ -132,9 +139,12 @@ impl StoreBuilder {
             catalog,
             scheduler,
             positions: Mutex::new(Positions::default()),
+            overflow,
             closed: Mutex::new(None),
         });
         let recovery = Arc::new(recovery::recover(&shared, &*backend, threads)?);
+        shared.catalog.reserve.start(shared.catalog.partition_count());
+        positions::drain_overflow(&shared)?;
         if !cfg!(loom) {
             shared.maintenance.start(&shared.scheduler, millis(self.maintenance_interval).unsigned_abs());
         }

@@ -1,27 +1,34 @@
 //! The open topics of a store: loading, creating, altering, deleting and closing them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use kseg_format::Uuid;
-use kseg_log::{Log, LogDir, Observer, Scheduler, TopicPartition};
+use kseg_log::{Log, LogConfig, LogDir, Observer, Scheduler, TopicPartition};
 
 use crate::background_errors::BackgroundErrors;
 use crate::config::{Settings, millis, pairs};
+use crate::maintenance::segment_size_for_retention;
 use crate::partitioner::Partitioner;
 use crate::queue::{Limits, Queue};
+use crate::removals::Removals;
+use crate::reserve::{Permit, Reserve};
 use crate::sync::Mutex;
-use crate::{Durability, Error, Result, TopicConfig};
+use crate::{Backend, Durability, Error, Result, TopicConfig, deletion_marker};
 
 pub(crate) struct Catalog {
     pub(crate) dir: LogDir,
+    backend: Arc<dyn Backend>,
+    pub(crate) reserve: Arc<Reserve>,
+    pub(crate) removals: Arc<Removals>,
     pub(crate) errors: Arc<BackgroundErrors>,
     pub(crate) timer: Arc<dyn Scheduler>,
     limits: Limits,
     /// Whether the catalog is closed. Held while a topic is created, altered or deleted.
     closed: Mutex<bool>,
-    /// The topics whose deletion failed halfway. Changed only while `closed` is held.
-    half_deleted: Mutex<BTreeSet<String>>,
+    /// The marker of each topic whose deletion is not finished. Changed only while `closed` is held.
+    deleted: Mutex<BTreeMap<String, PathBuf>>,
     /// Never held across I/O.
     topics: Mutex<BTreeMap<String, Arc<TopicState>>>,
 }
@@ -46,15 +53,25 @@ impl TopicState {
 }
 
 impl Catalog {
-    pub(crate) fn new(dir: LogDir, timer: Arc<dyn Scheduler>, limits: Limits) -> Self {
+    pub(crate) fn new(
+        dir: LogDir,
+        backend: Arc<dyn Backend>,
+        reserve: Arc<Reserve>,
+        removals: Arc<Removals>,
+        timer: Arc<dyn Scheduler>,
+        limits: Limits,
+    ) -> Self {
         let errors = Arc::new(BackgroundErrors::new());
         Catalog {
             dir,
+            backend,
+            reserve,
+            removals,
             errors,
             timer,
             limits,
             closed: Mutex::new(false),
-            half_deleted: Mutex::new(BTreeSet::new()),
+            deleted: Mutex::new(BTreeMap::new()),
             topics: Mutex::new(BTreeMap::new()),
         }
     }
@@ -65,6 +82,10 @@ impl Catalog {
 
     pub(crate) fn topics(&self) -> Vec<Arc<TopicState>> {
         self.topics.lock().values().cloned().collect()
+    }
+
+    pub(crate) fn partition_count(&self) -> usize {
+        self.topics.lock().values().map(|topic| topic.queues.len()).sum()
     }
 
     /// Returns the topic of `log`, or `None` if that topic has been deleted.
@@ -107,7 +128,7 @@ impl Catalog {
             partitioner: Partitioner::new(entry.partitions.unsigned_abs(), records),
             settings: Mutex::new(entry.config.clone()),
         });
-        self.apply_durability(&topic)?;
+        self.apply_settings(&topic)?;
         self.topics.lock().insert(name.to_owned(), topic.clone());
         Ok(topic)
     }
@@ -118,14 +139,10 @@ impl Catalog {
         if *closed {
             return Err(self.closed_error());
         }
+        self.finish_deletion(name)?;
         let topic = match self.get(name) {
             Some(topic) => topic,
             None => match self.dir.topics()?.get(name) {
-                // Reusing the topic id would apply old consumer positions to emptied partitions.
-                Some(_) if self.half_deleted.lock().contains(name) => {
-                    self.dir.delete_topic(name)?;
-                    return self.create(name, config);
-                }
                 // An earlier creation failed halfway.
                 Some(entry) => self.load(name, entry)?,
                 None => return self.create(name, config),
@@ -135,29 +152,61 @@ impl Catalog {
         let old = topic.settings.lock().clone();
         let new = config.merge(name, old.clone(), || self.compacts(name))?;
         if new != old {
+            let _permit = Permit::new();
             let set = pairs(&new).filter(|&(key, value)| old.get(key).is_none_or(|old| old != value));
             let unset = old.keys().map(String::as_str).filter(|&key| !new.contains_key(key));
             *topic.settings.lock() = self.dir.alter_topic(name, set, unset)?.config;
-            self.apply_durability(&topic)?;
+            self.apply_settings(&topic)?;
         }
         Ok(topic)
     }
 
     fn create(&self, name: &str, config: &TopicConfig) -> Result<Arc<TopicState>> {
-        self.half_deleted.lock().remove(name);
         let keep_forever = Settings::from([("retention.ms".to_owned(), "-1".to_owned())]);
         let settings = config.merge(name, keep_forever, || self.compacts(name))?;
-        let entry = self.dir.create_topic(name, config.partition_count(name, None)?, pairs(&settings))?;
-        // A topic that exceeds the file descriptor limit would also make every later open fail.
-        self.load(name, &entry).inspect_err(|_| {
-            for index in 0..entry.partitions {
-                // Deleting a partition frees its descriptors, which `delete_topic` needs.
-                let _ = self.dir.delete(&TopicPartition::new(name, index));
+        let count = config.partition_count(name, None)?;
+        let grown = self.reserve.resize(self.partition_count() + count.unsigned_abs() as usize);
+        let created = grown.map_err(Error::storage).and_then(|()| {
+            let entry = self.dir.create_topic(name, count, pairs(&settings))?;
+            self.load(name, &entry)
+        });
+        // A topic that exceeds the disk or the file descriptor limit would also make every later open fail.
+        created.inspect_err(|error| {
+            if !matches!(error, Error::InvalidInput { .. })
+                && let Err(error) = self.undo_creation(name, count, error)
+            {
+                self.errors.push(error);
             }
-            if let Err(error) = self.dir.delete_topic(name) {
-                self.errors.push(error.into());
-            }
+            self.fit_reserve();
         })
+    }
+
+    fn undo_creation(&self, name: &str, count: i32, cause: &Error) -> Result<()> {
+        let _permit = Permit::new();
+        if !cause.is_disk_full() {
+            // Deleting a partition frees its descriptors, which the other steps need.
+            (0..count).for_each(|index| drop(self.dir.delete(&TopicPartition::new(name, index))));
+        }
+        let Some(entry) = self.dir.topics()?.remove(name) else { return Ok(()) };
+        self.mark_deleted(name, entry.id)?;
+        self.unless_disk_full(self.finish_deletion(name))
+    }
+
+    /// Adapts the reserve to the partitions. An append reports it if the reserve stays short.
+    fn fit_reserve(&self) {
+        let _ = self.reserve.resize(self.partition_count());
+    }
+
+    /// Ignores a full disk, for work that can be done later or left out.
+    pub(crate) fn unless_disk_full(&self, result: Result<()>) -> Result<()> {
+        match result {
+            // A sync that fails for lack of space takes the directory offline.
+            Err(error) if error.is_disk_full() && self.dir.offline().is_none() => {
+                tracing::warn!(%error, "skipped work that does not fit on the disk");
+                Ok(())
+            }
+            result => result,
+        }
     }
 
     /// Returns whether the topic's current settings, inherited ones included, enable compaction.
@@ -165,9 +214,15 @@ impl Catalog {
         self.dir.resolver().topic(name).effective().cleanup_policy.compact
     }
 
-    fn apply_durability(&self, topic: &TopicState) -> Result<()> {
+    fn apply_settings(&self, topic: &TopicState) -> Result<()> {
         let durability = Durability::of(&topic.settings.lock());
         for queue in topic.queues.values() {
+            let config = queue.log().config();
+            if let size @ Some(_) = segment_size_for_retention(&config) {
+                queue
+                    .log()
+                    .update_config(LogConfig { internal_segment_bytes: size, ..LogConfig::clone(&config) })?;
+            }
             queue.log().observe(match durability {
                 Durability::Interval(interval) => {
                     Some(self.flusher(queue.log(), millis(interval).unsigned_abs()))
@@ -211,15 +266,85 @@ impl Catalog {
         if *closed {
             return Err(Error::Closed { path: self.dir.path().to_owned() });
         }
-        let topic = self.topics.lock().remove(name);
-        if let Some(topic) = topic {
-            // Errors concern only the records being deleted.
-            topic.close();
-            self.half_deleted.lock().insert(name.to_owned());
+        match self.get(name) {
+            Some(topic) => {
+                let marked = self.mark_deleted(name, topic.id);
+                if self.is_deleted(name) {
+                    self.topics.lock().remove(name);
+                    // Errors concern only the records being deleted.
+                    topic.close();
+                }
+                marked?;
+            }
+            None if self.is_deleted(name) => {}
+            // Either the topic does not exist, or its creation failed halfway.
+            None => return Ok(self.dir.delete_topic(name)?),
         }
-        self.dir.delete_topic(name)?;
-        self.half_deleted.lock().remove(name);
+        self.unless_disk_full(self.finish_deletion(name))
+    }
+
+    pub(crate) fn is_deleted(&self, name: &str) -> bool {
+        self.deleted.lock().contains_key(name)
+    }
+
+    /// Commits the deletion of a topic. If this fails, [`is_deleted`](Self::is_deleted) shows the outcome.
+    fn mark_deleted(&self, name: &str, id: Uuid) -> Result<()> {
+        if let Some(cause) = self.dir.offline() {
+            return Err(kseg_log::Error::Offline { dir: self.dir.path().to_owned(), cause }.into());
+        }
+        let (marker, _permit) = (self.dir.path().join(deletion_marker::name(name, id)), Permit::new());
+        let written = self.backend.names().write(&marker, &[], true);
+        // A failed write may have created the file, which the next open would act on.
+        if written.is_ok() || !matches!(self.backend.names().stat(&marker), Ok(None)) {
+            self.deleted.lock().insert(name.to_owned(), marker);
+        }
+        written.map_err(Error::storage)
+    }
+
+    /// Removes the files and then the marker of a deleted topic. Does nothing for another topic.
+    fn finish_deletion(&self, name: &str) -> Result<()> {
+        let Some(marker) = self.deleted.lock().get(name).cloned() else { return Ok(()) };
+        let (names, _permit) = (self.backend.names(), Permit::new());
+        names.sync_dir(self.dir.path()).map_err(Error::storage)?;
+        loop {
+            let deleted = self.dir.delete_topic(name);
+            // The removed partitions may have made room for the remaining steps.
+            match (deleted, self.removals.run()) {
+                (Ok(()) | Err(kseg_log::Error::Topic { .. }), _) => break,
+                (Err(_), true) => {}
+                (Err(error), false) => return Err(error.into()),
+            }
+        }
+        names.remove(&marker).and_then(|_| names.sync_dir(self.dir.path())).map_err(Error::storage)?;
+        self.deleted.lock().remove(name);
+        self.fit_reserve();
         Ok(())
+    }
+
+    /// Finishes the deletions that a crash has interrupted.
+    pub(crate) fn resume_deletions(&self) -> Result<()> {
+        let names = self.backend.names();
+        for entry in names.list(self.dir.path()).map_err(Error::storage)? {
+            let Some(file) = entry.name.to_str().filter(|file| deletion_marker::is_marker(file)) else {
+                continue;
+            };
+            let marker = self.dir.path().join(file);
+            let mut topics = self.dir.survey()?.topics.into_iter();
+            match topics.find(|(name, topic)| deletion_marker::name(name, topic.id) == file) {
+                Some((name, _)) => drop(self.deleted.lock().insert(name, marker)),
+                None => drop(names.remove(&marker).map_err(Error::storage)?),
+            }
+        }
+        self.finish_deletions()
+    }
+
+    /// Finishes the deletions that have failed so far.
+    pub(crate) fn finish_deletions(&self) -> Result<()> {
+        let topics: Vec<_> = self.deleted.lock().keys().cloned().collect();
+        topics.iter().try_for_each(|name| {
+            let _closed = self.closed.lock();
+            self.unless_disk_full(self.finish_deletion(name))
+        })
     }
 
     /// Collects the errors of tasks that the directory and its logs scheduled themselves.
@@ -232,17 +357,27 @@ impl Catalog {
 
     pub(crate) fn close(&self) -> Result<()> {
         *self.closed.lock() = true;
+        self.removals.run();
         let mut errors: Vec<_> = self.topics().iter().flat_map(|topic| topic.close()).collect();
+        self.reserve.stop();
+        // The records are durable now. If the rest does not fit on the disk, the next open runs recovery.
+        let failure = |error: kseg_log::Error| self.unless_disk_full(Err(error.into())).err();
         // An offline directory shuts down without flushing and without an error.
         match (self.dir.shutdown(), self.dir.offline()) {
             (Ok(report), Some(cause)) if report.failed.is_empty() => {
                 errors.push(kseg_log::Error::Offline { dir: self.dir.path().to_owned(), cause }.into());
             }
-            (Ok(report), _) => errors.extend(report.failed.into_iter().map(|(_, error)| error.into())),
-            (Err(error), _) => errors.push(error.into()),
+            (Ok(report), _) => {
+                errors.extend(report.failed.into_iter().filter_map(|(_, error)| failure(error)))
+            }
+            (Err(error), _) => errors.extend(failure(error)),
         }
         self.poll_errors();
-        errors.extend(self.errors.take());
+        let background = self.errors.take();
+        // Background work that did not fit on the disk is no reason for a shutdown to fail.
+        if !errors.is_empty() || !background.iter().all(Error::is_disk_full) {
+            errors.extend(background);
+        }
         Error::combine(errors)
     }
 }

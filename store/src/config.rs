@@ -173,8 +173,8 @@ impl TopicConfig {
     }
 }
 
-/// Returns Kafka's defaults, with a deletion delay that also lets short-lived programs free disk space.
-/// The denser index makes `Partition::get` read fewer bytes.
+/// Returns Kafka's defaults with a denser index, which makes `Partition::get` read fewer bytes. The deletion delay
+/// applies to other tools that open the directory.
 pub(crate) fn base_config() -> LogConfig {
     LogConfig { file_delete_delay_ms: 1000, index_interval_bytes: 1024, ..LogConfig::default() }
 }

@@ -68,6 +68,14 @@ impl Error {
         Error::InvalidInput { message: message.to_string() }
     }
 
+    /// Returns whether the cause is a disk or a quota without free blocks or inodes.
+    pub(crate) fn is_disk_full(&self) -> bool {
+        use std::io::ErrorKind::{QuotaExceeded, StorageFull};
+        std::iter::successors(Some(self as &dyn std::error::Error), |error| error.source())
+            .filter_map(|error| error.downcast_ref::<std::io::Error>())
+            .any(|error| matches!(error.kind(), StorageFull | QuotaExceeded))
+    }
+
     /// Returns `Ok` if `errors` is empty.
     pub(crate) fn combine(mut errors: Vec<Error>) -> Result<()> {
         if errors.len() > 1 { Err(Error::Multiple(errors)) } else { errors.pop().map_or(Ok(()), Err) }

@@ -8,8 +8,9 @@ use kseg_format::{Offset, Timestamp, Uuid};
 use kseg_log::{Log, LogConfig, Scheduler, SystemClock, TopicPartition};
 
 use crate::catalog::Catalog;
+use crate::reserve::Permit;
 use crate::sync::Mutex;
-use crate::{Backend, Error, Result};
+use crate::{Backend, Error, Result, oversized};
 
 /// The age at which the active segment of a compacted log is rolled.
 const COMPACTION_ROLL_MS: i64 = 60 * 60 * 1000;
@@ -17,6 +18,8 @@ const COMPACTION_ROLL_MS: i64 = 60 * 60 * 1000;
 const COMPACTION_ROLL_BYTES: u64 = 1 << 20;
 /// The number of segments into which a retention limit is divided.
 const SEGMENTS_PER_LIMIT: u8 = 4;
+/// The smallest value of `segment.bytes`.
+pub(crate) const SEGMENT_BYTES_MIN: i32 = 1 << 20;
 
 pub(crate) struct Maintenance {
     catalog: Arc<Catalog>,
@@ -75,16 +78,25 @@ impl Maintenance {
         if state.stopped {
             return Err(self.catalog.closed_error());
         }
-        Error::combine(self.run_locked(&mut state))
+        let errors = self.run_locked(&mut state).into_iter();
+        Error::combine(errors.filter_map(|error| self.catalog.unless_disk_full(Err(error)).err()).collect())
     }
 
     fn run_locked(&self, state: &mut State) -> Vec<Error> {
         let (mut errors, mut offsets) = (Vec::new(), Vec::new());
         let mut compactable = 0;
+        errors.extend(self.catalog.finish_deletions().err());
         state.clean.retain(|partition, _| self.catalog.get(&partition.topic).is_some());
         for topic in self.catalog.topics() {
             for log in topic.logs() {
-                match maintain(log).and_then(|()| self.needs_compaction(log, state)) {
+                let maintained = maintain(log);
+                self.free_space();
+                // The copy may need the space that retention has just freed.
+                let maintained = maintained.and_then(|()| {
+                    let _permit = Permit::new();
+                    oversized::shrink(log)
+                });
+                match maintained.and_then(|()| self.needs_compaction(log, state)) {
                     Ok(needed) => compactable += usize::from(needed),
                     Err(error) if self.catalog.topic_of(log).is_some() => errors.push(error),
                     Err(_) => {}
@@ -93,6 +105,7 @@ impl Maintenance {
                     .push((topic.id, [log.log_start_offset(), log.recovery_point(), log.high_watermark()]));
             }
         }
+        // A checkpoint only shortens recovery, so it does not use the reserve.
         if offsets != state.checkpointed {
             match self.catalog.dir.checkpoint() {
                 Ok(()) => state.checkpointed = offsets,
@@ -100,6 +113,7 @@ impl Maintenance {
             }
         }
         for _ in 0..compactable {
+            let _permit = Permit::new();
             // Each pass has its own cleaner, so that an idle store holds no offset map.
             match Cleaner::new(self.manager.options().cleaner.clone()) {
                 Ok(mut cleaner) => {
@@ -108,8 +122,17 @@ impl Maintenance {
                 }
                 Err(error) => errors.push(Error::storage(error)),
             }
+            self.free_space();
         }
+        self.free_space();
         errors
+    }
+
+    /// Removes deleted files, and gives their space to the reserve first.
+    fn free_space(&self) {
+        self.catalog.removals.run();
+        // An append reports it if the reserve stays short.
+        let _ = self.catalog.reserve.refill();
     }
 
     fn needs_compaction(&self, log: &Log, state: &mut State) -> Result<bool> {
@@ -137,12 +160,21 @@ impl Maintenance {
 }
 
 fn maintain(log: &Log) -> Result<()> {
-    if needs_roll(log)? {
-        log.roll(None)?;
-    }
+    let _permit = Permit::new();
+    // Sealed segments are deleted even if the roll fails.
+    let rolled = if needs_roll(log)? { log.roll(None).map(drop) } else { Ok(()) };
     log.delete_old_segments()?;
     log.release_idle_segments()?;
-    Ok(())
+    Ok(rolled?)
+}
+
+/// Returns the size at which appends must roll a segment, if the retention limit requires less than `segment.bytes`.
+pub(crate) fn segment_size_for_retention(config: &LogConfig) -> Option<i32> {
+    let limit = config.retention_size_max().filter(|_| config.cleanup_policy.delete)?;
+    let size = i32::try_from(limit / u64::from(SEGMENTS_PER_LIMIT)).ok()?;
+    // A segment must hold the largest batch.
+    Some(size.max(SEGMENT_BYTES_MIN).max(config.max_message_bytes))
+        .filter(|&size| size < config.segment_size_max())
 }
 
 /// Returns whether the active segment delays retention or compaction, which work on whole segments.

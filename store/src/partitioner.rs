@@ -29,7 +29,7 @@ impl Partitioner {
 }
 
 /// Returns the 32-bit MurmurHash2 of `key` with Kafka's seed.
-fn murmur2(key: &[u8]) -> u32 {
+pub(crate) fn murmur2(key: &[u8]) -> u32 {
     const SEED: u32 = 0x9747_b28c;
     let mix = |value: u32| value.wrapping_mul(0x5bd1_e995);
     let little_endian = |bytes: &[u8]| bytes.iter().rfold(0, |word, &byte| word << 8 | u32::from(byte));

@@ -2,12 +2,17 @@
 //!
 //! A key is `<topic>:<topic id>:<partition>:<name>` and a value is a decimal offset. The topic id prevents a
 //! recreated topic from inheriting positions.
+//!
+//! On a full disk a position goes to the [`Overflow`] table, and so do its later saves until the table is drained.
+
+mod overflow;
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::{Poll, Waker};
 
+pub(crate) use self::overflow::Overflow;
 use crate::catalog::{Catalog, TopicState};
 use crate::store::Shared;
 use crate::sync::Mutex;
@@ -46,33 +51,44 @@ impl Positions {
 impl Partition {
     /// Durably saves `next_offset` as the next offset that the consumer `name` will read from this partition.
     ///
-    /// The records before it are made durable first, so a crash cannot leave the position beyond the end.
+    /// The records before it are made durable first, so a crash cannot leave the position beyond the end. Saving works
+    /// on a full disk.
     ///
     /// # Errors
     /// [`Error::OffsetOutOfRange`] if `next_offset` is above [`end_offset`](Self::end_offset).
     /// [`Error::InvalidInput`] if `name` is empty or longer than 255 bytes.
     pub fn save_position(&self, name: &str, next_offset: u64) -> Result<()> {
-        let record = self.position_record(name, next_offset)?;
+        let key = self.checked_key(name, next_offset)?;
         if !self.is_durable_below(next_offset) {
             self.log().flush(false)?;
         }
-        let topic = self.store.catalog.get(TOPIC).map_or_else(|| create(&self.store.catalog), Ok)?;
-        internal_partition(&self.store, topic)?.append(record)?.wait().map(drop)
+        save(&self.store, &key, next_offset)
     }
 
     /// Saves a position like [`save_position`](Self::save_position) without blocking the thread.
     ///
     /// If the future is dropped, the position may still be saved.
     pub async fn save_position_async(&self, name: &str, next_offset: u64) -> Result<()> {
-        let record = self.position_record(name, next_offset)?;
+        let key = self.checked_key(name, next_offset)?;
         if !self.is_durable_below(next_offset) {
             self.log().durability()?.await?;
         }
-        let topic = match self.store.catalog.get(TOPIC) {
-            Some(topic) => topic,
-            None => create_async(&self.store.catalog).await?,
-        };
-        internal_partition(&self.store, topic)?.append_async(record).await?.await.map(drop)
+        let catalog = &self.store.catalog;
+        if self.store.overflow.get(&key).is_none() {
+            let append = async {
+                let topic = match catalog.get(TOPIC) {
+                    Some(topic) => topic,
+                    None => create_async(catalog).await?,
+                };
+                internal_partition(&self.store, topic)?.append_async(record(&key, next_offset)).await?.await
+            };
+            match append.await {
+                Err(error) if error.is_disk_full() => {}
+                appended => return appended.map(drop),
+            }
+        }
+        let overflow = self.store.overflow.clone();
+        on_pool(catalog, "save-position", move || overflow.save(key, next_offset)).await
     }
 
     /// Returns the position last saved for the consumer `name`, if any. May block to read recent saves.
@@ -80,6 +96,9 @@ impl Partition {
     /// Positions do not hold back retention, so the result can be below [`start_offset`](Self::start_offset).
     pub fn position(&self, name: &str) -> Result<Option<u64>> {
         let key = self.position_key(name)?;
+        if let Some(position) = self.store.overflow.get(&key) {
+            return Ok(Some(position));
+        }
         let Some(topic) = self.store.catalog.get(TOPIC) else { return Ok(None) };
         let mut positions = self.store.positions.lock();
         positions.catch_up(&internal_partition(&self.store, topic)?)?;
@@ -103,7 +122,8 @@ impl Partition {
         Ok(format!("{}:{}:{}:{name}", topic.name, topic.id, self.index()))
     }
 
-    fn position_record(&self, name: &str, offset: u64) -> Result<Record<'static>> {
+    /// Returns the key for saving `offset`, which must not be beyond the end.
+    fn checked_key(&self, name: &str, offset: u64) -> Result<String> {
         let (key, end) = (self.position_key(name)?, self.end_offset());
         if offset > end {
             return Err(Error::OffsetOutOfRange {
@@ -112,36 +132,75 @@ impl Partition {
                 resume_from: end,
             });
         }
-        Ok(Record::new(offset.to_string()).key(key))
+        Ok(key)
     }
+}
+
+fn record(key: &str, offset: u64) -> Record<'_> {
+    Record::new(offset.to_string()).key(key)
+}
+
+fn save(store: &Arc<Shared>, key: &str, offset: u64) -> Result<()> {
+    if store.overflow.get(key).is_none() {
+        match append(store, [record(key, offset)]) {
+            Err(error) if error.is_disk_full() => {}
+            appended => return appended,
+        }
+    }
+    store.overflow.save(key.to_owned(), offset)
+}
+
+/// Appends to the internal topic, creating it if necessary, and waits for every record.
+fn append<'a>(store: &Arc<Shared>, records: impl IntoIterator<Item = Record<'a>>) -> Result<()> {
+    let topic = store.catalog.get(TOPIC).map_or_else(|| create(&store.catalog), Ok)?;
+    let internal = internal_partition(store, topic)?;
+    let acks: Vec<_> = records.into_iter().map(|record| internal.append(record)).collect();
+    // A failure whose `Ack` is dropped would be reported again by `close`.
+    let results: Vec<_> = acks.into_iter().map(|ack| ack?.wait()).collect();
+    results.into_iter().try_for_each(|result| result.map(drop))
+}
+
+/// Moves the positions in the overflow table to the internal topic, if the disk has space.
+pub(crate) fn drain_overflow(store: &Arc<Shared>) -> Result<()> {
+    let drained =
+        store.overflow.drain(|table| append(store, table.iter().map(|(key, &offset)| record(key, offset))));
+    store.catalog.unless_disk_full(drained)
 }
 
 /// Removes the positions of deleted topics, and lowers those beyond the end of a truncated partition. Returns a
 /// warning for each lowered position.
 pub(crate) fn reconcile(store: &Arc<Shared>) -> Result<Vec<String>> {
-    let Some(topic) = store.catalog.get(TOPIC) else { return Ok(Vec::new()) };
-    let internal = internal_partition(store, topic)?;
-    let mut positions = store.positions.lock();
-    if let Err(error) = positions.catch_up(&internal) {
-        // The topics stay usable, and `position` returns the error.
-        return Ok(vec![format!("cannot read the consumer positions; run `kseg repair`: {error}")]);
-    }
-    let (mut acks, mut warnings) = (Vec::new(), Vec::new());
-    for (key, &position) in &positions.saved {
-        match resolve(store, key) {
-            None => acks.push(internal.append(Record::tombstone(key.as_str()))?),
-            Some((partition, name)) if position > partition.end_offset() => {
-                let (end, partition) = (partition.end_offset(), partition.log().partition());
-                warnings.push(format!(
-                    "{partition}: lowered position {name:?} from {position} to the end offset {end}"
-                ));
-                acks.push(internal.append(Record::new(end.to_string()).key(key.as_str()))?);
+    let (mut saved, mut warnings) = (BTreeMap::new(), Vec::new());
+    if let Some(topic) = store.catalog.get(TOPIC) {
+        let mut positions = store.positions.lock();
+        match positions.catch_up(&internal_partition(store, topic)?) {
+            Ok(()) => saved = positions.saved.clone(),
+            // The topics stay usable, and `position` returns the error.
+            Err(error) => {
+                warnings.push(format!("cannot read the consumer positions; run `kseg repair`: {error}"))
             }
-            Some(_) => {}
         }
     }
-    acks.into_iter().try_for_each(|ack| ack.wait().map(drop))?;
-    positions.catch_up(&internal)?;
+    let orphans: Vec<_> = saved.keys().filter(|key| resolve(store, key).is_none()).cloned().collect();
+    if !orphans.is_empty() {
+        // No topic will have their id again, so they can stay until there is space.
+        store
+            .catalog
+            .unless_disk_full(append(store, orphans.iter().map(|key| Record::tombstone(key.as_str()))))?;
+    }
+    store.catalog.unless_disk_full(store.overflow.retain(|key| resolve(store, key).is_some()))?;
+    saved.extend(store.overflow.table());
+    for (key, position) in saved {
+        if let Some((partition, name)) = resolve(store, &key)
+            && position > partition.end_offset()
+        {
+            let (end, partition) = (partition.end_offset(), partition.log().partition());
+            warnings.push(format!(
+                "{partition}: lowered position {name:?} from {position} to the end offset {end}"
+            ));
+            save(store, &key, end)?;
+        }
+    }
     Ok(warnings)
 }
 
@@ -164,14 +223,24 @@ fn create(catalog: &Catalog) -> Result<Arc<TopicState>> {
 }
 
 async fn create_async(catalog: &Arc<Catalog>) -> Result<Arc<TopicState>> {
+    let task_catalog = catalog.clone();
+    on_pool(catalog, "create-positions", move || create(&task_catalog)).await
+}
+
+/// Runs blocking I/O on the pool.
+async fn on_pool<T: Send + 'static>(
+    catalog: &Catalog,
+    name: &'static str,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> T {
     let slot = Arc::new(Mutex::new((None, Waker::noop().clone())));
-    let (task_catalog, task_slot) = (catalog.clone(), slot.clone());
+    let task_slot = slot.clone();
     let task = move || {
-        let result = create(&task_catalog);
+        let result = work();
         let (_, waker) = std::mem::replace(&mut *task_slot.lock(), (Some(result), Waker::noop().clone()));
         waker.wake();
     };
-    catalog.timer.spawn_blocking("create-positions", Box::new(task));
+    catalog.timer.spawn_blocking(name, Box::new(task));
     poll_fn(|context| {
         let (result, waker) = &mut *slot.lock();
         waker.clone_from(context.waker());

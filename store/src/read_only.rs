@@ -9,10 +9,10 @@ use kseg_io_backends::{Backend, Kind};
 use kseg_log::{DirContents, DirKind, Log, LogDir, LogReader, parse_dir_name};
 
 use crate::error::{Error, Result};
-use crate::positions;
 use crate::reader::cursor::{Cursor, read_error};
 use crate::reader::{Reader, StoredRecord, at_offset, record_at, to_timestamp};
 use crate::tail::Tail;
+use crate::{deletion_marker, positions};
 
 /// A store opened with [`Store::open_read_only`](crate::Store::open_read_only).
 ///
@@ -60,10 +60,14 @@ impl ReadOnlyStore {
 
     fn list(&self) -> Result<BTreeMap<String, Vec<ReadOnlyPartition>>> {
         let mut topics = BTreeMap::<_, Vec<_>>::new();
-        for entry in self.backend.names().list(&self.path).map_err(Error::storage)? {
+        let entries = self.backend.names().list(&self.path).map_err(Error::storage)?;
+        let files = entries.iter().filter_map(|entry| entry.name.to_str());
+        let markers: Vec<_> = files.filter(|file| deletion_marker::is_marker(file)).collect();
+        for entry in &entries {
             if entry.kind == Kind::Dir
                 && let Some(Ok((id, DirKind::Current))) = entry.name.to_str().map(parse_dir_name)
                 && id.topic != positions::TOPIC
+                && !markers.iter().any(|file| deletion_marker::marks(file, &id.topic))
             {
                 topics.entry(id.topic).or_default().push(ReadOnlyPartition {
                     path: self.path.join(&entry.name),

@@ -30,11 +30,12 @@ pub(crate) fn recover(store: &Arc<Shared>, backend: &dyn Backend, threads: usize
         // A killed process may have created a partition without syncing its name.
         backend.names().sync_dir(dir.path()).map_err(Error::storage)?;
     }
+    store.catalog.resume_deletions()?;
     let loaded = dir.load_all(LoadOptions { threads, ..LoadOptions::default() })?;
     Error::combine(loaded.failed.into_iter().map(|(_, error)| error.into()).collect())?;
     let present = dir.partitions()?;
     let mut warnings: Vec<_> = dir.damaged_checkpoints().iter().map(ToString::to_string).collect();
-    for (name, entry) in dir.topics()? {
+    for (name, entry) in dir.topics()?.into_iter().filter(|(name, _)| !store.catalog.is_deleted(name)) {
         for log in store.catalog.load(&name, &entry)?.logs() {
             let partition = log.partition();
             if present.binary_search(partition).is_err() {
@@ -44,6 +45,7 @@ pub(crate) fn recover(store: &Arc<Shared>, backend: &dyn Backend, threads: usize
         }
     }
     warnings.extend(positions::reconcile(store)?);
+    store.catalog.removals.run();
     let report = RecoveryReport { clean_shutdown: dir.was_clean(), warnings };
     if !report.warnings.is_empty() {
         tracing::warn!(dir = %dir.path().display(), %report, "opened the store with warnings");

@@ -8,7 +8,7 @@ use kseg_log::Scheduler;
 
 use crate::catalog::Catalog;
 use crate::maintenance::Maintenance;
-use crate::positions::{self, Positions};
+use crate::positions::{self, Overflow, Positions};
 use crate::sync::Mutex;
 use crate::{Error, ReadOnlyStore, RecoveryReport, Result, StoreBuilder, Topic, TopicConfig};
 
@@ -31,6 +31,7 @@ pub(crate) struct Shared {
     /// The scheduler of `maintenance`. It is separate so that compaction cannot delay appends.
     pub(crate) scheduler: Arc<dyn Scheduler>,
     pub(crate) positions: Mutex<Positions>,
+    pub(crate) overflow: Arc<Overflow>,
     /// The result of the shutdown. Locked while the shutdown runs.
     pub(crate) closed: Mutex<Option<Result<()>>>,
 }
@@ -83,8 +84,8 @@ impl Store {
 
     /// Deletes a topic with its records and saved positions. Its handles then return [`Error::Closed`].
     ///
-    /// If the call fails or the process crashes, the reopened store may still have the topic, with some partitions
-    /// emptied. Delete it again.
+    /// The deletion is atomic: after an error or a crash, the topic is either whole or gone. It works on a full disk,
+    /// and the space is free when the call returns.
     ///
     /// # Errors
     /// [`Error::InvalidInput`] if the topic does not exist.
@@ -101,9 +102,11 @@ impl Store {
 
     /// Runs the retention, compaction and checkpoints that are due, and waits for them.
     ///
-    /// The store does this in the background. Call it in programs that exit too soon for that.
+    /// The store does this in the background. Call it in programs that exit too soon for that. The space of deleted
+    /// segments is free when the call returns. Work that does not fit on a full disk is left for a later run.
     pub fn run_maintenance(&self) -> Result<()> {
-        self.shared.maintenance.run()
+        self.shared.maintenance.run()?;
+        positions::drain_overflow(&self.shared)
     }
 
     /// Removes and returns the errors of background tasks. [`close`](Self::close) returns those not taken.
@@ -120,7 +123,7 @@ impl Store {
     ///
     /// # Errors
     /// Returns all shutdown and background errors, as [`Error::Multiple`] if there are several. The store is
-    /// closed regardless.
+    /// closed regardless. A full disk alone is not an error once the records are durable.
     pub fn close(&self) -> Result<()> {
         self.shared.closed.lock().get_or_insert_with(|| self.shared.shut_down()).clone()
     }
@@ -137,6 +140,7 @@ fn check_not_reserved(name: &str) -> Result<()> {
 impl Shared {
     fn shut_down(&self) -> Result<()> {
         self.maintenance.stop();
+        self.overflow.close();
         self.catalog.close()
     }
 }

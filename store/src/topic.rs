@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
+use kseg_log::LogConfig;
+
 use crate::catalog::TopicState;
 use crate::config::base_config;
 use crate::queue::Queue;
@@ -61,7 +63,10 @@ impl Topic {
     /// Returns the topic's settings as Kafka keys, for `kafka-topics.sh --config`.
     pub fn kafka_config(&self) -> BTreeMap<String, String> {
         let defaults = base_config().to_pairs();
-        let effective = self.state.logs().take(1).flat_map(|log| log.config().to_pairs());
+        let effective = self.state.logs().take(1).flat_map(|log| {
+            // The store derives this value from the retention limit.
+            LogConfig { internal_segment_bytes: None, ..LogConfig::clone(&log.config()) }.to_pairs()
+        });
         let inherited = effective.filter(|pair| !defaults.contains(pair));
         let own = self.state.settings.lock().clone();
         inherited.map(|(key, value)| (key.to_owned(), value)).chain(own).collect()

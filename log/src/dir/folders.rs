@@ -140,6 +140,9 @@ pub(super) fn check_partition(partition: &TopicPartition) -> Result<()> {
 /// All checkpoint files of a data directory, including the cleaner's.
 const CHECKPOINTS: [&str; 4] = [RECOVERY_POINTS, LOG_STARTS, HIGH_WATERMARKS, CLEANER_OFFSETS];
 
+/// The names of the files that `kseg-store` adds: its reserve, positions saved on a full disk, and deletion markers.
+const STORE_PREFIXES: [&str; 3] = [".kseg-reserve-", "kseg-positions.", "kseg-deleting-"];
+
 /// Returns whether `name` is a standard data directory entry other than a partition.
 pub(super) fn is_known_name(name: &str) -> bool {
     let others = [
@@ -153,6 +156,7 @@ pub(super) fn is_known_name(name: &str) -> bool {
     ];
     let plain = name.strip_suffix(".tmp").unwrap_or(name);
     others.contains(&plain)
+        || STORE_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
         || CHECKPOINTS.iter().any(|ours| *ours == plain || OffsetCheckpoint::is_backup_name(plain, ours))
 }
 

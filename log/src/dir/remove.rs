@@ -92,9 +92,24 @@ impl DirInner {
         kind: DirKind,
         notify: bool,
     ) -> Result<Option<String>> {
+        let _call = self.serve()?;
+        let renamed = self.rename_folder(partition, kind, notify)?;
+        if renamed.is_some() {
+            self.write_checkpoints(&[RECOVERY_POINTS, LOG_STARTS])?;
+        }
+        Ok(renamed)
+    }
+
+    /// Works like [`rename_away`](Self::rename_away), but leaves the partition in the checkpoint files.
+    pub(super) fn rename_folder(
+        self: &Arc<Self>,
+        partition: &TopicPartition,
+        kind: DirKind,
+        notify: bool,
+    ) -> Result<Option<String>> {
         check_partition(partition)?;
         let _call = self.serve()?;
-        let renamed = self.with_partition_lock(partition, || {
+        self.with_partition_lock(partition, || {
             let names = self.options.backend.names();
             let folder = self.folder(partition);
             let found = self.track_health(names.stat(&folder).map_err(Error::from))?;
@@ -120,11 +135,7 @@ impl DirInner {
                 _ => info!(dir = %folder.display(), to = name, "partition renamed for deletion"),
             }
             Ok(Some(name))
-        })?;
-        if renamed.is_some() {
-            self.write_checkpoints(&[RECOVERY_POINTS, LOG_STARTS])?;
-        }
-        Ok(renamed)
+        })
     }
 
     /// Discards compaction progress, so that a recreated partition is not treated as already compacted.

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use kseg_format::checkpoint_files::{LOG_STARTS, RECOVERY_POINTS};
 use kseg_format::{TopicPartition, Uuid};
 use kseg_io_backends::Kind;
 use tracing::warn;
@@ -176,13 +177,23 @@ impl DirInner {
     /// Deletes a topic's partitions, future logs and entry, if any.
     pub(crate) fn delete_topic(self: &Arc<Self>, name: &str) -> Result<()> {
         let _call = self.serve()?;
-        for (folder, partition, kind) in self.folders()?.into_iter().filter(|(_, p, _)| p.topic == name) {
-            match kind {
-                DirKind::Current => drop(self.delete_current(&partition, true)?),
-                DirKind::Future => self.discard_future_log(&partition, &folder)?,
-                DirKind::Deleted | DirKind::Stray => {}
-            }
-        }
+        let folders = self.folders()?;
+        let renamed = folders.into_iter().filter(|(_, p, _)| p.topic == name).try_for_each(
+            |(folder, partition, kind)| {
+                match kind {
+                    DirKind::Current => {
+                        if let Some(folder) = self.rename_folder(&partition, DirKind::Deleted, true)? {
+                            self.remove_later(folder);
+                        }
+                    }
+                    DirKind::Future => self.discard_future_log(&partition, &folder)?,
+                    DirKind::Deleted | DirKind::Stray => {}
+                }
+                Ok(())
+            },
+        );
+        // Write these once and last, because they need space that only the removals may provide.
+        renamed.and(self.write_checkpoints(&[RECOVERY_POINTS, LOG_STARTS]))?;
         self.save_config(|config| config.remove_topic(name))
     }
 

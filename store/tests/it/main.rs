@@ -2,6 +2,8 @@
 #![cfg(not(loom))]
 
 mod append;
+mod deletion;
+mod disk_full;
 mod examples;
 mod kill;
 mod lifecycle;
@@ -10,6 +12,7 @@ mod power_loss;
 mod read;
 mod read_only;
 mod repair;
+mod skip;
 mod stale_files;
 mod topics;
 mod zeroed;

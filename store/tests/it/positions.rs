@@ -85,8 +85,9 @@ fn a_topic_whose_deletion_failed_is_recreated_without_its_positions() {
         append(&partition, 0);
         partition.save_position("c", 1).unwrap();
     }
-    disk.inject(Fault::on(Call::Rename).under("/data/t-1").error(Fault::ENOSPC));
+    disk.inject(Fault::on(Call::Rename).under("/data/t-1").error(Fault::EACCES).always());
     store.delete_topic("t").unwrap_err();
+    disk.clear();
     for partition in store.topic_with("t", config()).unwrap().partitions() {
         assert_eq!((partition.position("c").unwrap(), partition.end_offset()), (None, 0));
     }

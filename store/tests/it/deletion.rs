@@ -1,0 +1,98 @@
+//! Deleting topics and freeing the space of deleted records.
+
+use std::sync::Arc;
+
+use kseg_io_backends::{Loss, PowerLoss};
+use kseg_log::{LogDir, LogDirOptions};
+use kseg_store::{Durability, Partition, Record, Store, TopicConfig};
+
+use crate::disk_full::used;
+use crate::topics::{DAY, append, builder, first, memory, offsets, open};
+
+const MIB: u64 = 1 << 20;
+
+fn burst(partition: &Partition, records: u64) {
+    (0..records).for_each(|_| drop(partition.append(Record::new(&[7; 10_000][..])).unwrap()));
+    partition.flush().unwrap();
+}
+
+fn on_disk(dir: &tempfile::TempDir) -> Store {
+    builder(kseg_io_backends::open("std").unwrap()).open(dir).unwrap()
+}
+
+#[test]
+fn an_interrupted_deletion_leaves_the_topic_whole_or_gone() {
+    let name = "t".repeat(249);
+    for call in 0.. {
+        let disk = Arc::new(PowerLoss::new());
+        let store = open(disk.clone());
+        let config = TopicConfig::new().partitions(3).set("segment.index.bytes", 120);
+        store.topic_with(&name, config).unwrap().partitions().iter().for_each(|p| append(p, 0));
+        disk.cut_at(disk.calls() + call);
+        let (deleted, finished) = (store.delete_topic(&name).is_ok(), !disk.is_off());
+        let losses = [Loss::Everything, Loss::Nothing, Loss::Random(call)];
+        for after in losses.map(|loss| Arc::new(disk.after(loss))) {
+            let listed = builder(after.clone()).open_read_only("/data").unwrap().topics().unwrap();
+            let store = open(after);
+            assert_eq!((&store.topics(), store.recovery().warnings.len()), (&listed, 0), "call {call}");
+            if !listed.is_empty() {
+                let records: Vec<_> = store.topic(&name).unwrap().partitions().iter().map(offsets).collect();
+                assert_eq!((deleted, records), (false, vec![vec![0]; 3]), "call {call}");
+            }
+        }
+        if finished {
+            return assert!(deleted);
+        }
+    }
+}
+
+#[test]
+fn space_is_free_when_the_call_returns() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = on_disk(&dir);
+    burst(&first(&store, "gone", TopicConfig::new()), 200);
+    let expired = first(&store, "expired", TopicConfig::new().retention(DAY));
+    expired
+        .append(Record::new(vec![7; 1_000_000]).timestamp(std::time::UNIX_EPOCH + DAY))
+        .unwrap()
+        .wait()
+        .unwrap();
+    store.delete_topic("gone").unwrap();
+    assert_eq!(used(dir.path()) / MIB, 1);
+    store.run_maintenance().unwrap();
+    assert_eq!(used(dir.path()) / MIB, 0);
+}
+
+#[test]
+fn a_burst_is_cut_down_to_the_size_limit() {
+    for (limit, set_first) in [(4 * MIB, true), (MIB / 10, true), (4 * MIB, false), (MIB / 10, false)] {
+        let dir = tempfile::tempdir().unwrap();
+        let store = on_disk(&dir);
+        let config = TopicConfig::new().durability(Durability::Buffered);
+        let limited = || config.clone().retention_bytes(limit);
+        let partition = first(&store, "t", if set_first { limited() } else { config.clone() });
+        burst(&partition, 1500);
+        let topic = store.topic_with("t", limited()).unwrap();
+        store.run_maintenance().unwrap();
+        let (kept, size) = (offsets(&partition), used(&dir.path().join("t-0")));
+        assert!(size <= (2 * limit).max(limit + MIB), "{size} bytes with a limit of {limit}");
+        assert!(kept.len() as u64 * 10_100 >= limit, "{} records", kept.len());
+        assert_eq!(kept, (partition.start_offset()..1500).collect::<Vec<_>>());
+        assert_eq!(
+            topic.kafka_config().keys().collect::<Vec<_>>(),
+            ["flush.ms", "retention.bytes", "retention.ms"]
+        );
+        store.close().unwrap();
+        assert_eq!(offsets(&first(&on_disk(&dir), "t", TopicConfig::new())), kept);
+    }
+}
+
+#[test]
+fn a_closed_store_has_only_partitions_and_known_files() {
+    let backend = memory();
+    append(&first(&open(backend.clone()), "t", TopicConfig::new()), 0);
+    let entries = backend.names().list("/data".as_ref()).unwrap();
+    let folders: Vec<_> = entries.iter().filter(|entry| entry.kind == kseg_io_backends::Kind::Dir).collect();
+    assert_eq!(folders.iter().map(|entry| &entry.name).collect::<Vec<_>>(), ["t-0"]);
+    assert_eq!(LogDir::open("/data".as_ref(), LogDirOptions::new(backend)).unwrap().unknown(), [""; 0]);
+}

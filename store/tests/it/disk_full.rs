@@ -1,0 +1,277 @@
+//! File systems that are really full. Mounting them needs root.
+
+use std::fs::{self, File};
+use std::io::Write;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+
+use futures::executor::block_on;
+use kseg_io_backends::{Backend, Fault, Faulty, Moment, Watched};
+use kseg_store::{Partition, Record, Result, Store, TopicConfig};
+
+use crate::skip::skip;
+use crate::topics::{DAY, append, builder, first, offsets};
+
+const MIB: u64 = 1 << 20;
+
+/// A small file system, and a file in it that stands for another process.
+struct Disk {
+    dir: tempfile::TempDir,
+    ballast: Mutex<Option<File>>,
+}
+
+impl Disk {
+    fn mount(kind: &str, mib: u64) -> Option<Arc<Disk>> {
+        let dir = tempfile::tempdir().unwrap();
+        let script = match kind {
+            "ext4" => format!(
+                "truncate -s {mib}M image && mkfs.ext4 -q -b 4096 -m 0 -N 1024 image && mount -o loop image disk"
+            ),
+            _ => format!("mount -t tmpfs -o size={mib}m,nr_inodes=1024 tmpfs disk"),
+        };
+        fs::create_dir(dir.path().join("disk")).unwrap();
+        let output = Command::new("sh").args(["-c", &script]).current_dir(&dir).output().unwrap();
+        if !output.status.success() {
+            skip(kind, String::from_utf8_lossy(&output.stderr));
+            return None;
+        }
+        let disk = Disk { dir, ballast: Mutex::new(None) };
+        disk.clear();
+        Some(Arc::new(disk))
+    }
+
+    fn each() -> impl Iterator<Item = Arc<Disk>> {
+        ["ext4", "tmpfs"].into_iter().filter_map(|kind| Disk::mount(kind, 32))
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.dir.path().join("disk").join(name)
+    }
+
+    /// Takes every free block.
+    fn fill(&self) {
+        let mut ballast = self.ballast.lock().unwrap();
+        for size in [64 << 10, 4096] {
+            while ballast.as_mut().unwrap().write_all(&[1; 64 << 10][..size]).is_ok() {}
+        }
+    }
+
+    /// Takes every free inode.
+    fn exhaust_inodes(&self) {
+        let taken = fs::read_dir(self.path("other")).unwrap().count();
+        assert!((taken..2000).any(|n| File::create(self.path(&format!("other/{n}"))).is_err()));
+    }
+
+    /// Gives back everything that the other process has taken.
+    fn clear(&self) {
+        let mut ballast = self.ballast.lock().unwrap();
+        *ballast = None;
+        let _ = fs::remove_dir_all(self.path("other"));
+        fs::create_dir(self.path("other")).unwrap();
+        *ballast = Some(File::create(self.path("other/ballast")).unwrap());
+    }
+
+    fn open(&self, backend: Arc<dyn Backend>) -> Store {
+        builder(backend).open(self.path("store")).unwrap()
+    }
+
+    /// Returns a backend that fills the disk before each call, once it has made the number of calls in the counter.
+    fn contended(self: &Arc<Self>, calls: u64) -> (Arc<dyn Backend>, Arc<AtomicU64>) {
+        let (disk, left) = (self.clone(), Arc::new(AtomicU64::new(calls)));
+        let counter = left.clone();
+        let watched = Watched::new(std_backend(), move |moment, _, _| {
+            if moment == Moment::Before
+                && left.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |n| n.checked_sub(1)).is_err()
+            {
+                disk.fill();
+            }
+        });
+        (Arc::new(watched), counter)
+    }
+}
+
+impl Drop for Disk {
+    fn drop(&mut self) {
+        let _ = Command::new("umount").arg("--lazy").arg(self.path("")).status();
+    }
+}
+
+fn std_backend() -> Arc<dyn Backend> {
+    kseg_io_backends::open("std,zeroed=auto").unwrap()
+}
+
+/// Returns the allocated bytes of the files under `path`.
+pub(crate) fn used(path: &Path) -> u64 {
+    match fs::read_dir(path) {
+        Ok(entries) => entries.map(|entry| used(&entry.unwrap().path())).sum(),
+        Err(_) => path.metadata().unwrap().blocks() * 512,
+    }
+}
+
+fn put(partition: &Partition, bytes: usize) -> Result<u64> {
+    partition.append(Record::new(vec![b'x'; bytes]))?.wait()
+}
+
+/// Appends until even a small record is refused.
+fn fill_with_records(partition: &Partition) {
+    for size in [256 << 10, 4096, 500] {
+        while put(partition, size).is_ok() {}
+    }
+}
+
+#[test]
+fn a_consumer_drains_and_deletes_the_topic_that_filled_the_disk() {
+    for disk in Disk::each() {
+        let store = disk.open(std_backend());
+        let keep = first(&store, "keep", TopicConfig::new());
+        append(&keep, 0);
+        let big = first(&store, "big", TopicConfig::new().partitions(4));
+        fill_with_records(&big);
+        store.topic("new").unwrap_err();
+        for record in big.read_all().unwrap() {
+            big.save_position("c", record.unwrap().offset() + 1).unwrap();
+        }
+        let end = big.end_offset();
+        store.close().unwrap();
+
+        let store = disk.open(std_backend());
+        assert!(store.recovery().clean_shutdown);
+        assert_eq!(store.topics(), ["big", "keep"]);
+        assert_eq!(first(&store, "big", TopicConfig::new()).position("c").unwrap(), Some(end));
+        store.delete_topic("big").unwrap();
+        assert_eq!(used(store.path()) / MIB, 0);
+        assert_eq!(put(&first(&store, "keep", TopicConfig::new()), 500_000).unwrap(), 1);
+        store.close().unwrap();
+    }
+}
+
+#[test]
+fn positions_are_saved_while_another_process_takes_all_space() {
+    for disk in Disk::each() {
+        let (backend, calls) = disk.contended(u64::MAX);
+        let store = disk.open(backend.clone());
+        let partition = first(&store, "t", TopicConfig::new());
+        (0..3).for_each(|_| append(&partition, 0));
+        calls.store(0, Ordering::SeqCst);
+        for n in 0..2000 {
+            let name = format!("consumer {}", n % 200);
+            match n % 7 {
+                0 => block_on(partition.save_position_async(&name, n / 600)).unwrap(),
+                _ => partition.save_position(&name, n / 600).unwrap(),
+            }
+            assert_eq!(partition.position(&name).unwrap(), Some(n / 600));
+        }
+        store.close().unwrap();
+
+        for has_space in [false, true, true] {
+            if has_space {
+                disk.clear();
+            }
+            let store = disk.open(if has_space { std_backend() } else { backend.clone() });
+            assert_eq!(first(&store, "t", TopicConfig::new()).position("consumer 9").unwrap(), Some(3));
+            assert_eq!(disk.path("store/kseg-positions.1").exists(), !has_space);
+            store.close().unwrap();
+        }
+    }
+}
+
+#[test]
+fn many_partitions_expire_while_another_process_takes_all_space() {
+    for disk in Disk::each() {
+        let (backend, calls) = disk.contended(u64::MAX);
+        let store = disk.open(backend.clone());
+        let topic = store.topic_with("t", TopicConfig::new().partitions(60)).unwrap();
+        topic.partitions().iter().for_each(|partition| append(partition, 2));
+        calls.store(0, Ordering::SeqCst);
+        store.topic_with("t", TopicConfig::new().retention(DAY)).unwrap();
+        store.run_maintenance().unwrap();
+        assert!(topic.partitions().iter().all(|partition| partition.start_offset() == 1));
+        store.close().unwrap();
+
+        let store = disk.open(backend);
+        assert!(store.recovery().clean_shutdown);
+        store.delete_topic("t").unwrap();
+        assert!(!disk.path("store/t-59").exists());
+        store.close().unwrap();
+    }
+}
+
+#[test]
+fn a_crashed_store_opens_without_free_blocks_or_inodes() {
+    let shortages = [Disk::fill, Disk::exhaust_inodes];
+    for (disk, exhaust) in
+        shortages.into_iter().filter_map(|f| Disk::mount("ext4", 32).map(move |disk| (disk, f)))
+    {
+        let faulty = Arc::new(Faulty::new(std_backend()));
+        let store = disk.open(faulty.clone());
+        let partitions = store.topic_with("t", TopicConfig::new().partitions(40)).unwrap().partitions();
+        partitions[1..].iter().for_each(|partition| append(partition, 2));
+        (1..=20).for_each(|offset| assert_eq!(put(&partitions[1], 100_000).unwrap(), offset));
+        first(&store, "gone", TopicConfig::new());
+        exhaust(&disk);
+        partitions[2].save_position("c", 1).unwrap();
+        faulty.inject(Fault::on_any().always());
+        store.close().unwrap_err();
+        drop((partitions, store));
+        // A torn write, which recovery saves to a new file.
+        let segment = disk.path("store/t-2/00000000000000000000.log");
+        File::options().append(true).open(segment).unwrap().write_all(&[7; 100]).unwrap();
+
+        exhaust(&disk);
+        let store = disk.open(std_backend());
+        assert!(store.recovery().to_string().contains(".cut"), "{}", store.recovery());
+        let partitions = store.topic_with("t", TopicConfig::new().retention(DAY)).unwrap().partitions();
+        assert_eq!((offsets(&partitions[1]).len(), partitions[2].position("c").unwrap()), (21, Some(1)));
+        exhaust(&disk);
+        store.run_maintenance().unwrap();
+        assert_eq!(partitions[39].start_offset(), 1);
+        exhaust(&disk);
+        store.delete_topic("gone").unwrap();
+        exhaust(&disk);
+        store.close().unwrap();
+        exhaust(&disk);
+        assert!(disk.open(std_backend()).recovery().clean_shutdown);
+    }
+}
+
+#[test]
+fn only_appends_and_creation_fail_whenever_the_disk_fills_up() {
+    let Some(disk) = Disk::mount("tmpfs", 1) else { return };
+    let small = || TopicConfig::new().set("segment.index.bytes", 120);
+    for call in 0.. {
+        disk.clear();
+        let _ = fs::remove_dir_all(disk.path("store"));
+        let store = disk.open(std_backend());
+        for name in ["gone", "old", "t"] {
+            append(&first(&store, name, small()), 2);
+        }
+        store.close().unwrap();
+
+        let (backend, calls) = disk.contended(call);
+        let case = format!("full from call {call}");
+        let store = builder(backend.clone()).open(disk.path("store")).expect(&case);
+        let partition = first(&store, "t", small());
+        let end = put(&partition, 5000).map_or(1, |offset| offset + 1);
+        let created = store.topic_with("new", small()).is_ok();
+        partition.save_position("c", end).expect(&case);
+        store.topic_with("old", small().retention(DAY)).expect(&case);
+        store.run_maintenance().expect(&case);
+        store.delete_topic("gone").expect(&case);
+        store.close().expect(&case);
+        let was_full = calls.load(Ordering::SeqCst) == 0;
+
+        let store = builder(backend).open(disk.path("store")).expect(&case);
+        assert_eq!(store.recovery().to_string(), "", "{case}");
+        assert_eq!(store.topics(), ["new", "old", "t"][usize::from(!created)..], "{case}");
+        let partition = first(&store, "t", small());
+        assert_eq!((partition.end_offset(), partition.position("c").unwrap()), (end, Some(end)), "{case}");
+        assert_eq!(first(&store, "old", small()).start_offset(), 1, "{case}");
+        store.close().expect(&case);
+        if !was_full {
+            return assert!(created && end == 2);
+        }
+    }
+}
