@@ -275,3 +275,43 @@ fn only_appends_and_creation_fail_whenever_the_disk_fills_up() {
         }
     }
 }
+
+#[test]
+fn every_backend_recovers_from_a_disk_that_its_buffered_appends_filled() {
+    let Some(disk) = Disk::mount("ext4", 32) else { return };
+    for (spec, facility) in
+        [("std", "ext4"), ("std+direct", "direct"), ("uring", "io_uring"), ("uring+direct", "io_uring")]
+    {
+        let backend = match kseg_io_backends::open(spec) {
+            Ok(backend) => backend,
+            Err(error) => {
+                skip(facility, error);
+                continue;
+            }
+        };
+        let faulty = Arc::new(Faulty::new(backend.clone()));
+        let store = disk.open(faulty.clone());
+        let partition = first(&store, "t", TopicConfig::new().durability(kseg_store::Durability::Buffered));
+        fill_with_records(&partition);
+        let end = partition.end_offset();
+        partition.save_position("c", end).expect(spec);
+        faulty.inject(Fault::on_any().always());
+        store.close().unwrap_err();
+        drop((partition, store));
+
+        disk.fill();
+        let store = disk.open(backend);
+        let partition = first(&store, "t", TopicConfig::new().retention_bytes(100_000));
+        assert_eq!(
+            (offsets(&partition).len() as u64, partition.position("c").unwrap()),
+            (end, Some(end)),
+            "{spec}"
+        );
+        first(&store, "t", TopicConfig::new().retention_bytes(0));
+        store.run_maintenance().expect(spec);
+        assert_eq!((used(store.path()) / MIB, put(&partition, 500_000).unwrap()), (0, end), "{spec}");
+        store.delete_topic("t").expect(spec);
+        store.close().expect(spec);
+        disk.clear();
+    }
+}
