@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 use kseg_format::checkpoint_files::LEADER_EPOCHS;
 use kseg_format::{Offset, parse_epochs};
-use kseg_io_backends::{Backend, Kind, OpenHow};
+use kseg_io_backends::{Backend, DirAnchor, Kind, OpenHow};
 use kseg_segment::FileKind;
 use tracing::{info, warn};
 
@@ -109,7 +109,8 @@ impl Log {
     /// Opens or creates the log in `dir`, which must be named `topic-partition`, and recovers it unless it was closed cleanly.
     ///
     /// The log excludes other writers until it is closed or dropped: another `Log` on the same folder, and a
-    /// [`LogDir`](crate::LogDir) or broker on its parent, in any process. Share it through an [`Arc`].
+    /// [`LogDir`](crate::LogDir) or broker on its parent, in any process. Share it through an [`Arc`]. If another
+    /// folder later takes the path, its files are not accessed: see [`DirAnchor`].
     ///
     /// The log start offset is stored whenever the caller raises it. The recovery point and high watermark are stored at each
     /// roll and on close. [`load_report`](Log::load_report) lists what recovery changed.
@@ -172,12 +173,16 @@ impl Log {
         let lock = match owner {
             Owner::DataDir => lock,
             Owner::Log | Owner::Caller => {
-                Some(Arc::new(names.lock_subdir(dir, DIR_LOCK).map_err(|error| match error.kind() {
+                let locked = DirAnchor::lock(&options.backend, dir, |names| names.lock_subdir(dir, DIR_LOCK));
+                let (anchor, lock) = locked.map_err(|error| match error.kind() {
                     std::io::ErrorKind::WouldBlock => Error::Locked { path: error.path().to_path_buf() },
                     _ => Error::Io(error),
-                })?))
+                })?;
+                options.backend = anchor.wrap(options.backend);
+                Some(Arc::new(lock))
             }
         };
+        let names = options.backend.names();
         let marker = dir.join(REPAIR_UNFINISHED);
         if names.stat(&marker)?.is_some() {
             let cause = "a repair was interrupted; run `kseg repair --write` again".to_owned();

@@ -393,3 +393,23 @@ fn all_logs_of_a_load_that_was_let_in_are_opened_before_an_orderly_stop() {
         assert!(stopped.expect("stopped").clean);
     }
 }
+
+#[test]
+#[cfg(target_os = "linux")]
+fn a_renamed_log_rolls_and_closes_in_its_own_folder() {
+    let root = tempfile::tempdir().expect("a directory");
+    let open = |name| {
+        let options = kseg_log::OpenOptions::new(Arc::new(kseg_io_backends::StdBackend::new()));
+        Log::open(&root.path().join(name), options).expect("opened")
+    };
+    let log = open("t-0");
+    lead(&log, 2, 1, 100);
+    std::fs::rename(root.path().join("t-0"), root.path().join("moved-0")).expect("renamed");
+    std::fs::create_dir(root.path().join("t-0")).expect("created");
+    log.roll(None).expect("rolled");
+    lead(&log, 3, 1, 100);
+    log.close().expect("closed");
+    assert_eq!(std::fs::read_dir(root.path().join("t-0")).expect("listed").count(), 0);
+    let moved = open("moved-0");
+    assert_eq!((bases(&moved), moved.log_end_offset()), (vec![0, 2], Offset::new(5)));
+}
