@@ -221,6 +221,7 @@ impl BackendSpec {
         FileModes {
             direct: self.cache == Cache::Direct,
             dont_cache: self.cache == Cache::DontCache,
+            dirty: self.options.dirty,
             plan: self.plan(),
         }
     }

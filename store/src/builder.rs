@@ -40,7 +40,7 @@ enum BackendChoice {
 impl Default for StoreBuilder {
     fn default() -> Self {
         StoreBuilder {
-            backend: BackendChoice::Named("std,zeroed=auto".to_owned()),
+            backend: BackendChoice::Named(Self::DEFAULT_BACKEND.to_owned()),
             limits: Limits::default(),
             maintenance_interval: Duration::from_secs(10),
             truncate_corrupt: false,
@@ -49,10 +49,16 @@ impl Default for StoreBuilder {
 }
 
 impl StoreBuilder {
-    /// Selects the I/O backend, such as `uring`, `uring+direct` or `memory`. Default: `std,zeroed=auto`.
+    /// The backend that a store uses unless another one is selected.
     ///
-    /// The default speeds up small durable appends by writing up to 260 KiB of zeros after the end of an active
-    /// segment. With `std`, files always have their exact length.
+    /// `zeroed=auto` speeds up small durable appends by writing up to 260 KiB of zeros after the end of an active
+    /// segment. `dirty` bounds the store's unwritten data, so that a stream, a roll or compaction cannot stall
+    /// other writers.
+    pub const DEFAULT_BACKEND: &str = "std,zeroed=auto,dirty=16m";
+
+    /// Selects the I/O backend, such as `uring+direct` or `memory`. Default: [`DEFAULT_BACKEND`](Self::DEFAULT_BACKEND).
+    ///
+    /// The string replaces all of the default's options. Plain `std` leaves writeback to the kernel, as Kafka does.
     pub fn backend(mut self, spec: &str) -> Self {
         self.backend = BackendChoice::Named(spec.to_owned());
         self

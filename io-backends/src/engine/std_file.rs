@@ -29,6 +29,7 @@ use crate::os::direct_io::Direct;
 use crate::os::inode::Inode;
 use crate::os::mmap::{MapAccess, MappedRegion, MappingCache};
 use crate::os::platform::{self, write_slices};
+use crate::os::writeback::{TrackedFile, Writeback};
 use crate::sync::real;
 use crate::ticket::Ticket;
 
@@ -47,6 +48,7 @@ pub struct StdBackend {
     name: String,
     names: StdNames,
     modes: FileModes,
+    writeback: Option<Arc<Writeback>>,
 }
 
 /// The settings with which an engine opens files.
@@ -56,12 +58,19 @@ pub(crate) struct FileModes {
     pub(crate) direct: bool,
     /// Written pages do not stay in the page cache.
     pub(crate) dont_cache: bool,
+    /// The limit on the unwritten bytes of all files.
+    pub(crate) dirty: Option<u32>,
     pub(crate) plan: AppendPlan,
 }
 
 impl StdBackend {
     pub(crate) fn with(name: String, modes: FileModes) -> Self {
-        Self { name, names: StdNames, modes }
+        Self {
+            name,
+            names: StdNames,
+            modes,
+            writeback: modes.dirty.map(|limit| Writeback::new(limit.into())),
+        }
     }
 }
 
@@ -75,7 +84,9 @@ impl Backend for StdBackend {
     }
 
     fn open(&self, path: &Path, how: OpenHow) -> Result<Arc<dyn RawFile>, IoError> {
-        Ok(Arc::new(StdFile::open(path, how, self.modes)?))
+        let mut file = StdFile::open(path, how, self.modes)?;
+        file.tracked = self.writeback.as_ref().map(|writeback| writeback.track(Arc::clone(&file.file)));
+        Ok(Arc::new(file))
     }
 
     fn drive(&self, _max_wait: Duration) -> Result<usize, IoError> {
@@ -92,6 +103,7 @@ pub(crate) struct StdFile {
     inode: Arc<Inode>,
     mapping_cache: MappingCache,
     writable: bool,
+    tracked: Option<Arc<TrackedFile>>,
     modes: FileModes,
 }
 
@@ -136,6 +148,7 @@ impl StdFile {
             inode,
             mapping_cache: MappingCache::default(),
             writable,
+            tracked: None,
             modes,
         })
     }
@@ -226,7 +239,8 @@ impl StdFile {
 
     fn flush(&self, metadata: bool) -> io::Result<u64> {
         // The standard library retries `EINTR`. No other error may be retried.
-        if metadata { self.file.sync_all() } else { self.file.sync_data() }?;
+        let sync = || if metadata { self.file.sync_all() } else { self.file.sync_data() };
+        self.tracked.as_ref().map_or_else(sync, |tracked| tracked.sync(sync))?;
         Ok(0)
     }
 
@@ -363,6 +377,9 @@ impl RawFile for StdFile {
 
     fn write(&self, at: u64, data: Gather, through: Through) -> Done {
         let result = self.write_once(at, &data, through);
+        if let (Some(tracked), Ok(written)) = (&self.tracked, &result) {
+            tracked.wrote(at..at + written);
+        }
         let result = result.map_err(|source| self.write_error(source, at, data.len(), through));
         Done::written(result, data)
     }

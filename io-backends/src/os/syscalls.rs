@@ -25,11 +25,24 @@ pub(crate) unsafe fn detach(base: *mut u8, len: usize, writable: bool) -> io::Re
 /// Starts write-back of the range with `sync_file_range(2)`, without waiting for it.
 #[cfg(not(portable))]
 pub(crate) fn write_back(file: &File, range: &Range<u64>) -> io::Result<()> {
+    sync_file_range(file, range, libc::SYNC_FILE_RANGE_WRITE)
+}
+
+/// Waits for the running write-back of the range, then starts that of the pages which are dirty again.
+///
+/// An error is not reported again by a later sync of `file`.
+#[cfg(not(portable))]
+pub(crate) fn await_write_back(file: &File, range: &Range<u64>) -> io::Result<()> {
+    sync_file_range(file, range, libc::SYNC_FILE_RANGE_WAIT_BEFORE | libc::SYNC_FILE_RANGE_WRITE)
+}
+
+#[cfg(not(portable))]
+fn sync_file_range(file: &File, range: &Range<u64>, flags: libc::c_uint) -> io::Result<()> {
     // Skip empty ranges: the system call treats length 0 as "to the end of the file".
     let size = range.end.saturating_sub(range.start);
     let (Ok(at), Ok(size @ 1..)) = (i64::try_from(range.start), i64::try_from(size)) else { return Ok(()) };
     // SAFETY: the descriptor is open, and the call takes no pointers.
-    let result = unsafe { libc::sync_file_range(file.as_raw_fd(), at, size, libc::SYNC_FILE_RANGE_WRITE) };
+    let result = unsafe { libc::sync_file_range(file.as_raw_fd(), at, size, flags) };
     if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 

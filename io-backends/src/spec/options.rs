@@ -53,6 +53,10 @@ pub struct Options {
     /// `writebehind`: the number of new bytes after which kernel writeback is started. Range: 64k to 1024m.
     /// Default: off. Conflicts with `+direct`.
     pub write_behind: Option<u32>,
+    /// `dirty`: the limit on the unwritten bytes of all files that one backend instance has open. Writes keep
+    /// writeback running, and wait for it at the limit. Range: 1m to 1024m. Default: off. Requires `std` without a
+    /// cache mode or `dsync`, and has no effect outside Linux.
+    pub dirty: Option<u32>,
 }
 
 const GIB: u32 = 1 << 30;
@@ -63,6 +67,7 @@ impl Options {
         let (uring, direct) = (engine == Engine::Uring, cache == Cache::Direct);
         let auto = engine == Engine::Auto;
         let files = engine != Engine::Memory;
+        let plain = (engine, cache) == (Engine::Std, Cache::Buffered) && self.dsync != Some(true);
         let misplaced = [
             ("depth", self.depth.is_some(), uring || auto, "uring"),
             ("entries", self.entries.is_some(), uring || auto, "uring"),
@@ -77,12 +82,8 @@ impl Options {
                 files && self.preallocate.is_none(),
                 "a backend other than memory, and conflicts with preallocate",
             ),
-            (
-                "zeroed=auto",
-                self.zeroed_auto,
-                (engine, cache) == (Engine::Std, Cache::Buffered) && self.dsync != Some(true),
-                "std without a cache mode or dsync",
-            ),
+            ("zeroed=auto", self.zeroed_auto, plain, "std without a cache mode or dsync"),
+            ("dirty", self.dirty.is_some(), plain, "std without a cache mode or dsync"),
             ("dsync", self.dsync.is_some(), files, "a backend other than memory"),
             (
                 "writebehind",
@@ -134,9 +135,10 @@ impl Options {
             "zeroed" if value == "auto" => self.zeroed_auto = true,
             "zeroed" => self.zeroed = number(4 << 10, GIB)?,
             "writebehind" => self.write_behind = number(64 << 10, GIB)?,
+            "dirty" => self.dirty = number(1 << 20, GIB)?,
             "dsync" => self.dsync = switch()?,
             _ => {
-                let known = "depth, entries, inline, registered, chunk, tail, preallocate, zeroed, dsync, writebehind";
+                let known = "depth, entries, inline, registered, chunk, tail, preallocate, zeroed, dsync, writebehind, dirty";
                 return Err(format!("unknown option {key:?}; valid options: {known}"));
             }
         }
@@ -206,6 +208,9 @@ impl fmt::Display for Options {
         if self.zeroed_auto {
             f.write_str(",zeroed=auto")?;
         }
+        if let Some(bytes) = self.dirty {
+            write!(f, ",dirty={}", Size(bytes))?;
+        }
         for (key, on) in [("registered", self.registered), ("dsync", self.dsync)] {
             if let Some(on) = on {
                 write!(f, ",{key}={}", if on { "on" } else { "off" })?;
@@ -224,7 +229,7 @@ mod tests {
         for text in [
             "std,preallocate=16m",
             "std,zeroed=1m,dsync=on",
-            "std,zeroed=auto",
+            "std,zeroed=auto,dirty=8m",
             "std,writebehind=1m",
             "std+direct,chunk=64k,tail=0",
             "uring,depth=16,entries=8,chunk=1000k,dsync=off",
@@ -251,6 +256,7 @@ mod tests {
             ("std,preallocate=1m,zeroed=1m", "zeroed requires"),
             ("uring,zeroed=auto", "zeroed=auto requires std"),
             ("std,zeroed=auto,zeroed=1m", "zeroed is given twice"),
+            ("uring,dirty=8m", "dirty requires std"),
             ("std,tail=1m", "tail requires"),
             ("std,depth=4", "requires uring"),
             ("uring,depth=4,depth=8", "depth is given twice"),

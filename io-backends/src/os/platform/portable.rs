@@ -95,3 +95,8 @@ fn linux_only(what: &'static str) -> io::Error {
 pub(crate) fn is_cached(_file: &File, _range: &Range<u64>) -> io::Result<bool> {
     Err(io::ErrorKind::Unsupported.into())
 }
+
+/// Does nothing, because write-back cannot be started either.
+pub(crate) fn await_write_back(_file: &File, _range: &Range<u64>) -> io::Result<()> {
+    Ok(())
+}
