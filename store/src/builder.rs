@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use kseg_io_backends::Kind;
+use kseg_io_backends::{BackendSpec, Engine, Kind, StdBackend};
 use kseg_log::{
     ConfigOrigin, ConfigResolver, ConfigSources, DirContents, LogConfig, LogDir, LogDirOptions, ManualClock,
     ManualScheduler, Scheduler, ThreadScheduler, parse_dir_name,
@@ -59,6 +59,7 @@ impl StoreBuilder {
     /// Selects the I/O backend, such as `uring+direct` or `memory`. Default: [`DEFAULT_BACKEND`](Self::DEFAULT_BACKEND).
     ///
     /// The string replaces all of the default's options. Plain `std` leaves writeback to the kernel, as Kafka does.
+    /// `auto` probes the store's file system.
     pub fn backend(mut self, spec: &str) -> Self {
         self.backend = BackendChoice::Named(spec.to_owned());
         self
@@ -103,7 +104,8 @@ impl StoreBuilder {
 
     /// Creates the directory if necessary, locks it, recovers every partition and starts background tasks.
     ///
-    /// [`Store::recovery`] reports anything that recovery removed.
+    /// [`Store::recovery`] reports anything that recovery removed. If the directory is renamed later, the store continues
+    /// in it on Linux and fails elsewhere. It does not access another directory that takes the path.
     ///
     /// # Errors
     /// - [`Error::Locked`] if the store is already open.
@@ -121,7 +123,11 @@ impl StoreBuilder {
                 return Err(Error::invalid(format!("{name} must be greater than zero")));
             }
         }
-        let backend = self.open_backend()?;
+        let backend = self.open_backend(|spec| {
+            // The probe writes a temporary file, so it must not run in a directory that is refused.
+            inspect(&StdBackend::new(), path)?;
+            Ok(spec.open_in(path).map_err(Error::invalid)?.backend)
+        })?;
         let reserve = Reserve::find(backend, path);
         let backend: Arc<dyn Backend> = Arc::new(ReserveBackend(reserve.clone()));
         let removals = Removals::new(start_scheduler()?);
@@ -134,6 +140,8 @@ impl StoreBuilder {
         };
         let (timer, scheduler) = (start_scheduler()?, start_scheduler()?);
         let dir = LogDir::open(path, options)?;
+        let backend = dir.anchor().wrap(backend);
+        reserve.anchor(dir.anchor());
         let overflow = Overflow::load(backend.clone(), path)?;
         let catalog = Arc::new(Catalog::new(dir, backend.clone(), reserve, removals, timer, self.limits));
         catalog.dir.sync_before_roll();
@@ -159,12 +167,23 @@ impl StoreBuilder {
 
     /// Opens a store or a broker's directory without locking or modifying it. Only the backend option applies.
     pub fn open_read_only(self, path: impl AsRef<Path>) -> Result<ReadOnlyStore> {
-        ReadOnlyStore::open(&absolute(path.as_ref())?, self.open_backend()?)
+        // The backends that `auto` selects from differ only in how they write.
+        ReadOnlyStore::open(
+            &absolute(path.as_ref())?,
+            self.open_backend(|_| Ok(Arc::new(StdBackend::new())))?,
+        )
     }
 
-    fn open_backend(&self) -> Result<Arc<dyn Backend>> {
+    /// Opens the selected backend. `auto` is called if the selection depends on the file system.
+    fn open_backend(
+        &self,
+        auto: impl FnOnce(BackendSpec) -> Result<Arc<dyn Backend>>,
+    ) -> Result<Arc<dyn Backend>> {
         match &self.backend {
-            BackendChoice::Named(spec) => kseg_io_backends::open(spec).map_err(Error::invalid),
+            BackendChoice::Named(spec) => match spec.parse::<BackendSpec>().map_err(Error::invalid)? {
+                spec if spec.engine == Engine::Auto => auto(spec),
+                spec => Ok(spec.open().map_err(Error::invalid)?.backend),
+            },
             BackendChoice::Custom(backend) => Ok(backend.clone()),
         }
     }

@@ -5,16 +5,18 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use kseg_format::Uuid;
-use kseg_log::{Log, LogConfig, LogDir, Observer, Scheduler, TopicPartition};
+use kseg_log::{Log, LogConfig, LogDir, Scheduler, TopicPartition};
 
 use crate::background_errors::BackgroundErrors;
 use crate::config::{Settings, millis, pairs};
+use crate::interval_flush;
 use crate::maintenance::segment_size_for_retention;
 use crate::partitioner::Partitioner;
 use crate::queue::{Limits, Queue};
 use crate::removals::Removals;
 use crate::reserve::{Permit, Reserve};
 use crate::sync::Mutex;
+use crate::worker::Worker;
 use crate::{Backend, Durability, Error, Result, TopicConfig, deletion_marker};
 
 pub(crate) struct Catalog {
@@ -24,6 +26,7 @@ pub(crate) struct Catalog {
     pub(crate) removals: Arc<Removals>,
     pub(crate) errors: Arc<BackgroundErrors>,
     pub(crate) timer: Arc<dyn Scheduler>,
+    pub(crate) worker: Worker,
     limits: Limits,
     /// Whether the catalog is closed. Held while a topic is created, altered or deleted.
     closed: Mutex<bool>,
@@ -69,6 +72,7 @@ impl Catalog {
             removals,
             errors,
             timer,
+            worker: Worker::default(),
             limits,
             closed: Mutex::new(false),
             deleted: Mutex::new(BTreeMap::new()),
@@ -224,41 +228,18 @@ impl Catalog {
                     .update_config(LogConfig { internal_segment_bytes: size, ..LogConfig::clone(&config) })?;
             }
             queue.log().observe(match durability {
-                Durability::Interval(interval) => {
-                    Some(self.flusher(queue.log(), millis(interval).unsigned_abs()))
-                }
+                Durability::Interval(interval) => Some(interval_flush::observer(
+                    queue.log(),
+                    self.timer.clone(),
+                    self.errors.clone(),
+                    millis(interval).unsigned_abs(),
+                )),
                 Durability::Sync | Durability::Buffered => None,
             });
             queue.set_durable(durability == Durability::Sync);
         }
         // Records that were acknowledged under a weaker setting are already visible.
         Ok(topic.logs().try_for_each(|log| log.flush(false))?)
-    }
-
-    /// Returns an observer that flushes `log` `delay_ms` after it grows, so that an idle log needs no timer.
-    fn flusher(&self, log: &Arc<Log>, delay_ms: u64) -> Observer {
-        let (log, timer, errors) = (Arc::downgrade(log), self.timer.clone(), self.errors.clone());
-        let scheduled = Arc::new(Mutex::new(false));
-        Observer::new(move |_| {
-            if std::mem::replace(&mut *scheduled.lock(), true) {
-                return;
-            }
-            let (log, errors, scheduled, pool) =
-                (log.clone(), errors.clone(), scheduled.clone(), Arc::downgrade(&timer));
-            let flush = move || {
-                *scheduled.lock() = false;
-                match log.upgrade().map(|log| log.flush(false)) {
-                    None | Some(Ok(()) | Err(kseg_log::Error::Closed { .. })) => {}
-                    Some(Err(error)) => errors.push(error.into()),
-                }
-            };
-            let spawn = move || {
-                if let Some(pool) = pool.upgrade() {
-                    pool.spawn_blocking("interval-flush", Box::new(flush));
-                }
-            };
-            timer.schedule("interval-flush", delay_ms, Box::new(spawn));
-        })
     }
 
     pub(crate) fn delete(&self, name: &str) -> Result<()> {

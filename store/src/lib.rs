@@ -8,6 +8,7 @@ mod catalog;
 mod config;
 mod deletion_marker;
 mod error;
+mod interval_flush;
 mod maintenance;
 mod oversized;
 mod partition;
@@ -24,6 +25,7 @@ mod store;
 mod sync;
 mod tail;
 mod topic;
+mod worker;
 
 pub use ack::Ack;
 pub use builder::StoreBuilder;

@@ -88,7 +88,7 @@ impl Partition {
             }
         }
         let overflow = self.store.overflow.clone();
-        on_pool(catalog, "save-position", move || overflow.save(key, next_offset)).await
+        on_worker(catalog, move || overflow.save(key, next_offset)).await
     }
 
     /// Returns the position last saved for the consumer `name`, if any. May block to read recent saves.
@@ -224,15 +224,11 @@ fn create(catalog: &Catalog) -> Result<Arc<TopicState>> {
 
 async fn create_async(catalog: &Arc<Catalog>) -> Result<Arc<TopicState>> {
     let task_catalog = catalog.clone();
-    on_pool(catalog, "create-positions", move || create(&task_catalog)).await
+    on_worker(catalog, move || create(&task_catalog)).await
 }
 
-/// Runs blocking I/O on the pool.
-async fn on_pool<T: Send + 'static>(
-    catalog: &Catalog,
-    name: &'static str,
-    work: impl FnOnce() -> T + Send + 'static,
-) -> T {
+/// Runs blocking I/O on the store's worker thread.
+async fn on_worker<T: Send + 'static>(catalog: &Catalog, work: impl FnOnce() -> T + Send + 'static) -> T {
     let slot = Arc::new(Mutex::new((None, Waker::noop().clone())));
     let task_slot = slot.clone();
     let task = move || {
@@ -240,7 +236,7 @@ async fn on_pool<T: Send + 'static>(
         let (_, waker) = std::mem::replace(&mut *task_slot.lock(), (Some(result), Waker::noop().clone()));
         waker.wake();
     };
-    catalog.timer.spawn_blocking(name, Box::new(task));
+    catalog.worker.run(Box::new(task));
     poll_fn(|context| {
         let (result, waker) = &mut *slot.lock();
         waker.clone_from(context.waker());

@@ -12,7 +12,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use kseg_io_backends::{Backend, IoError, Op, OpenHow, Verdict};
+use kseg_io_backends::{Backend, DirAnchor, IoError, Op, OpenHow, Verdict};
 
 pub(crate) use self::backend::ReserveBackend;
 use crate::sync::{AtomicUsize, Mutex, Ordering};
@@ -53,6 +53,8 @@ impl Drop for Permit {
 #[derive(Debug)]
 pub(crate) struct Reserve {
     backend: Arc<dyn Backend>,
+    /// `backend`, anchored once the directory is locked. A write to an open file can also change the spares.
+    anchored: Mutex<Arc<dyn Backend>>,
     dir: PathBuf,
     /// Held from the release of space until its use, so that a refill cannot take it back.
     spares: Mutex<Spares>,
@@ -87,7 +89,8 @@ impl Reserve {
         let empty = entries.iter().filter(|entry| entry.len == 0);
         let present = empty.filter_map(|entry| entry.name.to_str()?.strip_prefix(PREFIX)?.parse().ok());
         let spares = Mutex::new(Spares { present: present.collect(), ..Spares::default() });
-        Arc::new(Reserve { backend, dir: dir.to_owned(), spares, short: AtomicUsize::new(0) })
+        let anchored = Mutex::new(backend.clone());
+        Arc::new(Reserve { anchored, backend, dir: dir.to_owned(), spares, short: AtomicUsize::new(0) })
     }
 
     /// Restricts the reserve to threads with a [`Permit`], and completes it if there is space.
@@ -97,7 +100,7 @@ impl Reserve {
         // A copy of a store has the files without their blocks.
         spares.present.retain(|&index| {
             let allocated = self.allocate(index, OpenHow::Write);
-            allocated.is_ok() || self.backend.names().remove(&self.path(index)).is_err()
+            allocated.is_ok() || self.own_backend().names().remove(&self.path(index)).is_err()
         });
         drop(spares);
         if let Err(error) = self.resize(partitions) {
@@ -123,7 +126,7 @@ impl Reserve {
         let target = if cfg!(loom) { 0 } else { LARGE + SMALL + PER_PARTITION * partitions };
         spares.target = target;
         for index in spares.present.split_off(&target) {
-            self.backend.names().remove(&self.path(index))?;
+            self.own_backend().names().remove(&self.path(index))?;
         }
         self.fill(&mut spares)
     }
@@ -139,7 +142,8 @@ impl Reserve {
 
     #[cold]
     fn fill(&self, spares: &mut Spares) -> Result<(), IoError> {
-        let names = self.backend.names();
+        let backend = self.own_backend();
+        let names = backend.names();
         // Small spares come first, because most calls need one.
         let filled = (0..spares.target).rev().try_for_each(|index| {
             if !spares.present.contains(&index) {
@@ -161,7 +165,7 @@ impl Reserve {
 
     fn allocate(&self, index: usize, how: OpenHow) -> Result<(), IoError> {
         let op = Op::Reserve { range: 0..size_of_spare(index), how: kseg_io_backends::Reserve::Blocks };
-        match self.backend.open(&self.path(index), how)?.submit(op).wait().result {
+        match self.own_backend().open(&self.path(index), how)?.submit(op).wait().result {
             // Without preallocation, or below a file size limit, a spare holds only an inode.
             Err(error) if error.verdict() == Verdict::Unsupported => Ok(()),
             Err(error) if error.kind() == ErrorKind::FileTooLarge => Ok(()),
@@ -169,6 +173,15 @@ impl Reserve {
             Err(error) if how == OpenHow::Write && is_full(&error) => Ok(()),
             allocated => allocated.map(drop),
         }
+    }
+
+    /// Keeps the spares in the directory that was locked, even if its path changes.
+    pub(crate) fn anchor(&self, anchor: &DirAnchor) {
+        *self.anchored.lock() = anchor.wrap(self.backend.clone());
+    }
+
+    fn own_backend(&self) -> Arc<dyn Backend> {
+        self.anchored.lock().clone()
     }
 
     fn path(&self, index: usize) -> PathBuf {
@@ -213,7 +226,7 @@ impl Reserve {
             while missing > 0
                 && let Some(index) = self.take(&mut spares, missing)
             {
-                self.backend.names().remove(&self.path(index))?;
+                self.own_backend().names().remove(&self.path(index))?;
                 missing = missing.saturating_sub(size_of_spare(index));
             }
             result = call();
@@ -233,7 +246,8 @@ impl Reserve {
             return Err(error);
         }
         loop {
-            let (mut spares, names) = (self.spares.lock(), self.backend.names());
+            let backend = self.own_backend();
+            let (mut spares, names) = (self.spares.lock(), backend.names());
             let Some(index) = self.take(&mut spares, bytes) else { return Err(error) };
             // Rename under the lock, because a refill would replace the spare.
             let mut renamed = names.rename(&self.path(index), path);

@@ -80,6 +80,15 @@ mod imp {
     }
 }
 
+/// Starts a detached thread.
+pub(crate) fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> std::io::Result<()> {
+    #[cfg(loom)]
+    use loom::thread::Builder;
+    #[cfg(not(loom))]
+    use std::thread::Builder;
+    Builder::new().name(name.to_owned()).spawn(work).map(drop)
+}
+
 struct ThreadWaker(imp::Parker);
 
 impl Wake for ThreadWaker {

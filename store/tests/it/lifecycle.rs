@@ -202,3 +202,22 @@ fn paths_are_absolute_and_stores_do_not_nest() {
     store.topic("t").unwrap();
     assert!(builder.open("data/sub-1").unwrap_err().to_string().contains("inside another store"));
 }
+
+#[test]
+fn auto_probes_only_the_directory_that_it_writes_to() {
+    let name = "lifecycle::auto_probes_only_the_directory_that_it_writes_to";
+    in_child(name, tempfile::tempdir().unwrap().path(), || {
+        let (cwd, data) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        std::env::set_current_dir(&cwd).unwrap();
+        let is_probed = |dir: &std::path::Path, call: &dyn Fn()| {
+            fs::File::open(dir).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
+            call();
+            dir.metadata().unwrap().modified().unwrap() != std::time::UNIX_EPOCH
+        };
+        let auto = || Store::builder().backend("auto");
+        let read = || drop(auto().open_read_only(&data).unwrap());
+        assert!(!is_probed(cwd.path(), &|| drop(auto().open(&data).unwrap().topic("t").unwrap())));
+        assert!(!is_probed(cwd.path(), &read) && !is_probed(data.path(), &read));
+        assert!(!is_probed(data.path(), &|| drop(auto().open(data.path().join("nested")).unwrap_err())));
+    });
+}

@@ -1,11 +1,13 @@
-//! Independence from the process-wide blocking pool. Each test has its own process, because it fills the pool.
+//! Independence from the process-wide blocking pool. Each test has its own process, because it may fill the pool.
 
 use std::sync::{Arc, Barrier, Mutex, mpsc};
+use std::task::{Context, Waker};
 use std::thread;
 use std::time::Duration;
 
+use futures::executor::block_on;
 use kseg_io_backends::{Call, Moment, Watched, spawn_blocking};
-use kseg_store::{Backend, Record, TopicConfig};
+use kseg_store::{Backend, Durability, Record, TopicConfig};
 
 use crate::examples::in_child;
 use crate::topics::{first, memory, open};
@@ -58,5 +60,58 @@ fn deleting_and_closing_need_no_free_pool_thread() {
         write.wait();
         ended.recv_timeout(TIMEOUT).unwrap().unwrap();
         assert_eq!((running.join().unwrap().unwrap(), queued.wait().unwrap()), (0, 0));
+    });
+}
+
+fn assert_pool_is_free() {
+    let (done, ended) = mpsc::channel();
+    spawn_blocking(move || done.send(()).is_err());
+    ended.recv_timeout(TIMEOUT).unwrap();
+}
+
+#[test]
+fn first_position_saves_during_a_deletion_leave_the_pool_free() {
+    let name = "lifecycle::pool::first_position_saves_during_a_deletion_leave_the_pool_free";
+    in_child(name, tempfile::tempdir().unwrap().path(), || {
+        let (backend, write) = pausing(Call::Write, "/data/old-0");
+        let store = open(backend);
+        let [old, kept] = ["old", "kept"].map(|name| first(&store, name, TopicConfig::new()));
+        drop(old.append(Record::new("")).unwrap());
+        write.wait();
+        let deletion = thread::spawn(move || store.delete_topic("old"));
+        while old.append(Record::new("")).is_ok() {
+            thread::sleep(Duration::from_millis(1));
+        }
+        let names: Vec<_> = (0..2 * POOL_THREADS).map(|n| n.to_string()).collect();
+        let mut saves: Vec<_> =
+            names.iter().map(|name| Box::pin(kept.save_position_async(name, 0))).collect();
+        for save in &mut saves {
+            assert!(save.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
+        }
+        assert_pool_is_free();
+        write.wait();
+        deletion.join().unwrap().unwrap();
+        saves.into_iter().try_for_each(block_on).unwrap();
+        assert!(names.iter().all(|name| kept.position(name).unwrap() == Some(0)));
+    });
+}
+
+#[test]
+fn a_stalled_interval_flush_leaves_the_pool_free() {
+    let name = "lifecycle::pool::a_stalled_interval_flush_leaves_the_pool_free";
+    in_child(name, tempfile::tempdir().unwrap().path(), || {
+        let (backend, sync) = pausing(Call::Flush, "/data/t-0/00000000000000000000.log");
+        let store = open(backend);
+        let config = TopicConfig::new().durability(Durability::Interval(Duration::from_millis(1)));
+        let partition = first(&store, "t", config);
+        partition.append(Record::new("")).unwrap().wait().unwrap();
+        sync.wait();
+        for _ in 0..2 * POOL_THREADS {
+            partition.append(Record::new("")).unwrap().wait().unwrap();
+            thread::sleep(Duration::from_millis(3));
+        }
+        assert_pool_is_free();
+        sync.wait();
+        store.close().unwrap();
     });
 }
