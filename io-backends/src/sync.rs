@@ -85,6 +85,14 @@ pub fn spawn_blocking(job: impl FnMut() -> bool + Send + 'static) {
     repeat_in_background(job);
 }
 
+/// Repeats a writeback job until it returns `false`. Jobs of the other pools wait for these, so they have their own.
+pub(crate) fn repeat_write_back(job: impl FnMut() -> bool + Send + 'static) {
+    #[cfg(not(loom))]
+    pool::WRITEBACK.run(Box::new(job));
+    #[cfg(loom)]
+    repeat_in_background(job);
+}
+
 #[cfg(loom)]
 mod imp {
     use std::ops::{Deref, DerefMut};
@@ -230,7 +238,8 @@ pub(crate) mod real {
     pub(crate) type AtomicU64 = std::sync::atomic::AtomicU64;
     pub(crate) type Mutex<T> = parking_lot::Mutex<T>;
     pub(crate) type OnceLock<T> = std::sync::OnceLock<T>;
-    pub(crate) use std::thread::yield_now;
+    pub(crate) type Condvar = parking_lot::Condvar;
+    pub(crate) use std::thread::{sleep, yield_now};
 }
 
 pub(crate) use std::sync::atomic::Ordering;

@@ -54,7 +54,7 @@ impl StoreBuilder {
     /// `zeroed=auto` speeds up small durable appends by writing up to 260 KiB of zeros after the end of an active
     /// segment. `dirty` bounds the store's unwritten data, so that a stream, a roll or compaction cannot stall
     /// other writers.
-    pub const DEFAULT_BACKEND: &str = "std,zeroed=auto,dirty=16m";
+    pub const DEFAULT_BACKEND: &str = "std,zeroed=auto,dirty=32m";
 
     /// Selects the I/O backend, such as `uring+direct` or `memory`. Default: [`DEFAULT_BACKEND`](Self::DEFAULT_BACKEND).
     ///

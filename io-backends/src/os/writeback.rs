@@ -1,35 +1,42 @@
 //! Bounds the unwritten data of all files of one backend: the option `dirty`.
 //!
-//! Linux lets dirty pages accumulate to a tenth of memory and then writes them all at once. A sync then waits for
-//! gigabytes of its own file, or queues behind those of other files. Here the writing threads keep writeback running
-//! instead:
+//! Linux lets dirty pages accumulate to a tenth of memory and then writes them all at once, and a device can cache
+//! as much again. A sync then waits for gigabytes of its own file, or queues behind those of other files. Here a
+//! background job writes continuously, in small rounds:
 //!
-//! | Condition after a write | The writer |
+//! | Condition | Effect |
 //! |---|---|
-//! | Its file has [`STEP`] new bytes | starts their writeback |
-//! | All files together have more than half the limit in new bytes | starts the writeback of the oldest file |
-//! | More than half the limit is being written | waits for the oldest range |
+//! | A file has [`STEP`] new bytes, or all files together have a quarter of the limit | The job writes them, oldest file first |
+//! | Half the limit was written since the last sync of any file | The job syncs a file, which empties the device's cache |
+//! | All files together have half the limit in new bytes | Writes wait, except the first [`EXEMPT`] bytes after a sync |
 //!
-//! A sync removes its file's new bytes from the count, so a writer with small syncs rarely does any of this. No
-//! thread waits for another one, except for a wait on the same file.
+//! The other half of the limit is for the bytes that are being written.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
 use std::ops::Range;
 use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
 
 use crate::os::platform;
-use crate::sync::real::Mutex;
+use crate::sync::real::{AtomicU64, Condvar, Mutex, sleep};
+use crate::sync::{Ordering, repeat_write_back};
 
-/// The number of new bytes in one file at which its writeback starts. A sync of another file can queue behind them.
-const STEP: u64 = 512 << 10;
+/// The smallest round. A sync of another file can queue behind one round.
+const STEP: u64 = 256 << 10;
+/// The shortest time between rounds. Each round writes an eighth of the new bytes, which spreads out a burst.
+const TICK: Duration = Duration::from_millis(1);
+/// The number of bytes after a sync for which a file's writes never wait, so that small durable writes do not.
+const EXEMPT: u64 = 64 << 10;
 
 /// The account of one backend.
 #[derive(Debug)]
 pub(crate) struct Writeback {
     limit: u64,
     state: Mutex<State>,
+    /// Notified when `new_bytes` decreases.
+    room: Condvar,
 }
 
 #[derive(Debug, Default)]
@@ -40,9 +47,11 @@ struct State {
     keys: BTreeMap<usize, u64>,
     last_key: u64,
     new_bytes: u64,
-    /// The ranges being written, oldest first.
-    started: VecDeque<Dirty>,
-    started_bytes: u64,
+    /// The total that the job has written, and its value at the start of the last completed sync.
+    written: u64,
+    flushed: u64,
+    /// Whether the job is queued or running.
+    running: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -58,41 +67,66 @@ struct Dirty {
 pub(crate) struct TrackedFile {
     file: Arc<File>,
     writeback: Arc<Writeback>,
-    /// The error that a wait received. Linux reports a writeback error only once, so the next sync would succeed.
-    /// Locked during a wait.
+    /// The bytes written since the owner's last sync. Only a hint, so Relaxed.
+    unsynced: AtomicU64,
+    /// The error that the job received. Linux reports a writeback error only once, so the owner's next sync would
+    /// succeed. Locked during the job's call.
     failure: Mutex<Option<i32>>,
 }
 
 impl Writeback {
     pub(crate) fn new(limit: u64) -> Arc<Self> {
-        Arc::new(Writeback { limit, state: Mutex::default() })
+        Arc::new(Writeback { limit, state: Mutex::default(), room: Condvar::new() })
     }
 
     pub(crate) fn track(self: &Arc<Self>, file: Arc<File>) -> Arc<TrackedFile> {
-        Arc::new(TrackedFile { file, writeback: Arc::clone(self), failure: Mutex::new(None) })
+        let (unsynced, failure) = Default::default();
+        Arc::new(TrackedFile { file, writeback: Arc::clone(self), unsynced, failure })
+    }
+
+    /// Starts one round and waits for the `previous` one. Returns `false` if there was nothing to do.
+    fn round(&self, previous: &mut Vec<Dirty>) -> bool {
+        let begun = Instant::now();
+        let mut state = self.state.lock();
+        let round = state.next_round(self.limit);
+        state.running = !(round.is_empty() && previous.is_empty());
+        if !state.running {
+            return false;
+        }
+        drop(state);
+        self.room.notify_all();
+        for dirty in &round {
+            dirty.file.upgrade().inspect(|file| file.start(&dirty.range));
+        }
+        let finished = std::mem::replace(previous, round);
+        for dirty in &finished {
+            dirty.file.upgrade().inspect(|file| file.wait(&dirty.range));
+        }
+        let mut state = self.state.lock();
+        state.written += finished.iter().map(|dirty| dirty.bytes).sum::<u64>();
+        let must_flush = state.written - state.flushed >= self.limit / 2;
+        let has_backlog = state.new_bytes >= self.limit / 3;
+        drop(state);
+        let largest = finished.iter().max_by_key(|dirty| dirty.bytes).and_then(|dirty| dirty.file.upgrade());
+        match largest.filter(|_| must_flush) {
+            Some(file) => file.record(|| file.synced(|| file.file.sync_data())),
+            None if has_backlog => {}
+            None => sleep(TICK.saturating_sub(begun.elapsed())),
+        }
+        true
     }
 }
 
 impl State {
-    /// Counts a write, and returns the ranges whose writeback must start.
-    fn add(&mut self, write: Dirty, limit: u64) -> Vec<Dirty> {
-        let address = write.file.as_ptr().addr();
+    /// Counts a write, and returns the new bytes of its file.
+    fn add(&mut self, write: Dirty) -> u64 {
         self.last_key += 1;
         self.new_bytes += write.bytes;
-        let key = *self.keys.entry(address).or_insert(self.last_key);
+        let key = *self.keys.entry(write.file.as_ptr().addr()).or_insert(self.last_key);
         let own = self.new.entry(key).or_insert_with(|| Dirty { bytes: 0, ..write.clone() });
         own.range = own.range.start.min(write.range.start)..own.range.end.max(write.range.end);
         own.bytes += write.bytes;
-        let mut due = Vec::new();
-        if own.bytes >= STEP {
-            due.extend(self.take(address));
-        }
-        while self.new_bytes > limit / 2
-            && let Some((_, oldest)) = self.new.first_key_value()
-        {
-            due.extend(self.take(oldest.file.as_ptr().addr()));
-        }
-        due
+        own.bytes
     }
 
     /// Removes the new bytes of a file.
@@ -102,49 +136,68 @@ impl State {
         Some(dirty)
     }
 
-    /// Counts a range whose writeback has started, and returns the older ones that the caller must wait for.
-    fn start(&mut self, dirty: Dirty, limit: u64) -> Vec<Dirty> {
-        // Each range counts as a page at least, which also bounds their number.
-        let bytes = dirty.bytes.max(4096);
-        self.started_bytes += bytes;
-        self.started.push_back(Dirty { bytes, ..dirty });
-        let mut overdue = Vec::new();
-        while self.started_bytes > limit / 2
-            && let Some(oldest) = self.started.pop_front()
-        {
-            self.started_bytes -= oldest.bytes;
-            overdue.push(oldest);
+    /// Removes the ranges to write next.
+    fn next_round(&mut self, limit: u64) -> Vec<Dirty> {
+        let (mut round, mut quota) = (Vec::new(), STEP.max(self.new_bytes / 8));
+        while quota > 0 {
+            let is_due = |dirty: &&Dirty| self.new_bytes > limit / 4 || dirty.bytes >= STEP;
+            let address = self.new.values().find(is_due).map(|dirty| dirty.file.as_ptr().addr());
+            let Some(mut dirty) = address.and_then(|address| self.take(address)) else { break };
+            // A multiple of the step is unlikely to split a folio, which would then be written twice.
+            let split = (dirty.range.start + quota).next_multiple_of(STEP);
+            let head = split - dirty.range.start;
+            if split < dirty.range.end && head < dirty.bytes {
+                self.add(Dirty { range: split..dirty.range.end, bytes: dirty.bytes - head, ..dirty.clone() });
+                (dirty.range.end, dirty.bytes) = (split, head);
+            }
+            quota = quota.saturating_sub(dirty.bytes);
+            round.push(dirty);
         }
-        overdue
+        round
     }
 }
 
 impl TrackedFile {
     /// Counts a completed write. Blocks while the backend is over its limit.
     pub(crate) fn wrote(self: &Arc<Self>, range: Range<u64>) {
-        let Writeback { limit, state } = &*self.writeback;
-        let write = Dirty { file: Arc::downgrade(self), bytes: range.end - range.start, range };
-        let due = state.lock().add(write, *limit);
-        for dirty in due {
-            let Some(file) = dirty.file.upgrade() else { continue };
-            file.start(&dirty.range);
-            let overdue = state.lock().start(dirty, *limit);
-            for old in overdue {
-                old.file.upgrade().inspect(|file| file.wait(&old.range));
-            }
+        let (writeback, bytes) = (&self.writeback, range.end - range.start);
+        let mut state = writeback.state.lock();
+        let own = state.add(Dirty { file: Arc::downgrade(self), range, bytes });
+        // One large write is usually zero padding or a commit, and a sync follows.
+        let is_due = (own >= STEP && own > bytes + EXEMPT) || state.new_bytes > writeback.limit / 4;
+        if is_due && !std::mem::replace(&mut state.running, true) {
+            drop(state);
+            let (job, mut previous) = (Arc::clone(writeback), Vec::new());
+            repeat_write_back(move || job.round(&mut previous));
+            state = writeback.state.lock();
+        }
+        if self.unsynced.fetch_add(bytes, Ordering::Relaxed) + bytes > EXEMPT {
+            writeback.room.wait_while(&mut state, |state| state.new_bytes > writeback.limit / 2);
         }
     }
 
-    /// Runs `sync`, and fails if a wait has consumed an error that it should have reported.
+    /// Runs `sync`, and fails if the job has consumed an error that it should have reported.
     pub(crate) fn sync(&self, sync: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
-        self.take_new();
-        sync()?;
-        // The lock waits for a concurrent wait to store its error.
+        self.unsynced.store(0, Ordering::Relaxed);
+        self.synced(sync)?;
+        // The lock waits for a concurrent call of the job to store its error.
         self.failure.lock().map_or(Ok(()), |number| Err(io::Error::from_raw_os_error(number)))
     }
 
-    fn take_new(&self) -> Option<Dirty> {
-        self.writeback.state.lock().take(std::ptr::from_ref(self).addr())
+    /// Runs `sync` and counts its effect.
+    fn synced(&self, sync: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+        let (_, written) = self.take_new();
+        let result = sync();
+        let mut state = self.writeback.state.lock();
+        state.flushed = state.flushed.max(written);
+        result
+    }
+
+    /// Removes this file's new bytes. Also returns the total that the job has written.
+    fn take_new(&self) -> (Option<Dirty>, u64) {
+        let mut state = self.writeback.state.lock();
+        self.writeback.room.notify_all();
+        (state.take(std::ptr::from_ref(self).addr()), state.written)
     }
 
     fn start(&self, range: &Range<u64>) {
@@ -159,8 +212,7 @@ impl TrackedFile {
     fn record(&self, wait: impl FnOnce() -> io::Result<()>) {
         let mut failure = self.failure.lock();
         // A sandbox may refuse the call itself, which says nothing about the file.
-        let refused =
-            [io::ErrorKind::Unsupported, io::ErrorKind::PermissionDenied, io::ErrorKind::InvalidInput];
+        let refused = [io::ErrorKind::Unsupported, io::ErrorKind::PermissionDenied];
         if let Err(error) = wait()
             && !refused.contains(&error.kind())
         {
@@ -171,11 +223,11 @@ impl TrackedFile {
 
 impl Drop for TrackedFile {
     fn drop(&mut self) {
-        self.take_new().inspect(|dirty| self.start(&dirty.range));
+        self.take_new().0.inspect(|dirty| self.start(&dirty.range));
     }
 }
 
-#[cfg(test)]
+#[cfg(all(test, not(loom)))]
 mod tests {
     use super::*;
 
@@ -187,17 +239,26 @@ mod tests {
 
     #[test]
     fn the_limit_covers_all_files_together() {
-        let (writeback, files) = files(1 << 20, 100);
-        for round in 0..20 {
+        let (writeback, files) = files(4 << 20, 100);
+        for round in 0..5 {
             for file in &files {
-                file.wrote(round * 10_000..(round + 1) * 10_000);
-                let state = writeback.state.lock();
-                assert!(state.new_bytes + state.started_bytes <= 1 << 20);
+                file.wrote(round * 100_000..(round + 1) * 100_000);
+                assert!(writeback.state.lock().new_bytes <= 2 << 20);
             }
         }
-        assert!(writeback.state.lock().started_bytes > 400_000);
-        drop(files);
         let state = writeback.state.lock();
+        assert!(state.flushed > 40_000_000, "the device's cache was not emptied: {}", state.flushed);
+    }
+
+    #[test]
+    fn a_burst_is_split_into_small_rounds() {
+        let (_, files) = files(32 << 20, 1);
+        let mut state = State::default();
+        state.add(Dirty { file: Arc::downgrade(&files[0]), range: 0..2 << 20, bytes: 2 << 20 });
+        for n in 0..8 {
+            let [dirty] = &state.next_round(32 << 20)[..] else { panic!("expected one range") };
+            assert_eq!(dirty.range, n * STEP..(n + 1) * STEP);
+        }
         assert_eq!((state.new_bytes, state.new.len(), state.keys.len()), (0, 0, 0));
     }
 
@@ -206,13 +267,13 @@ mod tests {
         let (writeback, files) = files(1 << 20, 1);
         for n in 0..1000 {
             files[0].wrote(n * 4096..(n + 1) * 4096);
+            assert!(!writeback.state.lock().running);
             files[0].sync(|| Ok(())).unwrap();
         }
-        assert_eq!(writeback.state.lock().started_bytes, 0);
     }
 
     #[test]
-    fn an_error_consumed_by_a_wait_fails_every_later_sync_of_that_file() {
+    fn an_error_consumed_by_the_job_fails_every_later_sync_of_that_file() {
         let (_, files) = files(1 << 20, 2);
         files[0].record(|| Err(rustix::io::Errno::IO.into()));
         files[0].record(|| Ok(()));

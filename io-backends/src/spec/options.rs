@@ -53,9 +53,9 @@ pub struct Options {
     /// `writebehind`: the number of new bytes after which kernel writeback is started. Range: 64k to 1024m.
     /// Default: off. Conflicts with `+direct`.
     pub write_behind: Option<u32>,
-    /// `dirty`: the limit on the unwritten bytes of all files that one backend instance has open. Writes keep
-    /// writeback running, and wait for it at the limit. Range: 1m to 1024m. Default: off. Requires `std` without a
-    /// cache mode or `dsync`, and has no effect outside Linux.
+    /// `dirty`: the limit on the unwritten bytes of all files that one backend instance has open. A background job
+    /// writes them continuously, and writes wait for it at the limit. Range: 1m to 1024m. Default: off. Requires `std` without a
+    /// cache mode or `dsync`.
     pub dirty: Option<u32>,
 }
 

@@ -10,6 +10,8 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 pub(super) static INTERNAL: Pool = Pool::new("kseg-io", 4);
 /// Runs callers' jobs. They may wait for internal jobs, so sharing a pool could deadlock.
 pub(super) static CALLERS: Pool = Pool::new("kseg-blocking", 64);
+/// Runs at most one job per backend, which waits only for the device.
+pub(super) static WRITEBACK: Pool = Pool::new("kseg-writeback", 16);
 
 const KEEP_ALIVE: Duration = Duration::from_secs(10);
 

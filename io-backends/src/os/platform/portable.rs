@@ -96,7 +96,7 @@ pub(crate) fn is_cached(_file: &File, _range: &Range<u64>) -> io::Result<bool> {
     Err(io::ErrorKind::Unsupported.into())
 }
 
-/// Does nothing, because write-back cannot be started either.
+/// Does nothing, because write-back cannot be started either. Only a sync writes the data.
 pub(crate) fn await_write_back(_file: &File, _range: &Range<u64>) -> io::Result<()> {
     Ok(())
 }
