@@ -204,7 +204,14 @@ impl<I: Index> LazyIndex<I> {
     fn map_file(&mut self, base: Offset, size_max: u32, existed: bool) -> Result<()> {
         let file = open_file(&*self.backend, &self.path, OpenHow::Create)?;
         let len = if existed {
-            file.len()?
+            match file.len()? {
+                // Unused entries make the index invalid, and they may be in a hole. So does a partial entry, which
+                // validation rejects without a load.
+                len if len > page_size() && is_zero(&*file, len - I::ENTRY_LEN as u64, I::ENTRY_LEN)? => {
+                    file.submit(Op::SetLen { len: 1 }).wait().result?
+                }
+                len => len,
+            }
         } else {
             let len = round_down(size_max as usize, I::ENTRY_LEN) as u64;
             if len == 0 {
@@ -257,7 +264,7 @@ impl<I: Index> LazyIndex<I> {
         }
         let region = map(&*file, len)?;
         // Do not store to a zero word: it may be in a hole.
-        if len > 0 && region.load::<WORD>(0) != [0; WORD] {
+        if len > 0 && !is_zero(&*file, 0, WORD)? {
             region.store(0, [0; WORD]);
         }
         self.set(base, region, 0);
@@ -332,6 +339,13 @@ fn allocate_blocks(file: &dyn RawFile, used: u64, end: u64) -> Result<(), IoErro
         taken => taken?,
     };
     Ok(())
+}
+
+/// Returns whether `len` bytes at `at` are zero. Uses no map, because loading from a hole raises `SIGBUS` on a full tmpfs.
+fn is_zero(file: &dyn RawFile, at: u64, len: usize) -> Result<bool> {
+    let mut bytes = vec![0; len];
+    file.read_at(&mut bytes, at)?;
+    Ok(bytes.iter().all(|&byte| byte == 0))
 }
 
 fn map(file: &dyn RawFile, len: u64) -> Result<MapRegion> {

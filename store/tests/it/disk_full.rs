@@ -202,9 +202,7 @@ fn many_partitions_expire_while_another_process_takes_all_space() {
 #[test]
 fn a_crashed_store_opens_without_free_blocks_or_inodes() {
     let shortages = [Disk::fill, Disk::exhaust_inodes];
-    for (disk, exhaust) in
-        shortages.into_iter().filter_map(|f| Disk::mount("ext4", 32).map(move |disk| (disk, f)))
-    {
+    for (disk, exhaust) in shortages.into_iter().flat_map(|f| Disk::each().map(move |disk| (disk, f))) {
         let faulty = Arc::new(Faulty::new(std_backend()));
         let store = disk.open(faulty.clone());
         let partitions = store.topic_with("t", TopicConfig::new().partitions(40)).unwrap().partitions();
