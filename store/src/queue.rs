@@ -29,6 +29,10 @@ use crate::sync::{Mutex, MutexGuard, block_on};
 
 /// The longest time before a commit starts for records that no caller waits for.
 const LINGER_MS: u64 = 10;
+/// The number of bytes between checks of the free disk space.
+const SPACE_CHECK_BYTES: usize = 1 << 20;
+/// The smallest segment that is rolled because the disk is filling up.
+const LOW_SPACE_SEGMENT_BYTES: u64 = 4 << 20;
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Limits {
@@ -57,6 +61,8 @@ struct State {
     next: Next,
     /// The number of commits taken from the queue.
     generation: u64,
+    /// The bytes committed since the last check of the free disk space.
+    unchecked_bytes: usize,
     /// The commit that a thread is writing.
     running: Option<Arc<Commit>>,
     /// Whether the pool has a job for this queue.
@@ -305,11 +311,18 @@ impl Queue {
 
     fn commit(self: &Arc<Self>, mut state: MutexGuard<'_, State>) {
         state.running = state.next.commit.clone();
+        state.unchecked_bytes += state.batches.size;
+        let check_space = state.unchecked_bytes >= SPACE_CHECK_BYTES;
+        state.unchecked_bytes %= SPACE_CHECK_BYTES;
         let (mut current, mut batches) = state.take_next();
         let sync = state.durable || current.flush;
         drop(state);
         let write = AssertUnwindSafe(|| {
             current.blocked.drain(..).for_each(Waker::wake);
+            if check_space {
+                // If the failure matters, the write reports it too.
+                let _ = self.log.roll_if_space_is_low(LOW_SPACE_SEGMENT_BYTES);
+            }
             self.write(&mut batches, sync)
         });
         // Loom reports a failed model by panicking.

@@ -30,6 +30,20 @@ impl Log {
         })
     }
 
+    /// Rolls if the active segment has at least `size_min` bytes and is larger than the free disk space.
+    ///
+    /// Segments then get smaller as the disk fills, so a lowered retention limit can free space by deleting some.
+    ///
+    /// # Errors
+    /// The same as [`roll`](Self::roll).
+    pub fn roll_if_space_is_low(&self, size_min: u64) -> Result<()> {
+        let (size, names) = (self.active_size()?, self.inner.backend.names());
+        if size >= size_min && names.available_space(self.dir()).is_some_and(|free| free < size) {
+            self.roll(None)?;
+        }
+        Ok(())
+    }
+
     /// Raises the log end to `offset` by rolling there, which preserves a trailing gap in the offsets.
     pub(crate) fn end_at(&self, offset: Offset) -> Result<()> {
         self.inner.locked(|writer, deferred| {

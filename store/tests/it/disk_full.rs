@@ -313,3 +313,17 @@ fn every_backend_recovers_from_a_disk_that_its_buffered_appends_filled() {
         disk.clear();
     }
 }
+
+#[test]
+fn lowering_the_size_limit_frees_a_full_disk() {
+    for (disk, limit) in Disk::each().zip([MIB, 4 * MIB]) {
+        let store = disk.open(std_backend());
+        let partition = first(&store, "t", TopicConfig::new());
+        fill_with_records(&partition);
+        first(&store, "t", TopicConfig::new().retention_bytes(limit));
+        store.run_maintenance().unwrap();
+        let size = used(&disk.path("store/t-0"));
+        assert!((limit..=2 * limit).contains(&size), "{size} bytes with a limit of {limit}");
+        put(&partition, 500_000).unwrap();
+    }
+}

@@ -70,7 +70,8 @@ fn a_copy_with_an_unwritten_tail_opens_with_a_warning() {
 #[test]
 fn other_damage_to_durable_records_is_refused() {
     let store = crashed_store();
-    let damages: [(&str, fn(&mut Vec<u8>)); 5] = [
+    type Damage = fn(&mut Vec<u8>);
+    let damages: [(&str, Damage); 5] = [
         ("a value in the last batch", |bytes| bytes[9 * BATCH + 100] ^= 1),
         ("the length of the last batch", |bytes| bytes[9 * BATCH + 10] ^= 1),
         ("the length of an earlier batch", |bytes| bytes[5 * BATCH + 9] ^= 1),
