@@ -31,13 +31,17 @@ pub(crate) enum Access {
 impl Access {
     /// Returns the backend for this access mode.
     pub(crate) fn backend(self) -> Arc<dyn Backend> {
-        let files: Arc<dyn Backend> = Arc::new(StdBackend::new());
         match self {
-            Access::ReadOnly => Arc::new(Overlay::new(files)),
-            Access::Write | Access::Create => files,
+            Access::ReadOnly => Arc::new(Overlay::new(Arc::new(StdBackend::new()))),
+            Access::Write | Access::Create => {
+                kseg_io_backends::open(WRITE_BACKEND).expect("std is always available")
+            }
         }
     }
 }
+
+/// The backend of commands that write. Its bound on unwritten data protects other programs on the same disk.
+pub(crate) const WRITE_BACKEND: &str = "std,dirty=32m";
 
 /// File sizes by name.
 type Listing = BTreeMap<String, u64>;

@@ -172,6 +172,11 @@ pub trait Namespace: Debug + Send + Sync {
 
     /// Sets the modification time of `path`, rounded to the file system's resolution.
     fn set_modified(&self, path: &Path, to: SystemTime) -> Result<(), IoError>;
+
+    /// Returns the number of free bytes on the file system of `path`, or `None` if that is unknown. Only a hint.
+    fn available_space(&self, _path: &Path) -> Option<u64> {
+        None
+    }
 }
 
 impl<'n> dyn Namespace + 'n {

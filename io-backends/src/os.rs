@@ -14,4 +14,5 @@ pub(crate) mod platform;
 pub(crate) mod probe;
 #[allow(unsafe_code, reason = "makes system calls that have no safe wrapper")]
 pub(crate) mod syscalls;
+pub(crate) mod unlink;
 pub(crate) mod writeback;

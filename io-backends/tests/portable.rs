@@ -12,9 +12,13 @@ use rustix::fs::{FlockOperation, fcntl_lock};
 
 #[test]
 fn std_and_memory_pass_the_suite() {
-    for spec in
-        ["memory", "std", "std,preallocate=1m,writebehind=64k", "std,zeroed=64k,dsync=on", "std,zeroed=auto"]
-    {
+    for spec in [
+        "memory",
+        "std",
+        "std,preallocate=1m,writebehind=64k",
+        "std,zeroed=64k,dsync=on",
+        "std,zeroed=auto,dirty=1m",
+    ] {
         let (root, backend) = (tempfile::tempdir().unwrap(), open(spec).unwrap());
         let count = std::cell::Cell::new(0);
         conformance::run_suite(&|| {

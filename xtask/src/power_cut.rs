@@ -4,11 +4,12 @@ use crate::flags::Flags;
 use crate::{Outcome, shell};
 
 pub(crate) const ABOUT: &str = "Cut the power to ext4 at every device flush and check the store (root only)
-  --backend SPEC    Check one backend (default: std, uring, each with +direct, and std,zeroed=auto)
+  --backend SPEC    Check one backend (default: std, uring, each with +direct, and the store's default)
   --rolls N         Append until the log has rolled N times (default 2)
 Needs /dev/fuse, loop devices, mkfs.ext4 and unshare. An unavailable backend is an error.";
 
-const BACKENDS: [&str; 5] = ["std", "uring", "std+direct", "uring+direct", "std,zeroed=auto"];
+const BACKENDS: [&str; 5] =
+    ["std", "uring", "std+direct", "uring+direct", kseg_store::StoreBuilder::DEFAULT_BACKEND];
 
 pub(crate) fn run(mut flags: Flags) -> Outcome {
     let backend = flags.value("--backend")?;

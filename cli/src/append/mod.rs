@@ -87,8 +87,8 @@ pub(crate) struct AppendArgs {
     timestamps: Timestamps,
     /// I/O backend: std, std+direct, std+dontcache, uring, uring+direct, uring+dontcache, memory, auto,
     /// optionally followed by settings, as in uring+direct,depth=16,zeroed=1m (depth, entries, inline,
-    /// registered, chunk, tail, preallocate, zeroed, dsync, writebehind); memory discards all data on exit
-    #[arg(long, default_value = "std", value_name = "SPEC")]
+    /// registered, chunk, tail, preallocate, zeroed, dsync, writebehind, dirty); memory discards all data on exit
+    #[arg(long, default_value = crate::data_dir::WRITE_BACKEND, value_name = "SPEC")]
     backend: String,
     /// Override a topic setting for this command, such as segment.bytes=1048576; may be repeated
     #[arg(long = "set", value_name = "KEY=VALUE")]

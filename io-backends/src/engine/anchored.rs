@@ -184,4 +184,8 @@ impl Namespace for Anchored {
     fn set_modified(&self, path: &Path, to: SystemTime) -> Result<(), IoError> {
         self.call("set time", path, |names| names.set_modified(path, to))
     }
+
+    fn available_space(&self, path: &Path) -> Option<u64> {
+        self.call("stat", path, |names| Ok(names.available_space(path))).ok()?
+    }
 }

@@ -48,7 +48,6 @@ pub struct StdBackend {
     name: String,
     names: StdNames,
     modes: FileModes,
-    writeback: Option<Arc<Writeback>>,
 }
 
 /// The settings with which an engine opens files.
@@ -67,9 +66,8 @@ impl StdBackend {
     pub(crate) fn with(name: String, modes: FileModes) -> Self {
         Self {
             name,
-            names: StdNames,
+            names: StdNames { writeback: modes.dirty.map(|limit| Writeback::new(limit.into())) },
             modes,
-            writeback: modes.dirty.map(|limit| Writeback::new(limit.into())),
         }
     }
 }
@@ -85,7 +83,7 @@ impl Backend for StdBackend {
 
     fn open(&self, path: &Path, how: OpenHow) -> Result<Arc<dyn RawFile>, IoError> {
         let mut file = StdFile::open(path, how, self.modes)?;
-        file.tracked = self.writeback.as_ref().map(|writeback| writeback.track(Arc::clone(&file.file)));
+        file.tracked = self.names.writeback.as_ref().map(|writeback| writeback.track(Arc::clone(&file.file)));
         Ok(Arc::new(file))
     }
 

@@ -5,6 +5,7 @@ use std::io;
 use std::io::Read;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::SystemTime;
 
 use crate::backend::{Entry, Kind, Namespace, Stat};
@@ -13,9 +14,23 @@ use crate::os::anchor::resolve;
 use crate::os::create;
 use crate::os::inode::Inode;
 use crate::os::lock::{Claim, Held, LockMode, SubdirLock, lock_file};
+use crate::os::unlink;
+use crate::os::writeback::Writeback;
 
-#[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct StdNames;
+#[derive(Debug, Clone, Default)]
+pub(crate) struct StdNames {
+    /// Set with the option `dirty`, which also frees large files gradually.
+    pub(crate) writeback: Option<Arc<Writeback>>,
+}
+
+impl StdNames {
+    fn remove_file(&self, path: &Path) -> io::Result<()> {
+        match self.writeback.as_deref().filter(|writeback| writeback.has_durable_writer()) {
+            Some(writeback) => unlink::gradually(path, || writeback.has_durable_writer()),
+            None => fs::remove_file(path),
+        }
+    }
+}
 
 impl Namespace for StdNames {
     fn create_dir_all(&self, dir: &Path) -> Result<(), IoError> {
@@ -46,11 +61,18 @@ impl Namespace for StdNames {
     }
 
     fn remove(&self, path: &Path) -> Result<bool, IoError> {
-        named("remove", path, |path| present(fs::remove_file(path)))
+        named("remove", path, |path| present(self.remove_file(path)))
     }
 
     fn remove_dir_all(&self, dir: &Path) -> Result<(), IoError> {
-        named("remove directory", dir, |dir| present(fs::remove_dir_all(dir)).map(drop))
+        named("remove directory", dir, |dir| {
+            if self.writeback.is_some() && fs::symlink_metadata(dir).is_ok_and(|metadata| metadata.is_dir()) {
+                // The call below reports any error.
+                let entries = fs::read_dir(dir).into_iter().flatten().flatten();
+                entries.for_each(|entry| drop(self.remove_file(&entry.path())));
+            }
+            present(fs::remove_dir_all(dir)).map(drop)
+        })
     }
 
     fn sync_dir(&self, dir: &Path) -> Result<(), IoError> {
@@ -133,6 +155,11 @@ impl Namespace for StdNames {
     fn set_modified(&self, path: &Path, to: SystemTime) -> Result<(), IoError> {
         named("set time", path, |path| File::open(path)?.set_modified(to))
     }
+
+    fn available_space(&self, path: &Path) -> Option<u64> {
+        let stat = rustix::fs::statvfs(&*resolve(path)).ok()?;
+        Some(stat.f_bavail.saturating_mul(stat.f_frsize))
+    }
 }
 
 /// Writes and syncs a temporary file, renames it to `path` and syncs the directory.
@@ -202,7 +229,7 @@ fn stat(path: &Path) -> io::Result<Option<Stat>> {
 
 #[cfg(all(test, feature = "testing", not(loom)))]
 mod tests {
-    use std::sync::{Arc, Mutex};
+    use std::sync::Mutex;
 
     use super::*;
     use crate::backend::Backend;

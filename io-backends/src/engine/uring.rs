@@ -67,7 +67,7 @@ impl UringBackend {
         };
         // Less than a chunk is only written when a caller is waiting for it.
         let direct_inline = u64::from(modes.plan.chunk.min(DIRECT_INLINE));
-        Ok(Self { name, names: StdNames, ring, modes, inline, direct_inline })
+        Ok(Self { name, names: StdNames::default(), ring, modes, inline, direct_inline })
     }
 }
 

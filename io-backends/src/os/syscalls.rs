@@ -59,6 +59,19 @@ pub(crate) fn is_cached(file: &File, range: &Range<u64>) -> io::Result<bool> {
     if result == 0 { Ok(pages.iter().any(|page| page & 1 == 1)) } else { Err(io::Error::last_os_error()) }
 }
 
+/// Returns whether `file` is the only open description of its inode in any process. Maps count as descriptions.
+#[cfg(not(portable))]
+pub(crate) fn is_only_opener(file: &File) -> bool {
+    /// Not exported by `libc`.
+    const F_SETSIG: libc::c_int = 10;
+    // SAFETY: the descriptor is open, and these commands take an integer.
+    let fcntl = |command, value: libc::c_int| unsafe { libc::fcntl(file.as_raw_fd(), command, value) == 0 };
+    // The kernel grants a write lease only to a sole opener. Breaking it sends a signal, so select one that is ignored.
+    fcntl(F_SETSIG, libc::SIGURG)
+        && fcntl(libc::F_SETLEASE, libc::F_WRLCK)
+        && fcntl(libc::F_SETLEASE, libc::F_UNLCK)
+}
+
 /// Takes an open-file-description lock on the whole file without waiting. `None` releases it.
 #[cfg(not(portable))]
 pub(crate) fn set_lock(file: &File, mode: Option<LockMode>) -> io::Result<()> {

@@ -52,6 +52,8 @@ struct State {
     flushed: u64,
     /// Whether the job is queued or running.
     running: bool,
+    /// The time of the last sync that a file's owner requested.
+    last_sync: Option<Instant>,
 }
 
 #[derive(Clone, Debug)]
@@ -82,6 +84,11 @@ impl Writeback {
     pub(crate) fn track(self: &Arc<Self>, file: Arc<File>) -> Arc<TrackedFile> {
         let (unsynced, failure) = Default::default();
         Arc::new(TrackedFile { file, writeback: Arc::clone(self), unsynced, failure })
+    }
+
+    /// Returns whether a file was synced by its owner within the last second.
+    pub(crate) fn has_durable_writer(&self) -> bool {
+        self.state.lock().last_sync.is_some_and(|at| at.elapsed() < Duration::from_secs(1))
     }
 
     /// Starts one round and waits for the `previous` one. Returns `false` if there was nothing to do.
@@ -179,6 +186,7 @@ impl TrackedFile {
     /// Runs `sync`, and fails if the job has consumed an error that it should have reported.
     pub(crate) fn sync(&self, sync: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
         self.unsynced.store(0, Ordering::Relaxed);
+        self.writeback.state.lock().last_sync = Some(Instant::now());
         self.synced(sync)?;
         // The lock waits for a concurrent call of the job to store its error.
         self.failure.lock().map_or(Ok(()), |number| Err(io::Error::from_raw_os_error(number)))

@@ -361,6 +361,10 @@ impl<H: Hook> Namespace for HookedNames<H> {
     fn set_modified(&self, path: &Path, to: SystemTime) -> Result<(), IoError> {
         self.losable(Call::SetModified, path, |names| names.set_modified(path, to))
     }
+
+    fn available_space(&self, path: &Path) -> Option<u64> {
+        self.names().available_space(path)
+    }
 }
 
 impl<H: Hook> HookedFile<H> {

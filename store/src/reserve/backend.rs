@@ -150,6 +150,10 @@ impl Namespace for ReserveBackend {
     fn set_modified(&self, path: &Path, to: SystemTime) -> Result<(), IoError> {
         self.inner().set_modified(path, to)
     }
+
+    fn available_space(&self, path: &Path) -> Option<u64> {
+        self.0.backend.names().available_space(path)
+    }
 }
 
 /// A file that is open for writing.

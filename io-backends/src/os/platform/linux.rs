@@ -18,7 +18,7 @@ use crate::os::aligned_buf::{ALIGN, Pool};
 use crate::os::direct_io::block_size;
 use crate::os::probe::Unavailable;
 use crate::os::syscalls;
-pub(crate) use crate::os::syscalls::{await_write_back, is_cached, set_lock};
+pub(crate) use crate::os::syscalls::{await_write_back, is_cached, is_only_opener, set_lock};
 
 /// `RWF_DONTCACHE`, Linux 6.14.
 const DONT_CACHE: ReadWriteFlags = ReadWriteFlags::from_bits_retain(0x80);

@@ -100,3 +100,8 @@ pub(crate) fn is_cached(_file: &File, _range: &Range<u64>) -> io::Result<bool> {
 pub(crate) fn await_write_back(_file: &File, _range: &Range<u64>) -> io::Result<()> {
     Ok(())
 }
+
+/// Returns `false`, because other openers cannot be detected.
+pub(crate) fn is_only_opener(_file: &File) -> bool {
+    false
+}

@@ -1,0 +1,75 @@
+//! Removes large files in steps.
+//!
+//! Freeing a gigabyte at once, and discarding its blocks, keeps the device from other syncs for up to half a second.
+
+use std::fs::{self, OpenOptions};
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+use std::time::Duration;
+
+use crate::os::platform;
+use crate::sync::real::sleep;
+
+/// The number of bytes freed at a time.
+const STEP: u64 = 2 << 20;
+/// The pause between steps, in which a waiting sync can run.
+const PAUSE: Duration = Duration::from_micros(300);
+
+/// Removes a file, and then truncates it in steps while `is_busy` returns `true`.
+///
+/// A file that has another link, descriptor or map in any process is not truncated.
+pub(crate) fn gradually(path: &Path, is_busy: impl Fn() -> bool) -> io::Result<()> {
+    let is_large =
+        fs::symlink_metadata(path).is_ok_and(|file| file.is_file() && file.blocks() * 512 > 2 * STEP);
+    let file = is_large.then(|| OpenOptions::new().write(true).open(path).ok()).flatten();
+    fs::remove_file(path)?;
+    let Some(file) = file else { return Ok(()) };
+    // A concurrent `open` that has already found the name gets time to finish.
+    sleep(PAUSE);
+    let mut len =
+        file.metadata().map_or(0, |metadata| if metadata.nlink() == 0 { metadata.len() } else { 0 });
+    // Closing the file frees the rest.
+    while len > STEP && is_busy() && platform::is_only_opener(&file) {
+        len = (len - 1) / STEP * STEP;
+        if file.set_len(len).is_err() {
+            break;
+        }
+        sleep(PAUSE);
+    }
+    Ok(())
+}
+
+#[cfg(all(test, not(portable), not(loom)))]
+mod tests {
+    use std::cell::Cell;
+    use std::io::Read;
+
+    use super::*;
+
+    #[test]
+    fn only_a_file_without_other_users_is_truncated() {
+        let dir = tempfile::tempdir().unwrap();
+        let (path, link, contents) =
+            (dir.path().join("0.log"), dir.path().join("backup"), vec![7; 4 * STEP as usize]);
+        let remove = || {
+            let steps = Cell::new(0);
+            gradually(&path, || steps.replace(steps.get() + 1) < 100).unwrap();
+            assert!(!path.exists());
+            steps.get()
+        };
+        fs::write(&path, &contents).unwrap();
+        assert_eq!(remove(), 3);
+
+        fs::write(&path, &contents).unwrap();
+        fs::hard_link(&path, &link).unwrap();
+        remove();
+        assert!(fs::read(&link).unwrap() == contents);
+
+        fs::write(&path, &contents).unwrap();
+        let (mut reader, mut read) = (fs::File::open(&path).unwrap(), Vec::new());
+        remove();
+        reader.read_to_end(&mut read).unwrap();
+        assert!(read == contents);
+    }
+}
