@@ -1,18 +1,19 @@
-//! The harness that runs scenarios on a set of backends.
+//! The backends, directory and settings that scenarios run with.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::AtomicBool;
+use std::time::Duration;
 
-use kseg_io_backends::{Backend, OpenHow};
+use kseg_io_backends::Backend;
 
-use crate::contest::{self, Entrant, Plan};
-use crate::details::Details;
+use crate::contest::{self, Entrant};
 use crate::error::BenchError;
 use crate::filled::Filled;
-use crate::report::{Row, RowResult};
-use crate::scenarios::Scenario;
+use crate::medium::Medium;
+
+const MAX_SOAK: Duration = Duration::from_secs(86_400);
 
 /// The data sizes of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,6 +43,8 @@ pub struct Bench {
     scale: Scale,
     memory_available: u64,
     rate: Option<f64>,
+    soak: Option<Duration>,
+    through_store: bool,
     stop: Arc<AtomicBool>,
     filled: Vec<Arc<Filled>>,
 }
@@ -67,6 +70,8 @@ impl Bench {
             scale,
             memory_available,
             rate: None,
+            soak: None,
+            through_store: false,
             stop: Arc::default(),
             filled: Vec::new(),
         })
@@ -77,9 +82,51 @@ impl Bench {
     /// # Errors
     /// Returns [`BenchError::Asked`] unless the rate is between 1 and 1,000,000.
     pub fn arriving(mut self, rate: f64) -> Result<Bench, BenchError> {
-        crate::workload::check_rate(rate)?;
+        check_rate(rate)?;
         self.rate = Some(rate);
         Ok(self)
+    }
+
+    /// Makes each candidate of an append workload run continuously for `duration` per round, with rolls and retention.
+    ///
+    /// The time series are in the [`Details`](crate::Details). Scenarios of other kinds are skipped.
+    ///
+    /// # Errors
+    /// Returns [`BenchError::Asked`] unless the duration is between 100 milliseconds and 24 hours.
+    pub fn soaking(mut self, duration: Duration) -> Result<Bench, BenchError> {
+        if !(Duration::from_millis(100)..=MAX_SOAK).contains(&duration) {
+            return Err(BenchError::Asked(format!(
+                "a soak must last between 100ms and 24h, not {duration:?}"
+            )));
+        }
+        self.soak = Some(duration);
+        Ok(self)
+    }
+
+    /// Makes append workloads write records to a `kseg_store::Store` instead of batches to a log.
+    ///
+    /// Scenarios of other kinds are skipped.
+    #[must_use]
+    pub fn through_store(mut self) -> Bench {
+        self.through_store = true;
+        self
+    }
+
+    pub(crate) fn soak(&self) -> Option<Duration> {
+        self.soak
+    }
+
+    pub(crate) fn uses_store(&self) -> bool {
+        self.through_store
+    }
+
+    /// Returns whether append workloads run continuously instead of in passes over new files.
+    pub(crate) fn is_continuous(&self) -> bool {
+        self.through_store || self.soak.is_some()
+    }
+
+    pub(crate) fn stop(&self) -> &Arc<AtomicBool> {
+        &self.stop
     }
 
     /// Makes the runner stop before its next slice once `stop` is set.
@@ -99,17 +146,6 @@ impl Bench {
         &self.durable_backends
     }
 
-    /// Estimates the peak disk space that running `scenarios` one after another needs.
-    pub fn disk_bytes(&self, scenarios: &[Scenario]) -> u64 {
-        let filled = if scenarios.iter().any(|scenario| scenario.uses_filled_logs) {
-            self.backends.len() as u64
-        } else {
-            0
-        };
-        filled * self.scale.log_bytes
-            + scenarios.iter().map(|scenario| scenario.disk_bytes(self)).max().unwrap_or(0)
-    }
-
     pub(crate) fn rate(&self) -> Option<f64> {
         self.rate
     }
@@ -122,59 +158,6 @@ impl Bench {
     /// Returns the data sizes.
     pub fn scale(&self) -> Scale {
         self.scale
-    }
-
-    /// Runs one scenario. A failure is reported in the row and does not affect later scenarios.
-    pub fn run(&mut self, scenario: &Scenario, plan: Plan) -> Row {
-        self.run_detailed(scenario, plan, &mut |_| {}).0
-    }
-
-    /// Like [`run`](Self::run), but also returns the [`Details`] of each entrant.
-    ///
-    /// Calls `progress` before each slice with the completed fraction of the scenario.
-    pub fn run_detailed(
-        &mut self,
-        scenario: &Scenario,
-        plan: Plan,
-        progress: &mut dyn FnMut(f64),
-    ) -> (Row, Vec<Option<Details>>) {
-        let (result, details) = match self.measure(scenario, plan, progress) {
-            Ok(measured) => measured,
-            Err(BenchError::Unsuited(why)) => (RowResult::Skipped(why), Vec::new()),
-            Err(error) => (RowResult::Failed(error.to_string()), Vec::new()),
-        };
-        (
-            Row {
-                scenario: scenario.name.clone(),
-                about: scenario.describe(self),
-                unit: scenario.unit,
-                result,
-            },
-            details,
-        )
-    }
-
-    fn measure(
-        &mut self,
-        scenario: &Scenario,
-        plan: Plan,
-        progress: &mut dyn FnMut(f64),
-    ) -> Result<(RowResult, Vec<Option<Details>>), BenchError> {
-        let stop = Arc::clone(&self.stop);
-        // Relaxed: the flag publishes no other data.
-        let stopped = || stop.load(Ordering::Relaxed);
-        if stopped() {
-            return Err(BenchError::Stopped);
-        }
-        let mut entrants = scenario.entrants(self)?;
-        let outcome = contest::run_unless(&mut entrants, plan, |fraction| {
-            progress(fraction);
-            stopped()
-        })?;
-        Ok((
-            RowResult::Measured(outcome),
-            entrants.iter_mut().map(|entrant| entrant.work.take_details()).collect(),
-        ))
     }
 
     /// Returns an entrant for each backend, and its reference.
@@ -226,6 +209,20 @@ impl Bench {
         &self.backends
     }
 
+    /// Returns the backends that store data in files, or [`BenchError::Unsuited`] if there are none.
+    pub(crate) fn file_backends(&self) -> Result<Vec<Arc<dyn Backend>>, BenchError> {
+        let mut backends = Vec::new();
+        for backend in self.backends() {
+            if Medium::of(backend, self.dir())? == Medium::File {
+                backends.push(backend.clone());
+            }
+        }
+        if backends.is_empty() {
+            return Err(BenchError::Unsuited("none of the backends stores data in files".to_owned()));
+        }
+        Ok(backends)
+    }
+
     /// Returns the log for read scenarios on `backend`, filling it on first use.
     pub(crate) fn filled(&mut self, backend: &Arc<dyn Backend>) -> Result<Arc<Filled>, BenchError> {
         if let Some(filled) = self.filled.iter().find(|filled| Arc::ptr_eq(filled.backend(), backend)) {
@@ -261,32 +258,9 @@ impl Drop for Bench {
     }
 }
 
-/// The storage medium of a backend, which determines its bare loop.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(clippy::exhaustive_enums, reason = "bytes are in a file or in memory")]
-pub enum Medium {
-    /// Operating system files.
-    File,
-    /// The process's memory.
-    Memory,
-}
-
-impl Medium {
-    fn place(self) -> &'static str {
-        match self {
-            Medium::File => "files",
-            Medium::Memory => "memory",
-        }
+pub(crate) fn check_rate(rate: f64) -> Result<(), BenchError> {
+    if (1.0..=1e6).contains(&rate) {
+        return Ok(());
     }
-
-    /// Detects the medium by creating a temporary file in `dir` and checking for a file descriptor.
-    pub fn of(backend: &Arc<dyn Backend>, dir: &Path) -> Result<Medium, BenchError> {
-        let path = dir.join("medium-probe");
-        backend.names().create_dir_all(dir)?;
-        let file = backend.open(&path, OpenHow::Create)?;
-        let medium = if file.as_fd().is_some() { Medium::File } else { Medium::Memory };
-        drop(file);
-        backend.names().remove(&path)?;
-        Ok(medium)
-    }
+    Err(BenchError::Asked(format!("the rate must be between 1 and 1000000 arrivals per second, not {rate}")))
 }

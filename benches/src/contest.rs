@@ -1,7 +1,6 @@
-//! Paired rounds: runs several implementations of one workload and compares their times.
+//! Runs several implementations of one workload in [paired rounds](crate::rounds) and compares their times.
 //!
-//! Each round runs one slice of every entrant, and every second round reverses the order. Ratios are taken within a round,
-//! which cancels drift in the machine's speed. Before the first round, each entrant is checked and runs a warm-up slice.
+//! Before the first round, each entrant is checked and runs a warm-up slice.
 
 use std::time::{Duration, Instant};
 
@@ -10,6 +9,7 @@ use serde::Serialize;
 
 use crate::details::Details;
 use crate::error::{BenchError, expect};
+use crate::rounds;
 use crate::stats::Summary;
 
 /// The unit of a rate.
@@ -46,6 +46,13 @@ pub trait Work {
     /// A slice lasts for `at_least`, or processes a fixed volume that takes about that long. Every slice starts from the
     /// same state.
     fn slice(&mut self, at_least: Duration) -> Result<Slice, BenchError>;
+
+    /// Runs one turn of a round and returns its measurements, by default one [`slice`](Self::slice).
+    ///
+    /// A long turn may be divided into consecutive windows. All entrants must return the same number.
+    fn windows(&mut self, at_least: Duration) -> Result<Vec<Slice>, BenchError> {
+        Ok(vec![self.slice(at_least)?])
+    }
 
     /// Returns additional measurements of the slices since the last call, if the work collects any.
     fn take_details(&mut self) -> Option<Details> {
@@ -283,15 +290,16 @@ pub(crate) fn run_unless(
         // Discards the details of the warm-up.
         entrant.work.take_details();
     }
-    let mut slices = vec![Vec::new(); entrants.len()];
-    for round in 0..plan.rounds {
-        let forward = 0..entrants.len();
-        let order: Vec<usize> = if round % 2 == 0 { forward.collect() } else { forward.rev().collect() };
-        for i in order {
+    let turns = rounds::paired(
+        entrants.len(),
+        0,
+        |round| round < plan.rounds,
+        |index, _| {
             go_on()?;
-            slices[i].push(entrants[i].work.slice(plan.slice)?);
-        }
-    }
+            entrants[index].work.windows(plan.slice)
+        },
+    )?;
+    let slices: Vec<Vec<Slice>> = turns.iter().map(|turns| turns.concat()).collect();
     let first = entrants.iter().position(|e| e.reference.is_some());
     let measured = entrants.iter().enumerate().map(|(i, entrant)| Measured {
         name: entrant.name.clone(),
@@ -310,7 +318,7 @@ pub(crate) fn run_unless(
 }
 
 fn ratio(of: &[Slice], to: &[Slice], rate: impl Fn(&Slice) -> f64) -> Option<Summary> {
-    Summary::of(&of.iter().zip(to).map(|(a, b)| rate(a) / rate(b)).collect::<Vec<_>>())
+    Summary::of_ratios(of.iter().map(&rate), to.iter().map(&rate))
 }
 
 #[cfg(test)]
@@ -358,7 +366,7 @@ mod tests {
     fn rounds_alternate_their_order_after_a_slice_that_does_not_count() {
         let (mut entrants, seen) = contest([5; 3]);
         let outcome = run(&mut entrants, Plan { rounds: 4, slice: Duration::from_millis(1) }).unwrap();
-        assert_eq!(*seen.borrow(), "rabrabbarrabbar");
+        assert_eq!(*seen.borrow(), "rabrabbarabrrba");
         assert_eq!(outcome.hash, 5);
         assert!(outcome.entrants.iter().all(|e| e.slices.len() == 4));
     }

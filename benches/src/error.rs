@@ -50,6 +50,8 @@ pub enum BenchError {
         /// A description of the damage.
         cause: String,
     },
+    /// The store under test failed.
+    Store(Box<kseg_store::Error>),
 }
 
 impl BenchError {
@@ -73,6 +75,7 @@ impl fmt::Display for BenchError {
             BenchError::Io { what, path, source } => write!(f, "cannot {what} {}: {source}", path.display()),
             BenchError::Backend(error) => write!(f, "the backend failed: {error}"),
             BenchError::Log(error) => write!(f, "the log failed: {error}"),
+            BenchError::Store(error) => write!(f, "the store failed: {error}"),
             BenchError::Encode(error) => write!(f, "cannot encode a batch: {error}"),
             BenchError::Decode(error) => write!(f, "cannot decode a batch: {error}"),
             BenchError::Wrong { what, expected, found } => {
@@ -93,6 +96,7 @@ impl std::error::Error for BenchError {
             BenchError::Io { source, .. } => Some(source),
             BenchError::Backend(error) => Some(error.as_ref()),
             BenchError::Log(error) => Some(error.as_ref()),
+            BenchError::Store(error) => Some(error.as_ref()),
             BenchError::Encode(error) => Some(error.as_ref()),
             BenchError::Decode(error) => Some(error.as_ref()),
             BenchError::Wrong { .. }
@@ -117,6 +121,7 @@ macro_rules! from {
 from! {
     Backend: kseg_io_backends::IoError,
     Log: kseg_log::Error,
+    Store: kseg_store::Error,
     Encode: kseg_format::EncodeError,
     Decode: kseg_format::DecodeError,
 }

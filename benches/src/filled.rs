@@ -10,8 +10,8 @@ use kseg_format::{LeaderEpoch, Offset, Origin};
 use kseg_io_backends::{Appender, Backend, OpenHow};
 use kseg_log::{Isolation, Log, LogConfig, OpenOptions};
 
-use crate::bench::{Bench, Medium};
 use crate::error::{BenchError, expect};
+use crate::medium::Medium;
 use crate::reference::{IndexEntry, Indexed, READ_BYTES, Store};
 use crate::supply::Supply;
 
@@ -151,20 +151,6 @@ impl Drop for ScratchDir {
     }
 }
 
-/// Returns the backends that store data in files, or [`BenchError::Unsuited`] if there is none.
-pub(crate) fn file_backends(bench: &Bench) -> Result<Vec<Arc<dyn Backend>>, BenchError> {
-    let mut backends = Vec::new();
-    for backend in bench.backends() {
-        if Medium::of(backend, bench.dir())? == Medium::File {
-            backends.push(backend.clone());
-        }
-    }
-    if backends.is_empty() {
-        return Err(BenchError::Unsuited("none of the backends stores data in files".to_owned()));
-    }
-    Ok(backends)
-}
-
 /// Returns whether `backend` writes files in `dir` with direct I/O.
 pub(crate) fn is_direct(backend: &Arc<dyn Backend>, dir: &Path) -> Result<bool, BenchError> {
     let scratch = ScratchDir::new(backend, dir)?;
@@ -252,7 +238,7 @@ mod tests {
     use kseg_io_backends::BackendSpec;
 
     use super::*;
-    use crate::{Plan, RowResult, Scale, named};
+    use crate::{Bench, Plan, RowResult, Scale, named};
 
     /// Returns `std` and every other file backend that is available in `dir`.
     fn backends(dir: &Path) -> Vec<Arc<dyn Backend>> {

@@ -48,6 +48,14 @@ impl Summary {
         Some(Summary { count, median, interval })
     }
 
+    /// Summarises the ratios of two sequences of measurements, paired by round.
+    pub fn of_ratios(
+        of: impl IntoIterator<Item = f64>,
+        to: impl IntoIterator<Item = f64>,
+    ) -> Option<Summary> {
+        Summary::of(&of.into_iter().zip(to).map(|(of, to)| of / to).collect::<Vec<_>>())
+    }
+
     /// Compares the interval with `goal`, a minimum ratio.
     pub fn against(&self, goal: f64) -> Verdict {
         match self.interval {
@@ -95,8 +103,9 @@ fn rank(count: usize, confidence: f64) -> Option<(usize, f64)> {
 
 #[cfg(test)]
 mod tests {
+    use std::hash::{DefaultHasher, Hasher};
+
     use super::*;
-    use crate::payload::Random;
 
     #[test]
     fn ranks_are_those_of_published_tables() {
@@ -144,13 +153,14 @@ mod tests {
     #[test]
     fn the_interval_covers_the_true_median_as_often_as_it_says() {
         // Skewed values with the median 1: 2^(u) for u even around 0, squared on one side.
-        let mut random = Random::new(5);
+        let mut random = DefaultHasher::new();
         let trials = 4000;
         let covered = (0..trials)
             .filter(|_| {
                 let values: Vec<f64> = (0..15)
                     .map(|_| {
-                        let u = random.next() as f64 / u64::MAX as f64 - 0.5;
+                        random.write_u8(5);
+                        let u = random.finish() as f64 / u64::MAX as f64 - 0.5;
                         if u > 0.0 { (20.0 * u).exp() } else { u.exp() }
                     })
                     .collect();

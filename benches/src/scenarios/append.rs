@@ -2,11 +2,11 @@
 
 use kseg_io_backends::{BackendSpec, Cache};
 
-use super::{Category, Scenario};
 use crate::bench::Bench;
 use crate::contest::Entrant;
 use crate::error::BenchError;
 use crate::fio::Fio;
+use crate::scenario::{Category, Scenario};
 use crate::workload::SyncPolicy::{self, AtEnd, EveryAppend, Never};
 use crate::workload::{Job, Prepared, Workload};
 
@@ -40,21 +40,18 @@ fn prepared(job: Job, zeroed: bool, mib: u32) -> Job {
 }
 
 fn scenario((name, title, job): (&str, &'static str, Job)) -> Scenario {
-    job.scenario(name, Job::candidates).titled(title)
+    job.comparison(name).titled(title)
 }
 
 /// Returns the scenarios of the default run.
 pub(super) fn defaults() -> Vec<Scenario> {
     let table = [
-        ("append-16k-sustained", "stream 16 KiB", job(16, AtEnd)),
-        ("append-128k-sustained", "stream 128 KiB", job(128, AtEnd)),
-        ("append-128k-readers", "stream + 2 readers", with_readers(None)),
+        ("append-16k-sustained", "new file 16 KiB", job(16, AtEnd)),
+        ("append-128k-sustained", "new file 128 KiB", job(128, AtEnd)),
         ("append-durable-4k", "1 durable writer", job(4, EveryAppend)),
-        ("append-durable-4k-64", "64 durable producers", many_producers(1)),
-        ("append-durable-4k-64-partitions", "64 on 50 partitions", many_producers(50)),
+        ("append-durable-4k-64", "64 producers", many_producers(1)),
+        ("append-durable-4k-64-partitions", "50 partitions", many_producers(50)),
         ("arrivals-durable-4k", "durable latency", paced(job(4, EveryAppend), 2_000.0)),
-        ("append-16k", "burst 16 KiB", job(16, Never)),
-        ("append-128k", "burst 128 KiB", job(128, Never)),
     ];
     table.map(scenario).into()
 }
@@ -63,7 +60,10 @@ pub(super) fn defaults() -> Vec<Scenario> {
 pub(super) fn others() -> Vec<Scenario> {
     let tasks = || with(many_producers(1), |job| job.tasks = true);
     let to_one = |job| with(job, |job| (job.single_writer_reference, job.goal) = (true, Some(10.0)));
-    let ranked = [
+    let titled = [
+        ("append-128k-readers", "with 2 readers", with_readers(None)),
+        ("append-16k", "burst 16 KiB", job(16, Never)),
+        ("append-128k", "burst 128 KiB", job(128, Never)),
         ("append-durable-4k-64-tasks", "64 durable tasks", tasks()),
         ("arrivals-16k", "unsynced latency", paced(job(16, Never), 5_000.0)),
     ];
@@ -76,7 +76,7 @@ pub(super) fn others() -> Vec<Scenario> {
         prepared(job(128, AtEnd), true, 128).scenario("append-128k-direct", against_fio),
         with_readers(Some(0.9)).scenario("append-128k-tailed", Job::candidates_without_readers),
     ];
-    ranked
+    titled
         .map(scenario)
         .into_iter()
         .chain(unranked.map(|scenario| scenario.in_category(Category::Other)))

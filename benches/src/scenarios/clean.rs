@@ -15,12 +15,12 @@ use kseg_io_backends::Backend;
 use kseg_log::{Log, LogConfig};
 
 use self::reference::CompactionLoop;
-use super::Scenario;
 use crate::bench::Bench;
 use crate::contest::{Entrant, Slice, Unit, Watch, Work};
 use crate::error::{BenchError, expect};
 use crate::filled::{self, ScratchDir};
 use crate::payload::Random;
+use crate::scenario::Scenario;
 
 // The log has the same shape as in the `clean` workload of `xtask/kafka/kafka bench`.
 const VALUE_LEN: usize = 1 << 10;
@@ -42,7 +42,7 @@ pub(super) fn scenarios() -> Vec<Scenario> {
 }
 
 fn entrants(bench: &mut Bench) -> Result<Vec<Entrant>, BenchError> {
-    let backends = filled::file_backends(bench)?;
+    let backends = bench.file_backends()?;
     let dirty = Arc::new(DirtyLog::new(&backends[0], bench.dir(), bench.scale().log_bytes / 4)?);
     let (name, work) = ("read, CRC, hash, write".to_owned(), Box::new(CompactionLoop::new(dirty.clone())?));
     let mut entrants = vec![Entrant { name, reference: None, goal: None, work }];

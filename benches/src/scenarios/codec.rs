@@ -6,11 +6,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use kseg_format::{Batch, BatchOptions, Codec, RecordBatchBuilder, Timestamp};
 
-use super::Scenario;
 use crate::contest::{Entrant, Slice, Unit, Work};
 use crate::error::{BenchError, expect};
 use crate::payload::{self, BASE_TIMESTAMP_MS, Random};
 use crate::reference::{CrcLoop, passes, repeat};
+use crate::scenario::Scenario;
 
 pub(super) fn scenarios() -> Vec<Scenario> {
     // Record count, value size, and whether the uncompressed scenario runs by default.

@@ -6,13 +6,14 @@ use std::time::Duration;
 use kseg_format::Offset;
 use kseg_log::{Isolation, Log};
 
-use super::Scenario;
-use crate::bench::{Bench, Medium};
+use crate::bench::Bench;
 use crate::contest::{Entrant, Slice, Unit, Work};
 use crate::error::{BenchError, expect};
 use crate::filled::Filled;
+use crate::medium::Medium;
 use crate::payload::Random;
 use crate::reference::{CHECKED_LOOKUPS, LOOKUP_SEED, LOOKUPS, SearchLoop, repeat};
+use crate::scenario::Scenario;
 
 pub(super) fn scenarios() -> Vec<Scenario> {
     vec![Scenario::new(

@@ -7,13 +7,14 @@ use std::time::Duration;
 use kseg_format::{Batches, Offset};
 use kseg_log::Isolation;
 
-use super::Scenario;
-use crate::bench::{Bench, Medium};
+use crate::bench::Bench;
 use crate::contest::{Entrant, Slice, Unit, Watch, Work};
 use crate::environment;
 use crate::error::{BenchError, expect};
 use crate::filled::{self, Filled};
+use crate::medium::Medium;
 use crate::reference::{READ_BYTES, ReadLoop, Reader, Use, repeat, sum};
+use crate::scenario::Scenario;
 
 pub(super) fn scenarios() -> Vec<Scenario> {
     vec![
@@ -83,7 +84,7 @@ const COLD: u64 = 256 << 20;
 fn cold(bench: &mut Bench) -> Result<Vec<Entrant>, BenchError> {
     let bytes = bench.scale().log_bytes.min(COLD);
     let mut entrants = Vec::new();
-    for backend in filled::file_backends(bench)? {
+    for backend in bench.file_backends()? {
         let name = backend.name().to_owned();
         // The log shared by the other scenarios may be mapped, and mapped pages cannot be evicted.
         let filled = Arc::new(Filled::new(backend, Medium::File, bench.dir(), bytes)?);

@@ -10,12 +10,12 @@ use kseg_format::{LeaderEpoch, Offset, Origin};
 use kseg_io_backends::Backend;
 use kseg_log::{Isolation, Log, LogConfig, OpenOptions};
 
-use super::Scenario;
 use crate::bench::Bench;
 use crate::contest::{Entrant, Slice, Unit, Watch, Work};
 use crate::error::{BenchError, expect};
 use crate::filled::{self, ScratchDir};
 use crate::reference::{Store, repeat};
+use crate::scenario::Scenario;
 use crate::supply::Supply;
 
 pub(super) fn scenarios() -> Vec<Scenario> {
@@ -39,7 +39,7 @@ const VALUE_LEN: usize = 1 << 10;
 const CHUNK: usize = 256 << 10;
 
 fn entrants(bench: &mut Bench) -> Result<Vec<Entrant>, BenchError> {
-    let backends = filled::file_backends(bench)?;
+    let backends = bench.file_backends()?;
     let log = Arc::new(UncleanLog::new(bench, &backends[0])?);
     let work = Box::new(ReadAndCheck { stores: log.stores()?, buffer: vec![0; CHUNK], _log: log.clone() });
     let mut entrants = vec![Entrant { name: "pread + CRC".to_owned(), reference: None, goal: None, work }];

@@ -12,13 +12,13 @@ use kseg_io_backends::{Appender, Backend, OpenHow};
 use kseg_log::{Isolation, Log, LogConfig};
 use rustix::process::{Resource, getrlimit, setrlimit};
 
-use super::Scenario;
 use super::lookup::{Layout, LogLookup};
 use crate::bench::Bench;
 use crate::contest::{Entrant, Slice, Unit, Watch, Work};
 use crate::error::{BenchError, expect};
 use crate::filled::{self, ScratchDir};
 use crate::reference::{BareFile, Indexed, SearchLoop, Store, crc_is_right, wrong_crc};
+use crate::scenario::Scenario;
 use crate::supply::{self, Supply};
 
 pub(super) fn scenarios() -> Vec<Scenario> {
@@ -179,7 +179,7 @@ fn one_and_many(
 fn partitions_of(bench: &Bench, spread: Spread) -> Result<Vec<Entrant>, BenchError> {
     let (parent, cap) = (bench.dir(), bench.scale().file_cap);
     let mut backends = Vec::new();
-    for backend in filled::file_backends(bench)? {
+    for backend in bench.file_backends()? {
         // Direct writes are not comparable with a page-cache reference, and 10,000 preallocations can fill the disk.
         if spread == Spread::Few
             || (!filled::is_direct(&backend, parent)? && initial_preallocation(&backend, parent)? == 0)
@@ -447,7 +447,7 @@ fn read_from(log: &Log, offset: Offset) -> Result<Vec<u8>, BenchError> {
 }
 
 fn segments_of(bench: &Bench, spread: Spread) -> Result<Vec<Entrant>, BenchError> {
-    let backends = filled::file_backends(bench)?;
+    let backends = bench.file_backends()?;
     let many = many_files(bench, &backends)?;
     // A reference shares its log with the next candidate, which is the first backend.
     let mut shared = None;

@@ -8,13 +8,14 @@ use kseg_format::{BatchOptions, Batches, Codec, Offset, RecordBatchBuilder, Time
 use kseg_io_backends::Backend;
 use kseg_log::{BatchWriter, Isolation, Log, LogConfig, WriterOptions};
 
-use super::Scenario;
-use crate::bench::{Bench, Medium};
+use crate::bench::Bench;
 use crate::contest::{Entrant, Slice, Unit, Watch, Work};
 use crate::error::{BenchError, expect};
 use crate::filled::{self, ScratchDir};
+use crate::medium::Medium;
 use crate::payload::{BASE_TIMESTAMP_MS, Random};
 use crate::reference::BareFile;
+use crate::scenario::Scenario;
 
 pub(super) fn scenarios() -> Vec<Scenario> {
     let compressed = |name, codec, title| {

@@ -18,7 +18,7 @@ use kseg_io_backends::{
 };
 use parking_lot::Mutex;
 
-use super::driver::{Opener, Partition};
+use super::partition::{Opener, Partition};
 use super::source::{Source, assign_offset};
 use crate::error::{BenchError, expect};
 use crate::filled::segment_file;

@@ -4,147 +4,62 @@ use std::cell::OnceCell;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use kseg_format::Codec;
 use kseg_io_backends::{Backend, BackendSpec, Cache, Engine};
 
+use super::continuous::{Lane, Load, Subject};
 use super::driver::{Driver, Shared};
-use super::replay::Sample;
-use super::source::Source;
-use super::{SyncPolicy, Workload, bare, log};
-use crate::bench::{Bench, Medium, Scale};
+use super::job::{Job, unsuited};
+use super::spec::Workload;
+use super::{bare, log, replay};
+use crate::bench::Bench;
 use crate::contest::{Entrant, Unit};
 use crate::error::BenchError;
-use crate::scenarios::{Category, Scenario};
+use crate::medium::Medium;
+use crate::scenario::Scenario;
 
+/// The limit on one batch for each producer or partition, which bounds the memory and disk use of a slice.
+const MAX_OUTSTANDING_BYTES: usize = 1 << 30;
 /// Below this size kseg writes with a blocking call through the page cache, so the bare loop does too.
 const SMALL_WRITE: usize = 64 << 10;
+/// The largest step of `zeroed=auto`.
+const AUTO_ZEROED: u32 = 256 << 10;
 
-/// A workload with the settings that only built-in scenarios use.
-#[derive(Clone, Debug)]
-pub(crate) struct Job {
-    pub(crate) workload: Workload,
-    /// The number of tailing readers. Requires one producer and one partition.
-    pub(crate) readers: usize,
-    /// Whether the producers are tasks on one thread. Requires one partition.
-    pub(crate) tasks: bool,
-    pub(crate) prepared: Option<Prepared>,
-    /// Whether the bare loop is one writer, whatever the number of producers.
-    pub(crate) single_writer_reference: bool,
-    /// The development target for the ratio to the bare loop.
-    pub(crate) goal: Option<f64>,
-    pub(super) replay: Option<Sample>,
-}
-
-/// File space that is set up before the clock starts.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Prepared {
-    /// Whether the space is filled with zeros or only allocated.
-    pub(crate) zeroed: bool,
-    pub(crate) max_bytes: u32,
-}
-
-impl Prepared {
-    fn bytes(self, scale: Scale) -> u32 {
-        u32::try_from(scale.file_cap.saturating_mul(2)).unwrap_or(u32::MAX).min(self.max_bytes)
+impl Workload {
+    /// Returns a scenario that runs this workload on every backend.
+    ///
+    /// # Errors
+    /// Fails if a field is out of range, or if the partition to replay is unreadable, damaged or empty.
+    pub fn scenario(&self, name: &str) -> Result<Scenario, BenchError> {
+        self.validate()?;
+        let mut job = Job::new(self.clone());
+        job.replay = self.replay.as_deref().map(replay::load).transpose()?;
+        let largest = job.largest_batch();
+        let count = self.producers.max(self.partitions);
+        if largest.saturating_mul(count) > MAX_OUTSTANDING_BYTES {
+            return Err(BenchError::Asked(format!(
+                "{count} batches of {largest} bytes exceed the limit of 1 GiB in flight; \
+                 use smaller batches, or fewer producers and partitions"
+            )));
+        }
+        Ok(job.comparison(name))
     }
-
-    fn apply(self, backend: &dyn Backend, bench: &Bench) -> Result<Arc<dyn Backend>, BenchError> {
-        let mut spec: BackendSpec = backend.name().parse().map_err(unsuited)?;
-        let bytes = self.bytes(bench.scale());
-        spec.options.zeroed = self.zeroed.then_some(bytes);
-        spec.options.preallocate = (!self.zeroed).then_some(bytes);
-        Ok(spec.open_in(bench.dir()).map_err(unsuited)?.backend)
-    }
-}
-
-fn unsuited(error: kseg_io_backends::SpecError) -> BenchError {
-    BenchError::Unsuited(error.to_string())
 }
 
 impl Job {
-    pub(crate) fn new(workload: Workload) -> Job {
-        Job {
-            workload,
-            readers: 0,
-            tasks: false,
-            prepared: None,
-            single_writer_reference: false,
-            goal: None,
-            replay: None,
-        }
+    /// Returns a scenario that compares all backends, in passes over new files or continuously.
+    pub(crate) fn comparison(self, name: &str) -> Scenario {
+        let mut scenario = self.clone().scenario(name, |job, bench| match job.load(bench) {
+            Some(load) => load.on_each_backend(bench),
+            None => job.candidates(bench),
+        });
+        scenario.can_soak = self.readers == 0 && !self.tasks;
+        scenario
     }
 
-    pub(super) fn is_durable(&self) -> bool {
-        self.workload.sync == SyncPolicy::EveryAppend
-    }
-
-    pub(super) fn unit(&self) -> Unit {
-        match self.workload.rate {
-            Some(_) => Unit::Arrivals,
-            None if self.is_durable() => Unit::Appends,
-            None => Unit::Bytes,
-        }
-    }
-
-    fn category(&self) -> Category {
-        match (self.workload.sync, self.workload.rate) {
-            (SyncPolicy::EveryAppend, Some(_)) => Category::Latency,
-            (SyncPolicy::EveryAppend, None) => Category::Durable,
-            // An unsynced batch is in the page cache with some backends and in process memory with others.
-            (SyncPolicy::Never, _) | (_, Some(_)) => Category::Burst,
-            _ => Category::Sustained,
-        }
-    }
-
-    pub(super) fn largest_batch(&self) -> usize {
-        self.replay.as_ref().map_or(self.workload.batch_bytes, |sample| sample.source.largest())
-    }
-
-    /// Returns the most bytes in one pass. A pass ends before a backend would extend the prepared space.
-    pub(crate) fn pass_bytes(&self, scale: Scale) -> u64 {
-        self.prepared.map_or(scale.file_cap, |prepared| u64::from(prepared.bytes(scale)) / 8 * 3).max(1)
-    }
-
-    fn disk_bytes(&self, bench: &Bench) -> u64 {
-        let Workload { producers, partitions, .. } = self.workload;
-        let specs = bench.backends().iter().filter_map(|backend| backend.name().parse::<BackendSpec>().ok());
-        let step = specs.filter_map(|spec| spec.options.zeroed.or(spec.options.preallocate)).max();
-        let ahead = match self.prepared {
-            Some(prepared) => prepared.bytes(bench.scale()).into(),
-            None if self.is_durable() => 3 * u64::from(step.unwrap_or(1 << 20)),
-            None => step.map_or(17 << 20, |step| 3 * u64::from(step)),
-        };
-        let batches = (self.largest_batch() * (producers + partitions)) as u64;
-        self.pass_bytes(bench.scale()) + batches + ahead * partitions as u64
-    }
-
-    fn describe(&self) -> String {
-        let Workload { record_bytes, batch_bytes, producers, partitions, codec, sync, rate, .. } =
-            self.workload;
-        let size =
-            |n: usize| if n.is_multiple_of(1024) { format!("{} KiB", n >> 10) } else { format!("{n}-byte") };
-        let count = |n: usize, noun: &str| format!("{n} {noun}{}", if n == 1 { "" } else { "s" });
-        let generated = || format!("{} batches of {} records", size(batch_bytes), size(record_bytes));
-        let parts = [
-            Some(self.replay.as_ref().map_or_else(generated, |sample| sample.description.clone())),
-            (codec != Codec::None && self.replay.is_none()).then(|| codec.name().to_owned()),
-            Some(count(producers, if self.tasks { "async task" } else { "producer" })),
-            Some(count(partitions, "partition")),
-            (self.readers > 0).then(|| count(self.readers, "tailing reader")),
-            rate.map(|rate| format!("{rate} arrivals per second")),
-            Some(match sync {
-                SyncPolicy::Never => "no sync".to_owned(),
-                SyncPolicy::AtEnd => "final sync included".to_owned(),
-                SyncPolicy::EveryAppend => "every batch durable".to_owned(),
-                SyncPolicy::EveryBatches(batches) => format!("a sync every {batches} batches"),
-                SyncPolicy::Interval(_) => format!("a sync every {sync}"),
-            }),
-            self.prepared.map(|space| {
-                format!("file {} before timing", if space.zeroed { "zeroed" } else { "allocated" })
-            }),
-            self.single_writer_reference.then(|| "compared with one bare writer".to_owned()),
-        ];
-        parts.into_iter().flatten().collect::<Vec<_>>().join(", ")
+    /// Returns the continuous form of the job, if `bench` runs workloads continuously.
+    fn load(&self, bench: &Bench) -> Option<Load> {
+        let subject = if bench.uses_store() { Subject::Store } else { Subject::Log };
+        bench.is_continuous().then(|| Load::new(subject, Lane::of(self.clone())))
     }
 
     /// Returns a scenario whose entrants come from `make`, usually [`Job::candidates`].
@@ -158,12 +73,17 @@ impl Job {
             make(&job.at_rate_of(bench), bench)
         });
         scenario
-            .described_by(move |bench| described.at_rate_of(bench).describe())
+            .described_by(move |bench| {
+                let job = described.at_rate_of(bench);
+                job.load(bench).map_or_else(|| job.describe(), |load| load.describe(bench))
+            })
             .in_category(self.category())
-            .with_disk_bytes(move |bench| self.disk_bytes(bench))
+            .with_disk_bytes(move |bench| {
+                self.load(bench).map_or_else(|| self.disk_bytes(bench), |load| load.disk_bytes(bench))
+            })
     }
 
-    fn at_rate_of(&self, bench: &Bench) -> Job {
+    pub(super) fn at_rate_of(&self, bench: &Bench) -> Job {
         let mut job = self.clone();
         job.workload.rate = job.workload.rate.map(|rate| bench.rate().unwrap_or(rate));
         job
@@ -235,10 +155,7 @@ impl Job {
     }
 
     fn shared(&self, bench: &Bench) -> Result<Rc<Shared>, BenchError> {
-        let source = match &self.replay {
-            Some(sample) => sample.source.clone(),
-            None => Source::generate(&self.workload)?,
-        };
+        let source = self.source()?;
         let (dir, pass_bytes) = (bench.dir().to_owned(), self.pass_bytes(bench.scale()));
         Ok(Rc::new(Shared { source, dir, pass_bytes, calibration: OnceCell::new() }))
     }
@@ -260,6 +177,10 @@ impl Job {
         let small_syncs = self.is_durable() && per_sync < SMALL_WRITE;
         let inline = spec.options.inline.map_or(SMALL_WRITE, |bytes| bytes as usize);
         let mut preferred = spec;
+        // The bare loop has no automatic mode, so it zeroes ahead from the start wherever kseg would come to.
+        if std::mem::take(&mut preferred.options.zeroed_auto) && small_syncs {
+            preferred.options.zeroed = preferred.options.zeroed.or(Some(AUTO_ZEROED));
+        }
         match spec.cache {
             Cache::Direct if small_syncs && spec.options.zeroed.is_none() => {
                 (preferred.engine, preferred.cache) = (Engine::Std, Cache::Buffered);
@@ -279,8 +200,10 @@ impl Job {
         job.workload.producers = producers;
         // One thread per partition writes the batches of all its producers and syncs once: an ideal group commit.
         let threads = if job.is_durable() { producers.min(job.workload.partitions) } else { producers };
-        let plain =
-            (spec.engine, spec.cache) == (Engine::Std, Cache::Buffered) && spec.options.dsync != Some(true);
+        // The backend's own files implement `dsync` and `dirty`.
+        let plain = (spec.engine, spec.cache) == (Engine::Std, Cache::Buffered)
+            && spec.options.dsync != Some(true)
+            && spec.options.dirty.is_none();
         let name = match spec.engine {
             Engine::Memory => "memory copy + CRC".to_owned(),
             _ if !plain || (spec != BackendSpec::default() && job.prepared.is_none()) => {

@@ -1,51 +1,25 @@
 //! Runs a workload on one candidate. A slice consists of passes; a pass creates, fills, verifies and removes partitions.
 
 use std::cell::OnceCell;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::{Arc, OnceLock};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
-use futures::future::LocalBoxFuture;
 use kseg_io_backends::{Backend, BackendSpec};
 
-use super::candidates::Job;
+use super::job::Job;
+use super::partition::{Opener, Partition};
 use super::producer::{Limit, Produced, Producer};
 use super::readers::Tail;
 use super::source::Source;
+use super::spec::{SyncPolicy, Workload};
 use super::verify::{Totals, verify};
-use super::{SyncPolicy, Workload};
 use crate::contest::{Latency, Slice, Unit, Watch, Work};
 use crate::details::{Details, Recorder, page_cache_bytes};
 use crate::error::BenchError;
-
-/// A log or a bare file.
-pub(super) trait Partition: Send + Sync {
-    fn append(&self, batch: BytesMut) -> Result<(), BenchError>;
-
-    /// Makes all appended batches durable.
-    fn sync(&self) -> Result<(), BenchError>;
-
-    /// Completes the writes that cannot outlive the calling thread.
-    fn drain(&self) -> Result<(), BenchError> {
-        Ok(())
-    }
-
-    fn append_durable(&self, batch: BytesMut) -> LocalBoxFuture<'_, Result<(), BenchError>> {
-        Box::pin(async move { self.append(batch).and_then(|()| self.sync()) })
-    }
-
-    /// Reads batch `index` of a partition that one producer has filled from `source`.
-    fn read(&self, source: &Source, index: usize, into: &mut Vec<u8>) -> Result<(), BenchError>;
-
-    /// Waits for all I/O without syncing. If `synced` is set, everything must already be durable.
-    fn close(self: Box<Self>, synced: bool) -> Result<(), BenchError>;
-}
-
-/// A function that creates a partition in an empty directory.
-pub(super) type Opener = Box<dyn Fn(&Path) -> Result<Box<dyn Partition>, BenchError> + Sync>;
 
 /// The state that all candidates of a scenario share.
 pub(super) struct Shared {
@@ -289,7 +263,7 @@ fn in_parallel<T: Send>(
     })
 }
 
-fn join<T>(handle: thread::ScopedJoinHandle<'_, T>) -> T {
+pub(super) fn join<T>(handle: thread::ScopedJoinHandle<'_, T>) -> T {
     handle.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }
 
@@ -332,7 +306,13 @@ impl Work for Driver {
         // The floor keeps CPU ratios finite if a spinning producer was preempted.
         slice.cpu_seconds = (slice.cpu_seconds - produced.pacing_cpu.as_secs_f64()).max(1e-6);
         slice.latency = Latency::of(&mut produced.latencies);
-        self.recorder.record(&slice, produced.totals.bytes, cache_growth, &produced.latencies);
+        self.recorder.record(
+            slice.units,
+            slice.cpu_seconds,
+            produced.totals.bytes,
+            cache_growth,
+            &produced.latencies,
+        );
         Ok(slice)
     }
 

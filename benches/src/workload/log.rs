@@ -10,16 +10,16 @@ use kseg_io_backends::Backend;
 use kseg_log::{Isolation, Log, OpenOptions, ThreadScheduler, TransactionVersion};
 use parking_lot::Mutex;
 
-use super::candidates::Job;
-use super::driver::{Opener, Partition};
+use super::job::Job;
+use super::partition::{Opener, Partition};
 use super::source::{Source, assign_offset, offset_count};
 use crate::error::{BenchError, expect};
 use crate::filled;
 
 const EPOCH: LeaderEpoch = LeaderEpoch::new(0);
 
-struct LogPartition {
-    log: Log,
+pub(super) struct LogPartition {
+    pub(super) log: Log,
     /// The next offset, if batches are appended as a follower. A leader would reject compacted batches in a replay.
     follower: Option<Mutex<u64>>,
 }
@@ -29,17 +29,27 @@ pub(super) fn opener(backend: Arc<dyn Backend>, job: &Job) -> Opener {
     let (tasks, replay) = (job.tasks, job.replay.is_some());
     Box::new(move |dir: &Path| {
         let mut options = OpenOptions::new(backend.clone());
-        options.config.max_message_bytes = i32::MAX;
-        options.config.segment_ms = i64::MAX;
         if tasks {
             options.scheduler =
                 ThreadScheduler::start().map_err(BenchError::io("start a thread for", dir))?;
         }
-        Ok(Box::new(LogPartition {
+        Ok(Box::new(LogPartition::open(dir, options, replay)?))
+    })
+}
+
+impl LogPartition {
+    pub(super) fn open(
+        dir: &Path,
+        mut options: OpenOptions,
+        replay: bool,
+    ) -> Result<LogPartition, BenchError> {
+        options.config.max_message_bytes = i32::MAX;
+        options.config.segment_ms = i64::MAX;
+        Ok(LogPartition {
             log: Log::open_with_checkpoints(dir, options)?,
             follower: replay.then(Mutex::default),
-        }))
-    })
+        })
+    }
 }
 
 impl Partition for LogPartition {

@@ -7,16 +7,16 @@ use futures::executor::block_on;
 use futures::stream::{FuturesUnordered, TryStreamExt};
 use rustix::time::ClockId;
 
-use super::SyncPolicy;
-use super::driver::Partition;
+use super::partition::Partition;
 use super::readers::Tail;
 use super::source::Source;
+use super::spec::SyncPolicy;
 use super::verify::Totals;
 use crate::contest::cpu_time;
 use crate::error::BenchError;
 
 /// Sleeps overshoot, so a lone producer spins for this long before a batch is due.
-const SPIN: Duration = Duration::from_micros(150);
+pub(super) const SPIN: Duration = Duration::from_micros(150);
 
 /// The point at which a pass ends, whichever limit comes first.
 #[derive(Clone, Copy, Debug)]
@@ -144,7 +144,7 @@ impl Producer<'_> {
     ) -> Result<Produced, BenchError> {
         let period = match self.sync {
             SyncPolicy::EveryBatches(count) => {
-                interval.saturating_mul(count.get()).min(super::MAX_SYNC_INTERVAL)
+                interval.saturating_mul(count.get()).min(super::spec::MAX_SYNC_INTERVAL)
             }
             SyncPolicy::Interval(period) => period + 2 * interval,
             _ => Duration::ZERO,
@@ -175,7 +175,7 @@ impl Producer<'_> {
 }
 
 /// Waits until `due` and returns the CPU time that waiting used.
-fn wait_until(due: Instant, spin: Duration) -> Duration {
+pub(super) fn wait_until(due: Instant, spin: Duration) -> Duration {
     let before = cpu_time(ClockId::ThreadCPUTime);
     if let Some(sleep) = due.checked_duration_since(Instant::now() + spin) {
         std::thread::sleep(sleep);

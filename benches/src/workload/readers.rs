@@ -2,7 +2,7 @@
 
 use parking_lot::{Condvar, Mutex};
 
-use super::driver::Partition;
+use super::partition::Partition;
 use super::source::{CRC_AT, Source};
 use crate::error::{BenchError, expect};
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kseg_format::Codec;
 
-use super::Workload;
+use super::spec::Workload;
 use crate::error::BenchError;
 use crate::payload::{self, Random};
 

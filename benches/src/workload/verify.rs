@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use kseg_format::{Batch, LOG_OVERHEAD};
 use kseg_io_backends::{Backend, OpenHow};
 
-use super::MAX_BATCH_BYTES;
 use super::source::stored_crc;
+use super::spec::MAX_BATCH_BYTES;
 use crate::error::{BenchError, expect};
 
 const READ_BYTES: usize = 512 << 10;

@@ -36,10 +36,12 @@ fn names(row: &Row) -> Vec<&str> {
 fn every_scenario_gives_equal_results_on_std_and_memory() {
     for row in run(
         &["std", "memory"],
-        "default,append-durable-4k-64-tasks,batch-writer-100b,read-sequential,read-zero-copy,scan-crc,\
+        "default,append-128k-readers,append-durable-4k-64-tasks,batch-writer-100b,read-sequential,read-zero-copy,scan-crc,\
          lookup,clean,encode-100x100b,encode-codecs-100x1k,decode-100x100b,decode-codecs-100x1k",
     ) {
-        assert!(names(&row).len() >= 2, "{}", row.scenario);
+        // Continuous workloads have no bare loop and need files.
+        let least = if matches!(row.scenario.as_str(), "mixed" | "stream-rolling") { 1 } else { 2 };
+        assert!(names(&row).len() >= least, "{}", row.scenario);
     }
 }
 

@@ -1,5 +1,6 @@
 //! Integration tests of the harness and the program.
 
+mod continuous;
 mod harness;
 mod program;
 mod skip;

@@ -160,7 +160,10 @@ fn a_closed_pipe_ends_the_run_quietly() {
 #[test]
 fn bad_flags_fail_with_the_cause() {
     let dir = tempfile::tempdir().unwrap();
-    let cases: [(&[&str], &str); 17] = [
+    let cases: [(&[&str], &str); 20] = [
+        (&["--soak", "soon"], "60s"),
+        (&["--soak", "0"], "100ms"),
+        (&["--soak", "1s", "--quick"], "--quick"),
         (&["--quick", "--full"], "--full"),
         (&["--producers", "2", "--scenarios", "lookup"], "--scenarios"),
         (&["--replay", ".", "--codec", "lz4"], "--codec"),
@@ -198,7 +201,7 @@ fn files(dir: &Path) -> Vec<String> {
 }
 
 /// Builds a run whose backends alternate between the two recorded series, each scaled by its speed.
-fn recorded(backends: &[(&str, f64)]) -> Value {
+pub(crate) fn recorded(backends: &[(&str, f64)]) -> Value {
     let mut run: Value = serde_json::from_str(RECORDED).unwrap();
     run["scenarios"][0]["category"] = json!("durable");
     let entrants = run["scenarios"][0]["measured"]["entrants"].as_array_mut().unwrap();
@@ -214,13 +217,13 @@ fn recorded(backends: &[(&str, f64)]) -> Value {
 }
 
 /// The output of a successful run in its own directory.
-struct Finished {
+pub(crate) struct Finished {
     dir: tempfile::TempDir,
-    printed: String,
+    pub(crate) printed: String,
 }
 
 impl Finished {
-    fn run(arguments: &str, inputs: &[(&str, &str)]) -> Finished {
+    pub(crate) fn run(arguments: &str, inputs: &[(&str, &str)]) -> Finished {
         let dir = tempfile::tempdir().unwrap();
         for (name, content) in inputs {
             std::fs::write(dir.path().join(name), content).unwrap();
@@ -231,16 +234,16 @@ impl Finished {
         Finished { dir, printed }
     }
 
-    fn render(run: &Value, flags: &str) -> Finished {
+    pub(crate) fn render(run: &Value, flags: &str) -> Finished {
         let inputs = [("run.json", &*run.to_string()), ("old.json", RECORDED)];
         Finished::run(&format!("--render run.json --json report.json {flags}"), &inputs)
     }
 
-    fn file(&self, name: &str) -> String {
+    pub(crate) fn file(&self, name: &str) -> String {
         std::fs::read_to_string(self.dir.path().join(name)).unwrap()
     }
 
-    fn json(&self) -> Value {
+    pub(crate) fn json(&self) -> Value {
         serde_json::from_str(&self.file("report.json")).unwrap()
     }
 }
@@ -278,6 +281,9 @@ fn workloads_with_opposite_winners_get_separate_recommendations() {
     other["scenario"] = json!("other");
     run["scenarios"].as_array_mut().unwrap().push(other);
     assert_eq!(decision(&run), ["std", "std", "uring"]);
+    let printed = Finished::render(&run, "").printed;
+    assert_eq!(printed.matches("Recommendation").count(), 1, "{printed}");
+    assert!(printed.contains("use \"std\"") && printed.contains("other: \"uring\" has "), "{printed}");
 }
 
 #[test]

@@ -23,6 +23,7 @@ const EXAMPLES: &str = "Examples:
   kseg-bench --dir /mnt/data
   kseg-bench --batch-size 4k --producers 32 --sync always
   kseg-bench --replay /var/lib/kafka/orders-0
+  kseg-bench --soak 60s
   kseg-bench --baseline target/report.json
 
 Exit status: 0 on success, 1 if a scenario failed, 2 for bad flags or a failed setup, 128 + N after signal N.";
@@ -36,7 +37,8 @@ Exit status: 0 on success, 1 if a scenario failed, 2 for bad flags or a failed s
 pub(crate) struct Args {
     /// Comma-separated backends, each followed by its options, as in std,uring+direct,depth=16. Available: std, std+direct,
     /// std+dontcache, uring, uring+direct, uring+dontcache, memory. Fails if one is unavailable; `auto` fails with the name of
-    /// the backend it would select [default: every usable one of std, uring, std+direct, uring+direct]
+    /// the backend it would select [default: every usable one of std, uring, std+direct, uring+direct, and
+    /// the store's default]
     #[arg(long, value_name = "NAMES")]
     pub(crate) backends: Option<String>,
     /// Comma-separated scenarios: names, `default`, `all`, or a prefix followed by `*`
@@ -45,9 +47,13 @@ pub(crate) struct Args {
     /// Directory on the disk to measure [default: target if it exists, else the current directory]
     #[arg(long, value_name = "DIR")]
     pub(crate) dir: Option<PathBuf>,
-    /// Batches per second, for the `arrivals-*` scenarios or a custom workload, which is then ranked by p99 latency
+    /// Batches per second, for the scenarios with a fixed arrival rate, or for a custom workload, which is then ranked by
+    /// p99 latency
     #[arg(long, value_name = "COUNT")]
     pub(crate) rate: Option<f64>,
+    /// Append records through kseg-store instead of batches to kseg-log, with rolls and retention
+    #[arg(long, conflicts_with = "render")]
+    pub(crate) store: bool,
     /// List the scenarios and exit
     #[arg(long)]
     pub(crate) list: bool,
@@ -61,10 +67,15 @@ pub(crate) struct Args {
     /// Only verify that every candidate produces the right result; compare nothing
     #[arg(long, conflicts_with_all = ["baseline", "check"], help_heading = "Duration")]
     pub(crate) tiny: bool,
+    /// Run each candidate continuously for this long, such as 60s, 10m or 1h, and record time series. Runs the `mixed`
+    /// scenario unless scenarios or a workload are given
+    #[arg(long, value_name = "DURATION", value_parser = duration, help_heading = "Duration")]
+    #[arg(conflicts_with_all = ["quick", "full", "tiny", "seconds", "render"])]
+    pub(crate) soak: Option<Duration>,
     /// Override the length of a slice: the time that one candidate runs in one round
     #[arg(long, value_name = "SECONDS", help_heading = "Duration")]
     seconds: Option<f64>,
-    /// Override the number of rounds; a verdict needs at least 6
+    /// Override the number of rounds; a verdict needs at least 6, except in a soak, which has 1 by default
     #[arg(long, value_name = "COUNT", help_heading = "Duration")]
     rounds: Option<usize>,
 
@@ -80,7 +91,8 @@ pub(crate) struct Args {
     /// Show the project's development targets; they do not affect the exit status
     #[arg(long, help_heading = "Reports")]
     pub(crate) check: bool,
-    /// Rebuild the reports from a saved run without measuring, and add figures.md and throughput.svg
+    /// Rebuild the reports from a saved run without measuring, and add figures.md, throughput.svg and, if the run has
+    /// time series, latency.svg
     #[arg(long, value_name = "FILE", help_heading = "Reports")]
     #[arg(conflicts_with_all = ["backends", "scenarios", "dir", "rate", "quick", "full", "tiny", "seconds", "rounds"])]
     pub(crate) render: Option<PathBuf>,
@@ -120,12 +132,13 @@ impl Args {
     pub(crate) fn plan(&self) -> Result<Plan> {
         let presets = [(self.tiny, TINY), (self.quick, QUICK), (self.full, FULL)];
         let preset = presets.into_iter().find_map(|(chosen, plan)| chosen.then_some(plan)).unwrap_or(DEFAULT);
+        let preset = self.soak.map_or(preset, |slice| Plan { rounds: 1, slice });
         let rounds = self.rounds.unwrap_or(preset.rounds);
         if !(1..=MAX_ROUNDS).contains(&rounds) {
             return Err(format!("--rounds must be between 1 and {MAX_ROUNDS}").into());
         }
         let slice = self.seconds.map_or(preset.slice, |s| Duration::try_from_secs_f64(s).unwrap_or_default());
-        if slice.is_zero() || slice > MAX_SLICE {
+        if self.soak.is_none() && (slice.is_zero() || slice > MAX_SLICE) {
             return Err(
                 format!("--seconds: the slice length must be above 0 and at most {MAX_SLICE:?}").into()
             );
@@ -160,6 +173,17 @@ fn size(text: &str) -> std::result::Result<usize, &'static str> {
     bytes.and_then(|bytes| bytes.try_into().ok()).ok_or("use a size such as 4096, 4k or 4KiB")
 }
 
+fn duration(text: &str) -> std::result::Result<Duration, &'static str> {
+    let units = [("ms", 1e-3), ("s", 1.0), ("min", 60.0), ("m", 60.0), ("h", 3600.0), ("", 1.0)];
+    let text = text.trim().to_ascii_lowercase();
+    let in_unit = |(suffix, seconds): (&str, f64)| {
+        Some(text.strip_suffix(suffix)?.trim_end().parse::<f64>().ok()? * seconds)
+    };
+    let duration =
+        units.into_iter().find_map(in_unit).and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
+    duration.ok_or("use a duration such as 60s, 10m or 1h")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -171,6 +195,16 @@ mod tests {
         }
         for text in ["", "-1", "4x", "1,5k", "99999999999999999999"] {
             assert!(size(text).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn durations_accept_common_spellings() {
+        for text in ["90", "90s", "90 S", "1.5m", "1.5min", "90000ms", "0.025h"] {
+            assert_eq!(duration(text), Ok(Duration::from_secs(90)), "{text}");
+        }
+        for text in ["", "s", "-1s", "inf", "NaN", "1d", "1e30h"] {
+            assert!(duration(text).is_err(), "{text}");
         }
     }
 

@@ -84,7 +84,8 @@ fn samples(candidate: &Candidate) -> Vec<f64> {
 /// Returns a candidate's speeds relative to its reference, which removes changes of the machine.
 fn relative_samples(scenario: &Scenario, label: &str) -> Option<Vec<f64>> {
     let candidate = scenario.candidate(label)?;
-    let reference = scenario.candidate(candidate.reference.as_ref()?)?;
+    let reference =
+        scenario.candidate(candidate.reference.as_ref()?).filter(|bare| bare.reference.is_none())?;
     Some(samples(candidate).iter().zip(samples(reference)).map(|(own, bare)| own / bare).collect())
 }
 

@@ -9,9 +9,9 @@ use crate::Result;
 use crate::model::{Candidate, Run, Scenario};
 use crate::units::Unit;
 
-type Area<'a> = DrawingArea<SVGBackend<'a>, Shift>;
+pub(crate) type Area<'a> = DrawingArea<SVGBackend<'a>, Shift>;
 
-const WIDTH: u32 = 400;
+pub(crate) const WIDTH: u32 = 400;
 const ROW_HEIGHT: u32 = 22;
 const TITLE_HEIGHT: u32 = 30;
 const LABEL_WIDTH: u32 = 160;
@@ -19,7 +19,7 @@ const VALUE_WIDTH: u32 = 68;
 const LABEL_CHARS: usize = 26;
 const BARE_LOOP: &str = "bare loop";
 /// The colour of text and whiskers. `report.css` overrides it by value.
-const INK: RGBColor = RGBColor(0x73, 0x7C, 0x88);
+pub(crate) const INK: RGBColor = RGBColor(0x73, 0x7C, 0x88);
 
 /// A named line with an optional value at each tick.
 pub(crate) type Series<'a> = (&'a str, Vec<Option<Summary>>);
@@ -159,7 +159,7 @@ fn draw_bars(
     Ok(())
 }
 
-fn svg(size: (u32, u32), draw: impl FnOnce(&Area<'_>) -> Result<()>) -> Result<String> {
+pub(crate) fn svg(size: (u32, u32), draw: impl FnOnce(&Area<'_>) -> Result<()>) -> Result<String> {
     let mut text = String::new();
     let area = SVGBackend::with_string(&mut text, size).into_drawing_area();
     draw(&area)?;
@@ -176,12 +176,12 @@ fn bounds(value: &Summary) -> (f64, f64) {
     value.interval.map_or((value.median, value.median), |interval| (interval.low, interval.high))
 }
 
-fn font(align: HPos) -> TextStyle<'static> {
+pub(crate) fn font(align: HPos) -> TextStyle<'static> {
     ("sans-serif", 15).into_font().color(&INK).pos(Pos::new(align, VPos::Center))
 }
 
 /// Elides the middle of a long label, because backends tend to differ at either end.
-fn shorten(label: &str) -> String {
+pub(crate) fn shorten(label: &str) -> String {
     let chars: Vec<char> = label.chars().collect();
     if chars.len() <= LABEL_CHARS {
         return label.into();

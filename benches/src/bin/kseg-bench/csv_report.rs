@@ -1,6 +1,6 @@
-//! The CSV report: one record per scenario, candidate and metric.
+//! The CSV report: one record per scenario, candidate and metric, and one per metric and point of a time series.
 
-use kseg_bench::{Category, Summary};
+use kseg_bench::{Category, Series, Summary};
 use serde::Serialize;
 
 use crate::Result;
@@ -20,6 +20,8 @@ struct Record {
     high: Option<f64>,
     winner: String,
     status: String,
+    round: Option<usize>,
+    seconds: Option<f64>,
 }
 
 pub(crate) fn render(run: &Run) -> Result<String> {
@@ -51,6 +53,11 @@ pub(crate) fn render(run: &Run) -> Result<String> {
                 ("speed_to_reference".into(), candidate.ratio),
                 ("cpu_seconds_per_gib".into(), candidate.cpu()),
                 ("page_cache_growth".into(), candidate.page_cache()),
+                ("longest_stall_us".into(), candidate.longest_stall().and_then(|us| Summary::of(&[us]))),
+                (
+                    "neighbour_share".into(),
+                    candidate.neighbour_share().and_then(|share| Summary::of(&[share])),
+                ),
             ];
             let pooled = candidate
                 .percentiles()
@@ -68,9 +75,43 @@ pub(crate) fn render(run: &Run) -> Result<String> {
                     ..common.clone()
                 })?;
             }
+            for (round, series) in (1..).zip(candidate.series()) {
+                for (metric, seconds, value) in samples(series) {
+                    writer.serialize(Record {
+                        candidate: text(&candidate.label),
+                        metric: format!("series_{metric}"),
+                        value: Some(value),
+                        round: Some(round),
+                        seconds: Some(seconds),
+                        ..common.clone()
+                    })?;
+                }
+            }
         }
     }
     Ok(String::from_utf8(writer.into_inner()?)?)
+}
+
+/// Returns the metric, time and value of each measurement and event.
+fn samples(series: &Series) -> impl Iterator<Item = (&'static str, f64, f64)> {
+    let points = series.points.iter().flat_map(|point| {
+        let count = |value: Option<u64>| value.map(|value| value as f64);
+        let metrics = [
+            ("bytes_per_second", Some(point.bytes_per_second)),
+            ("neighbour_bytes_per_second", series.neighbour_share.map(|_| point.neighbour_bytes_per_second)),
+            ("p50_us", point.p50_us),
+            ("p99_us", point.p99_us),
+            ("max_us", point.max_us),
+            ("cpu_cores", Some(point.cpu_cores)),
+            ("dirty_bytes", count(point.dirty_bytes)),
+            ("memory_bytes", count(point.memory_bytes)),
+            ("open_files", count(point.open_files)),
+        ];
+        metrics.into_iter().filter_map(|(name, value)| Some((name, point.seconds, value?)))
+    });
+    let ramp = (series.ramp_seconds > 0.0).then_some(("ramp_end", series.ramp_seconds, 1.0));
+    let rolls = series.rolls.iter().map(|&seconds| ("roll", seconds, 1.0));
+    points.chain(ramp).chain(rolls).chain(series.deletions.iter().map(|&seconds| ("deletion", seconds, 1.0)))
 }
 
 /// Prevents a spreadsheet from evaluating the cell as a formula.

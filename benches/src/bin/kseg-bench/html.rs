@@ -4,14 +4,14 @@ use kseg_bench::{Category, Summary};
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 
 use crate::model::{Axis, Candidate, Run, Scenario};
+use crate::recommendation::{self, Recommendation};
 use crate::table::{Row, Table};
 use crate::units::{self, Unit};
-use crate::verdict::{self, Verdict};
-use crate::{Result, charts, summary};
+use crate::verdict::Verdict;
+use crate::{Result, charts, store_targets, summary, time_series};
 
 pub(crate) fn render(run: &Run, changes: Option<&Table>) -> Result<String> {
     let machine = &run.environment;
-    let recommendations = verdict::recommendations(run);
     let page = html! {
         (DOCTYPE)
         html lang="en" {
@@ -29,17 +29,21 @@ pub(crate) fn render(run: &Run, changes: Option<&Table>) -> Result<String> {
                     @if let Some(reason) = &scenario.failed { p.warning { (scenario.name) " failed: " (reason) } }
                     @if let Some(reason) = &scenario.skipped { p.muted { (scenario.name) " was skipped: " (reason) } }
                 }
-                @if !recommendations.is_empty() {
+                @if let Some(Recommendation { advice, code, exceptions }) = recommendation::overall(run) {
                     h2 { "Recommendation" }
-                    p.muted { "The simplest backend that no other beats. Brackets and whiskers show 95 % intervals." }
-                    div.grid { @for advice in &recommendations {
-                        div.card {
-                            h3 { (advice.workload) }
-                            code.choice { (advice.backend) }
-                            @for line in &advice.evidence { p.muted { (line) } }
+                    div.card {
+                        h3 { "For " (advice.workload) ", use" }
+                        code.choice { (advice.backend) }
+                        pre { code { (code) } }
+                        @for line in &advice.evidence { p { (line) } }
+                        @if !exceptions.is_empty() {
+                            h4 { "Exceptions, if a program does only this" }
+                            ul { @for line in &exceptions { li { (line) } } }
                         }
-                    } }
+                        p.muted { "Brackets and whiskers show 95 % intervals." }
+                    }
                 }
+                @if let Some(targets) = store_targets::table(run) { h2 { "Targets for the store" } div.card { (table(&targets)) } }
                 @for overview in summary::overview(run, usize::MAX) { h2 { "Summary" } div.card { (table(&overview)) } }
                 @if let Some(changes) = changes { h2 { "Changes since the baseline" } div.card { (table(changes)) } }
                 @for (category, heading) in summary::GROUPS.into_iter().chain([(Category::Other, "Other scenarios")]) {
@@ -77,12 +81,21 @@ fn section(run: &Run, scenario: &Scenario) -> Result<Markup> {
                 other => span.badge { (other.text()) },
             }
         }
-        p.muted { code { (scenario.name) } " · " (scenario.about) }
+        p.muted { code { (scenario.name) } " · " (scenario.description(run)) }
         div.grid {
             (figure(&caption, charts::bars(scenario, Candidate::figure, &|value| unit.format(value))?))
             (figure("Latency percentiles over all rounds, log scale", percentiles))
             (figure("CPU seconds per GiB, lower is better", charts::bars(scenario, Candidate::cpu, &units::digits)?))
             (figure("Page-cache growth per byte written", charts::bars(scenario, Candidate::page_cache, &units::digits)?))
+        }
+        @if let Some(figures) = summary::continuous(run, scenario) {
+            (table(&figures))
+            @if scenario.candidates().iter().any(|candidate| candidate.series().len() > 1) {
+                p.muted { "The charts show the rounds end to end. Each round starts with new files." }
+            }
+            div.grid.series { @for metric in &time_series::METRICS {
+                (figure(metric.caption, time_series::draw(scenario, metric, charts::WIDTH, None)?))
+            } }
         }
         details { summary { "All figures" } (table(&summary::details(scenario))) }
     } })

@@ -14,11 +14,14 @@ mod model;
 mod output;
 mod preflight;
 mod progress;
+mod recommendation;
 mod selection;
 mod signals;
+mod store_targets;
 mod summary;
 mod table;
 mod terminal;
+mod time_series;
 mod units;
 mod verdict;
 

@@ -2,9 +2,10 @@
 
 use crate::args::PATH_FLAGS;
 use crate::model::Run;
-use crate::summary;
-use crate::table::Row;
-use crate::verdict::{self, Verdict};
+use crate::recommendation::{self, Recommendation};
+use crate::table::{Row, Table};
+use crate::verdict::Verdict;
+use crate::{store_targets, summary};
 
 pub(crate) fn render(run: &Run) -> String {
     let mut arguments = run.arguments.clone();
@@ -18,22 +19,23 @@ pub(crate) fn render(run: &Run) -> String {
     for warning in summary::warnings(run) {
         text += &format!("\n> {warning}\n");
     }
-    for (index, advice) in verdict::recommendations(run).iter().enumerate() {
-        if index == 0 {
-            text += "\n## Recommendation\n\nThe simplest backend that no other beats.\n\n";
-        }
-        text += &format!("- {}: **{}**\n", escape(advice.workload), escape(advice.backend));
-        text.extend(advice.evidence.iter().map(|line| format!("  - {}\n", escape(line))));
+    if let Some(Recommendation { advice, exceptions, .. }) = recommendation::overall(run) {
+        text += &format!(
+            "\n## Recommendation\n\nFor {}, use **{}**.\n\n",
+            advice.workload,
+            escape(advice.backend)
+        );
+        text.extend(advice.evidence.iter().map(|line| format!("- {}\n", escape(line))));
+        text.extend(exceptions.iter().map(|line| format!("- Exception for {}\n", escape(line))));
+    }
+    if let Some(targets) = store_targets::table(run) {
+        text += &format!("\n## Targets for the store\n\n{}", table(&targets));
     }
     for scenario in run.measured() {
-        let about = paths.iter().fold(scenario.about.clone(), |about, path| about.replace(path, "PATH"));
+        let about = paths.iter().fold(scenario.description(run), |about, path| about.replace(path, "PATH"));
         text += &format!("\n## {}\n\n{}\n\n", escape(&scenario.name), escape(&about));
-        let table = summary::details(scenario);
-        text += &format!("{}{}|\n", row(&table.header), "|---".repeat(table.header.len()));
-        text.extend(table.rows.iter().map(|line| match line {
-            Row::Group(title) => row(std::slice::from_ref(title)),
-            Row::Cells(cells) => row(cells),
-        }));
+        text += &table(&summary::details(scenario));
+        text.extend(summary::continuous(run, scenario).map(|figures| format!("\n{}", table(&figures))));
         match Verdict::of(run, scenario) {
             Verdict::Winner(name) => text += &format!("\nWinner: **{}**.\n", escape(name)),
             Verdict::Tie => text += "\nTie: no backend beats all others.\n",
@@ -70,6 +72,16 @@ fn take_paths(arguments: &mut [String]) -> Vec<String> {
     paths.retain(|path| path.len() > 1 && path.contains('/'));
     paths.sort_by_key(|path| std::cmp::Reverse(path.len()));
     paths
+}
+
+fn table(table: &Table) -> String {
+    let mut text = format!("{}{}|\n", row(&table.header), "|---".repeat(table.header.len()));
+    text.extend(table.rows.iter().map(|line| match line {
+        Row::Group(title) => row(std::slice::from_ref(title)),
+        Row::Cells(cells) => row(cells),
+    }));
+    text.extend(table.notes.iter().map(|note| format!("\n{}\n", escape(note))));
+    text
 }
 
 fn row(cells: &[String]) -> String {

@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 use std::sync::Arc;
 
-use kseg_bench::{Bench, Environment, Report, RowResult, Scale};
+use kseg_bench::{Bench, Environment, Plan, Report, RowResult, Scale};
 use serde_json::json;
 
 use crate::args::{Args, default_dir};
@@ -28,6 +28,12 @@ pub(crate) fn run(args: &Args) -> Result<(Run, ExitCode)> {
     if let Some(rate) = args.rate {
         bench = bench.arriving(rate)?;
     }
+    if let Some(duration) = args.soak {
+        bench = bench.soaking(duration)?;
+    }
+    if args.store {
+        bench = bench.through_store();
+    }
     preflight::check_space(&dir, bench.disk_bytes(&scenarios), environment.mount.free)?;
 
     terminal::print(&format!("{environment}\n"))?;
@@ -38,12 +44,17 @@ pub(crate) fn run(args: &Args) -> Result<(Run, ExitCode)> {
         terminal::print(&format!("workload    {}\n", only.describe(&bench)))?;
     }
     let count = scenarios.len();
-    terminal::print(&format!(
-        "scenarios   {count}, with {} rounds of {:?} per candidate\n\n",
-        plan.rounds, plan.slice
-    ))?;
+    let plans: Vec<_> = scenarios.iter().map(|scenario| scenario.plan(&bench, plan)).collect();
+    let rounds = |plan: &Plan| {
+        format!("{} round{} of {:?}", plan.rounds, if plan.rounds == 1 { "" } else { "s" }, plan.slice)
+    };
+    terminal::print(&format!("scenarios   {count}, with {} per candidate\n", rounds(&plan)))?;
+    for (scenario, own) in scenarios.iter().zip(&plans).filter(|(_, own)| **own != plan) {
+        terminal::print(&format!("            {}: {}\n", scenario.name, rounds(own)))?;
+    }
+    terminal::print("\n")?;
 
-    let mut progress = Progress::new(&scenarios)?;
+    let mut progress = Progress::new(&scenarios, &plans)?;
     let mut report = Report { environment, plan, tiny: args.tiny, scenarios: Vec::new() };
     let mut rows = Vec::new();
     for (scenario, sweep) in scenarios.iter().zip(sweeps) {
@@ -52,6 +63,7 @@ pub(crate) fn run(args: &Args) -> Result<(Run, ExitCode)> {
         let mut json = serde_json::to_value(&row)?;
         json["title"] = json!(scenario.title());
         json["category"] = json!(scenario.category());
+        json["plan"] = json!(scenario.plan(&bench, plan));
         json["sweep"] = json!(sweep);
         if matches!(row.result, RowResult::Measured(_)) {
             for (index, details) in details.iter().enumerate() {
@@ -74,6 +86,8 @@ pub(crate) fn run(args: &Args) -> Result<(Run, ExitCode)> {
     json["method"] = json!(METHOD);
     json["arguments"] = json!(arguments);
     json["arrival_rate"] = json!(args.rate);
+    json["soak"] = json!(args.soak.is_some());
+    json["store_default"] = json!(preflight::store_default()?.to_string());
     json["unavailable"] = json!(backends.unavailable);
     json["sync_is_noop"] = json!(report.environment.sync_is_noop());
     let code = match stop.signal() {

@@ -6,7 +6,7 @@ use std::io::BufReader;
 use std::path::Path;
 
 use encoding_rs_io::DecodeReaderBytesBuilder;
-use kseg_bench::{Category, Summary};
+use kseg_bench::{Category, Series, Summary};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -31,6 +31,9 @@ pub(crate) struct Run {
     pub(crate) interrupted: bool,
     #[serde(default)]
     pub(crate) sync_is_noop: bool,
+    #[serde(default)]
+    pub(crate) soak: bool,
+    store_default: Option<String>,
     /// The complete document, including fields that no report displays.
     #[serde(skip)]
     pub(crate) json: Value,
@@ -78,6 +81,7 @@ pub(crate) struct Scenario {
     title: Option<String>,
     category: Option<Category>,
     pub(crate) sweep: Option<Sweep>,
+    pub(crate) plan: Option<Plan>,
     measured: Option<Outcome>,
     pub(crate) failed: Option<String>,
     pub(crate) skipped: Option<String>,
@@ -121,6 +125,8 @@ struct Details {
     cpu_seconds_per_gib: Option<Summary>,
     page_cache_growth: Option<Summary>,
     latency_percentiles_us: Vec<(f64, f64)>,
+    #[serde(default)]
+    series: Vec<Series>,
 }
 
 #[derive(Deserialize)]
@@ -133,6 +139,7 @@ struct Slice {
 #[derive(Clone, Copy, Deserialize)]
 struct Latency {
     p99_us: f64,
+    max_us: Option<f64>,
 }
 
 impl Slice {
@@ -182,6 +189,10 @@ impl Run {
         Ok(run)
     }
 
+    pub(crate) fn is_store_default(&self, backend: &str) -> bool {
+        self.store_default.as_deref() == Some(backend)
+    }
+
     /// Returns the scenarios that have figures to show. A `--tiny` run has none.
     pub(crate) fn measured(&self) -> impl Iterator<Item = &Scenario> {
         self.scenarios.iter().filter(|scenario| !self.tiny && !scenario.candidates().is_empty())
@@ -208,6 +219,18 @@ impl Scenario {
 
     pub(crate) fn candidate(&self, label: &str) -> Option<&Candidate> {
         self.candidates().iter().find(|candidate| candidate.label == label)
+    }
+
+    pub(crate) fn is_continuous(&self) -> bool {
+        self.candidates().iter().any(|candidate| !candidate.series().is_empty())
+    }
+
+    /// Returns the description, with the rounds if they differ from those of the run.
+    pub(crate) fn description(&self, run: &Run) -> String {
+        match self.plan.as_ref().filter(|plan| plan.slice != run.plan.slice) {
+            Some(plan) => format!("{}; {} rounds of {} s", self.about, plan.rounds, plan.slice),
+            None => self.about.clone(),
+        }
     }
 
     pub(crate) fn backends(&self) -> impl Iterator<Item = &Candidate> {
@@ -245,6 +268,35 @@ impl Candidate {
 
     pub(crate) fn page_cache(&self) -> Option<Summary> {
         self.details.as_ref()?.page_cache_growth
+    }
+
+    /// Returns the time series of each round of a continuous workload.
+    pub(crate) fn series(&self) -> &[Series] {
+        self.details.as_ref().map_or(&[], |details| &details.series)
+    }
+
+    /// Returns the median of a figure over the rounds of a continuous workload.
+    pub(crate) fn median(&self, of: impl Fn(&Series) -> Option<f64>) -> Option<f64> {
+        Some(Summary::of(&self.series().iter().filter_map(of).collect::<Vec<_>>())?.median)
+    }
+
+    pub(crate) fn neighbour_share(&self) -> Option<f64> {
+        self.median(|series| series.neighbour_share)
+    }
+
+    /// Returns the longest append in microseconds. A soak's ramp does not count.
+    pub(crate) fn longest_stall(&self) -> Option<f64> {
+        let slices = self.slices.iter().filter_map(|slice| slice.latency?.max_us);
+        self.series().iter().map(|series| series.max_us).chain(slices).reduce(f64::max)
+    }
+
+    /// Returns the longest append in each round or window of a continuous workload.
+    pub(crate) fn stalls(&self) -> Vec<f64> {
+        let measured =
+            self.series().iter().flat_map(|s| s.points.iter().filter(|p| p.seconds > s.ramp_seconds));
+        let longest: Vec<_> = measured.map(|point| point.max_us.unwrap_or(0.0)).collect();
+        let windows = longest.chunks((longest.len() / self.slices.len().max(1)).max(1));
+        windows.map(|window| window.iter().copied().fold(0.0, f64::max)).collect()
     }
 
     pub(crate) fn percentiles(&self) -> &[(f64, f64)] {

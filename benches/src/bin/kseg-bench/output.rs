@@ -10,10 +10,10 @@ use serde_json::{Value, json};
 use crate::args::{Args, default_dir};
 use crate::model::Run;
 use crate::table::Table;
-use crate::verdict::{self, Verdict};
-use crate::{Result, charts, csv_report, html, markdown, terminal};
+use crate::verdict::Verdict;
+use crate::{Result, charts, csv_report, html, markdown, recommendation, terminal, time_series};
 
-/// A file name and the function that renders it from a run and its changes since the baseline.
+/// A file name and the function that renders it from a run and its changes since the baseline. An empty file is skipped.
 type Format = (&'static str, fn(&Run, Option<&Table>) -> Result<String>);
 
 const JSON: Format = ("report.json", |run, _| to_json(run));
@@ -21,6 +21,7 @@ const CSV: Format = ("report.csv", |run, _| csv_report::render(run));
 const HTML: Format = ("report.html", html::render);
 const FIGURES: Format = ("figures.md", |run, _| Ok(markdown::render(run)));
 const CHART: Format = ("throughput.svg", |run, _| charts::throughput(run));
+const LATENCY: Format = ("latency.svg", |run, _| Ok(time_series::latency(run)?.unwrap_or_default()));
 
 pub(crate) struct Output {
     dir: PathBuf,
@@ -33,7 +34,7 @@ impl Output {
     pub(crate) fn check(args: &Args) -> Result<Output> {
         let dir = args.out.clone().unwrap_or_else(default_dir);
         let mut formats: &[Format] =
-            if args.render.is_some() { &[CSV, HTML, FIGURES, CHART] } else { &[JSON, CSV, HTML] };
+            if args.render.is_some() { &[CSV, HTML, FIGURES, CHART, LATENCY] } else { &[JSON, CSV, HTML] };
         if let Some(path) = &args.json {
             check_file(path).map_err(failed(path))?;
         }
@@ -60,6 +61,9 @@ impl Output {
             for (name, render) in self.formats {
                 let path = self.dir.join(name);
                 let mut text = render(run, changes)?;
+                if text.is_empty() {
+                    continue;
+                }
                 if *name == FIGURES.0 && path.exists() {
                     text += markdown::other_sections(&fs::read_to_string(&path).map_err(failed(&path))?);
                 }
@@ -109,6 +113,7 @@ fn to_json(run: &Run) -> Result<String> {
     let verdicts: Value =
         run.scenarios.iter().map(|s| (s.name.clone(), json!(Verdict::of(run, s)))).collect();
     json.insert("verdicts".into(), verdicts);
-    json.insert("recommendations".into(), json!(verdict::recommendations(run)));
+    json.insert("recommendations".into(), json!(recommendation::by_workload(run)));
+    json.insert("recommendation".into(), json!(recommendation::overall(run)));
     Ok(serde_json::to_string_pretty(&json)? + "\n")
 }

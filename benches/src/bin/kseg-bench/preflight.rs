@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use indicatif::HumanBytes;
 use kseg_io_backends::{Backend, BackendSpec};
+use kseg_store::StoreBuilder;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::Result;
@@ -43,7 +44,14 @@ pub(crate) fn backends(requested: Option<&str>, dir: &Path) -> Result<Backends> 
             },
         }
     }
+    if requested.is_none() {
+        backends.plain.push(store_default()?.open_in(dir)?.backend);
+    }
     Ok(backends)
+}
+
+pub(crate) fn store_default() -> Result<BackendSpec> {
+    Ok(StoreBuilder::DEFAULT_BACKEND.parse()?)
 }
 
 pub(crate) fn check_space(dir: &Path, needed: u64, free: u64) -> Result<()> {

@@ -3,7 +3,7 @@
 use std::io;
 
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
-use kseg_bench::{BenchError, Row, RowResult, Scenario};
+use kseg_bench::{BenchError, Plan, Row, RowResult, Scenario};
 
 use crate::{Result, terminal};
 
@@ -18,12 +18,13 @@ pub(crate) struct Progress {
 }
 
 impl Progress {
-    pub(crate) fn new(scenarios: &[Scenario]) -> Result<Progress> {
-        // Setting up many partitions takes several times as long as measuring them.
-        let weights: Vec<f64> = scenarios
-            .iter()
-            .map(|scenario| if scenario.name.contains("partitions") { 6.0 } else { 1.0 })
-            .collect();
+    pub(crate) fn new(scenarios: &[Scenario], plans: &[Plan]) -> Result<Progress> {
+        // A turn takes its slice and the time to set it up and verify it, which is long for many partitions.
+        let weight = |(scenario, plan): (&Scenario, &Plan)| {
+            let overhead = if scenario.name.contains("partitions") { 0.25 } else { 0.05 };
+            plan.rounds as f64 * (plan.slice.as_secs_f64() + overhead)
+        };
+        let weights: Vec<f64> = scenarios.iter().zip(plans).map(weight).collect();
         let bar = ProgressBar::new((weights.iter().sum::<f64>() * STEPS) as u64)
             .with_style(ProgressStyle::with_template("{bar:24} {percent:>3}% {wide_msg}")?)
             .with_finish(ProgressFinish::AndClear);

@@ -15,7 +15,12 @@ pub(crate) fn scenarios(args: &Args) -> Result<Vec<(Scenario, Option<Sweep>)>> {
         let name = if workload.replay.is_some() { "replay" } else { "custom" };
         return Ok(vec![(workload.scenario(name)?, None)]);
     }
-    let list = args.scenarios.as_deref().unwrap_or(if args.full { "default,all" } else { "default" });
+    let preset = match (args.soak, args.full) {
+        (Some(_), _) => "mixed",
+        (None, true) => "default,all",
+        (None, false) => "default",
+    };
+    let list = args.scenarios.as_deref().unwrap_or(preset);
     let mut scenarios: Vec<_> = named(list)?.into_iter().map(|scenario| (scenario, None)).collect();
     if args.quick && args.scenarios.is_none() {
         // Its set-up alone takes as long as the rest of a quick run.

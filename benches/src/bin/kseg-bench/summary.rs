@@ -1,9 +1,9 @@
 //! The tables and notes that the reports share.
 
 use indicatif::HumanBytes;
-use kseg_bench::Category;
+use kseg_bench::{Category, Series};
 
-use crate::model::{Candidate, Run, Scenario};
+use crate::model::{Candidate, Plan, Run, Scenario};
 use crate::preflight::ZEROED;
 use crate::table::Table;
 use crate::units::{self, Unit};
@@ -12,8 +12,12 @@ use crate::verdict::{self, MIN_ROUNDS, Verdict};
 /// The suffix of a cell whose backend no other one beats.
 pub(crate) const UNBEATEN: &str = "*";
 
-pub(crate) const GROUPS: [(Category, &str); 4] = [
-    (Category::Sustained, "Sustained throughput, final sync included"),
+/// The column heading of the store's default backend.
+const DEFAULT: &str = "default";
+
+pub(crate) const GROUPS: [(Category, &str); 5] = [
+    (Category::Mixed, "p99 latency of a durable writer next to a stream (lower is better)"),
+    (Category::Sustained, "Throughput, final sync included"),
     (Category::Durable, "Durable appends per second"),
     (Category::Latency, "p99 latency at a fixed arrival rate (lower is better)"),
     (Category::Burst, "Page-cache burst, no sync"),
@@ -36,9 +40,21 @@ pub(crate) fn overview(run: &Run, max_backends: usize) -> Vec<Table> {
         if run.measured().any(|scenario| !matches!(Verdict::of(run, scenario), Verdict::Unranked)) {
             last.notes.push(format!("{UNBEATEN} Not beaten round by round (paired 95 % interval). A winner beats all other backends."));
         }
-        last.notes.push(
-            "bare loop: the fastest reference without a log, over all I/O modes of the workload.".into(),
-        );
+        if let Some(default) = columns.iter().find(|column| run.is_store_default(column)) {
+            last.notes.push(format!("{DEFAULT}: the store's default backend, {default}."));
+        }
+        if run
+            .measured()
+            .any(|scenario| scenario.title().starts_with("new file") && !scenario.is_continuous())
+        {
+            last.notes
+                .push("new file: a short write and one sync, without a roll or background writeback.".into());
+        }
+        if has_bare_loop(run) {
+            last.notes.push(
+                "bare loop: the fastest reference without a log, over all I/O modes of the workload.".into(),
+            );
+        }
         if run.measured().flat_map(Scenario::backends).any(|backend| backend.label.ends_with(ZEROED)) {
             last.notes.push(format!(
                 "{ZEROED}: writes zeros 1 MiB ahead, so that a sync has no file metadata to update."
@@ -51,8 +67,19 @@ pub(crate) fn overview(run: &Run, max_backends: usize) -> Vec<Table> {
     tables
 }
 
+fn has_bare_loop(run: &Run) -> bool {
+    GROUPS.iter().flat_map(|(category, _)| run.in_category(*category)).any(|s| s.bare_loop().is_some())
+}
+
 fn overview_part(run: &Run, columns: &[&str]) -> Table {
-    let mut table = Table::new([&["workload"], columns, &["bare loop", "winner"]].concat());
+    let short = |label: &str| if run.is_store_default(label) { DEFAULT.to_owned() } else { label.to_owned() };
+    let with_bare = has_bare_loop(run);
+    let line = |title: &str, cells: Vec<String>, bare: &str, winner: &str| {
+        let last = with_bare.then(|| bare.to_owned()).into_iter().chain([short(winner)]);
+        [title.to_owned()].into_iter().chain(cells).chain(last).collect::<Vec<_>>()
+    };
+    let mut table =
+        Table::new(line("workload", columns.iter().map(|c| short(c)).collect(), "bare loop", "winner"));
     let suffix = format!(",{ZEROED}");
     for (category, heading) in GROUPS {
         for (index, scenario) in run.in_category(category).enumerate() {
@@ -68,18 +95,76 @@ fn overview_part(run: &Run, columns: &[&str]) -> Table {
             let (winner, option) =
                 verdict.split_at(verdict.strip_suffix(&suffix).map_or(verdict.len(), |base| base.len() + 1));
             let bare = scenario.unit.median(scenario.bare_loop().and_then(Candidate::figure));
-            let cells = columns.iter().map(|column| cell(column));
-            table.row([scenario.title().into()].into_iter().chain(cells).chain([bare, winner.into()]));
+            table.row(line(
+                scenario.title(),
+                columns.iter().map(|column| cell(column)).collect(),
+                &bare,
+                winner,
+            ));
             if scenario.backends().any(|backend| backend.label.ends_with(&suffix)) {
-                let cells = columns.iter().map(|column| cell(&format!("{column}{suffix}")));
-                table.row(
-                    [format!("  with {ZEROED}")]
-                        .into_iter()
-                        .chain(cells)
-                        .chain([String::new(), option.into()]),
-                );
+                let cells = columns.iter().map(|column| cell(&format!("{column}{suffix}"))).collect();
+                table.row(line(&format!("  with {ZEROED}"), cells, "", option));
+            }
+            let extras: [(&str, Cell); 2] =
+                [("  longest stall", longest_stall), ("  stream written", neighbours)];
+            for (title, cell) in extras.into_iter().filter(|_| scenario.is_continuous()) {
+                let cells: Vec<_> =
+                    columns.iter().map(|c| scenario.candidate(c).map_or("-".into(), cell)).collect();
+                if cells.iter().any(|cell| cell != "-") {
+                    table.row(line(title, cells, "", ""));
+                }
             }
         }
+    }
+    table
+}
+
+type Cell = fn(&Candidate) -> String;
+
+fn longest_stall(candidate: &Candidate) -> String {
+    candidate.longest_stall().map_or("-".into(), |us| Unit::Arrivals.format(us))
+}
+
+fn neighbours(candidate: &Candidate) -> String {
+    candidate.neighbour_share().map_or("-".into(), |share| format!("{:.0} %", 100.0 * share))
+}
+
+/// Returns the figures of whole runs, or `None` if the scenario is not continuous.
+pub(crate) fn continuous(run: &Run, scenario: &Scenario) -> Option<Table> {
+    fn total(candidate: &Candidate, of: fn(&Series) -> u64) -> String {
+        let total = candidate.series().iter().map(of).fold(0, u64::saturating_add);
+        if total == 0 { "-".into() } else { total.to_string() }
+    }
+    let steady: Cell = |c| match c.series().iter().map(Series::drifting).collect::<Option<Vec<_>>>() {
+        None => "too short".into(),
+        Some(rounds) => match rounds.iter().find(|drifting| !drifting.is_empty()) {
+            Some(drifting) => format!("no: {}", drifting.join(", ")),
+            None => "yes".into(),
+        },
+    };
+    let columns: [(&str, Cell); 9] = [
+        ("candidate", |c| c.label.clone()),
+        ("throughput", |c| {
+            c.median(|s| Some(s.bytes_per_second)).map_or("-".into(), |n| Unit::Bytes.format(n))
+        }),
+        ("p99", |c| c.median(|s| Some(s.p99_us)).map_or("-".into(), |us| Unit::Arrivals.format(us))),
+        ("longest", longest_stall),
+        ("stream", neighbours),
+        ("rolls", |c| total(c, |series| series.rolls.len() as u64)),
+        ("deletions", |c| total(c, |series| series.deletions.len() as u64)),
+        ("compacted", |c| total(c, |series| series.compacted_records)),
+        ("steady", if run.soak { steady } else { |_| "-".into() }),
+    ];
+    let column =
+        |(name, cell): (&str, Cell)| (name.to_owned(), scenario.candidates().iter().map(cell).collect());
+    scenario.is_continuous().then(|| without_empty_columns(columns.map(column).into()))
+}
+
+fn without_empty_columns(mut columns: Vec<(String, Vec<String>)>) -> Table {
+    columns.retain(|(_, cells)| cells.iter().any(|cell| cell != "-"));
+    let mut table = Table::new(columns.iter().map(|(name, _)| name));
+    for index in 0..columns.first().map_or(0, |(_, cells)| cells.len()) {
+        table.row(columns.iter().map(|(_, cells)| cells[index].clone()));
     }
     table
 }
@@ -102,12 +187,10 @@ pub(crate) fn details(scenario: &Scenario) -> Table {
             |c: &Candidate| c.percentiles().get(index).map_or("-".into(), |p| Unit::Arrivals.format(p.1));
         columns.push(column(&format!("pooled {name}"), &cell));
     }
-    columns.retain(|(_, cells)| cells.iter().any(|cell| cell != "-"));
-    let mut table = Table::new(columns.iter().map(|(name, _)| name));
-    for index in 0..scenario.candidates().len() {
-        table.row(columns.iter().map(|(_, cells)| cells[index].clone()));
+    if !scenario.is_continuous() {
+        columns.push(column("longest", &longest_stall));
     }
-    table
+    without_empty_columns(columns)
 }
 
 pub(crate) fn percentile_names(scenario: &Scenario) -> Vec<String> {
@@ -142,6 +225,8 @@ pub(crate) fn targets(run: &Run) -> Table {
 pub(crate) fn warnings(run: &Run) -> Vec<&'static str> {
     let machine = &run.environment;
     let failed = run.scenarios.iter().any(|scenario| scenario.failed.is_some());
+    let mut series = run.measured().flat_map(Scenario::candidates).flat_map(Candidate::series);
+    let all_steady = series.all(|series| series.drifting().is_some_and(|drifting| drifting.is_empty()));
     let mut warnings = vec![
         (run.interrupted, "The run was interrupted. Only finished scenarios have figures."),
         (failed && !run.interrupted, "Some scenarios FAILED and have no figures."),
@@ -149,7 +234,11 @@ pub(crate) fn warnings(run: &Run) -> Vec<&'static str> {
     ];
     if !run.tiny {
         warnings.extend([
-            (run.plan.rounds < MIN_ROUNDS, "Nothing is ranked: an interval needs at least 6 rounds."),
+            (
+                run.plan.rounds < MIN_ROUNDS && !run.soak,
+                "Nothing is ranked: an interval needs at least 6 rounds.",
+            ),
+            (run.soak && !all_steady, "Not every candidate reached a steady state. Run a longer soak."),
             (
                 run.sync_is_noop,
                 "Nothing is ranked: sync does nothing on this file system. Point --dir at a real disk.",
@@ -175,11 +264,18 @@ pub(crate) fn setup(run: &Run, arguments: Option<&[String]>) -> Vec<(&'static st
     let command = arguments.and_then(|words| {
         shlex::try_join(["kseg-bench"].into_iter().chain(words.iter().map(String::as_str))).ok()
     });
-    let method = format!(
-        "{} rounds of about {} s per candidate, in alternating order. Figures are medians with 95 % intervals. \
-         Ratios are paired by round.",
-        run.plan.rounds, run.plan.slice
-    );
+    let Plan { rounds, slice } = run.plan;
+    let method = if run.soak {
+        format!(
+            "{rounds} x {slice} s per candidate, one candidate after another. After a ramp, each run is divided into \
+             windows. Figures are medians of the windows with 95 % intervals. Ratios are paired by window."
+        )
+    } else {
+        format!(
+            "{rounds} rounds of about {slice} s per candidate unless stated otherwise, in alternating order. Figures are \
+             medians with 95 % intervals. Ratios are paired by round."
+        )
+    };
     let mut lines = vec![
         ("Machine", format!("{}, {} cores, {memory} memory", known(&machine.cpu), machine.cores)),
         ("Kernel", machine.kernel.clone()),

@@ -6,12 +6,13 @@ use kseg_bench::Category;
 use textwrap::core::display_width;
 
 use crate::model::Run;
+use crate::recommendation::{self, Recommendation};
 use crate::table::{Row, Table};
-use crate::{summary, verdict};
+use crate::{store_targets, summary};
 
 const WIDTH: usize = 100;
 const GAP: &str = "  ";
-const BACKENDS_PER_TABLE: usize = 4;
+const BACKENDS_PER_TABLE: usize = 5;
 
 /// Writes to standard output and flushes it.
 pub(crate) fn print(text: &str) -> io::Result<()> {
@@ -33,22 +34,29 @@ fn printable(text: &str) -> String {
 /// Returns the results, ending with the overview table and the recommendation.
 pub(crate) fn results(run: &Run, changes: Option<&Table>, targets: bool) -> String {
     let mut sections = Vec::new();
-    for scenario in run.in_category(Category::Other) {
-        sections.push(line(&scenario.name) + &layout(&summary::details(scenario)));
+    for scenario in run.measured().filter(|scenario| scenario.sweep.is_none()) {
+        let is_other = scenario.category() == Category::Other;
+        let table = match summary::continuous(run, scenario) {
+            Some(table) => Some(table).filter(|_| is_other || run.soak),
+            None => is_other.then(|| summary::details(scenario)),
+        };
+        sections.extend(table.map(|table| line(&scenario.name) + &layout(&table)));
     }
     if targets {
         sections.push(line("Development targets") + &layout(&summary::targets(run)));
     }
     sections.extend(changes.map(|changes| line("Changes since the baseline") + &layout(changes)));
     sections.extend(summary::overview(run, BACKENDS_PER_TABLE).iter().map(layout));
-    let mut advice = String::new();
-    for recommendation in verdict::recommendations(run) {
-        advice += &line(&format!("  {}: use \"{}\"", recommendation.workload, recommendation.backend));
-        advice.extend(recommendation.evidence.iter().map(|evidence| line(&format!("      {evidence}"))));
-    }
-    if !advice.is_empty() {
-        sections
-            .push(line("Recommendation (of the backends marked *, the one closest to plain std)") + &advice);
+    sections.extend(store_targets::table(run).map(|table| line("Targets for the store") + &layout(&table)));
+    if let Some(Recommendation { advice, code, exceptions }) = recommendation::overall(run) {
+        let mut text = line(&format!("Recommendation for {}: use \"{}\"", advice.workload, advice.backend));
+        text += &line(&format!("\n    {code}\n"));
+        text.extend(advice.evidence.iter().map(|evidence| item(evidence)));
+        if !exceptions.is_empty() {
+            text += &line("\nExceptions, if a program does only this:");
+            text.extend(exceptions.iter().map(|exception| item(exception)));
+        }
+        sections.push(text);
     }
     sections.push(summary::warnings(run).into_iter().map(line).collect());
     sections.iter().filter(|section| !section.is_empty()).flat_map(|section| ["\n", section]).collect()
@@ -56,6 +64,10 @@ pub(crate) fn results(run: &Run, changes: Option<&Table>, targets: bool) -> Stri
 
 fn line(text: &str) -> String {
     textwrap::fill(text, WIDTH) + "\n"
+}
+
+fn item(text: &str) -> String {
+    textwrap::fill(text, textwrap::Options::new(WIDTH).initial_indent("  ").subsequent_indent("    ")) + "\n"
 }
 
 /// Lays out a table, wrapping the widest columns until it fits.

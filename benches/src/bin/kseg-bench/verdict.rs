@@ -1,18 +1,19 @@
-//! Decides which backend wins a scenario and which to recommend.
+//! Decides which backend wins a scenario.
 
 use kseg_bench::{Category, Summary};
 use serde::Serialize;
 
 use crate::model::{Candidate, Run, Scenario};
-use crate::units::{self, Unit};
 
 /// The fewest rounds that give a 95 % interval.
 pub(crate) const MIN_ROUNDS: usize = 6;
 
-const LARGE_RATIO: f64 = 1.1;
+/// The share of a stream that a candidate must write for its latency to count.
+pub(crate) const KEPT_UP: f64 = 0.95;
 
 /// The categories whose candidates are equally durable, with their display names.
-pub(crate) const RANKED: [(Category, &str); 3] = [
+pub(crate) const RANKED: [(Category, &str); 4] = [
+    (Category::Mixed, "Mixed load"),
     (Category::Sustained, "Sustained appends"),
     (Category::Durable, "Durable appends"),
     (Category::Latency, "Tail latency"),
@@ -44,7 +45,7 @@ impl<'a> Verdict<'a> {
     }
 }
 
-fn is_ranked(run: &Run, scenario: &Scenario) -> bool {
+pub(crate) fn is_ranked(run: &Run, scenario: &Scenario) -> bool {
     !run.tiny
         && !run.sync_is_noop
         && RANKED.iter().any(|(category, _)| *category == scenario.category())
@@ -54,11 +55,17 @@ fn is_ranked(run: &Run, scenario: &Scenario) -> bool {
 
 /// Returns the speed of `a` relative to `b`, paired by round.
 pub(crate) fn paired(a: &Candidate, b: &Candidate) -> Option<Summary> {
-    Summary::of(&a.speeds().zip(b.speeds()).map(|(a, b)| a / b).collect::<Vec<_>>())
+    Summary::of_ratios(a.speeds(), b.speeds())
 }
 
-fn beats(a: &Candidate, b: &Candidate) -> bool {
-    paired(a, b).and_then(|ratio| ratio.interval).is_some_and(|interval| interval.low > 1.0)
+/// Returns whether the neighbours of `a` wrote about as much as those of `b`. Throttling them would buy low latency.
+pub(crate) fn keeps_up(a: &Candidate, b: &Candidate) -> bool {
+    a.neighbour_share().zip(b.neighbour_share()).is_none_or(|(a, b)| a >= KEPT_UP * b)
+}
+
+pub(crate) fn beats(a: &Candidate, b: &Candidate) -> bool {
+    let is_faster = paired(a, b).and_then(|ratio| ratio.interval).is_some_and(|interval| interval.low > 1.0);
+    keeps_up(a, b) && (is_faster || !keeps_up(b, a))
 }
 
 /// Returns whether the backend is ranked in the scenario and no other one beats it.
@@ -67,65 +74,4 @@ pub(crate) fn is_unbeaten(run: &Run, scenario: &Scenario, label: &str) -> bool {
         && scenario
             .file_backends()
             .any(|a| a.label == label && !scenario.file_backends().any(|b| beats(b, a)))
-}
-
-#[derive(Serialize)]
-pub(crate) struct Recommendation<'a> {
-    pub(crate) workload: &'a str,
-    pub(crate) backend: &'a str,
-    pub(crate) evidence: Vec<String>,
-}
-
-/// Recommends one backend per category, or one per scenario if no backend suits the whole category.
-pub(crate) fn recommendations(run: &Run) -> Vec<Recommendation<'_>> {
-    let mut all = Vec::new();
-    for (category, name) in RANKED {
-        let scenarios: Vec<_> =
-            run.in_category(category).filter(|scenario| is_ranked(run, scenario)).collect();
-        match recommend(run, name, &scenarios) {
-            Some(recommendation) => all.push(recommendation),
-            None => all.extend(scenarios.iter().filter_map(|one| recommend(run, one.title(), &[one]))),
-        }
-    }
-    all
-}
-
-/// Picks the simplest backend that is unbeaten in all `scenarios`.
-fn recommend<'a>(run: &Run, workload: &'a str, scenarios: &[&'a Scenario]) -> Option<Recommendation<'a>> {
-    let backends = scenarios.first()?.file_backends();
-    let unbeaten = backends.filter(|backend| scenarios.iter().all(|s| is_unbeaten(run, s, &backend.label)));
-    let choice = unbeaten.min_by_key(|backend| complexity(&backend.name))?;
-    let compare = |scenario: &&Scenario| {
-        // This is `std` whenever it ran.
-        let simplest = scenario.file_backends().min_by_key(|backend| complexity(&backend.name))?;
-        let chosen = scenario.candidate(&choice.label).filter(|chosen| chosen.name != simplest.name)?;
-        let (ratio, quantity) = match scenario.unit {
-            Unit::Arrivals => (paired(simplest, chosen), "p99 latency"),
-            _ => (paired(chosen, simplest), "throughput"),
-        };
-        let prefix =
-            if scenario.title() == workload { String::new() } else { format!("{}: ", scenario.title()) };
-        Some(format!("{prefix}{} times the {quantity} of {}", units::interval(ratio), simplest.name))
-    };
-    let mut evidence: Vec<_> = scenarios.iter().filter_map(compare).collect();
-    if evidence.is_empty() {
-        evidence.push("No other backend was measurably faster.".into());
-    }
-    // A backend can be unbeaten only because the rounds were too noisy to show a large difference.
-    let is_noisy = |scenario: &&Scenario| {
-        let ratio = |other| paired(other, scenario.candidate(&choice.label)?);
-        scenario.file_backends().filter_map(ratio).any(|ratio| ratio.median > LARGE_RATIO)
-    };
-    if scenarios.iter().any(is_noisy) {
-        evidence.push(
-            "Inconclusive: another backend was over 10 % faster in most rounds. Raise --rounds.".into(),
-        );
-    }
-    Some(Recommendation { workload, backend: &choice.name, evidence })
-}
-
-/// Orders backends by their number of departures from `std`, then by what they require of the system.
-fn complexity(name: &str) -> (usize, bool, bool) {
-    let uring = name.starts_with("uring");
-    (usize::from(uring) + name.matches(['+', ',']).count(), uring, name.contains('+'))
 }

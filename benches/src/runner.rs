@@ -1,0 +1,78 @@
+//! Runs scenarios on a [`Bench`].
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use crate::bench::Bench;
+use crate::contest::{self, Plan};
+use crate::details::Details;
+use crate::error::BenchError;
+use crate::report::{Row, RowResult};
+use crate::scenario::Scenario;
+
+impl Bench {
+    /// Estimates the peak disk space that running `scenarios` one after another needs.
+    pub fn disk_bytes(&self, scenarios: &[Scenario]) -> u64 {
+        let filled = if scenarios.iter().any(|scenario| scenario.uses_filled_logs) {
+            self.backends().len() as u64
+        } else {
+            0
+        };
+        filled * self.scale().log_bytes
+            + scenarios.iter().map(|scenario| scenario.disk_bytes(self)).max().unwrap_or(0)
+    }
+
+    /// Runs one scenario. A failure is reported in the row and does not affect later scenarios.
+    pub fn run(&mut self, scenario: &Scenario, plan: Plan) -> Row {
+        self.run_detailed(scenario, plan, &mut |_| {}).0
+    }
+
+    /// Like [`run`](Self::run), but also returns the [`Details`] of each entrant.
+    ///
+    /// Calls `progress` before each slice with the completed fraction of the scenario.
+    pub fn run_detailed(
+        &mut self,
+        scenario: &Scenario,
+        plan: Plan,
+        progress: &mut dyn FnMut(f64),
+    ) -> (Row, Vec<Option<Details>>) {
+        let (result, details) = match self.measure(scenario, plan, progress) {
+            Ok(measured) => measured,
+            Err(BenchError::Unsuited(why)) => (RowResult::Skipped(why), Vec::new()),
+            Err(error) => (RowResult::Failed(error.to_string()), Vec::new()),
+        };
+        (
+            Row {
+                scenario: scenario.name.clone(),
+                about: scenario.describe(self),
+                unit: scenario.unit,
+                result,
+            },
+            details,
+        )
+    }
+
+    fn measure(
+        &mut self,
+        scenario: &Scenario,
+        plan: Plan,
+        progress: &mut dyn FnMut(f64),
+    ) -> Result<(RowResult, Vec<Option<Details>>), BenchError> {
+        let stop = Arc::clone(self.stop());
+        // Relaxed: the flag publishes no other data.
+        let stopped = || stop.load(Ordering::Relaxed);
+        if stopped() {
+            return Err(BenchError::Stopped);
+        }
+        let plan = scenario.plan(self, plan);
+        let mut entrants = scenario.entrants(self)?;
+        let outcome = contest::run_unless(&mut entrants, plan, |fraction| {
+            progress(fraction);
+            stopped()
+        })?;
+        Ok((
+            RowResult::Measured(outcome),
+            entrants.iter_mut().map(|entrant| entrant.work.take_details()).collect(),
+        ))
+    }
+}

@@ -1,0 +1,153 @@
+//! Named workloads and their categories.
+
+use std::fmt;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use crate::bench::Bench;
+use crate::contest::{Entrant, Plan, Unit};
+use crate::error::BenchError;
+
+/// The longest slice to which a plan is stretched.
+pub(crate) const MAX_STRETCHED_SLICE: Duration = Duration::from_secs(3);
+
+/// A named workload that creates an entrant for each backend and for each reference.
+pub struct Scenario {
+    /// The name that `--scenarios` takes.
+    pub name: String,
+    /// A one-line description.
+    pub about: String,
+    /// The unit of its rates.
+    pub unit: Unit,
+    /// Whether the default run includes it.
+    pub by_default: bool,
+    title: Option<&'static str>,
+    category: Category,
+    disk_bytes: FromBench<u64>,
+    describe: Option<FromBench<String>>,
+    /// Whether it reads the filled logs, which stay on disk until the end of the run.
+    pub(crate) uses_filled_logs: bool,
+    /// Whether it can run continuously, as a soak or through a store.
+    pub(crate) can_soak: bool,
+    /// The factor by which its slices are longer than those of the plan.
+    stretch: u32,
+    make: Make,
+}
+
+/// The kind of a scenario, which determines whether it can rank backends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+#[non_exhaustive]
+pub enum Category {
+    /// Appends that are timed without a sync. Backends differ in durability, so they cannot be ranked.
+    Burst,
+    /// Throughput with the final sync included.
+    Sustained,
+    /// Throughput with every append durable before its producer continues.
+    Durable,
+    /// The latency of durable appends at a fixed arrival rate.
+    Latency,
+    /// Any other scenario. Each entrant is only compared with its reference.
+    Other,
+    /// The latency of durable appends at a fixed arrival rate, next to a stream with rolls and retention.
+    Mixed,
+}
+
+type FromBench<T> = Box<dyn Fn(&Bench) -> T>;
+type Make = Box<dyn Fn(&mut Bench) -> Result<Vec<Entrant>, BenchError>>;
+
+impl fmt::Debug for Scenario {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Scenario").field("name", &self.name).field("unit", &self.unit).finish_non_exhaustive()
+    }
+}
+
+impl Scenario {
+    pub(crate) fn new(
+        name: impl Into<String>,
+        about: impl Into<String>,
+        unit: Unit,
+        make: impl Fn(&mut Bench) -> Result<Vec<Entrant>, BenchError> + 'static,
+    ) -> Scenario {
+        Scenario {
+            name: name.into(),
+            about: about.into(),
+            unit,
+            by_default: true,
+            title: None,
+            describe: None,
+            uses_filled_logs: false,
+            category: Category::Other,
+            disk_bytes: Box::new(|_| 0),
+            can_soak: false,
+            stretch: 1,
+            make: Box::new(make),
+        }
+    }
+
+    /// Returns a short label for tables and charts.
+    pub fn title(&self) -> &str {
+        self.title.unwrap_or(&self.name)
+    }
+
+    /// Returns the kind of the scenario.
+    pub fn category(&self) -> Category {
+        self.category
+    }
+
+    pub(crate) fn titled(self, title: &'static str) -> Scenario {
+        Scenario { title: Some(title), ..self }
+    }
+
+    pub(crate) fn in_category(self, category: Category) -> Scenario {
+        Scenario { category, ..self }
+    }
+
+    pub(crate) fn described_by(self, describe: impl Fn(&Bench) -> String + 'static) -> Scenario {
+        Scenario { describe: Some(Box::new(describe)), ..self }
+    }
+
+    /// Returns the description of the scenario as `bench` runs it, which may be at another arrival rate.
+    pub fn describe(&self, bench: &Bench) -> String {
+        self.describe.as_ref().map_or_else(|| self.about.clone(), |describe| describe(bench))
+    }
+
+    pub(crate) fn with_disk_bytes(self, estimate: impl Fn(&Bench) -> u64 + 'static) -> Scenario {
+        Scenario { disk_bytes: Box::new(estimate), ..self }
+    }
+
+    pub(crate) fn disk_bytes(&self, bench: &Bench) -> u64 {
+        (self.disk_bytes)(bench)
+    }
+
+    /// Makes its slices `factor` times as long as those of the plan, in half as many rounds.
+    pub(crate) fn stretched(self, factor: u32) -> Scenario {
+        Scenario { stretch: factor, ..self }
+    }
+
+    /// Returns the rounds and slice length that the scenario uses when `bench` runs it with `plan`.
+    pub fn plan(&self, bench: &Bench, plan: Plan) -> Plan {
+        match bench.soak() {
+            Some(slice) => Plan { slice, ..plan },
+            None if self.stretch == 1 => plan,
+            None => Plan {
+                // An interval needs six rounds.
+                rounds: (plan.rounds / 2).max(6).min(plan.rounds),
+                slice: plan.slice.saturating_mul(self.stretch).min(MAX_STRETCHED_SLICE).max(plan.slice),
+            },
+        }
+    }
+
+    pub(crate) fn on_request(mut self) -> Scenario {
+        self.by_default = false;
+        self
+    }
+
+    pub(crate) fn entrants(&self, bench: &mut Bench) -> Result<Vec<Entrant>, BenchError> {
+        if bench.is_continuous() && !self.can_soak {
+            return Err(BenchError::Unsuited("it cannot run as a soak or through a store".to_owned()));
+        }
+        (self.make)(bench)
+    }
+}

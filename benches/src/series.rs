@@ -1,0 +1,143 @@
+//! The time series of a continuous run, and the test for a steady state.
+
+use serde::{Deserialize, Serialize};
+
+use crate::stats::Summary;
+
+/// The fewest points after the ramp from which a trend is judged.
+const MIN_POINTS: usize = 10;
+/// The largest steady change in throughput, and in dirty data relative to the data written.
+const MAX_TREND: f64 = 0.1;
+/// A change in dirty bytes that other programs can cause, and that therefore never counts as drift.
+const MIN_DIRTY_TREND: f64 = 32e6;
+/// The largest steady ratio between the median latencies of the two halves of a run.
+const MAX_LATENCY_RATIO: f64 = 1.5;
+
+/// One continuous run of one candidate. Times are in seconds from its start.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Series {
+    /// The length of the start that is excluded from comparisons.
+    pub ramp_seconds: f64,
+    /// Measurements at equal intervals, including the ramp.
+    pub points: Vec<Point>,
+    /// The times at which the first partition of a topic started a new segment.
+    pub rolls: Vec<f64>,
+    /// The times at which retention or compaction removed segments of the first partition of a topic.
+    pub deletions: Vec<f64>,
+    /// The number of records that compaction removed.
+    pub compacted_records: u64,
+    /// The measured writers' throughput over the whole run, including the ramp and the final sync.
+    pub bytes_per_second: f64,
+    /// The throughput of the other writers as a fraction of their specified rate, if there are any.
+    pub neighbour_share: Option<f64>,
+    /// The 99th percentile of all appends after the ramp, in microseconds.
+    pub p99_us: f64,
+    /// The longest append after the ramp, in microseconds.
+    pub max_us: f64,
+}
+
+/// The measurements of one interval of a [`Series`]. An append belongs to the interval in which it completed.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Point {
+    /// The end of the interval.
+    pub seconds: f64,
+    /// The throughput of the measured writers.
+    pub bytes_per_second: f64,
+    /// The throughput of the other writers.
+    pub neighbour_bytes_per_second: f64,
+    /// The median latency in microseconds, or `None` if no append completed.
+    pub p50_us: Option<f64>,
+    /// The 99th percentile of the latency.
+    pub p99_us: Option<f64>,
+    /// The highest latency.
+    pub max_us: Option<f64>,
+    /// The CPU time of the process per second.
+    pub cpu_cores: f64,
+    /// The machine's page cache that is dirty or under writeback.
+    pub dirty_bytes: Option<u64>,
+    /// The resident anonymous memory of the process.
+    pub memory_bytes: Option<u64>,
+    /// The number of file descriptors of the process.
+    pub open_files: Option<u64>,
+}
+
+impl Series {
+    /// Returns the quantities that still drift after the ramp. The run reached a steady state if there are none.
+    ///
+    /// Returns `None` if there are too few points to judge.
+    pub fn drifting(&self) -> Option<Vec<&'static str>> {
+        let points: Vec<_> = self.points.iter().filter(|point| point.seconds > self.ramp_seconds).collect();
+        if points.len() < MIN_POINTS {
+            return None;
+        }
+        let rates: Vec<_> =
+            points.iter().map(|p| p.bytes_per_second + p.neighbour_bytes_per_second).collect();
+        let mean_rate = rates.iter().sum::<f64>() / rates.len() as f64;
+        let written = mean_rate * (points[points.len() - 1].seconds - points[0].seconds);
+        let dirty: Vec<_> = points.iter().map(|point| point.dirty_bytes.unwrap_or(0) as f64).collect();
+        let median = |half: &[&Point]| {
+            Summary::of(&half.iter().filter_map(|point| point.p50_us).collect::<Vec<_>>()).map(|s| s.median)
+        };
+        let (early, late) = points.split_at(points.len() / 2);
+        let latency = median(early).zip(median(late));
+        let checks = [
+            ("throughput", trend(&rates).abs() > MAX_TREND * mean_rate),
+            ("latency", latency.is_none_or(|(a, b)| a.max(b) > MAX_LATENCY_RATIO * a.min(b))),
+            ("dirty data", trend(&dirty).abs() > MIN_DIRTY_TREND.max(MAX_TREND * written)),
+        ];
+        Some(checks.into_iter().filter_map(|(name, drifts)| drifts.then_some(name)).collect())
+    }
+}
+
+/// Returns the change from the first value to the last along their least-squares line.
+fn trend(values: &[f64]) -> f64 {
+    let middle = (values.len() as f64 - 1.0) / 2.0;
+    let distances = || (0..values.len()).map(|index| index as f64 - middle);
+    let covariance: f64 = distances().zip(values).map(|(x, y)| x * y).sum();
+    2.0 * middle * covariance / distances().map(|x| x * x).sum::<f64>()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn drifting(seconds: u32, change: fn(&mut Point)) -> Option<Vec<&'static str>> {
+        let point = |second| Point {
+            seconds: f64::from(second),
+            bytes_per_second: 1e8,
+            p50_us: Some(100.0),
+            ..Point::default()
+        };
+        let mut points: Vec<_> = (1..=seconds).map(point).collect();
+        points.iter_mut().for_each(change);
+        Series { ramp_seconds: 10.0, points, ..Series::default() }.drifting()
+    }
+
+    #[test]
+    fn a_slow_ramp_and_a_sawtooth_of_dirty_data_are_steady() {
+        let change = |point: &mut Point| {
+            point.dirty_bytes = Some(point.seconds as u64 % 5 * 100_000_000);
+            point.bytes_per_second *= (point.seconds / 10.0).min(1.0);
+        };
+        assert_eq!(drifting(60, change), Some(vec![]));
+    }
+
+    #[test]
+    fn each_drifting_quantity_is_named() {
+        assert_eq!(drifting(60, |p| p.bytes_per_second -= p.seconds * 3e5), Some(vec!["throughput"]));
+        assert_eq!(drifting(60, |p| p.p50_us = Some(p.seconds)), Some(vec!["latency"]));
+        assert_eq!(
+            drifting(60, |p| p.dirty_bytes = Some((p.seconds * 5e7) as u64)),
+            Some(vec!["dirty data"])
+        );
+    }
+
+    #[test]
+    fn a_short_run_is_not_judged() {
+        assert_eq!(drifting(19, |_| {}), None);
+    }
+}

@@ -1,0 +1,156 @@
+//! The description of a continuous workload.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use crate::bench::{Bench, Scale};
+use crate::error::BenchError;
+use crate::scenario::MAX_STRETCHED_SLICE;
+use crate::workload::job::Job;
+use crate::workload::source::Source;
+
+/// The default and the minimum of `segment.bytes`.
+const MAX_SEGMENT: u64 = 1 << 30;
+const MIN_SEGMENT: u64 = 1 << 20;
+/// The bytes per second assumed for sizing the segments of writers without a fixed rate.
+const UNPACED_RATE: f64 = (600 << 20) as f64;
+/// The number of segments that a short run fills, so that it includes rolls and a deletion.
+const SEGMENTS_PER_RUN: f64 = 6.5;
+/// The retention limit in segments. With a lower one, a store would make its segments smaller.
+const RETAINED_SEGMENTS: u64 = 4;
+/// The number of distinct keys in a compacted topic.
+pub(super) const KEYS: u64 = 100_000;
+
+/// The layer that the writers call.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Subject {
+    /// `kseg_log::Log`, which takes encoded batches.
+    Log,
+    /// `kseg_store::Store` with its default options, which takes records.
+    Store,
+}
+
+/// One topic and its writers.
+#[derive(Clone, Debug)]
+pub(crate) struct Lane {
+    pub(super) job: Job,
+    /// Whether the topic is compacted. Requires a store, one producer and one partition.
+    pub(crate) compacted: bool,
+    /// Whether every partition has the default segment size, however short the run.
+    pub(crate) default_segments: bool,
+}
+
+impl Lane {
+    pub(crate) fn of(job: Job) -> Lane {
+        Lane { job, compacted: false, default_segments: false }
+    }
+
+    fn bytes_per_second(&self) -> Option<f64> {
+        self.job.workload.rate.map(|rate| rate * self.job.largest_batch() as f64)
+    }
+
+    /// Returns the segment size for a run of `duration`. The partitions share one default segment's worth of space.
+    fn segment_bytes(&self, duration: Duration) -> u64 {
+        if self.default_segments || self.compacted {
+            return MAX_SEGMENT;
+        }
+        let volume = self.bytes_per_second().unwrap_or(UNPACED_RATE) * duration.as_secs_f64();
+        let share =
+            ((volume / SEGMENTS_PER_RUN) as u64).min(MAX_SEGMENT) / self.job.workload.partitions as u64;
+        share.max(MIN_SEGMENT).max(4 * self.job.largest_batch() as u64)
+    }
+}
+
+/// The measured writers and their neighbours.
+#[derive(Clone, Debug)]
+pub(crate) struct Load {
+    pub(super) subject: Subject,
+    /// The first lane is measured.
+    pub(super) lanes: Vec<Lane>,
+    /// The part of the run for which segments are sized.
+    sized_for: f64,
+}
+
+impl Load {
+    pub(crate) fn new(subject: Subject, measured: Lane) -> Load {
+        Load { subject, lanes: vec![measured], sized_for: 1.0 }
+    }
+
+    /// Adds writers that have a fixed rate and whose latency is not measured.
+    pub(crate) fn next_to(mut self, neighbour: Lane) -> Load {
+        self.lanes.push(neighbour);
+        self
+    }
+
+    /// Returns the measured writers without their neighbours.
+    pub(crate) fn alone(&self) -> Load {
+        Load::new(self.subject, self.lanes[0].clone())
+    }
+
+    /// Applies the arrival rate of `bench` to the measured writers.
+    pub(super) fn at_rate_of(&self, bench: &Bench) -> Load {
+        let mut load = self.clone();
+        load.lanes[0].job = load.lanes[0].job.at_rate_of(bench);
+        load
+    }
+
+    /// Sizes segments so that rolls and retention already occur within this fraction of the run.
+    pub(crate) fn cycling_within(self, fraction: f64) -> Load {
+        Load { sized_for: fraction, ..self }
+    }
+
+    pub(super) fn summary(&self) -> String {
+        let lanes = self.lanes.iter().map(|lane| {
+            let rate =
+                lane.bytes_per_second().map(|rate| rate / f64::from(1 << 20)).filter(|&mib| mib >= 1.0);
+            let rate = rate.map_or_else(String::new, |mib| format!(" ({mib:.0} MiB/s)"));
+            format!("{}{rate}{}", lane.job.describe(), if lane.compacted { ", compacted" } else { "" })
+        });
+        let subject = if self.subject == Subject::Store { "Store" } else { "Log" };
+        format!("{subject} with rolls and retention: {}", lanes.collect::<Vec<_>>().join("; next to "))
+    }
+
+    pub(crate) fn describe(&self, bench: &Bench) -> String {
+        self.summary() + &bench.soak().map_or_else(String::new, |soak| format!("; soak of {soak:?}"))
+    }
+
+    /// Estimates the peak disk use: the retained segments, the active one, and two that wait for their deletion.
+    pub(crate) fn disk_bytes(&self, bench: &Bench) -> u64 {
+        let duration = match bench.soak() {
+            Some(soak) => soak,
+            None if bench.scale() == Scale::TINY => Duration::from_millis(100),
+            None => MAX_STRETCHED_SLICE,
+        };
+        let lane_bytes = |lane: &Lane| {
+            let partitions = lane.job.workload.partitions as u64;
+            let volume =
+                lane.bytes_per_second().map_or(u64::MAX, |rate| (rate * duration.as_secs_f64()) as u64);
+            ((RETAINED_SEGMENTS + 3) * lane.segment_bytes(duration) * partitions).min(volume)
+                + (17 << 20) * partitions
+        };
+        self.lanes.iter().map(lane_bytes).sum()
+    }
+
+    /// Returns the topics of a run of `duration` in `root`.
+    pub(super) fn layout(&self, root: &Path, duration: Duration) -> Result<Vec<Topic<'_>>, BenchError> {
+        let topics = self.lanes.iter().enumerate().map(|(index, lane)| {
+            let name = format!("topic{index}");
+            let dirs = (0..lane.job.workload.partitions).map(|n| root.join(format!("{name}-{n}"))).collect();
+            let segment_bytes = lane.segment_bytes(duration.mul_f64(self.sized_for));
+            let retention_bytes = RETAINED_SEGMENTS * segment_bytes;
+            Ok(Topic { lane, name, dirs, segment_bytes, retention_bytes, source: lane.job.source()? })
+        });
+        topics.collect()
+    }
+}
+
+/// A lane as one run lays it out.
+pub(super) struct Topic<'a> {
+    pub(super) lane: &'a Lane,
+    pub(super) name: String,
+    pub(super) dirs: Vec<PathBuf>,
+    pub(super) segment_bytes: u64,
+    /// The retention limit of each partition.
+    pub(super) retention_bytes: u64,
+    pub(super) source: Source,
+}

@@ -1,0 +1,14 @@
+//! Continuous workloads: writers run on one set of topics for a given time, with rolls and retention.
+
+mod candidates;
+mod load;
+mod logs;
+mod monitor;
+mod run;
+mod store;
+mod timeline;
+mod topics;
+mod verify;
+mod writer;
+
+pub(crate) use self::load::{Lane, Load, Subject};

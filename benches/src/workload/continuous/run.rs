@@ -1,0 +1,201 @@
+//! Runs a continuous workload on one backend.
+
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock, mpsc};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use kseg_io_backends::Backend;
+use parking_lot::Mutex;
+
+use super::load::{Load, Subject, Topic};
+use super::logs::Logs;
+use super::store::StoreTopics;
+use super::timeline::{Period, Schedule, Timeline};
+use super::topics::Topics;
+use super::writer::{Writer, Written};
+use super::{monitor, verify};
+use crate::bench::Bench;
+use crate::contest::{Latency, Slice, Unit, Work};
+use crate::details::Details;
+use crate::error::BenchError;
+use crate::series::Series;
+use crate::stats::Summary;
+use crate::workload::driver::join;
+use crate::workload::source::stored_crc;
+
+pub(super) struct Continuous {
+    load: Load,
+    /// One instance serves all topics, as in a program.
+    backend: Arc<dyn Backend>,
+    dir: PathBuf,
+    soak: bool,
+    stop: Arc<AtomicBool>,
+    series: Vec<Series>,
+    cpu_seconds_per_gib: Vec<f64>,
+}
+
+/// The raw measurements of a run. Timelines and results are indexed by lane.
+struct Recording {
+    series: Series,
+    timelines: Vec<Timeline>,
+    written: Vec<Vec<Written>>,
+}
+
+impl Continuous {
+    pub(super) fn new(load: Load, backend: Arc<dyn Backend>, bench: &Bench) -> Continuous {
+        let (dir, soak, stop) = (bench.dir().to_owned(), bench.soak().is_some(), bench.stop().clone());
+        Continuous { load, backend, dir, soak, stop, series: Vec::new(), cpu_seconds_per_gib: Vec::new() }
+    }
+
+    /// Creates the topics, runs the writers, verifies and removes the files. Returns one slice per window.
+    fn run(&mut self, schedule: Schedule) -> Result<Vec<Slice>, BenchError> {
+        let (names, root) = (self.backend.names(), self.dir.join("continuous"));
+        let layout = self.load.layout(&root, schedule.after(schedule.steps))?;
+        names.create_dir_all(&root)?;
+        let recording = self.record_and_verify(&root, &layout, schedule);
+        // The sync keeps the cost of the removal out of the next candidate's run.
+        let removed = names.remove_dir_all(&root).and_then(|()| names.sync_dir(&self.dir));
+        let recording = recording?;
+        removed?;
+        let (series, slices) = recording.summarise(&layout, schedule);
+        for points in series.points[schedule.ramp_steps..].chunks(schedule.window_steps) {
+            let cpu: f64 = points.iter().map(|point| point.cpu_cores).sum();
+            let bytes: f64 = points.iter().map(|p| p.bytes_per_second + p.neighbour_bytes_per_second).sum();
+            self.cpu_seconds_per_gib.extend((bytes > 0.0).then(|| cpu * f64::from(1 << 30) / bytes));
+        }
+        self.series.push(series);
+        Ok(slices)
+    }
+
+    fn record_and_verify(
+        &self,
+        root: &Path,
+        layout: &[Topic<'_>],
+        schedule: Schedule,
+    ) -> Result<Recording, BenchError> {
+        let topics: Box<dyn Topics> = match self.load.subject {
+            Subject::Log => Box::new(Logs::open(&self.backend, layout)?),
+            Subject::Store => Box::new(StoreTopics::open(&self.backend, root, layout)?),
+        };
+        let mut recording = self.record(&*topics, layout, schedule)?;
+        topics.close()?;
+        for (topic, written) in layout.iter().zip(&recording.written) {
+            let appended: Vec<_> = written.iter().flat_map(|written| written.batches.clone()).collect();
+            recording.series.compacted_records +=
+                verify::topic(&*self.backend, self.load.subject, topic, &appended)?;
+        }
+        Ok(recording)
+    }
+
+    /// Runs the producers and a maintenance thread, while this thread observes them.
+    fn record(
+        &self,
+        topics: &dyn Topics,
+        layout: &[Topic<'_>],
+        schedule: Schedule,
+    ) -> Result<Recording, BenchError> {
+        let timelines: Vec<_> = layout.iter().map(|_| Mutex::new(Timeline::new(schedule))).collect();
+        let (failed, start) = (AtomicBool::new(false), OnceLock::new());
+        // Relaxed: the flags publish no other data.
+        let stopped = || failed.load(Ordering::Relaxed) || self.stop.load(Ordering::Relaxed);
+        let fail = |_: &BenchError| failed.store(true, Ordering::Relaxed);
+        let write = |lane: usize, producer| {
+            let (topic, timeline, duration) =
+                (&layout[lane], &timelines[lane], schedule.after(schedule.steps));
+            let start = *start.wait();
+            let writer =
+                Writer { topics, topic, lane, producer, timeline, start, duration, stopped: &stopped };
+            writer.run().inspect_err(fail)
+        };
+        let no_thread = |error| BenchError::io("start a thread for", &self.dir)(error);
+        let (series, written) = thread::scope(|scope| {
+            let (rolled, rolls) = mpsc::sync_channel(1);
+            let maintain = move || rolls.iter().try_for_each(|()| topics.maintain()).inspect_err(fail);
+            let maintenance = thread::Builder::new().spawn_scoped(scope, maintain).map_err(no_thread)?;
+            let spawn_lane = |(lane, topic): (usize, &Topic<'_>)| {
+                let spawn =
+                    |producer| thread::Builder::new().spawn_scoped(scope, move || write(lane, producer));
+                (0..topic.lane.job.workload.producers).map(spawn).collect::<Result<Vec<_>, _>>()
+            };
+            let writers: Result<Vec<_>, _> = layout.iter().enumerate().map(spawn_lane).collect();
+            let writers = writers.map_err(no_thread).inspect_err(fail);
+            let series =
+                monitor::observe(layout, schedule, *start.get_or_init(Instant::now), &rolled, &stopped);
+            drop(rolled);
+            let written = writers?.into_iter().map(|lane| lane.into_iter().map(join).collect());
+            let written = written.collect::<Result<Vec<Vec<_>>, BenchError>>()?;
+            join(maintenance).map(|()| (series, written))
+        })?;
+        if stopped() {
+            return Err(BenchError::Stopped);
+        }
+        Ok(Recording { series, timelines: timelines.into_iter().map(Mutex::into_inner).collect(), written })
+    }
+}
+
+impl Recording {
+    fn summarise(self, layout: &[Topic<'_>], schedule: Schedule) -> (Series, Vec<Slice>) {
+        let Recording { mut series, mut timelines, written } = self;
+        timelines.iter_mut().for_each(Timeline::finish);
+        let (measured, neighbours) = (&timelines[0], &timelines[1..]);
+        let (step, duration) = (schedule.step.as_secs_f64(), schedule.after(schedule.steps).as_secs_f64());
+        for (index, point) in series.points.iter_mut().enumerate() {
+            let Period { bytes, latency, .. } = measured.steps[index];
+            point.bytes_per_second = bytes as f64 / step;
+            point.neighbour_bytes_per_second =
+                neighbours.iter().map(|n| n.steps[index].bytes).sum::<u64>() as f64 / step;
+            (point.p50_us, point.p99_us) = latency.map(|latency| (latency.p50_us, latency.p99_us)).unzip();
+            point.max_us = latency.map(|latency| latency.max_us);
+        }
+        let elapsed = written[0].iter().map(|written| written.elapsed.as_secs_f64()).fold(duration, f64::max);
+        series.bytes_per_second = measured.steps.iter().map(|step| step.bytes).sum::<u64>() as f64 / elapsed;
+        (series.p99_us, series.max_us) = (measured.measured.percentile_us(99.0), measured.measured.max_us());
+        let shares = neighbours.iter().zip(&layout[1..]).filter_map(|(timeline, topic)| {
+            let batches: u64 = timeline.steps.iter().map(|step| step.batches).sum();
+            Some((batches as f64 / (topic.lane.job.workload.rate? * duration)).min(1.0))
+        });
+        series.neighbour_share = shares.reduce(f64::min);
+
+        let unit = layout[0].lane.job.unit();
+        let length = schedule.after(schedule.window_steps).as_secs_f64();
+        // In a window without a completed append, the next one has waited for at least that long.
+        let stalled = Latency { p50_us: length * 1e6, p99_us: length * 1e6, max_us: length * 1e6 };
+        let windows =
+            measured.windows.iter().zip(series.points[schedule.ramp_steps..].chunks(schedule.window_steps));
+        let mut slices: Vec<_> = windows
+            .map(|(window, points)| Slice {
+                units: if unit == Unit::Bytes { window.bytes } else { window.batches },
+                seconds: length,
+                cpu_seconds: (points.iter().map(|point| point.cpu_cores).sum::<f64>() * step).max(1e-6),
+                latency: (unit == Unit::Arrivals).then(|| window.latency.unwrap_or(stalled)),
+            })
+            .collect();
+        // Every window pays its share of the final sync. The median would ignore it in the last one alone.
+        let share = (elapsed - duration) / slices.len() as f64;
+        slices.iter_mut().for_each(|slice| slice.seconds += share);
+        (series, slices)
+    }
+}
+
+impl Work for Continuous {
+    /// Returns the hash of the measured writers' batches. Every run verifies its files against them.
+    fn check(&mut self) -> Result<u64, BenchError> {
+        let source = self.load.lanes[0].job.source()?;
+        Ok((0..source.len()).map(|index| stored_crc(source.get(index))).fold(0, u32::wrapping_add).into())
+    }
+
+    fn slice(&mut self, at_least: Duration) -> Result<Slice, BenchError> {
+        Ok(self.run(Schedule::slice(at_least))?[0])
+    }
+
+    fn windows(&mut self, at_least: Duration) -> Result<Vec<Slice>, BenchError> {
+        self.run(if self.soak { Schedule::soak(at_least) } else { Schedule::slice(at_least) })
+    }
+
+    fn take_details(&mut self) -> Option<Details> {
+        let cpu_seconds_per_gib = Summary::of(&std::mem::take(&mut self.cpu_seconds_per_gib));
+        Some(Details { cpu_seconds_per_gib, series: std::mem::take(&mut self.series), ..Details::default() })
+    }
+}

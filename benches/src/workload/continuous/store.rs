@@ -1,0 +1,126 @@
+//! A store as the subject of a continuous run.
+
+use std::ops::Range;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use kseg_format::Batch;
+use kseg_io_backends::Backend;
+use kseg_store::{Durability, Partition, Record, Store, TopicConfig};
+
+use super::load::{KEYS, Topic};
+use super::topics::Topics;
+use crate::error::BenchError;
+use crate::workload::source::Source;
+use crate::workload::spec::{MAX_BATCH_BYTES, SyncPolicy};
+
+/// The limit on the decompressed size of a batch.
+pub(super) const MAX_RECORDS_BYTES: usize = 16 * MAX_BATCH_BYTES;
+
+pub(super) struct StoreTopics {
+    store: Store,
+    lanes: Vec<StoreLane>,
+}
+
+struct StoreLane {
+    partitions: Vec<Partition>,
+    values: Vec<Vec<Vec<u8>>>,
+    /// The number of records appended, if the topic is compacted. A record's key is its offset modulo [`KEYS`].
+    keyed: Option<AtomicU64>,
+}
+
+/// Returns the record values of each batch of `source`. A null value becomes an empty one.
+pub(super) fn values(source: &Source) -> Result<Vec<Vec<Vec<u8>>>, BenchError> {
+    let mut scratch = Vec::new();
+    let of_batch = |index| {
+        let checked = Batch::parse(source.get(index))?.verify()?;
+        let records = checked.records(&mut scratch, MAX_RECORDS_BYTES)?;
+        records.map(|record| Ok(record?.value().unwrap_or_default().to_vec())).collect()
+    };
+    (0..source.len()).map(of_batch).collect()
+}
+
+impl StoreTopics {
+    pub(super) fn open(
+        backend: &Arc<dyn Backend>,
+        root: &Path,
+        topics: &[Topic<'_>],
+    ) -> Result<StoreTopics, BenchError> {
+        let store = Store::builder().custom_backend(backend.clone()).open(root)?;
+        let mut lanes = Vec::new();
+        for topic in topics {
+            let workload = &topic.lane.job.workload;
+            let config = TopicConfig::new()
+                .partitions(workload.partitions as u32)
+                .segment_bytes(topic.segment_bytes)
+                .codec(workload.codec)
+                .set("max.message.bytes", 2 * topic.source.largest().max(1 << 20))
+                // With the default delay, a short run would end before it deletes a file.
+                .set("file.delete.delay.ms", 0)
+                .durability(match workload.sync {
+                    SyncPolicy::EveryAppend => Durability::Sync,
+                    SyncPolicy::Interval(interval) => Durability::Interval(interval),
+                    _ => Durability::Buffered,
+                });
+            let compacted = topic.lane.compacted;
+            let config = if compacted {
+                config.compacted(true)
+            } else {
+                config.retention_bytes(topic.retention_bytes)
+            };
+            lanes.push(StoreLane {
+                partitions: store.topic_with(&topic.name, config)?.partitions(),
+                values: values(&topic.source)?,
+                keyed: compacted.then(AtomicU64::default),
+            });
+        }
+        Ok(StoreTopics { store, lanes })
+    }
+}
+
+impl Topics for StoreTopics {
+    fn append(
+        &self,
+        lane: usize,
+        partition: usize,
+        batches: Range<usize>,
+        durable: bool,
+    ) -> Result<(), BenchError> {
+        let StoreLane { partitions, values, keyed } = &self.lanes[lane];
+        let mut last = None;
+        for value in batches.flat_map(|index| &values[index % values.len()]) {
+            // Relaxed: a compacted topic has one writer.
+            let key =
+                keyed.as_ref().map(|count| (count.fetch_add(1, Ordering::Relaxed) % KEYS).to_be_bytes());
+            let record = Record::new(value);
+            last = Some(partitions[partition].append(match &key {
+                Some(key) => record.key(key),
+                None => record,
+            })?);
+        }
+        // A failed write also fails all later records, so the last acknowledgement covers the others.
+        if let Some(ack) = last.filter(|_| durable) {
+            ack.wait()?;
+        }
+        Ok(())
+    }
+
+    fn sync(&self, lane: usize, partition: usize) -> Result<(), BenchError> {
+        Ok(self.lanes[lane].partitions[partition].flush()?)
+    }
+
+    fn syncs_at_intervals(&self) -> bool {
+        true
+    }
+
+    fn maintain(&self) -> Result<(), BenchError> {
+        Ok(self.store.run_maintenance()?)
+    }
+
+    fn close(self: Box<Self>) -> Result<(), BenchError> {
+        let error = self.store.take_background_errors().into_iter().next();
+        self.store.close()?;
+        error.map_or(Ok(()), |error| Err(error.into()))
+    }
+}

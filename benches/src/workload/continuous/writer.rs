@@ -1,0 +1,129 @@
+//! The loop of one producer thread in a continuous run.
+
+use std::ops::Range;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+
+use super::load::Topic;
+use super::timeline::Timeline;
+use super::topics::Topics;
+use crate::error::BenchError;
+use crate::workload::producer::{SPIN, wait_until};
+use crate::workload::spec::{SyncPolicy, Workload};
+
+/// The time after the end of a run in which a measured producer may still append overdue batches.
+const GRACE: Duration = Duration::from_secs(1);
+
+pub(super) struct Writer<'a> {
+    pub(super) topics: &'a dyn Topics,
+    pub(super) topic: &'a Topic<'a>,
+    pub(super) lane: usize,
+    pub(super) producer: usize,
+    pub(super) timeline: &'a Mutex<Timeline>,
+    pub(super) start: Instant,
+    pub(super) duration: Duration,
+    pub(super) stopped: &'a (dyn Fn() -> bool + Sync),
+}
+
+/// The result of a [`Writer`].
+pub(super) struct Written {
+    /// For each of its partitions, the indexes of the batches appended.
+    pub(super) batches: Vec<(usize, Range<usize>)>,
+    /// The time from the start until its final sync had completed.
+    pub(super) elapsed: Duration,
+}
+
+impl Writer<'_> {
+    /// Appends to the producer's partitions in turn until the run ends, then syncs them.
+    pub(super) fn run(self) -> Result<Written, BenchError> {
+        let Workload { producers, partitions, sync, .. } = self.topic.lane.job.workload;
+        let source = &self.topic.source;
+        let first = self.producer * source.len() / producers;
+        let own = (self.producer % partitions..partitions).step_by(producers);
+        let mut batches: Vec<_> = own.map(|partition| (partition, first..first)).collect();
+        let (mut done, mut synced, mut last_sync) = (0, 0, Duration::ZERO);
+        while let Some(begin) = self.wait_for(done) {
+            let durable = sync == SyncPolicy::EveryAppend;
+            // One sync serves all batches that have queued.
+            let count = if durable { self.overdue(done, self.start.elapsed()).max(1) } else { 1 };
+            let turn = (done % batches.len() as u64) as usize;
+            let (partition, range) = &mut batches[turn];
+            let indexes = range.end..range.end + count as usize;
+            range.end = indexes.end;
+            self.topics.append(self.lane, *partition, indexes.clone(), durable)?;
+            let sync_is_due = match sync {
+                SyncPolicy::EveryBatches(batches) => done + count - synced >= batches.get().into(),
+                SyncPolicy::Interval(interval) if !self.topics.syncs_at_intervals() => {
+                    self.start.elapsed() >= last_sync + interval
+                }
+                _ => false,
+            };
+            if sync_is_due {
+                let written = (synced..done + count).take(batches.len());
+                self.sync(written.map(|number| batches[(number % batches.len() as u64) as usize].0))?;
+                (synced, last_sync) = (done + count, self.start.elapsed());
+            }
+            let now = self.start.elapsed();
+            let mut timeline = self.timeline.lock();
+            for (number, index) in (done..).zip(indexes) {
+                let latency = now.saturating_sub(self.due(number).unwrap_or(begin));
+                timeline.record(now, latency, source.get(index).len() as u64);
+            }
+            done += count;
+        }
+        self.record_backlog(done);
+        if sync != SyncPolicy::Never {
+            self.sync(batches.iter().map(|(partition, _)| *partition))?;
+        }
+        Ok(Written { batches, elapsed: self.start.elapsed() })
+    }
+
+    fn sync(&self, mut partitions: impl Iterator<Item = usize>) -> Result<(), BenchError> {
+        partitions.try_for_each(|partition| self.topics.sync(self.lane, partition))
+    }
+
+    /// Returns the time at which this producer's batch `number` is due, if batches arrive at a fixed rate.
+    fn due(&self, number: u64) -> Option<Duration> {
+        let Workload { producers, rate, .. } = self.topic.lane.job.workload;
+        Some(Duration::from_secs_f64((number as f64 * producers as f64 + self.producer as f64) / rate?))
+    }
+
+    /// Returns the number of batches from `next` on that are due at `now` and before the end of the run.
+    fn overdue(&self, next: u64, now: Duration) -> u64 {
+        let is_due = |number: &u64| self.due(*number).is_some_and(|due| due <= now && due < self.duration);
+        (next..).take_while(is_due).count() as u64
+    }
+
+    /// Waits until batch `number` is due and returns the current time, or `None` at the end of the run.
+    fn wait_for(&self, number: u64) -> Option<Duration> {
+        let (now, is_measured) = (self.start.elapsed(), self.lane == 0);
+        let Some(due) = self.due(number) else {
+            return (number == 0 || (now < self.duration && !(self.stopped)())).then_some(now);
+        };
+        let grace = if is_measured { GRACE } else { Duration::ZERO };
+        if due >= self.duration || now >= self.duration + grace {
+            return None;
+        }
+        while !(self.stopped)() {
+            let now = self.start.elapsed();
+            if now >= due {
+                return Some(now);
+            }
+            let spins = is_measured && self.topic.lane.job.workload.producers == 1 && due - now < GRACE;
+            wait_until(self.start + due.min(now + GRACE), if spins { SPIN } else { Duration::ZERO });
+        }
+        None
+    }
+
+    /// Records the time that unserved batches have waited, so that an overloaded candidate does not look fast.
+    fn record_backlog(&self, next: u64) {
+        if self.lane == 0 && !(self.stopped)() {
+            let now = self.start.elapsed();
+            let mut timeline = self.timeline.lock();
+            for due in (next..next + self.overdue(next, now)).filter_map(|number| self.due(number)) {
+                timeline.record(now, now.saturating_sub(due), 0);
+            }
+        }
+    }
+}

@@ -1,0 +1,150 @@
+//! A workload with its built-in settings, and the properties that follow from them.
+
+use std::sync::Arc;
+
+use kseg_format::Codec;
+use kseg_io_backends::{Backend, BackendSpec};
+
+use super::replay::Sample;
+use super::source::Source;
+use super::spec::{SyncPolicy, Workload};
+use crate::bench::{Bench, Scale};
+use crate::contest::Unit;
+use crate::error::BenchError;
+use crate::scenario::Category;
+
+/// A workload with the settings that only built-in scenarios use.
+#[derive(Clone, Debug)]
+pub(crate) struct Job {
+    pub(crate) workload: Workload,
+    /// The number of tailing readers. Requires one producer and one partition.
+    pub(crate) readers: usize,
+    /// Whether the producers are tasks on one thread. Requires one partition.
+    pub(crate) tasks: bool,
+    pub(crate) prepared: Option<Prepared>,
+    /// Whether the bare loop is one writer, whatever the number of producers.
+    pub(crate) single_writer_reference: bool,
+    /// The development target for the ratio to the bare loop.
+    pub(crate) goal: Option<f64>,
+    pub(super) replay: Option<Sample>,
+}
+
+/// File space that is set up before the clock starts.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Prepared {
+    /// Whether the space is filled with zeros or only allocated.
+    pub(crate) zeroed: bool,
+    pub(crate) max_bytes: u32,
+}
+
+impl Prepared {
+    pub(super) fn bytes(self, scale: Scale) -> u32 {
+        u32::try_from(scale.file_cap.saturating_mul(2)).unwrap_or(u32::MAX).min(self.max_bytes)
+    }
+
+    pub(super) fn apply(self, backend: &dyn Backend, bench: &Bench) -> Result<Arc<dyn Backend>, BenchError> {
+        let mut spec: BackendSpec = backend.name().parse().map_err(unsuited)?;
+        let bytes = self.bytes(bench.scale());
+        spec.options.zeroed_auto = false;
+        spec.options.zeroed = self.zeroed.then_some(bytes);
+        spec.options.preallocate = (!self.zeroed).then_some(bytes);
+        Ok(spec.open_in(bench.dir()).map_err(unsuited)?.backend)
+    }
+}
+
+pub(super) fn unsuited(error: kseg_io_backends::SpecError) -> BenchError {
+    BenchError::Unsuited(error.to_string())
+}
+
+impl Job {
+    pub(crate) fn new(workload: Workload) -> Job {
+        Job {
+            workload,
+            readers: 0,
+            tasks: false,
+            prepared: None,
+            single_writer_reference: false,
+            goal: None,
+            replay: None,
+        }
+    }
+
+    pub(super) fn is_durable(&self) -> bool {
+        self.workload.sync == SyncPolicy::EveryAppend
+    }
+
+    pub(super) fn unit(&self) -> Unit {
+        match self.workload.rate {
+            Some(_) => Unit::Arrivals,
+            None if self.is_durable() => Unit::Appends,
+            None => Unit::Bytes,
+        }
+    }
+
+    pub(super) fn category(&self) -> Category {
+        match (self.workload.sync, self.workload.rate) {
+            (SyncPolicy::EveryAppend, Some(_)) => Category::Latency,
+            (SyncPolicy::EveryAppend, None) => Category::Durable,
+            // An unsynced batch is in the page cache with some backends and in process memory with others.
+            (SyncPolicy::Never, _) | (_, Some(_)) => Category::Burst,
+            _ => Category::Sustained,
+        }
+    }
+
+    pub(super) fn source(&self) -> Result<Source, BenchError> {
+        self.replay
+            .as_ref()
+            .map_or_else(|| Source::generate(&self.workload), |sample| Ok(sample.source.clone()))
+    }
+
+    pub(super) fn largest_batch(&self) -> usize {
+        self.replay.as_ref().map_or(self.workload.batch_bytes, |sample| sample.source.largest())
+    }
+
+    /// Returns the most bytes in one pass. A pass ends before a backend would extend the prepared space.
+    pub(crate) fn pass_bytes(&self, scale: Scale) -> u64 {
+        self.prepared.map_or(scale.file_cap, |prepared| u64::from(prepared.bytes(scale)) / 8 * 3).max(1)
+    }
+
+    pub(super) fn disk_bytes(&self, bench: &Bench) -> u64 {
+        let Workload { producers, partitions, .. } = self.workload;
+        let specs = bench.backends().iter().filter_map(|backend| backend.name().parse::<BackendSpec>().ok());
+        let step = specs.filter_map(|spec| spec.options.zeroed.or(spec.options.preallocate)).max();
+        let ahead = match self.prepared {
+            Some(prepared) => prepared.bytes(bench.scale()).into(),
+            None if self.is_durable() => 3 * u64::from(step.unwrap_or(1 << 20)),
+            None => step.map_or(17 << 20, |step| 3 * u64::from(step)),
+        };
+        let batches = (self.largest_batch() * (producers + partitions)) as u64;
+        self.pass_bytes(bench.scale()) + batches + ahead * partitions as u64
+    }
+
+    pub(super) fn describe(&self) -> String {
+        let Workload { record_bytes, batch_bytes, producers, partitions, codec, sync, rate, .. } =
+            self.workload;
+        let size =
+            |n: usize| if n.is_multiple_of(1024) { format!("{} KiB", n >> 10) } else { format!("{n}-byte") };
+        let count = |n: usize, noun: &str| format!("{n} {noun}{}", if n == 1 { "" } else { "s" });
+        let generated = || format!("{} batches of {} records", size(batch_bytes), size(record_bytes));
+        let parts = [
+            Some(self.replay.as_ref().map_or_else(generated, |sample| sample.description.clone())),
+            (codec != Codec::None && self.replay.is_none()).then(|| codec.name().to_owned()),
+            Some(count(producers, if self.tasks { "async task" } else { "producer" })),
+            Some(count(partitions, "partition")),
+            (self.readers > 0).then(|| count(self.readers, "tailing reader")),
+            rate.map(|rate| format!("{rate} arrivals per second")),
+            Some(match sync {
+                SyncPolicy::Never => "no sync".to_owned(),
+                SyncPolicy::AtEnd => "final sync included".to_owned(),
+                SyncPolicy::EveryAppend => "every batch durable".to_owned(),
+                SyncPolicy::EveryBatches(batches) => format!("a sync every {batches} batches"),
+                SyncPolicy::Interval(_) => format!("a sync every {sync}"),
+            }),
+            self.prepared.map(|space| {
+                format!("file {} before timing", if space.zeroed { "zeroed" } else { "allocated" })
+            }),
+            self.single_writer_reference.then(|| "compared with one bare writer".to_owned()),
+        ];
+        parts.into_iter().flatten().collect::<Vec<_>>().join(", ")
+    }
+}

@@ -1,0 +1,35 @@
+//! The interface through which producers write to a log or a bare file.
+
+use std::path::Path;
+
+use bytes::BytesMut;
+use futures::future::LocalBoxFuture;
+
+use super::source::Source;
+use crate::error::BenchError;
+
+/// A log or a bare file.
+pub(super) trait Partition: Send + Sync {
+    fn append(&self, batch: BytesMut) -> Result<(), BenchError>;
+
+    /// Makes all appended batches durable.
+    fn sync(&self) -> Result<(), BenchError>;
+
+    /// Completes the writes that cannot outlive the calling thread.
+    fn drain(&self) -> Result<(), BenchError> {
+        Ok(())
+    }
+
+    fn append_durable(&self, batch: BytesMut) -> LocalBoxFuture<'_, Result<(), BenchError>> {
+        Box::pin(async move { self.append(batch).and_then(|()| self.sync()) })
+    }
+
+    /// Reads batch `index` of a partition that one producer has filled from `source`.
+    fn read(&self, source: &Source, index: usize, into: &mut Vec<u8>) -> Result<(), BenchError>;
+
+    /// Waits for all I/O without syncing. If `synced` is set, everything must already be durable.
+    fn close(self: Box<Self>, synced: bool) -> Result<(), BenchError>;
+}
+
+/// A function that creates a partition in an empty directory.
+pub(super) type Opener = Box<dyn Fn(&Path) -> Result<Box<dyn Partition>, BenchError> + Sync>;

@@ -1,0 +1,162 @@
+//! The description of an append workload.
+
+use std::fmt;
+use std::num::NonZeroU32;
+use std::path::PathBuf;
+use std::str::FromStr;
+use std::time::Duration;
+
+use kseg_format::Codec;
+
+use crate::bench::check_rate;
+use crate::error::BenchError;
+
+pub(super) const MAX_BATCH_BYTES: usize = 16 << 20;
+pub(super) const MAX_SYNC_INTERVAL: Duration = Duration::from_secs(10);
+
+/// A description of an append workload. Start from [`Workload::default`] and set the fields that differ.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Workload {
+    /// The size of a record's value. Default: 1 KiB.
+    pub record_bytes: usize,
+    /// The size of a batch before compression, at most 16 MiB. Default: 16 KiB.
+    pub batch_bytes: usize,
+    /// The number of producer threads, at most 4,096. Default: 1.
+    pub producers: usize,
+    /// The number of partitions that the producers are spread over, at most 4,096. Default: 1.
+    pub partitions: usize,
+    /// The compression of the batches. They are compressed before measuring. Default: none.
+    pub codec: Codec,
+    /// When producers sync. Default: [`SyncPolicy::AtEnd`].
+    pub sync: SyncPolicy,
+    /// Batches per second over all producers. If set, the workload measures latency instead of throughput.
+    pub rate: Option<f64>,
+    /// A partition directory to take the batches from. If set, the sizes and the codec are not used.
+    pub replay: Option<PathBuf>,
+}
+
+impl Default for Workload {
+    fn default() -> Workload {
+        Workload {
+            record_bytes: 1 << 10,
+            batch_bytes: 16 << 10,
+            producers: 1,
+            partitions: 1,
+            codec: Codec::None,
+            sync: SyncPolicy::AtEnd,
+            rate: None,
+            replay: None,
+        }
+    }
+}
+
+impl Workload {
+    pub(super) fn validate(&self) -> Result<(), BenchError> {
+        let ranges = [
+            ("the batch size in bytes", self.batch_bytes, MAX_BATCH_BYTES),
+            ("the record size in bytes, which the batch size limits,", self.record_bytes, self.batch_bytes),
+            ("the number of producers", self.producers, 4096),
+            ("the number of partitions", self.partitions, 4096),
+        ];
+        for (what, value, max) in ranges {
+            if !(1..=max).contains(&value) {
+                return Err(BenchError::Asked(format!("{what} must be between 1 and {max}, not {value}")));
+            }
+        }
+        if let SyncPolicy::Interval(interval) = self.sync
+            && !(Duration::from_millis(1)..=MAX_SYNC_INTERVAL).contains(&interval)
+        {
+            let message = format!("the sync interval must be between 1ms and 10s, not {interval:?}");
+            return Err(BenchError::Asked(message));
+        }
+        self.rate.map_or(Ok(()), check_rate)
+    }
+}
+
+/// The point at which a producer makes its appends durable.
+///
+/// Parses from `never`, `end`, `always`, a batch count such as `100`, or an interval such as `10ms` or `1s`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum SyncPolicy {
+    /// No sync. The clock stops when the kernel has completed every write.
+    Never,
+    /// One sync after the last append, included in the time.
+    AtEnd,
+    /// Each batch is durable before its producer appends the next.
+    EveryAppend,
+    /// Each producer syncs after this many of its batches.
+    EveryBatches(NonZeroU32),
+    /// Each producer syncs when this much time has passed since its last sync.
+    Interval(Duration),
+}
+
+impl FromStr for SyncPolicy {
+    type Err = BenchError;
+
+    fn from_str(text: &str) -> Result<SyncPolicy, BenchError> {
+        let word = text.trim().to_ascii_lowercase();
+        let number = |suffix| word.strip_suffix(suffix)?.trim_end().parse::<u64>().ok();
+        let policy = match word.as_str() {
+            "never" => Some(SyncPolicy::Never),
+            "end" => Some(SyncPolicy::AtEnd),
+            "always" | "1" => Some(SyncPolicy::EveryAppend),
+            _ => word.parse().ok().map(SyncPolicy::EveryBatches).or_else(|| {
+                let interval =
+                    number("ms").map(Duration::from_millis).or(number("s").map(Duration::from_secs));
+                interval.map(SyncPolicy::Interval)
+            }),
+        };
+        policy.ok_or_else(|| {
+            BenchError::Asked(format!(
+                "unknown sync policy {text:?}; use never, end, always, a batch count (100) or an interval (10ms)"
+            ))
+        })
+    }
+}
+
+impl fmt::Display for SyncPolicy {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            SyncPolicy::Never => f.write_str("never"),
+            SyncPolicy::AtEnd => f.write_str("end"),
+            SyncPolicy::EveryAppend => f.write_str("always"),
+            SyncPolicy::EveryBatches(count) => write!(f, "{count}"),
+            SyncPolicy::Interval(interval) => write!(f, "{}ms", interval.as_millis()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sync_policies_parse_and_print() {
+        for (text, printed) in
+            [("Never", "never"), ("end", "end"), ("1", "always"), ("7", "7"), ("2 s", "2000ms")]
+        {
+            assert_eq!(text.parse::<SyncPolicy>().unwrap().to_string(), printed);
+        }
+        for text in ["", "0", "-1", "ms", "sometimes"] {
+            assert!(text.parse::<SyncPolicy>().is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn values_out_of_range_are_named() {
+        let base = Workload::default;
+        let cases = [
+            (Workload { producers: 0, ..base() }, "producers"),
+            (Workload { record_bytes: 1 << 20, ..base() }, "record size"),
+            (Workload { rate: Some(f64::NAN), ..base() }, "rate"),
+            (Workload { sync: SyncPolicy::Interval(Duration::ZERO), ..base() }, "interval"),
+            (Workload { batch_bytes: 16 << 20, producers: 100, ..base() }, "1 GiB"),
+        ];
+        for (workload, word) in cases {
+            let error = workload.scenario("custom").unwrap_err().to_string();
+            assert!(error.contains(word), "{error}");
+        }
+    }
+}

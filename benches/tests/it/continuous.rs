@@ -1,0 +1,198 @@
+//! Continuous workloads: their time series, their verification and the verdicts drawn from them.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use kseg_bench::{Bench, Plan, RowResult, Scale, Scenario, Series, Workload, named};
+use kseg_io_backends::{Backend, Call, Fault, Faulty, Moment, Watched, open};
+use serde_json::{Value, json};
+
+use crate::program::{Finished, recorded};
+
+/// Soaks `scenario` for `ms` milliseconds and returns the series of the last candidate.
+fn soak(backend: Arc<dyn Backend>, scenario: &Scenario, ms: u64, store: bool) -> Result<Series, String> {
+    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let bench = Bench::new(vec![backend], dir.path(), Scale::TINY, u64::MAX).unwrap();
+    let bench = bench.soaking(Duration::from_millis(ms)).unwrap();
+    let mut bench = if store { bench.through_store() } else { bench };
+    let (row, mut details) =
+        bench.run_detailed(scenario, Plan { rounds: 1, slice: Duration::ZERO }, &mut |_| {});
+    assert_eq!(std::fs::read_dir(bench.dir()).unwrap().count(), 0, "a soak removes its files");
+    match row.result {
+        RowResult::Measured(_) => Ok(details.pop().unwrap().unwrap().series.remove(0)),
+        RowResult::Failed(why) | RowResult::Skipped(why) => Err(why),
+    }
+}
+
+fn paced(batch_kib: usize, sync: &str, rate: f64) -> Workload {
+    let mut workload = Workload::default();
+    (workload.batch_bytes, workload.sync, workload.rate) =
+        (batch_kib << 10, sync.parse().unwrap(), Some(rate));
+    workload
+}
+
+#[test]
+fn a_log_and_a_store_append_every_due_batch_across_rolls_and_retention() {
+    for store in [false, true] {
+        let scenario = paced(128, "end", 100.0).scenario("custom").unwrap();
+        let series = soak(open("std").unwrap(), &scenario, 700, store).unwrap();
+        let written: f64 = series.points.iter().map(|point| point.bytes_per_second * 0.7 / 15.0).sum();
+        assert!((written / f64::from(128 << 10) - 70.0).abs() < 1.0, "{written}");
+        assert!(!series.rolls.is_empty(), "{series:?}");
+    }
+}
+
+#[test]
+fn every_sync_policy_soaks_with_several_producers_and_partitions() {
+    for (sync, producers, partitions, store) in [
+        ("never", 1, 3, true),
+        ("always", 5, 2, true),
+        ("always", 2, 5, false),
+        ("3", 2, 2, false),
+        ("5ms", 3, 1, true),
+    ] {
+        let mut workload = paced(4, sync, 500.0);
+        (workload.producers, workload.partitions) = (producers, partitions);
+        let series = soak(open("std").unwrap(), &workload.scenario("custom").unwrap(), 100, store).unwrap();
+        assert!(series.bytes_per_second > 0.0, "{sync}");
+    }
+}
+
+#[test]
+fn a_stalled_write_delays_the_batches_that_become_due_during_it() {
+    let writes = AtomicUsize::new(0);
+    let stalling = Watched::new(open("std").unwrap(), move |moment, call, path: &Path| {
+        let is_append = (moment, call, path.extension()) == (Moment::Done, Call::Write, Some("log".as_ref()));
+        // The warm-up appends 20 batches.
+        if is_append && writes.fetch_add(1, Ordering::Relaxed) == 45 {
+            std::thread::sleep(Duration::from_millis(200));
+        }
+    });
+    let scenario = paced(1, "1", 200.0).scenario("custom").unwrap();
+    let series = soak(Arc::new(stalling), &scenario, 500, false).unwrap();
+    let stalled = series.points.iter().find(|point| point.max_us >= Some(2e5)).unwrap();
+    // Timing each call instead would show one slow batch among fast ones.
+    assert!(stalled.p50_us >= Some(2e4), "{stalled:?}");
+}
+
+#[test]
+fn a_lost_write_fails_a_soak() {
+    for store in [false, true] {
+        let faulty = Faulty::new(open("std").unwrap());
+        faulty.inject(Fault::on(Call::Write).role("log").nth(2).lost());
+        let scenario = paced(4, "always", 200.0).scenario("custom").unwrap();
+        let error = soak(Arc::new(faulty), &scenario, 100, store).unwrap_err();
+        assert!(error.contains("offset"), "{error}");
+    }
+}
+
+#[test]
+fn a_scenario_without_a_continuous_form_is_skipped() {
+    let error = soak(open("std").unwrap(), &named("lookup").unwrap()[0], 100, false).unwrap_err();
+    assert!(error.contains("cannot run as a soak"), "{error}");
+}
+
+#[test]
+fn a_soak_reports_its_series_in_every_format() {
+    let done = Finished::run("--soak 300ms --backends std --batch-size 4k --sync always --rate 200", &[]);
+    let entrant = &done.json()["scenarios"][0]["measured"]["entrants"][0];
+    assert_eq!(entrant["slices"].as_array().unwrap().len(), 6);
+    assert_eq!(entrant["details"]["series"][0]["points"].as_array().unwrap().len(), 15);
+    assert_eq!(done.file("report.csv").matches(",series_cpu_cores,").count(), 15);
+    assert!(done.file("report.html").contains("Append latency over time"));
+    assert!(done.printed.contains("steady"), "{}", done.printed);
+}
+
+#[test]
+fn the_store_targets_have_one_line_each() {
+    let printed = Finished::run("--scenarios store-* --rounds 1 --seconds 0.001", &[]).printed;
+    let (_, table) = printed.split_once("Targets for the store").unwrap();
+    assert_eq!(table.matches("<= ").count() + table.matches(">= ").count(), 8, "{table}");
+}
+
+/// A backend in a recorded soak: its name, its usual p99 in microseconds, whether it stalls, and its stream's share.
+type Soaked = (&'static str, f64, bool, f64);
+
+/// Builds a soak of 60 s. A stall of 200 ms occurs in every fifth second, and so in every window.
+fn recorded_soak(backends: &[Soaked]) -> Value {
+    let mut run = recorded(&backends.iter().map(|backend| (backend.0, 1.0)).collect::<Vec<_>>());
+    (run["soak"], run["store_default"]) = (json!(true), json!("std,dirty=16m"));
+    let scenario = &mut run["scenarios"][0];
+    (scenario["category"], scenario["unit"]) = (json!("mixed"), json!("arrivals"));
+    let entrants = scenario["measured"]["entrants"].as_array_mut().unwrap();
+    entrants.retain(|entrant| !entrant["reference"].is_null());
+    for (index, (entrant, &(_, usual, stalls, share))) in entrants.iter_mut().zip(backends).enumerate() {
+        let us = |stalled: bool| if stalls && stalled { 2e5 } else { usual };
+        let point = |second: u32| {
+            let us = us(second.is_multiple_of(5));
+            json!({ "seconds": second, "bytes_per_second": 1e5, "p50_us": 100, "p99_us": us, "max_us": us })
+        };
+        // The noise makes equal backends take turns at being better.
+        let window = |n: usize| json!({ "units": 4000, "seconds": 8, "latency": { "p99_us": us(true) + ((n + index) % 2) as f64 } });
+        entrant["slices"] = (0..6).map(window).collect();
+        entrant["details"] = json!({ "latency_percentiles_us": [], "series": [{
+            "ramp_seconds": 12, "points": (1..=60).map(point).collect::<Value>(), "rolls": [20.5],
+            "p99_us": us(true), "max_us": us(true), "neighbour_share": share,
+        }] });
+    }
+    run
+}
+
+#[test]
+fn a_periodic_stall_is_visible_in_the_chart_and_loses_the_verdict() {
+    let done =
+        Finished::render(&recorded_soak(&[("std", 300.0, true, 1.0), ("uring", 900.0, false, 1.0)]), "");
+    assert_eq!(done.json()["verdicts"]["append-durable-4k"]["backend"], "uring");
+    assert!(done.printed.contains("Store::builder().backend(\"uring\")"), "{}", done.printed);
+    assert!(done.printed.contains("200 ms"), "{}", done.printed);
+
+    let chart = done.file("latency.svg");
+    let peaks = |line: &str| {
+        let points = line.split("points=\"").nth(1)?.split('"').next()?.split_whitespace();
+        let heights: Vec<i32> =
+            points.map(|point| point.split_once(',').unwrap().1.parse().unwrap()).collect();
+        let floor = *heights.iter().max()?;
+        (heights.len() == 60).then(|| heights.iter().filter(|&&y| y < floor - 30).count())
+    };
+    // The maximum, p99 and p50 of each backend.
+    assert_eq!(chart.lines().filter_map(peaks).collect::<Vec<_>>(), [12, 12, 0, 0, 0, 0]);
+}
+
+#[test]
+fn throttling_the_stream_does_not_win_the_mixed_workload() {
+    let json =
+        Finished::render(&recorded_soak(&[("std", 300.0, false, 0.5), ("uring", 900.0, false, 1.0)]), "")
+            .json();
+    assert_eq!(json["recommendation"]["backend"], "uring");
+}
+
+#[test]
+fn a_tie_in_the_mixed_workload_keeps_the_default_and_claims_no_gain() {
+    let run = recorded_soak(&[("std", 300.0, false, 1.0), ("std,dirty=16m", 300.0, false, 1.0)]);
+    let done = Finished::render(&run, "");
+    assert_eq!(done.json()["recommendation"]["backend"], "std,dirty=16m");
+    assert!(
+        done.printed.contains("Tied with std.") && !done.printed.contains("times the"),
+        "{}",
+        done.printed
+    );
+}
+
+#[test]
+fn the_mixed_workload_decides_and_other_winners_are_exceptions() {
+    let mut run = recorded_soak(&[("std", 300.0, true, 1.0), ("uring", 900.0, false, 1.0)]);
+    for name in ["first", "second"] {
+        let mut other = recorded(&[("std", 2.0), ("uring", 1.0)])["scenarios"][0].take();
+        other["scenario"] = json!(name);
+        run["scenarios"].as_array_mut().unwrap().push(other);
+    }
+    let recommendation = &Finished::render(&run, "").json()["recommendation"];
+    assert_eq!(recommendation["backend"], "uring");
+    let exceptions = recommendation["exceptions"].as_array().unwrap();
+    assert!(
+        exceptions.len() == 2 && exceptions[0].as_str().unwrap().starts_with("first: \"std\" has "),
+        "{exceptions:?}"
+    );
+}
