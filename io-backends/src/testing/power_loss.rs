@@ -153,7 +153,7 @@ impl PowerLoss {
     /// Makes the `nth` file sync from now fail with `EIO`, counting from 1. 0 cancels a scheduled failure.
     ///
     /// The file's unsynced writes are then never saved, unless they are written again. Reads return them until
-    /// [`Advice::DontNeed`] evicts them.
+    /// [`Advice::DontNeed`] evicts them. As on ext4, reading an evicted sector that extended the file then fails.
     pub fn fail_sync(&self, nth: u64) {
         self.state.lock().syncs_before_failure = nth.checked_sub(1);
     }
@@ -433,7 +433,13 @@ impl RawFile for PowerFile {
     }
 
     fn read_at(&self, into: &mut [u8], at: u64) -> Result<usize, IoError> {
-        self.state.lock().check("read", &self.inner.path())?;
+        {
+            let mut state = self.state.lock();
+            state.check("read", &self.inner.path())?;
+            if state.disk.file_mut(self.id).has_unreadable(&(at..at.saturating_add(into.len() as u64))) {
+                return Err(IoError::new("read", self.inner.path(), Errno::IO.into()));
+            }
+        }
         self.inner.read_at(into, at)
     }
 

@@ -339,4 +339,9 @@ fn writes_covered_by_a_failed_sync_stay_readable_but_are_not_saved() {
     assert_eq!((contents(&disk), contents(&disk.after(Loss::Nothing))), (vec![1; 1100], saved.clone()));
     file.submit(Op::Advise { range: 0..4096, how: Advice::DontNeed }).wait().result.unwrap();
     assert_eq!(contents(&disk), saved);
+    // The device never received the first sector, so reading it fails until it is written again.
+    let mut sector = [0; 512];
+    file.read_at(&mut sector, 0).unwrap_err();
+    write_all(&*file, 0, Bytes::from(vec![2; 512]).into()).unwrap();
+    assert_eq!((file.read_at(&mut sector, 0).unwrap(), sector), (512, [2; 512]));
 }

@@ -14,7 +14,7 @@ const CHUNK: u64 = 2 << 20;
 /// Ensures that the bytes which a read of `range` returns are durable.
 ///
 /// Each cached chunk is evicted and read back from the device. It is written again if it differs, or if it could
-/// not be evicted.
+/// not be evicted or read back.
 pub(super) fn persist(file: &dyn RawFile, range: Range<u64>) -> Result<(), IoError> {
     let chunks = (range.start / CHUNK..range.end.div_ceil(CHUNK))
         .map(|n| (n * CHUNK).max(range.start)..((n + 1) * CHUNK).min(range.end));
@@ -39,7 +39,9 @@ pub(super) fn persist(file: &dyn RawFile, range: Range<u64>) -> Result<(), IoErr
         let start = chunk.start / CHUNK * CHUNK;
         // Evict even before a rewrite: ext4 may treat the blocks of a page that stayed cached as initialized.
         file.submit(Op::Advise { range: start..start + CHUNK, how: Advice::DontNeed }).wait().result?;
-        if file.may_be_cached(chunk.clone()) || read(&chunk)? != bytes {
+        // On ext4, reading a block whose first write failed returns `EIO` until it is written again. `bytes` is now
+        // the only copy, so that error must not end recovery.
+        if file.may_be_cached(chunk.clone()) || !read(&chunk).is_ok_and(|stored| stored == bytes) {
             write_all(file, chunk.start, Bytes::from(bytes).into())?;
             rewritten = true;
         }

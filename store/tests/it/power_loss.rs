@@ -265,6 +265,27 @@ fn records_acknowledged_after_a_failed_sync_survive_power_loss() {
 }
 
 #[test]
+fn a_store_reopens_if_the_blocks_of_a_failed_sync_are_unreadable() {
+    let disk = Arc::new(PowerLoss::new());
+    let partition = |store: &Store| store.topic(TOPIC).unwrap().partition(0).unwrap();
+    let values = ["before".to_owned(), "x".repeat(10_000), "after".to_owned()];
+    let append = |store: &Store, n: usize| partition(store).append(Record::new(&values[n])).unwrap().wait();
+    let store = open(&disk).unwrap();
+    append(&store, 0).unwrap();
+    disk.fail_sync(1);
+    append(&store, 1).unwrap_err();
+    store.close().unwrap_err();
+    drop(store);
+
+    let store = open(&disk).unwrap();
+    assert_eq!(append(&store, 2).unwrap(), 2);
+    let store = open(&Arc::new(disk.after(Loss::Everything))).unwrap();
+    let records = partition(&store).read_all().unwrap();
+    let stored: Vec<_> = records.map(|record| record.unwrap().value().unwrap().to_vec()).collect();
+    assert_eq!(stored, values.map(String::into_bytes));
+}
+
+#[test]
 fn a_checkpoint_never_passes_an_unsynced_index_or_snapshot() {
     for durability in [Durability::Sync, Durability::Buffered] {
         let disk = Arc::new(PowerLoss::new());

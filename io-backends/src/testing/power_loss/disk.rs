@@ -48,6 +48,10 @@ pub(super) struct File {
     mapped: bool,
     /// The sectors that are clean in the cache although a sync failed to write them.
     unwritten: BTreeSet<u64>,
+    /// The sectors of `unwritten` that lay past the durable end of the file when the sync failed.
+    unallocated: BTreeSet<u64>,
+    /// The evicted sectors that the device never received. As on ext4, reading them fails.
+    unreadable: BTreeSet<u64>,
 }
 
 enum Change {
@@ -188,6 +192,7 @@ impl Disk {
                 *change = Change::Write { at: end, bytes: Vec::new(), grew: *grew, through: false };
             }
         }
+        file.unallocated.extend(file.unwritten.range(file.durable.len().div_ceil(SECTOR) as u64..));
     }
 
     /// Makes all pending changes durable.
@@ -261,6 +266,8 @@ impl File {
             len,
             mapped: false,
             unwritten: BTreeSet::new(),
+            unallocated: BTreeSet::new(),
+            unreadable: BTreeSet::new(),
         }
     }
 
@@ -273,6 +280,8 @@ impl File {
         self.pending.push(Change::Write { at, bytes, grew, through });
         // A write makes its whole sectors dirty again.
         for sector in sectors(&(at..end)) {
+            self.unallocated.remove(&sector);
+            self.unreadable.remove(&sector);
             if self.unwritten.remove(&sector) {
                 let at = sector * SECTOR as u64;
                 self.pending.push(Change::Write { at, bytes: self.cached(at, SECTOR), grew: false, through });
@@ -291,6 +300,10 @@ impl File {
         self.unwritten.range(sectors(range)).next().is_some()
     }
 
+    pub(super) fn has_unreadable(&self, range: &Range<u64>) -> bool {
+        self.unreadable.range(sectors(range)).next().is_some()
+    }
+
     /// Replaces the cached contents of the unwritten sectors in `range` with those on the device.
     pub(super) fn evict(&mut self, range: &Range<u64>) {
         // Linux does not evict pages that are mapped.
@@ -299,6 +312,9 @@ impl File {
         }
         for sector in self.unwritten.range(sectors(range)).copied().collect::<Vec<_>>() {
             self.unwritten.remove(&sector);
+            if self.unallocated.remove(&sector) {
+                self.unreadable.insert(sector);
+            }
             let at = sector * SECTOR as u64;
             let mut bytes: Vec<u8> = self.durable.iter().skip(at as usize).take(SECTOR).copied().collect();
             bytes.resize(SECTOR.min((self.len - at) as usize), 0);
@@ -310,7 +326,9 @@ impl File {
     pub(super) fn set_len(&mut self, len: u64) {
         let shrank = len < self.len;
         self.len = len;
-        self.unwritten.retain(|sector| sector * (SECTOR as u64) < len);
+        for set in [&mut self.unwritten, &mut self.unallocated, &mut self.unreadable] {
+            set.retain(|sector| sector * (SECTOR as u64) < len);
+        }
         self.pending.push(Change::Len { len, shrank });
     }
 
