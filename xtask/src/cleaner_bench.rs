@@ -21,6 +21,7 @@ use kseg_log::{Clock, Log, LogConfig, OpenOptions, SystemClock};
 use crate::Outcome;
 use crate::conformance::Oracle;
 use crate::flags::Flags;
+use crate::measure::{self, Verdict, median};
 use crate::shell;
 use crate::workspace;
 
@@ -53,42 +54,36 @@ pub(crate) fn run(mut flags: Flags) -> Outcome {
     let folder = tempfile::tempdir_in(workspace::load()?.target).map_err(failed)?;
     let dirty = make_dirty(folder.path(), &size)?;
     let mut kafka = Kafka::start(folder.path(), rounds)?;
-    let mut ratios = Vec::new();
-    let mut rates = (Vec::new(), Vec::new());
-    for round in 0..rounds + WARMUP_ROUNDS {
-        let ours_first = round % 2 == 0;
-        let mut kseg = None;
-        if ours_first {
-            kseg = Some(ours(&dirty, folder.path(), parallel)?);
-        }
-        let theirs = kafka.clean(&dirty)?;
-        let kseg = match kseg {
-            Some(kseg) => kseg,
-            None => ours(&dirty, folder.path(), parallel)?,
-        };
-        if kseg.bytes_written != theirs.bytes_written {
+    let mut retained = None;
+    let turn = |side, _| {
+        let run = if side == 0 { ours(&dirty, folder.path(), parallel)? } else { kafka.clean(&dirty)? };
+        let first = *retained.get_or_insert(run.bytes_written);
+        if run.bytes_written != first {
+            let name = ["kseg", "Kafka"][side];
             return Err(format!(
-                "kseg retained {} bytes, but Kafka retained {}",
-                kseg.bytes_written, theirs.bytes_written
+                "kseg retained {first} bytes, but then {name} retained {}",
+                run.bytes_written
             ));
         }
-        if round >= WARMUP_ROUNDS {
-            ratios.push(theirs.seconds / kseg.seconds);
-            rates.0.push(kseg.bytes as f64 / kseg.seconds / 1e9);
-            rates.1.push(theirs.bytes as f64 / theirs.seconds / 1e9);
-        }
-    }
-    let (low, high) = interval(&mut ratios);
+        Ok(run.bytes as f64 / run.seconds / 1e9)
+    };
+    let rates = measure::paired(2, WARMUP_ROUNDS, |done| done < rounds, turn)?;
+    let ratio = measure::ratio(&rates[0], &rates[1])?;
     println!(
-        "clean, {} MiB, {} keys, values of 1 KiB: kseg {:.2} GB/s, Kafka {:.2} GB/s; ratio {:.2} [{low:.2}, {high:.2}] of {rounds} rounds",
+        "clean, {} MiB, {} keys, values of 1 KiB: kseg {:.2} GB/s, Kafka {:.2} GB/s; ratio {} of {rounds} rounds",
         size.bytes >> 20,
         size.keys,
-        median(&mut rates.0),
-        median(&mut rates.1),
-        median(&mut ratios),
+        median(&rates[0]),
+        median(&rates[1]),
+        measure::text(ratio),
     );
-    if high < GOAL {
-        return Err(format!("the cleaner: expected {GOAL} times Kafka's rate, found at most {high:.2}"));
+    // Without an interval, the target is missed if every round misses it.
+    let always_below = rates[0].iter().zip(&rates[1]).all(|(ours, theirs)| ours / theirs < GOAL);
+    if always_below || ratio.against(GOAL) == Verdict::Missed {
+        return Err(format!(
+            "the cleaner: expected {GOAL} times Kafka's rate, found {}",
+            measure::text(ratio)
+        ));
     }
     Ok(())
 }
@@ -184,40 +179,4 @@ fn ours(dirty: &Path, folder: &Path, parallel: bool) -> Result<Measurement, Stri
     drop(log);
     fs::remove_dir_all(&place).map_err(|e| e.to_string())?;
     Ok(Measurement { seconds, bytes, bytes_written: round.stats.bytes_written })
-}
-
-/// Sorts `values` and returns the median.
-pub(crate) fn median(values: &mut [f64]) -> f64 {
-    values.sort_by(f64::total_cmp);
-    let at = |n: usize| values.get(n).copied().unwrap_or_default();
-    f64::midpoint(at(values.len().saturating_sub(1) / 2), at(values.len() / 2))
-}
-
-/// Returns a distribution-free 95% confidence interval for the median, or the full range if there are too few
-/// values.
-pub(crate) fn interval(values: &mut [f64]) -> (f64, f64) {
-    values.sort_by(f64::total_cmp);
-    let count = values.len();
-    // Find the 2.5% quantile of the binomial distribution with p = 0.5.
-    let (mut below, mut probability, mut sum) =
-        (0, 0.5_f64.powi(i32::try_from(count).unwrap_or(i32::MAX)), 0.0);
-    while below < count && sum + probability <= 0.025 {
-        sum += probability;
-        probability *= (count - below) as f64 / (below + 1) as f64;
-        below += 1;
-    }
-    let low = below.saturating_sub(1);
-    let at = |n: usize| values.get(n).copied().unwrap_or_default();
-    (at(low), at(count.saturating_sub(low + 1)))
-}
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn the_interval_is_that_of_order_statistics() {
-        let mut values: Vec<f64> = (1..=15).map(f64::from).collect();
-        assert_eq!((super::interval(&mut values), super::median(&mut values)), ((4.0, 12.0), 8.0));
-        assert_eq!(super::interval(&mut [1.0, 3.0, 2.0]), (1.0, 3.0));
-        assert_eq!(super::median(&mut [4.0, 1.0, 3.0, 2.0]), 2.5);
-    }
 }

@@ -11,6 +11,7 @@ mod crash;
 mod flags;
 mod fuzz;
 mod loom;
+mod measure;
 mod nightly;
 mod portable;
 mod power_cut;

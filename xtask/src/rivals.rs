@@ -7,9 +7,10 @@
 use std::path::Path;
 
 use crate::Outcome;
-use crate::cleaner_bench::{self, interval, median};
+use crate::cleaner_bench;
 use crate::conformance::Oracle;
 use crate::flags::Flags;
+use crate::measure::{self, median};
 use crate::shell;
 use crate::workspace;
 
@@ -142,27 +143,16 @@ impl KafkaBench {
         let mut kseg = shell::command(program);
         kseg.args(["--alone", "--contests", name, "--seconds", &self.seconds]);
         let (mut kafka, mut kseg) = (Oracle::of(kafka)?, Oracle::of(kseg)?);
-        let mut slice = |theirs: bool| {
-            let answer = if theirs { kafka.ask("slice")?["rate"].clone() } else { kseg.ask("slice")? };
+        let slice = |side, _| {
+            let answer = if side == 0 { kafka.ask("slice")?["rate"].clone() } else { kseg.ask("slice")? };
             answer.as_f64().ok_or_else(|| format!("{name}: expected a rate, found {answer}"))
         };
-        let (mut ratios, mut ours, mut theirs) = (Vec::new(), Vec::new(), Vec::new());
-        for round in 0..WARMUP_ROUNDS + self.rounds {
-            let kafka_first = round % 2 == 0;
-            let (first, second) = (slice(kafka_first)?, slice(!kafka_first)?);
-            let (kafka, kseg) = if kafka_first { (first, second) } else { (second, first) };
-            if round >= WARMUP_ROUNDS {
-                ratios.push(kafka / kseg);
-                ours.push(kseg / 1e9);
-                theirs.push(kafka / 1e9);
-            }
-        }
-        let (low, high) = interval(&mut ratios);
+        let rates = measure::paired(2, WARMUP_ROUNDS, |done| done < self.rounds, slice)?;
         println!(
-            "{name:24} {:.2} [{low:.2}, {high:.2}]   kseg-format {:.3} GB/s, Kafka {:.3} GB/s of values",
-            median(&mut ratios),
-            median(&mut ours),
-            median(&mut theirs),
+            "{name:24} {}   kseg-format {:.3} GB/s, Kafka {:.3} GB/s of values",
+            measure::text(measure::ratio(&rates[0], &rates[1])?),
+            median(&rates[1]) / 1e9,
+            median(&rates[0]) / 1e9,
         );
         Ok(())
     }

@@ -11,8 +11,8 @@ use bytes::BytesMut;
 use kseg_format::{BatchOptions, LeaderEpoch, Origin, RecordBatchBuilder, Timestamp};
 use kseg_log::{Log, LogConfig, OpenOptions};
 
-use crate::cleaner_bench::{interval, median};
 use crate::flags::Flags;
+use crate::measure::{self, median};
 use crate::{Outcome, shell, workspace};
 
 pub(crate) const ABOUT: &str =
@@ -24,7 +24,7 @@ pub(crate) const ABOUT: &str =
 const COMMAND: &str = "cargo run --release -p xtask -- tool-bench";
 const METHOD: &str = "\
 - **Method:** paired rounds in alternating order with a warm page cache. Output goes to `/dev/null`. Times include process startup. \
-Figures are medians. Brackets are 95 % intervals, or the full range below 6 rounds.
+Figures are medians. Brackets are 95 % intervals, which need at least 6 rounds.
 - **verify:** batches of 16 values of 1 KiB, in segments of 128 MiB. The reference reads only the `.log` files into one aligned buffer \
 and runs crc-fast over it, without parsing or starting a process. It uses the fastest buffer size from 64 KiB to 1 MiB.
 - **ls:** partitions of 1,000 segments, each with one batch and two indexes, under `ulimit -n 1024`.
@@ -162,21 +162,14 @@ impl Bench {
         let kib: f64 = usage.trim().parse().map_err(|_| format!("cannot measure memory: {usage}"))?;
 
         let sides: [&dyn Fn() -> Result<()>; 2] = [&|| discard(&mut kseg("")), reference];
-        let (mut seconds, started) = ([Vec::new(), Vec::new()], Instant::now());
-        let rounds = if self.tiny { 2 } else { ROUNDS };
-        for round in (0..rounds).take_while(|&round| round < 3 || started.elapsed() < BUDGET) {
-            for side in [round % 2, 1 - round % 2] {
-                seconds[side].push(timed(sides[side])?);
-            }
-        }
-        let mut ratios: Vec<_> =
-            seconds[0].iter().zip(&seconds[1]).map(|(ours, theirs)| theirs / ours).collect();
-        let (ratio, (low, high)) = (median(&mut ratios), interval(&mut ratios));
-        let [ours, theirs] = seconds.map(|mut seconds| median(&mut seconds));
-        let (rounds, mib) = (ratios.len(), kib / 1024.0);
-        let row = format!(
-            "| {label} | {rounds} | {ours:.3} | {theirs:.3} | {ratio:.2} [{low:.2}, {high:.2}] | {mib:.1} |\n"
-        );
+        let (rounds, started) = (if self.tiny { 2 } else { ROUNDS }, Instant::now());
+        let proceed = |done| done < rounds && (done < 3 || started.elapsed() < BUDGET);
+        let seconds = measure::paired(2, 0, proceed, |side, _| timed(sides[side]))?;
+        let ratio = measure::ratio(&seconds[1], &seconds[0])?;
+        let (ours, theirs, rounds, mib) =
+            (median(&seconds[0]), median(&seconds[1]), ratio.count, kib / 1024.0);
+        let ratio = measure::text(ratio);
+        let row = format!("| {label} | {rounds} | {ours:.3} | {theirs:.3} | {ratio} | {mib:.1} |\n");
         eprint!("{row}");
         Ok(row)
     }

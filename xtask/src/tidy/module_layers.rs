@@ -16,6 +16,11 @@ const ORDERS: &[(&str, &str)] = &[
          > producer, leader_epoch, config > topic_name > runtime > error > sync",
     ),
     (
+        "benches/src",
+        "runner > report, scenarios > workload > scenario > bench > filled, fio > reference, supply > contest \
+         > details > environment, medium, payload, series > error, rounds, stats",
+    ),
+    (
         "io-backends/src",
         "testing > spec > engine > append > backend > os > ticket > op > append_plan, align > error > sync",
     ),

@@ -16,6 +16,7 @@ mod shared {
     pub(crate) mod environment;
     pub(crate) mod error;
     pub(crate) mod payload;
+    pub(crate) mod rounds;
     pub(crate) mod stats;
 }
 
@@ -26,7 +27,7 @@ use std::time::Duration;
 
 use clap::Parser;
 
-use crate::shared::{environment, error, payload, stats};
+use crate::shared::{environment, error, payload, rounds, stats};
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>>;
 

@@ -1,4 +1,4 @@
-//! Paired rounds, timing and verification.
+//! The timing and verification of one turn in the paired rounds.
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
@@ -10,6 +10,7 @@ use tempfile::TempDir;
 
 use crate::candidates::{Candidate, Entry, Job, Values, Work, kafka};
 use crate::error::expect;
+use crate::rounds::paired;
 use crate::rows::{Row, Workload};
 use crate::{Args, Result};
 
@@ -91,20 +92,15 @@ pub(crate) fn rounds(args: &Args, row: &Row, entries: &[Entry]) -> Result<Vec<Ve
             turn(index, 0)?;
         }
     }
-    let mut samples = vec![Vec::new(); entries.len()];
-    for round in 0..=rounds {
-        let mut order: Vec<usize> = (0..entries.len()).collect();
-        order.rotate_left(round / 2 % entries.len());
-        // With rotation alone, a candidate would nearly always follow the same other one.
-        if round % 2 == 1 {
-            order.reverse();
-        }
-        for index in order {
-            let sample = turn(index, round)
-                .map_err(|error| format!("{} failed in {}: {error}", entries[index].name, row.name))?;
-            samples[index].extend((round > 0).then_some(sample));
-        }
-    }
+    let samples = paired(
+        entries.len(),
+        1,
+        |done| done < rounds,
+        |index, round| {
+            turn(index, round)
+                .map_err(|error| format!("{} failed in {}: {error}", entries[index].name, row.name))
+        },
+    )?;
     if row.workload == Workload::Recover {
         entries.iter().try_for_each(|entry| verify_recovery(entry, &job))?;
     }
