@@ -3,6 +3,8 @@
 //! A [`Scenario`] is a built-in workload or one described by a [`Workload`]. [`Bench`] runs it on each backend and on bare
 //! loops in alternating slices, verifies the results, and returns median ratios with 95 % intervals.
 //!
+//! [`Bench::soaking`] runs append workloads continuously instead, with rolls and retention, and records a [`Series`].
+//!
 //! The harness accepts any [`Backend`](kseg_io_backends::Backend), including your own:
 //!
 //! ```

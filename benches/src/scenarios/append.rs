@@ -53,7 +53,9 @@ pub(super) fn defaults() -> Vec<Scenario> {
         ("append-durable-4k-64-partitions", "50 partitions", many_producers(50)),
         ("arrivals-durable-4k", "durable latency", paced(job(4, EveryAppend), 2_000.0)),
     ];
-    table.map(scenario).into()
+    // Setting up many partitions takes longer than measuring them, so they get fewer and longer rounds.
+    let stretch = |job: &Job| if job.workload.partitions > 1 { 2 } else { 1 };
+    table.map(|row| scenario(row.clone()).stretched(stretch(&row.2))).into()
 }
 
 /// Returns the scenarios that run on request.

@@ -12,15 +12,17 @@ use crate::error::BenchError;
 use crate::scenario::{Category, Scenario};
 use crate::workload::{Job, Lane, Load, Subject, SyncPolicy, Workload};
 
-/// The factors by which slices are longer than those of the plan: 1.5 s and 0.5 s by default.
-const MIXED_STRETCH: u32 = 30;
+/// The factors by which slices are longer than those of the plan: 1.2 s and 0.5 s by default.
+const MIXED_STRETCH: u32 = 24;
 const STREAM_STRETCH: u32 = 10;
 
 /// Returns 500 durable records of 256 bytes per second.
 fn durable_writer() -> Load {
     let (sync, rate) = (SyncPolicy::EveryAppend, Some(500.0));
     let workload = Workload { record_bytes: 256, batch_bytes: 256, sync, rate, ..Workload::default() };
-    Load::new(Subject::Store, Lane::of(Job::new(workload)))
+    let mut lane = Lane::of(Job::new(workload));
+    lane.default_segments = true;
+    Load::new(Subject::Store, lane)
 }
 
 /// Returns a stream of 1 KiB records at a fixed rate.

@@ -21,7 +21,7 @@ impl Progress {
     pub(crate) fn new(scenarios: &[Scenario], plans: &[Plan]) -> Result<Progress> {
         // A turn takes its slice and the time to set it up and verify it, which is long for many partitions.
         let weight = |(scenario, plan): (&Scenario, &Plan)| {
-            let overhead = if scenario.name.contains("partitions") { 0.25 } else { 0.05 };
+            let overhead = if scenario.name.contains("partitions") { 0.2 } else { 0.03 };
             plan.rounds as f64 * (plan.slice.as_secs_f64() + overhead)
         };
         let weights: Vec<f64> = scenarios.iter().zip(plans).map(weight).collect();

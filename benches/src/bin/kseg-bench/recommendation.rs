@@ -50,6 +50,13 @@ pub(crate) fn overall(run: &Run) -> Option<Recommendation<'_>> {
     for scenario in &mixed {
         let tied = scenario.file_backends().filter(|c| c.label != choice.label && contends(run, scenario, c));
         let tied: Vec<_> = tied.map(|c| c.label.as_str()).collect();
+        let is_doubtful = |c: &Candidate| is_unbeaten(run, scenario, &c.label) && !contends(run, scenario, c);
+        if scenario.file_backends().any(is_doubtful) {
+            evidence.push(
+                "Inconclusive: another backend was far slower in most rounds, but not in all. Run longer."
+                    .into(),
+            );
+        }
         evidence.extend((!tied.is_empty()).then(|| format!("Tied with {}.", tied.join(" and "))));
     }
     if run.is_store_default(&choice.name) {

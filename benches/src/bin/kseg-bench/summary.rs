@@ -157,7 +157,14 @@ pub(crate) fn continuous(run: &Run, scenario: &Scenario) -> Option<Table> {
     ];
     let column =
         |(name, cell): (&str, Cell)| (name.to_owned(), scenario.candidates().iter().map(cell).collect());
-    scenario.is_continuous().then(|| without_empty_columns(columns.map(column).into()))
+    let mut columns = columns.map(column);
+    let labels: &mut Vec<String> = &mut columns[0].1;
+    for label in labels {
+        if let Some(backend) = label.split(' ').next().filter(|backend| run.is_store_default(backend)) {
+            *label = label.replacen(backend, DEFAULT, 1);
+        }
+    }
+    scenario.is_continuous().then(|| without_empty_columns(columns.into()))
 }
 
 fn without_empty_columns(mut columns: Vec<(String, Vec<String>)>) -> Table {

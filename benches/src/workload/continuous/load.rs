@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use super::timeline::Schedule;
 use crate::bench::{Bench, Scale};
 use crate::error::BenchError;
 use crate::scenario::MAX_STRETCHED_SLICE;
@@ -13,7 +14,7 @@ use crate::workload::source::Source;
 const MAX_SEGMENT: u64 = 1 << 30;
 const MIN_SEGMENT: u64 = 1 << 20;
 /// The bytes per second assumed for sizing the segments of writers without a fixed rate.
-const UNPACED_RATE: f64 = (600 << 20) as f64;
+const UNPACED_RATE: f64 = (400 << 20) as f64;
 /// The number of segments that a short run fills, so that it includes rolls and a deletion.
 const SEGMENTS_PER_RUN: f64 = 6.5;
 /// The retention limit in segments. With a lower one, a store would make its segments smaller.
@@ -131,8 +132,11 @@ impl Load {
         self.lanes.iter().map(lane_bytes).sum()
     }
 
-    /// Returns the topics of a run of `duration` in `root`.
-    pub(super) fn layout(&self, root: &Path, duration: Duration) -> Result<Vec<Topic<'_>>, BenchError> {
+    /// Returns the topics of a run in `root`.
+    pub(super) fn layout(&self, root: &Path, schedule: Schedule) -> Result<Vec<Topic<'_>>, BenchError> {
+        // A window without a roll would hide its stall, so a segment lasts at most 85 % of a window.
+        let longest = schedule.after(schedule.window_steps).mul_f64(0.85 * SEGMENTS_PER_RUN);
+        let duration = schedule.after(schedule.steps).min(longest);
         let topics = self.lanes.iter().enumerate().map(|(index, lane)| {
             let name = format!("topic{index}");
             let dirs = (0..lane.job.workload.partitions).map(|n| root.join(format!("{name}-{n}"))).collect();

@@ -5,6 +5,7 @@ mod load;
 mod logs;
 mod monitor;
 mod run;
+mod settle;
 mod store;
 mod timeline;
 mod topics;

@@ -15,7 +15,7 @@ use super::store::StoreTopics;
 use super::timeline::{Period, Schedule, Timeline};
 use super::topics::Topics;
 use super::writer::{Writer, Written};
-use super::{monitor, verify};
+use super::{monitor, settle, verify};
 use crate::bench::Bench;
 use crate::contest::{Latency, Slice, Unit, Work};
 use crate::details::Details;
@@ -52,7 +52,7 @@ impl Continuous {
     /// Creates the topics, runs the writers, verifies and removes the files. Returns one slice per window.
     fn run(&mut self, schedule: Schedule) -> Result<Vec<Slice>, BenchError> {
         let (names, root) = (self.backend.names(), self.dir.join("continuous"));
-        let layout = self.load.layout(&root, schedule.after(schedule.steps))?;
+        let layout = self.load.layout(&root, schedule)?;
         names.create_dir_all(&root)?;
         let recording = self.record_and_verify(&root, &layout, schedule);
         // The sync keeps the cost of the removal out of the next candidate's run.
@@ -191,6 +191,10 @@ impl Work for Continuous {
     }
 
     fn windows(&mut self, at_least: Duration) -> Result<Vec<Slice>, BenchError> {
+        if self.soak && at_least > settle::QUIET {
+            // Relaxed: the flag publishes no other data.
+            settle::wait(&self.dir, at_least, || self.stop.load(Ordering::Relaxed))?;
+        }
         self.run(if self.soak { Schedule::soak(at_least) } else { Schedule::slice(at_least) })
     }
 
