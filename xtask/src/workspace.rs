@@ -11,6 +11,7 @@ pub(crate) const LIBRARIES: &[&str] = &[
     "kseg-format",
     "kseg-io-backends",
     "kseg-index",
+    "kseg-journal",
     "kseg-segment",
     "kseg-log",
     "kseg-cleaner",

@@ -23,7 +23,8 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("kseg-io-backends", &[]),
     ("kseg-index", &["kseg-format"]),
     ("kseg-segment", &["kseg-index", "kseg-format", "kseg-io-backends"]),
-    ("kseg-log", &["kseg-segment", "kseg-index", "kseg-format", "kseg-io-backends"]),
+    ("kseg-journal", &["kseg-io-backends"]),
+    ("kseg-log", &["kseg-journal", "kseg-segment", "kseg-index", "kseg-format", "kseg-io-backends"]),
     ("kseg-cleaner", &["kseg-log", "kseg-segment", "kseg-index", "kseg-format", "kseg-io-backends"]),
     ("kseg-store", &["kseg-cleaner", "kseg-log", "kseg-format", "kseg-io-backends"]),
 ];

@@ -1,0 +1,40 @@
+//! The error type.
+
+use std::fmt;
+use std::sync::Arc;
+
+use kseg_io_backends::{IoError, Verdict};
+
+/// An error from a [`Journal`](crate::Journal).
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub enum Error {
+    /// The entry is too large, or the journal or the disk has no space for it. The journal stays usable.
+    Full,
+    /// The journal was closed.
+    Closed,
+    /// A write or sync failed. The entry may still be replayed, and every later call fails.
+    Io(Arc<IoError>),
+}
+
+impl From<IoError> for Error {
+    fn from(error: IoError) -> Self {
+        if error.verdict() == Verdict::NoSpace || error.is_resource_limit() {
+            Error::Full
+        } else {
+            Error::Io(Arc::new(error))
+        }
+    }
+}
+
+impl fmt::Display for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Error::Full => f.write_str("the journal has no space for the entry"),
+            Error::Closed => f.write_str("the journal is closed"),
+            Error::Io(error) => error.fmt(f),
+        }
+    }
+}
+
+impl std::error::Error for Error {}

@@ -1,0 +1,105 @@
+//! File headers and frames as bytes. The README describes the layout.
+
+use bytes::{Buf, BufMut, BytesMut};
+
+/// The unit of writes. Writing whole blocks needs no read, and a torn frame cannot damage its predecessor.
+pub(crate) const BLOCK: usize = 4096;
+/// The largest frame payload, which bounds the memory of a replay.
+pub(crate) const PAYLOAD_MAX: usize = 16 << 20;
+/// The size of the length before each entry.
+pub(crate) const ENTRY_PREFIX: usize = 4;
+
+const MAGIC: &[u8; 8] = b"ksegjrnl";
+const VERSION: u32 = 1;
+
+/// The header of a journal file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct FileHeader {
+    pub(crate) generation: u64,
+    /// A random value in each frame of this generation. Stale frames and user data cannot match it.
+    pub(crate) salt: u64,
+}
+
+impl FileHeader {
+    const LEN: usize = 32;
+
+    pub(crate) fn encode(self) -> BytesMut {
+        let mut half = BytesMut::from(&MAGIC[..]);
+        half.put_u32(VERSION);
+        half.put_u64(self.generation);
+        half.put_u64(self.salt);
+        half.put_u32(crc32c::crc32c(&half));
+        half.resize(BLOCK / 2, 0);
+        BytesMut::from(&half.repeat(2)[..])
+    }
+
+    /// Returns the newer of the valid copies in a file's first block.
+    pub(crate) fn decode(block: &[u8; BLOCK]) -> Option<FileHeader> {
+        let copies = block.chunks(BLOCK / 2).filter_map(|copy| {
+            let mut fields = &copy[MAGIC.len() + 4..];
+            let header = FileHeader { generation: fields.get_u64(), salt: fields.get_u64() };
+            (header.encode()[..Self::LEN] == copy[..Self::LEN]).then_some(header)
+        });
+        copies.max()
+    }
+}
+
+/// The header of a frame.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct FrameHeader {
+    pub(crate) salt: u64,
+    pub(crate) position: u64,
+    /// The position at which the frames of the previous generation end.
+    pub(crate) previous_end: u64,
+    pub(crate) payload_len: usize,
+}
+
+impl FrameHeader {
+    pub(crate) const LEN: usize = 32;
+
+    /// Returns the size on disk of a frame with `payload_len` bytes of payload.
+    pub(crate) fn frame_len(payload_len: usize) -> usize {
+        (Self::LEN + payload_len).next_multiple_of(BLOCK)
+    }
+
+    /// Completes `frame`, which holds space for this header and then the payload.
+    pub(crate) fn seal(self, frame: &mut BytesMut) {
+        let mut fields = &mut frame[..];
+        fields.put_u64(self.salt);
+        fields.put_u64(self.position);
+        fields.put_u64(self.previous_end);
+        fields.put_u32(self.payload_len as u32);
+        let crc = self.checksum(frame);
+        frame[Self::LEN - 4..Self::LEN].copy_from_slice(&crc.to_be_bytes());
+        frame.resize(Self::frame_len(self.payload_len), 0);
+    }
+
+    /// Reads the fields of a header without verifying them.
+    pub(crate) fn decode(block: &[u8; BLOCK]) -> FrameHeader {
+        let mut fields = &block[..];
+        let (salt, position, previous_end) = (fields.get_u64(), fields.get_u64(), fields.get_u64());
+        FrameHeader { salt, position, previous_end, payload_len: fields.get_u32() as usize }
+    }
+
+    /// Returns the entries of `frame`, or `None` if it is invalid. `frame` must have the length that this header gives.
+    pub(crate) fn entries(self, frame: &[u8]) -> Option<Vec<&[u8]>> {
+        if frame[Self::LEN - 4..Self::LEN] != self.checksum(frame).to_be_bytes() {
+            return None;
+        }
+        let (mut payload, mut entries) = (&frame[Self::LEN..][..self.payload_len], Vec::new());
+        while !payload.is_empty() {
+            let (len, rest) = payload.split_first_chunk::<ENTRY_PREFIX>()?;
+            let (entry, rest) = rest.split_at_checked(u32::from_be_bytes(*len) as usize)?;
+            entries.push(entry);
+            payload = rest;
+        }
+        Some(entries)
+    }
+
+    fn checksum(self, frame: &[u8]) -> u32 {
+        crc32c::crc32c_append(
+            crc32c::crc32c(&frame[..Self::LEN - 4]),
+            &frame[Self::LEN..][..self.payload_len],
+        )
+    }
+}

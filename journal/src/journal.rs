@@ -1,0 +1,304 @@
+//! Group commit and recycling.
+//!
+//! Commits add their entries to the open frame. One of them, the leader, writes and syncs that frame without the lock
+//! while the next frame forms. When the active file is full it is *sealed* and the other one takes over, provided that a
+//! checkpoint has freed it.
+//!
+//! Lock order: `checkpointing`, `state`, a frame's outcome.
+
+use std::mem;
+use std::path::Path;
+use std::sync::Arc;
+
+use bytes::{BufMut, Bytes, BytesMut};
+use kseg_io_backends::{Backend, IoError};
+
+use crate::error::Error;
+use crate::file::{FILE_NAMES, JournalFile};
+use crate::frame::{BLOCK, ENTRY_PREFIX, FileHeader, FrameHeader, PAYLOAD_MAX};
+use crate::sync::{Condvar, Mutex, MutexGuard, wait};
+
+/// The position of a file's first frame.
+const START: u64 = BLOCK as u64;
+/// The most zeros written after a small frame that extends a file. Syncing an overwrite changes no metadata.
+const ZEROS_MAX: u64 = 256 << 10;
+/// The largest frame buffer that is kept for reuse.
+const KEPT_BUFFER_MAX: usize = 1 << 20;
+
+/// A write-ahead journal. See the [crate documentation](crate) for how to use it.
+///
+/// Dropping it leaves the files as a crash would. Use [`remove`](crate::remove) to delete them.
+#[derive(Debug)]
+pub struct Journal {
+    file_size_max: u64,
+    state: Mutex<State>,
+    /// Notified when a frame is finished, and when `sealing` is cleared.
+    changed: Condvar,
+    /// Held during a checkpoint.
+    checkpointing: Mutex<()>,
+}
+
+#[derive(Debug)]
+struct State {
+    active: Slot,
+    /// The sealed file if it has frames, or else the next active one.
+    other: Slot,
+    previous_end: u64,
+    /// Space for a frame header, followed by the waiting entries. Empty if there are none.
+    open: BytesMut,
+    outcome: Outcome,
+    spare_buffer: BytesMut,
+    writing: bool,
+    /// Whether a checkpoint waits to seal the active file. New leaders wait for it.
+    sealing: bool,
+    stopped: Option<Error>,
+}
+
+/// The result of a frame, shared by its commits.
+type Outcome = Arc<Mutex<Option<Result<(), Error>>>>;
+
+#[derive(Debug)]
+struct Slot {
+    file: JournalFile,
+    header: FileHeader,
+    /// The end of the synced frames.
+    end: u64,
+    /// Whether a frame was written in this generation, even without success.
+    used: bool,
+    /// The end of the blocks that have been written in any generation.
+    len: u64,
+}
+
+impl State {
+    fn check(&self) -> Result<(), Error> {
+        self.stopped.clone().map_or(Ok(()), Err)
+    }
+
+    fn seal(&mut self) {
+        self.previous_end = self.active.end;
+        mem::swap(&mut self.active, &mut self.other);
+    }
+
+    /// Converts an I/O error, and stops the journal unless the disk is full.
+    fn failed(&mut self, error: IoError) -> Error {
+        let error = Error::from(error);
+        if !matches!(error, Error::Full) {
+            self.stopped.get_or_insert_with(|| error.clone());
+        }
+        error
+    }
+}
+
+impl Journal {
+    /// The size of the largest entry in bytes.
+    pub const ENTRY_MAX: usize = PAYLOAD_MAX - ENTRY_PREFIX;
+
+    /// Creates an empty journal in the existing directory `dir`. Its files grow up to `size_max` bytes in total.
+    ///
+    /// # Errors
+    /// Fails if `dir` already has a journal, or if the files cannot be created. No new file is left.
+    pub fn create(backend: Arc<dyn Backend>, dir: &Path, size_max: u64) -> Result<Journal, IoError> {
+        let mut created = Vec::new();
+        let mut create = |generation: u64| {
+            let path = dir.join(FILE_NAMES[generation as usize]);
+            let file = JournalFile::create(&*backend, &path)?;
+            created.push(path);
+            Ok(Slot { header: file.start(generation)?, file, end: START, used: false, len: START })
+        };
+        let slots = create(0).and_then(|first| Ok((first, create(1)?)));
+        let (active, other) = slots
+            .and_then(|slots| backend.names().sync_dir(dir).map(|()| slots))
+            .inspect_err(|_| created.iter().for_each(|path| drop(backend.names().remove(path))))?;
+        let state = State {
+            active,
+            other,
+            previous_end: 0,
+            open: BytesMut::new(),
+            outcome: Outcome::default(),
+            spare_buffer: BytesMut::new(),
+            writing: false,
+            sealing: false,
+            stopped: None,
+        };
+        Ok(Journal {
+            file_size_max: size_max / 2 / START * START,
+            state: Mutex::new(state),
+            changed: Condvar::new(),
+            checkpointing: Mutex::new(()),
+        })
+    }
+
+    /// Makes `entry` durable. Concurrent calls share one write and one sync.
+    ///
+    /// # Errors
+    /// [`Error::Full`] if the entry does not fit. It does not wait for a checkpoint. [`Error::Io`] if this or an
+    /// earlier write or sync failed.
+    pub fn commit(&self, entry: &[u8]) -> Result<(), Error> {
+        let mut state = self.state.lock();
+        state.check()?;
+        if state.open.len().saturating_sub(FrameHeader::LEN) + entry.len() > Self::ENTRY_MAX {
+            return Err(Error::Full);
+        }
+        if state.open.is_empty() {
+            state.open.put_bytes(0, FrameHeader::LEN);
+        }
+        state.open.put_u32(entry.len() as u32);
+        state.open.put_slice(entry);
+        let outcome = Arc::clone(&state.outcome);
+        loop {
+            if let Some(result) = &*outcome.lock() {
+                return result.clone();
+            }
+            if state.writing || state.sealing {
+                state = wait(&self.changed, state);
+            } else {
+                return self.lead(state);
+            }
+        }
+    }
+
+    /// Writes and syncs the open frame.
+    fn lead(&self, mut state: MutexGuard<'_, State>) -> Result<(), Error> {
+        let spare = mem::take(&mut state.spare_buffer);
+        let mut frame = mem::replace(&mut state.open, spare);
+        let mut leader =
+            Leader { journal: self, outcome: mem::take(&mut state.outcome), result: Err(Error::Closed) };
+        let payload_len = frame.len() - FrameHeader::LEN;
+        let len = FrameHeader::frame_len(payload_len) as u64;
+        let placed = state.check().and_then(|()| self.make_room(&mut state, len));
+        state.writing = true;
+        let Slot { ref file, header: FileHeader { salt, .. }, end: position, len: file_len, .. } =
+            state.active;
+        let (file, previous_end) = (file.clone(), state.previous_end);
+        drop(state);
+        leader.result = placed.and_then(|()| {
+            FrameHeader { salt, position, previous_end, payload_len }.seal(&mut frame);
+            let (frame, end) = (frame.freeze(), position + len);
+            // The zeros grow with the file, so a small journal stays small.
+            let zeros = end.min(ZEROS_MAX).min(self.file_size_max.saturating_sub(end));
+            let zeros = if end > file_len && len <= zeros / 4 { zeros } else { 0 };
+            let written = file.write(position, frame.clone()).and_then(|()| {
+                match file.write(end, Bytes::from(vec![0; zeros as usize])) {
+                    Err(error) if error.verdict() != kseg_io_backends::Verdict::NoSpace => Err(error),
+                    _ => file.sync(),
+                }
+            });
+            let mut state = self.state.lock();
+            if let Ok(mut buffer) = frame.try_into_mut()
+                && buffer.capacity() <= KEPT_BUFFER_MAX
+            {
+                buffer.clear();
+                state.spare_buffer = buffer;
+            }
+            written.map_err(|error| state.failed(error))?;
+            (state.active.end, state.active.len) = (end, file_len.max(end + zeros));
+            Ok(())
+        });
+        leader.result.clone()
+    }
+
+    /// Selects the file for a frame of `len` bytes.
+    fn make_room(&self, state: &mut State, len: u64) -> Result<(), Error> {
+        if state.active.end > START && state.active.end + len > self.file_size_max {
+            if state.other.used {
+                return Err(Error::Full);
+            }
+            state.seal();
+        }
+        state.active.used = true;
+        Ok(())
+    }
+
+    /// Returns whether half of the journal is full and waits for [`recycle`](Self::recycle).
+    pub fn needs_checkpoint(&self) -> bool {
+        self.state.lock().other.used
+    }
+
+    /// Returns the number of bytes that a replay would read.
+    pub fn used_bytes(&self) -> u64 {
+        let state = self.state.lock();
+        state.active.end + state.other.end - 2 * START
+    }
+
+    /// Frees the full half of the journal, if there is one. Commits continue meanwhile.
+    ///
+    /// `sync` must make the changes of all entries that were committed before it is called durable elsewhere.
+    ///
+    /// # Errors
+    /// The error of `sync`, after which nothing is freed, or that of the journal.
+    pub fn recycle<E: From<Error>>(&self, sync: impl FnOnce() -> Result<(), E>) -> Result<(), E> {
+        let _checkpointing = self.checkpointing.lock();
+        self.free_sealed(sync)
+    }
+
+    /// Frees all entries that were committed before the call, so that they are never replayed.
+    ///
+    /// `sync` is called up to twice, as in [`recycle`](Self::recycle).
+    ///
+    /// # Errors
+    /// The same as [`recycle`](Self::recycle).
+    pub fn checkpoint<E: From<Error>>(&self, mut sync: impl FnMut() -> Result<(), E>) -> Result<(), E> {
+        let _checkpointing = self.checkpointing.lock();
+        self.free_sealed(&mut sync)?;
+        let mut state = self.state.lock();
+        state.sealing = true;
+        while state.writing {
+            state = wait(&self.changed, state);
+        }
+        // A commit may have sealed the active file already.
+        if state.active.used && !state.other.used {
+            state.seal();
+        }
+        state.sealing = false;
+        drop(state);
+        self.changed.notify_all();
+        self.free_sealed(sync)
+    }
+
+    fn free_sealed<E: From<Error>>(&self, sync: impl FnOnce() -> Result<(), E>) -> Result<(), E> {
+        let state = self.state.lock();
+        state.check()?;
+        if !state.other.used {
+            return Ok(());
+        }
+        let (file, generation) = (state.other.file.clone(), state.active.header.generation + 1);
+        drop(state);
+        sync()?;
+        let started = file.start(generation);
+        let mut state = self.state.lock();
+        state.other.header = started.map_err(|error| state.failed(error))?;
+        (state.other.end, state.other.used) = (START, false);
+        Ok(())
+    }
+
+    /// Makes later calls fail with [`Error::Closed`], and waits for a running write or checkpoint.
+    pub fn close(&self) {
+        let mut state = self.state.lock();
+        state.stopped.get_or_insert(Error::Closed);
+        while state.writing {
+            state = wait(&self.changed, state);
+        }
+        drop(state);
+        drop(self.checkpointing.lock());
+    }
+}
+
+/// A guard that publishes the result of a frame, even if the backend panics.
+struct Leader<'j> {
+    journal: &'j Journal,
+    outcome: Outcome,
+    result: Result<(), Error>,
+}
+
+impl Drop for Leader<'_> {
+    fn drop(&mut self) {
+        let mut state = self.journal.state.lock();
+        if matches!(self.result, Err(Error::Closed)) {
+            state.stopped.get_or_insert(Error::Closed);
+        }
+        *self.outcome.lock() = Some(self.result.clone());
+        state.writing = false;
+        drop(state);
+        self.journal.changed.notify_all();
+    }
+}

@@ -1,0 +1,161 @@
+//! Tests of the journal on a simulated disk.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use kseg_io_backends::{Backend, Call, Fault, Faulty, IoError, Loss, Metered, PowerLoss};
+use kseg_journal::{Error, Event, FILE_NAMES, Journal};
+
+const BLOCK: usize = 4096;
+
+fn root() -> &'static Path {
+    Path::new("/")
+}
+
+/// Returns an entry of one or two blocks.
+fn entry(number: u8) -> Vec<u8> {
+    vec![number; 100 + 5000 * usize::from(number % 2)]
+}
+
+/// Returns the numbers of the entries, and the positions of any damage.
+fn read(backend: &dyn Backend) -> (Vec<u8>, Vec<u64>) {
+    let (mut numbers, mut damage) = (Vec::new(), Vec::new());
+    let replayed = kseg_journal::replay(backend, root(), |event| {
+        match event {
+            Event::Entry(bytes) => {
+                assert_eq!(bytes, entry(bytes[0]));
+                numbers.push(bytes[0]);
+            }
+            Event::Damage { position, .. } => damage.push(position),
+            _ => unreachable!("there are no other events"),
+        }
+        Ok::<_, IoError>(())
+    });
+    replayed.unwrap();
+    (numbers, damage)
+}
+
+fn nothing_to_sync() -> Result<(), Error> {
+    Ok(())
+}
+
+/// Commits entries through several generations. Tracks the first one that is still needed and the next one.
+fn workload(disk: Arc<dyn Backend>, needed: &mut std::ops::Range<u8>) -> Result<(), Error> {
+    let journal = Journal::create(disk, root(), 12 * BLOCK as u64)?;
+    for number in 0..16 {
+        journal.commit(&entry(number))?;
+        needed.end = number + 1;
+        let mut sync = || {
+            needed.start = number + 1;
+            nothing_to_sync()
+        };
+        if number == 9 { journal.checkpoint(&mut sync) } else { journal.recycle(&mut sync) }?;
+    }
+    Ok(())
+}
+
+#[test]
+fn power_loss_at_any_call_keeps_committed_entries_in_order() {
+    for call in 0.. {
+        let (disk, mut needed) = (Arc::new(PowerLoss::new()), 0..0);
+        disk.cut_at(call);
+        let result = workload(disk.clone(), &mut needed);
+        for loss in
+            [Loss::Everything, Loss::Bytes].into_iter().chain((0..8).map(|n| Loss::Random(8 * call + n)))
+        {
+            let (numbers, damage) = read(&disk.after(loss));
+            let case = format!("{loss:?} at call {call}: {numbers:?}, needed {needed:?}");
+            assert!(damage.is_empty() && numbers.windows(2).all(|pair| pair[0] + 1 == pair[1]), "{case}");
+            assert!(needed.clone().all(|number| numbers.contains(&number)), "{case}");
+        }
+        if result.is_ok() {
+            return assert!(call > 40 && needed.start > 10, "{call} calls, needed {needed:?}");
+        }
+    }
+}
+
+#[test]
+fn a_checkpoint_frees_every_earlier_entry() {
+    let disk = Arc::new(PowerLoss::new());
+    let journal = Journal::create(disk.clone(), root(), 8 * BLOCK as u64).unwrap();
+    (0..3).for_each(|number| journal.commit(&entry(number)).unwrap());
+    assert!(journal.needs_checkpoint());
+    assert!(matches!(journal.checkpoint(|| Err(Error::Closed)), Err(Error::Closed)));
+    assert_eq!(read(&disk.after(Loss::Everything)).0, [0, 1, 2]);
+    journal.checkpoint(nothing_to_sync).unwrap();
+    assert_eq!((read(&disk.after(Loss::Everything)), journal.used_bytes()), ((vec![], vec![]), 0));
+}
+
+#[test]
+fn a_full_journal_rejects_entries_and_stays_within_its_size() {
+    let disk = Arc::new(PowerLoss::new());
+    let journal = Journal::create(disk.clone(), root(), 64 * BLOCK as u64).unwrap();
+    let committed = (0..100).take_while(|_| journal.commit(&entry(0)).is_ok()).count();
+    assert!(matches!(journal.commit(&entry(0)), Err(Error::Full)));
+    let size: u64 = disk.names().list(root()).unwrap().iter().map(|file| file.len).sum();
+    assert_eq!((committed, size), (62, 64 * BLOCK as u64));
+    journal.recycle(nothing_to_sync).unwrap();
+    journal.commit(&entry(2)).unwrap();
+    assert!(matches!(journal.commit(&vec![0; Journal::ENTRY_MAX + 1]), Err(Error::Full)));
+}
+
+#[test]
+fn damage_before_the_last_frame_is_reported() {
+    let disk = Arc::new(PowerLoss::new());
+    let journal = Journal::create(disk.clone(), root(), 8 * BLOCK as u64).unwrap();
+    [0, 2, 4, 6, 8].into_iter().for_each(|number| journal.commit(&entry(number)).unwrap());
+    let after_flipping = |file: usize, positions: &[usize]| {
+        let (copy, path) = (disk.after(Loss::Nothing), root().join(FILE_NAMES[file]));
+        let mut bytes = copy.names().read(&path, 1 << 20).unwrap().unwrap();
+        positions.iter().for_each(|&position| bytes[position] ^= 1);
+        copy.names().write(&path, &bytes, true).unwrap();
+        read(&copy)
+    };
+    assert_eq!(after_flipping(0, &[15]), (vec![0, 2, 4, 6, 8], vec![]), "the header has a second copy");
+    assert_eq!(after_flipping(0, &[15, 2048 + 15]), (vec![6, 8], vec![0]));
+    for byte in [0, 8, 16, 24, 27, 28, 32, 100] {
+        assert_eq!(after_flipping(0, &[2 * BLOCK + byte]), (vec![0, 4, 6, 8], vec![8192]), "byte {byte}");
+    }
+    assert_eq!(
+        after_flipping(0, &[3 * BLOCK + 50]),
+        (vec![0, 2, 6, 8], vec![12288]),
+        "the end of a sealed file"
+    );
+    assert_eq!(after_flipping(1, &[2 * BLOCK + 50]), (vec![0, 2, 4, 6], vec![]), "a torn last frame");
+}
+
+#[test]
+fn a_full_disk_is_temporary_and_a_failed_sync_is_final() {
+    let faulty = Arc::new(Faulty::new(Arc::new(PowerLoss::new())));
+    let journal = Journal::create(faulty.clone(), root(), 1 << 20).unwrap();
+    faulty.set_space(Some(5000));
+    assert!(matches!(journal.commit(&entry(1)), Err(Error::Full)));
+    faulty.set_space(None);
+    journal.commit(&entry(2)).unwrap();
+    assert_eq!(read(&*faulty), (vec![2], vec![]));
+    faulty.inject(Fault::on(Call::Flush).error(Fault::ENOSPC));
+    for _ in 0..2 {
+        assert!(matches!(journal.commit(&entry(3)), Err(Error::Io(_))));
+    }
+    assert!(matches!(journal.checkpoint(nothing_to_sync), Err(Error::Io(_))));
+}
+
+#[test]
+fn concurrent_commits_share_syncs() {
+    let faulty = Arc::new(Faulty::new(kseg_io_backends::open("memory").unwrap()));
+    let metered = Arc::new(Metered::new(faulty.clone()));
+    let journal = Journal::create(metered.clone(), root(), 1 << 20).unwrap();
+    metered.reset();
+    faulty.inject(Fault::on(Call::Flush).late(std::time::Duration::from_millis(200)).always());
+    std::thread::scope(|scope| {
+        let journal = &journal;
+        (0..16).for_each(|number| drop(scope.spawn(move || journal.commit(&entry(number)).unwrap())));
+    });
+    let tallies = metered.tallies().into_iter();
+    let syncs: u64 =
+        tallies.filter(|((call, _), _)| *call == Call::Flush).map(|(_, tally)| tally.calls).sum();
+    let mut numbers = read(&*metered).0;
+    numbers.sort_unstable();
+    assert_eq!(numbers, (0..16).collect::<Vec<_>>());
+    assert!(syncs < 16, "{syncs} syncs");
+}
