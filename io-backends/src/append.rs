@@ -72,6 +72,14 @@ pub trait Appender: Debug + Send + Sync {
     /// next flush retries them.
     fn flush(&self) -> Result<u64, IoError>;
 
+    /// Writes the appended bytes that are still in memory to the file, without a sync. They then survive the process.
+    ///
+    /// # Errors
+    /// The same as [`Appender::flush`].
+    fn write_out(&self) -> Result<(), IoError> {
+        if self.marks().stable() < self.marks().accepted() { self.flush().map(drop) } else { Ok(()) }
+    }
+
     /// Returns a handle that resolves when the bytes before position `upto` are durable. Does not start a
     /// sync.
     ///

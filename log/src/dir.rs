@@ -9,6 +9,7 @@
 //! | `replication-offset-checkpoint` | The high watermark of each partition |
 //! | `kseg-topics.json` | The topics of a standalone directory and their configuration |
 //! | `kseg-config.json` | Saved directory defaults and partition configurations |
+//! | `kseg-journal.0`, `kseg-journal.1` | Recent commits to several logs. Replayed on open and removed on shutdown |
 //!
 //! Logs are opened on demand, or all at once by [`LogDir::load_all`]. Checkpoint entries of unopened logs are
 //! preserved.
@@ -28,12 +29,14 @@ mod configure;
 mod folders;
 mod future_logs;
 mod inspect;
+mod journal;
 mod load;
 mod logs;
 mod metrics;
 mod open;
 mod options;
 mod remove;
+mod replay;
 mod shutdown;
 mod topic_admin;
 mod truncate;
@@ -62,6 +65,7 @@ pub(crate) use self::open::LockedDir;
 use crate::config::ConfigResolver;
 use crate::error::{Error, Result};
 use crate::partition::dir_health::DirHealth;
+use crate::partition::journal::SharedJournal;
 use crate::partition::{DirLock, Log};
 use crate::runtime::background_error::BackgroundErrors;
 use crate::sync::Mutex;
@@ -113,6 +117,8 @@ pub(crate) struct DirInner {
     clean: bool,
     marker: CleanShutdown,
     damaged_checkpoints: Vec<CheckpointError>,
+    /// Set by `enable_journal`.
+    journal: Mutex<Option<Arc<SharedJournal>>>,
     /// The attached cleaner.
     compaction: Mutex<Option<Arc<dyn Compaction>>>,
     /// The checkpointed offsets, used for logs that are not open.
@@ -201,6 +207,7 @@ impl Drop for LogDir {
     fn drop(&mut self) {
         // The cleaner's references to the logs would keep the directory locked.
         self.set_compaction(None);
+        self.inner.journal().inspect(|journal| journal.close());
     }
 }
 

@@ -11,6 +11,7 @@ mod epochs;
 mod fence;
 mod flush;
 pub(crate) mod group_commit;
+pub(crate) mod journal;
 pub(crate) mod marks;
 pub(crate) mod observer;
 pub(crate) mod offset_checkpoint;
@@ -110,6 +111,7 @@ pub(crate) struct Inner {
     pub(crate) last_flush_ms: AtomicI64,
     /// The callers waiting for durability.
     pub(crate) group_commit: GroupCommit,
+    pub(crate) journal: journal::Membership,
     /// The readers waiting for records.
     pub(crate) waiters: Arc<Waiters>,
     /// Write-locked during a truncation, after `writer`. Read-locked while a record reader fills its buffer.

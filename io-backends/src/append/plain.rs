@@ -124,6 +124,10 @@ impl Appender for PlainAppender {
         GroupCommit::flush(self)
     }
 
+    fn write_out(&self) -> Result<(), IoError> {
+        self.state.check("write")
+    }
+
     fn durability(self: Arc<Self>, upto: u64) -> Durability {
         Durability::new(self, upto)
     }

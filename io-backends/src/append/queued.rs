@@ -436,6 +436,11 @@ impl Appender for QueuedAppender {
         GroupCommit::flush(self)
     }
 
+    fn write_out(&self) -> Result<(), IoError> {
+        self.state.check("write")?;
+        self.settle_all(&mut self.writer.lock())
+    }
+
     fn durability(self: Arc<Self>, upto: u64) -> Durability {
         Durability::new(self, upto)
     }

@@ -109,6 +109,7 @@ impl DirInner {
     }
 
     pub(crate) fn make_folder_at(&self, folder: &Path, id: Option<Uuid>) -> Result<()> {
+        self.journal().map_or(Ok(()), |journal| journal.forget_deleted())?;
         let names = self.options.backend.names();
         names.create_dir_all(folder)?;
         if let Some(id) = id.filter(|&id| id != Uuid::ZERO) {
@@ -156,6 +157,7 @@ pub(super) fn is_known_name(name: &str) -> bool {
     ];
     let plain = name.strip_suffix(".tmp").unwrap_or(name);
     others.contains(&plain)
+        || kseg_journal::FILE_NAMES.contains(&name)
         || STORE_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
         || CHECKPOINTS.iter().any(|ours| *ours == plain || OffsetCheckpoint::is_backup_name(plain, ours))
 }

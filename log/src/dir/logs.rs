@@ -149,7 +149,11 @@ impl DirInner {
         opening.entry(partition.clone()).or_insert_with(|| Arc::new(Mutex::new(()))).clone()
     }
 
-    fn open_log(&self, partition: &TopicPartition, config: Option<&LogConfig>) -> Result<Arc<Log>> {
+    pub(super) fn open_log(
+        &self,
+        partition: &TopicPartition,
+        config: Option<&LogConfig>,
+    ) -> Result<Arc<Log>> {
         self.check_id(partition)?;
         if config.is_some() {
             self.save_partition_config(partition, config)?;

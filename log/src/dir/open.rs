@@ -11,6 +11,7 @@ use tracing::{info, warn};
 use super::active_calls::ActiveCalls;
 use super::checkpoints::{CheckpointedOffsets, Checkpoints};
 use super::folders::{has_partitions, unknown_names};
+use super::replay::OnDamage;
 use super::{DirContents, DirInner, LOCK, LogDir, LogDirOptions, MARKER_SIZE_MAX};
 use crate::config::{ConfigResolver, ConfigSources};
 use crate::error::{Error, Result};
@@ -89,6 +90,7 @@ impl LogDir {
         };
         let dir = DirInner {
             damaged_checkpoints: checkpoints.damaged(),
+            journal: Mutex::new(None),
             compaction: Mutex::new(None),
             marks: Mutex::new(marks),
             config: Mutex::new(ConfigResolver::with_defaults(
@@ -127,7 +129,7 @@ impl LockedDir {
         &self.0.config
     }
 
-    /// Finishes opening: removes the clean shutdown marker and resumes pending deletions.
+    /// Finishes opening: removes the clean shutdown marker, replays the journal and resumes pending deletions.
     pub(crate) fn begin(self) -> Result<LogDir> {
         let LockedDir(mut dir) = self;
         let (is_broker_dir, warnings) = {
@@ -155,6 +157,7 @@ impl LockedDir {
         for name in &dir.unknown {
             warn!(dir = %path, name, "ignoring unrecognized entry in the data directory");
         }
+        dir.replay_journal(OnDamage::Refuse)?;
         let dir = Arc::new(dir);
         for (name, _, kind) in folders {
             match kind {

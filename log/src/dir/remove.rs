@@ -116,9 +116,11 @@ impl DirInner {
             if found.as_ref().is_some_and(|stat| stat.kind != Kind::Dir) {
                 return Err(Error::NotADirectory { path: folder, found: "a file" });
             }
-            let open = self.logs.lock().remove(partition);
+            let open = self.logs.lock().get(partition).cloned();
+            let _gate = open.as_ref().map(|log| log.inner.leave_journal_for_deletion()).transpose()?;
+            self.logs.lock().remove(partition);
             let notified = if notify { self.notify_removal(partition) } else { Ok(()) };
-            if let Some(log) = open {
+            if let Some(log) = &open {
                 log.abandon();
             }
             self.track_health(notified)?;

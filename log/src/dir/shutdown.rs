@@ -24,7 +24,7 @@ impl LogDir {
     /// 1. Waits for calls in progress on other threads.
     /// 2. Flushes and closes all open logs, using
     ///    [`shutdown_threads`](crate::LogDirOptions::shutdown_threads) threads.
-    /// 3. Writes the checkpoints and then the clean shutdown marker.
+    /// 3. Removes the journal, writes the checkpoints and then the clean shutdown marker.
     /// 4. Releases the lock.
     ///
     /// If the previous shutdown was unclean, the marker is written only if every partition has since been
@@ -58,6 +58,7 @@ impl DirInner {
     /// Closes the logs and writes the checkpoints and marker. No other call may be active.
     fn stop(&self) -> Result<ShutdownReport> {
         let mut report = ShutdownReport::default();
+        self.journal().inspect(|journal| journal.close());
         let logs = self.open_logs();
         let futures: Vec<_> = self.futures.lock().iter().map(|(p, log)| (p.clone(), log.clone())).collect();
         if self.health.check().is_err() {
@@ -81,6 +82,9 @@ impl DirInner {
                 warn!(dir = %self.path.display(), %partition, %error, "failed to close log; skipping the clean shutdown marker");
             }
             return Ok(report);
+        }
+        if self.journal.lock().take().is_some() {
+            kseg_journal::remove(&*self.options.backend, &self.path)?;
         }
         self.write_checkpoints(&[RECOVERY_POINTS, LOG_STARTS, HIGH_WATERMARKS])?;
         let all_opened =

@@ -27,6 +27,7 @@ use crate::partition::background::Deferred;
 use crate::partition::dir_health::DirHealth;
 use crate::partition::fence::Fence;
 use crate::partition::group_commit::GroupCommit;
+use crate::partition::journal::Membership;
 use crate::partition::marks::{Mark, Marks, Place};
 use crate::partition::observer::Observer;
 use crate::partition::producer_tracking::{EXPIRATION_CHECK_MS, EXPIRATION_MS, no_producers};
@@ -183,6 +184,13 @@ impl Log {
             }
         };
         let names = options.backend.names();
+        if let Some(parent) = dir.parent().filter(|_| owner != Owner::DataDir)
+            && kseg_journal::exists(&*options.backend, parent)?
+        {
+            let cause = "its journal may hold records of this partition; open the directory as a store or `LogDir` \
+                         first, or run `kseg repair --write` on it";
+            return Err(Error::Metadata { path: parent.to_owned(), cause: cause.to_owned() });
+        }
         let marker = dir.join(REPAIR_UNFINISHED);
         if names.stat(&marker)?.is_some() {
             let cause = "a repair was interrupted; run `kseg repair --write` again".to_owned();
@@ -248,6 +256,7 @@ impl Log {
             fence: Fence::default(),
             last_flush_ms: AtomicI64::new(0),
             group_commit: GroupCommit::new(),
+            journal: Membership::new(),
             waiters: health.as_ref().map_or_else(Arc::default, |health| health.new_waiters()),
             truncations: RwLock::new(Default::default()),
             closed: AtomicBool::new(false),
@@ -310,7 +319,9 @@ impl Log {
             clean = options.clean,
             "log loaded"
         );
-        Ok(Log { _flush_task: inner.group_commit.task_guard(), inner, report })
+        let mut log = Log { _flush_task: inner.group_commit.task_guard(), inner, report };
+        log.restore_pending().inspect_err(|_| log.abandon())?;
+        Ok(log)
     }
 }
 

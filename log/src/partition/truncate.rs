@@ -34,6 +34,7 @@ impl Log {
                 what: format!("cannot truncate to offset {offset}: offsets must not be negative"),
             });
         }
+        let _gate = self.inner.leave_journal()?;
         self.inner.locked_with_sealed(|writer, deferred| {
             self.inner.check_writable()?;
             if offset < self.log_start_offset() {
@@ -50,6 +51,7 @@ impl Log {
     /// # Errors
     /// [`Error::Segment`] or [`Error::Io`] if a file operation fails.
     pub fn truncate_active_to(&self, offset: Offset) -> Result<Option<bool>> {
+        let _gate = self.inner.leave_journal()?;
         self.inner.locked(|writer, deferred| {
             self.inner.check_writable()?;
             if offset < self.inner.active()?.base_offset() {
@@ -77,6 +79,7 @@ impl Log {
                 what: format!("cannot truncate to offset {offset}: offsets must not be negative"),
             });
         }
+        let _gate = self.inner.leave_journal()?;
         self.inner.locked_with_sealed(|writer, deferred| {
             self.inner.check_writable()?;
             self.inner.check_not_tiered()?;

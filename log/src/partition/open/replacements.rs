@@ -196,6 +196,7 @@ fn is_auxiliary_file(name: &str) -> bool {
     base == LEADER_EPOCHS
         || base == super::checkpoint::FILE_NAME
         || base == PartitionMetadata::FILE_NAME
+        || name == crate::partition::journal::restore::PENDING_FILE
         || name.ends_with(".checkpoint")
         || is_cut(name)
 }

@@ -45,6 +45,11 @@ pub struct LoadReport {
     pub missing_up_to: Option<Offset>,
     /// The recovery point, if the log ends above it despite a clean shutdown. The two should be equal.
     pub left_at: Option<Offset>,
+    /// The number of records that were missing from the segments and restored from the data directory's journal.
+    pub restored_records: u64,
+    /// The `.cut` files holding journalled batches that could not be restored, because the log has other records at
+    /// their offsets or ends before them.
+    pub journal_conflicts: Vec<PathBuf>,
 }
 
 impl LoadReport {
@@ -76,6 +81,7 @@ impl LoadReport {
     pub fn is_quiet(&self) -> bool {
         self.damage().next().is_none()
             && self.set_aside.is_empty()
+            && self.journal_conflicts.is_empty()
             && self.unknown.is_empty()
             && self.split.is_empty()
             && self.aborted_rebuilt.is_empty()
@@ -94,6 +100,10 @@ impl fmt::Display for LoadReport {
         }
         for path in &self.set_aside {
             writeln!(f, "{}: segment removed from the log and saved in this file", path.display())?;
+        }
+        for path in &self.journal_conflicts {
+            let cause = "the log has other records at their offsets, or ends before them";
+            writeln!(f, "{}: journalled records are saved in this file, because {cause}", path.display())?;
         }
         for base in &self.aborted_rebuilt {
             writeln!(f, "segment {base}: rebuilt the missing or invalid transaction index")?;

@@ -1,0 +1,88 @@
+//! Committing several logs with one sync.
+
+use std::sync::Arc;
+
+use super::{DirInner, LogDir};
+use crate::error::Result;
+use crate::partition::Log;
+use crate::partition::journal::{SharedJournal, flush_rest};
+
+impl LogDir {
+    /// Lets [`commit`](Self::commit) use a journal of about `size_max` bytes at most, or an eighth of the free disk space.
+    ///
+    /// The first commit creates the journal, and a clean shutdown removes it. After a crash, opening the directory
+    /// replays it, whether or not this method is called. Checkpoints run on the directory's scheduler.
+    ///
+    /// This implies [`sync_before_roll`](Self::sync_before_roll). Call it before appending. Later calls do nothing.
+    pub fn enable_journal(&self, size_max: u64) {
+        self.sync_before_roll();
+        let DirInner { options, path, health, journal, .. } = &*self.inner;
+        journal.lock().get_or_insert_with(|| {
+            SharedJournal::new(
+                options.backend.clone(),
+                path,
+                options.scheduler.clone(),
+                health.clone(),
+                size_max,
+            )
+        });
+    }
+
+    /// Makes all records appended to `logs` so far durable, and returns the result for each log.
+    ///
+    /// With a [journal](Self::enable_journal), this takes one sync for all of them, and concurrent calls share it. Their
+    /// recovery points then advance at the next checkpoint: see [`Log::durable_offset`]. A log is flushed instead if it
+    /// has no topic id or more than 256 KiB to commit, or if the journal or the disk is full.
+    ///
+    /// # Errors
+    /// Those of [`Log::flush`]. A failed sync of the journal takes the directory offline.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use kseg_log::{BatchWriter, LogDir, LogDirOptions, TopicPartition, WriterOptions};
+    ///
+    /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// let dir = LogDir::open("/data".as_ref(), LogDirOptions::new(kseg_io_backends::open("memory")?))?;
+    /// dir.enable_journal(64 << 20);
+    /// dir.create_topic("orders", 2, [("retention.ms", "-1")])?;
+    /// let first = dir.get_or_create(&TopicPartition::new("orders", 0), None)?;
+    /// let second = dir.get_or_create(&TopicPartition::new("orders", 1), None)?;
+    /// for log in [&first, &second] {
+    ///     let mut writer = BatchWriter::new(log.clone(), WriterOptions::default());
+    ///     writer.append(None, None, Some(b"value"), &[])?;
+    ///     writer.flush()?;
+    /// }
+    /// dir.commit(&[&first, &second]).into_iter().collect::<Result<(), _>>()?;
+    /// assert_eq!(second.durable_offset().get(), 1);
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn commit(&self, logs: &[&Log]) -> Vec<Result<()>> {
+        match self.inner.journal() {
+            Some(journal) => journal.commit(logs),
+            None => flush_rest(logs, logs.iter().map(|_| None).collect()),
+        }
+    }
+
+    /// Flushes the logs that have records in the journal, and empties it.
+    ///
+    /// This happens in the background when half of the journal is full, and after a second or two without commits.
+    ///
+    /// # Errors
+    /// Those of [`Log::flush`].
+    pub fn checkpoint_journal(&self) -> Result<()> {
+        self.inner.journal().map_or(Ok(()), |journal| journal.checkpoint())
+    }
+
+    /// Returns the number of bytes in the journal that wait for a checkpoint. Does no I/O.
+    pub fn journal_bytes(&self) -> u64 {
+        self.inner.journal().map_or(0, |journal| journal.used_bytes())
+    }
+}
+
+impl DirInner {
+    pub(super) fn journal(&self) -> Option<Arc<SharedJournal>> {
+        self.journal.lock().clone()
+    }
+}

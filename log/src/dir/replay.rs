@@ -1,0 +1,188 @@
+//! Replays the journal when a data directory is opened, and then removes it.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::path::Path;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use kseg_format::checkpoint_files::CLEANER_OFFSETS;
+use kseg_format::{Offset, TopicPartition, Uuid};
+use kseg_journal::Event;
+
+use super::DirInner;
+use super::checkpoints::Offsets;
+use crate::error::{Error, Result};
+use crate::partition::Log;
+use crate::partition::journal::chunk::Chunk;
+use crate::partition::journal::read_topic_id;
+use crate::partition::journal::restore::{PENDING_FILE, Restore, SideFile};
+use crate::partition::offset_checkpoint::OffsetCheckpoint;
+use crate::sync::{Mutex, Ordering, for_each};
+
+/// The number of bytes that are sorted by partition before they are applied. It bounds the memory of a replay.
+const BUFFER_BYTES: usize = 16 << 20;
+const THREADS: usize = if cfg!(loom) { 1 } else { 4 };
+
+/// The action to take on a journal with unreadable frames.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum OnDamage {
+    Refuse,
+    /// Applies the readable frames. Batches that follow lost ones are saved to `.cut` files.
+    #[expect(dead_code)]
+    Skip,
+}
+
+/// A partition that the journal may have chunks for.
+struct Target {
+    partition: TopicPartition,
+    /// Runs of consecutive batches that are not applied yet.
+    runs: Vec<(Range<Offset>, Vec<u8>)>,
+    sink: Option<Sink>,
+}
+
+enum Sink {
+    Log(Box<Log>, Restore),
+    /// The log cannot be opened now. Its next open applies the file.
+    Pending(SideFile),
+}
+
+struct Replay<'d> {
+    dir: &'d DirInner,
+    compacted: Offsets,
+    targets: BTreeMap<(Uuid, i32), Mutex<Target>>,
+    buffered: usize,
+}
+
+impl DirInner {
+    /// Restores the records that exist only in the journal. The logs that it opens stay open.
+    pub(super) fn replay_journal(&self, on_damage: OnDamage) -> Result<()> {
+        let backend = &*self.options.backend;
+        if !kseg_journal::exists(backend, &self.path)? {
+            return Ok(());
+        }
+        let compacted = OffsetCheckpoint::new(self.path.join(CLEANER_OFFSETS)).read(backend.names())?;
+        let mut replay = Replay { dir: self, compacted, targets: BTreeMap::new(), buffered: 0 };
+        for partition in self.partitions()? {
+            let stored = read_topic_id(backend, &self.folder(&partition))?;
+            if let Some(id) = stored.or_else(|| self.config.lock().required_id(&partition.topic)) {
+                let key = (id, partition.partition);
+                replay.targets.insert(key, Mutex::new(Target { partition, runs: Vec::new(), sink: None }));
+            }
+        }
+        // The caller has not yet been able to say whether recovery may truncate durable records.
+        self.health.protect_durable.store(true, Ordering::Relaxed);
+        // A replay that rolls must not leave a gap for the next one.
+        self.health.sync_before_roll.store(true, Ordering::Relaxed);
+        kseg_journal::replay(backend, &self.path, |event| match event {
+            Event::Entry(entry) => replay.add(entry),
+            Event::Damage { path, position, .. } if on_damage == OnDamage::Refuse => {
+                Err(damaged(path, position))
+            }
+            _ => Ok(()),
+        })?;
+        replay.finish()?;
+        self.health.protect_durable.store(false, Ordering::Relaxed);
+        self.health.sync_before_roll.store(false, Ordering::Relaxed);
+        Ok(kseg_journal::remove(backend, &self.path)?)
+    }
+}
+
+fn damaged(path: &Path, position: u64) -> Error {
+    let cause = format!(
+        "the journal is damaged at position {position}, so acknowledged records may be missing; run `kseg repair`"
+    );
+    Error::Metadata { path: path.to_owned(), cause }
+}
+
+impl Replay<'_> {
+    fn add(&mut self, mut entry: &[u8]) -> Result<()> {
+        self.buffered += entry.len();
+        while !entry.is_empty() {
+            let cause = || "the journal has an entry that this version cannot read".to_owned();
+            let chunk = Chunk::take(&mut entry)
+                .ok_or_else(|| Error::Metadata { path: self.dir.path.clone(), cause: cause() })?;
+            let Some(target) = self.targets.get(&(chunk.topic_id, chunk.partition)) else {
+                let (id, partition) = (chunk.topic_id, chunk.partition);
+                self.dir.warn(format!(
+                    "dropped journalled records of partition {partition} of the deleted topic {id}"
+                ));
+                continue;
+            };
+            let runs = &mut target.lock().runs;
+            match runs.last_mut() {
+                Some((offsets, batches)) if offsets.end == chunk.offsets.start => {
+                    offsets.end = chunk.offsets.end;
+                    batches.extend_from_slice(chunk.batches);
+                }
+                _ => runs.push((chunk.offsets, chunk.batches.to_vec())),
+            }
+        }
+        if self.buffered >= BUFFER_BYTES {
+            self.buffered = 0;
+            self.each_target(|key, target| self.apply(key, target))?;
+        }
+        Ok(())
+    }
+
+    /// Runs `work` for all partitions on several threads, and returns the first error.
+    fn each_target(&self, work: impl Fn((Uuid, i32), &mut Target) -> Result<()> + Sync) -> Result<()> {
+        let first_error = Mutex::new(None);
+        for_each(THREADS, &self.targets.iter().collect::<Vec<_>>(), |(key, target)| {
+            if let Err(error) = work(**key, &mut target.lock()) {
+                first_error.lock().get_or_insert(error);
+            }
+        });
+        first_error.lock().take().map_or(Ok(()), Err)
+    }
+
+    fn apply(&self, (topic_id, partition): (Uuid, i32), target: &mut Target) -> Result<()> {
+        for (offsets, batches) in std::mem::take(&mut target.runs) {
+            let sink = match &mut target.sink {
+                Some(sink) => sink,
+                none => none.insert(self.open(&target.partition)?),
+            };
+            match sink {
+                Sink::Log(log, restore) => restore.apply(log, offsets.start, batches.into())?,
+                Sink::Pending(file) => {
+                    let mut header = Vec::new();
+                    Chunk::write_header(&mut header, topic_id, partition, offsets, batches.len());
+                    [header, batches].into_iter().try_for_each(|bytes| file.write(Bytes::from(bytes)))?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn open(&self, partition: &TopicPartition) -> Result<Sink> {
+        let compacted = self.compacted.get(partition).copied().unwrap_or(Offset::ZERO);
+        match self.dir.open_log(partition, None).map(Arc::into_inner) {
+            Ok(Some(log)) => Ok(Sink::Log(Box::new(log), Restore::new(compacted))),
+            Err(error @ (Error::Io(_) | Error::Segment { source: kseg_segment::Error::Io(_), .. })) => {
+                Err(error)
+            }
+            // The caller gets the error when it opens the log. The other partitions stay usable.
+            _ => {
+                let path = self.dir.folder(partition).join(PENDING_FILE);
+                SideFile::create(&*self.dir.options.backend, &path).map(Sink::Pending)
+            }
+        }
+    }
+
+    fn finish(&self) -> Result<()> {
+        self.each_target(|key, target| {
+            self.apply(key, target)?;
+            match target.sink.take() {
+                None => Ok(()),
+                Some(Sink::Pending(file)) => {
+                    file.finish(&*self.dir.options.backend, &self.dir.folder(&target.partition))
+                }
+                Some(Sink::Log(mut log, restore)) => {
+                    restore.finish(&mut log)?;
+                    self.dir.logs.lock().insert(target.partition.clone(), Arc::from(log));
+                    Ok(())
+                }
+            }
+        })
+    }
+}

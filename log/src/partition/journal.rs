@@ -1,0 +1,398 @@
+//! The journal that the logs of a data directory share. One sync of it makes recent appends to all of them durable.
+//!
+//! An entry holds a [`Chunk`] for each log: a copy of the batches that were neither synced nor journalled. A checkpoint
+//! flushes the logs that have chunks and then frees the entries. `ARCHITECTURE.md` lists the invariants.
+//!
+//! Lock order: a log's [`Gate`], the journal's checkpoint, the log's other locks. A commit only tries to lock gates.
+
+pub(crate) mod chunk;
+pub(crate) mod restore;
+
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Weak};
+
+use kseg_format::{Offset, PartitionMetadata, Uuid};
+use kseg_io_backends::{Backend, IoError, Verdict};
+use kseg_journal::Journal;
+
+use self::chunk::Chunk;
+use crate::error::{Error, Result};
+use crate::partition::dir_health::DirHealth;
+use crate::partition::marks::Mark;
+use crate::partition::{Inner, Log};
+use crate::runtime::scheduler::Scheduler;
+use crate::sync::{AtomicBool, AtomicI64, Mutex, MutexGuard, Ordering, for_each};
+
+/// The most bytes of one log in one commit. Syncing more directly is cheaper than writing them twice.
+const CHUNK_MAX: u64 = 256 << 10;
+/// The size at which an entry is committed and the remaining logs go into another one.
+const ENTRY_BYTES: usize = 4 << 20;
+/// The journal takes at most one part in this many of the free disk space.
+const DISK_PARTS: u64 = 8;
+/// The time without a commit after which the journal is checkpointed.
+const IDLE_MS: u64 = 1000;
+/// The number of threads that sync the logs for which the journal has no space.
+const SYNC_THREADS: usize = if cfg!(loom) { 1 } else { 8 };
+
+/// The journal state of one log.
+#[derive(Debug)]
+pub(crate) struct Membership {
+    gate: Mutex<Gate>,
+    /// Whether the log is in [`SharedJournal::touched`]. A commit sets it after its appends, and a checkpoint clears it
+    /// before its flush. Both swap it with AcqRel, so the flush covers every commit that found it set.
+    touched: AtomicBool,
+    /// A copy of the offset in [`Gate::end`]. Relaxed: it publishes no other data.
+    end: AtomicI64,
+}
+
+/// Locked during a commit of the log, and while records are removed from its end.
+#[derive(Debug, Default)]
+pub(crate) struct Gate {
+    /// The journal, if it may hold chunks of this log.
+    journal: Option<Arc<SharedJournal>>,
+    topic_id: Option<Uuid>,
+    /// The end of the journalled records. Everything before it is durable or journalled.
+    end: Option<Mark>,
+}
+
+impl Membership {
+    pub(crate) fn new() -> Self {
+        Membership { gate: Mutex::default(), touched: AtomicBool::new(false), end: AtomicI64::new(0) }
+    }
+}
+
+pub(crate) struct SharedJournal {
+    backend: Arc<dyn Backend>,
+    dir: PathBuf,
+    scheduler: Arc<dyn Scheduler>,
+    health: Arc<DirHealth>,
+    size_max: u64,
+    state: Mutex<State>,
+    /// The logs that the next checkpoint must flush.
+    touched: Mutex<Vec<Weak<Inner>>>,
+}
+
+#[derive(Default)]
+struct State {
+    /// Created by the first commit.
+    journal: Option<Arc<Journal>>,
+    closed: bool,
+    /// Whether a task is freeing the full half of the journal.
+    recycling: bool,
+    timer_armed: bool,
+    /// Whether there was a commit since the timer last expired.
+    busy: bool,
+    /// Whether the journal may hold chunks of a deleted partition.
+    has_deleted: bool,
+}
+
+/// A log whose chunk is in the entry being built.
+struct Member<'l> {
+    index: usize,
+    gate: MutexGuard<'l, Gate>,
+    end: Mark,
+}
+
+/// The reason why a checkpoint stopped.
+enum Stop {
+    Journal(kseg_journal::Error),
+    Log(Error),
+}
+
+impl From<kseg_journal::Error> for Stop {
+    fn from(error: kseg_journal::Error) -> Self {
+        Stop::Journal(error)
+    }
+}
+
+impl SharedJournal {
+    pub(crate) fn new(
+        backend: Arc<dyn Backend>,
+        dir: &Path,
+        scheduler: Arc<dyn Scheduler>,
+        health: Arc<DirHealth>,
+        size_max: u64,
+    ) -> Arc<Self> {
+        let (state, touched) = Default::default();
+        Arc::new(SharedJournal { backend, dir: dir.to_owned(), scheduler, health, size_max, state, touched })
+    }
+
+    /// Makes the records appended to `logs` so far durable, and returns the result for each log.
+    pub(crate) fn commit(self: &Arc<Self>, logs: &[&Log]) -> Vec<Result<()>> {
+        let mut results: Vec<Option<Result<()>>> = logs.iter().map(|_| None).collect();
+        if let Some(journal) = self.open() {
+            let (mut entry, mut members) = (Vec::new(), Vec::with_capacity(logs.len()));
+            for (index, log) in logs.iter().enumerate() {
+                match self.add(&log.inner, index, &mut entry) {
+                    Ok(member) => members.extend(member),
+                    Err(error) => {
+                        results[index] = Some(log.inner.track_health(log.inner.fence_on(Err(error))))
+                    }
+                }
+                if !members.is_empty() && (entry.len() >= ENTRY_BYTES || index + 1 == logs.len()) {
+                    let committed = journal.commit(&entry);
+                    for mut member in members.drain(..) {
+                        results[member.index] =
+                            self.finish(&logs[member.index].inner, &mut member, &committed);
+                    }
+                    entry.clear();
+                }
+            }
+            self.schedule_checkpoints(&journal);
+        }
+        flush_rest(logs, results)
+    }
+
+    /// Returns the journal, creating it if necessary, or `None` if that fails.
+    fn open(&self) -> Option<Arc<Journal>> {
+        let mut state = self.state.lock();
+        if state.journal.is_none() && !state.closed && self.health.check().is_ok() {
+            let free = self.backend.names().available_space(&self.dir).unwrap_or(u64::MAX);
+            let created =
+                Journal::create(self.backend.clone(), &self.dir, self.size_max.min(free / DISK_PARTS));
+            state.journal = created.map(Arc::new).map_err(|error| self.health.note(&error.into())).ok();
+        }
+        state.journal.clone()
+    }
+
+    /// Adds a log's chunk to `entry`. Returns `None` if the log must be flushed instead.
+    fn add<'l>(
+        self: &Arc<Self>,
+        log: &'l Arc<Inner>,
+        index: usize,
+        entry: &mut Vec<u8>,
+    ) -> Result<Option<Member<'l>>> {
+        let is_ours = log.health.as_ref().is_some_and(|health| Arc::ptr_eq(health, &self.health));
+        let usable = is_ours && log.check_health().is_ok() && log.check_writable().is_ok();
+        let Some(mut gate) = log.journal.gate.try_lock().filter(|_| usable) else { return Ok(None) };
+        if gate.topic_id.is_none() {
+            gate.topic_id = read_topic_id(&*log.backend, &log.dir).ok().flatten();
+        }
+        let (marks, active) = (log.marks(), log.active()?);
+        let (Some(topic_id), Some(end)) = (gate.topic_id, marks.log_end.place) else { return Ok(None) };
+        let start = gate
+            .end
+            .filter(|journalled| journalled.offset >= marks.durable)
+            .unwrap_or(Mark::at(marks.durable));
+        if end.segment != active.base_offset() || !(end.segment..marks.log_end.offset).contains(&start.offset)
+        {
+            return Ok(None);
+        }
+        let position = match start.place.filter(|place| place.segment == end.segment) {
+            Some(place) => place.position,
+            None if start.offset == end.segment => 0,
+            None => {
+                active.translate(start.offset).map_err(|e| log.wrap(e))?.map_or(0, |batch| batch.position)
+            }
+        };
+        let Some(len) = end.position.checked_sub(position).filter(|&len| len <= CHUNK_MAX) else {
+            return Ok(None);
+        };
+        let region = active.region_from(None).and_then(|all| all.slice(position as usize, len as usize));
+        let region = region.map_err(|e| log.wrap(e))?;
+        // As without the journal, the records then survive a killed process, and other processes can read them.
+        region.file().write_out()?;
+        let offsets = start.offset..marks.log_end.offset;
+        Chunk::write(entry, topic_id, log.partition.partition, offsets, &region)?;
+        gate.journal.get_or_insert_with(|| Arc::clone(self));
+        self.touch(log);
+        Ok(Some(Member { index, gate, end: marks.log_end }))
+    }
+
+    fn touch(&self, log: &Arc<Inner>) {
+        if !log.journal.touched.swap(true, Ordering::AcqRel) {
+            self.touched.lock().push(Arc::downgrade(log));
+        }
+    }
+
+    /// Applies the result of an entry to one of its logs. Returns `None` if the log must be flushed instead.
+    fn finish(
+        &self,
+        log: &Inner,
+        member: &mut Member<'_>,
+        result: &Result<(), kseg_journal::Error>,
+    ) -> Option<Result<()>> {
+        match result {
+            Ok(()) => {
+                member.gate.end = Some(member.end);
+                log.journal.end.store(member.end.offset.get(), Ordering::Relaxed);
+                Some(Ok(()))
+            }
+            Err(error @ kseg_journal::Error::Io(_)) => Some(Err(self.convert(error))),
+            Err(_) => None,
+        }
+    }
+
+    /// Converts a journal error. A device error takes the directory offline.
+    fn convert(&self, error: &kseg_journal::Error) -> Error {
+        let io_error = |kind| std::io::Error::new(kind, error.to_string());
+        match error {
+            kseg_journal::Error::Io(cause) => {
+                self.health.fail(cause.to_string());
+                let source = cause
+                    .io_error()
+                    .raw_os_error()
+                    .map_or(io_error(cause.kind()), std::io::Error::from_raw_os_error);
+                IoError::new(cause.op(), cause.path(), source).with_verdict(Verdict::Damaged).into()
+            }
+            kseg_journal::Error::Full => {
+                IoError::new("write", &self.dir, io_error(std::io::ErrorKind::StorageFull)).into()
+            }
+            _ => Error::ShutDown { dir: self.dir.clone() },
+        }
+    }
+
+    /// Starts a checkpoint if half of the journal is full, and arms the timer for an idle one.
+    fn schedule_checkpoints(self: &Arc<Self>, journal: &Arc<Journal>) {
+        let is_full = journal.needs_checkpoint();
+        let mut state = self.state.lock();
+        state.busy = true;
+        let recycle = is_full && !std::mem::replace(&mut state.recycling, true);
+        let arm = !std::mem::replace(&mut state.timer_armed, true);
+        drop(state);
+        if recycle {
+            let (this, journal) = (Arc::downgrade(self), Arc::clone(journal));
+            let task = move || {
+                let Some(this) = this.upgrade() else { return };
+                // A device error takes the directory offline. After another error, the next commit tries again.
+                let _ = this.stopped_by(journal.recycle(|| this.flush_touched()));
+                this.state.lock().recycling = false;
+            };
+            self.scheduler.spawn_blocking("journal-checkpoint", Box::new(task));
+        }
+        if arm {
+            self.arm_timer();
+        }
+    }
+
+    fn arm_timer(self: &Arc<Self>) {
+        let this = Arc::downgrade(self);
+        let expire = move || {
+            let Some(strong) = this.upgrade() else { return };
+            let mut state = strong.state.lock();
+            state.timer_armed = std::mem::take(&mut state.busy);
+            let busy = state.timer_armed;
+            drop(state);
+            if busy {
+                return strong.arm_timer();
+            }
+            let task = move || drop(this.upgrade().map(|this| this.checkpoint()));
+            strong.scheduler.spawn_blocking("journal-checkpoint", Box::new(task));
+        };
+        self.scheduler.schedule("journal-idle", IDLE_MS, Box::new(expire));
+    }
+
+    /// Flushes the journalled logs and frees all entries committed so far.
+    pub(crate) fn checkpoint(&self) -> Result<()> {
+        let Some(journal) = self.state.lock().journal.clone() else { return Ok(()) };
+        self.stopped_by(journal.checkpoint(|| self.flush_touched()))
+    }
+
+    /// Frees any chunks of deleted partitions, which a new partition with the same topic id must not receive.
+    pub(crate) fn forget_deleted(&self) -> Result<()> {
+        if !std::mem::take(&mut self.state.lock().has_deleted) {
+            return Ok(());
+        }
+        self.checkpoint().inspect_err(|_| self.state.lock().has_deleted = true)
+    }
+
+    fn stopped_by(&self, result: Result<(), Stop>) -> Result<()> {
+        result.map_err(|stop| match stop {
+            Stop::Journal(error) => self.convert(&error),
+            Stop::Log(error) => error,
+        })
+    }
+
+    /// Flushes one log at a time, so that a commit's sync queues behind at most one of these.
+    fn flush_touched(&self) -> Result<(), Stop> {
+        let mut result = self.health.check();
+        let touched = std::mem::take(&mut *self.touched.lock());
+        for log in touched.iter().filter_map(Weak::upgrade) {
+            // The flag is already clear if the partition was deleted.
+            if log.journal.touched.swap(false, Ordering::AcqRel) {
+                result = result.and_then(|()| log.flush_to(log.log_end(), false));
+                log.settle_durable();
+                if result.is_err() {
+                    self.touch(&log);
+                }
+            }
+        }
+        result.map_err(Stop::Log)
+    }
+
+    /// Returns the number of bytes that a replay would read.
+    pub(crate) fn used_bytes(&self) -> u64 {
+        self.state.lock().journal.as_ref().map_or(0, |journal| journal.used_bytes())
+    }
+
+    /// Stops using the files, and waits for a running commit or checkpoint. Later commits flush their logs.
+    pub(crate) fn close(&self) {
+        let mut state = self.state.lock();
+        state.closed = true;
+        let journal = state.journal.clone();
+        drop(state);
+        journal.inspect(|journal| journal.close());
+    }
+}
+
+impl std::fmt::Debug for SharedJournal {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("SharedJournal").field("dir", &self.dir).finish_non_exhaustive()
+    }
+}
+
+/// Flushes the logs that have no result yet.
+pub(crate) fn flush_rest(logs: &[&Log], results: Vec<Option<Result<()>>>) -> Vec<Result<()>> {
+    let rest: Vec<_> = (0..logs.len()).filter(|&index| results[index].is_none()).collect();
+    let results = Mutex::new(results);
+    if !rest.is_empty() {
+        for_each(SYNC_THREADS, &rest, |&index| {
+            let flushed = logs[index].flush(false);
+            results.lock()[index] = Some(flushed);
+        });
+    }
+    std::mem::take(&mut *results.lock()).into_iter().flatten().collect()
+}
+
+/// Reads the topic id in a partition's folder. Returns `None` if it is missing or malformed.
+pub(crate) fn read_topic_id(backend: &dyn Backend, folder: &Path) -> Result<Option<Uuid>> {
+    let bytes = backend.names().read(&folder.join(PartitionMetadata::FILE_NAME), 64 << 10)?;
+    Ok(bytes
+        .and_then(|bytes| Some(PartitionMetadata::parse(&bytes).ok()?.topic_id))
+        .filter(|&id| id != Uuid::ZERO))
+}
+
+impl Log {
+    /// Returns the offset below which all records survive a power loss.
+    ///
+    /// Unlike the [recovery point](Self::recovery_point), it includes the records in the data directory's journal.
+    pub fn durable_offset(&self) -> Offset {
+        self.recovery_point().max(Offset::new(self.inner.journal.end.load(Ordering::Relaxed)))
+    }
+}
+
+impl Inner {
+    /// Removes this log's chunks from the journal, so that a replay cannot undo a truncation. No new ones are added
+    /// while the result is held.
+    pub(crate) fn leave_journal(&self) -> Result<MutexGuard<'_, Gate>> {
+        let mut gate = self.journal.gate.lock();
+        if let Some(journal) = &gate.journal {
+            journal.checkpoint()?;
+            *gate = Gate::default();
+            self.journal.end.store(0, Ordering::Relaxed);
+        }
+        Ok(gate)
+    }
+
+    /// Works like [`leave_journal`](Self::leave_journal) before a deletion, which must succeed even if the checkpoint
+    /// fails, as on a full disk. A replay skips the chunks of a partition that does not exist.
+    pub(crate) fn leave_journal_for_deletion(&self) -> Result<MutexGuard<'_, Gate>> {
+        self.leave_journal().or_else(|_| {
+            self.check_health()?;
+            let gate = self.journal.gate.lock();
+            self.journal.touched.swap(false, Ordering::AcqRel);
+            gate.journal.iter().for_each(|journal| journal.state.lock().has_deleted = true);
+            Ok(gate)
+        })
+    }
+}

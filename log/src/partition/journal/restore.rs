@@ -1,0 +1,186 @@
+//! Applies journalled batches to a log that has just been opened.
+//!
+//! | A batch is | Action |
+//! |---|---|
+//! | Below the log start, compacted, or in the log | Skipped |
+//! | Next after the log end | Appended |
+//! | Different from the log's records, or after a gap | Saved to a `.cut` file, with all later batches |
+//!
+//! Applying the same batches again changes nothing.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use kseg_format::{BatchHeader, Batches, LeaderEpoch, Offset};
+use kseg_io_backends::{Backend, Op, OpenHow, RawFile, write_all};
+
+use super::chunk::Chunk;
+use crate::error::{Error, Result};
+use crate::partition::Log;
+use crate::partition::read::Isolation;
+
+/// The file in a partition's folder that holds its chunks if the log could not be opened for a replay.
+pub(crate) const PENDING_FILE: &str = "kseg-journal-pending";
+/// The most bytes that are compared or appended at once.
+const STEP: usize = 1 << 20;
+
+/// A file that is written sequentially and then synced.
+#[derive(Debug)]
+pub(crate) struct SideFile {
+    file: Arc<dyn RawFile>,
+    len: u64,
+}
+
+impl SideFile {
+    /// Opens a file to overwrite it. An interrupted replay has written a prefix of the same bytes.
+    pub(crate) fn create(backend: &dyn Backend, path: &Path) -> Result<SideFile> {
+        Ok(SideFile { file: backend.open(path, OpenHow::Create)?, len: 0 })
+    }
+
+    pub(crate) fn write(&mut self, bytes: Bytes) -> Result<()> {
+        let len = bytes.len() as u64;
+        write_all(&*self.file, self.len, bytes.into())?;
+        self.len += len;
+        Ok(())
+    }
+
+    pub(crate) fn finish(self, backend: &dyn Backend, folder: &Path) -> Result<()> {
+        self.file.submit(Op::Flush { metadata: true }).wait().result?;
+        Ok(backend.names().sync_dir(folder)?)
+    }
+}
+
+/// The progress of a replay into one log.
+#[derive(Debug)]
+pub(crate) struct Restore {
+    /// The offset below which compaction may have changed batches.
+    compacted: Offset,
+    restored_bytes: u64,
+    conflict: Option<SideFile>,
+}
+
+impl Restore {
+    pub(crate) fn new(compacted: Offset) -> Self {
+        Restore { compacted, restored_bytes: 0, conflict: None }
+    }
+
+    /// Applies consecutive batches that were appended when the log ended at `start`.
+    pub(crate) fn apply(&mut self, log: &mut Log, mut start: Offset, mut batches: Bytes) -> Result<()> {
+        while !batches.is_empty() && self.conflict.is_none() {
+            let (first, end) = (first_header(log, &batches)?, log.log_end_offset());
+            let base = first.base_offset().unwrap_or(start);
+            let len = if first.last_offset() < log.log_start_offset() {
+                first.size()
+            } else if base < end {
+                match self.len_in_log(log, base, &batches)? {
+                    0 if base < self.compacted => first.size(),
+                    len => len,
+                }
+            } else if start <= end {
+                self.append(log, &batches)?
+            } else {
+                0
+            };
+            if len == 0 {
+                // The checksum distinguishes this conflict from another one at the same offset.
+                let path = log.dir().join(format!("{:020}.journal-{:08x}.cut", base.get(), first.crc()));
+                self.conflict = Some(SideFile::create(&*log.inner.backend, &path)?);
+                log.report.journal_conflicts.push(path);
+            }
+            let done = batches.split_to(len);
+            start = Batches::new(&done).flatten().last().map_or(start, |batch| batch.header().next_offset());
+        }
+        self.conflict.as_mut().map_or(Ok(()), |saved| saved.write(batches))
+    }
+
+    /// Returns the length of the leading batches that the log has at `base`.
+    fn len_in_log(&self, log: &Log, base: Offset, batches: &[u8]) -> Result<usize> {
+        let fetch =
+            log.read(base.max(log.log_start_offset()), batches.len().min(STEP), Isolation::LogEnd, true)?;
+        let stored = fetch.region.map(|region| region.to_bytes()).transpose()?.unwrap_or_default();
+        Ok(prefix_len(batches, |from, to| stored.get(from..to) == Some(&batches[from..to])))
+    }
+
+    /// Appends the leading batches and returns their length.
+    fn append(&mut self, log: &mut Log, batches: &Bytes) -> Result<usize> {
+        let limit = usize::try_from(log.config().segment_size_max()).unwrap_or(0).min(STEP);
+        let (len, before) = (prefix_len(batches, |from, to| from == 0 || to <= limit), log.log_end_offset());
+        log.append_as_follower(batches.slice(..len), LeaderEpoch::new(i32::MAX))?;
+        log.report.restored_records += log.log_end_offset().get().abs_diff(before.get());
+        self.restored_bytes += len as u64;
+        Ok(len)
+    }
+
+    /// Makes the result durable, and drops the report of a torn tail that was restored completely.
+    pub(crate) fn finish(self, log: &mut Log) -> Result<()> {
+        log.flush(false)?;
+        let backend = log.inner.backend.clone();
+        self.conflict.map_or(Ok(()), |saved| saved.finish(&*backend, log.dir()))?;
+        if log.report.missing_up_to.is_some_and(|point| point <= log.log_end_offset()) {
+            log.report.missing_up_to = None;
+        }
+        if let [cut] = &log.report.cuts[..]
+            && self.restored_bytes > 0
+            && log.report.set_aside.is_empty()
+            && let Some(kept) = &cut.kept
+            && is_zero_from(&*backend.open(kept, OpenHow::Read)?, self.restored_bytes)?
+        {
+            backend.names().remove(kept)?;
+            log.report.cuts.clear();
+        }
+        Ok(())
+    }
+}
+
+impl Log {
+    /// Applies and removes the [`PENDING_FILE`], if there is one.
+    pub(crate) fn restore_pending(&mut self) -> Result<()> {
+        let (backend, path) = (self.inner.backend.clone(), self.dir().join(PENDING_FILE));
+        let Some(bytes) = backend.names().read(&path, 1 << 31)?.map(Bytes::from) else { return Ok(()) };
+        // Nothing has compacted the log since the crash, but the offset is unknown here. A mismatch is only saved.
+        let (mut restore, mut rest) = (Restore::new(Offset::ZERO), &bytes[..]);
+        while let Some(chunk) = Chunk::take(&mut rest) {
+            restore.apply(self, chunk.offsets.start, bytes.slice_ref(chunk.batches))?;
+        }
+        if !rest.is_empty() {
+            let cause =
+                "the file is damaged; move it away to open the log without its last records".to_owned();
+            return Err(Error::Metadata { path, cause });
+        }
+        restore.finish(self)?;
+        backend.names().remove(&path)?;
+        Ok(backend.names().sync_dir(self.dir())?)
+    }
+}
+
+fn first_header(log: &Log, batches: &[u8]) -> Result<BatchHeader> {
+    let invalid = |cause: String| Error::Metadata {
+        path: log.dir().to_owned(),
+        cause: format!("the journal holds an invalid batch for this partition: {cause}"),
+    };
+    match Batches::new(batches).next() {
+        Some(batch) => batch.map(|batch| *batch.header()).map_err(|error| invalid(error.to_string())),
+        None => Err(invalid("it is incomplete".to_owned())),
+    }
+}
+
+/// Returns the length of the leading batches whose byte ranges satisfy `accept`.
+fn prefix_len(batches: &[u8], accept: impl Fn(usize, usize) -> bool) -> usize {
+    let (mut walk, mut len) = (Batches::new(batches), 0);
+    while walk.next().is_some_and(|batch| batch.is_ok()) && accept(len, walk.position()) {
+        len = walk.position();
+    }
+    len
+}
+
+fn is_zero_from(file: &dyn RawFile, mut position: u64) -> Result<bool> {
+    let mut buffer = vec![0; 64 << 10];
+    loop {
+        let count = file.read_at(&mut buffer, position)?;
+        if count == 0 || buffer[..count].iter().any(|&byte| byte != 0) {
+            return Ok(count == 0);
+        }
+        position += count as u64;
+    }
+}
