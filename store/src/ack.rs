@@ -18,7 +18,7 @@ pub(crate) struct Commit {
     wakers: Mutex<Vec<Waker>>,
 }
 
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub(crate) struct Outcome {
     pub(crate) first_offset: u64,
     /// The number of leading records that succeeded. The rest failed with `error`.

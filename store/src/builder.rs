@@ -85,6 +85,15 @@ impl StoreBuilder {
         self
     }
 
+    /// Sets the size in bytes up to which the journal grows, or disables it with 0. Default: 128 MiB.
+    ///
+    /// The journal lets appends to several partitions share one sync. It takes at most an eighth of the free disk
+    /// space, and exists only while the store is open or after a crash. Without it, each partition syncs on its own.
+    pub fn journal_size(mut self, bytes: u64) -> Self {
+        self.limits.journal_bytes = bytes;
+        self
+    }
+
     /// Sets the interval between checks for retention, compaction and checkpoints. Default: 10 seconds.
     ///
     /// The first check runs after a tenth of the interval.

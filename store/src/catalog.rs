@@ -12,7 +12,7 @@ use crate::config::{Settings, millis, pairs};
 use crate::interval_flush;
 use crate::maintenance::segment_size_for_retention;
 use crate::partitioner::Partitioner;
-use crate::queue::{Limits, Queue};
+use crate::queue::{Committer, Limits, Queue};
 use crate::removals::Removals;
 use crate::reserve::{Permit, Reserve};
 use crate::sync::Mutex;
@@ -20,7 +20,8 @@ use crate::worker::Worker;
 use crate::{Backend, Durability, Error, Result, TopicConfig, deletion_marker};
 
 pub(crate) struct Catalog {
-    pub(crate) dir: LogDir,
+    pub(crate) dir: Arc<LogDir>,
+    committer: Option<Arc<Committer>>,
     backend: Arc<dyn Backend>,
     pub(crate) reserve: Arc<Reserve>,
     pub(crate) removals: Arc<Removals>,
@@ -65,8 +66,14 @@ impl Catalog {
         limits: Limits,
     ) -> Self {
         let errors = Arc::new(BackgroundErrors::new());
+        let dir = Arc::new(dir);
+        let committer = (limits.journal_bytes > 0).then(|| {
+            dir.enable_journal(limits.journal_bytes);
+            Committer::new(dir.clone(), timer.clone())
+        });
         Catalog {
             dir,
+            committer,
             backend,
             reserve,
             removals,
@@ -122,7 +129,7 @@ impl Catalog {
             records = records.wrapping_add(end.get() as usize);
             queues.insert(
                 partition.partition.unsigned_abs(),
-                Queue::new(log, self.timer.clone(), self.limits, true),
+                Queue::new(log, self.timer.clone(), self.committer.clone(), self.limits),
             );
         }
         let topic = Arc::new(TopicState {

@@ -106,7 +106,7 @@ impl Partition {
     }
 
     fn is_durable_below(&self, offset: u64) -> bool {
-        offset <= self.log().recovery_point().get().unsigned_abs()
+        offset <= self.log().durable_offset().get().unsigned_abs()
     }
 
     fn position_key(&self, name: &str) -> Result<String> {

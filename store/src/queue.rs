@@ -8,42 +8,49 @@
 //! | `Ack::wait` while no commit is running, or `close` | the caller's thread |
 //! | any other wait, a full batch, a full queue, or the timer | the blocking pool |
 //!
+//! A small commit of a durable topic runs through the store's [`Committer`], together with those of other partitions.
+//!
 //! The queue must be the log's only writer, because a record's offset is derived from its position in the commit.
 //! No lock is held across I/O, or while a waker is called or dropped.
 
 mod batches;
+mod committer;
+mod run;
 
 use std::future::poll_fn;
 use std::mem;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::task::{Poll, Waker};
 
 use kseg_log::{Clock, Log, Scheduler, SystemClock};
 
 use self::batches::{Batch, Batches, Group};
-use crate::ack::{Ack, Commit, Outcome, register};
+pub(crate) use self::committer::Committer;
+use self::run::Run;
+use crate::ack::{Ack, Commit, register};
 use crate::error::{Error, Result};
 use crate::record::Record;
 use crate::sync::{Mutex, MutexGuard, block_on};
 
 /// The longest time before a commit starts for records that no caller waits for.
 const LINGER_MS: u64 = 10;
-/// The number of bytes between checks of the free disk space.
-const SPACE_CHECK_BYTES: usize = 1 << 20;
-/// The smallest segment that is rolled because the disk is filling up.
-const LOW_SPACE_SEGMENT_BYTES: u64 = 4 << 20;
+/// The time after which an idle durable queue frees its buffers.
+const IDLE_MS: u64 = 500;
+/// The size from which a commit syncs its own segment, so that a stream is not written twice.
+const SHARED_BYTES_MAX: usize = 64 << 10;
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Limits {
     pub(crate) batch_bytes: usize,
     /// Appends wait while this many bytes are queued. The running commit holds at most as many again.
     pub(crate) queue_bytes: usize,
+    /// 0 disables the journal.
+    pub(crate) journal_bytes: u64,
 }
 
 impl Default for Limits {
     fn default() -> Self {
-        Limits { batch_bytes: 64 << 10, queue_bytes: 1 << 20 }
+        Limits { batch_bytes: 64 << 10, queue_bytes: 1 << 20, journal_bytes: 128 << 20 }
     }
 }
 
@@ -51,6 +58,8 @@ impl Default for Limits {
 pub(crate) struct Queue {
     log: Arc<Log>,
     timer: Arc<dyn Scheduler>,
+    /// `None` if the store has no journal.
+    committer: Option<Arc<Committer>>,
     limits: Limits,
     state: Mutex<State>,
 }
@@ -67,6 +76,8 @@ struct State {
     running: Option<Arc<Commit>>,
     /// Whether the pool has a job for this queue.
     scheduled: bool,
+    /// Whether the committer has this queue in its list.
+    listed: bool,
     timer_armed: bool,
     durable: bool,
     closed: bool,
@@ -96,6 +107,11 @@ struct Lost {
 }
 
 impl State {
+    /// Returns whether the next commit can share a sync with other partitions.
+    fn is_shared(&self) -> bool {
+        self.durable && !self.next.flush && self.batches.size < SHARED_BYTES_MAX
+    }
+
     fn take_next(&mut self) -> (Next, Vec<Batch>) {
         self.generation += 1;
         (mem::take(&mut self.next), self.batches.take())
@@ -103,8 +119,15 @@ impl State {
 }
 
 impl Queue {
-    pub(crate) fn new(log: Arc<Log>, timer: Arc<dyn Scheduler>, limits: Limits, durable: bool) -> Arc<Queue> {
-        Arc::new(Queue { log, timer, limits, state: Mutex::new(State { durable, ..State::default() }) })
+    /// Creates a durable queue.
+    pub(crate) fn new(
+        log: Arc<Log>,
+        timer: Arc<dyn Scheduler>,
+        committer: Option<Arc<Committer>>,
+        limits: Limits,
+    ) -> Arc<Queue> {
+        let state = Mutex::new(State { durable: true, ..State::default() });
+        Arc::new(Queue { log, timer, committer, limits, state })
     }
 
     pub(crate) fn log(&self) -> &Arc<Log> {
@@ -116,7 +139,10 @@ impl Queue {
     }
 
     pub(crate) fn set_durable(&self, durable: bool) {
-        self.state.lock().durable = durable;
+        let mut state = self.state.lock();
+        // The armed timer may have the longer period.
+        state.timer_armed &= state.durable == durable;
+        state.durable = durable;
     }
 
     #[inline]
@@ -203,7 +229,13 @@ impl Queue {
     #[inline]
     fn join(self: &Arc<Self>, state: &mut State, records: u64) -> Ack {
         if !mem::replace(&mut state.timer_armed, true) {
-            self.arm_timer(state.generation);
+            self.arm_timer(state);
+        }
+        if !state.listed
+            && let Some(committer) = self.committer.as_ref().filter(|_| state.durable)
+        {
+            state.listed = true;
+            committer.list(self);
         }
         let commit = state.next.commit.get_or_insert_with(|| Commit::new(Arc::clone(self)));
         let ack = Ack::new(Arc::clone(commit), state.next.records, records);
@@ -213,21 +245,24 @@ impl Queue {
 
     /// Starts a timer that repeats until the queue is idle, and then frees its buffers.
     #[cold]
-    fn arm_timer(self: &Arc<Self>, generation: u64) {
-        let queue = Arc::downgrade(self);
+    fn arm_timer(self: &Arc<Self>, state: &State) {
+        // The committer has one timer for all listed queues.
+        let lingers = !state.durable || self.committer.is_none();
+        let (queue, generation) = (Arc::downgrade(self), state.generation);
         let tick = move || {
             let Some(queue) = queue.upgrade() else { return };
             let mut state = queue.state.lock();
             state.timer_armed =
                 state.next.commit.is_some() || state.running.is_some() || state.generation != generation;
-            if state.timer_armed {
-                queue.arm_timer(state.generation);
+            if !state.timer_armed {
+                return state.batches.release_buffers();
+            }
+            queue.arm_timer(&state);
+            if lingers {
                 queue.request(state);
-            } else {
-                state.batches.release_buffers();
             }
         };
-        self.timer.schedule("store-linger", LINGER_MS, Box::new(tick));
+        self.timer.schedule("store-linger", if lingers { LINGER_MS } else { IDLE_MS }, Box::new(tick));
     }
 
     /// Returns an `Ack` for a sync of all records appended so far. Pass its result to [`Self::end_flush`].
@@ -278,11 +313,41 @@ impl Queue {
 
     /// Ensures that `commit` starts. With `may_block`, runs it on this thread if no other commit is running.
     pub(crate) fn start(self: &Arc<Self>, commit: &Arc<Commit>, may_block: bool) {
-        let state = self.state.lock();
+        let mut state = self.state.lock();
         if !state.next.commit.as_ref().is_some_and(|next| Arc::ptr_eq(next, commit)) {
             return;
         }
-        if may_block && state.running.is_none() { self.commit(state) } else { self.request(state) }
+        if !may_block || state.running.is_some() {
+            return self.request(state);
+        }
+        state.next.due = true;
+        match self.committer_for(&mut state) {
+            Some(committer) => {
+                drop(state);
+                committer.start(true);
+            }
+            None => self.commit(state),
+        }
+    }
+
+    /// Returns the committer if it should run the next commit, and ensures that it has this queue in its list.
+    fn committer_for(self: &Arc<Self>, state: &mut State) -> Option<&Arc<Committer>> {
+        let committer = self.committer.as_ref().filter(|_| state.is_shared())?;
+        if !mem::replace(&mut state.listed, true) {
+            committer.list(self);
+        }
+        Some(committer)
+    }
+
+    /// Takes the next commit for the committer's group. If it cannot join, makes it start on its own.
+    fn take_for_group(self: &Arc<Self>) -> Option<Run> {
+        let mut state = self.state.lock();
+        state.listed = false;
+        if state.next.commit.is_some() && state.running.is_none() && state.is_shared() {
+            return Some(Run::take(self, state));
+        }
+        self.request(state);
+        None
     }
 
     /// Makes the next commit, if there is one, start on the pool as soon as possible.
@@ -293,92 +358,35 @@ impl Queue {
 
     /// Submits a job if a commit is due. A running commit calls this when it ends.
     fn schedule(self: &Arc<Self>, mut state: MutexGuard<'_, State>) {
-        if !state.next.due || state.running.is_some() || mem::replace(&mut state.scheduled, true) {
+        if !state.next.due || state.running.is_some() {
+            return;
+        }
+        if let Some(committer) = self.committer_for(&mut state) {
+            drop(state);
+            return committer.start(false);
+        }
+        if mem::replace(&mut state.scheduled, true) {
             return;
         }
         drop(state);
         let queue = Arc::clone(self);
         kseg_io_backends::spawn_blocking(move || {
             let mut state = queue.state.lock();
-            let run = state.next.due && state.running.is_none();
+            let is_shared = queue.committer.is_some() && state.is_shared();
+            let run = state.next.due && state.running.is_none() && !is_shared;
             state.scheduled = run;
             if run {
                 queue.commit(state);
+            } else {
+                queue.schedule(state);
             }
             run
         });
     }
 
-    fn commit(self: &Arc<Self>, mut state: MutexGuard<'_, State>) {
-        state.running = state.next.commit.clone();
-        state.unchecked_bytes += state.batches.size;
-        let check_space = state.unchecked_bytes >= SPACE_CHECK_BYTES;
-        state.unchecked_bytes %= SPACE_CHECK_BYTES;
-        let (mut current, mut batches) = state.take_next();
-        let sync = state.durable || current.flush;
-        drop(state);
-        let write = AssertUnwindSafe(|| {
-            current.blocked.drain(..).for_each(Waker::wake);
-            if check_space {
-                // If the failure matters, the write reports it too.
-                let _ = self.log.roll_if_space_is_low(LOW_SPACE_SEGMENT_BYTES);
-            }
-            self.write(&mut batches, sync)
-        });
-        // Loom reports a failed model by panicking.
-        let outcome =
-            if cfg!(loom) { write() } else { catch_unwind(write).unwrap_or_else(|_| self.abandon()) };
-
-        let mut state = self.state.lock();
-        state.running = None;
-        let mut cancelled = Next::default();
-        if let Some(error) = &outcome.error {
-            // Fail the later records too. Otherwise a producer that waits only for its last record would miss a gap.
-            (cancelled, _) = state.take_next();
-            let records = state.lost.records + current.records - outcome.committed + cancelled.records;
-            state.lost =
-                Lost { records, cause: Some(Arc::new(error.clone())), fail_append: true, fail_flush: true };
-        } else {
-            state.batches.recycle(batches, 2 + self.limits.queue_bytes / self.limits.batch_bytes.max(4096));
-        }
-        self.schedule(state);
-        cancelled.blocked.into_iter().for_each(Waker::wake);
-        if let Some(commit) = cancelled.commit {
-            commit.finish(Outcome { committed: 0, ..outcome.clone() });
-        }
-        if let Some(commit) = current.commit {
-            commit.finish(outcome);
-        }
-    }
-
-    /// Closes the log after a panic in a backend or a waker, which leaves its state unknown.
-    #[cold]
-    fn abandon(&self) -> Outcome {
-        self.log.abandon();
-        let error =
-            Error::storage(format!("{}: a write panicked; reopen the store", self.log.dir().display()));
-        Outcome { first_offset: 0, committed: 0, error: Some(error) }
-    }
-
-    /// Appends the batches up to the first failure, syncs them if required, and only then makes them visible.
-    fn write(&self, batches: &mut [Batch], sync: bool) -> Outcome {
-        let first = self.log.log_end_offset();
-        let mut end = first;
-        let written = batches.iter_mut().try_for_each(|batch| {
-            let last = batch.writer.flush()?.and_then(|info| info.last_offset);
-            end = last.map_or(end, |last| last.next());
-            Ok(())
-        });
-        let synced = if sync { self.log.flush(false) } else { Ok(()) };
-        let mut committed = 0;
-        if synced.is_ok() {
-            self.log.advance_high_watermark(end);
-            committed = end.get().abs_diff(first.get());
-        }
-        Outcome {
-            first_offset: first.get().unsigned_abs(),
-            committed,
-            error: written.and(synced).err().map(Error::from),
-        }
+    fn commit(self: &Arc<Self>, state: MutexGuard<'_, State>) {
+        let mut run = Run::take(self, state);
+        run.write_and_sync();
+        run.finish().wake();
     }
 }

@@ -1,0 +1,134 @@
+//! The group commit of a store: it runs the small durable commits of all partitions together.
+//!
+//! A queue is listed here while it has such a commit. One thread at a time, the leader, takes the commits of all listed
+//! queues, appends their batches, makes them durable with one sync of the directory's journal, and acknowledges them.
+//! The next group forms meanwhile.
+//!
+//! A partition that commits alone syncs its own segment, and does not hold up the others. A store that never commits to
+//! two partitions at once therefore has no journal.
+//!
+//! Lock order: a queue, then the committer.
+
+use std::mem;
+use std::sync::{Arc, Weak};
+
+use kseg_log::{LogDir, Scheduler};
+
+use super::run::{Run, contain_panic};
+use super::{LINGER_MS, Queue};
+use crate::sync::{Mutex, MutexGuard};
+
+/// The number of commits after a group for which a lone partition also uses the journal. Under load, a lone commit is
+/// usually the first of several, and overwriting the journal is faster than extending a segment.
+const GROUP_MEMORY: u8 = 8;
+
+#[derive(Debug)]
+pub(crate) struct Committer {
+    dir: Arc<LogDir>,
+    timer: Arc<dyn Scheduler>,
+    state: Mutex<State>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    listed: Vec<Weak<Queue>>,
+    /// Whether the listed commits should start as soon as possible.
+    due: bool,
+    /// Whether a leader is running a group.
+    leading: bool,
+    /// Whether a lone commit is running.
+    lone: bool,
+    /// The number of commits for which the last group still counts.
+    recent_group: u8,
+    /// Whether the pool has a job for the listed commits.
+    scheduled: bool,
+    timer_armed: bool,
+}
+
+impl Committer {
+    pub(crate) fn new(dir: Arc<LogDir>, timer: Arc<dyn Scheduler>) -> Arc<Self> {
+        Arc::new(Committer { dir, timer, state: Mutex::default() })
+    }
+
+    /// Adds a queue to the next group.
+    pub(super) fn list(self: &Arc<Self>, queue: &Arc<Queue>) {
+        let mut state = self.state.lock();
+        state.listed.push(Arc::downgrade(queue));
+        if !mem::replace(&mut state.timer_armed, true) {
+            self.arm_timer();
+        }
+    }
+
+    /// Starts a timer for the commits that no caller waits for.
+    #[cold]
+    fn arm_timer(self: &Arc<Self>) {
+        let this = Arc::downgrade(self);
+        let expire = move || {
+            let Some(this) = this.upgrade() else { return };
+            this.state.lock().timer_armed = false;
+            this.start(false);
+        };
+        self.timer.schedule("store-linger", LINGER_MS, Box::new(expire));
+    }
+
+    /// Ensures that the listed commits start. With `may_block`, runs them on this thread if there is no leader.
+    pub(super) fn start(self: &Arc<Self>, may_block: bool) {
+        let mut state = self.state.lock();
+        state.due = !state.listed.is_empty();
+        if may_block && state.due && !state.leading { self.lead(state) } else { self.schedule(state) }
+    }
+
+    /// Submits a job if a group is due. A leader calls this when it ends.
+    fn schedule(self: &Arc<Self>, mut state: MutexGuard<'_, State>) {
+        if !state.due || state.leading || mem::replace(&mut state.scheduled, true) {
+            return;
+        }
+        drop(state);
+        let this = Arc::clone(self);
+        kseg_io_backends::spawn_blocking(move || {
+            let mut state = this.state.lock();
+            let run = state.due && !state.leading;
+            state.scheduled = run;
+            if run {
+                this.lead(state);
+            }
+            run
+        });
+    }
+
+    fn lead(self: &Arc<Self>, mut state: MutexGuard<'_, State>) {
+        (state.due, state.leading) = (false, true);
+        let listed = mem::take(&mut state.listed);
+        drop(state);
+        let mut runs: Vec<Run> =
+            listed.iter().filter_map(|queue| queue.upgrade()?.take_for_group()).collect();
+        let mut state = self.state.lock();
+        let is_group = runs.len() + usize::from(state.lone) > 1;
+        let use_journal = is_group || state.recent_group > 0;
+        if !runs.is_empty() {
+            state.recent_group = if is_group { GROUP_MEMORY } else { state.recent_group.saturating_sub(1) };
+        }
+        if !use_journal || runs.is_empty() {
+            state.leading = false;
+            state.lone |= !runs.is_empty();
+            self.schedule(state);
+            if let Some(mut run) = runs.pop() {
+                run.write_and_sync();
+                self.state.lock().lone = false;
+                run.finish().wake();
+            }
+            return;
+        }
+        drop(state);
+        contain_panic(&mut runs, |runs| {
+            runs.iter_mut().for_each(Run::write);
+            let synced = self.dir.commit(&runs.iter().map(Run::log).collect::<Vec<_>>());
+            runs.iter_mut().zip(synced).for_each(|(run, synced)| run.synced(synced));
+        });
+        let finished: Vec<_> = runs.into_iter().map(Run::finish).collect();
+        let mut state = self.state.lock();
+        state.leading = false;
+        self.schedule(state);
+        finished.into_iter().for_each(|finished| finished.wake());
+    }
+}
