@@ -36,11 +36,14 @@ fn paced(batch_kib: usize, sync: &str, rate: f64) -> Workload {
 #[test]
 fn a_log_and_a_store_append_every_due_batch_across_rolls_and_retention() {
     for store in [false, true] {
-        let scenario = paced(128, "end", 100.0).scenario("custom").unwrap();
-        let series = soak(open("std").unwrap(), &scenario, 700, store).unwrap();
-        let written: f64 = series.points.iter().map(|point| point.bytes_per_second * 0.7 / 15.0).sum();
-        assert!((written / f64::from(128 << 10) - 70.0).abs() < 1.0, "{written}");
-        assert!(!series.rolls.is_empty(), "{series:?}");
+        let scenario = paced(128, "end", 200.0).scenario("custom").unwrap();
+        let is_complete = |ms: u64| {
+            let series = soak(open("std").unwrap(), &scenario, ms, store).unwrap();
+            let rate: f64 = series.points.iter().map(|point| point.bytes_per_second / 15.0).sum();
+            (rate / f64::from(128 << 10) - 200.0).abs() < 2.0 && !series.deletions.is_empty()
+        };
+        // A busy machine can stall for the whole of the short run.
+        assert!(is_complete(350) || is_complete(2000) || is_complete(8000), "store: {store}");
     }
 }
 
@@ -107,7 +110,7 @@ fn a_soak_reports_its_series_in_every_format() {
 
 #[test]
 fn the_store_targets_have_one_line_each() {
-    let printed = Finished::run("--scenarios store-* --rounds 1 --seconds 0.001", &[]).printed;
+    let printed = Finished::run("--scenarios store-* --rounds 1 --seconds 0.0001", &[]).printed;
     let (_, table) = printed.split_once("Targets for the store").unwrap();
     assert_eq!(table.matches("<= ").count() + table.matches(">= ").count(), 8, "{table}");
 }

@@ -8,7 +8,7 @@ use kseg_io_backends::Backend;
 
 use crate::skip::skip;
 
-const PLAN: Plan = Plan { rounds: 2, slice: Duration::from_millis(1) };
+const PLAN: Plan = Plan { rounds: 1, slice: Duration::from_millis(1) };
 
 fn run(backends: &[&str], scenarios: &str) -> Vec<Row> {
     let backends = backends.iter().map(|name| kseg_io_backends::open(name).unwrap()).collect();

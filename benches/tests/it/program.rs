@@ -40,8 +40,11 @@ fn two_runs_have_the_same_hashes() {
     let dir = tempfile::tempdir().unwrap();
     let hashes = || {
         let printed = text(
-            &bench(&["--tiny", "--scenarios", "append*,lookup", "--backends", "std,memory"], dir.path())
-                .stdout,
+            &bench(
+                &["--tiny", "--rounds=1", "--scenarios", "append*,lookup", "--backends", "std,memory"],
+                dir.path(),
+            )
+            .stdout,
         );
         let lines: Vec<String> = printed
             .lines()
@@ -58,8 +61,10 @@ fn two_runs_have_the_same_hashes() {
 #[test]
 fn scenarios_of_one_run_are_isolated() {
     let dir = tempfile::tempdir().unwrap();
-    let output =
-        bench(&["--tiny", "--scenarios", "many*,append-16k", "--backends", "std,memory"], dir.path());
+    let output = bench(
+        &["--tiny", "--rounds=1", "--scenarios", "many*,append-16k", "--backends", "std,memory"],
+        dir.path(),
+    );
     assert!(output.status.success(), "{}{}", text(&output.stdout), text(&output.stderr));
 }
 

@@ -14,7 +14,7 @@ pub(crate) type Area<'a> = DrawingArea<SVGBackend<'a>, Shift>;
 pub(crate) const WIDTH: u32 = 400;
 const ROW_HEIGHT: u32 = 22;
 const TITLE_HEIGHT: u32 = 30;
-const LABEL_WIDTH: u32 = 160;
+const LABEL_WIDTH: u32 = 172;
 const VALUE_WIDTH: u32 = 68;
 const LABEL_CHARS: usize = 26;
 const BARE_LOOP: &str = "bare loop";
@@ -118,7 +118,7 @@ pub(crate) fn lines(ticks: &[String], series: &[Series<'_>], unit: Unit) -> Resu
             )?;
             let (x, y) = (index % 2 * WIDTH as i32 / 2 + 4, index / 2 * ROW_HEIGHT as i32 + 10);
             legend.draw(&Rectangle::new([(x, y - 3), (x + 16, y + 3)], style.filled()))?;
-            legend.draw_text(&shorten(name), &font(HPos::Left), (x + 22, y))?;
+            legend.draw_text(&shorten(name, LABEL_CHARS), &font(HPos::Left), (x + 22, y))?;
         }
         Ok(())
     });
@@ -140,7 +140,7 @@ fn draw_bars(
     for (index, (label, candidate)) in rows.iter().enumerate() {
         let y = -(index as f64) - 0.5;
         let middle = chart.backend_coord(&(0.0, y)).1 - area.get_base_pixel().1;
-        area.draw_text(&shorten(label), &font(HPos::Right), (LABEL_WIDTH as i32 - 8, middle))?;
+        area.draw_text(&shorten(label, LABEL_CHARS), &font(HPos::Right), (LABEL_WIDTH as i32 - 8, middle))?;
         let Some(value) = metric(candidate) else { continue };
         area.draw_text(&format(value.median), &font(HPos::Right), (WIDTH as i32 - 1, middle))?;
         let fill = colour(if candidate.reference.is_some() { label } else { BARE_LOOP }).filled();
@@ -181,12 +181,12 @@ pub(crate) fn font(align: HPos) -> TextStyle<'static> {
 }
 
 /// Elides the middle of a long label, because backends tend to differ at either end.
-pub(crate) fn shorten(label: &str) -> String {
+pub(crate) fn shorten(label: &str, max_chars: usize) -> String {
     let chars: Vec<char> = label.chars().collect();
-    if chars.len() <= LABEL_CHARS {
+    if chars.len() <= max_chars {
         return label.into();
     }
-    let keep = LABEL_CHARS / 2 - 1;
+    let keep = max_chars / 2 - 1;
     chars[..keep].iter().chain(&['…']).chain(&chars[chars.len() - keep..]).collect()
 }
 

@@ -11,6 +11,7 @@ use crate::units::{self, Unit};
 
 const PANEL_HEIGHT: u32 = 104;
 const HEADING_HEIGHT: u32 = 26;
+const HEADING_CHARS: usize = 42;
 const AXIS_WIDTH: u32 = 70;
 const LINE_HEIGHT: u32 = 24;
 /// Longer series are reduced to the worst value of each group of points.
@@ -165,7 +166,7 @@ impl Axes<'_> {
             .into_font()
             .color(&INK)
             .pos(Pos::new(HPos::Left, VPos::Center));
-        area.draw_text(&shorten(&candidate.label), &bold, (AXIS_WIDTH as i32, 15))?;
+        area.draw_text(&shorten(&candidate.label, HEADING_CHARS), &bold, (AXIS_WIDTH as i32, 15))?;
         let mut chart = ChartBuilder::on(area)
             .margin_left(AXIS_WIDTH)
             .margin_right(16)
