@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kseg_format::Offset;
-use kseg_io_backends::{Backend, Gather, Namespace, Op, OpenHow, RawFile, write_all};
+use kseg_io_backends::{Backend, Gather, Namespace, Op, OpenHow, RawFile, Verdict, write_all};
 
 use crate::error::{Error, Result};
 use crate::recovery::{Checked, Recovered, TailScan};
@@ -73,7 +73,8 @@ pub struct Cut {
     pub offset: Offset,
     /// The reason for the truncation.
     pub reason: CutReason,
-    /// The `.cut` file that contains the removed bytes, or `None` if they were all zero.
+    /// The `.cut` file that contains the removed bytes, or `None` if they were all zero, or were one incomplete
+    /// batch for which the disk had no space.
     pub kept: Option<PathBuf>,
 }
 
@@ -97,7 +98,8 @@ impl Segment {
     /// same directory.
     ///
     /// # Errors
-    /// [`Error::Io`] if saving or truncating fails. Data that could not be saved is not truncated.
+    /// [`Error::Io`] if saving or truncating fails. Data that could not be saved is not truncated, except for one
+    /// incomplete batch on a full disk.
     pub fn cut(&self, checked: Checked) -> Result<Recovered> {
         let Checked { valid_bytes, next_offset, damage } = checked;
         let cut = match damage {
@@ -129,8 +131,16 @@ impl Segment {
     fn save_and_truncate(&self, position: u64, offset: Offset, reason: CutReason) -> Result<Cut> {
         let (path, len) = (self.path(), self.size() - position);
         let file = self.log.open()?;
-        let kept = save_to_cut_file(&*self.backend, &*file, &path, position, self.size())?;
-        let reason = if kept.is_none() { CutReason::ZeroTail } else { reason };
+        let (kept, reason) = match save_to_cut_file(&*self.backend, &*file, &path, position, self.size()) {
+            Ok(None) => (None, CutReason::ZeroTail),
+            // The start of one batch holds nothing that could be recovered, so it must not block opening.
+            Err(Error::Io(full))
+                if full.verdict() == Verdict::NoSpace && self.is_unwritten_from(position, TORN_MAX)? =>
+            {
+                (None, CutReason::TornTail)
+            }
+            kept => (kept?, reason),
+        };
         self.forget_next_offset();
         self.log.truncate(position)?;
         // Otherwise, a power loss could bring back removed batches directly after newly appended ones.
@@ -170,6 +180,9 @@ impl Segment {
         Ok(found)
     }
 }
+
+/// The size of the largest incomplete batch that is dropped unsaved on a full disk.
+const TORN_MAX: u64 = 64 << 20;
 
 /// The number of bytes scanned or copied at a time.
 const CHUNK: u64 = 256 * 1024;

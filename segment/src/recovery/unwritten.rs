@@ -21,7 +21,11 @@ impl Segment {
     /// # Errors
     /// [`Error::Io`](crate::Error::Io) if the file cannot be read.
     pub fn has_unwritten_tail(&self, checked: &Checked, batch_size_max: u64) -> Result<bool> {
-        let (file, start, size) = (self.log.open()?, checked.valid_bytes, self.size());
+        self.is_unwritten_from(checked.valid_bytes, batch_size_max)
+    }
+
+    pub(super) fn is_unwritten_from(&self, start: u64, batch_size_max: u64) -> Result<bool> {
+        let (file, size) = (self.log.open()?, self.size());
         let mut written = start;
         each_chunk(&*file, start..size, |at, bytes| {
             written = bytes.iter().rposition(|&byte| byte != 0).map_or(written, |last| at + last as u64 + 1);

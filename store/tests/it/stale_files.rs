@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use kseg_io_backends::{Backend, Loss, PowerLoss};
+use kseg_io_backends::{Backend, Call, Fault, Faulty, Loss, PowerLoss};
 use kseg_store::{Partition, Record, Result, Store, TopicConfig};
 
 const DAY: Duration = Duration::from_secs(86_400);
@@ -65,6 +65,20 @@ fn a_copy_with_an_unwritten_tail_opens_with_a_warning() {
         let checkpoint = checkpoint.names().read("/store/recovery-point-offset-checkpoint".as_ref(), 100);
         assert_eq!(checkpoint.unwrap().unwrap(), b"0\n1\nt 0 8\n");
     }
+}
+
+#[test]
+fn a_torn_batch_that_cannot_be_saved_does_not_block_opening() {
+    let disk = Arc::new(crashed_store());
+    edit(&disk, "log", |bytes| {
+        bytes.copy_within(..100, 10 * BATCH);
+        bytes[10 * BATCH + 7] = 10;
+    });
+    let faulty = Arc::new(Faulty::new(disk));
+    faulty.inject(Fault::on(Call::Write).role("cut").error(Fault::ENOSPC).always());
+    let store = crate::topics::builder(faulty).open("/store").unwrap();
+    assert_eq!(store.topic("t").unwrap().partition(0).unwrap().end_offset(), 10);
+    assert!(store.recovery().to_string().ends_with("the last batch is incomplete\n"), "{}", store.recovery());
 }
 
 #[test]
