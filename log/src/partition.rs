@@ -165,6 +165,8 @@ pub(crate) struct Writer {
     pub(crate) observer: Option<Observer>,
     /// State cached by the last append.
     pub(crate) cache: Option<Box<AppendCache>>,
+    /// Present while the log commits through the journal.
+    pub(crate) copied: Option<journal::Copied>,
 }
 
 impl Inner {

@@ -27,6 +27,14 @@ impl Segment {
         if with_indexes || sealed { self.sync_indexes() } else { Ok(()) }
     }
 
+    /// Writes the batches that the backend still holds in memory to the `.log` file, without a sync.
+    ///
+    /// # Errors
+    /// [`Error::Io`] if a write fails.
+    pub fn write_out(&self) -> Result<()> {
+        Ok(self.log.open()?.write_out()?)
+    }
+
     /// Syncs the transaction index and the open offset and time indexes.
     fn sync_indexes(&self) -> Result<()> {
         self.flush_aborted()?;

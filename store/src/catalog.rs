@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use kseg_format::Uuid;
+use kseg_format::{LeaderEpoch, Offset, Uuid};
 use kseg_log::{Log, LogConfig, LogDir, Scheduler, TopicPartition};
 
 use crate::background_errors::BackgroundErrors;
@@ -179,7 +179,13 @@ impl Catalog {
         let grown = self.reserve.resize(self.partition_count() + count.unsigned_abs() as usize);
         let created = grown.map_err(Error::storage).and_then(|()| {
             let entry = self.dir.create_topic(name, count, pairs(&settings))?;
-            self.load(name, &entry)
+            let topic = self.load(name, &entry)?;
+            // The first append would sync the epoch file, and hold up the other partitions of its group.
+            if count > 1 {
+                // After a failure here, the append does it.
+                let _ = topic.logs().try_for_each(|log| log.assign_epoch(LeaderEpoch::new(0), Offset::ZERO));
+            }
+            Ok(topic)
         });
         // A topic that exceeds the disk or the file descriptor limit would also make every later open fail.
         created.inspect_err(|error| {

@@ -15,6 +15,7 @@
 
 mod batches;
 mod committer;
+mod parallel;
 mod run;
 
 use std::future::poll_fn;
@@ -187,7 +188,9 @@ impl Queue {
         let Some(mut state) = self.admit()? else { return Ok(None) };
         state.batches.push(&self.log, self.limits.batch_bytes, record, time)?;
         let ack = self.join(&mut state, 1);
-        if !state.next.due && state.batches.has_full_batch() {
+        // A durable commit costs a sync, so it starts early only for a stream.
+        let is_worth_starting = || !state.durable || state.batches.size >= self.limits.queue_bytes / 4;
+        if !state.next.due && state.batches.has_full_batch() && is_worth_starting() {
             self.request(state);
         }
         Ok(Some(ack))
@@ -324,7 +327,7 @@ impl Queue {
         match self.committer_for(&mut state) {
             Some(committer) => {
                 drop(state);
-                committer.start(true);
+                committer.run();
             }
             None => self.commit(state),
         }
@@ -363,7 +366,7 @@ impl Queue {
         }
         if let Some(committer) = self.committer_for(&mut state) {
             drop(state);
-            return committer.start(false);
+            return committer.request();
         }
         if mem::replace(&mut state.scheduled, true) {
             return;

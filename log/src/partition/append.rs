@@ -610,10 +610,13 @@ impl Inner {
             None
         };
         let len = batches.len() as u64;
+        // After a failed write, the journal reads the batches back instead.
+        let copied = writer.copied.take().and_then(|copied| copied.with(&batches));
         let position = match active.append(seen.last_offset, batches) {
             Ok(position) => position,
             Err(source) => return Err(self.append_failed(active, place, source)),
         };
+        writer.copied = copied;
         writer.appends += 1;
         self.note_append(writer.appends, seen.now_ms);
         let next = seen.last_offset.next();

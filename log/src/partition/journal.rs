@@ -55,6 +55,23 @@ pub(crate) struct Gate {
     end: Option<Mark>,
 }
 
+/// A copy of the batches appended since the log's last commit. Reading them back would cost as much as writing them.
+#[derive(Debug)]
+pub(crate) struct Copied {
+    start: Offset,
+    batches: Vec<u8>,
+}
+
+impl Copied {
+    /// Adds batches that are about to be written. Returns `None` if they are too large for the journal.
+    pub(crate) fn with(mut self, batches: &[u8]) -> Option<Copied> {
+        ((self.batches.len() + batches.len()) as u64 <= CHUNK_MAX).then(|| {
+            self.batches.extend_from_slice(batches);
+            self
+        })
+    }
+}
+
 impl Membership {
     pub(crate) fn new() -> Self {
         Membership { gate: Mutex::default(), touched: AtomicBool::new(false), end: AtomicI64::new(0) }
@@ -168,7 +185,10 @@ impl SharedJournal {
         if gate.topic_id.is_none() {
             gate.topic_id = read_topic_id(&*log.backend, &log.dir).ok().flatten();
         }
+        let mut writer = log.writer.lock();
         let (marks, active) = (log.marks(), log.active()?);
+        let copied = writer.copied.replace(Copied { start: marks.log_end.offset, batches: Vec::new() });
+        drop(writer);
         let (Some(topic_id), Some(end)) = (gate.topic_id, marks.log_end.place) else { return Ok(None) };
         let start = gate
             .end
@@ -178,22 +198,25 @@ impl SharedJournal {
         {
             return Ok(None);
         }
-        let position = match start.place.filter(|place| place.segment == end.segment) {
-            Some(place) => place.position,
-            None if start.offset == end.segment => 0,
-            None => {
-                active.translate(start.offset).map_err(|e| log.wrap(e))?.map_or(0, |batch| batch.position)
-            }
-        };
-        let Some(len) = end.position.checked_sub(position).filter(|&len| len <= CHUNK_MAX) else {
-            return Ok(None);
-        };
-        let region = active.region_from(None).and_then(|all| all.slice(position as usize, len as usize));
-        let region = region.map_err(|e| log.wrap(e))?;
         // As without the journal, the records then survive a killed process, and other processes can read them.
-        region.file().write_out()?;
-        let offsets = start.offset..marks.log_end.offset;
-        Chunk::write(entry, topic_id, log.partition.partition, offsets, &region)?;
+        active.write_out().map_err(|e| log.wrap(e))?;
+        let (partition, offsets) = (log.partition.partition, start.offset..marks.log_end.offset);
+        if let Some(Copied { batches, .. }) = copied.filter(|copied| copied.start == start.offset) {
+            Chunk::write_header(entry, topic_id, partition, offsets, batches.len());
+            entry.extend_from_slice(&batches);
+        } else {
+            let position = match active.translate(start.offset).map_err(|e| log.wrap(e))? {
+                Some(batch)
+                    if end.position.checked_sub(batch.position).is_some_and(|len| len <= CHUNK_MAX) =>
+                {
+                    batch.position
+                }
+                _ => return Ok(None),
+            };
+            let len = (end.position - position) as usize;
+            let region = active.region_from(None).and_then(|all| all.slice(position as usize, len));
+            Chunk::write(entry, topic_id, partition, offsets, &region.map_err(|e| log.wrap(e))?)?;
+        }
         gate.journal.get_or_insert_with(|| Arc::clone(self));
         self.touch(log);
         Ok(Some(Member { index, gate, end: marks.log_end }))
@@ -376,6 +399,7 @@ impl Inner {
     /// while the result is held.
     pub(crate) fn leave_journal(&self) -> Result<MutexGuard<'_, Gate>> {
         let mut gate = self.journal.gate.lock();
+        self.writer.lock().copied = None;
         if let Some(journal) = &gate.journal {
             journal.checkpoint()?;
             *gate = Gate::default();

@@ -252,6 +252,7 @@ impl Log {
                 appends: 0,
                 observer: None,
                 cache: None,
+                copied: None,
             }),
             fence: Fence::default(),
             last_flush_ms: AtomicI64::new(0),

@@ -14,9 +14,10 @@ use std::sync::{Arc, Weak};
 
 use kseg_log::{LogDir, Scheduler};
 
+use super::parallel::write_all;
 use super::run::{Run, contain_panic};
 use super::{LINGER_MS, Queue};
-use crate::sync::{Mutex, MutexGuard};
+use crate::sync::{Mutex, MutexGuard, OnceLock};
 
 /// The number of commits after a group for which a lone partition also uses the journal. Under load, a lone commit is
 /// usually the first of several, and overwriting the journal is faster than extending a segment.
@@ -32,6 +33,8 @@ pub(crate) struct Committer {
 #[derive(Debug, Default)]
 struct State {
     listed: Vec<Weak<Queue>>,
+    /// Set when the next group has finished. Threads block on this, so that one system call wakes them all.
+    finished: Option<Arc<OnceLock<()>>>,
     /// Whether the listed commits should start as soon as possible.
     due: bool,
     /// Whether a leader is running a group.
@@ -66,16 +69,31 @@ impl Committer {
         let expire = move || {
             let Some(this) = this.upgrade() else { return };
             this.state.lock().timer_armed = false;
-            this.start(false);
+            this.request();
         };
         self.timer.schedule("store-linger", LINGER_MS, Box::new(expire));
     }
 
-    /// Ensures that the listed commits start. With `may_block`, runs them on this thread if there is no leader.
-    pub(super) fn start(self: &Arc<Self>, may_block: bool) {
+    /// Makes the listed commits start on the pool as soon as possible.
+    pub(super) fn request(self: &Arc<Self>) {
         let mut state = self.state.lock();
         state.due = !state.listed.is_empty();
-        if may_block && state.due && !state.leading { self.lead(state) } else { self.schedule(state) }
+        self.schedule(state);
+    }
+
+    /// Runs the listed commits on this thread, or waits for the leader that runs them.
+    pub(super) fn run(self: &Arc<Self>) {
+        let mut state = self.state.lock();
+        if state.listed.is_empty() {
+            return;
+        }
+        if !state.leading {
+            return self.lead(state);
+        }
+        state.due = true;
+        let finished = Arc::clone(state.finished.get_or_insert_with(|| Arc::new(OnceLock::new())));
+        drop(state);
+        finished.wait();
     }
 
     /// Submits a job if a group is due. A leader calls this when it ends.
@@ -97,6 +115,7 @@ impl Committer {
     }
 
     fn lead(self: &Arc<Self>, mut state: MutexGuard<'_, State>) {
+        let _finished = SetOnDrop(state.finished.take());
         (state.due, state.leading) = (false, true);
         let listed = mem::take(&mut state.listed);
         drop(state);
@@ -120,8 +139,8 @@ impl Committer {
             return;
         }
         drop(state);
+        let mut runs = write_all(runs);
         contain_panic(&mut runs, |runs| {
-            runs.iter_mut().for_each(Run::write);
             let synced = self.dir.commit(&runs.iter().map(Run::log).collect::<Vec<_>>());
             runs.iter_mut().zip(synced).for_each(|(run, synced)| run.synced(synced));
         });
@@ -130,5 +149,14 @@ impl Committer {
         state.leading = false;
         self.schedule(state);
         finished.into_iter().for_each(|finished| finished.wake());
+    }
+}
+
+/// A guard that wakes the threads of a group, even if a task's waker panics.
+struct SetOnDrop(Option<Arc<OnceLock<()>>>);
+
+impl Drop for SetOnDrop {
+    fn drop(&mut self) {
+        self.0.take().inspect(|finished| _ = finished.set(()));
     }
 }

@@ -82,6 +82,8 @@ impl Run {
     /// Makes the written batches visible, unless their sync failed.
     pub(super) fn synced(&mut self, result: kseg_log::Result<()>) {
         match result {
+            // The log is empty, or the write panicked.
+            Ok(()) if self.end == Offset::ZERO => {}
             Ok(()) => {
                 self.log().advance_high_watermark(self.end);
                 self.outcome.committed = self.end.get().unsigned_abs() - self.outcome.first_offset;
@@ -133,6 +135,7 @@ pub(super) fn contain_panic(runs: &mut [Run], work: impl FnOnce(&mut [Run])) {
             run.log().abandon();
             let error =
                 Error::storage(format!("{}: a write panicked; reopen the store", run.log().dir().display()));
+            run.end = Offset::ZERO;
             run.outcome = Outcome { error: Some(error), ..Outcome::default() };
             run.current.blocked.drain(..).for_each(Waker::wake);
         }
