@@ -119,6 +119,9 @@ pub enum Advice {
     DontNeed,
     /// Starts writing the range's dirty pages to the device, without waiting. Does not make them durable.
     WriteBack,
+    /// The file is written by background work, whatever the range. With the option `dirty`, its writes slow down while
+    /// other files have small syncs.
+    Background,
 }
 
 /// An operation on one file, as given to [`RawFile::submit`](crate::RawFile::submit).

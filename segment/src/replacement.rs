@@ -50,6 +50,8 @@ impl Replacement {
             backend.names().remove(&dir.join(file_name(base, kind, Suffix::Cleaned)))?;
         }
         let segment = Segment::create_as(backend, dir, base, Suffix::Cleaned, config, now_ms)?;
+        // Only a hint, so errors are ignored.
+        drop(segment.log.open()?.file().submit(Op::Advise { range: 0..0, how: Advice::Background }).wait());
         Ok(Replacement { segment, aborted: false, behind: AtomicU64::new(0) })
     }
 

@@ -364,6 +364,10 @@ impl RawFile for StdFile {
             Op::Reserve { range, how } => Done::new(self.reserve(&range, how).map_err(|source| {
                 self.error("reserve", source).with_range(range.start, range.end.saturating_sub(range.start))
             })),
+            Op::Advise { how: Advice::Background, .. } => {
+                self.tracked.iter().for_each(|tracked| tracked.set_background());
+                Done::new(Ok(0))
+            }
             Op::Advise { range, how } => Done::new(
                 platform::advise(&self.file, &range, how)
                     .map(|()| 0)

@@ -9,6 +9,7 @@
 //! | A file has [`STEP`] new bytes, or all files together have a quarter of the limit | The job writes them, oldest file first |
 //! | Half the limit was written since the last sync of any file | The job syncs a file, which empties the device's cache |
 //! | All files together have half the limit in new bytes | Writes wait, except the first [`EXEMPT`] bytes after a sync |
+//! | A file had a small sync within the last second | Background files are written at [`BACKGROUND_RATE`] |
 //!
 //! The other half of the limit is for the bytes that are being written.
 
@@ -20,7 +21,7 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use crate::os::platform;
-use crate::sync::real::{AtomicU64, Condvar, Mutex, sleep};
+use crate::sync::real::{AtomicU64, Condvar, Mutex, OnceLock, sleep};
 use crate::sync::{Ordering, repeat_write_back};
 
 /// The smallest round. A sync of another file can queue behind one round.
@@ -29,6 +30,11 @@ const STEP: u64 = 256 << 10;
 const TICK: Duration = Duration::from_millis(1);
 /// The number of bytes after a sync for which a file's writes never wait, so that small durable writes do not.
 const EXEMPT: u64 = 64 << 10;
+
+/// The most bytes that a small sync covers.
+const SMALL_SYNC: u64 = 1 << 20;
+/// The bytes per second of a background file next to a durable writer, whose syncs also flush those bytes.
+const BACKGROUND_RATE: f64 = (128 << 20) as f64;
 
 /// The account of one backend.
 #[derive(Debug)]
@@ -52,7 +58,7 @@ struct State {
     flushed: u64,
     /// Whether the job is queued or running.
     running: bool,
-    /// The time of the last sync that a file's owner requested.
+    /// The time of the last small sync that a file's owner requested.
     last_sync: Option<Instant>,
 }
 
@@ -71,6 +77,7 @@ pub(crate) struct TrackedFile {
     writeback: Arc<Writeback>,
     /// The bytes written since the owner's last sync. Only a hint, so Relaxed.
     unsynced: AtomicU64,
+    background: OnceLock<()>,
     /// The error that the job received. Linux reports a writeback error only once, so the owner's next sync would
     /// succeed. Locked during the job's call.
     failure: Mutex<Option<i32>>,
@@ -82,11 +89,11 @@ impl Writeback {
     }
 
     pub(crate) fn track(self: &Arc<Self>, file: Arc<File>) -> Arc<TrackedFile> {
-        let (unsynced, failure) = Default::default();
-        Arc::new(TrackedFile { file, writeback: Arc::clone(self), unsynced, failure })
+        let (unsynced, background, failure) = Default::default();
+        Arc::new(TrackedFile { file, writeback: Arc::clone(self), unsynced, background, failure })
     }
 
-    /// Returns whether a file was synced by its owner within the last second.
+    /// Returns whether a file had a small sync within the last second.
     pub(crate) fn has_durable_writer(&self) -> bool {
         self.state.lock().last_sync.is_some_and(|at| at.elapsed() < Duration::from_secs(1))
     }
@@ -181,12 +188,23 @@ impl TrackedFile {
         if self.unsynced.fetch_add(bytes, Ordering::Relaxed) + bytes > EXEMPT {
             writeback.room.wait_while(&mut state, |state| state.new_bytes > writeback.limit / 2);
         }
+        drop(state);
+        if self.background.get().is_some() && writeback.has_durable_writer() {
+            sleep(Duration::from_secs_f64(bytes as f64 / BACKGROUND_RATE));
+        }
+    }
+
+    pub(crate) fn set_background(&self) {
+        self.background.get_or_init(|| ());
     }
 
     /// Runs `sync`, and fails if the job has consumed an error that it should have reported.
     pub(crate) fn sync(&self, sync: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
-        self.unsynced.store(0, Ordering::Relaxed);
-        self.writeback.state.lock().last_sync = Some(Instant::now());
+        if (1..=SMALL_SYNC).contains(&self.unsynced.swap(0, Ordering::Relaxed))
+            && self.background.get().is_none()
+        {
+            self.writeback.state.lock().last_sync = Some(Instant::now());
+        }
         self.synced(sync)?;
         // The lock waits for a concurrent call of the job to store its error.
         self.failure.lock().map_or(Ok(()), |number| Err(io::Error::from_raw_os_error(number)))
@@ -277,6 +295,19 @@ mod tests {
             files[0].wrote(n * 4096..(n + 1) * 4096);
             assert!(!writeback.state.lock().running);
             files[0].sync(|| Ok(())).unwrap();
+        }
+    }
+
+    #[test]
+    fn only_small_foreground_syncs_count_as_a_durable_writer() {
+        let (writeback, files) = files(32 << 20, 3);
+        files[1].set_background();
+        for (file, bytes, counts) in
+            [(&files[0], 2 << 20, false), (&files[1], 100, false), (&files[2], 100, true)]
+        {
+            file.wrote(0..bytes);
+            file.sync(|| Ok(())).unwrap();
+            assert_eq!(writeback.state.lock().last_sync.is_some(), counts);
         }
     }
 

@@ -67,6 +67,7 @@ pub(crate) fn advise(file: &File, range: &Range<u64>, advice: Advice) -> io::Res
         Advice::Random => OsAdvice::Random,
         Advice::WillNeed => OsAdvice::WillNeed,
         Advice::DontNeed => OsAdvice::DontNeed,
+        Advice::Background => return Ok(()),
         Advice::WriteBack => return syscalls::write_back(file, range),
     };
     // The system call treats a length of 0 as "to the end of the file".
