@@ -12,7 +12,7 @@ use crate::os::platform;
 use crate::sync::real::sleep;
 
 /// The number of bytes freed at a time.
-const STEP: u64 = 2 << 20;
+const STEP: u64 = 1 << 20;
 /// The pause between steps, in which a waiting sync can run.
 const PAUSE: Duration = Duration::from_micros(300);
 
