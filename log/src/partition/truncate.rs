@@ -153,6 +153,12 @@ impl Inner {
             let position = active.size();
             marks.truncate(offset, offset, Place { segment: active.base_offset(), position });
         }
+        let bases: Vec<_> = gone.iter().map(|s| s.base_offset()).collect();
+        if !gone.is_empty() {
+            // Remove from the end, so that a crash leaves no gap.
+            self.delete_later(gone.into_iter().rev().collect(), deferred)?;
+            self.backend.names().sync_dir(&self.dir)?;
+        }
         let now_ms = self.clock.now_ms();
         self.fence_on(active.truncate_to(offset, now_ms).map_err(|e| self.wrap(e)))?;
         {
@@ -161,8 +167,6 @@ impl Inner {
             marks.set_log_end(offset, place);
             marks.log_start = marks.log_start.min(offset);
         }
-        let bases: Vec<_> = gone.iter().map(|s| s.base_offset()).collect();
-        self.delete_later(gone, deferred)?;
         self.sync_truncation(&active)?;
         self.delete_snapshots_later(writer, &bases, deferred)?;
         if self.epochs.write().truncate_from_end(offset).write == FileWrite::Background {
