@@ -23,6 +23,7 @@ pub(crate) const SEGMENT_BYTES_MIN: i32 = 1 << 20;
 
 pub(crate) struct Maintenance {
     catalog: Arc<Catalog>,
+    backend: Arc<dyn Backend>,
     manager: Arc<Manager>,
     /// Held during a run.
     state: Mutex<State>,
@@ -42,8 +43,9 @@ impl Maintenance {
         let mut options = ManagerOptions::default();
         // Helper threads would leave their buffers in separate allocator arenas.
         options.cleaner.parallel = false;
-        let manager = Manager::new(options, backend, Arc::new(SystemClock)).map_err(Error::storage)?;
-        Ok(Arc::new(Maintenance { catalog, manager, state: Mutex::new(State::default()) }))
+        let manager =
+            Manager::new(options, backend.clone(), Arc::new(SystemClock)).map_err(Error::storage)?;
+        Ok(Arc::new(Maintenance { catalog, backend, manager, state: Mutex::new(State::default()) }))
     }
 
     pub(crate) fn start(self: &Arc<Self>, scheduler: &Arc<dyn Scheduler>, interval_ms: u64) {
@@ -89,7 +91,7 @@ impl Maintenance {
         state.clean.retain(|partition, _| self.catalog.get(&partition.topic).is_some());
         for topic in self.catalog.topics() {
             for log in topic.logs() {
-                let maintained = maintain(log);
+                let maintained = maintain(log, &*self.backend);
                 self.free_space();
                 // The copy may need the space that retention has just freed.
                 let maintained = maintained.and_then(|()| {
@@ -159,11 +161,14 @@ impl Maintenance {
     }
 }
 
-fn maintain(log: &Log) -> Result<()> {
+fn maintain(log: &Log, backend: &dyn Backend) -> Result<()> {
     let _permit = Permit::new();
     // Sealed segments are deleted even if the roll fails.
     let rolled = if needs_roll(log)? { log.roll(None).map(drop) } else { Ok(()) };
-    log.delete_old_segments()?;
+    if log.delete_old_segments()?.deleted > 0 {
+        // Otherwise a power loss could bring the segments back.
+        backend.names().sync_dir(log.dir()).map_err(Error::storage)?;
+    }
     log.release_idle_segments()?;
     Ok(rolled?)
 }
