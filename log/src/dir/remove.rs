@@ -117,7 +117,7 @@ impl DirInner {
                 return Err(Error::NotADirectory { path: folder, found: "a file" });
             }
             let open = self.logs.lock().get(partition).cloned();
-            let _gate = open.as_ref().map(|log| log.inner.leave_journal_for_deletion()).transpose()?;
+            open.iter().try_for_each(|log| log.inner.leave_journal_for_deletion())?;
             self.logs.lock().remove(partition);
             let notified = if notify { self.notify_removal(partition) } else { Ok(()) };
             if let Some(log) = &open {

@@ -53,6 +53,10 @@ pub(crate) struct Gate {
     topic_id: Option<Uuid>,
     /// The end of the journalled records. Everything before it is durable or journalled.
     end: Option<Mark>,
+    /// The durable offset at the first commit after a recovery.
+    recovered_end: Option<Offset>,
+    /// Whether the partition is being deleted. It then gets no new chunks.
+    deleted: bool,
 }
 
 /// A copy of the batches appended since the log's last commit. Reading them back would cost as much as writing them.
@@ -99,8 +103,10 @@ struct State {
     timer_armed: bool,
     /// Whether there was a commit since the timer last expired.
     busy: bool,
-    /// Whether the journal may hold chunks of a deleted partition.
-    has_deleted: bool,
+    /// The number of partitions that were deleted while the journal held their chunks.
+    deleted: u64,
+    /// The number of those whose chunks have been freed.
+    forgotten: u64,
 }
 
 /// A log whose chunk is in the entry being built.
@@ -140,7 +146,7 @@ impl SharedJournal {
         if let Some(journal) = self.open() {
             let (mut entry, mut members) = (Vec::new(), Vec::with_capacity(logs.len()));
             for (index, log) in logs.iter().enumerate() {
-                match self.add(&log.inner, index, &mut entry) {
+                match self.add(log, index, &mut entry) {
                     Ok(member) => members.extend(member),
                     Err(error) => {
                         results[index] = Some(log.inner.track_health(log.inner.fence_on(Err(error))))
@@ -175,13 +181,15 @@ impl SharedJournal {
     /// Adds a log's chunk to `entry`. Returns `None` if the log must be flushed instead.
     fn add<'l>(
         self: &Arc<Self>,
-        log: &'l Arc<Inner>,
+        Log { inner: log, report, .. }: &'l Log,
         index: usize,
         entry: &mut Vec<u8>,
     ) -> Result<Option<Member<'l>>> {
         let is_ours = log.health.as_ref().is_some_and(|health| Arc::ptr_eq(health, &self.health));
         let usable = is_ours && log.check_health().is_ok() && log.check_writable().is_ok();
-        let Some(mut gate) = log.journal.gate.try_lock().filter(|_| usable) else { return Ok(None) };
+        let Some(mut gate) = log.journal.gate.try_lock().filter(|gate| usable && !gate.deleted) else {
+            return Ok(None);
+        };
         if gate.topic_id.is_none() {
             gate.topic_id = read_topic_id(&*log.backend, &log.dir).ok().flatten();
         }
@@ -189,6 +197,13 @@ impl SharedJournal {
         let (marks, active) = (log.marks(), log.active()?);
         let copied = writer.copied.replace(Copied { start: marks.log_end.offset, batches: Vec::new() });
         drop(writer);
+        // A killed process may have left a truncation unsynced. One flush must cover it, or it could be undone.
+        if !report.recovered.is_empty()
+            && marks.truncations == 0
+            && marks.durable <= *gate.recovered_end.get_or_insert(marks.durable)
+        {
+            return Ok(None);
+        }
         let (Some(topic_id), Some(end)) = (gate.topic_id, marks.log_end.place) else { return Ok(None) };
         let start = gate
             .end
@@ -313,10 +328,12 @@ impl SharedJournal {
 
     /// Frees any chunks of deleted partitions, which a new partition with the same topic id must not receive.
     pub(crate) fn forget_deleted(&self) -> Result<()> {
-        if !std::mem::take(&mut self.state.lock().has_deleted) {
-            return Ok(());
+        let State { deleted, forgotten, .. } = *self.state.lock();
+        if forgotten < deleted {
+            self.checkpoint()?;
+            self.state.lock().forgotten = deleted;
         }
-        self.checkpoint().inspect_err(|_| self.state.lock().has_deleted = true)
+        Ok(())
     }
 
     fn stopped_by(&self, result: Result<(), Stop>) -> Result<()> {
@@ -395,14 +412,14 @@ impl Log {
 }
 
 impl Inner {
-    /// Removes this log's chunks from the journal, so that a replay cannot undo a truncation. No new ones are added
-    /// while the result is held.
+    /// Removes this log's chunks from the journal, so that a replay neither undoes a truncation nor conflicts with a
+    /// compaction. No new ones are added while the result is held.
     pub(crate) fn leave_journal(&self) -> Result<MutexGuard<'_, Gate>> {
         let mut gate = self.journal.gate.lock();
         self.writer.lock().copied = None;
         if let Some(journal) = &gate.journal {
             journal.checkpoint()?;
-            *gate = Gate::default();
+            *gate = Gate { journal: None, topic_id: None, end: None, ..*gate };
             self.journal.end.store(0, Ordering::Relaxed);
         }
         Ok(gate)
@@ -410,13 +427,27 @@ impl Inner {
 
     /// Works like [`leave_journal`](Self::leave_journal) before a deletion, which must succeed even if the checkpoint
     /// fails, as on a full disk. A replay skips the chunks of a partition that does not exist.
-    pub(crate) fn leave_journal_for_deletion(&self) -> Result<MutexGuard<'_, Gate>> {
-        self.leave_journal().or_else(|_| {
+    ///
+    /// The gate is not held afterwards, because the deletion waits for the cleaner, which may need it.
+    pub(crate) fn leave_journal_for_deletion(&self) -> Result<()> {
+        self.journal.gate.lock().deleted = true;
+        if self.leave_journal().is_err() {
+            // The rest of the deletion can still fail, and no checkpoint flushes this log any more.
+            let _ = self.flush_journalled();
             self.check_health()?;
             let gate = self.journal.gate.lock();
             self.journal.touched.swap(false, Ordering::AcqRel);
-            gate.journal.iter().for_each(|journal| journal.state.lock().has_deleted = true);
-            Ok(gate)
-        })
+            gate.journal.iter().for_each(|journal| journal.state.lock().deleted += 1);
+        }
+        Ok(())
+    }
+
+    /// Flushes the log if some of its records are durable only in the journal.
+    pub(crate) fn flush_journalled(&self) -> Result<()> {
+        let marks = self.marks();
+        if self.journal.end.load(Ordering::Relaxed) <= marks.durable.get() {
+            return Ok(());
+        }
+        self.flush_to(marks.log_end.offset, false)
     }
 }

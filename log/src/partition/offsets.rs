@@ -117,6 +117,11 @@ impl Inner {
     ) -> Result<bool> {
         self.check_writable()?;
         let not_tiered = self.check_not_tiered();
+        // Recovery empties a log that ends below its start, and a replay could not restore a batch that spans it.
+        let before = self.marks();
+        if offset > before.durable.max(before.log_start) {
+            self.flush_journalled()?;
+        }
         {
             let mut marks = self.marks.write();
             if offset > marks.high_watermark.offset {

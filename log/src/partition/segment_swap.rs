@@ -223,8 +223,10 @@ impl Log {
             );
             return Err(Error::InvalidArgument { what });
         }
+        // A replay could not tell the compacted batches from another program's. Only the active segment gets new chunks.
+        let left = log.leave_journal().map(drop);
         let _sealed = log.sealed.lock();
-        log.track_health(log.replace(old, new))
+        log.track_health(log.replace(old, new, left))
     }
 }
 
@@ -249,7 +251,7 @@ impl Inner {
 
     /// Performs a swap. The caller holds the `sealed` lock, so no old segment can be removed meanwhile. The
     /// writer lock is taken only to validate `old` and to publish the new list.
-    fn replace(self: &Arc<Self>, old: &[Sealed], new: &[Finished]) -> Result<()> {
+    fn replace(self: &Arc<Self>, old: &[Sealed], new: &[Finished], left_journal: Result<()>) -> Result<()> {
         let there = self.locked(|writer, _| {
             self.check_writable()?;
             Ok(self.unchanged_segments(writer, old))
@@ -264,7 +266,7 @@ impl Inner {
             }
             return Err(error);
         }
-        let swapped = there.map_err(SwapFailure::Before).and_then(|going| {
+        let swapped = left_journal.and(there).map_err(SwapFailure::Before).and_then(|going| {
             self.begin_swap(&going, new)?;
             Ok(going)
         });

@@ -8,7 +8,7 @@
 //!
 //! Applying the same batches again changes nothing.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -25,17 +25,25 @@ pub(crate) const PENDING_FILE: &str = "kseg-journal-pending";
 /// The most bytes that are compared or appended at once.
 const STEP: usize = 1 << 20;
 
-/// A file that is written sequentially and then synced.
+/// A file that is written sequentially, and gets its name only when it is complete and synced.
 #[derive(Debug)]
 pub(crate) struct SideFile {
     file: Arc<dyn RawFile>,
+    path: PathBuf,
     len: u64,
 }
 
 impl SideFile {
-    /// Opens a file to overwrite it. An interrupted replay has written a prefix of the same bytes.
     pub(crate) fn create(backend: &dyn Backend, path: &Path) -> Result<SideFile> {
-        Ok(SideFile { file: backend.open(path, OpenHow::Create)?, len: 0 })
+        backend.names().remove(&Self::temporary(path))?;
+        let file = backend.open(&Self::temporary(path), OpenHow::CreateNew)?;
+        Ok(SideFile { file, path: path.to_owned(), len: 0 })
+    }
+
+    fn temporary(path: &Path) -> PathBuf {
+        let mut name = path.as_os_str().to_owned();
+        name.push(".tmp");
+        name.into()
     }
 
     pub(crate) fn write(&mut self, bytes: Bytes) -> Result<()> {
@@ -47,7 +55,14 @@ impl SideFile {
 
     pub(crate) fn finish(self, backend: &dyn Backend, folder: &Path) -> Result<()> {
         self.file.submit(Op::Flush { metadata: true }).wait().result?;
-        Ok(backend.names().sync_dir(folder)?)
+        let (names, temporary) = (backend.names(), Self::temporary(&self.path));
+        // An earlier replay may have written more, and then removed only one of the journal's files.
+        if names.stat(&self.path)?.is_some_and(|earlier| earlier.len >= self.len) {
+            names.remove(&temporary)?;
+        } else {
+            names.rename(&temporary, &self.path)?;
+        }
+        Ok(names.sync_dir(folder)?)
     }
 }
 
@@ -127,6 +142,7 @@ impl Restore {
             && is_zero_from(&*backend.open(kept, OpenHow::Read)?, self.restored_bytes)?
         {
             backend.names().remove(kept)?;
+            backend.names().sync_dir(log.dir())?;
             log.report.cuts.clear();
         }
         Ok(())

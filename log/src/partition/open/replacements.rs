@@ -196,9 +196,9 @@ fn is_auxiliary_file(name: &str) -> bool {
     base == LEADER_EPOCHS
         || base == super::checkpoint::FILE_NAME
         || base == PartitionMetadata::FILE_NAME
-        || name == crate::partition::journal::restore::PENDING_FILE
+        || base == crate::partition::journal::restore::PENDING_FILE
         || name.ends_with(".checkpoint")
-        || is_cut(name)
+        || is_cut(base)
 }
 
 /// Returns whether `name` ends in `.cut` or `.cut.N`.
