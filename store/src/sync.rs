@@ -39,6 +39,7 @@ mod imp {
     pub(crate) use loom::sync::atomic::AtomicUsize;
 
     /// `std::sync::OnceLock`, with each access visible to loom.
+    #[derive(Debug)]
     pub(crate) struct OnceLock<T>(std::sync::OnceLock<T>, Mutex<()>, loom::sync::Condvar);
 
     impl<T> OnceLock<T> {

@@ -177,7 +177,8 @@ fn power(options: &Options) -> Outcome {
     let mut tests = shell::cargo(["test", "--release", "-p", "kseg-log", "--test", "it", "--"]);
     tests.args(["crash_points::", "whatever_call_fails", "con_12"]);
     shell::run(tests.env("KSEG_LIVES", options.losses.to_string()))?;
-    let mut tests = shell::cargo(["test", "--release", "-p", "kseg-store", "--test", "it", "power_loss::"]);
+    let mut tests = shell::cargo(["test", "--release", "-p", "kseg-store", "--test", "it", "--"]);
+    tests.args(["power_loss::", "journal::"]);
     shell::run(tests.env("KSEG_LOSSES", options.losses.to_string()))
 }
 

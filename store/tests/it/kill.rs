@@ -1,6 +1,6 @@
-//! Kills a process that appends to and tails a store with default options, and checks what it reported.
+//! Kills a process that appends to and tails a store, and checks what it reported.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{BufRead, BufReader, Read};
 use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
@@ -8,7 +8,7 @@ use std::process::{self, Command, Stdio};
 use std::time::Duration;
 use std::{env, fs, io, thread};
 
-use kseg_store::{Partition, Record, Store, StoredRecord};
+use kseg_store::{Partition, Record, Store, StoredRecord, TopicConfig};
 
 use crate::zeroed::{SEGMENT, is_supported};
 
@@ -26,13 +26,23 @@ fn text(record: &StoredRecord) -> String {
     String::from_utf8(record.value().unwrap().to_vec()).unwrap()
 }
 
-/// Prints every record that is acknowledged or read, and every saved position, until the process is killed.
-fn child(path: &Path) -> ! {
+fn start_child() {
     std::panic::set_hook(Box::new(|panic| {
         eprintln!("{panic}");
         process::exit(1);
     }));
     println!("\nopening");
+}
+
+fn wait_for_kill() -> ! {
+    // Standard input closes if the parent fails.
+    io::stdin().read_to_end(&mut Vec::new()).unwrap();
+    process::exit(1)
+}
+
+/// Prints every record that is acknowledged or read, and every saved position, until the process is killed.
+fn child(path: &Path) -> ! {
+    start_child();
     let partition = &open(path);
     let start = partition.end_offset();
     thread::scope(|scope| {
@@ -59,16 +69,14 @@ fn child(path: &Path) -> ! {
                 }
             }
         });
-        // Standard input closes if the parent fails.
-        io::stdin().read_to_end(&mut Vec::new()).unwrap();
-        process::exit(1)
+        wait_for_kill()
     })
 }
 
 /// Starts a child, kills it `delay` after its first `reports` lines, and returns its complete lines.
-fn run_and_kill(path: &Path, reports: u64, delay: Duration) -> String {
+fn run_and_kill(test: &str, path: &Path, reports: u64, delay: Duration) -> String {
     let mut child = Command::new(env::current_exe().unwrap())
-        .args(["--exact", "kill::reported_records_survive_sigkill", "--nocapture"])
+        .args(["--exact", test, "--nocapture"])
         .env(CHILD, path)
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
@@ -99,7 +107,9 @@ fn reported_records_survive_sigkill() {
     for round in 0..24 {
         // Every fourth child is killed just after it starts to create or recover the store.
         let delay = Duration::from_micros(500 + round * 170);
-        for line in run_and_kill(dir.path(), round % 4 * 40, delay).lines() {
+        for line in
+            run_and_kill("kill::reported_records_survive_sigkill", dir.path(), round % 4 * 40, delay).lines()
+        {
             match line.split(' ').collect::<Vec<_>>()[..] {
                 ["record", offset, value] => {
                     let first = reported.entry(offset.parse().unwrap()).or_insert_with(|| value.to_owned());
@@ -133,4 +143,75 @@ fn reported_records_survive_sigkill() {
     }
     assert_eq!(zero_tails > 0, is_supported(dir.path()));
     assert!(reported.len() > 500 && position.is_some());
+}
+
+/// Opens four partitions that roll often, with a journal that is recycled often.
+fn open_several(path: &Path) -> (Store, Vec<Partition>) {
+    let store = Store::builder().journal_size(128 << 10).open(path).unwrap();
+    let config =
+        TopicConfig::new().partitions(4).set("segment.index.bytes", 48).set("index.interval.bytes", 1024);
+    let partitions = store.topic_with("events", config).unwrap().partitions();
+    (store, partitions)
+}
+
+/// Appends to all partitions at once and prints the acknowledged records, until the process is killed.
+fn group_child(path: &Path) -> ! {
+    start_child();
+    let (_store, partitions) = &open_several(path);
+    thread::scope(|scope| {
+        for writer in 0..2 {
+            scope.spawn(move || {
+                for n in 0_u64.. {
+                    let value = format!("{}-{writer}-{n}", process::id());
+                    let append = |partition: &Partition| partition.append(Record::new(&value)).unwrap();
+                    for ack in partitions.iter().map(append).collect::<Vec<_>>() {
+                        let (partition, offset) = (ack.partition(), ack.wait().unwrap());
+                        println!("{partition} {offset} {value}");
+                    }
+                }
+            });
+        }
+        wait_for_kill()
+    })
+}
+
+#[test]
+fn records_on_several_partitions_survive_sigkill() {
+    if let Some(path) = env::var_os(CHILD) {
+        group_child(path.as_ref());
+    }
+    let (dir, test) = (tempfile::tempdir().unwrap(), "kill::records_on_several_partitions_survive_sigkill");
+    let (mut reported, mut journals) = (BTreeMap::<(usize, usize), String>::new(), 0);
+    for round in 0..18 {
+        // Every fourth child is killed while it creates the store or replays the journal.
+        let delay = Duration::from_micros(500 + round * 400);
+        for line in run_and_kill(test, dir.path(), round % 4 * 60, delay).lines() {
+            let [partition, offset, value] = line.split(' ').collect::<Vec<_>>()[..] else {
+                panic!("{line}")
+            };
+            let key = (partition.parse().unwrap(), offset.parse().unwrap());
+            assert_eq!(reported.insert(key, value.to_owned()), None, "round {round}: {key:?} was reused");
+        }
+        journals += u32::from(dir.path().join("kseg-journal.0").exists());
+        if round % 3 != 2 {
+            continue;
+        }
+        let (store, partitions) = open_several(dir.path());
+        assert!(!store.recovery().to_string().contains("journal"), "{}", store.recovery());
+        let read = |partition: &Partition| -> Vec<String> {
+            partition.read_all().unwrap().map(|record| text(&record.unwrap())).collect()
+        };
+        let values: Vec<_> = partitions.iter().map(read).collect();
+        for (&(partition, offset), value) in &reported {
+            assert_eq!(values[partition].get(offset), Some(value), "round {round}, {partition} at {offset}");
+        }
+        for values in values {
+            assert_eq!(
+                values.iter().collect::<BTreeSet<_>>().len(),
+                values.len(),
+                "round {round}: duplicates"
+            );
+        }
+    }
+    assert!(reported.len() > 1000 && journals > 6, "{} records, {journals} journals", reported.len());
 }

@@ -5,6 +5,7 @@ mod append;
 mod deletion;
 mod disk_full;
 mod examples;
+mod journal;
 mod kill;
 mod lifecycle;
 mod positions;

@@ -118,13 +118,7 @@ fn at_every_call(check: fn(&Arc<PowerLoss>, History, u64)) {
 }
 
 fn lose_power(disk: &Arc<PowerLoss>, history: History, call: u64) {
-    let mut losses = vec![Loss::Everything, Loss::Random(call)];
-    // `cargo xtask nightly` asks for more patterns.
-    if let Ok(count) = std::env::var("KSEG_LOSSES") {
-        losses.extend([Loss::Names, Loss::Bytes]);
-        losses.extend((1..count.parse().unwrap()).map(|n: u64| Loss::Random((n << 32) | call)));
-    }
-    for loss in losses {
+    for loss in crate::journal::losses(call) {
         let (case, mut history) = (format!("{loss:?} lost at call {call}"), history.clone());
         let partition = recover(&Arc::new(disk.after(loss)), &mut history, &case);
         append_next(&partition, &mut history, &case);
