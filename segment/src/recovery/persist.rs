@@ -5,8 +5,7 @@
 
 use std::ops::Range;
 
-use bytes::Bytes;
-use kseg_io_backends::{Advice, IoError, Op, RawFile, write_all};
+use kseg_io_backends::{Advice, IoError, Op, RawFile, aligned_bytes, write_all};
 
 /// The unit of eviction. Linux evicts only whole folios, which are at most this large with 4 KiB pages.
 const CHUNK: u64 = 2 << 20;
@@ -16,6 +15,8 @@ const CHUNK: u64 = 2 << 20;
 /// Each cached chunk is evicted and read back from the device. It is written again if it differs, or if it could
 /// not be evicted or read back.
 pub(super) fn persist(file: &dyn RawFile, range: Range<u64>) -> Result<(), IoError> {
+    let block = u64::from(file.align().block.get());
+    let range = range.start / block * block..range.end;
     let chunks = (range.start / CHUNK..range.end.div_ceil(CHUNK))
         .map(|n| (n * CHUNK).max(range.start)..((n + 1) * CHUNK).min(range.end));
     // Collect them first, because the reads below fill the cache.
@@ -42,9 +43,40 @@ pub(super) fn persist(file: &dyn RawFile, range: Range<u64>) -> Result<(), IoErr
         // On ext4, reading a block whose first write failed returns `EIO` until it is written again. `bytes` is now
         // the only copy, so that error must not end recovery.
         if file.may_be_cached(chunk.clone()) || !read(&chunk).is_ok_and(|stored| stored == bytes) {
-            write_all(file, chunk.start, Bytes::from(bytes).into())?;
+            rewrite(file, chunk.start, &bytes, block)?;
             rewritten = true;
         }
     }
     if rewritten { sync() } else { Ok(()) }
+}
+
+/// Writes `bytes` at `at` in whole blocks, which a file may require. Only the file's last block can be partial.
+fn rewrite(file: &dyn RawFile, at: u64, bytes: &[u8], block: u64) -> Result<(), IoError> {
+    let padded = bytes.len().next_multiple_of(block as usize);
+    let blocks = aligned_bytes(padded, |buffer| {
+        buffer[..bytes.len()].copy_from_slice(bytes);
+        buffer[bytes.len()..].fill(0);
+    });
+    let len = file.len()?;
+    write_all(file, at, blocks.into())?;
+    if at + padded as u64 > len {
+        file.submit(Op::SetLen { len }).wait().result?;
+    }
+    Ok(())
+}
+
+#[cfg(all(test, not(loom)))]
+mod tests {
+    use kseg_io_backends::OpenHow;
+
+    use super::*;
+
+    #[test]
+    fn rewriting_whole_blocks_keeps_the_contents_and_length() {
+        let (backend, contents) = (kseg_io_backends::open("memory").unwrap(), vec![7; 5000]);
+        backend.names().write("/0.log".as_ref(), &contents, false).unwrap();
+        rewrite(&*backend.open("/0.log".as_ref(), OpenHow::Write).unwrap(), 4096, &contents[4096..], 4096)
+            .unwrap();
+        assert_eq!(backend.names().read("/0.log".as_ref(), 10_000).unwrap(), Some(contents));
+    }
 }
