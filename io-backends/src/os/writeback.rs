@@ -6,7 +6,7 @@
 //!
 //! | Condition | Effect |
 //! |---|---|
-//! | A file has [`STEP`] new bytes, or all files together have a quarter of the limit | The job writes them, oldest file first |
+//! | A file has two [`STEP`]s of new bytes, or all files together have a quarter of the limit | The job writes them, oldest file first |
 //! | Half the limit was written since the last sync of any file | The job syncs a file, which empties the device's cache |
 //! | All files together have half the limit in new bytes | Writes wait, except the first [`EXEMPT`] bytes after a sync |
 //! | A file had a small sync within the last second | Background files are written at [`BACKGROUND_RATE`] |
@@ -177,8 +177,8 @@ impl TrackedFile {
         let (writeback, bytes) = (&self.writeback, range.end - range.start);
         let mut state = writeback.state.lock();
         let own = state.add(Dirty { file: Arc::downgrade(self), range, bytes });
-        // One large write is usually zero padding or a commit, and a sync follows.
-        let is_due = (own >= STEP && own > bytes + EXEMPT) || state.new_bytes > writeback.limit / 4;
+        // Less than this, or one large write, is usually zero padding or a commit, and a sync follows.
+        let is_due = (own >= 2 * STEP && own > bytes + EXEMPT) || state.new_bytes > writeback.limit / 4;
         if is_due && !std::mem::replace(&mut state.running, true) {
             drop(state);
             let (job, mut previous) = (Arc::clone(writeback), Vec::new());
