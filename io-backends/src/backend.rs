@@ -335,12 +335,23 @@ pub trait RawFile: Debug + Send + Sync {
         self.map_bytes(range)
     }
 
-    /// Implements [`RawFile::map_view`]. Backends define this method, and wrappers forward it under
-    /// `#[allow(deprecated)]`.
+    /// Implements [`RawFile::map_view`]. The default copies the bytes. A backend that can map files
+    /// overrides it, and a wrapper forwards it under `#[allow(deprecated)]`.
     ///
     /// This method is unsound: callers must meet the safety contract of `map_view`, although it is not `unsafe`.
     #[deprecated(note = "unsound if the file changes; use `read_at`, or the unsafe `map_view`")]
-    fn map_bytes(&self, range: Range<u64>) -> Result<Bytes, IoError>;
+    fn map_bytes(&self, range: Range<u64>) -> Result<Bytes, IoError> {
+        let len = self.len()?;
+        let size = range.end.checked_sub(range.start).filter(|_| range.end <= len);
+        if let Some(size) = size.and_then(|size| usize::try_from(size).ok()) {
+            let mut bytes = vec![0; size];
+            if self.read_at(&mut bytes, range.start)? == size {
+                return Ok(bytes.into());
+            }
+        }
+        let why = format!("the range {range:?} is not within the file's {len} bytes");
+        Err(IoError::because("map", self.path(), std::io::ErrorKind::InvalidInput, why))
+    }
 
     /// Returns the file descriptor, if there is one, for use with `sendfile`.
     ///

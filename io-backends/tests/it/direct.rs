@@ -399,3 +399,13 @@ fn iob_07_who_asks_at_the_same_moment_gets_the_same_answer() {
     }
     assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0, "nothing is left behind");
 }
+
+#[test]
+#[allow(deprecated, reason = "tests the default")]
+fn a_file_without_its_own_views_returns_copies() {
+    let backend = kseg_io_backends::open("memory").unwrap();
+    backend.names().write("/file".as_ref(), b"abcdef", false).unwrap();
+    let file = Strict(backend.open("/file".as_ref(), OpenHow::Read).unwrap());
+    assert_eq!(file.map_bytes(2..6).unwrap(), &b"cdef"[..]);
+    assert_eq!(file.map_bytes(2..7).unwrap_err().verdict(), kseg_io_backends::Verdict::Misuse);
+}

@@ -23,11 +23,6 @@ macro_rules! forward_to {
             self.$field.map(len, access)
         }
 
-        #[allow(deprecated, reason = "forwards the call")]
-        fn map_bytes(&self, range: std::ops::Range<u64>) -> Result<bytes::Bytes, kseg_io_backends::IoError> {
-            self.$field.map_bytes(range)
-        }
-
         fn as_fd(&self) -> Option<std::os::fd::BorrowedFd<'_>> {
             self.$field.as_fd()
         }
