@@ -139,6 +139,13 @@ pub trait Namespace: Debug + Send + Sync {
     /// Returns [`WouldBlock`](std::io::ErrorKind::WouldBlock) if the lock is already held.
     fn lock(&self, path: &Path) -> Result<Box<dyn Held>, IoError>;
 
+    /// Returns `true` if `path` is known to have an exclusive [`lock`](Self::lock), in any process. Takes no lock and creates no file.
+    ///
+    /// This is a hint: `false` can also mean that the state is unknown, and the default always returns it.
+    fn is_locked(&self, _path: &Path) -> bool {
+        false
+    }
+
     /// Locks the existing directory `dir` exclusively, and takes a shared lock on the file `parent_lock` in its parent, until the
     /// result is dropped. Does not wait.
     ///

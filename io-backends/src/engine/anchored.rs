@@ -173,6 +173,10 @@ impl Namespace for Anchored {
         self.call("lock", path, |names| names.lock(path))
     }
 
+    fn is_locked(&self, path: &Path) -> bool {
+        self.call("lock", path, |names| Ok(names.is_locked(path))).unwrap_or(false)
+    }
+
     fn lock_subdir(&self, dir: &Path, parent_lock: &str) -> Result<Box<dyn Held>, IoError> {
         self.call("lock", dir, |names| names.lock_subdir(dir, parent_lock))
     }

@@ -459,6 +459,10 @@ impl Namespace for Names {
         Ok(())
     }
 
+    fn is_locked(&self, path: &Path) -> bool {
+        self.0.below.names().is_locked(path)
+    }
+
     fn lock(&self, path: &Path) -> Result<Box<dyn Held>, IoError> {
         let (inner, path) = (&self.0, plain(path));
         let mut tree = inner.tree.lock();

@@ -144,6 +144,12 @@ impl Namespace for StdNames {
         named("lock", path, |path| lock_file(path, LockMode::Exclusive))
     }
 
+    // Elsewhere, closing a descriptor of the file would release this process's lock.
+    #[cfg(not(portable))]
+    fn is_locked(&self, path: &Path) -> bool {
+        crate::os::lock::is_locked(&resolve(path)).unwrap_or(false)
+    }
+
     fn lock_subdir(&self, dir: &Path, parent_lock: &str) -> Result<Box<dyn Held>, IoError> {
         Ok(Box::new(SubdirLock::take(dir, parent_lock)?))
     }

@@ -52,6 +52,13 @@ pub(crate) fn lock_file(path: &Path, mode: LockMode) -> io::Result<Box<dyn Held>
     Ok(Box::new(lock))
 }
 
+/// Returns whether the file at `path` has an exclusive lock.
+#[cfg(not(portable))]
+pub(crate) fn is_locked(path: &Path) -> io::Result<bool> {
+    let file = OpenOptions::new().read(true).custom_flags(OFlags::NONBLOCK.bits() as i32).open(path)?;
+    crate::os::syscalls::has_exclusive_lock(&file)
+}
+
 /// A lock on a file, released on drop.
 #[derive(Debug)]
 struct FileLock(File);

@@ -75,6 +75,18 @@ pub(crate) fn is_only_opener(file: &File) -> bool {
 /// Takes an open-file-description lock on the whole file without waiting. `None` releases it.
 #[cfg(not(portable))]
 pub(crate) fn set_lock(file: &File, mode: Option<LockMode>) -> io::Result<()> {
+    lock_command(file, libc::F_OFD_SETLK, mode).map(drop)
+}
+
+/// Returns whether another open file description or process has an exclusive lock on the file.
+#[cfg(not(portable))]
+pub(crate) fn has_exclusive_lock(file: &File) -> io::Result<bool> {
+    Ok(lock_command(file, libc::F_OFD_GETLK, Some(LockMode::Shared))? == libc::F_WRLCK)
+}
+
+/// Runs `F_OFD_SETLK` or `F_OFD_GETLK` on the whole file, and returns the resulting lock type.
+#[cfg(not(portable))]
+fn lock_command(file: &File, command: libc::c_int, mode: Option<LockMode>) -> io::Result<libc::c_int> {
     // The kernel expects 64-bit offsets, which glibc's `flock` lacks on 32-bit targets.
     #[cfg(not(target_env = "gnu"))]
     use libc::flock;
@@ -88,7 +100,7 @@ pub(crate) fn set_lock(file: &File, mode: Option<LockMode>) -> io::Result<()> {
         Some(LockMode::Exclusive) => libc::F_WRLCK,
         None => libc::F_UNLCK,
     } as libc::c_short;
-    // SAFETY: the descriptor is open, and F_OFD_SETLK only reads `lock`, which outlives the call.
-    let result = unsafe { libc::fcntl(file.as_raw_fd(), libc::F_OFD_SETLK, &raw const lock) };
-    if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+    // SAFETY: the descriptor is open, and both commands access only `lock`, which outlives the call.
+    let result = unsafe { libc::fcntl(file.as_raw_fd(), command, &raw mut lock) };
+    if result == 0 { Ok(lock.l_type.into()) } else { Err(io::Error::last_os_error()) }
 }
