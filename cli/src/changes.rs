@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use kseg_format::Offset;
-use kseg_log::repair::{Plan, StepKind};
+use kseg_log::repair::{Plan, Step, StepKind};
 use kseg_log::{CutReason, Log, ReadWarning};
 use kseg_segment::{FileKind, Suffix, file_name, parse_file_name};
 
@@ -135,6 +135,11 @@ pub(crate) fn from_recovery(log: &Log, mut gaps: Vec<Change>) -> Vec<Change> {
             "removed a whole segment from the log and saved it in this file",
         ),
         (Kind::Maintenance, &report.removed, "removed a leftover file"),
+        (
+            Kind::Truncated,
+            &report.journal_conflicts,
+            "saved journalled records in this file, because the log has other records at their offsets or ends before them",
+        ),
         (Kind::Maintenance, &report.completed, "completed an interrupted segment replacement"),
         (Kind::Warning, &report.unknown, "unrecognized file, ignored"),
     ] {
@@ -150,6 +155,12 @@ pub(crate) fn from_recovery(log: &Log, mut gaps: Vec<Change>) -> Vec<Change> {
     let mut add = |kind, message| changes.push(Change::new(kind, dir, message));
     if let Some(first) = report.recovered.first() {
         add(Kind::Maintenance, format!("recovery checked and reindexed the segments from offset {first}"));
+    }
+    if report.restored_records > 0 {
+        add(
+            Kind::Maintenance,
+            format!("restored {} from the journal", ui::count(report.restored_records, "record")),
+        );
     }
     if report.emptied {
         let start = log.log_start_offset();
@@ -187,11 +198,16 @@ fn missing_segments(log: &Log) -> BTreeSet<Offset> {
 
 /// Prints the steps of a repair or trim.
 pub(crate) fn print_plan(plan: &Plan, json: bool) -> Result<()> {
-    let mut out = Vec::new();
     if !json && !plan.is_empty() {
-        out.extend(b"Plan:\n");
+        ui::print_verdict(b"Plan:\n".to_vec())?;
     }
-    for step in plan.steps() {
+    print_steps(plan.steps(), json)
+}
+
+/// Prints one line for each step.
+pub(crate) fn print_steps(steps: &[Step], json: bool) -> Result<()> {
+    let mut out = Vec::new();
+    for step in steps {
         let offsets = step.offsets.as_ref().map(|range| (range.start.get(), range.end.get() - 1));
         if json {
             Line::new(&mut out, "step")

@@ -1,8 +1,8 @@
 //! Opens a data directory for inspection or for writing.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use kseg_format::checkpoint_files::RECOVERY_POINTS;
 use kseg_format::{Offset, PartitionMetadata};
@@ -56,6 +56,8 @@ pub(crate) struct DataDir {
     backend: Arc<dyn Backend>,
     /// The directory's entries before it was opened.
     before: Listing,
+    /// The logs that the replay of the journal opened, until their changes are reported.
+    replayed: Mutex<BTreeSet<TopicPartition>>,
 }
 
 impl DataDir {
@@ -68,8 +70,13 @@ impl DataDir {
     ) -> Result<DataDir> {
         let backend = options.backend.clone();
         let before = list(&*backend, path).unwrap_or_default();
+        if access == Access::ReadOnly && !before.is_empty() {
+            // This only hides the files. A replay in memory would race with a running writer, so `open_log` checks instead.
+            kseg_journal::remove(&*backend, path)?;
+        }
         let dir = LogDir::open_with(path, options, sources)?;
         Ok(DataDir {
+            replayed: Mutex::new(dir.metrics().logs.into_iter().map(|log| log.partition).collect()),
             config: dir.resolver(),
             dir,
             overrides: sources.overrides.clone(),
@@ -154,6 +161,10 @@ impl DataDir {
         mut report: impl FnMut(Change),
     ) -> Result<Arc<Log>> {
         let folder = self.dir.path().join(partition.to_string());
+        if self.access == Access::ReadOnly {
+            crate::read::check_replayed(&folder)?;
+        }
+        self.replayed.lock().unwrap_or_else(PoisonError::into_inner).remove(partition);
         let before = list(&*self.backend, &folder);
         let gaps = changes::gaps(&folder);
         let opened = match self.access {
@@ -191,8 +202,13 @@ impl DataDir {
         !self.config.is_broker_dir() && log.advance_high_watermark(log.log_end_offset()) > before
     }
 
-    /// Shuts the directory down cleanly and reports the partition folders that were removed.
+    /// Shuts the directory down cleanly and reports the other replayed logs and the removed partition folders.
     pub(crate) fn close(self) -> Result<()> {
+        for partition in self.replayed.lock().unwrap_or_else(PoisonError::into_inner).iter() {
+            if let Ok(Some(log)) = self.dir.get(partition) {
+                changes::from_recovery(&log, Vec::new()).iter().for_each(|change| change.report(self.access));
+            }
+        }
         let closed = self.dir.shutdown();
         for (name, renamed) in self.vanished_folders() {
             if renamed.is_none() && self.access != Access::ReadOnly {

@@ -20,6 +20,14 @@ pub(crate) fn open_log(dir: &Path) -> Result<LogReader> {
     Ok(Log::open_read_only(dir, Arc::new(StdBackend::new()))?)
 }
 
+/// Fails if some acknowledged records of a partition are only in the journal.
+pub(crate) fn check_replayed(dir: &Path) -> Result<()> {
+    match Log::open_read_only(dir, Arc::new(StdBackend::new())) {
+        Err(error @ ReadError::ReplayNeeded { .. }) => Err(error.into()),
+        _ => Ok(()),
+    }
+}
+
 /// Returns the log end offset according to the partition's files.
 pub(crate) fn log_end(dir: &Path) -> Result<Offset> {
     Ok(open_log(dir)?.log_end_offset()?)
@@ -66,6 +74,13 @@ impl From<ReadError> for Error {
             }
             ReadError::InvalidSegment { path, position, offset, expected, found } => {
                 Error::at(&path, Some(position), Some(offset.get()), expected, found)
+            }
+            ReadError::ReplayNeeded { dir, data_dir, reason, .. } => {
+                let data_dir = crate::ui::shell_word(&data_dir);
+                Error::invalid(
+                    &dir,
+                    format!("a replay is needed: {reason}; run `kseg repair {data_dir} --write`"),
+                )
             }
             other => Error::io(Path::new("partition"), "read", io::Error::other(other)),
         }

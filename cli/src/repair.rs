@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use clap::Args;
 use kseg_io_backends::StdBackend;
-use kseg_log::repair::{Plan, Repair, StepKind};
+use kseg_log::repair::{Plan, Repair, Step, StepKind};
 use kseg_log::verify::{Severity, Verifier};
 
-use crate::changes::print_plan;
+use crate::changes::{print_plan, print_steps};
 use crate::config::SourceArgs;
 use crate::data_dir::offline_target;
 use crate::doctor::process::lock_holder;
@@ -25,6 +25,8 @@ use crate::ui::{self, Tone};
 ///
 /// Rebuilds indexes, snapshots and checkpoints. Removes only the damaged batches. Lost offsets are reused only at the end
 /// of a log, and the plan says so. A transaction whose marker may be lost is aborted.
+///
+/// Replays the journal of a crashed store first, for the whole data directory, and then plans the rest.
 ///
 /// Originals are saved as .cut or .damaged files, which a broker ignores.
 /// Rewriting a segment needs twice its size in free space. If a repair is interrupted, run it again before starting the broker.
@@ -60,34 +62,15 @@ pub(crate) fn run(args: &RepairArgs) -> Result<bool> {
     let mut repair = Repair::new(backend.clone());
     (repair.truncate, repair.deep, repair.dry_run) = (args.truncate, args.deep, !args.write);
     repair.sources = args.sources.sources(&[])?;
-    let bar = ui::progress("checking", target.partitions().len() as u64);
-    let mut plan = repair.plan_with_progress(target.path(), |done, _| bar.set_position(done as u64))?;
-    drop(bar);
-    match check_space(target.path(), plan.required_bytes()) {
-        Err(error) if args.write => return Err(error),
-        Err(error) => errln!("kseg: warning: {error}"),
-        Ok(()) => {}
+    let (mut plan, has_changes) = run_pass(args, &repair, &target)?;
+    let mut steps = plan.steps().to_vec();
+    if args.write && plan.needs_second_pass() {
+        drop(plan);
+        (plan, _) = run_pass(args, &repair, &target)?;
+        steps.extend_from_slice(plan.steps());
     }
-    print_plan(&plan, args.json)?;
-    if !args.write
-        && !plan.steps().is_empty()
-        && let Some(pid) = [target.path(), parent(target.path())].into_iter().find_map(lock_holder)
-    {
-        errln!(
-            "kseg: warning: process {pid} is using the directory, so the plan may include its unfinished writes"
-        );
-    }
-
-    let has_changes = !plan.is_empty();
     let written = args.write && has_changes;
-    if written {
-        plan.apply().inspect_err(|_| {
-            errln!(
-                "kseg: the repair is incomplete; fix the cause (for a full disk, see kseg trim --help) and run it again before starting the broker"
-            )
-        })?;
-    }
-    let of_kind = |kind| plan.steps().iter().filter(move |step| step.kind == kind);
+    let of_kind = |kind| steps.iter().filter(move |step| step.kind == kind);
     let lost: u64 = of_kind(StepKind::Lost)
         .flat_map(|step| &step.offsets)
         .map(|range| range.end.get().abs_diff(range.start.get()))
@@ -133,19 +116,50 @@ pub(crate) fn run(args: &RepairArgs) -> Result<bool> {
             ),
             (false, _) => (Tone::Bad, "Damage remains: see the messages above.".to_owned()),
         };
-        out = format!("{}{}\n", caveats(&plan), ui::paint(tone, text)).into_bytes();
+        out = format!("{}{}\n", caveats(&steps), ui::paint(tone, text)).into_bytes();
     }
     ui::print_verdict(out)?;
     Ok(healthy)
 }
 
+/// Makes and prints a plan, and applies it with `--write`. Also returns whether it had changes.
+fn run_pass(args: &RepairArgs, repair: &Repair, target: &Target) -> Result<(Plan, bool)> {
+    let bar = ui::progress("checking", target.partitions().len() as u64);
+    let mut plan = repair.plan_with_progress(target.path(), |done, _| bar.set_position(done as u64))?;
+    drop(bar);
+    match check_space(target.path(), plan.required_bytes()) {
+        Err(error) if args.write => return Err(error),
+        Err(error) => errln!("kseg: warning: {error}"),
+        Ok(()) => {}
+    }
+    print_plan(&plan, args.json)?;
+    if !args.write
+        && !plan.steps().is_empty()
+        && let Some(pid) = [target.path(), parent(target.path())].into_iter().find_map(lock_holder)
+    {
+        errln!(
+            "kseg: warning: process {pid} is using the directory, so the plan may include its unfinished writes"
+        );
+    }
+
+    let (has_changes, printed) = (!plan.is_empty(), plan.steps().len());
+    if args.write && has_changes {
+        plan.apply().inspect_err(|_| {
+            errln!(
+                "kseg: the repair is incomplete; fix the cause (for a full disk, see kseg trim --help) and run it again before starting the broker"
+            )
+        })?;
+        print_steps(&plan.steps()[printed..], args.json)?;
+    }
+    Ok((plan, has_changes))
+}
+
 /// Summarizes the consequences other than lost offsets.
-fn caveats(plan: &Plan) -> String {
+fn caveats(steps: &[Step]) -> String {
     [(StepKind::Aborted, "aborts", "transaction"), (StepKind::Advice, "leaves", "unexplained offset gap")]
         .into_iter()
         .filter_map(|(kind, verb, noun)| {
-            let count =
-                plan.steps().iter().filter(|step| step.kind == kind && step.offsets.is_some()).count();
+            let count = steps.iter().filter(|step| step.kind == kind && step.offsets.is_some()).count();
             (count > 0).then(|| format!("The plan {verb} {}.\n", ui::count(count as u64, noun)))
         })
         .collect()

@@ -125,8 +125,12 @@ fn text(report: &Report, target: &Target) -> String {
     if report.omitted > 0 {
         let _ = writeln!(out, "{} not shown", ui::count(report.omitted, "more finding"));
     }
-    let verdict =
-        if report.is_healthy() { ui::paint(Tone::Good, "healthy") } else { ui::paint(Tone::Bad, "damaged") };
+    let replays = report.findings.iter().filter(|finding| finding.problem == Problem::ReplayNeeded).count();
+    let verdict = match report.errors {
+        0 => ui::paint(Tone::Good, "healthy"),
+        errors if errors == replays as u64 => ui::paint(Tone::Warning, "replay needed"),
+        _ => ui::paint(Tone::Bad, "damaged"),
+    };
     let _ = write!(
         out,
         "{verdict}: {}, {}",

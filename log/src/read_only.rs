@@ -8,6 +8,7 @@ mod file;
 mod gaps;
 mod hints;
 mod history;
+pub(crate) mod journal;
 mod layout;
 mod partition;
 mod reader;

@@ -6,6 +6,8 @@
 //! offsets are not reused. A transaction whose marker may be lost is aborted and reported. Original data is saved in `.cut`
 //! files, which a broker ignores.
 //!
+//! A journal that a crash left is replayed first, by a plan of its own: see [`Plan::needs_second_pass`].
+//!
 //! ```no_run
 //! # fn main() -> Result<(), Box<dyn std::error::Error>> {
 //! let backend = kseg_log::kseg_io_backends::open("std")?;
@@ -21,6 +23,7 @@
 mod action;
 mod directory;
 mod files;
+mod journal;
 mod partition;
 mod plan;
 mod replay;

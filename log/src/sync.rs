@@ -132,6 +132,8 @@ pub(crate) use imp::{
     current, park, park_timeout, yield_now,
 };
 pub(crate) use std::sync::atomic::Ordering;
+/// A mutex for a static cache. Loom cannot reset statics, so there is no loom version.
+pub(crate) type StaticMutex<T> = parking_lot::Mutex<T>;
 /// A handle to a background thread. Not used by loom models.
 pub(crate) type JoinHandle = std::thread::JoinHandle<()>;
 

@@ -15,6 +15,7 @@
 
 mod entries;
 mod indexes;
+pub(crate) mod journal;
 pub(crate) mod partition;
 mod problem;
 mod report;

@@ -113,11 +113,12 @@ fn sample(
         }
         !fits
     });
-    let names = CHECKPOINTS.into_iter().chain([MetaProperties::FILE_NAME]);
+    let names = CHECKPOINTS.into_iter().chain([MetaProperties::FILE_NAME]).chain(kseg_journal::FILE_NAMES);
     let mut files: Vec<_> = names.map(|name| target.path().join(name)).collect();
     let mut segments = Vec::new();
     for folder in &folders {
         files.extend(PARTITION_FILES.map(|name| folder.path().join(name)));
+        files.push(folder.path().join("kseg-journal-pending"));
         files.extend(folder.latest_snapshot.map(|offset| folder.file(offset, FileKind::Snapshot)));
         if let Some(index) = &folder.suspect_index {
             damage.push(index, Kind::CorruptIndex, format!("{} ends inside an entry", index.display()));
@@ -174,6 +175,8 @@ impl Damage {
             let mut line = finding.path.file_name().unwrap_or_default().to_string_lossy().into_owned();
             let kind = match line.rsplit('.').next() {
                 _ if finding.problem == Problem::Unreadable => Kind::Unreadable,
+                _ if finding.problem == Problem::JournalDamage => Kind::CorruptJournal,
+                _ if finding.problem == Problem::ReplayNeeded => Kind::ReplayNeeded,
                 _ if !is_error(finding) && finding.problem == Problem::MissingLog => Kind::MissingPartition,
                 _ if !is_error(finding) => Kind::OffsetGap,
                 _ if line == MetaProperties::FILE_NAME => Kind::NodeIdentity,
@@ -193,6 +196,10 @@ impl Damage {
     fn push(&mut self, path: &Path, kind: Kind, line: String) {
         let folder = if path.is_dir() { path } else { target::parent(path) };
         let lines = self.groups.entry((folder.to_owned(), kind)).or_default();
+        // Each sampled partition and file repeats the findings about the journal.
+        if lines.contains(&line) {
+            return;
+        }
         if lines.len() < LINES_MAX { lines.push(line) } else { self.omitted += 1 }
     }
 }
@@ -203,6 +210,8 @@ fn describe(folder: &Path, kind: Kind, lines: &[String], report: &mut Report) {
         Kind::NodeIdentity => "a broker does not start with an invalid meta.properties",
         Kind::OffsetGap => "offsets are missing, so records are lost unless the topic is compacted",
         Kind::MissingPartition => "partition folders are missing",
+        Kind::CorruptJournal => "the journal is damaged, so acknowledged records may be lost",
+        Kind::ReplayNeeded => "acknowledged records are only in the journal, and a replay restores them",
         Kind::CorruptLog => "the log is damaged",
         Kind::CorruptIndex => "indexes are damaged or missing, and can be rebuilt from the log",
         _ => "checkpoints, snapshots or metadata files are damaged",
@@ -224,6 +233,10 @@ fn describe(folder: &Path, kind: Kind, lines: &[String], report: &mut Report) {
             format!("kseg repair {folder}"),
         ),
         Kind::MissingPartition => finding.action("restore them under their original names, unless the topic was deleted or another broker has a replica"),
+        Kind::ReplayNeeded => finding.command(
+            "replay the journal before a broker or an older release opens the directory",
+            format!("kseg repair {folder} --write"),
+        ),
         Kind::NodeIdentity => finding.action(RESTORE_IDENTITY),
         _ => finding.command(
             "preview the repair, then stop the broker and add --write",

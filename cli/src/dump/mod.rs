@@ -181,6 +181,11 @@ fn expand(path: &Path, files: &mut Vec<PathBuf>) -> Result<()> {
         return Ok(());
     }
     let target = Target::resolve(path)?;
+    for error in
+        target.partitions().iter().filter_map(|partition| crate::read::check_replayed(&partition.path).err())
+    {
+        crate::stderr::errln!("kseg: warning: {error}");
+    }
     let partitions = target.partitions().iter().map(|partition| &*partition.path).filter(|dir| *dir != path);
     let mut result = Ok(());
     for dir in std::iter::once(path).chain(partitions) {

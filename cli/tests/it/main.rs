@@ -17,6 +17,7 @@ mod dump;
 mod fixture;
 mod follow;
 mod groups;
+mod journal;
 mod repair;
 mod round_trip;
 mod run;

@@ -5,13 +5,12 @@ use std::path::Path;
 use std::sync::Arc;
 
 use kseg_format::CleanShutdown;
-use kseg_io_backends::{DirAnchor, Kind};
+use kseg_io_backends::{DirAnchor, Held, IoError, Kind, Namespace};
 use tracing::{info, warn};
 
 use super::active_calls::ActiveCalls;
 use super::checkpoints::{CheckpointedOffsets, Checkpoints};
 use super::folders::{has_partitions, unknown_names};
-use super::replay::OnDamage;
 use super::{DirContents, DirInner, LOCK, LogDir, LogDirOptions, MARKER_SIZE_MAX};
 use crate::config::{ConfigResolver, ConfigSources};
 use crate::error::{Error, Result};
@@ -33,6 +32,7 @@ impl LogDir {
     /// - [`Error::Locked`] if the directory is already open in any process.
     /// - [`Error::NotADirectory`] or [`Error::PartitionFolder`] if `path` is a file or a partition directory.
     /// - [`Error::Topics`] if `kseg-topics.json` is malformed.
+    /// - [`Error::Metadata`] if the journal is damaged. [`Repair`](crate::repair::Repair) replays the rest of it.
     /// - [`Error::Io`] on an I/O failure.
     ///
     /// A failed open leaves the clean shutdown marker in place, unless it failed while removing the marker.
@@ -51,10 +51,16 @@ impl LogDir {
     }
 
     /// Runs the first phase of opening: creates, locks and reads the directory without changing its data.
-    pub(crate) fn prepare(
+    pub(crate) fn prepare(path: &Path, options: LogDirOptions, sources: &ConfigSources) -> Result<LockedDir> {
+        LogDir::prepare_with(path, options, sources, |names, file| names.lock(file))
+    }
+
+    /// Works like [`prepare`](Self::prepare), and calls `lock` to lock the directory's lock file.
+    pub(super) fn prepare_with(
         path: &Path,
         mut options: LogDirOptions,
         sources: &ConfigSources,
+        lock: impl Fn(&dyn Namespace, &Path) -> Result<Box<dyn Held>, IoError>,
     ) -> Result<LockedDir> {
         options.config.validate()?;
         let names = options.backend.names();
@@ -69,7 +75,7 @@ impl LogDir {
             Some(_) => {}
         }
         let lock_path = path.join(LOCK);
-        let locked = DirAnchor::lock(&options.backend, path, |names| names.lock(&lock_path));
+        let locked = DirAnchor::lock(&options.backend, path, |names| lock(names, &lock_path));
         let (anchor, lock) = locked.map_err(|e| match e.kind() {
             std::io::ErrorKind::WouldBlock => Error::Locked { path: lock_path.clone() },
             _ => Error::Io(e),
@@ -122,7 +128,7 @@ impl LogDir {
 }
 
 /// A directory that is locked and has been read; nothing in it has been changed.
-pub(crate) struct LockedDir(DirInner);
+pub(crate) struct LockedDir(pub(super) DirInner);
 
 impl LockedDir {
     pub(crate) fn config(&self) -> &Mutex<ConfigResolver> {
@@ -157,7 +163,7 @@ impl LockedDir {
         for name in &dir.unknown {
             warn!(dir = %path, name, "ignoring unrecognized entry in the data directory");
         }
-        dir.replay_journal(OnDamage::Refuse)?;
+        dir.replay_journal()?;
         let dir = Arc::new(dir);
         for (name, _, kind) in folders {
             match kind {

@@ -1,6 +1,6 @@
 //! Replays the journal when a data directory is opened, and then removes it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
@@ -18,7 +18,8 @@ use crate::partition::journal::chunk::Chunk;
 use crate::partition::journal::read_topic_id;
 use crate::partition::journal::restore::{PENDING_FILE, Restore, SideFile};
 use crate::partition::offset_checkpoint::OffsetCheckpoint;
-use crate::sync::{Mutex, Ordering, for_each};
+use crate::read_only::journal::take_valid_chunk;
+use crate::sync::{AtomicBool, Mutex, Ordering, for_each};
 
 /// The number of bytes that are sorted by partition before they are applied. It bounds the memory of a replay.
 const BUFFER_BYTES: usize = 16 << 20;
@@ -26,11 +27,13 @@ const THREADS: usize = if cfg!(loom) { 1 } else { 4 };
 
 /// The action to take on a journal with unreadable frames.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum OnDamage {
+pub(super) enum OnDamage<'a> {
     Refuse,
     /// Applies the readable frames. Batches that follow lost ones are saved to `.cut` files.
-    #[expect(dead_code)]
-    Skip,
+    Skip {
+        /// The partitions that get a pending file without an attempt to open them.
+        deferred: &'a BTreeSet<TopicPartition>,
+    },
 }
 
 /// A partition that the journal may have chunks for.
@@ -45,10 +48,15 @@ enum Sink {
     Log(Box<Log>, Restore),
     /// The log cannot be opened now. Its next open applies the file.
     Pending(SideFile),
+    /// The log has rejected a batch, so the later ones are skipped.
+    Rejected(Box<Log>, Restore),
 }
 
 struct Replay<'d> {
     dir: &'d DirInner,
+    on_damage: OnDamage<'d>,
+    /// Whether any damage was skipped. Relaxed: it is read after the threads are joined.
+    skipped: AtomicBool,
     compacted: Offsets,
     targets: BTreeMap<(Uuid, i32), Mutex<Target>>,
     buffered: usize,
@@ -56,13 +64,21 @@ struct Replay<'d> {
 
 impl DirInner {
     /// Restores the records that exist only in the journal. The logs that it opens stay open.
-    pub(super) fn replay_journal(&self, on_damage: OnDamage) -> Result<()> {
+    pub(super) fn replay_journal(&self) -> Result<()> {
         let backend = &*self.options.backend;
         if !kseg_journal::exists(backend, &self.path)? {
             return Ok(());
         }
+        self.apply_journal(OnDamage::Refuse)?;
+        Ok(kseg_journal::remove(backend, &self.path)?)
+    }
+
+    /// Applies the journal and leaves its files. Returns whether any damage was skipped.
+    pub(super) fn apply_journal(&self, on_damage: OnDamage<'_>) -> Result<bool> {
+        let (backend, skipped) = (&*self.options.backend, AtomicBool::new(false));
         let compacted = OffsetCheckpoint::new(self.path.join(CLEANER_OFFSETS)).read(backend.names())?;
-        let mut replay = Replay { dir: self, compacted, targets: BTreeMap::new(), buffered: 0 };
+        let mut replay =
+            Replay { dir: self, on_damage, skipped, compacted, targets: BTreeMap::new(), buffered: 0 };
         for partition in self.partitions()? {
             let stored = read_topic_id(backend, &self.folder(&partition))?;
             if let Some(id) = stored.or_else(|| self.config.lock().required_id(&partition.topic)) {
@@ -76,32 +92,43 @@ impl DirInner {
         self.health.sync_before_roll.store(true, Ordering::Relaxed);
         kseg_journal::replay(backend, &self.path, |event| match event {
             Event::Entry(entry) => replay.add(entry),
-            Event::Damage { path, position, .. } if on_damage == OnDamage::Refuse => {
-                Err(damaged(path, position))
-            }
+            Event::Damage { path, position, .. } => replay.damage(path, &format!("at position {position}")),
             _ => Ok(()),
         })?;
         replay.finish()?;
         self.health.protect_durable.store(false, Ordering::Relaxed);
         self.health.sync_before_roll.store(false, Ordering::Relaxed);
-        Ok(kseg_journal::remove(backend, &self.path)?)
+        Ok(replay.skipped.load(Ordering::Relaxed))
     }
 }
 
-fn damaged(path: &Path, position: u64) -> Error {
-    let cause = format!(
-        "the journal is damaged at position {position}, so acknowledged records may be missing; run `kseg repair`"
-    );
-    Error::Metadata { path: path.to_owned(), cause }
+/// Returns whether `error` comes from the device or the system instead of the data.
+pub(crate) fn is_io(error: &Error) -> bool {
+    matches!(
+        error,
+        Error::Io(_) | Error::Segment { source: kseg_segment::Error::Io(_), .. } | Error::Offline { .. }
+    )
 }
 
 impl Replay<'_> {
+    /// Refuses or skips damage.
+    fn damage(&self, path: &Path, detail: &str) -> Result<()> {
+        if self.on_damage == OnDamage::Refuse {
+            let cause = format!(
+                "the journal is damaged {detail}, so acknowledged records may be missing; run `kseg repair`"
+            );
+            return Err(Error::Metadata { path: path.to_owned(), cause });
+        }
+        self.skipped.store(true, Ordering::Relaxed);
+        Ok(())
+    }
+
     fn add(&mut self, mut entry: &[u8]) -> Result<()> {
         self.buffered += entry.len();
         while !entry.is_empty() {
-            let cause = || "the journal has an entry that this version cannot read".to_owned();
-            let chunk = Chunk::take(&mut entry)
-                .ok_or_else(|| Error::Metadata { path: self.dir.path.clone(), cause: cause() })?;
+            let Some(chunk) = take_valid_chunk(&mut entry) else {
+                return self.damage(&self.dir.path, "(an entry is invalid or from a later version)");
+            };
             let Some(target) = self.targets.get(&(chunk.topic_id, chunk.partition)) else {
                 let (id, partition) = (chunk.topic_id, chunk.partition);
                 self.dir.warn(format!(
@@ -143,7 +170,16 @@ impl Replay<'_> {
                 none => none.insert(self.open(&target.partition)?),
             };
             match sink {
-                Sink::Log(log, restore) => restore.apply(log, offsets.start, batches.into())?,
+                Sink::Log(log, restore) => match restore.apply(log, offsets.start, batches.into()) {
+                    Err(error) if !is_io(&error) => {
+                        self.damage(log.dir(), &format!("({error})"))?;
+                        if let Some(Sink::Log(log, restore)) = target.sink.take() {
+                            target.sink = Some(Sink::Rejected(log, restore));
+                        }
+                    }
+                    applied => applied?,
+                },
+                Sink::Rejected(..) => {}
                 Sink::Pending(file) => {
                     let mut header = Vec::new();
                     Chunk::write_header(&mut header, topic_id, partition, offsets, batches.len());
@@ -156,11 +192,13 @@ impl Replay<'_> {
 
     fn open(&self, partition: &TopicPartition) -> Result<Sink> {
         let compacted = self.compacted.get(partition).copied().unwrap_or(Offset::ZERO);
-        match self.dir.open_log(partition, None).map(Arc::into_inner) {
+        let opened = match self.on_damage {
+            OnDamage::Skip { deferred } if deferred.contains(partition) => Ok(None),
+            _ => self.dir.open_log(partition, None).map(Arc::into_inner),
+        };
+        match opened {
             Ok(Some(log)) => Ok(Sink::Log(Box::new(log), Restore::new(compacted))),
-            Err(error @ (Error::Io(_) | Error::Segment { source: kseg_segment::Error::Io(_), .. })) => {
-                Err(error)
-            }
+            Err(error) if is_io(&error) => Err(error),
             // The caller gets the error when it opens the log. The other partitions stay usable.
             _ => {
                 let path = self.dir.folder(partition).join(PENDING_FILE);
@@ -177,7 +215,7 @@ impl Replay<'_> {
                 Some(Sink::Pending(file)) => {
                     file.finish(&*self.dir.options.backend, &self.dir.folder(&target.partition))
                 }
-                Some(Sink::Log(mut log, restore)) => {
+                Some(Sink::Log(mut log, restore) | Sink::Rejected(mut log, restore)) => {
                     restore.finish(&mut log)?;
                     self.dir.logs.lock().insert(target.partition.clone(), Arc::from(log));
                     Ok(())

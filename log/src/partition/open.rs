@@ -184,7 +184,9 @@ impl Log {
             }
         };
         let names = options.backend.names();
-        if let Some(parent) = dir.parent().filter(|_| owner != Owner::DataDir)
+        // Like the lock, the journal is next to the target of a symbolic link.
+        let target = (owner != Owner::DataDir && dir.is_symlink()).then(|| dir.canonicalize().ok()).flatten();
+        if let Some(parent) = target.as_deref().unwrap_or(dir).parent().filter(|_| owner != Owner::DataDir)
             && kseg_journal::exists(&*options.backend, parent)?
         {
             let cause = "its journal may hold records of this partition; open the directory as a store or `LogDir` \

@@ -137,6 +137,17 @@ pub enum ReadError {
         /// The file or directory that changed last.
         path: PathBuf,
     },
+    /// After a power loss, acknowledged records of the partition are only in the data directory's journal, or the journal is
+    /// damaged. Opening the directory for writing replays an intact journal, and [`Repair`](crate::repair::Repair) replays any.
+    #[non_exhaustive]
+    ReplayNeeded {
+        /// The partition's folder.
+        dir: PathBuf,
+        /// The data directory.
+        data_dir: PathBuf,
+        /// A description of the missing records.
+        reason: String,
+    },
 }
 
 impl fmt::Display for ReadError {
@@ -153,6 +164,12 @@ impl fmt::Display for ReadError {
                 f,
                 "{}: at position {position} (offset {offset}): expected {expected}, found {found}",
                 path.display()
+            ),
+            Self::ReplayNeeded { dir, data_dir, reason } => write!(
+                f,
+                "{}: a replay is needed: {reason}; run `kseg repair {} --write`",
+                dir.display(),
+                data_dir.display()
             ),
             Self::Changed { path } => {
                 write!(f, "{}: changed repeatedly while being read; try again", path.display())

@@ -15,7 +15,7 @@ use super::event::{ReadError, ReadEvent, ReadWarning, Result};
 use super::history::History;
 use super::layout::{CHANGE_RETRIES, Layout, SegmentFile};
 use super::partition::Partition;
-use super::{gaps, search};
+use super::{gaps, journal, search};
 use crate::error::Error;
 use crate::partition::Log;
 use crate::sync::park_timeout;
@@ -62,8 +62,10 @@ impl Log {
     /// ```
     ///
     /// # Errors
-    /// Fails if `dir` cannot be listed or contains no segments.
+    /// Fails if `dir` cannot be listed or contains no segments, and with [`ReadError::ReplayNeeded`] if a power loss left
+    /// some of its records only in the journal.
     pub fn open_read_only(dir: &Path, backend: Arc<dyn Backend>) -> Result<LogReader, ReadError> {
+        journal::check(&*backend, dir)?;
         LogReader::open(Partition::new(dir, backend))
     }
 }

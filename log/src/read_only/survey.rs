@@ -42,6 +42,7 @@ impl Survey {
         files: Vec<(String, u64)>,
         start: Offset,
     ) -> Result<Self> {
+        super::journal::check(&*backend, dir)?;
         let own_start = stored_log_start(&*backend, dir).ok().flatten().unwrap_or(start);
         let partition = Partition::new(dir, backend);
         let layout =

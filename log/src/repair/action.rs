@@ -84,7 +84,7 @@ fn suffixed(path: &Path, suffix: &str) -> PathBuf {
 }
 
 /// Returns an unused name of the form that recovery uses for the same kind of file.
-fn backup_path(backend: &dyn Backend, path: &Path) -> Result<PathBuf> {
+pub(super) fn backup_path(backend: &dyn Backend, path: &Path) -> Result<PathBuf> {
     let is_checkpoint = path.to_string_lossy().ends_with("-offset-checkpoint");
     let first = suffixed(path, if is_checkpoint { "damaged" } else { "cut" });
     let (mut candidate, mut number) = (first.clone(), 0u64);

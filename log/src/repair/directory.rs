@@ -1,6 +1,7 @@
 //! Plans a repair: selects the damaged partitions, and fixes the checkpoints and topic ids that they share.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -12,11 +13,13 @@ use kseg_io_backends::{Backend, Overlay};
 
 use super::action::Action;
 use super::files::{Files, SIDE_FILE_MAX, Scope, parent};
+use super::journal::JournalReplay;
 use super::partition::Partition;
-use super::plan::{Draft, Plan, StepKind, refuse};
+use super::plan::{Draft, Plan, Step, StepKind, refuse};
 use crate::config::{ClusterMetadata, ConfigResolver, ConfigSources};
 use crate::error::Result;
 use crate::partition::open::REPAIR_UNFINISHED;
+use crate::read_only::journal::Pending;
 use crate::topic_name::{CLUSTER_METADATA_TOPIC, DirKind, parse_dir_name};
 use crate::verify::partition::fingerprint;
 use crate::verify::side_files::{lacks_count, partition_metadata};
@@ -48,6 +51,7 @@ struct Context<'a> {
     checkpoints: BTreeMap<&'static str, Option<BTreeMap<TopicPartition, Offset>>>,
     /// The new end offsets of the repaired partitions.
     ends: BTreeMap<TopicPartition, Offset>,
+    replay: JournalReplay,
 }
 
 impl Repair {
@@ -68,7 +72,12 @@ impl Repair {
     pub fn plan_with_progress(&self, path: &Path, mut progress: impl FnMut(usize, usize)) -> Result<Plan> {
         let scope = Scope::open(&*self.backend, path, self.dry_run)?;
         let read = |name| self.backend.names().read(&scope.root.join(name), SIDE_FILE_MAX);
-        let mut draft = Draft::default();
+        let (mut draft, mut replay) = (Draft::default(), JournalReplay::new(&scope.root, &self.sources));
+        replay.plan_journal(&*self.backend, self.dry_run, &mut draft)?;
+        // A dry run also previews the partitions to which the replay adds nothing.
+        if replay.journal && !self.dry_run {
+            return Ok(self.finish(scope, draft, replay));
+        }
         let config = ConfigResolver::read(&*self.backend, &scope.root, &self.sources);
         // If a source is unusable, the directory alone may still show that a topic is tiered.
         let config = config.or_else(|error| {
@@ -77,7 +86,7 @@ impl Repair {
         });
         let config = config.ok();
         let mut context =
-            Context { scope: &scope, config, checkpoints: BTreeMap::new(), ends: BTreeMap::new() };
+            Context { scope: &scope, config, checkpoints: BTreeMap::new(), ends: BTreeMap::new(), replay };
         for name in [RECOVERY_POINTS, HIGH_WATERMARKS, LOG_STARTS, CLEANER_OFFSETS] {
             let bytes = read(name)?.unwrap_or_default();
             context.checkpoints.insert(name, parse_offsets(&bytes).ok().filter(|_| !lacks_count(&bytes)));
@@ -87,6 +96,9 @@ impl Repair {
         }
         for (n, (dir, id, kind)) in scope.partitions.iter().enumerate() {
             progress(n, scope.partitions.len());
+            if context.replay.incomplete.contains(&scope.root.join(dir.file_name().unwrap_or_default())) {
+                continue;
+            }
             let listing = || self.backend.names().list(dir).ok().map(|entries| fingerprint(&entries));
             let (before, mut planned) = (listing(), self.partition(&mut context, dir, id, *kind));
             if !planned.as_ref().is_ok_and(|draft| draft.steps.is_empty()) && listing() != before {
@@ -122,7 +134,14 @@ impl Repair {
                 message,
             );
         }
-        Ok(Plan { backend: self.backend.clone(), lock: scope.lock, draft })
+        let replay = context.replay;
+        Ok(self.finish(scope, draft, replay))
+    }
+
+    fn finish(&self, scope: Scope, draft: Draft, replay: JournalReplay) -> Plan {
+        let (backend, needs_second_pass) = (self.backend.clone(), replay.journal);
+        let replay = Some(replay).filter(|replay| !replay.is_empty());
+        Plan { backend, lock: scope.lock, draft, replay, needs_second_pass }
     }
 
     /// Sets the lost or invalid log start of each tiered partition to the start of its first leader epoch.
@@ -160,6 +179,25 @@ impl Repair {
         id: &TopicPartition,
         kind: DirKind,
     ) -> Result<Draft> {
+        let pending = Pending::read(&*self.backend, dir)?.filter(|_| kind == DirKind::Current);
+        let journalled =
+            pending.as_ref().map(|pending| pending.offsets.clone()).filter(|range| !range.is_empty());
+        let mut draft = self.segments(context, dir, id, kind, journalled)?;
+        if let Some(pending) = pending {
+            context.replay.plan_pending(id, pending, &mut draft);
+        }
+        Ok(draft)
+    }
+
+    /// Plans the repair of a partition's own files. The `journalled` offsets are restored afterwards.
+    fn segments(
+        &self,
+        context: &mut Context<'_>,
+        dir: &Path,
+        id: &TopicPartition,
+        kind: DirKind,
+        journalled: Option<Range<Offset>>,
+    ) -> Result<Draft> {
         let (mut draft, mut backend) = (Draft::default(), self.backend.clone());
         if Files::list(&*backend, dir)?.has_swap {
             backend = Arc::new(Overlay::new(backend));
@@ -167,7 +205,7 @@ impl Repair {
             draft.note(StepKind::Rewrite, dir, "finish an interrupted compaction");
             draft.actions.push(Action::FinishSwap(dir.to_owned()));
         }
-        let report = Verifier::new(&*backend).deep(self.deep).partition(dir)?;
+        let report = Verifier::new(&*backend).without_journal().deep(self.deep).partition(dir)?;
         let resumed = backend.names().stat(&dir.join(REPAIR_UNFINISHED))?.is_some();
         if report.findings.is_empty() && !resumed {
             return Ok(draft);
@@ -195,7 +233,10 @@ impl Repair {
         let partition = Partition {
             files: Files::list(&*backend, dir)?,
             report: &report,
-            reached: [RECOVERY_POINTS, HIGH_WATERMARKS].into_iter().filter_map(stored).collect(),
+            reached: ([RECOVERY_POINTS, HIGH_WATERMARKS].into_iter().filter_map(stored))
+                // Empty batches must not take the place of the journalled ones.
+                .map(|offset| journalled.as_ref().map_or(offset, |range| offset.min(range.start)))
+                .collect(),
             never_compacted: is_metadata
                 || stored(CLEANER_OFFSETS).is_none()
                     && policy.is_some_and(|(policy, _)| !policy.contains("compact")),
@@ -211,7 +252,12 @@ impl Repair {
             truncate: self.truncate && (!is_metadata || context.scope.single),
             deep: self.deep,
         };
-        let (changes, end) = partition.plan()?;
+        let (mut changes, mut end) = partition.plan()?;
+        if let Some(journalled) = journalled.filter(|range| range.contains(&end)) {
+            let is_restored = |step: &Step| step.offsets.as_ref().is_none_or(|offsets| offsets.start >= end);
+            changes.steps.retain(|step| step.kind != StepKind::Lost || !is_restored(step));
+            end = journalled.end;
+        }
         draft.merge(dir, Ok(changes));
         if draft.steps.iter().any(|step| step.kind == StepKind::Lost) {
             if id.is_internal() || policy.is_some_and(|(policy, _)| policy.contains("compact")) {

@@ -8,6 +8,7 @@ use kseg_format::Offset;
 use kseg_io_backends::{Backend, Held};
 
 use super::action::Action;
+use super::journal::JournalReplay;
 use crate::error::{Error, Result};
 
 /// The category of a [`Step`].
@@ -125,6 +126,8 @@ pub struct Plan {
     pub(super) backend: Arc<dyn Backend>,
     pub(super) lock: Option<Box<dyn Held>>,
     pub(super) draft: Draft,
+    pub(super) replay: Option<JournalReplay>,
+    pub(super) needs_second_pass: bool,
 }
 
 impl Plan {
@@ -135,7 +138,13 @@ impl Plan {
 
     /// Returns whether there is nothing to apply.
     pub fn is_empty(&self) -> bool {
-        self.draft.actions.is_empty()
+        self.draft.actions.is_empty() && self.replay.is_none()
+    }
+
+    /// Returns whether this plan replays the journal. Other damage can be planned only after that, so make and apply
+    /// a second plan to finish the repair.
+    pub fn needs_second_pass(&self) -> bool {
+        self.needs_second_pass
     }
 
     /// Returns the total size of the files that a trim deletes.
@@ -153,7 +162,7 @@ impl Plan {
         copies.iter().chain(copies.iter().max()).copied().chain(side_files).sum()
     }
 
-    /// Makes the changes durably and leaves the plan empty.
+    /// Makes the changes durably and leaves the plan empty. A replay can add [`steps`](Self::steps) that describe its results.
     ///
     /// # Errors
     /// Fails for a dry run, or on an I/O error. After an error or a crash, make and apply a new plan to finish.
@@ -161,6 +170,7 @@ impl Plan {
         if self.lock.is_none() {
             return Err(Error::InvalidArgument { what: "a dry run cannot be applied".to_owned() });
         }
-        self.draft.actions.drain(..).try_for_each(|action| action.apply(&*self.backend))
+        self.draft.actions.drain(..).try_for_each(|action| action.apply(&*self.backend))?;
+        self.replay.take().map_or(Ok(()), |replay| replay.apply(&self.backend, &mut self.draft))
     }
 }

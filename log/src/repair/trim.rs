@@ -17,6 +17,7 @@ use crate::error::Result;
 use crate::partition::marks::Place;
 use crate::partition::offset_checkpoint::OffsetCheckpoint;
 use crate::partition::producer_tracking::observe;
+use crate::read_only::journal::{Pending, Summary};
 use crate::topic_name::CLUSTER_METADATA_TOPIC;
 use crate::verify::walk::leader_epochs;
 
@@ -36,7 +37,8 @@ pub struct Trim {
     pub max_bytes: Option<u64>,
     /// The topics to trim. Default: empty, which means all.
     pub topics: Vec<String>,
-    /// Whether to also trim compacted, tiered and internal topics, open transactions and unreplicated records. Requires
+    /// Whether to also trim compacted, tiered and internal topics, open transactions, unreplicated records and
+    /// partitions that wait for a replay of the journal. Requires
     /// `topics` or a partition folder. The metadata log is never trimmed, and a tiered partition keeps its log start and leader
     /// epochs. Default: `false`.
     pub force: bool,
@@ -98,6 +100,14 @@ impl Trim {
             }
         };
         let (cleaned, watermarks) = (checkpoint(CLEANER_OFFSETS)?, checkpoint(HIGH_WATERMARKS)?);
+        // A replay skips deleted segments and needs space, so the journal of a killed process does not prevent a trim.
+        let journal = if self.dry_run { Summary::of_idle } else { Summary::of }(backend, &scope.root)?;
+        let needs_replay = |dir: &Path| {
+            !matches!(Pending::read(backend, dir), Ok(None))
+                || journal.as_ref().is_some_and(|journal| {
+                    !journal.damage.is_empty() || !matches!(journal.missing(backend, dir), Ok(None))
+                })
+        };
         let mut draft = Draft::default();
         for (n, (dir, id, _)) in scope.partitions.iter().enumerate() {
             progress(n, scope.partitions.len());
@@ -112,6 +122,10 @@ impl Trim {
                     Some((skipped, "the metadata log is never trimmed"))
                 }
                 _ if self.force => None,
+                _ if needs_replay(dir) => Some((
+                    StepKind::Refused,
+                    "the journal needs a replay; run kseg repair --write first, or use --force if the disk is too full for that",
+                )),
                 _ if id.topic.starts_with("__") => {
                     Some((skipped, "the topic is internal; --force trims it anyway"))
                 }
@@ -138,7 +152,13 @@ impl Trim {
         }
         // Free the space before anything is written.
         draft.actions.sort_by_key(|action| !matches!(action, Action::Delete(_)));
-        Ok(Plan { backend: self.backend.clone(), lock: scope.lock, draft })
+        Ok(Plan {
+            backend: self.backend.clone(),
+            lock: scope.lock,
+            draft,
+            replay: None,
+            needs_second_pass: false,
+        })
     }
 
     fn partition(&self, files: &Files<'_>, watermark: Option<Offset>, tiered: bool) -> Result<Draft> {

@@ -65,6 +65,8 @@ problems! {
     EpochMismatch "K071" "epoch-mismatch" "A leader epoch checkpoint that disagrees with the batches.",
     CheckpointOffset "K080" "checkpoint-offset" "A checkpointed offset outside the log.",
     TopicId "K081" "topic-id" "Partitions of one topic with different or missing topic ids.",
+    ReplayNeeded "K090" "replay-needed" "Acknowledged records that are only in the journal or in a pending file.",
+    JournalDamage "K091" "journal-damage" "A journal or pending file with unreadable or invalid entries.",
 }
 
 impl Problem {

@@ -147,6 +147,13 @@ impl Report {
         result.ok()
     }
 
+    /// Removes the listed findings that `keep` rejects.
+    pub(super) fn retain(&mut self, keep: impl Fn(&Finding) -> bool) {
+        for finding in std::mem::take(&mut self.findings) {
+            if keep(&finding) { self.findings.push(finding) } else { *self.counter(finding.severity) -= 1 }
+        }
+    }
+
     pub(super) fn truncate(&mut self, len: usize) {
         self.omitted += self.findings.len().saturating_sub(len) as u64;
         self.findings.truncate(len);

@@ -9,11 +9,13 @@ use kseg_format::{CleanShutdown, MetaProperties, PartitionMetadata, parse_offset
 use kseg_io_backends::{Backend, Entry, IoError, Kind};
 use kseg_segment::{FileKind, Suffix, parse_file_name};
 
+use super::journal;
 use super::partition::Partition;
 use super::problem::Problem;
 use super::report::{FINDINGS_MAX, Finding, Report};
 use super::segment::batches_only;
 use super::side_files::{self, CHECKPOINTS, Checkpoints};
+use crate::partition::journal::restore::PENDING_FILE;
 use crate::sync::{AtomicU64, AtomicUsize, Ordering, for_each};
 use crate::topic_name::{DirKind, REMOTE_LOG_INDEX_CACHE, parse_dir_name};
 
@@ -27,6 +29,7 @@ const GROUP_JOBS: usize = 4096;
 pub struct Verifier<'a> {
     backend: &'a dyn Backend,
     deep: bool,
+    journal: bool,
     threads: usize,
     progress: Option<&'a (dyn Fn(u64, u64) + Sync)>,
 }
@@ -34,7 +37,7 @@ pub struct Verifier<'a> {
 impl<'a> Verifier<'a> {
     /// Creates a verifier that uses one thread and does not decode records.
     pub fn new(backend: &'a dyn Backend) -> Self {
-        Self { backend, deep: false, threads: 1, progress: None }
+        Self { backend, deep: false, journal: true, threads: 1, progress: None }
     }
 
     /// Sets whether records are decompressed and decoded. Each thread then holds a whole batch in memory.
@@ -53,6 +56,11 @@ impl<'a> Verifier<'a> {
     #[must_use]
     pub fn progress(self, progress: &'a (dyn Fn(u64, u64) + Sync)) -> Self {
         Self { progress: Some(progress), ..self }
+    }
+
+    /// Reports the state of the segments as they are, even if a replay would change it.
+    pub(crate) fn without_journal(self) -> Self {
+        Self { journal: false, ..self }
     }
 
     /// Verifies one file. A `.log` file or index is verified with the other files of its segment.
@@ -88,6 +96,15 @@ impl<'a> Verifier<'a> {
                         &|_| {},
                     )?;
                     report.keep_repeated(&again);
+                }
+                journal::backlog(backend, &dir, &mut report);
+            }
+            (_, PENDING_FILE) => journal::backlog(backend, &parent(path), &mut report),
+            _ if kseg_journal::FILE_NAMES.contains(&name) => {
+                let root = parent(path);
+                journal::damage(backend, &root, &mut report);
+                for entry in backend.names().list(&root)?.iter().filter(|entry| entry.kind == Kind::Dir) {
+                    journal::backlog(backend, &root.join(&entry.name), &mut report);
                 }
             }
             (_, LEADER_EPOCHS) => _ = side_files::epochs(backend, path, &mut report),
@@ -171,6 +188,9 @@ impl<'a> Verifier<'a> {
     }
 
     fn partitions(&self, folders: &[PathBuf], checkpoints: &Checkpoints, mut report: Report) -> Report {
+        if self.journal {
+            journal::damage(self.backend, &checkpoints.dir, &mut report);
+        }
         self.check_topic_ids(folders, &mut report);
         let files = self
             .progress
@@ -192,11 +212,12 @@ impl<'a> Verifier<'a> {
             for partition in group {
                 let first = partition.take_report();
                 let changed = first.errors + first.warnings > 0 && partition.has_changed();
-                report.merge(if changed {
-                    self.confirm(partition.dir, &checkpoints.dir, &first)
-                } else {
-                    first
-                });
+                let mut found =
+                    if changed { self.confirm(partition.dir, &checkpoints.dir, &first) } else { first };
+                if self.journal {
+                    journal::backlog(self.backend, partition.dir, &mut found);
+                }
+                report.merge(found);
             }
         }
         report.sorted()

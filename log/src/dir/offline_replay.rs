@@ -1,0 +1,58 @@
+//! Opens a data directory for a repair, only to replay its journal and pending files.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::sync::Arc;
+
+use kseg_format::{CleanShutdown, TopicPartition};
+use kseg_io_backends::{Backend, Held};
+
+use super::replay::OnDamage;
+use super::{DirInner, LockedDir, LogDir, LogDirOptions};
+use crate::config::ConfigSources;
+use crate::error::Result;
+use crate::partition::Log;
+use crate::sync::Ordering;
+
+/// A placeholder for the lock that the caller holds.
+#[derive(Debug)]
+struct HeldByCaller;
+
+impl Held for HeldByCaller {}
+
+/// A data directory that the caller has locked. Unlike a [`LogDir`], it renames and deletes no folder and keeps `.lock`.
+pub(crate) struct OfflineReplay(DirInner);
+
+impl OfflineReplay {
+    pub(crate) fn open(backend: Arc<dyn Backend>, path: &Path, sources: &ConfigSources) -> Result<Self> {
+        let options = LogDirOptions::new(backend);
+        let LockedDir(mut dir) =
+            LogDir::prepare_with(path, options, sources, |_, _| Ok(Box::new(HeldByCaller)))?;
+        let is_broker_dir = dir.config.lock().is_broker_dir();
+        dir.is_broker_dir = is_broker_dir;
+        if dir.options.backend.names().remove(&path.join(CleanShutdown::FILE_NAME))? {
+            dir.options.backend.names().sync_dir(path)?;
+        }
+        Ok(OfflineReplay(dir))
+    }
+
+    /// Replays the journal and leaves its files. The `deferred` partitions get a pending file instead.
+    ///
+    /// Returns whether any part of the journal was skipped.
+    pub(crate) fn journal(&self, deferred: &BTreeSet<TopicPartition>) -> Result<bool> {
+        self.0.apply_journal(OnDamage::Skip { deferred })
+    }
+
+    /// Opens a log, which applies its pending file.
+    pub(crate) fn pending(&self, partition: &TopicPartition) -> Result<()> {
+        self.0.health.protect_durable.store(true, Ordering::Relaxed);
+        self.0.health.sync_before_roll.store(true, Ordering::Relaxed);
+        self.0.get(partition).map(drop)
+    }
+
+    /// Closes the logs that were opened and returns them.
+    pub(crate) fn close(self) -> Result<Vec<Arc<Log>>> {
+        let close = |(_, log): (_, Arc<Log>)| log.flush(true).and(log.close()).map(|()| log);
+        self.0.open_logs().into_iter().map(close).collect()
+    }
+}

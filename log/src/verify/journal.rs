@@ -1,0 +1,72 @@
+//! Checks of the journal, and of the records that a replay restores.
+
+use std::path::Path;
+
+use kseg_io_backends::Backend;
+use kseg_segment::{FileKind, parse_file_name};
+
+use super::problem::Problem;
+use super::report::{Finding, Report};
+use crate::read_only::journal::{Missing, Pending, Summary, locate};
+
+/// Reports damage to the journal in `root`.
+pub(super) fn damage(backend: &dyn Backend, root: &Path, report: &mut Report) {
+    let Some(summary) = report.readable(Summary::of_idle(backend, root)).flatten() else { return };
+    for (path, position) in &summary.damage {
+        let message =
+            "the journal is damaged, so acknowledged records may be lost; `kseg repair` replays the rest";
+        let bytes = position.map(|position| position..position);
+        report.add(Finding { bytes, ..Finding::new(Problem::JournalDamage, path, message) });
+    }
+}
+
+/// Reports the records of `folder` that wait for a replay, and removes the findings that the replay fixes.
+pub(super) fn backlog(backend: &dyn Backend, folder: &Path, report: &mut Report) {
+    let Some((root, _)) = locate(folder) else { return };
+    let pending = report.readable(Pending::read(backend, folder)).flatten();
+    let missing = match (&pending, Summary::of_idle(backend, &root)) {
+        (Some(pending), _) => pending.missing(backend, folder),
+        (None, Ok(Some(summary))) => summary.missing(backend, folder),
+        // `damage` reports an unreadable journal.
+        (None, _) => return,
+    };
+    let missing = report.readable(missing).flatten();
+    if let Some(missing) = &missing {
+        report.retain(|finding| !is_fixed_by_replay(finding, missing));
+    }
+    let (path, offsets, message) = match (&pending, missing) {
+        (Some(Pending { path, salvaged: Some(valid), .. }), _) => {
+            let message =
+                "the file is damaged, so acknowledged records may be lost; `kseg repair` replays the rest";
+            let position = valid.len() as u64;
+            return report.add(Finding::new(Problem::JournalDamage, path, message).at(position..position));
+        }
+        (Some(Pending { path, offsets, .. }), _) => (
+            &**path,
+            offsets.clone(),
+            "these journalled records wait here because the log could not be opened",
+        ),
+        (None, Some(missing)) => (folder, missing.offsets, "these records are only in the journal"),
+        (None, None) => return,
+    };
+    let message = format!("{message}; to replay them, run `kseg repair {} --write`", root.display());
+    report.add(
+        Finding::new(Problem::ReplayNeeded, path, message).covering(offsets.start.get()..offsets.end.get()),
+    );
+}
+
+/// Returns whether a finding about a partition disappears when its `missing` records are restored.
+pub(crate) fn is_fixed_by_replay(finding: &Finding, missing: &Missing) -> bool {
+    let file = finding.path.file_name().and_then(|name| parse_file_name(name.to_str()?));
+    match (finding.problem, file) {
+        (Problem::Unreadable | Problem::FileName, _) => false,
+        (Problem::CheckpointOffset | Problem::EpochMismatch, _) => true,
+        (_, Some(file)) if file.offset < missing.segment => false,
+        (_, Some(file)) if file.kind == FileKind::Log => missing
+            .position
+            .is_some_and(|position| finding.bytes.as_ref().is_none_or(|bytes| bytes.start >= position)),
+        // Recovery rebuilds the side files of the active segment.
+        (_, Some(_)) => true,
+        (_, None) => finding.offsets.as_ref().is_some_and(|offsets| offsets.start >= missing.offsets.start),
+    }
+}
