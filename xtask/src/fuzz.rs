@@ -10,7 +10,7 @@ use crate::{Outcome, shell, workspace};
 
 pub(crate) const ABOUT: &str = "Fuzz the parsers, verify and repair
   [TARGET]           walk, decode, decompress, legacy, snapshot, checkpoints, cursor, metadata, offsets,
-                     transactions, properties, state or repair (default: all)
+                     transactions, properties, state, repair or journal (default: all)
   --seconds N        Time per target (default 60)
   --input FILE       Run one saved input instead of fuzzing
   --check            Only type-check the targets, without libFuzzer";
@@ -29,6 +29,7 @@ const TARGETS: &[&str] = &[
     "properties",
     "state",
     "repair",
+    "journal",
 ];
 const FOLDER: &str = "format/fuzz";
 const BUILD_DIR: &str = "target/fuzz";

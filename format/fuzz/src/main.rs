@@ -8,6 +8,7 @@ mod files;
 #[path = "../../tests/it/fuzzed.rs"]
 mod fuzzed;
 mod internal_topics;
+mod journal;
 mod repair;
 
 use std::alloc::System;
@@ -48,6 +49,7 @@ fn target(name: &str) -> Target {
         "properties" => (files::properties, files::properties_seeds),
         "state" => (files::state, files::state_seeds),
         "repair" => (repair::run, repair::seeds),
+        "journal" => (journal::run, journal::seeds),
         _ => panic!("KSEG_FUZZ_TARGET: unknown target {name:?}"),
     }
 }
