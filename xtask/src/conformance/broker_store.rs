@@ -1,5 +1,7 @@
 //! Follows `docs/moving-to-a-broker.md`: broker 1 adopts a store, broker 2 replicates it, and a consumer reads
 //! from broker 2 after broker 1 has stopped. Also compares the store's partitioner with the Java producer's.
+//!
+//! The store has used its journal, and the broker's directory gets journal and reserve files that it must ignore.
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -44,7 +46,8 @@ pub(super) fn run() -> Outcome {
 fn migrate() -> Result {
     let folder = temp_dir()?;
     let store = folder.path().join("store");
-    let topics = write_store(&store)?;
+    let leftovers = folder.path().join("leftovers");
+    let topics = write_store(&store, &leftovers)?;
 
     let [mut first, mut second] = Broker::pair(folder.path(), FREQUENT_CLEANUP)?;
     second.start()?;
@@ -60,12 +63,26 @@ fn migrate() -> Result {
     }
     first.stop()?;
     let logged = first.log().len();
-    copy_partitions(&store, &first.folder.join("data"))?;
+    let log_dir = first.folder.join("data");
+    std::fs::write(store.join("kseg-journal.0"), "")?;
+    if run_copy_script(&store, &log_dir)?.contains("copied") {
+        return Err("the copy script accepted a store that has a journal".into());
+    }
+    std::fs::remove_file(store.join("kseg-journal.0"))?;
+    copy_partitions(&store, &log_dir)?;
+    let names = copy_leftovers(&leftovers, &log_dir)?;
+    let saved = log_dir.join("partitioned-0/00000000000000000000.journal-00000000.cut");
+    std::fs::write(saved, "records that a replay saved")?;
     first.start()?;
     wait_for_retention(client)?;
     check_clean_load(&first.log()[logged..])?;
     replicate(client, &topics, &folder.path().join("replicas.json"))?;
     first.stop()?;
+    for name in &names {
+        if std::fs::read(log_dir.join(name))? != std::fs::read(leftovers.join(name))? {
+            return Err(format!("the broker changed {name}").into());
+        }
+    }
 
     request(client, json!({"op": "producer", "name": "p"}))?;
     let expired = json!([{"timestamp": 1, "value": ""}]);
@@ -90,7 +107,9 @@ fn keys() -> impl Iterator<Item = Vec<u8>> {
 }
 
 /// Writes records that are older than Kafka's default retention of 7 days, and closes the store.
-fn write_store(path: &Path) -> Result<Vec<Snapshot>> {
+///
+/// Saves the journal and reserve files of the open store in `leftovers`.
+fn write_store(path: &Path, leftovers: &Path) -> Result<Vec<Snapshot>> {
     let daily = || TopicConfig::new().set("segment.ms", "86400000");
     let configs = [
         ("defaults", TopicConfig::new()),
@@ -137,8 +156,29 @@ fn write_store(path: &Path) -> Result<Vec<Snapshot>> {
         let config = if name == CONTROL { BTreeMap::new() } else { topic.kafka_config() };
         snapshots.push(Snapshot { name, config, records, routes });
     }
+    std::fs::create_dir(leftovers)?;
+    copy_leftovers(path, leftovers)?;
     store.close()?;
     Ok(snapshots)
+}
+
+/// Copies the journal and reserve files and returns their names. Fails unless there are both.
+fn copy_leftovers(from: &Path, to: &Path) -> Result<Vec<String>> {
+    let mut names = Vec::new();
+    for prefix in ["kseg-journal.", ".kseg-reserve-"] {
+        let before = names.len();
+        for entry in std::fs::read_dir(from)? {
+            let name = entry?.file_name().to_string_lossy().into_owned();
+            if name.starts_with(prefix) {
+                std::fs::copy(from.join(&name), to.join(&name))?;
+                names.push(name);
+            }
+        }
+        if names.len() == before {
+            return Err(format!("{} has no {prefix}* file", from.display()).into());
+        }
+    }
+    Ok(names)
 }
 
 /// Returns each record as `[offset, timestamp, key, value, headers]`.
@@ -168,17 +208,21 @@ fn create_topic(client: &mut Oracle, topic: &Snapshot) -> Result {
 
 /// Runs the guide's shell loop twice. The second run must leave the copied records alone.
 fn copy_partitions(store: &Path, log_dir: &Path) -> Result {
+    run_copy_script(store, log_dir)?;
+    if run_copy_script(store, log_dir)?.contains("copied") {
+        return Err("the copy script overwrote a partition that has records".into());
+    }
+    Ok(())
+}
+
+fn run_copy_script(store: &Path, log_dir: &Path) -> Result<String> {
     let guide = shell::text(&workspace::root().join(GUIDE))?;
     let script =
         guide.split("```").filter_map(|block| block.strip_prefix("sh")).find(|s| s.contains("LOG_DIR"));
     let mut sh = shell::command("sh");
     sh.args(["-ec", script.ok_or(format!("{GUIDE} has no copy script"))?]);
     sh.env("STORE", store).env("LOG_DIR", log_dir);
-    shell::output(&mut sh)?;
-    if shell::output(&mut sh)?.contains("copied") {
-        return Err("the copy script overwrote a partition that has records".into());
-    }
-    Ok(())
+    Ok(shell::output(&mut sh)?)
 }
 
 /// Waits until the leader of [`CONTROL`] has deleted all its records.
