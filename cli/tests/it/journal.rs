@@ -64,7 +64,7 @@ fn killed() -> Fixture {
 }
 
 /// Returns `d` after a power loss that tore offset 12 of `t-0`.
-fn power_lost() -> Fixture {
+pub(crate) fn power_lost() -> Fixture {
     let f = killed();
     edit(&f, SEGMENT, |bytes| bytes.truncate(7 * BATCH as usize + 30));
     f

@@ -21,6 +21,10 @@ fn symptom(heading: &str) -> Orders {
             fs::write(orders.file(0, "index"), "bad").expect("write");
             orders.f.write("data/recovery-point-offset-checkpoint", "bad\n");
         }
+        "A replay is needed" => {
+            fs::remove_dir_all(orders.f.path("data")).expect("remove");
+            fs::rename(crate::journal::power_lost().path("d"), orders.f.path("data")).expect("rename");
+        }
         "A stray folder stops the broker" => {
             orders.mark_as_broker();
             fs::create_dir(orders.f.path("data/orders-0.bak")).expect("mkdir");
@@ -60,7 +64,7 @@ fn every_recipe_works() {
     let page =
         fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/troubleshooting.md")).expect("page");
     let recipes: Vec<_> = page.split("\n## ").skip(1).collect();
-    assert_eq!(recipes.len(), 11);
+    assert_eq!(recipes.len(), 12);
     for recipe in recipes {
         let heading = recipe.lines().next().expect("heading");
         let orders = symptom(heading);
