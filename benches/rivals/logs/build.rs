@@ -6,5 +6,6 @@ mod shared;
 fn main() -> std::io::Result<()> {
     println!("cargo:rerun-if-changed=src");
     println!("cargo:rerun-if-changed=../../../store/src");
+    println!("cargo:rerun-if-changed=../../../journal/src");
     std::env::set_current_dir("../..").map(|()| shared::main())
 }

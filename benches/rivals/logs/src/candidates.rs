@@ -7,31 +7,76 @@ pub(crate) mod kafka;
 mod kseg;
 #[cfg(feature = "peers")]
 pub(crate) mod peers;
+pub(crate) mod spread;
 pub(crate) mod store;
 
 use std::ops::Range;
 use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::thread;
 use std::time::{Duration, Instant};
+
+use kseg_store::StoreBuilder;
 
 use crate::Result;
 use crate::error::expect;
 use crate::payload::Random;
-use crate::rows::{Row, Workload};
+use crate::rows::{NO_JOURNAL, Row, STORE, STORE_URING, Workload};
 
 /// Returns the candidates that can run `row`.
 pub(crate) fn of(row: &Row, jvm: Option<&Rc<kafka::Jvm>>) -> Vec<Entry> {
     let modules = [
         kseg::entries,
         store::entries,
+        spread::entries,
         batch_writer::entries,
         batch_loop::entries,
         #[cfg(feature = "peers")]
         peers::entries,
     ];
     let kafka = jvm.filter(|_| row.workload.has_peers()).cloned().map(kafka::entry);
-    modules.iter().flat_map(|of| of(row.workload)).chain(kafka).collect()
+    let all = || modules.iter().flat_map(|of| of(row.workload));
+    let writes_to_store = [STORE, STORE_URING].contains(&row.subject) && !row.workload.reads();
+    let no_journal = all().find(|entry| writes_to_store && entry.name == row.subject).map(|entry| Entry {
+        name: NO_JOURNAL,
+        about: "`journal_size(0)`; runs only if named",
+        open: Box::new(move |job| (entry.open)(&Job { journal: false, ..job.clone() })),
+    });
+    all().chain(no_journal).chain(kafka).collect()
+}
+
+/// The number of bits of a [`global`] offset that hold the offset within the partition.
+pub(crate) const OFFSET_BITS: u32 = 48;
+
+/// Returns an offset that is unique across partitions.
+fn global(partition: u64, offset: u64) -> u64 {
+    partition << OFFSET_BITS | offset
+}
+
+/// Runs `count` durable producers. A thread's appender gets its number of earlier records and returns the offset.
+fn on_threads<A: FnMut(u64, &[u8]) -> Result<u64>>(
+    job: &Job,
+    count: u64,
+    appender: impl Fn(u64) -> A + Sync,
+) -> Result<Work> {
+    let end = Instant::now() + job.time;
+    let produce = |thread: u64| -> Result<_> {
+        let (mut append, mut receipts, mut start) = (appender(thread), Vec::new(), Instant::now());
+        while receipts.is_empty() || start < end {
+            let index = receipts.len() as u64;
+            let value = index * count + thread;
+            let (offset, now) = (append(index, job.values.get(value))?, Instant::now());
+            receipts.push(Receipt { offset, value, latency: now - start });
+            start = now;
+        }
+        Ok(receipts)
+    };
+    thread::scope(|scope| {
+        let threads: Vec<_> = (0..count).map(|thread| scope.spawn(move || produce(thread))).collect();
+        let receipts = threads.into_iter().map(|thread| thread.join().map_err(|_| "a producer panicked")?);
+        Ok(Work::durable(receipts.collect::<Result<_>>()?))
+    })
 }
 
 /// An open log. Appends and recovery use a new one per round. Reads keep one for all rounds.
@@ -44,7 +89,7 @@ pub(crate) trait Candidate {
         Ok(())
     }
 
-    /// Closes the log and passes every stored record to `visit`, in order.
+    /// Closes the log and passes every stored record to `visit`, in each partition's order.
     fn read_back(self: Box<Self>, job: &Job, visit: Visit<'_>) -> Result<()>;
 }
 
@@ -78,6 +123,8 @@ pub(crate) struct Work {
     pub(crate) threads: Vec<u64>,
     /// Each durable producer's acknowledgements, as an alternative to `threads`.
     pub(crate) receipts: Vec<Vec<Receipt>>,
+    /// The number of partitions that received the values in turn, as another alternative to `threads`.
+    pub(crate) stripes: Option<u64>,
     /// The latencies of durable appends that have no receipt.
     pub(crate) latencies: Vec<Duration>,
 }
@@ -125,11 +172,16 @@ impl Values {
 }
 
 /// The inputs of a row, and the loops that its candidates share.
+#[derive(Clone)]
 pub(crate) struct Job {
-    /// The data directory. It is empty for each writer and shared by all readers.
+    /// The data directory. It is empty for each writer, except in [`Workload::Spread`], and shared by all readers.
     pub(crate) dir: PathBuf,
     pub(crate) workload: Workload,
     pub(crate) backend: Option<String>,
+    /// Whether a store may use its journal.
+    pub(crate) journal: bool,
+    /// The limit on the partitions of [`Workload::Spread`].
+    pub(crate) partitions_max: u32,
     pub(crate) time: Duration,
     pub(crate) values: Values,
     /// The number of records in the log of a reading workload.
@@ -137,6 +189,11 @@ pub(crate) struct Job {
 }
 
 impl Job {
+    fn builder(&self) -> StoreBuilder {
+        let builder = store::builder(self.backend.as_deref());
+        if self.journal { builder } else { builder.journal_size(0) }
+    }
+
     pub(crate) fn stored_bytes(&self) -> u64 {
         self.stored * self.values.len as u64
     }
@@ -154,6 +211,21 @@ impl Job {
             records += len;
         }
         Ok(Work::of(records))
+    }
+
+    /// Repeats and times `step`, which deals `records` values to the partitions and waits until all are durable.
+    fn fan_out(
+        &self,
+        records: u64,
+        partitions: u64,
+        mut step: impl FnMut(Range<u64>) -> Result<()>,
+    ) -> Result<Work> {
+        let mut latencies = Vec::new();
+        let work = self.repeat(records, |numbers| {
+            let start = Instant::now();
+            step(numbers).map(|()| latencies.push(start.elapsed()))
+        })?;
+        Ok(Work { stripes: Some(partitions), latencies, ..work })
     }
 
     /// Runs one durable producer. `append` returns the record's offset.

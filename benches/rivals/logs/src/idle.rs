@@ -1,5 +1,6 @@
 //! CPU time and memory of an idle store, in a child process that has run no other row.
 
+use std::ffi::OsStr;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
@@ -21,14 +22,25 @@ const MAX_RSS_MIB: f64 = 16.0;
 const COMPACTION_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) fn run(args: &Args) -> Result<String> {
-    let dir = scratch(args)?;
+    run_child(CHILD_DIR, scratch(args)?.path().as_os_str())
+}
+
+/// Runs this program again with an environment variable, and returns its output.
+pub(crate) fn run_child(variable: &str, value: &OsStr) -> Result<String> {
     let mut child = Command::new(env::current_exe()?);
-    let output =
-        child.args(env::args_os().skip(1)).env(CHILD_DIR, dir.path()).stderr(Stdio::inherit()).output()?;
+    let output = child.args(env::args_os().skip(1)).env(variable, value).stderr(Stdio::inherit()).output()?;
     if !output.status.success() {
-        return Err(format!("the idle process failed: {}", output.status).into());
+        return Err(format!("the child process failed: {}", output.status).into());
     }
     Ok(String::from_utf8(output.stdout)?)
+}
+
+/// Returns a number from `/proc/self/status`. Memory is in KiB.
+pub(crate) fn status_field(name: &str) -> Result<f64> {
+    let status = fs::read_to_string("/proc/self/status")?;
+    let value =
+        status.lines().find_map(|line| line.strip_prefix(name)?.split_whitespace().next()?.parse().ok());
+    Ok(value.ok_or_else(|| format!("/proc/self/status has no field {name}"))?)
 }
 
 pub(crate) fn child(args: &Args, dir: &Path) -> Result<String> {
@@ -67,15 +79,9 @@ pub(crate) fn child(args: &Args, dir: &Path) -> Result<String> {
     let before = cpu_seconds();
     thread::sleep(window);
     let cpu = (cpu_seconds() - before) / window.as_secs_f64() * 100.0;
-    let status = fs::read_to_string("/proc/self/status")?;
+    let (rss, peak, threads) =
+        (status_field("VmRSS:")? / 1024.0, status_field("VmHWM:")? / 1024.0, status_field("Threads:")?);
     store.close()?;
-    let field = |name: &str| {
-        let value = status
-            .lines()
-            .find_map(|line| line.strip_prefix(name)?.split_whitespace().next()?.parse::<f64>().ok());
-        value.ok_or_else(|| format!("/proc/self/status has no field {name}"))
-    };
-    let (rss, peak, threads) = (field("VmRSS:")? / 1024.0, field("VmHWM:")? / 1024.0, field("Threads:")?);
     let [cpu_verdict, rss_verdict] =
         [cpu < MAX_CPU_PERCENT, rss < MAX_RSS_MIB].map(|met| if met { "met" } else { "missed" });
     Ok(format!(

@@ -4,6 +4,7 @@
 mod candidates;
 mod idle;
 mod measure;
+mod power_loss;
 mod report;
 mod rows;
 mod summary;
@@ -27,6 +28,7 @@ use std::time::Duration;
 
 use clap::Parser;
 
+use crate::rows::Section;
 use crate::shared::{environment, error, payload, rounds, stats};
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>>;
@@ -37,16 +39,16 @@ struct Args {
     /// List the rows and their candidates
     #[arg(long)]
     list: bool,
-    /// The rows to run [default: all]
+    /// The rows to run. A name may end in `*`, and `short` selects the rows that take under a second per round [default: all]
     #[arg(long, value_name = "LIST", value_delimiter = ',')]
     rows: Vec<String>,
     /// The candidates to run [default: all]
     #[arg(long, value_name = "LIST", value_delimiter = ',')]
     candidates: Vec<String>,
-    /// The number of rounds. An interval needs at least 6
-    #[arg(long, default_value = "12", default_value_if("tiny", "true", "2"))]
+    /// The number of rounds. An interval needs at least 6 [default: depends on the row]
+    #[arg(long, default_value_if("tiny", "true", "2"))]
     #[arg(value_parser = clap::value_parser!(u16).range(1..))]
-    rounds: u16,
+    rounds: Option<u16>,
     /// How long each candidate runs per round [default: depends on the row]
     #[arg(long, value_parser = seconds, default_value_if("tiny", "true", "0.005"))]
     seconds: Option<Duration>,
@@ -65,9 +67,37 @@ struct Args {
     /// Only check that each log's durable append syncs its data (needs strace)
     #[arg(long, conflicts_with_all = ["backend", "rows", "candidates", "update", "list"])]
     check_sync: bool,
-    /// Also write the summary to this program's section of an existing Markdown file
+    /// Also write each summary to its section of an existing Markdown file
     #[arg(long, value_name = "FILE")]
     update: Option<PathBuf>,
+}
+
+impl Args {
+    fn rounds(&self, section: Section) -> u16 {
+        self.rounds.unwrap_or(section.rounds())
+    }
+
+    /// Returns the limit on the partitions of the long rows.
+    fn partitions_max(&self) -> u32 {
+        if self.tiny { 10 } else { u32::MAX }
+    }
+
+    fn selects_row(&self, name: &str, section: Option<Section>) -> bool {
+        let is_short = section == Some(Section::Logs);
+        self.rows.is_empty() || self.rows.iter().any(|item| matches(item, name) || is_short && item == SHORT)
+    }
+
+    fn selects_candidate(&self, name: &str) -> bool {
+        self.candidates.is_empty() && name != rows::NO_JOURNAL
+            || self.candidates.iter().any(|item| matches(item, name))
+    }
+}
+
+/// The item of `--rows` that selects [`Section::Logs`].
+const SHORT: &str = "short";
+
+fn matches(pattern: &str, name: &str) -> bool {
+    pattern.strip_suffix('*').map_or(pattern == name, |prefix| name.starts_with(prefix))
 }
 
 fn seconds(text: &str) -> Result<Duration> {
@@ -85,15 +115,23 @@ fn run(args: &Args) -> Result<()> {
     if let Some(dir) = std::env::var_os(idle::CHILD_DIR) {
         return Ok(write!(io::stdout(), "{}", idle::child(args, dir.as_ref())?)?);
     }
-    let selected = |list: &[String], name: &str| list.is_empty() || list.iter().any(|item| item == name);
+    if let Ok(task) = std::env::var(power_loss::CHILD) {
+        return Ok(write!(io::stdout(), "{}", power_loss::child(args, &task)?)?);
+    }
     let (all, jvm) = (rows::all(), args.kafka.then(Default::default));
     if args.check_sync {
         let row = all.iter().find(|row| row.name == "durable-1").ok_or("there is no row durable-1")?;
-        return sync_check::run(args, row, candidates::of(row, jvm.as_ref()));
+        let mut entries = candidates::of(row, jvm.as_ref());
+        entries.retain(|entry| args.selects_candidate(entry.name));
+        return sync_check::run(args, row, entries);
     }
     let mut rows: Vec<_> = all.iter().map(|row| (row, candidates::of(row, jvm.as_ref()))).collect();
-    rows.retain(|(row, _)| selected(&args.rows, row.name));
-    check_names("row", &args.rows, all.iter().map(|row| row.name).chain([idle::NAME]))?;
+    rows.retain(|(row, _)| args.selects_row(row.name, Some(row.workload.section())));
+    check_names(
+        "row",
+        &args.rows,
+        all.iter().map(|row| row.name).chain([idle::NAME, power_loss::NAME, SHORT]),
+    )?;
     let names = rows.iter().flat_map(|(_, entries)| entries).map(|entry| entry.name);
     check_names("candidate", &args.candidates, names.chain([rows::STORE]))?;
     if args.list {
@@ -103,37 +141,63 @@ fn run(args: &Args) -> Result<()> {
                 .iter()
                 .try_for_each(|entry| writeln!(io::stdout(), "    {}: {}", entry.name, entry.about))?;
         }
+        writeln!(io::stdout(), "{}: Recovery of 500 partitions from a full journal.", power_loss::NAME)?;
         return Ok(writeln!(io::stdout(), "{}: CPU time and memory of an idle store.", idle::NAME)?);
     }
 
     if args.backend.as_deref().is_some_and(|spec| spec.starts_with("memory")) {
         return Err("the memory backend has no files to verify; use --dir on a tmpfs instead".into());
     }
-    let header = report::header(args, &environment::Environment::of(&args.dir)?);
-    write!(io::stdout(), "{header}")?;
-    let mut results = Vec::new();
-    for (row, mut entries) in rows {
-        entries.retain(|entry| selected(&args.candidates, entry.name));
-        if !entries.is_empty() {
-            let measured = measure::Measured { row, samples: measure::rounds(args, row, &entries)?, entries };
-            write!(io::stdout(), "{}", report::table(args, &measured))?;
-            results.push(measured);
+    let environment = environment::Environment::of(&args.dir)?;
+    let with_store = |name, section| args.selects_row(name, section) && args.selects_candidate(rows::STORE);
+    let publish = |name: &str, title, rounds, measure: &mut dyn FnMut() -> Result<String>| -> Result<()> {
+        let header = report::header(args, &environment, title, rounds);
+        write!(io::stdout(), "{header}")?;
+        let text = measure()?;
+        writeln!(io::stdout(), "\n### Summary\n{text}")?;
+        let Some(path) = &args.update else { return Ok(()) };
+        Ok(report::update(path, name, &(header + &text))
+            .map_err(|error| format!("cannot update {}: {error}", path.display()))?)
+    };
+    rows.iter_mut().for_each(|(_, entries)| entries.retain(|entry| args.selects_candidate(entry.name)));
+    rows.retain(|(_, entries)| !entries.is_empty());
+    for (section, name, title) in [
+        (Section::Logs, "kseg-bench-logs", "kseg and other logs"),
+        (Section::Partitions, "kseg-bench-logs-partitions", "Durable appends to many partitions"),
+        (Section::Steady, "kseg-bench-logs-steady", "Latency on many partitions"),
+    ] {
+        let (mut own, rest): (Vec<_>, _) =
+            rows.into_iter().partition(|(row, _)| row.workload.section() == section);
+        rows = rest;
+        let with_idle = section == Section::Logs && with_store(idle::NAME, Some(section));
+        if own.is_empty() && !with_idle {
+            continue;
         }
+        publish(name, title, args.rounds(section), &mut || {
+            let mut results = Vec::new();
+            for (row, entries) in own.drain(..) {
+                let measured =
+                    measure::Measured { row, samples: measure::rounds(args, row, &entries)?, entries };
+                write!(io::stdout(), "{}", report::table(args, &measured))?;
+                results.push(measured);
+            }
+            Ok(match section {
+                Section::Logs if with_idle => summary::tables(&results) + &idle::run(args)?,
+                Section::Logs => summary::tables(&results),
+                Section::Partitions => summary::partitions(&results),
+                Section::Steady => results.iter().map(summary::steady).collect(),
+            })
+        })?;
     }
-    let mut text = summary::tables(&results);
-    if selected(&args.rows, idle::NAME) && selected(&args.candidates, rows::STORE) {
-        text += &idle::run(args)?;
-    }
-    write!(io::stdout(), "\n### Summary\n{text}")?;
-    if let Some(path) = &args.update {
-        report::update(path, &(header + &text))
-            .map_err(|error| format!("cannot update {}: {error}", path.display()))?;
+    if with_store(power_loss::NAME, None) {
+        let (title, rounds) = ("Recovery after a power loss", args.rounds.unwrap_or(power_loss::ROUNDS));
+        publish("kseg-bench-logs-power-loss", title, rounds, &mut || power_loss::run(args))?;
     }
     Ok(())
 }
 
 fn check_names<'a>(kind: &str, names: &[String], known: impl Iterator<Item = &'a str> + Clone) -> Result<()> {
-    match names.iter().find(|name| known.clone().all(|known| known != *name)) {
+    match names.iter().find(|name| !known.clone().any(|known| matches(name, known))) {
         Some(name) => Err(format!("unknown {kind} {name:?}; see --list").into()),
         None => Ok(()),
     }

@@ -20,9 +20,51 @@ pub(crate) enum Workload {
     Partitions(u32),
     /// Verified passes over one cached log that all candidates share.
     Scan,
+    /// Durable appends to the partitions of one topic, for long enough to include checkpoints.
+    Spread { partitions: u32, producers: Producers },
+}
+
+/// The source of the records in [`Workload::Spread`].
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Producers {
+    /// One thread appends this many records to the partitions in turn, then waits for all of them.
+    FanOut(u64),
+    /// Each of this many threads waits for one record at a time.
+    Threads(u64),
+    /// Each of this many tokio tasks waits for one record at a time.
+    Tasks(u64),
+    /// This many records are due per second, whether or not earlier ones are durable.
+    Paced(u64),
+}
+
+/// A separately published group of rows.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Section {
+    Logs,
+    Partitions,
+    Steady,
+}
+
+impl Section {
+    /// Returns the default number of rounds.
+    pub(crate) fn rounds(self) -> u16 {
+        match self {
+            Self::Logs => 12,
+            Self::Partitions => 6,
+            Self::Steady => 1,
+        }
+    }
 }
 
 impl Workload {
+    pub(crate) fn section(self) -> Section {
+        match self {
+            Self::Spread { producers: Producers::Paced(_), .. } => Section::Steady,
+            Self::Spread { .. } => Section::Partitions,
+            _ => Section::Logs,
+        }
+    }
+
     pub(crate) fn reads(self) -> bool {
         matches!(self, Self::Get { .. } | Self::Replay | Self::Recover | Self::Scan)
     }
@@ -66,6 +108,8 @@ pub(crate) enum Target {
     Named(f64, &'static str),
     /// Like `Best`, but also met with half the CPU time per record.
     BestOrHalfCpu(f64),
+    /// The maximum ratio of the subject's p99 to that of [`ONE_PARTITION`].
+    Latency(f64),
 }
 
 pub(crate) struct Row {
@@ -82,14 +126,18 @@ pub(crate) struct Row {
 
 pub(crate) const STORE: &str = "store";
 pub(crate) const STORE_URING: &str = "store-uring";
+/// The row's subject without a journal. It runs only if `--candidates` names it.
+pub(crate) const NO_JOURNAL: &str = "store-no-journal";
+pub(crate) const ONE_PARTITION: &str = "store-1";
 /// kseg-log without the store.
 pub(crate) const LOG: &str = "kseg-log";
 pub(crate) const PREAD: &str = "pread-crc";
 
 #[rustfmt::skip]
 pub(crate) fn all() -> Vec<Row> {
-    use {Ack::*, Target::*, Workload::*};
+    use {Ack::*, Producers::*, Target::*, Workload::*};
     let append = |threads, batch, ack| Append { threads, batch, ack };
+    let spread = |partitions, producers| Spread { partitions, producers };
     let row = |name, about, workload, value_len, subject, target, ms| {
         Row { name, about, workload, value_len, subject, target, time: Duration::from_millis(ms) }
     };
@@ -108,5 +156,15 @@ pub(crate) fn all() -> Vec<Row> {
         row("buffered-100b", "Buffered 100-byte appends",       Buffered { batch_bytes: 64 << 10 }, 100, STORE, Best(0.7), 40),
         row("durable-100b",  "Durable 100-byte appends, 1,000 tasks against 1 writer", Durable { producers: 1000 }, 100, STORE, Best(100.0), 150),
         row("scan-100b",     "Scan of 100-byte records",                 Scan,                    100,  STORE, Best(0.9), 80),
+        row("fan-out-1",     "500 x 256 bytes per wait, 1 partition",    spread(1, FanOut(500)),   256, STORE, Best(0.8), 5000),
+        row("fan-out-50",    "500 x 256 bytes per wait, 50 partitions",  spread(50, FanOut(500)),  256, STORE, Best(0.6), 5000),
+        row("fan-out-500",   "500 x 256 bytes per wait, 500 partitions", spread(500, FanOut(500)), 256, STORE, Best(0.3), 5000),
+        row("threads-1",     "64 threads, 256 bytes, 1 partition",       spread(1, Threads(64)),   256, STORE, Best(2.0), 5000),
+        row("threads-50",    "64 threads, 256 bytes, 50 partitions",     spread(50, Threads(64)),  256, STORE, Best(1.25), 5000),
+        row("threads-500",   "64 threads, 256 bytes, 500 partitions",    spread(500, Threads(64)), 256, STORE, Best(1.1), 5000),
+        row("tasks-500",     "1,000 tasks, 256 bytes, 500 partitions",   spread(500, Tasks(1000)), 256, STORE, None, 5000),
+        row("fan-out-4k",    "500 x 4 KiB per wait, 50 partitions",      spread(50, FanOut(500)),  4096, STORE, None, 5000),
+        row("fan-out-128k",  "50 x 128 KiB per wait, 50 partitions",     spread(50, FanOut(50)),   128 << 10, STORE, None, 5000),
+        row("steady-500",    "20,000 durable 256-byte records per second, 500 partitions", spread(500, Paced(20_000)), 256, STORE, Latency(5.0), 60_000),
     ]
 }

@@ -12,15 +12,16 @@ fn run(dir: &Path, flags: &str) -> Result<String, String> {
 }
 
 #[test]
-fn all_rows_verify_and_update_only_their_section() {
+fn short_rows_verify_and_update_only_their_section() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("page.md");
     let page =
         |own: &str| format!("# A\n\n<!-- section: kseg-bench-logs -->\n\n{own}\n<!-- section: b -->\nB\n");
     fs::write(&path, page("old\n")).unwrap();
-    let printed = run(dir.path(), "--update page.md").unwrap();
+    let printed = run(dir.path(), "--rows short --update page.md").unwrap();
     let (header, _) = printed.split_once("\n### ").unwrap();
     let (_, summary) = printed.split_once("### Summary\n").unwrap();
+    let summary = summary.strip_suffix('\n').unwrap();
     // Two table heads, ten rows with peers and four without.
     assert_eq!(summary.lines().filter(|line| line.starts_with("| ")).count(), 16, "{summary}");
     assert_eq!(
@@ -29,6 +30,29 @@ fn all_rows_verify_and_update_only_their_section() {
     );
     assert_eq!(fs::read_to_string(path).unwrap(), page(&format!("{header}{summary}")));
     assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
+}
+
+#[test]
+fn long_rows_verify_and_keep_the_section_of_the_short_ones() {
+    let dir = tempfile::tempdir().unwrap();
+    let (path, old) = (dir.path().join("page.md"), "# A\n\n<!-- section: kseg-bench-logs -->\n\nold\n");
+    fs::write(&path, old).unwrap();
+    run(dir.path(), "--rows fan-out-*,threads-*,tasks-500,steady-500,power-loss --update page.md").unwrap();
+    let page = fs::read_to_string(path).unwrap();
+    let sections = page.strip_prefix(old).unwrap().split("<!-- section: ").skip(1);
+    let lines = sections.map(|section| section.lines().filter(|line| line.starts_with("| ")).count());
+    // Each table has a head.
+    assert_eq!(lines.collect::<Vec<_>>(), [10, 3, 3], "{page}");
+    assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
+}
+
+#[test]
+fn the_store_without_a_journal_runs_only_if_named() {
+    let dir = tempfile::tempdir().unwrap();
+    for (flags, runs) in [("", false), (" --candidates store,store-no-journal", true)] {
+        let printed = run(dir.path(), &format!("--rows durable-1,threads-50{flags}")).unwrap();
+        assert_eq!(printed.matches("\n| store-no-journal |").count(), if runs { 2 } else { 0 }, "{printed}");
+    }
 }
 
 #[test]

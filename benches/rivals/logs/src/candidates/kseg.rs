@@ -44,7 +44,7 @@ struct Store {
 
 impl Adapter for Store {
     fn open(job: &Job, dir: &Path) -> Result<Self> {
-        let (mut builder, mut config) = (store::builder(job.backend.as_deref()), TopicConfig::new());
+        let (mut builder, mut config) = (job.builder(), TopicConfig::new());
         if job.workload.batch() > 1 {
             builder = builder.batch_size(BATCH_BYTES);
         }

@@ -3,6 +3,7 @@
 mod commitlog;
 mod okaywal;
 mod raft_engine;
+mod raft_spread;
 mod seglog;
 mod wal_db;
 
@@ -20,7 +21,8 @@ pub(super) fn entries(workload: Workload) -> Vec<Entry> {
         (true, entry::<seglog::Log>("seglog", "one preallocated segment")),
         (true, entry::<wal_db::Log>("wal-db", "one file")),
     ];
-    all.into_iter().filter(|(runs, _)| *runs && workload.has_peers()).map(|(_, entry)| entry).collect()
+    let entries = all.into_iter().filter(|(runs, _)| *runs && workload.has_peers()).map(|(_, entry)| entry);
+    entries.chain(raft_spread::entries(workload)).collect()
 }
 
 /// Returns the flush calls that the durable rows avoid because they do not sync.

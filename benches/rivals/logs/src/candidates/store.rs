@@ -1,15 +1,15 @@
 //! kseg-store in the rows without peers.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use kseg_store::{Durability, Partition, Record, Store, StoreBuilder, TopicConfig};
 use tokio::runtime::Runtime;
 
-use super::{Candidate, Entry, Job, Receipt, Values, Visit, Work, batch_loop};
+use super::{Candidate, Entry, Job, Receipt, Values, Visit, Work, batch_loop, global};
 use crate::Result;
 use crate::rows::{STORE, STORE_URING, Workload};
 
-pub(super) const TOPIC: &str = "bench";
+pub(crate) const TOPIC: &str = "bench";
 /// The partition's directory in [`Job::dir`].
 pub(super) const PARTITION: &str = "bench-0";
 
@@ -37,7 +37,7 @@ pub(super) fn entries(workload: Workload) -> Vec<Entry> {
                 Entry::new(name, "one tokio task per partition", move |job| {
                     let backend =
                         job.backend.as_deref().filter(|spec| spec.starts_with(backend)).unwrap_or(backend);
-                    let store = builder(Some(backend)).open(&job.dir)?;
+                    let store = job.builder().backend(backend).open(&job.dir)?;
                     let partitions =
                         store.topic_with(TOPIC, TopicConfig::new().partitions(count))?.partitions();
                     Ok(Opened { store, partitions, mode: Mode::Tasks(Runtime::new()?, count.into()) })
@@ -78,7 +78,7 @@ struct Opened {
 
 impl Opened {
     fn new(job: &Job, mode: Mode) -> Result<Opened> {
-        let (mut builder, mut config) = (builder(job.backend.as_deref()), TopicConfig::new());
+        let (mut builder, mut config) = (job.builder(), TopicConfig::new());
         if let Mode::Buffered { batch_bytes } = mode {
             builder = builder.batch_size(batch_bytes);
             config = config.durability(Durability::Buffered);
@@ -96,11 +96,6 @@ pub(super) fn read(partition: &Partition, mut visit: impl FnMut(u64, &[u8])) -> 
     Ok(())
 }
 
-/// Returns an offset that is unique across partitions.
-fn global(partition: &Partition, offset: u64) -> u64 {
-    u64::from(partition.index()) << 48 | offset
-}
-
 impl Candidate for Opened {
     fn run(&mut self, job: &Job) -> Result<Work> {
         let partition = &self.partitions[0];
@@ -116,23 +111,7 @@ impl Candidate for Opened {
                 last.map(|ack| ack.wait()).transpose()?;
                 Ok(work)
             }
-            Mode::Tasks(runtime, count) => runtime.block_on(async {
-                let end = Instant::now() + job.time;
-                let spawn = |first: u64| {
-                    let numbers = (first..).step_by(*count as usize);
-                    tokio::spawn(produce(
-                        self.partitions[first as usize % self.partitions.len()].clone(),
-                        job.values.clone(),
-                        numbers,
-                        end,
-                    ))
-                };
-                let mut receipts = Vec::new();
-                for task in (0..*count).map(spawn).collect::<Vec<_>>() {
-                    receipts.push(task.await??);
-                }
-                Ok(Work::durable(receipts))
-            }),
+            Mode::Tasks(runtime, count) => on_tasks(runtime, &self.partitions, &job.values, *count, job.time),
             Mode::Single => job.one_writer(|value| Ok(partition.append(Record::new(value))?.wait()?)),
             Mode::Scan => {
                 job.scan(|sum| read(partition, |offset, value| *sum += offset + value.len() as u64))
@@ -148,9 +127,34 @@ impl Candidate for Opened {
         self.store.close()?;
         self.partitions.iter().try_for_each(|partition| {
             let dir = job.dir.join(format!("{TOPIC}-{}", partition.index()));
-            batch_loop::read_files(&dir, &mut |offset, value| visit(global(partition, offset), value))
+            batch_loop::read_files(&dir, &mut |offset, value| {
+                visit(global(partition.index().into(), offset), value)
+            })
         })
     }
+}
+
+/// Runs `count` durable producers. Task `t` appends to partition `t`, modulo their number.
+pub(super) fn on_tasks(
+    runtime: &Runtime,
+    partitions: &[Partition],
+    values: &Values,
+    count: u64,
+    time: Duration,
+) -> Result<Work> {
+    runtime.block_on(async {
+        let end = Instant::now() + time;
+        let spawn = |first: u64| {
+            let numbers = (first..).step_by(count as usize);
+            let partition = partitions[first as usize % partitions.len()].clone();
+            tokio::spawn(produce(partition, values.clone(), numbers, end))
+        };
+        let mut receipts = Vec::new();
+        for task in (0..count).map(spawn).collect::<Vec<_>>() {
+            receipts.push(task.await??);
+        }
+        Ok(Work::durable(receipts))
+    })
 }
 
 async fn produce(
@@ -162,7 +166,7 @@ async fn produce(
     let (mut receipts, mut start) = (Vec::new(), Instant::now());
     for value in numbers {
         let ack = partition.append_async(Record::new(values.get(value))).await?;
-        let offset = global(&partition, ack.await?);
+        let offset = global(partition.index().into(), ack.await?);
         let now = Instant::now();
         receipts.push(Receipt { offset, value, latency: now - start });
         start = now;

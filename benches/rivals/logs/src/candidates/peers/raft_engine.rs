@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::path::Path;
 
 // Entries must be protobuf messages. This predefined one has an integer and a byte string, like a Raft entry.
-use protobuf::descriptor::UninterpretedOption as Message;
+pub(super) use protobuf::descriptor::UninterpretedOption as Message;
 use raft_engine::{Config, Engine, LogBatch, MessageExt, ReadableSize};
 
 use crate::Result;
@@ -15,7 +15,7 @@ use crate::rows::Ack;
 /// An engine with one Raft group per thread. `SEPARATE_SYNC` uses `Engine::sync` instead of a synced write.
 pub(super) struct Log<const SEPARATE_SYNC: bool = false>(Engine);
 
-struct Indexed;
+pub(super) struct Indexed;
 
 impl MessageExt for Indexed {
     type Entry = Message;
@@ -25,10 +25,30 @@ impl MessageExt for Indexed {
     }
 }
 
+/// Returns the default configuration without compression.
+pub(super) fn config(dir: &Path) -> Result<Config> {
+    let dir = dir.to_str().ok_or("raft-engine needs a UTF-8 path")?.to_owned();
+    Ok(Config { dir, batch_compression_threshold: ReadableSize(0), ..Config::default() })
+}
+
+/// Passes the values of a group to `visit`. An offset is the index counted from 0. The range may exceed the group.
+pub(super) fn read_group(
+    engine: &Engine,
+    group: u64,
+    offsets: Range<u64>,
+    mut visit: impl FnMut(u64, &[u8]),
+) -> Result<()> {
+    let (end, mut entries) = (engine.last_index(group).unwrap_or(0).min(offsets.end) + 1, Vec::new());
+    for start in (offsets.start + 1..end).step_by(64) {
+        engine.fetch_entries_to::<Indexed>(group, start, end.min(start + 64), None, &mut entries)?;
+        entries.drain(..).for_each(|entry| visit(Indexed::index(&entry) - 1, entry.get_string_value()));
+    }
+    Ok(())
+}
+
 impl<const SEPARATE_SYNC: bool> Adapter for Log<SEPARATE_SYNC> {
     fn open(job: &Job, dir: &Path) -> Result<Self> {
-        let dir = dir.to_str().ok_or("raft-engine needs a UTF-8 path")?.to_owned();
-        let mut config = Config { dir, batch_compression_threshold: ReadableSize(0), ..Config::default() };
+        let mut config = config(dir)?;
         if job.workload.ack() == Ack::Synced {
             config.prefill_for_recycle = true;
             config.target_file_size = ReadableSize::mb(2);
@@ -56,15 +76,10 @@ impl<const SEPARATE_SYNC: bool> Adapter for Log<SEPARATE_SYNC> {
     }
 
     fn scan(&mut self, _: &Job, mut visit: impl FnMut(&[u8])) -> Result<()> {
-        let mut entries = Vec::new();
-        for group in self.0.raft_groups() {
-            let end = self.0.last_index(group).unwrap_or(0) + 1;
-            for start in (1..end).step_by(64) {
-                self.0.fetch_entries_to::<Indexed>(group, start, end.min(start + 64), None, &mut entries)?;
-                entries.drain(..).for_each(|entry| visit(entry.get_string_value()));
-            }
-        }
-        Ok(())
+        let groups = self.0.raft_groups();
+        groups
+            .into_iter()
+            .try_for_each(|group| read_group(&self.0, group, 0..u64::MAX, |_, value| visit(value)))
     }
 
     fn holds(&mut self, number: u64, expected: &[u8]) -> Result<bool> {
