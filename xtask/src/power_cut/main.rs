@@ -1,6 +1,7 @@
 //! Checks that acknowledged records survive a power cut on a real file system.
 //!
-//! A writer runs a store on ext4, on a loop device, on a FUSE file that records writes and flushes. The
+//! A writer runs a store with three partitions on ext4,
+//! on a loop device, on a FUSE file that records writes and flushes. The
 //! supervisor then rebuilds the disk as it was just before each flush completed, without the unflushed writes,
 //! mounts it and reopens the store. A control run without the segment files' syncs must lose a record.
 //!

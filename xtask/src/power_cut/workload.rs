@@ -9,10 +9,15 @@ use kseg_store::{Partition, Record, Store, TopicConfig};
 use crate::{ACKS, Result};
 
 const DATA: &str = "mnt/data";
+/// Small enough that one round recycles a journal file.
+const JOURNAL_BYTES: u64 = 96 << 10;
 /// Records per round that are synced one at a time. This many small syncs activate `zeroed=auto`.
 const SMALL: u64 = 12;
 /// Records per round that are appended without waiting. Two rounds overflow a segment.
 const LARGE: u64 = 4;
+
+/// The partitions that get a small record together with each record of partition 0 in every other round.
+const SIDES: u32 = 2;
 
 /// Returns the value of the record at `offset`. Its length is not aligned to sectors.
 fn value(offset: u64) -> Vec<u8> {
@@ -21,9 +26,18 @@ fn value(offset: u64) -> Vec<u8> {
     random.u64(..).to_be_bytes().repeat(random.usize(repeats))
 }
 
-fn partition(store: &Store) -> Result<Partition> {
+/// Returns whether the other partitions get a record together with the one at `offset`, which uses the journal.
+fn is_shared(offset: u64) -> bool {
+    offset / (SMALL + LARGE) % 2 == 1
+}
+
+fn side_value(partition: &Partition, offset: u64) -> Vec<u8> {
+    format!("{}-{offset} ", partition.index()).repeat(100).into_bytes()
+}
+
+fn partitions(store: &Store) -> Result<Vec<Partition>> {
     let config = TopicConfig::new().segment_bytes(1 << 20).set("segment.index.bytes", 1 << 16);
-    Ok(store.topic_with("events", config)?.partition(0)?)
+    Ok(store.topic_with("events", config.partitions(1 + SIDES))?.partitions())
 }
 
 fn segments() -> Result<usize> {
@@ -36,20 +50,25 @@ pub(crate) fn write(spec: &str, rolls: usize, remove_syncs: bool) -> Result {
     let acks = File::options().write(true).open(ACKS)?;
     let mut next = 0;
     for rolls in [rolls / 2, rolls] {
-        let mut builder = Store::builder().backend(spec);
+        let mut builder = Store::builder().backend(spec).journal_size(JOURNAL_BYTES);
         if remove_syncs {
             let faulty = Faulty::new(kseg_io_backends::open(spec)?);
             faulty.inject(Fault::on(Call::Flush).role("log").nth(3).always().lost());
             builder = builder.custom_backend(Arc::new(faulty));
         }
         let store = builder.open(DATA)?;
-        let partition = partition(&store)?;
+        let partitions = partitions(&store)?;
+        let append = |offset| {
+            let sides = partitions[1..].iter().filter(|_| is_shared(offset));
+            let mut acks: Vec<_> =
+                sides.map(|side| side.append(Record::new(side_value(side, offset)))).collect();
+            acks.push(partitions[0].append(Record::new(value(offset))));
+            acks
+        };
         while segments()? <= rolls {
             for count in [1; SMALL as usize].into_iter().chain([LARGE]) {
-                let pending: Vec<_> =
-                    (next..next + count).map(|offset| partition.append(Record::new(value(offset)))).collect();
-                for ack in pending {
-                    ack?.wait()?;
+                for pending in (next..next + count).map(append).collect::<Vec<_>>() {
+                    pending.into_iter().try_for_each(|ack| ack?.wait().map(drop))?;
                     next += 1;
                     acks.set_len(next)?;
                 }
@@ -60,10 +79,12 @@ pub(crate) fn write(spec: &str, rolls: usize, remove_syncs: bool) -> Result {
     Ok(())
 }
 
-/// Reopens the store, verifies every record and appends another. Returns the number of records found.
+/// Reopens the store, verifies every record and appends another. Returns the number of records in partition 0
+/// whose companions in the other partitions were found too.
 pub(crate) fn recover(spec: &str) -> Result<u64> {
     let store = Store::builder().backend(spec).open(DATA)?;
-    let partition = partition(&store)?;
+    let partitions = partitions(&store)?;
+    let partition = &partitions[0];
     let mut found = 0;
     for record in partition.read_all()? {
         let record = record?;
@@ -75,6 +96,17 @@ pub(crate) fn recover(spec: &str) -> Result<u64> {
     let appended = partition.append(Record::new("after the cut"))?.wait()?;
     if appended != found {
         return Err(format!("expected the next append at offset {found}, found {appended}").into());
+    }
+    for side in &partitions[1..] {
+        let mut offsets = (0..).filter(|&offset| is_shared(offset));
+        for (record, offset) in side.read_all()?.zip(&mut offsets) {
+            if record?.value() != Some(&side_value(side, offset)) {
+                return Err(
+                    format!("partition {} has a wrong record for offset {offset}", side.index()).into()
+                );
+            }
+        }
+        found = offsets.next().map_or(found, |missing| missing.min(found));
     }
     store.close()?;
     Ok(found)
