@@ -443,3 +443,59 @@ fn a_close_wakes_waiting_readers_and_hides_no_commit() {
         assert!(matches!(reader.join().expect("no panic"), (Ok(()), Err(Error::Closed { .. }))));
     });
 }
+
+/// Returns a directory with a journal, and a log with one journalled record.
+fn journalled() -> (Arc<LogDir>, Arc<Log>) {
+    let dir = LogDir::open(Path::new("/d"), model::dir_options(memory())).expect("a directory");
+    dir.enable_journal(1 << 20);
+    dir.create_topic("t", 1, []).expect("a topic");
+    let log = dir.get_or_create(&TopicPartition::new("t", 0), None).expect("a log");
+    append(&log, 0);
+    dir.commit(&[&log]).remove(0).expect("a commit");
+    (Arc::new(dir), log)
+}
+
+fn journal_model(body: fn(Arc<LogDir>, Arc<Log>)) {
+    model(move || {
+        let (dir, log) = journalled();
+        body(dir, log);
+    });
+}
+
+#[test]
+fn a_checkpoint_misses_no_concurrent_commit() {
+    journal_model(|dir, log| {
+        let commit = model::spawn({
+            let (dir, log) = (dir.clone(), log.clone());
+            move || {
+                append(&log, 1);
+                dir.commit(&[&log]).remove(0).expect("a commit");
+            }
+        });
+        dir.checkpoint_journal().expect("a checkpoint");
+        commit.join().expect("no panic");
+        assert!(log.recovery_point().get() == 2 || dir.journal_bytes() > 0, "an unsynced record was freed");
+        dir.checkpoint_journal().expect("a checkpoint");
+        assert_eq!((log.recovery_point().get(), dir.journal_bytes()), (2, 0));
+    });
+}
+
+#[test]
+fn a_truncation_leaves_no_concurrent_commit_in_the_journal() {
+    journal_model(|dir, log| {
+        append(&log, 1);
+        let commit = model::spawn({
+            let (dir, log) = (dir.clone(), log.clone());
+            move || {
+                append(&log, 2);
+                dir.commit(&[&log]).remove(0)
+            }
+        });
+        log.truncate_to(Offset::new(1)).expect("a truncation");
+        // The commit may fail, because its record is gone.
+        let _ = commit.join().expect("no panic");
+        if log.log_end_offset().get() == 1 {
+            assert_eq!((log.durable_offset().get(), dir.journal_bytes()), (1, 0));
+        }
+    });
+}

@@ -1,11 +1,12 @@
-//! Loom models of the write queue. Run with `cargo xtask loom kseg-store`. A lost wake-up is reported as a deadlock.
+//! Loom models of the write queue and the committer. Run with `cargo xtask loom kseg-store`.
+//! A lost wake-up is reported as a deadlock.
 #![cfg(loom)]
 
 use std::sync::Arc;
 
-use kseg_io_backends::{Call, Fault, Faulty};
+use kseg_io_backends::{Backend, Call, Fault, Faulty};
 use kseg_log::model::spawn;
-use kseg_store::{Ack, Error, Partition, Record, Store};
+use kseg_store::{Ack, Durability, Error, Partition, Record, Store};
 use loom::thread;
 
 /// Runs `body` on a new store in every interleaving.
@@ -44,6 +45,15 @@ fn batched_producers_get_their_own_offsets() {
 }
 
 #[test]
+fn producers_of_a_buffered_topic_get_their_own_offsets() {
+    // These commits do not run through the committer.
+    model(1 << 20, |store, partition, backend| {
+        store.topic_with("t", kseg_store::TopicConfig::new().durability(Durability::Buffered)).unwrap();
+        two_producers(store, partition, backend);
+    });
+}
+
+#[test]
 fn a_producer_blocked_by_a_full_queue_resumes() {
     model(1, two_producers);
 }
@@ -74,5 +84,59 @@ fn a_tail_is_woken_by_a_commit() {
         let mut tail = partition.tail_from(0).unwrap();
         let reader = spawn(move || tail.next().unwrap().unwrap().offset());
         assert_eq!(append(&partition, "own").unwrap(), reader.join().unwrap());
+    });
+}
+
+/// Runs `body` on two partitions.
+fn group_model(body: fn(Store, Vec<Partition>, Arc<Faulty>)) {
+    kseg_log::model::check(move || {
+        let backend = Arc::new(Faulty::new(kseg_io_backends::open("memory").unwrap()));
+        let store = Store::builder().custom_backend(backend.clone()).open("/d").unwrap();
+        let config = kseg_store::TopicConfig::new().partitions(2).set("segment.index.bytes", "48");
+        let partitions = store.topic_with("t", config).unwrap().partitions();
+        body(store, partitions, backend);
+    });
+}
+
+/// Appends to all partitions, and then waits for the records.
+fn append_group(partitions: &[Partition]) -> Vec<kseg_store::Result<u64>> {
+    let acks: Vec<_> = partitions.iter().map(|partition| partition.append(Record::new("group"))).collect();
+    acks.into_iter().map(|ack| ack.and_then(Ack::wait)).collect()
+}
+
+#[test]
+fn a_commit_that_arrives_during_a_group_runs_next() {
+    group_model(|_store, partitions, _| {
+        let other = append_concurrently(&partitions[1]);
+        let own: Vec<_> = append_group(&partitions).into_iter().map(Result::unwrap).collect();
+        assert_eq!((own[0], own[1] + other.join().unwrap().unwrap()), (0, 1));
+        assert_eq!((partitions[0].end_offset(), partitions[1].end_offset()), (1, 2));
+    });
+}
+
+#[test]
+fn a_failed_journal_sync_reaches_every_partition() {
+    group_model(|_store, partitions, backend| {
+        assert!(append_group(&partitions).iter().all(Result::is_ok));
+        backend.inject(Fault::on(Call::Flush).under("/d/kseg-journal.0"));
+        let other = append_concurrently(&partitions[1]);
+        assert!(append(&partitions[0], "own").is_err() && other.join().unwrap().is_err());
+        assert!(partitions.iter().all(|partition| partition.end_offset() == 1));
+    });
+}
+
+#[test]
+fn close_commits_or_rejects_a_concurrent_group() {
+    group_model(|store, partitions, backend| {
+        let other = spawn({
+            let partitions = partitions.clone();
+            move || append_group(&partitions)
+        });
+        store.close().unwrap();
+        let stored: Vec<_> = partitions.iter().map(Partition::end_offset).collect();
+        for outcome in other.join().unwrap().into_iter().zip(stored) {
+            assert!(matches!(outcome, (Ok(0), 1) | (Err(Error::Closed { .. }), 0)), "{outcome:?}");
+        }
+        assert!(backend.names().stat("/d/kseg-journal.0".as_ref()).unwrap().is_none());
     });
 }
