@@ -90,6 +90,12 @@ pub(crate) fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> std::io
     Builder::new().name(name.to_owned()).spawn(work).map(drop)
 }
 
+/// Returns the number of threads that can run at once.
+pub(crate) fn cores() -> usize {
+    static CORES: std::sync::OnceLock<usize> = std::sync::OnceLock::new();
+    *CORES.get_or_init(|| std::thread::available_parallelism().map_or(1, |cores| cores.get()))
+}
+
 struct ThreadWaker(imp::Parker);
 
 impl Wake for ThreadWaker {

@@ -265,7 +265,8 @@ fn follows_a_writer_when_polled_at_every_writer_call() {
     let mut follower = follower.lock().expect("lock");
     let (offsets, warnings) = follower.drain();
     assert_eq!(offsets, Vec::from_iter(0..19));
-    assert_eq!(warnings, [ReadWarning::Truncated { resume_at: at(13) }]);
+    // A truncation removes the later segments first, and this reader sees both steps.
+    assert_eq!(warnings, [15, 13].map(|offset| ReadWarning::Truncated { resume_at: at(offset) }));
     assert!(follower.batches.ends_with(&current));
 }
 

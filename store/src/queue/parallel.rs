@@ -1,17 +1,15 @@
 //! Writes the commits of a large group on several threads. Each partition costs a system call and cold memory.
 
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 
 use super::run::{Run, contain_panic};
-use crate::sync::{Mutex, OnceLock};
+use crate::sync::{Mutex, OnceLock, cores};
 
 /// The number of commits that a thread takes at a time.
 const STEP: usize = 8;
 /// The number of commits for which waking another thread pays.
 const PER_THREAD: usize = 24;
-
-static THREADS_MAX: LazyLock<usize> =
-    LazyLock::new(|| std::thread::available_parallelism().map_or(1, |cores| cores.get().min(4)));
+const THREADS_MAX: usize = 4;
 
 struct Work {
     total: usize,
@@ -22,7 +20,7 @@ struct Work {
 
 /// Writes the batches of every commit. Waits only for pool jobs that have started.
 pub(super) fn write_all(mut runs: Vec<Run>) -> Vec<Run> {
-    let (total, threads) = (runs.len(), THREADS_MAX.min(runs.len() / PER_THREAD));
+    let (total, threads) = (runs.len(), THREADS_MAX.min(cores()).min(runs.len() / PER_THREAD));
     if threads < 2 {
         write(&mut runs);
         return runs;
