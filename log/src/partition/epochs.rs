@@ -75,10 +75,11 @@ impl Inner {
     /// epochs, but must never lack one.
     pub(crate) fn write_epochs_later(self: &Arc<Self>, deferred: &mut Deferred) {
         self.defer_file_task(deferred, "leader-epoch-cache-flush", 0, |log| {
-            let written = log.write_epochs();
-            // Ignore the error if the directory has been deleted.
-            let vanished = written.is_err() && matches!(log.backend.names().stat(&log.dir), Ok(None));
-            if vanished { Ok(()) } else { written }
+            match log.write_epochs() {
+                // The directory has been deleted.
+                Err(Error::Io(error)) if error.verdict() == kseg_io_backends::Verdict::Absent => Ok(()),
+                written => written,
+            }
         });
     }
 }

@@ -93,7 +93,7 @@ fn log_edge_124_and_157_epochs_go_with_their_records() {
 }
 
 #[test]
-fn format_edge_127_a_directory_that_has_vanished_is_no_trouble_for_the_epochs() {
+fn writing_epochs_to_a_deleted_directory_is_not_an_error() {
     let temp = tempfile::tempdir().expect("a directory");
     let dir = temp.path().join("t-0");
     let bench = Bench::on(kseg_io_backends::open("std").expect("files"), &[]);
