@@ -199,7 +199,7 @@ fn missing_segments(log: &Log) -> BTreeSet<Offset> {
 /// Prints the steps of a repair or trim.
 pub(crate) fn print_plan(plan: &Plan, json: bool) -> Result<()> {
     if !json && !plan.is_empty() {
-        ui::print_verdict(b"Plan:\n".to_vec())?;
+        ui::print_verdict(b"Plan:\n")?;
     }
     print_steps(plan.steps(), json)
 }
