@@ -45,6 +45,9 @@ pub(crate) struct Writeback {
     room: Condvar,
 }
 
+// No caller code runs under the lock, so a panic cannot leave the account half updated.
+impl std::panic::RefUnwindSafe for Writeback {}
+
 #[derive(Debug, Default)]
 struct State {
     /// The ranges whose writeback has not started, at most one per file, by age.
