@@ -60,6 +60,8 @@ pub(crate) struct Reserve {
     spares: Mutex<Spares>,
     /// 1 if spares may be missing. Relaxed: it only selects the path that takes the lock.
     short: AtomicUsize,
+    /// 1 until the store is open. Relaxed: no other thread appends before then.
+    opening: AtomicUsize,
 }
 
 #[derive(Debug, Default)]
@@ -90,13 +92,21 @@ impl Reserve {
         let present = empty.filter_map(|entry| entry.name.to_str()?.strip_prefix(PREFIX)?.parse().ok());
         let spares = Mutex::new(Spares { present: present.collect(), ..Spares::default() });
         let anchored = Mutex::new(backend.clone());
-        Arc::new(Reserve { anchored, backend, dir: dir.to_owned(), spares, short: AtomicUsize::new(0) })
+        Arc::new(Reserve {
+            anchored,
+            backend,
+            dir: dir.to_owned(),
+            spares,
+            short: AtomicUsize::new(0),
+            opening: AtomicUsize::new(1),
+        })
     }
 
     /// Restricts the reserve to threads with a [`Permit`], and completes it if there is space.
     pub(crate) fn start(&self, partitions: usize) {
         let mut spares = self.spares.lock();
         spares.serving = true;
+        self.opening.store(0, Ordering::Relaxed);
         // A copy of a store has the files without their blocks.
         spares.present.retain(|&index| {
             let allocated = self.allocate(index, OpenHow::Write);
@@ -186,6 +196,11 @@ impl Reserve {
 
     fn path(&self, index: usize) -> PathBuf {
         self.dir.join(format!("{PREFIX}{index}"))
+    }
+
+    #[inline]
+    fn is_opening(&self) -> bool {
+        self.opening.load(Ordering::Relaxed) == 1
     }
 
     fn is_permitted(&self) -> bool {

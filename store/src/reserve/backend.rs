@@ -161,7 +161,7 @@ impl Namespace for ReserveBackend {
 struct File {
     inner: Arc<dyn RawFile>,
     reserve: Arc<Reserve>,
-    /// Whether it is a `.log` file. These grow only while the reserve is complete, and never use it.
+    /// Whether it is a `.log` file. These grow only while the reserve is complete, and use it only for a replay.
     is_segment: bool,
 }
 
@@ -181,12 +181,14 @@ impl File {
 impl RawFile for File {
     fn submit(&self, op: Op) -> Ticket {
         let bytes = match &op {
-            Op::Reserve { .. } if self.is_segment => match self.admit() {
+            Op::Reserve { .. } if self.is_segment && !self.reserve.is_opening() => match self.admit() {
                 Ok(()) => return self.inner.submit(op),
                 Err(error) => return Ticket::ready(Done::new(Err(error))),
             },
             // A queued write has been accepted already, when its space was preallocated.
-            Op::Write { .. } if self.is_segment => return self.inner.submit(op),
+            Op::Write { .. } if self.is_segment && !self.reserve.is_opening() => {
+                return self.inner.submit(op);
+            }
             Op::Write { data, .. } => data.len(),
             Op::Reserve { range, .. } => range.end.saturating_sub(range.start),
             Op::SetLen { .. } => 0,
@@ -200,7 +202,7 @@ impl RawFile for File {
     }
 
     fn write(&self, at: u64, data: Gather, through: Through) -> Done {
-        if !self.is_segment {
+        if !self.is_segment || self.reserve.is_opening() {
             return self.submit(Op::Write { at, data, through }).wait();
         }
         match self.admit() {

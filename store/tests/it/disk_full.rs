@@ -327,3 +327,40 @@ fn lowering_the_size_limit_frees_a_full_disk() {
         put(&partition, 500_000).unwrap();
     }
 }
+
+#[test]
+fn a_replay_uses_the_reserve() {
+    for disk in Disk::each() {
+        let store = disk.open(std_backend());
+        let partitions = store.topic_with("t", TopicConfig::new().partitions(2)).unwrap().partitions();
+        for _ in 0..50 {
+            let acks: Vec<_> =
+                partitions.iter().map(|p| p.append(Record::new([7; 1000].as_slice())).unwrap()).collect();
+            acks.into_iter().for_each(|ack| _ = ack.wait().unwrap());
+        }
+        // An idle checkpoint would soon empty it.
+        let journal = fs::read(disk.path("store/kseg-journal.0")).unwrap();
+        assert!(
+            Command::new("cp")
+                .args(["-a", "store", "copy"])
+                .current_dir(disk.path(""))
+                .status()
+                .unwrap()
+                .success()
+        );
+        fs::write(disk.path("copy/kseg-journal.0"), journal).unwrap();
+        store.close().unwrap();
+        // Give the copy's reserve its blocks, as the original has.
+        for spare in fs::read_dir(disk.path("store")).unwrap().map(|entry| entry.unwrap()) {
+            if spare.file_name().to_string_lossy().starts_with(".kseg-reserve-") {
+                fs::rename(spare.path(), disk.path("copy").join(spare.file_name())).unwrap();
+            }
+        }
+        let segment =
+            File::options().write(true).open(disk.path(&format!("copy/t-0/{:020}.log", 0))).unwrap();
+        segment.set_len(20 * 1070).unwrap();
+        disk.fill();
+        let copy = builder(std_backend()).open(disk.path("copy")).unwrap();
+        assert_eq!(first(&copy, "t", TopicConfig::new()).read_all().unwrap().count(), 50);
+    }
+}
