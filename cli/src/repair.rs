@@ -71,10 +71,7 @@ pub(crate) fn run(args: &RepairArgs) -> Result<bool> {
     }
     let written = args.write && has_changes;
     let of_kind = |kind| steps.iter().filter(move |step| step.kind == kind);
-    let lost: u64 = of_kind(StepKind::Lost)
-        .flat_map(|step| &step.offsets)
-        .map(|range| range.end.get().abs_diff(range.start.get()))
-        .sum();
+    let lost = count_offsets(of_kind(StepKind::Lost));
     let mut healthy = plan.is_empty() && of_kind(StepKind::Refused).next().is_none();
     if plan.is_empty() {
         let bar = ui::progress_bytes("verifying", 0);
@@ -120,6 +117,23 @@ pub(crate) fn run(args: &RepairArgs) -> Result<bool> {
     }
     ui::print_verdict(out)?;
     Ok(healthy)
+}
+
+/// Counts the distinct offsets of `steps`. Both plans of a repair with a replay can name the same ones.
+fn count_offsets<'s>(steps: impl Iterator<Item = &'s kseg_log::repair::Step>) -> u64 {
+    let folder = |path: &'s std::path::Path| path.parent().filter(|_| !path.is_dir()).unwrap_or(path);
+    let mut ranges: Vec<_> = steps
+        .flat_map(|step| step.offsets.iter().map(move |range| (folder(&step.path), range.start, range.end)))
+        .collect();
+    ranges.sort();
+    let mut counted = None;
+    let new_offsets = ranges.into_iter().map(|(folder, start, end)| {
+        let start =
+            counted.filter(|&(last, _)| last == folder).map_or(start, |(_, reached)| start.max(reached));
+        counted = Some((folder, end.max(start)));
+        end.max(start).get().abs_diff(start.get())
+    });
+    new_offsets.sum()
 }
 
 /// Makes and prints a plan, and applies it with `--write`. Also returns whether it had changes.

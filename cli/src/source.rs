@@ -178,7 +178,9 @@ impl Scan {
         match result.map_err(Into::into) {
             Ok(value) => return Ok(Some(value)),
             Err(error @ (Error::Output(_) | Error::OutputClosed)) => return Err(error),
-            Err(error @ Error::InvalidData(_)) => self.note(format_args!("{error}; run `kseg verify`")),
+            Err(error @ Error::InvalidData(_)) if !error.to_string().contains("run `kseg ") => {
+                self.note(format_args!("{error}; run `kseg verify`"))
+            }
             Err(error) => self.note(error),
         }
         self.complete = false;

@@ -247,7 +247,8 @@ fn repair_replays_the_rest_of_a_damaged_journal_and_keeps_it() {
     assert_has(&f.run("repair d", "", 1).out, "the journal is damaged at position 16384");
     let out = f.ok("repair d --write").out;
     assert_has(&out, "journalled records are saved in this file");
-    assert_has(&out, "or more lost");
+    assert_has(&out, "offsets 13 to 14: in or after the damaged part");
+    assert_has(&out, "2 offsets or more lost");
     assert_eq!(fs::read(f.path("d/kseg-journal.0.cut")).unwrap(), journal);
     assert_repaired(&f, 0..13);
 }

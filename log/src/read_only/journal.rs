@@ -57,6 +57,8 @@ pub(crate) fn take_valid_chunk<'e>(entry: &mut &'e [u8]) -> Option<Chunk<'e>> {
 pub(crate) struct Summary {
     files: Vec<Version>,
     offsets: BTreeMap<(Uuid, i32), Range<Offset>>,
+    /// The offsets between chunks, which were either synced in their segment or lost to damage.
+    gaps: Vec<((Uuid, i32), Range<Offset>)>,
     /// The damaged files with the position of the damage, or the data directory for an entry with invalid contents.
     pub(crate) damage: Vec<(PathBuf, Option<u64>)>,
     /// The active segments that were found to be complete, by partition.
@@ -108,6 +110,8 @@ impl Summary {
         let mut rest = entry;
         while let Some(Chunk { topic_id, partition, offsets, .. }) = take_valid_chunk(&mut rest) {
             let all = self.offsets.entry((topic_id, partition)).or_insert(offsets.clone());
+            self.gaps
+                .extend((all.end < offsets.start).then_some(((topic_id, partition), all.end..offsets.start)));
             *all = all.start.min(offsets.start)..all.end.max(offsets.end);
         }
         entry.len() - rest.len()
@@ -116,6 +120,13 @@ impl Summary {
     /// Returns whether the journal has records of the partition in `folder`.
     pub(crate) fn covers(&self, backend: &dyn Backend, folder: &Path) -> bool {
         key(backend, folder).is_some_and(|key| self.offsets.contains_key(&key))
+    }
+
+    /// Returns the offset up to which a replay can restore the `missing` records of the partition in `folder`.
+    pub(crate) fn restorable_end(&self, backend: &dyn Backend, folder: &Path, missing: &Missing) -> Offset {
+        let (key, Range { start, end }) = (key(backend, folder), missing.offsets.clone());
+        let gap = self.gaps.iter().find(|(owner, gap)| Some(*owner) == key && gap.end > start);
+        if missing.position.is_none() { start } else { gap.map_or(end, |(_, gap)| gap.start.max(start)) }
     }
 
     /// Returns the journalled records that the partition in `folder` lacks.

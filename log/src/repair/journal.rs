@@ -1,6 +1,7 @@
 //! Plans and applies the replay of a data directory's journal, and of the pending files in its partitions.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -83,7 +84,17 @@ impl JournalReplay {
                     }
                     false => "restore from the journal",
                 };
-                draft.range(StepKind::Rewrite, &folder, missing.offsets, message);
+                let Range { start, end } = missing.offsets;
+                let may_have_gap = !damaged && !summary.damage.is_empty();
+                let restored =
+                    if may_have_gap { summary.restorable_end(backend, &folder, &missing) } else { end };
+                if start < restored {
+                    draft.range(StepKind::Rewrite, &folder, start..restored, message);
+                }
+                if restored < end {
+                    let message = "in or after the damaged part of the journal; the readable records are saved in a .cut file";
+                    draft.range(StepKind::Lost, &folder, restored..end, message);
+                }
                 self.incomplete.insert(folder);
             }
         }
@@ -160,7 +171,7 @@ impl JournalReplay {
                 draft.note(StepKind::Lost, path, "recovery removed a segment and saved it in this file");
             }
             for path in &report.journal_conflicts {
-                let message = "journalled records are saved in this file, because the log has other records at their offsets or ends before them";
+                let message = "journalled records are saved in this file, because the log has other records at their offsets or ends before them; to read them, copy it to an empty folder named like the partition, as <offset>.log";
                 draft.note(StepKind::Lost, path, message);
             }
             if let Some(point) = report.missing_up_to {
