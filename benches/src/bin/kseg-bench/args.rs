@@ -36,7 +36,7 @@ Exit status: 0 on success, 1 if a scenario failed, 2 for bad flags or a failed s
 #[command(name = "kseg-bench", version, after_help = EXAMPLES)]
 pub(crate) struct Args {
     /// Comma-separated backends, each followed by its options, as in std,uring+direct,depth=16. Available: std, std+direct,
-    /// std+dontcache, uring, uring+direct, uring+dontcache, memory. Fails if one is unavailable; `auto` fails with the name of
+    /// std+dontcache, uring, uring+direct, uring+dontcache, memory, and default for the store's default. Fails if one is unavailable; `auto` fails with the name of
     /// the backend it would select [default: every usable one of std, uring, std+direct, uring+direct, and
     /// the store's default]
     #[arg(long, value_name = "NAMES")]

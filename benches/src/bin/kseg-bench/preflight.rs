@@ -25,7 +25,11 @@ pub(crate) struct Backends {
 /// Opens the requested backends, or probes the default ones.
 pub(crate) fn backends(requested: Option<&str>, dir: &Path) -> Result<Backends> {
     let mut backends = Backends::default();
-    for spec in BackendSpec::parse_list(requested.unwrap_or(PROBED))? {
+    let items = requested.unwrap_or(PROBED).split(',');
+    let list: Vec<_> = items
+        .map(|item| if item.trim() == "default" { StoreBuilder::DEFAULT_BACKEND } else { item })
+        .collect();
+    for spec in BackendSpec::parse_list(&list.join(","))? {
         match spec.open_in(dir) {
             Ok(opened) if opened.got != spec => {
                 return Err(format!("{spec} selects {} here: name that one in --backends", opened.got).into());

@@ -43,7 +43,7 @@ pub(crate) fn overall(run: &Run) -> Option<Recommendation<'_>> {
     let backends = deciding.iter().flat_map(|scenario| scenario.file_backends());
     let choice = backends.min_by_key(|&c| {
         let contends = mixed.iter().all(|scenario| contends(run, scenario, c));
-        let is_default = !mixed.is_empty() && run.is_store_default(&c.name);
+        let is_default = run.is_store_default(&c.name);
         Reverse((contends, wins(deciding, c), is_default, wins(&all, c), Reverse(complexity(&c.name))))
     })?;
     let mut evidence = evidence(run, "", deciding, choice);

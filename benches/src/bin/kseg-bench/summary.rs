@@ -40,6 +40,12 @@ pub(crate) fn overview(run: &Run, max_backends: usize) -> Vec<Table> {
         if run.measured().any(|scenario| !matches!(Verdict::of(run, scenario), Verdict::Unranked)) {
             last.notes.push(format!("{UNBEATEN} Not beaten round by round (paired 95 % interval). A winner beats all other backends."));
         }
+        if run.soak {
+            last.notes.push(
+                "In a soak, these are medians over windows. Each scenario's table covers the whole run."
+                    .into(),
+            );
+        }
         if let Some(default) = columns.iter().find(|column| run.is_store_default(column)) {
             last.notes.push(format!("{DEFAULT}: the store's default backend, {default}."));
         }
