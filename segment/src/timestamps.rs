@@ -129,19 +129,23 @@ impl Segment {
         position: u64,
         mut largest: TimestampOffset,
     ) -> Result<TimestampOffset> {
+        match self.raise_largest(position, &mut largest) {
+            Ok(()) | Err(Error::Corrupt { .. }) => Ok(largest),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Raises `largest` to the newest timestamp after `position`. Fails at a corrupt header.
+    pub(crate) fn raise_largest(&self, position: u64, largest: &mut TimestampOffset) -> Result<()> {
         let file = self.log.open()?;
         let mut walk = Headers::new(&*file, position, self.size());
-        loop {
-            match walk.next() {
-                Ok(Some((_, header))) if header.max_timestamp() > largest.timestamp => {
-                    largest =
-                        TimestampOffset { timestamp: header.max_timestamp(), offset: header.last_offset() };
-                }
-                Ok(Some(_)) => {}
-                Ok(None) | Err(Error::Corrupt { .. }) => return Ok(largest),
-                Err(error) => return Err(error),
+        while let Some((_, header)) = walk.next()? {
+            if header.max_timestamp() > largest.timestamp {
+                *largest =
+                    TimestampOffset { timestamp: header.max_timestamp(), offset: header.last_offset() };
             }
         }
+        Ok(())
     }
 
     /// Returns the modification time of the `.log` file, or `None` if the file does not exist.

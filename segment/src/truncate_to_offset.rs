@@ -60,8 +60,8 @@ impl Segment {
 
     /// Recomputes the largest timestamp from the last time index entry and the headers after it.
     fn largest_by_walk(&self) -> Result<TimestampOffset> {
-        let largest = self.with_time_index(|index| Ok(index.last_entry()))?;
+        let mut largest = self.with_time_index(|index| Ok(index.last_entry()))?;
         let entry = self.with_offset_index(|index| Ok(index.lookup(largest.offset)))?;
-        self.largest_from(u64::from(entry.position), largest)
+        self.raise_largest(u64::from(entry.position), &mut largest).map(|()| largest)
     }
 }

@@ -20,6 +20,8 @@ use std::ops::Range;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
+use rustix::io::Errno;
+
 use crate::os::platform;
 use crate::sync::real::{AtomicU64, Condvar, Mutex, OnceLock, sleep};
 use crate::sync::{Ordering, repeat_write_back};
@@ -235,16 +237,16 @@ impl TrackedFile {
     }
 
     fn wait(&self, range: &Range<u64>) {
-        self.record(|| platform::await_write_back(&self.file, range));
+        // A sandbox may refuse the call itself, which says nothing about the file.
+        self.record(|| match platform::await_write_back(&self.file, range) {
+            Err(error) if matches!(Errno::from_io_error(&error), Some(Errno::NOSYS | Errno::PERM)) => Ok(()),
+            waited => waited,
+        });
     }
 
     fn record(&self, wait: impl FnOnce() -> io::Result<()>) {
         let mut failure = self.failure.lock();
-        // A sandbox may refuse the call itself, which says nothing about the file.
-        let refused = [io::ErrorKind::Unsupported, io::ErrorKind::PermissionDenied];
-        if let Err(error) = wait()
-            && !refused.contains(&error.kind())
-        {
+        if let Err(error) = wait() {
             *failure = failure.or(error.raw_os_error());
         }
     }
@@ -316,13 +318,15 @@ mod tests {
 
     #[test]
     fn an_error_consumed_by_the_job_fails_every_later_sync_of_that_file() {
-        let (_, files) = files(1 << 20, 2);
-        files[0].record(|| Err(rustix::io::Errno::IO.into()));
-        files[0].record(|| Ok(()));
-        for _ in 0..2 {
-            let error = files[0].sync(|| Ok(())).unwrap_err();
-            assert_eq!(error.raw_os_error(), Some(rustix::io::Errno::IO.raw_os_error()));
+        for errno in [Errno::IO, Errno::ACCESS] {
+            let (_, files) = files(1 << 20, 2);
+            files[0].record(|| Err(errno.into()));
+            files[0].record(|| Ok(()));
+            for _ in 0..2 {
+                let error = files[0].sync(|| Ok(())).unwrap_err();
+                assert_eq!(error.raw_os_error(), Some(errno.raw_os_error()));
+            }
+            files[1].sync(|| Ok(())).unwrap();
         }
-        files[1].sync(|| Ok(())).unwrap();
     }
 }

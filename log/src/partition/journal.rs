@@ -293,13 +293,21 @@ impl SharedJournal {
             let task = move || {
                 let Some(this) = this.upgrade() else { return };
                 // A device error takes the directory offline. After another error, the next commit tries again.
-                let _ = this.stopped_by(journal.recycle(|| this.flush_touched()));
+                this.warn_if_failed(this.stopped_by(journal.recycle(|| this.flush_touched())));
                 this.state.lock().recycling = false;
             };
             self.scheduler.spawn_blocking("journal-checkpoint", Box::new(task));
         }
         if arm {
             self.arm_timer();
+        }
+    }
+
+    /// Logs the failure of a background checkpoint. Its entries stay in the journal.
+    fn warn_if_failed(&self, checkpoint: Result<()>) {
+        match checkpoint {
+            Ok(()) | Err(Error::ShutDown { .. }) => {}
+            Err(error) => tracing::warn!(dir = %self.dir.display(), %error, "cannot checkpoint the journal"),
         }
     }
 
@@ -314,7 +322,8 @@ impl SharedJournal {
             if busy {
                 return strong.arm_timer();
             }
-            let task = move || drop(this.upgrade().map(|this| this.checkpoint()));
+            let task =
+                move || this.upgrade().into_iter().for_each(|this| this.warn_if_failed(this.checkpoint()));
             strong.scheduler.spawn_blocking("journal-checkpoint", Box::new(task));
         };
         self.scheduler.schedule("journal-idle", IDLE_MS, Box::new(expire));

@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use kseg_format::{Batches, Offset, PartitionMetadata, TopicPartition, Uuid};
+use kseg_format::{Batches, Offset, TopicPartition, Uuid};
 use kseg_io_backends::{Backend, IoError, OpenHow};
 use kseg_journal::Event;
 use kseg_segment::{FileKind, Suffix, parse_file_name};
@@ -27,13 +27,13 @@ use super::scanner::Scanner;
 use crate::config::LogConfig;
 use crate::config::topics_file::Topics;
 use crate::partition::journal::chunk::Chunk;
-use crate::partition::journal::restore::PENDING_FILE;
+use crate::partition::journal::read_topic_id;
+use crate::partition::journal::restore::{PENDING_FILE, PENDING_SIZE_MAX};
 use crate::sync::StaticMutex;
 use crate::topic_name::{DirKind, parse_dir_name};
 
 /// The number of journals whose summaries are cached.
 const CACHED: usize = 4;
-const PENDING_SIZE_MAX: u64 = 1 << 31;
 
 static SUMMARIES: StaticMutex<VecDeque<Arc<Summary>>> = StaticMutex::new(VecDeque::new());
 
@@ -256,11 +256,10 @@ pub(crate) fn locate(folder: &Path) -> Option<(PathBuf, TopicPartition)> {
 /// Returns the topic id and partition number under which the journal stores the records of `folder`.
 fn key(backend: &dyn Backend, folder: &Path) -> Option<(Uuid, i32)> {
     let (root, partition) = locate(folder)?;
-    let stored = backend.names().read(&folder.join(PartitionMetadata::FILE_NAME), 64 << 10).ok().flatten();
+    let stored = read_topic_id(backend, folder).ok().flatten();
     let listed =
         || Some(Topics::read(backend, &root, &LogConfig::default()).ok()?.0.get(&partition.topic)?.id);
-    let id =
-        stored.and_then(|bytes| Some(PartitionMetadata::parse(&bytes).ok()?.topic_id)).or_else(listed)?;
+    let id = stored.or_else(listed)?;
     Some((id, partition.partition))
 }
 

@@ -22,6 +22,8 @@ use crate::partition::read::Isolation;
 
 /// The file in a partition's folder that holds its chunks if the log could not be opened for a replay.
 pub(crate) const PENDING_FILE: &str = "kseg-journal-pending";
+/// The size limit for reading that file.
+pub(crate) const PENDING_SIZE_MAX: u64 = 1 << 31;
 /// The most bytes that are compared or appended at once.
 const STEP: usize = 1 << 20;
 
@@ -153,15 +155,19 @@ impl Log {
     /// Applies and removes the [`PENDING_FILE`], if there is one.
     pub(crate) fn restore_pending(&mut self) -> Result<()> {
         let (backend, path) = (self.inner.backend.clone(), self.dir().join(PENDING_FILE));
-        let Some(bytes) = backend.names().read(&path, 1 << 31)?.map(Bytes::from) else { return Ok(()) };
+        let Some(bytes) = backend.names().read(&path, PENDING_SIZE_MAX)?.map(Bytes::from) else {
+            return Ok(());
+        };
         // Nothing has compacted the log since the crash, but the offset is unknown here. A mismatch is only saved.
         let (mut restore, mut rest) = (Restore::new(Offset::ZERO), &bytes[..]);
         while let Some(chunk) = Chunk::take(&mut rest) {
             restore.apply(self, chunk.offsets.start, bytes.slice_ref(chunk.batches))?;
         }
         if !rest.is_empty() {
-            let cause =
-                "the file is damaged; move it away to open the log without its last records".to_owned();
+            let cause = format!(
+                "the file is damaged at position {}; move it away to open the log without its last records",
+                bytes.len() - rest.len()
+            );
             return Err(Error::Metadata { path, cause });
         }
         restore.finish(self)?;
