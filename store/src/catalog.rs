@@ -21,8 +21,8 @@ use crate::{Backend, Durability, Error, Result, TopicConfig, deletion_marker};
 
 pub(crate) struct Catalog {
     pub(crate) dir: Arc<LogDir>,
-    committer: Option<Arc<Committer>>,
-    backend: Arc<dyn Backend>,
+    pub(crate) committer: Option<Arc<Committer>>,
+    pub(crate) backend: Arc<dyn Backend>,
     pub(crate) reserve: Arc<Reserve>,
     pub(crate) removals: Arc<Removals>,
     pub(crate) errors: Arc<BackgroundErrors>,

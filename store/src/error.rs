@@ -57,6 +57,24 @@ pub enum Error {
     Storage(Arc<dyn std::error::Error + Send + Sync>),
     /// Two or more errors occurred.
     Multiple(Vec<Error>),
+    /// A conditional append would not have got its expected offset. It was not written.
+    #[non_exhaustive]
+    UnexpectedOffset {
+        /// The partition's directory.
+        path: PathBuf,
+        /// The offset that the caller expected.
+        expected: u64,
+        /// The offset that the first record would have got. All records before it are acknowledged.
+        actual: u64,
+    },
+    /// An append would exceed the size cap of its topic. It was not written.
+    #[non_exhaustive]
+    PartitionFull {
+        /// The partition's directory.
+        path: PathBuf,
+        /// The cap in bytes.
+        limit: u64,
+    },
 }
 
 impl Error {
@@ -113,6 +131,15 @@ impl fmt::Display for Error {
             Error::OffsetOutOfRange { path, offset, resume_from } => {
                 write!(f, "{}: offset {offset} is out of range; resume from {resume_from}", path.display())
             }
+            Error::UnexpectedOffset { path, expected, actual } => {
+                write!(f, "{}: expected the next offset to be {expected}, found {actual}", path.display())
+            }
+            Error::PartitionFull { path, limit } => write!(
+                f,
+                "{}: the append would exceed the partition's cap of {limit} bytes; delete consumed records or \
+                 raise max_bytes",
+                path.display()
+            ),
             Error::Storage(source) => source.fmt(f),
             Error::Multiple(errors) => {
                 write!(f, "{} errors:", errors.len())?;

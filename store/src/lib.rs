@@ -3,6 +3,7 @@
 
 mod ack;
 mod background_errors;
+mod backup;
 mod builder;
 mod catalog;
 mod config;

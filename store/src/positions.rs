@@ -8,14 +8,11 @@
 mod overflow;
 
 use std::collections::BTreeMap;
-use std::future::poll_fn;
 use std::sync::Arc;
-use std::task::{Poll, Waker};
 
 pub(crate) use self::overflow::Overflow;
 use crate::catalog::{Catalog, TopicState};
 use crate::store::Shared;
-use crate::sync::Mutex;
 use crate::{Error, Partition, Record, Result, Topic, TopicConfig};
 
 /// The internal topic. The first save creates it.
@@ -88,7 +85,7 @@ impl Partition {
             }
         }
         let overflow = self.store.overflow.clone();
-        on_worker(catalog, move || overflow.save(key, next_offset)).await
+        catalog.worker.call(move || overflow.save(key, next_offset)).await
     }
 
     /// Returns the position last saved for the consumer `name`, if any. May block to read recent saves.
@@ -224,23 +221,5 @@ fn create(catalog: &Catalog) -> Result<Arc<TopicState>> {
 
 async fn create_async(catalog: &Arc<Catalog>) -> Result<Arc<TopicState>> {
     let task_catalog = catalog.clone();
-    on_worker(catalog, move || create(&task_catalog)).await
-}
-
-/// Runs blocking I/O on the store's worker thread.
-async fn on_worker<T: Send + 'static>(catalog: &Catalog, work: impl FnOnce() -> T + Send + 'static) -> T {
-    let slot = Arc::new(Mutex::new((None, Waker::noop().clone())));
-    let task_slot = slot.clone();
-    let task = move || {
-        let result = work();
-        let (_, waker) = std::mem::replace(&mut *task_slot.lock(), (Some(result), Waker::noop().clone()));
-        waker.wake();
-    };
-    catalog.worker.run(Box::new(task));
-    poll_fn(|context| {
-        let (result, waker) = &mut *slot.lock();
-        waker.clone_from(context.waker());
-        result.take().map_or(Poll::Pending, Poll::Ready)
-    })
-    .await
+    catalog.worker.call(move || create(&task_catalog)).await
 }

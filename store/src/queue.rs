@@ -139,6 +139,11 @@ impl Queue {
         &self.timer
     }
 
+    /// Returns the approximate size of the records that wait for a commit.
+    pub(crate) fn queued_bytes(&self) -> usize {
+        self.state.lock().batches.size
+    }
+
     pub(crate) fn set_durable(&self, durable: bool) {
         let mut state = self.state.lock();
         // The armed timer may have the longer period.

@@ -1,8 +1,10 @@
 //! A thread for the blocking parts of async calls that take a store-wide lock.
 
 use std::collections::VecDeque;
+use std::future::poll_fn;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
+use std::task::{Poll, Waker};
 
 use kseg_log::Task;
 
@@ -18,8 +20,26 @@ pub(crate) struct Worker {
 }
 
 impl Worker {
+    /// Runs blocking I/O on the thread, and waits for its result.
+    pub(crate) async fn call<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
+        let slot = Arc::new(Mutex::new((None, Waker::noop().clone())));
+        let task_slot = slot.clone();
+        let task = move || {
+            let result = work();
+            let (_, waker) = std::mem::replace(&mut *task_slot.lock(), (Some(result), Waker::noop().clone()));
+            waker.wake();
+        };
+        self.run(Box::new(task));
+        poll_fn(|context| {
+            let (result, waker) = &mut *slot.lock();
+            waker.clone_from(context.waker());
+            result.take().map_or(Poll::Pending, Poll::Ready)
+        })
+        .await
+    }
+
     /// Queues `task`. Runs it on the calling thread if no thread can be started.
-    pub(crate) fn run(&self, task: Task) {
+    fn run(&self, task: Task) {
         match &mut *self.tasks.lock() {
             Some(tasks) => return tasks.push_back(task),
             idle => *idle = Some([task].into()),

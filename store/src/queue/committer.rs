@@ -28,6 +28,8 @@ pub(crate) struct Committer {
     dir: Arc<LogDir>,
     timer: Arc<dyn Scheduler>,
     state: Mutex<State>,
+    /// Held while the records of a transaction become visible.
+    publishing: Mutex<()>,
 }
 
 #[derive(Debug, Default)]
@@ -50,7 +52,13 @@ struct State {
 
 impl Committer {
     pub(crate) fn new(dir: Arc<LogDir>, timer: Arc<dyn Scheduler>) -> Arc<Self> {
-        Arc::new(Committer { dir, timer, state: Mutex::default() })
+        Arc::new(Committer { dir, timer, state: Mutex::default(), publishing: Mutex::default() })
+    }
+
+    /// Calls `read` while no transaction is visible in only some of its partitions. `read` must do no I/O.
+    pub(crate) fn between_transactions<T>(&self, read: impl FnOnce() -> T) -> T {
+        let _publishing = self.publishing.lock();
+        read()
     }
 
     /// Adds a queue to the next group.

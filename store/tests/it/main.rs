@@ -2,12 +2,14 @@
 #![cfg(not(loom))]
 
 mod append;
+mod backup;
 mod deletion;
 mod disk_full;
 mod examples;
 mod journal;
 mod kill;
 mod lifecycle;
+mod many_topics;
 mod positions;
 mod power_loss;
 mod read;
