@@ -8,6 +8,7 @@ mod file;
 mod gaps;
 mod hints;
 mod history;
+mod image;
 pub(crate) mod journal;
 mod layout;
 mod partition;
@@ -29,4 +30,11 @@ pub mod file_scan {
     pub use super::scanner::{DECOMPRESSED_MAX, ScanError, Scanner, Step};
     pub use super::search::LookupStep;
     pub use super::survey::{SegmentSummary, Survey, index_entries};
+
+    /// Reads for backups, shared with `kseg-store`.
+    pub mod image {
+        pub use crate::read_only::image::{
+            Chunk, journal_version, layout, read_journal, read_pending, topic_id, topics, valid_end,
+        };
+    }
 }

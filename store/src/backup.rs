@@ -1,1 +1,145 @@
 //! Consistent copies of a store.
+//!
+//! A backup takes a [`Cut`] of its [`Source`], copies what the target lacks to a staging folder, and commits.
+//!
+//! Nothing in the source is held back. If retention or compaction removes a record of the cut before it is copied, the
+//! backup takes a new cut. It keeps what it has staged, so each attempt is shorter than the one before.
+
+mod commit;
+mod copier;
+mod cut;
+mod manifest;
+mod open_store;
+mod scan;
+mod segment;
+mod target;
+
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use kseg_io_backends::IoError;
+
+pub(crate) use self::commit::{finish_interrupted, is_unfinished};
+use self::copier::Copier;
+use self::cut::Source;
+use self::open_store::OpenStore;
+use self::scan::Directory;
+use self::target::Target;
+use crate::worker::Worker;
+use crate::{Backend, Error, ReadOnlyStore, Result, Store};
+
+/// The number of cuts after which a backup gives up.
+const ATTEMPTS: u32 = 200;
+
+/// The result of a backup.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct BackupReport {
+    /// The number of topics in the backup.
+    pub topics: usize,
+    /// The number of their partitions.
+    pub partitions: usize,
+    /// The size of all segments in the backup, in bytes.
+    pub total_bytes: u64,
+    /// The bytes of segments that this call copied.
+    pub copied_bytes: u64,
+}
+
+impl Store {
+    /// Creates or updates a consistent copy of the store in the directory `path`, which [`Store::open`] can open.
+    ///
+    /// The copy shows the store at one moment during the call: its topics, settings, consumer positions and records.
+    /// It includes every append that was acknowledged before the call, and each transaction whole or not at all.
+    /// Appends, retention and compaction continue. The copy is durable when the call returns.
+    ///
+    /// An update copies only new and changed segments, and the new end of a segment that grew. It needs space for those
+    /// next to the previous backup. After an error or a crash, `path` opens as the previous backup or as the new one.
+    /// An unfinished first backup does not open.
+    ///
+    /// # Errors
+    /// - [`Error::InvalidInput`] if `path` is inside a store, is neither empty nor a backup of this store, was written
+    ///   to since the last backup, or has records beyond the end of this store. Nothing is changed.
+    /// - [`Error::Locked`] if `path` is open or another backup is writing to it.
+    /// - [`Error::Storage`] after an I/O error, or if a record to copy is corrupt.
+    pub fn backup(&self, path: impl AsRef<Path>) -> Result<BackupReport> {
+        let catalog = &self.shared.catalog;
+        run(&mut OpenStore(&self.shared), catalog.reserve.outside.clone(), path.as_ref(), &mut |_, _| {})
+    }
+
+    /// Works like [`backup`](Self::backup) on a thread of its own.
+    ///
+    /// If the future is dropped, the backup continues.
+    pub async fn backup_async(&self, path: impl AsRef<Path>) -> Result<BackupReport> {
+        let (store, path) = (self.clone(), path.as_ref().to_owned());
+        Worker::default().call(move || store.backup(path)).await
+    }
+}
+
+impl ReadOnlyStore {
+    /// Works like [`Store::backup`] for a store that is closed, has crashed, or is open in another process.
+    ///
+    /// The store is not changed. The copy includes acknowledged records that a crash left only in the journal. It can
+    /// include records that the writer has not acknowledged yet. With a writer that uses direct I/O or io_uring, it can
+    /// lack the latest records of topics without [`Durability::Sync`](crate::Durability::Sync).
+    ///
+    /// `progress` receives the bytes copied so far and an estimate of the total, which can grow.
+    pub fn backup(&self, path: impl AsRef<Path>, mut progress: impl FnMut(u64, u64)) -> Result<BackupReport> {
+        let mut source = Directory::open(self.backend.clone(), &self.path)?;
+        run(&mut source, self.backend.clone(), path.as_ref(), &mut progress)
+    }
+}
+
+fn run(
+    source: &mut dyn Source,
+    backend: Arc<dyn Backend>,
+    path: &Path,
+    progress: &mut dyn FnMut(u64, u64),
+) -> Result<BackupReport> {
+    let target = Target::lock(backend, path, source)?;
+    let mut copier = Copier::new(&target, progress);
+    let mut attempt = 1;
+    let result = loop {
+        match source.cut().and_then(|cut| copier.copy(source, &cut).map(|()| cut)) {
+            Ok(cut) => break copier.finish(source, &cut),
+            Err(Failure::Changed(_)) if attempt < ATTEMPTS => attempt += 1,
+            Err(Failure::Changed(path)) => {
+                break Err(Error::storage(format!(
+                    "{}: records changed or were missing in each of {ATTEMPTS} attempts to back them up; try again \
+                     under less load, or run `kseg verify`",
+                    path.display()
+                )));
+            }
+            Err(Failure::Fatal(error)) => break Err(error),
+        }
+    };
+    target.conclude(result)
+}
+
+/// The reason why an attempt failed.
+enum Failure {
+    /// The source changed at this path, so a new cut is needed.
+    Changed(PathBuf),
+    Fatal(Error),
+}
+
+impl Failure {
+    /// Classifies an error from the source, whose writer may remove any file.
+    fn of_source(error: IoError) -> Failure {
+        match error.kind() {
+            ErrorKind::NotFound => Failure::Changed(error.path().to_owned()),
+            _ => Error::storage(error).into(),
+        }
+    }
+}
+
+impl From<Error> for Failure {
+    fn from(error: Error) -> Failure {
+        Failure::Fatal(error)
+    }
+}
+
+/// Reads a metadata file, if it exists.
+fn read_file(backend: &dyn Backend, path: &Path) -> Result<Option<Vec<u8>>> {
+    backend.names().read(path, 1 << 30).map_err(Error::storage)
+}

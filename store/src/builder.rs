@@ -19,7 +19,7 @@ use crate::removals::Removals;
 use crate::reserve::{Reserve, ReserveBackend};
 use crate::store::Shared;
 use crate::sync::Mutex;
-use crate::{Backend, Error, ReadOnlyStore, Result, Store, positions, recovery};
+use crate::{Backend, Error, ReadOnlyStore, Result, Store, backup, positions, recovery};
 
 /// Options for opening a [`Store`]. Unlike topic settings, they are not persisted.
 #[derive(Clone, Debug)]
@@ -118,8 +118,8 @@ impl StoreBuilder {
     ///
     /// # Errors
     /// - [`Error::Locked`] if the store is already open.
-    /// - [`Error::InvalidInput`] if an option is invalid, or `path` is a file, a partition or a Kafka broker's
-    ///   directory. Nothing is changed.
+    /// - [`Error::InvalidInput`] if an option is invalid, or `path` is a file, a partition, an unfinished backup
+    ///   or a Kafka broker's directory. Nothing is changed.
     /// - [`Error::Storage`] if a partition cannot be opened.
     pub fn open(self, path: impl AsRef<Path>) -> Result<Store> {
         let path = &absolute(path.as_ref())?;
@@ -134,10 +134,16 @@ impl StoreBuilder {
         }
         let backend = self.open_backend(|spec| {
             // The probe writes a temporary file, so it must not run in a directory that is refused.
+            backup::finish_interrupted(&StdBackend::new(), path)?;
             inspect(&StdBackend::new(), path)?;
             Ok(spec.open_in(path).map_err(Error::invalid)?.backend)
         })?;
-        let reserve = Reserve::find(backend, path);
+        let outside = match self.backend {
+            BackendChoice::Named(_) if backend.name() != "memory" => Arc::new(StdBackend::new()),
+            _ => backend.clone(),
+        };
+        backup::finish_interrupted(&*outside, path)?;
+        let reserve = Reserve::find(backend, outside, path);
         let backend: Arc<dyn Backend> = Arc::new(ReserveBackend(reserve.clone()));
         let removals = Removals::new(start_scheduler()?);
         let threads = if cfg!(loom) { 1 } else { 4 };

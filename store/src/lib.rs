@@ -29,6 +29,7 @@ mod topic;
 mod worker;
 
 pub use ack::Ack;
+pub use backup::BackupReport;
 pub use builder::StoreBuilder;
 pub use config::{Durability, TopicConfig};
 pub use error::{Error, Result};

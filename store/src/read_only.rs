@@ -12,7 +12,7 @@ use crate::error::{Error, Result};
 use crate::reader::cursor::{Cursor, read_error};
 use crate::reader::{Reader, StoredRecord, at_offset, record_at, to_timestamp};
 use crate::tail::Tail;
-use crate::{deletion_marker, positions};
+use crate::{backup, deletion_marker, positions};
 
 /// A store opened with [`Store::open_read_only`](crate::Store::open_read_only).
 ///
@@ -23,12 +23,18 @@ use crate::{deletion_marker, positions};
 /// Records that Kafka clients wrote in transactions cause an error.
 #[derive(Clone, Debug)]
 pub struct ReadOnlyStore {
-    path: PathBuf,
-    backend: Arc<dyn Backend>,
+    pub(crate) path: PathBuf,
+    pub(crate) backend: Arc<dyn Backend>,
 }
 
 impl ReadOnlyStore {
     pub(crate) fn open(path: &Path, backend: Arc<dyn Backend>) -> Result<Self> {
+        if backup::is_unfinished(&*backend, path)? {
+            return Err(Error::invalid(format!(
+                "{}: the backup is unfinished; run it again",
+                path.display()
+            )));
+        }
         let problem = match LogDir::look(&*backend, path)? {
             DirContents::DataDir | DirContents::Empty => return Ok(Self { path: path.to_owned(), backend }),
             DirContents::Missing => "the directory does not exist",

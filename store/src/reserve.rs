@@ -53,6 +53,8 @@ impl Drop for Permit {
 #[derive(Debug)]
 pub(crate) struct Reserve {
     backend: Arc<dyn Backend>,
+    /// The backend for files outside the store, which must not use the reserve or the store's writeback limit.
+    pub(crate) outside: Arc<dyn Backend>,
     /// `backend`, anchored once the directory is locked. A write to an open file can also change the spares.
     anchored: Mutex<Arc<dyn Backend>>,
     dir: PathBuf,
@@ -84,7 +86,7 @@ fn is_full(error: &IoError) -> bool {
 
 impl Reserve {
     /// Finds the spares in `dir`. Changes nothing, because the directory is not locked yet.
-    pub(crate) fn find(backend: Arc<dyn Backend>, dir: &Path) -> Arc<Reserve> {
+    pub(crate) fn find(backend: Arc<dyn Backend>, outside: Arc<dyn Backend>, dir: &Path) -> Arc<Reserve> {
         // Opening the directory reports the error, unless it does not exist yet.
         let entries = backend.names().list(dir).unwrap_or_default();
         // A spare with contents is left from an interrupted rename.
@@ -93,6 +95,7 @@ impl Reserve {
         let spares = Mutex::new(Spares { present: present.collect(), ..Spares::default() });
         let anchored = Mutex::new(backend.clone());
         Arc::new(Reserve {
+            outside,
             anchored,
             backend,
             dir: dir.to_owned(),

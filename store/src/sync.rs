@@ -90,6 +90,27 @@ pub(crate) fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> std::io
     Builder::new().name(name.to_owned()).spawn(work).map(drop)
 }
 
+/// Calls `work` for each item on up to `threads` threads. Returns an error if any call fails.
+pub(crate) fn try_for_each<T: Sync, E: Send>(
+    threads: usize,
+    items: &[T],
+    work: impl Fn(&T) -> Result<(), E> + Sync,
+) -> Result<(), E> {
+    if cfg!(loom) {
+        return items.iter().try_for_each(work);
+    }
+    let next = AtomicUsize::new(0);
+    // Relaxed: the counter only hands out distinct indexes.
+    let some = || std::iter::from_fn(|| items.get(next.fetch_add(1, Ordering::Relaxed))).try_for_each(&work);
+    std::thread::scope(|scope| {
+        let spawn = |_| std::thread::Builder::new().spawn_scoped(scope, some).ok();
+        let helpers: Vec<_> = (1..threads.min(items.len())).map_while(spawn).collect();
+        helpers.into_iter().fold(some(), |result, helper| {
+            result.and(helper.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
+        })
+    })
+}
+
 /// Returns the number of threads that can run at once.
 pub(crate) fn cores() -> usize {
     static CORES: std::sync::OnceLock<usize> = std::sync::OnceLock::new();

@@ -141,8 +141,10 @@ pub(super) fn check_partition(partition: &TopicPartition) -> Result<()> {
 /// All checkpoint files of a data directory, including the cleaner's.
 const CHECKPOINTS: [&str; 4] = [RECOVERY_POINTS, LOG_STARTS, HIGH_WATERMARKS, CLEANER_OFFSETS];
 
-/// The names of the files that `kseg-store` adds: its reserve, positions saved on a full disk, and deletion markers.
-const STORE_PREFIXES: [&str; 3] = [".kseg-reserve-", "kseg-positions.", "kseg-deleting-"];
+/// The names of the files that `kseg-store` adds: its reserve, positions saved on a full disk, deletion markers,
+/// its id, and the manifest and staging folder of a backup.
+const STORE_PREFIXES: [&str; 5] =
+    [".kseg-reserve-", "kseg-positions.", "kseg-deleting-", "kseg-store-id", "kseg-backup."];
 
 /// Returns whether `name` is a standard data directory entry other than a partition.
 pub(super) fn is_known_name(name: &str) -> bool {

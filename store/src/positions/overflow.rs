@@ -18,6 +18,9 @@ const SIZE_MAX: u64 = 256 << 20;
 
 pub(crate) type Table = BTreeMap<String, u64>;
 
+/// The bytes of a file and the table in them.
+type Contents = (Vec<u8>, Table);
+
 pub(crate) struct Overflow {
     /// Held during a write, but never while waiting for an append.
     files: Mutex<Files>,
@@ -48,6 +51,16 @@ impl Overflow {
             table: Mutex::new(table),
             draining: Mutex::new(()),
         }))
+    }
+
+    /// Returns the table in `dir` without changing any file.
+    pub(crate) fn read(backend: Arc<dyn Backend>, dir: &Path) -> Result<Table> {
+        Ok(Files::read(backend, dir)?.1.map(|(_, table)| table).unwrap_or_default())
+    }
+
+    /// Returns the name and contents of a file that holds `table`, unless it is empty.
+    pub(crate) fn file(table: &Table) -> Option<(&'static str, Vec<u8>)> {
+        (!table.is_empty()).then(|| ("kseg-positions.1", print(1, table).into_bytes()))
     }
 
     pub(crate) fn get(&self, key: &str) -> Option<u64> {
@@ -99,7 +112,7 @@ impl Overflow {
 }
 
 impl Files {
-    fn load(backend: Arc<dyn Backend>, dir: &Path) -> Result<(Files, Table)> {
+    fn read(backend: Arc<dyn Backend>, dir: &Path) -> Result<(Files, Option<Contents>)> {
         let mut this = Files { closed: false, backend, dir: dir.to_owned(), sequence: 0, len: 0, named: 0 };
         let mut newest = None;
         for slot in 0..2 {
@@ -112,6 +125,11 @@ impl Files {
                 (this.sequence, newest) = (sequence, Some((bytes, table)));
             }
         }
+        Ok((this, newest))
+    }
+
+    fn load(backend: Arc<dyn Backend>, dir: &Path) -> Result<(Files, Table)> {
+        let (this, newest) = Files::read(backend, dir)?;
         // After a crash the newest table may be only in the page cache, and the next save overwrites the other one.
         let Some((bytes, table)) = newest else { return Ok((this, Table::new())) };
         let names = this.backend.names();

@@ -1,0 +1,121 @@
+//! The parts of a data directory that a backup reads, without a lock and next to a writer.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::path::Path;
+use std::sync::Arc;
+
+use kseg_format::{Offset, Uuid};
+use kseg_io_backends::{Backend, IoError, OpenHow, Verdict};
+use kseg_journal::Event;
+
+use super::event::Result;
+use super::file::BufferedFile;
+use super::hints::seek_offset;
+use super::journal::take_valid_chunk;
+use super::layout::{Layout, SegmentFile};
+use super::partition::Partition;
+use super::scanner::Scanner;
+use crate::config::LogConfig;
+use crate::config::topics_file::{Topic, Topics};
+use crate::error::Error;
+use crate::partition::journal::restore::{PENDING_FILE, PENDING_SIZE_MAX};
+
+/// The journalled batches of one partition.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Chunk<'e> {
+    /// The topic id and the partition number.
+    pub key: (Uuid, i32),
+    /// The log end offsets before and after the batches.
+    pub offsets: Range<Offset>,
+    /// The batches, with verified checksums.
+    pub batches: &'e [u8],
+}
+
+/// Returns the topics that are registered in the data directory `root`.
+pub fn topics(backend: &dyn Backend, root: &Path) -> Result<BTreeMap<String, Topic>, Error> {
+    Ok(Topics::read(backend, root, &LogConfig::default())?.0)
+}
+
+/// Returns the topic id in a partition's folder, if it has one.
+pub fn topic_id(backend: &dyn Backend, folder: &Path) -> Result<Option<Uuid>, Error> {
+    crate::partition::journal::read_topic_id(backend, folder)
+}
+
+/// Returns the log start offset and the segments that recovery would keep.
+pub fn layout(backend: &Arc<dyn Backend>, folder: &Path) -> Result<(Offset, Vec<SegmentFile>)> {
+    let layout = Layout::default().reload(&Partition::new(folder, backend.clone()))?;
+    if let Some(warning) = &layout.start_warning {
+        let cause = format!("{warning}; run `kseg repair`");
+        return Err(super::ReadError::Log(Error::Metadata { path: folder.to_owned(), cause }));
+    }
+    Ok((layout.start(), layout.segments))
+}
+
+/// Returns the offset after the leading valid batches of `segment`. Trusts the records below `intact`.
+pub fn valid_end(backend: &dyn Backend, segment: &SegmentFile, intact: Offset) -> Result<Offset, IoError> {
+    let mut scanner = Scanner::new(BufferedFile::open(backend, &segment.path)?);
+    seek_offset(backend, &mut scanner, segment, intact)?;
+    let mut end = segment.base;
+    while let Some(header) = scanner.header()?
+        && header.next_offset() > end
+        && scanner.is_valid()?
+    {
+        end = header.next_offset();
+        scanner.advance(&header);
+    }
+    Ok(end)
+}
+
+/// Returns the headers of the journal's files. They change before an entry is overwritten. Empty without a journal.
+pub fn journal_version(backend: &dyn Backend, root: &Path) -> Result<Vec<[u8; 32]>, IoError> {
+    let mut headers = Vec::new();
+    for name in kseg_journal::FILE_NAMES {
+        let mut header = [0; 32];
+        match backend.open(&root.join(name), OpenHow::Read) {
+            Err(error) if error.verdict() == Verdict::Absent => continue,
+            file => file?.read_at(&mut header, 0)?,
+        };
+        headers.push(header);
+    }
+    Ok(headers)
+}
+
+/// Passes the chunks of each journal entry to `each`, oldest first. Returns `false` if the journal is damaged.
+pub fn read_journal(
+    backend: &dyn Backend,
+    root: &Path,
+    mut each: impl FnMut(&[Chunk<'_>]),
+) -> Result<bool, IoError> {
+    let mut intact = true;
+    kseg_journal::replay(backend, root, |event| {
+        match event {
+            Event::Entry(entry) => intact &= split(entry, &mut each),
+            Event::Damage { .. } => intact = false,
+            _ => {}
+        }
+        Ok::<_, IoError>(())
+    })?;
+    Ok(intact)
+}
+
+/// Works like [`read_journal`] for the chunks that an earlier replay left in a partition's folder.
+pub fn read_pending(
+    backend: &dyn Backend,
+    folder: &Path,
+    each: impl FnMut(&[Chunk<'_>]),
+) -> Result<bool, IoError> {
+    let bytes = backend.names().read(&folder.join(PENDING_FILE), PENDING_SIZE_MAX)?;
+    Ok(bytes.is_none_or(|bytes| split(&bytes, each)))
+}
+
+fn split(mut entry: &[u8], mut each: impl FnMut(&[Chunk<'_>])) -> bool {
+    let chunks = std::iter::from_fn(|| take_valid_chunk(&mut entry)).map(|chunk| Chunk {
+        key: (chunk.topic_id, chunk.partition),
+        offsets: chunk.offsets,
+        batches: chunk.batches,
+    });
+    each(&chunks.collect::<Vec<_>>());
+    entry.is_empty()
+}

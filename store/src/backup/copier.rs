@@ -1,0 +1,343 @@
+//! Stages the segments and metadata files of a cut.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use kseg_format::checkpoint_files::{
+    CLEANER_OFFSETS, HIGH_WATERMARKS, LEADER_EPOCHS, LOG_STARTS, RECOVERY_POINTS,
+};
+use kseg_format::{
+    BatchHeader, CleanShutdown, EpochEntry, LeaderEpoch, Offset, PartitionMetadata, TopicPartition, Uuid,
+    print_epochs, print_offsets,
+};
+use kseg_io_backends::{IoError, MemoryBackend, OpenHow, RawFile, descriptor_limit};
+use kseg_log::kseg_segment::{FileKind, Suffix, file_name};
+use kseg_log::{LogConfig, LogDir, OffsetCheckpoint};
+
+use super::cut::{Cut, Source, Span};
+use super::manifest::{self, Manifest, PartitionCopy};
+use super::segment::{Extension, SegmentCopy};
+use super::target::Target;
+use super::{BackupReport, Failure, commit, read_file};
+use crate::config::{base_config, pairs};
+use crate::positions::{self, Overflow};
+use crate::{Backend, Error, Result};
+
+pub(super) struct Copier<'a> {
+    target: &'a Target,
+    progress: &'a mut dyn FnMut(u64, u64),
+    /// What the target and the staging folder hold together, by folder name.
+    copies: BTreeMap<String, PartitionCopy>,
+    /// The folders in the staging folder.
+    folders: BTreeSet<String>,
+    /// The offsets up to which the source was compacted before its segments were opened.
+    compacted: BTreeMap<TopicPartition, Offset>,
+    /// The segments that wait to be copied. They are opened early, so that a deletion cannot take them away.
+    jobs: Vec<Job>,
+    buffer: Bytes,
+    copied_bytes: u64,
+}
+
+struct Job {
+    partition: TopicPartition,
+    base: i64,
+    file: Arc<dyn RawFile>,
+    /// The path in the source, unless the batches are from the journal or there are none.
+    path: Option<PathBuf>,
+    end: Offset,
+    size: u64,
+}
+
+/// What the source did to a partition between the cut and the opening of its segments.
+#[derive(Default)]
+struct Drift {
+    /// The start offset moved, so the first records may be gone.
+    started_later: bool,
+    /// Records after the cut were sealed, so compaction may have used them to remove earlier ones.
+    sealed_more: bool,
+}
+
+impl<'a> Copier<'a> {
+    pub(super) fn new(target: &'a Target, progress: &'a mut dyn FnMut(u64, u64)) -> Self {
+        Copier {
+            target,
+            progress,
+            copies: target.previous.partitions.clone(),
+            folders: BTreeSet::new(),
+            compacted: BTreeMap::new(),
+            jobs: Vec::new(),
+            buffer: Bytes::new(),
+            copied_bytes: 0,
+        }
+    }
+
+    /// Stages the records of `cut`. If a partition has changed, still stages the others for the next attempt.
+    pub(super) fn copy(&mut self, source: &dyn Source, cut: &Cut) -> Result<(), Failure> {
+        self.target.check_not_ahead(cut)?;
+        let mut checkpoint = OffsetCheckpoint::new(source.path().join(CLEANER_OFFSETS));
+        self.compacted = checkpoint.read(source.backend().names()).map_err(Error::from)?;
+        let (mut opened, mut changed) = (Vec::new(), None);
+        for (partition, span) in &cut.partitions {
+            match self.open(source, cut, partition) {
+                Ok(drift) => opened.extend(drift.map(|drift| (partition, span, drift))),
+                Err(Failure::Changed(path)) => changed = Some(path),
+                Err(fatal) => return Err(fatal),
+            }
+        }
+        self.run_jobs(source, cut)?;
+        for (partition, span, drift) in &opened {
+            let copy = self.copies.entry(partition.to_string()).or_default();
+            let first = copy.segments.values().find_map(|segment| segment.first).unwrap_or(span.end.get());
+            let end = copy.segments.last_key_value().map(|(&base, last)| last.next.max(base));
+            if end != Some(span.end.get()) || (drift.started_later && first > span.start.get()) {
+                changed = Some(source.path().join(partition.to_string()));
+            } else {
+                copy.complete = !drift.sealed_more;
+            }
+        }
+        let sealed: Vec<_> = opened.iter().filter(|one| one.2.sealed_more).map(|one| one.0).collect();
+        if changed.is_none() && !sealed.is_empty() {
+            changed =
+                source.find_compacted(&sealed)?.map(|partition| source.path().join(partition.to_string()));
+        }
+        changed.map_or(Ok(()), |path| Err(Failure::Changed(path)))
+    }
+
+    /// Queues the segments of a partition that are not completely copied. Returns `None` if an earlier attempt did all.
+    fn open(
+        &mut self,
+        source: &dyn Source,
+        cut: &Cut,
+        partition: &TopicPartition,
+    ) -> Result<Option<Drift>, Failure> {
+        let (name, span, id) =
+            (partition.to_string(), &cut.partitions[partition], cut.topics[&partition.topic].id);
+        let copy = self.copies.entry(name.clone()).or_default();
+        if copy.complete && (copy.id, copy.start, copy.end) == (id, span.start.get(), span.end.get()) {
+            return Ok(None);
+        }
+        let is_same_topic = copy.id == id;
+        (copy.id, copy.start, copy.end, copy.complete) = (id, span.start.get(), span.end.get(), false);
+        self.discard(&name, |_| !is_same_topic)?;
+        let (mut bases, mut drift) = (BTreeSet::new(), Drift::default());
+        // A segment that the source does not have: the journalled batches, or an empty one that keeps the end offset.
+        let mut extra =
+            (span.start >= span.stored_end || !span.journalled.is_empty()).then(|| extra_base(span));
+        if span.start < span.stored_end {
+            let segments = source.list(partition, id)?.segments;
+            for (n, (base, path)) in segments.iter().enumerate() {
+                if *base == span.stored_end {
+                    extra = Some(extra_base(span));
+                }
+                let next = segments.get(n + 1).map_or(span.stored_end, |next| next.0);
+                if *base < span.stored_end && next > span.start {
+                    let file = source.backend().open(path, OpenHow::Read).map_err(Failure::of_source)?;
+                    let (base, end) = (base.get(), next.min(span.stored_end));
+                    let job = Job {
+                        partition: partition.clone(),
+                        base,
+                        file,
+                        path: Some(path.clone()),
+                        end,
+                        size: 0,
+                    };
+                    self.queue(source, cut, job, n + 1 < segments.len())?;
+                    bases.insert(base);
+                }
+            }
+            let now = source.list(partition, id)?;
+            drift.started_later = now.start > span.start;
+            drift.sealed_more = now.segments.last().is_some_and(|active| active.0 > span.stored_end);
+        }
+        if let Some(base) = extra {
+            let file = memory_file(&span.journalled).map_err(Error::storage)?;
+            let job = Job { partition: partition.clone(), base, file, path: None, end: span.end, size: 0 };
+            self.queue(source, cut, job, true)?;
+            bases.insert(base);
+        }
+        self.discard(&name, |base| !bases.contains(&base))?;
+        Ok(Some(drift))
+    }
+
+    /// Queues `job` unless its batches are copied already. The file of a sealed segment has its final size.
+    fn queue(&mut self, source: &dyn Source, cut: &Cut, mut job: Job, sealed: bool) -> Result<()> {
+        let (name, len) = (job.partition.to_string(), job.file.len().map_err(Error::storage)?);
+        job.size = len;
+        if let Some(copy) = self.copies[&name].segments.get(&job.base) {
+            if copy.next > job.end.get() || !copy.is_prefix_of(&*job.file).map_err(Error::storage)? {
+                self.discard(&name, |base| base == job.base)?;
+            } else if copy.next == job.end.get() || (sealed && copy.size == len) {
+                return Ok(());
+            } else {
+                job.size = len.saturating_sub(copy.size);
+            }
+        }
+        self.jobs.push(job);
+        if self.jobs.len() as u64 >= descriptor_limit().map_or(u64::MAX, |limit| limit / 16).min(1024) {
+            self.run_jobs(source, cut)?;
+        }
+        Ok(())
+    }
+
+    fn run_jobs(&mut self, source: &dyn Source, cut: &Cut) -> Result<()> {
+        let jobs = std::mem::take(&mut self.jobs);
+        let total = self.copied_bytes + jobs.iter().map(|job| job.size).sum::<u64>();
+        for Job { partition, base, file, path, end, .. } in jobs {
+            match path.map(|path| source.sync(&partition, &path)) {
+                Some(Err(Failure::Fatal(error))) => return Err(error),
+                // The topic is deleted. Without its segments, the partition counts as changed.
+                Some(Err(Failure::Changed(_))) => {
+                    self.discard(&partition.to_string(), |_| true)?;
+                    continue;
+                }
+                _ => {}
+            }
+            let name = partition.to_string();
+            let folder = self.folder(&name)?;
+            let config = base_config().with_pairs(pairs(&cut.topics[&partition.topic].config));
+            let config: &LogConfig = &config.map_err(Error::invalid)?;
+            let copy = self.copies.entry(name).or_default().segments.entry(base).or_default();
+            let mut progress = |bytes| {
+                self.copied_bytes += bytes;
+                (self.progress)(self.copied_bytes, total.max(self.copied_bytes));
+            };
+            let extension = Extension { base, source: &*file, end, config };
+            copy.extend(&extension, (&*self.target.backend, &folder), &mut self.buffer, &mut progress)?;
+        }
+        Ok(())
+    }
+
+    /// Returns the staging folder of a partition, and creates it if necessary.
+    fn folder(&mut self, name: &str) -> Result<PathBuf> {
+        let folder = self.target.staging.join(name);
+        if self.folders.insert(name.to_owned()) {
+            self.target.backend.names().create_dir_all(&folder).map_err(Error::storage)?;
+        }
+        Ok(folder)
+    }
+
+    /// Forgets the selected segments of a partition, and removes their staged files.
+    fn discard(&mut self, name: &str, selects: impl Fn(i64) -> bool) -> Result<()> {
+        let Some(copy) = self.copies.get_mut(name) else { return Ok(()) };
+        let (folder, mut paths) = (self.target.staging.join(name), Vec::new());
+        copy.segments.retain(|&base, segment| {
+            if selects(base) {
+                paths.extend(segment.staged_paths(&folder, base));
+            }
+            !selects(base)
+        });
+        paths
+            .iter()
+            .try_for_each(|path| self.target.backend.names().remove(path).map(drop))
+            .map_err(Error::storage)
+    }
+
+    /// Stages the metadata files of a cut that [`copy`](Self::copy) has completed, and commits the backup.
+    pub(super) fn finish(mut self, source: &dyn Source, cut: &Cut) -> Result<BackupReport> {
+        let (target, mut partitions) = (self.target, BTreeMap::new());
+        let (names, mut unsynced) = (target.backend.names(), Vec::new());
+        let mut stage = |path: PathBuf, contents: &[u8]| {
+            names.write(&path, contents, false).map(|()| unsynced.push(path)).map_err(Error::storage)
+        };
+        let (mut starts, mut ends, mut compacted) = (Vec::new(), Vec::new(), Vec::new());
+        for (partition, span) in &cut.partitions {
+            let name = partition.to_string();
+            let copy = self.copies.remove(&name).unwrap_or_default();
+            for (file, contents) in side_files(source, &name, &copy)? {
+                if read_file(&*target.backend, &target.path.join(&name).join(&file))?.as_ref()
+                    != Some(&contents)
+                {
+                    stage(self.folder(&name)?.join(file), &contents)?;
+                }
+            }
+            let active = Offset::new(copy.segments.keys().next_back().copied().unwrap_or_default());
+            starts.extend(
+                copy.segments
+                    .keys()
+                    .next()
+                    .filter(|&&first| first < copy.start)
+                    .map(|_| (partition, span.start)),
+            );
+            ends.push((partition, span.end));
+            compacted.extend(self.compacted.get(partition).map(|&offset| (partition, offset.min(active))));
+            partitions.insert(name, copy);
+        }
+        let ends = print_offsets(ends);
+        let mut files = vec![
+            (RECOVERY_POINTS, ends.clone()),
+            (HIGH_WATERMARKS, ends),
+            (LOG_STARTS, print_offsets(starts)),
+            (CLEANER_OFFSETS, print_offsets(compacted)),
+            (CleanShutdown::FILE_NAME, CleanShutdown::parse(&[]).to_bytes()),
+            (LogDir::TOPICS_FILE, manifest::topics_file(&cut.topics)),
+        ];
+        let config = read_file(source.backend(), &source.path().join(commit::CONFIG_FILE))?;
+        files.extend(config.map(|config| (commit::CONFIG_FILE, config)));
+        files.extend(Overflow::file(&cut.overflow));
+        files.iter().try_for_each(|(name, contents)| stage(target.staging.join(name), contents))?;
+        let mut folders = Vec::new();
+        for name in &self.folders {
+            let folder = target.staging.join(name);
+            let Some(copy) = partitions.get(name) else {
+                names.remove_dir_all(&folder).map_err(Error::storage)?;
+                continue;
+            };
+            unsynced.extend(
+                copy.segments.iter().flat_map(|(&base, segment)| segment.staged_paths(&folder, base)),
+            );
+            folders.push(folder);
+        }
+        folders.push(target.staging.clone());
+        let is_public = |topic: &&String| *topic != positions::TOPIC;
+        let report = BackupReport {
+            topics: cut.topics.keys().filter(is_public).count(),
+            partitions: cut.partitions.keys().map(|partition| &partition.topic).filter(is_public).count(),
+            total_bytes: partitions
+                .values()
+                .flat_map(|copy| copy.segments.values())
+                .map(|segment| segment.size)
+                .sum(),
+            copied_bytes: self.copied_bytes,
+        };
+        let (topics, overflow, store) = (cut.topics.clone(), cut.overflow.clone(), source.ensure_id()?);
+        let manifest = Manifest { version: manifest::VERSION, store, topics, partitions, overflow };
+        commit::commit(&*target.backend, &target.path, &manifest, &unsynced, &folders)?;
+        Ok(report)
+    }
+}
+
+fn extra_base(span: &Span) -> i64 {
+    let first = BatchHeader::read(&span.journalled).ok().and_then(|header| header.base_offset());
+    first.unwrap_or(span.end).min(span.stored_end).get()
+}
+
+fn memory_file(contents: &[u8]) -> Result<Arc<dyn RawFile>, IoError> {
+    let (backend, path) = (MemoryBackend::new(), Path::new("/kseg-journal"));
+    backend.names().write(path, contents, false)?;
+    backend.open(path, OpenHow::Read)
+}
+
+/// Returns the names and contents of a partition's files other than segments and their offset and time indexes.
+fn side_files(source: &dyn Source, folder: &str, copy: &PartitionCopy) -> Result<Vec<(String, Vec<u8>)>> {
+    let mut epochs: Vec<EpochEntry> = Vec::new();
+    for &(epoch, offset) in copy.segments.values().flat_map(|segment: &SegmentCopy| &segment.epochs) {
+        let entry =
+            EpochEntry { epoch: LeaderEpoch::new(epoch), start_offset: Offset::new(offset.max(copy.start)) };
+        if epochs.last().is_none_or(|last| last.epoch < entry.epoch) {
+            epochs.pop_if(|last| last.start_offset >= entry.start_offset);
+            epochs.push(entry);
+        }
+    }
+    let mut files = vec![(LEADER_EPOCHS.to_owned(), print_epochs(&epochs))];
+    if copy.id != Uuid::ZERO {
+        files.push((PartitionMetadata::FILE_NAME.to_owned(), PartitionMetadata::new(copy.id).to_bytes()));
+    }
+    for (&base, _) in copy.segments.iter().filter(|(_, segment)| segment.has_markers) {
+        let name = file_name(Offset::new(base), FileKind::TxnIndex, Suffix::None);
+        let contents = read_file(source.backend(), &source.path().join(folder).join(&name))?;
+        files.push((name, contents.unwrap_or_default()));
+    }
+    Ok(files)
+}

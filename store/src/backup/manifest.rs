@@ -1,0 +1,98 @@
+//! `kseg-backup.json`: the contents of a finished backup. `docs/on-disk-format.md` describes it.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use kseg_format::Uuid;
+use kseg_log::{DirKind, check_topic_name, parse_dir_name};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use super::read_file;
+use super::segment::SegmentCopy;
+use crate::{Backend, Error, Result};
+
+pub(super) const FILE_NAME: &str = "kseg-backup.json";
+pub(super) const VERSION: u32 = 1;
+
+pub(super) type Topics = BTreeMap<String, TopicEntry>;
+
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct Manifest {
+    pub(super) version: u32,
+    /// The id of the source, if it has one.
+    pub(super) store: Option<String>,
+    pub(super) topics: Topics,
+    /// The partitions by folder name.
+    pub(super) partitions: BTreeMap<String, PartitionCopy>,
+    /// The positions in the overflow table.
+    pub(super) overflow: BTreeMap<String, u64>,
+}
+
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+pub(super) struct TopicEntry {
+    #[serde(serialize_with = "print_id", deserialize_with = "parse_id")]
+    pub(super) id: Uuid,
+    pub(super) partitions: u32,
+    pub(super) config: BTreeMap<String, String>,
+    /// Whether `kseg-topics.json` lists the topic. Other tools can create folders without an entry.
+    pub(super) registered: bool,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct PartitionCopy {
+    #[serde(serialize_with = "print_id", deserialize_with = "parse_id")]
+    pub(super) id: Uuid,
+    pub(super) start: i64,
+    pub(super) end: i64,
+    /// The segments by base offset.
+    pub(super) segments: BTreeMap<i64, SegmentCopy>,
+    /// Whether this backup has found that the segments hold the records from `start` to `end`.
+    #[serde(skip)]
+    pub(super) complete: bool,
+}
+
+impl Default for PartitionCopy {
+    fn default() -> Self {
+        PartitionCopy { id: Uuid::ZERO, start: 0, end: 0, segments: BTreeMap::new(), complete: false }
+    }
+}
+
+impl Manifest {
+    pub(super) fn read(backend: &dyn Backend, dir: &Path) -> Result<Option<Manifest>> {
+        let path = dir.join(FILE_NAME);
+        let Some(bytes) = read_file(backend, &path)? else { return Ok(None) };
+        let invalid = |cause: &dyn std::fmt::Display| {
+            Error::storage(format!("{}: {cause}; back up to a new directory", path.display()))
+        };
+        let manifest: Manifest = serde_json::from_slice(&bytes).map_err(|error| invalid(&error))?;
+        if manifest.version != VERSION {
+            return Err(invalid(&format_args!("unsupported version {}", manifest.version)));
+        }
+        if let Some(name) = manifest.partitions.keys().find(|name| !is_partition(name)) {
+            return Err(invalid(&format_args!("{name:?} is not a partition")));
+        }
+        Ok(Some(manifest))
+    }
+}
+
+/// Returns whether `name` is the folder name of a partition.
+pub(super) fn is_partition(name: &str) -> bool {
+    matches!(parse_dir_name(name), Ok((partition, DirKind::Current)) if check_topic_name(&partition.topic).is_ok())
+}
+
+/// Returns the contents of `kseg-topics.json`, in the version that every release reads.
+pub(super) fn topics_file(topics: &Topics) -> Vec<u8> {
+    let entries = topics.iter().filter(|(_, topic)| topic.registered).map(|(name, topic)| {
+        (name, serde_json::json!({ "id": topic.id.to_string(), "partitions": topic.partitions, "config": topic.config }))
+    });
+    format!("{:#}\n", serde_json::json!({ "version": 1, "topics": entries.collect::<BTreeMap<_, _>>() }))
+        .into_bytes()
+}
+
+fn print_id<S: Serializer>(id: &Uuid, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.collect_str(id)
+}
+
+fn parse_id<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Uuid, D::Error> {
+    String::deserialize(deserializer)?.parse().map_err(serde::de::Error::custom)
+}

@@ -1,0 +1,128 @@
+//! The source for a store that this process has open.
+
+use std::hash::{BuildHasher, RandomState};
+use std::path::Path;
+use std::sync::Arc;
+
+use kseg_format::{TopicPartition, Uuid};
+use kseg_log::Log;
+use kseg_log::kseg_segment::{FileKind, Suffix, file_name};
+
+use super::Failure;
+use super::cut::{Cut, ID_FILE, Listing, Source, Span};
+use super::manifest::TopicEntry;
+use crate::reserve::Permit;
+use crate::store::Shared;
+use crate::{Backend, Error, Result, positions};
+
+pub(super) struct OpenStore<'s>(pub(super) &'s Shared);
+
+impl OpenStore<'_> {
+    fn log(&self, partition: &TopicPartition) -> Option<(Uuid, Arc<Log>)> {
+        let topic = self.0.catalog.get(&partition.topic)?;
+        Some((topic.id, topic.queues.get(&partition.partition.unsigned_abs())?.log().clone()))
+    }
+
+    fn changed(&self, partition: &TopicPartition) -> Failure {
+        Failure::Changed(self.path().join(partition.to_string()))
+    }
+
+    /// Treats the error of a deleted topic as a change.
+    fn failure(&self, log: &Arc<Log>, error: kseg_log::Error) -> Failure {
+        match self.0.catalog.topic_of(log) {
+            Some(_) => Failure::Fatal(error.into()),
+            None => self.changed(log.partition()),
+        }
+    }
+}
+
+impl Source for OpenStore<'_> {
+    fn backend(&self) -> &dyn Backend {
+        &*self.0.catalog.backend
+    }
+
+    fn path(&self) -> &Path {
+        self.0.catalog.dir.path()
+    }
+
+    fn cut(&mut self) -> Result<Cut, Failure> {
+        let catalog = &self.0.catalog;
+        if self.0.closed.lock().is_some() {
+            return Err(catalog.closed_error().into());
+        }
+        // Each value is read before those that it depends on: a deletion follows a position, which follows its records.
+        let read = || {
+            let mut topics = catalog.topics();
+            topics.sort_by_key(|topic| topic.name != positions::TOPIC);
+            let logs = || topics.iter().flat_map(|topic| topic.logs());
+            let starts: Vec<_> = logs().map(|log| log.log_start_offset()).collect();
+            let overflow = self.0.overflow.table();
+            let ends: Vec<_> = logs().map(|log| log.high_watermark()).collect();
+            (topics, starts, overflow, ends)
+        };
+        let (topics, starts, overflow, ends) =
+            catalog.committer.as_ref().map_or_else(read, |committer| committer.between_transactions(read));
+        // A drain of the overflow table may have created the internal topic meanwhile.
+        if topics.first().is_none_or(|first| first.name != positions::TOPIC)
+            && catalog.get(positions::TOPIC).is_some()
+        {
+            return Err(Failure::Changed(self.path().to_owned()));
+        }
+        let mut cut = Cut { overflow, ..Cut::default() };
+        for (log, (start, end)) in
+            topics.iter().flat_map(|topic| topic.logs()).zip(starts.into_iter().zip(ends))
+        {
+            let end = end.max(start);
+            cut.partitions
+                .insert(log.partition().clone(), Span { start, stored_end: end, end, ..Span::default() });
+        }
+        let resolver = catalog.dir.resolver();
+        for topic in topics {
+            let config = topic.settings.lock().clone();
+            let registered =
+                !config.is_empty() || (topic.id != Uuid::ZERO && !resolver.is_broker_topic(&topic.name));
+            let entry =
+                TopicEntry { id: topic.id, partitions: topic.partitioner.count(), config, registered };
+            cut.topics.insert(topic.name.clone(), entry);
+        }
+        Ok(cut)
+    }
+
+    fn list(&self, partition: &TopicPartition, id: Uuid) -> Result<Listing, Failure> {
+        let (_, log) =
+            self.log(partition).filter(|log| log.0 == id).ok_or_else(|| self.changed(partition))?;
+        let (sealed, active) = log.sealed_segments().map_err(|error| self.failure(&log, error))?;
+        let mut segments: Vec<_> =
+            sealed.iter().map(|one| (one.base_offset(), one.segment().path())).collect();
+        segments.push((active, log.dir().join(file_name(active, FileKind::Log, Suffix::None))));
+        Ok(Listing { start: log.log_start_offset(), segments })
+    }
+
+    fn sync(&self, partition: &TopicPartition, _: &Path) -> Result<(), Failure> {
+        // With direct I/O, this also moves the records from memory to the file.
+        let (_, log) = self.log(partition).ok_or_else(|| self.changed(partition))?;
+        log.flush(false).map_err(|error| self.failure(&log, error))
+    }
+
+    fn find_compacted<'p>(&self, partitions: &[&'p TopicPartition]) -> Result<Option<&'p TopicPartition>> {
+        let compacts =
+            |partition| self.log(partition).is_none_or(|(_, log)| log.config().cleanup_policy.compact);
+        Ok(partitions.iter().copied().find(|partition| compacts(partition)))
+    }
+
+    fn ensure_id(&self) -> Result<Option<String>> {
+        // The lock keeps out other backups, and a shutdown that would release the directory.
+        let closed = self.0.closed.lock();
+        if closed.is_some() {
+            return Err(self.0.catalog.closed_error());
+        }
+        if self.id()?.is_none() {
+            let ([high, low], _permit) =
+                ([0, 1].map(|part| RandomState::new().hash_one(part)), Permit::new());
+            let id = format!("{high:016x}{low:016x}\n");
+            let written = self.backend().names().replace(&self.path().join(ID_FILE), id.as_bytes());
+            self.0.catalog.unless_disk_full(written.map_err(Error::storage))?;
+        }
+        self.id()
+    }
+}

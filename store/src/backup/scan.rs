@@ -1,0 +1,294 @@
+//! The source for a store that is closed, has crashed, or is open in another process.
+//!
+//! A scan reads the start offsets, then the end offsets with that of the positions first, and then the journal. A
+//! transaction reaches the journal before any segment, so the journal shows each one that the ends divide.
+//!
+//! | The journal has | Cut |
+//! |---|---|
+//! | Nothing beyond the ends | The ends |
+//! | More, and two scans in a row agree | The ends plus the journal, as recovery would produce |
+//! | More, and the store is changing | The ends, lowered to exclude those entries, once that covers all of the first scan |
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use kseg_format::checkpoint_files::RECOVERY_POINTS;
+use kseg_format::{Batches, Offset, TopicPartition, Uuid};
+use kseg_io_backends::Kind;
+use kseg_log::file_scan::SegmentFile;
+use kseg_log::file_scan::image::{self, Chunk};
+use kseg_log::{
+    ConfigResolver, ConfigSources, DirKind, OffsetCheckpoint, ReadError, check_topic_name, parse_dir_name,
+};
+
+use super::cut::{Cut, Listing, Source, Span};
+use super::manifest::TopicEntry;
+use super::{Failure, commit};
+use crate::positions::{self, Overflow};
+use crate::sync::sleep;
+use crate::{Backend, Error, Result, deletion_marker};
+
+/// The pause before a scan is repeated, in which a writer can finish its commit.
+const PAUSE: Duration = Duration::from_millis(5);
+
+/// A topic id and a partition number.
+type Key = (Uuid, i32);
+
+pub(super) struct Directory {
+    backend: Arc<dyn Backend>,
+    path: PathBuf,
+    /// The ends in the first scan, with the journal. They include everything acknowledged before the backup.
+    required: Option<BTreeMap<Key, Offset>>,
+    /// The previous scan, with the journal.
+    previous: Option<Cut>,
+}
+
+impl Directory {
+    pub(super) fn open(backend: Arc<dyn Backend>, path: &Path) -> Result<Directory> {
+        let refuse = |reason| Err(Error::invalid(format!("{}: {reason}", path.display())));
+        if commit::is_unfinished(&*backend, path)? {
+            return refuse("the directory is an unfinished backup");
+        }
+        if ConfigResolver::read(&*backend, path, &ConfigSources::default())?.is_broker_dir() {
+            return refuse("the directory belongs to a Kafka broker; only a store can be backed up");
+        }
+        Ok(Directory::new(backend, path))
+    }
+
+    pub(super) fn new(backend: Arc<dyn Backend>, path: &Path) -> Directory {
+        Directory { backend, path: path.to_owned(), required: None, previous: None }
+    }
+
+    fn changed(&self) -> Failure {
+        Failure::Changed(self.path.clone())
+    }
+
+    /// Returns the topics that are not being deleted, with empty partitions.
+    pub(super) fn topics(&self) -> Result<Cut> {
+        let registered = image::topics(&*self.backend, &self.path)?;
+        let entries = self.backend.names().list(&self.path).map_err(Error::storage)?;
+        let names = |kind| {
+            entries.iter().filter(move |entry| entry.kind == kind).filter_map(|entry| entry.name.to_str())
+        };
+        let mut cut = Cut::default();
+        for (name, topic) in registered {
+            let indexes = 0..if topic.id == Uuid::ZERO { 0 } else { topic.partitions };
+            cut.partitions.extend(indexes.map(|index| (TopicPartition::new(&*name, index), Span::default())));
+            let (id, partitions, config) = (topic.id, topic.partitions.unsigned_abs(), topic.config);
+            cut.topics.insert(name, TopicEntry { id, partitions, config, registered: true });
+        }
+        for folder in names(Kind::Dir) {
+            let Ok((partition, DirKind::Current)) = parse_dir_name(folder) else { continue };
+            if check_topic_name(&partition.topic).is_err() || cut.partitions.contains_key(&partition) {
+                continue;
+            }
+            let id = image::topic_id(&*self.backend, &self.path.join(folder))?.unwrap_or(Uuid::ZERO);
+            let unregistered = TopicEntry { id, partitions: 0, config: BTreeMap::new(), registered: false };
+            let topic = cut.topics.entry(partition.topic.clone()).or_insert(unregistered);
+            topic.partitions = topic.partitions.max(partition.partition.unsigned_abs() + 1);
+            cut.partitions.insert(partition, Span::default());
+        }
+        let markers: BTreeSet<_> =
+            names(Kind::File).filter(|file| deletion_marker::is_marker(file)).collect();
+        cut.topics.retain(|name, topic| !markers.contains(&*deletion_marker::name(name, topic.id)));
+        cut.partitions.retain(|partition, _| cut.topics.contains_key(&partition.topic));
+        Ok(cut)
+    }
+
+    /// Returns the start offset and segments of a partition. One that is not completely created has no segments.
+    fn layout(&self, partition: &TopicPartition) -> Result<(Offset, Vec<SegmentFile>), Failure> {
+        match image::layout(&self.backend, &self.path.join(partition.to_string())) {
+            Ok(layout) => Ok(layout),
+            Err(ReadError::Log(kseg_log::Error::NotADirectory { .. })) => Ok((Offset::ZERO, Vec::new())),
+            Err(ReadError::Changed { path }) => Err(Failure::Changed(path)),
+            Err(error) => Err(Error::storage(error).into()),
+        }
+    }
+
+    /// Returns the offset after the last valid record of a partition, and whether it has a segment.
+    pub(super) fn end(&self, partition: &TopicPartition, intact: Offset) -> Result<(Offset, bool), Failure> {
+        let (start, segments) = self.layout(partition)?;
+        let Some(active) = segments.last() else { return Ok((start, false)) };
+        let end = image::valid_end(&*self.backend, active, intact).map_err(Failure::of_source)?;
+        Ok((end.max(start), true))
+    }
+
+    /// Returns a value that changes if the journal loses an entry.
+    fn journal_version(&self) -> Result<(Vec<[u8; 32]>, Option<SystemTime>)> {
+        let headers = image::journal_version(&*self.backend, &self.path).map_err(Error::storage)?;
+        // A journal can also come and go.
+        let root = self.backend.names().stat(&self.path).map_err(Error::storage)?;
+        let modified = root.filter(|_| headers.is_empty()).map(|root| root.modified);
+        Ok((headers, modified))
+    }
+
+    /// Reads the topics and what their segments hold. Also returns the offsets that were durable before.
+    fn scan_segments(&self) -> Result<(Cut, BTreeMap<TopicPartition, Offset>), Failure> {
+        let mut cut = self.topics()?;
+        let mut durable = OffsetCheckpoint::new(self.path.join(RECOVERY_POINTS))
+            .read(self.backend.names())
+            .map_err(Error::from)?;
+        durable.retain(|partition, _| cut.partitions.contains_key(partition));
+        for (partition, span) in &mut cut.partitions {
+            span.start = self.layout(partition)?.0;
+        }
+        cut.overflow = Overflow::read(self.backend.clone(), &self.path)?;
+        let (internal, others): (Vec<_>, Vec<_>) =
+            cut.partitions.iter_mut().partition(|(partition, _)| partition.topic == positions::TOPIC);
+        let mut absent = BTreeSet::new();
+        for (partition, span) in internal.into_iter().chain(others) {
+            let seen = self
+                .previous
+                .as_ref()
+                .and_then(|cut| cut.partitions.get(partition))
+                .map(|span| span.stored_end);
+            let intact = seen.max(durable.get(partition).copied()).unwrap_or_default();
+            let (end, exists) = self.end(partition, intact)?;
+            (span.stored_end, span.end) = (end, end);
+            absent.extend((!exists).then_some(&partition.topic));
+        }
+        // A position that has left the table would hide a newer one, and a deleted topic would look empty.
+        let overflow = Overflow::read(self.backend.clone(), &self.path)?;
+        let now = if absent.is_empty() { None } else { Some(self.topics()?.topics) };
+        if !cut.overflow.keys().all(|key| overflow.contains_key(key))
+            || now.is_some_and(|now| absent.iter().any(|&name| now.get(name) != cut.topics.get(name)))
+        {
+            return Err(self.changed());
+        }
+        Ok((cut, durable))
+    }
+
+    fn scan(&mut self) -> Result<Cut, Failure> {
+        let version = self.journal_version()?;
+        let (mut cut, durable) = self.scan_segments()?;
+        let key = |partition: &TopicPartition| (cut.topics[&partition.topic].id, partition.partition);
+        let mut replay = Replay::default();
+        let mut intact = true;
+        for (partition, span) in cut.partitions.iter().filter(|(partition, _)| key(partition).0 != Uuid::ZERO)
+        {
+            replay.tails.insert(key(partition), Tail { lowered: span.end, end: span.end, ..Tail::default() });
+            let folder = self.path.join(partition.to_string());
+            intact &= image::read_pending(&*self.backend, &folder, |entry| replay.add(entry))
+                .map_err(Failure::of_source)?;
+        }
+        intact &= image::read_journal(&*self.backend, &self.path, |entry| replay.add(entry))
+            .map_err(Failure::of_source)?;
+        if self.journal_version()? != version {
+            return Err(self.changed());
+        }
+        let mut lowered = cut.partitions.clone();
+        for ((partition, span), lowered) in cut.partitions.iter_mut().zip(lowered.values_mut()) {
+            if let Some(tail) = replay.tails.get_mut(&key(partition)) {
+                (span.end, span.journalled) = (tail.end, std::mem::take(&mut tail.batches).into());
+                (lowered.end, lowered.stored_end) = (tail.lowered, tail.lowered);
+            }
+        }
+        let required = self
+            .required
+            .get_or_insert_with(|| replay.tails.iter().map(|(key, tail)| (*key, tail.end)).collect());
+        let is_short = |(partition, span): &(&TopicPartition, &Span)| {
+            span.end < span.start || durable.get(partition).is_some_and(|&point| span.end < point)
+        };
+        let covers =
+            replay.tails.iter().all(|(key, tail)| required.get(key).is_none_or(|&end| tail.lowered >= end));
+        if intact && covers && !lowered.iter().any(|entry| is_short(&entry)) {
+            return Ok(Cut { partitions: lowered, ..cut });
+        }
+        if self.previous.as_ref() != Some(&cut) {
+            self.previous = Some(cut);
+            return Err(self.changed());
+        }
+        let has_gap = |(partition, _): &(&TopicPartition, &Span)| {
+            replay.tails.get(&key(partition)).is_some_and(|tail| tail.gap)
+        };
+        let problem = match cut.partitions.iter().find(|entry| is_short(entry) || has_gap(entry)) {
+            Some((partition, span)) => format!("{partition} lacks durable records from offset {}", span.end),
+            None if !intact => "the journal is damaged, so acknowledged records may be missing".to_owned(),
+            None => return Ok(cut),
+        };
+        Err(Error::storage(format!("{}: {problem}; run `kseg repair`", self.path.display())).into())
+    }
+}
+
+/// The effect of the journal on the scanned partitions.
+#[derive(Default)]
+struct Replay {
+    tails: BTreeMap<Key, Tail>,
+}
+
+#[derive(Default)]
+struct Tail {
+    /// The end without the entries that any partition lacks.
+    lowered: Offset,
+    /// The end with all entries.
+    end: Offset,
+    /// The batches that the segments lack.
+    batches: Vec<u8>,
+    /// Whether records are missing before a journalled batch.
+    gap: bool,
+}
+
+impl Replay {
+    fn add(&mut self, entry: &[Chunk<'_>]) {
+        // An unknown topic may have been created after the topics were listed.
+        let is_whole = entry
+            .iter()
+            .all(|chunk| self.tails.get(&chunk.key).is_some_and(|tail| chunk.offsets.end <= tail.lowered));
+        for chunk in entry.iter().filter(|_| !is_whole) {
+            let Some(tail) = self.tails.get_mut(&chunk.key) else { continue };
+            tail.lowered = tail.lowered.min(chunk.offsets.start);
+            tail.gap |= chunk.offsets.start > tail.end;
+            let mut position = 0;
+            for header in Batches::new(chunk.batches).flatten().map(|batch| *batch.header()) {
+                if header.next_offset() > tail.end {
+                    tail.batches.extend_from_slice(&chunk.batches[position..][..header.size()]);
+                    tail.end = header.next_offset();
+                }
+                position += header.size();
+            }
+        }
+    }
+}
+
+impl Source for Directory {
+    fn backend(&self) -> &dyn Backend {
+        &*self.backend
+    }
+
+    fn path(&self) -> &Path {
+        &self.path
+    }
+
+    fn cut(&mut self) -> Result<Cut, Failure> {
+        self.scan().inspect_err(|_| sleep(PAUSE))
+    }
+
+    fn list(&self, partition: &TopicPartition, id: Uuid) -> Result<Listing, Failure> {
+        let (start, segments) = self.layout(partition)?;
+        let folder = self.path.join(partition.to_string());
+        let found = image::topic_id(&*self.backend, &folder).map_err(Error::from)?;
+        if id != Uuid::ZERO && found.is_some_and(|found| found != id) {
+            return Err(Failure::Changed(folder));
+        }
+        Ok(Listing { start, segments: segments.into_iter().map(|file| (file.base, file.path)).collect() })
+    }
+
+    fn sync(&self, _: &TopicPartition, segment: &Path) -> Result<(), Failure> {
+        use std::io::ErrorKind::{InvalidInput, NotFound, ReadOnlyFilesystem};
+        match self.backend.names().sync_file(segment) {
+            // The segment has been deleted, or is on a medium without writers.
+            Err(error) if matches!(error.kind(), NotFound | InvalidInput | ReadOnlyFilesystem) => Ok(()),
+            synced => Ok(synced.map_err(Error::storage)?),
+        }
+    }
+
+    fn find_compacted<'p>(&self, partitions: &[&'p TopicPartition]) -> Result<Option<&'p TopicPartition>> {
+        let resolver = ConfigResolver::read(&*self.backend, &self.path, &ConfigSources::default())?;
+        Ok(partitions
+            .iter()
+            .copied()
+            .find(|partition| resolver.partition(partition).effective().cleanup_policy.compact))
+    }
+}

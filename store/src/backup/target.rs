@@ -1,0 +1,223 @@
+//! The directory of a backup: its lock, and the checks that keep a backup from destroying other data.
+
+use std::collections::BTreeMap;
+use std::path::{Component, Path, PathBuf};
+use std::sync::Arc;
+
+use kseg_format::{Offset, TopicPartition, Uuid};
+use kseg_io_backends::{Held, Kind};
+use kseg_log::file_scan::image;
+use kseg_log::{Log, LogDir, ReadEvent};
+
+use super::Failure;
+use super::commit::{self, LOCK, STAGING};
+use super::cut::{Cut, Source};
+use super::manifest::{self, Manifest};
+use super::scan::Directory;
+use crate::positions::{self, Overflow};
+use crate::{Backend, Error, Result};
+
+/// The entries of a directory that counts as empty. A backup can leave the last two before it has marked the directory.
+const IGNORED: [&str; 3] = ["lost+found", LOCK, "kseg-topics.json.tmp"];
+
+pub(super) struct Target {
+    pub(super) backend: Arc<dyn Backend>,
+    pub(super) path: PathBuf,
+    pub(super) staging: PathBuf,
+    /// The previous backup, without the segments whose files have changed.
+    pub(super) previous: Manifest,
+    _lock: Box<dyn Held>,
+}
+
+impl Target {
+    /// Checks and locks `path`, and creates an empty staging folder in it.
+    pub(super) fn lock(backend: Arc<dyn Backend>, path: &Path, source: &dyn Source) -> Result<Target> {
+        let (path, names) = (resolve(&*backend, path)?, backend.names());
+        let source_path = resolve(&*backend, source.path())?;
+        let exists = |path: PathBuf| matches!(names.stat(&path), Ok(Some(_)));
+        if path.starts_with(&source_path) || source_path.starts_with(&path) {
+            return Err(refusal(&path, "it overlaps the store's directory"));
+        }
+        if path.parent().is_some_and(|parent| exists(parent.join(LogDir::TOPICS_FILE))) {
+            return Err(refusal(&path, "it is inside another store"));
+        }
+        match names.stat(&path).map_err(Error::storage)? {
+            None => names.create_dir_all(&path).map_err(Error::storage)?,
+            Some(stat) if stat.kind != Kind::Dir => return Err(refusal(&path, "it is not a directory")),
+            Some(_) => {}
+        }
+        // The first check keeps a lock file out of an unrelated directory.
+        check_kind(&*backend, &path)?;
+        let lock = commit::lock(&*backend, &path)?;
+        if check_kind(&*backend, &path)? {
+            names.sync_ancestors(&path).map_err(Error::storage)?;
+            commit::mark_unfinished(&*backend, &path)?;
+        }
+        let previous = match commit::recover(&*backend, &path)? {
+            true => Manifest::read(&*backend, &path)?,
+            false => None,
+        };
+        let (staging, is_update) = (path.join(STAGING), previous.is_some());
+        let mut target =
+            Target { backend, path, staging, previous: previous.unwrap_or_default(), _lock: lock };
+        if is_update {
+            target.check_source(source)?;
+            target.check_unwritten()?;
+        }
+        target.backend.names().create_dir_all(&target.staging).map_err(Error::storage)?;
+        Ok(target)
+    }
+
+    /// Releases the target, and after an error frees the space of the staged files.
+    pub(super) fn conclude<T>(&self, result: Result<T>) -> Result<T> {
+        // The next backup or open removes what remains.
+        result.inspect_err(|_| drop(commit::abandon(&*self.backend, &self.path)))
+    }
+
+    /// Checks that the previous backup is from `source`, which shares either its id or a topic id with it.
+    fn check_source(&self, source: &dyn Source) -> Result<()> {
+        let previous = &self.previous;
+        if previous.topics.is_empty() || (previous.store.is_some() && previous.store == source.id()?) {
+            return Ok(());
+        }
+        let topics = image::topics(source.backend(), source.path())?;
+        let mut ids = previous.topics.iter().filter(|(_, topic)| topic.id != Uuid::ZERO);
+        if ids.any(|(name, old)| topics.get(name).is_some_and(|topic| topic.id == old.id)) {
+            return Ok(());
+        }
+        Err(refusal(&self.path, "it is a backup of another store"))
+    }
+
+    /// Checks that the backup has no records that `cut` lacks, as it would if the store were an older copy.
+    pub(super) fn check_not_ahead(&self, cut: &Cut) -> Result<()> {
+        for (partition, span) in &cut.partitions {
+            if let Some(copy) = self.previous.partitions.get(&partition.to_string())
+                && copy.id == cut.topics[&partition.topic].id
+                && copy.end > span.end.get()
+            {
+                let reason =
+                    format!("its {partition} ends at offset {}, and the store's at {}", copy.end, span.end);
+                return Err(refusal(&self.path, &reason));
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that nothing was added to the backup, and forgets the segments that were changed or removed.
+    ///
+    /// Opening a backup, with the retention and compaction that follow, adds nothing.
+    fn check_unwritten(&mut self) -> Result<()> {
+        let written =
+            |what: &str| refusal(&self.path, &format!("it was written to since the last backup ({what})"));
+        let directory = Directory::new(self.backend.clone(), &self.path);
+        let (found, previous) = (directory.topics()?, &mut self.previous);
+        let overflow = Overflow::read(self.backend.clone(), &self.path)?;
+        if !image::journal_version(&*self.backend, &self.path).map_err(Error::storage)?.is_empty() {
+            return Err(written("it has a journal"));
+        }
+        if overflow.iter().any(|(key, offset)| previous.overflow.get(key) != Some(offset)) {
+            return Err(written("a position was saved"));
+        }
+        let mut names =
+            found.topics.keys().chain(previous.topics.keys()).filter(|name| *name != positions::TOPIC);
+        if let Some(name) = names.find(|name| found.topics.get(*name) != previous.topics.get(*name)) {
+            return Err(written(&format!("topic {name} was created, changed or deleted")));
+        }
+        for partition in found.partitions.keys() {
+            let folder = self.path.join(partition.to_string());
+            let copy = previous.partitions.entry(partition.to_string()).or_default();
+            let entries = match self.backend.names().list(&folder) {
+                Err(error) if error.kind() == std::io::ErrorKind::NotFound => Vec::new(),
+                entries => entries.map_err(Error::storage)?,
+            };
+            let sizes: BTreeMap<_, _> =
+                entries.iter().filter_map(|entry| Some((entry.name.to_str()?, entry.len))).collect();
+            let count = copy.segments.len();
+            copy.segments.retain(|&base, segment| {
+                segment.files(base).iter().all(|(name, size)| sizes.get(&**name) == Some(size))
+            });
+            if copy.segments.len() == count
+                && sizes.keys().filter(|name| name.ends_with(".log")).count() == count
+            {
+                continue;
+            }
+            let end = Offset::new(copy.end);
+            let grew = match directory.end(partition, end) {
+                Ok((found, _)) => found > end,
+                Err(Failure::Changed(_)) => true,
+                Err(Failure::Fatal(error)) => return Err(error),
+            };
+            if grew && !only_tidied(&self.backend, partition, &folder, end, &previous.overflow)? {
+                return Err(written(&format!("{partition} has new records")));
+            }
+        }
+        // A partition that lost its folder is copied again.
+        previous
+            .partitions
+            .retain(|name, _| matches!(self.backend.names().stat(&self.path.join(name)), Ok(Some(_))));
+        Ok(())
+    }
+}
+
+/// Returns whether the records from `end` on are those that opening a store appends to its positions: tombstones for
+/// deleted topics, and the entries of the overflow table.
+fn only_tidied(
+    backend: &Arc<dyn Backend>,
+    partition: &TopicPartition,
+    folder: &Path,
+    end: Offset,
+    overflow: &BTreeMap<String, u64>,
+) -> Result<bool> {
+    if partition.topic != positions::TOPIC {
+        return Ok(false);
+    }
+    let (mut reader, mut scratch) =
+        (Log::open_read_only(folder, backend.clone()).map_err(Error::storage)?, Vec::new());
+    reader.seek(end.max(reader.position())).map_err(Error::storage)?;
+    while let Some(event) = reader.next_event().map_err(Error::storage)? {
+        let ReadEvent::Batch { batch, .. } = event else { continue };
+        for record in batch.records(&mut scratch, 64 << 20).map_err(Error::storage)? {
+            let record = record.map_err(Error::storage)?;
+            let saved =
+                record.key().and_then(|key| overflow.get(str::from_utf8(key).ok()?)).map(u64::to_string);
+            if record.value().is_some_and(|value| saved.is_none_or(|saved| saved.as_bytes() != value)) {
+                return Ok(false);
+            }
+        }
+    }
+    Ok(true)
+}
+
+/// Fails unless `path` is empty or a backup. Returns whether it is empty.
+fn check_kind(backend: &dyn Backend, path: &Path) -> Result<bool> {
+    let entries = backend.names().list(path).map_err(Error::storage)?;
+    let is_empty = entries.iter().all(|entry| IGNORED.iter().any(|name| entry.name == *name));
+    if is_empty
+        || entries.iter().any(|entry| entry.name == manifest::FILE_NAME)
+        || commit::is_unfinished(backend, path)?
+    {
+        return Ok(is_empty);
+    }
+    Err(refusal(path, "it is not empty and is not a backup"))
+}
+
+fn refusal(path: &Path, reason: &str) -> Error {
+    Error::invalid(format!("{}: cannot back up here, because {reason}; use a new directory", path.display()))
+}
+
+/// Returns the absolute form of a path that may not exist, without symbolic links and `..`.
+fn resolve(backend: &dyn Backend, path: &Path) -> Result<PathBuf> {
+    let absolute = std::path::absolute(path)
+        .map_err(|error| Error::invalid(format!("invalid backup path {path:?}: {error}")))?;
+    let mut resolved = PathBuf::new();
+    for component in absolute.components() {
+        match component {
+            Component::ParentDir => _ = resolved.pop(),
+            other => resolved.push(other),
+        }
+        if backend.name() != "memory" {
+            resolved = resolved.canonicalize().unwrap_or(resolved);
+        }
+    }
+    Ok(resolved)
+}
