@@ -165,24 +165,33 @@ impl Segment {
     /// index entry.
     #[inline]
     fn reserve_index_entries(&self, len: usize) -> Result<()> {
-        let apart = (self.config.index_interval_bytes as usize).max(HEADER_UP_TO_MAGIC);
-        let most = len / apart + 1;
+        let most = self.entries_for(len);
         if self.reserved_entries.load(Ordering::Relaxed) >= most as u64 {
             return Ok(());
         }
-        let indexes = self.indexes();
-        let reserve = || indexes.offset.reserve(most).and_then(|()| indexes.time.reserve(most + 1));
+        let reserve = || {
+            self.with_room([most, most + 1], |indexes, _, _| {
+                indexes.offset.reserve(most)?;
+                indexes.time.reserve(most + 1)?;
+                let ahead = indexes.offset.ahead().min(indexes.time.ahead().saturating_sub(1));
+                self.reserved_entries.store(ahead, Ordering::Relaxed);
+                Ok(())
+            })
+        };
         match reserve() {
             // The log file's preallocation may have used up the disk. Release it and retry.
             Err(Error::Io(full)) if full.verdict() == Verdict::NoSpace => {
                 self.log.release_preallocated()?;
-                reserve()?;
+                reserve()
             }
-            reached => reached?,
+            reserved => reserved,
         }
-        let ahead = indexes.offset.ahead().min(indexes.time.ahead().saturating_sub(1));
-        self.reserved_entries.store(ahead, Ordering::Relaxed);
-        Ok(())
+    }
+
+    /// Returns the most entries that `len` bytes of batches can add to an index.
+    #[inline]
+    pub(crate) fn entries_for(&self, len: usize) -> usize {
+        len / (self.config.index_interval_bytes as usize).max(HEADER_UP_TO_MAGIC) + 1
     }
 
     /// Rebuilds both indexes if one rejected a valid entry, which means that it does not match the segment.
@@ -197,7 +206,7 @@ impl Segment {
     fn add_entry(&self, last: Offset, position: u32, largest: TimestampOffset) -> Result<()> {
         let ahead = self.reserved_entries.load(Ordering::Relaxed);
         self.reserved_entries.store(ahead.saturating_sub(1), Ordering::Relaxed);
-        self.with_both(|indexes, offsets, times| {
+        self.with_room([1, 1], |indexes, offsets, times| {
             if !offsets.is_full() {
                 indexes.offset.reserve(1)?;
                 offsets.append(last, position).map_err(|e| Error::index(indexes.offset.path(), e))?;

@@ -1,4 +1,4 @@
-//! Process-wide bounds on the descriptors and index maps of sealed segments, enforced by second-chance eviction.
+//! Process-wide bounds on the descriptors and index maps of sealed and lean segments, enforced by second-chance eviction.
 
 mod queue;
 
@@ -17,6 +17,16 @@ pub(crate) static FILES: LazyLock<Queue> = LazyLock::new(|| {
     Queue::new(|| (descriptor_limit().unwrap_or(u64::MAX) / 8).clamp(2, SEGMENTS_MAX as u64) as usize)
 });
 
+/// The open `.log` files of active lean segments. Evicting one can cost a sync, so they get half of the descriptors.
+pub(crate) static ACTIVE_FILES: LazyLock<Queue> = LazyLock::new(|| Queue::new(|| active_files_max(1)));
+
+/// Like [`ACTIVE_FILES`], for direct I/O.
+pub(crate) static ACTIVE_DIRECT_FILES: LazyLock<Queue> = LazyLock::new(|| Queue::new(|| active_files_max(2)));
+
+fn active_files_max(descriptors_each: u64) -> usize {
+    (descriptor_limit().unwrap_or(u64::MAX) / 2 / descriptors_each).clamp(2, 1 << 20) as usize
+}
+
 /// Mapped pairs of indexes.
 pub(crate) static MAPS: LazyLock<Queue> = LazyLock::new(|| Queue::new(|| SEGMENTS_MAX));
 
@@ -25,10 +35,10 @@ pub(crate) fn is_limited(backend: &dyn Backend) -> bool {
     !cfg!(loom) && backend.name() != "memory"
 }
 
-/// Halves both queues if `error` is a resource limit, so that a retry can succeed even if the application frees nothing.
+/// Halves the queues if `error` is a resource limit, so that a retry can succeed even if the application frees nothing.
 pub(crate) fn relieve(backend: &dyn Backend, error: &Error) {
     if error.is_resource_limit() && is_limited(backend) {
-        for queue in [&FILES, &MAPS] {
+        for queue in [&FILES, &ACTIVE_FILES, &ACTIVE_DIRECT_FILES, &MAPS] {
             queue.shrink_to(queue.len() / 2);
         }
     }

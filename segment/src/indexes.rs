@@ -11,6 +11,7 @@ mod validate;
 use std::ops::{Deref, DerefMut};
 
 use kseg_index::{IndexError, OffsetIndex, OffsetPosition, TimeIndex, TimestampOffset};
+use kseg_io_backends::Verdict;
 
 use crate::error::{Error, Result};
 use crate::eviction::{MAPS, is_limited};
@@ -22,7 +23,7 @@ use crate::sync::{AtomicBool, AtomicU64, Ordering};
 pub(crate) struct Indexes {
     pub(crate) offset: LazyIndex<OffsetIndex<MapRegion>>,
     pub(crate) time: LazyIndex<TimeIndex<MapRegion>>,
-    /// Whether the segment accepts appends, in which case the index files have their maximum size.
+    /// Whether the segment accepts appends, in which case the indexes have their maximum capacity.
     pub(crate) active: bool,
     pub(crate) closed: bool,
     /// Whether the segment was sealed and its indexes have not been synced since. The index lock orders it.
@@ -34,6 +35,16 @@ impl Indexes {
     pub(crate) fn release(&mut self) {
         self.offset.release();
         self.time.release();
+    }
+
+    /// Unmaps the indexes of a sealed or lean segment. Unsynced entries stay in the page cache.
+    pub(crate) fn evict(&mut self) {
+        if self.active {
+            self.offset.park();
+            self.time.park();
+        } else {
+            self.release();
+        }
     }
 }
 
@@ -152,6 +163,31 @@ impl Segment {
             let mut indexes = self.indexes_mut();
             self.open_offset_index(&mut indexes)?;
             self.open_time_index(&mut indexes)?;
+        }
+    }
+
+    /// Runs `f` like [`with_both`](Self::with_both), once the files have room for these numbers of additional entries.
+    #[inline]
+    pub(crate) fn with_room<T>(
+        &self,
+        [offset_entries, time_entries]: [usize; 2],
+        f: impl Fn(&Indexes, &OffsetIndex<MapRegion>, &TimeIndex<MapRegion>) -> Result<T>,
+    ) -> Result<T> {
+        loop {
+            let done = self.with_both(|indexes, offsets, times| {
+                let fits = indexes.offset.has_room(offset_entries) && indexes.time.has_room(time_entries);
+                fits.then(|| f(indexes, offsets, times)).transpose()
+            })?;
+            if let Some(value) = done {
+                return Ok(value);
+            }
+            let mut indexes = self.indexes_mut();
+            let grown = indexes.offset.grow(self.base, offset_entries);
+            match grown.and_then(|()| indexes.time.grow(self.base, time_entries)) {
+                // A file was deleted externally. Opening the indexes again rebuilds them.
+                Err(Error::Io(error)) if error.verdict() == Verdict::Absent => indexes.release(),
+                grown => grown?,
+            }
         }
     }
 

@@ -1,6 +1,7 @@
 //! Flushing, sealing, closing, renaming and removing a segment, and releasing its files while it is idle.
 
 use crate::error::{Error, Result};
+use crate::eviction::Evict;
 use crate::file_names::{FileKind, Suffix, file_name};
 use crate::segment::Segment;
 use crate::sync::Ordering;
@@ -19,6 +20,10 @@ impl Segment {
     /// Source: Kafka `LogSegment.flush`.
     pub fn flush(&self, with_indexes: bool) -> Result<()> {
         self.log.flush()?;
+        // Only an active segment has parked indexes.
+        if !with_indexes && self.log.is_lean() && self.indexes().offset.is_parked() {
+            return Ok(());
+        }
         let _pin = self.indexes.pin();
         self.open_indexes()?;
         // Checked after the sync and under the lock that `seal` holds: either this sees the flag, or `seal` sees that
@@ -76,7 +81,7 @@ impl Segment {
         if self.with_time_index(|index| Ok(index.last_entry().timestamp >= largest.timestamp))? {
             return Ok(());
         }
-        self.rebuild_if_rejected(self.with_both(|indexes, _, times| {
+        self.rebuild_if_rejected(self.with_room([0, 1], |indexes, _, times| {
             indexes.time.reserve(1)?;
             times
                 .maybe_append(largest.timestamp, largest.offset, true)
@@ -85,7 +90,7 @@ impl Segment {
         }))
     }
 
-    /// Prepares the segment for appends by growing both index files to their maximum size.
+    /// Prepares the segment for appends by raising the capacity of both indexes to the maximum.
     ///
     /// # Errors
     /// [`Error::Io`] if an index cannot be opened or resized.
@@ -150,6 +155,23 @@ impl Segment {
         self.log.rest() || mapped
     }
 
+    /// Closes the descriptor and maps of an active [lean](Self::lean) segment, unless it is in use. Does nothing for
+    /// other segments.
+    ///
+    /// Appended batches are synced first. If that fails, the file stays open and the next append or flush returns the
+    /// error.
+    pub fn suspend(&self) {
+        if self.log.is_lean() && self.indexes().active {
+            self.log.try_evict();
+            self.indexes.try_evict();
+        }
+    }
+
+    /// Calls [`suspend`](Self::suspend) if the `.log` file has not been used since the previous call.
+    pub fn suspend_if_idle(&self) {
+        if self.log.is_used() { self.log.forget_use() } else { self.suspend() }
+    }
+
     /// Releases the file descriptor of a sealed segment. Returns whether one was released.
     ///
     /// Use this after scanning a segment whose batches are durable. The file is reopened on demand. The
@@ -181,8 +203,13 @@ impl Segment {
         let known = self.tail.lock().largest.is_some();
         let entry = if known { self.add_last_time_entry() } else { Ok(()) };
         let mut indexes = self.indexes_mut();
-        let mut trims = vec![indexes.offset.trim(self.base), indexes.time.trim(self.base)];
-        if indexes.active {
+        let changed = indexes.offset.may_have_changed() || indexes.time.may_have_changed();
+        let mut trims = Vec::new();
+        if changed {
+            trims.extend([indexes.offset.unpark(self.base), indexes.time.unpark(self.base)]);
+        }
+        trims.extend([indexes.offset.trim(self.base), indexes.time.trim(self.base)]);
+        if indexes.active && changed {
             // The indexes are trusted after a clean shutdown, and this is their only sync.
             trims.extend([indexes.offset.sync(), indexes.time.sync()]);
         }

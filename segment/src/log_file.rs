@@ -9,7 +9,7 @@ use kseg_io_backends::{Appender, Backend, IoError, Op, OpenHow, RawFile, Space, 
 
 use crate::config::MAX_SEGMENT_SIZE;
 use crate::error::{Error, Result};
-use crate::eviction::{Evict, FILES, Usage, is_limited, relieve};
+use crate::eviction::{ACTIVE_DIRECT_FILES, ACTIVE_FILES, Evict, FILES, Usage, is_limited, relieve};
 use crate::sync::{AtomicBool, AtomicU64, Ordering, RwLock};
 
 #[derive(Debug)]
@@ -33,12 +33,36 @@ struct State {
     open: Option<Arc<dyn Appender>>,
     closed: bool,
     role: Role,
+    /// Whether the file can be evicted before it is sealed.
+    lean: bool,
+    /// Whether the segment is the last of its log.
+    last: bool,
+    /// Whether an eviction has synced the file before it was sealed, which a new descriptor does not know.
+    synced_early: bool,
+    /// Whether the file is closed, and was synced just before.
+    durable: bool,
+}
+
+impl State {
+    fn new(path: PathBuf, open: Option<Arc<dyn Appender>>, role: Role) -> RwLock<State> {
+        let last = role == Role::Active;
+        RwLock::new(State {
+            path,
+            open,
+            closed: false,
+            role,
+            lean: false,
+            last,
+            synced_early: false,
+            durable: false,
+        })
+    }
 }
 
 /// Determines how a file can be evicted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Role {
-    /// Takes appends, and is never evicted.
+    /// Takes appends. Only a lean file is evicted, after it is trimmed and synced.
     Active,
     /// Sealed. It is synced before eviction, because a new descriptor might not report a failed write-back.
     Written,
@@ -53,12 +77,18 @@ impl Evict for LogFile {
 
     fn try_evict(&self) -> bool {
         let Some(mut state) = self.state.try_write() else { return false };
-        let Some(open) = state.open.as_ref().filter(|_| state.role != Role::Active) else { return true };
+        let (role, lean) = (state.role, state.lean);
+        let Some(open) = state.open.as_ref().filter(|_| lean || role != Role::Active) else { return true };
         // After a failed sync the fenced appender stays, so that the next flush of the segment reports the failure.
         let busy = Arc::strong_count(open) > 1 || open.marks().fenced();
-        if busy || (state.role == Role::Written && open.flush().is_err()) {
+        if busy
+            || (role == Role::Active && open.seal().is_err())
+            || (role != Role::Unchanged && open.flush().is_err())
+        {
             return false;
         }
+        state.synced_early |= role == Role::Active;
+        state.durable = role == Role::Active;
         (state.open, state.role) = (None, Role::Unchanged);
         true
     }
@@ -72,7 +102,7 @@ impl LogFile {
         // A leftover file would be loaded as a segment.
         let open =
             sized.and_then(|_| appender(file, 0)).inspect_err(|_| drop(backend.names().remove(&path)))?;
-        let state = RwLock::new(State { path, open: Some(open), closed: false, role: Role::Active });
+        let state = State::new(path, Some(open), Role::Active);
         Ok(LogFile {
             backend,
             size: AtomicU64::new(0),
@@ -88,7 +118,7 @@ impl LogFile {
         if size > MAX_SEGMENT_SIZE {
             return Err(Error::TooLarge { path, size, adding: 0 });
         }
-        let state = RwLock::new(State { path, open: None, closed: false, role: Role::Unchanged });
+        let state = State::new(path, None, Role::Unchanged);
         Ok(LogFile {
             backend,
             size: AtomicU64::new(size),
@@ -109,12 +139,36 @@ impl LogFile {
         self.state.read().path.clone()
     }
 
+    /// Allows eviction before the file is sealed. A new file needs no sync, unless it is `preallocated`.
+    pub(crate) fn set_lean(self: &Arc<Self>, preallocated: bool) {
+        // The models evict nothing.
+        if cfg!(loom) {
+            return;
+        }
+        let mut state = self.state.write();
+        state.lean = true;
+        if self.size() == 0 && !preallocated {
+            state.role = Role::Unchanged;
+        }
+        drop(state);
+        self.admit();
+    }
+
+    pub(crate) fn is_lean(&self) -> bool {
+        !cfg!(loom) && self.state.read().lean
+    }
+
     #[inline]
-    pub(crate) fn open(self: &Arc<Self>) -> Result<Arc<dyn Appender>> {
+    fn touch(&self) {
         self.usage.touch();
         if !self.used.load(Ordering::Relaxed) {
             self.used.store(true, Ordering::Relaxed);
         }
+    }
+
+    #[inline]
+    pub(crate) fn open(self: &Arc<Self>) -> Result<Arc<dyn Appender>> {
+        self.touch();
         {
             let state = self.state.read();
             if let Some(open) = &state.open {
@@ -135,21 +189,43 @@ impl LogFile {
         }
         let file = open_file(&*self.backend, &state.path, OpenHow::Write)?;
         let open = appender(file, self.size())?;
-        state.open = Some(open.clone());
+        (state.open, state.durable) = (Some(open.clone()), false);
         drop(state);
         self.admit();
         Ok(open)
     }
 
     fn admit(self: &Arc<Self>) {
-        if is_limited(&*self.backend) {
-            FILES.admit(self.clone());
+        if !is_limited(&*self.backend) {
+            return;
+        }
+        let state = self.state.read();
+        let queue = match &state.open {
+            None => return,
+            Some(_) if !(state.lean && state.last) => &FILES,
+            Some(open) if open.file().align().is_none() => &ACTIVE_FILES,
+            Some(_) => &ACTIVE_DIRECT_FILES,
+        };
+        drop(state);
+        queue.admit(self.clone());
+    }
+
+    /// Marks the segment as the last of its log. Unless the file is lean, it is not evicted until it is sealed.
+    pub(crate) fn activate(&self) {
+        let mut state = self.state.write();
+        state.last = true;
+        if !state.lean {
+            state.role = Role::Active;
         }
     }
 
-    /// Exempts the file from eviction until it is sealed.
-    pub(crate) fn activate(&self) {
-        self.state.write().role = Role::Active;
+    /// Opens the file for a change. The handle prevents an eviction until the change is made.
+    #[cold]
+    fn open_for_change(self: &Arc<Self>) -> Result<Arc<dyn Appender>> {
+        let open = self.open()?;
+        let mut state = self.state.write();
+        (state.role, state.last) = (Role::Active, true);
+        Ok(open)
     }
 
     /// Returns whether the file was accessed since [`forget_use`](Self::forget_use).
@@ -180,11 +256,15 @@ impl LogFile {
             let state = self.state.read();
             match &state.open {
                 // The lock is shared, so holding it across the write does not block readers.
-                Some(open) if state.role == Role::Active => open.append(data.into())?,
+                Some(open) if state.role == Role::Active => {
+                    if state.lean {
+                        self.touch();
+                    }
+                    open.append(data.into())?
+                }
                 _ => {
                     drop(state);
-                    self.activate();
-                    self.open_now()?.append(data.into())?
+                    self.open_for_change()?.append(data.into())?
                 }
             }
         };
@@ -205,8 +285,7 @@ impl LogFile {
             );
             return Err(Error::InvalidArgument { what });
         }
-        let open = self.open()?;
-        self.activate();
+        let open = self.open_for_change()?;
         // Hide the bytes from readers before removing them.
         self.size.store(len, Ordering::Release);
         open.truncate(len)?;
@@ -214,7 +293,9 @@ impl LogFile {
     }
 
     pub(crate) fn flush(self: &Arc<Self>) -> Result<()> {
-        self.open()?.flush()?;
+        if cfg!(loom) || !self.state.read().durable {
+            self.open()?.flush()?;
+        }
         Ok(())
     }
 
@@ -237,11 +318,14 @@ impl LogFile {
             // A process that crashed may have truncated the file without syncing it.
             open.flush()?;
             open.file().submit(Op::Flush { metadata: true }).wait().result?;
-        } else if durable > 0 && (padded || durable == len) {
+        } else if (durable > 0 && (padded || durable == len))
+            || (!cfg!(loom) && self.state.read().synced_early)
+        {
             open.flush()?;
         }
-        drop(open);
-        self.state.write().role = Role::Written;
+        let mut state = self.state.write();
+        (state.role, state.last) = (Role::Written, false);
+        drop((state, open));
         self.admit();
         Ok(())
     }
@@ -286,8 +370,7 @@ impl LogFile {
     /// Closes the file without writing. Later accesses fail.
     pub(crate) fn release(&self) {
         let mut state = self.state.write();
-        state.open = None;
-        state.closed = true;
+        (state.open, state.closed, state.durable) = (None, true, false);
     }
 
     pub(crate) fn rename(&self, to: &Path) -> Result<()> {

@@ -264,8 +264,7 @@ impl Segment {
         if indexes.time.get().is_none() {
             indexes.time.open(self.base, size)?;
         }
-        indexes.offset.reset(self.base, size as usize)?;
-        indexes.time.reset(self.base, size as usize)
+        self.reset_indexes(&mut indexes, self.size())
     }
 }
 

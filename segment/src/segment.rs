@@ -151,6 +151,22 @@ impl Segment {
         }
     }
 
+    /// Makes a segment that was just created or opened use few resources, for programs with many partitions.
+    ///
+    /// | while the segment is active | default, as in Kafka | lean |
+    /// |---|---|---|
+    /// | index files | sparse files of the maximum size | grow with their entries |
+    /// | descriptor and maps | stay open | closed by [`suspend`](Self::suspend) or near the limits of the process, and reopened on demand |
+    #[must_use]
+    pub fn lean(self) -> Segment {
+        let mut indexes = self.indexes_mut();
+        indexes.offset.grow_on_demand();
+        indexes.time.grow_on_demand();
+        drop(indexes);
+        self.log.set_lean(self.config.preallocate.is_some());
+        self
+    }
+
     /// Returns the base offset: the number in the file names, and a lower bound on the segment's offsets.
     #[inline]
     pub fn base_offset(&self) -> Offset {

@@ -23,6 +23,9 @@ impl Segment {
         self.forget_next_offset();
         let place = self.translate(offset)?;
         self.with_time_index(|_| Ok(()))?;
+        if self.indexes().offset.is_parked() {
+            self.with_offset_index(|_| Ok(()))?;
+        }
         let mut tail = self.tail.lock();
         let largest = self.largest_in(&mut tail)?;
         // Pairs with the Acquire in `truncations`. Incremented before and after, so that any concurrent

@@ -1,6 +1,6 @@
 //! A second-chance queue of open resources. `tests/loom.rs` has its model.
 //!
-//! Every open resource of a sealed segment is in a queue, or is being examined by an evicting thread that closes or requeues it.
+//! Every open resource of a sealed or lean segment is in a queue, or is being examined by an evicting thread that closes or requeues it.
 //! The evicting thread may hold locks of its own segment, so it only *tries* a victim's lock. It holds no queue lock meanwhile.
 
 use std::collections::VecDeque;

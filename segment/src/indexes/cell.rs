@@ -37,10 +37,7 @@ impl Evict for IndexCell {
         if Arc::strong_count(&self.pins) > 1 {
             return false;
         }
-        // Unsynced entries stay in the page cache, and a flush maps the files again.
-        if !indexes.active {
-            indexes.release();
-        }
+        indexes.evict();
         true
     }
 }

@@ -6,6 +6,9 @@
 //! An active index is a sparse file of the maximum size. Storing to an unallocated page on a full disk would
 //! kill the process, so blocks are allocated first: one page initially, then in growing steps.
 //!
+//! The index of a [lean](crate::Segment::lean) segment has the same capacity, but its file starts empty and doubles
+//! when it fills up. It can also be *parked*: unmapped while its entry count stays in memory.
+//!
 //! The file does not store its entry count. As in Kafka's `AbstractIndex`, a new file is empty and an
 //! existing file is assumed to be full. `validate.rs` checks that assumption.
 
@@ -20,7 +23,7 @@ use kseg_io_backends::{
 
 use crate::error::{Error, Result};
 use crate::log_file::open_file;
-use crate::sync::{AtomicU64, Ordering};
+use crate::sync::{AtomicBool, AtomicU64, Ordering};
 
 /// The size in bytes of the smallest store to a region.
 const WORD: usize = 4;
@@ -30,12 +33,16 @@ const AHEAD_MAX: u64 = 64 << 10;
 
 /// An index storage [`Region`] backed by a memory-mapped file.
 #[derive(Debug)]
-pub struct MapRegion(MappedRegion);
+pub struct MapRegion {
+    map: MappedRegion,
+    /// The capacity in bytes. It exceeds the map while the file can still grow.
+    capacity: usize,
+}
 
 impl MapRegion {
     /// Wraps a memory mapping for use as index storage.
     pub fn new(map: MappedRegion) -> Self {
-        MapRegion(map)
+        MapRegion { capacity: map.len(), map }
     }
 }
 
@@ -44,21 +51,21 @@ impl Region for MapRegion {
 
     #[inline]
     fn len(&self) -> usize {
-        self.0.len()
+        self.capacity
     }
 
     #[inline(always)]
     fn load<const N: usize>(&self, at: usize) -> [u8; N] {
-        self.0.load(at)
+        self.map.load(at)
     }
 
     #[inline]
     fn store<const N: usize>(&self, at: usize, bytes: [u8; N]) {
-        self.0.store(at, bytes);
+        self.map.store(at, bytes);
     }
 
     fn flush(&self) -> Result<(), IoError> {
-        self.0.flush()
+        self.map.flush()
     }
 }
 
@@ -68,6 +75,7 @@ pub(crate) trait Index: Sized {
     fn build(base: Offset, region: MapRegion, entries: usize) -> Self;
     fn used(&self) -> usize;
     fn on(&self) -> &MapRegion;
+    fn into_map(self) -> MappedRegion;
 }
 
 impl Index for OffsetIndex<MapRegion> {
@@ -83,6 +91,10 @@ impl Index for OffsetIndex<MapRegion> {
 
     fn on(&self) -> &MapRegion {
         self.region()
+    }
+
+    fn into_map(self) -> MappedRegion {
+        self.into_region().map
     }
 }
 
@@ -100,6 +112,10 @@ impl Index for TimeIndex<MapRegion> {
     fn on(&self) -> &MapRegion {
         self.region()
     }
+
+    fn into_map(self) -> MappedRegion {
+        self.into_region().map
+    }
 }
 
 /// An index file that is opened when it is needed (`LazyIndex`).
@@ -111,27 +127,104 @@ pub(crate) struct LazyIndex<I> {
     /// The position up to which disk blocks are known to be allocated. Only the thread that adds entries uses
     /// it, so Relaxed.
     backed: AtomicU64,
+    /// Whether the file grows with its entries.
+    grows: bool,
+    parked: Option<Parked>,
+    /// Whether the file may have changed since the segment was opened. The index lock orders it.
+    changed: AtomicBool,
+}
+
+/// The state of an active index that is not mapped.
+#[derive(Clone, Copy, Debug)]
+struct Parked {
+    entries: usize,
+    file_len: usize,
+    capacity: usize,
 }
 
 impl<I: Index> LazyIndex<I> {
     pub(crate) fn new(backend: Arc<dyn Backend>, path: PathBuf) -> Self {
-        LazyIndex { backend, path, open: None, backed: AtomicU64::new(0) }
+        let (backed, changed) = (AtomicU64::new(0), AtomicBool::new(false));
+        LazyIndex { backend, path, open: None, backed, grows: false, parked: None, changed }
     }
 
-    fn set(&mut self, base: Offset, region: MapRegion, entries: usize) {
-        self.open = Some(I::build(base, region, entries));
+    /// Makes the file grow with its entries from now on.
+    pub(crate) fn grow_on_demand(&mut self) {
+        self.grows = true;
+    }
+
+    fn set(&mut self, base: Offset, map: MappedRegion, capacity: usize, entries: usize) {
+        self.open = Some(I::build(base, MapRegion { map, capacity }, entries));
+        self.parked = None;
         self.backed.store(0, Ordering::Relaxed);
     }
 
-    /// Allocates disk space for `more` additional entries, up to the index's capacity.
+    /// Returns the file length that `more` additional entries need, up to the capacity.
+    #[inline]
+    fn end_of(index: &I, more: usize) -> usize {
+        more.saturating_add(index.used()).saturating_mul(I::ENTRY_LEN).min(index.on().capacity)
+    }
+
+    /// Returns whether the file is mapped, and is long enough for `more` additional entries or cannot grow.
+    #[inline]
+    pub(crate) fn has_room(&self, more: usize) -> bool {
+        self.open.as_ref().is_some_and(|index| Self::end_of(index, more) <= index.on().map.len())
+    }
+
+    /// Extends the file for `more` additional entries. The new part is a hole until [`reserve`](Self::reserve).
+    pub(crate) fn grow(&mut self, base: Offset, more: usize) -> Result<()> {
+        let Some(index) = self.open.as_ref().filter(|_| !self.has_room(more)) else { return Ok(()) };
+        let (used, capacity) = (index.used(), index.on().capacity);
+        let wanted = Self::end_of(index, more).max(2 * index.on().map.len());
+        let len = round_down(wanted.next_multiple_of(page_size() as usize), I::ENTRY_LEN).min(capacity);
+        let file = self.file()?;
+        self.changed.store(true, Ordering::Relaxed);
+        // The old map stays valid if one of these steps fails.
+        file.submit(Op::SetLen { len: len as u64 }).wait().result?;
+        self.set(base, map(&*file, len as u64)?, capacity, used);
+        Ok(())
+    }
+
+    /// Unmaps an active index and remembers its entry count, which the file does not show.
+    pub(crate) fn park(&mut self) {
+        if let Some(index) = self.open.take_if(|_| self.grows) {
+            let MapRegion { map, capacity } = index.on();
+            self.parked = Some(Parked { entries: index.used(), file_len: map.len(), capacity: *capacity });
+        }
+    }
+
+    pub(crate) fn is_parked(&self) -> bool {
+        self.parked.is_some()
+    }
+
+    /// Maps a parked index again. It stays closed if its file was removed or truncated in the meantime.
+    pub(crate) fn unpark(&mut self, base: Offset) -> Result<()> {
+        let Some(Parked { entries, file_len, capacity }) = self.parked else { return Ok(()) };
+        if self.file_len()?.is_none_or(|len| len < file_len as u64) {
+            self.parked = None;
+            return Ok(());
+        }
+        let map = if file_len == 0 { MappedRegion::heap(0) } else { map(&*self.file()?, file_len as u64)? };
+        // The allocated blocks are the same as before.
+        (self.open, self.parked) = (Some(I::build(base, MapRegion { map, capacity }, entries)), None);
+        Ok(())
+    }
+
+    /// Returns `false` if the file is known to be as it was when the segment was opened.
+    pub(crate) fn may_have_changed(&self) -> bool {
+        !self.grows || self.changed.load(Ordering::Relaxed)
+    }
+
+    /// Allocates disk space for `more` additional entries, up to the index's capacity. The file must
+    /// [have room](Self::has_room) for them.
     ///
     /// # Errors
     /// [`Error::Io`] if the disk is full. The caller must then not store the entries.
     #[inline]
     pub(crate) fn reserve(&self, more: usize) -> Result<()> {
         let Some(index) = &self.open else { return Ok(()) };
-        let (used, len) = (index.used() * I::ENTRY_LEN, index.on().len());
-        let end = more.saturating_mul(I::ENTRY_LEN).saturating_add(used).min(len) as u64;
+        let (used, len) = (index.used() * I::ENTRY_LEN, index.on().map.len());
+        let end = Self::end_of(index, more) as u64;
         if end <= self.backed.load(Ordering::Relaxed) {
             Ok(())
         } else {
@@ -141,6 +234,11 @@ impl<I: Index> LazyIndex<I> {
 
     #[cold]
     fn allocate(&self, used: u64, end: u64, len: u64) -> Result<()> {
+        if end > len {
+            let what = format!("{}: the index was not extended to {end} bytes", self.path.display());
+            return Err(Error::InvalidArgument { what });
+        }
+        self.changed.store(true, Ordering::Relaxed);
         let needed = end.next_multiple_of(page_size()).min(len);
         // Proportional growth keeps allocations rare for a busy index, and an idle one uses a single page.
         let wanted = (needed + used.min(AHEAD_MAX)).next_multiple_of(page_size()).min(len);
@@ -222,43 +320,56 @@ impl<I: Index> LazyIndex<I> {
                 );
                 return Err(Error::InvalidArgument { what });
             }
+            self.changed.store(true, Ordering::Relaxed);
+            if self.grows {
+                self.set(base, MappedRegion::heap(0), len as usize, 0);
+                return Ok(());
+            }
             file.submit(Op::SetLen { len }).wait().result?;
             len
         };
         let entries = if existed { entries_in(len, I::ENTRY_LEN) } else { 0 };
-        let region = map(&*file, len)?;
-        self.set(base, region, entries);
+        let map = map(&*file, len)?;
+        let capacity = map.len();
+        self.set(base, map, capacity, entries);
         Ok(())
     }
 
-    /// Resizes the file to `size` bytes, rounded down to whole entries. Never removes entries in use.
+    /// Sets the capacity to `size` bytes, rounded down to whole entries. Never removes entries in use.
     pub(crate) fn resize(&mut self, base: Offset, size: usize) -> Result<()> {
         let Some(index) = &self.open else { return Ok(()) };
         let used = index.used();
-        let len = round_down(size, I::ENTRY_LEN).max(used * I::ENTRY_LEN);
-        if len == index.on().len() && self.file_len()? == Some(len as u64) {
+        let capacity = round_down(size, I::ENTRY_LEN).max(used * I::ENTRY_LEN);
+        let len = if self.grows { used * I::ENTRY_LEN } else { capacity };
+        if len == index.on().map.len() && self.file_len()? == Some(len as u64) {
+            if let Some(index) = self.open.take_if(|index| index.on().capacity != capacity) {
+                self.set(base, index.into_map(), capacity, used);
+            }
             return Ok(());
         }
         let file = self.file()?;
+        self.changed.store(true, Ordering::Relaxed);
         // Unmap first: a mapping must not extend past the end of the file.
         self.open = None;
         file.submit(Op::SetLen { len: len as u64 }).wait().result?;
-        let region = map(&*file, len as u64)?;
-        self.set(base, region, used);
+        self.set(base, map(&*file, len as u64)?, capacity, used);
         Ok(())
     }
 
-    /// Zeroes the file and resizes it to `size` bytes.
+    /// Zeroes the file and sets its capacity to `size` bytes. A growing file gets room for `entries` entries.
     ///
     /// The file is truncated to one word, which is then overwritten. Truncating to zero would make ext4
     /// (`auto_da_alloc`) and XFS write the file back on close, and the next truncation would wait for that.
-    pub(crate) fn reset(&mut self, base: Offset, size: usize) -> Result<()> {
+    pub(crate) fn reset(&mut self, base: Offset, size: usize, entries: usize) -> Result<()> {
         if self.open.is_none() {
             return Ok(());
         }
         let file = self.file()?;
         self.open = None;
-        let len = round_down(size, I::ENTRY_LEN) as u64;
+        self.changed.store(true, Ordering::Relaxed);
+        let capacity = round_down(size, I::ENTRY_LEN);
+        let len =
+            if self.grows { entries.saturating_mul(I::ENTRY_LEN).min(capacity) } else { capacity } as u64;
         for len in [len.min(WORD as u64), len] {
             file.submit(Op::SetLen { len }).wait().result?;
         }
@@ -267,7 +378,7 @@ impl<I: Index> LazyIndex<I> {
         if len > 0 && !is_zero(&*file, 0, WORD)? {
             region.store(0, [0; WORD]);
         }
-        self.set(base, region, 0);
+        self.set(base, region, capacity, 0);
         Ok(())
     }
 
@@ -303,7 +414,7 @@ impl<I: Index> LazyIndex<I> {
             // The map needs neither a descriptor nor a name.
             (Err(Error::Io(error)), Some(index))
                 if (error.is_resource_limit() || error.verdict() == Verdict::Absent)
-                    && index.on().len() > 0 =>
+                    && !index.on().map.is_empty() =>
             {
                 Ok(index.on().flush()?)
             }
@@ -313,7 +424,7 @@ impl<I: Index> LazyIndex<I> {
 
     /// Unmaps the file without a write.
     pub(crate) fn release(&mut self) {
-        self.open = None;
+        (self.open, self.parked) = (None, None);
     }
 
     /// Renames the file. A missing file is ignored, because it can be rebuilt from the batches.
@@ -348,10 +459,10 @@ fn is_zero(file: &dyn RawFile, at: u64, len: usize) -> Result<bool> {
     Ok(bytes.iter().all(|&byte| byte == 0))
 }
 
-fn map(file: &dyn RawFile, len: u64) -> Result<MapRegion> {
+fn map(file: &dyn RawFile, len: u64) -> Result<MappedRegion> {
     let len = usize::try_from(len).unwrap_or(usize::MAX);
     if len == 0 {
-        return Ok(MapRegion(MappedRegion::heap(0)));
+        return Ok(MappedRegion::heap(0));
     }
-    Ok(MapRegion(file.map(len, MapAccess::Write)?))
+    Ok(file.map(len, MapAccess::Write)?)
 }

@@ -27,12 +27,19 @@ impl Segment {
         self.fill_indexes(indexes).inspect_err(|_| indexes.release())
     }
 
+    /// Empties the open indexes, and makes room for the entries of `size` bytes of batches.
+    pub(crate) fn reset_indexes(&self, indexes: &mut Indexes, size: u64) -> Result<()> {
+        // One more for the final time index entry, and one that stays zero until the index is trimmed.
+        let (size_max, entries) = (self.config.index_size_max as usize, self.entries_for(size as usize) + 2);
+        indexes.offset.reset(self.base, size_max, entries)?;
+        indexes.time.reset(self.base, size_max, entries)
+    }
+
     fn fill_indexes(&self, indexes: &mut Indexes) -> Result<()> {
-        let size = self.config.index_size_max as usize;
-        indexes.offset.reset(self.base, size)?;
-        indexes.time.reset(self.base, size)?;
+        let size = self.size();
+        self.reset_indexes(indexes, size)?;
         let file = self.log.open()?;
-        let mut walk = Headers::new(&*file, 0, self.size());
+        let mut walk = Headers::new(&*file, 0, size);
         let mut writer = IndexWriter::new(self.base, self.config.index_interval_bytes);
         let mut ascending = AscendingFilter::default();
         loop {

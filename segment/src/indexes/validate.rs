@@ -16,6 +16,10 @@ impl Segment {
             return Ok(());
         }
         self.admit_indexes();
+        indexes.offset.unpark(self.base)?;
+        if indexes.offset.get().is_some() {
+            return Ok(());
+        }
         // An index that could not be checked must not be used.
         self.load_offset_index(indexes).inspect_err(|_| indexes.offset.release())
     }
@@ -37,6 +41,10 @@ impl Segment {
             return Ok(());
         }
         self.admit_indexes();
+        indexes.time.unpark(self.base)?;
+        if indexes.time.get().is_some() {
+            return Ok(());
+        }
         self.load_time_index(indexes).inspect_err(|_| indexes.time.release())
     }
 
