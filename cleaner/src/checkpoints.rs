@@ -86,12 +86,17 @@ impl Checkpoints {
         let backend = self.backend(dir);
         let Some(file) = self.dirs.get_mut(dir) else { return Ok(()) };
         let mut offsets = file.read(backend.names()).map_err(from_log_error)?;
+        let count = offsets.len();
         offsets.retain(|partition, _| retain(partition));
         if let Some((partition, offset)) = set {
             offsets.insert(partition.clone(), offset);
         }
         if let Some(partition) = remove {
             offsets.remove(partition);
+        }
+        // Most partitions that are deleted have no entry.
+        if remove.is_some() && set.is_none() && offsets.len() == count && file.damage().is_none() {
+            return Ok(());
         }
         file.write(backend.names(), offsets.iter().map(|(p, &o)| (p, o))).map_err(from_log_error)
     }
