@@ -11,6 +11,7 @@ mod resolver;
 mod saved;
 mod sources;
 mod tiering;
+pub(crate) mod topic_changes;
 pub(crate) mod topics_file;
 mod value;
 

@@ -8,6 +8,7 @@
 //! | `log-start-offset-checkpoint` | Log start offsets that are above the first segment's base offset |
 //! | `replication-offset-checkpoint` | The high watermark of each partition |
 //! | `kseg-topics.json` | The topics of a standalone directory and their configuration |
+//! | `kseg-topics.changes` | Recent changes to the topics of a large embedded directory. Merged on open and shutdown |
 //! | `kseg-config.json` | Saved directory defaults and partition configurations |
 //! | `kseg-journal.0`, `kseg-journal.1` | Recent commits to several logs. Replayed on open and removed on shutdown |
 //!
@@ -129,6 +130,10 @@ pub(crate) struct DirInner {
     pub(crate) config: Mutex<ConfigResolver>,
     /// Whether the directory belonged to a broker when it was opened. Housekeeping is then left to the broker.
     is_broker_dir: bool,
+    /// Whether the directory was opened with [`LogDir::open_embedded`].
+    embedded: bool,
+    /// Whether the directory had a copy from an interrupted move when it was opened.
+    found_futures: bool,
     warnings: Mutex<BTreeSet<String>>,
     pub(crate) health: Arc<DirHealth>,
     pub(crate) background_errors: BackgroundErrors,

@@ -334,7 +334,13 @@ impl Inner {
         // Increment before the segment is published, so a flush that sees the segment also sees the count.
         // Pairs with `sync_dir_changes`.
         self.dir_changes.fetch_add(1, Ordering::Release);
-        Ok(Arc::new(segment.map_err(|e| self.wrap(e))?))
+        Ok(self.share_segment(segment.map_err(|e| self.wrap(e))?))
+    }
+
+    /// Prepares a new or reopened segment for the segment list.
+    pub(crate) fn share_segment(&self, segment: Segment) -> Arc<Segment> {
+        let lean = self.health.as_ref().is_some_and(|dir| dir.lean.load(Ordering::Relaxed));
+        Arc::new(if lean { segment.lean() } else { segment })
     }
 
     #[cold]

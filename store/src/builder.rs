@@ -154,7 +154,7 @@ impl StoreBuilder {
             ..LogDirOptions::new(backend.clone())
         };
         let (timer, scheduler) = (start_scheduler()?, start_scheduler()?);
-        let dir = LogDir::open(path, options)?;
+        let dir = LogDir::open_embedded(path, options)?;
         let backend = dir.anchor().wrap(backend);
         reserve.anchor(dir.anchor());
         let overflow = Overflow::load(backend.clone(), path)?;

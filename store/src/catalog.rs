@@ -33,6 +33,8 @@ pub(crate) struct Catalog {
     closed: Mutex<bool>,
     /// The marker of each topic whose deletion is not finished. Changed only while `closed` is held.
     deleted: Mutex<BTreeMap<String, PathBuf>>,
+    /// The number of partitions in `topics`.
+    partitions: Mutex<usize>,
     /// Never held across I/O.
     topics: Mutex<BTreeMap<String, Arc<TopicState>>>,
 }
@@ -83,6 +85,7 @@ impl Catalog {
             limits,
             closed: Mutex::new(false),
             deleted: Mutex::new(BTreeMap::new()),
+            partitions: Mutex::new(0),
             topics: Mutex::new(BTreeMap::new()),
         }
     }
@@ -96,7 +99,7 @@ impl Catalog {
     }
 
     pub(crate) fn partition_count(&self) -> usize {
-        self.topics.lock().values().map(|topic| topic.queues.len()).sum()
+        *self.partitions.lock()
     }
 
     /// Returns the topic of `log`, or `None` if that topic has been deleted.
@@ -114,7 +117,7 @@ impl Catalog {
     pub(crate) fn load(&self, name: &str, entry: &kseg_log::Topic) -> Result<Arc<TopicState>> {
         // Only a topic created in this directory is known to own all of its partitions.
         let partitions: Box<dyn Iterator<Item = _>> =
-            if entry.id == Uuid::ZERO || self.dir.resolver().is_broker_topic(name) {
+            if entry.id == Uuid::ZERO || self.dir.is_broker_topic(name) {
                 Box::new(self.dir.partitions()?.into_iter().filter(|partition| partition.topic == name))
             } else {
                 Box::new((0..entry.partitions).map(|index| TopicPartition::new(name, index)))
@@ -141,6 +144,7 @@ impl Catalog {
         });
         self.apply_settings(&topic)?;
         self.topics.lock().insert(name.to_owned(), topic.clone());
+        *self.partitions.lock() += topic.queues.len();
         Ok(topic)
     }
 
@@ -153,9 +157,9 @@ impl Catalog {
         self.finish_deletion(name)?;
         let topic = match self.get(name) {
             Some(topic) => topic,
-            None => match self.dir.topics()?.get(name) {
+            None => match self.dir.topic(name)? {
                 // An earlier creation failed halfway.
-                Some(entry) => self.load(name, entry)?,
+                Some(entry) => self.load(name, &entry)?,
                 None => return self.create(name, config),
             },
         };
@@ -204,7 +208,7 @@ impl Catalog {
             // Deleting a partition frees its descriptors, which the other steps need.
             (0..count).for_each(|index| drop(self.dir.delete(&TopicPartition::new(name, index))));
         }
-        let Some(entry) = self.dir.topics()?.remove(name) else { return Ok(()) };
+        let Some(entry) = self.dir.topic(name)? else { return Ok(()) };
         self.mark_deleted(name, entry.id)?;
         self.unless_disk_full(self.finish_deletion(name))
     }
@@ -228,7 +232,7 @@ impl Catalog {
 
     /// Returns whether the topic's current settings, inherited ones included, enable compaction.
     fn compacts(&self, name: &str) -> bool {
-        self.dir.resolver().topic(name).effective().cleanup_policy.compact
+        self.dir.config_of(name).is_ok_and(|config| config.cleanup_policy.compact)
     }
 
     fn apply_settings(&self, topic: &TopicState) -> Result<()> {
@@ -265,6 +269,7 @@ impl Catalog {
                 let marked = self.mark_deleted(name, topic.id);
                 if self.is_deleted(name) {
                     self.topics.lock().remove(name);
+                    *self.partitions.lock() -= topic.queues.len();
                     // Errors concern only the records being deleted.
                     topic.close();
                 }

@@ -167,11 +167,20 @@ pub(crate) fn drain_overflow(store: &Arc<Shared>) -> Result<()> {
 /// Removes the positions of deleted topics, and lowers those beyond the end of a truncated partition. Returns a
 /// warning for each lowered position.
 pub(crate) fn reconcile(store: &Arc<Shared>) -> Result<Vec<String>> {
+    reconcile_keys(store, "")
+}
+
+/// Works like [`reconcile`], but reads only those keys of the internal topic that start with `prefix`.
+pub(crate) fn reconcile_keys(store: &Arc<Shared>, prefix: &str) -> Result<Vec<String>> {
     let (mut saved, mut warnings) = (BTreeMap::new(), Vec::new());
     if let Some(topic) = store.catalog.get(TOPIC) {
         let mut positions = store.positions.lock();
         match positions.catch_up(&internal_partition(store, topic)?) {
-            Ok(()) => saved = positions.saved.clone(),
+            Ok(()) => {
+                let keys =
+                    positions.saved.range(prefix.to_owned()..).take_while(|(key, _)| key.starts_with(prefix));
+                saved = keys.map(|(key, &position)| (key.clone(), position)).collect();
+            }
             // The topics stay usable, and `position` returns the error.
             Err(error) => {
                 warnings.push(format!("cannot read the consumer positions; run `kseg repair`: {error}"))

@@ -158,18 +158,20 @@ impl Reserve {
         let backend = self.own_backend();
         let names = backend.names();
         // Small spares come first, because most calls need one.
-        let filled = (0..spares.target).rev().try_for_each(|index| {
-            if !spares.present.contains(&index) {
-                let path = self.path(index);
-                let created = match self.allocate(index, OpenHow::CreateNew) {
-                    Err(error) if error.kind() == ErrorKind::AlreadyExists => {
-                        names.remove(&path).and_then(|_| self.allocate(index, OpenHow::CreateNew))
-                    }
-                    created => created,
-                };
-                created.inspect_err(|_| drop(names.remove(&path)))?;
-                spares.present.insert(index);
-            }
+        // Stopping at the last missing spare keeps the cost of a new partition constant.
+        let count = spares.target.saturating_sub(spares.present.len());
+        let missing: Vec<_> =
+            (0..spares.target).rev().filter(|index| !spares.present.contains(index)).take(count).collect();
+        let filled = missing.into_iter().try_for_each(|index| {
+            let path = self.path(index);
+            let created = match self.allocate(index, OpenHow::CreateNew) {
+                Err(error) if error.kind() == ErrorKind::AlreadyExists => {
+                    names.remove(&path).and_then(|_| self.allocate(index, OpenHow::CreateNew))
+                }
+                created => created,
+            };
+            created.inspect_err(|_| drop(names.remove(&path)))?;
+            spares.present.insert(index);
             Ok(())
         });
         self.short.store(usize::from(filled.is_err()), Ordering::Relaxed);

@@ -92,7 +92,7 @@ impl Store {
     pub fn delete_topic(&self, name: &str) -> Result<()> {
         check_not_reserved(name)?;
         self.shared.catalog.delete(name)?;
-        positions::reconcile(&self.shared).map(drop)
+        positions::reconcile_keys(&self.shared, &format!("{name}:")).map(drop)
     }
 
     /// Returns the problems found and repairs made when the store was opened.

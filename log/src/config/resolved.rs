@@ -62,6 +62,10 @@ pub struct ResolvedConfig {
     rejected: Vec<String>,
 }
 
+/// The settings of [`LogConfig::default`].
+pub(super) static KAFKA_DEFAULTS: std::sync::LazyLock<Settings> =
+    std::sync::LazyLock::new(|| LogConfig::default().settings());
+
 /// The settings from one source.
 pub(super) struct Layer<'a> {
     pub(super) settings: &'a Settings,
@@ -81,9 +85,11 @@ impl ResolvedConfig {
         for &key in LogConfig::KEYS {
             let found = layers.iter().rev().find_map(|layer| Some((layer.settings.get(key)?, layer.origin)));
             let Some((value, origin)) = found else { continue };
+            let is_set = KAFKA_DEFAULTS.get(key) != Some(value);
             // A broker may accept values that this crate does not.
-            match resolved.effective.clone().with_pairs([(key, value.as_str())]) {
-                Ok(config) => resolved.effective = config,
+            match is_set.then(|| resolved.effective.clone().with_pairs([(key, value.as_str())])).transpose() {
+                Ok(Some(config)) => resolved.effective = config,
+                Ok(None) => {}
                 Err(_) if key == TIERED => {}
                 Err(error) => {
                     resolved.rejected.push(error.to_string());

@@ -6,12 +6,13 @@ use std::path::Path;
 use kseg_format::{PartitionMetadata, TopicPartition, Uuid};
 use kseg_io_backends::{Backend, Kind};
 
-use super::resolved::{Layer, Settings, TIERED, pairs};
+use super::resolved::{KAFKA_DEFAULTS, Layer, Settings, TIERED, pairs};
 use super::saved::{BrokerState, CONFIG_FILE, Entry, SavedConfig, protective_settings};
 use super::sources::{BrokerSources, has_broker_files};
 use super::tiering::{Evidence, log_starts};
 use super::{ConfigOrigin, ConfigSources, LogConfig, ResolvedConfig};
-use crate::config::topics_file::{TOPICS, Topic, Topics};
+use crate::config::topic_changes::ChangeLog;
+use crate::config::topics_file::{TOPICS, Topic, Topics, colliding};
 use crate::error::Result;
 use crate::topic_name::{CLUSTER_METADATA_TOPIC, DirKind, check_topic_name, parse_dir_name};
 
@@ -36,6 +37,9 @@ const PARTITION_METADATA_SIZE_MAX: u64 = 64 * 1024;
 #[derive(Clone, Debug)]
 pub struct ConfigResolver {
     pub(crate) topics: Topics,
+    pub(crate) change_log: ChangeLog,
+    /// The previous entries of the topics that the current change has touched, oldest first.
+    pub(crate) undo: Vec<(String, Option<Topic>)>,
     pub(crate) saved: SavedConfig,
     broker: BrokerSources,
     /// Defaults passed by the caller since the directory was opened.
@@ -65,8 +69,11 @@ impl ConfigResolver {
         defaults: &LogConfig,
     ) -> Result<Self> {
         LogConfig::from_pairs(pairs(&sources.overrides))?;
+        let (topics, change_log) = Topics::read_with_log(backend, dir, defaults)?;
         let mut resolver = ConfigResolver {
-            topics: Topics::read(backend, dir, defaults)?,
+            topics,
+            change_log,
+            undo: Vec::new(),
             saved: SavedConfig::read(backend, dir)?,
             broker: BrokerSources::read(backend, dir, sources)?,
             defaults: defaults.non_default_settings(),
@@ -212,7 +219,7 @@ impl ConfigResolver {
         let cluster_broker = self.broker.dynamic_defaults.as_ref().filter(|_| !local);
         let defaults_known = local || (cluster_topic.is_some() && cluster_broker.is_some());
         let server = self.broker.static_defaults.as_ref();
-        let kafka = LogConfig::default().settings();
+        let kafka = &*KAFKA_DEFAULTS;
         let own = self.topic_settings(topic, broker);
         let partition = partition.map(|entry| {
             let mut base = kafka.clone();
@@ -224,7 +231,7 @@ impl ConfigResolver {
             entry.settings(base, broker)
         });
         let sources = [
-            (Some(&kafka), ConfigOrigin::Default, local || (defaults_known && server.is_some())),
+            (Some(kafka), ConfigOrigin::Default, local || (defaults_known && server.is_some())),
             (server, ConfigOrigin::ServerProperties, defaults_known),
             (local.then_some(&self.saved.defaults), ConfigOrigin::Directory, true),
             (Some(&self.defaults), ConfigOrigin::Directory, defaults_known),
@@ -332,6 +339,16 @@ impl ConfigResolver {
             .collect()
     }
 
+    /// Returns the indexes of the topic's partitions among [`partitions`](Self::partitions).
+    pub(crate) fn partitions_of(&self, topic: &str) -> impl Iterator<Item = i32> {
+        self.folder_ids.get(topic).into_iter().flat_map(BTreeMap::keys).copied()
+    }
+
+    /// Returns the topics among [`partitions`](Self::partitions) that equal `name` or collide with it.
+    pub(crate) fn folder_topics_like(&self, name: &str) -> BTreeSet<String> {
+        colliding(&self.folder_ids, name).into_iter().map(str::to_owned).collect()
+    }
+
     pub(crate) fn set_folder_id(&mut self, partition: &TopicPartition, id: Option<Uuid>) {
         self.folder_ids.entry(partition.topic.clone()).or_default().insert(partition.partition, id);
     }
@@ -416,7 +433,14 @@ impl ConfigResolver {
         if self.broker.present {
             self.saved.local_topics.insert(name.to_owned(), topic.id.to_string());
         }
-        self.topics.0.insert(name.to_owned(), topic.clone());
+        self.set_topic(name, Some(topic.clone()));
+    }
+
+    fn set_topic(&mut self, name: &str, topic: Option<Topic>) {
+        if self.topics.0.get(name) != topic.as_ref() {
+            let previous = self.topics.set(name.to_owned(), topic);
+            self.undo.push((name.to_owned(), previous));
+        }
     }
 
     /// Records that a topic belongs to a broker, which its entry in `kseg-topics.json` would otherwise hide.
@@ -430,7 +454,7 @@ impl ConfigResolver {
             let entry = Entry { config: topic.config.clone(), broker, ..Entry::default() };
             self.saved.broker_topics.insert(name.to_owned(), entry);
         }
-        self.topics.0.insert(name.to_owned(), topic.clone());
+        self.set_topic(name, Some(topic.clone()));
         for (folder, entry) in &mut self.saved.partitions {
             if folder.rsplit_once('-').is_some_and(|(topic, _)| topic == name) {
                 entry.inherited.extend(keys.iter().map(|&key| key.to_owned()));
@@ -439,7 +463,7 @@ impl ConfigResolver {
     }
 
     pub(crate) fn remove_topic(&mut self, name: &str) {
-        self.topics.0.remove(name);
+        self.set_topic(name, None);
         self.saved.local_topics.remove(name);
         self.saved.broker_topics.remove(name);
     }

@@ -5,15 +5,18 @@
 //!   "topics": { "orders": { "id": "Vb0Tcq3IRd2gqDXp4Fh9zA", "partitions": 3, "config": { "cleanup.policy": "compact" } } } }
 //! ```
 //!
-//! The file is replaced atomically and durably. Kafka ignores it and uses the metadata log instead.
+//! The file is replaced atomically and durably. Kafka ignores it and uses the metadata log instead. Recent changes to a
+//! directory with many topics are in a [change log](super::topic_changes).
 
 use std::collections::BTreeMap;
+use std::ops::Bound;
 use std::path::Path;
 
 use kseg_format::Uuid;
 use kseg_io_backends::Backend;
 use serde::{Deserialize, Serialize};
 
+use super::topic_changes::{self, ChangeLog};
 use crate::config::LogConfig;
 use crate::error::{Error, Result, TopicProblem};
 use crate::runtime::random::unique;
@@ -22,7 +25,7 @@ use crate::topic_name::{check_topic_name, topic_names_collide};
 /// The file's name.
 pub(crate) const TOPICS: &str = "kseg-topics.json";
 /// The size limit for reading the file, ample for 100,000 topics.
-const SIZE_MAX: u64 = 64 * 1024 * 1024;
+pub(super) const SIZE_MAX: u64 = 64 * 1024 * 1024;
 const VERSION: u32 = 1;
 
 /// The id, partition count and configuration of a topic.
@@ -89,11 +92,30 @@ struct File {
 
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Entry {
+pub(super) struct Entry {
     id: String,
     partitions: i32,
     #[serde(default)]
     config: BTreeMap<String, String>,
+}
+
+impl Entry {
+    pub(super) fn of(topic: &Topic) -> Entry {
+        Entry { id: topic.id.to_string(), partitions: topic.partitions, config: topic.config.clone() }
+    }
+
+    /// Validates an entry that was read from a file.
+    pub(super) fn into_topic(self, name: &str, defaults: &LogConfig) -> Result<Topic, String> {
+        let refuse = |what: String| format!("topic {name}: {what}");
+        check_topic_name(name).map_err(|e| refuse(e.to_string()))?;
+        let id = self.id.parse().map_err(|e: kseg_format::UuidError| refuse(e.to_string()))?;
+        if self.partitions < 1 {
+            return Err(refuse(format!("{} partitions: expected at least 1", self.partitions)));
+        }
+        let topic = Topic { id, partitions: self.partitions, config: self.config };
+        topic.log_config(defaults).map_err(|e| refuse(e.to_string()))?;
+        Ok(topic)
+    }
 }
 
 /// The file's content, by topic.
@@ -102,11 +124,29 @@ pub(crate) struct Topics(pub(crate) BTreeMap<String, Topic>);
 
 impl Topics {
     pub(crate) fn read(backend: &dyn Backend, dir: &Path, defaults: &LogConfig) -> Result<Topics> {
+        Ok(Self::read_with_log(backend, dir, defaults)?.0)
+    }
+
+    /// Reads the file and applies the change log. Also returns the state of that log.
+    pub(super) fn read_with_log(
+        backend: &dyn Backend,
+        dir: &Path,
+        defaults: &LogConfig,
+    ) -> Result<(Topics, ChangeLog)> {
+        // A writer replaces the file before it removes the log, so this order misses no change.
+        let changes = backend.names().read(&dir.join(topic_changes::TOPIC_CHANGES), SIZE_MAX)?;
         let path = dir.join(TOPICS);
-        match backend.names().read(&path, SIZE_MAX)? {
-            None => Ok(Topics::default()),
-            Some(bytes) => Self::parse(&bytes, &path, defaults),
-        }
+        let mut topics = match backend.names().read(&path, SIZE_MAX)? {
+            Some(bytes) => Self::parse(&bytes, &path, defaults)?,
+            None if changes.is_none() => Topics::default(),
+            None => {
+                let what =
+                    format!("the file is missing, but {} exists; restore it", topic_changes::TOPIC_CHANGES);
+                return Err(Error::Topics { path, what });
+            }
+        };
+        let log = ChangeLog::apply(changes.as_deref(), &mut topics, dir, defaults)?;
+        Ok((topics, log))
     }
 
     fn parse(bytes: &[u8], path: &Path, defaults: &LogConfig) -> Result<Topics> {
@@ -117,26 +157,14 @@ impl Topics {
         }
         let mut topics = BTreeMap::new();
         for (name, entry) in file.topics {
-            let refuse = |what: String| refuse(format!("topic {name}: {what}"));
-            check_topic_name(&name).map_err(|e| refuse(e.to_string()))?;
-            let id = entry.id.parse().map_err(|e: kseg_format::UuidError| refuse(e.to_string()))?;
-            if entry.partitions < 1 {
-                return Err(refuse(format!("{} partitions: expected at least 1", entry.partitions)));
-            }
-            let topic = Topic { id, partitions: entry.partitions, config: entry.config };
-            topic.log_config(defaults).map_err(|e| refuse(e.to_string()))?;
+            let topic = entry.into_topic(&name, defaults).map_err(refuse)?;
             topics.insert(name, topic);
         }
         Ok(Topics(topics))
     }
 
     pub(crate) fn write(&self, backend: &dyn Backend, dir: &Path) -> Result<()> {
-        let entry = |topic: &Topic| Entry {
-            id: topic.id.to_string(),
-            partitions: topic.partitions,
-            config: topic.config.clone(),
-        };
-        let topics = self.0.iter().map(|(name, topic)| (name.clone(), entry(topic))).collect();
+        let topics = self.0.iter().map(|(name, topic)| (name.clone(), Entry::of(topic))).collect();
         let path = dir.join(TOPICS);
         let mut text = serde_json::to_vec_pretty(&File { version: VERSION, topics })
             .map_err(|e| Error::Topics { path: path.clone(), what: e.to_string() })?;
@@ -145,10 +173,18 @@ impl Topics {
         Ok(())
     }
 
+    /// Sets or removes an entry, and returns the previous one.
+    pub(crate) fn set(&mut self, name: String, topic: Option<Topic>) -> Option<Topic> {
+        match topic {
+            Some(topic) => self.0.insert(name, topic),
+            None => self.0.remove(&name),
+        }
+    }
+
     /// Checks that `name` is valid and collides with neither a registered topic nor one in `others`.
     pub(crate) fn check_new<'a>(&'a self, name: &str, others: impl Iterator<Item = &'a str>) -> Result<()> {
         check_topic_name(name).map_err(|source| Error::TopicName { topic: name.to_owned(), source })?;
-        for other in self.0.keys().map(String::as_str).chain(others) {
+        for other in colliding(&self.0, name).into_iter().chain(others) {
             if other == name {
                 return Err(problem(name, TopicProblem::Exists));
             }
@@ -158,6 +194,22 @@ impl Topics {
         }
         Ok(())
     }
+}
+
+/// Returns the keys that equal `name` if `.` and `_` count as the same character, without visiting the others.
+pub(super) fn colliding<'m, T>(map: &'m BTreeMap<String, T>, name: &str) -> Vec<&'m str> {
+    let first_from = |prefix: &str| {
+        map.range::<str, _>((Bound::Included(prefix), Bound::Unbounded)).next().map(|(key, _)| key.as_str())
+    };
+    let mut parts = name.split(['.', '_']);
+    let mut prefixes = vec![parts.next().unwrap_or_default().to_owned()];
+    for part in parts {
+        let longer =
+            prefixes.iter().flat_map(|prefix| ['.', '_'].map(|mark| format!("{prefix}{mark}{part}")));
+        prefixes =
+            longer.filter(|prefix| first_from(prefix).is_some_and(|key| key.starts_with(prefix))).collect();
+    }
+    prefixes.iter().filter_map(|prefix| first_from(prefix).filter(|key| key == prefix)).collect()
 }
 
 /// Returns a random id that is not reserved and does not start with a dash, which tools would parse as an

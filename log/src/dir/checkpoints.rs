@@ -1,6 +1,6 @@
 //! The recovery point, log start offset and high watermark checkpoints of a data directory.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use kseg_format::checkpoint_files::{CLEANER_OFFSETS, HIGH_WATERMARKS, LOG_STARTS, RECOVERY_POINTS};
@@ -21,6 +21,22 @@ pub(super) struct CheckpointedOffsets {
 }
 
 impl CheckpointedOffsets {
+    /// Returns the partitions whose offsets would be wrong for a new partition of the same name.
+    pub(super) fn advanced(&self) -> BTreeSet<TopicPartition> {
+        let offsets = self.recovery_points.iter().chain(&self.log_starts);
+        offsets
+            .filter(|(_, offset)| **offset > Offset::ZERO)
+            .map(|(partition, _)| partition.clone())
+            .collect()
+    }
+
+    /// Keeps only the partitions that `keep` accepts.
+    pub(super) fn retain(&mut self, keep: impl Fn(&TopicPartition) -> bool) {
+        for offsets in [&mut self.recovery_points, &mut self.log_starts, &mut self.high_watermarks] {
+            offsets.retain(|partition, _| keep(partition));
+        }
+    }
+
     /// Takes over the current offsets of `log`.
     fn update(&mut self, partition: TopicPartition, log: &Log) {
         let marks = log.inner.marks();
@@ -45,6 +61,8 @@ pub(super) struct Checkpoints {
     pub(super) recovery_points: OffsetCheckpoint,
     pub(super) log_starts: OffsetCheckpoint,
     pub(super) high_watermarks: OffsetCheckpoint,
+    /// The partitions that may have a recovery point or log start above 0 in the files.
+    pub(super) stored: BTreeSet<TopicPartition>,
 }
 
 impl Checkpoints {
@@ -54,6 +72,7 @@ impl Checkpoints {
             recovery_points: at(RECOVERY_POINTS),
             log_starts: at(LOG_STARTS),
             high_watermarks: at(HIGH_WATERMARKS),
+            stored: BTreeSet::new(),
         }
     }
 
@@ -90,6 +109,8 @@ impl DirInner {
         for (partition, log) in self.open_logs() {
             now.update(partition, &log);
         }
+        let advanced = now.advanced();
+        files.stored.extend(advanced.iter().cloned());
         for name in which {
             let (file, offsets) = match *name {
                 RECOVERY_POINTS => (&mut files.recovery_points, &now.recovery_points),
@@ -103,7 +124,18 @@ impl DirInner {
                 file.write(self.options.backend.names(), offsets.iter().map(|(p, &o)| (p, o))),
             )?;
         }
+        if which.contains(&RECOVERY_POINTS) && which.contains(&LOG_STARTS) {
+            files.stored = advanced;
+        }
         Ok(())
+    }
+
+    /// Removes the offsets of a deleted partition from the files, before a new partition takes its name.
+    pub(super) fn drop_stale_checkpoints(&self, partition: &TopicPartition) -> Result<()> {
+        if self.is_broker_dir || !self.checkpoints.lock().stored.contains(partition) {
+            return Ok(());
+        }
+        self.write_checkpoints(&[RECOVERY_POINTS, LOG_STARTS])
     }
 
     /// Reads the offset up to which a partition was compacted from the cleaner checkpoint.

@@ -32,7 +32,7 @@ impl LogDir {
     /// [`Error::Io`](crate::Error::Io), [`Error::Offline`](crate::Error::Offline).
     pub fn clear_saved_config(&self) -> Result<()> {
         self.inner.save_config(ConfigResolver::clear_saved)?;
-        self.inner.reconfigure(|_| true)
+        self.inner.reconfigure(&self.inner.open_logs())
     }
 }
 
@@ -51,27 +51,39 @@ impl DirInner {
         let _call = self.serve()?;
         let backend = &*self.options.backend;
         let mut config = self.config.lock();
-        let (topics, saved) = (config.topics.clone(), config.saved.clone());
+        let saved = config.saved.clone();
         let result = change(&mut config).and_then(|value| {
             // A crash between the writes must not expose a value that nobody asked for. A broker's topic is therefore
             // marked before it is listed, and partitions start to follow a topic only after it has its new values.
             let mut on_disk = saved.clone();
-            if config.topics != topics {
+            if !config.undo.is_empty() {
                 on_disk.copy_topics_from(&config.saved);
                 if on_disk != saved {
                     self.track_health(on_disk.write(backend, &self.path))?;
                 }
-                self.track_health(config.topics.write(backend, &self.path))?;
+                let ConfigResolver { topics, change_log, undo, .. } = &mut *config;
+                self.track_health(match &undo[..] {
+                    [(name, _)] if self.embedded => change_log.save(backend, &self.path, topics, name),
+                    _ => change_log.rewrite(backend, &self.path, topics),
+                })?;
             }
             if config.saved != on_disk {
                 self.track_health(config.saved.write(backend, &self.path))?;
             }
             Ok(value)
         });
+        let undo = std::mem::take(&mut config.undo);
         if result.is_err() {
-            (config.topics, config.saved) = (topics, saved);
+            undo.into_iter().rev().for_each(|(name, topic)| drop(config.topics.set(name, topic)));
+            config.saved = saved;
         }
         result
+    }
+
+    /// Moves the logged changes of topics, if any, to `kseg-topics.json`.
+    pub(super) fn merge_topic_changes(&self) -> Result<()> {
+        let ConfigResolver { topics, change_log, .. } = &mut *self.config.lock();
+        change_log.merge(&*self.options.backend, &self.path, topics)
     }
 
     pub(crate) fn save_config(&self, change: impl FnOnce(&mut ConfigResolver)) -> Result<()> {
@@ -106,12 +118,9 @@ impl DirInner {
         resolved.effective().clone()
     }
 
-    /// Applies the current configuration to the open logs that `selected` accepts.
-    pub(super) fn reconfigure(&self, selected: impl Fn(&TopicPartition) -> bool) -> Result<()> {
-        let logs = self.open_logs();
-        logs.iter()
-            .filter(|(partition, _)| selected(partition))
-            .try_for_each(|(partition, log)| self.reconfigure_log(partition, log))
+    /// Applies the current configuration to `logs`.
+    pub(super) fn reconfigure(&self, logs: &[(TopicPartition, Arc<Log>)]) -> Result<()> {
+        logs.iter().try_for_each(|(partition, log)| self.reconfigure_log(partition, log))
     }
 
     pub(super) fn reconfigure_log(&self, partition: &TopicPartition, log: &Log) -> Result<()> {

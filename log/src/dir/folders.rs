@@ -9,6 +9,7 @@ use tracing::info;
 
 use super::{DirInner, LOCK, LogDir};
 use crate::config::CONFIG_FILE;
+use crate::config::topic_changes::TOPIC_CHANGES;
 use crate::config::topics_file::TOPICS;
 use crate::error::{Error, Result};
 use crate::partition::offset_checkpoint::OffsetCheckpoint;
@@ -104,6 +105,7 @@ impl DirInner {
     /// of that name.
     pub(crate) fn make_folder(&self, partition: &TopicPartition, id: Option<Uuid>) -> Result<()> {
         self.forget(partition);
+        self.drop_stale_checkpoints(partition)?;
         self.save_partition_config(partition, None)?;
         self.make_folder_at(&self.folder(partition), id)
     }
@@ -152,6 +154,7 @@ pub(super) fn is_known_name(name: &str) -> bool {
         LOCK,
         CleanShutdown::FILE_NAME,
         TOPICS,
+        TOPIC_CHANGES,
         CONFIG_FILE,
         MetaProperties::FILE_NAME,
         "bootstrap.checkpoint",

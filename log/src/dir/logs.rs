@@ -48,6 +48,11 @@ impl DirInner {
         self.logs.lock().iter().map(|(p, log)| (p.clone(), log.clone())).collect()
     }
 
+    pub(super) fn open_logs_of(&self, topic: &str) -> Vec<(TopicPartition, Arc<Log>)> {
+        let range = TopicPartition::new(topic, 0)..=TopicPartition::new(topic, i32::MAX);
+        self.logs.lock().range(range).map(|(p, log)| (p.clone(), log.clone())).collect()
+    }
+
     pub(crate) fn get(&self, partition: &TopicPartition) -> Result<Option<Arc<Log>>> {
         check_partition(partition)?;
         let folder = self.folder(partition);

@@ -33,6 +33,8 @@ impl OfflineReplay {
         if dir.options.backend.names().remove(&path.join(CleanShutdown::FILE_NAME))? {
             dir.options.backend.names().sync_dir(path)?;
         }
+        // A journal can have records for more partitions than the process has descriptors.
+        dir.health.lean.store(!is_broker_dir, Ordering::Relaxed);
         Ok(OfflineReplay(dir))
     }
 

@@ -16,7 +16,7 @@ use crate::config::{ConfigResolver, ConfigSources};
 use crate::error::{Error, Result};
 use crate::partition::dir_health::DirHealth;
 use crate::runtime::background_error::BackgroundErrors;
-use crate::sync::Mutex;
+use crate::sync::{Mutex, Ordering};
 use crate::topic_name::DirKind;
 
 impl LogDir {
@@ -38,6 +38,21 @@ impl LogDir {
     /// A failed open leaves the clean shutdown marker in place, unless it failed while removing the marker.
     pub fn open(path: &Path, options: LogDirOptions) -> Result<LogDir> {
         LogDir::open_with(path, options, &ConfigSources::default())
+    }
+
+    /// Opens the data directory like [`open`](Self::open), for a program that may have thousands of topics.
+    ///
+    /// - Segments are [lean](kseg_segment::Segment::lean): index files grow with their entries, and
+    ///   [`Log::release_idle_segments`](crate::Log::release_idle_segments) also closes an idle active segment.
+    /// - Creating, altering and deleting a topic neither lists the directory nor rewrites a file that has all topics.
+    ///   Changes are logged, and merged into `kseg-topics.json` at the latest by the shutdown or the next open.
+    ///
+    /// # Errors
+    /// Those of [`open`](Self::open).
+    pub fn open_embedded(path: &Path, options: LogDirOptions) -> Result<LogDir> {
+        let mut locked = LogDir::prepare(path, options, &ConfigSources::default())?;
+        locked.0.embedded = true;
+        locked.begin()
     }
 
     /// Opens the data directory like [`open`](Self::open), with additional sources of topic configuration.
@@ -94,6 +109,7 @@ impl LogDir {
             log_starts: checkpoints.log_starts.read(names)?,
             high_watermarks: checkpoints.high_watermarks.read(names)?,
         };
+        checkpoints.stored = marks.advanced();
         let dir = DirInner {
             damaged_checkpoints: checkpoints.damaged(),
             journal: Mutex::new(None),
@@ -106,6 +122,8 @@ impl LogDir {
                 &options.config,
             )?),
             is_broker_dir: false,
+            embedded: false,
+            found_futures: false,
             warnings: Mutex::new(BTreeSet::new()),
             health: Arc::new(DirHealth::new(path, anchor)),
             background_errors: BackgroundErrors::new(options.clock.clone()),
@@ -146,10 +164,20 @@ impl LockedDir {
         warnings.into_iter().for_each(|warning| dir.warn(warning));
         if !is_broker_dir {
             dir.normalize_folder_names()?;
+            dir.merge_topic_changes()?;
             dir.save_config(ConfigResolver::save_defaults)?;
         }
         dir.unknown = unknown_names(&*dir.options.backend, &dir.path)?;
         let folders = dir.folders()?;
+        dir.found_futures = folders.iter().any(|(.., kind)| *kind == DirKind::Future);
+        if dir.embedded {
+            // A crash can leave the offsets of deleted topics.
+            let config = dir.config.lock();
+            let exists = |topic: &str| {
+                config.topics.0.contains_key(topic) || config.partitions_of(topic).next().is_some()
+            };
+            dir.marks.lock().retain(|partition| exists(&partition.topic));
+        }
         // From here on, the next open recovers unless a clean shutdown happens first.
         if dir.options.backend.names().remove(&dir.path.join(CleanShutdown::FILE_NAME))? {
             dir.options.backend.names().sync_dir(&dir.path)?;
@@ -163,7 +191,10 @@ impl LockedDir {
         for name in &dir.unknown {
             warn!(dir = %path, name, "ignoring unrecognized entry in the data directory");
         }
+        // A journal can have records for more partitions than the process has descriptors.
+        dir.health.lean.store(!is_broker_dir, Ordering::Relaxed);
         dir.replay_journal()?;
+        dir.health.lean.store(dir.embedded, Ordering::Relaxed);
         let dir = Arc::new(dir);
         for (name, _, kind) in folders {
             match kind {

@@ -93,19 +93,21 @@ impl DirInner {
         notify: bool,
     ) -> Result<Option<String>> {
         let _call = self.serve()?;
-        let renamed = self.rename_folder(partition, kind, notify)?;
+        let renamed = self.rename_folder(partition, kind, notify, true)?;
         if renamed.is_some() {
             self.write_checkpoints(&[RECOVERY_POINTS, LOG_STARTS])?;
         }
         Ok(renamed)
     }
 
-    /// Works like [`rename_away`](Self::rename_away), but leaves the partition in the checkpoint files.
+    /// Works like [`rename_away`](Self::rename_away), but leaves the partition in the checkpoint files. Without
+    /// `sync`, the caller must sync the data directory.
     pub(super) fn rename_folder(
         self: &Arc<Self>,
         partition: &TopicPartition,
         kind: DirKind,
         notify: bool,
+        sync: bool,
     ) -> Result<Option<String>> {
         check_partition(partition)?;
         let _call = self.serve()?;
@@ -129,7 +131,10 @@ impl DirInner {
             }
             let name = dir_name(partition, kind, unique());
             self.track_health(names.rename(&folder, &self.path.join(&name)).map_err(Error::from))?;
-            self.track_health(names.sync_dir(&self.path).map_err(Error::from))?;
+            // Saved settings must outlive the folder.
+            if sync || !self.config.lock().is_saved(partition, None) {
+                self.track_health(names.sync_dir(&self.path).map_err(Error::from))?;
+            }
             self.forget(partition);
             self.save_partition_config(partition, None)?;
             match kind {

@@ -87,8 +87,10 @@ impl DirInner {
             kseg_journal::remove(&*self.options.backend, &self.path)?;
         }
         self.write_checkpoints(&[RECOVERY_POINTS, LOG_STARTS, HIGH_WATERMARKS])?;
-        let all_opened =
-            || Ok::<_, Error>(self.partitions()?.iter().all(|p| logs.iter().any(|(q, _)| p == q)));
+        self.merge_topic_changes()?;
+        let is_open =
+            |partition: &TopicPartition| logs.binary_search_by(|(open, _)| open.cmp(partition)).is_ok();
+        let all_opened = || Ok::<_, Error>(self.partitions()?.iter().all(is_open));
         let names = self.options.backend.names();
         if self.clean || all_opened()? {
             names.write(&self.path.join(CleanShutdown::FILE_NAME), &self.marker.to_bytes(), true)?;

@@ -9,10 +9,10 @@ use kseg_io_backends::Kind;
 use tracing::warn;
 
 use super::{DirInner, LogDir};
-use crate::config::LogConfig;
 use crate::config::topics_file::{TOPICS, Topic, problem};
+use crate::config::{ConfigResolver, LogConfig};
 use crate::error::{Error, Result, TopicProblem};
-use crate::topic_name::DirKind;
+use crate::topic_name::{DirKind, check_topic_name};
 
 /// The topics found by [`LogDir::survey`], with any errors from reading their ids.
 #[derive(Debug, Default)]
@@ -54,6 +54,20 @@ impl LogDir {
         Ok(found)
     }
 
+    /// Returns one of the [`topics`](Self::topics), or `None` if it does not exist.
+    ///
+    /// # Errors
+    /// Those of [`topics`](Self::topics).
+    pub fn topic(&self, name: &str) -> Result<Option<Topic>> {
+        let _call = self.inner.enter()?;
+        self.inner.find_topic(name)
+    }
+
+    /// Returns [`ConfigResolver::is_broker_topic`] without copying the [`resolver`](Self::resolver).
+    pub fn is_broker_topic(&self, name: &str) -> bool {
+        self.inner.config.lock().is_broker_topic(name)
+    }
+
     /// Returns the [effective configuration](crate::ResolvedConfig::effective) of a topic.
     /// [`resolver`](Self::resolver) shows which values are known.
     ///
@@ -81,7 +95,10 @@ impl LogDir {
     ) -> Result<Topic> {
         let topic = Topic::new(name, partitions, config)?;
         let _call = self.inner.enter()?;
-        let folders = self.partitions()?.into_iter().map(|p| p.topic).collect();
+        let folders = match self.inner.is_tracked(name)? {
+            true => self.inner.config.lock().folder_topics_like(name),
+            false => self.partitions()?.into_iter().map(|p| p.topic).collect(),
+        };
         self.inner.note_topic(name, &topic, &folders)?;
         self.inner.make_folders(name, 0..partitions, topic.id)?;
         Ok(topic)
@@ -119,7 +136,7 @@ impl LogDir {
         partitions: Option<i32>,
     ) -> Result<Topic> {
         let _call = self.inner.enter()?;
-        let known = self.inner.known_topic(name)?;
+        let known = self.inner.find_topic(name)?.ok_or_else(|| problem(name, TopicProblem::Unknown))?;
         let defaults = &self.inner.options.config;
         let (set, unset): (Vec<_>, Vec<_>) = (set.into_iter().collect(), unset.into_iter().collect());
         let keys: Vec<_> = set.iter().map(|&(key, _)| key).chain(unset.iter().copied()).collect();
@@ -137,7 +154,7 @@ impl LogDir {
             Ok((before, topic))
         })?;
         self.inner.make_folders(name, before..topic.partitions, topic.id)?;
-        self.inner.reconfigure(|partition| partition.topic == name)?;
+        self.inner.reconfigure(&self.inner.open_logs_of(name))?;
         Ok(topic)
     }
 
@@ -171,29 +188,75 @@ impl DirInner {
     pub(crate) fn knows(&self, topic: &str) -> Result<bool> {
         let _call = self.enter()?;
         Ok(self.config.lock().topics.0.contains_key(topic)
-            || self.partitions()?.iter().any(|p| p.topic == topic))
+            || (!self.is_known_absent(topic)? && self.partitions()?.iter().any(|p| p.topic == topic)))
+    }
+
+    /// Returns whether the tables in memory show all folders of a topic, so that no listing is needed.
+    fn is_tracked(&self, topic: &str) -> Result<bool> {
+        if !self.embedded || self.found_futures || check_topic_name(topic).is_err() {
+            return Ok(false);
+        }
+        let is_listed = self.config.lock().topics.0.contains_key(topic);
+        // A topic may have been copied into the open directory.
+        Ok(is_listed
+            || self.options.backend.names().stat(&self.folder(&TopicPartition::new(topic, 0)))?.is_none())
+    }
+
+    /// Returns whether a topic without an entry is known to have no folder.
+    fn is_known_absent(&self, topic: &str) -> Result<bool> {
+        Ok(self.is_tracked(topic)? && self.config.lock().partitions_of(topic).next().is_none())
+    }
+
+    /// Returns the folders that a topic may have.
+    fn folders_of(&self, name: &str) -> Result<Vec<(String, TopicPartition, DirKind)>> {
+        if !self.is_tracked(name)? {
+            return Ok(self.folders()?.into_iter().filter(|(_, p, _)| p.topic == name).collect());
+        }
+        let config = self.config.lock();
+        let (mut indexes, count): (BTreeSet<_>, _) = (
+            config.partitions_of(name).collect(),
+            config.topics.0.get(name).map_or(0, |topic| topic.partitions),
+        );
+        drop(config);
+        // Folders are created in order, so a failed creation leaves those up to the first missing one.
+        for index in 0..count {
+            let folder = || self.folder(&TopicPartition::new(name, index));
+            if indexes.insert(index) && self.options.backend.names().stat(&folder())?.is_none() {
+                break;
+            }
+        }
+        let partitions = indexes.into_iter().map(|index| TopicPartition::new(name, index));
+        Ok(partitions.map(|partition| (partition.to_string(), partition, DirKind::Current)).collect())
     }
 
     /// Deletes a topic's partitions, future logs and entry, if any.
     pub(crate) fn delete_topic(self: &Arc<Self>, name: &str) -> Result<()> {
         let _call = self.serve()?;
-        let folders = self.folders()?;
-        let renamed = folders.into_iter().filter(|(_, p, _)| p.topic == name).try_for_each(
-            |(folder, partition, kind)| {
-                match kind {
-                    DirKind::Current => {
-                        if let Some(folder) = self.rename_folder(&partition, DirKind::Deleted, true)? {
-                            self.remove_later(folder);
-                        }
-                    }
-                    DirKind::Future => self.discard_future_log(&partition, &folder)?,
-                    DirKind::Deleted | DirKind::Stray => {}
+        let mut moved = Vec::new();
+        let renamed = self.folders_of(name)?.into_iter().try_for_each(|(folder, partition, kind)| {
+            match kind {
+                DirKind::Current => {
+                    moved.extend(self.rename_folder(&partition, DirKind::Deleted, true, !self.embedded)?)
                 }
-                Ok(())
-            },
-        );
+                DirKind::Future => self.discard_future_log(&partition, &folder)?,
+                DirKind::Deleted | DirKind::Stray => {}
+            }
+            Ok(())
+        });
+        let finished = match self.embedded {
+            // One sync covers all renames. The checkpoints are corrected before a partition's name is used again.
+            true => self.track_health(self.options.backend.names().sync_dir(&self.path).map_err(Error::from)),
+            false => Ok(()),
+        };
+        if finished.is_ok() {
+            moved.into_iter().for_each(|folder| self.remove_later(folder));
+        }
         // Write these once and last, because they need space that only the removals may provide.
-        renamed.and(self.write_checkpoints(&[RECOVERY_POINTS, LOG_STARTS]))?;
+        renamed.and(if self.embedded {
+            finished
+        } else {
+            self.write_checkpoints(&[RECOVERY_POINTS, LOG_STARTS])
+        })?;
         self.save_config(|config| config.remove_topic(name))
     }
 
@@ -210,12 +273,13 @@ impl DirInner {
     /// Overwrites local topic entries with the node's, because their partitions may be placed here. If the
     /// write fails they still apply, and the next change saves them.
     pub(crate) fn adopt_topics(&self, all: &BTreeMap<String, Topic>) {
-        let topics = &mut self.config.lock().topics;
+        let ConfigResolver { topics, change_log, .. } = &mut *self.config.lock();
         let before = topics.clone();
         topics.0.extend(all.iter().map(|(name, topic)| (name.clone(), topic.clone())));
         if *topics != before
             && !self.is_broker_dir
-            && let Err(error) = self.track_health(topics.write(&*self.options.backend, &self.path))
+            && let Err(error) =
+                self.track_health(change_log.rewrite(&*self.options.backend, &self.path, topics))
         {
             warn!(dir = %self.path.display(), %error, "failed to save topics from the other data directories");
         }
@@ -240,15 +304,16 @@ impl DirInner {
     }
 
     /// Looks up a topic's entry, falling back to its partition directories.
-    fn known_topic(&self, name: &str) -> Result<Topic> {
-        if let Some(topic) = self.config.lock().entry(name) {
-            return Ok(topic);
+    fn find_topic(&self, name: &str) -> Result<Option<Topic>> {
+        let entry = self.config.lock().entry(name);
+        if entry.is_some() || self.is_known_absent(name)? {
+            return Ok(entry);
         }
         let TopicSurvey { mut topics, failed } = self.topics_of_folders(|topic| topic == name)?;
         if let Some((_, error)) = failed.into_iter().next() {
             return Err(error);
         }
-        topics.remove(name).ok_or_else(|| problem(name, TopicProblem::Unknown))
+        Ok(topics.remove(name))
     }
 
     /// Derives the topics selected by `asked` from their partition directories.

@@ -26,6 +26,8 @@ pub(crate) struct DirHealth {
     pub(crate) protect_durable: AtomicBool,
     /// Whether a segment is synced before its successor is created. Relaxed: it publishes no data.
     pub(crate) sync_before_roll: AtomicBool,
+    /// Whether segments are [lean](kseg_segment::Segment::lean). Relaxed: it publishes no data.
+    pub(crate) lean: AtomicBool,
     /// The waiting readers of each log.
     waiters: Mutex<Vec<Weak<Waiters>>>,
     /// Append and flush latency.
@@ -43,6 +45,7 @@ impl DirHealth {
             cause: Mutex::new(None),
             protect_durable: AtomicBool::new(false),
             sync_before_roll: AtomicBool::new(false),
+            lean: AtomicBool::new(false),
             waiters: Mutex::default(),
             pressure: Arc::default(),
             counters: Counters::default(),

@@ -324,6 +324,7 @@ impl Log {
         );
         let mut log = Log { _flush_task: inner.group_commit.task_guard(), inner, report };
         log.restore_pending().inspect_err(|_| log.abandon())?;
+        log.inner.active()?.suspend();
         Ok(log)
     }
 }

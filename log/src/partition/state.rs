@@ -144,6 +144,7 @@ impl Log {
     /// # Errors
     /// [`Error::Segment`](crate::Error::Segment) if an index cannot be synced. The files then stay open.
     pub fn release_idle_segments(&self) -> Result<usize> {
+        self.inner.segments().active().inspect(|active| active.suspend_if_idle());
         self.inner.release_idle(|segments| segments.windows(2).collect())
     }
 

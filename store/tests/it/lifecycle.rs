@@ -128,7 +128,8 @@ fn idle_maintenance_does_no_io() {
     let partition = first(&store, "t", TopicConfig::new().compacted(true));
     append(&partition, 0);
     partition.save_position("c", 1).unwrap();
-    store.run_maintenance().unwrap();
+    // The second run finds the partitions idle and closes their files.
+    (0..2).for_each(|_| store.run_maintenance().unwrap());
     metered.reset();
     store.run_maintenance().unwrap();
     assert_eq!(metered.total(), 0, "{:?}", metered.tallies());

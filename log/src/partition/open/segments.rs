@@ -40,7 +40,7 @@ impl Loading<'_> {
                         now_ms,
                         *size,
                     );
-                    segments.push(Arc::new(segment.map_err(|e| log.wrap(e))?));
+                    segments.push(log.share_segment(segment.map_err(|e| log.wrap(e))?));
                 }
                 FileKind::OffsetIndex | FileKind::TimeIndex | FileKind::TxnIndex
                     if !present.contains(&(parsed.offset, FileKind::Log)) =>
