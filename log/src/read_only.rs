@@ -34,7 +34,8 @@ pub mod file_scan {
     /// Reads for backups, shared with `kseg-store`.
     pub mod image {
         pub use crate::read_only::image::{
-            Chunk, journal_version, layout, read_journal, read_pending, topic_id, topics, valid_end,
+            BACKUP_NOTICE, Chunk, is_unfinished_backup, journal_version, layout, read_journal, read_pending,
+            topic_id, topics, valid_end,
         };
     }
 }

@@ -1,6 +1,6 @@
 //! Consistent copies of a store.
 //!
-//! A backup takes a [`Cut`] of its [`Source`], copies what the target lacks to a staging folder, and commits.
+//! A backup takes a [`Cut`] of its [`Source`], stages what the target lacks, and commits.
 //!
 //! Nothing in the source is held back. If retention or compaction removes a record of the cut before it is copied, the
 //! backup takes a new cut. It keeps what it has staged, so each attempt is shorter than the one before.
@@ -31,6 +31,8 @@ use crate::{Backend, Error, ReadOnlyStore, Result, Store};
 
 /// The number of cuts after which a backup gives up.
 const ATTEMPTS: u32 = 200;
+/// The size limit for reading a metadata file.
+const FILE_SIZE_MAX: u64 = 1 << 30;
 
 /// The result of a backup.
 #[derive(Clone, Debug)]
@@ -141,5 +143,5 @@ impl From<Error> for Failure {
 
 /// Reads a metadata file, if it exists.
 fn read_file(backend: &dyn Backend, path: &Path) -> Result<Option<Vec<u8>>> {
-    backend.names().read(path, 1 << 30).map_err(Error::storage)
+    backend.names().read(path, FILE_SIZE_MAX).map_err(Error::storage)
 }

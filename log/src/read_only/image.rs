@@ -1,6 +1,7 @@
 //! The parts of a data directory that a backup reads, without a lock and next to a writer.
 
 use std::collections::BTreeMap;
+use std::io::ErrorKind;
 use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
@@ -17,9 +18,26 @@ use super::layout::{Layout, SegmentFile};
 use super::partition::Partition;
 use super::scanner::Scanner;
 use crate::config::LogConfig;
-use crate::config::topics_file::{Topic, Topics};
+use crate::config::topics_file::{TOPICS, Topic, Topics};
 use crate::error::Error;
 use crate::partition::journal::restore::{PENDING_FILE, PENDING_SIZE_MAX};
+
+/// The contents of `kseg-topics.json` while a backup is unfinished. A parser reports the unknown field by its name.
+pub const BACKUP_NOTICE: &[u8] = b"{\"this backup is unfinished; run the backup again\": true}\n";
+
+/// Returns whether `root` is a backup that is incomplete or not completely applied.
+pub fn is_unfinished_backup(backend: &dyn Backend, root: &Path) -> Result<bool, IoError> {
+    let (names, path, len) = (backend.names(), root.join(TOPICS), BACKUP_NOTICE.len() as u64);
+    let stat = match names.stat(&path) {
+        Err(error) if error.kind() == ErrorKind::NotADirectory => None,
+        stat => stat?,
+    };
+    // A backup may replace the file meanwhile.
+    match stat.filter(|stat| stat.len == len).map(|_| names.read(&path, len)) {
+        Some(Err(error)) if error.kind() == ErrorKind::FileTooLarge => Ok(false),
+        contents => Ok(contents.transpose()?.flatten().is_some_and(|contents| contents == BACKUP_NOTICE)),
+    }
+}
 
 /// The journalled batches of one partition.
 #[derive(Debug)]

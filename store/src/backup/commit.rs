@@ -8,6 +8,9 @@
 //! | No | Any | A whole backup. A staging folder is discarded. |
 //! | Yes | No | An unfinished first backup |
 //! | Yes | Yes | Committed. [`apply`] finishes it, and can be repeated. |
+//!
+//! The staging folder holds the manifest and the other files of the root. Its presence shows that staged files may exist
+//! elsewhere: those of a partition are in the partition's folder, because a power loss can tear a move between folders.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -15,7 +18,8 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use kseg_format::checkpoint_files::LEADER_EPOCHS;
 use kseg_format::{Offset, PartitionMetadata, Uuid};
-use kseg_io_backends::{Entry, Held, IoError, Kind, Namespace, Op, OpenHow, write_all};
+use kseg_io_backends::{Entry, Held, IoError, Kind, Op, OpenHow, write_all};
+use kseg_log::file_scan::image;
 use kseg_log::kseg_segment::{FileKind, Suffix, file_name};
 use kseg_log::{DirKind, LogDir, parse_dir_name};
 
@@ -26,27 +30,30 @@ use crate::{Backend, Error, Result};
 pub(super) const STAGING: &str = "kseg-backup.tmp";
 pub(super) const LOCK: &str = ".lock";
 pub(super) const CONFIG_FILE: &str = "kseg-config.json";
-/// A parser reports the unknown field by its name.
-const NOTICE: &[u8] = b"{\"this backup is unfinished; run the backup again\": true}\n";
+/// The end of the name of a partition's staged file.
+const STAGED: &str = ".staged";
 /// The prefixes of the files that opening a backup adds, and that must not outlive it.
 const LEFTOVERS: [&str; 3] = [".kseg-reserve-", "kseg-positions.", "kseg-topics."];
 /// The number of concurrent syncs. A file system can combine them.
 const SYNC_THREADS: usize = 16;
 
 /// Returns the name of a staged file that holds the bytes of the file `name` from `position` on.
-pub(super) fn tail_name(name: &str, position: u64) -> String {
-    format!("{name}@{position}")
+pub(super) fn staged_name(name: &str, position: u64) -> String {
+    format!("{name}@{position}{STAGED}")
+}
+
+/// Returns the temporary name of the folder of a new partition.
+pub(super) fn staged_folder(number: usize) -> String {
+    format!("{STAGING}.{number}")
 }
 
 /// Returns whether `dir` is a backup that is incomplete or not completely applied.
 pub(crate) fn is_unfinished(backend: &dyn Backend, dir: &Path) -> Result<bool> {
-    let (names, path) = (backend.names(), dir.join(LogDir::TOPICS_FILE));
-    Ok(matches!(names.stat(&path), Ok(Some(stat)) if stat.len == NOTICE.len() as u64)
-        && super::read_file(backend, &path)?.is_some_and(|contents| contents == NOTICE))
+    image::is_unfinished_backup(backend, dir).map_err(Error::storage)
 }
 
 pub(super) fn mark_unfinished(backend: &dyn Backend, dir: &Path) -> Result<()> {
-    backend.names().replace(&dir.join(LogDir::TOPICS_FILE), NOTICE).map_err(Error::storage)
+    backend.names().replace(&dir.join(LogDir::TOPICS_FILE), image::BACKUP_NOTICE).map_err(Error::storage)
 }
 
 /// Takes the lock that an open store holds.
@@ -75,28 +82,45 @@ pub(crate) fn finish_interrupted(backend: &dyn Backend, dir: &Path) -> Result<()
 
 /// Finishes a committed backup and discards any other. Returns `false` for an unfinished first backup.
 pub(super) fn recover(backend: &dyn Backend, dir: &Path) -> Result<bool> {
-    let mut whole = !is_unfinished(backend, dir)?;
+    let (names, staging, whole) = (backend.names(), dir.join(STAGING), !is_unfinished(backend, dir)?);
     // A killed process may not have synced its last step.
-    backend.names().sync_dir(dir).map_err(Error::storage)?;
-    if !whole && let Some(manifest) = Manifest::read(backend, &dir.join(STAGING))? {
-        backend.names().sync_dir(&dir.join(STAGING)).map_err(Error::storage)?;
-        apply(backend, dir, &manifest, true).map_err(Error::storage)?;
-        whole = true;
+    names.sync_dir(dir).map_err(Error::storage)?;
+    if names.stat(&staging).map_err(Error::storage)?.is_none() {
+        return Ok(whole);
     }
-    remove_staging(backend.names(), dir).map_err(Error::storage)?;
-    Ok(whole)
+    if !whole && let Some(manifest) = Manifest::read(backend, &staging)? {
+        names
+            .sync_dir(&staging)
+            .and_then(|()| apply(backend, dir, &manifest, true))
+            .map_err(Error::storage)?;
+        return Ok(true);
+    }
+    discard(backend, dir).map(|()| whole).map_err(Error::storage)
 }
 
-/// Removes the staging folder, unless it holds a committed backup.
-pub(super) fn abandon(backend: &dyn Backend, dir: &Path) -> Result<()> {
-    let staged =
-        backend.names().stat(&dir.join(STAGING).join(manifest::FILE_NAME)).map_err(Error::storage)?;
-    if staged.is_some() { Ok(()) } else { remove_staging(backend.names(), dir).map_err(Error::storage) }
-}
-
-fn remove_staging(names: &dyn Namespace, dir: &Path) -> Result<(), IoError> {
+/// Removes everything that is staged. The removal is durable, so that a later commit cannot apply these files.
+fn discard(backend: &dyn Backend, dir: &Path) -> Result<(), IoError> {
+    let names = backend.names();
+    let folders = names_in(names.list(dir)?.into_iter().filter(|entry| entry.kind == Kind::Dir));
+    try_for_each(threads(backend), &Vec::from_iter(folders), |name| {
+        let folder = dir.join(name);
+        if is_partition(name) {
+            for file in names_in(names.list(&folder)?).iter().filter(|file| file.ends_with(STAGED)) {
+                names.remove(&folder.join(file))?;
+            }
+            return names.sync_dir(&folder);
+        }
+        if is_staged_folder(name) { names.remove_dir_all(&folder) } else { Ok(()) }
+    })?;
+    names.sync_dir(dir)?;
     names.remove_dir_all(&dir.join(STAGING))?;
     names.sync_dir(dir)
+}
+
+fn is_staged_folder(name: &str) -> bool {
+    name.strip_prefix(STAGING)
+        .and_then(|rest| rest.strip_prefix('.'))
+        .is_some_and(|rest| rest.parse::<usize>().is_ok())
 }
 
 /// Syncs the staged `files` and `folders`, commits the backup and applies it.
@@ -117,7 +141,7 @@ pub(super) fn commit(
     if !is_unfinished(backend, dir)? {
         mark_unfinished(backend, dir)?;
     }
-    apply(backend, dir, manifest, false).and_then(|()| remove_staging(names, dir)).map_err(Error::storage)
+    apply(backend, dir, manifest, false).map_err(Error::storage)
 }
 
 fn threads(backend: &dyn Backend) -> usize {
@@ -127,55 +151,45 @@ fn threads(backend: &dyn Backend) -> usize {
 /// Moves the staged files into place and removes the obsolete ones. `resumed` is set if an earlier call was interrupted.
 fn apply(backend: &dyn Backend, dir: &Path, manifest: &Manifest, resumed: bool) -> Result<(), IoError> {
     let (names, staging) = (backend.names(), dir.join(STAGING));
-    let staged = names_in(names.list(&staging)?);
-    let mut present = BTreeSet::new();
+    for (name, &number) in &manifest.new_folders {
+        if names.stat(&dir.join(name))?.is_none() {
+            names.rename(&dir.join(staged_folder(number)), &dir.join(name))?;
+        }
+    }
     for entry in names.list(dir)? {
-        let Ok(name) = entry.name.into_string() else { continue };
-        let is_deleted = matches!(parse_dir_name(&name), Ok((_, DirKind::Deleted)));
-        let is_current =
-            name == LogDir::TOPICS_FILE || (name == "kseg-positions.1" && !manifest.overflow.is_empty());
-        if manifest.partitions.contains_key(&name) {
-            present.insert(name);
-        } else if entry.kind == Kind::Dir && (is_partition(&name) || is_deleted) {
+        let Some(name) = entry.name.to_str().filter(|name| !manifest.partitions.contains_key(*name)) else {
+            continue;
+        };
+        let is_deleted = matches!(parse_dir_name(name), Ok((_, DirKind::Deleted)));
+        let is_leftover =
+            name != LogDir::TOPICS_FILE && LEFTOVERS.iter().any(|prefix| name.starts_with(prefix));
+        if entry.kind == Kind::Dir && (is_partition(name) || is_deleted || is_staged_folder(name)) {
             names.remove_dir_all(&dir.join(name))?;
-        } else if entry.kind == Kind::File
-            && !is_current
-            && LEFTOVERS.iter().any(|prefix| name.starts_with(prefix))
-        {
+        } else if entry.kind == Kind::File && is_leftover {
             names.remove(&dir.join(name))?;
         }
     }
-    for name in manifest.partitions.keys().filter(|name| !present.contains(*name)) {
-        names.rename(&staging.join(name), &dir.join(name))?;
-    }
-    try_for_each(threads(backend), &Vec::from_iter(&present), |&name| {
-        let (folder, staged) = (dir.join(name), staged.contains(name).then(|| staging.join(name)));
-        let changed = update_folder(backend, &folder, staged.as_deref(), &manifest.partitions[name])?;
-        if changed || resumed { names.sync_dir(&folder) } else { Ok(()) }
+    try_for_each(threads(backend), &Vec::from_iter(&manifest.partitions), |&(name, copy)| {
+        let changed = update_folder(backend, &dir.join(name), copy)?;
+        if changed || resumed { names.sync_dir(&dir.join(name)) } else { Ok(()) }
     })?;
-    let last = [manifest::FILE_NAME, LogDir::TOPICS_FILE];
-    for name in staged
-        .iter()
-        .filter(|name| !manifest.partitions.contains_key(*name) && !last.contains(&name.as_str()))
-    {
-        names.rename(&staging.join(name), &dir.join(name))?;
-    }
-    // The staged manifest and topics stay, so that these steps can be repeated.
-    for name in last {
-        let contents = names.read(&staging.join(name), u64::MAX)?;
+    // These files are copied, so that the steps can be repeated.
+    let read = |name: &str| {
         let missing = || IoError::new("read", staging.join(name), std::io::ErrorKind::NotFound.into());
-        names.replace(&dir.join(name), &contents.ok_or_else(missing)?)?;
-    }
-    Ok(())
+        names.read(&staging.join(name), super::FILE_SIZE_MAX)?.ok_or_else(missing)
+    };
+    let files = Vec::from_iter(
+        names_in(names.list(&staging)?).into_iter().filter(|name| name != LogDir::TOPICS_FILE),
+    );
+    try_for_each(threads(backend), &files, |name| names.write(&dir.join(name), &read(name)?, true))?;
+    names.sync_dir(dir)?;
+    names.replace(&dir.join(LogDir::TOPICS_FILE), &read(LogDir::TOPICS_FILE)?)?;
+    names.remove_dir_all(&staging)?;
+    names.sync_dir(dir)
 }
 
-/// Applies the staged files of a partition, and removes the files that `copy` does not name. Returns whether any name changed.
-fn update_folder(
-    backend: &dyn Backend,
-    folder: &Path,
-    staged: Option<&Path>,
-    copy: &PartitionCopy,
-) -> Result<bool, IoError> {
+/// Applies the staged files of a partition, and removes the files that `copy` does not name. Returns whether it did either.
+fn update_folder(backend: &dyn Backend, folder: &Path, copy: &PartitionCopy) -> Result<bool, IoError> {
     let (names, mut changed) = (backend.names(), false);
     let mut kept = BTreeSet::from([LEADER_EPOCHS.to_owned()]);
     kept.extend((copy.id != Uuid::ZERO).then(|| PartitionMetadata::FILE_NAME.to_owned()));
@@ -187,17 +201,20 @@ fn update_folder(
     }
     let files = names.list(folder)?.into_iter().filter(|entry| entry.kind == Kind::File);
     for name in names_in(files).difference(&kept).filter(|name| !name.contains(".cut")) {
-        changed |= names.remove(&folder.join(name))?;
-    }
-    let Some(staged) = staged else { return Ok(changed) };
-    for name in names_in(names.list(staged)?) {
-        match name.split_once('@').and_then(|(file, position)| Some((file, position.parse().ok()?))) {
-            Some((file, position)) => write_tail(backend, &staged.join(&name), &folder.join(file), position)?,
-            None => {
-                names.rename(&staged.join(&name), &folder.join(&name))?;
-                changed = true;
+        let (path, staged) =
+            (folder.join(name), name.strip_suffix(STAGED).and_then(|name| name.split_once('@')));
+        match staged
+            .filter(|(file, _)| kept.contains(*file))
+            .map(|(file, position)| (folder.join(file), position.parse()))
+        {
+            Some((file, Ok(0))) => names.rename(&path, &file)?,
+            Some((file, Ok(position))) => {
+                write_tail(backend, &path, &file, position)?;
+                names.remove(&path)?;
             }
+            _ => _ = names.remove(&path)?,
         }
+        changed = true;
     }
     Ok(changed)
 }

@@ -28,10 +28,12 @@ use crate::{Backend, Error, Result};
 pub(super) struct Copier<'a> {
     target: &'a Target,
     progress: &'a mut dyn FnMut(u64, u64),
-    /// What the target and the staging folder hold together, by folder name.
+    /// What the target and the staged files hold together, by folder name.
     copies: BTreeMap<String, PartitionCopy>,
-    /// The folders in the staging folder.
-    folders: BTreeSet<String>,
+    /// The folders with staged files, by partition.
+    folders: BTreeMap<String, PathBuf>,
+    /// The numbers of the folders that were created for new partitions.
+    new_folders: BTreeMap<String, usize>,
     /// The offsets up to which the source was compacted before its segments were opened.
     compacted: BTreeMap<TopicPartition, Offset>,
     /// The segments that wait to be copied. They are opened early, so that a deletion cannot take them away.
@@ -65,7 +67,8 @@ impl<'a> Copier<'a> {
             target,
             progress,
             copies: target.previous.partitions.clone(),
-            folders: BTreeSet::new(),
+            folders: BTreeMap::new(),
+            new_folders: BTreeMap::new(),
             compacted: BTreeMap::new(),
             jobs: Vec::new(),
             buffer: Bytes::new(),
@@ -209,22 +212,28 @@ impl<'a> Copier<'a> {
         Ok(())
     }
 
-    /// Returns the staging folder of a partition, and creates it if necessary.
+    /// Returns the folder for the staged files of a partition, and creates it if necessary.
     fn folder(&mut self, name: &str) -> Result<PathBuf> {
-        let folder = self.target.staging.join(name);
-        if self.folders.insert(name.to_owned()) {
-            self.target.backend.names().create_dir_all(&folder).map_err(Error::storage)?;
+        if let Some(folder) = self.folders.get(name) {
+            return Ok(folder.clone());
         }
+        let (names, mut folder) = (self.target.backend.names(), self.target.path.join(name));
+        if names.stat(&folder).map_err(Error::storage)?.is_none() {
+            folder.set_file_name(commit::staged_folder(self.new_folders.len()));
+            names.create_dir_all(&folder).map_err(Error::storage)?;
+            self.new_folders.insert(name.to_owned(), self.new_folders.len());
+        }
+        self.folders.insert(name.to_owned(), folder.clone());
         Ok(folder)
     }
 
     /// Forgets the selected segments of a partition, and removes their staged files.
     fn discard(&mut self, name: &str, selects: impl Fn(i64) -> bool) -> Result<()> {
         let Some(copy) = self.copies.get_mut(name) else { return Ok(()) };
-        let (folder, mut paths) = (self.target.staging.join(name), Vec::new());
+        let (folder, mut paths) = (self.folders.get(name), Vec::new());
         copy.segments.retain(|&base, segment| {
-            if selects(base) {
-                paths.extend(segment.staged_paths(&folder, base));
+            if let Some(folder) = folder.filter(|_| selects(base)) {
+                paths.extend(segment.staged_paths(folder, base));
             }
             !selects(base)
         });
@@ -249,7 +258,7 @@ impl<'a> Copier<'a> {
                 if read_file(&*target.backend, &target.path.join(&name).join(&file))?.as_ref()
                     != Some(&contents)
                 {
-                    stage(self.folder(&name)?.join(file), &contents)?;
+                    stage(self.folder(&name)?.join(commit::staged_name(&file, 0)), &contents)?;
                 }
             }
             let active = Offset::new(copy.segments.keys().next_back().copied().unwrap_or_default());
@@ -278,12 +287,9 @@ impl<'a> Copier<'a> {
         files.extend(Overflow::file(&cut.overflow));
         files.iter().try_for_each(|(name, contents)| stage(target.staging.join(name), contents))?;
         let mut folders = Vec::new();
-        for name in &self.folders {
-            let folder = target.staging.join(name);
-            let Some(copy) = partitions.get(name) else {
-                names.remove_dir_all(&folder).map_err(Error::storage)?;
-                continue;
-            };
+        self.new_folders.retain(|name, _| partitions.contains_key(name));
+        for (name, folder) in self.folders {
+            let Some(copy) = partitions.get(&name) else { continue };
             unsynced.extend(
                 copy.segments.iter().flat_map(|(&base, segment)| segment.staged_paths(&folder, base)),
             );
@@ -302,7 +308,14 @@ impl<'a> Copier<'a> {
             copied_bytes: self.copied_bytes,
         };
         let (topics, overflow, store) = (cut.topics.clone(), cut.overflow.clone(), source.ensure_id()?);
-        let manifest = Manifest { version: manifest::VERSION, store, topics, partitions, overflow };
+        let manifest = Manifest {
+            version: manifest::VERSION,
+            store,
+            topics,
+            partitions,
+            new_folders: self.new_folders,
+            overflow,
+        };
         commit::commit(&*target.backend, &target.path, &manifest, &unsynced, &folders)?;
         Ok(report)
     }

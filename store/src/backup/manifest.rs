@@ -24,6 +24,8 @@ pub(super) struct Manifest {
     pub(super) topics: Topics,
     /// The partitions by folder name.
     pub(super) partitions: BTreeMap<String, PartitionCopy>,
+    /// The partitions that the previous backup lacked, with the numbers of their staged folders.
+    pub(super) new_folders: BTreeMap<String, usize>,
     /// The positions in the overflow table.
     pub(super) overflow: BTreeMap<String, u64>,
 }
@@ -68,7 +70,9 @@ impl Manifest {
         if manifest.version != VERSION {
             return Err(invalid(&format_args!("unsupported version {}", manifest.version)));
         }
-        if let Some(name) = manifest.partitions.keys().find(|name| !is_partition(name)) {
+        if let Some(name) =
+            manifest.partitions.keys().chain(manifest.new_folders.keys()).find(|name| !is_partition(name))
+        {
             return Err(invalid(&format_args!("{name:?} is not a partition")));
         }
         Ok(Some(manifest))

@@ -9,7 +9,7 @@ use kseg_log::LogConfig;
 use kseg_log::kseg_segment::{FileKind, Suffix, file_name};
 use serde::{Deserialize, Serialize};
 
-use super::commit::tail_name;
+use super::commit::staged_name;
 use crate::{Backend, Error, Result};
 
 /// The size of a read and a write.
@@ -76,7 +76,7 @@ impl SegmentCopy {
     /// Returns the paths of the staged files in `folder`.
     pub(super) fn staged_paths(&self, folder: &Path, base: i64) -> Vec<PathBuf> {
         let files = self.files(base).into_iter().zip(self.staged.into_iter().flatten());
-        files.map(|((name, _), at)| folder.join(if at == 0 { name } else { tail_name(&name, at) })).collect()
+        files.map(|((name, _), at)| folder.join(staged_name(&name, at))).collect()
     }
 
     /// Returns whether `source` starts with the copied batches.

@@ -64,14 +64,14 @@ impl Target {
             target.check_source(source)?;
             target.check_unwritten()?;
         }
-        target.backend.names().create_dir_all(&target.staging).map_err(Error::storage)?;
+        target.backend.names().create_dir_durably(&target.staging).map_err(Error::storage)?;
         Ok(target)
     }
 
-    /// Releases the target, and after an error frees the space of the staged files.
+    /// Returns `result`. After an error, first finishes or discards the staged backup.
     pub(super) fn conclude<T>(&self, result: Result<T>) -> Result<T> {
         // The next backup or open removes what remains.
-        result.inspect_err(|_| drop(commit::abandon(&*self.backend, &self.path)))
+        result.inspect_err(|_| drop(commit::recover(&*self.backend, &self.path)))
     }
 
     /// Checks that the previous backup is from `source`, which shares either its id or a topic id with it.
