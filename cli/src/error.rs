@@ -19,6 +19,8 @@ pub(crate) enum Error {
     Io { path: PathBuf, what: &'static str, source: io::Error },
     /// A log operation failed. The message names the file or directory.
     Log(Box<kseg_log::Error>),
+    /// A store operation failed. The message names the file or directory.
+    Store(kseg_store::Error),
     /// The log rejected input lines `first..=last`, counted from 1.
     Refused { input: PathBuf, first: u64, last: u64, source: Box<kseg_log::Error> },
     /// The command line is invalid. The exit code is 2.
@@ -125,6 +127,7 @@ impl fmt::Display for Error {
             Error::InvalidData(damage) => damage.fmt(f),
             Error::Io { path, what, source } => write!(f, "{}: {what}: {source}", path.display()),
             Error::Log(error) => error.fmt(f),
+            Error::Store(error) => error.fmt(f),
             Error::Refused { input, first, last, source } => {
                 write!(f, "{}: at line {first}", input.display())?;
                 if first != last {
@@ -158,6 +161,7 @@ impl std::error::Error for Error {
         match self {
             Error::Io { source, .. } | Error::Output(source) => Some(source),
             Error::Log(error) | Error::Refused { source: error, .. } => Some(&**error),
+            Error::Store(error) => Some(error),
             Error::InvalidData(_) | Error::Usage(_) | Error::OutputClosed => None,
         }
     }

@@ -4,6 +4,7 @@
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 
 mod append;
+mod backup;
 mod cat;
 mod changes;
 mod clean;
@@ -83,6 +84,7 @@ enum Command {
     Append(append::AppendArgs),
     Clean(clean::CleanArgs),
     Topics(topics::TopicsArgs),
+    Backup(backup::BackupArgs),
     /// Emulates a Kafka tool, with identical output
     Compat(compat::CompatArgs),
     Completions(manual::CompletionsArgs),
@@ -111,6 +113,7 @@ fn main() -> ExitCode {
         Command::Append(args) => append::run(args),
         Command::Clean(args) => clean::run(args),
         Command::Topics(args) => topics::run(args),
+        Command::Backup(args) => backup::run(args),
         Command::Compat(args) => return compat::run(args),
         Command::Completions(args) => manual::completions(args, Cli::command()),
         Command::Man(args) => manual::man(args, Cli::command()),

@@ -4,6 +4,8 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use kseg_format::TopicPartition;
+use kseg_io_backends::StdBackend;
+use kseg_log::file_scan::image::is_unfinished_backup;
 use kseg_log::{DirKind, parse_dir_name};
 use kseg_segment::parse_file_name;
 
@@ -70,6 +72,12 @@ impl Target {
         }
         if !metadata.is_dir() {
             return Err(Error::invalid(path, "not a regular file or directory"));
+        }
+        for dir in [path, parent(path)] {
+            // Other steps report an unreadable directory.
+            if is_unfinished_backup(&StdBackend::new(), dir).unwrap_or(false) {
+                return Err(Error::invalid(dir, "the backup is unfinished; run `kseg backup` again"));
+            }
         }
         let entries = list(path).map_err(|error| Error::io(path, "list", error))?;
         let has_segments = entries

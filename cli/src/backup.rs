@@ -1,0 +1,73 @@
+//! `kseg backup`: creates or updates a consistent copy of a store.
+
+use std::path::PathBuf;
+
+use kseg_store::Store;
+
+use crate::error::{Error, Result};
+use crate::json::Line;
+use crate::target::Target;
+use crate::ui;
+
+const HELP: &str = "\
+The store may be closed, crashed or open in another process, and is not changed. The backup holds
+everything that was acknowledged before the command started, and no partial transaction.
+
+Repeating the command copies only what changed. If it is interrupted, the previous backup stays
+usable. To restore, copy TARGET or open it as a store.
+
+Examples:
+  kseg backup /var/lib/app/store /mnt/backups/store
+  kseg verify /mnt/backups/store";
+
+/// Creates or updates a consistent copy of a store
+#[derive(Debug, clap::Args)]
+#[command(after_help = HELP)]
+pub(crate) struct BackupArgs {
+    /// The store's directory
+    source: PathBuf,
+    /// A new or empty directory, or an earlier backup of this store
+    target: PathBuf,
+    /// Print the result as a JSON object
+    #[arg(long)]
+    json: bool,
+}
+
+pub(crate) fn run(args: &BackupArgs) -> Result<bool> {
+    if !matches!(Target::resolve(&args.source)?, Target::DataDir { .. }) {
+        return Err(Error::invalid(&args.source, "not a store's directory"));
+    }
+    let bar = ui::progress_bytes("copying", 0);
+    let progress = |done, total| {
+        bar.set_length(total);
+        bar.set_position(done);
+    };
+    let report = Store::open_read_only(&args.source).and_then(|store| store.backup(&args.target, progress));
+    drop(bar);
+    let report = report.map_err(|error| match error {
+        kseg_store::Error::Locked { .. } => {
+            Error::invalid(&args.target, "the target is open, or another backup is writing to it")
+        }
+        error => Error::Store(error),
+    })?;
+    let (topics, partitions, mut out) = (report.topics as u64, report.partitions as u64, Vec::new());
+    if args.json {
+        Line::new(&mut out, "backup")
+            .number("topics", topics)
+            .number("partitions", partitions)
+            .number("total_bytes", report.total_bytes)
+            .number("copied_bytes", report.copied_bytes)
+            .end();
+    } else {
+        out = format!(
+            "backed up {} ({}, {}) to {}; copied {}\n",
+            ui::count(topics, "topic"),
+            ui::count(partitions, "partition"),
+            ui::size(report.total_bytes),
+            ui::path(&args.target),
+            ui::size(report.copied_bytes),
+        )
+        .into_bytes();
+    }
+    ui::print(out).map(|()| true)
+}

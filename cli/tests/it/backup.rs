@@ -1,0 +1,104 @@
+//! `kseg backup`.
+
+use std::fs;
+use std::process::{Command, Stdio};
+
+use kseg_store::{Record, Store, TopicConfig};
+use serde_json::Value;
+
+use crate::run::{all, bad, command, folder, good};
+
+#[test]
+fn backup_copies_a_store_that_another_process_has_open() {
+    let dir = folder();
+    let store = Store::open(dir.path().join("store")).unwrap();
+    let events = store.topic("events").unwrap().partition(0).unwrap();
+    events.append(Record::new("first")).unwrap().wait().unwrap();
+    events.save_position("reader", 1).unwrap();
+    let text = String::from_utf8(good(dir.path(), &["backup", "store", "co\x1bpy"], b"")).unwrap();
+    assert!(text.starts_with("backed up 1 topic (1 partition, ") && text.contains("co\\x1bpy"), "{text}");
+
+    let backup = || {
+        serde_json::from_slice::<Value>(&good(dir.path(), &["backup", "store", "copy", "--json"], b""))
+            .unwrap()
+    };
+    let first = backup();
+    events.append(Record::new("second")).unwrap().wait().unwrap();
+    store.close().unwrap();
+    let before = all(store.path());
+    let second = backup();
+    assert!(all(store.path()) == before, "the source changed");
+    let size = |line: &Value, field: &str| line[field].as_u64().unwrap();
+    assert_eq!((&second["type"], size(&second, "topics")), (&"backup".into(), 1));
+    assert_eq!(size(&second, "copied_bytes"), size(&second, "total_bytes") - size(&first, "total_bytes"));
+    assert!(
+        good(dir.path(), &["verify", "copy", "--deep"], b"").starts_with(b"healthy: 0 errors, 0 warnings")
+    );
+    assert_eq!(good(dir.path(), &["cat", "copy/events-0"], b""), b"first\nsecond\n");
+
+    let copy = Store::open(dir.path().join("copy")).unwrap();
+    assert_eq!(copy.topic("events").unwrap().partition(0).unwrap().position("reader").unwrap(), Some(1));
+    assert!(bad(dir.path(), &["backup", "store", "copy"], 1).contains("the target is open"));
+}
+
+#[test]
+fn unsuitable_sources_and_targets_are_refused() {
+    let dir = folder();
+    good(dir.path(), &["topics", "create", "store", "events"], b"");
+    fs::create_dir_all(dir.path().join("broker/events-0")).unwrap();
+    fs::write(dir.path().join("broker/meta.properties"), "version=1\nnode.id=1\ncluster.id=c\n").unwrap();
+    let before = all(dir.path());
+    for (source, target, reason) in [
+        ("missing", "copy", "does not exist"),
+        ("store/events-0", "copy", "not a store"),
+        ("broker", "copy", "Kafka broker"),
+        ("store", "store/copy", "overlaps"),
+        ("store", "broker", "is not a backup"),
+        ("store", "broker/meta.properties", "not a directory"),
+    ] {
+        let message = bad(dir.path(), &["backup", source, target], 1);
+        assert!(message.contains(reason), "{message}");
+    }
+    assert!(all(dir.path()) == before);
+}
+
+#[test]
+fn killed_first_backup_is_reported_as_unfinished_and_can_be_repeated() {
+    let dir = folder();
+    let store = Store::open(dir.path().join("store")).unwrap();
+    store.topic_with("events", TopicConfig::new().partitions(100)).unwrap();
+    let (copy, args) = (dir.path().join("copy"), ["backup", "store", "copy"]);
+    // Repeat until the kill comes before the commit.
+    loop {
+        let mut child = command().args(args).current_dir(dir.path()).stdout(Stdio::null()).spawn().unwrap();
+        while !copy.join("kseg-backup.tmp").exists() && child.try_wait().unwrap().is_none() {}
+        child.kill().unwrap();
+        assert_ne!(child.wait().unwrap().code(), Some(1));
+        if !copy.join("kseg-backup.json").exists() && !copy.join("kseg-backup.tmp/kseg-backup.json").exists()
+        {
+            break;
+        }
+        fs::remove_dir_all(&copy).unwrap();
+    }
+    for args in [&["verify", "copy"][..], &["ls", "copy"], &["repair", "copy"], &["append", "copy/events-0"]]
+    {
+        assert!(bad(dir.path(), args, 1).contains("unfinished"), "{args:?}");
+    }
+    assert!(Store::open(&copy).unwrap_err().to_string().contains("unfinished"));
+    good(dir.path(), &args, b"");
+    assert_eq!(Store::open(&copy).unwrap().topic("events").unwrap().partitions().len(), 100);
+}
+
+#[test]
+fn backup_needs_fewer_descriptors_than_there_are_partitions() {
+    let dir = folder();
+    let store = Store::open(dir.path().join("store")).unwrap();
+    for partition in store.topic_with("events", TopicConfig::new().partitions(150)).unwrap().partitions() {
+        drop(partition.append(Record::new("value")).unwrap());
+    }
+    store.close().unwrap();
+    let script = ["-c", "ulimit -n 64 && exec \"$0\" backup store copy", env!("CARGO_BIN_EXE_kseg")];
+    let output = Command::new("sh").args(script).current_dir(dir.path()).output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    assert_eq!(good(dir.path(), &["cat", "copy"], b"").split(|&byte| byte == b'\n').count(), 151);
+}
