@@ -171,6 +171,9 @@ impl Default for LogConfig {
 }
 
 impl LogConfig {
+    /// The key of a topic's size cap in `kseg-store`. Parsing checks its value and ignores it. Kafka does not know it.
+    pub const STORE_MAX_BYTES: &'static str = "kseg.max.bytes";
+
     /// Parses a configuration from key-value pairs. Missing keys keep their defaults, and the last value of a
     /// repeated key wins.
     ///
@@ -378,6 +381,7 @@ macro_rules! keys {
             fn set(&mut self, key: &str, value: &str) -> Result<(), ConfigError> {
                 match key {
                     $($key => self.$field = read(key, value)?,)*
+                    Self::STORE_MAX_BYTES => at_least(key, read::<i64>(key, value)?, -1)?,
                     _ => return Err(Self::unknown(key, value)),
                 }
                 Ok(())

@@ -25,6 +25,7 @@ pub(crate) mod retention;
 mod roll;
 mod segment_list;
 pub(crate) mod segment_swap;
+pub(crate) mod start_file;
 pub(crate) mod state;
 pub(crate) mod timestamp_lookup;
 mod truncate;
@@ -112,6 +113,7 @@ pub(crate) struct Inner {
     /// The callers waiting for durability.
     pub(crate) group_commit: GroupCommit,
     pub(crate) journal: journal::Membership,
+    pub(crate) start_file: start_file::StartFile,
     /// The readers waiting for records.
     pub(crate) waiters: Arc<Waiters>,
     /// Write-locked during a truncation, after `writer`. Read-locked while a record reader fills its buffer.

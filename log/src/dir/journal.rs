@@ -3,8 +3,9 @@
 use std::sync::Arc;
 
 use super::{DirInner, LogDir};
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::partition::Log;
+use crate::partition::batch_writer::BatchWriter;
 use crate::partition::journal::{SharedJournal, flush_rest};
 
 impl LogDir {
@@ -63,6 +64,23 @@ impl LogDir {
             Some(journal) => journal.commit(logs),
             None => flush_rest(logs, logs.iter().map(|_| None).collect()),
         }
+    }
+
+    /// Appends the records buffered in `writers` to their logs and makes them durable, all or none, even after a crash.
+    ///
+    /// One sync of the [journal](Self::enable_journal) covers them, the earlier records of their logs, and those of
+    /// `logs`. A log with more than 256 KiB of earlier records is flushed first. The buffered records may take 11 MiB
+    /// in total. Nothing else may append to the writers' logs during the call.
+    ///
+    /// # Errors
+    /// Those of [`BatchWriter::flush`] and [`Log::flush`], and [`Error::InvalidArgument`] without a journal or a topic
+    /// id. None of the records are appended then, unless the directory went offline: it has all or none when reopened.
+    /// Clear the writers after an error.
+    pub fn commit_atomically(&self, logs: &[&Log], writers: &mut [&mut BatchWriter]) -> Result<()> {
+        let journal = self.inner.journal().ok_or_else(|| Error::InvalidArgument {
+            what: format!("{}: an atomic commit requires the journal", self.path().display()),
+        })?;
+        journal.commit_atomically(logs, writers)
     }
 
     /// Flushes the logs that have records in the journal, and empties it.

@@ -521,16 +521,45 @@ impl Inner {
     }
 
     /// Checks an uncommitted batch from the batching writer against the topic's rules and size limits.
-    pub(crate) fn validate_built(&self, mut batch: BytesMut, codec: Codec) -> Result<()> {
+    ///
+    /// Gives it the form in which it would be stored at `first`, and returns the offset after it.
+    pub(crate) fn assign_built(
+        &self,
+        batch: &mut BytesMut,
+        codec: Codec,
+        first: Offset,
+        leader_epoch: LeaderEpoch,
+    ) -> Result<Offset> {
         let config = self.config();
         let rules = LeaderRules {
             now: Timestamp::new(self.clock.now_ms()),
+            leader_epoch,
             ..crate::partition::append_cache::rules(&config)
         };
-        self.check_sizes(&batch)?;
-        self.assign(&mut batch, Offset::ZERO, codec, &rules)?;
+        self.check_sizes(batch)?;
+        let next = self.assign(batch, first, codec, &rules)?.next_offset;
         let limit = u64::try_from(config.segment_size_max()).unwrap_or(0);
-        if batch.len() as u64 > limit { Err(self.set_too_large(batch.len(), limit)) } else { Ok(()) }
+        if batch.len() as u64 > limit { Err(self.set_too_large(batch.len(), limit)) } else { Ok(next) }
+    }
+
+    /// Creates the files that appending `batches`, which have their offsets, would create.
+    pub(crate) fn prepare_append(self: &Arc<Self>, batches: &[u8]) -> Result<()> {
+        let Some(seen) = self.analyze(batches, Origin::Replication, LeaderEpoch::new(i32::MAX))? else {
+            return Ok(());
+        };
+        self.locked(|writer, deferred| {
+            let cache = self.take_append_cache(writer)?;
+            if seen.leader_epoch != cache.epoch {
+                self.note_epochs(batches)?;
+            } else if !self.roll_is_due(&cache, &seen, batches.len())? {
+                writer.cache = Some(cache);
+                return Ok(());
+            }
+            if self.roll_is_due(&cache, &seen, batches.len())? {
+                self.roll(writer, deferred, None)?;
+            }
+            self.active()?.open_indexes().map_err(|e| self.wrap(e))
+        })
     }
 
     /// Checks `max.message.bytes` again, because re-encoding can make a batch larger.

@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use bytes::BytesMut;
 use kseg_format::{
-    BATCH_OVERHEAD, BatchOptions, Codec, EncodeError, LeaderEpoch, Origin, RecordBatchBuilder, Timestamp,
-    TimestampType,
+    BATCH_OVERHEAD, BatchOptions, Codec, EncodeError, LeaderEpoch, Offset, Origin, RecordBatchBuilder,
+    Timestamp, TimestampType,
 };
 
 use crate::config::LogConfig;
@@ -222,7 +222,11 @@ impl BatchWriter {
         let (mut alone, mut batch) = (builder_for(self.options), BytesMut::new());
         add(&mut alone).and_then(|()| alone.finish(&mut batch)).map_err(|error| self.unencodable(&error))?;
         let size = batch.len();
-        let result = self.log.inner.validate_built(batch, self.options.codec);
+        let result = self
+            .log
+            .inner
+            .assign_built(&mut batch, self.options.codec, Offset::ZERO, LeaderEpoch::new(0))
+            .map(drop);
         self.log.inner.meter(size, &result);
         result
     }
@@ -282,6 +286,17 @@ impl BatchWriter {
         }
         let unsynced = self.last.filter(|info| info.last_offset >= Some(log.inner.marks().durable));
         unsynced.map(|info| Ok((info, log.durability()?))).transpose()
+    }
+
+    /// Removes the buffered records. Returns their batch as it would be stored at `first`, and the offset after it.
+    pub(crate) fn take_assigned(&mut self, first: Offset) -> Result<Option<(BytesMut, Offset)>> {
+        self.since_ms = None;
+        let encoded = self.builder.exchange(&mut self.buffer).map_err(|error| self.unencodable(&error))?;
+        let Some(size) = encoded else { return Ok(None) };
+        let mut batch = BytesMut::from(&self.buffer[..size]);
+        let epoch = self.options.leader_epoch.unwrap_or_else(|| self.log.epoch_or_first());
+        let end = self.log.inner.assign_built(&mut batch, self.options.codec, first, epoch)?;
+        Ok(Some((batch, end)))
     }
 
     fn send(&mut self, durable: bool) -> Result<Option<Appended>> {

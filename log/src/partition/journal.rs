@@ -3,8 +3,10 @@
 //! An entry holds a [`Chunk`] for each log: a copy of the batches that were neither synced nor journalled. A checkpoint
 //! flushes the logs that have chunks and then frees the entries. `ARCHITECTURE.md` lists the invariants.
 //!
-//! Lock order: a log's [`Gate`], the journal's checkpoint, the log's other locks. A commit only tries to lock gates.
+//! Lock order: a log's [`Gate`], the journal's checkpoint, `applying`, the log's other locks. An atomic commit locks gates in
+//! partition order, and other commits only try to lock them.
 
+mod atomic;
 pub(crate) mod chunk;
 pub(crate) mod restore;
 
@@ -18,7 +20,7 @@ use kseg_journal::Journal;
 use self::chunk::Chunk;
 use crate::error::{Error, Result};
 use crate::partition::dir_health::DirHealth;
-use crate::partition::marks::Mark;
+use crate::partition::marks::{Mark, Marks};
 use crate::partition::{Inner, Log};
 use crate::runtime::scheduler::Scheduler;
 use crate::sync::{AtomicBool, AtomicI64, Mutex, MutexGuard, Ordering, for_each};
@@ -59,6 +61,21 @@ pub(crate) struct Gate {
     deleted: bool,
 }
 
+impl Gate {
+    /// Returns whether a killed process may have left a truncation unsynced. One flush must cover it, or it could be
+    /// undone.
+    fn awaits_flush(&mut self, log: &Log, marks: &Marks) -> bool {
+        !log.report.recovered.is_empty()
+            && marks.truncations == 0
+            && marks.durable <= *self.recovered_end.get_or_insert(marks.durable)
+    }
+
+    fn journalled_to(&mut self, log: &Inner, end: Mark) {
+        self.end = Some(end);
+        log.journal.end.store(end.offset.get(), Ordering::Relaxed);
+    }
+}
+
 /// A copy of the batches appended since the log's last commit. Reading them back would cost as much as writing them.
 #[derive(Debug)]
 pub(crate) struct Copied {
@@ -91,6 +108,8 @@ pub(crate) struct SharedJournal {
     state: Mutex<State>,
     /// The logs that the next checkpoint must flush.
     touched: Mutex<Vec<Weak<Inner>>>,
+    /// Held while the journal may have batches that their logs lack.
+    applying: Mutex<()>,
 }
 
 #[derive(Default)]
@@ -136,14 +155,14 @@ impl SharedJournal {
         health: Arc<DirHealth>,
         size_max: u64,
     ) -> Arc<Self> {
-        let (state, touched) = Default::default();
-        Arc::new(SharedJournal { backend, dir: dir.to_owned(), scheduler, health, size_max, state, touched })
+        let (dir, (state, touched, applying)) = (dir.to_owned(), Default::default());
+        Arc::new(SharedJournal { backend, dir, scheduler, health, size_max, state, touched, applying })
     }
 
     /// Makes the records appended to `logs` so far durable, and returns the result for each log.
     pub(crate) fn commit(self: &Arc<Self>, logs: &[&Log]) -> Vec<Result<()>> {
         let mut results: Vec<Option<Result<()>>> = logs.iter().map(|_| None).collect();
-        if let Some(journal) = self.open() {
+        if let Ok(journal) = self.open() {
             let (mut entry, mut members) = (Vec::new(), Vec::with_capacity(logs.len()));
             for (index, log) in logs.iter().enumerate() {
                 match self.add(log, index, &mut entry) {
@@ -166,30 +185,49 @@ impl SharedJournal {
         flush_rest(logs, results)
     }
 
-    /// Returns the journal, creating it if necessary, or `None` if that fails.
-    fn open(&self) -> Option<Arc<Journal>> {
+    /// Returns the journal, creating it if necessary.
+    fn open(&self) -> Result<Arc<Journal>> {
         let mut state = self.state.lock();
-        if state.journal.is_none() && !state.closed && self.health.check().is_ok() {
-            let free = self.backend.names().available_space(&self.dir).unwrap_or(u64::MAX);
-            let created =
-                Journal::create(self.backend.clone(), &self.dir, self.size_max.min(free / DISK_PARTS));
-            state.journal = created.map(Arc::new).map_err(|error| self.health.note(&error.into())).ok();
+        if let Some(journal) = &state.journal {
+            return Ok(Arc::clone(journal));
         }
-        state.journal.clone()
+        self.health.check()?;
+        if state.closed {
+            return Err(Error::ShutDown { dir: self.dir.clone() });
+        }
+        let free = self.backend.names().available_space(&self.dir).unwrap_or(u64::MAX);
+        let created = Journal::create(self.backend.clone(), &self.dir, self.size_max.min(free / DISK_PARTS));
+        let journal = created.map_err(Error::from).inspect_err(|error| self.health.note(error))?;
+        Ok(Arc::clone(state.journal.insert(Arc::new(journal))))
+    }
+
+    fn owns(&self, log: &Inner) -> bool {
+        log.health.as_ref().is_some_and(|health| Arc::ptr_eq(health, &self.health))
     }
 
     /// Adds a log's chunk to `entry`. Returns `None` if the log must be flushed instead.
     fn add<'l>(
         self: &Arc<Self>,
-        Log { inner: log, report, .. }: &'l Log,
+        log: &'l Log,
         index: usize,
         entry: &mut Vec<u8>,
     ) -> Result<Option<Member<'l>>> {
-        let is_ours = log.health.as_ref().is_some_and(|health| Arc::ptr_eq(health, &self.health));
-        let usable = is_ours && log.check_health().is_ok() && log.check_writable().is_ok();
-        let Some(mut gate) = log.journal.gate.try_lock().filter(|gate| usable && !gate.deleted) else {
+        let inner = &log.inner;
+        let usable = self.owns(inner) && inner.check_health().is_ok() && inner.check_writable().is_ok();
+        let Some(mut gate) = inner.journal.gate.try_lock().filter(|gate| usable && !gate.deleted) else {
             return Ok(None);
         };
+        Ok(self.add_chunk(log, &mut gate, entry)?.map(|end| Member { index, gate, end }))
+    }
+
+    /// Adds the records that are neither durable nor journalled to `entry` and returns their end, if that is possible.
+    fn add_chunk(
+        self: &Arc<Self>,
+        whole: &Log,
+        gate: &mut Gate,
+        entry: &mut Vec<u8>,
+    ) -> Result<Option<Mark>> {
+        let log = &whole.inner;
         if gate.topic_id.is_none() {
             gate.topic_id = read_topic_id(&*log.backend, &log.dir).ok().flatten();
         }
@@ -197,11 +235,7 @@ impl SharedJournal {
         let (marks, active) = (log.marks(), log.active()?);
         let copied = writer.copied.replace(Copied { start: marks.log_end.offset, batches: Vec::new() });
         drop(writer);
-        // A killed process may have left a truncation unsynced. One flush must cover it, or it could be undone.
-        if !report.recovered.is_empty()
-            && marks.truncations == 0
-            && marks.durable <= *gate.recovered_end.get_or_insert(marks.durable)
-        {
+        if gate.awaits_flush(whole, &marks) {
             return Ok(None);
         }
         let (Some(topic_id), Some(end)) = (gate.topic_id, marks.log_end.place) else { return Ok(None) };
@@ -234,7 +268,7 @@ impl SharedJournal {
         }
         gate.journal.get_or_insert_with(|| Arc::clone(self));
         self.touch(log);
-        Ok(Some(Member { index, gate, end: marks.log_end }))
+        Ok(Some(marks.log_end))
     }
 
     fn touch(&self, log: &Arc<Inner>) {
@@ -252,8 +286,7 @@ impl SharedJournal {
     ) -> Option<Result<()>> {
         match result {
             Ok(()) => {
-                member.gate.end = Some(member.end);
-                log.journal.end.store(member.end.offset.get(), Ordering::Relaxed);
+                member.gate.journalled_to(log, member.end);
                 Some(Ok(()))
             }
             Err(error @ kseg_journal::Error::Io(_)) => Some(Err(self.convert(error))),
@@ -354,6 +387,8 @@ impl SharedJournal {
 
     /// Flushes one log at a time, so that a commit's sync queues behind at most one of these.
     fn flush_touched(&self) -> Result<(), Stop> {
+        // The flush must cover the atomic commits whose entries are about to be freed.
+        drop(self.applying.lock());
         let mut result = self.health.check();
         let touched = std::mem::take(&mut *self.touched.lock());
         for log in touched.iter().filter_map(Weak::upgrade) {

@@ -33,6 +33,7 @@ use crate::partition::observer::Observer;
 use crate::partition::producer_tracking::{EXPIRATION_CHECK_MS, EXPIRATION_MS, no_producers};
 use crate::partition::replay_warnings::ReplayWarnings;
 use crate::partition::segment_list::Segments;
+use crate::partition::start_file::StartFile;
 use crate::partition::versioned::Versioned;
 use crate::partition::{DirLock, FolderLock, Inner, Log, Writer, batch_size_max};
 use crate::runtime::background_error::BackgroundErrors;
@@ -203,6 +204,8 @@ impl Log {
             names.sync_ancestors(dir)?;
         }
         let mut report = LoadReport::default();
+        let start_file = StartFile::read(&*options.backend, dir)?;
+        options.log_start_offset = options.log_start_offset.max(start_file.offset().unwrap_or(Offset::ZERO));
         let checkpoint = match owner {
             Owner::Log => {
                 options.config =
@@ -260,6 +263,7 @@ impl Log {
             last_flush_ms: AtomicI64::new(0),
             group_commit: GroupCommit::new(),
             journal: Membership::new(),
+            start_file,
             waiters: health.as_ref().map_or_else(Arc::default, |health| health.new_waiters()),
             truncations: RwLock::new(Default::default()),
             closed: AtomicBool::new(false),
@@ -311,6 +315,10 @@ impl Log {
             }
             Ok(())
         })?;
+        if inner.start_file.offset().is_some() {
+            // After a failure the deleted batches count as readable, and the first read reports it.
+            let _ = inner.locate_start();
+        }
         inner.expire_producers_every(options.producer_expiration_check_ms);
         report.log_events(dir);
         let marks = inner.marks();

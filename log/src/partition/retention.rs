@@ -80,16 +80,7 @@ impl Log {
     /// Source: Kafka `Partition.deleteRecordsOnLeader`, `ReplicaManager.deleteRecordsOnLocalLog`.
     pub fn delete_records_before(&self, offset: Option<Offset>) -> Result<Offset> {
         let log = &self.inner;
-        log.check_not_tiered()?;
-        let policy = log.config().cleanup_policy;
-        let reason = if log.partition.is_internal() {
-            Some(PolicyReason::InternalTopic)
-        } else {
-            (policy.compact && !policy.delete).then_some(PolicyReason::CompactOnly)
-        };
-        if let Some(reason) = reason {
-            return Err(Error::Policy { dir: log.dir.clone(), reason });
-        }
+        log.check_deletable()?;
         log.locked(|writer, deferred| {
             let marks = log.marks();
             let high_watermark = marks.high_watermark.offset;
@@ -105,6 +96,21 @@ impl Log {
 }
 
 impl Inner {
+    /// Fails if the topic does not allow deleting records by offset.
+    pub(super) fn check_deletable(&self) -> Result<()> {
+        self.check_not_tiered()?;
+        let policy = self.config().cleanup_policy;
+        let reason = if self.partition.is_internal() {
+            Some(PolicyReason::InternalTopic)
+        } else {
+            (policy.compact && !policy.delete).then_some(PolicyReason::CompactOnly)
+        };
+        if let Some(reason) = reason {
+            return Err(Error::Policy { dir: self.dir.clone(), reason });
+        }
+        Ok(())
+    }
+
     fn retain(
         self: &Arc<Self>,
         writer: &mut Writer,

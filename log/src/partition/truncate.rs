@@ -35,14 +35,7 @@ impl Log {
             });
         }
         let _gate = self.inner.leave_journal()?;
-        self.inner.locked_with_sealed(|writer, deferred| {
-            self.inner.check_writable()?;
-            if offset < self.log_start_offset() {
-                self.inner.check_not_tiered()?;
-            }
-            self.inner.check_descriptors()?;
-            self.inner.finish_or_fence(self.inner.truncate_to(writer, deferred, offset))
-        })
+        self.inner.truncate_unchecked(offset)
     }
 
     /// Truncates like [`truncate_to`](Self::truncate_to), but only within the active segment. Returns `None`
@@ -90,6 +83,18 @@ impl Log {
 }
 
 impl Inner {
+    /// Truncates without regard to the journal. The caller must ensure that no replay undoes the result.
+    pub(crate) fn truncate_unchecked(self: &Arc<Self>, offset: Offset) -> Result<bool> {
+        self.locked_with_sealed(|writer, deferred| {
+            self.check_writable()?;
+            if offset < self.marks().log_start {
+                self.check_not_tiered()?;
+            }
+            self.check_descriptors()?;
+            self.finish_or_fence(self.truncate_to(writer, deferred, offset))
+        })
+    }
+
     /// Fails if the process is short of descriptors. Called before a change that fences the log if it stops halfway.
     pub(crate) fn check_descriptors(&self) -> Result<()> {
         /// Two `.log` files and an index, with two descriptors each under direct I/O.
@@ -105,6 +110,7 @@ impl Inner {
     /// only reopening can repair a partial change.
     pub(crate) fn finish_or_fence<T>(&self, result: Result<T>) -> Result<T> {
         let result = result.and_then(|value| self.checkpoint_truncated().map(|()| value));
+        let result = result.and_then(|value| self.lower_start_file().map(|()| value));
         if let Err(error) = &result {
             self.fence.set(error);
         }

@@ -1,6 +1,6 @@
 //! Finds the records that exist only in a data directory's journal, without changing any file.
 //!
-//! A writer puts batches into their segment before it journals them, so only a power loss leaves a segment behind.
+//! A writer puts batches into their segment before it acknowledges them, so only a crash leaves a segment behind.
 //!
 //! | State of the directory | Cost of a check |
 //! |---|---|

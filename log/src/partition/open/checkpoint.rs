@@ -16,6 +16,7 @@ use crate::error::{Error, Result};
 use crate::partition::Inner;
 use crate::partition::background::Deferred;
 use crate::partition::offset_checkpoint::OffsetCheckpoint;
+use crate::partition::start_file::StartFile;
 
 pub(crate) const FILE_NAME: &str = "kseg-state";
 const MAX_FILE_BYTES: u64 = 4096;
@@ -133,9 +134,11 @@ impl Checkpoint {
     }
 }
 
-/// Returns the log start offset that a standalone log stored in `dir`.
+/// Returns the log start offset that a log stored in its own folder `dir`.
 pub(crate) fn stored_log_start(backend: &dyn Backend, dir: &Path) -> Result<Option<Offset>> {
-    Ok(Checkpoint::read(backend, dir)?.map(|stored| stored.log_start))
+    Ok(Checkpoint::read(backend, dir)?
+        .map(|stored| stored.log_start)
+        .max(StartFile::read(backend, dir)?.offset()))
 }
 
 /// Removes the parent's clean-shutdown marker, which stops being true once a standalone log writes below it.

@@ -197,6 +197,7 @@ fn is_auxiliary_file(name: &str) -> bool {
         || base == super::checkpoint::FILE_NAME
         || base == PartitionMetadata::FILE_NAME
         || base == crate::partition::journal::restore::PENDING_FILE
+        || base == crate::partition::start_file::FILE_NAME
         || name.ends_with(".checkpoint")
         || is_cut(base)
 }
