@@ -5,13 +5,16 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::{fmt, mem};
 
+use kseg_log::TopicPartition;
+
 use crate::error::{Error, Result};
 use crate::queue::Queue;
 use crate::sync::{Mutex, OnceLock};
 
 /// The records that are written and synced together, as seen by their waiters.
 pub(crate) struct Commit {
-    queue: Arc<Queue>,
+    /// `None` for an empty transaction.
+    queue: Option<Arc<Queue>>,
     /// Threads block on this, so that one system call wakes them all.
     outcome: OnceLock<Outcome>,
     /// The waiting tasks. Taken after `outcome` is set.
@@ -28,7 +31,15 @@ pub(crate) struct Outcome {
 
 impl Commit {
     pub(crate) fn new(queue: Arc<Queue>) -> Arc<Commit> {
-        Arc::new(Commit { queue, outcome: OnceLock::new(), wakers: Mutex::default() })
+        Arc::new(Commit { queue: Some(queue), outcome: OnceLock::new(), wakers: Mutex::default() })
+    }
+
+    fn start(self: &Arc<Self>, may_block: bool) {
+        self.queue.iter().for_each(|queue| queue.start(self, may_block));
+    }
+
+    fn partition(&self) -> Option<&TopicPartition> {
+        self.queue.as_ref().map(|queue| queue.log().partition())
     }
 
     /// Blocks until the commit has finished. Does not start it.
@@ -46,7 +57,7 @@ impl Commit {
 
 impl fmt::Debug for Commit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Commit").field("partition", self.queue.log().partition()).finish_non_exhaustive()
+        f.debug_struct("Commit").field("partition", &self.partition()).finish_non_exhaustive()
     }
 }
 
@@ -75,16 +86,40 @@ pub struct Ack {
     index: u64,
     records: u64,
     slot: Option<usize>,
+    special: Option<Box<Special>>,
+}
+
+#[derive(Debug)]
+enum Special {
+    /// The append was refused, because the next offset was not this one.
+    Conflict { expected: u64 },
+    /// The other partitions of a transaction.
+    Parts(Vec<Ack>),
 }
 
 impl Ack {
     pub(crate) fn new(commit: Arc<Commit>, index: u64, records: u64) -> Ack {
-        Ack { commit, index, records, slot: None }
+        Ack { commit, index, records, slot: None, special: None }
     }
 
-    /// Returns the index of the partition that the record was appended to.
+    /// Returns the `Ack` of an empty transaction.
+    pub(crate) fn empty() -> Ack {
+        let commit = Commit { queue: None, outcome: OnceLock::new(), wakers: Mutex::default() };
+        commit.finish(Outcome::default());
+        Ack::new(Arc::new(commit), 0, 0)
+    }
+
+    pub(crate) fn conflicting(self, expected: u64) -> Ack {
+        Ack { special: Some(Box::new(Special::Conflict { expected })), ..self }
+    }
+
+    pub(crate) fn with_parts(self, parts: Vec<Ack>) -> Ack {
+        Ack { special: Some(Box::new(Special::Parts(parts))), ..self }
+    }
+
+    /// Returns the index of the partition that the first record was appended to.
     pub fn partition(&self) -> u32 {
-        self.commit.queue.log().partition().partition.unsigned_abs()
+        self.commit.partition().map_or(0, |partition| partition.partition.unsigned_abs())
     }
 
     /// Blocks until the append is acknowledged, and returns the offset of its first record.
@@ -93,19 +128,30 @@ impl Ack {
     /// Fails if the write or sync failed, or if that of an earlier queued record did. A record whose sync failed may
     /// still be stored. After a full disk, free some space and append again. After a device error, reopen the store.
     pub fn wait(mut self) -> Result<u64> {
-        self.commit.queue.start(&self.commit, true);
+        self.commit.start(true);
         self.result()
     }
 
     /// Blocks until the commit has finished, and returns this append's result.
     fn result(&mut self) -> Result<u64> {
         let outcome = self.commit.wait();
-        match &outcome.error {
-            Some(error) if self.index >= outcome.committed => {
-                self.commit.queue.reported(mem::take(&mut self.records));
+        let offset = outcome.first_offset + self.index;
+        let Some(queue) = &self.commit.queue else { return Ok(offset) };
+        match (&outcome.error, self.special.as_deref_mut()) {
+            (Some(error), special) if self.index >= outcome.committed => {
+                queue.reported(mem::take(&mut self.records));
+                // The other parts were counted as lost before any waiter was woken.
+                if let Some(Special::Parts(parts)) = special {
+                    for part in parts.drain(..) {
+                        part.commit.queue.iter().for_each(|queue| queue.reported(part.records));
+                    }
+                }
                 Err(error.clone())
             }
-            _ => Ok(outcome.first_offset + self.index),
+            (_, Some(&mut Special::Conflict { expected })) => {
+                Err(Error::UnexpectedOffset { path: queue.log().dir().into(), expected, actual: offset })
+            }
+            _ => Ok(offset),
         }
     }
 }
@@ -123,7 +169,7 @@ impl Future for Ack {
                 let _replaced = register(&mut wakers, slot, context.waker());
                 drop(wakers);
                 if first {
-                    commit.queue.start(commit, false);
+                    commit.start(false);
                 }
                 return Poll::Pending;
             }

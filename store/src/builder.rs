@@ -167,7 +167,7 @@ impl StoreBuilder {
             maintenance: Maintenance::new(catalog.clone(), backend.clone())?,
             catalog,
             scheduler,
-            positions: Mutex::new(Positions::default()),
+            positions: Positions::new(overflow.clone()),
             overflow,
             closed: Mutex::new(None),
         });

@@ -237,6 +237,7 @@ impl Catalog {
 
     fn apply_settings(&self, topic: &TopicState) -> Result<()> {
         let durability = Durability::of(&topic.settings.lock());
+        let cap = crate::config::cap(&topic.settings.lock());
         for queue in topic.queues.values() {
             let config = queue.log().config();
             if let size @ Some(_) = segment_size_for_retention(&config) {
@@ -253,6 +254,7 @@ impl Catalog {
                 )),
                 Durability::Sync | Durability::Buffered => None,
             });
+            queue.set_cap(cap);
             queue.set_durable(durability == Durability::Sync);
         }
         // Records that were acknowledged under a weaker setting are already visible.

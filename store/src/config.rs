@@ -76,6 +76,17 @@ impl TopicConfig {
         self.set("retention.bytes", i64::try_from(bytes).unwrap_or(i64::MAX))
     }
 
+    /// Caps the size of each partition. At the cap, appends fail with [`Error::PartitionFull`] and nothing is deleted.
+    /// `u64::MAX` removes the cap. Default: no cap.
+    ///
+    /// Stored batches count with their size on disk, and queued records with their size before compression.
+    /// [`Partition::delete_before`](crate::Partition::delete_before) makes room as soon as it has deleted a whole batch.
+    pub fn max_bytes(mut self, bytes: u64) -> Self {
+        let value = i64::try_from(bytes).ok().map(|bytes| bytes.to_string());
+        self.changes.insert(LogConfig::STORE_MAX_BYTES.to_owned(), value);
+        self
+    }
+
     /// Removes both retention limits. Compaction is not affected.
     pub fn keep_forever(self) -> Self {
         self.set("retention.ms", -1).set("retention.bytes", -1)
@@ -177,6 +188,11 @@ impl TopicConfig {
 /// applies to other tools that open the directory.
 pub(crate) fn base_config() -> LogConfig {
     LogConfig { file_delete_delay_ms: 1000, index_interval_bytes: 1024, ..LogConfig::default() }
+}
+
+/// Returns the size cap of each partition.
+pub(crate) fn cap(settings: &Settings) -> Option<u64> {
+    settings.get(LogConfig::STORE_MAX_BYTES)?.trim().parse().ok()
 }
 
 /// Converts to milliseconds, rounding up and saturating.

@@ -10,7 +10,7 @@ use kseg_log::{Log, LogConfig, Scheduler, SystemClock, TopicPartition};
 use crate::catalog::Catalog;
 use crate::reserve::Permit;
 use crate::sync::Mutex;
-use crate::{Backend, Error, Result, oversized};
+use crate::{Backend, Error, Result, deletion, oversized};
 
 /// The age at which the active segment of a compacted log is rolled.
 const COMPACTION_ROLL_MS: i64 = 60 * 60 * 1000;
@@ -90,7 +90,8 @@ impl Maintenance {
         errors.extend(self.catalog.finish_deletions().err());
         state.clean.retain(|partition, _| self.catalog.get(&partition.topic).is_some());
         for topic in self.catalog.topics() {
-            for log in topic.logs() {
+            for queue in topic.queues.values() {
+                let (log, _reclaiming) = (queue.log(), queue.reclaiming.lock());
                 let maintained = maintain(log, &*self.backend);
                 self.free_space();
                 // The copy may need the space that retention has just freed.
@@ -164,7 +165,8 @@ impl Maintenance {
 fn maintain(log: &Log, backend: &dyn Backend) -> Result<()> {
     let _permit = Permit::new();
     // Sealed segments are deleted even if the roll fails.
-    let rolled = if needs_roll(log)? { log.roll(None).map(drop) } else { Ok(()) };
+    let rolled =
+        if needs_roll(log)? || deletion::should_roll(log)? { log.roll(None).map(drop) } else { Ok(()) };
     if log.delete_old_segments()?.deleted > 0 {
         // Otherwise a power loss could bring the segments back.
         backend.names().sync_dir(log.dir()).map_err(Error::storage)?;

@@ -1,26 +1,35 @@
-//! Shrinking a segment that was written before its size limit was set or lowered, and is too large to delete whole.
+//! Shrinking a segment that cannot be deleted whole: most of its records are deleted, or it far exceeds the size limit.
 
 use kseg_format::{Batches, Offset};
 use kseg_log::{Finished, Isolation, Log, Sealed};
 
+use crate::deletion::{RECLAIM_BYTES, deleted_bytes};
 use crate::maintenance::SEGMENT_BYTES_MIN;
 use crate::{Error, Result};
 
 /// The number of bytes read at once.
 const CHUNK_BYTES: usize = 1 << 20;
 
-/// Replaces the oldest segment with its last batches, if the log exceeds both twice its size limit and the limit plus
-/// one minimum segment. At least the limit remains.
+/// Returns the number of bytes above the size limit, if the log exceeds both twice the limit and the limit plus one
+/// minimum segment.
+fn excess_bytes(log: &Log) -> Option<u64> {
+    let config = log.config();
+    let limit = config.retention_size_max().filter(|_| config.cleanup_policy.delete)?;
+    Some(log.size().saturating_sub(limit))
+        .filter(|&excess| excess > limit.max(SEGMENT_BYTES_MIN.unsigned_abs().into()))
+}
+
+/// Replaces the oldest segment with its last batches, if the log is far above its size limit or more than half of that
+/// segment is deleted. At least the limit remains.
 pub(crate) fn shrink(log: &Log) -> Result<()> {
-    let (config, size) = (log.config(), log.size());
-    let Some(limit) = config.retention_size_max().filter(|_| config.cleanup_policy.delete) else {
-        return Ok(());
-    };
-    let excess = size.saturating_sub(limit);
-    if excess <= limit.max(SEGMENT_BYTES_MIN.unsigned_abs().into()) {
+    let (over_limit, deleted) = (excess_bytes(log), deleted_bytes(log));
+    if over_limit.is_none() && deleted <= RECLAIM_BYTES {
         return Ok(());
     }
     let Some(oldest) = log.sealed_segments()?.0.into_iter().next() else { return Ok(()) };
+    let Some(excess) = over_limit.max(Some(deleted).filter(|&deleted| deleted > oldest.size() / 2)) else {
+        return Ok(());
+    };
     let (start, end) = (log.log_start_offset(), oldest.end_offset());
     // The copy would have no transaction index.
     if excess >= oldest.size()
@@ -30,7 +39,7 @@ pub(crate) fn shrink(log: &Log) -> Result<()> {
         return Ok(());
     }
     let base = batch_at(log, &oldest, excess)?;
-    if base <= start {
+    if base <= oldest.base_offset() || (base <= start && deleted <= RECLAIM_BYTES) {
         return Ok(());
     }
     let copy = copy_from(log, &oldest, base).inspect_err(|_| drop(log.remove_unfinished_replacements()))?;
@@ -40,8 +49,8 @@ pub(crate) fn shrink(log: &Log) -> Result<()> {
 
 /// Returns the base offset of the last batch of the oldest segment that starts at or before the byte `position`.
 fn batch_at(log: &Log, oldest: &Sealed, position: u64) -> Result<Offset> {
-    let mut found = log.log_start_offset();
-    let (mut low, mut high) = (found.get(), oldest.end_offset().get());
+    let mut found = oldest.base_offset();
+    let (mut low, mut high) = (log.log_start_offset().get(), oldest.end_offset().get());
     while low < high {
         let middle = low + (high - low) / 2;
         let fetch = log.read(Offset::new(middle), 1, Isolation::LogEnd, true)?;
@@ -59,7 +68,8 @@ fn batch_at(log: &Log, oldest: &Sealed, position: u64) -> Result<Offset> {
 
 fn copy_from(log: &Log, oldest: &Sealed, base: Offset) -> Result<Finished> {
     let copy = log.begin_replacement(base)?;
-    let mut next = base;
+    // The first batch may begin below the log start offset.
+    let mut next = base.max(log.log_start_offset());
     while next < oldest.end_offset() {
         let fetch = log.read(next, CHUNK_BYTES, Isolation::LogEnd, true)?;
         let in_oldest = fetch.place.is_some_and(|place| place.segment == oldest.base_offset());

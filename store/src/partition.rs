@@ -34,6 +34,7 @@ impl Partition {
     /// |---|---|
     /// | [`RecordTooLarge`](crate::Error::RecordTooLarge) | The record exceeds `max.message.bytes`, by default 1 MiB |
     /// | [`InvalidInput`](crate::Error::InvalidInput) | A compacted topic needs a key, or the timestamp is out of range |
+    /// | [`PartitionFull`](crate::Error::PartitionFull) | The partition has reached its [size cap](crate::TopicConfig::max_bytes) |
     /// | [`RecordsLost`](crate::Error::RecordsLost) | Earlier appends failed, and their `Ack`s have not reported it |
     /// | [`Closed`](crate::Error::Closed) | The store was closed or the topic was deleted |
     #[inline]
@@ -64,7 +65,35 @@ impl Partition {
     /// # Errors
     /// The same as [`append_all`](Self::append_all).
     pub async fn append_all_async<'a>(&self, records: impl IntoIterator<Item = Record<'a>>) -> Result<Ack> {
-        self.queue.append_all(records).await
+        self.queue.append_all(None, records).await
+    }
+
+    /// Queues records like [`append_all`](Self::append_all), but only if the first one gets `expected_offset`.
+    ///
+    /// Of several callers that expect the same offset, exactly one succeeds. Use this to append a decision that depends on
+    /// all earlier records, or to repeat an append whose outcome is unknown.
+    ///
+    /// # Errors
+    /// The same as [`append_all`](Self::append_all). If the offset differs, nothing is appended and the `Ack` fails with
+    /// [`UnexpectedOffset`](crate::Error::UnexpectedOffset), once the records that came first are readable.
+    pub fn append_at<'a>(
+        &self,
+        expected_offset: u64,
+        records: impl IntoIterator<Item = Record<'a>>,
+    ) -> Result<Ack> {
+        block_on(self.append_at_async(expected_offset, records))
+    }
+
+    /// Queues records like [`append_at`](Self::append_at), but yields while the queue is full.
+    ///
+    /// # Errors
+    /// The same as [`append_at`](Self::append_at).
+    pub async fn append_at_async<'a>(
+        &self,
+        expected_offset: u64,
+        records: impl IntoIterator<Item = Record<'a>>,
+    ) -> Result<Ack> {
+        self.queue.append_all(Some(expected_offset), records).await
     }
 
     /// Blocks until all records appended so far are durable and visible, whatever the topic's durability.
@@ -88,7 +117,7 @@ impl Partition {
         self.log().partition().partition.unsigned_abs()
     }
 
-    /// Returns the first offset that retention has not deleted.
+    /// Returns the first offset that has not been deleted.
     pub fn start_offset(&self) -> u64 {
         self.log().log_start_offset().get().unsigned_abs()
     }

@@ -7,42 +7,104 @@
 
 mod overflow;
 
-use std::collections::BTreeMap;
+use std::fmt;
 use std::sync::Arc;
 
 pub(crate) use self::overflow::Overflow;
+use self::overflow::Table;
 use crate::catalog::{Catalog, TopicState};
+use crate::queue::Queue;
 use crate::store::Shared;
+use crate::sync::{Mutex, block_on};
 use crate::{Error, Partition, Record, Result, Topic, TopicConfig};
 
 /// The internal topic. The first save creates it.
 pub(crate) const TOPIC: &str = "__kseg_positions";
 const MAX_NAME_BYTES: usize = 255;
 
-/// The contents of the internal topic below `next_offset`.
-#[derive(Default)]
+/// The saved positions. A commit of the internal topic updates them, so reading them needs no I/O.
 pub(crate) struct Positions {
-    saved: BTreeMap<String, u64>,
-    next_offset: u64,
+    /// The contents of the internal topic, or the error from reading it when the store was opened.
+    saved: Mutex<Result<Table>>,
+    overflow: Arc<Overflow>,
 }
 
 impl Positions {
-    fn catch_up(&mut self, internal: &Partition) -> Result<()> {
-        let mut reader = internal.read_from(self.next_offset.max(internal.start_offset()))?;
-        while let Some(record) = reader.next_ref()? {
-            let invalid = || {
-                let (dir, offset) = (internal.log().dir().display(), record.offset());
-                Error::storage(format!("{dir}: the record at offset {offset} is not a consumer position"))
-            };
-            let key = record.key().and_then(|key| str::from_utf8(key).ok()).ok_or_else(invalid)?;
-            match record.value().map(|value| str::from_utf8(value).ok()?.parse().ok()) {
-                Some(position) => self.saved.insert(key.to_owned(), position.ok_or_else(invalid)?),
-                None => self.saved.remove(key),
-            };
-            self.next_offset = record.offset() + 1;
-        }
-        Ok(())
+    pub(crate) fn new(overflow: Arc<Overflow>) -> Arc<Self> {
+        Arc::new(Positions { saved: Mutex::new(Ok(Table::new())), overflow })
     }
+
+    /// Returns all positions that are known, by key.
+    pub(crate) fn all(&self) -> Table {
+        // A drain moves positions in the other direction.
+        let overflow = self.overflow.table();
+        let mut all = self.saved.lock().clone().unwrap_or_default();
+        all.extend(overflow);
+        all
+    }
+
+    fn get(&self, key: &str) -> Result<Option<u64>> {
+        if let Some(position) = self.overflow.get(key) {
+            return Ok(Some(position));
+        }
+        Ok(self.saved.lock().as_ref().map_err(Error::clone)?.get(key).copied())
+    }
+}
+
+/// A change of one position.
+pub(crate) struct Save {
+    positions: Arc<Positions>,
+    key: String,
+    /// `None` removes the position.
+    offset: Option<u64>,
+}
+
+impl Save {
+    pub(crate) fn new(store: &Shared, key: String, offset: Option<u64>) -> Save {
+        Save { positions: store.positions.clone(), key, offset }
+    }
+
+    pub(crate) fn record(&self) -> Record<'_> {
+        let key = self.key.as_str();
+        self.offset.map_or(Record::tombstone(key), |offset| Record::new(offset.to_string()).key(key))
+    }
+
+    /// Takes effect in memory, after the record has been committed.
+    pub(crate) fn apply(self) {
+        if let Ok(saved) = &mut *self.positions.saved.lock() {
+            match self.offset {
+                Some(offset) => saved.insert(self.key, offset),
+                None => saved.remove(&self.key),
+            };
+        }
+    }
+}
+
+impl fmt::Debug for Save {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Save").field(&self.key).field(&self.offset).finish()
+    }
+}
+
+/// Returns an upper bound for the size of the record that saves the position `key`.
+pub(crate) fn record_size(key: &str) -> usize {
+    key.len() + 40
+}
+
+fn read_table(internal: &Partition) -> Result<Table> {
+    let (mut reader, mut saved) = (internal.read_all()?, Table::new());
+    while let Some(record) = reader.next_ref()? {
+        let invalid = || {
+            let (dir, offset) = (internal.log().dir().display(), record.offset());
+            Error::storage(format!("{dir}: the record at offset {offset} is not a consumer position"))
+        };
+        let key = record.key().and_then(|key| str::from_utf8(key).ok()).ok_or_else(invalid)?;
+        match record.value().map(|value| str::from_utf8(value).ok()?.parse().ok()) {
+            Some(position) => saved.insert(key.to_owned(), position.ok_or_else(invalid)?),
+            None => saved.remove(key),
+        };
+    }
+    Ok(saved)
 }
 
 impl Partition {
@@ -73,11 +135,8 @@ impl Partition {
         let catalog = &self.store.catalog;
         if self.store.overflow.get(&key).is_none() {
             let append = async {
-                let topic = match catalog.get(TOPIC) {
-                    Some(topic) => topic,
-                    None => create_async(catalog).await?,
-                };
-                internal_partition(&self.store, topic)?.append_async(record(&key, next_offset)).await?.await
+                let save = Save::new(&self.store, key.clone(), Some(next_offset));
+                internal_queue(&self.store).await?.append_save(save).await?.await
             };
             match append.await {
                 Err(error) if error.is_disk_full() => {}
@@ -88,21 +147,14 @@ impl Partition {
         catalog.worker.call(move || overflow.save(key, next_offset)).await
     }
 
-    /// Returns the position last saved for the consumer `name`, if any. May block to read recent saves.
+    /// Returns the position last saved for the consumer `name`, if any. Does no I/O.
     ///
     /// Positions do not hold back retention, so the result can be below [`start_offset`](Self::start_offset).
     pub fn position(&self, name: &str) -> Result<Option<u64>> {
-        let key = self.position_key(name)?;
-        if let Some(position) = self.store.overflow.get(&key) {
-            return Ok(Some(position));
-        }
-        let Some(topic) = self.store.catalog.get(TOPIC) else { return Ok(None) };
-        let mut positions = self.store.positions.lock();
-        positions.catch_up(&internal_partition(&self.store, topic)?)?;
-        Ok(positions.saved.get(&key).copied())
+        self.store.positions.get(&self.position_key(name)?)
     }
 
-    fn is_durable_below(&self, offset: u64) -> bool {
+    pub(crate) fn is_durable_below(&self, offset: u64) -> bool {
         offset <= self.log().durable_offset().get().unsigned_abs()
     }
 
@@ -120,7 +172,7 @@ impl Partition {
     }
 
     /// Returns the key for saving `offset`, which must not be beyond the end.
-    fn checked_key(&self, name: &str, offset: u64) -> Result<String> {
+    pub(crate) fn checked_key(&self, name: &str, offset: u64) -> Result<String> {
         let (key, end) = (self.position_key(name)?, self.end_offset());
         if offset > end {
             return Err(Error::OffsetOutOfRange {
@@ -133,13 +185,9 @@ impl Partition {
     }
 }
 
-fn record(key: &str, offset: u64) -> Record<'_> {
-    Record::new(offset.to_string()).key(key)
-}
-
 fn save(store: &Arc<Shared>, key: &str, offset: u64) -> Result<()> {
     if store.overflow.get(key).is_none() {
-        match append(store, [record(key, offset)]) {
+        match append(store, [(key.to_owned(), Some(offset))]) {
             Err(error) if error.is_disk_full() => {}
             appended => return appended,
         }
@@ -148,10 +196,11 @@ fn save(store: &Arc<Shared>, key: &str, offset: u64) -> Result<()> {
 }
 
 /// Appends to the internal topic, creating it if necessary, and waits for every record.
-fn append<'a>(store: &Arc<Shared>, records: impl IntoIterator<Item = Record<'a>>) -> Result<()> {
+fn append(store: &Arc<Shared>, changes: impl IntoIterator<Item = (String, Option<u64>)>) -> Result<()> {
     let topic = store.catalog.get(TOPIC).map_or_else(|| create(&store.catalog), Ok)?;
-    let internal = internal_partition(store, topic)?;
-    let acks: Vec<_> = records.into_iter().map(|record| internal.append(record)).collect();
+    let queue = internal_partition(store, topic)?.queue;
+    let saves = changes.into_iter().map(|(key, offset)| Save::new(store, key, offset));
+    let acks: Vec<_> = saves.map(|save| block_on(queue.append_save(save))).collect();
     // A failure whose `Ack` is dropped would be reported again by `close`.
     let results: Vec<_> = acks.into_iter().map(|ack| ack?.wait()).collect();
     results.into_iter().try_for_each(|result| result.map(drop))
@@ -159,44 +208,73 @@ fn append<'a>(store: &Arc<Shared>, records: impl IntoIterator<Item = Record<'a>>
 
 /// Moves the positions in the overflow table to the internal topic, if the disk has space.
 pub(crate) fn drain_overflow(store: &Arc<Shared>) -> Result<()> {
-    let drained =
-        store.overflow.drain(|table| append(store, table.iter().map(|(key, &offset)| record(key, offset))));
-    store.catalog.unless_disk_full(drained)
+    store.catalog.unless_disk_full(drain(store))
 }
 
-/// Removes the positions of deleted topics, and lowers those beyond the end of a truncated partition. Returns a
-/// warning for each lowered position.
-pub(crate) fn reconcile(store: &Arc<Shared>) -> Result<Vec<String>> {
-    reconcile_keys(store, "")
+fn drain(store: &Arc<Shared>) -> Result<()> {
+    store
+        .overflow
+        .drain(|table| append(store, table.iter().map(|(key, &offset)| (key.clone(), Some(offset)))))
 }
 
-/// Works like [`reconcile`], but reads only those keys of the internal topic that start with `prefix`.
-pub(crate) fn reconcile_keys(store: &Arc<Shared>, prefix: &str) -> Result<Vec<String>> {
-    let (mut saved, mut warnings) = (BTreeMap::new(), Vec::new());
-    if let Some(topic) = store.catalog.get(TOPIC) {
-        let mut positions = store.positions.lock();
-        match positions.catch_up(&internal_partition(store, topic)?) {
-            Ok(()) => {
-                let keys =
-                    positions.saved.range(prefix.to_owned()..).take_while(|(key, _)| key.starts_with(prefix));
-                saved = keys.map(|(key, &position)| (key.clone(), position)).collect();
-            }
-            // The topics stay usable, and `position` returns the error.
-            Err(error) => {
-                warnings.push(format!("cannot read the consumer positions; run `kseg repair`: {error}"))
-            }
-        }
+/// Returns the queue of the internal topic, once the overflow table cannot override a save of any of `keys`.
+pub(crate) async fn prepare_transaction(
+    store: &Arc<Shared>,
+    mut keys: impl Iterator<Item = &String>,
+) -> Result<Arc<Queue>> {
+    if keys.any(|key| store.overflow.get(key).is_some()) {
+        let task_store = store.clone();
+        store.catalog.worker.call(move || drain(&task_store)).await?;
     }
-    let orphans: Vec<_> = saved.keys().filter(|key| resolve(store, key).is_none()).cloned().collect();
-    if !orphans.is_empty() {
+    internal_queue(store).await
+}
+
+/// Removes the positions of a deleted topic.
+pub(crate) fn forget_topic(store: &Arc<Shared>, name: &str) -> Result<()> {
+    let prefix = format!("{name}:");
+    let keys: Vec<_> = store
+        .positions
+        .saved
+        .lock()
+        .iter()
+        .flat_map(|saved| {
+            saved
+                .range(prefix.clone()..)
+                .map(|(key, _)| key.clone())
+                .take_while(|key| key.starts_with(&prefix))
+        })
+        .collect();
+    remove_orphans(store, keys)
+}
+
+/// Removes those of `keys`, and those in the overflow table, whose topic does not exist.
+fn remove_orphans(store: &Arc<Shared>, mut keys: Vec<String>) -> Result<()> {
+    keys.retain(|key| resolve(store, key).is_none());
+    if !keys.is_empty() {
         // No topic will have their id again, so they can stay until there is space.
-        store
-            .catalog
-            .unless_disk_full(append(store, orphans.iter().map(|key| Record::tombstone(key.as_str()))))?;
+        store.catalog.unless_disk_full(append(store, keys.into_iter().map(|key| (key, None))))?;
     }
-    store.catalog.unless_disk_full(store.overflow.retain(|key| resolve(store, key).is_some()))?;
-    saved.extend(store.overflow.table());
-    for (key, position) in saved {
+    store.catalog.unless_disk_full(store.overflow.retain(|key| resolve(store, key).is_some()))
+}
+
+/// Reads the positions when the store opens. Removes those of deleted topics, and lowers those beyond the end of a
+/// truncated partition. Returns a warning for each lowered position.
+pub(crate) fn reconcile(store: &Arc<Shared>) -> Result<Vec<String>> {
+    let mut warnings = Vec::new();
+    if let Some(topic) = store.catalog.get(TOPIC) {
+        let saved = read_table(&internal_partition(store, topic)?);
+        let keys = saved.iter().flat_map(Table::keys).cloned().collect();
+        // The topics stay usable, and `position` returns the error.
+        let failure = saved.as_ref().err();
+        warnings.extend(
+            failure.map(|error| format!("cannot read the consumer positions; run `kseg repair`: {error}")),
+        );
+        *store.positions.saved.lock() = saved;
+        remove_orphans(store, keys)?;
+    } else {
+        remove_orphans(store, Vec::new())?;
+    }
+    for (key, position) in store.positions.all() {
         if let Some((partition, name)) = resolve(store, &key)
             && position > partition.end_offset()
         {
@@ -228,7 +306,12 @@ fn create(catalog: &Catalog) -> Result<Arc<TopicState>> {
     )
 }
 
-async fn create_async(catalog: &Arc<Catalog>) -> Result<Arc<TopicState>> {
-    let task_catalog = catalog.clone();
-    catalog.worker.call(move || create(&task_catalog)).await
+/// Returns the queue of the internal topic, which is created if necessary.
+async fn internal_queue(store: &Arc<Shared>) -> Result<Arc<Queue>> {
+    let catalog = store.catalog.clone();
+    let topic = match catalog.get(TOPIC) {
+        Some(topic) => topic,
+        None => store.catalog.worker.call(move || create(&catalog)).await?,
+    };
+    Ok(internal_partition(store, topic)?.queue)
 }

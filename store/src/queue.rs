@@ -9,10 +9,12 @@
 //! | any other wait, a full batch, a full queue, or the timer | the blocking pool |
 //!
 //! A small commit of a durable topic runs through the store's [`Committer`], together with those of other partitions.
+//! So does every commit that holds part of a transaction.
 //!
 //! The queue must be the log's only writer, because a record's offset is derived from its position in the commit.
 //! No lock is held across I/O, or while a waker is called or dropped.
 
+mod atomic;
 mod batches;
 mod committer;
 mod parallel;
@@ -23,13 +25,17 @@ use std::mem;
 use std::sync::Arc;
 use std::task::{Poll, Waker};
 
+use kseg_format::BATCH_OVERHEAD;
 use kseg_log::{Clock, Log, Scheduler, SystemClock};
 
+use self::atomic::Atomic;
+pub(crate) use self::atomic::{Part, SIZE_MAX as TRANSACTION_BYTES_MAX};
 use self::batches::{Batch, Batches, Group};
 pub(crate) use self::committer::Committer;
 use self::run::Run;
 use crate::ack::{Ack, Commit, register};
 use crate::error::{Error, Result};
+use crate::positions::Save;
 use crate::record::Record;
 use crate::sync::{Mutex, MutexGuard, block_on};
 
@@ -63,6 +69,8 @@ pub(crate) struct Queue {
     committer: Option<Arc<Committer>>,
     limits: Limits,
     state: Mutex<State>,
+    /// Held while old segments are deleted or shrunk.
+    pub(crate) reclaiming: Mutex<()>,
 }
 
 #[derive(Debug, Default)]
@@ -75,6 +83,10 @@ struct State {
     unchecked_bytes: usize,
     /// The commit that a thread is writing.
     running: Option<Arc<Commit>>,
+    /// The offset after the records of that commit, and their size.
+    running_end: (u64, usize),
+    /// The size of the readable and queued records above which appends fail.
+    cap: Option<u64>,
     /// Whether the pool has a job for this queue.
     scheduled: bool,
     /// Whether the committer has this queue in its list.
@@ -90,6 +102,12 @@ struct State {
 struct Next {
     commit: Option<Arc<Commit>>,
     records: u64,
+    /// The approximate size of the records before compression.
+    bytes: usize,
+    /// The positions among the records, by index.
+    saves: Vec<(u64, Save)>,
+    /// Set if it holds part of a transaction.
+    atomic: Option<Atomic>,
     /// Whether it should start as soon as possible.
     due: bool,
     /// Whether it syncs even if the topic is not durable.
@@ -110,7 +128,8 @@ struct Lost {
 impl State {
     /// Returns whether the next commit can share a sync with other partitions.
     fn is_shared(&self) -> bool {
-        self.durable && !self.next.flush && self.batches.size < SHARED_BYTES_MAX
+        self.next.atomic.is_some()
+            || (self.durable && !self.next.flush && self.batches.size < SHARED_BYTES_MAX)
     }
 
     fn take_next(&mut self) -> (Next, Vec<Batch>) {
@@ -128,7 +147,7 @@ impl Queue {
         limits: Limits,
     ) -> Arc<Queue> {
         let state = Mutex::new(State { durable: true, ..State::default() });
-        Arc::new(Queue { log, timer, committer, limits, state })
+        Arc::new(Queue { log, timer, committer, limits, state, reclaiming: Mutex::default() })
     }
 
     pub(crate) fn log(&self) -> &Arc<Log> {
@@ -142,6 +161,10 @@ impl Queue {
     /// Returns the approximate size of the records that wait for a commit.
     pub(crate) fn queued_bytes(&self) -> usize {
         self.state.lock().batches.size
+    }
+
+    pub(crate) fn set_cap(&self, cap: Option<u64>) {
+        self.state.lock().cap = cap;
     }
 
     pub(crate) fn set_durable(&self, durable: bool) {
@@ -170,29 +193,71 @@ impl Queue {
         }
     }
 
+    /// Queues records as one batch, provided that the first one gets the offset `expected`.
     pub(crate) async fn append_all<'a>(
         self: &Arc<Self>,
+        expected: Option<u64>,
         records: impl IntoIterator<Item = Record<'a>>,
     ) -> Result<Ack> {
         let batch = self.state.lock().batches.empty_batch(&self.log, usize::MAX);
         let group = Group::new(batch, records)?;
         loop {
-            if let Some(mut state) = self.admit()? {
-                let records = group.len();
-                state.batches.push_group(group);
-                return Ok(self.join(&mut state, records));
+            {
+                let mut state = self.lock_open()?;
+                if let Some(conflict) = self.conflict(&mut state, expected) {
+                    return Ok(conflict);
+                }
+                if self.admit(&mut state, group.size)? {
+                    let (records, bytes) = (group.len(), group.size);
+                    state.batches.push_group(group);
+                    return Ok(self.join(&mut state, records, bytes));
+                }
             }
             self.space().await;
         }
     }
 
+    /// Queues a position for the internal topic. It takes effect in memory when it is committed.
+    pub(crate) async fn append_save(self: &Arc<Self>, save: Save) -> Result<Ack> {
+        loop {
+            {
+                let (mut state, record) = (self.lock_open()?, save.record());
+                let size = record.size();
+                if self.admit(&mut state, size)? {
+                    let time = record.timestamp_or(|| SystemClock.now_ms());
+                    state.batches.push(&self.log, self.limits.batch_bytes, &record, time)?;
+                    let index = state.next.records;
+                    state.next.saves.push((index, save));
+                    return Ok(self.join(&mut state, 1, size));
+                }
+            }
+            self.space().await;
+        }
+    }
+
+    /// Returns an `Ack` that fails, unless the next record gets the offset `expected`.
+    ///
+    /// The `Ack` waits for the queued records, because the offset that it reports depends on them.
+    fn conflict(self: &Arc<Self>, state: &mut State, expected: Option<u64>) -> Option<Ack> {
+        let expected = expected?;
+        let written = if state.running.is_some() { state.running_end.0 } else { self.log_end() };
+        (written + state.next.records != expected).then(|| self.join(state, 0, 0).conflicting(expected))
+    }
+
+    fn log_end(&self) -> u64 {
+        self.log.log_end_offset().get().unsigned_abs()
+    }
+
     /// Queues a record, or returns `None` if the queue is full.
     #[inline(always)]
     fn try_append(self: &Arc<Self>, record: &Record<'_>) -> Result<Option<Ack>> {
-        let time = record.timestamp_or(|| SystemClock.now_ms());
-        let Some(mut state) = self.admit()? else { return Ok(None) };
+        let (time, size) = (record.timestamp_or(|| SystemClock.now_ms()), record.size());
+        let mut state = self.lock_open()?;
+        if !self.admit(&mut state, size)? {
+            return Ok(None);
+        }
         state.batches.push(&self.log, self.limits.batch_bytes, record, time)?;
-        let ack = self.join(&mut state, 1);
+        let ack = self.join(&mut state, 1, size);
         // A durable commit costs a sync, so it starts early only for a stream.
         let is_worth_starting = || !state.durable || state.batches.size >= self.limits.queue_bytes / 4;
         if !state.next.due && state.batches.has_full_batch() && is_worth_starting() {
@@ -201,9 +266,9 @@ impl Queue {
         Ok(Some(ack))
     }
 
-    /// Locks the queue for an append, or returns `None` if it is full.
+    /// Locks the queue for an append.
     #[inline]
-    fn admit(&self) -> Result<Option<MutexGuard<'_, State>>> {
+    fn lock_open(&self) -> Result<MutexGuard<'_, State>> {
         let mut state = self.state.lock();
         if state.closed {
             return Err(self.closed());
@@ -211,11 +276,33 @@ impl Queue {
         if mem::take(&mut state.lost.fail_append) {
             self.check_lost(&state.lost)?;
         }
-        Ok(self.has_space(&state).then_some(state))
+        Ok(state)
+    }
+
+    /// Returns whether the queue can take `bytes` now. The caller must wait for [`space`](Self::space) otherwise.
+    #[inline]
+    fn admit(&self, state: &mut State, bytes: usize) -> Result<bool> {
+        if state.cap.is_some() {
+            self.check_cap(state, bytes)?;
+        }
+        Ok(self.has_space(state) && (state.next.atomic.is_none() || self.admit_atomic(state, bytes)))
+    }
+
+    fn check_cap(&self, state: &State, bytes: usize) -> Result<()> {
+        let Some(limit) = state.cap.filter(|_| bytes > 0) else { return Ok(()) };
+        // Read the end before the size, so that a write between the two is counted twice instead of never.
+        let (end, size) = state.running_end;
+        let writing = if state.running.is_some() && self.log_end() < end { size + BATCH_OVERHEAD } else { 0 };
+        let unwritten = writing + state.next.bytes + bytes + BATCH_OVERHEAD;
+        if self.log.readable_size().saturating_add(unwritten as u64) > limit {
+            return Err(Error::PartitionFull { path: self.log.dir().into(), limit });
+        }
+        Ok(())
     }
 
     fn has_space(&self, state: &State) -> bool {
-        state.batches.size < self.limits.queue_bytes || state.next.commit.is_none()
+        let is_full = state.next.atomic.as_ref().is_some_and(|atomic| atomic.is_full);
+        (state.batches.size < self.limits.queue_bytes && !is_full) || state.next.commit.is_none()
     }
 
     /// Waits until the queue has had space.
@@ -235,7 +322,7 @@ impl Queue {
 
     /// Adds the last `records` queued records to the next commit.
     #[inline]
-    fn join(self: &Arc<Self>, state: &mut State, records: u64) -> Ack {
+    fn join(self: &Arc<Self>, state: &mut State, records: u64, bytes: usize) -> Ack {
         if !mem::replace(&mut state.timer_armed, true) {
             self.arm_timer(state);
         }
@@ -248,6 +335,7 @@ impl Queue {
         let commit = state.next.commit.get_or_insert_with(|| Commit::new(Arc::clone(self)));
         let ack = Ack::new(Arc::clone(commit), state.next.records, records);
         state.next.records += records;
+        state.next.bytes += bytes;
         ack
     }
 
@@ -280,7 +368,7 @@ impl Queue {
             return Err(self.closed());
         }
         (state.closed, state.next.flush) = (close, true);
-        Ok(self.join(&mut state, 0))
+        Ok(self.join(&mut state, 0, 0))
     }
 
     pub(crate) fn end_flush(&self, result: Result<u64>) -> Result<()> {
@@ -351,7 +439,9 @@ impl Queue {
     fn take_for_group(self: &Arc<Self>) -> Option<Run> {
         let mut state = self.state.lock();
         state.listed = false;
-        if state.next.commit.is_some() && state.running.is_none() && state.is_shared() {
+        // The committer takes the parts of a transaction only together.
+        let is_ready = state.next.commit.is_some() && state.running.is_none() && state.next.atomic.is_none();
+        if is_ready && state.is_shared() {
             return Some(Run::take(self, state));
         }
         self.request(state);

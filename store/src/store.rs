@@ -30,7 +30,7 @@ pub(crate) struct Shared {
     pub(crate) maintenance: Arc<Maintenance>,
     /// The scheduler of `maintenance`. It is separate so that compaction cannot delay appends.
     pub(crate) scheduler: Arc<dyn Scheduler>,
-    pub(crate) positions: Mutex<Positions>,
+    pub(crate) positions: Arc<Positions>,
     pub(crate) overflow: Arc<Overflow>,
     /// The result of the shutdown. Locked while the shutdown runs.
     pub(crate) closed: Mutex<Option<Result<()>>>,
@@ -92,7 +92,7 @@ impl Store {
     pub fn delete_topic(&self, name: &str) -> Result<()> {
         check_not_reserved(name)?;
         self.shared.catalog.delete(name)?;
-        positions::reconcile_keys(&self.shared, &format!("{name}:")).map(drop)
+        positions::forget_topic(&self.shared, name)
     }
 
     /// Returns the problems found and repairs made when the store was opened.

@@ -68,7 +68,8 @@ impl Topic {
             LogConfig { internal_segment_bytes: None, ..LogConfig::clone(&log.config()) }.to_pairs()
         });
         let inherited = effective.filter(|pair| !defaults.contains(pair));
-        let own = self.state.settings.lock().clone();
+        let mut own = self.state.settings.lock().clone();
+        own.remove(LogConfig::STORE_MAX_BYTES);
         inherited.map(|(key, value)| (key.to_owned(), value)).chain(own).collect()
     }
 

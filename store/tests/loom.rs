@@ -140,3 +140,78 @@ fn close_commits_or_rejects_a_concurrent_group() {
         assert!(backend.names().stat("/d/kseg-journal.0".as_ref()).unwrap().is_none());
     });
 }
+
+fn transfer(store: &Store, partitions: &[Partition], expected: Option<u64>) -> kseg_store::Result<u64> {
+    let mut transaction = store.transaction();
+    expected.into_iter().try_for_each(|offset| transaction.expect_offset(&partitions[0], offset))?;
+    partitions.iter().try_for_each(|partition| transaction.append(partition, Record::new("transfer")))?;
+    transaction.commit()?.wait()
+}
+
+fn ends(partitions: &[Partition]) -> Vec<u64> {
+    partitions.iter().map(Partition::end_offset).collect()
+}
+
+#[test]
+fn one_of_two_conditional_appends_wins() {
+    model(1 << 20, |_store, partition, _| {
+        let append = |partition: &Partition| partition.append_at(0, [Record::new("v")]).and_then(Ack::wait);
+        let other = spawn({
+            let partition = partition.clone();
+            move || append(&partition)
+        });
+        let own = append(&partition);
+        assert_eq!(partition.end_offset(), 1, "the loser can read the winner's record");
+        let results = (own, other.join().unwrap());
+        let lost = |error: &Error| matches!(error, Error::UnexpectedOffset { actual: 1, .. });
+        assert!(matches!(&results, (Ok(0), Err(error)) | (Err(error), Ok(0)) if lost(error)), "{results:?}");
+    });
+}
+
+#[test]
+fn a_transaction_waits_for_a_running_commit() {
+    group_model(|store, partitions, _| {
+        let other = append_concurrently(&partitions[1]);
+        assert_eq!(transfer(&store, &partitions, None).unwrap(), 0);
+        let offset = other.join().unwrap().unwrap();
+        assert_eq!(partitions[1].get(offset).unwrap().unwrap().value(), Some(&b"other"[..]));
+        assert_eq!(ends(&partitions), [1, 2]);
+    });
+}
+
+#[test]
+fn one_of_two_conditional_transactions_wins_as_a_whole() {
+    group_model(|store, partitions, _| {
+        let other = spawn({
+            let (store, partitions) = (store.clone(), partitions.clone());
+            move || transfer(&store, &partitions, Some(0))
+        });
+        assert_ne!(transfer(&store, &partitions, Some(0)).is_ok(), other.join().unwrap().is_ok());
+        assert_eq!(ends(&partitions), [1, 1]);
+    });
+}
+
+#[test]
+fn a_failed_append_cancels_all_or_none_of_a_later_transaction() {
+    group_model(|store, partitions, backend| {
+        backend.inject(Fault::on(Call::Write).under("/d/t-1").error(28).times(1));
+        let other = append_concurrently(&partitions[1]);
+        let committed = u64::from(transfer(&store, &partitions, None).is_ok());
+        let appended = u64::from(other.join().unwrap().is_ok());
+        assert_eq!(ends(&partitions), [committed, committed + appended]);
+    });
+}
+
+#[test]
+fn close_commits_or_rejects_a_concurrent_transaction() {
+    group_model(|store, partitions, _| {
+        let other = spawn({
+            let (store, partitions) = (store.clone(), partitions.clone());
+            move || transfer(&store, &partitions, None)
+        });
+        store.close().unwrap();
+        let stored = ends(&partitions);
+        let outcome = (other.join().unwrap(), &stored[..]);
+        assert!(matches!(outcome, (Ok(0), [1, 1]) | (Err(Error::Closed { .. }), [0, 0])), "{outcome:?}");
+    });
+}

@@ -51,8 +51,8 @@ fn options(log: &Log, batch_size: usize) -> WriterOptions {
 
 /// The records of an atomic append. They share one batch, which recovery keeps or removes as a whole.
 pub(super) struct Group {
-    batch: Batch,
-    size: usize,
+    pub(super) batch: Batch,
+    pub(super) size: usize,
 }
 
 impl Group {
@@ -126,6 +126,12 @@ impl Batches {
             group.size.max(MIN_ALLOCATION) + self.open.as_ref().map_or(0, |open| open.options.batch_size);
         self.full.extend(self.open.take());
         self.full.push(group.batch);
+    }
+
+    /// Ends the open batch, and returns the number of batches.
+    pub(super) fn seal(&mut self) -> usize {
+        self.full.extend(self.open.take());
+        self.full.len()
     }
 
     pub(super) fn has_full_batch(&self) -> bool {

@@ -7,13 +7,14 @@
 //! A partition that commits alone syncs its own segment, and does not hold up the others. A store that never commits to
 //! two partitions at once therefore has no journal.
 //!
-//! Lock order: a queue, then the committer.
+//! Lock order: `atomic_queues`, queues in partition order, the committer's state.
 
 use std::mem;
 use std::sync::{Arc, Weak};
 
 use kseg_log::{LogDir, Scheduler};
 
+use super::atomic::GROUP_BYTES_MAX;
 use super::parallel::write_all;
 use super::run::{Run, contain_panic};
 use super::{LINGER_MS, Queue};
@@ -28,6 +29,8 @@ pub(crate) struct Committer {
     dir: Arc<LogDir>,
     timer: Arc<dyn Scheduler>,
     state: Mutex<State>,
+    /// The queues whose next commit is atomic. Held while a transaction is queued, and while those commits are taken.
+    pub(super) atomic_queues: Mutex<Vec<Arc<Queue>>>,
     /// Held while the records of a transaction become visible.
     publishing: Mutex<()>,
 }
@@ -37,6 +40,8 @@ struct State {
     listed: Vec<Weak<Queue>>,
     /// Set when the next group has finished. Threads block on this, so that one system call wakes them all.
     finished: Option<Arc<OnceLock<()>>>,
+    /// The size of the atomic commits that have not been taken.
+    atomic_bytes: usize,
     /// Whether the listed commits should start as soon as possible.
     due: bool,
     /// Whether a leader is running a group.
@@ -52,13 +57,56 @@ struct State {
 
 impl Committer {
     pub(crate) fn new(dir: Arc<LogDir>, timer: Arc<dyn Scheduler>) -> Arc<Self> {
-        Arc::new(Committer { dir, timer, state: Mutex::default(), publishing: Mutex::default() })
+        let (state, atomic_queues, publishing) = Default::default();
+        Arc::new(Committer { dir, timer, state, atomic_queues, publishing })
     }
 
     /// Calls `read` while no transaction is visible in only some of its partitions. `read` must do no I/O.
     pub(crate) fn between_transactions<T>(&self, read: impl FnOnce() -> T) -> T {
         let _publishing = self.publishing.lock();
         read()
+    }
+
+    /// Adds `bytes` to the size of the atomic commits. Returns `false` instead if that would exceed their limit.
+    pub(super) fn take_room(&self, bytes: usize) -> bool {
+        let mut state = self.state.lock();
+        let fits = state.atomic_bytes + bytes <= GROUP_BYTES_MAX;
+        state.atomic_bytes += if fits { bytes } else { 0 };
+        fits
+    }
+
+    /// Takes all atomic commits, once none of their queues has a running commit.
+    fn take_atomic(&self) -> Vec<Run> {
+        loop {
+            let mut queues = self.atomic_queues.lock();
+            if queues.is_empty() {
+                return Vec::new();
+            }
+            // Only a leader starts an atomic commit, so each queue is waited for at most once.
+            if let Some(running) = queues.iter().find_map(|queue| queue.state.lock().running.clone()) {
+                drop(queues);
+                running.wait();
+                continue;
+            }
+            let runs = queues.drain(..).map(|queue| Run::take(&queue, queue.state.lock())).collect();
+            self.state.lock().atomic_bytes = 0;
+            return runs;
+        }
+    }
+
+    /// Makes the written batches of `runs` durable and visible, and with them the atomic ones, all or none.
+    fn commit(&self, runs: &mut [Run], has_atomic: bool) {
+        if has_atomic {
+            match Run::commit_atomically(runs, &self.dir) {
+                Ok(()) => {
+                    let _publishing = self.publishing.lock();
+                    return runs.iter_mut().for_each(|run| run.synced(Ok(())));
+                }
+                Err(error) => runs.iter_mut().for_each(|run| run.fail_atomic(&error)),
+            }
+        }
+        let synced = self.dir.commit(&runs.iter().map(Run::log).collect::<Vec<_>>());
+        runs.iter_mut().zip(synced).for_each(|(run, synced)| run.synced(synced));
     }
 
     /// Adds a queue to the next group.
@@ -127,10 +175,11 @@ impl Committer {
         (state.due, state.leading) = (false, true);
         let listed = mem::take(&mut state.listed);
         drop(state);
-        let mut runs: Vec<Run> =
-            listed.iter().filter_map(|queue| queue.upgrade()?.take_for_group()).collect();
+        let mut runs = self.take_atomic();
+        let has_atomic = !runs.is_empty();
+        runs.extend(listed.iter().filter_map(|queue| queue.upgrade()?.take_for_group()));
         let mut state = self.state.lock();
-        let is_group = runs.len() + usize::from(state.lone) > 1;
+        let is_group = has_atomic || runs.len() + usize::from(state.lone) > 1;
         let use_journal = is_group || state.recent_group > 0;
         if !runs.is_empty() {
             state.recent_group = if is_group { GROUP_MEMORY } else { state.recent_group.saturating_sub(1) };
@@ -148,10 +197,7 @@ impl Committer {
         }
         drop(state);
         let mut runs = write_all(runs);
-        contain_panic(&mut runs, |runs| {
-            let synced = self.dir.commit(&runs.iter().map(Run::log).collect::<Vec<_>>());
-            runs.iter_mut().zip(synced).for_each(|(run, synced)| run.synced(synced));
-        });
+        contain_panic(&mut runs, |runs| self.commit(runs, has_atomic));
         let finished: Vec<_> = runs.into_iter().map(Run::finish).collect();
         let mut state = self.state.lock();
         state.leading = false;

@@ -4,12 +4,12 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::task::Waker;
 
-use kseg_log::{Log, Offset};
+use kseg_log::{Log, LogDir, Offset};
 
 use super::batches::Batch;
 use super::{Lost, Next, Queue, State};
 use crate::ack::Outcome;
-use crate::error::Error;
+use crate::error::{Error, Result};
 use crate::sync::MutexGuard;
 
 /// The number of bytes between checks of the free disk space.
@@ -45,7 +45,9 @@ impl Run {
         let check_space = state.unchecked_bytes >= SPACE_CHECK_BYTES;
         state.unchecked_bytes %= SPACE_CHECK_BYTES;
         let (current, batches) = state.take_next();
-        let (sync, outcome) = (state.durable || current.flush, Outcome::default());
+        let (sync, first_offset) = (state.durable || current.flush, queue.log_end());
+        state.running_end = (first_offset + current.records, current.bytes);
+        let outcome = Outcome { first_offset, ..Outcome::default() };
         Run { queue: Arc::clone(queue), current, batches, sync, check_space, end: Offset::ZERO, outcome }
     }
 
@@ -62,21 +64,56 @@ impl Run {
         });
     }
 
-    /// Appends the batches up to the first failure.
+    /// Returns the number of leading batches that belong to no transaction.
+    fn plain_batches(&self) -> usize {
+        self.current.atomic.as_ref().map_or(self.batches.len(), |atomic| atomic.first_batch)
+    }
+
+    /// Appends the batches up to the first failure or transaction.
     pub(super) fn write(&mut self) {
         self.current.blocked.drain(..).for_each(Waker::wake);
         if self.check_space {
             // If the failure matters, the write reports it too.
             let _ = self.log().roll_if_space_is_low(LOW_SPACE_SEGMENT_BYTES);
         }
-        self.end = self.log().log_end_offset();
-        self.outcome.first_offset = self.end.get().unsigned_abs();
-        let written = self.batches.iter_mut().try_for_each(|batch| {
+        self.end = Offset::new(self.outcome.first_offset.cast_signed());
+        self.outcome.error = self.current.atomic.as_mut().and_then(|atomic| atomic.cancelled.take());
+        if self.outcome.error.is_some() {
+            return;
+        }
+        let plain = self.plain_batches();
+        let written = self.batches[..plain].iter_mut().try_for_each(|batch| {
             let last = batch.writer.flush()?.and_then(|info| info.last_offset);
             self.end = last.map_or(self.end, |last| last.next());
             Ok::<_, kseg_log::Error>(())
         });
         self.outcome.error = written.err().map(Error::from);
+    }
+
+    /// Appends the remaining batches of all `runs`, and makes everything that they have written durable.
+    pub(super) fn commit_atomically(runs: &mut [Run], dir: &LogDir) -> Result<()> {
+        let mut atomic = runs.iter().filter(|run| run.current.atomic.is_some());
+        if let Some(error) = atomic.find_map(|run| run.outcome.error.clone()) {
+            return Err(error);
+        }
+        let queues: Vec<_> = runs.iter().map(|run| Arc::clone(&run.queue)).collect();
+        let batches = runs.iter_mut().flat_map(|run| {
+            let plain = run.plain_batches();
+            &mut run.batches[plain..]
+        });
+        let mut writers: Vec<_> = batches.map(|batch| &mut *batch.writer).collect();
+        dir.commit_atomically(&queues.iter().map(|queue| &*queue.log).collect::<Vec<_>>(), &mut writers)?;
+        for run in runs.iter_mut().filter(|run| run.current.atomic.is_some()) {
+            run.end = Offset::new((run.outcome.first_offset + run.current.records).cast_signed());
+        }
+        Ok(())
+    }
+
+    /// Fails the records from the first transaction on, if there is one.
+    pub(super) fn fail_atomic(&mut self, error: &Error) {
+        if self.current.atomic.is_some() {
+            self.outcome.error.get_or_insert_with(|| error.clone());
+        }
     }
 
     /// Makes the written batches visible, unless their sync failed.
@@ -87,6 +124,8 @@ impl Run {
             Ok(()) => {
                 self.log().advance_high_watermark(self.end);
                 self.outcome.committed = self.end.get().unsigned_abs() - self.outcome.first_offset;
+                let saves = self.current.saves.drain(..);
+                saves.filter(|(index, _)| *index < self.outcome.committed).for_each(|(_, save)| save.apply());
             }
             Err(error) => drop(self.outcome.error.get_or_insert_with(|| error.into())),
         }
@@ -100,7 +139,10 @@ impl Run {
         let mut cancelled = Next::default();
         if let Some(error) = &outcome.error {
             // Fail the later records too. Otherwise a producer that waits only for its last record would miss a gap.
-            (cancelled, _) = state.take_next();
+            match &mut state.next.atomic {
+                Some(atomic) => atomic.cancelled = Some(error.clone()),
+                None => (cancelled, _) = state.take_next(),
+            }
             let records = state.lost.records + current.records - outcome.committed + cancelled.records;
             state.lost =
                 Lost { records, cause: Some(Arc::new(error.clone())), fail_append: true, fail_flush: true };

@@ -364,3 +364,28 @@ fn a_replay_uses_the_reserve() {
         assert_eq!(first(&copy, "t", TopicConfig::new()).read_all().unwrap().count(), 50);
     }
 }
+
+#[test]
+fn a_full_queue_refuses_transactions_until_records_are_deleted() {
+    for disk in Disk::each() {
+        let store = disk.open(std_backend());
+        let queue = store.topic("queue").unwrap().partition(0).unwrap();
+        let enqueue = || {
+            let mut transaction = store.transaction();
+            transaction.append(&queue, Record::new(vec![1; 200_000]))?;
+            transaction.save_position(&queue, "reader", queue.end_offset())?;
+            transaction.commit()?.wait()
+        };
+        (0..20).for_each(|_| _ = enqueue().unwrap());
+        disk.fill();
+        // The segment may have preallocated space.
+        let error = (0..20).find_map(|_| enqueue().err()).unwrap();
+        assert!(error.to_string().to_lowercase().contains("space"), "{error}");
+        let end = queue.end_offset();
+        assert_eq!(queue.position("reader").unwrap(), Some(end - 1));
+        queue.save_position("reader", 1).unwrap();
+        queue.delete_before(end).unwrap();
+        assert_eq!((enqueue().unwrap(), queue.position("reader").unwrap()), (end, Some(end)));
+        store.close().unwrap();
+    }
+}

@@ -13,7 +13,7 @@ use kseg_store::{Partition, Record, Store, StoredRecord, TopicConfig};
 use crate::zeroed::{SEGMENT, is_supported};
 
 /// The store's path. Setting it makes the test run as the child process.
-const CHILD: &str = "KSEG_KILL_STORE";
+pub(crate) const CHILD: &str = "KSEG_KILL_STORE";
 
 /// The number of records in an atomic append. They all have the same value.
 const GROUP: usize = 3;
@@ -26,7 +26,7 @@ fn text(record: &StoredRecord) -> String {
     String::from_utf8(record.value().unwrap().to_vec()).unwrap()
 }
 
-fn start_child() {
+pub(crate) fn start_child() {
     std::panic::set_hook(Box::new(|panic| {
         eprintln!("{panic}");
         process::exit(1);
@@ -74,7 +74,7 @@ fn child(path: &Path) -> ! {
 }
 
 /// Starts a child, kills it `delay` after its first `reports` lines, and returns its complete lines.
-fn run_and_kill(test: &str, path: &Path, reports: u64, delay: Duration) -> String {
+pub(crate) fn run_and_kill(test: &str, path: &Path, reports: u64, delay: Duration) -> String {
     let mut child = Command::new(env::current_exe().unwrap())
         .args(["--exact", test, "--nocapture"])
         .env(CHILD, path)

@@ -1,0 +1,172 @@
+//! Deleting consumed records, and the size cap.
+
+use std::sync::Arc;
+
+use futures::executor::block_on;
+use kseg_io_backends::{Backend, Loss, PowerLoss};
+use kseg_store::{Ack, Codec, Durability, Error, Partition, Record, Result, Store, TopicConfig};
+
+use crate::journal::losses;
+use crate::topics::builder;
+
+const MIB: u64 = 1 << 20;
+
+fn open(disk: Arc<dyn Backend>, config: TopicConfig) -> Result<(Store, Partition)> {
+    let store = builder(disk).open("/data")?;
+    let partition = store.topic_with("q", config)?.partition(0)?;
+    Ok((store, partition))
+}
+
+fn fill(partition: &Partition, records: usize, bytes: usize) -> Result<()> {
+    (0..records).try_for_each(|_| partition.append(Record::new(vec![b'x'; bytes])).map(drop))?;
+    partition.flush()
+}
+
+fn offsets(partition: &Partition) -> Vec<u64> {
+    partition.read_all().unwrap().map(|record| record.unwrap().offset()).collect()
+}
+
+/// Returns the size of the segments, including those that wait for removal.
+fn used(disk: &dyn Backend) -> u64 {
+    let files = disk.names().list("/data/q-0".as_ref()).unwrap().into_iter();
+    files.filter(|file| file.name.to_string_lossy().contains(".log")).map(|file| file.len).sum()
+}
+
+#[test]
+fn deletion_is_exact_for_every_reader_and_durable() {
+    for durability in [Durability::Sync, Durability::Buffered] {
+        let disk = Arc::new(PowerLoss::new());
+        let (_store, partition) = open(disk.clone(), TopicConfig::new().durability(durability)).unwrap();
+        partition.append_all((0..10).map(|_| Record::new("one batch"))).unwrap().wait().unwrap();
+        partition.delete_before(2).unwrap();
+        block_on(partition.delete_before_async(7)).unwrap();
+        partition.delete_before(3).unwrap();
+        assert!(matches!(partition.delete_before(11), Err(Error::OffsetOutOfRange { resume_from: 10, .. })));
+        assert_eq!((offsets(&partition), partition.get(6).unwrap()), (vec![7, 8, 9], None));
+        assert!(matches!(partition.read_from(6), Err(Error::OffsetOutOfRange { resume_from: 7, .. })));
+
+        let crashed = Arc::new(disk.after(Loss::Everything));
+        for disk in [disk, crashed.clone()] {
+            let other =
+                builder(disk).open_read_only("/data").unwrap().topic("q").unwrap().partition(0).unwrap();
+            assert!(other.read_all().unwrap().map(|record| record.unwrap().offset()).eq(7..10));
+        }
+        let (store, partition) = open(crashed, TopicConfig::new()).unwrap();
+        assert_eq!((offsets(&partition), store.recovery().to_string()), (vec![7, 8, 9], String::new()));
+    }
+}
+
+#[test]
+fn a_drained_partition_frees_its_active_segment() {
+    let disk = kseg_io_backends::open("memory").unwrap();
+    let (store, partition) = open(disk.clone(), TopicConfig::new()).unwrap();
+    fill(&partition, 300, 10_000).unwrap();
+    partition.delete_before(300).unwrap();
+    assert_eq!(used(&*disk), 0);
+    fill(&partition, 2, 10_000).unwrap();
+    partition.delete_before(302).unwrap();
+    store.run_maintenance().unwrap();
+    assert_eq!(used(&*disk), 0);
+    store.close().unwrap();
+    let (_store, partition) = open(disk, TopicConfig::new()).unwrap();
+    assert_eq!(partition.append(Record::new("next")).unwrap().wait().unwrap(), 302);
+}
+
+#[test]
+fn maintenance_frees_a_segment_that_is_mostly_deleted() {
+    let disk = kseg_io_backends::open("memory").unwrap();
+    let (store, partition) = open(disk.clone(), TopicConfig::new()).unwrap();
+    fill(&partition, 400, 10_000).unwrap();
+    partition.delete_before(391).unwrap();
+    store.close().unwrap();
+    let (store, partition) = open(disk.clone(), TopicConfig::new()).unwrap();
+    store.run_maintenance().unwrap();
+    assert!(used(&*disk) < 200_000, "{} bytes", used(&*disk));
+    assert!(offsets(&partition).into_iter().eq(391..400));
+    store.close().unwrap();
+    assert!(offsets(&open(disk, TopicConfig::new()).unwrap().1).into_iter().eq(391..400));
+}
+
+#[test]
+fn a_queue_that_deletes_after_every_batch_stays_small() {
+    let disk = kseg_io_backends::open("memory").unwrap();
+    let (_store, partition) = open(disk.clone(), TopicConfig::new()).unwrap();
+    for round in 0..200 {
+        fill(&partition, 5, 10_000).unwrap();
+        partition.delete_before(round * 5 + 2).unwrap();
+        assert!(used(&*disk) < 2 * MIB, "round {round}");
+    }
+}
+
+#[test]
+fn power_loss_during_deletion_neither_revives_records_nor_reuses_offsets() {
+    let template = Arc::new(PowerLoss::new());
+    fill(&open(template.clone(), TopicConfig::new()).unwrap().1, 6, 400_000).unwrap();
+    for call in 0.. {
+        let disk = Arc::new(template.after(Loss::Nothing));
+        let (store, partition) = open(disk.clone(), TopicConfig::new()).unwrap();
+        disk.cut_at(disk.calls() + call);
+        let mut deleted = (0, 0);
+        let result = [1, 5, 6].into_iter().try_for_each(|offset| {
+            deleted.1 = offset;
+            partition.delete_before(offset)?;
+            deleted.0 = offset;
+            store.run_maintenance()
+        });
+        for loss in losses(call) {
+            let case = format!("{loss:?} at call {call}, {deleted:?}");
+            let (_store, partition) = open(Arc::new(disk.after(loss)), TopicConfig::new()).expect(&case);
+            let start = partition.start_offset();
+            assert!([deleted.0, deleted.1].contains(&start), "starts at {start}: {case}");
+            assert!(offsets(&partition).into_iter().eq(start..6) && partition.end_offset() == 6, "{case}");
+        }
+        if !disk.is_off() {
+            return result.unwrap();
+        }
+    }
+}
+
+#[test]
+fn a_compacted_topic_refuses_deletion_by_offset() {
+    let (_store, partition) =
+        open(kseg_io_backends::open("memory").unwrap(), TopicConfig::new().compacted(true)).unwrap();
+    partition.append(Record::new("v").key("k")).unwrap().wait().unwrap();
+    assert!(matches!(partition.delete_before(1), Err(Error::InvalidInput { .. })));
+    assert_eq!(offsets(&partition), [0]);
+}
+
+#[test]
+fn appends_fail_at_the_cap_until_records_are_deleted() {
+    let disk = kseg_io_backends::open("memory").unwrap();
+    let (store, partition) = open(disk.clone(), TopicConfig::new().max_bytes(100_000)).unwrap();
+    let append = |partition: &Partition| partition.append(Record::new(vec![0; 9000]));
+    let is_full = |result: Result<Ack>| matches!(result, Err(Error::PartitionFull { limit: 100_000, .. }));
+    (0..5).for_each(|_| _ = append(&partition).unwrap().wait().unwrap());
+    (0..6).for_each(|_| drop(append(&partition).unwrap()));
+    assert!(is_full(append(&partition)) && is_full(partition.append_all([Record::new(vec![0; 9000])])));
+    let (other, mut transaction) = (store.topic("other").unwrap().partition(0).unwrap(), store.transaction());
+    for partition in [&other, &partition] {
+        transaction.append(partition, Record::new(vec![0; 9000])).unwrap();
+    }
+    assert!(is_full(transaction.commit()));
+    store.run_maintenance().unwrap();
+    partition.delete_before(2).unwrap();
+    assert!(!store.topic("q").unwrap().kafka_config().contains_key("kseg.max.bytes"));
+    store.close().unwrap();
+    assert_eq!(other.end_offset(), 0);
+
+    let (store, partition) = open(disk, TopicConfig::new()).unwrap();
+    assert!(offsets(&partition).into_iter().eq(2..11));
+    (0..2).for_each(|_| _ = append(&partition).unwrap().wait().unwrap());
+    assert!(is_full(append(&partition)));
+    store.topic_with("q", TopicConfig::new().max_bytes(u64::MAX)).unwrap();
+    assert_eq!(append(&partition).unwrap().wait().unwrap(), 13);
+}
+
+#[test]
+fn the_cap_counts_compressed_batches_by_their_stored_size() {
+    let config = TopicConfig::new().max_bytes(100_000).codec(Codec::Lz4);
+    let (_store, partition) = open(kseg_io_backends::open("memory").unwrap(), config).unwrap();
+    (0..50).for_each(|_| fill(&partition, 1, 50_000).unwrap());
+    assert_eq!(partition.end_offset(), 50);
+}

@@ -1,0 +1,174 @@
+//! A processor and a ledger that are interrupted at any point.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use std::{env, thread};
+
+use kseg_io_backends::{Faulty, Loss, PowerLoss};
+use kseg_store::{Durability, Partition, Record, Result, Store, TopicConfig};
+
+use super::values;
+use crate::journal::losses;
+use crate::kill::{CHILD, run_and_kill, start_child};
+use crate::topics::builder;
+
+fn topics(store: &Store) -> Result<[Partition; 3]> {
+    // Small indexes make the segments roll.
+    let config = TopicConfig::new().set("segment.index.bytes", 48).set("index.interval.bytes", 200);
+    let input = store.topic_with("input", TopicConfig::new().durability(Durability::Buffered))?;
+    let [left, right] = ["left", "right"].map(|name| store.topic_with(name, config.clone())?.partition(0));
+    Ok([input.partition(0)?, left?, right?])
+}
+
+/// Adds two inputs, and copies all new ones to both outputs, one per transaction. Reports each acknowledged position.
+fn process(store: &Store, mut acknowledged: impl FnMut(u64)) -> Result<()> {
+    let [input, left, right] = topics(store)?;
+    let end = input.end_offset();
+    input.append_at(end, [end, end + 1].map(|n| Record::new(n.to_string())))?.wait()?;
+    for record in input.read_from(input.position("copy")?.unwrap_or(0))? {
+        let (record, mut transaction) = (record?, store.transaction());
+        for output in [&left, &right] {
+            transaction.append(output, Record::new(record.value().unwrap()))?;
+        }
+        transaction.save_position(&input, "copy", record.offset() + 1)?;
+        transaction.commit()?.wait()?;
+        acknowledged(record.offset() + 1);
+    }
+    Ok(())
+}
+
+/// Checks that both outputs hold exactly the inputs below the position, and returns it.
+fn check(store: &Store, acknowledged: u64, case: &str) -> u64 {
+    let [input, left, right] = topics(store).expect(case);
+    let position = input.position("copy").expect(case).unwrap_or(0);
+    assert!((acknowledged..=input.end_offset()).contains(&position), "{position} of {acknowledged}: {case}");
+    let expected: Vec<_> = (0..position).map(|n| n.to_string()).collect();
+    assert_eq!([values(&left), values(&right)], [expected.clone(), expected], "{case}");
+    assert!(!store.recovery().to_string().contains("lowered position"), "{}: {case}", store.recovery());
+    position
+}
+
+#[test]
+fn a_processor_copies_each_record_once_across_200_kills() {
+    const TEST: &str = "transactions::crashes::a_processor_copies_each_record_once_across_200_kills";
+    let open = |path: &Path| Store::builder().journal_size(256 << 10).open(path).unwrap();
+    if let Some(path) = env::var_os(CHILD) {
+        start_child();
+        let store = open(path.as_ref());
+        loop {
+            process(&store, |position| println!("{position}")).unwrap();
+        }
+    }
+    let (mut dir, mut acknowledged, mut total) = (tempfile::tempdir().unwrap(), 0, 0);
+    for round in 1..=200 {
+        // Every fifth child is killed while it recovers the store.
+        let output = run_and_kill(TEST, dir.path(), round % 5, Duration::from_micros(round * 37 % 3000));
+        acknowledged = output.lines().last().map_or(acknowledged, |line| line.parse().unwrap());
+        if round % 4 == 0 {
+            acknowledged = check(&open(dir.path()), acknowledged, &format!("round {round}"));
+        }
+        // A new store keeps the rounds short.
+        if round % 40 == 0 {
+            (dir, total, acknowledged) = (tempfile::tempdir().unwrap(), total + acknowledged, 0);
+        }
+    }
+    assert!(total >= 400, "only {total} records");
+}
+
+fn open_simulated(disk: Arc<dyn kseg_io_backends::Backend>) -> Result<Store> {
+    builder(disk).journal_size(32 << 10).open("/data")
+}
+
+/// Interrupts the processor at points 0, 1, 2 and so on, until `interrupt` has no effect.
+fn at_every_point(
+    interrupt: impl Fn(&PowerLoss, &Faulty, u64),
+    was_hit: impl Fn(&PowerLoss, &Faulty) -> bool,
+) {
+    let template = Arc::new(PowerLoss::new());
+    topics(&open_simulated(template.clone()).unwrap()).unwrap();
+    for point in 0.. {
+        let disk = Arc::new(template.after(Loss::Nothing));
+        let backend = Arc::new(Faulty::new(disk.clone()));
+        let (store, mut acknowledged) = (open_simulated(backend.clone()).unwrap(), 0);
+        interrupt(&disk, &backend, point);
+        let result = (0..5).try_for_each(|_| process(&store, |position| acknowledged = position));
+        let crashes =
+            [losses(point), vec![Loss::Nothing]].concat().into_iter().map(|loss| (loss, disk.after(loss)));
+        for (loss, restarted) in crashes {
+            let (case, restarted) = (format!("{loss:?} at {point}, {result:?}"), Arc::new(restarted));
+            let store = open_simulated(restarted.clone()).expect(&case);
+            let mut position = check(&store, acknowledged, &case);
+            process(&store, |next| position = next).expect(&case);
+            check(
+                &open_simulated(Arc::new(restarted.after(Loss::Everything))).expect(&case),
+                position,
+                &case,
+            );
+        }
+        if !was_hit(&disk, &backend) {
+            result.unwrap();
+            return assert!(point > 15, "only {point} points");
+        }
+    }
+}
+
+#[test]
+fn a_processor_copies_each_record_once_across_power_loss() {
+    let stride = if env::var_os("KSEG_LOSSES").is_some() { 1 } else { 3 };
+    at_every_point(|disk, _, point| disk.cut_at(disk.calls() + point * stride), |disk, _| disk.is_off());
+}
+
+#[test]
+fn a_processor_copies_each_record_once_across_failed_syncs() {
+    at_every_point(|disk, _, point| disk.fail_sync(point + 1), |disk, _| !disk.will_fail_sync());
+}
+
+#[test]
+fn a_processor_copies_each_record_once_across_a_full_disk() {
+    at_every_point(
+        |_, backend, point| backend.set_space(Some(point * 2000)),
+        |_, backend| backend.fired() > 0,
+    );
+}
+
+#[test]
+fn transfers_keep_the_total_in_every_backup_and_recovered_state() {
+    let disk = Arc::new(PowerLoss::new());
+    let accounts =
+        |store: &Store| store.topic_with("accounts", TopicConfig::new().partitions(6)).unwrap().partitions();
+    let amounts = |store: Store| {
+        let amounts = accounts(&store)
+            .iter()
+            .flat_map(values)
+            .map(|amount| amount.parse().unwrap())
+            .collect::<Vec<i64>>();
+        assert_eq!(amounts.iter().sum::<i64>(), 0);
+        amounts.len()
+    };
+    let (store, stop) = (builder(disk.clone()).open("/data").unwrap(), AtomicBool::new(false));
+    let (store, live, stop) = (&store, &accounts(&store), &stop);
+    thread::scope(|scope| {
+        for writer in 0..3 {
+            scope.spawn(move || {
+                for n in (1..3000).take_while(|_| !stop.load(Ordering::Relaxed)) {
+                    let mut transaction = store.transaction();
+                    transaction.append(&live[n % 6], Record::new(format!("-{n}"))).unwrap();
+                    transaction.append(&live[(n + 1 + writer) % 6], Record::new(n.to_string())).unwrap();
+                    transaction.commit().unwrap().wait().unwrap();
+                }
+            });
+        }
+        live[0].tail_from(0).unwrap().next().unwrap().unwrap();
+        for round in 0..15 {
+            let acknowledged: u64 = live.iter().map(Partition::end_offset).sum();
+            store.backup("/backup").unwrap();
+            for path in ["/backup", "/data"] {
+                let found = amounts(builder(Arc::new(disk.after(Loss::Random(round)))).open(path).unwrap());
+                assert!(found as u64 >= acknowledged, "{path} has {found} of {acknowledged} records");
+            }
+        }
+        stop.store(true, Ordering::Relaxed);
+    });
+}
