@@ -1,5 +1,6 @@
 //! The error types of this crate.
 
+pub(crate) mod class;
 mod config;
 mod producer;
 mod topic;

@@ -123,9 +123,10 @@ pub use topic_name::{
 // The crates whose types appear in this crate's signatures.
 pub use {bytes, kseg_format, kseg_index, kseg_io_backends, kseg_segment};
 
-/// The parts of a record reader, shared with `kseg-store`. Not part of the stable API.
+/// The parts of a record reader and the classes of errors, shared with `kseg-store`. Not part of the stable API.
 #[doc(hidden)]
 pub mod reader_parts {
+    pub use crate::error::class::ErrorClass;
     pub use crate::record_reader::files::FileSource;
     pub use crate::record_reader::{LogSource, RecordBuffer};
 }

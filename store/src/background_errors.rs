@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use kseg_log::BackgroundError;
 
 use crate::Error;
+use crate::error::kind_of_class;
 use crate::sync::Mutex;
 
 const MAX_ERRORS: usize = 100;
@@ -35,7 +36,7 @@ impl BackgroundErrors {
         let Some(latest) = latest else { return };
         let mut state = self.0.lock();
         if state.polled.get(path) != Some(&latest) {
-            state.push(Error::storage(latest.to_string()));
+            state.push(Error::with_kind(kind_of_class(latest.class), &latest));
             state.polled.insert(path.to_owned(), latest);
         }
     }

@@ -1,13 +1,18 @@
 //! The error type of this crate.
 
+mod kind;
+
 use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+pub use self::kind::ErrorKind;
+pub(crate) use self::kind::kind_of_class;
+
 /// A result whose error type defaults to [`Error`].
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
-/// An error from a store.
+/// An error from a store. Use [`kind`](Error::kind) to decide how to respond.
 #[derive(Clone)]
 #[non_exhaustive]
 pub enum Error {
@@ -89,9 +94,11 @@ impl Error {
     /// Returns whether the cause is a disk or a quota without free blocks or inodes.
     pub(crate) fn is_disk_full(&self) -> bool {
         use std::io::ErrorKind::{QuotaExceeded, StorageFull};
-        std::iter::successors(Some(self as &dyn std::error::Error), |error| error.source())
-            .filter_map(|error| error.downcast_ref::<std::io::Error>())
-            .any(|error| matches!(error.kind(), StorageFull | QuotaExceeded))
+        let is_reported = matches!(self, Error::Storage(_)) && self.kind() == ErrorKind::DiskFull;
+        is_reported
+            || std::iter::successors(Some(self as &dyn std::error::Error), |error| error.source())
+                .filter_map(|error| error.downcast_ref::<std::io::Error>())
+                .any(|error| matches!(error.kind(), StorageFull | QuotaExceeded))
     }
 
     /// Returns `Ok` if `errors` is empty.

@@ -34,7 +34,7 @@ pub use ack::Ack;
 pub use backup::BackupReport;
 pub use builder::StoreBuilder;
 pub use config::{Durability, TopicConfig};
-pub use error::{Error, Result};
+pub use error::{Error, ErrorKind, Result};
 pub use kseg_format::Codec;
 pub use kseg_io_backends::Backend;
 pub use partition::Partition;

@@ -5,7 +5,7 @@ use kseg_log::{Finished, Isolation, Log, Sealed};
 
 use crate::deletion::{RECLAIM_BYTES, deleted_bytes};
 use crate::maintenance::SEGMENT_BYTES_MIN;
-use crate::{Error, Result};
+use crate::{Error, ErrorKind, Result};
 
 /// The number of bytes read at once.
 const CHUNK_BYTES: usize = 1 << 20;
@@ -83,9 +83,10 @@ fn copy_from(log: &Log, oldest: &Sealed, base: Offset) -> Result<Finished> {
         }
         if next <= from {
             let dir = log.dir().display();
-            return Err(Error::storage(format!(
-                "{dir}: the batch at offset {from} is corrupt; run `kseg repair`"
-            )));
+            return Err(Error::with_kind(
+                ErrorKind::Corrupt,
+                format!("{dir}: the batch at offset {from} is corrupt; run `kseg repair`"),
+            ));
         }
     }
     copy.finish(None).map_err(Error::storage)

@@ -391,7 +391,7 @@ impl Inner {
         let mut doubts = ReplayWarnings::default();
         self.rebuild_producers(writer, log_start, end, false, &mut doubts)?;
         for doubt in doubts.into_parts().0 {
-            self.background_errors.note("rebuild-producers", Err::<(), _>(doubt));
+            self.background_errors.note("rebuild-producers", Err::<(), _>(doubt.to_string()));
         }
         Ok(())
     }

@@ -4,6 +4,8 @@ use std::fmt;
 use std::sync::Arc;
 use tracing::warn;
 
+use crate::error::Error;
+use crate::error::class::ErrorClass;
 use crate::runtime::clock::Clock;
 use crate::sync::Mutex;
 
@@ -21,6 +23,30 @@ pub struct BackgroundError {
     pub at_ms: i64,
     /// The error message, including the file path.
     pub error: String,
+    /// Not part of the stable API.
+    #[doc(hidden)]
+    pub class: ErrorClass,
+}
+
+/// An error or a warning that a background task can report.
+pub(crate) trait Reportable: fmt::Display {
+    fn class(&self) -> ErrorClass {
+        ErrorClass::Other
+    }
+}
+
+impl Reportable for String {}
+
+impl Reportable for Error {
+    fn class(&self) -> ErrorClass {
+        ErrorClass::of(self)
+    }
+}
+
+impl<T: Reportable> Reportable for &T {
+    fn class(&self) -> ErrorClass {
+        T::class(self)
+    }
 }
 
 impl fmt::Display for BackgroundError {
@@ -42,10 +68,11 @@ impl BackgroundErrors {
     }
 
     /// Logs and stores the error in `result`, if any.
-    pub(crate) fn note<T>(&self, task: &'static str, result: Result<T, impl fmt::Display>) {
+    pub(crate) fn note<T>(&self, task: &'static str, result: Result<T, impl Reportable>) {
         if let Err(error) = result {
             warn!(task, %error, "background work failed");
-            let last = BackgroundError { task, at_ms: self.clock.now_ms(), error: error.to_string() };
+            let (at_ms, class) = (self.clock.now_ms(), error.class());
+            let last = BackgroundError { task, at_ms, error: error.to_string(), class };
             *self.last.lock() = Some(last);
         }
     }

@@ -175,8 +175,10 @@ pub(super) fn contain_panic(runs: &mut [Run], work: impl FnOnce(&mut [Run])) {
     if catch_unwind(AssertUnwindSafe(|| work(runs))).is_err() {
         for run in runs {
             run.log().abandon();
-            let error =
-                Error::storage(format!("{}: a write panicked; reopen the store", run.log().dir().display()));
+            let error = Error::with_kind(
+                crate::ErrorKind::ReopenRequired,
+                format!("{}: a write panicked; reopen the store", run.log().dir().display()),
+            );
             run.end = Offset::ZERO;
             run.outcome = Outcome { error: Some(error), ..Outcome::default() };
             run.current.blocked.drain(..).for_each(Waker::wake);

@@ -5,6 +5,7 @@ mod append;
 mod backup;
 mod deletion;
 mod disk_full;
+mod error_kinds;
 mod examples;
 mod journal;
 mod kill;

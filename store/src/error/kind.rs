@@ -1,0 +1,119 @@
+//! The categories of errors.
+
+use std::error::Error as StdError;
+use std::{fmt, io};
+
+use kseg_io_backends::IoError;
+use kseg_log::reader_parts::ErrorClass;
+
+use super::Error;
+
+/// The category of an [`Error`], which determines how to respond to it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum ErrorKind {
+    /// A sync or the device failed, so the files are in an unknown state. Close the store and open it again.
+    ///
+    /// From a read-only store, it can also mean that a writer must open the store to recover it.
+    ReopenRequired,
+    /// Stored data is damaged or missing. Close the store and run `kseg repair`.
+    Corrupt,
+    /// The process has run out of file descriptors, memory maps, memory or threads, or has reached its file size limit.
+    /// Raise the limit or release resources, and retry.
+    ProcessLimit,
+    /// The disk or a quota has no free blocks or inodes. Free some space and retry.
+    DiskFull,
+    /// See [`Error::PartitionFull`].
+    PartitionFull,
+    /// See [`Error::UnexpectedOffset`].
+    UnexpectedOffset,
+    /// See [`Error::OffsetOutOfRange`].
+    OffsetOutOfRange,
+    /// See [`Error::RecordTooLarge`].
+    RecordTooLarge,
+    /// See [`Error::InvalidInput`].
+    InvalidInput,
+    /// See [`Error::Locked`].
+    Locked,
+    /// See [`Error::Closed`].
+    Closed,
+    /// Any other failure, such as a denied permission. Later releases may give such errors their own kinds.
+    Other,
+}
+
+impl Error {
+    /// Returns the category of the error.
+    ///
+    /// [`RecordsLost`](Error::RecordsLost) has the kind of its cause. [`Multiple`](Error::Multiple) has the most
+    /// serious kind among its errors, which is the one listed first in [`ErrorKind`].
+    pub fn kind(&self) -> ErrorKind {
+        match self {
+            Error::Closed { .. } => ErrorKind::Closed,
+            Error::Locked { .. } => ErrorKind::Locked,
+            Error::RecordTooLarge { .. } => ErrorKind::RecordTooLarge,
+            Error::InvalidInput { .. } => ErrorKind::InvalidInput,
+            Error::OffsetOutOfRange { .. } => ErrorKind::OffsetOutOfRange,
+            Error::UnexpectedOffset { .. } => ErrorKind::UnexpectedOffset,
+            Error::PartitionFull { .. } => ErrorKind::PartitionFull,
+            Error::RecordsLost { source, .. } => source.kind(),
+            Error::Multiple(errors) => {
+                errors.iter().map(Error::kind).min_by_key(|&kind| kind as u8).unwrap_or(ErrorKind::Other)
+            }
+            Error::Storage(source) => kind_of(&**source),
+        }
+    }
+
+    /// Creates an [`Error::Storage`] of the given kind from a message.
+    pub(crate) fn with_kind(kind: ErrorKind, message: impl fmt::Display) -> Error {
+        Error::storage(Message { kind, text: message.to_string() })
+    }
+}
+
+#[derive(Debug)]
+struct Message {
+    kind: ErrorKind,
+    text: String,
+}
+
+impl fmt::Display for Message {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.text)
+    }
+}
+
+impl StdError for Message {}
+
+fn kind_of(error: &(dyn StdError + 'static)) -> ErrorKind {
+    if let Some(message) = error.downcast_ref::<Message>() {
+        return message.kind;
+    }
+    // The cleaner's `source` skips the error that it wraps.
+    let class = match error.downcast_ref::<kseg_cleaner::Error>() {
+        Some(kseg_cleaner::Error::Log(error)) => ErrorClass::of(error),
+        Some(kseg_cleaner::Error::Segment(error)) => ErrorClass::of(error),
+        Some(kseg_cleaner::Error::Io(error)) => ErrorClass::of(error),
+        _ => ErrorClass::of(error),
+    };
+    match class {
+        ErrorClass::Other if error.source().is_none() => kind_of_text(&error.to_string()),
+        class => kind_of_class(class),
+    }
+}
+
+/// Returns the kind of an error whose message ends with that of an operating system error.
+fn kind_of_text(text: &str) -> ErrorKind {
+    let number = text.strip_suffix(')').and_then(|text| text.rsplit_once("(os error ")?.1.parse().ok());
+    number.map_or(ErrorKind::Other, |number| {
+        kind_of_class(ErrorClass::of(&IoError::new("", "", io::Error::from_raw_os_error(number))))
+    })
+}
+
+pub(crate) fn kind_of_class(class: ErrorClass) -> ErrorKind {
+    match class {
+        ErrorClass::DiskFull => ErrorKind::DiskFull,
+        ErrorClass::Corrupt => ErrorKind::Corrupt,
+        ErrorClass::ReopenRequired => ErrorKind::ReopenRequired,
+        ErrorClass::ProcessLimit => ErrorKind::ProcessLimit,
+        ErrorClass::Other => ErrorKind::Other,
+    }
+}
