@@ -2,6 +2,7 @@
 #![forbid(unsafe_code)]
 
 mod ack;
+mod async_calls;
 mod background_errors;
 mod backup;
 mod builder;

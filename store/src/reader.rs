@@ -1,7 +1,9 @@
 //! Reading the existing records of a partition.
 
+mod backward;
 pub(crate) mod cursor;
 mod record;
+mod topic;
 
 use std::cell::Cell;
 use std::time::{SystemTime, UNIX_EPOCH};

@@ -39,7 +39,7 @@ impl<'a, const N: usize> IntoBytes<'a> for [u8; N] {
     }
 }
 
-/// A record to append: a value with an optional key, headers and timestamp.
+/// A record to append: a value with an optional key, headers and timestamp. `Record::from` converts a record that was read.
 ///
 /// ```
 /// let record = kseg_store::Record::new(format!("{} apples", 3)).key("order-7").header("source", "web");
@@ -49,9 +49,12 @@ impl<'a, const N: usize> IntoBytes<'a> for [u8; N] {
 pub struct Record<'a> {
     key: Option<Cow<'a, [u8]>>,
     value: Option<Cow<'a, [u8]>>,
-    headers: Vec<(Cow<'a, str>, Cow<'a, [u8]>)>,
+    headers: Vec<Header<'a>>,
     timestamp_ms: Option<i64>,
 }
+
+/// A name and a nullable value. A name that another program wrote need not be UTF-8.
+type Header<'a> = (Cow<'a, [u8]>, Option<Cow<'a, [u8]>>);
 
 /// The bytes counted for the framing of a record or header.
 const OVERHEAD: usize = 12;
@@ -75,7 +78,11 @@ impl<'a> Record<'a> {
 
     /// Adds a header. Names may repeat.
     pub fn header(mut self, name: impl Into<Cow<'a, str>>, value: impl IntoBytes<'a>) -> Self {
-        self.headers.push((name.into(), value.into_cow()));
+        let name = match name.into() {
+            Cow::Borrowed(name) => name.into_cow(),
+            Cow::Owned(name) => name.into_cow(),
+        };
+        self.headers.push((name, Some(value.into_cow())));
         self
     }
 
@@ -91,6 +98,21 @@ impl<'a> Record<'a> {
         self
     }
 
+    /// Creates a copy of a stored record. A missing timestamp stays missing.
+    pub(crate) fn from_parts<B: IntoBytes<'a>>(
+        key: Option<B>,
+        value: Option<B>,
+        headers: impl Iterator<Item = (B, Option<B>)>,
+        timestamp: Option<Timestamp>,
+    ) -> Self {
+        Record {
+            key: key.map(B::into_cow),
+            value: value.map(B::into_cow),
+            headers: headers.map(|(name, value)| (name.into_cow(), value.map(B::into_cow))).collect(),
+            timestamp_ms: Some(Timestamp::to_raw(timestamp)),
+        }
+    }
+
     #[inline]
     pub(crate) fn key_bytes(&self) -> Option<&[u8]> {
         self.key.as_deref()
@@ -99,8 +121,11 @@ impl<'a> Record<'a> {
     /// Returns the approximate encoded size.
     #[inline]
     pub(crate) fn size(&self) -> usize {
-        let headers: usize =
-            self.headers.iter().map(|(name, value)| OVERHEAD + name.len() + value.len()).sum();
+        let headers: usize = self
+            .headers
+            .iter()
+            .map(|(name, value)| OVERHEAD + name.len() + value.as_deref().map_or(0, <[u8]>::len))
+            .sum();
         OVERHEAD
             + self.key_bytes().map_or(0, <[u8]>::len)
             + self.value.as_deref().map_or(0, <[u8]>::len)
@@ -118,7 +143,7 @@ impl<'a> Record<'a> {
         let collected: Vec<_>;
         let mut headers = &[][..];
         if !self.headers.is_empty() {
-            collected = self.headers.iter().map(|(name, value)| (name.as_bytes(), Some(&**value))).collect();
+            collected = self.headers.iter().map(|(name, value)| (&**name, value.as_deref())).collect();
             headers = &collected;
         }
         Ok(batch.try_buffer(Some(timestamp), self.key_bytes(), self.value.as_deref(), headers)?)

@@ -17,7 +17,7 @@ use crate::{Error, ReadOnlyStore, RecoveryReport, Result, StoreBuilder, Topic, T
 /// Clones share one store. It shuts down cleanly when the last handle is dropped, including topics,
 /// partitions and tails. Call [`close`](Self::close) to see the errors.
 ///
-/// Opening, closing and changing topics block on I/O.
+/// Opening, closing and changing topics block on I/O. Each of these calls has an async form that works on any executor.
 #[derive(Clone)]
 pub struct Store {
     pub(crate) shared: Arc<Shared>,
@@ -129,7 +129,7 @@ impl Store {
     }
 }
 
-fn check_not_reserved(name: &str) -> Result<()> {
+pub(crate) fn check_not_reserved(name: &str) -> Result<()> {
     // Kafka treats `.` and `_` as the same character when it checks for name collisions.
     if name.replace('.', "_") == positions::TOPIC || kseg_log::TopicPartition::new(name, 0).is_internal() {
         return Err(Error::invalid(format!("topic {name}: the name is reserved for internal use")));

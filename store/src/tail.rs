@@ -1,6 +1,7 @@
 //! Following a partition as it grows.
 
 mod stream;
+mod topic;
 
 use std::time::{Duration, Instant};
 

@@ -94,6 +94,11 @@ impl LogDir {
 }
 
 impl Log {
+    /// Returns whether the log has not been closed. Does no I/O.
+    pub fn is_open(&self) -> bool {
+        self.inner.check_open().is_ok()
+    }
+
     fn metrics(&self, is_future: bool) -> LogMetrics {
         let (marks, segments) = (self.inner.marks(), self.inner.segments());
         let size = segments.size();

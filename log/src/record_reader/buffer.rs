@@ -187,6 +187,13 @@ impl RecordBuffer {
         if (1..READ_MAX / 4).contains(&self.batch_size) { size - size % self.batch_size } else { 1 }
     }
 
+    /// Frees the memory of an exhausted buffer. The next fill continues at the same position.
+    pub fn release(&mut self) {
+        self.position = self.position();
+        self.clear();
+        (self.cursor, self.bytes, self.aborted) = Default::default();
+    }
+
     pub(super) fn clear(&mut self) {
         (self.len, self.lookahead, self.next_batch) = (0, 0, 0);
     }

@@ -10,6 +10,7 @@ use kseg_log::{LogReader, Offset, ReadError, RecordReader, Uuid};
 
 use super::RecordRef;
 use crate::error::{Error, Result};
+use crate::partition::Partition;
 
 /// A position in a partition. Only [`fill`](Self::fill) and [`advance`](Self::advance) do I/O.
 #[derive(Debug)]
@@ -40,6 +41,24 @@ impl Cursor {
         let (log, buffer) = reader.into_parts();
         let topic_id = log.topic_id()?;
         Ok(Cursor::new(Source::Open(log, topic_id), buffer))
+    }
+
+    /// Creates a cursor without I/O. It continues after the store is closed only if `topic_id` is given.
+    pub(crate) fn of(partition: &Partition, offset: u64, topic_id: Option<Uuid>) -> Result<Self> {
+        let (log, buffer) = partition.records(offset)?.into_parts();
+        Ok(Cursor::new(Source::Open(log, topic_id), buffer))
+    }
+
+    /// Frees the buffer if it has no more records, and returns whether it did. A cursor that has opened files of its own
+    /// keeps it, and should be read to its end.
+    pub(crate) fn release_if_exhausted(&mut self) -> bool {
+        // An error is returned again by the next read.
+        let exhausted =
+            matches!(self.source, Source::Open(..)) && matches!(self.advance_buffered(), Ok(false));
+        if exhausted {
+            self.buffer.release();
+        }
+        exhausted
     }
 
     pub(crate) fn read_only(reader: LogReader, backend: Arc<dyn Backend>) -> Self {

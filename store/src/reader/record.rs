@@ -3,7 +3,9 @@
 use std::fmt;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use kseg_format::{OwnedRecord, Timestamp};
+use kseg_format::{OwnedHeader, OwnedRecord, Timestamp};
+
+use crate::Record;
 
 /// A record borrowed from a [`Reader`](crate::Reader)'s buffer.
 #[derive(Clone, Copy)]
@@ -70,6 +72,36 @@ impl StoredRecord {
     /// Returns the header names and values, in order.
     pub fn headers(&self) -> impl ExactSizeIterator<Item = (&[u8], Option<&[u8]>)> {
         self.0.headers.iter().map(|header| (&*header.key, header.value.as_deref()))
+    }
+
+    /// Returns the approximate memory use in bytes.
+    pub(super) fn memory_size(&self) -> usize {
+        let len = |bytes: Option<&[u8]>| bytes.map_or(0, <[u8]>::len);
+        let headers = self.headers().map(|(name, value)| size_of::<OwnedHeader>() + name.len() + len(value));
+        size_of::<Self>() + len(self.key()) + len(self.value()) + headers.sum::<usize>()
+    }
+}
+
+/// Borrows the key, value, headers and timestamp unchanged, to append them elsewhere.
+impl<'a> From<RecordRef<'a>> for Record<'a> {
+    fn from(record: RecordRef<'a>) -> Self {
+        Record::from_parts(record.key(), record.value(), record.headers(), record.0.timestamp())
+    }
+}
+
+/// Borrows the key, value, headers and timestamp unchanged, to append them elsewhere.
+impl<'a> From<&'a StoredRecord> for Record<'a> {
+    fn from(record: &'a StoredRecord) -> Self {
+        Record::from_parts(record.key(), record.value(), record.headers(), record.0.timestamp)
+    }
+}
+
+/// Takes the key, value, headers and timestamp unchanged, to append them elsewhere.
+impl From<StoredRecord> for Record<'_> {
+    fn from(StoredRecord(record): StoredRecord) -> Self {
+        let owned = |bytes: Option<bytes::Bytes>| bytes.map(Vec::<u8>::from);
+        let headers = record.headers.into_iter().map(|header| (header.key.into(), owned(header.value)));
+        Record::from_parts(owned(record.key), owned(record.value), headers, record.timestamp)
     }
 }
 

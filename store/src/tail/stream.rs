@@ -23,8 +23,7 @@ impl Partition {
     /// # Errors
     /// See [`read_from`](Self::read_from).
     pub fn stream_from(&self, offset: u64) -> Result<RecordStream> {
-        let state = State::Buffered(Box::new(Cursor::open(self.records(offset)?)?));
-        Ok(RecordStream { state, next_offset: offset, partition: self.clone() })
+        Ok(RecordStream::new(self.clone(), Box::new(Cursor::open(self.records(offset)?)?)))
     }
 }
 
@@ -56,6 +55,22 @@ struct Load {
 }
 
 impl RecordStream {
+    pub(super) fn new(partition: Partition, cursor: Box<Cursor>) -> Self {
+        RecordStream { next_offset: cursor.position(), state: State::Buffered(cursor), partition }
+    }
+
+    pub(super) fn is_loading(&self) -> bool {
+        matches!(self.state, State::Loading(_))
+    }
+
+    /// See [`Cursor::release_if_exhausted`].
+    pub(super) fn release_if_exhausted(&mut self) -> bool {
+        match &mut self.state {
+            State::Buffered(cursor) | State::Waiting(cursor, _) => cursor.release_if_exhausted(),
+            State::Loading(_) | State::Ended => false,
+        }
+    }
+
     /// Returns the offset from which reading continues.
     pub fn next_offset(&self) -> u64 {
         self.next_offset

@@ -2,6 +2,7 @@
 #![cfg(not(loom))]
 
 mod append;
+mod async_calls;
 mod backup;
 mod deletion;
 mod disk_full;
@@ -15,7 +16,9 @@ mod positions;
 mod power_loss;
 mod queues;
 mod read;
+mod read_backward;
 mod read_only;
+mod read_topic;
 mod repair;
 mod skip;
 mod stale_files;

@@ -73,6 +73,36 @@ fn records_keep_their_fields_and_print_escaped() {
 }
 
 #[test]
+fn a_stored_record_is_appended_elsewhere_unchanged() {
+    use kseg_log::{BatchWriter, LogDir, LogDirOptions, Timestamp, TopicPartition, WriterOptions};
+    let backend = memory();
+    open(backend.clone(), TopicConfig::new()).0.close().unwrap();
+    let dir = LogDir::open("/data".as_ref(), LogDirOptions::new(backend.clone())).unwrap();
+    let log = dir.get_or_create(&TopicPartition::new("t", 0), None).unwrap();
+    let mut writer = BatchWriter::new(log, WriterOptions::default());
+    let headers: [(&[u8], Option<&[u8]>); 3] = [(b"\xff\xfe", Some(b"v")), (b"h", None), (b"h", Some(b""))];
+    writer.append(Some(Timestamp::new(7)), None, None, &headers).unwrap();
+    writer.append(Some(Timestamp::new(-1)), Some(b""), Some(b""), &[]).unwrap();
+    writer.append(Some(Timestamp::new(0)), Some(b"key"), Some(b"value"), &headers[1..]).unwrap();
+    writer.flush().unwrap();
+    drop(writer);
+    dir.shutdown().unwrap();
+    drop(dir);
+
+    let (store, source) = open(backend, TopicConfig::new());
+    let all = |partition: &Partition| partition.read_all().unwrap().collect::<Result<Vec<_>>>().unwrap();
+    let (records, mut reader) = (all(&source), source.read_all().unwrap());
+    assert!(records[0].headers().eq(headers) && format!("{:?}", records[1]).contains("timestamp_ms: -1"));
+    let copies = store.topic_with("copies", TopicConfig::new().partitions(3)).unwrap().partitions();
+    for record in &records {
+        copies[0].append(record.into()).unwrap().wait().unwrap();
+        copies[1].append(record.clone().into()).unwrap().wait().unwrap();
+        copies[2].append(reader.next_ref().unwrap().unwrap().into()).unwrap().wait().unwrap();
+    }
+    copies.iter().for_each(|copy| assert_eq!(all(copy), records));
+}
+
+#[test]
 fn get_reads_one_batch_and_a_scan_does_not_allocate_per_record() {
     let backend = Arc::new(Metered::new(memory()));
     let (_store, partition) = open(backend.clone(), TopicConfig::new());
