@@ -9,6 +9,7 @@
 use std::mem;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use bytes::{BufMut, Bytes, BytesMut};
 use kseg_io_backends::{Backend, IoError};
@@ -52,6 +53,8 @@ struct State {
     /// Whether a checkpoint waits to seal the active file. New leaders wait for it.
     sealing: bool,
     stopped: Option<Error>,
+    /// The number of frames synced, and the time that those syncs took.
+    syncs: (u64, Duration),
 }
 
 /// The result of a frame, shared by its commits.
@@ -119,6 +122,7 @@ impl Journal {
             writing: false,
             sealing: false,
             stopped: None,
+            syncs: (0, Duration::ZERO),
         };
         Ok(Journal {
             file_size_max: size_max / 2 / START * START,
@@ -180,7 +184,10 @@ impl Journal {
             let written = file.write(position, frame.clone()).and_then(|()| {
                 match file.write(end, Bytes::from(vec![0; zeros as usize])) {
                     Err(error) if error.verdict() != kseg_io_backends::Verdict::NoSpace => Err(error),
-                    _ => file.sync(),
+                    _ => {
+                        let began = Instant::now();
+                        file.sync().map(|()| began.elapsed())
+                    }
                 }
             });
             let mut state = self.state.lock();
@@ -190,7 +197,8 @@ impl Journal {
                 buffer.clear();
                 state.spare_buffer = buffer;
             }
-            written.map_err(|error| state.failed(error))?;
+            let took = written.map_err(|error| state.failed(error))?;
+            state.syncs = (state.syncs.0 + 1, state.syncs.1 + took);
             (state.active.end, state.active.len) = (end, file_len.max(end + zeros));
             Ok(())
         });
@@ -218,6 +226,11 @@ impl Journal {
     pub fn used_bytes(&self) -> u64 {
         let state = self.state.lock();
         state.active.end + state.other.end - 2 * START
+    }
+
+    /// Returns the number and total duration of the syncs that committed entries. Never waits for I/O.
+    pub fn syncs(&self) -> (u64, Duration) {
+        self.state.lock().syncs
     }
 
     /// Frees the full half of the journal, if there is one. Commits continue meanwhile.

@@ -110,6 +110,8 @@ pub(crate) struct Inner {
     /// The time of the last flush, or of opening. Relaxed, because it orders nothing. It is outside `writer`
     /// so that producers woken by the same sync do not contend for that lock.
     pub(crate) last_flush_ms: AtomicI64,
+    /// The timestamp of the segment at which time-based retention last stopped. Relaxed: it publishes no data.
+    pub(crate) oldest_retained_ms: AtomicI64,
     /// The callers waiting for durability.
     pub(crate) group_commit: GroupCommit,
     pub(crate) journal: journal::Membership,

@@ -96,7 +96,10 @@ fn read_table(internal: &Partition) -> Result<Table> {
     while let Some(record) = reader.next_ref()? {
         let invalid = || {
             let (dir, offset) = (internal.log().dir().display(), record.offset());
-            Error::storage(format!("{dir}: the record at offset {offset} is not a consumer position"))
+            Error::with_kind(
+                crate::ErrorKind::Corrupt,
+                format!("{dir}: the record at offset {offset} is not a consumer position"),
+            )
         };
         let key = record.key().and_then(|key| str::from_utf8(key).ok()).ok_or_else(invalid)?;
         match record.value().map(|value| str::from_utf8(value).ok()?.parse().ok()) {

@@ -97,6 +97,15 @@ impl LogDir {
     pub fn journal_bytes(&self) -> u64 {
         self.inner.journal().map_or(0, |journal| journal.used_bytes())
     }
+
+    /// Returns the number and total duration of the syncs that committed to the journal. Does no I/O.
+    pub fn journal_syncs(&self) -> (u64, std::time::Duration) {
+        self.inner
+            .journal()
+            .and_then(|shared| shared.created())
+            .map(|journal| journal.syncs())
+            .unwrap_or_default()
+    }
 }
 
 impl DirInner {

@@ -7,6 +7,7 @@ use kseg_format::{Offset, TopicPartition};
 use crate::dir::LogDir;
 use crate::partition::Log;
 use crate::partition::counters::Counts;
+use crate::sync::Ordering;
 
 /// A snapshot of the metrics of data directories and their open logs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -76,6 +77,11 @@ pub struct LogMetrics {
 }
 
 impl LogDir {
+    /// Returns the directory's counters. Unlike [`metrics`](Self::metrics), this never waits for a writer.
+    pub fn counts(&self) -> Counts {
+        self.inner.health.counters.counts()
+    }
+
     /// Returns the metrics of the directory and its open logs.
     pub fn metrics(&self) -> Metrics {
         let dir = &self.inner;
@@ -94,6 +100,19 @@ impl LogDir {
 }
 
 impl Log {
+    /// Returns the number of segments. Does no I/O.
+    pub fn segment_count(&self) -> usize {
+        self.inner.segments().as_slice().len()
+    }
+
+    /// Returns whether the last retention pass stopped at a segment whose timestamp is still in the future. Does no I/O.
+    pub fn is_retention_blocked(&self) -> bool {
+        let config = self.config();
+        config.cleanup_policy.delete
+            && config.retention_age_ms_max().is_some()
+            && self.inner.oldest_retained_ms.load(Ordering::Relaxed) > self.now_ms()
+    }
+
     /// Returns whether the log has not been closed. Does no I/O.
     pub fn is_open(&self) -> bool {
         self.inner.check_open().is_ok()

@@ -106,6 +106,8 @@ pub(crate) struct SharedJournal {
     health: Arc<DirHealth>,
     size_max: u64,
     state: Mutex<State>,
+    /// The journal in `state`. Unlike that lock, this one is never held across I/O.
+    created: Mutex<Weak<Journal>>,
     /// The logs that the next checkpoint must flush.
     touched: Mutex<Vec<Weak<Inner>>>,
     /// Held while the journal may have batches that their logs lack.
@@ -155,8 +157,18 @@ impl SharedJournal {
         health: Arc<DirHealth>,
         size_max: u64,
     ) -> Arc<Self> {
-        let (dir, (state, touched, applying)) = (dir.to_owned(), Default::default());
-        Arc::new(SharedJournal { backend, dir, scheduler, health, size_max, state, touched, applying })
+        let (dir, (state, created, touched, applying)) = (dir.to_owned(), Default::default());
+        Arc::new(SharedJournal {
+            backend,
+            dir,
+            scheduler,
+            health,
+            size_max,
+            state,
+            created,
+            touched,
+            applying,
+        })
     }
 
     /// Makes the records appended to `logs` so far durable, and returns the result for each log.
@@ -198,7 +210,9 @@ impl SharedJournal {
         let free = self.backend.names().available_space(&self.dir).unwrap_or(u64::MAX);
         let created = Journal::create(self.backend.clone(), &self.dir, self.size_max.min(free / DISK_PARTS));
         let journal = created.map_err(Error::from).inspect_err(|error| self.health.note(error))?;
-        Ok(Arc::clone(state.journal.insert(Arc::new(journal))))
+        let journal = state.journal.insert(Arc::new(journal));
+        *self.created.lock() = Arc::downgrade(journal);
+        Ok(Arc::clone(journal))
     }
 
     fn owns(&self, log: &Inner) -> bool {
@@ -406,7 +420,12 @@ impl SharedJournal {
 
     /// Returns the number of bytes that a replay would read.
     pub(crate) fn used_bytes(&self) -> u64 {
-        self.state.lock().journal.as_ref().map_or(0, |journal| journal.used_bytes())
+        self.created().map_or(0, |journal| journal.used_bytes())
+    }
+
+    /// Returns the journal if it exists, without waiting for its creation.
+    pub(crate) fn created(&self) -> Option<Arc<Journal>> {
+        self.created.lock().upgrade()
     }
 
     /// Stops using the files, and waits for a running commit or checkpoint. Later commits flush their logs.

@@ -261,6 +261,7 @@ impl Log {
             }),
             fence: Fence::default(),
             last_flush_ms: AtomicI64::new(0),
+            oldest_retained_ms: AtomicI64::new(i64::MIN),
             group_commit: GroupCommit::new(),
             journal: Membership::new(),
             start_file,

@@ -12,6 +12,7 @@ use crate::error::{Error, PolicyReason, Result};
 use crate::partition::background::Deferred;
 use crate::partition::retention::policy::{HeldBack, Limit, SegmentFacts, decide};
 use crate::partition::{Inner, Log, Writer};
+use crate::sync::Ordering;
 
 /// The result of a retention pass.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -141,6 +142,13 @@ impl Inner {
             })
         });
         let decision = decide(facts, marks.high_watermark.offset, limit)?;
+        if let Limit::Time { .. } = limit {
+            let time_ms = match decision.held_back {
+                Some((_, HeldBack::WithinLimit { time_ms: Some(ms) })) => ms,
+                _ => i64::MIN,
+            };
+            self.oldest_retained_ms.store(time_ms, Ordering::Relaxed);
+        }
         if let Some((base, why)) = decision.held_back {
             done.held_back.push((limit, base, why));
         }

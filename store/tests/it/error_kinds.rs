@@ -47,6 +47,13 @@ fn mistakes_of_the_caller_have_their_own_kinds() {
 }
 
 #[test]
+fn refused_appends_have_their_own_kinds() {
+    let (_store, partition) = open(memory(), TopicConfig::new().max_bytes(1000));
+    assert_eq!(kind(partition.append_at(1, [Record::new("v")]).unwrap().wait()), ErrorKind::UnexpectedOffset);
+    assert_eq!(kind((0..100).try_for_each(|_| put(&partition).map(drop))), ErrorKind::PartitionFull);
+}
+
+#[test]
 fn a_full_disk_is_recognized_also_in_lost_records() {
     let (backend, store, partition) = faulty();
     put(&partition).unwrap();

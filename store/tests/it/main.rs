@@ -22,6 +22,7 @@ mod read_topic;
 mod repair;
 mod skip;
 mod stale_files;
+mod stats;
 mod topics;
 mod transactions;
 mod zeroed;

@@ -1,0 +1,104 @@
+//! Statistics for monitoring.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use crate::Store;
+use crate::catalog::TopicState;
+use crate::positions;
+use crate::queue::Queue;
+
+/// A snapshot of a store, returned by [`Store::stats`]. Counters start at zero when the store is opened.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct StoreStats {
+    /// All partitions, sorted by topic and index.
+    pub partitions: Vec<PartitionStats>,
+    /// The number of syncs that made records durable, of segments and of the journal.
+    pub syncs: u64,
+    /// The total duration of those syncs. Syncs can overlap.
+    pub sync_time: Duration,
+    /// The part of `syncs` that went to the journal.
+    pub journal_syncs: u64,
+    /// The part of `sync_time` that went to the journal.
+    pub journal_sync_time: Duration,
+    /// The bytes in the journal that wait for a checkpoint. See [`journal_size`](crate::StoreBuilder::journal_size).
+    pub journal_bytes: u64,
+}
+
+/// A snapshot of one partition.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct PartitionStats {
+    /// The name of the topic.
+    pub topic: String,
+    /// The index of the partition.
+    pub index: u32,
+    /// The size of the segments in bytes, including deleted records whose space is not free yet.
+    pub bytes: u64,
+    /// The number of segments.
+    pub segments: usize,
+    /// The first offset that has not been deleted.
+    pub start_offset: u64,
+    /// The offset after the last visible record.
+    pub end_offset: u64,
+    /// The approximate size of the appends that wait for their write to start.
+    pub queued_bytes: u64,
+    /// The number of offsets left to read, for each consumer with a saved position. Deleted offsets do not count.
+    pub lag: BTreeMap<String, u64>,
+    /// Whether the last maintenance run kept the oldest segment, and so all later ones, from expiring because it has a
+    /// timestamp that is still in the future.
+    pub retention_blocked: bool,
+}
+
+impl Store {
+    /// Returns current statistics. This does no I/O and never waits for any, so async code can call it.
+    ///
+    /// The values are read one after another while the store continues to change.
+    pub fn stats(&self) -> StoreStats {
+        let catalog = &self.shared.catalog;
+        // Read first, so that no position is beyond its partition's end.
+        let positions = self.shared.positions.all();
+        let mut partitions = Vec::new();
+        for topic in catalog.topics().iter().filter(|topic| topic.name != positions::TOPIC) {
+            let stats = topic.queues.iter().map(|(&index, queue)| snapshot(topic, index, queue, &positions));
+            partitions.extend(stats);
+        }
+        let (counts, (journal_syncs, journal_sync_time)) =
+            (catalog.dir.counts(), catalog.dir.journal_syncs());
+        StoreStats {
+            partitions,
+            syncs: counts.flushes + journal_syncs,
+            sync_time: counts.flush_time + journal_sync_time,
+            journal_syncs,
+            journal_sync_time,
+            journal_bytes: catalog.dir.journal_bytes(),
+        }
+    }
+}
+
+fn snapshot(
+    topic: &TopicState,
+    index: u32,
+    queue: &Queue,
+    positions: &BTreeMap<String, u64>,
+) -> PartitionStats {
+    let log = queue.log();
+    let start_offset = log.log_start_offset().get().unsigned_abs();
+    let end_offset = log.high_watermark().get().unsigned_abs();
+    let prefix = format!("{}:{}:{index}:", topic.name, topic.id);
+    let lag = positions.range(prefix.clone()..).map_while(|(key, &position)| {
+        Some((key.strip_prefix(&prefix)?.to_owned(), end_offset.saturating_sub(position.max(start_offset))))
+    });
+    PartitionStats {
+        topic: topic.name.clone(),
+        index,
+        bytes: log.size(),
+        segments: log.segment_count(),
+        start_offset,
+        end_offset,
+        queued_bytes: queue.queued_bytes() as u64,
+        lag: lag.collect(),
+        retention_blocked: log.is_retention_blocked(),
+    }
+}
