@@ -37,9 +37,11 @@ const LEFTOVERS: [&str; 3] = [".kseg-reserve-", "kseg-positions.", "kseg-topics.
 /// The number of concurrent syncs. A file system can combine them.
 const SYNC_THREADS: usize = 16;
 
-/// Returns the name of a staged file that holds the bytes of the file `name` from `position` on.
-pub(super) fn staged_name(name: &str, position: u64) -> String {
-    format!("{name}@{position}{STAGED}")
+/// Returns the path of a staged file that holds the bytes of the file `name` from `position` on.
+pub(super) fn staged_path(folder: &Path, name: &str, position: u64) -> PathBuf {
+    // A new folder is renamed as a whole.
+    let is_new = folder.file_name().and_then(|name| name.to_str()).is_some_and(is_staged_folder);
+    folder.join(if is_new { name.to_owned() } else { format!("{name}@{position}{STAGED}") })
 }
 
 /// Returns the temporary name of the folder of a new partition.
@@ -123,21 +125,23 @@ fn is_staged_folder(name: &str) -> bool {
         .is_some_and(|rest| rest.parse::<usize>().is_ok())
 }
 
-/// Syncs the staged `files` and `folders`, commits the backup and applies it.
+/// Syncs the staged `files` and `folders`, commits the backup and applies it. A file with contents is written first.
 pub(super) fn commit(
     backend: &dyn Backend,
     dir: &Path,
     manifest: &Manifest,
-    files: &[PathBuf],
+    files: &[(PathBuf, Option<Vec<u8>>)],
     folders: &[PathBuf],
 ) -> Result<()> {
     let (names, threads) = (backend.names(), threads(backend));
     let text = serde_json::to_vec(manifest).map_err(Error::storage)?;
-    try_for_each(threads, files, |file| names.sync_file(file))
-        .and_then(|()| try_for_each(threads, folders, |folder| names.sync_dir(folder)))
-        .and_then(|()| names.sync_dir(dir))
-        .and_then(|()| names.replace(&dir.join(STAGING).join(manifest::FILE_NAME), &text))
-        .map_err(Error::storage)?;
+    try_for_each(threads, files, |(file, contents)| {
+        contents.as_ref().map_or_else(|| names.sync_file(file), |contents| names.write(file, contents, true))
+    })
+    .and_then(|()| try_for_each(threads, folders, |folder| names.sync_dir(folder)))
+    .and_then(|()| names.sync_dir(dir))
+    .and_then(|()| names.replace(&dir.join(STAGING).join(manifest::FILE_NAME), &text))
+    .map_err(Error::storage)?;
     if !is_unfinished(backend, dir)? {
         mark_unfinished(backend, dir)?;
     }

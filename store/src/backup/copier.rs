@@ -246,10 +246,7 @@ impl<'a> Copier<'a> {
     /// Stages the metadata files of a cut that [`copy`](Self::copy) has completed, and commits the backup.
     pub(super) fn finish(mut self, source: &dyn Source, cut: &Cut) -> Result<BackupReport> {
         let (target, mut partitions) = (self.target, BTreeMap::new());
-        let (names, mut unsynced) = (target.backend.names(), Vec::new());
-        let mut stage = |path: PathBuf, contents: &[u8]| {
-            names.write(&path, contents, false).map(|()| unsynced.push(path)).map_err(Error::storage)
-        };
+        let mut unsynced = Vec::new();
         let (mut starts, mut ends, mut compacted) = (Vec::new(), Vec::new(), Vec::new());
         for (partition, span) in &cut.partitions {
             let name = partition.to_string();
@@ -258,7 +255,7 @@ impl<'a> Copier<'a> {
                 if read_file(&*target.backend, &target.path.join(&name).join(&file))?.as_ref()
                     != Some(&contents)
                 {
-                    stage(self.folder(&name)?.join(commit::staged_name(&file, 0)), &contents)?;
+                    unsynced.push((commit::staged_path(&self.folder(&name)?, &file, 0), Some(contents)));
                 }
             }
             let active = Offset::new(copy.segments.keys().next_back().copied().unwrap_or_default());
@@ -285,13 +282,17 @@ impl<'a> Copier<'a> {
         let config = read_file(source.backend(), &source.path().join(commit::CONFIG_FILE))?;
         files.extend(config.map(|config| (commit::CONFIG_FILE, config)));
         files.extend(Overflow::file(&cut.overflow));
-        files.iter().try_for_each(|(name, contents)| stage(target.staging.join(name), contents))?;
+        unsynced
+            .extend(files.into_iter().map(|(name, contents)| (target.staging.join(name), Some(contents))));
         let mut folders = Vec::new();
         self.new_folders.retain(|name, _| partitions.contains_key(name));
         for (name, folder) in self.folders {
             let Some(copy) = partitions.get(&name) else { continue };
             unsynced.extend(
-                copy.segments.iter().flat_map(|(&base, segment)| segment.staged_paths(&folder, base)),
+                copy.segments
+                    .iter()
+                    .flat_map(|(&base, segment)| segment.staged_paths(&folder, base))
+                    .map(|path| (path, None)),
             );
             folders.push(folder);
         }

@@ -6,13 +6,13 @@
 //! | The journal has | Cut |
 //! |---|---|
 //! | Nothing beyond the ends | The ends |
-//! | More, and two scans in a row agree | The ends plus the journal, as recovery would produce |
+//! | More, and the store is not changing | The ends plus the journal, as recovery would produce |
 //! | More, and the store is changing | The ends, lowered to exclude those entries, once that covers all of the first scan |
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use kseg_format::checkpoint_files::RECOVERY_POINTS;
 use kseg_format::{Batches, Offset, TopicPartition, Uuid};
@@ -31,7 +31,9 @@ use crate::sync::sleep;
 use crate::{Backend, Error, Result, deletion_marker};
 
 /// The pause before a scan is repeated, in which a writer can finish its commit.
-const PAUSE: Duration = Duration::from_millis(5);
+const PAUSE: Duration = Duration::from_millis(10);
+/// The time for which a writer must change nothing to be treated like a crashed one. It could still undo a failed commit.
+const STALL: Duration = Duration::from_secs(1);
 
 /// A topic id and a partition number.
 type Key = (Uuid, i32);
@@ -41,8 +43,8 @@ pub(super) struct Directory {
     path: PathBuf,
     /// The ends in the first scan, with the journal. They include everything acknowledged before the backup.
     required: Option<BTreeMap<Key, Offset>>,
-    /// The previous scan, with the journal.
-    previous: Option<Cut>,
+    /// The previous scan, with the journal, and the time when it first had that result.
+    previous: Option<(Cut, Instant)>,
 }
 
 impl Directory {
@@ -142,7 +144,7 @@ impl Directory {
             let seen = self
                 .previous
                 .as_ref()
-                .and_then(|cut| cut.partitions.get(partition))
+                .and_then(|(cut, _)| cut.partitions.get(partition))
                 .map(|span| span.stored_end);
             let intact = seen.max(durable.get(partition).copied()).unwrap_or_default();
             let (end, exists) = self.end(partition, intact)?;
@@ -196,8 +198,11 @@ impl Directory {
         if intact && covers && !lowered.iter().any(|entry| is_short(&entry)) {
             return Ok(Cut { partitions: lowered, ..cut });
         }
-        if self.previous.as_ref() != Some(&cut) {
-            self.previous = Some(cut);
+        let Some((_, since)) = self.previous.as_ref().filter(|previous| previous.0 == cut) else {
+            self.previous = Some((cut, Instant::now()));
+            return Err(self.changed());
+        };
+        if since.elapsed() < STALL && self.backend.names().is_locked(&self.path.join(commit::LOCK)) {
             return Err(self.changed());
         }
         let has_gap = |(partition, _): &(&TopicPartition, &Span)| {

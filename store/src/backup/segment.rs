@@ -9,7 +9,7 @@ use kseg_log::LogConfig;
 use kseg_log::kseg_segment::{FileKind, Suffix, file_name};
 use serde::{Deserialize, Serialize};
 
-use super::commit::staged_name;
+use super::commit::staged_path;
 use crate::{Backend, Error, Result};
 
 /// The size of a read and a write.
@@ -76,7 +76,7 @@ impl SegmentCopy {
     /// Returns the paths of the staged files in `folder`.
     pub(super) fn staged_paths(&self, folder: &Path, base: i64) -> Vec<PathBuf> {
         let files = self.files(base).into_iter().zip(self.staged.into_iter().flatten());
-        files.map(|((name, _), at)| folder.join(staged_name(&name, at))).collect()
+        files.map(|((name, _), at)| staged_path(folder, &name, at)).collect()
     }
 
     /// Returns whether `source` starts with the copied batches.
@@ -113,13 +113,10 @@ impl SegmentCopy {
         while self.size < len && self.next < extension.end.get() {
             let from = self.size;
             let batches = self.take_batches(extension, len, buffer, &mut indexes)?;
-            let range = from - staged[0]..self.size - staged[0];
             if batches.is_empty() {
                 break;
             }
-            write_all(&*log, range.start, batches.into()).map_err(Error::storage)?;
-            // The device works while the next step is read, and a slow one holds the copy back.
-            log.submit(Op::Advise { range, how: Advice::WriteBack }).wait().result.map_err(Error::storage)?;
+            write(&*log, from - staged[0], batches)?;
             progress(self.size - from);
         }
         if self.size - before[0] >= STEP as u64 {
@@ -129,7 +126,7 @@ impl SegmentCopy {
         put_time_entry(&mut indexes[1], self.final_time_entry());
         for (n, entries) in (1..).zip(indexes) {
             let file = backend.open(&paths[n], OpenHow::Create).map_err(Error::storage)?;
-            write_all(&*file, before[n] - staged[n], Bytes::from(entries).into()).map_err(Error::storage)?;
+            write(&*file, before[n] - staged[n], entries.into())?;
         }
         Ok(())
     }
@@ -225,6 +222,13 @@ impl SegmentCopy {
             (self.indexed_time, self.time_entries) = (Some(entry.0), self.time_entries + 1);
         }
     }
+}
+
+/// Writes `bytes` and starts their writeback, so that the device works during the copy and a slow one holds it back.
+fn write(file: &dyn RawFile, at: u64, bytes: Bytes) -> Result<()> {
+    let range = at..at + bytes.len() as u64;
+    write_all(file, at, bytes.into()).map_err(Error::storage)?;
+    file.submit(Op::Advise { range, how: Advice::WriteBack }).wait().result.map(drop).map_err(Error::storage)
 }
 
 fn put_time_entry(index: &mut Vec<u8>, entry: Option<(i64, i32)>) {

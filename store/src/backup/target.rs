@@ -77,7 +77,13 @@ impl Target {
     /// Checks that the previous backup is from `source`, which shares either its id or a topic id with it.
     fn check_source(&self, source: &dyn Source) -> Result<()> {
         let previous = &self.previous;
-        if previous.topics.is_empty() || (previous.store.is_some() && previous.store == source.id()?) {
+        // A backup without any id has nothing to lose.
+        let same_id = if previous.store.is_some() {
+            previous.store == source.id()?
+        } else {
+            previous.topics.is_empty()
+        };
+        if same_id {
             return Ok(());
         }
         let topics = image::topics(source.backend(), source.path())?;

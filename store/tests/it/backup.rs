@@ -1,6 +1,7 @@
 //! Backups: their contents, incremental updates, refused targets, concurrent changes and interruptions.
 
 mod concurrent;
+mod descriptors;
 mod interrupted;
 mod refused;
 

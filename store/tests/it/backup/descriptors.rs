@@ -1,0 +1,61 @@
+//! Backups of more partitions than the process may have descriptors.
+
+use std::env;
+use std::path::Path;
+use std::process::Command;
+
+use kseg_store::{Durability, Record, Store, TopicConfig};
+
+/// The test's directory. Setting it makes a test run as the child process.
+const CHILD: &str = "KSEG_BACKUP_DIR";
+
+fn child(dir: &Path, count: u32) {
+    let store = Store::open(dir.join("store")).unwrap();
+    let config = TopicConfig::new().partitions(count).durability(Durability::Buffered);
+    let partitions = store.topic_with("events", config).unwrap().partitions();
+    let append =
+        || partitions.iter().for_each(|one| _ = one.append(Record::new("value")).unwrap().wait().unwrap());
+    append();
+    let first = store.backup(dir.join("backup")).unwrap();
+    append();
+    let second = Store::open_read_only(store.path()).unwrap().backup(dir.join("backup"), |_, _| {}).unwrap();
+    assert_eq!((second.partitions, second.copied_bytes), (count as usize, first.total_bytes));
+    store.close().unwrap();
+    let backup = Store::open(dir.join("backup")).unwrap();
+    assert_eq!(backup.recovery().to_string(), "");
+    assert!(
+        backup.topic("events").unwrap().partitions().iter().all(|one| one
+            .read_all()
+            .unwrap()
+            .flatten()
+            .count()
+            == 2)
+    );
+}
+
+fn run_limited(test: &str, count: u32, limit: u32) {
+    if let Some(dir) = env::var_os(CHILD) {
+        return child(dir.as_ref(), count);
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let output = Command::new("sh")
+        .args(["-c", &format!("ulimit -n {limit} && exec \"$@\""), "sh"])
+        .arg(env::current_exe().unwrap())
+        .args(["--exact", &format!("backup::descriptors::{test}"), "--include-ignored"])
+        .env(CHILD, dir.path())
+        .output()
+        .unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));
+    assert!(dir.path().join(format!("backup/events-{}", count - 1)).exists());
+}
+
+#[test]
+fn partitions_can_outnumber_the_descriptors() {
+    run_limited("partitions_can_outnumber_the_descriptors", 300, 128);
+}
+
+#[test]
+#[ignore = "takes minutes"]
+fn ten_thousand_partitions_fit_the_usual_limit() {
+    run_limited("ten_thousand_partitions_fit_the_usual_limit", 10_000, 1024);
+}
