@@ -19,7 +19,7 @@ pub(crate) const ABOUT: &str = "Run the long checks and report all failures at t
   --losses N         power: random data-loss patterns per power failure (default 50)
   --scale N          scale: number of partitions and of segments (default 10000)
   --random N         stories: number of random stories (default 1000)
-  --seed N           kills, stories, damage: random seed (default: differs per run and is printed)
+  --seed N           kills, power, stories, damage: random seed (default: differs per run and is printed)
   --lines N          lines: lines per partition in the broker check (default 1000000)
   --file PATH        mutants: source file to mutate (default: a list of critical files)
   --shard K/N        mutants: run shard K of N, counting from 0";
@@ -179,7 +179,9 @@ fn power(options: &Options) -> Outcome {
     shell::run(tests.env("KSEG_LIVES", options.losses.to_string()))?;
     let mut tests = shell::cargo(["test", "--release", "-p", "kseg-store", "--test", "it", "--"]);
     tests.args(["power_loss::", "journal::"]);
-    shell::run(tests.env("KSEG_LOSSES", options.losses.to_string()))
+    shell::run(tests.env("KSEG_LOSSES", options.losses.to_string()))?;
+    let mut tests = shell::cargo(["test", "--release", "-p", "kseg-store", "--test", "it", "--", "model::"]);
+    shell::run(tests.env("KSEG_MODEL_SEEDS", format!("{}..{}", options.seed, options.seed + 5000)))
 }
 
 /// Runs the I/O tests under AddressSanitizer, with a nightly toolchain and a separate target directory. They

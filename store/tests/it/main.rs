@@ -12,6 +12,7 @@ mod journal;
 mod kill;
 mod lifecycle;
 mod many_topics;
+mod model;
 mod positions;
 mod power_loss;
 mod queues;
