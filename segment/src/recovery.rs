@@ -1,6 +1,6 @@
 //! Segment recovery: validates the batches, finds where the valid data ends and rebuilds the indexes.
 
-mod persist;
+pub(crate) mod persist;
 pub(crate) mod truncate_torn_tail;
 mod unwritten;
 
@@ -134,7 +134,7 @@ impl Segment {
             };
             let last = batch.header().last_offset();
             if unsynced.take_if(|unsynced| last >= *unsynced).is_some() {
-                persist::persist(&**file.file(), at..size)?;
+                persist::persist_cached(&**file.file(), at..size)?;
                 // Check the bytes as they are now. A page may have been evicted since it was read.
                 walk = BatchReader::new(&*file, at, size);
                 continue;

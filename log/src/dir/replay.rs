@@ -8,7 +8,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kseg_format::checkpoint_files::CLEANER_OFFSETS;
 use kseg_format::{Offset, TopicPartition, Uuid};
+use kseg_io_backends::{OpenHow, Verdict};
 use kseg_journal::Event;
+use kseg_segment::persist_cached;
 
 use super::DirInner;
 use super::checkpoints::Offsets;
@@ -84,6 +86,13 @@ impl DirInner {
             if let Some(id) = stored.or_else(|| self.config.lock().required_id(&partition.topic)) {
                 let key = (id, partition.partition);
                 replay.targets.insert(key, Mutex::new(Target { partition, runs: Vec::new(), sink: None }));
+            }
+        }
+        // An atomic commit that is only in the page cache could be half applied when the power fails.
+        for name in kseg_journal::FILE_NAMES {
+            match backend.open(&self.path.join(name), OpenHow::Write) {
+                Err(error) if error.verdict() == Verdict::Absent => {}
+                file => file.and_then(|file| persist_cached(&*file, 0..file.len()?))?,
             }
         }
         // The caller has not yet been able to say whether recovery may truncate durable records.

@@ -10,11 +10,14 @@ use kseg_io_backends::{Advice, IoError, Op, RawFile, aligned_bytes, write_all};
 /// The unit of eviction. Linux evicts only whole folios, which are at most this large with 4 KiB pages.
 const CHUNK: u64 = 2 << 20;
 
-/// Ensures that the bytes which a read of `range` returns are durable.
+/// Ensures that the bytes which a read of `range` returns are durable, even after a failed sync.
 ///
 /// Each cached chunk is evicted and read back from the device. It is written again if it differs, or if it could
 /// not be evicted or read back.
-pub(super) fn persist(file: &dyn RawFile, range: Range<u64>) -> Result<(), IoError> {
+///
+/// # Errors
+/// Fails if `file`, which must be open for writing, cannot be read, written or synced.
+pub fn persist_cached(file: &dyn RawFile, range: Range<u64>) -> Result<(), IoError> {
     let block = u64::from(file.align().block.get());
     let range = range.start / block * block..range.end;
     let chunks = (range.start / CHUNK..range.end.div_ceil(CHUNK))

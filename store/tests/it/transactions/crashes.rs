@@ -134,6 +134,28 @@ fn a_processor_copies_each_record_once_across_a_full_disk() {
 }
 
 #[test]
+fn a_replay_never_applies_half_of_an_unsynced_transaction() {
+    for call in 0.. {
+        let disk = Arc::new(PowerLoss::new());
+        let store = open_simulated(disk.clone()).unwrap();
+        process(&store, drop).unwrap();
+        let [_, left, right] = topics(&store).unwrap();
+        // The entry stays in the page cache, where the replay finds it.
+        disk.fail_sync(1);
+        super::to_all(&store, &[left.clone(), right.clone()], "v").unwrap().wait().unwrap_err();
+        drop((store, left, right));
+        disk.cut_at(disk.calls() + call);
+        let reopened = open_simulated(disk.clone());
+        let store = open_simulated(Arc::new(disk.after(Loss::Everything))).unwrap();
+        let [_, left, right] = topics(&store).unwrap();
+        assert_eq!(values(&left), values(&right), "call {call}");
+        if reopened.is_ok() {
+            return assert_eq!(values(&left), ["0", "1", "v"]);
+        }
+    }
+}
+
+#[test]
 fn transfers_keep_the_total_in_every_backup_and_recovered_state() {
     let disk = Arc::new(PowerLoss::new());
     let accounts =
