@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use kseg_format::checkpoint_files::{
@@ -23,7 +24,12 @@ use super::target::Target;
 use super::{BackupReport, Failure, commit, read_file};
 use crate::config::{base_config, pairs};
 use crate::positions::{self, Overflow};
+use crate::sync::sleep;
 use crate::{Backend, Error, Result};
+
+/// How long and how often a backup waits for a running compaction to record its progress.
+const WAIT: Duration = Duration::from_millis(20);
+const WAITS_MAX: u32 = 50;
 
 pub(super) struct Copier<'a> {
     target: &'a Target,
@@ -34,8 +40,10 @@ pub(super) struct Copier<'a> {
     folders: BTreeMap<String, PathBuf>,
     /// The numbers of the folders that were created for new partitions.
     new_folders: BTreeMap<String, usize>,
-    /// The offsets up to which the source was compacted before its segments were opened.
+    /// The source's cleaner checkpoint in the current attempt.
     compacted: BTreeMap<TopicPartition, Offset>,
+    /// The number of times that the backup has waited for that checkpoint.
+    waits: u32,
     /// The segments that wait to be copied. They are opened early, so that a deletion cannot take them away.
     jobs: Vec<Job>,
     buffer: Bytes,
@@ -70,6 +78,7 @@ impl<'a> Copier<'a> {
             folders: BTreeMap::new(),
             new_folders: BTreeMap::new(),
             compacted: BTreeMap::new(),
+            waits: 0,
             jobs: Vec::new(),
             buffer: Bytes::new(),
             copied_bytes: 0,
@@ -105,6 +114,18 @@ impl<'a> Copier<'a> {
             changed =
                 source.find_compacted(&sealed)?.map(|partition| source.path().join(partition.to_string()));
         }
+        // Without the checkpoint, a verification cannot tell the gaps of a compaction from lost records.
+        let has_gap = |partition: &&TopicPartition| self.copies[&partition.to_string()].has_unexplained_gap();
+        let gapped: Vec<_> = cut.partitions.keys().filter(has_gap).collect();
+        if changed.is_none()
+            && !gapped.is_empty()
+            && self.waits < WAITS_MAX
+            && source.find_compacted(&gapped)?.is_some()
+        {
+            self.waits += 1;
+            sleep(WAIT);
+            changed = Some(source.path().join(CLEANER_OFFSETS));
+        }
         changed.map_or(Ok(()), |path| Err(Failure::Changed(path)))
     }
 
@@ -118,10 +139,15 @@ impl<'a> Copier<'a> {
         let (name, span, id) =
             (partition.to_string(), &cut.partitions[partition], cut.topics[&partition.topic].id);
         let copy = self.copies.entry(name.clone()).or_default();
-        if copy.complete && (copy.id, copy.start, copy.end) == (id, span.start.get(), span.end.get()) {
+        let compacted = self.compacted.get(partition).copied();
+        if copy.complete
+            && copy.compacted == compacted
+            && (copy.id, copy.start, copy.end) == (id, span.start.get(), span.end.get())
+        {
             return Ok(None);
         }
         let is_same_topic = copy.id == id;
+        copy.compacted = compacted;
         (copy.id, copy.start, copy.end, copy.complete) = (id, span.start.get(), span.end.get(), false);
         self.discard(&name, |_| !is_same_topic)?;
         let (mut bases, mut drift) = (BTreeSet::new(), Drift::default());
@@ -267,7 +293,7 @@ impl<'a> Copier<'a> {
                     .map(|_| (partition, span.start)),
             );
             ends.push((partition, span.end));
-            compacted.extend(self.compacted.get(partition).map(|&offset| (partition, offset.min(active))));
+            compacted.extend(copy.compacted.map(|offset| (partition, offset.min(active))));
             partitions.insert(name, copy);
         }
         let ends = print_offsets(ends);

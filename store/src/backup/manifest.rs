@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use kseg_format::Uuid;
+use kseg_format::{Offset, Uuid};
 use kseg_log::{DirKind, check_topic_name, parse_dir_name};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -46,6 +46,9 @@ pub(super) struct PartitionCopy {
     pub(super) id: Uuid,
     pub(super) start: i64,
     pub(super) end: i64,
+    /// The offset up to which the source was compacted before its segments were opened.
+    #[serde(skip)]
+    pub(super) compacted: Option<Offset>,
     /// The segments by base offset.
     pub(super) segments: BTreeMap<i64, SegmentCopy>,
     /// Whether this backup has found that the segments hold the records from `start` to `end`.
@@ -55,7 +58,28 @@ pub(super) struct PartitionCopy {
 
 impl Default for PartitionCopy {
     fn default() -> Self {
-        PartitionCopy { id: Uuid::ZERO, start: 0, end: 0, segments: BTreeMap::new(), complete: false }
+        PartitionCopy {
+            id: Uuid::ZERO,
+            start: 0,
+            end: 0,
+            segments: BTreeMap::new(),
+            compacted: None,
+            complete: false,
+        }
+    }
+}
+
+impl PartitionCopy {
+    /// Returns whether offsets are missing above those that are known to be deleted or compacted.
+    pub(super) fn has_unexplained_gap(&self) -> bool {
+        let explained = self.compacted.unwrap_or_default().get().max(self.start);
+        let mut next = self.start;
+        self.segments.iter().any(|(&base, segment)| {
+            let first = segment.first.unwrap_or(base);
+            let gap_end = segment.gap_end.max(if first > next { first } else { 0 });
+            next = segment.next.max(base);
+            gap_end > explained
+        })
     }
 }
 

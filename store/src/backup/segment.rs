@@ -27,6 +27,8 @@ pub(super) struct SegmentCopy {
     pub(super) first: Option<i64>,
     /// The offset after the last batch, or 0 without one.
     pub(super) next: i64,
+    /// The offset after the last gap between batches, or 0.
+    pub(super) gap_end: i64,
     /// Each leader epoch with its first offset.
     pub(super) epochs: Vec<(i32, i64)>,
     /// Whether the segment has markers of Kafka transactions, and so may have a transaction index.
@@ -194,6 +196,9 @@ impl SegmentCopy {
     ) {
         let position = self.size;
         self.bounds[usize::from(position > 0)..].fill((position, header.crc()));
+        if self.first.is_some() && base > self.next {
+            self.gap_end = base;
+        }
         self.first.get_or_insert(base);
         (self.size, self.next) = (position + header.size() as u64, header.next_offset().get());
         self.has_markers |= header.is_control();

@@ -4,6 +4,7 @@ mod concurrent;
 mod descriptors;
 mod interrupted;
 mod refused;
+mod transactions;
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -176,6 +177,23 @@ fn backup_follows_retention_compaction_and_replaced_topics() {
     std::thread::sleep(std::time::Duration::from_millis(5));
     store.run_maintenance().unwrap();
     assert_eq!((expired.start_offset(), expired.end_offset()), (72, 72));
+    back_up(&backend, &store);
+}
+
+#[test]
+fn backup_keeps_the_offsets_of_a_partition_with_deleted_records() {
+    let (backend, store) = memory_store();
+    let queue = partition(&store, "queue", small());
+    // Each round ends with a batch of three records. The start moves into that batch, and finally to the end.
+    for deleted in [0, 14, 32, 60] {
+        fill(&queue, 12, 100_000);
+        queue.append_all(["a", "b", "c"].map(Record::new)).unwrap().wait().unwrap();
+        queue.delete_before(deleted).unwrap();
+        back_up_directory(&backend).unwrap();
+        assert!(contents(&open_clean(&backend, "/backup")) == contents(&store), "{deleted}");
+        assert_eq!(back_up(&backend, &store).copied_bytes, 0);
+    }
+    fill(&queue, 1, 80);
     back_up(&backend, &store);
 }
 

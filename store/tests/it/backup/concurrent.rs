@@ -9,7 +9,7 @@ use kseg_store::{Durability, Store};
 use super::{CONSUMER, builder, contents, fill, open_clean, partition, small};
 
 /// Calls each of `workers` in a loop on its own thread while `test` runs.
-fn under_load(workers: &[&(dyn Fn() + Sync)], test: impl FnOnce()) {
+pub(super) fn under_load(workers: &[&(dyn Fn() + Sync)], test: impl FnOnce()) {
     let stop = AtomicBool::new(false);
     std::thread::scope(|scope| {
         for worker in workers {

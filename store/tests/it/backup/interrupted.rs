@@ -55,36 +55,44 @@ fn resume(disk: &Arc<dyn Backend>, new: &Contents, case: &str) {
 }
 
 #[test]
-fn power_loss_or_kill_at_any_call_leaves_a_whole_backup() {
-    for repeated in [false, true] {
-        let base = Arc::new(PowerLoss::new());
-        let (store, previous) = prepare(base.clone(), repeated);
-        let new = contents(&store);
-        store.close().unwrap();
-        for call in 0.. {
-            let disk = Arc::new(base.after(Loss::Everything));
-            let backend: Arc<dyn Backend> = disk.clone();
-            disk.cut_at(disk.calls() + call);
-            let finished = back_up_directory(&backend).is_ok();
-            let losses = Vec::from_iter(crate::journal::losses(call));
-            for &loss in &losses {
-                let case = format!("{loss:?} lost at call {call}, repeated: {repeated}");
-                let restarted: Arc<dyn Backend> = Arc::new(disk.after(loss));
-                check(&restarted, previous.as_ref(), &new, finished, &case);
-                if loss == losses[call as usize % losses.len()] {
-                    resume(&restarted, &new, &case);
-                }
+fn first_backup_is_whole_or_refused_after_a_crash_at_any_call() {
+    crash_at_every_call(false);
+}
+
+#[test]
+fn update_leaves_a_whole_backup_after_a_crash_at_any_call() {
+    crash_at_every_call(true);
+}
+
+/// Simulates each kind of power loss, and a kill that keeps the page cache.
+fn crash_at_every_call(repeated: bool) {
+    let base = Arc::new(PowerLoss::new());
+    let (store, previous) = prepare(base.clone(), repeated);
+    let new = contents(&store);
+    store.close().unwrap();
+    for call in 0.. {
+        let disk = Arc::new(base.after(Loss::Everything));
+        let backend: Arc<dyn Backend> = disk.clone();
+        disk.cut_at(disk.calls() + call);
+        let finished = back_up_directory(&backend).is_ok();
+        let losses = Vec::from_iter(crate::journal::losses(call));
+        for &loss in &losses {
+            let case = format!("{loss:?} lost at call {call}, repeated: {repeated}");
+            let restarted: Arc<dyn Backend> = Arc::new(disk.after(loss));
+            check(&restarted, previous.as_ref(), &new, finished, &case);
+            if loss == losses[call as usize % losses.len()] {
+                resume(&restarted, &new, &case);
             }
-            if !disk.is_off() {
-                assert!(finished && call > 40);
-                break;
-            }
-            disk.cut_at(u64::MAX);
-            check(&backend, previous.as_ref(), &new, finished, &format!("killed at call {call}"));
-            resume(&backend, &new, &format!("killed at call {call}"));
-            let restarted: Arc<dyn Backend> = Arc::new(disk.after(Loss::Everything));
-            assert!(contents(&open_clean(&restarted, "/backup")) == new, "killed at call {call}");
         }
+        if !disk.is_off() {
+            assert!(finished && call > 40);
+            break;
+        }
+        disk.cut_at(u64::MAX);
+        check(&backend, previous.as_ref(), &new, finished, &format!("killed at call {call}"));
+        resume(&backend, &new, &format!("killed at call {call}"));
+        let restarted: Arc<dyn Backend> = Arc::new(disk.after(Loss::Everything));
+        assert!(contents(&open_clean(&restarted, "/backup")) == new, "killed at call {call}");
     }
 }
 
