@@ -10,6 +10,7 @@ mod copier;
 mod cut;
 mod manifest;
 mod open_store;
+mod pins;
 mod scan;
 mod segment;
 mod target;
@@ -139,6 +140,11 @@ impl From<Error> for Failure {
     fn from(error: Error) -> Failure {
         Failure::Fatal(error)
     }
+}
+
+/// Returns the number of segments that a step of a backup may keep open.
+fn open_files_max() -> usize {
+    kseg_io_backends::descriptor_limit().map_or(u64::MAX, |limit| limit / 16).min(1024) as usize
 }
 
 /// Reads a metadata file, if it exists.

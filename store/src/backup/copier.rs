@@ -13,7 +13,7 @@ use kseg_format::{
     BatchHeader, CleanShutdown, EpochEntry, LeaderEpoch, Offset, PartitionMetadata, TopicPartition, Uuid,
     print_epochs, print_offsets,
 };
-use kseg_io_backends::{IoError, MemoryBackend, OpenHow, RawFile, descriptor_limit};
+use kseg_io_backends::{IoError, MemoryBackend, OpenHow, RawFile};
 use kseg_log::kseg_segment::{FileKind, Suffix, file_name};
 use kseg_log::{LogConfig, LogDir, OffsetCheckpoint};
 
@@ -162,7 +162,7 @@ impl<'a> Copier<'a> {
                 }
                 let next = segments.get(n + 1).map_or(span.stored_end, |next| next.0);
                 if *base < span.stored_end && next > span.start {
-                    let file = source.backend().open(path, OpenHow::Read).map_err(Failure::of_source)?;
+                    let file = source.open(path).map_err(Failure::of_source)?;
                     let (base, end) = (base.get(), next.min(span.stored_end));
                     let job = Job {
                         partition: partition.clone(),
@@ -204,7 +204,7 @@ impl<'a> Copier<'a> {
             }
         }
         self.jobs.push(job);
-        if self.jobs.len() as u64 >= descriptor_limit().map_or(u64::MAX, |limit| limit / 16).min(1024) {
+        if self.jobs.len() >= super::open_files_max() {
             self.run_jobs(source, cut)?;
         }
         Ok(())

@@ -2,9 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use kseg_format::{Offset, TopicPartition, Uuid};
+use kseg_io_backends::{IoError, OpenHow, RawFile};
 
 use super::manifest::Topics;
 use super::{Failure, read_file};
@@ -51,6 +53,11 @@ pub(super) trait Source {
 
     /// Lists a partition. Fails with [`Failure::Changed`] unless its topic still has the id `id`.
     fn list(&self, partition: &TopicPartition, id: Uuid) -> Result<Listing, Failure>;
+
+    /// Opens a listed segment.
+    fn open(&self, segment: &Path) -> Result<Arc<dyn RawFile>, IoError> {
+        self.backend().open(segment, OpenHow::Read)
+    }
 
     /// Makes the records of the cut in `segment` durable, so that the store cannot reuse their offsets after a crash.
     fn sync(&self, partition: &TopicPartition, segment: &Path) -> Result<(), Failure>;

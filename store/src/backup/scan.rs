@@ -16,7 +16,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use kseg_format::checkpoint_files::RECOVERY_POINTS;
 use kseg_format::{Batches, Offset, TopicPartition, Uuid};
-use kseg_io_backends::Kind;
+use kseg_io_backends::{IoError, Kind, OpenHow, RawFile};
 use kseg_log::file_scan::SegmentFile;
 use kseg_log::file_scan::image::{self, Chunk};
 use kseg_log::{
@@ -25,6 +25,7 @@ use kseg_log::{
 
 use super::cut::{Cut, Listing, Source, Span};
 use super::manifest::TopicEntry;
+use super::pins::Pins;
 use super::{Failure, commit};
 use crate::positions::{self, Overflow};
 use crate::sync::sleep;
@@ -45,6 +46,9 @@ pub(super) struct Directory {
     required: Option<BTreeMap<Key, Offset>>,
     /// The previous scan, with the journal, and the time when it first had that result.
     previous: Option<(Cut, Instant)>,
+    /// The start offsets in the latest scan. A partition whose start has moved gets pinned.
+    starts: BTreeMap<TopicPartition, Offset>,
+    pins: Pins,
 }
 
 impl Directory {
@@ -60,7 +64,14 @@ impl Directory {
     }
 
     pub(super) fn new(backend: Arc<dyn Backend>, path: &Path) -> Directory {
-        Directory { backend, path: path.to_owned(), required: None, previous: None }
+        Directory {
+            backend,
+            path: path.to_owned(),
+            required: None,
+            previous: None,
+            starts: BTreeMap::new(),
+            pins: Pins::default(),
+        }
     }
 
     fn changed(&self) -> Failure {
@@ -127,14 +138,21 @@ impl Directory {
     }
 
     /// Reads the topics and what their segments hold. Also returns the offsets that were durable before.
-    fn scan_segments(&self) -> Result<(Cut, BTreeMap<TopicPartition, Offset>), Failure> {
+    fn scan_segments(&mut self) -> Result<(Cut, BTreeMap<TopicPartition, Offset>), Failure> {
         let mut cut = self.topics()?;
         let mut durable = OffsetCheckpoint::new(self.path.join(RECOVERY_POINTS))
             .read(self.backend.names())
             .map_err(Error::from)?;
         durable.retain(|partition, _| cut.partitions.contains_key(partition));
+        self.pins = Pins::default();
+        let mut moving = BTreeSet::new();
         for (partition, span) in &mut cut.partitions {
-            span.start = self.layout(partition)?.0;
+            let (start, segments) = self.layout(partition)?;
+            span.start = start;
+            if self.starts.insert(partition.clone(), start).is_some_and(|before| before != start) {
+                self.pins.add(&*self.backend, partition, &segments);
+                moving.insert(partition.clone());
+            }
         }
         cut.overflow = Overflow::read(self.backend.clone(), &self.path)?;
         let (internal, others): (Vec<_>, Vec<_>) =
@@ -149,6 +167,10 @@ impl Directory {
             let intact = seen.max(durable.get(partition).copied()).unwrap_or_default();
             let (end, exists) = self.end(partition, intact)?;
             (span.stored_end, span.end) = (end, end);
+            if moving.contains(partition) {
+                let (_, segments) = self.layout(partition)?;
+                self.pins.add(&*self.backend, partition, &segments);
+            }
             absent.extend((!exists).then_some(&partition.topic));
         }
         // A position that has left the table would hide a newer one, and a deleted topic would look empty.
@@ -277,7 +299,17 @@ impl Source for Directory {
         if id != Uuid::ZERO && found.is_some_and(|found| found != id) {
             return Err(Failure::Changed(folder));
         }
-        Ok(Listing { start, segments: segments.into_iter().map(|file| (file.base, file.path)).collect() })
+        // The pinned segments reach the end of the cut.
+        let mut listed = self.pins.segments(partition);
+        let last = listed.last().map(|last| last.0);
+        listed.extend(
+            segments.into_iter().filter(|file| Some(file.base) > last).map(|file| (file.base, file.path)),
+        );
+        Ok(Listing { start, segments: listed })
+    }
+
+    fn open(&self, segment: &Path) -> Result<Arc<dyn RawFile>, IoError> {
+        self.pins.file(segment).map_or_else(|| self.backend.open(segment, OpenHow::Read), Ok)
     }
 
     fn sync(&self, _: &TopicPartition, segment: &Path) -> Result<(), Failure> {

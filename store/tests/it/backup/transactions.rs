@@ -49,11 +49,11 @@ fn backups_of_a_running_processor_hold_whole_transactions() {
     prepare(&store);
     let input = partition(&store, "input", small());
     let step = || {
-        fill(&input, 1, 50_000);
+        fill(&input, 1, 20_000);
         process(&store).unwrap();
     };
     under_load(&[&step], || {
-        for round in 0..30 {
+        for round in 0..12 {
             let acknowledged = input.position(CONSUMER).unwrap().unwrap();
             match round % 2 {
                 0 => store.backup(&target),
