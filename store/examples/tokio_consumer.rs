@@ -2,14 +2,14 @@
 
 use futures::StreamExt;
 use kseg_store::{Record, Store};
-use tokio::task::{JoinSet, spawn_blocking};
+use tokio::task::JoinSet;
 
 const JOBS: u64 = 10;
 
 #[tokio::main]
 pub(crate) async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let store = Store::open("data")?;
-    let jobs = store.topic("jobs")?.partition(0)?;
+    let store = Store::open_async("data").await?;
+    let jobs = store.topic_async("jobs").await?.partition(0)?;
     let mut next = jobs.position("worker")?.unwrap_or(0);
     let end = jobs.end_offset() + JOBS;
 
@@ -37,5 +37,5 @@ pub(crate) async fn main() -> Result<(), Box<dyn std::error::Error>> {
         result?;
     }
     consumer.await??;
-    Ok(spawn_blocking(move || store.close()).await??)
+    Ok(store.close_async().await?)
 }

@@ -7,6 +7,10 @@ use std::process::Command;
 mod event_log;
 #[path = "../../examples/key_value.rs"]
 mod key_value;
+#[path = "../../examples/ledger.rs"]
+mod ledger;
+#[path = "../../examples/outbox.rs"]
+mod outbox;
 #[path = "../../examples/tokio_consumer.rs"]
 mod tokio_consumer;
 
@@ -44,6 +48,23 @@ fn event_log() {
 #[test]
 fn key_value() {
     assert_eq!(second_run("examples::key_value", || key_value::main().unwrap()), "{\"runs\": \"2\"}\n");
+}
+
+#[test]
+fn ledger() {
+    assert!(include_str!("../../examples/ledger.rs").lines().count() < 60);
+    assert_eq!(second_run("examples::ledger", || ledger::main().unwrap()), "total 800, in the backup 800\n");
+}
+
+#[test]
+fn outbox() {
+    assert!(include_str!("../../examples/outbox.rs").lines().count() < 60);
+    let output = second_run("examples::outbox", || {
+        outbox::main().unwrap();
+        let used = crate::disk_full::used("data/outbox-0".as_ref());
+        assert!(used < 100_000, "the drained outbox takes {used} bytes");
+    });
+    assert_eq!(output, "dead: offsets 0 to 10\noutbox: offsets 1000 to 1000\n");
 }
 
 #[test]
