@@ -14,7 +14,7 @@ use crate::{Partition, Result};
 pub(crate) const RECLAIM_BYTES: u64 = 1 << 20;
 
 impl Partition {
-    /// Durably deletes the records below `offset`. No reader returns them afterwards, and their offsets are not reused.
+    /// Durably deletes the records below `offset`. New reads do not return them, and their offsets are not reused.
     ///
     /// This takes one or two syncs and works on a full disk. Once the deleted records take 1 MiB, the call also removes the
     /// segments that hold no others, the active one included. [Maintenance](crate::Store::run_maintenance) frees the rest:
