@@ -103,6 +103,24 @@ impl Anchored {
         let scope = if path.starts_with(&self.dir) { self.anchor.scope() } else { Ok(Scope::Plain) };
         scope.map_err(|source| IoError::new(op, path, source))?.run(|| call(self.inner.names())).0
     }
+
+    /// Works like [`call`](Self::call) for a call that changes nothing. A result that `is_found` shows that the redirection
+    /// works, which saves the system call that checks it.
+    fn look_up<T>(
+        &self,
+        op: &'static str,
+        path: &Path,
+        is_found: impl FnOnce(&T) -> bool,
+        call: impl Fn(&dyn Namespace) -> Result<T, IoError>,
+    ) -> Result<T, IoError> {
+        if let Some(scope) = self.anchor.redirect().filter(|_| path.starts_with(&self.dir)) {
+            let (result, scope) = scope.run(|| call(self.inner.names()));
+            if result.as_ref().is_ok_and(is_found) || self.anchor.leads_here(&scope) {
+                return result;
+            }
+        }
+        self.call(op, path, call)
+    }
 }
 
 impl Backend for Anchored {
@@ -115,7 +133,11 @@ impl Backend for Anchored {
     }
 
     fn open(&self, path: &Path, how: OpenHow) -> Result<Arc<dyn RawFile>, IoError> {
-        self.call("open", path, |_| self.inner.open(path, how))
+        let open = |_: &dyn Namespace| self.inner.open(path, how);
+        match how {
+            OpenHow::Read | OpenHow::Write => self.look_up("open", path, |_| true, open),
+            OpenHow::Create | OpenHow::CreateNew => self.call("open", path, open),
+        }
     }
 
     fn drive(&self, max_wait: Duration) -> Result<usize, IoError> {
@@ -129,11 +151,11 @@ impl Namespace for Anchored {
     }
 
     fn list(&self, dir: &Path) -> Result<Vec<Entry>, IoError> {
-        self.call("list", dir, |names| names.list(dir))
+        self.look_up("list", dir, |_| true, |names| names.list(dir))
     }
 
     fn stat(&self, path: &Path) -> Result<Option<Stat>, IoError> {
-        self.call("stat", path, |names| names.stat(path))
+        self.look_up("stat", path, Option::is_some, |names| names.stat(path))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> Result<(), IoError> {
@@ -158,7 +180,7 @@ impl Namespace for Anchored {
     }
 
     fn read(&self, path: &Path, limit: u64) -> Result<Option<Vec<u8>>, IoError> {
-        self.call("read", path, |names| names.read(path, limit))
+        self.look_up("read", path, Option::is_some, |names| names.read(path, limit))
     }
 
     fn write(&self, path: &Path, contents: &[u8], sync: bool) -> Result<(), IoError> {

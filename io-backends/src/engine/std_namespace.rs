@@ -42,7 +42,13 @@ impl Namespace for StdNames {
         let read = |dir: &Path| {
             for entry in fs::read_dir(dir)? {
                 let entry = entry?;
-                if let Some(stat) = stat(&entry.path())? {
+                // Unlike `stat`, this does not resolve the directory's path again.
+                if let Some(metadata) =
+                    entry.metadata().ok().filter(|found| found.is_file() || found.is_dir())
+                {
+                    let kind = if metadata.is_dir() { Kind::Dir } else { Kind::File };
+                    entries.push(Entry { name: entry.file_name(), kind, len: metadata.len() });
+                } else if let Some(stat) = stat(&entry.path())? {
                     entries.push(Entry { name: entry.file_name(), kind: stat.kind, len: stat.len });
                 }
             }

@@ -113,22 +113,31 @@ impl Anchor {
         }
     }
 
+    /// Returns a scope that redirects a call to the open directory, without checking [`leads_here`](Self::leads_here).
+    pub(crate) fn redirect(&self) -> Option<Scope> {
+        let Handle::Open(dir) = self.handle.lock().clone() else { return None };
+        (self.redirects && cfg!(not(portable)) && SCOPE.try_with(|_| ()).is_ok()).then(|| {
+            // Unlike `/proc/self`, this also works after the main thread has exited.
+            let link = PathBuf::from(format!("/proc/thread-self/fd/{}", dir.as_raw_fd()));
+            Scope::Redirect { root: Arc::clone(&self.root), link, _open: dir }
+        })
+    }
+
+    /// Returns whether a redirected call reaches the directory. Without `/proc`, for example after a `chroot`, every file
+    /// appears to be missing.
+    pub(crate) fn leads_here(&self, scope: &Scope) -> bool {
+        matches!(scope, Scope::Redirect { link, .. } if fs::metadata(link).is_ok_and(|found| key(&found) == self.key))
+    }
+
     /// Returns the scope for one call on a path in the directory.
     ///
     /// # Errors
     /// Fails if the call cannot be redirected and the path no longer leads to the directory.
     pub(crate) fn scope(&self) -> io::Result<Scope> {
-        let handle = self.handle.lock().clone();
-        let created = match handle {
-            Handle::Open(dir) if self.redirects && cfg!(not(portable)) && SCOPE.try_with(|_| ()).is_ok() => {
-                // Unlike `/proc/self`, this also works after the main thread has exited.
-                let link = PathBuf::from(format!("/proc/thread-self/fd/{}", dir.as_raw_fd()));
-                // Without `/proc`, for example after a `chroot`, every file would appear to be missing.
-                if fs::metadata(&link).is_ok_and(|found| key(&found) == self.key) {
-                    return Ok(Scope::Redirect { root: Arc::clone(&self.root), link, _open: dir });
-                }
-                None
-            }
+        if let Some(scope) = self.redirect().filter(|scope| self.leads_here(scope)) {
+            return Ok(scope);
+        }
+        let created = match *self.handle.lock() {
             Handle::Open(_) => None,
             Handle::Released(created) => created,
         };
