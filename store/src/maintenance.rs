@@ -87,6 +87,7 @@ impl Maintenance {
     fn run_locked(&self, state: &mut State) -> Vec<Error> {
         let (mut errors, mut offsets) = (Vec::new(), Vec::new());
         let mut compactable = 0;
+        while self.catalog.reserve.restore_blocks() {}
         errors.extend(self.catalog.finish_deletions().err());
         state.clean.retain(|partition, _| self.catalog.get(&partition.topic).is_some());
         for topic in self.catalog.topics() {

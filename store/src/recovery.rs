@@ -1,11 +1,13 @@
 //! Loading the topics of a store and reporting repairs.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 
-use kseg_log::LoadOptions;
+use kseg_log::{LoadOptions, Loaded};
 
 use crate::store::Shared;
+use crate::sync::Mutex;
 use crate::{Backend, Error, Result, positions};
 
 /// The problems found and repairs made when a store was opened. Displays as one line per warning.
@@ -31,14 +33,15 @@ pub(crate) fn recover(store: &Arc<Shared>, backend: &dyn Backend, threads: usize
         backend.names().sync_dir(dir.path()).map_err(Error::storage)?;
     }
     store.catalog.resume_deletions()?;
-    let loaded = dir.load_all(LoadOptions { threads, ..LoadOptions::default() })?;
+    let present = Mutex::new(BTreeSet::new());
+    let progress = |loaded: Loaded<'_>| _ = present.lock().insert(loaded.partition.clone());
+    let loaded = dir.load_all(LoadOptions { threads, progress: &progress, ..LoadOptions::default() })?;
     Error::combine(loaded.failed.into_iter().map(|(_, error)| error.into()).collect())?;
-    let present = dir.partitions()?;
     let mut warnings: Vec<_> = dir.damaged_checkpoints().iter().map(ToString::to_string).collect();
     for (name, entry) in dir.topics()?.into_iter().filter(|(name, _)| !store.catalog.is_deleted(name)) {
         for log in store.catalog.load(&name, &entry)?.logs() {
             let partition = log.partition();
-            if present.binary_search(partition).is_err() {
+            if !present.lock().contains(partition) {
                 warnings.push(format!("{partition}: the directory was missing; created an empty partition"));
             }
             warnings.extend(log.load_report().to_string().lines().map(|line| format!("{partition}: {line}")));

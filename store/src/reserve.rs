@@ -28,6 +28,8 @@ const SMALL: usize = 32;
 const PER_PARTITION: usize = 2;
 /// The number of attempts after which a call fails, because another process takes the released space.
 const ATTEMPTS: usize = 8;
+/// The number of spares whose blocks are checked while the store opens. Maintenance checks the rest.
+const RESTORE_STEP: usize = 1024;
 
 thread_local! {
     /// The number of live permits of this thread.
@@ -71,6 +73,8 @@ struct Spares {
     present: BTreeSet<usize>,
     /// The number of spares in a complete reserve. It is 0 while the store opens.
     target: usize,
+    /// The index below which the spares that were found on open are known to have their blocks.
+    restored: usize,
     /// Whether the store accepts appends. While it opens or closes, every thread may use the reserve.
     serving: bool,
 }
@@ -110,15 +114,32 @@ impl Reserve {
         let mut spares = self.spares.lock();
         spares.serving = true;
         self.opening.store(0, Ordering::Relaxed);
-        // A copy of a store has the files without their blocks.
-        spares.present.retain(|&index| {
-            let allocated = self.allocate(index, OpenHow::Write);
-            allocated.is_ok() || self.own_backend().names().remove(&self.path(index)).is_err()
-        });
         drop(spares);
+        self.restore_blocks();
         if let Err(error) = self.resize(partitions) {
             tracing::warn!(%error, "appends fail until the disk has space for the reserve");
         }
+    }
+
+    /// Allocates the blocks of up to [`RESTORE_STEP`] more spares, because a copy of a store has the files without them.
+    /// Returns whether more may remain.
+    pub(crate) fn restore_blocks(&self) -> bool {
+        let mut spares = self.spares.lock();
+        let indexes: Vec<_> = spares.present.range(spares.restored..).copied().take(RESTORE_STEP).collect();
+        spares.restored = if indexes.len() < RESTORE_STEP {
+            usize::MAX
+        } else {
+            indexes[RESTORE_STEP - 1].saturating_add(1)
+        };
+        for &index in &indexes {
+            if self.allocate(index, OpenHow::Write).is_err()
+                && self.own_backend().names().remove(&self.path(index)).is_ok()
+            {
+                spares.present.remove(&index);
+                self.short.store(1, Ordering::Relaxed);
+            }
+        }
+        spares.restored < usize::MAX
     }
 
     /// Lets every thread use the reserve, for the shutdown.

@@ -221,9 +221,8 @@ impl LogConfig {
     ///
     /// Omits `remote.storage.enable`, which only a broker can set.
     pub(crate) fn non_default_settings(&self) -> Settings {
-        let defaults = LogConfig::default().settings();
         let mut settings = self.settings();
-        settings.retain(|key, value| key != TIERED && defaults.get(key) != Some(value));
+        settings.retain(|key, value| key != TIERED && KAFKA_DEFAULTS.get(key) != Some(value));
         settings
     }
 }

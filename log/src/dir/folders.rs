@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use kseg_format::checkpoint_files::{CLEANER_OFFSETS, HIGH_WATERMARKS, LOG_STARTS, RECOVERY_POINTS};
 use kseg_format::{CleanShutdown, MetaProperties, PartitionMetadata, TopicPartition, Uuid};
-use kseg_io_backends::{Backend, Kind};
+use kseg_io_backends::{Backend, Entry, Kind};
 use tracing::info;
 
 use super::{DirInner, LOCK, LogDir};
@@ -56,17 +56,15 @@ impl DirInner {
 
     /// Lists the partition directories that have canonical names.
     pub(crate) fn folders(&self) -> Result<Vec<(String, TopicPartition, DirKind)>> {
-        let mut folders = self.all_folders()?;
-        folders.retain(|(name, partition, kind)| has_canonical_name(name, partition, *kind));
-        Ok(folders)
+        Ok(canonical_folders(&self.options.backend.names().list(&self.path)?))
     }
 
     /// Renames directories such as `t-007` or `t-+7`, which Kafka accepts, to `t-7`, unless that name is
-    /// taken.
-    pub(super) fn normalize_folder_names(&self) -> Result<()> {
+    /// taken. Updates the directory's `entries`.
+    pub(super) fn normalize_folder_names(&self, entries: &mut Vec<Entry>) -> Result<()> {
         let names = self.options.backend.names();
         let mut renamed = false;
-        for (name, partition, kind) in self.all_folders()? {
+        for (name, partition, kind) in all_folders(entries) {
             let folder = self.folder(&partition);
             if !has_canonical_name(&name, &partition, kind) && names.stat(&folder)?.is_none() {
                 names.rename(&self.path.join(&name), &folder)?;
@@ -76,21 +74,9 @@ impl DirInner {
         }
         if renamed {
             names.sync_dir(&self.path)?;
+            *entries = names.list(&self.path)?;
         }
         Ok(())
-    }
-
-    fn all_folders(&self) -> Result<Vec<(String, TopicPartition, DirKind)>> {
-        let mut found = Vec::new();
-        for entry in self.options.backend.names().list(&self.path)? {
-            let Some(name) = entry.name.to_str().filter(|_| entry.kind == Kind::Dir) else { continue };
-            if let Ok((partition, kind)) = parse_dir_name(name)
-                && check_topic_name(&partition.topic).is_ok()
-            {
-                found.push((name.to_owned(), partition, kind));
-            }
-        }
-        Ok(found)
     }
 
     pub(crate) fn partitions(&self) -> Result<Vec<TopicPartition>> {
@@ -126,6 +112,22 @@ impl DirInner {
         let path = folder.join(PartitionMetadata::FILE_NAME);
         Ok(self.options.backend.names().replace(&path, &PartitionMetadata::new(id).to_bytes())?)
     }
+}
+
+/// Returns the partition directories among `entries`.
+fn all_folders(entries: &[Entry]) -> impl Iterator<Item = (String, TopicPartition, DirKind)> {
+    entries.iter().filter(|entry| entry.kind == Kind::Dir).filter_map(|entry| {
+        let name = entry.name.to_str()?;
+        let (partition, kind) = parse_dir_name(name).ok()?;
+        check_topic_name(&partition.topic).is_ok().then(|| (name.to_owned(), partition, kind))
+    })
+}
+
+/// Returns the partition directories among `entries` that have canonical names.
+pub(super) fn canonical_folders(entries: &[Entry]) -> Vec<(String, TopicPartition, DirKind)> {
+    all_folders(entries)
+        .filter(|(name, partition, kind)| has_canonical_name(name, partition, *kind))
+        .collect()
 }
 
 /// Rejects invalid topic names and negative partition numbers before they are used in a path.
@@ -168,9 +170,9 @@ pub(super) fn is_known_name(name: &str) -> bool {
 }
 
 /// Lists the entries that are neither partitions nor standard files.
-pub(super) fn unknown_names(backend: &dyn Backend, path: &Path) -> Result<Vec<String>> {
+pub(super) fn unknown_names(entries: &[Entry]) -> Vec<String> {
     let mut unknown = Vec::new();
-    for entry in backend.names().list(path)? {
+    for entry in entries {
         let name = entry.name.to_string_lossy().into_owned();
         let partitions = || {
             parse_dir_name(&name).is_ok_and(|(partition, kind)| has_canonical_name(&name, &partition, kind))
@@ -180,7 +182,7 @@ pub(super) fn unknown_names(backend: &dyn Backend, path: &Path) -> Result<Vec<St
             unknown.push(name);
         }
     }
-    Ok(unknown)
+    unknown
 }
 
 /// Returns whether the directory contains a partition other than the KRaft metadata log.

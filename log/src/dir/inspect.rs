@@ -45,6 +45,10 @@ impl LogDir {
             Some(stat) if stat.kind != Kind::Dir => return Ok(DirContents::File),
             Some(_) => {}
         }
+        // This saves the listing of a large directory.
+        if matches!(names.stat(&path.join(LogDir::TOPICS_FILE)), Ok(Some(_))) {
+            return Ok(DirContents::DataDir);
+        }
         let entries = names.list(path)?;
         let folders = || entries.iter().filter(|entry| is_partition(entry));
         if folders().next().is_none() && holds_log(&entries) {

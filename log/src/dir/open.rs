@@ -10,7 +10,7 @@ use tracing::{info, warn};
 
 use super::active_calls::ActiveCalls;
 use super::checkpoints::{CheckpointedOffsets, Checkpoints};
-use super::folders::{has_partitions, unknown_names};
+use super::folders::{canonical_folders, has_partitions, unknown_names};
 use super::{DirContents, DirInner, LOCK, LogDir, LogDirOptions, MARKER_SIZE_MAX};
 use crate::config::{ConfigResolver, ConfigSources};
 use crate::error::{Error, Result};
@@ -162,13 +162,15 @@ impl LockedDir {
         };
         dir.is_broker_dir = is_broker_dir;
         warnings.into_iter().for_each(|warning| dir.warn(warning));
+        let mut entries = dir.options.backend.names().list(&dir.path)?;
         if !is_broker_dir {
-            dir.normalize_folder_names()?;
+            dir.normalize_folder_names(&mut entries)?;
             dir.merge_topic_changes()?;
             dir.save_config(ConfigResolver::save_defaults)?;
         }
-        dir.unknown = unknown_names(&*dir.options.backend, &dir.path)?;
-        let folders = dir.folders()?;
+        dir.unknown = unknown_names(&entries);
+        let folders = canonical_folders(&entries);
+        drop(entries);
         dir.found_futures = folders.iter().any(|(.., kind)| *kind == DirKind::Future);
         if dir.embedded {
             // A crash can leave the offsets of deleted topics.

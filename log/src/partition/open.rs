@@ -44,6 +44,7 @@ use crate::topic_name::{DirKind, parse_dir_name};
 
 pub(crate) use self::checkpoint::{Checkpoint, FILE_NAME as STATE_FILE, stored_log_start};
 pub(crate) use self::replacements::Folder;
+use self::replacements::SegmentFile;
 pub use self::report::LoadReport;
 
 /// The lock file of a data directory.
@@ -294,8 +295,10 @@ impl Log {
                 overflowed: None,
                 appended_part: None,
             };
-            let loaded =
-                loading.folder().finish_replacements().and_then(|()| loading.load(writer, deferred, kind));
+            let loaded = loading
+                .folder()
+                .finish_replacements()
+                .and_then(|files| loading.load(writer, deferred, kind, &files));
             let loaded = loaded.and_then(|()| {
                 let Some(checkpoint) = checkpoint else { return Ok(()) };
                 inner.marks.write().set_high_watermark(checkpoint.high_watermark);
@@ -385,8 +388,14 @@ impl Loading<'_> {
     }
 
     /// Opens and recovers the segments, then initializes the offsets, leader epochs and producer state.
-    fn load(&mut self, writer: &mut Writer, deferred: &mut Deferred, kind: DirKind) -> Result<()> {
-        self.open_segments()?;
+    fn load(
+        &mut self,
+        writer: &mut Writer,
+        deferred: &mut Deferred,
+        kind: DirKind,
+        files: &[SegmentFile],
+    ) -> Result<()> {
+        self.open_segments(files)?;
         if kind != DirKind::Deleted {
             self.verify_log_tail()?;
         }
@@ -466,7 +475,8 @@ impl Loading<'_> {
             marks.durable = recovery_point;
         }
         let bases: BTreeSet<Offset> = log.segments().as_slice().iter().map(|s| s.base_offset()).collect();
-        writer.producers = log.list_producers()?;
+        // Removing the strays lists the snapshots.
+        writer.producers = no_producers(log.producer_expiration_ms);
         log.remove_stray_snapshots(writer, &bases)?;
         log.rebuild_producers(writer, log_start, log_end, self.clean, &mut self.doubts)?;
         log.last_flush_ms.store(log.clock.now_ms(), Ordering::Relaxed);

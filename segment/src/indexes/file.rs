@@ -306,7 +306,8 @@ impl<I: Index> LazyIndex<I> {
                 // Unused entries make the index invalid, and they may be in a hole. So does a partial entry, which
                 // validation rejects without a load.
                 len if len > page_size() && is_zero(&*file, len - I::ENTRY_LEN as u64, I::ENTRY_LEN)? => {
-                    file.submit(Op::SetLen { len: 1 }).wait().result?
+                    file.submit(Op::SetLen { len: 1 }).wait().result?;
+                    1
                 }
                 len => len,
             }
@@ -341,7 +342,7 @@ impl<I: Index> LazyIndex<I> {
         let used = index.used();
         let capacity = round_down(size, I::ENTRY_LEN).max(used * I::ENTRY_LEN);
         let len = if self.grows { used * I::ENTRY_LEN } else { capacity };
-        if len == index.on().map.len() && self.file_len()? == Some(len as u64) {
+        if len == index.on().map.len() && (!self.may_have_changed() || self.file_len()? == Some(len as u64)) {
             if let Some(index) = self.open.take_if(|index| index.on().capacity != capacity) {
                 self.set(base, index.into_map(), capacity, used);
             }
@@ -387,12 +388,9 @@ impl<I: Index> LazyIndex<I> {
         self.resize(base, 0)
     }
 
-    /// Returns whether the file's length is a multiple of the entry size.
-    pub(crate) fn is_whole(&self) -> Result<bool> {
-        if self.open.is_none() {
-            return Ok(true);
-        }
-        Ok(self.file_len()?.is_some_and(|len| len.is_multiple_of(I::ENTRY_LEN as u64)))
+    /// Returns whether the length of a file that was just opened is a multiple of the entry size.
+    pub(crate) fn is_whole(&self) -> bool {
+        self.open.as_ref().is_none_or(|index| index.on().map.len().is_multiple_of(I::ENTRY_LEN))
     }
 
     /// Returns the file's length, or `None` if it does not exist.

@@ -61,7 +61,7 @@ impl Segment {
     /// Checks that the entries are complete and ordered, and that the last one matches its batch.
     fn offset_index_is_sound(&self, indexes: &Indexes) -> Result<bool> {
         let Some(index) = indexes.offset.get() else { return Ok(true) };
-        if !indexes.offset.is_whole()? || index.check_against(self.size()).is_err() {
+        if !indexes.offset.is_whole() || index.check_against(self.size()).is_err() {
             return Ok(false);
         }
         if index.entries() == 0 {
@@ -85,7 +85,7 @@ impl Segment {
         let Some(index) = indexes.time.get() else { return Ok(true) };
         let last = index.last_entry();
         let beyond = Offset::new(self.base.get().saturating_add(i64::from(i32::MAX)).saturating_add(1));
-        if !indexes.time.is_whole()? || index.check_against(beyond).is_err() {
+        if !indexes.time.is_whole() || index.check_against(beyond).is_err() {
             return Ok(false);
         }
         if index.entries() == 0 {

@@ -4,12 +4,15 @@ use std::path::{Path, PathBuf};
 
 use kseg_format::checkpoint_files::LEADER_EPOCHS;
 use kseg_format::{Offset, PartitionMetadata};
-use kseg_io_backends::{Backend, Kind, OpenHow};
+use kseg_io_backends::{Backend, Entry, Kind, OpenHow};
 use kseg_segment::{FileKind, FileName, Headers, Suffix, file_name, parse_file_name};
 
 use super::LoadReport;
 use crate::error::{Error, Result};
 use crate::partition::segment_swap::{SwapList, parse_list_name};
+
+/// The name of a segment's file, its parsed form, and the file's size.
+pub(crate) type SegmentFile = (String, FileName, u64);
 
 /// A partition folder whose segments are not open.
 pub(crate) struct Folder<'a> {
@@ -25,10 +28,14 @@ impl Folder<'_> {
 
     /// Lists the segment files with their parsed names and sizes. Reports unrecognized files and
     /// subdirectories.
-    pub(super) fn files(&mut self) -> Result<Vec<(String, FileName, u64)>> {
+    fn files(&mut self) -> Result<Vec<SegmentFile>> {
+        self.files_among(self.backend.names().list(self.dir)?)
+    }
+
+    fn files_among(&mut self, entries: Vec<Entry>) -> Result<Vec<SegmentFile>> {
         let mut files = Vec::new();
         let mut unknown = Vec::new();
-        for entry in self.backend.names().list(self.dir)? {
+        for entry in entries {
             let Some(name) = entry.name.to_str().filter(|_| entry.kind == Kind::File) else {
                 unknown.push(self.dir.join(&entry.name));
                 continue;
@@ -48,9 +55,17 @@ impl Folder<'_> {
     }
 
     /// Resolves interrupted operations. A kseg swap is described by its manifest (see `segment_swap.rs`). A
-    /// swap without one is Kafka's, and is resolved from the offsets in its files.
-    pub(crate) fn finish_replacements(&mut self) -> Result<()> {
-        let lists = self.lists()?;
+    /// swap without one is Kafka's, and is resolved from the offsets in its files. Returns the files that remain.
+    pub(crate) fn finish_replacements(&mut self) -> Result<Vec<SegmentFile>> {
+        let entries = self.backend.names().list(self.dir)?;
+        let is_unfinished = |name: &str| {
+            parse_list_name(name).is_some()
+                || parse_file_name(name).is_some_and(|parsed| parsed.suffix != Suffix::None)
+        };
+        if !entries.iter().filter_map(|entry| entry.name.to_str()).any(is_unfinished) {
+            return self.files_among(entries);
+        }
+        let lists = self.lists(entries)?;
         if let Some((_, list)) = lists.iter().find(|(suffix, _)| *suffix == Suffix::Swap)
             && let Some(list) = list
         {
@@ -69,16 +84,16 @@ impl Folder<'_> {
             }
             self.backend.names().sync_dir(self.dir)?;
         }
-        Ok(())
+        self.files()
     }
 
-    /// Reads the swap manifests in the directory.
-    fn lists(&self) -> Result<Vec<(Suffix, Option<SwapList>)>> {
+    /// Reads the swap manifests among the `entries` of the directory.
+    fn lists(&self, entries: Vec<Entry>) -> Result<Vec<(Suffix, Option<SwapList>)>> {
         /// A sanity limit on the file size. Each segment takes at most 64 bytes.
         const LIMIT: u64 = 16 * 1024 * 1024;
         let names = self.backend.names();
         let mut lists = Vec::new();
-        for entry in names.list(self.dir)? {
+        for entry in entries {
             let Some((_, suffix)) = entry.name.to_str().and_then(parse_list_name) else { continue };
             let bytes = names.read(&self.dir.join(&entry.name), LIMIT)?;
             lists.push((suffix, bytes.and_then(|bytes| SwapList::parse(&bytes))));

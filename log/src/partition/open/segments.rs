@@ -4,22 +4,21 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use kseg_format::Offset;
-use kseg_segment::{FileKind, FileName, Segment, Suffix, file_name};
+use kseg_segment::{FileKind, Segment, Suffix, file_name};
 
-use super::Loading;
+use super::{Loading, SegmentFile};
 use crate::error::Result;
 use crate::partition::Writer;
 use crate::partition::background::Deferred;
 
 impl Loading<'_> {
     /// Opens each `.log` file as a segment, and deletes orphaned index files.
-    pub(super) fn open_segments(&mut self) -> Result<()> {
-        let files = self.folder().files()?;
+    pub(super) fn open_segments(&mut self, files: &[SegmentFile]) -> Result<()> {
         let present: BTreeSet<(Offset, FileKind)> = files.iter().map(|f| (f.1.offset, f.1.kind)).collect();
         let log = self.log;
         let config = log.segment_config();
         let mut segments = Vec::new();
-        for (name, parsed, size) in &files {
+        for (name, parsed, size) in files {
             match parsed.kind {
                 FileKind::Log => {
                     let now_ms = log.clock.now_ms();
@@ -51,8 +50,7 @@ impl Loading<'_> {
             }
         }
         self.present = present;
-        let is_emptied =
-            |(_, name, size): &&(String, FileName, u64)| name.kind == FileKind::TxnIndex && *size == 0;
+        let is_emptied = |(_, name, size): &&SegmentFile| name.kind == FileKind::TxnIndex && *size == 0;
         self.emptied = files.iter().filter(is_emptied).map(|(_, name, _)| name.offset).collect();
         *log.segments.write() = Arc::new(segments.into_iter().collect());
         Ok(())
@@ -149,8 +147,8 @@ impl Loading<'_> {
         for segment in self.log.segments().as_slice() {
             segment.abandon();
         }
-        self.folder().finish_replacements()?;
-        self.open_segments()?;
+        let files = self.folder().finish_replacements()?;
+        self.open_segments(&files)?;
         let segments = self.log.segments();
         if let Some(first) = segments.get(base).filter(|first| first.size() == 0) {
             *self.log.segments.write() = Arc::new(segments.without(|s| s.base_offset() == base));
