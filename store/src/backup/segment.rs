@@ -255,7 +255,7 @@ fn has_valid_checksum(file: &dyn RawFile, position: u64, header: &BatchHeader) -
     for skip in (0..header.size()).step_by(STEP) {
         let Ok(read) = file.read_at(&mut piece, position + skip as u64) else { return true };
         match &mut checksum {
-            Some(checksum) => _ = checksum.add(&piece[..read]),
+            Some(checksum) => checksum.add(&piece[..read]),
             None => checksum = kseg_format::BatchChecksum::begin(&piece[..read]).ok(),
         }
     }

@@ -49,7 +49,7 @@ fn backups_of_a_running_processor_hold_whole_transactions() {
     prepare(&store);
     let input = partition(&store, "input", small());
     let step = || {
-        fill(&input, 1, 20_000);
+        fill(&input, 1, 50_000);
         process(&store).unwrap();
     };
     under_load(&[&step], || {
