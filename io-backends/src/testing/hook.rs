@@ -329,7 +329,13 @@ impl<H: Hook> Namespace for HookedNames<H> {
     fn write(&self, path: &Path, contents: &[u8], sync: bool) -> Result<(), IoError> {
         let size = contents.len() as u64;
         losable(&*self.hook, Call::WriteFile, path, size, |count| {
-            self.names().write(path, &contents[..count as usize], sync)
+            if count == size {
+                return self.names().write(path, contents, sync);
+            }
+            // An interrupted overwrite leaves the old bytes after the new ones.
+            let old = self.names().read(path, u64::MAX)?.unwrap_or_default();
+            let rest = old.get(count as usize..old.len().min(contents.len())).unwrap_or_default();
+            self.names().write(path, &[&contents[..count as usize], rest].concat(), sync)
         })
     }
 

@@ -328,7 +328,8 @@ impl Namespace for PowerLoss {
     fn write(&self, path: &Path, contents: &[u8], sync: bool) -> Result<(), IoError> {
         let file = self.open(path, OpenHow::Create)?;
         let data = Bytes::copy_from_slice(contents);
-        file.submit(Op::SetLen { len: 0 }).wait().result?;
+        // As in the `std` engine, the old contents stay until they are overwritten.
+        file.submit(Op::SetLen { len: file.len()?.min(contents.len() as u64) }).wait().result?;
         file.submit(Op::Write { at: 0, data: data.into(), through: Through::No }).wait().result?;
         if sync {
             file.submit(Op::Flush { metadata: true }).wait().result?;

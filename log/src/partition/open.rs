@@ -206,6 +206,7 @@ impl Log {
         }
         let mut report = LoadReport::default();
         let start_file = StartFile::read(&*options.backend, dir)?;
+        let is_start_unsynced = !options.clean && start_file.offset() > Some(options.log_start_offset);
         options.log_start_offset = options.log_start_offset.max(start_file.offset().unwrap_or(Offset::ZERO));
         let checkpoint = match owner {
             Owner::Log => {
@@ -335,6 +336,9 @@ impl Log {
             "log loaded"
         );
         let mut log = Log { _flush_task: inner.group_commit.task_guard(), inner, report };
+        if is_start_unsynced {
+            log.inner.persist_start_file().inspect_err(|_| log.abandon())?;
+        }
         log.restore_pending().inspect_err(|_| log.abandon())?;
         log.inner.active()?.suspend();
         Ok(log)

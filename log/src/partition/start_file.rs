@@ -121,6 +121,11 @@ impl Inner {
         Ok(())
     }
 
+    /// Makes the stored offset durable. After a crash or a failed sync, it may be only in the page cache.
+    pub(crate) fn persist_start_file(&self) -> Result<()> {
+        self.start_file.offset().map_or(Ok(()), |offset| self.raise_start_file(offset))
+    }
+
     /// Lowers the stored offset after a truncation. This must succeed before the next append reuses offsets.
     pub(crate) fn lower_start_file(&self) -> Result<()> {
         let (mut stored, start) = (self.start_file.stored.lock(), self.marks().log_start);

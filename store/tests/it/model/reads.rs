@@ -69,6 +69,11 @@ impl Run {
             (expected.start, expected.end, &lag.collect())
         );
 
+        // A read-only store syncs what it reads. Linux reports a failed sync to every open descriptor of the file, but
+        // the simulated disk only to the caller, so the writer would never learn of it.
+        if self.disk.will_fail_sync() {
+            return Ok(());
+        }
         // The files can be ahead of the store after a fault.
         let files = builder(self.faulty.clone()).open_read_only(ROOT)?.topic(place.0)?.partition(place.1)?;
         let records = files.read_all()?.collect::<Result<Vec<_>>>()?;
