@@ -69,6 +69,12 @@ impl Backend for ReserveBackend {
 impl Namespace for ReserveBackend {
     fn write(&self, path: &Path, contents: &[u8], sync: bool) -> Result<(), IoError> {
         let Err(error) = self.inner().write(path, contents, sync) else { return Ok(()) };
+        // A copy-on-write file system needs space even to overwrite. An empty spare must not replace the old contents.
+        if is_full(&error)
+            && self.stat(path)?.is_some_and(|old| old.len > 0 && old.len == contents.len() as u64)
+        {
+            return self.replace(path, contents);
+        }
         self.0.supply(path, contents.len() as u64, error)?;
         self.write_spare(path, contents, sync)?;
         if sync { self.sync_parent(path) } else { Ok(()) }

@@ -23,6 +23,7 @@ mod read_topic;
 mod repair;
 mod skip;
 mod stale_files;
+mod start_offset;
 mod stats;
 mod topics;
 mod transactions;

@@ -241,19 +241,3 @@ fn random_calls_and_faults_agree_with_the_model() {
     let failed: Vec<u64> = (first.parse().unwrap()..end.parse().unwrap()).filter(fails).take(20).collect();
     assert!(failed.is_empty(), "failed seeds: {failed:?}");
 }
-
-#[test]
-fn a_deletion_that_recovery_shows_survives_power_loss() {
-    let open = |disk: &Arc<PowerLoss>| crate::read::open(disk.clone(), kseg_store::TopicConfig::new());
-    let disk = Arc::new(PowerLoss::new());
-    let (store, partition) = open(&disk);
-    crate::read::append(&partition, 0..3, 1);
-    partition.delete_before(1).unwrap();
-    disk.fail_sync(1);
-    partition.delete_before(2).unwrap_err();
-    store.close().unwrap_err();
-    assert_eq!(open(&Arc::new(disk.after(Loss::Everything))).1.start_offset(), 1);
-    let (_store, partition) = open(&disk);
-    assert_eq!(partition.start_offset(), 2);
-    assert_eq!(open(&Arc::new(disk.after(Loss::Everything))).1.start_offset(), 2);
-}
