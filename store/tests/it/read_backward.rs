@@ -15,7 +15,7 @@ fn backward_mirrors_forward_with_gaps_and_compression() {
         assert_eq!(partition.read_backward(0).unwrap().count(), 0);
         for batch in 0..60_u64 {
             let record = |n: u64| {
-                let key = if n % 97 == 0 && batch % 20 < 9 { batch * 1000 + n } else { n % 5 };
+                let key = if n % 97 == 1 && batch % 20 < 9 { batch * 1000 + n } else { n % 5 };
                 let value =
                     (0..8).flat_map(|i| (n + i + batch * 999).pow(3).wrapping_mul(!0 / 977).to_be_bytes());
                 Record::new(value.collect::<Vec<_>>()).key(key.to_string())
