@@ -218,7 +218,17 @@ fn kafka_clean(_: &Options) -> Outcome {
 fn scale(options: &Options) -> Outcome {
     let mut tests =
         shell::cargo(["test", "--release", "-p", "kseg-log", "--test", "scale", "--", "--nocapture"]);
-    shell::run(tests.env("KSEG_SCALE", options.scale.to_string()).env("KSEG_RECOVER", "4096"))
+    shell::run(tests.env("KSEG_SCALE", options.scale.to_string()).env("KSEG_RECOVER", "4096"))?;
+    shell::run(&mut shell::cargo([
+        "test",
+        "--release",
+        "-p",
+        "kseg-store",
+        "--test",
+        "it",
+        "--",
+        "--ignored",
+    ]))
 }
 
 fn stories(options: &Options) -> Outcome {

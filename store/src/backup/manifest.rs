@@ -88,7 +88,10 @@ impl Manifest {
         let path = dir.join(FILE_NAME);
         let Some(bytes) = read_file(backend, &path)? else { return Ok(None) };
         let invalid = |cause: &dyn std::fmt::Display| {
-            Error::storage(format!("{}: {cause}; back up to a new directory", path.display()))
+            Error::with_kind(
+                crate::ErrorKind::Corrupt,
+                format!("{}: {cause}; back up to a new directory", path.display()),
+            )
         };
         let manifest: Manifest = serde_json::from_slice(&bytes).map_err(|error| invalid(&error))?;
         if manifest.version != VERSION {

@@ -235,7 +235,11 @@ impl Directory {
             None if !intact => "the journal is damaged, so acknowledged records may be missing".to_owned(),
             None => return Ok(cut),
         };
-        Err(Error::storage(format!("{}: {problem}; run `kseg repair`", self.path.display())).into())
+        Err(Error::with_kind(
+            crate::ErrorKind::Corrupt,
+            format!("{}: {problem}; run `kseg repair`", self.path.display()),
+        )
+        .into())
     }
 }
 

@@ -144,10 +144,13 @@ impl SegmentCopy {
         let (source, from) = (extension.source, self.size);
         let corrupt = |position: u64, cause: &dyn std::fmt::Display| {
             let path = source.path();
-            Error::storage(format!(
-                "{}: corrupt batch at position {position}: {cause}; run `kseg verify`",
-                path.display()
-            ))
+            Error::with_kind(
+                crate::ErrorKind::Corrupt,
+                format!(
+                    "{}: corrupt batch at position {position}: {cause}; run `kseg verify`",
+                    path.display()
+                ),
+            )
         };
         let first = header_at(source, from).map_err(Error::storage)?;
         let size = (len - from).min(first.map_or(0, |header| header.size()).max(STEP) as u64) as usize;

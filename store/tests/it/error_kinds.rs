@@ -129,6 +129,7 @@ fn a_damaged_batch_is_corruption_for_readers_and_the_cleaner() {
     damage(&*backend);
     assert_eq!(kind(partition.get(0)), ErrorKind::Corrupt);
     assert_eq!(kind(partition.read_all().unwrap().next().unwrap()), ErrorKind::Corrupt);
+    assert_eq!(kind(store.backup("/backup")), ErrorKind::Corrupt);
     assert_eq!(kind(store.run_maintenance()), ErrorKind::Corrupt);
     let files = builder(backend).open_read_only("/data").unwrap().topic("t").unwrap().partition(0).unwrap();
     assert_eq!(kind(files.get(0)), ErrorKind::Corrupt);
