@@ -58,7 +58,8 @@ impl Store {
     ///
     /// An update copies only new and changed segments, and the new end of a segment that grew. It needs space for those
     /// next to the previous backup. After an error or a crash, `path` opens as the previous backup or as the new one.
-    /// An unfinished first backup does not open.
+    /// An unfinished first backup does not open. If it stopped before its first write, `path` is still an empty or missing
+    /// directory, in which [`Store::open`] creates a new store.
     ///
     /// # Errors
     /// - [`Error::InvalidInput`] if `path` is inside a store, is neither empty nor a backup of this store, was written

@@ -77,7 +77,7 @@ impl TopicConfig {
     }
 
     /// Caps the size of each partition. At the cap, appends fail with [`Error::PartitionFull`] and nothing is deleted.
-    /// `u64::MAX` removes the cap. Default: no cap.
+    /// `u64::MAX` removes the cap. Default: no cap. A compacted topic cannot have one.
     ///
     /// Stored batches count with their size on disk, and queued records with their size before compression.
     /// [`Partition::delete_before`](crate::Partition::delete_before) makes room as soon as it has deleted a whole batch.
@@ -179,6 +179,12 @@ impl TopicConfig {
             if policy != "delete" || settings.contains_key(POLICY) || inherits_compaction() {
                 settings.insert(POLICY.to_owned(), policy.to_owned());
             }
+        }
+        if cap(&settings).is_some() && settings.get(POLICY).is_some_and(|policy| policy.contains("compact")) {
+            return Err(Error::invalid(format!(
+                "topic {topic}: a compacted topic cannot have max_bytes, because it could not accept the records \
+                 that let compaction make room"
+            )));
         }
         Ok(settings)
     }

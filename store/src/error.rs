@@ -122,18 +122,25 @@ impl fmt::Display for Error {
             }
             Error::Locked { path } => write!(
                 f,
-                "{}: the store is already open; clone its handle or use Store::open_read_only",
+                "{}: the store is already open; close it, clone its handle or use Store::open_read_only",
                 path.display()
             ),
             Error::RecordTooLarge { path, size, limit } => write!(
                 f,
                 "{}: an append of {size} bytes exceeds the limit of {limit} bytes \
-                 (max.message.bytes or segment.bytes)",
+                 (max.message.bytes, segment.bytes, max_bytes or the size limit of a transaction)",
                 path.display()
             ),
             Error::InvalidInput { message } => f.write_str(message),
             Error::RecordsLost { path, count, source } => {
                 write!(f, "{}: failed to store {count} unacknowledged records: {source}", path.display())
+            }
+            Error::OffsetOutOfRange { path, offset, resume_from } if offset > resume_from => {
+                write!(
+                    f,
+                    "{}: offset {offset} is out of range; the partition ends at {resume_from}",
+                    path.display()
+                )
             }
             Error::OffsetOutOfRange { path, offset, resume_from } => {
                 write!(f, "{}: offset {offset} is out of range; resume from {resume_from}", path.display())

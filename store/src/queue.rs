@@ -290,6 +290,10 @@ impl Queue {
 
     fn check_cap(&self, state: &State, bytes: usize) -> Result<()> {
         let Some(limit) = state.cap.filter(|_| bytes > 0) else { return Ok(()) };
+        if (bytes + BATCH_OVERHEAD) as u64 > limit {
+            let (path, size) = (self.log.dir().into(), bytes + BATCH_OVERHEAD);
+            return Err(Error::RecordTooLarge { path, size, limit: limit as usize });
+        }
         // Read the end before the size, so that a write between the two is counted twice instead of never.
         let (end, size) = state.running_end;
         let writing = if state.running.is_some() && self.log_end() < end { size + BATCH_OVERHEAD } else { 0 };

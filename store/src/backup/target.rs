@@ -50,8 +50,8 @@ impl Target {
         check_kind(&*backend, &path)?;
         let lock = commit::lock(&*backend, &path)?;
         if check_kind(&*backend, &path)? {
-            names.sync_ancestors(&path).map_err(Error::storage)?;
             commit::mark_unfinished(&*backend, &path)?;
+            names.sync_ancestors(&path).map_err(Error::storage)?;
         }
         let previous = match commit::recover(&*backend, &path)? {
             true => Manifest::read(&*backend, &path)?,

@@ -170,3 +170,13 @@ fn the_cap_counts_compressed_batches_by_their_stored_size() {
     (0..50).for_each(|_| fill(&partition, 1, 50_000).unwrap());
     assert_eq!(partition.end_offset(), 50);
 }
+
+#[test]
+fn a_cap_that_waiting_cannot_satisfy_is_another_error() {
+    let config = TopicConfig::new().max_bytes(1000);
+    let (store, partition) = open(kseg_io_backends::open("memory").unwrap(), config).unwrap();
+    let append = partition.append(Record::new(vec![0; 1000]));
+    assert!(matches!(append, Err(Error::RecordTooLarge { limit: 1000, .. })));
+    let compacted = store.topic_with("q", TopicConfig::new().compacted(true));
+    assert!(matches!(compacted, Err(Error::InvalidInput { .. })));
+}
