@@ -1,113 +1,85 @@
-//! Converts between Unix milliseconds and RFC 3339.
+//! Parses and formats the times of all commands.
 
+use jiff::SignedDuration;
+use jiff::civil::DateTime;
+use jiff::fmt::temporal::Pieces;
 use kseg_format::Timestamp;
 
-const MS_PER_DAY: i64 = 86_400_000;
+use crate::stderr::errln;
+
+const EPOCH: DateTime = DateTime::constant(1970, 1, 1, 0, 0, 0, 0);
+
+/// A time from the command line.
+#[derive(Clone, Debug)]
+pub(crate) struct TimeArg {
+    pub(crate) time: Timestamp,
+    /// A description of the likely mistake, if the argument is a number in another unit.
+    pub(crate) doubt: Option<String>,
+}
 
 /// Parses Unix milliseconds or a time such as `2024-10-05T02:00:00.123Z`, `2024-10-05 02:00+02:00` or
 /// `2024-10-05`.
 ///
 /// The default zone is UTC. Fractions are truncated to milliseconds. Returns `None` for invalid input.
 pub(crate) fn parse(text: &str) -> Option<i64> {
-    text.parse().ok().or_else(|| rfc3339(text))
+    text.parse().ok().or_else(|| {
+        let pieces = Pieces::parse(text).ok()?;
+        let offset = match pieces.to_numeric_offset() {
+            Some(offset) => offset.seconds(),
+            // There is no database to resolve a zone's name.
+            None if pieces.time_zone_annotation().is_some() => return None,
+            None => 0,
+        };
+        Some(millis(pieces.date().to_datetime(pieces.time().unwrap_or_default())) - i64::from(offset) * 1000)
+    })
 }
 
-/// Parses a command-line argument with [`parse`].
+fn millis(utc: DateTime) -> i64 {
+    utc.duration_since(EPOCH).as_nanos().div_euclid(1_000_000) as i64
+}
+
+/// Returns the unit that `number` is likely in, and its value in that unit as milliseconds, unless that is milliseconds.
+pub(crate) fn likely_unit(number: i64) -> Option<(&'static str, i64)> {
+    // From 1973 to 5138, a time has 9 to 11 digits in seconds, and 12 to 14 in milliseconds.
+    match number.checked_ilog10()? + 1 {
+        8 | 12 | 14 | 17 if compact_date(number).is_some() => Some(("a compact date", compact_date(number)?)),
+        9..=11 => Some(("seconds", number * 1000)),
+        15..=17 => Some(("microseconds", number / 1000)),
+        18.. => Some(("nanoseconds", number / 1_000_000)),
+        _ => None,
+    }
+}
+
+/// Reads digits such as `20240101120000` as a date and time from 1970 to 2099.
+fn compact_date(number: i64) -> Option<i64> {
+    let digits = format!("{number:0<17}");
+    let ms = parse(&format!("{}T{}.{}", &digits[..8], &digits[8..14], &digits[14..]))?;
+    ("1970".."2100").contains(&&digits[..4]).then_some(ms)
+}
+
+/// Parses an argument of a command that deletes.
+pub(crate) fn parse_checked(text: &str) -> Result<TimeArg, &'static str> {
+    let ms = parse(text).ok_or("expected milliseconds since 1970, or a time such as 2024-10-05T02:00:00Z")?;
+    let doubt = text.parse().ok().and_then(likely_unit).map(|(unit, likely)| {
+        let (read, likely) = (format(ms), format(likely));
+        format!("{text} is read as milliseconds ({read}), but looks like {unit}; if so, write {likely}")
+    });
+    Ok(TimeArg { time: Timestamp::new(ms), doubt })
+}
+
+/// Parses an argument of a command that reads, and warns about a number in another unit.
 pub(crate) fn parse_arg(text: &str) -> Result<Timestamp, &'static str> {
-    parse(text)
-        .map(Timestamp::new)
-        .ok_or("expected milliseconds since 1970, or a time such as 2024-10-05T02:00:00Z")
+    let TimeArg { time, doubt } = parse_checked(text)?;
+    doubt.inspect(|doubt| errln!("kseg: warning: {doubt}"));
+    Ok(time)
 }
 
 /// Formats a time as `2024-10-05T02:00:00.123Z`, or as a number with `ms` outside the years 0 to 9999.
 pub(crate) fn format(ms: i64) -> String {
-    let (days, rest) = (ms.div_euclid(MS_PER_DAY), ms.rem_euclid(MS_PER_DAY));
-    let (year, month, day) = date_of(days);
-    if !(0..=9999).contains(&year) {
-        return format!("{ms}ms");
+    match EPOCH.checked_add(SignedDuration::from_millis(ms)) {
+        Ok(utc) if utc.year() >= 0 => format!("{utc:.3}Z"),
+        _ => format!("{ms}ms"),
     }
-    let (second, ms) = (rest / 1000, rest % 1000);
-    let (hour, minute, second) = (second / 3600, second / 60 % 60, second % 60);
-    format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{ms:03}Z")
-}
-
-fn rfc3339(text: &str) -> Option<i64> {
-    let (date, rest) = (text.get(..10)?, text.get(10..)?);
-    let &[y0, y1, y2, y3, b'-', m0, m1, b'-', d0, d1] = date.as_bytes() else { return None };
-    let (year, month, day) = (number(&[y0, y1, y2, y3])?, number(&[m0, m1])?, number(&[d0, d1])?);
-    if !(1..=12).contains(&month) || day < 1 || day > days_in(year, month) {
-        return None;
-    }
-    let ms = days_of(year, month, day) * MS_PER_DAY;
-    if rest.is_empty() {
-        return Some(ms);
-    }
-    let rest = rest.strip_prefix(['T', 't', ' '])?;
-    let (clock, zone) = match rest.find(['Z', 'z', '+', '-']) {
-        Some(at) => rest.split_at(at),
-        None => (rest, "Z"),
-    };
-    Some(ms + clock_ms(clock)? - zone_ms(zone)?)
-}
-
-fn clock_ms(clock: &str) -> Option<i64> {
-    let (clock, fraction) = clock.split_once('.').unwrap_or((clock, "0"));
-    let mut parts = clock.split(':').map(|part| if part.len() == 2 { number(part.as_bytes()) } else { None });
-    let (hour, minute, second) = (parts.next()??, parts.next()??, parts.next().unwrap_or(Some(0))?);
-    if parts.next().is_some() || hour > 23 || minute > 59 || second > 60 {
-        return None;
-    }
-    number(fraction.as_bytes())?;
-    let ms: i64 =
-        fraction.bytes().chain(*b"000").take(3).fold(0, |ms, digit| ms * 10 + i64::from(digit - b'0'));
-    Some(((hour * 60 + minute) * 60 + second) * 1000 + ms)
-}
-
-fn zone_ms(zone: &str) -> Option<i64> {
-    let sign = match zone.as_bytes().first()? {
-        b'Z' | b'z' if zone.len() == 1 => return Some(0),
-        b'+' => 1,
-        b'-' => -1,
-        _ => return None,
-    };
-    let &[h0, h1, b':', m0, m1] = &zone.as_bytes()[1..] else { return None };
-    let (hour, minute) = (number(&[h0, h1])?, number(&[m0, m1])?);
-    (hour < 24 && minute < 60).then_some(sign * (hour * 60 + minute) * 60_000)
-}
-
-/// Parses a number that consists only of ASCII digits.
-fn number(digits: &[u8]) -> Option<i64> {
-    let all = !digits.is_empty() && digits.len() < 18 && digits.iter().all(u8::is_ascii_digit);
-    all.then(|| digits.iter().fold(0, |n, digit| n * 10 + i64::from(digit - b'0')))
-}
-
-fn days_in(year: i64, month: i64) -> i64 {
-    match month {
-        2 if year % 4 == 0 && (year % 100 != 0 || year % 400 == 0) => 29,
-        2 => 28,
-        4 | 6 | 9 | 11 => 30,
-        _ => 31,
-    }
-}
-
-/// Days since 1970-01-01. Counts years from March, so that the leap day is the last one; 400 years are 146 097 days.
-fn days_of(year: i64, month: i64, day: i64) -> i64 {
-    let year = if month <= 2 { year - 1 } else { year };
-    let (era, of_era) = (year.div_euclid(400), year.rem_euclid(400));
-    let of_year = (153 * ((month + 9) % 12) + 2) / 5 + day - 1;
-    era * 146_097 + of_era * 365 + of_era / 4 - of_era / 100 + of_year - 719_468
-}
-
-/// The inverse of [`days_of`].
-fn date_of(days: i64) -> (i64, i64, i64) {
-    let days = days + 719_468;
-    let (era, of_era) = (days.div_euclid(146_097), days.rem_euclid(146_097));
-    let year = (of_era - of_era / 1460 + of_era / 36_524 - of_era / 146_096) / 365;
-    let of_year = of_era - (365 * year + year / 4 - year / 100);
-    let shifted = (5 * of_year + 2) / 153;
-    let day = of_year - (153 * shifted + 2) / 5 + 1;
-    let month = if shifted < 10 { shifted + 3 } else { shifted - 9 };
-    (era * 400 + year + i64::from(month <= 2), month, day)
 }
 
 #[cfg(test)]
@@ -136,18 +108,36 @@ mod tests {
         assert_eq!(parse("2024-10-05 04:00+02:00"), parse("2024-10-05T02:00:00Z"));
         assert_eq!(parse("2024-10-05"), parse("2024-10-05T00:00:00.000Z"));
         assert_eq!(parse("2024-10-05T02:00:00.5"), Some(1_728_093_600_500));
+        assert_eq!(parse("2024-10-05t04:00:00.0009+0200"), parse("2024-10-05T02:00:00z"));
         assert_eq!(parse("-5"), Some(-5));
     }
 
     #[test]
-    fn what_is_no_time_is_refused() {
+    fn numbers_in_other_units_are_recognized() {
+        let noon = 1_704_110_400_000;
+        for (number, unit) in [
+            (noon / 1000, "seconds"),
+            (noon * 1000, "microseconds"),
+            (noon * 1_000_000, "nanoseconds"),
+            (2024_0101_1200, "a compact date"),
+            (20_240_101_120_000, "a compact date"),
+            (20_240_101_120_000_000, "a compact date"),
+        ] {
+            assert_eq!(likely_unit(number), Some((unit, noon)), "{number}");
+        }
+        assert_eq!(likely_unit(2024_0101), Some(("a compact date", noon - 12 * 3_600_000)));
+        assert_eq!([-1, 0, 5000, 20_241_301, noon].map(likely_unit), [None; 5]);
+    }
+
+    #[test]
+    fn invalid_times_are_refused() {
         for text in [
             "",
             "yesterday",
             "2024-13-01",
             "2023-02-29",
             "2024-10-05T25:00Z",
-            "2024-10-05T02",
+            "2024-10-05T02:00[Europe/Paris]",
             "2024-10-05T02:00:00.Z",
             "2024-10-05X",
             "2024-1-05",

@@ -10,10 +10,11 @@ use kseg_log::{Clock, SystemClock};
 use crate::changes::print_plan;
 use crate::config::SourceArgs;
 use crate::data_dir::{Access, offline_target};
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::json::Line;
 use crate::stderr::errln;
 use crate::target::{self, Partition};
+use crate::time::TimeArg;
 use crate::{groups, time, ui};
 
 /// Deletes the oldest segments by time, size or offset, even on a full disk
@@ -37,8 +38,8 @@ pub(crate) struct TrimArgs {
     #[arg(long, group = "limit", value_name = "AGE", value_parser = parse_age)]
     older_than: Option<i64>,
     /// Delete records before this time, such as 2024-10-05T02:00:00Z
-    #[arg(long, group = "limit", value_name = "TIME", value_parser = time::parse_arg)]
-    before: Option<Timestamp>,
+    #[arg(long, group = "limit", value_name = "TIME", value_parser = time::parse_checked)]
+    before: Option<TimeArg>,
     /// Reduce each partition to at most this size, such as 10GiB
     #[arg(long, group = "limit", value_name = "SIZE", value_parser = |text: &str| parse_size::parse_size(text))]
     max_size: Option<u64>,
@@ -48,7 +49,7 @@ pub(crate) struct TrimArgs {
     /// Trim only this topic (repeatable)
     #[arg(long)]
     topic: Vec<String>,
-    /// Skip the safety checks for the named topics or partition
+    /// Skip the safety checks for the named topics or partition, and accept an unlikely time
     #[arg(long)]
     force: bool,
     /// Lock the data directory and apply the plan
@@ -73,14 +74,26 @@ fn parse_age(text: &str) -> Result<i64, &'static str> {
 pub(crate) fn run(args: &TrimArgs) -> Result<bool> {
     let target = offline_target(&args.path)?;
     let mut trim = Trim::new(if args.write { Access::Write } else { Access::ReadOnly }.backend());
-    trim.before_time =
-        args.before.max(args.older_than.map(|age| Timestamp::new(SystemClock.now_ms().saturating_sub(age))));
+    let now_ms = SystemClock.now_ms();
+    match args.before.as_ref().and_then(|before| before.doubt.as_ref()) {
+        Some(doubt) if args.write && !args.force => {
+            return Err(Error::Usage(format!("--before {doubt}; --force uses the number as it is")));
+        }
+        Some(doubt) => errln!("kseg: warning: --before {doubt}"),
+        None => {}
+    }
+    let before = args.before.as_ref().map(|before| before.time);
+    trim.before_time = before.max(args.older_than.map(|age| Timestamp::new(now_ms.saturating_sub(age))));
     (trim.max_bytes, trim.before_offset) = (args.max_size, args.before_offset.map(Offset::new));
     (trim.topics, trim.force, trim.dry_run) = (args.topic.clone(), args.force, !args.write);
     trim.sources = args.sources.sources(&[])?;
     let bar = ui::progress("checking", target.partitions().len() as u64);
     let mut plan = trim.plan_with_progress(target.path(), |done, _| bar.set_position(done as u64))?;
     drop(bar);
+    if let Some(limit) = trim.before_time.map(Timestamp::get).filter(|_| !args.json) {
+        let remark = if limit > now_ms { ", which is in the future" } else { "" };
+        ui::print_verdict(format!("The time limit is {}{remark}.\n", time::format(limit)))?;
+    }
     print_plan(&plan, args.json)?;
     warn_about_consumers(&plan);
     let refused = plan.steps().iter().any(|step| step.kind == StepKind::Refused);
@@ -90,10 +103,12 @@ pub(crate) fn run(args: &TrimArgs) -> Result<bool> {
     }
     let (mut out, size) = (Vec::new(), ui::size(plan.freed_bytes()));
     if args.json {
-        Line::new(&mut out, "summary")
-            .flag("written", written)
-            .number("freed_bytes", plan.freed_bytes())
-            .end();
+        let mut line = Line::new(&mut out, "summary");
+        line.flag("written", written).number("freed_bytes", plan.freed_bytes());
+        if let Some(limit) = trim.before_time {
+            line.number("before_ts", limit.get()).text("before", &time::format(limit.get()));
+        }
+        line.end();
     } else if written {
         out = format!("Freed {size}.\n").into();
     } else if plan.is_empty() && !plan.steps().is_empty() {

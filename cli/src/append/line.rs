@@ -125,17 +125,13 @@ fn at_tab(line: &[u8]) -> Option<(&[u8], &[u8])> {
 /// Parses milliseconds since the Unix epoch, or RFC 3339. As in the output of `cat`, -1 means no timestamp.
 pub(super) fn timestamp(text: &str, warnings: &mut Warnings) -> Result<Option<Timestamp>, LineError> {
     let text = text.trim();
-    let parsed = time::parse(text.strip_suffix(".0").unwrap_or(text)).or_else(|| {
-        // strftime's `%z` writes a zone without the colon.
-        let (time, minutes) = text.split_at_checked(text.rfind(['+', '-'])? + 3)?;
-        time::parse(&format!("{time}:{minutes}"))
-    });
+    let text = text.strip_suffix(".0").unwrap_or(text);
+    let parsed = time::parse(text);
     let Some(ms) = parsed.filter(|ms| *ms >= -1) else {
         let expected = "a timestamp in milliseconds, a time such as 2024-10-05T02:00:00Z, or -1 for none";
         return Err(LineError::mismatch(expected, format_args!("{text:?}")));
     };
-    // Current times have 10 digits in seconds, and at least 16 in microseconds or nanoseconds.
-    if matches!(ms.checked_ilog10(), Some(9 | 15..)) {
+    if time::likely_unit(ms).is_some() && text.parse() == Ok(ms) {
         warnings.raise(Warning::TimeUnit);
     }
     Ok(Timestamp::from_raw(ms))

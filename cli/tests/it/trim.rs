@@ -47,3 +47,34 @@ fn unsafe_requests_are_refused() {
     fixture.ok("trim d --topic table --max-size 0 --force --write");
     assert_eq!([fixture.count("table-0"), fixture.count("t-0")], [10, 30]);
 }
+
+#[test]
+fn a_number_in_another_unit_deletes_nothing_without_force() {
+    let fixture = Fixture::new();
+    fixture.fill("t-0", 30);
+    for (number, unit) in [
+        ("20240101120000", "a compact date"),
+        ("1704110400000000", "microseconds"),
+        ("1704110400", "seconds"),
+    ] {
+        let advice = format!("looks like {unit}; if so, write 2024-01-01T12:00:00.000Z");
+        assert_has(&fixture.run(&format!("trim d --before {number} --write"), "", 2).err, &advice);
+        assert_has(&fixture.ok(&format!("trim d --before {number}")).err, &advice);
+        assert_has(&fixture.ok(&format!("cat d/t-0 --end-time {number}")).err, &advice);
+    }
+    assert_eq!(fixture.count("t-0"), 30);
+    let forced = fixture.ok("trim d/t-0 --before 20240101120000 --force --write");
+    assert_has(&forced.out, "The time limit is 2611-05-21T10:18:40.000Z");
+    assert_has(&forced.out, "which is in the future");
+    assert_eq!(fixture.count("t-0"), 10);
+}
+
+#[test]
+fn plans_show_the_time_limit_in_utc() {
+    let fixture = Fixture::new();
+    fixture.fill("t-0", 30);
+    let plan = fixture.ok("trim d --before 2020-01-01T02:00+02:00");
+    assert!(plan.out.starts_with("The time limit is 2020-01-01T00:00:00.000Z.\n") && plan.err.is_empty());
+    let summary = fixture.ok("trim d --before 2020-01-01 --json").json().pop().unwrap();
+    assert_eq!(summary["before"], "2020-01-01T00:00:00.000Z");
+}
