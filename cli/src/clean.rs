@@ -5,6 +5,7 @@ mod output;
 mod run;
 mod scratch;
 mod steps;
+mod tombstones;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -117,6 +118,9 @@ struct Cleaning {
     /// Include logs that do not exceed min.cleanable.dirty.ratio
     #[arg(long)]
     all: bool,
+    /// Also rewrite the logs that have expired tombstones but nothing new to compact
+    #[arg(long)]
+    purge_tombstones: bool,
     /// Drop records without a key, as Kafka does
     #[arg(long)]
     discard_null_keys: bool,
@@ -182,6 +186,10 @@ struct CleanCommand<'a> {
 impl CleanCommand<'_> {
     fn all(&self) -> bool {
         self.cleaning.is_some_and(|cleaning| cleaning.all)
+    }
+
+    fn purges(&self) -> bool {
+        self.cleaning.is_some_and(|cleaning| cleaning.purge_tombstones)
     }
 
     fn options(&self) -> CleanerOptions {

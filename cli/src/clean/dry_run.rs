@@ -18,7 +18,7 @@ use kseg_log::{Log, LogDirOptions, TopicPartition};
 
 use super::output::Output;
 use super::scratch::Scratch;
-use super::{CleanCommand, Mode, end_rounds, steps};
+use super::{CleanCommand, Mode, end_rounds, steps, tombstones};
 use crate::data_dir::{self, Access, DataDir};
 use crate::error::Result;
 use crate::signal::StopSignal;
@@ -138,7 +138,9 @@ impl Inspector<'_> {
             (None, reason) => out.status(&status, &reason.unwrap_or_else(|| status.next.to_string())),
             (Some(_), Some(_)) => {}
             (Some(cleaner), None) => {
-                if let Some((first, round)) = steps::only_round(cleaner, log, &status, self.stop)? {
+                if !self.work.purges()
+                    && let Some((first, round)) = steps::only_round(cleaner, log, &status, self.stop)?
+                {
                     out.round(partition, first, &round, false);
                     return Ok(());
                 }
@@ -149,10 +151,13 @@ impl Inspector<'_> {
                 for other in &view.partitions {
                     manager.keep_checkpoint(data.dir.path(), other);
                 }
-                self.stop.run_cancellable(
+                let cleaned = self.stop.run_cancellable(
                     || end_rounds(&manager),
                     || steps::clean(&manager, cleaner, log, Some(&view.scratch), out),
                 );
+                if cleaned.is_some() {
+                    tombstones::purge(self.work, &manager, cleaner, log, self.stop, out)?;
+                }
             }
         }
         Ok(())

@@ -7,7 +7,7 @@ use kseg_cleaner::{Cleaner, Manager, Status};
 use kseg_log::{Log, LogDirOptions, TopicPartition};
 
 use super::output::Output;
-use super::{CleanCommand, end_rounds, steps};
+use super::{CleanCommand, end_rounds, steps, tombstones};
 use crate::data_dir::{self, Access, DataDir};
 use crate::error::Result;
 use crate::signal::StopSignal;
@@ -23,7 +23,10 @@ pub(super) fn run(work: &CleanCommand<'_>, stop: &StopSignal) -> Result<bool> {
     let mut out = Output::new(work);
     let done = data_dir::with(&work.common.dir, Access::Write, options, &work.sources, |data| {
         let logs = open_logs(work, data, &manager, &mut out)?;
-        stop.run_cancellable(|| end_rounds(&manager), || clean_logs(&manager, &mut cleaner, &logs, &mut out))
+        stop.run_cancellable(
+            || end_rounds(&manager),
+            || clean_logs(work, &manager, &mut cleaner, &logs, stop, &mut out),
+        )
     });
     done.and(out.print())
 }
@@ -69,9 +72,11 @@ fn open_logs(
 
 /// Cleans one log at a time, the dirtiest first, so that the result for a log does not depend on the others.
 fn clean_logs(
+    work: &CleanCommand<'_>,
     manager: &Manager,
     cleaner: &mut Cleaner,
     logs: &BTreeMap<TopicPartition, Arc<Log>>,
+    stop: &StopSignal,
     out: &mut Output,
 ) -> Result<()> {
     let ratio = |status: &Status| status.sections.map_or(0.0, |sections| sections.cleanable_ratio());
@@ -82,9 +87,20 @@ fn clean_logs(
     }
     // Pauses nest, so a log paused by a signal stays paused after `resume`.
     end_rounds(manager);
-    for log in order.iter().filter_map(|status| logs.get(&status.partition)) {
+    for (status, log) in order.iter().filter_map(|status| Some((status, logs.get(&status.partition)?))) {
         manager.resume(log.partition())?;
-        steps::clean(manager, cleaner, log, None, out);
+        let compacted = steps::clean(manager, cleaner, log, None, out);
+        if stop.received().is_some() {
+            break;
+        }
+        if compacted == Some(false) && work.all() && !work.purges() {
+            out.skipped(log.partition(), &format!("nothing to compact: {}", status.next));
+        }
+        if compacted.is_some()
+            && let Err(error) = tombstones::purge(work, manager, cleaner, log, stop, out)
+        {
+            out.error(log.partition(), error);
+        }
         manager.abort_and_pause(log.partition());
     }
     Ok(())

@@ -71,17 +71,21 @@ pub(super) fn prepare(work: &CleanCommand<'_>, data: &DataDir, log: &Log, out: &
 }
 
 /// Alternates compaction and retention until `log` needs neither. `log` must be the only unpaused log of `manager`.
+///
+/// Returns whether a round ran, or `None` after a failure.
 pub(super) fn clean(
     manager: &Manager,
     cleaner: &mut Cleaner,
     log: &Log,
     scratch: Option<&Scratch>,
     out: &mut Output,
-) {
+) -> Option<bool> {
+    let mut compacted = false;
     loop {
         let start = log.log_start_offset();
         let pass = manager.pass(cleaner);
         if let Some((partition, first, round)) = &pass.cleaned {
+            compacted = true;
             let more = || manager.status().iter().any(|status| matches!(status.next, Next::Waiting { .. }));
             out.round(partition, *first, round, scratch.is_some() && more());
         }
@@ -96,7 +100,7 @@ pub(super) fn clean(
             scratch.prune();
         }
         if !pass.failed.is_empty() || (!pass.did_something() && pass.deleted == 0) {
-            return;
+            return pass.failed.is_empty().then_some(compacted);
         }
     }
 }

@@ -24,6 +24,7 @@ mod round_trip;
 mod run;
 mod skip;
 mod tiered;
+mod tombstones;
 mod topics;
 mod trim;
 mod troubleshooting;
