@@ -1,0 +1,118 @@
+//! Finds a node's directories in its `server.properties`.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use kseg_format::parse_properties;
+use kseg_io_backends::{Backend, StdBackend};
+
+use crate::error::{Error, Result};
+use crate::ui;
+
+/// Kafka's default for `log.dir`.
+const DEFAULT_LOG_DIR: &str = "/tmp/kafka-logs";
+const FILE_SIZE_MAX: u64 = 4 << 20;
+
+/// The directories in which a node stores its data.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct NodeDirs {
+    /// The entries of `log.dirs`, or else of `log.dir`, in order and without repeated entries. Never empty.
+    pub(crate) log_dirs: Vec<PathBuf>,
+    /// The value of `metadata.log.dir`, or else the first log directory.
+    pub(crate) metadata_dir: PathBuf,
+}
+
+impl NodeDirs {
+    /// Returns the log directories, followed by the metadata directory if it is not one of them.
+    pub(crate) fn all(&self) -> Vec<PathBuf> {
+        let separate = Some(&self.metadata_dir).filter(|dir| !self.log_dirs.contains(dir));
+        self.log_dirs.iter().chain(separate).cloned().collect()
+    }
+}
+
+/// Returns the directories that a `server.properties` file configures.
+///
+/// Every error is a usage error. Some of the directories may be missing, as after a disk failure. If all are missing, the
+/// file probably belongs to another machine, which is an error.
+pub(crate) fn of(server_properties: &Path) -> Result<NodeDirs> {
+    let usage =
+        |reason| Error::Usage(format!("--server-properties {}: {reason}", ui::path(server_properties)));
+    let metadata = server_properties.metadata().map_err(|error| usage(error.to_string()))?;
+    if !metadata.is_file() {
+        return Err(usage("not a regular file".to_owned()));
+    }
+    let bytes = StdBackend::new().names().read(server_properties, FILE_SIZE_MAX);
+    let bytes = bytes.map_err(|error| usage(error.io_error().to_string()))?.unwrap_or_default();
+    let dirs = from_properties(&parse_properties(&bytes)).map_err(|reason| usage(reason.to_owned()))?;
+    let all = dirs.all();
+    let is_missing = |dir: &PathBuf| dir.try_exists().is_ok_and(|exists| !exists);
+    if let Some(dir) = all.iter().find(|dir| dir.is_relative() && is_missing(dir)) {
+        let dir = ui::path(dir);
+        return Err(usage(format!(
+            "the relative path {dir} does not exist; run kseg in the broker's working directory"
+        )));
+    }
+    if all.iter().all(is_missing) {
+        let names = all.iter().map(|dir| ui::path(dir)).collect::<Vec<_>>().join(", ");
+        return Err(usage(format!(
+            "none of its directories exists ({names}); pass the directories as arguments"
+        )));
+    }
+    Ok(dirs)
+}
+
+fn from_properties(properties: &BTreeMap<String, String>) -> Result<NodeDirs, &'static str> {
+    // Any text parses as Java properties, and `meta.properties` also has a node id.
+    let is_node_key = |key: &String| {
+        key.starts_with("log.")
+            || ["node.id", "broker.id", "process.roles", "metadata.log.dir"].contains(&&**key)
+    };
+    if !properties.keys().any(is_node_key)
+        || properties.contains_key("directory.id")
+        || properties.contains_key("version")
+    {
+        return Err("not a broker's server.properties");
+    }
+    let value = |key: &str| properties.get(key).map(|value| value.trim());
+    let mut log_dirs = Vec::new();
+    for dir in value("log.dirs").or(value("log.dir")).unwrap_or(DEFAULT_LOG_DIR).split(',').map(str::trim) {
+        if !dir.is_empty() && !log_dirs.contains(&PathBuf::from(dir)) {
+            log_dirs.push(PathBuf::from(dir));
+        }
+    }
+    let first = log_dirs.first().ok_or("log.dirs or log.dir must name at least one directory")?;
+    let metadata_dir = match value("metadata.log.dir") {
+        None => first.clone(),
+        Some("") => return Err("metadata.log.dir is empty"),
+        Some(dir) => PathBuf::from(dir),
+    };
+    Ok(NodeDirs { log_dirs, metadata_dir })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn directories_follow_the_precedence_of_kafka() {
+        for (text, log_dirs, metadata_dir) in [
+            ("node.id=1", &["/tmp/kafka-logs"][..], "/tmp/kafka-logs"),
+            ("log.dir=/a,/b", &["/a", "/b"], "/a"),
+            ("log.dirs=/b , /c,,/b/ \nlog.dir=/a", &["/b", "/c"], "/b"),
+            ("log.dirs=/a,\\\n  /b\nmetadata.log.dir=/m ", &["/a", "/b"], "/m"),
+        ] {
+            let log_dirs = log_dirs.iter().map(PathBuf::from).collect();
+            let expected = NodeDirs { log_dirs, metadata_dir: metadata_dir.into() };
+            assert_eq!(from_properties(&parse_properties(text.as_bytes())), Ok(expected), "{text}");
+        }
+    }
+
+    #[test]
+    fn other_files_and_empty_values_are_refused() {
+        for text in
+            ["", "hello", "version=0\nbroker.id=1", "log.dirs=\nlog.dir=/a", "log.dir=/a\nmetadata.log.dir="]
+        {
+            assert!(from_properties(&parse_properties(text.as_bytes())).is_err(), "{text}");
+        }
+    }
+}
