@@ -68,7 +68,15 @@ impl Store {
     /// - [`Error::Storage`] after an I/O error, or if a record to copy is corrupt.
     pub fn backup(&self, path: impl AsRef<Path>) -> Result<BackupReport> {
         let catalog = &self.shared.catalog;
-        run(&mut OpenStore(&self.shared), catalog.reserve.outside.clone(), path.as_ref(), &mut |_, _| {})
+        let result =
+            run(&mut OpenStore(&self.shared), catalog.reserve.outside.clone(), path.as_ref(), &mut |_, _| {});
+        result.map_err(|error| match error.kind() {
+            // The device of the copy has failed, and the store is unaffected.
+            crate::ErrorKind::ReopenRequired if catalog.dir.offline().is_none() => {
+                Error::with_kind(crate::ErrorKind::Other, error)
+            }
+            _ => error,
+        })
     }
 
     /// Works like [`backup`](Self::backup) on a thread of its own.

@@ -124,6 +124,8 @@ struct State {
     timer_armed: bool,
     /// Whether there was a commit since the timer last expired.
     busy: bool,
+    /// The bytes that atomic commits may write before they check the free disk space again.
+    assumed_space: u64,
     /// The number of partitions that were deleted while the journal held their chunks.
     deleted: u64,
     /// The number of those whose chunks have been freed.

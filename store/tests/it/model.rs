@@ -31,6 +31,8 @@ struct Run {
     journal_size: u64,
     sync_failure_armed: bool,
     power_loss_armed: bool,
+    /// Whether the page cache has outlived a store, whose last syncs may have failed.
+    has_unsaved_pages: bool,
     /// The effects of all calls that succeeded.
     state: State,
     /// The changes of failed calls. Each must be found whole or not at all.
@@ -63,6 +65,7 @@ impl Run {
             journal_size: 0,
             sync_failure_armed: false,
             power_loss_armed: false,
+            has_unsaved_pages: false,
             state: State::default(),
             uncertain: Vec::new(),
             backups: vec![None],
@@ -132,6 +135,7 @@ impl Run {
                 self.has_sync_failed() || self.faulty.fired() > 0
             }
             ErrorKind::ReopenRequired => self.has_sync_failed(),
+            ErrorKind::Other if error.to_string().contains("/backup-") => self.has_sync_failed(),
             ErrorKind::DiskFull => self.faulty.fired() > 0,
             _ => false,
         };
@@ -160,6 +164,7 @@ impl Run {
         let losses = [Loss::Everything, Loss::Names, Loss::Bytes, Loss::Random(self.rng.u64(..))];
         let loss = losses.get(self.rng.pick([0, 1, 2, 3, 3, 3, 4, 4]));
         self.note(format!("stop, losing {loss:?}"));
+        self.has_unsaved_pages = loss.is_none();
         match loss {
             Some(&loss) => self.disk = Arc::new(self.disk.after(loss)),
             None => self.disk.cut_at(u64::MAX),
@@ -171,6 +176,7 @@ impl Run {
 
     /// Opens the store, also with faults during its recovery, and continues from the state that it has.
     fn recover(&mut self, may_lose_unsynced: bool) -> Store {
+        let mut was_interrupted = false;
         let (store, found) = loop {
             if self.rng.one_in(4) {
                 self.arm_fault();
@@ -185,8 +191,22 @@ impl Run {
                 },
                 Err(error) => (None, error),
             };
+            // Recovery evicts the pages of a failed sync to rewrite them. If it stops in between, their blocks are
+            // unreadable until the file system is mounted again, as the guide describes.
+            if was_interrupted
+                && self.has_unsaved_pages
+                && error.to_string().contains("read of")
+                && !self.disk.is_off()
+            {
+                self.note(format!("remount after {error}"));
+                self.stop(store);
+                (self.disk, self.has_unsaved_pages) = (Arc::new(self.disk.after(Loss::Everything)), false);
+                self.faulty = Arc::new(Faulty::new(self.disk.clone()));
+                continue;
+            }
             self.explain(&error);
             self.stop(store);
+            was_interrupted = true;
         };
         let mut candidates = vec![self.state.clone()];
         for change in std::mem::take(&mut self.uncertain) {

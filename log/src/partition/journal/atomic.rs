@@ -22,6 +22,9 @@ use crate::partition::dir_health::DirHealth;
 use crate::partition::marks::Mark;
 use crate::sync::MutexGuard;
 
+/// The most bytes that are committed between checks of the free disk space.
+const SPACE_CHECK_BYTES: u64 = 64 << 10;
+
 /// The share of one log in an atomic commit.
 struct Part<'l> {
     log: &'l Log,
@@ -98,10 +101,16 @@ impl SharedJournal {
 
     /// Fails if the batches will not fit in their segments. Undoing a commit costs a checkpoint.
     fn check_space(&self, parts: &[Part<'_>]) -> Result<()> {
-        let needed: usize = parts.iter().map(Part::size).sum();
-        if self.backend.names().available_space(&self.dir).is_some_and(|free| free < needed as u64) {
-            return Err(IoError::new("write", &self.dir, ErrorKind::StorageFull.into()).into());
+        let needed = parts.iter().map(Part::size).sum::<usize>() as u64;
+        let mut space = std::mem::take(&mut self.state.lock().assumed_space);
+        if space < needed {
+            let free = self.backend.names().available_space(&self.dir).unwrap_or(u64::MAX);
+            if free < needed {
+                return Err(IoError::new("write", &self.dir, ErrorKind::StorageFull.into()).into());
+            }
+            space = (free / 64).min(SPACE_CHECK_BYTES);
         }
+        self.state.lock().assumed_space = space.saturating_sub(needed);
         Ok(())
     }
 
@@ -153,6 +162,7 @@ impl SharedJournal {
             Err(kseg_journal::Error::Full) => Failure::JournalFull,
             Err(error) => return Err(Failure::Other(self.convert(&error))),
         };
+        self.state.lock().assumed_space = 0;
         let fail = |error: Error| {
             self.health.fail(format!("cannot undo an atomic commit: {error}"));
             Failure::Other(self.health.check().err().unwrap_or(error))

@@ -143,6 +143,9 @@ impl Run {
         match error {
             Error::UnexpectedOffset { actual, .. } => assert!(allowed.wrong_offsets.contains(&actual)),
             Error::PartitionFull { .. } => assert!(allowed.cap.0, "the partition is not full"),
+            Error::RecordTooLarge { size, limit, .. } if size > limit && limit < 1 << 20 => {
+                assert!(allowed.cap.0, "the append fits in the cap");
+            }
             // Nothing is written, and the store stays usable.
             _ if error.kind() == ErrorKind::DiskFull && !self.disk.is_off() && !self.has_sync_failed() => {
                 self.explain(&error);
