@@ -135,7 +135,10 @@ impl Run {
                 self.has_sync_failed() || self.faulty.fired() > 0
             }
             ErrorKind::ReopenRequired => self.has_sync_failed(),
-            ErrorKind::Other if error.to_string().contains("/backup-") => self.has_sync_failed(),
+            // A failed sync of a backup leaves the store usable.
+            ErrorKind::Other if self.history.iter().nth_back(1).is_some_and(|call| call == "backup") => {
+                self.has_sync_failed()
+            }
             ErrorKind::DiskFull => self.faulty.fired() > 0,
             _ => false,
         };
