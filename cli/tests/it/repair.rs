@@ -100,5 +100,20 @@ fn a_partition_that_is_lost_whole_is_reported() {
     }
     fs::create_dir(fixture.path("d/t-0")).unwrap();
     assert_has(&fixture.run("verify d", "", 1).out, "has a recovery point but no segments");
-    assert_has(&fixture.ok("repair d --write").out, "30 offsets or more lost");
+    assert_has(&fixture.ok("repair d --write").out, "30 offsets lost");
+}
+
+#[test]
+fn a_clean_shutdown_gives_the_exact_loss() {
+    for (clean, loss) in [(true, "30 offsets lost"), (false, "30 offsets or more lost")] {
+        let fixture = Fixture::new();
+        fixture.run("append d/t-0 -q", &"x\n".repeat(30), 0);
+        fixture.remove("d/t-0/00000000000000000000.log");
+        if !clean {
+            fixture.remove("d/.kafka_cleanshutdown");
+        }
+        let out = fixture.ok("repair d --write").out;
+        assert_has(&out, loss);
+        assert_eq!(out.contains("log end is unknown"), !clean, "{out}");
+    }
 }

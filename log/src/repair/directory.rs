@@ -7,7 +7,8 @@ use std::sync::Arc;
 
 use kseg_format::checkpoint_files::{CLEANER_OFFSETS, HIGH_WATERMARKS, LOG_STARTS, RECOVERY_POINTS};
 use kseg_format::{
-    MetaProperties, Offset, PartitionMetadata, TopicPartition, Uuid, parse_offsets, print_offsets,
+    CleanShutdown, MetaProperties, Offset, PartitionMetadata, TopicPartition, Uuid, parse_offsets,
+    print_offsets,
 };
 use kseg_io_backends::{Backend, Overlay};
 
@@ -230,7 +231,9 @@ impl Repair {
         let config = context.config.as_ref().map(|config| config.partition(id));
         let policy = config.as_ref().and_then(|config| config.get("cleanup.policy"));
         let is_metadata = id.topic == CLUSTER_METADATA_TOPIC;
+        let marker = backend.names().stat(&context.scope.root.join(CleanShutdown::FILE_NAME))?;
         let partition = Partition {
+            closed_end: stored(RECOVERY_POINTS).filter(|_| marker.is_some() && journalled.is_none()),
             files: Files::list(&*backend, dir)?,
             report: &report,
             reached: ([RECOVERY_POINTS, HIGH_WATERMARKS].into_iter().filter_map(stored))

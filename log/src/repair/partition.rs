@@ -25,6 +25,8 @@ pub(super) struct Partition<'a> {
     pub(super) report: &'a Report,
     /// The recovery point and high watermark in the data directory's checkpoints.
     pub(super) reached: Vec<Offset>,
+    /// The recovery point, if the data directory was shut down cleanly.
+    pub(super) closed_end: Option<Offset>,
     pub(super) never_compacted: bool,
     pub(super) is_metadata: bool,
     /// The checkpointed log start offset if the topic is tiered. Like a broker, this is 0 without an entry.
@@ -315,6 +317,14 @@ impl Partition<'_> {
             truncate: self.truncate,
         };
         let mut survey = Survey::run(files, &expected)?;
+        // A clean shutdown records the exact log end. It is stale if any other file shows a later write.
+        // A broker ignores the state file, so that counts only for a log without checkpoints in its data directory.
+        let closed_end = if self.reached.is_empty() {
+            state.and_then(|state| state.closed_end())
+        } else {
+            self.closed_end
+        };
+        survey.end_is_unknown &= closed_end != Some(survey.written_end.max(survey.end));
         if let Some(n) = survey.segments.iter().position(|segment| self.truncate && !segment.holes.is_empty())
         {
             survey.segments.truncate(n + 1);

@@ -340,6 +340,20 @@ fn loss_at_the_end_is_reported() {
 }
 
 #[test]
+fn a_clean_close_proves_the_former_log_end() {
+    let closed = Script::new("x x | x x x");
+    closed.truncate(3, 0);
+    assert_eq!(closed.repair(StepKind::Lost), [Some((3, 4))]);
+    assert_eq!(verified(&closed.bench), (vec![0, 1, 2], 5));
+
+    // The snapshot is only a lower bound, because the log may have grown after it was opened again.
+    let crashed = Script::new("x x | x x x");
+    crashed.truncate(3, 0);
+    remove(&crashed.bench, "kseg-state");
+    assert_eq!(crashed.repair(StepKind::Lost), [Some((3, 4)), None]);
+}
+
+#[test]
 fn the_transaction_index_restores_markers() {
     for (script, expected) in
         [("d1 c1 d1 a1 x", vec![0, 4]), ("d1 a1 d1 a1 x", vec![4]), ("d1 c1 d2 a2 x", vec![0, 4])]

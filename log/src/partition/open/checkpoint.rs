@@ -43,6 +43,11 @@ impl Checkpoint {
         self.recovery_point
     }
 
+    /// Returns the log end offset, if the log was closed cleanly and has not been opened since.
+    pub(crate) fn closed_end(&self) -> Option<Offset> {
+        self.closed_at.map(|_| self.recovery_point)
+    }
+
     /// Returns the file's contents for a log that was truncated to `end`.
     pub(crate) fn truncated_to(&self, end: Offset) -> String {
         let [log_start, recovery_point, high_watermark] =
