@@ -11,9 +11,9 @@ use kseg_log::DirKind;
 use kseg_segment::{FileKind, FileName, Suffix, parse_file_name};
 
 use crate::error::{Error, Result};
-use crate::ls::{Unit, if_present};
+use crate::ls::{ListArgs, Unit, if_present};
 use crate::rows::{Cell, Rows};
-use crate::source::{Scan, Selection};
+use crate::source::Scan;
 use crate::target::{Partition, Target, parent};
 use crate::ui;
 
@@ -25,13 +25,12 @@ use crate::ui;
 ///
 /// Exit codes: 0 success, 1 some files could not be read, 2 usage error.
 #[derive(Debug, Args)]
-#[command(after_help = "Examples:\n  kseg du data --by topic\n  kseg du data/orders-0")]
+#[command(
+    after_help = "Examples:\n  kseg du data --by topic\n  kseg du data/orders-0\n  kseg du /disk1/kafka /disk2/kafka\n  kseg du --server-properties config/server.properties"
+)]
 pub(crate) struct DuArgs {
     #[command(flatten)]
-    selection: Selection,
-    /// The unit of a row [default: partition for a data directory, otherwise segment]
-    #[arg(long, value_name = "UNIT")]
-    by: Option<Unit>,
+    listing: ListArgs,
 }
 
 #[derive(Default)]
@@ -76,21 +75,65 @@ impl Usage {
 }
 
 pub(crate) fn run(args: &DuArgs) -> Result<bool> {
-    let target = args.selection.resolve()?;
-    let unit = args.by.unwrap_or(Unit::default_for(&target));
-    let mut roots: BTreeMap<_, _> =
-        target.partitions().iter().map(|p| (p.path.clone(), Some(p.clone()))).collect();
-    match &target {
+    let (mut targets, unit) = args.listing.resolve()?;
+    let found = std::mem::take(&mut targets.found);
+    let mut scan = Scan::new(ui::progress("measuring", 0));
+    let (mut groups, mut total) = (Vec::new(), Usage::default());
+    for target in &found {
+        let Some(roots) = targets.check(target, roots(target, args.listing.topic.is_empty()))? else {
+            continue;
+        };
+        let measured = measure(roots, unit, &mut total, &mut scan)?;
+        groups.extend(measured.into_iter().map(|(name, usage)| (targets.label(target), name, usage)));
+    }
+    groups.sort_by_key(|(_, _, usage)| Reverse(usage.allocated()));
+    let mut rows = Rows::new(args.listing.json, &scan.bar);
+    for (dir, name, usage) in &groups {
+        rows.push_in(dir.as_deref(), "usage", &usage.cells(name))?;
+    }
+    if rows.is_json() {
+        rows.push("total", &total.cells("(total)"))?;
+    } else {
+        rows.push_in(targets.several.then_some("(all)"), "usage", &total.cells("(total)"))?;
+    }
+    for target in &found {
+        let path = target.path();
+        let disk = rustix::fs::statvfs(path).map_err(|error| Error::io(path, "statvfs", error.into()));
+        if let Some(disk) = scan.check(disk)? {
+            let [size, available] =
+                [disk.f_blocks, disk.f_bavail].map(|n| Cell::Size(n.saturating_mul(disk.f_frsize)));
+            rows.push_in(
+                targets.label(target).as_deref(),
+                "disk",
+                &[("disk_size", size), ("available", available)],
+            )?;
+        }
+    }
+    targets.finish(rows, scan)
+}
+
+/// Files and folders to measure, each with the partition that it belongs to.
+type Roots = BTreeMap<PathBuf, Option<Partition>>;
+
+/// Returns the contents of `target`. `whole` includes the entries of a data directory that are not partitions.
+fn roots(target: &Target, whole: bool) -> Result<Roots> {
+    let mut roots: Roots = target.partitions().iter().map(|p| (p.path.clone(), Some(p.clone()))).collect();
+    match target {
         Target::File(path) => roots.extend([(path.clone(), Some(Partition::at(parent(path))))]),
-        Target::DataDir { path, .. } if args.selection.topic.is_empty() => {
+        Target::DataDir { path, .. } if whole => {
             for child in children(path)? {
                 roots.entry(child).or_default();
             }
         }
         _ => {}
     }
-    let mut scan = Scan::new(ui::progress("measuring", roots.len() as u64));
-    let (mut groups, mut total) = (BTreeMap::<String, Usage>::new(), Usage::default());
+    Ok(roots)
+}
+
+/// Returns the usage by row name, and adds it to `total`.
+fn measure(roots: Roots, unit: Unit, total: &mut Usage, scan: &mut Scan) -> Result<BTreeMap<String, Usage>> {
+    scan.bar.inc_length(roots.len() as u64);
+    let mut groups = BTreeMap::<String, Usage>::new();
     for (root, partition) in roots {
         let mut pending = vec![(root, 0)];
         while let Some((path, depth)) = pending.pop() {
@@ -114,28 +157,13 @@ pub(crate) fn run(args: &DuArgs) -> Result<bool> {
                 }
                 _ => "(other)".to_owned(),
             };
-            for usage in [groups.entry(group).or_default(), &mut total] {
+            for usage in [groups.entry(group).or_default(), &mut *total] {
                 usage.add(&metadata, name, partition.as_ref().map(|partition| partition.kind));
             }
         }
         scan.bar.inc(1);
     }
-    let mut groups = Vec::from_iter(groups);
-    groups.sort_by_key(|(_, usage)| Reverse(usage.allocated()));
-    let mut rows = Rows::new(args.selection.json, &scan.bar);
-    for (name, usage) in &groups {
-        rows.push("usage", &usage.cells(name))?;
-    }
-    rows.push(if args.selection.json { "total" } else { "usage" }, &total.cells("(total)"))?;
-    let disk =
-        rustix::fs::statvfs(target.path()).map_err(|error| Error::io(target.path(), "statvfs", error.into()));
-    if let Some(disk) = scan.check(disk)? {
-        let [size, available] =
-            [disk.f_blocks, disk.f_bavail].map(|n| Cell::Size(n.saturating_mul(disk.f_frsize)));
-        rows.push("disk", &[("disk_size", size), ("available", available)])?;
-    }
-    rows.flush()?;
-    Ok(scan.complete)
+    Ok(groups)
 }
 
 fn children(dir: &Path) -> Result<Vec<PathBuf>> {

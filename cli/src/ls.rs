@@ -12,8 +12,9 @@ use kseg_log::{DirKind, ReadError};
 
 use crate::error::{Error, Result};
 use crate::rows::{Cell, Rows};
-use crate::source::{Scan, Selection, Source};
+use crate::source::{Scan, Source};
 use crate::target::Target;
+use crate::targets::{PathArgs, Targets};
 use crate::ui;
 
 /// Lists topics, partitions or segments with their offsets and times.
@@ -24,10 +25,25 @@ use crate::ui;
 ///
 /// Exit codes: 0 success, 1 some data could not be read, 2 usage error.
 #[derive(Debug, Args)]
-#[command(after_help = "Examples:\n  kseg ls data\n  kseg ls data --by topic\n  kseg ls data/orders-0")]
+#[command(
+    after_help = "Examples:\n  kseg ls data\n  kseg ls data --by topic\n  kseg ls data/orders-0\n  kseg ls /disk1/kafka /disk2/kafka\n  kseg ls --server-properties config/server.properties"
+)]
 pub(crate) struct LsArgs {
     #[command(flatten)]
-    selection: Selection,
+    listing: ListArgs,
+}
+
+/// The arguments that `ls` and `du` share.
+#[derive(Debug, Args)]
+pub(crate) struct ListArgs {
+    #[command(flatten)]
+    paths: PathArgs,
+    /// Only this topic of a data directory (repeatable)
+    #[arg(long, short, value_name = "NAME")]
+    pub(crate) topic: Vec<String>,
+    /// Print JSON lines
+    #[arg(long)]
+    pub(crate) json: bool,
     /// The unit of a row [default: partition for a data directory, otherwise segment]
     #[arg(long, value_name = "UNIT")]
     by: Option<Unit>,
@@ -40,23 +56,55 @@ pub(crate) enum Unit {
     Segment,
 }
 
-impl Unit {
-    pub(crate) fn default_for(target: &Target) -> Unit {
-        if matches!(target, Target::DataDir { .. }) { Unit::Partition } else { Unit::Segment }
+impl ListArgs {
+    pub(crate) fn resolve(&self) -> Result<(Targets, Unit)> {
+        let targets = self.paths.resolve(&self.topic)?;
+        let has_data_dir = targets.found.iter().any(|target| matches!(target, Target::DataDir { .. }));
+        Ok((targets, self.by.unwrap_or(if has_data_dir { Unit::Partition } else { Unit::Segment })))
     }
 }
 
+#[derive(Default)]
+struct Total {
+    partitions: u64,
+    segments: u64,
+    size: u64,
+}
+
 pub(crate) fn run(args: &LsArgs) -> Result<bool> {
-    let target = args.selection.resolve()?;
-    let unit = args.by.unwrap_or(Unit::default_for(&target));
-    let mut sources = Source::all(&target)?;
-    sources.retain(|source| unit != Unit::Topic || source.partition.kind == DirKind::Current);
-    let mut scan = Scan::new(ui::progress("listing", sources.len() as u64));
-    let mut rows = Rows::new(args.selection.json, &scan.bar);
-    let Some(first) = sources.first() else {
-        scan.note(format_args!("{}: no partitions", target.path().display()));
-        return Ok(true);
-    };
+    let (mut targets, unit) = args.listing.resolve()?;
+    let mut scan = Scan::new(ui::progress("listing", 0));
+    let (mut rows, mut total) = (Rows::new(args.listing.json, &scan.bar), Total::default());
+    for target in std::mem::take(&mut targets.found) {
+        let Some(mut sources) = targets.check(&target, Source::all(&target))? else { continue };
+        sources.retain(|source| unit != Unit::Topic || source.partition.kind == DirKind::Current);
+        if sources.is_empty() {
+            scan.note(format_args!("{}: no partitions", target.path().display()));
+        }
+        list(targets.label(&target).as_deref(), &sources, unit, &mut total, &mut scan, &mut rows)?;
+    }
+    if targets.several {
+        let cells = [
+            ("partitions", Cell::Count(total.partitions)),
+            ("segments", Cell::Count(total.segments)),
+            ("size", Cell::Size(total.size)),
+        ];
+        rows.push("total", &cells)?;
+    }
+    targets.finish(rows, scan)
+}
+
+/// Lists the logs of one directory and adds them to `total`.
+fn list(
+    dir: Option<&str>,
+    sources: &[Source],
+    unit: Unit,
+    total: &mut Total,
+    scan: &mut Scan,
+    rows: &mut Rows,
+) -> Result<()> {
+    let Some(first) = sources.first() else { return Ok(()) };
+    scan.bar.inc_length(sources.len() as u64);
     let starts = scan.check(first.checkpoint(LOG_STARTS))?.unwrap_or_default();
     for topic in sources.chunk_by(|a, b| a.partition.topic() == b.partition.topic()) {
         let (mut topic_segments, mut topic_size, mut earliest, mut latest) = (0, 0, None, None);
@@ -65,21 +113,24 @@ pub(crate) fn run(args: &LsArgs) -> Result<bool> {
             let id = source.partition.id.as_ref().filter(|_| source.partition.kind == DirKind::Current);
             let start = id.and_then(|id| starts.get(id)).copied().unwrap_or_default();
             let Some(survey) = scan.check(survey(source, start))? else { continue };
-            if unit == Unit::Segment {
-                list_segments(source, &survey, &mut scan, &mut rows)?;
-                continue;
-            }
             let segments = survey.segments();
             let size = segments.iter().map(|segment| segment.size).sum();
-            let active = summary(&survey, segments.last(), &mut scan)?;
+            total.partitions += 1;
+            total.segments += segments.len() as u64;
+            total.size += size;
+            if unit == Unit::Segment {
+                list_segments(dir, source, &survey, scan, rows)?;
+                continue;
+            }
+            let active = summary(&survey, segments.last(), scan)?;
             let sealed = || segments.iter().filter(|segment| segment.size > 0 && segment.next_base.is_some());
             let oldest = match sealed().next() {
                 None => active,
-                first => summary(&survey, first, &mut scan)?,
+                first => summary(&survey, first, scan)?,
             };
             let first_ts = oldest.and_then(|oldest| oldest.first_timestamp);
             let last_ts = match active.and_then(|active| active.max_timestamp) {
-                None => summary(&survey, sealed().next_back(), &mut scan)?.and_then(|s| s.max_timestamp),
+                None => summary(&survey, sealed().next_back(), scan)?.and_then(|s| s.max_timestamp),
                 known => known,
             };
             topic_segments += segments.len() as u64;
@@ -96,7 +147,7 @@ pub(crate) fn run(args: &LsArgs) -> Result<bool> {
                     ("first_ts", Cell::Time(first_ts)),
                     ("last_ts", Cell::Time(last_ts)),
                 ];
-                rows.push("partition", &cells)?;
+                rows.push_in(dir, "partition", &cells)?;
             }
         }
         if unit == Unit::Topic {
@@ -108,14 +159,19 @@ pub(crate) fn run(args: &LsArgs) -> Result<bool> {
                 ("first_ts", Cell::Time(earliest)),
                 ("last_ts", Cell::Time(latest)),
             ];
-            rows.push("topic", &cells)?;
+            rows.push_in(dir, "topic", &cells)?;
         }
     }
-    rows.flush()?;
-    Ok(scan.complete)
+    Ok(())
 }
 
-fn list_segments(source: &Source, survey: &Survey, scan: &mut Scan, rows: &mut Rows) -> Result<()> {
+fn list_segments(
+    dir: Option<&str>,
+    source: &Source,
+    survey: &Survey,
+    scan: &mut Scan,
+    rows: &mut Rows,
+) -> Result<()> {
     for segment in survey.segments() {
         let summary = summary(survey, Some(segment), scan)?;
         let cells = [
@@ -127,7 +183,7 @@ fn list_segments(source: &Source, survey: &Survey, scan: &mut Scan, rows: &mut R
             ("first_ts", Cell::Time(summary.and_then(|summary| summary.first_timestamp))),
             ("max_ts", Cell::Time(summary.and_then(|summary| summary.max_timestamp))),
         ];
-        rows.push("segment", &cells)?;
+        rows.push_in(dir, "segment", &cells)?;
     }
     Ok(())
 }

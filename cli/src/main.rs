@@ -30,6 +30,7 @@ mod source;
 mod stats;
 mod stderr;
 mod target;
+mod targets;
 mod time;
 mod topics;
 mod trim;

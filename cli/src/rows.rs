@@ -43,6 +43,23 @@ impl Rows {
         Rows { json: json.then(Vec::new), table: None, kind: None, bar: bar.clone() }
     }
 
+    pub(crate) fn is_json(&self) -> bool {
+        self.json.is_some()
+    }
+
+    /// Adds a row that starts with a `dir` cell, unless `dir` is `None`.
+    pub(crate) fn push_in(
+        &mut self,
+        dir: Option<&str>,
+        kind: &'static str,
+        cells: &[(&str, Cell<'_>)],
+    ) -> Result<()> {
+        match dir {
+            Some(dir) => self.push(kind, &[&[("dir", Cell::Text(dir))], cells].concat()),
+            None => self.push(kind, cells),
+        }
+    }
+
     /// Adds a row. The names are JSON fields and, in upper case, headings. A new `kind` starts a new table.
     pub(crate) fn push(&mut self, kind: &'static str, cells: &[(&str, Cell<'_>)]) -> Result<()> {
         if let Some(out) = &mut self.json {

@@ -31,24 +31,13 @@ pub(crate) struct Selection {
 }
 
 impl Selection {
-    pub(crate) fn resolve(&self) -> Result<Target> {
-        let mut target = Target::resolve(&self.path)?;
-        if let Some(topic) =
-            self.topic.iter().find(|topic| target.partitions().iter().all(|p| p.topic() != *topic))
-        {
-            return Err(Error::invalid(&self.path, format!("contains no topic {topic:?}")));
-        }
-        if let Target::DataDir { partitions, .. } = &mut target
-            && !self.topic.is_empty()
-        {
-            partitions.retain(|partition| self.topic.iter().any(|topic| topic == partition.topic()));
-        }
-        Ok(target)
-    }
-
     /// Returns the selected logs, without a data directory's deleted, stray and future folders.
     pub(crate) fn served(&self) -> Result<Vec<Source>> {
-        let mut target = self.resolve()?;
+        let mut target = Target::resolve(&self.path)?;
+        if let Some(topic) = self.topic.iter().find(|topic| !target.has_topic(topic)) {
+            return Err(Error::invalid(&self.path, format!("contains no topic {topic:?}")));
+        }
+        target.keep_topics(&self.topic);
         if let Target::DataDir { partitions, .. } = &mut target {
             partitions.retain(|partition| partition.kind == DirKind::Current);
         }

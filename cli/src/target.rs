@@ -104,6 +104,19 @@ impl Target {
         }
     }
 
+    pub(crate) fn has_topic(&self, topic: &str) -> bool {
+        self.partitions().iter().any(|partition| partition.topic() == topic)
+    }
+
+    /// Removes the partitions of other topics, unless `topics` is empty. Returns `false` if that excludes the target itself.
+    pub(crate) fn keep_topics(&mut self, topics: &[String]) -> bool {
+        if let Target::DataDir { partitions, .. } = self {
+            partitions.retain(|p| topics.is_empty() || topics.iter().any(|topic| topic == p.topic()));
+            return true;
+        }
+        topics.is_empty() || topics.iter().any(|topic| self.has_topic(topic))
+    }
+
     /// Returns the partition folders. A file has none.
     pub(crate) fn partitions(&self) -> &[Partition] {
         match self {

@@ -83,7 +83,7 @@ pub(crate) fn size(bytes: u64) -> String {
 
 /// Formats a count, such as `1 segment` or `2 batches`.
 pub(crate) fn count(n: u64, noun: &str) -> String {
-    let plural = if noun.ends_with(['h', 'x']) { "es" } else { "s" };
+    let plural = if noun.ends_with("ch") || noun.ends_with('x') { "es" } else { "s" };
     format!("{n} {noun}{}", if n == 1 { "" } else { plural })
 }
 

@@ -2,7 +2,6 @@
 
 use std::fmt::Write as _;
 use std::num::NonZeroUsize;
-use std::path::PathBuf;
 
 use kseg_io_backends::StdBackend;
 use kseg_log::verify::{Finding, Problem, Report, Severity, Verifier};
@@ -10,6 +9,7 @@ use kseg_log::verify::{Finding, Problem, Report, Severity, Verifier};
 use crate::error::Result;
 use crate::json::Line;
 use crate::target::{self, Target};
+use crate::targets::{PathArgs, Targets};
 use crate::ui::{self, Tone};
 
 const HELP: &str = "\
@@ -17,19 +17,22 @@ Checks batch checksums, offsets within and across segments, the offset, time and
 indexes, producer snapshots, leader epochs, checkpoints and partition.metadata. It continues
 past damage, changes nothing and can run while the broker is running.
 
-Exits with 0 if there is no damage (warnings are allowed) and with 1 otherwise.
+Exits with 0 if every path was checked and there is no damage (warnings are allowed), and with 1
+otherwise. Each directory is checked on its own.
 
 Examples:
   kseg verify /var/lib/kafka/data
+  kseg verify /disk1/kafka /disk2/kafka
+  kseg verify --server-properties config/server.properties
   kseg verify data/orders-0 --deep --json
   kseg repair data/orders-0          prints a plan to fix what verify found";
 
-/// Finds and locates damage in a file, partition or data directory
+/// Finds and locates damage in files, partitions or data directories
 #[derive(Debug, clap::Args)]
 #[command(after_help = HELP)]
 pub(crate) struct VerifyArgs {
-    /// A data directory, a partition folder or one of their files
-    path: PathBuf,
+    #[command(flatten)]
+    paths: PathArgs,
     /// Also decompress and decode every record
     #[arg(long)]
     deep: bool,
@@ -42,10 +45,26 @@ pub(crate) struct VerifyArgs {
 }
 
 pub(crate) fn run(args: &VerifyArgs) -> Result<bool> {
-    let target = Target::resolve(&args.path)?;
-    let report = verify(args, &target)?;
-    ui::print_verdict(if args.json { json(&report) } else { text(&report, &target).into_bytes() })?;
-    Ok(report.is_healthy())
+    let mut targets = args.paths.resolve(&[])?;
+    let (mut reports, mut total) = (Vec::new(), Report::default());
+    for target in std::mem::take(&mut targets.found) {
+        let Some(report) = targets.check(&target, verify(args, &target))? else { continue };
+        total.errors += report.errors;
+        total.warnings += report.warnings;
+        total.omitted += report.omitted;
+        total.partitions += report.partitions;
+        total.segments += report.segments;
+        total.batches += report.batches;
+        total.records += report.records;
+        total.bytes += report.bytes;
+        reports.push((target, report));
+    }
+    ui::print_verdict(if args.json {
+        json(&reports, &total, &targets)
+    } else {
+        text(&reports, &total, &targets).into_bytes()
+    })?;
+    Ok(total.is_healthy() && targets.unchecked.is_empty())
 }
 
 fn verify(args: &VerifyArgs, target: &Target) -> Result<Report> {
@@ -68,12 +87,15 @@ fn verify(args: &VerifyArgs, target: &Target) -> Result<Report> {
     }?)
 }
 
-fn json(report: &Report) -> Vec<u8> {
+fn json(reports: &[(Target, Report)], total: &Report, targets: &Targets) -> Vec<u8> {
     let mut out = Vec::new();
-    for finding in &report.findings {
+    for (target, finding) in findings(reports) {
         let (bytes, offsets) = (finding.bytes.as_ref(), finding.offsets.as_ref());
-        Line::new(&mut out, "finding")
-            .text("level", finding.severity.as_str())
+        let mut line = Line::new(&mut out, "finding");
+        if let Some(dir) = targets.label(target) {
+            line.text("dir", &dir);
+        }
+        line.text("level", finding.severity.as_str())
             .text("code", finding.problem.code())
             .text("name", finding.problem.name())
             .text("path", &finding.path.to_string_lossy())
@@ -85,18 +107,31 @@ fn json(report: &Report) -> Vec<u8> {
             .text("message", &finding.message)
             .end();
     }
-    Line::new(&mut out, "summary")
-        .flag("healthy", report.is_healthy())
-        .number("errors", report.errors)
-        .number("warnings", report.warnings)
-        .number("omitted", report.omitted)
-        .number("partitions", report.partitions)
-        .number("segments", report.segments)
-        .number("batches", report.batches)
-        .number("records", report.records)
-        .number("bytes", report.bytes)
+    for (path, error) in &targets.unchecked {
+        Line::new(&mut out, "unchecked")
+            .text("dir", &path.to_string_lossy())
+            .text("reason", &error.to_string())
+            .end();
+    }
+    let mut line = Line::new(&mut out, "summary");
+    if targets.several {
+        line.number("checked", reports.len() as u64).number("unchecked", targets.unchecked.len() as u64);
+    }
+    line.flag("healthy", total.is_healthy() && targets.unchecked.is_empty())
+        .number("errors", total.errors)
+        .number("warnings", total.warnings)
+        .number("omitted", total.omitted)
+        .number("partitions", total.partitions)
+        .number("segments", total.segments)
+        .number("batches", total.batches)
+        .number("records", total.records)
+        .number("bytes", total.bytes)
         .end();
     out
+}
+
+fn findings(reports: &[(Target, Report)]) -> impl Iterator<Item = (&Target, &Finding)> {
+    reports.iter().flat_map(|(target, report)| report.findings.iter().map(move |finding| (target, finding)))
 }
 
 /// Formats a finding as its code and location, followed by an indented message.
@@ -120,13 +155,14 @@ pub(crate) fn describe(finding: &Finding) -> String {
     format!("{}: {place}\n  {}\n", ui::paint(tone, label), ui::escape(&finding.message))
 }
 
-fn text(report: &Report, target: &Target) -> String {
-    let mut out: String = report.findings.iter().map(describe).collect();
-    if report.omitted > 0 {
-        let _ = writeln!(out, "{} not shown", ui::count(report.omitted, "more finding"));
+fn text(reports: &[(Target, Report)], total: &Report, targets: &Targets) -> String {
+    let mut out: String = findings(reports).map(|(_, finding)| describe(finding)).collect();
+    if total.omitted > 0 {
+        let _ = writeln!(out, "{} not shown", ui::count(total.omitted, "more finding"));
     }
-    let replays = report.findings.iter().filter(|finding| finding.problem == Problem::ReplayNeeded).count();
-    let verdict = match report.errors {
+    let replays = findings(reports).filter(|(_, finding)| finding.problem == Problem::ReplayNeeded).count();
+    let verdict = match total.errors {
+        0 if !targets.unchecked.is_empty() => ui::paint(Tone::Warning, "incomplete"),
         0 => ui::paint(Tone::Good, "healthy"),
         errors if errors == replays as u64 => ui::paint(Tone::Warning, "replay needed"),
         _ => ui::paint(Tone::Bad, "damaged"),
@@ -134,28 +170,38 @@ fn text(report: &Report, target: &Target) -> String {
     let _ = write!(
         out,
         "{verdict}: {}, {}",
-        ui::count(report.errors, "error"),
-        ui::count(report.warnings, "warning")
+        ui::count(total.errors, "error"),
+        ui::count(total.warnings, "warning")
     );
     let totals = [
-        (report.partitions, "partition"),
-        (report.segments, "segment"),
-        (report.batches, "valid batch"),
-        (report.records, "record"),
+        (if targets.several { reports.len() as u64 } else { 0 }, "path"),
+        (total.partitions, "partition"),
+        (total.segments, "segment"),
+        (total.batches, "valid batch"),
+        (total.records, "record"),
     ];
     let mut totals: Vec<_> =
         totals.iter().filter(|(n, _)| *n > 0).map(|(n, noun)| ui::count(*n, noun)).collect();
-    totals.extend((report.bytes > 0).then(|| ui::size(report.bytes)));
+    totals.extend((total.bytes > 0).then(|| ui::size(total.bytes)));
     if !totals.is_empty() {
         let _ = write!(out, " ({})", totals.join(", "));
     }
     out.push('\n');
-    let dir =
-        ui::shell_word(if let Target::File(path) = target { target::parent(path) } else { target.path() });
-    if report.findings.iter().any(|finding| finding.problem == Problem::Unreadable) {
-        let _ = writeln!(out, "Some files could not be read. To check their owners, run: kseg doctor {dir}");
-    } else if !report.is_healthy() {
-        let _ = writeln!(out, "To see a repair plan, run: kseg repair {dir}");
+    for (_, error) in &targets.unchecked {
+        let _ = writeln!(out, "Not checked: {}", ui::escape(error.to_string()));
+    }
+    for (target, report) in reports {
+        let dir = ui::shell_word(if let Target::File(path) = target {
+            target::parent(path)
+        } else {
+            target.path()
+        });
+        if report.findings.iter().any(|finding| finding.problem == Problem::Unreadable) {
+            let _ =
+                writeln!(out, "Some files could not be read. To check their owners, run: kseg doctor {dir}");
+        } else if !report.is_healthy() {
+            let _ = writeln!(out, "To see a repair plan, run: kseg repair {dir}");
+        }
     }
     out
 }

@@ -22,6 +22,7 @@ mod journal;
 mod repair;
 mod round_trip;
 mod run;
+mod several_dirs;
 mod skip;
 mod tiered;
 mod tombstones;
