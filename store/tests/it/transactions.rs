@@ -82,7 +82,8 @@ fn dropped_empty_and_failed_transactions_write_nothing() {
     let calls = disk.calls();
     drop(begin());
     assert_eq!(store.transaction().commit().unwrap().wait().unwrap(), 0);
-    let mistakes: [&dyn Fn(&mut kseg_store::Transaction) -> Result<()>; 6] = [
+    type Mistake<'a> = &'a dyn Fn(&mut kseg_store::Transaction) -> Result<()>;
+    let mistakes: [Mistake<'_>; 6] = [
         &|transaction| transaction.append(&compacted, Record::new("no key")),
         &|transaction| transaction.append(&foreign[0], Record::new("v")),
         &|transaction| transaction.save_position(&foreign[0], "reader", 0),
@@ -192,7 +193,7 @@ fn exactly_one_racing_caller_wins_each_offset() {
     let race = |thread: usize, offset: u64| {
         barrier.wait();
         let record = Record::new(thread.to_string());
-        let ack = if thread % 2 == 0 {
+        let ack = if thread.is_multiple_of(2) {
             partitions[0].append_at(offset, [record])
         } else {
             let mut transaction = store.transaction();
