@@ -19,7 +19,8 @@ pub(crate) const ABOUT: &str = "Run the long checks and report all failures at t
   --losses N         power: random data-loss patterns per power failure (default 50)
   --scale N          scale: number of partitions and of segments (default 10000)
   --random N         stories: number of random stories (default 1000)
-  --seed N           kills, power, stories, damage: random seed (default: differs per run and is printed)
+  --nodes N          doctor: number of damaged nodes (default 200)
+  --seed N           kills, power, stories, damage, doctor: random seed (default: differs per run, is printed)
   --lines N          lines: lines per partition in the broker check (default 1000000)
   --file PATH        mutants: source file to mutate (default: a list of critical files)
   --shard K/N        mutants: run shard K of N, counting from 0";
@@ -38,6 +39,7 @@ struct Options {
     losses: u64,
     scale: u64,
     random: u64,
+    nodes: u64,
     seed: u64,
     lines: u64,
     file: Option<String>,
@@ -84,6 +86,7 @@ const PARTS: &[Part] = &[
     },
     Part { name: "lines", about: "a broker serves large partitions written by kseg", run: lines },
     Part { name: "damage", about: "verify and repair with 100 seeds; every case on a broker", run: damage },
+    Part { name: "doctor", about: "doctor predicts what a broker does with a damaged node", run: doctor },
     Part {
         name: "fuzz",
         about: "each fuzz target for ten minutes",
@@ -111,6 +114,7 @@ pub(crate) fn run(mut flags: Flags) -> Outcome {
         losses: flags.number("--losses")?.unwrap_or(50),
         scale: flags.number("--scale")?.unwrap_or(10_000),
         random: flags.number("--random")?.unwrap_or(1000),
+        nodes: flags.number("--nodes")?.unwrap_or(200),
         seed: flags.number("--seed")?.unwrap_or(u64::from(std::process::id()) << 16),
         lines: flags.number("--lines")?.unwrap_or(1_000_000),
         file: flags.value("--file")?,
@@ -257,6 +261,16 @@ fn damage(&Options { seed, .. }: &Options) -> Outcome {
     let mut tests = shell::cargo(["test", "--release", "-p", "kseg", "--test", "it", "damage::"]);
     shell::run(tests.env("KSEG_DAMAGE_SEEDS", format!("{seed}..{}", seed + 100)))?;
     (seed..seed + conformance::broker_repair::STRIDE).try_for_each(conformance::broker_repair::run)
+}
+
+fn doctor(options: &Options) -> Outcome {
+    conformance::compare(&Selection {
+        golden: false,
+        part: Some("doctor".to_owned()),
+        seed: options.seed,
+        cases: options.nodes,
+        ..Selection::default()
+    })
 }
 
 /// The default files for mutation testing: searches, offset arithmetic and the first stage of parsing.

@@ -41,7 +41,7 @@ const LOADERS: &[&str] = &["LogLoader", "LogManager", "LogSegment", "UnifiedLog"
 /// A broker process and its directory. Dropping it kills the process.
 pub(super) struct Broker {
     pub(super) folder: PathBuf,
-    port: u16,
+    pub(super) port: u16,
     running: bool,
 }
 

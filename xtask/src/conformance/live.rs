@@ -10,7 +10,7 @@ use super::differences::NOT_RUN;
 use super::golden::{Verdict, summary, temp_dir, verdict};
 use super::oracle::{Oracle, kafka};
 use super::story::{self, Story};
-use super::{Selection, broker, broker_repair, broker_store, broker_tiered, dump, random};
+use super::{Selection, broker, broker_doctor, broker_repair, broker_store, broker_tiered, dump, random};
 use crate::{Outcome, shell};
 
 /// The number of concurrent stories. One can run while the other waits for Kafka.
@@ -21,7 +21,7 @@ const STORIES_PER_FOLDER: u64 = 8;
 
 /// The values of `--part`.
 pub(crate) const PARTS: &[&str] =
-    &["stories", "random", "same-folder", "dump-tool", "broker", "store", "repair", "tiered"];
+    &["stories", "random", "same-folder", "dump-tool", "broker", "store", "repair", "doctor", "tiered"];
 
 /// Runs the selected live checks and reports all differences.
 pub(crate) fn run(selection: &Selection) -> Outcome {
@@ -52,13 +52,14 @@ pub(crate) fn run(selection: &Selection) -> Outcome {
             jobs: JOBS,
         };
         let folders = random::Seeds { count: selection.random.div_ceil(STORIES_PER_FOLDER), ..seeds };
-        let parts: [Part<'_>; 7] = [
+        let parts: [Part<'_>; 8] = [
             ("random", &|| random::run(&seeds)),
             ("same-folder", &|| random::run_same_folder(&folders)),
             ("dump-tool", &|| dump::run()),
             ("broker", &|| broker::run(selection.lines)),
             ("store", &|| broker_store::run()),
             ("repair", &|| broker_repair::run(selection.seed)),
+            ("doctor", &|| broker_doctor::run(selection.seed, selection.cases)),
             ("tiered", &|| broker_tiered::run()),
         ];
         for (what, run) in parts.into_iter().filter(|(what, _)| wanted(what)) {

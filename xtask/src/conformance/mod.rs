@@ -6,8 +6,10 @@
 
 mod broker;
 mod broker_config;
+mod broker_doctor;
 mod broker_folders;
 mod broker_locks;
+mod broker_node;
 pub(crate) mod broker_repair;
 mod broker_round_trip;
 mod broker_store;
@@ -18,6 +20,7 @@ mod dump;
 mod folders;
 mod golden;
 mod live;
+mod node_changes;
 mod oracle;
 pub(crate) mod random;
 mod story;
@@ -32,9 +35,10 @@ use crate::{Outcome, shell};
 pub(crate) const ABOUT: &str = "Compare kseg with Kafka's recorded results and with a running Kafka
   --story NAME       Run only this story (a test scenario in xtask/kafka/stories)
   --random N         Number of random stories (default 100)
-  --seed N           Seed of the first random story, and of the damage to repair (default 1)
-  --part NAME        Run one live check: stories, random, same-folder, dump-tool, broker, store, repair
-                     or tiered (runs only if named)
+  --seed N           Seed of the first random story or doctor case, and of the damage to repair (default 1)
+  --cases N          Number of damaged nodes in the doctor check (default 8)
+  --part NAME        Run one live check: stories, random, same-folder, dump-tool, broker, store, repair,
+                     doctor or tiered (runs only if named)
   --lines N          Lines per partition in the broker check, taken from /usr/share/doc
                      (default: only text from this workspace)
   --backend SPEC     I/O backend for kseg (default std)
@@ -44,6 +48,8 @@ pub(crate) const ABOUT: &str = "Compare kseg with Kafka's recorded results and w
 /// The default number of random stories.
 const RANDOM: u64 = 100;
 const SEED: u64 = 1;
+/// The default number of damaged nodes in the doctor check.
+const CASES: u64 = 8;
 
 /// The checks to run.
 #[derive(Debug)]
@@ -57,6 +63,8 @@ pub(crate) struct Selection {
     /// The number of random stories, starting at `seed`.
     pub(crate) random: u64,
     pub(crate) seed: u64,
+    /// The number of damaged nodes in the doctor check, starting at `seed`.
+    pub(crate) cases: u64,
     /// Run only this live check.
     pub(crate) part: Option<String>,
     /// The number of lines per partition in the broker check. `None` uses only text from the workspace.
@@ -71,6 +79,7 @@ impl Default for Selection {
             live: true,
             random: RANDOM,
             seed: SEED,
+            cases: CASES,
             part: None,
             lines: None,
         }
@@ -84,6 +93,7 @@ pub(crate) fn run(mut flags: Flags) -> Outcome {
         live: !flags.switch("--skip-live"),
         random: flags.number("--random")?.unwrap_or(RANDOM),
         seed: flags.number("--seed")?.unwrap_or(SEED),
+        cases: flags.number("--cases")?.unwrap_or(CASES),
         part: flags.value("--part")?,
         lines: flags.number("--lines")?,
     };
