@@ -9,6 +9,9 @@ use crate::error::{Error, Result};
 
 /// Advice for a message about unknown configuration.
 pub(crate) const UNKNOWN_HINT: &str = "pass --metadata-dir and --server-properties";
+/// The same advice for a broker that has no metadata log.
+pub(crate) const ZOOKEEPER_HINT: &str =
+    "this broker keeps topic settings in ZooKeeper, so pass them with --set";
 
 #[derive(Debug, Args)]
 pub(crate) struct SourceArgs {

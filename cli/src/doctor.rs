@@ -1,25 +1,31 @@
-//! `kseg doctor`: a ranked diagnosis of a data directory.
+//! `kseg doctor`: a ranked diagnosis of a node or one of its directories.
 
+mod assignment;
 mod cleanup;
 mod damage;
 mod headers;
+mod identity;
 mod owners;
 pub(crate) mod process;
 mod producers;
+mod quorum;
 mod report;
 mod resources;
 mod startup;
 mod survey;
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::Args;
+use kseg_log::ConfigSources;
 
 use crate::config::SourceArgs;
 use crate::error::Result;
-use crate::target::Target;
+use crate::node::{self, Node};
+use crate::target::{self, Target};
 use crate::ui;
+use identity::{BOOTSTRAP, Ensemble};
 use report::{Report, Severity, some_of};
 use survey::Survey;
 
@@ -30,7 +36,8 @@ const GRACE_MS: i64 = 60 * 60 * 1000;
 ///
 /// Lists findings, most urgent first: damaged logs and indexes, stray folders, wrong file owners, a filling disk,
 /// descriptor and mmap limits, hanging transactions, retention that does not delete, compaction that does not shrink,
-/// slow starts and tiny batches. Notes at the end say what was not checked.
+/// slow starts and tiny batches. It also checks what Kafka checks at start-up: the identity of each directory, the quorum
+/// state, the metadata log, and each folder against its assignment. The summary says what was not checked.
 ///
 /// Changes nothing and works next to a running broker. In suggested commands, $BROKER is a broker's HOST:PORT.
 ///
@@ -38,8 +45,9 @@ const GRACE_MS: i64 = 60 * 60 * 1000;
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct DoctorArgs {
-    /// A data directory (one entry of log.dirs), a partition folder or a file
-    path: PathBuf,
+    /// Data directories of one node, partition folders or files [default: all directories in --server-properties]
+    #[arg(value_name = "PATH", required_unless_present = "server_properties")]
+    paths: Vec<PathBuf>,
     #[command(flatten)]
     sources: SourceArgs,
     /// Assume a topic setting, such as retention.ms=86400000; may be repeated
@@ -65,45 +73,134 @@ pub(crate) struct DoctorArgs {
 const EXAMPLES: &str = "\
 Examples:
   kseg doctor /var/lib/kafka/data
-  kseg doctor data --server-properties server.properties    also check retention and compaction
+  kseg doctor --server-properties server.properties         check the whole node, with retention and compaction
+  kseg doctor /disk1/kafka /disk2/kafka                     check several directories together
   kseg doctor data/orders-0 --max-read 100GiB               examine one large partition";
 
 pub(crate) fn run(args: &DoctorArgs) -> Result<bool> {
     let sources = args.sources.sources(&args.settings)?;
-    let target = Target::resolve(&args.path)?;
-    let mut report = Report::default();
-    if let Target::File(_) = target {
-        damage::check(&target, &[], args.max_read, &mut report)?;
-        report.note(
-            "file-only",
-            "a file is checked only for damage; pass its data directory for a full diagnosis",
-        );
-    } else {
-        let survey = Survey::take(&target, sources, args.pid, &mut report)?;
-        report.partitions = survey.folders.len() as u64;
-        report.log_bytes = survey.folders.iter().fold(0, |sum, folder| sum.saturating_add(folder.size));
-        let damaged = damage::check(&target, &survey.folders, args.max_read, &mut report)?;
-        survey.owners.check(&survey.dir, target.path(), survey.process.as_ref(), &mut report);
-        if survey.whole_dir {
-            startup::blockers(&survey, &mut report);
-            startup::recovery(&survey, &mut report);
-            resources::disk(&survey, args.disk_threshold, &mut report);
-            resources::limits(&survey, &mut report);
+    let (mut targets, mut dirs) = (Vec::new(), Vec::new());
+    for (index, path) in args.paths.iter().enumerate() {
+        if node::contains(&args.paths[..index], path) {
+            continue;
         }
-        check_partitions(&survey, &damaged, args, &mut report);
+        // A directory that has lost its files is still part of the node.
+        let is_emptied = path.join(BOOTSTRAP).exists()
+            || args.paths.len() > 1 && path.read_dir().is_ok_and(|mut names| names.next().is_none());
+        let dir = match Target::resolve(path) {
+            Err(_) if is_emptied => Some(path.clone()),
+            target => {
+                targets.push(target?);
+                targets.last().and_then(data_dir)
+            }
+        };
+        dirs.extend(dir.filter(|dir| !node::contains(&dirs, dir)));
+    }
+    let mut report = Report::default();
+    // Files are checked without the node's configuration.
+    let of_node =
+        if dirs.is_empty() && !args.paths.is_empty() { &ConfigSources::default() } else { &sources };
+    let node = Node::new(of_node, &dirs)?;
+    let configured = node.dirs.iter().flat_map(|dirs| dirs.all()).collect::<Vec<_>>();
+    if args.paths.is_empty() {
+        // The identity check reports the others.
+        let found = configured.iter().filter_map(|dir| Target::resolve(dir).ok());
+        targets.extend(found.filter(|target| matches!(target, Target::DataDir { .. })));
+    }
+    let sources_of =
+        |target| data_dir(target).map_or(Ok(sources.clone()), |dir| node.sources(&sources, &dir));
+    let target_sources = targets.iter().map(sources_of).collect::<Result<Vec<_>>>()?;
+
+    let ensemble = Ensemble::read(&node, &sources, &dirs);
+    let is_zookeeper = ensemble.as_ref().is_some_and(|ensemble| ensemble.is_zookeeper);
+    if let Some(ensemble) = &ensemble {
+        check_node(ensemble, &targets, args, &mut report);
+    }
+    for (index, (target, mut sources)) in targets.iter().zip(target_sources).enumerate() {
+        if let Some(ensemble) =
+            ensemble.as_ref().filter(|_| sources.metadata_dir.is_none() && dirs.len() > 1 && !is_zookeeper)
+        {
+            sources.metadata_dir = ensemble.metadata.map(|index| ensemble.dirs[index].path.clone());
+        }
+        let hint = if is_zookeeper { crate::config::ZOOKEEPER_HINT } else { args.sources.unknown_hint() };
+        let mut part = Report::default();
+        // Each target gets an equal share of what the earlier ones left.
+        let budget = args.max_read.saturating_sub(report.verified_bytes) / (targets.len() - index) as u64;
+        check_target(target, sources, budget, hint, args, &mut part)?;
+        report.merge(part);
     }
     report.rank();
     ui::print_verdict(if args.json { report.json() } else { report.text(args.all) })?;
     Ok(report.count(Severity::Error) == 0)
 }
 
+/// Returns the data directory of a target, unless the target is a file.
+fn data_dir(target: &Target) -> Option<PathBuf> {
+    match target {
+        Target::File(_) => None,
+        Target::DataDir { path, .. } => Some(path.clone()),
+        _ if target.path().file_name().is_some() => Some(target::parent(target.path()).to_owned()),
+        _ => Some(target.path().join("..")),
+    }
+}
+
+/// Runs the checks that Kafka runs at start-up.
+fn check_node(ensemble: &Ensemble<'_>, targets: &[Target], args: &DoctorArgs, report: &mut Report) {
+    let paths: Vec<_> = targets.iter().map(|target| target.path().to_owned()).collect();
+    ensemble.check(&paths, report);
+    let log = quorum::check(ensemble, report);
+    assignment::check(ensemble, log.as_ref(), report);
+    if !targets.is_empty() && !targets.iter().any(|target| matches!(target, Target::DataDir { .. })) {
+        report.retain(|path| path.ancestors().take(2).any(|path| node::contains(&paths, path)));
+        return report.unchecked("other-partitions", "the rest of the node; pass --server-properties alone");
+    }
+    let is_skipped = |path: &&Path| !args.paths.is_empty() && !node::contains(&args.paths, path);
+    for path in ensemble.dirs.iter().map(|dir| dir.path.as_path()).filter(is_skipped) {
+        report.unchecked(
+            "other-files",
+            format!("the segments and checkpoints in {}, which was not given as a PATH", path.display()),
+        );
+    }
+}
+
+fn check_target(
+    target: &Target,
+    sources: ConfigSources,
+    budget: u64,
+    hint: &str,
+    args: &DoctorArgs,
+    report: &mut Report,
+) -> Result<()> {
+    let Some(dir) = data_dir(target) else {
+        damage::check(target, None, budget, report)?;
+        report.note(
+            "file-only",
+            "a file is checked only for damage; pass its data directory for a full diagnosis",
+        );
+        return Ok(());
+    };
+    let survey = Survey::take(target, dir, sources, args.pid, report)?;
+    report.partitions = survey.folders.len() as u64;
+    report.log_bytes = survey.folders.iter().fold(0, |sum, folder| sum.saturating_add(folder.size));
+    let damaged = damage::check(target, Some(&survey), budget, report)?;
+    survey.owners.check(&survey.dir, target.path(), survey.process.as_ref(), report);
+    if survey.whole_dir {
+        startup::blockers(&survey, report);
+        startup::recovery(&survey, report);
+        resources::disk(&survey, args.disk_threshold, report);
+        resources::limits(&survey, report);
+    }
+    check_partitions(&survey, &damaged, budget, hint, report);
+    Ok(())
+}
+
 fn check_partitions(
     survey: &Survey<'_>,
     damaged: &BTreeSet<PathBuf>,
-    args: &DoctorArgs,
+    mut budget: u64,
+    hint: &str,
     report: &mut Report,
 ) {
-    let mut budget = args.max_read;
     let mut folders: Vec<_> =
         survey.folders.iter().filter(|folder| folder.is_served() && folder.size > 0).collect();
     // Spend the budget first where a transaction was open at the last snapshot.
@@ -128,7 +225,7 @@ fn check_partitions(
             unknown.insert(folder.partition.topic());
         }
     }
-    let hint = format!("retention and compaction were not fully checked; {}", args.sources.unknown_hint());
+    let hint = format!("retention and compaction were not fully checked; {hint}");
     for (note, names, before, after) in [
         ("damaged-skipped", skipped, "only damage was checked in", "run doctor again after the repair"),
         (

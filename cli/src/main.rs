@@ -21,6 +21,7 @@ mod groups;
 mod json;
 mod ls;
 mod manual;
+mod node;
 mod node_dirs;
 mod read;
 mod repair;

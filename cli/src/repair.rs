@@ -14,6 +14,7 @@ use crate::data_dir::offline_target;
 use crate::doctor::process::lock_holder;
 use crate::error::{Error, Result};
 use crate::json::Line;
+use crate::node::{Node, is_same};
 use crate::stderr::errln;
 use crate::target::{Target, parent};
 use crate::ui::{self, Tone};
@@ -26,12 +27,15 @@ use crate::ui::{self, Tone};
 /// Rebuilds indexes, snapshots and checkpoints. Removes only the damaged batches. Lost offsets are reused only at the end
 /// of a log, and the plan says so. A transaction whose marker may be lost is aborted.
 ///
+/// Restores a lost topic id or directory.id if the metadata log proves it. With --server-properties, also rebuilds a lost
+/// meta.properties from the node's other directories.
+///
 /// Replays the journal of a crashed store first, for the whole data directory, and then plans the rest.
 ///
 /// Originals are saved as .cut or .damaged files, which a broker ignores.
 /// Rewriting a segment needs twice its size in free space. If a repair is interrupted, run it again before starting the broker.
 ///
-/// Exit codes: 0 the data is healthy now, 1 damage remains.
+/// Exit codes: 0 the data is healthy now, 1 damage remains, 2 usage error.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   kseg repair /var/lib/kafka/data            Print the plan
@@ -61,7 +65,14 @@ pub(crate) fn run(args: &RepairArgs) -> Result<bool> {
     let backend = Arc::new(StdBackend::new());
     let mut repair = Repair::new(backend.clone());
     (repair.truncate, repair.deep, repair.dry_run) = (args.truncate, args.deep, !args.write);
-    repair.sources = args.sources.sources(&[])?;
+    let (sources, dir) = (
+        args.sources.sources(&[])?,
+        if let Target::DataDir { path, .. } = &target { path } else { parent(target.path()) },
+    );
+    let node = Node::new(&sources, &[dir.to_owned()])?;
+    repair.sources = node.sources(&sources, dir)?;
+    repair.other_dirs =
+        node.dirs.iter().flat_map(|dirs| dirs.all()).filter(|other| !is_same(other, dir)).collect();
     let (mut plan, has_changes) = run_pass(args, &repair, &target)?;
     let mut steps = plan.steps().to_vec();
     if args.write && plan.needs_second_pass() {

@@ -19,7 +19,7 @@ use kseg_format::TimestampType;
 
 use crate::error::ConfigError;
 pub use broker::BrokerConfig;
-pub use cluster::ClusterMetadata;
+pub use cluster::{AssignedReplica, ClusterMetadata, NodeAssignment};
 pub(crate) use resolved::pairs;
 pub use resolved::{ConfigOrigin, ResolvedConfig};
 pub use resolver::ConfigResolver;

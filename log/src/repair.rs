@@ -23,6 +23,7 @@
 mod action;
 mod directory;
 mod files;
+mod identity;
 mod journal;
 mod partition;
 mod plan;

@@ -26,6 +26,7 @@ mod verifier;
 pub(crate) mod walk;
 mod window;
 
+pub use crate::config::{AssignedReplica, NodeAssignment};
 pub use problem::Problem;
 pub use report::{Finding, Report, Severity};
 pub use verifier::Verifier;

@@ -11,9 +11,9 @@ use kseg_log::DirKind;
 use kseg_log::verify::{self, Problem, Verifier};
 use kseg_segment::FileKind;
 
+use super::identity::RESTORE_IDENTITY;
 use super::report::{Kind, Report, Severity, quote, some_of};
-use super::startup::RESTORE_IDENTITY;
-use super::survey::{CHECKPOINTS, Folder, PARTITION_FILES};
+use super::survey::{CHECKPOINTS, Folder, PARTITION_FILES, Survey};
 use crate::error::Result;
 use crate::target::{self, Target};
 use crate::ui;
@@ -35,7 +35,7 @@ struct Damage {
 /// Reports damage and returns the folders that contain it.
 pub(super) fn check(
     target: &Target,
-    folders: &[Folder<'_>],
+    survey: Option<&Survey<'_>>,
     budget: u64,
     report: &mut Report,
 ) -> Result<BTreeSet<PathBuf>> {
@@ -53,7 +53,7 @@ pub(super) fn check(
     let loaded = |folder: &&Folder<'_>| {
         folder.path() == path || matches!(folder.partition.kind, DirKind::Current | DirKind::Future)
     };
-    let folders: Vec<_> = folders.iter().filter(loaded).collect();
+    let folders: Vec<_> = survey.iter().flat_map(|survey| &survey.folders).filter(loaded).collect();
     report.verified_bytes = folders.iter().fold(0, |sum, folder| sum.saturating_add(folder.size));
     match target {
         Target::File(_) => {
@@ -68,7 +68,7 @@ pub(super) fn check(
         Target::DataDir { .. } => damage.add(path, verifier.directory(path)),
     }
     for ((folder, kind), lines) in &damage.groups {
-        describe(folder, *kind, lines, report);
+        describe(folder, *kind, lines, survey, report);
     }
     if damage.data_dir.is_some() && damage.groups.len() > 1 {
         report.note("repair-all", format!("to plan all repairs at once: kseg repair {}", quote(path)));
@@ -204,7 +204,7 @@ impl Damage {
     }
 }
 
-fn describe(folder: &Path, kind: Kind, lines: &[String], report: &mut Report) {
+fn describe(folder: &Path, kind: Kind, lines: &[String], survey: Option<&Survey<'_>>, report: &mut Report) {
     let message = match kind {
         Kind::Unreadable => "some files cannot be read",
         Kind::NodeIdentity => "a broker does not start with an invalid meta.properties",
@@ -223,14 +223,19 @@ fn describe(folder: &Path, kind: Kind, lines: &[String], report: &mut Report) {
     };
     let finding = report.add(severity, kind, folder, message).examples(lines.iter().cloned());
     let folder = quote(folder);
+    let repair = format!("kseg repair {folder}");
+    let repair = survey.map_or(repair.clone(), |survey| survey.with_sources(repair));
+    let is_zookeeper =
+        survey.and_then(|survey| survey.config.as_ref()).is_some_and(|config| config.is_zookeeper_dir());
     match kind {
         Kind::Unreadable => finding.command(
             "check the permissions, run kseg as the broker's user, and look for disk errors in dmesg",
             format!("ls -la {folder}"),
         ),
+        Kind::OffsetGap if is_zookeeper => finding.command("look up the topic's cleanup.policy with kafka-configs.sh, and preview the repair", repair),
         Kind::OffsetGap => finding.command(
             "preview the repair; add --metadata-dir and --server-properties for a broker's directory",
-            format!("kseg repair {folder}"),
+            repair,
         ),
         Kind::MissingPartition => finding.action("restore them under their original names, unless the topic was deleted or another broker has a replica"),
         Kind::ReplayNeeded => finding.command(
@@ -240,7 +245,7 @@ fn describe(folder: &Path, kind: Kind, lines: &[String], report: &mut Report) {
         Kind::NodeIdentity => finding.action(RESTORE_IDENTITY),
         _ => finding.command(
             "preview the repair, then stop the broker and add --write",
-            format!("kseg repair {folder}"),
+            repair,
         ),
     };
     if kind == Kind::CorruptLog {

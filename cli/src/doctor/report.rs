@@ -10,6 +10,15 @@ use crate::ui::{self, Tone};
 
 /// The number of findings of one kind that the text output shows by default.
 const SHOWN: usize = 3;
+/// The notes that say that a check was skipped.
+const SKIPPED: [&str; 6] = [
+    "file-only",
+    "not-verified",
+    "damaged-skipped",
+    "transactions-not-read",
+    "config-unknown",
+    "config-source",
+];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Severity {
@@ -36,13 +45,19 @@ pub(super) enum Kind {
     FileOwner,
     Unreadable,
     StrayFolder,
+    LogDirectory,
     NodeIdentity,
+    MetadataLog,
+    DuplicatePartition,
+    TopicId,
     CorruptJournal,
     ReplayNeeded,
     CorruptLog,
     CorruptIndex,
     CorruptMetadata,
     MissingPartition,
+    UnassignedPartition,
+    MisplacedPartition,
     OffsetGap,
     DiskFilling,
     DescriptorLimit,
@@ -64,6 +79,12 @@ impl Kind {
             Kind::Unreadable => "unreadable",
             Kind::StrayFolder => "stray-folder",
             Kind::NodeIdentity => "node-identity",
+            Kind::LogDirectory => "log-directory",
+            Kind::MetadataLog => "metadata-log",
+            Kind::DuplicatePartition => "duplicate-partition",
+            Kind::TopicId => "topic-id",
+            Kind::UnassignedPartition => "unassigned-partition",
+            Kind::MisplacedPartition => "misplaced-partition",
             Kind::CorruptJournal => "corrupt-journal",
             Kind::ReplayNeeded => "replay-needed",
             Kind::CorruptLog => "corrupt-log",
@@ -132,6 +153,8 @@ pub(super) struct Report {
     findings: Vec<Finding>,
     /// The name and text of each remark, such as a check that could not run.
     notes: Vec<(&'static str, String)>,
+    /// The name of each start-up check that could not run, with its subject and the reason.
+    unchecked: Vec<(&'static str, String)>,
     pub(super) partitions: u64,
     pub(super) log_bytes: u64,
     pub(super) verified_bytes: u64,
@@ -162,6 +185,25 @@ impl Report {
         self.notes.push((name, text.into()));
     }
 
+    pub(super) fn unchecked(&mut self, name: &'static str, text: impl Into<String>) {
+        self.unchecked.push((name, text.into()));
+    }
+
+    /// Keeps only the findings about the selected paths.
+    pub(super) fn retain(&mut self, is_selected: impl Fn(&Path) -> bool) {
+        self.findings.retain(|finding| is_selected(&finding.path));
+    }
+
+    /// Adds the report on another target.
+    pub(super) fn merge(&mut self, mut other: Report) {
+        other.notes.retain(|note| !self.notes.contains(note));
+        self.findings.extend(other.findings);
+        self.notes.extend(other.notes);
+        self.partitions += other.partitions;
+        self.log_bytes = self.log_bytes.saturating_add(other.log_bytes);
+        self.verified_bytes = self.verified_bytes.saturating_add(other.verified_bytes);
+    }
+
     pub(super) fn count(&self, severity: Severity) -> u64 {
         self.findings.iter().filter(|finding| finding.severity == severity).count() as u64
     }
@@ -183,10 +225,18 @@ impl Report {
             .notes
             .iter()
             .map(|(name, text)| json!({"type": "note", "v": 1, "name": name, "message": text}));
+        let skipped = self.notes.iter().filter(|(name, _)| SKIPPED.contains(name));
+        let not_checked: Vec<_> = self
+            .unchecked
+            .iter()
+            .chain(skipped)
+            .map(|(name, text)| json!({"name": name, "message": text}))
+            .collect();
         let summary = json!({
             "type": "summary", "v": 1, "errors": self.count(Severity::Error),
             "warnings": self.count(Severity::Warning), "advice": self.count(Severity::Advice),
             "partitions": self.partitions, "log_bytes": self.log_bytes, "verified_bytes": self.verified_bytes,
+            "not_checked": not_checked,
         });
         findings.chain(notes).chain([summary]).map(|line| line.to_string() + "\n").collect()
     }
@@ -238,14 +288,18 @@ impl Report {
         } else if self.verified_bytes < self.log_bytes {
             "No problems found in the data that was read".to_owned()
         } else {
-            ui::paint(Tone::Good, "No problems found")
+            ui::paint(if self.unchecked.is_empty() { Tone::Good } else { Tone::Warning }, "No problems found")
         };
         let [verified, total] = [self.verified_bytes, self.log_bytes].map(ui::size);
         let _ = writeln!(
             out,
-            "{verdict} ({}, {verified} of {total} verified)",
-            ui::count(self.partitions, "partition")
+            "{verdict} ({}, {verified} of {total} verified){}",
+            ui::count(self.partitions, "partition"),
+            if self.unchecked.is_empty() { "" } else { ", but the check is incomplete" }
         );
+        for (_, text) in &self.unchecked {
+            let _ = writeln!(out, "not checked: {}", ui::escape(text));
+        }
         out
     }
 }

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use kseg_format::{CleanShutdown, MetaProperties};
+use kseg_format::CleanShutdown;
 use kseg_log::{REMOTE_LOG_INDEX_CACHE, parse_dir_name};
 
 use super::report::{Kind, Report, Severity, quote};
@@ -12,9 +12,6 @@ use crate::ui;
 const SLOW_RECOVERY_BYTES: u64 = 1 << 30;
 const MANY_SEGMENTS: u64 = 500;
 const SMALL_SEGMENT_BYTES: u64 = 1 << 20;
-
-pub(super) const RESTORE_IDENTITY: &str = "restore meta.properties from a backup; without one, move any damaged copy \
-    away and run `kafka-storage.sh format --ignore-formatted` with this cluster's id";
 
 pub(super) fn blockers(survey: &Survey<'_>, report: &mut Report) {
     let dir = &survey.dir;
@@ -40,13 +37,6 @@ pub(super) fn blockers(survey: &Survey<'_>, report: &mut Report) {
                 "fsck recreates this folder, so keep the data and log.dirs in a subfolder of the mount point",
             );
         }
-    }
-    let identity = dir.join(MetaProperties::FILE_NAME);
-    if dir.join("bootstrap.checkpoint").exists() && !identity.exists() {
-        report
-            .add(Severity::Error, Kind::NodeIdentity, &identity, "a broker does not start without this file")
-            .evidence("the file is missing, but bootstrap.checkpoint shows that the directory was formatted")
-            .action(RESTORE_IDENTITY);
     }
 }
 

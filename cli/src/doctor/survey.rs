@@ -19,7 +19,7 @@ use super::owners::Owners;
 use super::process::Process;
 use super::report::{Report, quote};
 use crate::error::Result;
-use crate::target::{self, Partition, Target};
+use crate::target::{Partition, Target};
 use crate::ui;
 
 pub(super) const CHECKPOINTS: [&str; 4] = [RECOVERY_POINTS, HIGH_WATERMARKS, LOG_STARTS, CLEANER_OFFSETS];
@@ -89,29 +89,19 @@ pub(super) struct Survey<'a> {
 impl<'a> Survey<'a> {
     pub(super) fn take(
         target: &'a Target,
+        dir: PathBuf,
         sources: ConfigSources,
         pid: Option<u32>,
         report: &mut Report,
     ) -> Result<Self> {
-        let (backend, path) = (StdBackend::new(), target.path());
-        let whole_dir = matches!(target, Target::DataDir { .. });
-        let dir = match path.file_name() {
-            _ if whole_dir => path.to_owned(),
-            Some(_) => target::parent(path).to_owned(),
-            None => path.join(".."),
-        };
+        let (backend, whole_dir) = (StdBackend::new(), matches!(target, Target::DataDir { .. }));
         let process = Process::find(&dir, pid)?;
-        let config = match ConfigResolver::read(&backend, &dir, &sources) {
-            Ok(config) => Some(config),
-            Err(error) if ConfigResolver::read(&backend, &dir, &ConfigSources::default()).is_ok() => {
-                return Err(error.into());
-            }
-            // The fault is in the directory rather than in the options, so the diagnosis continues.
-            Err(error) => {
-                report.note("config-source", format!("cannot read the topic configuration: {error}"));
-                None
-            }
-        };
+        // The options have been checked, so the fault is in the node's files and the diagnosis continues.
+        let config = ConfigResolver::read(&backend, &dir, &sources)
+            .inspect_err(|error| {
+                report.note("config-source", format!("cannot read the topic configuration: {error}"))
+            })
+            .ok();
         for warning in config.iter().flat_map(ConfigResolver::warnings) {
             report.note("config-source", warning);
         }
@@ -161,12 +151,8 @@ impl<'a> Survey<'a> {
     }
 
     /// Adds this run's configuration files to a command.
-    pub(super) fn with_sources(&self, mut command: String) -> String {
-        let ConfigSources { metadata_dir, server_properties, .. } = &self.sources;
-        for (option, path) in [("metadata-dir", metadata_dir), ("server-properties", server_properties)] {
-            command.extend(path.iter().map(|path| format!(" --{option} {}", quote(path))));
-        }
-        command
+    pub(super) fn with_sources(&self, command: String) -> String {
+        with_sources(&self.sources, command)
     }
 
     /// Returns the command that previews the compaction of a folder with the configuration of this run.
@@ -178,6 +164,15 @@ impl<'a> Survey<'a> {
         }
         command
     }
+}
+
+/// Adds the options for the configuration files to a command.
+pub(super) fn with_sources(sources: &ConfigSources, mut command: String) -> String {
+    let ConfigSources { metadata_dir, server_properties, .. } = sources;
+    for (option, path) in [("metadata-dir", metadata_dir), ("server-properties", server_properties)] {
+        command.extend(path.iter().map(|path| format!(" --{option} {}", quote(path))));
+    }
+    command
 }
 
 /// Lists a partition folder. `offsets` are its entries in [`CHECKPOINTS`].

@@ -75,7 +75,7 @@ fn a_gap_is_a_loss_if_the_log_cannot_have_been_compacted() {
     assert_has(&fixture.run("verify d/keyless-0", "", 1).out, "K019");
     assert_has(&fixture.ok("repair d/keyless-0 --write").out, "10 offsets lost");
     let plan = fixture.ok("repair d/keyed-0").out;
-    ["offsets 10 to 19", "--metadata-dir", "1 unexplained offset gap"]
+    ["offsets 10 to 19", "look up its cleanup.policy", "1 unexplained offset gap"]
         .iter()
         .for_each(|text| assert_has(&plan, text));
     fixture.write("server.properties", "node.id=1\nprocess.roles=broker\nlog.dirs=d\n");

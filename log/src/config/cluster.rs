@@ -2,12 +2,13 @@
 
 mod files;
 mod image;
+mod node;
 #[cfg(test)]
 mod tests;
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use kseg_format::{MetaProperties, Uuid};
@@ -18,6 +19,7 @@ use crate::sync;
 use crate::topic_name::CLUSTER_METADATA_TOPIC;
 use files::Listing;
 use image::Image;
+pub use node::{AssignedReplica, NodeAssignment};
 
 /// The number of times a failed read is repeated while a broker keeps changing the files.
 const RETRIES: usize = 4;
@@ -48,13 +50,12 @@ impl ClusterMetadata {
     /// - [`Error::SmallFile`] if `meta.properties` is malformed.
     /// - [`Error::Io`] if a file cannot be read.
     pub fn read(backend: &dyn Backend, dir: &Path) -> Result<Option<ClusterMetadata>> {
-        let name = format!("{CLUSTER_METADATA_TOPIC}-0");
-        let parent = dir.parent().filter(|_| dir.ends_with(&name)).unwrap_or(dir);
-        let log_dir = parent.join(name);
+        let log_dir = log_folder(dir);
+        let parent = log_dir.parent().unwrap_or(dir);
         if backend.names().stat(&log_dir)?.is_none() {
             return Ok(None);
         }
-        let image = replay_with_retries(backend, &log_dir, Listing::read(backend, &log_dir)?)?;
+        let image = replay_with_retries(backend, &log_dir, Listing::read(backend, &log_dir, None)?)?;
         Ok(Some(ClusterMetadata { cluster_id: read_cluster_id(backend, parent)?, image }))
     }
 
@@ -96,6 +97,12 @@ impl fmt::Debug for ClusterMetadata {
     }
 }
 
+/// Returns the `__cluster_metadata-0` folder, given that folder or its parent.
+fn log_folder(dir: &Path) -> PathBuf {
+    let name = format!("{CLUSTER_METADATA_TOPIC}-0");
+    if dir.ends_with(&name) { dir.to_owned() } else { dir.join(name) }
+}
+
 /// Replays the listed files. A running broker may be appending a batch or deleting old files, so a failed replay is
 /// repeated if the listing has changed.
 fn replay_with_retries(backend: &dyn Backend, dir: &Path, mut listing: Listing) -> Result<Image> {
@@ -105,7 +112,7 @@ fn replay_with_retries(backend: &dyn Backend, dir: &Path, mut listing: Listing) 
             Err(error) => error,
         };
         sync::park_timeout(RETRY_DELAY);
-        let current = Listing::read(backend, dir)?;
+        let current = Listing::read(backend, dir, listing.node_id)?;
         if current == listing {
             return Err(error);
         }

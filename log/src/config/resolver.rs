@@ -177,6 +177,13 @@ impl ConfigResolver {
             || (identified() && self.folder_ids.keys().all(|topic| self.is_broker_topic(topic)))
     }
 
+    /// Returns whether the directory belongs to a broker that keeps its metadata in ZooKeeper, and so has no metadata log.
+    ///
+    /// A broker that has migrated to KRaft is recognized only by its metadata log or its `server.properties`.
+    pub fn is_zookeeper_dir(&self) -> bool {
+        self.broker.is_zookeeper && self.broker.metadata.is_none()
+    }
+
     /// Returns whether a Kafka cluster manages the topic's configuration.
     ///
     /// Outside a broker's directory, this is true for internal topics and folders with a topic id that this crate did

@@ -31,6 +31,8 @@ pub struct ConfigSources {
 pub(super) struct BrokerSources {
     /// Whether a broker owns the directory.
     pub(super) present: bool,
+    /// Whether the broker uses ZooKeeper.
+    pub(super) is_zookeeper: bool,
     pub(super) cluster_id: Option<String>,
     pub(super) metadata: Option<Arc<ClusterMetadata>>,
     /// Topic defaults from `server.properties`.
@@ -59,7 +61,10 @@ impl BrokerSources {
         let mut broker = BrokerSources { present: has_broker_files(backend, dir)?, ..Self::default() };
         let path = dir.join(MetaProperties::FILE_NAME);
         match backend.names().read(&path, FILE_SIZE_MAX)?.map(|bytes| MetaProperties::parse(&bytes)) {
-            Some(Ok(meta)) => (broker.cluster_id, broker.node_id) = (meta.cluster_id, meta.node_id),
+            Some(Ok(meta)) => {
+                broker.is_zookeeper = meta.version == 0 && meta.node_id.is_some();
+                (broker.cluster_id, broker.node_id) = (meta.cluster_id, meta.node_id);
+            }
             Some(Err(source)) => broker.warnings.push(Error::SmallFile { path, source }.to_string()),
             None => {}
         }
@@ -107,6 +112,7 @@ impl BrokerSources {
             ));
         }
         self.node_id = self.node_id.or(node_id);
+        self.is_zookeeper &= properties.get("process.roles").is_none_or(|roles| roles.trim().is_empty());
         self.static_defaults =
             Some(BrokerConfig::topic_settings(&properties).map_err(|error| invalid(path, error))?);
         Ok(())

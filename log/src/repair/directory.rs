@@ -2,13 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use kseg_format::checkpoint_files::{CLEANER_OFFSETS, HIGH_WATERMARKS, LOG_STARTS, RECOVERY_POINTS};
 use kseg_format::{
-    CleanShutdown, MetaProperties, Offset, PartitionMetadata, TopicPartition, Uuid, parse_offsets,
-    print_offsets,
+    CleanShutdown, Offset, PartitionMetadata, TopicPartition, Uuid, parse_offsets, print_offsets,
 };
 use kseg_io_backends::{Backend, Overlay};
 
@@ -42,6 +41,8 @@ pub struct Repair {
     pub dry_run: bool,
     /// Additional sources of topic configuration.
     pub sources: ConfigSources,
+    /// The node's other directories, which are read to restore `meta.properties`. Default: none.
+    pub other_dirs: Vec<PathBuf>,
 }
 
 /// The state shared by the partitions of one plan.
@@ -58,7 +59,14 @@ struct Context<'a> {
 impl Repair {
     /// Creates the default options. The backend must use buffered I/O.
     pub fn new(backend: Arc<dyn Backend>) -> Self {
-        Repair { backend, truncate: false, deep: false, dry_run: false, sources: ConfigSources::default() }
+        Repair {
+            backend,
+            truncate: false,
+            deep: false,
+            dry_run: false,
+            sources: ConfigSources::default(),
+            other_dirs: Vec::new(),
+        }
     }
 
     /// Locks and verifies `path`, and returns the changes that repair it.
@@ -92,9 +100,7 @@ impl Repair {
             let bytes = read(name)?.unwrap_or_default();
             context.checkpoints.insert(name, parse_offsets(&bytes).ok().filter(|_| !lacks_count(&bytes)));
         }
-        if read(MetaProperties::FILE_NAME)?.is_some_and(|bytes| MetaProperties::parse(&bytes).is_err()) {
-            draft.note(StepKind::Refused, &scope.root.join(MetaProperties::FILE_NAME), "the node's identity cannot be rebuilt; restore the file, or write it again with version=1 and this broker's cluster.id and node.id");
-        }
+        draft.merge(&scope.root, super::identity::plan(&*self.backend, self, &scope));
         for (n, (dir, id, kind)) in scope.partitions.iter().enumerate() {
             progress(n, scope.partitions.len());
             if context.replay.incomplete.contains(&scope.root.join(dir.file_name().unwrap_or_default())) {
@@ -277,7 +283,7 @@ impl Repair {
         }
         for gap in report.findings.iter().filter(|_| policy.is_none() && !partition.never_compacted) {
             if (gap.problem, gap.severity) == (Problem::OffsetGap, Severity::Warning) {
-                draft.range(StepKind::Advice, dir, gap.offsets.clone().unwrap_or_default(), "these records are lost unless the topic is compacted, and the gap is left as it is; to decide, repair needs both --metadata-dir and --server-properties");
+                draft.range(StepKind::Advice, dir, gap.offsets.clone().unwrap_or_default(), format!("these records are lost unless the topic is compacted, and the gap is left as it is; to decide, {}", if context.config.as_ref().is_some_and(ConfigResolver::is_zookeeper_dir) { "look up its cleanup.policy with kafka-configs.sh" } else { "repair needs both --metadata-dir and --server-properties" }));
             }
         }
         if kind == DirKind::Current {
@@ -309,6 +315,12 @@ impl Repair {
         let mut draft = Draft::default();
         for (dir, TopicPartition { topic, .. }, _) in &context.scope.partitions {
             let (path, siblings) = (dir.join(PartitionMetadata::FILE_NAME), ids.get(topic));
+            let assigned = || {
+                cluster
+                    .as_ref()?
+                    .topic_id(topic)
+                    .filter(|_| context.config.as_ref().is_none_or(|config| config.is_broker_topic(topic)))
+            };
             let known = || {
                 let agreed = siblings
                     .filter(|ids| ids.len() == 1)
@@ -317,14 +329,20 @@ impl Repair {
                 own.or_else(|| cluster.as_ref()?.topic_id(topic)).or(agreed)
             };
             match read(dir) {
-                None if siblings.is_none() => {}
+                None if siblings.is_none() && assigned().is_none() => {}
 None | Some(Err(_)) => match known() {
                     Some(id) => draft.replace(path, PartitionMetadata::new(id).to_bytes(), format!("restore the topic id {id}")),
                     None if siblings.is_none() && (topic == CLUSTER_METADATA_TOPIC || context.config.as_ref().is_some_and(|config| !config.is_broker_dir())) => {
                         draft.set_aside(path, "it is damaged and not required");
                     }
+                    None if context.config.as_ref().is_some_and(ConfigResolver::is_zookeeper_dir) => {
+                        draft.set_aside(path, "it is damaged, and a ZooKeeper broker gets the topic id from its controller");
+                    }
                     None => draft.note(StepKind::Refused, &path, "the topic id is unknown, and a broker discards a partition without one; pass --metadata-dir, or copy this file from another replica"),
                 },
+                Some(Ok(id)) if assigned().is_some_and(|assigned| assigned != id) => {
+                    draft.note(StepKind::Refused, &path, "the metadata log has another id for this topic, so a broker sets the folder aside; if it is not from a deleted topic, empty this file and repair again");
+                }
                 Some(Ok(id)) if siblings.is_some_and(|ids| ids.len() > 1) && known() != Some(id) => {
                     draft.note(StepKind::Refused, &path, "the topic's partitions have different ids; if this folder is not from a deleted topic, empty this file and repair again");
                 }

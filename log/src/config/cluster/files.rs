@@ -4,7 +4,7 @@
 
 use std::path::{Path, PathBuf};
 
-use kseg_format::kraft::MetadataRecord;
+use kseg_format::kraft::{Message, MetadataRecord};
 use kseg_format::{
     Batch, CheckedBatch, ControlKey, ControlType, Framed, HEADER_UP_TO_MAGIC, LeaderEpoch, Offset, frame,
 };
@@ -24,10 +24,14 @@ type Cause = Box<dyn std::error::Error>;
 pub(super) struct Listing {
     /// The latest metadata snapshot and its leader epoch.
     snapshot: Option<(ListedFile, LeaderEpoch)>,
+    /// The snapshot at offset 0, which has the first voters of a dynamic quorum.
+    bootstrap: Option<ListedFile>,
     /// The segments in offset order.
     segments: Vec<ListedFile>,
     /// An offset that the log must reach, because a metadata or producer snapshot was taken there.
     min_end: i64,
+    /// The node for which the log is read as Kafka reads it at start-up.
+    pub(super) node_id: Option<i32>,
 }
 
 #[derive(PartialEq)]
@@ -39,11 +43,22 @@ struct ListedFile {
 }
 
 impl Listing {
-    pub(super) fn read(backend: &dyn Backend, dir: &Path) -> Result<Listing> {
-        let mut listing = Listing::default();
+    pub(super) fn read(backend: &dyn Backend, dir: &Path, node_id: Option<i32>) -> Result<Listing> {
+        let mut listing = Listing { node_id, ..Listing::default() };
         // Entries are sorted by name, and names start with a zero-padded offset.
         for entry in backend.names().list(dir)? {
-            let Some((offset, suffix)) = entry.name.to_str().and_then(split_offset) else { continue };
+            let name = entry.name.to_string_lossy();
+            let parts = split_offset(&name);
+            if node_id.is_some()
+                && name.ends_with(".checkpoint")
+                && parts.and_then(|(_, suffix)| snapshot_epoch(suffix)).is_none()
+            {
+                return Err(invalid(
+                    &dir.join(&entry.name),
+                    "not named OFFSET-EPOCH.checkpoint; move it away",
+                ));
+            }
+            let Some((offset, suffix)) = parts else { continue };
             let file = ListedFile { path: dir.join(&entry.name), offset, len: entry.len };
             if entry.kind != Kind::File {
                 return Err(invalid(&file.path, "not a regular file"));
@@ -56,6 +71,7 @@ impl Listing {
                     listing.min_end = offset;
                     listing.snapshot = Some((file, epoch));
                 }
+                (_, Some(_)) if node_id.is_some() => listing.bootstrap = Some(file),
                 _ => {}
             }
         }
@@ -64,11 +80,14 @@ impl Listing {
 
     /// Applies the snapshot and every record after it.
     pub(super) fn replay(&self, backend: &dyn Backend, dir: &Path) -> Result<Image> {
-        let mut builder = ImageBuilder::default();
+        let mut builder = ImageBuilder::new(self.node_id);
         let (mut start, mut epoch) = (0, None);
         if let Some((snapshot, snapshot_epoch)) = &self.snapshot {
             load_snapshot(backend, snapshot, &mut builder)?;
             (start, epoch) = (snapshot.offset, Some(*snapshot_epoch));
+        } else if let Some(bootstrap) = &self.bootstrap {
+            // The first leader copies its records to the log.
+            load_snapshot(backend, bootstrap, &mut ImageBuilder::new(None))?;
         }
         let first = self.segments.iter().rposition(|segment| segment.offset <= start);
         let mut next = first.map_or(start, |first| self.segments[first].offset);
@@ -78,7 +97,8 @@ impl Listing {
                     format!("gap in the metadata log: expected offset {next}, found {}", segment.offset);
                 return Err(invalid(&segment.path, cause));
             }
-            next = segment.scan(backend, next, |batch| {
+            let may_be_torn = self.node_id.is_some() && Some(segment) == self.segments.last();
+            next = segment.scan(backend, next, may_be_torn, |batch| {
                 if batch.last_offset().get() < start {
                     return Ok(());
                 }
@@ -107,6 +127,7 @@ impl ListedFile {
         &self,
         backend: &dyn Backend,
         mut next: i64,
+        may_be_torn: bool,
         mut visit: impl FnMut(&CheckedBatch<'_>) -> Result<(), Cause>,
     ) -> Result<i64> {
         let file = backend.open(&self.path, OpenHow::Read)?;
@@ -116,7 +137,8 @@ impl ListedFile {
             let reject = |cause: Cause| invalid(&self.path, format!("batch at byte {position}: {cause}"));
             let mut prefix = [0; HEADER_UP_TO_MAGIC];
             let read = file.read_at(&mut prefix, position)?;
-            let Some(size) = batch_size(&prefix[..read], self.len - position).map_err(reject)? else {
+            let Some(size) = batch_size(&prefix[..read], self.len - position, may_be_torn).map_err(reject)?
+            else {
                 return Ok(next);
             };
             buffer.resize(size, 0);
@@ -130,9 +152,10 @@ impl ListedFile {
 }
 
 /// Returns the size of the batch that starts with `prefix`, or `None` at the end of the file.
-fn batch_size(prefix: &[u8], remaining: u64) -> Result<Option<usize>, Cause> {
+fn batch_size(prefix: &[u8], remaining: u64, may_be_torn: bool) -> Result<Option<usize>, Cause> {
     match frame(prefix, remaining)? {
         Framed::End => Ok(None),
+        Framed::Torn { .. } if may_be_torn => Ok(None),
         // A damaged length field also looks like a torn write, and would hide every later record.
         Framed::Torn { .. } => Err("incomplete batch; start the broker to recover its metadata log".into()),
         Framed::Whole { size, .. } if size > MAX_BATCH_BYTES => {
@@ -160,24 +183,44 @@ fn verify_batch(bytes: &[u8], expected: i64) -> Result<CheckedBatch<'_>, Cause> 
 
 /// Applies the data records at or after `start`.
 fn apply_batch(batch: &CheckedBatch<'_>, start: Offset, builder: &mut ImageBuilder) -> Result<(), Cause> {
-    if batch.is_control() {
-        return Ok(());
+    match builder.node() {
+        Some(node) => node.now = batch.max_timestamp().map_or(node.now, |time| time.get()),
+        None if batch.is_control() => return Ok(()),
+        None => {}
     }
     for record in batch.records(&mut Vec::new(), MAX_BATCH_BYTES)? {
         let record = record?;
-        if record.offset() >= start {
-            MetadataRecord::parse(record.value().unwrap_or_default())
+        let value = record.value().unwrap_or_default();
+        if batch.is_control() {
+            let kind = ControlKey::parse(record.key().unwrap_or_default())?.kind;
+            if let Some(node) = builder.node().filter(|_| kind == ControlType::KraftVoters)
+                && let Message::Voters(voters) = Message::parse(kind, value)?
+            {
+                node.set_voters(&voters);
+            }
+        } else if record.offset() >= start {
+            MetadataRecord::parse(value)
                 .map_err(|error| error.to_string())
                 .and_then(|decoded| builder.apply(decoded))
+                .and_then(|()| builder.node().map_or(Ok(()), |node| node.apply(value)))
                 .map_err(|cause| format!("offset {}: {cause}", record.offset()))?;
         }
     }
     Ok(())
 }
 
+/// Applies the records of a `bootstrap.checkpoint` file.
+pub(super) fn read_bootstrap(backend: &dyn Backend, path: &Path) -> Result<Image> {
+    let len = backend.names().stat(path)?.map_or(0, |stat| stat.len);
+    let mut builder = ImageBuilder::new(Some(-1));
+    let file = ListedFile { path: path.to_owned(), offset: 0, len };
+    file.scan(backend, 0, false, |batch| apply_batch(batch, Offset::ZERO, &mut builder))?;
+    Ok(builder.finish())
+}
+
 fn load_snapshot(backend: &dyn Backend, file: &ListedFile, builder: &mut ImageBuilder) -> Result<()> {
     let mut ends_with_footer = false;
-    file.scan(backend, 0, |batch| {
+    file.scan(backend, 0, false, |batch| {
         ends_with_footer = false;
         if batch.is_control() {
             for record in batch.records(&mut Vec::new(), MAX_BATCH_BYTES)? {

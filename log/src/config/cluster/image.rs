@@ -5,20 +5,23 @@ use std::collections::BTreeMap;
 use kseg_format::Uuid;
 use kseg_format::kraft::MetadataRecord;
 
+use super::node::NodeState;
+
 type Config = BTreeMap<String, String>;
 
 /// Topics and dynamic configuration at one offset of the metadata log.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub(super) struct Image {
     pub(super) topic_ids: BTreeMap<String, Uuid>,
-    topic_names: BTreeMap<Uuid, String>,
+    pub(super) topic_names: BTreeMap<Uuid, String>,
     pub(super) topic_configs: BTreeMap<String, Config>,
     /// Keyed by decimal node id. The empty key holds the cluster-wide defaults.
     pub(super) broker_configs: BTreeMap<String, Config>,
+    /// The assignment of one node, if the caller asked for it.
+    pub(super) node: Option<NodeState>,
 }
 
 /// An [`Image`] under construction.
-#[derive(Default)]
 pub(super) struct ImageBuilder {
     image: Image,
     /// The image before the open transaction. Transactions are rare but can be of any length, so a copy is cheaper
@@ -27,6 +30,17 @@ pub(super) struct ImageBuilder {
 }
 
 impl ImageBuilder {
+    pub(super) fn new(node_id: Option<i32>) -> ImageBuilder {
+        ImageBuilder {
+            image: Image { node: node_id.map(NodeState::new), ..Image::default() },
+            rollback: None,
+        }
+    }
+
+    pub(super) fn node(&mut self) -> Option<&mut NodeState> {
+        self.image.node.as_mut()
+    }
+
     /// Applies a record, or explains how it contradicts the earlier records.
     pub(super) fn apply(&mut self, record: MetadataRecord) -> Result<(), String> {
         let image = &mut self.image;

@@ -183,7 +183,7 @@ fn no_flipped_bit_changes_the_result() {
     let files = [snapshot(&[&create(1), &set("a", "1")]), log];
     let image = |files: &[Vec<u8>; 2]| {
         let backend = backend_with(&[(2, SNAPSHOT, &files[0]), (2, ".log", &files[1])]);
-        Listing::read(&*backend, Path::new(DIR))?.replay(&*backend, Path::new(DIR))
+        Listing::read(&*backend, Path::new(DIR), None)?.replay(&*backend, Path::new(DIR))
     };
     let intact = image(&files).unwrap();
     for (file, bytes) in files.iter().enumerate() {
@@ -205,7 +205,7 @@ fn a_read_that_races_with_the_broker_is_retried() {
     let finished = backend_with(&[(0, ".log", &log)]);
     let trimmed = backend_with(&[(2, SNAPSHOT, &snapshot(&[&create(1), &set("a", "1")])), (2, ".log", b"")]);
     for backend in [finished, trimmed] {
-        let outdated = Listing::read(&*backend_with(torn), Path::new(DIR)).unwrap();
+        let outdated = Listing::read(&*backend_with(torn), Path::new(DIR), None).unwrap();
         let image = replay_with_retries(&*backend, Path::new(DIR), outdated).unwrap();
         assert_eq!(image.topic_configs["t"], map(&[("a", "1")]));
     }

@@ -1,0 +1,308 @@
+//! Compares a node's partition folders with each other and with the metadata log.
+//!
+//! Source: Kafka `LogManager.loadLog`, `isStrayReplica` and `recoverAbandonedFutureLogs`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use kseg_format::checkpoint_files::{HIGH_WATERMARKS, LEADER_EPOCHS, RECOVERY_POINTS};
+use kseg_format::{CleanShutdown, PartitionMetadata, TopicPartition, Uuid, parse_epochs, parse_offsets};
+use kseg_log::verify::{AssignedReplica, NodeAssignment};
+use kseg_log::{CLUSTER_METADATA_TOPIC, DirKind, parse_dir_name};
+
+use super::identity::{Dir, Ensemble};
+use super::process::lock_holder;
+use super::report::{Kind, Report, Severity, some_of};
+use crate::node::read_small;
+
+const STRAY: &str = "a broker renames this folder to -stray and does not serve its records";
+
+/// A current or future folder.
+struct Folder<'a> {
+    dir: &'a Dir,
+    path: PathBuf,
+    is_future: bool,
+}
+
+type Folders<'a> = BTreeMap<TopicPartition, Vec<Folder<'a>>>;
+
+pub(super) fn check(ensemble: &Ensemble<'_>, log: Option<&(NodeAssignment, bool)>, report: &mut Report) {
+    if ensemble.node.has_role("broker") == Some(false) {
+        return;
+    }
+    let folders = list(ensemble, report);
+    let is_running = ensemble.dirs.iter().any(|dir| lock_holder(&dir.path).is_some());
+    for copies in folders.values() {
+        for (index, folder) in copies.iter().enumerate() {
+            // A running broker may have finished a move between the two listings.
+            let is_twin = |other: &&Folder<'_>| other.is_future == folder.is_future && other.path.exists();
+            if let Some(other) = copies[..index].iter().find(is_twin) {
+                report
+                    .add(
+                        Severity::Error,
+                        Kind::DuplicatePartition,
+                        &folder.path,
+                        "a broker does not start with two folders for one partition",
+                    )
+                    .evidence(format!("the other one is {}", other.path.display()))
+                    .action("compare them with `kseg diff`, and move the outdated one out of log.dirs");
+            }
+        }
+    }
+    let is_given = |id: &Uuid| ensemble.dirs.iter().any(|dir| dir.id() == Some(*id));
+    let registered = log.map_or(&[][..], |(log, _)| log.log_dirs());
+    let has_all_dirs =
+        ensemble.node.dirs.is_some() || !registered.is_empty() && registered.iter().all(is_given);
+    if !has_all_dirs {
+        report.unchecked(
+            "other-directories",
+            "any other directories of the node, and the partitions in them; pass --server-properties alone",
+        );
+    }
+    let Some((log, is_own_log)) = log else { return };
+    let replicas: BTreeMap<_, _> =
+        log.replicas().map(|replica| (replica.partition.clone(), replica)).collect();
+    // After a clean shutdown, the broker has applied all of its own log.
+    let is_settled = !is_running && ensemble.dirs.iter().any(|dir| dir.has(CleanShutdown::FILE_NAME));
+    let check = Check { ensemble, log, is_running, is_settled };
+    for (partition, copies) in &folders {
+        for folder in copies {
+            if check.topic_id(partition, folder, replicas.get(partition), report) {
+                check.placement(folder, copies, &replicas[partition], report);
+            }
+        }
+    }
+    for dir in ensemble.dirs.iter().filter(|dir| dir.meta.is_some() && dir.id().is_none()) {
+        if dir.is_log_dir && !registered.iter().all(is_given) {
+            report
+                .add(
+                    Severity::Warning,
+                    Kind::NodeIdentity,
+                    &dir.identity_file(),
+                    "directory.id is missing, so a broker generates a new one",
+                )
+                .evidence("the metadata log assigns partitions to directories by their ids")
+                .command(
+                    "preview the repair, then stop the broker and add --write",
+                    ensemble.repair(&dir.path),
+                );
+        }
+    }
+
+    let checkpoints = ensemble
+        .dirs
+        .iter()
+        .flat_map(|dir| [RECOVERY_POINTS, HIGH_WATERMARKS].map(|name| dir.path.join(name)));
+    let checkpointed: BTreeSet<_> = checkpoints
+        .filter_map(|path| parse_offsets(&read_small(&path).ok()??).ok())
+        .flat_map(BTreeMap::into_keys)
+        .collect();
+    let (mut missing, mut pending) = (BTreeMap::<_, Vec<_>>::new(), Vec::new());
+    for replica in replicas.values().filter(|replica| has_all_dirs || is_given(&replica.directory)) {
+        let is_served = |folder: &Folder<'_>| {
+            (!folder.is_future || folder.dir.id() == Some(replica.directory))
+                && (has_segment(&folder.path) || !folder.path.exists())
+        };
+        if folders.get(&replica.partition).is_some_and(|copies| copies.iter().any(is_served)) {
+            continue;
+        }
+        if (!is_own_log || replica.is_recent && !is_settled) && !checkpointed.contains(&replica.partition) {
+            pending.push(replica.partition.to_string());
+        } else {
+            missing.entry(replica.directory).or_default().push(replica);
+        }
+    }
+    if !pending.is_empty() {
+        let names = some_of(pending.iter().map(String::as_str));
+        report.unchecked("new-partitions", format!("{names}, which the broker may not have created yet"));
+    }
+    for (id, replicas) in missing {
+        let dir = ensemble.dirs.iter().find(|dir| dir.id() == Some(id));
+        let only_copies = replicas.iter().any(|replica| replica.is_only_copy);
+        let severity = if only_copies { Severity::Error } else { Severity::Warning };
+        let path = &dir.unwrap_or(&ensemble.dirs[0]).path;
+        let finding = report
+            .add(severity, Kind::MissingPartition, path, "assigned partitions have no folder or no segments, so a broker starts them empty or leaves them offline")
+            .examples(replicas.iter().map(|replica| {
+                let copies = if replica.is_only_copy { "has no other replica" } else { "has replicas on other brokers" };
+                format!("{} {copies}", replica.partition)
+            }));
+        if dir.is_none() && !id.is_reserved() {
+            finding.evidence(format!(
+                "they are assigned to directory {id}, which is not among the node's directories"
+            ));
+        }
+        finding.action("before starting the broker, mount the disk or restore the folders; look for -stray and -delete folders of the same name");
+        finding
+            .action("a partition with an in-sync replica on another broker is copied again after the start");
+    }
+}
+
+/// Lists the folders that a broker can serve, and reports the others if loading them fails.
+fn list<'a>(ensemble: &'a Ensemble<'_>, report: &mut Report) -> Folders<'a> {
+    let mut folders = Folders::new();
+    for dir in ensemble.dirs.iter().filter(|dir| dir.is_log_dir) {
+        let paths: BTreeSet<_> =
+            fs::read_dir(&dir.path).into_iter().flatten().flatten().map(|entry| entry.path()).collect();
+        for path in paths.into_iter().filter(|path| path.is_dir()) {
+            match parse_dir_name(&path.file_name().unwrap_or_default().to_string_lossy()) {
+                Ok((partition, _)) if partition.topic == CLUSTER_METADATA_TOPIC => {}
+                Ok((partition, kind @ (DirKind::Current | DirKind::Future))) => {
+                    folders.entry(partition).or_default().push(Folder {
+                        dir,
+                        path,
+                        is_future: kind == DirKind::Future,
+                    });
+                }
+                Ok(_) => {
+                    let epochs = read_small(&path.join(LEADER_EPOCHS)).ok().flatten();
+                    let epochs = epochs.and_then(|bytes| Some(parse_epochs(&bytes).err()?.to_string()));
+                    if let Some(cause) = topic_id(&path).err().or(epochs) {
+                        report
+                            .add(
+                                Severity::Error,
+                                Kind::CorruptMetadata,
+                                &path,
+                                "a broker also loads this unused folder, and takes the directory offline",
+                            )
+                            .evidence(cause)
+                            .action("move the folder out of log.dirs");
+                    }
+                }
+                Err(_) => {}
+            }
+        }
+    }
+    folders
+}
+
+struct Check<'a> {
+    ensemble: &'a Ensemble<'a>,
+    log: &'a NodeAssignment,
+    is_running: bool,
+    is_settled: bool,
+}
+
+impl Check<'_> {
+    /// Reports a folder that a broker sets aside. Returns whether the folder is the assigned replica.
+    fn topic_id(
+        &self,
+        partition: &TopicPartition,
+        folder: &Folder<'_>,
+        replica: Option<&AssignedReplica>,
+        report: &mut Report,
+    ) -> bool {
+        // The damage check reports a malformed file.
+        let Ok(found) = topic_id(&folder.path) else { return false };
+        let expected = self.log.topic_id(&partition.topic);
+        if found == expected && replica.is_some() {
+            return true;
+        }
+        let is_being_removed = found.is_some_and(|id| self.log.is_recently_removed(id, partition.partition))
+            && replica.is_none_or(|replica| replica.is_recent)
+            && !self.is_settled;
+        // A broker can delay writing the id until the first append.
+        if is_being_removed || found.is_none() && log_bytes(&folder.path) == 0 || !folder.path.exists() {
+            return false;
+        }
+        let (severity, kind, evidence) = match (found, expected) {
+            (_, None) => (
+                Severity::Warning,
+                Kind::UnassignedPartition,
+                "the metadata log has no topic of this name".to_owned(),
+            ),
+            _ if replica.is_none() => (
+                Severity::Warning,
+                Kind::UnassignedPartition,
+                "the metadata log does not assign the partition to this node".to_owned(),
+            ),
+            (None, Some(id)) => (
+                Severity::Error,
+                Kind::TopicId,
+                format!("partition.metadata is missing; the topic's id is {id}"),
+            ),
+            (Some(found), Some(id)) => (
+                Severity::Error,
+                Kind::TopicId,
+                format!("its topic id is {found}, but the metadata log has {id}"),
+            ),
+        };
+        let finding = report.add(severity, kind, &folder.path, STRAY).evidence(evidence);
+        if kind == Kind::UnassignedPartition {
+            finding.action("if the topic was deleted or the replica was moved, move the folder out of log.dirs; otherwise the metadata log is outdated, so restore it first");
+            return false;
+        }
+        if found.is_some() {
+            finding.action("the folder may be from an earlier topic of this name; to serve its records anyway, remove its partition.metadata");
+        }
+        finding.command(
+            "preview the repair, then stop the broker and add --write",
+            self.ensemble.repair(&folder.path),
+        );
+        false
+    }
+
+    /// Reports a replica that is not in its assigned directory, and a future folder that replaces a longer log.
+    fn placement(
+        &self,
+        folder: &Folder<'_>,
+        copies: &[Folder<'_>],
+        replica: &AssignedReplica,
+        report: &mut Report,
+    ) {
+        let Some(id) = folder.dir.id().filter(|_| !self.is_running) else { return };
+        let current = copies.iter().find(|other| !other.is_future);
+        if folder.is_future {
+            if let Some(current) = current.filter(|current| {
+                id == replica.directory && log_bytes(&current.path) > log_bytes(&folder.path)
+            }) {
+                report
+                    .add(
+                        Severity::Warning,
+                        Kind::MisplacedPartition,
+                        &folder.path,
+                        "a broker replaces the partition with this smaller copy",
+                    )
+                    .evidence(format!(
+                        "the partition is assigned to this directory, so {} is deleted",
+                        current.path.display()
+                    ))
+                    .action(
+                        "compare them with `kseg diff`; if this copy lacks records, move it out of log.dirs",
+                    );
+            }
+        } else if copies.len() == 1 && id != replica.directory && !replica.directory.is_reserved() {
+            report
+                .add(Severity::Warning, Kind::MisplacedPartition, &folder.path, "the partition is not in its assigned directory")
+                .evidence(format!("it is assigned to directory {}, and this one is {id}", replica.directory))
+                .action("if the folder was moved on purpose, move its checkpoint entries too, and the broker updates the assignment; otherwise check the mounts and meta.properties");
+        }
+    }
+}
+
+/// Reads a folder's `partition.metadata`. Returns `None` if it does not exist.
+pub(super) fn topic_id(folder: &Path) -> Result<Option<Uuid>, String> {
+    let bytes = read_small(&folder.join(PartitionMetadata::FILE_NAME)).map_err(|error| error.to_string())?;
+    let file = bytes.map(|bytes| PartitionMetadata::parse(&bytes)).transpose();
+    Ok(file.map_err(|error| error.to_string())?.map(|file| file.topic_id))
+}
+
+fn segments(folder: &Path) -> impl Iterator<Item = fs::DirEntry> {
+    let is_segment = |name: &str| name.ends_with(".log") || name.ends_with(".log.swap");
+    fs::read_dir(folder)
+        .into_iter()
+        .flatten()
+        .flatten()
+        .filter(move |entry| is_segment(&entry.file_name().to_string_lossy()))
+}
+
+pub(super) fn has_segment(folder: &Path) -> bool {
+    segments(folder).next().is_some()
+}
+
+fn log_bytes(folder: &Path) -> u64 {
+    segments(folder)
+        .filter_map(|entry| entry.metadata().ok())
+        .fold(0, |sum, file| sum.saturating_add(file.len()))
+}

@@ -1,0 +1,201 @@
+//! Checks the metadata directory of a KRaft node, and reads the node's assignment from it.
+//!
+//! Source: Kafka `BootstrapDirectory`, `FileQuorumStateStore`, `KafkaRaftLog.createLog`.
+
+use std::fs;
+use std::path::Path;
+
+use kseg_format::{PartitionMetadata, Uuid};
+use kseg_io_backends::StdBackend;
+use kseg_log::parse_dir_name;
+use kseg_log::verify::NodeAssignment;
+use serde_json::Value;
+
+use super::assignment::{has_segment, topic_id};
+use super::identity::{BOOTSTRAP, Dir, Ensemble};
+use super::report::{Kind, Report, Severity};
+use crate::node::{METADATA_FOLDER, read_small};
+
+const QUORUM_STATE: &str = "quorum-state";
+const METADATA_TOPIC_ID: Uuid = Uuid::from_bytes(1_u128.to_be_bytes());
+
+/// Returns the node's assignment, and whether it is from the node's own log. Notes the reason if there is none.
+pub(super) fn check(ensemble: &Ensemble<'_>, report: &mut Report) -> Option<(NodeAssignment, bool)> {
+    let read = |dir: &Path| NodeAssignment::read(&StdBackend::new(), dir, ensemble.node_id.unwrap_or(-1));
+    let own = ensemble.metadata.map(|index| &ensemble.dirs[index]);
+    if ensemble.is_zookeeper {
+        // A broker keeps its old meta.properties after a migration to KRaft.
+        let migrated =
+            own.and_then(|dir| read(&dir.path).ok()?).filter(|log| log.replicas().next().is_some());
+        if migrated.is_none() {
+            report.unchecked(
+                "assignment",
+                "topic ids and replica assignments, which this broker keeps in ZooKeeper",
+            );
+        }
+        return migrated.map(|log| (log, true));
+    }
+    let mut assignment = None;
+    if let Some(dir) = own.filter(|dir| dir.path.is_dir()) {
+        match read(&dir.path) {
+            Ok(log) => assignment = log,
+            Err(error) => {
+                lost_log(ensemble, dir, "the metadata log cannot be replayed", error.to_string(), report)
+            }
+        }
+        check_files(ensemble, dir, assignment.as_ref(), report);
+    } else if own.is_none() {
+        report.unchecked("metadata-log", "the metadata log and the quorum state, because no given directory has __cluster_metadata-0; pass --server-properties alone");
+    }
+    for dir in ensemble.dirs.iter().filter(|dir| dir.has(METADATA_FOLDER)) {
+        if let Some(own) = own.filter(|own| own.path != dir.path) {
+            report
+                .add(Severity::Error, Kind::MetadataLog, &dir.path.join(METADATA_FOLDER), "a broker does not start with a metadata log in this directory")
+                .evidence(format!("the metadata directory is {}", own.path.display()))
+                .action("keep the node's current log in its metadata directory, and move any other out of log.dirs");
+        }
+    }
+    let usable = |log: &NodeAssignment| !log.is_empty() && ensemble.node_id.is_some();
+    let other = || read(ensemble.sources.metadata_dir.as_ref()?).ok()?.filter(usable);
+    let found = assignment.filter(usable).map(|log| (log, true)).or_else(|| Some((other()?, false)));
+    if found.is_none() {
+        report.unchecked("assignment", "topic ids and replica assignments, which need the node's id and a readable metadata log with records");
+    }
+    found
+}
+
+fn check_files(ensemble: &Ensemble<'_>, dir: &Dir, log: Option<&NodeAssignment>, report: &mut Report) {
+    let folder = dir.path.join(METADATA_FOLDER);
+    let has_partitions = |dir: &Dir| {
+        let mut names =
+            fs::read_dir(&dir.path).into_iter().flatten().flatten().map(|entry| entry.file_name());
+        names.any(|name| name != METADATA_FOLDER && parse_dir_name(&name.to_string_lossy()).is_ok())
+    };
+    // A node that has only been formatted has no records yet, and possibly no folder.
+    let has_run = ensemble.dirs.iter().any(has_partitions)
+        || folder.join(QUORUM_STATE).exists() && !has_segment(&folder);
+    if has_run && log.map_or(!folder.exists(), NodeAssignment::is_empty) {
+        let evidence = if folder.exists() {
+            "it has no topics and no metadata.version"
+        } else {
+            "the folder is missing"
+        };
+        lost_log(
+            ensemble,
+            dir,
+            "the metadata log is lost",
+            format!("{evidence}, although the node has run before"),
+            report,
+        );
+    }
+    let mut invalid = |path: &Path, evidence: String, action: &str| {
+        report
+            .add(Severity::Error, Kind::MetadataLog, path, "the node does not start with this file")
+            .evidence(evidence)
+            .action(action);
+    };
+    if let Err(cause) = check_quorum_state(&folder.join(QUORUM_STATE)) {
+        invalid(
+            &folder.join(QUORUM_STATE),
+            cause,
+            "move the file away, and Kafka writes a new one; a controller forgets its vote, so start it only while the quorum has a leader or it is the only voter",
+        );
+    }
+    // Logs without a metadata.version are older than bootstrap.checkpoint.
+    if log.is_some_and(|log| !log.is_empty() && log.metadata_version().is_none()) {
+        return report.unchecked("bootstrap", "bootstrap.checkpoint and the metadata log's topic id, because the log is not from Kafka 3.3 or later");
+    }
+    let bootstrap = dir.path.join(BOOTSTRAP);
+    if bootstrap.exists() {
+        let version = NodeAssignment::bootstrap_version(&StdBackend::new(), &bootstrap);
+        if !matches!(version, Ok(Some(_))) {
+            let cause =
+                version.map_or_else(|error| error.to_string(), |_| "it has no metadata.version".to_owned());
+            invalid(
+                &bootstrap,
+                cause,
+                "copy it from another of the node's directories, or move it away if the cluster has started before",
+            );
+        }
+    }
+    if let Ok(Some(found)) = topic_id(&folder)
+        && found != METADATA_TOPIC_ID
+    {
+        let cause = format!("expected topic id {METADATA_TOPIC_ID}, found {found}");
+        invalid(
+            &folder.join(PartitionMetadata::FILE_NAME),
+            cause,
+            "if the folder contains the metadata log, move this file away, and Kafka writes a new one",
+        );
+    }
+    if let Some(expected) =
+        log.and_then(NodeAssignment::voter_directory).filter(|&id| dir.meta.is_some() && dir.id() != Some(id))
+    {
+        report
+            .add(
+                Severity::Error,
+                Kind::NodeIdentity,
+                &dir.identity_file(),
+                "the quorum does not accept this node as its voter",
+            )
+            .evidence(format!(
+                "expected directory.id {expected}, found {}",
+                dir.id().map_or("none".to_owned(), |id| id.to_string())
+            ))
+            .command("preview the repair, which restores a missing id", ensemble.repair(&dir.path))
+            .action("after a disk replacement, remove and add the controller with kafka-metadata-quorum.sh");
+    }
+    if log.is_some_and(|log| !log.is_empty()) && !folder.join(QUORUM_STATE).exists() {
+        report
+            .add(
+                Severity::Advice,
+                Kind::MetadataLog,
+                &folder.join(QUORUM_STATE),
+                "the node has forgotten its last vote",
+            )
+            .evidence("the file is missing; Kafka starts and writes a new one")
+            .action("start a controller only while the quorum has a leader, unless it is the only voter");
+    }
+}
+
+fn lost_log(ensemble: &Ensemble<'_>, dir: &Dir, message: &str, evidence: String, report: &mut Report) {
+    let finding = report
+        .add(Severity::Error, Kind::MetadataLog, &dir.path.join(METADATA_FOLDER), message)
+        .evidence(evidence);
+    if ensemble.node.has_role("controller") != Some(false) {
+        finding.action("if this is the only controller, restore the folder from a backup before starting it: a broker renames every partition that the log does not list to -stray");
+    }
+    finding.action("if other controllers have a healthy quorum, move any remains away, and the node fetches the log at its next start");
+}
+
+/// Parses the file as Kafka does. A missing file is valid.
+fn check_quorum_state(path: &Path) -> Result<(), String> {
+    let Some(bytes) = read_small(path).map_err(|error| error.to_string())? else { return Ok(()) };
+    let line = bytes.split(|byte| b"\r\n".contains(byte)).next().unwrap_or_default();
+    let first = serde_json::Deserializer::from_slice(line).into_iter::<Value>().next();
+    let state = first.ok_or("the file is empty")?.map_err(|error| format!("invalid JSON: {error}"))?;
+    let is_id = |id: &str| id.parse::<Uuid>().is_ok();
+    let rest = match state["data_version"].as_i64() {
+        Some(0) => vec![
+            ("clusterId", state["clusterId"].is_string()),
+            ("appliedOffset", state["appliedOffset"].is_i64()),
+            (
+                "currentVoters",
+                state.get("currentVoters").is_some_and(|voters| {
+                    voters.is_null()
+                        || voters
+                            .as_array()
+                            .is_some_and(|all| all.iter().all(|voter| voter["voterId"].is_i64()))
+                }),
+            ),
+        ],
+        Some(1) => vec![("votedDirectoryId", state["votedDirectoryId"].as_str().is_some_and(is_id))],
+        _ => vec![("data_version", false)],
+    };
+    let numbers = ["leaderId", "leaderEpoch", "votedId"]
+        .map(|key| (key, state[key].as_i64().is_some_and(|n| i32::try_from(n).is_ok())));
+    rest.into_iter()
+        .chain(numbers)
+        .find(|(_, valid)| !valid)
+        .map_or(Ok(()), |(key, _)| Err(format!("{key} is missing or invalid")))
+}

@@ -1,0 +1,214 @@
+//! What the metadata log says about one node: its replicas and the ids of its directories.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use kseg_format::internal_topics::{InternalTopic, Value};
+use kseg_format::kraft::Voters;
+use kseg_format::{TopicPartition, Uuid};
+use kseg_io_backends::Backend;
+
+use super::files::Listing;
+use super::image::Image;
+use super::{log_folder, replay_with_retries};
+use crate::error::Result;
+
+/// The time that a broker may need to create or rename a folder after the metadata record, in ms.
+const APPLY_MS: i64 = 3000;
+
+/// The replicas and directories that a KRaft metadata log assigns to one node.
+#[derive(Clone)]
+pub struct NodeAssignment {
+    topic_ids: BTreeMap<String, Uuid>,
+    topic_names: BTreeMap<Uuid, String>,
+    state: NodeState,
+}
+
+/// A replica that is assigned to a node.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct AssignedReplica {
+    /// The topic name and partition number.
+    pub partition: TopicPartition,
+    /// The id of its log directory. The id is [reserved](Uuid::is_reserved) if the directory is unknown or lost.
+    pub directory: Uuid,
+    /// Whether the partition has no other replica.
+    pub is_only_copy: bool,
+    /// Whether the assignment is so close to the end of the log that the broker may not have created the folder yet.
+    pub is_recent: bool,
+}
+
+impl NodeAssignment {
+    /// Replays the metadata log in `dir` for node `node_id`. Returns `None` if `dir` has no metadata log.
+    ///
+    /// An incomplete last batch is ignored, because Kafka truncates it at start-up.
+    ///
+    /// # Errors
+    /// The same as [`ClusterMetadata::read`](super::ClusterMetadata::read).
+    pub fn read(backend: &dyn Backend, dir: &Path, node_id: i32) -> Result<Option<NodeAssignment>> {
+        let folder = log_folder(dir);
+        if backend.names().stat(&folder)?.is_none() {
+            return Ok(None);
+        }
+        let Image { topic_ids, topic_names, node, .. } =
+            replay_with_retries(backend, &folder, Listing::read(backend, &folder, Some(node_id))?)?;
+        Ok(node.map(|state| NodeAssignment { topic_ids, topic_names, state }))
+    }
+
+    /// Returns the `metadata.version` level in a `bootstrap.checkpoint` file. Kafka does not start without one.
+    ///
+    /// # Errors
+    /// Fails if the file is missing, unreadable or damaged.
+    pub fn bootstrap_version(backend: &dyn Backend, path: &Path) -> Result<Option<i16>> {
+        Ok(super::files::read_bootstrap(backend, path)?.node.and_then(|state| state.metadata_version))
+    }
+
+    /// Returns the `metadata.version` level. Every log of Kafka 3.3 or later starts with one.
+    pub fn metadata_version(&self) -> Option<i16> {
+        self.state.metadata_version
+    }
+
+    /// Returns whether the log has neither a `metadata.version` nor topics, as before a node's first start.
+    pub fn is_empty(&self) -> bool {
+        self.state.metadata_version.is_none() && self.topic_ids.is_empty()
+    }
+
+    /// Returns the id of a topic, or `None` if the topic does not exist.
+    pub fn topic_id(&self, topic: &str) -> Option<Uuid> {
+        self.topic_ids.get(topic).copied()
+    }
+
+    /// Returns the node's replicas.
+    pub fn replicas(&self) -> impl Iterator<Item = AssignedReplica> {
+        self.state.replicas.iter().filter_map(|((topic, number), replica)| {
+            Some(AssignedReplica {
+                partition: TopicPartition::new(self.topic_names.get(topic)?.as_str(), *number),
+                directory: replica.directory,
+                is_only_copy: replica.count == 1,
+                is_recent: replica.unconfirmed_since.is_some_and(|time| self.state.is_recent(time)),
+            })
+        })
+    }
+
+    /// Returns whether a replica was removed so close to the end of the log that its folder may still exist.
+    pub fn is_recently_removed(&self, topic_id: Uuid, partition: i32) -> bool {
+        self.state.removed.get(&(topic_id, partition)).is_some_and(|&time| self.state.is_recent(time))
+    }
+
+    /// Returns the directory ids in the broker's latest registration. Kafka records them since 3.7.
+    pub fn log_dirs(&self) -> &[Uuid] {
+        &self.state.log_dirs
+    }
+
+    /// Returns the id that the node's metadata directory must have, if the node is a voter of a dynamic quorum.
+    pub fn voter_directory(&self) -> Option<Uuid> {
+        self.state.voter_directory
+    }
+}
+
+/// Omits the topics, of which there can be very many.
+impl std::fmt::Debug for NodeAssignment {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("NodeAssignment").field("node_id", &self.state.id).finish_non_exhaustive()
+    }
+}
+
+#[derive(Clone, Default, PartialEq, Eq)]
+pub(super) struct NodeState {
+    id: i32,
+    /// The timestamp of the latest batch.
+    pub(super) now: i64,
+    metadata_version: Option<i16>,
+    log_dirs: Vec<Uuid>,
+    voter_directory: Option<Uuid>,
+    replicas: BTreeMap<(Uuid, i32), Replica>,
+    /// The time at which each former replica was removed.
+    removed: BTreeMap<(Uuid, i32), i64>,
+}
+
+#[derive(Clone, PartialEq, Eq)]
+struct Replica {
+    /// The node's position in the partition's replica list, and the length of that list.
+    index: usize,
+    count: usize,
+    directory: Uuid,
+    /// The time of the assignment, until the broker reports the replica's directory.
+    unconfirmed_since: Option<i64>,
+}
+
+impl NodeState {
+    pub(super) fn new(id: i32) -> NodeState {
+        NodeState { id, ..NodeState::default() }
+    }
+
+    fn is_recent(&self, time: i64) -> bool {
+        self.now.saturating_sub(time) < APPLY_MS
+    }
+
+    pub(super) fn set_voters(&mut self, voters: &Voters) {
+        let own = voters.voters.iter().find(|voter| voter.id == self.id);
+        self.voter_directory = own.map(|voter| voter.directory_id).filter(|id| !id.is_reserved());
+    }
+
+    /// Applies the value of a data record.
+    pub(super) fn apply(&mut self, value: &[u8]) -> Result<(), String> {
+        let record =
+            InternalTopic::ClusterMetadata.decode(None, Some(value)).map_err(|error| error.to_string())?;
+        let fields = &record.value;
+        let topic = fields.get("topicId").and_then(uuid).unwrap_or(Uuid::ZERO);
+        match record.name {
+            "FeatureLevel" if fields.text("name") == Some("metadata.version") => {
+                self.metadata_version = fields.int("featureLevel").map(|level| level as i16);
+            }
+            "RegisterBroker" if fields.int("brokerId") == Some(self.id.into()) => {
+                self.log_dirs = array(fields, "logDirs").iter().filter_map(uuid).collect();
+            }
+            "Partition" | "PartitionChange" => {
+                self.assign((topic, fields.int("partitionId").unwrap_or(-1) as i32), fields);
+            }
+            "RemoveTopic" => {
+                let replicas = self.replicas.range((topic, i32::MIN)..=(topic, i32::MAX));
+                for key in replicas.map(|(key, _)| *key).collect::<Vec<_>>() {
+                    self.remove(key);
+                }
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn assign(&mut self, key: (Uuid, i32), fields: &Value<'_>) {
+        let (nodes, directories) = (array(fields, "replicas"), array(fields, "directories"));
+        if !nodes.is_empty() {
+            let Some(index) = nodes.iter().position(|node| *node == Value::Int(self.id.into())) else {
+                return self.remove(key);
+            };
+            let unconfirmed_since =
+                self.replicas.get(&key).map_or(Some(self.now), |old| old.unconfirmed_since);
+            let directory = self.replicas.get(&key).map_or(Uuid::ZERO, |old| old.directory);
+            self.replicas.insert(key, Replica { index, count: nodes.len(), directory, unconfirmed_since });
+        }
+        if let Some(replica) = self.replicas.get_mut(&key)
+            && let Some(directory) = directories.get(replica.index).and_then(uuid)
+        {
+            if nodes.is_empty() && directory != replica.directory {
+                replica.unconfirmed_since = None;
+            }
+            replica.directory = directory;
+        }
+    }
+
+    fn remove(&mut self, key: (Uuid, i32)) {
+        if self.replicas.remove(&key).is_some() {
+            self.removed.insert(key, self.now);
+        }
+    }
+}
+
+fn array<'v, 'a>(fields: &'v Value<'a>, name: &str) -> &'v [Value<'a>] {
+    if let Some(Value::Array(items)) = fields.get(name) { items } else { &[] }
+}
+
+fn uuid(value: &Value<'_>) -> Option<Uuid> {
+    if let Value::Uuid(id) = value { Some(*id) } else { None }
+}
