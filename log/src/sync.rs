@@ -165,3 +165,8 @@ pub(crate) fn for_each<T: Sync>(threads: usize, items: &[T], work: impl Fn(&T) +
 pub(crate) fn is_current(thread: &JoinHandle) -> bool {
     thread.thread().id() == std::thread::current().id()
 }
+
+/// Returns whether the calling thread is unwinding.
+pub(crate) fn panicking() -> bool {
+    std::thread::panicking()
+}

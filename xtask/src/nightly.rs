@@ -223,16 +223,8 @@ fn scale(options: &Options) -> Outcome {
     let mut tests =
         shell::cargo(["test", "--release", "-p", "kseg-log", "--test", "scale", "--", "--nocapture"]);
     shell::run(tests.env("KSEG_SCALE", options.scale.to_string()).env("KSEG_RECOVER", "4096"))?;
-    shell::run(&mut shell::cargo([
-        "test",
-        "--release",
-        "-p",
-        "kseg-store",
-        "--test",
-        "it",
-        "--",
-        "--ignored",
-    ]))
+    let mut tests = shell::cargo(["test", "--release", "-p", "kseg-store", "--test", "it", "outnumber"]);
+    shell::run(tests.env("KSEG_MANY_TOPICS", "1"))
 }
 
 fn stories(options: &Options) -> Outcome {

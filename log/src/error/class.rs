@@ -7,7 +7,6 @@ use kseg_format::DecodeError;
 use kseg_io_backends::{IoError, Verdict};
 
 use super::Error;
-use crate::read_only::ReadError;
 
 /// The response that an error requires. Shared with `kseg-store`, and not part of the stable API.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,14 +56,6 @@ fn own(error: &(dyn StdError + 'static)) -> Option<ErrorClass> {
             E::Io(io) => Some(of_io(io)),
             E::Aborted { .. } | E::OffsetOverflow { .. } => Some(ErrorClass::Corrupt),
             _ => None,
-        };
-    }
-    if let Some(error) = error.downcast_ref::<ReadError>() {
-        return match error {
-            ReadError::Log(error) => Some(ErrorClass::of(error)),
-            ReadError::NoSegments { .. } | ReadError::InvalidSegment { .. } => Some(ErrorClass::Corrupt),
-            ReadError::ReplayNeeded { .. } => Some(ErrorClass::ReopenRequired),
-            ReadError::InvalidBatch { .. } | ReadError::Changed { .. } => None,
         };
     }
     match error.downcast_ref::<DecodeError>() {

@@ -50,8 +50,9 @@ impl Target {
         check_kind(&*backend, &path)?;
         let lock = commit::lock(&*backend, &path)?;
         if check_kind(&*backend, &path)? {
-            commit::mark_unfinished(&*backend, &path)?;
+            // A later backup finds the mark and does not sync the directory's name again.
             names.sync_ancestors(&path).map_err(Error::storage)?;
+            commit::mark_unfinished(&*backend, &path)?;
         }
         let previous = match commit::recover(&*backend, &path)? {
             true => Manifest::read(&*backend, &path)?,

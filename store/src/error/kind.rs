@@ -4,6 +4,7 @@ use std::error::Error as StdError;
 use std::{fmt, io};
 
 use kseg_io_backends::IoError;
+use kseg_log::ReadError;
 use kseg_log::reader_parts::ErrorClass;
 
 use super::Error;
@@ -86,6 +87,12 @@ impl StdError for Message {}
 fn kind_of(error: &(dyn StdError + 'static)) -> ErrorKind {
     if let Some(message) = error.downcast_ref::<Message>() {
         return message.kind;
+    }
+    match error.downcast_ref::<ReadError>() {
+        Some(ReadError::Log(error)) => return kind_of(error),
+        Some(ReadError::NoSegments { .. } | ReadError::InvalidSegment { .. }) => return ErrorKind::Corrupt,
+        Some(ReadError::ReplayNeeded { .. }) => return ErrorKind::ReopenRequired,
+        _ => {}
     }
     // The cleaner's `source` skips the error that it wraps.
     let class = match error.downcast_ref::<kseg_cleaner::Error>() {

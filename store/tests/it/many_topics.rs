@@ -110,7 +110,7 @@ mod descriptors {
             let output = Command::new("sh")
                 .args(["-c", &format!("ulimit -n {limit} && exec \"$@\""), "sh"])
                 .arg(env::current_exe().unwrap())
-                .args(["--exact", &format!("many_topics::descriptors::{test}"), "--include-ignored"])
+                .args(["--exact", &format!("many_topics::descriptors::{test}")])
                 .env(CHILD, dir.path().join("store"))
                 .output()
                 .unwrap();
@@ -121,13 +121,10 @@ mod descriptors {
 
     #[test]
     fn topics_can_outnumber_the_descriptors() {
-        run_limited("topics_can_outnumber_the_descriptors", 300, 128);
-    }
-
-    #[test]
-    #[ignore = "takes minutes"]
-    fn ten_thousand_topics_fit_the_usual_limit() {
-        run_limited("ten_thousand_topics_fit_the_usual_limit", 10_000, 1024);
+        // `cargo xtask nightly` uses the usual limit.
+        let (count, limit) =
+            if env::var_os("KSEG_MANY_TOPICS").is_some() { (10_000, 1024) } else { (300, 128) };
+        run_limited("topics_can_outnumber_the_descriptors", count, limit);
     }
 
     #[test]

@@ -12,6 +12,9 @@ fn a_deletion_that_recovery_shows_survives_power_loss() {
     let (store, partition) = open(&disk);
     crate::read::append(&partition, 0..3, 1);
     partition.delete_before(1).unwrap();
+    // Closing ends the background write of the leader epochs, which could take the failure.
+    store.close().unwrap();
+    let (store, partition) = open(&disk);
     disk.fail_sync(1);
     partition.delete_before(2).unwrap_err();
     store.close().unwrap_err();

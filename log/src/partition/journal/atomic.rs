@@ -20,7 +20,7 @@ use crate::partition::Log;
 use crate::partition::batch_writer::BatchWriter;
 use crate::partition::dir_health::DirHealth;
 use crate::partition::marks::Mark;
-use crate::sync::MutexGuard;
+use crate::sync::{MutexGuard, panicking};
 
 /// The most bytes that are committed between checks of the free disk space.
 const SPACE_CHECK_BYTES: u64 = 64 << 10;
@@ -48,7 +48,7 @@ struct OfflineOnPanic<'h>(&'h DirHealth);
 
 impl Drop for OfflineOnPanic<'_> {
     fn drop(&mut self) {
-        if std::thread::panicking() && !cfg!(loom) {
+        if panicking() && !cfg!(loom) {
             self.0.fail("an atomic commit panicked".to_owned());
         }
     }

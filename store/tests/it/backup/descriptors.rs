@@ -41,7 +41,7 @@ fn run_limited(test: &str, count: u32, limit: u32) {
     let output = Command::new("sh")
         .args(["-c", &format!("ulimit -n {limit} && exec \"$@\""), "sh"])
         .arg(env::current_exe().unwrap())
-        .args(["--exact", &format!("backup::descriptors::{test}"), "--include-ignored"])
+        .args(["--exact", &format!("backup::descriptors::{test}")])
         .env(CHILD, dir.path())
         .output()
         .unwrap();
@@ -51,11 +51,7 @@ fn run_limited(test: &str, count: u32, limit: u32) {
 
 #[test]
 fn partitions_can_outnumber_the_descriptors() {
-    run_limited("partitions_can_outnumber_the_descriptors", 300, 128);
-}
-
-#[test]
-#[ignore = "takes minutes"]
-fn ten_thousand_partitions_fit_the_usual_limit() {
-    run_limited("ten_thousand_partitions_fit_the_usual_limit", 10_000, 1024);
+    // `cargo xtask nightly` uses the usual limit.
+    let (count, limit) = if env::var_os("KSEG_MANY_TOPICS").is_some() { (10_000, 1024) } else { (300, 128) };
+    run_limited("partitions_can_outnumber_the_descriptors", count, limit);
 }
