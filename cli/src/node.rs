@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use kseg_format::{MetaProperties, parse_properties};
+use kseg_format::MetaProperties;
 use kseg_io_backends::{Backend, IoError, StdBackend};
 use kseg_log::{ConfigResolver, ConfigSources};
 
@@ -29,7 +29,7 @@ impl Node {
             Err(error) if given.is_empty() || !path.is_file() => return Err(error),
             dirs => dirs.ok().filter(|dirs| given.iter().all(|dir| contains(&dirs.all(), dir))),
         };
-        Ok(Node { properties: parse_properties(&read_small(path).ok().flatten().unwrap_or_default()), dirs })
+        Ok(Node { properties: node_dirs::read_properties(path)?, dirs })
     }
 
     pub(crate) fn get(&self, key: &str) -> Option<&str> {

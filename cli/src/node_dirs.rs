@@ -4,14 +4,13 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use kseg_format::parse_properties;
-use kseg_io_backends::{Backend, StdBackend};
 
 use crate::error::{Error, Result};
+use crate::node::read_small;
 use crate::ui;
 
 /// Kafka's default for `log.dir`.
 const DEFAULT_LOG_DIR: &str = "/tmp/kafka-logs";
-const FILE_SIZE_MAX: u64 = 4 << 20;
 
 /// The directories in which a node stores its data.
 #[derive(Debug, PartialEq, Eq)]
@@ -35,15 +34,9 @@ impl NodeDirs {
 /// Every error is a usage error. Some of the directories may be missing, as after a disk failure. If all are missing, the
 /// file probably belongs to another machine, which is an error.
 pub(crate) fn of(server_properties: &Path) -> Result<NodeDirs> {
-    let usage =
-        |reason| Error::Usage(format!("--server-properties {}: {reason}", ui::path(server_properties)));
-    let metadata = server_properties.metadata().map_err(|error| usage(error.to_string()))?;
-    if !metadata.is_file() {
-        return Err(usage("not a regular file".to_owned()));
-    }
-    let bytes = StdBackend::new().names().read(server_properties, FILE_SIZE_MAX);
-    let bytes = bytes.map_err(|error| usage(error.io_error().to_string()))?.unwrap_or_default();
-    let dirs = from_properties(&parse_properties(&bytes)).map_err(|reason| usage(reason.to_owned()))?;
+    let usage = |reason| usage(server_properties, reason);
+    let dirs =
+        from_properties(&read_properties(server_properties)?).map_err(|reason| usage(reason.to_owned()))?;
     let all = dirs.all();
     let is_missing = |dir: &PathBuf| dir.try_exists().is_ok_and(|exists| !exists);
     if let Some(dir) = all.iter().find(|dir| dir.is_relative() && is_missing(dir)) {
@@ -59,6 +52,19 @@ pub(crate) fn of(server_properties: &Path) -> Result<NodeDirs> {
         )));
     }
     Ok(dirs)
+}
+
+/// Reads a `server.properties` file. Every error is a usage error.
+pub(crate) fn read_properties(path: &Path) -> Result<BTreeMap<String, String>> {
+    if !path.metadata().map_err(|error| usage(path, error.to_string()))?.is_file() {
+        return Err(usage(path, "not a regular file".to_owned()));
+    }
+    let bytes = read_small(path).map_err(|error| usage(path, error.io_error().to_string()))?;
+    Ok(parse_properties(&bytes.unwrap_or_default()))
+}
+
+fn usage(server_properties: &Path, reason: String) -> Error {
+    Error::Usage(format!("--server-properties {}: {reason}", ui::path(server_properties)))
 }
 
 fn from_properties(properties: &BTreeMap<String, String>) -> Result<NodeDirs, &'static str> {

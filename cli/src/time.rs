@@ -24,6 +24,11 @@ pub(crate) struct TimeArg {
 pub(crate) fn parse(text: &str) -> Option<i64> {
     text.parse().ok().or_else(|| {
         let pieces = Pieces::parse(text).ok()?;
+        // An hour alone is more likely a truncated time.
+        let after_hour = text.split_once(['T', 't', ' ']).map(|(_, clock)| clock.as_bytes().get(2).copied());
+        if after_hour.is_some_and(|next| !matches!(next, Some(b':' | b'0'..=b'9'))) {
+            return None;
+        }
         let offset = match pieces.to_numeric_offset() {
             Some(offset) => offset.seconds(),
             // There is no database to resolve a zone's name.
@@ -137,6 +142,7 @@ mod tests {
             "2024-13-01",
             "2023-02-29",
             "2024-10-05T25:00Z",
+            "2024-10-05T02",
             "2024-10-05T02:00[Europe/Paris]",
             "2024-10-05T02:00:00.Z",
             "2024-10-05X",

@@ -49,14 +49,7 @@ pub(crate) fn run(args: &VerifyArgs) -> Result<bool> {
     let (mut reports, mut total) = (Vec::new(), Report::default());
     for target in std::mem::take(&mut targets.found) {
         let Some(report) = targets.check(&target, verify(args, &target))? else { continue };
-        total.errors += report.errors;
-        total.warnings += report.warnings;
-        total.omitted += report.omitted;
-        total.partitions += report.partitions;
-        total.segments += report.segments;
-        total.batches += report.batches;
-        total.records += report.records;
-        total.bytes += report.bytes;
+        total.add_counts(&report);
         reports.push((target, report));
     }
     ui::print_verdict(if args.json {

@@ -225,7 +225,7 @@ impl Queue {
                 let size = record.size();
                 if self.admit(&mut state, size)? {
                     let time = record.timestamp_or(|| SystemClock.now_ms());
-                    state.batches.push(&self.log, self.limits.batch_bytes, &record, time)?;
+                    state.batches.push(&self.log, self.limits.batch_bytes, (&record, size), time)?;
                     let index = state.next.records;
                     state.next.saves.push((index, save));
                     return Ok(self.join(&mut state, 1, size));
@@ -256,7 +256,7 @@ impl Queue {
         if !self.admit(&mut state, size)? {
             return Ok(None);
         }
-        state.batches.push(&self.log, self.limits.batch_bytes, record, time)?;
+        state.batches.push(&self.log, self.limits.batch_bytes, (record, size), time)?;
         let ack = self.join(&mut state, 1, size);
         // A durable commit costs a sync, so it starts early only for a stream.
         let is_worth_starting = || !state.durable || state.batches.size >= self.limits.queue_bytes / 4;

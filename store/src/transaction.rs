@@ -178,9 +178,16 @@ impl Transaction {
 }
 
 fn part_of<'p>(parts: &'p mut BTreeMap<TopicPartition, Part>, queue: &Arc<Queue>) -> Result<&'p mut Part> {
-    let part = parts.entry(queue.log().partition().clone()).or_insert_with(|| Part::new(queue));
+    let key = queue.log().partition();
+    // `entry` would copy the topic's name for each record.
+    if !parts.contains_key(key) {
+        parts.insert(key.clone(), Part::new(queue));
+    }
     // The topic was deleted and created again, so one of the two handles is closed.
-    if part.is_of(queue) { Ok(part) } else { Err(Error::Closed { path: queue.log().dir().into() }) }
+    parts
+        .get_mut(key)
+        .filter(|part| part.is_of(queue))
+        .ok_or_else(|| Error::Closed { path: queue.log().dir().into() })
 }
 
 impl fmt::Debug for Transaction {

@@ -549,13 +549,14 @@ impl Inner {
         };
         self.locked(|writer, deferred| {
             let cache = self.take_append_cache(writer)?;
-            if seen.leader_epoch != cache.epoch {
-                self.note_epochs(batches)?;
-            } else if !self.roll_is_due(&cache, &seen, batches.len())? {
+            let (is_new_epoch, rolls) =
+                (seen.leader_epoch != cache.epoch, self.roll_is_due(&cache, &seen, batches.len())?);
+            if !is_new_epoch && !rolls {
                 writer.cache = Some(cache);
                 return Ok(());
             }
-            if self.roll_is_due(&cache, &seen, batches.len())? {
+            self.note_epochs(batches)?;
+            if rolls {
                 self.roll(writer, deferred, None)?;
             }
             self.active()?.open_indexes().map_err(|e| self.wrap(e))

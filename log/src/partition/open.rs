@@ -321,8 +321,8 @@ impl Log {
             Ok(())
         })?;
         if inner.start_file.offset().is_some() {
-            // After a failure the deleted batches count as readable, and the first read reports it.
-            let _ = inner.locate_start();
+            // After a failure the deleted batches count as readable, and the log stays usable.
+            inner.background_errors.note("locate-log-start", inner.locate_start());
         }
         inner.expire_producers_every(options.producer_expiration_check_ms);
         report.log_events(dir);

@@ -162,6 +162,11 @@ impl Report {
     pub(super) fn merge(&mut self, mut other: Report) {
         other.truncate(FINDINGS_MAX - self.findings.len());
         self.findings.append(&mut other.findings);
+        self.add_counts(&other);
+    }
+
+    /// Adds the counts of `other`, but not its findings.
+    pub fn add_counts(&mut self, other: &Report) {
         self.omitted += other.omitted;
         self.errors += other.errors;
         self.warnings += other.warnings;

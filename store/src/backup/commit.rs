@@ -230,7 +230,15 @@ fn write_tail(backend: &dyn Backend, tail: &Path, file: &Path, position: u64) ->
     let len = tail.len()?;
     for skip in (0..len).step_by(STEP) {
         let mut bytes = vec![0; (len - skip).min(STEP as u64) as usize];
-        tail.read_at(&mut bytes, skip)?;
+        let read = tail.read_at(&mut bytes, skip)?;
+        if read < bytes.len() {
+            let cause = format!("the file ends at position {} instead of {len}", skip + read as u64);
+            return Err(IoError::new(
+                "read",
+                tail.path(),
+                std::io::Error::new(std::io::ErrorKind::UnexpectedEof, cause),
+            ));
+        }
         write_all(&*file, position.saturating_add(skip), Bytes::from(bytes).into())?;
     }
     if len == 0 { Ok(()) } else { file.submit(Op::Flush { metadata: false }).wait().result.map(drop) }

@@ -142,13 +142,14 @@ impl SegmentCopy {
         indexes: &mut [Vec<u8>; 2],
     ) -> Result<Bytes> {
         let (source, from) = (extension.source, self.size);
-        let corrupt = |position: u64, cause: &dyn std::fmt::Display| {
+        let corrupt = |(position, offset): (u64, i64), cause: &dyn std::fmt::Display| {
             let path = source.path();
             Error::with_kind(
                 crate::ErrorKind::Corrupt,
                 format!(
-                    "{}: corrupt batch at position {position}: {cause}; run `kseg verify`",
-                    path.display()
+                    "{}: corrupt batch at position {position}, offset {}: {cause}; run `kseg verify`",
+                    path.display(),
+                    offset.max(extension.base)
                 ),
             )
         };
@@ -156,7 +157,7 @@ impl SegmentCopy {
         let size = (len - from).min(first.map_or(0, |header| header.size()).max(STEP) as u64) as usize;
         // A corrupt size must not cause a large allocation.
         if size > STEP && first.is_some_and(|header| !has_valid_checksum(source, from, &header)) {
-            return Err(corrupt(from, &"the checksum does not match"));
+            return Err(corrupt((from, self.next), &"the checksum does not match"));
         }
         let mut bytes = std::mem::take(buffer).try_into_mut().unwrap_or_default();
         bytes.resize(size, 0);
@@ -169,7 +170,7 @@ impl SegmentCopy {
                 Ok(batch) => *batch.header(),
                 // The next step starts with this batch.
                 Err(_) if taken > 0 || rest.iter().all(|&byte| byte == 0) => break,
-                Err(error) => return Err(corrupt(self.size, &error)),
+                Err(error) => return Err(corrupt((self.size, self.next), &error)),
             };
             let base = header.base_offset().unwrap_or(header.last_offset()).get();
             let relative = header
@@ -178,7 +179,7 @@ impl SegmentCopy {
                 .checked_sub(extension.base)
                 .and_then(|offset| offset.try_into().ok());
             let Some(relative) = relative.filter(|_| base >= self.next.max(extension.base)) else {
-                return Err(corrupt(self.size, &format_args!("offset {base} is out of order")));
+                return Err(corrupt((self.size, self.next), &format_args!("offset {base} is out of order")));
             };
             if header.next_offset() > extension.end {
                 break;

@@ -94,14 +94,14 @@ impl Batches {
         &mut self,
         log: &Arc<Log>,
         batch_size: usize,
-        record: &Record<'_>,
+        (record, size): (&Record<'_>, usize),
         time: Timestamp,
     ) -> Result<()> {
         loop {
             if let Some(open) = &mut self.open
                 && record.add_to(&mut open.writer, time)?
             {
-                self.size += record.size();
+                self.size += size;
                 return Ok(());
             }
             self.start_batch(log, batch_size);
