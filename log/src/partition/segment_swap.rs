@@ -21,6 +21,8 @@
 //!
 //! Source: Kafka `LocalLog.replaceSegments`, `LogLoader`.
 
+pub(crate) mod outcome;
+
 use std::collections::{BTreeMap, HashMap};
 use std::fmt::Write;
 use std::path::PathBuf;

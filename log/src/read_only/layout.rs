@@ -1,6 +1,4 @@
 //! The segments that recovery would keep, derived from a directory listing without changing any file.
-//!
-//! The rules for interrupted swaps match `open/replacements.rs`. A differential test compares the two.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
@@ -13,7 +11,8 @@ use kseg_segment::{FileKind, FileName, Suffix, file_name, parse_file_name};
 use super::event::{ReadError, ReadWarning, Result};
 use super::partition::Partition;
 use crate::error::Error;
-use crate::partition::segment_swap::{SwapList, parse_list_name};
+use crate::partition::segment_swap::outcome::SwapOutcome;
+use crate::partition::segment_swap::parse_list_name;
 
 /// The number of times an operation is retried after a writer changed the files.
 pub(super) const CHANGE_RETRIES: u32 = 100;
@@ -79,21 +78,20 @@ impl Layout {
         stored_start: Offset,
         start_warning: Option<ReadWarning>,
     ) -> Result<Layout> {
-        let swap = listing.committed_swap(partition)?;
-        let mut retired = swap.old.clone();
-        let mut logs = BTreeMap::new();
-        for (file, (name, size)) in listing.files.iter().filter(|(file, _)| file.kind == FileKind::Log) {
-            let live = match file.suffix {
-                Suffix::None => !retired.contains(&file.offset),
-                Suffix::Swap => swap.new.contains(&file.offset),
-                Suffix::Deleted | Suffix::Cleaned => false,
-            };
+        let swap = listing.swap_outcome(partition)?;
+        let (mut logs, mut retired) = (BTreeMap::new(), BTreeSet::new());
+        for (&file, (name, size)) in &listing.files {
+            let is_log = file.kind == FileKind::Log;
             // A `.log.swap` file sorts after the `.log` file that it replaces.
-            if live {
+            if is_log && swap.keeps(file) {
                 logs.insert(file.offset, (name, *size));
             }
+            let is_renamed =
+                file.suffix == Suffix::Deleted || file.suffix == Suffix::Swap && swap.keeps(file);
+            if is_log && is_renamed || swap.removes(file.offset) || swap.adds(file.offset) {
+                retired.insert(file.offset);
+            }
         }
-        retired.extend(swap.new.into_iter().chain(listing.offsets(FileKind::Log, Suffix::Deleted)));
         let next_bases = logs.keys().copied().skip(1).map(Some).chain([None]);
         let segments = logs
             .iter()
@@ -110,7 +108,7 @@ impl Layout {
             .flat_map(|kind| {
                 // Deletion renames the `.log` file first. An index that has a `.deleted` twin belongs to a newer segment,
                 // which is lost unless compaction or retention is deleting it too.
-                let is_kept = |base: &Offset| !swap.old.contains(base) && logs.range(..base).next().is_some();
+                let is_kept = |base: &Offset| !swap.removes(*base) && logs.range(..base).next().is_some();
                 let renamed: BTreeSet<_> = listing.offsets(kind, Suffix::Deleted).filter(is_kept).collect();
                 let retired = &retired;
                 listing
@@ -132,13 +130,6 @@ impl Layout {
     pub(super) fn segment_of(&self, offset: Offset) -> Option<&SegmentFile> {
         self.segments[..self.segments.partition_point(|segment| segment.base <= offset)].last()
     }
-}
-
-/// The base offsets of the segments that an unfinished swap removes and adds.
-#[derive(Default)]
-struct Swap {
-    old: BTreeSet<Offset>,
-    new: BTreeSet<Offset>,
 }
 
 /// The recognized files of a partition directory.
@@ -215,46 +206,15 @@ impl Listing {
             .map(|file| file.offset)
     }
 
-    /// Returns the swap that recovery would complete. It is empty if recovery would roll back.
-    fn committed_swap(&self, partition: &Partition) -> Result<Swap> {
-        let list = |wanted| self.swap_lists.iter().find(|((_, suffix), _)| *suffix == wanted);
-        if let Some((_, name)) = list(Suffix::Swap) {
-            let bytes =
-                partition.read(name)?.ok_or_else(|| ReadError::Changed { path: partition.dir.join(name) })?;
-            if let Some(SwapList { old, new }) = SwapList::parse(&bytes) {
-                let old = old.into_iter().filter(|base| !new.contains_key(base)).collect();
-                return Ok(Swap { old, new: new.into_keys().collect() });
+    fn swap_outcome(&self, partition: &Partition) -> Result<SwapOutcome> {
+        let files = self.files.iter().map(|(file, (name, _))| (name.as_str(), *file));
+        let lists = self.swap_lists.iter().map(|((_, suffix), name)| (name.as_str(), *suffix));
+        SwapOutcome::read(&*partition.backend, &partition.dir, files, lists).map_err(|error| match error {
+            Error::Io(error) if error.kind() == ErrorKind::NotFound => {
+                ReadError::Changed { path: error.path().into() }
             }
-        }
-        let mut swap = Swap::default();
-        if list(Suffix::Cleaned).is_some() {
-            return Ok(swap);
-        }
-        // Kafka writes no list. Its `.swap` files before the first `.cleaned` file replace the segments that they overlap.
-        let mut end = Offset::ZERO;
-        let cleaned = self.files.keys().find(|file| file.suffix == Suffix::Cleaned).map(|file| file.offset);
-        for (file, (name, _)) in &self.files {
-            if (file.kind, file.suffix) == (FileKind::Log, Suffix::Swap)
-                && cleaned.is_none_or(|first| file.offset < first)
-            {
-                let mut scanner = partition.scan(&partition.dir.join(name))?;
-                let mut next = file.offset;
-                while let Some(header) = scanner.header()? {
-                    next = header.next_offset();
-                    scanner.advance(&header);
-                }
-                end = end.max(next);
-                swap.new.insert(file.offset);
-            }
-        }
-        if let Some(&start) = swap.new.first() {
-            swap.old = self
-                .files
-                .keys()
-                .map(|file| file.offset)
-                .filter(|base| (start..end).contains(base))
-                .collect();
-        }
-        Ok(swap)
+            Error::Segment { source: kseg_segment::Error::Io(error), .. } => error.into(),
+            other => ReadError::Log(other),
+        })
     }
 }

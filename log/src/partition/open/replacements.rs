@@ -2,14 +2,15 @@
 
 use std::path::{Path, PathBuf};
 
+use kseg_format::PartitionMetadata;
 use kseg_format::checkpoint_files::LEADER_EPOCHS;
-use kseg_format::{Offset, PartitionMetadata};
-use kseg_io_backends::{Backend, Entry, Kind, OpenHow};
-use kseg_segment::{FileKind, FileName, Headers, Suffix, file_name, parse_file_name};
+use kseg_io_backends::{Backend, Entry, Kind};
+use kseg_segment::{FileName, Suffix, file_name, parse_file_name};
 
 use super::LoadReport;
-use crate::error::{Error, Result};
-use crate::partition::segment_swap::{SwapList, parse_list_name};
+use crate::error::Result;
+use crate::partition::segment_swap::outcome::SwapOutcome;
+use crate::partition::segment_swap::parse_list_name;
 
 /// The name of a segment's file, its parsed form, and the file's size.
 pub(crate) type SegmentFile = (String, FileName, u64);
@@ -28,10 +29,6 @@ impl Folder<'_> {
 
     /// Lists the segment files with their parsed names and sizes. Reports unrecognized files and
     /// subdirectories.
-    fn files(&mut self) -> Result<Vec<SegmentFile>> {
-        self.files_among(self.backend.names().list(self.dir)?)
-    }
-
     fn files_among(&mut self, entries: Vec<Entry>) -> Result<Vec<SegmentFile>> {
         let mut files = Vec::new();
         let mut unknown = Vec::new();
@@ -54,146 +51,44 @@ impl Folder<'_> {
         Ok(files)
     }
 
-    /// Resolves interrupted operations. A kseg swap is described by its manifest (see `segment_swap.rs`). A
-    /// swap without one is Kafka's, and is resolved from the offsets in its files. Returns the files that remain.
+    /// Resolves interrupted operations as [`SwapOutcome`] decides. Returns the files that remain.
     pub(crate) fn finish_replacements(&mut self) -> Result<Vec<SegmentFile>> {
-        let entries = self.backend.names().list(self.dir)?;
-        let is_unfinished = |name: &str| {
-            parse_list_name(name).is_some()
-                || parse_file_name(name).is_some_and(|parsed| parsed.suffix != Suffix::None)
-        };
-        if !entries.iter().filter_map(|entry| entry.name.to_str()).any(is_unfinished) {
-            return self.files_among(entries);
-        }
-        let lists = self.lists(entries)?;
-        if let Some((_, list)) = lists.iter().find(|(suffix, _)| *suffix == Suffix::Swap)
-            && let Some(list) = list
-        {
-            self.finish_swap(list)?;
-        } else {
-            let undone = lists.iter().any(|(suffix, _)| *suffix == Suffix::Cleaned);
-            self.finish_swaps_of_kafka(undone)?;
-        }
-        if !lists.is_empty() {
-            // Make the outcome durable before deleting the manifests.
-            self.backend.names().sync_dir(self.dir)?;
-            for entry in self.backend.names().list(self.dir)? {
-                if entry.name.to_str().and_then(parse_list_name).is_some() {
-                    self.backend.names().remove(&self.dir.join(entry.name))?;
-                }
-            }
-            self.backend.names().sync_dir(self.dir)?;
-        }
-        self.files()
-    }
-
-    /// Reads the swap manifests among the `entries` of the directory.
-    fn lists(&self, entries: Vec<Entry>) -> Result<Vec<(Suffix, Option<SwapList>)>> {
-        /// A sanity limit on the file size. Each segment takes at most 64 bytes.
-        const LIMIT: u64 = 16 * 1024 * 1024;
         let names = self.backend.names();
-        let mut lists = Vec::new();
-        for entry in entries {
-            let Some((_, suffix)) = entry.name.to_str().and_then(parse_list_name) else { continue };
-            let bytes = names.read(&self.dir.join(&entry.name), LIMIT)?;
-            lists.push((suffix, bytes.and_then(|bytes| SwapList::parse(&bytes))));
+        let entries = names.list(self.dir)?;
+        let list = |name: &str| Some((parse_list_name(name)?.1, name.to_owned()));
+        let lists: Vec<_> = entries.iter().filter_map(|entry| list(entry.name.to_str()?)).collect();
+        let mut files = self.files_among(entries)?;
+        if lists.is_empty() && files.iter().all(|file| file.1.suffix == Suffix::None) {
+            return Ok(files);
         }
-        Ok(lists)
-    }
-
-    /// Finishes a committed swap by deleting the old segments and renaming the new ones.
-    fn finish_swap(&mut self, list: &SwapList) -> Result<()> {
-        let files = self.files()?;
-        let present = |offset, kind, suffix| {
-            files
-                .iter()
-                .any(|f| f.1 == FileName { offset, kind, suffix })
-                .then(|| file_name(offset, kind, suffix))
-        };
-        for (name, parsed, _) in &files {
-            let old = list.old.contains(&parsed.offset) && !list.new.contains_key(&parsed.offset);
-            let goes = match parsed.suffix {
-                Suffix::Deleted | Suffix::Cleaned => true,
-                Suffix::None => old,
-                Suffix::Swap => !list.new.contains_key(&parsed.offset),
-            };
-            if goes {
-                self.remove(name)?;
-            }
+        let outcome = SwapOutcome::read(
+            self.backend,
+            self.dir,
+            files.iter().map(|(name, file, _)| (name.as_str(), *file)),
+            lists.iter().map(|(suffix, name)| (name.as_str(), *suffix)),
+        )?;
+        // After another crash, a `.cleaned` file must still mark the `.swap` files that are incomplete.
+        files.sort_by_key(|(_, file, _)| (file.suffix == Suffix::Cleaned, *file));
+        let (mut kept, discarded): (Vec<_>, Vec<_>) =
+            files.into_iter().partition(|file| outcome.keeps(file.1));
+        for (name, ..) in discarded {
+            self.remove(&name)?;
         }
-        for (&base, kinds) in &list.new {
-            for kind in FileKind::OF_SEGMENT {
-                match (present(base, kind, Suffix::Swap), present(base, kind, Suffix::None)) {
-                    (Some(swap), _) => {
-                        let to = self.path(&file_name(base, kind, Suffix::None));
-                        self.backend.names().rename(&self.path(&swap), &to)?;
-                        self.report.completed.push(to);
-                    }
-                    // A file of the old segment that has no counterpart in the new one.
-                    (None, Some(name)) if !kinds.contains(&kind) => self.remove(&name)?,
-                    _ => {}
-                }
-            }
-        }
-        Ok(())
-    }
-
-    /// Resolves swaps by Kafka's rules. If `undone` is set, all `.swap` files are discarded.
-    fn finish_swaps_of_kafka(&mut self, undone: bool) -> Result<()> {
-        let files = self.files()?;
-        let min_cleaned = files.iter().filter(|f| f.1.suffix == Suffix::Cleaned).map(|f| f.1.offset).min();
-        for (name, parsed, _) in &files {
-            let goes = match parsed.suffix {
-                Suffix::Deleted | Suffix::Cleaned => true,
-                // A replacement is incomplete while any part of it is still `.cleaned`.
-                Suffix::Swap => undone || min_cleaned.is_some_and(|min| parsed.offset >= min),
-                Suffix::None => false,
-            };
-            if goes {
-                self.remove(name)?;
-            }
-        }
-        let files = self.files()?;
-        let mut range: Option<(Offset, Offset)> = None;
-        for (_, parsed, size) in &files {
-            if parsed.suffix == Suffix::Swap && parsed.kind == FileKind::Log {
-                let next = self.next_offset_of_swap(parsed.offset, *size)?;
-                let (min, max) = range.unwrap_or((parsed.offset, next));
-                range = Some((min.min(parsed.offset), max.max(next)));
-            }
-        }
-        if let Some((min, max)) = range {
-            for (name, parsed, _) in &files {
-                if parsed.suffix != Suffix::Swap && min <= parsed.offset && parsed.offset < max {
-                    self.remove(name)?;
-                }
-            }
-        }
-        for (name, parsed, _) in files.iter().filter(|f| f.1.suffix == Suffix::Swap) {
-            let to = self.path(&file_name(parsed.offset, parsed.kind, Suffix::None));
-            self.backend.names().rename(&self.path(name), &to)?;
+        kept.retain(|file| file.1.suffix == Suffix::Swap);
+        for (name, file, _) in &kept {
+            let to = self.path(&file_name(file.offset, file.kind, Suffix::None));
+            names.rename(&self.path(name), &to)?;
             self.report.completed.push(to);
         }
-        if range.is_some() {
-            self.backend.names().sync_dir(self.dir)?;
+        // Make the outcome durable before deleting the manifests.
+        if !kept.is_empty() || !lists.is_empty() {
+            names.sync_dir(self.dir)?;
         }
-        Ok(())
-    }
-
-    /// Scans the batch headers of a `.log.swap` file and returns the offset after its last batch.
-    fn next_offset_of_swap(&self, base: Offset, size: u64) -> Result<Offset> {
-        let path = self.path(&file_name(base, FileKind::Log, Suffix::Swap));
-        let file = self.backend.open(&path, OpenHow::Read)?;
-        let mut walk = Headers::new(&*file, 0, size);
-        let mut next = base;
-        loop {
-            match walk.next() {
-                Ok(Some((_, header))) => next = header.next_offset(),
-                // Trailing bytes, such as preallocated space in a split segment, do not extend the range.
-                Ok(None) | Err(kseg_segment::Error::Corrupt { .. }) => return Ok(next),
-                Err(source) => return Err(Error::Segment { dir: self.dir.to_owned(), source }),
-            }
+        if !lists.is_empty() {
+            lists.iter().try_for_each(|(_, name)| names.remove(&self.path(name)).map(drop))?;
+            names.sync_dir(self.dir)?;
         }
+        self.files_among(names.list(self.dir)?)
     }
 
     pub(super) fn remove(&mut self, name: &str) -> Result<()> {
