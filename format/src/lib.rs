@@ -61,6 +61,8 @@ mod crc;
 mod error;
 mod filter;
 mod framing;
+#[doc(hidden)]
+pub mod header_positions;
 pub mod internal_topics;
 pub mod kraft;
 pub mod legacy;

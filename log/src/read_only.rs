@@ -4,7 +4,7 @@
 
 mod cursor;
 mod event;
-mod file;
+pub(crate) mod file;
 mod gaps;
 mod hints;
 mod history;
@@ -13,7 +13,7 @@ pub(crate) mod journal;
 mod layout;
 mod partition;
 mod reader;
-mod scanner;
+pub(crate) mod scanner;
 mod search;
 mod survey;
 

@@ -165,7 +165,7 @@ impl SegmentFile {
         let found = match (self.scanner.peek(), self.scanner.position()) {
             (Ok(Step::End), _) => None,
             (Ok(Step::Torn { have, .. }), 0) => Some(format!("{have} bytes to the end of the file")),
-            _ => self.scanner.next_valid_batch()?.map(|next| format!("damaged data up to position {next}")),
+            _ => self.scanner.batch_after_tail()?.map(|next| format!("damaged data up to position {next}")),
         };
         found.map_or_else(|| check_sealed_file(&self.path), |found| Err(self.invalid("a whole batch", found)))
     }

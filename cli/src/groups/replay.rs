@@ -77,7 +77,7 @@ impl Replay {
                 ScanError::Io(error) => error.into(),
             };
             let Step::Batch(header) = scanner.peek().map_err(failed)? else {
-                return match scanner.next_valid_batch()? {
+                return match scanner.batch_after_tail()? {
                     Some(_) => Err(Error::at(path, Some(position), None, "a batch", "an invalid size field")),
                     None => Ok(()),
                 };

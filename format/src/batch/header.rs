@@ -17,6 +17,7 @@
 use super::Attributes;
 use crate::codec::{Codec, Magic, TimestampType};
 use crate::error::{DecodeError, Expected, Found, Place};
+pub(crate) use crate::header_positions::*;
 use crate::number::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Sequence, Timestamp};
 
 /// The size in bytes of the offset and length fields, which a batch's length field does not count.
@@ -27,21 +28,6 @@ pub const HEADER_UP_TO_MAGIC: usize = MAGIC + 1;
 pub const BATCH_OVERHEAD: usize = RECORDS;
 /// The minimum valid value of a batch's length field, which is the size of an empty magic 0 message.
 pub const MIN_SIZE_FIELD: usize = 14;
-
-pub(crate) const BASE_OFFSET: usize = 0;
-pub(crate) const LENGTH: usize = BASE_OFFSET + 8;
-pub(crate) const EPOCH: usize = LENGTH + 4;
-pub(crate) const MAGIC: usize = EPOCH + 4;
-pub(crate) const CRC: usize = MAGIC + 1;
-pub(crate) const ATTRIBUTES: usize = CRC + 4;
-pub(crate) const LAST_OFFSET_DELTA: usize = ATTRIBUTES + 2;
-pub(crate) const BASE_TIMESTAMP: usize = LAST_OFFSET_DELTA + 4;
-pub(crate) const MAX_TIMESTAMP: usize = BASE_TIMESTAMP + 8;
-pub(crate) const PRODUCER_ID: usize = MAX_TIMESTAMP + 8;
-pub(crate) const PRODUCER_EPOCH: usize = PRODUCER_ID + 8;
-pub(crate) const BASE_SEQUENCE: usize = PRODUCER_EPOCH + 2;
-pub(crate) const RECORDS_COUNT: usize = BASE_SEQUENCE + 4;
-pub(crate) const RECORDS: usize = RECORDS_COUNT + 4;
 
 pub(crate) const LEGACY_CRC: usize = LENGTH + 4;
 pub(crate) const LEGACY_ATTRIBUTES: usize = MAGIC + 1;

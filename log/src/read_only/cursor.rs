@@ -140,7 +140,7 @@ impl Cursor {
             (_, None) => return Ok(()),
         };
         let only_batch = self.scanner.position() == 0 && matches!(self.scanner.peek(), Ok(Step::Torn { .. }));
-        match self.scanner.next_valid_batch()? {
+        match self.scanner.batch_after_tail()? {
             Some(position) => {
                 Err(self.invalid(expected, format!("{found}, and a whole batch at {position}")))
             }

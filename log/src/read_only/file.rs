@@ -1,41 +1,60 @@
 //! Buffered positional reads.
 
+use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 use std::{fmt, io};
 
+use kseg_format::BatchHeader;
 use kseg_io_backends::{Backend, IoError, OpenHow, RawFile};
 
 /// The read-ahead for sequential reads, in bytes.
 const SEQUENTIAL: usize = 256 * 1024;
+/// The read-ahead for verification, in bytes. The buffer stays in the CPU cache between the read and the checksum.
+const CACHED: usize = 128 * 1024;
 /// The read-ahead for scattered reads, in bytes.
 const SCATTERED: usize = 4096;
+
+pub(crate) type Result<T> = std::result::Result<T, IoError>;
 
 /// A read-only file with one read buffer.
 pub struct BufferedFile {
     file: Arc<dyn RawFile>,
     path: Arc<Path>,
-    size: u64,
+    pub(crate) size: u64,
     buffer: Vec<u8>,
     buffer_at: u64,
     read_ahead: usize,
     refilled: bool,
+    data_end: Option<u64>,
 }
 
 impl BufferedFile {
     /// Opens a file for reading.
-    pub fn open(backend: &dyn Backend, path: &Path) -> Result<Self, IoError> {
+    pub fn open(backend: &dyn Backend, path: &Path) -> Result<Self> {
         let file = backend.open(path, OpenHow::Read)?;
-        let size = file.len()?;
         Ok(Self {
+            size: file.len()?,
             file,
             path: path.into(),
-            size,
             buffer: Vec::new(),
             buffer_at: 0,
             read_ahead: SEQUENTIAL,
             refilled: false,
+            data_end: None,
         })
+    }
+
+    /// Opens a file whose bytes are all checksummed.
+    pub(crate) fn open_to_verify(backend: &dyn Backend, path: &Path) -> Result<Self> {
+        Ok(Self { read_ahead: CACHED, ..Self::open(backend, path)? })
+    }
+
+    /// Discards the buffer and reads the file size again.
+    pub(crate) fn refresh(&mut self) -> Result<()> {
+        self.buffer.clear();
+        self.size = self.file.len()?;
+        Ok(())
     }
 
     /// Returns the size of the file when it was opened. Reads stop there.
@@ -43,7 +62,7 @@ impl BufferedFile {
         self.size
     }
 
-    pub(super) fn path(&self) -> &Arc<Path> {
+    pub(crate) fn path(&self) -> &Arc<Path> {
         &self.path
     }
 
@@ -58,17 +77,27 @@ impl BufferedFile {
     }
 
     /// Returns `len` bytes at position `at`, or fewer at the end of the file.
-    pub fn bytes(&mut self, at: u64, len: usize) -> Result<&[u8], IoError> {
-        let available = usize::try_from(self.size.saturating_sub(at)).unwrap_or(usize::MAX);
-        let len = len.min(available);
-        if at < self.buffer_at || at - self.buffer_at + len as u64 > self.buffer.len() as u64 {
-            self.fill(at, len.max(self.read_ahead).min(available)).inspect_err(|_| self.buffer.clear())?;
-        }
-        let rest = &self.buffer[(at - self.buffer_at) as usize..];
-        Ok(&rest[..len.min(rest.len())])
+    #[inline]
+    pub fn bytes(&mut self, at: u64, len: usize) -> Result<&[u8]> {
+        self.at_least(at, len).map(|bytes| &bytes[..len.min(bytes.len())])
     }
 
-    fn fill(&mut self, at: u64, len: usize) -> Result<(), IoError> {
+    /// Returns the buffered bytes from `at`: at least `len`, unless the file ends first.
+    #[inline]
+    pub(crate) fn at_least(&mut self, at: u64, len: usize) -> Result<&[u8]> {
+        let available = usize::try_from(self.size.saturating_sub(at)).unwrap_or(usize::MAX);
+        if !self.holds(at, len.min(available)) {
+            self.fill(at, len.max(self.read_ahead).min(available)).inspect_err(|_| self.buffer.clear())?;
+        }
+        Ok(&self.buffer[(at - self.buffer_at) as usize..])
+    }
+
+    #[inline]
+    fn holds(&self, at: u64, len: usize) -> bool {
+        at >= self.buffer_at && at - self.buffer_at + len as u64 <= self.buffer.len() as u64
+    }
+
+    fn fill(&mut self, at: u64, len: usize) -> Result<()> {
         self.buffer
             .try_reserve_exact(len.saturating_sub(self.buffer.len()))
             .map_err(|_| IoError::new("read", &*self.path, io::ErrorKind::OutOfMemory.into()))?;
@@ -79,6 +108,61 @@ impl BufferedFile {
         self.buffer.truncate(read);
         Ok(())
     }
+
+    /// Passes the bytes of `range` to `visit` in pieces.
+    pub(crate) fn stream(&mut self, mut range: Range<u64>, mut visit: impl FnMut(&[u8])) -> Result<()> {
+        while !range.is_empty() {
+            let wanted =
+                if self.holds(range.start, 1) { 1 } else { (range.end - range.start).min(CACHED as u64) };
+            let bytes = self.at_least(range.start, wanted as usize)?;
+            let len = (range.end - range.start).min(bytes.len() as u64);
+            if len == 0 {
+                break;
+            }
+            visit(&bytes[..len as usize]);
+            range.start += len;
+        }
+        Ok(())
+    }
+
+    /// Reads a few bytes without moving the buffer.
+    pub(crate) fn peek(&self, at: u64, into: &mut [u8]) -> Result<usize> {
+        self.file.read_at(into, at)
+    }
+
+    /// Parses the header at `at` without moving the buffer.
+    pub(crate) fn header(&mut self, at: u64) -> Result<Option<BatchHeader>> {
+        let mut bytes = [0; BatchHeader::MAX_LEN];
+        if at >= self.size {
+            return Ok(None);
+        }
+        if self.holds(at, bytes.len()) {
+            return Ok(BatchHeader::read(self.at_least(at, bytes.len())?).ok());
+        }
+        let len = self.peek(at, &mut bytes)?;
+        Ok(BatchHeader::read(&bytes[..len]).ok())
+    }
+
+    /// Returns the position after the last byte that is not zero.
+    pub(crate) fn data_end(&mut self) -> Result<u64> {
+        static ZEROS: [u8; CACHED] = [0; CACHED];
+        let mut end = self.size;
+        while self.data_end.is_none() && end > 0 {
+            let start = end.saturating_sub(CACHED as u64);
+            let bytes = self.bytes(start, (end - start) as usize)?;
+            if *bytes != ZEROS[..bytes.len()] {
+                self.data_end = bytes.iter().rposition(|byte| *byte != 0).map(|last| start + last as u64 + 1);
+            }
+            end = start;
+        }
+        Ok(*self.data_end.get_or_insert(0))
+    }
+}
+
+/// Returns the `N` bytes at `at`, or zeros if `bytes` is too short.
+#[inline]
+pub(crate) fn field<const N: usize>(bytes: &[u8], at: usize) -> [u8; N] {
+    bytes.get(at..).and_then(<[u8]>::first_chunk).copied().unwrap_or([0; N])
 }
 
 impl fmt::Debug for BufferedFile {

@@ -75,15 +75,7 @@ pub fn layout(backend: &Arc<dyn Backend>, folder: &Path) -> Result<(Offset, Vec<
 pub fn valid_end(backend: &dyn Backend, segment: &SegmentFile, intact: Offset) -> Result<Offset, IoError> {
     let mut scanner = Scanner::new(BufferedFile::open(backend, &segment.path)?);
     seek_offset(backend, &mut scanner, segment, intact)?;
-    let mut end = segment.base;
-    while let Some(header) = scanner.header()?
-        && header.next_offset() > end
-        && scanner.is_valid()?
-    {
-        end = header.next_offset();
-        scanner.advance(&header);
-    }
-    Ok(end)
+    scanner.skip_valid(segment.base, Offset::new(i64::MAX))
 }
 
 /// Returns the headers of the journal's files. They change before an entry is overwritten. Empty without a journal.

@@ -181,13 +181,7 @@ impl Missing {
         if let Some(active) = active.filter(|_| segment < journalled.end) {
             let mut scanner = Scanner::new(BufferedFile::open(backend, &active.path)?);
             seek_offset(backend, &mut scanner, active, journalled.start)?;
-            while reached < journalled.end
-                && let Some(header) = scanner.header()?
-                && scanner.is_valid()?
-            {
-                reached = header.next_offset();
-                scanner.advance(&header);
-            }
+            reached = scanner.skip_valid(segment, journalled.end)?;
             position = scanner.position();
         }
         let offsets = reached.max(journalled.start)..journalled.end;

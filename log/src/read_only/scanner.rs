@@ -1,10 +1,10 @@
 //! A scanner over the batches of one `.log` file, which may be damaged or incomplete.
 
+pub(crate) mod resync;
+
 use std::path::Path;
 
-use kseg_format::{
-    Batch, BatchChecksum, BatchHeader, CheckedBatch, DecodeError, Framed, HEADER_UP_TO_MAGIC, Offset, frame,
-};
+use kseg_format::{Batch, BatchChecksum, BatchHeader, CheckedBatch, DecodeError, Framed, Offset, frame};
 use kseg_io_backends::IoError;
 
 use super::event::ReadError;
@@ -13,7 +13,7 @@ use super::file::BufferedFile;
 /// The maximum decompressed size of a batch. Kafka has the same limit, the maximum length of a Java array.
 pub const DECOMPRESSED_MAX: usize = i32::MAX as usize;
 
-/// The number of bytes that a search examines at a time.
+/// The number of bytes that are searched for zeros at a time.
 const WINDOW: usize = 64 * 1024;
 
 /// The smallest unit that a device writes atomically. Direct I/O writes multiples of it.
@@ -67,14 +67,27 @@ impl From<DecodeError> for ScanError {
 /// A position in a `.log` file.
 #[derive(Debug)]
 pub struct Scanner {
-    pub(super) file: BufferedFile,
-    position: u64,
+    pub(crate) file: BufferedFile,
+    pub(crate) position: u64,
+    /// The position of the batch that the scanner has just moved past.
+    previous: Option<u64>,
+    /// The offset after the last valid batch. The search after damage ignores batches below it.
+    pub(crate) floor: i64,
+    pub(crate) next_base: Option<i64>,
+    search: resync::Search,
 }
 
 impl Scanner {
     /// Creates a scanner at the start of `file`.
     pub fn new(file: BufferedFile) -> Self {
-        Self { file, position: 0 }
+        Self {
+            file,
+            position: 0,
+            previous: None,
+            floor: 0,
+            next_base: None,
+            search: resync::Search::default(),
+        }
     }
 
     /// Returns the path of the file.
@@ -94,11 +107,15 @@ impl Scanner {
 
     /// Moves to the batch that starts at `position`.
     pub fn seek(&mut self, position: u64) {
-        self.position = position;
+        if position < self.position {
+            self.search = resync::Search::default();
+        }
+        (self.position, self.previous) = (position, None);
     }
 
     /// Moves past the current batch.
     pub fn advance(&mut self, header: &BatchHeader) {
+        self.previous = Some(self.position);
         self.position += header.size() as u64;
     }
 
@@ -145,13 +162,18 @@ impl Scanner {
     /// Returns the current batch after verifying its checksum.
     pub fn batch(&mut self, header: &BatchHeader) -> Result<CheckedBatch<'_>, ScanError> {
         if header.size() > UNVERIFIED_MAX {
-            let mut checksum = BatchChecksum::begin(self.file.bytes(self.position, WINDOW)?)?;
-            for skip in (WINDOW..header.size()).step_by(WINDOW) {
-                checksum.add(self.file.bytes(self.position + skip as u64, WINDOW)?);
-            }
-            checksum.verify()?;
+            self.verify_in_pieces(self.position, header)?;
         }
         Ok(Batch::parse(self.bytes(header)?)?.verify()?)
+    }
+
+    /// Verifies the checksum of the batch at `at` without buffering all of it.
+    fn verify_in_pieces(&mut self, at: u64, header: &BatchHeader) -> Result<(), ScanError> {
+        let start = self.file.bytes(at, BatchHeader::MAX_LEN)?;
+        let mut checksum = BatchChecksum::begin(start)?;
+        let rest = at + start.len() as u64..at + header.size() as u64;
+        self.file.stream(rest, |piece| checksum.add(piece))?;
+        Ok(checksum.verify()?)
     }
 
     /// Returns whether the offsets of the current batch reach into the next one.
@@ -199,37 +221,17 @@ impl Scanner {
         Ok(Some(written.next_multiple_of(BLOCK)).filter(|zeros| *zeros < batch_end).or(paused))
     }
 
-    /// Returns the position of the first valid v2 batch after the current position, without moving the scanner.
-    pub fn next_valid_batch(&mut self) -> Result<Option<u64>, IoError> {
-        let start = self.position;
-        let found = self.search_from(start + 1);
-        self.position = start;
-        found
-    }
-
-    fn search_from(&mut self, mut at: u64) -> Result<Option<u64>, IoError> {
-        let end = self.end();
-        loop {
-            let window = self.file.bytes(at, WINDOW)?;
-            if window.len() <= HEADER_UP_TO_MAGIC {
-                return Ok(None);
-            }
-            let plausible = |skip: &usize| {
-                let prefix = &window[*skip..];
-                prefix[HEADER_UP_TO_MAGIC - 1] == 2
-                    && matches!(frame(prefix, end - at - *skip as u64), Ok(Framed::Whole { .. }))
-            };
-            let candidates = window.len() - HEADER_UP_TO_MAGIC;
-            let Some(skip) = (0..candidates).find(plausible) else {
-                at += candidates as u64;
-                continue;
-            };
-            self.position = at + skip as u64;
-            if self.is_valid()? {
-                return Ok(Some(self.position));
-            }
-            at = self.position + 1;
+    /// Moves past the valid batches with ascending offsets that start below `limit`. Returns the offset after them, or `end`.
+    pub(super) fn skip_valid(&mut self, mut end: Offset, limit: Offset) -> Result<Offset, IoError> {
+        while end < limit
+            && let Some(header) = self.header()?
+            && header.next_offset() > end
+            && self.is_valid()?
+        {
+            end = header.next_offset();
+            self.advance(&header);
         }
+        Ok(end)
     }
 
     /// Adds the current location to `error`.

@@ -10,11 +10,11 @@ use kseg_io_backends::{Backend, Held, Kind, OpenHow};
 use kseg_segment::{BatchReader, FileKind, Suffix, file_name, parse_file_name};
 
 use super::plan::refuse;
-use super::salvage::field;
 use crate::dir::{DirContents, LogDir};
 use crate::error::{Error, Result};
 use crate::partition::producer_tracking::no_producers;
 use crate::producer::ProducerState;
+use crate::read_only::file::field;
 use crate::topic_name::{DirKind, parse_dir_name};
 use crate::verify::Problem;
 use crate::verify::walk::{Item, Walk};

@@ -20,7 +20,7 @@ use crate::error::Result;
 use crate::partition::marks::Place;
 use crate::partition::producer_tracking::{aborted_entry, marker_of, observe};
 use crate::producer::{ProducerEntry, ProducerState};
-use crate::read_only::file_scan::BufferedFile;
+use crate::read_only::file::{BufferedFile, field};
 
 /// A marker that replaces a lost one.
 #[derive(Clone, Copy)]
@@ -255,7 +255,7 @@ impl<'a> Replay<'a> {
                 hole.bytes.end - hole.bytes.start == MARKER_BYTES as u64 && hole.bytes.end < file.size();
             if restored.is_none() && (start.next() == end || is_one_marker) {
                 let damaged = file.bytes(hole.bytes.start, MARKER_BYTES)?;
-                let stored = Offset::new(i64::from_be_bytes(salvage::field(damaged, 0)));
+                let stored = Offset::new(i64::from_be_bytes(field(damaged, 0)));
                 let offset = if hole.offsets.contains(&stored) { stored } else { Offset::new(end.get() - 1) };
                 restored = salvage::marker(damaged, &self.open(), offset, self.epoch_at(offset));
             }

@@ -1,6 +1,10 @@
 //! Evidence from damaged bytes.
 
 use bytes::BytesMut;
+use kseg_format::header_positions::{
+    ATTRIBUTES, BASE_SEQUENCE, BASE_TIMESTAMP, CRC, LAST_OFFSET_DELTA, LENGTH, MAX_TIMESTAMP, PRODUCER_ID,
+    RECORDS_COUNT,
+};
 use kseg_format::{
     BATCH_OVERHEAD, Batch, BatchMut, EndTransactionMarker, LOG_OVERHEAD, LeaderEpoch, Offset, ProducerEpoch,
     Timestamp,
@@ -9,26 +13,15 @@ use kseg_format::{
 use super::survey::Hole;
 use crate::error::Result;
 use crate::producer::ProducerEntry;
-use crate::read_only::file_scan::{BufferedFile, DECOMPRESSED_MAX};
+use crate::read_only::file::{BufferedFile, field};
+use crate::read_only::file_scan::DECOMPRESSED_MAX;
 use crate::verify::walk::reframe::set_frame;
 
 /// The size of a batch that holds a transaction marker.
 pub(super) const MARKER_BYTES: usize = 78;
 
-// Field positions in a batch. A damaged header may not parse.
-const LENGTH: usize = 8;
-const CRC: usize = 17;
-const ATTRIBUTES: usize = 21;
-const LAST_DELTA: usize = 23;
-const TIMESTAMPS: [usize; 2] = [27, 35];
-const PRODUCER: usize = 43;
-const SEQUENCE: usize = 53;
-const COUNT: usize = 57;
+/// The position of the coordinator epoch in a batch that holds a transaction marker.
 const COORDINATOR_EPOCH: usize = 73;
-
-pub(super) fn field<const N: usize>(bytes: &[u8], at: usize) -> [u8; N] {
-    bytes.get(at..).and_then(<[u8]>::first_chunk).copied().unwrap_or([0; N])
-}
 
 /// Returns the first offset of a legacy message, which its header does not store.
 pub(super) fn legacy_start(bytes: &[u8]) -> Option<Offset> {
@@ -75,7 +68,10 @@ pub(super) fn marker(
                 committed: choice(0) == 1,
                 coordinator_epoch: coordinators[choice(1)],
             };
-            let time = Timestamp::new(i64::from_be_bytes(field(damaged, TIMESTAMPS[choice(2)])));
+            let time = Timestamp::new(i64::from_be_bytes(field(
+                damaged,
+                [BASE_TIMESTAMP, MAX_TIMESTAMP][choice(2)],
+            )));
             let epoch = ProducerEpoch::new([epoch, epoch.saturating_add(1)][choice(3)]);
             let mut bytes = BytesMut::new();
             if marker.encode_batch(offset, time, leader_epoch, (producer.id(), epoch), &mut bytes).is_err() {
@@ -99,10 +95,11 @@ pub(super) fn is_only_data(file: &mut BufferedFile, hole: &Hole) -> Result<bool>
     while position + BATCH_OVERHEAD as u64 <= hole.bytes.end {
         let header = file.bytes(position, BATCH_OVERHEAD)?;
         let int = |at| i64::from(i32::from_be_bytes(field(header, at)));
-        let (size, span, count) = (int(LENGTH) + LOG_OVERHEAD as i64, int(LAST_DELTA) + 1, int(COUNT));
+        let (size, span, count) =
+            (int(LENGTH) + LOG_OVERHEAD as i64, int(LAST_OFFSET_DELTA) + 1, int(RECORDS_COUNT));
         let control =
             kseg_format::Attributes::new(i16::from_be_bytes(field(header, ATTRIBUTES))).is_control();
-        let no_sequence = int(SEQUENCE) == -1 && i64::from_be_bytes(field(header, PRODUCER)) != -1;
+        let no_sequence = int(BASE_SEQUENCE) == -1 && i64::from_be_bytes(field(header, PRODUCER_ID)) != -1;
         let marker_size = size == MARKER_BYTES as i64;
         if marker_size && (control || no_sequence || span != count || count == 1) || control && no_sequence {
             return Ok(false);

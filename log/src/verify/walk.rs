@@ -2,23 +2,25 @@
 
 mod blame;
 pub(crate) mod reframe;
-mod resync;
 
 use std::io;
 use std::ops::Range;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use kseg_format::checkpoint_files::LEADER_EPOCHS;
 use kseg_format::{
-    Batch, BatchChecksum, BatchHeader, ControlKey, ControlType, DecodeError, EpochEntry, LeaderEpoch, Offset,
+    Batch, BatchHeader, ControlKey, ControlType, DecodeError, EpochEntry, LeaderEpoch, Offset,
 };
 use kseg_io_backends::{Backend, IoError};
 
 use super::problem::Problem;
 use super::report::Report;
 use super::side_files;
-use super::window::{Result, Window};
-use crate::read_only::file_scan::DECOMPRESSED_MAX;
+use crate::read_only::file::{BufferedFile, Result};
+use crate::read_only::scanner::resync::width;
+use crate::read_only::scanner::{DECOMPRESSED_MAX, Scanner};
+
+pub(super) use crate::read_only::scanner::resync::span;
 
 /// A part of a `.log` file. Consecutive items cover the whole file.
 #[derive(Debug)]
@@ -51,33 +53,17 @@ pub(crate) fn leader_epochs(backend: &dyn Backend, dir: &Path) -> Vec<EpochEntry
     side_files::epochs(backend, &dir.join(LEADER_EPOCHS), &mut Report::default()).unwrap_or_default()
 }
 
-/// Returns the offsets of a batch. The header of a compressed v0 or v1 message has only the last one.
-#[inline]
-pub(super) fn span(header: &BatchHeader) -> Range<i64> {
-    let last = header.last_offset();
-    header.base_offset().unwrap_or(last).get()..last.get().saturating_add(1)
-}
-
-/// Returns the number of offsets in [`span`].
-fn width(header: &BatchHeader) -> i64 {
-    i64::from(header.last_offset_delta()) + 1
-}
-
 /// A scan in progress.
 pub(crate) struct Walk<'a> {
     backend: &'a dyn Backend,
-    path: PathBuf,
-    file: Window,
+    scanner: Scanner,
     base: i64,
-    next_base: Option<i64>,
     epochs: &'a [EpochEntry],
     deep: bool,
-    position: u64,
-    /// The offset after the last valid batch.
-    floor: i64,
     /// The leader epoch of the last valid batch.
     epoch: Option<LeaderEpoch>,
-    search: resync::Search,
+    /// The end of the last damaged range.
+    resumed_at: Option<u64>,
 }
 
 impl<'a> Walk<'a> {
@@ -89,27 +75,17 @@ impl<'a> Walk<'a> {
         epochs: &'a [EpochEntry],
         deep: bool,
     ) -> Result<Self> {
-        Ok(Self {
-            backend,
-            path: path.to_owned(),
-            file: Window::open(backend, path)?,
-            base: base.get(),
-            next_base: next_base.map(Offset::get),
-            epochs,
-            deep,
-            position: 0,
-            floor: base.get(),
-            epoch: None,
-            search: resync::Search::default(),
-        })
+        let mut scanner = Scanner::new(BufferedFile::open_to_verify(backend, path)?);
+        (scanner.floor, scanner.next_base) = (base.get(), next_base.map(Offset::get));
+        Ok(Self { backend, scanner, base: base.get(), epochs, deep, epoch: None, resumed_at: None })
     }
 
     pub(crate) fn size(&self) -> u64 {
-        self.file.size
+        self.scanner.end()
     }
 
     pub(crate) fn bytes(&mut self, position: u64, len: usize) -> Result<&[u8]> {
-        self.file.bytes(position, len)
+        self.scanner.file.bytes(position, len)
     }
 
     /// Returns a batch's bytes for decoding. Fails if its codec is disabled, which must not look like damage.
@@ -117,7 +93,7 @@ impl<'a> Walk<'a> {
         match header.codec() {
             Ok(codec) if !codec.is_enabled() => Err(IoError::new(
                 "decode",
-                &self.path,
+                self.scanner.path(),
                 io::Error::other(DecodeError::CodecDisabled { codec }),
             )),
             _ => self.bytes(position, header.size()),
@@ -143,21 +119,21 @@ impl<'a> Walk<'a> {
 
     /// Reads the file again and returns whether a valid batch now starts at `position`.
     pub(super) fn was_appended(&mut self, position: u64) -> Result<bool> {
-        self.file.refresh()?;
-        Ok(self.checked(position)?.is_some())
+        self.scanner.file.refresh()?;
+        Ok(self.scanner.checked(position)?.is_some())
     }
 
     #[inline]
     pub(crate) fn next(&mut self) -> Result<Option<Item>> {
-        let position = self.position;
-        if position >= self.file.size {
+        let position = self.scanner.position;
+        if position >= self.size() {
             return Ok(None);
         }
-        let Some(header) = self.checked(position)? else { return self.skip_invalid().map(Some) };
-        self.position += header.size() as u64;
+        let Some(header) = self.scanner.checked(position)? else { return self.skip_invalid().map(Some) };
+        self.scanner.position += header.size() as u64;
         let offsets = span(&header);
-        let ordinary = offsets.start == self.floor
-            && self.fits(&offsets)
+        let ordinary = offsets.start == self.scanner.floor
+            && self.scanner.fits(&offsets)
             && header.leader_epoch() == self.epoch
             && header.codec().is_ok();
         if (self.deep || !ordinary)
@@ -165,55 +141,25 @@ impl<'a> Walk<'a> {
         {
             return Ok(Some(Item::Damage(damage)));
         }
-        (self.floor, self.epoch) = (offsets.end, header.leader_epoch());
+        (self.scanner.floor, self.epoch) = (offsets.end, header.leader_epoch());
         Ok(Some(Item::Batch { position, header }))
-    }
-
-    /// Returns whether `offsets` are after the last valid batch and before the next segment.
-    #[inline]
-    fn fits(&self, offsets: &Range<i64>) -> bool {
-        offsets.start >= self.floor
-            && !offsets.is_empty()
-            && self.next_base.is_none_or(|next| offsets.end <= next)
-    }
-
-    /// Returns the header at `at` if its batch is complete and matches its checksum.
-    #[inline]
-    fn checked(&mut self, at: u64) -> Result<Option<BatchHeader>> {
-        match Batch::parse(self.file.at_least(at, BatchHeader::MAX_LEN)?) {
-            Ok(batch) => Ok(batch.verify().is_ok().then_some(*batch.header())),
-            Err(_) => self.checked_in_pieces(at),
-        }
-    }
-
-    fn checked_in_pieces(&mut self, at: u64) -> Result<Option<BatchHeader>> {
-        let start = self.file.bytes(at, BatchHeader::MAX_LEN)?;
-        let (Ok(header), Ok(mut checksum)) = (BatchHeader::read(start), BatchChecksum::begin(start)) else {
-            return Ok(None);
-        };
-        let rest = at + start.len() as u64..at + header.size() as u64;
-        if rest.end > self.file.size || !self.worth_checking(at, &header)? {
-            return Ok(None);
-        }
-        self.file.stream(rest, |piece| checksum.add(piece))?;
-        if checksum.verify().is_err() {
-            self.note_failure(at, &header)?;
-            return Ok(None);
-        }
-        Ok(Some(header))
     }
 
     /// Checks what a valid checksum does not prove. The position is already after the batch.
     fn inspect(&mut self, position: u64, header: &BatchHeader) -> Result<Option<Damage>> {
         let mut offsets = span(header);
         let (problem, message) = if self.is_misplaced(header)? {
-            let message =
-                format!("base offset {} does not fit: the next free offset is {}", offsets.start, self.floor);
-            offsets = self.floor
-                ..self.offset_at(self.position)?.unwrap_or(self.floor.saturating_add(width(header).max(0)));
+            let message = format!(
+                "base offset {} does not fit: the next free offset is {}",
+                offsets.start, self.scanner.floor
+            );
+            offsets = self.scanner.floor
+                ..self
+                    .offset_at(self.scanner.position)?
+                    .unwrap_or(self.scanner.floor.saturating_add(width(header).max(0)));
             (Problem::OffsetOrder, message)
         } else {
-            let fault = if let Some(next) = self.next_base.filter(|next| offsets.end > *next) {
+            let fault = if let Some(next) = self.scanner.next_base.filter(|next| offsets.end > *next) {
                 (
                     Problem::SegmentOverlap,
                     format!("the batch overlaps the next segment, which starts at offset {next}"),
@@ -229,27 +175,29 @@ impl<'a> Walk<'a> {
             } else {
                 return Ok(None);
             };
-            self.floor = offsets.end;
+            self.scanner.floor = offsets.end;
             fault
         };
         let (bytes, offsets) =
-            (position..self.position, Offset::new(offsets.start)..Offset::new(offsets.end));
+            (position..self.scanner.position, Offset::new(offsets.start)..Offset::new(offsets.end));
         Ok(Some(Damage { problem, bytes, offsets, header: Some(*header), intact: true, message }))
     }
 
     /// Returns the first offset of the batch at `at`, or of the next segment if the data ends there.
     fn offset_at(&mut self, at: u64) -> Result<Option<i64>> {
-        Ok(match self.file.header(at)? {
+        Ok(match self.scanner.file.header(at)? {
             Some(header) => {
-                Some(span(&header)).filter(|offsets| self.fits(offsets)).map(|offsets| offsets.start)
+                Some(span(&header)).filter(|offsets| self.scanner.fits(offsets)).map(|offsets| offsets.start)
             }
-            None if at >= self.file.data_end()? => self.next_base.map(|next| next.max(self.floor)),
+            None if at >= self.scanner.file.data_end()? => {
+                self.scanner.next_base.map(|next| next.max(self.scanner.floor))
+            }
             None => None,
         })
     }
 
     fn wrong_records(&mut self, position: u64, header: &BatchHeader) -> Result<Option<String>> {
-        let mut allowed = header.base_offset().map_or(self.floor, Offset::get)..span(header).end;
+        let mut allowed = header.base_offset().map_or(self.scanner.floor, Offset::get)..span(header).end;
         let mut decode = |bytes| {
             let mut records = Batch::parse(bytes)?.stream_records(DECOMPRESSED_MAX)?;
             while let Some(record) = records.next() {

@@ -6,9 +6,12 @@ use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
-use bytes::Bytes;
-use kseg_format::{Batches, LeaderEpoch, Offset, Origin, Timestamp};
+use bytes::{Bytes, BytesMut};
+use kseg_format::{Batches, LeaderEpoch, Offset, Origin, RecordBatchBuilder, Timestamp};
 use kseg_io_backends::{Call, Loss, Moment, PowerLoss, Watched};
+use kseg_log::file_scan::{BufferedFile, Scanner, Step};
+use kseg_log::repair::Repair;
+use kseg_log::verify::Verifier;
 use kseg_log::{
     Error, Finished, Isolation, Log, LogReader, OpenOptions, ReadError, ReadEvent, ReadWarning, Sealed,
 };
@@ -462,4 +465,64 @@ fn a_large_batch_is_verified() {
     bytes[4 << 20] ^= 1;
     overwrite(&bench, &name(0, "log"), &bytes);
     assert!(matches!(Follower::open(&bench).step(), Err(ReadError::InvalidBatch { position: 0, .. })));
+}
+
+/// Writes six batches of one record. Each value contains a valid batch with the next offset.
+fn nested_batches(bench: &Bench) -> Outcome<Vec<u8>> {
+    let log = bench.open();
+    for offset in 1..=6i64 {
+        let inner = [&offset.to_be_bytes(), &batch(1, 1, 100)[8..]].concat();
+        let (mut builder, mut bytes) = (RecordBatchBuilder::new(Default::default()), BytesMut::new());
+        builder.append(Some(Timestamp::new(offset)), None, Some(&inner), &[])?;
+        builder.finish(&mut bytes)?;
+        log.append_as_leader(bytes, LeaderEpoch::new(0), Origin::Client)?;
+    }
+    log.close()?;
+    Ok(contents(bench, &name(0, "log")))
+}
+
+#[test]
+fn the_reader_verify_and_repair_resume_at_the_same_batch() -> Outcome {
+    let size = nested_batches(&Bench::new(CONFIG))?.len() / 6;
+    // The bytes that are overwritten, counted from the third batch, their value, and the next intact offset.
+    let cases = [
+        ("huge length", 8..9, 0x7f, 3),
+        ("short length", 11..12, 60, 3),
+        ("magic", 16..17, 9, 3),
+        ("checksum", 17..21, 0xaa, 3),
+        ("zeroed header", 0..61, 0, 3),
+        ("garbage header", 0..61, 0xee, 3),
+        ("zeros across two batches", 30..size + 30, 0, 4),
+        ("garbage across two batches", size - 5..size + 61, 0xee, 4),
+    ];
+    for (case, range, byte, resumed) in cases {
+        let bench = Bench::new(CONFIG);
+        let (path, mut bytes) = (bench.dir.join(name(0, "log")), nested_batches(&bench)?);
+        bytes[2 * size..][range].fill(byte);
+        overwrite(&bench, &name(0, "log"), &bytes);
+        let position = Some((resumed * size) as u64);
+
+        let mut scanner = Scanner::new(BufferedFile::open(&*bench.backend, &path)?);
+        while let Ok(Step::Batch(header)) = scanner.peek()
+            && scanner.batch(&header).is_ok()
+        {
+            scanner.advance(&header);
+        }
+        assert_eq!(scanner.next_valid_batch()?, position, "{case}");
+
+        let report = Verifier::new(&*bench.backend).file(&path)?;
+        let damage = report.findings.iter().filter(|finding| finding.path == path);
+        assert_eq!(damage.filter_map(|finding| Some(finding.bytes.clone()?.end)).max(), position, "{case}");
+
+        Repair::new(bench.backend.clone()).plan(&bench.dir)?.apply()?;
+        // Repair restores a batch whose only damage is outside the checksum.
+        let lost = if case.ends_with("length") || case == "magic" { 0..0 } else { 2..resumed };
+        let kept: Vec<_> =
+            (0..6).filter(|offset| !lost.contains(offset)).map(|offset| offset as i64).collect();
+        let mut follower = Follower::open(&bench);
+        follower.drain();
+        let whole = follower.batches.iter().filter(|batch| batch.1.len() == size);
+        assert_eq!(whole.map(|batch| batch.0).collect::<Vec<_>>(), kept, "{case}");
+    }
+    Ok(())
 }

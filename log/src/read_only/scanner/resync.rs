@@ -7,11 +7,12 @@
 use std::collections::VecDeque;
 use std::ops::Range;
 
-use kseg_format::{BatchHeader, HEADER_UP_TO_MAGIC, LOG_OVERHEAD, MIN_SIZE_FIELD, Offset};
+use kseg_format::header_positions::{ATTRIBUTES, LENGTH, MAGIC};
+use kseg_format::{Batch, BatchHeader, HEADER_UP_TO_MAGIC, LOG_OVERHEAD, MIN_SIZE_FIELD};
+use kseg_segment::parse_file_name;
 
-use super::{Damage, Item, Walk, span, width};
-use crate::verify::problem::Problem;
-use crate::verify::window::{Result, field};
+use super::{ScanError, Scanner};
+use crate::read_only::file::{Result, field};
 
 /// A run of this many bytes is assumed not to be part of a record. It is 16 times Kafka's default batch size limit.
 const ANCHOR_BYTES: u64 = 16 * 1024 * 1024;
@@ -19,20 +20,19 @@ const ANCHOR_BYTES: u64 = 16 * 1024 * 1024;
 const RUNS_MAX: usize = 4096;
 /// The bytes of failed checksums allowed for each class of candidates, as a multiple of the file size.
 const FAILURE_BUDGET: u64 = 8;
-/// The position in a v2 batch at which the checksummed bytes start.
-pub(super) const CHECKSUMMED_FROM: u64 = 21;
 
 /// The state that is kept between searches.
-#[derive(Default)]
+#[derive(Debug, Default)]
 pub(super) struct Search {
     runs: VecDeque<Run>,
     /// The bytes of failed checksums by class, so that unlikely candidates cannot use up the budget of likely ones.
     failed: [u64; 4],
-    /// The end of the last damaged range.
-    pub(super) resumed_at: Option<u64>,
+    /// Whether nothing shows which offsets the file holds.
+    any_offset: bool,
 }
 
 /// Adjacent batches with increasing offsets.
+#[derive(Debug)]
 struct Run {
     bytes: Range<u64>,
     offsets: Range<i64>,
@@ -41,77 +41,115 @@ struct Run {
     anchored: bool,
 }
 
-impl Walk<'_> {
-    /// Moves past the invalid bytes at the current position and describes them.
-    #[cold]
-    pub(super) fn skip_invalid(&mut self) -> Result<Item> {
-        let (start, size) = (self.position, self.file.size);
-        let parsed = BatchHeader::read(self.file.bytes(start, BatchHeader::MAX_LEN)?);
-        let data_end = self.file.data_end()?;
-        if start >= data_end {
-            self.position = size;
-            return Ok(Item::Zeros(start..size));
-        }
-        let header = parsed.as_ref().ok().copied();
-        let length = u32::from_be_bytes(field(self.file.bytes(start, LOG_OVERHEAD)?, 8));
-        let declared = start + LOG_OVERHEAD as u64 + u64::from(length);
-        let claimed = header
-            .filter(|header| header.records_count().is_none_or(|count| i64::from(count) == width(header)))
-            .map(|header| span(&header))
-            .filter(|offsets| self.fits(offsets) && offsets.start - self.floor <= i64::from(i32::MAX));
-        let found = self.resume(start..declared, header, claimed.as_ref().map(|offsets| offsets.end))?;
-        let reframed = self.reframe(start, found)?;
-        let found = found.or(reframed.map(|header| start + header.size() as u64));
-        let claimed = reframed.map(|header| span(&header)).filter(|offsets| self.fits(offsets)).or(claimed);
-        let (header, intact) = (reframed.or(header), reframed.is_some());
-        let end = found.unwrap_or(if (data_end..=size).contains(&declared) { declared } else { size });
-        // A complete batch usually ends with zeros: its header count, an empty value, or the value of a marker.
-        let usual_zeros =
-            if declared == size || header.is_some_and(|header| header.is_control()) { 8 } else { 2 };
-        let unwritten = self.next_base.is_none() && data_end + usual_zeros < declared;
-        let torn = found.is_none() && (declared > size || unwritten);
-        let (problem, message) = match parsed {
-            _ if intact => (
-                Problem::Framing,
-                "the batch has a wrong length or magic, but its records are intact".to_owned(),
-            ),
-            Ok(header) if torn => (
-                Problem::TornTail,
-                format!(
-                    "incomplete batch: expected {} bytes, found {}",
-                    header.size(),
-                    if declared > size { size } else { data_end } - start
-                ),
-            ),
-            Ok(header) if declared > end => (
-                Problem::Framing,
-                format!(
-                    "the batch claims {} bytes, but the next one starts after {}",
-                    header.size(),
-                    end - start
-                ),
-            ),
-            Ok(header) => {
-                (Problem::Checksum, format!("the batch does not match its checksum {:#010x}", header.crc()))
-            }
-            Err(_) if found.is_none() && data_end - start < BatchHeader::MAX_LEN as u64 => {
-                (Problem::TornTail, "incomplete batch header".to_owned())
-            }
-            Err(error) => (Problem::Framing, error.to_string()),
+/// The unverified claims of the invalid batch at a scanner's position.
+pub(crate) struct Claims {
+    pub(crate) header: Option<BatchHeader>,
+    /// The position at which the batch ends according to its length field.
+    pub(crate) end: u64,
+    /// The batch's offsets, if they are possible.
+    pub(crate) offsets: Option<Range<i64>>,
+}
+
+/// Returns the offsets of a batch. The header of a compressed v0 or v1 message has only the last one.
+#[inline]
+pub(crate) fn span(header: &BatchHeader) -> Range<i64> {
+    let last = header.last_offset();
+    header.base_offset().unwrap_or(last).get()..last.get().saturating_add(1)
+}
+
+/// Returns the number of offsets in [`span`].
+pub(crate) fn width(header: &BatchHeader) -> i64 {
+    i64::from(header.last_offset_delta()) + 1
+}
+
+impl Scanner {
+    /// Returns the position of the first real batch after the invalid one at the current position, without moving the scanner.
+    pub fn next_valid_batch(&mut self) -> Result<Option<u64>> {
+        self.file.set_scattered(false);
+        let previous = match self.previous {
+            Some(at) => self.checked(at)?.map(|header| header.next_offset()),
+            None => None,
         };
-        let until = self.offset_at(end)?.or(claimed.map(|offsets| offsets.end)).unwrap_or(self.floor);
-        (self.position, self.search.resumed_at) = (end, Some(end));
-        let offsets = Offset::new(self.floor)..Offset::new(until);
-        Ok(Item::Damage(Damage { problem, bytes: start..end, offsets, header, intact, message }))
+        let floor = previous.or_else(|| Some(parse_file_name(self.path().file_name()?.to_str()?)?.offset));
+        (self.floor, self.search.any_offset) = (floor.unwrap_or_default().get().max(0), floor.is_none());
+        let start = self.position;
+        let found = self.skip_damage();
+        self.position = start;
+        found
     }
 
-    /// Returns the position of the next batch. The damaged batch claims the bytes `declared` and offsets up to `claimed_end`.
-    fn resume(
-        &mut self,
-        declared: Range<u64>,
-        header: Option<BatchHeader>,
-        claimed_end: Option<i64>,
-    ) -> Result<Option<u64>> {
+    fn skip_damage(&mut self) -> Result<Option<u64>> {
+        loop {
+            let claims = self.claims()?;
+            let Some(next) = self.resume(&claims)? else { return Ok(None) };
+            self.position = next;
+            if self.checked(next)?.is_some() {
+                return Ok(Some(next));
+            }
+        }
+    }
+
+    /// Returns the position of a valid batch that proves that the current one is damaged, and not an append in progress.
+    ///
+    /// After the bytes that the current batch claims, a batch with stale offsets is proof too.
+    pub fn batch_after_tail(&mut self) -> Result<Option<u64>> {
+        if let Some(next) = self.next_valid_batch()? {
+            return Ok(Some(next));
+        }
+        (self.floor, self.search.any_offset) = (0, true);
+        let rest = self.claims()?.end..self.file.data_end()?;
+        Ok(self.find(rest)?.map(|(position, _)| position))
+    }
+
+    /// Returns whether `offsets` are after the last valid batch and before the next segment.
+    #[inline]
+    pub(crate) fn fits(&self, offsets: &Range<i64>) -> bool {
+        offsets.start >= self.floor
+            && !offsets.is_empty()
+            && self.next_base.is_none_or(|next| offsets.end <= next)
+    }
+
+    /// Returns the header at `at` if its batch is complete and matches its checksum.
+    #[inline]
+    pub(crate) fn checked(&mut self, at: u64) -> Result<Option<BatchHeader>> {
+        match Batch::parse(self.file.at_least(at, BatchHeader::MAX_LEN)?) {
+            Ok(batch) => Ok(batch.verify().is_ok().then_some(*batch.header())),
+            Err(_) => self.checked_in_pieces(at),
+        }
+    }
+
+    fn checked_in_pieces(&mut self, at: u64) -> Result<Option<BatchHeader>> {
+        let Ok(header) = BatchHeader::read(self.file.bytes(at, BatchHeader::MAX_LEN)?) else {
+            return Ok(None);
+        };
+        if at + header.size() as u64 > self.end() || !self.worth_checking(at, &header)? {
+            return Ok(None);
+        }
+        match self.verify_in_pieces(at, &header) {
+            Ok(()) => Ok(Some(header)),
+            Err(ScanError::Io(error)) => Err(error),
+            Err(ScanError::Decode(_)) => {
+                let class = self.class(at, &header)?;
+                self.search.failed[class] += header.size() as u64;
+                Ok(None)
+            }
+        }
+    }
+
+    pub(crate) fn claims(&mut self) -> Result<Claims> {
+        let bytes = self.file.bytes(self.position, BatchHeader::MAX_LEN)?;
+        let (header, length) = (BatchHeader::read(bytes).ok(), u32::from_be_bytes(field(bytes, LENGTH)));
+        let offsets = header
+            .filter(|header| header.records_count().is_none_or(|count| i64::from(count) == width(header)))
+            .map(|header| span(&header))
+            .filter(|offsets| self.is_possible(offsets));
+        Ok(Claims { header, end: self.position + LOG_OVERHEAD as u64 + u64::from(length), offsets })
+    }
+
+    /// Returns the position of the next batch.
+    pub(crate) fn resume(&mut self, claims: &Claims) -> Result<Option<u64>> {
+        let (header, declared) = (claims.header, self.position..claims.end);
+        let claimed_end = claims.offsets.as_ref().map(|offsets| offsets.end);
         let follower = self.candidate(declared.end)?.map(|next| span(&next).start);
         if follower.is_some() && follower == claimed_end {
             return Ok(Some(declared.end));
@@ -120,13 +158,13 @@ impl Walk<'_> {
             self.search.runs.pop_front();
         }
         let known = self.search.runs.front().map(|run| run.bytes.start);
-        let framed = (follower.is_some() || declared.end == self.file.size)
+        let framed = (follower.is_some() || declared.end == self.end())
             && known.is_none_or(|known| known >= declared.end);
         if !framed && known.is_some() {
             return Ok(known);
         }
         let stop = if framed { declared.end } else { self.file.data_end()? };
-        let (mut at, mut summed, mut crc) = (declared.start + 1, declared.start + CHECKSUMMED_FROM, 0);
+        let (mut at, mut summed, mut crc) = (declared.start + 1, declared.start + ATTRIBUTES as u64, 0);
         while let Some((position, first)) = self.find(at..stop)? {
             // If the checksum matches up to here, only the length field is wrong.
             if let Some(header) = header
@@ -192,23 +230,28 @@ impl Walk<'_> {
 
     /// Returns the header at `at` if its size and offsets are possible.
     fn candidate(&mut self, at: u64) -> Result<Option<BatchHeader>> {
-        Ok(self.file.header(at)?.filter(|header| {
-            let offsets = span(header);
-            at + header.size() as u64 <= self.file.size
-                && self.fits(&offsets)
-                && offsets.start - self.floor <= i64::from(i32::MAX)
-        }))
+        let header = self.file.header(at)?;
+        Ok(header.filter(|header| at + header.size() as u64 <= self.end() && self.is_possible(&span(header))))
+    }
+
+    fn is_possible(&self, offsets: &Range<i64>) -> bool {
+        self.fits(offsets) && offsets.start <= self.ceiling()
+    }
+
+    /// Returns the highest offset at which the next batch can start.
+    fn ceiling(&self) -> i64 {
+        if self.search.any_offset { i64::MAX } else { self.floor.saturating_add(i32::MAX.into()) }
     }
 
     /// Returns the first batch that starts in `range` and has possible offsets and a valid checksum.
-    pub(super) fn find(&mut self, mut range: Range<u64>) -> Result<Option<(u64, BatchHeader)>> {
-        let offsets = self.floor..=self.floor.saturating_add(i32::MAX.into());
+    pub(crate) fn find(&mut self, mut range: Range<u64>) -> Result<Option<(u64, BatchHeader)>> {
+        let offsets = self.floor..=self.ceiling();
         while !range.is_empty() {
             let prefixes = self.file.at_least(range.start, HEADER_UP_TO_MAGIC)?.windows(HEADER_UP_TO_MAGIC);
             let count = (range.end - range.start).min(prefixes.len() as u64);
             let skip = prefixes.take(count as usize).position(|prefix| {
-                prefix[HEADER_UP_TO_MAGIC - 1] <= 2
-                    && i32::from_be_bytes(field(prefix, 8)) >= MIN_SIZE_FIELD as i32
+                prefix[MAGIC] <= 2
+                    && i32::from_be_bytes(field(prefix, LENGTH)) >= MIN_SIZE_FIELD as i32
                     && offsets.contains(&i64::from_be_bytes(field(prefix, 0)))
             });
             let Some(skip) = skip else {
@@ -240,7 +283,7 @@ impl Walk<'_> {
             }
             (end, floor, batches) = (end + next.size() as u64, span(&next).end, batches + 1);
             // An unverified length must not hide the batches that it covers.
-            if end < self.file.size
+            if end < self.end()
                 && self.candidate(end)?.is_none()
                 && self.checked_in_pieces(end - next.size() as u64)?.is_none()
             {
@@ -254,14 +297,14 @@ impl Walk<'_> {
     /// Returns the budget that a batch is charged to.
     fn class(&mut self, at: u64, header: &BatchHeader) -> Result<usize> {
         let end = at + header.size() as u64;
-        let chained = end == self.file.size
+        let chained = end == self.end()
             || self.candidate(end)?.is_some_and(|next| span(&next).start >= span(header).end);
         Ok(usize::from(chained) + 2 * usize::from(header.magic().is_legacy()))
     }
 
     /// Returns whether the budget allows computing the checksum of a batch.
-    pub(super) fn worth_checking(&mut self, at: u64, header: &BatchHeader) -> Result<bool> {
-        let budget = self.file.size.saturating_mul(FAILURE_BUDGET).max(ANCHOR_BYTES);
+    fn worth_checking(&mut self, at: u64, header: &BatchHeader) -> Result<bool> {
+        let budget = self.end().saturating_mul(FAILURE_BUDGET).max(ANCHOR_BYTES);
         // A batch of ordinary size that directly follows another one is always checked.
         if self.search.failed.iter().all(|failed| *failed < budget)
             || (at == self.position && header.size() as u64 <= ANCHOR_BYTES)
@@ -270,12 +313,6 @@ impl Walk<'_> {
         }
         let class = self.class(at, header)?;
         Ok(self.search.failed[class] < budget)
-    }
-
-    pub(super) fn note_failure(&mut self, at: u64, header: &BatchHeader) -> Result<()> {
-        let class = self.class(at, header)?;
-        self.search.failed[class] += header.size() as u64;
-        Ok(())
     }
 }
 
