@@ -50,6 +50,7 @@ mod readme {}
 mod config;
 mod dir;
 mod error;
+mod gap;
 mod leader_epoch;
 mod manager;
 #[cfg(loom)]

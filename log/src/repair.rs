@@ -23,6 +23,7 @@
 mod action;
 mod directory;
 mod files;
+mod gaps;
 mod identity;
 mod journal;
 mod partition;

@@ -4,6 +4,8 @@ mod checks;
 mod generator;
 mod oracle;
 
+mod gaps;
+
 use std::fs;
 use std::ops::Range;
 use std::path::{Path, PathBuf};

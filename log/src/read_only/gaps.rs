@@ -1,4 +1,4 @@
-//! Rules that distinguish lost segments from offsets removed by compaction or retention.
+//! Warnings about offsets that no segment holds.
 
 use std::ops::Range;
 
@@ -8,50 +8,57 @@ use kseg_format::checkpoint_files::CLEANER_OFFSETS;
 use super::event::ReadWarning;
 use super::layout::{Layout, SegmentFile};
 use super::partition::Partition;
+use crate::gap::{Gap, Marks, Verdict};
 
 /// Checks for segments missing before the first one.
 pub(super) fn at_start(partition: &Partition, layout: &Layout) -> Option<ReadWarning> {
     let first = layout.segments.first()?.base;
-    if layout.stored_start >= first {
-        return None;
-    }
-    if let Some(&orphan) = layout.orphans.range(..first).next() {
-        return Some(ReadWarning::MissingSegment {
-            from: orphan.max(layout.stored_start),
-            until: Some(first),
-        });
-    }
-    let from = partition.first_epoch_start()?.max(layout.stored_start);
-    // The epoch file is written in the background, so it can lag behind retention.
-    let unexplained = from < first && layout.retired.range(from..first).next().is_none();
-    unexplained.then_some(ReadWarning::UnexplainedGap(from..first))
+    let orphan = layout.orphans.range(..first).next().copied();
+    let from = orphan.or_else(|| partition.first_epoch_start())?.max(layout.stored_start);
+    check(partition, layout, None, from..first)
 }
 
-/// Checks the gap between `segment` and its successor. `sparse` means that the reader has seen gaps inside segments.
+/// Checks the gap between `segment` and its successor.
 pub(super) fn after_segment(
     partition: &Partition,
     layout: &Layout,
     segment: &SegmentFile,
-    gap: Range<Offset>,
-    sparse: bool,
+    offsets: Range<Offset>,
 ) -> Option<ReadWarning> {
-    if gap.is_empty() {
+    check(partition, layout, Some(segment.base), offsets)
+}
+
+fn check(
+    partition: &Partition,
+    layout: &Layout,
+    segment: Option<Offset>,
+    offsets: Range<Offset>,
+) -> Option<ReadWarning> {
+    if offsets.is_empty() {
         return None;
     }
-    let missing = ReadWarning::MissingSegment { from: gap.start, until: Some(gap.end) };
-    if layout.orphans.range(segment.base..gap.end).next().is_some() {
-        return Some(missing);
+    let gap = Gap {
+        offsets: offsets.clone(),
+        segment,
+        log_start: layout.stored_start,
+        referenced: layout.orphans.range(segment.unwrap_or_default()..offsets.end).next().is_some(),
+        cleaned: partition.checkpoint(CLEANER_OFFSETS).ok().flatten(),
+        retired: layout.retired.range(segment.unwrap_or(offsets.start)..).next().copied(),
+        tiered: segment.is_none() && partition.looks_tiered(offsets.end),
+    };
+    let segment_of = |offset| layout.segment_of(offset).map(|segment| (segment.base, segment.path.clone()));
+    let marks = || match Marks::read(&*partition.backend, &offsets, segment_of) {
+        // A reader does not rely on this sample for a log outside a data directory.
+        Marks::Keyless if !partition.is_checkpointed() => Marks::None,
+        marks => marks,
+    };
+    match gap.judge(marks, || partition.is_uncompacted()) {
+        Verdict::Explained => None,
+        Verdict::Unexplained => Some(ReadWarning::UnexplainedGap(offsets)),
+        Verdict::Lost(_) => {
+            Some(ReadWarning::MissingSegment { from: offsets.start, until: Some(offsets.end) })
+        }
     }
-    let cleaned = partition.checkpoint(CLEANER_OFFSETS);
-    // The cleaner updates its checkpoint only after it has replaced the segments.
-    if matches!(cleaned, Ok(Some(cleaned)) if cleaned >= gap.end) || layout.retired.contains(&segment.base) {
-        return None;
-    }
-    let lost = !sparse
-        && matches!(cleaned, Ok(None))
-        && layout.retired.range(gap.clone()).next().is_none()
-        && partition.is_known_uncompacted();
-    Some(if lost { missing } else { ReadWarning::UnexplainedGap(gap) })
 }
 
 /// Checks for records missing after `end`. `expected` is an end offset that the log is known to have reached.

@@ -5,17 +5,15 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use kseg_format::checkpoint_files::{LEADER_EPOCHS, LOG_STARTS, RECOVERY_POINTS};
-use kseg_format::{
-    MetaProperties, Offset, PartitionMetadata, TopicPartition, Uuid, parse_epochs, parse_offsets,
-};
+use kseg_format::{Offset, PartitionMetadata, TopicPartition, Uuid, parse_epochs, parse_offsets};
 use kseg_io_backends::Backend;
 
 use super::event::{ReadError, ReadWarning, Result};
 use super::file::BufferedFile;
 use super::scanner::Scanner;
-use crate::config::LogConfig;
-use crate::config::topics_file::Topics;
+use crate::config::{ConfigResolver, ConfigSources};
 use crate::error::Error;
+use crate::gap;
 use crate::partition::open::stored_log_start;
 use crate::topic_name::parse_dir_name;
 
@@ -95,18 +93,23 @@ impl Partition {
         Some(parse_epochs(&self.read(LEADER_EPOCHS).ok()??).ok()?.first()?.start_offset)
     }
 
-    /// Returns whether the partition is in a standalone data directory that does not configure compaction for it.
-    ///
-    /// A broker's replica can inherit gaps from its leader, so the result is `false` in a broker's directory.
-    pub(super) fn is_known_uncompacted(&self) -> bool {
-        let Some((parent, partition)) = &self.parent else { return false };
-        let defaults = LogConfig::default();
+    /// Returns whether the data directory's configuration shows that the partition is not compacted.
+    pub(super) fn is_uncompacted(&self) -> bool {
+        let Some((parent, id)) = &self.parent else { return false };
+        let parent = if parent.as_os_str().is_empty() { Path::new(".") } else { parent };
+        let config = ConfigResolver::read(&*self.backend, parent, &ConfigSources::default());
+        gap::is_uncompacted(config.as_ref().ok(), id, self.is_checkpointed())
+    }
+
+    pub(super) fn is_checkpointed(&self) -> bool {
         matches!(self.checkpoint(RECOVERY_POINTS), Ok(Some(_)))
-            && matches!(self.backend.names().stat(&parent.join(MetaProperties::FILE_NAME)), Ok(None))
-            && Topics::read(&*self.backend, parent, &defaults)
-                .and_then(|topics| {
-                    topics.0.get(&partition.topic).map(|topic| topic.log_config(&defaults)).transpose()
-                })
-                .is_ok_and(|config| config.is_none_or(|config| !config.cleanup_policy.compact))
+    }
+
+    /// Returns whether the offsets before the `first` segment may be in remote storage.
+    pub(super) fn looks_tiered(&self, first: Offset) -> bool {
+        let start = self.checkpoint(LOG_STARTS).ok().flatten();
+        self.parent
+            .as_ref()
+            .is_some_and(|(parent, _)| gap::looks_tiered(&*self.backend, parent, start, first))
     }
 }

@@ -119,7 +119,6 @@ impl LogReader {
             last_in_segment: None,
             history: History::default(),
             gap_start: None,
-            sparse: false,
             end_warning: None,
         })
     }
@@ -149,8 +148,6 @@ pub struct LogReader {
     history: History,
     /// The previous value of `next`, if the reader has crossed a gap and has not returned a batch since.
     gap_start: Option<Offset>,
-    /// Whether the reader has seen gaps inside segments, which indicate compaction.
-    sparse: bool,
     /// An end offset that the log had reached before the reader was opened.
     expected_end: Option<Offset>,
     /// The latest warning about the end of the log, kept to avoid repeating it on every poll.
@@ -180,7 +177,8 @@ impl LogReader {
         retry(|| search::log_end(&self.partition, &self.layout.reload(&self.partition)?))
     }
 
-    /// Returns the gaps between segments that compaction does not explain. Reads only the end of each segment.
+    /// Returns the gaps between segments that compaction does not explain. Reads the end of each segment, and a
+    /// sample of the segments around a gap.
     ///
     /// Yields an error for a segment that is damaged or has changed since the last read, and continues with the next one.
     pub fn gaps(&self) -> impl Iterator<Item = Result<ReadWarning, ReadError>> {
@@ -279,8 +277,6 @@ impl LogReader {
             return Ok(self.warnings.pop_front().map(ReadEvent::Warning));
         };
         let from = std::mem::replace(&mut self.next, header.next_offset());
-        self.sparse |= header.base_offset() > Some(from)
-            || header.records_count().is_some_and(|count| count <= header.last_offset_delta());
         self.gap_start = None;
         self.last_in_segment = Some(header.last_offset());
         self.history.push(header, cursor);
@@ -407,13 +403,7 @@ impl LogReader {
         self.last_in_segment = None;
         if self.next < next_base {
             let gap = self.next..next_base;
-            self.warnings.extend(gaps::after_segment(
-                &self.partition,
-                &self.layout,
-                &cursor.segment,
-                gap,
-                self.sparse,
-            ));
+            self.warnings.extend(gaps::after_segment(&self.partition, &self.layout, &cursor.segment, gap));
             self.gap_start.get_or_insert(self.next);
             self.next = next_base;
         }
@@ -429,7 +419,6 @@ impl LogReader {
         let start = layout.start();
         if differs(self.topic_id, topic_id) {
             self.history = History::default();
-            self.sparse = false;
             self.restart(start, ReadWarning::Recreated);
         } else if let Some(resume_at) = self.history.rewind(&self.partition, &layout)? {
             self.restart(resume_at, ReadWarning::Truncated { resume_at });

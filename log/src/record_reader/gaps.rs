@@ -14,6 +14,7 @@ use super::files::FileSource;
 use crate::config::LogConfig;
 use crate::config::topics_file::Topics;
 use crate::error::Result;
+use crate::gap::{Gap, Marks, Verdict};
 use crate::partition::offset_checkpoint::OffsetCheckpoint;
 use crate::topic_name::parse_dir_name;
 
@@ -46,17 +47,18 @@ impl FileSource {
     }
 }
 
-/// Fails if the topic was created in this data directory, never had a cleanup policy set, and was never cleaned.
+/// Fails if the offsets are lost. A record reader cannot warn, so it accepts a topic that may once have been compacted.
 fn check_gap(backend: &dyn Backend, dir: &Path, gap: Range<Offset>) -> Result<()> {
     let name = dir.file_name().and_then(|name| parse_dir_name(name.to_str()?).ok());
     let (Some(parent), Some((partition, _))) = (dir.parent(), name) else { return Ok(()) };
     let topics = Topics::read(backend, parent, &LogConfig::default())?;
-    let topic = topics.0.get(&partition.topic);
-    if topic.is_none_or(|topic| topic.id == Uuid::ZERO || topic.config.contains_key("cleanup.policy"))
-        || OffsetCheckpoint::new(parent.join(CLEANER_OFFSETS)).read(backend.names())?.contains_key(&partition)
-    {
-        return Ok(());
-    }
+    // A store keeps the key after compaction is switched off.
+    let never_compacted = (topics.0.get(&partition.topic))
+        .is_some_and(|topic| topic.id != Uuid::ZERO && !topic.config.contains_key("cleanup.policy"));
+    let mut checkpoint = OffsetCheckpoint::new(parent.join(CLEANER_OFFSETS));
+    let cleaned = if never_compacted { checkpoint.read(backend.names())?.remove(&partition) } else { None };
+    let evidence = Gap { offsets: gap.clone(), segment: Some(gap.start), cleaned, ..Gap::default() };
+    let Verdict::Lost(_) = evidence.judge(|| Marks::None, || never_compacted) else { return Ok(()) };
     let message = format!(
         "offsets {} to {} are missing from a topic that was never compacted: a segment file is lost or damaged",
         gap.start,

@@ -18,6 +18,7 @@ use super::partition::Partition;
 use super::plan::{Draft, Plan, Step, StepKind, refuse};
 use crate::config::{ClusterMetadata, ConfigResolver, ConfigSources};
 use crate::error::Result;
+use crate::gap::is_uncompacted;
 use crate::partition::open::REPAIR_UNFINISHED;
 use crate::read_only::journal::Pending;
 use crate::topic_name::{CLUSTER_METADATA_TOPIC, DirKind, parse_dir_name};
@@ -212,7 +213,7 @@ impl Repair {
             draft.note(StepKind::Rewrite, dir, "finish an interrupted compaction");
             draft.actions.push(Action::FinishSwap(dir.to_owned()));
         }
-        let report = Verifier::new(&*backend).without_journal().deep(self.deep).partition(dir)?;
+        let mut report = Verifier::new(&*backend).without_journal().deep(self.deep).partition(dir)?;
         let resumed = backend.names().stat(&dir.join(REPAIR_UNFINISHED))?.is_some();
         if report.findings.is_empty() && !resumed {
             return Ok(draft);
@@ -236,24 +237,27 @@ impl Repair {
             |name| context.checkpoints[name].as_ref()?.get(id).copied().filter(|_| kind == DirKind::Current);
         let config = context.config.as_ref().map(|config| config.partition(id));
         let policy = config.as_ref().and_then(|config| config.get("cleanup.policy"));
+        let is_compacted = policy.is_some_and(|(policy, _)| policy.contains("compact"));
+        let files = Files::list(&*backend, dir)?;
+        let uncompacted = is_uncompacted(context.config.as_ref(), id, stored(RECOVERY_POINTS).is_some());
+        let unexplained =
+            super::gaps::judge(&files, &mut report.findings, stored(CLEANER_OFFSETS), uncompacted);
         let is_metadata = id.topic == CLUSTER_METADATA_TOPIC;
         let marker = backend.names().stat(&context.scope.root.join(CleanShutdown::FILE_NAME))?;
         let partition = Partition {
             closed_end: stored(RECOVERY_POINTS).filter(|_| marker.is_some() && journalled.is_none()),
-            files: Files::list(&*backend, dir)?,
+            files,
             report: &report,
             reached: ([RECOVERY_POINTS, HIGH_WATERMARKS].into_iter().filter_map(stored))
                 // Empty batches must not take the place of the journalled ones.
                 .map(|offset| journalled.as_ref().map_or(offset, |range| offset.min(range.start)))
                 .collect(),
-            never_compacted: is_metadata
-                || stored(CLEANER_OFFSETS).is_none()
-                    && policy.is_some_and(|(policy, _)| !policy.contains("compact")),
             is_metadata,
             tiered_start: config
                 .as_ref()
                 .filter(|config| config.effective().remote_storage_enable)
                 .map(|_| stored(LOG_STARTS).unwrap_or(Offset::ZERO)),
+            is_local: config.as_ref().is_some_and(|config| !config.effective().remote_storage_enable),
             index_interval: config
                 .as_ref()
                 .map_or(4096, |config| config.effective().index_interval_bytes.unsigned_abs().into()),
@@ -269,7 +273,7 @@ impl Repair {
         }
         draft.merge(dir, Ok(changes));
         if draft.steps.iter().any(|step| step.kind == StepKind::Lost) {
-            if id.is_internal() || policy.is_some_and(|(policy, _)| policy.contains("compact")) {
+            if id.is_internal() || is_compacted {
                 draft.note(
                     StepKind::Advice,
                     dir,
@@ -281,10 +285,29 @@ impl Repair {
                 draft.note(StepKind::Advice, dir, REPLICATE);
             }
         }
-        for gap in report.findings.iter().filter(|_| policy.is_none() && !partition.never_compacted) {
-            if (gap.problem, gap.severity) == (Problem::OffsetGap, Severity::Warning) {
-                draft.range(StepKind::Advice, dir, gap.offsets.clone().unwrap_or_default(), format!("these records are lost unless the topic is compacted, and the gap is left as it is; to decide, {}", if context.config.as_ref().is_some_and(ConfigResolver::is_zookeeper_dir) { "look up its cleanup.policy with kafka-configs.sh" } else { "repair needs both --metadata-dir and --server-properties" }));
-            }
+        let is_zookeeper = context.config.as_ref().is_some_and(ConfigResolver::is_zookeeper_dir);
+        for gap in unexplained {
+            let (cause, next) = match (gap.segment, policy) {
+                (None, _) if partition.is_local => {
+                    let message =
+                        "these records are lost unless retention removed them; the log starts after them";
+                    draft.range(StepKind::Rebuild, dir, gap.offsets, message);
+                    continue;
+                }
+                (None, _) => ("retention or tiered storage removed them", ""),
+                (_, Some(_)) => ("compaction removed them", ""),
+                _ if is_zookeeper => (
+                    "the topic is compacted",
+                    "; to decide, look up its cleanup.policy with kafka-configs.sh",
+                ),
+                _ => (
+                    "the topic is compacted",
+                    "; to decide, repair needs both --metadata-dir and --server-properties",
+                ),
+            };
+            let message =
+                format!("these records are lost unless {cause}, and the gap is left as it is{next}");
+            draft.range(StepKind::Advice, dir, gap.offsets, message);
         }
         if kind == DirKind::Current {
             context.ends.insert(id.clone(), end);

@@ -27,10 +27,11 @@ pub(super) struct Partition<'a> {
     pub(super) reached: Vec<Offset>,
     /// The recovery point, if the data directory was shut down cleanly.
     pub(super) closed_end: Option<Offset>,
-    pub(super) never_compacted: bool,
     pub(super) is_metadata: bool,
     /// The checkpointed log start offset if the topic is tiered. Like a broker, this is 0 without an entry.
     pub(super) tiered_start: Option<Offset>,
+    /// Whether the configuration rules out that offsets before the first segment are in remote storage.
+    pub(super) is_local: bool,
     pub(super) index_interval: u64,
     pub(super) resumed: bool,
     pub(super) truncate: bool,
@@ -202,8 +203,16 @@ impl Partition<'_> {
             side.replace(files.path(offset, FileKind::Snapshot), contents, "rebuild the producer state");
         }
         let path = dir.join(LEADER_EPOCHS);
+        // An epoch before the first segment would be reported as a gap again, or taken for tiered storage.
+        let is_before_start =
+            |finding: &Finding| finding.offsets.as_ref().is_some_and(|offsets| offsets.start < start);
+        let epochs_from = if self.is_local && self.report.findings.iter().any(is_before_start) {
+            start
+        } else {
+            Offset::ZERO
+        };
         let epochs = match remote_epochs {
-            _ if !self.is_damaged(&path) => Some(epochs_within(&stored_epochs, Offset::ZERO..end.next()))
+            _ if !self.is_damaged(&path) => Some(epochs_within(&stored_epochs, epochs_from..end.next()))
                 .filter(|kept| *kept != stored_epochs),
             Some(mut epochs) => {
                 let latest = epochs.last().map(|entry| entry.epoch);
@@ -302,11 +311,10 @@ impl Partition<'_> {
             bases.push(epochs.first().map_or(Offset::ZERO, |entry| entry.start_offset));
         }
         let is_loss = |gap: Range<Offset>| {
-            let mut gaps = self.report.findings.iter().filter(|finding| {
-                finding.problem == Problem::OffsetGap
+            self.report.findings.iter().any(|finding| {
+                (finding.problem, finding.severity) == (Problem::OffsetGap, Severity::Error)
                     && finding.offsets.as_ref().is_some_and(|offsets| offsets.contains(&gap.start))
-            });
-            gaps.any(|finding| self.never_compacted || finding.severity == Severity::Error)
+            })
         };
         let expected = Expectations {
             bases: &bases,

@@ -15,8 +15,9 @@ use super::report::{Finding, Report};
 use super::segment::{Segment, Summary, batches_only};
 use super::side_files::{self, CHECKPOINTS, Checkpoints, FIRST_ENTRY_LINE};
 use super::transactions::Transactions;
-use super::walk::Walk;
 use super::window::Result;
+use crate::config::{ConfigResolver, ConfigSources};
+use crate::gap::{self, Gap, Marks, Verdict};
 use crate::partition::open::{REPAIR_UNFINISHED, STATE_FILE, stored_log_start};
 use crate::sync::Mutex;
 use crate::topic_name::{DirKind, parse_dir_name};
@@ -61,6 +62,8 @@ struct State {
     joined: usize,
     transactions: Transactions,
     last_epoch_line: Option<u64>,
+    /// Whether the topic is known not to be compacted, once a gap has needed the configuration.
+    uncompacted: Option<bool>,
 }
 
 /// Returns a hash of the names and sizes that does not depend on their order.
@@ -108,8 +111,14 @@ impl<'a> Partition<'a> {
         });
         partition.log_start = partition.checkpoint(LOG_STARTS).max(stored.map(Offset::get)).unwrap_or(0);
         let first = partition.segments.first().map_or(i64::MAX, |(base, _)| *base);
-        if partition.log_start < first {
-            partition.report_orphans(0..first, &mut report);
+        let mut state = State::default();
+        if partition.log_start < first
+            && !partition.report_orphans(0..first, &mut report)
+            && !partition.segments.is_empty()
+            && let Some(epoch) = partition.epochs.iter().flatten().next()
+        {
+            let offsets = epoch.start_offset.get().max(partition.log_start)..first;
+            partition.gap(&mut state, None, offsets, false).into_iter().for_each(|found| report.add(found));
         }
         let is_empty =
             partition.segments.is_empty() && partition.renamed.is_empty() && partition.orphans.is_empty();
@@ -120,7 +129,7 @@ impl<'a> Partition<'a> {
                 (partition.log_start.max(0), "the partition has a recovery point but no segments".to_owned());
             report.add(Finding { message, ..partition.missing_log(start) }.covering(start..end));
         }
-        let mut state = State { report, ..State::default() };
+        state.report = report;
         state.transactions.dense_from = first;
         Ok(Self { state: Mutex::new(state), ..partition })
     }
@@ -271,22 +280,14 @@ impl<'a> Partition<'a> {
             state.last_epoch_line = finding.line;
             report.add(finding);
         }
-        // Compaction leaves many gaps, and updates its checkpoint only after it has replaced the segments.
         let explained_to = self.checkpoint(CLEANER_OFFSETS).unwrap_or(0).max(self.log_start);
         let replacing = self.renamed.range(base..until).next().is_some();
-        let gap = |offsets: Range<i64>, bytes, referenced: bool| {
-            let (lost, message) = if referenced {
-                (true, "the file ends early: other files refer to the missing offsets")
-            } else if replacing || summary.gaps > 1 || offsets.end <= explained_to {
-                return None;
-            } else if self.has_keyless_record(state.joined, offsets.start) {
-                (true, "offsets are skipped, and a record without a key shows that the log was not compacted")
-            } else {
-                (false, "offsets are missing, which is expected only after compaction")
-            };
-            Some(Finding::new(Problem::OffsetGap, &path, message).at(bytes).covering(offsets).error_if(lost))
+        let gap = |state: &mut State, offsets, bytes, referenced| {
+            Some(self.gap(state, Some(base), offsets, referenced)?.at(bytes))
         };
-        let inner = summary.first_gap.clone().and_then(|(offsets, bytes)| gap(offsets, bytes, false));
+        // The summary keeps only the first gap, because several in one segment are marks of compaction.
+        let inner = summary.first_gap.clone().filter(|_| summary.gaps == 1);
+        let inner = inner.and_then(|(offsets, bytes)| gap(state, offsets, bytes, false));
         let orphaned = self.report_orphans(summary.end.min(until)..until, report);
         let first_orphan = self.orphans.range(summary.end.min(until)..until).next().copied();
         let last = match next_base.map(|next| first_orphan.unwrap_or(next)) {
@@ -294,14 +295,14 @@ impl<'a> Partition<'a> {
             None => self
                 .check_end(&summary, report)
                 .filter(|_| !orphaned)
-                .and_then(|end| gap(summary.end..end, summary.tail.clone(), true)),
+                .and_then(|end| gap(state, summary.end..end, summary.tail.clone(), true)),
             Some(next) if summary.end < next => {
                 // Compaction keeps a marker for as long as the transaction has records.
                 // It also rewrites the indexes, so several that overrun the log cannot be its work.
                 let referenced = summary.overrun_indexes > 0 && next > explained_to
                     || !replacing && summary.overrun_indexes > 1
                     || !replacing && state.transactions.lacks_marker(|| self.snapshot(next));
-                gap(summary.end..next, summary.tail.clone(), referenced)
+                gap(state, summary.end..next, summary.tail.clone(), referenced)
             }
             Some(_) => None,
         };
@@ -313,12 +314,61 @@ impl<'a> Partition<'a> {
         inner.into_iter().chain(last).for_each(|finding| report.add(finding));
     }
 
-    /// Samples a segment and the previous one for a record before `offset` that compaction would have removed.
-    fn has_keyless_record(&self, segment: usize, offset: i64) -> bool {
-        (segment.saturating_sub(1)..=segment).any(|n| {
-            Walk::open(self.backend, &self.path(n), Offset::new(self.segments[n].0), None, &[], false)
-                .is_ok_and(|mut walk| walk.is_keyless_before(offset) == Some(true))
-        })
+    /// Returns the finding for a gap that starts in the segment at `base`, or before the first segment.
+    fn gap(
+        &self,
+        state: &mut State,
+        base: Option<i64>,
+        offsets: Range<i64>,
+        referenced: bool,
+    ) -> Option<Finding> {
+        let checkpoint = |name| self.checkpoint(name).map(Offset::new);
+        let (from, end) = (base.unwrap_or(offsets.start), Offset::new(offsets.end));
+        // A `.log.swap` file is checked on its own, and replaces the segments around it.
+        let mut swaps = self.batch_files.iter().filter_map(|name| parse_file_name(name));
+        let swapping = swaps.any(|file| file.offset < end);
+        let gap = Gap {
+            offsets: Offset::new(offsets.start)..end,
+            segment: base.map(Offset::new),
+            log_start: Offset::new(self.log_start),
+            referenced,
+            cleaned: checkpoint(CLEANER_OFFSETS),
+            retired: if swapping { Some(from) } else { self.renamed.range(from..).next().copied() }
+                .map(Offset::new),
+            tiered: base.is_none()
+                && gap::looks_tiered(self.backend, &self.checkpoints.dir, checkpoint(LOG_STARTS), end),
+        };
+        let segment_of = |offset: Offset| {
+            let n = self.segments.partition_point(|(base, _)| *base <= offset.get()).checked_sub(1)?;
+            Some((Offset::new(self.segments[n].0), self.path(n)))
+        };
+        let uncompacted = || {
+            let config = ConfigResolver::read(self.backend, &self.checkpoints.dir, &ConfigSources::default());
+            let checkpointed = checkpoint(RECOVERY_POINTS).is_some();
+            self.key.as_ref().is_some_and(|id| gap::is_uncompacted(config.as_ref().ok(), id, checkpointed))
+        };
+        let verdict = gap.judge(
+            || Marks::read(self.backend, &gap.offsets, segment_of),
+            || *state.uncompacted.get_or_insert_with(uncompacted),
+        );
+        let message = match verdict {
+            Verdict::Explained => return None,
+            Verdict::Unexplained if base.is_none() => {
+                "offsets are missing before the first segment, which is expected only after retention"
+                    .to_owned()
+            }
+            Verdict::Unexplained => "offsets are missing, which is expected only after compaction".to_owned(),
+            Verdict::Lost(_) if referenced => {
+                "the file ends early: other files refer to the missing offsets".to_owned()
+            }
+            Verdict::Lost(evidence) => format!("offsets are skipped, and {evidence}"),
+        };
+        let path = self.path(base.map_or(0, |_| state.joined));
+        Some(
+            Finding::new(Problem::OffsetGap, &path, message)
+                .covering(offsets)
+                .error_if(verdict != Verdict::Unexplained),
+        )
     }
 
     fn snapshot(&self, offset: i64) -> Option<Vec<SnapshotEntry>> {

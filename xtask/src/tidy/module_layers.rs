@@ -12,7 +12,7 @@ use proc_macro2::{Delimiter, TokenStream, TokenTree};
 const ORDERS: &[(&str, &str)] = &[
     (
         "log/src",
-        "repair > verify > manager, model, reader_parts > dir > record_reader > read_only > partition \
+        "repair > verify > manager, model, reader_parts > dir > record_reader > read_only > gap, partition \
          > producer, leader_epoch, config > topic_name > runtime > error > sync",
     ),
     (
