@@ -51,6 +51,9 @@ pub(crate) fn run(first: u64, cases: u64) -> Outcome {
                 }
             }
         }
+        if let Err(error) = check.restores_ids() {
+            fail(format!("repair of {}", check.healthy.display()), error);
+        }
         (starts, repairs) = (starts + check.starts, repairs + check.repairs);
         folder.disable_cleanup(failures > before);
     }
@@ -112,6 +115,21 @@ impl Check<'_> {
             "no finding names {unnamed:?}\n    Kafka loses {lost:?}: {reason}\n    doctor: [{}]",
             findings.join("\n      ")
         ))
+    }
+
+    /// Fails unless `repair` restores lost ids and the broker then serves every record. Random cases may have none.
+    fn restores_ids(&mut self) -> Outcome {
+        let [a, b] = LOG_DIRS.map(Path::new);
+        let users = if self.healthy.join(a).join("users-0").exists() { a } else { b }.join("users-0");
+        let before = self.repairs;
+        self.repair(&[
+            Change(users.join("partition.metadata"), Action::Remove),
+            Change(b.join("meta.properties"), Action::RemoveDirectoryId),
+        ])?;
+        if self.repairs == before {
+            return Err("repair did not restore a lost topic id and directory.id".to_owned());
+        }
+        Ok(())
     }
 
     /// Fails if `repair` restores an id, `doctor` then finds nothing, and the broker loses a partition.

@@ -19,6 +19,11 @@ pub(super) const METADATA_DIR: &str = "disk-meta";
 const TOPICS: [(&str, usize); 5] =
     [("orders", 3), ("payments", 2), ("users", 1), ("__consumer_offsets", 1), ("__transaction_state", 1)];
 
+/// The records per round in each partition of the first three topics.
+///
+/// The counts differ, because nothing but its offsets ties a segment to its partition.
+const BATCH_RECORDS: [&[usize]; 3] = [&[5, 6, 7], &[9, 10], &[8]];
+
 /// Settings for several metadata segments and snapshots, current checkpoints, and a fast start and stop.
 const PROPERTIES: &str = "\
 auto.create.topics.enable=false
@@ -134,13 +139,15 @@ impl Node {
         self.ask(json!({"op": "producer", "name": "users"}))?;
         for round in 0..10 {
             self.ask(json!({"op": "begin", "name": "payments"}))?;
-            for &(topic, partitions) in &TOPICS[..3] {
-                let record = |n: usize| {
+            for ((topic, _), counts) in TOPICS.into_iter().zip(BATCH_RECORDS) {
+                let record = |(n, partition): (usize, usize)| {
                     let key = (topic == "users").then(|| base64(format!("{}", round * 3 + n).as_bytes()));
                     let value = base64(format!("{:200}", format!("{topic} {round} {n}")).as_bytes());
-                    json!({"partition": n % partitions, "key": key, "value": value})
+                    json!({"partition": partition, "key": key, "value": value})
                 };
-                let records: Value = (0..5 * partitions).map(record).collect();
+                let partitions =
+                    counts.iter().enumerate().flat_map(|(partition, &count)| vec![partition; count]);
+                let records: Value = partitions.enumerate().map(record).collect();
                 self.ask(json!({"op": "send", "name": topic, "topic": topic, "records": records}))?;
             }
             self.ask(json!({"op": if round % 3 == 1 { "abort" } else { "commit" }, "name": "payments"}))?;
