@@ -151,7 +151,7 @@ pub(crate) fn run(args: &CleanArgs) -> Result<bool> {
         }
         Action::Run { common, cleaning, roll, rate, .. } => (Mode::Run, common, Some(cleaning), *roll, *rate),
     };
-    let sources = common.sources.sources(&common.settings)?;
+    let sources = common.sources.checked(&common.settings, &common.dir)?;
     if mode == Mode::Run && common.partitions.is_empty() && sources.overrides.contains_key("cleanup.policy") {
         return Err(Error::Usage(
             "--set cleanup.policy would apply to every topic: name the partitions to clean".to_owned(),

@@ -1,17 +1,13 @@
 //! Command-line options that supply topic configuration.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::Args;
-use kseg_log::{ConfigSources, LogConfig};
+use kseg_io_backends::StdBackend;
+use kseg_log::{ConfigResolver, ConfigSources, LogConfig};
 
 use crate::error::{Error, Result};
-
-/// Advice for a message about unknown configuration.
-pub(crate) const UNKNOWN_HINT: &str = "pass --metadata-dir and --server-properties";
-/// The same advice for a broker that has no metadata log.
-pub(crate) const ZOOKEEPER_HINT: &str =
-    "this broker keeps topic settings in ZooKeeper, so pass them with --set";
+use crate::ui;
 
 #[derive(Debug, Args)]
 pub(crate) struct SourceArgs {
@@ -24,16 +20,17 @@ pub(crate) struct SourceArgs {
 }
 
 impl SourceArgs {
-    /// Returns advice about unknown configuration that names only the options not given yet.
-    pub(crate) fn unknown_hint(&self) -> &'static str {
-        match (&self.metadata_dir, &self.server_properties) {
-            (None, None) => UNKNOWN_HINT,
-            (None, Some(_)) => "also pass --metadata-dir with the broker's metadata.log.dir",
-            (Some(_), None) => "also pass --server-properties",
-            (Some(_), Some(_)) => {
-                "check that the metadata log belongs to this cluster and lists these topics"
-            }
-        }
+    /// Returns the [sources](Self::sources) for the data directory `dir`, or fails if one does not fit it.
+    ///
+    /// The exit code is 1 and not that of a usage error, because scripts depend on it.
+    pub(crate) fn checked(&self, settings: &[String], dir: &Path) -> Result<ConfigSources> {
+        // A pipe can be read only once.
+        let is_pipe = |path: &Path| path.metadata().is_ok_and(|file| !file.is_file() && !file.is_dir());
+        let properties = self.server_properties.as_deref().filter(|path| !is_pipe(path));
+        properties
+            .and_then(|path| Source::ServerProperties.mistake(path, dir))
+            .or_else(|| Source::MetadataDir.mistake(self.metadata_dir.as_deref()?, dir))
+            .map_or_else(|| self.sources(settings), |mistake| Err(Error::Source(mistake)))
     }
 
     /// Returns the configuration sources, with the validated `--set` values as overrides.
@@ -46,6 +43,68 @@ impl SourceArgs {
         sources.server_properties = self.server_properties.clone();
         sources.overrides.extend(pairs.into_iter().map(|(key, value)| (key.to_owned(), value.to_owned())));
         Ok(sources)
+    }
+}
+
+/// An option that names a configuration source.
+#[derive(Clone, Copy)]
+pub(crate) enum Source {
+    MetadataDir,
+    ServerProperties,
+}
+
+impl Source {
+    /// Describes why `path` is the wrong value for the data directory `dir`. A damaged metadata log is not a mistake.
+    pub(crate) fn mistake(self, path: &Path, dir: &Path) -> Option<String> {
+        let mut one = ConfigSources::default();
+        let (option, value) = match self {
+            Source::MetadataDir => ("--metadata-dir", &mut one.metadata_dir),
+            Source::ServerProperties => ("--server-properties", &mut one.server_properties),
+        };
+        *value = Some(path.to_owned());
+        let cause = match (path.metadata(), self) {
+            (Err(error), _) => error.to_string(),
+            (Ok(file), Source::MetadataDir) if !file.is_dir() => "not a directory".to_owned(),
+            _ => match ConfigResolver::read(&StdBackend::new(), dir, &one).err()? {
+                kseg_log::Error::Io(error) if error.path() == path => error.io_error().to_string(),
+                kseg_log::Error::Metadata { path: at, cause }
+                    if at == path && !cause.starts_with("the metadata log") =>
+                {
+                    cause
+                }
+                _ => return None,
+            },
+        };
+        Some(format!("{option} {}: {cause}", ui::path(path)))
+    }
+}
+
+/// The sources that a command already has, for advice about unknown topic configuration.
+#[derive(Clone, Copy)]
+pub(crate) struct KnownSources {
+    pub(crate) is_zookeeper: bool,
+    pub(crate) metadata_log: bool,
+    pub(crate) server_properties: bool,
+}
+
+impl KnownSources {
+    /// Returns advice that names only the options that can help. `has_set` says whether the command has `--set`.
+    pub(crate) fn hint(self, has_set: bool) -> String {
+        if self.is_zookeeper {
+            let set = if has_set { " and pass them with --set" } else { "" };
+            return format!(
+                "this broker keeps topic settings in ZooKeeper, so look them up with kafka-configs.sh{set}"
+            );
+        }
+        let hint = match (self.metadata_log, self.server_properties) {
+            (false, false) => "pass --metadata-dir and --server-properties",
+            (false, true) => "also pass --metadata-dir with the broker's metadata.log.dir",
+            (true, false) => "also pass --server-properties",
+            (true, true) => {
+                "check that the metadata log is readable and lists these topics with the same ids"
+            }
+        };
+        format!("{hint}{}", if has_set { ", or use --set" } else { "" })
     }
 }
 

@@ -13,7 +13,9 @@ use kseg_log::{
 };
 
 use crate::changes::{self, Change, Kind};
+use crate::config::KnownSources;
 use crate::error::{Error, Result};
+use crate::node::METADATA_FOLDER;
 use crate::stderr::errln;
 use crate::target::{Target, parent};
 
@@ -51,6 +53,7 @@ pub(crate) struct DataDir {
     pub(crate) dir: LogDir,
     /// The topic configuration at the time of opening.
     pub(crate) config: ConfigResolver,
+    pub(crate) known: KnownSources,
     overrides: BTreeMap<String, String>,
     access: Access,
     backend: Arc<dyn Backend>,
@@ -75,9 +78,16 @@ impl DataDir {
             kseg_journal::remove(&*backend, path)?;
         }
         let dir = LogDir::open_with(path, options, sources)?;
+        let config = dir.resolver();
+        let known = KnownSources {
+            is_zookeeper: config.is_zookeeper_dir(),
+            metadata_log: sources.metadata_dir.is_some() || before.contains_key(METADATA_FOLDER),
+            server_properties: sources.server_properties.is_some(),
+        };
         Ok(DataDir {
             replayed: Mutex::new(dir.metrics().logs.into_iter().map(|log| log.partition).collect()),
-            config: dir.resolver(),
+            config,
+            known,
             dir,
             overrides: sources.overrides.clone(),
             access,

@@ -20,7 +20,7 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use kseg_log::ConfigSources;
 
-use crate::config::SourceArgs;
+use crate::config::{KnownSources, SourceArgs};
 use crate::error::Result;
 use crate::node::{self, Node};
 use crate::target::{self, Target};
@@ -116,17 +116,21 @@ pub(crate) fn run(args: &DoctorArgs) -> Result<bool> {
     if let Some(ensemble) = &ensemble {
         check_node(ensemble, &targets, args, &mut report);
     }
+    let metadata_log = sources.metadata_dir.is_some()
+        || ensemble.iter().flat_map(|ensemble| &ensemble.dirs).any(|dir| dir.has(node::METADATA_FOLDER));
+    let hint =
+        KnownSources { is_zookeeper, metadata_log, server_properties: sources.server_properties.is_some() }
+            .hint(true);
     for (index, (target, mut sources)) in targets.iter().zip(target_sources).enumerate() {
         if let Some(ensemble) =
             ensemble.as_ref().filter(|_| sources.metadata_dir.is_none() && dirs.len() > 1 && !is_zookeeper)
         {
             sources.metadata_dir = ensemble.metadata.map(|index| ensemble.dirs[index].path.clone());
         }
-        let hint = if is_zookeeper { crate::config::ZOOKEEPER_HINT } else { args.sources.unknown_hint() };
         let mut part = Report::default();
         // Each target gets an equal share of what the earlier ones left.
         let budget = args.max_read.saturating_sub(report.verified_bytes) / (targets.len() - index) as u64;
-        check_target(target, sources, budget, hint, args, &mut part)?;
+        check_target(target, sources, &node, budget, &hint, args, &mut part)?;
         report.merge(part);
     }
     report.rank();
@@ -166,6 +170,7 @@ fn check_node(ensemble: &Ensemble<'_>, targets: &[Target], args: &DoctorArgs, re
 fn check_target(
     target: &Target,
     sources: ConfigSources,
+    node: &Node,
     budget: u64,
     hint: &str,
     args: &DoctorArgs,
@@ -185,7 +190,9 @@ fn check_target(
     let damaged = damage::check(target, Some(&survey), budget, report)?;
     survey.owners.check(&survey.dir, target.path(), survey.process.as_ref(), report);
     if survey.whole_dir {
-        startup::blockers(&survey, report);
+        if node.loads(&survey.dir) {
+            startup::blockers(&survey, report);
+        }
         startup::recovery(&survey, report);
         resources::disk(&survey, args.disk_threshold, report);
         resources::limits(&survey, report);

@@ -25,6 +25,8 @@ pub(crate) enum Error {
     Refused { input: PathBuf, first: u64, last: u64, source: Box<kseg_log::Error> },
     /// The command line is invalid. The exit code is 2.
     Usage(String),
+    /// An option names the wrong configuration source. The exit code is 1.
+    Source(String),
     /// Standard output is a closed pipe. The exit code is 0.
     OutputClosed,
     /// Writing to standard output failed.
@@ -135,7 +137,7 @@ impl fmt::Display for Error {
                 }
                 write!(f, ": {source}")
             }
-            Error::Usage(message) => f.write_str(message),
+            Error::Usage(message) | Error::Source(message) => f.write_str(message),
             Error::OutputClosed => f.write_str("standard output is closed"),
             Error::Output(error) => write!(f, "standard output: {error}"),
         }
@@ -162,7 +164,7 @@ impl std::error::Error for Error {
             Error::Io { source, .. } | Error::Output(source) => Some(source),
             Error::Log(error) | Error::Refused { source: error, .. } => Some(&**error),
             Error::Store(error) => Some(error),
-            Error::InvalidData(_) | Error::Usage(_) | Error::OutputClosed => None,
+            Error::InvalidData(_) | Error::Usage(_) | Error::Source(_) | Error::OutputClosed => None,
         }
     }
 }

@@ -5,11 +5,11 @@ use std::path::{Path, PathBuf};
 
 use kseg_format::MetaProperties;
 use kseg_io_backends::{Backend, IoError, StdBackend};
-use kseg_log::{ConfigResolver, ConfigSources};
+use kseg_log::ConfigSources;
 
+use crate::config::Source;
 use crate::error::{Error, Result};
 use crate::node_dirs::{self, NodeDirs};
-use crate::ui;
 
 pub(crate) const METADATA_FOLDER: &str = "__cluster_metadata-0";
 
@@ -45,46 +45,34 @@ impl Node {
         Some(self.get("process.roles")?.split(',').any(|listed| listed.trim() == role))
     }
 
+    /// Returns whether a broker loads partitions from `dir`. Kafka ignores the other folders of a metadata directory.
+    pub(crate) fn loads(&self, dir: &Path) -> bool {
+        self.has_role("broker") != Some(false)
+            && self.dirs.as_ref().is_none_or(|dirs| contains(&dirs.log_dirs, dir))
+    }
+
     /// Returns the configuration sources for `dir`, including the node's metadata log.
     ///
     /// A source that does not fit `dir` is a usage error. It is left out instead if the fault is in the node's own files.
     pub(crate) fn sources(&self, given: &ConfigSources, dir: &Path) -> Result<ConfigSources> {
         let mut sources = given.clone();
-        let mistake = |option: &str, path: &Path, set: fn(&mut ConfigSources, PathBuf)| {
-            let mut one = ConfigSources::default();
-            set(&mut one, path.to_owned());
-            let cause = match (path.metadata(), ConfigResolver::read(&StdBackend::new(), dir, &one)) {
-                (Err(error), _) => error.to_string(),
-                (Ok(file), _) if one.metadata_dir.is_some() && !file.is_dir() => "not a directory".to_owned(),
-                (_, Err(kseg_log::Error::Io(error))) if error.path() == path => error.io_error().to_string(),
-                (_, Err(kseg_log::Error::Metadata { path: at, cause }))
-                    if at == path && !cause.starts_with("the metadata log") =>
-                {
-                    cause
-                }
-                _ => return None,
-            };
-            Some(Error::Usage(format!("--{option} {}: {cause}", ui::path(path))))
-        };
         if let Some(path) = &given.server_properties
-            && let Some(error) =
-                mistake("server-properties", path, |one, path| one.server_properties = Some(path))
+            && let Some(error) = Source::ServerProperties.mistake(path, dir)
         {
             let id_in = |dir: &Path| identity(dir).and_then(|meta| meta.node_id);
             let is_own_file = self.dirs.iter().flat_map(NodeDirs::all).any(|dir| id_in(&dir) == self.id());
             if !is_own_file || id_in(dir) == self.id() && self.has_role("broker") != Some(false) {
-                return Err(error);
+                return Err(Error::Usage(error));
             }
             sources.server_properties = None;
         }
         let own = self.dirs.as_ref().map(|dirs| &dirs.metadata_dir);
         if let Some(path) = given.metadata_dir.as_ref().or(own.filter(|own| !is_same(own, dir))) {
-            sources.metadata_dir =
-                match mistake("metadata-dir", path, |one, path| one.metadata_dir = Some(path)) {
-                    None => Some(path.clone()),
-                    Some(_) if own.is_some_and(|own| own == path || is_same(own, path)) => None,
-                    Some(error) => return Err(error),
-                };
+            sources.metadata_dir = match Source::MetadataDir.mistake(path, dir) {
+                None => Some(path.clone()),
+                Some(_) if own.is_some_and(|own| own == path || is_same(own, path)) => None,
+                Some(error) => return Err(Error::Usage(error)),
+            };
         }
         Ok(sources)
     }

@@ -65,10 +65,7 @@ pub(crate) fn run(args: &RepairArgs) -> Result<bool> {
     let backend = Arc::new(StdBackend::new());
     let mut repair = Repair::new(backend.clone());
     (repair.truncate, repair.deep, repair.dry_run) = (args.truncate, args.deep, !args.write);
-    let (sources, dir) = (
-        args.sources.sources(&[])?,
-        if let Target::DataDir { path, .. } = &target { path } else { parent(target.path()) },
-    );
+    let (sources, dir) = (args.sources.sources(&[])?, target.data_dir());
     let node = Node::new(&sources, &[dir.to_owned()])?;
     repair.sources = node.sources(&sources, dir)?;
     repair.other_dirs =

@@ -104,6 +104,11 @@ impl Target {
         }
     }
 
+    /// Returns the data directory itself, or the one that contains a partition folder.
+    pub(crate) fn data_dir(&self) -> &Path {
+        if let Target::DataDir { path, .. } = self { path } else { parent(self.path()) }
+    }
+
     pub(crate) fn has_topic(&self, topic: &str) -> bool {
         self.partitions().iter().any(|partition| partition.topic() == topic)
     }

@@ -12,7 +12,7 @@ use kseg_log::{
     TopicSurvey,
 };
 
-use crate::config::{SourceArgs, UNKNOWN_HINT, key_values};
+use crate::config::{KnownSources, SourceArgs, key_values};
 use crate::data_dir::{self, Access};
 use crate::error::{Error, Result};
 use crate::json::Line;
@@ -124,7 +124,12 @@ enum Action {
 
 /// Runs the command.
 pub(crate) fn run(args: &TopicsArgs) -> Result<bool> {
-    let sources = &args.sources.sources(&[])?;
+    let (Action::Create { dir, .. }
+    | Action::List { dir, .. }
+    | Action::Describe { dir, .. }
+    | Action::Alter { dir, .. }
+    | Action::Delete { dir, .. }) = &args.action;
+    let sources = &args.sources.checked(&[], dir)?;
     match &args.action {
         Action::Create { dir, topic, partitions, config, write } => {
             allowed("create", dir, *write)?;
@@ -193,20 +198,20 @@ fn change<T>(
 }
 
 /// Reads the directory's topics without changing it, and reports unreadable partitions.
-fn survey(dir: &Path, sources: &ConfigSources) -> Result<(TopicSurvey, ConfigResolver)> {
+fn survey(dir: &Path, sources: &ConfigSources) -> Result<(TopicSurvey, ConfigResolver, KnownSources)> {
     let options = LogDirOptions::new(Access::ReadOnly.backend());
-    let (found, resolver) = data_dir::with(dir, Access::ReadOnly, options, sources, |data| {
+    let (found, resolver, known) = data_dir::with(dir, Access::ReadOnly, options, sources, |data| {
         data.missing_partitions(|_| true)?.iter().for_each(|missing| missing.report(Access::ReadOnly));
-        Ok((data.dir.survey()?, data.dir.resolver()))
+        Ok((data.dir.survey()?, data.dir.resolver(), data.known))
     })?;
     for (partition, error) in &found.failed {
         errln!("kseg: {partition}: {error}");
     }
-    Ok((found, resolver))
+    Ok((found, resolver, known))
 }
 
 fn list(dir: &Path, sources: &ConfigSources, json: bool) -> Result<bool> {
-    let (found, _) = survey(dir, sources)?;
+    let (found, ..) = survey(dir, sources)?;
     let mut out = Vec::new();
     for (name, topic) in &found.topics {
         if json {
@@ -222,7 +227,7 @@ fn list(dir: &Path, sources: &ConfigSources, json: bool) -> Result<bool> {
 }
 
 fn describe(dir: &Path, sources: &ConfigSources, topic: Option<&str>, all: bool, json: bool) -> Result<bool> {
-    let (found, resolver) = survey(dir, sources)?;
+    let (found, resolver, known) = survey(dir, sources)?;
     if let Some(wanted) = topic
         && !found.topics.contains_key(wanted)
     {
@@ -252,7 +257,7 @@ fn describe(dir: &Path, sources: &ConfigSources, topic: Option<&str>, all: bool,
         }
     }
     if incomplete {
-        errln!("kseg: {}: some topic configuration is unknown; {UNKNOWN_HINT}", dir.display());
+        errln!("kseg: {}: some topic configuration is unknown; {}", dir.display(), known.hint(false));
     }
     print(&out)?;
     Ok(!found.failed.iter().any(|(partition, _)| asked(&partition.topic)))

@@ -86,7 +86,7 @@ pub(crate) fn run(args: &TrimArgs) -> Result<bool> {
     trim.before_time = before.max(args.older_than.map(|age| Timestamp::new(now_ms.saturating_sub(age))));
     (trim.max_bytes, trim.before_offset) = (args.max_size, args.before_offset.map(Offset::new));
     (trim.topics, trim.force, trim.dry_run) = (args.topic.clone(), args.force, !args.write);
-    trim.sources = args.sources.sources(&[])?;
+    trim.sources = args.sources.checked(&[], target.data_dir())?;
     let bar = ui::progress("checking", target.partitions().len() as u64);
     let mut plan = trim.plan_with_progress(target.path(), |done, _| bar.set_position(done as u64))?;
     drop(bar);

@@ -4,7 +4,6 @@ use kseg_io_backends::Backend;
 use kseg_log::{ConfigResolver, ConfigSources, TopicPartition};
 
 use super::{AppendArgs, split_partition_path};
-use crate::config::UNKNOWN_HINT;
 use crate::data_dir::DataDir;
 use crate::error::{Error, Result};
 use crate::stderr::errln;
@@ -51,7 +50,8 @@ pub(super) fn warn(data: &DataDir, partition: &TopicPartition) -> Result<()> {
         );
     } else if data.config.partition(partition).get("cleanup.policy").is_none() {
         errln!(
-            "kseg: warning: the configuration of {partition} is unknown, so records may violate it; {UNKNOWN_HINT}"
+            "kseg: warning: the configuration of {partition} is unknown, so records may violate it; {}",
+            data.known.hint(true)
         );
     }
     Ok(())

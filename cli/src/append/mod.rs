@@ -147,7 +147,7 @@ const SIGNAL_CHECK: Duration = Duration::from_millis(100);
 /// Runs the command.
 pub(crate) fn run(args: &AppendArgs) -> Result<bool> {
     let (data_dir, partition) = split_partition_path(&args.dir)?;
-    let mut sources = args.sources.sources(&args.settings)?;
+    let mut sources = args.sources.checked(&args.settings, &data_dir)?;
     if args.durable {
         sources.overrides.insert("flush.messages".to_owned(), "1".to_owned());
     }

@@ -8,7 +8,6 @@ use super::CleanCommand;
 use super::output::Output;
 use super::scratch::Scratch;
 use crate::changes::{Change, Kind};
-use crate::config::UNKNOWN_HINT;
 use crate::data_dir::DataDir;
 use crate::error::Result;
 use crate::signal::StopSignal;
@@ -25,7 +24,7 @@ pub(super) fn exclusion(data: &DataDir, partition: &TopicPartition) -> Option<St
         Some(Next::NotCompacted.to_string())
     } else {
         let keys = config.missing_for_cleanup().join(", ");
-        Some(format!("not compacted: configuration unknown ({keys}); {UNKNOWN_HINT}, or --set"))
+        Some(format!("not compacted: configuration unknown ({keys}); {}", data.known.hint(true)))
     }
 }
 
@@ -64,7 +63,7 @@ pub(super) fn prepare(work: &CleanCommand<'_>, data: &DataDir, log: &Log, out: &
         ("delete.retention.ms", true, "compaction uses Kafka's default"),
     ] {
         if applies && known.get(key).is_none() {
-            report(Kind::Warning, format!("{key} is unknown, so {consequence}; {UNKNOWN_HINT}, or --set"));
+            report(Kind::Warning, format!("{key} is unknown, so {consequence}; {}", data.known.hint(true)));
         }
     }
     Ok(())

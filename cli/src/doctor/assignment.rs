@@ -33,10 +33,20 @@ pub(super) fn check(ensemble: &Ensemble<'_>, log: Option<&(NodeAssignment, bool)
     }
     let folders = list(ensemble, report);
     let is_running = ensemble.dirs.iter().any(|dir| lock_holder(&dir.path).is_some());
-    for copies in folders.values() {
+    for (partition, copies) in &folders {
+        // Kafka sets aside the folder of an earlier topic before it looks for duplicates.
+        let expected = log.and_then(|(log, _)| log.topic_id(&partition.topic));
+        let is_stray = |folder: &Folder<'_>| {
+            topic_id(&folder.path).ok().flatten().zip(expected).is_some_and(|(a, b)| a != b)
+        };
         for (index, folder) in copies.iter().enumerate() {
             // A running broker may have finished a move between the two listings.
-            let is_twin = |other: &&Folder<'_>| other.is_future == folder.is_future && other.path.exists();
+            let is_twin = |other: &&Folder<'_>| {
+                other.is_future == folder.is_future
+                    && other.path.exists()
+                    && !is_stray(other)
+                    && !is_stray(folder)
+            };
             if let Some(other) = copies[..index].iter().find(is_twin) {
                 report
                     .add(
@@ -68,7 +78,7 @@ pub(super) fn check(ensemble: &Ensemble<'_>, log: Option<&(NodeAssignment, bool)
     let check = Check { ensemble, log, is_running, is_settled };
     for (partition, copies) in &folders {
         for folder in copies {
-            if check.topic_id(partition, folder, replicas.get(partition), report) {
+            if check.topic_id(partition, folder, copies, replicas.get(partition), report) {
                 check.placement(folder, copies, &replicas[partition], report);
             }
         }
@@ -190,6 +200,7 @@ impl Check<'_> {
         &self,
         partition: &TopicPartition,
         folder: &Folder<'_>,
+        copies: &[Folder<'_>],
         replica: Option<&AssignedReplica>,
         report: &mut Report,
     ) -> bool {
@@ -231,6 +242,15 @@ impl Check<'_> {
         let finding = report.add(severity, kind, &folder.path, STRAY).evidence(evidence);
         if kind == Kind::UnassignedPartition {
             finding.action("if the topic was deleted or the replica was moved, move the folder out of log.dirs; otherwise the metadata log is outdated, so restore it first");
+            return false;
+        }
+        if let Some(served) =
+            copies.iter().find(|other| !other.is_future && topic_id(&other.path) == Ok(expected))
+        {
+            finding.action(format!(
+                "move it out of log.dirs; the broker serves the partition from {}",
+                served.path.display()
+            ));
             return false;
         }
         if found.is_some() {

@@ -81,9 +81,9 @@ impl<'a> Ensemble<'a> {
         let found = dirs.iter().position(|dir| dir.has(METADATA_FOLDER));
         let mut metadata =
             configured.and_then(|own| paths.iter().position(|path| *path == own.metadata_dir)).or(found);
-        // --metadata-dir can also name a copy, or the log of another node.
+        // --metadata-dir can name one of the log directories, a copy, or the log of another node.
         if let Some(path) = sources.metadata_dir.as_deref().filter(|_| found.is_none()) {
-            let dir = Dir::read(if path.ends_with(METADATA_FOLDER) { parent(path) } else { path }, false);
+            let dir = Dir::read(if path.ends_with(METADATA_FOLDER) { parent(path) } else { path }, true);
             let is_copy = dirs
                 .iter()
                 .any(|other| is_same(&other.path, &dir.path) || dir.id().is_some() && other.id() == dir.id());

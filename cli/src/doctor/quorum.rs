@@ -73,8 +73,21 @@ fn check_files(ensemble: &Ensemble<'_>, dir: &Dir, log: Option<&NodeAssignment>,
     };
     // A node that has only been formatted has no records yet, and possibly no folder.
     let has_run = ensemble.dirs.iter().any(has_partitions)
-        || folder.join(QUORUM_STATE).exists() && !has_segment(&folder);
-    if has_run && log.map_or(!folder.exists(), NodeAssignment::is_empty) {
+        || folder.join(QUORUM_STATE).exists() && !has_segment(&folder)
+        || dir.has(".lock") && !folder.exists();
+    let is_empty = log.map_or(!folder.exists(), NodeAssignment::is_empty);
+    let is_observer = ensemble.node.has_role("controller") == Some(false);
+    if is_empty && !has_run {
+        report.unchecked(
+            "metadata-log",
+            "the metadata log, which is missing or empty; if this node has run before, the log is lost",
+        );
+    } else if is_observer && !folder.exists() {
+        report
+            .add(Severity::Warning, Kind::MetadataLog, &folder, "the broker's copy of the metadata log is lost")
+            .evidence("the folder is missing, although the node has run before")
+            .action("check that the controllers are healthy; the broker fetches the log from them at its next start");
+    } else if is_empty {
         let evidence = if folder.exists() {
             "it has no topics and no metadata.version"
         } else {
@@ -145,7 +158,7 @@ fn check_files(ensemble: &Ensemble<'_>, dir: &Dir, log: Option<&NodeAssignment>,
             .command("preview the repair, which restores a missing id", ensemble.repair(&dir.path))
             .action("after a disk replacement, remove and add the controller with kafka-metadata-quorum.sh");
     }
-    if log.is_some_and(|log| !log.is_empty()) && !folder.join(QUORUM_STATE).exists() {
+    if !is_observer && log.is_some_and(|log| !log.is_empty()) && !folder.join(QUORUM_STATE).exists() {
         report
             .add(
                 Severity::Advice,

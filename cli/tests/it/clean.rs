@@ -203,7 +203,7 @@ fn status_says_where_no_configuration_is_known() {
         (text(output.stdout), text(output.stderr))
     };
     let (status, _) = look(&["clean", "status", "data"]);
-    assert!(status.contains("configuration unknown") && status.contains("--metadata-dir"), "{status}");
+    assert!(status.contains("configuration unknown") && status.contains("--set"), "{status}");
     let (status, _) = look(&["clean", "status", "data", "--set", "cleanup.policy=delete"]);
     assert!(status.contains("cleanup.policy has no compact") && !status.contains("unknown"), "{status}");
     good(at, &["topics", "alter", "data", "t", "--config", "cleanup.policy=delete", "--write"], b"");

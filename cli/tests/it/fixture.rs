@@ -1,7 +1,7 @@
 //! A data directory named `d` in a temporary folder, and commands that run against it.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
 
 use serde_json::Value;
@@ -34,12 +34,18 @@ impl Fixture {
 
     /// Unpacks what Kafka 4.3.1 left after a clean shutdown. The metadata log is in `meta`.
     pub(crate) fn from_kafka() -> Fixture {
+        let fixture = Fixture::unpack("clean");
+        fs::rename(fixture.path("data"), fixture.path("d")).expect("rename");
+        fixture
+    }
+
+    /// Unpacks an archive of a real broker's directories.
+    pub(crate) fn unpack(name: &str) -> Fixture {
         let fixture = Fixture::new();
-        let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join("../xtask/kafka/golden-broker/clean.tar.gz");
+        let archive = format!("{}/../xtask/kafka/golden-broker/{name}.tar.gz", env!("CARGO_MANIFEST_DIR"));
         let mut tar = Command::new("tar");
         tar.arg("xzf").arg(archive).arg("--strip-components=1").current_dir(fixture.path(""));
         assert!(tar.status().expect("tar").success());
-        fs::rename(fixture.path("data"), fixture.path("d")).expect("rename");
         fixture
     }
 

@@ -19,6 +19,7 @@ mod fixture;
 mod follow;
 mod groups;
 mod journal;
+mod node;
 mod repair;
 mod round_trip;
 mod run;

@@ -8,6 +8,18 @@ use crate::fixture::assert_has;
 use crate::run::{all, segments};
 
 fn symptom(heading: &str) -> Orders {
+    let script = match heading {
+        "A partition is empty after a restart" => "cp disk-a/orders-0/partition.metadata disk-b/users-0",
+        "The metadata log is lost" => "mkdir backup; mv disk-a/__cluster_metadata-0 backup",
+        "Two directories have the same partition" => "cp -a disk-a/orders-0 disk-b",
+        "A directory's identity is lost or copied" => "cp disk-a/meta.properties disk-b",
+        _ => return partition_symptom(heading),
+    };
+    // `Orders::shell` takes the owner from `data`.
+    Orders { f: crate::node::changed(&format!("mkdir data; {script}")), disk_threshold: 100 }
+}
+
+fn partition_symptom(heading: &str) -> Orders {
     let mut orders = match heading {
         "Retention does not delete" => Orders::with_times(&[FUTURE, now(), now()]),
         "The broker starts slowly" | "Too many open files, or \"Map failed\"" => {
@@ -64,7 +76,7 @@ fn every_recipe_works() {
     let page =
         fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/troubleshooting.md")).expect("page");
     let recipes: Vec<_> = page.split("\n## ").skip(1).collect();
-    assert_eq!(recipes.len(), 12);
+    assert_eq!(recipes.len(), 16);
     for recipe in recipes {
         let heading = recipe.lines().next().expect("heading");
         let orders = symptom(heading);

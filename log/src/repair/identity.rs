@@ -1,7 +1,7 @@
 //! Restores the parts of `meta.properties` that the metadata log and the node's other directories prove.
 
 use std::collections::BTreeSet;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use kseg_format::{MetaProperties, PartitionMetadata, Uuid};
 use kseg_io_backends::Backend;
@@ -22,14 +22,19 @@ pub(super) fn plan(backend: &dyn Backend, repair: &Repair, scope: &Scope) -> Res
     // An empty file parses as version 0.
     let own = stored.clone().flatten().filter(|meta| meta.node_id.is_some());
     let was_formatted = stored.is_some() || names.stat(&root.join("bootstrap.checkpoint"))?.is_some();
-    if own.as_ref().is_some_and(|meta| meta.directory_id.is_some())
-        || scope.single && !matches!(stored, Some(None))
-    {
-        return Ok(draft);
-    }
     let read = |dir: &Path| {
         MetaProperties::parse(&names.read(&dir.join(MetaProperties::FILE_NAME), SIDE_FILE_MAX).ok()??).ok()
     };
+    if scope.single && !matches!(stored, Some(None)) {
+        return Ok(draft);
+    }
+    if let Some(id) = own.as_ref().and_then(|meta| meta.directory_id) {
+        let has_id = |dir: &&PathBuf| read(dir).is_some_and(|meta| meta.directory_id == Some(id));
+        if let Some(other) = repair.other_dirs.iter().find(has_id) {
+            draft.note(StepKind::Refused, &path, format!("{} has the same directory.id, so a broker does not start; remove that line from the copied file and repair its directory", other.display()));
+        }
+        return Ok(draft);
+    }
     let others: Vec<_> =
         repair.other_dirs.iter().filter_map(|dir| read(dir)).filter(|meta| meta.node_id.is_some()).collect();
     let agreed = others.first().filter(|first| {

@@ -135,6 +135,10 @@ impl Trim {
                 )),
                 Some(policy) if policy.contains("compact") => Some(compacted),
                 None if cleaned.contains_key(id) => Some(compacted),
+                None if resolver.is_zookeeper_dir() => Some((
+                    StepKind::Refused,
+                    "the topic may be compacted; look up its cleanup.policy with kafka-configs.sh, then use --force",
+                )),
                 None => Some((
                     StepKind::Refused,
                     "the topic may be compacted; pass --server-properties and --metadata-dir to check, or --force",

@@ -1,0 +1,287 @@
+//! `doctor` and `repair` on whole nodes that Kafka 4.3.1 wrote.
+
+use std::fs;
+use std::process::Command;
+
+use serde_json::Value;
+
+use crate::fixture::{Fixture, assert_has};
+use crate::run::all;
+
+const NODE: &str = "--server-properties server.properties";
+const OTHER_ID: &str = "version: 0\ntopic_id: jF8s79t9SrG_PNqlwv7bAA";
+const UNIQUE: &str = "0123456789abcdef0123456789abcdef";
+
+/// Returns a stopped broker and controller. `disk-a` has the metadata log and `orders-0`, and `disk-b` has `users-0`.
+fn node() -> Fixture {
+    Fixture::unpack("two-disks")
+}
+
+/// Returns a node after the shell commands in `script`.
+pub(crate) fn changed(script: &str) -> Fixture {
+    let f = node();
+    shell(&f, script);
+    f
+}
+
+fn shell(f: &Fixture, script: &str) {
+    assert!(Command::new("sh").args(["-ec", script]).current_dir(f.path("")).status().expect("sh").success());
+}
+
+#[track_caller]
+fn doctor(f: &Fixture, args: &str, code: i32) -> Vec<Value> {
+    f.run(&format!("doctor --json --disk-threshold 100 {args}"), "", code).json()
+}
+
+/// Returns each finding as `SEVERITY NAME PATH`.
+#[track_caller]
+fn findings(f: &Fixture, args: &str, code: i32) -> Vec<String> {
+    let describe = |line: &Value| {
+        ["severity", "name", "path"].map(|key| line[key].as_str().unwrap().to_owned()).join(" ")
+    };
+    doctor(f, args, code).iter().filter(|line| line["type"] == "finding").map(describe).collect()
+}
+
+#[track_caller]
+fn not_checked(f: &Fixture, args: &str) -> Vec<String> {
+    let summary = doctor(f, args, 0).pop().expect("a summary");
+    summary["not_checked"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|item| item["name"].as_str().unwrap().to_owned())
+        .collect()
+}
+
+#[track_caller]
+fn assert_healthy(f: &Fixture, args: &str) {
+    assert_eq!(findings(f, args, 0), [""; 0]);
+    assert_eq!(not_checked(f, args), [""; 0]);
+}
+
+#[test]
+fn a_healthy_node_has_no_finding_and_nothing_to_repair() {
+    for f in [node(), changed("rm disk-?/.kafka_cleanshutdown")] {
+        let before = all(&f.path(""));
+        assert_healthy(&f, NODE);
+        assert_eq!(findings(&f, "disk-a disk-b", 0), [""; 0]);
+        for dir in ["disk-a", "disk-b"] {
+            assert_eq!(f.ok(&format!("repair {dir} {NODE}")).out, "Nothing to repair.\n");
+        }
+        assert!(all(&f.path("")) == before);
+    }
+}
+
+#[test]
+fn the_summary_says_what_was_not_checked() {
+    let f = node();
+    assert_eq!(not_checked(&f, "disk-a"), ["other-directories", "config-unknown"]);
+    assert_eq!(not_checked(&f, "disk-b")[..3], ["metadata-log", "assignment", "other-directories"]);
+    assert_eq!(not_checked(&f, &format!("disk-b {NODE}")), ["other-files"]);
+    assert_eq!(not_checked(&f, &format!("disk-b/users-0 {NODE}")), ["other-partitions"]);
+    let text = f.ok("doctor disk-b --disk-threshold 100").out;
+    assert_has(
+        &text,
+        "but the check is incomplete\nnot checked: the metadata log and the quorum state, because",
+    );
+}
+
+#[test]
+fn a_wrong_topic_id_is_an_error_that_repair_does_not_overwrite() {
+    let f = node();
+    f.write("disk-b/users-0/partition.metadata", OTHER_ID);
+    for args in [NODE, "disk-a disk-b", "disk-b --metadata-dir disk-a"] {
+        assert_eq!(findings(&f, args, 1), ["error topic-id disk-b/users-0"]);
+    }
+    assert_has(&f.run(&format!("repair disk-b --write {NODE}"), "", 1).out, "has another id for this topic");
+    assert_eq!(f.read("disk-b/users-0/partition.metadata"), OTHER_ID);
+}
+
+#[test]
+fn a_lost_metadata_log_or_segment_is_an_error() {
+    for lost in ["", "/*", "/*.log", "/*68.*"] {
+        let f = changed(&format!("rm -r disk-a/__cluster_metadata-0{lost}"));
+        assert_eq!(findings(&f, NODE, 1)[0], "error metadata-log disk-a/__cluster_metadata-0", "{lost}");
+    }
+}
+
+#[test]
+fn conflicts_between_directories_are_errors() {
+    for (script, expected) in [
+        ("cp -a disk-a/orders-0 disk-b", "error duplicate-partition disk-b/orders-0"),
+        ("cp disk-a/meta.properties disk-b", "error node-identity disk-b/meta.properties"),
+        ("rm disk-b/meta.properties", "error node-identity disk-b/meta.properties"),
+        ("cp -a disk-a/__cluster_metadata-0 disk-b", "error metadata-log disk-b/__cluster_metadata-0"),
+    ] {
+        for args in [NODE, "disk-a disk-b"] {
+            assert_eq!(findings(&changed(script), args, 1)[0], expected, "{script}");
+        }
+    }
+}
+
+#[test]
+fn a_folder_of_an_earlier_topic_is_not_a_duplicate() {
+    let f = changed("cp -a disk-b/users-0 disk-a");
+    f.write("disk-a/users-0/partition.metadata", OTHER_ID);
+    assert_eq!(findings(&f, NODE, 1), ["error topic-id disk-a/users-0"]);
+    let next = doctor(&f, NODE, 1)[0]["next"].to_string();
+    assert!(next.contains("from disk-b/users-0") && !next.contains("repair"), "{next}");
+}
+
+#[test]
+fn repair_restores_a_lost_topic_id() {
+    let file = "disk-b/users-0/partition.metadata";
+    for script in [format!("rm {file}"), format!(": > {file}")] {
+        let f = changed(&script);
+        assert_has(&findings(&f, NODE, 1)[0], "disk-b/users-0");
+        f.ok(&format!("repair disk-b --write {NODE}"));
+        assert_eq!(f.read(file), node().read(file));
+        assert_healthy(&f, NODE);
+    }
+}
+
+#[test]
+fn repair_restores_a_lost_directory_id() {
+    let identity = |f: &Fixture| {
+        kseg_format::MetaProperties::parse(f.read("disk-b/meta.properties").as_bytes()).unwrap()
+    };
+    for (script, code) in
+        [("sed -i /directory.id/d disk-b/meta.properties", 0), ("rm disk-b/meta.properties", 1)]
+    {
+        let f = changed(script);
+        assert_has(&findings(&f, NODE, code)[0], "node-identity disk-b/meta.properties");
+        assert_has(&f.ok(&format!("repair disk-b --write {NODE}")).out, "from the metadata log");
+        assert_eq!(identity(&f), identity(&node()));
+        assert_healthy(&f, NODE);
+    }
+}
+
+#[test]
+fn repair_refuses_an_id_that_nothing_proves() {
+    let (identity, topic_id) = ("disk-b/meta.properties", "disk-b/users-0/partition.metadata");
+    for (file, script, reason) in [
+        (identity, "rm -r disk-a/__cluster_metadata-0", "cannot be rebuilt"),
+        (identity, "mv disk-a/orders-0 disk-b", "cannot be rebuilt"),
+        (identity, "cp disk-a/meta.properties disk-b", "disk-a has the same directory.id"),
+        (topic_id, "rm -r disk-a/__cluster_metadata-0", "the topic id is unknown"),
+    ] {
+        let f = changed(&format!(": > {file}; {script}"));
+        let before = f.read(file);
+        assert_has(&f.run(&format!("repair disk-b --write {NODE}"), "", 1).out, reason);
+        assert_eq!(f.read(file), before, "{script}");
+    }
+}
+
+#[test]
+fn future_folders_are_judged_by_their_assigned_directory() {
+    let future = format!("orders-0.{UNIQUE}-future");
+    // Kafka promotes a future folder in the assigned directory, and otherwise continues the move.
+    assert_healthy(&changed(&format!("mv disk-a/orders-0 disk-a/{future}")), NODE);
+    assert_healthy(&changed(&format!("cp -a disk-a/orders-0 disk-b/{future}")), NODE);
+    let f = changed(&format!("mv disk-a/orders-0 disk-b/{future}"));
+    assert_eq!(findings(&f, NODE, 1)[0], "error missing-partition disk-a");
+    let f = changed(&format!("cp -a disk-a/orders-0 disk-a/{future}; cp -a disk-a/orders-0 disk-b/{future}"));
+    assert_eq!(findings(&f, NODE, 1), [format!("error duplicate-partition disk-b/{future}")]);
+    let f = changed(&format!(
+        "cp -a disk-a/orders-0 disk-b; mv disk-a/orders-0 disk-a/{future}; rm disk-a/{future}/*45.*"
+    ));
+    assert!(findings(&f, NODE, 1).contains(&format!("warning misplaced-partition disk-a/{future}")));
+}
+
+#[test]
+fn delete_and_stray_folders_are_loaded_but_not_served() {
+    for suffix in ["delete", "stray"] {
+        let unused = format!("disk-b/orders-0.{UNIQUE}-{suffix}");
+        let f = changed(&format!("cp -a disk-a/orders-0 {unused}"));
+        assert!(findings(&f, NODE, 0).iter().all(|finding| finding.starts_with("advice unused-folder")));
+        f.write(&format!("{unused}/partition.metadata"), "bad");
+        assert_eq!(findings(&f, NODE, 1)[0], format!("error corrupt-metadata {unused}"));
+        let f = changed(&format!("mv disk-a/orders-0 {unused}"));
+        assert_eq!(findings(&f, NODE, 1)[0], "error missing-partition disk-a");
+    }
+}
+
+#[test]
+fn a_broker_only_node_can_fetch_its_metadata_log_again() {
+    let (f, broker) = (Fixture::unpack("separate-roles"), "--server-properties broker.properties");
+    // The broker stopped with a `-future` and a `-delete` folder. Kafka does not list its metadata directory.
+    shell(&f, "mkdir broker/meta/lost+found; rm broker/meta/*/quorum-state");
+    assert_healthy(&f, broker);
+    fs::remove_dir_all(f.path("broker/meta/__cluster_metadata-0")).expect("remove");
+    assert_eq!(findings(&f, broker, 0), ["warning metadata-log broker/meta/__cluster_metadata-0"]);
+    shell(&f, "mkdir broker/a/lost+found");
+    assert_eq!(findings(&f, broker, 1)[0], "error stray-folder broker/a/lost+found");
+}
+
+#[test]
+fn a_controller_only_node_needs_only_its_metadata_log() {
+    let (f, controller) = (Fixture::unpack("separate-roles"), "--server-properties controller.properties");
+    shell(&f, "mkdir controller/lost+found");
+    assert_healthy(&f, controller);
+    // Without its log, a stopped controller looks like a newly formatted one. A killed one has a lock file.
+    fs::remove_dir_all(f.path("controller/__cluster_metadata-0")).expect("remove");
+    assert_eq!(not_checked(&f, controller), ["metadata-log", "assignment"]);
+    f.write("controller/.lock", "");
+    assert_eq!(findings(&f, controller, 1), ["error metadata-log controller/__cluster_metadata-0"]);
+}
+
+#[test]
+fn advice_about_unknown_configuration_fits_the_broker() {
+    let f = Fixture::new();
+    f.fill("t-0", 3);
+    for (identity, is_zookeeper) in
+        [("version=0\nbroker.id=1\n", true), ("version=1\nnode.id=1\ncluster.id=c\n", false)]
+    {
+        f.write("d/meta.properties", identity);
+        for (command, code) in [
+            ("doctor d", 0),
+            ("clean status d", 0),
+            ("clean plan d --set cleanup.policy=compact", 0),
+            ("clean run d --write", 0),
+            ("topics describe d", 0),
+            ("trim d --max-size 1", 1),
+            ("append d/t-0", 0),
+        ] {
+            let printed = f.run(command, "", code);
+            let text = printed.out + &printed.err;
+            let advice = (text.contains("kafka-configs.sh"), text.contains("--metadata-dir"));
+            assert_eq!(advice, (is_zookeeper, !is_zookeeper), "{command}: {text}");
+        }
+    }
+    let text = node().ok("topics describe disk-a").err;
+    assert!(text.contains("--server-properties") && !text.contains("--metadata-dir"), "{text}");
+}
+
+#[test]
+fn a_wrong_option_is_named_and_never_reported_as_damage() {
+    let f = changed("echo node.id=2 > other.properties");
+    let before = all(&f.path(""));
+    for (command, code) in [
+        ("doctor disk-b", 2),
+        ("doctor disk-b/users-0", 2),
+        ("repair disk-b --write", 2),
+        ("trim disk-b --max-size 1 --write", 1),
+        ("clean run disk-b --write", 1),
+        ("topics describe disk-b", 1),
+        ("append disk-b/users-0", 1),
+    ] {
+        for option in [
+            "--metadata-dir nowhere",
+            "--metadata-dir server.properties",
+            "--metadata-dir disk-b",
+            "--server-properties nowhere",
+            "--server-properties disk-a",
+            "--server-properties disk-a/meta.properties",
+            "--server-properties other.properties",
+        ] {
+            let printed = f.run(&format!("{command} {option}"), "", code);
+            assert!(
+                printed.out.is_empty() && printed.err.starts_with(&format!("kseg: {option}: ")),
+                "{}",
+                printed.err
+            );
+        }
+    }
+    f.run("append new/t-0 --metadata-dir disk-b", "", 1);
+    assert!(all(&f.path("")) == before);
+}
