@@ -21,6 +21,8 @@ mod problem;
 mod report;
 mod segment;
 pub(crate) mod side_files;
+#[doc(hidden)]
+pub mod single_file;
 mod transactions;
 mod verifier;
 pub(crate) mod walk;

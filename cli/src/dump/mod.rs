@@ -1,11 +1,8 @@
-//! `kseg dump`: prints and validates files.
+//! `kseg dump`: prints the contents of files and the verifier's findings about them.
 
-mod indexes;
-mod log;
 mod metadata;
-mod problem;
 mod report;
-mod txn_index;
+mod segment;
 
 use std::io::IsTerminal;
 use std::os::unix::fs::MetadataExt;
@@ -80,6 +77,7 @@ const PROBLEMS_AND_EXAMPLES: &str = r#"Problem codes (those marked info do not a
   K012 torn-tail       the last batch is incomplete
   K013 offset-order    offsets are out of order
   K014 attributes      the compression codec is unknown
+  K016 batch-epoch     a leader epoch contradicts the neighbouring batches
   K017 prealloc-tail   info: the file ends with preallocated zeros
   K018 skipped         info: bytes were skipped to reach the next valid batch
   K020 record          a record cannot be read (checked only with --records)
@@ -91,7 +89,7 @@ const PROBLEMS_AND_EXAMPLES: &str = r#"Problem codes (those marked info do not a
   K040 time-length     the file ends with a partial entry
   K041 time-order      entries are out of order
   K042 time-mismatch   the batch with the offset has a different largest timestamp
-  K043 time-offset     the log does not have the offset
+  K043 time-offset     the log does not have the offset; info if it is inside a batch
   K045 time-padding    info: zero padding follows the entries
   K050 txn-length      the file ends with a partial entry
   K051 txn-order       marker offsets are out of order or below the base offset
@@ -238,12 +236,10 @@ fn dump(path: &Path, args: &DumpArgs, report: &mut Report) -> Result<()> {
         None => InternalTopic::from_name(Partition::at(target::parent(path)).topic()),
     };
     match content {
-        Content::Partition(FileKind::Log, base) => log::dump(path, base, records, report),
-        Content::Partition(FileKind::OffsetIndex, base) => indexes::dump_offsets(path, base, report),
-        Content::Partition(FileKind::TimeIndex, base) => indexes::dump_times(path, base, report),
-        Content::Partition(FileKind::TxnIndex, base) => txn_index::dump(path, base, report),
+        Content::Partition(FileKind::Log, base) => segment::batches(path, base, records, report),
         Content::Partition(FileKind::Snapshot, end) => metadata::dump_snapshot(path, end, report),
-        Content::MetadataSnapshot => log::dump(path, Some(Offset::ZERO), records, report),
+        Content::Partition(kind, base) => segment::index(path, kind, base, report),
+        Content::MetadataSnapshot => segment::batches(path, Some(Offset::ZERO), records, report),
         Content::MetadataFile(kind) => metadata::dump(path, kind, report),
     }
 }

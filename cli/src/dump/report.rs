@@ -1,5 +1,6 @@
 //! The output of `kseg dump`, as text or JSON.
 
+use std::cmp::Reverse;
 use std::fmt::Write as _;
 use std::io::{self, Write as _};
 use std::path::Path;
@@ -9,10 +10,10 @@ use kseg_format::{
     Batch, BatchHeader, ControlKey, ControlType, EndTransactionMarker, LeaderEpoch, Offset, ProducerEpoch,
     ProducerId, Record, Sequence, Timestamp, TimestampType,
 };
+use kseg_log::verify::{Finding, Problem, Severity, single_file};
 
-use super::problem::{Problem, is_info};
 use crate::compat::Json;
-use crate::error::{Error, Result};
+use crate::error::{Error, InvalidData, Result};
 use crate::json::Line;
 use crate::time;
 use crate::ui::{self, Tone};
@@ -24,7 +25,7 @@ const SHOWN: usize = 80;
 const LINES_SIZE: usize = 64 * 1024;
 
 /// Buffered output and a count of reported problems.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Report {
     /// The decoder for the current file's records.
     pub(super) topic: Option<InternalTopic>,
@@ -32,26 +33,12 @@ pub(super) struct Report {
     full: bool,
     lines: Vec<u8>,
     problems: u64,
-}
-
-/// A problem and its location.
-#[derive(Debug)]
-pub(super) struct Finding<'p> {
-    pub(super) problem: Problem,
-    pub(super) path: &'p Path,
-    pub(super) place: Place,
-    pub(super) offset: Option<i64>,
-    pub(super) expected: String,
-    pub(super) found: String,
-}
-
-/// A location in a file.
-#[derive(Debug, Clone, Copy)]
-pub(super) enum Place {
-    /// A byte position.
-    Byte(u64),
-    /// A line, counted from 1.
-    Line(u64),
+    /// The number of problems before the current file.
+    earlier_problems: u64,
+    /// The number of batches or entries in the current file so far.
+    pub(super) count: u64,
+    /// The current file's findings that are not printed yet, the last one first.
+    queued: Vec<Finding>,
 }
 
 /// A field of an entry. Text output prints `name=value` and omits absent values.
@@ -66,7 +53,7 @@ pub(super) enum Field<'f> {
 
 impl Report {
     pub(super) fn new(json: bool, full: bool) -> Report {
-        Report { topic: None, json, full, lines: Vec::with_capacity(2 * LINES_SIZE), problems: 0 }
+        Report { json, full, lines: Vec::with_capacity(2 * LINES_SIZE), ..Report::default() }
     }
 
     /// Returns the number of problems reported, excluding informational findings.
@@ -92,8 +79,9 @@ impl Report {
         self.sent_if_many()
     }
 
-    /// Prints a file's heading in text mode.
+    /// Starts a file, and prints its heading in text mode.
     pub(super) fn heading(&mut self, path: &Path, base: Option<Offset>, size: u64) -> Result<()> {
+        (self.earlier_problems, self.count, self.queued) = (self.problems, 0, Vec::new());
         if self.json {
             return Ok(());
         }
@@ -104,23 +92,13 @@ impl Report {
     /// Prints a file's heading, and reports a problem if its name has no offset.
     pub(super) fn named(&mut self, path: &Path, base: Option<Offset>, size: u64) -> Result<()> {
         self.heading(path, base, size)?;
-        if base.is_some() {
-            return Ok(());
-        }
-        self.finding(Finding {
-            problem: Problem::FileName,
-            path,
-            place: Place::Byte(0),
-            offset: None,
-            expected: "a name of 20 digits".to_owned(),
-            found: path.file_name().unwrap_or_default().to_string_lossy().into_owned(),
-        })
+        if base.is_some() { Ok(()) } else { self.finding(&single_file::misnamed(path), None) }
     }
 
-    /// Prints a file's summary. `what` names the counted items, and `problems` is the problem count before
-    /// this file.
-    pub(super) fn file_end(&mut self, path: &Path, what: &str, count: u64, problems: u64) -> Result<()> {
-        let problems = self.problems - problems;
+    /// Prints a file's remaining findings and its summary. `what` names the counted items.
+    pub(super) fn file_end(&mut self, path: &Path, what: &str) -> Result<()> {
+        self.findings_before(u64::MAX, None)?;
+        let (count, problems) = (self.count, self.problems - self.earlier_problems);
         if self.json {
             Line::new(&mut self.lines, "file")
                 .text("path", &path.to_string_lossy())
@@ -135,6 +113,7 @@ impl Report {
 
     /// Prints a batch and whether its checksum is valid.
     pub(super) fn batch(&mut self, path: &Path, position: u64, batch: &Batch<'_>, valid: bool) -> Result<()> {
+        self.count += 1;
         let codec = batch.codec().map_or_else(|_| "unknown".to_owned(), |codec| codec.to_string());
         let kind = batch.timestamp_type().map(|kind| match kind {
             TimestampType::LogAppendTime => "append",
@@ -272,6 +251,7 @@ impl Report {
 
     /// Prints an entry. `kind` is its JSON type.
     pub(super) fn entry(&mut self, kind: &str, path: &Path, fields: &[Field<'_>]) -> Result<()> {
+        self.count += 1;
         if self.json {
             let mut line = Line::new(&mut self.lines, kind);
             line.text("file", &path.to_string_lossy());
@@ -302,28 +282,49 @@ impl Report {
         self.text(&line)
     }
 
-    /// Prints and counts a problem.
-    pub(super) fn finding(&mut self, finding: Finding<'_>) -> Result<()> {
-        let Finding { problem, path, place, offset, expected, found } = finding;
-        let (code, name) = (problem.code(), problem.name());
-        let level = if is_info(problem) { "info" } else { "error" };
-        self.problems += u64::from(!is_info(problem));
+    /// Holds findings until the entries that they refer to are printed.
+    pub(super) fn queue(&mut self, findings: Vec<Finding>) {
+        self.queued.extend(findings);
+        self.queued.sort_by_key(|finding| Reverse((place(finding), finding.bytes.as_ref().map(|b| b.end))));
+    }
+
+    /// Prints the queued findings before a position or line. `offset` is that of the last entry.
+    pub(super) fn findings_before(&mut self, end: u64, offset: Option<i64>) -> Result<()> {
+        while let Some(mut finding) = self.queued.pop_if(|finding| place(finding) < end) {
+            // The offsets of a transaction end with its marker.
+            let marker = finding.offsets.as_ref().map(|offsets| offsets.end.get() - 1);
+            self.finding(&finding, marker.or(offset))?;
+            // The verifier joins adjacent entries with the same problem. A dump marks each of them.
+            if let Some(bytes) = finding.bytes.clone().filter(|bytes| bytes.end > end) {
+                finding.bytes = Some(end..bytes.end);
+                finding.message = "the same problem as in the previous entry".to_owned();
+                self.queued.push(finding);
+            }
+        }
+        Ok(())
+    }
+
+    /// Prints and counts a finding.
+    pub(super) fn finding(&mut self, finding: &Finding, offset: Option<i64>) -> Result<()> {
+        let (code, name, message) = (finding.problem.code(), finding.problem.name(), &finding.message);
+        let (level, tone) = if is_info(finding) { ("info", Tone::Plain) } else { ("error", Tone::Bad) };
+        self.problems += u64::from(!is_info(finding));
         if self.json {
-            let mut line = Line::new(&mut self.lines, "finding");
-            line.text("level", level).text("code", code).text("name", name);
-            line.text("path", &path.to_string_lossy());
-            match place {
-                Place::Byte(position) => line.number("pos", position),
-                Place::Line(number) => line.number("line", number),
-            };
-            line.maybe("offset", offset).text("expected", &expected).text("found", &found).end();
+            let (expected, found) = expected_and_found(message);
+            Line::new(&mut self.lines, "finding")
+                .text("level", level)
+                .text("code", code)
+                .text("name", name)
+                .text("path", &finding.path.to_string_lossy())
+                .number(if finding.line.is_some() { "line" } else { "pos" }, place(finding))
+                .maybe("offset", offset)
+                .text("expected", &expected)
+                .text("found", found)
+                .end();
             return self.sent_if_many();
         }
-        let error = match place {
-            Place::Byte(position) => Error::at(path, Some(position), offset, expected, found),
-            Place::Line(number) => Error::line(path, number, format!("expected {expected}, found {found}")),
-        };
-        let tone = if is_info(problem) { Tone::Plain } else { Tone::Bad };
+        let (path, position, line) = (finding.path.clone(), Some(place(finding)), finding.line);
+        let error = InvalidData { path, position, offset, line, message: message.clone() };
         self.text(&ui::paint(tone, format!("  {level} {code} {name}: {error}")))
     }
 
@@ -352,6 +353,32 @@ impl Report {
     }
 }
 
+/// Returns the line or byte position of a finding.
+fn place(finding: &Finding) -> u64 {
+    finding.line.or(finding.bytes.as_ref().map(|bytes| bytes.start)).unwrap_or(0)
+}
+
+/// Returns whether a finding does not affect the exit code. A dump has no warning level.
+fn is_info(finding: &Finding) -> bool {
+    match finding.problem {
+        Problem::PreallocTail | Problem::Skipped | Problem::IndexPadding | Problem::TimePadding => true,
+        Problem::TimeOffset => finding.severity == Severity::Warning,
+        _ => false,
+    }
+}
+
+/// Splits a message into the JSON fields `expected` and `found`. One that compares no values is all `found`.
+fn expected_and_found(message: &str) -> (String, &str) {
+    let parts = message.split_once("expected ").and_then(|(subject, rest)| {
+        Some((subject.trim_end_matches([':', ',', ' ']), rest.split_once(", found ")?))
+    });
+    match parts {
+        Some(("", (expected, found))) => (expected.to_owned(), found),
+        Some((subject, (expected, found))) => (format!("{expected} ({subject})"), found),
+        None => ("valid data".to_owned(), message),
+    }
+}
+
 fn decoded_text(record: &InternalRecord<'_>) -> String {
     let version = record.version.map(|version| format!(" v{version}")).unwrap_or_default();
     let key = if record.key == Value::Null { String::new() } else { format!(" key={}", Json(&record.key)) };
@@ -359,7 +386,7 @@ fn decoded_text(record: &InternalRecord<'_>) -> String {
 }
 
 /// Returns the control type, or `None` if this is not a valid control record.
-pub(super) fn control_type(header: &BatchHeader, record: &Record<'_>) -> Option<ControlType> {
+fn control_type(header: &BatchHeader, record: &Record<'_>) -> Option<ControlType> {
     if !header.is_control() {
         return None;
     }

@@ -133,7 +133,7 @@ fn damage_in_a_log_is_named_and_the_good_batches_behind_it_are_shown() {
         ("damaged-codec-gzip", &["K020"], 1),
         ("damaged-size-13", &["K011", "K018"], 1),
         ("damaged-size-minus", &["K011", "K018"], 1),
-        ("damaged-size-huge", &["K012", "K018"], 1),
+        ("damaged-size-huge", &["K011", "K018"], 1),
         ("damaged-flip-crc", &["K010"], 1),
         ("damaged-flip-value", &["K010"], 1),
         ("damaged-count-more", &["K020"], 1),
@@ -169,7 +169,7 @@ fn ops_01_index_entries_are_compared_with_the_last_offset_of_a_batch() {
         ("index-length-5", &["K030"], 1),
         ("index-wrong-offset", &["K032"], 1),
         ("index-wrong-position", &["K032"], 1),
-        ("index-descending", &["K031", "K031"], 1),
+        ("index-descending", &["K031"], 1),
         ("index-at-the-end", &["K033"], 1),
         ("index-behind-the-end", &["K033"], 1),
         ("index-inside-a-batch", &["K033"], 1),
@@ -307,13 +307,13 @@ fn what_is_wrong_in_a_transaction_index_is_named() {
         ("emptied", Vec::new(), &["K055", "K055"]),
         ("one of two", entries[1].to_vec(), &["K055"]),
         ("half an entry", right[..60].to_vec(), &["K055", "K050"]),
-        ("swapped", [entries[1], entries[0]].concat(), &["K051", "K052"]),
+        ("swapped", [entries[1], entries[0]].concat(), &["K055", "K051"]),
         ("begins behind its end", changed(17, 6), &["K052"]),
-        ("stable behind its end", changed(33, 7), &["K052", "K052"]),
+        ("stable behind its end", changed(33, 7), &["K052"]),
         ("of another producer", changed(9, 3), &["K054"]),
-        ("with a marker where there is none", changed(25, 4), &["K054", "K055"]),
-        ("with a committed transaction's marker", changed(34 + 25, 12), &["K054", "K055"]),
-        ("of a later version", changed(34, 1), &["K053", "K055"]),
+        ("with a marker where there is none", changed(25, 4), &["K054"]),
+        ("with a committed transaction's marker", changed(34 + 25, 12), &["K055", "K054"]),
+        ("of a later version", changed(34, 1), &["K053"]),
     ] {
         assert_eq!(found_in(&file("txnindex"), &bytes), codes, "{what}");
     }
@@ -417,6 +417,74 @@ fn small_files_are_shown_and_what_is_wrong_in_them_is_named() {
         let told = String::from_utf8_lossy(&kseg_in(dir.path(), &["dump", name], b"").stdout).into_owned();
         assert!(told.contains(&format!("{name}: at line {line}: expected ")), "{told}");
     }
+}
+
+#[test]
+fn dump_and_verify_report_the_same_codes() {
+    let flip = |at: usize| move |bytes: &mut Vec<u8>| bytes[at] ^= 0x10;
+    let cut = |bytes: &mut Vec<u8>| bytes.truncate(bytes.len() - 3);
+    let snapshot = "00000000000000000013.snapshot";
+    type Damage<'d> = &'d dyn Fn(&mut Vec<u8>);
+    let damages: [(&str, &str, Damage<'_>, &str); 16] = [
+        ("transactions", &file("log"), &flip(70), "K010"),
+        ("transactions", &file("log"), &flip(9), "K011"),
+        ("transactions", &file("log"), &cut, "K012"),
+        ("transactions", &file("log"), &flip(3), "K013"),
+        ("index-good", &file("index"), &cut, "K030"),
+        ("index-good", &file("index"), &|bytes| bytes.rotate_left(8), "K031"),
+        ("index-good", &file("index"), &flip(3), "K032"),
+        ("index-good", &file("index"), &flip(7), "K033"),
+        ("index-good", &file("timeindex"), &cut, "K040"),
+        ("index-good", &file("timeindex"), &|bytes| bytes[7] ^= 1, "K042"),
+        ("transactions", &file("txnindex"), &flip(1), "K053"),
+        ("transactions", &file("txnindex"), &flip(9), "K054"),
+        ("transactions", &file("txnindex"), &Vec::clear, "K055"),
+        ("transactions", snapshot, &flip(20), "K060"),
+        ("transactions", "leader-epoch-checkpoint", &flip(0), "K002"),
+        ("transactions", "leader-epoch-checkpoint", &|bytes| *bytes = b"0\n2\n3 0\n2 9\n".into(), "K070"),
+    ];
+    for (case, name, damage, code) in damages {
+        let dir = folder();
+        for kind in ["log", if case == "transactions" { "txnindex" } else { "index" }] {
+            fs::copy(golden(case).join(file(kind)), dir.path().join(file(kind))).expect("copy");
+        }
+        let mut bytes = fs::read(golden(case).join(name)).expect("file");
+        damage(&mut bytes);
+        fs::write(dir.path().join(name), bytes).expect("damage");
+        let [dumped, verified] = [["dump", "--records"], ["verify", "--deep"]].map(|[command, option]| {
+            let output = kseg_in(dir.path(), &[command, option, "--json", name], b"");
+            assert_eq!(output.status.code(), Some(1), "{command} {code}");
+            of_type(&parsed(&output.stdout), "finding")
+                .iter()
+                .filter(|line| line["level"] != "info")
+                .map(|line| (line["code"].clone(), line["pos"].as_u64(), line["line"].as_u64()))
+                .collect::<Vec<_>>()
+        });
+        assert_eq!(dumped, verified, "{code}");
+        assert_eq!(dumped[0].0, code);
+    }
+}
+
+#[test]
+fn an_index_is_checked_without_its_log_or_with_a_suffix() {
+    let dir = folder();
+    let copy = |case, kind, suffix: &str| {
+        fs::copy(golden(case).join(file(kind)), dir.path().join(file(kind) + suffix)).expect("copy");
+    };
+    let dump = |suffix: &str| {
+        let output = kseg_in(dir.path(), &["dump", "--json", &(file("index") + suffix)], b"");
+        let lines = parsed(&output.stdout);
+        let show = |line: &Value| format!("{} at {}", line["code"].as_str().expect("code"), line["offset"]);
+        let findings: Vec<_> = of_type(&lines, "finding").into_iter().map(show).collect();
+        (findings.join(", "), output.status.code())
+    };
+    copy("index-preallocated", "index", "");
+    assert_eq!(dump(""), ("K035 at null".into(), Some(0)));
+    copy("index-descending", "index", ".deleted");
+    assert_eq!(dump(".deleted"), ("K031 at 59".into(), Some(1)));
+    copy("index-sorted-findings", "index", ".swap");
+    copy("index-sorted-findings", "log", ".swap");
+    assert_eq!(dump(".swap"), ("K032 at 21, K032 at 81, K032 at 91".into(), Some(1)));
 }
 
 #[test]

@@ -99,7 +99,7 @@ fn a_batch_that_is_written_up_to_a_block_is_left_out_quietly() {
         bad(dir.path(), &["cat", "t-0", "-o", "3"], 1);
         let told = kseg_in(dir.path(), &["dump", "t-0/00000000000000000000.log"], b"");
         let told = String::from_utf8_lossy(&told.stdout).into_owned();
-        assert!(told.contains("K012") && told.contains(&format!("zeros from {written} on")), "{told}");
+        assert!(told.contains("K012") && told.contains(&format!("found {}\n", written - before)), "{told}");
         assert!(!told.contains("K010"), "{told}");
         // If more data follows, it is corruption.
         for zeros in [20_000, 100_000] {

@@ -41,7 +41,8 @@ pub(super) struct Entries<E> {
     pub(super) at: u64,
     file: Option<Window>,
     pub(super) base: i64,
-    end: u64,
+    /// The position after the last entry.
+    pub(super) end: u64,
     current: Option<E>,
     /// Whether the next entry conflicts with the current one. The log decides which of them is wrong.
     contested: bool,
@@ -173,6 +174,12 @@ impl<E: Entry> Entries<E> {
         any
     }
 
+    /// Returns a finding for the zeros after the last entry, if there are any.
+    pub(super) fn padding(&self, message: &str) -> Option<Finding> {
+        let (problem, size) = (E::PADDING?, self.file.as_ref()?.size);
+        (self.end + E::LEN <= size).then(|| Finding::new(problem, &self.path, message).at(self.end..size))
+    }
+
     /// Checks the end of the file. `padding` says whether zeros there are an error, a warning or expected (`None`).
     pub(super) fn finish(mut self, padding: Option<bool>) -> Report {
         let size = self.file.as_ref().map_or(0, |file| file.size);
@@ -184,11 +191,10 @@ impl<E: Entry> Entries<E> {
                 format!("expected an entry of {} bytes, found {partial} bytes", E::LEN),
             );
         }
-        if let Some((problem, damage)) = E::PADDING.zip(padding)
-            && self.end < size - partial
+        if let Some(damage) = padding
+            && let Some(finding) = self.padding("the index of a closed segment ends with zeros")
         {
-            let finding = Finding::new(problem, &self.path, "the index of a closed segment ends with zeros");
-            self.report.add(finding.at(self.end..size).error_if(damage));
+            self.report.add(finding.error_if(damage));
         }
         self.report
     }

@@ -1,7 +1,7 @@
 //! The check of one segment: a single pass over the `.log` file and its indexes.
 
 use std::ops::Range;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use kseg_format::checkpoint_files::LEADER_EPOCHS;
@@ -61,7 +61,17 @@ pub(super) struct Summary {
     pub(super) transactions: Transactions,
 }
 
-fn finding(path: &Path, damage: Damage) -> Finding {
+/// Returns another file of the same segment with the same suffix, such as `.swap`.
+pub(super) fn sibling(path: &Path, kind: FileKind) -> PathBuf {
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    let mut words: Vec<&str> = name.split('.').collect();
+    if let Some(word) = words.iter_mut().rfind(|word| FileKind::ALL.iter().any(|k| k.extension() == **word)) {
+        *word = kind.extension();
+    }
+    path.with_file_name(words.join("."))
+}
+
+pub(super) fn finding(path: &Path, damage: Damage) -> Finding {
     Finding::new(damage.problem, path, damage.message)
         .at(damage.bytes)
         .covering(damage.offsets.start.get()..damage.offsets.end.get())
@@ -113,7 +123,7 @@ impl Segment<'_> {
             self.epochs.unwrap_or_default(),
             self.deep,
         )?;
-        let index = |kind: FileKind| path.with_extension(kind.extension());
+        let index = |kind| sibling(path, kind);
         let mut indexes = Indexes {
             offsets: OffsetCheck {
                 entries: Entries::open(backend, index(FileKind::OffsetIndex), base),
