@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use kseg_format::checkpoint_files::{LEADER_EPOCHS, LOG_STARTS, RECOVERY_POINTS};
-use kseg_format::{Offset, PartitionMetadata, TopicPartition, Uuid, parse_epochs, parse_offsets};
+use kseg_format::{Offset, TopicPartition, Uuid, parse_epochs, parse_offsets};
 use kseg_io_backends::Backend;
 
 use super::event::{ReadError, ReadWarning, Result};
@@ -14,6 +14,7 @@ use super::scanner::Scanner;
 use crate::config::{ConfigResolver, ConfigSources};
 use crate::error::Error;
 use crate::gap;
+use crate::partition::journal::read_topic_id;
 use crate::partition::open::stored_log_start;
 use crate::topic_name::parse_dir_name;
 
@@ -84,8 +85,7 @@ impl Partition {
 
     /// Returns the topic id, if the partition has a readable one.
     pub(super) fn topic_id(&self) -> Option<Uuid> {
-        let bytes = self.read(PartitionMetadata::FILE_NAME).ok()??;
-        Some(PartitionMetadata::parse(&bytes).ok()?.topic_id)
+        read_topic_id(&*self.backend, &self.dir).ok()?
     }
 
     /// Returns the start of the oldest leader epoch. Writers advance it with the log start offset.

@@ -2,13 +2,14 @@
 
 use std::sync::Arc;
 
-use kseg_format::{Offset, PartitionMetadata, Uuid};
+use kseg_format::{Offset, Uuid};
 use kseg_io_backends::Backend;
 use tracing::warn;
 
 use super::{LogSource, RecordBuffer};
 use crate::error::Error;
 use crate::partition::Log;
+use crate::partition::journal::read_topic_id;
 use crate::read_only::{LogReader, ReadError, ReadEvent, ReadWarning};
 
 /// A source of batches from a [`LogReader`]. It syncs the batches that it reads, so a power loss cannot remove them.
@@ -29,10 +30,10 @@ pub struct FileSource {
 impl LogSource {
     /// Reads the topic id of the open log.
     pub fn topic_id(&self) -> Result<Option<Uuid>, Error> {
-        let bytes = self.log.backend.names().read(&self.log.dir.join(PartitionMetadata::FILE_NAME), 4096)?;
+        let id = read_topic_id(&*self.log.backend, &self.log.dir)?;
         // After a close, the directory may belong to another topic.
         self.log.check_open()?;
-        Ok(bytes.and_then(|bytes| Some(PartitionMetadata::parse(&bytes).ok()?.topic_id)))
+        Ok(id)
     }
 
     /// Continues at `offset` in the files of the closed log. Returns `None` if they are gone or no longer

@@ -16,7 +16,7 @@ use crate::config::topics_file::Topics;
 use crate::error::Result;
 use crate::gap::{Gap, Marks, Verdict};
 use crate::partition::offset_checkpoint::OffsetCheckpoint;
-use crate::topic_name::parse_dir_name;
+use crate::read_only::journal::locate;
 
 impl LogSource {
     /// Fails unless compaction may have removed the offsets in `gap`.
@@ -49,9 +49,8 @@ impl FileSource {
 
 /// Fails if the offsets are lost. A record reader cannot warn, so it accepts a topic that may once have been compacted.
 fn check_gap(backend: &dyn Backend, dir: &Path, gap: Range<Offset>) -> Result<()> {
-    let name = dir.file_name().and_then(|name| parse_dir_name(name.to_str()?).ok());
-    let (Some(parent), Some((partition, _))) = (dir.parent(), name) else { return Ok(()) };
-    let topics = Topics::read(backend, parent, &LogConfig::default())?;
+    let Some((parent, partition)) = locate(dir) else { return Ok(()) };
+    let topics = Topics::read(backend, &parent, &LogConfig::default())?;
     // A store keeps the key after compaction is switched off.
     let never_compacted = (topics.0.get(&partition.topic))
         .is_some_and(|topic| topic.id != Uuid::ZERO && !topic.config.contains_key("cleanup.policy"));

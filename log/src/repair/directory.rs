@@ -257,7 +257,8 @@ impl Repair {
                 .as_ref()
                 .filter(|config| config.effective().remote_storage_enable)
                 .map(|_| stored(LOG_STARTS).unwrap_or(Offset::ZERO)),
-            is_local: config.as_ref().is_some_and(|config| !config.effective().remote_storage_enable),
+            is_local: kind == DirKind::Current
+                && config.as_ref().is_some_and(|config| !config.effective().remote_storage_enable),
             index_interval: config
                 .as_ref()
                 .map_or(4096, |config| config.effective().index_interval_bytes.unsigned_abs().into()),

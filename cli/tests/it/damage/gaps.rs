@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use crate::fixture::{Fixture, Printed};
+use crate::fixture::{Fixture, Printed, assert_has};
 use crate::run::kseg_in;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -189,5 +189,19 @@ fn no_command_reports_a_gap_in_a_real_broker_directory() {
     let f = Fixture::from_kafka();
     for partition in ["compacted-0", "txn-0"] {
         check(&f, partition, partition, Healthy);
+    }
+}
+
+#[test]
+fn repair_decides_a_gap_from_the_configuration_of_a_broker() {
+    let f = Fixture::from_kafka();
+    f.write("server.properties", "node.id=1\n");
+    for (partition, code, verdict) in
+        [("txn-0", 1, "The plan loses"), ("compacted-0", 0, "lost unless compaction")]
+    {
+        ALL.iter().for_each(|kind| f.write(&format!("d/{partition}/{:020}.{kind}", 9999), ""));
+        check(&f, partition, partition, Unexplained);
+        let args = format!("repair d/{partition} --metadata-dir meta --server-properties server.properties");
+        assert_has(&f.run(&args, "", code).out, verdict);
     }
 }
