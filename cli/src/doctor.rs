@@ -1,6 +1,7 @@
 //! `kseg doctor`: a ranked diagnosis of a node or one of its directories.
 
 mod assignment;
+mod checkpoints;
 mod cleanup;
 mod damage;
 mod headers;
@@ -196,6 +197,13 @@ fn check_target(
         startup::recovery(&survey, report);
         resources::disk(&survey, args.disk_threshold, report);
         resources::limits(&survey, report);
+    }
+    if survey.is_broker && survey.process.is_none() {
+        for folder in
+            survey.folders.iter().filter(|folder| folder.is_served() && !damaged.contains(folder.path()))
+        {
+            checkpoints::check(folder, report);
+        }
     }
     check_partitions(&survey, &damaged, budget, hint, report);
     Ok(())

@@ -129,6 +129,26 @@ fn a_folder_of_an_earlier_topic_is_not_a_duplicate() {
 }
 
 #[test]
+fn a_log_that_contradicts_its_checkpoints_gets_a_warning() {
+    // The batches of `orders-0` have five records each, and the log ends at 50.
+    for (file, offset, evidence) in
+        [("replication", 55, "but the log ends at 50"), ("recovery-point", 47, "47, is inside a batch")]
+    {
+        let f = changed("rm disk-?/.kafka_cleanshutdown");
+        f.write(&format!("disk-a/{file}-offset-checkpoint"), &format!("0\n1\norders 0 {offset}\n"));
+        let found = doctor(&f, NODE, 0)
+            .into_iter()
+            .find(|line| line["name"] == "checkpoint-mismatch")
+            .expect("a finding");
+        assert_eq!([&found["severity"], &found["path"]], ["warning", "disk-a/orders-0"]);
+        assert_has(&found["evidence"].to_string(), evidence);
+    }
+    let f = node();
+    f.write("disk-a/recovery-point-offset-checkpoint", "0\n1\norders 0 40\n");
+    assert!(findings(&f, NODE, 0).iter().all(|finding| !finding.contains("checkpoint")));
+}
+
+#[test]
 fn repair_restores_a_lost_topic_id() {
     let file = "disk-b/users-0/partition.metadata";
     for script in [format!("rm {file}"), format!(": > {file}")] {
