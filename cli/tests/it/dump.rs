@@ -466,7 +466,7 @@ fn dump_and_verify_report_the_same_codes() {
 }
 
 #[test]
-fn an_index_is_checked_without_its_log_or_with_a_suffix() {
+fn an_index_is_checked_with_a_missing_renamed_or_truncated_log() {
     let dir = folder();
     let copy = |case, kind, suffix: &str| {
         fs::copy(golden(case).join(file(kind)), dir.path().join(file(kind) + suffix)).expect("copy");
@@ -480,6 +480,10 @@ fn an_index_is_checked_without_its_log_or_with_a_suffix() {
     };
     copy("index-preallocated", "index", "");
     assert_eq!(dump(""), ("K035 at null".into(), Some(0)));
+    copy("index-good", "index", "");
+    let log = fs::read(golden("index-good").join(file("log"))).expect("log");
+    fs::write(dir.path().join(file("log")), &log[..5000]).expect("truncated log");
+    assert_eq!(dump(""), ("K033 at 59, K033 at 109".into(), Some(1)));
     copy("index-descending", "index", ".deleted");
     assert_eq!(dump(".deleted"), ("K031 at 59".into(), Some(1)));
     copy("index-sorted-findings", "index", ".swap");

@@ -165,6 +165,11 @@ impl<E: Entry> Entries<E> {
         }
     }
 
+    /// Returns one finding for the remaining entries, without reporting it.
+    pub(super) fn rest(&self) -> Option<Finding> {
+        Some(Finding::new(E::DANGLING, &self.path, self.current?.dangling()).at(self.at..self.end))
+    }
+
     /// Rejects the remaining entries and returns whether there were any.
     pub(super) fn reject_rest(&mut self) -> bool {
         let any = self.current.is_some();

@@ -135,6 +135,10 @@ fn segment(backend: &dyn Backend, path: &Path, base: i64) -> Result<Report, IoEr
     };
     let (mut report, mut earlier) = (Report::default(), Transactions::default());
     let summary = segment.check(&mut report, &|_| {})?;
+    // The caller shows only the index, which would otherwise look valid although it points past the log.
+    if report.findings.iter().any(|finding| finding.problem == Problem::TornTail) {
+        report.findings.extend(summary.unmatched.into_iter().flatten());
+    }
     earlier.interrupt(base);
     earlier.extend(summary.transactions, base, &sibling(path, FileKind::TxnIndex), 0, &mut report);
     Ok(report)
