@@ -44,21 +44,6 @@ impl ReadAt for dyn Appender + '_ {
     }
 }
 
-/// Returns the end of the batch at `at` using only its size field, or `None` if the size is invalid or
-/// extends past `end`.
-fn batch_end<F: ReadAt + ?Sized>(file: &F, at: u64, end: u64) -> Result<Option<u64>> {
-    let mut prefix = [0; HEADER_UP_TO_MAGIC];
-    if file.read_at(&mut prefix, at)? < prefix.len() {
-        return Ok(None);
-    }
-    // Ignore the magic byte, as Kafka does.
-    prefix[HEADER_UP_TO_MAGIC - 1] = Magic::V2.get() as u8;
-    Ok(match frame(&prefix, end.saturating_sub(at)) {
-        Ok(Framed::Whole { size, .. }) => Some(at + size as u64),
-        Ok(Framed::Torn { .. } | Framed::End) | Err(_) => None,
-    })
-}
-
 /// The read size of a header scan over small batches: about one index interval.
 const CHUNK: usize = 4096;
 
@@ -67,14 +52,7 @@ const CHUNK: usize = 4096;
 /// It reads 4 KiB at a time while batches are smaller than that, and otherwise reads only the headers. Its
 /// buffer is no larger than one read.
 pub struct Headers<'f, F: ReadAt + ?Sized> {
-    file: &'f F,
-    position: u64,
-    end: u64,
-    head: [u8; BatchHeader::MAX_LEN],
-    /// The read-ahead buffer, allocated on first use.
-    chunk: Vec<u8>,
-    chunk_at: u64,
-    chunk_len: usize,
+    reader: BatchReader<'f, F>,
     /// The minimum size of the next read.
     ahead: usize,
 }
@@ -87,26 +65,17 @@ impl<'f, F: ReadAt + ?Sized> Headers<'f, F> {
 
     /// Creates a reader whose first read fetches `ahead` bytes, such as the range between two index entries.
     pub(crate) fn reading_ahead(file: &'f F, position: u64, end: u64, ahead: usize) -> Self {
-        Headers {
-            file,
-            position,
-            end,
-            head: [0; BatchHeader::MAX_LEN],
-            chunk: Vec::new(),
-            chunk_at: 0,
-            chunk_len: 0,
-            ahead,
-        }
+        Headers { reader: BatchReader::new(file, position, end), ahead }
     }
 
     /// Returns the position of the next batch. After the scan, this is the end of the last complete batch.
     pub fn position(&self) -> u64 {
-        self.position
+        self.reader.position
     }
 
     /// Returns the file position at which the scan stops.
     pub fn end(&self) -> u64 {
-        self.end
+        self.reader.end
     }
 
     /// Returns the position and header of the next batch, or `None` if no complete batch remains.
@@ -117,60 +86,26 @@ impl<'f, F: ReadAt + ?Sized> Headers<'f, F> {
     #[inline]
     #[allow(clippy::should_implement_trait, reason = "an error does not end the iteration")]
     pub fn next(&mut self) -> Result<Option<(u64, BatchHeader)>> {
-        let at = self.position;
-        let remaining = self.end.saturating_sub(at);
-        if remaining < HEADER_UP_TO_MAGIC as u64 + 1 {
-            return Ok(None);
-        }
-        let header = {
-            let prefix = self.bytes_at(at, remaining)?;
-            match frame(prefix, remaining) {
-                Ok(Framed::Whole { .. }) => BatchHeader::read(prefix),
-                Ok(Framed::Torn { .. } | Framed::End) => return Ok(None),
-                Err(e) => Err(e),
-            }
-        };
-        let header = header.map_err(|e| Error::corrupt(&self.file.path(), at, e))?;
-        self.position = at + header.size() as u64;
+        let (at, reader) = (self.reader.position, &mut self.reader);
+        let Some(size) = reader.frame(BatchHeader::MAX_LEN, self.ahead)? else { return Ok(None) };
+        let header =
+            BatchHeader::read(reader.filled()).map_err(|e| Error::corrupt(&reader.file.path(), at, e))?;
+        reader.position += size as u64;
         self.ahead = if header.size() < CHUNK { CHUNK } else { 0 };
         Ok(Some((at, header)))
     }
 
     /// Skips a batch that [`next`](Self::next) rejected. Returns `false` if its size field is invalid too.
     pub(crate) fn skip(&mut self) -> Result<bool> {
-        let behind = batch_end(self.file, self.position, self.end)?;
-        self.position = behind.unwrap_or(self.position);
-        Ok(behind.is_some())
-    }
-
-    /// Returns the bytes starting at `at`: at least a header, or all that remain.
-    #[inline]
-    fn bytes_at(&mut self, at: u64, remaining: u64) -> Result<&[u8]> {
-        let need = remaining.min(BatchHeader::MAX_LEN as u64) as usize;
-        let within =
-            at.checked_sub(self.chunk_at).filter(|&skip| skip + need as u64 <= self.chunk_len as u64);
-        if let Some(skip) = within {
-            return Ok(&self.chunk[skip as usize..self.chunk_len]);
-        }
-        if self.ahead <= need {
-            let got = self.file.read_at(&mut self.head[..need], at)?;
-            return Ok(&self.head[..got]);
-        }
-        if self.chunk.len() < self.ahead {
-            self.chunk.resize(self.ahead, 0);
-        }
-        let want = remaining.min(self.ahead as u64) as usize;
-        self.chunk_len = self.file.read_at(&mut self.chunk[..want], at)?;
-        self.chunk_at = at;
-        Ok(&self.chunk[..self.chunk_len])
+        self.reader.skip()
     }
 }
 
 impl<F: ReadAt + ?Sized> std::fmt::Debug for Headers<'_, F> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Headers")
-            .field("position", &self.position)
-            .field("end", &self.end)
+            .field("position", &self.position())
+            .field("end", &self.end())
             .finish_non_exhaustive()
     }
 }
@@ -210,18 +145,9 @@ impl<'f, F: ReadAt + ?Sized> BatchReader<'f, F> {
     #[allow(clippy::should_implement_trait, reason = "the item borrows from the buffer")]
     pub fn next(&mut self) -> Result<Option<(u64, Batch<'_>)>> {
         let at = self.position;
-        let remaining = self.end.saturating_sub(at);
-        if remaining < HEADER_UP_TO_MAGIC as u64 + 1 {
-            return Ok(None);
-        }
-        self.fill(at, HEADER_UP_TO_MAGIC)?;
-        let size = match frame(self.filled(at), remaining) {
-            Ok(Framed::Whole { size, .. }) => size,
-            Ok(Framed::Torn { .. } | Framed::End) => return Ok(None),
-            Err(e) => return Err(Error::corrupt(&self.file.path(), at, e)),
-        };
-        self.fill(at, size)?;
-        if self.filled(at).len() < size {
+        let Some(size) = self.frame(HEADER_UP_TO_MAGIC, READ_SIZE)? else { return Ok(None) };
+        self.fill(size, READ_SIZE)?;
+        if self.filled().len() < size {
             // The file was truncated during the scan.
             return Ok(None);
         }
@@ -254,35 +180,61 @@ impl<'f, F: ReadAt + ?Sized> BatchReader<'f, F> {
                 return Err(refused);
             }
             passed(at, refused);
-            match batch_end(self.file, at, self.end)? {
-                Some(behind) => self.position = behind,
-                None => return Ok(None),
+            if !self.skip()? {
+                return Ok(None);
             }
         }
     }
 
-    /// Returns the buffered bytes starting at file position `at`.
-    fn filled(&self, at: u64) -> &[u8] {
-        let skip = (at - self.buffer_at) as usize;
-        self.buffer.get(skip..self.buffer_len).unwrap_or_default()
+    /// Buffers the first `need` bytes of the next batch. Returns its size, or `None` if it is incomplete.
+    #[inline]
+    fn frame(&mut self, need: usize, ahead: usize) -> Result<Option<usize>> {
+        let remaining = self.end.saturating_sub(self.position);
+        if remaining <= HEADER_UP_TO_MAGIC as u64 {
+            return Ok(None);
+        }
+        self.fill(remaining.min(need as u64) as usize, ahead)?;
+        match frame(self.filled(), remaining) {
+            Ok(Framed::Whole { size, .. }) => Ok(Some(size)),
+            Ok(Framed::Torn { .. } | Framed::End) => Ok(None),
+            Err(e) => Err(Error::corrupt(&self.file.path(), self.position, e)),
+        }
     }
 
-    /// Buffers `need` bytes starting at `at`, or fewer if the file ends. They must be within the scanned
-    /// range.
-    fn fill(&mut self, at: u64, need: usize) -> Result<()> {
-        if self.filled(at).len() >= need {
+    /// Skips a rejected batch by its size field. Returns `false` if the size is invalid or extends past the end.
+    fn skip(&mut self) -> Result<bool> {
+        let mut prefix = [0; HEADER_UP_TO_MAGIC];
+        let read = self.file.read_at(&mut prefix, self.position)?;
+        // Ignore the magic byte, as Kafka does.
+        prefix[HEADER_UP_TO_MAGIC - 1] = Magic::V2.get() as u8;
+        let Ok(Framed::Whole { size, .. }) = frame(&prefix[..read], self.end.saturating_sub(self.position))
+        else {
+            return Ok(false);
+        };
+        self.position += size as u64;
+        Ok(true)
+    }
+
+    /// Returns the buffered bytes from the current position on.
+    #[inline]
+    fn filled(&self) -> &[u8] {
+        self.buffer.get((self.position - self.buffer_at) as usize..self.buffer_len).unwrap_or_default()
+    }
+
+    /// Buffers `need` bytes of the scanned range, or fewer if the file ends. A read fills the buffer to at least `ahead` bytes.
+    #[inline]
+    fn fill(&mut self, need: usize, ahead: usize) -> Result<()> {
+        let (at, kept) = (self.position, self.filled().len());
+        if kept >= need {
             return Ok(());
         }
-        let skip = ((at - self.buffer_at) as usize).min(self.buffer_len);
-        self.buffer.copy_within(skip..self.buffer_len, 0);
-        self.buffer_len -= skip;
-        self.buffer_at = at;
-        let want = (self.end - at).min(need.max(READ_SIZE) as u64) as usize;
+        self.buffer.copy_within(self.buffer_len - kept..self.buffer_len, 0);
+        (self.buffer_at, self.buffer_len) = (at, kept);
+        let want = (self.end - at).min(need.max(ahead) as u64) as usize;
         if self.buffer.len() < want {
             self.buffer.resize(want, 0);
         }
-        let got = self.file.read_at(&mut self.buffer[self.buffer_len..want], at + self.buffer_len as u64)?;
-        self.buffer_len += got;
+        self.buffer_len += self.file.read_at(&mut self.buffer[kept..want], at + kept as u64)?;
         Ok(())
     }
 }
