@@ -47,11 +47,7 @@ fn check(
         tiered: segment.is_none() && partition.looks_tiered(offsets.end),
     };
     let segment_of = |offset| layout.segment_of(offset).map(|segment| (segment.base, segment.path.clone()));
-    let marks = || match Marks::read(&*partition.backend, &offsets, segment_of) {
-        // A reader does not rely on this sample for a log outside a data directory.
-        Marks::Keyless if !partition.is_checkpointed() => Marks::None,
-        marks => marks,
-    };
+    let marks = || Marks::read(&*partition.backend, &offsets, segment_of);
     match gap.judge(marks, || partition.is_uncompacted()) {
         Verdict::Explained => None,
         Verdict::Unexplained => Some(ReadWarning::UnexplainedGap(offsets)),

@@ -109,14 +109,6 @@ impl<'a> Walk<'a> {
         Ok(if header.is_control() { parse(self.decodable(position, header)?) } else { None })
     }
 
-    /// Returns whether the next batch is before `offset` and starts with a record without a key.
-    pub(super) fn is_keyless_before(&mut self, offset: i64) -> Option<bool> {
-        let Item::Batch { position, header } = self.next().ok()?? else { return None };
-        let batch = Batch::parse(self.bytes(position, header.size()).ok()?).ok()?;
-        let mut records = batch.stream_records(DECOMPRESSED_MAX).ok()?;
-        Some(span(&header).end <= offset && records.next()?.ok()?.key().is_none())
-    }
-
     /// Reads the file again and returns whether a valid batch now starts at `position`.
     pub(super) fn was_appended(&mut self, position: u64) -> Result<bool> {
         self.scanner.file.refresh()?;

@@ -400,7 +400,8 @@ fn missing_segments_are_reported_once() {
         (3, 1, missing(3, Some(6))),
         (9, 1, missing(9, None)),
         (0, 3, ReadWarning::UnexplainedGap(at(0)..at(3))),
-        (3, 3, ReadWarning::UnexplainedGap(at(3)..at(6))),
+        // The records have no keys, so compaction cannot have removed the segment.
+        (3, 3, missing(3, Some(6))),
         (9, 3, ReadWarning::MissingTail(at(9)..at(11))),
     ] {
         let bench = Bench::new(CONFIG);
