@@ -19,7 +19,7 @@ pub(super) enum Event<'a> {
 
 pub(super) enum Source {
     Log(Box<LogReader>),
-    File(SegmentFile),
+    File(Box<SegmentFile>),
 }
 
 impl Source {
@@ -27,7 +27,7 @@ impl Source {
         // Include renamed segments, such as `.log.deleted`.
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         if path.is_file() && name.split('.').skip(1).any(|suffix| suffix == "log") {
-            return Ok(Source::File(SegmentFile::open(path)?));
+            return Ok(Source::File(Box::new(SegmentFile::open(path)?)));
         }
         Ok(Source::Log(Box::new(open_log(path)?)))
     }
