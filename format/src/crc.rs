@@ -26,7 +26,7 @@ pub(crate) fn crc32c(bytes: &[u8]) -> u32 {
 
 /// Extends the CRC-32C value `crc` with `bytes`.
 #[inline]
-fn crc32c_append(crc: u32, bytes: &[u8]) -> u32 {
+pub fn crc32c_append(crc: u32, bytes: &[u8]) -> u32 {
     #[cfg(not(feature = "crc-fast"))]
     return crc32c::crc32c_append(crc, bytes);
     #[cfg(feature = "crc-fast")]

@@ -113,10 +113,10 @@ pub struct LogConfig {
     /// [`ConfigResolver`] sets it for a broker's tiered topic, and [`Log::open`](crate::Log::open) accepts it. Such a log
     /// has no retention or compaction, and refuses to change its log start or earlier leader epochs.
     pub remote_storage_enable: bool,
-    /// The local retention time with tiered storage. Has no effect in kseg. Default: -2 (use `retention_ms`).
+    /// The local retention time with tiered storage or a store's archive. Default: -2 (use `retention_ms`).
     /// Range: -2 and up.
     pub local_retention_ms: i64,
-    /// The local retention size with tiered storage. Has no effect in kseg. Default: -2 (use
+    /// The local retention size with tiered storage or a store's archive. Default: -2 (use
     /// `retention_bytes`). Range: -2 and up.
     pub local_retention_bytes: i64,
     /// Whether uploads to tiered storage are disabled. Has no effect in kseg. Default: false.

@@ -14,6 +14,7 @@ pub(crate) mod group_commit;
 pub(crate) mod journal;
 pub(crate) mod marks;
 pub(crate) mod observer;
+pub(crate) mod offloaded;
 pub(crate) mod offset_checkpoint;
 mod offsets;
 pub(crate) mod open;

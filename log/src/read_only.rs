@@ -33,9 +33,10 @@ pub mod file_scan {
 
     /// Reads for backups, shared with `kseg-store`.
     pub mod image {
+        pub use crate::partition::offloaded::{Offloaded, deleted_before};
         pub use crate::read_only::image::{
-            BACKUP_NOTICE, Chunk, is_unfinished_backup, journal_version, layout, read_journal, read_pending,
-            topic_id, topics, valid_end,
+            BACKUP_NOTICE, Chunk, find_batch, is_unfinished_backup, journal_version, layout, read_journal,
+            read_pending, topic_id, topics, valid_end,
         };
     }
 }

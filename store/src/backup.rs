@@ -21,11 +21,13 @@ use std::sync::Arc;
 
 use kseg_io_backends::IoError;
 
+pub use self::commit::CONFIG_FILE;
 pub(crate) use self::commit::{finish_interrupted, is_unfinished};
 use self::copier::Copier;
-use self::cut::Source;
-use self::open_store::OpenStore;
-use self::scan::Directory;
+pub use self::cut::{Cut, ID_FILE, Listing, Source, Span};
+pub use self::manifest::{TopicEntry, topics_file};
+pub use self::open_store::OpenStore;
+pub use self::scan::Directory;
 use self::target::Target;
 use crate::worker::Worker;
 use crate::{Backend, Error, ReadOnlyStore, Result, Store};
@@ -68,8 +70,12 @@ impl Store {
     /// - [`Error::Storage`] after an I/O error, or if a record to copy is corrupt.
     pub fn backup(&self, path: impl AsRef<Path>) -> Result<BackupReport> {
         let catalog = &self.shared.catalog;
-        let result =
-            run(&mut OpenStore(&self.shared), catalog.reserve.outside.clone(), path.as_ref(), &mut |_, _| {});
+        let result = run(
+            &mut OpenStore::new(&self.shared),
+            catalog.reserve.outside.clone(),
+            path.as_ref(),
+            &mut |_, _| {},
+        );
         result.map_err(|error| match error.kind() {
             // The device of the copy has failed, and the store is unaffected.
             crate::ErrorKind::ReopenRequired if catalog.dir.offline().is_none() => {
@@ -129,15 +135,17 @@ fn run(
 }
 
 /// The reason why an attempt failed.
-enum Failure {
+#[derive(Debug)]
+pub enum Failure {
     /// The source changed at this path, so a new cut is needed.
     Changed(PathBuf),
+    /// Another attempt would fail too.
     Fatal(Error),
 }
 
 impl Failure {
     /// Classifies an error from the source, whose writer may remove any file.
-    fn of_source(error: IoError) -> Failure {
+    pub fn of_source(error: IoError) -> Failure {
         match error.kind() {
             ErrorKind::NotFound => Failure::Changed(error.path().to_owned()),
             _ => Error::storage(error).into(),

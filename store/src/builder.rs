@@ -19,7 +19,7 @@ use crate::removals::Removals;
 use crate::reserve::{Reserve, ReserveBackend};
 use crate::store::Shared;
 use crate::sync::Mutex;
-use crate::{Backend, Error, ReadOnlyStore, Result, Store, backup, positions, recovery};
+use crate::{ArchiveHook, Backend, Error, ReadOnlyStore, Result, Store, backup, positions, recovery};
 
 /// Options for opening a [`Store`]. Unlike topic settings, they are not persisted.
 #[derive(Clone, Debug)]
@@ -29,6 +29,7 @@ pub struct StoreBuilder {
     limits: Limits,
     maintenance_interval: Duration,
     truncate_corrupt: bool,
+    archive: Option<Arc<dyn ArchiveHook>>,
 }
 
 #[derive(Clone, Debug)]
@@ -44,6 +45,7 @@ impl Default for StoreBuilder {
             limits: Limits::default(),
             maintenance_interval: Duration::from_secs(10),
             truncate_corrupt: false,
+            archive: None,
         }
     }
 }
@@ -111,6 +113,15 @@ impl StoreBuilder {
         self
     }
 
+    /// Continuously uploads the store to a `kseg_archive::Archive`. Default: no archive.
+    ///
+    /// Topics with [local retention](crate::TopicConfig::local_retention_bytes) then keep their older records only there.
+    /// No retention limit deletes a record before it is uploaded.
+    pub fn archive(mut self, archive: impl ArchiveHook) -> Self {
+        self.archive = Some(Arc::new(archive));
+        self
+    }
+
     /// Creates the directory if necessary, locks it, recovers every partition and starts background tasks.
     ///
     /// [`Store::recovery`] reports anything that recovery removed. If the directory is renamed later, the store continues
@@ -120,7 +131,8 @@ impl StoreBuilder {
     /// - [`Error::Locked`] if the store is already open.
     /// - [`Error::InvalidInput`] if an option is invalid, or `path` is a file, a partition, an unfinished backup
     ///   or a Kafka broker's directory. Nothing is changed.
-    /// - [`Error::Storage`] if a partition cannot be opened.
+    /// - [`Error::Storage`] if a partition cannot be opened, or if the archive belongs to another store or has
+    ///   records that this one lacks. An unreachable archive delays opening by a few seconds and is not an error.
     pub fn open(self, path: impl AsRef<Path>) -> Result<Store> {
         let path = &absolute(path.as_ref())?;
         for (name, is_zero) in [
@@ -158,7 +170,9 @@ impl StoreBuilder {
         let backend = dir.anchor().wrap(backend);
         reserve.anchor(dir.anchor());
         let overflow = Overflow::load(backend.clone(), path)?;
-        let catalog = Arc::new(Catalog::new(dir, backend.clone(), reserve, removals, timer, self.limits));
+        let archive = self.archive.map(|archive| archive.connect());
+        let catalog =
+            Arc::new(Catalog::new(dir, backend.clone(), reserve, removals, timer, self.limits, archive));
         catalog.dir.sync_before_roll();
         if !self.truncate_corrupt {
             catalog.dir.protect_durable_records();
@@ -174,6 +188,12 @@ impl StoreBuilder {
         let recovery = Arc::new(recovery::recover(&shared, &*backend, threads)?);
         shared.catalog.reserve.start(shared.catalog.partition_count());
         positions::drain_overflow(&shared)?;
+        let source = backup::OpenStore::new(&shared);
+        // Another process that uploads the store cannot assign the id.
+        backup::Source::ensure_id(&source)?;
+        if let Some(archive) = &shared.catalog.archive {
+            archive.clone().start(source)?;
+        }
         if !cfg!(loom) {
             shared.maintenance.start(&shared.scheduler, millis(self.maintenance_interval).unsigned_abs());
         }

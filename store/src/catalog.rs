@@ -7,10 +7,12 @@ use std::sync::Arc;
 use kseg_format::{LeaderEpoch, Offset, Uuid};
 use kseg_log::{Log, LogConfig, LogDir, Scheduler, TopicPartition};
 
+use crate::archive::{Attached, DELETED_TOPIC_PREFIX};
 use crate::background_errors::BackgroundErrors;
 use crate::config::{Settings, millis, pairs};
 use crate::interval_flush;
 use crate::maintenance::segment_size_for_retention;
+use crate::offload::Offload;
 use crate::partitioner::Partitioner;
 use crate::queue::{Committer, Limits, Queue};
 use crate::removals::Removals;
@@ -28,9 +30,10 @@ pub(crate) struct Catalog {
     pub(crate) errors: Arc<BackgroundErrors>,
     pub(crate) timer: Arc<dyn Scheduler>,
     pub(crate) worker: Worker,
+    pub(crate) archive: Option<Arc<dyn Attached>>,
     limits: Limits,
     /// Whether the catalog is closed. Held while a topic is created, altered or deleted.
-    closed: Mutex<bool>,
+    pub(crate) closed: Mutex<bool>,
     /// The marker of each topic whose deletion is not finished. Changed only while `closed` is held.
     deleted: Mutex<BTreeMap<String, PathBuf>>,
     /// The number of partitions in `topics`.
@@ -66,6 +69,7 @@ impl Catalog {
         removals: Arc<Removals>,
         timer: Arc<dyn Scheduler>,
         limits: Limits,
+        archive: Option<Arc<dyn Attached>>,
     ) -> Self {
         let errors = Arc::new(BackgroundErrors::new());
         let dir = Arc::new(dir);
@@ -82,6 +86,7 @@ impl Catalog {
             errors,
             timer,
             worker: Worker::default(),
+            archive,
             limits,
             closed: Mutex::new(false),
             deleted: Mutex::new(BTreeMap::new()),
@@ -130,9 +135,10 @@ impl Catalog {
             log.flush(false)?;
             let end = log.advance_high_watermark(log.log_end_offset());
             records = records.wrapping_add(end.get() as usize);
+            let offload = Offload::open(&log, entry.id, &self.backend, self.archive.as_ref())?;
             queues.insert(
                 partition.partition.unsigned_abs(),
-                Queue::new(log, self.timer.clone(), self.committer.clone(), self.limits),
+                Queue::new(log, self.timer.clone(), self.committer.clone(), self.limits, offload),
             );
         }
         let topic = Arc::new(TopicState {
@@ -166,6 +172,14 @@ impl Catalog {
         config.partition_count(name, Some(topic.partitioner.count()))?;
         let old = topic.settings.lock().clone();
         let new = config.merge(name, old.clone(), || self.compacts(name))?;
+        let is_offloaded = |queue: &Arc<Queue>| queue.start_offset() < queue.log().log_start_offset();
+        if new.get("cleanup.policy").is_some_and(|policy| policy.contains("compact"))
+            && topic.queues.values().any(is_offloaded)
+        {
+            return Err(Error::invalid(format!(
+                "topic {name}: cannot enable compaction, because older records are only in the archive"
+            )));
+        }
         if new != old {
             let _permit = Permit::new();
             let set = pairs(&new).filter(|&(key, value)| old.get(key).is_none_or(|old| old != value));
@@ -213,6 +227,18 @@ impl Catalog {
         self.unless_disk_full(self.finish_deletion(name))
     }
 
+    /// Removes deleted files, and gives their space to the reserve first.
+    pub(crate) fn free_space(&self) {
+        self.removals.run();
+        // An append reports it if the reserve stays short.
+        let _ = self.reserve.refill();
+    }
+
+    /// Waits until the records that are queued now are visible or have failed.
+    pub(crate) fn commit_queued(&self) {
+        self.topics().iter().flat_map(|topic| topic.queues.values()).for_each(|queue| queue.commit_queued());
+    }
+
     /// Adapts the reserve to the partitions. An append reports it if the reserve stays short.
     fn fit_reserve(&self) {
         let _ = self.reserve.resize(self.partition_count());
@@ -240,7 +266,7 @@ impl Catalog {
         let cap = crate::config::cap(&topic.settings.lock());
         for queue in topic.queues.values() {
             let config = queue.log().config();
-            if let size @ Some(_) = segment_size_for_retention(&config) {
+            if let size @ Some(_) = segment_size_for_retention(&config, queue.offload.is_some()) {
                 queue
                     .log()
                     .update_config(LogConfig { internal_segment_bytes: size, ..LogConfig::clone(&config) })?;
@@ -268,6 +294,12 @@ impl Catalog {
         }
         match self.get(name) {
             Some(topic) => {
+                if topic.queues.values().any(|queue| queue.offload.is_some()) {
+                    // The archive keeps a topic that is merely missing. It ignores this file while the topic exists.
+                    let request = self.dir.path().join(format!("{DELETED_TOPIC_PREFIX}{}", topic.id));
+                    let _permit = Permit::new();
+                    self.backend.names().write(&request, &[], true).map_err(Error::storage)?;
+                }
                 let marked = self.mark_deleted(name, topic.id);
                 if self.is_deleted(name) {
                     self.topics.lock().remove(name);

@@ -76,6 +76,22 @@ impl TopicConfig {
         self.set("retention.bytes", i64::try_from(bytes).unwrap_or(i64::MAX))
     }
 
+    /// Deletes segments from the disk once they are [archived](crate::StoreBuilder::archive) and their records are older
+    /// than `age`. Readers then get them from the archive. Default: no limit.
+    ///
+    /// It has no effect on a compacted topic, or in a store without an archive.
+    pub fn local_retention(self, age: Duration) -> Self {
+        self.set("local.retention.ms", millis(age))
+    }
+
+    /// Works like [`local_retention`](Self::local_retention) for the oldest segments of each partition, as long as at least
+    /// `bytes` remain on disk. Default: no limit.
+    ///
+    /// If the disk is almost full and uploads make progress, appends wait for them.
+    pub fn local_retention_bytes(self, bytes: u64) -> Self {
+        self.set("local.retention.bytes", i64::try_from(bytes).unwrap_or(i64::MAX))
+    }
+
     /// Caps the size of each partition. At the cap, appends fail with [`Error::PartitionFull`] and nothing is deleted.
     /// `u64::MAX` removes the cap. Default: no cap. A compacted topic cannot have one.
     ///

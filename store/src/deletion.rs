@@ -6,7 +6,7 @@ use kseg_log::Log;
 
 use crate::catalog::Catalog;
 use crate::queue::Queue;
-use crate::reader::at_offset;
+use crate::reader::{at_offset, to_offset};
 use crate::reserve::Permit;
 use crate::{Partition, Result};
 
@@ -36,22 +36,23 @@ impl Partition {
     }
 }
 
-fn delete_before(catalog: &Catalog, queue: &Queue, offset: u64) -> Result<()> {
+pub(crate) fn delete_before(catalog: &Catalog, queue: &Queue, offset: u64) -> Result<()> {
     let (log, _permit) = (queue.log(), Permit::new());
     let _reclaiming = queue.reclaiming.lock();
     at_offset(offset, |offset| match log.delete_records_before_durable(offset) {
         Err(error @ kseg_log::Error::Policy { .. }) => Err(crate::Error::invalid(error)),
         deleted => Ok(deleted?),
     })?;
+    if let Some(offload) = &queue.offload {
+        offload.deleted_before(to_offset(offset));
+    }
     // The cleaner may be rewriting the segments of a compacted log.
     if deleted_bytes(log) < RECLAIM_BYTES || log.config().cleanup_policy.compact {
         return Ok(());
     }
     let rolled = if should_roll(log)? { log.roll(None).map(drop) } else { Ok(()) };
-    let deleted = log.delete_old_segments().map(drop);
-    catalog.removals.run();
-    // An append reports it if the reserve stays short.
-    let _ = catalog.reserve.refill();
+    let deleted = log.delete_segments(queue.offload.is_none()).map(drop);
+    catalog.free_space();
     catalog.unless_disk_full(rolled.and(deleted).map_err(Into::into))
 }
 

@@ -2,6 +2,7 @@
 #![forbid(unsafe_code)]
 
 mod ack;
+mod archive;
 mod async_calls;
 mod background_errors;
 mod backup;
@@ -13,6 +14,7 @@ mod deletion_marker;
 mod error;
 mod interval_flush;
 mod maintenance;
+mod offload;
 mod oversized;
 mod partition;
 mod partitioner;
@@ -33,6 +35,7 @@ mod transaction;
 mod worker;
 
 pub use ack::Ack;
+pub use archive::ArchiveHook;
 pub use backup::BackupReport;
 pub use builder::StoreBuilder;
 pub use config::{Durability, TopicConfig};
@@ -44,8 +47,19 @@ pub use read_only::{ReadOnlyPartition, ReadOnlyStore, ReadOnlyTopic};
 pub use reader::{Reader, RecordRef, StoredRecord};
 pub use record::{IntoBytes, Record};
 pub use recovery::RecoveryReport;
-pub use stats::{PartitionStats, StoreStats};
+pub use stats::{ArchiveStats, PartitionStats, StoreStats};
 pub use store::Store;
 pub use tail::{RecordStream, Tail};
 pub use topic::Topic;
 pub use transaction::Transaction;
+
+/// The interface to `kseg-archive`. Not part of the stable API.
+#[doc(hidden)]
+pub mod archive_parts {
+    pub use crate::archive::{Attached, Chunk, Chunks, DELETED_TOPIC_PREFIX, Key, Tier, archive_error};
+    pub use crate::backup::{
+        CONFIG_FILE, Cut, Directory, Failure, ID_FILE, Listing, OpenStore, Source, Span, TopicEntry,
+        topics_file,
+    };
+    pub use crate::positions::{TOPIC as POSITIONS_TOPIC, positions_file};
+}

@@ -8,6 +8,7 @@ use kseg_format::{Offset, Timestamp, Uuid};
 use kseg_log::{Log, LogConfig, Scheduler, SystemClock, TopicPartition};
 
 use crate::catalog::Catalog;
+use crate::offload::local_limits;
 use crate::reserve::Permit;
 use crate::sync::Mutex;
 use crate::{Backend, Error, Result, deletion, oversized};
@@ -93,12 +94,14 @@ impl Maintenance {
         for topic in self.catalog.topics() {
             for queue in topic.queues.values() {
                 let (log, _reclaiming) = (queue.log(), queue.reclaiming.lock());
-                let maintained = maintain(log, &*self.backend);
-                self.free_space();
+                // With an archive, the uploader applies the retention limits.
+                let archived = queue.offload.is_some();
+                let maintained = maintain(log, &*self.backend, archived);
+                self.catalog.free_space();
                 // The copy may need the space that retention has just freed.
                 let maintained = maintained.and_then(|()| {
                     let _permit = Permit::new();
-                    oversized::shrink(log)
+                    oversized::shrink(log, !archived)
                 });
                 match maintained.and_then(|()| self.needs_compaction(log, state)) {
                     Ok(needed) => compactable += usize::from(needed),
@@ -126,17 +129,10 @@ impl Maintenance {
                 }
                 Err(error) => errors.push(Error::storage(error)),
             }
-            self.free_space();
+            self.catalog.free_space();
         }
-        self.free_space();
+        self.catalog.free_space();
         errors
-    }
-
-    /// Removes deleted files, and gives their space to the reserve first.
-    fn free_space(&self) {
-        self.catalog.removals.run();
-        // An append reports it if the reserve stays short.
-        let _ = self.catalog.reserve.refill();
     }
 
     fn needs_compaction(&self, log: &Log, state: &mut State) -> Result<bool> {
@@ -163,12 +159,15 @@ impl Maintenance {
     }
 }
 
-fn maintain(log: &Log, backend: &dyn Backend) -> Result<()> {
+fn maintain(log: &Log, backend: &dyn Backend, archived: bool) -> Result<()> {
     let _permit = Permit::new();
     // Sealed segments are deleted even if the roll fails.
-    let rolled =
-        if needs_roll(log)? || deletion::should_roll(log)? { log.roll(None).map(drop) } else { Ok(()) };
-    if log.delete_old_segments()?.deleted > 0 {
+    let rolled = if needs_roll(log, archived)? || deletion::should_roll(log)? {
+        log.roll(None).map(drop)
+    } else {
+        Ok(())
+    };
+    if log.delete_segments(!archived)?.deleted > 0 {
         // Otherwise a power loss could bring the segments back.
         backend.names().sync_dir(log.dir()).map_err(Error::storage)?;
     }
@@ -176,9 +175,19 @@ fn maintain(log: &Log, backend: &dyn Backend) -> Result<()> {
     Ok(rolled?)
 }
 
+/// Returns the lowest limits of size and age for the segments on disk.
+fn retention_limits(config: &LogConfig, archived: bool) -> (Option<u64>, Option<i64>) {
+    let (bytes, ms) = if archived { local_limits(config) } else { (None, None) };
+    let total = Some(config).filter(|config| config.cleanup_policy.delete);
+    (
+        total.and_then(LogConfig::retention_size_max).into_iter().chain(bytes).min(),
+        total.and_then(LogConfig::retention_age_ms_max).into_iter().chain(ms).min(),
+    )
+}
+
 /// Returns the size at which appends must roll a segment, if the retention limit requires less than `segment.bytes`.
-pub(crate) fn segment_size_for_retention(config: &LogConfig) -> Option<i32> {
-    let limit = config.retention_size_max().filter(|_| config.cleanup_policy.delete)?;
+pub(crate) fn segment_size_for_retention(config: &LogConfig, archived: bool) -> Option<i32> {
+    let limit = retention_limits(config, archived).0?;
     let size = i32::try_from(limit / u64::from(SEGMENTS_PER_LIMIT)).ok()?;
     // A segment must hold the largest batch.
     Some(size.max(SEGMENT_BYTES_MIN).max(config.max_message_bytes))
@@ -186,15 +195,11 @@ pub(crate) fn segment_size_for_retention(config: &LogConfig) -> Option<i32> {
 }
 
 /// Returns whether the active segment delays retention or compaction, which work on whole segments.
-fn needs_roll(log: &Log) -> Result<bool> {
+fn needs_roll(log: &Log, archived: bool) -> Result<bool> {
     let (config, size) = (log.config(), log.active_size()?);
-    let (mut max_age_ms, mut max_size) = (i64::MAX, u64::MAX);
-    if config.cleanup_policy.delete {
-        max_age_ms =
-            config.retention_age_ms_max().map_or(max_age_ms, |ms| ms / i64::from(SEGMENTS_PER_LIMIT));
-        max_size =
-            config.retention_size_max().map_or(max_size, |bytes| bytes / u64::from(SEGMENTS_PER_LIMIT));
-    }
+    let (bytes, ms) = retention_limits(&config, archived);
+    let mut max_age_ms = ms.map_or(i64::MAX, |ms| ms / i64::from(SEGMENTS_PER_LIMIT));
+    let mut max_size = bytes.map_or(u64::MAX, |bytes| bytes / u64::from(SEGMENTS_PER_LIMIT));
     if config.cleanup_policy.compact {
         max_age_ms = max_age_ms.min(COMPACTION_ROLL_MS).min(config.max_compaction_lag_ms);
         max_size = max_size.min(COMPACTION_ROLL_BYTES.max(log.size() / 2));

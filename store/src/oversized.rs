@@ -21,8 +21,8 @@ fn excess_bytes(log: &Log) -> Option<u64> {
 
 /// Replaces the oldest segment with its last batches, if the log is far above its size limit or more than half of that
 /// segment is deleted. At least the limit remains.
-pub(crate) fn shrink(log: &Log) -> Result<()> {
-    let (over_limit, deleted) = (excess_bytes(log), deleted_bytes(log));
+pub(crate) fn shrink(log: &Log, apply_limit: bool) -> Result<()> {
+    let (over_limit, deleted) = (excess_bytes(log).filter(|_| apply_limit), deleted_bytes(log));
     if over_limit.is_none() && deleted <= RECLAIM_BYTES {
         return Ok(());
     }

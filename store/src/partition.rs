@@ -117,9 +117,9 @@ impl Partition {
         self.log().partition().partition.unsigned_abs()
     }
 
-    /// Returns the first offset that has not been deleted.
+    /// Returns the first offset that has not been deleted. Its record may be only in the archive.
     pub fn start_offset(&self) -> u64 {
-        self.log().log_start_offset().get().unsigned_abs()
+        self.queue.start_offset().get().unsigned_abs()
     }
 
     /// Returns the offset after the last visible record.

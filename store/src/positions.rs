@@ -19,7 +19,7 @@ use crate::sync::{Mutex, block_on};
 use crate::{Error, Partition, Record, Result, Topic, TopicConfig};
 
 /// The internal topic. The first save creates it.
-pub(crate) const TOPIC: &str = "__kseg_positions";
+pub const TOPIC: &str = "__kseg_positions";
 const MAX_NAME_BYTES: usize = 255;
 
 /// The saved positions. A commit of the internal topic updates them, so reading them needs no I/O.
@@ -49,6 +49,11 @@ impl Positions {
         }
         Ok(self.saved.lock().as_ref().map_err(Error::clone)?.get(key).copied())
     }
+}
+
+/// Returns the name and contents of a file from which a store loads `positions` when it opens, unless there are none.
+pub fn positions_file(positions: &Table) -> Option<(&'static str, Vec<u8>)> {
+    Overflow::file(positions)
 }
 
 /// A change of one position.

@@ -18,6 +18,7 @@ mod atomic;
 mod batches;
 mod committer;
 mod parallel;
+mod pause;
 mod run;
 
 use std::future::poll_fn;
@@ -26,7 +27,7 @@ use std::sync::Arc;
 use std::task::{Poll, Waker};
 
 use kseg_format::BATCH_OVERHEAD;
-use kseg_log::{Clock, Log, Scheduler, SystemClock};
+use kseg_log::{Clock, Log, Offset, Scheduler, SystemClock};
 
 use self::atomic::Atomic;
 pub(crate) use self::atomic::{Part, SIZE_MAX as TRANSACTION_BYTES_MAX};
@@ -35,6 +36,7 @@ pub(crate) use self::committer::Committer;
 use self::run::Run;
 use crate::ack::{Ack, Commit, register};
 use crate::error::{Error, Result};
+use crate::offload::Offload;
 use crate::positions::Save;
 use crate::record::Record;
 use crate::sync::{Mutex, MutexGuard, block_on};
@@ -71,6 +73,7 @@ pub(crate) struct Queue {
     state: Mutex<State>,
     /// Held while old segments are deleted or shrunk.
     pub(crate) reclaiming: Mutex<()>,
+    pub(crate) offload: Option<Arc<Offload>>,
 }
 
 #[derive(Debug, Default)]
@@ -92,6 +95,8 @@ struct State {
     /// Whether the committer has this queue in its list.
     listed: bool,
     timer_armed: bool,
+    /// The appends that wait for uploads to free disk space, during a pause.
+    paused: Option<Vec<Waker>>,
     durable: bool,
     closed: bool,
     lost: Lost,
@@ -145,13 +150,19 @@ impl Queue {
         timer: Arc<dyn Scheduler>,
         committer: Option<Arc<Committer>>,
         limits: Limits,
+        offload: Option<Arc<Offload>>,
     ) -> Arc<Queue> {
         let state = Mutex::new(State { durable: true, ..State::default() });
-        Arc::new(Queue { log, timer, committer, limits, state, reclaiming: Mutex::default() })
+        Arc::new(Queue { log, timer, committer, limits, state, reclaiming: Mutex::default(), offload })
     }
 
     pub(crate) fn log(&self) -> &Arc<Log> {
         &self.log
+    }
+
+    /// Returns the first offset that has not been deleted, which may be only in the archive.
+    pub(crate) fn start_offset(&self) -> Offset {
+        self.offload.as_ref().map_or_else(|| self.log.log_start_offset(), |offload| offload.starts().0)
     }
 
     pub(crate) fn timer(&self) -> &Arc<dyn Scheduler> {
@@ -285,7 +296,9 @@ impl Queue {
         if state.cap.is_some() {
             self.check_cap(state, bytes)?;
         }
-        Ok(self.has_space(state) && (state.next.atomic.is_none() || self.admit_atomic(state, bytes)))
+        Ok(state.paused.is_none()
+            && self.has_space(state)
+            && (state.next.atomic.is_none() || self.admit_atomic(state, bytes)))
     }
 
     fn check_cap(&self, state: &State, bytes: usize) -> Result<()> {
@@ -311,6 +324,9 @@ impl Queue {
 
     /// Waits until the queue has had space.
     async fn space(self: &Arc<Self>) {
+        if self.offload.is_some() {
+            self.resumed().await;
+        }
         let (mut generation, mut slot) = (None, None);
         poll_fn(|context| {
             let mut state = self.state.lock();
@@ -381,6 +397,18 @@ impl Queue {
             self.check_lost(&state.lost)?;
         }
         result.map(drop)
+    }
+
+    /// Waits for the records that are queued now. Their `Ack`s, the next flush and `close` report a failure.
+    pub(crate) fn commit_queued(self: &Arc<Self>) {
+        let commits = {
+            let state = self.state.lock();
+            [state.running.clone(), state.next.commit.clone()]
+        };
+        for commit in commits.into_iter().flatten() {
+            self.start(&commit, true);
+            commit.wait();
+        }
     }
 
     /// Rejects further appends and makes the queued records durable. Later calls do nothing.

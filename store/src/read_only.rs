@@ -6,9 +6,11 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use kseg_io_backends::{Backend, Kind};
-use kseg_log::{DirContents, DirKind, Log, LogDir, LogReader, parse_dir_name};
+use kseg_log::file_scan::image::Offloaded;
+use kseg_log::{DirContents, DirKind, Log, LogDir, LogReader, Offset, parse_dir_name};
 
 use crate::error::{Error, Result};
+use crate::offload::not_attached;
 use crate::reader::cursor::{Cursor, read_error};
 use crate::reader::{Reader, StoredRecord, at_offset, record_at, to_timestamp};
 use crate::tail::Tail;
@@ -20,7 +22,7 @@ use crate::{backup, deletion_marker, positions};
 /// have read before returning it, so a power loss cannot remove a record that they returned. They may return
 /// a record shortly before the writer acknowledges it.
 ///
-/// Records that Kafka clients wrote in transactions cause an error.
+/// Records that Kafka clients wrote in transactions cause an error. So do records that are only in an archive.
 #[derive(Clone, Debug)]
 pub struct ReadOnlyStore {
     pub(crate) path: PathBuf,
@@ -136,7 +138,8 @@ impl ReadOnlyPartition {
 
     /// Returns the first offset that retention has not deleted.
     pub fn start_offset(&self) -> Result<u64> {
-        Ok(self.open()?.position().get().cast_unsigned())
+        let local = self.open()?.position();
+        Ok(self.offloaded(local)?.map_or(local, |offloaded| offloaded.start).get().cast_unsigned())
     }
 
     /// Returns the offset after the last record in the files, which may not be durable yet.
@@ -146,7 +149,9 @@ impl ReadOnlyPartition {
 
     /// Returns all records that the partition currently holds.
     pub fn read_all(&self) -> Result<Reader> {
-        self.open().map(|log| self.read_to_end(log))
+        let log = self.open()?;
+        self.check_local(log.position(), |_| true)?;
+        Ok(self.read_to_end(log))
     }
 
     /// Returns the records from `offset` to the current end of the partition.
@@ -157,7 +162,9 @@ impl ReadOnlyPartition {
     /// Returns the first record whose timestamp is at least `time`, and all records after it.
     pub fn read_since(&self, time: SystemTime) -> Result<Reader> {
         let mut log = self.open()?;
-        log.seek_to_timestamp(to_timestamp(time)).map_err(read_error)?;
+        let time = to_timestamp(time);
+        log.seek_to_timestamp(time).map_err(read_error)?;
+        self.check_local(log.log_start_offset().map_err(read_error)?, |part| part.newest_ms >= time.get())?;
         Ok(self.read_to_end(log))
     }
 
@@ -178,13 +185,31 @@ impl ReadOnlyPartition {
 
     fn open_at(&self, offset: u64) -> Result<LogReader> {
         let mut log = self.open()?;
-        at_offset(offset, |offset| log.seek(offset).map_err(read_error))?;
+        at_offset(offset, |offset| match log.seek(offset).map_err(read_error) {
+            Err(Error::OffsetOutOfRange { path, offset: wanted, resume_from }) if wanted < resume_from => {
+                let local = Offset::new(resume_from.cast_signed());
+                self.check_local(local, |part| offset >= part.start)?;
+                Err(Error::OffsetOutOfRange { path, offset: wanted, resume_from: self.start_offset()? })
+            }
+            moved => moved,
+        })?;
         Ok(log)
+    }
+
+    /// Returns the part of the partition that is below `local_start` and only in an archive.
+    fn offloaded(&self, local_start: Offset) -> Result<Option<Offloaded>> {
+        Ok(Offloaded::read(&*self.backend, &self.path)?.filter(|offloaded| offloaded.start < local_start))
+    }
+
+    /// Fails if there are offloaded records and `needs_them` returns `true`.
+    fn check_local(&self, local_start: Offset, needs_them: impl FnOnce(&Offloaded) -> bool) -> Result<()> {
+        let needed = self.offloaded(local_start)?.filter(needs_them);
+        needed.map_or(Ok(()), |offloaded| Err(not_attached(&self.path, &offloaded, local_start)))
     }
 
     fn read_to_end(&self, log: LogReader) -> Reader {
         // If the end is unreadable, return the records before the damage and then the error.
         let end = log.log_end_offset().ok();
-        Reader::new(Cursor { end, ..Cursor::read_only(log, self.backend.clone()) }, None)
+        Reader::new(Cursor::read_only(log, self.backend.clone()).until(end), None)
     }
 }

@@ -8,9 +8,9 @@ mod topic;
 use std::cell::Cell;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use kseg_log::{Isolation, Offset, RecordReader, Timestamp};
+use kseg_log::{Isolation, Offset, Timestamp};
 
-use self::cursor::{Cursor, Source};
+use self::cursor::Cursor;
 pub use self::record::{RecordRef, StoredRecord};
 use crate::error::{Error, Result};
 use crate::partition::Partition;
@@ -27,7 +27,8 @@ impl Partition {
     /// [`Error::OffsetOutOfRange`] if `offset` is before the start or after the end of the partition.
     /// [`Error::Closed`] if the store is closed or the topic was deleted.
     pub fn read_from(&self, offset: u64) -> Result<Reader> {
-        self.reader(self.records(offset)?)
+        let cursor = Cursor::open(self, offset)?.until(Some(self.log().last_stable_offset()));
+        Ok(Reader::new(cursor, Some(self.clone())))
     }
 
     /// Returns all records that the partition currently holds.
@@ -50,7 +51,23 @@ impl Partition {
     /// # Errors
     /// Fails if the store is closed or the search cannot read a file.
     pub fn read_since(&self, time: SystemTime) -> Result<Reader> {
-        self.reader(self.log().records_since(to_timestamp(time), Isolation::Committed)?)
+        let time = to_timestamp(time);
+        loop {
+            let (start, local_start) = (self.start_offset(), self.log().log_start_offset());
+            let search = || {
+                let archived =
+                    self.queue.offload.as_ref().map_or(Ok(None), |offload| offload.find_time(time))?;
+                let local =
+                    || self.log().records_since(time, Isolation::Committed).map(|found| found.next_offset());
+                self.read_from(archived.map_or_else(local, Ok)?.get().cast_unsigned())
+            };
+            match search() {
+                // Retention has removed the record, or moved it to the part that was searched first.
+                Err(_) if self.start_offset() != start => {}
+                Ok(_) if self.queue.offload.is_some() && self.log().log_start_offset() != local_start => {}
+                reader => return reader,
+            }
+        }
     }
 
     /// Returns the record at `offset`, or `None` if it was removed or has not been acknowledged yet.
@@ -73,23 +90,11 @@ impl Partition {
         let (mut buffer, mut scratch) = (BUFFER.try_with(Cell::take).unwrap_or_default(), Vec::new());
         let result = match self.log().try_record_at(to_offset(offset), &mut buffer, &mut scratch) {
             Some(record) => Ok(Some(f(RecordRef(record)))),
-            None => {
-                let parts = self.records(offset).map(RecordReader::into_parts);
-                record_at(offset, parts.map(|(log, buffer)| Cursor::new(Source::Open(log, None), buffer)), f)
-            }
+            None => record_at(offset, Cursor::of(self, offset, None), f),
         };
         // This fails only while the thread exits.
         let _ = BUFFER.try_with(|slot| slot.set(buffer));
         result
-    }
-
-    pub(crate) fn records(&self, offset: u64) -> Result<RecordReader> {
-        at_offset(offset, |offset| Ok(self.log().records(offset, Isolation::Committed)?))
-    }
-
-    fn reader(&self, records: RecordReader) -> Result<Reader> {
-        let cursor = Cursor { end: Some(self.log().last_stable_offset()), ..Cursor::open(records)? };
-        Ok(Reader::new(cursor, Some(self.clone())))
     }
 }
 
@@ -176,7 +181,7 @@ pub(crate) fn record_at<T>(
     }
 }
 
-fn to_offset(offset: u64) -> Offset {
+pub(crate) fn to_offset(offset: u64) -> Offset {
     Offset::new(offset.try_into().unwrap_or(i64::MAX))
 }
 

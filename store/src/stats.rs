@@ -24,6 +24,20 @@ pub struct StoreStats {
     pub journal_sync_time: Duration,
     /// The bytes in the journal that wait for a checkpoint. See [`journal_size`](crate::StoreBuilder::journal_size).
     pub journal_bytes: u64,
+    /// The state of the [archive](crate::StoreBuilder::archive), if the store has one.
+    pub archive: Option<ArchiveStats>,
+}
+
+/// A snapshot of the uploads to an archive.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ArchiveStats {
+    /// The number of offsets that wait for their upload, in all partitions. A lost disk would take these records.
+    pub pending_records: u64,
+    /// An upper bound for how long they have waited, counted at most from the opening of the store. Zero if there are none.
+    pub lag: Duration,
+    /// The error of the last upload, if it failed.
+    pub error: Option<String>,
 }
 
 /// A snapshot of one partition.
@@ -40,6 +54,10 @@ pub struct PartitionStats {
     pub segments: usize,
     /// The first offset that has not been deleted.
     pub start_offset: u64,
+    /// The first offset on disk. The records from `start_offset` to here are only in the archive.
+    pub local_start_offset: u64,
+    /// The offset after the archived records. `None` until the archive is known to have the partition.
+    pub archived_offset: Option<u64>,
     /// The offset after the last visible record.
     pub end_offset: u64,
     /// The approximate size of the appends that wait for their write to start.
@@ -66,7 +84,19 @@ impl Store {
         }
         let (counts, (journal_syncs, journal_sync_time)) =
             (catalog.dir.counts(), catalog.dir.journal_syncs());
+        let archive = catalog.archive.as_ref().map(|archive| {
+            let pending = |one: &PartitionStats| {
+                one.end_offset.saturating_sub(one.archived_offset.unwrap_or(0).max(one.local_start_offset))
+            };
+            let (pending_records, (lag, error)) = (partitions.iter().map(pending).sum(), archive.status());
+            ArchiveStats {
+                pending_records,
+                lag: if pending_records > 0 { lag } else { Duration::ZERO },
+                error,
+            }
+        });
         StoreStats {
+            archive,
             partitions,
             syncs: counts.flushes + journal_syncs,
             sync_time: counts.flush_time + journal_sync_time,
@@ -84,7 +114,7 @@ fn snapshot(
     positions: &BTreeMap<String, u64>,
 ) -> PartitionStats {
     let log = queue.log();
-    let start_offset = log.log_start_offset().get().unsigned_abs();
+    let start_offset = queue.start_offset().get().unsigned_abs();
     let end_offset = log.high_watermark().get().unsigned_abs();
     let prefix = format!("{}:{}:{index}:", topic.name, topic.id);
     let lag = positions.range(prefix.clone()..).map_while(|(key, &position)| {
@@ -96,6 +126,12 @@ fn snapshot(
         bytes: log.size(),
         segments: log.segment_count(),
         start_offset,
+        local_start_offset: log.log_start_offset().get().unsigned_abs(),
+        archived_offset: queue
+            .offload
+            .as_ref()
+            .and_then(|one| one.archived_end())
+            .map(|end| end.get().unsigned_abs()),
         end_offset,
         queued_bytes: queue.queued_bytes() as u64,
         lag: lag.collect(),

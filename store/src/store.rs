@@ -85,7 +85,7 @@ impl Store {
     /// Deletes a topic with its records and saved positions. Its handles then return [`Error::Closed`].
     ///
     /// The deletion is atomic: after an error or a crash, the topic is either whole or gone. It works on a full disk,
-    /// and the space is free when the call returns.
+    /// and the space is free when the call returns. The next upload removes the topic from the store's archive.
     ///
     /// # Errors
     /// [`Error::InvalidInput`] if the topic does not exist.
@@ -104,8 +104,14 @@ impl Store {
     ///
     /// The store does this in the background. Call it in programs that exit too soon for that. The space of deleted
     /// segments is free when the call returns. Work that does not fit on a full disk is left for a later run.
+    /// With an archive, the call also uploads, because retention deletes only archived records.
     pub fn run_maintenance(&self) -> Result<()> {
         self.shared.maintenance.run()?;
+        if let Some(archive) = self.shared.catalog.archive.as_ref().filter(|archive| archive.is_responsive())
+        {
+            // The statistics report a failed upload.
+            let _ = archive.flush();
+        }
         positions::drain_overflow(&self.shared)
     }
 
@@ -120,6 +126,9 @@ impl Store {
     /// Makes all appended records durable, stops background tasks and releases the lock.
     ///
     /// Other handles then return [`Error::Closed`]. A second call returns the result of the first.
+    ///
+    /// A last upload to the archive takes at most 30 seconds, and its failure is only logged. Call
+    /// [`flush_archive`](Self::flush_archive) first to be sure of it.
     ///
     /// # Errors
     /// Returns all shutdown and background errors, as [`Error::Multiple`] if there are several. The store is
@@ -140,6 +149,10 @@ pub(crate) fn check_not_reserved(name: &str) -> Result<()> {
 impl Shared {
     fn shut_down(&self) -> Result<()> {
         self.maintenance.stop();
+        if let Some(archive) = &self.catalog.archive {
+            self.catalog.commit_queued();
+            archive.stop();
+        }
         self.overflow.close();
         self.catalog.close()
     }

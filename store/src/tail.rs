@@ -21,7 +21,7 @@ impl Partition {
     /// # Errors
     /// See [`read_from`](Self::read_from).
     pub fn tail_from(&self, offset: u64) -> Result<Tail> {
-        Ok(Tail::new(Cursor::open(self.records(offset)?)?, Some(self.clone())))
+        Ok(Tail::new(Cursor::open(self, offset)?, Some(self.clone())))
     }
 }
 

@@ -40,6 +40,13 @@ impl Log {
     ///
     /// Source: Kafka `UnifiedLog.deleteOldSegments`.
     pub fn delete_old_segments(&self) -> Result<Retained> {
+        self.delete_segments(true)
+    }
+
+    /// Deletes the segments below the log start offset, and with `apply_limits` those that retention selects. Not part of
+    /// the stable API.
+    #[doc(hidden)]
+    pub fn delete_segments(&self, apply_limits: bool) -> Result<Retained> {
         self.inner.locked_with_sealed(|writer, deferred| {
             self.inner.check_writable()?;
             let config = self.inner.config();
@@ -49,7 +56,7 @@ impl Log {
             }
             let log_start = self.inner.marks().log_start;
             self.inner.retain(writer, deferred, Limit::StartOffset(log_start), &mut done)?;
-            if config.cleanup_policy.delete {
+            if apply_limits && config.cleanup_policy.delete {
                 let total = self.inner.segments().size();
                 self.inner.retain(
                     writer,

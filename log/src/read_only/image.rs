@@ -6,7 +6,7 @@ use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
-use kseg_format::{Offset, Uuid};
+use kseg_format::{BatchHeader, Offset, Uuid};
 use kseg_io_backends::{Backend, IoError, OpenHow, Verdict};
 use kseg_journal::Event;
 
@@ -76,6 +76,27 @@ pub fn valid_end(backend: &dyn Backend, segment: &SegmentFile, intact: Offset) -
     let mut scanner = Scanner::new(BufferedFile::open(backend, &segment.path)?);
     seek_offset(backend, &mut scanner, segment, intact)?;
     scanner.skip_valid(segment.base, Offset::new(i64::MAX))
+}
+
+/// Returns the position and header of the first batch that ends at or after `offset`, in the segment with the given base
+/// offset and path.
+pub fn find_batch(
+    backend: &dyn Backend,
+    (base, path): &(Offset, std::path::PathBuf),
+    offset: Offset,
+) -> Result<Option<(u64, BatchHeader)>, IoError> {
+    let mut file = BufferedFile::open(backend, path)?;
+    file.set_scattered(true);
+    let segment = SegmentFile { base: *base, next_base: None, path: path.clone(), size: file.size() };
+    let mut scanner = Scanner::new(file);
+    seek_offset(backend, &mut scanner, &segment, offset)?;
+    while let Some(header) = scanner.header()? {
+        if header.last_offset() >= offset {
+            return Ok(Some((scanner.position(), header)));
+        }
+        scanner.advance(&header);
+    }
+    Ok(None)
 }
 
 /// Returns the headers of the journal's files. They change before an entry is overwritten. Empty without a journal.

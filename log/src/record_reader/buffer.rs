@@ -194,7 +194,8 @@ impl RecordBuffer {
         (self.cursor, self.bytes, self.aborted) = Default::default();
     }
 
-    pub(super) fn clear(&mut self) {
+    /// Removes the batches of an exhausted buffer.
+    pub fn clear(&mut self) {
         (self.len, self.lookahead, self.next_batch) = (0, 0, 0);
     }
 
@@ -225,7 +226,7 @@ impl RecordBuffer {
     }
 
     /// Adds the batch at `position` of the file at `path`. Returns whether there is room for more.
-    pub(super) fn push(&mut self, batch: &Batch<'_>, path: &Path, position: u64) -> bool {
+    pub fn push(&mut self, batch: &Batch<'_>, path: &Path, position: u64) -> bool {
         if self.len == 0 {
             self.bytes.clear();
             (self.path, self.file_position) = (path.to_owned(), position);

@@ -29,7 +29,8 @@ use crate::{Backend, Error, Result};
 
 pub(super) const STAGING: &str = "kseg-backup.tmp";
 pub(super) const LOCK: &str = ".lock";
-pub(super) const CONFIG_FILE: &str = "kseg-config.json";
+/// The file with the default settings of a directory.
+pub const CONFIG_FILE: &str = "kseg-config.json";
 /// The end of the name of a partition's staged file.
 const STAGED: &str = ".staged";
 /// The prefixes of the files that opening a backup adds, and that must not outlive it.

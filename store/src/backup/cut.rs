@@ -7,45 +7,56 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kseg_format::{Offset, TopicPartition, Uuid};
 use kseg_io_backends::{IoError, OpenHow, RawFile};
+use kseg_log::file_scan::image::Offloaded;
 
 use super::manifest::Topics;
 use super::{Failure, read_file};
 use crate::{Backend, Result};
 
-/// The file that identifies a store to its backups, even after all its topics were replaced.
-pub(super) const ID_FILE: &str = "kseg-store-id";
+/// The file that identifies a store to its backups and archives, even after all its topics were replaced.
+pub const ID_FILE: &str = "kseg-store-id";
 
 /// The state of a store at one moment.
-#[derive(Default, PartialEq)]
-pub(super) struct Cut {
-    pub(super) topics: Topics,
-    pub(super) partitions: BTreeMap<TopicPartition, Span>,
+#[derive(Debug, Default, PartialEq)]
+pub struct Cut {
+    /// The topics by name.
+    pub topics: Topics,
+    /// Their partitions.
+    pub partitions: BTreeMap<TopicPartition, Span>,
     /// The positions in the overflow table.
-    pub(super) overflow: BTreeMap<String, u64>,
+    pub overflow: BTreeMap<String, u64>,
 }
 
 /// The records of one partition in a [`Cut`].
-#[derive(Clone, Default, PartialEq)]
-pub(super) struct Span {
-    pub(super) start: Offset,
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Span {
+    /// The first offset on disk.
+    pub start: Offset,
     /// The end of the records in the segments.
-    pub(super) stored_end: Offset,
+    pub stored_end: Offset,
     /// The batches from `stored_end` to `end`, which only the journal has.
-    pub(super) journalled: Bytes,
-    pub(super) end: Offset,
+    pub journalled: Bytes,
+    /// The offset after the last record.
+    pub end: Offset,
+    /// Set if the records before `start` are in an archive.
+    pub offloaded: Option<Offloaded>,
 }
 
 /// The current state of a partition's files.
-pub(super) struct Listing {
-    pub(super) start: Offset,
+#[derive(Debug)]
+pub struct Listing {
+    /// The first offset on disk.
+    pub start: Offset,
     /// The base offset and path of each segment, in order.
-    pub(super) segments: Vec<(Offset, PathBuf)>,
+    pub segments: Vec<(Offset, PathBuf)>,
 }
 
 /// A store to back up.
-pub(super) trait Source {
+pub trait Source {
+    /// Returns the backend for reading the files.
     fn backend(&self) -> &dyn Backend;
 
+    /// Returns the data directory.
     fn path(&self) -> &Path;
 
     /// Returns a cut with all acknowledged records, no partial transaction and no position beyond its data.

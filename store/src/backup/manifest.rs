@@ -30,14 +30,18 @@ pub(super) struct Manifest {
     pub(super) overflow: BTreeMap<String, u64>,
 }
 
-#[derive(Clone, PartialEq, Serialize, Deserialize)]
-pub(super) struct TopicEntry {
+/// The identity and settings of a topic.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct TopicEntry {
+    /// The topic id, or zero if the topic has none.
     #[serde(serialize_with = "print_id", deserialize_with = "parse_id")]
-    pub(super) id: Uuid,
-    pub(super) partitions: u32,
-    pub(super) config: BTreeMap<String, String>,
+    pub id: Uuid,
+    /// The number of partitions.
+    pub partitions: u32,
+    /// The settings that differ from the defaults.
+    pub config: BTreeMap<String, String>,
     /// Whether `kseg-topics.json` lists the topic. Other tools can create folders without an entry.
-    pub(super) registered: bool,
+    pub registered: bool,
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -112,7 +116,7 @@ pub(super) fn is_partition(name: &str) -> bool {
 }
 
 /// Returns the contents of `kseg-topics.json`, in the version that every release reads.
-pub(super) fn topics_file(topics: &Topics) -> Vec<u8> {
+pub fn topics_file(topics: &Topics) -> Vec<u8> {
     let entries = topics.iter().filter(|(_, topic)| topic.registered).map(|(name, topic)| {
         (name, serde_json::json!({ "id": topic.id.to_string(), "partitions": topic.partitions, "config": topic.config }))
     });

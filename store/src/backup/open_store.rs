@@ -11,15 +11,31 @@ use kseg_log::kseg_segment::{FileKind, Suffix, file_name};
 use super::Failure;
 use super::cut::{Cut, ID_FILE, Listing, Source, Span};
 use super::manifest::TopicEntry;
+use crate::catalog::Catalog;
+use crate::positions::Overflow;
 use crate::reserve::Permit;
 use crate::store::Shared;
 use crate::{Backend, Error, Result, positions};
 
-pub(super) struct OpenStore<'s>(pub(super) &'s Shared);
+/// A store that this process has open. It does not keep the store from closing.
+pub struct OpenStore {
+    pub(crate) catalog: Arc<Catalog>,
+    overflow: Arc<Overflow>,
+}
 
-impl OpenStore<'_> {
+impl std::fmt::Debug for OpenStore {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("OpenStore").field(&self.path()).finish()
+    }
+}
+
+impl OpenStore {
+    pub(crate) fn new(store: &Shared) -> OpenStore {
+        OpenStore { catalog: store.catalog.clone(), overflow: store.overflow.clone() }
+    }
+
     fn log(&self, partition: &TopicPartition) -> Option<(Uuid, Arc<Log>)> {
-        let topic = self.0.catalog.get(&partition.topic)?;
+        let topic = self.catalog.get(&partition.topic)?;
         Some((topic.id, topic.queues.get(&partition.partition.unsigned_abs())?.log().clone()))
     }
 
@@ -29,25 +45,25 @@ impl OpenStore<'_> {
 
     /// Treats the error of a deleted topic as a change.
     fn failure(&self, log: &Arc<Log>, error: kseg_log::Error) -> Failure {
-        match self.0.catalog.topic_of(log) {
+        match self.catalog.topic_of(log) {
             Some(_) => Failure::Fatal(error.into()),
             None => self.changed(log.partition()),
         }
     }
 }
 
-impl Source for OpenStore<'_> {
+impl Source for OpenStore {
     fn backend(&self) -> &dyn Backend {
-        &*self.0.catalog.backend
+        &*self.catalog.backend
     }
 
     fn path(&self) -> &Path {
-        self.0.catalog.dir.path()
+        self.catalog.dir.path()
     }
 
     fn cut(&mut self) -> Result<Cut, Failure> {
-        let catalog = &self.0.catalog;
-        if self.0.closed.lock().is_some() {
+        let catalog = &self.catalog;
+        if *catalog.closed.lock() {
             return Err(catalog.closed_error().into());
         }
         // Each value is read before those that it depends on: a deletion follows a position, which follows its records.
@@ -56,7 +72,7 @@ impl Source for OpenStore<'_> {
             topics.sort_by_key(|topic| topic.name != positions::TOPIC);
             let logs = || topics.iter().flat_map(|topic| topic.logs());
             let starts: Vec<_> = logs().map(|log| log.log_start_offset()).collect();
-            let overflow = self.0.overflow.table();
+            let overflow = self.overflow.table();
             let ends: Vec<_> = logs().map(|log| log.high_watermark()).collect();
             (topics, starts, overflow, ends)
         };
@@ -69,12 +85,11 @@ impl Source for OpenStore<'_> {
             return Err(Failure::Changed(self.path().to_owned()));
         }
         let mut cut = Cut { overflow, ..Cut::default() };
-        for (log, (start, end)) in
-            topics.iter().flat_map(|topic| topic.logs()).zip(starts.into_iter().zip(ends))
-        {
-            let end = end.max(start);
-            cut.partitions
-                .insert(log.partition().clone(), Span { start, stored_end: end, end, ..Span::default() });
+        let queues = topics.iter().flat_map(|topic| topic.queues.values());
+        for (queue, (start, end)) in queues.zip(starts.into_iter().zip(ends)) {
+            let (end, offloaded) = (end.max(start), queue.offload.as_ref().and_then(|one| one.offloaded()));
+            let span = Span { start, stored_end: end, end, offloaded, ..Span::default() };
+            cut.partitions.insert(queue.log().partition().clone(), span);
         }
         let resolver = catalog.dir.resolver();
         for topic in topics {
@@ -112,16 +127,16 @@ impl Source for OpenStore<'_> {
 
     fn ensure_id(&self) -> Result<Option<String>> {
         // The lock keeps out other backups, and a shutdown that would release the directory.
-        let closed = self.0.closed.lock();
-        if closed.is_some() {
-            return Err(self.0.catalog.closed_error());
+        let closed = self.catalog.closed.lock();
+        if *closed {
+            return Err(self.catalog.closed_error());
         }
         if self.id()?.is_none() {
             let ([high, low], _permit) =
                 ([0, 1].map(|part| RandomState::new().hash_one(part)), Permit::new());
             let id = format!("{high:016x}{low:016x}\n");
             let written = self.backend().names().replace(&self.path().join(ID_FILE), id.as_bytes());
-            self.0.catalog.unless_disk_full(written.map_err(Error::storage))?;
+            self.catalog.unless_disk_full(written.map_err(Error::storage))?;
         }
         self.id()
     }

@@ -18,7 +18,7 @@ use kseg_format::checkpoint_files::RECOVERY_POINTS;
 use kseg_format::{Batches, Offset, TopicPartition, Uuid};
 use kseg_io_backends::{IoError, Kind, OpenHow, RawFile};
 use kseg_log::file_scan::SegmentFile;
-use kseg_log::file_scan::image::{self, Chunk};
+use kseg_log::file_scan::image::{self, Chunk, Offloaded};
 use kseg_log::{
     ConfigResolver, ConfigSources, DirKind, OffsetCheckpoint, ReadError, check_topic_name, parse_dir_name,
 };
@@ -39,7 +39,8 @@ const STALL: Duration = Duration::from_secs(1);
 /// A topic id and a partition number.
 type Key = (Uuid, i32);
 
-pub(super) struct Directory {
+/// A data directory that is read without a lock.
+pub struct Directory {
     backend: Arc<dyn Backend>,
     path: PathBuf,
     /// The ends in the first scan, with the journal. They include everything acknowledged before the backup.
@@ -51,8 +52,15 @@ pub(super) struct Directory {
     pins: Pins,
 }
 
+impl std::fmt::Debug for Directory {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("Directory").field(&self.path).finish()
+    }
+}
+
 impl Directory {
-    pub(super) fn open(backend: Arc<dyn Backend>, path: &Path) -> Result<Directory> {
+    /// Fails unless the directory is a store.
+    pub fn open(backend: Arc<dyn Backend>, path: &Path) -> Result<Directory> {
         let refuse = |reason| Err(Error::invalid(format!("{}: {reason}", path.display())));
         if commit::is_unfinished(&*backend, path)? {
             return refuse("the directory is an unfinished backup");
@@ -63,7 +71,8 @@ impl Directory {
         Ok(Directory::new(backend, path))
     }
 
-    pub(super) fn new(backend: Arc<dyn Backend>, path: &Path) -> Directory {
+    /// Works like [`open`](Self::open) without its checks.
+    pub fn new(backend: Arc<dyn Backend>, path: &Path) -> Directory {
         Directory {
             backend,
             path: path.to_owned(),
@@ -79,7 +88,7 @@ impl Directory {
     }
 
     /// Returns the topics that are not being deleted, with empty partitions.
-    pub(super) fn topics(&self) -> Result<Cut> {
+    pub fn topics(&self) -> Result<Cut> {
         let registered = image::topics(&*self.backend, &self.path)?;
         let entries = self.backend.names().list(&self.path).map_err(Error::storage)?;
         let names = |kind| {
@@ -121,7 +130,7 @@ impl Directory {
     }
 
     /// Returns the offset after the last valid record of a partition, and whether it has a segment.
-    pub(super) fn end(&self, partition: &TopicPartition, intact: Offset) -> Result<(Offset, bool), Failure> {
+    pub fn end(&self, partition: &TopicPartition, intact: Offset) -> Result<(Offset, bool), Failure> {
         let (start, segments) = self.layout(partition)?;
         let Some(active) = segments.last() else { return Ok((start, false)) };
         let end = image::valid_end(&*self.backend, active, intact).map_err(Failure::of_source)?;
@@ -149,6 +158,8 @@ impl Directory {
         for (partition, span) in &mut cut.partitions {
             let (start, segments) = self.layout(partition)?;
             span.start = start;
+            let folder = self.path.join(partition.to_string());
+            span.offloaded = Offloaded::read(&*self.backend, &folder).map_err(Error::from)?;
             if self.starts.insert(partition.clone(), start).is_some_and(|before| before != start) {
                 self.pins.add(&*self.backend, partition, &segments);
                 moving.insert(partition.clone());

@@ -38,6 +38,8 @@ pub enum ErrorKind {
     Locked,
     /// See [`Error::Closed`].
     Closed,
+    /// The store's archive is unreachable, damaged, used by another writer or not attached. Local records are unaffected.
+    Archive,
     /// Any other failure, such as a denied permission. Later releases may give such errors their own kinds.
     Other,
 }

@@ -75,6 +75,7 @@ impl Run {
         if self.check_space {
             // If the failure matters, the write reports it too.
             let _ = self.log().roll_if_space_is_low(LOW_SPACE_SEGMENT_BYTES);
+            self.queue.pause_if_needed();
         }
         self.end = Offset::new(self.outcome.first_offset.cast_signed());
         self.outcome.error = self.current.atomic.as_mut().and_then(|atomic| atomic.cancelled.take());

@@ -92,8 +92,11 @@ impl Backward {
 
     /// Returns the first offset of the batch that contains `offset`, so that no batch is decoded for two windows.
     fn batch_start(&self, offset: u64) -> Result<u64> {
-        let fetch = self.partition.log().read(to_offset(offset), 1, Isolation::HighWatermark, false)?;
-        Ok(fetch.offset.get().cast_unsigned().min(offset))
+        match self.partition.log().read(to_offset(offset), 1, Isolation::HighWatermark, false) {
+            // The offset may be in the archive. The cursor reports it otherwise.
+            Err(kseg_log::Error::OffsetOutOfRange { .. }) => Ok(offset),
+            fetch => Ok(fetch?.offset.get().cast_unsigned().min(offset)),
+        }
     }
 }
 

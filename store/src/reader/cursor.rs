@@ -6,10 +6,11 @@ use std::sync::Arc;
 
 use kseg_io_backends::Backend;
 use kseg_log::reader_parts::{FileSource, LogSource, RecordBuffer};
-use kseg_log::{LogReader, Offset, ReadError, RecordReader, Uuid};
+use kseg_log::{Isolation, LogReader, Offset, ReadError, Uuid};
 
-use super::RecordRef;
+use super::{RecordRef, at_offset};
 use crate::error::{Error, Result};
+use crate::offload::ArchiveSource;
 use crate::partition::Partition;
 
 /// A position in a partition. Only [`fill`](Self::fill) and [`advance`](Self::advance) do I/O.
@@ -19,6 +20,8 @@ pub(crate) struct Cursor {
     pub(crate) source: Source,
     /// The batch boundary at which reading ends, if any.
     pub(crate) end: Option<Offset>,
+    /// The source of the records below the local segments.
+    archive: Option<Box<ArchiveSource>>,
 }
 
 #[derive(Debug)]
@@ -34,27 +37,54 @@ pub(crate) enum Source {
 impl Cursor {
     pub(crate) fn new(source: Source, mut buffer: RecordBuffer) -> Self {
         buffer.stop_at_gaps(true);
-        Cursor { buffer, source, end: None }
+        Cursor { buffer, source, end: None, archive: None }
     }
 
-    pub(crate) fn open(reader: RecordReader) -> Result<Self> {
-        let (log, buffer) = reader.into_parts();
-        let topic_id = log.topic_id()?;
-        Ok(Cursor::new(Source::Open(log, topic_id), buffer))
+    /// Creates a cursor that continues after the store is closed. Reads one small file.
+    pub(crate) fn open(partition: &Partition, offset: u64) -> Result<Self> {
+        let mut cursor = Cursor::of(partition, offset, None)?;
+        if let Source::Open(log, topic_id) = &mut cursor.source {
+            *topic_id = log.topic_id()?;
+        }
+        Ok(cursor)
     }
 
     /// Creates a cursor without I/O. It continues after the store is closed only if `topic_id` is given.
     pub(crate) fn of(partition: &Partition, offset: u64, topic_id: Option<Uuid>) -> Result<Self> {
-        let (log, buffer) = partition.records(offset)?.into_parts();
-        Ok(Cursor::new(Source::Open(log, topic_id), buffer))
+        at_offset(offset, |offset| {
+            let (offload, mut local) = (partition.queue.offload.as_ref(), offset);
+            let log = loop {
+                match (partition.log().records(local, Isolation::Committed), offload) {
+                    (Err(kseg_log::Error::OffsetOutOfRange { log_start, .. }), Some(offload))
+                        if local < log_start =>
+                    {
+                        offload.archive_for(offset)?;
+                        local = log_start;
+                    }
+                    (records, _) => break records?.into_parts().0,
+                }
+            };
+            let archive = offload.cloned().map(ArchiveSource::new);
+            Ok(Cursor { archive, ..Cursor::new(Source::Open(log, topic_id), RecordBuffer::new(offset)) })
+        })
+    }
+
+    pub(crate) fn until(self, end: Option<Offset>) -> Self {
+        Cursor { end, ..self }
+    }
+
+    /// Returns whether the position is below the local segments, so that a read need not wait for an append.
+    pub(crate) fn is_in_archive(&self) -> bool {
+        self.archive.as_ref().is_some_and(|archive| archive.covers(self.buffer.position()))
     }
 
     /// Frees the buffer if it has no more records, and returns whether it did. A cursor that has opened files of its own
     /// keeps it, and should be read to its end.
     pub(crate) fn release_if_exhausted(&mut self) -> bool {
         // An error is returned again by the next read.
-        let exhausted =
-            matches!(self.source, Source::Open(..)) && matches!(self.advance_buffered(), Ok(false));
+        let exhausted = matches!(self.source, Source::Open(..))
+            && !self.is_in_archive()
+            && matches!(self.advance_buffered(), Ok(false));
         if exhausted {
             self.buffer.release();
         }
@@ -137,8 +167,19 @@ impl Cursor {
     }
 
     fn fill(&mut self) -> Result<bool> {
+        if let Some(archive) = &mut self.archive
+            && archive.fill(&mut self.buffer)?
+        {
+            return Ok(true);
+        }
         match &mut self.source {
             Source::Open(log, topic_id) => match log.fill(&mut self.buffer) {
+                // Local retention has just deleted the segment.
+                Err(kseg_log::Error::Overtaken { offset, resume_from, .. })
+                    if offset < resume_from && self.archive.is_some() =>
+                {
+                    self.fill()
+                }
                 Err(kseg_log::Error::Closed { dir }) => {
                     let Some(files) = topic_id.and_then(|id| log.reopen(self.buffer.position(), id)) else {
                         return Err(Error::Closed { path: dir });

@@ -23,7 +23,7 @@ impl Partition {
     /// # Errors
     /// See [`read_from`](Self::read_from).
     pub fn stream_from(&self, offset: u64) -> Result<RecordStream> {
-        Ok(RecordStream::new(self.clone(), Box::new(Cursor::open(self.records(offset)?)?)))
+        Ok(RecordStream::new(self.clone(), Box::new(Cursor::open(self, offset)?)))
     }
 }
 
@@ -104,7 +104,9 @@ impl Stream for RecordStream {
                         self.next_offset = cursor.position();
                         self.state = State::Buffered(cursor);
                         return Poll::Ready(record.map(Ok));
-                    } else if let Source::Open(log, _) = &cursor.source {
+                    } else if let Source::Open(log, _) = &cursor.source
+                        && !cursor.is_in_archive()
+                    {
                         let readable = log.readable(&cursor.buffer);
                         State::Waiting(cursor, readable)
                     } else {

@@ -1,0 +1,167 @@
+//! The hook through which `kseg-archive` attaches to a store.
+
+use std::fmt::Debug;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use kseg_format::{Offset, Timestamp, Uuid};
+
+use crate::backup::OpenStore;
+use crate::offload::Offload;
+use crate::queue::Queue;
+use crate::worker::Worker;
+use crate::{Error, ErrorKind, Result, Store};
+
+/// The start of the name of the empty file that asks the archive to remove a topic. The topic id follows.
+pub const DELETED_TOPIC_PREFIX: &str = "kseg-archive-deleted.";
+
+/// An archive that [`StoreBuilder::archive`](crate::StoreBuilder::archive) accepts. Only `kseg_archive::Archive`
+/// implements it.
+pub trait ArchiveHook: Debug + Send + Sync + 'static {
+    /// Creates the state for one store, without I/O.
+    #[doc(hidden)]
+    fn connect(&self) -> Arc<dyn Attached>;
+}
+
+/// A topic id and a partition number.
+pub type Key = (Uuid, i32);
+
+/// Whole batches from an archived segment, with verified checksums.
+#[derive(Debug)]
+pub struct Chunk {
+    /// The URL of the segment.
+    pub path: PathBuf,
+    /// The position of `bytes` in the segment.
+    pub position: u64,
+    /// The batches.
+    pub bytes: Bytes,
+}
+
+/// A sequential read of an archived partition.
+pub trait Chunks: Debug + Send + Sync {
+    /// Returns the next chunk, or `None` at the end of the archived records.
+    fn next_chunk(&mut self) -> Result<Option<Chunk>>;
+}
+
+/// The archive of one open store.
+pub trait Attached: Debug + Send + Sync {
+    /// Returns the URL, without credentials.
+    fn url(&self) -> &str;
+
+    /// Starts the uploads. Fails if the archive is reachable and refuses the store.
+    fn start(self: Arc<Self>, store: OpenStore) -> Result<()>;
+
+    /// Uploads all visible records, applies retention, and waits for both.
+    fn flush(&self) -> Result<()>;
+
+    /// Makes a last upload for a limited time. The archive does not access the store afterwards, but still serves reads.
+    fn stop(&self);
+
+    /// Reads from the batch that holds `offset`, or from an earlier one.
+    fn read(&self, key: Key, offset: Offset) -> Result<Box<dyn Chunks>>;
+
+    /// Returns the offset of the first record at or after both `from` and `time`.
+    fn find_time(&self, key: Key, from: Offset, time: Timestamp) -> Result<Option<Offset>>;
+
+    /// Returns the offset after the archived records, if that is known. Does no I/O.
+    fn end(&self, key: Key) -> Option<Offset>;
+
+    /// Returns the time since the archive was last known to be up to date, and the error of the last upload.
+    fn status(&self) -> (Duration, Option<String>);
+
+    /// Returns whether uploads succeed and make progress.
+    fn is_responsive(&self) -> bool;
+}
+
+/// Creates an error of the kind [`ErrorKind::Archive`].
+pub fn archive_error(message: impl std::fmt::Display) -> Error {
+    Error::with_kind(ErrorKind::Archive, message)
+}
+
+impl Store {
+    /// Uploads all records appended so far to the store's [archive](crate::StoreBuilder::archive), with the topics'
+    /// settings and the consumer positions. They can be restored from it when the call returns.
+    ///
+    /// # Errors
+    /// [`ErrorKind::Archive`] if the upload fails, and [`Error::InvalidInput`] if the store has no archive.
+    pub fn flush_archive(&self) -> Result<()> {
+        let catalog = &self.shared.catalog;
+        let Some(archive) = &catalog.archive else {
+            return Err(Error::invalid(format!(
+                "{}: the store has no archive; open it with StoreBuilder::archive",
+                self.path().display()
+            )));
+        };
+        catalog.commit_queued();
+        archive.flush()
+    }
+
+    /// Works like [`flush_archive`](Self::flush_archive) on a thread of its own.
+    pub async fn flush_archive_async(&self) -> Result<()> {
+        let store = self.clone();
+        Worker::default().call(move || store.flush_archive()).await
+    }
+}
+
+/// A partition of an open store, as its archive sees it.
+#[derive(Debug)]
+pub struct Tier<'s> {
+    store: &'s OpenStore,
+    queue: Arc<Queue>,
+    offload: Arc<Offload>,
+}
+
+impl OpenStore {
+    /// Returns the partitions that the archive may delete records from.
+    pub fn tiers(&self) -> Vec<Tier<'_>> {
+        let topics = self.catalog.topics();
+        let queues = topics.iter().flat_map(|topic| topic.queues.values());
+        queues
+            .filter_map(|queue| {
+                Some(Tier { store: self, queue: queue.clone(), offload: queue.offload.clone()? })
+            })
+            .collect()
+    }
+}
+
+impl Tier<'_> {
+    /// Returns the topic id and the partition number.
+    pub fn key(&self) -> Key {
+        self.offload.key
+    }
+
+    /// Returns the partition's settings.
+    pub fn config(&self) -> Arc<kseg_log::LogConfig> {
+        self.queue.log().config()
+    }
+
+    /// Returns whether an upload would let `local.retention.bytes` delete a segment.
+    pub fn is_over_limit(&self) -> bool {
+        self.offload.is_over_limit()
+    }
+
+    /// Deletes the records below `offset`, also from the archive.
+    pub fn delete_before(&self, offset: Offset) -> Result<()> {
+        self.unless_deleted(crate::deletion::delete_before(
+            &self.store.catalog,
+            &self.queue,
+            offset.get().cast_unsigned(),
+        ))
+    }
+
+    /// Applies local retention. The caller guarantees that the archive holds the records below `archived`.
+    pub fn offload(&self, archived: Offset) -> Result<()> {
+        let _reclaiming = self.queue.reclaiming.lock();
+        let offloaded = self.offload.delete_local(archived);
+        if !matches!(offloaded, Ok(false)) {
+            self.store.catalog.free_space();
+        }
+        self.unless_deleted(offloaded.map(drop))
+    }
+
+    fn unless_deleted(&self, result: Result<()>) -> Result<()> {
+        if self.store.catalog.topic_of(self.queue.log()).is_some() { result } else { Ok(()) }
+    }
+}
