@@ -5,8 +5,8 @@ use crate::{Outcome, shell};
 
 /// The commit of each release, and the libraries that do not exist in it.
 const BASELINES: &[(&str, &[&str])] = &[
-    ("c5a4a6de6e6c07fb07346d1fd8ba10e5fcbf2ee6", &["kseg-journal", "kseg-store"]),
-    ("7cae65826556bec04f0d6457ac123b9a3abc8234", &["kseg-journal"]),
+    ("c5a4a6de6e6c07fb07346d1fd8ba10e5fcbf2ee6", &["kseg-archive", "kseg-journal", "kseg-store"]),
+    ("7cae65826556bec04f0d6457ac123b9a3abc8234", &["kseg-archive", "kseg-journal"]),
 ];
 
 /// Checks every released library crate as a minor release, whatever its version number says.

@@ -16,6 +16,7 @@ pub(crate) const LIBRARIES: &[&str] = &[
     "kseg-log",
     "kseg-cleaner",
     "kseg-store",
+    "kseg-archive",
 ];
 
 /// Returns the workspace root.

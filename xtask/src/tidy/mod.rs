@@ -27,6 +27,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("kseg-log", &["kseg-journal", "kseg-segment", "kseg-index", "kseg-format", "kseg-io-backends"]),
     ("kseg-cleaner", &["kseg-log", "kseg-segment", "kseg-index", "kseg-format", "kseg-io-backends"]),
     ("kseg-store", &["kseg-cleaner", "kseg-log", "kseg-format", "kseg-io-backends"]),
+    ("kseg-archive", &["kseg-store", "kseg-log", "kseg-format", "kseg-io-backends"]),
 ];
 
 /// The only storage crate that may contain unsafe code.

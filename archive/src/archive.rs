@@ -1,0 +1,82 @@
+//! The handle to an archive.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use object_store::ObjectStore;
+use object_store::path::Path;
+
+use crate::Result;
+use crate::bucket::Bucket;
+use crate::url::Location;
+
+/// Kafka segments and their metadata under one prefix in object storage.
+///
+/// Creating the handle makes no request. Its methods block, and run their requests on threads that its clones share.
+/// They need no async runtime.
+#[derive(Clone, Debug)]
+pub struct Archive {
+    pub(crate) bucket: Bucket,
+    pub(crate) interval: Duration,
+}
+
+/// The state of a long operation, passed to its callback.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Progress {
+    /// The bytes transferred so far.
+    pub bytes: u64,
+    /// An estimate of the total, which can grow.
+    pub total_bytes: u64,
+}
+
+impl Archive {
+    /// Opens the archive at `s3://BUCKET/PREFIX` or `file:///PATH`. The first upload creates it, but not its bucket.
+    ///
+    /// S3 needs the `s3` feature, and is configured by the `AWS_*` environment variables: `AWS_ACCESS_KEY_ID`,
+    /// `AWS_SECRET_ACCESS_KEY`, `AWS_SESSION_TOKEN`, `AWS_REGION`, and `AWS_ENDPOINT_URL` for other servers.
+    ///
+    /// # Errors
+    /// [`Error::InvalidInput`](crate::Error::InvalidInput) if the URL is invalid or there are no credentials.
+    pub fn open(url: &str) -> Result<Archive> {
+        let variables = std::env::vars_os()
+            .filter_map(|(key, value)| key.into_string().ok().zip(value.into_string().ok()));
+        Archive::open_with(url, variables.filter(|(key, _)| key.starts_with("AWS_")))
+    }
+
+    /// Works like [`open`](Self::open), but takes the `AWS_*` variables from `options` instead of the environment.
+    pub fn open_with(
+        url: &str,
+        options: impl IntoIterator<Item = (impl AsRef<str>, impl Into<String>)>,
+    ) -> Result<Archive> {
+        let options =
+            options.into_iter().map(|(key, value)| (key.as_ref().to_ascii_lowercase(), value.into()));
+        Archive::new(Location::parse(url, &options.collect::<Vec<_>>())?)
+    }
+
+    /// Opens the archive at the root of any object store that supports conditional puts. `name` appears in messages.
+    ///
+    /// The parts of a multipart upload that a crash interrupts are not removed from such a store.
+    pub fn with_object_store(name: &str, store: Arc<dyn ObjectStore>) -> Result<Archive> {
+        Archive::new(Location::new(name.to_owned(), store, Path::default()))
+    }
+
+    fn new(location: Location) -> Result<Archive> {
+        Ok(Archive { bucket: Bucket::new(location)?, interval: Duration::from_secs(60) })
+    }
+
+    /// Sets the time between the uploads of a store that has this archive, at least 10 ms. Default: 60 seconds.
+    ///
+    /// A lost disk takes at most the records of one interval and of the upload in progress. Each upload takes one
+    /// request for each partition that has grown, and about four more.
+    #[must_use]
+    pub fn upload_interval(mut self, interval: Duration) -> Archive {
+        self.interval = interval.max(Duration::from_millis(10));
+        self
+    }
+
+    /// Returns the URL, without a trailing slash.
+    pub fn url(&self) -> &str {
+        self.bucket.url()
+    }
+}

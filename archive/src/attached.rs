@@ -1,0 +1,327 @@
+//! The archive of an open store: its upload thread, retention, and reads of offloaded records.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use kseg_format::{Batches, Offset, Timestamp};
+use kseg_log::{Clock, SystemClock};
+use kseg_store::ArchiveHook;
+use kseg_store::archive_parts::{Attached, Chunk, Chunks, Key, OpenStore, Source, Tier, archive_error};
+
+use crate::bucket::Bucket;
+use crate::manifest::{Manifest, Partition, Segment, folder};
+use crate::read::Scan;
+use crate::sync::{Builder, Condvar, JoinHandle, Mutex};
+use crate::writer::{Mode, Writer};
+use crate::{Archive, Error, Result};
+
+/// The time for which opening a store waits for the archive to accept or refuse it.
+const CLAIM_WAIT: Duration = Duration::from_secs(5);
+/// The time between checks of whether a partition has exceeded its local limit.
+const POLL: Duration = Duration::from_millis(50);
+/// The first pause after a failure. It doubles up to the upload interval.
+const RETRY_PAUSE: Duration = Duration::from_millis(250);
+/// The time without a reply after which the archive counts as unresponsive.
+const SILENCE: Duration = Duration::from_secs(10);
+/// The time limit of the last upload, and its limit for the time without a reply.
+const CLOSE_WAIT: (Duration, Duration) = (Duration::from_secs(30), Duration::from_secs(5));
+
+impl ArchiveHook for Archive {
+    fn connect(&self) -> Arc<dyn Attached> {
+        let state = State {
+            manifest: None,
+            claimed: None,
+            started: 0,
+            finished: 0,
+            wanted: 0,
+            error: None,
+            running_since: None,
+            current_at: Instant::now(),
+            stopping: false,
+            stopped: false,
+        };
+        let shared =
+            Shared { state: Mutex::new(state), changed: Condvar::new(), bucket: self.bucket.clone() };
+        let (uploads, thread) = (self.bucket.separate(), Mutex::new(None));
+        Arc::new(Uploader { archive: self.clone(), uploads, shared: Arc::new(shared), thread })
+    }
+}
+
+struct Uploader {
+    archive: Archive,
+    /// The handle of the upload thread. Cancelling it does not affect readers.
+    uploads: Bucket,
+    shared: Arc<Shared>,
+    thread: Mutex<Option<JoinHandle<()>>>,
+}
+
+struct Shared {
+    bucket: Bucket,
+    /// Never held across I/O.
+    state: Mutex<State>,
+    changed: Condvar,
+}
+
+struct State {
+    /// The newest manifest that is known to belong to this store.
+    manifest: Option<Arc<Manifest>>,
+    claimed: Option<Result<()>>,
+    /// The numbers of the last upload that has started, that has finished, and that a flush waits for.
+    started: u64,
+    finished: u64,
+    wanted: u64,
+    error: Option<Error>,
+    running_since: Option<Instant>,
+    /// The start of the last upload that succeeded.
+    current_at: Instant,
+    stopping: bool,
+    stopped: bool,
+}
+
+/// A guard that releases the waiters when the upload thread ends, even by a panic.
+struct Exit<'s>(&'s Shared);
+
+impl Drop for Exit<'_> {
+    fn drop(&mut self) {
+        let mut state = self.0.state.lock();
+        state.stopped = true;
+        if !state.stopping {
+            state.error = Some(Error::local("the upload thread panicked; reopen the store"));
+        }
+        self.0.changed.notify_all();
+    }
+}
+
+fn partition(manifest: &Manifest, (id, index): Key) -> Option<&Partition> {
+    manifest.partition(&id.to_string(), index)
+}
+
+impl Uploader {
+    fn run(&self, mut store: OpenStore) {
+        let (shared, mut writer) = (&*self.shared, Writer::new(self.uploads.clone(), Mode::Attached));
+        let _exit = Exit(shared);
+        let claimed = writer.claim(&mut store);
+        let mut state = shared.state.lock();
+        state.manifest = writer.manifest();
+        (state.error, state.claimed) = (claimed.clone().err(), Some(claimed));
+        drop(state);
+        shared.changed.notify_all();
+        let (mut due, mut pause, mut is_last) = (Instant::now(), RETRY_PAUSE, false);
+        while !is_last {
+            let mut state = shared.state.lock();
+            if !(state.stopping || state.wanted > state.started || Instant::now() >= due) {
+                shared.changed.wait_for(&mut state, POLL.min(due.saturating_duration_since(Instant::now())));
+                let is_healthy = state.error.is_none();
+                drop(state);
+                if is_healthy && store.tiers().iter().any(Tier::is_over_limit) {
+                    due = Instant::now();
+                }
+                continue;
+            }
+            let start = Instant::now();
+            (state.started, state.running_since, is_last) = (state.started + 1, Some(start), state.stopping);
+            drop(state);
+            let result = self.upload(&mut writer, &mut store);
+            let mut state = shared.state.lock();
+            let delay = match &result {
+                Ok(()) => {
+                    (state.current_at, pause) = (start, RETRY_PAUSE);
+                    self.archive.interval.saturating_sub(start.elapsed())
+                }
+                Err(error) => {
+                    tracing::warn!(%error, "failed to upload to the archive");
+                    pause = pause.saturating_mul(2).min(self.archive.interval);
+                    pause
+                }
+            };
+            // An interval such as `Duration::MAX` does not fit in an `Instant`.
+            due = Instant::now() + delay.min(Duration::from_secs(u32::MAX.into()));
+            (state.finished, state.running_since, state.error) = (state.started, None, result.err());
+            shared.changed.notify_all();
+        }
+    }
+
+    /// Uploads, and applies retention to the records that are then archived.
+    fn upload(&self, writer: &mut Writer, store: &mut OpenStore) -> Result<()> {
+        // The second round removes the records that have expired from the archive.
+        for _ in 0..2 {
+            let before = writer.manifest().map(|manifest| manifest.sequence);
+            let uploaded = writer.upload(store, &mut |_| {});
+            // A corrupt partition fails the upload after the others are committed.
+            let manifest =
+                writer.manifest().filter(|manifest| uploaded.is_ok() || Some(manifest.sequence) > before);
+            let Some(manifest) = manifest else { return uploaded.map(drop) };
+            self.shared.state.lock().manifest = Some(manifest.clone());
+            let mut has_expired = false;
+            for tier in store.tiers() {
+                let Some(archived) = partition(&manifest, tier.key()) else { continue };
+                let start = archived.retained_from(&tier.config(), SystemClock.now_ms());
+                if start > archived.start {
+                    tier.delete_before(Offset::new(start))?;
+                    has_expired = true;
+                }
+                tier.offload(Offset::new(archived.end()))?;
+            }
+            uploaded?.warnings.iter().for_each(|warning| tracing::warn!(archive = self.url(), "{warning}"));
+            if !has_expired {
+                break;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Shared {
+    /// Calls `read` with the folder and the segments of a partition. Repeats it if an upload has replaced an object.
+    fn with_segments<T>(&self, key: Key, mut read: impl FnMut(&str, &[Segment]) -> Result<T>) -> Result<T> {
+        let known = self.state.lock().manifest.clone();
+        let mut manifest = known.map_or_else(|| Manifest::require(&self.bucket).map(Arc::new), Ok)?;
+        loop {
+            let segments = partition(&manifest, key).map_or(&[][..], |partition| &partition.segments);
+            let result = read(&folder(&key.0.to_string(), key.1), segments);
+            if !matches!(result, Err(Error::Missing { .. })) {
+                return result;
+            }
+            let latest = Manifest::require(&self.bucket)?;
+            if partition(&latest, key) == partition(&manifest, key) {
+                return result;
+            }
+            manifest = Arc::new(latest);
+        }
+    }
+}
+
+impl Attached for Uploader {
+    fn url(&self) -> &str {
+        self.archive.url()
+    }
+
+    fn start(self: Arc<Self>, store: OpenStore) -> kseg_store::Result<()> {
+        self.archive.check_outside(store.path())?;
+        let this = self.clone();
+        let thread = Builder::new().name("kseg-upload".to_owned()).spawn(move || this.run(store));
+        *self.thread.lock() = Some(
+            thread.map_err(|error| Error::local(format!("failed to start the upload thread: {error}")))?,
+        );
+        let mut state = self.shared.state.lock();
+        self.shared.changed.wait_while_for(
+            &mut state,
+            |state| state.claimed.is_none() && !state.stopped,
+            CLAIM_WAIT,
+        );
+        match state.claimed.clone() {
+            Some(Err(error @ Error::Refused { .. })) => Err(error.into()),
+            _ => Ok(()),
+        }
+    }
+
+    fn flush(&self) -> kseg_store::Result<()> {
+        let mut state = self.shared.state.lock();
+        let wanted = state.started + 1;
+        state.wanted = wanted;
+        self.shared.changed.notify_all();
+        self.shared.changed.wait_while(&mut state, |state| state.finished < wanted && !state.stopped);
+        match state.error.clone() {
+            Some(error) => Err(error.into()),
+            None if state.finished < wanted => {
+                Err(archive_error(format!("{}: the store was closed", self.url())))
+            }
+            None => Ok(()),
+        }
+    }
+
+    fn stop(&self) {
+        let Some(thread) = self.thread.lock().take() else { return };
+        let (mut state, start) = (self.shared.state.lock(), Instant::now());
+        state.stopping = true;
+        self.shared.changed.notify_all();
+        let silence = || self.uploads.last_reply().map_or(start, |reply| reply.max(start)).elapsed();
+        while !state.stopped && start.elapsed() < CLOSE_WAIT.0 && silence() < CLOSE_WAIT.1 {
+            self.shared.changed.wait_for(&mut state, POLL);
+        }
+        drop(state);
+        self.uploads.cancel();
+        // A panic of the thread is in the statistics.
+        let _ = thread.join();
+    }
+
+    fn read(&self, key: Key, offset: Offset) -> kseg_store::Result<Box<dyn Chunks>> {
+        Ok(Box::new(Reader { shared: self.shared.clone(), key, offset: offset.get(), scan: None }))
+    }
+
+    fn find_time(&self, key: Key, from: Offset, time: Timestamp) -> kseg_store::Result<Option<Offset>> {
+        let bucket = &self.shared.bucket;
+        Ok(self
+            .shared
+            .with_segments(key, |folder, segments| Scan::find_time(bucket, folder, segments, from, time))?)
+    }
+
+    fn end(&self, key: Key) -> Option<Offset> {
+        let manifest = self.shared.state.lock().manifest.clone()?;
+        Some(Offset::new(partition(&manifest, key)?.end()))
+    }
+
+    fn status(&self) -> (Duration, Option<String>) {
+        let state = self.shared.state.lock();
+        (state.current_at.elapsed(), state.error.as_ref().map(Error::to_string))
+    }
+
+    fn is_responsive(&self) -> bool {
+        let state = self.shared.state.lock();
+        let last_sign = state
+            .running_since
+            .map(|start| self.uploads.last_reply().map_or(start, |reply| reply.max(start)));
+        state.claimed.is_some()
+            && state.error.is_none()
+            && !state.stopped
+            && last_sign.is_none_or(|at| at.elapsed() < SILENCE)
+    }
+}
+
+impl fmt::Debug for Uploader {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.archive.fmt(f)
+    }
+}
+
+/// A sequential read that continues in the newest manifest when its own has ended or is outdated.
+struct Reader {
+    shared: Arc<Shared>,
+    key: Key,
+    /// The offset after the returned batches.
+    offset: i64,
+    scan: Option<Scan>,
+}
+
+impl Chunks for Reader {
+    fn next_chunk(&mut self) -> kseg_store::Result<Option<Chunk>> {
+        let chunk = match self.scan.as_mut().map_or(Ok(None), Scan::next) {
+            Ok(None) | Err(Error::Missing { .. }) => {
+                self.shared.with_segments(self.key, |folder, segments| {
+                    let offset = self.offset;
+                    self.scan
+                        .insert(Scan::new(&self.shared.bucket, folder, segments, move |block| {
+                            block.end <= offset
+                        }))
+                        .next()
+                })
+            }
+            other => other,
+        }?;
+        let last = chunk.iter().flat_map(|chunk| Batches::new(&chunk.bytes).flatten()).last();
+        match last.map(|batch| batch.next_offset().get()) {
+            Some(end) if end > self.offset => self.offset = end,
+            // The segment ends with a gap.
+            Some(_) => return self.scan.as_mut().map_or(Ok(None), |scan| Ok(scan.next()?)),
+            None => {}
+        }
+        Ok(chunk)
+    }
+}
+
+impl fmt::Debug for Reader {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Reader").field("offset", &self.offset).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,263 @@
+//! Requests to the objects of one archive, for callers that block.
+
+use std::fmt;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt};
+use object_store::path::Path;
+use object_store::{ObjectStoreExt, PutMode, PutPayload};
+use tokio::runtime::Runtime;
+use tokio::task::AbortHandle;
+
+use crate::sync::{AtomicBool, Mutex, Ordering, Receiver, RecvTimeoutError, bounded};
+use crate::url::Location;
+use crate::{Error, Result};
+
+/// The time between checks of whether a wait is cancelled.
+const CANCEL_CHECK: Duration = Duration::from_millis(50);
+/// The length at which the text of a server's error is cut.
+const CAUSE_CHARS_MAX: usize = 1000;
+
+/// A handle to an archive's objects, which are named relative to its prefix.
+#[derive(Clone)]
+pub(crate) struct Bucket {
+    pub(crate) location: Arc<Location>,
+    threads: Arc<Threads>,
+    activity: Arc<Activity>,
+}
+
+/// A runtime that can be dropped in async code.
+struct Threads(Option<Runtime>);
+
+impl Drop for Threads {
+    fn drop(&mut self) {
+        self.0.take().into_iter().for_each(Runtime::shutdown_background);
+    }
+}
+
+#[derive(Default)]
+struct Activity {
+    cancelled: AtomicBool,
+    last_reply: Mutex<Option<Instant>>,
+}
+
+/// A running request. Dropping it cancels the request.
+pub(crate) struct Pending<T> {
+    result: Receiver<Result<T>>,
+    task: Option<AbortHandle>,
+}
+
+impl<T> Drop for Pending<T> {
+    fn drop(&mut self) {
+        self.task.iter().for_each(AbortHandle::abort);
+    }
+}
+
+impl Bucket {
+    pub(crate) fn new(location: Location) -> Result<Bucket> {
+        let mut builder = tokio::runtime::Builder::new_multi_thread();
+        let runtime = builder
+            .worker_threads(2)
+            .max_blocking_threads(16)
+            .thread_name("kseg-archive")
+            .enable_all()
+            .build();
+        let runtime = runtime
+            .map_err(|error| Error::local(format!("failed to start the archive's threads: {error}")))?;
+        Ok(Bucket {
+            location: Arc::new(location),
+            threads: Arc::new(Threads(Some(runtime))),
+            activity: Arc::default(),
+        })
+    }
+
+    /// Returns a handle that is cancelled and observed separately.
+    pub(crate) fn separate(&self) -> Bucket {
+        Bucket { activity: Arc::default(), ..self.clone() }
+    }
+
+    /// Makes the current and all later waits fail.
+    pub(crate) fn cancel(&self) {
+        // Relaxed: the flag publishes no data.
+        self.activity.cancelled.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns the time at which the last request succeeded.
+    pub(crate) fn last_reply(&self) -> Option<Instant> {
+        *self.activity.last_reply.lock()
+    }
+
+    pub(crate) fn url(&self) -> &str {
+        &self.location.url
+    }
+
+    /// Starts `request` on the archive's threads.
+    pub(crate) fn spawn<T, F>(&self, request: impl FnOnce(Arc<Location>) -> F) -> Pending<T>
+    where
+        T: Send + 'static,
+        F: Future<Output = Result<T>> + Send + 'static,
+    {
+        let ((sender, result), activity) = (bounded(1), self.activity.clone());
+        let request = request(self.location.clone());
+        let task = async move {
+            let outcome = request.await;
+            if outcome.is_ok() {
+                *activity.last_reply.lock() = Some(Instant::now());
+            }
+            // The caller may have stopped waiting.
+            let _ = sender.send(outcome);
+        };
+        Pending { result, task: self.threads.0.as_ref().map(|runtime| runtime.spawn(task).abort_handle()) }
+    }
+
+    pub(crate) fn wait<T>(&self, pending: Pending<T>) -> Result<T> {
+        let failed =
+            |cause: &str| Err(Error::Request { object: self.url().to_owned(), cause: cause.to_owned() });
+        while !self.activity.cancelled.load(Ordering::Relaxed) {
+            match pending.result.recv_timeout(CANCEL_CHECK) {
+                Ok(outcome) => return outcome,
+                Err(RecvTimeoutError::Timeout) => {}
+                Err(RecvTimeoutError::Disconnected) => return failed("the client panicked"),
+            }
+        }
+        failed("cancelled, because the store is closing")
+    }
+
+    pub(crate) fn call<T, F>(&self, request: impl FnOnce(Arc<Location>) -> F) -> Result<T>
+    where
+        T: Send + 'static,
+        F: Future<Output = Result<T>> + Send + 'static,
+    {
+        self.wait(self.spawn(request))
+    }
+
+    /// Reads a whole object of at most `limit` bytes.
+    pub(crate) fn get(&self, name: &str, limit: u64) -> Result<Bytes> {
+        let name = name.to_owned();
+        self.call(|at| async move { at.get(&name, None, limit).await.map(|(bytes, _)| bytes) })
+    }
+
+    /// Writes an object unless it exists, and returns whether it did.
+    pub(crate) fn create(&self, name: &str, contents: Bytes) -> Result<bool> {
+        let name = name.to_owned();
+        self.call(|at| async move {
+            match at.store.put_opts(&at.path(&name), contents.into(), PutMode::Create.into()).await {
+                Err(object_store::Error::AlreadyExists { .. }) => Ok(false),
+                written => written.map(|_| true).map_err(|error| at.write_error(&name, &error)),
+            }
+        })
+    }
+
+    /// Returns the names of all objects below `folder`, in any order.
+    pub(crate) fn list(&self, folder: &str) -> Result<Vec<String>> {
+        let folder = folder.to_owned();
+        self.call(|at| async move {
+            let objects =
+                at.store.list(Some(&at.path(&folder))).map_err(|error| at.write_error(&folder, &error));
+            let skip = at.prefix.parts().count();
+            objects
+                .map_ok(|object| Path::from_iter(object.location.parts().skip(skip)).into())
+                .try_collect()
+                .await
+        })
+    }
+
+    pub(crate) fn delete(&self, names: Vec<String>) -> Result<()> {
+        self.call(|at| async move {
+            let paths: Vec<_> = names.iter().map(|name| Ok(at.path(name))).collect();
+            let mut results = at.store.delete_stream(futures::stream::iter(paths).boxed());
+            while let Some(result) = results.next().await {
+                match result {
+                    Ok(_) | Err(object_store::Error::NotFound { .. }) => {}
+                    Err(error) => return Err(at.write_error("", &error)),
+                }
+            }
+            Ok(())
+        })
+    }
+}
+
+impl fmt::Debug for Bucket {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.url())
+    }
+}
+
+impl Location {
+    pub(crate) fn path(&self, name: &str) -> Path {
+        self.prefix.parts().chain(name.split('/').filter(|part| !part.is_empty()).map(Into::into)).collect()
+    }
+
+    pub(crate) fn url_of(&self, name: &str) -> String {
+        format!("{}/{name}", self.url)
+    }
+
+    pub(crate) fn damaged(&self, name: &str, cause: impl fmt::Display) -> Error {
+        Error::Damaged { object: self.url_of(name), cause: cause.to_string() }
+    }
+
+    pub(crate) fn refused(&self, reason: impl fmt::Display) -> Error {
+        Error::Refused { archive: self.url.clone(), reason: reason.to_string() }
+    }
+
+    /// Converts the error of a request for which "not found" means that the bucket is missing.
+    pub(crate) fn write_error(&self, name: &str, error: &object_store::Error) -> Error {
+        let mut cause = error.to_string();
+        // The message of a failed connection is only in the sources.
+        for source in std::iter::successors(std::error::Error::source(error), |error| error.source()) {
+            let text = source.to_string();
+            if !cause.contains(&text) {
+                cause = format!("{cause}: {text}");
+            }
+        }
+        let cause = self.secrets.iter().fold(cause, |cause, secret| cause.replace(secret, "***"));
+        let printable = cause.chars().map(|char| if char.is_control() { ' ' } else { char });
+        Error::Request { object: self.url_of(name), cause: printable.take(CAUSE_CHARS_MAX).collect() }
+    }
+
+    fn read_error(&self, name: &str, error: &object_store::Error) -> Error {
+        match error {
+            object_store::Error::NotFound { .. } => Error::Missing { object: self.url_of(name) },
+            _ => self.write_error(name, error),
+        }
+    }
+
+    /// Reads a range or all of an object of at most `limit` bytes. Also returns the object's size.
+    pub(crate) async fn get(
+        &self,
+        name: &str,
+        range: Option<Range<u64>>,
+        limit: u64,
+    ) -> Result<(Bytes, u64)> {
+        let (path, options) = (self.path(name), object_store::GetOptions::new().with_range(range.clone()));
+        let reply = match self.store.get_opts(&path, options).await {
+            Ok(reply) => reply,
+            // A range beyond the end has no error type of its own.
+            Err(error @ object_store::Error::Generic { .. })
+                if range.as_ref().is_some_and(|range| range.start > 0) =>
+            {
+                return match self.store.head(&path).await {
+                    Ok(meta) if meta.size < limit => Ok((Bytes::new(), meta.size)),
+                    _ => Err(self.read_error(name, &error)),
+                };
+            }
+            Err(error) => return Err(self.read_error(name, &error)),
+        };
+        let size = reply.meta.size;
+        if size > limit {
+            return Err(self.damaged(name, format_args!("expected at most {limit} bytes, found {size}")));
+        }
+        Ok((reply.bytes().await.map_err(|error| self.read_error(name, &error))?, size))
+    }
+
+    pub(crate) async fn put(&self, name: &str, contents: PutPayload) -> Result<()> {
+        self.store
+            .put(&self.path(name), contents)
+            .await
+            .map(drop)
+            .map_err(|error| self.write_error(name, &error))
+    }
+}

@@ -1,0 +1,80 @@
+//! The error type of this crate.
+
+use std::fmt;
+
+use kseg_store::archive_parts::archive_error;
+
+/// A result whose error type defaults to [`Error`].
+pub type Result<T, E = Error> = std::result::Result<T, E>;
+
+/// An error from an archive. No message contains credentials.
+#[derive(Clone, thiserror::Error)]
+#[non_exhaustive]
+pub enum Error {
+    /// A URL, an option or a directory is not suitable. Nothing was changed.
+    #[error("{0}")]
+    InvalidInput(String),
+    /// A request failed after its retries. The call can be repeated.
+    #[error("{object}: the request failed: {cause}")]
+    #[non_exhaustive]
+    Request {
+        /// The URL of the object.
+        object: String,
+        /// The error of the client.
+        cause: String,
+    },
+    /// An object that the manifest lists does not exist.
+    #[error("{object}: the object is missing")]
+    #[non_exhaustive]
+    Missing {
+        /// The URL of the object.
+        object: String,
+    },
+    /// An object differs from what was uploaded.
+    #[error("{object}: the object is damaged: {cause}")]
+    #[non_exhaustive]
+    Damaged {
+        /// The URL of the object.
+        object: String,
+        /// A description of the difference.
+        cause: String,
+    },
+    /// Writing could destroy archived records, because the archive has another writer or a different history.
+    #[error("{archive}: refusing to write: {reason}")]
+    #[non_exhaustive]
+    Refused {
+        /// The URL of the archive.
+        archive: String,
+        /// The reason, and what to do.
+        reason: String,
+    },
+    /// The local directory cannot be read or written, or holds a corrupt batch.
+    #[error(transparent)]
+    Local(#[from] kseg_store::Error),
+}
+
+impl Error {
+    pub(crate) fn invalid(message: impl fmt::Display) -> Error {
+        Error::InvalidInput(message.to_string())
+    }
+
+    pub(crate) fn local(error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Error {
+        Error::Local(kseg_store::Error::Storage(error.into().into()))
+    }
+}
+
+/// Shows the message, because this is the form that `unwrap` and `main` print.
+impl fmt::Debug for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
+}
+
+impl From<Error> for kseg_store::Error {
+    fn from(error: Error) -> Self {
+        match error {
+            Error::Local(error) => error,
+            other => archive_error(other),
+        }
+    }
+}

@@ -1,0 +1,25 @@
+#![doc = include_str!("../README.md")]
+#![forbid(unsafe_code)]
+
+mod archive;
+mod attached;
+mod blocks;
+mod bucket;
+mod contents;
+mod error;
+mod manifest;
+mod push;
+mod read;
+mod restore;
+mod sync;
+mod url;
+mod verify;
+mod writer;
+
+pub use archive::{Archive, Progress};
+pub use contents::{ArchivedPartition, ArchivedTopic, Contents};
+pub use error::{Error, Result};
+pub use object_store;
+pub use push::{PushReport, Pusher};
+pub use restore::{Restore, RestoreReport};
+pub use verify::VerifyReport;

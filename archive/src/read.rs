@@ -1,0 +1,257 @@
+//! Verified reads of archived segments, with read-ahead and bounded memory.
+
+use std::collections::VecDeque;
+use std::fmt;
+use std::ops::Range;
+
+use bytes::Bytes;
+use kseg_format::{Batches, Offset, Timestamp};
+use kseg_log::file_scan::DECOMPRESSED_MAX;
+use kseg_store::archive_parts::Chunk;
+
+use crate::Result;
+use crate::blocks::{self, BATCH_BYTES_MAX, BLOCK_BYTES, Block, crc32c};
+use crate::bucket::{Bucket, Pending};
+use crate::manifest::{BLOCKS, Object, Segment};
+use crate::url::Location;
+
+/// The size of a request of a sequential read, unless one block is larger.
+const REQUEST_BYTES: u64 = 4 << 20;
+/// The number of concurrent requests of a sequential read.
+const REQUESTS: usize = 4;
+
+fn check_size(at: &Location, name: &str, expected: u64, found: u64) -> Result<()> {
+    if found == expected {
+        Ok(())
+    } else {
+        Err(at.damaged(name, format_args!("expected {expected} bytes, found {found}")))
+    }
+}
+
+/// Starts to read a range of an object of `size` bytes.
+fn fetch<T: Send + 'static>(
+    bucket: &Bucket,
+    (name, size): (String, u64),
+    range: Range<u64>,
+    finish: impl FnOnce(&Location, &str, Bytes) -> Result<T> + Send + 'static,
+) -> Pending<T> {
+    bucket.spawn(|at| async move {
+        let len = range.end - range.start;
+        let (bytes, found) = at.get(&name, Some(range).filter(|_| len < size), size).await?;
+        check_size(&at, &name, size, found)?;
+        check_size(&at, &name, len, bytes.len() as u64)?;
+        finish(&at, &name, bytes)
+    })
+}
+
+/// Reads whole objects in order. Calls `each` with the index of an object and its next bytes, or the reason why it cannot
+/// be read, and with whether that was its last part. The last part comes only after the checksum has matched.
+pub(crate) fn read_objects(
+    bucket: &Bucket,
+    objects: &[(String, Object)],
+    mut each: impl FnMut(usize, Result<(Bytes, bool)>) -> Result<()>,
+) -> Result<()> {
+    let mut ranges = objects.iter().enumerate().flat_map(|(index, (_, object))| {
+        let starts = (0..object.size.max(1)).step_by(REQUEST_BYTES as usize);
+        starts.map(move |start| (index, start..object.size.min(start + REQUEST_BYTES)))
+    });
+    let (mut pending, mut pending_bytes) = (VecDeque::new(), 0);
+    let (mut checksum, mut failed) = (Object::default(), None);
+    loop {
+        // Small objects need more requests to hide the latency.
+        while pending.len() < 4 * REQUESTS
+            && pending_bytes < REQUESTS as u64 * REQUEST_BYTES
+            && let Some((index, range)) = ranges.find(|(index, _)| Some(*index) != failed)
+        {
+            let (name, object) = &objects[index];
+            pending_bytes += range.end - range.start;
+            pending.push_back((
+                index,
+                range.clone(),
+                fetch(bucket, (name.clone(), object.size), range, |_, _, bytes| Ok(bytes)),
+            ));
+        }
+        let Some((index, range, request)) = pending.pop_front() else { return Ok(()) };
+        pending_bytes -= range.end - range.start;
+        if Some(index) == failed {
+            continue;
+        }
+        let (name, object) = &objects[index];
+        if range.start == 0 {
+            checksum = Object::default();
+        }
+        let part = bucket.wait(request).and_then(|bytes| {
+            checksum.add(&bytes);
+            let is_last = range.end == object.size;
+            if is_last && checksum != *object {
+                return Err(bucket.location.damaged(name, "the checksum does not match"));
+            }
+            Ok((bytes, is_last))
+        });
+        failed = if part.is_err() { Some(index) } else { failed };
+        each(index, part)?;
+    }
+}
+
+/// Reads one small object.
+pub(crate) fn read_object(bucket: &Bucket, name: String, object: Object) -> Result<Vec<u8>> {
+    let mut contents = Vec::new();
+    read_objects(bucket, &[(name, object)], |_, part| {
+        part.map(|(bytes, _)| contents.extend_from_slice(&bytes))
+    })?;
+    Ok(contents)
+}
+
+/// Returns the blocks of a segment. This takes one request if it has more than one.
+pub(crate) fn read_blocks(bucket: &Bucket, folder: &str, segment: &Segment) -> Result<Vec<Block>> {
+    let (name, size) = (segment.name(folder, BLOCKS), segment.log.size);
+    let blocks = match segment.indexes.get(BLOCKS) {
+        Some(&table) if table.size < size => blocks::parse(&read_object(bucket, name.clone(), table)?, size),
+        Some(_) => None,
+        None => Some(Vec::from_iter((size > 0).then(|| Block::whole(segment)))),
+    };
+    let is_bounded = |block: &Block| (1..BLOCK_BYTES + BATCH_BYTES_MAX).contains(&block.contents.size);
+    blocks
+        .filter(|blocks| blocks.iter().all(is_bounded))
+        .ok_or_else(|| bucket.location.damaged(&name, "the blocks do not make up the segment"))
+}
+
+type BlockFilter = dyn Fn(&Block) -> bool + Send + Sync;
+
+/// A sequential read of consecutive segments.
+///
+/// It starts with a single block and then a single request, so that a short read makes no request for nothing.
+pub(crate) struct Scan {
+    bucket: Bucket,
+    folder: String,
+    /// The segments that are not completely requested.
+    segments: VecDeque<Segment>,
+    /// The blocks of the first segment that are not requested, once its table is read.
+    blocks: Option<VecDeque<Block>>,
+    /// Returns `true` for the blocks before the first one to read.
+    skip: Option<Box<BlockFilter>>,
+    pending: VecDeque<Pending<Chunk>>,
+    requests: usize,
+}
+
+impl Scan {
+    /// Creates a scan that starts at the first block for which `skip` returns `false`. Makes no request.
+    pub(crate) fn new(
+        bucket: &Bucket,
+        folder: &str,
+        segments: &[Segment],
+        skip: impl Fn(&Block) -> bool + Send + Sync + 'static,
+    ) -> Scan {
+        let segments = segments.iter().skip_while(|segment| skip(&Block::whole(segment))).cloned().collect();
+        let (bucket, folder, skip) = (bucket.clone(), folder.to_owned(), Some(Box::new(skip) as _));
+        Scan { bucket, folder, segments, blocks: None, skip, pending: VecDeque::new(), requests: 0 }
+    }
+
+    /// Returns the next batches, or `None` at the end. Do not call it again after an error.
+    pub(crate) fn next(&mut self) -> Result<Option<Chunk>> {
+        let (depth, bytes) = match self.requests {
+            0 => (1, 0),
+            1 => (1, REQUEST_BYTES / 4),
+            _ => (REQUESTS, REQUEST_BYTES),
+        };
+        while self.pending.len() < depth {
+            match self.request(bytes) {
+                Ok(true) => self.requests += 1,
+                Err(error) if self.pending.is_empty() => return Err(error),
+                // The intact records come before the error, which the next call meets again.
+                Ok(false) | Err(_) => break,
+            }
+        }
+        self.pending.pop_front().map(|request| self.bucket.wait(request)).transpose()
+    }
+
+    /// Requests the next block and those that fit in `bytes` with it. Returns `false` at the end.
+    fn request(&mut self, bytes: u64) -> Result<bool> {
+        while let Some(segment) = self.segments.front() {
+            let blocks = match &mut self.blocks {
+                Some(blocks) => blocks,
+                unread if self.skip.is_none() && (1..=bytes).contains(&segment.log.size) => {
+                    unread.insert([Block::whole(segment)].into())
+                }
+                unread => unread.insert(read_blocks(&self.bucket, &self.folder, segment)?.into()),
+            };
+            while self.skip.as_ref().zip(blocks.front()).is_some_and(|(skip, block)| skip(block)) {
+                blocks.pop_front();
+            }
+            let Some(position) = blocks.front().map(|first| first.position) else {
+                (_, self.blocks) = (self.segments.pop_front(), None);
+                continue;
+            };
+            let count = blocks.partition_point(|block| block.end_position() - position <= bytes).max(1);
+            let (wanted, object) = (
+                Vec::from_iter(blocks.drain(..count)),
+                (segment.name(&self.folder, "log"), segment.log.size),
+            );
+            let range = position..wanted[count - 1].end_position();
+            self.pending.push_back(fetch(&self.bucket, object, range, move |at, name, bytes| {
+                for block in wanted {
+                    let contents =
+                        &bytes[(block.position - position) as usize..][..block.contents.size as usize];
+                    if crc32c(contents) != block.contents.crc32c {
+                        let cause = format!(
+                            "the checksum of the block at position {} does not match",
+                            block.position
+                        );
+                        return Err(at.damaged(name, cause));
+                    }
+                }
+                Ok(Chunk { path: at.url_of(name).into(), position, bytes })
+            }));
+            self.skip = None;
+            return Ok(true);
+        }
+        Ok(false)
+    }
+
+    /// Returns the offset of the first record at or after both `from` and `time`.
+    pub(crate) fn find_time(
+        bucket: &Bucket,
+        folder: &str,
+        segments: &[Segment],
+        mut from: Offset,
+        time: Timestamp,
+    ) -> Result<Option<Offset>> {
+        let mut scratch = Vec::new();
+        // A second scan is needed only if the matches in a block are all before `from`.
+        loop {
+            let is_before = move |block: &Block| block.end <= from.get() || block.time_ms < time.get();
+            let Some(chunk) = Scan::new(bucket, folder, segments, is_before).next()? else { return Ok(None) };
+            let damaged = |cause: &dyn fmt::Display| crate::Error::Damaged {
+                object: chunk.path.display().to_string(),
+                cause: format!("the block at position {}: {cause}", chunk.position),
+            };
+            let searched = from;
+            for batch in Batches::new(&chunk.bytes) {
+                let batch = batch.map_err(|error| damaged(&error))?;
+                if batch.max_timestamp() >= Some(time) && !batch.is_control() {
+                    for record in
+                        batch.records(&mut scratch, DECOMPRESSED_MAX).map_err(|error| damaged(&error))?
+                    {
+                        let record = record.map_err(|error| damaged(&error))?;
+                        if record.offset() >= from && record.timestamp() >= Some(time) {
+                            return Ok(Some(record.offset()));
+                        }
+                    }
+                }
+                from = from.max(batch.next_offset());
+            }
+            if from == searched {
+                // A compacted segment can end with a gap.
+                let next = segments.iter().map(|segment| segment.end).find(|&end| end > from.get());
+                let Some(next) = next else { return Ok(None) };
+                from = Offset::new(next);
+            }
+        }
+    }
+}
+
+impl fmt::Debug for Scan {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Scan").field("folder", &self.folder).finish_non_exhaustive()
+    }
+}

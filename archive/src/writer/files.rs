@@ -1,0 +1,62 @@
+//! Uploading the files that are not segments: default settings, a broker's identity and its metadata snapshots.
+
+use std::io::ErrorKind;
+
+use kseg_io_backends::{OpenHow, RawFile};
+use kseg_log::CLUSTER_METADATA_TOPIC;
+use kseg_store::archive_parts::Source;
+
+use super::transfers::NewObject;
+use super::{Stop, Upload};
+use crate::blocks::crc32c;
+use crate::manifest::{File, Manifest, Object, ROOT_FILES, is_quorum_file};
+
+/// The size of a read. A larger file is a snapshot, which never changes.
+const STEP: u64 = 1 << 20;
+
+impl Upload<'_> {
+    pub(super) fn update_files(&mut self, source: &dyn Source, draft: &mut Manifest) -> Result<(), Stop> {
+        let quorum = format!("{CLUSTER_METADATA_TOPIC}-0");
+        let entries = match source.backend().names().list(&source.path().join(&quorum)) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
+            listed => listed?,
+        };
+        let names =
+            entries.iter().filter_map(|entry| entry.name.to_str()).filter(|name| is_quorum_file(name));
+        let mut paths: Vec<_> = names.map(|name| format!("{quorum}/{name}")).collect();
+        // Only the newest snapshot is needed, and only a newer one replaces it.
+        let is_snapshot = |path: &String| path.starts_with(&quorum) && path.ends_with(".checkpoint");
+        let newest = paths.iter().chain(draft.files.keys()).filter(|path| is_snapshot(path)).max().cloned();
+        let is_needed = |path: &String| !is_snapshot(path) || Some(path) == newest.as_ref();
+        paths.retain(is_needed);
+        for path in paths.into_iter().chain(ROOT_FILES.map(String::from)) {
+            let file = match source.backend().open(&source.path().join(&path), OpenHow::Read) {
+                Err(error) if error.kind() == ErrorKind::NotFound && !is_snapshot(&path) => continue,
+                opened => opened?,
+            };
+            let size = file.len()?;
+            let mut start = vec![0; size.min(STEP) as usize];
+            file.read_at(&mut start, 0)?;
+            let is_same =
+                |old: &File| old.object.size == size && (size > STEP || old.object.crc32c == crc32c(&start));
+            if size > 0 && !draft.files.get(&path).is_some_and(is_same) {
+                let mut new = File { upload: self.writer.head.new_upload(), object: Object::default() };
+                new.object = self.upload_file(new.name(&path), &*file)?;
+                draft.files.insert(path, new);
+            }
+        }
+        draft.files.retain(|path, _| is_needed(path));
+        Ok(())
+    }
+
+    pub(super) fn upload_file(&mut self, name: String, file: &dyn RawFile) -> Result<Object, Stop> {
+        let (mut object, len) = (NewObject::new(name), file.len()?);
+        for position in (0..len).step_by(STEP as usize) {
+            let mut bytes = vec![0; (len - position).min(STEP) as usize];
+            let read = file.read_at(&mut bytes, position).map_err(crate::Error::local)?;
+            bytes.truncate(read);
+            self.transfers.write(&mut object, bytes.into())?;
+        }
+        Ok(self.transfers.close(object)?)
+    }
+}

@@ -1,0 +1,6 @@
+//! Tests of archives in a local directory.
+#![cfg(not(loom))]
+
+mod fixture;
+mod push;
+mod tiering;
