@@ -26,7 +26,6 @@ pub mod single_file;
 mod transactions;
 mod verifier;
 pub(crate) mod walk;
-mod window;
 
 pub use crate::config::{AssignedReplica, NodeAssignment};
 pub use problem::Problem;

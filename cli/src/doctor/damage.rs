@@ -46,7 +46,8 @@ pub(super) fn check(
         bar.set_position(done);
     };
     let threads = std::thread::available_parallelism().map_or(1, |cores| cores.get().min(4));
-    let verifier = Verifier::new(&backend).threads(threads).progress(&progress);
+    let config = survey.and_then(|survey| survey.config.as_ref());
+    let verifier = Verifier::new(&backend).config(config).threads(threads).progress(&progress);
     let data_dir = matches!(target, Target::DataDir { .. }).then(|| path.to_owned());
     let mut damage = Damage { data_dir, ..Damage::default() };
     // Like a broker, the verifier skips the `-delete` and `-stray` folders of a data directory.

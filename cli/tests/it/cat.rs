@@ -115,6 +115,39 @@ fn reads_files_and_data_directories() {
 }
 
 #[test]
+fn zeros_are_damage_only_if_a_batch_follows_them() {
+    let f = Fixture::new();
+    for value in ["a\n", "b\n", "c\n"] {
+        f.run("append d/t-0", value, 0);
+    }
+    let mut bytes = fs::read(f.path(FIRST)).expect("read");
+    let batch = bytes.len() / 3;
+    bytes.resize(1 << 20, 0);
+    for (zeroed, code, records) in [(0, 0, "a\nb\nc\n"), (61, 1, "a\n")] {
+        bytes[batch..][..zeroed].fill(0);
+        fs::write(f.path(FIRST), &bytes).expect("write");
+        for path in ["d/t-0", FIRST] {
+            assert_eq!(f.run(&format!("cat {path}"), "", code).out, records);
+            f.run(&format!("verify {path}"), "", code);
+        }
+    }
+}
+
+#[test]
+fn a_file_is_read_despite_its_name_or_later_damage() {
+    let f = Fixture::new();
+    f.fill("t-0", 7);
+    let mut bytes = fs::read(f.path("d/t-0/00000000000000000010.log")).expect("read");
+    for name in ["0.log", "00000000000000000010.log.deleted", "00000000000000000500.log"] {
+        fs::write(f.path(name), &bytes).expect("write");
+        check(&f, name, &[("-o 0 -c 1", "v10"), ("-o -1", "v19"), ("-o 99", "")]);
+    }
+    bytes.extend([0xff; 100]);
+    fs::write(f.path("damaged.log"), &bytes).expect("write");
+    assert_eq!(f.run("cat damaged.log -o 19", "", 1).out, "v19\n");
+}
+
+#[test]
 fn last_records_skip_gaps_and_markers() {
     let f = Fixture::new();
     write(&f, 0, "0 7 5000t1 900000t1 900001c1 900009a2");

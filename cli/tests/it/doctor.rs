@@ -299,3 +299,17 @@ fn no_suggested_command_deletes_unexpired_records() {
         .for_each(|text| assert_has(&advice, text));
     assert!(!advice.contains("--before-offset"), "{advice}");
 }
+
+#[test]
+fn the_configuration_of_a_broker_decides_a_gap() {
+    let f = Fixture::from_kafka();
+    f.write("server.properties", "node.id=1\n");
+    for (partition, code, kind) in [("txn-0", 1, "\"corrupt-log\""), ("compacted-0", 0, "\"offset-gap\"")] {
+        for extension in ["log", "index", "timeindex"] {
+            f.write(&format!("d/{partition}/{:020}.{extension}", 9999), "");
+        }
+        let args =
+            format!("doctor d/{partition} --json --metadata-dir meta --server-properties server.properties");
+        assert_has(&f.run(&args, "", code).out, kind);
+    }
+}

@@ -484,6 +484,14 @@ fn an_index_is_checked_with_a_missing_renamed_or_truncated_log() {
     let log = fs::read(golden("index-good").join(file("log"))).expect("log");
     fs::write(dir.path().join(file("log")), &log[..5000]).expect("truncated log");
     assert_eq!(dump(""), ("K033 at 59, K033 at 109".into(), Some(1)));
+    let index = fs::read(dir.path().join(file("index"))).expect("index");
+    let position = u32::from_be_bytes(index[4..8].try_into().expect("entry")) as usize;
+    for (bytes, value) in [(0..61, 0), (16..17, 9)] {
+        let mut log = log.clone();
+        log[position..][bytes].fill(value);
+        fs::write(dir.path().join(file("log")), log).expect("broken header");
+        assert_eq!(dump(""), ("K033 at 59".into(), Some(1)));
+    }
     copy("index-descending", "index", ".deleted");
     assert_eq!(dump(".deleted"), ("K031 at 59".into(), Some(1)));
     copy("index-sorted-findings", "index", ".swap");

@@ -128,13 +128,18 @@ impl Cursor {
     }
 
     /// Checks that an incomplete batch at the current position looks like an interrupted append.
-    pub(super) fn check_active_end(&mut self, require_batch: bool) -> Result<()> {
+    ///
+    /// Zeros instead of a header count as preallocated space, unless `search_zeros` is set and a valid batch follows.
+    pub(super) fn check_active_end(&mut self, require_batch: bool, search_zeros: bool) -> Result<()> {
         let (expected, found) = match (self.scanner.peek(), self.scanner.unwritten_from()?) {
             (Ok(Step::Torn { have, needed: Some(needed) }), _) => {
                 (batch_of(needed), format!("{have} bytes to the end of the file"))
             }
             (Ok(Step::Batch(header)), Some(zeros)) => {
                 (batch_of(header.size() as u64), format!("zeros from {zeros} on"))
+            }
+            (Ok(Step::Zeros { .. }), _) if search_zeros => {
+                ("a batch".to_owned(), "a header of zeros".to_owned())
             }
             (_, Some(zeros)) => ("a batch".to_owned(), format!("zeros from {zeros} on")),
             (_, None) => return Ok(()),

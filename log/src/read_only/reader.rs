@@ -15,10 +15,11 @@ use super::event::{ReadError, ReadEvent, ReadWarning, Result};
 use super::history::History;
 use super::layout::{CHANGE_RETRIES, Layout, SegmentFile};
 use super::partition::Partition;
+use super::scanner::Step;
 use super::{gaps, journal, search};
 use crate::error::Error;
 use crate::partition::Log;
-use crate::sync::park_timeout;
+use crate::sync::{Mutex, park_timeout};
 
 /// Apparent damage is read again this many times, because a write in progress can extend a file before its data is visible.
 const DAMAGE_RETRIES: u32 = 3;
@@ -120,6 +121,7 @@ impl LogReader {
             history: History::default(),
             gap_start: None,
             end_warning: None,
+            searched_zeros: Mutex::new(None),
         })
     }
 }
@@ -152,6 +154,8 @@ pub struct LogReader {
     expected_end: Option<Offset>,
     /// The latest warning about the end of the log, kept to avoid repeating it on every poll.
     end_warning: Option<ReadWarning>,
+    /// The base offset of the segment whose preallocated space was found to hold no batch.
+    searched_zeros: Mutex<Option<Offset>>,
     warnings: VecDeque<ReadWarning>,
 }
 
@@ -293,6 +297,7 @@ impl LogReader {
     /// Checks whether the incomplete batch at which [`next_event`](Self::next_event) returned `None`, if any, is damaged.
     ///
     /// A corrupt size field looks like an append in progress. Distinguishing them can require reading the rest of the segment.
+    /// A zeroed header looks like preallocated space, so that space is searched too, once for each segment.
     ///
     /// # Errors
     /// Fails with [`ReadError::InvalidSegment`] if a valid batch follows, or if the file ends inside its first batch.
@@ -300,14 +305,22 @@ impl LogReader {
         self.check_tail_with(true)
     }
 
-    /// Checks the tail. A file that ends inside its first batch is an error only with `require_batch`.
-    pub(crate) fn check_tail_with(&self, require_batch: bool) -> Result<()> {
+    /// Checks the tail. Only a `strict` check rejects a zeroed header or a file that ends inside its first batch.
+    pub(crate) fn check_tail_with(&self, strict: bool) -> Result<()> {
         let Some(current) = self.cursor.as_ref().filter(|cursor| cursor.is_active()) else { return Ok(()) };
+        let mut searched = self.searched_zeros.lock();
+        let base = Some(current.segment.base);
         let checked = retry(|| {
             let mut cursor = Cursor::open(&self.partition, &current.segment, self.next)?;
             self.history.resume(&mut cursor)?;
             cursor.skip_to(self.next)?;
-            cursor.check_active_end(require_batch)
+            let search_zeros =
+                strict && *searched != base && matches!(cursor.scanner.peek(), Ok(Step::Zeros { .. }));
+            cursor.check_active_end(strict, search_zeros)?;
+            if search_zeros {
+                *searched = base;
+            }
+            Ok(())
         });
         match checked {
             // A writer has removed or replaced the tail since it was read.
@@ -450,6 +463,7 @@ impl LogReader {
         self.last_in_segment = None;
         self.gap_start = None;
         self.expected_end = None;
+        *self.searched_zeros.lock() = None;
         self.warnings.push_back(warning);
     }
 }

@@ -10,6 +10,7 @@ use kseg_format::{
     CleanShutdown, Offset, PartitionMetadata, TopicPartition, Uuid, parse_offsets, print_offsets,
 };
 use kseg_io_backends::{Backend, Overlay};
+use kseg_segment::FileKind;
 
 use super::action::Action;
 use super::files::{Files, SIDE_FILE_MAX, Scope, parent};
@@ -18,7 +19,6 @@ use super::partition::Partition;
 use super::plan::{Draft, Plan, Step, StepKind, refuse};
 use crate::config::{ClusterMetadata, ConfigResolver, ConfigSources};
 use crate::error::Result;
-use crate::gap::is_uncompacted;
 use crate::partition::open::REPAIR_UNFINISHED;
 use crate::read_only::journal::Pending;
 use crate::topic_name::{CLUSTER_METADATA_TOPIC, DirKind, parse_dir_name};
@@ -213,7 +213,8 @@ impl Repair {
             draft.note(StepKind::Rewrite, dir, "finish an interrupted compaction");
             draft.actions.push(Action::FinishSwap(dir.to_owned()));
         }
-        let mut report = Verifier::new(&*backend).without_journal().deep(self.deep).partition(dir)?;
+        let verifier = Verifier::new(&*backend).config(context.config.as_ref()).without_journal();
+        let report = verifier.deep(self.deep).partition(dir)?;
         let resumed = backend.names().stat(&dir.join(REPAIR_UNFINISHED))?.is_some();
         if report.findings.is_empty() && !resumed {
             return Ok(draft);
@@ -239,9 +240,7 @@ impl Repair {
         let policy = config.as_ref().and_then(|config| config.get("cleanup.policy"));
         let is_compacted = policy.is_some_and(|(policy, _)| policy.contains("compact"));
         let files = Files::list(&*backend, dir)?;
-        let uncompacted = is_uncompacted(context.config.as_ref(), id, stored(RECOVERY_POINTS).is_some());
-        let unexplained =
-            super::gaps::judge(&files, &mut report.findings, stored(CLEANER_OFFSETS), uncompacted);
+        let first_log = files.offsets(FileKind::Log).first().copied();
         let is_metadata = id.topic == CLUSTER_METADATA_TOPIC;
         let marker = backend.names().stat(&context.scope.root.join(CleanShutdown::FILE_NAME))?;
         let partition = Partition {
@@ -287,12 +286,12 @@ impl Repair {
             }
         }
         let is_zookeeper = context.config.as_ref().is_some_and(ConfigResolver::is_zookeeper_dir);
-        for gap in unexplained {
-            let (cause, next) = match (gap.segment, policy) {
+        for gap in super::gaps::unexplained(&report) {
+            let (cause, next) = match (first_log.filter(|first| *first <= gap.start), policy) {
                 (None, _) if partition.is_local => {
                     let message =
                         "these records are lost unless retention removed them; the log starts after them";
-                    draft.range(StepKind::Rebuild, dir, gap.offsets, message);
+                    draft.range(StepKind::Rebuild, dir, gap, message);
                     continue;
                 }
                 (None, _) => ("retention or tiered storage removed them", ""),
@@ -308,7 +307,7 @@ impl Repair {
             };
             let message =
                 format!("these records are lost unless {cause}, and the gap is left as it is{next}");
-            draft.range(StepKind::Advice, dir, gap.offsets, message);
+            draft.range(StepKind::Advice, dir, gap, message);
         }
         if kind == DirKind::Current {
             context.ends.insert(id.clone(), end);

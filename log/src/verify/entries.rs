@@ -8,7 +8,7 @@ use kseg_io_backends::Backend;
 
 use super::problem::Problem;
 use super::report::{Finding, Report};
-use super::window::Window;
+use crate::read_only::file::BufferedFile;
 
 /// An entry of one of the three indexes.
 pub(super) trait Entry: Copy {
@@ -39,7 +39,7 @@ pub(super) struct Entries<E> {
     pub(super) confirmed: Option<E>,
     /// The position of the current entry.
     pub(super) at: u64,
-    file: Option<Window>,
+    file: Option<BufferedFile>,
     pub(super) base: i64,
     /// The position after the last entry.
     pub(super) end: u64,
@@ -50,7 +50,7 @@ pub(super) struct Entries<E> {
 
 impl<E: Entry> Entries<E> {
     pub(super) fn open(backend: &dyn Backend, path: PathBuf, base: i64) -> Self {
-        let opened = Window::open(backend, &path).and_then(|mut file| {
+        let opened = BufferedFile::open(backend, &path).and_then(|mut file| {
             let used =
                 if E::PADDING.is_some() { file.data_end()?.next_multiple_of(E::LEN) } else { file.size };
             Ok((used.min(file.size - file.size % E::LEN), file))
@@ -163,11 +163,6 @@ impl<E: Entry> Entries<E> {
         if self.report.warnings == 0 {
             self.report.add(Finding::new(problem, &self.path, message).at(bytes).error_if(false));
         }
-    }
-
-    /// Returns one finding for the remaining entries, without reporting it.
-    pub(super) fn rest(&self) -> Option<Finding> {
-        Some(Finding::new(E::DANGLING, &self.path, self.current?.dangling()).at(self.at..self.end))
     }
 
     /// Rejects the remaining entries and returns whether there were any.

@@ -6,7 +6,7 @@ use kseg_format::{BatchHeader, Timestamp};
 
 use super::entries::{Entries, Entry};
 use super::problem::Problem;
-use super::window::field;
+use crate::read_only::file::field;
 
 #[derive(Clone, Copy)]
 pub(super) struct OffsetEntry {

@@ -15,10 +15,9 @@ use super::report::{Finding, Report};
 use super::segment::{Segment, Summary, batches_only};
 use super::side_files::{self, CHECKPOINTS, Checkpoints, FIRST_ENTRY_LINE};
 use super::transactions::Transactions;
-use super::window::Result;
-use crate::config::{ConfigResolver, ConfigSources};
 use crate::gap::{self, Gap, Marks, Verdict};
 use crate::partition::open::{REPAIR_UNFINISHED, STATE_FILE, stored_log_start};
+use crate::read_only::file::Result;
 use crate::sync::Mutex;
 use crate::topic_name::{DirKind, parse_dir_name};
 
@@ -36,7 +35,7 @@ pub(super) enum Job {
 /// A partition being verified.
 pub(super) struct Partition<'a> {
     backend: &'a dyn Backend,
-    checkpoints: &'a Checkpoints,
+    checkpoints: &'a Checkpoints<'a>,
     pub(super) dir: &'a Path,
     /// The partition's key in the checkpoints.
     key: Option<TopicPartition>,
@@ -62,8 +61,6 @@ struct State {
     joined: usize,
     transactions: Transactions,
     last_epoch_line: Option<u64>,
-    /// Whether the topic is known not to be compacted, once a gap has needed the configuration.
-    uncompacted: Option<bool>,
 }
 
 /// Returns a hash of the names and sizes that does not depend on their order.
@@ -76,7 +73,7 @@ impl<'a> Partition<'a> {
     pub(super) fn list(
         backend: &'a dyn Backend,
         dir: &'a Path,
-        checkpoints: &'a Checkpoints,
+        checkpoints: &'a Checkpoints<'a>,
     ) -> Result<Self> {
         let mut report = Report { partitions: 1, ..Report::default() };
         let entries = backend.names().list(dir)?;
@@ -111,14 +108,13 @@ impl<'a> Partition<'a> {
         });
         partition.log_start = partition.checkpoint(LOG_STARTS).max(stored.map(Offset::get)).unwrap_or(0);
         let first = partition.segments.first().map_or(i64::MAX, |(base, _)| *base);
-        let mut state = State::default();
         if partition.log_start < first
             && !partition.report_orphans(0..first, &mut report)
             && !partition.segments.is_empty()
             && let Some(epoch) = partition.epochs.iter().flatten().next()
         {
             let offsets = epoch.start_offset.get().max(partition.log_start)..first;
-            partition.gap(&mut state, None, offsets, false).into_iter().for_each(|found| report.add(found));
+            partition.gap(None, offsets, false).into_iter().for_each(|found| report.add(found));
         }
         let is_empty =
             partition.segments.is_empty() && partition.renamed.is_empty() && partition.orphans.is_empty();
@@ -129,7 +125,7 @@ impl<'a> Partition<'a> {
                 (partition.log_start.max(0), "the partition has a recovery point but no segments".to_owned());
             report.add(Finding { message, ..partition.missing_log(start) }.covering(start..end));
         }
-        state.report = report;
+        let mut state = State { report, ..State::default() };
         state.transactions.dense_from = first;
         Ok(Self { state: Mutex::new(state), ..partition })
     }
@@ -146,8 +142,7 @@ impl<'a> Partition<'a> {
             } else if extension == Some("checkpoint") {
                 self.batch_files.push(name);
             } else if FileKind::ALL.iter().any(|kind| Some(kind.extension()) == extension) {
-                let message = "the name is not an offset, so a broker cannot load the partition; move the file elsewhere";
-                report.add(Finding::new(Problem::FileName, &self.dir.join(name), message));
+                report.add(side_files::misnamed(&self.dir.join(name)));
             }
             return;
         };
@@ -282,12 +277,11 @@ impl<'a> Partition<'a> {
         }
         let explained_to = self.checkpoint(CLEANER_OFFSETS).unwrap_or(0).max(self.log_start);
         let replacing = self.renamed.range(base..until).next().is_some();
-        let gap = |state: &mut State, offsets, bytes, referenced| {
-            Some(self.gap(state, Some(base), offsets, referenced)?.at(bytes))
-        };
+        let segment = state.joined;
+        let gap = |offsets, bytes, referenced| Some(self.gap(Some(segment), offsets, referenced)?.at(bytes));
         // The summary keeps only the first gap, because several in one segment are marks of compaction.
         let inner = summary.first_gap.clone().filter(|_| summary.gaps == 1);
-        let inner = inner.and_then(|(offsets, bytes)| gap(state, offsets, bytes, false));
+        let inner = inner.and_then(|(offsets, bytes)| gap(offsets, bytes, false));
         let orphaned = self.report_orphans(summary.end.min(until)..until, report);
         let first_orphan = self.orphans.range(summary.end.min(until)..until).next().copied();
         let last = match next_base.map(|next| first_orphan.unwrap_or(next)) {
@@ -295,14 +289,14 @@ impl<'a> Partition<'a> {
             None => self
                 .check_end(&summary, report)
                 .filter(|_| !orphaned)
-                .and_then(|end| gap(state, summary.end..end, summary.tail.clone(), true)),
+                .and_then(|end| gap(summary.end..end, summary.tail.clone(), true)),
             Some(next) if summary.end < next => {
                 // Compaction keeps a marker for as long as the transaction has records.
                 // It also rewrites the indexes, so several that overrun the log cannot be its work.
                 let referenced = summary.overrun_indexes > 0 && next > explained_to
                     || !replacing && summary.overrun_indexes > 1
                     || !replacing && state.transactions.lacks_marker(|| self.snapshot(next));
-                gap(state, summary.end..next, summary.tail.clone(), referenced)
+                gap(summary.end..next, summary.tail.clone(), referenced)
             }
             Some(_) => None,
         };
@@ -314,14 +308,9 @@ impl<'a> Partition<'a> {
         inner.into_iter().chain(last).for_each(|finding| report.add(finding));
     }
 
-    /// Returns the finding for a gap that starts in the segment at `base`, or before the first segment.
-    fn gap(
-        &self,
-        state: &mut State,
-        base: Option<i64>,
-        offsets: Range<i64>,
-        referenced: bool,
-    ) -> Option<Finding> {
+    /// Returns the finding for a gap that starts in `segment`, or before the first segment.
+    fn gap(&self, segment: Option<usize>, offsets: Range<i64>, referenced: bool) -> Option<Finding> {
+        let base = segment.and_then(|segment| self.base(segment));
         let checkpoint = |name| self.checkpoint(name).map(Offset::new);
         let (from, end) = (base.unwrap_or(offsets.start), Offset::new(offsets.end));
         // A `.log.swap` file is checked on its own, and replaces the segments around it.
@@ -342,15 +331,9 @@ impl<'a> Partition<'a> {
             let n = self.segments.partition_point(|(base, _)| *base <= offset.get()).checked_sub(1)?;
             Some((Offset::new(self.segments[n].0), self.path(n)))
         };
-        let uncompacted = || {
-            let config = ConfigResolver::read(self.backend, &self.checkpoints.dir, &ConfigSources::default());
-            let checkpointed = checkpoint(RECOVERY_POINTS).is_some();
-            self.key.as_ref().is_some_and(|id| gap::is_uncompacted(config.as_ref().ok(), id, checkpointed))
-        };
-        let verdict = gap.judge(
-            || Marks::read(self.backend, &gap.offsets, segment_of),
-            || *state.uncompacted.get_or_insert_with(uncompacted),
-        );
+        let uncompacted =
+            || self.key.as_ref().is_some_and(|id| self.checkpoints.is_uncompacted(self.backend, id));
+        let verdict = gap.judge(|| Marks::read(self.backend, &gap.offsets, segment_of), uncompacted);
         let message = match verdict {
             Verdict::Explained => return None,
             Verdict::Unexplained if base.is_none() => {
@@ -363,7 +346,7 @@ impl<'a> Partition<'a> {
             }
             Verdict::Lost(evidence) => format!("offsets are skipped, and {evidence}"),
         };
-        let path = self.path(base.map_or(0, |_| state.joined));
+        let path = self.path(segment.unwrap_or(0));
         Some(
             Finding::new(Problem::OffsetGap, &path, message)
                 .covering(offsets)

@@ -16,7 +16,7 @@ use super::report::{Finding, Report};
 use super::side_files::FIRST_ENTRY_LINE;
 use super::transactions::{Transactions, TxnEntry};
 use super::walk::{Damage, Item, Walk, span};
-use super::window::Result;
+use crate::read_only::file::Result;
 use crate::sync::park_timeout;
 
 /// The time that a writer gets to complete a batch.
@@ -51,8 +51,6 @@ pub(super) struct Summary {
     pub(super) tail: Range<u64>,
     /// Whether the segment may continue after `end`, because of damage or a concurrent append.
     pub(super) open_ended: bool,
-    /// The offset and time index entries after an open end. They are not reported, because the log is at fault.
-    pub(super) unmatched: [Option<Finding>; 2],
     /// The number of indexes with entries after the end of the log.
     pub(super) overrun_indexes: usize,
     /// The number of offset gaps that are not caused by damage.
@@ -268,7 +266,6 @@ impl Segment<'_> {
             let overruns = [offsets.entries.reject_rest(), times.reject_rest(), aborts.reject_rest()];
             summary.overrun_indexes = overruns.into_iter().map(usize::from).sum();
         }
-        summary.unmatched = [offsets.entries.rest(), times.rest()];
         let sealed = self.next_base.is_some();
         // An entry with timestamp 0 for the base offset looks like padding.
         let indexed = times.confirmed.map_or(0, |entry| entry.timestamp);

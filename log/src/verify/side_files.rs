@@ -12,7 +12,10 @@ use kseg_io_backends::Backend;
 
 use super::problem::Problem;
 use super::report::{Finding, Report};
-use super::window::{Result, Window, field};
+use crate::config::{ConfigResolver, ConfigSources};
+use crate::gap;
+use crate::read_only::file::{BufferedFile, Result, field};
+use crate::sync::Mutex;
 
 pub(super) const CHECKPOINTS: [&str; 4] = [RECOVERY_POINTS, LOG_STARTS, HIGH_WATERMARKS, CLEANER_OFFSETS];
 /// The line of the first entry in a checkpoint file.
@@ -117,7 +120,7 @@ pub fn epoch_entries(backend: &dyn Backend, path: &Path, report: &mut Report) ->
 
 /// Checks a producer snapshot that is named after offset `end`.
 pub(super) fn snapshot(backend: &dyn Backend, path: &Path, end: Offset, report: &mut Report) -> Result<()> {
-    let mut file = Window::open(backend, path)?;
+    let mut file = BufferedFile::open(backend, path)?;
     let size = file.size;
     if size > SNAPSHOT_DECODE_MAX {
         let (header, mut crc) = (field::<6>(file.bytes(0, 6)?, 0), 0);
@@ -151,19 +154,42 @@ pub fn producers(path: &Path, bytes: &[u8], end: Offset, report: &mut Report) ->
 }
 
 /// The offset checkpoints of a data directory. They are read before the logs, which a writer only extends.
-pub(super) struct Checkpoints {
+pub(super) struct Checkpoints<'a> {
     pub(super) dir: PathBuf,
     pub(super) clean_shutdown: bool,
     files: BTreeMap<&'static str, BTreeMap<TopicPartition, Offset>>,
+    /// The caller's topic configuration.
+    given_config: Option<&'a ConfigResolver>,
+    /// Otherwise the directory's own configuration, once a gap has needed it.
+    own_config: Mutex<Option<crate::error::Result<ConfigResolver>>>,
 }
 
-impl Checkpoints {
-    pub(super) fn read(backend: &dyn Backend, dir: &Path, report: &mut Report) -> Self {
+impl<'a> Checkpoints<'a> {
+    pub(super) fn read(
+        backend: &dyn Backend,
+        dir: &Path,
+        given_config: Option<&'a ConfigResolver>,
+        report: &mut Report,
+    ) -> Self {
         let files = CHECKPOINTS.map(|name| {
             (name, checkpoint(backend, &dir.join(name), parse_offsets, report).unwrap_or_default())
         });
         let clean_shutdown = matches!(backend.names().stat(&dir.join(CleanShutdown::FILE_NAME)), Ok(Some(_)));
-        Self { dir: dir.to_owned(), clean_shutdown, files: files.into() }
+        Self {
+            dir: dir.to_owned(),
+            clean_shutdown,
+            files: files.into(),
+            given_config,
+            own_config: Mutex::new(None),
+        }
+    }
+
+    /// Returns whether the configuration shows that a partition is not compacted.
+    pub(super) fn is_uncompacted(&self, backend: &dyn Backend, partition: &TopicPartition) -> bool {
+        let read = || ConfigResolver::read(backend, &self.dir, &ConfigSources::default());
+        let mut own = self.own_config.lock();
+        let config = self.given_config.or_else(|| own.get_or_insert_with(read).as_ref().ok());
+        gap::is_uncompacted(config, partition, self.get(RECOVERY_POINTS, partition).is_some())
     }
 
     pub(super) fn get(&self, name: &str, partition: &TopicPartition) -> Option<i64> {

@@ -3,6 +3,7 @@
 //! Neighbouring segments and checkpoints are ignored, because the file can be a copy in an unrelated folder.
 
 use std::io;
+use std::ops::Range;
 use std::path::Path;
 
 use kseg_format::{Batch, BatchHeader, Offset};
@@ -19,7 +20,7 @@ pub use super::side_files::{
 };
 use super::transactions::{Transactions, TxnEntry};
 use super::walk::{Item, Walk, span};
-use super::window::Window;
+use crate::read_only::file::BufferedFile;
 
 /// A part of a file of batches.
 #[derive(Debug)]
@@ -38,7 +39,7 @@ pub fn batches<E: From<IoError>>(
     deep: bool,
     mut visit: impl FnMut(Part<'_>) -> Result<(), E>,
 ) -> Result<(), E> {
-    let first = || Window::open(backend, path).ok()?.header(0).ok()??.base_offset();
+    let first = || BufferedFile::open(backend, path).ok()?.header(0).ok()??.base_offset();
     let base = base.or_else(first).unwrap_or_default().max(Offset::ZERO);
     let mut walk = Walk::open(backend, path, base, None, &[], deep)?;
     let (mut offset, mut skipped) = (base.get(), None);
@@ -105,7 +106,21 @@ fn index_of<E: Entry>(backend: &dyn Backend, path: &Path, base: i64) -> IndexChe
     let mut entries = Entries::<E>::open(backend, path.to_owned(), base);
     let (end, padding) = (entries.end, entries.padding("the index ends with zeros, which are padding"));
     let (mut findings, log_error) = match segment(backend, &sibling(path, FileKind::Log), base) {
-        Ok(report) => (report.findings, None),
+        Ok(mut report) => {
+            // The verifier blames only the log for these entries, but the caller shows only the index.
+            for keys in
+                report.findings.iter().filter_map(|finding| unreachable_keys::<E>(finding, report.bytes))
+            {
+                entries.skip(keys.start);
+                while let Some(entry) = entries.before(keys.end) {
+                    entries.reject(E::DANGLING, entry.dangling());
+                }
+            }
+            report
+                .findings
+                .extend(entries.report.findings.into_iter().filter(|found| found.problem == E::DANGLING));
+            (report.findings, None)
+        }
         Err(error) => {
             while entries.before(i64::MAX).is_some() {
                 entries.accept();
@@ -116,6 +131,24 @@ fn index_of<E: Entry>(backend: &dyn Backend, path: &Path, base: i64) -> IndexChe
     findings.retain(|finding| finding.path == path);
     findings.extend(padding);
     IndexCheck { findings, end, log_error }
+}
+
+/// Returns the keys of the index entries that lead to no batch header because of a finding in a log of `size` bytes.
+fn unreachable_keys<E: Entry>(finding: &Finding, size: u64) -> Option<Range<i64>> {
+    let (bytes, offsets) = (finding.bytes.as_ref()?, finding.offsets.as_ref());
+    let keys = match (E::DANGLING, finding.problem) {
+        (Problem::IndexPosition, Problem::Framing | Problem::TornTail) => {
+            bytes.start as i64..bytes.end as i64
+        }
+        // The first header of the range is readable.
+        (Problem::IndexPosition, Problem::Checksum) => bytes.start as i64 + 1..bytes.end as i64,
+        (Problem::TimeOffset, Problem::Framing | Problem::TornTail) => {
+            offsets.map(|offsets| offsets.start.get()..offsets.end.get())?
+        }
+        _ => return None,
+    };
+    let is_last = finding.problem == Problem::TornTail || bytes.end >= size;
+    Some(if is_last { keys.start..i64::MAX } else { keys })
 }
 
 fn segment(backend: &dyn Backend, path: &Path, base: i64) -> Result<Report, IoError> {
@@ -135,10 +168,6 @@ fn segment(backend: &dyn Backend, path: &Path, base: i64) -> Result<Report, IoEr
     };
     let (mut report, mut earlier) = (Report::default(), Transactions::default());
     let summary = segment.check(&mut report, &|_| {})?;
-    // The caller shows only the index, which would otherwise look valid although it points past the log.
-    if report.findings.iter().any(|finding| finding.problem == Problem::TornTail) {
-        report.findings.extend(summary.unmatched.into_iter().flatten());
-    }
     earlier.interrupt(base);
     earlier.extend(summary.transactions, base, &sibling(path, FileKind::TxnIndex), 0, &mut report);
     Ok(report)

@@ -10,7 +10,7 @@ use super::entries::{Entries, Entry};
 use super::problem::Problem;
 use super::report::{Finding, Report};
 use super::walk::span;
-use super::window::field;
+use crate::read_only::file::field;
 
 /// The number of producers tracked at a time. With more, older transactions are matched only with their markers.
 const PRODUCERS_MAX: usize = 8192;

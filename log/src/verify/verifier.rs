@@ -15,6 +15,7 @@ use super::problem::Problem;
 use super::report::{FINDINGS_MAX, Finding, Report};
 use super::segment::batches_only;
 use super::side_files::{self, CHECKPOINTS, Checkpoints};
+use crate::config::ConfigResolver;
 use crate::partition::journal::restore::PENDING_FILE;
 use crate::sync::{AtomicU64, AtomicUsize, Ordering, for_each};
 use crate::topic_name::{DirKind, REMOTE_LOG_INDEX_CACHE, parse_dir_name};
@@ -28,6 +29,7 @@ const GROUP_JOBS: usize = 4096;
 #[derive(Clone, Copy)]
 pub struct Verifier<'a> {
     backend: &'a dyn Backend,
+    config: Option<&'a ConfigResolver>,
     deep: bool,
     journal: bool,
     threads: usize,
@@ -37,13 +39,20 @@ pub struct Verifier<'a> {
 impl<'a> Verifier<'a> {
     /// Creates a verifier that uses one thread and does not decode records.
     pub fn new(backend: &'a dyn Backend) -> Self {
-        Self { backend, deep: false, journal: true, threads: 1, progress: None }
+        Self { backend, config: None, deep: false, journal: true, threads: 1, progress: None }
     }
 
     /// Sets whether records are decompressed and decoded. Each thread then holds a whole batch in memory.
     #[must_use]
     pub fn deep(self, deep: bool) -> Self {
         Self { deep, ..self }
+    }
+
+    /// Sets the topic configuration that decides whether a gap is a loss. With `None`, the default, it is read from
+    /// the data directory alone.
+    #[must_use]
+    pub fn config(self, config: Option<&'a ConfigResolver>) -> Self {
+        Self { config, ..self }
     }
 
     /// Sets the number of segments that are checked concurrently, from 1 to 32.
@@ -86,7 +95,8 @@ impl<'a> Verifier<'a> {
             (Some(file), _) if file.suffix == Suffix::None => {
                 let dir = parent(path);
                 let size = backend.names().stat(&path.with_extension("log"))?.map_or(0, |stat| stat.len);
-                let checkpoints = Checkpoints::read(backend, &parent(&dir), &mut Report::default());
+                let checkpoints =
+                    Checkpoints::read(backend, &parent(&dir), self.config, &mut Report::default());
                 let partition = Partition::list(backend, &dir, &checkpoints)?;
                 report = partition.run_one(file.offset.get(), self.deep, &self.counter(size))?;
                 if !report.findings.is_empty() && partition.has_changed() {
@@ -132,7 +142,7 @@ impl<'a> Verifier<'a> {
     /// Fails only if the folder cannot be listed. Other I/O errors are findings.
     pub fn partition(&self, dir: &Path) -> Result<Report, IoError> {
         self.backend.names().list(dir)?;
-        let checkpoints = Checkpoints::read(self.backend, &parent(dir), &mut Report::default());
+        let checkpoints = Checkpoints::read(self.backend, &parent(dir), self.config, &mut Report::default());
         Ok(self.partitions(&[dir.to_owned()], &checkpoints, Report::default()))
     }
 
@@ -142,7 +152,7 @@ impl<'a> Verifier<'a> {
     pub fn directory(&self, dir: &Path) -> Result<Report, IoError> {
         let entries = self.backend.names().list(dir)?;
         let mut report = Report::default();
-        let checkpoints = Checkpoints::read(self.backend, dir, &mut report);
+        let checkpoints = Checkpoints::read(self.backend, dir, self.config, &mut report);
         let broker = side_files::metadata(
             self.backend,
             &dir.join(MetaProperties::FILE_NAME),
@@ -187,7 +197,7 @@ impl<'a> Verifier<'a> {
         }
     }
 
-    fn partitions(&self, folders: &[PathBuf], checkpoints: &Checkpoints, mut report: Report) -> Report {
+    fn partitions(&self, folders: &[PathBuf], checkpoints: &Checkpoints<'_>, mut report: Report) -> Report {
         if self.journal {
             journal::damage(self.backend, &checkpoints.dir, &mut report);
         }
@@ -238,7 +248,7 @@ impl<'a> Verifier<'a> {
 
     /// Verifies a partition again after a writer changed it, and keeps the findings of both runs.
     fn confirm(&self, dir: &Path, parent: &Path, first: &Report) -> Report {
-        let checkpoints = Checkpoints::read(self.backend, parent, &mut Report::default());
+        let checkpoints = Checkpoints::read(self.backend, parent, self.config, &mut Report::default());
         let mut report = Report::default();
         if let Some(partition) = report.readable(Partition::list(self.backend, dir, &checkpoints)) {
             self.run(std::slice::from_ref(&partition), &|_| {});
