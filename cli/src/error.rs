@@ -21,6 +21,8 @@ pub(crate) enum Error {
     Log(Box<kseg_log::Error>),
     /// A store operation failed. The message names the file or directory.
     Store(kseg_store::Error),
+    /// An archive operation failed. The message names the object, and may quote a manifest or a server.
+    Archive(Box<kseg_archive::Error>),
     /// The log rejected input lines `first..=last`, counted from 1.
     Refused { input: PathBuf, first: u64, last: u64, source: Box<kseg_log::Error> },
     /// The command line is invalid. The exit code is 2.
@@ -130,6 +132,7 @@ impl fmt::Display for Error {
             Error::Io { path, what, source } => write!(f, "{}: {what}: {source}", path.display()),
             Error::Log(error) => error.fmt(f),
             Error::Store(error) => error.fmt(f),
+            Error::Archive(error) => f.write_str(&crate::ui::escape(error.to_string())),
             Error::Refused { input, first, last, source } => {
                 write!(f, "{}: at line {first}", input.display())?;
                 if first != last {
@@ -164,6 +167,7 @@ impl std::error::Error for Error {
             Error::Io { source, .. } | Error::Output(source) => Some(source),
             Error::Log(error) | Error::Refused { source: error, .. } => Some(&**error),
             Error::Store(error) => Some(error),
+            Error::Archive(error) => Some(&**error),
             Error::InvalidData(_) | Error::Usage(_) | Error::Source(_) | Error::OutputClosed => None,
         }
     }
@@ -172,6 +176,12 @@ impl std::error::Error for Error {
 impl From<kseg_log::Error> for Error {
     fn from(error: kseg_log::Error) -> Error {
         Error::Log(Box::new(error))
+    }
+}
+
+impl From<kseg_archive::Error> for Error {
+    fn from(error: kseg_archive::Error) -> Error {
+        Error::Archive(Box::new(error))
     }
 }
 

@@ -4,6 +4,7 @@
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 
 mod append;
+mod archive;
 mod backup;
 mod cat;
 mod changes;
@@ -40,7 +41,7 @@ mod verify;
 
 use std::process::ExitCode;
 
-use clap::{CommandFactory, Parser, Subcommand};
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
 use error::Error;
 use stderr::errln;
@@ -88,6 +89,7 @@ enum Command {
     Clean(clean::CleanArgs),
     Topics(topics::TopicsArgs),
     Backup(backup::BackupArgs),
+    Archive(archive::ArchiveArgs),
     /// Emulates a Kafka tool, with identical output
     Compat(compat::CompatArgs),
     Completions(manual::CompletionsArgs),
@@ -95,7 +97,12 @@ enum Command {
 }
 
 fn main() -> ExitCode {
-    let command = Cli::parse().command;
+    let matches = Cli::command().get_matches();
+    let command = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit()).command;
+    if let Err(error) = archive::refuse_urls(&matches) {
+        errln!("kseg: {error}");
+        return ExitCode::from(2);
+    }
     if let Err(error) = signal::ignore_sigxfsz() {
         errln!("kseg: cannot listen for signals: {error}");
         return ExitCode::FAILURE;
@@ -117,6 +124,7 @@ fn main() -> ExitCode {
         Command::Clean(args) => clean::run(args),
         Command::Topics(args) => topics::run(args),
         Command::Backup(args) => backup::run(args),
+        Command::Archive(args) => archive::run(args),
         Command::Compat(args) => return compat::run(args),
         Command::Completions(args) => manual::completions(args, Cli::command()),
         Command::Man(args) => manual::man(args, Cli::command()),

@@ -1,6 +1,7 @@
 //! Behaviour of the built program.
 
 mod append;
+mod archive;
 mod backup;
 mod bad_input;
 mod broker_dir;

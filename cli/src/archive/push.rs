@@ -1,0 +1,214 @@
+//! `kseg archive push`: uploads a directory once or repeatedly.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use jiff::SignedDuration;
+use kseg_archive::{Archive, Error as ArchiveError, PushReport, Pusher};
+use kseg_format::checkpoint_files::HIGH_WATERMARKS;
+use kseg_format::{Offset, TopicPartition};
+use kseg_io_backends::{Backend, StdBackend};
+use kseg_log::{CLUSTER_METADATA_TOPIC, ConfigResolver, ConfigSources, OffsetCheckpoint};
+use kseg_store::archive_parts::Directory;
+
+use super::UrlArg;
+use crate::error::{Error, Result};
+use crate::json::Line;
+use crate::signal::StopSignal;
+use crate::stderr::errln;
+use crate::target::Target;
+use crate::ui;
+
+const HELP: &str = "\
+DATA is only read, and its store or broker may be running. Only committed records are uploaded. For
+a broker, these are the records below the checkpointed high watermark. Repeating the command uploads
+only what changed. If it is interrupted, the archive still holds the previous upload.
+
+With --follow, an unreachable archive is retried. SIGINT or SIGTERM starts a last upload, and the
+exit code is 0 if that succeeds. Repeating the signal exits immediately.
+
+Examples:
+  kseg archive push data file:///mnt/backups/app
+  kseg archive push /var/lib/kafka/data s3://backups/broker-1 --follow --interval 10s";
+
+/// The longest wait before a failed request is repeated.
+const RETRY: Duration = Duration::from_secs(5);
+/// The interval between signal checks.
+const CHECK: Duration = Duration::from_millis(50);
+
+/// Uploads a store or a broker's directory
+#[derive(Debug, clap::Args)]
+#[command(after_help = HELP)]
+pub(super) struct PushArgs {
+    /// A store's directory, or one of a broker's log.dirs
+    data: PathBuf,
+    #[command(flatten)]
+    archive: UrlArg,
+    /// Keep uploading until SIGINT or SIGTERM
+    #[arg(short, long)]
+    follow: bool,
+    /// The time between uploads, such as 500ms, 10s or 5m
+    #[arg(long, value_name = "DURATION", default_value = "60s", requires = "follow", value_parser = parse_interval)]
+    interval: Duration,
+    /// Discard the archived records that the directory lacks or has different records for
+    #[arg(long)]
+    force: bool,
+}
+
+fn parse_interval(text: &str) -> Result<Duration, &'static str> {
+    let interval = text.parse::<SignedDuration>().ok().and_then(|interval| interval.try_into().ok());
+    interval
+        .filter(|interval| *interval >= Duration::from_millis(10))
+        .ok_or("expected at least 10ms, with a unit, such as 500ms, 10s or 5m")
+}
+
+pub(super) fn run(args: &PushArgs, json: bool) -> Result<bool> {
+    let archive = super::open(&args.archive.url)?;
+    if !matches!(Target::resolve(&args.data)?, Target::DataDir { .. }) {
+        return Err(Error::invalid(&args.data, "not a store's or a broker's directory"));
+    }
+    let pusher = archive.pusher(&args.data)?.force(args.force);
+    let mut uploads = Uploads { archive, pusher, json, warned: BTreeSet::new() };
+    if args.follow {
+        uploads.follow(args)?;
+    }
+    // The upload reports an unreadable directory.
+    let uncommitted = uncommitted(&args.data).unwrap_or_default();
+    let report = uploads.push()?;
+    uploads.print(&report)?;
+    uploads.note_left_out(uncommitted).map(|()| true)
+}
+
+struct Uploads {
+    archive: Archive,
+    pusher: Pusher,
+    json: bool,
+    /// The warnings of the previous upload, without their numbers.
+    warned: BTreeSet<String>,
+}
+
+impl Uploads {
+    /// Uploads once, and prints the warnings that the previous upload did not have.
+    fn push(&mut self) -> Result<PushReport, ArchiveError> {
+        let report = self.pusher.push(super::advance(&ui::progress_bytes("uploading", 0)))?;
+        for warning in report.warnings.iter().filter(|warning| !self.warned.contains(&subject(warning))) {
+            errln!("kseg: warning: {}", ui::escape(warning));
+        }
+        self.warned = report.warnings.iter().map(|warning| subject(warning)).collect();
+        Ok(report)
+    }
+
+    /// Uploads repeatedly until a signal arrives.
+    fn follow(&mut self, args: &PushArgs) -> Result<()> {
+        let stop =
+            StopSignal::listen().map_err(|error| Error::io(&args.data, "listen for signals", error))?;
+        let (mut failure, mut is_first) = (None, true);
+        while stop.received().is_none() {
+            let (started, mut pause) = (Instant::now(), args.interval);
+            match self.push() {
+                Ok(report) => {
+                    if failure.take().is_some() {
+                        errln!("kseg: uploads have resumed");
+                    }
+                    if std::mem::take(&mut is_first)
+                        || report.uploaded_bytes > 0
+                        || report.removed_objects > 0
+                    {
+                        self.print(&report)?;
+                    }
+                }
+                // A corrupt partition does not stop the uploads of the others.
+                Err(error @ (ArchiveError::Request { .. } | ArchiveError::Local(_))) => {
+                    let cause = if let ArchiveError::Local(error) = &error {
+                        subject(&error.to_string())
+                    } else {
+                        // Each failed request of one outage has another message.
+                        pause = pause.min(RETRY);
+                        String::new()
+                    };
+                    if failure.as_ref() != Some(&cause) {
+                        errln!("kseg: {}; retrying", Error::from(error));
+                    }
+                    failure = Some(cause);
+                }
+                Err(error) => return Err(error.into()),
+            }
+            while stop.received().is_none() && started.elapsed() < pause {
+                std::thread::sleep(pause.saturating_sub(started.elapsed()).min(CHECK));
+            }
+        }
+        Ok(())
+    }
+
+    fn print(&self, report: &PushReport) -> Result<()> {
+        let (segments, removed) = (report.uploaded_segments as u64, report.removed_objects as u64);
+        let mut out = Vec::new();
+        if self.json {
+            Line::new(&mut out, "push")
+                .number("uploaded_segments", segments)
+                .number("uploaded_bytes", report.uploaded_bytes)
+                .number("removed_objects", removed)
+                .number("warnings", report.warnings.len() as u64)
+                .end();
+        } else {
+            out = format!(
+                "uploaded {} ({}) to {}; removed {}\n",
+                ui::count(segments, "segment"),
+                ui::size(report.uploaded_bytes),
+                ui::escape(self.archive.url()),
+                ui::count(removed, "old object"),
+            )
+            .into_bytes();
+        }
+        ui::print_verdict(out)
+    }
+
+    /// Warns about the partitions that are not archived up to the given offsets.
+    fn note_left_out(&self, mut ends: Vec<(TopicPartition, Offset)>) -> Result<()> {
+        if !ends.is_empty() {
+            let topics = self.archive.contents()?.topics;
+            ends.retain(|(id, end)| {
+                let topic = topics.iter().find(|topic| topic.in_source && topic.name == id.topic);
+                !topic.into_iter().flat_map(|topic| &topic.partitions).any(|archived| {
+                    archived.index == id.partition.unsigned_abs()
+                        && archived.end_offset >= end.get().unsigned_abs()
+                })
+            });
+        }
+        if let Some((first, _)) = ends.first() {
+            let others = (ends.len() > 1)
+                .then(|| format!(" and {}", ui::count(ends.len() as u64 - 1, "other partition")));
+            errln!(
+                "kseg: warning: the records above the checkpointed high watermark were left out of {}{}; a running \
+                 broker writes that checkpoint every five seconds, so push again or use --follow",
+                ui::escape(first.to_string()),
+                others.unwrap_or_default()
+            );
+        }
+        Ok(())
+    }
+}
+
+/// Returns a message without the offsets and counts in it, which change while its cause lasts.
+fn subject(message: &str) -> String {
+    message.split(' ').filter(|word| word.contains(char::is_alphabetic)).collect()
+}
+
+/// Returns the end offsets of a broker's partitions that have records above the checkpointed high watermark.
+fn uncommitted(dir: &Path) -> Option<Vec<(TopicPartition, Offset)>> {
+    let backend = Arc::new(StdBackend::new());
+    if !ConfigResolver::read(&*backend, dir, &ConfigSources::default()).ok()?.is_broker_dir() {
+        return None;
+    }
+    let committed = OffsetCheckpoint::new(dir.join(HIGH_WATERMARKS)).read(backend.names()).ok()?;
+    let directory = Directory::new(backend, dir);
+    let partitions = directory.topics().ok()?.partitions.into_keys();
+    let ends = partitions.filter(|id| id.topic != CLUSTER_METADATA_TOPIC).filter_map(|id| {
+        let committed = committed.get(&id).copied().unwrap_or_default();
+        let end = directory.end(&id, committed).ok()?.0;
+        (end > committed).then_some((id, end))
+    });
+    Some(ends.collect())
+}

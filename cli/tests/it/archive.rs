@@ -1,0 +1,208 @@
+//! `kseg archive`, and `kseg cat` of an archive.
+
+use std::fs::{self, File};
+use std::path::PathBuf;
+use std::process::Child;
+use std::time::{Duration, Instant};
+
+use kseg_store::{Record, Store};
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::json;
+
+use crate::fixture::{Fixture, assert_has};
+use crate::run::{all, command};
+
+fn url(fixture: &Fixture) -> String {
+    format!("file://{}", fixture.path("bucket/a").display())
+}
+
+/// Returns a store with 30 records in `events-0`, and the URL of its archive.
+fn pushed() -> (Fixture, String) {
+    let fixture = Fixture::new();
+    fixture.ok("topics create d events --config retention.ms=-1");
+    fixture.fill("events-0", 3);
+    let url = url(&fixture);
+    assert_has(&fixture.ok(&format!("archive push d {url}")).out, "uploaded 3 segments");
+    (fixture, url)
+}
+
+fn archived_segments(fixture: &Fixture) -> Vec<PathBuf> {
+    let files = all(&fixture.path("bucket")).into_keys();
+    files.filter(|path| path.extension().is_some_and(|extension| extension == "log")).collect()
+}
+
+fn wait_for(what: &str, mut is_done: impl FnMut() -> bool) {
+    let started = Instant::now();
+    while !is_done() {
+        assert!(started.elapsed() < Duration::from_secs(30), "timed out waiting for {what}");
+        std::thread::sleep(Duration::from_millis(10));
+    }
+}
+
+/// A `push --follow` that writes to the files `out` and `err`.
+struct Follower(Child);
+
+impl Follower {
+    fn start(fixture: &Fixture, interval: &str) -> Follower {
+        let [out, err] = ["out", "err"].map(|name| File::create(fixture.path(name)).unwrap());
+        let args = ["archive", "push", "d", &url(fixture), "--follow", "--interval", interval];
+        Follower(command().args(args).current_dir(fixture.path("")).stdout(out).stderr(err).spawn().unwrap())
+    }
+
+    fn exit_code(mut self, signal: Option<Signal>) -> Option<i32> {
+        signal.inspect(|&signal| kill_process(Pid::from_child(&self.0), signal).unwrap());
+        wait_for("the exit", || self.0.try_wait().unwrap().is_some());
+        self.0.wait().unwrap().code()
+    }
+}
+
+impl Drop for Follower {
+    fn drop(&mut self) {
+        let _ = self.0.kill().and_then(|()| self.0.wait());
+    }
+}
+
+#[test]
+fn a_pushed_store_is_listed_verified_and_restored() {
+    let (f, url) = pushed();
+    let store = Store::open(f.path("d")).unwrap();
+    store.topic("events").unwrap().partition(0).unwrap().save_position("reader", 7).unwrap();
+    store.close().unwrap();
+    let before = all(&f.path("d"));
+    assert_eq!(f.ok(&format!("archive push d {url} --json")).json()[0]["type"], "push");
+    assert!(all(&f.path("d")) == before, "the source changed");
+
+    let rows = f.ok(&format!("archive ls {url} --json")).json();
+    let fields =
+        |row: usize, names: &[&str]| json!(Vec::from_iter(names.iter().map(|&name| &rows[row][name])));
+    assert_eq!(fields(0, &["topic", "start", "end", "in_source"]), json!(["events", 0, 30, true]));
+    assert_eq!(fields(1, &["consumer", "position"]), json!(["reader", 7]));
+    assert_eq!(fields(2, &["source", "topics"]), json!(["store", 1]));
+    assert_has(&f.ok(&format!("archive ls {url}")).out, "LAST_UPLOAD");
+    assert_has(&f.ok(&format!("archive verify {url}")).out, "healthy: 0 errors");
+
+    assert_has(&f.ok(&format!("archive restore {url} r")).out, "restored 1 topic to r");
+    assert_eq!(f.ok("cat r/events-0").out, f.ok("cat d/events-0").out);
+    assert_has(&f.run(&format!("archive restore {url} r"), "", 1).err, "not an empty directory");
+}
+
+#[test]
+fn restore_selects_topics_and_shows_the_time_in_utc() {
+    let (f, url) = pushed();
+    f.fill("other-0", 3);
+    f.ok(&format!("archive push d {url}"));
+    let printed =
+        f.ok(&format!("archive restore {url} r --topic events --until 2020-09-13T14:26:40.010+02:00"));
+    assert_has(&printed.err, "up to 2020-09-13T12:26:40.010Z");
+    assert_eq!((f.count("../r/events-0"), f.path("r/other-0").exists()), (20, false));
+    assert_has(&f.run(&format!("archive restore {url} s --topic nope"), "", 1).err, "no topic \"nope\"");
+}
+
+#[test]
+fn verify_names_missing_and_altered_objects() {
+    let (f, url) = pushed();
+    let segments = archived_segments(&f);
+    fs::remove_file(&segments[0]).unwrap();
+    let mut bytes = fs::read(&segments[1]).unwrap();
+    bytes[7] ^= 1;
+    fs::write(&segments[1], bytes).unwrap();
+    let text = f.run(&format!("archive verify {url}"), "", 1).out;
+    assert_has(&text, &format!("missing: file://{}\n", segments[0].display()));
+    assert_has(&text, &format!("damaged: file://{}\n", segments[1].display()));
+    let rows = f.run(&format!("archive verify {url} --json"), "", 1).json();
+    assert_eq!(
+        json!([rows[0]["name"], rows[1]["name"], rows[2]["healthy"]]),
+        json!(["missing", "damaged", false])
+    );
+}
+
+#[test]
+fn usage_errors_change_nothing() {
+    let (f, url) = pushed();
+    let before = all(&f.path(""));
+    for (args, message) in [
+        ("archive ls bucket/a", "expected s3://BUCKET/PREFIX or file:///"),
+        ("archive push d URL --interval 5s", "--follow"),
+        ("archive push d URL --follow --interval 5", "with a unit"),
+        ("archive push URL d", "kseg archive push DATA URL"),
+        ("archive restore r URL", "kseg archive restore URL DIR"),
+        ("archive restore URL r --until 1600000000", "looks like seconds"),
+        ("archive restore URL r --until 1969-01-01", "before 1970"),
+        ("archive restore URL r --until 2020-01-01 --keep-offloaded", "cannot be used with"),
+        ("ls URL", "kseg archive ls URL"),
+        ("verify d URL", "kseg archive verify URL"),
+        ("dump URL/events-0", "kseg cat URL/"),
+        ("backup d URL", "kseg archive push DATA URL"),
+        ("topics create URL events", "kseg archive restore URL DIR"),
+    ] {
+        assert_has(&f.run(&args.replace("URL", &url), "", 2).err, message);
+    }
+    assert!(all(&f.path("")) == before);
+}
+
+#[test]
+fn follow_uploads_a_last_time_on_a_signal() {
+    for signal in [Signal::INT, Signal::TERM] {
+        let f = Fixture::new();
+        let store = Store::open(f.path("d")).unwrap();
+        let events = store.topic("events").unwrap();
+        let follower = Follower::start(&f, "1h");
+        wait_for("the first upload", || f.read("out").contains("uploaded"));
+        events.append(Record::new("late")).unwrap().wait().unwrap();
+        assert_eq!(follower.exit_code(Some(signal)), Some(0), "{}", f.read("err"));
+        f.ok(&format!("archive restore {} r", url(&f)));
+        assert_eq!(f.ok("cat r/events-0").out, "late\n");
+    }
+}
+
+#[test]
+fn follow_reports_an_outage_once_and_resumes() {
+    let f = Fixture::new();
+    f.fill("events-0", 3);
+    f.write("bucket", "a file in place of the archive's parent");
+    let follower = Follower::start(&f, "10ms");
+    wait_for("the error", || f.read("err").contains("retrying"));
+    std::thread::sleep(Duration::from_millis(200));
+    f.remove("bucket");
+    wait_for("the upload", || f.read("out").contains("uploaded 3 segments"));
+    assert_eq!(follower.exit_code(Some(Signal::TERM)), Some(0));
+    let err = f.read("err");
+    assert!(err.lines().count() == 2 && err.ends_with("uploads have resumed\n"), "{err}");
+}
+
+#[test]
+fn another_store_is_refused_also_with_follow() {
+    let (f, url) = pushed();
+    fs::remove_dir_all(f.path("d")).unwrap();
+    f.ok("topics create d events");
+    assert_has(&f.run(&format!("archive push d {url}"), "", 1).err, "refusing to write");
+    assert_eq!(Follower::start(&f, "10ms").exit_code(None), Some(1));
+    assert_has(&f.read("err"), "refusing to write");
+}
+
+#[test]
+fn records_above_the_high_watermark_are_reported_as_left_out() {
+    let (f, checkpoint) = (Fixture::new(), "d/replication-offset-checkpoint");
+    f.fill("events-0", 3);
+    f.mark_as_broker();
+    f.write(checkpoint, "0\n1\nevents 0 20\n");
+    let push = format!("archive push d {}", url(&f));
+    assert_has(&f.ok(&push).err, "high watermark were left out of events-0;");
+    assert_eq!(f.ok(&format!("archive ls {} --json", url(&f))).json()[0]["end"], 20);
+    f.write(checkpoint, "0\n1\nevents 0 30\n");
+    assert_eq!(f.ok(&push).err, "");
+}
+
+#[test]
+fn follow_prints_a_lasting_warning_once() {
+    let f = Fixture::new();
+    f.fill("events-0", 3);
+    f.mark_as_broker();
+    f.write("d/replication-offset-checkpoint", "0\n1\nevents 0 30\n");
+    f.ok(&format!("archive push d {}", url(&f)));
+    f.remove("d/events-0/00000000000000000020.log");
+    let follower = Follower::start(&f, "10ms");
+    wait_for("the first upload", || f.read("out").contains("uploaded"));
+    assert_eq!(follower.exit_code(Some(Signal::INT)), Some(0));
+    assert_eq!(f.read("err").matches("the archive keeps its copy").count(), 1, "{}", f.read("err"));
+}
