@@ -29,6 +29,8 @@ fn install(target: &str) -> Outcome {
 
 fn cross_check(targets: &[&str]) -> Outcome {
     let mut cargo = shell::cargo(["check", "--features", "kseg-io-backends/testing", "-p", "kseg"]);
+    // The `s3` feature of `kseg` needs a C cross-compiler for aws-lc-sys. `kseg` enables all codecs by itself.
+    cargo.arg("--no-default-features");
     cargo.args(LIBRARIES.iter().flat_map(|library| ["-p", library]));
     for target in targets {
         // Overrides the build script of zstd-sys, which needs a C cross-compiler. A check links nothing.

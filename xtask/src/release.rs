@@ -108,6 +108,9 @@ fn install_and_run(staging: &Staging, folder: &str, source: &[&str]) -> Outcome 
         return Err(format!("kseg cat: expected {RECORDS:?}, found {records:?}"));
     }
     shell::run(&mut program("kseg", &["verify", "data"]))?;
+    let url = format!("file://{}", root.join("archive").display());
+    shell::run(&mut program("kseg", &["archive", "push", "data", &url]))?;
+    shell::run(&mut program("kseg", &["archive", "verify", &url]))?;
     shell::run(&mut program("kseg-bench", &["--tiny"]))?;
     shell::text(&root.join("report.html")).map(drop)
 }
