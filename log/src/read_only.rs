@@ -26,7 +26,7 @@ pub mod file_scan {
     pub use super::file::BufferedFile;
     pub use super::hints::IndexEntry;
     pub use super::layout::SegmentFile;
-    pub use super::reader::{locate, open_segment, segments};
+    pub use super::reader::{locate, open_copy, open_segment, segments};
     pub use super::scanner::{DECOMPRESSED_MAX, ScanError, Scanner, Step};
     pub use super::search::LookupStep;
     pub use super::survey::{SegmentSummary, Survey, index_entries};

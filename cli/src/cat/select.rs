@@ -125,7 +125,7 @@ impl<'a> Selection<'a> {
     fn blocker(&mut self) -> Result<Option<Transaction>> {
         let position = self.source.position();
         while let Some(&transaction) = self.waiting.last() {
-            let deleted = matches!(&self.source, Source::Log(log) if log.log_start_offset()? > position);
+            let deleted = self.source.start()? > position;
             match if deleted {
                 Outcome::Stale
             } else {
@@ -143,7 +143,7 @@ impl<'a> Selection<'a> {
     }
 
     /// Fails if damage is the reason why the reader is idle or blocked.
-    pub(super) fn check_tail(&mut self) -> Result<()> {
+    pub(super) fn check_tail(&self) -> Result<()> {
         if self.waiting.is_empty() { self.source.check_tail() } else { self.lookahead.check_tail() }
     }
 

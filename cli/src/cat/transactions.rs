@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::fs;
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, Range};
 use std::path::{Path, PathBuf};
 
 use kseg_format::{BatchHeader, ControlKey, ControlType, Offset, ProducerId, decode_snapshot};
@@ -82,8 +82,8 @@ impl Lookahead {
         }
     }
 
-    pub(super) fn check_tail(&mut self) -> Result<()> {
-        self.source.as_mut().map_or(Ok(()), Source::check_tail)
+    pub(super) fn check_tail(&self) -> Result<()> {
+        self.source.as_ref().map_or(Ok(()), Source::check_tail)
     }
 
     /// Returns the outcome of the transaction that `producer` has open at offset `at`, which must not decrease between calls.
@@ -116,16 +116,21 @@ impl Lookahead {
                     }
                 }
                 // The producer's next marker may belong to a later transaction.
-                Event::Warning(warning @ ReadWarning::MissingSegment { until, .. })
-                    if until.is_none_or(|until| until > at) =>
-                {
+                Event::Warning(warning @ ReadWarning::MissingSegment { until: None, .. }) => {
                     return Err(self.unknown(producer, at, &warning));
                 }
-                Event::Warning(ReadWarning::UnexplainedGap(gap)) if gap.end > at => {
+                Event::Warning(
+                    ref warning @ (ReadWarning::MissingSegment { until: Some(end), .. }
+                    | ReadWarning::UnexplainedGap(Range { end, .. })),
+                ) if end > at => {
                     let dir = if self.path.is_file() { parent(&self.path) } else { &self.path };
-                    let found = snapshot(dir, Offset::ZERO, gap.end).filter(|(offset, _)| *offset == gap.end);
-                    self.gaps
-                        .insert(gap.end, (ReadWarning::UnexplainedGap(gap), found.unwrap_or_default().1));
+                    let found = snapshot(dir, Offset::ZERO, end).filter(|(offset, _)| *offset == end);
+                    let open = found.unwrap_or_default().1;
+                    let continues = open.get(&producer).is_some_and(|first| *first <= at);
+                    if !continues && matches!(warning, ReadWarning::MissingSegment { .. }) {
+                        return Err(self.unknown(producer, at, warning));
+                    }
+                    self.gaps.insert(end, (warning.clone(), open));
                 }
                 Event::Warning(ReadWarning::Deleted(range)) if range.end <= at => {}
                 Event::Warning(

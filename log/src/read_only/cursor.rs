@@ -15,6 +15,8 @@ pub(super) struct Cursor {
     pub(super) scanner: Scanner,
     /// The lowest offset that the next batch may have.
     pub(super) floor: Offset,
+    /// Whether offsets may be too far from the base offset for an index.
+    is_copy: bool,
     /// The position at which the cursor was opened, and the index entries consulted to find it.
     pub(super) opened_at: u64,
     pub(super) index_entry: Option<IndexEntry>,
@@ -29,6 +31,7 @@ impl Cursor {
             segment: segment.clone(),
             scanner,
             floor: segment.base,
+            is_copy: partition.is_copy,
             opened_at: 0,
             index_entry: None,
             time_entry: None,
@@ -101,7 +104,9 @@ impl Cursor {
         let first = header.base_offset().unwrap_or(last);
         let expected = if first < self.floor || last < first {
             format!("offsets of {} and up", self.floor)
-        } else if last.relative_to(self.segment.base).is_none() || header.next_offset() <= last {
+        } else if !self.is_copy && last.relative_to(self.segment.base).is_none()
+            || header.next_offset() <= last
+        {
             format!("offsets of at most {} above {}", i32::MAX, self.segment.base)
         } else if let Some(next_base) = self.segment.next_base.filter(|next_base| last >= *next_base) {
             format!("offsets below the next segment's base offset {next_base}")

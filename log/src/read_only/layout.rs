@@ -60,14 +60,11 @@ impl Layout {
     fn of_file(partition: &Partition) -> Result<Layout> {
         let path = partition.dir.clone();
         let mut scanner = partition.scan(&path)?;
-        let base = match path.file_name().and_then(|name| parse_file_name(name.to_str()?)) {
-            Some(name) => name.offset,
-            None => scanner
-                .header()?
-                .and_then(|header| header.base_offset())
-                .unwrap_or_default()
-                .max(Offset::ZERO),
-        };
+        let first =
+            scanner.header()?.map(|header| header.base_offset().unwrap_or_default().max(Offset::ZERO));
+        let named = path.file_name().and_then(|name| parse_file_name(name.to_str()?)).map(|name| name.offset);
+        let fits = |named: &Offset| !partition.is_copy || first.is_none_or(|first| *named <= first);
+        let base = named.filter(fits).or(first).unwrap_or_default();
         let segments = vec![SegmentFile { base, next_base: None, path, size: scanner.end() }];
         Ok(Layout { segments, stored_start: base, ..Layout::default() })
     }

@@ -28,6 +28,8 @@ pub(super) struct Partition {
     pub(super) dir: PathBuf,
     /// Whether `dir` is one `.log` file that is read as a whole log.
     pub(super) is_file: bool,
+    /// Whether the name of that file says nothing about its offsets.
+    pub(super) is_copy: bool,
     /// The parent directory and the partition's key in its checkpoints. `None` for a copy under another name.
     parent: Option<(PathBuf, TopicPartition)>,
 }
@@ -40,11 +42,11 @@ impl Partition {
         };
         // A path such as `.` or a symbolic link can hide the name of the partition.
         let parent = split(dir).or_else(|| split(&dir.canonicalize().ok()?));
-        Self { backend, dir: dir.to_owned(), is_file: false, parent }
+        Self { backend, dir: dir.to_owned(), is_file: false, is_copy: false, parent }
     }
 
     pub(super) fn single_file(path: &Path, backend: Arc<dyn Backend>) -> Self {
-        Self { backend, dir: path.to_owned(), is_file: true, parent: None }
+        Self { backend, dir: path.to_owned(), is_file: true, is_copy: false, parent: None }
     }
 
     /// Opens a `.log` file for a header scan. Fails with [`ReadError::Changed`] if it no longer exists.

@@ -76,6 +76,13 @@ pub fn open_segment(path: &Path, backend: Arc<dyn Backend>) -> Result<LogReader>
     LogReader::open(Partition::single_file(path, backend))
 }
 
+/// Opens a `.log` file that may have been renamed. Every offset is a valid seek target.
+pub fn open_copy(path: &Path, backend: Arc<dyn Backend>) -> Result<LogReader> {
+    let mut partition = Partition::single_file(path, backend);
+    partition.is_copy = true;
+    LogReader::open(partition)
+}
+
 /// Returns the segments in the reader's latest listing.
 pub fn segments(reader: &LogReader) -> &[SegmentFile] {
     &reader.layout.segments
@@ -199,6 +206,9 @@ impl LogReader {
     pub fn seek(&mut self, offset: Offset) -> Result<(), ReadError> {
         self.seek_with(|partition, layout| {
             let log_start = layout.start();
+            if partition.is_copy {
+                return Ok((offset.max(log_start), None));
+            }
             // Damage in the active segment must not prevent reading the segments before it.
             if layout.segments.last().is_none_or(|active| !(log_start..=active.base).contains(&offset)) {
                 let log_end = search::log_end(partition, layout)?;
