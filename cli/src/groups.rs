@@ -11,6 +11,7 @@ use kseg_log::DirKind;
 
 use crate::error::{Error, Result};
 use crate::json::Line;
+use crate::read::{open_log, open_segment};
 use crate::stderr::errln;
 use crate::target::{self, Partition, Target};
 use crate::ui::{self, Table, Tone};
@@ -54,9 +55,9 @@ pub(crate) fn run(args: &GroupsArgs) -> Result<bool> {
     for (dir, files) in progress.wrap_iter(sources.iter()) {
         let mut replay = Replay::default();
         let read = if files.is_empty() {
-            replay.partition(dir)
+            open_log(dir).and_then(|reader| replay.log(dir, reader))
         } else {
-            files.iter().try_for_each(|file| replay.file(file))
+            files.iter().try_for_each(|file| replay.log(file, open_segment(file)?))
         };
         if read.inspect_err(|error| errln!("kseg: {error}")).is_err() || replay.incomplete {
             errln!("kseg: offsets may be missing or outdated; run kseg verify {}", ui::shell_word(dir));
@@ -96,7 +97,7 @@ pub(crate) fn positions(dir: &Path) -> BTreeMap<TopicPartition, Vec<(String, i64
     let mut positions = BTreeMap::<_, Vec<_>>::new();
     for folder in Inputs::find(&[dir.to_owned()]).unwrap_or_default().sources.keys() {
         let mut replay = Replay::default();
-        if let Err(error) = replay.partition(folder) {
+        if let Err(error) = open_log(folder).and_then(|reader| replay.log(folder, reader)) {
             errln!("kseg: warning: some consumer groups were not checked: {error}");
         }
         for ((group, id), commits) in replay.offsets {

@@ -8,7 +8,7 @@ use kseg_format::Offset;
 use kseg_io_backends::{IoError, StdBackend};
 use kseg_log::{Log, LogReader, ReadError};
 
-pub(crate) use kseg_log::file_scan::{BufferedFile, DECOMPRESSED_MAX, ScanError, Scanner, Step};
+pub(crate) use kseg_log::file_scan::{BufferedFile, DECOMPRESSED_MAX, Scanner, Step};
 use kseg_segment::{FileKind, Suffix, parse_file_name};
 
 use crate::error::{Error, Result};
@@ -18,6 +18,13 @@ use crate::target::suggestion;
 /// Opens a partition for reading.
 pub(crate) fn open_log(dir: &Path) -> Result<LogReader> {
     Ok(Log::open_read_only(dir, Arc::new(StdBackend::new()))?)
+}
+
+/// Opens one `.log` file for reading, whatever its name.
+pub(crate) fn open_segment(path: &Path) -> Result<LogReader> {
+    // This rejects a path that is not a regular file.
+    open_file(path)?;
+    Ok(kseg_log::file_scan::open_copy(path, Arc::new(StdBackend::new()))?)
 }
 
 /// Fails if some acknowledged records of a partition are only in the journal.

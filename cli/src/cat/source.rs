@@ -2,14 +2,12 @@
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 use kseg_format::{Offset, Timestamp};
-use kseg_io_backends::StdBackend;
-use kseg_log::{LogReader, ReadEvent, ReadWarning, file_scan};
+use kseg_log::{LogReader, ReadEvent, ReadWarning};
 
 use crate::error::Result;
-use crate::read::{check_sealed_file, open_log};
+use crate::read::{check_sealed_file, open_log, open_segment};
 use crate::source::Located;
 
 pub(super) enum Event<'a> {
@@ -30,8 +28,7 @@ impl Source {
         // Include renamed segments, such as `.log.deleted`.
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         if path.is_file() && name.split('.').skip(1).any(|suffix| suffix == "log") {
-            let reader = file_scan::open_copy(path, Arc::new(StdBackend::new()))?;
-            return Ok(Source { reader, file: Some(path.to_owned()) });
+            return Ok(Source { reader: open_segment(path)?, file: Some(path.to_owned()) });
         }
         Ok(Source { reader: open_log(path)?, file: None })
     }

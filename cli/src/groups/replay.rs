@@ -7,10 +7,10 @@ use kseg_format::internal_topics::{InternalRecordError, InternalTopic, Value};
 use kseg_format::{
     Batch, DecodeError, EndTransactionMarker, Offset, ProducerId, Record, TopicPartition, Uuid,
 };
-use kseg_log::{ReadEvent, ReadWarning};
+use kseg_log::{LogReader, ReadEvent, ReadWarning};
 
 use crate::error::{Error, Result};
-use crate::read::{DECOMPRESSED_MAX, ScanError, Scanner, Step, open_file, open_log};
+use crate::read::DECOMPRESSED_MAX;
 use crate::stderr::errln;
 use crate::ui;
 
@@ -45,9 +45,9 @@ pub(super) struct Replay {
 }
 
 impl Replay {
-    /// Replays a partition folder up to its current end.
-    pub(super) fn partition(&mut self, dir: &Path) -> Result<()> {
-        let (mut reader, mut scratch) = (open_log(dir)?, Vec::new());
+    /// Replays the partition folder or segment file at `path` up to its current end.
+    pub(super) fn log(&mut self, path: &Path, mut reader: LogReader) -> Result<()> {
+        let mut scratch = Vec::new();
         // If the end is unreadable, the reader reports the damage when it gets there.
         let end = reader.log_end_offset().ok();
         while end.is_none_or(|end| reader.position() <= end) {
@@ -57,7 +57,7 @@ impl Replay {
                     .map_err(|error| Error::batch(path, position, Some(from.get()), &error))?,
                 // The topic is compacted, so gaps are normal.
                 Some(ReadEvent::Warning(warning)) if !matches!(warning, ReadWarning::UnexplainedGap(_)) => {
-                    errln!("kseg: {}: {warning}", ui::path(dir));
+                    errln!("kseg: {}: {warning}", ui::path(path));
                     self.incomplete = true;
                 }
                 Some(_) => {}
@@ -65,29 +65,6 @@ impl Replay {
             }
         }
         Ok(())
-    }
-
-    /// Replays a single segment.
-    pub(super) fn file(&mut self, path: &Path) -> Result<()> {
-        let (mut scanner, mut scratch) = (Scanner::new(open_file(path)?), Vec::new());
-        loop {
-            let position = scanner.position();
-            let failed = |error| match error {
-                ScanError::Decode(error) => Error::batch(path, position, None, &error),
-                ScanError::Io(error) => error.into(),
-            };
-            let Step::Batch(header) = scanner.peek().map_err(failed)? else {
-                return match scanner.batch_after_tail()? {
-                    Some(_) => Err(Error::at(path, Some(position), None, "a batch", "an invalid size field")),
-                    None => Ok(()),
-                };
-            };
-            let batch = Batch::from(scanner.batch(&header).map_err(failed)?);
-            self.batch(path, &batch, Offset::ZERO, &mut scratch)
-                .map_err(ScanError::Decode)
-                .map_err(failed)?;
-            scanner.advance(&header);
-        }
     }
 
     fn batch(
