@@ -76,7 +76,7 @@ const PARTS: &[Part] = &[
     Part { name: "keys", about: "compact 8 GiB of unique keys with a 128 MiB map", run: keys },
     Part {
         name: "scale",
-        about: "resource use of idle partitions and sealed segments; recovery of 4 GiB",
+        about: "resource use of idle partitions and sealed segments; recovery of 4 GiB; 2 GiB on a small disk",
         run: scale,
     },
     Part {
@@ -224,7 +224,9 @@ fn scale(options: &Options) -> Outcome {
         shell::cargo(["test", "--release", "-p", "kseg-log", "--test", "scale", "--", "--nocapture"]);
     shell::run(tests.env("KSEG_SCALE", options.scale.to_string()).env("KSEG_RECOVER", "4096"))?;
     let mut tests = shell::cargo(["test", "--release", "-p", "kseg-store", "--test", "it", "outnumber"]);
-    shell::run(tests.env("KSEG_MANY_TOPICS", "1"))
+    shell::run(tests.env("KSEG_MANY_TOPICS", "1"))?;
+    let mut tests = shell::cargo(["test", "--release", "-p", "kseg-archive", "--test", "it", "small_disk::"]);
+    shell::run(tests.env("KSEG_ARCHIVE_MIB", "2048"))
 }
 
 fn stories(options: &Options) -> Outcome {

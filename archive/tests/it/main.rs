@@ -3,4 +3,6 @@
 
 mod fixture;
 mod push;
+mod skip;
+mod small_disk;
 mod tiering;
