@@ -310,7 +310,9 @@ impl Manifest {
 
     fn validate(&self) -> Result<(), String> {
         for (key, Topic { name, entry, logs, .. }) in &self.topics {
-            if check_topic_name(name).is_err() || *key != topic_key(name, entry.id) {
+            let is_legal =
+                check_topic_name(name).is_ok() || (self.origin.broker && name == CLUSTER_METADATA_TOPIC);
+            if !is_legal || *key != topic_key(name, entry.id) {
                 return Err(format!("{name:?} in {key:?} is not a valid topic"));
             }
             for (&index, partition) in logs {

@@ -1,15 +1,108 @@
 //! The source for a Kafka broker's directory, which may be running.
 
+use std::collections::BTreeMap;
 use std::path::Path;
+use std::time::{Duration, Instant};
 
-use kseg_format::checkpoint_files::HIGH_WATERMARKS;
+use kseg_format::checkpoint_files::{CLEANER_OFFSETS, HIGH_WATERMARKS};
 use kseg_format::{MetaProperties, Offset, TopicPartition, Uuid};
-use kseg_log::{CLUSTER_METADATA_TOPIC, ClusterMetadata, OffsetCheckpoint};
-use kseg_store::archive_parts::{Cut, Directory, Failure, Listing, Source};
+use kseg_log::file_scan::image::topic_id;
+use kseg_log::{CLUSTER_METADATA_TOPIC, ClusterMetadata, ConfigResolver, ConfigSources, OffsetCheckpoint};
+use kseg_store::archive_parts::{Cut, Directory, Failure, Listing, Source, Span, TopicEntry};
 use kseg_store::{Backend, Error, Result};
+
+use crate::sync::sleep;
+
+/// The longest wait for the next checkpoint, which a broker writes every five seconds by default.
+const CHECKPOINT_WAIT: Duration = Duration::from_secs(6);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A directory whose records count as committed below the checkpointed high watermark.
 pub(crate) struct Broker(pub(crate) Directory);
+
+impl Broker {
+    fn checkpoint(&self, name: &str) -> Result<BTreeMap<TopicPartition, Offset>> {
+        Ok(OffsetCheckpoint::new(self.path().join(name)).read(self.backend().names())?)
+    }
+
+    /// Returns the offsets below which the records are known to be committed.
+    ///
+    /// The cleaner follows the real high watermark. It can therefore remove a record because of a newer one above the
+    /// checkpointed high watermark, and a cut between the two would lose their key.
+    fn committed(&self) -> Result<BTreeMap<TopicPartition, Offset>, Failure> {
+        let (mut committed, mut cleaned) =
+            (self.checkpoint(HIGH_WATERMARKS)?, self.checkpoint(CLEANER_OFFSETS)?);
+        let is_running = || self.backend().names().is_locked(&self.path().join(".lock"));
+        if is_running() {
+            let (sealed, deadline) =
+                (self.cleanable_ends(&committed, &cleaned)?, Instant::now() + CHECKPOINT_WAIT);
+            while sealed.iter().any(|(partition, end)| committed.get(partition) < Some(end))
+                && Instant::now() < deadline
+                && is_running()
+            {
+                sleep(POLL_INTERVAL);
+                committed = self.checkpoint(HIGH_WATERMARKS)?;
+            }
+            cleaned = self.checkpoint(CLEANER_OFFSETS)?;
+        }
+        for (partition, end) in &mut committed {
+            *end = cleaned.get(partition).copied().unwrap_or_default().max(*end);
+        }
+        Ok(committed)
+    }
+
+    /// Returns the end of the sealed segments of each compacted partition for which it is above `committed`.
+    fn cleanable_ends(
+        &self,
+        committed: &BTreeMap<TopicPartition, Offset>,
+        cleaned: &BTreeMap<TopicPartition, Offset>,
+    ) -> Result<Vec<(TopicPartition, Offset)>, Failure> {
+        let (mut ends, mut resolver) = (Vec::new(), None);
+        for (partition, &watermark) in committed {
+            let active = self.list(partition, Uuid::ZERO)?.segments.pop().map(|active| active.0);
+            let Some(active) = active.filter(|&active| active > watermark) else { continue };
+            let resolver = match &mut resolver {
+                Some(resolver) => resolver,
+                unset => unset.insert(
+                    ConfigResolver::read(self.backend(), self.path(), &ConfigSources::default())
+                        .map_err(Error::from)?,
+                ),
+            };
+            if cleaned.contains_key(partition)
+                || resolver.partition(partition).effective().cleanup_policy.compact
+            {
+                ends.push((partition.clone(), active));
+            }
+        }
+        Ok(ends)
+    }
+
+    /// Returns the valid records of a partition below `limit`.
+    fn span(&self, partition: &TopicPartition, id: Uuid, limit: Offset) -> Result<Span, Failure> {
+        let start = self.list(partition, id)?.start;
+        let end = self.0.end(partition, limit)?.0.min(limit).max(start);
+        Ok(Span { start, stored_end: end, end, ..Span::default() })
+    }
+
+    /// Adds the whole metadata log, if the directory has it. A controller discards the records that its quorum has not
+    /// committed.
+    fn add_metadata_log(&self, cut: &mut Cut) -> Result<(), Failure> {
+        let partition = TopicPartition::new(CLUSTER_METADATA_TOPIC, 0);
+        if self.list(&partition, Uuid::ZERO)?.segments.is_empty() {
+            return Ok(());
+        }
+        let id = topic_id(self.backend(), &self.path().join(partition.to_string())).map_err(Error::from)?;
+        let entry = TopicEntry {
+            id: id.unwrap_or(Uuid::ZERO),
+            partitions: 1,
+            config: BTreeMap::new(),
+            registered: false,
+        };
+        cut.partitions.insert(partition.clone(), self.span(&partition, entry.id, Offset::new(i64::MAX))?);
+        cut.topics.insert(partition.topic, entry);
+        Ok(())
+    }
+}
 
 impl Source for Broker {
     fn backend(&self) -> &dyn Backend {
@@ -21,21 +114,14 @@ impl Source for Broker {
     }
 
     fn cut(&mut self) -> Result<Cut, Failure> {
-        // The metadata log is read last, so that it knows every topic of the cut.
-        let committed = OffsetCheckpoint::new(self.path().join(HIGH_WATERMARKS)).read(self.backend().names());
-        let (committed, mut cut) = (committed.map_err(Error::from)?, self.0.topics()?);
+        let committed = self.committed()?;
+        let mut cut = self.0.topics()?;
         for (partition, span) in &mut cut.partitions {
-            span.start = self.list(partition, cut.topics[&partition.topic].id)?.start;
-            // The metadata log has no checkpoint. A controller discards the records that its quorum has not committed.
-            let is_metadata = partition.topic == CLUSTER_METADATA_TOPIC;
-            let limit = if is_metadata {
-                Offset::new(i64::MAX)
-            } else {
-                committed.get(partition).copied().unwrap_or_default()
-            };
-            span.end = self.0.end(partition, limit)?.0.min(limit).max(span.start);
-            span.stored_end = span.end;
+            let limit = committed.get(partition).copied().unwrap_or_default();
+            *span = self.span(partition, cut.topics[&partition.topic].id, limit)?;
         }
+        // The metadata log is read last, so that it knows every topic and producer of the cut.
+        self.add_metadata_log(&mut cut)?;
         // The settings are only informative, because a restored broker takes them from the metadata log.
         if let Ok(Some(metadata)) = ClusterMetadata::read(self.backend(), self.path()) {
             for (name, topic) in cut.topics.iter_mut().filter(|(_, topic)| !topic.registered) {
