@@ -63,6 +63,8 @@ impl Store {
     /// An unfinished first backup does not open. If it stopped before its first write, `path` is still an empty or missing
     /// directory, in which [`Store::open`] creates a new store.
     ///
+    /// Offloaded records are not copied. The copy names their archive, and reads them when it is opened with it.
+    ///
     /// # Errors
     /// - [`Error::InvalidInput`] if `path` is inside a store, is neither empty nor a backup of this store, was written
     ///   to since the last backup, or has records beyond the end of this store. Nothing is changed.

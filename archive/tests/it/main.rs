@@ -1,6 +1,7 @@
 //! Tests of archives in a local directory.
 #![cfg(not(loom))]
 
+mod backup;
 mod broker;
 mod fixture;
 mod push;

@@ -19,11 +19,12 @@ use bytes::Bytes;
 use kseg_format::checkpoint_files::LEADER_EPOCHS;
 use kseg_format::{Offset, PartitionMetadata, Uuid};
 use kseg_io_backends::{Entry, Held, IoError, Kind, Op, OpenHow, write_all};
-use kseg_log::file_scan::image;
+use kseg_log::file_scan::image::{self, Offloaded};
 use kseg_log::kseg_segment::{FileKind, Suffix, file_name};
 use kseg_log::{DirKind, LogDir, parse_dir_name};
 
 use super::manifest::{self, Manifest, PartitionCopy, is_partition};
+use crate::archive::DELETED_TOPIC_PREFIX;
 use crate::sync::try_for_each;
 use crate::{Backend, Error, Result};
 
@@ -33,8 +34,8 @@ pub(super) const LOCK: &str = ".lock";
 pub const CONFIG_FILE: &str = "kseg-config.json";
 /// The end of the name of a partition's staged file.
 const STAGED: &str = ".staged";
-/// The prefixes of the files that opening a backup adds, and that must not outlive it.
-const LEFTOVERS: [&str; 3] = [".kseg-reserve-", "kseg-positions.", "kseg-topics."];
+/// The prefixes of the files that a backup or its opening adds, and that must not outlive it.
+const LEFTOVERS: [&str; 4] = [".kseg-reserve-", "kseg-positions.", "kseg-topics.", DELETED_TOPIC_PREFIX];
 /// The number of concurrent syncs. A file system can combine them.
 const SYNC_THREADS: usize = 16;
 
@@ -198,6 +199,7 @@ fn update_folder(backend: &dyn Backend, folder: &Path, copy: &PartitionCopy) -> 
     let (names, mut changed) = (backend.names(), false);
     let mut kept = BTreeSet::from([LEADER_EPOCHS.to_owned()]);
     kept.extend((copy.id != Uuid::ZERO).then(|| PartitionMetadata::FILE_NAME.to_owned()));
+    kept.extend(copy.offloaded.then(|| Offloaded::FILE_NAME.to_owned()));
     for (&base, segment) in &copy.segments {
         kept.extend(segment.files(base).map(|file| file.0));
         kept.extend(

@@ -14,14 +14,16 @@ use kseg_format::{
     print_epochs, print_offsets,
 };
 use kseg_io_backends::{IoError, MemoryBackend, OpenHow, RawFile};
+use kseg_log::file_scan::image::Offloaded;
 use kseg_log::kseg_segment::{FileKind, Suffix, file_name};
 use kseg_log::{LogConfig, LogDir, OffsetCheckpoint};
 
-use super::cut::{Cut, Source, Span};
+use super::cut::{Cut, ID_FILE, Source, Span};
 use super::manifest::{self, Manifest, PartitionCopy};
 use super::segment::{Extension, SegmentCopy};
 use super::target::Target;
 use super::{BackupReport, Failure, commit, read_file};
+use crate::archive::DELETED_TOPIC_PREFIX;
 use crate::config::{base_config, pairs};
 use crate::positions::{self, Overflow};
 use crate::sync::sleep;
@@ -276,8 +278,11 @@ impl<'a> Copier<'a> {
         let (mut starts, mut ends, mut compacted) = (Vec::new(), Vec::new(), Vec::new());
         for (partition, span) in &cut.partitions {
             let name = partition.to_string();
-            let copy = self.copies.remove(&name).unwrap_or_default();
-            for (file, contents) in side_files(source, &name, &copy)? {
+            let mut copy = self.copies.remove(&name).unwrap_or_default();
+            let offloaded = span.offloaded.as_ref().filter(|offloaded| offloaded.start < span.start);
+            copy.offloaded = offloaded.is_some();
+            let marker = offloaded.map(|offloaded| (Offloaded::FILE_NAME.to_owned(), offloaded.to_bytes()));
+            for (file, contents) in side_files(source, &name, &copy)?.into_iter().chain(marker) {
                 if read_file(&*target.backend, &target.path.join(&name).join(&file))?.as_ref()
                     != Some(&contents)
                 {
@@ -308,6 +313,14 @@ impl<'a> Copier<'a> {
         let config = read_file(source.backend(), &source.path().join(commit::CONFIG_FILE))?;
         files.extend(config.map(|config| (commit::CONFIG_FILE, config)));
         files.extend(Overflow::file(&cut.overflow));
+        let requests = deletion_requests(source, cut)?;
+        files.extend(requests.iter().map(|name| (name.as_str(), Vec::new())));
+        // An archive recognizes its store by the id, even if they no longer share a topic.
+        let store = source.ensure_id()?;
+        let is_archived = !requests.is_empty() || partitions.values().any(|copy| copy.offloaded);
+        files.extend(
+            store.as_ref().filter(|_| is_archived).map(|id| (ID_FILE, format!("{id}\n").into_bytes())),
+        );
         unsynced
             .extend(files.into_iter().map(|(name, contents)| (target.staging.join(name), Some(contents))));
         let mut folders = Vec::new();
@@ -334,7 +347,7 @@ impl<'a> Copier<'a> {
                 .sum(),
             copied_bytes: self.copied_bytes,
         };
-        let (topics, overflow, store) = (cut.topics.clone(), cut.overflow.clone(), source.ensure_id()?);
+        let (topics, overflow) = (cut.topics.clone(), cut.overflow.clone());
         let manifest = Manifest {
             version: manifest::VERSION,
             store,
@@ -346,6 +359,16 @@ impl<'a> Copier<'a> {
         commit::commit(&*target.backend, &target.path, &manifest, &unsynced, &folders)?;
         Ok(report)
     }
+}
+
+/// Returns the names of the files that ask the store's archive to remove a topic that `cut` no longer has.
+fn deletion_requests(source: &dyn Source, cut: &Cut) -> Result<Vec<String>> {
+    let entries = source.backend().names().list(source.path()).map_err(Error::storage)?;
+    let is_request = |name: &String| {
+        let id = name.strip_prefix(DELETED_TOPIC_PREFIX).and_then(|id| id.parse::<Uuid>().ok());
+        id.is_some_and(|id| cut.topics.values().all(|topic| topic.id != id))
+    };
+    Ok(entries.into_iter().filter_map(|entry| entry.name.into_string().ok()).filter(is_request).collect())
 }
 
 fn extra_base(span: &Span) -> i64 {

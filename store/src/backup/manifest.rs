@@ -50,6 +50,9 @@ pub(super) struct PartitionCopy {
     pub(super) id: Uuid,
     pub(super) start: i64,
     pub(super) end: i64,
+    /// Whether the records before `start` are in an archive, so that the folder has the file that names it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) offloaded: bool,
     /// The offset up to which the source was compacted before its segments were opened.
     #[serde(skip)]
     pub(super) compacted: Option<Offset>,
@@ -66,6 +69,7 @@ impl Default for PartitionCopy {
             id: Uuid::ZERO,
             start: 0,
             end: 0,
+            offloaded: false,
             segments: BTreeMap::new(),
             compacted: None,
             complete: false,

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use kseg_format::{TopicPartition, Uuid};
 use kseg_log::Log;
+use kseg_log::file_scan::image::deleted_before;
 use kseg_log::kseg_segment::{FileKind, Suffix, file_name};
 
 use super::Failure;
@@ -87,7 +88,14 @@ impl Source for OpenStore {
         let mut cut = Cut { overflow, ..Cut::default() };
         let queues = topics.iter().flat_map(|topic| topic.queues.values());
         for (queue, (start, end)) in queues.zip(starts.into_iter().zip(ends)) {
-            let (end, offloaded) = (end.max(start), queue.offload.as_ref().and_then(|one| one.offloaded()));
+            let (end, mut offloaded) =
+                (end.max(start), queue.offload.as_ref().and_then(|one| one.offloaded()));
+            if let Some(offloaded) = &mut offloaded {
+                // A deletion raises the log's start before it is noted in memory, and must not look like offloading.
+                let deleted = deleted_before(self.backend(), queue.log().dir());
+                offloaded.start =
+                    offloaded.start.max(deleted.map_err(|error| self.failure(queue.log(), error))?);
+            }
             let span = Span { start, stored_end: end, end, offloaded, ..Span::default() };
             cut.partitions.insert(queue.log().partition().clone(), span);
         }
