@@ -6,6 +6,7 @@ mod attached;
 mod blocks;
 mod bucket;
 mod contents;
+mod cursor;
 mod error;
 mod manifest;
 mod push;
@@ -18,6 +19,8 @@ mod writer;
 
 pub use archive::{Archive, Progress};
 pub use contents::{ArchivedPartition, ArchivedTopic, Contents};
+#[doc(hidden)]
+pub use cursor::{Cursor, CursorEvent};
 pub use error::{Error, Result};
 pub use object_store;
 pub use push::{PushReport, Pusher};

@@ -1,5 +1,6 @@
 //! `kseg cat`: prints a partition's records, one per line.
 
+mod archived;
 mod filter;
 mod output;
 mod select;
@@ -22,6 +23,7 @@ use crate::time;
 use filter::Filter;
 use output::{Output, pause};
 use select::{Selection, Status};
+use source::Input;
 use transactions::Transaction;
 
 /// Prints the record values of a partition, segment file or data directory, one per line.
@@ -44,7 +46,7 @@ use transactions::Transaction;
 #[derive(Debug, Args)]
 #[command(after_long_help = EXAMPLES)]
 pub(crate) struct CatArgs {
-    /// A partition folder such as data/topic-0, a .log file or a data directory
+    /// A partition folder such as data/topic-0, a .log file, a data directory, or URL/topic-0 in an archive
     path: PathBuf,
     /// Start position: an offset, earliest, latest, or -N for the last N records that the other options select
     #[arg(long, short, default_value = "earliest", value_name = "OFFSET", allow_negative_numbers = true)]
@@ -92,6 +94,7 @@ Examples:
   kseg cat data/words-0 --time 2024-10-05T02:00:00Z --timestamps
   kseg cat data/orders-0 -o -10 --isolation read_committed
   kseg cat data/orders-0 --time 2024-10-05 --end-time 2024-10-06 --value-contains refund
+  kseg cat s3://backups/app/orders-0 --time 2024-10-05
   kseg cat data --key-equals customer-42 --offsets
   kseg cat data/words-0 --offset latest --follow --json";
 
@@ -195,7 +198,8 @@ fn print_log(args: &CatArgs, path: &Path, label: Option<&Partition>, out: &mut O
     if path.is_file() {
         refuse_follow(args)?;
     }
-    let mut selection = Selection::open(args, path, label.is_some())?;
+    let input = Input::new(path, args.follow)?;
+    let mut selection = Selection::open(args, &input, label.is_some())?;
     // A concurrent writer must not extend the last N records.
     let mut room = match args.offset {
         StartPosition::Last(count) if !args.follow => count,

@@ -2,12 +2,11 @@
 
 use std::ops::ControlFlow::{self, Break, Continue};
 use std::ops::Range;
-use std::path::Path;
 
 use kseg_format::{BatchHeader, Offset, Record};
 use kseg_log::ReadWarning;
 
-use super::source::{Event, Source};
+use super::source::{Event, Input, Source};
 use super::transactions::{Lookahead, Outcome, Transaction, open_before};
 use super::{CatArgs, Isolation, StartPosition};
 use crate::error::Result;
@@ -28,7 +27,7 @@ pub(super) enum Status {
 /// A reader of the records that the arguments select from one partition or file.
 pub(super) struct Selection<'a> {
     args: &'a CatArgs,
-    path: &'a Path,
+    input: &'a Input,
     source: Source,
     end: Offset,
     lookahead: Lookahead,
@@ -38,15 +37,15 @@ pub(super) struct Selection<'a> {
 }
 
 impl<'a> Selection<'a> {
-    fn new(args: &'a CatArgs, path: &'a Path) -> Result<Self> {
-        let (source, lookahead) = (Source::open(path)?, Lookahead::new(path));
+    fn new(args: &'a CatArgs, input: &'a Input) -> Result<Self> {
+        let (source, lookahead) = (Source::open(input)?, Lookahead::new(input));
         let end = Offset::new(args.end_offset.unwrap_or(i64::MAX));
-        Ok(Self { args, path, source, end, lookahead, waiting: Vec::new(), scratch: Vec::new() })
+        Ok(Self { args, input, source, end, lookahead, waiting: Vec::new(), scratch: Vec::new() })
     }
 
-    /// Opens `path` at the start position. With `clamp`, an offset outside the log selects its nearest end.
-    pub(super) fn open(args: &'a CatArgs, path: &'a Path, clamp: bool) -> Result<Self> {
-        let mut selection = Self::new(args, path)?;
+    /// Opens `input` at the start position. With `clamp`, an offset outside the log selects its nearest end.
+    pub(super) fn open(args: &'a CatArgs, input: &'a Input, clamp: bool) -> Result<Self> {
+        let mut selection = Self::new(args, input)?;
         let source = &mut selection.source;
         let earliest = source.position();
         match (args.time, args.offset) {
@@ -56,16 +55,16 @@ impl<'a> Selection<'a> {
                 source.seek(offset.min(source.range()?.end).max(earliest))?
             }
             (None, StartPosition::At(offset)) => source.seek(offset)?,
-            (None, StartPosition::Latest) => source.seek(stable_end(args, path, source.range()?.end)?)?,
+            (None, StartPosition::Latest) => source.seek(stable_end(args, input, source.range()?.end)?)?,
             (None, StartPosition::Last(count)) => {
-                if let Some(offset) = Self::new(args, path)?.start_of_last(count)? {
+                if let Some(offset) = Self::new(args, input)?.start_of_last(count)? {
                     source.seek(offset)?;
                 }
                 return Ok(selection);
             }
         }
         if args.isolation == Isolation::ReadCommitted && source.position() > earliest {
-            selection.waiting = open_before(path, source.position())?;
+            selection.waiting = open_before(input, source.position())?;
         }
         Ok(selection)
     }
@@ -157,7 +156,7 @@ impl<'a> Selection<'a> {
             self.source.seek_to_timestamp(time)?;
             end = end.min(self.count(self.source.position()..end, u64::MAX)?.1);
         }
-        end = stable_end(self.args, self.path, end)?;
+        end = stable_end(self.args, self.input, end)?;
         let mut width = i64::try_from(count).unwrap_or(i64::MAX);
         while end > range.start {
             let start = Offset::new(end.get().saturating_sub(width)).max(range.start);
@@ -192,10 +191,10 @@ impl<'a> Selection<'a> {
 }
 
 /// Limits `end` to the last stable offset if the isolation level requires it.
-fn stable_end(args: &CatArgs, path: &Path, end: Offset) -> Result<Offset> {
+fn stable_end(args: &CatArgs, input: &Input, end: Offset) -> Result<Offset> {
     if args.isolation == Isolation::ReadCommitted {
-        let mut lookahead = Lookahead::new(path);
-        for transaction in open_before(path, end)?.into_iter().rev() {
+        let mut lookahead = Lookahead::new(input);
+        for transaction in open_before(input, end)?.into_iter().rev() {
             if matches!(lookahead.outcome(transaction.producer, end)?, Outcome::Open | Outcome::Stale) {
                 return Ok(transaction.offset);
             }

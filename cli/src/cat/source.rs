@@ -1,11 +1,14 @@
-//! Sequential access to the batches of a partition or of a single segment file.
+//! Sequential access to the batches of a partition, a single segment file or an archived partition.
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};
+use std::rc::Rc;
 
 use kseg_format::{Offset, Timestamp};
 use kseg_log::{LogReader, ReadEvent, ReadWarning};
 
+use super::archived::Archived;
+use crate::archive::as_url;
 use crate::error::Result;
 use crate::read::{check_sealed_file, open_log, open_segment};
 use crate::source::Located;
@@ -17,47 +20,85 @@ pub(super) enum Event<'a> {
     Other,
 }
 
-pub(super) struct Source {
-    reader: LogReader,
-    /// The segment file, if it is read without its partition.
-    file: Option<PathBuf>,
+/// The place that sources are opened from.
+#[derive(Clone)]
+pub(super) struct Input {
+    /// A local path, or the URL of an archived partition.
+    pub(super) path: PathBuf,
+    archived: Option<Rc<Archived>>,
+}
+
+impl Input {
+    /// Reads the manifest if `path` is a URL, so that all sources share it.
+    pub(super) fn new(path: &Path, follow: bool) -> Result<Input> {
+        let archived = as_url(path).map(|url| Archived::open(url, follow)).transpose()?;
+        Ok(Input { path: path.to_owned(), archived: archived.map(Rc::new) })
+    }
+}
+
+pub(super) enum Source {
+    /// A reader, and the segment file if it is read without its partition.
+    Local(Box<LogReader>, Option<PathBuf>),
+    Archived(Box<Archived>),
 }
 
 impl Source {
-    pub(super) fn open(path: &Path) -> Result<Source> {
+    pub(super) fn open(Input { path, archived }: &Input) -> Result<Source> {
+        if let Some(archived) = archived {
+            return Ok(Source::Archived(archived.fork().into()));
+        }
         // Include renamed segments, such as `.log.deleted`.
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         if path.is_file() && name.split('.').skip(1).any(|suffix| suffix == "log") {
-            return Ok(Source { reader: open_segment(path)?, file: Some(path.to_owned()) });
+            return Ok(Source::Local(open_segment(path)?.into(), Some(path.clone())));
         }
-        Ok(Source { reader: open_log(path)?, file: None })
+        Ok(Source::Local(open_log(path)?.into(), None))
     }
 
     pub(super) fn position(&self) -> Offset {
-        self.reader.position()
+        match self {
+            Source::Local(reader, _) => reader.position(),
+            Source::Archived(archived) => archived.cursor.position(),
+        }
     }
 
     pub(super) fn start(&self) -> Result<Offset> {
-        Ok(self.reader.log_start_offset()?)
+        match self {
+            Source::Local(reader, _) => Ok(reader.log_start_offset()?),
+            Source::Archived(archived) => Ok(archived.cursor.range().start),
+        }
     }
 
     /// Returns the current start and end offsets.
     pub(super) fn range(&self) -> Result<Range<Offset>> {
-        Ok(self.start()?..self.reader.log_end_offset()?)
+        match self {
+            Source::Local(reader, _) => Ok(self.start()?..reader.log_end_offset()?),
+            Source::Archived(archived) => Ok(archived.cursor.range()),
+        }
     }
 
     pub(super) fn seek(&mut self, offset: Offset) -> Result<()> {
-        Ok(self.reader.seek(offset)?)
+        match self {
+            Source::Local(reader, _) => Ok(reader.seek(offset)?),
+            Source::Archived(archived) => Ok(archived.cursor.seek(offset)?),
+        }
     }
 
     /// Moves to the first record at or after `time`, or to the end.
     pub(super) fn seek_to_timestamp(&mut self, time: Timestamp) -> Result<()> {
-        Ok(self.reader.seek_to_timestamp(time)?)
+        match self {
+            Source::Local(reader, _) => Ok(reader.seek_to_timestamp(time)?),
+            Source::Archived(archived) => Ok(archived.cursor.seek_to_timestamp(time)?),
+        }
     }
 
     /// Returns the next event, or `None` at the current end.
     pub(super) fn read(&mut self) -> Result<Option<Event<'_>>> {
-        Ok(self.reader.next_event()?.map(|event| match event {
+        let reader = match self {
+            Source::Local(reader, _) => reader,
+            Source::Archived(archived) => return archived.read(),
+        };
+        Ok(reader.next_event()?.map(|event| match event {
             ReadEvent::Batch { batch, from, path, position, .. } => {
                 Event::Batch(Located { batch, from, path, position })
             }
@@ -68,7 +109,8 @@ impl Source {
 
     /// Fails if the apparent end is damage rather than an append in progress.
     pub(super) fn check_tail(&self) -> Result<()> {
-        self.reader.check_tail()?;
-        self.file.as_deref().map_or(Ok(()), check_sealed_file)
+        let Source::Local(reader, file) = self else { return Ok(()) };
+        reader.check_tail()?;
+        file.as_deref().map_or(Ok(()), check_sealed_file)
     }
 }

@@ -6,12 +6,12 @@
 use std::collections::{BTreeMap, HashMap};
 use std::fs;
 use std::ops::{ControlFlow, Range};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use kseg_format::{BatchHeader, ControlKey, ControlType, Offset, ProducerId, decode_snapshot};
 use kseg_log::ReadWarning;
 
-use super::source::{Event, Source};
+use super::source::{Event, Input, Source};
 use crate::error::{Error, Result};
 use crate::source::Located;
 use crate::target::parent;
@@ -51,7 +51,7 @@ pub(super) enum Outcome {
 
 /// A reader of the transaction markers after the main reader's position.
 pub(super) struct Lookahead {
-    path: PathBuf,
+    input: Input,
     source: Option<Source>,
     markers: BTreeMap<(ProducerId, Offset), Outcome>,
     /// The first marker that did not fit in the cache.
@@ -61,9 +61,9 @@ pub(super) struct Lookahead {
 }
 
 impl Lookahead {
-    pub(super) fn new(path: &Path) -> Self {
+    pub(super) fn new(input: &Input) -> Self {
         Self {
-            path: path.to_owned(),
+            input: input.clone(),
             source: None,
             markers: BTreeMap::new(),
             overflow: None,
@@ -72,7 +72,7 @@ impl Lookahead {
     }
 
     pub(super) fn reset(&mut self) {
-        *self = Self::new(&self.path);
+        *self = Self::new(&self.input);
     }
 
     /// Evicts a marker that the main reader has reached.
@@ -96,7 +96,7 @@ impl Lookahead {
         }
         let source = match &mut self.source {
             Some(source) => source,
-            closed @ None => closed.insert(open_at(&self.path, at)?),
+            closed @ None => closed.insert(open_at(&self.input, at)?),
         };
         while let Some(event) = source.read()? {
             match event {
@@ -123,7 +123,8 @@ impl Lookahead {
                     ref warning @ (ReadWarning::MissingSegment { until: Some(end), .. }
                     | ReadWarning::UnexplainedGap(Range { end, .. })),
                 ) if end > at => {
-                    let dir = if self.path.is_file() { parent(&self.path) } else { &self.path };
+                    let path = &self.input.path;
+                    let dir = if path.is_file() { parent(path) } else { path };
                     let found = snapshot(dir, Offset::ZERO, end).filter(|(offset, _)| *offset == end);
                     let open = found.unwrap_or_default().1;
                     let continues = open.get(&producer).is_some_and(|first| *first <= at);
@@ -154,22 +155,24 @@ impl Lookahead {
 
     fn unknown(&self, producer: ProducerId, at: Offset, cause: &ReadWarning) -> Error {
         Error::invalid(
-            &self.path,
+            &self.input.path,
             format!("the outcome of producer {producer}'s transaction at offset {at} is unknown: {cause}"),
         )
     }
 }
 
-/// Opens `path` at `offset`. Prefers the partition of a segment file, because a marker can be in a later segment.
-fn open_at(path: &Path, offset: Offset) -> Result<Source> {
-    let open = |path: &Path| Source::open(path).and_then(|mut source| source.seek(offset).map(|()| source));
+/// Opens `input` at `offset`. Prefers the partition of a segment file, because a marker can be in a later segment.
+fn open_at(input: &Input, offset: Offset) -> Result<Source> {
+    let open =
+        |input: &Input| Source::open(input).and_then(|mut source| source.seek(offset).map(|()| source));
+    let path = &input.path;
     if path.is_file()
         && named_offset(path, ".log").is_some()
-        && let Ok(partition) = open(&path.with_file_name("."))
+        && let Ok(partition) = open(&Input::new(&path.with_file_name("."), false)?)
     {
         return Ok(partition);
     }
-    open(path)
+    open(input)
 }
 
 fn named_offset(path: &Path, suffix: &str) -> Option<Offset> {
@@ -199,10 +202,10 @@ fn marker(found: &Located<'_>) -> Result<Option<(ProducerId, Outcome)>> {
 }
 
 /// Returns the transactions that have records but no marker before `end`, newest first.
-pub(super) fn open_before(path: &Path, end: Offset) -> Result<Vec<Transaction>> {
-    let mut source = Source::open(path)?;
+pub(super) fn open_before(input: &Input, end: Offset) -> Result<Vec<Transaction>> {
+    let mut source = Source::open(input)?;
     let mut open = HashMap::new();
-    if let Some((offset, transactions)) = snapshot(path, source.position(), end) {
+    if let Some((offset, transactions)) = snapshot(&input.path, source.position(), end) {
         source.seek(offset)?;
         open = transactions;
     }

@@ -1,6 +1,7 @@
 //! `kseg archive`, and `kseg cat` of an archive.
 
 use std::fs::{self, File};
+use std::io::Read;
 use std::path::PathBuf;
 use std::process::Child;
 use std::time::{Duration, Instant};
@@ -10,7 +11,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
 
 use crate::fixture::{Fixture, assert_has};
-use crate::run::{all, command};
+use crate::run::{all, command, reading};
 
 fn url(fixture: &Fixture) -> String {
     format!("file://{}", fixture.path("bucket/a").display())
@@ -39,10 +40,11 @@ fn wait_for(what: &str, mut is_done: impl FnMut() -> bool) {
     }
 }
 
-/// A `push --follow` that writes to the files `out` and `err`.
+/// A running command that is killed on drop.
 struct Follower(Child);
 
 impl Follower {
+    /// Starts `push --follow`, which writes to the files `out` and `err`.
     fn start(fixture: &Fixture, interval: &str) -> Follower {
         let [out, err] = ["out", "err"].map(|name| File::create(fixture.path(name)).unwrap());
         let args = ["archive", "push", "d", &url(fixture), "--follow", "--interval", interval];
@@ -205,4 +207,132 @@ fn follow_prints_a_lasting_warning_once() {
     wait_for("the first upload", || f.read("out").contains("uploaded"));
     assert_eq!(follower.exit_code(Some(Signal::INT)), Some(0));
     assert_eq!(f.read("err").matches("the archive keeps its copy").count(), 1, "{}", f.read("err"));
+}
+
+/// Checks that `cat` prints the same for the archive as for the directory. Returns the number of lines.
+#[track_caller]
+fn assert_same_cat(fixture: &Fixture, partition: &str, options: &str) -> usize {
+    let local = fixture.ok(&format!("cat d/{partition} --json {options}")).out;
+    let archived = fixture.ok(&format!("cat {}/{partition} --json {options}", url(fixture))).out;
+    assert!(archived == local, "{partition} {options}: expected {local:.999}, found {archived:.999}");
+    local.lines().count()
+}
+
+#[test]
+fn cat_selects_the_same_records_from_an_archive() {
+    let (f, url) = pushed();
+    for (options, count) in [
+        ("", 30),
+        ("-o 13 -c 9", 9),
+        ("-o 30", 0),
+        ("-o latest", 0),
+        ("-o -12", 12),
+        ("-o -5 --key-equals k1", 5),
+        ("-o 5 --end-offset 25", 20),
+        ("--time 1600000000005", 20),
+        ("--time 1600000000010 --end-time 1600000000020", 10),
+        ("--time 2030-01-01", 0),
+    ] {
+        assert_eq!(assert_same_cat(&f, "events-0", options), count, "{options}");
+    }
+    assert_has(&f.run(&format!("cat {url}/events-0 -o 31"), "", 1).err, "outside the log's range 0 to 30");
+    assert_has(&f.run(&format!("cat {url}/events-1"), "", 1).err, "no partition events-1");
+    assert_has(&f.run(&format!("cat {url}"), "", 2).err, "expected URL/TOPIC-PARTITION");
+}
+
+#[test]
+fn cat_agrees_on_a_brokers_transactions_and_compacted_topics() {
+    let f = Fixture::from_kafka();
+    f.ok(&format!("archive push d {}", url(&f)));
+    let mut hidden = 0;
+    for row in f.ok(&format!("archive ls {} --json", url(&f))).json() {
+        if row["type"] == "partition" && row["end"] != 0 {
+            let partition = format!("{}-{}", row["topic"].as_str().unwrap(), row["partition"]);
+            hidden += assert_same_cat(&f, &partition, "");
+            hidden -= assert_same_cat(&f, &partition, "--isolation read_committed");
+            assert_same_cat(&f, &partition, "--isolation read_committed -o -7");
+        }
+    }
+    assert!(hidden > 0, "no partition has aborted records");
+}
+
+#[test]
+fn cat_reads_only_the_blocks_that_it_needs_and_verifies_them() {
+    let f = Fixture::new();
+    let line = |n| format!("{n:0999}\n");
+    f.run("append d/big-0 -q", &(0..2000).map(line).collect::<String>(), 0);
+    f.ok(&format!("archive push d {}", url(&f)));
+    assert_eq!(assert_same_cat(&f, "big-0", ""), 2000);
+    let [segment] = &archived_segments(&f)[..] else { panic!("expected one segment") };
+    let mut bytes = fs::read(segment).unwrap();
+    let last = bytes.len() - 1;
+    (bytes[7], bytes[last]) = (!bytes[7], !bytes[last]);
+    fs::write(segment, bytes).unwrap();
+    let cat = format!("cat {}/big-0", url(&f));
+    assert_eq!(f.ok(&format!("{cat} -o 1000 -c 1")).out, line(1000));
+    let printed = f.run(&cat, "", 1);
+    assert_eq!(printed.out, "");
+    assert_has(&printed.err, &format!("{}: the object is damaged", segment.display()));
+    fs::remove_file(segment).unwrap();
+    assert_has(&f.run(&cat, "", 1).err, &format!("{}: the object is missing", segment.display()));
+}
+
+#[test]
+fn cat_takes_the_newest_topic_of_a_name_or_any_by_id() {
+    let (f, url) = pushed();
+    // A store without an id is recognized by the topics that it shares with the archive.
+    f.fill("other-0", 3);
+    f.ok(&format!("archive push d {url}"));
+    let id = f.ok(&format!("archive ls {url} --json")).json()[0]["id"].as_str().unwrap().to_owned();
+    let store = Store::open(f.path("d")).unwrap();
+    store.delete_topic("events").unwrap();
+    store.topic("events").unwrap().append(Record::new("new")).unwrap().wait().unwrap();
+    store.close().unwrap();
+    f.ok(&format!("archive push d {url}"));
+    assert_eq!(f.ok(&format!("cat {url}/events-0")).out, "new\n");
+    assert_eq!(f.ok(&format!("cat {url}/{id}-0")).out.lines().count(), 30);
+}
+
+#[test]
+fn cat_reports_offsets_that_were_never_uploaded() {
+    let (f, url) = pushed();
+    f.run("append d/events-0 -q --set segment.ms=1", "lost\n", 0);
+    f.run("append d/events-0 -q --set segment.ms=1", "kept\n", 0);
+    for base in [0, 10, 20, 30] {
+        f.remove(&format!("d/events-0/{base:020}.log"));
+    }
+    assert_has(&f.ok(&format!("archive push d {url}")).err, "offsets 30 to 30 were deleted or lost");
+    let printed = f.run(&format!("cat {url}/events-0 -o 29"), "", 1);
+    assert_eq!(printed.out, "v29\nkept\n");
+    assert_has(&printed.err, "offsets 30 to 30 are missing");
+}
+
+#[test]
+fn cat_follows_new_uploads() {
+    let (f, url) = pushed();
+    let args = ["cat", &format!("{url}/events-0"), "-o", "-1", "-c", "2", "--follow"];
+    let reader = Follower(command().args(args).stdout(File::create(f.path("out")).unwrap()).spawn().unwrap());
+    wait_for("the last record", || f.read("out") == "v29\n");
+    f.run("append d/events-0 -q", "new\n", 0);
+    f.ok(&format!("archive push d {url}"));
+    assert_eq!((reader.exit_code(None), &*f.read("out")), (Some(0), "v29\nnew\n"));
+}
+
+#[test]
+fn cat_continues_after_a_writer_replaces_its_next_objects() {
+    let f = Fixture::new();
+    let (url, lines) = (url(&f), (0..1000).map(|n| format!("{n:0999}\n")).collect::<String>());
+    f.run("append d/big-0 -q", &lines, 0);
+    f.ok(&format!("archive push d {url}"));
+    let old = archived_segments(&f);
+    // The full pipe stops the reader inside its first block.
+    let (mut child, mut out) = reading(&f.path(""), &["cat", &format!("{url}/big-0")]);
+    let mut read = vec![0];
+    out.read_exact(&mut read).unwrap();
+    f.run("append d/big-0 -q", &lines, 0);
+    f.run("append d/big-0 -q --set segment.ms=1", "last\n", 0);
+    f.ok(&format!("archive push d {url}"));
+    assert!(!old[0].exists());
+    out.read_to_end(&mut read).unwrap();
+    assert!(child.wait().unwrap().success() && read == format!("{lines}{lines}last\n").as_bytes());
 }

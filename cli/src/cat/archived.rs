@@ -1,0 +1,57 @@
+//! Sequential access to the batches of an archived partition.
+
+use std::time::{Duration, Instant};
+
+use kseg_archive::{Cursor, CursorEvent};
+use kseg_log::{DirKind, parse_dir_name};
+
+use super::source::Event;
+use crate::error::{Error, Result};
+use crate::source::Located;
+
+/// The time between two checks for a new manifest with `--follow`.
+const POLL: Duration = Duration::from_secs(1);
+
+pub(super) struct Archived {
+    pub(super) cursor: Cursor,
+    /// The time of the last check for a new manifest, or `None` without `--follow`.
+    polled: Option<Instant>,
+}
+
+impl Archived {
+    /// Reads the manifest of the archive that holds `URL/TOPIC-PARTITION`.
+    pub(super) fn open(url: &str, follow: bool) -> Result<Archived> {
+        let (archive, name) = url.trim_end_matches('/').rsplit_once('/').unwrap_or_default();
+        let Ok((id, DirKind::Current)) = parse_dir_name(name) else {
+            return Err(Error::Usage(
+                "expected URL/TOPIC-PARTITION, such as s3://bucket/prefix/events-0; `kseg archive ls URL` lists the \
+                 partitions"
+                    .to_owned(),
+            ));
+        };
+        Ok(Archived {
+            cursor: Cursor::open(&crate::archive::open(archive)?, id)?,
+            polled: follow.then(Instant::now),
+        })
+    }
+
+    /// Returns another reader at the start of the partition, without a request.
+    pub(super) fn fork(&self) -> Archived {
+        Archived { cursor: self.cursor.fork(), polled: self.polled }
+    }
+
+    pub(super) fn read(&mut self) -> Result<Option<Event<'_>>> {
+        if self.cursor.position() >= self.cursor.range().end
+            && self.polled.is_some_and(|at| at.elapsed() >= POLL)
+        {
+            self.cursor.refresh()?;
+            self.polled = Some(Instant::now());
+        }
+        Ok(self.cursor.next_event()?.map(|event| match event {
+            CursorEvent::Batch { batch, from, path, position } => {
+                Event::Batch(Located { batch, from, path, position })
+            }
+            CursorEvent::Warning(warning) => Event::Warning(warning),
+        }))
+    }
+}
