@@ -7,11 +7,13 @@ use kseg_io_backends::StdBackend;
 use kseg_log::{ConfigResolver, ConfigSources, LogConfig};
 
 use crate::error::{Error, Result};
+use crate::node::{contains, is_same};
+use crate::node_dirs::{self, NodeDirs};
 use crate::ui;
 
 #[derive(Debug, Args)]
 pub(crate) struct SourceArgs {
-    /// Directory with the broker's KRaft metadata log (metadata.log.dir), if it is not the data directory
+    /// Directory with the broker's KRaft metadata log (metadata.log.dir), if --server-properties does not lead to it
     #[arg(long, value_name = "DIR", global = true)]
     metadata_dir: Option<PathBuf>,
     /// The broker's server.properties, for the settings that a topic does not override
@@ -27,10 +29,33 @@ impl SourceArgs {
         // A pipe can be read only once.
         let is_pipe = |path: &Path| path.metadata().is_ok_and(|file| !file.is_file() && !file.is_dir());
         let properties = self.server_properties.as_deref().filter(|path| !is_pipe(path));
-        properties
+        let mut sources = properties
             .and_then(|path| Source::ServerProperties.mistake(path, dir))
             .or_else(|| Source::MetadataDir.mistake(self.metadata_dir.as_deref()?, dir))
-            .map_or_else(|| self.sources(settings), |mistake| Err(Error::Source(mistake)))
+            .map_or_else(|| self.sources(settings), |mistake| Err(Error::Source(mistake)))?;
+        if sources.metadata_dir.is_none() {
+            sources.metadata_dir = self.node_dirs(dir).map(|dirs| dirs.metadata_dir);
+            // An unusable log that the user did not name only leaves the configuration unknown.
+            let is_unusable = || ConfigResolver::read(&StdBackend::new(), dir, &sources).is_err();
+            if sources.metadata_dir.as_ref().is_some_and(|own| is_same(own, dir) || is_unusable()) {
+                sources.metadata_dir = None;
+            }
+        }
+        Ok(sources)
+    }
+
+    /// Returns the directories in `--server-properties`, unless `dir` is not one of them and so may be a copy.
+    fn node_dirs(&self, dir: &Path) -> Option<NodeDirs> {
+        node_dirs::of(self.server_properties.as_ref()?).ok().filter(|dirs| contains(&dirs.all(), dir))
+    }
+
+    /// Returns the other entries of `log.dirs` of the node that has `dir`.
+    pub(crate) fn other_dirs(&self, dir: &Path) -> Vec<PathBuf> {
+        self.node_dirs(dir)
+            .into_iter()
+            .flat_map(|dirs| dirs.log_dirs)
+            .filter(|other| !is_same(other, dir))
+            .collect()
     }
 
     /// Returns the configuration sources, with the validated `--set` values as overrides.

@@ -17,6 +17,15 @@ pub(crate) struct TimeArg {
     pub(crate) doubt: Option<String>,
 }
 
+impl TimeArg {
+    /// Returns why a command that deletes should not trust the time: its unit, or that it is over a day ahead.
+    pub(crate) fn doubt_for_deletion(&self, now_ms: i64) -> Option<String> {
+        let is_distant = self.time.get().saturating_sub(now_ms) > 86_400_000;
+        let distant = || format!("{} is more than a day in the future", format(self.time.get()));
+        self.doubt.clone().or_else(|| is_distant.then(distant))
+    }
+}
+
 /// Parses Unix milliseconds or a time such as `2024-10-05T02:00:00.123Z`, `2024-10-05 02:00+02:00` or
 /// `2024-10-05`.
 ///

@@ -75,9 +75,9 @@ pub(crate) fn run(args: &TrimArgs) -> Result<bool> {
     let target = offline_target(&args.path)?;
     let mut trim = Trim::new(if args.write { Access::Write } else { Access::ReadOnly }.backend());
     let now_ms = SystemClock.now_ms();
-    match args.before.as_ref().and_then(|before| before.doubt.as_ref()) {
+    match args.before.as_ref().and_then(|before| before.doubt_for_deletion(now_ms)) {
         Some(doubt) if args.write && !args.force => {
-            return Err(Error::Usage(format!("--before {doubt}; --force uses the number as it is")));
+            return Err(Error::Usage(format!("--before {doubt}; --force uses the time as it is")));
         }
         Some(doubt) => errln!("kseg: warning: --before {doubt}"),
         None => {}
@@ -95,7 +95,7 @@ pub(crate) fn run(args: &TrimArgs) -> Result<bool> {
         ui::print_verdict(format!("The time limit is {}{remark}.\n", time::format(limit)))?;
     }
     print_plan(&plan, args.json)?;
-    warn_about_consumers(&plan);
+    warn_about_consumers(&plan, &args.sources.other_dirs(target.data_dir()));
     let refused = plan.steps().iter().any(|step| step.kind == StepKind::Refused);
     let written = args.write && !plan.is_empty();
     if written {
@@ -124,12 +124,15 @@ pub(crate) fn run(args: &TrimArgs) -> Result<bool> {
 }
 
 /// Warns about each group that has not read records that the plan deletes.
-fn warn_about_consumers(plan: &Plan) {
+fn warn_about_consumers(plan: &Plan, other_dirs: &[PathBuf]) {
     let mut positions = None;
     for step in plan.steps().iter().filter(|step| step.kind == StepKind::Delete) {
         let (Some(deleted), Some(id)) = (&step.offsets, Partition::at(&step.path).id) else { continue };
-        let positions = positions.get_or_insert_with(|| groups::positions(target::parent(&step.path)));
-        for (group, offset) in positions.get(&id).into_iter().flatten() {
+        let positions = positions.get_or_insert_with(|| {
+            let dirs = other_dirs.iter().map(PathBuf::as_path).chain([target::parent(&step.path)]);
+            dirs.map(groups::positions).collect::<Vec<_>>()
+        });
+        for (group, offset) in positions.iter().filter_map(|of_dir| of_dir.get(&id)).flatten() {
             let (first, last) = (deleted.start.get().max(*offset), deleted.end.get() - 1);
             if first <= last {
                 errln!(

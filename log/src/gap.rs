@@ -5,7 +5,7 @@
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use kseg_format::{MetaProperties, Offset, TopicPartition};
+use kseg_format::{CleanShutdown, MetaProperties, Offset, TopicPartition};
 use kseg_io_backends::{Backend, OpenHow};
 use kseg_segment::BatchReader;
 
@@ -41,8 +41,8 @@ pub(crate) struct Gap {
     pub(crate) cleaned: Option<Offset>,
     /// The first segment that is being deleted or replaced, from `segment` or else from the start of the gap.
     pub(crate) retired: Option<Offset>,
-    /// The result of [`looks_tiered`].
-    pub(crate) tiered: bool,
+    /// The result of [`judge_start`], for a gap before the first segment.
+    pub(crate) by_log_start: Option<Verdict>,
 }
 
 impl Gap {
@@ -58,7 +58,7 @@ impl Gap {
         let retired = self.retired.filter(|base| *base < end);
         if self.segment.is_none() {
             // Only the epoch file shows this gap. It is written in the background, so it can lag behind retention.
-            return if self.tiered || retired.is_some() { Verdict::Explained } else { Verdict::Unexplained };
+            return retired.map(|_| Verdict::Explained).or(self.by_log_start).unwrap_or(Verdict::Unexplained);
         }
         // The cleaner updates its checkpoint only after it has replaced the segments.
         if self.cleaned >= Some(end) || retired == self.segment {
@@ -168,15 +168,26 @@ pub(crate) fn is_uncompacted(
     id.topic == CLUSTER_METADATA_TOPIC || config.is_some_and(is_known)
 }
 
-/// Returns whether the offsets before the first segment may be in remote storage.
+/// Returns whether the configuration rules out that a partition has segments in remote storage.
+pub(crate) fn is_local(config: Option<&ConfigResolver>, id: &TopicPartition) -> bool {
+    config.is_some_and(|config| !config.partition(id).effective().remote_storage_enable)
+}
+
+/// Judges the offsets between a broker's checkpointed log `start` and the `first` segment.
 ///
-/// A broker checkpoints a log start before the `first` segment only for a tiered partition.
-pub(crate) fn looks_tiered(
+/// A broker checkpoints such a start only for a tiered partition. Before a clean shutdown, it can also lag behind retention.
+pub(crate) fn judge_start(
     backend: &dyn Backend,
     data_dir: &Path,
     start: Option<Offset>,
     first: Offset,
-) -> bool {
-    start.is_some_and(|start| (Offset::ZERO..first).contains(&start))
-        && matches!(backend.names().stat(&data_dir.join(MetaProperties::FILE_NAME)), Ok(Some(_)))
+    is_local: impl FnOnce() -> bool,
+) -> Option<Verdict> {
+    let has = |name| matches!(backend.names().stat(&data_dir.join(name)), Ok(Some(_)));
+    start.filter(|start| (Offset::ZERO..first).contains(start) && has(MetaProperties::FILE_NAME))?;
+    if !is_local() {
+        return Some(Verdict::Explained);
+    }
+    let lost = Verdict::Lost("the log start offset is before them in a topic that is not tiered");
+    has(CleanShutdown::FILE_NAME).then_some(lost)
 }

@@ -148,6 +148,13 @@ const SIGNAL_CHECK: Duration = Duration::from_millis(100);
 pub(crate) fn run(args: &AppendArgs) -> Result<bool> {
     let (data_dir, partition) = split_partition_path(&args.dir)?;
     let mut sources = args.sources.checked(&args.settings, &data_dir)?;
+    let mut elsewhere =
+        args.sources.other_dirs(&data_dir).into_iter().map(|dir| dir.join(partition.to_string()));
+    if let Some(other) = elsewhere.find(|folder| folder.exists() && !args.dir.exists()) {
+        let other = crate::ui::path(&other);
+        let cause = format!("a broker does not start with two folders for one partition; append to {other}");
+        return Err(Error::invalid(&args.dir, cause));
+    }
     if args.durable {
         sources.overrides.insert("flush.messages".to_owned(), "1".to_owned());
     }

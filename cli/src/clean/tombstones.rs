@@ -1,4 +1,4 @@
-//! The tombstones in the compacted part of a log. Compaction removes them only when new records make the log dirty.
+//! Purges and reports the tombstones of a log. Compaction removes them only when new records make the log dirty.
 
 use std::time::Duration;
 
@@ -22,6 +22,9 @@ struct Tombstones {
     waiting: u64,
     /// The time at which all of them have expired.
     last_expiry_ms: i64,
+    /// The number that compaction has not reached. The older values of their keys are still stored.
+    uncompacted: u64,
+    last_uncompacted: Offset,
 }
 
 /// Removes the expired tombstones of a log that has just been cleaned, if `work` asks for it, and reports the rest.
@@ -33,10 +36,13 @@ pub(super) fn purge(
     stop: &StopSignal,
     out: &mut Output,
 ) -> Result<()> {
-    let checkpoint = manager.checkpoint(log.partition())?;
-    let Some(clean_end) = checkpoint.filter(|_| work.purges() || work.all()) else { return Ok(()) };
+    if !work.purges() && !work.all() {
+        return Ok(());
+    }
+    let clean_end = manager.checkpoint(log.partition())?.unwrap_or(log.log_start_offset());
+    let end = if work.purges() { log.log_end_offset() } else { clean_end };
     let now = Timestamp::new(log.now_ms());
-    let mut found = count(log, clean_end, now)?;
+    let mut found = count(log, clean_end, end, now)?;
     if work.purges() && found.expired > 0 {
         // The checkpoint can be inside a segment, and a round handles whole ones.
         let first_uncleanable = Sections::of_log(log, Some(clean_end), now)?.first_uncleanable_offset;
@@ -48,7 +54,7 @@ pub(super) fn purge(
             out.round(log.partition(), first, &round, end < clean_end);
             first = end;
         }
-        let before = std::mem::replace(&mut found, count(log, clean_end, now)?).expired;
+        let before = std::mem::replace(&mut found, count(log, clean_end, end, now)?).expired;
         let message = format!("purged {} expired tombstones", before.saturating_sub(found.expired));
         out.change(Change::new(Kind::Maintenance, log.dir(), message));
     }
@@ -65,11 +71,40 @@ pub(super) fn purge(
             time::format(found.last_expiry_ms)
         ));
     }
+    if found.uncompacted > 0 {
+        let (count, last) = (found.uncompacted, found.last_uncompacted);
+        let obstacle = obstacle(log, &Sections::of_log(log, Some(clean_end), now)?, last)?;
+        let message = format!(
+            "{count} tombstones up to offset {last} are not purged, and the older values of their keys stay: {obstacle}"
+        );
+        // These options together ask for every record to be compacted.
+        if work.all() && work.roll { out.error(log.partition(), message) } else { warn(message) }
+    }
     Ok(())
 }
 
-/// Counts the tombstones below `end` to which compaction has given an expiry time.
-fn count(log: &Log, end: Offset, now: Timestamp) -> Result<Tombstones> {
+/// Returns why compaction has not reached `offset`, and what to do.
+fn obstacle(log: &Log, sections: &Sections, offset: Offset) -> Result<String> {
+    let (committed, stable) = (log.high_watermark(), log.last_stable_offset());
+    let is_unstable =
+        stable <= offset.max(sections.first_uncleanable_dirty_offset) && stable < log.log_end_offset();
+    Ok(if offset < sections.first_uncleanable_offset {
+        "the log does not exceed min.cleanable.dirty.ratio; add --all".to_owned()
+    } else if is_unstable && stable < committed {
+        format!("a transaction is open at offset {stable}; run this again after it has ended")
+    } else if is_unstable {
+        format!(
+            "compaction stops at the high watermark {committed}, which only the broker raises; start the broker, stop it once the records are replicated, and run this again"
+        )
+    } else if offset >= log.sealed_segments()?.1 {
+        "the active segment is not compacted; add --roll".to_owned()
+    } else {
+        "their segments are newer than min.compaction.lag.ms; add --set min.compaction.lag.ms=0".to_owned()
+    })
+}
+
+/// Counts the tombstones below `end`. Those below `clean_end` count only if compaction has given them an expiry time.
+fn count(log: &Log, clean_end: Offset, end: Offset, now: Timestamp) -> Result<Tombstones> {
     let (mut found, mut next, mut scratch) = (Tombstones::default(), log.log_start_offset(), Vec::new());
     while next < end.min(log.log_end_offset()) {
         let Some(region) = log.read(next, 1 << 20, Isolation::LogEnd, true)?.region else { break };
@@ -80,12 +115,20 @@ fn count(log: &Log, end: Offset, now: Timestamp) -> Result<Tombstones> {
             let batch = batch.map_err(corrupt)?;
             let header = batch.header();
             next = header.next_offset();
-            let Some(expiry) = header.delete_horizon().filter(|_| !header.is_control()) else { continue };
+            if header.is_control() || header.delete_horizon().is_none() && next <= clean_end {
+                continue;
+            }
             for record in batch.records(&mut scratch, BATCH_BYTES_MAX).map_err(corrupt)? {
-                match record.map_err(corrupt)?.value() {
-                    Some(_) => {}
-                    None if expiry <= now => found.expired += 1,
-                    None => {
+                let record = record.map_err(corrupt)?;
+                match header.delete_horizon() {
+                    _ if record.value().is_some() => {}
+                    _ if record.offset() >= clean_end => {
+                        found.uncompacted += 1;
+                        found.last_uncompacted = record.offset();
+                    }
+                    None => {}
+                    Some(expiry) if expiry <= now => found.expired += 1,
+                    Some(expiry) => {
                         found.waiting += 1;
                         found.last_expiry_ms = found.last_expiry_ms.max(expiry.get());
                     }

@@ -172,9 +172,14 @@ fn check_files(ensemble: &Ensemble<'_>, dir: &Dir, log: Option<&NodeAssignment>,
 }
 
 fn lost_log(ensemble: &Ensemble<'_>, dir: &Dir, message: &str, evidence: String, report: &mut Report) {
+    // The snapshot at offset 0 has the first voters, which the log does not replace.
+    let names_snapshot = evidence.contains(".checkpoint") && !evidence.contains("00000000000000000000-");
     let finding = report
         .add(Severity::Error, Kind::MetadataLog, &dir.path.join(METADATA_FOLDER), message)
         .evidence(evidence);
+    if names_snapshot && dir.path.join(METADATA_FOLDER).join("00000000000000000000.log").exists() {
+        finding.action("move the damaged snapshot away; the log still starts at offset 0, so the node can replay it instead");
+    }
     if ensemble.node.has_role("controller") != Some(false) {
         finding.action("if this is the only controller, restore the folder from a backup before starting it: a broker renames every partition that the log does not list to -stray");
     }

@@ -11,6 +11,8 @@ use std::path::{Path, PathBuf};
 use clap::{Args, ValueEnum};
 use kseg_format::Offset;
 use kseg_format::internal_topics::InternalTopic;
+use kseg_io_backends::StdBackend;
+use kseg_log::verify::{Problem, Severity, Verifier};
 use kseg_segment::{FileKind, Suffix, parse_file_name};
 
 use crate::error::{Error, Result};
@@ -32,6 +34,7 @@ use report::Report;
 /// detecting the file type.
 ///
 /// A partition folder or data directory stands for all such files in it, except those with one of these suffixes.
+/// Offsets that are missing from a folder are reported on standard error, as kseg verify judges them.
 ///
 /// With --records, the records of __consumer_offsets, __transaction_state and __cluster_metadata are decoded. A
 /// record of an unknown type or version is shown raw.
@@ -135,9 +138,25 @@ pub(crate) fn run(args: &DumpArgs) -> Result<bool> {
             }
             progress.iter().for_each(|bar| bar.inc(1));
         }
+        report.send()?;
+        good &= !listed || is_complete(path);
     }
-    report.send()?;
     Ok(good)
+}
+
+/// Warns about missing offsets in a folder, which no single file shows. Returns whether none are known to be lost.
+fn is_complete(path: &Path) -> bool {
+    let (Ok(target), backend) = (Target::resolve(path), StdBackend::new()) else { return true };
+    let reports =
+        target.partitions().iter().filter_map(|folder| Verifier::new(&backend).partition(&folder.path).ok());
+    let mut complete = true;
+    for finding in reports.flat_map(|report| report.findings) {
+        if matches!(finding.problem, Problem::OffsetGap | Problem::MissingLog) {
+            errln!("kseg: {}", crate::verify::describe(&finding).trim_end());
+            complete &= finding.severity != Severity::Error;
+        }
+    }
+    complete
 }
 
 /// Prints an input error after the buffered output and returns `false`. Output errors are returned.

@@ -503,7 +503,9 @@ fn an_index_is_checked_with_a_missing_renamed_or_truncated_log() {
 fn the_snapshot_of_a_metadata_log_is_shown_as_its_batches() {
     let dir = folder();
     let name = "00000000000000000123-0000000001.checkpoint";
-    fs::copy(golden("control").join(file("log")), dir.path().join(name)).expect("copy");
+    // The third batch is the footer.
+    let batches = fs::read(golden("control").join(file("log"))).expect("read");
+    fs::write(dir.path().join(name), &batches[..254]).expect("write");
     let text = String::from_utf8(good(dir.path(), &["dump", name, "-r"], b"")).expect("text");
     assert!(text.contains(" SNAPSHOT_HEADER (3)") && text.ends_with(" batches, no problems\n"), "{text}");
 }

@@ -305,3 +305,110 @@ fn a_wrong_option_is_named_and_never_reported_as_damage() {
     f.run("append new/t-0 --metadata-dir disk-b", "", 1);
     assert!(all(&f.path("")) == before);
 }
+
+#[test]
+fn a_tombstone_above_the_high_watermark_fails_the_purge() {
+    let f = node();
+    f.run(&format!("append disk-b/users-0 --format json {NODE}"), "{\"key\":\"31\",\"value\":null}\n", 0);
+    let erase = format!(
+        "clean run disk-b users-0 --all --roll --purge-tombstones --set delete.retention.ms=0 --write {NODE}"
+    );
+    let printed = f.run(&erase, "", 1).err;
+    assert_has(&printed, "1 tombstones up to offset 50 are not purged");
+    assert_has(&printed, "the high watermark 50, which only the broker raises; start the broker");
+    shell(&f, "sed -i 's/users 0 50/users 0 51/' disk-b/replication-offset-checkpoint");
+    assert_has(&f.ok(&erase).err, "purged 1 expired tombstones");
+}
+
+#[test]
+fn commands_that_write_find_the_other_directories() {
+    let f = node();
+    for command in ["trim disk-b --max-size 1", "clean plan disk-b", "topics describe disk-b"] {
+        let found = f.ok(&format!("{command} {NODE}"));
+        assert_eq!(found.out, f.ok(&format!("{command} {NODE} --metadata-dir disk-a")).out);
+        assert!(!(found.out + &found.err).contains("--metadata-dir"), "{command}");
+    }
+    assert_has(&f.run(&format!("append disk-b/orders-0 {NODE}"), "v\n", 1).err, "append to disk-a/orders-0");
+    assert!(!f.path("disk-b/orders-0").exists());
+}
+
+#[test]
+fn a_distant_time_deletes_nothing_without_force() {
+    let f = node();
+    let before = all(&f.path(""));
+    for time in ["17982520000000", "2539-01-01"] {
+        let printed = f.run(&format!("trim disk-a/orders-0 --before {time} --write {NODE}"), "", 2);
+        assert_has(&printed.err, "is more than a day in the future");
+    }
+    assert!(all(&f.path("")) == before);
+}
+
+#[test]
+fn repair_refuses_a_conflicting_identity_and_rebuilds_a_removed_one() {
+    for key in ["node.id", "cluster.id"] {
+        let f = changed(&format!("sed -i 's/^{key}=.*/{key}=2/' disk-b/meta.properties"));
+        let repair = format!("repair disk-b --write {NODE}");
+        assert_has(&f.run(&repair, "", 1).out, "move the file away and repair again");
+        shell(&f, "rm disk-b/meta.properties");
+        f.ok(&repair);
+        assert_healthy(&f, NODE);
+    }
+}
+
+#[test]
+fn repair_does_not_take_a_topic_id_from_a_contradicted_partition() {
+    for (script, options) in [("", NODE), ("", ""), ("rm -r disk-b/orders-1", NODE)] {
+        let f = changed(&format!(
+            "rm -r disk-a/__cluster_metadata-0 disk-a/orders-0/partition.metadata
+             cp disk-b/users-0/partition.metadata disk-a/orders-2; {script}"
+        ));
+        let printed = f.run(format!("repair disk-a --write {options}").trim(), "", 1);
+        assert_has(&printed.out, "the topic id is unknown");
+        assert!(!f.path("disk-a/orders-0/partition.metadata").exists());
+    }
+}
+
+#[test]
+fn repair_refuses_a_metadata_log_without_its_start() {
+    let f = changed("cd disk-a/__cluster_metadata-0; rm *.checkpoint 00000000000000000000.*");
+    let before = all(&f.path("disk-a/__cluster_metadata-0"));
+    assert_has(&f.run(&format!("repair disk-a --write {NODE}"), "", 1).out, "cannot be replayed");
+    assert_has(&f.run("verify disk-a", "", 1).out, "offsets 0 to 53");
+    assert!(all(&f.path("disk-a/__cluster_metadata-0")) == before);
+}
+
+#[test]
+fn a_lost_first_segment_is_not_taken_for_tiered_storage() {
+    let f = changed("rm disk-a/orders-2/*15.*");
+    assert_eq!(findings(&f, NODE, 1), ["error corrupt-log disk-a/orders-2"]);
+    assert_has(&f.run("verify disk-a", "", 1).out, "offsets 20 to 29");
+    f.run("cat disk-a/orders-2", "", 1);
+    assert_has(&f.ok(&format!("repair disk-a --write {NODE}")).out, "10 offsets lost");
+    assert_healthy(&f, NODE);
+    let killed = changed("rm disk-a/orders-2/*15.* disk-?/.kafka_cleanshutdown");
+    assert_eq!(findings(&killed, NODE, 0), ["warning offset-gap disk-a/orders-2"]);
+}
+
+#[test]
+fn an_empty_metadata_snapshot_is_damage_and_can_be_moved_away() {
+    let f = changed("truncate -s 0 disk-a/__cluster_metadata-0/*.checkpoint");
+    for command in [&format!("verify {NODE}"), "dump disk-a/__cluster_metadata-0"] {
+        assert_has(&f.run(command, "", 1).out, "the footer is missing");
+    }
+    assert_has(&doctor(&f, NODE, 1)[0]["next"].to_string(), "move the damaged snapshot away");
+    shell(&f, "rm disk-a/__cluster_metadata-0/*.checkpoint");
+    assert_healthy(&f, NODE);
+}
+
+#[test]
+fn cat_dump_and_verify_agree_about_a_lost_segment() {
+    for (script, folder) in [
+        ("truncate -s 0 disk-b/users-0/*15.log", "disk-b/users-0"),
+        ("rm disk-a/orders-0/*15.*", "disk-a/orders-0"),
+    ] {
+        let f = changed(script);
+        assert_has(&f.run(&format!("verify {folder}"), "", 1).out, "offsets 15 to 29");
+        assert_has(&f.run(&format!("dump {folder}"), "", 1).err, "offsets 15 to 29");
+        assert_has(&f.run(&format!("cat {folder}"), "", 1).err, "15");
+    }
+}

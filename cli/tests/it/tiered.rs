@@ -68,6 +68,10 @@ fn no_command_changes_the_history() {
 fn doctor_expects_no_local_retention_of_a_tiered_topic() {
     for (tiered, overdue) in [("true", false), ("false", true)] {
         let f = broker(tiered);
+        if overdue {
+            // Without tiered storage, this history would show a lost segment.
+            FILES.iter().for_each(|file| f.write(file, "0\n0\n"));
+        }
         for entry in fs::read_dir(f.path("d/t-0")).expect("folder") {
             let file = File::open(entry.expect("entry").path()).expect("open");
             file.set_modified(SystemTime::now() - Duration::from_secs(86_400)).expect("time");

@@ -2,10 +2,11 @@
 
 use std::ops::Range;
 
-use kseg_format::Offset;
 use kseg_format::checkpoint_files::CLEANER_OFFSETS;
+use kseg_format::{Offset, Timestamp};
 
 use super::event::ReadWarning;
+use super::hints;
 use super::layout::{Layout, SegmentFile};
 use super::partition::Partition;
 use crate::gap::{Gap, Marks, Verdict};
@@ -25,26 +26,39 @@ pub(super) fn after_segment(
     segment: &SegmentFile,
     offsets: Range<Offset>,
 ) -> Option<ReadWarning> {
-    check(partition, layout, Some(segment.base), offsets)
+    check(partition, layout, Some(segment), offsets)
 }
 
 fn check(
     partition: &Partition,
     layout: &Layout,
-    segment: Option<Offset>,
+    file: Option<&SegmentFile>,
     offsets: Range<Offset>,
 ) -> Option<ReadWarning> {
     if offsets.is_empty() {
         return None;
     }
+    let (segment, cleaned) =
+        (file.map(|file| file.base), partition.checkpoint(CLEANER_OFFSETS).ok().flatten());
+    let retired = layout.retired.range(segment.unwrap_or(offsets.start)..).next().copied();
+    // Compaction rewrites the indexes too, so entries in the gap show that the file has lost its end.
+    let indexed = file.filter(|_| retired.is_none_or(|base| base >= offsets.end)).map_or(0, |file| {
+        let by_offset = hints::offset_entry(&*partition.backend, file, offsets.end).map(|entry| entry.offset);
+        let by_time =
+            hints::time_entry(&*partition.backend, file, Timestamp::new(i64::MAX)).map(|(_, at)| at);
+        [by_offset, by_time].iter().flatten().filter(|at| offsets.contains(at)).count()
+    });
+    let is_indexed =
+        indexed > 1 || indexed > 0 && offsets.end > cleaned.unwrap_or_default().max(layout.stored_start);
     let gap = Gap {
         offsets: offsets.clone(),
         segment,
         log_start: layout.stored_start,
-        referenced: layout.orphans.range(segment.unwrap_or_default()..offsets.end).next().is_some(),
-        cleaned: partition.checkpoint(CLEANER_OFFSETS).ok().flatten(),
-        retired: layout.retired.range(segment.unwrap_or(offsets.start)..).next().copied(),
-        tiered: segment.is_none() && partition.looks_tiered(offsets.end),
+        referenced: is_indexed
+            || layout.orphans.range(segment.unwrap_or_default()..offsets.end).next().is_some(),
+        cleaned,
+        retired,
+        by_log_start: segment.is_none().then(|| partition.judge_start(offsets.end)).flatten(),
     };
     let segment_of = |offset| layout.segment_of(offset).map(|segment| (segment.base, segment.path.clone()));
     let marks = || Marks::read(&*partition.backend, &offsets, segment_of);

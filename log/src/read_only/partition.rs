@@ -97,21 +97,23 @@ impl Partition {
 
     /// Returns whether the data directory's configuration shows that the partition is not compacted.
     pub(super) fn is_uncompacted(&self) -> bool {
-        let Some((parent, id)) = &self.parent else { return false };
+        let Some((_, id)) = &self.parent else { return false };
+        gap::is_uncompacted(self.config().as_ref(), id, self.is_checkpointed())
+    }
+
+    fn config(&self) -> Option<ConfigResolver> {
+        let (parent, _) = self.parent.as_ref()?;
         let parent = if parent.as_os_str().is_empty() { Path::new(".") } else { parent };
-        let config = ConfigResolver::read(&*self.backend, parent, &ConfigSources::default());
-        gap::is_uncompacted(config.as_ref().ok(), id, self.is_checkpointed())
+        ConfigResolver::read(&*self.backend, parent, &ConfigSources::default()).ok()
     }
 
     pub(super) fn is_checkpointed(&self) -> bool {
         matches!(self.checkpoint(RECOVERY_POINTS), Ok(Some(_)))
     }
 
-    /// Returns whether the offsets before the `first` segment may be in remote storage.
-    pub(super) fn looks_tiered(&self, first: Offset) -> bool {
-        let start = self.checkpoint(LOG_STARTS).ok().flatten();
-        self.parent
-            .as_ref()
-            .is_some_and(|(parent, _)| gap::looks_tiered(&*self.backend, parent, start, first))
+    /// Judges the offsets between the checkpointed log start and the `first` segment.
+    pub(super) fn judge_start(&self, first: Offset) -> Option<gap::Verdict> {
+        let ((parent, id), start) = (self.parent.as_ref()?, self.checkpoint(LOG_STARTS).ok()?);
+        gap::judge_start(&*self.backend, parent, start, first, || gap::is_local(self.config().as_ref(), id))
     }
 }

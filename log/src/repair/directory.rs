@@ -7,7 +7,8 @@ use std::sync::Arc;
 
 use kseg_format::checkpoint_files::{CLEANER_OFFSETS, HIGH_WATERMARKS, LOG_STARTS, RECOVERY_POINTS};
 use kseg_format::{
-    CleanShutdown, Offset, PartitionMetadata, TopicPartition, Uuid, parse_offsets, print_offsets,
+    CleanShutdown, MetaProperties, Offset, PartitionMetadata, TopicPartition, Uuid, parse_offsets,
+    print_offsets,
 };
 use kseg_io_backends::{Backend, Overlay};
 use kseg_segment::FileKind;
@@ -17,7 +18,7 @@ use super::files::{Files, SIDE_FILE_MAX, Scope, parent};
 use super::journal::JournalReplay;
 use super::partition::Partition;
 use super::plan::{Draft, Plan, Step, StepKind, refuse};
-use crate::config::{ClusterMetadata, ConfigResolver, ConfigSources};
+use crate::config::{ClusterMetadata, ConfigResolver, ConfigSources, NodeAssignment};
 use crate::error::Result;
 use crate::partition::open::REPAIR_UNFINISHED;
 use crate::read_only::journal::Pending;
@@ -28,6 +29,9 @@ use crate::verify::walk::leader_epochs;
 use crate::verify::{Problem, Severity, Verifier};
 
 const REPLICATE: &str = "if another broker has an in-sync replica, re-replicating is the better fix and loses nothing: move this folder out of the data directory and start the broker. A repaired replica differs from the others";
+
+const RESTORE_METADATA: &str =
+    "restore the folder from a backup, or move it away so that the node fetches it from a healthy controller";
 
 /// Options for repairing a data directory or a partition folder.
 #[derive(Clone, Debug)]
@@ -216,16 +220,26 @@ impl Repair {
         let verifier = Verifier::new(&*backend).config(context.config.as_ref()).without_journal();
         let report = verifier.deep(self.deep).partition(dir)?;
         let resumed = backend.names().stat(&dir.join(REPAIR_UNFINISHED))?.is_some();
+        // Intact files can still fail to replay.
+        if id.topic == CLUSTER_METADATA_TOPIC
+            && report.is_healthy()
+            && let Err(error) = NodeAssignment::read(&*backend, parent(dir), -1)
+        {
+            return refuse(dir, format!("the metadata log cannot be replayed: {error}; {RESTORE_METADATA}"));
+        }
         if report.findings.is_empty() && !resumed {
             return Ok(draft);
         }
         for finding in &report.findings {
             match finding.problem {
                 Problem::Unreadable => return refuse(&finding.path, &finding.message),
+                Problem::MissingLog if finding.path == dir && id.topic == CLUSTER_METADATA_TOPIC => {
+                    return refuse(dir, format!("{}; {RESTORE_METADATA}", finding.message));
+                }
                 _ if finding.path.extension().is_some_and(|extension| extension == "checkpoint") => {
                     return refuse(
                         &finding.path,
-                        "a metadata snapshot cannot be rebuilt; restore it, or move the folder away so that the node fetches it from a healthy controller",
+                        "a metadata snapshot cannot be rebuilt; restore it, move it away if the log still starts at offset 0, or move the folder away so that the node fetches it from a healthy controller",
                     );
                 }
                 Problem::FileName if finding.severity == Severity::Error && parent(&finding.path) == dir => {
@@ -323,13 +337,21 @@ impl Repair {
             Some(partition_metadata(&bytes).map(|metadata| metadata.topic_id))
         };
         let mut ids: BTreeMap<String, BTreeSet<[u8; 16]>> = BTreeMap::new();
-        for entry in names.list(root)? {
-            if let Some(Ok((partition, DirKind::Current))) = entry.name.to_str().map(parse_dir_name)
-                && let Some(Ok(id)) = read(&root.join(&entry.name))
-            {
-                ids.entry(partition.topic).or_default().insert(id.to_bytes());
+        let others = self.other_dirs.iter().filter_map(|dir| Some((dir, names.list(dir).ok()?)));
+        for (dir, entries) in [(root, names.list(root)?)].into_iter().chain(others) {
+            for entry in entries {
+                if let Some(Ok((partition, DirKind::Current))) = entry.name.to_str().map(parse_dir_name)
+                    && let Some(Ok(id)) = read(&dir.join(&entry.name))
+                {
+                    ids.entry(partition.topic).or_default().insert(id.to_bytes());
+                }
             }
         }
+        // A KRaft node may have other directories that contradict this one.
+        let meta = names.read(&root.join(MetaProperties::FILE_NAME), SIDE_FILE_MAX).ok().flatten();
+        let is_kraft = meta
+            .is_some_and(|bytes| MetaProperties::parse(&bytes).is_ok_and(|meta| meta.directory_id.is_some()));
+        let sees_node = !is_kraft || self.sources.server_properties.is_some() || !self.other_dirs.is_empty();
         let cluster = std::cell::LazyCell::new(|| {
             ClusterMetadata::read(&*self.backend, self.sources.metadata_dir.as_ref().unwrap_or(root))
                 .ok()
@@ -346,8 +368,10 @@ impl Repair {
             };
             let known = || {
                 let agreed = siblings
-                    .filter(|ids| ids.len() == 1)
-                    .and_then(|ids| ids.first().copied().map(Uuid::from_bytes));
+                    .filter(|ids| ids.len() == 1 && sees_node)
+                    .and_then(|ids| ids.first())
+                    .filter(|id| ids.values().filter(|of_topic| of_topic.contains(*id)).count() == 1)
+                    .map(|id| Uuid::from_bytes(*id));
                 let own = context.config.as_ref().and_then(|config| config.required_id(topic));
                 own.or_else(|| cluster.as_ref()?.topic_id(topic)).or(agreed)
             };
@@ -361,7 +385,7 @@ None | Some(Err(_)) => match known() {
                     None if context.config.as_ref().is_some_and(ConfigResolver::is_zookeeper_dir) => {
                         draft.set_aside(path, "it is damaged, and a ZooKeeper broker gets the topic id from its controller");
                     }
-                    None => draft.note(StepKind::Refused, &path, "the topic id is unknown, and a broker discards a partition without one; pass --metadata-dir, or copy this file from another replica"),
+                    None => draft.note(StepKind::Refused, &path, "the topic id is unknown, and a broker discards a partition without one; pass --server-properties or --metadata-dir, or copy this file from another replica"),
                 },
                 Some(Ok(id)) if assigned().is_some_and(|assigned| assigned != id) => {
                     draft.note(StepKind::Refused, &path, "the metadata log has another id for this topic, so a broker sets the folder aside; if it is not from a deleted topic, empty this file and repair again");

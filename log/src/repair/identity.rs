@@ -28,6 +28,30 @@ pub(super) fn plan(backend: &dyn Backend, repair: &Repair, scope: &Scope) -> Res
     if scope.single && !matches!(stored, Some(None)) {
         return Ok(draft);
     }
+    let conflict = own.as_ref().and_then(|own| {
+        let mut others = repair.other_dirs.iter().filter_map(|dir| Some((dir, read(dir)?)));
+        let reserved = own.directory_id.filter(|id| id.is_reserved());
+        reserved.map(|id| format!("directory.id {id} is reserved")).or_else(|| {
+            others.find_map(|(dir, other)| {
+                // A server.properties that fits this directory shows that the other node id is the wrong one.
+                let ids =
+                    own.node_id.zip(other.node_id).filter(|_| repair.sources.server_properties.is_none());
+                let is_expected = own.cluster_id.is_some() || own.version > 0;
+                let key = match (ids, other.cluster_id) {
+                    (Some((own, other)), _) if own != other => format!("node id {other}"),
+                    (_, Some(id)) if is_expected && own.cluster_id.as_ref() != Some(&id) => {
+                        format!("cluster.id {id}")
+                    }
+                    _ => return None,
+                };
+                Some(format!("{} has {key} and this file does not", dir.display()))
+            })
+        })
+    });
+    if let Some(conflict) = conflict {
+        draft.note(StepKind::Refused, &path, format!("{conflict}, so a broker does not start; if this file is wrong and the directory belongs to this node, move the file away and repair again"));
+        return Ok(draft);
+    }
     if let Some(id) = own.as_ref().and_then(|meta| meta.directory_id) {
         let has_id = |dir: &&PathBuf| read(dir).is_some_and(|meta| meta.directory_id == Some(id));
         if let Some(other) = repair.other_dirs.iter().find(has_id) {

@@ -147,9 +147,13 @@ impl Partition<'_> {
                 ),
             );
         }
+        let lost_start = (self.report.findings.iter())
+            .filter(|finding| (finding.problem, finding.severity) == (Problem::OffsetGap, Severity::Error))
+            .find_map(|finding| finding.offsets.as_ref().filter(|gap| Some(gap.end) == first_log));
         if let Some(missing) = self
             .missing_segments()
             .first()
+            .or(lost_start.map(|gap| &gap.start))
             .zip(first_log)
             .map(|(&from, to)| from..to)
             .filter(|range| !range.is_empty())

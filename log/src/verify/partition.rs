@@ -19,7 +19,7 @@ use crate::gap::{self, Gap, Marks, Verdict};
 use crate::partition::open::{REPAIR_UNFINISHED, STATE_FILE, stored_log_start};
 use crate::read_only::file::Result;
 use crate::sync::Mutex;
-use crate::topic_name::{DirKind, parse_dir_name};
+use crate::topic_name::{CLUSTER_METADATA_TOPIC, DirKind, parse_dir_name};
 
 /// The size limit for a snapshot that is read whole to explain a gap.
 const SNAPSHOT_MAX: u64 = 4 << 20;
@@ -108,7 +108,14 @@ impl<'a> Partition<'a> {
         });
         partition.log_start = partition.checkpoint(LOG_STARTS).max(stored.map(Offset::get)).unwrap_or(0);
         let first = partition.segments.first().map_or(i64::MAX, |(base, _)| *base);
-        if partition.log_start < first
+        let snapshot_ends =
+            partition.batch_files.iter().filter_map(|name| name.split_once('-')?.0.parse().ok());
+        let replayed_from = snapshot_ends.max().unwrap_or(0);
+        let is_metadata = partition.key.as_ref().is_some_and(|id| id.topic == CLUSTER_METADATA_TOPIC);
+        if is_metadata && replayed_from < first && !partition.segments.is_empty() {
+            let message = "the metadata log cannot be replayed: no segment or snapshot has its first records";
+            report.add(Finding::new(Problem::MissingLog, dir, message).covering(replayed_from..first));
+        } else if partition.log_start < first
             && !partition.report_orphans(0..first, &mut report)
             && !partition.segments.is_empty()
             && let Some(epoch) = partition.epochs.iter().flatten().next()
@@ -324,8 +331,11 @@ impl<'a> Partition<'a> {
             cleaned: checkpoint(CLEANER_OFFSETS),
             retired: if swapping { Some(from) } else { self.renamed.range(from..).next().copied() }
                 .map(Offset::new),
-            tiered: base.is_none()
-                && gap::looks_tiered(self.backend, &self.checkpoints.dir, checkpoint(LOG_STARTS), end),
+            by_log_start: self.key.as_ref().filter(|_| base.is_none()).and_then(|id| {
+                let is_local =
+                    || self.checkpoints.check_config(self.backend, |config| gap::is_local(config, id));
+                gap::judge_start(self.backend, &self.checkpoints.dir, checkpoint(LOG_STARTS), end, is_local)
+            }),
         };
         let segment_of = |offset: Offset| {
             let n = self.segments.partition_point(|(base, _)| *base <= offset.get()).checked_sub(1)?;

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use kseg_format::checkpoint_files::LEADER_EPOCHS;
-use kseg_format::{BatchHeader, EpochEntry, Offset, Timestamp};
+use kseg_format::{Batch, BatchHeader, ControlKey, ControlType, EpochEntry, Offset, Timestamp};
 use kseg_io_backends::Backend;
 use kseg_segment::FileKind;
 
@@ -86,14 +86,46 @@ pub(super) fn batches_only(
 ) -> Result<()> {
     let name = path.file_name().and_then(|name| kseg_segment::parse_file_name(name.to_str()?));
     let mut walk = Walk::open(backend, path, name.map_or(Offset::ZERO, |name| name.offset), None, &[], deep)?;
+    let (mut last, mut is_damaged) = (None, false);
     while let Some(item) = walk.next()? {
         match item {
-            Item::Batch { header, .. } => count(&header, report),
-            Item::Damage(damage) => report.add(finding(path, damage)),
+            Item::Batch { header, position } => {
+                count(&header, report);
+                last = Some((position, header.size()));
+            }
+            Item::Damage(damage) => {
+                is_damaged = true;
+                report.add(finding(path, damage));
+            }
             Item::Zeros(_) => {}
         }
     }
+    if !is_damaged {
+        missing_footer(path, &mut walk, last)?.into_iter().for_each(|found| report.add(found));
+    }
     Ok(())
+}
+
+/// Returns a finding if `path` is a metadata snapshot and its `last` batch, a position and a size, is not the footer.
+pub(super) fn missing_footer(
+    path: &Path,
+    walk: &mut Walk,
+    last: Option<(u64, usize)>,
+) -> Result<Option<Finding>> {
+    let is_footer = |bytes| {
+        let (batch, mut scratch) = (Batch::parse(bytes).ok().filter(|batch| batch.is_control())?, Vec::new());
+        let record = batch.records(&mut scratch, 1 << 20).ok()?.last()?.ok()?;
+        Some(ControlKey::parse(record.key()?).ok()?.kind == ControlType::SnapshotFooter)
+    };
+    let is_complete = match last {
+        _ if path.extension().is_none_or(|extension| extension != "checkpoint") => true,
+        None => false,
+        // Kafka does not require a footer in this file.
+        Some(_) if path.ends_with("bootstrap.checkpoint") => true,
+        Some((position, size)) => is_footer(walk.bytes(position, size)?) == Some(true),
+    };
+    Ok((!is_complete)
+        .then(|| Finding::new(Problem::TornTail, path, "the snapshot is incomplete: the footer is missing")))
 }
 
 #[inline]

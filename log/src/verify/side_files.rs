@@ -186,10 +186,19 @@ impl<'a> Checkpoints<'a> {
 
     /// Returns whether the configuration shows that a partition is not compacted.
     pub(super) fn is_uncompacted(&self, backend: &dyn Backend, partition: &TopicPartition) -> bool {
+        let checkpointed = self.get(RECOVERY_POINTS, partition).is_some();
+        self.check_config(backend, |config| gap::is_uncompacted(config, partition, checkpointed))
+    }
+
+    /// Applies `check` to the configuration, or to `None` if it is unreadable.
+    pub(super) fn check_config(
+        &self,
+        backend: &dyn Backend,
+        check: impl FnOnce(Option<&ConfigResolver>) -> bool,
+    ) -> bool {
         let read = || ConfigResolver::read(backend, &self.dir, &ConfigSources::default());
         let mut own = self.own_config.lock();
-        let config = self.given_config.or_else(|| own.get_or_insert_with(read).as_ref().ok());
-        gap::is_uncompacted(config, partition, self.get(RECOVERY_POINTS, partition).is_some())
+        check(self.given_config.or_else(|| own.get_or_insert_with(read).as_ref().ok()))
     }
 
     pub(super) fn get(&self, name: &str, partition: &TopicPartition) -> Option<i64> {

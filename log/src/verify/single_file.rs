@@ -42,13 +42,15 @@ pub fn batches<E: From<IoError>>(
     let first = || BufferedFile::open(backend, path).ok()?.header(0).ok()??.base_offset();
     let base = base.or_else(first).unwrap_or_default().max(Offset::ZERO);
     let mut walk = Walk::open(backend, path, base, None, &[], deep)?;
-    let (mut offset, mut skipped) = (base.get(), None);
+    let (mut offset, mut skipped, mut last, mut is_damaged) = (base.get(), None, None, false);
     while let Some(item) = walk.next()? {
         let (bytes, header, damage) = match item {
             Item::Batch { position, header } => {
+                last = Some((position, header.size()));
                 (position..position + header.size() as u64, Some(header), None)
             }
             Item::Damage(mut damage) => {
+                is_damaged = true;
                 // The scan has corrected the header of an intact batch. Show the stored value too.
                 let stored = BatchHeader::read(walk.bytes(damage.bytes.start, BatchHeader::MAX_LEN)?);
                 damage
@@ -59,7 +61,8 @@ pub fn batches<E: From<IoError>>(
             Item::Zeros(bytes) => {
                 let message = format!("the file ends with {} bytes of zeros", bytes.end - bytes.start);
                 let zeros = Finding::new(Problem::PreallocTail, path, message).at(bytes).error_if(false);
-                return visit(Part::Finding(zeros, offset));
+                visit(Part::Finding(zeros, offset))?;
+                break;
             }
         };
         skipped.take().map_or(Ok(()), &mut visit)?;
@@ -79,7 +82,8 @@ pub fn batches<E: From<IoError>>(
         damage.map_or(Ok(()), |damage| visit(Part::Finding(finding(path, damage), offset)))?;
         offset = end.map_or(offset, Offset::get);
     }
-    Ok(())
+    let incomplete = super::segment::missing_footer(path, &mut walk, last)?.filter(|_| !is_damaged);
+    incomplete.map_or(Ok(()), |found| visit(Part::Finding(found, offset)))
 }
 
 /// The result of checking an index.

@@ -233,8 +233,15 @@ fn tiered_storage_cannot_be_enabled_for_another_topic() {
 }
 
 #[test]
+fn repair_starts_a_log_that_is_not_tiered_at_its_first_segment() {
+    let broker = Broker::new(Some("false"));
+    assert!(!broker.repair(false) && broker.is_healthy());
+    assert_eq!(broker.history()[0], "0\n1\n2 20\n");
+}
+
+#[test]
 fn repair_changes_only_the_file_with_a_finding() {
-    for setting in [Some("true"), Some("false"), None] {
+    for setting in TIERED_SETTINGS {
         for ending in ["index", "timeindex"] {
             let broker = Broker::new(setting);
             broker.remove(30, ending);
