@@ -15,6 +15,7 @@ use kseg_format::checkpoint_files::{CLEANER_OFFSETS, HIGH_WATERMARKS, LOG_STARTS
 use kseg_format::{MetaProperties, Offset, PartitionMetadata, TopicPartition, Uuid, print_offsets};
 use kseg_io_backends::{Advice, IoError, Kind, Op, OpenHow, StdBackend, write_all};
 use kseg_log::file_scan::image::Offloaded;
+use kseg_log::repair::Repair;
 use kseg_log::{CLUSTER_METADATA_TOPIC, LoadOptions, LogDir, LogDirOptions};
 use kseg_store::archive_parts::{ID_FILE, positions_file, topics_file};
 use kseg_store::{Backend, Store};
@@ -334,6 +335,13 @@ impl Target {
                 dir.load_all(LoadOptions::default())?.failed.into_iter().chain(dir.shutdown()?.failed);
             failed.next().map_or(Ok(()), |(_, error)| Err(error))
         };
-        recover().map_err(|error: kseg_log::Error| Error::local(error))
+        recover().map_err(|error: kseg_log::Error| Error::local(error))?;
+        if topics.contains_key(CLUSTER_METADATA_TOPIC) {
+            // A data directory never opens the metadata log, so a repair builds its indexes and leader epochs.
+            let folder = self.dir.join(format!("{CLUSTER_METADATA_TOPIC}-0"));
+            let plan = Repair::new(self.backend.clone()).plan(&folder);
+            plan.and_then(|mut plan| plan.apply()).map_err(Error::local)?;
+        }
+        Ok(())
     }
 }

@@ -9,6 +9,7 @@ use kseg_archive::{Error, PushReport};
 use kseg_format::checkpoint_files::{CLEANER_OFFSETS, HIGH_WATERMARKS, LOG_STARTS};
 use kseg_format::{BatchOptions, LeaderEpoch, Offset, PartitionMetadata, RecordBatchBuilder, Timestamp};
 use kseg_io_backends::{Backend, StdBackend};
+use kseg_log::verify::Verifier;
 
 use crate::fixture::{Fixture, files};
 
@@ -88,6 +89,8 @@ impl Node {
         self.fixture.archive.restore(dir.path()).unwrap();
         let identity = |dir: &Path| fs::read(dir.join("meta.properties")).unwrap();
         assert!(String::from_utf8(identity(dir.path())).unwrap().contains("node.id=1"));
+        let report = Verifier::new(&StdBackend::new()).partition(&dir.path().join(folder)).unwrap();
+        assert!(report.findings.is_empty(), "{:?}", report.findings);
         stored(&dir.path().join(folder))
     }
 }
