@@ -114,7 +114,7 @@ impl Broker {
         fs::read_to_string(self.folder.join("broker.log")).unwrap_or_default()
     }
 
-    fn last_lines(&self) -> String {
+    pub(super) fn last_lines(&self) -> String {
         let log = self.log();
         let lines: Vec<&str> = log.lines().collect();
         lines[lines.len().saturating_sub(5)..].join("\n")

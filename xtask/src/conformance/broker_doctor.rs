@@ -182,7 +182,7 @@ fn kseg(kseg: &Path, root: &Path, arguments: &[&str], codes: &[i32]) -> Result<S
 }
 
 /// Returns the errors and warnings about a node, without the suggested commands.
-fn doctor(program: &Path, root: &Path) -> Result<Vec<String>, String> {
+pub(super) fn doctor(program: &Path, root: &Path) -> Result<Vec<String>, String> {
     // The test machine's disk may be nearly full.
     let output = kseg(program, root, &["doctor", "--json", "--disk-threshold", "100"], &[0, 1])?;
     let lines: Vec<Value> = output

@@ -1,7 +1,8 @@
 //! Follows `docs/moving-to-a-broker.md`: broker 1 adopts a store, broker 2 replicates it, and a consumer reads
 //! from broker 2 after broker 1 has stopped. Also compares the store's partitioner with the Java producer's.
 //!
-//! The store has used its journal, and the broker's directory gets journal and reserve files that it must ignore.
+//! The store has used its journal, and the broker's directory gets journal and reserve files that it must ignore. One
+//! more topic comes from a store that was restored from an archive.
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -12,6 +13,7 @@ use kseg_store::{Codec, Partition, Record, Store, TopicConfig};
 use serde_json::{Value, json};
 
 use super::broker::{Broker, check_clean_load, request};
+use super::broker_archive::Archive;
 use super::broker_config::wait_until;
 use super::broker_folders::difference;
 use super::golden::temp_dir;
@@ -47,7 +49,9 @@ fn migrate() -> Result {
     let folder = temp_dir()?;
     let store = folder.path().join("store");
     let leftovers = folder.path().join("leftovers");
-    let topics = write_store(&store, &leftovers)?;
+    let mut topics = write_store(&store, &leftovers)?;
+    let [offloaded, restored] = ["offloaded", "restored"].map(|name| folder.path().join(name));
+    topics.push(write_offloaded(&offloaded, &restored)?);
 
     let [mut first, mut second] = Broker::pair(folder.path(), FREQUENT_CLEANUP)?;
     second.start()?;
@@ -70,6 +74,10 @@ fn migrate() -> Result {
     }
     std::fs::remove_file(store.join("kseg-journal.0"))?;
     copy_partitions(&store, &log_dir)?;
+    if run_copy_script(&offloaded, &log_dir)?.contains("copied") {
+        return Err("the copy script accepted a partition with offloaded segments".into());
+    }
+    copy_partitions(&restored, &log_dir)?;
     let names = copy_leftovers(&leftovers, &log_dir)?;
     let saved = log_dir.join("partitioned-0/00000000000000000000.journal-00000000.cut");
     std::fs::write(saved, "records that a replay saved")?;
@@ -160,6 +168,28 @@ fn write_store(path: &Path, leftovers: &Path) -> Result<Vec<Snapshot>> {
     copy_leftovers(path, leftovers)?;
     store.close()?;
     Ok(snapshots)
+}
+
+/// Archives a store, and restores it twice: without its older segments to `offloaded`, and whole to `restored`.
+fn write_offloaded(offloaded: &Path, restored: &Path) -> Result<Snapshot> {
+    let (kseg, folder) = (super::dump::build_kseg()?, temp_dir()?);
+    let archive = Archive::new(&kseg, &folder.path().join("archive"));
+    let store = Store::open(folder.path().join("store"))?;
+    let config = TopicConfig::new().set("segment.ms", "86400000").local_retention_bytes(1 << 20);
+    let topic = store.topic_with("archived", config)?;
+    for age in [30, 20, 10] {
+        for n in 0..5 {
+            topic
+                .append(Record::new(format!("value {n}")).timestamp(SystemTime::now() - age * DAY))?
+                .wait()?;
+        }
+        archive.run("push", store.path(), &[])?;
+    }
+    let (config, records) = (topic.kafka_config(), vec![read(&topic.partition(0)?)?]);
+    store.close()?;
+    archive.run("restore", offloaded, &["--keep-offloaded"])?;
+    archive.run("restore", restored, &[])?;
+    Ok(Snapshot { name: "archived", config, records, routes: Vec::new() })
 }
 
 /// Copies the journal and reserve files and returns their names. Fails unless there are both.

@@ -169,7 +169,7 @@ fn read(path: &Path) -> Result<String, String> {
 }
 
 /// Returns the base offsets of the local segments.
-fn segments(partition: &Path) -> Result<Vec<usize>, String> {
+pub(super) fn segments(partition: &Path) -> Result<Vec<usize>, String> {
     let entries = fs::read_dir(partition).map_err(|e| format!("{}: {e}", partition.display()))?;
     let base = |entry: fs::DirEntry| entry.file_name().to_str()?.strip_suffix(".log")?.parse().ok();
     let mut bases: Vec<usize> = entries.flatten().filter_map(base).collect();

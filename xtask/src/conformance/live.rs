@@ -10,7 +10,10 @@ use super::differences::NOT_RUN;
 use super::golden::{Verdict, summary, temp_dir, verdict};
 use super::oracle::{Oracle, kafka};
 use super::story::{self, Story};
-use super::{Selection, broker, broker_doctor, broker_repair, broker_store, broker_tiered, dump, random};
+use super::{
+    Selection, broker, broker_archive, broker_doctor, broker_repair, broker_store, broker_tiered, dump,
+    random,
+};
 use crate::{Outcome, shell};
 
 /// The number of concurrent stories. One can run while the other waits for Kafka.
@@ -20,8 +23,18 @@ const JOBS: usize = 2;
 const STORIES_PER_FOLDER: u64 = 8;
 
 /// The values of `--part`.
-pub(crate) const PARTS: &[&str] =
-    &["stories", "random", "same-folder", "dump-tool", "broker", "store", "repair", "doctor", "tiered"];
+pub(crate) const PARTS: &[&str] = &[
+    "stories",
+    "random",
+    "same-folder",
+    "dump-tool",
+    "broker",
+    "store",
+    "repair",
+    "doctor",
+    "archive",
+    "tiered",
+];
 
 /// Runs the selected live checks and reports all differences.
 pub(crate) fn run(selection: &Selection) -> Outcome {
@@ -52,7 +65,7 @@ pub(crate) fn run(selection: &Selection) -> Outcome {
             jobs: JOBS,
         };
         let folders = random::Seeds { count: selection.random.div_ceil(STORIES_PER_FOLDER), ..seeds };
-        let parts: [Part<'_>; 8] = [
+        let parts: [Part<'_>; 9] = [
             ("random", &|| random::run(&seeds)),
             ("same-folder", &|| random::run_same_folder(&folders)),
             ("dump-tool", &|| dump::run()),
@@ -60,6 +73,7 @@ pub(crate) fn run(selection: &Selection) -> Outcome {
             ("store", &|| broker_store::run()),
             ("repair", &|| broker_repair::run(selection.seed)),
             ("doctor", &|| broker_doctor::run(selection.seed, selection.cases)),
+            ("archive", &|| broker_archive::run()),
             ("tiered", &|| broker_tiered::run()),
         ];
         for (what, run) in parts.into_iter().filter(|(what, _)| wanted(what)) {

@@ -5,6 +5,7 @@
 //! dump tool and a broker. `differences` lists the deliberate exceptions.
 
 mod broker;
+mod broker_archive;
 mod broker_config;
 mod broker_doctor;
 mod broker_folders;
@@ -38,7 +39,7 @@ pub(crate) const ABOUT: &str = "Compare kseg with Kafka's recorded results and w
   --seed N           Seed of the first random story or doctor case, and of the damage to repair (default 1)
   --cases N          Number of damaged nodes in the doctor check (default 8)
   --part NAME        Run one live check: stories, random, same-folder, dump-tool, broker, store, repair,
-                     doctor or tiered (runs only if named)
+                     doctor, archive or tiered (runs only if named)
   --lines N          Lines per partition in the broker check, taken from /usr/share/doc
                      (default: only text from this workspace)
   --backend SPEC     I/O backend for kseg (default std)
