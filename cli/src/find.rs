@@ -6,14 +6,15 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use clap::{ArgGroup, Args};
 use kseg_format::{Offset, Record, Timestamp};
+use kseg_log::ReadWarning;
 use kseg_log::file_scan::{self, LookupStep};
 
 use crate::error::{Error, Result};
 use crate::json::Line;
 use crate::rows::{Cell, Rows};
 use crate::source::{Located, Scan, Selection, Source};
-use crate::time;
 use crate::ui::{self, Tone};
+use crate::{read, time};
 
 /// Finds records by offset, time or key, and shows where they are stored.
 ///
@@ -62,12 +63,21 @@ pub(crate) fn run(args: &FindArgs) -> Result<bool> {
     let (mut batches, mut bytes) = (0, 0);
     for source in &sources {
         let Some(mut reader) = scan.open(source)? else { continue };
+        let offloaded = read::offloaded(source.path(), reader.position());
+        let start = match &offloaded {
+            Some(ReadWarning::Offloaded { offsets, .. }) => offsets.start,
+            _ => reader.position(),
+        };
         if sources.len() == 1
             && let Ok(end) = reader.log_end_offset()
         {
-            range = format!("; the log starts at offset {} and ends before {end}", reader.position());
+            range = format!("; the log starts at offset {start} and ends before {end}");
         }
         if key.is_none() && offset.is_some_and(|offset| offset < reader.position()) {
+            if let Some(warning) = offloaded.filter(|_| offset >= Some(start) || start == reader.position()) {
+                scan.note(format_args!("{}: warning: {warning}", source.path().display()));
+                scan.complete = false;
+            }
             continue;
         }
         if offset.is_some() || args.time.is_some() {

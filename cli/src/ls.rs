@@ -8,14 +8,14 @@ use kseg_format::Offset;
 use kseg_format::checkpoint_files::LOG_STARTS;
 use kseg_io_backends::StdBackend;
 use kseg_log::file_scan::{SegmentFile, SegmentSummary, Survey};
-use kseg_log::{DirKind, ReadError};
+use kseg_log::{DirKind, ReadError, ReadWarning};
 
 use crate::error::{Error, Result};
 use crate::rows::{Cell, Rows};
 use crate::source::{Scan, Source};
 use crate::target::Target;
 use crate::targets::{PathArgs, Targets};
-use crate::ui;
+use crate::{read, ui};
 
 /// Lists topics, partitions or segments with their offsets and times.
 ///
@@ -113,6 +113,14 @@ fn list(
             let id = source.partition.id.as_ref().filter(|_| source.partition.kind == DirKind::Current);
             let start = id.and_then(|id| starts.get(id)).copied().unwrap_or_default();
             let Some(survey) = scan.check(survey(source, start))? else { continue };
+            let offloaded = read::offloaded(source.path(), survey.start());
+            if let Some(warning) = &offloaded {
+                scan.note(format_args!("{}: warning: {warning}", source.path().display()));
+            }
+            let start = match offloaded {
+                Some(ReadWarning::Offloaded { offsets, .. }) => offsets.start,
+                _ => survey.start(),
+            };
             let segments = survey.segments();
             let size = segments.iter().map(|segment| segment.size).sum();
             total.partitions += 1;
@@ -141,7 +149,7 @@ fn list(
                 let cells = [
                     ("partition", Cell::Text(&source.partition.name)),
                     ("segments", Cell::Count(segments.len() as u64)),
-                    ("start", Cell::Offset(Some(survey.start()))),
+                    ("start", Cell::Offset(Some(start))),
                     ("end", Cell::Offset(active.map(|active| active.end.max(survey.start())))),
                     ("size", Cell::Size(size)),
                     ("first_ts", Cell::Time(first_ts)),

@@ -6,7 +6,7 @@ use std::{fs, io};
 
 use kseg_format::Offset;
 use kseg_io_backends::{IoError, StdBackend};
-use kseg_log::{Log, LogReader, ReadError};
+use kseg_log::{Log, LogReader, ReadError, ReadWarning};
 
 pub(crate) use kseg_log::file_scan::{BufferedFile, DECOMPRESSED_MAX, Scanner, Step};
 use kseg_segment::{FileKind, Suffix, parse_file_name};
@@ -25,6 +25,16 @@ pub(crate) fn open_segment(path: &Path) -> Result<LogReader> {
     // This rejects a path that is not a regular file.
     open_file(path)?;
     Ok(kseg_log::file_scan::open_copy(path, Arc::new(StdBackend::new()))?)
+}
+
+/// Returns the warning about the records before `local_start` that a store has left only in its archive.
+pub(crate) fn offloaded(dir: &Path, local_start: Offset) -> Option<ReadWarning> {
+    dir.is_dir().then(|| kseg_log::file_scan::offloaded_warning(&StdBackend::new(), dir, local_start))?
+}
+
+/// Returns whether a partition's older segments may be only in an archive.
+pub(crate) fn is_offloaded(dir: &Path) -> bool {
+    kseg_log::file_scan::image::Offloaded::is_marked(&StdBackend::new(), dir)
 }
 
 /// Fails if some acknowledged records of a partition are only in the journal.
@@ -87,6 +97,15 @@ impl From<ReadError> for Error {
                 Error::invalid(
                     &dir,
                     format!("a replay is needed: {reason}; run `kseg repair {data_dir} --write`"),
+                )
+            }
+            ReadError::Offloaded { dir, offsets, archive, .. } => {
+                let (first, last) = (offsets.start, offsets.end.get() - 1);
+                let name = dir.file_name().unwrap_or_default().to_string_lossy();
+                let url = crate::ui::shell_word(Path::new(&format!("{archive}/{name}")));
+                Error::invalid(
+                    &dir,
+                    format!("offsets {first} to {last} are only in the archive; run `kseg cat {url}`"),
                 )
             }
             other => Error::io(Path::new("partition"), "read", io::Error::other(other)),

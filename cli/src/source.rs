@@ -211,7 +211,10 @@ impl Scan {
                 }
                 Some(Some(ReadEvent::Warning(warning))) => {
                     self.note(format_args!("{}: warning: {warning}", source.path().display()));
-                    self.complete &= !matches!(warning, ReadWarning::MissingSegment { .. });
+                    self.complete &= !matches!(
+                        warning,
+                        ReadWarning::MissingSegment { .. } | ReadWarning::Offloaded { .. }
+                    );
                 }
                 Some(Some(_)) => {}
                 Some(None) => {

@@ -17,6 +17,7 @@ use crate::data_dir::{self, Access};
 use crate::error::{Error, Result};
 use crate::json::Line;
 use crate::stderr::errln;
+use crate::target::Target;
 
 /// Creates, lists, describes, alters and deletes the topics of a data directory.
 ///
@@ -149,6 +150,14 @@ pub(crate) fn run(args: &TopicsArgs) -> Result<bool> {
                 let what = "alter requires --config, --delete-config or --partitions".to_owned();
                 return Err(Error::Usage(what));
             }
+            let compacts =
+                |(key, value): &(&str, &str)| *key == "cleanup.policy" && value.contains("compact");
+            if set.iter().any(compacts) && is_offloaded(dir, topic) {
+                let cause = format!(
+                    "cannot enable compaction for topic {topic}, because older records are only in its archive"
+                );
+                return Err(Error::invalid(dir, cause));
+            }
             let altered = change(dir, sources, Access::Write, |open| {
                 open.change_topic(topic, set, delete_config.iter().map(String::as_str), *partitions)
             })?;
@@ -162,11 +171,23 @@ pub(crate) fn run(args: &TopicsArgs) -> Result<bool> {
         }
         Action::Delete { dir, topic, write } => {
             allowed("delete", dir, *write)?;
+            let is_archived = is_offloaded(dir, topic);
             change(dir, sources, Access::Write, |open| open.delete_topic(topic))?;
             errln!("kseg: deleted topic {topic}");
+            if is_archived {
+                errln!("kseg: warning: the store's archive keeps the uploaded records of topic {topic}");
+            }
         }
     }
     Ok(true)
+}
+
+/// Returns whether a partition of `topic` has offloaded segments. Opening the directory reports an invalid path.
+fn is_offloaded(dir: &Path, topic: &str) -> bool {
+    let Ok(Target::DataDir { partitions, .. }) = Target::resolve(dir) else { return false };
+    partitions
+        .iter()
+        .any(|partition| partition.topic() == topic && crate::read::is_offloaded(&partition.path))
 }
 
 /// Refuses `action` in a broker's directory unless `--write` was given.

@@ -11,6 +11,7 @@ mod history;
 mod image;
 pub(crate) mod journal;
 mod layout;
+mod offloaded;
 mod partition;
 mod reader;
 pub(crate) mod scanner;
@@ -26,6 +27,7 @@ pub mod file_scan {
     pub use super::file::BufferedFile;
     pub use super::hints::IndexEntry;
     pub use super::layout::SegmentFile;
+    pub use super::offloaded::offloaded_warning;
     pub use super::reader::{locate, open_copy, open_segment, segments};
     pub use super::scanner::{DECOMPRESSED_MAX, ScanError, Scanner, Step};
     pub use super::search::LookupStep;

@@ -185,20 +185,13 @@ impl ReadOnlyPartition {
 
     fn open_at(&self, offset: u64) -> Result<LogReader> {
         let mut log = self.open()?;
-        at_offset(offset, |offset| match log.seek(offset).map_err(read_error) {
-            Err(Error::OffsetOutOfRange { path, offset: wanted, resume_from }) if wanted < resume_from => {
-                let local = Offset::new(resume_from.cast_signed());
-                self.check_local(local, |part| offset >= part.start)?;
-                Err(Error::OffsetOutOfRange { path, offset: wanted, resume_from: self.start_offset()? })
-            }
-            moved => moved,
-        })?;
+        at_offset(offset, |offset| log.seek(offset).map_err(read_error))?;
         Ok(log)
     }
 
     /// Returns the part of the partition that is below `local_start` and only in an archive.
     fn offloaded(&self, local_start: Offset) -> Result<Option<Offloaded>> {
-        Ok(Offloaded::read(&*self.backend, &self.path)?.filter(|offloaded| offloaded.start < local_start))
+        Ok(Offloaded::below(&*self.backend, &self.path, local_start)?)
     }
 
     /// Fails if there are offloaded records and `needs_them` returns `true`.

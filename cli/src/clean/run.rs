@@ -46,7 +46,11 @@ fn open_logs(
         let exclusion = steps::exclusion(data, &partition);
         if let Some(reason) = &exclusion {
             let unknown = !data.config.partition(&partition).missing_for_cleanup().is_empty();
-            if unknown || work.all() || !work.common.partitions.is_empty() {
+            if unknown
+                || steps::is_offloaded(data, &partition)
+                || work.all()
+                || !work.common.partitions.is_empty()
+            {
                 out.skipped(&partition, reason);
             }
         }

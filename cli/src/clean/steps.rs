@@ -15,7 +15,12 @@ use crate::signal::StopSignal;
 /// Returns why the partition is not compacted, or `None` if it is.
 pub(super) fn exclusion(data: &DataDir, partition: &TopicPartition) -> Option<String> {
     let config = data.config.partition(partition);
-    if config.compacts() {
+    if is_offloaded(data, partition) {
+        Some(
+            "not cleaned: older segments are only in an archive, so only the store applies retention"
+                .to_owned(),
+        )
+    } else if config.compacts() {
         None
     } else if config.effective().remote_storage_enable {
         let doubt = if config.get("remote.storage.enable").is_some() { "uses" } else { "seems to use" };
@@ -31,6 +36,10 @@ pub(super) fn exclusion(data: &DataDir, partition: &TopicPartition) -> Option<St
 /// Returns whether cleaning leaves the partition unopened. Opening could truncate a log that its broker would recover.
 pub(super) fn is_untouched(data: &DataDir, partition: &TopicPartition) -> bool {
     data.config.is_broker_dir() && exclusion(data, partition).is_some()
+}
+
+pub(super) fn is_offloaded(data: &DataDir, partition: &TopicPartition) -> bool {
+    crate::read::is_offloaded(&data.dir.path().join(partition.to_string()))
 }
 
 /// Applies the command line to an open log, rolls it if asked, and commits it if it is to be compacted.

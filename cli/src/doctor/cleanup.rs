@@ -39,8 +39,9 @@ pub(super) fn check(
     let cleanup = Cleanup { survey, folder, times, settled: survey.last_active - GRACE_MS };
     cleanup.future_timestamp(config.as_ref(), report);
     let Some(config) = config else { return false };
-    // With tiered storage, deletion also waits for uploads, which the directory does not show.
-    if config.effective().cleanup_policy.delete && !config.effective().remote_storage_enable {
+    // With tiered storage or an archive, deletion also waits for uploads, which the directory does not show.
+    let is_tiered = config.effective().remote_storage_enable || crate::read::is_offloaded(folder.path());
+    if config.effective().cleanup_policy.delete && !is_tiered {
         cleanup.overdue_retention(config.effective(), report);
         cleanup.long_segment(&config, report);
     }

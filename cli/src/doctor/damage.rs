@@ -7,8 +7,9 @@ use std::path::{Path, PathBuf};
 
 use kseg_format::MetaProperties;
 use kseg_io_backends::{IoError, StdBackend};
-use kseg_log::DirKind;
+use kseg_log::file_scan::image::Offloaded;
 use kseg_log::verify::{self, Problem, Verifier};
+use kseg_log::{DirKind, ReadWarning};
 use kseg_segment::FileKind;
 
 use super::identity::RESTORE_IDENTITY;
@@ -16,7 +17,7 @@ use super::report::{Kind, Report, Severity, quote, some_of};
 use super::survey::{CHECKPOINTS, Folder, PARTITION_FILES, Survey};
 use crate::error::Result;
 use crate::target::{self, Target};
-use crate::ui;
+use crate::{read, ui};
 
 /// The number of the verifier's findings kept per group.
 const LINES_MAX: usize = 100;
@@ -56,6 +57,7 @@ pub(super) fn check(
     };
     let folders: Vec<_> = survey.iter().flat_map(|survey| &survey.folders).filter(loaded).collect();
     report.verified_bytes = folders.iter().fold(0, |sum, folder| sum.saturating_add(folder.size));
+    folders.iter().for_each(|folder| check_offloaded(folder, report));
     match target {
         Target::File(_) => {
             let found = verifier.file(path)?;
@@ -95,6 +97,16 @@ pub(super) fn check(
         .collect())
 }
 
+/// Lists the offsets of a partition that are only in a store's archive.
+fn check_offloaded(folder: &Folder<'_>, report: &mut Report) {
+    let local_start =
+        folder.segments.first().map(|first| first.base).max(folder.log_start).unwrap_or_default();
+    if let Some(warning @ ReadWarning::Offloaded { .. }) = read::offloaded(folder.path(), local_start) {
+        let name = &folder.partition.name;
+        report.note("offloaded", format!("{name}: {warning} and were not checked; see: kseg archive verify"));
+    }
+}
+
 /// Verifies the smallest partitions with half of the budget, and the most recently written segments with the rest.
 fn sample(
     verifier: &Verifier<'_>,
@@ -121,6 +133,9 @@ fn sample(
         files.extend(PARTITION_FILES.map(|name| folder.path().join(name)));
         files.push(folder.path().join("kseg-journal-pending"));
         files.extend(folder.latest_snapshot.map(|offset| folder.file(offset, FileKind::Snapshot)));
+        if let Err(error) = Offloaded::read(&StdBackend::new(), folder.path()) {
+            damage.push(folder.path(), Kind::CorruptMetadata, error.to_string());
+        }
         if let Some(index) = &folder.suspect_index {
             damage.push(index, Kind::CorruptIndex, format!("{} ends inside an entry", index.display()));
         }
@@ -161,7 +176,7 @@ impl Damage {
             self.push(path, Kind::CorruptLog, format!("{} errors exceed the verifier's list", found.errors));
         }
         self.omitted += found.omitted;
-        for finding in &found.findings {
+        for finding in found.findings.iter().filter(|finding| finding.problem != Problem::Offloaded) {
             // The startup check reports stray folders.
             if finding.problem == Problem::FileName
                 && finding.path.is_dir()

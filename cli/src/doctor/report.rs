@@ -11,7 +11,8 @@ use crate::ui::{self, Tone};
 /// The number of findings of one kind that the text output shows by default.
 const SHOWN: usize = 3;
 /// The notes that say that a check was skipped.
-const SKIPPED: [&str; 6] = [
+const SKIPPED: [&str; 7] = [
+    "offloaded",
     "file-only",
     "not-verified",
     "damaged-skipped",

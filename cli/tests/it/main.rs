@@ -21,6 +21,7 @@ mod follow;
 mod groups;
 mod journal;
 mod node;
+mod offloaded;
 mod repair;
 mod round_trip;
 mod run;

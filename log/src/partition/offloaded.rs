@@ -40,7 +40,7 @@ impl Offloaded {
         let Some(bytes) = backend.names().read(&path, 64 << 10)? else { return Ok(None) };
         let invalid = |cause: &dyn std::fmt::Display| Error::Metadata {
             path: path.clone(),
-            cause: format!("{cause}; restore the store from its archive"),
+            cause: format!("{cause}; copy the file from a backup, or restore the store from its archive"),
         };
         let Contents { version, start, archive, newest_ms } =
             serde_json::from_slice(&bytes).map_err(|error| invalid(&error))?;
@@ -52,6 +52,19 @@ impl Offloaded {
             archive,
             newest_ms,
         }))
+    }
+
+    /// Works like [`read`](Self::read), but returns `None` unless there are offloaded records below `local_start`.
+    pub fn below(backend: &dyn Backend, folder: &Path, local_start: Offset) -> Result<Option<Offloaded>> {
+        if local_start <= Offset::ZERO {
+            return Ok(None);
+        }
+        Ok(Self::read(backend, folder)?.filter(|offloaded| offloaded.start < local_start))
+    }
+
+    /// Returns whether `folder` has the file, valid or not. Any missing first segment then counts as offloaded.
+    pub fn is_marked(backend: &dyn Backend, folder: &Path) -> bool {
+        matches!(backend.names().stat(&folder.join(Self::FILE_NAME)), Ok(Some(_)))
     }
 
     /// Returns the contents of the file.

@@ -62,6 +62,14 @@ pub enum ReadWarning {
         /// The error message, including the file name.
         cause: String,
     },
+    /// These offsets are not on disk, because a store has offloaded them. The reader continues after them.
+    #[non_exhaustive]
+    Offloaded {
+        /// The offsets.
+        offsets: Range<Offset>,
+        /// The URL of the archive that holds them.
+        archive: String,
+    },
 }
 
 impl fmt::Display for ReadWarning {
@@ -90,6 +98,9 @@ impl fmt::Display for ReadWarning {
                 write!(f, "the log was truncated or replaced; continuing at offset {resume_at}")
             }
             Self::Recreated => f.write_str("the topic was recreated; continuing at the start of the new log"),
+            Self::Offloaded { offsets: range, archive } => {
+                write!(f, "{} are only in the archive {archive:?}", offsets(range))
+            }
             Self::UnknownLogStart { cause } => {
                 write!(f, "the log start offset is unknown, so deleted records may appear: {cause}")
             }
@@ -148,6 +159,16 @@ pub enum ReadError {
         /// A description of the missing records.
         reason: String,
     },
+    /// The requested offset is not on disk, because a store has offloaded it.
+    #[non_exhaustive]
+    Offloaded {
+        /// The partition's folder.
+        dir: PathBuf,
+        /// All offloaded offsets.
+        offsets: Range<Offset>,
+        /// The URL of the archive that holds them.
+        archive: String,
+    },
 }
 
 impl fmt::Display for ReadError {
@@ -170,6 +191,12 @@ impl fmt::Display for ReadError {
                 "{}: a replay is needed: {reason}; run `kseg repair {} --write`",
                 dir.display(),
                 data_dir.display()
+            ),
+            Self::Offloaded { dir, offsets: Range { start, end }, archive } => write!(
+                f,
+                "{}: offsets {start} to {} are only in the archive {archive:?}; read them from there, or start at offset {end}",
+                dir.display(),
+                end.get().saturating_sub(1)
             ),
             Self::Changed { path } => {
                 write!(f, "{}: changed repeatedly while being read; try again", path.display())

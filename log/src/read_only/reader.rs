@@ -16,8 +16,7 @@ use super::history::History;
 use super::layout::{CHANGE_RETRIES, Layout, SegmentFile};
 use super::partition::Partition;
 use super::scanner::Step;
-use super::{gaps, journal, search};
-use crate::error::Error;
+use super::{gaps, journal, offloaded, search};
 use crate::partition::Log;
 use crate::sync::{Mutex, park_timeout};
 
@@ -99,6 +98,7 @@ pub fn locate(
         steps.clear();
         search::first_record(partition, layout, from, timestamp, |step| steps.push(step))
     })?;
+    reader.warn_if_offloaded(from, timestamp);
     Ok(steps)
 }
 
@@ -116,6 +116,7 @@ impl LogReader {
                 .start_warning
                 .clone()
                 .into_iter()
+                .chain(offloaded::check(&partition, Offset::ZERO..layout.start(), None))
                 .chain(gaps::at_start(&partition, &layout))
                 .collect(),
             expected_end: recovery_point.max(layout.last_snapshot),
@@ -172,7 +173,7 @@ impl LogReader {
         self.next
     }
 
-    /// Returns the current log start offset.
+    /// Returns the current log start offset on disk. [`ReadWarning::Offloaded`] reports earlier records in a store's archive.
     ///
     /// # Errors
     /// Fails if the directory cannot be listed.
@@ -202,7 +203,8 @@ impl LogReader {
     /// Moves to `offset`. Seek to [`log_end_offset`](Self::log_end_offset) to read only new records.
     ///
     /// # Errors
-    /// Fails with [`Error::OffsetOutOfRange`] if `offset` is before the log start offset or after the log end offset.
+    /// Fails with [`Error::OffsetOutOfRange`](crate::Error::OffsetOutOfRange) if `offset` is before the log start offset or
+    /// after the log end offset, and with [`ReadError::Offloaded`] if it is only in a store's archive.
     pub fn seek(&mut self, offset: Offset) -> Result<(), ReadError> {
         self.seek_with(|partition, layout| {
             let log_start = layout.start();
@@ -213,8 +215,7 @@ impl LogReader {
             if layout.segments.last().is_none_or(|active| !(log_start..=active.base).contains(&offset)) {
                 let log_end = search::log_end(partition, layout)?;
                 if !(log_start..=log_end).contains(&offset) {
-                    let dir = partition.dir.clone();
-                    return Err(ReadError::Log(Error::OffsetOutOfRange { dir, offset, log_start, log_end }));
+                    return Err(offloaded::out_of_range(partition, offset, log_start..log_end));
                 }
             }
             Ok((offset, None))
@@ -228,7 +229,14 @@ impl LogReader {
     pub fn seek_to_timestamp(&mut self, timestamp: Timestamp) -> Result<(), ReadError> {
         self.seek_with(|partition, layout| {
             search::first_record(partition, layout, Offset::ZERO, Some(timestamp), drop)
-        })
+        })?;
+        self.warn_if_offloaded(Offset::ZERO, Some(timestamp));
+        Ok(())
+    }
+
+    /// Adds a warning if a search could have found an earlier record among the offloaded ones.
+    fn warn_if_offloaded(&mut self, from: Offset, timestamp: Option<Timestamp>) {
+        self.warnings.extend(offloaded::check(&self.partition, from..self.layout.start(), timestamp));
     }
 
     /// Returns the next batch or warning, or `None` at the current end of the log. Call it again later to follow a writer.
@@ -454,7 +462,7 @@ impl LogReader {
             self.next = self.gap_start.take().unwrap_or(self.next);
         }
         if self.next < start {
-            self.warnings.push_back(ReadWarning::Deleted(self.next..start));
+            self.warnings.extend(offloaded::overtaken(&self.partition, self.next..start));
             self.next = start;
             self.last_in_segment = None;
             self.gap_start = None;

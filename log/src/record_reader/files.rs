@@ -71,7 +71,9 @@ impl FileSource {
         }
         match self.fill(&mut RecordBuffer::new(buffer.position())) {
             // The deleted records were not requested.
-            Err(_) if matches!(self.loss, Some(ReadWarning::Deleted(_))) => Ok(()),
+            Err(_) if matches!(self.loss, Some(ReadWarning::Deleted(_) | ReadWarning::Offloaded { .. })) => {
+                Ok(())
+            }
             filled => filled.map(drop),
         }
     }

@@ -20,6 +20,7 @@ use super::partition::Partition;
 use super::plan::{Draft, Plan, Step, StepKind, refuse};
 use crate::config::{ClusterMetadata, ConfigResolver, ConfigSources, NodeAssignment};
 use crate::error::Result;
+use crate::partition::offloaded::Offloaded;
 use crate::partition::open::REPAIR_UNFINISHED;
 use crate::read_only::journal::Pending;
 use crate::topic_name::{CLUSTER_METADATA_TOPIC, DirKind, parse_dir_name};
@@ -218,7 +219,13 @@ impl Repair {
             draft.actions.push(Action::FinishSwap(dir.to_owned()));
         }
         let verifier = Verifier::new(&*backend).config(context.config.as_ref()).without_journal();
-        let report = verifier.deep(self.deep).partition(dir)?;
+        let mut report = verifier.deep(self.deep).partition(dir)?;
+        // Only the archive shows where such a log starts, so its marker is neither rebuilt nor removed.
+        for marker in report.findings.extract_if(.., |finding| finding.path.ends_with(Offloaded::FILE_NAME)) {
+            if marker.severity == Severity::Error {
+                draft.note(StepKind::Refused, &marker.path, marker.message);
+            }
+        }
         let resumed = backend.names().stat(&dir.join(REPAIR_UNFINISHED))?.is_some();
         // Intact files can still fail to replay.
         if id.topic == CLUSTER_METADATA_TOPIC

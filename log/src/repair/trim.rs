@@ -15,6 +15,7 @@ use super::plan::{Draft, Plan, StepKind, refuse};
 use crate::config::{ConfigResolver, ConfigSources};
 use crate::error::Result;
 use crate::partition::marks::Place;
+use crate::partition::offloaded::Offloaded;
 use crate::partition::offset_checkpoint::OffsetCheckpoint;
 use crate::partition::producer_tracking::observe;
 use crate::read_only::journal::{Pending, Summary};
@@ -37,7 +38,7 @@ pub struct Trim {
     pub max_bytes: Option<u64>,
     /// The topics to trim. Default: empty, which means all.
     pub topics: Vec<String>,
-    /// Whether to also trim compacted, tiered and internal topics, open transactions, unreplicated records and
+    /// Whether to also trim compacted, tiered, offloaded and internal topics, open transactions, unreplicated records and
     /// partitions that wait for a replay of the journal. Requires
     /// `topics` or a partition folder. The metadata log is never trimmed, and a tiered partition keeps its log start and leader
     /// epochs. Default: `false`.
@@ -114,6 +115,7 @@ impl Trim {
             let config = resolver.partition(id);
             let value = |key| config.get(key).map(|(value, _)| value);
             let tiered = config.effective().remote_storage_enable;
+            let is_offloaded = Offloaded::is_marked(backend, dir);
             let skipped = if named { StepKind::Refused } else { StepKind::Advice };
             let compacted =
                 (skipped, "a compacted topic's old segments hold current values; --force trims it anyway");
@@ -129,6 +131,10 @@ impl Trim {
                 _ if id.topic.starts_with("__") => {
                     Some((skipped, "the topic is internal; --force trims it anyway"))
                 }
+                _ if is_offloaded => Some((
+                    skipped,
+                    "older segments are in an archive, which may not have these yet; let the store's local retention delete them, or use --force",
+                )),
                 policy if tiered => Some((
                     if policy.is_some() { skipped } else { StepKind::Refused },
                     "the segments may not be in tiered storage yet; --force trims them anyway",
@@ -150,6 +156,10 @@ impl Trim {
                 (Some(_), Ok(files)) if !named && files.offsets(FileKind::Log).len() < 2 => {}
                 (Some((kind, reason)), _) => draft.note(kind, dir, format!("skipped: {reason}")),
                 (None, files) => {
+                    if is_offloaded {
+                        let advice = "trimmed offsets will count as offloaded, and the store cannot use its archive if that lacks them; run kseg archive push first";
+                        draft.note(StepKind::Advice, dir, advice);
+                    }
                     draft.merge(dir, files.and_then(|files| self.partition(&files, watermark, tiered)))
                 }
             }

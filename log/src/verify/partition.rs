@@ -15,7 +15,9 @@ use super::report::{Finding, Report};
 use super::segment::{Segment, Summary, batches_only};
 use super::side_files::{self, CHECKPOINTS, Checkpoints, FIRST_ENTRY_LINE};
 use super::transactions::Transactions;
+use crate::error::Error;
 use crate::gap::{self, Gap, Marks, Verdict};
+use crate::partition::offloaded::Offloaded;
 use crate::partition::open::{REPAIR_UNFINISHED, STATE_FILE, stored_log_start};
 use crate::read_only::file::Result;
 use crate::sync::Mutex;
@@ -123,6 +125,7 @@ impl<'a> Partition<'a> {
             let offsets = epoch.start_offset.get().max(partition.log_start)..first;
             partition.gap(None, offsets, false).into_iter().for_each(|found| report.add(found));
         }
+        partition.report_offloaded(&mut report);
         let is_empty =
             partition.segments.is_empty() && partition.renamed.is_empty() && partition.orphans.is_empty();
         if let Some(end) =
@@ -135,6 +138,34 @@ impl<'a> Partition<'a> {
         let mut state = State { report, ..State::default() };
         state.transactions.dense_from = first;
         Ok(Self { state: Mutex::new(state), ..partition })
+    }
+
+    /// Reports the offsets that are only in an archive, or the damaged file that names it.
+    fn report_offloaded(&self, report: &mut Report) {
+        let path = self.dir.join(Offloaded::FILE_NAME);
+        let offloaded = match Offloaded::read(self.backend, self.dir) {
+            Ok(Some(offloaded)) => offloaded,
+            Ok(None) => return,
+            Err(Error::Io(error)) => return report.readable(Err(error)).unwrap_or(()),
+            Err(Error::Metadata { cause, .. }) => {
+                return report.add(Finding::new(Problem::Content, &path, cause));
+            }
+            Err(error) => return report.add(Finding::new(Problem::Content, &path, error.to_string())),
+        };
+        // The offsets that are reported as lost may never have been uploaded.
+        let lost = report.findings.iter().filter_map(|finding| Some(finding.offsets.as_ref()?.start.get()));
+        let end = lost.chain(self.base(0)).min().unwrap_or(0).max(self.log_start);
+        if offloaded.start.get() < end {
+            let message = format!(
+                "these offsets are only in the archive {:?} and were not checked; kseg archive verify checks them",
+                offloaded.archive
+            );
+            report.add(
+                Finding::new(Problem::Offloaded, &path, message)
+                    .covering(offloaded.start.get()..end)
+                    .error_if(false),
+            );
+        }
     }
 
     fn add_file(&mut self, name: String, report: &mut Report) {

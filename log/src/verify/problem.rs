@@ -67,6 +67,7 @@ problems! {
     TopicId "K081" "topic-id" "Partitions of one topic with different or missing topic ids.",
     ReplayNeeded "K090" "replay-needed" "Acknowledged records that are only in the journal or in a pending file.",
     JournalDamage "K091" "journal-damage" "A journal or pending file with unreadable or invalid entries.",
+    Offloaded "K092" "offloaded" "Offsets that are only in a store's archive, and were not checked.",
 }
 
 impl Problem {

@@ -219,6 +219,7 @@ pub(crate) fn read_error(error: ReadError) -> Error {
     match error {
         ReadError::Log(kseg_log::Error::NotADirectory { path, .. }) => Error::Closed { path },
         ReadError::Log(error) => log_error(error),
+        offloaded @ ReadError::Offloaded { .. } => crate::archive::archive_error(offloaded),
         other => Error::storage(other),
     }
 }

@@ -108,6 +108,7 @@ fn is_auxiliary_file(name: &str) -> bool {
         || base == PartitionMetadata::FILE_NAME
         || base == crate::partition::journal::restore::PENDING_FILE
         || base == crate::partition::start_file::FILE_NAME
+        || base == crate::partition::offloaded::Offloaded::FILE_NAME
         || name.ends_with(".checkpoint")
         || is_cut(base)
 }
