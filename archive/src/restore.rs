@@ -235,9 +235,9 @@ impl Target {
                 starts.push((partition, if is_offloaded { local_start } else { start }));
                 starts.pop_if(|(_, start)| local.first().is_none_or(|first| first.base >= start.get()));
                 ends.push((partition, end));
-                let active = local.last().map_or(0, |last| last.base);
-                compacted
-                    .extend((log.compacted > 0).then(|| (partition, Offset::new(log.compacted.min(active)))));
+                compacted.extend(
+                    (log.compacted > 0).then(|| (partition, Offset::new(log.compacted.min(log.end())))),
+                );
             }
         }
         self.write(LOG_STARTS, &print_offsets(starts))?;

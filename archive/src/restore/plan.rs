@@ -101,10 +101,12 @@ impl Plan {
     }
 }
 
-/// Returns the name of an empty last segment, if the partition needs one to keep its end offset.
+/// Returns the name of an empty last segment, if the partition needs one to keep its end offset or to seal a compacted segment.
 pub(super) fn empty_segment(log: &Partition, local: &[Segment]) -> Option<String> {
     let written = local.last().and_then(|last| last.bounds).map(|[_, last]| last.0.saturating_add(1));
-    (written < Some(log.end())).then(|| file_name(Offset::new(log.end()), FileKind::Log, Suffix::None))
+    let is_compacted = local.last().is_some_and(|last| last.base < log.compacted.min(log.end()));
+    (written < Some(log.end()) || is_compacted)
+        .then(|| file_name(Offset::new(log.end()), FileKind::Log, Suffix::None))
 }
 
 /// Ends `log` before its first record that is newer than `until`.
