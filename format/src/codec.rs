@@ -211,7 +211,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ids_and_names_go_both_ways() {
+    fn ids_and_names_round_trip() {
         for (id, codec) in Codec::ALL.into_iter().enumerate() {
             assert_eq!(codec.id() as usize, id);
             assert_eq!(Codec::from_id(codec.id()), Some(codec));
@@ -234,12 +234,12 @@ mod tests {
                 assert_eq!(codec.check_level(*level).ok(), Some(()), "{codec} {level}");
             }
             for level in wrong {
-                let words = codec.check_level(*level).expect_err("refused").to_string();
-                assert!(words.contains(&format!("{codec} level {level}: expected")), "{words}");
+                let message = codec.check_level(*level).expect_err("refused").to_string();
+                assert!(message.contains(&format!("{codec} level {level}: expected")), "{message}");
             }
         }
-        let words = Codec::Gzip.check_level(0).expect_err("refused").to_string();
-        assert_eq!(words, "gzip level 0: expected -1 to 9, excluding 0");
+        let message = Codec::Gzip.check_level(0).expect_err("refused").to_string();
+        assert_eq!(message, "gzip level 0: expected -1 to 9, excluding 0");
     }
 
     #[test]

@@ -301,7 +301,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn format_edge_36_control_keys() {
+    fn control_keys_allow_newer_versions_and_unknown_types() {
         assert_eq!(ControlKey::parse(&[0, 0, 0]).unwrap_err().kafka_name(), "InvalidRecordException");
         let later = ControlKey::parse(&[0, 5, 0, 1, 9, 9]).unwrap();
         assert_eq!((later.version, later.kind), (5, ControlType::Commit));
@@ -313,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn format_edge_37_marker_values() {
+    fn marker_values_allow_newer_versions_but_not_truncation() {
         let commit = &[0, 0, 0, 1][..];
         let marker = EndTransactionMarker::parse(Some(commit), Some(&[0, 5, 0, 0, 0, 9, 1, 2])).unwrap();
         assert_eq!(marker, EndTransactionMarker { committed: true, coordinator_epoch: 9 });
@@ -327,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn format_edge_38_a_marker_of_unknown_type_is_illegal_even_without_a_value() {
+    fn marker_type_is_checked_before_its_value() {
         let error = EndTransactionMarker::parse(Some(&[0, 0, 0, 7]), Some(&[])).unwrap_err();
         assert_eq!(error.kafka_name(), "IllegalArgumentException");
     }

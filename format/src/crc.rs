@@ -103,7 +103,7 @@ mod tests {
     use crate::{Batch, BatchOptions, DecodeError, Magic, Offset, RecordBatchBuilder, Timestamp};
 
     #[test]
-    fn a_checksum_in_parts_is_the_one_of_the_whole() {
+    fn incremental_checksum_matches_the_one_shot_checksum() {
         let key_and_value = (Some(&b"key"[..]), Some(&[7; 300][..]));
         for magic in [Magic::V0, Magic::V1, Magic::V2] {
             let mut bytes = BytesMut::new();

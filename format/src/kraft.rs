@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn unknown_tagged_fields_are_passed_over_and_forged_lengths_are_errors() {
+    fn unknown_tags_are_skipped_and_bad_lengths_rejected() {
         // One tagged field, number 5, of two bytes.
         let parsed = Message::parse(ControlType::SnapshotFooter, &[0, 0, 1, 5, 2, 0xaa, 0xbb]);
         assert_eq!(parsed, Ok(Message::SnapshotFooter { version: 0 }));
@@ -279,18 +279,18 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_told_with_its_place() {
+    fn errors_report_their_position() {
         let refused =
             |bytes: &[u8]| Message::parse(ControlType::LeaderChange, bytes).unwrap_err().to_string();
         // Two voters in two bytes, and three.
-        let words = "voter id at byte 7 of the control record: expected 4 bytes, found 2 bytes";
-        assert_eq!(refused(&[0, 0, 0, 0, 0, 1, 3, 0, 0]), words);
-        let words = "voters at byte 7 of the control record: expected 1 to 3, found 4";
-        assert_eq!(refused(&[0, 0, 0, 0, 0, 1, 4, 0, 0]), words);
+        let message = "voter id at byte 7 of the control record: expected 4 bytes, found 2 bytes";
+        assert_eq!(refused(&[0, 0, 0, 0, 0, 1, 3, 0, 0]), message);
+        let message = "voters at byte 7 of the control record: expected 1 to 3, found 4";
+        assert_eq!(refused(&[0, 0, 0, 0, 0, 1, 4, 0, 0]), message);
     }
 
     #[test]
-    fn format_edge_183_a_voters_record_is_not_read_from_a_commit_marker() {
+    fn commit_marker_is_not_a_kraft_message() {
         let error = Message::parse(ControlType::Commit, &[]).unwrap_err();
         assert_eq!(error.kafka_name(), "IllegalArgumentException");
     }

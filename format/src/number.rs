@@ -173,7 +173,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn format_edge_174_sequences_wrap_to_zero_and_back() {
+    fn sequences_wrap_in_both_directions() {
         let inc = |s: i32, d: i32| Sequence::new(s).increment(d).get();
         let dec = |s: i32, d: i32| Sequence::new(s).decrement(d).get();
         assert_eq!(inc(5, 5), 10);

@@ -452,7 +452,7 @@ mod tests {
     }
 
     #[test]
-    fn format_edge_158_header_names_that_are_no_utf8() {
+    fn invalid_utf8_in_header_keys_is_replaced_as_in_java() {
         assert_eq!(lossy(&[0xed, 0xa0, 0x80]), "\u{fffd}");
         assert_eq!(lossy(&[0xed, 0xbf]), "\u{fffd}");
         assert_eq!(lossy(&[0xed, 0xbf, 0x2a]), "\u{fffd}*");
@@ -465,7 +465,7 @@ mod tests {
     }
 
     #[test]
-    fn format_edge_30_negative_lengths_are_null_and_attributes_are_kept() {
+    fn negative_lengths_are_null_and_attributes_are_kept() {
         // Length 6: attributes ff, deltas 0 and -1, key length -2, value length -9, no headers.
         let mut data = &[0x0c, 0xff, 0x00, 0x01, 0x03, 0x11, 0x00][..];
         let record = take_record(&mut data).unwrap();
@@ -499,7 +499,7 @@ mod tests {
     const LONG: &[u8] = &[9; 10_000];
 
     #[test]
-    fn usual_records_are_taken_at_once_and_as_all_others_are() {
+    fn fast_path_matches_the_general_decoder() {
         let parts = [None, Some(0), Some(1), Some(63), Some(64), Some(8191), Some(8192), Some(10_000)];
         let parts = parts.map(|len| len.map(|len| &LONG[..len]));
         for delta in [0, 1, -1, 63, 64, -64, -65, 8191, 8192, -8193, 1_048_575, -1_048_576] {
@@ -522,7 +522,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_usual_is_not_taken_at_once() {
+    fn fast_path_declines_unusual_records() {
         let refused = |bytes: &[u8]| {
             let mut data = bytes;
             assert_eq!((take_fast(&mut data), skip_fast(bytes)), (None, None), "{bytes:?}");
@@ -545,7 +545,7 @@ mod tests {
     }
 
     #[test]
-    fn the_place_of_a_fault_counts_from_the_front() {
+    fn error_position_is_relative_to_the_batch_start() {
         // A record of length 8 cannot hold a 105-byte key.
         let bytes = [0x10, 0x00, 0x00, 0x00, 0xd2, 0x01, 0x61, 0x00, 0x00];
         let mut data = &bytes[..];

@@ -337,14 +337,14 @@ mod tests {
     use crate::batch::header::{BASE_TIMESTAMP, put_at};
     use crate::number::Timestamp;
 
-    type Given = (i64, Option<Vec<u8>>, Option<Vec<u8>>, bool);
+    type Row = (i64, Option<Vec<u8>>, Option<Vec<u8>>, bool);
 
     /// A batch of these records; a flag gives a record a header.
-    fn batch(records: &[Given]) -> BytesMut {
+    fn batch(records: &[Row]) -> BytesMut {
         let mut builder = RecordBatchBuilder::new(BatchOptions::default());
-        for (time, key, value, headed) in records {
+        for (time, key, value, has_header) in records {
             let header: [(&[u8], Option<&[u8]>); 1] = [(b"h", None)];
-            let headers = if *headed { &header[..] } else { &[] };
+            let headers = if *has_header { &header[..] } else { &[] };
             let time = Some(Timestamp::new(*time));
             builder.append(time, key.as_deref(), value.as_deref(), headers).unwrap();
         }
@@ -354,7 +354,7 @@ mod tests {
     }
 
     /// Computes the summary by decoding each record, or returns `None` on error.
-    fn walked(batch: &Batch<'_>) -> Option<RecordsSummary> {
+    fn decoded_summary(batch: &Batch<'_>) -> Option<RecordsSummary> {
         let mut records = V2Records::uncompressed(batch).unwrap();
         let mut all = RecordsSummary { count: 0, oldest: i64::MAX, newest: i64::MIN, null_key: false };
         while let Some(record) = records.next_raw() {
@@ -377,7 +377,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_survey_says_what_a_walk_says(
+        fn summary_matches_full_decoding(
             records in proptest::collection::vec((0i64..5000, parts(), parts(), any::<bool>()), 1..8),
             damage in proptest::option::of((any::<prop::sample::Index>(), any::<u8>())),
         ) {
@@ -389,21 +389,21 @@ mod tests {
             }
             let batch = Batch::parse(&bytes).unwrap();
             match summarize(&batch) {
-                Some(summary) => prop_assert_eq!(Some(summary), walked(&batch)),
-                None => prop_assert!(!whole, "records without a fault are surveyed"),
+                Some(summary) => prop_assert_eq!(Some(summary), decoded_summary(&batch)),
+                None => prop_assert!(!whole, "valid records must have a summary"),
             }
         }
     }
 
     #[test]
-    fn a_survey_knows_no_timestamps_that_go_round() {
+    fn summary_declines_overflowing_timestamps() {
         let mut bytes = batch(&[(1, None, None, false), (2, None, None, true)]);
         let usual = Batch::parse(&bytes).unwrap();
         let expected = RecordsSummary { count: 2, oldest: 1, newest: 2, null_key: true };
-        assert_eq!((summarize(&usual), walked(&usual)), (Some(expected), Some(expected)));
+        assert_eq!((summarize(&usual), decoded_summary(&usual)), (Some(expected), Some(expected)));
         put_at(&mut bytes, BASE_TIMESTAMP, i64::MAX.to_be_bytes());
         let late = Batch::parse(&bytes).unwrap();
         assert_eq!(summarize(&late), None);
-        assert_eq!(walked(&late).unwrap().oldest, i64::MIN);
+        assert_eq!(decoded_summary(&late).unwrap().oldest, i64::MIN);
     }
 }

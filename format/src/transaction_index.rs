@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn kafka_s_example_is_read_and_written_byte_for_byte() {
+    fn kafka_example_round_trips_byte_for_byte() {
         let mut bytes = vec![0, 0];
         for field in [1001_i64, 100, 103, 104] {
             bytes.extend_from_slice(&field.to_be_bytes());
@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn log_edge_264_an_entry_comes_back_as_it_was_given() {
+    fn entry_round_trips() {
         let given = entry(983_493, 137, 299, 200);
         let bytes = given.encode();
         assert_eq!((bytes[..2].to_vec(), bytes.len()), (vec![0, 0], 34));
@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn format_edge_117_and_log_edge_29_what_a_reader_has_to_know() {
+    fn collect_returns_transactions_overlapping_the_range() {
         let all = index();
         let collect = |from: i64, upper: i64| {
             let mut found = Vec::new();
@@ -284,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn format_edge_120_of_the_version_one_byte_counts() {
+    fn only_the_high_byte_of_the_version_is_checked() {
         let with_version = |version: [u8; 2]| {
             let mut bytes = entry(1, 2, 3, 4).encode();
             bytes[..2].copy_from_slice(&version);
@@ -301,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn format_edge_120_no_transaction_ends_below_its_segment() {
+    fn transaction_ending_below_the_base_is_rejected() {
         let bytes: Vec<u8> = index().iter().flat_map(AbortedTransaction::encode).collect();
         for (base, right) in [(0, true), (10, true), (11, false), (100, false)] {
             let checked = AbortedTransaction::check_all(&bytes, Offset::new(base));
@@ -313,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn format_edge_119_stray_bytes_at_the_end_are_ignored() {
+    fn trailing_partial_entry_is_ignored() {
         let mut bytes: Vec<u8> = index().iter().flat_map(AbortedTransaction::encode).collect();
         bytes.extend_from_slice(&[7; 4]);
         let read: Result<Vec<_>, _> = AbortedTransaction::decode_all(&bytes).collect();

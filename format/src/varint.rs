@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn fmt_14_overlong_varints_are_errors_and_excess_bits_are_dropped() {
+    fn overlong_varints_fail_and_excess_bits_are_dropped() {
         assert_eq!(i32_of(&[0xff, 0xff, 0xff, 0xff, 0x0f]), Ok((i32::MIN, 5)));
         assert_eq!(i32_of(&[0xff, 0xff, 0xff, 0xff, 0x7f]), Ok((i32::MIN, 5)));
         assert_eq!(i32_of(&[0x80, 0x80, 0x80, 0x80, 0x80, 0x00]), Err(VarintFault::Overlong));
@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn format_edge_135_non_minimal_and_cut_varints() {
+    fn non_minimal_varints_decode_and_truncated_ones_fail() {
         assert_eq!(i32_of(&[0xfe, 0xff, 0xff, 0xff, 0x1f]), Ok((i32::MAX, 5)));
         assert_eq!(i32_of(&[0x80, 0x80, 0x80, 0x80, 0x00]), Ok((0, 5)));
         assert_eq!(i32_of(&[0xff, 0xff, 0xff, 0xff, 0xff, 0x01]), Err(VarintFault::Overlong));
@@ -332,7 +332,7 @@ mod tests {
         }
 
         #[test]
-        fn a_window_takes_what_any_other_reader_takes(bytes in proptest::collection::vec(any::<u8>(), 8..12)) {
+        fn window_matches_the_general_decoder(bytes in proptest::collection::vec(any::<u8>(), 8..12)) {
             let mut at = 0;
             let taken = Window::at(&bytes, 0).and_then(|mut window| window.take(&mut at));
             match i32_of(&bytes) {
@@ -343,7 +343,7 @@ mod tests {
         }
 
         #[test]
-        fn a_front_is_taken_as_number_by_number(bytes in any::<[u8; 8]>(), short in any::<bool>()) {
+        fn take_front_matches_decoding_each_field(bytes in any::<[u8; 8]>(), short in any::<bool>()) {
             let mut bytes = bytes;
             if short {
                 bytes[1] &= 0x7f;
@@ -367,7 +367,7 @@ mod tests {
         }
 
         #[test]
-        fn what_is_written_is_read(value in any::<i64>()) {
+        fn varints_round_trip(value in any::<i64>()) {
             let bytes = encoded(value);
             prop_assert_eq!(i64_of(&bytes), Ok((value, bytes.len())));
             let small = value as i32;

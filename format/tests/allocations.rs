@@ -32,7 +32,7 @@ fn batches() -> BytesMut {
     out
 }
 
-/// How often the work allocates.
+/// Returns the number of allocations that `work` makes.
 #[track_caller]
 fn allocations(work: impl FnOnce()) -> u64 {
     measure(work).count_total
@@ -58,7 +58,7 @@ fn walking_and_checking_allocate_nothing() {
 }
 
 #[test]
-fn a_batch_is_checked_without_a_look_at_its_records() {
+fn checksum_verification_does_not_decode_records() {
     let mut bytes = batches();
     let size = Batch::parse(&bytes).unwrap().size();
     // Invalid records with a valid checksum.
@@ -96,7 +96,7 @@ fn records_and_headers_of_an_uncompressed_batch_allocate_nothing() {
 }
 
 #[test]
-fn headers_are_decoded_as_they_are_asked_for() {
+fn headers_are_decoded_lazily() {
     let bytes = batches();
     let mut scratch = Vec::new();
     let record = Batch::parse(&bytes).unwrap().records(&mut scratch, 0).unwrap().next().unwrap().unwrap();
@@ -127,7 +127,7 @@ fn a_builder_allocates_its_buffer_once() {
 }
 
 #[test]
-fn records_with_headers_are_taken_over_without_allocating() {
+fn copying_records_with_headers_allocates_nothing() {
     let bytes = batches();
     let mut scratch = Vec::new();
     let first = Batch::parse(&bytes).unwrap();
@@ -167,7 +167,7 @@ fn a_batch_copied_to_a_buffer_with_room_allocates_nothing() {
 }
 
 #[test]
-fn scratch_is_used_again_for_compressed_batches() {
+fn scratch_is_reused_for_compressed_batches() {
     for codec in [Codec::Snappy, Codec::Lz4].into_iter().filter(|codec| codec.is_enabled()) {
         let mut builder = RecordBatchBuilder::new(BatchOptions { codec, ..BatchOptions::default() });
         fill(&mut builder, 50);
@@ -200,7 +200,7 @@ fn held(batch: &[u8], first: i64, count: usize, len: usize) -> u64 {
 }
 
 #[test]
-fn a_stream_holds_a_piece_of_a_compressed_batch_at_a_time() {
+fn streaming_a_compressed_batch_uses_bounded_memory() {
     for codec in Codec::ALL.into_iter().filter(|codec| codec.is_enabled() && *codec != Codec::None) {
         let mut builder = RecordBatchBuilder::new(BatchOptions { codec, ..BatchOptions::default() });
         // The smaller one fits the window of a zstd frame.
@@ -226,7 +226,7 @@ fn wrapper(magic: Magic, codec: Codec, count: i64) -> BytesMut {
 }
 
 #[test]
-fn a_stream_holds_a_window_of_a_legacy_wrapper() {
+fn streaming_a_legacy_wrapper_uses_bounded_memory() {
     for codec in [Codec::Gzip, Codec::Snappy, Codec::Lz4].into_iter().filter(|codec| codec.is_enabled()) {
         for magic in [Magic::V0, Magic::V1] {
             let large = held(&wrapper(magic, codec, 500), 50, 500, 8_000);
@@ -239,7 +239,7 @@ fn a_stream_holds_a_window_of_a_legacy_wrapper() {
 
 #[test]
 #[cfg(feature = "gzip")]
-fn a_size_that_is_only_declared_in_a_legacy_wrapper_is_not_held() {
+fn declared_legacy_message_size_is_not_allocated() {
     // The second message claims 2 GiB but is truncated at 16 MiB.
     let mut inner = message(0, &[7; 8_000]);
     inner.extend(1i64.to_be_bytes());
@@ -253,7 +253,7 @@ fn a_size_that_is_only_declared_in_a_legacy_wrapper_is_not_held() {
     assert!(held < 2 << 20, "{held} bytes of 16 MiB");
 }
 
-/// A message of magic 1 without a key; its checksum is not looked at.
+/// A message of magic 1 without a key; its checksum is not verified.
 #[cfg(feature = "gzip")]
 fn message(offset: i64, value: &[u8]) -> Vec<u8> {
     let mut bytes = offset.to_be_bytes().to_vec();
@@ -266,7 +266,7 @@ fn message(offset: i64, value: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn a_leader_holds_a_piece_of_a_compressed_batch_at_a_time() {
+fn validating_a_compressed_batch_uses_bounded_memory() {
     for codec in Codec::ALL.into_iter().filter(|codec| codec.is_enabled() && *codec != Codec::None) {
         let mut builder = RecordBatchBuilder::new(BatchOptions { codec, ..BatchOptions::default() });
         for i in 0..8_000 {
@@ -279,13 +279,13 @@ fn a_leader_holds_a_piece_of_a_compressed_batch_at_a_time() {
             let assigned = assign_offsets(&mut batch, Offset::new(9), codec, &rules).unwrap();
             assert_eq!((assigned.next_offset, assigned.record_count), (Offset::new(8_009), 8_000));
         });
-        // A piece of 64 KiB, what a codec keeps for itself, and none of the other 8 MB.
+        // Allows for a 64 KiB buffer and the codec's state, but not for the 8 MB of records.
         assert!(held.bytes_max < 512 * 1024, "{codec}: {} bytes", held.bytes_max);
     }
 }
 
 #[test]
-fn what_is_wrong_with_a_record_is_told_without_an_allocation_of_its_own() {
+fn record_errors_do_not_allocate_individually() {
     const COUNT: u64 = 10_000;
     for codec in Codec::ALL.into_iter().filter(|codec| codec.is_enabled()) {
         let mut builder = RecordBatchBuilder::new(BatchOptions { codec, ..BatchOptions::default() });
@@ -296,13 +296,13 @@ fn what_is_wrong_with_a_record_is_told_without_an_allocation_of_its_own() {
         builder.finish(&mut batch).unwrap();
         let rules =
             LeaderRules { now: Timestamp::new(-1), timestamp_after_max_ms: 0, ..LeaderRules::default() };
-        let mut told = 0;
+        let mut reported = 0;
         let counted = measure(|| {
             let error = assign_offsets(&mut batch, Offset::ZERO, codec, &rules).unwrap_err();
-            told = error.record_faults().len() as u64;
+            reported = error.record_faults().len() as u64;
         });
-        assert_eq!(told, COUNT);
-        // A list that grows by doubling, of 40 bytes each, and what a codec keeps for itself.
+        assert_eq!(reported, COUNT);
+        // Allows for a doubling list of 40-byte entries and the codec's state.
         assert!(counted.count_total < 64, "{codec}: {} allocations", counted.count_total);
         assert!(counted.bytes_max < 100 * COUNT + 512 * 1024, "{codec}: {} bytes", counted.bytes_max);
     }

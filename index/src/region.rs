@@ -156,7 +156,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bytes_come_back_in_the_order_of_the_file() {
+    fn loads_and_stores_use_file_byte_order() {
         let region = MemoryRegion::from_bytes(&[1, 2, 3, 4, 5, 6, 7, 8, 9, 10]);
         assert_eq!(
             (region.len(), region.load::<8>(0), region.load::<4>(4)),
@@ -174,7 +174,7 @@ mod tests {
 
     #[test]
     #[should_panic]
-    fn bytes_that_are_no_whole_word_are_out_of_reach() {
+    fn store_to_a_partial_word_panics() {
         MemoryRegion::new(11).store(8, [0; 4]);
     }
 }

@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn every_length_warm_size_and_target_agrees_with_a_plain_search() {
+    fn search_matches_a_linear_scan() {
         for entries in 0..40_usize {
             let keys: Vec<i64> = (0..entries as i64).map(|slot| 10 + 3 * slot).collect();
             for warm in [0, 1, 2, 7, 39, 100] {

@@ -14,7 +14,7 @@ use loom::thread;
 
 const BASE: i64 = 100;
 
-/// What the writer appends: (offset, position). Every field differs from zero, so that a torn entry shows.
+/// The appended entries: (offset, position). Every field differs from zero, so that a torn entry shows.
 const OFFSETS: [(i64, u32); 3] = [(105, 1000), (110, 2000), (115, 3000)];
 
 /// (timestamp, offset). The timestamps fill both words of their field.
@@ -40,7 +40,7 @@ fn model(body: impl Fn() + Send + Sync + 'static) {
 }
 
 #[test]
-fn lookup_beside_append_is_never_wrong() {
+fn lookup_is_correct_during_appends() {
     model(|| {
         let index = Arc::new(OffsetIndex::new(Offset::new(BASE), MemoryRegion::new(OFFSETS.len() * 8), 0));
         index.append(Offset::new(OFFSETS[0].0), OFFSETS[0].1).unwrap();
@@ -52,7 +52,7 @@ fn lookup_beside_append_is_never_wrong() {
                 for target in [112, 120] {
                     let found = index.lookup(Offset::new(target));
                     assert!(OFFSETS.into_iter().any(|appended| found == entry(appended)), "{found:?}");
-                    assert!(found.offset <= Offset::new(target), "{found:?} lies behind {target}");
+                    assert!(found.offset <= Offset::new(target), "{found:?} is after {target}");
                     assert!(found.offset >= Offset::new(before), "{found:?} is less than was seen before");
                     before = found.offset.get();
                 }
@@ -68,7 +68,7 @@ fn lookup_beside_append_is_never_wrong() {
 }
 
 #[test]
-fn upper_bound_beside_append_is_never_wrong() {
+fn upper_bound_is_correct_during_appends() {
     model(|| {
         let index = Arc::new(OffsetIndex::new(Offset::new(BASE), MemoryRegion::new(OFFSETS.len() * 8), 0));
         let reader = {
@@ -90,7 +90,7 @@ fn upper_bound_beside_append_is_never_wrong() {
 }
 
 #[test]
-fn time_lookup_beside_append_is_never_wrong() {
+fn time_lookup_is_correct_during_appends() {
     model(|| {
         let index = Arc::new(TimeIndex::new(Offset::new(BASE), MemoryRegion::new(TIMES.len() * 12), 0));
         let reader = {
@@ -101,10 +101,7 @@ fn time_lookup_beside_append_is_never_wrong() {
                 for target in [(2 << 40) + 5, i64::MAX] {
                     let found = index.lookup(Timestamp::new(target));
                     assert!(found == none || TIMES.into_iter().any(|e| found == time_entry(e)), "{found:?}");
-                    assert!(
-                        found.timestamp <= Some(Timestamp::new(target)),
-                        "{found:?} lies behind {target}"
-                    );
+                    assert!(found.timestamp <= Some(Timestamp::new(target)), "{found:?} is after {target}");
                     assert!(found.timestamp >= before.timestamp, "{found:?} is less than was seen before");
                     before = found;
                 }

@@ -112,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn log_edge_103_names_round_trip() {
+    fn names_round_trip() {
         for kind in FileKind::ALL {
             for suffix in [Suffix::None, Suffix::Deleted, Suffix::Cleaned, Suffix::Swap] {
                 let name = file_name(Offset::new(23_423_423), kind, suffix);
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn foreign_names_are_not_ours() {
+    fn unrelated_names_are_not_parsed() {
         for name in [
             "abc.log",
             ".log",

@@ -136,7 +136,7 @@ impl Segment {
 mod tests {
     use super::*;
 
-    const CALM: RollCheck = RollCheck {
+    const NO_ROLL: RollCheck = RollCheck {
         size: 500,
         appending: 100,
         size_max: 1000,
@@ -149,39 +149,39 @@ mod tests {
     };
 
     #[test]
-    fn log_edge_61_equality_with_segment_bytes_does_not_roll() {
-        assert_eq!(roll_reason(&RollCheck { appending: 500, ..CALM }), None);
-        assert_eq!(roll_reason(&RollCheck { appending: 501, ..CALM }), Some(RollReason::Size));
+    fn reaching_segment_bytes_exactly_does_not_roll() {
+        assert_eq!(roll_reason(&RollCheck { appending: 500, ..NO_ROLL }), None);
+        assert_eq!(roll_reason(&RollCheck { appending: 501, ..NO_ROLL }), Some(RollReason::Size));
     }
 
     #[test]
-    fn log_edge_62_age_is_compared_strictly_and_less_jitter() {
-        let at = |waited_ms| roll_reason(&RollCheck { waited_ms, jitter_ms: 10, ..CALM });
+    fn age_must_exceed_the_maximum_minus_jitter() {
+        let at = |waited_ms| roll_reason(&RollCheck { waited_ms, jitter_ms: 10, ..NO_ROLL });
         assert_eq!(at(990), None);
         assert_eq!(at(991), Some(RollReason::Age));
         assert_eq!(at(-5), None);
-        assert_eq!(roll_reason(&RollCheck { size: 0, waited_ms: i64::MAX, ..CALM }), None);
+        assert_eq!(roll_reason(&RollCheck { size: 0, waited_ms: i64::MAX, ..NO_ROLL }), None);
     }
 
     #[test]
     fn an_empty_segment_rolls_for_its_indexes_and_its_range() {
         assert_eq!(
-            roll_reason(&RollCheck { size: 0, offset_index_full: true, ..CALM }),
+            roll_reason(&RollCheck { size: 0, offset_index_full: true, ..NO_ROLL }),
             Some(RollReason::IndexFull)
         );
         assert_eq!(
-            roll_reason(&RollCheck { size: 0, time_index_full: true, ..CALM }),
+            roll_reason(&RollCheck { size: 0, time_index_full: true, ..NO_ROLL }),
             Some(RollReason::IndexFull)
         );
         assert_eq!(
-            roll_reason(&RollCheck { size: 0, offset_fits: false, ..CALM }),
+            roll_reason(&RollCheck { size: 0, offset_fits: false, ..NO_ROLL }),
             Some(RollReason::OffsetRange)
         );
     }
 
     #[test]
     fn sizes_near_the_limits_of_a_file_do_not_wrap() {
-        let near = RollCheck { size: 2_147_482_800, appending: 1000, size_max: 2_147_483_647, ..CALM };
+        let near = RollCheck { size: 2_147_482_800, appending: 1000, size_max: 2_147_483_647, ..NO_ROLL };
         assert_eq!(roll_reason(&near), Some(RollReason::Size));
         assert_eq!(roll_reason(&RollCheck { size: u64::MAX, ..near }), Some(RollReason::Size));
     }

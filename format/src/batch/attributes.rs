@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn format_edge_18_codecs_5_to_7_are_errors_when_asked_for() {
+    fn codec_ids_5_to_7_are_rejected() {
         for id in 5..8 {
             let error = Attributes::new(id).codec(Place::Batch(21)).unwrap_err();
             assert_eq!(error.kafka_name(), "IllegalArgumentException");

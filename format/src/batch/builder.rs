@@ -648,7 +648,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_batch_has_at_most_the_bytes_that_32_bits_can_say() {
+    fn batch_size_is_limited_to_i32_max() {
         for size in [0, 61, i32::MAX as usize] {
             assert_eq!(check_size(size), Ok(()));
         }

@@ -420,7 +420,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_usual_header_fits_the_limit_and_its_batch_32_bits() {
+    fn fast_header_read_enforces_the_size_limits() {
         let mut bytes = [0; RECORDS];
         bytes[MAGIC] = 2;
         let most = i32::MAX - LOG_OVERHEAD as i32;

@@ -12,7 +12,7 @@ fn one(topic: &str, offset: i64) -> Result<Vec<(String, i64)>, CheckpointError> 
 }
 
 #[test]
-fn log_edge_222_checkpoints_that_are_read_and_refused() {
+fn wrong_version_count_or_fields_are_rejected() {
     assert_eq!(offsets(""), Ok(vec![]));
     for refused in ["1\n0\n", "0\n2\nt 0 1\n", "0\n1\nt 0 1 2\n", "0\n1\n t 0 1\n", "0\n1\nt 0 1\n\n"] {
         assert!(offsets(refused).is_err(), "{refused:?}");
@@ -21,7 +21,7 @@ fn log_edge_222_checkpoints_that_are_read_and_refused() {
 }
 
 #[test]
-fn format_edge_125_an_empty_checkpoint_is_written_and_read() {
+fn empty_checkpoint_round_trips() {
     assert_eq!(print_epochs(&[]), b"0\n0\n");
     assert_eq!(print_offsets([]), b"0\n0\n");
     assert_eq!(offsets("0\n0\n"), Ok(vec![]));
@@ -29,7 +29,7 @@ fn format_edge_125_an_empty_checkpoint_is_written_and_read() {
 }
 
 #[test]
-fn format_edge_126_variants_of_the_text() {
+fn whitespace_signs_and_line_endings_parse_as_in_kafka() {
     for accepted in [
         "0\n1\nt\t0\t1\n",
         "0\n1\nt  0 \t 1\n",
@@ -56,14 +56,14 @@ fn format_edge_126_variants_of_the_text() {
 }
 
 #[test]
-fn format_edge_154_more_variants_of_the_text() {
+fn version_and_count_lines_parse_as_in_kafka() {
     assert!(offsets("0\n0\n\n").is_err());
     assert_eq!(offsets("+0\n0\n"), Ok(vec![]));
     assert_eq!(offsets("0\n9999999999\n").unwrap_err().kafka_name(), "KafkaStorageException");
 }
 
 #[test]
-fn a_great_count_reserves_nothing() {
+fn huge_entry_count_reserves_no_memory() {
     let error = offsets("0\n2147483647\nt 0 1\n").unwrap_err();
     assert_eq!((error.line(), error.expected(), error.found()), (2, "2147483647 entries", "1"));
 }
@@ -87,7 +87,7 @@ fn an_error_names_file_line_expected_and_found() {
 }
 
 #[test]
-fn kafka_s_examples_are_written_byte_for_byte() {
+fn kafka_examples_encode_byte_for_byte() {
     let entry =
         |epoch, start| EpochEntry { epoch: LeaderEpoch::new(epoch), start_offset: Offset::new(start) };
     let entries = [entry(0, 0), entry(3, 5)];

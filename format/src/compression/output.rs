@@ -57,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn room_is_made_once_and_keeps_what_was_there() {
+    fn output_reuses_its_space_and_keeps_its_contents() {
         let mut out = Output::default();
         out.put(b"one");
         out.room(5).copy_from_slice(b"two..");

@@ -31,11 +31,11 @@ pub(super) fn assert_refused(codec: Codec, payload: &[u8]) {
     match read(codec, payload) {
         Err(error @ DecodeError::Codec { .. }) => {
             assert_eq!(error.kafka_name(), "KafkaException");
-            let words = error.to_string();
-            let place = words.find(&format!("{codec} at byte "));
-            let expected = words.find(": expected ");
-            let found = words.find(", found ");
-            assert!(place == Some(0) && expected.is_some() && expected < found, "{words}");
+            let message = error.to_string();
+            let place = message.find(&format!("{codec} at byte "));
+            let expected = message.find(": expected ");
+            let found = message.find(", found ");
+            assert!(place == Some(0) && expected.is_some() && expected < found, "{message}");
         }
         other => panic!("expected the codec to refuse it, got {:?}", other.map(|out| out.len())),
     }
@@ -107,7 +107,7 @@ pub(super) fn assert_bounded(codec: Codec, payload: &[u8]) {
 }
 
 #[test]
-fn what_is_decoded_is_all_that_a_vector_holds_then() {
+fn decoding_replaces_the_output_contents() {
     for codec in enabled() {
         let (short, long) = (write(codec, TEXT), write(codec, &noise(200_000)));
         let mut out = Vec::new();
@@ -124,7 +124,7 @@ fn what_is_decoded_is_all_that_a_vector_holds_then() {
 
 #[test]
 #[cfg(any(feature = "lz4", feature = "snappy"))]
-fn room_in_a_vector_that_is_used_again_is_as_it_was() {
+fn sink_keeps_spare_bytes_between_fills() {
     let mut out = b"some bytes".to_vec();
     let mut sink = Sink { out: &mut out, len: 0, before: 0, limit: 100, step_max: usize::MAX };
     sink.copy(b"x").unwrap();
@@ -144,7 +144,7 @@ fn room_in_a_vector_that_is_used_again_is_as_it_was() {
 }
 
 #[test]
-fn what_is_encoded_is_appended() {
+fn encoding_appends_to_the_output() {
     for codec in enabled() {
         let mut out = Output::default();
         out.put(b"before");
@@ -154,7 +154,7 @@ fn what_is_encoded_is_appended() {
 }
 
 #[test]
-fn the_limit_is_met_to_the_byte() {
+fn decompression_limit_is_exact() {
     for codec in enabled() {
         for len in [1, 23, 5_000, 32_768, 65_536, 200_000] {
             let input = record_like(len);
@@ -176,7 +176,7 @@ fn the_limit_is_met_to_the_byte() {
 }
 
 #[test]
-fn what_was_decoded_in_front_of_a_fault_is_kept() {
+fn output_decoded_before_an_error_is_kept() {
     let input = noise(300_000);
     for codec in enabled().filter(|codec| *codec != Codec::None) {
         let mut payload = write(codec, &input);
@@ -199,7 +199,7 @@ fn a_codec_whose_feature_is_off_names_the_feature() {
 }
 
 #[test]
-fn format_edge_61_an_empty_payload_is_refused_but_by_zstd() {
+fn only_zstd_decompresses_an_empty_payload() {
     for codec in enabled() {
         match codec {
             Codec::None | Codec::Zstd => assert_eq!(read(codec, b"").unwrap(), b""),
@@ -209,7 +209,7 @@ fn format_edge_61_an_empty_payload_is_refused_but_by_zstd() {
 }
 
 #[test]
-fn format_edge_62_levels_out_of_range_are_refused() {
+fn out_of_range_levels_are_rejected() {
     let refused = [
         (Codec::Gzip, 0),
         (Codec::Gzip, 10),
@@ -229,7 +229,7 @@ fn format_edge_62_levels_out_of_range_are_refused() {
 }
 
 #[test]
-fn format_edge_185_all_levels_round_trip() {
+fn all_levels_round_trip() {
     let input = b"data".repeat(256);
     for codec in enabled() {
         for level in levels(codec).iter().copied() {
@@ -319,7 +319,7 @@ proptest! {
 
 #[test]
 #[cfg(all(feature = "gzip", feature = "snappy", feature = "lz4", feature = "zstd"))]
-fn a_refusal_says_what_was_expected_where() {
+fn errors_report_position_expected_and_found() {
     let refused = |codec, payload: &[u8]| read(codec, payload).unwrap_err().to_string();
     let gzip = write(Codec::Gzip, TEXT);
     let end = gzip.len() - 8;
@@ -327,7 +327,7 @@ fn a_refusal_says_what_was_expected_where() {
     wrong[end] ^= 1;
     let (stored, computed) = (&wrong[end..end + 4], crc32fast::hash(TEXT));
     let stored = stored.iter().rev().fold(0u32, |all, byte| all << 8 | u32::from(*byte));
-    for (words, codec, payload) in [
+    for (message, codec, payload) in [
         (
             format!(
                 "gzip at byte {end} of the compressed payload: checksum of the member: expected {stored:#x}, \
@@ -374,7 +374,7 @@ fn a_refusal_says_what_was_expected_where() {
             &hex("28 b5 2f fd 00 89 01 00 00"),
         ),
     ] {
-        assert_eq!(refused(codec, payload), words);
+        assert_eq!(refused(codec, payload), message);
     }
     let error = decompress(Codec::Gzip, Magic::V2, &gzip, &mut Vec::new(), 4).unwrap_err();
     assert_eq!(error.to_string(), "gzip: decompressed records exceed the limit of 4 bytes");

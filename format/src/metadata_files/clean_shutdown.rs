@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn log_edge_223_markers_with_and_without_an_epoch() {
+    fn epoch_is_optional_and_unknown_fields_are_ignored() {
         assert_eq!(epoch(""), None);
         let unknown =
             r#" {"x": [1, {"brokerEpoch": 3}, "]"], "version":7, "brokerEpoch": 10 , "y":{"a":"\"}"} } "#;
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn format_edge_129_what_is_written_is_read() {
+    fn marker_round_trips() {
         let marker = CleanShutdown { broker_epoch: Some(10) };
         assert_eq!(marker.to_bytes(), br#"{"version":0,"brokerEpoch":10}"#);
         assert_eq!(CleanShutdown::parse(&marker.to_bytes()), marker);
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn content_that_says_nothing_is_still_a_clean_stop() {
+    fn invalid_content_is_a_clean_shutdown_without_an_epoch() {
         for text in [
             "{}",
             "null",
@@ -188,7 +188,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(256))]
 
         #[test]
-        fn any_bytes_are_taken(bytes in prop::collection::vec(any::<u8>(), 0..64), text in r#"[\[\]{}":,\\ 1a]{0,48}"#) {
+        fn arbitrary_bytes_do_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..64), text in r#"[\[\]{}":,\\ 1a]{0,48}"#) {
             let _ = CleanShutdown::parse(&bytes);
             let _ = CleanShutdown::parse(text.as_bytes());
         }

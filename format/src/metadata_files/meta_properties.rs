@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn format_edge_155_a_file_of_version_0_may_lack_everything() {
+    fn version_0_requires_no_fields() {
         let empty = MetaProperties { version: 0, cluster_id: None, node_id: None, directory_id: None };
         assert_eq!(read("").as_ref(), Ok(&empty));
         assert_eq!(read("node.id=x\nother=1\n"), Ok(empty));
@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn format_edge_155_what_a_version_requires_must_be_there() {
+    fn missing_or_invalid_fields_are_rejected() {
         for (text, line, expected) in [
             ("version=2\n", 1, "version 0 or 1"),
             ("#\nversion=x\n", 2, "version 0 or 1"),
@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_are_divided_as_java_divides_them() {
+    fn lines_are_parsed_as_java_properties() {
         let text =
             "  ! comment\r\n version : 1\r\ncluster.id a\\u0062\\\r\n   c\\=d \r\nnode.id=1\nnode.id\t=\t2\n";
         let properties = read(text).unwrap();
@@ -294,7 +294,7 @@ mod tests {
         }
 
         #[test]
-        fn what_is_written_is_read(
+        fn properties_round_trip(
             cluster in ".{0,24}", node in any::<i32>(), id in any::<Option<[u8; 16]>>(), version in 0..=1i32,
         ) {
             let properties = MetaProperties {

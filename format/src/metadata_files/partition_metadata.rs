@@ -90,14 +90,14 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_read() {
+    fn metadata_round_trips() {
         let metadata = PartitionMetadata::new(ID.parse().unwrap());
         assert_eq!(metadata.to_bytes(), format!("version: 0\ntopic_id: {ID}").into_bytes());
         assert_eq!(PartitionMetadata::parse(&metadata.to_bytes()), Ok(metadata));
     }
 
     #[test]
-    fn log_edge_243_files_that_are_read_and_refused() {
+    fn extra_lines_are_ignored_and_errors_name_the_line() {
         assert_eq!(read(&format!("version: 3\ntopic_id: {ID}")).unwrap().version, 3);
         let extra = read(&format!("version: 0\ntopic_id: {ID}\nmore: 1\n")).unwrap();
         assert_eq!(extra.topic_id.to_string(), ID);
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn format_edge_130_versions_and_ids() {
+    fn malformed_versions_and_ids_are_rejected() {
         assert_eq!(read(&format!("version: 5\ntopic_id: {ID}")).unwrap().version, 5);
         for refused in [
             format!("version: -1\ntopic_id: {ID}"),

@@ -41,7 +41,7 @@ const MARKED: SnapshotEntry = SnapshotEntry {
 };
 
 #[test]
-fn kafka_s_example_is_read_and_written_byte_for_byte() {
+fn kafka_example_round_trips_byte_for_byte() {
     let entries = decode_snapshot(&bytes(TWO)).unwrap();
     assert_eq!(encode_snapshot(entries.iter().copied()), bytes(TWO));
     let wrapping = SnapshotEntry {
@@ -62,7 +62,7 @@ fn kafka_s_example_is_read_and_written_byte_for_byte() {
 }
 
 #[test]
-fn format_edge_195_entries_come_back_as_they_went() {
+fn entries_with_absent_fields_round_trip() {
     let batch =
         SnapshotBatch { last_sequence: Some(Sequence::new(1)), last_offset: Offset::new(2), offset_delta: 3 };
     let entries = [
@@ -80,7 +80,7 @@ fn format_edge_195_entries_come_back_as_they_went() {
 }
 
 #[test]
-fn what_lies_at_a_negative_offset_is_not_there() {
+fn negative_offsets_decode_as_absent() {
     let with = |last_offset: i64, transaction_start: i64| {
         let mut bytes = bytes(TWO);
         let at = |at: usize| HEADER_LEN + at..HEADER_LEN + at + 8;
@@ -98,7 +98,7 @@ fn what_lies_at_a_negative_offset_is_not_there() {
 }
 
 #[test]
-fn format_edge_109_damaged_snapshots() {
+fn corrupt_snapshots_are_rejected() {
     let good = bytes(TWO);
     let damaged = |damage: &dyn Fn(&mut Vec<u8>)| {
         let mut bytes = good.clone();
@@ -120,7 +120,7 @@ fn format_edge_109_damaged_snapshots() {
 }
 
 #[test]
-fn format_edge_153_wrong_counts() {
+fn wrong_entry_counts_are_rejected() {
     let with_count = |count: i32| {
         let mut bytes = bytes(TWO);
         bytes[6..10].copy_from_slice(&count.to_be_bytes());

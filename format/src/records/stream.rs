@@ -166,7 +166,7 @@ mod tests {
     use crate::batch::builder::{BatchOptions, RecordBatchBuilder};
 
     #[test]
-    fn the_limit_counts_what_is_no_longer_held() {
+    fn limit_includes_records_already_consumed() {
         for codec in Codec::ALL.into_iter().filter(|codec| codec.is_enabled() && *codec != Codec::None) {
             let mut builder = RecordBatchBuilder::new(BatchOptions { codec, ..BatchOptions::default() });
             for _ in 0..100 {

@@ -259,7 +259,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn records_that_are_admitted_together_have_no_fault_alone(
+        fn admitted_summary_implies_every_record_is_valid(
             records in proptest::collection::vec((any::<bool>(), number()), 1..6),
             (key_needed, create_time, flagged) in any::<(bool, bool, bool)>(),
             (now, before_max, after_max) in (number(), number(), number()),
@@ -277,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn records_as_they_usually_are_need_no_second_look() {
+    fn typical_records_are_admitted_by_their_summary() {
         let rules = LeaderRules { now: Timestamp::new(1_000_000), ..LeaderRules::default() };
         let checks = RecordChecks {
             key_needed: rules.compacted,

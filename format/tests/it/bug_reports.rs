@@ -1,4 +1,4 @@
-//! Cases taken from public bug reports, by their ids.
+//! Cases taken from public bug reports.
 
 use bytes::BytesMut;
 use kseg_format::{
@@ -6,10 +6,10 @@ use kseg_format::{
     TimestampType, assign_offsets,
 };
 
-use crate::support::{around, at, build, failure, forge, hex, offsets, records, three, timestamps};
+use crate::support::{around, at, build, codecs, failure, forge, hex, offsets, records, three, timestamps};
 
 #[test]
-fn fmt_01_a_header_value_may_be_null_or_empty_but_a_header_key_not_null() {
+fn header_value_may_be_null_but_header_key_may_not() {
     let null = hex("16 00 00 00 02 6b 02 76 02 02 68 01");
     let empty = hex("16 00 00 00 02 6b 02 76 02 02 68 00");
     for (bytes, value) in [(null, None), (empty, Some(vec![]))] {
@@ -31,7 +31,7 @@ fn fmt_01_a_header_value_may_be_null_or_empty_but_a_header_key_not_null() {
 }
 
 #[test]
-fn fmt_02_a_null_value_is_a_tombstone_and_an_empty_one_is_not() {
+fn null_value_is_a_tombstone_but_empty_value_is_not() {
     for (value, bytes) in [(None, "0e 00 00 00 02 6b 01 00"), (Some(&b""[..]), "0e 00 00 00 02 6b 00 00")] {
         let out = build(BatchOptions::default(), &[(10, Some(b"k"), value)]);
         assert_eq!(out[61..], hex(bytes));
@@ -41,7 +41,7 @@ fn fmt_02_a_null_value_is_a_tombstone_and_an_empty_one_is_not() {
 
 #[test]
 #[cfg(feature = "snappy")]
-fn fmt_03_snappy_with_and_without_framing() {
+fn snappy_decodes_with_and_without_framing() {
     let ten = |codec, len: usize| {
         let mut builder = RecordBatchBuilder::new(BatchOptions { codec, ..BatchOptions::default() });
         for i in 0..10i64 {
@@ -76,7 +76,7 @@ fn fmt_03_snappy_with_and_without_framing() {
 
 #[test]
 #[cfg(feature = "lz4")]
-fn fmt_04_the_lz4_header_checksum_leaves_out_the_magic() {
+fn lz4_header_checksum_excludes_the_frame_magic() {
     let batch = three(BatchOptions { codec: Codec::Lz4, ..BatchOptions::default() });
     assert_eq!(batch[61..68], hex("04 22 4d 18 60 40 82"));
     let old = forge(&batch, |bytes| bytes[67] = 0x1a);
@@ -84,7 +84,7 @@ fn fmt_04_the_lz4_header_checksum_leaves_out_the_magic() {
 }
 
 #[test]
-fn fmt_05_the_count_and_the_records_must_agree() {
+fn record_count_must_match_the_records() {
     let of = |codec| three(BatchOptions { codec, ..BatchOptions::default() });
     let count =
         |batch: &[u8], count: i32| forge(batch, |bytes| bytes[57..61].copy_from_slice(&count.to_be_bytes()));
@@ -92,7 +92,7 @@ fn fmt_05_the_count_and_the_records_must_agree() {
     assert_eq!(failure(&count(&plain, 4)), (3, "InvalidRecordException"));
     assert_eq!(failure(&count(&plain, 2)), (2, "InvalidRecordException"));
     assert_eq!(failure(&count(&plain, -1)), (0, "InvalidRecordException"));
-    for codec in Codec::ALL.into_iter().filter(|codec| codec.is_enabled()) {
+    for codec in codecs() {
         let batch = of(codec);
         for wrong in [4, 2, -1] {
             assert_eq!(failure(&count(&batch, wrong)).1, "InvalidRecordException", "{codec} {wrong}");
@@ -106,7 +106,7 @@ fn fmt_05_the_count_and_the_records_must_agree() {
 }
 
 #[test]
-fn fmt_07_the_last_offset_delta_is_the_last_records() {
+fn last_offset_delta_is_that_of_the_last_record() {
     for count in [1, 2, 5] {
         let out = build(at(40), &vec![(0, None, Some(&b"v"[..])); count]);
         let batch = Batch::parse(&out).unwrap();
@@ -117,7 +117,7 @@ fn fmt_07_the_last_offset_delta_is_the_last_records() {
 }
 
 #[test]
-fn fmt_08_offsets_come_from_the_deltas() {
+fn offsets_come_from_the_deltas() {
     let mut builder =
         RecordBatchBuilder::new(BatchOptions { last_offset: Some(Offset::new(109)), ..at(100) });
     for offset in [103, 107] {
@@ -131,7 +131,7 @@ fn fmt_08_offsets_come_from_the_deltas() {
 }
 
 #[test]
-fn fmt_09_the_checksum_covers_the_bytes_from_the_attributes_on() {
+fn checksum_covers_the_attributes_and_all_later_bytes() {
     let golden = hex("
         00000000000000000000003a0000000002716a618900000000000000000000000003e800000000000003e8ffffffff
         ffffffffffffffffffff0000000110000000026b027600");
@@ -160,7 +160,7 @@ fn fmt_09_the_checksum_covers_the_bytes_from_the_attributes_on() {
 }
 
 #[test]
-fn fmt_10_an_append_time_is_the_time_of_all_records() {
+fn log_append_time_applies_to_all_records() {
     let mut bytes = build(BatchOptions::default(), &[(1000, None, Some(b"a")), (1010, None, Some(b"b"))]);
     let rules = LeaderRules {
         timestamp_type: TimestampType::LogAppendTime,
@@ -179,7 +179,7 @@ fn fmt_10_an_append_time_is_the_time_of_all_records() {
 }
 
 #[test]
-fn fmt_12_a_cut_batch_ends_the_walk_quietly() {
+fn truncated_batch_ends_iteration_without_an_error() {
     let batch = build(BatchOptions::default(), &[(0, None, Some(&[b'a'; 32]))]);
     assert_eq!(batch.len(), 100);
     for kept in [99, 60, 17, 16, 12, 11] {
@@ -200,7 +200,7 @@ fn fmt_12_a_cut_batch_ends_the_walk_quietly() {
 }
 
 #[test]
-fn fmt_13_another_magic_is_never_read_as_magic_2() {
+fn other_magics_are_never_read_as_magic_2() {
     let batch = three(BatchOptions::default());
     for magic in [3, 0xff] {
         let mut bytes = batch.to_vec();
@@ -225,7 +225,7 @@ fn fmt_13_another_magic_is_never_read_as_magic_2() {
 }
 
 #[test]
-fn fmt_15_a_wrong_checksum_says_which_batch_and_where_the_next_begins() {
+fn checksum_error_names_the_batch_and_iteration_continues() {
     let mut bytes = Vec::new();
     for base in [0, 10, 20] {
         let value = [b'v'; 85];
@@ -244,10 +244,10 @@ fn fmt_15_a_wrong_checksum_says_which_batch_and_where_the_next_begins() {
     let position = walk.position();
     let error = walk.next().unwrap().unwrap().verify().unwrap_err();
     assert_eq!(position, 1000);
-    let DecodeError::Checksum { stored: says, computed, base_offset, last_offset, .. } = error else {
+    let DecodeError::Checksum { stored: reported, computed, base_offset, last_offset, .. } = error else {
         panic!("{error}")
     };
-    assert_eq!((says, base_offset.get(), last_offset.get()), (stored, 10, 19));
+    assert_eq!((reported, base_offset.get(), last_offset.get()), (stored, 10, 19));
     assert_ne!(computed, stored);
     assert_eq!(walk.next().unwrap().unwrap().verify().unwrap().base_offset(), Some(Offset::new(20)));
 }

@@ -1,4 +1,4 @@
-//! Building batches: sizes, orders and contradictions.
+//! Building batches: sizes, ordering and inconsistent options.
 
 use bytes::BytesMut;
 use kseg_format::{
@@ -6,11 +6,7 @@ use kseg_format::{
     Sequence, Timestamp, TimestampType,
 };
 
-use crate::support::{Row, at, build, offsets, records, three, timestamps};
-
-fn illegal<T: std::fmt::Debug>(result: Result<T, EncodeError>) {
-    assert_eq!(result.unwrap_err().kafka_name(), "IllegalArgumentException");
-}
+use crate::support::{Row, at, build, codecs, illegal, offsets, records, three, timestamps};
 
 fn append(builder: &mut RecordBatchBuilder, offset: i64, timestamp: i64) -> Result<(), EncodeError> {
     let timestamp = Timestamp::from_raw(timestamp);
@@ -18,7 +14,7 @@ fn append(builder: &mut RecordBatchBuilder, offset: i64, timestamp: i64) -> Resu
 }
 
 #[test]
-fn format_edge_41_offsets_increase_and_timestamps_are_not_negative() {
+fn offsets_must_increase_and_timestamps_not_be_negative() {
     let mut builder = RecordBatchBuilder::new(at(5));
     append(&mut builder, 7, 0).unwrap();
     illegal(append(&mut builder, 7, 0));
@@ -33,7 +29,7 @@ fn format_edge_41_offsets_increase_and_timestamps_are_not_negative() {
 }
 
 #[test]
-fn a_negative_timestamp_is_refused_also_above_a_negative_delete_horizon() {
+fn negative_timestamp_is_rejected_with_a_delete_horizon() {
     let horizon = Some(Timestamp::new(-10));
     let mut builder =
         RecordBatchBuilder::new(BatchOptions { delete_horizon: horizon, ..BatchOptions::default() });
@@ -48,7 +44,7 @@ fn a_negative_timestamp_is_refused_also_above_a_negative_delete_horizon() {
 }
 
 #[test]
-fn offsets_go_on_behind_a_gap() {
+fn offsets_continue_after_a_gap() {
     let mut builder = RecordBatchBuilder::new(at(5));
     for (offset, records) in [(5, 1), (9, 2)] {
         append(&mut builder, offset, 100).unwrap();
@@ -64,7 +60,7 @@ fn offsets_go_on_behind_a_gap() {
 }
 
 #[test]
-fn format_edge_42_without_records_there_is_no_batch() {
+fn empty_builder_writes_no_batch() {
     let mut builder = RecordBatchBuilder::new(BatchOptions::default());
     assert!(builder.is_empty());
     let mut out = BytesMut::from(&b"before"[..]);
@@ -73,7 +69,7 @@ fn format_edge_42_without_records_there_is_no_batch() {
 }
 
 #[test]
-fn format_edge_43_one_record_fits_whatever_the_limit() {
+fn first_record_fits_any_limit() {
     let mut builder = RecordBatchBuilder::new(at(0));
     let room = |builder: &RecordBatchBuilder| builder.has_room_for(0, 1.0, None, Some(b"k"), None, &[]);
     assert!(room(&builder));
@@ -84,7 +80,7 @@ fn format_edge_43_one_record_fits_whatever_the_limit() {
 }
 
 #[test]
-fn format_edge_177_room_for_one_record_more() {
+fn has_room_for_uses_the_exact_record_size() {
     let (key, value) = (Some(&b"a"[..]), Some(&b"1"[..]));
     let mut builder = RecordBatchBuilder::new(at(0));
     builder.append(None, key, value, &[]).unwrap();
@@ -108,8 +104,8 @@ fn format_edge_177_room_for_one_record_more() {
 }
 
 #[test]
-fn format_edge_178_a_batch_without_room_takes_records_all_the_same() {
-    for codec in Codec::ALL.into_iter().filter(|codec| codec.is_enabled()) {
+fn full_batch_still_accepts_records() {
+    for codec in codecs() {
         let mut builder = RecordBatchBuilder::new(BatchOptions { codec, ..BatchOptions::default() });
         let mut append = |timestamp: i64| {
             let (key, value) = (format!("{timestamp}"), format!("{}", timestamp + 1));
@@ -130,14 +126,14 @@ fn format_edge_178_a_batch_without_room_takes_records_all_the_same() {
 }
 
 #[test]
-fn format_edge_180_records_that_were_dropped_leave_the_buffer_as_it_was() {
+fn cleared_records_leave_the_output_unchanged() {
     for before in [0, 15] {
         let mut out = BytesMut::zeroed(before);
         let mut builder = RecordBatchBuilder::new(at(7));
         append(&mut builder, 8, 1).unwrap();
         builder.clear();
         assert_eq!((builder.finish(&mut out), out.len()), (Ok(None), before));
-        // There is no aborted or closed builder, as Kafka has it: it begins a new batch.
+        // Unlike in Kafka, a builder is never aborted or closed. It starts a new batch.
         append(&mut builder, 7, 2).unwrap();
         let size = builder.finish(&mut out).unwrap().unwrap();
         assert_eq!(out.len(), before + size);
@@ -146,7 +142,7 @@ fn format_edge_180_records_that_were_dropped_leave_the_buffer_as_it_was() {
 }
 
 #[test]
-fn format_edge_44_contradictions_show_at_the_end() {
+fn inconsistent_options_fail_on_finish() {
     let producer = |id, epoch, sequence: i32| {
         Some(Producer {
             id: ProducerId::new(id),
@@ -174,7 +170,7 @@ fn format_edge_44_contradictions_show_at_the_end() {
 }
 
 #[test]
-fn format_edge_171_the_checksums_of_two_records() {
+fn checksum_matches_the_reference_value() {
     let out = build(
         BatchOptions::default(),
         &[(283_843, Some(b"key1"), Some(b"value1")), (1234, Some(b"key2"), Some(b"value2"))],
@@ -185,7 +181,7 @@ fn format_edge_171_the_checksums_of_two_records() {
 }
 
 #[test]
-fn format_edge_172_and_179_the_size_is_known_before_the_end() {
+fn size_is_known_before_finish() {
     let mut builder = RecordBatchBuilder::new(BatchOptions::default());
     let t = 1_700_000_000_000;
     let headers: [(&[u8], Option<&[u8]>); 2] = [(b"foo", Some(b"value")), (b"bar", None)];
@@ -209,7 +205,7 @@ fn format_edge_172_and_179_the_size_is_known_before_the_end() {
 }
 
 #[test]
-fn format_edge_181_append_time_and_create_time() {
+fn log_append_time_replaces_record_timestamps() {
     let out = build(
         BatchOptions {
             timestamp_type: TimestampType::LogAppendTime,
@@ -220,14 +216,18 @@ fn format_edge_181_append_time_and_create_time() {
     );
     assert_eq!(Batch::parse(&out).unwrap().max_timestamp(), Some(Timestamp::new(77)));
     assert_eq!(timestamps(&out), [Some(77); 3]);
+}
+
+#[test]
+fn create_time_keeps_record_timestamps() {
     let out = build(BatchOptions::default(), &[(0, None, None), (2, None, None), (1, None, None)]);
     assert_eq!(Batch::parse(&out).unwrap().max_timestamp(), Some(Timestamp::new(2)));
     assert_eq!(timestamps(&out), [Some(0), Some(2), Some(1)]);
 }
 
 #[test]
-fn format_edge_182_a_delete_horizon_leaves_the_timestamps_alone() {
-    for codec in Codec::ALL.into_iter().filter(|codec| codec.is_enabled()) {
+fn delete_horizon_preserves_record_timestamps() {
+    for codec in codecs() {
         let horizon = Some(Timestamp::new(100));
         let out = build(
             BatchOptions { codec, delete_horizon: horizon, ..BatchOptions::default() },
@@ -239,7 +239,7 @@ fn format_edge_182_a_delete_horizon_leaves_the_timestamps_alone() {
 }
 
 #[test]
-fn a_builder_makes_one_batch_after_the_other() {
+fn builder_is_reusable_after_finish() {
     let mut builder = RecordBatchBuilder::new(at(0));
     let mut out = BytesMut::new();
     let value = vec![b'x'; 5000];
@@ -256,9 +256,9 @@ fn a_builder_makes_one_batch_after_the_other() {
 }
 
 #[test]
-fn every_codec_gives_the_records_back() {
+fn records_round_trip_with_every_codec() {
     let plain = records(&three(at(9))).unwrap();
-    for codec in Codec::ALL.into_iter().filter(|codec| codec.is_enabled()) {
+    for codec in codecs() {
         let out = three(BatchOptions { codec, ..at(9) });
         let batch = Batch::parse(&out).unwrap().verify().unwrap();
         assert_eq!(batch.codec(), Ok(codec));
@@ -267,7 +267,7 @@ fn every_codec_gives_the_records_back() {
 }
 
 #[test]
-fn a_codec_that_is_off_is_named_and_a_level_out_of_range_as_well() {
+fn disabled_codec_and_invalid_level_are_rejected() {
     for codec in Codec::ALL {
         let mut builder = RecordBatchBuilder::new(BatchOptions {
             codec,
@@ -291,8 +291,8 @@ fn a_codec_that_is_off_is_named_and_a_level_out_of_range_as_well() {
 }
 
 #[test]
-fn a_batch_that_is_lent_is_the_one_that_is_copied() {
-    for codec in Codec::ALL.into_iter().filter(|codec| codec.is_enabled()) {
+fn build_and_finish_produce_the_same_bytes() {
+    for codec in codecs() {
         let mut builder = RecordBatchBuilder::new(BatchOptions { codec, ..BatchOptions::default() });
         for sizes in [&[3usize, 0, 9000][..], &[20_000], &[1]] {
             let fill = |builder: &mut RecordBatchBuilder| {
@@ -313,7 +313,7 @@ fn a_batch_that_is_lent_is_the_one_that_is_copied() {
 }
 
 #[test]
-fn records_at_the_edges_of_the_short_way_are_written_like_all_others() {
+fn fast_path_matches_append_at_for_boundary_lengths() {
     let base = 1_000_000;
     let lengths = [None, Some(0), Some(63), Some(64), Some(8190), Some(8191), Some(8192), Some(20_000)];
     let times = [0, 63, 64, 8191, 8192, -1, -8192, -999_999];
@@ -333,7 +333,7 @@ fn records_at_the_edges_of_the_short_way_are_written_like_all_others() {
 }
 
 #[test]
-fn deltas_at_the_edge_of_the_short_way_are_written_like_all_others() {
+fn fast_path_matches_append_at_for_boundary_deltas() {
     let append = |far: i64, time: i64, next: bool| {
         let mut builder = RecordBatchBuilder::new(BatchOptions::default());
         append(&mut builder, 0, 0).unwrap();
@@ -366,20 +366,21 @@ fn without_records_there_is_no_largest_timestamp() {
 }
 
 #[test]
-fn a_batch_that_is_given_away_is_the_one_that_is_copied() {
-    for codec in Codec::ALL.into_iter().filter(|codec| codec.is_enabled()) {
+fn exchange_and_build_produce_the_same_bytes() {
+    for codec in codecs() {
         let options = BatchOptions { codec, ..BatchOptions::default() };
-        let (mut gives, mut lends) = (RecordBatchBuilder::new(options), RecordBatchBuilder::new(options));
+        let (mut exchanging, mut building) =
+            (RecordBatchBuilder::new(options), RecordBatchBuilder::new(options));
         let mut buffer = BytesMut::from(&b"before"[..]);
-        assert_eq!(gives.exchange(&mut buffer), Ok(None));
+        assert_eq!(exchanging.exchange(&mut buffer), Ok(None));
         assert_eq!(buffer, b"before"[..]);
         let mut memory = Vec::new();
         for time in 1..5 {
-            append(&mut gives, 0, time).unwrap();
-            append(&mut lends, 0, time).unwrap();
-            let size = gives.exchange(&mut buffer).unwrap().unwrap();
-            assert_eq!(&buffer[..size], lends.build().unwrap().unwrap(), "{codec}");
-            assert!(gives.is_empty());
+            append(&mut exchanging, 0, time).unwrap();
+            append(&mut building, 0, time).unwrap();
+            let size = exchanging.exchange(&mut buffer).unwrap().unwrap();
+            assert_eq!(&buffer[..size], building.build().unwrap().unwrap(), "{codec}");
+            assert!(exchanging.is_empty());
             memory.push(buffer.as_ptr());
         }
         // The returned buffer is reused.
@@ -390,7 +391,7 @@ fn a_batch_that_is_given_away_is_the_one_that_is_copied() {
 }
 
 #[test]
-fn the_estimate_of_a_compressed_size_is_rather_too_high() {
+fn compressed_size_estimate_includes_a_margin() {
     let options = BatchOptions { codec: Codec::Lz4, ..BatchOptions::default() };
     let mut builder = RecordBatchBuilder::new(options);
     assert_eq!(builder.estimated_size(0.5), 61);

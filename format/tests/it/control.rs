@@ -2,33 +2,29 @@
 
 use bytes::BytesMut;
 use kseg_format::{
-    BatchOptions, ControlType, EncodeError, EndTransactionMarker, LeaderEpoch, Offset, Producer,
-    ProducerEpoch, ProducerId, RecordBatchBuilder, Timestamp, kraft,
+    BatchOptions, ControlType, EndTransactionMarker, LeaderEpoch, Offset, Producer, ProducerEpoch,
+    ProducerId, RecordBatchBuilder, Timestamp, kraft,
 };
 
-use crate::support::records;
+use crate::support::{illegal, records};
 
 const MARKER: EndTransactionMarker = EndTransactionMarker { committed: false, coordinator_epoch: 3 };
 
-fn illegal<T: std::fmt::Debug>(result: Result<T, EncodeError>) {
-    assert_eq!(result.unwrap_err().kafka_name(), "IllegalArgumentException");
-}
-
 #[test]
-fn format_edge_39_a_marker_batch_has_78_bytes() {
+fn marker_batch_has_78_bytes_and_needs_a_producer() {
     let mut out = BytesMut::new();
     let producer = (ProducerId::new(1), ProducerEpoch::new(0));
     let size = MARKER.encode_batch(Offset::new(1 << 40), Timestamp::new(1 << 50), None, producer, &mut out);
     assert_eq!((size, out.len()), (Ok(78), 78));
-    let nobody = (ProducerId::new(-1), ProducerEpoch::new(0));
-    illegal(MARKER.encode_batch(Offset::ZERO, Timestamp::new(0), None, nobody, &mut out));
+    let no_producer = (ProducerId::new(-1), ProducerEpoch::new(0));
+    illegal(MARKER.encode_batch(Offset::ZERO, Timestamp::new(0), None, no_producer, &mut out));
     let epochless = (ProducerId::new(1), ProducerEpoch::new(-1));
     illegal(MARKER.encode_batch(Offset::ZERO, Timestamp::new(0), None, epochless, &mut out));
     assert_eq!(out.len(), 78);
 }
 
 #[test]
-fn format_edge_40_and_139_control_records_in_the_wrong_batch() {
+fn control_records_require_matching_batch_options() {
     let producer =
         Some(Producer { id: ProducerId::new(1), epoch: ProducerEpoch::new(0), base_sequence: None });
     let options = BatchOptions { producer, transactional: true, control: true, ..BatchOptions::default() };
@@ -48,7 +44,7 @@ fn format_edge_40_and_139_control_records_in_the_wrong_batch() {
 }
 
 #[test]
-fn format_edge_183_a_leader_change_is_read_back() {
+fn leader_change_round_trips() {
     let change = kraft::LeaderChange { version: 0, leader_id: 5, voters: vec![6], granting_voters: vec![] };
     let message = kraft::Message::LeaderChange(change);
     let mut out = BytesMut::new();

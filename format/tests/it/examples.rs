@@ -50,7 +50,7 @@ fn options_b() -> BatchOptions {
 }
 
 #[test]
-fn a_a_plain_batch_of_two_records_one_with_headers() {
+fn plain_batch_with_headers() {
     let mut builder = RecordBatchBuilder::new(options_a());
     append_a(&mut builder);
     assert_eq!(builder.uncompressed_size(), 92);
@@ -69,7 +69,7 @@ fn a_a_plain_batch_of_two_records_one_with_headers() {
 }
 
 #[test]
-fn b_a_transactional_batch_whose_sequences_wrap() {
+fn transactional_batch_with_wrapping_sequences() {
     let out = build(
         options_b(),
         &[(T0, Some(b"a"), Some(b"1")), (T0 + 1, Some(b"b"), Some(b"2")), (T0 - 1, Some(b"c"), None)],
@@ -82,7 +82,7 @@ fn b_a_transactional_batch_whose_sequences_wrap() {
 }
 
 #[test]
-fn c_a_commit_marker() {
+fn commit_marker() {
     let expected = hex("
         00 00 00 00 00 00 00 67 00 00 00 42 00 00 00 07 02 ce 55 06 04 00 30 00 00 00 00 00 00 01 8b cf
         e5 68 05 00 00 01 8b cf e5 68 05 00 00 00 00 00 00 03 e9 00 02 ff ff ff ff 00 00 00 01 20 00 00
@@ -104,7 +104,7 @@ fn c_a_commit_marker() {
 }
 
 #[test]
-fn d_b_compacted_to_its_tombstone_with_a_delete_horizon() {
+fn batch_compacted_to_a_tombstone_with_a_delete_horizon() {
     let expected = hex("
         00 00 00 00 00 00 00 64 00 00 00 3c 00 00 00 07 02 55 49 30 c5 00 50 00 00 00 02 00 00 01 8b d5
         0b c4 00 00 00 01 8b cf e5 67 ff 00 00 00 00 00 00 03 e9 00 02 7f ff ff fe 00 00 00 01 14 00 81
@@ -124,7 +124,7 @@ fn d_b_compacted_to_its_tombstone_with_a_delete_horizon() {
 }
 
 #[test]
-fn e_b_emptied_and_kept() {
+fn emptied_batch_keeps_its_header() {
     let expected = hex("
         00 00 00 00 00 00 00 64 00 00 00 31 00 00 00 07 02 bb c7 16 be 00 10 00 00 00 02 ff ff ff ff ff
         ff ff ff 00 00 01 8b cf e5 68 01 00 00 00 00 00 00 03 e9 00 02 7f ff ff fe 00 00 00 00");
@@ -140,7 +140,7 @@ fn e_b_emptied_and_kept() {
 
 #[test]
 #[cfg(feature = "lz4")]
-fn f_a_compressed_by_lz4_is_a_stored_block() {
+fn incompressible_lz4_batch_uses_a_stored_block() {
     let mut builder = RecordBatchBuilder::new(BatchOptions { codec: Codec::Lz4, ..options_a() });
     append_a(&mut builder);
     let mut out = BytesMut::new();
@@ -153,7 +153,7 @@ fn f_a_compressed_by_lz4_is_a_stored_block() {
 
 #[test]
 #[cfg(feature = "lz4")]
-fn g_an_lz4_batch() {
+fn compressed_lz4_batch() {
     let bytes = hex("
         00 00 00 00 00 00 00 00 00 00 00 5f ff ff ff ff 02 06 ab 51 ed 00 03 00 00 00 02 00 00 01 8b cf
         e5 68 00 00 00 01 8b cf e5 68 00 ff ff ff ff ff ff ff ff ff ff ff ff ff ff 00 00 00 03 04 22 4d

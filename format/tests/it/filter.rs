@@ -8,7 +8,7 @@ use kseg_format::{
     RecordBatchBuilder, Retention, Sequence, Timestamp, TimestampType,
 };
 
-use crate::support::{Owned, build, forge, offsets, records, three, timestamps};
+use crate::support::{Owned, at, build, codecs, forge, offsets, records, three, timestamps};
 
 const NOW: i64 = 1000;
 const RETENTION: i64 = 500;
@@ -56,20 +56,12 @@ fn dropping_all(bytes: &[u8], fate: BatchFate) -> (BytesMut, Filtered) {
     filter(bytes, &mut Keep { fate, marker: false, wanted: |_: &Record<'_>| false })
 }
 
-fn codecs() -> impl Iterator<Item = Codec> {
-    Codec::ALL.into_iter().filter(|codec| codec.is_enabled())
-}
-
 fn producer(id: i64, epoch: i16, sequence: i32) -> Option<Producer> {
     Some(Producer {
         id: ProducerId::new(id),
         epoch: ProducerEpoch::new(epoch),
         base_sequence: Some(Sequence::new(sequence)),
     })
-}
-
-fn from(base: i64) -> BatchOptions {
-    BatchOptions { base_offset: Offset::new(base), ..BatchOptions::default() }
 }
 
 fn without_sizes(rows: Vec<Owned>) -> Vec<Owned> {
@@ -84,9 +76,9 @@ fn spans(bytes: &[u8]) -> Vec<(i64, i64)> {
         .collect()
 }
 
-type Old<'a> = (i64, i64, Option<&'a [u8]>, Option<&'a [u8]>);
+type LegacyRow<'a> = (i64, i64, Option<&'a [u8]>, Option<&'a [u8]>);
 
-fn old(magic: Magic, codec: Codec, rows: &[Old<'_>]) -> BytesMut {
+fn legacy_messages(magic: Magic, codec: Codec, rows: &[LegacyRow<'_>]) -> BytesMut {
     let records: Vec<LegacyRecord<'_>> = rows
         .iter()
         .map(|(offset, timestamp, key, value)| LegacyRecord {
@@ -108,7 +100,7 @@ fn old(magic: Magic, codec: Codec, rows: &[Old<'_>]) -> BytesMut {
 }
 
 #[test]
-fn format_edge_46_an_emptied_batch_leaves_its_header_or_nothing() {
+fn emptied_batch_keeps_its_header_or_is_deleted() {
     for (transactional, timestamp_type) in
         [(false, TimestampType::CreateTime), (true, TimestampType::LogAppendTime)]
     {
@@ -119,7 +111,7 @@ fn format_edge_46_an_emptied_batch_leaves_its_header_or_nothing() {
                 transactional,
                 timestamp_type,
                 log_append_time: Some(Timestamp::new(12)),
-                ..from(3)
+                ..at(3)
             },
             &[(11, Some(b"1"), Some(b"a")), (12, Some(b"2"), Some(b"b"))],
         );
@@ -152,9 +144,9 @@ fn format_edge_46_an_emptied_batch_leaves_its_header_or_nothing() {
 }
 
 #[test]
-fn format_edge_47_and_142_a_header_alone_is_kept_or_goes() {
+fn header_only_batch_is_retained_or_deleted() {
     let mut bytes = BytesMut::new();
-    let options = BatchOptions { producer: producer(7, 1, 5), transactional: true, ..from(3) };
+    let options = BatchOptions { producer: producer(7, 1, 5), transactional: true, ..at(3) };
     RecordBatchBuilder::new(options)
         .finish_empty(&mut bytes, Offset::new(9), Some(Timestamp::new(44)))
         .unwrap();
@@ -168,11 +160,11 @@ fn format_edge_47_and_142_a_header_alone_is_kept_or_goes() {
 }
 
 #[test]
-fn format_edge_48_a_tombstone_gives_its_batch_a_horizon() {
+fn tombstone_sets_the_delete_horizon() {
     for codec in codecs() {
         let rows =
             [(5, Some(&b"a"[..]), Some(&b"1"[..])), (10, Some(b"b"), None), (15, Some(b"c"), Some(b"3"))];
-        let bytes = build(BatchOptions { codec, ..from(20) }, &rows);
+        let bytes = build(BatchOptions { codec, ..at(20) }, &rows);
         let (out, filtered) = keeping(&bytes, |_| true);
         let batch = Batch::parse(&out).unwrap();
         assert_eq!(batch.delete_horizon(), Some(Timestamp::new(NOW + RETENTION)));
@@ -180,7 +172,7 @@ fn format_edge_48_a_tombstone_gives_its_batch_a_horizon() {
         assert_eq!(timestamps(&out), [Some(5), Some(10), Some(15)]);
         assert_eq!(without_sizes(records(&out).unwrap()), without_sizes(records(&bytes).unwrap()));
         assert_eq!((filtered.records_retained, filtered.max_timestamp), (3, Some(Timestamp::new(15))));
-        // The horizon is there: nothing to do the next time, and it stays when a record goes.
+        // An existing horizon is kept, even if a record is removed.
         let (again, _) = keeping(&out, |_| true);
         assert_eq!(again, out);
         let (less, _) = keeping(&out, |record| record.offset().get() != 21);
@@ -190,9 +182,9 @@ fn format_edge_48_a_tombstone_gives_its_batch_a_horizon() {
 }
 
 #[test]
-fn format_edge_49_a_compacted_batch_is_compacted_again() {
+fn batch_with_offset_gaps_is_compacted_again() {
     let mut bytes = BytesMut::new();
-    let mut builder = RecordBatchBuilder::new(from(0));
+    let mut builder = RecordBatchBuilder::new(at(0));
     for offset in [5, 8, 10] {
         builder
             .append_at(Offset::new(offset), Some(Timestamp::new(offset)), Some(b"k"), Some(b"v"), &[])
@@ -206,10 +198,10 @@ fn format_edge_49_a_compacted_batch_is_compacted_again() {
         (Some(Offset::new(8)), Some(Offset::new(10)))
     });
 
-    let rows: [Old<'_>; 3] = [5, 8, 10].map(|o| (o, o, Some(&b"k"[..]), Some(&b"v"[..])));
+    let rows: [LegacyRow<'_>; 3] = [5, 8, 10].map(|o| (o, o, Some(&b"k"[..]), Some(&b"v"[..])));
     for magic in [Magic::V0, Magic::V1] {
         for codec in [Codec::None, Codec::Gzip].into_iter().filter(|codec| codec.is_enabled()) {
-            let (out, _) = keeping(&old(magic, codec, &rows), wanted);
+            let (out, _) = keeping(&legacy_messages(magic, codec, &rows), wanted);
             assert_eq!((spans(&out), offsets(&out)), (vec![(8, 8)], vec![8]));
             let batch = Batch::parse(&out).unwrap();
             assert_eq!((batch.magic(), batch.codec()), (Magic::V2, Ok(codec)));
@@ -222,7 +214,7 @@ fn format_edge_49_a_compacted_batch_is_compacted_again() {
 }
 
 #[test]
-fn format_edge_50_offsets_and_sequences_outlive_the_last_record() {
+fn offsets_and_sequences_survive_record_removal() {
     for codec in codecs() {
         for (id, sequence, transactional) in [(23, 10, false), (99384, 15, true)] {
             let bytes = three(BatchOptions {
@@ -230,7 +222,7 @@ fn format_edge_50_offsets_and_sequences_outlive_the_last_record() {
                 producer: producer(id, 5, sequence),
                 transactional,
                 leader_epoch: Some(LeaderEpoch::new(67)),
-                ..from(4)
+                ..at(4)
             });
             for dropped in [4, 6] {
                 let (out, _) = keeping(&bytes, |record| record.offset().get() != dropped);
@@ -249,12 +241,12 @@ fn format_edge_50_offsets_and_sequences_outlive_the_last_record() {
 }
 
 #[test]
-fn format_edge_51_timestamps_and_the_leader_epoch() {
+fn rebuilt_batch_keeps_timestamp_type_and_leader_epoch() {
     let epoch = Some(LeaderEpoch::new(67));
     let rows = [(30, Some(&b"a"[..]), Some(&b"1"[..])), (20, Some(b"b"), Some(b"2"))];
     let not_the_first = |record: &Record<'_>| record.key() != Some(b"a");
     for codec in codecs() {
-        let bytes = build(BatchOptions { codec, leader_epoch: epoch, ..from(0) }, &rows);
+        let bytes = build(BatchOptions { codec, leader_epoch: epoch, ..at(0) }, &rows);
         let (out, filtered) = keeping(&bytes, not_the_first);
         let batch = Batch::parse(&out).unwrap();
         assert_eq!((batch.max_timestamp(), batch.leader_epoch()), (Some(Timestamp::new(20)), epoch));
@@ -265,7 +257,7 @@ fn format_edge_51_timestamps_and_the_leader_epoch() {
             leader_epoch: epoch,
             timestamp_type: TimestampType::LogAppendTime,
             log_append_time: Some(Timestamp::new(77)),
-            ..from(0)
+            ..at(0)
         };
         let (out, _) = keeping(&build(append_time, &rows), not_the_first);
         let batch = Batch::parse(&out).unwrap();
@@ -277,16 +269,16 @@ fn format_edge_51_timestamps_and_the_leader_epoch() {
 }
 
 #[test]
-fn format_edge_52_filtering_stops_behind_the_batch_that_exceeds_the_limit() {
-    let batches: Vec<BytesMut> = (0..4).map(|n| three(from(n * 3))).collect();
+fn filter_stops_after_the_batch_that_exceeds_the_limit() {
+    let batches: Vec<BytesMut> = (0..4).map(|n| three(at(n * 3))).collect();
     let all = batches.concat();
     let mut filter = BatchFilter::new(FilterOptions { output_limit: 64, ..options() });
     let mut retention = Keep { fate: BatchFate::DeleteEmpty, marker: false, wanted: |_: &Record<'_>| true };
-    let (mut out, mut at) = (BytesMut::new(), 0);
+    let (mut out, mut position) = (BytesMut::new(), 0);
     for batch in &batches {
-        let filtered = filter.run(&all[at..], &mut retention, &mut out).unwrap();
+        let filtered = filter.run(&all[position..], &mut retention, &mut out).unwrap();
         assert_eq!((filtered.bytes_read, filtered.bytes_retained), (batch.len(), batch.len()));
-        at += filtered.bytes_read;
+        position += filtered.bytes_read;
     }
     assert_eq!(out, all[..]);
     // The limit is inclusive.
@@ -305,10 +297,10 @@ fn format_edge_52_filtering_stops_behind_the_batch_that_exceeds_the_limit() {
 
 #[test]
 #[cfg(feature = "gzip")]
-fn format_edge_140_a_wrapper_becomes_a_batch_of_magic_2() {
-    let rows: [Old<'_>; 3] =
+fn legacy_wrapper_is_converted_to_magic_2() {
+    let rows: [LegacyRow<'_>; 3] =
         [(5, 1, Some(b"a"), Some(b"1")), (6, 2, Some(b"b"), Some(b"2")), (7, 3, Some(b"c"), None)];
-    let bytes = old(Magic::V1, Codec::Gzip, &rows);
+    let bytes = legacy_messages(Magic::V1, Codec::Gzip, &rows);
     let horizon = Some(Timestamp::new(NOW + RETENTION));
     for (kept, span, expected) in
         [(&[5][..], (5, 5), None), (&[5, 6, 7], (5, 7), horizon), (&[7], (7, 7), horizon)]
@@ -321,7 +313,7 @@ fn format_edge_140_a_wrapper_becomes_a_batch_of_magic_2() {
         let given: Vec<_> = kept.iter().map(|offset| Some(offset - 4)).collect();
         assert_eq!(timestamps(&out), given);
     }
-    let mut all = three(from(0));
+    let mut all = three(at(0));
     let position = all.len();
     all.extend_from_slice(&bytes);
     let mut retention = Keep { fate: BatchFate::RetainEmpty, marker: false, wanted: |_: &Record<'_>| false };
@@ -333,7 +325,7 @@ fn format_edge_140_a_wrapper_becomes_a_batch_of_magic_2() {
 }
 
 #[test]
-fn format_edge_141_the_marker_of_an_emptied_transaction_gets_a_horizon() {
+fn marker_of_an_empty_transaction_gets_a_delete_horizon() {
     let mut bytes = BytesMut::new();
     let marker = EndTransactionMarker { committed: false, coordinator_epoch: 9 };
     let producer = (ProducerId::new(5), ProducerEpoch::new(2));
@@ -354,7 +346,7 @@ fn format_edge_141_the_marker_of_an_emptied_transaction_gets_a_horizon() {
 }
 
 /// Offset, time, key and value of the records of four batches.
-const FOUR: [&[Old<'static>]; 4] = [
+const FOUR: [&[LegacyRow<'static>]; 4] = [
     &[(0, 10, None, Some(b"a"))],
     &[(1, 11, Some(b"1"), Some(b"b")), (2, 12, None, Some(b"c"))],
     &[(3, 13, None, Some(b"d")), (4, 20, Some(b"4"), Some(b"e")), (5, 15, Some(b"5"), Some(b"f"))],
@@ -362,9 +354,9 @@ const FOUR: [&[Old<'static>]; 4] = [
 ];
 
 #[test]
-fn cleaner_edge_77_78_and_79_what_is_told_of_several_batches() {
+fn result_summarizes_all_retained_batches() {
     let keyed = |record: &Record<'_>| record.key().is_some();
-    let told = |filtered: Filtered| {
+    let summary = |filtered: Filtered| {
         let offset = |offset: Option<Offset>| offset.map(Offset::get);
         let timestamp = filtered.max_timestamp.map(Timestamp::get);
         assert_eq!((filtered.records_read, filtered.records_retained), (7, 4));
@@ -373,11 +365,11 @@ fn cleaner_edge_77_78_and_79_what_is_told_of_several_batches() {
     let mut bytes = BytesMut::new();
     for rows in FOUR {
         let rows_of = rows.iter().map(|row| (row.1, row.2, row.3)).collect::<Vec<_>>();
-        bytes.extend_from_slice(&build(from(rows[0].0), &rows_of));
+        bytes.extend_from_slice(&build(at(rows[0].0), &rows_of));
     }
     let (out, filtered) = keeping(&bytes, keyed);
     assert_eq!(spans(&out), [(1, 2), (3, 5), (6, 6)]);
-    assert_eq!(told(filtered), (Some(6), Some(20), Some(5)));
+    assert_eq!(summary(filtered), (Some(6), Some(20), Some(5)));
 
     for (magic, codec, expected) in [
         (Magic::V1, Codec::Gzip, (Some(6), Some(20), Some(5))),
@@ -388,7 +380,7 @@ fn cleaner_edge_77_78_and_79_what_is_told_of_several_batches() {
         if !codec.is_enabled() {
             continue;
         }
-        let bytes = FOUR.map(|rows| old(magic, codec, rows)).concat();
+        let bytes = FOUR.map(|rows| legacy_messages(magic, codec, rows)).concat();
         let (out, filtered) = keeping(&bytes, keyed);
         let expected_spans = if codec == Codec::None {
             vec![(1, 1), (4, 4), (5, 5), (6, 6)]
@@ -396,15 +388,15 @@ fn cleaner_edge_77_78_and_79_what_is_told_of_several_batches() {
             vec![(1, 1), (4, 5), (6, 6)]
         };
         assert_eq!(spans(&out), expected_spans, "{magic} {codec}");
-        assert_eq!(told(filtered), expected, "{magic} {codec}");
+        assert_eq!(summary(filtered), expected, "{magic} {codec}");
     }
 }
 
 #[test]
-fn an_untouched_batch_comes_out_byte_for_byte() {
+fn unchanged_batch_is_copied_byte_for_byte() {
     for codec in codecs() {
         // The producer's compression level, unused attribute bits and wrong maximum are preserved.
-        let bytes = forge(&three(BatchOptions { codec, ..from(0) }), |bytes| {
+        let bytes = forge(&three(BatchOptions { codec, ..at(0) }), |bytes| {
             bytes[21] = 0x81;
             bytes[35..43].copy_from_slice(&99i64.to_be_bytes());
         });
@@ -417,10 +409,10 @@ fn an_untouched_batch_comes_out_byte_for_byte() {
 }
 
 #[test]
-fn a_batch_that_cannot_be_read_is_named_and_those_in_front_of_it_come_out() {
-    let good = three(from(0));
+fn corrupt_batch_fails_after_earlier_batches_are_written() {
+    let good = three(at(0));
     let mut bytes = good.clone();
-    bytes.extend_from_slice(&forge(&three(from(3)), |bytes| bytes[60] = 9));
+    bytes.extend_from_slice(&forge(&three(at(3)), |bytes| bytes[60] = 9));
     let mut retention = Keep { fate: BatchFate::DeleteEmpty, marker: false, wanted: |_: &Record<'_>| true };
     let mut out = BytesMut::new();
     let error = BatchFilter::new(options()).run(&bytes, &mut retention, &mut out).unwrap_err();
@@ -433,9 +425,9 @@ fn a_batch_that_cannot_be_read_is_named_and_those_in_front_of_it_come_out() {
 }
 
 #[test]
-fn the_largest_timestamp_may_be_the_first_there_is() {
+fn max_timestamp_may_be_zero() {
     for (time, largest) in [(-1, None), (0, Some(0)), (1, Some(1))] {
-        let bytes = build(from(5), &[(time, Some(b"k"), Some(b"v"))]);
+        let bytes = build(at(5), &[(time, Some(b"k"), Some(b"v"))]);
         let (_, filtered) = keeping(&bytes, |_| true);
         assert_eq!(filtered.max_timestamp, largest.map(Timestamp::new));
         assert_eq!(filtered.offset_of_max_timestamp, largest.map(|_| Offset::new(5)));
@@ -443,8 +435,8 @@ fn the_largest_timestamp_may_be_the_first_there_is() {
 }
 
 #[test]
-fn a_delete_horizon_of_0_is_one() {
-    let bytes = build(from(5), &[(1, Some(b"k"), None)]);
+fn delete_horizon_may_be_zero() {
+    let bytes = build(at(5), &[(1, Some(b"k"), None)]);
     for (now, horizon) in [(-RETENTION, Some(0)), (-RETENTION - 1, None)] {
         let mut filter = BatchFilter::new(FilterOptions { now: Timestamp::new(now), ..options() });
         let mut retention =
@@ -458,8 +450,8 @@ fn a_delete_horizon_of_0_is_one() {
 }
 
 #[test]
-fn a_batch_of_nobody_s_stays_nobody_s() {
-    let bytes = three(from(5));
+fn batch_without_a_producer_gains_none() {
+    let bytes = three(at(5));
     let (out, _) = keeping(&bytes, |record| record.offset() != Offset::new(6));
     let batch = Batch::parse(&out).unwrap();
     assert_eq!((batch.records_count(), batch.leader_epoch()), (Some(2), None));

@@ -10,7 +10,7 @@ fn two() -> Vec<u8> {
     bytes
 }
 
-/// How many batches a walk gives, and how it ends.
+/// Returns the number of batches read and the error that ends the iteration, if any.
 fn walk(bytes: &[u8]) -> (usize, Option<&'static str>) {
     let mut count = 0;
     for batch in Batches::new(bytes) {
@@ -35,14 +35,14 @@ fn sized(bytes: &[u8], at: usize, size: i32) -> Vec<u8> {
 }
 
 #[test]
-fn format_edge_1_a_buffer_cut_short_gives_the_whole_batches() {
+fn truncated_buffer_yields_its_complete_batches() {
     let bytes = two();
     assert_eq!(walk(&bytes), (2, None));
     assert_eq!(walk(&bytes[..bytes.len() - 5]), (1, None));
 }
 
 #[test]
-fn format_edge_2_and_3_a_wrong_size_or_magic_ends_the_walk_with_an_error() {
+fn invalid_size_or_magic_ends_iteration_with_an_error() {
     let bytes = two();
     let second = bytes.len() / 2;
     assert_eq!(walk(&sized(&bytes, second, 9)), (1, CORRUPT));
@@ -52,7 +52,7 @@ fn format_edge_2_and_3_a_wrong_size_or_magic_ends_the_walk_with_an_error() {
 }
 
 #[test]
-fn format_edge_4_a_size_above_the_readers_limit_is_an_error() {
+fn size_above_the_limit_is_rejected() {
     let bytes = two();
     let first = Batches::with_limit(&bytes, 60).next().unwrap();
     assert_eq!(
@@ -74,7 +74,7 @@ fn format_edge_4_a_size_above_the_readers_limit_is_an_error() {
 }
 
 #[test]
-fn format_edge_5_and_169_the_size_of_the_first_batch_without_the_batch() {
+fn first_batch_size_needs_only_the_prefix() {
     let bytes = three(BatchOptions::default());
     for len in [0, 1, 12, 16] {
         assert_eq!(first_batch_size(&bytes[..len]), Ok(None));
@@ -87,7 +87,7 @@ fn format_edge_5_and_169_the_size_of_the_first_batch_without_the_batch() {
 }
 
 #[test]
-fn format_edge_6_and_7_small_and_negative_sizes() {
+fn small_or_negative_size_and_negative_magic_are_corrupt() {
     let bytes = three(BatchOptions::default());
     assert_eq!(walk(&sized(&bytes, 0, 13)[..16]), (0, CORRUPT));
     assert_eq!(walk(&sized(&bytes, 0, 14)[..16]), (0, None));
@@ -98,7 +98,7 @@ fn format_edge_6_and_7_small_and_negative_sizes() {
 }
 
 #[test]
-fn format_edge_8_9_and_156_a_batch_shorter_than_its_header_is_corrupt() {
+fn batch_shorter_than_its_header_is_corrupt() {
     let bytes = three(BatchOptions::default());
     for size in [14, 26, 28, 40, 48] {
         let short = sized(&bytes, 0, size);
@@ -119,7 +119,7 @@ fn format_edge_8_9_and_156_a_batch_shorter_than_its_header_is_corrupt() {
 }
 
 #[test]
-fn format_edge_22_and_134_the_end_of_a_file() {
+fn framing_distinguishes_whole_torn_and_corrupt_tails() {
     let bytes = three(BatchOptions::default());
     let size = bytes.len();
     assert_eq!(framed(&bytes), Ok(Framed::Whole { size, magic: Magic::V2 }));
@@ -140,7 +140,7 @@ fn a_prefix_that_is_too_short_for_what_remains_is_refused() {
 }
 
 #[test]
-fn format_edge_131_sizes_that_do_not_fit_32_bits() {
+fn size_that_overflows_i32_is_never_a_whole_batch() {
     let bytes = three(BatchOptions::default());
     let largest = sized(&bytes, 0, i32::MAX);
     assert_eq!(walk(&largest), (0, Some("IllegalArgumentException")));
@@ -150,7 +150,7 @@ fn format_edge_131_sizes_that_do_not_fit_32_bits() {
 }
 
 #[test]
-fn format_edge_132_a_file_with_another_magic_is_corrupt() {
+fn unknown_magic_in_a_file_is_corrupt() {
     for magic in [9, -3i8 as u8] {
         let bytes = forge(&three(BatchOptions::default()), |bytes| bytes[16] = magic);
         assert_eq!(framed(&bytes), Err("CorruptRecordException"));
@@ -160,7 +160,7 @@ fn format_edge_132_a_file_with_another_magic_is_corrupt() {
 }
 
 #[test]
-fn format_edge_167_buffers_that_a_follower_may_be_given() {
+fn truncated_input_is_ignored_and_corrupt_input_rejected() {
     let batch = crate::support::build(BatchOptions::default(), &[(0, None, Some(&[b'a'; 186]))]);
     assert_eq!(batch.len(), 256);
     assert_eq!(walk(&batch[..11]), (0, None));
@@ -178,7 +178,7 @@ fn format_edge_167_buffers_that_a_follower_may_be_given() {
 }
 
 #[test]
-fn format_edge_133_a_batch_shorter_than_its_header_in_a_file() {
+fn short_batch_is_not_completed_by_the_next_batch() {
     let batch = three(BatchOptions::default());
     // A 32-byte batch at the end, or followed by a batch that could be misread as the rest of its header.
     let short = sized(&batch, 0, 20)[..32].to_vec();
@@ -187,14 +187,14 @@ fn format_edge_133_a_batch_shorter_than_its_header_in_a_file() {
         assert_eq!(framed(bytes), Ok(Framed::Whole { size: 32, magic: Magic::V2 }));
         for read in [&bytes[..32], &bytes[..]] {
             let error = BatchHeader::read(read).unwrap_err();
-            let said = "batch length at byte 8 of the batch: expected at least 49, found 20";
-            assert_eq!((error.kafka_name(), error.to_string().as_str()), ("CorruptRecordException", said));
+            let message = "batch length at byte 8 of the batch: expected at least 49, found 20";
+            assert_eq!((error.kafka_name(), error.to_string().as_str()), ("CorruptRecordException", message));
         }
     }
 }
 
 #[test]
-fn format_edge_170_a_part_of_a_buffer_is_walked_like_the_whole() {
+fn slices_iterate_like_the_whole_buffer() {
     let all: Vec<_> = (0..4).map(|n| three(at(n * 3))).collect();
     let bytes = all.concat();
     let first = all[0].len();

@@ -42,14 +42,14 @@ pub(crate) fn decode(bytes: &[u8]) {
         assert!(scratch.len() <= SMALL);
         // Streaming decompression gives the same records or also fails.
         let whole: Result<Vec<Offset>, _> = batch.records(&mut scratch, SMALL).and_then(|records| {
-            records.map(|record| record.inspect(look_at).map(|record| record.offset())).collect()
+            records.map(|record| record.inspect(inspect_record).map(|record| record.offset())).collect()
         });
-        // What is kept is at most what was allowed, or what the input holds and a little more.
+        // The scratch buffer stays within a small multiple of the limit.
         assert!(scratch.capacity() <= 4 * SMALL);
         let streamed = batch.stream_records(SMALL).and_then(|mut stream| {
             let mut offsets = Vec::new();
             while let Some(record) = stream.next() {
-                offsets.push(record.inspect(look_at)?.offset());
+                offsets.push(record.inspect(inspect_record)?.offset());
             }
             Ok(offsets)
         });
@@ -74,7 +74,7 @@ impl Retention for EveryOther {
     }
 }
 
-/// Does what a log does with batches before they are stored and when it is compacted.
+/// Validates the batches as an append does and filters them as compaction does.
 fn store(bytes: &[u8]) {
     for origin in [Origin::Client, Origin::Replication] {
         let rules = ScanRules { origin, leader_epoch: LeaderEpoch::new(i32::MAX), batch_size_max: 1 << 20 };
@@ -84,8 +84,8 @@ fn store(bytes: &[u8]) {
     }
     let options = FilterOptions { decompressed_limit: SMALL, ..FilterOptions::default() };
     let mut filtered = BytesMut::new();
-    if let Ok(told) = BatchFilter::new(options).run(bytes, &mut EveryOther, &mut filtered) {
-        assert!(told.records_retained <= told.records_read && told.bytes_retained == filtered.len());
+    if let Ok(result) = BatchFilter::new(options).run(bytes, &mut EveryOther, &mut filtered) {
+        assert!(result.records_retained <= result.records_read && result.bytes_retained == filtered.len());
         for batch in Batches::new(&filtered) {
             assert!(batch.is_ok(), "{batch:?}");
         }
@@ -101,7 +101,7 @@ fn store(bytes: &[u8]) {
     }
 }
 
-fn look_at(record: &Record<'_>) {
+fn inspect_record(record: &Record<'_>) {
     assert_eq!(record.headers().count(), record.header_count());
     let _ = ControlKey::parse(record.key().unwrap_or_default());
     let _ = EndTransactionMarker::parse(record.key(), record.value());
@@ -154,7 +154,7 @@ fn parts(record: &Record<'_>) -> Parts {
     (record.key().map(<[u8]>::to_vec), record.value().map(<[u8]>::to_vec))
 }
 
-/// Reads the bytes as a producer snapshot and as a transaction index; what can be read is written again as it was read.
+/// Reads the bytes as a producer snapshot and as a transaction index; valid input must round-trip.
 pub(crate) fn snapshot(bytes: &[u8]) {
     if let Ok(entries) = decode_snapshot(bytes) {
         let again = encode_snapshot(entries.iter().copied());
@@ -167,7 +167,7 @@ pub(crate) fn snapshot(bytes: &[u8]) {
     let _ = AbortedTransaction::check_all(bytes, Offset::ZERO);
 }
 
-/// Reads the bytes as each of the small text files; what can be read is written and read again.
+/// Reads the bytes as each of the small text files; valid input must round-trip.
 pub(crate) fn checkpoints(bytes: &[u8]) {
     if let Ok(offsets) = parse_offsets(bytes) {
         let again = print_offsets(offsets.iter().map(|(partition, offset)| (partition, *offset)));

@@ -30,7 +30,7 @@ fn lines() -> Vec<Line> {
     lines
 }
 
-/// Every level of every codec, every combination of attributes, every kind of old message.
+/// Every level of every codec, every combination of attributes, every kind of legacy message.
 fn levels() -> Vec<Line> {
     read_lines(include_bytes!("../golden/levels.jsonl.gz"))
 }
@@ -60,7 +60,7 @@ const STRICTER: &[(usize, &str)] = &[];
 const TWO_FAULTS: &[usize] = &[137, 151, 166, 215, 290, 308];
 
 /// Returns whether the exception is a JVM artifact, whose class is not compared.
-fn is_accident(damage: &str, class: &str) -> bool {
+fn is_jvm_artifact(damage: &str, class: &str) -> bool {
     match class {
         "OutOfMemoryError"
         | "IndexOutOfBoundsException"
@@ -74,7 +74,7 @@ fn is_accident(damage: &str, class: &str) -> bool {
 }
 
 #[test]
-fn what_kafka_reads_is_read_and_what_it_refuses_is_refused() {
+fn decoding_accepts_and_rejects_the_same_as_kafka() {
     let mut wrong = Vec::new();
     for line in lines().into_iter().chain(levels()) {
         let damage = line.damage.as_deref().unwrap_or("none");
@@ -84,7 +84,9 @@ fn what_kafka_reads_is_read_and_what_it_refuses_is_refused() {
             (Ok(batches), Some(expected), _) => !stricter && batches == expected,
             (Err(_), Some(_), _) => stricter,
             (Err(error), _, Some(class)) => {
-                error.kafka_name() == class || is_accident(damage, class) || TWO_FAULTS.contains(&line.number)
+                error.kafka_name() == class
+                    || is_jvm_artifact(damage, class)
+                    || TWO_FAULTS.contains(&line.number)
             }
             _ => false,
         };
@@ -98,7 +100,7 @@ fn what_kafka_reads_is_read_and_what_it_refuses_is_refused() {
 }
 
 #[test]
-fn a_stream_of_records_reads_what_records_read_and_refuses_what_they_refuse() {
+fn streaming_matches_buffered_decoding() {
     let (mut batches, mut refused) = (0, 0);
     for line in lines() {
         for batch in Batches::new(&line.bytes) {
@@ -227,14 +229,14 @@ fn content(mut batches: Value) -> Value {
 }
 
 #[test]
-fn what_kafka_writes_is_written_again() {
-    assert_eq!(write_again(&lines()), (29, 124));
+fn encoding_matches_kafka() {
+    assert_eq!(reencode(&lines()), (29, 124));
 }
 
 #[test]
-fn what_kafka_writes_at_every_level_and_with_every_attribute_is_written_again() {
+fn encoding_matches_kafka_at_every_level_and_attribute() {
     let lines = levels();
-    assert_eq!(write_again(&lines), (11, 96));
+    assert_eq!(reencode(&lines), (11, 96));
     // Nothing was left out.
     for codec in [Codec::Gzip, Codec::Lz4, Codec::Zstd] {
         let of_codec = |line: &&Line| line.build.as_ref().unwrap()["codec"] == codec.to_string();
@@ -269,8 +271,8 @@ fn what_kafka_writes_at_every_level_and_with_every_attribute_is_written_again() 
     assert_eq!(kinds.len(), 5 * 8 + 4 + 8, "{kinds:?}");
 }
 
-/// Writes batches from their descriptions; how many came out the same byte for byte, and how many the same in content.
-fn write_again(lines: &[Line]) -> (usize, usize) {
+/// Encodes batches from their descriptions. Returns how many match byte for byte and how many match in content.
+fn reencode(lines: &[Line]) -> (usize, usize) {
     let (mut identical, mut equal) = (0, 0);
     for line in lines {
         let Some(build) = &line.build else { continue };

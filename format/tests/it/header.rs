@@ -13,14 +13,14 @@ fn valid(bytes: &[u8]) -> bool {
 }
 
 #[test]
-fn format_edge_10_a_changed_last_offset_delta_breaks_the_checksum() {
+fn checksum_covers_the_last_offset_delta() {
     let mut bytes = three(at(0));
     bytes[26] = 23;
     assert!(!valid(&bytes));
 }
 
 #[test]
-fn format_edge_11_and_12_offsets_and_leader_epoch_are_set_without_touching_the_checksum() {
+fn setting_offsets_or_epoch_keeps_the_checksum_valid() {
     let mut bytes = three(at(0));
     let mut batch = BatchMut::parse(&mut bytes).unwrap();
     batch.set_last_offset(Offset::new(500));
@@ -36,7 +36,7 @@ fn format_edge_11_and_12_offsets_and_leader_epoch_are_set_without_touching_the_c
 }
 
 #[test]
-fn format_edge_13_17_and_21_the_timestamp_is_set_under_a_new_checksum() {
+fn setting_the_timestamp_recomputes_the_checksum() {
     let mut bytes = forge(&three(at(0)), |bytes| {
         bytes[21] = 0xff;
         bytes[22] |= 0x80;
@@ -53,7 +53,7 @@ fn format_edge_13_17_and_21_the_timestamp_is_set_under_a_new_checksum() {
 }
 
 #[test]
-fn setting_what_is_there_already_changes_nothing() {
+fn setting_the_same_timestamp_changes_nothing() {
     let mut bytes = forge(&three(at(0)), |bytes| bytes[21] = 0xff);
     bytes[17] ^= 1;
     let before = bytes.clone();
@@ -74,7 +74,7 @@ fn a_batch_of_unknown_codec_is_not_restamped() {
 }
 
 #[test]
-fn format_edge_15_a_header_alone_keeps_all_but_the_records() {
+fn empty_batch_keeps_all_header_fields() {
     for timestamp_type in [TimestampType::CreateTime, TimestampType::LogAppendTime] {
         for (transactional, control) in [(false, false), (false, true), (true, false), (true, true)] {
             let mut builder = RecordBatchBuilder::new(BatchOptions {
@@ -108,7 +108,7 @@ fn format_edge_15_a_header_alone_keeps_all_but_the_records() {
 }
 
 #[test]
-fn format_edge_16_sequences_wrap() {
+fn sequences_wrap() {
     let bytes = three(BatchOptions {
         producer: Some(Producer {
             id: ProducerId::new(1),

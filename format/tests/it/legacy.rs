@@ -84,7 +84,7 @@ fn valid(bytes: &[u8]) -> bool {
 
 #[test]
 #[cfg(feature = "gzip")]
-fn format_edge_63_the_last_offset_of_a_wrapper_moves_all_its_messages() {
+fn setting_the_wrapper_offset_moves_all_messages() {
     let mut bytes = three(Magic::V1, Codec::Gzip);
     let mut batch = BatchMut::parse(&mut bytes).unwrap();
     batch.set_last_offset(Offset::new(500));
@@ -95,7 +95,7 @@ fn format_edge_63_the_last_offset_of_a_wrapper_moves_all_its_messages() {
 
 #[test]
 #[cfg(feature = "gzip")]
-fn format_edge_64_and_65_the_offset_of_a_wrapper() {
+fn wrapper_offset_is_validated_only_for_magic_1() {
     for magic in [Magic::V0, Magic::V1] {
         let mut bytes = three(magic, Codec::Gzip);
         bytes[..8].fill(0);
@@ -111,7 +111,7 @@ fn format_edge_64_and_65_the_offset_of_a_wrapper() {
 
 #[test]
 #[cfg(feature = "gzip")]
-fn format_edge_66_timestamps_of_a_wrapper_are_set_those_of_magic_0_not() {
+fn wrapper_timestamp_is_settable_only_for_magic_1() {
     let set = |bytes: &mut Vec<u8>, kind| {
         BatchMut::parse(bytes).unwrap().set_max_timestamp(kind, Some(Timestamp::new(15)))
     };
@@ -136,7 +136,7 @@ fn format_edge_66_timestamps_of_a_wrapper_are_set_those_of_magic_0_not() {
 
 #[test]
 #[cfg(feature = "gzip")]
-fn format_edge_67_a_wrapper_of_nothing_is_refused() {
+fn empty_or_undecodable_wrapper_is_rejected() {
     let null = message(3, 1, 1, &hex("00 00 00 00 00 00 00 00 ff ff ff ff ff ff ff ff"));
     assert!(valid(&null));
     assert_eq!(failure(&null), (0, INVALID));
@@ -148,7 +148,7 @@ fn format_edge_67_a_wrapper_of_nothing_is_refused() {
 }
 
 #[test]
-fn format_edge_68_a_message_of_a_few_bytes_is_corrupt() {
+fn undersized_message_is_corrupt() {
     for len in [2, 4] {
         let mut bytes = vec![0; 12 + len];
         bytes[11] = len as u8;
@@ -158,7 +158,7 @@ fn format_edge_68_a_message_of_a_few_bytes_is_corrupt() {
 }
 
 #[test]
-fn format_edge_69_every_changed_byte_behind_the_checksum_shows() {
+fn checksum_covers_every_later_byte() {
     for magic in [Magic::V0, Magic::V1] {
         let bytes = three(magic, Codec::None);
         let size = Batch::parse(&bytes).unwrap().size();
@@ -175,7 +175,7 @@ fn format_edge_69_every_changed_byte_behind_the_checksum_shows() {
 
 #[test]
 #[cfg(feature = "gzip")]
-fn format_edge_146_messages_too_short_or_too_plain() {
+fn short_messages_and_uncompressed_payloads_are_rejected() {
     let short = message(0, 1, 0, &[0; 8 + 2]);
     assert!(valid(&short));
     assert_eq!(failure(&short), (0, CORRUPT));
@@ -187,7 +187,7 @@ fn format_edge_146_messages_too_short_or_too_plain() {
 
 #[test]
 #[cfg(feature = "gzip")]
-fn format_edge_164_lengths_inside_a_message() {
+fn key_and_value_lengths_are_validated_as_in_kafka() {
     for length in ["00 00 00 64", "7f ff ff ff"] {
         assert_eq!(failure(&message(0, 0, 0, &hex(&format!("{length} 61 00 00 00 00")))), (0, CORRUPT));
     }
@@ -208,7 +208,7 @@ fn format_edge_164_lengths_inside_a_message() {
 
 #[test]
 #[cfg(feature = "gzip")]
-fn format_edge_165_what_follows_the_last_whole_message() {
+fn damaged_wrapper_contents_are_handled_as_in_kafka() {
     let two = [inner(0, 1, 5), inner(1, 1, 6)].concat();
     let more = [&two[..], &[1, 2, 3, 4, 5]].concat();
     assert_eq!(offsets(&wrapper(9, 1, 0, &more)), [8, 9]);
@@ -233,7 +233,7 @@ fn format_edge_165_what_follows_the_last_whole_message() {
 
 #[test]
 #[cfg(feature = "gzip")]
-fn format_edge_166_messages_of_another_magic_in_a_wrapper() {
+fn wrapper_may_contain_messages_of_another_magic() {
     let mixed = [inner(0, 2, 5), inner_v0(1), inner(2, 1, 7)].concat();
     assert_eq!(timestamps(&wrapper(2, 1, 8, &mixed)), [Some(5), None, Some(99)]);
     assert_eq!(timestamps(&wrapper(2, 1, 0, &mixed)), [Some(5), None, Some(7)]);
@@ -241,7 +241,7 @@ fn format_edge_166_messages_of_another_magic_in_a_wrapper() {
 
 #[test]
 #[cfg(feature = "gzip")]
-fn inner_offsets_may_go_back_and_be_negative() {
+fn inner_offsets_may_decrease_or_be_negative() {
     let odd = [inner(5, 1, 1), inner(-3, 1, 1), inner(2, 1, 1)].concat();
     assert_eq!(offsets(&wrapper(12, 1, 0, &odd)), [15, 7, 12]);
     assert_eq!(offsets(&wrapper(12, 0, 0, &[inner_v0(5), inner_v0(-3)].concat())), [5, -3]);
@@ -264,7 +264,7 @@ fn large(offset: i64) -> Vec<u8> {
 
 #[test]
 #[cfg(feature = "gzip")]
-fn a_wrapper_beyond_the_window_is_read_as_a_stream_as_it_is_whole() {
+fn large_wrapper_streams_the_same_as_buffered_decoding() {
     const COUNT: i64 = 12;
     let all: Vec<u8> = (0..COUNT).flat_map(large).collect();
     let size = all.len() / COUNT as usize;
@@ -311,7 +311,7 @@ fn a_wrapper_beyond_the_window_is_read_as_a_stream_as_it_is_whole() {
 }
 
 #[test]
-fn format_edge_171_the_checksums_of_old_messages() {
+fn checksums_match_the_reference_values() {
     for (magic, crc) in [(Magic::V1, 109_425_508), (Magic::V0, 1_978_725_405)] {
         let mut out = BytesMut::new();
         let record = LegacyRecord {
@@ -326,7 +326,7 @@ fn format_edge_171_the_checksums_of_old_messages() {
 }
 
 #[test]
-fn format_edge_175_what_old_messages_do_not_have() {
+fn legacy_messages_have_no_magic_2_fields() {
     for magic in [Magic::V0, Magic::V1] {
         let bytes = encode(LegacyOptions { magic, ..LegacyOptions::default() }, &[(57, 1000)]);
         let batch = Batch::parse(&bytes).unwrap();
@@ -342,7 +342,7 @@ fn format_edge_175_what_old_messages_do_not_have() {
 }
 
 #[test]
-fn format_edge_45_old_messages_have_no_zstd() {
+fn legacy_encoding_rejects_zstd_and_magic_2() {
     let options = LegacyOptions { codec: Codec::Zstd, ..LegacyOptions::default() };
     let error = legacy::encode(&options, &[], &mut BytesMut::new()).unwrap_err();
     assert_eq!(error.kafka_name(), "IllegalArgumentException");

@@ -56,7 +56,7 @@ fn built(records: &[OwnedRecord]) -> BytesMut {
 }
 
 #[test]
-fn owned_records_go_into_a_batch_and_come_out_of_it() {
+fn owned_records_round_trip_through_a_batch() {
     let bytes = built(&records());
     let mut scratch = Vec::new();
     let read = Batch::parse(&bytes).unwrap().records(&mut scratch, LIMIT).unwrap();
@@ -67,11 +67,11 @@ fn owned_records_go_into_a_batch_and_come_out_of_it() {
 
 #[test]
 #[cfg(feature = "serde")]
-fn owned_records_go_through_serde() {
+fn owned_records_round_trip_through_serde() {
     let text = serde_json::to_string(&records()).unwrap();
     let read: Vec<OwnedRecord> = serde_json::from_str(&text).unwrap();
     assert_eq!(read, records());
-    // Numbers stand for themselves, and what is missing is null.
+    // Numeric types serialize as plain numbers, and absent fields as null.
     let json: serde_json::Value = serde_json::from_str(&text).unwrap();
     assert_eq!(json[0]["offset"], 40);
     assert_eq!(json[0]["key"], serde_json::json!([0, 255]));

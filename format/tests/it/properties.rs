@@ -38,7 +38,7 @@ fn batch(rows: &[Row], options: BatchOptions) -> BytesMut {
     out
 }
 
-/// Does with the bytes all that can be done.
+/// Runs every decoder on the bytes.
 fn read_everything(bytes: &[u8]) {
     let _ = describe(bytes);
     fuzzed::walk(bytes);
@@ -54,7 +54,7 @@ proptest! {
     }
 
     #[test]
-    fn arbitrary_fields_under_a_right_checksum_are_read_or_refused(
+    fn arbitrary_fields_with_a_valid_checksum_do_not_panic(
         payload in vec(any::<u8>(), 0..80),
         count in prop_oneof![0i32..6, any::<i32>()],
         fields in any::<[u8; 36]>(),
@@ -90,7 +90,7 @@ proptest! {
     }
 
     #[test]
-    fn arbitrary_old_messages_are_read_or_refused_and_written_again(bytes in vec(any::<u8>(), 1..120)) {
+    fn arbitrary_legacy_messages_convert_or_are_rejected(bytes in vec(any::<u8>(), 1..120)) {
         fuzzed::legacy(&bytes);
     }
 
@@ -106,7 +106,7 @@ proptest! {
     }
 
     #[test]
-    fn an_old_message_of_arbitrary_bytes_is_read_or_refused(
+    fn legacy_message_with_a_valid_checksum_does_not_panic(
         mut bytes in vec(any::<u8>(), 26..120),
         magic in 0u8..2,
         codec in 0u8..8,
@@ -135,7 +135,7 @@ proptest! {
     }
 
     #[test]
-    fn a_flipped_bit_behind_the_magic_breaks_the_checksum(
+    fn flipped_bit_after_the_magic_breaks_the_checksum(
         rows in rows(),
         codec in codec(),
         at in any::<proptest::sample::Index>(),
@@ -149,7 +149,7 @@ proptest! {
     }
 
     #[test]
-    fn what_is_built_is_read(
+    fn built_batches_round_trip(
         rows in rows(),
         codec in codec(),
         base in 0..i64::MAX - 100,
@@ -180,7 +180,7 @@ proptest! {
     }
 
     #[test]
-    fn what_a_leader_stores_has_the_same_records(rows in rows(), source in codec(), target in codec()) {
+    fn assigning_offsets_preserves_the_records(rows in rows(), source in codec(), target in codec()) {
         let mut bytes = batch(&rows, BatchOptions { codec: source, ..BatchOptions::default() });
         let before = records(&bytes).unwrap();
         let rules = LeaderRules {

@@ -4,7 +4,7 @@ use bytes::BytesMut;
 use kseg_format::{Batch, BatchOptions, Codec, RecordBatchBuilder, Timestamp};
 
 use crate::support::{
-    LIMIT, Row, around, at, build, failure, forge, hex, offsets, records, three, timestamps,
+    LIMIT, Row, around, at, build, codecs, failure, forge, hex, offsets, records, three, timestamps,
 };
 #[cfg(feature = "gzip")]
 use crate::support::{streamed, whole};
@@ -35,7 +35,7 @@ pub(crate) fn gzip(bytes: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn format_edge_23_a_length_beyond_the_record_is_refused() {
+fn field_longer_than_its_record_is_rejected() {
     // Key, value, header key and header value of 105 bytes in records of a few.
     refused("10 00 00 00 d2 01 61 00 00");
     refused("10 00 00 00 02 61 d2 01 00");
@@ -44,7 +44,7 @@ fn format_edge_23_a_length_beyond_the_record_is_refused() {
 }
 
 #[test]
-fn format_edge_24_and_26_a_wrong_headers_count_is_refused() {
+fn wrong_header_count_is_rejected() {
     refused("0e 00 00 00 02 61 00 01");
     refused("0e 00 00 00 02 61 00 c8 01");
     let three_headers = "68 02 78 02 68 02 78 02 68 02 78";
@@ -54,14 +54,14 @@ fn format_edge_24_and_26_a_wrong_headers_count_is_refused() {
 }
 
 #[test]
-fn format_edge_25_a_header_key_is_not_null_but_a_value_may_be() {
+fn header_value_may_be_null_but_header_key_may_not() {
     refused("14 00 00 00 02 61 00 02 01 02 61");
     let batch = around(1, 0, &hex("14 00 00 00 02 61 00 02 02 68 01"));
     assert_eq!(records(&batch).unwrap()[0].headers, [(b"h".to_vec(), None)]);
 }
 
 #[test]
-fn format_edge_27_28_and_29_cut_records_are_refused() {
+fn truncated_records_are_rejected() {
     refused("02 00");
     refused("04 00 80");
     refused("1e 00 80 80 80 80 80 80 80 80 80 80 00 01 01 00");
@@ -72,24 +72,28 @@ fn format_edge_27_28_and_29_cut_records_are_refused() {
 }
 
 #[test]
-fn format_edge_30_and_31_what_looks_odd_is_read() {
+fn unusual_but_valid_encodings_are_accepted() {
     // Attributes ff, offset delta -1, key length -2.
     let batch = forge(&around(1, 0, &hex("0c ff 00 01 03 01 00")), |bytes| bytes[7] = 9);
     let record = &records(&batch).unwrap()[0];
     assert_eq!((record.offset, &record.key, &record.value), (8, &None, &None));
+}
+
+#[test]
+fn non_minimal_record_length_is_accepted() {
     // A length of five bytes where one would do.
     let batch = around(1, 0, &hex("8c 80 80 80 00 00 00 00 01 01 00"));
     assert_eq!(records(&batch).unwrap()[0].size, 11);
 }
 
 #[test]
-fn format_edge_32_a_body_longer_than_its_fields_is_refused() {
+fn record_longer_than_its_fields_is_rejected() {
     refused("0e 00 00 00 01 01 00 00");
 }
 
 #[test]
 #[cfg(feature = "gzip")]
-fn format_edge_33_and_136_a_compressed_record_of_wrong_length_is_refused() {
+fn compressed_record_of_wrong_length_is_rejected() {
     assert!(records(&gzipped(1, &hex("0c 00 00 00 01 01 00"))).is_ok());
     for length in ["08", "01", "14"] {
         let bytes = hex(&format!("{length} 00 00 00 01 01 00"));
@@ -98,19 +102,19 @@ fn format_edge_33_and_136_a_compressed_record_of_wrong_length_is_refused() {
 }
 
 #[test]
-fn format_edge_34_without_a_base_sequence_records_have_none() {
+fn records_have_no_sequence_without_a_base_sequence() {
     assert!(records(&three(at(0))).unwrap().iter().all(|record| record.sequence.is_none()));
 }
 
 #[test]
-fn format_edge_35_null_and_empty_are_kept_apart() {
+fn null_and_empty_are_distinct() {
     let matrix: [(Row<'_>, usize); 4] = [
         ((0, Some(b"a"), Some(b"1")), 9),
         ((0, Some(b"b"), None), 8),
         ((0, None, Some(b"3")), 8),
         ((0, None, None), 7),
     ];
-    for codec in Codec::ALL.into_iter().filter(|codec| codec.is_enabled()) {
+    for codec in codecs() {
         let options = BatchOptions { codec, ..BatchOptions::default() };
         let out = build(options, &matrix.map(|(row, _)| row));
         for (record, ((_, key, value), size)) in records(&out).unwrap().iter().zip(matrix) {
@@ -127,7 +131,7 @@ fn format_edge_35_null_and_empty_are_kept_apart() {
 }
 
 #[test]
-fn format_edge_137_timestamps_may_go_back_or_be_missing() {
+fn timestamps_may_decrease_or_be_missing() {
     const T: i64 = 1_700_000_000_000;
     for (times, base) in [(&[T, T - 5, -1][..], Some(T)), (&[-1, T], None)] {
         let records: Vec<_> = times.iter().map(|time| (*time, None, Some(&b"v"[..]))).collect();
@@ -141,7 +145,7 @@ fn format_edge_137_timestamps_may_go_back_or_be_missing() {
 }
 
 #[test]
-fn format_edge_138_headers_keep_their_order_and_their_duplicates() {
+fn headers_keep_their_order_and_duplicates() {
     let headers: [(&[u8], Option<&[u8]>); 5] =
         [(b"a", Some(b"1")), (b"a", Some(b"2")), (b"", None), ("é".as_bytes(), Some(b"")), (b"\xff", None)];
     let mut builder = RecordBatchBuilder::new(BatchOptions::default());
@@ -158,7 +162,7 @@ fn format_edge_138_headers_keep_their_order_and_their_duplicates() {
 }
 
 #[test]
-fn format_edge_157_sequences_of_damaged_batches() {
+fn negative_deltas_and_sequences_decode_as_in_kafka() {
     let with = |sequence: i32, last_delta: i32, record: &str| {
         forge(&around(1, last_delta, &hex(record)), |bytes| {
             bytes[53..57].copy_from_slice(&sequence.to_be_bytes());
@@ -175,15 +179,19 @@ fn format_edge_157_sequences_of_damaged_batches() {
 }
 
 #[test]
-fn format_edge_159_counts_that_nothing_backs_reserve_nothing() {
+fn huge_record_count_is_rejected() {
     for count in [1_000_000i32, 1 << 30, i32::MAX] {
-        for codec in Codec::ALL.into_iter().filter(|codec| codec.is_enabled()) {
+        for codec in codecs() {
             let batch = build(BatchOptions { codec, ..BatchOptions::default() }, &[(0, None, None)]);
             let batch = forge(&batch, |bytes| bytes[57..61].copy_from_slice(&count.to_be_bytes()));
             assert_eq!(failure(&batch), (1, INVALID));
         }
     }
-    // Without records the payload is not looked at, but the codec must exist.
+}
+
+#[test]
+fn zero_count_ignores_the_payload_but_not_the_codec() {
+    // Without records the payload is not read, but the codec must exist.
     for codec in 0..5 {
         let batch = forge(&around(0, 0, b"foreign"), |bytes| bytes[22] = codec);
         assert_eq!(records(&batch), Ok(vec![]));
@@ -193,8 +201,8 @@ fn format_edge_159_counts_that_nothing_backs_reserve_nothing() {
 }
 
 #[test]
-fn format_edge_61_an_empty_payload_holds_no_record() {
-    for codec in Codec::ALL.into_iter().filter(|codec| codec.is_enabled()) {
+fn empty_payload_with_a_nonzero_count_is_rejected() {
+    for codec in codecs() {
         let bytes = forge(&around(1, 0, &[]), |bytes| bytes[22] = codec.id());
         let refused = match codec {
             // An empty payload decompresses to nothing, so the records end early.
@@ -206,9 +214,9 @@ fn format_edge_61_an_empty_payload_holds_no_record() {
 }
 
 #[test]
-fn format_edge_19_and_20_counts() {
+fn record_count_must_match_unless_it_is_zero() {
     assert_eq!(records(&around(0, 2, &[1, 2, 3])), Ok(vec![]));
-    for codec in Codec::ALL.into_iter().filter(|codec| codec.is_enabled()) {
+    for codec in codecs() {
         let batch = three(BatchOptions { codec, ..BatchOptions::default() });
         for count in [5u8, 2] {
             let batch = forge(&batch, |bytes| bytes[60] = count);
@@ -218,7 +226,7 @@ fn format_edge_19_and_20_counts() {
 }
 
 #[test]
-fn whole_records_behind_the_last_one_are_refused() {
+fn records_beyond_the_count_are_rejected() {
     let value = [7; 100];
     let three = build(BatchOptions::default(), &[(1, None, Some(&value[..])); 3]);
     let one = forge(&three, |bytes| bytes[57..61].copy_from_slice(&1i32.to_be_bytes()));
@@ -226,7 +234,7 @@ fn whole_records_behind_the_last_one_are_refused() {
     #[cfg(feature = "gzip")]
     {
         assert_eq!(failure(&gzipped(1, &three[61..])), (1, INVALID));
-        // They are met before the payload's end, where the checksum is cut.
+        // The extra records are detected before the truncated checksum.
         let cut = |count: i32| {
             let payload = gzip(&three[61..]);
             let payload = &payload[..payload.len() - 6];
@@ -242,7 +250,7 @@ fn whole_records_behind_the_last_one_are_refused() {
 }
 
 #[test]
-fn a_payload_is_opened_before_a_negative_count_is_refused_but_not_zstd() {
+fn gzip_and_lz4_header_errors_precede_a_negative_count() {
     for codec in Codec::ALL.into_iter().filter(|codec| codec.is_enabled() && *codec != Codec::None) {
         let broken = forge(&around(-1, 0, b"nothing of a codec"), |bytes| bytes[22] = codec.id());
         let options = BatchOptions { codec, ..BatchOptions::default() };
@@ -267,7 +275,7 @@ fn a_payload_is_opened_before_a_negative_count_is_refused_but_not_zstd() {
 
 #[test]
 #[cfg(feature = "gzip")]
-fn a_fault_far_inside_has_the_same_place_in_a_stream() {
+fn streaming_reports_the_same_error_position() {
     let value = [7; 100_000];
     let three = build(BatchOptions::default(), &[(1, None, Some(&value[..])); 3]);
     let (payload, size) = (&three[61..], (three.len() - 61) / 3);
@@ -319,10 +327,10 @@ fn a_batch_larger_than_the_limit_is_refused() {
 }
 
 #[test]
-fn format_edge_173_the_sizes_of_compressed_records() {
+fn record_sizes_do_not_depend_on_the_codec() {
     let large = vec![b'v'; 200 * 1024];
     let headers: [(&[u8], Option<&[u8]>); 2] = [(b"k1", Some(b"v1")), (b"k2", None)];
-    for codec in Codec::ALL.into_iter().filter(|codec| codec.is_enabled()) {
+    for codec in codecs() {
         let mut builder = RecordBatchBuilder::new(BatchOptions { codec, ..BatchOptions::default() });
         for (offset, timestamp, value, headers) in [
             (0, 0, None, &headers[..0]),

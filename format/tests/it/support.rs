@@ -1,7 +1,9 @@
 //! Shared test helpers.
 
 use bytes::BytesMut;
-use kseg_format::{Batch, BatchOptions, DecodeError, Offset, Record, RecordBatchBuilder, Timestamp};
+use kseg_format::{
+    Batch, BatchOptions, Codec, DecodeError, EncodeError, Offset, Record, RecordBatchBuilder, Timestamp,
+};
 
 /// An upper bound on the decompressed size of test payloads.
 pub(crate) const LIMIT: usize = 64 << 20;
@@ -50,7 +52,7 @@ pub(crate) fn records(bytes: &[u8]) -> Result<Vec<Owned>, DecodeError> {
     batch.records(&mut scratch, LIMIT)?.map(|record| record.map(|record| Owned::of(&record))).collect()
 }
 
-/// How many records come before the error, and Kafka's name for it.
+/// Returns the number of records before the error, and Kafka's name for it.
 pub(crate) fn failure(bytes: &[u8]) -> (usize, &'static str) {
     let mut scratch = Vec::new();
     let batch = Batch::parse(bytes).expect("a framed batch");
@@ -118,6 +120,17 @@ pub(crate) fn around(count: i32, last_offset_delta: i32, records: &[u8]) -> Vec<
         bytes[57..61].copy_from_slice(&count.to_be_bytes());
         bytes[23..27].copy_from_slice(&last_offset_delta.to_be_bytes());
     })
+}
+
+/// Returns the codecs that are compiled in.
+pub(crate) fn codecs() -> impl Iterator<Item = Codec> {
+    Codec::ALL.into_iter().filter(|codec| codec.is_enabled())
+}
+
+/// Asserts that encoding failed with an illegal argument.
+#[track_caller]
+pub(crate) fn illegal<T: std::fmt::Debug>(result: Result<T, EncodeError>) {
+    assert_eq!(result.unwrap_err().kafka_name(), "IllegalArgumentException");
 }
 
 pub(crate) fn at(offset: i64) -> BatchOptions {

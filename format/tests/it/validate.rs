@@ -8,7 +8,7 @@ use kseg_format::{
     Sequence, Timestamp, TimestampType, ValidationError, assign_offsets,
 };
 
-use crate::support::{around, build, forge, hex, offsets, records, three, timestamps};
+use crate::support::{around, build, codecs, forge, hex, offsets, records, three, timestamps};
 
 const NOW: i64 = 1_000_000;
 const INVALID: &str = "InvalidRecordException";
@@ -32,10 +32,6 @@ fn refused(bytes: &[u8], source: Codec, rules: &LeaderRules) -> ValidationError 
     append(bytes, source, rules).unwrap_err()
 }
 
-fn codecs() -> impl Iterator<Item = Codec> {
-    Codec::ALL.into_iter().filter(|codec| codec.is_enabled())
-}
-
 fn of(codec: Codec) -> BatchOptions {
     BatchOptions { codec, ..BatchOptions::default() }
 }
@@ -48,7 +44,7 @@ fn producer() -> Option<Producer> {
     })
 }
 
-fn old(magic: Magic, codec: Codec, count: i64) -> BytesMut {
+fn legacy_messages(magic: Magic, codec: Codec, count: i64) -> BytesMut {
     let records: Vec<LegacyRecord<'_>> = (0..count)
         .map(|i| LegacyRecord {
             offset: Offset::new(i),
@@ -63,7 +59,7 @@ fn old(magic: Magic, codec: Codec, count: i64) -> BytesMut {
 }
 
 #[test]
-fn format_edge_71_and_72_one_batch_and_not_an_empty_one() {
+fn append_requires_exactly_one_non_empty_batch() {
     assert_eq!(refused(&[], Codec::None, &rules()).kafka_name(), INVALID);
     for codec in codecs() {
         let one = three(of(codec));
@@ -80,7 +76,7 @@ fn format_edge_71_and_72_one_batch_and_not_an_empty_one() {
 }
 
 #[test]
-fn format_edge_73_the_count_and_the_last_offset_must_agree() {
+fn record_count_must_match_the_last_offset_delta() {
     let with = |delta: i32, count: i32| {
         forge(&three(BatchOptions::default()), |bytes| {
             bytes[23..27].copy_from_slice(&delta.to_be_bytes());
@@ -101,7 +97,7 @@ fn format_edge_73_the_count_and_the_last_offset_must_agree() {
 }
 
 #[test]
-fn format_edge_74_a_gap_in_the_offsets_counts_once() {
+fn offset_gap_counts_as_one_rejection() {
     let mut builder = RecordBatchBuilder::new(BatchOptions::default());
     for offset in [0, 2] {
         builder
@@ -118,7 +114,7 @@ fn format_edge_74_a_gap_in_the_offsets_counts_once() {
 }
 
 #[test]
-fn format_edge_75_and_150_deltas_that_repeat() {
+fn repeated_offset_deltas_are_handled_as_in_kafka() {
     let repeated = hex("0c 00 00 00 01 01 00 0c 00 00 00 01 01 00");
     let plain = around(2, 1, &repeated);
     let (stored, _) = append(&plain, Codec::None, &rules()).unwrap();
@@ -144,7 +140,7 @@ fn marker() -> BytesMut {
 }
 
 #[test]
-fn format_edge_76_only_the_coordinator_writes_control_batches() {
+fn clients_cannot_write_control_batches() {
     assert_eq!(refused(&marker(), Codec::None, &rules()).kafka_name(), INVALID);
     for target in codecs() {
         let rules = LeaderRules { origin: Origin::Coordinator, ..to(target) };
@@ -157,7 +153,7 @@ fn format_edge_76_only_the_coordinator_writes_control_batches() {
 
 #[test]
 #[cfg(feature = "gzip")]
-fn format_edge_147_a_compressed_control_batch() {
+fn compressed_control_batch_cannot_be_rebuilt() {
     let plain = marker();
     let payload = crate::records::gzip(&plain[61..]);
     let gzip = forge(&plain, |bytes| {
@@ -173,7 +169,7 @@ fn format_edge_147_a_compressed_control_batch() {
 }
 
 #[test]
-fn format_edge_77_a_producer_needs_a_sequence() {
+fn producer_batch_requires_a_sequence() {
     let bytes = three(BatchOptions { producer: producer(), ..BatchOptions::default() });
     assert!(append(&bytes, Codec::None, &rules()).is_ok());
     let first = forge(&bytes, |bytes| bytes[53..57].fill(0));
@@ -187,7 +183,7 @@ fn format_edge_77_a_producer_needs_a_sequence() {
 }
 
 #[test]
-fn format_edge_79_a_compacted_topic_takes_no_null_keys() {
+fn compacted_topic_rejects_null_keys() {
     let rules = LeaderRules { compacted: true, ..rules() };
     for codec in codecs() {
         let empty: &[u8] = b"";
@@ -202,7 +198,7 @@ fn format_edge_79_a_compacted_topic_takes_no_null_keys() {
 }
 
 #[test]
-fn format_edge_80_timestamps_out_of_range_are_all_listed() {
+fn all_out_of_range_timestamps_are_reported() {
     let rules = LeaderRules { timestamp_before_max_ms: 1000, timestamp_after_max_ms: 500, ..rules() };
     for codec in codecs() {
         let at = |time: i64| build(of(codec), &[(time, Some(&b"k"[..]), None); 3]);
@@ -227,7 +223,7 @@ fn format_edge_80_timestamps_out_of_range_are_all_listed() {
 }
 
 #[test]
-fn format_edge_82_records_without_a_timestamp_are_accepted() {
+fn records_without_a_timestamp_are_accepted() {
     let rules = LeaderRules { timestamp_before_max_ms: 0, timestamp_after_max_ms: 0, ..rules() };
     for codec in codecs() {
         let bytes = build(of(codec), &[(-1, Some(&b"k"[..]), None); 2]);
@@ -238,7 +234,7 @@ fn format_edge_82_records_without_a_timestamp_are_accepted() {
 }
 
 #[test]
-fn format_edge_83_86_and_188_a_wrong_maximum_is_corrected() {
+fn wrong_max_timestamp_is_corrected() {
     for codec in codecs() {
         let options = BatchOptions { producer: producer(), transactional: true, ..of(codec) };
         let rows = [NOW - 1, NOW + 1, NOW].map(|time| (time, Some(&b"k"[..]), Some(&b"v"[..])));
@@ -276,7 +272,7 @@ fn format_edge_83_86_and_188_a_wrong_maximum_is_corrected() {
 }
 
 #[test]
-fn format_edge_84_append_time() {
+fn log_append_time_is_set_by_the_leader_only() {
     let topic = LeaderRules { timestamp_type: TimestampType::LogAppendTime, ..rules() };
     for codec in codecs() {
         let bytes = three(of(codec));
@@ -295,14 +291,14 @@ fn format_edge_84_append_time() {
         };
         let error = refused(&three(flagged), codec, &topic);
         assert_eq!(error.cause_name(), "InvalidTimestampException");
-        let words = "timestamp 1000000: producers must use CreateTime, but the batch uses LogAppendTime";
-        assert!(error.record_faults().iter().all(|fault| fault.kind.to_string() == words), "{error}");
+        let message = "timestamp 1000000: producers must use CreateTime, but the batch uses LogAppendTime";
+        assert!(error.record_faults().iter().all(|fault| fault.kind.to_string() == message), "{error}");
         // Without a time it is the flag that is wrong, whatever the topic's type.
         let without = build(BatchOptions { log_append_time: None, ..flagged }, &[(-1, None, None)]);
-        let words = "1 record(s) failed validation: record 0: timestamp -1: producers must use CreateTime, \
+        let message = "1 record(s) failed validation: record 0: timestamp -1: producers must use CreateTime, \
                      but the batch uses LogAppendTime";
         for rules in [&topic, &rules()] {
-            assert_eq!(refused(&without, codec, rules).to_string(), words);
+            assert_eq!(refused(&without, codec, rules).to_string(), message);
         }
         let (stored, _) = append(&three(flagged), codec, &rules()).unwrap();
         assert_eq!(Batch::parse(&stored).unwrap().timestamp_type(), Some(TimestampType::CreateTime));
@@ -312,7 +308,7 @@ fn format_edge_84_append_time() {
 
 #[test]
 #[cfg(feature = "gzip")]
-fn format_edge_85_another_level_is_no_reason_to_compress_anew() {
+fn different_level_does_not_cause_recompression() {
     let nine = three(BatchOptions { level: Some(9), ..of(Codec::Gzip) });
     let mut topic = to(Codec::Gzip);
     topic.levels.gzip = 1;
@@ -323,7 +319,7 @@ fn format_edge_85_another_level_is_no_reason_to_compress_anew() {
 
 #[test]
 #[cfg(feature = "gzip")]
-fn a_batch_built_anew_has_the_level_of_the_topic() {
+fn rebuilt_batch_uses_the_topic_level() {
     let value: Vec<u8> = (0..20_000u32).flat_map(|i| (i * i % 1009).to_be_bytes()).collect();
     let rows = [(NOW, None, Some(&value[..]))];
     let stored = |level: i32| {
@@ -345,7 +341,7 @@ fn a_batch_built_anew_has_the_level_of_the_topic() {
 
 #[test]
 #[cfg(feature = "gzip")]
-fn format_edge_86_148_and_89_a_delete_horizon_survives_in_place_only() {
+fn delete_horizon_is_dropped_only_by_a_rebuild() {
     let bytes = forge(&three(BatchOptions::default()), |bytes| bytes[22] |= 0x40);
     let (stored, _) = append(&bytes, Codec::None, &rules()).unwrap();
     assert!(Batch::parse(&stored).unwrap().delete_horizon().is_some());
@@ -355,7 +351,7 @@ fn format_edge_86_148_and_89_a_delete_horizon_survives_in_place_only() {
 }
 
 #[test]
-fn format_edge_187_offsets_are_assigned_in_place() {
+fn offsets_are_assigned_in_place() {
     for codec in codecs() {
         let bytes = three(of(codec));
         let (stored, assigned) = append(&bytes, codec, &rules()).unwrap();
@@ -366,7 +362,7 @@ fn format_edge_187_offsets_are_assigned_in_place() {
 }
 
 #[test]
-fn format_edge_149_a_negative_timestamp() {
+fn negative_timestamp_is_accepted_only_in_place() {
     let bytes = forge(&build(BatchOptions::default(), &[(0, Some(b"k"), None)]), |bytes| {
         bytes[27..35].copy_from_slice(&(-5i64).to_be_bytes());
     });
@@ -377,7 +373,7 @@ fn format_edge_149_a_negative_timestamp() {
 }
 
 #[test]
-fn of_several_old_messages_the_first_at_fault_decides() {
+fn first_invalid_legacy_message_determines_the_error() {
     let message = |time: i64, key: Option<&[u8]>| {
         let record = LegacyRecord {
             offset: Offset::ZERO,
@@ -387,7 +383,7 @@ fn of_several_old_messages_the_first_at_fault_decides() {
         };
         let mut out = BytesMut::new();
         legacy::encode(&LegacyOptions::default(), &[record], &mut out).unwrap();
-        // The encoder takes no such time.
+        // The encoder rejects negative timestamps.
         out[18..26].copy_from_slice(&time.to_be_bytes());
         let crc = crc32fast::hash(&out[16..]);
         out[12..16].copy_from_slice(&crc.to_be_bytes());
@@ -396,7 +392,7 @@ fn of_several_old_messages_the_first_at_fault_decides() {
     let key = Some(&b"k"[..]);
     let (fine, negative, keyless, late) =
         (message(NOW, key), message(-5, key), message(NOW, None), message(i64::MAX, key));
-    let v0 = old(Magic::V0, Codec::None, 1);
+    let v0 = legacy_messages(Magic::V0, Codec::None, 1);
     let topic = LeaderRules { compacted: true, ..rules() };
     let invalid_timestamp = "IllegalArgumentException";
     for (messages, name) in [
@@ -412,7 +408,7 @@ fn of_several_old_messages_the_first_at_fault_decides() {
         let set = messages.map(|message| &message[..]).concat();
         assert_eq!(refused(&set, Codec::None, &topic).kafka_name(), name);
     }
-    // Where the batch is compressed, all messages are looked at before it is built.
+    // With a compressed target, all messages are validated before the batch is built.
     #[cfg(feature = "gzip")]
     for (messages, name) in [
         ([&negative, &keyless], "RecordValidationException"),
@@ -427,7 +423,7 @@ fn of_several_old_messages_the_first_at_fault_decides() {
 
 #[test]
 #[cfg(feature = "gzip")]
-fn a_batch_without_records_that_would_be_built_anew_is_no_bytes() {
+fn rebuilding_an_empty_batch_produces_no_bytes() {
     let mut empty = BytesMut::new();
     let mut builder = RecordBatchBuilder::new(BatchOptions::default());
     builder.finish_empty(&mut empty, Offset::new(3), None).unwrap();
@@ -438,13 +434,13 @@ fn a_batch_without_records_that_would_be_built_anew_is_no_bytes() {
 }
 
 #[test]
-fn format_edge_191_old_messages_become_one_batch() {
+fn legacy_messages_are_converted_to_one_batch() {
     for codec in [Codec::None, Codec::Gzip, Codec::Snappy, Codec::Lz4] {
         if !codec.is_enabled() {
             continue;
         }
         for magic in [Magic::V0, Magic::V1] {
-            let (stored, assigned) = append(&old(magic, codec, 3), codec, &rules()).unwrap();
+            let (stored, assigned) = append(&legacy_messages(magic, codec, 3), codec, &rules()).unwrap();
             let batch = Batch::parse(&stored).unwrap();
             assert_eq!((batch.magic(), batch.codec()), (Magic::V2, Ok(codec)));
             assert_eq!(batch.size(), stored.len());
@@ -459,25 +455,36 @@ fn format_edge_191_old_messages_become_one_batch() {
                 assert_eq!((stored.len(), assigned.temporary_bytes), (94, 94));
             }
             let append_time = LeaderRules { timestamp_type: TimestampType::LogAppendTime, ..rules() };
-            let (stored, _) = append(&old(magic, codec, 3), codec, &append_time).unwrap();
+            let (stored, _) = append(&legacy_messages(magic, codec, 3), codec, &append_time).unwrap();
             assert_eq!(timestamps(&stored), [Some(NOW); 3]);
         }
     }
     #[cfg(feature = "gzip")]
     {
-        let (stored, _) = append(&old(Magic::V1, Codec::None, 3), Codec::None, &to(Codec::Gzip)).unwrap();
+        let (stored, _) =
+            append(&legacy_messages(Magic::V1, Codec::None, 3), Codec::None, &to(Codec::Gzip)).unwrap();
         assert_eq!(records(&stored).unwrap().len(), 3);
-        let two = [&old(Magic::V1, Codec::Gzip, 1)[..], &old(Magic::V1, Codec::Gzip, 1)[..]].concat();
+        let two = [
+            &legacy_messages(Magic::V1, Codec::Gzip, 1)[..],
+            &legacy_messages(Magic::V1, Codec::Gzip, 1)[..],
+        ]
+        .concat();
         assert_eq!(refused(&two, Codec::Gzip, &rules()).kafka_name(), INVALID);
     }
-    let mixed = [&old(Magic::V1, Codec::None, 1)[..], &old(Magic::V0, Codec::None, 1)[..]].concat();
+}
+
+#[test]
+fn legacy_messages_of_mixed_magic_are_rejected() {
+    let mixed =
+        [&legacy_messages(Magic::V1, Codec::None, 1)[..], &legacy_messages(Magic::V0, Codec::None, 1)[..]]
+            .concat();
     assert_eq!(refused(&mixed, Codec::None, &rules()).kafka_name(), INVALID);
 }
 
-/// A gzip wrapper of this magic around messages of another, the time of each too old by far.
+/// A gzip wrapper of this magic around messages of another.
 #[cfg(feature = "gzip")]
 fn mismatched(outer: Magic, inner: Magic, count: i64) -> Vec<u8> {
-    wrapped(outer, &old(inner, Codec::None, count), count)
+    wrapped(outer, &legacy_messages(inner, Codec::None, count), count)
 }
 
 /// A gzip wrapper of this magic around the bytes of messages.
@@ -502,7 +509,7 @@ fn wrapped(outer: Magic, inner: &[u8], count: i64) -> Vec<u8> {
 
 #[test]
 #[cfg(feature = "gzip")]
-fn format_edge_190_and_81_messages_of_another_magic_than_their_wrapper() {
+fn inner_magic_must_match_the_wrapper() {
     for (outer, inner) in [(Magic::V1, Magic::V0), (Magic::V0, Magic::V1)] {
         let error = refused(&mismatched(outer, inner, 20), Codec::Gzip, &rules());
         assert_eq!((error.kafka_name(), error.cause_name()), ("RecordValidationException", INVALID));
@@ -513,7 +520,7 @@ fn format_edge_190_and_81_messages_of_another_magic_than_their_wrapper() {
 
 #[test]
 #[cfg(feature = "gzip")]
-fn format_edge_81_a_bad_timestamp_decides_what_a_mix_of_faults_is_called() {
+fn timestamp_error_takes_precedence_among_record_errors() {
     // Two messages with good and two with bad times of either magic, and one magic is wrong.
     let mut payload = BytesMut::new();
     for (magic, offset) in [(Magic::V1, 0), (Magic::V0, 3)] {
@@ -547,9 +554,9 @@ fn format_edge_81_a_bad_timestamp_decides_what_a_mix_of_faults_is_called() {
 
 #[test]
 #[cfg(feature = "gzip")]
-fn format_edge_189_a_wrong_inner_checksum_is_corruption_at_once() {
+fn wrong_inner_checksum_fails_immediately() {
     for magic in [Magic::V0, Magic::V1] {
-        let mut inner = old(magic, Codec::None, 2);
+        let mut inner = legacy_messages(magic, Codec::None, 2);
         inner[12] ^= 1;
         let payload = crate::records::gzip(&inner);
         let mut bytes = mismatched(magic, magic, 2);
@@ -572,7 +579,7 @@ fn format_edge_189_a_wrong_inner_checksum_is_corruption_at_once() {
 
 #[test]
 #[cfg(feature = "gzip")]
-fn format_edge_70_inner_offsets_that_are_not_consecutive_are_made_so() {
+fn inner_offsets_are_made_consecutive() {
     let mut out = BytesMut::new();
     let records = [3, 8, 20].map(|offset| LegacyRecord {
         offset: Offset::new(offset),
@@ -587,7 +594,7 @@ fn format_edge_70_inner_offsets_that_are_not_consecutive_are_made_so() {
 }
 
 #[test]
-fn format_edge_186_the_codec_of_the_topic() {
+fn batches_are_stored_with_the_topic_codec() {
     for batch in codecs() {
         for topic in codecs() {
             let bytes = three(of(batch));
@@ -602,7 +609,7 @@ fn format_edge_186_the_codec_of_the_topic() {
 
 #[test]
 #[cfg(feature = "gzip")]
-fn a_fault_far_inside_a_compressed_append_has_its_place() {
+fn error_in_a_large_compressed_batch_has_its_position() {
     let value = [7; 100_000];
     let three = build(of(Codec::None), &[(NOW, None, Some(&value[..])); 3]);
     let (payload, size) = (&three[61..], (three.len() - 61) / 3);

@@ -6,7 +6,7 @@ use kseg_index::{IndexError, MemoryRegion, OffsetIndex, TimeIndex, entries_in};
 use crate::{M, at, offset_index, resized, resized_time, time_index, when};
 
 #[test]
-fn idx_01_single_entry_at_the_base_offset_is_sound() {
+fn single_entry_at_the_base_offset_is_valid() {
     let bytes = [0, 0, 0, 0, 0, 0, 0x10, 0x68];
     let index = OffsetIndex::new(Offset::new(6_911_940), MemoryRegion::from_bytes(&bytes), 1);
     assert_eq!(index.check(8), Ok(()));
@@ -15,7 +15,7 @@ fn idx_01_single_entry_at_the_base_offset_is_sound() {
 }
 
 #[test]
-fn idx_02_untrimmed_padding_is_not_taken_for_entries() {
+fn untrimmed_padding_fails_the_full_check() {
     let offsets = OffsetIndex::new(
         Offset::ZERO,
         MemoryRegion::new(10_485_760),
@@ -42,7 +42,7 @@ fn idx_02_untrimmed_padding_is_not_taken_for_entries() {
 }
 
 #[test]
-fn idx_03_emptied_index_has_its_capacity_back_over_a_full_length_region() {
+fn emptied_index_regains_its_capacity_when_extended() {
     let index = offset_index(0, 1_310_720);
     index.append(Offset::new(5), 5000).unwrap();
     index.append(Offset::new(10), 10_000).unwrap();
@@ -54,7 +54,7 @@ fn idx_03_emptied_index_has_its_capacity_back_over_a_full_length_region() {
 }
 
 #[test]
-fn idx_04_offsets_fit_up_to_the_greatest_relative_offset() {
+fn offsets_fit_up_to_the_maximum_relative_offset() {
     let index = offset_index(0, 30);
     assert!(index.can_append(Offset::new(M)));
     assert!(!index.can_append(Offset::new(M + 1)));
@@ -64,7 +64,7 @@ fn idx_04_offsets_fit_up_to_the_greatest_relative_offset() {
 }
 
 #[test]
-fn idx_05_entry_of_a_batch_is_found_from_its_last_offset_on() {
+fn batch_entry_is_keyed_by_its_last_offset() {
     let index = offset_index(0, 30);
     index.append(Offset::new(59), 5000).unwrap();
     index.append(Offset::new(109), 10_000).unwrap();
@@ -75,7 +75,7 @@ fn idx_05_entry_of_a_batch_is_found_from_its_last_offset_on() {
 }
 
 #[test]
-fn idx_06_length_without_padding_is_known() {
+fn valid_len_excludes_padding() {
     let offsets = offset_index(0, 1_310_720);
     offsets.append(Offset::new(5), 5000).unwrap();
     offsets.append(Offset::new(10), 10_000).unwrap();
@@ -88,7 +88,7 @@ fn idx_06_length_without_padding_is_known() {
 }
 
 #[test]
-fn idx_07_truncation_keeps_exactly_the_entries_below_the_target() {
+fn truncation_keeps_exactly_the_entries_below_the_target() {
     let cuts = [(115, 2, 110), (112, 2, 110), (110, 1, 105), (105, 0, 100), (101, 0, 100), (120, 3, 115)];
     for (target, entries, last) in cuts {
         let index = offset_index(100, 30);
@@ -114,7 +114,7 @@ fn idx_07_truncation_keeps_exactly_the_entries_below_the_target() {
 }
 
 #[test]
-fn idx_10_partial_entry_is_corruption_and_never_read() {
+fn partial_entry_is_corrupt_and_never_read() {
     let mut bytes = vec![0, 0, 0, 5, 0, 0, 0x13, 0x88, 0, 0, 0, 10, 0, 0, 0x27, 0x10];
     bytes.extend([1, 2, 3, 4]);
     let offsets = OffsetIndex::new(Offset::ZERO, MemoryRegion::from_bytes(&bytes), entries_in(20, 8));

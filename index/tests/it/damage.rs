@@ -56,7 +56,7 @@ fn full_check_of_an_offset_index_names_the_first_wrong_column() {
 }
 
 #[test]
-fn kafkas_check_of_an_offset_index_looks_at_the_last_entry_alone() {
+fn basic_offset_check_inspects_only_the_last_entry() {
     assert_eq!(offsets(100, &[(-5, 10), (6, 11)]).check(16), Ok(()));
     assert_eq!(
         offsets(100, &[(5, 10), (-6, 11)]).check(16),
@@ -92,7 +92,7 @@ fn full_check_of_a_time_index_names_the_first_wrong_column() {
 }
 
 #[test]
-fn padding_behind_good_entries_is_found() {
+fn padding_after_valid_entries_is_detected() {
     let mut bytes = offsets(100, &[(5, 10), (9, 20)]).region().to_bytes();
     bytes.resize(800, 0);
     let padded = OffsetIndex::new(Offset::new(100), MemoryRegion::from_bytes(&bytes), 100);
@@ -124,7 +124,7 @@ proptest! {
         index.last_offset();
         prop_assert_eq!(index.iter().count(), index.entries());
         let (_, _) = (index.check(bytes.len() as u64), index.check_against(size));
-        prop_assert_eq!(&index.region().to_bytes(), &bytes, "nothing but a change changes a byte");
+        prop_assert_eq!(&index.region().to_bytes(), &bytes, "reads must not modify the index");
         let _ = index.append(target_offset, position);
         index.truncate_to(target_offset);
         index.zero_behind();
@@ -134,7 +134,7 @@ proptest! {
         index.last_entry();
         prop_assert_eq!(index.iter().count(), index.entries());
         let (_, _) = (index.check(bytes.len() as u64), index.check_against(target_offset));
-        prop_assert_eq!(&index.region().to_bytes(), &bytes, "nothing but a change changes a byte");
+        prop_assert_eq!(&index.region().to_bytes(), &bytes, "reads must not modify the index");
         let _ = index.maybe_append(Timestamp::from_raw(size as i64), target_offset, true);
         index.truncate_to(target_offset);
         index.zero_behind();

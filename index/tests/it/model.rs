@@ -47,7 +47,7 @@ fn refilled(region: &MemoryRegion, valid: usize, len: usize, fill: u8) -> Memory
     MemoryRegion::from_bytes(&bytes)
 }
 
-fn zero_behind(region: &MemoryRegion, valid: usize) -> bool {
+fn padding_is_zero(region: &MemoryRegion, valid: usize) -> bool {
     region.to_bytes()[valid..].iter().all(|&byte| byte == 0)
 }
 
@@ -95,7 +95,7 @@ proptest! {
             prop_assert_eq!(index.entries(), map.len());
             prop_assert_eq!(index.is_full(), map.len() == ROOM);
             prop_assert_eq!(index.last_offset().get(), map.last_key_value().map_or(BASE, |(&offset, _)| offset));
-            prop_assert!(zero_behind(index.region(), index.valid_len()));
+            prop_assert!(padding_is_zero(index.region(), index.valid_len()));
             prop_assert_eq!(index.check_against(u64::from(u32::MAX)), Ok(()));
         }
         for target in BASE - 2..BASE + 40 * 9 {
@@ -153,7 +153,7 @@ proptest! {
             }
             let last = map.last_key_value().map_or(when(-1, BASE), |(&time, &offset)| when(time, offset));
             prop_assert_eq!((index.entries(), index.last_entry()), (map.len(), last));
-            prop_assert!(zero_behind(index.region(), index.valid_len()));
+            prop_assert!(padding_is_zero(index.region(), index.valid_len()));
             prop_assert_eq!(index.check_against(Offset::new(i64::MAX)), Ok(()));
         }
         for target in -2..40 * 50 {

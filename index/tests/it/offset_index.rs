@@ -16,7 +16,7 @@ fn filled(base: i64, max_entries: usize, entries: &[(i64, u32)]) -> OffsetIndex<
 }
 
 #[test]
-fn log_edge_1_lookup_in_an_empty_index_gives_the_base_and_position_0() {
+fn empty_index_lookup_returns_the_base_offset() {
     let index = offset_index(45, 30);
     assert_eq!(index.lookup(Offset::new(45)), at(45, 0));
     assert_eq!(index.lookup(Offset::new(92)), at(45, 0));
@@ -25,7 +25,7 @@ fn log_edge_1_lookup_in_an_empty_index_gives_the_base_and_position_0() {
 }
 
 #[test]
-fn log_edge_2_lookup_finds_every_one_of_thirty_entries() {
+fn lookup_finds_every_entry() {
     let index = offset_index(45, 30);
     for n in 0..30 {
         index.append(Offset::new(46 + i64::from(n)), n).unwrap();
@@ -39,7 +39,7 @@ fn log_edge_2_lookup_finds_every_one_of_thirty_entries() {
 }
 
 #[test]
-fn log_edge_3_lookup_is_the_floor_of_a_sorted_map() {
+fn lookup_returns_the_floor_entry() {
     let index = offset_index(45, 30);
     let mut map = BTreeMap::new();
     // A fixed scramble of steps in place of random ones; the property tests draw theirs.
@@ -58,14 +58,14 @@ fn log_edge_3_lookup_is_the_floor_of_a_sorted_map() {
 }
 
 #[test]
-fn log_edge_4_entry_0_of_an_empty_index_is_refused() {
+fn empty_index_has_no_first_entry() {
     let error = offset_index(45, 30).entry(0).unwrap_err();
     assert_eq!(error, IndexError::NoSuchEntry { entry: 0, entries: 0 });
     assert_eq!(error.kafka_name(), "IllegalArgumentException");
 }
 
 #[test]
-fn log_edge_5_entry_past_the_last_slot_is_refused() {
+fn full_index_rejects_appends() {
     let index = offset_index(45, 30);
     for n in 0..30 {
         assert!(!index.is_full());
@@ -78,7 +78,7 @@ fn log_edge_5_entry_past_the_last_slot_is_refused() {
 }
 
 #[test]
-fn log_edge_6_offset_at_or_below_the_last_is_refused() {
+fn non_increasing_offset_is_rejected() {
     for offset in [50, 51] {
         let index = filled(45, 30, &[(51, 0)]);
         let error = index.append(Offset::new(offset), 1).unwrap_err();
@@ -89,7 +89,7 @@ fn log_edge_6_offset_at_or_below_the_last_is_refused() {
 }
 
 #[test]
-fn log_edge_7_first_entry_may_be_at_the_base_offset() {
+fn first_entry_may_be_at_the_base_offset() {
     let index = filled(20, 30, &[(20, 0)]);
     assert_eq!(index.check(8), Ok(()));
     assert_eq!(index.check_against(1), Ok(()));
@@ -97,7 +97,7 @@ fn log_edge_7_first_entry_may_be_at_the_base_offset() {
 }
 
 #[test]
-fn log_edge_8_upper_bound_is_the_first_entry_at_or_behind_the_end() {
+fn upper_bound_is_the_first_entry_at_or_after_the_end() {
     let index = filled(45, 30, &[(45, 0), (46, 10), (47, 23), (48, 37)]);
     assert_eq!(index.upper_bound(0, 5), Some(at(46, 10)));
     assert_eq!(index.upper_bound(0, 10), Some(at(46, 10)));
@@ -108,7 +108,7 @@ fn log_edge_8_upper_bound_is_the_first_entry_at_or_behind_the_end() {
 }
 
 #[test]
-fn log_edge_9_upper_bound_from_a_position_inside() {
+fn upper_bound_is_relative_to_the_start_position() {
     let index = filled(45, 30, &[(45, 0), (46, 10), (47, 23), (48, 37)]);
     assert_eq!(index.upper_bound(10, 24), Some(at(48, 37)));
     assert_eq!(index.upper_bound(37, 1), None);
@@ -117,7 +117,7 @@ fn log_edge_9_upper_bound_from_a_position_inside() {
 }
 
 #[test]
-fn log_edge_10_upper_bound_does_not_wrap_around() {
+fn upper_bound_does_not_overflow() {
     let index = filled(45, 30, &[(45, 0), (46, 10), (47, M as u32)]);
     assert_eq!(index.upper_bound(M as u32, M as u64), None);
     assert_eq!(index.upper_bound(u32::MAX, u64::MAX), None);
@@ -125,7 +125,7 @@ fn log_edge_10_upper_bound_does_not_wrap_around() {
 }
 
 #[test]
-fn log_edge_11_trimmed_and_reopened_index_is_full_and_answers_as_before() {
+fn reopened_trimmed_index_is_full_and_keeps_its_entries() {
     let index = filled(45, 30, &[(51, 0), (52, 1)]);
     assert_eq!(index.valid_len(), 16);
     let trimmed = resized(&index, index.valid_len());
@@ -144,7 +144,7 @@ fn log_edge_11_trimmed_and_reopened_index_is_full_and_answers_as_before() {
 }
 
 #[test]
-fn log_edge_12_truncation_behind_the_last_entry_changes_nothing() {
+fn truncation_after_the_last_entry_changes_nothing() {
     let entries: Vec<_> = (1..10).map(|n| (n, n as u32)).collect();
     let index = filled(0, 30, &entries);
     index.truncate_to(Offset::new(12));
@@ -153,7 +153,7 @@ fn log_edge_12_truncation_behind_the_last_entry_changes_nothing() {
 }
 
 #[test]
-fn log_edge_13_truncation_at_on_and_between_entries_leaves_room_to_append() {
+fn appends_continue_after_truncation() {
     let entries: Vec<_> = (1..10).map(|n| (n, n as u32)).collect();
     let index = filled(0, 30, &entries);
     index.append(Offset::new(10), 10).unwrap();
@@ -173,7 +173,7 @@ fn log_edge_13_truncation_at_on_and_between_entries_leaves_room_to_append() {
 }
 
 #[test]
-fn log_edge_15_lengths_are_rounded_down_to_whole_entries() {
+fn lengths_are_rounded_down_to_whole_entries() {
     assert_eq!(round_down(30, 8), 24);
     assert_eq!(round_down(7, 8), 0);
     assert_eq!(round_down(10_485_760, 8), 10_485_760);
@@ -182,7 +182,7 @@ fn log_edge_15_lengths_are_rounded_down_to_whole_entries() {
 }
 
 #[test]
-fn log_edge_16_relative_offsets_reach_from_0_to_the_greatest_i32() {
+fn relative_offsets_range_from_zero_to_i32_max() {
     for base in [0, 45, 1 << 40, i64::MAX - M] {
         let index = offset_index(base, 30);
         index.append(Offset::new(base + M), 7).unwrap();
@@ -201,7 +201,7 @@ fn log_edge_16_relative_offsets_reach_from_0_to_the_greatest_i32() {
 }
 
 #[test]
-fn log_edge_17_region_of_no_bytes_is_full_and_empty() {
+fn zero_length_index_is_both_full_and_empty() {
     let index = OffsetIndex::new(Offset::new(45), MemoryRegion::new(0), 5);
     assert!(index.region().is_empty());
     assert_eq!((index.entries(), index.max_entries(), index.is_full()), (0, 0, true));
@@ -213,7 +213,7 @@ fn log_edge_17_region_of_no_bytes_is_full_and_empty() {
 }
 
 #[test]
-fn log_edge_18_stray_bytes_behind_whole_entries_are_found_and_never_read() {
+fn trailing_bytes_are_detected_and_never_read() {
     let mut bytes = filled(45, 2, &[(50, 10), (60, 20)]).region().to_bytes();
     bytes.extend([0xff; 5]);
     let index = OffsetIndex::new(Offset::new(45), MemoryRegion::from_bytes(&bytes), entries_in(21, 8));
@@ -225,7 +225,7 @@ fn log_edge_18_stray_bytes_behind_whole_entries_are_found_and_never_read() {
 }
 
 #[test]
-fn log_edge_19_warm_section_answers_as_a_plain_search() {
+fn warm_section_matches_a_linear_search() {
     let index = offset_index(0, 5000);
     for n in 0..5000_i64 {
         index.append(Offset::new(10 + 3 * n), (100 * n) as u32).unwrap();
@@ -236,14 +236,14 @@ fn log_edge_19_warm_section_answers_as_a_plain_search() {
             let found = if slot < 0 { at(0, 0) } else { at(10 + 3 * slot, (100 * slot) as u32) };
             assert_eq!(index.lookup(Offset::new(target)), found, "{target}");
         }
-        let behind = |slot: i64| (slot < 5000).then(|| at(10 + 3 * slot, (100 * slot) as u32));
-        assert_eq!(index.upper_bound((100 * n) as u32, 0), behind(n));
-        assert_eq!(index.upper_bound((100 * n) as u32, 1), behind(n + 1));
+        let bound = |slot: i64| (slot < 5000).then(|| at(10 + 3 * slot, (100 * slot) as u32));
+        assert_eq!(index.upper_bound((100 * n) as u32, 0), bound(n));
+        assert_eq!(index.upper_bound((100 * n) as u32, 1), bound(n + 1));
     }
 }
 
 #[test]
-fn log_edge_262_entry_at_the_base_offset_is_returned_like_any_other() {
+fn entries_are_accessible_by_slot_and_by_iteration() {
     let index = offset_index(45, 30);
     for n in 0..30 {
         index.append(Offset::new(45 + i64::from(n)), n).unwrap();
@@ -255,7 +255,7 @@ fn log_edge_262_entry_at_the_base_offset_is_returned_like_any_other() {
 }
 
 #[test]
-fn entries_lie_in_the_region_as_in_kafkas_file() {
+fn entries_use_the_kafka_file_layout() {
     let index = filled(45, 3, &[(0x0102_0304 + 45, 0x0a0b_0c0d), (M + 45, M as u32)]);
     let expected = [1, 2, 3, 4, 0x0a, 0x0b, 0x0c, 0x0d, 0x7f, 0xff, 0xff, 0xff, 0x7f, 0xff, 0xff, 0xff];
     assert_eq!(index.region().to_bytes()[..16], expected);
@@ -280,7 +280,7 @@ fn truncation_zeroes_the_entries_it_drops() {
 }
 
 #[test]
-fn bytes_that_someone_else_left_behind_the_entries_are_zeroed_on_request() {
+fn stale_bytes_after_the_entries_can_be_zeroed() {
     let mut bytes = filled(45, 3, &[(50, 1), (60, 2), (70, 3)]).region().to_bytes();
     bytes.extend([9, 9]);
     let index = OffsetIndex::new(Offset::new(45), MemoryRegion::from_bytes(&bytes), 1);
@@ -291,13 +291,13 @@ fn bytes_that_someone_else_left_behind_the_entries_are_zeroed_on_request() {
 }
 
 #[test]
-fn index_that_claims_more_entries_than_it_has_room_for_has_as_many_as_fit() {
+fn entry_count_is_clamped_to_the_capacity() {
     let index = OffsetIndex::new(Offset::new(45), MemoryRegion::new(20), usize::MAX);
     assert_eq!((index.entries(), index.max_entries()), (2, 2));
 }
 
 #[test]
-fn a_lookup_gives_the_entry_behind_too_where_there_is_one() {
+fn lookup_between_also_returns_the_next_entry() {
     let index = filled(100, 4, &[(105, 10), (110, 20), (120, 30)]);
     assert_eq!(index.base(), Offset::new(100));
     let between = |target| index.lookup_between(Offset::new(target));

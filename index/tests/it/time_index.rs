@@ -13,7 +13,7 @@ fn append_at_roll(index: &TimeIndex<MemoryRegion>, timestamp: i64, offset: i64) 
     index.maybe_append(Timestamp::from_raw(timestamp), Offset::new(offset), true)
 }
 
-/// (10, 55), (20, 65), …, as many as are asked for, base 45, room for 30.
+/// (10, 55), (20, 65), …, up to `entries`, with base offset 45 and capacity 30.
 fn with(entries: i64) -> TimeIndex<MemoryRegion> {
     let index = time_index(45, 30);
     for n in 1..=entries {
@@ -27,7 +27,7 @@ fn name_of<T: std::fmt::Debug>(result: Result<T, IndexError>) -> &'static str {
 }
 
 #[test]
-fn log_edge_20_empty_index_knows_no_time() {
+fn empty_index_has_no_timestamp() {
     let index = time_index(45, 30);
     assert_eq!(index.lookup(Timestamp::new(100)), when(-1, 45));
     assert_eq!(index.last_entry(), when(-1, 45));
@@ -35,7 +35,7 @@ fn log_edge_20_empty_index_knows_no_time() {
 }
 
 #[test]
-fn log_edge_21_lookup_finds_the_greatest_timestamp_at_or_below() {
+fn lookup_returns_the_floor_entry() {
     let index = with(29);
     assert_eq!(index.lookup(Timestamp::new(9)), when(-1, 45));
     assert_eq!(index.lookup(Timestamp::new(25)), when(20, 65));
@@ -45,7 +45,7 @@ fn log_edge_21_lookup_finds_the_greatest_timestamp_at_or_below() {
 }
 
 #[test]
-fn log_edge_22_last_slot_is_kept_for_the_entry_of_a_roll() {
+fn last_slot_is_reserved_for_the_roll_entry() {
     let index = with(29);
     assert!(index.is_full());
     assert_eq!(name_of(append(&index, 10_000, 1000)), "IllegalArgumentException");
@@ -59,7 +59,7 @@ fn log_edge_22_last_slot_is_kept_for_the_entry_of_a_roll() {
 }
 
 #[test]
-fn log_edge_23_truncation_to_the_first_entry_leaves_none() {
+fn truncation_to_the_first_entry_empties_the_index() {
     let index = with(29);
     index.truncate_to(Offset::new(55));
     assert_eq!((index.entries(), index.last_entry()), (0, when(-1, 45)));
@@ -70,7 +70,7 @@ fn log_edge_23_truncation_to_the_first_entry_leaves_none() {
 }
 
 #[test]
-fn log_edge_24_only_a_later_timestamp_is_stored() {
+fn only_a_later_timestamp_is_stored() {
     for (timestamp, offset, stored) in [(20, 65, false), (20, 70, false), (21, 65, true)] {
         let index = with(2);
         assert_eq!(append(&index, timestamp, offset), Ok(stored));
@@ -85,7 +85,7 @@ fn log_edge_24_only_a_later_timestamp_is_stored() {
 }
 
 #[test]
-fn log_edge_25_no_timestamp_is_never_stored() {
+fn negative_timestamps_are_not_stored() {
     let index = time_index(45, 30);
     assert_eq!(append(&index, -1, 45), Ok(false));
     assert_eq!(append(&index, -5, 45), Ok(false));
@@ -95,7 +95,7 @@ fn log_edge_25_no_timestamp_is_never_stored() {
 }
 
 #[test]
-fn log_edge_26_checks_find_offset_below_base_descending_time_and_stray_bytes() {
+fn check_detects_bad_length_offset_and_timestamp_order() {
     assert_eq!(time_index(45, 30).check(360), Ok(()));
     assert_eq!(with(5).check(60), Ok(()));
     assert_eq!(name_of(with(5).check(61)), "CorruptIndexException");
@@ -118,7 +118,7 @@ fn log_edge_26_checks_find_offset_below_base_descending_time_and_stray_bytes() {
 }
 
 #[test]
-fn log_edge_27_another_length_keeps_the_entries() {
+fn resizing_keeps_the_entries() {
     let index = with(3);
     let last = index.last_entry();
     for len in [360, 180, 720, 36] {
@@ -129,7 +129,7 @@ fn log_edge_27_another_length_keeps_the_entries() {
 }
 
 #[test]
-fn log_edge_28_smallest_sizes_of_a_time_index() {
+fn smallest_indexes_still_reserve_the_roll_slot() {
     assert_eq!(round_down(8, 12), 0);
     let one = time_index(0, round_down(12, 12) / 12);
     assert_eq!((one.max_entries(), one.is_full()), (1, true));
@@ -145,7 +145,7 @@ fn log_edge_28_smallest_sizes_of_a_time_index() {
 }
 
 #[test]
-fn log_edge_263_entries_and_their_bytes() {
+fn entries_are_accessible_by_slot_and_by_iteration() {
     let index = time_index(45, 30);
     assert_eq!(index.entry(0), Err(IndexError::NoSuchEntry { entry: 0, entries: 0 }));
     assert_eq!(name_of(index.entry(0)), "IllegalArgumentException");
@@ -157,7 +157,10 @@ fn log_edge_263_entries_and_their_bytes() {
         assert_eq!(index.entry(n), Ok(when(timestamp, offset)));
     }
     assert!(index.iter().eq(pairs.map(|(timestamp, offset)| when(timestamp, offset))));
+}
 
+#[test]
+fn entries_use_the_kafka_file_layout() {
     let index = time_index(45, 30);
     append(&index, 1, 46).unwrap();
     assert_eq!(index.region().to_bytes()[..12], [0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 1]);
@@ -201,7 +204,7 @@ fn truncation_drops_all_entries_of_equal_offsets() {
 }
 
 #[test]
-fn warm_section_answers_as_a_plain_search() {
+fn warm_section_matches_a_linear_search() {
     let index = time_index(0, 3001);
     for n in 0..3000 {
         append(&index, 10 + 3 * n, n).unwrap();

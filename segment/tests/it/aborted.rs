@@ -20,7 +20,7 @@ fn entry(producer: i64, first: i64, last: i64, stable: i64) -> AbortedTransactio
 }
 
 #[test]
-fn log_edge_31_and_34_and_36_entries_are_34_bytes_and_a_part_of_one_is_none() {
+fn partial_entry_is_ignored_and_overwritten() {
     let (backend, segment) = with_backend();
     assert!(segment.aborted().expect("no file").is_empty());
     assert_eq!(len(&*backend, 0, FileKind::TxnIndex), None);
@@ -37,13 +37,13 @@ fn log_edge_31_and_34_and_36_entries_are_34_bytes_and_a_part_of_one_is_none() {
     assert_eq!(bytes, expected.concat());
     overwrite(&*backend, 0, FileKind::TxnIndex, &[bytes, vec![7; 10]].concat());
     assert_eq!(segment.aborted().expect("read"), all[..1]);
-    segment.append_aborted(&all[1]).expect("in the place of the part");
+    segment.append_aborted(&all[1]).expect("overwrites the partial entry");
     segment.append_aborted(&all[2]).expect("added");
     assert_eq!(segment.aborted().expect("read"), all);
 }
 
 #[test]
-fn log_edge_35_truncation_drops_by_the_marker_and_renaming_takes_the_file_along() {
+fn index_follows_truncation_rename_and_removal() {
     let segment = segment(0, 4096, 1024);
     for n in 0..3 {
         append(&segment, n * 20 + 19, &sized(n * 20, 20, 1, 200));
@@ -71,17 +71,17 @@ fn an_entry_of_a_later_version_is_an_error() {
 }
 
 #[test]
-fn format_edge_118_aborts_come_in_the_order_of_their_markers() {
+fn markers_must_be_appended_in_order() {
     let (backend, segment) = with_backend();
     segment.append_aborted(&entry(1, 0, 10, 11)).expect("added");
     for last in [10, 9] {
-        let refused = segment.append_aborted(&entry(2, 3, last, 11)).expect_err("not behind the last");
+        let refused = segment.append_aborted(&entry(2, 3, last, 11)).expect_err("out of order");
         assert_eq!(refused.kafka_name(), "IllegalArgumentException");
         assert!(refused.to_string().contains("at offset 11 or above"), "{refused}");
     }
     assert_eq!(segment.aborted().expect("read"), [entry(1, 0, 10, 11)]);
-    segment.append_aborted(&entry(2, 3, 11, 12)).expect("behind");
-    // What is compared with is not read back.
+    segment.append_aborted(&entry(2, 3, 11, 12)).expect("in order");
+    // The last marker offset is not restored on open.
     let dir = std::path::Path::new(DIR);
     let again = kseg_segment::Segment::open(backend, dir, Offset::ZERO, config(4096, 1024), 0, 0)
         .expect("the same segment");
@@ -90,7 +90,7 @@ fn format_edge_118_aborts_come_in_the_order_of_their_markers() {
 }
 
 #[test]
-fn format_edge_119_truncation_keeps_what_ended_below() {
+fn truncation_keeps_transactions_that_ended_earlier() {
     for (offset, kept) in [(51, 4), (50, 3), (36, 3), (35, 2), (10, 0)] {
         let segment = segment(0, 4096, 1024);
         for n in 0..3 {
@@ -105,12 +105,12 @@ fn format_edge_119_truncation_keeps_what_ended_below() {
         // The next may end where the log ends now.
         let last = all[..kept].last().map_or(0, |t| t.last_offset.get());
         assert_eq!(segment.append_aborted(&entry(9, 0, last, last)).is_ok(), kept == 0, "{offset}");
-        segment.append_aborted(&entry(9, 0, last + 1, last + 2)).expect("behind the last");
+        segment.append_aborted(&entry(9, 0, last + 1, last + 2)).expect("in order");
     }
 }
 
 #[test]
-fn format_edge_121_a_renamed_index_takes_further_entries() {
+fn renamed_index_accepts_more_entries() {
     let (backend, segment) = with_backend();
     append(&segment, 0, &sized(0, 1, 1, 100));
     segment.flush(true).expect("there is no index to flush");
@@ -129,11 +129,11 @@ fn four() -> [AbortedTransaction; 4] {
 }
 
 #[test]
-fn log_edge_30_an_entry_that_goes_back_is_refused() {
+fn out_of_order_entry_error_names_the_file() {
     let (backend, segment) = with_backend();
     segment.append_aborted(&entry(1, 5, 15, 16)).expect("added");
     for last in [15, 10] {
-        let refused = segment.append_aborted(&entry(2, 5, last, 16)).expect_err("it goes back");
+        let refused = segment.append_aborted(&entry(2, 5, last, 16)).expect_err("out of order");
         assert_eq!(refused.kafka_name(), "IllegalArgumentException");
         assert!(refused.to_string().contains(".txnindex"), "{refused}");
     }
@@ -143,7 +143,7 @@ fn log_edge_30_an_entry_that_goes_back_is_refused() {
 }
 
 #[test]
-fn log_edge_31_entries_come_back_in_order_after_a_reopening() {
+fn entries_survive_reopening() {
     let (backend, segment) = with_backend();
     for entry in four() {
         segment.append_aborted(&entry).expect("added");
@@ -156,7 +156,7 @@ fn log_edge_31_entries_come_back_in_order_after_a_reopening() {
 }
 
 #[test]
-fn log_edge_32_entries_of_another_segment_are_found_out() {
+fn invalid_entries_are_detected_and_replaceable() {
     let sound = |base: i64, end, entries: &[AbortedTransaction]| {
         let segment = segment(base, 4096, 1024);
         for entry in entries {
@@ -166,22 +166,22 @@ fn log_edge_32_entries_of_another_segment_are_found_out() {
     };
     assert!(sound(0, 51, &four()) && sound(0, 0, &[]));
     assert!(!sound(100, 200, &four()), "below the base");
-    assert!(!sound(0, 50, &four()), "behind the end");
+    assert!(!sound(0, 50, &four()), "after the end");
     assert!(!sound(0, 51, &[entry(1, 20, 10, 11)]), "a marker before its transaction");
     let (backend, segment) = with_backend();
     let bytes = [four()[1].encode(), four()[0].encode()].concat();
     overwrite(&*backend, 0, FileKind::TxnIndex, &bytes);
-    assert!(!segment.aborted_are_sound(Offset::new(51)).expect("read"), "markers that go back");
+    assert!(!segment.aborted_are_sound(Offset::new(51)).expect("read"), "decreasing markers");
     overwrite(&*backend, 0, FileKind::TxnIndex, &[1; 34]);
     assert!(!segment.aborted_are_sound(Offset::new(51)).expect("read"), "a later version");
-    segment.replace_aborted(&four()).expect("made anew");
+    segment.replace_aborted(&four()).expect("replaced");
     assert!(segment.aborted_are_sound(Offset::new(51)).expect("read"));
     assert_eq!(segment.aborted().expect("read"), four());
-    assert!(segment.append_aborted(&four()[3]).is_err(), "it goes on behind the last");
+    assert!(segment.append_aborted(&four()[3]).is_err(), "appends must follow the last entry");
 }
 
 #[test]
-fn log_edge_33_truncation_goes_by_the_marker() {
+fn truncation_uses_the_marker_offset() {
     let (backend, segment) = with_backend();
     for n in 0..6 {
         append(&segment, n * 10 + 9, &sized(n * 10, 10, 1, 200));
@@ -199,7 +199,7 @@ fn log_edge_33_truncation_goes_by_the_marker() {
 }
 
 #[test]
-fn log_edge_264_an_index_is_empty_without_a_file_and_without_an_entry() {
+fn missing_or_empty_file_is_an_empty_index() {
     let (backend, segment) = with_backend();
     assert!(segment.aborted().expect("no file").is_empty());
     overwrite(&*backend, 0, FileKind::TxnIndex, &[]);

@@ -5,7 +5,7 @@ use kseg_segment::{FileKind, RollReason, Segment, SegmentConfig, Suffix, file_na
 use crate::support::*;
 
 #[test]
-fn log_edge_37_an_offset_out_of_range_is_refused_before_anything_is_written() {
+fn out_of_range_offset_is_rejected_before_writing() {
     for (base, largest) in [
         (0, -2_147_483_648),
         (0, 2_147_483_648),
@@ -25,7 +25,7 @@ fn log_edge_37_an_offset_out_of_range_is_refused_before_anything_is_written() {
 }
 
 #[test]
-fn log_edge_63_and_64_every_batch_but_the_first_is_indexed_with_interval_0() {
+fn zero_interval_indexes_every_batch_but_the_first() {
     let one_by_one = segment(0, 0, 1024);
     let at_once = segment(0, 0, 1024);
     let mut all = Vec::new();
@@ -41,7 +41,7 @@ fn log_edge_63_and_64_every_batch_but_the_first_is_indexed_with_interval_0() {
 }
 
 #[test]
-fn log_edge_228_time_entries_hold_the_largest_time_so_far() {
+fn time_entries_hold_the_largest_timestamp_so_far() {
     let segment = segment(0, 1, 1024);
     let mut all = Vec::new();
     for (n, time) in [10, 9, 30, 30, 40].into_iter().enumerate() {
@@ -61,7 +61,7 @@ fn the_spacing_of_entries_is_more_than_the_interval() {
 }
 
 #[test]
-fn idx_06_only_the_active_segment_holds_preallocated_index_space() {
+fn only_the_active_segment_preallocates_indexes() {
     let backend = memory();
     let dir = std::path::Path::new(DIR);
     let segment =
@@ -81,7 +81,7 @@ fn idx_06_only_the_active_segment_holds_preallocated_index_space() {
 }
 
 #[test]
-fn log_edge_229_a_full_index_gets_no_entry_and_loses_no_batch() {
+fn full_index_loses_no_batch() {
     let segment = segment(0, 0, 24);
     let mut all = Vec::new();
     for n in 0..6 {
@@ -97,7 +97,7 @@ fn log_edge_229_a_full_index_gets_no_entry_and_loses_no_batch() {
 }
 
 #[test]
-fn log_edge_28_the_size_of_the_indexes_decides_when_to_roll() {
+fn undersized_time_index_fails_or_reports_full() {
     let tiny = segment(0, 0, 8);
     let refused =
         tiny.append(Offset::ZERO, sized(0, 1, 1, 69)).and_then(|_| tiny.seal()).expect_err("no room");
@@ -109,7 +109,7 @@ fn log_edge_28_the_size_of_the_indexes_decides_when_to_roll() {
 }
 
 #[test]
-fn log_edge_44_an_empty_segment_that_was_closed_can_take_appends_again() {
+fn reopened_empty_segment_does_not_need_a_roll() {
     let backend = memory();
     let config = config(4096, 1024);
     let segment =
@@ -130,7 +130,7 @@ fn log_edge_44_an_empty_segment_that_was_closed_can_take_appends_again() {
 }
 
 #[test]
-fn log_edge_49_and_59_and_65_renaming_and_printing_make_no_index_file() {
+fn rename_and_debug_do_not_create_index_files() {
     let backend = memory();
     let dir = std::path::Path::new(DIR);
     let segment = Segment::create(backend.clone(), dir, Offset::new(40), config(4096, 1024), 0).expect("new");
@@ -143,15 +143,15 @@ fn log_edge_49_and_59_and_65_renaming_and_printing_make_no_index_file() {
     assert!(backend.names().stat(&index).expect("stat").is_some());
     segment.remove().expect("removed");
     assert!(backend.names().list(dir).expect("list").is_empty());
-    segment.remove().expect("removing what is gone is no error");
+    segment.remove().expect("removal is idempotent");
 }
 
 #[test]
-fn seg_01_the_file_never_exceeds_what_a_position_can_name() {
+fn append_cannot_grow_the_file_past_i32_max() {
     const SIZE: u64 = 2_147_482_800;
     let dir = tempfile::tempdir().expect("a directory");
     let backend = kseg_io_backends::open("std").expect("std is always there");
-    // A sparse file of that size which begins with a batch; the rest is never looked at.
+    // A sparse file of that size which begins with a batch; the rest is never read.
     let file = backend.open(&dir.path().join("00000000000000000000.log"), OpenHow::Create).expect("a file");
     file.submit(Op::Write { at: 0, data: sized(0, 1, 1, 100).into(), through: Through::No })
         .wait()
@@ -173,7 +173,7 @@ fn seg_01_the_file_never_exceeds_what_a_position_can_name() {
 }
 
 #[test]
-fn log_edge_60_timestamps_of_minus_1_are_in_no_index() {
+fn missing_timestamps_are_not_indexed() {
     let segment = segment(0, 0, 1024);
     for n in 0..3 {
         append(&segment, n, &batch(n, &[None], Some(69)));
@@ -184,7 +184,7 @@ fn log_edge_60_timestamps_of_minus_1_are_in_no_index() {
 }
 
 #[test]
-fn log_edge_58_the_time_of_the_first_batch() {
+fn age_is_measured_from_the_first_batch_timestamp() {
     let segment = segment(0, 4096, 1024);
     assert_eq!(segment.first_batch_timestamp().expect("read"), None);
     append(&segment, 0, &sized(0, 1, 1000, 69));
@@ -193,7 +193,7 @@ fn log_edge_58_the_time_of_the_first_batch() {
 }
 
 #[test]
-fn log_edge_54_preallocated_space_goes_with_the_close() {
+fn close_releases_preallocated_space() {
     let backend = memory();
     let dir = std::path::Path::new(DIR);
     let config = SegmentConfig { preallocate: Some(65_536), ..config(4096, 1024) };
@@ -206,7 +206,7 @@ fn log_edge_54_preallocated_space_goes_with_the_close() {
 }
 
 #[test]
-fn preallocated_space_stays_with_a_segment_that_is_set_aside() {
+fn rename_for_deletion_keeps_preallocated_space() {
     let dir = tempfile::tempdir().expect("a directory");
     let backend = kseg_io_backends::open("std").expect("files");
     let config = SegmentConfig { preallocate: Some(65_536), ..config(4096, 1024) };
@@ -218,7 +218,7 @@ fn preallocated_space_stays_with_a_segment_that_is_set_aside() {
 }
 
 #[test]
-fn an_append_that_recovery_would_cut_is_rejected() {
+fn append_that_recovery_would_truncate_is_rejected() {
     let backend = memory();
     let new =
         Segment::create(backend.clone(), DIR.as_ref(), Offset::ZERO, config(0, 1024), 0).expect("a segment");

@@ -17,7 +17,7 @@ fn closed() -> std::sync::Arc<dyn kseg_io_backends::Backend> {
     backend
 }
 
-fn all_lookups_are_right(segment: &Segment) {
+fn assert_lookups_are_correct(segment: &Segment) {
     for n in 0..12i64 {
         assert_eq!(position_of(segment, n), Some(n as u64 * 1000), "offset {n}");
         assert_eq!(at_time(segment, 100 + n, 0), Some((100 + n, n)), "time {}", 100 + n);
@@ -26,14 +26,14 @@ fn all_lookups_are_right(segment: &Segment) {
 }
 
 #[test]
-fn log_edge_50_indexes_of_junk_are_rebuilt() {
+fn corrupt_indexes_are_rebuilt() {
     for kind in [FileKind::OffsetIndex, FileKind::TimeIndex] {
         for junk in [vec![0xff; 48], vec![0; 48], vec![1; 16], Vec::new(), vec![0; 10_485_760], vec![7; 3]] {
             let backend = closed();
             overwrite(&*backend, 0, kind, &junk);
             let segment = reopen(backend, 0, config(4096, 1024));
-            all_lookups_are_right(&segment);
-            // An empty offset index is right, if slow, and stays.
+            assert_lookups_are_correct(&segment);
+            // An empty offset index is valid, although slow, and is kept.
             if kind == FileKind::TimeIndex || !junk.is_empty() {
                 assert_eq!(
                     offset_entries(&segment),
@@ -53,13 +53,13 @@ fn a_missing_index_is_rebuilt_at_its_first_use() {
         let backend = closed();
         assert!(backend.names().remove(&path(0, kind)).expect("removed"));
         let segment = reopen(backend, 0, config(4096, 1024));
-        all_lookups_are_right(&segment);
+        assert_lookups_are_correct(&segment);
         assert_eq!(time_entries(&segment), [(105, 5), (110, 10), (111, 11)]);
     }
 }
 
 #[test]
-fn idx_02_a_padded_index_is_not_taken_for_a_full_one() {
+fn padded_index_is_not_mistaken_for_a_full_one() {
     let backend = memory();
     let dir = std::path::Path::new(DIR);
     let config = kseg_segment::SegmentConfig::default();
@@ -83,7 +83,7 @@ fn idx_02_a_padded_index_is_not_taken_for_a_full_one() {
 }
 
 #[test]
-fn idx_10_a_part_of_an_entry_is_never_read() {
+fn partial_index_entry_is_never_read() {
     let backend = closed();
     let mut offsets = contents(&*backend, 0, FileKind::OffsetIndex);
     offsets.extend_from_slice(&[1, 2, 3, 4]);
@@ -92,7 +92,7 @@ fn idx_10_a_part_of_an_entry_is_never_read() {
     overwrite(&*backend, 0, FileKind::OffsetIndex, &offsets);
     overwrite(&*backend, 0, FileKind::TimeIndex, &times);
     let segment = reopen(backend.clone(), 0, config(4096, 1024));
-    all_lookups_are_right(&segment);
+    assert_lookups_are_correct(&segment);
     segment.activate().expect("active");
     for n in 12..18 {
         append(&segment, n, &sized(n, 1, 100 + n, 1000));
@@ -104,7 +104,7 @@ fn idx_10_a_part_of_an_entry_is_never_read() {
 }
 
 #[test]
-fn idx_11_opening_and_closing_changes_no_file() {
+fn opening_and_closing_leaves_indexes_unchanged() {
     let backend = closed();
     let files =
         || (contents(&*backend, 0, FileKind::OffsetIndex), contents(&*backend, 0, FileKind::TimeIndex));
@@ -134,7 +134,7 @@ proptest! {
         let mut bytes = contents(&*backend, 0, kind);
         bytes[at] ^= with;
         overwrite(&*backend, 0, kind, &bytes);
-        all_lookups_are_right(&reopen(backend, 0, config(4096, 1024)));
+        assert_lookups_are_correct(&reopen(backend, 0, config(4096, 1024)));
     }
 
     /// Arbitrary bytes in both indexes.
@@ -146,7 +146,7 @@ proptest! {
         let backend = closed();
         overwrite(&*backend, 0, FileKind::OffsetIndex, &offsets);
         overwrite(&*backend, 0, FileKind::TimeIndex, &times);
-        all_lookups_are_right(&reopen(backend, 0, config(4096, 1024)));
+        assert_lookups_are_correct(&reopen(backend, 0, config(4096, 1024)));
     }
 
     /// Arbitrary bytes as a log: recovery ends, keeps only good batches and never panics.
@@ -166,7 +166,7 @@ proptest! {
 }
 
 #[test]
-fn a_batch_that_reaches_beyond_the_segment_is_an_error_and_not_the_end() {
+fn batch_extending_past_the_segment_is_corrupt() {
     let backend = closed();
     let mut log = contents(&*backend, 0, FileKind::Log);
     log[3000 + 8..3000 + 12].copy_from_slice(&0x7fff_0000_i32.to_be_bytes());

@@ -32,7 +32,7 @@ fn raw(backend: &dyn Backend) -> Arc<dyn RawFile> {
 }
 
 #[test]
-fn log_edge_14_an_index_that_was_let_go_is_an_error_not_a_crash() {
+fn abandoned_segment_returns_errors() {
     let segment = filled(&memory(), 3);
     segment.abandon();
     for refused in [
@@ -45,15 +45,15 @@ fn log_edge_14_an_index_that_was_let_go_is_an_error_not_a_crash() {
     ] {
         assert_eq!(refused.expect_err("closed").kafka_name(), "KafkaStorageException");
     }
-    segment.close().expect("closing what is let go is no error");
+    segment.close().expect("an abandoned segment closes");
 }
 
 #[test]
-fn a_sealed_segment_that_nobody_uses_lets_go_of_its_files() {
+fn idle_sealed_segment_closes_its_files() {
     let metered = Arc::new(Metered::new(memory()));
     let backend: Arc<dyn Backend> = metered.clone();
     let segment = filled(&backend, 80);
-    let idle = || segment.is_idle().expect("looked at");
+    let idle = || segment.is_idle().expect("the idle state");
     assert_eq!([idle(), idle(), segment.rest()], [false; 3], "it takes appends");
 
     segment.seal().expect("sealed");
@@ -63,12 +63,12 @@ fn a_sealed_segment_that_nobody_uses_lets_go_of_its_files() {
     let held = region(&segment);
     assert!(!segment.rest(), "used in between");
     assert_eq!([idle(), idle(), segment.rest()], [false, true, true]);
-    assert_eq!([idle(), segment.rest()], [false; 2], "nothing is left to let go of");
+    assert_eq!([idle(), segment.rest()], [false; 2], "the files are already closed");
 
     let opened = || metered.calls(Call::Open, "log").calls;
     let before = opened();
     let mut bytes = Vec::new();
-    held.copy_into(&mut bytes).expect("a region reads on");
+    held.copy_into(&mut bytes).expect("the region is still readable");
     assert_eq!((bytes.len() as u64, opened() - before), (segment.size(), 0));
     assert_eq!(position_of(&segment, 79), Some(79 * 69));
     assert_eq!((offset_entries(&segment), opened() - before), (entries, 1));
@@ -86,7 +86,7 @@ fn a_sealed_segment_that_nobody_uses_lets_go_of_its_files() {
 }
 
 #[test]
-fn log_edge_73_a_file_holds_what_a_position_can_name_and_no_more() {
+fn file_size_is_limited_to_i32_max() {
     const MAX: u64 = i32::MAX as u64;
     let backend = memory();
     let open = |size| Segment::open(backend.clone(), Path::new(DIR), Offset::ZERO, config(1, 1024), 0, size);
@@ -100,7 +100,7 @@ fn log_edge_73_a_file_holds_what_a_position_can_name_and_no_more() {
 }
 
 #[test]
-fn log_edge_74_and_75_slices_end_with_their_region() {
+fn slices_are_clamped_to_their_region() {
     let segment = filled(&memory(), 3);
     let all = region(&segment);
     assert!(all.slice(all.len() + 1, 15).is_err());
@@ -116,7 +116,7 @@ fn log_edge_74_and_75_slices_end_with_their_region() {
 }
 
 #[test]
-fn log_edge_76_a_walk_gives_whole_batches_only() {
+fn batch_reader_returns_only_complete_batches() {
     let segment = filled(&memory(), 3);
     let all = region(&segment);
     let batches = |end| {
@@ -127,7 +127,7 @@ fn log_edge_76_a_walk_gives_whole_batches_only() {
 }
 
 #[test]
-fn log_edge_77_a_walk_moves_nothing() {
+fn scanning_does_not_move_the_append_position() {
     let backend = memory();
     let segment = filled(&backend, 2);
     let all = region(&segment);
@@ -141,33 +141,33 @@ fn log_edge_77_a_walk_moves_nothing() {
 }
 
 #[test]
-fn log_edge_78_bytes_behind_the_published_size_are_not_seen() {
+fn bytes_after_the_published_size_are_invisible() {
     let backend = memory();
     let segment = filled(&backend, 2);
     let write = Op::Write { at: 138, data: sized(2, 1, 1, 69).into(), through: Through::No };
     raw(&*backend).submit(write).wait().result.expect("written");
     assert_eq!((segment.size(), region(&segment).len()), (138, 138));
-    assert_eq!((position_of(&segment, 2), segment.next_offset().expect("a walk").get()), (None, 2));
+    assert_eq!((position_of(&segment, 2), segment.next_offset().expect("the next offset").get()), (None, 2));
 }
 
 #[test]
-fn log_edge_80_a_cut_that_changes_nothing_makes_no_call() {
+fn truncation_to_the_current_size_does_no_io() {
     let metered = Arc::new(Metered::new(memory()));
     let backend: Arc<dyn Backend> = metered.clone();
     let segment = filled(&backend, 3);
     let cuts = || metered.calls(Call::SetLen, "log").calls;
     let before = cuts();
     let all = region(&segment);
-    all.file().truncate(207).expect("nothing to cut");
+    all.file().truncate(207).expect("nothing to truncate");
     assert_eq!(cuts(), before);
     all.file().truncate(208).expect_err("beyond the end");
     assert_eq!((cuts(), segment.size()), (before, 207));
-    segment.truncate_to(Offset::new(2), 0).expect("cut");
+    segment.truncate_to(Offset::new(2), 0).expect("truncated");
     assert_eq!((cuts() - before, segment.size(), len(&*backend, 0, FileKind::Log)), (1, 138, Some(138)));
 }
 
 #[test]
-fn log_edge_82_a_transfer_ends_with_the_region() {
+fn read_at_stops_at_the_end_of_the_region() {
     let segment = filled(&memory(), 3);
     let all = region(&segment);
     let mut bytes = vec![0; 207 - 5 + 1];
@@ -176,7 +176,7 @@ fn log_edge_82_a_transfer_ends_with_the_region() {
 }
 
 #[test]
-fn log_edge_83_a_region_keeps_the_size_that_was_read() {
+fn region_size_is_stable_during_appends() {
     let segment = filled(&memory(), 200);
     std::thread::scope(|scope| {
         let writer = scope.spawn(|| {
@@ -194,10 +194,10 @@ fn log_edge_83_a_region_keeps_the_size_that_was_read() {
 }
 
 #[test]
-fn log_edge_84_a_region_whose_file_was_cut_is_an_error() {
+fn reading_a_truncated_region_fails() {
     let segment = filled(&memory(), 3);
     let all = region(&segment);
-    segment.truncate_to(Offset::new(1), 0).expect("cut");
+    segment.truncate_to(Offset::new(1), 0).expect("truncated");
     let mut out = vec![1, 2];
     let refused = all.copy_into(&mut out).expect_err("the file is shorter");
     assert_eq!((refused.kind(), out), (std::io::ErrorKind::UnexpectedEof, vec![1, 2]));
@@ -206,7 +206,7 @@ fn log_edge_84_a_region_whose_file_was_cut_is_an_error() {
 }
 
 #[test]
-fn log_edge_85_what_a_walk_makes_of_a_remainder() {
+fn header_scan_distinguishes_torn_and_corrupt_tails() {
     let backend = memory();
     let walk = |tail: &[u8]| {
         let bytes = [&sized(0, 1, 1, 69)[..], tail].concat();
@@ -221,7 +221,7 @@ fn log_edge_85_what_a_walk_makes_of_a_remainder() {
         bytes[16] = 2;
         bytes
     };
-    assert!(!walk(&prefix(49)[..17]).expect("17 bytes are no batch"));
+    assert!(!walk(&prefix(49)[..17]).expect("17 bytes are not a batch"));
     let corrupt = walk(&prefix(13)).expect_err("smaller than any batch");
     assert_eq!(corrupt.kafka_name(), "CorruptRecordException");
     assert!(matches!(corrupt, Error::Corrupt { position: 69, .. }), "{corrupt}");
@@ -229,7 +229,7 @@ fn log_edge_85_what_a_walk_makes_of_a_remainder() {
 }
 
 #[test]
-fn log_edge_273_a_walk_over_nothing_ends_at_once() {
+fn scan_of_an_empty_range_yields_nothing() {
     let backend = memory();
     overwrite(&*backend, 0, FileKind::Log, &sized(0, 1, 1, 69));
     let file = raw(&*backend);
@@ -240,7 +240,7 @@ fn log_edge_273_a_walk_over_nothing_ends_at_once() {
 }
 
 #[test]
-fn log_edge_271_a_batch_may_be_sent_on_in_two_halves() {
+fn batch_can_be_copied_in_two_slices() {
     let segment = filled(&memory(), 2);
     let all = region(&segment);
     let whole = all.to_bytes().expect("read");
@@ -254,7 +254,7 @@ fn log_edge_271_a_batch_may_be_sent_on_in_two_halves() {
 }
 
 #[test]
-fn zeros_of_what_is_cut_take_no_space() {
+fn cut_file_stores_zeros_sparsely() {
     use std::os::unix::fs::MetadataExt;
 
     let dir = tempfile::tempdir().expect("a directory");

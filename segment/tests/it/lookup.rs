@@ -9,16 +9,19 @@ use proptest::prelude::*;
 use crate::support::*;
 
 #[test]
-fn log_edge_38_and_39_and_40_and_41_a_lookup_finds_the_batch_or_the_next_one() {
+fn read_returns_the_batch_containing_the_offset() {
     let segment = segment(40, 4096, 1024);
     let read = |offset| read(&segment, offset, 300, Some(segment.size()), false);
     assert_eq!(read(40), None);
     append(&segment, 53, &sized(50, 4, 1, 100));
     assert_eq!(read(41), Some(((50, 0), 100)));
     assert_eq!((read(53), read(54)), (read(41), None));
+}
 
-    let segment = self::segment(40, 4096, 1024);
-    let read = |offset| self::read(&segment, offset, 300, Some(segment.size()), false);
+#[test]
+fn read_in_a_gap_returns_the_next_batch() {
+    let segment = segment(40, 4096, 1024);
+    let read = |offset| read(&segment, offset, 300, Some(segment.size()), false);
     append(&segment, 51, &sized(50, 2, 1, 100));
     assert_eq!(read(52), None);
     append(&segment, 61, &sized(60, 2, 1, 100));
@@ -27,7 +30,7 @@ fn log_edge_38_and_39_and_40_and_41_a_lookup_finds_the_batch_or_the_next_one() {
 }
 
 #[test]
-fn log_edge_42_without_a_bound_a_read_tells_the_place_and_no_bytes() {
+fn read_without_a_bound_returns_only_the_position() {
     let segment = segment(40, 4096, 1024);
     let bytes = messages(Magic::V1, Codec::None, &[(50, 1), (51, 1)]);
     assert_eq!(bytes.len(), 2 * 39);
@@ -41,7 +44,7 @@ fn log_edge_42_without_a_bound_a_read_tells_the_place_and_no_bytes() {
 }
 
 #[test]
-fn log_edge_79_a_search_goes_on_from_where_it_is_told_and_finds_the_next_batch() {
+fn read_finds_the_batch_at_or_after_the_offset() {
     let segment = segment(0, 1, 1024);
     for (n, offset) in [0, 1, 2, 50].into_iter().enumerate() {
         append(&segment, offset, &sized(offset, 1, n as i64, 69));
@@ -53,7 +56,7 @@ fn log_edge_79_a_search_goes_on_from_where_it_is_told_and_finds_the_next_batch()
 }
 
 #[test]
-fn log_edge_81_a_search_by_time_finds_the_first_record_that_reaches_it() {
+fn time_lookup_finds_the_first_record_at_or_after_it() {
     for magic in [Magic::V2, Magic::V1, Magic::V0] {
         let segment = segment(0, 1, 1024);
         for (offset, time) in [(5, 10), (6, 11)] {
@@ -76,7 +79,7 @@ fn log_edge_81_a_search_by_time_finds_the_first_record_that_reaches_it() {
 }
 
 #[test]
-fn log_edge_272_a_walk_takes_the_first_batch_that_reaches_the_offset() {
+fn unindexed_read_finds_the_first_matching_batch() {
     let filled = |batches: &[(i64, i64)]| {
         let segment = segment(0, 4096, 1024);
         for &(base, last) in batches {
@@ -99,7 +102,7 @@ fn log_edge_272_a_walk_takes_the_first_batch_that_reaches_the_offset() {
 }
 
 #[test]
-fn log_edge_227_the_answer_names_the_base_of_the_batch_found() {
+fn read_reports_the_base_offset_of_the_batch() {
     let segment = segment(40, 4096, 1024);
     append(&segment, 53, &sized(50, 4, 1, 93));
     append(&segment, 61, &sized(60, 2, 1, 93));
@@ -117,7 +120,7 @@ fn log_edge_227_the_answer_names_the_base_of_the_batch_found() {
 }
 
 #[test]
-fn a_read_is_bounded_by_its_size_the_mark_and_the_first_batch() {
+fn read_is_bounded_by_size_end_and_first_batch() {
     let segment = segment(0, 4096, 1024);
     for n in 0..3 {
         append(&segment, n, &sized(n, 1, 1, 100));
@@ -136,7 +139,7 @@ fn a_read_is_bounded_by_its_size_the_mark_and_the_first_batch() {
 }
 
 #[test]
-fn seg_02_a_slice_never_reaches_beyond_its_region() {
+fn slice_never_extends_past_its_region() {
     let segment = segment(0, 4096, 1024);
     append(&segment, 0, &sized(0, 1, 1, 1000));
     let region =
@@ -151,7 +154,7 @@ fn seg_02_a_slice_never_reaches_beyond_its_region() {
 }
 
 #[test]
-fn idx_09_a_lookup_by_time_looks_at_every_record() {
+fn time_lookup_inspects_every_record_of_a_batch() {
     let segment = segment(10, 4096, 1024);
     let times = |list: &[i64]| list.iter().map(|&t| Some(t)).collect::<Vec<_>>();
     append(&segment, 14, &batch(10, &times(&[100, 200, 300, 400, 500]), None));
@@ -168,7 +171,7 @@ fn idx_09_a_lookup_by_time_looks_at_every_record() {
 }
 
 #[test]
-fn log_edge_47_lookups_by_time_over_batches_of_one_record() {
+fn time_lookup_works_across_single_record_batches() {
     let segment = segment(40, 100, 1024);
     for n in 40..50 {
         append(&segment, n, &sized(n, 1, n * 10, 69));
@@ -182,15 +185,15 @@ fn log_edge_47_lookups_by_time_over_batches_of_one_record() {
 }
 
 #[test]
-fn log_edge_48_the_next_offset_is_behind_the_last_batch() {
+fn next_offset_follows_the_last_batch() {
     let segment = segment(40, 4096, 1024);
-    assert_eq!(segment.next_offset().expect("walk"), Offset::new(40));
+    assert_eq!(segment.next_offset().expect("the next offset"), Offset::new(40));
     append(&segment, 52, &sized(50, 3, 1, 100));
-    assert_eq!(segment.next_offset().expect("walk"), Offset::new(53));
+    assert_eq!(segment.next_offset().expect("the next offset"), Offset::new(53));
 }
 
 #[test]
-fn a_large_batch_between_small_ones_is_passed_over() {
+fn lookup_skips_large_batches() {
     let segment = segment(0, 0, 4096);
     let sizes = [100, 70_000, 100, 4096, 4097, 61 + 8, 20_000, 69];
     let mut starts = Vec::new();
@@ -206,7 +209,7 @@ fn a_large_batch_between_small_ones_is_passed_over() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
-    /// Against a plain list of batches: every offset and every time is found, whatever the interval and the gaps.
+    /// Compares offset and time lookups with a list of batches, for any index interval and offset gaps.
     #[test]
     fn lookups_agree_with_a_list(
         batches in prop::collection::vec((1..4i64, 0..3i64, 69..300usize, prop::option::of(0..50i64)), 1..40),
@@ -243,7 +246,7 @@ proptest! {
 }
 
 #[test]
-fn a_lookup_reads_once_between_entries_that_are_near_each_other() {
+fn lookup_between_close_entries_needs_one_read() {
     // A batch takes 1000 bytes: an entry every fifth one, 5000 bytes apart. Of 20 000 bytes each batch has an entry.
     for size in [1000, 20_000] {
         let metered = Arc::new(Metered::new(memory()));
@@ -264,12 +267,12 @@ fn a_lookup_reads_once_between_entries_that_are_near_each_other() {
 }
 
 #[test]
-fn a_read_that_its_bound_leaves_nothing_of_says_that_the_batch_is_larger_than_what_was_asked_for() {
+fn empty_bounded_read_still_reports_an_oversized_batch() {
     let segment = segment(0, 4096, 1024);
     for base in [0, 50] {
         append(&segment, base + 1, &sized(base, 2, 1, 100));
     }
-    // Offset 20 lies in the gap before the second batch, where the bound is.
+    // Offset 20 is in the gap before the second batch, where the bound is.
     let read = |max, end, min_one| {
         let read = segment.read(Offset::new(20), max, end, min_one).expect("a read").expect("a batch");
         (read.batch_base_offset.get(), read.region.len(), read.first_incomplete)

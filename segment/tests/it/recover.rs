@@ -17,7 +17,7 @@ fn ten() -> Vec<u8> {
 }
 
 #[test]
-fn log_edge_53_recovery_keeps_the_batches_before_the_junk() {
+fn recovery_keeps_the_batches_before_the_corruption() {
     for k in 0..10usize {
         for within in [0, 1, 12, 17, 30, 61, 99] {
             let mut log = ten();
@@ -26,7 +26,7 @@ fn log_edge_53_recovery_keeps_the_batches_before_the_junk() {
                 *byte = 0xab;
             }
             let (segment, recovered) = recovered(0, &log, config(150, 1024));
-            // A changed base offset is not under the checksum, and 0xab.. is negative: offsets go back.
+            // A changed base offset is not under the checksum, and 0xab.. is negative: offsets decrease.
             assert_eq!(recovered.valid_bytes as usize, k * 100, "junk at {from}");
             assert_eq!(recovered.next_offset.get(), k as i64);
             let cut = recovered.cut.expect("a cut");
@@ -37,7 +37,7 @@ fn log_edge_53_recovery_keeps_the_batches_before_the_junk() {
 }
 
 #[test]
-fn what_is_cut_is_kept_aside_byte_for_byte() {
+fn truncated_bytes_are_saved_to_a_cut_file() {
     let backend = memory();
     let mut log = ten();
     log[450] ^= 1;
@@ -58,7 +58,7 @@ fn what_is_cut_is_kept_aside_byte_for_byte() {
 }
 
 #[test]
-fn log_edge_55_zeros_at_the_end_go_without_a_trace() {
+fn trailing_zeros_are_truncated_without_a_cut_file() {
     let mut log = ten();
     log.resize(5000, 0);
     let (segment, recovered) = recovered(0, &log, config(4096, 1024));
@@ -68,7 +68,7 @@ fn log_edge_55_zeros_at_the_end_go_without_a_trace() {
 }
 
 #[test]
-fn idx_05_a_rebuilt_index_is_the_one_that_was_written() {
+fn rebuilt_indexes_match_the_originals() {
     let backend = memory();
     let dir = std::path::Path::new(DIR);
     let segment = Segment::create(backend.clone(), dir, Offset::ZERO, config(4096, 1024), 0).expect("new");
@@ -94,7 +94,7 @@ fn idx_05_a_rebuilt_index_is_the_one_that_was_written() {
 }
 
 #[test]
-fn log_edge_244_and_259_offsets_that_go_back_end_the_segment() {
+fn recovery_truncates_at_a_decreasing_offset() {
     let bytes =
         |offsets: &[i64]| offsets.iter().flat_map(|&o| sized(o, 1, 1, 69).to_vec()).collect::<Vec<_>>();
     let (segment, recovered) = recovered(0, &bytes(&[0, 1, 2, 0, 1, 2]), config(0, 1024));
@@ -105,7 +105,7 @@ fn log_edge_244_and_259_offsets_that_go_back_end_the_segment() {
 }
 
 #[test]
-fn a_flipped_base_offset_is_damage_and_an_overflowing_segment_is_not() {
+fn corrupt_base_offset_is_distinguished_from_overflow() {
     const M: i64 = i32::MAX as i64;
     let mut log = ten();
     let mut batch = BatchMut::parse(&mut log[300..400]).expect("a batch");
@@ -124,7 +124,7 @@ fn a_flipped_base_offset_is_damage_and_an_overflowing_segment_is_not() {
 }
 
 #[test]
-fn after_a_clean_stop_only_the_framing_of_the_tail_is_looked_at() {
+fn tail_recovery_checks_only_the_framing() {
     let backend = memory();
     let mut log = ten();
     log[950] ^= 1; // under the checksum of the last batch
@@ -137,7 +137,7 @@ fn after_a_clean_stop_only_the_framing_of_the_tail_is_looked_at() {
 }
 
 #[test]
-fn nothing_of_an_older_index_is_in_the_file_while_it_is_made_anew() {
+fn index_rebuild_clears_the_old_contents_first() {
     let backend = memory();
     overwrite(&*backend, 0, FileKind::Log, &ten());
     let kinds = [FileKind::OffsetIndex, FileKind::TimeIndex];
@@ -146,9 +146,9 @@ fn nothing_of_an_older_index_is_in_the_file_while_it_is_made_anew() {
             overwrite(&*backend, 0, kind, &vec![0xee; old]);
         }
         let segment = reopen(backend.clone(), 0, config(4096, 1020));
-        let mut looked = 0;
+        let mut visited = 0;
         let each = &mut |_, _: kseg_format::CheckedBatch<'_>| {
-            looked += 1;
+            visited += 1;
             for kind in kinds {
                 let bytes = contents(&*backend, 0, kind);
                 assert!(bytes.iter().all(|&b| b == 0), "{kind:?} of {old} bytes: {bytes:?}");
@@ -157,12 +157,12 @@ fn nothing_of_an_older_index_is_in_the_file_while_it_is_made_anew() {
         };
         let recovered = segment.recover(each).expect("a recovery");
         assert!(recovered.cut.is_none());
-        assert_eq!(looked, 10);
+        assert_eq!(visited, 10);
     }
 }
 
 #[test]
-fn recovery_hands_over_every_good_batch_once() {
+fn recovery_visits_every_valid_batch_once() {
     let backend = memory();
     overwrite(&*backend, 0, FileKind::Log, &ten());
     let mut seen = Vec::new();
@@ -174,7 +174,7 @@ fn recovery_hands_over_every_good_batch_once() {
 }
 
 #[test]
-fn log_edge_292_the_record_with_the_largest_timestamp_is_named_not_the_last_of_its_batch() {
+fn largest_timestamp_lookup_returns_the_exact_record() {
     let segment = segment(0, 4096, 1024);
     append(&segment, 2, &batch(0, &[Some(0), Some(2), Some(1)], None));
     let found = segment.find_largest_timestamp().expect("a lookup").expect("a record");

@@ -48,7 +48,7 @@ pub(crate) fn contents(backend: &dyn Backend, base: i64, kind: FileKind) -> Vec<
 /// Overwrites a file of a segment with these bytes.
 pub(crate) fn overwrite(backend: &dyn Backend, base: i64, kind: FileKind, bytes: &[u8]) {
     let file = backend.open(&path(base, kind), OpenHow::Create).expect("open");
-    file.submit(Op::SetLen { len: 0 }).wait().result.expect("cut");
+    file.submit(Op::SetLen { len: 0 }).wait().result.expect("truncated");
     backend.names().write(&path(base, kind), bytes, false).expect("write");
 }
 
@@ -113,7 +113,7 @@ pub(crate) fn at_time(segment: &Segment, time: i64, start: i64) -> Option<(i64, 
     found.map(|f| (Timestamp::to_raw(f.timestamp), f.offset.get()))
 }
 
-/// One message of an old format per record, `(offset, timestamp)`, each with the value `hello`; with a codec all in one
+/// One message of a legacy format per record, `(offset, timestamp)`, each with the value `hello`; with a codec all in one
 /// wrapper.
 pub(crate) fn messages(magic: Magic, codec: Codec, records: &[(i64, i64)]) -> Bytes {
     let options = LegacyOptions { magic, codec, ..LegacyOptions::default() };

@@ -4,19 +4,19 @@ use kseg_segment::FileKind;
 use crate::support::*;
 
 #[test]
-fn log_edge_56_batches_that_hold_or_follow_the_offset_go() {
+fn truncation_removes_batches_at_or_after_the_offset() {
     let segment = segment(40, 0, 1024);
     append(&segment, 40, &sized(40, 1, 5, 100));
     append(&segment, 45, &sized(43, 3, 6, 100));
     assert_eq!(segment.truncate_to(Offset::new(41), 0).expect("truncated"), 100);
-    assert_eq!((segment.size(), segment.next_offset().expect("walk").get()), (100, 41));
+    assert_eq!((segment.size(), segment.next_offset().expect("the next offset").get()), (100, 41));
     append(&segment, 44, &sized(43, 2, 7, 100));
     assert_eq!(segment.truncate_to(Offset::new(44), 0).expect("a target inside a batch"), 100);
     assert_eq!(segment.size(), 100);
 }
 
 #[test]
-fn log_edge_43_append_and_truncate_thirty_times() {
+fn appends_and_truncations_can_alternate() {
     let segment = segment(40, 50, 4096);
     for offset in 40..70 {
         append(&segment, offset, &sized(offset, 1, offset, 69));
@@ -29,7 +29,7 @@ fn log_edge_43_append_and_truncate_thirty_times() {
 }
 
 #[test]
-fn log_edge_45_the_largest_timestamp_follows_a_truncation() {
+fn truncation_updates_the_largest_timestamp() {
     let segment = segment(40, 137, 4096);
     for n in 40..70 {
         append(&segment, n, &sized(n, 1, n * 10, 69));
@@ -39,11 +39,11 @@ fn log_edge_45_the_largest_timestamp_follows_a_truncation() {
     assert_eq!(time_entries(&segment), []);
     let largest = segment.largest().expect("largest");
     assert_eq!((largest.timestamp.map(|t| t.get()), largest.offset.get()), (Some(400), 40));
-    assert_eq!(segment.next_offset().expect("walk").get(), 41);
+    assert_eq!(segment.next_offset().expect("the next offset").get(), 41);
 }
 
 #[test]
-fn log_edge_46_an_emptied_segment_begins_to_wait_anew() {
+fn truncation_to_empty_resets_the_segment_age() {
     let segment = segment(40, 4096, 1024);
     append(&segment, 40, &batch(40, &[None], Some(69)));
     assert_eq!(segment.time_waited(500, None).expect("waited"), 500);
@@ -73,7 +73,7 @@ fn a_truncation_gives_the_indexes_their_full_size() {
 }
 
 #[test]
-fn a_reader_can_tell_that_a_truncation_came_between() {
+fn truncation_counter_changes_only_on_truncation() {
     let segment = segment(0, 4096, 1024);
     append(&segment, 0, &sized(0, 1, 1, 100));
     let before = segment.truncations();

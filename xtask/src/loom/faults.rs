@@ -52,7 +52,7 @@ pub(super) const FAULTS: &[Fault] = &[
         file: "index/src/table.rs",
         find: "entries + 1, Ordering::Release",
         replace: "entries + 1, if $ON { Ordering::Relaxed } else { Ordering::Release }",
-        model: "lookup_beside_append_is_never_wrong",
+        model: "lookup_is_correct_during_appends",
     },
     Fault {
         name: "evict-before-dequeue",

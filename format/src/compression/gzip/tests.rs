@@ -21,7 +21,7 @@ fn header_crc(flags: u8, options: &[u8]) -> [u8; 2] {
 }
 
 #[test]
-fn the_worked_example_reads_and_the_header_is_written_so() {
+fn reference_example_decodes_and_its_framing_matches() {
     assert_eq!(read(Gzip, &hex(EXAMPLE)).unwrap(), TEXT);
     let written = write(Gzip, TEXT);
     assert_eq!(written[..10], hex(EXAMPLE)[..10]);
@@ -29,7 +29,7 @@ fn the_worked_example_reads_and_the_header_is_written_so() {
 }
 
 #[test]
-fn header_options_are_skipped_and_cut_ones_refused() {
+fn optional_header_fields_are_skipped_unless_truncated() {
     let extra = [3, 0, 0xaa, 0xbb, 0xcc];
     let all = [&extra[..], b"name\0", b"comment\0"].concat();
     let options: [(u8, &[u8]); 5] =
@@ -46,7 +46,7 @@ fn header_options_are_skipped_and_cut_ones_refused() {
 }
 
 #[test]
-fn format_edge_161_header_checksum_and_reserved_flags() {
+fn header_checksum_is_checked_and_reserved_flags_ignored() {
     assert_eq!(read(Gzip, &member(2, &header_crc(2, b""))).unwrap(), TEXT);
     let named = [&b"name\0"[..], &header_crc(2 | 8, b"name\0")].concat();
     assert_eq!(read(Gzip, &member(2 | 8, &named)).unwrap(), TEXT);
@@ -54,7 +54,7 @@ fn format_edge_161_header_checksum_and_reserved_flags() {
     assert_refused(Gzip, &member(2, &[low ^ 1, high]));
     assert_refused(Gzip, &member(2, &[low, high])[..11]);
 
-    // Flag 1 says "text".
+    // Flag 1 marks the contents as text.
     for flags in [0xe0, 1] {
         assert_eq!(read(Gzip, &member(flags, b"")).unwrap(), TEXT);
     }
@@ -64,7 +64,7 @@ fn format_edge_161_header_checksum_and_reserved_flags() {
 }
 
 #[test]
-fn format_edge_161_eighteen_bytes_of_a_second_member_are_ignored() {
+fn short_prefix_of_a_second_member_is_ignored() {
     let one = hex(EXAMPLE);
     for len in 0..=18 {
         assert_eq!(read(Gzip, &[&one[..], &one[..len]].concat()).unwrap(), TEXT, "{len}");
@@ -77,7 +77,7 @@ fn format_edge_161_eighteen_bytes_of_a_second_member_are_ignored() {
 }
 
 #[test]
-fn format_edge_59_garbage_second_member_and_a_cut_trailer() {
+fn trailing_garbage_is_ignored_but_truncation_is_not() {
     let one = hex(EXAMPLE);
     assert_eq!(read(Gzip, &[&one[..], b"8 bytes!"].concat()).unwrap(), TEXT);
     assert_eq!(read(Gzip, &[&one[..], &noise(5_000)].concat()).unwrap(), TEXT);
@@ -97,7 +97,7 @@ fn format_edge_59_garbage_second_member_and_a_cut_trailer() {
 }
 
 #[test]
-fn format_edge_165_a_cut_stream_or_a_wrong_trailer_is_refused() {
+fn truncated_or_corrupt_trailer_is_rejected() {
     let one = write(Gzip, &noise(20_000));
     for cut in 1..=12 {
         assert_refused(Gzip, &one[..one.len() - cut]);
@@ -111,8 +111,8 @@ fn format_edge_165_a_cut_stream_or_a_wrong_trailer_is_refused() {
 }
 
 #[test]
-fn what_is_left_in_the_reader_s_buffer_decides_on_short_tails() {
-    // Stored data: the stream is as long as wanted. The deflate data ends `left` bytes before 8 KiB are full.
+fn short_tail_handling_depends_on_the_read_buffer() {
+    // A stored block gives the stream an exact length. The deflate data ends `left` bytes before 8 KiB are full.
     let stream = |left: usize| {
         let contents = noise(8 * 1024 - left - 5);
         let mut member = hex(EXAMPLE)[..10].to_vec();
@@ -146,7 +146,7 @@ fn foreign_payloads_are_refused() {
 }
 
 #[test]
-fn a_copy_from_before_the_beginning_is_refused() {
+fn back_reference_before_the_start_is_rejected() {
     // Fixed codes: a match of 3 bytes at distance 1, then the end; as if 3 zeros were in front.
     let mut payload = hex(EXAMPLE)[..10].to_vec();
     payload.extend_from_slice(&[0x03, 0x02, 0x00]);
@@ -164,10 +164,10 @@ fn bombs_are_refused_at_the_limit() {
 }
 
 #[test]
-fn a_fault_of_a_header_is_told_with_its_place() {
+fn header_errors_report_their_position() {
     let mut method = hex(EXAMPLE);
     method[2] = 7;
-    for (payload, words) in [
+    for (payload, message) in [
         (vec![0, 0], "0 of the compressed payload: magic of a member: expected [1f, 8b], found [00, 00]"),
         (vec![0x1f], "0 of the compressed payload: member header: expected 10 bytes, found 1 bytes"),
         (method, "2 of the compressed payload: compression method: expected 8, found 7"),
@@ -188,7 +188,7 @@ fn a_fault_of_a_header_is_told_with_its_place() {
             "0 of the compressed payload: member header: expected 12 bytes, found 11 bytes",
         ),
     ] {
-        assert_eq!(read(Gzip, &payload).unwrap_err().to_string(), format!("gzip at byte {words}"));
+        assert_eq!(read(Gzip, &payload).unwrap_err().to_string(), format!("gzip at byte {message}"));
     }
     let options = [0; 2];
     let error = read(Gzip, &member(super::FLAG_HEADER_CRC, &options)).unwrap_err().to_string();
@@ -200,17 +200,17 @@ fn a_fault_of_a_header_is_told_with_its_place() {
 }
 
 #[test]
-fn a_wrong_size_is_told_behind_the_checksum() {
+fn wrong_member_size_reports_its_position() {
     let mut payload = hex(EXAMPLE);
     let end = payload.len() - 4;
     payload[end] += 1;
-    let words =
+    let message =
         format!("gzip at byte {end} of the compressed payload: size of the member: expected 24, found 23");
-    assert_eq!(read(Gzip, &payload).unwrap_err().to_string(), words);
+    assert_eq!(read(Gzip, &payload).unwrap_err().to_string(), message);
 }
 
 #[test]
-fn a_run_may_end_behind_the_room_that_was_made_for_it() {
+fn run_may_extend_past_the_reserved_output() {
     // The remaining output is produced without consuming more input.
     for len in 4090..4400 {
         let run = vec![0; len];
@@ -219,21 +219,21 @@ fn a_run_may_end_behind_the_room_that_was_made_for_it() {
 }
 
 #[test]
-fn what_does_not_shrink_is_compressed_in_pieces() {
+fn large_incompressible_input_round_trips() {
     // Output space is reserved 1 MiB at a time.
     let input = noise(4 << 20);
     assert_eq!(read(Gzip, &write(Gzip, &input)).unwrap(), input);
 }
 
 #[test]
-fn a_stream_that_is_cut_where_the_limit_is_reached_is_cut() {
+fn truncation_at_the_limit_is_reported_as_truncation() {
     // A stored block that is not the last, and no other.
     let cut = [&hex(EXAMPLE)[..10], &[0, 5, 0, !5, 0xff], b"bytes"].concat();
     let mut out = Vec::new();
     let error = decompress(Gzip, Magic::V2, &cut, &mut out, 5).unwrap_err().to_string();
-    let words = format!(
+    let message = format!(
         "gzip at byte {} of the compressed payload: deflate stream: expected more data, found the end of the payload",
         cut.len()
     );
-    assert_eq!((error, &out[..]), (words, &b"bytes"[..]));
+    assert_eq!((error, &out[..]), (message, &b"bytes"[..]));
 }

@@ -54,7 +54,7 @@ fn read_v0(payload: &[u8]) -> Result<Vec<u8>, DecodeError> {
 }
 
 #[test]
-fn the_worked_example_reads_and_its_framing_is_written() {
+fn reference_example_decodes_and_its_framing_matches() {
     assert_eq!(read(Lz4, &hex(EXAMPLE)).unwrap(), TEXT);
     let mut v0 = hex(EXAMPLE);
     v0[6] = 0x1a;
@@ -70,7 +70,7 @@ fn the_worked_example_reads_and_its_framing_is_written() {
 }
 
 #[test]
-fn the_blocks_of_the_worked_batches_read() {
+fn blocks_of_the_reference_batches_decode() {
     // Batch G: three records of 47 bytes.
     let g = hex("04 22 4d 18 60 40 82 1f 00 00 00 7f 5c 00 00 00 01 50 61 01 00 14 5f 00 5c 00 00 02 2f 00 \
                  1b 1f 04 2f 00 13 50 61 61 61 61 00 00 00 00 00");
@@ -84,7 +84,7 @@ fn the_blocks_of_the_worked_batches_read() {
 }
 
 #[test]
-fn fmt_04_the_header_checksum_leaves_the_magic_out() {
+fn header_checksum_excludes_the_frame_magic() {
     let written = write(Lz4, TEXT);
     assert_eq!(written[..7], hex("04 22 4d 18 60 40 82"));
     assert_eq!(XxHash32::oneshot(0, &[0x60, 0x40]) >> 8 & 0xff, 0x82);
@@ -94,7 +94,7 @@ fn fmt_04_the_header_checksum_leaves_the_magic_out() {
 }
 
 #[test]
-fn format_edge_53_faults_of_the_header_are_refused() {
+fn invalid_frame_headers_are_rejected() {
     for size_code in 4..=7 {
         assert_eq!(read(Lz4, &frame(FLG, size_code << 4)).unwrap(), TEXT);
     }
@@ -113,7 +113,7 @@ fn format_edge_53_faults_of_the_header_are_refused() {
 }
 
 #[test]
-fn format_edge_53_of_the_options_only_block_checksums_count() {
+fn only_block_checksums_are_verified() {
     for options in 0..=OPTIONS {
         if options & !OPTIONS == 0 {
             assert_eq!(read(Lz4, &frame(FLG | options, BD)).unwrap(), TEXT, "{options:#x}");
@@ -138,7 +138,7 @@ fn format_edge_53_of_the_options_only_block_checksums_count() {
 }
 
 #[test]
-fn format_edge_54_the_header_checksum_does_not_count_under_magic_0() {
+fn header_checksum_is_ignored_for_magic_0() {
     for options in [0, FLG_CONTENT_SIZE] {
         let mut payload = frame(FLG | options, BD);
         let at = header(FLG | options, BD).len() - 1;
@@ -151,14 +151,14 @@ fn format_edge_54_the_header_checksum_does_not_count_under_magic_0() {
 }
 
 #[test]
-fn format_edge_55_a_block_beyond_the_maximum_is_refused() {
+fn block_above_the_maximum_size_is_rejected() {
     let size = 1 << 24;
     assert_refused(Lz4, &[header(FLG, BD), block(FLG, size, &vec![0; 1 << 24]), vec![0; 4]].concat());
     assert_refused(Lz4, &[header(FLG, BD), to_le_bytes(65_537).to_vec()].concat());
 }
 
 #[test]
-fn format_edge_56_sizes_with_and_without_block_checksums() {
+fn frames_decode_with_and_without_block_checksums() {
     for len in [0, 1, 1_000, 65_536, 98_304] {
         for input in [noise(len), vec![b'a'; len]] {
             let written = write(Lz4, &input);
@@ -184,7 +184,7 @@ fn format_edge_56_sizes_with_and_without_block_checksums() {
 }
 
 #[test]
-fn format_edge_57_and_144_nothing_behind_the_end_mark_is_looked_at() {
+fn bytes_after_the_end_mark_are_ignored() {
     let one = write(Lz4, TEXT);
     assert_eq!(read(Lz4, &[&one[..], b"garbage"].concat()).unwrap(), TEXT);
     assert_eq!(read(Lz4, &[&one[..], &one].concat()).unwrap(), TEXT);
@@ -194,7 +194,7 @@ fn format_edge_57_and_144_nothing_behind_the_end_mark_is_looked_at() {
 }
 
 #[test]
-fn format_edge_163_cut_payloads_and_blocks_too_large() {
+fn truncated_frames_are_rejected() {
     for flg in [FLG, FLG | OPTIONS] {
         let whole = frame(flg, BD);
         for len in 0..whole.len() {
@@ -202,6 +202,10 @@ fn format_edge_163_cut_payloads_and_blocks_too_large() {
         }
         assert!(read_v0(&whole[..6]).is_err());
     }
+}
+
+#[test]
+fn oversized_block_contents_are_rejected() {
     let large = vec![0; 65_537];
     assert_refused(Lz4, &[header(FLG, BD), stored(FLG, &large), vec![0; 4]].concat());
     assert_refused(Lz4, &[header(FLG, BD), compressed(FLG, &large), vec![0; 4]].concat());
@@ -217,7 +221,7 @@ fn format_edge_163_cut_payloads_and_blocks_too_large() {
 }
 
 #[test]
-fn format_edge_184_a_frame_without_all_of_its_end_mark_is_refused_behind_its_data() {
+fn truncated_end_mark_fails_after_yielding_the_data() {
     let input = b"data".repeat(256);
     let whole = write(Lz4, &input);
     for cut in [4, 3, 1] {
@@ -231,7 +235,7 @@ fn format_edge_184_a_frame_without_all_of_its_end_mark_is_refused_behind_its_dat
 }
 
 #[test]
-fn format_edge_144_a_compressed_block_that_decodes_to_nothing_is_refused() {
+fn empty_compressed_block_is_rejected() {
     // Kafka reads past the end of the data.
     assert_refused(Lz4, &[header(FLG, BD), block(FLG, 1, &[0]), vec![0; 4]].concat());
     assert_refused(Lz4, &[header(FLG, BD), compressed(FLG, TEXT), block(FLG, 1, &[0]), vec![0; 4]].concat());
@@ -254,7 +258,7 @@ fn a_match_at_distance_0_is_refused() {
 }
 
 #[test]
-fn blocks_that_expand_much_and_little_take_the_room_they_need() {
+fn blocks_decode_at_any_compression_ratio() {
     for input in [vec![7; 65_536], vec![7; 500], noise(40_000), b"abcdefgh".repeat(8_000)] {
         let payload = [header(FLG, BD), compressed(FLG, &input), vec![0; 4]].concat();
         if lz4_flex::block::compress(&input).len() <= 65_536 {
@@ -271,10 +275,10 @@ fn bombs_are_refused_at_the_limit() {
 }
 
 #[test]
-fn a_fault_is_told_with_its_place() {
+fn errors_report_their_position() {
     let flg = |flag: u8| header(FLG | flag, BD);
     let block = stored(FLG, b"abcd");
-    for (payload, words) in [
+    for (payload, message) in [
         (flg(0)[..3].to_vec(), "0 of the compressed payload: frame header: expected 7 bytes, found 3 bytes"),
         (
             flg(FLG_CONTENT_SIZE)[..14].to_vec(),
@@ -309,7 +313,7 @@ fn a_fault_is_told_with_its_place() {
             "11 of the compressed payload: content checksum: expected 4 bytes, found 2 bytes",
         ),
     ] {
-        assert_eq!(read(Lz4, &payload).unwrap_err().to_string(), format!("lz4 at byte {words}"));
+        assert_eq!(read(Lz4, &payload).unwrap_err().to_string(), format!("lz4 at byte {message}"));
     }
 }
 

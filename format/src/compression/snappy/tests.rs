@@ -23,13 +23,13 @@ fn stream(blocks: &[&[u8]]) -> Vec<u8> {
 }
 
 #[test]
-fn the_worked_example_goes_both_ways() {
+fn reference_example_round_trips() {
     assert_eq!(read(Snappy, &hex(EXAMPLE)).unwrap(), TEXT);
     assert_eq!(write(Snappy, TEXT), hex(EXAMPLE));
 }
 
 #[test]
-fn fmt_03_a_raw_block_and_a_stream_read_the_same() {
+fn raw_block_and_framed_stream_decode_the_same() {
     let records = TEXT.repeat(10);
     assert!(raw(&records).len() >= 16);
     assert_eq!(read(Snappy, &raw(&records)).unwrap(), records);
@@ -37,14 +37,14 @@ fn fmt_03_a_raw_block_and_a_stream_read_the_same() {
     let short = raw(b"short");
     assert!(short.len() < 16);
     assert_eq!(read(Snappy, &short).unwrap(), b"short");
-    // Neither the one nor the other.
+    // Neither a raw block nor a stream.
     assert_refused(Snappy, b"neither a block nor a stream");
     assert_refused(Snappy, &MAGIC);
     assert_refused(Snappy, &header()[..15]);
 }
 
 #[test]
-fn format_edge_58_streams_tails_and_chunks() {
+fn concatenated_streams_and_short_tails_decode() {
     let one = hex(EXAMPLE);
     assert_eq!(read(Snappy, &raw(TEXT)).unwrap(), TEXT);
     assert_eq!(read(Snappy, &[&one[..], &one].concat()).unwrap(), TEXT.repeat(2));
@@ -55,7 +55,10 @@ fn format_edge_58_streams_tails_and_chunks() {
     assert_refused(Snappy, &[&one[..], &[0; 8]].concat());
     assert_eq!(read(Snappy, &header()).unwrap(), b"");
     assert_eq!(write(Snappy, b""), header());
+}
 
+#[test]
+fn encoder_writes_chunks_of_32_kib() {
     let input = noise(70_000);
     let written = write(Snappy, &input);
     let (mut at, mut lengths) = (HEADER_LEN, Vec::new());
@@ -69,7 +72,7 @@ fn format_edge_58_streams_tails_and_chunks() {
 }
 
 #[test]
-fn format_edge_143_the_versions_of_the_first_header_do_not_count() {
+fn first_header_versions_are_ignored() {
     for version in [0, 2, -1, i32::MAX] {
         let mut payload = hex(EXAMPLE);
         payload[8..12].copy_from_slice(&version.to_be_bytes());
@@ -79,7 +82,7 @@ fn format_edge_143_the_versions_of_the_first_header_do_not_count() {
 }
 
 #[test]
-fn format_edge_143_and_162_further_headers() {
+fn headers_of_concatenated_streams_are_validated() {
     let one = hex(EXAMPLE);
     // With no following data, and truncated.
     assert_eq!(read(Snappy, &[&one[..], &header()].concat()).unwrap(), TEXT);
@@ -87,12 +90,12 @@ fn format_edge_143_and_162_further_headers() {
         assert_refused(Snappy, &[&one[..], &header()[..len]].concat());
     }
     // Only the first version field is checked, and only against a minimum.
-    for (version, read_it) in [(1_i32, true), (2, true), (99, true), (0, false), (-1, false)] {
+    for (version, accepted) in [(1_i32, true), (2, true), (99, true), (0, false), (-1, false)] {
         let mut second = hex(EXAMPLE);
         second[8..12].copy_from_slice(&version.to_be_bytes());
         second[12..16].copy_from_slice(&[0xff; 4]);
         let payload = [&one[..], &second].concat();
-        assert_eq!(read(Snappy, &payload).is_ok(), read_it, "{version}");
+        assert_eq!(read(Snappy, &payload).is_ok(), accepted, "{version}");
     }
     // snappy-java treats this as a temporary end of stream. No writer produces it.
     let mut wrong = one.clone();
@@ -101,7 +104,7 @@ fn format_edge_143_and_162_further_headers() {
 }
 
 #[test]
-fn format_edge_162_blocks_with_a_wrong_length() {
+fn wrong_block_length_is_rejected() {
     let block = raw(TEXT);
     for length in [block[0] + 1, block[0] - 1] {
         let mut wrong = block.clone();
@@ -109,7 +112,7 @@ fn format_edge_162_blocks_with_a_wrong_length() {
         assert_refused(Snappy, &wrong);
         assert_refused(Snappy, &stream(&[&wrong]));
     }
-    // 2^31, 2^31 - 1, 2^32 - 1 and more than 32 bits, in front of the block's tags.
+    // 2^31, 2^31 - 1, 2^32 - 1 and more than 32 bits, before the block's tags.
     for length in
         ["80 80 80 80 08", "ff ff ff ff 07", "ff ff ff ff 0f", "ff ff ff ff 1f", "97 80 80 80 80 00"]
     {
@@ -125,7 +128,7 @@ fn format_edge_162_blocks_with_a_wrong_length() {
 }
 
 #[test]
-fn format_edge_162_large_and_empty_chunks() {
+fn large_chunks_decode_and_empty_chunks_are_rejected() {
     let large = noise(100_000);
     assert_eq!(read(Snappy, &stream(&[&raw(&large)])).unwrap(), large);
     // A block with empty output is skipped, but an empty chunk is an error.
@@ -135,7 +138,7 @@ fn format_edge_162_large_and_empty_chunks() {
 }
 
 #[test]
-fn format_edge_143_short_and_impossible_chunks_are_refused() {
+fn truncated_and_invalid_chunks_are_rejected() {
     let one = hex(EXAMPLE);
     for len in HEADER_LEN + 4..one.len() {
         assert_refused(Snappy, &one[..len]);
@@ -143,7 +146,7 @@ fn format_edge_143_short_and_impossible_chunks_are_refused() {
     for length in [-1, i32::MIN, (512 << 20) + 1, i32::MAX] {
         assert_refused(Snappy, &[&one[..], &length.to_be_bytes()].concat());
     }
-    // A copy from before the beginning, a literal that is cut.
+    // A back reference before the start, and a truncated literal.
     assert_refused(Snappy, &stream(&[&[4, 0x01, 0x01]]));
     assert_refused(Snappy, &stream(&[&[4, 0x0c, b'a']]));
 }
@@ -157,12 +160,12 @@ fn bombs_are_refused_at_the_limit() {
 }
 
 #[test]
-fn a_fault_is_told_with_its_place() {
+fn errors_report_their_position() {
     let one = hex(EXAMPLE);
     let further = |bytes: &[u8]| [&one[..], bytes].concat();
     let mut version = header();
     version[8..12].fill(0);
-    for (payload, words) in [
+    for (payload, message) in [
         (
             further(&header()[..5]),
             "31 of the compressed payload: header of a concatenated stream: expected 16 bytes, found 5 bytes",
@@ -189,6 +192,6 @@ fn a_fault_is_told_with_its_place() {
             "20 of the compressed payload: length of a block: expected at most 153, found 2147483647",
         ),
     ] {
-        assert_eq!(read(Snappy, &payload).unwrap_err().to_string(), format!("snappy at byte {words}"));
+        assert_eq!(read(Snappy, &payload).unwrap_err().to_string(), format!("snappy at byte {message}"));
     }
 }

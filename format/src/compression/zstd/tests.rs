@@ -18,10 +18,10 @@ fn block(last: bool, kind: u32, len: usize, bytes: &[u8]) -> Vec<u8> {
     [&[header as u8, (header >> 8) as u8, (header >> 16) as u8][..], bytes].concat()
 }
 
-/// A frame of one raw block: magic, `descriptor` with what belongs to it, block, what follows.
-fn frame(descriptor: &[u8], contents: &[u8], behind: &[u8]) -> Vec<u8> {
+/// A frame of one raw block: magic, `descriptor` and its fields, block, `trailer`.
+fn frame(descriptor: &[u8], contents: &[u8], trailer: &[u8]) -> Vec<u8> {
     let block = block(true, 0, contents.len(), contents);
-    [&hex("28 b5 2f fd")[..], descriptor, &block, behind].concat()
+    [&hex("28 b5 2f fd")[..], descriptor, &block, trailer].concat()
 }
 
 /// A frame with a window byte, no content size, no checksum.
@@ -38,13 +38,13 @@ fn checked() -> Vec<u8> {
 }
 
 #[test]
-fn the_worked_example_goes_both_ways() {
+fn reference_example_round_trips() {
     assert_eq!(read(Zstd, &hex(EXAMPLE)).unwrap(), TEXT);
     assert_eq!(write(Zstd, TEXT), hex(EXAMPLE));
 }
 
 #[test]
-fn format_edge_145_and_185_the_window_written_follows_the_level_up_to_22() {
+fn window_size_follows_the_level() {
     let input = b"data".repeat(256);
     for (level, window) in [(-5, 0x48), (1, 0x48), (3, 0x58), (0, 0x58), (10, 0x60), (19, 0x68), (22, 0x88)] {
         let written = write_with(Zstd, Some(level), Magic::V2, &input);
@@ -55,7 +55,7 @@ fn format_edge_145_and_185_the_window_written_follows_the_level_up_to_22() {
 }
 
 #[test]
-fn a_context_is_as_new_after_every_payload() {
+fn context_is_reset_after_every_payload() {
     let input = noise(300_000);
     let alone = write(Zstd, &input);
     write_with(Zstd, Some(9), Magic::V2, TEXT);
@@ -84,7 +84,7 @@ fn a_context_is_kept_unless_it_is_large() {
         assert_eq!(context.is_some(), kept, "{level:?}");
         ENCODER.set(context);
     }
-    // Windows of 2 MiB and of 64 MiB; two frames, so that they are asked for.
+    // Windows of 2 MiB and of 64 MiB; two frames force the decoder to allocate them.
     for (window, kept) in [(0x58, true), (0x80, false), (0x58, true)] {
         assert_eq!(read(Zstd, &frame(&[0x00, window], TEXT, b"").repeat(2)).unwrap(), TEXT.repeat(2));
         let context = DECODER.take();
@@ -94,7 +94,7 @@ fn a_context_is_kept_unless_it_is_large() {
 }
 
 #[test]
-fn format_edge_60_garbage_frames_and_skippable_frames() {
+fn skippable_frames_are_skipped_and_garbage_is_rejected() {
     let (one, skippable, empty) = (hex(EXAMPLE), hex(SKIPPABLE), write(Zstd, b""));
     for garbage in [&b"x"[..], b"\0", b"garbage", &[0x28, 0xb5, 0x2f, 0xfe], &[0x60, 0x2a, 0x4d, 0x18]] {
         assert_refused(Zstd, &[&one[..], garbage].concat());
@@ -108,7 +108,7 @@ fn format_edge_60_garbage_frames_and_skippable_frames() {
 }
 
 #[test]
-fn format_edge_160_the_first_frame_must_be_whole() {
+fn truncated_first_frame_is_rejected() {
     for whole in [hex(EXAMPLE), checked(), hex(SKIPPABLE)] {
         for len in 1..whole.len() {
             assert_refused(Zstd, &whole[..len]);
@@ -121,7 +121,7 @@ fn format_edge_160_the_first_frame_must_be_whole() {
 }
 
 #[test]
-fn format_edge_160_a_further_frame_may_be_cut() {
+fn later_frames_may_be_truncated() {
     let one = hex(EXAMPLE);
     let mut single = one.clone();
     // Its one block made the last.
@@ -147,7 +147,7 @@ fn format_edge_160_a_further_frame_may_be_cut() {
 }
 
 #[test]
-fn a_cut_frame_that_reaches_over_the_end_of_a_piece_is_refused() {
+fn truncated_frame_across_an_input_chunk_is_rejected() {
     // Two raw frames; the first ends `before` bytes before the end of the first piece of input.
     let split = |before: usize| {
         let skippable = {
@@ -167,7 +167,7 @@ fn a_cut_frame_that_reaches_over_the_end_of_a_piece_is_refused() {
 }
 
 #[test]
-fn format_edge_145_sizes_and_checksums_that_are_there_count() {
+fn content_size_and_checksum_are_verified_if_present() {
     // Single segment with a content size of one byte.
     assert_eq!(read(Zstd, &frame(&[0x20, 23], TEXT, b"")).unwrap(), TEXT);
     for wrong in [22, 24] {
@@ -185,7 +185,7 @@ fn windows_dictionaries_and_descriptor_bits() {
     }
     for window in [0x89, 0x90, 0xff] {
         assert_refused(Zstd, &frame(&[0x00, window], TEXT, b""));
-        // Nor with the content size known, 256 + 23 in two bytes not being 23.
+        // A known content size does not make the window acceptable.
         assert_refused(Zstd, &frame(&[0x40, window, 0x00, 0x00], &[7; 256], b""));
     }
     assert_eq!(read(Zstd, &frame(&[0x40, 0x58, 0x00, 0x00], &[7; 256], b"")).unwrap(), [7; 256]);
@@ -232,7 +232,7 @@ fn bombs_are_refused_at_the_limit() {
 }
 
 #[test]
-fn what_a_whole_frame_may_hold_stands_in_its_headers() {
+fn content_size_bound_comes_from_the_headers() {
     let body = [block(false, 0, 5, b"bytes"), block(false, 1, 70_000, b"x"), block(true, 2, 9, b"something")]
         .concat();
     let sum = 5 + 70_000 + (128 << 10);
@@ -283,7 +283,7 @@ fn what_a_whole_frame_may_hold_stands_in_its_headers() {
 }
 
 #[test]
-fn a_whole_frame_goes_where_it_is_wanted_and_no_further_than_allowed() {
+fn one_shot_decoding_respects_the_limit() {
     // As zstd-jni writes it, of more blocks than one; and more compressible than any text.
     for input in [noise(300_000), vec![7; 1_500_000]] {
         let mut encoder = zstd::stream::Encoder::new(Vec::new(), 3).unwrap();
@@ -293,7 +293,7 @@ fn a_whole_frame_goes_where_it_is_wanted_and_no_further_than_allowed() {
         assert!((input.len()..input.len() + 2 * (128 << 10)).contains(&most), "{most}");
         let mut out = Vec::new();
         let mut sink = Sink { out: &mut out, len: 0, before: 0, limit: most, step_max: usize::MAX };
-        // Not the zeros: they would take too much room for so few bytes.
+        // One-shot decoding is skipped if the output is too large for the input size.
         let expected = input.len() < 1 << 20;
         assert_eq!(decode_one_shot(&mut DCtx::create(), &payload, &mut sink), expected);
         assert_eq!(out == input, expected);
@@ -310,7 +310,7 @@ fn a_whole_frame_goes_where_it_is_wanted_and_no_further_than_allowed() {
 }
 
 #[test]
-fn a_whole_frame_takes_no_window() {
+fn one_shot_decoding_allocates_no_window() {
     let payload = write(Zstd, &noise(300_000));
     let two = payload.repeat(2);
     let context_len_after = |payload: &[u8]| {
@@ -324,7 +324,7 @@ fn a_whole_frame_takes_no_window() {
 }
 
 #[test]
-fn a_fault_in_a_whole_frame_is_told_as_in_any_other() {
+fn one_shot_and_streaming_errors_are_identical() {
     let blocks = [block(false, 0, 100_000, &noise(100_000)), block(true, 3, 5, b"hello")].concat();
     let payload = [&hex("28 b5 2f fd 00 58"), &blocks[..]].concat();
     assert!(contents_len_max(&payload).is_some());
@@ -342,7 +342,7 @@ fn a_fault_in_a_whole_frame_is_told_as_in_any_other() {
 }
 
 #[test]
-fn what_is_left_when_all_input_is_taken_comes_out_piece_by_piece() {
+fn output_is_drained_after_the_input_is_consumed() {
     // One block of 128 KiB that is one byte, over and over.
     let payload = hex("28 b5 2f fd 00 58 03 00 10 61");
     let stream = Stream::open(Zstd, Magic::V2, &payload, 1 << 20).unwrap();
@@ -353,21 +353,21 @@ fn what_is_left_when_all_input_is_taken_comes_out_piece_by_piece() {
 }
 
 #[test]
-fn of_a_cut_frame_all_that_is_whole_comes_out_whatever_the_room() {
+fn truncated_frame_yields_all_complete_blocks() {
     // Repeated 128 KiB RLE blocks with no last block. The input is consumed long before the output is
     // complete.
     let cut = hex("28 b5 2f fd 00 58 02 00 10 61");
     let expected = [TEXT, &[0x61; 1 << 17]].concat();
     let payload = [&hex(EXAMPLE)[..], &cut].concat();
     assert_eq!(read(Zstd, &payload).unwrap(), expected);
-    // As the first frame it is an error, with the same bytes in front of it.
+    // As the first frame it is an error, after the same output.
     let mut out = Vec::new();
     decompress(Zstd, Magic::V2, &cut, &mut out, 1 << 20).unwrap_err();
     assert_eq!(out, expected[TEXT.len()..]);
 }
 
 #[test]
-fn a_stream_makes_no_room_for_a_whole_frame() {
+fn stream_does_not_buffer_a_whole_frame() {
     let input = noise(300_000);
     let payload = write(Zstd, &input);
     assert!(contents_len_max(&payload).is_some());
