@@ -20,8 +20,9 @@ use crate::{Archive, Error, Result};
 const CLAIM_WAIT: Duration = Duration::from_secs(5);
 /// The time between checks of whether a partition has exceeded its local limit.
 const POLL: Duration = Duration::from_millis(50);
-/// The first pause after a failure. It doubles up to the upload interval.
+/// The first pause after a failure. It doubles up to the upload interval or [`RETRY_PAUSE_MAX`].
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
+const RETRY_PAUSE_MAX: Duration = Duration::from_secs(30);
 /// The time without a reply after which the archive counts as unresponsive.
 const SILENCE: Duration = Duration::from_secs(10);
 /// The time limit of the last upload, and its limit for the time without a reply.
@@ -36,7 +37,7 @@ impl ArchiveHook for Archive {
             finished: 0,
             wanted: 0,
             error: None,
-            running_since: None,
+            running_since: Some(Instant::now()),
             current_at: Instant::now(),
             stopping: false,
             stopped: false,
@@ -104,7 +105,7 @@ impl Uploader {
         let claimed = writer.claim(&mut store);
         let mut state = shared.state.lock();
         state.manifest = writer.manifest();
-        (state.error, state.claimed) = (claimed.clone().err(), Some(claimed));
+        (state.error, state.claimed, state.running_since) = (claimed.clone().err(), Some(claimed), None);
         drop(state);
         shared.changed.notify_all();
         let (mut due, mut pause, mut is_last) = (Instant::now(), RETRY_PAUSE, false);
@@ -131,7 +132,7 @@ impl Uploader {
                 }
                 Err(error) => {
                     tracing::warn!(%error, "failed to upload to the archive");
-                    pause = pause.saturating_mul(2).min(self.archive.interval);
+                    pause = (pause * 2).min(self.archive.interval).min(RETRY_PAUSE_MAX);
                     pause
                 }
             };
@@ -140,6 +141,16 @@ impl Uploader {
             (state.finished, state.running_since, state.error) = (state.started, None, result.err());
             shared.changed.notify_all();
         }
+    }
+
+    /// Returns the time for which the running upload has had no reply, once that is too long.
+    fn silence(&self, state: &State) -> Option<Duration> {
+        let last_sign = state.running_since?.max(self.uploads.last_reply().or(state.running_since)?);
+        Some(last_sign.elapsed()).filter(|&silence| silence >= SILENCE)
+    }
+
+    fn is_healthy(&self, state: &State) -> bool {
+        state.claimed.is_some() && state.error.is_none() && !state.stopped && self.silence(state).is_none()
     }
 
     /// Uploads, and applies retention to the records that are then archived.
@@ -231,6 +242,18 @@ impl Attached for Uploader {
         }
     }
 
+    fn flush_while_responsive(&self) {
+        let mut state = self.shared.state.lock();
+        let wanted = state.started + 1;
+        if self.is_healthy(&state) {
+            state.wanted = wanted;
+            self.shared.changed.notify_all();
+        }
+        while state.finished < wanted && self.is_healthy(&state) {
+            self.shared.changed.wait_for(&mut state, POLL);
+        }
+    }
+
     fn stop(&self) {
         let Some(thread) = self.thread.lock().take() else { return };
         let (mut state, start) = (self.shared.state.lock(), Instant::now());
@@ -264,18 +287,13 @@ impl Attached for Uploader {
 
     fn status(&self) -> (Duration, Option<String>) {
         let state = self.shared.state.lock();
-        (state.current_at.elapsed(), state.error.as_ref().map(Error::to_string))
+        let silence =
+            || Some(format!("{}: no reply for {} seconds", self.url(), self.silence(&state)?.as_secs()));
+        (state.current_at.elapsed(), state.error.as_ref().map(Error::to_string).or_else(silence))
     }
 
     fn is_responsive(&self) -> bool {
-        let state = self.shared.state.lock();
-        let last_sign = state
-            .running_since
-            .map(|start| self.uploads.last_reply().map_or(start, |reply| reply.max(start)));
-        state.claimed.is_some()
-            && state.error.is_none()
-            && !state.stopped
-            && last_sign.is_none_or(|at| at.elapsed() < SILENCE)
+        self.is_healthy(&self.shared.state.lock())
     }
 }
 

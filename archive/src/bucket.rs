@@ -1,5 +1,6 @@
 //! Requests to the objects of one archive, for callers that block.
 
+use std::collections::VecDeque;
 use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
@@ -25,6 +26,8 @@ const CAUSE_CHARS_MAX: usize = 1000;
 #[derive(Clone)]
 pub(crate) struct Bucket {
     pub(crate) location: Arc<Location>,
+    /// The latest block tables by name, newest first. No object is ever overwritten.
+    pub(crate) tables: Arc<Mutex<VecDeque<(String, Bytes)>>>,
     threads: Arc<Threads>,
     activity: Arc<Activity>,
 }
@@ -69,6 +72,7 @@ impl Bucket {
             .map_err(|error| Error::local(format!("failed to start the archive's threads: {error}")))?;
         Ok(Bucket {
             location: Arc::new(location),
+            tables: Arc::default(),
             threads: Arc::new(Threads(Some(runtime))),
             activity: Arc::default(),
         })
@@ -110,7 +114,9 @@ impl Bucket {
             // The caller may have stopped waiting.
             let _ = sender.send(outcome);
         };
-        Pending { result, task: self.threads.0.as_ref().map(|runtime| runtime.spawn(task).abort_handle()) }
+        // A request that nobody waits for could arrive after the next writer has started.
+        let runtime = self.threads.0.as_ref().filter(|_| !self.activity.cancelled.load(Ordering::Relaxed));
+        Pending { result, task: runtime.map(|runtime| runtime.spawn(task).abort_handle()) }
     }
 
     pub(crate) fn wait<T>(&self, pending: Pending<T>) -> Result<T> {
@@ -236,9 +242,7 @@ impl Location {
         let reply = match self.store.get_opts(&path, options).await {
             Ok(reply) => reply,
             // A range beyond the end has no error type of its own.
-            Err(error @ object_store::Error::Generic { .. })
-                if range.as_ref().is_some_and(|range| range.start > 0) =>
-            {
+            Err(error @ object_store::Error::Generic { .. }) if range.is_some() => {
                 return match self.store.head(&path).await {
                     Ok(meta) if meta.size < limit => Ok((Bytes::new(), meta.size)),
                     _ => Err(self.read_error(name, &error)),

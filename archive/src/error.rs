@@ -58,6 +58,14 @@ impl Error {
         Error::InvalidInput(message.to_string())
     }
 
+    /// Escapes the control characters that a local error has copied from a manifest.
+    pub(crate) fn escaped(self) -> Error {
+        match self.to_string() {
+            text if text.contains(char::is_control) => Error::local(text.escape_debug().to_string()),
+            _ => self,
+        }
+    }
+
     pub(crate) fn local(error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Error {
         Error::Local(kseg_store::Error::Storage(error.into().into()))
     }

@@ -13,7 +13,7 @@ use kseg_store::archive_parts::{CONFIG_FILE, TopicEntry};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
-use crate::blocks::crc32c;
+use crate::blocks::{BLOCK_BYTES, crc32c};
 use crate::bucket::Bucket;
 use crate::{Error, Result};
 
@@ -28,6 +28,10 @@ pub(crate) const BLOCKS: &str = "blocks";
 pub(crate) const ROOT_FILES: [&str; 3] = [CONFIG_FILE, "bootstrap.checkpoint", "meta.properties"];
 const VERSION: u32 = 1;
 const SIZE_MAX: u64 = 1 << 30;
+/// The size limit of a file in the root of a data directory. A restore holds one in memory.
+const ROOT_FILE_BYTES_MAX: u64 = 64 << 20;
+/// The limit for the partitions of a topic that kseg has created. A restore creates each of them.
+const PARTITIONS_MAX: u32 = 10_000;
 /// The number of times that a reader starts again because a writer has replaced the manifest.
 pub(crate) const RELOADS_MAX: usize = 100;
 
@@ -198,9 +202,9 @@ impl Segment {
     fn is_valid(&self) -> bool {
         (0..self.end).contains(&self.base)
             && self.log.size <= u32::MAX.into()
-            && self.indexes.iter().all(|(extension, object)| {
-                (extension == BLOCKS || INDEXES.contains(&extension.as_str()))
-                    && object.size <= u32::MAX.into()
+            && self.indexes.iter().all(|(extension, object)| match extension.as_str() {
+                BLOCKS => object.size <= (self.log.size / BLOCK_BYTES + 1) * 24,
+                other => INDEXES.contains(&other) && object.size <= u32::MAX.into(),
             })
     }
 }
@@ -286,6 +290,8 @@ impl Manifest {
     }
 
     pub(crate) fn to_bytes(&self) -> Result<Bytes> {
+        // No reader would accept it.
+        self.validate().map_err(|cause| Error::local(format!("cannot archive the directory: {cause}")))?;
         let contents = serde_json::value::to_raw_value(self).map_err(Error::local)?;
         let envelope =
             Envelope { version: VERSION, crc32c: crc32c(contents.get().as_bytes()), contents: &contents };
@@ -315,6 +321,9 @@ impl Manifest {
             if !is_legal || *key != topic_key(name, entry.id) {
                 return Err(format!("{name:?} in {key:?} is not a valid topic"));
             }
+            if entry.registered && entry.partitions > PARTITIONS_MAX {
+                return Err(format!("the number of partitions of {name} is not valid"));
+            }
             for (&index, partition) in logs {
                 let segments = &partition.segments;
                 let is_ordered = segments.windows(2).all(|pair| pair[0].end <= pair[1].base);
@@ -326,14 +335,18 @@ impl Manifest {
             }
         }
         let quorum = format!("{CLUSTER_METADATA_TOPIC}-0/");
-        let is_known =
-            |path: &str| ROOT_FILES.contains(&path) || path.strip_prefix(&quorum).is_some_and(is_quorum_file);
-        if let Some((path, _)) =
-            self.files.iter().find(|(path, file)| !is_known(path) || file.object.size > 1 << 40)
-        {
+        let is_valid = |path: &str, size| match path.strip_prefix(&quorum) {
+            Some(name) => is_quorum_file(name) && size <= 1 << 40,
+            None => ROOT_FILES.contains(&path) && size <= ROOT_FILE_BYTES_MAX,
+        };
+        if let Some((path, _)) = self.files.iter().find(|(path, file)| !is_valid(path, file.object.size)) {
             return Err(format!("{path:?} is not a file of a data directory"));
         }
-        if !self.staged.values().flatten().all(Segment::is_valid) {
+        let is_folder = |path: &String| {
+            matches!(path.split('/').collect::<Vec<_>>()[..], [TOPICS, key, index]
+                if !key.starts_with('.') && index.parse::<u32>().is_ok())
+        };
+        if !self.staged.keys().all(is_folder) || !self.staged.values().flatten().all(Segment::is_valid) {
             return Err("a staged segment is not valid".to_owned());
         }
         Ok(())

@@ -19,6 +19,8 @@ use crate::url::Location;
 const REQUEST_BYTES: u64 = 4 << 20;
 /// The number of concurrent requests of a sequential read.
 const REQUESTS: usize = 4;
+/// The number of cached block tables. That of a segment of 1 GiB takes 96 KiB.
+const CACHED_TABLES: usize = 16;
 
 fn check_size(at: &Location, name: &str, expected: u64, found: u64) -> Result<()> {
     if found == expected {
@@ -102,11 +104,23 @@ pub(crate) fn read_object(bucket: &Bucket, name: String, object: Object) -> Resu
     Ok(contents)
 }
 
+/// Reads a block table, unless it is among the latest ones. A search by time and the read that follows share it.
+fn read_table(bucket: &Bucket, name: &str, table: Object) -> Result<Bytes> {
+    if let Some((_, bytes)) = bucket.tables.lock().iter().find(|(cached, _)| cached == name) {
+        return Ok(bytes.clone());
+    }
+    let bytes = Bytes::from(read_object(bucket, name.to_owned(), table)?);
+    let mut tables = bucket.tables.lock();
+    tables.push_front((name.to_owned(), bytes.clone()));
+    tables.truncate(CACHED_TABLES);
+    Ok(bytes)
+}
+
 /// Returns the blocks of a segment. This takes one request if it has more than one.
 pub(crate) fn read_blocks(bucket: &Bucket, folder: &str, segment: &Segment) -> Result<Vec<Block>> {
     let (name, size) = (segment.name(folder, BLOCKS), segment.log.size);
     let blocks = match segment.indexes.get(BLOCKS) {
-        Some(&table) if table.size < size => blocks::parse(&read_object(bucket, name.clone(), table)?, size),
+        Some(&table) if table.size < size => blocks::parse(&read_table(bucket, &name, table)?, size),
         Some(_) => None,
         None => Some(Vec::from_iter((size > 0).then(|| Block::whole(segment)))),
     };

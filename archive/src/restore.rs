@@ -122,7 +122,7 @@ impl Restore {
                 (manifest, reloads) = (latest, reloads + 1);
             }
         };
-        restore().inspect_err(|_| {
+        restore().map_err(Error::escaped).inspect_err(|_| {
             // The first error matters more, and a directory that keeps the notice does not open.
             let _ = target.clear(&BTreeSet::new()).and_then(|()| target.backend.names().remove(&notice));
         })

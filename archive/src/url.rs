@@ -82,16 +82,16 @@ fn s3(bucket: &str, url: String, prefix: Path, options: &[(String, String)]) -> 
         }
     }
     let get = |key| builder.get_config_value(&key);
-    let sources = [
-        Key::AccessKeyId,
-        Key::WebIdentityTokenFile,
-        Key::ContainerCredentialsRelativeUri,
-        Key::ContainerCredentialsFullUri,
-        Key::MetadataEndpoint,
+    let sources: [&[Key]; 5] = [
+        &[Key::AccessKeyId],
+        &[Key::WebIdentityTokenFile, Key::RoleArn],
+        &[Key::ContainerCredentialsRelativeUri],
+        &[Key::ContainerCredentialsFullUri, Key::ContainerAuthorizationTokenFile],
+        &[Key::MetadataEndpoint],
     ];
+    let has_source = sources.iter().any(|keys| keys.iter().all(|&key| get(key).is_some()));
     // The client would otherwise query the instance metadata address, and time out outside of EC2.
-    if sources.into_iter().all(|key| get(key).is_none()) && get(Key::SkipSignature).as_deref() != Some("true")
-    {
+    if !has_source && get(Key::SkipSignature).as_deref() != Some("true") {
         return Err(
             "no credentials; set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or AWS_METADATA_ENDPOINT for \
                     an instance role"
@@ -99,8 +99,9 @@ fn s3(bucket: &str, url: String, prefix: Path, options: &[(String, String)]) -> 
         );
     }
     let endpoint = get(Key::S3Endpoint).or(get(Key::Endpoint));
-    let endpoint =
-        endpoint.map(|endpoint| Url::parse(&endpoint).ok().filter(|url| url.username().is_empty()));
+    let endpoint = endpoint.map(|endpoint| {
+        Url::parse(&endpoint).ok().filter(|url| url.username().is_empty() && url.password().is_none())
+    });
     let is_http = match endpoint.as_ref().map(|url| url.as_ref().map(Url::scheme)) {
         Some(Some("http")) => true,
         Some(Some("https")) | None => false,

@@ -20,7 +20,6 @@ use std::time::{Duration, Instant};
 
 use kseg_format::checkpoint_files::{CLEANER_OFFSETS, LOG_STARTS};
 use kseg_format::{Offset, TopicPartition};
-use kseg_log::file_scan::image::deleted_before;
 use kseg_log::{CLUSTER_METADATA_TOPIC, Clock, ConfigResolver, ConfigSources, OffsetCheckpoint, SystemClock};
 use kseg_store::archive_parts::{Cut, DELETED_TOPIC_PREFIX, Failure, POSITIONS_TOPIC, Source};
 
@@ -131,6 +130,7 @@ impl Writer {
             }
             Ok(())
         })?;
+        self.head.check_conditional()?;
         self.is_claimed = true;
         self.staged = self.manifest().map(|current| current.staged.clone()).unwrap_or_default();
         Ok(())
@@ -247,12 +247,17 @@ impl Upload<'_> {
         draft.positions.retain(|key, _| key.split(':').nth(1).is_some_and(|id| ids.contains(id)));
         self.confirm()?;
         let stored = std::mem::take(&mut self.transfers.names);
-        // The archive may have the manifest even if the commit fails, and then removes the staged objects that it omits.
-        let staged = std::mem::take(&mut self.writer.staged);
-        let staged =
-            staged.iter().flat_map(|(folder, segments)| segments.iter().flat_map(|one| one.objects(folder)));
-        self.report.removed_objects =
-            self.writer.head.publish(draft, stored.into_iter().chain(staged.map(|one| one.0)))?;
+        let Writer { head, staged, .. } = &mut *self.writer;
+        let (sequence, objects) = (
+            head.next_sequence(),
+            staged.iter().flat_map(|(folder, segments)| segments.iter().flat_map(|one| one.objects(folder))),
+        );
+        let published = head.publish(draft, stored.into_iter().chain(objects.map(|one| one.0)));
+        // Staged objects are removed only after a commit, so they remain usable if that has failed.
+        if published.is_ok() || head.next_sequence() != sequence {
+            staged.clear();
+        }
+        self.report.removed_objects = published?;
         for key in requests.iter().filter(|_| self.writer.mode == Mode::Attached) {
             let request = source.path().join(format!("{DELETED_TOPIC_PREFIX}{key}"));
             source.backend().names().remove(&request).map_err(Error::local)?;
@@ -314,7 +319,8 @@ impl Upload<'_> {
                 let deleted = match mode {
                     _ if next.segments.is_empty() || partition.topic == CLUSTER_METADATA_TOPIC => start,
                     Mode::Broker => starts.get(partition).copied().unwrap_or_default(),
-                    _ => deleted_before(backend, &root.join(partition.to_string())).map_err(Error::local)?,
+                    // A deletion after the cut may rely on a consumer position that the cut lacks.
+                    _ => local.deleted_before()?.min(start),
                 };
                 next.delete_before(deleted.min(span.end).get());
                 let is_consistent =

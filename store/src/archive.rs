@@ -56,6 +56,9 @@ pub trait Attached: Debug + Send + Sync {
     /// Uploads all visible records, applies retention, and waits for both.
     fn flush(&self) -> Result<()>;
 
+    /// Works like [`flush`](Self::flush), but stops waiting once the archive is not responsive.
+    fn flush_while_responsive(&self);
+
     /// Makes a last upload for a limited time. The archive does not access the store afterwards, but still serves reads.
     fn stop(&self);
 
@@ -68,7 +71,7 @@ pub trait Attached: Debug + Send + Sync {
     /// Returns the offset after the archived records, if that is known. Does no I/O.
     fn end(&self, key: Key) -> Option<Offset>;
 
-    /// Returns the time since the archive was last known to be up to date, and the error of the last upload.
+    /// Returns the time since the archive was last known to be up to date, and why uploads do not succeed.
     fn status(&self) -> (Duration, Option<String>);
 
     /// Returns whether uploads succeed and make progress.

@@ -107,10 +107,8 @@ impl Store {
     /// With an archive, the call also uploads, because retention deletes only archived records.
     pub fn run_maintenance(&self) -> Result<()> {
         self.shared.maintenance.run()?;
-        if let Some(archive) = self.shared.catalog.archive.as_ref().filter(|archive| archive.is_responsive())
-        {
-            // The statistics report a failed upload.
-            let _ = archive.flush();
+        if let Some(archive) = &self.shared.catalog.archive {
+            archive.flush_while_responsive();
         }
         positions::drain_overflow(&self.shared)
     }

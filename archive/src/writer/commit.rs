@@ -17,19 +17,11 @@ pub(super) struct Head {
     /// Whether the archive may hold objects that this writer does not know.
     pub(super) may_have_leftovers: bool,
     token: u32,
-    /// Whether the server is known to refuse a conditional put of an existing object.
-    is_conditional: bool,
 }
 
 impl Head {
     pub(super) fn new(bucket: Bucket) -> Head {
-        Head {
-            bucket,
-            current: None,
-            may_have_leftovers: true,
-            token: fastrand::u32(..),
-            is_conditional: false,
-        }
+        Head { bucket, current: None, may_have_leftovers: true, token: fastrand::u32(..) }
     }
 
     pub(super) fn next_sequence(&self) -> u64 {
@@ -73,6 +65,20 @@ impl Head {
         }
     }
 
+    /// Checks that the server refuses to create the current manifest again.
+    pub(super) fn check_conditional(&self) -> Result<()> {
+        let Some(current) = &self.current else { return Ok(()) };
+        if !self.bucket.create(&manifest_name(current.sequence), current.to_bytes()?)? {
+            return Ok(());
+        }
+        if Manifest::list(&self.bucket)?.pop_last() != Some(current.sequence) {
+            return Err(self.overtaken());
+        }
+        Err(self.bucket.location.refused(
+            "the server ignores conditional puts (If-None-Match), so it cannot keep out a second writer",
+        ))
+    }
+
     /// Makes `manifest` the newest one. Returns the sequence numbers of the older ones.
     pub(super) fn commit(&mut self, mut manifest: Manifest) -> Result<BTreeSet<u64>> {
         let sequence = self.next_sequence();
@@ -80,7 +86,7 @@ impl Head {
             (sequence, self.token, SystemClock.now_ms());
         let (name, bytes) = (manifest_name(sequence), manifest.to_bytes()?);
         // After a lost reply, the client's own retry finds the object.
-        if !self.bucket.create(&name, bytes.clone())? {
+        if !self.bucket.create(&name, bytes)? {
             match Manifest::latest(&self.bucket)? {
                 Some(latest) if latest == manifest => {}
                 Some(latest) if latest.writer == self.token => {
@@ -90,12 +96,6 @@ impl Head {
                 _ => return Err(self.overtaken()),
             }
         }
-        if !self.is_conditional && self.bucket.create(&name, bytes)? {
-            return Err(self.bucket.location.refused(
-                "the server ignores conditional puts (If-None-Match), so it cannot keep out a second writer",
-            ));
-        }
-        self.is_conditional = true;
         // The name is also free if another writer has used it and removed it again.
         let mut stored = Manifest::list(&self.bucket)?;
         if stored.pop_last() != Some(sequence) {

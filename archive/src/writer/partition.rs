@@ -11,7 +11,7 @@
 use std::path::PathBuf;
 
 use kseg_format::{Offset, TopicPartition, Uuid};
-use kseg_log::file_scan::image::find_batch;
+use kseg_log::file_scan::image::{deleted_before, find_batch};
 use kseg_store::archive_parts::{Cut, Source, Span};
 
 use super::batches::{BatchReader, is_compacted};
@@ -64,6 +64,12 @@ impl<'c> Local<'c> {
 
     pub(super) fn changed(&self) -> Stop {
         Stop::Changed(self.source.path().join(self.partition.to_string()))
+    }
+
+    /// Returns the offset of the latest `delete_before`, which may be newer than the cut.
+    pub(super) fn deleted_before(&self) -> Result<Offset, Error> {
+        let folder = self.source.path().join(self.partition.to_string());
+        deleted_before(self.source.backend(), &folder).map_err(Error::local)
     }
 
     /// Returns whether the whole segment `index` is sealed and part of the cut.
@@ -218,10 +224,6 @@ impl Upload<'_> {
             .filter(|&index| local.is_sealed(index) && local.end_of(index) <= cleaned)
         {
             self.replace_if_compacted(local, index, archived)?;
-        }
-        if span.offloaded.is_none() && span.start.get() <= cleaned {
-            // The cleaner removes a segment that it has emptied.
-            archived.delete_before(local.segments.first().map_or(0, |first| first.0.min(span.start).get()));
         }
         archived.compacted = archived.compacted.max(cleaned).min(archived.end());
         let is_new_and_sparse = |segment: &Segment| segment.sparse && !known.contains(&segment.upload);

@@ -1,12 +1,13 @@
 //! The source for a store that this process has open.
 
+use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
 use std::path::Path;
 use std::sync::Arc;
 
 use kseg_format::{TopicPartition, Uuid};
 use kseg_log::Log;
-use kseg_log::file_scan::image::deleted_before;
+use kseg_log::file_scan::image::{Offloaded, deleted_before};
 use kseg_log::kseg_segment::{FileKind, Suffix, file_name};
 
 use super::Failure;
@@ -14,6 +15,7 @@ use super::cut::{Cut, ID_FILE, Listing, Source, Span};
 use super::manifest::TopicEntry;
 use crate::catalog::Catalog;
 use crate::positions::Overflow;
+use crate::queue::Queue;
 use crate::reserve::Permit;
 use crate::store::Shared;
 use crate::{Backend, Error, Result, positions};
@@ -44,6 +46,15 @@ impl OpenStore {
         Failure::Changed(self.path().join(partition.to_string()))
     }
 
+    /// Returns the state of a partition's offloaded records. Read its log start offset first.
+    fn offloaded(&self, queue: &Queue) -> Result<Option<Offloaded>, Failure> {
+        let Some(offloaded) = queue.offload.as_ref().and_then(|one| one.offloaded()) else { return Ok(None) };
+        // A deletion raises the log's start before it is noted in memory, and must not look like offloading.
+        let deleted = deleted_before(self.backend(), queue.log().dir());
+        let start = offloaded.start.max(deleted.map_err(|error| self.failure(queue.log(), error))?);
+        Ok(Some(Offloaded { start, ..offloaded }))
+    }
+
     /// Treats the error of a deleted topic as a change.
     fn failure(&self, log: &Arc<Log>, error: kseg_log::Error) -> Failure {
         match self.catalog.topic_of(log) {
@@ -68,6 +79,12 @@ impl Source for OpenStore {
             return Err(catalog.closed_error().into());
         }
         // Each value is read before those that it depends on: a deletion follows a position, which follows its records.
+        // The start of offloaded records takes I/O, which must not hold up transactions.
+        let mut early = BTreeMap::new();
+        for queue in catalog.topics().iter().flat_map(|topic| topic.queues.values()) {
+            let start = queue.log().log_start_offset();
+            early.extend(self.offloaded(queue)?.map(|one| (Arc::as_ptr(queue), (queue.clone(), start, one))));
+        }
         let read = || {
             let mut topics = catalog.topics();
             topics.sort_by_key(|topic| topic.name != positions::TOPIC);
@@ -88,14 +105,11 @@ impl Source for OpenStore {
         let mut cut = Cut { overflow, ..Cut::default() };
         let queues = topics.iter().flat_map(|topic| topic.queues.values());
         for (queue, (start, end)) in queues.zip(starts.into_iter().zip(ends)) {
-            let (end, mut offloaded) =
-                (end.max(start), queue.offload.as_ref().and_then(|one| one.offloaded()));
-            if let Some(offloaded) = &mut offloaded {
-                // A deletion raises the log's start before it is noted in memory, and must not look like offloading.
-                let deleted = deleted_before(self.backend(), queue.log().dir());
-                offloaded.start =
-                    offloaded.start.max(deleted.map_err(|error| self.failure(queue.log(), error))?);
-            }
+            let (start, offloaded) = match early.remove(&Arc::as_ptr(queue)) {
+                Some((_, start, offloaded)) => (start, Some(offloaded)),
+                None => (start, self.offloaded(queue)?),
+            };
+            let end = end.max(start);
             let span = Span { start, stored_end: end, end, offloaded, ..Span::default() };
             cut.partitions.insert(queue.log().partition().clone(), span);
         }
