@@ -1,7 +1,7 @@
 //! A store and a `file://` archive in a temporary directory.
 
 use std::path::{Path, PathBuf};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use kseg_archive::Archive;
 use kseg_store::{Durability, Partition, Record, Store, StoredRecord, TopicConfig};
@@ -104,4 +104,13 @@ pub(crate) fn assert_records(
         assert_eq!(record.value(), Some(value(record.offset()).as_bytes()));
     }
     assert_eq!(offsets.next(), None, "records are missing");
+}
+
+#[track_caller]
+pub(crate) fn wait_until(condition: impl Fn() -> bool) {
+    let start = Instant::now();
+    while !condition() {
+        assert!(start.elapsed() < Duration::from_secs(60), "timed out");
+        std::thread::sleep(Duration::from_millis(5));
+    }
 }

@@ -1,10 +1,16 @@
-//! Tests of archives in a local directory.
+//! Tests of archives in a local directory and in memory.
 #![cfg(not(loom))]
 
 mod backup;
 mod broker;
+mod concurrency;
+mod faults;
 mod fixture;
+mod manifests;
+mod outages;
 mod push;
+mod server;
+mod simulation;
 mod skip;
 mod small_disk;
 mod tiering;

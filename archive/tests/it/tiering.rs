@@ -1,12 +1,14 @@
 //! A store that has an archive.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures::StreamExt;
 use kseg_archive::Archive;
 use kseg_store::{Error, ErrorKind, Partition, Record, Store, TopicConfig};
 
-use crate::fixture::{Fixture, MIB, assert_records, fill, partition, small_segments, time, value};
+use crate::fixture::{
+    Fixture, MIB, assert_records, fill, partition, small_segments, time, value, wait_until,
+};
 
 /// Returns a store with 8,000 records, of which at least the first 5,000 are only in the archive.
 fn offloaded(fixture: &Fixture) -> (Store, Partition) {
@@ -21,15 +23,6 @@ fn offloaded(fixture: &Fixture) -> (Store, Partition) {
 
 fn local_start(store: &Store) -> u64 {
     store.stats().partitions[0].local_start_offset
-}
-
-#[track_caller]
-fn wait_until(condition: impl Fn() -> bool) {
-    let start = Instant::now();
-    while !condition() {
-        assert!(start.elapsed() < Duration::from_secs(60), "timed out");
-        std::thread::sleep(Duration::from_millis(5));
-    }
 }
 
 #[test]

@@ -1,0 +1,237 @@
+//! An object store in memory that can disturb any request.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use futures::executor::block_on;
+use futures::future::BoxFuture;
+use futures::stream::BoxStream;
+use futures::{FutureExt, StreamExt, TryFutureExt, TryStreamExt};
+use kseg_archive::Archive;
+use kseg_archive::object_store::memory::InMemory;
+use kseg_archive::object_store::path::Path;
+use kseg_archive::object_store::{
+    CopyOptions, Error, GetOptions, GetResult, ListResult, MultipartUpload, ObjectMeta, ObjectStore,
+    ObjectStoreExt, PutMode, PutMultipartOptions, PutOptions, PutPayload, PutResult, Result, UploadPart,
+};
+use tokio::sync::RwLock;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Fault {
+    /// The request fails without an effect.
+    Fail,
+    /// The request has its effect, and fails.
+    LostReply,
+    /// The request times out, and arrives just before the next manifest.
+    LateBeforeCommit,
+    /// The request times out, and arrives on [`Client::deliver`].
+    Late,
+    /// The request and all later ones fail.
+    Kill,
+}
+
+#[derive(Default)]
+pub(crate) struct State {
+    /// The method and the object of each request.
+    pub(crate) requests: Vec<String>,
+    /// The index of a request, and its fault.
+    pub(crate) fault: Option<(usize, Fault)>,
+    /// The index of a request, and code that runs before it.
+    pub(crate) action: Option<(usize, Box<dyn FnOnce() + Send>)>,
+    pub(crate) ignores_conditions: bool,
+    late: Option<BoxFuture<'static, ()>>,
+}
+
+/// One process's connection to `objects`.
+#[derive(Clone, Default)]
+pub(crate) struct Client {
+    pub(crate) objects: Arc<InMemory>,
+    /// Requests hang while this is locked for writing.
+    pub(crate) gate: Arc<RwLock<()>>,
+    state: Arc<Mutex<State>>,
+}
+
+impl Client {
+    /// Returns an undisturbed connection to the same objects.
+    pub(crate) fn other(&self) -> Client {
+        Client { objects: self.objects.clone(), ..Client::default() }
+    }
+
+    /// Returns an undisturbed connection to a copy of the objects.
+    pub(crate) fn fork(&self) -> Client {
+        Client { objects: Arc::new(self.objects.fork()), ..Client::default() }
+    }
+
+    pub(crate) fn archive(&self) -> Archive {
+        Archive::with_object_store("memory", Arc::new(self.clone())).unwrap().upload_interval(Duration::MAX)
+    }
+
+    pub(crate) fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap()
+    }
+
+    /// Disturbs the request after the next `skip` ones.
+    pub(crate) fn inject(&self, skip: usize, fault: Fault) {
+        let mut state = self.state();
+        state.fault = Some((state.requests.len() + skip, fault));
+    }
+
+    /// Runs `action` before the request after the next `skip` ones.
+    pub(crate) fn interleave(&self, skip: usize, action: impl FnOnce() + Send + 'static) {
+        let mut state = self.state();
+        state.action = Some((state.requests.len() + skip, Box::new(action)));
+    }
+
+    /// Returns the request that the fault has hit.
+    pub(crate) fn disturbed(&self) -> Option<String> {
+        let state = self.state();
+        state.requests.get(state.fault?.0).cloned()
+    }
+
+    pub(crate) fn deliver(&self) {
+        let late = self.state().late.take();
+        late.into_iter().for_each(block_on);
+    }
+
+    pub(crate) fn names(&self) -> BTreeSet<String> {
+        block_on(self.objects.list(None).map_ok(|object| object.location.into()).try_collect()).unwrap()
+    }
+
+    /// Returns the name of the newest manifest.
+    pub(crate) fn manifest(&self) -> Option<String> {
+        self.names().into_iter().rfind(|name| name.starts_with("manifests/"))
+    }
+
+    async fn request<T: Send + 'static>(
+        self,
+        name: String,
+        effect: impl Future<Output = Result<T>> + Send + 'static,
+    ) -> Result<T> {
+        drop(self.gate.read().await);
+        let (fault, action, late) = {
+            let mut state = self.state();
+            let index = state.requests.len();
+            let is_due = name.starts_with("put manifests/")
+                && matches!(state.fault, Some((_, Fault::LateBeforeCommit)));
+            state.requests.push(name);
+            let fault =
+                state.fault.filter(|&(at, fault)| at == index || (at < index && fault == Fault::Kill));
+            (fault, state.action.take_if(|action| action.0 == index), state.late.take_if(|_| is_due))
+        };
+        if let Some((_, action)) = action {
+            tokio::task::spawn_blocking(action).await.unwrap();
+        }
+        if let Some(late) = late {
+            late.await;
+        }
+        match fault.map(|fault| fault.1) {
+            None => return effect.await,
+            Some(Fault::Fail | Fault::Kill) => {}
+            Some(Fault::LostReply) => drop(effect.await),
+            Some(Fault::Late | Fault::LateBeforeCommit) => self.state().late = Some(effect.map(drop).boxed()),
+        }
+        Err(Error::Generic { store: "test", source: "injected fault".into() })
+    }
+}
+
+impl fmt::Debug for Client {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Client")
+    }
+}
+
+impl fmt::Display for Client {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Debug::fmt(self, f)
+    }
+}
+
+#[async_trait]
+impl ObjectStore for Client {
+    async fn put_opts(&self, path: &Path, payload: PutPayload, mut options: PutOptions) -> Result<PutResult> {
+        if self.state().ignores_conditions {
+            options.mode = PutMode::Overwrite;
+        }
+        let (objects, name, path) = (self.objects.clone(), format!("put {path}"), path.clone());
+        self.clone().request(name, async move { objects.put_opts(&path, payload, options).await }).await
+    }
+
+    async fn put_multipart_opts(
+        &self,
+        path: &Path,
+        _: PutMultipartOptions,
+    ) -> Result<Box<dyn MultipartUpload>> {
+        let upload =
+            Multipart { client: self.clone(), path: path.clone(), started: 0, parts: Arc::default() };
+        self.clone().request(format!("start {path}"), async { Ok(Box::new(upload) as _) }).await
+    }
+
+    async fn get_opts(&self, path: &Path, options: GetOptions) -> Result<GetResult> {
+        let (objects, name, path) = (self.objects.clone(), format!("get {path}"), path.clone());
+        self.clone().request(name, async move { objects.get_opts(&path, options).await }).await
+    }
+
+    fn delete_stream(&self, paths: BoxStream<'static, Result<Path>>) -> BoxStream<'static, Result<Path>> {
+        let client = self.clone();
+        let delete = move |path: Path| {
+            let (objects, name) = (client.objects.clone(), format!("delete {path}"));
+            client.clone().request(name, async move { objects.delete(&path).await.map(|()| path) })
+        };
+        paths.and_then(delete).boxed()
+    }
+
+    fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, Result<ObjectMeta>> {
+        let (objects, prefix) = (self.objects.clone(), prefix.cloned().unwrap_or_default());
+        let name = format!("list {prefix}");
+        self.clone()
+            .request(name, async move { Ok(objects.list(Some(&prefix))) })
+            .try_flatten_stream()
+            .boxed()
+    }
+
+    async fn list_with_delimiter(&self, _: Option<&Path>) -> Result<ListResult> {
+        unreachable!("an archive lists recursively")
+    }
+
+    async fn copy_opts(&self, _: &Path, _: &Path, _: CopyOptions) -> Result<()> {
+        unreachable!("an archive copies nothing")
+    }
+}
+
+/// An upload that completes with the parts that have arrived, even if some are missing.
+#[derive(Debug)]
+struct Multipart {
+    client: Client,
+    path: Path,
+    started: usize,
+    parts: Arc<Mutex<BTreeMap<usize, PutPayload>>>,
+}
+
+#[async_trait]
+impl MultipartUpload for Multipart {
+    fn put_part(&mut self, payload: PutPayload) -> UploadPart {
+        self.started += 1;
+        let (parts, index) = (self.parts.clone(), self.started);
+        let store = async move {
+            parts.lock().unwrap().insert(index, payload);
+            Ok(())
+        };
+        self.client.clone().request(format!("part {}", self.path), store).boxed()
+    }
+
+    async fn complete(&mut self) -> Result<PutResult> {
+        let payload: PutPayload = self.parts.lock().unwrap().values().flatten().cloned().collect();
+        let (objects, path) = (self.client.objects.clone(), self.path.clone());
+        self.client
+            .clone()
+            .request(format!("complete {path}"), async move { objects.put(&path, payload).await })
+            .await
+    }
+
+    async fn abort(&mut self) -> Result<()> {
+        Ok(())
+    }
+}
