@@ -9,7 +9,7 @@ use crate::conformance::Selection;
 use crate::flags::Flags;
 use crate::workspace::{LIBRARIES, Workspace};
 use crate::{
-    Outcome, conformance, crash, fuzz, loom, portable, release, rivals, semver, shell, tidy, workspace,
+    Outcome, conformance, crash, fuzz, loom, portable, release, rivals, s3, semver, shell, tidy, workspace,
 };
 
 pub(crate) const ABOUT: &str = "Run the CI steps in order and stop at the first failure
@@ -35,6 +35,7 @@ const STEPS: &[Step] = &[
     Step { name: "tidy", about: "project conventions", run: |_| tidy::check() },
     Step { name: "clippy", about: "clippy, warnings denied, all targets and features", run: clippy },
     Step { name: "test", about: "all tests, debug", run: test },
+    Step { name: "s3", about: "the archive on SeaweedFS", run: |_| s3::check() },
     Step { name: "bench", about: "each criterion benchmark runs once", run: bench },
     Step { name: "doc", about: "rustdoc, warnings denied", run: doc },
     Step { name: "features", about: "no features; each feature of the lowest crates alone", run: features },
@@ -118,15 +119,18 @@ fn fmt(_: &Context) -> Outcome {
 }
 
 fn clippy(_: &Context) -> Outcome {
-    shell::run(&mut shell::cargo([
-        "clippy",
-        "--workspace",
-        "--all-targets",
-        "--all-features",
-        "--",
-        "-D",
-        "warnings",
-    ]))
+    // `--all-targets` omits a test that does not run by default.
+    ["--all-targets", "--test=s3"].into_iter().try_for_each(|targets| {
+        shell::run(&mut shell::cargo([
+            "clippy",
+            "--workspace",
+            targets,
+            "--all-features",
+            "--",
+            "-D",
+            "warnings",
+        ]))
+    })
 }
 
 /// Installs `mkfs.xfs` when running as root, so that tests can mount XFS as well as ext4. If the installation

@@ -20,6 +20,7 @@ mod release;
 mod released_data;
 mod replay;
 mod rivals;
+mod s3;
 mod semver;
 mod shell;
 mod tidy;
