@@ -89,7 +89,7 @@ fn main() -> Result<(), Box<dyn Error>> {
 }
 
 #[test]
-fn committed_records_are_seen_once_and_no_others() {
+fn only_committed_records_are_read_and_only_once() {
     let all = run().expect("a run");
     let found =
         all.each_ref().map(|poll| poll.iter().map(|(o, v)| (o.get(), v.as_str())).collect::<Vec<_>>());

@@ -120,7 +120,7 @@ fn block_on<F: Future>(future: F) -> F::Output {
 }
 
 #[test]
-fn entries_are_there_after_each_start() {
+fn entries_survive_each_restart() {
     let folder = tempfile::tempdir().expect("a folder");
     for starts in 1..=2 {
         let entries = run(folder.path()).expect("a run");

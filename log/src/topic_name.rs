@@ -169,14 +169,14 @@ mod tests {
     }
 
     #[test]
-    fn log_edge_100_names_are_parsed() {
+    fn directory_names_are_parsed() {
         assert_eq!(parsed("test_topic-143"), ("test_topic".into(), 143, DirKind::Current));
         let deleted = dir_name(&TopicPartition::new("foo.bar-testtopic", 42), DirKind::Deleted, UNIQUE);
         assert_eq!(parsed(&deleted), ("foo.bar-testtopic".into(), 42, DirKind::Deleted));
     }
 
     #[test]
-    fn log_edge_101_names_of_nothing_are_refused() {
+    fn invalid_directory_names_are_rejected() {
         for name in [
             "",
             "test_topic1999",
@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn log_edge_102_and_270_deleted_names_are_cut_to_255() {
+    fn deleted_names_are_truncated_to_255_bytes() {
         let short = dir_name(&TopicPartition::new("foo", 3), DirKind::Deleted, UNIQUE);
         assert_eq!(short, "foo-3.0123456789abcdef0123456789abcdef-delete");
         let topic = format!("n{}", "o".repeat(248));
@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn a_future_name_is_not_cut_and_a_stray_one_is() {
+    fn stray_names_are_truncated_but_future_names_are_not() {
         let partition = TopicPartition::new("é".repeat(124), 0);
         assert!(dir_name(&partition, DirKind::Future, 1).len() > 255);
         let stray = dir_name(&partition, DirKind::Stray, 1);
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn topic_names_that_are_refused_say_why() {
+    fn invalid_topic_names_report_the_reason() {
         for name in ["a", "A.b_c-9", "...", &"x".repeat(249)] {
             check_topic_name(name).unwrap();
         }

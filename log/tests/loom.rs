@@ -18,7 +18,7 @@ fn log() -> Arc<Log> {
 }
 
 fn memory() -> Arc<dyn Backend> {
-    kseg_io_backends::open("memory").expect("memory is always there")
+    kseg_io_backends::open("memory").expect("the memory backend")
 }
 
 fn log_on(backend: Arc<dyn Backend>) -> Arc<Log> {
@@ -144,7 +144,7 @@ fn roll_does_not_hide_a_batch() {
 }
 
 #[test]
-fn high_watermark_is_seen_with_what_lies_below_it() {
+fn high_watermark_is_published_after_its_records() {
     model(|| {
         let log = log();
         let reader = model::spawn({
@@ -240,7 +240,7 @@ fn block_on(mut handle: impl Future<Output = kseg_log::Result<()>> + Unpin) -> k
 }
 
 #[test]
-fn everybody_who_waits_or_awaits_is_woken() {
+fn blocking_and_async_waiters_are_woken() {
     model(|| {
         let log = log();
         let (awaited, waited) = (append_durable(&log, 0), append_durable(&log, 1));
@@ -251,7 +251,7 @@ fn everybody_who_waits_or_awaits_is_woken() {
 }
 
 #[test]
-fn a_fence_reaches_everybody() {
+fn fence_fails_every_waiter() {
     model(|| {
         let faulty = Arc::new(Faulty::new(memory()));
         let log = log_on(faulty.clone());
@@ -267,18 +267,18 @@ fn a_fence_reaches_everybody() {
 }
 
 #[test]
-fn a_truncation_answers_whoever_waits_for_what_it_cuts() {
+fn truncation_wakes_waiters_for_removed_records() {
     model(|| {
         let log = log();
         append(&log, 0);
         let cut = append_durable(&log, 1);
         let other = model::spawn(move || cut.wait());
-        log.truncate_to(Offset::new(1)).expect("cut");
+        log.truncate_to(Offset::new(1)).expect("truncated");
         let again = append_durable(&log, 1);
         // Either result is valid, but it must not refer to the replacement batch, which has no flush request
         // yet.
-        let told = other.join().expect("no panic");
-        if told.is_err() {
+        let result = other.join().expect("no panic");
+        if result.is_err() {
             again.wait().expect("durable");
             assert_eq!(log.recovery_point().get(), 2);
         }
@@ -317,7 +317,7 @@ fn long_model(body: impl Fn() + Send + Sync + 'static) {
 }
 
 #[test]
-fn a_swap_waits_for_no_reader_and_hides_nothing_from_it() {
+fn swap_hides_no_batch_from_a_concurrent_reader() {
     long_model(|| {
         let log = sealed();
         let reader = model::spawn({
@@ -334,7 +334,7 @@ fn a_swap_waits_for_no_reader_and_hides_nothing_from_it() {
 }
 
 #[test]
-fn an_append_beside_a_swap_is_there_with_what_the_swap_left() {
+fn append_concurrent_with_a_swap_is_kept() {
     long_model(|| {
         let log = sealed();
         let writer = model::spawn({
@@ -352,7 +352,7 @@ fn an_append_beside_a_swap_is_there_with_what_the_swap_left() {
 }
 
 #[test]
-fn an_orderly_stop_closes_the_log_of_whoever_was_let_in() {
+fn shutdown_closes_a_concurrently_opened_log() {
     model(|| {
         let options = model::dir_options(memory());
         let dir = Arc::new(LogDir::open(Path::new("/data"), options).expect("a directory"));
@@ -360,7 +360,7 @@ fn an_orderly_stop_closes_the_log_of_whoever_was_let_in() {
             let dir = dir.clone();
             move || dir.get_or_create(&TopicPartition::new("t", 0), None)
         });
-        assert!(dir.shutdown().expect("an orderly stop").clean);
+        assert!(dir.shutdown().expect("a clean shutdown").clean);
         match opener.join().expect("no panic") {
             Ok(log) => {
                 let append = log.append_as_follower(batch(0), LeaderEpoch::new(0));
@@ -372,7 +372,7 @@ fn an_orderly_stop_closes_the_log_of_whoever_was_let_in() {
 }
 
 #[test]
-fn a_call_that_was_let_in_is_done_when_an_orderly_stop_returns() {
+fn shutdown_waits_for_admitted_calls() {
     model(|| {
         let backend = memory();
         let options = model::dir_options(backend.clone());
@@ -382,7 +382,7 @@ fn a_call_that_was_let_in_is_done_when_an_orderly_stop_returns() {
             let dir = dir.clone();
             move || dir.create_topic("t", 1, [])
         });
-        assert!(dir.shutdown().expect("an orderly stop").clean);
+        assert!(dir.shutdown().expect("a clean shutdown").clean);
         let there = |name| backend.names().stat(Path::new(name)).expect("a stat").is_some();
         let found = (there("/data/kseg-topics.json"), there("/data/t-0"));
         match maker.join().expect("no panic") {
@@ -394,7 +394,7 @@ fn a_call_that_was_let_in_is_done_when_an_orderly_stop_returns() {
 }
 
 #[test]
-fn a_truncation_beside_a_swap_comes_before_it_or_after() {
+fn truncation_and_swap_are_serialized() {
     long_model(|| {
         let log = sealed();
         let cutter = model::spawn({

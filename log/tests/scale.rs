@@ -13,12 +13,12 @@ use kseg_format::{BatchOptions, LeaderEpoch, Offset, Origin, RecordBatchBuilder,
 use kseg_io_backends::{Backend, Call, Metered};
 use kseg_log::{Isolation, LoadOptions, Log, LogConfig, LogDir, LogDirOptions, OpenOptions, TopicPartition};
 
-/// How many partitions, and how many segments, unless `KSEG_SCALE` says otherwise. What is held grows in proportion.
+/// How many partitions, and how many segments, unless `KSEG_SCALE` says otherwise. Usage grows in proportion.
 const COUNT: usize = 1000;
 
-/// MiB of the log that is recovered, unless `KSEG_RECOVER` says otherwise. What is held does not grow with it.
+/// MiB of the log that is recovered, unless `KSEG_RECOVER` says otherwise. Memory use is independent of it.
 const RECOVERED_MIB: usize = 96;
-/// The most that the process may hold while it recovers.
+/// The memory limit during recovery.
 const RECOVERY_MEMORY_MAX: usize = 32 << 20;
 
 fn count() -> usize {
@@ -59,7 +59,7 @@ fn maps() -> usize {
 }
 
 #[test]
-fn what_is_idle_or_recovered_holds_little() {
+fn idle_logs_and_recovery_use_bounded_resources() {
     // Run first, before there is freed memory to reuse. The log may be large, so store it on disk.
     recovery(&tempfile::tempdir().expect("a directory").path().join("unclean-0"));
     // Prefer tmpfs: disk syncs are irrelevant to this test.
@@ -122,10 +122,10 @@ fn many_segments(path: &Path) {
     assert_eq!(log.state(false).expect("state").segments.len(), count);
     // Unread segments are closed and reopened on demand.
     assert!(descriptors() < 30, "{} descriptors after {count} rolls", descriptors());
-    let first = log.release_idle_segments().expect("looked at");
-    let second = log.release_idle_segments().expect("let go");
+    let first = log.release_idle_segments().expect("checked");
+    let second = log.release_idle_segments().expect("released");
     assert!((8..20).contains(&(first + second)), "{first} and {second} were open still");
-    assert!(descriptors() < 20, "{} descriptors for sealed segments that nobody reads", descriptors());
+    assert!(descriptors() < 20, "{} descriptors for sealed segments that are idle", descriptors());
     assert!(log.read(Offset::ZERO, 1, Isolation::LogEnd, true).expect("a read").region.is_some());
     log.close().expect("closed");
 

@@ -179,7 +179,11 @@ fn kills(options: &Options) -> Outcome {
 /// Runs the power-loss and fault-injection tests in release mode, because they reopen the log many times.
 fn power(options: &Options) -> Outcome {
     let mut tests = shell::cargo(["test", "--release", "-p", "kseg-log", "--test", "it", "--"]);
-    tests.args(["crash_points::", "whatever_call_fails", "con_12"]);
+    tests.args([
+        "crash_points::",
+        "io_errors_lose_no_acknowledged_data",
+        "concurrent_operations_do_not_deadlock",
+    ]);
     shell::run(tests.env("KSEG_LIVES", options.losses.to_string()))?;
     let mut tests = shell::cargo(["test", "--release", "-p", "kseg-store", "--test", "it", "--"]);
     tests.args(["power_loss::", "journal::"]);

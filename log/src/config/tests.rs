@@ -7,7 +7,7 @@ fn with(key: &str, value: &str) -> Result<LogConfig, ConfigError> {
 }
 
 #[test]
-fn no_pairs_give_kafka_s_defaults() {
+fn empty_config_has_kafkas_defaults() {
     let config = LogConfig::from_pairs([]).unwrap();
     assert_eq!(config, LogConfig::default());
     assert_eq!(config.segment_bytes, 1_073_741_824);
@@ -20,7 +20,7 @@ fn no_pairs_give_kafka_s_defaults() {
 }
 
 #[test]
-fn an_error_names_key_value_and_what_is_allowed() {
+fn error_names_the_key_value_and_valid_range() {
     let error = with("segment.bytes", "13").unwrap_err();
     assert_eq!(error.to_string(), "segment.bytes=13 is invalid: expected 1048576 and up");
     assert_eq!(error.key(), "segment.bytes");
@@ -32,7 +32,7 @@ fn an_error_names_key_value_and_what_is_allowed() {
 }
 
 #[test]
-fn log_edge_225_what_a_topic_may_set() {
+fn topic_values_are_validated() {
     let lags = LogConfig::from_pairs([("min.compaction.lag.ms", "11"), ("max.compaction.lag.ms", "10")]);
     assert!(matches!(lags, Err(ConfigError::Conflict { .. })));
     for (key, value) in [
@@ -55,13 +55,13 @@ fn log_edge_225_what_a_topic_may_set() {
 }
 
 #[test]
-fn log_edge_298_a_blank_after_the_comma_of_a_policy_is_fine() {
+fn cleanup_policy_allows_a_space_after_the_comma() {
     let policy = with("cleanup.policy", "compact, delete").unwrap().cleanup_policy;
     assert_eq!(policy, CleanupPolicy::COMPACT_AND_DELETE);
 }
 
 #[test]
-fn log_edge_226_compression_levels() {
+fn compression_levels_are_range_checked() {
     for (key, value) in [
         ("compression.gzip.level", "0"),
         ("compression.gzip.level", "10"),
@@ -74,7 +74,7 @@ fn log_edge_226_compression_levels() {
 }
 
 #[test]
-fn log_edge_318_hours_of_a_broker_become_milliseconds_of_a_topic() {
+fn broker_hours_are_converted_to_milliseconds() {
     let config = BrokerConfig::from_pairs([
         ("log.roll.hours", "2"),
         ("log.roll.jitter.hours", "2"),
@@ -87,7 +87,7 @@ fn log_edge_318_hours_of_a_broker_become_milliseconds_of_a_topic() {
 }
 
 #[test]
-fn log_edge_319_values_that_kafka_refuses() {
+fn invalid_values_are_rejected() {
     for key in [
         "flush.ms",
         "file.delete.delay.ms",
@@ -108,7 +108,7 @@ fn log_edge_319_values_that_kafka_refuses() {
         assert!(with(key, "-1").is_err(), "{key}");
     }
     for (key, value) in [
-        // Kafka takes it, and cannot roll the segment.
+        // Kafka accepts this value but then cannot roll the segment.
         ("segment.index.bytes", "11"),
         ("flush.messages", "0"),
         ("max.compaction.lag.ms", "0"),
@@ -139,7 +139,7 @@ fn log_edge_319_values_that_kafka_refuses() {
 }
 
 #[test]
-fn log_edge_320_lists_of_throttled_replicas() {
+fn throttled_replica_lists_are_parsed() {
     for key in ["leader.replication.throttled.replicas", "follower.replication.throttled.replicas"] {
         for value in ["*", "* ", "", " ", "100:10", "100:10,12:10,15:1  ", "100:0,"] {
             assert!(with(key, value).is_ok(), "{value:?}");
@@ -153,7 +153,7 @@ fn log_edge_320_lists_of_throttled_replicas() {
 }
 
 #[test]
-fn log_edge_321_settings_in_one_line() {
+fn loggable_config_redacts_unknown_keys() {
     let line = LogConfig::loggable([
         ("retention.bytes", "100"),
         ("unknown.topic.password", "secret"),
@@ -188,7 +188,7 @@ fn every_key_survives_being_written_and_read() {
 }
 
 #[test]
-fn a_topic_s_settings_lie_over_the_defaults() {
+fn topic_settings_override_the_defaults() {
     let base = with("segment.bytes", "2097152").unwrap();
     let topic = base.clone().with_pairs([("retention.ms", "5"), ("retention.ms", "6")]).unwrap();
     assert_eq!((topic.segment_bytes, topic.retention_ms), (2_097_152, 6));
@@ -204,7 +204,7 @@ fn numbers_are_trimmed_and_words_are_not() {
 }
 
 #[test]
-fn the_finer_unit_of_a_broker_key_counts() {
+fn finer_unit_of_a_broker_key_takes_precedence() {
     let config = BrokerConfig::from_pairs([
         ("log.roll.ms", "5"),
         ("log.roll.hours", "9"),
@@ -222,7 +222,7 @@ fn the_finer_unit_of_a_broker_key_counts() {
 }
 
 #[test]
-fn a_broker_s_error_names_the_broker_s_key() {
+fn broker_config_error_names_the_broker_key() {
     for (key, value) in [
         ("log.segment.bytes", "13"),
         ("log.roll.hours", "0"),
@@ -261,7 +261,7 @@ proptest! {
 }
 
 #[test]
-fn a_misspelt_key_is_answered_with_those_that_it_may_mean() {
+fn misspelt_key_gets_suggestions() {
     for (key, expected) in [
         ("retention", "did you mean retention.ms or retention.bytes?"),
         ("segment.byte", "did you mean segment.bytes?"),

@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_read() {
+    fn topics_file_round_trips() {
         let backend = kseg_io_backends::open("memory").expect("memory");
         let topic = Topic {
             id: Uuid::from_bytes([7; 16]),
@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_file_is_refused_with_its_place() {
+    fn corrupt_file_error_has_the_location() {
         let id = Uuid::from_bytes([7; 16]);
         let one = |entry: &str| format!(r#"{{"version":1,"topics":{{"t":{entry}}}}}"#);
         for (text, expected) in [

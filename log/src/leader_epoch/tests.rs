@@ -12,7 +12,7 @@ fn offset(raw: i64) -> Offset {
     Offset::new(raw)
 }
 
-/// A cache of entries that are right as they stand.
+/// Returns a cache of entries that are already monotonic.
 fn cache(entries: &[Pair]) -> LeaderEpochCache {
     let cache = assigned(entries);
     assert_eq!(pairs(&cache), entries);
@@ -43,7 +43,7 @@ fn raw(entry: Option<EpochEntry>) -> Option<i32> {
 const BACKGROUND: EpochChange = EpochChange { changed: true, write: FileWrite::Background };
 
 #[test]
-fn log_edge_156_epochs_follow_the_first_segment() {
+fn truncate_from_start_keeps_the_covering_epoch() {
     let mut epochs = cache(&[(0, 0), (1, 7), (2, 10)]);
     assert_eq!(epochs.truncate_from_start(offset(5)), BACKGROUND);
     assert_eq!(pairs(&epochs), [(0, 5), (1, 7), (2, 10)]);
@@ -53,7 +53,7 @@ fn log_edge_156_epochs_follow_the_first_segment() {
 }
 
 #[test]
-fn log_edge_157_epochs_follow_a_truncation() {
+fn truncate_from_end_removes_later_epochs() {
     let mut epochs = cache(&[(0, 0), (1, 10), (2, 16)]);
     for (to, left) in [(20, 3), (11, 2), (10, 1), (0, 0)] {
         let _ = epochs.truncate_from_end(offset(to));
@@ -62,7 +62,7 @@ fn log_edge_157_epochs_follow_a_truncation() {
 }
 
 #[test]
-fn format_edge_122_truncation_from_both_ends() {
+fn truncations_report_whether_entries_changed() {
     let all = [(2, 6), (3, 8), (4, 11)];
     for (at, left) in [
         (1, &all[..]),
@@ -85,7 +85,7 @@ fn format_edge_122_truncation_from_both_ends() {
 }
 
 #[test]
-fn format_edge_123_assignments_stay_monotonic() {
+fn assignments_stay_monotonic() {
     assert_eq!(pairs(&assigned(&[(2, 6), (2, 10)])), [(2, 6)]);
     assert_eq!(pairs(&assigned(&[(2, 9), (3, 9)])), [(3, 9)]);
     assert_eq!(pairs(&assigned(&[(2, 6), (3, 5)])), [(3, 5)]);
@@ -94,7 +94,7 @@ fn format_edge_123_assignments_stay_monotonic() {
 }
 
 #[test]
-fn format_edge_124_where_epochs_end() {
+fn epoch_ends_where_the_next_one_starts() {
     let epochs = cache(&[(0, 10), (2, 13), (4, 17)]);
     assert_eq!(end(&epochs, 1, 99), (0, 13));
     assert_eq!(end(&epochs, 2, 99), (2, 17));
@@ -107,7 +107,7 @@ fn format_edge_124_where_epochs_end() {
 }
 
 #[test]
-fn format_edge_202_the_epoch_before_another() {
+fn previous_returns_the_preceding_epoch() {
     let mut epochs = cache(&[(2, 10), (4, 15), (10, 20)]);
     assert_eq!(raw(epochs.previous(epoch(10))), Some(4));
     assert_eq!(raw(epochs.previous(epoch(4))), Some(2));
@@ -121,7 +121,7 @@ fn format_edge_202_the_epoch_before_another() {
 }
 
 #[test]
-fn format_edge_203_the_epoch_behind_another() {
+fn next_and_entry_look_up_by_epoch() {
     let epochs = cache(&[(0, 0), (1, 100), (2, 200)]);
     let next = |of| raw(epochs.next(epoch(of)));
     assert_eq!([next(-1), next(0), next(1), next(2), next(100)], [Some(0), Some(1), Some(2), None, None]);
@@ -131,14 +131,14 @@ fn format_edge_203_the_epoch_behind_another() {
 }
 
 #[test]
-fn format_edge_204_the_epoch_of_an_offset() {
+fn epoch_for_offset_returns_the_covering_epoch() {
     let epochs = cache(&[(0, 10), (1, 20), (5, 30)]);
     let of = |at| epochs.epoch_for_offset(offset(at)).map(LeaderEpoch::get);
     assert_eq!([of(25), of(20), of(30), of(50), of(5)], [Some(1), Some(1), Some(5), Some(5), None]);
 }
 
 #[test]
-fn format_edge_205_leaders_that_wrote_nothing() {
+fn epoch_without_records_ends_at_its_start() {
     let mut epochs = assigned(&[(0, 0), (1, 0)]);
     assert_eq!((end(&epochs, 1, 0), end(&epochs, 0, 0)), ((1, 0), (0, 0)));
     assert_eq!((end(&epochs, 1, 5), end(&epochs, 0, 5)), ((1, 5), (0, 0)));
@@ -147,18 +147,22 @@ fn format_edge_205_leaders_that_wrote_nothing() {
 }
 
 #[test]
-fn format_edge_206_epochs_assigned_record_by_record() {
+fn repeated_assignments_keep_the_first_offset() {
     let epochs = assigned(&[(0, 0), (0, 1), (0, 2), (1, 3), (1, 4), (1, 5), (2, 6), (2, 7), (2, 8)]);
     assert_eq!(pairs(&epochs), [(0, 0), (1, 3), (2, 6)]);
     assert_eq!((end(&epochs, 0, 9), end(&epochs, 1, 9), end(&epochs, 2, 9)), ((0, 3), (1, 6), (2, 9)));
 }
 
 #[test]
-fn format_edge_207_an_empty_cache_bears_everything() {
+fn truncating_an_empty_cache_changes_nothing() {
     let mut epochs = LeaderEpochCache::new();
     assert_eq!(epochs.truncate_from_start(offset(7)), EpochChange::NONE);
     assert_eq!(epochs.truncate_from_end(offset(7)), EpochChange::NONE);
     assert_eq!((epochs.latest(), epochs.earliest()), (None, None));
+}
+
+#[test]
+fn clear_and_flush_always_writes_the_file() {
     let mut epochs = cache(&[(2, 6), (3, 8), (4, 11)]);
     assert_eq!(epochs.clear_and_flush(), EpochChange { changed: true, write: FileWrite::Now });
     assert_eq!(epochs.latest(), None);
@@ -166,7 +170,7 @@ fn format_edge_207_an_empty_cache_bears_everything() {
 }
 
 #[test]
-fn format_edge_208_both_truncations_leave_the_middle() {
+fn truncating_both_ends_keeps_the_middle() {
     let mut epochs = cache(&[(2, 6), (3, 8), (4, 11)]);
     assert_eq!(epochs.truncate_from_end(offset(11)), BACKGROUND);
     assert_eq!(epochs.truncate_from_start(offset(8)), BACKGROUND);
@@ -174,7 +178,7 @@ fn format_edge_208_both_truncations_leave_the_middle() {
 }
 
 #[test]
-fn an_assignment_is_written_at_once_and_a_known_one_not_at_all() {
+fn only_a_new_assignment_writes_the_file() {
     let mut epochs = LeaderEpochCache::new();
     let now = EpochChange { changed: true, write: FileWrite::Now };
     assert_eq!(epochs.assign(epoch(2), offset(6)), Ok(now));
@@ -194,7 +198,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(256))]
 
     #[test]
-    fn entries_always_ascend_in_both(
+    fn epochs_and_offsets_always_increase(
         steps in prop::collection::vec((0..4u8, -1..9i32, -1..20i64), 0..30),
     ) {
         let mut epochs = LeaderEpochCache::new();
@@ -206,7 +210,7 @@ proptest! {
                 _ => epochs.assign(epoch(e), offset(o)).unwrap_or(EpochChange::NONE),
             };
             prop_assert_eq!(change.changed, before != epochs);
-            prop_assert_eq!(change.write != FileWrite::None, change.changed, "the file is as the cache was");
+            prop_assert_eq!(change.write != FileWrite::None, change.changed, "the file is written only after a change");
             let ascend = epochs
                 .entries()
                 .windows(2)

@@ -40,7 +40,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_cause_stays() {
+    fn fence_keeps_the_first_cause() {
         let fence = Fence::default();
         assert!(!fence.is_set());
         fence.set(&"one");

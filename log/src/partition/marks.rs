@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn log_edge_106_the_high_watermark_is_clamped_to_the_log() {
+    fn high_watermark_is_clamped_to_the_log() {
         let mut marks = marks(2, 2, 10);
         assert_eq!(marks.set_high_watermark(Offset::new(50)).get(), 10);
         assert!(marks.high_watermark.place.is_some());
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_stable_offset_is_the_first_unstable_one_below_the_high_watermark() {
+    fn last_stable_offset_is_capped_by_the_high_watermark() {
         let mut marks = marks(0, 8, 10);
         assert_eq!(marks.last_stable().offset.get(), 8);
         marks.first_unstable = Some(Mark::at(Offset::new(5)));
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn the_recovery_point_never_lies_behind_the_log_end() {
+    fn recovery_point_never_exceeds_the_log_end() {
         let mut marks = marks(0, 0, 10);
         marks.recovery_point = Offset::new(9);
         marks.set_log_end(Offset::new(4), Place { segment: Offset::ZERO, position: 40 });
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flush_that_a_truncation_overtook_says_nothing() {
+    fn flush_overtaken_by_a_truncation_is_ignored() {
         let mut marks = marks(0, 0, 10);
         let begun = marks;
         assert!(marks.flushed(Offset::new(6), &begun));

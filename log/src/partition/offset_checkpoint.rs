@@ -154,7 +154,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_could_not_be_read_is_kept_once_and_never_overwritten() {
+    fn corrupt_file_is_backed_up_once() {
         let backend = kseg_io_backends::open("memory").expect("memory is always there");
         let names = backend.names();
         let text = |name: &str| {
@@ -166,8 +166,8 @@ mod tests {
         for (n, damage) in ["0\n1\nt 0 1x1\n", "0\n1\nt 0 1x1\n", "1\n", "\u{fffd}"].into_iter().enumerate() {
             names.write(Path::new("/points"), damage.as_bytes(), true).expect("written");
             assert!(file.read(names).expect("read").is_empty());
-            let told = file.damage().expect("damage").to_string();
-            assert!(told.contains("/points") && told.contains("line"), "{told}");
+            let message = file.damage().expect("damage").to_string();
+            assert!(message.contains("/points") && message.contains("line"), "{message}");
             file.write(names, [(&partition, Offset::new(n as i64))]).expect("written");
             assert!(file.damage().is_none());
             assert_eq!(text("/points"), Some(format!("0\n1\nt 0 {n}\n")));
@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn names_of_kept_files_are_known() {
+    fn backup_names_are_recognized() {
         for (name, kept) in [
             ("points.damaged", true),
             ("points.damaged.12", true),

@@ -295,7 +295,7 @@ mod tests {
     use crate::partition::open::OpenOptions;
 
     #[test]
-    fn log_edge_97_where_the_bound_has_no_place_a_read_tells_where_and_gives_nothing() {
+    fn read_without_a_bound_position_returns_no_data() {
         let backend = kseg_io_backends::open("memory").expect("memory is always there");
         let log = Log::open(std::path::Path::new("/data/t-0"), OpenOptions::new(backend)).expect("a log");
         for n in 0..6 {

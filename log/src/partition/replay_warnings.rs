@@ -90,20 +90,20 @@ mod tests {
     use kseg_format::ProducerId;
 
     #[test]
-    fn a_doubt_is_kept_once_and_so_many_at_most() {
-        let mut doubts = ReplayWarnings::default();
+    fn warnings_are_deduplicated_and_capped() {
+        let mut warnings = ReplayWarnings::default();
         for round in 0..2 {
             for n in 0..WARNINGS_MAX as i64 + 7 {
                 let reason = DoubtReason::Producer(ProducerStateError::UnknownTransaction {
                     producer: ProducerId::new(round),
                     first_offset: Offset::new(n),
                 });
-                doubts.add("0.log".into(), Some(n as u64), Offset::new(n), reason);
+                warnings.add("0.log".into(), Some(n as u64), Offset::new(n), reason);
             }
         }
-        let (first, more) = doubts.into_parts();
+        let (first, more) = warnings.into_parts();
         assert_eq!((first.len(), more), (WARNINGS_MAX, 14));
-        assert!(first.iter().all(|doubt| doubt.to_string().contains("producer 0")));
+        assert!(first.iter().all(|warning| warning.to_string().contains("producer 0")));
         assert!(first[3].to_string().starts_with("0.log: at position 3 (offset 3): "));
     }
 }

@@ -154,7 +154,7 @@ mod tests {
     use crate::partition::open::OpenOptions;
 
     #[test]
-    fn log_edge_89_a_segment_with_data_is_never_rolled_onto() {
+    fn roll_never_replaces_a_segment_with_data() {
         let backend = kseg_io_backends::open("memory").expect("memory is always there");
         let log = Log::open(std::path::Path::new("/data/t-0"), OpenOptions::new(backend)).expect("a log");
         let mut batch = RecordBatchBuilder::new(BatchOptions::default());

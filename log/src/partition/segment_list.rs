@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn seg_05_ranges_include_the_segment_that_contains_their_start() {
+    fn range_includes_the_segment_containing_its_start() {
         let list = list(&[0, 100, 200]);
         assert_eq!(range(&list, 50, 150), Some(vec![0, 100]));
         assert_eq!(range(&list, 0, 100), Some(vec![0]));
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn log_edge_66_a_segment_replaces_the_one_with_its_base() {
+    fn segment_replaces_one_with_the_same_base() {
         let first = list(&[40, 80]);
         let again = list(&[40]);
         let replaced = first.with(again.as_slice()[0].clone());
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn a_list_is_in_order_whatever_it_is_made_of() {
+    fn list_is_sorted_for_any_input_order() {
         let (few, again) = (list(&[9, 40, 80]), list(&[40]));
         let mixed = [&few.as_slice()[2], &few.as_slice()[1], &again.as_slice()[0], &few.as_slice()[0]];
         let made: Segments = mixed.into_iter().cloned().collect();
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn log_edge_67_and_68_ranges_of_offsets() {
+    fn range_excludes_its_end_offset() {
         let four = list(&[1, 2, 3, 4]);
         assert_eq!(range(&four, 1, 1), Some(vec![]));
         assert_eq!(range(&four, 2, 1), None);
@@ -195,11 +195,15 @@ mod tests {
     }
 
     #[test]
-    fn log_edge_69_and_71_what_lies_above_and_what_is_sealed() {
+    fn above_returns_segments_with_a_greater_base() {
         let above = |list: &Segments, offset| bases(list.above(Offset::new(offset)));
         let odd = list(&[1, 3, 5, 7, 9]);
         assert_eq!(above(&odd, 0), [1, 3, 5, 7, 9]);
         assert_eq!((above(&odd, 1), above(&odd, 8), above(&odd, 9)), (vec![3, 5, 7, 9], vec![9], vec![]));
+    }
+
+    #[test]
+    fn range_up_to_the_active_base_returns_sealed_segments() {
         // The sealed segments from an offset onwards.
         let sealed = |list: &Segments, from: i64| {
             let active = list.active().expect("a segment").base_offset();
@@ -211,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn log_edge_72_sizes_add_up_beyond_32_bits() {
+    fn total_size_can_exceed_i32() {
         let backend = kseg_io_backends::open("memory").expect("memory is always there");
         let full = |base| {
             let (dir, base) = (std::path::Path::new("/t-0"), Offset::new(base));
@@ -223,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn log_edge_70_floors() {
+    fn floor_finds_the_nearest_base_at_or_below() {
         let list = list(&[1, 3, 5, 7]);
         let floor = |o| list.floor_index(Offset::new(o)).map(|i| list.as_slice()[i].base_offset().get());
         assert_eq!((floor(0), floor(2), floor(3), floor(9)), (None, Some(1), Some(3), Some(7)));

@@ -499,7 +499,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_list_is_read_as_it_was_written_and_not_at_all_where_some_is_missing() {
+    fn swap_list_round_trips_and_rejects_partial_input() {
         let kinds = vec![FileKind::Log, FileKind::OffsetIndex, FileKind::TimeIndex, FileKind::TxnIndex];
         let list = SwapList {
             old: vec![Offset::new(0), Offset::new(7)],
@@ -516,7 +516,7 @@ mod tests {
     }
 
     #[test]
-    fn names_of_lists() {
+    fn swap_list_names_round_trip() {
         for suffix in [Suffix::None, Suffix::Cleaned, Suffix::Swap] {
             let name = list_name(Offset::new(42), suffix);
             assert_eq!(parse_list_name(&name), Some((Offset::new(42), suffix)));

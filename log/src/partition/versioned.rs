@@ -47,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_write_is_counted_and_no_read() {
+    fn only_writes_change_the_version() {
         let value = Versioned::new(1);
         let before = value.version();
         assert_eq!((*value.read(), value.version()), (1, before));

@@ -302,7 +302,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_snapshot_tells_of_the_last_batch_and_the_open_transaction() {
+    fn entry_round_trips_through_a_snapshot() {
         let snapshot = SnapshotEntry {
             producer_id: ProducerId::new(1001),
             producer_epoch: Some(ProducerEpoch::new(2)),

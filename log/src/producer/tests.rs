@@ -146,11 +146,11 @@ fn name(result: Result<BatchEffect, ProducerStateError>) -> &'static str {
 }
 
 #[test]
-fn format_edge_94_sequences_and_epochs_of_a_client() {
+fn client_sequences_and_epochs_are_validated() {
     let mut state = ProducerState::for_tests();
     state.append(CLIENT, data(1, 0, 0, 0)).unwrap();
     state.append(CLIENT, data(1, 0, 1, 1)).unwrap();
-    // One record of a known batch of two is no duplicate of it.
+    // A batch that only overlaps a cached batch is not a duplicate.
     assert_eq!(
         name(state.check(CLIENT, TestBatch { records: 2, ..data(1, 0, 1, 2) })),
         "OutOfOrderSequenceException"
@@ -164,7 +164,7 @@ fn format_edge_94_sequences_and_epochs_of_a_client() {
 }
 
 #[test]
-fn format_edge_95_a_producer_known_by_a_marker_alone() {
+fn producer_known_only_by_a_marker_starts_at_zero() {
     let mut state = ProducerState::for_tests();
     assert_eq!(state.end(1, 2, ABORT, 100), None);
     assert_eq!(name(state.check(CLIENT, data(1, 0, 0, 101))), "InvalidProducerEpochException");
@@ -173,7 +173,7 @@ fn format_edge_95_a_producer_known_by_a_marker_alone() {
 }
 
 #[test]
-fn format_edge_96_sequences_wrap() {
+fn sequences_wrap_around() {
     let mut state = ProducerState::for_tests();
     state.append(REPLICATION, data(1, 0, i32::MAX, 0)).unwrap();
     assert_eq!(name(state.check(CLIENT, data(1, 0, 1, 1))), "OutOfOrderSequenceException");
@@ -188,7 +188,7 @@ fn format_edge_96_sequences_wrap() {
 }
 
 #[test]
-fn format_edge_97_replication_believes_sequences() {
+fn replication_skips_sequence_validation() {
     let mut state = ProducerState::for_tests();
     state.append(REPLICATION, data(1, 0, 16, 0)).unwrap();
     assert_eq!(raw(state.entry(1).last_sequence()), 16);
@@ -200,7 +200,7 @@ fn format_edge_97_replication_believes_sequences() {
 }
 
 #[test]
-fn format_edge_98_a_marker_with_a_higher_epoch_forgets_batches() {
+fn marker_with_a_higher_epoch_clears_batches() {
     let mut state = ProducerState::for_tests();
     state.append(CLIENT, data(1, 0, 0, 0)).unwrap();
     state.end(1, 1, ABORT, 1);
@@ -215,7 +215,7 @@ fn format_edge_98_a_marker_with_a_higher_epoch_forgets_batches() {
 }
 
 #[test]
-fn format_edge_99_a_marker_with_the_same_epoch_keeps_batches() {
+fn marker_with_the_same_epoch_keeps_batches() {
     let mut state = ProducerState::for_tests();
     state.append(CLIENT, in_transaction(1, 0, 0, 0)).unwrap();
     assert_eq!(state.end(1, 0, COMMIT, 1), Some((0, 2)));
@@ -226,7 +226,7 @@ fn format_edge_99_a_marker_with_the_same_epoch_keeps_batches() {
 }
 
 #[test]
-fn format_edge_100_and_log_edge_240_a_plain_batch_in_a_transaction() {
+fn plain_batch_inside_a_transaction_is_rejected() {
     let mut state = ProducerState::for_tests();
     state.append(CLIENT, in_transaction(1, 0, 0, 0)).unwrap();
     for origin in [CLIENT, COORDINATOR, REPLICATION, Origin::RaftLeader] {
@@ -236,7 +236,7 @@ fn format_edge_100_and_log_edge_240_a_plain_batch_in_a_transaction() {
 }
 
 #[test]
-fn format_edge_101_coordinators_of_lower_epochs_are_fenced() {
+fn older_coordinator_epochs_are_fenced() {
     let mut state = ProducerState::for_tests();
     let mut end = |origin, epoch, coordinator, offset| {
         state.end_as(origin, V0, (1, epoch), (ABORT, coordinator), offset)
@@ -251,17 +251,17 @@ fn format_edge_101_coordinators_of_lower_epochs_are_fenced() {
 }
 
 #[test]
-fn an_epoch_that_is_not_above_the_known_one_is_not_called_below_it() {
-    let told = |epoch, known| {
+fn epoch_error_distinguishes_equal_from_lower() {
+    let message = |epoch, known| {
         let (producer, offset) = (ProducerId::new(1), Offset::new(3));
         ProducerStateError::InvalidProducerEpoch { producer, offset, epoch, known }.to_string()
     };
-    assert_eq!(told(0, 0), "producer 1 at offset 3: epoch 0 is not above the current epoch 0");
-    assert_eq!(told(0, 1), "producer 1 at offset 3: epoch 0 is below the current epoch 1");
+    assert_eq!(message(0, 0), "producer 1 at offset 3: epoch 0 is not above the current epoch 0");
+    assert_eq!(message(0, 1), "producer 1 at offset 3: epoch 0 is below the current epoch 1");
 }
 
 #[test]
-fn format_edge_102_a_coordinator_s_batches_have_no_sequence() {
+fn coordinator_batches_have_no_sequence() {
     let mut state = ProducerState::for_tests();
     state.append(COORDINATOR, in_transaction(1, 0, -1, 0)).unwrap();
     state.append(COORDINATOR, in_transaction(1, 0, -1, 1)).unwrap();
@@ -270,7 +270,7 @@ fn format_edge_102_a_coordinator_s_batches_have_no_sequence() {
 }
 
 #[test]
-fn format_edge_103_the_first_unstable_offset_follows_markers_and_watermark() {
+fn first_unstable_offset_follows_markers_and_watermark() {
     let mut state = ProducerState::for_tests();
     state.append(CLIENT, in_transaction(1, 0, 0, 99)).unwrap();
     state.append(CLIENT, in_transaction(2, 0, 0, 105)).unwrap();
@@ -290,7 +290,7 @@ fn format_edge_103_the_first_unstable_offset_follows_markers_and_watermark() {
 }
 
 #[test]
-fn format_edge_104_the_last_stable_offset_recorded_with_a_transaction() {
+fn completed_transaction_records_the_last_stable_offset() {
     let mut state = ProducerState::for_tests();
     for (id, offset) in [(1, 10), (2, 20), (3, 30)] {
         state.append(CLIENT, in_transaction(id, 0, 0, offset)).unwrap();
@@ -301,7 +301,7 @@ fn format_edge_104_the_last_stable_offset_recorded_with_a_transaction() {
 }
 
 #[test]
-fn format_edge_105_one_append_with_many_transactions() {
+fn one_append_can_complete_several_transactions() {
     let mut state = ProducerState::for_tests();
     state.append(CLIENT, in_transaction(1, 0, 0, 0)).unwrap();
     let mut update = ProducerUpdate::new(REPLICATION, None);
@@ -332,7 +332,7 @@ fn format_edge_105_one_append_with_many_transactions() {
 }
 
 #[test]
-fn format_edge_106_an_update_that_is_dropped_leaves_no_trace() {
+fn dropped_update_leaves_the_state_unchanged() {
     let mut state = ProducerState::for_tests();
     state.append(CLIENT, data(1, 0, 0, 0)).unwrap();
     let before = state.entry(1).clone();
@@ -346,7 +346,7 @@ fn format_edge_106_an_update_that_is_dropped_leaves_no_trace() {
 }
 
 #[test]
-fn format_edge_111_idle_producers_expire() {
+fn idle_producers_expire() {
     let mut state = ProducerState::for_tests();
     state.append(CLIENT, data(1, 0, 0, 0)).unwrap();
     state.append(CLIENT, in_transaction(2, 0, 0, 1)).unwrap();
@@ -359,14 +359,14 @@ fn format_edge_111_idle_producers_expire() {
 }
 
 #[test]
-fn log_edge_287_expiry_is_at_the_limit() {
+fn producer_expires_exactly_at_the_limit() {
     let mut state = ProducerState::new(200, 900_000);
     state.append(CLIENT, TestBatch { timestamp: 1000, ..data(1, 0, 0, 0) }).unwrap();
     assert_eq!((state.expire(1199), state.expire(1200)), (0, 1));
 }
 
 #[test]
-fn a_transaction_that_waits_for_the_high_watermark_is_something_to_lose() {
+fn state_with_an_unreplicated_transaction_is_not_empty() {
     let mut state = ProducerState::new(200, 900_000);
     assert!(state.is_empty());
     state.append(CLIENT, TestBatch { timestamp: 1000, ..in_transaction(1, 0, 0, 0) }).unwrap();
@@ -379,7 +379,7 @@ fn a_transaction_that_waits_for_the_high_watermark_is_something_to_lose() {
 }
 
 #[test]
-fn format_edge_112_and_209_a_control_batch_without_records() {
+fn empty_control_batch_creates_a_blank_entry() {
     let mut state = ProducerState::for_tests();
     for _ in 0..2 {
         state.append(REPLICATION, control(23423, 7, 0)).unwrap();
@@ -389,13 +389,19 @@ fn format_edge_112_and_209_a_control_batch_without_records() {
         assert_eq!((entry.batches().len(), entry.transaction_start()), (0, None));
         assert_eq!(state.map_end(), Offset::new(1));
     }
+}
+
+#[test]
+fn empty_control_batch_does_not_end_a_transaction() {
+    let mut state = ProducerState::for_tests();
+    state.append(REPLICATION, control(23423, 7, 0)).unwrap();
     state.append(CLIENT, in_transaction(1, 0, 0, 1)).unwrap();
     state.append(REPLICATION, control(1, 0, 2)).unwrap();
     assert_eq!(state.unstable(), Some(1));
 }
 
 #[test]
-fn format_edge_113_late_transactions() {
+fn late_transactions_are_detected() {
     const LATE_MS: i64 = 900_000 + 300_000;
     let mut state = ProducerState::for_tests();
     let at = |timestamp, batch| TestBatch { timestamp, ..batch };
@@ -412,7 +418,7 @@ fn format_edge_113_late_transactions() {
 }
 
 #[test]
-fn format_edge_116_and_log_edge_141_duplicates() {
+fn only_exact_recent_batches_are_duplicates() {
     let mut state = ProducerState::for_tests();
     for batch in 0..6 {
         state
@@ -432,7 +438,7 @@ fn format_edge_116_and_log_edge_141_duplicates() {
 }
 
 #[test]
-fn log_edge_142_duplicates_of_a_follower_are_appended() {
+fn replicated_duplicates_are_appended() {
     let mut state = ProducerState::for_tests();
     state.append(REPLICATION, data(1, 0, 0, 0)).unwrap();
     state.append(REPLICATION, data(1, 0, 0, 1)).unwrap();
@@ -440,7 +446,7 @@ fn log_edge_142_duplicates_of_a_follower_are_appended() {
 }
 
 #[test]
-fn log_edge_143_older_epochs_are_refused() {
+fn older_epochs_are_rejected_except_from_replication() {
     let mut state = ProducerState::for_tests();
     state.append(CLIENT, data(1, 3, 0, 0)).unwrap();
     for origin in [CLIENT, COORDINATOR, Origin::RaftLeader] {
@@ -452,7 +458,7 @@ fn log_edge_143_older_epochs_are_refused() {
 }
 
 #[test]
-fn log_edge_232_and_format_edge_151_epochs_of_version_2_markers() {
+fn v2_marker_must_bump_the_epoch() {
     let mut state = ProducerState::for_tests();
     state.append(CLIENT, in_transaction(1, 3, 0, 0)).unwrap();
     let mut end = |epoch, offset| state.end_as(COORDINATOR, V2, (1, epoch), (COMMIT, 0), offset);
@@ -465,7 +471,7 @@ fn log_edge_232_and_format_edge_151_epochs_of_version_2_markers() {
 }
 
 #[test]
-fn log_edge_233_epochs_of_earlier_markers() {
+fn marker_before_v2_may_keep_the_epoch() {
     for version in [TransactionVersion::V0, TransactionVersion::V1] {
         let mut state = ProducerState::for_tests();
         state.append(CLIENT, in_transaction(1, 3, 0, 0)).unwrap();
@@ -476,7 +482,7 @@ fn log_edge_233_epochs_of_earlier_markers() {
 }
 
 #[test]
-fn log_edge_234_the_largest_epoch_may_repeat() {
+fn v2_marker_may_repeat_the_largest_epoch() {
     let mut state = ProducerState::for_tests();
     state.append(CLIENT, in_transaction(1, i16::MAX, 0, 0)).unwrap();
     let end = state.end_as(COORDINATOR, V2, (1, i16::MAX), (COMMIT, 0), 1);
@@ -484,7 +490,7 @@ fn log_edge_234_the_largest_epoch_may_repeat() {
 }
 
 #[test]
-fn log_edge_235_a_marker_without_a_version() {
+fn only_replicated_markers_may_omit_the_version() {
     let mut state = ProducerState::for_tests();
     state.append(CLIENT, in_transaction(1, 3, 0, 0)).unwrap();
     let mut end = |origin, epoch| state.end_as(origin, None, (1, epoch), (COMMIT, 0), 1);
@@ -494,7 +500,7 @@ fn log_edge_235_a_marker_without_a_version() {
 }
 
 #[test]
-fn log_edge_236_markers_for_nobody() {
+fn marker_for_an_unknown_producer_is_accepted() {
     let mut state = ProducerState::for_tests();
     for offset in [0, 1] {
         assert_eq!(state.end_as(COORDINATOR, V2, (1, 0), (COMMIT, 0), offset), Ok(None));
@@ -502,14 +508,14 @@ fn log_edge_236_markers_for_nobody() {
 }
 
 #[test]
-fn log_edge_239_a_transaction_does_not_begin_with_an_older_epoch() {
+fn transaction_cannot_begin_with_an_older_epoch() {
     let mut state = ProducerState::for_tests();
     state.append(CLIENT, data(1, 4, 0, 0)).unwrap();
     assert_eq!(name(state.check(CLIENT, in_transaction(1, 3, 0, 1))), "InvalidProducerEpochException");
 }
 
 #[test]
-fn log_edge_258_epochs_that_come_and_go() {
+fn recurring_epoch_keeps_batches_only_within_one_update() {
     let filled = || {
         let mut state = ProducerState::for_tests();
         for sequence in 0..3 {
@@ -539,7 +545,7 @@ fn log_edge_258_epochs_that_come_and_go() {
 }
 
 #[test]
-fn log_edge_282_and_283_compacted_batches_keep_their_range() {
+fn compacted_batch_keeps_its_sequence_range() {
     let mut state = ProducerState::for_tests();
     state.append(REPLICATION, TestBatch { records: 4, ..data(1, 0, 0, 23) }).unwrap();
     let entry = state.entry(1);
@@ -551,7 +557,7 @@ fn log_edge_282_and_283_compacted_batches_keep_their_range() {
 }
 
 #[test]
-fn log_edge_289_what_is_listed_of_producers() {
+fn producers_lists_sequences_and_transactions() {
     let mut state = ProducerState::for_tests();
     for sequence in 0..5 {
         state.append(CLIENT, in_transaction(1, 5, sequence, i64::from(sequence))).unwrap();
@@ -579,7 +585,7 @@ fn log_edge_289_what_is_listed_of_producers() {
 }
 
 #[test]
-fn format_edge_192_one_append_on_top_of_known_batches() {
+fn working_copy_tracks_the_batches_of_one_append() {
     let mut state = ProducerState::for_tests();
     state.append(CLIENT, data(1, 0, 0, 9)).unwrap();
     let five = |sequence, offset| TestBatch { records: 5, ..in_transaction(1, 0, sequence, offset) };
@@ -609,7 +615,7 @@ fn format_edge_192_one_append_on_top_of_known_batches() {
 }
 
 #[test]
-fn format_edge_193_the_place_of_a_transaction_is_kept() {
+fn transaction_start_keeps_its_segment_position() {
     let mut state = ProducerState::for_tests();
     let place = SegmentPosition { segment_base: Offset::new(990_000), position: 234_224 };
     let mut update = ProducerUpdate::new(CLIENT, V0);
@@ -621,7 +627,7 @@ fn format_edge_193_the_place_of_a_transaction_is_kept() {
 }
 
 #[test]
-fn format_edge_201_a_higher_epoch_begins_at_zero() {
+fn higher_epoch_must_start_at_sequence_zero() {
     let mut state = ProducerState::for_tests();
     for sequence in 0..3 {
         state.append(CLIENT, data(1, 0, sequence, i64::from(sequence))).unwrap();
@@ -631,7 +637,7 @@ fn format_edge_201_a_higher_epoch_begins_at_zero() {
 }
 
 #[test]
-fn batches_without_a_producer_mean_nothing() {
+fn batches_without_a_producer_are_ignored() {
     let state = ProducerState::for_tests();
     for id in [-1, -2, i64::MIN] {
         let mut update = ProducerUpdate::new(CLIENT, None);
@@ -714,7 +720,7 @@ proptest! {
 
     /// Arbitrary header bytes never cause a panic.
     #[test]
-    fn any_header_has_an_answer(
+    fn arbitrary_headers_never_panic(
         fields in prop::collection::vec(prop::array::uniform20(any::<u8>()), 0..8), origin in 0..3usize,
     ) {
         let mut state = ProducerState::for_tests();

@@ -137,7 +137,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn log_edge_299_a_guard_allows_itself_alone() {
+    fn guard_matches_only_itself() {
         let (one, other) = (VerificationGuard::new(1), VerificationGuard::new(2));
         assert!(!VerificationGuard::allows(None, None));
         assert!(!VerificationGuard::allows(Some(one), Some(other)));

@@ -296,7 +296,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn due_work_runs_in_order_with_the_clock_at_its_time() {
+    fn tasks_run_in_order_at_their_due_time() {
         let clock = Arc::new(ManualClock::new(1000));
         let scheduler = ManualScheduler::new(clock.clone());
         let seen = Arc::new(Mutex::new(Vec::new()));
@@ -310,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn periodic_work_ends_at_the_last_moment_of_the_clock() {
+    fn periodic_task_stops_when_the_clock_saturates() {
         fn again(scheduler: &Arc<ManualScheduler>, runs: &Arc<Mutex<u32>>) {
             let next = (scheduler.clone(), runs.clone());
             scheduler.schedule(
@@ -332,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn a_thread_runs_what_is_due_before_it_ends() {
+    fn thread_scheduler_runs_due_tasks_before_exit() {
         let seen = Arc::new(Mutex::new(Vec::new()));
         let scheduler = ThreadScheduler::start().expect("a thread");
         for (delay, name) in [(0, "a"), (0, "b"), (3_600_000, "never"), (u64::MAX, "never")] {

@@ -11,7 +11,7 @@ use kseg_log::{Error, Log, Observer, OpenOptions};
 use crate::support::*;
 
 #[test]
-fn seg_03_a_set_of_batches_larger_than_a_segment_is_refused() {
+fn append_larger_than_a_segment_is_rejected() {
     let bench = Bench::new(&[("internal.segment.bytes", "1000"), ("max.message.bytes", "1048576")]);
     let log = bench.open();
     let before = bench.files();
@@ -26,13 +26,13 @@ fn seg_03_a_set_of_batches_larger_than_a_segment_is_refused() {
 }
 
 #[test]
-fn format_edge_88_and_log_edge_138_limits_of_a_batch_and_of_a_set() {
+fn follower_ignores_the_batch_limit_but_not_the_segment_size() {
     let bench = Bench::new(&[("max.message.bytes", "200")]);
     let log = bench.open();
     let refused =
         log.append_as_leader(batch(1, 1, 201), LeaderEpoch::new(0), Origin::Client).expect_err("too large");
     assert_eq!(refused.kafka_name(), "RecordTooLargeException");
-    log.append_as_follower(batch(1, 1, 201).freeze(), LeaderEpoch::new(0)).expect("followers take it");
+    log.append_as_follower(batch(1, 1, 201).freeze(), LeaderEpoch::new(0)).expect("followers accept it");
     log.update_config(config(&[("internal.segment.bytes", "300")])).expect("valid");
     let leads = log.append_as_leader(batch(1, 1, 301), LeaderEpoch::new(0), Origin::Client);
     assert_eq!(kafka_name(leads), "RecordBatchTooLargeException");
@@ -41,7 +41,7 @@ fn format_edge_88_and_log_edge_138_limits_of_a_batch_and_of_a_set() {
 }
 
 #[test]
-fn seg_04_a_lowered_segment_size_holds_for_the_next_append() {
+fn lowered_segment_size_applies_to_the_next_append() {
     let bench = Bench::new(&[]);
     let log = bench.open();
     for _ in 0..5 {
@@ -54,7 +54,7 @@ fn seg_04_a_lowered_segment_size_holds_for_the_next_append() {
 }
 
 #[test]
-fn seg_01_equality_with_segment_bytes_does_not_roll() {
+fn exactly_filling_a_segment_does_not_roll() {
     let bench = Bench::new(&[("internal.segment.bytes", "3000")]);
     let log = bench.open();
     for _ in 0..7 {
@@ -64,7 +64,7 @@ fn seg_01_equality_with_segment_bytes_does_not_roll() {
 }
 
 #[test]
-fn log_edge_105_a_raft_leader_gives_its_offsets() {
+fn raft_leader_must_append_at_the_log_end() {
     let log = Bench::new(&[]).open();
     lead(&log, 3, 1, 200);
     let raft =
@@ -74,7 +74,7 @@ fn log_edge_105_a_raft_leader_gives_its_offsets() {
 }
 
 #[test]
-fn log_edge_107_a_high_watermark_that_was_there_is_no_change() {
+fn high_watermark_update_returns_the_clamped_value() {
     let log = Bench::new(&[]).open();
     lead(&log, 100, 1, 2000);
     let changed = [99, 99, 100, 100, 101].map(|offset| {
@@ -85,7 +85,7 @@ fn log_edge_107_a_high_watermark_that_was_there_is_no_change() {
 }
 
 #[test]
-fn log_edge_134_every_batch_of_a_followers_append_is_indexed() {
+fn every_batch_of_a_follower_append_is_indexed() {
     let batches: Vec<_> = (0..100).map(|n| batch_at(n, 1, 100 + n, 100)).collect();
     for at_once in [false, true] {
         let log = Bench::new(&[("index.interval.bytes", "1")]).open();
@@ -120,7 +120,7 @@ fn three_of_every_format(base: i64) -> Vec<bytes::BytesMut> {
 }
 
 #[test]
-fn log_edge_136_offsets_below_the_log_end_are_refused_in_every_format() {
+fn offsets_below_the_log_end_are_rejected_in_every_format() {
     for bytes in three_of_every_format(0) {
         let log = Bench::new(&[]).open();
         lead(&log, 3, 1, 200);
@@ -130,7 +130,7 @@ fn log_edge_136_offsets_below_the_log_end_are_refused_in_every_format() {
 }
 
 #[test]
-fn log_edge_137_the_refusal_carries_the_first_and_last_offset_in_every_format() {
+fn unexpected_offset_error_has_the_first_and_last_offset() {
     for bytes in three_of_every_format(4) {
         let log = Bench::new(&[]).open();
         log.truncate_fully_and_start_at(Offset::new(7), None).expect("an empty log");
@@ -141,7 +141,7 @@ fn log_edge_137_the_refusal_carries_the_first_and_last_offset_in_every_format() 
 }
 
 #[test]
-fn log_edge_139_a_compacted_log_wants_keys_and_names_the_records_without() {
+fn compacted_log_rejects_and_identifies_keyless_records() {
     for missing in [0, 1] {
         let log = Bench::new(&[("cleanup.policy", "compact")]).open();
         let mut builder = RecordBatchBuilder::new(BatchOptions::default());
@@ -163,14 +163,14 @@ fn log_edge_139_a_compacted_log_wants_keys_and_names_the_records_without() {
 }
 
 #[test]
-fn log_edge_140_a_clients_batch_begins_at_0() {
+fn client_batch_must_have_base_offset_zero() {
     let log = Bench::new(&[]).open();
     let refused = log.append_as_leader(batch_at(1, 1, 1, 100), LeaderEpoch::new(0), Origin::Client);
     assert_eq!(kafka_name(refused), "InvalidRecordException");
 }
 
 #[test]
-fn log_edge_158_and_278_an_old_format_empties_the_leader_epochs() {
+fn epoch_cache_restarts_after_a_legacy_message() {
     let log = Bench::new(&[]).open();
     lead(&log, 1, 1, 100);
     assert_eq!(epochs(&log), [(0, 0)]);
@@ -182,7 +182,7 @@ fn log_edge_158_and_278_an_old_format_empties_the_leader_epochs() {
 }
 
 #[test]
-fn log_edge_253_times_of_clients_within_the_next_hour() {
+fn client_timestamps_may_be_at_most_an_hour_ahead() {
     let log = Bench::new(&[]).open();
     let at = |time| log.append_as_leader(batch(1, time, 100), LeaderEpoch::new(0), Origin::Client);
     at(10_000_000 + 3_600_000).expect("an hour ahead");
@@ -190,7 +190,7 @@ fn log_edge_253_times_of_clients_within_the_next_hour() {
 }
 
 #[test]
-fn log_edge_276_an_append_tells_its_first_offset() {
+fn append_returns_its_first_offset() {
     let log = Bench::new(&[]).open();
     let firsts = [0, 1, 2].map(|n| {
         if n == 2 {
@@ -202,7 +202,7 @@ fn log_edge_276_an_append_tells_its_first_offset() {
 }
 
 #[test]
-fn log_edge_288_a_follower_takes_batches_of_several_producers_at_once() {
+fn follower_appends_batches_of_several_producers_at_once() {
     let log = Bench::new(&[("message.timestamp.type", "LogAppendTime")]).open();
     let mut all = bytes::BytesMut::new();
     for id in 1..=4 {
@@ -221,7 +221,7 @@ fn log_edge_288_a_follower_takes_batches_of_several_producers_at_once() {
 }
 
 #[test]
-fn log_edge_297_an_observer_is_told_of_each_new_high_watermark() {
+fn observer_is_notified_of_each_new_high_watermark() {
     let seen = Arc::new(Mutex::new(Vec::new()));
     let observer = || {
         let seen = seen.clone();
@@ -253,7 +253,7 @@ fn log_edge_297_an_observer_is_told_of_each_new_high_watermark() {
 }
 
 #[test]
-fn idx_04_a_segment_rolls_when_a_relative_offset_would_overflow() {
+fn segment_rolls_before_a_relative_offset_overflows() {
     const M: i64 = i32::MAX as i64;
     let bench = Bench::new(&[]);
     let log = bench.open();
@@ -272,7 +272,7 @@ fn idx_04_a_segment_rolls_when_a_relative_offset_would_overflow() {
 }
 
 #[test]
-fn log_07_and_log_edge_135_and_format_edge_91_given_offsets_have_to_go_on_from_the_log_end() {
+fn follower_offsets_must_increase_but_may_have_gaps() {
     let bench = Bench::new(&[]);
     let log = bench.open();
     follow(&log, 0, 99).expect("an append");
@@ -295,7 +295,7 @@ fn log_07_and_log_edge_135_and_format_edge_91_given_offsets_have_to_go_on_from_t
 }
 
 #[test]
-fn log_14_records_whose_time_is_absurd_are_refused() {
+fn timestamp_limits_apply_only_to_create_time() {
     let bench = Bench::new(&[
         ("message.timestamp.before.max.ms", "3600000"),
         ("message.timestamp.after.max.ms", "60000"),
@@ -320,7 +320,7 @@ fn log_14_records_whose_time_is_absurd_are_refused() {
 }
 
 #[test]
-fn format_edge_92_a_flipped_bit_is_refused_and_names_its_batch() {
+fn checksum_error_reports_the_batch_position() {
     let bench = Bench::new(&[]);
     let log = bench.open();
     let mut two = batch_at(0, 1, 1, 100);
@@ -333,7 +333,7 @@ fn format_edge_92_a_flipped_bit_is_refused_and_names_its_batch() {
 }
 
 #[test]
-fn format_edge_92_an_incomplete_batch_at_the_end_is_left_out() {
+fn incomplete_trailing_batch_is_dropped() {
     let bench = Bench::new(&[]);
     let log = bench.open();
     let mut bytes = batch_at(0, 2, 1, 100);
@@ -347,7 +347,7 @@ fn format_edge_92_an_incomplete_batch_at_the_end_is_left_out() {
 }
 
 #[test]
-fn log_edge_230_and_format_edge_90_a_follower_leaves_out_newer_epochs() {
+fn follower_drops_batches_from_newer_epochs() {
     let bench = Bench::new(&[]);
     let log = bench.open();
     let with_epoch = |base, epoch| {
@@ -367,7 +367,7 @@ fn log_edge_230_and_format_edge_90_a_follower_leaves_out_newer_epochs() {
 }
 
 #[test]
-fn log_edge_277_a_leader_stamps_its_epoch_and_a_follower_keeps_it() {
+fn leader_stamps_its_epoch_on_the_batch() {
     let bench = Bench::new(&[]);
     let log = bench.open();
     log.append_as_leader(batch(1, 1, 100), LeaderEpoch::new(72), Origin::Client).expect("an append");
@@ -392,7 +392,7 @@ fn an_append_below_the_base_of_the_active_segment_is_refused() {
 }
 
 #[test]
-fn log_edge_86_and_87_a_roll_replaces_an_empty_segment_or_starts_one() {
+fn roll_replaces_an_empty_segment_or_starts_a_new_one() {
     let bench = Bench::new(&[]);
     let log = bench.open();
     log.roll(None).expect("an empty active segment is replaced");
@@ -412,7 +412,7 @@ fn offsets_at_the_end_of_their_range_are_refused() {
     let bench = Bench::new(&[]);
     let log = bench.open();
     assert!(follow(&log, i64::MAX, i64::MAX).is_err());
-    follow(&log, i64::MAX - 1, i64::MAX - 1).expect("the last one there is");
+    follow(&log, i64::MAX - 1, i64::MAX - 1).expect("the largest offset");
     assert!(log.append_as_leader(batch(1, 1, 100), LeaderEpoch::new(0), Origin::Client).is_err());
     assert_eq!(log.log_end_offset().get(), i64::MAX);
     // A last offset below the base offset names no record.
@@ -427,7 +427,7 @@ fn offsets_at_the_end_of_their_range_are_refused() {
 }
 
 #[test]
-fn a_configuration_that_contradicts_itself_is_not_put_in_force() {
+fn invalid_config_update_is_not_applied() {
     let log = Bench::new(&[]).open();
     let before = log.config();
     let wrong = kseg_log::LogConfig { segment_bytes: -1, ..(*before).clone() };
@@ -436,7 +436,7 @@ fn a_configuration_that_contradicts_itself_is_not_put_in_force() {
 }
 
 #[test]
-fn format_edge_87_a_client_s_batch_begins_at_0() {
+fn base_offset_is_checked_first_and_only_for_clients() {
     let bench = Bench::new(&[("max.message.bytes", "200")]);
     let log = bench.open();
     // Its size and checksum are not checked yet either.
@@ -450,12 +450,13 @@ fn format_edge_87_a_client_s_batch_begins_at_0() {
         .append_as_leader(bytes, LeaderEpoch::new(0), Origin::Coordinator)
         .expect_err("now the size counts");
     assert_eq!(refused.kafka_name(), "RecordTooLargeException");
-    log.append_as_leader(batch_at(5, 1, 1, 100), LeaderEpoch::new(0), Origin::Coordinator).expect("its own");
+    log.append_as_leader(batch_at(5, 1, 1, 100), LeaderEpoch::new(0), Origin::Coordinator)
+        .expect("coordinators are exempt");
     assert_eq!(log.log_end_offset().get(), 1);
 }
 
 #[test]
-fn format_edge_88_a_set_too_large_leaves_its_epoch() {
+fn oversized_append_still_records_its_epoch() {
     let bench = Bench::new(&[("internal.segment.bytes", "1000")]);
     let log = bench.open();
     let refused = log
@@ -466,7 +467,7 @@ fn format_edge_88_a_set_too_large_leaves_its_epoch() {
 }
 
 #[test]
-fn an_epoch_of_a_refused_set_begins_anew_with_the_next_batch() {
+fn epoch_of_a_rejected_append_restarts_at_a_lower_offset() {
     for (base, starts) in [(2, vec![2]), (5, vec![5]), (7, vec![5])] {
         let bench = Bench::new(&[("internal.segment.bytes", "1000")]);
         let log = bench.open();
@@ -482,7 +483,7 @@ fn an_epoch_of_a_refused_set_begins_anew_with_the_next_batch() {
 }
 
 #[test]
-fn format_edge_85_a_batch_compressed_anew_must_keep_to_the_limit_too() {
+fn size_limit_applies_after_recompression() {
     let mut builder = RecordBatchBuilder::new(BatchOptions { codec: Codec::Gzip, ..BatchOptions::default() });
     builder.append(Some(Timestamp::new(1)), None, Some(&[b'v'; 4000]), &[]).expect("a record");
     let mut bytes = BytesMut::new();
@@ -501,7 +502,7 @@ fn format_edge_85_a_batch_compressed_anew_must_keep_to_the_limit_too() {
 }
 
 #[test]
-fn format_edge_93_an_old_message_empties_the_leader_epochs() {
+fn legacy_message_clears_the_epoch_cache() {
     for magic in [Magic::V0, Magic::V1] {
         let bench = Bench::new(&[]);
         let log = bench.open();
@@ -538,7 +539,7 @@ fn messages_at(offsets: &[i64]) -> Bytes {
 }
 
 #[test]
-fn old_messages_whose_offsets_no_segment_can_hold_together_go_into_several() {
+fn legacy_append_with_offset_overflow_spans_segments() {
     const SPAN: i64 = i32::MAX as i64;
     let all = [3, 4, 4 + SPAN, 5 + SPAN, 5 + 4 * SPAN];
     let bytes = messages_at(&all);
@@ -548,13 +549,13 @@ fn old_messages_whose_offsets_no_segment_can_hold_together_go_into_several() {
     let info = log.append_as_follower(bytes, LeaderEpoch::new(0)).expect("an append");
     assert_eq!((info.first_offset, info.last_offset.map(Offset::get)), (None, Some(5 + 4 * SPAN)));
     assert_eq!((info.max_timestamp, info.size as u64), (Some(Timestamp::new(40_000)), 5 * each));
-    // The first holds what lies at most so far above its first message.
+    // The first segment holds the messages whose relative offsets fit.
     let found = |log: &Log| {
         assert_eq!((bases(log), log.size()), (vec![0, 5, 5 + 3 * SPAN], 5 * each));
         for (n, offset) in all.iter().enumerate() {
-            let behind = if n == 0 { 0 } else { all[n - 1] + 1 };
-            for asked in [behind, *offset] {
-                assert_eq!(read(log, asked).0, *offset, "{asked}");
+            let after_previous = if n == 0 { 0 } else { all[n - 1] + 1 };
+            for from in [after_previous, *offset] {
+                assert_eq!(read(log, from).0, *offset, "{from}");
             }
         }
     };
@@ -566,7 +567,7 @@ fn old_messages_whose_offsets_no_segment_can_hold_together_go_into_several() {
 }
 
 #[test]
-fn of_old_messages_too_many_for_a_segment_none_is_appended() {
+fn oversized_legacy_append_writes_nothing() {
     let bytes = messages_at(&[0, i64::from(i32::MAX) + 1]);
     let limit = (bytes.len() - 1).to_string();
     let log = Bench::new(&[("internal.segment.bytes", &limit)]).open();
@@ -575,7 +576,7 @@ fn of_old_messages_too_many_for_a_segment_none_is_appended() {
 }
 
 #[test]
-fn of_a_batch_without_records_that_has_to_be_compressed_nothing_is_left() {
+fn empty_batch_that_needs_compression_is_dropped() {
     let bench = Bench::new(&[("compression.type", "gzip")]);
     let log = bench.open();
     lead(&log, 2, 1, 100);
@@ -592,7 +593,7 @@ fn of_a_batch_without_records_that_has_to_be_compressed_nothing_is_left() {
 }
 
 #[test]
-fn format_edge_168_random_bytes_never_get_into_a_follower_s_log() {
+fn follower_never_appends_random_bytes() {
     let bench = Bench::new(&[]);
     let log = bench.open();
     // Numerical Recipes' generator: the same bytes in every run.

@@ -35,7 +35,7 @@ pub(crate) fn with_each(test: impl FnMut(&str, Arc<dyn Backend>, &Path)) {
     with(&SPECS, test);
 }
 
-/// As [`with_each`], for these.
+/// As [`with_each`], for the given backends.
 pub(crate) fn with(specs: &[&str], mut test: impl FnMut(&str, Arc<dyn Backend>, &Path)) {
     let mut ran = 0;
     for spec in specs {
@@ -46,5 +46,5 @@ pub(crate) fn with(specs: &[&str], mut test: impl FnMut(&str, Arc<dyn Backend>, 
             ran += 1;
         }
     }
-    assert!(ran > 0, "none of {specs:?} is to be had here");
+    assert!(ran > 0, "none of {specs:?} is available");
 }

@@ -16,7 +16,7 @@ use kseg_log::{
 use crate::support::*;
 
 #[test]
-fn log_edge_94_and_131_and_251_what_is_left_of_a_closed_log() {
+fn closed_log_rejects_appends_and_can_be_reopened() {
     let bench = Bench::new(&[]);
     let log = bench.open();
     lead(&log, 2, 1, 100);
@@ -25,13 +25,20 @@ fn log_edge_94_and_131_and_251_what_is_left_of_a_closed_log() {
     let append =
         |log: &kseg_log::Log| log.append_as_leader(batch(1, 1, 100), LeaderEpoch::new(0), Origin::Client);
     assert_eq!(kafka_name(append(&log)), "KafkaStorageException");
-    // The directory is as good as before.
+    // The log can be reopened.
     let log = bench.open();
     assert_eq!(lead(&log, 1, 1, 100).first_offset, Some(Offset::new(2)));
+}
+
+#[test]
+fn abandoned_log_rejects_all_calls() {
+    let log = Bench::new(&[]).open();
+    lead(&log, 3, 1, 100);
+    let append = |log: &Log| log.append_as_leader(batch(1, 1, 100), LeaderEpoch::new(0), Origin::Client);
     log.abandon();
     assert_eq!(kafka_name(append(&log)), "KafkaStorageException");
     assert_eq!(kafka_name(log.roll(None)), "KafkaStorageException");
-    assert_eq!(kafka_name(log.close()), "KafkaStorageException", "it was not closed in an orderly way");
+    assert_eq!(kafka_name(log.close()), "KafkaStorageException", "it was not closed cleanly");
     assert!(log.read(Offset::ZERO, 1, Isolation::LogEnd, true).is_err());
 }
 
@@ -49,7 +56,7 @@ fn an_abandoned_log_leaves_its_directory_without_a_marker() {
 }
 
 #[test]
-fn log_edge_252_one_index_that_does_not_close_costs_the_marker_and_no_other_file() {
+fn failed_index_close_skips_the_marker_but_closes_the_rest() {
     let faulty = Arc::new(Faulty::new(kseg_io_backends::open("memory").expect("memory")));
     let bench = Bench::on(faulty.clone(), &[("internal.segment.bytes", "1000")]);
     let dir = LogDir::open(
@@ -66,14 +73,14 @@ fn log_edge_252_one_index_that_does_not_close_costs_the_marker_and_no_other_file
     let report = dir.shutdown().expect("stopped");
     assert!(!report.clean && faulty.fired() == 1);
     assert!(report.failed[0].1.to_string().contains(".index"), "{}", report.failed[0].1);
-    // The others are: the time index is cut to its entries.
+    // The other files are closed: the time index is trimmed to its entries.
     assert!(bench.size_of(&name(10, "timeindex")).is_some_and(|len| len < 1000));
     let dir = LogDir::open(std::path::Path::new("/data"), LogDirOptions::new(bench.backend.clone()));
-    assert!(!dir.expect("nobody holds the lock").was_clean());
+    assert!(!dir.expect("the lock is free").was_clean());
 }
 
 #[test]
-fn a_log_that_does_not_flush_lets_go_of_its_directory() {
+fn shutdown_releases_the_lock_after_a_failed_flush() {
     let faulty = Arc::new(Faulty::new(kseg_io_backends::open("memory").expect("memory")));
     let bench = Bench::on(faulty.clone(), &[]);
     let open = || LogDir::open(std::path::Path::new("/data"), LogDirOptions::new(bench.backend.clone()));
@@ -84,7 +91,7 @@ fn a_log_that_does_not_flush_lets_go_of_its_directory() {
     faulty.inject(Fault::on(Call::Flush).role("log").error(28));
     let report = dir.shutdown().expect("stopped");
     assert_eq!((report.clean, report.failed.len()), (false, 1));
-    let dir = open().expect("nobody holds the lock, though somebody holds the log");
+    let dir = open().expect("the lock is free while the log is still referenced");
     assert!(!dir.was_clean());
     assert_eq!(read(&dir.get(log.partition()).expect("opened").expect("a log"), 0).1, 100);
 }
@@ -106,7 +113,7 @@ impl Scheduler for Queue {
 }
 
 #[test]
-fn a_log_that_has_gone_changes_nothing_in_the_folder_of_the_next() {
+fn closed_log_does_not_touch_its_successors_files() {
     let next = |dir: &LogDir, partition: &TopicPartition| {
         let log = dir.get_or_create(partition, None).expect("a log");
         // Reuse the file names that the old log has scheduled for deletion, and write a new epoch file.
@@ -131,8 +138,8 @@ fn a_log_that_has_gone_changes_nothing_in_the_folder_of_the_next() {
         old.truncate_to(Offset::new(9)).expect("truncated");
         old.increment_log_start_offset(Offset::new(5)).expect("moved");
         assert_eq!(old.delete_old_segments().expect("retention").deleted, 1);
-        let put_off = std::mem::take(&mut *queue.0.lock().expect("one"));
-        assert!(put_off.len() > 5, "{}", put_off.len());
+        let deferred = std::mem::take(&mut *queue.0.lock().expect("one"));
+        assert!(deferred.len() > 5, "{}", deferred.len());
 
         let (_dir, new): (LogDir, Arc<Log>) = if deleted {
             assert!(dir.delete(&partition).expect("deleted"));
@@ -144,22 +151,22 @@ fn a_log_that_has_gone_changes_nothing_in_the_folder_of_the_next() {
             let new = next(&dir, &partition);
             (dir, new)
         };
-        let look = || (bench.files(), contents(&bench, "leader-epoch-checkpoint"));
-        let before = look();
-        put_off.into_iter().for_each(|task| task());
-        assert_eq!(look(), before, "work that was put off, deleted: {deleted}");
+        let snapshot = || (bench.files(), contents(&bench, "leader-epoch-checkpoint"));
+        let before = snapshot();
+        deferred.into_iter().for_each(|task| task());
+        assert_eq!(snapshot(), before, "deferred tasks, deleted: {deleted}");
         assert_eq!(
             kafka_name(old.assign_epoch(LeaderEpoch::new(9), Offset::new(5))),
             "KafkaStorageException"
         );
         assert_eq!(kafka_name(old.take_producer_snapshot()), "KafkaStorageException");
-        assert_eq!(look(), before, "calls, deleted: {deleted}");
+        assert_eq!(snapshot(), before, "calls, deleted: {deleted}");
         assert_eq!(epochs(&new), [(7, 0)]);
     }
 }
 
 #[test]
-fn a_directory_that_is_shared_can_be_shut_down_and_takes_no_call_after_it() {
+fn shared_directory_rejects_calls_after_shutdown() {
     let bench = Bench::new(&[]);
     let path = Path::new("/data");
     let dir = Arc::new(LogDir::open(path, LogDirOptions::new(bench.backend.clone())).expect("open"));
@@ -170,9 +177,9 @@ fn a_directory_that_is_shared_can_be_shut_down_and_takes_no_call_after_it() {
     // The remaining handle and log do not hold the lock.
     let next = LogDir::open(path, LogDirOptions::new(bench.backend.clone())).expect("open");
     assert!(next.was_clean());
-    let again = dir.shutdown().expect("a second stop does nothing");
+    let again = dir.shutdown().expect("a second shutdown does nothing");
     assert_eq!((again.clean, again.failed.len()), (true, 0));
-    let before = files(&bench);
+    let before = list_dir(&bench, "/data");
     let refused = |what: &str, result: kseg_log::Result<()>| {
         let error = result.expect_err(what);
         assert!(matches!(error, Error::ShutDown { .. }), "{what}: {error}");
@@ -197,19 +204,14 @@ fn a_directory_that_is_shared_can_be_shut_down_and_takes_no_call_after_it() {
     refused("has", dir.has(&at).map(drop));
     refused("id", dir.topic_id(&at).map(drop));
     refused("properties", dir.meta_properties().map(drop));
-    assert_eq!(files(&bench), before);
+    assert_eq!(list_dir(&bench, "/data"), before);
     let append = log.append_as_leader(batch(1, 1, 100), LeaderEpoch::new(0), Origin::Client);
     assert!(matches!(append, Err(Error::Closed { .. })));
 }
 
-fn files(bench: &Bench) -> Vec<String> {
-    let entries = bench.backend.names().list(Path::new("/data")).expect("list");
-    entries.into_iter().map(|e| e.name.to_string_lossy().into_owned()).collect()
-}
-
 /// Syncing thousands of logs sequentially would be slow.
 #[test]
-fn logs_are_closed_on_as_many_threads_as_asked_and_the_marker_is_written_last() {
+fn shutdown_closes_logs_in_parallel_before_the_marker() {
     let seen = Arc::new(Mutex::new(Vec::new()));
     let first = Arc::new((Mutex::new(HashSet::new()), Condvar::new()));
     let (notes, closers) = (seen.clone(), first.clone());
@@ -219,7 +221,7 @@ fn logs_are_closed_on_as_many_threads_as_asked_and_the_marker_is_written_last() 
         if (moment, call) != (Moment::Before, Call::Flush) || !path.ends_with("00000000000000000000.log") {
             return;
         }
-        // The first waits for another thread to come, which it does while one log is not closed yet, or not at all.
+        // Block the first closing thread until a second one arrives.
         let (first, came) = &*closers;
         let mut first = first.lock().expect("first");
         let is_first = first.is_empty();
@@ -249,9 +251,9 @@ fn logs_are_closed_on_as_many_threads_as_asked_and_the_marker_is_written_last() 
 
 /// Otherwise the clean shutdown marker would cover an open log.
 #[test]
-fn an_orderly_stop_waits_for_a_log_that_is_being_opened() {
-    let (begun, go_on) = (Arc::new(Barrier::new(2)), Arc::new(Barrier::new(2)));
-    let (at_begin, at_end) = (begun.clone(), go_on.clone());
+fn shutdown_waits_for_a_log_being_opened() {
+    let (begun, resume) = (Arc::new(Barrier::new(2)), Arc::new(Barrier::new(2)));
+    let (at_begin, at_end) = (begun.clone(), resume.clone());
     let memory = kseg_io_backends::open("memory").expect("memory");
     let backend = Watched::new(memory, move |moment, call, path| {
         if (moment, call) == (Moment::Before, Call::Open) && path.ends_with("t-0/00000000000000000000.log") {
@@ -272,7 +274,7 @@ fn an_orderly_stop_waits_for_a_log_that_is_being_opened() {
                 thread::sleep(Duration::from_millis(1));
             }
         }
-        go_on.wait();
+        resume.wait();
         let log = opener.join().expect("opener").expect("a log");
         assert!(stopper.join().expect("stopper").expect("stopped").clean);
         let append = log.append_as_leader(batch(1, 1, 100), LeaderEpoch::new(0), Origin::Client);
@@ -282,7 +284,7 @@ fn an_orderly_stop_waits_for_a_log_that_is_being_opened() {
 }
 
 #[test]
-fn directories_that_are_shared_can_be_shut_down() {
+fn shared_manager_can_be_shut_down() {
     let bench = Bench::new(&[]);
     let paths = [Path::new("/a").to_path_buf(), Path::new("/b").to_path_buf()];
     let options = LogDirOptions::new(bench.backend.clone());
@@ -300,8 +302,8 @@ fn directories_that_are_shared_can_be_shut_down() {
 
 /// Returns an in-memory backend that blocks the first `call` on `name` under `dir` between two barriers.
 fn held(dir: &'static str, call: Call, name: &'static str) -> (Arc<Watched>, Arc<Barrier>, Arc<Barrier>) {
-    let (begun, go_on) = (Arc::new(Barrier::new(2)), Arc::new(Barrier::new(2)));
-    let (at_begin, at_end) = (begun.clone(), go_on.clone());
+    let (begun, resume) = (Arc::new(Barrier::new(2)), Arc::new(Barrier::new(2)));
+    let (at_begin, at_end) = (begun.clone(), resume.clone());
     let armed = AtomicBool::new(true);
     let memory = kseg_io_backends::open("memory").expect("memory");
     let backend = Watched::new(memory, move |moment, made, path| {
@@ -311,12 +313,12 @@ fn held(dir: &'static str, call: Call, name: &'static str) -> (Arc<Watched>, Arc
             at_end.wait();
         }
     });
-    (Arc::new(backend), begun, go_on)
+    (Arc::new(backend), begun, resume)
 }
 
 /// Runs `call` until it blocks, starts `stop`, and resumes `call` once `dirs` reject new requests.
-fn beside_a_stop<T: Send, S: Send>(
-    (begun, go_on): (&Barrier, &Barrier),
+fn during_shutdown<T: Send, S: Send>(
+    (begun, resume): (&Barrier, &Barrier),
     dirs: &[&LogDir],
     call: impl FnOnce() -> T + Send,
     stop: impl FnOnce() -> S + Send,
@@ -330,32 +332,32 @@ fn beside_a_stop<T: Send, S: Send>(
                 thread::yield_now();
             }
         }
-        go_on.wait();
+        resume.wait();
         (caller.join().expect("caller"), stopper.join().expect("stopper"))
     })
 }
 
 #[test]
-fn a_topic_that_is_being_made_or_changed_is_finished_before_an_orderly_stop() {
+fn shutdown_waits_for_topic_creation() {
     const TOPICS: &str = "kseg-topics.json";
-    let (backend, begun, go_on) = held("/data", Call::Replace, TOPICS);
+    let (backend, begun, resume) = held("/data", Call::Replace, TOPICS);
     let bench = Bench::on(backend, &[]);
     let dir = LogDir::open(Path::new("/data"), LogDirOptions::new(bench.backend.clone())).expect("open");
     let (made, stopped) =
-        beside_a_stop((&begun, &go_on), &[&dir], || dir.create_topic("t", 2, []), || dir.shutdown());
+        during_shutdown((&begun, &resume), &[&dir], || dir.create_topic("t", 2, []), || dir.shutdown());
     made.expect("made");
-    // Its partitions were not opened, and need not be: they are as they were made.
+    // Its partitions were not opened, and need not be: they are unchanged since creation.
     assert!(stopped.expect("stopped").clean);
-    assert!(files(&bench).iter().any(|name| name == "t-1"));
+    assert!(list_dir(&bench, "/data").iter().any(|name| name == "t-1"));
 
-    let (backend, begun, go_on) = held("/a", Call::Replace, TOPICS);
+    let (backend, begun, resume) = held("/a", Call::Replace, TOPICS);
     let bench = Bench::on(backend, &[]);
     let paths = [Path::new("/a").to_path_buf(), Path::new("/b").to_path_buf()];
     let options = LogDirOptions::new(bench.backend.clone());
     let manager = LogManager::open(&paths, &options).expect("open");
     let dirs: Vec<&LogDir> = manager.live().collect();
     let make = || manager.create_topic("t", 3, []);
-    let (made, stopped) = beside_a_stop((&begun, &go_on), &dirs, make, || manager.shutdown());
+    let (made, stopped) = during_shutdown((&begun, &resume), &dirs, make, || manager.shutdown());
     made.expect("made");
     assert!(stopped.into_iter().all(|(_, report)| report.expect("stopped").clean));
     let again = LogManager::open(&paths, &options).expect("open");
@@ -365,8 +367,8 @@ fn a_topic_that_is_being_made_or_changed_is_finished_before_an_orderly_stop() {
 }
 
 #[test]
-fn a_truncation_that_was_let_in_writes_its_checkpoint_before_an_orderly_stop() {
-    let (backend, begun, go_on) = held("/data/t-0", Call::SetLen, "00000000000000000000.log");
+fn shutdown_waits_for_a_running_truncation() {
+    let (backend, begun, resume) = held("/data/t-0", Call::SetLen, "00000000000000000000.log");
     let bench = Bench::on(backend, &[]);
     let at = TopicPartition::new("t", 0);
     let dir = LogDir::open(Path::new("/data"), LogDirOptions::new(bench.backend.clone())).expect("open");
@@ -374,20 +376,20 @@ fn a_truncation_that_was_let_in_writes_its_checkpoint_before_an_orderly_stop() {
     lead(&log, 2, 1, 100);
     lead(&log, 2, 1, 100);
     let truncate = || dir.truncate_to(&at, Offset::new(2));
-    let (truncated, stopped) = beside_a_stop((&begun, &go_on), &[&dir], truncate, || dir.shutdown());
+    let (truncated, stopped) = during_shutdown((&begun, &resume), &[&dir], truncate, || dir.shutdown());
     assert!(truncated.expect("truncated") && stopped.expect("stopped").clean);
 }
 
 #[test]
-fn all_logs_of_a_load_that_was_let_in_are_opened_before_an_orderly_stop() {
+fn shutdown_waits_for_a_running_load() {
     for threads in [1, 3] {
-        let (backend, begun, go_on) = held("/data/t-0", Call::Open, "00000000000000000000.log");
+        let (backend, begun, resume) = held("/data/t-0", Call::Open, "00000000000000000000.log");
         let bench = Bench::on(backend, &[]);
         let dir = LogDir::open(Path::new("/data"), LogDirOptions::new(bench.backend.clone())).expect("open");
         dir.create_topic("t", 7, []).expect("a topic");
         let options = LoadOptions { threads, ..LoadOptions::default() };
         let (loaded, stopped) =
-            beside_a_stop((&begun, &go_on), &[&dir], || dir.load_all(options), || dir.shutdown());
+            during_shutdown((&begun, &resume), &[&dir], || dir.load_all(options), || dir.shutdown());
         let loaded = loaded.expect("loaded");
         assert_eq!((loaded.opened, loaded.failed.len()), (7, 0), "{threads}");
         assert!(stopped.expect("stopped").clean);

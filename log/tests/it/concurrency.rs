@@ -14,10 +14,10 @@ use crate::backends;
 use crate::support::*;
 
 /// The timeout for detecting a hang.
-const NEVER: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[test]
-fn con_01_con_03_con_08_whatever_was_published_is_readable_once_and_in_order_and_nothing_beyond() {
+fn readers_see_exactly_the_published_batches_in_order() {
     backends::with_each(|spec, backend, dir| {
         let bench = Bench::below(dir, backend, &[("internal.segment.bytes", "30000")]);
         let log = bench.open();
@@ -57,7 +57,7 @@ fn con_01_con_03_con_08_whatever_was_published_is_readable_once_and_in_order_and
 }
 
 #[test]
-fn con_06_the_largest_time_comes_with_its_own_offset() {
+fn max_timestamp_and_its_offset_are_read_atomically() {
     backends::with_each(|spec, backend, dir| {
         let log = Bench::below(dir, backend, &[]).open();
         let done = AtomicBool::new(false);
@@ -84,37 +84,37 @@ struct HeldSync {
     armed: Arc<AtomicBool>,
     /// Signals that the sync is about to start.
     at_sync: mpsc::Receiver<()>,
-    go_on: mpsc::Sender<()>,
+    resume: mpsc::Sender<()>,
 }
 
 /// `otherwise` is the failure message if the sync is never released.
 fn held_sync(backend: Arc<dyn Backend>, otherwise: &'static str) -> HeldSync {
     let (begun, at_sync) = mpsc::channel();
-    let (go_on, held) = mpsc::channel();
+    let (resume, held) = mpsc::channel();
     let held = Mutex::new(held);
     let armed = Arc::new(AtomicBool::new(false));
     let arm = armed.clone();
     let watched = Watched::new(backend, move |moment, call, path| {
         let of_log = path.extension().is_some_and(|role| role == "log");
         if of_log && (moment, call) == (Moment::Before, Call::Flush) && arm.swap(false, Ordering::SeqCst) {
-            begun.send(()).expect("somebody listens");
-            held.lock().expect("one").recv_timeout(NEVER).expect(otherwise);
+            begun.send(()).expect("the receiver is alive");
+            held.lock().expect("one").recv_timeout(TIMEOUT).expect(otherwise);
         }
     });
-    HeldSync { watched, armed, at_sync, go_on }
+    HeldSync { watched, armed, at_sync, resume }
 }
 
 #[test]
-fn con_10_no_lock_is_held_across_a_sync() {
+fn no_lock_is_held_across_a_sync() {
     backends::with(&["memory", "std", "std+direct", "uring", "uring+direct"], |spec, backend, dir| {
-        let HeldSync { watched, armed, at_sync, go_on } =
+        let HeldSync { watched, armed, at_sync, resume } =
             held_sync(backend, "a lock is held across the sync");
         let log = Bench::below(dir, Arc::new(watched), &[]).open();
         lead(&log, 1, 1, 100);
         armed.store(true, Ordering::SeqCst);
         thread::scope(|scope| {
             let flush = scope.spawn(|| log.flush(false));
-            at_sync.recv_timeout(NEVER).expect(spec);
+            at_sync.recv_timeout(TIMEOUT).expect(spec);
             // Operations that need no sync proceed while the sync is blocked.
             lead(&log, 1, 1, 100);
             assert_eq!(spans(&log, 0).len(), 2, "{spec}");
@@ -124,16 +124,16 @@ fn con_10_no_lock_is_held_across_a_sync() {
                 log.state(false).is_ok() && log.offset_for_timestamp(TimestampQuery::Max).is_ok(),
                 "{spec}"
             );
-            go_on.send(()).expect("somebody waits");
+            resume.send(()).expect("the receiver is alive");
             flush.join().expect("no panic").expect(spec);
         });
     });
 }
 
 #[test]
-fn con_05_a_flush_in_the_background_of_a_partition_that_is_deleted_ends_quietly() {
+fn deleting_a_partition_during_a_flush_is_not_an_error() {
     backends::with(&["memory", "std", "std+direct", "uring", "uring+direct"], |spec, backend, dir| {
-        let HeldSync { watched, armed, at_sync, go_on } =
+        let HeldSync { watched, armed, at_sync, resume } =
             held_sync(backend, "the deletion waits for the flush");
         let scheduler = ThreadScheduler::start().expect("a thread");
         let options = LogDirOptions { scheduler, ..LogDirOptions::new(Arc::new(watched)) };
@@ -143,9 +143,9 @@ fn con_05_a_flush_in_the_background_of_a_partition_that_is_deleted_ends_quietly(
         lead(&log, 1, 1, 100);
         armed.store(true, Ordering::SeqCst);
         log.roll(None).expect(spec);
-        at_sync.recv_timeout(NEVER).expect(spec);
+        at_sync.recv_timeout(TIMEOUT).expect(spec);
         assert!(data.delete(&going).expect(spec), "{spec}");
-        go_on.send(()).expect("somebody waits");
+        resume.send(()).expect("the receiver is alive");
         // Once this request completes, the scheduler has finished the flush.
         let other = data.get_or_create(&staying, None).expect(spec);
         lead(&other, 1, 1, 100);
@@ -157,7 +157,7 @@ fn con_05_a_flush_in_the_background_of_a_partition_that_is_deleted_ends_quietly(
     });
 }
 
-/// How many calls opened a file with this name.
+/// A record of the files that a backend opened.
 struct Opens {
     watched: Arc<Watched>,
     of: Arc<Mutex<Vec<PathBuf>>>,
@@ -185,7 +185,7 @@ impl Opens {
 }
 
 #[test]
-fn con_04_a_sealed_segments_index_is_opened_once_whoever_comes_first_and_whatever_becomes_of_it() {
+fn racing_readers_open_a_sealed_index_at_most_once() {
     backends::with(&["memory", "std", "std+direct", "uring", "uring+direct"], |spec, backend, dir| {
         let opens = Opens::over(backend);
         let options = || {
@@ -228,7 +228,7 @@ fn con_04_a_sealed_segments_index_is_opened_once_whoever_comes_first_and_whateve
                                 Some(found) => {
                                     assert!([offset, 10].contains(&found.offset.get()), "{spec}: {found:?}");
                                 }
-                                // One segment is searched, and all of it may lie below the log start by now.
+                                // One segment is searched, and all of it may be below the log start by now.
                                 None => assert_eq!(log.log_start_offset().get(), 10, "{spec}"),
                             }
                             Ok(())
@@ -260,7 +260,7 @@ fn con_04_a_sealed_segments_index_is_opened_once_whoever_comes_first_and_whateve
             for kind in ["index", "timeindex"] {
                 let opened = opens.ending(&name(0, kind));
                 assert!(opened <= 1, "{spec}, round {round}: the {kind} was opened {opened} times");
-                assert!(opened == 1 || round % 3 != 2, "{spec}: nobody has looked");
+                assert!(opened == 1 || round % 3 != 2, "{spec}: the index was never opened");
             }
             assert_eq!(data.offline(), None, "{spec}");
             if round % 3 != 0 {
@@ -274,7 +274,7 @@ fn con_04_a_sealed_segments_index_is_opened_once_whoever_comes_first_and_whateve
 }
 
 #[test]
-fn con_12_appends_rolls_checkpoints_and_retention_do_not_wait_for_each_other_in_a_circle() {
+fn concurrent_operations_do_not_deadlock() {
     // Ten seconds in the nightly run, which sets `KSEG_LIVES`.
     let long = std::env::var_os("KSEG_LIVES").is_some();
     let within = Duration::from_millis(if long { 10_000 } else { 400 });
@@ -311,7 +311,7 @@ fn con_12_appends_rolls_checkpoints_and_retention_do_not_wait_for_each_other_in_
                 run(0, &|_, log| {
                     lead(log, 1, 1, 500);
                 });
-                // The only one that moves the high watermark, so that it never goes back.
+                // Only this thread moves the high watermark, so it never decreases.
                 run(1, &|_, log| {
                     let last = lead(log, 1, 1, 500).last_offset.expect("one");
                     log.update_high_watermark(last.next());
@@ -349,14 +349,14 @@ fn con_12_appends_rolls_checkpoints_and_retention_do_not_wait_for_each_other_in_
                 });
             });
             let tally = tally.map(AtomicU64::into_inner);
-            assert!(tally.iter().all(|count| *count > 0), "{spec}: somebody did nothing: {tally:?}");
+            assert!(tally.iter().all(|count| *count > 0), "{spec}: a thread made no progress: {tally:?}");
             assert_eq!(data.offline(), None, "{spec}");
             drop(log);
             assert!(data.shutdown().expect(&spec).clean, "{spec}");
-            done.send(()).expect("somebody waits");
+            done.send(()).expect("the receiver is alive");
         });
-        if ended.recv_timeout(within + NEVER) == Err(mpsc::RecvTimeoutError::Timeout) {
-            panic!("threads wait for each other");
+        if ended.recv_timeout(within + TIMEOUT) == Err(mpsc::RecvTimeoutError::Timeout) {
+            panic!("deadlock");
         }
         stress.join().expect("no panic");
     });

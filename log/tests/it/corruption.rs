@@ -21,14 +21,14 @@ fn ten() -> Bench {
 }
 
 /// Overwrites bytes at position `at` of batch `n`.
-fn harm(bench: &Bench, n: usize, at: usize, with: &[u8]) {
+fn corrupt(bench: &Bench, n: usize, at: usize, with: &[u8]) {
     let mut bytes = contents(bench, &name(0, "log"));
     bytes[n * SIZE + at..][..with.len()].copy_from_slice(with);
     overwrite(bench, &name(0, "log"), &bytes);
 }
 
 fn set_base(bench: &Bench, n: usize, base: i64) {
-    harm(bench, n, 0, &base.to_be_bytes());
+    corrupt(bench, n, 0, &base.to_be_bytes());
 }
 
 const LAST_OFFSET_DELTA: usize = 23;
@@ -38,18 +38,18 @@ fn refused(log: &Log, offset: i64) -> String {
 }
 
 #[test]
-fn a_last_batch_with_a_damaged_offset_is_cut_after_an_orderly_stop_and_kept() {
-    let harms: [fn(&Bench); 4] = [
+fn corrupt_last_offset_is_truncated_after_clean_shutdown() {
+    let corruptions: [fn(&Bench); 4] = [
         |bench| set_base(bench, 9, 0),
         |bench| set_base(bench, 9, 5),
         // The checksum is valid, so only the recovery point reveals the corruption.
         |bench| set_base(bench, 9, i64::MAX - 1),
-        |bench| harm(bench, 9, LAST_OFFSET_DELTA, &[0x7f]),
+        |bench| corrupt(bench, 9, LAST_OFFSET_DELTA, &[0x7f]),
     ];
-    for (n, harm) in harms.iter().enumerate() {
+    for (n, corrupt) in corruptions.iter().enumerate() {
         for log_start in [0, 4] {
             let bench = ten();
-            harm(&bench);
+            corrupt(&bench);
             let before = contents(&bench, &name(0, "log"));
             let log = bench.open_at(true, 10, log_start);
             assert_eq!(offsets(&log), (log_start, log_start, 9), "{n}");
@@ -70,7 +70,7 @@ fn a_last_batch_with_a_damaged_offset_is_cut_after_an_orderly_stop_and_kept() {
 }
 
 #[test]
-fn offsets_of_the_tail_that_go_back_are_seen_without_a_recovery_point_too() {
+fn decreasing_offsets_are_detected_without_a_recovery_point() {
     let bench = ten();
     set_base(&bench, 9, 3);
     let log = bench.open();
@@ -82,7 +82,7 @@ fn offsets_of_the_tail_that_go_back_are_seen_without_a_recovery_point_too() {
 }
 
 #[test]
-fn a_sound_log_stays_as_it_is_whatever_its_recovery_point_says() {
+fn intact_log_is_unchanged_by_a_wrong_recovery_point() {
     for (point, missing, left) in [(5, None, Some(5)), (25, Some(25), None), (0, None, None)] {
         let bench = ten();
         let before = bench.files();
@@ -98,7 +98,7 @@ fn a_sound_log_stays_as_it_is_whatever_its_recovery_point_says() {
 }
 
 #[test]
-fn what_no_log_start_reaches_is_kept_aside_whole() {
+fn segments_below_the_log_start_are_saved_to_cut_files() {
     for clean in [true, false] {
         let bench = Bench::new(&[]);
         let log = bench.open();
@@ -125,20 +125,20 @@ fn what_no_log_start_reaches_is_kept_aside_whole() {
 }
 
 #[test]
-fn a_damaged_offset_within_the_last_segment_stays_out_of_indexes_made_anew() {
-    type Harm = fn(&Bench, usize);
-    let harms: [(usize, Harm); 6] = [
-        (4, |bench, n| harm(bench, n, LAST_OFFSET_DELTA, &[0x7f])),
-        (8, |bench, n| harm(bench, n, LAST_OFFSET_DELTA, &[0x7f])),
+fn rebuilt_indexes_exclude_a_corrupt_offset() {
+    type Corruption = fn(&Bench, usize);
+    let corruptions: [(usize, Corruption); 6] = [
+        (4, |bench, n| corrupt(bench, n, LAST_OFFSET_DELTA, &[0x7f])),
+        (8, |bench, n| corrupt(bench, n, LAST_OFFSET_DELTA, &[0x7f])),
         (4, |bench, n| set_base(bench, n, 0)),
         (4, |bench, n| set_base(bench, n, 7)),
         (6, |bench, n| set_base(bench, n, 1 << 40)),
         (8, |bench, n| set_base(bench, n, 0)),
     ];
-    for (case, (n, harm)) in harms.iter().enumerate() {
+    for (case, (n, corrupt)) in corruptions.iter().enumerate() {
         for without in [&["timeindex"][..], &["index", "timeindex"]] {
             let bench = ten();
-            harm(&bench, *n);
+            corrupt(&bench, *n);
             for kind in without {
                 remove(&bench, &name(0, kind));
             }
@@ -161,10 +161,10 @@ fn a_damaged_offset_within_the_last_segment_stays_out_of_indexes_made_anew() {
 }
 
 #[test]
-fn an_index_that_refuses_what_was_appended_is_made_anew() {
+fn index_that_rejects_new_entries_is_rebuilt() {
     // Simulates the entries that an older version wrote for a batch with a corrupt last offset.
     let bench = ten();
-    harm(&bench, 7, LAST_OFFSET_DELTA, &[0x7f]);
+    corrupt(&bench, 7, LAST_OFFSET_DELTA, &[0x7f]);
     let mut index = [7i32.to_be_bytes(), 700i32.to_be_bytes()].concat();
     index[0] = 0x7f;
     overwrite(&bench, &name(0, "index"), &index);
@@ -182,7 +182,7 @@ fn an_index_that_refuses_what_was_appended_is_made_anew() {
 }
 
 #[test]
-fn a_read_follows_no_offset_that_cannot_be() {
+fn read_reports_an_impossible_base_offset() {
     // A base offset that is too high or too low hides either later batches or the corrupt one.
     for (base, found) in [((1 << 40) + 4, "found 1099511627780"), (1, "found 1")] {
         for rolled in [false, true] {
@@ -209,7 +209,7 @@ fn a_read_follows_no_offset_that_cannot_be() {
 }
 
 #[test]
-fn a_segment_that_lost_its_indexes_names_its_aborted_transactions_again() {
+fn aborted_transactions_survive_the_loss_of_all_indexes() {
     for (clean, without) in [(true, true), (false, true), (true, false), (false, false)] {
         let bench = Bench::new(&[]);
         let log = bench.open();
@@ -237,7 +237,7 @@ fn a_segment_that_lost_its_indexes_names_its_aborted_transactions_again() {
 }
 
 #[test]
-fn a_transaction_index_of_half_an_entry_or_with_an_impossible_one_is_made_anew() {
+fn torn_or_invalid_transaction_index_is_rebuilt() {
     const ENTRY: usize = 34;
     let prepared = || {
         let bench = Bench::new(&[]);
@@ -251,7 +251,7 @@ fn a_transaction_index_of_half_an_entry_or_with_an_impossible_one_is_made_anew()
         log.close().expect("closed");
         bench
     };
-    let harms: [fn(&mut Vec<u8>); 5] = [
+    let corruptions: [fn(&mut Vec<u8>); 5] = [
         |bytes| bytes.truncate(ENTRY + 19),
         |bytes| bytes.truncate(19),
         // Cases: a negative first offset, and a last stable offset above the marker or below the previous
@@ -260,11 +260,11 @@ fn a_transaction_index_of_half_an_entry_or_with_an_impossible_one_is_made_anew()
         |bytes| bytes[ENTRY - 1] = 99,
         |bytes| bytes[2 * ENTRY - 1] = 0,
     ];
-    for (n, harm) in harms.iter().enumerate() {
+    for (n, corrupt) in corruptions.iter().enumerate() {
         let bench = prepared();
         let right = contents(&bench, &name(0, "txnindex"));
         let mut bytes = right.clone();
-        harm(&mut bytes);
+        corrupt(&mut bytes);
         overwrite(&bench, &name(0, "txnindex"), &bytes);
         let log = bench.open_at(true, 6, 0);
         assert_eq!(log.load_report().aborted_rebuilt, [Offset::ZERO], "{n}");
@@ -274,7 +274,7 @@ fn a_transaction_index_of_half_an_entry_or_with_an_impossible_one_is_made_anew()
 }
 
 #[test]
-fn an_emptied_transaction_index_is_made_anew_where_there_were_aborted_transactions() {
+fn emptied_transaction_index_is_rebuilt() {
     for (committed, expected) in [(false, vec![(7, 0, 2, 3)]), (true, vec![])] {
         let bench = Bench::new(&[]);
         let log = bench.open();
@@ -283,7 +283,7 @@ fn an_emptied_transaction_index_is_made_anew_where_there_were_aborted_transactio
         log.append_as_leader(marker, LeaderEpoch::new(0), Origin::Coordinator).expect("a marker");
         log.roll(None).expect("a roll");
         log.close().expect("closed");
-        // As a truncation leaves it too.
+        // A truncation also leaves an empty file.
         overwrite(&bench, &name(0, "txnindex"), &[]);
         for again in [false, true] {
             let log = bench.open_at(true, 3, 0);
@@ -297,7 +297,7 @@ fn an_emptied_transaction_index_is_made_anew_where_there_were_aborted_transactio
 }
 
 #[test]
-fn a_batch_that_cannot_be_read_keeps_no_log_closed() {
+fn unreadable_batch_does_not_prevent_opening() {
     for (without, magic) in [(&["snapshot"][..], 3), (&["index", "snapshot"], 99)] {
         let bench = Bench::new(&[]);
         let log = bench.open();
@@ -323,14 +323,14 @@ fn a_batch_that_cannot_be_read_keeps_no_log_closed() {
         assert_eq!((log.log_end_offset().get(), read(&log, 3).0), (4, 3));
         let report = log.load_report().to_string();
         assert!(report.contains("kept but ignored for producer state"), "{report}");
-        assert_eq!(producers(&log), [(7, 2, None)], "what lies behind it is read");
+        assert_eq!(producers(&log), [(7, 2, None)], "later batches are read");
         assert!(refused(&log, 1).contains("magic"));
         assert_eq!(contents(&bench, &name(0, "log")), bytes);
     }
 }
 
 #[test]
-fn an_index_lost_below_the_log_start_costs_no_producer() {
+fn index_rebuild_below_the_log_start_keeps_producers() {
     let bench = Bench::new(&[]);
     let log = bench.open();
     Draft::new(2).of(7, 0, 0).transactional().lead(&log).expect("an append");

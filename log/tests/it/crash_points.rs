@@ -53,7 +53,7 @@ fn open(bench: &Bench) -> Result<(LogDir, Arc<Log>)> {
 
 /// The expected contents of the log.
 #[derive(Default)]
-struct Owed {
+struct Expected {
     /// Every batch that was ever given an offset, by that offset.
     written: BTreeMap<i64, Vec<Bytes>>,
     /// Batches appended and not truncated since.
@@ -62,10 +62,10 @@ struct Owed {
     durable: BTreeMap<i64, Bytes>,
 }
 
-impl Owed {
+impl Expected {
     fn append(&mut self, log: &Log, count: usize, tag: i64) -> Result<()> {
         let end = log.log_end_offset().get();
-        // The time tells batches apart that have the same offset at different times.
+        // The timestamp distinguishes batches that reuse an offset.
         let mut sent = batch(count, 1000 + tag, 260);
         let info = log.append_as_leader(sent.clone(), LeaderEpoch::new(0), Origin::Client);
         let stored = {
@@ -107,7 +107,7 @@ impl Owed {
         Ok(())
     }
 
-    fn cut(&mut self, dir: &LogDir, to: i64) -> Result<()> {
+    fn truncate(&mut self, dir: &LogDir, to: i64) -> Result<()> {
         // Batches after the truncation point may disappear as soon as the call starts.
         self.live.split_off(&to);
         self.durable.split_off(&to);
@@ -138,50 +138,50 @@ fn stop(dir: LogDir) -> Result<()> {
 
 /// Runs every operation that changes files: rolls, flushes, checkpoints, truncation, retention, delayed
 /// deletion, clean shutdown and restart.
-fn life(bench: &Bench, owed: &mut Owed) -> Result<()> {
+fn lifecycle(bench: &Bench, expected: &mut Expected) -> Result<()> {
     let (dir, log) = open(bench)?;
     for n in 0..4 {
-        owed.append(&log, 2, n)?;
+        expected.append(&log, 2, n)?;
     }
-    owed.flush(&log)?;
+    expected.flush(&log)?;
     for n in 4..12 {
-        owed.append(&log, 3, n)?;
+        expected.append(&log, 3, n)?;
     }
     bench.scheduler.advance(0);
-    owed.flush(&log)?;
+    expected.flush(&log)?;
     dir.checkpoint()?;
     for n in 12..16 {
-        owed.append(&log, 1, n)?;
+        expected.append(&log, 1, n)?;
     }
-    owed.cut(&dir, 17)?;
+    expected.truncate(&dir, 17)?;
     for n in 16..19 {
-        owed.append(&log, 2, n)?;
+        expected.append(&log, 2, n)?;
     }
-    owed.flush(&log)?;
-    owed.append_durable(&log, 1, 50)?;
-    owed.append_durable_over_a_roll(&log, 51)?;
-    owed.append(&log, 2, 19)?;
+    expected.flush(&log)?;
+    expected.append_durable(&log, 1, 50)?;
+    expected.append_durable_over_a_roll(&log, 51)?;
+    expected.append(&log, 2, 19)?;
     bench.scheduler.advance(60_000);
     stop(dir)?;
 
     let (dir, log) = open(bench)?;
     for n in 20..40 {
-        owed.append(&log, 1, n)?;
+        expected.append(&log, 1, n)?;
     }
-    owed.flush(&log)?;
-    owed.retain(&log)?;
+    expected.flush(&log)?;
+    expected.retain(&log)?;
     dir.checkpoint()?;
     bench.scheduler.advance(60_000);
     for n in 40..43 {
-        owed.append(&log, 1, n)?;
+        expected.append(&log, 1, n)?;
     }
-    owed.append_durable(&log, 2, 52)?;
-    owed.append(&log, 5, 43)?;
+    expected.append_durable(&log, 2, 52)?;
+    expected.append(&log, 5, 43)?;
     stop(dir)?;
     Ok(())
 }
 
-/// A file system on which the data directory's place is durable.
+/// Returns a file system that simulates power loss.
 fn disk() -> Arc<PowerLoss> {
     Arc::new(PowerLoss::new())
 }
@@ -211,7 +211,7 @@ fn batches(log: &Log, what: &str) -> BTreeMap<i64, Bytes> {
 }
 
 /// Checks that the log contains `must` and only batches that were written.
-fn check(found: Arc<dyn Backend>, owed: &Owed, must: &BTreeMap<i64, Bytes>, what: &str) {
+fn check(found: Arc<dyn Backend>, expected: &Expected, must: &BTreeMap<i64, Bytes>, what: &str) {
     let bench = bench(found);
     let (dir, log) = open(&bench).unwrap_or_else(|e| panic!("{what}: it does not open: {e}"));
     let there = batches(&log, what);
@@ -220,11 +220,11 @@ fn check(found: Arc<dyn Backend>, owed: &Owed, must: &BTreeMap<i64, Bytes>, what
         assert_eq!(there.get(base), Some(bytes), "{what}: the batch at {base}");
     }
     if let Some((first, _)) = must.first_key_value() {
-        assert!(start <= *first, "{what}: the log begins at {start}, {first} is owed");
+        assert!(start <= *first, "{what}: the log begins at {start}, {first} must survive");
     }
     let mut after = start;
     for (base, bytes) in &there {
-        let written = owed.written.get(base).is_some_and(|all| all.contains(bytes));
+        let written = expected.written.get(base).is_some_and(|all| all.contains(bytes));
         assert!(written, "{what}: the batch at {base} was never written");
         assert!(*base >= after || after == start, "{what}: offsets go back at {base}");
         let last = Batches::new(bytes).next().expect("one").expect("framing").last_offset();
@@ -239,29 +239,34 @@ fn check(found: Arc<dyn Backend>, owed: &Owed, must: &BTreeMap<i64, Bytes>, what
     assert_eq!(lead(&log, 1, 9999, 200).first_offset, Some(end), "{what}");
     log.flush(true).unwrap_or_else(|e| panic!("{what}: {e}"));
     assert!(dir.shutdown().unwrap_or_else(|e| panic!("{what}: {e}")).clean, "{what}");
-    let (_dir, log) = open(&bench).unwrap_or_else(|e| panic!("{what}: not once more: {e}"));
+    let (_dir, log) = open(&bench).unwrap_or_else(|e| panic!("{what}: second reopen failed: {e}"));
     assert_eq!(log.log_end_offset(), end.next(), "{what}");
 }
 
 #[test]
-fn iob_11_rec_nothing_durable_is_lost_wherever_the_power_goes() {
+fn durable_records_survive_power_loss_at_every_call() {
     let whole = disk();
-    let mut owed = Owed::default();
-    life(&bench(whole.clone()), &mut owed).expect("a life without a cut");
+    let mut expected = Expected::default();
+    lifecycle(&bench(whole.clone()), &mut expected).expect("a run without power loss");
     let calls = whole.calls();
-    assert!(calls > 150 && owed.written.len() > 30, "{calls} calls, {} batches", owed.written.len());
-    check(Arc::new(whole.after(Loss::Nothing)), &owed, &owed.durable, "without a cut");
+    assert!(calls > 150 && expected.written.len() > 30, "{calls} calls, {} batches", expected.written.len());
+    check(Arc::new(whole.after(Loss::Nothing)), &expected, &expected.durable, "without a cut");
 
     let seeds = lives().unwrap_or(SEEDS);
     for n in 0..=calls {
         let disk = disk();
         disk.cut_at(n);
-        let mut owed = Owed::default();
-        let lived = life(&bench(disk.clone()), &mut owed);
-        assert!(lived.is_err() || n == calls, "cut at {n}, and nobody noticed");
+        let mut expected = Expected::default();
+        let outcome = lifecycle(&bench(disk.clone()), &mut expected);
+        assert!(outcome.is_err() || n == calls, "cut at {n} without an error");
         let losses = [Loss::Everything, Loss::Names, Loss::Bytes];
         for loss in losses.into_iter().chain((0..seeds).map(|seed| Loss::Random(n << 32 | seed))) {
-            check(Arc::new(disk.after(loss)), &owed, &owed.durable, &format!("cut at call {n}, {loss:?}"));
+            check(
+                Arc::new(disk.after(loss)),
+                &expected,
+                &expected.durable,
+                &format!("cut at call {n}, {loss:?}"),
+            );
         }
     }
 }
@@ -269,19 +274,19 @@ fn iob_11_rec_nothing_durable_is_lost_wherever_the_power_goes() {
 #[test]
 fn records_flushed_after_a_failed_sync_survive_power_loss() {
     for nth in 1.. {
-        let (disk, mut owed) = (disk(), Owed::default());
+        let (disk, mut expected) = (disk(), Expected::default());
         disk.fail_sync(nth);
-        let lived = life(&bench(disk.clone()), &mut owed);
+        let outcome = lifecycle(&bench(disk.clone()), &mut expected);
         if disk.will_fail_sync() {
-            lived.expect("a run without a failure");
+            outcome.expect("a run without a failure");
             return assert!(nth > 50, "only {nth} syncs");
         }
         let what = format!("sync {nth} failed");
         let (dir, log) = open(&bench(disk.clone())).expect(&what);
-        owed.append(&log, 1, 60).expect(&what);
+        expected.append(&log, 1, 60).expect(&what);
         log.flush(false).expect(&what);
         dir.checkpoint().expect(&what);
-        check(Arc::new(disk.after(Loss::Everything)), &owed, &batches(&log, &what), &what);
+        check(Arc::new(disk.after(Loss::Everything)), &expected, &batches(&log, &what), &what);
     }
 }
 
@@ -289,7 +294,7 @@ fn records_flushed_after_a_failed_sync_survive_power_loss() {
 const EINTR: i32 = 4;
 
 #[test]
-fn whatever_call_fails_what_was_acknowledged_is_there() {
+fn acknowledged_records_survive_any_failed_call() {
     let faults = [
         ("EIO", Fault::on_any().error(Fault::EIO)),
         ("ENOSPC", Fault::on_any().error(Fault::ENOSPC)),
@@ -304,22 +309,22 @@ fn whatever_call_fails_what_was_acknowledged_is_there() {
             let memory = kseg_io_backends::open("memory").expect("memory");
             let faulty = Arc::new(Faulty::new(memory.clone()));
             faulty.inject(fault.clone().nth(n));
-            let mut owed = Owed::default();
-            let lived = life(&bench(faulty.clone()), &mut owed);
+            let mut expected = Expected::default();
+            let outcome = lifecycle(&bench(faulty.clone()), &mut expected);
             if faulty.fired() == 0 {
-                lived.unwrap_or_else(|e| panic!("{name} at no call: {e}"));
+                outcome.unwrap_or_else(|e| panic!("{name} at no call: {e}"));
                 assert!(n > 100, "{name}: only {n} calls");
                 break;
             }
             let what = format!("{name} at call {n}");
-            if let Err(error) = lived {
+            if let Err(error) = outcome {
                 assert!(
                     error.to_string().contains("/mnt") || error.to_string().contains("of /:"),
                     "{what}: the error names no file: {error}"
                 );
             }
             // The process exits without a shutdown, so cached writes survive.
-            check(memory, &owed, &owed.live, &what);
+            check(memory, &expected, &expected.live, &what);
         }
     }
 }

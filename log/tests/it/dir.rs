@@ -9,33 +9,28 @@ use crate::support::*;
 
 const DATA: &str = "/data";
 
-fn names(bench: &Bench) -> Vec<String> {
-    let entries = bench.backend.names().list(Path::new(DATA)).expect("list");
-    entries.into_iter().map(|e| e.name.to_string_lossy().into_owned()).collect()
-}
-
 #[test]
-fn an_orderly_stop_leaves_checkpoints_and_a_marker() {
+fn clean_shutdown_writes_checkpoints_and_a_marker() {
     let bench = Bench::new(&[]);
     let dir = LogDir::open(Path::new(DATA), options(&bench)).expect("open");
     let log = dir.get_or_create(&TopicPartition::new("t", 0), None).expect("a log");
     lead(&log, 3, 1, 200);
     log.update_high_watermark(Offset::new(2));
     assert!(dir.shutdown().expect("stopped").clean);
-    let files = names(&bench);
+    let files = list_dir(&bench, DATA);
     for name in [".kafka_cleanshutdown", "recovery-point-offset-checkpoint", "replication-offset-checkpoint"]
     {
         assert!(files.iter().any(|f| f == name), "{files:?}");
     }
     assert!(!files.iter().any(|f| f == ".lock"));
     let dir = LogDir::open(Path::new(DATA), options(&bench)).expect("open");
-    assert!(dir.was_clean() && !names(&bench).iter().any(|f| f == ".kafka_cleanshutdown"));
+    assert!(dir.was_clean() && !list_dir(&bench, DATA).iter().any(|f| f == ".kafka_cleanshutdown"));
     let log = dir.get(&TopicPartition::new("t", 0)).expect("open").expect("a log");
     assert_eq!((offsets(&log), log.recovery_point().get()), ((0, 2, 3), 3));
 }
 
 #[test]
-fn a_crash_is_found_out_and_recovered() {
+fn crash_is_detected_and_recovered() {
     let bench = Bench::new(&[]);
     let dir = LogDir::open(Path::new(DATA), options(&bench)).expect("open");
     let log = dir.get_or_create(&TopicPartition::new("t", 0), None).expect("a log");
@@ -50,7 +45,7 @@ fn a_crash_is_found_out_and_recovered() {
 }
 
 #[test]
-fn a_directory_with_a_log_that_was_not_recovered_does_not_become_clean() {
+fn unrecovered_log_prevents_the_clean_shutdown_marker() {
     let bench = Bench::new(&[]);
     let dir = LogDir::open(Path::new(DATA), options(&bench)).expect("open");
     for partition in [0, 1] {
@@ -69,7 +64,7 @@ fn a_directory_with_a_log_that_was_not_recovered_does_not_become_clean() {
 }
 
 #[test]
-fn a_directory_is_open_once() {
+fn directory_cannot_be_opened_twice() {
     let bench = Bench::new(&[]);
     let dir = LogDir::open(Path::new(DATA), options(&bench)).expect("open");
     let refused = LogDir::open(Path::new(DATA), options(&bench)).expect_err("locked");
@@ -113,7 +108,7 @@ fn names_that_kafka_refuses_are_refused() {
 }
 
 #[test]
-fn a_malformed_checkpoint_is_named_with_its_line_and_kept() {
+fn malformed_checkpoint_is_reported_and_backed_up() {
     let bench = Bench::new(&[]);
     LogDir::open(Path::new(DATA), options(&bench)).expect("open").shutdown().expect("stopped");
     let damage = b"0\n1\nt 0 5 6\n";
@@ -123,10 +118,13 @@ fn a_malformed_checkpoint_is_named_with_its_line_and_kept() {
         bench.backend.names().write(&Path::new(DATA).join(name), damage, true).expect("written");
     }
     let dir = LogDir::open(Path::new(DATA), options(&bench)).expect("open");
-    let told: Vec<_> = dir.damaged_checkpoints().iter().map(ToString::to_string).collect();
+    let messages: Vec<_> = dir.damaged_checkpoints().iter().map(ToString::to_string).collect();
     for name in checkpoints {
-        assert!(told.iter().any(|told| told.contains(name) && told.contains("line 3")), "{told:?}");
-        assert!(!names(&bench).contains(&format!("{name}.damaged")), "nothing has been written yet");
+        assert!(
+            messages.iter().any(|message| message.contains(name) && message.contains("line 3")),
+            "{messages:?}"
+        );
+        assert!(!list_dir(&bench, DATA).contains(&format!("{name}.damaged")), "nothing has been written yet");
     }
     dir.shutdown().expect("stopped");
     let read = |name: &str| bench.backend.names().read(&Path::new(DATA).join(name), 1000).expect("read");
@@ -140,7 +138,7 @@ fn a_malformed_checkpoint_is_named_with_its_line_and_kept() {
 
 /// If there is no space for the copy, the file is left unchanged.
 #[test]
-fn a_malformed_checkpoint_that_cannot_be_kept_is_not_overwritten() {
+fn malformed_checkpoint_is_not_replaced_without_a_backup() {
     let faulty = Arc::new(Faulty::new(kseg_io_backends::open("memory").expect("memory")));
     let bench = Bench::on(faulty.clone(), &[]);
     let path = Path::new(DATA).join("log-start-offset-checkpoint");
@@ -156,7 +154,7 @@ fn a_malformed_checkpoint_that_cannot_be_kept_is_not_overwritten() {
 }
 
 #[test]
-fn a_directory_is_told_by_the_names_in_it() {
+fn directory_kind_is_detected_from_its_entries() {
     let bench = Bench::new(&[]);
     let write = |path: &str| {
         let path = Path::new(path);
@@ -180,7 +178,7 @@ fn a_directory_is_told_by_the_names_in_it() {
     for path in ["/empty", "/new/lost+found", "/pair-0"] {
         bench.backend.names().create_dir_all(Path::new(path)).expect("made");
     }
-    for (path, look) in [
+    for (path, kind) in [
         ("/of-broker", DirLook::DataDir),
         ("/of-kseg", DirLook::DataDir),
         ("/of-segments", DirLook::DataDir),
@@ -196,8 +194,8 @@ fn a_directory_is_told_by_the_names_in_it() {
         ("/pair-0", DirLook::Empty),
         ("/nowhere", DirLook::Missing),
     ] {
-        assert_eq!(LogDir::look(&*bench.backend, Path::new(path)).expect("looked"), look, "{path}");
-        if look == DirLook::Partition {
+        assert_eq!(LogDir::look(&*bench.backend, Path::new(path)).expect("inspected"), kind, "{path}");
+        if kind == DirLook::Partition {
             let entries = || bench.backend.names().list(Path::new(path)).expect("list").len();
             let before = entries();
             let refused = LogDir::open(Path::new(path), options(&bench)).expect_err("a partition's folder");
@@ -209,7 +207,7 @@ fn a_directory_is_told_by_the_names_in_it() {
 
 /// A permission error affects one log. A read-only device affects the whole directory.
 #[test]
-fn a_file_without_permission_is_no_failure_of_the_directory() {
+fn permission_error_leaves_the_directory_online() {
     let faulty = Arc::new(Faulty::new(kseg_io_backends::open("memory").expect("memory")));
     let bench = Bench::on(faulty.clone(), &[]);
     let [first, second] = [0, 1].map(|n| TopicPartition::new("t", n));
@@ -231,7 +229,7 @@ fn a_file_without_permission_is_no_failure_of_the_directory() {
 
 /// All topics are listed, including one with an unreadable folder.
 #[test]
-fn topics_are_told_as_far_as_their_folders_can_be_read() {
+fn survey_lists_topics_despite_an_unreadable_folder() {
     let bench = Bench::new(&[]);
     let dir = LogDir::open(Path::new(DATA), options(&bench)).expect("open");
     let made = dir.create_topic("made", 1, []).expect("a topic");
@@ -245,11 +243,11 @@ fn topics_are_told_as_far_as_their_folders_can_be_read() {
     write("bad-1", "version: 0\ntopic_id: x\n".to_owned());
     write("id-1", format!("version: 0\ntopic_id: {}\n", made.id));
     let found = dir.survey().expect("a survey");
-    let told: Vec<_> =
+    let topics: Vec<_> =
         found.topics.iter().map(|(name, topic)| (name.as_str(), topic.id, topic.partitions)).collect();
     let expected =
         [("bad", Uuid::ZERO, 2), ("id", made.id, 2), ("made", made.id, 1), ("none", Uuid::ZERO, 2)];
-    assert_eq!(told, expected);
+    assert_eq!(topics, expected);
     let failed: Vec<_> = found.failed.iter().map(|(p, error)| (p.to_string(), error.kafka_name())).collect();
     assert_eq!(failed.len(), 1);
     assert_eq!(failed[0].0, "bad-1");
@@ -262,7 +260,7 @@ fn topics_are_told_as_far_as_their_folders_can_be_read() {
 
 /// Without a cleaner, the directory maintains the cleaner checkpoint itself.
 #[test]
-fn a_partition_that_leaves_is_in_no_cleaners_checkpoint_and_a_move_takes_its_line_along() {
+fn cleaner_checkpoint_follows_deletions_and_moves() {
     let bench = Bench::new(&[]);
     let two = manager(&bench, 2);
     let names = bench.backend.names();
@@ -322,7 +320,7 @@ fn a_log_keeps_its_directory_locked_until_it_is_closed() {
 }
 
 #[test]
-fn a_name_never_leads_out_of_the_directory() {
+fn partition_name_cannot_escape_the_directory() {
     let bench = Bench::new(&[]);
     let dir = LogDir::open(Path::new(DATA), options(&bench)).expect("open");
     for partition in
@@ -336,7 +334,7 @@ fn a_name_never_leads_out_of_the_directory() {
 }
 
 #[test]
-fn checkpoints_may_be_written_by_many_at_once() {
+fn checkpoints_can_be_written_concurrently() {
     let bench = Bench::new(&[]);
     let dir = LogDir::open(Path::new(DATA), options(&bench)).expect("open");
     dir.get_or_create(&TopicPartition::new("t", 0), None).expect("a log");
@@ -348,13 +346,13 @@ fn checkpoints_may_be_written_by_many_at_once() {
 }
 
 #[test]
-fn format_edge_129_an_empty_marker_is_a_clean_stop() {
+fn empty_or_extended_marker_counts_as_clean_shutdown() {
     for content in [&b""[..], br#"{"version":0,"brokerEpoch":10,"more":1}"#] {
         let bench = Bench::new(&[]);
         LogDir::open(Path::new(DATA), options(&bench)).expect("open").shutdown().expect("stopped");
         let marker = Path::new(DATA).join(".kafka_cleanshutdown");
         bench.backend.names().replace(&marker, content).expect("written");
         let dir = LogDir::open(Path::new(DATA), options(&bench)).expect("open");
-        assert!(dir.was_clean() && !names(&bench).iter().any(|f| f == ".kafka_cleanshutdown"));
+        assert!(dir.was_clean() && !list_dir(&bench, DATA).iter().any(|f| f == ".kafka_cleanshutdown"));
     }
 }

@@ -19,15 +19,6 @@ fn faulty() -> (Arc<Faulty>, Bench) {
     (faulty.clone(), Bench::on(faulty, &[]))
 }
 
-fn p(partition: i32) -> TopicPartition {
-    TopicPartition::new("t", partition)
-}
-
-fn names(bench: &Bench, dir: &str) -> Vec<String> {
-    let entries = bench.backend.names().list(Path::new(dir)).expect("list");
-    entries.into_iter().map(|e| e.name.to_string_lossy().into_owned()).collect()
-}
-
 fn write(bench: &Bench, path: &str, bytes: &[u8]) {
     let path = Path::new(path);
     bench.backend.names().create_dir_all(path.parent().expect("a folder")).expect("made");
@@ -40,7 +31,7 @@ fn placed(manager: &LogManager, partition: i32) -> PathBuf {
 }
 
 #[test]
-fn log_edge_91_and_161_and_279_a_deleted_log_takes_nothing_and_goes_later() {
+fn deleted_log_rejects_appends_and_is_removed_later() {
     for closed in [false, true] {
         let bench = Bench::new(&[("retention.ms", "1")]);
         let dir = disk0(&bench);
@@ -52,19 +43,20 @@ fn log_edge_91_and_161_and_279_a_deleted_log_takes_nothing_and_goes_later() {
             log.close().expect("closed");
         }
         assert!(dir.delete(&p(0)).expect("deleted"));
-        let folder = names(&bench, "/disk0").into_iter().find(|n| n.ends_with("-delete")).expect("renamed");
+        let folder =
+            list_dir(&bench, "/disk0").into_iter().find(|n| n.ends_with("-delete")).expect("renamed");
         let append = log.append_as_leader(batch(1, 1, 100), LeaderEpoch::new(9), Origin::Client);
         assert_eq!((kafka_name(append), log.log_end_offset().get()), ("KafkaStorageException", 3));
         // Retention and the flusher keep running and skip it.
         bench.scheduler.advance(400_000);
-        assert!(!names(&bench, "/disk0").contains(&folder));
+        assert!(!list_dir(&bench, "/disk0").contains(&folder));
         assert!(dir.last_trouble().is_none() && dir.offline().is_none() && log.last_trouble().is_none());
         assert!(dir.get(&p(0)).expect("no error").is_none());
     }
 }
 
 #[test]
-fn log_edge_160_the_topic_id_goes_where_the_folder_goes_and_another_one_is_refused() {
+fn topic_id_follows_the_folder_and_a_mismatch_is_rejected() {
     let bench = Bench::new(&[]);
     let dir = disk0(&bench);
     let topic = dir.create_topic("t", 2, []).expect("a topic");
@@ -75,7 +67,7 @@ fn log_edge_160_the_topic_id_goes_where_the_folder_goes_and_another_one_is_refus
     };
     assert_eq!(id_in("t-0"), topic.id, "before the first append");
     dir.delete(&p(0)).expect("deleted");
-    let folder = names(&bench, "/disk0").into_iter().find(|n| n.ends_with("-delete")).expect("renamed");
+    let folder = list_dir(&bench, "/disk0").into_iter().find(|n| n.ends_with("-delete")).expect("renamed");
     assert_eq!(id_in(&folder), topic.id);
     let other = PartitionMetadata::new(Uuid::from_bytes([5; 16]));
     assert!(dir.shutdown().expect("stopped").clean);
@@ -87,7 +79,7 @@ fn log_edge_160_the_topic_id_goes_where_the_folder_goes_and_another_one_is_refus
 }
 
 #[test]
-fn log_edge_162_a_file_in_the_place_of_a_folder_is_not_deleted() {
+fn file_in_place_of_a_partition_folder_is_not_deleted() {
     let bench = Bench::new(&[]);
     let dir = disk0(&bench);
     drop(dir.get_or_create(&p(0), None).expect("a log"));
@@ -102,7 +94,7 @@ fn log_edge_162_a_file_in_the_place_of_a_folder_is_not_deleted() {
 }
 
 #[test]
-fn log_edge_199_what_fails_while_logs_are_loaded() {
+fn load_fails_one_log_on_corruption_and_its_disk_on_eio() {
     let (faulty, bench) = faulty();
     let both = manager(&bench, 2);
     for n in 0..4 {
@@ -131,7 +123,7 @@ fn log_edge_199_what_fails_while_logs_are_loaded() {
 }
 
 #[test]
-fn log_edge_203_the_epoch_of_the_node_is_that_of_all_its_directories() {
+fn broker_epoch_requires_all_directories_to_agree() {
     let marker = |epoch: i64| format!("{{\"version\":0,\"brokerEpoch\":{epoch}}}");
     for (markers, expected) in [
         ([Some(3), Some(3)], Some(3)),
@@ -153,7 +145,7 @@ fn log_edge_203_the_epoch_of_the_node_is_that_of_all_its_directories() {
 }
 
 #[test]
-fn log_edge_249_and_250_cordoned_directories_take_no_new_partitions() {
+fn cordoned_list_is_validated_and_controls_placement() {
     let bench = Bench::new(&[]);
     let three = manager(&bench, 3);
     three.set_cordoned_list("/disk0, /disk1/").expect("two of the three");
@@ -167,7 +159,10 @@ fn log_edge_249_and_250_cordoned_directories_take_no_new_partitions() {
     }
     three.set_cordoned_list("").expect("none");
     assert_eq!(placed(&three, 3), PathBuf::from("/disk1"));
+}
 
+#[test]
+fn only_directory_is_used_even_if_cordoned() {
     let bench = Bench::new(&[]);
     let one = manager(&bench, 1);
     one.set_cordoned(Path::new("/disk0"), true).expect("its own");
@@ -175,7 +170,7 @@ fn log_edge_249_and_250_cordoned_directories_take_no_new_partitions() {
 }
 
 #[test]
-fn log_edge_293_a_copy_that_moves_in_takes_its_files_along() {
+fn moved_partition_keeps_its_epoch_file_and_topic_id() {
     let bench = Bench::new(&[]);
     let both = manager(&bench, 2);
     let topic = both.create_topic("t", 1, []).expect("a topic");
@@ -190,18 +185,22 @@ fn log_edge_293_a_copy_that_moves_in_takes_its_files_along() {
     let append = moved.append_as_leader(batch(1, 1, 100), LeaderEpoch::new(10), Origin::Client);
     append.expect("an append");
     assert_eq!(moved.latest_epoch(), Some(LeaderEpoch::new(10)));
-    let files = names(&bench, &format!("{to}/t-0"));
+    let files = list_dir(&bench, &format!("{to}/t-0"));
     for file in ["leader-epoch-checkpoint", "partition.metadata"] {
         assert!(files.iter().any(|f| f == file), "{files:?}");
     }
-    assert_eq!(names(&bench, to).iter().filter(|n| n.starts_with("t-0")).count(), 1, "and no other folder");
-    assert!(!names(&bench, from).iter().any(|n| n == "t-0"));
+    assert_eq!(
+        list_dir(&bench, to).iter().filter(|n| n.starts_with("t-0")).count(),
+        1,
+        "and no other folder"
+    );
+    assert!(!list_dir(&bench, from).iter().any(|n| n == "t-0"));
     let dir = both.dir_of(&p(0)).expect("found").expect("a directory");
     assert_eq!(dir.topic_id(&p(0)).expect("read"), Some(topic.id));
 }
 
 #[test]
-fn log_edge_310_and_311_directories_are_known_by_their_ids() {
+fn directory_ids_identify_directories() {
     let bench = Bench::new(&[]);
     let id = |n: u8| Uuid::from_bytes([n; 16]);
     let text = |n: Option<u8>| {
@@ -229,32 +228,32 @@ fn log_edge_310_and_311_directories_are_known_by_their_ids() {
 }
 
 #[test]
-fn log_edge_312_asking_for_a_partition_makes_none() {
+fn get_does_not_create_a_partition() {
     let bench = Bench::new(&[]);
     let one = manager(&bench, 1);
     assert!(one.get(&p(0)).expect("no error").is_none());
-    assert!(!names(&bench, "/disk0").iter().any(|n| n.starts_with("t-")));
+    assert!(!list_dir(&bench, "/disk0").iter().any(|n| n.starts_with("t-")));
 }
 
 #[test]
-fn log_edge_313_a_stray_partition_is_asked_about_once_and_renamed() {
+fn stray_partition_is_checked_once_and_renamed() {
     let bench = Bench::new(&[]);
     let dir = disk0(&bench);
     lead(&dir.get_or_create(&p(0), None).expect("a log"), 1, 1, 100);
     assert!(dir.shutdown().expect("stopped").clean);
     let dir = disk0(&bench);
-    let asked = AtomicUsize::new(0);
-    let is_stray = |_: &TopicPartition, _| asked.fetch_add(1, Ordering::SeqCst) == 0;
+    let calls = AtomicUsize::new(0);
+    let is_stray = |_: &TopicPartition, _| calls.fetch_add(1, Ordering::SeqCst) == 0;
     dir.load_all(LoadOptions { is_stray: &is_stray, ..LoadOptions::default() }).expect("loaded");
-    assert_eq!(asked.load(Ordering::SeqCst), 1);
-    let folder = names(&bench, "/disk0").into_iter().find(|n| n.starts_with("t-0")).expect("a folder");
+    assert_eq!(calls.load(Ordering::SeqCst), 1);
+    let folder = list_dir(&bench, "/disk0").into_iter().find(|n| n.starts_with("t-0")).expect("a folder");
     let unique = folder.strip_prefix("t-0.").and_then(|n| n.strip_suffix("-stray")).expect("set aside");
     assert!(unique.len() == 32 && unique.bytes().all(|b| b.is_ascii_digit() || (b'a'..=b'f').contains(&b)));
     assert!(dir.get(&p(0)).expect("no error").is_none());
 }
 
 #[test]
-fn log_edge_314_recovery_points_are_those_of_the_logs() {
+fn checkpoint_has_the_recovery_point_of_every_log() {
     let bench = Bench::new(&[]);
     let dir = disk0(&bench);
     for n in 0..5 {
@@ -272,7 +271,7 @@ fn log_edge_314_recovery_points_are_those_of_the_logs() {
 }
 
 #[test]
-fn log_edge_315_a_configuration_is_read_when_a_log_is_made_and_none_is_remembered() {
+fn recreated_log_uses_the_current_topic_config() {
     let (faulty, bench) = faulty();
     let dir = disk0(&bench);
     dir.create_topic("a", 1, []).expect("a topic");
@@ -280,7 +279,7 @@ fn log_edge_315_a_configuration_is_read_when_a_log_is_made_and_none_is_remembere
     let (a, b) = (TopicPartition::new("a", 0), TopicPartition::new("b", 0));
     dir.delete(&a).expect("deleted");
     dir.delete(&b).expect("deleted");
-    // One that could not be made.
+    // Make the first attempt to create the log fail.
     faulty.inject(Fault::on(Call::CreateDir).error(28));
     dir.get_or_create(&a, None).expect_err("no space");
     faulty.clear();
@@ -291,21 +290,21 @@ fn log_edge_315_a_configuration_is_read_when_a_log_is_made_and_none_is_remembere
 }
 
 #[test]
-fn log_edge_316_a_flush_of_a_log_that_has_moved_is_no_error() {
+fn flushing_a_moved_log_is_not_an_error() {
     let bench = Bench::new(&[]);
     let both = manager(&bench, 2);
     let log = both.get_or_create(&p(0)).expect("a log");
     lead(&log, 3, 1, 200);
     let to = if log.dir().starts_with("/disk0") { "/disk1" } else { "/disk0" };
     while both.move_step(&p(0), Path::new(to), 1000).expect("a step") > 0 {}
-    log.flush(true).expect("its place is elsewhere now");
+    log.flush(true).expect("the log has moved");
     bench.scheduler.advance(1_000_000);
-    log.flush(true).expect("and its files have gone");
+    log.flush(true).expect("its files are deleted");
     assert_eq!(both.live().count(), 2);
 }
 
 #[test]
-fn log_edge_317_a_directory_that_may_not_be_written_is_out_of_service_from_the_start() {
+fn unwritable_directory_is_offline_from_the_start() {
     const EACCES: i32 = 13;
     let (faulty, bench) = faulty();
     write(&bench, "/disk0/notes", b"");
@@ -320,7 +319,7 @@ fn log_edge_317_a_directory_that_may_not_be_written_is_out_of_service_from_the_s
 }
 
 #[test]
-fn a_folder_whose_number_is_written_oddly_is_given_its_usual_name() {
+fn noncanonical_partition_folder_is_renamed() {
     let bench = Bench::new(&[]);
     let dir = disk0(&bench);
     for n in [1, 7] {
@@ -336,7 +335,7 @@ fn a_folder_whose_number_is_written_oddly_is_given_its_usual_name() {
     };
     rename("t-7", "t-007");
     rename("t-1", "t-+1");
-    // Its place is taken.
+    // The canonical name already exists.
     write(&bench, "/disk0/t-01/00000000000000000000.log", b"");
     write(&bench, "/disk0/t-1/00000000000000000000.log", b"");
     let dir = disk0(&bench);
@@ -346,36 +345,37 @@ fn a_folder_whose_number_is_written_oddly_is_given_its_usual_name() {
     assert_eq!((summary.opened, summary.stray.len()), (2, 0));
     assert_eq!(dir.get(&p(7)).expect("open").expect("a log").log_end_offset().get(), 7);
     assert!(dir.shutdown().expect("stopped").clean);
-    let left = names(&bench, "/disk0").into_iter().filter(|name| name.starts_with("t-")).collect::<Vec<_>>();
+    let left =
+        list_dir(&bench, "/disk0").into_iter().filter(|name| name.starts_with("t-")).collect::<Vec<_>>();
     assert_eq!(left, ["t-+1", "t-01", "t-1", "t-7"]);
 }
 
 #[test]
-fn a_start_that_is_refused_leaves_every_directory_as_it_was() {
+fn failed_open_keeps_all_clean_shutdown_markers() {
     let bench = Bench::new(&[]);
     let two = manager(&bench, 2);
     two.create_topic("t", 2, []).expect("a topic");
     assert!(two.shutdown().into_iter().all(|(_, report)| report.expect("stopped").clean));
     let marked =
-        || ["/disk0", "/disk1"].map(|dir| names(&bench, dir).contains(&".kafka_cleanshutdown".to_owned()));
+        || ["/disk0", "/disk1"].map(|dir| list_dir(&bench, dir).contains(&".kafka_cleanshutdown".to_owned()));
     let refused = |expected: &str| {
         let error = LogManager::open(&paths(2), &options(&bench)).map(drop).expect_err("refused");
         assert!(error.to_string().contains(expected), "{error}");
         assert_eq!(marked(), [true, true], "{error}");
     };
-    let held = bench.backend.names().lock(Path::new("/disk1/.lock")).expect("somebody else has it");
+    let held = bench.backend.names().lock(Path::new("/disk1/.lock")).expect("locked by the test");
     refused("in use");
     drop(held);
     let topics = Path::new("/disk1/kseg-topics.json");
     let good = bench.backend.names().read(topics, 1 << 20).expect("read").expect("a file");
     bench.backend.names().replace(topics, b"{").expect("damaged");
     refused("kseg-topics.json");
-    bench.backend.names().replace(topics, &good).expect("mended");
+    bench.backend.names().replace(topics, &good).expect("restored");
     assert!(manager(&bench, 2).live().all(LogDir::was_clean));
 }
 
 #[test]
-fn the_metadata_quorums_folder_is_nobodys_partition() {
+fn cluster_metadata_folder_is_not_a_partition() {
     let bench = Bench::new(&[]);
     write(&bench, "/disk0/__cluster_metadata-0/00000000000000000000.log", b"not ours to read");
     let dir = disk0(&bench);
@@ -395,13 +395,13 @@ fn the_metadata_quorums_folder_is_nobodys_partition() {
     }
     assert!(dir.delete_topic(&quorum.topic).is_err());
     assert!(dir.shutdown().expect("stopped").clean);
-    assert_eq!(names(&bench, "/disk0/__cluster_metadata-0"), ["00000000000000000000.log"]);
+    assert_eq!(list_dir(&bench, "/disk0/__cluster_metadata-0"), ["00000000000000000000.log"]);
     // The manager does not count it for placement either.
     assert_eq!(manager(&bench, 1).dirs().expect("dirs")[0].partitions, 0);
 }
 
 #[test]
-fn a_partition_metadata_that_cannot_be_read_is_an_error_of_its_partition_alone() {
+fn corrupt_partition_metadata_fails_only_its_partition() {
     for topic_known in [true, false] {
         let damages: [&[u8]; 5] = [
             b"",
@@ -444,7 +444,7 @@ fn a_partition_metadata_that_cannot_be_read_is_an_error_of_its_partition_alone()
 }
 
 #[test]
-fn a_lost_partition_metadata_is_written_again_where_the_topics_id_is_known() {
+fn missing_partition_metadata_is_rewritten() {
     let bench = Bench::new(&[]);
     let dir = disk0(&bench);
     let topic = dir.create_topic("t", 1, []).expect("a topic");

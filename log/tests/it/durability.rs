@@ -5,10 +5,11 @@ use std::path::Path;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, mpsc};
-use std::task::{Context, Poll, Wake, Waker};
+use std::task::{Context, Waker};
 use std::thread;
 use std::time::Duration;
 
+use futures::executor::block_on;
 use kseg_format::{LeaderEpoch, Offset, Origin};
 use kseg_io_backends::{Backend, Call, Fault, Faulty, Loss, Metered, Moment, PowerLoss, Watched};
 use kseg_log::{
@@ -20,33 +21,14 @@ use crate::backends;
 use crate::support::*;
 
 /// The timeout for detecting a hang.
-const NEVER: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
-fn ask(log: &Log, size: usize) -> Durability {
+fn append_durable(log: &Log, size: usize) -> Durability {
     let version = TransactionVersion::V0;
     let (_, durability) = log
         .append_as_leader_durable(batch(1, 1, size), LeaderEpoch::new(0), Origin::Client, version)
         .expect("an append");
     durability
-}
-
-/// Runs a future on this thread.
-fn block_on<F: Future>(future: F) -> F::Output {
-    struct Unpark(thread::Thread);
-    impl Wake for Unpark {
-        fn wake(self: Arc<Self>) {
-            self.0.unpark();
-        }
-    }
-    let waker = Waker::from(Arc::new(Unpark(thread::current())));
-    let mut context = Context::from_waker(&waker);
-    let mut future = pin!(future);
-    loop {
-        if let Poll::Ready(output) = future.as_mut().poll(&mut context) {
-            return output;
-        }
-        thread::park_timeout(NEVER);
-    }
 }
 
 fn cause(result: kseg_log::Result<()>) -> String {
@@ -57,17 +39,17 @@ fn cause(result: kseg_log::Result<()>) -> String {
 }
 
 #[test]
-fn one_flush_serves_all_who_asked_before_it() {
+fn one_flush_completes_all_earlier_handles() {
     backends::with_each(|spec, backend, dir| {
         let metered = Arc::new(Metered::new(backend));
         let bench = Bench::below(dir, metered.clone(), &[]);
         let log = bench.open();
         log.flush(true).expect("flushed");
         metered.reset();
-        let handles: Vec<_> = (0..20).map(|_| ask(&log, 300)).collect();
+        let handles: Vec<_> = (0..20).map(|_| append_durable(&log, 300)).collect();
         assert!(
             handles.iter().all(|handle| handle.check().is_none()),
-            "{spec}: nothing is told before a flush"
+            "{spec}: no handle completes before a flush"
         );
         assert_eq!((handles[3].end_offset().get(), log.recovery_point().get()), (4, 0));
         for handle in handles {
@@ -82,7 +64,7 @@ fn one_flush_serves_all_who_asked_before_it() {
 }
 
 #[test]
-fn a_handle_reaches_back_over_rolls_and_over_the_names_of_their_files() {
+fn handle_syncs_rolled_segments_and_their_directory() {
     let watched = Arc::new(Metered::new(kseg_io_backends::open("memory").expect("memory")));
     let bench = Bench::on(watched.clone(), &[("file.delete.delay.ms", "1")]);
     // A scheduler that never runs the flush after a roll.
@@ -98,19 +80,19 @@ fn a_handle_reaches_back_over_rolls_and_over_the_names_of_their_files() {
     let options = OpenOptions { scheduler: Arc::new(Never), ..bench.options() };
     let log = Log::open(Path::new(DIR), options).expect("a log");
     log.flush(true).expect("flushed");
-    let first = ask(&log, 100);
+    let first = append_durable(&log, 100);
     log.roll(None).expect("a roll");
-    let second = ask(&log, 100);
+    let second = append_durable(&log, 100);
     log.roll(None).expect("a roll");
     watched.reset();
     second.wait().expect("durable");
     assert_eq!(watched.calls(Call::Flush, "log").calls, 2, "both segments");
     assert_eq!(watched.calls(Call::SyncDir, "").calls, 1, "and their names");
-    assert!(matches!(first.check(), Some(Ok(()))), "what comes before is durable too");
+    assert!(matches!(first.check(), Some(Ok(()))), "earlier records are durable too");
 }
 
 #[test]
-fn iob_11_an_acknowledged_handle_is_kept_through_a_loss_of_power_wherever_its_segment_is() {
+fn acknowledged_append_survives_power_loss_across_rolls() {
     // Roll before the append, between the append and the wait, or never.
     for roll in 0..3 {
         for await_it in [false, true] {
@@ -122,7 +104,7 @@ fn iob_11_an_acknowledged_handle_is_kept_through_a_loss_of_power_wherever_its_se
             if roll == 0 {
                 log.roll(None).expect("a roll");
             }
-            let handle = ask(&log, 100);
+            let handle = append_durable(&log, 100);
             if roll == 1 {
                 log.roll(None).expect("a roll");
                 lead(&log, 1, 1, 100);
@@ -140,17 +122,17 @@ fn iob_11_an_acknowledged_handle_is_kept_through_a_loss_of_power_wherever_its_se
 }
 
 #[test]
-fn iob_11_an_acknowledged_handle_is_kept_in_a_folder_that_was_not_there_before() {
+fn acknowledged_append_survives_power_loss_in_a_new_folder() {
     for dir in ["/new/data", "/data", "data", "new/data"].map(Path::new) {
         let folder = dir.join("t-0");
         let disk = Arc::new(PowerLoss::new());
         let lone = Log::open(&folder, OpenOptions::new(disk.clone() as Arc<dyn Backend>)).expect("a log");
-        ask(&lone, 100).wait().expect("durable");
+        append_durable(&lone, 100).wait().expect("durable");
         let whole = Arc::new(PowerLoss::new());
         let options = LogDirOptions::new(whole.clone() as Arc<dyn Backend>);
         let in_dir = LogDir::open(dir, options).expect("a directory");
         let log = in_dir.get_or_create(&TopicPartition::new("t", 0), None).expect("a log");
-        ask(&log, 100).wait().expect("durable");
+        append_durable(&log, 100).wait().expect("durable");
         for disk in [disk, whole] {
             for loss in [Loss::Everything, Loss::Names, Loss::Bytes] {
                 let found = Arc::new(disk.after(loss)) as Arc<dyn Backend>;
@@ -162,7 +144,7 @@ fn iob_11_an_acknowledged_handle_is_kept_in_a_folder_that_was_not_there_before()
 }
 
 #[test]
-fn records_that_were_deleted_before_a_flush_take_no_later_ones_with_them() {
+fn unflushed_deleted_records_do_not_lose_later_ones() {
     let disk = Arc::new(PowerLoss::new());
     let open = |disk: Arc<PowerLoss>| {
         let dir = LogDir::open(Path::new("/mnt/data"), LogDirOptions::new(disk as Arc<dyn Backend>));
@@ -176,19 +158,19 @@ fn records_that_were_deleted_before_a_flush_take_no_later_ones_with_them() {
     assert!(log.increment_log_start_offset(Offset::new(5)).expect("raised"));
     assert_eq!(log.recovery_point().get(), 5, "as in Kafka");
     log.roll(None).expect("a roll");
-    ask(&log, 100).wait().expect("durable");
+    append_durable(&log, 100).wait().expect("durable");
     // The log start is not checkpointed, so recovery also scans the deleted segments.
     let (_dir, log) = open(Arc::new(disk.after(Loss::Everything)));
     assert_eq!(log.log_end_offset().get(), 6);
 }
 
 #[test]
-fn a_failed_sync_reaches_everybody_and_names_the_first_error() {
+fn failed_sync_fails_every_handle_with_the_first_error() {
     backends::with_each(|spec, backend, dir| {
         let faulty = Arc::new(Faulty::new(backend));
         let bench = Bench::below(dir, faulty.clone(), &[]);
         let log = bench.open();
-        let early = ask(&log, 100);
+        let early = append_durable(&log, 100);
         log.flush(false).expect("flushed");
         faulty.inject(Fault::on(Call::Flush).role("log").always());
         faulty.inject(Fault::on(Call::Write).role("log").always());
@@ -213,7 +195,7 @@ fn a_failed_sync_reaches_everybody_and_names_the_first_error() {
         assert!(cause(second.wait()).contains(".log"), "{spec}");
         assert!(cause(block_on(handles.next().expect("one"))).contains(".log"), "{spec}");
         assert!(matches!(handles.next().expect("one").check(), Some(Err(_))), "{spec}");
-        early.wait().expect("what was durable stays so");
+        early.wait().expect("durable records stay durable");
         assert!(append().is_err() && log.flush(false).is_err() && log.durability().is_err(), "{spec}");
         assert!(
             log.flush(false).expect_err("fenced").to_string().contains(".log"),
@@ -224,63 +206,63 @@ fn a_failed_sync_reaches_everybody_and_names_the_first_error() {
 }
 
 #[test]
-fn a_truncation_answers_those_it_cuts_and_no_others() {
+fn truncation_fails_only_handles_of_removed_records() {
     let bench = Bench::new(&[]);
     let log = bench.open();
-    let handles: Vec<_> = (0..4).map(|_| ask(&log, 100)).collect();
-    log.truncate_to(Offset::new(2)).expect("cut");
+    let handles: Vec<_> = (0..4).map(|_| append_durable(&log, 100)).collect();
+    log.truncate_to(Offset::new(2)).expect("truncated");
     // The old handle does not cover new records at the same offsets.
-    ask(&log, 100).wait().expect("durable");
-    ask(&log, 100).wait().expect("durable");
-    let told: Vec<_> = handles.into_iter().map(|handle| block_on(handle).is_ok()).collect();
-    assert_eq!(told, [true, true, false, false]);
-    let all = [ask(&log, 100), log.durability().expect("asked")];
-    log.truncate_fully_and_start_at(Offset::new(100), None).expect("cut");
+    append_durable(&log, 100).wait().expect("durable");
+    append_durable(&log, 100).wait().expect("durable");
+    let results: Vec<_> = handles.into_iter().map(|handle| block_on(handle).is_ok()).collect();
+    assert_eq!(results, [true, true, false, false]);
+    let all = [append_durable(&log, 100), log.durability().expect("a handle")];
+    log.truncate_fully_and_start_at(Offset::new(100), None).expect("truncated");
     for handle in all {
         assert!(cause(handle.wait()).contains("truncated"));
     }
-    let mut told = ask(&log, 100);
-    let untold = ask(&log, 100);
+    let mut polled = append_durable(&log, 100);
+    let unpolled = append_durable(&log, 100);
     log.flush(false).expect("durable");
     assert_eq!(log.recovery_point().get(), 102);
-    block_on(&mut told).expect("durable");
+    block_on(&mut polled).expect("durable");
     // A handle that succeeded keeps reporting success.
-    log.truncate_to(Offset::new(100)).expect("cut");
+    log.truncate_to(Offset::new(100)).expect("truncated");
     for _ in 0..2 {
-        assert!(matches!((told.check(), untold.check()), (Some(Ok(())), Some(Ok(())))));
-        block_on(&mut told).expect("durable");
+        assert!(matches!((polled.check(), unpolled.check()), (Some(Ok(())), Some(Ok(())))));
+        block_on(&mut polled).expect("durable");
     }
-    drop(told);
-    untold.wait().expect("durable");
+    drop(polled);
+    unpolled.wait().expect("durable");
 }
 
 #[test]
-fn a_close_keeps_the_promise_and_an_abandoned_log_says_that_it_does_not() {
+fn close_completes_handles_and_abandon_fails_them() {
     backends::with_each(|spec, backend, dir| {
         let bench = Bench::below(dir, backend, &[]);
         let log = bench.open();
-        let (asked, awaited) = (ask(&log, 100), ask(&log, 100));
+        let (waited, awaited) = (append_durable(&log, 100), append_durable(&log, 100));
         log.close().expect("closed");
-        assert!(matches!(asked.check(), Some(Ok(()))), "{spec}");
+        assert!(matches!(waited.check(), Some(Ok(()))), "{spec}");
         block_on(awaited).expect(spec);
-        asked.wait().expect(spec);
+        waited.wait().expect(spec);
         assert_eq!(log.recovery_point().get(), 2, "{spec}");
         log.flush(false).expect("nothing is left to do");
         assert!(matches!(log.durability(), Err(Error::Closed { .. })));
 
         let log = bench.open();
-        let (asked, awaited) = (ask(&log, 100), ask(&log, 100));
+        let (waited, awaited) = (append_durable(&log, 100), append_durable(&log, 100));
         log.abandon();
-        assert!(cause(asked.wait()).contains("abandoned"), "{spec}");
+        assert!(cause(waited.wait()).contains("abandoned"), "{spec}");
         assert!(cause(block_on(awaited)).contains("abandoned"), "{spec}");
     });
 }
 
 #[test]
-fn a_sync_that_a_truncation_overtakes_tells_nothing_of_what_came_later() {
+fn sync_overtaken_by_truncation_covers_no_new_records() {
     // Block a sync until the log has been truncated and has grown again.
     let (begun, at_sync) = mpsc::channel();
-    let (go_on, cut) = mpsc::channel();
+    let (resume, cut) = mpsc::channel();
     let cut = std::sync::Mutex::new(cut);
     let armed = Arc::new(AtomicBool::new(false));
     let arm = armed.clone();
@@ -288,8 +270,8 @@ fn a_sync_that_a_truncation_overtakes_tells_nothing_of_what_came_later() {
     let watched = Watched::new(power.clone(), move |moment, call, path| {
         let of_log = path.extension().is_some_and(|e| e == "log");
         if (moment, call, of_log) == (Moment::Done, Call::Flush, true) && arm.swap(false, Ordering::SeqCst) {
-            begun.send(()).expect("somebody listens");
-            cut.lock().expect("one").recv_timeout(NEVER).expect("the log is cut");
+            begun.send(()).expect("the receiver is alive");
+            cut.lock().expect("one").recv_timeout(TIMEOUT).expect("the log is truncated");
         }
     });
     let bench = Bench::on(Arc::new(watched), &[]);
@@ -303,13 +285,13 @@ fn a_sync_that_a_truncation_overtakes_tells_nothing_of_what_came_later() {
         let log = log.clone();
         move || log.roll(None)
     });
-    at_sync.recv_timeout(NEVER).expect("a sync");
+    at_sync.recv_timeout(TIMEOUT).expect("a sync");
     for _ in 0..3 {
         lead(&log, 1, 1, 100);
     }
-    log.truncate_to(Offset::new(3)).expect("cut");
-    let late = ask(&log, 100);
-    go_on.send(()).expect("somebody waits");
+    log.truncate_to(Offset::new(3)).expect("truncated");
+    let late = append_durable(&log, 100);
+    resume.send(()).expect("the receiver is alive");
     flush.join().expect("no panic").expect("rolled");
     assert!(late.check().is_none() && log.recovery_point().get() <= 3);
     late.wait().expect("durable");
@@ -317,7 +299,7 @@ fn a_sync_that_a_truncation_overtakes_tells_nothing_of_what_came_later() {
 }
 
 #[test]
-fn handles_that_are_only_awaited_are_served_by_the_scheduler() {
+fn scheduler_flushes_for_awaited_handles() {
     let bench = Bench::new(&[]);
     let options = OpenOptions { scheduler: ThreadScheduler::start().expect("a thread"), ..bench.options() };
     let log = Arc::new(Log::open(Path::new(DIR), options).expect("a log"));
@@ -326,7 +308,7 @@ fn handles_that_are_only_awaited_are_served_by_the_scheduler() {
         for _ in 0..4 {
             scope.spawn(|| {
                 for _ in 0..20 {
-                    block_on(ask(&log, 100)).expect("durable");
+                    block_on(append_durable(&log, 100)).expect("durable");
                     answered.fetch_add(1, Ordering::Relaxed);
                 }
             });
@@ -357,12 +339,13 @@ fn polling_does_not_sync_and_partitions_sync_concurrently() {
             Log::open(Path::new(&format!("/data/t-{n}")), options).unwrap()
         };
         let logs: Vec<_> = (0..LOGS).map(open).collect();
-        let mut handles: Vec<_> = logs.iter().flat_map(|log| [(); 5].map(|()| ask(log, 100))).collect();
+        let mut handles: Vec<_> =
+            logs.iter().flat_map(|log| [(); 5].map(|()| append_durable(log, 100))).collect();
         let closed = gate.write().unwrap();
         for handle in &mut handles {
             assert!(pin!(handle).poll(&mut Context::from_waker(Waker::noop())).is_pending());
         }
-        (0..LOGS).for_each(|_| syncs.recv_timeout(NEVER).expect("all syncs start before one ends"));
+        (0..LOGS).for_each(|_| syncs.recv_timeout(TIMEOUT).expect("all syncs start before one ends"));
         drop(closed);
         handles.into_iter().for_each(|handle| block_on(handle).unwrap());
         assert_eq!(syncs.try_iter().count(), 0, "one sync per log");
@@ -372,7 +355,7 @@ fn polling_does_not_sync_and_partitions_sync_concurrently() {
 }
 
 #[test]
-fn many_producers_are_all_told_and_never_too_early() {
+fn concurrent_producers_are_never_acknowledged_early() {
     backends::with_each(|spec, backend, dir| {
         let metered = Arc::new(Metered::new(backend));
         let bench = Bench::below(dir, metered.clone(), &[("internal.segment.bytes", "20000")]);
@@ -382,10 +365,10 @@ fn many_producers_are_all_told_and_never_too_early() {
                 let log = &log;
                 scope.spawn(move || {
                     for round in 0..12 {
-                        let handle = ask(log, 700);
+                        let handle = append_durable(log, 700);
                         let end = handle.end_offset();
-                        let told = if (number + round) % 3 == 0 { block_on(handle) } else { handle.wait() };
-                        told.expect(spec);
+                        let result = if (number + round) % 3 == 0 { block_on(handle) } else { handle.wait() };
+                        result.expect(spec);
                         assert!(log.recovery_point() >= end, "{spec}");
                     }
                 });
@@ -400,10 +383,10 @@ fn many_producers_are_all_told_and_never_too_early() {
 }
 
 #[test]
-fn a_flush_that_is_due_runs_without_the_logs_mutex_and_serves_all() {
+fn flush_messages_syncs_are_shared_and_block_no_append() {
     // Appends made while the first sync is blocked share one sync.
     let (begun, at_sync) = mpsc::channel();
-    let (go_on, held) = mpsc::channel();
+    let (resume, held) = mpsc::channel();
     let held = std::sync::Mutex::new(held);
     let syncs = Arc::new(AtomicUsize::new(0));
     let count = syncs.clone();
@@ -412,22 +395,22 @@ fn a_flush_that_is_due_runs_without_the_logs_mutex_and_serves_all() {
             let sync = (moment, call) == (Moment::Before, Call::Flush)
                 && path.extension().is_some_and(|e| e == "log");
             if sync && count.fetch_add(1, Ordering::SeqCst) == 0 {
-                begun.send(()).expect("somebody listens");
-                held.lock().expect("one").recv_timeout(NEVER).expect("released");
+                begun.send(()).expect("the receiver is alive");
+                held.lock().expect("one").recv_timeout(TIMEOUT).expect("released");
             }
         });
     let bench = Bench::on(Arc::new(watched), &[("flush.messages", "1")]);
     let log = bench.open();
     thread::scope(|scope| {
         scope.spawn(|| lead(&log, 1, 1, 100));
-        at_sync.recv_timeout(NEVER).expect("a sync");
+        at_sync.recv_timeout(TIMEOUT).expect("a sync");
         for _ in 0..6 {
             scope.spawn(|| lead(&log, 1, 1, 100));
         }
         while log.log_end_offset().get() < 7 {
             thread::yield_now();
         }
-        go_on.send(()).expect("somebody waits");
+        resume.send(()).expect("the receiver is alive");
     });
     assert_eq!(log.recovery_point().get(), 7);
     // A waiter may have become the next flush leader before the last request arrived.
@@ -435,7 +418,7 @@ fn a_flush_that_is_due_runs_without_the_logs_mutex_and_serves_all() {
 }
 
 #[test]
-fn a_batch_writer_asks_for_all_that_it_has_sent() {
+fn flush_durable_covers_all_batches_of_a_writer() {
     let bench = Bench::new(&[]);
     let log = Arc::new(bench.open());
     let mut writer =
@@ -452,13 +435,18 @@ fn a_batch_writer_asks_for_all_that_it_has_sent() {
 }
 
 #[test]
-fn appends_that_add_nothing_have_nothing_to_wait_for() {
+fn empty_append_is_durable_at_once() {
     let bench = Bench::new(&[]);
     let log = bench.open();
     let (info, durability) =
         log.append_as_follower_durable(bytes::Bytes::new(), LeaderEpoch::new(0)).expect("nothing");
     assert_eq!(info.last_offset, None);
     assert!(matches!(durability.check(), Some(Ok(()))));
+}
+
+#[test]
+fn duplicate_append_waits_for_the_original_to_be_durable() {
+    let log = Bench::new(&[]).open();
     let sent = Draft::new(1).of(7, 0, 0);
     sent.lead(&log).expect("appended");
     let again = log.append_as_leader_durable(

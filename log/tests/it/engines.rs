@@ -24,12 +24,12 @@ fn append(log: &Log, size: usize) -> kseg_log::Result<kseg_log::AppendInfo> {
     log.append_as_leader(batch(1, 1, size), LeaderEpoch::new(0), Origin::Client)
 }
 
-fn twelve(n: i64) -> Vec<(i64, i64)> {
+fn singles(n: i64) -> Vec<(i64, i64)> {
     (0..n).map(|at| (at, at)).collect()
 }
 
 #[test]
-fn iob_01_reads_of_seven_bytes_read_and_recover_the_same_log() {
+fn short_reads_do_not_affect_recovery() {
     backends::with_each(|spec, backend, dir| {
         let faulty = Arc::new(Faulty::new(backend));
         let bench = Bench::below(dir, faulty.clone(), &[]);
@@ -40,13 +40,13 @@ fn iob_01_reads_of_seven_bytes_read_and_recover_the_same_log() {
         log.close().expect(spec);
         faulty.inject(Fault::on(Call::Read).short(7).always());
         let log = bench.open_unclean(0);
-        assert_eq!(spans(&log, 0), twelve(12), "{spec}");
+        assert_eq!(spans(&log, 0), singles(12), "{spec}");
         assert_eq!((log.size(), faulty.fired() > 100), (12_000, true), "{spec}");
     });
 }
 
 #[test]
-fn iob_02_short_writes_leave_the_same_bytes_and_none_at_all_is_an_error() {
+fn short_writes_are_continued_and_empty_writes_fail() {
     backends::with_each(|spec, backend, dir| {
         let mut whole: Option<Vec<u8>> = None;
         for short in [None, Some(1), Some(511), Some(512), Some(999)] {
@@ -70,12 +70,12 @@ fn iob_02_short_writes_leave_the_same_bytes_and_none_at_all_is_an_error() {
         let log = Bench::below(&dir.join("none"), faulty.clone(), &[]).open();
         faulty.inject(Fault::on(Call::Write).role("log").short(0).always());
         assert!(append(&log, 1000).map(drop).and_then(|()| log.flush(false)).is_err(), "{spec}");
-        assert!(append(&log, 1000).is_err(), "{spec}: how far it got is not known");
+        assert!(append(&log, 1000).is_err(), "{spec}: the written length is unknown");
     });
 }
 
 #[test]
-fn iob_03_thousands_of_tiny_batches_at_once_lie_in_order() {
+fn thousands_of_tiny_batches_are_stored_in_order() {
     backends::with_each(|spec, backend, dir| {
         for count in [1024, 1025, 2048, 3000] {
             let bench = Bench::below(&dir.join(count.to_string()), backend.clone(), &[]);
@@ -84,16 +84,16 @@ fn iob_03_thousands_of_tiny_batches_at_once_lie_in_order() {
                 append(&log, 78).expect(spec);
             }
             log.flush(false).expect(spec);
-            assert_eq!(spans(&log, 0), twelve(count), "{spec}");
+            assert_eq!(spans(&log, 0), singles(count), "{spec}");
             log.close().expect(spec);
             assert_eq!(bench.size_of(&name(0, "log")), Some(count as u64 * 78), "{spec}");
-            assert_eq!(spans(&bench.open_unclean(0), 0), twelve(count), "{spec}");
+            assert_eq!(spans(&bench.open_unclean(0), 0), singles(count), "{spec}");
         }
     });
 }
 
 #[test]
-fn iob_04_a_log_that_is_let_go_of_leaves_what_was_appended_or_a_beginning_of_it() {
+fn abandoned_log_keeps_a_prefix_of_its_appends() {
     backends::with_each(|spec, backend, dir| {
         for round in 0..20 {
             let bench = Bench::below(&dir.join(round.to_string()), backend.clone(), &[]);
@@ -116,14 +116,14 @@ fn iob_04_a_log_that_is_let_go_of_leaves_what_was_appended_or_a_beginning_of_it(
 }
 
 #[test]
-fn iob_07_where_there_are_no_direct_writes_it_is_told_at_the_open_and_no_append_fails() {
+fn unsupported_direct_io_is_reported_at_open() {
     let Ok(tmpfs) = tempfile::tempdir_in("/dev/shm") else {
         return skip("tmpfs", "cannot write to /dev/shm");
     };
     for spec in ["std+direct", "uring+direct"] {
         // Detected up front or when the first file is opened.
-        let asked: BackendSpec = spec.parse().expect("a specification");
-        let refused = asked.open_in(tmpfs.path()).expect_err("no direct writes");
+        let requested: BackendSpec = spec.parse().expect("a specification");
+        let refused = requested.open_in(tmpfs.path()).expect_err("no direct writes");
         assert!(refused.unavailable().is_some(), "{spec}: {refused}");
         let Ok(backend) = kseg_io_backends::open(spec).inspect_err(|error| skip("io_uring", error)) else {
             continue;
@@ -133,8 +133,8 @@ fn iob_07_where_there_are_no_direct_writes_it_is_told_at_the_open_and_no_append_
             assert!(error.to_string().contains(part), "{spec}: {part:?} is missing in {error}");
         }
     }
-    let asked: BackendSpec = "auto".parse().expect("a specification");
-    let opened = asked.open_in(tmpfs.path()).expect("the next best");
+    let requested: BackendSpec = "auto".parse().expect("a specification");
+    let opened = requested.open_in(tmpfs.path()).expect("the next best");
     assert_eq!(opened.got.to_string(), "std");
     let log = Bench::below(&tmpfs.path().join("auto"), opened.backend, &[]).open();
     for _ in 0..10 {
@@ -143,7 +143,7 @@ fn iob_07_where_there_are_no_direct_writes_it_is_told_at_the_open_and_no_append_
 }
 
 #[test]
-fn iob_08_after_a_failed_sync_everything_fails_with_the_first_error_until_it_is_opened_again() {
+fn failed_sync_fails_all_writes_until_reopen() {
     backends::with(&["memory", "std", "std+direct", "uring", "uring+direct"], |spec, backend, dir| {
         let faulty = Arc::new(Faulty::new(backend));
         let options = || LogDirOptions::new(faulty.clone() as Arc<dyn Backend>);
@@ -174,7 +174,7 @@ fn iob_08_after_a_failed_sync_everything_fails_with_the_first_error_until_it_is_
 }
 
 #[test]
-fn iob_09_nothing_is_accepted_behind_a_write_of_unknown_extent() {
+fn appends_are_rejected_after_a_partial_write() {
     backends::with(&["memory", "std", "std+direct", "uring", "uring+direct"], |spec, backend, dir| {
         let reached = Arc::new(Metered::new(backend));
         let faulty = Arc::new(Faulty::new(reached.clone() as Arc<dyn Backend>));
@@ -191,7 +191,7 @@ fn iob_09_nothing_is_accepted_behind_a_write_of_unknown_extent() {
             assert!(append(&log, 1000).is_err(), "{spec}");
         }
         assert_eq!(reached.calls(Call::Write, "log").calls, 0, "{spec}: not even tried");
-        assert_eq!(spans(&log, 0)[..5], twelve(5), "{spec}");
+        assert_eq!(spans(&log, 0)[..5], singles(5), "{spec}");
         assert!(log.close().is_err(), "{spec}");
         let log = bench.open_unclean(0);
         assert_eq!((log.size(), log.log_end_offset().get()), (5000, 5), "{spec}");
@@ -200,7 +200,7 @@ fn iob_09_nothing_is_accepted_behind_a_write_of_unknown_extent() {
 }
 
 #[test]
-fn iob_06_batches_lie_back_to_back_whatever_the_blocks_are() {
+fn batches_are_contiguous_on_every_backend() {
     backends::with_each(|spec, backend, dir| {
         let bench = Bench::below(dir, backend, &[]);
         let log = bench.open();
@@ -213,12 +213,12 @@ fn iob_06_batches_lie_back_to_back_whatever_the_blocks_are() {
         assert_eq!(bench.size_of(&name(0, "log")), Some(5000), "{spec}");
         if spec != "memory" {
             let plain = kseg_io_backends::open("std").expect("std");
-            assert_eq!(spans(&Bench::below(dir, plain, &[]).open(), 0), twelve(5), "{spec}");
+            assert_eq!(spans(&Bench::below(dir, plain, &[]).open(), 0), singles(5), "{spec}");
         }
     });
 }
 
-/// What can go wrong with a call.
+/// Returns the faults to inject.
 fn faults() -> Vec<(&'static str, Fault)> {
     vec![
         ("EIO", Fault::on_any().error(Fault::EIO)),
@@ -237,16 +237,16 @@ fn faults() -> Vec<(&'static str, Fault)> {
     ]
 }
 
-/// What was appended, and how much of it is acknowledged.
+/// The appended batches and the acknowledged end offset.
 #[derive(Default)]
-struct Lived {
+struct Workload {
     kept: Vec<Bytes>,
     durable: i64,
 }
 
-impl Lived {
+impl Workload {
     /// Opens a log, appends over rolls, waits now and then until all is durable, truncates, closes.
-    fn through(&mut self, bench: &Bench) -> kseg_log::Result<()> {
+    fn run(&mut self, bench: &Bench) -> kseg_log::Result<()> {
         let log = Log::open(&bench.dir, bench.options())?;
         for base in 0..6 {
             self.append(&log, base, base % 2 == 1)?;
@@ -272,7 +272,7 @@ impl Lived {
 }
 
 #[test]
-fn whatever_call_fails_over_real_files_nothing_acknowledged_is_lost_and_nothing_leaks() {
+fn io_errors_lose_no_acknowledged_data_and_leak_nothing() {
     // Inject one fault at every nth call, or every fault at every call with `KSEG_LIVES`.
     let all = std::env::var_os("KSEG_LIVES").is_some();
     backends::with(&["std", "std+direct", "uring", "uring+direct"], |spec, backend, dir| {
@@ -284,22 +284,22 @@ fn whatever_call_fails_over_real_files_nothing_acknowledged_is_lost_and_nothing_
                 let faulty = Arc::new(Faulty::new(backend.clone()));
                 faulty.inject(fault.clone().nth(n));
                 let bench = Bench::below(&above, faulty.clone(), &[("internal.segment.bytes", "1500")]);
-                let mut lived = Lived::default();
-                let ended = lived.through(&bench);
+                let mut workload = Workload::default();
+                let ended = workload.run(&bench);
                 let fired = faulty.fired();
                 drop((bench, faulty));
                 assert_eq!(descriptors(&above), 0, "{what}: descriptors are left");
-                assert!(lived.kept.iter().all(Bytes::is_unique), "{what}: a buffer is held");
+                assert!(workload.kept.iter().all(Bytes::is_unique), "{what}: a buffer is held");
                 let bench = Bench::below(&above, backend.clone(), &[]);
                 if let Err(error) = &ended {
                     let text = error.to_string();
                     assert!(text.contains(&*dir.to_string_lossy()), "{what}: no file is named in {text}");
                 }
                 let log = bench.open_unclean(0);
-                let (end, durable) = (log.log_end_offset(), lived.durable);
+                let (end, durable) = (log.log_end_offset(), workload.durable);
                 assert!(end >= Offset::new(durable), "{what}: {durable} were acknowledged, it ends at {end}");
                 let read = spans(&log, 0);
-                assert_eq!(read, twelve(read.len() as i64), "{what}");
+                assert_eq!(read, singles(read.len() as i64), "{what}");
                 drop((log, bench));
                 std::fs::remove_dir_all(&above).expect("removed");
                 if fired == 0 {
@@ -318,7 +318,7 @@ fn acknowledged(log: &Log) -> kseg_log::Result<()> {
 }
 
 #[test]
-fn iob_10_a_full_disk_is_told_and_what_is_there_stays_readable() {
+fn full_disk_is_reported_and_the_log_stays_readable() {
     backends::with_each(|spec, backend, dir| {
         let faulty = Arc::new(Faulty::new(backend));
         let bench = Bench::below(dir, faulty.clone(), &[]);
@@ -337,12 +337,12 @@ fn iob_10_a_full_disk_is_told_and_what_is_there_stays_readable() {
             let error = acknowledged().expect_err("full").to_string();
             assert!(error.contains("No space left") && error.contains(".log"), "{spec}: {error}");
         }
-        assert_eq!(spans(&log, 0)[..count], twelve(count as i64), "{spec}");
+        assert_eq!(spans(&log, 0)[..count], singles(count as i64), "{spec}");
         assert!(log.read(Offset::new(count as i64 - 1), 1 << 20, Isolation::LogEnd, true).is_ok());
         log.update_high_watermark(Offset::new(count as i64));
         log.increment_log_start_offset(Offset::new(2)).expect(spec);
         log.delete_old_segments().expect(spec);
-        // Space comes back: nothing has to be opened again.
+        // Appends resume without a reopen once space is free.
         faulty.set_space(None);
         let next = log.log_end_offset();
         assert!(next >= Offset::new(count as i64), "{spec}");
@@ -353,12 +353,12 @@ fn iob_10_a_full_disk_is_told_and_what_is_there_stays_readable() {
         let log = bench.open_at(true, next.get() + 1, 2);
         assert_eq!(log.log_end_offset(), next.next(), "{spec}");
         assert_eq!(append(&log, 1000).expect(spec).first_offset, Some(next.next()), "{spec}");
-        assert_eq!(spans(&log, 2), twelve(next.get() + 2)[2..], "{spec}");
+        assert_eq!(spans(&log, 2), singles(next.get() + 2)[2..], "{spec}");
     });
 }
 
 #[test]
-fn iob_10_a_file_that_may_not_grow_is_told_and_what_is_there_stays() {
+fn file_size_limit_is_reported_and_loses_nothing() {
     backends::with_each(|spec, backend, dir| {
         let faulty = Arc::new(Faulty::new(backend));
         let bench = Bench::below(dir, faulty.clone(), &[]);
@@ -366,7 +366,7 @@ fn iob_10_a_file_that_may_not_grow_is_told_and_what_is_there_stays() {
         let acknowledged = || acknowledged(&log);
         acknowledged().expect(spec);
         let fault = || Fault::on(Call::Write).role("log").error(27).always();
-        // Also one that is met in the middle of a write.
+        // The second fault occurs partway through a write.
         for fault in [fault(), Fault::on(Call::Write).role("log").error_after(100, 27).always()] {
             let before = log.recovery_point();
             faulty.inject(fault);
@@ -375,19 +375,19 @@ fn iob_10_a_file_that_may_not_grow_is_told_and_what_is_there_stays() {
                 assert!(error.contains("File too large") && error.contains(".log"), "{spec}: {error}");
             }
             assert_eq!(log.recovery_point(), before, "{spec}");
-            assert_eq!(spans(&log, 0), twelve(log.log_end_offset().get()), "{spec}");
+            assert_eq!(spans(&log, 0), singles(log.log_end_offset().get()), "{spec}");
             faulty.clear();
             acknowledged().expect(spec);
             assert_eq!(log.recovery_point(), log.log_end_offset(), "{spec}");
         }
         let end = log.log_end_offset().get();
         log.close().expect(spec);
-        assert_eq!(spans(&bench.open_at(true, end, 0), 0), twelve(end), "{spec}");
+        assert_eq!(spans(&bench.open_at(true, end, 0), 0), singles(end), "{spec}");
     });
 }
 
 #[test]
-fn a_log_that_rolls_often_holds_no_more_files_for_it() {
+fn rolls_do_not_accumulate_descriptors() {
     backends::with_each(|spec, backend, dir| {
         let bench = Bench::below(dir, backend, &[("internal.segment.bytes", "1000")]);
         let log = bench.open();

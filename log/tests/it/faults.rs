@@ -20,7 +20,7 @@ fn an_append_is_one_write_and_no_other_call() {
 }
 
 #[test]
-fn a_failed_flush_makes_the_log_read_only_until_it_is_opened_again() {
+fn failed_flush_makes_the_log_read_only_until_reopen() {
     let faulty = Arc::new(Faulty::new(kseg_io_backends::open("memory").expect("memory")));
     let bench = Bench::on(faulty.clone(), &[]);
     let log = bench.open();
@@ -86,7 +86,7 @@ fn a_segment_that_could_not_be_renamed_is_not_removed_later() {
 }
 
 #[test]
-fn an_epoch_that_could_not_be_written_is_written_with_the_next_append() {
+fn failed_epoch_write_is_retried_by_the_next_append() {
     let faulty = Arc::new(Faulty::new(kseg_io_backends::open("memory").expect("memory")));
     let bench = Bench::on(faulty.clone(), &[]);
     let log = bench.open();
@@ -101,7 +101,7 @@ fn an_epoch_that_could_not_be_written_is_written_with_the_next_append() {
 }
 
 #[test]
-fn what_background_work_could_not_do_can_be_asked_for() {
+fn background_errors_are_recorded() {
     let faulty = Arc::new(Faulty::new(kseg_io_backends::open("memory").expect("memory")));
     let bench = Bench::on(faulty.clone(), &[]);
     let log = bench.open_as_broker();
@@ -130,7 +130,7 @@ fn what_background_work_could_not_do_can_be_asked_for() {
     assert!(error.contains("leader-epoch-checkpoint"), "{error}");
 
     faulty.inject(Fault::on(Call::Flush).role("log"));
-    log.roll(None).expect("the flush is for later");
+    log.roll(None).expect("the flush is deferred");
     let (task, error) = last().expect("a failed flush");
     assert_eq!((task, log.recovery_point().get()), ("flush-log", 7));
     assert!(error.contains(".log"), "{error}");
@@ -139,14 +139,14 @@ fn what_background_work_could_not_do_can_be_asked_for() {
 }
 
 /// A log with an index entry for each batch: 512 of them fill a page of the offset index.
-fn thick(faulty: &Arc<Faulty>) -> Bench {
+fn densely_indexed(faulty: &Arc<Faulty>) -> Bench {
     Bench::on(faulty.clone(), &[("index.interval.bytes", "1")])
 }
 
 #[test]
-fn an_append_for_whose_index_entries_there_is_no_space_is_refused() {
+fn append_is_rejected_without_space_for_index_entries() {
     let faulty = Arc::new(Faulty::new(kseg_io_backends::open("memory").expect("memory")));
-    let bench = thick(&faulty);
+    let bench = densely_indexed(&faulty);
     let log = bench.open();
     let mut refusals = 0;
     for n in 0..1200 {
@@ -163,7 +163,7 @@ fn an_append_for_whose_index_entries_there_is_no_space_is_refused() {
         faulty.clear();
         assert_eq!(read(&log, n), (n, 100));
     }
-    // Both at the first, then the offset index once and the time index twice.
+    // Both indexes grow at the first entry, then the offset index once and the time index twice.
     assert!((4..=5).contains(&refusals), "{refusals}");
     // Space for the final time index entry is reserved too.
     faulty.inject(Fault::on(Call::Reserve).error(Fault::ENOSPC));
@@ -176,9 +176,9 @@ fn an_append_for_whose_index_entries_there_is_no_space_is_refused() {
 }
 
 #[test]
-fn indexes_take_what_they_need_where_there_is_no_more() {
+fn index_reservation_falls_back_to_one_page() {
     let faulty = Arc::new(Faulty::new(kseg_io_backends::open("memory").expect("memory")));
-    let bench = thick(&faulty);
+    let bench = densely_indexed(&faulty);
     let log = bench.open();
     lead(&log, 1, 0, 100);
     let mut refused = 0;
@@ -198,12 +198,12 @@ fn indexes_take_what_they_need_where_there_is_no_more() {
 
 /// Simulates a small disk filled by the log file's preallocation.
 #[test]
-fn space_that_a_log_file_has_taken_ahead_is_given_back_for_index_entries() {
+fn preallocated_space_is_released_for_index_entries() {
     let above = tempfile::tempdir().expect("a folder");
     let spec = "std,zeroed=64k";
     let faulty = Arc::new(Faulty::new(kseg_io_backends::open(spec).expect(spec)));
-    let (full, given_back) = (faulty.clone(), Arc::new(AtomicUsize::new(0)));
-    let count = given_back.clone();
+    let (full, released) = (faulty.clone(), Arc::new(AtomicUsize::new(0)));
+    let count = released.clone();
     let watched = Watched::new(faulty.clone(), move |moment, call, path| {
         if (moment, call) == (Moment::Done, Call::SetLen) && path.ends_with(name(0, "log")) {
             full.clear();
@@ -219,7 +219,7 @@ fn space_that_a_log_file_has_taken_ahead_is_given_back_for_index_entries() {
     for n in 1..1200 {
         lead(&log, 1, n, 100);
     }
-    assert_eq!(given_back.load(Ordering::Relaxed), 1);
+    assert_eq!(released.load(Ordering::Relaxed), 1);
     assert_eq!((log.log_end_offset().get(), log.size()), (1200, 120_000));
     log.close().expect("closed");
     let log = bench.open_at(true, 1200, 0);
@@ -227,9 +227,9 @@ fn space_that_a_log_file_has_taken_ahead_is_given_back_for_index_entries() {
 }
 
 #[test]
-fn indexes_that_are_made_anew_take_their_space_first() {
+fn index_rebuild_reserves_space_first() {
     let faulty = Arc::new(Faulty::new(kseg_io_backends::open("memory").expect("memory")));
-    let bench = thick(&faulty);
+    let bench = densely_indexed(&faulty);
     let log = bench.open();
     for n in 0..20 {
         lead(&log, 1, n, 100);
@@ -258,14 +258,14 @@ fn indexes_that_are_made_anew_take_their_space_first() {
 }
 
 #[test]
-fn a_file_system_that_reserves_nothing_has_zeros_written() {
+fn indexes_grow_without_fallocate_support() {
     let faulty = Arc::new(Faulty::new(kseg_io_backends::open("memory").expect("memory")));
-    let bench = thick(&faulty);
+    let bench = densely_indexed(&faulty);
     let log = bench.open();
     lead(&log, 1, 0, 100);
     let path = bench.dir.join(name(0, "index"));
     for n in 1..600 {
-        // The first of the two ways.
+        // `EOPNOTSUPP` forces the fallback that writes zeros.
         faulty.inject(Fault::on(Call::Reserve).error(95));
         lead(&log, 1, n, 100);
         faulty.clear();

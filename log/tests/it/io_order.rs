@@ -12,7 +12,7 @@ use kseg_log::{LogDir, LogDirOptions, TimestampQuery, TopicPartition};
 use crate::support::*;
 
 fn memory() -> Arc<dyn Backend> {
-    kseg_io_backends::open("memory").expect("memory is always there")
+    kseg_io_backends::open("memory").expect("the memory backend")
 }
 
 /// A gate that, once armed, blocks the first matching call until released.
@@ -25,15 +25,15 @@ struct Gate {
 impl Gate {
     fn on(call: Call, end: &'static str) -> (Arc<dyn Backend>, Gate) {
         let armed = Arc::new(AtomicBool::new(false));
-        let (tell, reached) = mpsc::channel();
+        let (sender, reached) = mpsc::channel();
         let (open, wait) = mpsc::channel();
-        let (flag, ends) = (armed.clone(), Mutex::new((tell, wait)));
+        let (flag, ends) = (armed.clone(), Mutex::new((sender, wait)));
         let backend = Watched::new(memory(), move |moment, made, path| {
             let meant = moment == Moment::Before && made == call && path.to_string_lossy().ends_with(end);
             if meant && flag.swap(false, Ordering::SeqCst) {
                 let ends = ends.lock().expect("a gate");
-                ends.0.send(()).expect("somebody waits");
-                ends.1.recv().expect("somebody opens");
+                ends.0.send(()).expect("the receiver is alive");
+                ends.1.recv().expect("the gate is opened");
             }
         });
         (Arc::new(backend), Gate { armed, reached, open })
@@ -44,17 +44,21 @@ impl Gate {
     }
 
     /// Runs `free` while the gate blocks `held`. Returns the result of `free`, or `None` if it blocked too.
-    fn beside<T: Send>(&self, held: impl FnOnce() + Send, free: impl FnOnce() -> T + Send) -> Option<T> {
-        /// Long enough for any machine; a run in which nothing waits takes none of it.
-        const PATIENCE: Duration = Duration::from_secs(20);
+    fn while_blocked<T: Send>(
+        &self,
+        held: impl FnOnce() + Send,
+        free: impl FnOnce() -> T + Send,
+    ) -> Option<T> {
+        /// The timeout for detecting that `free` is blocked.
+        const TIMEOUT: Duration = Duration::from_secs(20);
         self.arm();
         std::thread::scope(|scope| {
             scope.spawn(held);
             self.reached.recv().expect("the call is made");
-            let (tell, told) = mpsc::channel();
-            scope.spawn(move || tell.send(free()));
-            let answer = told.recv_timeout(PATIENCE).ok();
-            self.open.send(()).expect("somebody is held");
+            let (sender, receiver) = mpsc::channel();
+            scope.spawn(move || sender.send(free()));
+            let answer = receiver.recv_timeout(TIMEOUT).ok();
+            self.open.send(()).expect("a call is blocked");
             answer
         })
     }
@@ -65,7 +69,7 @@ fn readers_do_not_wait_for_the_write_of_an_append() {
     let (backend, gate) = Gate::on(Call::Write, ".log");
     let log = Bench::on(backend, &[]).open();
     lead(&log, 2, 5, 200);
-    let answer = gate.beside(
+    let answer = gate.while_blocked(
         || {
             lead(&log, 1, 9, 100);
         },
@@ -83,7 +87,8 @@ fn appends_do_not_wait_for_a_flush() {
     let (backend, gate) = Gate::on(Call::Flush, ".log");
     let log = Bench::on(backend, &[]).open();
     lead(&log, 2, 5, 200);
-    let first = gate.beside(|| log.flush(false).expect("flushed"), || lead(&log, 1, 9, 100).first_offset);
+    let first =
+        gate.while_blocked(|| log.flush(false).expect("flushed"), || lead(&log, 1, 9, 100).first_offset);
     assert_eq!(first, Some(Some(Offset::new(2))));
     // The concurrent append is not covered.
     assert_eq!(log.recovery_point().get(), 2);
@@ -103,7 +108,7 @@ fn a_log_is_opened_while_another_one_recovers() {
     let dir = LogDir::open(Path::new("/data"), options()).expect("open");
     let opened = Mutex::new(Vec::new());
     let recover = || opened.lock().expect("logs").push(dir.get(&slow).expect("open").expect("a log"));
-    let end = gate.beside(
+    let end = gate.while_blocked(
         || std::thread::scope(|scope| (0..4).for_each(|_| drop(scope.spawn(recover)))),
         || {
             dir.checkpoint().expect("written");
@@ -174,7 +179,7 @@ fn damaged(bench: &Bench) {
 }
 
 #[test]
-fn a_recovery_that_stops_anywhere_leaves_no_hole() {
+fn interrupted_recovery_leaves_no_gap() {
     let calls =
         [Call::Open, Call::Write, Call::Flush, Call::SetLen, Call::Remove, Call::SyncDir, Call::Replace];
     let mut stopped = 0;
@@ -214,7 +219,7 @@ fn a_recovery_that_stops_anywhere_leaves_no_hole() {
 }
 
 #[test]
-fn iob_11_a_directory_is_synced_when_names_in_it_have_to_last() {
+fn directory_is_synced_when_its_entries_must_be_durable() {
     let calls = Arc::new(Mutex::new(Vec::new()));
     let notes = calls.clone();
     let backend = Arc::new(Watched::new(memory(), move |moment, call, path| {
@@ -267,14 +272,14 @@ fn iob_11_a_directory_is_synced_when_names_in_it_have_to_last() {
 }
 
 #[test]
-fn a_flush_beside_a_truncation_vouches_for_nothing_that_was_written_behind_it() {
+fn flush_racing_with_truncation_covers_no_new_records() {
     let (backend, gate) = Gate::on(Call::SyncDir, "t-0");
     let bench = Bench::on(backend, &[]);
     let log = bench.open();
     for n in 0..10 {
         lead(&log, 1, n, 100);
     }
-    let ended = gate.beside(
+    let ended = gate.while_blocked(
         || log.flush(true).expect("flushed"),
         || {
             log.truncate_to(Offset::new(5)).expect("truncated");

@@ -138,7 +138,7 @@ fn any_sign_of_a_broker_disables_default_retention() {
 }
 
 #[test]
-fn defaults_say_nothing_about_a_topic_with_unknown_settings() {
+fn defaults_do_not_apply_to_a_topic_with_unknown_settings() {
     let mut bench = broker();
     bench.config = config(&[("retention.bytes", "1")]);
     let dir = open_with(&bench, &server_properties(&bench, "log.cleanup.policy=delete\nlog.retention.ms=1"));
@@ -378,7 +378,7 @@ fn altering_a_topic_does_not_invent_an_id() {
 }
 
 #[test]
-fn a_listed_topic_says_nothing_about_a_folder_with_another_id() {
+fn topic_config_does_not_apply_to_a_folder_with_another_id() {
     let bench = Bench::new(&[]);
     open(&bench).create_topic("t", 1, [("retention.ms", "1")]).unwrap();
     write_topic_id(&bench, ID);

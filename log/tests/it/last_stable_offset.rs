@@ -50,7 +50,7 @@ impl<'l> Appends<'l> {
     }
 }
 
-/// Four producers side by side: 1 is aborted at 29, 3 committed at 58, 2 aborted at 74, 4 committed at 89. With a roll
+/// Interleaves four producers: 1 is aborted at 29, 3 committed at 58, 2 aborted at 74, 4 committed at 89. With a roll
 /// at each of these offsets.
 fn four_producers(log: &Log, follower: bool, rolls: &[i64]) {
     let mut appends = Appends::to(log, follower);
@@ -79,11 +79,11 @@ const TWO_ABORTED: [(i64, i64, i64, i64); 2] = [(1, 0, 29, 8), (2, 8, 74, 36)];
 
 fn committed(log: &Log, offset: i64) -> (usize, Vec<i64>) {
     let fetch = log.read(Offset::new(offset), 1 << 20, Isolation::Committed, true).expect("a read");
-    (fetch.len(), fetch.aborted.expect("asked for").iter().map(|t| t.producer_id.get()).collect())
+    (fetch.len(), fetch.aborted.expect("an aborted list").iter().map(|t| t.producer_id.get()).collect())
 }
 
 #[test]
-fn log_edge_51_recovery_makes_the_transaction_index() {
+fn recovery_rebuilds_the_transaction_index() {
     for first in [102, 75] {
         let bench = Bench::new(&[]);
         let log = bench.open();
@@ -109,7 +109,7 @@ fn log_edge_51_recovery_makes_the_transaction_index() {
 }
 
 #[test]
-fn log_edge_108_a_full_truncation_forgets_transactions() {
+fn full_truncation_clears_open_transactions() {
     let log = Bench::new(&[]).open();
     Appends::to(&log, false).data(1, 3);
     assert_eq!(log.first_unstable_offset(), Some(Offset::ZERO));
@@ -119,7 +119,7 @@ fn log_edge_108_a_full_truncation_forgets_transactions() {
 }
 
 #[test]
-fn log_edge_109_a_truncation_forgets_a_transaction_that_a_snapshot_told_of() {
+fn truncation_clears_a_transaction_loaded_from_a_snapshot() {
     let bench = Bench::new(&[]);
     let log = bench.open();
     let mut appends = Appends::to(&log, false);
@@ -133,7 +133,7 @@ fn log_edge_109_a_truncation_forgets_a_transaction_that_a_snapshot_told_of() {
 }
 
 #[test]
-fn log_edge_110_and_111_a_decision_counts_once_its_marker_is_below_the_high_watermark() {
+fn transaction_is_stable_once_its_marker_is_replicated() {
     let log = Bench::new(&[]).open();
     let mut appends = Appends::to(&log, false);
     appends.data(1, 5);
@@ -153,7 +153,7 @@ fn log_edge_110_and_111_a_decision_counts_once_its_marker_is_below_the_high_wate
 }
 
 #[test]
-fn log_edge_112_the_first_unstable_offset_goes_up_with_the_log_start() {
+fn first_unstable_offset_rises_with_the_log_start() {
     let bench = Bench::new(&[("retention.bytes", "0"), ("retention.ms", "-1")]);
     let log = bench.open();
     let mut appends = Appends::to(&log, false);
@@ -168,7 +168,11 @@ fn log_edge_112_the_first_unstable_offset_goes_up_with_the_log_start() {
     assert_eq!((log.first_unstable_offset(), log.last_stable_offset().get()), (Some(Offset::new(5)), 5));
     assert_eq!(log.delete_old_segments().expect("retention").deleted, 1);
     assert_eq!((log.first_unstable_offset(), log.log_start_offset().get()), (Some(Offset::new(8)), 8));
-    // In the middle of a batch too; Kafka falls back to the batch's base, below the log start.
+}
+
+#[test]
+fn first_unstable_offset_may_be_inside_a_batch() {
+    // Kafka falls back to the batch's base, below the log start.
     let log = Bench::new(&[]).open();
     Appends::to(&log, false).data(1, 8);
     log.update_high_watermark(Offset::new(8));
@@ -178,7 +182,7 @@ fn log_edge_112_the_first_unstable_offset_goes_up_with_the_log_start() {
 }
 
 #[test]
-fn log_edge_113_and_294_four_producers_side_by_side() {
+fn interleaved_transactions_are_indexed_and_recovered() {
     for follower in [false, true] {
         let bench = Bench::new(&[]);
         let log = bench.open();
@@ -199,7 +203,7 @@ fn log_edge_113_and_294_four_producers_side_by_side() {
 }
 
 #[test]
-fn log_edge_115_and_295_an_abort_that_is_not_in_the_index_is_not_decided() {
+fn abort_stays_undecided_if_its_index_write_fails() {
     let faulty = Arc::new(Faulty::new(kseg_io_backends::open("memory").expect("memory")));
     let bench = Bench::on(faulty.clone(), &[]);
     let log = bench.open();
@@ -216,11 +220,7 @@ fn log_edge_115_and_295_an_abort_that_is_not_in_the_index_is_not_decided() {
     assert_eq!(log.log_end_offset().get(), 11);
     log.update_high_watermark(Offset::new(12));
     assert_eq!((offsets(&log), log.last_stable_offset().get()), ((0, 11, 11), 0));
-    assert_eq!(
-        committed(&log, 0),
-        (0, vec![]),
-        "what can be read goes on to be read, and nothing undecided is"
-    );
+    assert_eq!(committed(&log, 0), (0, vec![]), "reads still work and return no undecided records");
     faulty.clear();
     assert_eq!(kafka_name(log.close()), "KafkaStorageException");
     assert_eq!(snapshots(&bench), [0_i64; 0]);
@@ -230,7 +230,7 @@ fn log_edge_115_and_295_an_abort_that_is_not_in_the_index_is_not_decided() {
 }
 
 #[test]
-fn log_edge_116_open_transactions_are_not_read_while_the_high_watermark_moves() {
+fn committed_reads_never_return_an_open_transaction() {
     let log = Bench::new(&[]).open();
     let done = AtomicBool::new(false);
     std::thread::scope(|scope| {
@@ -251,7 +251,7 @@ fn log_edge_116_open_transactions_are_not_read_while_the_high_watermark_moves() 
 }
 
 #[test]
-fn con_02_a_committed_read_is_told_of_every_aborted_transaction_in_it() {
+fn committed_read_lists_a_concurrent_abort() {
     for _ in 0..20 {
         let log = Bench::new(&[]).open();
         let mut appends = Appends::to(&log, false);
@@ -269,7 +269,7 @@ fn con_02_a_committed_read_is_told_of_every_aborted_transaction_in_it() {
                 let bytes = fetch.region.expect("data").to_bytes().expect("bytes");
                 let beyond = Batches::new(&bytes)
                     .any(|batch| batch.expect("framing").header().producer_id() == Some(ProducerId::new(7)));
-                assert!(!beyond || !fetch.aborted.expect("asked for").is_empty());
+                assert!(!beyond || !fetch.aborted.expect("an aborted list").is_empty());
             }
         });
         assert_eq!(committed(&log, 0).1, [7]);
@@ -277,7 +277,7 @@ fn con_02_a_committed_read_is_told_of_every_aborted_transaction_in_it() {
 }
 
 #[test]
-fn log_edge_261_aborted_transactions_by_offsets() {
+fn aborted_transactions_are_queried_by_offset() {
     let log = Bench::new(&[]).open();
     log.truncate_fully_and_start_at(Offset::new(10), None).expect("an empty log");
     let mut appends = Appends::to(&log, false);
@@ -289,7 +289,7 @@ fn log_edge_261_aborted_transactions_by_offsets() {
 }
 
 #[test]
-fn log_edge_307_the_last_segment_s_transactions_are_recovered_with_and_without_snapshots() {
+fn transactions_are_recovered_with_or_without_snapshots() {
     for snapshots_too in [false, true] {
         let bench = Bench::new(&[]);
         let log = bench.open();
@@ -297,7 +297,7 @@ fn log_edge_307_the_last_segment_s_transactions_are_recovered_with_and_without_s
         assert_eq!((bases(&log), aborted(&log)), (vec![0, 19, 49, 75], TWO_ABORTED.to_vec()));
         log.close().expect("closed");
         remove(&bench, &name(75, "index"));
-        // The markers lie in segments 19 and 49, so that 75 has no transaction index to lose.
+        // The markers are in segments 19 and 49, so that 75 has no transaction index to lose.
         assert_eq!(bench.size_of(&name(75, "txnindex")), None);
         if snapshots_too {
             for at in snapshots(&bench) {
@@ -312,12 +312,12 @@ fn log_edge_307_the_last_segment_s_transactions_are_recovered_with_and_without_s
 }
 
 #[test]
-fn a_transaction_index_of_another_segment_is_made_anew_when_the_log_is_opened() {
+fn misplaced_transaction_index_is_rebuilt_on_open() {
     let bench = Bench::new(&[]);
     let log = bench.open();
     four_producers(&log, false, &[19, 49, 75]);
     log.close().expect("closed");
-    // The markers lie at 29 and 74: each segment gets the other's index.
+    // The markers are at 29 and 74: each segment gets the other's index.
     let (low, high) = (contents(&bench, &name(19, "txnindex")), contents(&bench, &name(49, "txnindex")));
     overwrite(&bench, &name(19, "txnindex"), &high);
     overwrite(&bench, &name(49, "txnindex"), &low);
@@ -340,7 +340,7 @@ fn a_transaction_index_of_another_segment_is_made_anew_when_the_log_is_opened() 
 }
 
 #[test]
-fn a_transaction_index_is_made_anew_as_a_whole_wherever_it_stops() {
+fn transaction_index_rebuild_is_atomic() {
     let calls =
         [Call::Open, Call::Write, Call::SetLen, Call::Replace, Call::WriteFile, Call::Rename, Call::SyncDir];
     let mut stopped = 0;

@@ -35,7 +35,7 @@ fn index_files(bench: &Bench) -> Vec<(String, Vec<u8>)> {
     names.map(|name| (name.clone(), contents(bench, &name))).collect()
 }
 
-/// Every offset and every time is found.
+/// Asserts that every offset and timestamp can be looked up.
 fn all_found(log: &Log, count: i64) {
     for n in 0..count {
         assert_eq!(read(log, n).0, n);
@@ -45,7 +45,7 @@ fn all_found(log: &Log, count: i64) {
 }
 
 #[test]
-fn log_edge_170_snapshots_that_are_made_where_there_are_none() {
+fn missing_snapshots_are_recreated() {
     for (clean, recovery_point, expected) in
         [(true, 4, vec![2, 3, 4]), (false, 4, vec![2, 3, 4]), (false, 0, vec![1, 2, 3, 4])]
     {
@@ -58,7 +58,7 @@ fn log_edge_170_snapshots_that_are_made_where_there_are_none() {
 }
 
 #[test]
-fn log_edge_171_and_172_stray_snapshots_go() {
+fn stray_snapshot_is_deleted_on_open() {
     let bench = Bench::new(&[]);
     let log = bench.open();
     for (count, base) in [(1, 1), (1, 2), (2, 4)] {
@@ -71,7 +71,10 @@ fn log_edge_171_and_172_stray_snapshots_go() {
     let log = bench.open();
     assert!(log.load_report().is_quiet(), "{}", log.load_report());
     assert_eq!(snapshots(&bench), [1, 2, 4]);
+}
 
+#[test]
+fn snapshot_beyond_an_empty_log_is_deleted_on_open() {
     let bench = Bench::new(&[]);
     bench.open().close().expect("closed");
     overwrite(&bench, &name(42, "snapshot"), b"");
@@ -80,7 +83,7 @@ fn log_edge_171_and_172_stray_snapshots_go() {
 }
 
 #[test]
-fn log_edge_173_recovery_makes_the_indexes_that_were_there() {
+fn recovery_rebuilds_identical_indexes() {
     let bench = Bench::new(&[("internal.segment.bytes", "1000"), ("index.interval.bytes", "1")]);
     let log = bench.open();
     for n in 0..100 {
@@ -98,9 +101,9 @@ fn log_edge_173_recovery_makes_the_indexes_that_were_there() {
 }
 
 #[test]
-fn log_edge_174_and_175_and_176_indexes_that_are_missing_or_cut_are_made_anew() {
-    type Harm = fn(&Bench);
-    let harms: [(Harm, bool, i64); 3] = [
+fn missing_or_truncated_indexes_are_rebuilt() {
+    type Corruption = fn(&Bench);
+    let corruptions: [(Corruption, bool, i64); 3] = [
         (|bench| ["timeindex", ".index"].iter().for_each(|ending| remove_all(bench, ending)), false, 0),
         (
             |bench| {
@@ -114,7 +117,7 @@ fn log_edge_174_and_175_and_176_indexes_that_are_missing_or_cut_are_made_anew() 
         // Kafka leaves the time indexes of sealed segments empty.
         (|bench| remove_all(bench, ".timeindex"), false, 100),
     ];
-    for (harm, clean, recovery_point) in harms {
+    for (corrupt, clean, recovery_point) in corruptions {
         let bench = Bench::new(&[("internal.segment.bytes", "1000"), ("index.interval.bytes", "1")]);
         let log = bench.open();
         for n in 0..100 {
@@ -122,7 +125,7 @@ fn log_edge_174_and_175_and_176_indexes_that_are_missing_or_cut_are_made_anew() 
         }
         log.close().expect("closed");
         let before = index_files(&bench);
-        harm(&bench);
+        corrupt(&bench);
         let log = bench.open_at(clean, recovery_point, 0);
         all_found(&log, 100);
         log.close().expect("closed");
@@ -131,7 +134,7 @@ fn log_edge_174_and_175_and_176_indexes_that_are_missing_or_cut_are_made_anew() 
 }
 
 #[test]
-fn log_edge_177_index_files_without_a_segment_go() {
+fn orphaned_index_files_are_deleted() {
     let bench = Bench::new(&[]);
     ones(&bench, 2).close().expect("closed");
     for ending in ["index", "timeindex"] {
@@ -145,7 +148,7 @@ fn log_edge_177_index_files_without_a_segment_go() {
 }
 
 #[test]
-fn log_edge_178_what_waited_for_its_removal_goes_at_once() {
+fn deleted_files_are_removed_on_open() {
     let bench = Bench::new(&[]);
     ones(&bench, 3).close().expect("closed");
     for ending in ["log.deleted", "index.deleted", "snapshot.deleted"] {
@@ -157,7 +160,7 @@ fn log_edge_178_what_waited_for_its_removal_goes_at_once() {
 }
 
 #[test]
-fn log_edge_179_junk_behind_the_records_goes_and_the_records_stay() {
+fn recovery_truncates_trailing_garbage() {
     let bench = Bench::new(&[("index.interval.bytes", "1")]);
     let log = bench.open();
     for n in 0..100 {
@@ -175,7 +178,7 @@ fn log_edge_179_junk_behind_the_records_goes_and_the_records_stay() {
 }
 
 #[test]
-fn log_edge_180_and_309_offsets_too_far_apart_for_one_segment() {
+fn segments_rolled_by_offset_overflow_are_reloaded() {
     for records in [1, 2] {
         let bench = Bench::new(&[("index.interval.bytes", "1")]);
         let log = bench.open();
@@ -199,7 +202,7 @@ fn log_edge_180_and_309_offsets_too_far_apart_for_one_segment() {
 }
 
 #[test]
-fn log_edge_181_segments_of_old_compressed_batches_begin_at_a_bound_below_them() {
+fn legacy_compressed_batch_rolls_at_a_lower_bound() {
     let log = Bench::new(&[]).open();
     for last in [0, M + 3, M + 5, M + 7] {
         let records: Vec<_> = (if last == 0 { 0 } else { last - 1 }..=last).map(|o| (o, 1)).collect();
@@ -213,7 +216,7 @@ fn log_edge_181_segments_of_old_compressed_batches_begin_at_a_bound_below_them()
 }
 
 #[test]
-fn log_edge_189_a_log_that_began_anew_goes_on_and_leaves_nothing_behind() {
+fn reset_log_accepts_appends_and_leaves_no_old_files() {
     let bench = Bench::new(&[("internal.segment.bytes", "100"), ("file.delete.delay.ms", "1000")]);
     let log = bench.open();
     for _ in 0..10 {
@@ -233,7 +236,7 @@ fn log_edge_189_a_log_that_began_anew_goes_on_and_leaves_nothing_behind() {
 }
 
 #[test]
-fn log_edge_190_an_empty_active_segment_without_indexes_after_a_crash() {
+fn recovery_creates_the_index_of_an_empty_active_segment() {
     let bench = Bench::new(&[]);
     let log = bench.open();
     lead(&log, 3, 1, 100);
@@ -246,7 +249,7 @@ fn log_edge_190_an_empty_active_segment_without_indexes_after_a_crash() {
 }
 
 #[test]
-fn log_edge_125_and_194_the_log_start_is_the_greater_of_checkpoint_and_first_segment() {
+fn log_start_is_the_larger_of_checkpoint_and_first_segment() {
     let bench = Bench::new(&[]);
     let log = bench.open();
     log.truncate_fully_and_start_at(Offset::new(5), None).expect("an empty log");
@@ -257,7 +260,7 @@ fn log_edge_125_and_194_the_log_start_is_the_greater_of_checkpoint_and_first_seg
 }
 
 #[test]
-fn log_edge_195_a_folder_that_waits_for_deletion_is_not_recovered() {
+fn folder_pending_deletion_is_not_recovered() {
     const FOLDER: &str = "/data/t-0.0123456789abcdef0123456789abcdef-delete";
     let bench = Bench::new(&[]);
     let open = || {
@@ -282,7 +285,7 @@ fn log_edge_195_a_folder_that_waits_for_deletion_is_not_recovered() {
 }
 
 #[test]
-fn log_edge_196_an_empty_segment_takes_appends() {
+fn empty_segment_accepts_appends() {
     let bench = Bench::new(&[]);
     bench.open().close().expect("closed");
     for ending in ["log", "index"] {
@@ -296,7 +299,7 @@ fn log_edge_196_an_empty_segment_takes_appends() {
 }
 
 #[test]
-fn log_edge_198_a_damaged_snapshot_is_passed_over() {
+fn corrupt_snapshot_is_skipped_and_rewritten() {
     for damage in [vec![], vec![1, 2, 3], vec![7; 60]] {
         let bench = Bench::new(&[]);
         let log = bench.open();
@@ -316,7 +319,7 @@ fn log_edge_198_a_damaged_snapshot_is_passed_over() {
 }
 
 #[test]
-fn log_edge_244_and_245_offsets_that_go_back_end_the_log_with_and_without_its_index() {
+fn recovery_truncates_at_decreasing_offsets() {
     for interval in ["0", "4096"] {
         for with_index in [true, false] {
             let bench = Bench::new(&[("index.interval.bytes", interval)]);
@@ -339,7 +342,7 @@ fn log_edge_244_and_245_offsets_that_go_back_end_the_log_with_and_without_its_in
 }
 
 #[test]
-fn log_edge_246_an_index_with_more_entries_than_are_allowed_now_is_loaded() {
+fn index_larger_than_the_current_limit_is_loaded() {
     let bench = Bench::new(&[("index.interval.bytes", "0")]);
     let log = bench.open();
     for n in 0..10 {
@@ -358,7 +361,7 @@ fn log_edge_246_an_index_with_more_entries_than_are_allowed_now_is_loaded() {
 }
 
 #[test]
-fn log_edge_256_a_log_that_begins_anew_has_an_epoch_file_without_entries() {
+fn reset_log_has_an_empty_epoch_checkpoint() {
     for clean in [true, false] {
         let bench = Bench::new(&[]);
         lead(&bench.open(), 3, 1, 100);
@@ -371,7 +374,7 @@ fn log_edge_256_a_log_that_begins_anew_has_an_epoch_file_without_entries() {
 }
 
 #[test]
-fn log_edge_257_a_sealed_segment_without_its_index_after_a_crash() {
+fn rebuilding_a_sealed_index_keeps_the_snapshots() {
     let bench = Bench::new(&[]);
     let log = bench.open();
     for sequence in 0..10 {
@@ -390,7 +393,7 @@ fn log_edge_257_a_sealed_segment_without_its_index_after_a_crash() {
 }
 
 #[test]
-fn log_edge_258_an_epoch_that_comes_back_in_a_scan_and_in_a_recovery() {
+fn recurring_producer_epoch_differs_in_scan_and_recovery() {
     let epoch_0 = |base, sequence| Draft::new(1).base(base).of(1, 0, sequence);
     let filled = |bench: &Bench| {
         let log = bench.open();
@@ -410,13 +413,13 @@ fn log_edge_258_an_epoch_that_comes_back_in_a_scan_and_in_a_recovery() {
         let state = log.state(false).expect("state");
         state.producers[0].batches.iter().map(|b| b.last_offset().get()).collect::<Vec<_>>()
     };
-    // A truncation scans the segment as one append: what was known before it stays.
+    // A truncation scans the segment as one append: earlier batches stay cached.
     let bench = Bench::new(&[]);
     let log = filled(&bench);
     remove(&bench, &name(6, "snapshot"));
     log.truncate_to(Offset::new(6)).expect("truncated");
-    assert_eq!(remembered(&log), [2, 5], "a snapshot tells of the last batch before it alone");
-    // Recovery goes batch by batch: the marker's epoch forgets them.
+    assert_eq!(remembered(&log), [2, 5], "a snapshot records only the last batch");
+    // Recovery goes batch by batch: the marker's epoch clears them.
     let bench = Bench::new(&[]);
     filled(&bench).abandon();
     let log = bench.open_unclean(3);
@@ -424,8 +427,8 @@ fn log_edge_258_an_epoch_that_comes_back_in_a_scan_and_in_a_recovery() {
     assert_eq!(remembered(&log), [5]);
 }
 
-/// Bases 0, 9 and so on to 99, log end 101; these snapshots; and how often each `.log` file is read while it is opened
-/// after a crash.
+/// Recovers a log with bases 0, 9, ..., 99 and only the `kept` snapshots. Returns the recovered segments,
+/// the segments that were read, and the resulting snapshots.
 fn opened_after_a_crash(kept: &[i64], recovery_point: i64) -> (Vec<i64>, Vec<i64>, Vec<i64>) {
     let (opening, read) = (Arc::new(AtomicU64::new(0)), Arc::new(Mutex::new(Vec::new())));
     let (flag, notes) = (opening.clone(), read.clone());
@@ -464,7 +467,7 @@ fn opened_after_a_crash(kept: &[i64], recovery_point: i64) -> (Vec<i64>, Vec<i64
 }
 
 #[test]
-fn log_edge_305_and_306_which_segments_a_crash_makes_it_read() {
+fn snapshots_limit_the_segments_read_after_a_crash() {
     let all: Vec<i64> = (0..12).map(|n| n * 9).collect();
     let after = vec![72, 81, 90, 99, 101];
     let (recovered, read, snapshots) = opened_after_a_crash(&[90, 99, 101], 72);
@@ -475,7 +478,7 @@ fn log_edge_305_and_306_which_segments_a_crash_makes_it_read() {
 }
 
 #[test]
-fn log_edge_308_a_recovered_log_is_truncated() {
+fn recovered_log_can_be_truncated() {
     let bench = Bench::new(&[("internal.segment.bytes", "500")]);
     let log = bench.open();
     for n in 0..100 {
@@ -489,7 +492,7 @@ fn log_edge_308_a_recovered_log_is_truncated() {
 }
 
 #[test]
-fn a_stamp_of_an_epoch_survives_a_reopening() {
+fn leader_epochs_survive_reopening() {
     let bench = Bench::new(&[]);
     let log = bench.open();
     for epoch in [3, 5] {
@@ -501,7 +504,7 @@ fn a_stamp_of_an_epoch_survives_a_reopening() {
 }
 
 #[test]
-fn log_edge_52_recovery_notes_each_leader_epoch_where_it_begins() {
+fn recovery_records_the_start_of_each_leader_epoch() {
     let bench = Bench::new(&[]);
     let log = bench.open();
     log.truncate_fully_and_start_at(Offset::new(104), None).expect("an empty log");
@@ -514,7 +517,7 @@ fn log_edge_52_recovery_notes_each_leader_epoch_where_it_begins() {
 }
 
 #[test]
-fn log_edge_268_a_new_log_has_nothing_and_then_what_was_appended() {
+fn new_log_is_empty_until_appended_to() {
     let log = Bench::new(&[]).open();
     let read = |max| log.read(Offset::ZERO, max, kseg_log::Isolation::LogEnd, true).expect("no error");
     assert!(read(1).is_empty());

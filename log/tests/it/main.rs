@@ -1,4 +1,4 @@
-//! Behaviour of a log, one module a behaviour.
+//! Integration tests, with one module per area.
 
 mod append;
 mod backends;

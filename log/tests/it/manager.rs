@@ -20,15 +20,6 @@ fn faulty(pairs: &[(&str, &str)]) -> (Arc<Faulty>, Bench) {
     (faulty.clone(), Bench::on(faulty, pairs))
 }
 
-fn p(partition: i32) -> TopicPartition {
-    TopicPartition::new("t", partition)
-}
-
-fn names(bench: &Bench, dir: &str) -> Vec<String> {
-    let entries = bench.backend.names().list(Path::new(dir)).expect("list");
-    entries.into_iter().map(|e| e.name.to_string_lossy().into_owned()).collect()
-}
-
 fn partitions_of(manager: &LogManager) -> Vec<usize> {
     manager.dirs().expect("dirs").iter().map(|dir| dir.partitions).collect()
 }
@@ -39,19 +30,19 @@ fn refused<T>(result: kseg_log::Result<T>) -> Error {
 }
 
 #[test]
-fn log_edge_201_a_directory_has_one_manager_and_no_lock_file_after_it() {
+fn manager_locks_its_directories_until_shutdown() {
     let bench = Bench::new(&[]);
     let first = manager(&bench, 2);
     assert_eq!(refused(LogManager::open(&paths(2), &options(&bench))).kafka_name(), "KafkaException");
     for (path, report) in first.shutdown() {
         assert!(report.expect("stopped").clean);
-        assert!(!names(&bench, path.to_str().expect("text")).contains(&".lock".to_owned()));
+        assert!(!list_dir(&bench, path.to_str().expect("text")).contains(&".lock".to_owned()));
     }
     manager(&bench, 2);
 }
 
 #[test]
-fn log_edge_202_220_a_log_that_does_not_close_keeps_the_marker_from_its_directory_alone() {
+fn failed_close_skips_the_marker_only_in_its_directory() {
     let (faulty, bench) = faulty(&[]);
     let both = manager(&bench, 2);
     for partition in 0..4 {
@@ -64,12 +55,12 @@ fn log_edge_202_220_a_log_that_does_not_close_keeps_the_marker_from_its_director
     assert_eq!(clean, [false, true]);
     // Every log of the directory was tried.
     assert_eq!(reports[0].1.as_ref().expect("a report").failed.len(), 2);
-    assert!(!names(&bench, "/disk0").contains(&".kafka_cleanshutdown".to_owned()));
-    assert!(names(&bench, "/disk1").contains(&".kafka_cleanshutdown".to_owned()));
+    assert!(!list_dir(&bench, "/disk0").contains(&".kafka_cleanshutdown".to_owned()));
+    assert!(list_dir(&bench, "/disk1").contains(&".kafka_cleanshutdown".to_owned()));
 }
 
 #[test]
-fn log_edge_204_a_stop_between_two_loads_after_a_crash_leaves_no_marker() {
+fn shutdown_before_full_recovery_writes_no_marker() {
     let bench = Bench::new(&[]);
     let dir = manager(&bench, 1);
     for partition in 0..2 {
@@ -85,7 +76,7 @@ fn log_edge_204_a_stop_between_two_loads_after_a_crash_leaves_no_marker() {
 }
 
 #[test]
-fn log_edge_205_a_directory_that_cannot_be_made_is_out_of_service_and_the_others_serve() {
+fn directory_that_cannot_be_created_is_offline() {
     let (faulty, bench) = faulty(&[]);
     faulty.inject(Fault::on(Call::CreateDir).under("/disk1").always());
     let three = manager(&bench, 3);
@@ -95,7 +86,7 @@ fn log_edge_205_a_directory_that_cannot_be_made_is_out_of_service_and_the_others
     // A missing partition might be in the offline directory.
     let error = refused(three.get_or_create(&p(0)));
     assert_eq!((error.kafka_name(), error.to_string().contains("/disk1")), ("KafkaStorageException", true));
-    // A path that no file system takes.
+    // A path that cannot be created.
     let odd = [PathBuf::from("/disk0"), PathBuf::from("/dev/null/x")];
     let real = LogDirOptions::new(kseg_io_backends::open("std").expect("std"));
     let temp = tempfile::tempdir().expect("a directory");
@@ -105,7 +96,7 @@ fn log_edge_205_a_directory_that_cannot_be_made_is_out_of_service_and_the_others
 }
 
 #[test]
-fn log_edge_206_a_partition_is_made_in_the_first_directory_that_can() {
+fn partition_creation_falls_back_to_the_next_directory() {
     let (faulty, bench) = faulty(&[]);
     let five = manager(&bench, 5);
     for dir in ["/disk0", "/disk1"] {
@@ -141,7 +132,7 @@ impl Compaction for IdleCleaner {
 }
 
 #[test]
-fn log_edge_207_209_retention_runs_by_itself_and_leaves_compacted_logs_alone() {
+fn background_retention_skips_compacted_logs() {
     let bench = Bench::new(&[("internal.segment.bytes", "300"), ("retention.ms", "1000")]);
     let dir = manager(&bench, 1);
     let compacted = [("cleanup.policy", "compact,delete"), ("retention.ms", "1000")];
@@ -175,7 +166,7 @@ fn log_edge_207_209_retention_runs_by_itself_and_leaves_compacted_logs_alone() {
     bench.scheduler.advance(60_000);
     log.state(true).expect("state"); // touches the indexes
     // Four files a segment (log, two indexes, a producer snapshot), the epochs and the topic's id.
-    let files = names(&bench, "/disk0/t-0");
+    let files = list_dir(&bench, "/disk0/t-0");
     assert_eq!(files.len(), 4 + 2, "{files:?}");
     assert_eq!(
         refused(log.read(Offset::ZERO, 1, Isolation::LogEnd, true)).kafka_name(),
@@ -185,7 +176,7 @@ fn log_edge_207_209_retention_runs_by_itself_and_leaves_compacted_logs_alone() {
 }
 
 #[test]
-fn log_edge_208_retention_by_size_keeps_what_fits_and_one_segment_more() {
+fn background_retention_enforces_the_size_limit() {
     let bench =
         Bench::new(&[("internal.segment.bytes", "250"), ("retention.bytes", "1260"), ("retention.ms", "-1")]);
     let dir = manager(&bench, 1);
@@ -201,7 +192,7 @@ fn log_edge_208_retention_by_size_keeps_what_fits_and_one_segment_more() {
 }
 
 #[test]
-fn sealed_segments_that_nobody_reads_let_go_of_their_files_in_the_background() {
+fn idle_sealed_segments_are_closed_in_the_background() {
     let metered = Arc::new(Metered::new(kseg_io_backends::open("memory").expect("memory")));
     let bench = Bench::on(metered.clone(), &[("internal.segment.bytes", "250"), ("retention.ms", "-1")]);
     let dir = manager(&bench, 1);
@@ -225,7 +216,7 @@ fn sealed_segments_that_nobody_reads_let_go_of_their_files_in_the_background() {
 }
 
 #[test]
-fn log_edge_210_a_log_is_flushed_when_its_time_has_come() {
+fn background_flush_honours_flush_ms() {
     let bench = Bench::new(&[("flush.ms", "1000")]);
     let dir = manager(&bench, 1);
     let log = dir.get_or_create(&p(0)).expect("a log");
@@ -244,7 +235,7 @@ fn log_edge_210_a_log_is_flushed_when_its_time_has_come() {
 }
 
 #[test]
-fn log_edge_211_partitions_are_spread_evenly_and_cordoned_directories_take_none() {
+fn placement_is_balanced_and_avoids_cordoned_directories() {
     let bench = Bench::new(&[]);
     let three = manager(&bench, 3);
     for n in 0..20 {
@@ -265,7 +256,7 @@ fn log_edge_211_partitions_are_spread_evenly_and_cordoned_directories_take_none(
 }
 
 #[test]
-fn log_edge_212_names_that_are_none_of_ours_are_left_and_told() {
+fn unknown_entries_are_ignored_and_reported() {
     let bench = Bench::new(&[]);
     for dir in ["/disk0/lost+found", "/disk0/remote-log-index-cache", "/disk0/t-0"] {
         bench.backend.names().create_dir_all(Path::new(dir)).expect("made");
@@ -277,10 +268,14 @@ fn log_edge_212_names_that_are_none_of_ours_are_left_and_told() {
 }
 
 #[test]
-fn log_edge_213_a_directory_has_one_name_however_it_is_written() {
+fn two_spellings_of_one_directory_are_rejected() {
     let bench = Bench::new(&[]);
     let twice = [PathBuf::from("/disk0"), PathBuf::from("/disk0/./")];
     assert_eq!(refused(LogManager::open(&twice, &options(&bench))).kafka_name(), "IllegalArgumentException");
+}
+
+#[test]
+fn directory_with_a_trailing_slash_goes_offline_on_error() {
     let (faulty, bench) = faulty(&[]);
     let dir = LogManager::open(&[PathBuf::from("/disk0/")], &options(&bench)).expect("open");
     let log = dir.get_or_create(&p(0)).expect("a log");
@@ -291,7 +286,7 @@ fn log_edge_213_a_directory_has_one_name_however_it_is_written() {
 }
 
 #[test]
-fn log_edge_214_a_deleted_partition_is_renamed_now_and_removed_later() {
+fn deleted_partition_is_renamed_then_removed() {
     let bench = Bench::new(&[]);
     let dir = manager(&bench, 1);
     let log = dir.get_or_create(&p(0)).expect("a log");
@@ -300,7 +295,7 @@ fn log_edge_214_a_deleted_partition_is_renamed_now_and_removed_later() {
         log.read(Offset::ZERO, 1 << 20, Isolation::LogEnd, true).expect("a read").region.expect("bytes");
     assert!(dir.delete(&p(0)).expect("deleted"));
     assert!(!dir.delete(&p(0)).expect("gone"));
-    let renamed = |bench: &Bench| names(bench, "/disk0").into_iter().find(|n| n.ends_with("-delete"));
+    let renamed = |bench: &Bench| list_dir(bench, "/disk0").into_iter().find(|n| n.ends_with("-delete"));
     let name = renamed(&bench).expect("the folder, renamed");
     assert!(name.starts_with("t-0.") && name.len() == "t-0.".len() + 32 + "-delete".len(), "{name}");
     // A deleted log rejects writes, but data fetched earlier stays readable.
@@ -325,28 +320,28 @@ fn a_partition_that_was_being_deleted_is_removed_after_the_next_start() {
     let dir = manager(&next, 1);
     assert_eq!(dir.partitions().expect("list"), []);
     next.scheduler.advance(60_000);
-    assert!(!names(&next, "/disk0").iter().any(|n| n.ends_with("-delete")));
+    assert!(!list_dir(&next, "/disk0").iter().any(|n| n.ends_with("-delete")));
     drop(dir);
 }
 
 #[test]
-fn log_edge_215_the_longest_topic_can_be_made_and_deleted() {
+fn longest_topic_name_can_be_created_and_deleted() {
     let bench = Bench::new(&[]);
     let dir = manager(&bench, 1);
     let longest = TopicPartition::new("n".to_owned() + &"o".repeat(248), 5);
     dir.get_or_create(&longest).expect("a log");
     assert!(dir.delete(&longest).expect("deleted"));
-    let renamed = names(&bench, "/disk0").into_iter().find(|n| n.ends_with("-delete")).expect("renamed");
+    let renamed = list_dir(&bench, "/disk0").into_iter().find(|n| n.ends_with("-delete")).expect("renamed");
     assert_eq!(renamed.len(), 255);
     bench.scheduler.advance(60_000);
-    assert!(!names(&bench, "/disk0").iter().any(|n| n.ends_with("-delete")));
+    assert!(!list_dir(&bench, "/disk0").iter().any(|n| n.ends_with("-delete")));
     // Kafka's storage layer takes 253 characters; no broker makes such a topic.
     let longer = TopicPartition::new("n".repeat(250), 0);
     assert_eq!(refused(dir.get_or_create(&longer)).kafka_name(), "InvalidTopicException");
 }
 
 #[test]
-fn log_edge_216_a_partition_made_anew_is_measured_when_the_old_one_is_gone() {
+fn metrics_follow_a_recreated_or_moved_partition() {
     let bench = Bench::new(&[]);
     let dir = manager(&bench, 2);
     lead(&dir.get_or_create(&p(0)).expect("a log"), 9, 1, 300);
@@ -363,7 +358,7 @@ fn log_edge_216_a_partition_made_anew_is_measured_when_the_old_one_is_gone() {
 }
 
 #[test]
-fn log_edge_217_the_log_start_is_in_its_checkpoint_while_its_segment_is_there() {
+fn log_start_is_checkpointed_only_inside_a_segment() {
     let bench = Bench::new(&[("internal.segment.bytes", "1000"), ("retention.ms", "-1")]);
     let dir = LogDir::open(Path::new("/disk0"), options(&bench)).expect("open");
     let log = dir.get_or_create(&p(0), None).expect("a log");
@@ -388,7 +383,7 @@ fn log_edge_217_the_log_start_is_in_its_checkpoint_while_its_segment_is_there() 
 }
 
 #[test]
-fn log_edge_218_strays_are_set_aside() {
+fn stray_partitions_are_renamed_and_kept() {
     let bench = Bench::new(&[]);
     let dir = LogDir::open(Path::new("/disk0"), options(&bench)).expect("open");
     let known = dir.create_topic("known", 1, []).expect("a topic");
@@ -407,26 +402,26 @@ fn log_edge_218_strays_are_set_aside() {
     let stray: Vec<_> = summary.stray.iter().map(|p| p.topic.as_str()).collect();
     assert_eq!((summary.opened, stray), (1, vec!["elsewhere", "unknown", "without-id"]));
     assert_eq!(dir.partitions().expect("list"), [TopicPartition::new("known", 0)]);
-    let set_aside = names(&bench, "/disk0").into_iter().filter(|n| n.ends_with("-stray")).count();
+    let set_aside = list_dir(&bench, "/disk0").into_iter().filter(|n| n.ends_with("-stray")).count();
     assert_eq!(set_aside, 3);
     bench.scheduler.advance(1_000_000);
-    assert_eq!(names(&bench, "/disk0").into_iter().filter(|n| n.ends_with("-stray")).count(), 3);
+    assert_eq!(list_dir(&bench, "/disk0").into_iter().filter(|n| n.ends_with("-stray")).count(), 3);
 }
 
 #[test]
-fn log_edge_219_without_a_delay_a_partition_is_removed_at_once() {
+fn zero_delay_removes_a_partition_immediately() {
     let bench = Bench::new(&[("file.delete.delay.ms", "0")]);
     let dir = manager(&bench, 1);
     dir.start_background(&BrokerConfig { log_initial_task_delay_ms: 0, ..BrokerConfig::default() });
     bench.scheduler.advance(10);
     lead(&dir.get_or_create(&p(0)).expect("a log"), 1, 1, 100);
     dir.delete(&p(0)).expect("deleted");
-    assert!(!names(&bench, "/disk0").iter().any(|n| n.starts_with("t-0")));
+    assert!(!list_dir(&bench, "/disk0").iter().any(|n| n.starts_with("t-0")));
     assert!(dir.shutdown().remove(0).1.expect("stopped").clean);
 }
 
 #[test]
-fn log_edge_221_a_topic_changed_while_its_log_is_made_is_in_force_for_it_alone() {
+fn topic_changes_reach_open_and_opening_logs() {
     let bench = Bench::new(&[]);
     let dir = LogDir::open(Path::new("/disk0"), options(&bench)).expect("open");
     dir.create_topic("a", 1, [("segment.ms", "5000")]).expect("a topic");
@@ -455,7 +450,7 @@ fn log_edge_221_a_topic_changed_while_its_log_is_made_is_in_force_for_it_alone()
 }
 
 #[test]
-fn log_edge_224_a_partition_has_its_topics_id_from_the_beginning() {
+fn partitions_are_created_with_the_topic_id() {
     let bench = Bench::new(&[]);
     let dir = LogDir::open(Path::new("/disk0"), options(&bench)).expect("open");
     let topic = dir.create_topic("t", 2, []).expect("a topic");
@@ -470,7 +465,7 @@ fn log_edge_224_a_partition_has_its_topics_id_from_the_beginning() {
 }
 
 #[test]
-fn a_directory_that_fails_goes_out_of_service_with_all_its_logs_and_the_others_go_on() {
+fn failed_directory_takes_only_its_own_logs_offline() {
     let (faulty, bench) = faulty(&[]);
     let two = manager(&bench, 2);
     let logs: Vec<Arc<Log>> = (0..4).map(|n| two.get_or_create(&p(n)).expect("a log")).collect();
@@ -505,7 +500,7 @@ fn a_directory_that_fails_goes_out_of_service_with_all_its_logs_and_the_others_g
 }
 
 #[test]
-fn a_full_disk_takes_no_directory_out_of_service() {
+fn full_disk_leaves_the_directory_online() {
     let (faulty, bench) = faulty(&[]);
     let dir = manager(&bench, 1);
     let log = dir.get_or_create(&p(0)).expect("a log");
@@ -558,7 +553,7 @@ fn a_partition_moves_while_it_is_appended_to() {
 }
 
 #[test]
-fn all_logs_are_opened_on_several_threads_and_told_of() {
+fn load_all_reports_progress_from_several_threads() {
     let bench = Bench::new(&[]);
     let dir = LogDir::open(Path::new("/disk0"), options(&bench)).expect("open");
     for n in 0..30 {
@@ -571,7 +566,7 @@ fn all_logs_are_opened_on_several_threads_and_told_of() {
         .write(Path::new("/disk0/t-7/leader-epoch-checkpoint"), b"damaged", true)
         .expect("damaged");
     let dir = LogDir::open(Path::new("/disk0"), options(&bench)).expect("open");
-    let told = AtomicUsize::new(0);
+    let reported = AtomicUsize::new(0);
     let options = LoadOptions {
         threads: 4,
         progress: &|loaded| {
@@ -581,17 +576,17 @@ fn all_logs_are_opened_on_several_threads_and_told_of() {
             if let Ok(log) = loaded.result {
                 assert_eq!(log.load_report().recovered.len(), 1);
             }
-            told.fetch_add(1, Ordering::Relaxed);
+            reported.fetch_add(1, Ordering::Relaxed);
         },
         ..LoadOptions::default()
     };
     let summary = dir.load_all(options).expect("loaded");
-    assert_eq!((summary.opened, told.into_inner()), (29, 30));
+    assert_eq!((summary.opened, reported.into_inner()), (29, 30));
     assert_eq!(summary.failed.iter().map(|(p, _)| p.partition).collect::<Vec<_>>(), [7]);
 }
 
 #[test]
-fn topics_are_made_changed_grown_and_deleted() {
+fn topics_are_created_altered_grown_and_deleted() {
     let bench = Bench::new(&[]);
     let dir = LogDir::open(Path::new("/disk0"), options(&bench)).expect("open");
     assert_eq!(refused(dir.create_topic("t", 0, [])).kafka_name(), "InvalidPartitionsException");
@@ -620,7 +615,7 @@ fn topics_are_made_changed_grown_and_deleted() {
 }
 
 #[test]
-fn what_is_refused_is_counted() {
+fn rejected_appends_are_counted() {
     let bench = Bench::new(&[("max.message.bytes", "500"), ("cleanup.policy", "compact")]);
     let dir = manager(&bench, 1);
     let log = dir.get_or_create(&p(0)).expect("a log");
@@ -651,7 +646,7 @@ fn content(log: &Log) -> Vec<u8> {
 }
 
 #[test]
-fn what_is_truncated_during_a_move_does_not_come_back_with_the_copy() {
+fn truncation_during_a_move_applies_to_the_copy() {
     for again in [0, 30, 90] {
         let bench = Bench::new(&[("internal.segment.bytes", "1000")]);
         let two = manager(&bench, 2);
@@ -679,7 +674,7 @@ fn what_is_truncated_during_a_move_does_not_come_back_with_the_copy() {
 }
 
 #[test]
-fn a_move_that_fails_at_its_end_leaves_the_partition_where_it_was_and_in_service() {
+fn failed_move_leaves_the_source_online() {
     let (faulty, bench) = faulty(&[]);
     for fault in [
         Fault::on(Call::Rename).under("/disk1"),
@@ -718,10 +713,10 @@ fn a_topic_has_its_configuration_and_its_id_in_every_directory() {
     for partition in 1..4 {
         for (topic, ms) in [("made", 7), ("found", 8)] {
             let log = two.get_or_create(&TopicPartition::new(topic, partition)).expect("a log");
-            assert_eq!((log.config().segment_ms, log.dir()), (ms, log.dir()));
+            assert_eq!(log.config().segment_ms, ms);
         }
     }
-    // Wherever a partition goes, it opens there.
+    // A moved partition opens in its new directory.
     for partition in 0..4 {
         for topic in ["made", "found"] {
             let partition = TopicPartition::new(topic, partition);
@@ -764,7 +759,7 @@ fn a_move_keeps_the_end_of_a_log_that_ends_in_a_gap() {
 }
 
 #[test]
-fn a_copy_that_a_stop_left_behind_is_cut_to_where_the_epochs_part() {
+fn resumed_move_truncates_the_copy_where_epochs_diverge() {
     let bench = Bench::new(&[]);
     let two = manager(&bench, 2);
     let lead_in = |log: &Log, epoch: i32, size: usize| {
@@ -790,7 +785,7 @@ fn a_copy_that_a_stop_left_behind_is_cut_to_where_the_epochs_part() {
 }
 
 #[test]
-fn a_move_takes_batches_of_which_the_epoch_file_does_not_know() {
+fn move_copies_batches_missing_from_the_epoch_file() {
     let bench = Bench::new(&[]);
     let two = manager(&bench, 2);
     let log = two.get_or_create(&p(0)).expect("a log");
@@ -807,7 +802,7 @@ fn a_move_takes_batches_of_which_the_epoch_file_does_not_know() {
 }
 
 #[test]
-fn a_topic_whose_partition_has_a_file_in_its_place_is_told_of() {
+fn create_topic_reports_a_file_in_place_of_a_folder() {
     let bench = Bench::new(&[]);
     let dir = LogDir::open(Path::new("/disk0"), options(&bench)).expect("open");
     bench.backend.names().write(Path::new("/disk0/t-1"), b"", true).expect("a file");
@@ -819,7 +814,7 @@ fn a_topic_whose_partition_has_a_file_in_its_place_is_told_of() {
 }
 
 #[test]
-fn a_topic_is_not_taken_for_unknown_where_a_directory_cannot_be_listed() {
+fn delete_topic_reports_a_failed_directory_listing() {
     let (faulty, bench) = faulty(&[]);
     let two = manager(&bench, 2);
     two.get_or_create(&p(0)).expect("a log");
@@ -829,7 +824,7 @@ fn a_topic_is_not_taken_for_unknown_where_a_directory_cannot_be_listed() {
 }
 
 #[test]
-fn a_topic_is_spread_over_the_directories_which_are_listed_once_for_it() {
+fn create_topic_does_not_list_directories_per_partition() {
     let metered = Arc::new(Metered::new(kseg_io_backends::open("memory").expect("memory")));
     let bench = Bench::on(metered.clone(), &[]);
     let manager = manager(&bench, 3);
@@ -846,12 +841,16 @@ fn a_topic_is_spread_over_the_directories_which_are_listed_once_for_it() {
     let alone = LogDir::open(Path::new("/alone"), options(&bench)).expect("open");
     let before = lists();
     alone.get_or_create(&p(0), None).expect("a log");
-    assert_eq!(many - few, 53 * (lists() - before), "a partition more costs what opening its log does");
+    assert_eq!(
+        many - few,
+        53 * (lists() - before),
+        "each extra partition only adds the listings of opening its log"
+    );
     assert_eq!(partitions_of(&manager), [23, 22, 22]);
 }
 
 #[test]
-fn a_directory_that_is_given_no_scheduler_does_its_periodic_work() {
+fn default_scheduler_runs_periodic_tasks() {
     let backend = kseg_io_backends::open("memory").expect("memory");
     backend.names().create_dir_all(Path::new("/disk0")).expect("a directory");
     let dir = LogDir::open(Path::new("/disk0"), LogDirOptions::new(backend.clone())).expect("open");
@@ -862,7 +861,7 @@ fn a_directory_that_is_given_no_scheduler_does_its_periodic_work() {
         ..BrokerConfig::default()
     };
     let checkpoint = Path::new("/disk0/replication-offset-checkpoint");
-    let written = || backend.names().stat(checkpoint).expect("looked at").is_some();
+    let written = || backend.names().stat(checkpoint).expect("checked").is_some();
     assert!(!written());
     dir.start_background(&every);
     let begun = std::time::Instant::now();
@@ -883,7 +882,7 @@ fn each_with_its_own(bench: &Bench) {
 }
 
 #[test]
-fn two_directories_with_different_topics_of_one_name_are_refused_as_they_are() {
+fn conflicting_topic_ids_across_directories_are_rejected() {
     let bench = Bench::new(&[]);
     each_with_its_own(&bench);
     let ids = ["/disk0", "/disk1"].map(|dir| {
@@ -902,14 +901,14 @@ fn two_directories_with_different_topics_of_one_name_are_refused_as_they_are() {
         assert!(error.contains(&expected), "{error}");
     }
     assert!(
-        ["/disk0", "/disk1"].iter().all(|dir| names(&bench, dir).contains(&".kafka_cleanshutdown".into()))
+        ["/disk0", "/disk1"].iter().all(|dir| list_dir(&bench, dir).contains(&".kafka_cleanshutdown".into()))
     );
-    // Either of them serves alone.
+    // One directory opens on its own.
     LogManager::open(&paths(1), &options(&bench)).expect("open");
 }
 
 #[test]
-fn a_topic_of_which_directories_say_different_things_is_what_the_first_says() {
+fn first_directory_wins_a_topic_config_conflict() {
     let bench = Bench::new(&[]);
     let both = manager(&bench, 2);
     both.create_topic("t", 2, [("retention.ms", "1000")]).expect("a topic");

@@ -62,19 +62,19 @@ impl Lines {
         SECOND.get_or_init(|| Dispatch::new(Lines::default()));
         let lines = Lines::default();
         let value = tracing::subscriber::with_default(lines.clone(), f);
-        let told = lines.0.lock().expect("lines").clone();
-        (value, told)
+        let captured = lines.0.lock().expect("lines").clone();
+        (value, captured)
     }
 }
 
 #[track_caller]
-fn told(lines: &[String], parts: &[&str]) {
+fn assert_logged(lines: &[String], parts: &[&str]) {
     let found = lines.iter().any(|line| parts.iter().all(|part| line.contains(part)));
     assert!(found, "expected a line with {parts:?} among {lines:#?}");
 }
 
 #[test]
-fn a_logs_life_is_told() {
+fn log_lifecycle_events_are_traced() {
     let bench = Bench::new(&[("internal.segment.bytes", "300"), ("retention.bytes", "600")]);
     let (log, lines) = Lines::of(|| {
         let log = bench.open();
@@ -83,8 +83,8 @@ fn a_logs_life_is_told() {
         }
         log
     });
-    told(&lines, &["INFO", "log loaded", "/data/t-0", "segments=1", "log_end=0"]);
-    told(&lines, &["INFO", "segment rolled", "base=9"]);
+    assert_logged(&lines, &["INFO", "log loaded", "/data/t-0", "segments=1", "log_end=0"]);
+    assert_logged(&lines, &["INFO", "segment rolled", "base=9"]);
     let ((), lines) = Lines::of(|| {
         log.update_high_watermark(Offset::new(10));
         log.update_high_watermark(Offset::new(8));
@@ -92,17 +92,17 @@ fn a_logs_life_is_told() {
         log.truncate_to(Offset::new(7)).expect("truncated");
         log.truncate_to(Offset::new(99)).expect("nothing to do");
     });
-    told(&lines, &["WARN", "moved backwards", "before=10", "now=8"]);
-    told(&lines, &["INFO", "deleting segments", "Size", "bases=[0, 1"]);
-    told(&lines, &["INFO", "log start offset raised", "/data/t-0"]);
-    told(&lines, &["INFO", "will be deleted", "00000000000000000000.log.deleted", "delay_ms=60000"]);
-    told(&lines, &["WARN", "below the high watermark", "offset=7", "high_watermark=8"]);
-    told(&lines, &["INFO", "truncating", "offset=7", "log_end=10"]);
-    told(&lines, &["INFO", "no effect", "offset=99"]);
+    assert_logged(&lines, &["WARN", "moved backwards", "before=10", "now=8"]);
+    assert_logged(&lines, &["INFO", "deleting segments", "Size", "bases=[0, 1"]);
+    assert_logged(&lines, &["INFO", "log start offset raised", "/data/t-0"]);
+    assert_logged(&lines, &["INFO", "will be deleted", "00000000000000000000.log.deleted", "delay_ms=60000"]);
+    assert_logged(&lines, &["WARN", "below the high watermark", "offset=7", "high_watermark=8"]);
+    assert_logged(&lines, &["INFO", "truncating", "offset=7", "log_end=10"]);
+    assert_logged(&lines, &["INFO", "no effect", "offset=99"]);
 }
 
 #[test]
-fn what_recovery_did_is_told() {
+fn recovery_events_are_traced() {
     let bench = Bench::new(&[]);
     let log = bench.open();
     lead(&log, 1, 1, 100);
@@ -112,13 +112,13 @@ fn what_recovery_did_is_told() {
     bytes.extend_from_slice(&[7; 40]);
     bench.backend.names().write(&path, &bytes, true).expect("damaged");
     let (_log, lines) = Lines::of(|| bench.open_unclean(0));
-    told(&lines, &["INFO", "unflushed segment recovered", "base=0"]);
-    told(&lines, &["WARN", "00000000000000000000.log", "100"]);
-    told(&lines, &["INFO", "log loaded", "clean=false", "log_end=1"]);
+    assert_logged(&lines, &["INFO", "unflushed segment recovered", "base=0"]);
+    assert_logged(&lines, &["WARN", "00000000000000000000.log", "100"]);
+    assert_logged(&lines, &["INFO", "log loaded", "clean=false", "log_end=1"]);
 }
 
 #[test]
-fn what_happens_to_a_directory_is_told() {
+fn directory_events_are_traced() {
     let faulty = Arc::new(Faulty::new(kseg_io_backends::open("memory").expect("memory")));
     let bench = Bench::on(faulty.clone(), &[]);
     let options = LogDirOptions {
@@ -138,13 +138,13 @@ fn what_happens_to_a_directory_is_told() {
         bench.scheduler.advance(60_000);
         dir
     });
-    told(&lines, &["WARN", "lost+found", "ignoring unrecognized entry"]);
-    told(&lines, &["INFO", "renamed for deletion", "/disk/t-0", "-delete"]);
-    told(&lines, &["WARN", "renamed as stray", "/disk/t-1", "-stray"]);
-    told(&lines, &["INFO", "partition deleted", "-delete"]);
+    assert_logged(&lines, &["WARN", "lost+found", "ignoring unrecognized entry"]);
+    assert_logged(&lines, &["INFO", "renamed for deletion", "/disk/t-0", "-delete"]);
+    assert_logged(&lines, &["WARN", "renamed as stray", "/disk/t-1", "-stray"]);
+    assert_logged(&lines, &["INFO", "partition deleted", "-delete"]);
     let ((), lines) = Lines::of(|| {
         faulty.inject(Fault::on(Call::Flush).role("log"));
         dir.get(&partition(2)).expect("open").expect("a log").flush(true).expect_err("a failed sync");
     });
-    told(&lines, &["ERROR", "data directory is now offline", "/disk", "00000000000000000000.log"]);
+    assert_logged(&lines, &["ERROR", "data directory is now offline", "/disk", "00000000000000000000.log"]);
 }

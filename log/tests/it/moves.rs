@@ -5,15 +5,11 @@ use std::sync::Arc;
 
 use kseg_format::{Batches, LeaderEpoch, Offset, Origin};
 use kseg_io_backends::{Call, Fault, Faulty};
-use kseg_log::{Error, Isolation, LoadOptions, Log, LogManager, TopicPartition};
+use kseg_log::{Error, Isolation, LoadOptions, Log, LogManager};
 
 use crate::support::*;
 
-fn p(partition: i32) -> TopicPartition {
-    TopicPartition::new("t", partition)
-}
-
-/// The folders of a directory that are of a partition of `t`.
+/// Returns the folders of topic `t` in `dir`.
 fn folders(bench: &Bench, dir: &str) -> Vec<String> {
     let entries = bench.backend.names().list(Path::new(dir)).expect("list");
     let names = entries.into_iter().map(|e| e.name.to_string_lossy().into_owned());
@@ -81,7 +77,7 @@ fn half_moved(dirs: usize, bytes: usize) -> (Bench, LogManager) {
 }
 
 #[test]
-fn a_topic_made_anew_gets_nothing_of_a_copy_of_the_old_one() {
+fn recreated_topic_does_not_reuse_an_old_copy() {
     for (stopped, whole) in [(false, false), (false, true), (true, false), (true, true)] {
         let bench = Bench::new(&[]);
         let mut two = manager(&bench, 2);
@@ -118,7 +114,7 @@ fn a_topic_made_anew_gets_nothing_of_a_copy_of_the_old_one() {
 }
 
 #[test]
-fn a_copy_is_of_the_log_that_it_was_begun_from() {
+fn move_restarts_if_the_source_is_recreated() {
     let (bench, two) = half_moved(2, 400);
     // Bypass the manager.
     let disk0 = two.live().next().expect("one");
@@ -129,7 +125,7 @@ fn a_copy_is_of_the_log_that_it_was_begun_from() {
 }
 
 #[test]
-fn what_a_crash_took_from_a_partition_does_not_come_back_with_its_copy() {
+fn move_does_not_restore_records_lost_in_a_crash() {
     let (bench, two) = half_moved(2, 700);
     drop(two);
     // A power loss drops unsynced data without an epoch change.
@@ -190,7 +186,7 @@ fn append_in(bench: &Bench, dir: &str, time: i64) {
 }
 
 #[test]
-fn a_move_that_stopped_between_its_renames_is_ended_at_the_next_start() {
+fn move_interrupted_between_renames_is_resolved_on_open() {
     for (ahead, kept) in [(None, "/disk0"), (Some("/disk1"), "/disk1"), (Some("/disk0"), "/disk0")] {
         let bench = interrupted();
         if let Some(dir) = ahead {
@@ -214,7 +210,7 @@ fn a_move_that_stopped_between_its_renames_is_ended_at_the_next_start() {
 }
 
 #[test]
-fn of_two_folders_that_differ_neither_is_had_and_all_other_partitions_are() {
+fn diverged_duplicates_fail_only_their_partition() {
     let bench = interrupted();
     append_in(&bench, "/disk0", 2);
     append_in(&bench, "/disk1", 3);
@@ -225,7 +221,7 @@ fn of_two_folders_that_differ_neither_is_had_and_all_other_partitions_are() {
         two.move_step(&p(0), Path::new("/disk1"), 1000).map(drop),
     ];
     for refused in refusals {
-        let error = refused.expect_err("nobody knows which is right");
+        let error = refused.expect_err("the copies diverged");
         assert_eq!(error.kafka_name(), "IllegalStateException");
         assert!(error.to_string().contains("/disk0") && error.to_string().contains("/disk1"), "{error}");
     }
@@ -247,6 +243,6 @@ fn of_two_folders_that_differ_neither_is_had_and_all_other_partitions_are() {
     append_in(&bench, "/disk0", 2);
     append_in(&bench, "/disk1", 3);
     let two = manager(&bench, 2);
-    assert!(two.delete(&p(0)).expect("both go"));
+    assert!(two.delete(&p(0)).expect("both are deleted"));
     assert_eq!(two.get_or_create(&p(0)).expect("a log").log_end_offset().get(), 0);
 }

@@ -16,7 +16,7 @@ fn remembered(log: &Log) -> Vec<(i64, i64)> {
 }
 
 #[test]
-fn log_08_a_producer_outlives_its_deleted_records() {
+fn producer_state_outlives_deleted_records() {
     let bench = Bench::new(&[]);
     let log = bench.open();
     let ten = Draft::new(10).of(7, 0, 0);
@@ -34,7 +34,7 @@ fn log_08_a_producer_outlives_its_deleted_records() {
 }
 
 #[test]
-fn log_09_and_log_edge_141_the_last_five_batches_are_known_again() {
+fn last_five_batches_are_deduplicated() {
     let log = Bench::new(&[]).open();
     let one = |sequence| Draft::new(1).of(7, 0, sequence);
     for sequence in 0..7 {
@@ -50,7 +50,7 @@ fn log_09_and_log_edge_141_the_last_five_batches_are_known_again() {
 }
 
 #[test]
-fn log_10_a_follower_takes_a_producer_that_began_elsewhere() {
+fn unknown_producer_may_start_at_any_sequence() {
     let first = Draft::new(4).of(7, 3, 57);
     for follower in [true, false] {
         let log = Bench::new(&[]).open();
@@ -63,7 +63,7 @@ fn log_10_a_follower_takes_a_producer_that_began_elsewhere() {
 }
 
 #[test]
-fn log_edge_142_a_follower_takes_duplicates() {
+fn follower_appends_duplicates() {
     let log = Bench::new(&[]).open();
     for base in [0, 1] {
         Draft::new(1).base(base).of(1, 0, 0).follow(&log).expect("an append");
@@ -72,7 +72,7 @@ fn log_edge_142_a_follower_takes_duplicates() {
 }
 
 #[test]
-fn log_edge_143_older_producers_and_coordinators_are_fenced() {
+fn older_producers_and_coordinators_are_fenced() {
     let log = Bench::new(&[]).open();
     Draft::new(1).of(1, 3, 0).transactional().lead(&log).expect("an append");
     assert_eq!(kafka_name(Draft::new(1).of(1, 2, 1).lead(&log)), "InvalidProducerEpochException");
@@ -86,7 +86,7 @@ fn log_edge_143_older_producers_and_coordinators_are_fenced() {
 }
 
 #[test]
-fn log_edge_146_the_latest_snapshot_after_a_truncation() {
+fn truncation_leaves_a_snapshot_at_the_new_end() {
     for (to, left) in [(2, vec![2]), (1, vec![1]), (0, vec![])] {
         let bench = Bench::new(&[("file.delete.delay.ms", "0")]);
         let log = bench.open();
@@ -104,7 +104,7 @@ fn log_edge_146_the_latest_snapshot_after_a_truncation() {
 }
 
 #[test]
-fn log_edge_168_producers_that_have_expired_are_not_loaded() {
+fn expired_producers_are_not_loaded() {
     let bench = Bench::new(&[]);
     let log = bench.open();
     Draft::new(2).of(1, 0, 0).times(&[10_000_000, 10_000_000]).lead(&log).expect("an append");
@@ -112,14 +112,14 @@ fn log_edge_168_producers_that_have_expired_are_not_loaded() {
     bench.clock.set(10_000_000 + 86_400_000);
     let log = bench.open();
     assert_eq!((producers(&log), log.log_end_offset().get()), (vec![], 2));
-    // The state reaches up to the end all the same: the next snapshot is that of the next record.
+    // The state still covers the whole log, so the next snapshot follows the next record.
     lead(&log, 1, 10_000_000 + 86_400_000, 100);
     log.take_producer_snapshot().expect("taken");
     assert_eq!(snapshots(&bench), [2, 3]);
 }
 
 #[test]
-fn log_edge_191_deleted_records_and_the_producers_that_wrote_them() {
+fn producers_are_rebuilt_from_the_remaining_segments() {
     for (start, left) in [(1, vec![(1, 1, None), (2, 0, None)]), (2, vec![(2, 0, None)])] {
         let bench = Bench::new(&[("file.delete.delay.ms", "0")]);
         let log = bench.open();
@@ -140,7 +140,7 @@ fn log_edge_191_deleted_records_and_the_producers_that_wrote_them() {
 }
 
 #[test]
-fn log_edge_192_a_coordinator_epoch_that_goes_back_inside_the_log_is_recovered() {
+fn recovery_accepts_a_decreasing_coordinator_epoch() {
     let bench = Bench::new(&[]);
     let log = bench.open();
     for (offset, coordinator) in [(0, 5), (1, 2)] {
@@ -154,7 +154,7 @@ fn log_edge_192_a_coordinator_epoch_that_goes_back_inside_the_log_is_recovered()
 }
 
 #[test]
-fn log_edge_282_and_283_a_compacted_batch_keeps_its_range() {
+fn compacted_batch_keeps_its_sequence_range() {
     let log = Bench::new(&[]).open();
     let thinned = Draft::new(4).base(23).of(1, 0, 0).only(&[0, 2]);
     thinned.follow(&log).expect("an append");
@@ -162,7 +162,10 @@ fn log_edge_282_and_283_a_compacted_batch_keeps_its_range() {
     Draft::new(2).base(27).of(1, 0, 4).follow(&log).expect("an append");
     log.truncate_to(Offset::new(27)).expect("truncated");
     assert_eq!((producers(&log), remembered(&log)), (vec![(1, 3, None)], vec![(23, 26)]));
+}
 
+#[test]
+fn empty_batch_keeps_its_sequence_range() {
     let log = Bench::new(&[]).open();
     let header = Draft::new(2).base(23).of(1, 0, 0).empty();
     log.append_as_follower(header.freeze(), LeaderEpoch::new(0)).expect("an append");
@@ -172,7 +175,7 @@ fn log_edge_282_and_283_a_compacted_batch_keeps_its_range() {
 }
 
 #[test]
-fn log_edge_287_idle_producers_are_forgotten_on_the_scheduler_until_the_log_is_closed() {
+fn idle_producers_expire_until_the_log_is_closed() {
     let bench = Bench::new(&[]);
     let open = || {
         let options =
@@ -188,8 +191,8 @@ fn log_edge_287_idle_producers_are_forgotten_on_the_scheduler_until_the_log_is_c
     assert_eq!(bench.scheduler.waiting(), 1);
     log.close().expect("closed");
     bench.scheduler.advance(1);
-    assert_eq!(bench.scheduler.waiting(), 0, "a closed log looks no more");
+    assert_eq!(bench.scheduler.waiting(), 0, "a closed log stops the expiry task");
     drop(open());
     bench.scheduler.advance(1);
-    assert_eq!(bench.scheduler.waiting(), 0, "nor does one that was dropped");
+    assert_eq!(bench.scheduler.waiting(), 0, "so does a dropped log");
 }

@@ -8,7 +8,7 @@ use proptest::prelude::*;
 use crate::support::*;
 
 #[test]
-fn log_edge_104_reads_end_at_the_high_watermark() {
+fn reads_end_at_the_high_watermark() {
     let bench = Bench::new(&[]);
     let log = bench.open();
     for _ in 0..3 {
@@ -27,7 +27,7 @@ fn log_edge_104_reads_end_at_the_high_watermark() {
 }
 
 #[test]
-fn log_edge_231_a_lookup_never_moves_the_high_watermark() {
+fn read_never_moves_the_high_watermark() {
     let bench = Bench::new(&[]);
     let log = bench.open();
     follow(&log, 0, 3).expect("an append");
@@ -41,7 +41,7 @@ fn log_edge_231_a_lookup_never_moves_the_high_watermark() {
 }
 
 #[test]
-fn log_06_the_log_start_may_lie_inside_a_batch() {
+fn log_start_may_be_inside_a_batch() {
     let bench = Bench::new(&[]);
     let log = bench.open();
     lead(&log, 10, 1, 200);
@@ -56,8 +56,11 @@ fn log_06_the_log_start_may_lie_inside_a_batch() {
     }
     let beyond = log.increment_log_start_offset(Offset::new(21)).expect_err("above the high watermark");
     assert_eq!(beyond.kafka_name(), "OffsetOutOfRangeException");
+}
 
-    // A follower whose empty log begins at 5 refuses the batch, and its layer starts the log over.
+#[test]
+fn follower_restarts_for_a_batch_that_spans_its_log_start() {
+    // A follower whose empty log begins at 5 rejects the batch, so the caller restarts the log.
     let follower = Bench::new(&[]);
     let log = follower.open();
     log.truncate_fully_and_start_at(Offset::new(5), None).expect("an empty log at 5");
@@ -78,7 +81,7 @@ fn place(log: &Log, offset: i64, isolation: Isolation) -> (i64, i64, u64, usize)
 }
 
 #[test]
-fn log_edge_96_a_read_at_or_beyond_the_mark_tells_the_place() {
+fn read_beyond_the_high_watermark_returns_the_position() {
     let log = Bench::new(&[]).open();
     for n in 0..6 {
         if n == 2 || n == 4 {
@@ -92,7 +95,7 @@ fn log_edge_96_a_read_at_or_beyond_the_mark_tells_the_place() {
 }
 
 #[test]
-fn log_edge_126_bounds_of_a_log_that_begins_elsewhere() {
+fn reads_outside_the_log_are_out_of_range() {
     let log = Bench::new(&[]).open();
     log.truncate_fully_and_start_at(Offset::new(1024), None).expect("an empty log");
     lead(&log, 1, 1, 100);
@@ -104,7 +107,7 @@ fn log_edge_126_bounds_of_a_log_that_begins_elsewhere() {
 }
 
 #[test]
-fn log_edge_127_a_read_goes_on_in_the_next_segment() {
+fn read_continues_in_the_next_segment() {
     let bench = Bench::new(&[]);
     let log = bench.open();
     for n in 0..6 {
@@ -120,7 +123,7 @@ fn log_edge_127_a_read_goes_on_in_the_next_segment() {
 }
 
 #[test]
-fn log_edge_128_compressed_batches_are_read_from_their_beginning() {
+fn compressed_batches_are_read_from_their_start() {
     let log = Bench::new(&[]).open();
     for _ in 0..2 {
         Draft::new(2).codec(Codec::Gzip).value(200).lead(&log).expect("an append");
@@ -129,7 +132,7 @@ fn log_edge_128_compressed_batches_are_read_from_their_beginning() {
 }
 
 #[test]
-fn log_edge_129_sizes_that_hold_no_batch() {
+fn read_smaller_than_a_batch_honours_min_one() {
     let log = Bench::new(&[]).open();
     lead(&log, 1, 1, 100);
     lead(&log, 1, 1, 100);
@@ -141,7 +144,7 @@ fn log_edge_129_sizes_that_hold_no_batch() {
 }
 
 #[test]
-fn log_edge_130_a_missing_offset_gives_the_next_one() {
+fn read_in_a_gap_returns_the_next_batch() {
     let log = Bench::new(&[("internal.segment.bytes", "300")]).open();
     for base in [0, 30, 50, 90] {
         follow(&log, base, base + 9).expect("an append");
@@ -151,7 +154,7 @@ fn log_edge_130_a_missing_offset_gives_the_next_one() {
 }
 
 #[test]
-fn log_edge_164_the_largest_timestamp_after_a_truncation_is_of_a_record_that_is_there() {
+fn max_timestamp_never_refers_to_a_truncated_record() {
     let log = Bench::new(&[]).open();
     let max = || {
         let found = log.offset_for_timestamp(TimestampQuery::Max).expect("a lookup");
@@ -173,23 +176,26 @@ fn log_edge_164_the_largest_timestamp_after_a_truncation_is_of_a_record_that_is_
 }
 
 #[test]
-fn log_edge_165_and_242_offsets_that_are_asked_for_by_name() {
+fn special_timestamp_queries_work_without_tiering() {
     let log = Bench::new(&[]).open();
     lead(&log, 2, 1, 100);
-    let ask = |query| {
+    let lookup = |query| {
         log.offset_for_timestamp(query)
             .expect("a lookup")
             .map(|f| (Timestamp::to_raw(f.timestamp), f.offset.get(), f.leader_epoch.map(LeaderEpoch::get)))
     };
-    assert_eq!(ask(TimestampQuery::Latest), Some((-1, 2, Some(0))));
+    assert_eq!(lookup(TimestampQuery::Latest), Some((-1, 2, Some(0))));
     log.assign_epoch(LeaderEpoch::new(7), Offset::new(2)).expect("assigned");
-    assert_eq!(ask(TimestampQuery::Latest), Some((-1, 2, Some(7))));
-    assert_eq!(ask(TimestampQuery::EarliestLocal), ask(TimestampQuery::Earliest));
-    assert_eq!((ask(TimestampQuery::LatestTiered), ask(TimestampQuery::EarliestPendingUpload)), (None, None));
+    assert_eq!(lookup(TimestampQuery::Latest), Some((-1, 2, Some(7))));
+    assert_eq!(lookup(TimestampQuery::EarliestLocal), lookup(TimestampQuery::Earliest));
+    assert_eq!(
+        (lookup(TimestampQuery::LatestTiered), lookup(TimestampQuery::EarliestPendingUpload)),
+        (None, None)
+    );
 }
 
 #[test]
-fn log_edge_255_the_largest_timestamp_where_there_is_none() {
+fn max_timestamp_query_handles_missing_timestamps() {
     let find = |log: &Log| {
         let found = log.offset_for_timestamp(TimestampQuery::Max).expect("a lookup");
         found.map(|f| (Timestamp::to_raw(f.timestamp), f.offset.get(), f.leader_epoch.map(LeaderEpoch::get)))
@@ -208,7 +214,7 @@ fn log_edge_255_the_largest_timestamp_where_there_is_none() {
     assert_eq!(find(&log), None);
     log.roll(None).expect("a roll");
     Draft::new(1).base(1).times(&[-1]).follow(&log).expect("an append");
-    assert_eq!(find(&log), None, "the first of the segments with no timestamp is asked");
+    assert_eq!(find(&log), None, "only the first segment without timestamps is searched");
 
     let log = Bench::new(&[]).open();
     assert_eq!(log.roll(Some(Offset::new(5))).expect("a roll"), Offset::new(5));
@@ -217,7 +223,7 @@ fn log_edge_255_the_largest_timestamp_where_there_is_none() {
 }
 
 #[test]
-fn log_edge_275_reads_up_to_the_high_watermark() {
+fn read_reports_batch_positions_around_the_high_watermark() {
     let log = Bench::new(&[]).open();
     Draft::new(3).value(2).lead(&log).expect("an append");
     let first = log.size();
@@ -250,7 +256,7 @@ fn a_region_can_be_read_after_its_segment_has_been_deleted() {
 }
 
 #[test]
-fn log_edge_163_and_291_offsets_by_time() {
+fn timestamp_queries_return_offset_and_epoch() {
     let bench = Bench::new(&[]);
     let log = bench.open();
     let find = |query| {
@@ -275,7 +281,7 @@ fn log_edge_163_and_291_offsets_by_time() {
 }
 
 #[test]
-fn log_edge_169_readers_beside_a_writer_see_whole_batches_in_order() {
+fn concurrent_readers_see_whole_batches_in_order() {
     let bench = Bench::new(&[("internal.segment.bytes", "2000"), ("index.interval.bytes", "300")]);
     let log = Arc::new(bench.open());
     let done = Arc::new(AtomicBool::new(false));
@@ -309,7 +315,7 @@ fn log_edge_169_readers_beside_a_writer_see_whole_batches_in_order() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(24))]
 
-    /// Against a list of batches: whatever rolls between them, each offset is found, before and after reopening.
+    /// Every offset maps to its batch across rolls, before and after reopening.
     #[test]
     fn every_offset_is_found(
         sizes in prop::collection::vec((1..4usize, 69..400usize), 1..40),

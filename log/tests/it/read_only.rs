@@ -314,7 +314,7 @@ fn concurrent_compaction_loses_nothing_and_does_not_warn() {
 }
 
 #[test]
-fn concurrent_truncation_is_detected_when_file_names_and_sizes_stay_the_same() {
+fn truncation_is_detected_with_unchanged_names_and_sizes() {
     at_every_reader_call(
         |log| {
             log.truncate_to(at(4))?;

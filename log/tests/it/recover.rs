@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use kseg_format::{Batches, LeaderEpoch, Offset, Origin};
 use kseg_io_backends::{Backend, Call, Fault, Faulty, Metered, Moment, Watched};
-use kseg_log::{CutReason, Isolation, Log, LogDir, LogDirOptions, TopicPartition};
+use kseg_log::{CutReason, Isolation, Log, LogDir, TopicPartition};
 
 use crate::support::*;
 
@@ -14,17 +14,8 @@ fn memory() -> Arc<dyn Backend> {
     kseg_io_backends::open("memory").expect("memory")
 }
 
-fn dir_options(bench: &Bench) -> LogDirOptions {
-    LogDirOptions {
-        config: bench.config.clone(),
-        clock: bench.clock.clone(),
-        scheduler: bench.scheduler.clone(),
-        ..LogDirOptions::new(bench.backend.clone())
-    }
-}
-
 fn open_dir(bench: &Bench) -> LogDir {
-    LogDir::open(Path::new("/data"), dir_options(bench)).expect("a data directory")
+    LogDir::open(Path::new("/data"), options(bench)).expect("a data directory")
 }
 
 fn t0() -> TopicPartition {
@@ -44,8 +35,8 @@ fn with_tail(tail: &[u8]) -> Bench {
     bench
 }
 
-/// The three batches, nothing else, and room for the next one.
-fn is_as_before(bench: &Bench) -> Log {
+/// Recovers the log and asserts that it has exactly the three batches.
+fn assert_recovered(bench: &Bench) -> Log {
     let log = bench.open_unclean(0);
     assert_eq!((log.log_end_offset().get(), log.size()), (3, 3000));
     assert_eq!(bench.size_of(&name(0, "log")), Some(3000));
@@ -54,11 +45,11 @@ fn is_as_before(bench: &Bench) -> Log {
 }
 
 #[test]
-fn rec_01_a_half_written_batch_goes() {
+fn torn_batch_is_truncated() {
     let fourth = batch_at(3, 1, 3, 1000);
     for len in [400, 60, 16, 11] {
         let bench = with_tail(&fourth[..len]);
-        let log = is_as_before(&bench);
+        let log = assert_recovered(&bench);
         assert!(matches!(log.load_report().cuts[0].reason, CutReason::TornTail));
         assert_eq!(contents(&bench, &name(0, "log.cut")), fourth[..len]);
         assert_eq!(lead(&log, 1, 3, 1000).first_offset, Some(Offset::new(3)));
@@ -71,15 +62,15 @@ fn rec_01_a_half_written_batch_goes() {
 }
 
 #[test]
-fn rec_02_space_that_was_never_written_goes() {
+fn unwritten_tail_is_truncated() {
     let zeros = with_tail(&[0; 4096]);
-    assert!(matches!(is_as_before(&zeros).load_report().cuts[0].reason, CutReason::ZeroTail));
+    assert!(matches!(assert_recovered(&zeros).load_report().cuts[0].reason, CutReason::ZeroTail));
     let ones = with_tail(&[0xff; 4096]);
-    assert!(matches!(is_as_before(&ones).load_report().cuts[0].reason, CutReason::Corrupt(_)));
+    assert!(matches!(assert_recovered(&ones).load_report().cuts[0].reason, CutReason::Corrupt(_)));
 }
 
 #[test]
-fn rec_03_only_what_is_not_known_to_be_durable_is_read() {
+fn recovery_skips_segments_below_the_recovery_point() {
     let (counting, bytes_of_0) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
     let (flag, reads) = (counting.clone(), bytes_of_0.clone());
     let backend = Watched::new(memory(), move |moment, call, path| {
@@ -107,7 +98,7 @@ fn rec_03_only_what_is_not_known_to_be_durable_is_read() {
     log.close().expect("closed");
     let log = bench.open_at(true, 250, 0);
     assert!(log.load_report().recovered.is_empty());
-    assert_eq!(bytes_of_0.load(Ordering::SeqCst), 0, "the damaged segment was not looked at");
+    assert_eq!(bytes_of_0.load(Ordering::SeqCst), 0, "the damaged segment was not read");
     // A verifying read reports the corruption.
     let damaged = bytes_of(&log, 20).expect("data");
     let checked = Batches::new(&damaged).next().expect("a batch").expect("framing").verify();
@@ -115,7 +106,7 @@ fn rec_03_only_what_is_not_known_to_be_durable_is_read() {
 }
 
 #[test]
-fn rec_04_and_log_edge_200_a_start_that_did_not_end_leaves_no_marker() {
+fn interrupted_startup_leaves_no_clean_shutdown_marker() {
     let bench = Bench::new(&[]);
     let dir = open_dir(&bench);
     lead(&dir.get_or_create(&t0(), None).expect("a log"), 3, 1, 1000);
@@ -133,7 +124,7 @@ fn rec_04_and_log_edge_200_a_start_that_did_not_end_leaves_no_marker() {
 }
 
 #[test]
-fn rec_05_a_full_disk_while_a_log_is_recovered() {
+fn recovery_can_be_retried_after_a_full_disk() {
     const ENOSPC: i32 = 28;
     let faulty = Arc::new(Faulty::new(memory()));
     let bench = Bench::on(faulty.clone(), &[]);
@@ -162,7 +153,7 @@ fn rec_05_a_full_disk_while_a_log_is_recovered() {
 }
 
 #[test]
-fn rec_06_a_log_start_ahead_of_everything() {
+fn log_start_beyond_the_end_resets_the_log() {
     for clean in [true, false] {
         let bench = Bench::new(&[]);
         let log = bench.open();
@@ -176,7 +167,7 @@ fn rec_06_a_log_start_ahead_of_everything() {
             (epochs(&log), producers(&log), snapshots(&bench)),
             (vec![], vec![], if clean { vec![500] } else { vec![] })
         );
-        assert!(bench.size_of(&name(500, "snapshot")).is_none_or(|len| len == 10), "it tells of no producer");
+        assert!(bench.size_of(&name(500, "snapshot")).is_none_or(|len| len == 10), "it has no producers");
         assert!(log.load_report().emptied);
         let log = Bench::new(&[]).open_at(clean, 0, 500);
         assert_eq!((bases(&log), offsets(&log)), (vec![500], (500, 500, 500)));
@@ -184,7 +175,7 @@ fn rec_06_a_log_start_ahead_of_everything() {
 }
 
 #[test]
-fn rec_07_a_replacement_that_stopped_anywhere_is_finished_or_undone() {
+fn interrupted_compaction_is_finished_or_undone() {
     const KINDS: [&str; 3] = ["log", "index", "timeindex"];
     // Two segments and what they are compacted to: every second batch, under the first one's base.
     let prepared = || {
@@ -241,7 +232,7 @@ fn rec_07_a_replacement_that_stopped_anywhere_is_finished_or_undone() {
 }
 
 #[test]
-fn rec_08_files_that_are_gone_already_are_no_reason_to_fail() {
+fn deletion_tolerates_missing_files() {
     let bench = Bench::new(&[("file.delete.delay.ms", "100")]);
     let log = bench.open();
     log.truncate_fully_and_start_at(Offset::new(100), None).expect("an empty log");
@@ -263,7 +254,7 @@ fn rec_08_files_that_are_gone_already_are_no_reason_to_fail() {
 }
 
 #[test]
-fn rec_09_a_damaged_index_is_made_anew_byte_for_byte() {
+fn damaged_index_is_rebuilt_byte_for_byte() {
     let prepared = || {
         let bench = Bench::new(&[]);
         let log = bench.open();
@@ -275,8 +266,8 @@ fn rec_09_a_damaged_index_is_made_anew_byte_for_byte() {
         bench
     };
     let files = |bench: &Bench| (contents(bench, &name(0, "index")), contents(bench, &name(0, "timeindex")));
-    type Harm = fn(&Bench);
-    let harms: [Harm; 4] = [
+    type Corruption = fn(&Bench);
+    let corruptions: [Corruption; 4] = [
         |bench| remove(bench, &name(0, "index")),
         |bench| overwrite(bench, &name(0, "index"), &[0xa5; 16]),
         |bench| {
@@ -285,11 +276,11 @@ fn rec_09_a_damaged_index_is_made_anew_byte_for_byte() {
         },
         |bench| remove(bench, &name(0, "timeindex")),
     ];
-    for harm in harms {
+    for corrupt in corruptions {
         for clean in [true, false] {
             let bench = prepared();
             let before = files(&bench);
-            harm(&bench);
+            corrupt(&bench);
             let log = bench.open_at(clean, 12, 0);
             for n in 0..12 {
                 assert_eq!(read(&log, n).0, n);
@@ -304,7 +295,7 @@ fn rec_09_a_damaged_index_is_made_anew_byte_for_byte() {
 }
 
 #[test]
-fn rec_10_leader_epoch_0_is_an_epoch() {
+fn recovery_keeps_epoch_zero_and_skips_missing_epochs() {
     let bench = Bench::new(&[]);
     let log = bench.open();
     for (base, epoch) in [(0, 0), (10, 1), (20, 1), (30, 4)] {
@@ -321,7 +312,7 @@ fn rec_10_leader_epoch_0_is_an_epoch() {
 }
 
 #[test]
-fn rec_11_a_damaged_snapshot_costs_nothing() {
+fn corrupt_snapshot_loses_no_producer_state() {
     let prepared = || {
         let bench = Bench::new(&[]);
         let log = bench.open();
@@ -335,15 +326,15 @@ fn rec_11_a_damaged_snapshot_costs_nothing() {
         log.close().expect("closed");
         (bench, before)
     };
-    type Harm = fn(&mut Vec<u8>);
-    let harms: [Harm; 4] =
+    type Corruption = fn(&mut Vec<u8>);
+    let corruptions: [Corruption; 4] =
         [Vec::clear, |bytes| bytes.truncate(3), |bytes| bytes[30] ^= 4, |bytes| bytes[1] = 9];
-    for harm in harms {
+    for corrupt in corruptions {
         let (bench, before) = prepared();
         assert_eq!(snapshots(&bench), [100, 200, 250]);
         let good = contents(&bench, &name(250, "snapshot"));
         let mut bad = good.clone();
-        harm(&mut bad);
+        corrupt(&mut bad);
         overwrite(&bench, &name(250, "snapshot"), &bad);
         let log = bench.open_at(true, 250, 0);
         assert_eq!((producers(&log), snapshots(&bench)), (before, vec![100, 200, 250]));
@@ -353,9 +344,9 @@ fn rec_11_a_damaged_snapshot_costs_nothing() {
 }
 
 #[test]
-fn rec_12_a_damaged_checkpoint_is_no_reason_not_to_start() {
+fn corrupt_checkpoint_does_not_prevent_startup() {
     for file in ["recovery-point-offset-checkpoint", "log-start-offset-checkpoint"] {
-        for (text, value, said) in [
+        for (text, value, reported) in [
             (&b""[..], 0, false),
             (b"0\n2\nt 0 100\n", 0, true),
             (b"0\n1\nt 0 1x0\n", 0, true),
@@ -375,8 +366,8 @@ fn rec_12_a_damaged_checkpoint_is_no_reason_not_to_start() {
             bench.backend.names().write(&Path::new("/data").join(file), text, true).expect("written");
             let dir = open_dir(&bench);
             let log = dir.get(&t0()).expect("opened").expect("a log");
-            let words = dir.damaged_checkpoints().iter().map(ToString::to_string).collect::<String>();
-            assert_eq!(words.contains(file) && words.contains("line"), said, "{text:?}: {words}");
+            let message = dir.damaged_checkpoints().iter().map(ToString::to_string).collect::<String>();
+            assert_eq!(message.contains(file) && message.contains("line"), reported, "{text:?}: {message}");
             assert_eq!((log.log_end_offset().get(), dir.was_clean()), (200, false));
             if file.starts_with("recovery") {
                 let first = log.load_report().recovered[0].get();
@@ -389,7 +380,7 @@ fn rec_12_a_damaged_checkpoint_is_no_reason_not_to_start() {
 }
 
 #[test]
-fn rec_13_a_folder_that_waits_for_deletion_may_hold_no_segment() {
+fn folder_pending_deletion_may_have_no_segment() {
     let bench = Bench::new(&[]);
     let folder = Path::new("/data/t-0.0123456789abcdef0123456789abcdef-delete");
     bench.backend.names().create_dir_all(folder).expect("a folder");
@@ -403,7 +394,7 @@ fn rec_13_a_folder_that_waits_for_deletion_may_hold_no_segment() {
 }
 
 #[test]
-fn rec_14_foreign_files_are_left_alone_and_named() {
+fn foreign_files_are_reported_and_kept() {
     let bench = Bench::new(&[]);
     let log = bench.open();
     lead(&log, 3, 1, 200);
@@ -425,7 +416,7 @@ fn rec_14_foreign_files_are_left_alone_and_named() {
 }
 
 #[test]
-fn rec_15_snapshots_of_a_recovery_hold_what_lies_below_their_names() {
+fn recovery_rebuilds_identical_snapshots() {
     let bench = Bench::new(&[]);
     let log = bench.open();
     let mut at_200 = Vec::new();
@@ -453,7 +444,7 @@ fn rec_15_snapshots_of_a_recovery_hold_what_lies_below_their_names() {
 }
 
 #[test]
-fn a_recovery_makes_the_newest_snapshot_durable_and_leaves_the_epochs_that_are_known() {
+fn recovery_syncs_one_snapshot_and_keeps_the_epoch_file() {
     let metered = Arc::new(Metered::new(memory()));
     let bench = Bench::on(metered.clone(), &[]);
     let log = bench.open();

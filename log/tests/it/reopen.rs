@@ -7,7 +7,7 @@ use kseg_log::{CutReason, Error, Log, LogDir, LogDirOptions, OpenOptions};
 use crate::support::*;
 
 #[test]
-fn log_13_an_emptied_log_keeps_its_offsets() {
+fn emptied_log_keeps_its_offsets() {
     for clean in [true, false] {
         let bench = Bench::new(&[("retention.ms", "1")]);
         let log = bench.open();
@@ -28,7 +28,7 @@ fn log_13_an_emptied_log_keeps_its_offsets() {
 }
 
 #[test]
-fn idx_08_and_log_edge_190_an_empty_active_segment_without_index_files_loads_cleanly() {
+fn empty_active_segment_without_indexes_loads_cleanly() {
     let bench = Bench::new(&[]);
     let log = bench.open_as_broker();
     lead(&log, 10, 1, 200);
@@ -43,7 +43,7 @@ fn idx_08_and_log_edge_190_an_empty_active_segment_without_index_files_loads_cle
 }
 
 #[test]
-fn log_edge_173_the_recovery_point_bounds_what_is_checked() {
+fn recovery_starts_at_the_recovery_point() {
     let bench = Bench::new(&[("internal.segment.bytes", "1000")]);
     let log = bench.open();
     for _ in 0..35 {
@@ -60,7 +60,7 @@ fn log_edge_173_the_recovery_point_bounds_what_is_checked() {
 }
 
 #[test]
-fn a_torn_tail_is_cut_after_a_crash_and_after_a_clean_stop() {
+fn torn_tail_is_truncated_after_crash_or_clean_shutdown() {
     for clean in [true, false] {
         let bench = Bench::new(&[]);
         let log = bench.open();
@@ -70,7 +70,7 @@ fn a_torn_tail_is_cut_after_a_crash_and_after_a_clean_stop() {
         log.close().expect("closed");
         let path = Path::new(DIR).join("00000000000000000000.log");
         let file = bench.backend.open(&path, OpenHow::Write).expect("open");
-        file.submit(Op::SetLen { len: 493 }).wait().result.expect("cut");
+        file.submit(Op::SetLen { len: 493 }).wait().result.expect("truncated");
         let log = if clean { bench.open() } else { bench.open_unclean(0) };
         assert_eq!((log.log_end_offset().get(), log.size()), (4, 400));
         let cuts = &log.load_report().cuts;
@@ -81,7 +81,7 @@ fn a_torn_tail_is_cut_after_a_crash_and_after_a_clean_stop() {
 }
 
 #[test]
-fn what_lies_behind_damage_is_kept_aside_after_a_crash() {
+fn data_after_corruption_is_saved_to_cut_files() {
     let bench = Bench::new(&[("internal.segment.bytes", "1000")]);
     let log = bench.open();
     for n in 0..25 {
@@ -110,7 +110,7 @@ fn what_lies_behind_damage_is_kept_aside_after_a_crash() {
 }
 
 #[test]
-fn a_wrong_checksum_is_not_cut_after_a_clean_stop() {
+fn bad_checksum_is_not_truncated_after_clean_shutdown() {
     let bench = Bench::new(&[]);
     let log = bench.open();
     for _ in 0..3 {
@@ -127,7 +127,7 @@ fn a_wrong_checksum_is_not_cut_after_a_clean_stop() {
 }
 
 #[test]
-fn log_edge_197_files_of_strange_names_are_left_alone() {
+fn files_with_unknown_names_are_left_alone() {
     let bench = Bench::new(&[]);
     bench.open().close().expect("closed");
     for name in ["abc.log", "foo.snapshot", "foo.cleaned", "notes.txt", "-5.log"] {
@@ -140,7 +140,7 @@ fn log_edge_197_files_of_strange_names_are_left_alone() {
 }
 
 #[test]
-fn log_edge_188_a_log_that_ends_below_its_start_begins_anew_there() {
+fn log_that_ends_below_its_start_is_reset() {
     let bench = Bench::new(&[("internal.segment.bytes", "100")]);
     let log = bench.open();
     for _ in 0..6 {
@@ -159,7 +159,7 @@ fn log_edge_188_a_log_that_ends_below_its_start_begins_anew_there() {
 }
 
 #[test]
-fn log_edge_193_leader_epochs_are_rebuilt_from_the_batches() {
+fn leader_epochs_are_rebuilt_from_the_batches() {
     let bench = Bench::new(&[]);
     let log = bench.open();
     for epoch in [0, 0, 2, 5] {
@@ -183,7 +183,7 @@ fn log_edge_193_leader_epochs_are_rebuilt_from_the_batches() {
 }
 
 #[test]
-fn a_malformed_epoch_file_is_named_with_its_line() {
+fn malformed_epoch_file_error_has_the_line_number() {
     let bench = Bench::new(&[]);
     bench.open().close().expect("closed");
     bench
@@ -199,7 +199,7 @@ fn a_malformed_epoch_file_is_named_with_its_line() {
 }
 
 #[test]
-fn a_directory_that_is_no_partition_is_refused() {
+fn invalid_partition_path_is_rejected() {
     let bench = Bench::new(&[]);
     for dir in ["/data/nothing", "/data/t-", "/data/t-x"] {
         let refused = Log::open(Path::new(dir), bench.options()).expect_err("not a partition");
@@ -213,7 +213,7 @@ fn a_directory_that_is_no_partition_is_refused() {
 }
 
 #[test]
-fn log_edge_183_and_184_and_185_and_186_and_187_interrupted_swaps_are_finished_or_undone() {
+fn interrupted_split_is_finished_or_undone() {
     // One segment of four batches, and its replacement by two segments of two batches each.
     let whole: Vec<u8> = (0..4).flat_map(|n| batch_at(n, 1, 1, 100).to_vec()).collect();
     let (low, high) = whole.split_at(200);
@@ -272,7 +272,7 @@ fn a_second_file_for_a_base_offset_is_left_alone() {
 }
 
 #[test]
-fn a_log_that_lost_what_was_durable_says_so() {
+fn missing_durable_records_are_reported() {
     let bench = Bench::new(&[]);
     let log = bench.open();
     lead(&log, 3, 1, 200);
@@ -293,21 +293,21 @@ fn a_log_that_lost_what_was_durable_says_so() {
 fn check_refused(options: OpenOptions, path: &Path) {
     let error = Log::open(path, options).expect_err("the log is open already");
     assert!(matches!(&error, Error::AlreadyOpen { dir } if dir == path), "{error:?}");
-    let told = format!("{}: the log is already open in this process", path.display());
-    assert_eq!((error.to_string(), error.kafka_name()), (told, "KafkaException"));
+    let message = format!("{}: the log is already open in this process", path.display());
+    assert_eq!((error.to_string(), error.kafka_name()), (message, "KafkaException"));
 }
 
 #[test]
-fn a_log_is_open_once_in_a_process() {
+fn log_cannot_be_opened_twice_in_a_process() {
     let above = tempfile::tempdir().expect("a directory");
     let std = Bench::below(above.path(), kseg_io_backends::open("std").expect("std"), &[]);
     let memory = Bench::new(&[]);
     for bench in [&memory, &std] {
         let log = bench.open();
         lead(&log, 3, 1, 100);
-        let beside = bench.dir.with_file_name("t-1");
-        let other = Log::open(&beside, bench.options()).expect("another log");
-        for path in [bench.dir.clone(), beside.join("../t-0")] {
+        let sibling = bench.dir.with_file_name("t-1");
+        let other = Log::open(&sibling, bench.options()).expect("another log");
+        for path in [bench.dir.clone(), sibling.join("../t-0")] {
             check_refused(bench.options(), &path);
         }
         // The failed open did not affect the log or its lock.
@@ -337,7 +337,7 @@ fn a_log_is_open_once_in_a_process() {
 }
 
 #[test]
-fn a_log_that_could_not_be_opened_is_not_open() {
+fn failed_open_releases_the_log() {
     let bench = Bench::new(&[]);
     bench.open().close().expect("closed");
     let path = bench.dir.join("leader-epoch-checkpoint");
@@ -351,7 +351,7 @@ fn a_log_that_could_not_be_opened_is_not_open() {
 }
 
 #[test]
-fn a_log_of_a_data_directory_is_open_for_all_others_too() {
+fn log_held_by_a_directory_cannot_be_opened_directly() {
     let bench = Bench::new(&[]);
     let dir =
         LogDir::open(Path::new("/data"), LogDirOptions::new(bench.backend.clone())).expect("a directory");

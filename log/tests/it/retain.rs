@@ -17,7 +17,7 @@ fn with_times(bench: &Bench, times: &[i64]) -> kseg_log::Log {
 }
 
 #[test]
-fn log_01_time_counts_from_the_newest_record_of_a_segment() {
+fn segment_age_counts_from_its_newest_record() {
     let bench =
         Bench::new(&[("retention.ms", "3600000"), ("message.timestamp.after.max.ms", "9223372036854775807")]);
     let log = bench.open();
@@ -34,7 +34,7 @@ fn log_01_time_counts_from_the_newest_record_of_a_segment() {
 }
 
 #[test]
-fn log_03_a_time_in_the_future_is_named() {
+fn future_timestamp_is_reported_as_blocking_retention() {
     let bench =
         Bench::new(&[("retention.ms", "1000"), ("message.timestamp.after.max.ms", "9223372036854775807")]);
     let log = with_times(&bench, &[10_000_000 + 31_536_000_000, 9_998_000, 10_000_000]);
@@ -48,7 +48,7 @@ fn log_03_a_time_in_the_future_is_named() {
 }
 
 #[test]
-fn log_04_and_log_edge_148_retention_bytes_0_removes_everything() {
+fn zero_retention_bytes_deletes_everything() {
     let bench = Bench::new(&[("retention.bytes", "0"), ("retention.ms", "-1")]);
     let log = with_times(&bench, &[1, 2, 3]);
     assert_eq!(log.delete_old_segments().expect("retention").deleted, 3);
@@ -58,7 +58,7 @@ fn log_04_and_log_edge_148_retention_bytes_0_removes_everything() {
 }
 
 #[test]
-fn log_05_a_compacted_log_loses_only_what_lies_below_its_start() {
+fn compacted_log_deletes_only_below_its_start() {
     let bench = Bench::new(&[("cleanup.policy", "compact"), ("retention.ms", "1"), ("retention.bytes", "1")]);
     let log = bench.open();
     for (base, last) in [(0, 99), (100, 199), (200, 249)] {
@@ -78,7 +78,7 @@ fn log_05_a_compacted_log_loses_only_what_lies_below_its_start() {
 }
 
 #[test]
-fn log_02_the_high_watermark_bounds_retention() {
+fn high_watermark_bounds_retention() {
     let bench = Bench::new(&[("retention.ms", "1")]);
     let log = with_times(&bench, &[1, 2, 3]);
     log.update_high_watermark(Offset::ZERO);
@@ -89,7 +89,7 @@ fn log_02_the_high_watermark_bounds_retention() {
 }
 
 #[test]
-fn log_edge_95_and_159_files_are_renamed_now_and_removed_later() {
+fn deleted_files_are_renamed_then_removed() {
     let bench = Bench::new(&[("retention.ms", "1"), ("file.delete.delay.ms", "500")]);
     let log = with_times(&bench, &[1, 2]);
     log.delete_old_segments().expect("retention");
@@ -107,7 +107,7 @@ fn log_edge_95_and_159_files_are_renamed_now_and_removed_later() {
 }
 
 #[test]
-fn log_edge_241_an_empty_policy_removes_by_the_start_offset_alone() {
+fn empty_policy_deletes_only_below_the_log_start() {
     let bench = Bench::new(&[("cleanup.policy", ""), ("retention.ms", "1"), ("retention.bytes", "1")]);
     let log = with_times(&bench, &[1, 2, 3]);
     assert_eq!(log.delete_old_segments().expect("retention").deleted, 0);
@@ -133,7 +133,7 @@ fn fives(log: &Log, segments: usize) {
 }
 
 #[test]
-fn log_edge_147_and_148_time_removes_what_lies_below_the_high_watermark() {
+fn time_retention_follows_the_high_watermark() {
     let bench = Bench::new(&[("retention.ms", "1")]);
     let log = bench.open();
     for n in 0..100 {
@@ -154,7 +154,7 @@ fn log_edge_147_and_148_time_removes_what_lies_below_the_high_watermark() {
 }
 
 #[test]
-fn log_edge_149_the_start_offset_goes_before_the_time() {
+fn log_start_retention_runs_before_time_retention() {
     // The older timestamp is 1000. Retention is 900 ms and the clock is 901 ms later.
     let bench = Bench::new(&[("retention.ms", "900")]);
     let log = bench.open();
@@ -172,7 +172,7 @@ fn log_edge_149_the_start_offset_goes_before_the_time() {
 }
 
 #[test]
-fn log_edge_150_size_keeps_at_least_the_limit() {
+fn size_retention_keeps_at_least_the_limit() {
     for (limit, left) in [("1000", 2), ("1500", 3)] {
         let log = Bench::new(&[("retention.bytes", limit)]).open();
         fives(&log, 3);
@@ -183,7 +183,7 @@ fn log_edge_150_size_keeps_at_least_the_limit() {
 }
 
 #[test]
-fn log_edge_151_the_start_offset_keeps_the_active_segment() {
+fn log_start_retention_keeps_the_active_segment() {
     let log = Bench::new(&[]).open();
     fives(&log, 3);
     log.update_high_watermark(Offset::new(15));
@@ -196,7 +196,7 @@ fn log_edge_151_the_start_offset_keeps_the_active_segment() {
 }
 
 #[test]
-fn log_edge_152_a_log_that_is_only_compacted_goes_by_its_start() {
+fn switching_to_compact_disables_time_retention() {
     let bench = Bench::new(&[("retention.ms", "1")]);
     let log = bench.open();
     fives(&log, 3);
@@ -209,7 +209,7 @@ fn log_edge_152_a_log_that_is_only_compacted_goes_by_its_start() {
 }
 
 #[test]
-fn log_edge_153_retention_bytes_0_leaves_one_snapshot() {
+fn zero_retention_bytes_leaves_one_snapshot() {
     for empty_active in [false, true] {
         let bench = Bench::new(&[("retention.bytes", "0"), ("file.delete.delay.ms", "100")]);
         let log = bench.open();
@@ -230,7 +230,7 @@ fn log_edge_153_retention_bytes_0_leaves_one_snapshot() {
 }
 
 #[test]
-fn log_edge_154_ten_of_ten_go_once_the_active_one_has_data() {
+fn active_segment_expires_only_if_it_has_data() {
     for (data, gone) in [(false, 9), (true, 10)] {
         let log = Bench::new(&[("retention.ms", "1")]).open();
         for _ in 0..9 {
@@ -246,7 +246,7 @@ fn log_edge_154_ten_of_ten_go_once_the_active_one_has_data() {
 }
 
 #[test]
-fn log_edge_155_the_log_start_stays_below_the_high_watermark() {
+fn log_start_cannot_pass_the_high_watermark() {
     let log = Bench::new(&[]).open();
     fives(&log, 1);
     log.update_high_watermark(Offset::new(3));
@@ -255,7 +255,7 @@ fn log_edge_155_the_log_start_stays_below_the_high_watermark() {
 }
 
 #[test]
-fn log_edge_207_a_log_that_expired_as_a_whole_has_four_files_and_its_epochs() {
+fn fully_expired_log_keeps_one_empty_segment() {
     let bench = Bench::new(&[("internal.segment.bytes", "1000"), ("retention.ms", "1")]);
     let log = bench.open_as_broker();
     for _ in 0..200 {
@@ -276,7 +276,7 @@ fn log_edge_207_a_log_that_expired_as_a_whole_has_four_files_and_its_epochs() {
 }
 
 #[test]
-fn log_edge_208_size_leaves_one_segment_more_than_fits() {
+fn size_retention_keeps_the_segment_that_crosses_the_limit() {
     let bench = Bench::new(&[("internal.segment.bytes", "1000"), ("retention.bytes", "5010")]);
     let log = bench.open();
     for _ in 0..200 {
@@ -289,7 +289,7 @@ fn log_edge_208_size_leaves_one_segment_more_than_fits() {
 }
 
 #[test]
-fn log_edge_286_snapshots_below_the_start_go_and_producers_stay() {
+fn retention_deletes_snapshots_but_keeps_producers() {
     let bench = Bench::new(&[("file.delete.delay.ms", "100")]);
     let log = bench.open();
     for (n, (id, sequence)) in [(1, 0), (2, 0), (2, 1)].into_iter().enumerate() {
@@ -307,7 +307,7 @@ fn log_edge_286_snapshots_below_the_start_go_and_producers_stay() {
 }
 
 #[test]
-fn log_edge_296_no_segment_at_or_above_the_high_watermark_goes() {
+fn retention_is_exact_at_every_high_watermark() {
     let log = Bench::new(&[("internal.segment.bytes", "512"), ("retention.ms", "1")]).open();
     for _ in 0..100 {
         lead(&log, 1, 1, 100);
@@ -324,17 +324,17 @@ fn log_edge_296_no_segment_at_or_above_the_high_watermark_goes() {
 }
 
 #[test]
-fn log_edge_298_compact_and_delete_deletes_too() {
+fn compact_and_delete_policy_applies_retention() {
     let log = Bench::new(&[("retention.ms", "1")]).open();
     fives(&log, 3);
     log.update_high_watermark(Offset::new(15));
     let both = LogConfig::from_pairs([("retention.ms", "1"), ("cleanup.policy", "compact, delete")]);
-    log.update_config(both.expect("a blank behind the comma is fine")).expect("valid");
+    log.update_config(both.expect("a space after the comma is valid")).expect("valid");
     assert_eq!((retained(&log), bases(&log), offsets(&log)), (3, vec![15], (15, 15, 15)));
 }
 
 #[test]
-fn records_are_deleted_by_a_clients_rules() {
+fn delete_records_checks_offset_policy_and_topic() {
     let log = Bench::new(&[]).open();
     fives(&log, 3);
     log.update_high_watermark(Offset::new(12));
@@ -351,7 +351,7 @@ fn records_are_deleted_by_a_clients_rules() {
     assert_eq!(kafka_name(compacted.delete_records_before(None)), "PolicyViolationException");
     let bench = Bench::new(&[]);
     let internal = Log::open(std::path::Path::new("/data/__consumer_offsets-0"), bench.options());
-    let refused = internal.expect("a log").delete_records_before(None).expect_err("Kafka's own");
+    let refused = internal.expect("a log").delete_records_before(None).expect_err("an internal topic");
     assert_eq!(refused.kafka_name(), "InvalidTopicException");
     assert!(refused.to_string().contains("__consumer_offsets-0"), "{refused}");
 }

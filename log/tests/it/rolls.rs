@@ -1,4 +1,4 @@
-//! When a segment rolls, and what a roll leaves behind.
+//! Roll conditions and the files that a roll writes.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ fn at(log: &Log, time: i64) -> usize {
 }
 
 #[test]
-fn log_edge_88_a_roll_below_the_active_base_is_refused() {
+fn roll_below_the_active_base_is_rejected() {
     let log = Bench::new(&[]).open();
     lead(&log, 1, 1, 100);
     log.roll(Some(Offset::new(3))).expect("a roll");
@@ -33,19 +33,19 @@ fn log_edge_88_a_roll_below_the_active_base_is_refused() {
 }
 
 #[test]
-fn log_edge_90_a_stray_file_of_the_new_name_goes_and_is_reported() {
+fn roll_replaces_and_reports_a_stray_file() {
     let bench = Bench::new(&[]);
     let log = bench.open();
     lead(&log, 1, 1, 100);
     overwrite(&bench, &name(1, "log"), b"junk");
     assert_eq!(log.roll(None).expect("a roll"), Offset::new(1));
     assert_eq!((bench.size_of(&name(1, "log")), bases(&log)), (Some(0), vec![0, 1]));
-    let trouble = log.last_trouble().expect("it is reported");
-    assert!(trouble.to_string().contains(&name(1, "log")), "{trouble}");
+    let failure = log.last_trouble().expect("it is reported");
+    assert!(failure.to_string().contains(&name(1, "log")), "{failure}");
 }
 
 #[test]
-fn log_edge_117_without_timestamps_the_wall_clock_rules() {
+fn time_roll_uses_the_clock_without_timestamps() {
     let bench = Bench::new(&[("segment.ms", "3600000")]);
     let log = bench.open();
     bench.clock.set(10_000_000 + 3_600_001);
@@ -53,14 +53,14 @@ fn log_edge_117_without_timestamps_the_wall_clock_rules() {
 }
 
 #[test]
-fn log_edge_118_a_first_batch_without_a_timestamp_leaves_it_to_the_wall_clock() {
+fn time_roll_uses_the_clock_if_the_first_batch_has_no_time() {
     let bench = Bench::new(&[("segment.ms", "3600000"), ANY_TIME]);
     let log = bench.open();
     assert_eq!((at(&log, -1), at(&log, 10_000_000 + 3_600_000)), (1, 1));
 }
 
 #[test]
-fn log_edge_119_with_timestamps_the_wall_clock_does_not_count() {
+fn time_roll_ignores_the_clock_with_timestamps() {
     let bench = Bench::new(&[("segment.ms", "3600000"), ANY_TIME]);
     let log = bench.open();
     let first = 10_000_000;
@@ -70,7 +70,7 @@ fn log_edge_119_with_timestamps_the_wall_clock_does_not_count() {
 }
 
 #[test]
-fn log_edge_120_an_append_of_nothing_rolls_nothing() {
+fn empty_append_does_not_roll() {
     let bench = Bench::new(&[("segment.ms", "3600000")]);
     let log = bench.open();
     lead(&log, 1, -1, 100);
@@ -80,7 +80,7 @@ fn log_edge_120_an_append_of_nothing_rolls_nothing() {
 }
 
 #[test]
-fn log_edge_121_jitter_takes_off_less_than_its_most() {
+fn roll_jitter_stays_below_its_limit() {
     let config = [("segment.ms", "100000"), ("segment.jitter.ms", "20000"), ANY_TIME];
     for _ in 0..20 {
         let log = Bench::new(&config).open();
@@ -93,7 +93,7 @@ fn log_edge_121_jitter_takes_off_less_than_its_most() {
 }
 
 #[test]
-fn log_edge_122_a_segment_that_is_one_byte_a_batch_short_of_ten_takes_nine() {
+fn segment_rolls_before_exceeding_its_size() {
     let log = Bench::new(&[("internal.segment.bytes", "990")]).open();
     for _ in 0..11 {
         lead(&log, 1, 1, 100);
@@ -102,7 +102,7 @@ fn log_edge_122_a_segment_that_is_one_byte_a_batch_short_of_ten_takes_nine() {
 }
 
 #[test]
-fn log_edge_123_an_empty_segment_whose_index_is_full_is_replaced() {
+fn empty_segment_with_a_full_index_is_replaced() {
     let bench = Bench::new(&[]);
     let log = bench.open();
     lead(&log, 1, 1, 100);
@@ -114,7 +114,7 @@ fn log_edge_123_an_empty_segment_whose_index_is_full_is_replaced() {
 }
 
 #[test]
-fn log_edge_132_only_a_forced_flush_touches_an_empty_active_segment() {
+fn only_a_forced_flush_touches_an_empty_active_segment() {
     let bench = Bench::new(&[]);
     let log = bench.open();
     lead(&log, 1, 1, 100);
@@ -126,7 +126,7 @@ fn log_edge_132_only_a_forced_flush_touches_an_empty_active_segment() {
 }
 
 #[test]
-fn log_edge_133_indexes_are_cut_by_a_roll_and_get_their_room_back_from_a_truncation() {
+fn roll_trims_indexes_and_truncation_regrows_them() {
     let bench = Bench::new(&[("index.interval.bytes", "99")]);
     let log = bench.open();
     for n in 0..10 {
@@ -142,7 +142,7 @@ fn log_edge_133_indexes_are_cut_by_a_roll_and_get_their_room_back_from_a_truncat
 }
 
 #[test]
-fn log_edge_144_each_roll_takes_a_snapshot_and_a_flush_removes_none() {
+fn roll_takes_a_snapshot_and_flush_keeps_it() {
     let bench = Bench::new(&[]);
     let log = bench.open();
     for _ in 0..3 {
@@ -172,7 +172,7 @@ fn the_recovery_point_never_passes_a_snapshot_whose_sync_failed() {
 }
 
 #[test]
-fn log_edge_229_an_append_that_fills_the_indexes_is_readable_and_the_next_one_rolls() {
+fn append_after_the_indexes_fill_up_rolls() {
     let log = Bench::new(&[("index.interval.bytes", "0"), ("segment.index.bytes", "24")]).open();
     let mut four = BytesMut::new();
     for n in 0..4 {
@@ -187,7 +187,7 @@ fn log_edge_229_an_append_that_fills_the_indexes_is_readable_and_the_next_one_ro
 }
 
 #[test]
-fn log_edge_248_a_segment_that_overflows_is_loaded_after_a_clean_stop_and_rolls() {
+fn overflowed_segment_loads_after_clean_shutdown_and_rolls() {
     const M: i64 = i32::MAX as i64;
     let bench = Bench::new(&[]);
     bench.open_as_broker().close().expect("closed");
@@ -200,7 +200,7 @@ fn log_edge_248_a_segment_that_overflows_is_loaded_after_a_clean_stop_and_rolls(
 }
 
 #[test]
-fn log_edge_254_rolls_of_an_empty_segment_replace_it() {
+fn rolling_an_empty_segment_replaces_it() {
     let bench = Bench::new(&[("file.delete.delay.ms", "1000")]);
     let log = bench.open();
     lead(&log, 1, 1, 100);
@@ -216,7 +216,7 @@ fn log_edge_254_rolls_of_an_empty_segment_replace_it() {
 }
 
 #[test]
-fn log_edge_267_a_flush_moves_the_recovery_point_and_notes_the_time() {
+fn flush_updates_the_recovery_point_and_flush_time() {
     let bench = Bench::new(&[]);
     let log = bench.open();
     lead(&log, 1, 1, 100);
@@ -227,7 +227,7 @@ fn log_edge_267_a_flush_moves_the_recovery_point_and_notes_the_time() {
 }
 
 #[test]
-fn log_edge_280_and_281_a_snapshot_holds_what_came_before_the_roll() {
+fn roll_snapshot_excludes_the_batch_that_caused_the_roll() {
     let bench = Bench::new(&[("internal.segment.bytes", "1024")]);
     let log = bench.open();
     let data = |sequence| Draft::new(1).of(1, 0, sequence).value(512).lead(&log).expect("an append");
@@ -243,7 +243,10 @@ fn log_edge_280_and_281_a_snapshot_holds_what_came_before_the_roll() {
         known.iter().map(|b| (b.first_offset().get(), b.last_offset().get())).collect::<Vec<_>>(),
         [(0, 0)]
     );
+}
 
+#[test]
+fn snapshot_without_producers_has_only_a_header() {
     let bench = Bench::new(&[]);
     let log = bench.open();
     lead(&log, 1, 1, 100);
@@ -252,7 +255,7 @@ fn log_edge_280_and_281_a_snapshot_holds_what_came_before_the_roll() {
 }
 
 #[test]
-fn log_edge_290_every_batch_rolls_and_what_rolled_is_flushed_in_the_background() {
+fn rolled_segments_are_flushed_in_the_background() {
     let bench = Bench::new(&[("internal.segment.bytes", "100")]);
     let log = bench.open();
     for n in 0..100 {
@@ -265,10 +268,10 @@ fn log_edge_290_every_batch_rolls_and_what_rolled_is_flushed_in_the_background()
 }
 
 #[test]
-fn log_edge_93_a_flush_of_a_folder_that_has_gone_is_no_error() {
+fn flushing_a_removed_folder_is_not_an_error() {
     let bench = Bench::new(&[]);
     let log = bench.open();
     lead(&log, 1, 1, 100);
     bench.backend.names().remove_dir_all(Path::new(DIR)).expect("removed");
-    log.flush(false).expect("it is about to go, or has been renamed");
+    log.flush(false).expect("the folder was deleted or renamed");
 }

@@ -51,7 +51,7 @@ fn batches(log: &Log) -> Vec<i64> {
 }
 
 #[test]
-fn a_segment_that_reaches_too_far_is_split_where_its_batches_no_longer_fit() {
+fn segment_is_split_where_offsets_overflow() {
     for (offsets, expected) in [
         (vec![0, M, M + 1, M + 2], vec![0, M + 1, NEXT]),
         // No batch fits the old base offset, so that segment is removed.
@@ -68,7 +68,7 @@ fn a_segment_that_reaches_too_far_is_split_where_its_batches_no_longer_fit() {
             assert!(log.load_report().cuts.is_empty() && !log.load_report().is_quiet());
             let leftovers = bench.files().into_iter().map(|(n, _)| n);
             assert!(leftovers.clone().all(|n| !n.ends_with(".swap") && !n.ends_with(".cleaned")));
-            // Once is enough.
+            // The next open does not split again.
             log.close().expect("closed");
             assert!(bench.open_unclean(0).load_report().split.is_empty());
         }
@@ -76,7 +76,7 @@ fn a_segment_that_reaches_too_far_is_split_where_its_batches_no_longer_fit() {
 }
 
 #[test]
-fn aborted_transactions_go_with_the_batches_that_end_them() {
+fn split_keeps_aborted_transactions_with_their_markers() {
     let bench = Bench::new(&[("segment.index.bytes", "1000")]);
     compacted(&bench, &[0, M, M + 1, M + 2]);
     let entries: Vec<u8> = [M, M + 2].iter().flat_map(|&last| aborted(last).encode()).collect();
@@ -88,7 +88,7 @@ fn aborted_transactions_go_with_the_batches_that_end_them() {
 }
 
 #[test]
-fn a_split_that_stops_anywhere_is_made_good_by_the_next_opening() {
+fn interrupted_split_completes_on_the_next_open() {
     let calls =
         [Call::Open, Call::Write, Call::Flush, Call::SyncDir, Call::SetModified, Call::Rename, Call::Remove];
     let mut stopped = 0;
@@ -122,7 +122,7 @@ fn a_split_that_stops_anywhere_is_made_good_by_the_next_opening() {
 }
 
 #[test]
-fn an_offset_beyond_the_next_segment_is_damage_and_no_reason_to_split() {
+fn implausible_offset_is_truncated_instead_of_split() {
     for next in [true, false] {
         let bench = Bench::new(&[("segment.index.bytes", "1000")]);
         compacted(&bench, &[0, 1, NEXT + 1]);
@@ -157,7 +157,7 @@ fn alone_with(config: &[(&str, &str)], offsets: &[i64], with_index: bool, clean:
 }
 
 #[test]
-fn log_edge_182_the_last_segment_is_split_too() {
+fn last_segment_is_split() {
     for with_index in [true, false] {
         let (_, log) = alone(&[0, M, M + 1, M + 2], with_index, false);
         assert_eq!((bases(&log), batches(&log)), (vec![0, M + 1], vec![0, M, M + 1, M + 2]));
@@ -166,7 +166,7 @@ fn log_edge_182_the_last_segment_is_split_too() {
 }
 
 #[test]
-fn the_distance_to_the_next_index_entry_goes_on_in_a_part_that_recovery_made() {
+fn index_interval_carries_over_after_a_split() {
     // Every batch of a part but the first is farther than the interval from the entry before it.
     for (with_index, expected) in [(true, vec![M + 2, M + 3, M + 4]), (false, vec![M + 2, M + 3])] {
         let config = [("segment.index.bytes", "1000"), ("index.interval.bytes", "90")];
@@ -179,7 +179,7 @@ fn the_distance_to_the_next_index_entry_goes_on_in_a_part_that_recovery_made() {
 }
 
 #[test]
-fn what_is_no_batch_behind_those_that_are_too_far_is_cut_and_kept_aside() {
+fn split_truncates_trailing_garbage() {
     let torn = batch_at(M + 3, 1, 1, 100)[..70].to_vec();
     for (tail, kept) in [(vec![0; 500], false), (torn, true)] {
         let bench = Bench::new(&[("segment.index.bytes", "1000")]);
@@ -198,7 +198,7 @@ fn what_is_no_batch_behind_those_that_are_too_far_is_cut_and_kept_aside() {
 }
 
 #[test]
-fn log_edge_247_a_segment_whose_first_batch_is_out_of_reach_becomes_one_at_that_batch() {
+fn segment_is_rebased_if_its_first_batch_overflows() {
     for with_index in [true, false] {
         let (bench, log) = alone(&[M + 1, M + 2], with_index, false);
         assert_eq!((bases(&log), batches(&log)), (vec![M + 1], vec![M + 1, M + 2]), "{with_index}");
@@ -209,7 +209,7 @@ fn log_edge_247_a_segment_whose_first_batch_is_out_of_reach_becomes_one_at_that_
 }
 
 #[test]
-fn log_edge_167_a_batch_that_reaches_too_far_has_a_segment_of_its_own() {
+fn batch_whose_last_offset_overflows_gets_a_new_segment() {
     let bench = Bench::new(&[("segment.index.bytes", "1000")]);
     bench.open().close().expect("closed");
     write(&bench, &name(0, "log"), &batch_at(M - 1, 3, 1, 200));
@@ -220,7 +220,7 @@ fn log_edge_167_a_batch_that_reaches_too_far_has_a_segment_of_its_own() {
 }
 
 #[test]
-fn log_edge_166_only_the_segment_that_overflows_is_split() {
+fn only_the_overflowing_segment_is_split() {
     for clean in [true, false] {
         let bench = Bench::new(&[("segment.index.bytes", "1000")]);
         bench.open().close().expect("closed");
@@ -239,7 +239,7 @@ fn log_edge_166_only_the_segment_that_overflows_is_split() {
 }
 
 #[test]
-fn log_edge_57_a_part_takes_the_batches_that_fit_it() {
+fn split_copies_batches_byte_for_byte() {
     let bench = Bench::new(&[]);
     bench.open().close().expect("closed");
     let batches = [(0, 1024), (500, (1 << 20) + 1), (M + 5, 100)];

@@ -12,7 +12,7 @@ use kseg_format::{
 use kseg_io_backends::Backend;
 use kseg_log::{
     AppendInfo, Isolation, Log, LogConfig, LogDirOptions, LogManager, ManualClock, ManualScheduler,
-    OpenOptions,
+    OpenOptions, TopicPartition,
 };
 
 pub(crate) const DIR: &str = "/data/t-0";
@@ -29,7 +29,7 @@ pub(crate) struct Bench {
 
 impl Bench {
     pub(crate) fn new(pairs: &[(&str, &str)]) -> Bench {
-        Bench::on(kseg_io_backends::open("memory").expect("memory is always there"), pairs)
+        Bench::on(kseg_io_backends::open("memory").expect("the memory backend"), pairs)
     }
 
     pub(crate) fn on(backend: Arc<dyn Backend>, pairs: &[(&str, &str)]) -> Bench {
@@ -376,4 +376,15 @@ pub(crate) fn paths(count: usize) -> Vec<PathBuf> {
 /// Opens a manager with `count` data directories.
 pub(crate) fn manager(bench: &Bench, count: usize) -> LogManager {
     LogManager::open(&paths(count), &options(bench)).expect("a manager")
+}
+
+/// Returns a partition of topic `t`.
+pub(crate) fn p(partition: i32) -> TopicPartition {
+    TopicPartition::new("t", partition)
+}
+
+/// Returns the names of the entries in `dir`.
+pub(crate) fn list_dir(bench: &Bench, dir: &str) -> Vec<String> {
+    let entries = bench.backend.names().list(Path::new(dir)).expect("list");
+    entries.into_iter().map(|e| e.name.to_string_lossy().into_owned()).collect()
 }

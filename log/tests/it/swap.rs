@@ -69,7 +69,7 @@ fn swap(log: &Log) -> kseg_log::Result<()> {
 }
 
 /// The offsets that can be read.
-fn there(log: &Log) -> Vec<i64> {
+fn readable(log: &Log) -> Vec<i64> {
     let mut found = Vec::new();
     let mut next = log.log_start_offset();
     while next < log.log_end_offset() {
@@ -100,13 +100,13 @@ fn leftovers(bench: &Bench) -> Vec<String> {
 }
 
 #[test]
-fn the_new_segment_is_read_in_the_place_of_the_old_ones() {
+fn reads_use_the_new_segment_after_a_swap() {
     let bench = Bench::new(&[("file.delete.delay.ms", "60000")]);
     let log = filled(&bench);
     let held = log.read(Offset::new(4), 100, Isolation::LogEnd, true).expect("a read").region.expect("bytes");
     let before = held.to_bytes().expect("bytes");
     swap(&log).expect("a swap");
-    assert_eq!((there(&log), bases(&log), aborted(&log)), (AFTER.to_vec(), vec![0, 9], vec![entry()]));
+    assert_eq!((readable(&log), bases(&log), aborted(&log)), (AFTER.to_vec(), vec![0, 9], vec![entry()]));
     assert_eq!(held.to_bytes().expect("still there"), before);
     assert_eq!(read(&log, 5), (6, 200));
     assert_eq!(lead(&log, 1, 1, 100).first_offset, Some(Offset::new(10)));
@@ -123,7 +123,7 @@ fn the_new_segment_is_read_in_the_place_of_the_old_ones() {
 }
 
 #[test]
-fn con_07_a_segment_that_was_truncated_meanwhile_is_not_replaced() {
+fn swap_is_rejected_after_a_truncation() {
     let bench = Bench::new(&[]);
     let log = filled(&bench);
     let (sealed, finished) = compacted(&log).expect("a replacement");
@@ -132,7 +132,7 @@ fn con_07_a_segment_that_was_truncated_meanwhile_is_not_replaced() {
     log.update_high_watermark(log.log_end_offset());
     let refused = log.replace_segments(&sealed, &[finished]).expect_err("refused");
     assert!(matches!(refused, Error::Replaced { .. }), "{refused}");
-    assert_eq!(there(&log), [0, 1, 2, 3, 4]);
+    assert_eq!(readable(&log), [0, 1, 2, 3, 4]);
     assert!(leftovers(&bench).iter().all(|name| !name.contains(".cleaned") && !name.contains(".swap")));
     lead(&log, 1, 1, 100);
     // Fully truncated and rewritten with the same segment base offsets.
@@ -140,15 +140,15 @@ fn con_07_a_segment_that_was_truncated_meanwhile_is_not_replaced() {
     log.truncate_fully_and_start_at(Offset::ZERO, None).expect("a truncation");
     fill(&log);
     log.replace_segments(&sealed, &[finished]).expect_err("refused");
-    assert_eq!(there(&log), BEFORE);
+    assert_eq!(readable(&log), BEFORE);
 }
 
 /// At every sync of a swap another thread appends, rolls and reads, and the sync waits for it.
 #[test]
-fn appends_rolls_and_reads_go_on_at_every_sync_of_a_swap() {
-    const NEVER: Duration = Duration::from_secs(30);
+fn swap_syncs_do_not_block_appends_rolls_or_reads() {
+    const TIMEOUT: Duration = Duration::from_secs(30);
     let (begun, at_sync) = mpsc::channel();
-    let (go_on, held) = mpsc::channel();
+    let (resume, held) = mpsc::channel();
     let (begun, held) = (Mutex::new(begun), Mutex::new(held));
     let armed = Arc::new(AtomicBool::new(false));
     let arm = armed.clone();
@@ -156,8 +156,8 @@ fn appends_rolls_and_reads_go_on_at_every_sync_of_a_swap() {
         let syncs = matches!(call, Call::SyncDir | Call::SyncFile | Call::WriteFile);
         let of_swap = std::thread::current().name() == Some("swap");
         if moment == Moment::Before && syncs && of_swap && arm.load(Ordering::SeqCst) {
-            begun.lock().expect("one").send(()).expect("somebody listens");
-            held.lock().expect("one").recv_timeout(NEVER).expect("the swap holds up an append or a read");
+            begun.lock().expect("one").send(()).expect("the receiver is alive");
+            held.lock().expect("one").recv_timeout(TIMEOUT).expect("the swap holds up an append or a read");
         }
     });
     let bench = Bench::on(Arc::new(watched), &[("file.delete.delay.ms", "60000")]);
@@ -176,20 +176,20 @@ fn appends_rolls_and_reads_go_on_at_every_sync_of_a_swap() {
             lead(&log, 1, 2000, 100);
             log.roll(None).expect("a roll");
             log.update_high_watermark(log.log_end_offset());
-            let found = there(&log);
+            let found = readable(&log);
             assert!(found.starts_with(&BEFORE) || found.starts_with(&AFTER), "{found:?}");
-            go_on.send(()).expect("the swap waits");
+            resume.send(()).expect("the swap waits");
         }
         armed.store(false, Ordering::SeqCst);
         swap.join().expect("no panic").expect("a swap");
     });
     assert!(syncs >= 3, "{syncs}");
     let expected: Vec<i64> = AFTER.into_iter().chain(10..10 + syncs).collect();
-    assert_eq!(there(&log), expected);
+    assert_eq!(readable(&log), expected);
     log.abandon();
     let log = bench.open_unclean(0);
     log.update_high_watermark(log.log_end_offset());
-    assert_eq!((there(&log), log.log_end_offset().get()), (expected, 10 + syncs));
+    assert_eq!((readable(&log), log.log_end_offset().get()), (expected, 10 + syncs));
 }
 
 #[test]
@@ -201,37 +201,37 @@ fn a_new_segment_outside_the_old_ones_is_refused() {
         let refused = log.replace_segments(old, std::slice::from_ref(&finished)).expect_err("refused");
         assert!(matches!(refused, Error::InvalidArgument { .. }), "{refused}");
     }
-    assert_eq!(there(&log), BEFORE);
+    assert_eq!(readable(&log), BEFORE);
     log.replace_segments(&sealed, &[finished]).expect("a swap");
-    assert_eq!(there(&log), AFTER);
+    assert_eq!(readable(&log), AFTER);
 }
 
 #[test]
-fn cleaner_edge_004_what_retention_removed_meanwhile_is_passed_over() {
+fn swap_skips_segments_deleted_by_retention() {
     let bench = Bench::new(&[]);
     let log = filled(&bench);
     let (sealed, finished) = compacted(&log).expect("a replacement");
     log.increment_log_start_offset(Offset::new(9)).expect("moved");
     assert_eq!(log.delete_old_segments().expect("retention").deleted, 3);
     log.replace_segments(&sealed, &[finished]).expect("a swap");
-    assert_eq!((bases(&log), there(&log)), (vec![0, 9], vec![9]));
+    assert_eq!((bases(&log), readable(&log)), (vec![0, 9], vec![9]));
     let gone = leftovers(&bench).into_iter().filter(|name| name.ends_with(".log.deleted")).count();
     assert_eq!(gone, 3);
 }
 
 #[test]
-fn a_high_watermark_in_a_replaced_segment_is_found_again() {
+fn high_watermark_is_relocated_after_a_swap() {
     let bench = Bench::new(&[]);
     let log = filled(&bench);
     log.update_high_watermark(Offset::new(5));
-    assert_eq!(there(&log), [0, 1, 2, 3, 4]);
+    assert_eq!(readable(&log), [0, 1, 2, 3, 4]);
     swap(&log).expect("a swap");
-    assert_eq!(there(&log), [0, 2, 4]);
+    assert_eq!(readable(&log), [0, 2, 4]);
     assert_eq!(log.high_watermark().get(), 5);
 }
 
 #[test]
-fn a_segment_whose_index_would_overflow_says_how_much_it_takes() {
+fn room_for_stops_before_the_index_overflows() {
     let bench = Bench::new(&[("segment.index.bytes", "24"), ("index.interval.bytes", "150")]);
     let log = bench.open();
     lead(&log, 1, 1, 100);
@@ -239,7 +239,7 @@ fn a_segment_whose_index_would_overflow_says_how_much_it_takes() {
     let into = log.begin_replacement(Offset::ZERO).expect("a replacement");
     let batches: Vec<Bytes> = (0..20).map(|n| batch_at(n, 1, 1000, 100).freeze()).collect();
     let all = batches.concat();
-    // An entry falls due in front of the third, fifth and seventh; the time index has room for one and the reserved one.
+    // Batches 3, 5 and 7 need index entries. The time index fits one entry plus the reserved one.
     let room = into.room_for(&all).expect("batches");
     assert_eq!(room, 400);
     into.append(Offset::new(3), Bytes::from(all[..room].to_vec())).expect("an append");
@@ -251,7 +251,7 @@ fn a_segment_whose_index_would_overflow_says_how_much_it_takes() {
 
 /// Fails each call of a swap. The log is either unchanged, or fenced and reopens in the old or new state.
 #[test]
-fn a_swap_that_fails_leaves_the_log_as_it_was_or_to_be_opened_again() {
+fn failed_swap_leaves_the_log_unchanged_or_fenced() {
     let calls =
         [Call::Write, Call::Rename, Call::SyncDir, Call::Flush, Call::SyncFile, Call::Open, Call::SetLen];
     let (mut unchanged, mut fenced) = (0, 0);
@@ -264,21 +264,21 @@ fn a_swap_that_fails_leaves_the_log_as_it_was_or_to_be_opened_again() {
             let Err(error) = swap(&log) else { break };
             assert!(nth < 40, "{error}");
             faulty.clear();
-            // What can be read has not changed, whatever the names on the disk are.
-            assert_eq!(there(&log), BEFORE, "{call:?} {nth}");
+            // Reads are unchanged regardless of the file names on disk.
+            assert_eq!(readable(&log), BEFORE, "{call:?} {nth}");
             if log.append_as_leader(batch(1, 1, 100), LeaderEpoch::new(0), Origin::Client).is_ok() {
                 unchanged += 1;
                 log.remove_unfinished_replacements().expect("removed");
                 assert_eq!(leftovers(&bench), Vec::<String>::new(), "{call:?} {nth}");
                 swap(&log).expect("the next one");
-                assert_eq!(there(&log), AFTER);
+                assert_eq!(readable(&log), AFTER);
                 continue;
             }
             fenced += 1;
             log.abandon();
             let log = bench.open_unclean(0);
             log.update_high_watermark(log.log_end_offset());
-            let found = there(&log);
+            let found = readable(&log);
             assert!(found == BEFORE || found == AFTER, "{call:?} {nth}: {found:?}");
             assert_eq!(leftovers(&bench), Vec::<String>::new(), "{call:?} {nth}");
         }
@@ -288,7 +288,7 @@ fn a_swap_that_fails_leaves_the_log_as_it_was_or_to_be_opened_again() {
 
 /// A power loss at any call of a swap leaves the old or the new state.
 #[test]
-fn a_swap_has_happened_or_has_not_wherever_the_power_goes() {
+fn swap_is_atomic_under_power_loss() {
     let run = |disk: &Arc<PowerLoss>, cut: Option<u64>| {
         let bench = Bench::on(disk.clone(), &[("file.delete.delay.ms", "0"), ("segment.index.bytes", "240")]);
         disk.names().create_dir_all(std::path::Path::new(DIR)).expect("a directory");
@@ -314,14 +314,14 @@ fn a_swap_has_happened_or_has_not_wherever_the_power_goes() {
             let bench = Bench::on(Arc::new(disk.after(loss)), &[("segment.index.bytes", "240")]);
             let log = bench.open_unclean(9);
             log.update_high_watermark(log.log_end_offset());
-            let found = there(&log);
+            let found = readable(&log);
             if found == AFTER {
                 after += 1;
                 assert_eq!((bases(&log), aborted(&log)), (vec![0, 9], vec![entry()]), "{what}");
             } else {
                 before += 1;
                 assert_eq!((found, bases(&log)), (BEFORE.to_vec(), vec![0, 3, 6, 9]), "{what}");
-                assert!(swapped.is_err(), "{what}: it was said to be durable");
+                assert!(swapped.is_err(), "{what}: the swap was reported as durable");
                 assert_eq!(aborted(&log), [], "{what}");
             }
             assert_eq!(leftovers(&bench), Vec::<String>::new(), "{what}");
@@ -337,7 +337,7 @@ fn rename(bench: &Bench, from: &str, to: &str) {
 
 /// Files from an interrupted Kafka swap, which has no swap list.
 #[test]
-fn cleaner_edge_091_to_096_swaps_of_kafka_are_undone_or_finished_by_what_is_there() {
+fn interrupted_kafka_swap_is_finished_or_undone() {
     let base = |n: i64, rest: &str| format!("{n:020}.{rest}");
     let kinds = ["log", "index", "timeindex", "txnindex"];
     for stage in 1..=6 {
@@ -367,15 +367,15 @@ fn cleaner_edge_091_to_096_swaps_of_kafka_are_undone_or_finished_by_what_is_ther
         let log = bench.open();
         log.update_high_watermark(log.log_end_offset());
         let expected = if stage <= 2 { BEFORE.to_vec() } else { AFTER.to_vec() };
-        assert_eq!(there(&log), expected, "stage {stage}");
+        assert_eq!(readable(&log), expected, "stage {stage}");
         assert_eq!(aborted(&log), if stage <= 2 { vec![] } else { vec![entry()] }, "stage {stage}");
         assert_eq!(leftovers(&bench), Vec::<String>::new(), "stage {stage}");
     }
 }
 
-/// A list that Kafka left under its bare name, and one that is not whole, change nothing.
+/// A swap list without a suffix, as Kafka leaves it, and an incomplete one are both ignored.
 #[test]
-fn a_list_that_says_nothing_is_removed() {
+fn incomplete_swap_list_is_removed() {
     for name in ["00000000000000000000.sources", "00000000000000000000.sources.swap"] {
         let bench = Bench::new(&[]);
         let log = filled(&bench);
@@ -385,7 +385,7 @@ fn a_list_that_says_nothing_is_removed() {
         write_all(&*file, 0, Bytes::from_static(b"0\nold 3\nnew 3 lo").into()).expect("a write");
         let log = bench.open();
         log.update_high_watermark(log.log_end_offset());
-        assert_eq!((there(&log), leftovers(&bench)), (BEFORE.to_vec(), vec![]));
+        assert_eq!((readable(&log), leftovers(&bench)), (BEFORE.to_vec(), vec![]));
         assert!(log.load_report().unknown.is_empty());
     }
 }
@@ -410,19 +410,19 @@ fn stopped_after_swap(end: i64) -> Bench {
 }
 
 #[test]
-fn cleaner_edge_177_and_178_old_segments_of_which_nothing_was_kept_do_not_come_back() {
+fn fully_compacted_segments_do_not_reappear() {
     for (end, left) in [(1, vec![0, 9]), (0, vec![9])] {
         let bench = stopped_after_swap(end);
         let files = bench.files();
         assert!(files.iter().any(|(name, _)| name.ends_with("06.log")), "{files:?}");
         let log = bench.open_unclean(9);
         log.update_high_watermark(log.log_end_offset());
-        assert_eq!((there(&log), bases(&log), leftovers(&bench)), (left, vec![0, 9], vec![]));
+        assert_eq!((readable(&log), bases(&log), leftovers(&bench)), (left, vec![0, 9], vec![]));
     }
 }
 
 #[test]
-fn cleaner_edge_97_and_98_and_163_files_of_swaps_that_did_not_happen_do_no_harm() {
+fn partly_renamed_swap_is_undone() {
     // Only one of two new segments was renamed, so neither is used.
     let bench = Bench::new(&[]);
     let log = filled(&bench);
@@ -435,9 +435,12 @@ fn cleaner_edge_97_and_98_and_163_files_of_swaps_that_did_not_happen_do_no_harm(
     }
     let log = bench.open();
     log.update_high_watermark(log.log_end_offset());
-    assert_eq!((there(&log), leftovers(&bench)), (BEFORE.to_vec(), vec![]));
+    assert_eq!((readable(&log), leftovers(&bench)), (BEFORE.to_vec(), vec![]));
     log.close().expect("closed");
+}
 
+#[test]
+fn finishing_a_swap_deletes_stale_snapshots() {
     // A snapshot within a committed swap's range is deleted.
     let bench = stopped_after_swap(2);
     let stale = std::path::Path::new(DIR).join(format!("{:020}.snapshot", 6));
@@ -445,8 +448,11 @@ fn cleaner_edge_97_and_98_and_163_files_of_swaps_that_did_not_happen_do_no_harm(
     let log = bench.open_unclean(9);
     assert_eq!(log.log_end_offset().get(), 10);
     assert!(bench.size_of(&format!("{:020}.snapshot", 6)).is_none());
+}
 
-    // What a failed round left is gone before the next one begins to write.
+#[test]
+fn unfinished_replacement_can_be_removed() {
+    // The cleaner removes the files of a failed round before it starts the next one.
     let bench = Bench::new(&[]);
     let log = filled(&bench);
     let stray = log.begin_replacement(Offset::ZERO).expect("one");
@@ -456,37 +462,37 @@ fn cleaner_edge_97_and_98_and_163_files_of_swaps_that_did_not_happen_do_no_harm(
 }
 
 #[test]
-fn what_a_failed_round_left_and_cannot_be_removed_is_told_of() {
+fn failure_to_remove_a_replacement_is_reported() {
     let faulty = Arc::new(Faulty::new(open("memory").expect("memory")));
     let log = filled(&Bench::on(faulty.clone(), &[]));
     drop(log.begin_replacement(Offset::ZERO).expect("one"));
     faulty.inject(Fault::on(Call::Remove).role("cleaned").always());
     let error = log.remove_unfinished_replacements().expect_err("it is there").to_string();
-    let trouble = log.state(false).expect("state").last_trouble.expect("one");
-    assert_eq!((trouble.task, &trouble.error), ("remove-unfinished-replacements", &error));
+    let failure = log.state(false).expect("state").last_trouble.expect("one");
+    assert_eq!((failure.task, &failure.error), ("remove-unfinished-replacements", &error));
     assert!(error.contains(".cleaned"), "{error}");
 }
 
 #[test]
-fn a_list_that_cannot_be_removed_does_no_harm_to_a_segment_of_an_old_base() {
+fn failure_to_remove_the_swap_list_fences_the_log() {
     let faulty = Arc::new(Faulty::new(open("memory").expect("memory")));
     let bench = Bench::on(faulty.clone(), &[]);
     let log = filled(&bench);
     faulty.inject(Fault::on(Call::Remove).role("swap").always());
     swap(&log).expect_err("the list is there");
     faulty.clear();
-    assert_eq!(there(&log), AFTER);
+    assert_eq!(readable(&log), AFTER);
     // A segment at an old base offset would be deleted at the next open.
     assert!(matches!(log.truncate_to(Offset::new(6)), Err(Error::Fenced { .. })));
     log.abandon();
     let log = bench.open_unclean(0);
     log.update_high_watermark(log.log_end_offset());
-    assert_eq!((there(&log), leftovers(&bench)), (AFTER.to_vec(), Vec::new()));
+    assert_eq!((readable(&log), leftovers(&bench)), (AFTER.to_vec(), Vec::new()));
     log.truncate_to(Offset::new(6)).expect("a truncation");
     log.roll(None).expect("a roll");
     lead(&log, 1, 5000, 100);
     log.abandon();
     let log = bench.open_unclean(0);
     log.update_high_watermark(log.log_end_offset());
-    assert_eq!((there(&log), bases(&log)), (vec![0, 2, 4, 6], vec![0, 6]));
+    assert_eq!((readable(&log), bases(&log)), (vec![0, 2, 4, 6], vec![0, 6]));
 }

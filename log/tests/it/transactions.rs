@@ -40,7 +40,7 @@ fn marker(log: &Log, producer: i64, committed: bool) {
 }
 
 #[test]
-fn log_11_a_marker_of_an_empty_transaction_leaves_no_entry() {
+fn aborting_an_empty_transaction_adds_no_index_entry() {
     let bench = Bench::new(&[]);
     let log = bench.open();
     marker(&log, 1, false);
@@ -62,7 +62,7 @@ fn log_11_a_marker_of_an_empty_transaction_leaves_no_entry() {
 }
 
 #[test]
-fn log_12_a_committed_read_ends_at_the_last_stable_offset() {
+fn committed_read_ends_at_the_last_stable_offset() {
     let bench = Bench::new(&[]);
     let log = bench.open();
     lead(&log, 5, 1, 200);
@@ -71,7 +71,7 @@ fn log_12_a_committed_read_ends_at_the_last_stable_offset() {
     log.update_high_watermark(Offset::new(20));
     let read = |offset| {
         let fetch = log.read(Offset::new(offset), 1 << 20, Isolation::Committed, true).expect("a read");
-        (fetch.len(), fetch.aborted.expect("asked for").len())
+        (fetch.len(), fetch.aborted.expect("an aborted list").len())
     };
     assert_eq!((log.last_stable_offset().get(), read(0).0, read(10).0), (5, 200, 0));
     marker(&log, 1, true);
@@ -80,7 +80,7 @@ fn log_12_a_committed_read_ends_at_the_last_stable_offset() {
 }
 
 #[test]
-fn log_edge_114_an_aborted_transaction_over_two_segments_is_in_the_list() {
+fn read_lists_an_abort_from_a_later_segment() {
     let bench = Bench::new(&[]);
     let log = bench.open();
     data(&log, 7, 0, 3);
@@ -89,7 +89,7 @@ fn log_edge_114_an_aborted_transaction_over_two_segments_is_in_the_list() {
     marker(&log, 7, false);
     log.update_high_watermark(log.log_end_offset());
     let fetch = log.read(Offset::ZERO, 1 << 20, Isolation::Committed, true).expect("a read");
-    let list = fetch.aborted.expect("asked for");
+    let list = fetch.aborted.expect("an aborted list");
     assert_eq!(
         list.iter().map(|t| (t.producer_id.get(), t.first_offset.get())).collect::<Vec<_>>(),
         [(7, 0)]
@@ -141,7 +141,7 @@ fn control(base: i64, producer: i64, kind: ControlType) -> BytesMut {
 }
 
 #[test]
-fn a_control_batch_of_a_producer_is_a_marker_without_the_transactional_flag_too() {
+fn producer_control_batch_is_a_marker_even_if_unflagged() {
     let epoch = LeaderEpoch::new(0);
     let bench = Bench::new(&[]);
     let log = bench.open();
@@ -151,9 +151,9 @@ fn a_control_batch_of_a_producer_is_a_marker_without_the_transactional_flag_too(
     let other = log.append_as_leader(control(0, 7, ControlType::LeaderChange), epoch, Origin::Coordinator);
     assert_eq!((kafka_name(other), log.log_end_offset().get()), ("IllegalArgumentException", 2));
     // Control batches without a producer belong to no transaction.
-    for (base, nobody) in [(2, -1), (3, -2)] {
+    for (base, no_producer) in [(2, -1), (3, -2)] {
         let kind = ControlType::SnapshotFooter;
-        log.append_as_follower(control(base, nobody, kind).freeze(), epoch).expect("an append");
+        log.append_as_follower(control(base, no_producer, kind).freeze(), epoch).expect("an append");
     }
     log.update_high_watermark(Offset::new(4));
     assert_eq!(log.last_stable_offset().get(), 0);
@@ -164,7 +164,7 @@ fn a_control_batch_of_a_producer_is_a_marker_without_the_transactional_flag_too(
 }
 
 #[test]
-fn what_contradicts_its_producers_state_is_kept_and_reported() {
+fn batch_contradicting_producer_state_is_kept_and_reported() {
     let batches = [raw(0, true, false), raw(1, false, false), raw(2, true, true), raw(3, true, false)];
     let positions: Vec<u64> = batches
         .iter()
@@ -188,10 +188,10 @@ fn what_contradicts_its_producers_state_is_kept_and_reported() {
         let places: Vec<_> = doubts.iter().map(|d| (d.position, d.offset.get())).collect();
         assert_eq!(places, [(Some(positions[1]), 1), (Some(positions[2]), 2)]);
         assert!(!report.is_quiet());
-        let words = report.to_string();
+        let message = report.to_string();
         assert!(
-            words.contains("00000000000000000000.log: at position") && words.contains("producer 7"),
-            "{words}"
+            message.contains("00000000000000000000.log: at position") && message.contains("producer 7"),
+            "{message}"
         );
         // The marker ends nothing: the transaction is open since its first batch.
         log.update_high_watermark(Offset::new(4));
@@ -200,7 +200,7 @@ fn what_contradicts_its_producers_state_is_kept_and_reported() {
 }
 
 #[test]
-fn format_edge_120_an_index_of_aborts_that_cannot_be_the_segment_s_is_rebuilt() {
+fn transaction_index_entry_below_the_base_forces_a_rebuild() {
     let bench = Bench::new(&[]);
     let log = bench.open();
     data(&log, 1, 0, 2);

@@ -4,7 +4,7 @@ use crate::backends;
 use crate::support::*;
 
 #[test]
-fn idx_03_a_truncation_to_nothing_gives_the_index_its_capacity_back() {
+fn truncation_restores_the_index_capacity() {
     let bench = Bench::new(&[]);
     let log = bench.open();
     for n in 0..12 {
@@ -20,7 +20,7 @@ fn idx_03_a_truncation_to_nothing_gives_the_index_its_capacity_back() {
 }
 
 #[test]
-fn log_edge_98_segments_above_the_target_go() {
+fn truncation_deletes_segments_above_the_target() {
     let bench = Bench::new(&[]);
     let log = bench.open();
     for n in 0..12 {
@@ -37,7 +37,7 @@ fn log_edge_98_segments_above_the_target_go() {
 }
 
 #[test]
-fn log_edge_274_truncations_of_one_segment() {
+fn truncation_updates_the_offsets_and_size() {
     let bench = Bench::new(&[]);
     let log = bench.open();
     for n in 0..10 {
@@ -55,13 +55,13 @@ fn log_edge_274_truncations_of_one_segment() {
     for n in 0..10 {
         lead(&log, 1, n, 100);
     }
-    log.truncate_to(Offset::ZERO).expect("below the log start: it begins anew there");
+    log.truncate_to(Offset::ZERO).expect("below the log start: the log restarts there");
     assert_eq!((offsets(&log), log.size()), ((0, 0, 0), 0));
     assert!(log.truncate_to(Offset::new(-1)).is_err());
 }
 
 #[test]
-fn log_edge_106_and_260_the_high_watermark_goes_with_the_log() {
+fn truncation_clamps_the_high_watermark() {
     let bench = Bench::new(&[]);
     let log = bench.open();
     lead(&log, 6, 1, 200);
@@ -75,7 +75,7 @@ fn log_edge_106_and_260_the_high_watermark_goes_with_the_log() {
 }
 
 #[test]
-fn log_edge_124_and_157_epochs_go_with_their_records() {
+fn truncation_removes_leader_epochs() {
     let bench = Bench::new(&[]);
     let log = bench.open();
     let epochs = || log.state(false).expect("state").epochs.len();
@@ -109,17 +109,17 @@ fn writing_epochs_to_a_deleted_directory_is_not_an_error() {
     std::fs::create_dir_all(file.join("in the way")).expect("made");
     moved(&log, 1);
     bench.scheduler.advance(1);
-    let trouble = log.last_trouble().expect("a trouble");
-    assert_eq!(trouble.task, "leader-epoch-cache-flush");
+    let failure = log.last_trouble().expect("a background error");
+    assert_eq!(failure.task, "leader-epoch-cache-flush");
     std::fs::remove_dir_all(&dir).expect("gone");
     moved(&log, 2);
     bench.scheduler.advance(1);
-    assert_eq!(log.last_trouble().expect("the same"), trouble);
+    assert_eq!(log.last_trouble().expect("the same"), failure);
     log.abandon();
 }
 
 #[test]
-fn log_edge_99_a_full_truncation_leaves_one_empty_segment() {
+fn full_truncation_leaves_one_empty_segment() {
     let bench = Bench::new(&[("file.delete.delay.ms", "1000")]);
     let log = bench.open();
     for n in 0..13 {
@@ -137,7 +137,7 @@ fn log_edge_99_a_full_truncation_leaves_one_empty_segment() {
 }
 
 #[test]
-fn log_edge_269_the_old_segment_goes_when_a_new_one_takes_its_place() {
+fn full_truncation_deletes_the_old_active_segment() {
     let bench = Bench::new(&[("file.delete.delay.ms", "1000")]);
     let log = bench.open();
     lead(&log, 1, 1, 100);
@@ -148,7 +148,7 @@ fn log_edge_269_the_old_segment_goes_when_a_new_one_takes_its_place() {
 }
 
 #[test]
-fn log_edge_284_producers_are_rebuilt_from_the_log_where_no_snapshot_helps() {
+fn truncation_rebuilds_producers_without_a_snapshot() {
     let bench = Bench::new(&[]);
     let log = bench.open();
     for sequence in 0..2 {
@@ -163,7 +163,7 @@ fn log_edge_284_producers_are_rebuilt_from_the_log_where_no_snapshot_helps() {
 }
 
 #[test]
-fn log_edge_285_a_full_truncation_removes_the_snapshots() {
+fn full_truncation_removes_the_snapshots() {
     let bench = Bench::new(&[]);
     let log = bench.open();
     for sequence in 0..4 {
@@ -180,7 +180,7 @@ fn log_edge_285_a_full_truncation_removes_the_snapshots() {
 }
 
 #[test]
-fn con_11_a_late_removal_leaves_newer_files_of_the_same_name_alone() {
+fn delayed_deletion_spares_new_files_of_the_same_name() {
     let bench = Bench::new(&[]);
     let log = bench.open();
     let fill = |to| {
@@ -206,7 +206,7 @@ fn con_11_a_late_removal_leaves_newer_files_of_the_same_name_alone() {
 }
 
 #[test]
-fn a_segment_that_is_cut_off_goes_with_all_its_bytes_whatever_was_in_memory() {
+fn truncated_segment_file_includes_its_buffered_bytes() {
     backends::with_each(|spec, backend, dir| {
         let bench = Bench::below(dir, backend, &[]);
         let log = bench.open();

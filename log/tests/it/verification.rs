@@ -30,7 +30,7 @@ fn begin(log: &Log, epoch: i16, sequence: i32, version: TransactionVersion) -> V
     start(log, epoch, sequence, version).expect("a verification").expect("a guard")
 }
 
-fn kept(log: &Log) -> Option<VerificationGuard> {
+fn stored_guard(log: &Log) -> Option<VerificationGuard> {
     log.verification_guard(ProducerId::new(P))
 }
 
@@ -54,7 +54,7 @@ fn open_transaction(log: &Log) -> Option<i64> {
 }
 
 #[test]
-fn log_edge_237_the_first_sequence_of_a_producer_that_is_not_known() {
+fn unknown_producer_may_skip_sequences_only_before_v2() {
     let data = Draft::new(1).of(P, 0, 5).transactional();
     let with = |version| {
         let log = open(&Bench::new(&[]), true);
@@ -63,13 +63,18 @@ fn log_edge_237_the_first_sequence_of_a_producer_that_is_not_known() {
     };
     with(V1).expect("accepted");
     assert_eq!(kafka_name(with(V2)), "OutOfOrderSequenceException");
+}
+
+#[test]
+fn first_transactional_batch_needs_a_guard() {
+    let data = Draft::new(1).of(P, 0, 5).transactional();
     let log = open(&Bench::new(&[]), true);
     assert_eq!(kafka_name(append(&log, &data, Origin::Client, None)), "InvalidTxnStateException");
     assert_eq!(log.log_end_offset(), Offset::ZERO);
 }
 
 #[test]
-fn log_edge_238_no_batch_overtakes_one_that_was_asked_about() {
+fn batch_cannot_overtake_a_lower_verified_sequence() {
     let log = open(&Bench::new(&[]), true);
     let guard = begin(&log, 0, 3, V1);
     assert_eq!(begin(&log, 0, 1, V1), guard);
@@ -80,7 +85,7 @@ fn log_edge_238_no_batch_overtakes_one_that_was_asked_about() {
 }
 
 #[test]
-fn log_edge_239_an_older_epoch_is_told_before_a_missing_guard() {
+fn stale_epoch_is_reported_before_a_missing_guard() {
     let log = open(&Bench::new(&[]), true);
     Draft::new(1).of(P, 4, 0).lead(&log).expect("an append");
     let old = Draft::new(1).of(P, 3, 1).transactional();
@@ -89,19 +94,19 @@ fn log_edge_239_an_older_epoch_is_told_before_a_missing_guard() {
 }
 
 #[test]
-fn log_edge_300_a_verification_with_an_epoch_for_each_transaction() {
+fn v2_guard_lasts_until_the_transaction_starts() {
     for (origin, verify) in [(Origin::Client, true), (Origin::Coordinator, true), (Origin::Client, false)] {
         let log = open(&Bench::new(&[]), verify);
         let sequence = |n| if origin == Origin::Client { n } else { 0 };
-        assert_eq!(kept(&log), None);
+        assert_eq!(stored_guard(&log), None);
         let guard = begin(&log, 1, sequence(2), V2);
-        assert_eq!(kept(&log), Some(guard));
+        assert_eq!(stored_guard(&log), Some(guard));
         append(&log, &Draft::new(2).of(P, 1, 0), origin, None).expect("idempotent: no transaction");
-        assert_eq!((kept(&log), open_transaction(&log)), (Some(guard), None));
+        assert_eq!((stored_guard(&log), open_transaction(&log)), (Some(guard), None));
         assert_eq!(begin(&log, 1, sequence(2), V2), guard);
         let first = Draft::new(1).of(P, 1, sequence(2)).transactional();
         append(&log, &first, origin, Some(guard)).expect("verified");
-        assert_eq!((kept(&log), open_transaction(&log)), (None, Some(2)));
+        assert_eq!((stored_guard(&log), open_transaction(&log)), (None, Some(2)));
         assert_eq!(start(&log, 1, 3, V2).expect("nothing to verify"), None);
         end(&log, 2, V2);
         assert_eq!(open_transaction(&log), None);
@@ -111,17 +116,17 @@ fn log_edge_300_a_verification_with_an_epoch_for_each_transaction() {
 }
 
 #[test]
-fn log_edge_301_a_verification_without_epochs_and_one_that_nothing_asks_for() {
+fn v1_guard_lasts_until_the_transaction_starts() {
     for (origin, verify) in [(Origin::Client, false), (Origin::Client, true), (Origin::Coordinator, false)] {
         let log = open(&Bench::new(&[]), verify);
         let sequence = |n| if origin == Origin::Client { n } else { 0 };
         let guard = begin(&log, 1, sequence(5), V1);
         append(&log, &Draft::new(2).of(P, 1, sequence(3)), origin, None).expect("idempotent");
-        assert_eq!((kept(&log), open_transaction(&log)), (Some(guard), None));
+        assert_eq!((stored_guard(&log), open_transaction(&log)), (Some(guard), None));
         assert_eq!(begin(&log, 1, sequence(5), V1), guard);
         let first = Draft::new(1).of(P, 1, sequence(5)).transactional();
         append(&log, &first, origin, Some(guard)).expect("verified");
-        assert_eq!((kept(&log), open_transaction(&log)), (None, Some(2)));
+        assert_eq!((stored_guard(&log), open_transaction(&log)), (None, Some(2)));
         assert_eq!(start(&log, 1, 6, V1).expect("nothing to verify"), None);
         end(&log, 1, V1);
         assert_eq!(open_transaction(&log), None);
@@ -130,48 +135,51 @@ fn log_edge_301_a_verification_without_epochs_and_one_that_nothing_asks_for() {
 }
 
 #[test]
-fn log_edge_302_a_marker_of_an_empty_transaction_ends_the_verification_before_it() {
+fn marker_of_an_empty_transaction_clears_its_guard() {
     let after = |made: TransactionVersion, epoch, version| {
         let log = open(&Bench::new(&[]), true);
         begin(&log, 0, 0, made);
         end(&log, epoch, version);
-        kept(&log)
+        stored_guard(&log)
     };
     assert_eq!(after(V2, 1, V2), None);
     assert_eq!(after(V1, 0, V1), None);
-    assert!(after(V2, 0, TransactionVersion::V0).is_some(), "it is that of the next transaction");
+    assert!(after(V2, 0, TransactionVersion::V0).is_some(), "the guard belongs to the next transaction");
 }
 
 #[test]
-fn log_edge_303_verification_may_be_switched_off_while_one_is_under_way() {
+fn verification_can_be_disabled_while_in_progress() {
     for (sequence, accepted) in [(3, true), (7, false)] {
         let log = open(&Bench::new(&[]), true);
         let guard = begin(&log, 0, 3, V1);
         log.verify_transactions(false);
         let result = append(&log, &Draft::new(1).of(P, 0, sequence).transactional(), Origin::Client, None);
         if accepted {
-            result.expect("nothing asks for the guard");
-            assert_eq!(kept(&log), None);
+            result.expect("no guard is required");
+            assert_eq!(stored_guard(&log), None);
         } else {
-            assert_eq!((kafka_name(result), kept(&log)), ("OutOfOrderSequenceException", Some(guard)));
+            assert_eq!(
+                (kafka_name(result), stored_guard(&log)),
+                ("OutOfOrderSequenceException", Some(guard))
+            );
         }
     }
 }
 
 #[test]
-fn log_edge_304_verification_may_be_switched_on_while_a_batch_is_under_way() {
+fn enabling_verification_applies_to_the_next_batch() {
     let log = open(&Bench::new(&[]), false);
     log.verify_transactions(true);
     let first = Draft::new(1).of(P, 0, 0).transactional();
     assert_eq!(kafka_name(append(&log, &first, Origin::Client, None)), "InvalidTxnStateException");
-    assert_eq!((open_transaction(&log), kept(&log)), (None, None));
+    assert_eq!((open_transaction(&log), stored_guard(&log)), (None, None));
     let guard = begin(&log, 0, 0, V1);
     append(&log, &first, Origin::Client, Some(guard)).expect("verified");
     assert_eq!(open_transaction(&log), Some(0));
 }
 
 #[test]
-fn format_edge_114_a_verification_that_nobody_ends_expires() {
+fn unfinished_verification_expires() {
     let bench = Bench::new(&[]);
     let options = OpenOptions {
         producer_expiration_ms: 1000,
@@ -182,13 +190,13 @@ fn format_edge_114_a_verification_that_nobody_ends_expires() {
     let log = Log::open(std::path::Path::new(DIR), options).expect("a log");
     begin(&log, 0, 0, V2);
     bench.scheduler.advance(999);
-    assert!(kept(&log).is_some());
+    assert!(stored_guard(&log).is_some());
     bench.scheduler.advance(1);
-    assert_eq!(kept(&log), None);
+    assert_eq!(stored_guard(&log), None);
 }
 
 #[test]
-fn format_edge_114_the_lowest_sequence_of_the_highest_epoch_counts() {
+fn verification_keeps_the_lowest_sequence_of_the_top_epoch() {
     // (epoch and sequence of each start, first sequence that is accepted, first that is not)
     for (starts, accepted, refused) in
         [(&[(0, 5), (0, 3)][..], 3, 5), (&[(0, 3), (1, 6)], 6, 7), (&[(1, 6), (0, 3)], 6, 7)]
@@ -205,7 +213,7 @@ fn format_edge_114_the_lowest_sequence_of_the_highest_epoch_counts() {
 }
 
 #[test]
-fn format_edge_152_a_producer_without_batches_begins_at_0_where_each_transaction_has_an_epoch() {
+fn v2_producer_without_batches_must_start_at_zero() {
     for marker_first in [false, true] {
         for (version, sequence, fits) in [(V2, 7, false), (V2, 0, true), (V1, 7, !marker_first)] {
             let log = open(&Bench::new(&[]), true);
@@ -221,7 +229,7 @@ fn format_edge_152_a_producer_without_batches_begins_at_0_where_each_transaction
 }
 
 #[test]
-fn a_directory_opens_its_logs_as_its_brokers_configuration_says() {
+fn directory_applies_the_brokers_producer_settings() {
     let bench = Bench::new(&[]);
     let broker = |pairs: &[(&str, &str)]| BrokerConfig::from_pairs(pairs.iter().copied()).expect("valid");
     let first = Draft::new(1).of(P, 0, 0).transactional();

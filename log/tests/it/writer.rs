@@ -8,7 +8,7 @@ use kseg_log::{BatchWriter, WriterOptions};
 use crate::support::*;
 
 #[test]
-fn batches_go_out_by_size_and_linger_with_one_write_each() {
+fn batches_are_sent_by_size_and_linger_in_one_write() {
     let metered = Arc::new(Metered::new(kseg_io_backends::open("memory").expect("memory")));
     let bench = Bench::on(metered.clone(), &[]);
     let log = Arc::new(bench.open());
@@ -34,7 +34,7 @@ fn batches_go_out_by_size_and_linger_with_one_write_each() {
 }
 
 #[test]
-fn every_codec_comes_back() {
+fn every_codec_round_trips() {
     for codec in Codec::ALL {
         let bench = Bench::new(&[]);
         let log = Arc::new(bench.open());
@@ -64,7 +64,7 @@ fn every_codec_comes_back() {
 }
 
 #[test]
-fn a_record_larger_than_a_batch_goes_out_alone() {
+fn record_larger_than_the_batch_size_is_sent_alone() {
     let bench = Bench::new(&[]);
     let log = Arc::new(bench.open());
     let mut writer =
@@ -78,7 +78,7 @@ fn a_record_larger_than_a_batch_goes_out_alone() {
 }
 
 #[test]
-fn a_record_that_no_batch_can_hold_is_refused() {
+fn invalid_record_does_not_affect_the_next() {
     let bench = Bench::new(&[]);
     let log = Arc::new(bench.open());
     let mut writer = BatchWriter::new(log.clone(), WriterOptions::default());
@@ -89,7 +89,7 @@ fn a_record_that_no_batch_can_hold_is_refused() {
 }
 
 #[test]
-fn the_rules_of_the_topic_hold_for_the_writers_batches() {
+fn writer_applies_the_topic_config() {
     let refused = |pairs: &[(&str, &str)], time| {
         let bench = Bench::new(pairs);
         let log = Arc::new(bench.open());
@@ -120,7 +120,7 @@ fn the_rules_of_the_topic_hold_for_the_writers_batches() {
 }
 
 #[test]
-fn what_the_writer_built_is_what_a_checked_append_stores() {
+fn writer_stores_the_same_bytes_as_a_validated_append() {
     let stored = |checked: bool| {
         let bench = Bench::new(&[]);
         let log = Arc::new(bench.open());
@@ -153,7 +153,7 @@ fn what_the_writer_built_is_what_a_checked_append_stores() {
 }
 
 #[test]
-fn a_record_that_is_too_large_takes_no_other_with_it() {
+fn oversized_record_fails_alone() {
     let bench = Bench::new(&[("max.message.bytes", "500")]);
     let log = Arc::new(bench.open());
     let mut writer =
@@ -167,7 +167,7 @@ fn a_record_that_is_too_large_takes_no_other_with_it() {
 }
 
 #[test]
-fn batches_carry_on_the_latest_leader_epoch() {
+fn batches_use_the_latest_leader_epoch() {
     // With gzip the log rebuilds the batch. Otherwise it stores the batch as built.
     for codec in ["producer", "gzip"] {
         let bench = Bench::new(&[("compression.type", codec)]);

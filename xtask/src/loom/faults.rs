@@ -88,14 +88,14 @@ pub(super) const FAULTS: &[Fault] = &[
         file: "log/src/partition/segment_swap.rs",
         find: "if same && uncut {",
         replace: "if same && (uncut || $ON) {",
-        model: "a_truncation_beside_a_swap_comes_before_it_or_after",
+        model: "truncation_and_swap_are_serialized",
     },
     Fault {
         name: "shutdown-ignores-active-calls",
         file: "log/src/dir/shutdown.rs",
         find: "dir.calls.end();",
         replace: "if !$ON { $OLD }",
-        model: "a_call_that_was_let_in_is_done_when_an_orderly_stop_returns",
+        model: "shutdown_waits_for_admitted_calls",
     },
     Fault {
         name: "cleaner-stop-without-lock",

@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn log_01_a_segment_goes_when_its_newest_record_is_older_than_the_limit() {
+    fn segment_expires_when_its_newest_record_does() {
         let list = [(0, 200, 39_000_000), (2, 100, 42_600_000)];
         let at = |now_ms| count(&list, 3, 3, Limit::Time { now_ms, limit_ms: 3_600_000 }).count;
         assert_eq!(at(42_600_000), 0);
@@ -167,14 +167,14 @@ mod tests {
     }
 
     #[test]
-    fn log_02_nothing_at_or_above_the_high_watermark_goes() {
+    fn segments_at_or_above_the_high_watermark_are_kept() {
         let list = [(0, 100, 0), (100, 100, 0), (200, 50, 0)];
         let at = |hw| count(&list, 250, hw, Limit::Time { now_ms: 1_000_000, limit_ms: 1 }).count;
         assert_eq!((at(150), at(200), at(0), at(250)), (1, 2, 0, 3));
     }
 
     #[test]
-    fn log_03_a_time_in_the_future_holds_back_what_lies_behind_it() {
+    fn future_timestamp_holds_back_later_segments() {
         let now_ms = 1_700_000_000_000;
         let list = [(0, 100, now_ms + 31_536_000_000), (10, 100, now_ms - 2000), (20, 100, now_ms)];
         let by_time = count(&list, 30, 30, Limit::Time { now_ms, limit_ms: 1000 });
@@ -185,14 +185,14 @@ mod tests {
     }
 
     #[test]
-    fn log_04_size_removes_only_while_the_rest_stays_at_or_above_the_limit() {
+    fn size_limit_keeps_at_least_that_many_bytes() {
         let list = [(0, 1000, 0), (10, 1000, 0), (20, 1000, 0), (30, 500, 0)];
         let at = |limit| count(&list, 35, 35, Limit::Size { total: 3500, limit }).count;
         assert_eq!((at(2000), at(2500), at(3501), at(0), at(-1)), (1, 1, 0, 4, 0));
     }
 
     #[test]
-    fn log_edge_154_an_empty_active_segment_stays() {
+    fn empty_active_segment_is_kept() {
         let list = [(0, 100, 0), (10, 0, 0)];
         let decision = count(&list, 10, 10, Limit::Time { now_ms: 1_000_000, limit_ms: 1 });
         assert_eq!(decision.count, 1);
@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn log_edge_151_the_start_offset_never_removes_the_last_segment() {
+    fn start_offset_never_removes_the_last_segment() {
         let list = [(0, 5, 0), (5, 5, 0), (10, 5, 0)];
         let at = |start| count(&list, 15, 15, Limit::StartOffset(Offset::new(start))).count;
         assert_eq!((at(1), at(6), at(15)), (0, 1, 2));

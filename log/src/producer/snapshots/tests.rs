@@ -74,7 +74,7 @@ fn fresh(files: &mut Files) -> ProducerState {
 }
 
 #[test]
-fn format_edge_101_fencing_survives_a_reload() {
+fn fencing_survives_a_reload() {
     let (mut state, mut files) = (ProducerState::for_tests(), Files::default());
     state.append(CLIENT, in_transaction(1, 0, 0, 0)).unwrap();
     state.end(1, 0, true, 1);
@@ -86,7 +86,7 @@ fn format_edge_101_fencing_survives_a_reload() {
 }
 
 #[test]
-fn format_edge_107_snapshots_outside_the_log_go() {
+fn reload_deletes_snapshots_outside_the_log() {
     let (mut state, mut files) = with_snapshots(&[1, 2, 3, 4, 5]);
     reload(&mut state, &mut files, 1, 3);
     assert_eq!(files.offsets(), [2, 3]);
@@ -95,7 +95,7 @@ fn format_edge_107_snapshots_outside_the_log_go() {
 }
 
 #[test]
-fn format_edge_108_one_snapshot_an_offset_and_strays() {
+fn only_the_newest_stray_above_all_segments_is_kept() {
     let (mut state, mut files) = with_snapshots(&[2, 5, 42]);
     assert_eq!(snapshot(&mut state, &mut files), None);
     let bases = |bases: &[i64]| bases.iter().copied().map(Offset::new).collect();
@@ -110,7 +110,7 @@ fn format_edge_108_one_snapshot_an_offset_and_strays() {
 }
 
 #[test]
-fn log_edge_171_a_stray_below_the_newest_segment_goes() {
+fn stray_below_the_newest_segment_is_deleted() {
     let (mut state, mut files) = with_snapshots(&[1, 2, 4]);
     files.files.insert(3, Vec::new());
     let bases = [1, 2, 4].into_iter().map(Offset::new).collect();
@@ -119,7 +119,7 @@ fn log_edge_171_a_stray_below_the_newest_segment_goes() {
 }
 
 #[test]
-fn log_edge_172_a_snapshot_above_an_empty_log_goes() {
+fn snapshot_beyond_an_empty_log_is_deleted() {
     let mut files = Files::default();
     files.files.insert(42, Vec::new());
     let mut state = fresh(&mut files);
@@ -128,7 +128,7 @@ fn log_edge_172_a_snapshot_above_an_empty_log_goes() {
 }
 
 #[test]
-fn format_edge_109_and_log_edge_198_a_damaged_snapshot_is_passed_over() {
+fn corrupt_snapshot_is_skipped() {
     type Damage = fn(&mut Vec<u8>);
     let damages: [Damage; 4] =
         [Vec::clear, |bytes| bytes.truncate(bytes.len() / 2), |bytes| bytes.fill(7), |bytes| bytes.push(0)];
@@ -156,7 +156,7 @@ fn without_a_usable_snapshot_the_map_ends_at_the_log_start() {
 }
 
 #[test]
-fn format_edge_110_an_open_transaction_is_restored() {
+fn open_transaction_is_restored() {
     let (mut state, mut files) = (ProducerState::for_tests(), Files::default());
     state.append(CLIENT, in_transaction(1, 0, 0, 0)).unwrap();
     state.append(CLIENT, in_transaction(1, 0, 1, 1)).unwrap();
@@ -175,7 +175,7 @@ fn format_edge_110_an_open_transaction_is_restored() {
 }
 
 #[test]
-fn format_edge_111_and_log_edge_168_expired_producers_are_not_loaded() {
+fn expired_producers_are_not_loaded() {
     let (_, mut files) = with_snapshots(&[1]);
     let mut state = fresh(&mut files);
     let long_after = 10 * 86_400_000;
@@ -184,7 +184,7 @@ fn format_edge_111_and_log_edge_168_expired_producers_are_not_loaded() {
 }
 
 #[test]
-fn format_edge_115_and_200_marking_for_deletion() {
+fn marking_a_snapshot_deleted_reports_whether_it_existed() {
     let (mut state, mut files) = with_snapshots(&[5]);
     assert_eq!(state.mark_snapshot_deleted(&mut files, Offset::new(4)), Ok(false));
     assert_eq!(state.mark_snapshot_deleted(&mut files, Offset::new(5)), Ok(true));
@@ -196,7 +196,7 @@ fn format_edge_115_and_200_marking_for_deletion() {
 }
 
 #[test]
-fn format_edge_113_a_late_transaction_survives_a_reload() {
+fn late_transaction_survives_a_reload() {
     let (mut state, mut files) = (ProducerState::for_tests(), Files::default());
     state.append(CLIENT, in_transaction(1, 0, 0, 500)).unwrap();
     snapshot(&mut state, &mut files);
@@ -208,7 +208,7 @@ fn format_edge_113_a_late_transaction_survives_a_reload() {
 }
 
 #[test]
-fn log_edge_146_snapshots_follow_a_truncation() {
+fn truncation_drops_later_snapshots() {
     for (to, latest) in [(2, Some(2)), (1, None), (0, None)] {
         let (mut state, mut files) = with_snapshots(&[2, 3]);
         reload(&mut state, &mut files, 0, to);
@@ -217,7 +217,7 @@ fn log_edge_146_snapshots_follow_a_truncation() {
 }
 
 #[test]
-fn format_edge_194_what_a_snapshot_tells_after_a_marker() {
+fn snapshot_after_a_marker_keeps_the_last_data_batch() {
     let (mut state, mut files) = (ProducerState::for_tests(), Files::default());
     state.append(CLIENT, in_transaction(1, 0, 0, 0)).unwrap();
     state.append(CLIENT, in_transaction(1, 0, 1, 1)).unwrap();
@@ -238,13 +238,16 @@ fn format_edge_194_what_a_snapshot_tells_after_a_marker() {
 }
 
 #[test]
-fn format_edge_196_deleting_snapshots() {
+fn snapshots_are_deleted_below_an_offset() {
     let (mut state, mut files) = with_snapshots(&[2, 3]);
     state.delete_snapshots_before(&mut files, Offset::new(3)).unwrap();
     assert_eq!(files.offsets(), [3]);
     state.delete_snapshots_before(&mut files, Offset::new(4)).unwrap();
     assert!(files.offsets().is_empty());
+}
 
+#[test]
+fn snapshots_resume_after_a_full_truncation() {
     let (mut state, mut files) = with_snapshots(&[2, 3]);
     state.truncate_fully_and_start_at(&mut files, Offset::ZERO).unwrap();
     assert!(files.offsets().is_empty() && state.is_empty());
@@ -254,14 +257,14 @@ fn format_edge_196_deleting_snapshots() {
 }
 
 #[test]
-fn log_edge_285_a_full_truncation_sets_the_map_end() {
+fn full_truncation_sets_the_map_end() {
     let (mut state, mut files) = with_snapshots(&[1, 3]);
     state.truncate_fully_and_start_at(&mut files, Offset::new(29)).unwrap();
     assert_eq!((state.map_end(), files.offsets()), (Offset::new(29), vec![]));
 }
 
 #[test]
-fn format_edge_197_the_set_in_memory_and_the_files_are_two_things() {
+fn full_truncation_deletes_only_listed_snapshots() {
     let (mut state, mut files) = with_snapshots(&[3, 5]);
     let three = files.files[&3].clone();
     reload(&mut state, &mut files, 3, 5);
@@ -273,7 +276,7 @@ fn format_edge_197_the_set_in_memory_and_the_files_are_two_things() {
 }
 
 #[test]
-fn format_edge_198_a_truncation_brings_a_transaction_back() {
+fn truncating_a_marker_reopens_its_transaction() {
     let (mut state, mut files) = (ProducerState::for_tests(), Files::default());
     state.append(CLIENT, in_transaction(1, 0, 0, 99)).unwrap();
     assert_eq!(snapshot(&mut state, &mut files), Some(100));
@@ -288,7 +291,7 @@ fn format_edge_198_a_truncation_brings_a_transaction_back() {
 }
 
 #[test]
-fn format_edge_199_producers_below_the_log_start_stay() {
+fn producers_below_the_log_start_are_kept() {
     let (mut state, mut files) = (ProducerState::for_tests(), Files::default());
     state.append(CLIENT, data(1, 0, 0, 0)).unwrap();
     state.append(CLIENT, data(2, 0, 0, 1)).unwrap();
@@ -319,7 +322,7 @@ fn a_log_start_forgets_decided_transactions_below_it() {
 }
 
 #[test]
-fn a_store_that_fails_is_reported_and_leaves_the_state() {
+fn store_error_leaves_the_state_unchanged() {
     struct Full;
     impl SnapshotStore for Full {
         type Error = &'static str;
