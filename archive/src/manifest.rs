@@ -7,8 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use kseg_format::{BatchHeader, Offset, Uuid};
+use kseg_log::cleanup::{RetentionLimit, plan_retention};
 use kseg_log::kseg_segment::{FileKind, Suffix, file_name};
-use kseg_log::{CLUSTER_METADATA_TOPIC, Limit, LogConfig, SegmentFacts, check_topic_name, decide};
+use kseg_log::{CLUSTER_METADATA_TOPIC, LogConfig, SegmentFacts, check_topic_name};
 use kseg_store::archive_parts::{CONFIG_FILE, TopicEntry};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
@@ -227,8 +228,8 @@ impl Partition {
     /// Returns the start offset after `retention.bytes` and `retention.ms` are applied.
     pub(crate) fn retained_from(&self, config: &LogConfig, now_ms: i64) -> i64 {
         let limits = [
-            Limit::Size { total: self.size(), limit: config.retention_bytes },
-            Limit::Time { now_ms, limit_ms: config.retention_ms },
+            RetentionLimit::Size { total: self.size(), limit: config.retention_bytes },
+            RetentionLimit::Time { now_ms, limit_ms: config.retention_ms },
         ];
         let expired = limits.into_iter().filter(|_| config.cleanup_policy.delete).map(|limit| {
             let facts = self.segments.iter().map(|segment| {
@@ -242,7 +243,7 @@ impl Partition {
                     time_ms,
                 })
             });
-            let Ok(decision) = decide(facts, Offset::new(i64::MAX), limit);
+            let Ok(decision) = plan_retention(facts, Offset::new(i64::MAX), limit);
             decision.count
         });
         self.segments[..expired.max().unwrap_or(0)].last().map_or(self.start, |last| last.end)

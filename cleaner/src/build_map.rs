@@ -3,7 +3,7 @@
 //! Source: Kafka `Cleaner.buildOffsetMap`.
 
 use kseg_format::{Batch, Batches, Offset};
-use kseg_log::Sealed;
+use kseg_log::cleanup::SealedSegment;
 
 use crate::error::{Error, Result};
 use crate::offset_map::OffsetMap;
@@ -17,7 +17,7 @@ impl Cleaner {
     pub(crate) fn build_map(
         &mut self,
         work: &RoundContext<'_>,
-        segments: &[Sealed],
+        segments: &[SealedSegment],
         source: &mut ChunkStream<'_>,
         stats: &mut RoundStats,
     ) -> Result<()> {
@@ -61,9 +61,9 @@ impl Cleaner {
                     }
                 }
             }
-            work.log.let_go(sealed);
+            work.log.release_file(sealed);
             // Skip an offset gap at the end of the segment, which would otherwise stay dirty forever.
-            let behind = segments.get(n + 1).map_or(end, Sealed::base_offset);
+            let behind = segments.get(n + 1).map_or(end, SealedSegment::base_offset);
             if let Some(last) = behind.checked_add(-1) {
                 indexing.map.set_latest_offset(last);
             }

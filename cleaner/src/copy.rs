@@ -10,7 +10,8 @@ use kseg_format::{
     Batch, BatchFate, DecodeError, FilterError, FilterOptions, Offset, ProducerId, Record, Retention,
     Timestamp,
 };
-use kseg_log::{LastRecord, Sealed};
+use kseg_log::LastRecord;
+use kseg_log::cleanup::SealedSegment;
 
 use crate::error::{Error, Result};
 use crate::key_check::KeyCheck;
@@ -27,7 +28,7 @@ impl Cleaner {
     pub(crate) fn copy_group<'w>(
         &mut self,
         work: &RoundContext<'w>,
-        group: &'w [Sealed],
+        group: &'w [SealedSegment],
         transactions: &mut Transactions,
         source: &mut ChunkStream<'_>,
         writes: &mut WriteSink<'w>,
@@ -110,7 +111,7 @@ impl Cleaner {
             }
             stats.invalid_records += keep.invalid;
             stats.hash_collisions += keep.collisions;
-            log.let_go(sealed);
+            log.release_file(sealed);
             if self.options.verify_keys {
                 log.release_idle_segments()?;
             }
@@ -147,7 +148,7 @@ impl Failure {
 
 /// The rules that decide which batches and records of one segment are retained.
 struct RetentionRules<'k> {
-    sealed: &'k Sealed,
+    sealed: &'k SealedSegment,
     map: &'k OffsetMap,
     transactions: &'k mut Transactions,
     producers: &'k HashMap<ProducerId, LastRecord>,

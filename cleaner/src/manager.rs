@@ -121,7 +121,7 @@ struct Shared {
     rounds: HashMap<TopicPartition, (Offset, RoundStats)>,
     totals: Totals,
     last_selection: Option<Selection>,
-    last_trouble: Option<(TopicPartition, Uncleanable)>,
+    last_failure: Option<(TopicPartition, Uncleanable)>,
     /// The monotonic time of the last selection.
     last_run_ms: i64,
 }
@@ -179,7 +179,7 @@ impl Manager {
                 rounds: HashMap::new(),
                 totals: Totals::default(),
                 last_selection: None,
-                last_trouble: None,
+                last_failure: None,
                 last_run_ms: now_ms,
             }),
             changed: Condvar::new(),
@@ -285,8 +285,13 @@ impl Manager {
     /// Returns the most recent failure and its partition, even if the partition has since recovered.
     ///
     /// [`totals`](Self::totals) has the number of failures.
+    pub fn last_failure(&self) -> Option<(TopicPartition, Uncleanable)> {
+        self.shared.lock().last_failure.clone()
+    }
+
+    /// The former name of [`last_failure`](Self::last_failure).
     pub fn last_trouble(&self) -> Option<(TopicPartition, Uncleanable)> {
-        self.shared.lock().last_trouble.clone()
+        self.last_failure()
     }
 
     /// Returns the result of the most recent search for a log to clean, or `None` before the first search.
@@ -378,7 +383,7 @@ impl Manager {
             retry_ms: wait_ms.map(|wait_ms| now_ms.saturating_add(wait_ms)),
         };
         shared.totals.troubles += 1;
-        shared.last_trouble = Some((partition.clone(), failure.clone()));
+        shared.last_failure = Some((partition.clone(), failure.clone()));
         if error.io().is_some_and(IoError::is_resource_limit) {
             // The partition is not at fault, so the next pass tries again.
             return;

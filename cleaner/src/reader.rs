@@ -7,7 +7,7 @@ use kseg_format::{
     Batch, BatchChecksum, Batches, DecodeError, Expected, Found, Framed, HEADER_UP_TO_MAGIC, Offset, Place,
     frame,
 };
-use kseg_log::Sealed;
+use kseg_log::cleanup::SealedSegment;
 use kseg_segment::FileRegion;
 
 use crate::error::{Error, Result};
@@ -59,7 +59,7 @@ impl<'s> ChunkStream<'s> {
     /// ahead if `scope` is given and a thread can be spawned.
     pub(crate) fn of<'scope>(
         scope: Option<&'scope Scope<'scope, '_>>,
-        segments: &'s [Sealed],
+        segments: &'s [SealedSegment],
         from: Option<Offset>,
         size: usize,
     ) -> ChunkStream<'s>
@@ -151,7 +151,7 @@ fn read_ahead(mut reader: Reader<'_>, send: &Sender<Message>, returned: &Receive
 ///
 /// The checksum does not cover the base offset. A batch copied with a corrupt offset would be unreachable or
 /// hide others.
-pub(crate) fn check_offsets(sealed: &Sealed, batch: &Batch<'_>) -> Result<(), DecodeError> {
+pub(crate) fn check_offsets(sealed: &SealedSegment, batch: &Batch<'_>) -> Result<(), DecodeError> {
     let last = batch.last_offset();
     let base = batch.base_offset().unwrap_or(last);
     let (least, most) = (sealed.base_offset().get(), sealed.end_offset().get().saturating_sub(1));
@@ -179,7 +179,7 @@ fn checksums_valid(bytes: &[u8]) -> bool {
 
 /// A chunk reader whose buffer grows to fit a large batch.
 struct Reader<'s> {
-    segments: &'s [Sealed],
+    segments: &'s [SealedSegment],
     from: Option<Offset>,
     size: usize,
     /// The current segment and the read position in it.
@@ -187,7 +187,7 @@ struct Reader<'s> {
 }
 
 impl<'s> Reader<'s> {
-    fn new(segments: &'s [Sealed], from: Option<Offset>, size: usize) -> Self {
+    fn new(segments: &'s [SealedSegment], from: Option<Offset>, size: usize) -> Self {
         Reader { segments, from, size, open: None }
     }
 
@@ -230,7 +230,7 @@ impl<'s> Reader<'s> {
 
 /// A position in a segment that has unread bytes.
 struct Cursor<'a> {
-    sealed: &'a Sealed,
+    sealed: &'a SealedSegment,
     region: &'a FileRegion,
     position: usize,
     left: usize,

@@ -10,7 +10,8 @@ use std::fmt;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use kseg_format::{BatchFilter, Offset, Timestamp};
-use kseg_log::{Log, Sealed};
+use kseg_log::Log;
+use kseg_log::cleanup::SealedSegment;
 
 use crate::error::{Error, Result};
 use crate::grouping::{GroupFacts, GroupLimits, group};
@@ -209,7 +210,7 @@ impl Cleaner {
     fn copy<'w>(
         &mut self,
         work: &RoundContext<'w>,
-        copied: &'w [Sealed],
+        copied: &'w [SealedSegment],
         groups: Vec<usize>,
         source: &mut ChunkStream<'_>,
         writes: &mut WriteSink<'w>,
@@ -227,7 +228,7 @@ impl Cleaner {
 
     /// Returns the time limit for legacy (magic 0 and 1) tombstones. Segments not modified after it lose
     /// theirs.
-    fn legacy_horizon(&self, log: &Log, sealed: &[Sealed], first_dirty: Offset) -> Result<i64> {
+    fn legacy_horizon(&self, log: &Log, sealed: &[SealedSegment], first_dirty: Offset) -> Result<i64> {
         let clean = range(sealed, Offset::ZERO, first_dirty);
         let Some(last) = clean.last() else { return Ok(0) };
         let modified = millis(last.segment().modified()?.unwrap_or(UNIX_EPOCH));
@@ -257,7 +258,7 @@ pub(crate) struct RoundContext<'w> {
 }
 
 /// Returns the segments that overlap `from..to`.
-pub(crate) fn range(sealed: &[Sealed], from: Offset, to: Offset) -> &[Sealed] {
+pub(crate) fn range(sealed: &[SealedSegment], from: Offset, to: Offset) -> &[SealedSegment] {
     if from >= to {
         return &[];
     }
@@ -267,15 +268,15 @@ pub(crate) fn range(sealed: &[Sealed], from: Offset, to: Offset) -> &[Sealed] {
 }
 
 /// Returns the base offset of the sealed segment that contains `offset`, or else `active`.
-fn boundary(sealed: &[Sealed], active: Offset, offset: Offset) -> Offset {
-    range(sealed, offset, active).first().map_or(active, Sealed::base_offset)
+fn boundary(sealed: &[SealedSegment], active: Offset, offset: Offset) -> Offset {
+    range(sealed, offset, active).first().map_or(active, SealedSegment::base_offset)
 }
 
-fn facts(log: &Log, segments: &[Sealed]) -> Result<Vec<GroupFacts>> {
+fn facts(log: &Log, segments: &[SealedSegment]) -> Result<Vec<GroupFacts>> {
     let facts = segments.iter().map(|sealed| {
         // Opening an index validates it against the `.log` file, so release the descriptor afterwards.
         let (offset_index_size, time_index_size) = sealed.segment().index_sizes()?;
-        log.let_go(sealed);
+        log.release_file(sealed);
         Ok(GroupFacts {
             base_offset: sealed.base_offset(),
             size: sealed.size(),

@@ -8,7 +8,8 @@ use std::time::SystemTime;
 
 use bytes::Bytes;
 use kseg_format::{AbortedTransaction, Batches, DecodeError, Expected, Found, Offset, Place};
-use kseg_log::{Finished, Log, Replacement, Sealed};
+use kseg_log::cleanup::SealedSegment;
+use kseg_log::{Finished, Log, Replacement};
 
 use crate::error::{Error, Result};
 use crate::sync::{Receiver, Scope, Sender, bounded};
@@ -25,7 +26,7 @@ pub(crate) enum WriteCommand<'g> {
     /// Appends batches to the copy.
     Batches(Bytes),
     /// Finishes the copy that replaces these segments.
-    Complete(&'g [Sealed]),
+    Complete(&'g [SealedSegment]),
     /// Ends the round and swaps in all finished copies.
     Last,
 }
@@ -100,7 +101,7 @@ pub(crate) struct Writer<'l> {
     log: &'l Log,
     output: Option<Output<'l>>,
     /// Segments whose copies are complete, and the copies.
-    complete: (Vec<Sealed>, Vec<Finished>),
+    complete: (Vec<SealedSegment>, Vec<Finished>),
     /// The size of finished copies that triggers a swap.
     swap_bytes: u64,
     segments_written: u64,

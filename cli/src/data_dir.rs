@@ -7,8 +7,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 use kseg_format::checkpoint_files::RECOVERY_POINTS;
 use kseg_format::{Offset, PartitionMetadata};
 use kseg_io_backends::{Backend, Overlay, StdBackend};
+use kseg_log::directory::DirContents;
 use kseg_log::{
-    ConfigResolver, ConfigSources, DirKind, DirLook, Log, LogConfig, LogDir, LogDirOptions, OffsetCheckpoint,
+    ConfigResolver, ConfigSources, DirKind, Log, LogConfig, LogDir, LogDirOptions, OffsetCheckpoint,
     TopicPartition, parse_dir_name,
 };
 
@@ -281,13 +282,13 @@ pub(crate) fn warn_damaged(damage: &kseg_format::CheckpointError, access: Access
 
 /// Checks that `path` is a data directory, before anything is created in it.
 pub(crate) fn check(path: &Path, access: Access, backend: &dyn Backend) -> Result<()> {
-    let reason = match LogDir::look(backend, path)? {
-        DirLook::DataDir => return Ok(()),
-        DirLook::Missing | DirLook::Empty if access == Access::Create => return Ok(()),
-        DirLook::Missing => "it does not exist".to_owned(),
-        DirLook::File => "it is a file".to_owned(),
-        DirLook::Empty => "it is empty".to_owned(),
-        DirLook::Partition => partition_folder(path),
+    let reason = match LogDir::inspect(backend, path)? {
+        DirContents::DataDir => return Ok(()),
+        DirContents::Missing | DirContents::Empty if access == Access::Create => return Ok(()),
+        DirContents::Missing => "it does not exist".to_owned(),
+        DirContents::File => "it is a file".to_owned(),
+        DirContents::Empty => "it is empty".to_owned(),
+        DirContents::Partition => partition_folder(path),
         _ => "it has no partition folders or Kafka files such as meta.properties".to_owned(),
     };
     Err(Error::invalid(path, format!("not a data directory: {reason}")))

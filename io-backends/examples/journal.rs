@@ -13,7 +13,7 @@ use std::thread;
 
 use bytes::Bytes;
 use kseg_io_backends::{
-    Appender, Backend, BackendSpec, Durability, Held, IoError, OpenHow, RawFile, Verdict, appender,
+    Appender, Backend, BackendSpec, Held, IoError, OpenHow, RawFile, SyncHandle, Verdict, appender,
 };
 
 /// The size of an entry's header: its length, and a checksum to detect torn writes.
@@ -44,7 +44,7 @@ impl Journal {
     }
 
     /// Appends an entry. It is readable immediately, and durable when the handle resolves.
-    fn append(&self, entry: &[u8]) -> Result<Durability, IoError> {
+    fn append(&self, entry: &[u8]) -> Result<SyncHandle, IoError> {
         let mut head = [0; HEAD as usize];
         head[..4].copy_from_slice(&(entry.len() as u32).to_be_bytes());
         head[4..].copy_from_slice(&sum(entry).to_be_bytes());
@@ -120,7 +120,7 @@ fn run(dir: &Path, spec: &str) -> Result<Vec<String>, Box<dyn Error>> {
     }
     let journal = Journal::open(&opened.backend, dir)?;
     let known = journal.entries()?.len();
-    let handles: Vec<Durability> = (known..known + 10)
+    let handles: Vec<SyncHandle> = (known..known + 10)
         .map(|number| journal.append(format!("entry {number}").as_bytes()))
         .collect::<Result<_, IoError>>()?;
     // One sync covers all handles. They can also be awaited.

@@ -18,7 +18,7 @@ use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 
-use crate::append::group_commit::Durability;
+use crate::append::group_commit::SyncHandle;
 use crate::append::marks::Marks;
 use crate::append::plain::PlainAppender;
 use crate::append::queued::QueuedAppender;
@@ -84,8 +84,8 @@ pub trait Appender: Debug + Send + Sync {
     /// sync.
     ///
     /// The handle fails with [`Verdict::Misuse`](crate::Verdict::Misuse) if those bytes have not been
-    /// appended yet. See [`Durability`].
-    fn durability(self: Arc<Self>, upto: u64) -> Durability;
+    /// appended yet. See [`SyncHandle`].
+    fn durability(self: Arc<Self>, upto: u64) -> SyncHandle;
 
     /// Truncates the file to `len` bytes, after waiting for any running sync.
     ///
@@ -115,7 +115,7 @@ impl dyn Appender {
     ///
     /// # Errors
     /// Same as [`Appender::append`]. The handle reports sync errors.
-    pub fn append_durable(self: &Arc<Self>, data: Gather) -> Result<(Range<u64>, Durability), IoError> {
+    pub fn append_durable(self: &Arc<Self>, data: Gather) -> Result<(Range<u64>, SyncHandle), IoError> {
         // Read before the append, so that the handle detects a truncation immediately after it.
         let cuts = self.marks().cuts();
         let range = self.append(data)?;

@@ -61,7 +61,7 @@ mod ticket;
 pub use crate::sync::spawn_blocking;
 pub use crate::{
     align::Align,
-    append::group_commit::Durability,
+    append::group_commit::{Durability, SyncHandle},
     append::marks::Marks,
     append::sendfile::send,
     append::{Appender, appender},

@@ -7,7 +7,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::thread;
 
-use kseg_log::{BatchWriter, Isolation, Log, Offset, OpenOptions, WriterOptions};
+use kseg_log::append::WriterOptions;
+use kseg_log::{BatchWriter, Isolation, Log, Offset, OpenOptions};
 
 fn run(count: i64) -> Result<Vec<(Offset, String)>, Box<dyn Error>> {
     let backend = kseg_io_backends::open("memory")?;

@@ -11,10 +11,12 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
 use std::thread::{self, Thread};
 
-use kseg_log::{
-    BatchOptions, BytesMut, Isolation, LeaderEpoch, Log, LogConfig, LogDir, LogDirOptions, Offset, Origin,
-    RecordBatchBuilder, ThreadScheduler, TopicPartition, TransactionVersion,
-};
+use kseg_log::append::Origin;
+use kseg_log::broker::TransactionVersion;
+use kseg_log::directory::TopicPartition;
+use kseg_log::record::{BatchOptions, BytesMut, LeaderEpoch, RecordBatchBuilder};
+use kseg_log::runtime::ThreadScheduler;
+use kseg_log::{Isolation, Log, LogConfig, LogDir, LogDirOptions, Offset};
 
 /// A directory with one partition.
 struct Wal {

@@ -1,8 +1,8 @@
 //! Log and data directory configuration, using Kafka's keys.
 //!
-//! Each field is named after its key, with underscores for dots. Parsing and printing are generated from one
-//! table at the end of this file. [`LogConfig::validate`] checks ranges and cross-key rules, including for
-//! values set in code.
+//! [`LogConfig`] holds a topic's keys and [`BrokerConfig`] a broker's. Each field is named after its key, with underscores
+//! for dots. [`LogConfig::validate`] checks ranges and cross-key rules, including for values set in code.
+//! [`ConfigResolver`] determines the configuration of the topics in an existing directory.
 
 mod broker;
 mod cluster;
@@ -17,7 +17,7 @@ mod value;
 
 use kseg_format::TimestampType;
 
-use crate::error::ConfigError;
+pub use crate::error::ConfigError;
 pub use broker::BrokerConfig;
 pub use cluster::{AssignedReplica, ClusterMetadata, NodeAssignment};
 pub(crate) use resolved::pairs;

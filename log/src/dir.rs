@@ -45,7 +45,7 @@ mod truncate;
 
 pub use compaction::Compaction;
 pub use inspect::DirContents;
-pub use load::{LoadOptions, LoadSummary, Loaded};
+pub use load::{LoadOptions, LoadProgress, LoadSummary};
 pub use metrics::{DirMetrics, LogMetrics, Metrics};
 pub use options::LogDirOptions;
 pub use shutdown::ShutdownReport;
@@ -88,7 +88,10 @@ const MARKER_SIZE_MAX: u64 = 64 * 1024;
 /// ```rust
 /// use std::path::Path;
 /// use std::sync::Arc;
-/// use kseg_log::{BatchWriter, BrokerConfig, LoadOptions, LogDir, LogDirOptions, TopicPartition, WriterOptions};
+/// use kseg_log::append::WriterOptions;
+/// use kseg_log::config::BrokerConfig;
+/// use kseg_log::directory::{LoadOptions, TopicPartition};
+/// use kseg_log::{BatchWriter, LogDir, LogDirOptions};
 ///
 /// fn main() -> Result<(), Box<dyn std::error::Error>> {
 ///     let backend = kseg_io_backends::open("memory")?;

@@ -10,7 +10,8 @@ use kseg_io_backends::{Backend, MemoryBackend};
 use loom::model::Builder;
 use loom::thread::{self, JoinHandle};
 
-use crate::{Log, LogConfig, LogDirOptions, ManualClock, ManualScheduler, OpenOptions};
+use crate::runtime::{ManualClock, ManualScheduler};
+use crate::{Log, LogConfig, LogDirOptions, OpenOptions};
 
 /// Loom counts stack sizes in words, so this is 1 MiB on a 64-bit target.
 const STACK_WORDS: usize = 1 << 17;

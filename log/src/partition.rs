@@ -370,6 +370,7 @@ pub(crate) fn batch_size_max(config: &LogConfig) -> u64 {
     u64::try_from(config.max_message_bytes).unwrap_or(0)
 }
 
+/// # Properties and configuration
 impl Log {
     /// Returns the partition directory.
     pub fn dir(&self) -> &Path {
@@ -393,8 +394,13 @@ impl Log {
 
     /// Returns the most recent error from a background task, such as the flush after a roll, a file deletion
     /// or a checkpoint write. Only reopening the log clears it.
-    pub fn last_trouble(&self) -> Option<BackgroundError> {
+    pub fn last_background_error(&self) -> Option<BackgroundError> {
         self.inner.background_errors.last()
+    }
+
+    /// The former name of [`last_background_error`](Self::last_background_error).
+    pub fn last_trouble(&self) -> Option<BackgroundError> {
+        self.last_background_error()
     }
 
     /// Returns the current configuration.

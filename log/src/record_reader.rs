@@ -17,12 +17,26 @@ use crate::partition::read::Isolation;
 use crate::partition::waiters::{Condition, Readable};
 use crate::partition::{Inner, Log};
 
+/// # Reading records
 impl Log {
     /// Returns a reader of the records from `offset` on.
     ///
     /// # Errors
     /// [`Error::OffsetOutOfRange`] if `offset` is below the log start offset or above the log end offset.
     /// [`Error::Closed`] if the log is closed.
+    ///
+    /// # Examples
+    /// ```
+    /// # mod fixture { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/doctest/fixture.rs")); }
+    /// # let log = fixture::log(&["a", "b", "c"])?;
+    /// use kseg_log::{Isolation, Offset};
+    ///
+    /// // The log holds "a", "b" and "c" at offsets 0 to 2.
+    /// let records: Vec<_> = log.records(Offset::new(1), Isolation::LogEnd)?.collect::<Result<_, _>>()?;
+    /// assert_eq!(records.len(), 2);
+    /// assert_eq!(records[0].value, Some("b".into()));
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     pub fn records(&self, offset: Offset, isolation: Isolation) -> Result<RecordReader> {
         RecordReader::new(self.inner.clone(), offset, isolation)
     }
@@ -32,6 +46,19 @@ impl Log {
     ///
     /// # Errors
     /// [`Error::Segment`] if an index or batch cannot be read. [`Error::Closed`] if the log is closed.
+    ///
+    /// # Examples
+    /// ```
+    /// # mod fixture { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/doctest/fixture.rs")); }
+    /// # let log = fixture::log(&["a", "b", "c"])?;
+    /// use kseg_log::record::Timestamp;
+    /// use kseg_log::{Isolation, Offset};
+    ///
+    /// // The records at offsets 0 to 2 have the timestamps 1000, 2000 and 3000.
+    /// let reader = log.records_since(Timestamp::new(1500), Isolation::LogEnd)?;
+    /// assert_eq!(reader.next_offset(), Offset::new(1));
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     pub fn records_since(&self, timestamp: Timestamp, isolation: Isolation) -> Result<RecordReader> {
         self.inner.check_open()?;
         let removals = || {
@@ -90,6 +117,22 @@ impl RecordReader {
     /// | [`Error::Overtaken`] | Retention or truncation passed the reader. [`seek`](Self::seek) to the offset in the error. |
     /// | [`Error::Segment`], [`Error::Io`] | A batch is corrupt or cannot be read. |
     /// | [`Error::Closed`] | The log was closed before the reader reached its end. |
+    ///
+    /// # Examples
+    /// ```
+    /// # mod fixture { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/doctest/fixture.rs")); }
+    /// # let log = fixture::log(&["a", "b", "c"])?;
+    /// use kseg_log::{Isolation, Offset};
+    ///
+    /// // The log holds "a", "b" and "c" at offsets 0 to 2.
+    /// let mut reader = log.records(Offset::ZERO, Isolation::LogEnd)?;
+    /// let mut values = Vec::new();
+    /// while let Some(record) = reader.next_ref()? {
+    ///     values.extend_from_slice(record.value().unwrap_or_default());
+    /// }
+    /// assert_eq!(values, b"abc");
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     #[inline(always)]
     pub fn next_ref(&mut self) -> Result<Option<Record<'_>>> {
         if !self.buffer.has_record() && !self.advance().map_err(|error| *error)? {
@@ -117,6 +160,19 @@ impl RecordReader {
     ///
     /// # Errors
     /// See [`Log::records`].
+    ///
+    /// # Examples
+    /// ```
+    /// # mod fixture { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/doctest/fixture.rs")); }
+    /// # let log = fixture::log(&["a", "b", "c"])?;
+    /// use kseg_log::{Isolation, Offset};
+    ///
+    /// // The log holds "a", "b" and "c" at offsets 0 to 2.
+    /// let mut reader = log.records(Offset::ZERO, Isolation::LogEnd)?;
+    /// reader.seek(Offset::new(2))?;
+    /// assert_eq!(reader.next_ref()?.and_then(|record| record.value()), Some(&b"c"[..]));
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     pub fn seek(&mut self, offset: Offset) -> Result<()> {
         *self = Self::new(self.source.log.clone(), offset, self.source.seen.isolation)?;
         Ok(())
@@ -124,6 +180,23 @@ impl RecordReader {
 
     /// Returns a handle that completes when the reader can make progress. The next read may still return
     /// `None`, for example if the log grew only by a transaction marker.
+    ///
+    /// # Examples
+    /// ```
+    /// # mod fixture { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/doctest/fixture.rs")); }
+    /// # let log = fixture::log(&["a", "b", "c"])?;
+    /// use kseg_log::{Isolation, Offset};
+    ///
+    /// let mut reader = log.records(Offset::ZERO, Isolation::HighWatermark)?;
+    /// assert!(reader.next_ref()?.is_none()); // no record is committed yet
+    ///
+    /// let shared = log.clone();
+    /// let committer = std::thread::spawn(move || shared.advance_high_watermark(shared.log_end_offset()));
+    /// reader.readable().wait()?; // or `.await`
+    /// assert!(reader.next_ref()?.is_some());
+    /// # committer.join().unwrap();
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     pub fn readable(&self) -> Readable {
         self.source.readable(&self.buffer)
     }

@@ -1,6 +1,13 @@
-//! Services that logs depend on: time, background tasks and random numbers.
+//! Services that logs depend on: file I/O, time and background tasks.
+//!
+//! [`OpenOptions`](crate::OpenOptions) takes a [`Backend`], a [`Clock`] and a [`Scheduler`]. Use [`ManualClock`] and
+//! [`ManualScheduler`] for deterministic tests.
 
 pub(crate) mod background_error;
 pub(crate) mod clock;
 pub(crate) mod random;
 pub(crate) mod scheduler;
+
+pub use clock::{Clock, ManualClock, SystemClock};
+pub use kseg_io_backends::{Backend, IoError};
+pub use scheduler::{InlineScheduler, ManualScheduler, Scheduler, Task, ThreadScheduler};

@@ -176,8 +176,13 @@ impl Segment {
     ///
     /// Use this after scanning a segment whose batches are durable. The file is reopened on demand. The
     /// indexes stay mapped, and existing [`FileRegion`](crate::FileRegion)s stay readable.
-    pub fn let_go(&self) -> bool {
+    pub fn release_file(&self) -> bool {
         !self.indexes().active && self.log.rest()
+    }
+
+    /// The former name of [`release_file`](Self::release_file).
+    pub fn let_go(&self) -> bool {
+        self.release_file()
     }
 
     /// Closes the segment. Adds the final time index entry, trims unused space from the files and syncs the

@@ -245,7 +245,7 @@ fn inspect(backend: &dyn Backend, path: &Path) -> Result<LogConfig> {
     if path.parent().is_some_and(|parent| has(parent, LogDir::TOPICS_FILE)) {
         return refuse("the path is inside another store; open its parent or use a separate directory");
     }
-    match LogDir::look(backend, path)? {
+    match LogDir::inspect(backend, path)? {
         DirContents::DataDir => {
             let resolver = ConfigResolver::read(backend, path, &ConfigSources::default())?;
             if resolver.is_broker_dir() {

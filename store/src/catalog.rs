@@ -382,9 +382,9 @@ impl Catalog {
 
     /// Collects the errors of tasks that the directory and its logs scheduled themselves.
     pub(crate) fn poll_errors(&self) {
-        self.errors.push_if_new(self.dir.path(), self.dir.last_trouble());
+        self.errors.push_if_new(self.dir.path(), self.dir.last_background_error());
         for topic in self.topics() {
-            topic.logs().for_each(|log| self.errors.push_if_new(log.dir(), log.last_trouble()));
+            topic.logs().for_each(|log| self.errors.push_if_new(log.dir(), log.last_background_error()));
         }
     }
 

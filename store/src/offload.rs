@@ -6,9 +6,10 @@ use std::path::Path;
 use std::sync::Arc;
 
 use kseg_format::{Batch, Offset, Timestamp, Uuid};
+use kseg_log::cleanup::{RetentionLimit, plan_retention};
 use kseg_log::file_scan::image::Offloaded;
 use kseg_log::reader_parts::RecordBuffer;
-use kseg_log::{Limit, Log, LogConfig, SegmentFacts, decide};
+use kseg_log::{Log, LogConfig, SegmentFacts};
 
 use crate::archive::{Attached, Chunk, Chunks, Key, archive_error};
 use crate::reserve::Permit;
@@ -92,17 +93,17 @@ impl Offload {
     }
 
     /// Returns the offset after the segments below `archived` that `limit` selects, if there are any.
-    fn select(&self, archived: Offset, limit: Limit) -> Result<Option<Offset>> {
+    fn select(&self, archived: Offset, limit: RetentionLimit) -> Result<Option<Offset>> {
         let (sealed, _) = self.log.sealed_segments()?;
         let facts = sealed.iter().map(|one| {
             let time_ms = match limit {
-                Limit::Time { .. } => one.segment().retention_time_ms().map_err(Error::storage)?,
+                RetentionLimit::Time { .. } => one.segment().retention_time_ms().map_err(Error::storage)?,
                 _ => 0,
             };
             let (base_offset, end_offset) = (one.base_offset(), one.end_offset());
             Ok::<_, Error>(SegmentFacts { base_offset, end_offset, size: one.size(), last: false, time_ms })
         });
-        let count = decide(facts, archived.min(self.log.last_stable_offset()), limit)?.count;
+        let count = plan_retention(facts, archived.min(self.log.last_stable_offset()), limit)?.count;
         let start = self.log.log_start_offset();
         let Some(end) = sealed[..count].last().map(|last| last.end_offset()).filter(|&end| end > start)
         else {
@@ -112,9 +113,9 @@ impl Offload {
         Ok(self.log.aborted_transactions(start, end)?.is_empty().then_some(end))
     }
 
-    fn size_limit(&self) -> Option<Limit> {
+    fn size_limit(&self) -> Option<RetentionLimit> {
         let (total, limit) = (self.log.size(), local_limits(&self.log.config()).0?);
-        (total >= limit).then_some(Limit::Size { total, limit: limit.cast_signed() })
+        (total >= limit).then_some(RetentionLimit::Size { total, limit: limit.cast_signed() })
     }
 
     /// Returns whether an upload would let the size limit delete a segment. The deletion reports any error.
@@ -135,7 +136,7 @@ impl Offload {
     pub(crate) fn delete_local(&self, archived: Offset) -> Result<bool> {
         let Some(archive) = &self.archive else { return Ok(false) };
         let age = local_limits(&self.log.config()).1;
-        let age = age.map(|limit_ms| Limit::Time { now_ms: self.log.now_ms(), limit_ms });
+        let age = age.map(|limit_ms| RetentionLimit::Time { now_ms: self.log.now_ms(), limit_ms });
         let mut end = None;
         for limit in self.size_limit().into_iter().chain(age) {
             end = end.max(self.select(archived, limit)?);

@@ -1,7 +1,8 @@
 //! Shrinking a segment that cannot be deleted whole: most of its records are deleted, or it far exceeds the size limit.
 
 use kseg_format::{Batches, Offset};
-use kseg_log::{Finished, Isolation, Log, Sealed};
+use kseg_log::cleanup::SealedSegment;
+use kseg_log::{Finished, Isolation, Log};
 
 use crate::deletion::{RECLAIM_BYTES, deleted_bytes};
 use crate::maintenance::SEGMENT_BYTES_MIN;
@@ -48,7 +49,7 @@ pub(crate) fn shrink(log: &Log, apply_limit: bool) -> Result<()> {
 }
 
 /// Returns the base offset of the last batch of the oldest segment that starts at or before the byte `position`.
-fn batch_at(log: &Log, oldest: &Sealed, position: u64) -> Result<Offset> {
+fn batch_at(log: &Log, oldest: &SealedSegment, position: u64) -> Result<Offset> {
     let mut found = oldest.base_offset();
     let (mut low, mut high) = (log.log_start_offset().get(), oldest.end_offset().get());
     while low < high {
@@ -66,7 +67,7 @@ fn batch_at(log: &Log, oldest: &Sealed, position: u64) -> Result<Offset> {
     Ok(found)
 }
 
-fn copy_from(log: &Log, oldest: &Sealed, base: Offset) -> Result<Finished> {
+fn copy_from(log: &Log, oldest: &SealedSegment, base: Offset) -> Result<Finished> {
     let copy = log.begin_replacement(base)?;
     // The first batch may begin below the log start offset.
     let mut next = base.max(log.log_start_offset());

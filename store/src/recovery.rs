@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 
-use kseg_log::{LoadOptions, Loaded};
+use kseg_log::LoadOptions;
+use kseg_log::directory::LoadProgress;
 
 use crate::store::Shared;
 use crate::sync::Mutex;
@@ -34,7 +35,7 @@ pub(crate) fn recover(store: &Arc<Shared>, backend: &dyn Backend, threads: usize
     }
     store.catalog.resume_deletions()?;
     let present = Mutex::new(BTreeSet::new());
-    let progress = |loaded: Loaded<'_>| _ = present.lock().insert(loaded.partition.clone());
+    let progress = |loaded: LoadProgress<'_>| _ = present.lock().insert(loaded.partition.clone());
     let loaded = dir.load_all(LoadOptions { threads, progress: &progress, ..LoadOptions::default() })?;
     Error::combine(loaded.failed.into_iter().map(|(_, error)| error.into()).collect())?;
     let mut warnings: Vec<_> = dir.damaged_checkpoints().iter().map(ToString::to_string).collect();

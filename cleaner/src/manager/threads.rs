@@ -37,7 +37,7 @@ pub struct Totals {
     pub yielded: Duration,
     /// The number of cleaner threads that panicked.
     pub dead_threads: u64,
-    /// The number of errors from log selection, rounds, checkpoints and retention. [`Manager::last_trouble`]
+    /// The number of errors from log selection, rounds, checkpoints and retention. [`Manager::last_failure`]
     /// returns the latest.
     pub troubles: u64,
 }

@@ -2,7 +2,7 @@
 //!
 //! At most one sync runs at a time. A thread that blocks while none is running becomes the leader and syncs
 //! all bytes accepted so far. Later arrivals wait for it, and the first that needs more leads the next sync.
-//! An awaited [`Durability`] handle is served by a leader, or by a background thread if there is none.
+//! An awaited [`SyncHandle`] handle is served by a leader, or by a background thread if there is none.
 //!
 //! Invariants, each modelled in `tests/loom.rs`:
 //! - A write is acknowledged only by a sync that started after it.
@@ -271,14 +271,17 @@ fn outcome(on: &dyn SyncTarget, wanted: SyncRequest) -> Option<Result<u64, IoErr
 /// - The file was truncated in the meantime, at any position.
 /// - The bytes had not been appended when the handle was created.
 #[must_use = "the handle does not start a sync until it is waited on or awaited"]
-pub struct Durability {
+pub struct SyncHandle {
     on: Arc<dyn SyncTarget>,
     wanted: SyncRequest,
     /// The waiter ID, assigned on the first pending poll.
     id: Option<u64>,
 }
 
-impl Durability {
+/// The former name of [`SyncHandle`].
+pub type Durability = SyncHandle;
+
+impl SyncHandle {
     pub(crate) fn new(on: Arc<dyn SyncTarget>, upto: u64) -> Self {
         let cuts = on.state().marks.cuts();
         // Load the mark after the counter: at worst, a harmless truncation in between is reported.
@@ -301,7 +304,7 @@ impl Durability {
     /// other thread is running one.
     ///
     /// # Errors
-    /// Fails if the bytes are not known to be durable. [`Durability`] lists the causes.
+    /// Fails if the bytes are not known to be durable. [`SyncHandle`] lists the causes.
     pub fn wait(self) -> Result<u64, IoError> {
         GroupCommit::wait(&*self.on, self.wanted)
     }
@@ -312,7 +315,7 @@ impl Durability {
     }
 }
 
-impl Future for Durability {
+impl Future for SyncHandle {
     type Output = Result<u64, IoError>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
@@ -347,7 +350,7 @@ impl Future for Durability {
     }
 }
 
-impl Drop for Durability {
+impl Drop for SyncHandle {
     fn drop(&mut self) {
         if let Some(id) = self.id {
             let mut state = self.on.state().committer.state.lock();
@@ -357,9 +360,9 @@ impl Drop for Durability {
     }
 }
 
-impl fmt::Debug for Durability {
+impl fmt::Debug for SyncHandle {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Durability")
+        f.debug_struct("SyncHandle")
             .field("position", &self.position())
             .field("answer", &self.check())
             .finish()

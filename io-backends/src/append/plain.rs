@@ -9,7 +9,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use crate::append::group_commit::{Durability, GroupCommit, SyncTarget};
+use crate::append::group_commit::{GroupCommit, SyncHandle, SyncTarget};
 use crate::append::marks::Marks;
 use crate::append::preallocate::Preallocator;
 use crate::append::state::FileState;
@@ -128,8 +128,8 @@ impl Appender for PlainAppender {
         self.state.check("write")
     }
 
-    fn durability(self: Arc<Self>, upto: u64) -> Durability {
-        Durability::new(self, upto)
+    fn durability(self: Arc<Self>, upto: u64) -> SyncHandle {
+        SyncHandle::new(self, upto)
     }
 
     fn truncate(&self, len: u64) -> Result<(), IoError> {

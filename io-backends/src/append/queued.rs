@@ -27,7 +27,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::align::Align;
-use crate::append::group_commit::{Durability, GroupCommit, SyncTarget};
+use crate::append::group_commit::{GroupCommit, SyncHandle, SyncTarget};
 use crate::append::in_flight::InFlightWrites;
 use crate::append::marks::Marks;
 use crate::append::preallocate::Preallocator;
@@ -441,8 +441,8 @@ impl Appender for QueuedAppender {
         self.settle_all(&mut self.writer.lock())
     }
 
-    fn durability(self: Arc<Self>, upto: u64) -> Durability {
-        Durability::new(self, upto)
+    fn durability(self: Arc<Self>, upto: u64) -> SyncHandle {
+        SyncHandle::new(self, upto)
     }
 
     fn truncate(&self, len: u64) -> Result<(), IoError> {

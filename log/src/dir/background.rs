@@ -39,7 +39,7 @@ impl LogDir {
     /// effect are listed in [`warnings`](Self::warnings).
     ///
     /// An error does not stop a task. The most recent one is available from
-    /// [`last_trouble`](Self::last_trouble).
+    /// [`last_background_error`](Self::last_background_error).
     ///
     /// Source: Kafka `LogManager.startupWithConfigOverrides`.
     pub fn start_background(&self, config: &BrokerConfig) {
@@ -86,8 +86,13 @@ impl LogDir {
     }
 
     /// Returns the most recent error from the directory's background tasks.
-    pub fn last_trouble(&self) -> Option<BackgroundError> {
+    pub fn last_background_error(&self) -> Option<BackgroundError> {
         self.inner.background_errors.last()
+    }
+
+    /// The former name of [`last_background_error`](Self::last_background_error).
+    pub fn last_trouble(&self) -> Option<BackgroundError> {
+        self.last_background_error()
     }
 }
 

@@ -89,7 +89,7 @@ impl LogDir {
     /// Attaches a cleaner, replacing the previous one. The cleaner receives every log that is open or is opened later, and
     /// is notified of truncations, deletions, moves and configuration changes.
     ///
-    /// Errors are reported by [`last_trouble`](Self::last_trouble).
+    /// Errors are reported by [`last_background_error`](Self::last_background_error).
     pub fn set_compaction(&self, compaction: Option<Arc<dyn Compaction>>) {
         let dir = &self.inner;
         if let Some(compaction) = &compaction {
@@ -113,6 +113,7 @@ impl LogDir {
     }
 }
 
+/// # Compaction: directory and timestamps
 impl Log {
     /// Returns the identity of the log's data directory, or `None` if the log was not opened by a [`LogDir`].
     pub fn dir_anchor(&self) -> Option<&DirAnchor> {

@@ -12,7 +12,7 @@ use super::folders::is_known_name;
 use crate::error::Result;
 use crate::topic_name::{check_topic_name, parse_dir_name};
 
-/// The contents of a path, as classified by [`LogDir::look`].
+/// The contents of a path, as classified by [`LogDir::inspect`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum DirContents {
@@ -38,7 +38,7 @@ impl LogDir {
     ///
     /// # Errors
     /// [`Error::Io`](crate::Error::Io) if the directory cannot be listed.
-    pub fn look(backend: &dyn Backend, path: &Path) -> Result<DirContents> {
+    pub fn inspect(backend: &dyn Backend, path: &Path) -> Result<DirContents> {
         let names = backend.names();
         match names.stat(path)? {
             None => return Ok(DirContents::Missing),
@@ -63,6 +63,11 @@ impl LogDir {
         // A new file system contains `lost+found`.
         let empty = entries.iter().all(|entry| entry.name == "lost+found");
         Ok(if empty { DirContents::Empty } else { DirContents::Other })
+    }
+
+    /// The former name of [`inspect`](Self::inspect).
+    pub fn look(backend: &dyn Backend, path: &Path) -> Result<DirContents> {
+        Self::inspect(backend, path)
     }
 }
 

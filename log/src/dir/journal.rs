@@ -41,7 +41,9 @@ impl LogDir {
     /// # Examples
     ///
     /// ```
-    /// use kseg_log::{BatchWriter, LogDir, LogDirOptions, TopicPartition, WriterOptions};
+    /// use kseg_log::append::WriterOptions;
+    /// use kseg_log::directory::TopicPartition;
+    /// use kseg_log::{BatchWriter, LogDir, LogDirOptions};
     ///
     /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// let dir = LogDir::open("/data".as_ref(), LogDirOptions::new(kseg_io_backends::open("memory")?))?;

@@ -22,7 +22,7 @@ pub struct LoadOptions<'a> {
     /// renamed to `-stray` instead of being opened. Default: always false.
     pub is_stray: &'a (dyn Fn(&TopicPartition, Option<Uuid>) -> bool + Sync),
     /// A callback invoked on the loading thread after each attempt to open a log. Default: does nothing.
-    pub progress: &'a (dyn Fn(Loaded<'_>) + Sync),
+    pub progress: &'a (dyn Fn(LoadProgress<'_>) + Sync),
 }
 
 impl Default for LoadOptions<'_> {
@@ -39,7 +39,7 @@ impl fmt::Debug for LoadOptions<'_> {
 
 /// A progress report for one attempt to open a log.
 #[derive(Clone, Copy, Debug)]
-pub struct Loaded<'a> {
+pub struct LoadProgress<'a> {
     /// The partition.
     pub partition: &'a TopicPartition,
     /// The number of logs processed so far in this data directory, including this one.
@@ -96,6 +96,19 @@ impl LogDir {
     /// returned in the summary.
     ///
     /// Source: Kafka `LogManager.loadLogs`.
+    ///
+    /// # Examples
+    /// ```
+    /// # mod fixture { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/doctest/fixture.rs")); }
+    /// # let dir = fixture::dir()?;
+    /// use kseg_log::directory::LoadOptions;
+    ///
+    /// let summary = dir.load_all(LoadOptions { threads: 4, ..LoadOptions::default() })?;
+    /// for (partition, error) in &summary.failed {
+    ///     eprintln!("cannot open {partition}: {error}");
+    /// }
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     pub fn load_all(&self, options: LoadOptions<'_>) -> Result<LoadSummary> {
         let inside = self.inner.serve()?;
         let partitions = self.inner.track_health(self.partitions())?;
@@ -114,7 +127,7 @@ impl LogDir {
                 Ok(Some(log)) => Ok(&**log),
                 Err(error) => Err(error),
             };
-            (options.progress)(Loaded { partition, done, of: partitions.len(), result: log });
+            (options.progress)(LoadProgress { partition, done, of: partitions.len(), result: log });
             let mut summary = summary.lock();
             match loaded {
                 Ok(_) => summary.opened += 1,

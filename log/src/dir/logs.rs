@@ -38,6 +38,19 @@ impl LogDir {
     ///
     /// # Errors
     /// [`Error::TopicName`] for an invalid topic name, [`Error::Offline`], or an error from [`Log::open`].
+    ///
+    /// # Examples
+    /// ```
+    /// # mod fixture { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/doctest/fixture.rs")); }
+    /// # let dir = fixture::dir()?;
+    /// use kseg_log::directory::TopicPartition;
+    ///
+    /// let partition = TopicPartition::new("orders", 0);
+    /// assert!(dir.get(&partition)?.is_none());
+    /// let log = dir.get_or_create(&partition, None)?;
+    /// assert!(log.dir().ends_with("orders-0"));
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     pub fn get_or_create(&self, partition: &TopicPartition, config: Option<LogConfig>) -> Result<Arc<Log>> {
         self.inner.get_or_create(partition, config)
     }

@@ -6,7 +6,7 @@ use kseg_format::{Offset, TopicPartition};
 
 use crate::dir::LogDir;
 use crate::partition::Log;
-use crate::partition::counters::Counts;
+use crate::partition::counters::LogCounters;
 use crate::sync::Ordering;
 
 /// A snapshot of the metrics of data directories and their open logs.
@@ -18,7 +18,7 @@ pub struct Metrics {
     /// The metrics of each open log, sorted by partition within a directory.
     pub logs: Vec<LogMetrics>,
     /// Counts of rejected appends and of flushes since the directories were opened.
-    pub counts: Counts,
+    pub counts: LogCounters,
 }
 
 impl Metrics {
@@ -78,7 +78,7 @@ pub struct LogMetrics {
 
 impl LogDir {
     /// Returns the directory's counters. Unlike [`metrics`](Self::metrics), this never waits for a writer.
-    pub fn counts(&self) -> Counts {
+    pub fn counts(&self) -> LogCounters {
         self.inner.health.counters.counts()
     }
 
@@ -99,6 +99,7 @@ impl LogDir {
     }
 }
 
+/// # Status
 impl Log {
     /// Returns the number of segments. Does no I/O.
     pub fn segment_count(&self) -> usize {

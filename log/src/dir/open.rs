@@ -84,7 +84,7 @@ impl LogDir {
             Some(stat) if stat.kind != Kind::Dir => {
                 return Err(Error::NotADirectory { path: path.to_path_buf(), found: "a file" });
             }
-            Some(_) if LogDir::look(&*options.backend, path)? == DirContents::Partition => {
+            Some(_) if LogDir::inspect(&*options.backend, path)? == DirContents::Partition => {
                 return Err(Error::PartitionFolder { path: path.to_path_buf() });
             }
             Some(_) => {}

@@ -40,8 +40,13 @@ impl LogDir {
     /// Those of [`delete`](Self::delete).
     ///
     /// Source: Kafka `LogManager.asyncDelete` with `isStray`.
-    pub fn set_aside(&self, partition: &TopicPartition) -> Result<bool> {
+    pub fn mark_stray(&self, partition: &TopicPartition) -> Result<bool> {
         Ok(self.inner.rename_away(partition, DirKind::Stray, true)?.is_some())
+    }
+
+    /// The former name of [`mark_stray`](Self::mark_stray).
+    pub fn set_aside(&self, partition: &TopicPartition) -> Result<bool> {
+        self.mark_stray(partition)
     }
 
     /// Reads the topic id from the partition's `partition.metadata`. Returns `None` if the file does not

@@ -37,6 +37,15 @@ impl LogDir {
     /// # Errors
     /// [`Error::Io`] if a checkpoint or the marker cannot be written. Logs that fail to close are listed in
     /// the report.
+    ///
+    /// # Examples
+    /// ```
+    /// # mod fixture { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/doctest/fixture.rs")); }
+    /// # let dir = fixture::dir()?;
+    /// let report = dir.shutdown()?;
+    /// assert!(report.clean); // the next open needs no recovery
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     pub fn shutdown(&self) -> Result<ShutdownReport> {
         let dir = &self.inner;
         let mut stopped = dir.stopped.lock();

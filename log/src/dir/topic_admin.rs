@@ -87,6 +87,18 @@ impl LogDir {
     ///
     /// After [`Error::Io`], or [`Error::NotADirectory`] for a file at a partition's path, the topic may
     /// already be registered. [`get_or_create`](Self::get_or_create) then creates the missing partitions.
+    ///
+    /// # Examples
+    /// ```
+    /// # mod fixture { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/doctest/fixture.rs")); }
+    /// # let dir = fixture::dir()?;
+    /// use kseg_log::directory::TopicPartition;
+    ///
+    /// dir.create_topic("orders", 3, [("retention.ms", "86400000")])?;
+    /// let log = dir.get(&TopicPartition::new("orders", 2))?.expect("the partition exists");
+    /// assert_eq!(log.config().retention_ms, 86_400_000);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     pub fn create_topic<'a>(
         &self,
         name: &str,
@@ -115,6 +127,16 @@ impl LogDir {
     /// an invalid configuration. Neither changes anything. [`Error::Io`] if a write fails.
     ///
     /// Source: Kafka `kafka-configs --alter`.
+    ///
+    /// # Examples
+    /// ```
+    /// # mod fixture { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/doctest/fixture.rs")); }
+    /// # let dir = fixture::dir()?;
+    /// dir.create_topic("orders", 1, [("retention.ms", "86400000")])?;
+    /// let topic = dir.alter_topic("orders", [("cleanup.policy", "compact")], ["retention.ms"])?;
+    /// assert_eq!(Vec::from_iter(topic.config.keys()), ["cleanup.policy"]);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     pub fn alter_topic<'a>(
         &self,
         name: &str,

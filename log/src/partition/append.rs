@@ -13,8 +13,8 @@ use tracing::info;
 use crate::error::{Error, Result};
 use crate::partition::append_cache::AppendCache;
 use crate::partition::background::Deferred;
-use crate::partition::group_commit::Durability;
-use crate::partition::marks::Place;
+use crate::partition::group_commit::FlushHandle;
+use crate::partition::marks::LogPosition;
 use crate::partition::producer_tracking::ProducerCheck;
 use crate::partition::{Inner, Log, Writer};
 use crate::producer::{ProducerBatch, TransactionRequest, TransactionVersion};
@@ -57,7 +57,7 @@ struct Analysis {
     /// Whether any batch has a producer ID.
     any_producer: bool,
     now_ms: i64,
-    /// Whether the caller requested a [`Durability`] handle.
+    /// Whether the caller requested a [`FlushHandle`] handle.
     durable: bool,
 }
 
@@ -72,7 +72,7 @@ impl Analysis {
 #[derive(Debug)]
 pub(crate) struct Appended {
     pub(crate) info: AppendInfo,
-    durability: Option<Durability>,
+    durability: Option<FlushHandle>,
     flush_due: bool,
 }
 
@@ -87,7 +87,7 @@ impl Appended {
     }
 
     /// Like [`finish`](Self::finish), but also returns a durability handle.
-    pub(crate) fn finish_durable(mut self, log: &Arc<Inner>) -> Result<(AppendInfo, Durability)> {
+    pub(crate) fn finish_durable(mut self, log: &Arc<Inner>) -> Result<(AppendInfo, FlushHandle)> {
         // An empty append gets a handle that is already complete.
         let durability = self.durability.take().unwrap_or_else(|| log.register_durability(Offset::ZERO));
         if self.flush_due {
@@ -97,6 +97,7 @@ impl Appended {
     }
 }
 
+/// # Appending
 impl Log {
     /// Appends batches as the partition leader, assigning offsets from the log end and setting `leader_epoch`
     /// on each.
@@ -129,6 +130,24 @@ impl Log {
     /// | [`Error::Closed`], [`Error::Offline`] | The log is closed, or its data directory is offline |
     ///
     /// Source: Kafka `UnifiedLog.appendAsLeader`.
+    ///
+    /// # Examples
+    /// ```
+    /// # mod fixture { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/doctest/fixture.rs")); }
+    /// # let log = fixture::log(&[])?;
+    /// use kseg_log::append::Origin;
+    /// use kseg_log::record::{BatchOptions, BytesMut, LeaderEpoch, RecordBatchBuilder, Timestamp};
+    /// use kseg_log::Offset;
+    ///
+    /// let mut builder = RecordBatchBuilder::new(BatchOptions::default());
+    /// builder.append(Some(Timestamp::new(1000)), Some(b"key"), Some(b"value"), &[])?;
+    /// let mut batch = BytesMut::new();
+    /// builder.finish(&mut batch)?;
+    ///
+    /// let info = log.append_as_leader(batch, LeaderEpoch::new(0), Origin::Client)?;
+    /// assert_eq!(info.first_offset, Some(Offset::ZERO));
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     pub fn append_as_leader(
         &self,
         batches: BytesMut,
@@ -163,7 +182,7 @@ impl Log {
     /// Appends like [`append_as_leader_in`](Log::append_as_leader_in), and returns a handle that completes
     /// when the records are durable.
     ///
-    /// Creating the handle does not start a flush. Call [`Durability::wait`] or await it.
+    /// Creating the handle does not start a flush. Call [`FlushHandle::wait`] or await it.
     ///
     /// # Errors
     /// The same as [`append_as_leader`](Log::append_as_leader). The handle reports errors from the flush it
@@ -172,7 +191,8 @@ impl Log {
     /// ```
     /// # use bytes::BytesMut;
     /// # use kseg_format::{BatchOptions, LeaderEpoch, Origin, RecordBatchBuilder, Timestamp};
-    /// # use kseg_log::{Log, OpenOptions, TransactionVersion};
+    /// # use kseg_log::broker::TransactionVersion;
+    /// # use kseg_log::{Log, OpenOptions};
     /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// # let log = Log::open(std::path::Path::new("/data/orders-0"), OpenOptions::new(kseg_io_backends::open("memory")?))?;
     /// # let mut builder = RecordBatchBuilder::new(BatchOptions::default());
@@ -193,7 +213,7 @@ impl Log {
         leader_epoch: LeaderEpoch,
         origin: Origin,
         request: impl Into<TransactionRequest>,
-    ) -> Result<(AppendInfo, Durability)> {
+    ) -> Result<(AppendInfo, FlushHandle)> {
         let size = batches.len();
         let appended = self.lead(batches, leader_epoch, origin, request.into(), true);
         let durable = appended.and_then(|a| a.finish_durable(&self.inner));
@@ -312,7 +332,7 @@ impl Log {
         &self,
         batches: Bytes,
         leader_epoch: LeaderEpoch,
-    ) -> Result<(AppendInfo, Durability)> {
+    ) -> Result<(AppendInfo, FlushHandle)> {
         let size = batches.len();
         let appended = self.follow(batches, leader_epoch, true);
         let durable = appended.and_then(|a| a.finish_durable(&self.inner));
@@ -627,7 +647,7 @@ impl Inner {
             cache = self.take_append_cache(writer)?;
         }
         let active = &*cache.active;
-        let place = Place { segment: active.base_offset(), position: active.size() };
+        let place = LogPosition { segment: active.base_offset(), position: active.size() };
         let update = if seen.any_producer {
             match self.check_producers(writer, &batches, origin, request, place)? {
                 ProducerCheck::Append(update) => update,
@@ -650,7 +670,7 @@ impl Inner {
         writer.appends += 1;
         self.note_append(writer.appends, seen.now_ms);
         let next = seen.last_offset.next();
-        let place = Place { segment: active.base_offset(), position: position + len };
+        let place = LogPosition { segment: active.base_offset(), position: position + len };
         let (unflushed, log_start_offset) = {
             let mut marks = self.marks.write();
             marks.set_log_end(next, place);
@@ -747,7 +767,7 @@ impl Inner {
 
     /// Wraps a write error and fences the log if necessary. `end` is the end of `active` before the write.
     #[cold]
-    fn append_failed(&self, active: &Segment, end: Place, source: kseg_segment::Error) -> Error {
+    fn append_failed(&self, active: &Segment, end: LogPosition, source: kseg_segment::Error) -> Error {
         let error = self.wrap(source);
         // Leftover bytes are not covered by the log end offset, so nothing may be appended after them.
         if error.fences() || active.size() != end.position {

@@ -15,7 +15,7 @@ use crate::config::LogConfig;
 use crate::error::{Error, Result};
 use crate::partition::Log;
 use crate::partition::append::{AppendInfo, Appended};
-use crate::partition::group_commit::Durability;
+use crate::partition::group_commit::FlushHandle;
 use crate::producer::TransactionRequest;
 
 /// Options for a [`BatchWriter`].
@@ -55,12 +55,13 @@ impl Default for WriterOptions {
 /// [`flush`](Self::flush). Records are not readable until then. Buffers are reused between batches.
 ///
 /// Dropping the writer appends any buffered records, but can only log an error and store it in
-/// [`Log::last_trouble`]. Call `flush` first to handle errors.
+/// [`Log::last_background_error`]. Call `flush` first to handle errors.
 ///
 /// ```
 /// use std::sync::Arc;
 /// use kseg_format::{Offset, Timestamp};
-/// use kseg_log::{BatchWriter, Log, OpenOptions, WriterOptions};
+/// use kseg_log::append::WriterOptions;
+/// use kseg_log::{BatchWriter, Log, OpenOptions};
 ///
 /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// let backend = kseg_io_backends::open("memory")?;
@@ -147,6 +148,24 @@ impl BatchWriter {
     /// A record that the topic does not accept fails alone, and buffered records are kept: [`Error::Validation`] for a missing
     /// key or a timestamp out of range, [`Error::RecordTooLarge`], [`Error::RecordSetTooLarge`], or [`Error::InvalidArgument`]
     /// for a negative timestamp. Other errors are those of [`flush`](Self::flush). The record is not buffered after any error.
+    ///
+    /// # Examples
+    /// ```
+    /// # mod fixture { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/doctest/fixture.rs")); }
+    /// # let log = fixture::log(&[])?;
+    /// use kseg_log::append::WriterOptions;
+    /// use kseg_log::record::Timestamp;
+    /// use kseg_log::BatchWriter;
+    ///
+    /// let mut writer = BatchWriter::new(log.clone(), WriterOptions::default());
+    /// let time = Some(Timestamp::new(1000));
+    /// writer.append(time, Some(b"order-1"), Some(b"paid"), &[(b"source", Some(b"web"))])?;
+    /// writer.append(time, Some(b"order-2"), None, &[])?; // a tombstone
+    /// assert_eq!(writer.waiting(), 2);
+    /// writer.flush()?;
+    /// assert_eq!(writer.waiting(), 0);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     #[inline]
     pub fn append(
         &mut self,
@@ -253,6 +272,21 @@ impl BatchWriter {
     ///
     /// # Errors
     /// The same as [`flush`](Self::flush).
+    ///
+    /// # Examples
+    /// ```
+    /// # mod fixture { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/doctest/fixture.rs")); }
+    /// # let log = fixture::log(&[])?;
+    /// use kseg_log::append::WriterOptions;
+    /// use kseg_log::record::Timestamp;
+    /// use kseg_log::BatchWriter;
+    ///
+    /// let options = WriterOptions { linger_ms: 60_000, ..WriterOptions::default() };
+    /// let mut writer = BatchWriter::new(log, options);
+    /// writer.append(Some(Timestamp::new(1000)), None, Some(b"value"), &[])?;
+    /// assert!(writer.poll()?.is_none()); // the batch is less than a minute old
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     pub fn poll(&mut self) -> Result<Option<AppendInfo>> {
         let now_ms = self.log.inner.clock.now_ms();
         match self.since_ms {
@@ -279,7 +313,24 @@ impl BatchWriter {
     ///
     /// # Errors
     /// The same as [`flush`](Self::flush). The handle reports sync errors.
-    pub fn flush_durable(&mut self) -> Result<Option<(AppendInfo, Durability)>> {
+    ///
+    /// # Examples
+    /// ```
+    /// # mod fixture { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/doctest/fixture.rs")); }
+    /// # let log = fixture::log(&[])?;
+    /// use kseg_log::append::WriterOptions;
+    /// use kseg_log::record::Timestamp;
+    /// use kseg_log::{BatchWriter, Offset};
+    ///
+    /// let mut writer = BatchWriter::new(log.clone(), WriterOptions::default());
+    /// writer.append(Some(Timestamp::new(1000)), None, Some(b"value"), &[])?;
+    /// if let Some((_, handle)) = writer.flush_durable()? {
+    ///     handle.wait()?; // or `.await`
+    /// }
+    /// assert_eq!(log.durable_offset(), Offset::new(1));
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn flush_durable(&mut self) -> Result<Option<(AppendInfo, FlushHandle)>> {
         let log = Arc::clone(&self.log);
         if let Some(appended) = self.send(true)? {
             return appended.finish_durable(&log.inner).map(Some);

@@ -4,6 +4,7 @@ use crate::error::{Error, Result};
 use crate::partition::Log;
 use crate::sync::Ordering;
 
+/// # Closing
 impl Log {
     /// Runs `f` and marks the log closed, with no append in between. If `f` fails, the log stays open and its
     /// data directory stays online.

@@ -11,7 +11,7 @@ use crate::sync::{AtomicU64, Ordering};
 /// metric.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct Counts {
+pub struct LogCounters {
     /// The bytes rejected because a batch exceeded `max.message.bytes` (`BytesRejectedPerSec`).
     pub bytes_rejected: u64,
     /// The number of records rejected by compacted topics for having no key
@@ -30,8 +30,8 @@ pub struct Counts {
     pub flush_time: Duration,
 }
 
-impl Counts {
-    pub(crate) fn add(&mut self, other: &Counts) {
+impl LogCounters {
+    pub(crate) fn add(&mut self, other: &LogCounters) {
         self.bytes_rejected += other.bytes_rejected;
         self.no_key_records += other.no_key_records;
         self.invalid_magic_records += other.invalid_magic_records;
@@ -42,7 +42,7 @@ impl Counts {
     }
 }
 
-/// The atomics behind [`Counts`]. They are independent and Relaxed, so a snapshot is not atomic.
+/// The atomics behind [`LogCounters`]. They are independent and Relaxed, so a snapshot is not atomic.
 #[derive(Debug, Default)]
 pub(crate) struct Counters {
     bytes_rejected: AtomicU64,
@@ -85,9 +85,9 @@ impl Counters {
         self.flush_ns.fetch_add(u64::try_from(took.as_nanos()).unwrap_or(u64::MAX), Ordering::Relaxed);
     }
 
-    pub(crate) fn counts(&self) -> Counts {
+    pub(crate) fn counts(&self) -> LogCounters {
         let now = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
-        Counts {
+        LogCounters {
             bytes_rejected: now(&self.bytes_rejected),
             no_key_records: now(&self.no_key),
             invalid_magic_records: now(&self.invalid_magic),

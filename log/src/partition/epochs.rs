@@ -10,6 +10,7 @@ use crate::leader_epoch::{EpochEnd, FileWrite};
 use crate::partition::background::Deferred;
 use crate::partition::{Inner, Log};
 
+/// # Leader epochs
 impl Log {
     /// Records that leader epoch `epoch` starts at `offset`, and writes the leader epoch checkpoint.
     ///

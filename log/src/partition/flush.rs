@@ -11,6 +11,7 @@ use crate::partition::segment_list::Segments;
 use crate::partition::{Inner, Log};
 use crate::sync::Ordering;
 
+/// # Flushing
 impl Log {
     /// Makes all records appended so far durable, and advances the recovery point past them.
     ///
@@ -23,6 +24,15 @@ impl Log {
     /// it is reopened.
     ///
     /// Source: Kafka `UnifiedLog.flush`.
+    ///
+    /// # Examples
+    /// ```
+    /// # mod fixture { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/doctest/fixture.rs")); }
+    /// # let log = fixture::log(&["a", "b", "c"])?;
+    /// log.flush(false)?;
+    /// assert_eq!(log.durable_offset(), log.log_end_offset());
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     pub fn flush(&self, force_active: bool) -> Result<()> {
         let log_end = self.log_end_offset();
         if force_active {

@@ -1,6 +1,6 @@
 //! Group commit: sharing one sync among all callers that wait for durability.
 //!
-//! A [`Durability`] handle waits for `Marks::durable` to pass its records. At that point the records, all
+//! A [`FlushHandle`] handle waits for `Marks::durable` to pass its records. At that point the records, all
 //! earlier records and their directory entries are synced, so recovery will find them.
 //!
 //! - A caller that blocks while no flush is running becomes the *flush leader*. It flushes up to the current
@@ -203,12 +203,12 @@ impl CommitState {
 impl Inner {
     /// Creates a handle for the records below `end`. The caller must hold the writer lock, so that a
     /// truncation cannot miss the handle.
-    pub(crate) fn register_durability(self: &Arc<Self>, end: Offset) -> Durability {
+    pub(crate) fn register_durability(self: &Arc<Self>, end: Offset) -> FlushHandle {
         let mut table = self.group_commit.table.lock();
         table.last_id += 1;
         let id = table.last_id;
         table.pending.insert((end, id), None);
-        Durability { log: Arc::clone(self), id, end, served: false }
+        FlushHandle { log: Arc::clone(self), id, end, served: false }
     }
 
     /// Returns whether the records below `end` are durable.
@@ -383,7 +383,7 @@ fn wake(waiting: Vec<Arc<Waiter>>, wakers: Vec<Waker>) {
 /// The future works on any executor and does not block it. If no other thread flushes the log, the flush runs
 /// through [`Scheduler::spawn_blocking`], concurrently with the flushes of other logs.
 #[must_use = "a durability handle starts no flush unless you call `wait` or await it"]
-pub struct Durability {
+pub struct FlushHandle {
     log: Arc<Inner>,
     id: u64,
     end: Offset,
@@ -391,12 +391,13 @@ pub struct Durability {
     served: bool,
 }
 
+/// # Waiting for durability
 impl Log {
     /// Returns a handle that completes when all records appended so far are durable.
     ///
     /// # Errors
     /// [`Error::Closed`], [`Error::Fenced`] or [`Error::Offline`] if the log is not writable.
-    pub fn durability(&self) -> Result<Durability> {
+    pub fn durability(&self) -> Result<FlushHandle> {
         self.inner.locked(|_, _| {
             self.inner.check_writable()?;
             Ok(self.inner.register_durability(self.inner.log_end()))
@@ -404,7 +405,7 @@ impl Log {
     }
 }
 
-impl Durability {
+impl FlushHandle {
     /// Returns the exclusive end offset of the records that this handle covers.
     pub fn end_offset(&self) -> Offset {
         self.end
@@ -458,7 +459,7 @@ impl Durability {
     }
 }
 
-impl Future for Durability {
+impl Future for FlushHandle {
     type Output = Result<()>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
@@ -494,7 +495,7 @@ impl Future for Durability {
     }
 }
 
-impl Drop for Durability {
+impl Drop for FlushHandle {
     fn drop(&mut self) {
         if self.served {
             return;
@@ -518,8 +519,8 @@ impl Drop for Durability {
     }
 }
 
-impl fmt::Debug for Durability {
+impl fmt::Debug for FlushHandle {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Durability").field("end", &self.end).field("answer", &self.check()).finish()
+        f.debug_struct("FlushHandle").field("end", &self.end).field("answer", &self.check()).finish()
     }
 }

@@ -467,6 +467,7 @@ pub(crate) fn read_topic_id(backend: &dyn Backend, folder: &Path) -> Result<Opti
         .filter(|&id| id != Uuid::ZERO))
 }
 
+/// # The durable offset
 impl Log {
     /// Returns the offset below which all records survive a power loss.
     ///

@@ -6,12 +6,14 @@ use crate::partition::read::Isolation;
 
 /// The physical location of an offset: a segment and a byte position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Place {
+pub struct LogPosition {
     /// Base offset of the segment.
     pub segment: Offset,
     /// The byte position in the segment's `.log` file.
     pub position: u64,
 }
+
+pub(crate) use LogPosition as Place;
 
 /// An offset with an optional cached location (Kafka's `LogOffsetMetadata`).
 ///
@@ -21,7 +23,7 @@ pub(crate) struct Mark {
     /// The offset.
     pub(crate) offset: Offset,
     /// The location, if known.
-    pub(crate) place: Option<Place>,
+    pub(crate) place: Option<LogPosition>,
 }
 
 impl Mark {
@@ -92,14 +94,14 @@ impl Marks {
     }
 
     /// Sets the log end, and lowers the recovery point to it if necessary.
-    pub(crate) fn set_log_end(&mut self, offset: Offset, place: Place) {
+    pub(crate) fn set_log_end(&mut self, offset: Offset, place: LogPosition) {
         self.log_end = Mark { offset, place: Some(place) };
         self.recovery_point = self.recovery_point.min(offset);
         self.durable = self.durable.min(offset);
     }
 
     /// Sets the log end after a truncation removed the records at or above `from`.
-    pub(crate) fn truncate(&mut self, from: Offset, offset: Offset, place: Place) {
+    pub(crate) fn truncate(&mut self, from: Offset, offset: Offset, place: LogPosition) {
         self.set_log_end(offset, place);
         self.truncations += 1;
         self.dropped_from = Some(self.dropped_from.map_or(from, |before| before.min(from)));

@@ -12,6 +12,7 @@ use crate::partition::marks::Mark;
 use crate::partition::observer::Observer;
 use crate::partition::{Inner, Log, Writer};
 
+/// # Offsets and the high watermark
 impl Log {
     /// Returns the first readable offset. For a tiered topic, earlier records may be in remote storage.
     pub fn log_start_offset(&self) -> Offset {
@@ -48,6 +49,19 @@ impl Log {
     /// Raises the high watermark to `offset`, at most to the log end offset, and returns its new value.
     ///
     /// It never moves backwards, so concurrent producers can call this in any order.
+    ///
+    /// # Examples
+    /// ```
+    /// # mod fixture { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/doctest/fixture.rs")); }
+    /// # let log = fixture::log(&["a", "b", "c"])?;
+    /// use kseg_log::Offset;
+    ///
+    /// // The log holds "a", "b" and "c" at offsets 0 to 2.
+    /// assert_eq!(log.advance_high_watermark(Offset::new(2)), Offset::new(2));
+    /// assert_eq!(log.advance_high_watermark(Offset::new(1)), Offset::new(2));
+    /// assert_eq!(log.advance_high_watermark(Offset::new(9)), Offset::new(3));
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     pub fn advance_high_watermark(&self, offset: Offset) -> Offset {
         self.move_high_watermark(|current| current.max(offset))
     }

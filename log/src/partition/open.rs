@@ -28,7 +28,7 @@ use crate::partition::dir_health::DirHealth;
 use crate::partition::fence::Fence;
 use crate::partition::group_commit::GroupCommit;
 use crate::partition::journal::Membership;
-use crate::partition::marks::{Mark, Marks, Place};
+use crate::partition::marks::{LogPosition, Mark, Marks};
 use crate::partition::observer::Observer;
 use crate::partition::producer_tracking::{EXPIRATION_CHECK_MS, EXPIRATION_MS, no_producers};
 use crate::partition::replay_warnings::ReplayWarnings;
@@ -108,6 +108,7 @@ enum Owner {
     Caller,
 }
 
+/// # Opening
 impl Log {
     /// Opens or creates the log in `dir`, which must be named `topic-partition`, and recovers it unless it was closed cleanly.
     ///
@@ -124,6 +125,18 @@ impl Log {
     /// [`Error::Segment`] or [`Error::Io`] for an I/O error, which never truncates or removes data.
     ///
     /// Source: Kafka `LogLoader.load`.
+    ///
+    /// # Examples
+    /// ```
+    /// use kseg_log::{Log, OpenOptions};
+    ///
+    /// let mut options = OpenOptions::new(kseg_io_backends::open("memory")?); // "std" for files
+    /// options.config.segment_bytes = 64 << 20;
+    /// let log = Log::open("/data/orders-0".as_ref(), options)?;
+    /// eprint!("{}", log.load_report());
+    /// assert_eq!(log.config().segment_bytes, 64 << 20);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     pub fn open(dir: &Path, options: OpenOptions) -> Result<Log> {
         Log::load(dir, options, Owner::Log, None, None)
     }
@@ -228,7 +241,8 @@ impl Log {
             warn!(dir = %dir.display(), "flush.ms is only checked on append; use a LogDir to also flush an idle log");
         }
         let epochs = read_epochs(&*options.backend, dir)?;
-        let zero = Mark { offset: Offset::ZERO, place: Some(Place { segment: Offset::ZERO, position: 0 }) };
+        let zero =
+            Mark { offset: Offset::ZERO, place: Some(LogPosition { segment: Offset::ZERO, position: 0 }) };
         let inner = Arc::new(Inner {
             dir: dir.to_path_buf(),
             partition,
@@ -472,7 +486,7 @@ impl Loading<'_> {
         {
             let mut marks = log.marks.write();
             marks.log_start = log_start;
-            let place = Place { segment: active.base_offset(), position: active.size() };
+            let place = LogPosition { segment: active.base_offset(), position: active.size() };
             marks.log_end = Mark { offset: log_end, place: Some(place) };
             marks.high_watermark = Mark::at(log_start);
             marks.recovery_point = recovery_point.max(log_start).min(log_end.max(log_start));

@@ -60,6 +60,7 @@ impl PressureGauge {
     }
 }
 
+/// # Backpressure
 impl Log {
     /// Returns the cumulative append and flush latency.
     pub fn pressure(&self) -> Pressure {

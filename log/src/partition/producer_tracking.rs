@@ -10,8 +10,8 @@ use kseg_io_backends::{Backend, IoError, Kind};
 use kseg_segment::{BatchReader, FileKind, Segment, Suffix, file_name, parse_file_name};
 
 use crate::error::{Error, Result};
-use crate::partition::marks::{Mark, Place};
-use crate::partition::replay_warnings::{DoubtReason, ReplayWarnings};
+use crate::partition::marks::{LogPosition, Mark};
+use crate::partition::replay_warnings::{ProducerWarningReason, ReplayWarnings};
 use crate::partition::segment_list::Segments;
 use crate::partition::{Inner, Log, Writer};
 use crate::producer::{
@@ -144,17 +144,17 @@ pub(crate) fn marker_of(batch: &Batch<'_>) -> Result<Option<EndMarker>, kseg_for
 pub(crate) fn observe(
     state: &mut ProducerState,
     batch: &Batch<'_>,
-    place: Place,
-) -> Result<Vec<(CompletedTransaction, Offset)>, DoubtReason> {
+    place: LogPosition,
+) -> Result<Vec<(CompletedTransaction, Offset)>, ProducerWarningReason> {
     let mut ended = Vec::new();
     if batch.header().producer_id().is_none() {
         return Ok(ended);
     }
-    let marker = marker_of(batch).map_err(DoubtReason::Marker)?;
+    let marker = marker_of(batch).map_err(ProducerWarningReason::Marker)?;
     let mut update = ProducerUpdate::new(Origin::Replication, None);
     let _ = update
         .append_batch(state, batch.header(), marker.as_ref(), position(place))
-        .map_err(DoubtReason::Producer)?;
+        .map_err(ProducerWarningReason::Producer)?;
     for completed in state.commit(update) {
         ended.push((completed, state.last_stable_offset(&completed)));
         // This fails if the transaction was lost with a corrupt snapshot, which is reported separately.
@@ -173,10 +173,11 @@ pub(crate) fn aborted_entry((ended, stable): &(CompletedTransaction, Offset)) ->
     })
 }
 
-fn position(place: Place) -> Option<SegmentPosition> {
+fn position(place: LogPosition) -> Option<SegmentPosition> {
     Some(SegmentPosition { segment_base: place.segment, position: u32::try_from(place.position).ok()? })
 }
 
+/// # Verifying transactions
 impl Log {
     /// Starts or continues the verification of a producer's next transaction, and returns its guard.
     ///
@@ -225,7 +226,7 @@ impl Inner {
         batches: &[u8],
         origin: Origin,
         request: TransactionRequest,
-        place: Place,
+        place: LogPosition,
     ) -> Result<ProducerCheck> {
         let version = (origin != Origin::Replication).then_some(request.version);
         let mut update = ProducerUpdate::new(origin, version);
@@ -243,7 +244,7 @@ impl Inner {
                 continue;
             }
             let marker = marker_of(&batch).map_err(decode)?;
-            let place = Place { position: place.position + at as u64, ..place };
+            let place = LogPosition { position: place.position + at as u64, ..place };
             let effect =
                 update.append_batch(&writer.producers, batch.header(), marker.as_ref(), position(place));
             match effect.map_err(|source| Error::Producer { dir: self.dir.clone(), source })? {
@@ -362,7 +363,7 @@ impl Inner {
             writer.producers.truncate_and_reload(&mut self.snapshots(), log_start, end, now_ms)?
         {
             let path = self.dir.join(file_name(discarded.offset, FileKind::Snapshot, Suffix::None));
-            doubts.add(path, None, discarded.offset, DoubtReason::Snapshot(discarded));
+            doubts.add(path, None, discarded.offset, ProducerWarningReason::Snapshot(discarded));
         }
         let from = writer.producers.map_end();
         if end > from && !nothing_to_lose {
@@ -438,7 +439,8 @@ impl Inner {
         let mut next = start;
         loop {
             // Report an unreadable batch and continue with the next.
-            let mut passed = |at, e| doubts.add(segment.path(), Some(at), next, DoubtReason::Batch(e));
+            let mut passed =
+                |at, e| doubts.add(segment.path(), Some(at), next, ProducerWarningReason::Batch(e));
             let found = walk.next_readable(&mut passed).map_err(|e| self.wrap(e))?;
             let Some((position_in_file, batch)) = found else { break };
             let header: BatchHeader = *batch.header();
@@ -452,11 +454,11 @@ impl Inner {
             if header.producer_id().is_none() {
                 continue;
             }
-            let place = Place { segment: segment.base_offset(), position: position_in_file };
-            let added = marker_of(&batch).map_err(DoubtReason::Marker).and_then(|marker| {
+            let place = LogPosition { segment: segment.base_offset(), position: position_in_file };
+            let added = marker_of(&batch).map_err(ProducerWarningReason::Marker).and_then(|marker| {
                 update
                     .append_batch(state, &header, marker.as_ref(), position(place))
-                    .map_err(DoubtReason::Producer)
+                    .map_err(ProducerWarningReason::Producer)
             });
             // A batch that conflicts with the state is reported but stays in the log.
             if let Err(reason) = added {
@@ -474,7 +476,9 @@ impl Inner {
     pub(crate) fn first_unstable_mark(&self, writer: &Writer) -> Option<Mark> {
         writer.producers.first_unstable().map(|start| Mark {
             offset: start.offset,
-            place: start.position.map(|p| Place { segment: p.segment_base, position: u64::from(p.position) }),
+            place: start
+                .position
+                .map(|p| LogPosition { segment: p.segment_base, position: u64::from(p.position) }),
         })
     }
 }

@@ -6,7 +6,7 @@ use kseg_format::{AbortedTransaction, Offset};
 use kseg_segment::{FileRegion, Segment, SegmentRead};
 
 use crate::error::{Error, Result};
-use crate::partition::marks::{Mark, Marks, Place};
+use crate::partition::marks::{LogPosition, Mark, Marks};
 use crate::partition::segment_list::Segments;
 use crate::partition::{Inner, Log};
 use crate::sync::yield_now;
@@ -30,7 +30,7 @@ pub struct Fetch {
     /// gap. For a read at the end of the readable range, it is that end offset.
     pub offset: Offset,
     /// The segment and byte position of `offset`, if known.
-    pub place: Option<Place>,
+    pub place: Option<LogPosition>,
     /// The data, or `None` if there is nothing to read. It starts at a batch boundary and may end with a
     /// partial batch.
     pub region: Option<FileRegion>,
@@ -58,6 +58,7 @@ impl Fetch {
     }
 }
 
+/// # Reading raw batches
 impl Log {
     /// Reads up to `max_bytes` from one segment, starting with the batch that contains `start`.
     ///
@@ -72,6 +73,19 @@ impl Log {
     /// [`Error::Segment`] if a batch header cannot be read.
     ///
     /// Source: Kafka `UnifiedLog.read`.
+    ///
+    /// # Examples
+    /// ```
+    /// # mod fixture { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/doctest/fixture.rs")); }
+    /// # let log = fixture::log(&["a", "b", "c"])?;
+    /// use kseg_log::{Isolation, Offset};
+    ///
+    /// // The log holds "a", "b" and "c" at offsets 0 to 2.
+    /// let fetch = log.read(Offset::ZERO, 1 << 20, Isolation::LogEnd, true)?;
+    /// let batches = fetch.region.expect("the log is not empty").to_bytes()?;
+    /// assert_eq!(batches.len() as u64, log.size());
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     pub fn read(
         &self,
         start: Offset,
@@ -190,7 +204,7 @@ impl Inner {
             };
             return Ok(Some(Fetch {
                 offset: read.batch_base_offset,
-                place: Some(Place { segment: base, position: read.position }),
+                place: Some(LogPosition { segment: base, position: read.position }),
                 first_incomplete: read.first_incomplete,
                 region: Some(read.region).filter(|r| !r.is_empty()),
                 aborted,
@@ -275,7 +289,7 @@ impl Inner {
         let Some(floor) = segments.floor_index(offset) else { return Ok(Mark::at(offset)) };
         for segment in &segments.as_slice()[floor..] {
             if let Some(read) = segment.read(offset, 1, None, false).map_err(|e| self.wrap(e))? {
-                let place = Place { segment: segment.base_offset(), position: read.position };
+                let place = LogPosition { segment: segment.base_offset(), position: read.position };
                 return Ok(Mark { offset: read.batch_base_offset, place: Some(place) });
             }
         }
@@ -286,6 +300,9 @@ impl Inner {
         Error::OffsetOutOfRange { dir: self.dir.clone(), offset, log_start, log_end }
     }
 }
+
+#[cfg(all(test))] // old names
+use self::LogPosition as Place;
 
 #[cfg(test)]
 mod tests {

@@ -13,7 +13,7 @@ use crate::producer::DiscardedSnapshot;
 
 /// A warning that a batch or snapshot was skipped while rebuilding producer state.
 #[derive(Debug)]
-pub struct Doubt {
+pub struct ProducerWarning {
     /// The path of the `.log` file or producer snapshot.
     pub path: PathBuf,
     /// Byte position of the batch in a `.log` file.
@@ -21,16 +21,16 @@ pub struct Doubt {
     /// The batch's base offset, a legacy batch's last offset, or the snapshot's offset.
     pub offset: Offset,
     /// The reason the batch or snapshot was skipped.
-    pub reason: DoubtReason,
+    pub reason: ProducerWarningReason,
 }
 
 /// The reason a batch or snapshot was skipped while rebuilding producer state.
 #[derive(Debug)]
 #[non_exhaustive]
-pub enum DoubtReason {
+pub enum ProducerWarningReason {
     /// The batch conflicts with earlier batches from the same producer.
     Producer(ProducerStateError),
-    /// The batch is unreadable. [`Doubt::offset`] is the offset after the previous batch.
+    /// The batch is unreadable. [`ProducerWarning::offset`] is the offset after the previous batch.
     Batch(kseg_segment::Error),
     /// The control batch has no valid transaction marker.
     Marker(DecodeError),
@@ -39,19 +39,23 @@ pub enum DoubtReason {
     Snapshot(DiscardedSnapshot),
 }
 
-impl fmt::Display for Doubt {
+impl fmt::Display for ProducerWarning {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}: ", self.path.display())?;
         if let Some(position) = self.position {
             write!(f, "at position {position} (offset {}): ", self.offset)?;
         }
         match &self.reason {
-            DoubtReason::Producer(e) => write!(f, "{e}; the batch was kept but ignored for producer state"),
-            DoubtReason::Batch(e) => write!(f, "{e}; the batch was kept but ignored for producer state"),
-            DoubtReason::Marker(e) => {
+            ProducerWarningReason::Producer(e) => {
+                write!(f, "{e}; the batch was kept but ignored for producer state")
+            }
+            ProducerWarningReason::Batch(e) => {
+                write!(f, "{e}; the batch was kept but ignored for producer state")
+            }
+            ProducerWarningReason::Marker(e) => {
                 write!(f, "invalid transaction marker: {e}; the batch was kept but ends no transaction")
             }
-            DoubtReason::Snapshot(snapshot) => {
+            ProducerWarningReason::Snapshot(snapshot) => {
                 write!(f, "{}; producer state was rebuilt from the log", snapshot.reason)
             }
         }
@@ -62,7 +66,7 @@ impl fmt::Display for Doubt {
 #[derive(Debug, Default)]
 pub(crate) struct ReplayWarnings {
     /// Keyed by offset and position, because a batch may be replayed more than once.
-    first: BTreeMap<(Offset, Option<u64>), Doubt>,
+    first: BTreeMap<(Offset, Option<u64>), ProducerWarning>,
     more: u64,
 }
 
@@ -70,19 +74,33 @@ pub(crate) struct ReplayWarnings {
 const WARNINGS_MAX: usize = 100;
 
 impl ReplayWarnings {
-    pub(crate) fn add(&mut self, path: PathBuf, position: Option<u64>, offset: Offset, reason: DoubtReason) {
+    pub(crate) fn add(
+        &mut self,
+        path: PathBuf,
+        position: Option<u64>,
+        offset: Offset,
+        reason: ProducerWarningReason,
+    ) {
         if self.first.len() < WARNINGS_MAX {
-            self.first.entry((offset, position)).or_insert(Doubt { path, position, offset, reason });
+            self.first.entry((offset, position)).or_insert(ProducerWarning {
+                path,
+                position,
+                offset,
+                reason,
+            });
         } else if !self.first.contains_key(&(offset, position)) {
             self.more += 1;
         }
     }
 
     /// Returns the stored warnings in offset order, and the number omitted.
-    pub(crate) fn into_parts(self) -> (Vec<Doubt>, u64) {
+    pub(crate) fn into_parts(self) -> (Vec<ProducerWarning>, u64) {
         (self.first.into_values().collect(), self.more)
     }
 }
+
+#[cfg(all(test, not(loom)))] // old names
+use self::ProducerWarningReason as DoubtReason;
 
 #[cfg(all(test, not(loom)))]
 mod tests {

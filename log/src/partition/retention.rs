@@ -10,20 +10,21 @@ use tracing::info;
 
 use crate::error::{Error, PolicyReason, Result};
 use crate::partition::background::Deferred;
-use crate::partition::retention::policy::{HeldBack, Limit, SegmentFacts, decide};
+use crate::partition::retention::policy::{KeepReason, RetentionLimit, SegmentFacts, plan_retention};
 use crate::partition::{Inner, Log, Writer};
 use crate::sync::Ordering;
 
 /// The result of a retention pass.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Retained {
+pub struct RetentionReport {
     /// Number of segments that were removed.
     pub deleted: usize,
     /// For each limit applied, the base offset of the oldest segment kept and the reason. Use this to find a
     /// segment whose future timestamp blocks retention.
-    pub held_back: Vec<(Limit, Offset, HeldBack)>,
+    pub held_back: Vec<(RetentionLimit, Offset, KeepReason)>,
 }
 
+/// # Retention
 impl Log {
     /// Deletes the oldest segments that are below the log start offset or exceed `retention.bytes` or
     /// `retention.ms`.
@@ -39,36 +40,47 @@ impl Log {
     /// [`Error::Segment`] or [`Error::Io`] if a file operation fails.
     ///
     /// Source: Kafka `UnifiedLog.deleteOldSegments`.
-    pub fn delete_old_segments(&self) -> Result<Retained> {
+    ///
+    /// # Examples
+    /// ```
+    /// # mod fixture { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/doctest/fixture.rs")); }
+    /// # let log = fixture::log(&["a", "b", "c"])?;
+    /// // The log has one segment, whose records are older than `retention.ms`.
+    /// assert_eq!(log.delete_old_segments()?.deleted, 0); // they are not committed yet
+    /// log.advance_high_watermark(log.log_end_offset());
+    /// assert_eq!(log.delete_old_segments()?.deleted, 1);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn delete_old_segments(&self) -> Result<RetentionReport> {
         self.delete_segments(true)
     }
 
     /// Deletes the segments below the log start offset, and with `apply_limits` those that retention selects. Not part of
     /// the stable API.
     #[doc(hidden)]
-    pub fn delete_segments(&self, apply_limits: bool) -> Result<Retained> {
+    pub fn delete_segments(&self, apply_limits: bool) -> Result<RetentionReport> {
         self.inner.locked_with_sealed(|writer, deferred| {
             self.inner.check_writable()?;
             let config = self.inner.config();
-            let mut done = Retained::default();
+            let mut done = RetentionReport::default();
             if config.remote_storage_enable {
                 return Ok(done);
             }
             let log_start = self.inner.marks().log_start;
-            self.inner.retain(writer, deferred, Limit::StartOffset(log_start), &mut done)?;
+            self.inner.retain(writer, deferred, RetentionLimit::StartOffset(log_start), &mut done)?;
             if apply_limits && config.cleanup_policy.delete {
                 let total = self.inner.segments().size();
                 self.inner.retain(
                     writer,
                     deferred,
-                    Limit::Size { total, limit: config.retention_bytes },
+                    RetentionLimit::Size { total, limit: config.retention_bytes },
                     &mut done,
                 )?;
                 let now_ms = self.inner.clock.now_ms();
                 self.inner.retain(
                     writer,
                     deferred,
-                    Limit::Time { now_ms, limit_ms: config.retention_ms },
+                    RetentionLimit::Time { now_ms, limit_ms: config.retention_ms },
                     &mut done,
                 )?;
             }
@@ -86,6 +98,19 @@ impl Log {
     /// a Kafka internal topic, a tiered topic, or if `cleanup.policy` is `compact` without `delete`.
     ///
     /// Source: Kafka `Partition.deleteRecordsOnLeader`, `ReplicaManager.deleteRecordsOnLocalLog`.
+    ///
+    /// # Examples
+    /// ```
+    /// # mod fixture { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/doctest/fixture.rs")); }
+    /// # let log = fixture::log(&["a", "b", "c"])?;
+    /// use kseg_log::Offset;
+    ///
+    /// // The log holds "a", "b" and "c" at offsets 0 to 2.
+    /// log.advance_high_watermark(log.log_end_offset());
+    /// log.delete_records_before(Some(Offset::new(2)))?;
+    /// assert_eq!(log.log_start_offset(), Offset::new(2));
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     pub fn delete_records_before(&self, offset: Option<Offset>) -> Result<Offset> {
         let log = &self.inner;
         log.check_deletable()?;
@@ -123,15 +148,15 @@ impl Inner {
         self: &Arc<Self>,
         writer: &mut Writer,
         deferred: &mut Deferred,
-        limit: Limit,
-        done: &mut Retained,
+        limit: RetentionLimit,
+        done: &mut RetentionReport,
     ) -> Result<()> {
         let segments = self.segments();
         let list = segments.as_slice();
         let marks = self.marks();
         let facts = list.iter().enumerate().map(|(n, segment)| {
             let time_ms = match limit {
-                Limit::Time { now_ms, limit_ms } => match segment.retention_time_ms() {
+                RetentionLimit::Time { now_ms, limit_ms } => match segment.retention_time_ms() {
                     Ok(time_ms) if now_ms.saturating_sub(time_ms) > limit_ms => {
                         segment.verified_retention_time_ms()
                     }
@@ -148,10 +173,10 @@ impl Inner {
                 time_ms,
             })
         });
-        let decision = decide(facts, marks.high_watermark.offset, limit)?;
-        if let Limit::Time { .. } = limit {
+        let decision = plan_retention(facts, marks.high_watermark.offset, limit)?;
+        if let RetentionLimit::Time { .. } = limit {
             let time_ms = match decision.held_back {
-                Some((_, HeldBack::WithinLimit { time_ms: Some(ms) })) => ms,
+                Some((_, KeepReason::WithinLimit { time_ms: Some(ms) })) => ms,
                 _ => i64::MIN,
             };
             self.oldest_retained_ms.store(time_ms, Ordering::Relaxed);

@@ -8,10 +8,11 @@ use tracing::info;
 
 use crate::error::{Error, Result};
 use crate::partition::background::Deferred;
-use crate::partition::marks::Place;
+use crate::partition::marks::LogPosition;
 use crate::partition::{Inner, Log, Writer};
 use crate::sync::Ordering;
 
+/// # Rolling segments
 impl Log {
     /// Seals the active segment, starts a new one and returns its base offset.
     ///
@@ -50,7 +51,7 @@ impl Log {
             self.inner.check_writable()?;
             if self.inner.log_end() < offset {
                 let base = self.inner.roll(writer, deferred, Some(offset))?;
-                self.inner.marks.write().set_log_end(base, Place { segment: base, position: 0 });
+                self.inner.marks.write().set_log_end(base, LogPosition { segment: base, position: 0 });
             }
             Ok(())
         })
@@ -95,7 +96,7 @@ impl Inner {
         *self.segments.write() = Arc::new(segments.with(segment));
         {
             let mut marks = self.marks.write();
-            marks.log_end.place = Some(Place { segment: base, position: 0 });
+            marks.log_end.place = Some(LogPosition { segment: base, position: 0 });
             marks.refresh_high_watermark();
         }
         writer.producers.set_map_end(base);

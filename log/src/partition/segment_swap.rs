@@ -42,14 +42,14 @@ const LIST: &str = "sources";
 /// A reference to a sealed (no longer active) segment. [`Log::replace_segments`] rejects it if the segment
 /// has changed since it was listed.
 #[derive(Clone, Debug)]
-pub struct Sealed {
+pub struct SealedSegment {
     segment: Arc<Segment>,
     end: Offset,
     size: u64,
     cuts: u64,
 }
 
-impl Sealed {
+impl SealedSegment {
     /// Returns the segment.
     pub fn segment(&self) -> &Arc<Segment> {
         &self.segment
@@ -82,17 +82,18 @@ pub struct LastRecord {
     pub epoch: Option<ProducerEpoch>,
 }
 
+/// # Compaction: replacing segments
 impl Log {
     /// Returns the sealed segments, oldest first, and the active segment's base offset.
     ///
     /// # Errors
     /// [`Error::Closed`] if the log has no active segment.
-    pub fn sealed_segments(&self) -> Result<(Vec<Sealed>, Offset)> {
+    pub fn sealed_segments(&self) -> Result<(Vec<SealedSegment>, Offset)> {
         let writer = self.inner.writer.lock();
         let segments = self.inner.segments();
         let active = self.inner.active()?.base_offset();
         let list = segments.as_slice();
-        let sealed = list.windows(2).map(|pair| Sealed {
+        let sealed = list.windows(2).map(|pair| SealedSegment {
             segment: pair[0].clone(),
             end: pair[1].base_offset(),
             size: pair[0].size(),
@@ -105,14 +106,19 @@ impl Log {
     ///
     /// Call this while scanning many segments to stay within the descriptor limit. A segment that is not yet
     /// durable stays open.
-    pub fn let_go(&self, sealed: &Sealed) -> bool {
+    pub fn release_file(&self, sealed: &SealedSegment) -> bool {
         let log = &self.inner;
         if sealed.end > log.marks().recovery_point {
             return false;
         }
         // Take the writer lock, because a truncation could make the segment active.
         let _writer = log.writer.lock();
-        log.check_writable().is_ok() && sealed.segment.let_go()
+        log.check_writable().is_ok() && sealed.segment.release_file()
+    }
+
+    /// The former name of [`release_file`](Self::release_file).
+    pub fn let_go(&self, sealed: &SealedSegment) -> bool {
+        self.release_file(sealed)
     }
 
     /// Returns the current time of the log's clock in Unix milliseconds.
@@ -180,7 +186,7 @@ impl Log {
     ///
     /// # Errors
     /// [`Error::Closed`] or [`Error::Fenced`] if the log is not writable. [`Error::Io`] if a deletion fails,
-    /// which is also recorded in [`last_trouble`](Log::last_trouble).
+    /// which is also recorded in [`last_background_error`](Log::last_background_error).
     pub fn remove_unfinished_replacements(&self) -> Result<usize> {
         self.inner.locked_with_sealed(|_, _| {
             self.inner.check_writable()?;
@@ -211,7 +217,7 @@ impl Log {
     /// swap.
     ///
     /// Source: Kafka `LocalLog.replaceSegments`.
-    pub fn replace_segments(&self, old: &[Sealed], new: &[Finished]) -> Result<()> {
+    pub fn replace_segments(&self, old: &[SealedSegment], new: &[Finished]) -> Result<()> {
         let log = &self.inner;
         let range = old.first().zip(old.last()).map(|(first, last)| first.base_offset()..last.end);
         if let Some(outside) =
@@ -253,7 +259,12 @@ impl Inner {
 
     /// Performs a swap. The caller holds the `sealed` lock, so no old segment can be removed meanwhile. The
     /// writer lock is taken only to validate `old` and to publish the new list.
-    fn replace(self: &Arc<Self>, old: &[Sealed], new: &[Finished], left_journal: Result<()>) -> Result<()> {
+    fn replace(
+        self: &Arc<Self>,
+        old: &[SealedSegment],
+        new: &[Finished],
+        left_journal: Result<()>,
+    ) -> Result<()> {
         let there = self.locked(|writer, _| {
             self.check_writable()?;
             Ok(self.unchanged_segments(writer, old))
@@ -323,7 +334,7 @@ impl Inner {
 
     /// Returns the segments of `old` that are still in the log. Fails if one has changed, or is missing but
     /// not below the log start.
-    fn unchanged_segments(&self, writer: &Writer, old: &[Sealed]) -> Result<Vec<Arc<Segment>>> {
+    fn unchanged_segments(&self, writer: &Writer, old: &[SealedSegment]) -> Result<Vec<Arc<Segment>>> {
         let (segments, log_start) = (self.segments(), self.marks().log_start);
         let mut there = Vec::new();
         for sealed in old {

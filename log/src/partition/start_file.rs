@@ -61,6 +61,7 @@ fn parse(line: &[u8]) -> Option<Offset> {
     (offset >= Offset::ZERO && print(Some(offset)).as_bytes() == line).then_some(offset)
 }
 
+/// # Deleting records durably
 impl Log {
     /// Works like [`delete_records_before`](Self::delete_records_before), but the deletion is durable on return, also in a
     /// data directory. It takes one sync, and another if the deleted records are not in a synced segment yet.

@@ -36,6 +36,8 @@ pub struct LogState {
     /// Segments, by ascending base offset.
     pub segments: Vec<SegmentState>,
     /// The most recent error from a background task.
+    pub last_background_error: Option<BackgroundError>,
+    /// The former name of [`last_background_error`](Self::last_background_error).
     pub last_trouble: Option<BackgroundError>,
 }
 
@@ -75,6 +77,7 @@ pub struct SegmentState {
     pub aborted: Vec<AbortedTransaction>,
 }
 
+/// # State snapshots and maintenance
 impl Log {
     /// Returns a snapshot of the log's state, including all index entries if `with_indexes` is set.
     ///
@@ -113,6 +116,7 @@ impl Log {
             transaction_start: p.transaction_start(),
             batches: p.batches().to_vec(),
         });
+        let last_background_error = log.background_errors.last();
         Ok(LogState {
             log_start: marks.log_start,
             log_end: marks.log_end.offset,
@@ -124,7 +128,8 @@ impl Log {
             epochs: log.epochs.read().entries().to_vec(),
             producers: producers.collect(),
             segments,
-            last_trouble: log.background_errors.last(),
+            last_trouble: last_background_error.clone(),
+            last_background_error,
         })
     }
 

@@ -29,6 +29,7 @@ pub enum TimestampQuery {
     Max,
 }
 
+/// # Searching by time
 impl Log {
     /// Returns the offset that matches `query`, or `None` (-1 in Kafka's protocol) if there is no match.
     ///
@@ -42,6 +43,20 @@ impl Log {
     /// [`Error::Segment`](crate::Error::Segment) if an index or batch cannot be read.
     ///
     /// Source: Kafka `UnifiedLog.fetchOffsetByTimestamp`.
+    ///
+    /// # Examples
+    /// ```
+    /// # mod fixture { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/doctest/fixture.rs")); }
+    /// # let log = fixture::log(&["a", "b", "c"])?;
+    /// use kseg_log::read::TimestampQuery;
+    /// use kseg_log::record::Timestamp;
+    /// use kseg_log::Offset;
+    ///
+    /// // The records at offsets 0 to 2 have the timestamps 1000, 2000 and 3000.
+    /// let found = log.offset_for_timestamp(TimestampQuery::At(Timestamp::new(1500)))?;
+    /// assert_eq!(found.map(|found| found.offset), Some(Offset::new(1)));
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     pub fn offset_for_timestamp(&self, query: TimestampQuery) -> Result<Option<TimestampedOffset>> {
         let log = &self.inner;
         log.check_health()?;

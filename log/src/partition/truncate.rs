@@ -10,9 +10,10 @@ use tracing::{info, warn};
 use crate::error::{Error, Result};
 use crate::leader_epoch::FileWrite;
 use crate::partition::background::Deferred;
-use crate::partition::marks::{Mark, Place};
+use crate::partition::marks::{LogPosition, Mark};
 use crate::partition::{Inner, Log, Writer};
 
+/// # Truncating
 impl Log {
     /// Truncates the log so that it ends at `offset`. A batch that contains `offset` is removed entirely.
     ///
@@ -28,6 +29,18 @@ impl Log {
     /// operation fails. [`Error::Policy`] if the topic is tiered and `offset` is below the log start offset.
     ///
     /// Source: Kafka `UnifiedLog.truncateTo`.
+    ///
+    /// # Examples
+    /// ```
+    /// # mod fixture { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/doctest/fixture.rs")); }
+    /// # let log = fixture::log(&["a", "b", "c"])?;
+    /// use kseg_log::Offset;
+    ///
+    /// // The log holds three batches with one record each.
+    /// assert!(log.truncate_to(Offset::new(1))?);
+    /// assert_eq!(log.log_end_offset(), Offset::new(1));
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     pub fn truncate_to(&self, offset: Offset) -> Result<bool> {
         if offset < Offset::ZERO {
             return Err(Error::InvalidArgument {
@@ -157,7 +170,7 @@ impl Inner {
             // truncating.
             let mut marks = self.marks.write();
             let position = active.size();
-            marks.truncate(offset, offset, Place { segment: active.base_offset(), position });
+            marks.truncate(offset, offset, LogPosition { segment: active.base_offset(), position });
         }
         let bases: Vec<_> = gone.iter().map(|s| s.base_offset()).collect();
         if !gone.is_empty() {
@@ -169,7 +182,7 @@ impl Inner {
         self.fence_on(active.truncate_to(offset, now_ms).map_err(|e| self.wrap(e)))?;
         {
             let mut marks = self.marks.write();
-            let place = Place { segment: active.base_offset(), position: active.size() };
+            let place = LogPosition { segment: active.base_offset(), position: active.size() };
             marks.set_log_end(offset, place);
             marks.log_start = marks.log_start.min(offset);
         }
@@ -216,7 +229,7 @@ impl Inner {
         {
             let mut marks = self.marks.write();
             marks.log_start = log_start;
-            marks.truncate(Offset::ZERO, offset, Place { segment: offset, position: 0 });
+            marks.truncate(Offset::ZERO, offset, LogPosition { segment: offset, position: 0 });
             marks.high_watermark = Mark::at(log_start);
             marks.set_high_watermark(offset);
             marks.first_unstable = None;

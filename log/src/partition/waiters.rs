@@ -92,6 +92,7 @@ impl Inner {
     }
 }
 
+/// # Waiting for new records
 impl Log {
     /// Returns a handle that completes when `offset` is readable under `isolation`, or the log is truncated.
     pub fn readable(&self, offset: Offset, isolation: Isolation) -> Readable {

@@ -44,7 +44,7 @@ impl Scope {
             let (id, kind) = parse_dir_name(path.file_name()?.to_str()?).ok()?;
             Some((path, id, kind))
         };
-        let only = match (LogDir::look(backend, path)?, parse(path.to_owned())) {
+        let only = match (LogDir::inspect(backend, path)?, parse(path.to_owned())) {
             (DirContents::DataDir, _) => None,
             (DirContents::Missing | DirContents::File, _) | (_, None) => {
                 return refuse(path, "not a data directory or a partition folder named TOPIC-NUMBER");

@@ -17,7 +17,7 @@ use super::plan::{Draft, StepKind, refuse};
 use super::salvage::{self, MARKER_BYTES};
 use super::survey::{Hole, Segment};
 use crate::error::Result;
-use crate::partition::marks::Place;
+use crate::partition::marks::LogPosition;
 use crate::partition::producer_tracking::{aborted_entry, marker_of, observe};
 use crate::producer::{ProducerEntry, ProducerState};
 use crate::read_only::file::{BufferedFile, field};
@@ -163,7 +163,7 @@ impl<'a> Replay<'a> {
     fn observe(&mut self, batch: &Batch<'_>) -> Result<()> {
         self.check_snapshots(batch.last_offset())?;
         // Like recovery, skip a batch that contradicts its producer's state.
-        let ended = observe(&mut self.producers, batch, Place { segment: self.base, position: 0 })
+        let ended = observe(&mut self.producers, batch, LogPosition { segment: self.base, position: 0 })
             .unwrap_or_default();
         if let Some((producer, offset)) = batch.producer_id().zip(batch.base_offset()) {
             if batch.is_control() {
@@ -226,7 +226,8 @@ impl<'a> Replay<'a> {
                 let mut marker = BytesMut::new();
                 self.encode(Marker::abort(producer, true), at, &mut marker)?;
                 for batch in Batches::new(&marker).flatten() {
-                    let _ = observe(&mut self.producers, &batch, Place { segment: self.base, position: 0 });
+                    let _ =
+                        observe(&mut self.producers, &batch, LogPosition { segment: self.base, position: 0 });
                 }
                 self.doomed.remove(&producer);
             }

@@ -12,8 +12,8 @@ use proc_macro2::{Delimiter, TokenStream, TokenTree};
 const ORDERS: &[(&str, &str)] = &[
     (
         "log/src",
-        "repair > verify > manager, model, reader_parts > dir > record_reader > read_only > gap, partition \
-         > producer, leader_epoch, config > topic_name > runtime > error > sync",
+        "old_paths > api, repair > verify > manager, model, reader_parts > dir > record_reader \
+         > read_only > gap, partition > producer, leader_epoch, config > topic_name > runtime > error > sync",
     ),
     (
         "benches/src",

@@ -9,7 +9,7 @@ use kseg_segment::{BatchReader, Cut, CutReason, FileKind, Overflow, Segment, Suf
 use super::Loading;
 use crate::error::{Error, Result};
 use crate::leader_epoch::FileWrite;
-use crate::partition::marks::Place;
+use crate::partition::marks::LogPosition;
 use crate::partition::producer_tracking::{aborted_entry, observe};
 use crate::partition::segment_list::Segments;
 use crate::partition::{Writer, batch_size_max};
@@ -132,7 +132,7 @@ impl Loading<'_> {
         // Skip corrupt batches. A read that reaches one reports it.
         while let Some((position, batch)) = walk.next_readable(&mut |_, _| {}).map_err(|e| log.wrap(e))? {
             // Replay warnings are recorded later, when the producer state is rebuilt.
-            let ended = observe(&mut state, &batch, Place { segment: base, position });
+            let ended = observe(&mut state, &batch, LogPosition { segment: base, position });
             aborted.extend(ended.unwrap_or_default().iter().filter_map(aborted_entry));
         }
         Ok(aborted)
@@ -186,7 +186,7 @@ impl Loading<'_> {
                 latest = Some(epoch);
                 epochs_changed = true;
             }
-            let place = Place { segment: segment.base_offset(), position };
+            let place = LogPosition { segment: segment.base_offset(), position };
             let ended = observe(producers, &batch.into(), place).unwrap_or_else(|reason| {
                 let offset = header.base_offset().unwrap_or(header.last_offset());
                 doubts.add(segment.path(), Some(position), offset, reason);

@@ -7,7 +7,7 @@ use kseg_format::Offset;
 use kseg_segment::{Cut, CutReason};
 use tracing::{error, info, warn};
 
-use crate::partition::replay_warnings::Doubt;
+use crate::partition::replay_warnings::ProducerWarning;
 
 /// The problems found and repairs made while opening a log.
 #[derive(Debug, Default)]
@@ -35,7 +35,7 @@ pub struct LoadReport {
     pub unknown: Vec<PathBuf>,
     /// Up to 100 warnings about batches and snapshots skipped while rebuilding producer state, ordered by
     /// offset.
-    pub doubts: Vec<Doubt>,
+    pub doubts: Vec<ProducerWarning>,
     /// The number of further warnings omitted from `doubts`.
     pub more_doubts: u64,
     /// Whether the log ended below its start offset and was reset to an empty log there. Its old segments are

@@ -18,13 +18,13 @@ pub struct SegmentFacts {
     /// Whether this is the active segment.
     pub last: bool,
     /// The segment's largest timestamp in milliseconds, or its file modification time if it has none. Used
-    /// only by [`Limit::Time`].
+    /// only by [`RetentionLimit::Time`].
     pub time_ms: i64,
 }
 
 /// A retention limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Limit {
+pub enum RetentionLimit {
     /// Deletes sealed segments that are entirely below this log start offset.
     StartOffset(Offset),
     /// Deletes the oldest segments as long as at least `limit` bytes remain (`retention.bytes`).
@@ -46,7 +46,7 @@ pub enum Limit {
 /// The reason retention kept a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-pub enum HeldBack {
+pub enum KeepReason {
     /// The segment has offsets at or above the high watermark.
     HighWatermark,
     /// The segment is within the limit. Later segments are also kept, so that the log has no gap.
@@ -61,25 +61,25 @@ pub enum HeldBack {
 
 /// The result of applying one retention limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Decision {
+pub struct RetentionPlan {
     /// The number of segments to delete, starting with the oldest.
     pub count: usize,
     /// The base offset of the oldest segment kept, and the reason. `None` if all segments are deleted, the
     /// limit is disabled, or the log is smaller than the size limit.
-    pub held_back: Option<(Offset, HeldBack)>,
+    pub held_back: Option<(Offset, KeepReason)>,
 }
 
-impl fmt::Display for HeldBack {
+impl fmt::Display for KeepReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            HeldBack::HighWatermark => f.write_str("the segment extends past the high watermark"),
-            HeldBack::WithinLimit { time_ms: Some(ms) } => {
+            KeepReason::HighWatermark => f.write_str("the segment extends past the high watermark"),
+            KeepReason::WithinLimit { time_ms: Some(ms) } => {
                 write!(f, "the segment's largest timestamp {ms} is within the retention time")
             }
-            HeldBack::WithinLimit { time_ms: None } => {
+            KeepReason::WithinLimit { time_ms: None } => {
                 f.write_str("the segment is within the retention limit")
             }
-            HeldBack::EmptyActive => f.write_str("the segment is active and empty"),
+            KeepReason::EmptyActive => f.write_str("the segment is active and empty"),
         }
     }
 }
@@ -90,29 +90,29 @@ impl fmt::Display for HeldBack {
 ///
 /// # Errors
 /// Returns the first error from `segments`.
-pub fn decide<E>(
+pub fn plan_retention<E>(
     segments: impl Iterator<Item = Result<SegmentFacts, E>>,
     high_watermark: Offset,
-    limit: Limit,
-) -> Result<Decision, E> {
-    let mut decision = Decision::default();
+    limit: RetentionLimit,
+) -> Result<RetentionPlan, E> {
+    let mut decision = RetentionPlan::default();
     let mut spare = match limit {
-        Limit::Size { limit, .. } if limit < 0 => return Ok(decision),
-        Limit::Size { total, limit } => match total.checked_sub(limit as u64) {
+        RetentionLimit::Size { limit, .. } if limit < 0 => return Ok(decision),
+        RetentionLimit::Size { total, limit } => match total.checked_sub(limit as u64) {
             Some(spare) => spare,
             None => return Ok(decision),
         },
-        Limit::Time { limit_ms, .. } if limit_ms < 0 => return Ok(decision),
+        RetentionLimit::Time { limit_ms, .. } if limit_ms < 0 => return Ok(decision),
         _ => 0,
     };
     for segment in segments {
         let segment = segment?;
         let held = if high_watermark < segment.end_offset {
-            Some(HeldBack::HighWatermark)
+            Some(KeepReason::HighWatermark)
         } else {
             let (goes, time_ms) = match limit {
-                Limit::StartOffset(start) => (!segment.last && segment.end_offset <= start, None),
-                Limit::Size { .. } => match spare.checked_sub(segment.size) {
+                RetentionLimit::StartOffset(start) => (!segment.last && segment.end_offset <= start, None),
+                RetentionLimit::Size { .. } => match spare.checked_sub(segment.size) {
                     Some(rest) => {
                         spare = rest;
                         (true, None)
@@ -120,14 +120,14 @@ pub fn decide<E>(
                     None => (false, None),
                 },
                 // The difference between two timestamps can overflow `i64`.
-                Limit::Time { now_ms, limit_ms } => {
+                RetentionLimit::Time { now_ms, limit_ms } => {
                     let age = i128::from(now_ms) - i128::from(segment.time_ms);
                     (age > i128::from(limit_ms), Some(segment.time_ms))
                 }
             };
             match (goes, segment.last && segment.size == 0) {
-                (false, _) => Some(HeldBack::WithinLimit { time_ms }),
-                (true, true) => Some(HeldBack::EmptyActive),
+                (false, _) => Some(KeepReason::WithinLimit { time_ms }),
+                (true, true) => Some(KeepReason::EmptyActive),
                 (true, false) => None,
             }
         };
@@ -139,6 +139,11 @@ pub fn decide<E>(
     }
     Ok(decision)
 }
+
+#[cfg(all(test))] // old names
+use self::{
+    KeepReason as HeldBack, RetentionLimit as Limit, RetentionPlan as Decision, plan_retention as decide,
+};
 
 #[cfg(test)]
 mod tests {
