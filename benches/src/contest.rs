@@ -363,7 +363,7 @@ mod tests {
     }
 
     #[test]
-    fn rounds_alternate_their_order_after_a_slice_that_does_not_count() {
+    fn rounds_alternate_their_order_after_a_warm_up() {
         let (mut entrants, seen) = contest([5; 3]);
         let outcome = run(&mut entrants, Plan { rounds: 4, slice: Duration::from_millis(1) }).unwrap();
         assert_eq!(*seen.borrow(), "rabrabbarabrrba");
@@ -372,10 +372,10 @@ mod tests {
     }
 
     #[test]
-    fn a_drift_of_the_machine_cancels_out_of_the_ratios() {
+    fn machine_drift_cancels_out_of_the_ratios() {
         let (mut entrants, _) = contest([5; 3]);
         let outcome = run(&mut entrants, Plan { rounds: 40, slice: Duration::from_millis(1) }).unwrap();
-        let [r, a, b] = &outcome.entrants[..] else { panic!("three entrants") };
+        let [r, a, b] = &outcome.entrants[..] else { panic!("expected three candidates") };
         assert!(r.ratio.is_none() && r.to_first.is_none() && a.to_first.is_none());
         for (found, expected) in [(a.cpu_ratio, 0.5), (a.ratio, 0.5), (b.ratio, 0.25), (b.to_first, 0.5)] {
             let found = found.unwrap().median;
@@ -385,7 +385,7 @@ mod tests {
     }
 
     #[test]
-    fn works_with_different_results_are_not_compared() {
+    fn candidates_with_different_results_are_not_compared() {
         let (mut entrants, seen) = contest([5, 5, 6]);
         let error = run(&mut entrants, Plan { rounds: 4, slice: Duration::from_millis(1) }).unwrap_err();
         assert!(matches!(error, BenchError::Wrong { expected: 5, found: 6, .. }), "{error}");
@@ -402,7 +402,7 @@ mod tests {
     }
 
     #[test]
-    fn percentiles_are_the_least_that_as_many_do_not_exceed() {
+    fn percentiles_use_the_nearest_rank() {
         let mut latencies: Vec<Duration> = (1..=200).rev().map(Duration::from_micros).collect();
         let latency = Latency::of(&mut latencies).unwrap();
         assert_eq!(latency, Latency { p50_us: 100.0, p99_us: 198.0, max_us: 200.0 });
@@ -428,7 +428,7 @@ mod tests {
     }
 
     #[test]
-    fn a_watch_measures_only_what_it_is_given() {
+    fn a_watch_measures_only_the_timed_closure() {
         let mut watch = Watch::new(Duration::from_millis(2));
         std::thread::sleep(Duration::from_millis(5));
         assert!(watch.runs());

@@ -267,14 +267,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn this_machine_has_a_kernel_a_file_system_and_a_sync() {
+    fn the_environment_reports_kernel_file_system_and_sync_time() {
         let dir = tempfile::tempdir().unwrap();
         let environment = Environment::of(dir.path()).unwrap();
         assert!(
             !environment.kernel.is_empty() && !environment.mount.kind.is_empty() && environment.cores >= 1
         );
         assert_eq!(environment.sync_us.unwrap().count, 20);
-        assert!(fs::read_dir(dir.path()).unwrap().next().is_none(), "the probe is gone");
+        assert!(fs::read_dir(dir.path()).unwrap().next().is_none(), "the probe file was not removed");
         let text = environment.to_string();
         for line in ["machine", "kernel", "directory", "file system", "fdatasync", "file state", "build"] {
             assert!(text.lines().any(|l| l.starts_with(line)), "{line} in {text}");
@@ -282,13 +282,13 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_folder_is_named() {
+    fn the_error_names_a_missing_directory() {
         let error = Environment::of(Path::new("/nowhere/at/all")).unwrap_err();
         assert!(error.to_string().contains("/nowhere/at/all"), "{error}");
     }
 
     #[test]
-    fn a_mount_point_with_a_space_is_read() {
+    fn a_mount_point_with_a_space_is_parsed() {
         let line = r"36 25 8:1 / /mnt/a\040b rw,noatime shared:1 - xfs /dev/sda1 rw";
         assert_eq!(mounted(line), Some(("/mnt/a b".to_owned(), line)));
         assert_eq!(mounted("short"), None);

@@ -117,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_report_gives_bytes_time_and_running_time() {
+    fn a_report_gives_bytes_elapsed_time_and_cpu_time() {
         let report = r#"{"jobs": [{"usr_cpu": 10.0, "sys_cpu": 15.0,
             "write": {"io_bytes": 1048576, "runtime": 200}}]}"#;
         let report: Value = serde_json::from_str(report).unwrap();

@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_below_a_bound_reach_all_of_it() {
+    fn bounded_numbers_are_uniform_over_the_range() {
         let mut random = Random::new(3);
         let mut seen = [0u32; 7];
         for _ in 0..7000 {
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn batches_have_one_size_and_come_close_to_the_one_asked() {
+    fn batches_have_equal_sizes_close_to_the_requested_one() {
         let made = batches(7, 4, 16 << 10, 1024).unwrap();
         assert!(made.iter().all(|b| b.len() == made[0].len()));
         assert!((15 << 10..=16 << 10).contains(&made[0].len()), "{}", made[0].len());
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn text_has_the_length_asked_for() {
+    fn text_has_the_requested_length() {
         for len in [0, 1, 100, 1024] {
             assert_eq!(Random::new(9).text(len).len(), len);
         }

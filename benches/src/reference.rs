@@ -472,7 +472,7 @@ mod tests {
     }
 
     #[test]
-    fn the_sum_reaches_every_byte() {
+    fn the_sum_covers_every_byte() {
         let mut bytes = vec![0u8; 19];
         for i in 0..bytes.len() {
             bytes[i] = 1;

@@ -252,10 +252,10 @@ mod tests {
     }
 
     #[test]
-    fn long_names_leave_the_columns_where_they_are() {
+    fn long_names_keep_the_columns_aligned() {
         let mut row = row();
         row.scenario = "append-durable-4k-64-tasks-to-1".to_owned();
-        let RowResult::Measured(outcome) = &mut row.result else { panic!("it was measured") };
+        let RowResult::Measured(outcome) = &mut row.result else { panic!("expected a measured row") };
         outcome.entrants[1].name = "uring+direct,depth=16,zeroed=1m".to_owned();
         let text = row.to_text(true);
         for name in [&row.scenario, "uring+direct,depth=16,zeroed=1m"] {
@@ -270,7 +270,7 @@ mod tests {
     #[test]
     fn latencies_follow_their_candidate() {
         let mut row = row();
-        let RowResult::Measured(outcome) = &mut row.result else { panic!("it was measured") };
+        let RowResult::Measured(outcome) = &mut row.result else { panic!("expected a measured row") };
         let [p50, p99] = [81.25, 1_234.0].map(|us| summary(us).unwrap());
         outcome.entrants[1].latency = Some(Latencies { p50_us: p50, p99_us: p99, max_us: 2.5e6 });
         let text = row.to_text(true);
@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tiny_run_claims_nothing() {
+    fn a_tiny_run_prints_no_ratios_or_verdicts() {
         let text = row().to_text(false);
         assert!(!text.contains("1.000") && !text.contains("met") && !text.contains("0.25"), "{text}");
         assert!(text.contains("hash 0000beef"));

@@ -108,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ranks_are_those_of_published_tables() {
+    fn ranks_match_published_tables() {
         // Conover, Practical Nonparametric Statistics: sign-test limits at 95 %.
         let expected = [
             (5, None),
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn one_wild_slice_moves_neither_median_nor_bounds() {
+    fn an_outlier_moves_neither_median_nor_bounds() {
         let mut values: Vec<f64> = (1..=15).map(|i| 1.0 + f64::from(i) / 1000.0).collect();
         let before = Summary::of(&values).unwrap();
         values[14] = 1e9;
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn the_interval_covers_the_true_median_as_often_as_it_says() {
+    fn the_interval_covers_the_median_at_its_stated_confidence() {
         // Skewed values with the median 1: 2^(u) for u even around 0, squared on one side.
         let mut random = DefaultHasher::new();
         let trials = 4000;
@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn a_goal_is_missed_only_when_the_whole_interval_lies_below() {
+    fn a_goal_is_missed_only_if_the_whole_interval_is_below_it() {
         let summary = |low, high| Summary {
             count: 15,
             median: 1.0,

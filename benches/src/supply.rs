@@ -74,7 +74,7 @@ mod tests {
     }
 
     #[test]
-    fn the_hash_leaves_out_what_a_log_writes() {
+    fn the_hash_ignores_base_offset_and_leader_epoch() {
         let mut supply = Supply::new(1 << 10, 100).unwrap();
         let mut batch = supply.one();
         let before = hash(0, &batch);

@@ -77,7 +77,7 @@ fn follows(before: &Pressure, now: &Pressure) -> bool {
 mod tests {
     use super::*;
 
-    /// Counters that go on by `appends` of `each_ms`.
+    /// Returns the counters after `appends` more appends of `each_ms` each.
     fn after(before: Pressure, appends: u64, each_ms: u64) -> Pressure {
         let mut now = before;
         now.appends += appends;
@@ -90,41 +90,41 @@ mod tests {
         let pressure = Backpressure::new(Some(20.0), 0);
         let mut seen = Pressure::default();
         let mut now_ms = 0;
-        let mut look = |appends, each_ms| {
+        let mut sample = |appends, each_ms| {
             now_ms += SAMPLE_INTERVAL_MS;
             seen = after(seen, appends, each_ms);
             pressure.wait_ms(|| seen, now_ms)
         };
-        assert_eq!(look(5, 100), 0, "nothing to compare with");
-        let waits: Vec<u64> = (0..8).map(|_| look(5, 100)).collect();
+        assert_eq!(sample(5, 100), 0, "nothing to compare with");
+        let waits: Vec<u64> = (0..8).map(|_| sample(5, 100)).collect();
         assert_eq!(waits, [5, 10, 20, 40, 80, 100, 100, 100]);
-        let waits: Vec<u64> = (0..9).map(|_| look(5, 1)).collect();
+        let waits: Vec<u64> = (0..9).map(|_| sample(5, 1)).collect();
         assert_eq!(waits, [50, 25, 12, 6, 3, 1, 0, 0, 0]);
         // At the limit, and without appends, it does not wait.
-        assert_eq!((look(5, 20), look(0, 0), look(1, 21)), (0, 0, 5));
+        assert_eq!((sample(5, 20), sample(0, 0), sample(1, 21)), (0, 0, 5));
         assert_eq!(pressure.waited_ms(), 455 + 97 + 5);
     }
 
     #[test]
-    fn it_looks_every_so_often_and_never_without_a_limit() {
+    fn pressure_is_sampled_once_per_interval_and_only_with_a_limit() {
         let slow = |n: u64| after(Pressure::default(), n, 1000);
         let pressure = Backpressure::new(Some(20.0), 0);
         assert_eq!(pressure.wait_ms(|| slow(1), 0), 0);
         assert_eq!(pressure.wait_ms(|| panic!("too early"), SAMPLE_INTERVAL_MS - 1), 0);
         assert_eq!(pressure.wait_ms(|| slow(2), SAMPLE_INTERVAL_MS), 5);
-        // A clock that was set back is looked at from there on.
+        // After the clock is set back, the interval starts at the new time.
         let back = Backpressure::new(Some(20.0), 1_000_000);
         assert_eq!(back.wait_ms(|| slow(1), 1_000_000), 0);
         assert_eq!(back.wait_ms(|| slow(2), 0), 5);
         assert_eq!(back.wait_ms(|| panic!("too early"), SAMPLE_INTERVAL_MS - 1), 0);
-        // Another directory.
+        // Counters that decrease, as for another directory, start a new baseline.
         assert_eq!(pressure.wait_ms(|| slow(1), 2 * SAMPLE_INTERVAL_MS), 0);
         assert_eq!(pressure.wait_ms(|| slow(2), 3 * SAMPLE_INTERVAL_MS), 10);
-        assert_eq!(Backpressure::new(None, 0).wait_ms(|| panic!("nobody asked"), 100), 0);
+        assert_eq!(Backpressure::new(None, 0).wait_ms(|| panic!("sampled without a limit"), 100), 0);
     }
 
     #[test]
-    fn slow_flushes_count_as_slow_appends_do() {
+    fn slow_flushes_also_cause_a_wait() {
         let pressure = Backpressure::new(Some(20.0), 0);
         let mut now = Pressure::default();
         assert_eq!(pressure.wait_ms(|| now, 0), 0);

@@ -149,7 +149,7 @@ mod tests {
 
     const KEYS: [&[u8]; 3] = [b"one", b"two", b"one"];
 
-    /// One record a batch, with these keys, the last one in the active segment's place.
+    /// Returns a log whose sealed segment has one batch for each of `KEYS`.
     fn log() -> Log {
         let backend = kseg_io_backends::open("memory").unwrap();
         let log = Log::open(Path::new("/t-0"), OpenOptions::new(backend)).unwrap();
@@ -164,7 +164,7 @@ mod tests {
         log
     }
 
-    /// Cleans with a hash that is the same for every key; returns the keys that are left, and how many collisions were met.
+    /// Cleans with a constant hash. Returns the remaining keys and the number of collisions.
     fn cleaned(verify_keys: bool) -> (Vec<Vec<u8>>, u64) {
         let log = log();
         let options = CleanerOptions { verify_keys, map_bytes: 2400, ..CleanerOptions::default() };
@@ -184,7 +184,7 @@ mod tests {
         (left, round.stats.hash_collisions)
     }
 
-    /// Batches of records with the keys `0`, `1`, ... each, compressed.
+    /// Returns a log of compressed batches, each with the keys `0`, `1`, and so on.
     fn batches(count: usize, records: usize) -> Log {
         batches_on(kseg_io_backends::open("memory").unwrap(), count, records)
     }
@@ -210,7 +210,7 @@ mod tests {
     fn a_batch_is_decoded_once_for_all_its_records() {
         let log = batches(4, 100);
         let mut check = KeyCheck::new(&log);
-        // Those of one batch after another, and of all in turns.
+        // First batch by batch, then alternating between the batches.
         for offset in (0..400).chain((0..100).flat_map(|n| [n, 100 + n, 200 + n, 300 + n])) {
             let key = (offset % 100).to_string();
             assert!(check.matches(key.as_bytes(), Offset::new(offset)).unwrap(), "{offset}");
@@ -221,12 +221,12 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_that_cannot_be_read_is_told_with_its_place() {
+    fn an_unreadable_batch_is_reported_with_file_and_position() {
         let backend = kseg_io_backends::open("memory").unwrap();
         let log = batches_on(backend.clone(), 2, 100);
         let first = log.read(Offset::ZERO, 1, Isolation::LogEnd, true).unwrap().region.unwrap();
         let at = first.len() as u64;
-        // In the second batch, behind its header: no longer the beginning of a gzip member.
+        // Overwrite the gzip header of the second batch.
         let path = log.dir().join("00000000000000000000.log");
         let file = backend.open(&path, OpenHow::Write).unwrap();
         write_all(&*file, at + 61, Bytes::from_static(&[0; 10]).into()).unwrap();
@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn the_keys_that_are_kept_are_bounded() {
+    fn the_key_cache_is_bounded() {
         let log = batches(4, 100);
         let mut check = KeyCheck::new(&log);
         assert!(check.matches(b"7", Offset::new(7)).unwrap());
@@ -259,8 +259,8 @@ mod tests {
     }
 
     #[test]
-    fn keys_of_one_hash_are_told_apart_on_request() {
-        // The first record is superseded by its key's later one, the second by nothing but the hash.
+    fn verify_keys_distinguishes_colliding_keys() {
+        // The first record is superseded. The second only has a colliding hash.
         assert_eq!(cleaned(true), (vec![KEYS[1].to_vec(), KEYS[2].to_vec()], 1));
         assert_eq!(cleaned(false), (vec![KEYS[2].to_vec()], 0));
     }

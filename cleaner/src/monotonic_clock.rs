@@ -45,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_clock_that_is_set_back_goes_on_from_there() {
+    fn time_never_decreases_when_the_clock_is_set_back() {
         let clock = Arc::new(ManualClock::new(1000));
         let monotonic = MonotonicClock::new(clock.clone());
         let shown = |now_ms| {

@@ -344,7 +344,7 @@ mod tests {
     }
 
     #[test]
-    fn cleaner_edge_028_every_key_gives_its_offset() {
+    fn get_returns_the_offset_of_each_key() {
         for items in [10, 100, 1000, 5000_u64] {
             let mut map = OffsetMap::new(items as usize * 48);
             for n in 0..items {
@@ -358,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn cleaner_edge_029_nothing_is_left_after_clearing() {
+    fn clear_removes_all_entries() {
         let mut map = OffsetMap::new(4000);
         for n in 0..10 {
             map.put(&key(n), Offset::new(n as i64)).unwrap();
@@ -369,7 +369,7 @@ mod tests {
     }
 
     #[test]
-    fn cleaner_edge_030_to_033_a_full_map_answers_and_takes_nothing_more() {
+    fn a_full_map_serves_lookups_and_rejects_puts() {
         for seed in 0..50 {
             let mut map = OffsetMap::with_seed(4096, seed);
             assert_eq!((map.slots(), map.utilization()), (170, 0.0));
@@ -394,7 +394,7 @@ mod tests {
         assert!(map.put(b"k", Offset::ZERO).is_err());
     }
 
-    /// Hashes chosen by hand, so that runs meet both ends of the table.
+    /// Uses fixed hashes, so that clusters reach both ends of the table.
     #[test]
     fn entries_pushed_back_by_the_end_of_the_table_are_found() {
         let mut map = OffsetMap::with_seed(24 * 4, 0);
@@ -409,7 +409,7 @@ mod tests {
     }
 
     #[test]
-    fn a_table_that_grows_holds_what_it_held() {
+    fn growing_the_table_keeps_all_entries() {
         for (slots, keys) in [(5000, 4500), (16_384, 16_384), (100_000, 90_000), (70_000, 70_000)] {
             let mut map = OffsetMap::with_seed(24 * slots, 11);
             let mut tables = vec![map.slots.len()];
@@ -430,7 +430,7 @@ mod tests {
 
     /// All entries at one end of the table, which pushes them back.
     #[test]
-    fn entries_at_the_end_of_a_table_that_grows_are_found() {
+    fn growing_the_table_keeps_entries_clustered_at_its_end() {
         let mut map = OffsetMap::with_seed(24 * 5 * SLOTS_FIRST, 0);
         let hash = |n: u64| KeyHash(u64::MAX - n / 3, n);
         for n in 0..SLOTS_FIRST as u64 + 100 {
@@ -441,7 +441,7 @@ mod tests {
     }
 
     #[test]
-    fn a_search_looks_at_few_entries_at_nine_tenths() {
+    fn probe_distances_are_short_at_ninety_percent_load() {
         let mut map = OffsetMap::with_seed(24 * 10_000, 7);
         for n in 0..9000 {
             map.put(&key(n), Offset::new(n as i64)).unwrap();
@@ -460,7 +460,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(64))]
 
         #[test]
-        fn it_is_a_map(slots in 1_usize..40, seed: u64, puts in prop::collection::vec((0_u64..60, 0_i64..1000), 0..120)) {
+        fn behaves_like_a_hash_map(slots in 1_usize..40, seed: u64, puts in prop::collection::vec((0_u64..60, 0_i64..1000), 0..120)) {
             let mut map = OffsetMap::with_seed(slots * SLOT_BYTES, seed);
             let mut model = HashMap::new();
             for (n, offset) in puts {

@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn cleaner_edge_120_to_123_work_ends_once_it_has_begun() {
+    fn done_requires_begin_and_reports_an_abort() {
         let mut states = States::default();
         assert_eq!(states.done(&p()).unwrap_err().kafka_name(), "IllegalStateException");
         assert!(states.pause(&p()));
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn cleaner_edge_127_and_128_pauses_count_up_and_down() {
+    fn nested_pauses_are_counted() {
         let mut states = States::default();
         assert!(states.pause_free(&p()) && !states.pause_free(&p()));
         assert!(states.pause(&p()));
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn cleaner_edge_129_a_resume_without_a_pause_is_refused_and_a_second_stop_waits_too() {
+    fn resume_fails_until_a_pause_has_taken_effect() {
         let mut states = States::default();
         assert!(states.resume(&p()).is_err());
         assert!(states.begin(&p()));

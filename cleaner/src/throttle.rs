@@ -89,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn cleaner_edge_188_and_189_the_rate_is_kept_over_each_period() {
+    fn the_rate_is_enforced_in_each_period() {
         let throttle = Throttle::checking_every(100, Some(1000.0), 0);
         assert_eq!(throttle.moved(100, 0), 0);
         assert_eq!(throttle.moved(100, 101), 99);
@@ -102,11 +102,11 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_is_set_back_or_forward_changes_the_rate_for_a_period_at_most() {
+    fn a_clock_step_affects_at_most_one_period() {
         const HOUR: i64 = 3_600_000;
         for step in [-HOUR, HOUR] {
             let throttle = Throttle::checking_every(100, Some(1000.0), 0);
-            // A hundred bytes each time, a second's worth in ten: as many milliseconds are waited as pass otherwise.
+            // 100 bytes take 100 ms at this rate. Each step takes 10 ms, so it waits about 90 ms.
             let (mut now_ms, mut waited) = (0, 0);
             for n in 0..1000 {
                 now_ms += if n == 500 { step } else { 10 };
@@ -116,7 +116,10 @@ mod tests {
             }
             assert!((88_000..=91_000).contains(&waited), "{step}: {waited}");
         }
-        // Threads that read the clock in another order than they come: nothing is shifted.
+    }
+
+    #[test]
+    fn out_of_order_clock_readings_do_not_shift_the_period() {
         let throttle = Throttle::checking_every(100, Some(1000.0), 0);
         assert_eq!(
             [(50, 60), (50, 30), (50, 101)].map(|(bytes, now_ms)| throttle.moved(bytes, now_ms)),
@@ -125,11 +128,14 @@ mod tests {
     }
 
     #[test]
-    fn cleaner_edge_144_another_rate_is_in_force_at_once() {
+    fn set_rate_takes_effect_immediately() {
         let throttle = Throttle::new(Some(10_000_000.0), 0);
         throttle.set_rate(Some(20_000_000.0));
         assert_eq!(throttle.rate(), Some(20_000_000.0));
-        // At the end of a period, and not before.
+    }
+
+    #[test]
+    fn throttling_starts_after_the_first_period() {
         let throttle = Throttle::new(Some(1000.0), 0);
         assert_eq!(throttle.moved(2000, 300), 0);
         let throttle = Throttle::new(Some(1000.0), 0);

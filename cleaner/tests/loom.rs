@@ -20,7 +20,8 @@ fn partition() -> TopicPartition {
 
 /// A manager with one log.
 fn manager() -> Arc<Manager> {
-    let backend: Arc<dyn Backend> = kseg_io_backends::open("memory").expect("memory is always there");
+    let backend: Arc<dyn Backend> =
+        kseg_io_backends::open("memory").expect("the memory backend is always available");
     let options = OpenOptions {
         config: LogConfig::from_pairs([("cleanup.policy", "compact"), ("segment.index.bytes", "48")])
             .expect("valid"),
@@ -45,11 +46,11 @@ fn round(manager: &Manager, running: &Running, end: i64) -> bool {
     assert_eq!(running.fetch_add(1, Relaxed), 0, "two rounds on one log");
     let goes_on = manager.model_goes_on(&p);
     assert_eq!(running.fetch_sub(1, Relaxed), 1);
-    manager.model_done(&p, goes_on.then(|| Offset::new(end))).expect("it was begun")
+    manager.model_done(&p, goes_on.then(|| Offset::new(end))).expect("the round was started")
 }
 
 /// A thread that tries one [`round`].
-fn begun(manager: &Arc<Manager>, running: &Running, end: i64) -> thread::JoinHandle<bool> {
+fn spawn_round(manager: &Arc<Manager>, running: &Running, end: i64) -> thread::JoinHandle<bool> {
     let (manager, running) = (manager.clone(), running.clone());
     model::spawn(move || round(&manager, &running, end))
 }
@@ -68,7 +69,7 @@ fn model(body: impl Fn() + Send + Sync + 'static) {
 fn there_are_never_two_rounds_on_one_log() {
     model(|| {
         let (manager, running) = (manager(), Running::default());
-        let other = begun(&manager, &running, 1);
+        let other = spawn_round(&manager, &running, 1);
         let mine = round(&manager, &running, 1);
         let theirs = other.join().expect("no panic");
         assert!(mine || theirs);
@@ -77,7 +78,7 @@ fn there_are_never_two_rounds_on_one_log() {
 }
 
 #[test]
-fn a_pause_always_comes_and_no_round_runs_in_it() {
+fn a_pause_completes_and_excludes_rounds() {
     model(|| {
         let (manager, running) = (manager(), Running::default());
         let cleaner = model::spawn({
@@ -97,10 +98,10 @@ fn a_pause_always_comes_and_no_round_runs_in_it() {
 }
 
 #[test]
-fn two_who_pause_beside_a_round_both_come_through() {
+fn two_pauses_during_a_round_both_complete() {
     model(|| {
         let (manager, running) = (manager(), Running::default());
-        let cleaner = begun(&manager, &running, 1);
+        let cleaner = spawn_round(&manager, &running, 1);
         let other = model::spawn({
             let manager = manager.clone();
             move || {
@@ -120,10 +121,10 @@ fn two_who_pause_beside_a_round_both_come_through() {
 
 /// Truncated offsets never count as cleaned, even if a round finishes during the truncation.
 #[test]
-fn a_checkpoint_is_never_above_what_a_truncation_left() {
+fn a_checkpoint_never_exceeds_a_concurrent_truncation() {
     model(|| {
         let (manager, running) = (manager(), Running::default());
-        let cleaner = begun(&manager, &running, 8);
+        let cleaner = spawn_round(&manager, &running, 8);
         let compaction: &dyn Compaction = &*manager;
         compaction.pause(&partition());
         compaction.cut(&partition(), Offset::new(4)).expect("written");
@@ -138,22 +139,22 @@ fn a_checkpoint_is_never_above_what_a_truncation_left() {
 }
 
 #[test]
-fn the_end_of_compaction_ends_a_round_and_waits_for_no_other() {
+fn disabling_compaction_aborts_a_round_without_deadlock() {
     model(|| {
         let (manager, running) = (manager(), Running::default());
-        let cleaner = begun(&manager, &running, 1);
+        let cleaner = spawn_round(&manager, &running, 1);
         let compaction: &dyn Compaction = &*manager;
-        compaction.configured(&partition(), true).expect("nothing is in the way");
+        compaction.configured(&partition(), true).expect("reconfiguration succeeds");
         cleaner.join().expect("no panic");
         assert_eq!((manager.state(&partition()), running.load(Relaxed)), (None, 0));
     });
 }
 
 #[test]
-fn a_partition_that_leaves_is_cleaned_no_more() {
+fn removing_a_partition_during_a_round_clears_its_state() {
     model(|| {
         let (manager, running) = (manager(), Running::default());
-        let cleaner = begun(&manager, &running, 8);
+        let cleaner = spawn_round(&manager, &running, 8);
         let compaction: &dyn Compaction = &*manager;
         compaction.leaves(&partition(), Path::new("/d")).expect("written");
         cleaner.join().expect("no panic");
@@ -164,7 +165,7 @@ fn a_partition_that_leaves_is_cleaned_no_more() {
 }
 
 #[test]
-fn a_stop_wakes_whoever_backs_off() {
+fn stop_wakes_a_thread_in_backoff() {
     model(|| {
         let (manager, threads) = (manager(), Arc::new(ModelThreads::new()));
         let waiting = model::spawn({

@@ -30,9 +30,9 @@ fn rss_anon() -> u64 {
 }
 
 #[test]
-fn unique_keys_beyond_the_map_are_cleaned_over_many_rounds_in_fixed_memory() {
-    let asked = std::env::var("KSEG_UNIQUE").unwrap_or_else(|_| "48/1".to_owned());
-    let (data, map) = asked.split_once('/').expect("KSEG_UNIQUE=DATA/MAP in MiB");
+fn more_keys_than_the_map_holds_are_cleaned_in_bounded_memory() {
+    let setting = std::env::var("KSEG_UNIQUE").unwrap_or_else(|_| "48/1".to_owned());
+    let (data, map) = setting.split_once('/').expect("KSEG_UNIQUE=DATA/MAP in MiB");
     let (data, map): (u64, usize) = (data.parse().unwrap(), map.parse().unwrap());
     let folder = tempfile::tempdir().unwrap();
     let dir = folder.path().join("t-0");
@@ -79,7 +79,7 @@ fn unique_keys_beyond_the_map_are_cleaned_over_many_rounds_in_fixed_memory() {
     assert!(Path::new(&dir).exists());
 }
 
-/// Every record is there, once and in order.
+/// Checks that every record is present exactly once and in order.
 fn read_back(log: &Log, written: u64) {
     let (mut next, mut count) = (Offset::ZERO, 0);
     while next < log.log_end_offset() {

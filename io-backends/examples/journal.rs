@@ -169,7 +169,7 @@ fn main() -> ExitCode {
 }
 
 #[test]
-fn entries_are_there_after_each_start_whichever_backend_is_next() {
+fn entries_survive_restarts_with_different_backends() {
     let folder = tempfile::tempdir().expect("a folder");
     for (starts, spec) in (1..).zip(["auto", "std", "std,zeroed=64k", "std,dsync=on"]) {
         let entries = run(folder.path(), spec).expect(spec);
@@ -188,7 +188,7 @@ fn entries_are_there_after_each_start_whichever_backend_is_next() {
 
 #[cfg(feature = "testing")]
 #[test]
-fn what_was_durable_is_there_wherever_the_power_goes() {
+fn durable_entries_survive_power_loss_at_any_call() {
     use kseg_io_backends::{Loss, PowerLoss};
 
     let dir = Path::new("/data/journal");

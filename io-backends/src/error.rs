@@ -297,7 +297,7 @@ mod tests {
         assert_eq!(of(Errno::FBIG), Verdict::NoSpace);
         assert_eq!(of(Errno::IO), Verdict::Damaged);
         assert_eq!(of(Errno::NODATA), Verdict::Damaged, "a sector that cannot be read");
-        assert_eq!(of(Errno::UCLEAN), Verdict::Damaged, "a file system that is not what it was");
+        assert_eq!(of(Errno::UCLEAN), Verdict::Damaged, "a corrupt file system");
         assert_eq!(of(Errno::NOENT), Verdict::Absent);
         assert_eq!(of(Errno::ACCESS), Verdict::Denied);
         assert_eq!(of(Errno::ROFS), Verdict::Denied);
@@ -309,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn any_number_makes_an_error() {
+    fn an_invalid_error_number_has_the_verdict_other() {
         for number in [i32::MIN, -1, 0, 4096, i32::MAX] {
             let error = IoError::new("write", "a.log", io::Error::from_raw_os_error(number));
             assert_eq!(error.verdict(), Verdict::Other, "{number}");
@@ -317,20 +317,20 @@ mod tests {
     }
 
     #[test]
-    fn the_message_names_operation_file_place_and_cause() {
+    fn the_message_names_operation_file_position_and_cause() {
         let error = IoError::new("write", "/d/0.log", Errno::NOSPC.into()).with_range(100, 16);
         let text = error.to_string();
         for part in ["write", "/d/0.log", "at 100", "16 bytes", "No space left"] {
             assert!(text.contains(part), "{part:?} is missing in {text:?}");
         }
-        // The verdict is shown where the cause does not tell it.
+        // The verdict is shown only if the cause does not imply it.
         assert!(!text.contains("no space)"), "{text}");
         let failed_sync = error.with_verdict(Verdict::Damaged).to_string();
         assert!(failed_sync.ends_with("(damaged)"), "{failed_sync}");
     }
 
     #[test]
-    fn a_fenced_error_leads_down_to_the_first_one() {
+    fn a_fenced_error_has_the_first_error_as_its_source() {
         let first = Arc::new(IoError::new("sync", "0.log", Errno::IO.into()));
         let later = IoError::fenced("write", "0.log", first);
         assert_eq!(later.verdict(), Verdict::Fenced);

@@ -398,7 +398,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_name_is_refused_with_the_names_there_are() {
+    fn the_error_for_an_unknown_name_lists_the_valid_ones() {
         for text in ["", "posix", "STD", " std", "std+", "memory+direct", "std direct"] {
             let error = open(text).unwrap_err().to_string();
             assert!(error.contains(&format!("{text:?}")) && error.contains("std, std+direct"), "{error}");
@@ -406,7 +406,7 @@ mod tests {
     }
 
     #[test]
-    fn what_no_text_stands_for_is_not_opened() {
+    fn an_invalid_spec_built_in_code_does_not_open() {
         for (engine, cache, name) in [
             (Engine::Memory, Cache::Direct, "memory+direct"),
             (Engine::Memory, Cache::DontCache, "memory+dontcache"),
@@ -435,12 +435,12 @@ mod tests {
     }
 
     #[test]
-    fn auto_takes_what_there_is_and_says_so() {
+    fn auto_selects_an_available_backend_and_reports_it() {
         let dir = tempfile::tempdir().unwrap();
         let opened = "auto".parse::<BackendSpec>().unwrap().open_in(dir.path()).unwrap();
         assert_eq!(opened.backend.name(), opened.got.to_string());
-        for (wish, error) in &opened.passed_over {
-            assert_ne!(*wish, opened.got);
+        for (candidate, error) in &opened.passed_over {
+            assert_ne!(*candidate, opened.got);
             assert!(error.unavailable().is_some(), "{error}");
         }
         // Options that do not apply to the selected backend are dropped.

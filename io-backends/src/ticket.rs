@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn a_ready_ticket_answers_in_every_way() {
+    fn a_ready_ticket_supports_wait_try_take_and_poll() {
         let ready = || Ticket::ready(Done::new(Ok(7)));
         assert_eq!(ready().wait().result.unwrap(), 7);
         let mut taken = ready();
@@ -281,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn a_dropped_completer_fails_the_operation_and_a_dropped_ticket_harms_nobody() {
+    fn dropping_the_completer_fails_the_ticket_but_not_vice_versa() {
         let (completer, ticket) = Ticket::pending();
         drop(completer);
         assert_eq!(ticket.wait().result.unwrap_err().kind(), io::ErrorKind::BrokenPipe);

@@ -30,7 +30,7 @@ fn append(log: &dyn Appender, bytes: &'static [u8]) {
     log.append(Bytes::from_static(bytes).into()).unwrap();
 }
 
-/// Runs a model and checks that it came to exactly these outcomes, over all interleavings.
+/// Runs a model and checks that its interleavings produce exactly these outcomes.
 fn model<T: Ord + Debug + Send + 'static>(outcomes: impl IntoIterator<Item = T>, run: fn() -> T) {
     let met = Arc::new(Mutex::new(BTreeSet::new()));
     let all = Arc::clone(&met);
@@ -43,7 +43,7 @@ fn model<T: Ord + Debug + Send + 'static>(outcomes: impl IntoIterator<Item = T>,
 
 /// Reads concurrently with two appends. Returns the accepted mark before the read and the number of bytes
 /// read. The mark may advance in between, but each append becomes visible atomically.
-fn read_beside_appends(log: &Arc<dyn Appender>) -> (u64, usize) {
+fn read_during_appends(log: &Arc<dyn Appender>) -> (u64, usize) {
     let writer = {
         let log = Arc::clone(log);
         thread::spawn(move || {
@@ -60,13 +60,13 @@ fn read_beside_appends(log: &Arc<dyn Appender>) -> (u64, usize) {
     (accepted, count)
 }
 
-/// The possible results of [`read_beside_appends`].
-const FOUND_BESIDE_APPENDS: [(u64, usize); 6] = [(0, 0), (0, 3), (0, 8), (3, 3), (3, 8), (8, 8)];
+/// The possible results of [`read_during_appends`].
+const READ_OUTCOMES: [(u64, usize); 6] = [(0, 0), (0, 3), (0, 8), (3, 3), (3, 8), (8, 8)];
 
 /// Reads return every byte below the accepted mark and none after it.
 #[test]
 fn reader_never_sees_past_accepted() {
-    model(FOUND_BESIDE_APPENDS, || read_beside_appends(&log()));
+    model(READ_OUTCOMES, || read_during_appends(&log()));
 }
 
 /// A file that records its length at the start of each sync and can inject sync failures.
@@ -121,7 +121,7 @@ impl RawFile for Watched {
 
 /// A sync covers the bytes that were stable when it started, and no concurrent appends.
 #[test]
-fn durable_never_passes_what_was_stable_when_the_sync_began() {
+fn a_sync_covers_only_bytes_that_were_stable_at_its_start() {
     // Outcome: (initial stable mark, file length at the start of the sync, reported durable mark).
     model([(3, 3, 3), (3, 5, 3), (3, 5, 5), (5, 5, 5)], || {
         let file = Watched::new(false);
@@ -144,7 +144,7 @@ fn durable_never_passes_what_was_stable_when_the_sync_began() {
 
 /// A flush covers all stable bytes, including those the writer has only just published.
 #[test]
-fn a_flush_answers_for_all_that_was_stable() {
+fn a_flush_covers_all_stable_bytes() {
     model([(1, 1), (1, 2), (2, 2)], || {
         let log = log();
         append(&*log, b"a");
@@ -175,7 +175,7 @@ impl Wake for Signal {
     }
 }
 
-fn await_it<F: Future + Unpin>(mut future: F) -> F::Output {
+fn block_on<F: Future + Unpin>(mut future: F) -> F::Output {
     let signal = Arc::new(Signal::default());
     let waker = Arc::clone(&signal).into();
     loop {
@@ -214,7 +214,7 @@ fn group_commit_acknowledges_nothing_before_its_sync() {
 
 /// A blocked thread and an awaiting task are both woken, regardless of which thread syncs.
 #[test]
-fn group_commit_wakes_who_blocks_and_who_awaits() {
+fn group_commit_wakes_blocking_and_async_waiters() {
     model([1, 2], || {
         let file = Watched::new(false);
         let log = appender(Arc::clone(&file) as Arc<dyn RawFile>, 0).unwrap();
@@ -226,7 +226,7 @@ fn group_commit_wakes_who_blocks_and_who_awaits() {
                 assert_eq!(durability.wait().unwrap(), 5);
             })
         };
-        assert!(await_it(awaited).unwrap() >= 3);
+        assert!(block_on(awaited).unwrap() >= 3);
         other.join().unwrap();
         file.syncs()
     });
@@ -239,14 +239,14 @@ fn a_handle_that_is_only_awaited_is_served() {
         let file = Watched::new(false);
         let log = appender(Arc::clone(&file) as Arc<dyn RawFile>, 0).unwrap();
         let (_, durability) = log.append_durable(Bytes::from_static(b"abc").into()).unwrap();
-        assert_eq!(await_it(durability).unwrap(), 3);
+        assert_eq!(block_on(durability).unwrap(), 3);
         file.syncs()
     });
 }
 
 /// A failed sync is not retried, and every waiter receives the error.
 #[test]
-fn a_fence_reaches_everyone_who_waits() {
+fn a_failed_sync_fails_every_waiter() {
     // Whether the other one could still append.
     model([false, true], || {
         let file = Watched::new(true);
@@ -262,7 +262,7 @@ fn a_fence_reaches_everyone_who_waits() {
                 Err(_) => false,
             })
         };
-        await_it(awaited).unwrap_err();
+        block_on(awaited).unwrap_err();
         let appended = other.join().unwrap();
         assert!(log.marks().fenced() && log.flush().is_err());
         assert_eq!((log.marks().durable(), file.syncs()), (0, 1));
@@ -277,7 +277,7 @@ struct Late {
     file: Arc<dyn RawFile>,
     unaligned: bool,
     /// The number of writes in flight, and whether one is unaligned. Deliberately not tracked by loom.
-    flying: Arc<std::sync::Mutex<(u32, bool)>>,
+    in_flight: Arc<std::sync::Mutex<(u32, bool)>>,
 }
 
 /// The write alignment.
@@ -295,7 +295,7 @@ impl Late {
     }
 
     fn of(file: Arc<dyn RawFile>, unaligned: bool) -> (Arc<dyn RawFile>, Arc<dyn Appender>) {
-        let late = Late { file: Arc::clone(&file), unaligned, flying: Arc::default() };
+        let late = Late { file: Arc::clone(&file), unaligned, in_flight: Arc::default() };
         (file, appender(Arc::new(late), 0).unwrap())
     }
 }
@@ -324,15 +324,18 @@ impl RawFile for Late {
                 let aligned = at.is_multiple_of(unit) && data.len().is_multiple_of(unit);
                 assert!(aligned || self.unaligned);
                 {
-                    let mut flying = self.flying.lock().unwrap();
-                    assert!(flying.0 == 0 || aligned && !flying.1, "beside one that is not aligned");
-                    *flying = (flying.0 + 1, !aligned);
+                    let mut in_flight = self.in_flight.lock().unwrap();
+                    assert!(
+                        in_flight.0 == 0 || aligned && !in_flight.1,
+                        "an unaligned write overlaps another write"
+                    );
+                    *in_flight = (in_flight.0 + 1, !aligned);
                 }
                 let (completer, ticket) = Ticket::pending();
-                let (file, flying) = (Arc::clone(&self.file), Arc::clone(&self.flying));
+                let (file, in_flight) = (Arc::clone(&self.file), Arc::clone(&self.in_flight));
                 thread::spawn(move || {
                     let done = file.submit(op).wait();
-                    flying.lock().unwrap().0 -= 1;
+                    in_flight.lock().unwrap().0 -= 1;
                     completer.complete(done);
                 });
                 ticket
@@ -345,7 +348,7 @@ impl RawFile for Late {
 /// Accepted bytes are always readable, from the tail, an in-flight write or the file. Stable bytes are in the
 /// file regardless of completion order.
 #[test]
-fn tail_beside_readers_and_writes_that_complete_in_any_order() {
+fn accepted_bytes_are_readable_while_writes_are_reordered() {
     // Outcome: (accepted mark before the read, bytes read).
     model([(0, 0), (0, 5), (0, 9), (5, 5), (5, 9), (9, 9)], || {
         let (file, log) = Late::appender();
@@ -371,7 +374,7 @@ fn tail_beside_readers_and_writes_that_complete_in_any_order() {
 
 /// A flush concurrent with an append waits for the writes it covers. Only stable bytes become durable.
 #[test]
-fn a_flush_covers_what_was_accepted_though_writes_complete_later() {
+fn a_flush_waits_for_the_writes_it_covers() {
     model([5, 7], || {
         let (file, log) = Late::appender();
         append(&*log, b"abcde");
@@ -391,7 +394,7 @@ fn a_flush_covers_what_was_accepted_though_writes_complete_later() {
 
 /// An unpadded write of the final partial block runs exclusively. Concurrent appends are written after it.
 #[test]
-fn what_is_not_aligned_is_written_by_itself() {
+fn an_unaligned_write_runs_exclusively() {
     model([3, 5], || {
         let (file, log) = Late::unaligned();
         append(&*log, b"abc");
@@ -434,11 +437,11 @@ impl RawFile for AtOnce {
 
 /// A write that completes immediately bypasses the tail and is readable as soon as it is accepted.
 #[test]
-fn a_reader_finds_what_went_past_the_tail() {
-    model(FOUND_BESIDE_APPENDS, || {
+fn a_write_that_bypasses_the_tail_is_readable() {
+    model(READ_OUTCOMES, || {
         let file = MemoryBackend::new().open(Path::new("0.log"), OpenHow::Create).unwrap();
         let log = appender(Arc::new(AtOnce(file)), 0).unwrap();
-        let found = read_beside_appends(&log);
+        let found = read_during_appends(&log);
         assert_eq!((log.marks().stable(), log.flush().unwrap()), (8, 8));
         found
     });
@@ -446,7 +449,7 @@ fn a_reader_finds_what_went_past_the_tail() {
 
 /// Appends buffered between flushes are readable, and the flush that covers them writes them.
 #[test]
-fn what_is_kept_for_a_flush_is_read_before_and_covered_by_it() {
+fn buffered_appends_are_readable_and_written_by_the_flush() {
     // Outcome: (durable mark, bytes read earlier).
     model([(2, 2), (4, 2), (4, 4)], || {
         let file = MemoryBackend::new().open(Path::new("0.log"), OpenHow::Create).unwrap();
@@ -472,7 +475,7 @@ fn what_is_kept_for_a_flush_is_read_before_and_covered_by_it() {
 /// An operation's resources are freed only by its own completion. A duplicate completion does not affect the
 /// next operation in the same slot.
 #[test]
-fn slots_of_operations_in_flight_are_freed_by_their_own_completion_alone() {
+fn a_slot_is_freed_only_by_its_own_completion() {
     struct Buffer(Arc<loom::sync::atomic::AtomicBool>);
 
     impl Drop for Buffer {
@@ -516,14 +519,14 @@ fn a_truncation_does_not_fail_a_reader() {
     model([3, 8], || {
         let log = log();
         append(&*log, b"abcdefgh");
-        let cutter = {
+        let truncator = {
             let log = Arc::clone(&log);
             thread::spawn(move || log.truncate(3).unwrap())
         };
         let mut bytes = [0; 16];
         let count = log.read_at(&mut bytes, 0).unwrap();
         assert_eq!(bytes[..count], b"abcdefgh"[..count]);
-        cutter.join().unwrap();
+        truncator.join().unwrap();
         assert_eq!(log.marks().accepted(), 3);
         count
     });
@@ -531,21 +534,21 @@ fn a_truncation_does_not_fail_a_reader() {
 
 /// An append's handle reports a later truncation, never the durability of replacement bytes.
 #[test]
-fn a_handle_is_not_answered_for_what_took_the_place_of_its_bytes() {
+fn a_handle_is_not_completed_by_replacement_bytes() {
     // Outcome: (truncated after the append, truncation reported). An earlier truncation may be reported too.
     model([(false, false), (false, true), (true, true)], || {
         let log = log();
         append(&*log, b"abc");
-        let cutter = {
+        let truncator = {
             let log = Arc::clone(&log);
             thread::spawn(move || log.truncate(0).unwrap())
         };
         let (range, handle) = log.append_durable(Bytes::from_static(b"de").into()).unwrap();
-        cutter.join().unwrap();
+        truncator.join().unwrap();
         append(&*log, b"fghij");
         log.flush().unwrap();
-        let told = handle.wait().is_err_and(|error| error.kind() == std::io::ErrorKind::Interrupted);
-        (range.start == 3, told)
+        let interrupted = handle.wait().is_err_and(|error| error.kind() == std::io::ErrorKind::Interrupted);
+        (range.start == 3, interrupted)
     });
 }
 
@@ -577,7 +580,7 @@ impl RawFile for ZerosAhead {
 /// Preallocation runs once, in the background or in the append that needs the space first. It never
 /// overwrites appended data.
 #[test]
-fn space_ahead_is_taken_by_the_background_or_by_who_needs_it() {
+fn preallocation_runs_once_and_never_overwrites_data() {
     // Outcome: the zeroed ranges, excluding those of the first append.
     model([vec![14..22], vec![14..26]].map(|ranges| format!("{ranges:?}")), || {
         let file = MemoryBackend::new().open(Path::new("0.log"), OpenHow::Create).unwrap();
@@ -598,7 +601,7 @@ fn space_ahead_is_taken_by_the_background_or_by_who_needs_it() {
 
 /// A read concurrent with a truncation and an append returns old or new data, never preallocated zeros.
 #[test]
-fn a_read_beside_a_truncation_and_an_append_is_of_one_of_them() {
+fn a_read_during_truncate_and_append_sees_old_or_new_data() {
     model(["abcdefgh", "abc", "abcx"].map(String::from), || {
         let file = MemoryBackend::new().open(Path::new("0.log"), OpenHow::Create).unwrap();
         let log = appender(Arc::new(ZerosAhead(file, Mutex::default())), 0).unwrap();
@@ -643,25 +646,25 @@ impl RawFile for ZeroedFirst {
 
 /// A read never returns the transient zeros of a concurrent truncation.
 #[test]
-fn a_read_beside_a_truncation_gives_no_zeros() {
+fn a_read_during_a_truncation_returns_no_zeros() {
     model(["abcde", "abc"].map(String::from), || {
         let file = MemoryBackend::new().open(Path::new("0.log"), OpenHow::Create).unwrap();
         let log = appender(Arc::new(ZeroedFirst(file)), 0).unwrap();
         append(&*log, b"abcde");
-        let cutter = {
+        let truncator = {
             let log = Arc::clone(&log);
             thread::spawn(move || log.truncate(3).unwrap())
         };
         let mut bytes = [0; 8];
         let count = log.read_at(&mut bytes, 0).unwrap();
-        cutter.join().unwrap();
+        truncator.join().unwrap();
         String::from_utf8(bytes[..count].to_vec()).unwrap()
     });
 }
 
 /// A truncation in an overlay survives a concurrent copy-on-write through another handle.
 #[test]
-fn an_overlay_keeps_a_cut_beside_a_copy() {
+fn an_overlay_truncation_survives_a_concurrent_copy() {
     model([()], || {
         let below: Arc<dyn Backend> = Arc::new(MemoryBackend::new());
         below.names().write(Path::new("/0.log"), b"abcdefgh", true).unwrap();
@@ -682,7 +685,7 @@ fn an_overlay_keeps_a_cut_beside_a_copy() {
 
 /// Words in a mapped file are never torn, and file reads see stores to the region.
 #[test]
-fn a_region_beside_reads_of_the_file() {
+fn file_reads_never_see_torn_words_of_a_mapped_region() {
     let words = ["abcdefgh", "abcd\0\0\0\0", "\0\0\0\0efgh", "\0\0\0\0\0\0\0\0"];
     model(words.map(|words| words.as_bytes().to_vec()), || {
         let backend = MemoryBackend::new();

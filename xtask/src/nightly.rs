@@ -347,7 +347,7 @@ mod tests {
     }
 
     #[test]
-    fn every_set_of_features_is_met_once() {
+    fn every_feature_combination_is_listed_once() {
         let features = ["default", "a", "b"].map(str::to_owned);
         assert_eq!(sets(&features), [vec!["a"], vec!["b"], vec!["a", "b"]]);
         assert!(sets(&["default".to_owned()]).is_empty());

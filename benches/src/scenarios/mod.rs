@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn a_list_keeps_its_order_and_takes_each_once() {
+    fn a_list_keeps_its_order_and_drops_duplicates() {
         assert_eq!(names("lookup, append-16k,lookup"), ["lookup", "append-16k"]);
         assert!(names("append*").len() > 2 && names("append*").iter().all(|name| name.starts_with("append")));
         assert!(names("default").len() < names("all").len());

@@ -34,7 +34,7 @@ fn paced(batch_kib: usize, sync: &str, rate: f64) -> Workload {
 }
 
 #[test]
-fn a_log_and_a_store_append_every_due_batch_across_rolls_and_retention() {
+fn every_due_batch_is_appended_across_rolls_and_retention() {
     for store in [false, true] {
         let scenario = paced(128, "end", 200.0).scenario("custom").unwrap();
         let is_complete = |ms: u64| {

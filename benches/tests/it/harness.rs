@@ -46,7 +46,7 @@ fn every_scenario_gives_equal_results_on_std_and_memory() {
 }
 
 #[test]
-fn a_backend_stands_beside_the_loop_of_its_medium() {
+fn a_backend_is_compared_with_the_loop_for_its_medium() {
     let rows = run(&["std", "memory"], "append-16k");
     assert_eq!(names(&rows[0]), ["pwrite + CRC", "std", "memory copy + CRC", "memory"]);
     let RowResult::Measured(outcome) = &rows[0].result else { panic!("measured") };
@@ -55,7 +55,7 @@ fn a_backend_stands_beside_the_loop_of_its_medium() {
 }
 
 #[test]
-fn what_arrives_at_a_fixed_rate_is_compared_by_latency() {
+fn fixed_rate_scenarios_are_compared_by_latency() {
     for row in run(&["std", "memory"], "arrivals*") {
         let RowResult::Measured(outcome) = &row.result else { panic!("{}: {:?}", row.scenario, row.result) };
         assert_eq!(outcome.entrants.len(), 2, "a bare loop and std");
@@ -69,7 +69,7 @@ fn what_arrives_at_a_fixed_rate_is_compared_by_latency() {
 }
 
 #[test]
-fn a_log_that_is_out_of_the_cache_comes_from_a_device_or_is_not_called_cold() {
+fn a_cold_read_is_skipped_unless_it_reaches_the_device() {
     let rows = run(&["std", "memory"], "read-cold");
     match &rows[0].result {
         RowResult::Measured(_) => assert_eq!(names(&rows[0]), ["pread", "std"]),
@@ -79,13 +79,13 @@ fn a_log_that_is_out_of_the_cache_comes_from_a_device_or_is_not_called_cold() {
 }
 
 #[test]
-fn direct_writes_stand_beside_fio_or_say_that_it_is_missing() {
+fn direct_writes_are_compared_with_fio_or_a_bare_ring() {
     let dir = tempfile::tempdir_in(".").unwrap();
     let spec: kseg_io_backends::BackendSpec = "uring+direct".parse().unwrap();
     let opened = spec.open_in(dir.path());
     let (backend, is_direct) = match &opened {
         Ok(opened) => (Arc::clone(&opened.backend), true),
-        // Where there is none, the scenario says so.
+        // Without direct I/O, the scenario reports why it is skipped.
         Err(error) => {
             skip(error.unavailable().unwrap_or_else(|| panic!("{error}")).what, error.to_string());
             (kseg_io_backends::open("std").unwrap(), false)
@@ -107,7 +107,7 @@ fn direct_writes_stand_beside_fio_or_say_that_it_is_missing() {
 }
 
 #[test]
-fn files_are_written_in_the_state_that_a_scenario_names() {
+fn durable_append_variants_have_their_references_and_goals() {
     let rows =
         run(&["std"], "append-durable-4k-unwritten,append-durable-4k-zeroed,append-durable-4k-64-to-1");
     for row in &rows[..2] {
@@ -119,7 +119,7 @@ fn files_are_written_in_the_state_that_a_scenario_names() {
 }
 
 #[test]
-fn one_backend_twice_has_one_reference() {
+fn a_repeated_backend_shares_one_reference() {
     let dir = tempfile::tempdir().unwrap();
     let backends = vec![kseg_io_backends::open("memory").unwrap(), kseg_io_backends::open("memory").unwrap()];
     let rows = run_in(backends, "lookup", dir.path(), u64::MAX);
@@ -127,7 +127,7 @@ fn one_backend_twice_has_one_reference() {
 }
 
 #[test]
-fn what_needs_files_is_skipped_where_there_are_none() {
+fn file_scenarios_are_skipped_on_the_memory_backend() {
     let rows = run(&["memory"], "append-durable-4k,append-16k");
     assert!(
         matches!(&rows[0].result, RowResult::Skipped(why) if why.contains("in files")),
@@ -138,7 +138,7 @@ fn what_needs_files_is_skipped_where_there_are_none() {
 }
 
 #[test]
-fn a_log_that_does_not_fit_into_memory_is_not_called_hot() {
+fn a_hot_read_is_skipped_if_the_log_exceeds_memory() {
     let dir = tempfile::tempdir().unwrap();
     let rows = run_in(vec![kseg_io_backends::open("std").unwrap()], "lookup", dir.path(), 100 << 20);
     assert!(

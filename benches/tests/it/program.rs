@@ -16,7 +16,7 @@ fn text(bytes: &[u8]) -> String {
 }
 
 #[test]
-fn a_tiny_run_prints_where_it_ran_and_writes_json() {
+fn a_tiny_run_prints_its_environment_and_writes_json() {
     let dir = tempfile::tempdir().unwrap();
     let output =
         bench(&["--tiny", "--scenarios", "append-16k,encode-100x100b", "--json", "out.json"], dir.path());
@@ -79,7 +79,7 @@ fn the_help_names_every_backend() {
 }
 
 #[test]
-fn the_list_names_what_runs_by_default_and_what_on_request() {
+fn the_list_marks_scenarios_that_run_only_on_request() {
     let dir = tempfile::tempdir().unwrap();
     let printed = text(&bench(&["--list"], dir.path()).stdout);
     assert!(printed.lines().any(|line| line == "append-durable-4k"), "{printed}");
@@ -87,7 +87,7 @@ fn the_list_names_what_runs_by_default_and_what_on_request() {
 }
 
 #[test]
-fn a_signal_ends_it_with_its_files_removed_and_the_report_written() {
+fn a_signal_removes_scratch_files_and_writes_the_report() {
     let dir = tempfile::tempdir().unwrap();
     // The run cannot finish before the signal arrives.
     let arguments = [

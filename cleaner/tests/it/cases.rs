@@ -30,7 +30,7 @@ fn is_selected(log: &Sections, rules: &Rules) -> bool {
 }
 
 #[test]
-fn cln_08_checkpoint_that_does_not_fit_the_log_is_replaced_by_the_log_start() {
+fn an_out_of_range_checkpoint_is_reset_to_the_log_start() {
     let first_dirty = |checkpoint: Option<i64>| {
         let mut log = TestLog::new(10, 100).start(10);
         log.checkpoint = checkpoint;
@@ -45,7 +45,7 @@ fn cln_08_checkpoint_that_does_not_fit_the_log_is_replaced_by_the_log_start() {
 }
 
 #[test]
-fn cln_09_ratio_of_large_sizes_is_exact() {
+fn the_dirty_ratio_of_large_logs_is_exact() {
     let log = two_segments(3_221_225_472, 3_221_225_472, 1, &Rules::default(), 5000);
     assert_eq!(log.cleanable_ratio(), 0.5);
     assert!(is_selected(&log, &ratio(0.49)));
@@ -53,7 +53,7 @@ fn cln_09_ratio_of_large_sizes_is_exact() {
 }
 
 #[test]
-fn cln_14_log_with_duplicates_is_not_selected_before_its_time() {
+fn selection_waits_for_a_roll_the_ratio_and_the_min_lag() {
     let all_active = TestLog::new(1, 100_000).sections(&ratio(0.0), 5000);
     assert!(!is_selected(&all_active, &ratio(0.0)));
 
@@ -68,7 +68,7 @@ fn cln_14_log_with_duplicates_is_not_selected_before_its_time() {
 }
 
 #[test]
-fn cln_15_slow_log_is_selected_once_a_record_has_waited_too_long() {
+fn a_slow_log_is_selected_after_the_max_lag() {
     let rules = Rules { max_compaction_lag_ms: 1000, ..ratio(0.9) };
     let now = 1_000_000;
     assert!(is_selected(&two_segments(10_000, 100, now - 1001, &rules, now), &rules));

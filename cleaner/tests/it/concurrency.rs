@@ -16,7 +16,7 @@ use crate::fixture::*;
 
 /// An operation concurrent with a round.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Beside {
+enum Operation {
     Truncate,
     TruncateFully,
     Retain,
@@ -25,19 +25,19 @@ enum Beside {
     Configure,
 }
 
-const ALL: [Beside; 6] = [
-    Beside::Truncate,
-    Beside::TruncateFully,
-    Beside::Retain,
-    Beside::Close,
-    Beside::Append,
-    Beside::Configure,
+const ALL: [Operation; 6] = [
+    Operation::Truncate,
+    Operation::TruncateFully,
+    Operation::Retain,
+    Operation::Close,
+    Operation::Append,
+    Operation::Configure,
 ];
 
-/// In the middle of the second of four segments.
-const CUT: i64 = 7;
-/// Where a log begins that was truncated fully.
-const AGAIN: i64 = 3;
+/// An offset in the middle of the second of four segments.
+const TRUNCATED_END: i64 = 7;
+/// The log start offset after a full truncation.
+const NEW_START: i64 = 3;
 /// The base of the third segment.
 const START: i64 = 10;
 
@@ -50,22 +50,24 @@ fn append(log: &Log, key: &str) {
     log.update_high_watermark(log.log_end_offset());
 }
 
-impl Beside {
-    fn happen(self, log: &Log) {
+impl Operation {
+    fn apply(self, log: &Log) {
         match self {
-            Beside::Truncate => assert!(log.truncate_to(Offset::new(CUT)).unwrap()),
-            Beside::TruncateFully => log.truncate_fully_and_start_at(Offset::new(AGAIN), None).unwrap(),
-            Beside::Retain => {
+            Operation::Truncate => assert!(log.truncate_to(Offset::new(TRUNCATED_END)).unwrap()),
+            Operation::TruncateFully => {
+                log.truncate_fully_and_start_at(Offset::new(NEW_START), None).unwrap()
+            }
+            Operation::Retain => {
                 log.increment_log_start_offset(Offset::new(START)).unwrap();
                 log.delete_old_segments().unwrap();
             }
-            Beside::Close => log.close().unwrap(),
-            Beside::Append => {
+            Operation::Close => log.close().unwrap(),
+            Operation::Append => {
                 append(log, "1");
                 log.roll(None).unwrap();
                 append(log, "late");
             }
-            Beside::Configure => {
+            Operation::Configure => {
                 let config = [("cleanup.policy", "delete"), ("segment.index.bytes", "240")];
                 log.update_config(LogConfig::from_pairs(config).unwrap()).unwrap();
             }
@@ -94,46 +96,46 @@ fn latest(data: &Data) -> BTreeMap<String, i64> {
     data.iter().map(|(offset, key, _)| (key.clone(), *offset)).collect()
 }
 
-/// What the log has to have after `what` happened at any step of a round over `before`.
-fn check(fixture: &Fixture, before: &Data, what: Beside, stopped: bool, at: &str) {
+/// Checks the log after `operation` ran during a round. `before` is the initial data.
+fn check(fixture: &Fixture, before: &Data, operation: Operation, stopped: bool, at: &str) {
     let after = fixture.data();
     let (start, end) = (fixture.log.log_start_offset().get(), fixture.log.log_end_offset().get());
-    let (from, to) = match what {
-        Beside::Truncate => (0, CUT),
-        Beside::TruncateFully => (AGAIN, AGAIN),
-        Beside::Retain => (START, 16),
-        Beside::Append => (0, 18),
-        Beside::Close | Beside::Configure => (0, 16),
+    let (from, to) = match operation {
+        Operation::Truncate => (0, TRUNCATED_END),
+        Operation::TruncateFully => (NEW_START, NEW_START),
+        Operation::Retain => (START, 16),
+        Operation::Append => (0, 18),
+        Operation::Close | Operation::Configure => (0, 16),
     };
     // A trailing gap left by truncating compacted data does not survive a restart.
-    let gap = what == Beside::Truncate && stopped && end < to;
+    let gap = operation == Operation::Truncate && stopped && end < to;
     assert_eq!((start, if gap { to } else { end }), (from, to), "{at}");
     assert!(after.is_sorted_by(|a, b| a.0 < b.0), "{at}: {after:?}");
     for seen in after.iter().filter(|seen| seen.2.as_deref() != Some("late")) {
         assert!(before.contains(seen) && seen.0 < to, "{at}: {seen:?}");
     }
-    // A key's latest value, where it is still in the log's range.
+    // The latest value of each key survives if it is still in the log's range.
     let kept = latest(&after);
     for (key, offset) in latest(before).into_iter().filter(|(_, offset)| (from..to).contains(offset)) {
         let found = kept.get(&key);
         assert!(found.is_some_and(|found| *found >= offset), "{at}: {key} at {offset}: {found:?}");
     }
     let late = after.iter().filter(|seen| seen.2.as_deref() == Some("late")).count();
-    assert_eq!(late, if what == Beside::Append { 2 } else { 0 }, "{at}");
+    assert_eq!(late, if operation == Operation::Append { 2 } else { 0 }, "{at}");
 }
 
 /// Checks the log now, after a restart, and after another round.
-fn check_all(fixture: Fixture, before: &Data, what: Beside, at: &str) {
-    if what != Beside::Close {
-        check(&fixture, before, what, false, at);
+fn check_all(fixture: Fixture, before: &Data, operation: Operation, at: &str) {
+    if operation != Operation::Close {
+        check(&fixture, before, operation, false, at);
     }
-    let fixture = fixture.opened_again(true, true);
-    check(&fixture, before, what, true, at);
+    let fixture = fixture.reopened_unchecked(true, true);
+    check(&fixture, before, operation, true, at);
     let leftover = |name: &str| [".cleaned", ".swap", ".sources"].iter().any(|part| name.contains(part));
     assert!(fixture.files().iter().all(|(name, _)| !leftover(name)), "{at}: {:?}", fixture.files());
     fixture.clean_at(fixture.log.log_start_offset().get(), NOW);
-    if what != Beside::Append {
-        check(&fixture, before, what, true, at);
+    if operation != Operation::Append {
+        check(&fixture, before, operation, true, at);
     }
 }
 
@@ -145,7 +147,7 @@ fn dirty(fixture: &Fixture) -> Dirty {
 /// A hook that runs an operation at one of the round's periodic checks.
 struct At<'a> {
     left: Cell<u32>,
-    what: Beside,
+    operation: Operation,
     log: &'a Log,
 }
 
@@ -153,7 +155,7 @@ impl At<'_> {
     fn step(&self) {
         self.left.set(self.left.get().wrapping_sub(1));
         if self.left.get() == 0 {
-            self.what.happen(self.log);
+            self.operation.apply(self.log);
         }
     }
 }
@@ -170,12 +172,12 @@ impl Pace for At<'_> {
 }
 
 #[test]
-fn whatever_happens_between_two_reads_of_a_round_harms_nothing() {
-    for (parallel, what) in [false, true].into_iter().flat_map(|p| ALL.map(|what| (p, what))) {
+fn log_operations_between_reads_of_a_round_lose_nothing() {
+    for (parallel, operation) in [false, true].into_iter().flat_map(|p| ALL.map(|operation| (p, operation))) {
         for step in 1.. {
             let fixture = filled(Arc::new(MemoryBackend::new()), parallel);
             let before = fixture.data();
-            let at = At { left: Cell::new(step), what, log: &fixture.log };
+            let at = At { left: Cell::new(step), operation, log: &fixture.log };
             let round =
                 Cleaner::new(fixture.options.clone()).unwrap().clean(&fixture.log, dirty(&fixture), &at);
             if (1..=step).contains(&at.left.get()) {
@@ -186,8 +188,8 @@ fn whatever_happens_between_two_reads_of_a_round_harms_nothing() {
             check_all(
                 fixture,
                 &before,
-                what,
-                &format!("{what:?} at step {step}, parallel {parallel}: {round:?}"),
+                operation,
+                &format!("{operation:?} at step {step}, parallel {parallel}: {round:?}"),
             );
         }
     }
@@ -196,10 +198,10 @@ fn whatever_happens_between_two_reads_of_a_round_harms_nothing() {
 /// Another thread runs the operation while a call of the round is blocked. The call resumes when the
 /// operation finishes, or after a timeout if the operation waits for the swap.
 #[test]
-fn whatever_happens_at_any_call_of_a_round_harms_nothing() {
+fn log_operations_during_any_call_of_a_round_lose_nothing() {
     const MOMENT: Duration = Duration::from_millis(3);
-    for (parallel, what) in [false, true].into_iter().flat_map(|p| ALL.map(|what| (p, what))) {
-        // Every call of the round in the fixed order; some of them where threads make their own.
+    for (parallel, operation) in [false, true].into_iter().flat_map(|p| ALL.map(|operation| (p, operation))) {
+        // Test every call of a sequential round, and a sample of those of a parallel one.
         for call in (1..).step_by(if parallel { 7 } else { 1 }) {
             let (begun, at_call) = mpsc::channel();
             let over = begun.clone();
@@ -215,7 +217,7 @@ fn whatever_happens_at_any_call_of_a_round_harms_nothing() {
                     count.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1));
                 if counted == Ok(1) {
                     begun.lock().unwrap().send(true).unwrap();
-                    // Whether it has happened by now is for the other thread to find out.
+                    // A timeout is expected if the operation waits for the swap.
                     let _ = held.lock().unwrap().recv_timeout(MOMENT);
                 }
             });
@@ -226,7 +228,7 @@ fn whatever_happens_at_any_call_of_a_round_harms_nothing() {
             let (round, reached) = std::thread::scope(|scope| {
                 scope.spawn(move || {
                     if at_call.recv().unwrap() {
-                        what.happen(&log);
+                        operation.apply(&log);
                         // The receiver may have timed out.
                         let _ = done.send(());
                     }
@@ -246,8 +248,8 @@ fn whatever_happens_at_any_call_of_a_round_harms_nothing() {
             check_all(
                 fixture,
                 &before,
-                what,
-                &format!("{what:?} at call {call}, parallel {parallel}: {round:?}"),
+                operation,
+                &format!("{operation:?} at call {call}, parallel {parallel}: {round:?}"),
             );
         }
     }

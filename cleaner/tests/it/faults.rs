@@ -9,7 +9,7 @@ use kseg_log::{Log, LogConfig, OpenOptions};
 
 use crate::fixture::*;
 
-/// Three sealed segments of which each is a group of its own, with superseded keys and an aborted transaction.
+/// Returns three sealed segments, each its own group, with superseded keys and an aborted transaction.
 fn filled(backend: Arc<dyn Backend>, parallel: bool) -> Fixture {
     let pairs =
         [("internal.segment.bytes", "400"), ("segment.index.bytes", "240"), ("file.delete.delay.ms", "0")];
@@ -25,7 +25,7 @@ fn filled(backend: Arc<dyn Backend>, parallel: bool) -> Fixture {
     fixture
 }
 
-/// The last value of each key, of what a reader of committed transactions sees.
+/// Returns the last committed value of each key.
 fn last_values(fixture: &Fixture) -> Vec<(i64, String, Option<String>)> {
     let aborted = [3, 8, 13];
     let mut last = std::collections::BTreeMap::new();
@@ -43,7 +43,7 @@ fn a_fault_at_any_call_of_a_round_loses_nothing() {
 }
 
 #[test]
-fn a_fault_at_any_call_of_a_round_with_threads_loses_nothing() {
+fn a_fault_at_any_call_of_a_parallel_round_loses_nothing() {
     fault_at_any_call(true);
 }
 
@@ -106,16 +106,16 @@ fn fault_at_any_call(parallel: bool) {
 }
 
 #[test]
-fn nothing_is_lost_wherever_the_power_goes_in_a_round() {
-    power_gone_at_any_call(false);
+fn power_loss_at_any_call_of_a_round_loses_nothing() {
+    power_loss_at_any_call(false);
 }
 
 #[test]
-fn nothing_is_lost_wherever_the_power_goes_in_a_round_with_threads() {
-    power_gone_at_any_call(true);
+fn power_loss_at_any_call_of_a_parallel_round_loses_nothing() {
+    power_loss_at_any_call(true);
 }
 
-fn power_gone_at_any_call(parallel: bool) {
+fn power_loss_at_any_call(parallel: bool) {
     let disk = || {
         let disk = Arc::new(PowerLoss::new());
         disk.names().create_dir_all(std::path::Path::new(DIR)).unwrap();
@@ -189,7 +189,7 @@ fn a_panic_in_a_thread_of_a_round_loses_nothing() {
                 round.expect("nothing panicked").unwrap();
                 break;
             }
-            assert!(round.is_err(), "whoever asked for the round hears of it");
+            assert!(round.is_err(), "the panic must reach the caller");
             reached = nth;
             fixture.round(0, NOW).unwrap();
             assert_eq!(last_values(&fixture), expected, "{thread}, call {nth}, and the round after it");

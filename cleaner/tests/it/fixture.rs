@@ -20,14 +20,14 @@ pub(crate) const DAY: i64 = 86_400_001;
 /// The time of the first round. Delete horizons are later.
 pub(crate) const NOW: i64 = 1_000_000_000_000;
 
-/// A key and a value; `None` for none.
+/// A nullable key and value.
 pub(crate) type Entry<'e> = (Option<&'e str>, Option<&'e str>);
 
 pub(crate) fn kv<'e>(key: &'e str, value: &'e str) -> Entry<'e> {
     (Some(key), Some(value))
 }
 
-pub(crate) fn gone(key: &str) -> Entry<'_> {
+pub(crate) fn tombstone(key: &str) -> Entry<'_> {
     (Some(key), None)
 }
 
@@ -73,13 +73,13 @@ impl Fixture {
     /// Reopens the log after a close or crash, optionally without snapshots. The log end must be unchanged.
     pub(crate) fn reopened(self, crash: bool, snapshots: bool) -> Fixture {
         let end = self.log.log_end_offset();
-        let fixture = self.opened_again(crash, snapshots);
+        let fixture = self.reopened_unchecked(crash, snapshots);
         assert_eq!(fixture.log.log_end_offset(), end);
         fixture
     }
 
     /// Like `reopened`, without checking the log end.
-    pub(crate) fn opened_again(self, crash: bool, snapshots: bool) -> Fixture {
+    pub(crate) fn reopened_unchecked(self, crash: bool, snapshots: bool) -> Fixture {
         let config = (*self.log.config()).clone();
         let start = self.log.log_start_offset();
         if crash {
@@ -201,7 +201,7 @@ impl Fixture {
         self.log.sealed_segments().unwrap().1.get()
     }
 
-    /// Rolls, and cleans all of it from `first` on at `now`.
+    /// Rolls, then runs a round at `now` with `first` as the first dirty offset.
     pub(crate) fn clean_at(&self, first: i64, now: i64) -> Round {
         self.roll();
         self.round(first, now).unwrap()
@@ -294,7 +294,7 @@ impl Fixture {
         self.records(|_, r| Some(r.offset().get()))
     }
 
-    /// Keys of the records of data that have a value.
+    /// Returns the keys of the data records that have a value.
     pub(crate) fn data_keys(&self) -> Vec<i64> {
         self.records(|batch, r| {
             let key = r.key().filter(|_| !batch.is_control() && r.value().is_some())?;
@@ -317,7 +317,7 @@ impl Fixture {
         found.iter().map(|t| (t.producer_id.get(), t.first_offset.get(), t.last_offset.get())).collect()
     }
 
-    /// The last sequence that the log knows of a producer.
+    /// Returns the last sequence in a producer's state.
     pub(crate) fn last_sequence(&self, id: i64) -> Option<i32> {
         let state = self.log.state(false).unwrap();
         let known = state.producers.iter().find(|p| p.id.get() == id)?;

@@ -14,7 +14,7 @@ use kseg_log::{
     OpenOptions, TopicPartition,
 };
 
-use crate::fixture::{Entry, NOW, batch, gone, kv};
+use crate::fixture::{Entry, NOW, batch, kv, tombstone};
 
 const HOUR: i64 = 3_600_000;
 
@@ -86,7 +86,7 @@ impl Pool {
     }
 
     /// Returns the saved copy of a corrupt checkpoint after it was rewritten.
-    fn kept(&self, dir: &str) -> Option<String> {
+    fn saved_copy(&self, dir: &str) -> Option<String> {
         let path = Path::new(dir).join("cleaner-offset-checkpoint.damaged");
         self.backend.names().read(&path, 1 << 20).unwrap().map(|bytes| String::from_utf8(bytes).unwrap())
     }
@@ -128,8 +128,7 @@ fn damage(pool: &Pool, dir: &str, partition: i32, at: u64, bytes: &'static [u8])
 }
 
 #[test]
-fn cln_13_cleaner_edge_102_and_134_and_135_and_167_a_bad_partition_is_left_alone_and_the_others_are_cleaned()
-{
+fn corrupt_partitions_are_skipped_and_the_others_are_cleaned() {
     let mut pool = Pool::new();
     let logs: Vec<_> = (0..3).map(|n| pool.log("/d0", n, &[])).collect();
     logs.iter().for_each(|log| fill(log, 4));
@@ -160,7 +159,7 @@ fn cln_13_cleaner_edge_102_and_134_and_135_and_167_a_bad_partition_is_left_alone
 }
 
 #[test]
-fn a_partition_that_failed_is_tried_again_after_a_while() {
+fn a_failed_partition_is_retried_with_backoff() {
     let mut pool = Pool::new();
     let log = pool.log("/d0", 0, &[]);
     fill(&log, 4);
@@ -183,7 +182,7 @@ fn a_partition_that_failed_is_tried_again_after_a_while() {
 }
 
 #[test]
-fn a_clock_that_is_set_back_puts_off_no_second_try() {
+fn setting_the_clock_back_does_not_delay_a_retry() {
     let mut pool = Pool::new();
     fill(&pool.log("/d0", 0, &[]), 4);
     damage(&pool, "/d0", 0, 16, &[0xff]);
@@ -202,7 +201,7 @@ fn a_clock_that_is_set_back_puts_off_no_second_try() {
 }
 
 #[test]
-fn cln_08_checkpoints_that_do_not_fit_are_corrected_at_once() {
+fn an_out_of_range_checkpoint_is_rewritten_without_a_round() {
     for (checkpoint, file) in [("t 0 5\n", true), ("t 0 500\n", true), ("", false)] {
         let mut pool = Pool::new();
         let log = pool.log("/d0", 0, &[("min.cleanable.dirty.ratio", "1.0")]);
@@ -217,7 +216,7 @@ fn cln_08_checkpoints_that_do_not_fit_are_corrected_at_once() {
 }
 
 #[test]
-fn cleaner_edge_121_a_finished_round_is_in_the_checkpoint_and_lines_without_a_log_are_not() {
+fn a_round_writes_its_checkpoint_and_drops_stray_entries() {
     let mut pool = Pool::new();
     let log = pool.log("/d0", 0, &[]);
     fill(&log, 4);
@@ -230,7 +229,7 @@ fn cleaner_edge_121_a_finished_round_is_in_the_checkpoint_and_lines_without_a_lo
 }
 
 #[test]
-fn cleaner_edge_130_and_132_and_133_checkpoints_are_lowered_moved_and_removed() {
+fn checkpoints_are_lowered_moved_and_removed() {
     let mut pool = Pool::new();
     let logs: Vec<_> = (0..2).map(|n| pool.log("/d0", n, &[])).collect();
     logs.iter().for_each(|log| fill(log, 4));
@@ -240,7 +239,7 @@ fn cleaner_edge_130_and_132_and_133_checkpoints_are_lowered_moved_and_removed() 
     assert_eq!(pool.manager.checkpoint(&p(0)).unwrap(), Some(Offset::new(4)));
     pool.manager.lower_checkpoint(&p(0), Offset::new(2)).unwrap();
     assert_eq!(pool.manager.checkpoint(&p(0)).unwrap(), Some(Offset::new(2)));
-    // A log that is not compacted keeps what it has.
+    // The checkpoint of a log that is not compacted is not lowered.
     pool.manager.update_config(&p(0), LogConfig::default()).unwrap();
     pool.manager.lower_checkpoint(&p(0), Offset::new(1)).unwrap();
     assert_eq!(pool.manager.checkpoint(&p(0)).unwrap(), Some(Offset::new(2)));
@@ -259,7 +258,7 @@ fn cleaner_edge_130_and_132_and_133_checkpoints_are_lowered_moved_and_removed() 
 }
 
 #[test]
-fn cleaner_edge_131_and_146_a_directory_that_failed_keeps_its_file() {
+fn a_failed_directory_keeps_its_checkpoint_file() {
     let mut pool = Pool::new();
     for (dir, n) in [("/d0", 0), ("/d1", 1)] {
         fill(&pool.log(dir, n, &[]), 4);
@@ -276,7 +275,7 @@ fn cleaner_edge_131_and_146_a_directory_that_failed_keeps_its_file() {
 }
 
 #[test]
-fn cleaner_edge_164_and_165_and_166_a_bad_checkpoint_file_stops_nothing() {
+fn a_corrupt_checkpoint_file_is_saved_and_replaced() {
     for text in ["0\n1\nt 0 x\n", "0\n1\nt x 1\n", "0\n1\nt 0\n", "0\n2\nt 0 1\n", "1\n0\n", "\n0\n"] {
         let mut pool = Pool::new();
         for (dir, n) in [("/d0", 0), ("/d1", 1)] {
@@ -287,18 +286,26 @@ fn cleaner_edge_164_and_165_and_166_a_bad_checkpoint_file_stops_nothing() {
         cleaned.sort_unstable();
         assert_eq!(cleaned, [Some(0), Some(1)], "{text:?}");
         assert_eq!(pool.text("/d0"), "0\n1\nt 0 4\n");
-        assert_eq!(pool.kept("/d0").as_deref(), Some(text), "{text:?}");
+        assert_eq!(pool.saved_copy("/d0").as_deref(), Some(text), "{text:?}");
         assert_eq!(pool.manager.damaged_checkpoints(), []);
     }
+}
+
+#[test]
+fn an_empty_checkpoint_file_is_not_corrupt() {
     for text in ["0\n", ""] {
         let mut pool = Pool::new();
         fill(&pool.log("/d0", 0, &[]), 4);
         pool.write("/d0", text);
         assert_eq!(pool.cleaned(), Some(0));
         assert_eq!(pool.manager.damaged_checkpoints(), []);
-        assert_eq!(pool.kept("/d0"), None);
+        assert_eq!(pool.saved_copy("/d0"), None);
     }
-    // The same partition in the files of two directories: that of the directory with the log counts.
+}
+
+#[test]
+fn a_checkpoint_is_read_from_the_directory_of_its_log() {
+    // Both directories list the partition.
     let pool = Pool::new();
     let log = pool.log("/d0", 0, &[]);
     pool.log("/d1", 1, &[]);
@@ -306,17 +313,21 @@ fn cleaner_edge_164_and_165_and_166_a_bad_checkpoint_file_stops_nothing() {
     pool.write("/d0", "0\n1\nt 0 2\n");
     pool.write("/d1", "0\n1\nt 0 4\n");
     assert_eq!(pool.manager.checkpoint(&p(0)).unwrap(), Some(Offset::new(2)));
+}
+
+#[test]
+fn a_corrupt_checkpoint_is_reported_with_file_and_line() {
     let damaged = Pool::new();
     damaged.log("/d0", 0, &[]);
     damaged.write("/d0", "nonsense");
     damaged.manager.status();
-    let told = damaged.manager.damaged_checkpoints()[0].to_string();
-    assert!(told.contains("cleaner-offset-checkpoint") && told.contains("line 1"), "{told}");
+    let message = damaged.manager.damaged_checkpoints()[0].to_string();
+    assert!(message.contains("cleaner-offset-checkpoint") && message.contains("line 1"), "{message}");
 }
 
 /// Corruption is detected before the first lookup, and entries of absent logs are preserved.
 #[test]
-fn a_checkpoint_is_looked_at_when_its_directory_is_taken_in() {
+fn a_checkpoint_is_validated_when_its_directory_is_added() {
     let mut pool = Pool::new();
     pool.write("/d0", "0\n1\nt 7 1x1\n");
     fill(&pool.log("/d0", 0, &[]), 4);
@@ -329,7 +340,7 @@ fn a_checkpoint_is_looked_at_when_its_directory_is_taken_in() {
 }
 
 #[test]
-fn cleaner_edge_124_and_170_retention_of_compacted_logs_is_the_cleaners() {
+fn a_pass_applies_retention_only_to_healthy_compact_delete_logs() {
     for (policy, marked, deleted) in [
         ("delete", false, 0),
         ("compact,delete", false, 1),
@@ -355,6 +366,10 @@ fn cleaner_edge_124_and_170_retention_of_compacted_logs_is_the_cleaners() {
         }
         assert_eq!(pool.pass().deleted, deleted, "{policy} {marked}");
     }
+}
+
+#[test]
+fn an_empty_policy_deletes_only_below_the_log_start() {
     let mut pool = Pool::new();
     let log = pool.log("/d0", 0, &[("cleanup.policy", ""), ("retention.bytes", "1"), ("retention.ms", "1")]);
     fill(&log, 4);
@@ -365,7 +380,7 @@ fn cleaner_edge_124_and_170_retention_of_compacted_logs_is_the_cleaners() {
 }
 
 #[test]
-fn cleaner_edge_125_and_126_retention_and_cleaning_keep_out_of_each_others_way() {
+fn a_log_paused_for_retention_is_not_cleaned() {
     let mut pool = Pool::new();
     let log = pool.log("/d0", 0, &[("cleanup.policy", "delete")]);
     fill(&log, 4);
@@ -384,7 +399,7 @@ fn cleaner_edge_125_and_126_retention_and_cleaning_keep_out_of_each_others_way()
 }
 
 #[test]
-fn cleaner_edge_137_and_138_and_119_a_log_under_both_policies_is_cleaned_then_expires() {
+fn a_compact_delete_log_is_cleaned_and_then_expires() {
     for codec in [Codec::None, Codec::Gzip, Codec::Snappy, Codec::Lz4, Codec::Zstd] {
         let mut pool = Pool::new();
         let pairs = [
@@ -424,7 +439,7 @@ fn cleaner_edge_137_and_138_and_119_a_log_under_both_policies_is_cleaned_then_ex
 }
 
 #[test]
-fn cleaner_edge_69_nothing_behind_an_open_transaction_is_cleaned() {
+fn an_open_transaction_blocks_cleaning() {
     let mut pool = Pool::new();
     let log = pool.log("/d0", 0, &[]);
     let open = crate::fixture::producer(1, 0, 0, true);
@@ -436,12 +451,16 @@ fn cleaner_edge_69_nothing_behind_an_open_transaction_is_cleaned() {
 }
 
 #[test]
-fn cleaner_edge_143_and_171_figures_of_an_idle_manager_and_settings() {
+fn an_idle_manager_reports_zero_totals_and_its_idle_time() {
     let pool = Pool::new();
     let totals = pool.manager.totals();
     assert_eq!((totals.rounds, totals.dead_threads, totals.time_max.as_secs()), (0, 0, 0));
     pool.clock.set(NOW + 7);
     assert_eq!(pool.manager.since_last_run_ms(), 7);
+}
+
+#[test]
+fn segment_size_and_cleanup_policy_are_validated() {
     for (key, value, good) in [
         ("segment.bytes", "1048575", false),
         ("cleanup.policy", "COMPACT", false),
@@ -450,14 +469,18 @@ fn cleaner_edge_143_and_171_figures_of_an_idle_manager_and_settings() {
     ] {
         assert_eq!(LogConfig::from_pairs([(key, value)]).is_ok(), good, "{key}={value}");
     }
-    let mut options = ManagerOptions::default();
-    options.max_bytes_per_second = Some(0.0);
-    assert!(options.validate().is_err());
-    assert!(pool.manager.start(0).is_err());
 }
 
 #[test]
-fn cleaner_edge_176_a_failed_round_puts_retention_off() {
+fn a_zero_rate_and_zero_threads_are_rejected() {
+    let mut options = ManagerOptions::default();
+    options.max_bytes_per_second = Some(0.0);
+    assert!(options.validate().is_err());
+    assert!(Pool::new().manager.start(0).is_err());
+}
+
+#[test]
+fn a_failed_round_defers_retention_to_the_next_pass() {
     let mut pool = Pool::new();
     let bad = pool.log("/d0", 0, &[]);
     fill(&bad, 8);
@@ -476,7 +499,7 @@ fn cleaner_edge_176_a_failed_round_puts_retention_off() {
 }
 
 /// Blocks a file path with a non-empty directory.
-fn in_the_way(pool: &Pool, path: &str) {
+fn block_path(pool: &Pool, path: &str) {
     pool.backend.names().create_dir_all(&Path::new(path).join("x")).unwrap();
 }
 
@@ -485,13 +508,13 @@ fn partitions(failed: &[(TopicPartition, kseg_cleaner::Error)]) -> Vec<i32> {
 }
 
 #[test]
-fn what_goes_wrong_in_selection_is_told_of_every_log_and_the_others_are_cleaned() {
+fn selection_errors_are_reported_per_log_and_block_no_others() {
     let mut pool = Pool::new();
     for (dir, n) in [("/d0", 0), ("/d0", 1), ("/d1", 2)] {
         fill(&pool.log(dir, n, &[]), 4);
     }
     pool.backend.names().remove(Path::new("/d0/cleaner-offset-checkpoint")).unwrap();
-    in_the_way(&pool, "/d0/cleaner-offset-checkpoint");
+    block_path(&pool, "/d0/cleaner-offset-checkpoint");
     let pass = pool.pass();
     assert_eq!(partitions(&pass.failed), [0, 1]);
     for (_, error) in &pass.failed {
@@ -506,7 +529,7 @@ fn what_goes_wrong_in_selection_is_told_of_every_log_and_the_others_are_cleaned(
 }
 
 /// Three logs in `/d0` that are too large, and not dirty enough to be cleaned.
-fn three_that_retention_shortens(pool: &mut Pool) {
+fn add_three_oversized_logs(pool: &mut Pool) {
     let pairs = [
         ("cleanup.policy", "compact,delete"),
         ("retention.bytes", "1"),
@@ -520,11 +543,11 @@ fn three_that_retention_shortens(pool: &mut Pool) {
 }
 
 #[test]
-fn every_log_whose_retention_fails_is_told_of() {
+fn retention_errors_are_reported_per_log() {
     let mut pool = Pool::new();
-    three_that_retention_shortens(&mut pool);
+    add_three_oversized_logs(&mut pool);
     for n in [0, 2] {
-        in_the_way(&pool, &format!("/d0/t-{n}/00000000000000000000.log.deleted"));
+        block_path(&pool, &format!("/d0/t-{n}/00000000000000000000.log.deleted"));
     }
     let pass = pool.pass();
     assert_eq!((partitions(&pass.failed), pass.deleted), (vec![0, 2], 1));
@@ -533,10 +556,10 @@ fn every_log_whose_retention_fails_is_told_of() {
 }
 
 #[test]
-fn a_checkpoint_that_cannot_be_written_is_told_of_and_its_log_is_left_alone() {
+fn a_failed_checkpoint_write_is_retried_with_backoff() {
     let mut pool = Pool::new();
     fill(&pool.log("/d0", 0, &[]), 4);
-    in_the_way(&pool, "/d0/cleaner-offset-checkpoint.tmp");
+    block_path(&pool, "/d0/cleaner-offset-checkpoint.tmp");
     let pass = pool.pass();
     assert!(pass.cleaned.is_some());
     assert_eq!(partitions(&pass.failed), [0]);
@@ -549,12 +572,15 @@ fn a_checkpoint_that_cannot_be_written_is_told_of_and_its_log_is_left_alone() {
         assert_eq!((totals.rounds, totals.troubles), (rounds, rounds), "after {after_ms} ms");
     }
     assert!(matches!(pool.next(0), Next::Uncleanable(mark) if mark.failures == 3));
-    // Background threads report it the same way.
+}
+
+#[test]
+fn threads_report_a_failed_checkpoint_write() {
     let threaded = Pool::new();
     fill(&threaded.log("/d0", 0, &[]), 4);
-    in_the_way(&threaded, "/d0/cleaner-offset-checkpoint.tmp");
+    block_path(&threaded, "/d0/cleaner-offset-checkpoint.tmp");
     let threads = threaded.manager.start(1).unwrap();
-    until(|| threaded.manager.last_trouble().is_some());
+    wait_until(|| threaded.manager.last_trouble().is_some());
     threads.stop();
     assert_eq!(threaded.manager.totals().rounds, 1);
     assert_eq!(threaded.manager.last_trouble().unwrap().0, p(0));
@@ -562,18 +588,18 @@ fn a_checkpoint_that_cannot_be_written_is_told_of_and_its_log_is_left_alone() {
 }
 
 /// Waits for a condition, with a timeout.
-fn until(there: impl Fn() -> bool) {
+fn wait_until(condition: impl Fn() -> bool) {
     for _ in 0..60_000 {
-        if there() {
+        if condition() {
             return;
         }
         std::thread::sleep(std::time::Duration::from_millis(1));
     }
-    panic!("it does not come");
+    panic!("timed out waiting for the condition");
 }
 
 #[test]
-fn threads_that_are_stopped_stop_no_others() {
+fn stopping_one_thread_pool_leaves_another_running() {
     for _ in 0..20 {
         let mut options = ManagerOptions::default();
         options.backoff_ms = 1;
@@ -582,7 +608,7 @@ fn threads_that_are_stopped_stop_no_others() {
         let threads = pool.manager.start(2).unwrap();
         drop(others);
         fill(&pool.log("/d0", 0, &[]), 4);
-        until(|| pool.manager.totals().rounds == 1);
+        wait_until(|| pool.manager.totals().rounds == 1);
         assert_eq!(threads.count(), 2);
     }
 }
@@ -590,10 +616,10 @@ fn threads_that_are_stopped_stop_no_others() {
 /// A pool whose backend panics at one call on a file of this role, once it is armed.
 fn panics(call: Call, role: &'static str) -> (Pool, Arc<AtomicBool>) {
     let armed = Arc::new(AtomicBool::new(false));
-    let told = armed.clone();
+    let trigger = armed.clone();
     let backend = Watched::new(Arc::new(MemoryBackend::new()), move |moment, seen, path| {
         let there = path.extension().is_some_and(|extension| extension == role);
-        if moment == Moment::Before && seen == call && there && told.swap(false, Ordering::Relaxed) {
+        if moment == Moment::Before && seen == call && there && trigger.swap(false, Ordering::Relaxed) {
             panic!("a fault below the cleaner");
         }
     });
@@ -601,13 +627,13 @@ fn panics(call: Call, role: &'static str) -> (Pool, Arc<AtomicBool>) {
 }
 
 #[test]
-fn a_panic_ends_the_work_and_nobody_waits_for_it() {
+fn a_panic_in_a_round_releases_the_partition() {
     let (mut pool, armed) = panics(Call::Open, "cleaned");
     let log = pool.log("/d0", 0, &[]);
     fill(&log, 4);
     armed.store(true, Ordering::Relaxed);
     let threads = pool.manager.start(1).unwrap();
-    until(|| pool.manager.totals().dead_threads == 1);
+    wait_until(|| pool.manager.totals().dead_threads == 1);
     threads.stop();
     assert_eq!(pool.manager.state(&p(0)), None);
     pool.manager.abort(&p(0)).unwrap();
@@ -622,9 +648,9 @@ fn a_panic_ends_the_work_and_nobody_waits_for_it() {
 }
 
 #[test]
-fn a_panic_in_retention_or_in_a_pause_ends_these() {
+fn a_panic_in_retention_or_while_paused_releases_the_partition() {
     let (mut pool, armed) = panics(Call::Rename, "log");
-    three_that_retention_shortens(&mut pool);
+    add_three_oversized_logs(&mut pool);
     armed.store(true, Ordering::Relaxed);
     let panicked = catch_unwind(AssertUnwindSafe(|| drop(pool.pass())));
     assert!(panicked.is_err());
@@ -639,10 +665,10 @@ fn a_panic_in_retention_or_in_a_pause_ends_these() {
 }
 
 #[test]
-fn cln_14_status_says_why_a_log_is_not_compacted() {
+fn status_says_why_a_log_is_not_compacted() {
     let mut pool = Pool::new();
     let active = pool.log("/d0", 0, &[]);
-    put(&active, NOW, &[kv("k", "1"), kv("k", "2"), gone("k")]);
+    put(&active, NOW, &[kv("k", "1"), kv("k", "2"), tombstone("k")]);
     assert_eq!(pool.cleaned(), None);
     assert!(matches!(pool.next(0), Next::AllActive { .. }), "{:?}", pool.next(0));
     let ratio = pool.log("/d0", 1, &[("min.cleanable.dirty.ratio", "1.0")]);
@@ -659,7 +685,7 @@ fn cln_14_status_says_why_a_log_is_not_compacted() {
 }
 
 #[test]
-fn con_09_a_pause_always_comes_and_as_many_resumes_end_it() {
+fn each_pause_takes_effect_and_needs_its_own_resume() {
     let pool = Pool::new();
     let log = pool.log("/d0", 0, &[]);
     fill(&log, 4);
@@ -677,7 +703,7 @@ fn con_09_a_pause_always_comes_and_as_many_resumes_end_it() {
     threads.stop();
     assert_eq!(pool.manager.state(&p(0)), None);
     assert!(pool.manager.resume(&p(0)).is_err());
-    // Two at the same time.
+    // Two threads pause concurrently.
     let threads = pool.manager.start(1).unwrap();
     std::thread::scope(|scope| {
         for _ in 0..2 {
@@ -694,7 +720,7 @@ fn con_09_a_pause_always_comes_and_as_many_resumes_end_it() {
 }
 
 #[test]
-fn cleaner_edge_136_and_191_threads_end_when_they_are_stopped_and_a_change_of_policy_ends_rounds() {
+fn disabling_compaction_aborts_running_rounds() {
     let pool = Pool::new();
     let logs: Vec<_> = (0..2).map(|n| pool.log("/d0", n, &[])).collect();
     let threads = pool.manager.start(2).unwrap();
@@ -711,7 +737,7 @@ fn cleaner_edge_136_and_191_threads_end_when_they_are_stopped_and_a_change_of_po
 }
 
 #[test]
-fn truncation_holds_cleaning_off_and_lowers_the_checkpoint() {
+fn truncation_lowers_the_checkpoint() {
     let mut pool = Pool::new();
     let log = pool.log("/d0", 0, &[]);
     fill(&log, 4);
@@ -732,7 +758,7 @@ fn truncation_holds_cleaning_off_and_lowers_the_checkpoint() {
 
 /// Directory operations on logs notify the manager and do not overlap with cleaning.
 #[test]
-fn what_a_directory_does_to_its_logs_is_known_here() {
+fn directory_operations_update_the_manager() {
     let mut pool = Pool::new();
     let options = LogDirOptions {
         config: LogConfig::from_pairs([
@@ -758,7 +784,7 @@ fn what_a_directory_does_to_its_logs_is_known_here() {
     }
     while pool.cleaned().is_some() {}
     assert_eq!(pool.text("/d0"), "0\n3\nt 0 8\nt 1 8\nt 2 8\n");
-    // Within the active segment the checkpoint stays; below, it is lowered to where that one begins then.
+    // Truncating below the active segment lowers the checkpoint to the new active segment's base.
     let log = source.get(&p(0)).unwrap().unwrap();
     put(&log, NOW, &[kv("k", "v"), kv("l", "v")]);
     source.truncate_to(&p(0), Offset::new(8)).unwrap();
@@ -768,19 +794,19 @@ fn what_a_directory_does_to_its_logs_is_known_here() {
     source.truncate_fully_and_start_at(&p(1), Offset::new(2), None).unwrap();
     assert_eq!(pool.manager.checkpoint(&p(1)).unwrap(), Some(Offset::new(2)));
     assert_eq!((pool.manager.state(&p(0)), pool.manager.state(&p(1))), (None, None));
-    // A move takes the checkpoint along.
+    // The checkpoint moves with its log.
     while logs.move_step(&p(2), Path::new("/d1"), 1 << 20).unwrap() > 0 {}
     assert_eq!((pool.text("/d0"), pool.text("/d1")), ("0\n2\nt 0 0\nt 1 2\n".into(), "0\n1\nt 2 8\n".into()));
     let moved = logs.get(&p(2)).unwrap().unwrap();
     fill(&moved, 4);
     assert_eq!(pool.cleaned(), Some(2));
     assert_eq!(pool.manager.checkpoint(&p(2)).unwrap(), Some(Offset::new(12)));
-    // A deleted one is forgotten.
+    // Deleting a log removes its checkpoint.
     assert!(logs.delete(&p(0)).unwrap());
     assert_eq!(pool.manager.partitions(), [p(1), p(2)]);
     assert_eq!(pool.text("/d0"), "0\n1\nt 1 2\n");
     assert_eq!(pool.manager.state(&p(2)), None);
-    // So is one that is not open, or was never taken in; lines of others stay.
+    // The same holds for a log that is not open or not registered. Other entries remain.
     source.get_or_create(&p(3), None).unwrap();
     pool.backend.names().create_dir_all(Path::new("/d0/t-4")).unwrap();
     pool.write("/d0", "0\n3\nt 1 2\nt 3 5\nt 4 6\n");
@@ -815,7 +841,7 @@ fn open_dir(pool: &Pool) -> LogDir {
 }
 
 #[test]
-fn an_attached_directory_hands_over_and_takes_back_its_logs() {
+fn a_directory_registers_and_unregisters_its_logs() {
     let mut pool = Pool::new();
     let dir = open_dir(&pool);
     dir.create_topic("t", 3, []).unwrap();
@@ -859,11 +885,11 @@ fn the_directory_applies_retention_after_the_threads_stop() {
 fn yielded(write_ms: i64, limit: Option<f64>) -> u64 {
     let clock = Arc::new(ManualClock::new(NOW));
     let scheduler = ManualScheduler::new(clock.clone());
-    let told = clock.clone();
+    let shared_clock = clock.clone();
     let slow = Watched::new(Arc::new(MemoryBackend::new()), move |moment, call, path| {
         let appends = path.extension().is_some_and(|role| role == "log");
         if moment == Moment::Before && call == Call::Write && appends {
-            told.set(told.now_ms() + write_ms);
+            shared_clock.set(shared_clock.now_ms() + write_ms);
         }
     });
     let backend: Arc<dyn Backend> = Arc::new(slow);
@@ -896,7 +922,7 @@ fn yielded(write_ms: i64, limit: Option<f64>) -> u64 {
 }
 
 #[test]
-fn cleaning_makes_way_while_appends_are_slow() {
+fn cleaning_yields_while_appends_are_slow() {
     assert!(yielded(50, Some(20.0)) >= 5);
     assert_eq!(yielded(0, Some(20.0)), 0);
     assert_eq!(yielded(50, None), 0);

@@ -24,7 +24,7 @@ fn grouped(segments: &[(i64, u64, u64, u64)], size: u64, index_size: u64, end: i
 const MAX: i64 = i32::MAX as i64;
 
 #[test]
-fn cleaner_edge_6_and_7_and_8_groups_grow_to_their_limits() {
+fn groups_grow_to_the_size_and_index_limits() {
     let ten: Vec<_> = (0..10).map(|n| (n * 10, 100, 16, 24)).collect();
     assert_eq!(grouped(&ten, MAX as u64, MAX as u64, 100), [10]);
     assert_eq!(grouped(&ten, 1, MAX as u64, 100), [1; 10]);
@@ -34,7 +34,7 @@ fn cleaner_edge_6_and_7_and_8_groups_grow_to_their_limits() {
 }
 
 #[test]
-fn cleaner_edge_9_and_10_and_11_offsets_of_a_group_stay_in_the_range_of_a_relative_offset() {
+fn a_group_fits_in_the_relative_offset_range() {
     // The next segment's base offset bounds the last offset, inclusive.
     assert_eq!(grouped(&[(0, 100, 8, 12), (MAX - 1, 100, 8, 12)], 10_000, 10_000, MAX + 1), [2]);
     assert_eq!(grouped(&[(0, 100, 8, 12), (MAX - 1, 100, 8, 12)], 10_000, 10_000, MAX + 2), [1, 1]);
@@ -43,7 +43,7 @@ fn cleaner_edge_9_and_10_and_11_offsets_of_a_group_stay_in_the_range_of_a_relati
 }
 
 #[test]
-fn cleaner_edge_12_and_13_empty_segments_join_whatever_the_distance() {
+fn empty_segments_are_grouped_at_any_offset_distance() {
     let far = 1_i64 << 31;
     let three = |size| [(0, size, 0, 0), (far, 100, 0, 0), (2 * far, 100, 0, 0)];
     assert_eq!(grouped(&three(100), 10_000, 10_000, 3 * far), [1, 1, 1]);
@@ -53,8 +53,11 @@ fn cleaner_edge_12_and_13_empty_segments_join_whatever_the_distance() {
     );
     // An empty index gives no information about the last offset.
     assert_eq!(grouped(&[(0, 100, 0, 0), (MAX / 2, 100, 0, 0)], 10_000, 10_000, MAX + 2), [1, 1]);
+}
 
-    // Over two rounds, the empty ones are merged away.
+#[test]
+fn empty_segments_are_merged_in_the_second_round() {
+    let far = 1_i64 << 31;
     let fixture = Fixture::new(&[]);
     for n in 0..3 {
         fixture.follow(at(n * far, &[kv("k", "v")]));
@@ -68,7 +71,7 @@ fn cleaner_edge_12_and_13_empty_segments_join_whatever_the_distance() {
 }
 
 #[test]
-fn cln_10_groups_whose_index_or_offsets_would_not_fit_stay_apart() {
+fn a_group_ends_before_size_offsets_or_index_overflow() {
     assert_eq!(grouped(&[(0, 400, 0, 0), (1, 400, 0, 0), (2, 400, 0, 0)], 1000, 100, 3), [2, 1]);
     let far = 1_i64 << 31;
     let bases = |a, b, c| [(a, 100, 0, 0), (b, 100, 0, 0), (c, 100, 0, 0)];
@@ -78,7 +81,7 @@ fn cln_10_groups_whose_index_or_offsets_would_not_fit_stay_apart() {
 }
 
 #[test]
-fn cleaner_edge_20_and_21_whole_ranges_are_taken_up() {
+fn the_map_covers_the_whole_dirty_range() {
     let fixture = Fixture::new(&[("internal.segment.bytes", "1000")]);
     fixture.keys(0..500);
     fixture.roll();
@@ -88,7 +91,10 @@ fn cleaner_edge_20_and_21_whole_ranges_are_taken_up() {
     let from = fixture.log.sealed_segments().unwrap().0[3].base_offset().get();
     let round = fixture.round(from, NOW).unwrap();
     assert_eq!(round.stats.map_records_read as i64, 500 - from);
+}
 
+#[test]
+fn the_map_covers_sparse_offsets() {
     let fixture = Fixture::new(&[]);
     fixture.follow(at(0, &[kv("0", "v")]));
     fixture.follow(at(7_206_178, &[kv("1", "v")]));
@@ -98,14 +104,17 @@ fn cleaner_edge_20_and_21_whole_ranges_are_taken_up() {
 }
 
 #[test]
-fn cleaner_edge_22_and_23_and_24_a_full_map_ends_a_round_early() {
+fn a_full_map_ends_a_round_early() {
     let mut fixture = Fixture::new(&[]);
     fixture.options = options(3);
     fixture.keys(0..5);
     fixture.roll();
     let round = fixture.round(2, NOW).unwrap();
     assert_eq!((round.end, round.stats.map_records_read), (Some(Offset::new(4)), 4));
+}
 
+#[test]
+fn rounds_with_a_small_map_advance_one_key_at_a_time() {
     let mut fixture = Fixture::new(&[]);
     fixture.options = options(2);
     fixture.keys([0, 1, 0, 1, 0]);
@@ -114,7 +123,10 @@ fn cleaner_edge_22_and_23_and_24_a_full_map_ends_a_round_early() {
         let round = fixture.round(first, NOW).unwrap();
         assert_eq!((round.end, fixture.offsets()), (Some(Offset::new(first + 1)), left));
     }
+}
 
+#[test]
+fn a_round_counts_the_records_and_bytes_it_processes() {
     let mut fixture = Fixture::new(&[]);
     fixture.options = options(4);
     fixture.keys([0, 1, 0, 1, 0]);
@@ -129,13 +141,16 @@ fn cleaner_edge_22_and_23_and_24_a_full_map_ends_a_round_early() {
 }
 
 #[test]
-fn cleaner_edge_25_and_26_gaps_at_the_ends_of_segments_are_passed_over() {
+fn a_round_ends_after_a_gap_at_the_end_of_a_segment() {
     let fixture = Fixture::new(&[]);
     fixture.keys(0..10);
     fixture.log.roll(Some(Offset::new(11))).unwrap();
     fixture.log.update_high_watermark(fixture.log.log_end_offset());
     assert_eq!(fixture.round(0, NOW).unwrap().end, Some(Offset::new(11)));
+}
 
+#[test]
+fn a_round_passes_gaps_at_the_ends_of_several_segments() {
     let fixture = Fixture::new(&[]);
     fixture.keys(0..10);
     fixture.log.roll(Some(Offset::new(15))).unwrap();
@@ -148,11 +163,11 @@ fn cleaner_edge_25_and_26_gaps_at_the_ends_of_segments_are_passed_over() {
 }
 
 #[test]
-fn cleaner_edge_152_and_153_batches_without_keys_move_the_end_too() {
+fn keyless_batches_advance_the_end_of_a_round() {
     let mut fixture = Fixture::new(&[("cleanup.policy", "delete")]);
     fixture.options = options(2);
     for n in 0..3 {
-        fixture.put(&[(None, Some("nobody's"))]);
+        fixture.put(&[(None, Some("keyless"))]);
         fixture.put(&[kv(&format!("k{n}"), "v")]);
     }
     fixture.roll();
@@ -162,19 +177,22 @@ fn cleaner_edge_152_and_153_batches_without_keys_move_the_end_too() {
     let round = fixture.round(3, NOW).unwrap();
     assert_eq!((round.end, round.stats.invalid_records), (Some(Offset::new(5)), 1));
     assert_eq!(fixture.all_offsets(), [1, 3, 5]);
+}
 
+#[test]
+fn control_batches_advance_the_end_of_a_round() {
     let mut fixture = Fixture::new(&[("cleanup.policy", "delete")]);
     fixture.options = options(2);
     fixture.keys([1]);
-    fixture.put(&[(None, Some("nobody's"))]);
+    fixture.put(&[(None, Some("keyless"))]);
     fixture.commit(9);
-    fixture.put(&[kv("b", "v"), (None, Some("nobody's"))]);
+    fixture.put(&[kv("b", "v"), (None, Some("keyless"))]);
     fixture.roll();
     assert_eq!(fixture.round(0, NOW).unwrap().end, Some(Offset::new(3)));
 }
 
 #[test]
-fn cln_04_one_segment_with_more_keys_than_the_map_takes_several_rounds() {
+fn a_segment_with_more_keys_than_the_map_takes_several_rounds() {
     let mut fixture = Fixture::new(&[]);
     fixture.options.map_bytes = 240;
     fixture.options.load_factor = 0.9;
@@ -188,7 +206,7 @@ fn cln_04_one_segment_with_more_keys_than_the_map_takes_several_rounds() {
 }
 
 #[test]
-fn cleaner_edge_172_and_173_and_174_settings_that_cannot_work_are_refused() {
+fn invalid_options_are_rejected() {
     let with = |set: &dyn Fn(&mut CleanerOptions)| {
         let mut options = CleanerOptions::default();
         set(&mut options);
@@ -203,7 +221,7 @@ fn cleaner_edge_172_and_173_and_174_settings_that_cannot_work_are_refused() {
 }
 
 #[test]
-fn cleaner_edge_184_what_is_usable_is_rounded_down() {
+fn usable_slots_are_rounded_down() {
     let mut fixture = Fixture::new(&[]);
     fixture.options.map_bytes = 2400;
     fixture.options.load_factor = 0.29;
@@ -214,7 +232,7 @@ fn cleaner_edge_184_what_is_usable_is_rounded_down() {
 }
 
 #[test]
-fn cleaner_edge_183_empty_ranges_do_nothing_and_backward_ones_are_refused() {
+fn empty_ranges_do_nothing_and_reversed_ones_are_rejected() {
     let fixture = Fixture::new(&[]);
     for _ in 0..2 {
         fixture.keys([1, 1]);
@@ -236,7 +254,7 @@ fn cleaner_edge_183_empty_ranges_do_nothing_and_backward_ones_are_refused() {
 }
 
 #[test]
-fn cleaner_edge_159_indexes_have_an_entry_an_interval() {
+fn rebuilt_indexes_have_one_entry_per_interval() {
     let fixture = Fixture::new(&[("internal.segment.bytes", "40000"), ("index.interval.bytes", "4096")]);
     let value = "v".repeat(500);
     for n in 0..60 {
@@ -257,7 +275,7 @@ fn cleaner_edge_159_indexes_have_an_entry_an_interval() {
 }
 
 #[test]
-fn cleaner_edge_179_an_output_that_fills_an_index_goes_on_in_a_next_segment() {
+fn output_continues_in_a_new_segment_when_an_index_is_full() {
     let fixture = Fixture::new(&[("segment.index.bytes", "24"), ("index.interval.bytes", "200")]);
     for n in 0..12 {
         fixture.append_at(kseg_format::BatchOptions::default(), &[NOW], &[kv(&format!("{n}"), "v")]);
@@ -275,7 +293,7 @@ fn cleaner_edge_179_an_output_that_fills_an_index_goes_on_in_a_next_segment() {
     assert_eq!(fixture.offsets(), before);
 }
 
-/// Puts batches into a segment that an append would not put there.
+/// Writes one segment directly, so that its offsets can overflow the relative range.
 fn overflowing(offsets: &[i64]) -> Fixture {
     let backend = std::sync::Arc::new(kseg_io_backends::MemoryBackend::new());
     let mut bytes = BytesMut::new();
@@ -295,7 +313,7 @@ fn overflowing(offsets: &[i64]) -> Fixture {
 }
 
 #[test]
-fn cleaner_edge_14_and_185_offsets_too_far_from_their_base_make_a_next_segment() {
+fn offset_overflow_starts_a_new_output_segment() {
     let far = 1_i64 << 31;
     let fixture = overflowing(&[5, 7, far + 2, far + 5, far + 7]);
     fixture.log.update_high_watermark(fixture.log.log_end_offset());
@@ -313,7 +331,7 @@ fn cleaner_edge_14_and_185_offsets_too_far_from_their_base_make_a_next_segment()
 }
 
 #[test]
-fn cleaner_edge_85_and_89_batches_go_whole_and_may_grow() {
+fn aborted_batches_are_dropped_whole() {
     let fixture = Fixture::new(&[]);
     fixture.txn(1, &[0]);
     fixture.txn(2, &[1, 2]);
@@ -324,11 +342,14 @@ fn cleaner_edge_85_and_89_batches_go_whole_and_may_grow() {
     fixture.by(2, false, &[7]);
     fixture.clean();
     assert_eq!(fixture.last_offsets(), [0, 5, 7, 8, 9]);
+}
 
+#[test]
+fn a_delete_horizon_can_grow_a_batch_beyond_the_size_limit() {
     // Deltas from the horizon take more bytes than those from the first record.
     let fixture = Fixture::new(&[]);
     let keys: Vec<String> = (0..30).map(|n| format!("k{n}")).collect();
-    let entries: Vec<Entry<'_>> = keys.iter().map(|key| gone(key)).collect();
+    let entries: Vec<Entry<'_>> = keys.iter().map(|key| tombstone(key)).collect();
     fixture.put(&entries);
     let before = fixture.bytes()[0].len();
     let config =
@@ -339,7 +360,7 @@ fn cleaner_edge_85_and_89_batches_go_whole_and_may_grow() {
 }
 
 #[test]
-fn a_map_beyond_the_memory_that_can_be_had_is_refused() {
+fn a_map_larger_than_available_memory_is_rejected() {
     for bytes in [usize::MAX, isize::MAX as usize, 1 << 60] {
         let mut options = CleanerOptions::default();
         options.map_bytes = bytes;

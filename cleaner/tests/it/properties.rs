@@ -6,7 +6,7 @@ use proptest::prelude::*;
 
 use crate::fixture::*;
 
-/// A record of data as a reader of committed transactions sees it.
+/// A data record.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Seen {
     offset: i64,
@@ -49,15 +49,16 @@ fn view(fixture: &Fixture, played: &Played) -> View {
     View { data, aborted, transactions, sequences, markers, batches: fixture.batches(), end }
 }
 
-/// The first rule that `after` breaks. `clean_end`: up to where rounds have gone. `window`: tombstones may not be gone yet.
-fn broken(before: &View, after: &View, clean_end: i64, window: bool) -> Option<String> {
+/// Returns the first invariant that `after` violates. `clean_end` is the end of the cleaned range. If
+/// `window` is set, tombstones must still be present.
+fn first_violation(before: &View, after: &View, clean_end: i64, window: bool) -> Option<String> {
     if !after.data.is_sorted_by(|a, b| a.offset < b.offset) {
-        return Some("order: offsets do not rise".to_owned());
+        return Some("order: offsets do not increase".to_owned());
     }
     let mut from = 0;
     for (base, last) in &after.batches {
         if *base < from || last < base {
-            return Some(format!("order: the batch {base} to {last} reaches back"));
+            return Some(format!("order: the batch {base} to {last} overlaps"));
         }
         from = last + 1;
     }
@@ -67,7 +68,7 @@ fn broken(before: &View, after: &View, clean_end: i64, window: bool) -> Option<S
     let source: BTreeMap<i64, &Seen> = before.data.iter().map(|s| (s.offset, s)).collect();
     for seen in &after.data {
         if source.get(&seen.offset) != Some(&seen) {
-            return Some(format!("offsets: {seen:?} was never there"));
+            return Some(format!("offsets: {seen:?} is not in the input"));
         }
     }
     if let Some(offset) = after.aborted.iter().find(|o| **o < clean_end) {
@@ -95,19 +96,19 @@ fn broken(before: &View, after: &View, clean_end: i64, window: bool) -> Option<S
     for (offsets, marker) in &before.transactions {
         let left = offsets.iter().any(|offset| kept.contains_key(offset));
         if left && !after.markers.contains(marker) {
-            return Some(format!("the marker at {marker} has left before its data"));
+            return Some(format!("the marker at {marker} was removed before its data"));
         }
     }
     if before.sequences != after.sequences {
         return Some(format!("last sequences were {:?} and are {:?}", before.sequences, after.sequences));
     }
     if let Some(marker) = after.markers.iter().find(|m| !before.markers.contains(m)) {
-        return Some(format!("the marker at {marker} was never there"));
+        return Some(format!("the marker at {marker} is not in the input"));
     }
     None
 }
 
-/// Producers 1 to 5 use transactions, 6 to 8 are idempotent alone, and 0 is none.
+/// Producers 1 to 5 use transactions, 6 to 8 are only idempotent, and 0 means no producer.
 const TRANSACTIONAL: u8 = 5;
 const PRODUCERS: std::ops::RangeInclusive<i64> = 1..=8;
 
@@ -179,7 +180,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 48, ..ProptestConfig::default() })]
 
     #[test]
-    fn a_compacted_log_keeps_its_promises(
+    fn compaction_preserves_the_invariants_of_random_logs(
         ops in prop::collection::vec(op(), 1..90),
         slots in 4_usize..40,
         crash in any::<bool>(),
@@ -192,27 +193,27 @@ proptest! {
         fixture.roll();
         let before = view(&fixture, &played);
         let mut first = 0;
-        // Rounds with a small map, up to the end of what is sealed.
+        // Rounds with a small map, up to the active segment.
         while first < fixture.active() {
             let round = fixture.round(first, NOW).unwrap();
             prop_assert!(round.end.unwrap().get() > first);
             first = round.end.unwrap().get();
             let after = view(&fixture, &played);
-            prop_assert_eq!(broken(&before, &after, 0, true), None);
+            prop_assert_eq!(first_violation(&before, &after, 0, true), None);
         }
         fixture.options = options(1000);
         fixture.options.parallel = !parallel;
         fixture.round(0, NOW + 999).unwrap();
         let whole = view(&fixture, &played);
-        prop_assert_eq!(broken(&before, &whole, first, true), None);
-        // What every round keeps: a second one at the same time changes nothing more than markers and headers.
+        prop_assert_eq!(first_violation(&before, &whole, first, true), None);
+        // A second round at the same time changes only markers and headers.
         fixture.round(0, NOW + 999).unwrap();
         let again = view(&fixture, &played);
         prop_assert_eq!(&again.data, &whole.data);
         fixture.round(0, NOW + 5000).unwrap();
         fixture.round(0, NOW + 50_000).unwrap();
         let after = view(&fixture, &played);
-        prop_assert_eq!(broken(&before, &after, first, false), None);
+        prop_assert_eq!(first_violation(&before, &after, first, false), None);
         prop_assert!(after.data.iter().all(|s| s.value.is_some()), "tombstones are gone");
         let fixture = fixture.reopened(crash, !crash);
         prop_assert_eq!(view(&fixture, &played).data, after.data);
@@ -221,10 +222,10 @@ proptest! {
 }
 
 #[test]
-fn each_rule_catches_a_log_that_breaks_it() {
+fn each_invariant_detects_a_violation() {
     let fixture = Fixture::new(&[]);
     fixture.put(&[kv("a", "0")]);
-    fixture.put(&[kv("a", "1"), gone("b")]);
+    fixture.put(&[kv("a", "1"), tombstone("b")]);
     fixture.txn(1, &[7]);
     fixture.abort(1);
     fixture.txn(2, &[8]);
@@ -234,24 +235,24 @@ fn each_rule_catches_a_log_that_breaks_it() {
     fixture.clean();
     let after = view(&fixture, &played);
     let end = fixture.active();
-    assert_eq!(broken(&before, &after, end, true), None);
+    assert_eq!(first_violation(&before, &after, end, true), None);
     let breaking = |change: &dyn Fn(&mut View), rule: &str| {
         let mut changed = after.clone();
         change(&mut changed);
-        let found = broken(&before, &changed, end, true);
+        let found = first_violation(&before, &changed, end, true);
         assert!(found.as_ref().is_some_and(|found| found.contains(rule)), "{rule}: {found:?}");
     };
-    breaking(&|v| v.data.swap(0, 1), "do not rise");
-    breaking(&|v| v.batches.swap(0, 1), "reaches back");
+    breaking(&|v| v.data.swap(0, 1), "do not increase");
+    breaking(&|v| v.batches.swap(0, 1), "overlaps");
     breaking(&|v| v.end -= 1, "ends at");
-    breaking(&|v| v.data[0].value = Some("other".into()), "never there");
-    breaking(&|v| v.data[0].offset = 0, "never there");
+    breaking(&|v| v.data[0].value = Some("other".into()), "not in the input");
+    breaking(&|v| v.data[0].offset = 0, "not in the input");
     breaking(&|v| v.aborted.push(3), "aborted data");
     breaking(&|v| drop(v.data.remove(0)), "the last value of a");
     breaking(&|v| drop(v.data.remove(1)), "the last value of b");
     let old = Seen { offset: 0, key: "a".into(), value: Some("0".into()) };
     breaking(&|v| v.data.insert(0, old.clone()), "superseded");
     breaking(&|v| v.markers.push(2), "marker");
-    breaking(&|v| v.markers.retain(|marker| *marker != 6), "left before its data");
+    breaking(&|v| v.markers.retain(|marker| *marker != 6), "removed before its data");
     breaking(&|v| v.sequences.retain(|id, _| *id != 2), "last sequences");
 }

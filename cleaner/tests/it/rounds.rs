@@ -24,7 +24,7 @@ fn strings(data: &[(i64, String, Option<String>)]) -> Vec<String> {
 }
 
 #[test]
-fn cleaner_edge_1_and_2_and_160_what_is_superseded_goes_and_the_last_batch_keeps_its_header() {
+fn superseded_records_are_removed() {
     let fixture = Fixture::new(&[]);
     for _ in 0..3 {
         fixture.keys(0..5);
@@ -39,8 +39,10 @@ fn cleaner_edge_1_and_2_and_160_what_is_superseded_goes_and_the_last_batch_keeps
     assert_eq!(round.stats.bytes_written, fixture.log.sealed_segments().unwrap().0[0].size());
     assert_eq!((round.stats.records_read, round.stats.records_written), (17, 5));
     assert_eq!((round.stats.segments_read, round.stats.segments_written), (4, 1));
+}
 
-    // If no record survives, the last batch's header is kept.
+#[test]
+fn the_last_batch_header_is_kept_if_no_record_survives() {
     let fixture = Fixture::new(&[("cleanup.policy", "delete")]);
     for _ in 0..3 {
         fixture.put(&[(None, Some("a"))]);
@@ -50,8 +52,10 @@ fn cleaner_edge_1_and_2_and_160_what_is_superseded_goes_and_the_last_batch_keeps
     fixture.round(0, NOW).unwrap();
     assert_eq!((fixture.segments(), fixture.batches()), (vec![0, 9], vec![(7, 8)]));
     assert_eq!(fixture.batch(8).unwrap().len(), 61);
+}
 
-    // A group of which nothing is kept is an empty segment.
+#[test]
+fn a_fully_superseded_group_becomes_an_empty_segment() {
     let fixture = Fixture::new(&[("internal.segment.bytes", "100")]);
     fixture.keys([1]);
     fixture.roll();
@@ -72,7 +76,7 @@ fn cleaner_edge_1_and_2_and_160_what_is_superseded_goes_and_the_last_batch_keeps
 }
 
 #[test]
-fn cleaner_edge_3_a_round_that_is_stopped_leaves_the_log_as_it_was() {
+fn an_aborted_round_leaves_the_log_unchanged() {
     struct After(Cell<u32>);
     impl Pace for After {
         fn check(&self) -> Result<()> {
@@ -111,7 +115,7 @@ fn cleaner_edge_3_a_round_that_is_stopped_leaves_the_log_as_it_was() {
 }
 
 #[test]
-fn cln_12_cleaner_edge_5_preallocated_segments_are_cut_to_what_they_hold() {
+fn preallocated_output_is_trimmed_to_its_contents() {
     let fixture = Fixture::new(&[("preallocate", "true"), ("internal.segment.bytes", "1024")]);
     fixture.keys([0, 1, 0, 1, 0]);
     fixture.roll();
@@ -122,7 +126,7 @@ fn cln_12_cleaner_edge_5_preallocated_segments_are_cut_to_what_they_hold() {
 }
 
 #[test]
-fn cleaner_edge_15_and_42_what_is_not_cleanable_stays_byte_for_byte() {
+fn uncleanable_segments_are_unchanged() {
     let fixture = Fixture::new(&[]);
     for _ in 0..5 {
         fixture.keys([1, 2, 1, 2]);
@@ -139,7 +143,7 @@ fn cleaner_edge_15_and_42_what_is_not_cleanable_stays_byte_for_byte() {
 }
 
 #[test]
-fn cleaner_edge_18_and_161_new_segment_has_the_time_of_the_last_old_one() {
+fn output_keeps_the_modification_time_of_its_last_source() {
     let fixture = Fixture::new(&[]);
     for keys in [[1, 2], [1, 3], [1, 4]] {
         fixture.keys(keys);
@@ -164,19 +168,22 @@ fn cleaner_edge_18_and_161_new_segment_has_the_time_of_the_last_old_one() {
 }
 
 #[test]
-fn cleaner_edge_34_and_35_tombstones_take_their_keys_with_them_and_keyless_records_go() {
+fn a_tombstone_removes_earlier_values_of_its_key() {
     let fixture = Fixture::new(&[("delete.retention.ms", "0")]);
     fixture.keys(0..10);
     for key in [0, 2, 4, 6, 8] {
-        fixture.put(&[gone(&key.to_string())]);
+        fixture.put(&[tombstone(&key.to_string())]);
     }
     fixture.keys([100]);
     fixture.clean();
     assert_eq!(fixture.data_keys(), [1, 3, 5, 7, 9, 100]);
+}
 
+#[test]
+fn keyless_records_are_dropped_and_counted_as_invalid() {
     let fixture = Fixture::new(&[("cleanup.policy", "delete")]);
     for _ in 0..5 {
-        fixture.put(&[(None, Some("nobody's"))]);
+        fixture.put(&[(None, Some("keyless"))]);
     }
     fixture.keys(0..5);
     fixture.roll();
@@ -186,7 +193,7 @@ fn cleaner_edge_34_and_35_tombstones_take_their_keys_with_them_and_keyless_recor
 }
 
 #[test]
-fn records_without_a_key_are_kept_unless_the_option_says_otherwise() {
+fn null_key_keep_retains_keyless_records() {
     let mut fixture = Fixture::new(&[("cleanup.policy", "delete")]);
     fixture.options.null_key = NullKey::Keep;
     fixture.put(&[(None, Some("a")), kv("k", "1"), (None, None)]);
@@ -199,7 +206,7 @@ fn records_without_a_key_are_kept_unless_the_option_says_otherwise() {
 }
 
 #[test]
-fn cln_16_records_without_a_key_are_refused_by_a_compacted_log_and_dropped_when_met() {
+fn a_compacted_log_rejects_new_keyless_records_and_drops_old_ones() {
     let fixture = Fixture::new(&[("cleanup.policy", "delete")]);
     fixture.put(&[(None, Some("a"))]);
     fixture.put(&[(None, Some("b"))]);
@@ -220,11 +227,11 @@ fn cln_16_records_without_a_key_are_refused_by_a_compacted_log_and_dropped_when_
 }
 
 #[test]
-fn cleaner_edge_36_timestamps_of_records_do_not_age_tombstones() {
+fn record_timestamps_do_not_expire_tombstones() {
     let fixture = Fixture::new(&[("message.timestamp.after.max.ms", "9223372036854775807")]);
     fixture.append_at(BatchOptions::default(), &[NOW + 100 * DAY], &[kv("0", "v")]);
     fixture.clean();
-    fixture.append_at(BatchOptions::default(), &[1], &[gone("0")]);
+    fixture.append_at(BatchOptions::default(), &[1], &[tombstone("0")]);
     fixture.clean();
     assert_eq!(strings(&fixture.data()), ["1 0=-"]);
     fixture.keys([1]);
@@ -233,10 +240,10 @@ fn cleaner_edge_36_timestamps_of_records_do_not_age_tombstones() {
 }
 
 #[test]
-fn cln_06_and_cln_07_cleaner_edge_37_and_38_and_39_life_of_a_tombstone() {
+fn a_tombstone_is_removed_at_its_delete_horizon() {
     let fixture = Fixture::new(&[("delete.retention.ms", "100")]);
     fixture.put(&[kv("k", "v")]);
-    fixture.put(&[gone("k")]);
+    fixture.put(&[tombstone("k")]);
     fixture.keys([7]);
     fixture.clean();
     for (now, left) in [(NOW, 2), (NOW + 99, 2), (NOW + 100, 1)] {
@@ -246,11 +253,13 @@ fn cln_06_and_cln_07_cleaner_edge_37_and_38_and_39_life_of_a_tombstone() {
             assert_eq!(fixture.horizons()[0], Some(NOW + 100));
         }
     }
+}
 
-    // The times of the records are what they were.
+#[test]
+fn a_delete_horizon_preserves_record_timestamps() {
     let fixture = Fixture::new(&[]);
     fixture.keys([1, 2, 3, 4, 5]);
-    fixture.append_at(BatchOptions::default(), &[1000, 1010], &[gone("k"), kv("m", "v")]);
+    fixture.append_at(BatchOptions::default(), &[1000, 1010], &[tombstone("k"), kv("m", "v")]);
     fixture.roll();
     fixture.round(0, 1_000_000).unwrap();
     let rebuilt = fixture.batch(6).unwrap();
@@ -267,21 +276,24 @@ fn cln_06_and_cln_07_cleaner_edge_37_and_38_and_39_life_of_a_tombstone() {
     assert_eq!(fixture.batch(6).unwrap(), rebuilt);
     fixture.round(0, 87_400_000).unwrap();
     assert_eq!(fixture.all_offsets(), [0, 1, 2, 3, 4, 6]);
-    // Superseded once more, the batch keeps a horizon that is over and that nothing in it needs.
+    // The batch keeps its expired horizon although it has no tombstone left.
     assert_eq!(fixture.horizons()[5], Some(87_400_000));
+}
 
+#[test]
+fn a_partly_mapped_batch_gets_a_delete_horizon() {
     // A tombstone beyond the mapped range is not examined, but its batch still gets a delete horizon.
     let mut fixture = Fixture::new(&[]);
     fixture.options = options(2);
     fixture.put(&[kv("a", "1")]);
-    fixture.put(&[kv("b", "1"), gone("c")]);
+    fixture.put(&[kv("b", "1"), tombstone("c")]);
     fixture.roll();
     assert_eq!(fixture.round(0, NOW).unwrap().end, Some(Offset::new(1)));
     assert_eq!(fixture.horizons(), [None, Some(NOW + 86_400_000)]);
 }
 
 #[test]
-fn cln_17_rebuilt_batch_keeps_its_header() {
+fn a_rebuilt_batch_keeps_its_header() {
     let fixture = Fixture::new(&[]);
     fixture.keys(20..30);
     let epoch = LeaderEpoch::new(4);
@@ -315,7 +327,7 @@ fn cln_17_rebuilt_batch_keeps_its_header() {
 }
 
 #[test]
-fn cln_01_and_cln_02_last_sequence_of_a_producer_survives_compaction_and_a_crash() {
+fn the_last_sequence_survives_compaction_and_a_crash() {
     let fixture = Fixture::new(&[]);
     fixture.append(producer(7, 0, 0, false), &[kv("a", "1")]);
     fixture.append(producer(7, 0, 1, false), &[kv("a", "2")]);
@@ -325,7 +337,10 @@ fn cln_01_and_cln_02_last_sequence_of_a_producer_survives_compaction_and_a_crash
     let fixture = fixture.reopened(true, false);
     fixture.append(producer(7, 0, 2, false), &[kv("a", "4")]);
     assert_eq!(fixture.append(producer(7, 0, 1, false), &[kv("a", "2")]), 1);
+}
 
+#[test]
+fn the_last_batch_of_a_producer_is_identified_by_offset() {
     let fixture = Fixture::new(&[]);
     for offset in 0..3 {
         let options = BatchOptions {
@@ -340,7 +355,7 @@ fn cln_01_and_cln_02_last_sequence_of_a_producer_survives_compaction_and_a_crash
 }
 
 #[test]
-fn cln_11_control_batch_without_records_is_no_trouble() {
+fn an_empty_control_batch_does_not_block_cleaning() {
     let fixture = Fixture::new(&[]);
     fixture.keys(0..7);
     let mut bytes = BytesMut::new();
@@ -365,13 +380,8 @@ fn cln_11_control_batch_without_records_is_no_trouble() {
     );
 }
 
-fn damaged(fixture: &Fixture, at: u64, byte: u8) {
-    let file = fixture.backend.open(&fixture.path("00000000000000000000.log"), OpenHow::Write).unwrap();
-    write_all(&*file, at, Bytes::copy_from_slice(&[byte]).into()).unwrap();
-}
-
 #[test]
-fn cleaner_edge_71_and_72_large_batches_go_through_small_buffers() {
+fn batches_larger_than_the_io_buffer_are_cleaned() {
     let mut fixture = Fixture::new(&[("max.message.bytes", "2097152")]);
     fixture.options.io_buffer_bytes = 1024;
     let large = "x".repeat(1 << 20);
@@ -388,7 +398,7 @@ fn cleaner_edge_71_and_72_large_batches_go_through_small_buffers() {
 }
 
 #[test]
-fn cln_03_batch_above_every_limit_is_cleaned() {
+fn a_batch_above_the_buffer_and_message_limits_is_kept() {
     let mut fixture = Fixture::new(&[("max.message.bytes", "60000")]);
     fixture.options.io_buffer_bytes = 1024;
     let large = "x".repeat(50_000);
@@ -403,13 +413,13 @@ fn cln_03_batch_above_every_limit_is_cleaned() {
 }
 
 #[test]
-fn cleaner_edge_73_and_74_and_158_and_168_damage_is_an_error_of_its_batch() {
+fn a_corrupt_batch_fails_the_round_and_changes_nothing() {
     for (what, at, byte) in [("magic", 16, 0xff_u8), ("length", 8, 0x7f), ("value", 69, b'!')] {
         let fixture = Fixture::new(&[]);
         fixture.put(&[kv("k", "v")]);
         fixture.put(&[kv("k", "w")]);
         fixture.roll();
-        damaged(&fixture, at, byte);
+        overwrite(&fixture, at, vec![byte]);
         let before = fixture.bytes();
         let error = fixture.round(0, NOW).unwrap_err();
         assert_eq!(error.kafka_name(), "CorruptRecordException", "{what}");
@@ -418,18 +428,22 @@ fn cleaner_edge_73_and_74_and_158_and_168_damage_is_an_error_of_its_batch() {
         assert_eq!(fixture.bytes(), before, "{what}");
         assert!(fixture.files().iter().all(|(name, _)| !name.ends_with(".cleaned")), "{what}");
     }
-    // In the part that was cleaned before, which the first pass does not read.
+}
+
+#[test]
+fn corruption_in_the_clean_section_fails_the_round() {
+    // The mapping pass does not read the clean section.
     let fixture = Fixture::new(&[]);
     fixture.put(&[kv("k", "v")]);
     fixture.roll();
     fixture.put(&[kv("l", "w")]);
     fixture.roll();
-    damaged(&fixture, 69, b'!');
+    overwrite(&fixture, 69, "!");
     assert_eq!(fixture.round(1, NOW).unwrap_err().kafka_name(), "CorruptRecordException");
 }
 
 #[test]
-fn cleaner_edge_186_and_27_buffers_do_not_show_in_the_files() {
+fn the_io_buffer_size_does_not_affect_the_output() {
     let run = |buffer: usize, slots: usize| {
         let mut fixture = Fixture::new(&[("index.interval.bytes", "200")]);
         fixture.options = options(slots);
@@ -456,7 +470,7 @@ fn cleaner_edge_186_and_27_buffers_do_not_show_in_the_files() {
 }
 
 #[test]
-fn cleaner_edge_150_and_151_last_batch_of_a_round_keeps_its_header_until_the_next_one() {
+fn the_last_batch_of_a_round_keeps_its_header() {
     let fixture = Fixture::new(&[("cleanup.policy", "delete")]);
     fixture.put(&[(None, Some("a")), (None, Some("b"))]);
     fixture.put(&[kv("k1", "a"), (None, Some("b")), kv("k1", "c")]);
@@ -471,7 +485,10 @@ fn cleaner_edge_150_and_151_last_batch_of_a_round_keeps_its_header_until_the_nex
     );
     let stats = round.stats;
     assert_eq!((stats.invalid_records, stats.records_read, stats.records_written), (4, 6, 1));
+}
 
+#[test]
+fn an_empty_last_batch_is_removed_by_the_next_round() {
     let fixture = Fixture::new(&[("cleanup.policy", "delete")]);
     fixture.keys([1]);
     fixture.put(&[(None, Some("a"))]);
@@ -484,13 +501,13 @@ fn cleaner_edge_150_and_151_last_batch_of_a_round_keeps_its_header_until_the_nex
 }
 
 #[test]
-fn cleaner_edge_157_codecs_stay() {
+fn batches_keep_their_codec() {
     let fixture = Fixture::new(&[]);
     let gzip = BatchOptions { level: Some(9), ..codec(Codec::Gzip) };
     fixture.append(gzip, &[kv("a", "1"), kv("b", "1")]);
     fixture.append(codec(Codec::Zstd), &[kv("c", "1"), kv("d", "1")]);
     fixture.append(codec(Codec::Lz4), &[kv("e", "1"), kv("f", "1")]);
-    fixture.append(codec(Codec::Snappy), &[kv("g", "1"), gone("h")]);
+    fixture.append(codec(Codec::Snappy), &[kv("g", "1"), tombstone("h")]);
     fixture.put(&[kv("a", "2")]);
     let untouched = [fixture.batch(3), fixture.batch(5)];
     fixture.clean();
@@ -503,7 +520,7 @@ fn cleaner_edge_157_codecs_stay() {
 }
 
 #[test]
-fn cleaner_edge_187_control_batches_of_other_kinds_stay() {
+fn non_transactional_control_batches_are_kept() {
     let fixture = Fixture::new(&[]);
     fixture.keys([1]);
     let mut bytes = BytesMut::new();
@@ -525,7 +542,7 @@ fn cleaner_edge_187_control_batches_of_other_kinds_stay() {
 }
 
 #[test]
-fn cleaner_edge_182_a_batch_whose_newest_record_went_is_as_old_as_what_is_left() {
+fn max_timestamp_is_recomputed_from_the_remaining_records() {
     let fixture = Fixture::new(&[]);
     let old = NOW - 1_000_000_000;
     fixture.append_at(producer(1, 0, 0, false), &[old, NOW], &[kv("a", "1"), kv("b", "1")]);
@@ -558,12 +575,12 @@ fn legacy(magic: Magic, codec: Codec, base: i64, entries: &[Entry<'_>]) -> Bytes
 }
 
 #[test]
-fn cleaner_edge_154_and_155_and_19_and_139_old_formats_leave_a_round_as_magic_2() {
+fn legacy_batches_are_rewritten_as_magic_2() {
     let fixture = Fixture::new(&[("delete.retention.ms", "1000")]);
     fixture.follow(legacy(Magic::V0, Codec::None, 0, &[kv("a", "0"), kv("b", "1")]));
-    fixture.follow(legacy(Magic::V1, Codec::None, 2, &[kv("c", "2"), gone("d")]));
+    fixture.follow(legacy(Magic::V1, Codec::None, 2, &[kv("c", "2"), tombstone("d")]));
     fixture.follow(legacy(Magic::V1, Codec::Gzip, 4, &[kv("e", "4"), kv("b", "5"), kv("f", "6")]));
-    fixture.follow(legacy(Magic::V0, Codec::Gzip, 7, &[kv("g", "7"), gone("h")]));
+    fixture.follow(legacy(Magic::V0, Codec::Gzip, 7, &[kv("g", "7"), tombstone("h")]));
     fixture.follow(at(9, &[kv("b", "9")]));
     let verbatim = fixture.batch(9);
     fixture.clean();
@@ -584,11 +601,11 @@ fn cleaner_edge_154_and_155_and_19_and_139_old_formats_leave_a_round_as_magic_2(
 }
 
 #[test]
-fn cleaner_edge_156_old_tombstones_go_by_the_age_of_their_segment() {
+fn legacy_tombstones_expire_by_segment_age() {
     for (age, left) in [(999, vec![0, 1, 2]), (1000, vec![2])] {
         let fixture = Fixture::new(&[("delete.retention.ms", "1000")]);
-        fixture.follow(legacy(Magic::V1, Codec::None, 0, &[gone("a")]));
-        fixture.follow(legacy(Magic::V1, Codec::None, 1, &[gone("b")]));
+        fixture.follow(legacy(Magic::V1, Codec::None, 0, &[tombstone("a")]));
+        fixture.follow(legacy(Magic::V1, Codec::None, 1, &[tombstone("b")]));
         fixture.roll();
         let name = fixture.path("00000000000000000000.log");
         fixture.keys([2]);
@@ -605,16 +622,16 @@ fn cleaner_edge_156_old_tombstones_go_by_the_age_of_their_segment() {
 }
 
 #[test]
-fn cleaner_edge_90_an_old_batch_of_which_nothing_stays_goes() {
+fn an_emptied_legacy_batch_is_removed() {
     let fixture = Fixture::new(&[("cleanup.policy", "delete")]);
     fixture.keys([1]);
-    fixture.follow(legacy(Magic::V1, Codec::None, 1, &[(None, Some("nobody's"))]));
+    fixture.follow(legacy(Magic::V1, Codec::None, 1, &[(None, Some("keyless"))]));
     fixture.clean();
     assert_eq!((fixture.last_offsets(), fixture.log.log_end_offset().get()), (vec![0], 2));
 }
 
 #[test]
-fn cleaner_edge_190_append_time_stays_append_time() {
+fn rebuilt_batches_keep_their_timestamp_type() {
     let fixture = Fixture::new(&[("message.timestamp.type", "LogAppendTime")]);
     fixture.follow(legacy(Magic::V0, Codec::None, 0, &[kv("old", "0"), kv("b", "1")]));
     fixture.put(&[kv("b", "2"), kv("c", "3")]);
@@ -636,7 +653,7 @@ fn cleaner_edge_190_append_time_stays_append_time() {
 }
 
 #[test]
-fn keys_are_looked_at_on_request_before_a_record_goes() {
+fn verify_keys_removes_superseded_compressed_records() {
     let mut fixture = Fixture::new(&[]);
     fixture.options.verify_keys = true;
     fixture.append(codec(Codec::Gzip), &[kv("a", "1"), kv("b", "1")]);
@@ -649,9 +666,9 @@ fn keys_are_looked_at_on_request_before_a_record_goes() {
     );
 }
 
-/// A swap costs syncs of the directory: copies share one until they are as large as a segment together.
+/// A swap costs directory syncs, so outputs share one until their total size reaches the segment size.
 #[test]
-fn groups_whose_copies_are_small_are_swapped_in_together() {
+fn small_output_segments_share_one_swap() {
     for (parallel, kept, swaps) in [(false, 1, 1), (true, 1, 1), (false, 6, 2), (true, 6, 2)] {
         let syncs = Arc::new(AtomicU64::new(0));
         let count = syncs.clone();
@@ -675,7 +692,7 @@ fn groups_whose_copies_are_small_are_swapped_in_together() {
 }
 
 #[test]
-fn a_log_in_another_directory_is_none_of_the_round() {
+fn a_round_does_not_affect_another_log() {
     let fixture = Fixture::new(&[]);
     fixture.keys([1, 1]);
     let other = Path::new("/data/u-0");
@@ -691,7 +708,7 @@ fn overwrite(fixture: &Fixture, at: u64, bytes: impl Into<Bytes>) {
 }
 
 #[test]
-fn a_batch_whose_offsets_cannot_be_where_it_is_ends_the_round_and_changes_nothing() {
+fn out_of_range_offsets_fail_the_round_and_change_nothing() {
     let size = |fixture: &Fixture| fixture.batch(0).unwrap().len() as u64;
     let delta = |fixture: &Fixture, delta: i32| {
         let mut batch = fixture.batch(1).unwrap();

@@ -16,21 +16,21 @@ fn offsets(sections: &Sections) -> (i64, i64, i64) {
 }
 
 #[test]
-fn cleaner_edge_103_checkpoint_past_the_log_end_is_reset_to_the_log_start() {
+fn a_checkpoint_past_the_log_end_is_reset_to_the_log_start() {
     let sections = TestLog::new(3, 100).checkpoint(200).sections(&Rules::default(), 5000);
     assert_eq!(sections.first_dirty.offset, Offset::ZERO);
     assert_eq!(sections.first_dirty.reset, Some(Reset::PastLogEnd));
 }
 
 #[test]
-fn cleaner_edge_104_checkpoint_below_the_log_start_is_reset_to_it() {
+fn a_checkpoint_below_the_log_start_is_reset_to_it() {
     let sections = TestLog::new(3, 100).start(10).checkpoint(0).sections(&Rules::default(), 5000);
     assert_eq!(sections.first_dirty.offset, Offset::new(10));
     assert_eq!(sections.first_dirty.reset, Some(Reset::BelowLogStart));
 }
 
 #[test]
-fn cleaner_edge_105_log_of_the_active_segment_alone_has_nothing_to_clean() {
+fn a_log_with_only_an_active_segment_has_nothing_to_clean() {
     let sections = TestLog::new(1, 100).start(2).checkpoint(0).sections(&Rules::default(), 5000);
     assert_eq!((sections.cleanable_bytes, sections.cleanable_ratio()), (0, 0.0));
     assert!(!sections.is_eligible(&Rules::default()));
@@ -38,7 +38,7 @@ fn cleaner_edge_105_log_of_the_active_segment_alone_has_nothing_to_clean() {
 }
 
 #[test]
-fn cleaner_edge_106_checkpoint_inside_the_active_segment_leaves_nothing_to_clean() {
+fn a_checkpoint_in_the_active_segment_leaves_nothing_to_clean() {
     let sections = TestLog::new(1, 100).checkpoint(3).sections(&Rules::default(), 5000);
     assert_eq!((sections.clean_bytes, sections.cleanable_bytes), (100, 0));
     assert_eq!(sections.first_dirty.reset, None);
@@ -48,7 +48,7 @@ fn cleaner_edge_106_checkpoint_inside_the_active_segment_leaves_nothing_to_clean
 }
 
 #[test]
-fn cleaner_edge_107_last_stable_offset_ends_the_cleanable_section() {
+fn the_last_stable_offset_ends_the_cleanable_section() {
     let sections = TestLog::new(8, 100).stable(50).sections(&Rules::default(), 5000);
     assert_eq!(offsets(&sections), (0, 50, 50));
     let inside = TestLog::new(8, 100).stable(47).sections(&Rules::default(), 5000);
@@ -57,33 +57,33 @@ fn cleaner_edge_107_last_stable_offset_ends_the_cleanable_section() {
 }
 
 #[test]
-fn cleaner_edge_108_active_segment_ends_the_cleanable_section() {
+fn the_active_segment_ends_the_cleanable_section() {
     let sections = TestLog::new(8, 100).sections(&Rules::default(), 5000);
     assert_eq!(offsets(&sections), (0, 70, 70));
 }
 
 #[test]
-fn cleaner_edge_109_first_segment_younger_than_the_lag_ends_the_cleanable_section() {
+fn a_segment_within_the_min_lag_ends_the_cleanable_section() {
     let log = TestLog::new(8, 100).times(3, HOUR + 1001);
     assert_eq!(offsets(&log.sections(&min_lag(HOUR), HOUR + 1001)), (0, 30, 30));
 }
 
 #[test]
-fn cleaner_edge_110_old_data_is_cleanable_up_to_the_active_segment() {
+fn old_data_is_cleanable_up_to_the_active_segment() {
     let log = TestLog::new(8, 100);
     assert_eq!(offsets(&log.sections(&min_lag(HOUR), HOUR + 1001)), (0, 70, 70));
     assert_eq!(offsets(&log.sections(&min_lag(HOUR), HOUR + 999)), (0, 0, 0));
 }
 
 #[test]
-fn cleaner_edge_111_record_exactly_as_old_as_the_lag_is_cleanable() {
+fn a_record_exactly_as_old_as_the_min_lag_is_cleanable() {
     let log = TestLog::new(3, 100);
     assert_eq!(offsets(&log.sections(&min_lag(500), 1500)), (0, 20, 20));
     assert_eq!(offsets(&log.sections(&min_lag(500), 1499)), (0, 0, 0));
 }
 
 #[test]
-fn cleaner_edge_112_checkpoint_is_corrected_only_outside_the_log() {
+fn a_checkpoint_is_reset_only_if_it_is_outside_the_log() {
     let reset = |start, checkpoint| {
         let log = TestLog::new(2, 100).start(start).checkpoint(checkpoint);
         log.sections(&Rules::default(), 5000).first_dirty.reset
@@ -95,14 +95,14 @@ fn cleaner_edge_112_checkpoint_is_corrected_only_outside_the_log() {
 }
 
 #[test]
-fn cleaner_edge_115_open_transaction_keeps_everything_behind_it_from_being_cleaned() {
+fn nothing_after_an_open_transaction_is_cleanable() {
     let sections = TestLog::new(3, 100).stable(0).sections(&min_lag(HOUR), 2 * HOUR);
     assert_eq!(offsets(&sections), (0, 0, 0));
     assert_eq!(sections.cleanable_bytes, 0);
 }
 
 #[test]
-fn cleaner_edge_116_decided_transaction_is_cleaned_as_old_as_its_segments_are() {
+fn the_min_lag_applies_once_no_transaction_is_open() {
     let log = TestLog::new(3, 100).times(1, 2 * HOUR);
     assert_eq!(offsets(&log.sections(&min_lag(HOUR), 2 * HOUR + 5)), (0, 10, 10));
     assert_eq!(offsets(&log.sections(&min_lag(HOUR), 3 * HOUR)), (0, 20, 20));
@@ -115,7 +115,7 @@ fn young_segment_before_the_first_dirty_offset_does_not_matter() {
 }
 
 #[test]
-fn segment_that_the_first_dirty_offset_divides_counts_twice() {
+fn a_segment_split_by_the_checkpoint_counts_in_both_sections() {
     let sections = TestLog::new(4, 100).checkpoint(15).sections(&Rules::default(), 5000);
     assert_eq!((sections.clean_bytes, sections.cleanable_bytes), (200, 200));
     assert_eq!((sections.total_bytes(), sections.cleanable_ratio()), (400, 0.5));
@@ -140,9 +140,9 @@ fn extreme_numbers_do_not_overflow() {
 }
 
 proptest! {
-    /// The sums as the definitions give them, by looking at every segment.
+    /// Compares the sizes with a direct sum over all segments.
     #[test]
-    fn bytes_are_those_of_the_segments_in_the_section(
+    fn section_sizes_are_the_sums_of_their_segments(
         sizes in proptest::collection::vec(0_u64..1000, 1..12),
         start in 0_i64..130,
         stable in 0_i64..130,

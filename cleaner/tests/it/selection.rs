@@ -14,25 +14,25 @@ fn chosen(logs: &[Sections], rules: &Rules) -> Option<usize> {
 }
 
 #[test]
-fn cleaner_edge_99_dirtiest_log_is_chosen() {
+fn the_dirtiest_log_is_chosen() {
     let logs = [log_with(0), log_with(1), log_with(2)];
     assert_eq!(chosen(&logs, &ratio(0.05)), Some(2));
     assert_eq!(chosen(&[logs[2], logs[1], logs[0]], &ratio(0.05)), Some(0));
 }
 
 #[test]
-fn cleaner_edge_100_second_is_chosen_when_the_dirtiest_is_no_candidate() {
+fn a_dirty_log_is_chosen_over_a_clean_one() {
     assert_eq!(chosen(&[log_with(0), log_with(1)], &ratio(0.05)), Some(1));
 }
 
 #[test]
-fn cleaner_edge_101_none_is_chosen_when_nothing_is_dirty_or_no_log_is_left() {
+fn nothing_is_chosen_without_a_dirty_log() {
     assert_eq!(chosen(&[log_with(0)], &ratio(0.05)), None);
     assert_eq!(chosen(&[], &ratio(0.0)), None);
 }
 
 #[test]
-fn cleaner_edge_113_checkpoint_is_corrected_without_anything_to_clean() {
+fn a_checkpoint_is_reset_even_with_nothing_to_clean() {
     let log = TestLog::new(3, 10).start(20).checkpoint(15).sections(&ratio(0.0), 5000);
     assert_eq!(chosen(&[log], &ratio(0.0)), None);
     assert_eq!(log.first_dirty.offset.get(), 20);
@@ -40,7 +40,7 @@ fn cleaner_edge_113_checkpoint_is_corrected_without_anything_to_clean() {
 }
 
 #[test]
-fn cleaner_edge_114_checkpoint_of_a_log_that_is_not_chosen_is_corrected_too() {
+fn the_checkpoint_of_an_unselected_log_is_also_reset() {
     let a = TestLog::new(3, 10).start(15).checkpoint(10).sections(&ratio(0.0), 5000);
     let b = TestLog::new(9, 10).checkpoint(5).sections(&ratio(0.0), 5000);
     assert_eq!(chosen(&[a, b], &ratio(0.0)), Some(1));
@@ -48,7 +48,7 @@ fn cleaner_edge_114_checkpoint_of_a_log_that_is_not_chosen_is_corrected_too() {
 }
 
 #[test]
-fn cleaner_edge_117_ratio_equal_to_the_least_one_is_not_enough() {
+fn the_dirty_ratio_must_exceed_the_minimum() {
     let half = log_with(2);
     assert_eq!(half.cleanable_ratio(), 0.5);
     assert_eq!(chosen(&[half], &ratio(0.5)), None);
@@ -56,13 +56,13 @@ fn cleaner_edge_117_ratio_equal_to_the_least_one_is_not_enough() {
 }
 
 #[test]
-fn cleaner_edge_118_ratio_1_is_only_ever_met_through_the_lag() {
+fn with_a_min_ratio_of_one_only_the_max_lag_selects_a_log() {
     let rules = Rules {
         min_cleanable_dirty_ratio: 1.0,
         min_compaction_lag_ms: HOUR,
         max_compaction_lag_ms: 6 * HOUR,
     };
-    // First block at 1000, second one at six hours and a bit.
+    // Three segments have timestamp 1000. The others are just over six hours newer.
     let log = TestLog::new(6, 10).times(3, 6 * HOUR + 1001);
     let at = |now| log.sections(&rules, now);
     assert_eq!(chosen(&[at(3 * HOUR)], &rules), None);
@@ -74,7 +74,7 @@ fn cleaner_edge_118_ratio_1_is_only_ever_met_through_the_lag() {
 }
 
 #[test]
-fn cleaner_edge_175_record_that_waited_too_long_makes_its_log_eligible() {
+fn exceeding_the_max_lag_makes_a_log_eligible() {
     let rules = Rules { min_cleanable_dirty_ratio: 1.0, max_compaction_lag_ms: 1000, ..Rules::default() };
     let log = TestLog::new(2, 10).times(0, 4000).sections(&rules, 10_000);
     let selection = select([(&log, &rules)]);
@@ -83,7 +83,7 @@ fn cleaner_edge_175_record_that_waited_too_long_makes_its_log_eligible() {
 }
 
 #[test]
-fn log_that_waited_too_long_does_not_come_before_a_dirtier_one() {
+fn an_overdue_log_does_not_precede_a_dirtier_one() {
     let rules = Rules { max_compaction_lag_ms: 1000, ..ratio(0.6) };
     let late = TestLog::new(4, 10).checkpoint(20).sections(&rules, 10_000);
     let dirty = log_with(8);
@@ -92,7 +92,7 @@ fn log_that_waited_too_long_does_not_come_before_a_dirtier_one() {
 }
 
 #[test]
-fn largest_ratio_is_told_also_when_no_log_is_eligible() {
+fn the_largest_ratio_is_reported_if_no_log_is_eligible() {
     let logs = [log_with(1), log_with(2), log_with(0)];
     let rules = ratio(0.9);
     let selection = select(logs.iter().map(|log| (log, &rules)));
@@ -101,7 +101,7 @@ fn largest_ratio_is_told_also_when_no_log_is_eligible() {
 }
 
 #[test]
-fn each_log_is_held_against_its_own_rules() {
+fn each_log_is_checked_against_its_own_rules() {
     let log = log_with(2);
     let (strict, lax) = (ratio(0.8), ratio(0.1));
     assert_eq!(select([(&log, &strict), (&log, &lax), (&log, &lax)]).chosen, Some(1));

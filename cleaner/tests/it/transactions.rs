@@ -6,7 +6,7 @@ use kseg_log::TransactionVersion;
 use crate::fixture::*;
 
 #[test]
-fn cleaner_edge_43_and_44_and_45_and_46_last_batch_of_each_producer_keeps_its_header() {
+fn duplicates_are_detected_after_compaction_and_a_crash() {
     let fixture = Fixture::new(&[]);
     fixture.by(1, false, &[1, 2, 3]);
     fixture.by(2, false, &[3, 1, 4]);
@@ -32,7 +32,10 @@ fn cleaner_edge_43_and_44_and_45_and_46_last_batch_of_each_producer_keeps_its_he
     assert_eq!(fixture.batch(2).unwrap().len(), 61);
     let fixture = fixture.reopened(true, false);
     assert_eq!(again(&fixture, 1, 3), 2);
+}
 
+#[test]
+fn the_last_batch_of_each_producer_keeps_its_header() {
     let fixture = Fixture::new(&[]);
     fixture.put(&[kv("0", "v")]);
     for id in [1, 2, 3] {
@@ -41,11 +44,11 @@ fn cleaner_edge_43_and_44_and_45_and_46_last_batch_of_each_producer_keeps_its_he
     fixture.by(2, false, &[1]);
     fixture.clean();
     assert_eq!((fixture.last_offsets(), fixture.offsets()), (vec![1, 3, 4], vec![3, 4]));
-    assert_eq!(sequences(&fixture), [Some(0), Some(1), Some(0)]);
+    assert_eq!([1, 2, 3].map(|id| fixture.last_sequence(id)), [Some(0), Some(1), Some(0)]);
 }
 
 #[test]
-fn cleaner_edge_47_and_48_last_sequence_stays_when_its_transaction_was_aborted() {
+fn the_last_sequence_survives_an_aborted_transaction() {
     let fixture = Fixture::new(&[]);
     fixture.txn(1, &[1]);
     fixture.txn(1, &[2, 3]);
@@ -63,7 +66,7 @@ fn cleaner_edge_47_and_48_last_sequence_stays_when_its_transaction_was_aborted()
 }
 
 #[test]
-fn cleaner_edge_49_aborted_data_goes_and_the_index_stays() {
+fn aborted_data_is_removed_and_its_index_entry_is_kept() {
     let fixture = Fixture::new(&[]);
     fixture.txn(1, &[1, 2]);
     fixture.txn(2, &[2, 3]);
@@ -79,7 +82,7 @@ fn cleaner_edge_49_aborted_data_goes_and_the_index_stays() {
 }
 
 #[test]
-fn cleaner_edge_50_abort_is_known_from_a_later_segment() {
+fn an_abort_marker_in_a_later_segment_applies() {
     let fixture = Fixture::new(&[]);
     fixture.txn(1, &[1, 2]);
     fixture.txn(3, &[2, 3]);
@@ -103,7 +106,7 @@ fn cleaner_edge_50_abort_is_known_from_a_later_segment() {
 }
 
 #[test]
-fn cleaner_edge_51_and_70_transactions_over_many_rounds_with_a_small_map() {
+fn transactions_are_cleaned_over_many_rounds_with_a_small_map() {
     let mut fixture = Fixture::new(&[("delete.retention.ms", "50000")]);
     fixture.options = options(4);
     fixture.txn(1, &[1, 2]);
@@ -140,7 +143,7 @@ fn cleaner_edge_51_and_70_transactions_over_many_rounds_with_a_small_map() {
 }
 
 #[test]
-fn cleaner_edge_52_and_53_commit_marker_goes_a_retention_after_its_data() {
+fn a_commit_marker_outlives_its_data_by_the_delete_retention() {
     let fixture = Fixture::new(&[]);
     fixture.txn(1, &[1]);
     fixture.txn(1, &[2, 3]);
@@ -160,7 +163,7 @@ fn cleaner_edge_52_and_53_commit_marker_goes_a_retention_after_its_data() {
 }
 
 #[test]
-fn cleaner_edge_54_and_55_a_dropped_batch_alone_in_a_buffer_is_progress() {
+fn a_round_with_a_small_buffer_passes_dropped_batches() {
     let mut fixture = Fixture::new(&[]);
     fixture.options.io_buffer_bytes = 512;
     fixture.txn(1, &[1]);
@@ -175,7 +178,7 @@ fn cleaner_edge_54_and_55_a_dropped_batch_alone_in_a_buffer_is_progress() {
 }
 
 #[test]
-fn cleaner_edge_56_and_57_and_58_commit_marker_stays_with_the_header_of_its_data() {
+fn a_commit_marker_is_kept_while_its_batch_header_remains() {
     let fixture = Fixture::new(&[]);
     fixture.txn(1, &[2, 3]);
     fixture.txn(2, &[2, 3]);
@@ -196,7 +199,7 @@ fn cleaner_edge_56_and_57_and_58_commit_marker_stays_with_the_header_of_its_data
 }
 
 #[test]
-fn cleaner_edge_59_and_60_control_batch_without_records_is_read_again() {
+fn an_emptied_control_batch_survives_later_rounds() {
     let fixture = Fixture::new(&[]);
     fixture.commit(1);
     fixture.keys([2, 3]);
@@ -208,13 +211,17 @@ fn cleaner_edge_59_and_60_control_batch_without_records_is_read_again() {
 }
 
 #[test]
-fn cleaner_edge_61_and_62_transactions_that_span_segments() {
+fn a_committed_transaction_across_segments_is_kept() {
     let fixture = Fixture::new(&[]);
     fixture.txn(1, &[1]);
     fixture.roll();
     fixture.commit(1);
     fixture.clean_twice(NOW);
     assert_eq!((fixture.offsets(), fixture.last_offsets()), (vec![0, 1], vec![0, 1]));
+}
+
+#[test]
+fn an_aborted_transaction_across_segments_keeps_its_marker() {
     let fixture = Fixture::new(&[]);
     fixture.txn(1, &[1]);
     fixture.roll();
@@ -226,7 +233,7 @@ fn cleaner_edge_61_and_62_transactions_that_span_segments() {
 }
 
 #[test]
-fn cleaner_edge_63_and_64_markers_go_once_nothing_needs_them() {
+fn an_abort_marker_is_removed_after_its_data() {
     let fixture = Fixture::new(&[]);
     fixture.txn(1, &[1]);
     fixture.txn(1, &[2, 3]);
@@ -237,10 +244,13 @@ fn cleaner_edge_63_and_64_markers_go_once_nothing_needs_them() {
     assert_eq!((fixture.data_keys(), fixture.offsets()), (vec![3], vec![3, 4, 5]));
     fixture.clean_twice(NOW);
     assert_eq!(fixture.offsets(), [4, 5]);
+}
 
-    // A producer that begins at sequence 0 in each transaction: its last batch counts by offset.
+#[test]
+fn markers_are_removed_if_a_producer_restarts_its_sequence() {
+    // Each transaction starts at sequence 0, so only the offset identifies the last batch.
     let fixture = Fixture::new(&[]);
-    let begin_anew = |fixture: &Fixture, key: &str| {
+    let append_at_sequence_zero = |fixture: &Fixture, key: &str| {
         let base = fixture.log.log_end_offset();
         let options = kseg_format::BatchOptions {
             base_offset: base,
@@ -249,9 +259,9 @@ fn cleaner_edge_63_and_64_markers_go_once_nothing_needs_them() {
         };
         fixture.follow(batch(options, &[NOW], &[kv(key, "v")]).freeze());
     };
-    begin_anew(&fixture, "1");
+    append_at_sequence_zero(&fixture, "1");
     fixture.commit(1);
-    begin_anew(&fixture, "2");
+    append_at_sequence_zero(&fixture, "2");
     fixture.commit(1);
     fixture.keys([1, 2]);
     fixture.clean();
@@ -261,7 +271,7 @@ fn cleaner_edge_63_and_64_markers_go_once_nothing_needs_them() {
 }
 
 #[test]
-fn cleaner_edge_65_and_66_and_67_abort_marker_stays_with_the_header_of_its_data() {
+fn an_abort_marker_is_kept_while_its_batch_header_remains() {
     let fixture = Fixture::new(&[]);
     fixture.txn(1, &[2, 3]);
     fixture.abort(1);
@@ -278,7 +288,7 @@ fn cleaner_edge_65_and_66_and_67_abort_marker_stays_with_the_header_of_its_data(
 }
 
 #[test]
-fn cln_05_cleaner_edge_68_a_key_like_a_markers_is_a_key_like_any_other() {
+fn a_data_key_does_not_collide_with_a_commit_marker() {
     let fixture = Fixture::new(&[]);
     fixture.txn(1, &[1]);
     fixture.commit(1);
@@ -287,7 +297,10 @@ fn cln_05_cleaner_edge_68_a_key_like_a_markers_is_a_key_like_any_other() {
     fixture.commit(2);
     fixture.clean();
     assert_eq!((fixture.offsets(), fixture.last_offsets()), (vec![0, 1, 2, 3], vec![0, 1, 2, 3]));
+}
 
+#[test]
+fn a_data_key_does_not_collide_with_an_abort_marker() {
     let fixture = Fixture::new(&[]);
     let abort_key = "\0\0\0\0";
     fixture.append(producer(1, 0, 0, true), &[kv("x", "v")]);
@@ -299,7 +312,7 @@ fn cln_05_cleaner_edge_68_a_key_like_a_markers_is_a_key_like_any_other() {
 }
 
 #[test]
-fn cleaner_edge_147_and_148_and_149_and_169_markers_of_version_2_stand_for_their_producer() {
+fn a_v2_abort_marker_keeps_its_header_for_the_producer_epoch() {
     let fixture = Fixture::new(&[
         ("delete.retention.ms", "1000"),
         ("cleanup.policy", "compact,delete"),
@@ -324,7 +337,10 @@ fn cleaner_edge_147_and_148_and_149_and_169_markers_of_version_2_stand_for_their
     assert_eq!((marker.len(), header.attributes().get()), (61, 0x30));
     assert_eq!(header.producer_epoch().map(kseg_format::ProducerEpoch::get), Some(1));
     assert_eq!(header.base_sequence(), None);
+}
 
+#[test]
+fn a_v2_commit_marker_is_kept_until_the_next_transaction() {
     let fixture = Fixture::new(&[
         ("delete.retention.ms", "1000"),
         ("cleanup.policy", "compact,delete"),
@@ -345,8 +361,10 @@ fn cleaner_edge_147_and_148_and_149_and_169_markers_of_version_2_stand_for_their
     fixture.marker_in(1, true, 2, TransactionVersion::V2);
     fixture.clean_at(0, NOW + 1000);
     assert_eq!(fixture.batch(1), None);
+}
 
-    // An expired producer's last batch is not retained.
+#[test]
+fn the_last_batch_of_an_expired_producer_is_removed() {
     let fixture = Fixture::new(&[]);
     fixture.by(1, false, &[1]);
     fixture.keys([1]);
@@ -359,7 +377,7 @@ fn cleaner_edge_147_and_148_and_149_and_169_markers_of_version_2_stand_for_their
 }
 
 #[test]
-fn cleaner_edge_162_and_181_after_a_stop_the_producers_are_what_the_log_tells() {
+fn recovery_finds_no_sequence_in_an_emptied_v2_marker() {
     let fixture = Fixture::new(&[
         ("delete.retention.ms", "1000"),
         ("cleanup.policy", "compact,delete"),
@@ -375,7 +393,10 @@ fn cleaner_edge_162_and_181_after_a_stop_the_producers_are_what_the_log_tells() 
     let end = fixture.log.log_end_offset();
     let fixture = fixture.reopened(true, false);
     assert_eq!((fixture.last_sequence(1), fixture.log.log_end_offset()), (None, end));
+}
 
+#[test]
+fn producer_sequences_survive_compaction_and_a_clean_shutdown() {
     let fixture = Fixture::new(&[]);
     fixture.by(1, false, &[1, 2]);
     fixture.roll();
@@ -386,7 +407,7 @@ fn cleaner_edge_162_and_181_after_a_stop_the_producers_are_what_the_log_tells() 
 }
 
 #[test]
-fn cleaner_edge_180_aborted_data_below_the_log_start_leaves_with_its_marker() {
+fn an_abort_below_the_log_start_is_removed_with_its_marker() {
     let fixture = Fixture::new(&[
         ("delete.retention.ms", "1000"),
         ("cleanup.policy", "compact,delete"),
@@ -409,8 +430,8 @@ fn cleaner_edge_180_aborted_data_below_the_log_start_leaves_with_its_marker() {
     assert_eq!(fixture.log.last_stable_offset(), fixture.log.log_end_offset());
 }
 
-/// A producer whose first transaction was aborted and whose second deleted a key and was committed. The key has a value from before.
-fn deleted_behind_an_aborted_transaction() -> Fixture {
+/// Returns a log in which a producer aborts one transaction, then commits a tombstone for an existing key.
+fn tombstone_after_an_abort() -> Fixture {
     let fixture = Fixture::new(&[
         ("delete.retention.ms", "1000"),
         ("cleanup.policy", "compact,delete"),
@@ -421,7 +442,7 @@ fn deleted_behind_an_aborted_transaction() -> Fixture {
     by_one(0, kv("x", "aborted")); // 0
     fixture.abort(1); // 1
     fixture.put(&[kv("k", "old")]); // 2
-    by_one(1, gone("k")); // 3
+    by_one(1, tombstone("k")); // 3
     fixture.commit(1); // 4
     by_one(2, kv("y", "y")); // 5: so that 3 is not its producer's last
     fixture.commit(1); // 6
@@ -430,7 +451,7 @@ fn deleted_behind_an_aborted_transaction() -> Fixture {
 }
 
 /// Returns the keys left by consecutive rounds after every delete horizon has passed.
-fn keys_in_the_end(fixture: &Fixture) -> Vec<String> {
+fn final_keys(fixture: &Fixture) -> Vec<String> {
     for n in 1..4 {
         let dirty = fixture.active();
         fixture.put(&[kv("z", "z")]);
@@ -441,19 +462,19 @@ fn keys_in_the_end(fixture: &Fixture) -> Vec<String> {
 }
 
 #[test]
-fn an_abort_below_the_log_start_says_nothing_of_later_transactions() {
-    let fixture = deleted_behind_an_aborted_transaction();
+fn an_abort_below_the_log_start_spares_later_transactions() {
+    let fixture = tombstone_after_an_abort();
     fixture.log.delete_records_before(Some(Offset::new(2))).unwrap();
     fixture.round(2, NOW).unwrap();
-    assert_eq!(keys_in_the_end(&fixture), ["y"], "the deleted key stays deleted");
+    assert_eq!(final_keys(&fixture), ["y"], "the deleted key stays deleted");
 }
 
 #[test]
-fn an_abort_below_the_dirty_section_says_nothing_of_later_transactions() {
+fn an_abort_below_the_dirty_section_spares_later_transactions() {
     // A full map ended the previous round mid-segment, between the marker and the tombstone.
     for first in 2..=3 {
-        let fixture = deleted_behind_an_aborted_transaction();
+        let fixture = tombstone_after_an_abort();
         fixture.round(first, NOW).unwrap();
-        assert_eq!(keys_in_the_end(&fixture), ["y"], "from {first}");
+        assert_eq!(final_keys(&fixture), ["y"], "from {first}");
     }
 }

@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn forgetting_and_cutting_keep_the_rest() {
+    fn discarding_a_prefix_or_suffix_keeps_the_rest() {
         let mut tail = TailBuffer::new(0);
         for piece in [&b"abc"[..], b"defg", b"hi"] {
             tail.push(Bytes::copy_from_slice(piece));

@@ -152,12 +152,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_late_completion_does_not_reach_who_took_the_place() {
+    fn a_stale_completion_does_not_affect_a_reused_slot() {
         let table = SlotTable::new(2);
         let first = table.insert(1).unwrap();
         assert_eq!(table.complete(first), Some(1));
         let second = table.insert(2).unwrap();
-        assert_eq!(first & PLACE_MASK, second & PLACE_MASK, "the place is used again");
+        assert_eq!(first & PLACE_MASK, second & PLACE_MASK, "the slot is reused");
         assert_eq!(table.complete(first), None);
         assert_eq!(table.complete(u64::MAX), None);
         assert_eq!((table.len(), table.complete(second)), (1, Some(2)));
@@ -165,11 +165,11 @@ mod tests {
     }
 
     #[test]
-    fn what_goes_on_keeps_its_place_though_the_table_is_full() {
+    fn a_resubmitted_operation_keeps_its_slot_in_a_full_table() {
         let table = SlotTable::new(1);
         let first = table.insert(1).unwrap();
         assert_eq!(table.land(first), Some(1));
-        assert_eq!((table.land(first), table.insert(2)), (None, Err(2)), "the place is kept");
+        assert_eq!((table.land(first), table.insert(2)), (None, Err(2)), "the slot stays reserved");
         let second = table.again(first, 3);
         assert_ne!(first, second);
         assert_eq!((table.complete(first), table.land(second)), (None, Some(3)));
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_table_gives_the_operation_back_and_a_drain_gives_all() {
+    fn a_full_table_rejects_inserts_and_drain_returns_all() {
         let table = SlotTable::new(3);
         let keys: Vec<u64> = (0..3).map(|number| table.insert(number).unwrap()).collect();
         assert_eq!(table.insert(3), Err(3));

@@ -489,7 +489,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn iob_01_short_reads_and_interruptions_change_nothing() {
+    fn short_and_interrupted_reads_are_continued() {
         let file: Vec<u8> = (0..12_000_u32).map(|index| (index % 251) as u8).collect();
         let mut calls = 0_u32;
         let mut read = |into: &mut [u8], at: u64| {
@@ -511,7 +511,7 @@ mod tests {
     }
 
     #[test]
-    fn iob_03_a_call_takes_no_more_parts_and_bytes_than_the_kernel_does() {
+    fn vectored_writes_respect_the_kernel_limits() {
         let split = |parts: &[Bytes], parts_max, bytes_max| {
             let mut calls = Vec::new();
             let mut gather = Gather::from(parts.to_vec());
@@ -531,7 +531,7 @@ mod tests {
             let parts: Vec<Bytes> = (0..count).map(|index| Bytes::from(vec![index as u8; 78])).collect();
             assert_eq!(split(&parts, PARTS_MAX, BYTES_MAX), calls);
         }
-        // The limit on bytes, with parts that share their memory: more than a call takes, and none of it copied.
+        // The parts share one allocation and together exceed the byte limit of a call.
         let parts = vec![Bytes::from(vec![7; 8 << 20]); 300];
         let mut gather = Gather::from(parts);
         let mut calls = Vec::new();
@@ -543,7 +543,7 @@ mod tests {
             calls.push(taken);
         }
         assert_eq!(calls, [BYTES_MAX, 300 * (8 << 20) - BYTES_MAX]);
-        // The limit on bytes, scaled down: within a part, between parts, with empty parts around it.
+        // Small byte limits fall inside a part, between parts and next to empty parts.
         let parts: Vec<Bytes> = [3, 0, 4, 0, 0, 10, 1].iter().map(|len| Bytes::from(vec![1; *len])).collect();
         for bytes_max in 1..20 {
             assert_eq!(

@@ -249,7 +249,7 @@ mod tests {
     use crate::testing::watched::{Moment, Watched};
 
     #[test]
-    fn contents_are_replaced_durably_first_the_bytes_then_the_name() {
+    fn replace_writes_then_renames_then_syncs_the_directory() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("checkpoint");
         let calls = Arc::new(Mutex::new(Vec::new()));
@@ -261,10 +261,10 @@ mod tests {
         });
         replace_by(watched.names(), &path, b"new").unwrap();
         assert_eq!(fs::read(&path).unwrap(), b"new");
-        let beside = dir.path().join("checkpoint.tmp");
+        let temporary = dir.path().join("checkpoint.tmp");
         let expected = [
-            (Call::WriteFile, beside.clone()),
-            (Call::Rename, beside),
+            (Call::WriteFile, temporary.clone()),
+            (Call::Rename, temporary),
             (Call::SyncDir, dir.path().to_path_buf()),
         ];
         assert_eq!(*calls.lock().unwrap(), expected);

@@ -198,7 +198,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn buffers_are_aligned_sized_as_asked_and_used_again() {
+    fn buffers_are_aligned_correctly_sized_and_reused() {
         let pool = Arc::new(Pool::default());
         for len in [0, 1, 4096, 4097, 131_072] {
             let mut buf = pool.take(len);
@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn buffers_of_the_arena_are_apart_and_go_round() {
+    fn arena_buffers_are_disjoint_and_reused() {
         let pool = Arc::new(Pool::default());
         let take = || (0..SLOT_COUNT + 3).map(|_| pool.take(SLOT_SIZE)).collect::<Vec<_>>();
         let mut all = take();
@@ -220,7 +220,7 @@ mod tests {
         }
         let lent = |buf: &AlignedBuf| is_in_arena(buf.as_ptr(), buf.len());
         let is = |(index, buf): (usize, &AlignedBuf)| buf.iter().all(|byte| *byte == index as u8);
-        assert!(all.iter().enumerate().all(is), "each is its own");
+        assert!(all.iter().enumerate().all(is), "buffers overlap");
         let count = all.iter().filter(|buf| lent(buf)).count();
         assert!((1..=SLOT_COUNT).contains(&count) && !lent(&all[SLOT_COUNT + 2]));
         drop(all);

@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_is_aligned_in_every_part_goes_past_the_cache() {
+    fn direct_io_requires_every_part_to_be_aligned() {
         #[repr(align(4096))]
         struct Page([u8; 8192]);
         static PAGE: Page = Page([0; 8192]);

@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn a_claim_on_a_directory_that_has_gone_does_not_count_for_the_next_one_of_its_number() {
+    fn a_stale_claim_does_not_block_a_reused_inode_number() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("t-0");
         fs::create_dir(&path).unwrap();
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lock_counts_only_on_the_file_that_still_has_the_name() {
+    fn a_lock_on_a_removed_or_replaced_file_is_discarded() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join(".lock");
         let removed = open(&path);

@@ -497,7 +497,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bytes_of_a_block_are_read_as_they_were_written_at_any_place() {
+    fn a_block_round_trips_bytes_at_any_position() {
         let block = Block::zeroed();
         let mut model = [0_u8; 64];
         for (round, (at, len)) in
@@ -539,13 +539,13 @@ mod tests {
 
     #[test]
     #[should_panic(expected = "are out of bounds for a region")]
-    fn a_load_behind_the_end_panics() {
+    fn a_load_past_the_end_panics() {
         MappedRegion::heap(10).load::<4>(8);
     }
 
     #[test]
     #[should_panic(expected = "not a multiple of 4")]
-    fn a_load_between_words_panics() {
+    fn a_misaligned_load_panics() {
         MappedRegion::heap(16).load::<4>(2);
     }
 }

@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn what_means_nothing_is_refused_with_a_reason() {
+    fn invalid_options_are_rejected_with_a_reason() {
         for (text, reason) in [
             ("std,", "is not key=value"),
             ("std,depth", "is not key=value"),

@@ -514,7 +514,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_role_is_the_end_of_the_name() {
+    fn the_role_of_a_file_is_its_last_extension() {
         for (path, expected) in [
             ("d-0/00000000000000000000.log", "log"),
             ("00000000000000000000.timeindex", "timeindex"),

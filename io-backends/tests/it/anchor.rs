@@ -43,7 +43,7 @@ fn calls_follow_the_directory_and_report_the_callers_paths() {
 }
 
 #[test]
-fn after_the_lock_is_released_calls_work_until_the_directory_is_replaced() {
+fn an_unlocked_anchor_works_until_the_directory_is_replaced() {
     let root = tempfile::tempdir().unwrap();
     let dir = root.path().join("data");
     let (backend, _) = lock(Arc::new(StdBackend::new()), &dir);

@@ -12,7 +12,7 @@ use crate::fixtures;
 const SIZE: usize = 70_000;
 
 /// The calls each backend is expected to make on its file.
-const ASKED: [(&str, &[&str]); 7] = [
+const EXPECTED_CALLS: [(&str, &[&str]); 7] = [
     ("std,dsync=on", &["pwritev2(", "RWF_DSYNC"]),
     ("std,writebehind=64k", &["sync_file_range(", "SYNC_FILE_RANGE_WRITE"]),
     ("std,preallocate=1m", &["fallocate(", "FALLOC_FL_KEEP_SIZE"]),
@@ -23,7 +23,7 @@ const ASKED: [(&str, &[&str]); 7] = [
 ];
 
 /// Runs a fixed append and flush workload.
-fn live(backend: &dyn Backend, dir: &Path) -> Arc<dyn Appender> {
+fn run_workload(backend: &dyn Backend, dir: &Path) -> Arc<dyn Appender> {
     std::fs::create_dir_all(dir).unwrap();
     let log = appender(backend.open(&dir.join("0.log"), OpenHow::CreateNew).unwrap(), 0).unwrap();
     for _ in 0..3 {
@@ -34,31 +34,31 @@ fn live(backend: &dyn Backend, dir: &Path) -> Arc<dyn Appender> {
 }
 
 #[test]
-fn each_takes_appends_and_flushes() {
+fn every_mode_appends_and_flushes() {
     let dir = fixtures::on_disk();
-    for (index, (spec, _)) in ASKED.iter().enumerate() {
+    for (index, (spec, _)) in EXPECTED_CALLS.iter().enumerate() {
         if let Some(backend) = fixtures::backend(spec, dir.path()) {
-            live(&*backend, &dir.path().join(format!("asked-{index}")));
+            run_workload(&*backend, &dir.path().join(format!("mode-{index}")));
         }
     }
 }
 
 #[test]
-fn the_kernel_is_asked_for_what_is_said() {
+fn every_mode_makes_its_expected_system_calls() {
     let dir = fixtures::on_disk();
     let calls = "trace=openat,pwrite64,pwritev2,fallocate,sync_file_range,io_uring_register";
-    let Some(trace) = fixtures::traced("cache_modes::each_takes_appends_and_flushes", calls, dir.path())
+    let Some(trace) = fixtures::traced("cache_modes::every_mode_appends_and_flushes", calls, dir.path())
     else {
         return;
     };
-    for (index, (spec, asked)) in ASKED.iter().enumerate() {
+    for (index, (spec, expected)) in EXPECTED_CALLS.iter().enumerate() {
         if fixtures::backend(spec, dir.path()).is_none() {
             continue;
         }
-        let file = format!("/asked-{index}/0.log");
+        let file = format!("/mode-{index}/0.log");
         let of_file: Vec<&str> = trace.lines().filter(|line| line.contains(&file)).collect();
-        let is_asked = |line: &&&str| asked.iter().all(|part| line.contains(part));
-        assert!(of_file.iter().any(|line| is_asked(&line)), "{spec}: no {asked:?} in {of_file:#?}");
+        let is_expected = |line: &&&str| expected.iter().all(|part| line.contains(part));
+        assert!(of_file.iter().any(|line| is_expected(&line)), "{spec}: no {expected:?} in {of_file:#?}");
         if spec.starts_with("uring") {
             for table in ["IORING_REGISTER_BUFFERS", "IORING_REGISTER_FILES"] {
                 assert!(trace.contains(table), "{spec}: no {table} in {trace}");
@@ -68,19 +68,19 @@ fn the_kernel_is_asked_for_what_is_said() {
 }
 
 #[test]
-fn a_write_that_is_durable_by_itself_reaches_the_device() {
+fn dsync_writes_flush_the_device() {
     let Some(ext4) = fixtures::on_loop("ext4", 512, 100 << 20) else { return };
     let specs = ["std,dsync=on", "std+direct,dsync=on", "uring,inline=0,dsync=on", "uring+direct,dsync=on"];
     for (index, spec) in specs.into_iter().enumerate() {
         let Some(backend) = fixtures::backend(spec, ext4.path()) else { continue };
-        let log = live(&*backend, &ext4.path().join(index.to_string()));
+        let log = run_workload(&*backend, &ext4.path().join(index.to_string()));
         let before = ext4.flushes();
         for _ in 0..8 {
             log.append(Bytes::from(vec![8; SIZE]).into()).unwrap();
             log.flush().unwrap();
         }
         let flushes = ext4.flushes() - before;
-        assert!(flushes >= 8, "{spec}: the device was told {flushes} times");
+        assert!(flushes >= 8, "{spec}: the device received {flushes} flushes");
     }
 }
 
@@ -95,24 +95,24 @@ fn is_first_page_cached(file: &std::fs::File) -> bool {
 }
 
 #[test]
-fn what_is_not_to_stay_in_the_page_cache_leaves_it() {
+fn uncached_modes_evict_written_pages() {
     let dir = fixtures::on_disk();
-    for (spec, leaves) in
+    for (spec, evicts) in
         [("std", false), ("std+dontcache", true), ("uring+dontcache", true), ("std+direct", true)]
     {
         let Some(backend) = fixtures::backend(spec, dir.path()) else { continue };
         let dir = dir.path().join(spec);
-        let log = live(&*backend, &dir);
+        let log = run_workload(&*backend, &dir);
         log.seal().unwrap();
         let file = std::fs::File::open(dir.join("0.log")).unwrap();
         // The kernel evicts pages asynchronously.
-        let waits = if leaves { 5000 } else { 50 };
-        let left = (0..waits).any(|_| {
+        let waits = if evicts { 5000 } else { 50 };
+        let evicted = (0..waits).any(|_| {
             !is_first_page_cached(&file) || {
                 std::thread::sleep(Duration::from_millis(1));
                 false
             }
         });
-        assert_eq!(left, leaves, "{spec}");
+        assert_eq!(evicted, evicts, "{spec}");
     }
 }

@@ -17,9 +17,9 @@ fn bytes(at: u64, len: usize) -> Bytes {
 }
 
 /// A pseudorandom number generator.
-struct Drawn(u64);
+struct Rng(u64);
 
-impl Drawn {
+impl Rng {
     fn below(&mut self, bound: u64) -> u64 {
         self.0 ^= self.0 << 13;
         self.0 ^= self.0 >> 7;
@@ -43,47 +43,50 @@ fn append(log: &Arc<dyn Appender>, end: &Mutex<()>, len: usize, waits: bool) {
 }
 
 #[test]
-fn what_is_read_beside_appends_flushes_cuts_and_seals_belongs_where_it_is() {
+fn reads_are_correct_during_appends_flushes_and_truncations() {
     const SIZES: [usize; 8] = [0, 1, 4095, 4096, 20_000, 65_535, 65_536, 300_000];
     fixtures::with_each(|spec, backend, dir| {
         let path = dir.join("0.log");
         let log = appender(backend.open(&path, OpenHow::CreateNew).unwrap(), 0).unwrap();
         let (end, done) = (Mutex::new(()), AtomicBool::new(false));
-        let going = || !done.load(Ordering::Relaxed);
+        let running = || !done.load(Ordering::Relaxed);
         thread::scope(|scope| {
             for reader in 0..2 {
-                let (log, going) = (&log, &going);
+                let (log, running) = (&log, &running);
                 scope.spawn(move || {
-                    let mut drawn = Drawn(99 + reader);
+                    let mut rng = Rng(99 + reader);
                     let mut into = vec![0; 200_000];
-                    while going() {
-                        let at = drawn.below(log.marks().accepted() + 1);
+                    while running() {
+                        let at = rng.below(log.marks().accepted() + 1);
                         let count = log.read_at(&mut into, at).unwrap();
                         assert!(into[..count] == bytes(at, count), "{spec}: {count} bytes at {at}");
                     }
                 });
             }
             scope.spawn(|| {
-                while going() {
+                while running() {
                     log.flush().unwrap();
                     thread::yield_now();
                 }
             });
             scope.spawn(|| {
-                let mut drawn = Drawn(5);
-                while going() {
+                let mut rng = Rng(5);
+                while running() {
                     let held = end.lock().unwrap();
                     let at = log.marks().accepted();
-                    if drawn.below(5) == 0 {
+                    if rng.below(5) == 0 {
                         assert_eq!(log.seal().unwrap(), at);
                         assert_eq!(std::fs::metadata(&path).unwrap().len(), at, "{spec}");
                     } else {
-                        log.truncate(at - drawn.below(at.min(50_000) + 1)).unwrap();
+                        log.truncate(at - rng.below(at.min(50_000) + 1)).unwrap();
                     }
                     let durable = log.flush().unwrap();
                     let seen = std::fs::read(&path).unwrap();
                     assert!(seen[..durable as usize] == bytes(0, durable as usize), "{spec}");
-                    assert!(spec.contains("zeroed") || seen.len() as u64 == durable, "{spec}: it is exact");
+                    assert!(
+                        spec.contains("zeroed") || seen.len() as u64 == durable,
+                        "{spec}: wrong file length"
+                    );
                     drop(held);
                     thread::yield_now();
                 }
@@ -92,11 +95,11 @@ fn what_is_read_beside_appends_flushes_cuts_and_seals_belongs_where_it_is() {
                 .map(|writer| {
                     let (log, end) = (&log, &end);
                     scope.spawn(move || {
-                        let mut drawn = Drawn(77 + writer);
+                        let mut rng = Rng(77 + writer);
                         for _ in 0..25 {
-                            let size = SIZES[drawn.below(SIZES.len() as u64) as usize];
-                            let len = if drawn.below(3) == 0 { size } else { drawn.below(6000) as usize };
-                            append(log, end, len, drawn.below(3) == 0);
+                            let size = SIZES[rng.below(SIZES.len() as u64) as usize];
+                            let len = if rng.below(3) == 0 { size } else { rng.below(6000) as usize };
+                            append(log, end, len, rng.below(3) == 0);
                         }
                     })
                 })
@@ -112,7 +115,7 @@ fn what_is_read_beside_appends_flushes_cuts_and_seals_belongs_where_it_is() {
 }
 
 #[test]
-fn what_threads_have_appended_that_have_ended_since_is_there() {
+fn appends_survive_the_exit_of_their_thread() {
     fixtures::with_each(|spec, backend, dir| {
         let path = dir.join("0.log");
         let log = appender(backend.open(&path, OpenHow::CreateNew).unwrap(), 0).unwrap();

@@ -26,7 +26,7 @@ fn run_in(dir: &Path) -> usize {
 
 #[test]
 fn every_backend_passes_the_suite_on_the_disk() {
-    assert!(run_in(fixtures::on_disk().path()) >= 5, "the engine std is to be had everywhere");
+    assert!(run_in(fixtures::on_disk().path()) >= 5, "the std engine is always available");
 }
 
 #[test]

@@ -20,7 +20,7 @@ struct Strict(Arc<dyn RawFile>);
 
 /// A file that records its operations.
 #[derive(Debug)]
-struct Told(Arc<dyn RawFile>, Mutex<Vec<Op>>);
+struct Recording(Arc<dyn RawFile>, Mutex<Vec<Op>>);
 
 impl RawFile for Strict {
     forward_to!(0);
@@ -48,7 +48,7 @@ impl RawFile for Strict {
     }
 }
 
-impl RawFile for Told {
+impl RawFile for Recording {
     forward_to!(0);
 
     fn align(&self) -> Align {
@@ -66,21 +66,21 @@ impl RawFile for Told {
 }
 
 #[test]
-fn space_ahead_is_taken_in_whole_blocks() {
+fn preallocation_uses_whole_blocks() {
     let dir = fixtures::on_disk();
     for spec in ["std+direct,zeroed=5000", "uring+direct,zeroed=5000", "std+direct,preallocate=5000"] {
         let Some(backend) = fixtures::backend(spec, dir.path()) else { continue };
         let path = dir.path().join(format!("{spec}.log"));
         std::fs::write(&path, [0; 100]).unwrap();
-        let told = Arc::new(Told(backend.open(&path, OpenHow::Write).unwrap(), Mutex::default()));
-        let log = appender(Arc::clone(&told) as Arc<dyn RawFile>, 100).unwrap();
+        let recording = Arc::new(Recording(backend.open(&path, OpenHow::Write).unwrap(), Mutex::default()));
+        let log = appender(Arc::clone(&recording) as Arc<dyn RawFile>, 100).unwrap();
         for index in 0..100 {
             log.append(Bytes::from(bytes(index * 777, 777)).into()).unwrap();
         }
         log.truncate(5000).unwrap();
         log.append(Bytes::from(bytes(0, 50_000)).into()).unwrap();
-        let block = u64::from(told.align().block.get());
-        let ops = told.1.lock().unwrap();
+        let block = u64::from(recording.align().block.get());
+        let ops = recording.1.lock().unwrap();
         let ranges = ops.iter().filter_map(|op| match op {
             Op::Reserve { range, .. } => Some(range),
             _ => None,
@@ -115,7 +115,7 @@ fn bytes(from: usize, len: usize) -> Vec<u8> {
 }
 
 #[test]
-fn writes_are_whole_blocks_and_batches_lie_back_to_back() {
+fn writes_are_block_aligned_and_leave_no_gaps() {
     with_each_direct(|spec, backend, dir| {
         let path = dir.join("0.log");
         let log = strict(backend, &path, 0);
@@ -142,10 +142,10 @@ fn writes_are_whole_blocks_and_batches_lie_back_to_back() {
 }
 
 #[test]
-fn a_flush_writes_few_bytes_as_they_are_and_cuts_nothing() {
+fn a_small_flush_writes_no_padding_and_does_not_truncate() {
     with_each_direct(|spec, backend, dir| {
         let file =
-            Arc::new(Told(backend.open(&dir.join("0.log"), OpenHow::Create).unwrap(), Mutex::default()));
+            Arc::new(Recording(backend.open(&dir.join("0.log"), OpenHow::Create).unwrap(), Mutex::default()));
         let plan = file.caps().plan;
         if matches!(plan.space, Space::Zeroed(_)) {
             return;
@@ -166,16 +166,16 @@ fn a_flush_writes_few_bytes_as_they_are_and_cuts_nothing() {
         flushed(10);
         let mut dropped = 0;
         for _ in 0..2 * chunk / 1000 + 2 {
-            let (end, mut asked) = flushed(1000);
+            let (end, mut ops) = flushed(1000);
             if let Some(Op::Advise { range, how: Advice::DontNeed }) =
-                asked.extract_if(.., |op| matches!(op, Op::Advise { .. })).next()
+                ops.extract_if(.., |op| matches!(op, Op::Advise { .. })).next()
             {
                 assert!(range.start.is_multiple_of(block) && range.start <= dropped, "{spec}: {range:?}");
                 assert!(range.end < end, "{spec}: {range:?} of {end}, of which 1000 were not durable");
                 dropped = range.end;
             }
             assert!(end - dropped < chunk + 2000, "{spec}: the cache holds {dropped} to {end}");
-            match &asked[..] {
+            match &ops[..] {
                 [Op::Write { at, data, .. }, rest @ ..] => {
                     assert_eq!((*at, data.len()), (end - 1000, 1000), "{spec}");
                     let synced = matches!(rest, [Op::Flush { metadata: false }]);
@@ -185,9 +185,9 @@ fn a_flush_writes_few_bytes_as_they_are_and_cuts_nothing() {
             }
         }
         // For a large append, only the bytes after the last whole block.
-        let (end, asked) = flushed(3 * chunk as usize + 1);
+        let (end, ops) = flushed(3 * chunk as usize + 1);
         let mut unaligned = 0;
-        for op in asked {
+        for op in ops {
             match op {
                 Op::Write { at, data, .. }
                     if at.is_multiple_of(block) && data.len().is_multiple_of(block) => {}
@@ -207,7 +207,7 @@ fn a_flush_writes_few_bytes_as_they_are_and_cuts_nothing() {
 }
 
 #[test]
-fn another_handle_reads_what_was_flushed_however_it_was_written() {
+fn a_buffered_handle_reads_all_flushed_bytes() {
     with_each_direct(|spec, backend, dir| {
         let path = dir.join("0.log");
         let log = appender(backend.open(&path, OpenHow::Create).unwrap(), 0).unwrap();
@@ -215,7 +215,7 @@ fn another_handle_reads_what_was_flushed_however_it_was_written() {
         let done = AtomicBool::new(false);
         std::thread::scope(|scope| {
             scope.spawn(|| {
-                // Through the page cache, which keeps what it has read.
+                // These reads populate the page cache, which must not go stale.
                 while !done.load(Ordering::Acquire) {
                     let durable = log.marks().durable() as usize;
                     let from = durable.saturating_sub(150_000);
@@ -241,7 +241,7 @@ fn another_handle_reads_what_was_flushed_however_it_was_written() {
 }
 
 #[test]
-fn partial_last_blocks_of_any_length_survive_every_kind_of_stop() {
+fn a_partial_last_block_survives_close_drop_and_crash() {
     with_each_direct(|spec, backend, dir| {
         let path = dir.join("0.log");
         let mut len = 0_usize;
@@ -283,7 +283,7 @@ fn partial_last_blocks_of_any_length_survive_every_kind_of_stop() {
 }
 
 #[test]
-fn a_truncation_inside_a_block_keeps_what_is_before_it() {
+fn a_truncation_inside_a_block_keeps_the_earlier_bytes() {
     with_each_direct(|spec, backend, dir| {
         let path = dir.join("0.log");
         let log = strict(backend, &path, 0);
@@ -299,7 +299,7 @@ fn a_truncation_inside_a_block_keeps_what_is_before_it() {
 }
 
 #[test]
-fn iob_07_alignment_is_what_the_file_system_says_and_every_write_obeys_it() {
+fn writes_use_the_alignment_of_the_file_system() {
     for (kind, sector) in [("ext4", 512), ("ext4", 4096), ("xfs", 512), ("xfs", 4096)] {
         let Some(place) = fixtures::on_loop(kind, sector, 400 << 20) else { continue };
         let mut ran = 0;
@@ -326,12 +326,12 @@ fn iob_07_alignment_is_what_the_file_system_says_and_every_write_obeys_it() {
             assert!(std::fs::read(&path).unwrap() == all[..at], "{kind}, {sector}, {spec}");
             ran += 1;
         }
-        assert!(ran >= 2, "std+direct is to be had on {kind}");
+        assert!(ran >= 2, "std+direct must be available on {kind}");
     }
 }
 
 #[test]
-fn iob_07_a_file_system_without_direct_writes_is_told_at_the_open() {
+fn open_fails_on_a_file_system_without_direct_io() {
     let Some(dir) = fixtures::on_tmpfs() else { return };
     for spec in ["std+direct", "uring+direct"] {
         let Ok(backend) = open(spec).inspect_err(|error| skip("io_uring", error)) else { continue };
@@ -340,8 +340,8 @@ fn iob_07_a_file_system_without_direct_writes_is_told_at_the_open() {
         for part in ["direct", "statx(STATX_DIOALIGN)", "ext4", "0.log"] {
             assert!(error.to_string().contains(part), "{part:?} is missing in {error}");
         }
-        let asked: BackendSpec = spec.parse().unwrap();
-        let error = asked.open_in(dir.path()).unwrap_err();
+        let requested: BackendSpec = spec.parse().unwrap();
+        let error = requested.open_in(dir.path()).unwrap_err();
         assert_eq!(error.unavailable().unwrap().what, "direct");
         let place = dir.path().display().to_string();
         assert!(error.to_string().contains(&place), "{place} is missing in {error}");
@@ -352,12 +352,12 @@ fn iob_07_a_file_system_without_direct_writes_is_told_at_the_open() {
 }
 
 #[test]
-fn a_view_does_not_stop_who_appends_to_the_block_that_it_ends_in() {
+fn a_view_does_not_block_appends_to_its_last_block() {
     with_each_direct(|spec, backend, dir| {
         let path = dir.join("0.log");
         let log = appender(backend.open(&path, OpenHow::Create).unwrap(), 0).unwrap();
         let (mut len, mut views) = (0, Vec::new());
-        // Flushed as they are and padded, and written as whole blocks.
+        // These sizes cause unpadded, padded and whole-block writes.
         for size in [1, 999, 3096, 1000, 70_000, 200_000, 4095, 300_000, 511, 1] {
             log.append(Bytes::from(bytes(len, size)).into()).unwrap();
             len += size;
@@ -383,17 +383,17 @@ fn a_view_does_not_stop_who_appends_to_the_block_that_it_ends_in() {
 }
 
 #[test]
-fn iob_07_who_asks_at_the_same_moment_gets_the_same_answer() {
+fn concurrent_probes_select_the_same_backend() {
     let dir = fixtures::on_disk();
     for spec in ["std+direct", "auto"] {
-        let ask = || spec.parse::<BackendSpec>().unwrap().open_in(dir.path());
-        let said = |opened: Result<kseg_io_backends::Opened, kseg_io_backends::SpecError>| {
+        let probe = || spec.parse::<BackendSpec>().unwrap().open_in(dir.path());
+        let outcome = |opened: Result<kseg_io_backends::Opened, kseg_io_backends::SpecError>| {
             opened.map(|opened| opened.got).map_err(|error| error.to_string())
         };
-        let alone = said(ask());
+        let alone = outcome(probe());
         std::thread::scope(|scope| {
             for _ in 0..8 {
-                scope.spawn(|| (0..100).for_each(|_| assert_eq!(said(ask()), alone)));
+                scope.spawn(|| (0..100).for_each(|_| assert_eq!(outcome(probe()), alone)));
             }
         });
     }

@@ -12,7 +12,7 @@ use kseg_io_backends::{Appender, IoError, Op, OpenHow, RawFile, Reserve, Verdict
 use crate::fixtures;
 use crate::skip::skip;
 
-/// A file that takes all space but for about `left` bytes.
+/// Creates a file that fills the disk except for about `left` bytes.
 fn ballast(dir: &Path, left: u64) -> Arc<dyn RawFile> {
     let file = open("std").unwrap().open(&dir.join("ballast"), OpenHow::CreateNew).unwrap();
     let (mut at, mut step) = (0, 16 << 20);
@@ -41,13 +41,13 @@ fn all(log: &dyn Appender) -> Vec<u8> {
     all
 }
 
-/// Appends what belongs at the log's end.
+/// Appends the next `len` bytes of the test pattern.
 fn append(log: &dyn Appender, len: usize) -> Result<(), IoError> {
     log.append(Bytes::from(bytes(log.marks().accepted(), len)).into()).map(drop)
 }
 
 #[test]
-fn iob_10_a_disk_that_is_really_full_refuses_appends_and_takes_them_again_when_there_is_space() {
+fn appends_fail_on_a_full_disk_and_resume_when_space_is_freed() {
     for kind in ["ext4", "xfs"] {
         let Some(disk) = fixtures::on_loop(kind, 512, 320 << 20) else { continue };
         for (index, spec) in fixtures::SPECS.iter().enumerate() {
@@ -107,16 +107,16 @@ fn iob_10_a_disk_that_is_really_full_refuses_appends_and_takes_them_again_when_t
     }
 }
 
-/// The directory for the process of [`iob_10_a_limit_on_the_size_of_files_refuses_appends_and_fences_nothing`] that has the limit.
+/// The variable that passes the test directory to the child process with a file size limit.
 const LIMITED: &str = "KSEG_LIMITED";
 
 #[test]
-fn iob_10_a_limit_on_the_size_of_files_refuses_appends_and_fences_nothing() {
-    let name = "disk_full::iob_10_a_limit_on_the_size_of_files_refuses_appends_and_fences_nothing";
+fn a_file_size_limit_rejects_appends_without_fencing() {
+    let name = "disk_full::a_file_size_limit_rejects_appends_without_fencing";
     if let Some(dir) = std::env::var_os(LIMITED) {
-        return fixtures::SPECS.iter().for_each(|spec| meet_the_limit(spec, Path::new(&dir)));
+        return fixtures::SPECS.iter().for_each(|spec| reach_the_limit(spec, Path::new(&dir)));
     }
-    // In blocks of 512 bytes, no multiple of what engines write at a time; and in the middle of such a block.
+    // The first limit is sector-aligned but not a multiple of the write size. The second is unaligned.
     for limit in ["ulimit -f 2001", "prlimit --pid $$ --fsize=1000001"] {
         // The limit is per process, so use a child that ignores SIGXFSZ.
         let dir = fixtures::on_disk();
@@ -124,18 +124,18 @@ fn iob_10_a_limit_on_the_size_of_files_refuses_appends_and_fences_nothing() {
         let mut shell = Command::new("sh");
         shell.arg("-c").arg(script).arg(std::env::current_exe().unwrap()).env(LIMITED, dir.path());
         let output = shell.output().unwrap();
-        let told = String::from_utf8_lossy(&output.stdout);
+        let stdout = String::from_utf8_lossy(&output.stdout);
         let error = String::from_utf8_lossy(&output.stderr);
         if output.status.code() == Some(77) {
             skip("rlimit", format_args!("{limit}: {error}"));
             continue;
         }
-        assert!(output.status.success(), "{limit}: {told}{error}");
-        assert!(told.contains("std met it"), "{limit}: {told}");
+        assert!(output.status.success(), "{limit}: {stdout}{error}");
+        assert!(stdout.contains("std reached the limit"), "{limit}: {stdout}");
     }
 }
 
-fn meet_the_limit(spec: &str, dir: &Path) {
+fn reach_the_limit(spec: &str, dir: &Path) {
     let Some(backend) = fixtures::backend(spec, dir) else { return };
     let path = dir.join(format!("{spec}.log"));
     let log = appender(backend.open(&path, OpenHow::CreateNew).unwrap(), 0).unwrap();
@@ -144,7 +144,7 @@ fn meet_the_limit(spec: &str, dir: &Path) {
     append(600).unwrap();
     assert_eq!(log.flush().unwrap(), 1000);
     for len in [90_000, 40_000] {
-        // What an append accepts may not have been written yet.
+        // Accepted bytes may not have been written yet.
         let refused = loop {
             if let Err(error) = append(len).and_then(|()| log.flush()) {
                 break error;
@@ -172,7 +172,7 @@ fn meet_the_limit(spec: &str, dir: &Path) {
     assert!(std::fs::read(&path).unwrap() == bytes(0, len as usize), "{spec}");
     // No flush in between: with preallocation, accepted bytes already have space.
     if spec.contains("preallocate=0") {
-        return println!("{spec} met it");
+        return println!("{spec} reached the limit");
     }
     let log =
         appender(backend.open(&dir.join(format!("{spec}-2.log")), OpenHow::CreateNew).unwrap(), 0).unwrap();
@@ -181,5 +181,5 @@ fn meet_the_limit(spec: &str, dir: &Path) {
     }
     let accepted = log.marks().accepted();
     assert_eq!(log.seal().unwrap(), accepted, "{spec}");
-    println!("{spec} met it");
+    println!("{spec} reached the limit");
 }

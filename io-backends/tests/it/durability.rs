@@ -5,11 +5,12 @@ use std::path::Path;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Barrier, Mutex, mpsc};
-use std::task::{Context, Poll, Wake, Waker};
-use std::thread::{self, Thread};
+use std::task::{Context, Wake, Waker};
+use std::thread;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::executor::block_on;
 use kseg_io_backends::{
     Align, Appender, Backend, Call, Completer, Durability, Fault, Faulty, FileCaps, MemoryBackend, Metered,
     Moment, Op, OpenHow, RawFile, Ticket, Verdict, Watched, appender,
@@ -22,47 +23,33 @@ fn on(backend: &dyn Backend, dir: &Path) -> Arc<dyn Appender> {
     appender(backend.open(&dir.join("0.log"), OpenHow::CreateNew).unwrap(), 0).unwrap()
 }
 
-fn ask(log: &Arc<dyn Appender>) -> Durability {
+fn append_durable(log: &Arc<dyn Appender>) -> Durability {
     log.append_durable(Bytes::from_static(b"some bytes").into()).unwrap().1
 }
 
-struct Unpark(Thread);
-
-impl Wake for Unpark {
-    fn wake(self: Arc<Self>) {
-        self.0.unpark();
-    }
-}
-
-fn block_on<F: Future + Unpin>(mut future: F) -> F::Output {
-    let waker = Waker::from(Arc::new(Unpark(thread::current())));
-    loop {
-        match Pin::new(&mut future).poll(&mut Context::from_waker(&waker)) {
-            Poll::Ready(output) => return output,
-            Poll::Pending => thread::park(),
-        }
-    }
-}
-
 /// Runs `work` on its own thread, with a timeout to detect hangs.
-fn in_time(work: impl FnOnce() + Send + 'static) {
+fn with_timeout(work: impl FnOnce() + Send + 'static) {
     let (done, ended) = mpsc::channel();
     let worker = thread::spawn(move || {
         work();
         done.send(()).unwrap();
     });
-    assert_ne!(ended.recv_timeout(Duration::from_secs(60)), Err(mpsc::RecvTimeoutError::Timeout), "it hangs");
+    assert_ne!(
+        ended.recv_timeout(Duration::from_secs(60)),
+        Err(mpsc::RecvTimeoutError::Timeout),
+        "timed out"
+    );
     worker.join().unwrap();
 }
 
 #[test]
-fn one_sync_answers_all_who_asked_before_it() {
+fn one_sync_completes_all_earlier_handles() {
     let metered = Metered::new(Arc::new(MemoryBackend::new()));
     let log = on(&metered, Path::new("d"));
-    let handles: Vec<Durability> = (0..5).map(|_| ask(&log)).collect();
-    assert!(handles.iter().all(|handle| handle.check().is_none()), "nobody has waited yet");
+    let handles: Vec<Durability> = (0..5).map(|_| append_durable(&log)).collect();
+    assert!(handles.iter().all(|handle| handle.check().is_none()), "no caller has waited yet");
     assert_eq!(metered.calls(Call::Flush, "log").calls, 0);
-    let last = ask(&log);
+    let last = append_durable(&log);
     assert_eq!((last.position(), last.wait().unwrap()), (60, 60));
     for handle in handles {
         assert_eq!(handle.check().unwrap().unwrap(), 60);
@@ -72,15 +59,15 @@ fn one_sync_answers_all_who_asked_before_it() {
 }
 
 #[test]
-fn a_handle_is_waited_on_asked_or_awaited_on_every_backend() {
+fn handles_support_wait_check_and_await_on_every_backend() {
     fixtures::with_each(|spec, backend, dir| {
         let log = on(&*backend, dir);
-        assert_eq!(ask(&log).wait().unwrap(), 10, "{spec}");
-        assert_eq!(block_on(ask(&log)).unwrap(), 20, "{spec}");
-        let asked = ask(&log);
-        drop(ask(&log));
+        assert_eq!(append_durable(&log).wait().unwrap(), 10, "{spec}");
+        assert_eq!(block_on(append_durable(&log)).unwrap(), 20, "{spec}");
+        let pending = append_durable(&log);
+        drop(append_durable(&log));
         assert_eq!(log.flush().unwrap(), 40);
-        assert_eq!(asked.check().unwrap().unwrap(), 40);
+        assert_eq!(pending.check().unwrap().unwrap(), 40);
         assert_eq!(log.marks().durable(), 40);
         // Bytes that are already durable need no flush.
         assert_eq!(Arc::clone(&log).durability(5).check().unwrap().unwrap(), 40);
@@ -88,13 +75,13 @@ fn a_handle_is_waited_on_asked_or_awaited_on_every_backend() {
 }
 
 #[test]
-fn many_threads_and_tasks_are_all_answered_and_never_too_early() {
+fn concurrent_handles_complete_only_after_their_sync() {
     fixtures::with_each(|spec, backend, dir| {
         let log = on(&*backend, dir);
-        let answered = AtomicUsize::new(0);
+        let completed = AtomicUsize::new(0);
         thread::scope(|scope| {
             for number in 0..8 {
-                let (log, answered) = (&log, &answered);
+                let (log, completed) = (&log, &completed);
                 scope.spawn(move || {
                     for round in 0..6 {
                         let (range, handle) =
@@ -105,27 +92,27 @@ fn many_threads_and_tasks_are_all_answered_and_never_too_early() {
                             handle.wait().unwrap()
                         };
                         assert!(range.end <= durable && durable <= log.marks().stable(), "{spec}");
-                        answered.fetch_add(1, Ordering::Relaxed);
+                        completed.fetch_add(1, Ordering::Relaxed);
                     }
                 });
             }
         });
-        assert_eq!(answered.into_inner(), 48);
+        assert_eq!(completed.into_inner(), 48);
         assert_eq!(log.flush().unwrap(), 48 * 777);
     });
 }
 
 #[test]
-fn a_failed_sync_reaches_every_handle_and_is_not_tried_again() {
+fn a_failed_sync_fails_every_handle_and_is_not_retried() {
     fixtures::with_each(|spec, backend, dir| {
         let reached = Arc::new(Metered::new(backend));
         let faulty = Faulty::new(Arc::clone(&reached) as Arc<dyn Backend>);
         let log = on(&faulty, dir);
-        let before = ask(&log);
+        let before = append_durable(&log);
         log.flush().unwrap();
         faulty.inject(Fault::on(Call::Flush).error(Fault::EIO));
         faulty.inject(Fault::on(Call::Write).error(Fault::EIO));
-        // Where writes complete later, or are durable by themselves, it is the write that fails.
+        // With asynchronous or synchronously durable writes, the write fails instead of the sync.
         let Ok((_, first)) = log.append_durable(Bytes::from_static(b"some bytes").into()) else {
             assert!(log.marks().fenced(), "{spec}");
             assert_eq!(before.wait().unwrap(), 10);
@@ -135,7 +122,7 @@ fn a_failed_sync_reaches_every_handle_and_is_not_tried_again() {
         let error = block_on(first).unwrap_err();
         assert!(matches!(error.verdict(), Verdict::Damaged | Verdict::Fenced), "{spec}: {error}");
         assert_eq!(second.wait().unwrap_err().verdict(), Verdict::Fenced);
-        assert_eq!(before.wait().unwrap(), 10, "what was durable stays so");
+        assert_eq!(before.wait().unwrap(), 10, "durable bytes stay durable");
         reached.reset();
         assert_eq!(log.flush().unwrap_err().verdict(), Verdict::Fenced);
         assert_eq!(reached.calls(Call::Flush, "log").calls, 0);
@@ -144,21 +131,21 @@ fn a_failed_sync_reaches_every_handle_and_is_not_tried_again() {
 }
 
 #[test]
-fn a_truncation_ends_the_handles_that_were_not_answered() {
+fn a_truncation_interrupts_pending_handles() {
     let log = on(&MemoryBackend::new(), Path::new("d"));
-    let early = ask(&log);
+    let early = append_durable(&log);
     log.flush().unwrap();
     assert_eq!(early.check().unwrap().unwrap(), 10);
-    let cut = ask(&log);
+    let cut = append_durable(&log);
     log.truncate(15).unwrap();
     // The old handle does not cover new bytes at the same positions.
-    let again = ask(&log);
+    let again = append_durable(&log);
     assert_eq!(again.wait().unwrap(), 25);
     assert_eq!(cut.wait().unwrap_err().kind(), std::io::ErrorKind::Interrupted);
 }
 
 #[test]
-fn a_full_disk_fails_those_who_wait_and_fences_nothing() {
+fn a_full_disk_fails_waiters_without_fencing() {
     fixtures::with_each(|spec, backend, dir| {
         // With synchronous writes, the append itself reports a full disk.
         let later = spec.contains("direct") || spec.contains("uring");
@@ -167,10 +154,10 @@ fn a_full_disk_fails_those_who_wait_and_fences_nothing() {
         log.append(Bytes::from(vec![1; 5000]).into()).unwrap();
         assert_eq!(log.flush().unwrap(), 5000, "{spec}");
         faulty.inject(Fault::on(Call::Write).error(Fault::ENOSPC).always());
-        let asked = log.append_durable(Bytes::from(vec![2; 5000]).into());
+        let pending = log.append_durable(Bytes::from(vec![2; 5000]).into());
         if !later {
-            assert_eq!(asked.unwrap_err().verdict(), Verdict::NoSpace, "{spec}");
-        } else if let Ok((range, handle)) = asked {
+            assert_eq!(pending.unwrap_err().verdict(), Verdict::NoSpace, "{spec}");
+        } else if let Ok((range, handle)) = pending {
             assert_eq!(range, 5000..10_000, "{spec}");
             // One blocking waiter and one async waiter.
             let other = Arc::clone(&log).durability(10_000);
@@ -196,11 +183,11 @@ fn a_full_disk_fails_those_who_wait_and_fences_nothing() {
 }
 
 #[test]
-fn a_handle_on_bytes_that_are_not_there_is_refused() {
+fn a_handle_beyond_the_accepted_bytes_is_rejected() {
     fixtures::with_each(|_, backend, dir| {
         let log = on(&*backend, dir);
-        drop(ask(&log));
-        in_time(move || {
+        drop(append_durable(&log));
+        with_timeout(move || {
             let beyond = || Arc::clone(&log).durability(11);
             assert_eq!(beyond().check().unwrap().unwrap_err().verdict(), Verdict::Misuse);
             assert_eq!(block_on(beyond()).unwrap_err().verdict(), Verdict::Misuse);
@@ -229,7 +216,7 @@ impl Chain {
 impl Wake for Chain {
     fn wake(self: Arc<Self>) {
         if !self.ended.load(Ordering::SeqCst) {
-            let mut next = ask(&self.log);
+            let mut next = append_durable(&self.log);
             let waker = Waker::from(Arc::clone(&self));
             assert!(Pin::new(&mut next).poll(&mut Context::from_waker(&waker)).is_pending());
             *self.next.lock().unwrap() = Some(next);
@@ -238,15 +225,15 @@ impl Wake for Chain {
 }
 
 #[test]
-fn who_awaits_bytes_of_one_file_is_served_beside_others_whose_files_are_never_at_rest() {
-    in_time(|| {
+fn busy_files_do_not_starve_an_awaited_handle() {
+    with_timeout(|| {
         let backend = MemoryBackend::new();
         let ended = Arc::new(AtomicBool::new(false));
         let on = |number: usize| on(&backend, Path::new(&format!("d{number}")));
         let chains: Vec<Arc<Chain>> = (0..8).map(|number| Chain::begin(on(number), &ended)).collect();
         let log = on(8);
         for round in 1..=20 {
-            assert_eq!(block_on(ask(&log)).unwrap(), 10 * round);
+            assert_eq!(block_on(append_durable(&log)).unwrap(), 10 * round);
         }
         ended.store(true, Ordering::SeqCst);
         drop(chains);
@@ -254,7 +241,7 @@ fn who_awaits_bytes_of_one_file_is_served_beside_others_whose_files_are_never_at
 }
 
 #[test]
-fn space_ahead_is_taken_though_all_threads_of_the_background_are_busy() {
+fn preallocation_proceeds_while_background_threads_are_busy() {
     fixtures::with_each(|spec, backend, dir| {
         if !spec.contains("zeroed") {
             return;
@@ -280,7 +267,7 @@ fn space_ahead_is_taken_though_all_threads_of_the_background_are_busy() {
         };
         gate.wait();
         let mut waiting: Vec<Durability> =
-            (0..6).map(|number| ask(&on(&stuck, Path::new(&format!("d{number}"))))).collect();
+            (0..6).map(|number| append_durable(&on(&stuck, Path::new(&format!("d{number}"))))).collect();
         for handle in &mut waiting {
             assert!(Pin::new(handle).poll(&mut Context::from_waker(Waker::noop())).is_pending());
         }
@@ -294,25 +281,25 @@ fn space_ahead_is_taken_though_all_threads_of_the_background_are_busy() {
             log.seal().unwrap();
             done.send(()).unwrap();
         });
-        let in_time = ended.recv_timeout(Duration::from_secs(60));
+        let finished = ended.recv_timeout(Duration::from_secs(60));
         gate.wait();
         holder.join().unwrap();
-        assert_eq!(in_time, Ok(()), "{spec} hangs");
+        assert_eq!(finished, Ok(()), "{spec} hangs");
         worker.join().unwrap();
     });
 }
 
-/// A file whose writes are done once as many are in flight as its plan allows, the last one first; or at a sync.
+/// A file that completes writes in reverse order once `DEPTH` of them are in flight.
 #[derive(Debug)]
-struct Together {
+struct Batching {
     file: Arc<dyn RawFile>,
-    flying: Mutex<Vec<(Op, Completer)>>,
+    in_flight: Mutex<Vec<(Op, Completer)>>,
 }
 
 const DEPTH: u32 = 4;
 const CHUNK: u32 = 4096;
 
-impl RawFile for Together {
+impl RawFile for Batching {
     forward_to!(file);
 
     fn align(&self) -> Align {
@@ -330,11 +317,11 @@ impl RawFile for Together {
             return self.file.submit(op);
         }
         let (completer, ticket) = Ticket::pending();
-        let mut flying = self.flying.lock().unwrap();
-        flying.push((op, completer));
-        assert!(flying.len() <= DEPTH as usize);
-        if flying.len() == DEPTH as usize {
-            for (op, completer) in flying.drain(..).rev() {
+        let mut in_flight = self.in_flight.lock().unwrap();
+        in_flight.push((op, completer));
+        assert!(in_flight.len() <= DEPTH as usize);
+        if in_flight.len() == DEPTH as usize {
+            for (op, completer) in in_flight.drain(..).rev() {
                 completer.complete(self.file.submit(op).wait());
             }
         }
@@ -343,10 +330,10 @@ impl RawFile for Together {
 }
 
 #[test]
-fn as_many_writes_are_in_flight_as_the_plan_allows_and_end_in_any_order() {
-    in_time(|| {
+fn writes_fill_the_queue_depth_and_complete_in_any_order() {
+    with_timeout(|| {
         let file = MemoryBackend::new().open(Path::new("0.log"), OpenHow::Create).unwrap();
-        let log = appender(Arc::new(Together { file, flying: Mutex::default() }), 0).unwrap();
+        let log = appender(Arc::new(Batching { file, in_flight: Mutex::default() }), 0).unwrap();
         let all: Vec<u8> = (0..3 * DEPTH * CHUNK).map(|place| (place * 31 % 251) as u8).collect();
         for part in all.chunks(CHUNK as usize) {
             log.append(Bytes::copy_from_slice(part).into()).unwrap();

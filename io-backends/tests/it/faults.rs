@@ -12,7 +12,7 @@ use kseg_io_backends::{
 
 use crate::fixtures;
 
-struct Place {
+struct Fixture {
     _dir: tempfile::TempDir,
     faulty: Arc<Faulty>,
     /// Counts the calls that pass the fault injector and reach the engine.
@@ -20,7 +20,7 @@ struct Place {
     log: Arc<dyn Appender>,
 }
 
-impl Place {
+impl Fixture {
     fn new(engine: Arc<dyn Backend>) -> Self {
         let dir = tempfile::tempdir().unwrap();
         engine.names().create_dir_all(dir.path()).unwrap();
@@ -44,65 +44,65 @@ impl Place {
     }
 }
 
-fn on_every_engine(test: impl Fn(Place)) {
-    test(Place::new(Arc::new(StdBackend::new())));
-    test(Place::new(Arc::new(MemoryBackend::new())));
+fn on_every_engine(test: impl Fn(Fixture)) {
+    test(Fixture::new(Arc::new(StdBackend::new())));
+    test(Fixture::new(Arc::new(MemoryBackend::new())));
     if let Some(uring) = fixtures::backend("uring", &std::env::temp_dir()) {
-        test(Place::new(uring));
+        test(Fixture::new(uring));
     }
 }
 
 #[test]
-fn iob_01_reads_of_seven_bytes_give_the_same_bytes() {
-    on_every_engine(|place| {
+fn short_reads_are_continued() {
+    on_every_engine(|fixture| {
         for index in 0..12 {
-            place.append(index).unwrap();
+            fixture.append(index).unwrap();
         }
-        place.faulty.inject(Fault::on(Call::Read).always().short(7));
+        fixture.faulty.inject(Fault::on(Call::Read).always().short(7));
         let mut bytes = vec![0xee; 13_000];
-        assert_eq!(place.log.read_at(&mut bytes, 0).unwrap(), 12_000);
-        assert_eq!(bytes[..12_000], Place::expected(12));
-        assert_eq!(place.faulty.fired(), 12_000_u64.div_ceil(7));
+        assert_eq!(fixture.log.read_at(&mut bytes, 0).unwrap(), 12_000);
+        assert_eq!(bytes[..12_000], Fixture::expected(12));
+        assert_eq!(fixture.faulty.fired(), 12_000_u64.div_ceil(7));
     });
 }
 
 #[test]
-fn iob_01_a_file_that_ends_before_its_mark_is_an_error_and_not_zeros() {
-    on_every_engine(|place| {
-        place.append(0).unwrap();
-        place.append(1).unwrap();
-        let path = place.log.file().path();
-        let other = place.reached.open(&path, OpenHow::Write).unwrap();
+fn reading_an_externally_truncated_file_is_an_error() {
+    on_every_engine(|fixture| {
+        fixture.append(0).unwrap();
+        fixture.append(1).unwrap();
+        let path = fixture.log.file().path();
+        let other = fixture.reached.open(&path, OpenHow::Write).unwrap();
         other.submit(kseg_io_backends::Op::SetLen { len: 1500 }).wait().result.unwrap();
         let mut bytes = vec![0; 2000];
-        assert_eq!(place.log.read_at(&mut bytes[..1500], 0).unwrap(), 1500);
-        let error = place.log.read_at(&mut bytes, 0).unwrap_err();
+        assert_eq!(fixture.log.read_at(&mut bytes[..1500], 0).unwrap(), 1500);
+        let error = fixture.log.read_at(&mut bytes, 0).unwrap_err();
         assert_eq!((error.verdict(), error.kind()), (Verdict::Damaged, ErrorKind::UnexpectedEof));
         assert_eq!(error.at(), Some(1500));
     });
 }
 
 #[test]
-fn iob_02_short_writes_are_continued() {
+fn short_writes_are_continued() {
     for first in [1, 511, 512, 999] {
-        on_every_engine(|place| {
+        on_every_engine(|fixture| {
             for index in 0..20 {
-                place.faulty.inject(Fault::on(Call::Write).role("log").short(first));
-                assert_eq!(place.append(index).unwrap().start, u64::from(index) * 1000);
+                fixture.faulty.inject(Fault::on(Call::Write).role("log").short(first));
+                assert_eq!(fixture.append(index).unwrap().start, u64::from(index) * 1000);
             }
-            assert_eq!(place.faulty.fired(), 20);
-            assert_eq!(place.contents(), Place::expected(20));
-            // In many parts, and shorter again and again.
-            place.faulty.inject(Fault::on(Call::Write).times(50).short(first));
+            assert_eq!(fixture.faulty.fired(), 20);
+            assert_eq!(fixture.contents(), Fixture::expected(20));
+            // A vectored write that is short repeatedly.
+            fixture.faulty.inject(Fault::on(Call::Write).times(50).short(first));
             let parts: Vec<Bytes> = (0..100).map(|index| Bytes::from(vec![index; 10])).collect();
-            place.log.append(parts.clone().into()).unwrap();
-            assert_eq!(place.contents()[20_000..], parts.concat());
+            fixture.log.append(parts.clone().into()).unwrap();
+            assert_eq!(fixture.contents()[20_000..], parts.concat());
         });
     }
 }
 
 #[test]
-fn iob_02_short_writes_are_continued_where_they_are_several_in_flight_or_whole_blocks() {
+fn short_queued_and_direct_writes_are_continued() {
     fixtures::with_each(|spec, backend, dir| {
         for first in [1, 511, 512, 999, 5000] {
             let faulty = Faulty::new(Arc::clone(&backend));
@@ -124,132 +124,132 @@ fn iob_02_short_writes_are_continued_where_they_are_several_in_flight_or_whole_b
 }
 
 #[test]
-fn iob_02_a_write_that_writes_nothing_is_an_error_and_not_a_loop() {
-    on_every_engine(|place| {
-        place.append(0).unwrap();
-        place.faulty.inject(Fault::on(Call::Write).always().short(0));
-        let error = place.append(1).unwrap_err();
+fn a_zero_length_write_result_fails_without_a_retry() {
+    on_every_engine(|fixture| {
+        fixture.append(0).unwrap();
+        fixture.faulty.inject(Fault::on(Call::Write).always().short(0));
+        let error = fixture.append(1).unwrap_err();
         assert_eq!((error.verdict(), error.kind()), (Verdict::Damaged, ErrorKind::WriteZero));
-        assert_eq!(place.faulty.fired(), 1);
-        assert!(place.log.marks().fenced());
+        assert_eq!(fixture.faulty.fired(), 1);
+        assert!(fixture.log.marks().fenced());
     });
 }
 
 #[test]
-fn iob_08_a_failed_sync_fences_and_is_never_tried_again() {
-    on_every_engine(|place| {
-        place.faulty.inject(Fault::on(Call::Flush).nth(3).error(Fault::EIO));
+fn a_failed_sync_fences_and_is_not_retried() {
+    on_every_engine(|fixture| {
+        fixture.faulty.inject(Fault::on(Call::Flush).nth(3).error(Fault::EIO));
         for index in 0..2 {
-            place.append(index).unwrap();
-            assert_eq!(place.log.flush().unwrap(), u64::from(index + 1) * 1000);
+            fixture.append(index).unwrap();
+            assert_eq!(fixture.log.flush().unwrap(), u64::from(index + 1) * 1000);
         }
-        place.append(2).unwrap();
-        let first = place.log.flush().unwrap_err();
+        fixture.append(2).unwrap();
+        let first = fixture.log.flush().unwrap_err();
         assert_eq!(first.verdict(), Verdict::Damaged);
         assert_eq!(first.io_error().raw_os_error(), Some(Fault::EIO));
-        let before = place.reached.total();
+        let before = fixture.reached.total();
         for _ in 0..2 {
             for error in [
-                place.append(3).unwrap_err(),
-                place.log.flush().unwrap_err(),
-                place.log.truncate(0).unwrap_err(),
-                place.log.seal().unwrap_err(),
+                fixture.append(3).unwrap_err(),
+                fixture.log.flush().unwrap_err(),
+                fixture.log.truncate(0).unwrap_err(),
+                fixture.log.seal().unwrap_err(),
             ] {
                 assert_eq!(error.verdict(), Verdict::Fenced);
                 assert_eq!(error.fenced_by().unwrap().to_string(), first.to_string());
             }
         }
-        assert_eq!(place.reached.total(), before, "a fenced file asks the engine for nothing");
-        assert_eq!((place.log.marks().accepted(), place.log.marks().durable()), (3000, 2000));
-        assert_eq!(place.log.marks().fenced_by().unwrap().to_string(), first.to_string());
-        // What is there can be read, durable or not.
+        assert_eq!(fixture.reached.total(), before, "a fenced file makes no engine calls");
+        assert_eq!((fixture.log.marks().accepted(), fixture.log.marks().durable()), (3000, 2000));
+        assert_eq!(fixture.log.marks().fenced_by().unwrap().to_string(), first.to_string());
+        // Accepted bytes remain readable, even if they are not durable.
         let mut bytes = vec![0; 3000];
-        assert_eq!(place.log.read_at(&mut bytes, 0).unwrap(), 3000);
-        assert_eq!(bytes, Place::expected(3));
+        assert_eq!(fixture.log.read_at(&mut bytes, 0).unwrap(), 3000);
+        assert_eq!(bytes, Fixture::expected(3));
     });
 }
 
 #[test]
-fn iob_09_a_write_of_unknown_extent_fences_at_once() {
-    on_every_engine(|place| {
-        place.faulty.inject(Fault::on(Call::Write).nth(6).error_after(400, Fault::EIO));
+fn a_write_error_after_partial_progress_fences() {
+    on_every_engine(|fixture| {
+        fixture.faulty.inject(Fault::on(Call::Write).nth(6).error_after(400, Fault::EIO));
         for index in 0..5 {
-            place.append(index).unwrap();
+            fixture.append(index).unwrap();
         }
-        let error = place.append(5).unwrap_err();
+        let error = fixture.append(5).unwrap_err();
         assert_eq!(error.verdict(), Verdict::Damaged);
         assert_eq!((error.at(), error.size()), (Some(5000), Some(1000)));
-        let before = place.reached.total();
+        let before = fixture.reached.total();
         for _ in 0..2 {
-            assert_eq!(place.append(6).unwrap_err().verdict(), Verdict::Fenced);
+            assert_eq!(fixture.append(6).unwrap_err().verdict(), Verdict::Fenced);
         }
-        assert_eq!(place.reached.total(), before, "no I/O is tried");
-        assert_eq!(place.log.marks().accepted(), 5000);
+        assert_eq!(fixture.reached.total(), before, "no I/O is tried");
+        assert_eq!(fixture.log.marks().accepted(), 5000);
         let mut bytes = vec![0; 9000];
-        assert_eq!(place.log.read_at(&mut bytes, 0).unwrap(), 5000);
-        assert_eq!(bytes[..5000], Place::expected(5));
+        assert_eq!(fixture.log.read_at(&mut bytes, 0).unwrap(), 5000);
+        assert_eq!(bytes[..5000], Fixture::expected(5));
         // The file has a torn tail for recovery to truncate.
-        assert_eq!(place.contents().len(), 5400);
+        assert_eq!(fixture.contents().len(), 5400);
     });
 }
 
 #[test]
-fn iob_10_a_full_disk_is_told_and_appends_go_on_when_there_is_space_again() {
-    on_every_engine(|place| {
-        place.faulty.set_space(Some(10_400));
+fn a_full_disk_rolls_back_the_append_and_later_ones_succeed() {
+    on_every_engine(|fixture| {
+        fixture.faulty.set_space(Some(10_400));
         for index in 0..10 {
-            place.append(index).unwrap();
+            fixture.append(index).unwrap();
         }
         for _ in 10..15 {
-            let error = place.append(10).unwrap_err();
+            let error = fixture.append(10).unwrap_err();
             assert_eq!(error.verdict(), Verdict::NoSpace, "{error}");
-            assert!(!place.log.marks().fenced());
+            assert!(!fixture.log.marks().fenced());
             // The partial write was rolled back.
-            assert_eq!(place.contents(), Place::expected(10));
+            assert_eq!(fixture.contents(), Fixture::expected(10));
         }
         let mut bytes = vec![0; 20_000];
-        assert_eq!(place.log.read_at(&mut bytes, 0).unwrap(), 10_000);
-        assert_eq!(place.log.flush().unwrap(), 10_000);
-        place.faulty.set_space(None);
+        assert_eq!(fixture.log.read_at(&mut bytes, 0).unwrap(), 10_000);
+        assert_eq!(fixture.log.flush().unwrap(), 10_000);
+        fixture.faulty.set_space(None);
         for index in 10..15 {
-            assert_eq!(place.append(index).unwrap().start, u64::from(index) * 1000);
+            assert_eq!(fixture.append(index).unwrap().start, u64::from(index) * 1000);
         }
-        assert_eq!(place.log.flush().unwrap(), 15_000);
-        assert_eq!(place.contents(), Place::expected(15));
+        assert_eq!(fixture.log.flush().unwrap(), 15_000);
+        assert_eq!(fixture.contents(), Fixture::expected(15));
     });
 }
 
 #[test]
-fn iob_10_what_was_accepted_and_finds_no_space_when_it_is_flushed_is_written_when_there_is_some() {
-    on_every_engine(|place| {
+fn buffered_appends_are_written_once_space_is_freed() {
+    on_every_engine(|fixture| {
         // After two appends between flushes, later appends may be buffered until a caller waits.
-        place.append(0).unwrap();
-        place.append(1).unwrap();
-        assert_eq!(place.log.flush().unwrap(), 2000);
-        place.faulty.set_space(Some(8400));
-        let accepted = (2..20).take_while(|index| place.append(*index).is_ok()).count() as u64;
+        fixture.append(0).unwrap();
+        fixture.append(1).unwrap();
+        assert_eq!(fixture.log.flush().unwrap(), 2000);
+        fixture.faulty.set_space(Some(8400));
+        let accepted = (2..20).take_while(|index| fixture.append(*index).is_ok()).count() as u64;
         assert!(accepted >= 8, "{accepted} accepted");
         let end = 2000 + accepted * 1000;
         for _ in 0..3 {
-            match place.log.flush() {
+            match fixture.log.flush() {
                 Ok(durable) => assert_eq!((durable, accepted), (end, 8)),
                 Err(error) => assert_eq!(error.verdict(), Verdict::NoSpace, "{error}"),
             }
-            assert_eq!(place.append(20).unwrap_err().verdict(), Verdict::NoSpace);
+            assert_eq!(fixture.append(20).unwrap_err().verdict(), Verdict::NoSpace);
         }
         let mut bytes = vec![0; 30_000];
-        assert_eq!(place.log.read_at(&mut bytes, 0).unwrap() as u64, end);
-        assert!(bytes[..end as usize] == Place::expected(2 + accepted as u8));
-        place.faulty.set_space(None);
-        assert_eq!(place.log.flush().unwrap(), end);
-        place.append(2 + accepted as u8).unwrap();
-        assert_eq!(place.log.flush().unwrap(), end + 1000);
-        assert_eq!(place.contents(), Place::expected(3 + accepted as u8));
+        assert_eq!(fixture.log.read_at(&mut bytes, 0).unwrap() as u64, end);
+        assert!(bytes[..end as usize] == Fixture::expected(2 + accepted as u8));
+        fixture.faulty.set_space(None);
+        assert_eq!(fixture.log.flush().unwrap(), end);
+        fixture.append(2 + accepted as u8).unwrap();
+        assert_eq!(fixture.log.flush().unwrap(), end + 1000);
+        assert_eq!(fixture.contents(), Fixture::expected(3 + accepted as u8));
     });
 }
 
 #[test]
-fn iob_10_of_several_writes_the_first_finds_no_space_and_those_behind_it_do_not_count() {
+fn a_write_without_space_holds_back_the_stable_mark() {
     fixtures::with_each(|spec, backend, dir| {
         let faulty = Faulty::new(backend);
         let path = dir.join("0.log");
@@ -276,24 +276,24 @@ fn iob_10_of_several_writes_the_first_finds_no_space_and_those_behind_it_do_not_
 }
 
 #[test]
-fn a_full_disk_whose_remains_cannot_be_cut_fences() {
-    on_every_engine(|place| {
-        place.append(0).unwrap();
-        place.faulty.set_space(Some(400));
-        place.faulty.inject(Fault::on(Call::SetLen).error(Fault::EIO));
-        assert_eq!(place.append(1).unwrap_err().verdict(), Verdict::NoSpace);
-        assert!(place.log.marks().fenced());
-        assert_eq!(place.append(1).unwrap_err().verdict(), Verdict::Fenced);
+fn a_failed_rollback_on_a_full_disk_fences() {
+    on_every_engine(|fixture| {
+        fixture.append(0).unwrap();
+        fixture.faulty.set_space(Some(400));
+        fixture.faulty.inject(Fault::on(Call::SetLen).error(Fault::EIO));
+        assert_eq!(fixture.append(1).unwrap_err().verdict(), Verdict::NoSpace);
+        assert!(fixture.log.marks().fenced());
+        assert_eq!(fixture.append(1).unwrap_err().verdict(), Verdict::Fenced);
     });
 }
 
 #[test]
-fn a_truncation_that_fails_fences_and_leaves_the_marks() {
-    on_every_engine(|place| {
-        place.append(0).unwrap();
-        place.faulty.inject(Fault::on(Call::SetLen).error(Fault::EIO));
-        assert_eq!(place.log.truncate(500).unwrap_err().verdict(), Verdict::Damaged);
-        assert_eq!((place.log.marks().accepted(), place.log.marks().fenced()), (1000, true));
+fn a_failed_truncation_fences_and_keeps_the_marks() {
+    on_every_engine(|fixture| {
+        fixture.append(0).unwrap();
+        fixture.faulty.inject(Fault::on(Call::SetLen).error(Fault::EIO));
+        assert_eq!(fixture.log.truncate(500).unwrap_err().verdict(), Verdict::Damaged);
+        assert_eq!((fixture.log.marks().accepted(), fixture.log.marks().fenced()), (1000, true));
     });
 }
 
@@ -317,16 +317,16 @@ fn a_replacement_that_fails_leaves_the_old_contents() {
 }
 
 #[test]
-fn faults_pick_their_calls_by_kind_role_and_number() {
+fn faults_select_calls_by_kind_role_and_number() {
     let faulty = Faulty::new(Arc::new(MemoryBackend::new()));
     let names = faulty.names();
     let write = |name: &str| names.write(Path::new(name), b"x", false).is_ok();
     faulty.inject(Fault::on(Call::WriteFile).role("index").nth(2).times(2).error(Fault::EACCES));
-    let went_well: Vec<bool> = ["0.index", "0.log", "1.index", "1.log", "2.index", "3.index"]
+    let succeeded: Vec<bool> = ["0.index", "0.log", "1.index", "1.log", "2.index", "3.index"]
         .iter()
         .map(|name| write(name))
         .collect();
-    assert_eq!(went_well, [true, true, false, true, false, true]);
+    assert_eq!(succeeded, [true, true, false, true, false, true]);
     assert_eq!(faulty.fired(), 2);
     faulty.inject(Fault::on(Call::Open).always());
     assert!(faulty.open(Path::new("0.log"), OpenHow::Read).is_err());
@@ -335,7 +335,7 @@ fn faults_pick_their_calls_by_kind_role_and_number() {
 }
 
 #[test]
-fn a_device_that_lies_says_yes_and_does_nothing() {
+fn a_lost_call_succeeds_without_effect() {
     let faulty = Faulty::new(kseg_io_backends::open("memory").unwrap());
     let file = faulty.open("f.log".as_ref(), OpenHow::Create).unwrap();
     let write = || Op::Write { at: 0, data: Bytes::from_static(b"abc").into(), through: Through::No };
@@ -351,7 +351,7 @@ fn a_device_that_lies_says_yes_and_does_nothing() {
 }
 
 #[test]
-fn a_late_call_is_made() {
+fn a_delayed_call_still_takes_effect() {
     let faulty = Faulty::new(kseg_io_backends::open("memory").unwrap());
     let file = faulty.open("f.log".as_ref(), OpenHow::Create).unwrap();
     faulty.inject(Fault::on(Call::SetLen).late(std::time::Duration::from_millis(1)));
@@ -360,7 +360,7 @@ fn a_late_call_is_made() {
 }
 
 #[test]
-fn an_injected_error_names_the_operation_that_it_meets() {
+fn an_injected_error_names_its_operation_and_path() {
     let faulty = Faulty::new(kseg_io_backends::open("memory").unwrap());
     let path = Path::new("f.log");
     let file = faulty.open(path, OpenHow::Create).unwrap();
@@ -399,7 +399,7 @@ fn an_injected_error_names_the_operation_that_it_meets() {
 }
 
 #[test]
-fn a_write_to_what_was_opened_to_be_read_says_so() {
+fn writing_a_read_only_file_reports_the_open_mode() {
     fixtures::with_each(|spec, backend, dir| {
         let path = dir.join("0.log");
         drop(backend.open(&path, OpenHow::CreateNew).unwrap());
@@ -411,10 +411,10 @@ fn a_write_to_what_was_opened_to_be_read_says_so() {
         ] {
             let error = file.submit(op).wait().result.unwrap_err();
             assert_eq!(error.verdict(), Verdict::Misuse, "{spec}: {error}");
-            let told = error.to_string();
+            let message = error.to_string();
             assert!(
-                told.contains("0.log") && told.ends_with("the file was opened read-only"),
-                "{spec}: {told}"
+                message.contains("0.log") && message.ends_with("the file was opened read-only"),
+                "{spec}: {message}"
             );
         }
     });

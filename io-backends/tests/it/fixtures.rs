@@ -66,8 +66,8 @@ pub(crate) fn on_loop(kind: &str, sector: u32, size: u64) -> Option<Mounted> {
         let output = Command::new(program).args(args).args(paths).output();
         let output = output.map_err(|error| format!("{program}: {error}"))?;
         let text = String::from_utf8_lossy(&output.stderr).into_owned();
-        let said = String::from_utf8_lossy(&output.stdout).trim().to_owned();
-        if output.status.success() { Ok(said) } else { Err(format!("{program}: {text}")) }
+        let stdout = String::from_utf8_lossy(&output.stdout).trim().to_owned();
+        if output.status.success() { Ok(stdout) } else { Err(format!("{program}: {text}")) }
     };
     let quiet = if kind == "ext4" { "-qF" } else { "-q" };
     let made =
@@ -150,11 +150,11 @@ pub(crate) fn traced(test: &str, trace: &str, dir: &Path) -> Option<String> {
             return None;
         }
     };
-    let told = String::from_utf8_lossy(&output.stderr);
-    if told.contains("PTRACE") || told.contains("ptrace") {
-        skip("strace", told);
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    if stderr.contains("PTRACE") || stderr.contains("ptrace") {
+        skip("strace", stderr);
         return None;
     }
-    assert!(output.status.success(), "{told}");
+    assert!(output.status.success(), "{stderr}");
     Some(std::fs::read_to_string(file).unwrap())
 }

@@ -11,7 +11,7 @@ use rustix::fs::{FlockOperation, fcntl_lock};
 /// Names the file that the other process tries to lock.
 const FILE: &str = "KSEG_TEST_LOCK";
 
-/// Not a test of its own: what the other process runs. Without a file it does nothing.
+/// The body of the child process. It does nothing unless `FILE` is set.
 #[test]
 fn another_process_tries_the_lock() {
     if let Some(path) = std::env::var_os(FILE) {
@@ -75,7 +75,7 @@ fn locks_conflict_with_the_classic_fcntl_lock_of_a_broker() {
 }
 
 #[test]
-fn a_subdirectory_lock_admits_siblings_and_excludes_the_owner_of_the_parent() {
+fn a_subdirectory_lock_admits_siblings_and_excludes_the_parent() {
     let backends: &[Arc<dyn Backend>] = &[
         Arc::new(StdBackend::new()),
         Arc::new(MemoryBackend::new()),

@@ -64,7 +64,7 @@ fn a_view_is_refused_where_a_writable_region_could_change_it() {
 }
 
 #[test]
-fn a_truncation_that_a_view_forbids_changes_nothing_and_does_not_fence() {
+fn a_truncation_blocked_by_a_view_fails_without_fencing() {
     let dir = tempfile::tempdir().unwrap();
     let log = appender(file(dir.path(), 10_000), 10_000).unwrap();
     let view = log.file().map_bytes(0..8000).unwrap();
@@ -77,7 +77,7 @@ fn a_truncation_that_a_view_forbids_changes_nothing_and_does_not_fence() {
 }
 
 #[test]
-fn cutting_a_file_under_its_regions_kills_nobody_at_any_moment() {
+fn truncating_a_mapped_file_never_crashes_a_reader() {
     let dir = tempfile::tempdir().unwrap();
     const LEN: usize = 1 << 20;
     let file = file(dir.path(), LEN);
@@ -146,7 +146,7 @@ fn a_file_stays_mapped_between_views_while_its_handle_lives() {
 
 #[cfg(target_os = "linux")]
 #[test]
-fn no_more_than_so_many_files_stay_mapped() {
+fn the_number_of_cached_maps_is_bounded() {
     let _alone = COUNTED.lock();
     let dir = tempfile::tempdir().unwrap();
     let files: Vec<_> = (0..80)

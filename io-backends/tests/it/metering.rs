@@ -31,7 +31,7 @@ fn an_append_is_one_write_call_and_no_other() {
 }
 
 #[test]
-fn a_lone_writer_asks_for_no_space_and_those_who_wait_together_share_their_writes() {
+fn only_grouped_appends_preallocate_and_share_writes() {
     let dir = fixtures::on_disk();
     let Some(uring) = fixtures::backend("uring", dir.path()) else { return };
     let metered = Arc::new(Metered::new(uring));
@@ -55,12 +55,12 @@ fn a_lone_writer_asks_for_no_space_and_those_who_wait_together_share_their_write
     for _ in 0..20 {
         assert_eq!(round(1), (1, 0, 1));
     }
-    assert_eq!(round(64), (64, 0, 1), "nobody knew that they were many");
+    assert_eq!(round(64), (64, 0, 1), "the first group is not buffered");
     // 64 times 4100 bytes, in calls of less than 64 KiB.
     assert_eq!(round(64), (5, 1, 1));
     assert_eq!(round(63), (4, 0, 1));
     assert_eq!(round(1), (1, 0, 1));
-    assert_eq!(round(64), (64, 0, 1), "alone again before");
+    assert_eq!(round(64), (64, 0, 1), "a single append turned buffering off");
     // After this much data without a flush, appends are written immediately.
     assert_eq!(round(2), (1, 0, 1));
     let (writes, ..) = round(300);
@@ -80,7 +80,7 @@ fn a_lone_writer_asks_for_no_space_and_those_who_wait_together_share_their_write
 }
 
 #[test]
-fn iob_03_three_thousand_batches_at_once_take_three_calls() {
+fn a_vectored_append_takes_one_call_per_iov_max_parts() {
     let dir = tempfile::tempdir().unwrap();
     for (count, calls) in [(1, 1), (1024, 1), (1025, 2), (2048, 2), (3000, 3)] {
         let dir = dir.path().join(count.to_string());
@@ -94,7 +94,7 @@ fn iob_03_three_thousand_batches_at_once_take_three_calls() {
 }
 
 #[test]
-fn iob_03_batches_of_any_number_at_once_lie_in_order_on_every_backend() {
+fn large_vectored_appends_keep_their_order_on_every_backend() {
     fixtures::with_each(|spec, backend, dir| {
         for count in [1024, 1025, 2048, 3000] {
             let path = dir.join(format!("{count}.log"));
@@ -113,10 +113,10 @@ fn batches(count: usize) -> Vec<Bytes> {
 }
 
 #[test]
-fn a_flush_without_anything_new_asks_nobody() {
+fn a_flush_without_changes_makes_no_call() {
     let dir = tempfile::tempdir().unwrap();
     let (metered, log) = metered(dir.path());
-    // The first one syncs what others may have left in a cache.
+    // The first flush syncs data that an earlier writer may have left in the page cache.
     log.flush().unwrap();
     log.flush().unwrap();
     assert_eq!(metered.calls(Call::Flush, "log").calls, 1);
@@ -124,7 +124,7 @@ fn a_flush_without_anything_new_asks_nobody() {
     log.flush().unwrap();
     log.flush().unwrap();
     assert_eq!(metered.calls(Call::Flush, "log").calls, 2);
-    // A length that shrank is new, too.
+    // A truncation also needs a sync.
     log.truncate(1).unwrap();
     log.flush().unwrap();
     log.flush().unwrap();
@@ -132,7 +132,7 @@ fn a_flush_without_anything_new_asks_nobody() {
 }
 
 #[test]
-fn a_file_is_cut_only_where_it_is_longer() {
+fn the_length_is_set_only_if_the_file_is_too_long() {
     let dir = tempfile::tempdir().unwrap();
     let (metered, log) = metered(dir.path());
     log.append(Bytes::from_static(b"contents").into()).unwrap();

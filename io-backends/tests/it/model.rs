@@ -23,9 +23,9 @@ enum Step {
     Flush,
     Seal,
     Reopen,
-    /// So many writes find no space, after a few that do.
+    /// `(first, times)`: `times` writes fail with `ENOSPC`, starting at write number `first`.
     Full(u64, u64),
-    /// So many writes make a few bytes only.
+    /// `(times, bytes)`: the next `times` writes are limited to `bytes`.
     Short(u64, u64),
 }
 
@@ -114,7 +114,7 @@ fn run(backend: Arc<dyn Backend>, path: &std::path::Path, steps: &[Step]) {
                 log.file().submit(Op::Reserve { range, how: Reserve::Zeroed }).wait().result.unwrap();
             }
             Step::Map(index) => {
-                // Kept over whatever follows.
+                // The region stays mapped during all later steps.
                 let len = place(index);
                 if unless_full(log.flush()).is_none() {
                     continue;
@@ -169,12 +169,12 @@ fn for_all_steps(cases: u32, check: impl Fn(&[Step])) {
 }
 
 #[test]
-fn an_appender_over_memory_is_a_vec() {
+fn a_memory_appender_behaves_like_a_vec() {
     for_all_steps(48, |steps| run(Arc::new(MemoryBackend::new()), "0.log".as_ref(), steps));
 }
 
 #[test]
-fn an_appender_over_each_backend_is_a_vec() {
+fn an_appender_behaves_like_a_vec_on_every_backend() {
     fixtures::with_each(|spec, backend, dir| {
         println!("over {spec}");
         let path = dir.join("0.log");

@@ -48,7 +48,7 @@ fn below() -> Arc<dyn Backend> {
 }
 
 #[test]
-fn whatever_is_done_shows_above_and_not_below() {
+fn changes_are_visible_only_in_the_overlay() {
     let below = below();
     let before = all(&*below, Path::new("/"));
     let overlay = Overlay::new(below.clone());
@@ -94,7 +94,7 @@ fn whatever_is_done_shows_above_and_not_below() {
 }
 
 #[test]
-fn a_handle_of_a_file_that_others_copied_or_removed_is_that_file() {
+fn a_handle_follows_its_file_through_copy_and_removal() {
     let overlay = Overlay::new(below());
     let p = Path::new("/d/one");
     let reader = overlay.open(p, OpenHow::Read).unwrap();
@@ -106,7 +106,7 @@ fn a_handle_of_a_file_that_others_copied_or_removed_is_that_file() {
     overlay.names().remove(p).unwrap();
     write_all(&*writer, 1, Bytes::from_static(b"I").into()).unwrap();
     assert_eq!((&writer.map_bytes(0..5).unwrap()[..], read(&overlay, "/d/one")), (&b"FIrst"[..], None));
-    // And one whose name goes before it is written to.
+    // The same holds for a file that is removed before its first write.
     let writer = overlay.open(Path::new("/d/two"), OpenHow::Write).unwrap();
     overlay.names().remove(Path::new("/d/two")).unwrap();
     write_all(&*writer, 0, Bytes::from_static(b"S").into()).unwrap();
@@ -115,7 +115,7 @@ fn a_handle_of_a_file_that_others_copied_or_removed_is_that_file() {
 
 /// With a concurrent writer, a reader sees the file as it was when opened.
 #[test]
-fn a_file_that_grows_below_ends_where_it_was_opened() {
+fn a_file_keeps_its_length_when_the_underlying_one_grows() {
     let below = open("memory").unwrap();
     let path = Path::new("/file");
     below.names().write(path, b"12", true).unwrap();
@@ -141,7 +141,7 @@ fn a_file_that_grows_below_ends_where_it_was_opened() {
 }
 
 #[test]
-fn what_was_changed_in_a_directory_is_forgotten() {
+fn forget_discards_the_changes_in_a_directory() {
     let below = below();
     let overlay = Overlay::new(below.clone());
     let p = Path::new;

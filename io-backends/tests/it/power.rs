@@ -28,12 +28,12 @@ fn losses() -> impl Iterator<Item = Loss> {
 }
 
 #[test]
-fn it_keeps_the_promises_of_every_backend() {
+fn the_simulated_disk_passes_the_suite() {
     conformance::run_suite(&|| (Arc::new(disk()), "/d".into()));
 }
 
 #[test]
-fn iob_11_a_synced_file_goes_with_a_name_that_was_not() {
+fn a_synced_file_is_lost_without_a_directory_sync() {
     let disk = disk();
     let log = appender(disk.open(Path::new(FILE), OpenHow::CreateNew).unwrap(), 0).unwrap();
     log.append(Bytes::from_static(b"batch").into()).unwrap();
@@ -46,13 +46,13 @@ fn iob_11_a_synced_file_goes_with_a_name_that_was_not() {
 }
 
 #[test]
-fn iob_11_a_directory_that_was_made_durably_keeps_what_is_synced_in_it() {
+fn a_durably_created_directory_keeps_its_synced_files() {
     for dir in ["/d/e/f", "/g", "h", "i/j"].map(Path::new) {
         let disk = disk();
         disk.names().create_dir_durably(dir).unwrap();
         let made = disk.calls();
         disk.names().create_dir_durably(dir).unwrap();
-        assert_eq!(disk.calls(), made + 1, "nothing is synced of one that is there");
+        assert_eq!(disk.calls(), made + 1, "an existing directory is not synced");
         disk.names().replace(&dir.join("file"), b"synced").unwrap();
         for loss in losses() {
             let found = contents(&disk.after(loss), dir.join("file").to_str().unwrap());
@@ -62,7 +62,7 @@ fn iob_11_a_directory_that_was_made_durably_keeps_what_is_synced_in_it() {
 }
 
 #[test]
-fn bytes_are_lost_by_sectors_and_never_behind_a_sync() {
+fn only_unsynced_sectors_are_lost() {
     let disk = disk();
     let log = appender(disk.open(Path::new(FILE), OpenHow::CreateNew).unwrap(), 0).unwrap();
     disk.names().sync_dir(Path::new("/d")).unwrap();
@@ -81,13 +81,13 @@ fn bytes_are_lost_by_sectors_and_never_behind_a_sync() {
         }
         seen.insert(sectors.iter().map(|sector| sector[0]).collect::<Vec<_>>());
     }
-    // Nothing, and each of the eight ways in which three sectors may be there.
+    // The old length, plus the eight subsets of three sectors.
     assert_eq!(seen.len(), 9);
     assert_eq!(contents(&disk.after(Loss::Bytes), FILE).unwrap()[700..], [0; 1000]);
 }
 
 #[test]
-fn a_length_that_shrank_comes_back_unless_its_metadata_was_synced() {
+fn a_truncation_is_durable_only_after_a_metadata_sync() {
     let disk = disk();
     let file = disk.open(Path::new(FILE), OpenHow::CreateNew).unwrap();
     let write = Op::Write { at: 0, data: Bytes::from(vec![7; 600]).into(), through: Through::No };
@@ -103,7 +103,7 @@ fn a_length_that_shrank_comes_back_unless_its_metadata_was_synced() {
 }
 
 #[test]
-fn a_write_through_is_durable_and_those_before_it_are_not() {
+fn a_write_through_does_not_make_earlier_writes_durable() {
     let disk = disk();
     let file = disk.open(Path::new(FILE), OpenHow::CreateNew).unwrap();
     disk.names().sync_dir(Path::new("/d")).unwrap();
@@ -116,7 +116,7 @@ fn a_write_through_is_durable_and_those_before_it_are_not() {
 }
 
 #[test]
-fn space_that_was_reserved_without_a_length_is_not_seen() {
+fn reserving_blocks_does_not_change_the_length() {
     let disk = disk();
     let file = disk.open(Path::new(FILE), OpenHow::CreateNew).unwrap();
     disk.names().sync_dir(Path::new("/d")).unwrap();
@@ -128,7 +128,7 @@ fn space_that_was_reserved_without_a_length_is_not_seen() {
 }
 
 #[test]
-fn a_mapped_file_may_hold_anything_of_its_length() {
+fn a_mapped_file_keeps_its_length_but_not_its_contents() {
     let disk = disk();
     let path = "/d/00000000000000000000.index";
     let file = disk.open(Path::new(path), OpenHow::CreateNew).unwrap();
@@ -144,7 +144,7 @@ fn a_mapped_file_may_hold_anything_of_its_length() {
 }
 
 #[test]
-fn names_are_lost_from_the_last_change_backwards() {
+fn directory_changes_are_lost_newest_first() {
     let disk = disk();
     for n in 0..4 {
         disk.names().write(Path::new(&format!("/d/{n}")), b"x", true).unwrap();
@@ -160,7 +160,7 @@ fn names_are_lost_from_the_last_change_backwards() {
 }
 
 #[test]
-fn replacing_leaves_the_old_or_the_new_contents_wherever_the_power_goes() {
+fn replace_is_atomic_under_power_loss() {
     let path = "/d/checkpoint";
     let calls = {
         let disk = disk();
@@ -184,7 +184,7 @@ fn replacing_leaves_the_old_or_the_new_contents_wherever_the_power_goes() {
 }
 
 #[test]
-fn when_the_power_is_off_nothing_answers() {
+fn every_call_fails_after_power_loss() {
     let disk = disk();
     let file = disk.open(Path::new(FILE), OpenHow::CreateNew).unwrap();
     disk.cut_at(disk.calls());
@@ -235,7 +235,7 @@ impl RawFile for Shaped {
     }
 }
 
-/// The byte that belongs at a position, whenever it is written; never zero.
+/// Returns the expected byte at a position, which is never zero.
 fn byte(at: usize) -> u8 {
     (at * 31 % 251) as u8 + 1
 }
@@ -261,14 +261,14 @@ fn grow(log: &dyn Appender, durable: &mut u64) -> Result<(), IoError> {
 }
 
 #[test]
-fn iob_11_what_a_flush_answered_for_is_there_however_the_file_is_appended_to() {
+fn flushed_bytes_survive_power_loss_with_every_append_plan() {
     let plan = |change: fn(&mut AppendPlan)| {
         let mut plan = AppendPlan::PLAIN;
         (plan.chunk, plan.depth) = (4096, 4);
         change(&mut plan);
         plan
     };
-    // The block, and which writes of whole blocks and of others there must be.
+    // Each row has a name, a block size, a plan, and whether aligned and unaligned writes must occur.
     let shapes = [
         ("through the cache", 1, plan(|_| ()), (true, false)),
         ("together", 1, plan(|plan| (plan.at_once, plan.space) = (2000, Space::Queued(8192))), (true, false)),
@@ -285,7 +285,7 @@ fn iob_11_what_a_flush_answered_for_is_there_however_the_file_is_appended_to() {
         ("durable by itself", 1024, plan(|plan| (plan.unaligned, plan.through) = (2048, true)), (true, true)),
     ];
     for (what, block, plan, writes) in shapes {
-        let live = |cut: Option<u64>| {
+        let run = |cut: Option<u64>| {
             let disk = disk();
             let file = disk.open(Path::new(FILE), OpenHow::CreateNew).unwrap();
             disk.names().sync_dir(Path::new("/d")).unwrap();
@@ -296,18 +296,18 @@ fn iob_11_what_a_flush_answered_for_is_there_however_the_file_is_appended_to() {
             let (whole, odd) = Default::default();
             let file = Arc::new(Shaped { file, block, plan, whole, odd });
             let mut durable = 0;
-            let lived =
+            let result =
                 appender(Arc::clone(&file) as Arc<dyn RawFile>, 0).and_then(|log| grow(&*log, &mut durable));
             let writes = [&file.whole, &file.odd].map(|seen| seen.load(Ordering::Relaxed));
-            (lived, durable, disk.calls() - begin, (writes[0], writes[1]), disk)
+            (result, durable, disk.calls() - begin, (writes[0], writes[1]), disk)
         };
-        let (lived, _, calls, seen, _) = live(None);
-        lived.unwrap();
+        let (result, _, calls, seen, _) = run(None);
+        result.unwrap();
         assert_eq!(seen, writes, "{what}");
         for cut in 0..=calls {
-            let (lived, durable, made, _, disk) = live(Some(cut));
+            let (result, durable, made, _, disk) = run(Some(cut));
             // Background zero-filling is nondeterministic, so the call count varies.
-            assert!(lived.is_err() || made <= cut, "{what}: cut at {cut} of {made}, and nobody noticed");
+            assert!(result.is_err() || made <= cut, "{what}: cut at {cut} of {made}, but no call failed");
             for loss in losses().take(28) {
                 let found = contents(&disk.after(loss), FILE).unwrap();
                 let what = format!("{what}: cut at {cut}, {loss:?}");

@@ -24,7 +24,7 @@ fn log(backend: &dyn Backend, dir: &Path, len: usize) -> Arc<dyn Appender> {
     log
 }
 
-/// What arrives at the other end of a socket while `send` runs, and what it returned.
+/// Returns the bytes that a socket receives while `send` runs, and the result of `send`.
 fn received<T>(send: impl FnOnce(&UnixStream) -> T) -> (Vec<u8>, T) {
     let (near, mut far) = UnixStream::pair().unwrap();
     std::thread::scope(|scope| {
@@ -55,7 +55,7 @@ fn a_range_of_an_active_file_arrives_whole_on_every_backend() {
 }
 
 #[test]
-fn a_sealed_file_goes_to_a_socket() {
+fn a_sealed_file_is_sent_to_a_socket() {
     fixtures::with_each(|spec, backend, dir| {
         let log = log(&*backend, &dir.join("sent"), 200_000);
         log.seal().unwrap();
@@ -69,14 +69,14 @@ fn a_sealed_file_goes_to_a_socket() {
 }
 
 #[test]
-fn the_kernel_sends_a_sealed_file_of_every_backend_and_nobody_reads_it() {
+fn sending_a_sealed_file_is_zero_copy_on_every_backend() {
     let dir = fixtures::on_disk();
     let calls = "trace=sendfile,splice,read,pread64,readv,preadv,preadv2,mmap";
-    let Some(trace) = fixtures::traced("reads::a_sealed_file_goes_to_a_socket", calls, dir.path()) else {
+    let Some(trace) = fixtures::traced("reads::a_sealed_file_is_sent_to_a_socket", calls, dir.path()) else {
         return;
     };
     let sends = |line: &str| line.contains("sendfile(") || line.contains("splice(");
-    // Each backend's directory has the number of its specification for a name.
+    // Each backend's directory is named after its index in `SPECS`.
     let mut seen = 0;
     for (index, spec) in fixtures::SPECS.iter().enumerate() {
         let file = format!("/{index}/sent/0.log>");
@@ -87,18 +87,18 @@ fn the_kernel_sends_a_sealed_file_of_every_backend_and_nobody_reads_it() {
         }
         seen += 1;
         assert!(on_the_file.iter().any(|line| sends(line)), "{spec}: {on_the_file:#?}");
-        // A probe at the open reads of an empty file.
+        // Opening probes the empty file with a read.
         let moves_nothing = |line: &str| line.ends_with(" = 0");
         assert!(
             on_the_file.iter().all(|line| sends(line) || moves_nothing(line)),
             "{spec}: {on_the_file:#?}"
         );
     }
-    assert!(seen >= 5, "the engine std is to be had everywhere: {trace}");
+    assert!(seen >= 5, "the std engine is always available: {trace}");
 }
 
 #[test]
-fn a_socket_that_does_not_block_takes_what_it_can() {
+fn a_nonblocking_socket_receives_partial_sends() {
     let dir = fixtures::on_disk();
     for (spec, len) in [("std", 4_000_000), ("memory", 4_000_000)] {
         let backend = kseg_io_backends::open(spec).unwrap();
@@ -137,11 +137,11 @@ fn a_file_that_ends_before_the_range_is_an_error() {
 }
 
 #[test]
-fn what_the_kernel_does_not_send_is_copied() {
+fn send_falls_back_to_copying_if_sendfile_fails() {
     fixtures::with_each(|spec, backend, dir| {
         let log = log(&*backend, dir, 200_000);
         log.flush().unwrap();
-        // sendfile(2) refuses a file that is opened to be appended to.
+        // sendfile(2) refuses a destination opened with `O_APPEND`.
         let path = dir.join("copy");
         let copy = std::fs::OpenOptions::new().append(true).create(true).open(&path).unwrap();
         assert_eq!(log.send_to(copy.as_fd(), 1000..u64::MAX).unwrap(), 199_000, "{spec}");
@@ -151,20 +151,20 @@ fn what_the_kernel_does_not_send_is_copied() {
 
 #[test]
 #[cfg(feature = "testing")]
-fn what_is_cut_and_appended_to_again_beside_a_read_is_no_damage() {
+fn truncate_and_append_during_a_read_is_not_damage() {
     use std::sync::Mutex;
 
     use kseg_io_backends::{Call, MemoryBackend, Moment, Watched};
 
     let on: Arc<Mutex<Option<Arc<dyn Appender>>>> = Arc::default();
-    let told = Arc::clone(&on);
+    let shared = Arc::clone(&on);
     let reads = Mutex::new(0);
     let watched = Watched::new(Arc::new(MemoryBackend::new()), move |moment, call, _| {
-        let log = told.lock().unwrap().clone();
+        let log = shared.lock().unwrap().clone();
         let (Call::Read, Some(log)) = (call, log) else { return };
         let mut reads = reads.lock().unwrap();
         match (moment, *reads) {
-            // The first read finds half of the file, the second nothing, and then all is there again.
+            // The first read returns half of the file and the second nothing. Then the length is restored.
             (Moment::Before, 0) => log.truncate(100_000).unwrap(),
             (Moment::Done, 1) => drop(log.append(Bytes::from(bytes(100_000)).into()).unwrap()),
             _ => {}

@@ -10,13 +10,13 @@ use kseg_io_backends::{Appender, Backend, OpenHow, Verdict, appender, open};
 
 use crate::fixtures;
 
-/// Bytes that the file system has given to a file.
-fn taken(path: &Path) -> u64 {
+/// Returns the disk space allocated to a file.
+fn allocated(path: &Path) -> u64 {
     fs::metadata(path).unwrap().blocks() * 512
 }
 
 #[test]
-fn space_that_was_taken_and_not_used_goes_back_when_a_file_is_sealed_or_let_go_of() {
+fn unused_preallocation_is_released_on_seal_or_drop() {
     for kind in ["ext4", "xfs"] {
         let Some(disk) = fixtures::on_loop(kind, 512, 320 << 20) else { continue };
         for (index, spec) in fixtures::SPECS.iter().enumerate() {
@@ -27,7 +27,7 @@ fn space_that_was_taken_and_not_used_goes_back_when_a_file_is_sealed_or_let_go_o
                 let log = appender(backend.open(&path, OpenHow::CreateNew).unwrap(), 0).unwrap();
                 log.append(Bytes::from(vec![1; 100_000]).into()).unwrap();
                 log.flush().unwrap();
-                let ahead = taken(&path);
+                let preallocated = allocated(&path);
                 if sealed {
                     log.seal().unwrap();
                     log.flush().unwrap();
@@ -35,14 +35,14 @@ fn space_that_was_taken_and_not_used_goes_back_when_a_file_is_sealed_or_let_go_o
                     drop(log);
                 }
                 assert_eq!(fs::metadata(&path).unwrap().len(), 100_000, "{what}");
-                let left = taken(&path);
-                assert!(left < 140_000, "{what}: {left} of {ahead}");
+                let left = allocated(&path);
+                assert!(left < 140_000, "{what}: {left} of {preallocated}");
             }
         }
     }
 }
 
-/// A file of 20 MiB, appended to by 64 KiB and flushed after each `flushed` of them.
+/// Writes 20 MiB in appends of 64 KiB and flushes after every `flushed` appends.
 fn appended(backend: &dyn Backend, path: &Path, flushed: usize) -> Arc<dyn Appender> {
     let log = appender(backend.open(path, OpenHow::CreateNew).unwrap(), 0).unwrap();
     for index in 1..=320 {
@@ -55,13 +55,13 @@ fn appended(backend: &dyn Backend, path: &Path, flushed: usize) -> Arc<dyn Appen
 }
 
 #[test]
-fn space_ahead_is_a_part_of_what_the_file_holds_and_none_where_flushes_are_frequent() {
+fn preallocation_is_proportional_and_off_with_frequent_flushes() {
     const LEN: u64 = 20 << 20;
     let Some(disk) = fixtures::on_loop("ext4", 512, 320 << 20) else { return };
     let path = disk.path().join("0.log");
-    // Extents have a block of their own at times.
+    // Allow for the blocks of the extent tree.
     let bare = LEN..LEN + (64 << 10);
-    for (spec, flushed, ahead) in [
+    for (spec, flushed, preallocated) in [
         ("std", 1000, true),
         // Sixteen steps between two flushes are 1 MiB; a step is more than that.
         ("std", 16, false),
@@ -69,7 +69,7 @@ fn space_ahead_is_a_part_of_what_the_file_holds_and_none_where_flushes_are_frequ
         ("std,preallocate=0", 1000, false),
         ("std,dsync=on", 1000, false),
         ("std+dontcache", 1000, true),
-        // Of 64 KiB: it is `inline` that has them written when they return.
+        // `inline` makes the 64 KiB appends synchronous.
         ("uring,inline=1m", 1000, true),
         ("uring,inline=1m", 1, false),
         ("uring,inline=1m,preallocate=0", 1000, false),
@@ -79,35 +79,35 @@ fn space_ahead_is_a_part_of_what_the_file_holds_and_none_where_flushes_are_frequ
         let log = appended(&*backend, &path, flushed);
         assert_eq!(fs::metadata(&path).unwrap().len(), LEN, "{what}");
         log.flush().unwrap();
-        let held = taken(&path);
-        if ahead {
+        let held = allocated(&path);
+        if preallocated {
             assert!(held > LEN + (256 << 10) && held <= LEN + LEN / 4 + (64 << 10), "{what}: {held}");
         } else {
             assert!(bare.contains(&held), "{what}: {held}");
         }
         // Truncation releases preallocated space. Preallocation resumes from the new end.
         log.truncate(LEN / 2).unwrap();
-        assert!(taken(&path) <= LEN / 2 + (64 << 10), "{what}");
+        assert!(allocated(&path) <= LEN / 2 + (64 << 10), "{what}");
         for _ in 0..160 {
             log.append(Bytes::from(vec![2; 64 << 10]).into()).unwrap();
         }
         log.seal().unwrap();
         log.flush().unwrap();
-        assert!(bare.contains(&taken(&path)), "{what}: {} when sealed", taken(&path));
+        assert!(bare.contains(&allocated(&path)), "{what}: {} when sealed", allocated(&path));
         drop(log);
         fs::remove_file(&path).unwrap();
     }
     // Dropped without being sealed.
     drop(appended(&*open("std").unwrap(), &path, 1000));
     fs::File::open(&path).unwrap().sync_all().unwrap();
-    assert!(bare.contains(&taken(&path)), "{} when closed", taken(&path));
+    assert!(bare.contains(&allocated(&path)), "{} when closed", allocated(&path));
 }
 
 #[test]
-fn iob_10_space_ahead_leaves_nothing_of_a_full_disk_unused() {
+fn preallocation_does_not_reduce_usable_disk_space() {
     let Some(disk) = fixtures::on_loop("ext4", 512, 64 << 20) else { return };
     let path = disk.path().join("0.log");
-    // What an append at a time brings to the disk, with and without.
+    // The number of bytes that fit on the disk, with and without preallocation.
     let filled = ["std", "std,preallocate=0"].map(|spec| {
         let backend = fixtures::backend(spec, disk.path()).unwrap();
         let log = appender(backend.open(&path, OpenHow::CreateNew).unwrap(), 0).unwrap();
@@ -128,16 +128,16 @@ fn iob_10_space_ahead_leaves_nothing_of_a_full_disk_unused() {
 }
 
 #[test]
-fn no_space_is_taken_ahead_where_it_would_be_memory() {
+fn tmpfs_files_are_not_preallocated() {
     let Some(dir) = fixtures::on_tmpfs() else { return };
     let path = dir.path().join("0.log");
     let log = appended(&*open("std").unwrap(), &path, 1000);
-    assert_eq!(taken(&path), log.marks().accepted());
+    assert_eq!(allocated(&path), log.marks().accepted());
 }
 
 #[test]
 #[cfg(feature = "testing")]
-fn iob_10_space_that_is_only_welcome_and_not_there_refuses_no_append() {
+fn optional_preallocation_ignores_enospc_but_not_eio() {
     use kseg_io_backends::{Call, Fault, Faulty};
 
     let Some(disk) = fixtures::on_loop("ext4", 512, 320 << 20) else { return };
@@ -165,7 +165,7 @@ fn iob_10_space_that_is_only_welcome_and_not_there_refuses_no_append() {
 }
 
 #[test]
-fn what_lay_behind_the_end_when_a_file_was_opened_is_gone_with_the_first_flush_of_an_append() {
+fn flushing_an_append_truncates_stale_trailing_bytes() {
     fixtures::with_each(|spec, backend, dir| {
         // Preallocated zeros remain. With synchronous writes, existing bytes remain until the file is sealed.
         if spec.contains("zeroed") || !(spec.contains("direct") || spec.contains("uring")) {
@@ -196,7 +196,7 @@ fn what_lay_behind_the_end_when_a_file_was_opened_is_gone_with_the_first_flush_o
 }
 
 #[test]
-fn a_file_that_was_made_and_cannot_be_had_is_not_left_behind() {
+fn a_failed_open_removes_only_a_file_that_it_created() {
     let Some(dir) = fixtures::on_tmpfs() else { return };
     let path = dir.path().join("0.log");
     let direct = open("std+direct").unwrap();
@@ -205,7 +205,7 @@ fn a_file_that_was_made_and_cannot_be_had_is_not_left_behind() {
         assert_eq!(error.kind(), std::io::ErrorKind::Unsupported, "{error}");
         assert!(!path.exists());
     }
-    // One that was there stays.
+    // An existing file is kept.
     fs::write(&path, b"theirs").unwrap();
     direct.open(&path, OpenHow::Create).unwrap_err();
     direct.open(&path, OpenHow::CreateNew).unwrap_err();
@@ -214,26 +214,26 @@ fn a_file_that_was_made_and_cannot_be_had_is_not_left_behind() {
 
 #[test]
 #[cfg(feature = "testing")]
-fn nothing_is_stable_that_was_not_accepted() {
+fn the_stable_mark_never_exceeds_the_accepted_mark() {
     use std::sync::{Arc, Mutex};
 
     use kseg_io_backends::{Appender, Backend, Call, Moment, Watched};
 
     fixtures::with_each(|spec, backend, dir| {
         let log: Arc<Mutex<Option<Arc<dyn Appender>>>> = Arc::default();
-        let told = Arc::clone(&log);
+        let shared = Arc::clone(&log);
         let of = spec.to_owned();
         let watched = Watched::new(backend, move |moment, call, _| {
-            let log = told.lock().unwrap().clone();
+            let log = shared.lock().unwrap().clone();
             if let (Moment::Before, Call::Write, Some(log)) = (moment, call, log) {
-                // In this order: the one that is read last may have moved on.
+                // Read `accepted` last, because both marks can advance in between.
                 let (stable, accepted) = (log.marks().stable(), log.marks().accepted());
                 assert!(stable <= accepted, "{of}: {stable} and {accepted}");
             }
         });
         let on = appender(watched.open(&dir.join("0.log"), OpenHow::CreateNew).unwrap(), 0).unwrap();
         *log.lock().unwrap() = Some(Arc::clone(&on));
-        // Many writes, of which the first have landed before the last begin.
+        // This takes many writes, and the first complete before the last start.
         on.append(Bytes::from(vec![1; 20 << 20]).into()).unwrap();
         on.flush().unwrap();
         *log.lock().unwrap() = None;

@@ -16,7 +16,7 @@ fn with_uring(spec: &str, test: impl Fn(Arc<dyn Backend>, &Path)) {
 }
 
 #[test]
-fn iob_05_more_writes_than_completions_fit_all_complete_once() {
+fn more_writes_than_the_completion_queue_holds_complete_once() {
     const WRITES: usize = 2500;
     with_uring("uring,entries=2,inline=0", |backend, dir| {
         std::thread::scope(|scope| {
@@ -45,7 +45,7 @@ fn iob_05_more_writes_than_completions_fit_all_complete_once() {
 }
 
 #[test]
-fn iob_04_what_is_in_flight_is_written_though_everybody_has_gone() {
+fn in_flight_writes_complete_after_the_backend_is_dropped() {
     with_uring("uring,inline=0", |backend, dir| {
         let path = dir.join("0.log");
         let file = backend.open(&path, OpenHow::CreateNew).unwrap();
@@ -86,7 +86,7 @@ fn tickets_are_waited_for_in_any_order_from_any_thread() {
 }
 
 #[test]
-fn a_view_waits_for_writes_that_nobody_waits_for() {
+fn a_view_waits_for_writes_with_dropped_tickets() {
     with_uring("uring,inline=0", |backend, dir| {
         let file = backend.open(&dir.join("0.log"), OpenHow::CreateNew).unwrap();
         let write = |at| {
@@ -127,7 +127,7 @@ fn many_logs_share_a_ring() {
 }
 
 #[test]
-fn more_files_than_a_ring_holds_are_written_each_with_its_own() {
+fn writes_reach_the_right_file_when_the_file_table_is_full() {
     with_uring("uring,inline=0", |backend, dir| {
         let open =
             |index: u32| (index, backend.open(&dir.join(index.to_string()), OpenHow::CreateNew).unwrap());

@@ -295,7 +295,7 @@ mod tests {
     use crate::replay::protocol::Fields;
 
     #[test]
-    fn damage_cuts_grows_and_overwrites_in_this_order() {
+    fn damage_truncates_grows_and_overwrites_in_this_order() {
         let folder = tempfile::tempdir().unwrap();
         let name = folder.path().to_string_lossy().into_owned();
         let op = json!({"file": "f", "length": 10, "cut": 4, "grow": 2, "at": -3, "bytes": "AQID"});
@@ -322,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_of_an_index_have_whole_offsets() {
+    fn index_entries_have_absolute_offsets() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("00000000000000000100.index");
         std::fs::write(&path, [0, 0, 0, 7, 0, 0, 1, 0]).unwrap();

@@ -265,7 +265,7 @@ mod tests {
     use super::{ignored_tests, machine_paths, packages, takes_locks};
 
     #[test]
-    fn a_path_of_one_machine_is_found() {
+    fn a_machine_specific_path_is_found() {
         let mut found = Vec::new();
         machine_paths(Path::new("a.md"), &format!("see {}/notes", ["/", "root"].concat()), &mut found);
         assert_eq!(found.len(), 1);
@@ -287,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lock_from_elsewhere_is_found() {
+    fn a_lock_that_bypasses_the_sync_module_is_found() {
         assert!(takes_locks("use std::sync::{Arc, Mutex};"));
         assert!(takes_locks("    std::thread::yield_now();"));
         assert!(!takes_locks("use std::sync::{Arc, LazyLock, Weak};"));

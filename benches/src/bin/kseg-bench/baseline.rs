@@ -108,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn equal_distributions_differ_in_at_most_five_percent_of_all_orderings() {
+    fn equal_samples_differ_in_at_most_five_percent_of_orderings() {
         let (mut total, mut misses) = (0, 0);
         for mask in (0_u32..1 << 14).filter(|mask| mask.count_ones() == 6) {
             let side =

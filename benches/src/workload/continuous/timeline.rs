@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn a_periodic_stall_shows_in_its_steps_and_in_every_window_but_the_ramp_does_not() {
+    fn windows_include_a_periodic_stall_and_exclude_the_ramp() {
         let mut timeline = Timeline::new(Schedule::soak(Duration::from_secs(60)));
         for due in (0..60_000).step_by(2) {
             // The device stalls for the first 900 ms, and for 200 ms in every 5 s.

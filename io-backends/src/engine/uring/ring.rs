@@ -355,25 +355,25 @@ mod tests {
     }
 
     /// Runs `work` on a new thread and panics if it hangs.
-    fn in_time(work: impl FnOnce() + Send + 'static) {
+    fn with_timeout(work: impl FnOnce() + Send + 'static) {
         let (done, ended) = mpsc::channel();
         let worker = thread::spawn(move || {
             work();
             done.send(()).unwrap();
         });
         if ended.recv_timeout(Duration::from_secs(60)) == Err(mpsc::RecvTimeoutError::Timeout) {
-            panic!("it hangs");
+            panic!("timed out");
         }
         worker.join().unwrap();
     }
 
     #[test]
-    fn iob_05_ten_thousand_writes_complete_once_though_the_kernel_refuses_now_and_then() {
+    fn writes_complete_once_despite_transient_kernel_errors() {
         const WRITES: usize = 2500;
         let Ok(ring) = Ring::new(8, true) else {
             return super::skip::skip("io_uring", "cannot create a ring");
         };
-        in_time(move || {
+        with_timeout(move || {
             let ring = Arc::new(ring);
             *ring.injected.lock() = InjectedErrors {
                 refusal: Some(|call| match call % 21 {
@@ -410,16 +410,16 @@ mod tests {
             });
             assert!(ring.in_flight.is_empty());
             assert_eq!(ring.capacity(), 32, "four times the submissions");
-            assert!(ring.injected.lock().max_in_flight <= 32, "no more than completions fit");
+            assert!(ring.injected.lock().max_in_flight <= 32, "the completion queue can overflow");
         });
     }
 
     #[test]
-    fn a_write_that_the_kernel_did_not_take_is_made_for_who_only_asks() {
+    fn polling_a_ticket_resubmits_a_refused_write() {
         let Ok(ring) = Ring::new(8, true) else {
             return super::skip::skip("io_uring", "cannot create a ring");
         };
-        in_time(move || {
+        with_timeout(move || {
             let ring = Arc::new(ring);
             ring.injected.lock().refusal = Some(|call| (call <= 2).then_some(Errno::AGAIN));
             let file = Arc::new(tempfile::tempfile().unwrap());
@@ -435,15 +435,15 @@ mod tests {
     }
 
     #[test]
-    fn iob_04_bytes_of_a_write_that_nobody_waits_for_stay_what_they_are_until_the_kernel_has_them() {
+    fn a_dropped_ticket_keeps_its_buffer_alive_until_completion() {
         let Ok(ring) = Ring::new(8, true) else {
             return super::skip::skip("io_uring", "cannot create a ring");
         };
-        in_time(move || {
+        with_timeout(move || {
             let ring = Arc::new(ring);
             let file = tempfile::tempfile().unwrap();
             let other = file.try_clone().unwrap();
-            // It stays in the queue: the kernel takes nothing.
+            // Every submission is refused, so the write stays queued.
             ring.injected.lock().refusal = Some(|_| Some(Errno::AGAIN));
             let file = Arc::new(file);
             drop(ring.write(write(&file, 0, Bytes::from(vec![0xaa; 1000]))));

@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn iob_03_a_call_takes_no_more_parts_and_bytes_than_the_kernel_does() {
+    fn ring_writes_respect_the_kernel_limits() {
         let calls = |parts: Vec<Bytes>| {
             let (mut request, _ticket) = request(1, Through::No);
             request.write.data = Gather::from(parts);
@@ -238,14 +238,14 @@ mod tests {
                 let size = left(&mut request);
                 assert!(request.slices.len() <= 1024 && size <= 2_147_479_552);
                 calls.push(size);
-                // More than a completion can say is never asked for.
+                // The size always fits in a completion's result.
                 match request.step(i32::try_from(size).unwrap()) {
                     Step::Again => {}
                     Step::End(result) => {
                         result.unwrap();
                         return calls;
                     }
-                    Step::WithoutDsync => panic!("nothing was said of it"),
+                    Step::WithoutDsync => panic!("unexpected fallback from RWF_DSYNC"),
                 }
             }
         };
@@ -254,13 +254,13 @@ mod tests {
             let sizes = calls(batches);
             assert_eq!((sizes.len(), sizes.iter().sum()), (expected, count * 78));
         }
-        // Parts that share their memory: more than a call takes, and none of it copied.
+        // The parts share one allocation and together exceed the byte limit of a call.
         let large = calls(vec![Bytes::from(vec![7; 8 << 20]); 300]);
         assert_eq!(large, [2_147_479_552, 300 * (8 << 20) - 2_147_479_552]);
     }
 
     #[test]
-    fn a_short_write_goes_on_where_it_stopped_or_at_the_block_before() {
+    fn a_short_write_resumes_at_the_last_block_boundary() {
         let (mut buffered, _ticket) = request(1, Through::No);
         assert!(matches!(buffered.step(1500), Step::Again));
         assert_eq!((left(&mut buffered), buffered.slices.len()), (1500, 2));
@@ -268,49 +268,44 @@ mod tests {
         let (mut direct, _ticket) = request(512, Through::No);
         assert!(matches!(direct.step(1500), Step::Again));
         assert_eq!(left(&mut direct), 3000 - 1024);
-        // Less than a block again and again comes to an end.
+        // Writes that never complete a block are retried a bounded number of times.
         let steps =
             (0..2 * TRIES_MAX).map(|_| direct.step(100)).take_while(|step| matches!(step, Step::Again));
         assert_eq!(steps.count(), TRIES_MAX as usize);
     }
 
     #[test]
-    fn interruptions_are_tried_again_but_not_for_ever() {
+    fn interrupted_writes_are_retried_a_bounded_number_of_times() {
         let (mut request, _ticket) = request(1, Through::No);
         assert!(matches!(request.step(errno(Errno::INTR)), Step::Again));
-        assert!(
-            matches!(request.step(errno(Errno::CANCELED)), Step::Again),
-            "whoever submitted it has ended"
-        );
+        assert!(matches!(request.step(errno(Errno::CANCELED)), Step::Again), "the submitting thread exited");
         assert!(!request.blocking);
         assert!(matches!(request.step(errno(Errno::AGAIN)), Step::Again));
-        assert!(request.blocking, "the kernel is to wait then");
+        assert!(request.blocking, "the retry must block in the kernel");
         let again = (0..2 * TRIES_MAX).filter(|_| matches!(request.step(errno(Errno::AGAIN)), Step::Again));
         assert_eq!(again.count(), TRIES_MAX as usize - 3);
     }
 
     #[test]
-    fn a_write_of_nothing_or_of_too_much_is_an_error() {
+    fn a_zero_or_excessive_byte_count_is_an_error() {
         for count in [0, 3001] {
             let (mut request, _ticket) = request(1, Through::No);
             let Step::End(Err(error)) = request.step(count) else {
-                panic!("{count} bytes were taken for right")
+                panic!("{count} bytes were accepted as valid")
             };
             assert_eq!(error.kind(), io::ErrorKind::WriteZero);
         }
     }
 
     #[test]
-    fn durable_writes_sync_by_a_call_of_their_own_where_the_flag_is_unknown() {
+    fn durable_writes_fall_back_to_a_sync_without_rwf_dsync() {
         let (mut request, ticket) = request(1, Through::Data);
         assert!(matches!(request.step(errno(Errno::OPNOTSUPP)), Step::WithoutDsync));
         request.phase = Phase::Write { dsync: false };
         assert!(matches!(request.step(2000), Step::Again));
         assert!(matches!(request.step(1000), Step::Again));
-        assert_eq!(request.phase, Phase::Sync, "only when all of it is written");
-        let Step::End(result) = request.step(errno(Errno::IO)) else {
-            panic!("a failed sync is tried again")
-        };
+        assert_eq!(request.phase, Phase::Sync, "the sync follows the complete write");
+        let Step::End(result) = request.step(errno(Errno::IO)) else { panic!("a failed sync was retried") };
         request.end(result);
         assert_eq!(ticket.wait().result.unwrap_err().verdict(), Verdict::Damaged);
     }

@@ -107,11 +107,11 @@ mod tests {
     use super::*;
 
     /// Blocks a system call for the calling thread with seccomp. Returns whether the filter was installed.
-    fn refuse_to_this_thread(call: libc::c_long) -> bool {
+    fn block_syscall(call: libc::c_long) -> bool {
         let step = |code: u32, jt, jf, k| libc::sock_filter { code: code as u16, jt, jf, k };
         let errno = Errno::PERM.raw_os_error().unsigned_abs();
         let mut steps = [
-            // The number is the first field of what the filter is given.
+            // The system call number is the first field of `seccomp_data`.
             step(libc::BPF_LD | libc::BPF_W | libc::BPF_ABS, 0, 0, 0),
             step(libc::BPF_JMP | libc::BPF_JEQ | libc::BPF_K, 0, 1, call as u32),
             step(libc::BPF_RET | libc::BPF_K, 0, 0, libc::SECCOMP_RET_ERRNO | errno),
@@ -126,34 +126,37 @@ mod tests {
     }
 
     #[test]
-    fn a_ring_that_may_be_set_up_and_not_entered_cannot_be_had() {
-        // The filter goes with the thread.
+    fn a_ring_is_unavailable_if_io_uring_enter_is_blocked() {
+        // The filter applies only to this thread.
         let refused = thread::spawn(|| {
-            if Ring::new(8, true).is_err() || !refuse_to_this_thread(libc::SYS_io_uring_enter) {
+            if Ring::new(8, true).is_err() || !block_syscall(libc::SYS_io_uring_enter) {
                 return None;
             }
             Some(Ring::new(8, true).err().map(|error| error.to_string()))
         });
         match refused.join().unwrap() {
             None => super::super::skip::skip("seccomp", "cannot create a ring or install a filter"),
-            Some(told) => {
-                let told = told.expect("a ring that cannot be used");
-                assert!(told.contains("io_uring_enter(2) failed with") && told.contains("seccomp"), "{told}");
+            Some(message) => {
+                let message = message.expect("creating the ring must fail");
+                assert!(
+                    message.contains("io_uring_enter(2) failed with") && message.contains("seccomp"),
+                    "{message}"
+                );
             }
         }
     }
 
     #[test]
-    fn a_ring_that_cannot_be_had_names_probe_error_and_remedy() {
+    fn an_unavailable_ring_reports_call_error_and_remedy() {
         for (errno, remedy) in [
             (Errno::PERM, "kernel.io_uring_disabled"),
             (Errno::PERM, "seccomp"),
             (Errno::NOMEM, "RLIMIT_MEMLOCK"),
             (Errno::NOSYS, "CONFIG_IO_URING"),
         ] {
-            let told = unavailable("io_uring_setup(2)", Some(errno.into())).to_string();
+            let message = unavailable("io_uring_setup(2)", Some(errno.into())).to_string();
             for part in ["io_uring_setup(2)", &io::Error::from(errno).to_string(), remedy] {
-                assert!(told.contains(part), "{part:?} is missing in {told}");
+                assert!(message.contains(part), "{part:?} is missing in {message}");
             }
         }
     }
