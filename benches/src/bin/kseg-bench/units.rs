@@ -53,13 +53,12 @@ impl Unit {
 
 /// Formats a plain number with its interval.
 pub(crate) fn interval(summary: Option<Summary>) -> String {
-    // A bound close to 1 decides a verdict, so it must not be rounded to 1.
-    let bound = |value: f64| {
-        if value != 1.0 && digits(value) == "1.00" { format!("{value:.3}") } else { digits(value) }
-    };
     summary.map_or("-".into(), |summary| {
-        let bounds = summary.interval.map(|i| format!(" [{}, {}]", bound(i.low), bound(i.high)));
-        digits(summary.median) + &bounds.unwrap_or_default()
+        let Some(range) = summary.interval else { return digits(summary.median) };
+        // A bound close to 1 decides a verdict, so it must not be rounded to 1. The median must stay between the bounds.
+        let is_close = [range.low, range.high].iter().any(|&bound| bound != 1.0 && digits(bound) == "1.00");
+        let text = |value: f64| if is_close { format!("{value:.3}") } else { digits(value) };
+        format!("{} [{}, {}]", text(summary.median), text(range.low), text(range.high))
     })
 }
 
