@@ -1,7 +1,7 @@
-//! `cargo xtask fuzz`: runs the targets in `format/fuzz` with libFuzzer on the default toolchain.
+//! `cargo xtask fuzz`: runs the targets in `fuzz/` with libFuzzer on the default toolchain.
 //!
 //! The build has coverage instrumentation, debug assertions and overflow checks, but no sanitizer. Failing inputs are saved
-//! in `format/fuzz/artifacts`, and the corpus in `format/fuzz/corpus`.
+//! in `fuzz/artifacts`, and the corpus in `format/fuzz/corpus`.
 
 use std::process::Command;
 
@@ -31,7 +31,7 @@ const TARGETS: &[&str] = &[
     "repair",
     "journal",
 ];
-const FOLDER: &str = "format/fuzz";
+const FOLDER: &str = "fuzz";
 const BUILD_DIR: &str = "target/fuzz";
 const COVERAGE: &str = "-Cpasses=sancov-module -Cllvm-args=-sanitizer-coverage-level=4 \
     -Cllvm-args=-sanitizer-coverage-inline-8bit-counters -Cllvm-args=-sanitizer-coverage-pc-table \

@@ -5,7 +5,7 @@
 
 mod batches;
 mod files;
-#[path = "../../tests/it/fuzzed.rs"]
+#[path = "../../format/tests/it/fuzzed.rs"]
 mod fuzzed;
 mod internal_topics;
 mod journal;
