@@ -2,10 +2,9 @@
 
 #[cfg(not(loom))]
 mod imp {
-    pub(crate) type AtomicBool = std::sync::atomic::AtomicBool;
-    pub(crate) type AtomicU64 = std::sync::atomic::AtomicU64;
-    pub(crate) type Mutex<T> = parking_lot::Mutex<T>;
-    pub(crate) type MutexGuard<'a, T> = parking_lot::MutexGuard<'a, T>;
+    pub(crate) use std::sync::atomic::{AtomicBool, AtomicU64};
+
+    pub(crate) use parking_lot::{Mutex, MutexGuard};
 
     #[derive(Debug, Default)]
     pub(crate) struct Condvar(parking_lot::Condvar);
@@ -37,9 +36,8 @@ mod imp {
 
 #[cfg(loom)]
 mod imp {
-    pub(crate) type AtomicBool = loom::sync::atomic::AtomicBool;
-    pub(crate) type AtomicU64 = loom::sync::atomic::AtomicU64;
-    pub(crate) type MutexGuard<'a, T> = loom::sync::MutexGuard<'a, T>;
+    pub(crate) use loom::sync::MutexGuard;
+    pub(crate) use loom::sync::atomic::{AtomicBool, AtomicU64};
 
     #[derive(Debug)]
     pub(crate) struct Mutex<T>(loom::sync::Mutex<T>);
@@ -83,6 +81,7 @@ mod imp {
 
 pub(crate) use imp::{AtomicBool, AtomicU64, Condvar, Mutex, MutexGuard};
 pub(crate) use std::sync::atomic::Ordering;
+pub(crate) use std::thread::{panicking, sleep};
 
 /// A cleaner thread's handle. Loom models call the steps directly instead.
 pub(crate) type JoinHandle = std::thread::JoinHandle<()>;
@@ -102,13 +101,4 @@ pub(crate) fn spawn_scoped<'scope>(
     f: impl FnOnce() + Send + 'scope,
 ) -> std::io::Result<()> {
     std::thread::Builder::new().name(name.to_owned()).spawn_scoped(scope, f).map(drop)
-}
-
-pub(crate) fn sleep(time: std::time::Duration) {
-    std::thread::sleep(time);
-}
-
-/// Returns whether the current thread is unwinding from a panic.
-pub(crate) fn panicking() -> bool {
-    std::thread::panicking()
 }

@@ -8,35 +8,16 @@
 
 #[cfg(not(loom))]
 mod imp {
-    pub(crate) type Mutex<T> = parking_lot::Mutex<T>;
-    pub(crate) type MutexGuard<'a, T> = parking_lot::MutexGuard<'a, T>;
-    pub(crate) type RwLock<T> = parking_lot::RwLock<T>;
-    pub(crate) type Condvar = parking_lot::Condvar;
-    pub(crate) type AtomicBool = std::sync::atomic::AtomicBool;
-    pub(crate) type AtomicU32 = std::sync::atomic::AtomicU32;
-    pub(crate) type AtomicU64 = std::sync::atomic::AtomicU64;
+    pub(crate) use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};
+    #[cfg(feature = "testing")]
+    pub(crate) use std::thread::sleep;
+    pub(crate) use std::thread::{Thread, current, park, yield_now};
 
-    pub(crate) type Thread = std::thread::Thread;
-
-    /// The calling thread.
-    pub(crate) fn current() -> Thread {
-        std::thread::current()
-    }
-
-    /// Blocks until the thread is unparked. May wake spuriously.
-    pub(crate) fn park() {
-        std::thread::park();
-    }
+    pub(crate) use parking_lot::{Condvar, Mutex, MutexGuard, RwLock};
 
     /// Returns the wall-clock time.
     pub(crate) fn now() -> std::time::SystemTime {
         std::time::SystemTime::now()
-    }
-
-    /// Blocks the calling thread for `time`.
-    #[cfg(feature = "testing")]
-    pub(crate) fn sleep(time: std::time::Duration) {
-        std::thread::sleep(time);
     }
 
     /// Runs `work` without the lock that `guard` holds, and takes it again.
@@ -46,11 +27,6 @@ mod imp {
         work: impl FnOnce() -> R,
     ) -> R {
         MutexGuard::unlocked(guard, work)
-    }
-
-    /// Yields to other threads.
-    pub(crate) fn yield_now() {
-        std::thread::yield_now();
     }
 
     /// Runs `job` on the lazily started background pool, or on the calling thread if no thread can be
@@ -97,21 +73,8 @@ pub(crate) fn repeat_write_back(job: impl FnMut() -> bool + Send + 'static) {
 mod imp {
     use std::ops::{Deref, DerefMut};
 
-    pub(crate) type AtomicBool = loom::sync::atomic::AtomicBool;
-    pub(crate) type AtomicU32 = loom::sync::atomic::AtomicU32;
-    pub(crate) type AtomicU64 = loom::sync::atomic::AtomicU64;
-
-    pub(crate) type Thread = loom::thread::Thread;
-
-    /// The calling thread.
-    pub(crate) fn current() -> Thread {
-        loom::thread::current()
-    }
-
-    /// Blocks until the thread is unparked. May wake spuriously.
-    pub(crate) fn park() {
-        loom::thread::park();
-    }
+    pub(crate) use loom::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};
+    pub(crate) use loom::thread::{Thread, current, park, yield_now};
 
     /// Returns a counter as the time, because loom has no clock.
     pub(crate) fn now() -> std::time::SystemTime {
@@ -136,11 +99,6 @@ mod imp {
         let result = work();
         *guard = mutex.lock();
         result
-    }
-
-    /// Yields to other threads.
-    pub(crate) fn yield_now() {
-        loom::thread::yield_now();
     }
 
     /// Runs `job` on a thread of its own.

@@ -2,64 +2,18 @@
 
 #[cfg(not(loom))]
 mod imp {
-    pub(crate) type AtomicBool = std::sync::atomic::AtomicBool;
-    pub(crate) type AtomicI64 = std::sync::atomic::AtomicI64;
-    pub(crate) type AtomicU64 = std::sync::atomic::AtomicU64;
-    pub(crate) type AtomicUsize = std::sync::atomic::AtomicUsize;
-    pub(crate) type Mutex<T> = parking_lot::Mutex<T>;
-    pub(crate) type MutexGuard<'a, T> = parking_lot::MutexGuard<'a, T>;
-    pub(crate) type RwLock<T> = parking_lot::RwLock<T>;
-    pub(crate) type Thread = std::thread::Thread;
-    pub(crate) type ThreadId = std::thread::ThreadId;
+    pub(crate) use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize};
+    pub(crate) use std::thread::{Thread, ThreadId, current, park, park_timeout, yield_now};
+    pub(crate) use std::time::Instant as Moment;
 
-    /// The calling thread.
-    pub(crate) fn current() -> Thread {
-        std::thread::current()
-    }
-
-    /// Blocks until the thread is unparked. May wake spuriously.
-    pub(crate) fn park() {
-        std::thread::park();
-    }
-
-    /// Yields to other threads.
-    pub(crate) fn yield_now() {
-        std::thread::yield_now();
-    }
-
-    /// Parks the thread for at most about `time`.
-    pub(crate) fn park_timeout(time: std::time::Duration) {
-        std::thread::park_timeout(time);
-    }
-
-    pub(crate) type Moment = std::time::Instant;
+    pub(crate) use parking_lot::{Mutex, MutexGuard, RwLock};
 }
 
 #[cfg(loom)]
 mod imp {
-    pub(crate) type AtomicBool = loom::sync::atomic::AtomicBool;
-    pub(crate) type AtomicI64 = loom::sync::atomic::AtomicI64;
-    pub(crate) type AtomicU64 = loom::sync::atomic::AtomicU64;
-    pub(crate) type AtomicUsize = loom::sync::atomic::AtomicUsize;
-
-    pub(crate) type MutexGuard<'a, T> = loom::sync::MutexGuard<'a, T>;
-    pub(crate) type Thread = loom::thread::Thread;
-    pub(crate) type ThreadId = loom::thread::ThreadId;
-
-    /// The calling thread.
-    pub(crate) fn current() -> Thread {
-        loom::thread::current()
-    }
-
-    /// Blocks until the thread is unparked. May wake spuriously.
-    pub(crate) fn park() {
-        loom::thread::park();
-    }
-
-    /// Yields to other threads.
-    pub(crate) fn yield_now() {
-        loom::thread::yield_now();
-    }
+    pub(crate) use loom::sync::MutexGuard;
+    pub(crate) use loom::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize};
+    pub(crate) use loom::thread::{Thread, ThreadId, current, park, yield_now};
 
     /// Yields, as if the timeout expired immediately.
     pub(crate) fn park_timeout(_time: std::time::Duration) {
@@ -127,11 +81,9 @@ mod imp {
 
 /// The channel to the scheduler thread. Loom models never start that thread, so there is no loom version.
 pub(crate) use crossbeam_channel::{RecvTimeoutError, Sender, unbounded};
-pub(crate) use imp::{
-    AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Moment, Mutex, MutexGuard, RwLock, Thread, ThreadId,
-    current, park, park_timeout, yield_now,
-};
+pub(crate) use imp::*;
 pub(crate) use std::sync::atomic::Ordering;
+pub(crate) use std::thread::panicking;
 /// A mutex for a static cache. Loom cannot reset statics, so there is no loom version.
 pub(crate) type StaticMutex<T> = parking_lot::Mutex<T>;
 /// A handle to a background thread. Not used by loom models.
@@ -164,9 +116,4 @@ pub(crate) fn for_each<T: Sync>(threads: usize, items: &[T], work: impl Fn(&T) +
 /// Whether the caller runs on this thread.
 pub(crate) fn is_current(thread: &JoinHandle) -> bool {
     thread.thread().id() == std::thread::current().id()
-}
-
-/// Returns whether the calling thread is unwinding.
-pub(crate) fn panicking() -> bool {
-    std::thread::panicking()
 }

@@ -2,16 +2,14 @@
 
 #[cfg(not(loom))]
 mod imp {
-    pub(crate) type AtomicBool = std::sync::atomic::AtomicBool;
-    pub(crate) type AtomicU64 = std::sync::atomic::AtomicU64;
-    pub(crate) type Mutex<T> = parking_lot::Mutex<T>;
-    pub(crate) type RwLock<T> = parking_lot::RwLock<T>;
+    pub(crate) use std::sync::atomic::{AtomicBool, AtomicU64};
+
+    pub(crate) use parking_lot::{Mutex, RwLock};
 }
 
 #[cfg(loom)]
 mod imp {
-    pub(crate) type AtomicBool = loom::sync::atomic::AtomicBool;
-    pub(crate) type AtomicU64 = loom::sync::atomic::AtomicU64;
+    pub(crate) use loom::sync::atomic::{AtomicBool, AtomicU64};
 
     #[derive(Debug)]
     pub(crate) struct Mutex<T>(loom::sync::Mutex<T>);
