@@ -71,7 +71,7 @@ impl Archive {
 
 impl Pusher {
     /// Lets the directory replace archived records that it lacks or has different records for, and lets a broker's
-    /// directory take over from another one with the same topics. Default: `false`.
+    /// directory take over from another one with the same topics. An archive whose source had no id then accepts any store. Default: `false`.
     #[must_use]
     pub fn force(mut self, force: bool) -> Pusher {
         self.writer.force = force;

@@ -298,3 +298,18 @@ fn invalid_urls_are_refused_without_showing_secrets() {
         assert!(matches!(&error, Error::InvalidInput(text) if !text.contains("secret")), "{url}: {error}");
     }
 }
+
+#[test]
+fn a_source_without_an_id_is_replaced_only_by_force() {
+    let fixture = Fixture::new();
+    for count in [5, 2] {
+        let _ = fs::remove_dir_all(fixture.path("data"));
+        fill(&partition(&fixture.plain(), "events"), count);
+        fs::remove_file(fixture.path("data/kseg-store-id")).unwrap();
+        assert_eq!(fixture.archive.push(fixture.path("data")).is_ok(), count == 5);
+    }
+    fixture.archive.pusher(fixture.path("data")).unwrap().force(true).push(|_| {}).unwrap();
+    let topics = fixture.archive.contents().unwrap().topics;
+    let ends: Vec<_> = topics.iter().map(|topic| (topic.in_source, topic.partitions[0].end_offset)).collect();
+    assert_eq!(ends, [(false, 5), (true, 2)]);
+}

@@ -10,6 +10,7 @@ use tracing::info;
 
 use crate::error::{Error, PolicyReason, Result};
 use crate::partition::background::Deferred;
+use crate::partition::offloaded::Offloaded;
 use crate::partition::retention::policy::{KeepReason, RetentionLimit, SegmentFacts, plan_retention};
 use crate::partition::{Inner, Log, Writer};
 use crate::sync::Ordering;
@@ -32,6 +33,7 @@ impl Log {
     /// The size and time limits apply only if `cleanup.policy` includes `delete`. Only a prefix of the log is
     /// deleted, and never a segment with records at or above the high watermark. If every segment qualifies,
     /// the log rolls first. A tiered topic loses nothing, because only its broker knows which segments are uploaded.
+    /// The limits also do not apply to a store's partition that has segments in an archive.
     ///
     /// The log start offset is raised before segments are removed. Files are renamed immediately and deleted
     /// after `file.delete.delay.ms`. Regions from earlier reads stay readable.
@@ -68,7 +70,14 @@ impl Log {
             }
             let log_start = self.inner.marks().log_start;
             self.inner.retain(writer, deferred, RetentionLimit::StartOffset(log_start), &mut done)?;
-            if apply_limits && config.cleanup_policy.delete {
+            // Only its store knows which segments of an offloaded partition are archived.
+            let marker = self.inner.dir.join(Offloaded::FILE_NAME);
+            let has_limit = config.retention_ms >= 0 || config.retention_bytes >= 0;
+            if apply_limits
+                && config.cleanup_policy.delete
+                && has_limit
+                && self.inner.backend.names().stat(&marker)?.is_none()
+            {
                 let total = self.inner.segments().size();
                 self.inner.retain(
                     writer,

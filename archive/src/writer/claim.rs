@@ -1,0 +1,86 @@
+//! Deciding whether a directory may write to an archive.
+
+use std::collections::BTreeMap;
+
+use kseg_store::archive_parts::{Cut, POSITIONS_TOPIC, Source};
+
+use super::partition::Local;
+use super::{Mode, Writer, retry};
+use crate::Result;
+use crate::manifest::{Manifest, Origin, folder, topic_key};
+
+impl Writer {
+    /// Checks that the directory may write to the archive, and creates an archive that does not exist.
+    pub(crate) fn claim(&mut self, source: &mut dyn Source) -> Result<()> {
+        self.head.refresh()?;
+        retry(|| {
+            let cut = source.cut()?;
+            let manifest = self.take_over(source, &cut)?;
+            for (partition, span) in &cut.partitions {
+                let key = topic_key(&partition.topic, cut.topics[&partition.topic].id);
+                if partition.topic != POSITIONS_TOPIC {
+                    let local =
+                        Local::list(source, &cut, partition, span, folder(&key, partition.partition))?;
+                    let mut archived =
+                        manifest.partition(&key, partition.partition).cloned().unwrap_or_default();
+                    self.compare(&local, &mut archived)?;
+                }
+            }
+            Ok(())
+        })?;
+        self.head.check_conditional()?;
+        self.is_claimed = true;
+        self.staged = self.manifest().map(|current| current.staged.clone()).unwrap_or_default();
+        Ok(())
+    }
+
+    /// Returns the current manifest with the directory as its origin. Fails if it belongs to another directory.
+    pub(super) fn take_over(&mut self, source: &dyn Source, cut: &Cut) -> Result<Manifest> {
+        let (broker, attached) = (self.mode == Mode::Broker, self.mode == Mode::Attached);
+        let id = source.ensure_id()?;
+        let Some(current) = self.head.current.clone() else {
+            // The first manifest precedes all other objects, so objects without a manifest show that it was lost.
+            let first = Manifest { origin: Origin { id, broker, attached }, ..Manifest::default() };
+            if cut
+                .partitions
+                .values()
+                .all(|span| span.offloaded.as_ref().is_none_or(|one| one.start >= span.start))
+            {
+                self.head.commit(first.clone())?;
+            }
+            return Ok(first);
+        };
+        let old = &current.origin;
+        let shares_topic =
+            cut.topics.iter().any(|(name, topic)| current.topics.contains_key(&topic_key(name, topic.id)));
+        // All brokers of a cluster share topics, but only copies of a store do.
+        let is_same = match (&old.id, &id) {
+            (Some(old), Some(new)) if old == new => true,
+            (None, _) if current.topics.is_empty() => return Ok(with_origin(&current, id, self.mode)),
+            (Some(_), Some(_)) if broker => shares_topic && self.force,
+            // A directory that only tools have written has no id. The archive keeps its earlier topics.
+            (None, _) => shares_topic || self.force,
+            _ => shares_topic,
+        };
+        let refused = |reason| Err(self.head.bucket.location.refused(reason));
+        if !is_same || old.broker != broker {
+            return refused(format!(
+                "the archive belongs to another directory than {}; restore it, or use another prefix",
+                source.path().display()
+            ));
+        }
+        if old.attached && !attached && source.backend().names().is_locked(&source.path().join(".lock")) {
+            return refused(format!(
+                "{} is open, and uploads to this archive itself",
+                source.path().display()
+            ));
+        }
+        Ok(with_origin(&current, id, self.mode))
+    }
+}
+
+fn with_origin(manifest: &Manifest, id: Option<String>, mode: Mode) -> Manifest {
+    let id = id.or_else(|| manifest.origin.id.clone());
+    let origin = Origin { id, broker: mode == Mode::Broker, attached: mode == Mode::Attached };
+    Manifest { origin, staged: BTreeMap::new(), ..manifest.clone() }
+}
