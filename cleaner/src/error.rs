@@ -1,6 +1,5 @@
 //! Compaction errors.
 
-use std::fmt;
 use std::path::{Path, PathBuf};
 
 use kseg_format::{DecodeError, FilterError, Offset};
@@ -11,17 +10,24 @@ use kseg_log::TopicPartition;
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
 /// A compaction error.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
     /// A log operation failed. See [`Log::replace_segments`](kseg_log::Log::replace_segments) for the state
     /// after a failed swap.
-    Log(kseg_log::Error),
+    #[error(transparent)]
+    Log(#[from] kseg_log::Error),
     /// A segment operation failed.
+    #[error(transparent)]
     Segment(kseg_segment::Error),
     /// A call to the operating system failed.
-    Io(IoError),
+    #[error(transparent)]
+    Io(#[from] IoError),
     /// A batch is malformed, fails its checksum or needs a disabled codec. None of its records were copied.
+    #[error(
+        "{path}: {} batch at position {position}: {source}",
+        if matches!(source, DecodeError::CodecDisabled { .. }) { "cannot read the" } else { "corrupt" }
+    )]
     Corrupt {
         /// The `.log` file.
         path: PathBuf,
@@ -31,6 +37,7 @@ pub enum Error {
         source: DecodeError,
     },
     /// The retained records of a batch could not be encoded as a new batch.
+    #[error("{path}: cannot rebuild the batch at position {position}: {source}")]
     Rebuild {
         /// The `.log` file.
         path: PathBuf,
@@ -40,19 +47,23 @@ pub enum Error {
         source: FilterError,
     },
     /// Cleaning of this log was aborted on request.
+    #[error("{partition}: cleaning was aborted")]
     Aborted {
         /// The partition.
         partition: TopicPartition,
     },
     /// The cleaner is shutting down.
+    #[error("the cleaner is shutting down")]
     ShuttingDown,
     /// A round's reader or writer thread panicked. Completed segment swaps remain, and the rest of the log is
     /// unchanged.
+    #[error("a cleaner thread exited unexpectedly while {work}")]
     Thread {
         /// The thread's task, such as `writing`.
         work: &'static str,
     },
     /// The requested dirty range ends before it starts.
+    #[error("invalid dirty range: start offset {first_dirty} is above end offset {end}")]
     Range {
         /// The start of the range.
         first_dirty: Offset,
@@ -60,6 +71,7 @@ pub enum Error {
         end: Offset,
     },
     /// An option has an invalid value.
+    #[error("{name}: expected {expected}, found {found}")]
     Config {
         /// The name of the option.
         name: &'static str,
@@ -69,11 +81,13 @@ pub enum Error {
         found: String,
     },
     /// Cleaning of this log panicked, which indicates a bug. The panic message was printed to standard error.
+    #[error("{partition}: the cleaner panicked")]
     Panicked {
         /// The partition.
         partition: TopicPartition,
     },
     /// The partition's cleaning state does not allow the operation.
+    #[error("{partition}: invalid cleaning state: expected {expected}, found {found}")]
     State {
         /// The partition.
         partition: TopicPartition,
@@ -127,57 +141,6 @@ impl Error {
     }
 }
 
-impl fmt::Display for Error {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Error::Log(source) => source.fmt(f),
-            Error::Segment(source) => source.fmt(f),
-            Error::Io(source) => source.fmt(f),
-            Error::Corrupt { path, position, source: source @ DecodeError::CodecDisabled { .. } } => {
-                write!(f, "{}: cannot read the batch at position {position}: {source}", path.display())
-            }
-            Error::Corrupt { path, position, source } => {
-                write!(f, "{}: corrupt batch at position {position}: {source}", path.display())
-            }
-            Error::Rebuild { path, position, source } => {
-                write!(f, "{}: cannot rebuild the batch at position {position}: {source}", path.display())
-            }
-            Error::Aborted { partition } => write!(f, "{partition}: cleaning was aborted"),
-            Error::ShuttingDown => f.write_str("the cleaner is shutting down"),
-            Error::Thread { work } => write!(f, "a cleaner thread exited unexpectedly while {work}"),
-            Error::Range { first_dirty, end } => {
-                write!(f, "invalid dirty range: start offset {first_dirty} is above end offset {end}")
-            }
-            Error::Config { name, expected, found } => {
-                write!(f, "{name}: expected {expected}, found {found}")
-            }
-            Error::Panicked { partition } => write!(f, "{partition}: the cleaner panicked"),
-            Error::State { partition, expected, found } => {
-                write!(f, "{partition}: invalid cleaning state: expected {expected}, found {found}")
-            }
-        }
-    }
-}
-
-impl std::error::Error for Error {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        match self {
-            Error::Log(source) => source.source(),
-            Error::Segment(source) => source.source(),
-            Error::Io(source) => source.source(),
-            Error::Corrupt { source, .. } => Some(source),
-            Error::Rebuild { source, .. } => Some(source),
-            _ => None,
-        }
-    }
-}
-
-impl From<kseg_log::Error> for Error {
-    fn from(source: kseg_log::Error) -> Error {
-        Error::Log(source)
-    }
-}
-
 impl From<kseg_segment::Error> for Error {
     fn from(source: kseg_segment::Error) -> Error {
         match source {
@@ -186,11 +149,5 @@ impl From<kseg_segment::Error> for Error {
             }
             other => Error::Segment(other),
         }
-    }
-}
-
-impl From<IoError> for Error {
-    fn from(source: IoError) -> Error {
-        Error::Io(source)
     }
 }

@@ -63,20 +63,13 @@ const GROWTH: usize = 4;
 const RESERVE_ALL_ABOVE_BYTES: usize = 1 << 20;
 
 /// The error returned when an [`OffsetMap`] has no free slot.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("the offset map is full: all {slots} slots are in use")]
 #[allow(clippy::exhaustive_structs, reason = "the capacity fully describes the error")]
 pub struct MapFull {
     /// The capacity of the map.
     pub slots: usize,
 }
-
-impl fmt::Display for MapFull {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "the offset map is full: all {} slots are in use", self.slots)
-    }
-}
-
-impl std::error::Error for MapFull {}
 
 impl OffsetMap {
     /// Creates a map that uses at most `budget` bytes. Memory is allocated as the map fills.

@@ -5,7 +5,6 @@ mod config;
 mod producer;
 mod topic;
 
-use std::fmt;
 use std::path::PathBuf;
 
 use kseg_format::{
@@ -22,12 +21,14 @@ pub use self::topic::{CLUSTER_METADATA_TOPIC, DirNameError, TopicNameError, Topi
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
 /// An error from a log or a data directory.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
     /// An I/O operation failed. The inner error names the operation, file and position.
-    Io(IoError),
+    #[error(transparent)]
+    Io(#[from] IoError),
     /// A segment of the log reported an error.
+    #[error("{source}")]
     Segment {
         /// The partition's directory.
         dir: PathBuf,
@@ -35,6 +36,7 @@ pub enum Error {
         source: kseg_segment::Error,
     },
     /// The bytes passed to an append are not valid record batches. Nothing was written.
+    #[error("{dir}: append rejected: batch at byte {position}: {source}")]
     Decode {
         /// The partition's directory.
         dir: PathBuf,
@@ -44,6 +46,7 @@ pub enum Error {
         source: DecodeError,
     },
     /// A leader append failed record validation. Nothing was written.
+    #[error("{dir}: append rejected: {source}")]
     Validation {
         /// The partition's directory.
         dir: PathBuf,
@@ -51,6 +54,7 @@ pub enum Error {
         source: ValidationError,
     },
     /// A batch is not valid for the origin of the append, such as a client. Nothing was written.
+    #[error("{dir}: append rejected: expected {expected}, found {found}")]
     InvalidRecord {
         /// The partition's directory.
         dir: PathBuf,
@@ -60,6 +64,7 @@ pub enum Error {
         found: String,
     },
     /// A batch is larger than `max.message.bytes`. Nothing was written.
+    #[error("{dir}: append rejected: a batch of {size} bytes exceeds max.message.bytes = {limit}")]
     RecordTooLarge {
         /// The partition's directory.
         dir: PathBuf,
@@ -69,6 +74,7 @@ pub enum Error {
         limit: i32,
     },
     /// The batches of one append are larger than `segment.bytes`. Nothing was written.
+    #[error("{dir}: append rejected: the total size of {size} bytes exceeds segment.bytes = {limit}")]
     RecordSetTooLarge {
         /// The partition's directory.
         dir: PathBuf,
@@ -78,6 +84,9 @@ pub enum Error {
         limit: u64,
     },
     /// The offsets in an append do not increase from batch to batch. Nothing was written.
+    #[error(
+        "{dir}: append rejected: batch at byte {position}: last offset {last_offset} must be greater than the previous batch's last offset"
+    )]
     OffsetsOutOfOrder {
         /// The partition's directory.
         dir: PathBuf,
@@ -87,6 +96,7 @@ pub enum Error {
         last_offset: Offset,
     },
     /// The offsets in an append start below the log end offset. Nothing was written.
+    #[error("{dir}: append rejected: offsets {first} to {last} start below the log end offset {log_end}")]
     UnexpectedAppendOffset {
         /// The partition's directory.
         dir: PathBuf,
@@ -98,6 +108,7 @@ pub enum Error {
         log_end: Offset,
     },
     /// A batch failed its producer's sequence, epoch or transaction check. Nothing was written.
+    #[error("{dir}: append rejected: {source}")]
     Producer {
         /// The partition's directory.
         dir: PathBuf,
@@ -105,6 +116,7 @@ pub enum Error {
         source: ProducerStateError,
     },
     /// An offset is outside the valid range.
+    #[error("{dir}: offset {offset} is out of range: expected {log_start} to {log_end}")]
     OffsetOutOfRange {
         /// The partition's directory.
         dir: PathBuf,
@@ -116,6 +128,7 @@ pub enum Error {
         log_end: Offset,
     },
     /// This topic does not allow deleting records by offset.
+    #[error("{dir}: {}", reason.message())]
     Policy {
         /// The partition's directory.
         dir: PathBuf,
@@ -123,6 +136,9 @@ pub enum Error {
         reason: PolicyReason,
     },
     /// A roll failed because the new base offset is already in use or is below the active segment.
+    #[error(
+        "{dir}: cannot start a segment at offset {base}: it must be above the active segment's base offset {active}"
+    )]
     Roll {
         /// The partition's directory.
         dir: PathBuf,
@@ -132,6 +148,7 @@ pub enum Error {
         active: Offset,
     },
     /// The log is read-only because an earlier write or sync failed. Reopen it to recover.
+    #[error("{dir}: the log is read-only because a write or sync failed ({cause}); reopen it to recover")]
     Fenced {
         /// The partition's directory.
         dir: PathBuf,
@@ -140,6 +157,7 @@ pub enum Error {
     },
     /// Durability cannot be confirmed because a flush failed, the records were truncated, or the log was
     /// abandoned.
+    #[error("{dir}: records below offset {end} are not known to be durable: {cause}")]
     NotDurable {
         /// The partition's directory.
         dir: PathBuf,
@@ -149,11 +167,15 @@ pub enum Error {
         cause: String,
     },
     /// The log has been closed.
+    #[error("{dir}: the log is closed")]
     Closed {
         /// The partition's directory.
         dir: PathBuf,
     },
     /// A segment was truncated or replaced while its replacement was being written.
+    #[error(
+        "{dir}: the segment at offset {base} was truncated or replaced while its replacement was being written"
+    )]
     Replaced {
         /// The partition's directory.
         dir: PathBuf,
@@ -161,13 +183,16 @@ pub enum Error {
         base: Offset,
     },
     /// An argument is invalid.
+    #[error("{what}")]
     InvalidArgument {
         /// A description of the problem.
         what: String,
     },
     /// A configuration is invalid.
-    Config(ConfigError),
+    #[error("{0}")]
+    Config(#[from] ConfigError),
     /// A directory name is not a valid partition directory name.
+    #[error("{dir}: {source}")]
     DirName {
         /// The directory.
         dir: PathBuf,
@@ -175,6 +200,7 @@ pub enum Error {
         source: DirNameError,
     },
     /// A path is missing or is not a directory.
+    #[error("{path}: expected a directory, found {found}")]
     NotADirectory {
         /// The path.
         path: PathBuf,
@@ -182,11 +208,13 @@ pub enum Error {
         found: &'static str,
     },
     /// A partition directory was passed instead of a data directory. Nothing was changed.
+    #[error("{path}: expected a data directory, found a partition directory; use its parent")]
     PartitionFolder {
         /// The path.
         path: PathBuf,
     },
     /// A topic name is invalid.
+    #[error("{source}")]
     TopicName {
         /// The invalid name.
         topic: String,
@@ -194,8 +222,10 @@ pub enum Error {
         source: TopicNameError,
     },
     /// A checkpoint file is malformed.
-    Checkpoint(CheckpointError),
+    #[error("{0}")]
+    Checkpoint(#[source] CheckpointError),
     /// A metadata file such as `partition.metadata` or `meta.properties` is malformed.
+    #[error("{path}: {source}")]
     SmallFile {
         /// The file.
         path: PathBuf,
@@ -203,6 +233,7 @@ pub enum Error {
         source: SmallFileError,
     },
     /// `kseg-topics.json` or `kseg-config.json` is invalid.
+    #[error("{path}: {what}")]
     Topics {
         /// The file.
         path: PathBuf,
@@ -210,6 +241,7 @@ pub enum Error {
         what: String,
     },
     /// A request to create, alter or delete a topic was rejected. Nothing was changed.
+    #[error("topic {topic}: {problem}")]
     Topic {
         /// The topic.
         topic: String,
@@ -217,6 +249,7 @@ pub enum Error {
         problem: TopicProblem,
     },
     /// A partition's directory belongs to another topic of the same name.
+    #[error("{dir}: topic id mismatch in partition.metadata: expected {expected}, found {found}")]
     TopicId {
         /// The partition's directory.
         dir: PathBuf,
@@ -226,6 +259,11 @@ pub enum Error {
         found: Uuid,
     },
     /// Two directories hold the same partition.
+    #[error(
+        "{partition}: the partition exists in both {} and {}; remove one copy manually",
+        dirs[0].display(),
+        dirs[1].display()
+    )]
     Duplicate {
         /// The partition.
         partition: TopicPartition,
@@ -233,6 +271,7 @@ pub enum Error {
         dirs: [PathBuf; 2],
     },
     /// The data directory is offline after an I/O failure. Its logs are unavailable until it is reopened.
+    #[error("{dir}: the data directory is offline after an error: {cause}")]
     Offline {
         /// The data directory.
         dir: PathBuf,
@@ -240,21 +279,25 @@ pub enum Error {
         cause: String,
     },
     /// The data directory has been shut down.
+    #[error("{dir}: the data directory has been shut down: open it again")]
     ShutDown {
         /// The data directory.
         dir: PathBuf,
     },
     /// The log is already open in this process.
+    #[error("{dir}: the log is already open in this process")]
     AlreadyOpen {
         /// The partition's directory.
         dir: PathBuf,
     },
     /// The directory is locked by a broker, another process, or another handle in this process.
+    #[error("{path}: locked by this or another process: the data directory is in use")]
     Locked {
         /// The lock file.
         path: PathBuf,
     },
     /// Cluster metadata, a configuration file or a log's checkpoint file cannot be used.
+    #[error("{path}: {cause}")]
     Metadata {
         /// The file or directory.
         path: PathBuf,
@@ -263,6 +306,10 @@ pub enum Error {
     },
     /// Recovery found damage below the recovery point and did not truncate the log. See
     /// [`LogDir::protect_durable_records`](crate::LogDir::protect_durable_records).
+    #[error(
+        "{path}: durable records are corrupt at position {position} (offset {offset}); nothing was truncated; \
+         run `kseg repair` on the data directory to remove only the damaged batches"
+    )]
     DurableRecordsCorrupt {
         /// The `.log` file.
         path: PathBuf,
@@ -272,6 +319,9 @@ pub enum Error {
         offset: Offset,
     },
     /// Retention deleted records that a reader had not reached, or the log was truncated below its position.
+    #[error(
+        "{dir}: retention or truncation overtook the reader at offset {offset}; resume from offset {resume_from}"
+    )]
     Overtaken {
         /// The partition's directory.
         dir: PathBuf,
@@ -292,6 +342,23 @@ pub enum PolicyReason {
     InternalTopic,
     /// The topic uses tiered storage, and the change would orphan or delete its remote segments.
     Tiered,
+}
+
+impl PolicyReason {
+    fn message(self) -> &'static str {
+        match self {
+            PolicyReason::CompactOnly => {
+                "records cannot be deleted by offset: cleanup.policy is compact; it must include delete or be empty"
+            }
+            PolicyReason::InternalTopic => {
+                "records cannot be deleted by offset: this is a Kafka internal topic"
+            }
+            PolicyReason::Tiered => {
+                "cannot change the history of a topic in tiered storage; let the broker do it, \
+                 or provide the metadata log if the topic is not tiered"
+            }
+        }
+    }
 }
 
 impl Error {
@@ -346,178 +413,5 @@ impl Error {
             _ => return false,
         };
         matches!(io.verdict(), Verdict::Damaged | Verdict::Fenced)
-    }
-}
-
-impl fmt::Display for Error {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Error::Io(source) => source.fmt(f),
-            Error::Segment { source, .. } => source.fmt(f),
-            Error::Decode { dir, position, source } => {
-                write!(f, "{}: append rejected: batch at byte {position}: {source}", dir.display())
-            }
-            Error::Validation { dir, source } => write!(f, "{}: append rejected: {source}", dir.display()),
-            Error::InvalidRecord { dir, expected, found } => {
-                write!(f, "{}: append rejected: expected {expected}, found {found}", dir.display())
-            }
-            Error::RecordTooLarge { dir, size, limit } => write!(
-                f,
-                "{}: append rejected: a batch of {size} bytes exceeds max.message.bytes = {limit}",
-                dir.display()
-            ),
-            Error::RecordSetTooLarge { dir, size, limit } => write!(
-                f,
-                "{}: append rejected: the total size of {size} bytes exceeds segment.bytes = {limit}",
-                dir.display()
-            ),
-            Error::OffsetsOutOfOrder { dir, position, last_offset } => write!(
-                f,
-                "{}: append rejected: batch at byte {position}: last offset {last_offset} must be greater than the previous batch's last offset",
-                dir.display()
-            ),
-            Error::UnexpectedAppendOffset { dir, first, last, log_end } => write!(
-                f,
-                "{}: append rejected: offsets {first} to {last} start below the log end offset {log_end}",
-                dir.display()
-            ),
-            Error::Producer { dir, source } => write!(f, "{}: append rejected: {source}", dir.display()),
-            Error::OffsetOutOfRange { dir, offset, log_start, log_end } => {
-                write!(
-                    f,
-                    "{}: offset {offset} is out of range: expected {log_start} to {log_end}",
-                    dir.display()
-                )
-            }
-            Error::DurableRecordsCorrupt { path, position, offset } => write!(
-                f,
-                "{}: durable records are corrupt at position {position} (offset {offset}); nothing was truncated; \
-                 run `kseg repair` on the data directory to remove only the damaged batches",
-                path.display()
-            ),
-            Error::Overtaken { dir, offset, resume_from } => write!(
-                f,
-                "{}: retention or truncation overtook the reader at offset {offset}; resume from offset {resume_from}",
-                dir.display()
-            ),
-            Error::Policy { dir, reason } => {
-                let why = match reason {
-                    PolicyReason::CompactOnly => {
-                        "cleanup.policy is compact; it must include delete or be empty"
-                    }
-                    PolicyReason::InternalTopic => "this is a Kafka internal topic",
-                    PolicyReason::Tiered => {
-                        return write!(
-                            f,
-                            "{}: cannot change the history of a topic in tiered storage; let the broker do it, \
-                             or provide the metadata log if the topic is not tiered",
-                            dir.display()
-                        );
-                    }
-                };
-                write!(f, "{}: records cannot be deleted by offset: {why}", dir.display())
-            }
-            Error::Roll { dir, base, active } => write!(
-                f,
-                "{}: cannot start a segment at offset {base}: it must be above the active segment's base offset {active}",
-                dir.display()
-            ),
-            Error::Fenced { dir, cause } => write!(
-                f,
-                "{}: the log is read-only because a write or sync failed ({cause}); reopen it to recover",
-                dir.display()
-            ),
-            Error::NotDurable { dir, end, cause } => {
-                write!(
-                    f,
-                    "{}: records below offset {end} are not known to be durable: {cause}",
-                    dir.display()
-                )
-            }
-            Error::Closed { dir } => write!(f, "{}: the log is closed", dir.display()),
-            Error::Replaced { dir, base } => write!(
-                f,
-                "{}: the segment at offset {base} was truncated or replaced while its replacement was being written",
-                dir.display()
-            ),
-            Error::InvalidArgument { what } => f.write_str(what),
-            Error::Config(source) => source.fmt(f),
-            Error::DirName { dir, source } => write!(f, "{}: {source}", dir.display()),
-            Error::NotADirectory { path, found } => {
-                write!(f, "{}: expected a directory, found {found}", path.display())
-            }
-            Error::PartitionFolder { path } => {
-                write!(
-                    f,
-                    "{}: expected a data directory, found a partition directory; use its parent",
-                    path.display()
-                )
-            }
-            Error::TopicName { source, .. } => source.fmt(f),
-            Error::Checkpoint(source) => source.fmt(f),
-            Error::SmallFile { path, source } => write!(f, "{}: {source}", path.display()),
-            Error::Topics { path, what } => write!(f, "{}: {what}", path.display()),
-            Error::Topic { topic, problem } => write!(f, "topic {topic}: {problem}"),
-            Error::TopicId { dir, expected, found } => {
-                write!(
-                    f,
-                    "{}: topic id mismatch in partition.metadata: expected {expected}, found {found}",
-                    dir.display()
-                )
-            }
-            Error::Duplicate { partition, dirs: [one, other] } => write!(
-                f,
-                "{partition}: the partition exists in both {} and {}; remove one copy manually",
-                one.display(),
-                other.display()
-            ),
-            Error::Offline { dir, cause } => {
-                write!(f, "{}: the data directory is offline after an error: {cause}", dir.display())
-            }
-            Error::ShutDown { dir } => {
-                write!(f, "{}: the data directory has been shut down: open it again", dir.display())
-            }
-            Error::Metadata { path, cause } => write!(f, "{}: {cause}", path.display()),
-            Error::AlreadyOpen { dir } => {
-                write!(f, "{}: the log is already open in this process", dir.display())
-            }
-            Error::Locked { path } => {
-                write!(
-                    f,
-                    "{}: locked by this or another process: the data directory is in use",
-                    path.display()
-                )
-            }
-        }
-    }
-}
-
-impl std::error::Error for Error {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        match self {
-            Error::Io(source) => source.source(),
-            Error::Segment { source, .. } => Some(source),
-            Error::Decode { source, .. } => Some(source),
-            Error::Validation { source, .. } => Some(source),
-            Error::Producer { source, .. } => Some(source),
-            Error::Config(source) => Some(source),
-            Error::DirName { source, .. } => Some(source),
-            Error::TopicName { source, .. } => Some(source),
-            Error::Checkpoint(source) => Some(source),
-            Error::SmallFile { source, .. } => Some(source),
-            _ => None,
-        }
-    }
-}
-
-impl From<IoError> for Error {
-    fn from(source: IoError) -> Self {
-        Error::Io(source)
-    }
-}
-
-impl From<ConfigError> for Error {
-    fn from(source: ConfigError) -> Self {
-        Error::Config(source)
     }
 }

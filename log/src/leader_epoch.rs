@@ -6,8 +6,6 @@
 //!
 //! Source: Kafka `LeaderEpochFileCache`.
 
-use std::fmt;
-
 use kseg_format::{EpochEntry, LeaderEpoch, Offset};
 
 /// The end of a leader epoch, used to find where two replicas diverge.
@@ -210,7 +208,12 @@ impl LeaderEpochCache {
 }
 
 /// An error for a negative leader epoch or start offset.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "invalid leader epoch {} with start offset {}: neither may be negative",
+    epoch.get(),
+    start_offset.get()
+)]
 pub struct LeaderEpochError {
     /// The epoch.
     pub epoch: LeaderEpoch,
@@ -224,19 +227,6 @@ impl LeaderEpochError {
         "IllegalArgumentException"
     }
 }
-
-impl fmt::Display for LeaderEpochError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "invalid leader epoch {} with start offset {}: neither may be negative",
-            self.epoch.get(),
-            self.start_offset.get()
-        )
-    }
-}
-
-impl std::error::Error for LeaderEpochError {}
 
 #[cfg(test)]
 mod tests;

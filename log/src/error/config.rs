@@ -5,10 +5,11 @@ use std::fmt;
 /// An invalid configuration, with the key, the value and a hint for correcting it.
 ///
 /// Source: Kafka `ConfigException` and `InvalidConfigurationException`.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ConfigError {
     /// There is no such key. Remove it, or correct its spelling.
+    #[error("unknown configuration key {key} (given as {key}={value}): {allowed}")]
     UnknownKey {
         /// The key as given.
         key: String,
@@ -18,6 +19,7 @@ pub enum ConfigError {
         allowed: String,
     },
     /// The value is not of the key's type, or outside its range.
+    #[error("{key}={value} is invalid: expected {allowed}")]
     InvalidValue {
         /// The key.
         key: String,
@@ -27,6 +29,7 @@ pub enum ConfigError {
         allowed: String,
     },
     /// Two individually valid values conflict with each other.
+    #[error("{key}={value} is invalid: {allowed}")]
     Conflict {
         /// The rejected key.
         key: String,
@@ -73,21 +76,3 @@ impl ConfigError {
         self
     }
 }
-
-impl fmt::Display for ConfigError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            ConfigError::UnknownKey { key, value, allowed } => {
-                write!(f, "unknown configuration key {key} (given as {key}={value}): {allowed}")
-            }
-            ConfigError::InvalidValue { key, value, allowed } => {
-                write!(f, "{key}={value} is invalid: expected {allowed}")
-            }
-            ConfigError::Conflict { key, value, allowed } => {
-                write!(f, "{key}={value} is invalid: {allowed}")
-            }
-        }
-    }
-}
-
-impl std::error::Error for ConfigError {}

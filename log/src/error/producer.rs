@@ -1,17 +1,20 @@
 //! Errors from idempotence and transaction checks.
 
-use std::fmt;
-
 use kseg_format::{Offset, ProducerId};
 
 /// An error for a batch that conflicts with its producer's state. The whole append is rejected.
 ///
 /// Epochs and sequences are the raw values from the batch, where -1 means none.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ProducerStateError {
     /// The batch has a stale producer epoch, usually because another producer has taken over the id. Also
     /// returned for a transaction marker that must increase the epoch but does not.
+    #[error(
+        "producer {producer} at offset {offset}: epoch {epoch} is {} the current epoch {known}",
+        // An equal epoch is an error for a marker that must increase it.
+        if epoch < known { "below" } else { "not above" }
+    )]
     InvalidProducerEpoch {
         /// The producer id.
         producer: ProducerId,
@@ -23,6 +26,9 @@ pub enum ProducerStateError {
         known: i16,
     },
     /// The batch does not start with the next expected sequence number, so a batch is missing or repeated.
+    #[error(
+        "producer {producer} epoch {epoch} at offset {offset}: expected sequence {expected}, found {found}"
+    )]
     OutOfOrderSequence {
         /// The producer id.
         producer: ProducerId,
@@ -36,6 +42,10 @@ pub enum ProducerStateError {
         expected: i32,
     },
     /// A producer with an open transaction sent a non-transactional batch.
+    #[error(
+        "producer {producer} at offset {offset}: non-transactional batch inside the transaction that started at \
+         offset {transaction_start}"
+    )]
     InvalidTxnState {
         /// The producer id.
         producer: ProducerId,
@@ -45,6 +55,7 @@ pub enum ProducerStateError {
         transaction_start: Offset,
     },
     /// A batch starts a transaction that was never verified, or whose verification is no longer valid.
+    #[error("producer {producer} at offset {offset}: the batch starts a transaction that is not verified")]
     Unverified {
         /// The producer id.
         producer: ProducerId,
@@ -52,6 +63,10 @@ pub enum ProducerStateError {
         offset: Offset,
     },
     /// A transaction marker comes from a coordinator that has been replaced.
+    #[error(
+        "producer {producer} at offset {offset}: the marker's coordinator epoch {coordinator_epoch} is \
+         below the current coordinator epoch {known}"
+    )]
     TransactionCoordinatorFenced {
         /// The producer id.
         producer: ProducerId,
@@ -63,6 +78,7 @@ pub enum ProducerStateError {
         known: i32,
     },
     /// A coordinator appended a marker without a transaction version, which is needed to check its epoch.
+    #[error("producer {producer} at offset {offset}: a transaction version is required to append a marker")]
     MissingTransactionVersion {
         /// The producer id.
         producer: ProducerId,
@@ -70,6 +86,7 @@ pub enum ProducerStateError {
         offset: Offset,
     },
     /// The transaction being completed is not open.
+    #[error("producer {producer}: no open transaction starts at offset {first_offset}")]
     UnknownTransaction {
         /// The producer id.
         producer: ProducerId,
@@ -95,52 +112,3 @@ impl ProducerStateError {
         }
     }
 }
-
-impl fmt::Display for ProducerStateError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            ProducerStateError::InvalidProducerEpoch { producer, offset, epoch, known } => write!(
-                f,
-                "producer {producer} at offset {offset}: epoch {epoch} is {} the current epoch {known}",
-                // An equal epoch is an error for a marker that must increase it.
-                if epoch < known { "below" } else { "not above" }
-            ),
-            ProducerStateError::OutOfOrderSequence { producer, offset, epoch, found, expected } => write!(
-                f,
-                "producer {producer} epoch {epoch} at offset {offset}: expected sequence {expected}, found {found}"
-            ),
-            ProducerStateError::InvalidTxnState { producer, offset, transaction_start } => write!(
-                f,
-                "producer {producer} at offset {offset}: non-transactional batch inside the transaction that started at \
-                 offset {transaction_start}"
-            ),
-            ProducerStateError::Unverified { producer, offset } => {
-                write!(
-                    f,
-                    "producer {producer} at offset {offset}: the batch starts a transaction that is not verified"
-                )
-            }
-            ProducerStateError::TransactionCoordinatorFenced {
-                producer,
-                offset,
-                coordinator_epoch,
-                known,
-            } => write!(
-                f,
-                "producer {producer} at offset {offset}: the marker's coordinator epoch {coordinator_epoch} is \
-                 below the current coordinator epoch {known}"
-            ),
-            ProducerStateError::MissingTransactionVersion { producer, offset } => {
-                write!(
-                    f,
-                    "producer {producer} at offset {offset}: a transaction version is required to append a marker"
-                )
-            }
-            ProducerStateError::UnknownTransaction { producer, first_offset } => {
-                write!(f, "producer {producer}: no open transaction starts at offset {first_offset}")
-            }
-        }
-    }
-}
-
-impl std::error::Error for ProducerStateError {}

@@ -9,7 +9,8 @@ pub(crate) const TOPIC_LEN_MAX: usize = 249;
 pub const CLUSTER_METADATA_TOPIC: &str = "__cluster_metadata";
 
 /// An error for an invalid partition directory name.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{name:?} is not the name of a partition directory: {reason}")]
 #[non_exhaustive]
 pub struct DirNameError {
     /// The invalid name.
@@ -25,33 +26,32 @@ impl DirNameError {
     }
 }
 
-impl fmt::Display for DirNameError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:?} is not the name of a partition directory: {}", self.name, self.reason)
-    }
-}
-
-impl std::error::Error for DirNameError {}
-
 /// An error for an invalid topic name.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum TopicNameError {
     /// The name is empty.
+    #[error("a topic name must not be empty")]
     Empty,
     /// The name is `.` or `..`.
+    #[error("a topic name must not be {name:?}")]
     Dots {
         /// The name.
         name: String,
     },
     /// The name is [`CLUSTER_METADATA_TOPIC`], which is reserved.
+    #[error("{CLUSTER_METADATA_TOPIC} is reserved for the KRaft metadata log")]
     ClusterMetadata,
     /// The name is longer than 249 characters.
+    #[error("topic name is too long: {len} characters, the limit is {TOPIC_LEN_MAX}")]
     TooLong {
         /// The length of the name in characters.
         len: usize,
     },
     /// The name contains a character other than `a-z A-Z 0-9 . _ -`.
+    #[error(
+        "a topic name may only contain a-z, A-Z, 0-9, '.', '_' and '-': {name:?} has {found:?} at byte {at}"
+    )]
     Character {
         /// The name.
         name: String,
@@ -71,27 +71,6 @@ impl TopicNameError {
         }
     }
 }
-
-impl fmt::Display for TopicNameError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            TopicNameError::Empty => f.write_str("a topic name must not be empty"),
-            TopicNameError::Dots { name } => write!(f, "a topic name must not be {name:?}"),
-            TopicNameError::ClusterMetadata => {
-                write!(f, "{CLUSTER_METADATA_TOPIC} is reserved for the KRaft metadata log")
-            }
-            TopicNameError::TooLong { len } => {
-                write!(f, "topic name is too long: {len} characters, the limit is {TOPIC_LEN_MAX}")
-            }
-            TopicNameError::Character { name, at, found } => write!(
-                f,
-                "a topic name may only contain a-z, A-Z, 0-9, '.', '_' and '-': {name:?} has {found:?} at byte {at}"
-            ),
-        }
-    }
-}
-
-impl std::error::Error for TopicNameError {}
 
 /// The reason a request to create, alter or delete a topic was rejected.
 #[derive(Clone, Debug, PartialEq, Eq)]
