@@ -1,7 +1,7 @@
 //! `cargo xtask fuzz`: runs the targets in `fuzz/` with libFuzzer on the default toolchain.
 //!
 //! The build has coverage instrumentation, debug assertions and overflow checks, but no sanitizer. Failing inputs are saved
-//! in `fuzz/artifacts`, and the corpus in `format/fuzz/corpus`.
+//! in `fuzz/artifacts`, and the corpus in `fuzz/corpus`.
 
 use std::process::Command;
 
