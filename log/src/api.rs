@@ -2,11 +2,12 @@
 //!
 //! `config`, `runtime`, `verify` and `repair` are public under their own names.
 
-/// Options and results of appends.
-///
-/// [`BatchWriter`](crate::BatchWriter) appends single records. [`Log::append_as_leader`](crate::Log::append_as_leader)
-/// appends an encoded batch. A [`FlushHandle`] completes when the records are durable.
 pub mod append {
+    //! Options and results of appends.
+    //!
+    //! [`BatchWriter`](crate::BatchWriter) appends single records. [`Log::append_as_leader`](crate::Log::append_as_leader)
+    //! appends an encoded batch. A [`FlushHandle`] completes when the records are durable.
+
     pub use kseg_format::Origin;
 
     pub use crate::partition::append::AppendInfo;
@@ -14,15 +15,16 @@ pub mod append {
     pub use crate::partition::group_commit::FlushHandle;
 }
 
-/// Queries, results and errors of reads.
-///
-/// | Call | Result |
-/// |---|---|
-/// | [`Log::read`](crate::Log::read) | A [`Fetch`] with raw batches |
-/// | [`Log::offset_for_timestamp`](crate::Log::offset_for_timestamp) | A [`TimestampedOffset`] |
-/// | [`RecordReader::readable`](crate::RecordReader::readable) | A [`Readable`], which waits for new records |
-/// | [`LogReader::next_event`](crate::LogReader::next_event) | A [`ReadEvent`]: a batch or a [`ReadWarning`] |
 pub mod read {
+    //! Queries, results and errors of reads.
+    //!
+    //! | Call | Result |
+    //! |---|---|
+    //! | [`Log::read`](crate::Log::read) | A [`Fetch`] with raw batches |
+    //! | [`Log::offset_for_timestamp`](crate::Log::offset_for_timestamp) | A [`TimestampedOffset`] |
+    //! | [`RecordReader::readable`](crate::RecordReader::readable) | A [`Readable`], which waits for new records |
+    //! | [`LogReader::next_event`](crate::LogReader::next_event) | A [`ReadEvent`]: a batch or a [`ReadWarning`] |
+
     pub use kseg_format::AbortedTransaction;
     pub use kseg_segment::{FileRegion as Region, TimestampedOffset};
 
@@ -33,10 +35,11 @@ pub mod read {
     pub use crate::read_only::{ReadError, ReadEvent, ReadWarning};
 }
 
-/// Records, batches and their fields, re-exported from [`kseg_format`] and [`bytes`].
-///
-/// [`RecordBatchBuilder`] encodes a batch. [`Record`] borrows its data, and [`OwnedRecord`] owns it.
 pub mod record {
+    //! Records, batches and their fields, re-exported from [`kseg_format`] and [`bytes`].
+    //!
+    //! [`RecordBatchBuilder`] encodes a batch. [`Record`] borrows its data, and [`OwnedRecord`] owns it.
+
     pub use bytes::{Bytes, BytesMut};
     pub use kseg_format::{
         Batch, BatchHeader, BatchOptions, Codec, DecodeError, EncodeError, Header, Headers, LeaderEpoch,
@@ -45,10 +48,11 @@ pub mod record {
     };
 }
 
-/// Topics, partition names, loading and shutdown of data directories.
-///
-/// These types are used with [`LogDir`](crate::LogDir) and [`LogManager`](crate::LogManager).
 pub mod directory {
+    //! Topics, partition names, loading and shutdown of data directories.
+    //!
+    //! These types are used with [`LogDir`](crate::LogDir) and [`LogManager`](crate::LogManager).
+
     pub use kseg_format::{CheckpointError, SmallFileError, TopicPartition, Uuid};
 
     pub use crate::config::topics_file::Topic;
@@ -62,11 +66,12 @@ pub mod directory {
     };
 }
 
-/// Retention, and the interface for compaction.
-///
-/// [`Log::delete_old_segments`](crate::Log::delete_old_segments) applies retention, and [`plan_retention`] computes its
-/// effect without I/O. The `kseg-cleaner` crate implements [`Compaction`].
 pub mod cleanup {
+    //! Retention, and the interface for compaction.
+    //!
+    //! [`Log::delete_old_segments`](crate::Log::delete_old_segments) applies retention, and [`plan_retention`] computes its
+    //! effect without I/O. The `kseg-cleaner` crate implements [`Compaction`].
+
     pub use kseg_segment::{Finished, Replacement};
 
     pub use crate::dir::Compaction;
@@ -78,15 +83,16 @@ pub mod cleanup {
     pub use crate::partition::segment_swap::{LastRecord, SealedSegment};
 }
 
-/// Recovery reports, metrics and snapshots of a log's state.
-///
-/// | Call | Result |
-/// |---|---|
-/// | [`Log::load_report`](crate::Log::load_report) | A [`LoadReport`] of what recovery found and changed |
-/// | [`Log::state`](crate::Log::state) | A [`LogState`] with offsets, producers and segments |
-/// | [`Log::last_background_error`](crate::Log::last_background_error) | The latest [`BackgroundError`] |
-/// | [`LogDir::metrics`](crate::LogDir::metrics) | The [`Metrics`] of a directory and its logs |
 pub mod diagnostics {
+    //! Recovery reports, metrics and snapshots of a log's state.
+    //!
+    //! | Call | Result |
+    //! |---|---|
+    //! | [`Log::load_report`](crate::Log::load_report) | A [`LoadReport`] of what recovery found and changed |
+    //! | [`Log::state`](crate::Log::state) | A [`LogState`] with offsets, producers and segments |
+    //! | [`Log::last_background_error`](crate::Log::last_background_error) | The latest [`BackgroundError`] |
+    //! | [`LogDir::metrics`](crate::LogDir::metrics) | The [`Metrics`] of a directory and its logs |
+
     pub use kseg_segment::{Cut, CutReason};
 
     pub use crate::dir::{DirMetrics, LogMetrics, Metrics};
@@ -99,11 +105,12 @@ pub mod diagnostics {
     pub use crate::runtime::background_error::BackgroundError;
 }
 
-/// Leader epochs, producer state and transactions, for implementing a Kafka broker.
-///
-/// A [`Log`](crate::Log) maintains its own [`LeaderEpochCache`] and [`ProducerState`]. Use these two directly only to build
-/// another kind of log.
 pub mod broker {
+    //! Leader epochs, producer state and transactions, for implementing a Kafka broker.
+    //!
+    //! A [`Log`](crate::Log) maintains its own [`LeaderEpochCache`] and [`ProducerState`]. Use these two directly only to build
+    //! another kind of log.
+
     pub use kseg_format::{EpochEntry, SnapshotBatch, SnapshotEntry, SnapshotError};
 
     pub use crate::error::ProducerStateError;

@@ -21,8 +21,7 @@
 //! there, and records at or above it are never deleted by retention or compaction. Without replicas, advance
 //! it to the log end offset.
 //!
-//! Time comes from a [`Clock`](runtime::Clock) and background tasks run on a [`Scheduler`](runtime::Scheduler).
-//! The caller can replace both.
+//! Time comes from a [`Clock`] and background tasks run on a [`Scheduler`]. The caller can replace both.
 //!
 //! ```
 //! use kseg_log::append::Origin;

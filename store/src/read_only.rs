@@ -37,7 +37,7 @@ impl ReadOnlyStore {
                 path.display()
             )));
         }
-        let problem = match LogDir::look(&*backend, path)? {
+        let problem = match LogDir::inspect(&*backend, path)? {
             DirContents::DataDir | DirContents::Empty => return Ok(Self { path: path.to_owned(), backend }),
             DirContents::Missing => "the directory does not exist",
             DirContents::Partition => "this is a partition directory; open its parent",

@@ -4,7 +4,8 @@ use std::convert::Infallible;
 
 use kseg_cleaner::{LogFacts, Rules, Sections};
 use kseg_format::{Offset, Timestamp};
-use kseg_log::{Limit, LogConfig, ResolvedConfig, SegmentFacts, decide};
+use kseg_log::cleanup::{RetentionLimit, plan_retention};
+use kseg_log::{LogConfig, ResolvedConfig, SegmentFacts};
 
 use super::report::{Kind, Report, Severity, duration, quote};
 use super::survey::{Folder, Survey, size_of};
@@ -105,11 +106,13 @@ impl Cleanup<'_> {
             Ok::<_, Infallible>(SegmentFacts { base_offset, end_offset, size, last: false, time_ms })
         });
         let total = size_of(&all[..all.iter().take_while(|segment| segment.modified < self.settled).count()]);
-        let count = |limit| decide(facts.clone(), NO_LIMIT, limit).map_or(0, |decision| decision.count);
+        let count =
+            |limit| plan_retention(facts.clone(), NO_LIMIT, limit).map_or(0, |decision| decision.count);
         let (ms, bytes) = (config.retention_ms, config.retention_bytes);
-        let by_time = (count(Limit::Time { now_ms: self.settled, limit_ms: ms }), "retention.ms", ms);
+        let by_time =
+            (count(RetentionLimit::Time { now_ms: self.settled, limit_ms: ms }), "retention.ms", ms);
         let (count, key, limit) =
-            by_time.max((count(Limit::Size { total, limit: bytes }), "retention.bytes", bytes));
+            by_time.max((count(RetentionLimit::Size { total, limit: bytes }), "retention.bytes", bytes));
         if count == 0 {
             return;
         }

@@ -24,13 +24,15 @@ use crate::sync::{Mutex, park_timeout};
 const DAMAGE_RETRIES: u32 = 3;
 const DAMAGE_PAUSE: Duration = Duration::from_millis(10);
 
+/// # Opening read-only
 impl Log {
     /// Opens the log in `dir` for reading, positioned at the log start offset.
     ///
     /// The reader writes nothing, takes no lock and maps no file, so it is safe next to a running broker or another writer.
     ///
     /// ```
-    /// use kseg_log::{Log, ReadEvent};
+    /// use kseg_log::read::ReadEvent;
+    /// use kseg_log::Log;
     /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// # let (dir, backend) = (std::path::Path::new("/data/orders-0"), kseg_io_backends::open("memory")?);
     /// # let log = Log::open(dir, kseg_log::OpenOptions::new(backend.clone()))?;

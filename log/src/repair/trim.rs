@@ -14,7 +14,7 @@ use super::files::{Files, Scope, epochs_within};
 use super::plan::{Draft, Plan, StepKind, refuse};
 use crate::config::{ConfigResolver, ConfigSources};
 use crate::error::Result;
-use crate::partition::marks::Place;
+use crate::partition::marks::LogPosition;
 use crate::partition::offloaded::Offloaded;
 use crate::partition::offset_checkpoint::OffsetCheckpoint;
 use crate::partition::producer_tracking::observe;
@@ -289,7 +289,7 @@ fn first_open_transaction(files: &Files<'_>, bases: &[Offset]) -> Result<Option<
                 && let Ok(batch) = Batch::parse(walk.bytes(position, header.size())?)
             {
                 // An unreadable marker leaves its transaction open.
-                let _ = observe(&mut producers, &batch, Place { segment, position });
+                let _ = observe(&mut producers, &batch, LogPosition { segment, position });
             }
             Ok(())
         })?;
