@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_that_are_no_text_are_base64_and_null_is_null() {
+    fn binary_data_is_base64_and_null_is_preserved() {
         let mut out = Vec::new();
         Line::new(&mut out, "record")
             .number("offset", 7_i64)

@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_longer_than_a_chunk_are_whole() {
+    fn lines_longer_than_a_chunk_are_not_split() {
         let long = vec![b'x'; 3 * CHUNK + 7];
         let mut bytes = b"first\n".to_vec();
         bytes.extend_from_slice(&long);

@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn json_tells_null_from_empty_and_decodes_bytes() {
+    fn json_distinguishes_null_from_empty_and_decodes_bytes() {
         let line =
             br#"{"ts":5,"key":null,"value":{"enc":"base64","data":"/wA="},"headers":[["a","b"],["a",null]]}"#;
         let mut fields = Fields::default();
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn json_that_makes_no_record_is_refused() {
+    fn invalid_json_records_are_refused() {
         for line in [
             "",
             "[]",

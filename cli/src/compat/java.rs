@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn half_a_surrogate_is_one_replacement() {
+    fn a_lone_surrogate_becomes_one_replacement_character() {
         assert_eq!(utf8(b"a\xed\xa0\x80b\xed\xa0c\xedd"), "a\u{fffd}b\u{fffd}c\u{fffd}d");
         assert_eq!(utf8(b"\xed\xa0"), "\u{fffd}");
         assert_eq!(utf8(b"\xed\x9f\xbf"), "\u{d7ff}");

@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn items_without_text_count_in_the_middle_only() {
+    fn trailing_empty_list_items_are_dropped() {
         assert_eq!(run(&["--files", "a,,b,,"]).files, ["a", "", "b"]);
         assert_eq!(run(&["--files", ""]).files, [""]);
         assert!(run(&["--files", ",,"]).files.is_empty());
@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn a_number_is_read_when_it_is_needed() {
+    fn numbers_are_parsed_lazily() {
         let options = run(&["--files", "a", "--max-bytes", "many"]);
         assert!(options.max_bytes().is_err());
         assert_eq!(options.max_message_size().expect("default"), 5_242_880);

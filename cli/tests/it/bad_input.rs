@@ -21,25 +21,25 @@ fn partition(dir: &Path) -> Vec<std::path::PathBuf> {
 }
 
 #[test]
-fn a_folder_that_is_no_partition_is_refused() {
+fn a_path_that_is_not_a_partition_is_refused() {
     let dir = folder();
     fs::create_dir(dir.path().join("empty-0")).expect("folder");
     fs::write(dir.path().join("file-0"), b"").expect("file");
-    let told = bad(dir.path(), &["cat", "empty-0"], 1);
-    assert!(told.contains("empty-0: not a partition folder: it has no .log segment files"), "{told}");
-    let told = bad(dir.path(), &["cat", "file-0"], 1);
-    assert!(told.contains("file-0: not a partition folder: it is a file"), "{told}");
-    let told = bad(dir.path(), &["cat", "missing-0"], 1);
-    assert!(told.contains("missing-0: not a partition folder: it does not exist"), "{told}");
+    let stderr = bad(dir.path(), &["cat", "empty-0"], 1);
+    assert!(stderr.contains("empty-0: not a partition folder: it has no .log segment files"), "{stderr}");
+    let stderr = bad(dir.path(), &["cat", "file-0"], 1);
+    assert!(stderr.contains("file-0: not a partition folder: it is a file"), "{stderr}");
+    let stderr = bad(dir.path(), &["cat", "missing-0"], 1);
+    assert!(stderr.contains("missing-0: not a partition folder: it does not exist"), "{stderr}");
     for name in ["file-0", "file-0/t-0"] {
-        let told = bad(dir.path(), &["append", name], 1);
-        assert!(told.contains("file-0"), "{told}");
+        let stderr = bad(dir.path(), &["append", name], 1);
+        assert!(stderr.contains("file-0"), "{stderr}");
     }
     assert_eq!(fs::read(dir.path().join("file-0")).expect("file"), b"");
 }
 
 #[test]
-fn names_that_no_partition_can_have_are_refused_and_nothing_is_made() {
+fn invalid_partition_names_create_nothing() {
     let dir = folder();
     let long = format!("data/{}-0", "x".repeat(250));
     for name in [
@@ -56,16 +56,16 @@ fn names_that_no_partition_can_have_are_refused_and_nothing_is_made() {
         "data/t-0.0123-delete",
         &long,
     ] {
-        let told = bad(dir.path(), &["append", name], 1);
-        assert!(told.starts_with("kseg: ") && told.contains("the folder name must"), "{name}: {told}");
+        let stderr = bad(dir.path(), &["append", name], 1);
+        assert!(stderr.starts_with("kseg: ") && stderr.contains("the folder name must"), "{name}: {stderr}");
         assert!(!dir.path().join("data").exists(), "{name}");
     }
-    let told = bad(dir.path(), &["append", "data/a b-0"], 1);
-    assert!(told.contains("legal topic name"), "{told}");
+    let stderr = bad(dir.path(), &["append", "data/a b-0"], 1);
+    assert!(stderr.contains("legal topic name"), "{stderr}");
 }
 
 #[test]
-fn wrong_usage_is_exit_code_2() {
+fn usage_errors_exit_with_2() {
     let dir = folder();
     for args in [
         &["append"][..],
@@ -83,35 +83,45 @@ fn wrong_usage_is_exit_code_2() {
         &["dump"],
         &["frobnicate"],
     ] {
-        let told = bad(dir.path(), args, 2);
-        assert!(!told.is_empty(), "{args:?}");
+        let stderr = bad(dir.path(), args, 2);
+        assert!(!stderr.is_empty(), "{args:?}");
         assert!(!dir.path().join("t-0").exists(), "{args:?}");
     }
 }
 
 #[test]
-fn a_bad_line_is_named_and_the_lines_before_it_are_kept() {
+fn an_invalid_line_is_reported_and_earlier_lines_are_kept() {
     let dir = folder();
     let output =
         kseg_in(dir.path(), &["append", "t-0", "--format", "key-value"], b"a\tb\nc\td\nno tab\ne\tf\n");
-    let told = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert_eq!(output.status.code(), Some(1), "{told}");
-    assert!(told.contains("standard input: at line 3: missing tab between key and value"), "{told}");
-    assert!(told.contains("appended 2 records"), "{told}");
+    let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+    assert_eq!(output.status.code(), Some(1), "{stderr}");
+    assert!(stderr.contains("standard input: at line 3: missing tab between key and value"), "{stderr}");
+    assert!(stderr.contains("appended 2 records"), "{stderr}");
     assert_eq!(good(dir.path(), &["cat", "t-0", "--key"], b""), b"a\tb\nc\td\n");
-    let output =
-        kseg_in(dir.path(), &["append", "j-0", "--format", "json"], b"{\"value\":\"a\"}\n{\"value\":b}\n");
-    let told = String::from_utf8_lossy(&output.stderr).into_owned();
-    let expected = "at line 2: invalid JSON: expected value at column 10";
-    assert!(told.contains(expected), "{told}");
-    let told = bad(dir.path(), &["append", "t-0", "--input", "missing.txt"], 1);
-    assert!(told.contains("missing.txt: open: No such file"), "{told}");
-    let told = bad(dir.path(), &["append", "t-0", "--input", "."], 1);
-    assert!(told.contains("--input must be a file, not a directory"), "{told}");
 }
 
 #[test]
-fn a_record_larger_than_the_topic_takes_is_refused() {
+fn invalid_json_is_reported_with_its_line_and_column() {
+    let dir = folder();
+    let output =
+        kseg_in(dir.path(), &["append", "j-0", "--format", "json"], b"{\"value\":\"a\"}\n{\"value\":b}\n");
+    let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+    let expected = "at line 2: invalid JSON: expected value at column 10";
+    assert!(stderr.contains(expected), "{stderr}");
+}
+
+#[test]
+fn an_unreadable_input_file_is_reported() {
+    let dir = folder();
+    let stderr = bad(dir.path(), &["append", "t-0", "--input", "missing.txt"], 1);
+    assert!(stderr.contains("missing.txt: open: No such file"), "{stderr}");
+    let stderr = bad(dir.path(), &["append", "t-0", "--input", "."], 1);
+    assert!(stderr.contains("--input must be a file, not a directory"), "{stderr}");
+}
+
+#[test]
+fn a_record_above_max_message_bytes_is_refused() {
     let dir = folder();
     let input = [b"small\n".to_vec(), vec![b'x'; 3000], b"\n".to_vec()].concat();
     let output = kseg_in(dir.path(), &["append", "t-0", "--set", "max.message.bytes=1000"], &input);
@@ -120,7 +130,7 @@ fn a_record_larger_than_the_topic_takes_is_refused() {
 }
 
 #[test]
-fn ops_14_a_data_directory_that_is_open_elsewhere_is_refused_by_name() {
+fn a_locked_directory_refuses_writers_but_not_readers() {
     let dir = folder();
     let mut holder = command()
         .args(["append", "t-0"])
@@ -132,8 +142,8 @@ fn ops_14_a_data_directory_that_is_open_elsewhere_is_refused_by_name() {
     while !dir.path().join("t-0/00000000000000000000.log").exists() {
         std::thread::yield_now();
     }
-    let told = bad(dir.path(), &["append", "t-0"], 1);
-    assert!(told.contains(".lock"), "{told}");
+    let stderr = bad(dir.path(), &["append", "t-0"], 1);
+    assert!(stderr.contains(".lock"), "{stderr}");
     // Reading needs no lock.
     assert_eq!(good(dir.path(), &["cat", "t-0"], b""), b"");
     holder.kill().expect("killed");
@@ -146,12 +156,12 @@ fn ops_14_a_data_directory_that_is_open_elsewhere_is_refused_by_name() {
 fn an_offset_outside_the_log_is_refused() {
     let dir = folder();
     good(dir.path(), &["append", "t-0"], b"a\nb\n");
-    let told = bad(dir.path(), &["cat", "t-0", "--offset", "3"], 1);
-    assert!(told.contains("offset 3 is outside the log's range 0 to 2"), "{told}");
+    let stderr = bad(dir.path(), &["cat", "t-0", "--offset", "3"], 1);
+    assert!(stderr.contains("offset 3 is outside the log's range 0 to 2"), "{stderr}");
 }
 
 #[test]
-fn a_flipped_bit_is_named_with_file_position_and_offset() {
+fn a_flipped_bit_is_reported_with_file_position_and_offset() {
     let dir = folder();
     let segments = partition(dir.path());
     let whole = fs::read(&segments[1]).expect("log");
@@ -163,39 +173,39 @@ fn a_flipped_bit_is_named_with_file_position_and_offset() {
         flipped[at] ^= 0x10;
         fs::write(&segments[1], &flipped).expect("flipped");
         let output = kseg_in(dir.path(), &["cat", "t-0"], b"");
-        let told = String::from_utf8_lossy(&output.stderr).into_owned();
-        assert_eq!(output.status.code(), Some(1), "{told}");
+        let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+        assert_eq!(output.status.code(), Some(1), "{stderr}");
         let place = format!(
             "{}: at position 0 (offset {base}): expected ",
             "t-0/".to_owned() + &segments[1].file_name().expect("name").to_string_lossy()
         );
-        assert!(told.starts_with(&format!("kseg: {place}")) && told.contains(", found "), "{told}");
-        assert_eq!(output.stdout, before, "what is good before it is shown");
+        assert!(stderr.starts_with(&format!("kseg: {place}")) && stderr.contains(", found "), "{stderr}");
+        assert_eq!(output.stdout, before, "records before the damage are printed");
     }
     // In the size field and the base offset, which no checksum covers.
     for (at, bit) in [(8, 0x80), (11, 0xff), (16, 0x10), (0, 0x01), (0, 0x80)] {
         let mut flipped = whole.clone();
         flipped[at] ^= bit;
         fs::write(&segments[1], &flipped).expect("flipped");
-        let told = bad(dir.path(), &["cat", "t-0"], 1);
+        let stderr = bad(dir.path(), &["cat", "t-0"], 1);
         assert!(
-            told.contains("at position ") && told.contains("expected ") && told.contains("found "),
-            "{told}"
+            stderr.contains("at position ") && stderr.contains("expected ") && stderr.contains("found "),
+            "{stderr}"
         );
     }
 }
 
 #[test]
-fn damage_in_a_sealed_segment_is_no_quiet_end() {
+fn damage_in_a_sealed_segment_is_an_error() {
     let dir = folder();
     let segments = partition(dir.path());
     let whole = fs::read(&segments[0]).expect("log");
-    fs::write(&segments[0], &whole[..whole.len() - 3]).expect("cut");
-    let told = bad(dir.path(), &["cat", "t-0"], 1);
-    assert!(told.contains("a segment that has a successor"), "{told}");
+    fs::write(&segments[0], &whole[..whole.len() - 3]).expect("truncate");
+    let stderr = bad(dir.path(), &["cat", "t-0"], 1);
+    assert!(stderr.contains("a segment that has a successor"), "{stderr}");
     fs::write(&segments[0], [&whole[..], &[0; 200]].concat()).expect("zeros");
-    let told = bad(dir.path(), &["cat", "t-0"], 1);
-    assert!(told.contains("zeros in a segment that has a successor"), "{told}");
+    let stderr = bad(dir.path(), &["cat", "t-0"], 1);
+    assert!(stderr.contains("zeros in a segment that has a successor"), "{stderr}");
     // Records after the corruption are readable.
     let base: usize = segments[1].file_stem().expect("stem").to_string_lossy().parse().expect("base");
     let rest = good(dir.path(), &["cat", "t-0", "--offset", &base.to_string()], b"");
@@ -203,12 +213,12 @@ fn damage_in_a_sealed_segment_is_no_quiet_end() {
 }
 
 #[test]
-fn any_damage_of_a_batch_ends_in_an_error_or_in_the_right_lines() {
+fn a_damaged_batch_gives_an_error_or_correct_output() {
     let dir = folder();
     good(dir.path(), &["append", "t-0", "--codec", "lz4", "--quiet"], &joined(&lines(40)));
     let log = dir.path().join("t-0/00000000000000000000.log");
     let whole = fs::read(&log).expect("log");
-    let right = good(dir.path(), &["cat", "t-0"], b"");
+    let expected = good(dir.path(), &["cat", "t-0"], b"");
     for n in 0..60 {
         let at = n * 37 % whole.len();
         let mut damaged = whole.clone();
@@ -218,15 +228,15 @@ fn any_damage_of_a_batch_ends_in_an_error_or_in_the_right_lines() {
             let output = kseg_in(dir.path(), args, b"");
             assert!(matches!(output.status.code(), Some(0 | 1)), "byte {at}: {:?}", output.status);
             let torn = output.stdout.is_empty();
-            // Base offset and leader epoch are outside the checksum: the lines are the same then.
-            let unseen = at < 16 || torn || output.stdout == right || args[0] == "dump";
-            assert!(output.status.code() == Some(1) || unseen, "byte {at}: {args:?}");
+            // The checksum does not cover the base offset and leader epoch, which do not affect the output.
+            let harmless = at < 16 || torn || output.stdout == expected || args[0] == "dump";
+            assert!(output.status.code() == Some(1) || harmless, "byte {at}: {args:?}");
         }
     }
 }
 
 #[test]
-fn a_batch_of_the_last_segment_that_reaches_beyond_it_hides_nothing_quietly() {
+fn an_overlong_batch_in_the_last_segment_is_an_error() {
     let dir = folder();
     good(dir.path(), &["append", "t-0", "--batch-size", "1", "--quiet"], b"one\ntwo\nthree\n");
     let log = segments(&dir.path().join("t-0")).pop().expect("a segment");
@@ -239,21 +249,21 @@ fn a_batch_of_the_last_segment_that_reaches_beyond_it_hides_nothing_quietly() {
         bytes[at + 10] ^= 0x40;
         fs::write(&log, &bytes).expect("damaged");
         let output = kseg_in(dir.path(), &["cat", "t-0"], b"");
-        let told = String::from_utf8_lossy(&output.stderr);
-        assert_eq!((output.status.code(), &*output.stdout), (Some(1), shown), "{told}");
-        assert!(told.contains(position) && told.contains("expected a batch of 16"), "{told}");
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        assert_eq!((output.status.code(), &*output.stdout), (Some(1), shown), "{stderr}");
+        assert!(stderr.contains(position) && stderr.contains("expected a batch of 16"), "{stderr}");
         // A read that stops before the damage succeeds.
         let count = shown.len() / 4;
         good(dir.path(), &["cat", "t-0", "--count", &count.to_string()], b"");
     }
-    // Nothing but the beginning of a batch.
-    fs::write(&log, &whole[..second - 1]).expect("cut");
-    let told = bad(dir.path(), &["cat", "t-0"], 1);
-    assert!(told.contains(&format!("a batch of {second} bytes, found {} bytes", second - 1)), "{told}");
+    // The segment holds only the start of a batch.
+    fs::write(&log, &whole[..second - 1]).expect("truncate");
+    let stderr = bad(dir.path(), &["cat", "t-0"], 1);
+    assert!(stderr.contains(&format!("a batch of {second} bytes, found {} bytes", second - 1)), "{stderr}");
 }
 
 #[test]
-fn a_level_that_the_codec_does_not_have_is_refused_before_anything_is_made() {
+fn an_invalid_compression_level_creates_nothing() {
     let dir = folder();
     for (codec, level, words) in [
         ("gzip", "10", "gzip level 10: expected -1 to 9"),
@@ -263,15 +273,15 @@ fn a_level_that_the_codec_does_not_have_is_refused_before_anything_is_made() {
         ("snappy", "1", "snappy level 1: expected no level"),
         ("none", "1", "none level 1: expected no level"),
     ] {
-        let told = bad(dir.path(), &["append", "data/t-0", "--codec", codec, "--level", level], 2);
-        assert!(told.contains(words), "{told}");
+        let stderr = bad(dir.path(), &["append", "data/t-0", "--codec", codec, "--level", level], 2);
+        assert!(stderr.contains(words), "{stderr}");
         assert!(!dir.path().join("data").exists());
     }
     good(dir.path(), &["append", "data/t-0", "--codec", "zstd", "--level", "-5"], b"one\n");
 }
 
 #[test]
-fn a_refused_line_is_named_and_not_counted_as_appended() {
+fn a_refused_line_is_reported_and_not_counted_as_appended() {
     let dir = folder();
     // Line 3 is the first that is too old for the topic.
     let set = "message.timestamp.before.max.ms=1000000";
@@ -281,22 +291,28 @@ fn a_refused_line_is_named_and_not_counted_as_appended() {
     let size = ["--linger", "60000", "--batch-size", "120"];
     let args = [&["append", "t-0", "--timestamps", "field", "--set", set], &size[..]].concat();
     let output = kseg_in(dir.path(), &args, input.as_bytes());
-    let told = String::from_utf8_lossy(&output.stderr);
-    assert_eq!(output.status.code(), Some(1), "{told}");
-    assert!(told.contains("appended 2 records from 3 lines, 34 bytes, offsets 0..1"), "{told}");
-    assert!(told.contains("; refused 1 lines, 7 bytes"), "{told}");
-    assert!(told.contains("standard input: at line 3: "), "{told}");
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(1), "{stderr}");
+    assert!(stderr.contains("appended 2 records from 3 lines, 34 bytes, offsets 0..1"), "{stderr}");
+    assert!(stderr.contains("; refused 1 lines, 7 bytes"), "{stderr}");
+    assert!(stderr.contains("standard input: at line 3: "), "{stderr}");
     assert_eq!(good(dir.path(), &["cat", "t-0"], b""), b"one\ntwo\n");
-
-    // A single record that is too large is a line alone, and the ones before it stay.
-    let input = [b"small\n".to_vec(), vec![b'x'; 3000], b"\nlast\n".to_vec()].concat();
-    let output = kseg_in(dir.path(), &["append", "u-0", "--set", "max.message.bytes=1000"], &input);
-    let told = String::from_utf8_lossy(&output.stderr);
-    assert!(told.contains("standard input: at line 2: ") && told.contains("appended 1 records"), "{told}");
 }
 
 #[test]
-fn a_limit_on_the_size_of_files_is_an_error_that_names_the_file() {
+fn an_oversized_record_is_reported_with_its_line() {
+    let dir = folder();
+    let input = [b"small\n".to_vec(), vec![b'x'; 3000], b"\nlast\n".to_vec()].concat();
+    let output = kseg_in(dir.path(), &["append", "u-0", "--set", "max.message.bytes=1000"], &input);
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(
+        stderr.contains("standard input: at line 2: ") && stderr.contains("appended 1 records"),
+        "{stderr}"
+    );
+}
+
+#[test]
+fn a_file_size_limit_error_names_the_file() {
     let dir = folder();
     let lines = lines(4000);
     fs::write(dir.path().join("lines"), joined(&lines)).expect("input");
@@ -305,27 +321,26 @@ fn a_limit_on_the_size_of_files_is_an_error_that_names_the_file() {
     shell.args(["-c", script, env!("CARGO_BIN_EXE_kseg"), "append", "t-0", "--input", "lines"]);
     shell.args(["--set", "segment.index.bytes=4096"]).current_dir(dir.path());
     let output = shell.output().expect("a shell");
-    let told = String::from_utf8_lossy(&output.stderr);
-    assert_eq!(output.status.code(), Some(1), "{told}");
-    assert!(told.contains("t-0/00000000000000000000.log at ") && told.contains("File too large"), "{told}");
-    assert!(dir.path().join(".kafka_cleanshutdown").exists(), "closed in order");
-    told_is_there(dir.path(), &told, &lines);
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(1), "{stderr}");
+    assert!(
+        stderr.contains("t-0/00000000000000000000.log at ") && stderr.contains("File too large"),
+        "{stderr}"
+    );
+    assert!(dir.path().join(".kafka_cleanshutdown").exists(), "clean shutdown");
+    assert_appended_is_readable(dir.path(), &stderr, &lines);
 }
 
 /// Checks that records reported as appended are readable.
-fn told_is_there(dir: &Path, told: &str, lines: &[Vec<u8>]) {
-    let (_, appended) = told.split_once("t-0: appended ").expect("a summary");
+fn assert_appended_is_readable(dir: &Path, stderr: &str, lines: &[Vec<u8>]) {
+    let (_, appended) = stderr.split_once("t-0: appended ").expect("a summary");
     let count = appended.split(' ').next().and_then(|count| count.parse().ok()).expect("a count");
-    assert_eq!(good(dir, &["cat", "t-0"], b""), joined(&lines[..count]), "{told}");
+    assert_eq!(good(dir, &["cat", "t-0"], b""), joined(&lines[..count]), "{stderr}");
 }
 
 /// Returns the messages of a writer that fails to write its buffered bytes on close. `meanwhile` runs on the
 /// log's folder before the close. Returns `None` if direct I/O is unavailable.
-fn told_by_one_that_cannot_close(
-    dir: &Path,
-    lines: &[Vec<u8>],
-    meanwhile: impl FnOnce(&Path),
-) -> Option<String> {
+fn append_with_failing_close(dir: &Path, lines: &[Vec<u8>], meanwhile: impl FnOnce(&Path)) -> Option<String> {
     let (mut writer, mut stdin) =
         writing(dir, &["append", "t-0", "--backend", "std+direct", "--batch-size", "2000", "-q"]);
     stdin.write_all(&joined(lines)).expect("written");
@@ -335,9 +350,9 @@ fn told_by_one_that_cannot_close(
     while fs::read(&index).map_or(true, |index| index.iter().take(80).all(|byte| *byte == 0)) {
         if writer.try_wait().expect("a writer").is_some() {
             let output = writer.wait_with_output().expect("output");
-            let told = String::from_utf8_lossy(&output.stderr);
-            assert!(told.contains("direct is unavailable"), "{told}");
-            skip("direct", told);
+            let stderr = String::from_utf8_lossy(&output.stderr);
+            assert!(stderr.contains("direct is unavailable"), "{stderr}");
+            skip("direct", stderr);
             return None;
         }
         thread::yield_now();
@@ -348,33 +363,33 @@ fn told_by_one_that_cannot_close(
     meanwhile(&dir.join("t-0"));
     drop(stdin);
     let output = writer.wait_with_output().expect("writer ends");
-    let told = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert_eq!(output.status.code(), Some(1), "{told}");
-    assert!(told.contains("File too large"), "{told}");
-    Some(told)
+    let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+    assert_eq!(output.status.code(), Some(1), "{stderr}");
+    assert!(stderr.contains("File too large"), "{stderr}");
+    Some(stderr)
 }
 
 #[test]
-fn records_that_are_lost_when_the_log_is_closed_are_not_told_as_appended() {
+fn records_lost_on_close_are_not_reported_as_appended() {
     let dir = folder();
     let lines: Vec<_> = (0..5000).map(|n| format!("line {n}").into_bytes()).collect();
-    let Some(told) = told_by_one_that_cannot_close(dir.path(), &lines, |_| ()) else { return };
-    assert!(told.contains("; lost ") && told.contains(" when the log was closed"), "{told}");
-    told_is_there(dir.path(), &told, &lines);
+    let Some(stderr) = append_with_failing_close(dir.path(), &lines, |_| ()) else { return };
+    assert!(stderr.contains("; lost ") && stderr.contains(" when the log was closed"), "{stderr}");
+    assert_appended_is_readable(dir.path(), &stderr, &lines);
 }
 
 #[test]
-fn of_a_log_that_can_neither_be_closed_nor_read_nothing_is_told_as_lost() {
+fn failed_close_of_an_unreadable_log_reports_an_unknown_outcome() {
     let dir = folder();
     let lines: Vec<_> = (0..5000).map(|n| format!("line {n}").into_bytes()).collect();
     let removed = |folder: &Path| fs::remove_dir_all(folder).expect("removed");
-    let Some(told) = told_by_one_that_cannot_close(dir.path(), &lines, removed) else { return };
-    assert!(told.contains("t-0: cannot determine which of the offsets 0.."), "{told}");
-    assert!(told.contains(" were written: ") && !told.contains("lost"), "{told}");
+    let Some(stderr) = append_with_failing_close(dir.path(), &lines, removed) else { return };
+    assert!(stderr.contains("t-0: cannot determine which of the offsets 0.."), "{stderr}");
+    assert!(stderr.contains(" were written: ") && !stderr.contains("lost"), "{stderr}");
 }
 
 #[test]
-fn records_whose_sync_has_failed_are_told_as_such() {
+fn a_failed_sync_reports_the_unsynced_offsets() {
     let dir = folder();
     let lines = lines(4000);
     fs::write(dir.path().join("lines"), joined(&lines)).expect("input");
@@ -387,18 +402,18 @@ fn records_whose_sync_has_failed_are_told_as_such() {
         Ok(output) => output,
         Err(error) => return skip("strace", error),
     };
-    let told = String::from_utf8_lossy(&output.stderr);
-    if !told.contains("t-0: appended ") {
-        assert!(told.contains("strace: "), "{told}");
-        return skip("strace", told);
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    if !stderr.contains("t-0: appended ") {
+        assert!(stderr.contains("strace: "), "{stderr}");
+        return skip("strace", stderr);
     }
-    assert_eq!(output.status.code(), Some(1), "{told}");
-    told_is_there(dir.path(), &told, &lines);
-    let (_, appended) = told.split_once(", offsets 0..").expect("the offsets");
+    assert_eq!(output.status.code(), Some(1), "{stderr}");
+    assert_appended_is_readable(dir.path(), &stderr, &lines);
+    let (_, appended) = stderr.split_once(", offsets 0..").expect("the offsets");
     let (last, _) = appended.split_once(',').expect("the last of them");
-    let (durable, end) = match told.split_once("; offsets ").and_then(|(_, rest)| rest.split_once("..")) {
+    let (durable, end) = match stderr.split_once("; offsets ").and_then(|(_, rest)| rest.split_once("..")) {
         Some((durable, end)) => (durable.parse::<u64>().expect("an offset"), end),
-        None => panic!("{told}"),
+        None => panic!("{stderr}"),
     };
-    assert!(durable > 0 && end.starts_with(&format!("{last} may not survive a loss of power")), "{told}");
+    assert!(durable > 0 && end.starts_with(&format!("{last} may not survive a loss of power")), "{stderr}");
 }

@@ -6,7 +6,7 @@ use std::os::unix::fs::{MetadataExt, symlink};
 use serde_json::Value;
 
 use crate::fixture::{Fixture, assert_has};
-use crate::run::{Bound, all};
+use crate::run::{Unprivileged, all};
 
 const HIGH_WATERMARKS: &str = "d/replication-offset-checkpoint";
 const SOURCES: &str = "--metadata-dir meta --server-properties server.properties";
@@ -86,9 +86,9 @@ fn append_refuses_internal_topics_and_warns_for_others() {
 #[test]
 fn new_files_take_the_owner_and_mode_of_the_directory() {
     let f = broker("t-0", 1);
-    let bound = Bound::new(&f.path(""));
+    let user = Unprivileged::new(&f.path(""));
     for path in all(&f.path("d")).keys() {
-        bound.permit(path, if path.is_dir() { 0o750 } else { 0o640 });
+        user.permit(path, if path.is_dir() { 0o750 } else { 0o640 });
     }
     f.ok("clean run d t-0 --write --roll --set cleanup.policy=compact");
     f.ok("topics create d u --write");

@@ -151,7 +151,7 @@ fn a_setting_that_contradicts_the_topic_is_refused() {
 }
 
 #[test]
-fn a_segment_lost_with_its_indexes_is_reported_before_compaction_hides_it() {
+fn a_lost_segment_is_reported_before_compaction_hides_it() {
     let f = topic("compact", 30);
     for extension in ["log", "index", "timeindex"] {
         f.remove(&format!("d/t-0/00000000000000000010.{extension}"));

@@ -7,7 +7,7 @@ use kseg_log::{LogDir, LogDirOptions, TopicPartition};
 
 use crate::run::*;
 
-/// A compacted topic with one key, written 40 times, in segments of a megabyte.
+/// Creates a compacted topic with 40 records of one key.
 fn data(folder: &Path) {
     good(folder, &["topics", "create", "data", "t", "--config", "cleanup.policy=compact"], b"");
     let lines: String = (0..40).map(|n| format!("key\tvalue {n}\n")).collect();
@@ -19,7 +19,7 @@ fn text(bytes: Vec<u8>) -> String {
 }
 
 #[test]
-fn status_says_why_and_run_cleans() {
+fn status_explains_and_run_compacts() {
     let folder = folder();
     let at = folder.path();
     data(at);
@@ -44,7 +44,7 @@ fn status_says_why_and_run_cleans() {
     assert!(text(good(at, &["clean", "run", "data", "--write", "--json"], b"")).is_empty());
 }
 
-/// A topic of its own configuration with these lines, in segments that are sealed.
+/// Creates a topic with `config` and appends three keyed records in separate batches.
 fn sealed(at: &Path, topic: &str, config: &[&str]) {
     let mut create = vec!["topics", "create", "data", topic];
     config.iter().for_each(|pair| create.extend(["--config", pair]));
@@ -54,14 +54,14 @@ fn sealed(at: &Path, topic: &str, config: &[&str]) {
 }
 
 #[test]
-fn what_goes_wrong_while_a_log_is_looked_at_is_told() {
+fn errors_while_selecting_logs_are_reported() {
     let folder = folder();
     let at = folder.path();
     let lag = ["cleanup.policy=compact", "min.cleanable.dirty.ratio=0.01", "max.compaction.lag.ms=1000"];
     for topic in ["t", "u", "v"] {
         sealed(at, topic, &lag);
     }
-    // Nothing is worth cleaning: it rolls only.
+    // No log is dirty enough, so this run only rolls.
     let never =
         ["--set", "min.cleanable.dirty.ratio=1", "--set", "max.compaction.lag.ms=9223372036854775807"];
     good(at, &[&["clean", "run", "data", "--write", "--roll"], &never[..]].concat(), b"");
@@ -71,50 +71,50 @@ fn what_goes_wrong_while_a_log_is_looked_at_is_told() {
         bytes[16] = 9;
         std::fs::write(&path, bytes).expect("written");
     }
-    let told = bad(at, &["clean", "run", "data", "--write"], 1);
+    let stderr = bad(at, &["clean", "run", "data", "--write"], 1);
     for partition in ["t-0", "v-0"] {
         let line = format!("kseg: {partition}: ");
         assert!(
-            told.lines().any(|l| l.starts_with(&line) && l.contains("00000000000000000000.log")),
-            "{told}"
+            stderr.lines().any(|l| l.starts_with(&line) && l.contains("00000000000000000000.log")),
+            "{stderr}"
         );
     }
-    assert!(!told.contains("kseg: u-0"), "{told}");
+    assert!(!stderr.contains("kseg: u-0"), "{stderr}");
     let left = text(good(at, &["cat", "data/u-0"], b""));
     assert_eq!(left.lines().count(), 2, "{left}");
 
-    std::fs::remove_file(at.join("data/cleaner-offset-checkpoint")).expect("it was there");
-    std::fs::create_dir(at.join("data/cleaner-offset-checkpoint")).expect("made");
-    let told = bad(at, &["clean", "run", "data", "u-0", "--write"], 1);
-    assert!(told.contains("kseg: u-0: ") && told.contains("cleaner-offset-checkpoint"), "{told}");
+    std::fs::remove_file(at.join("data/cleaner-offset-checkpoint")).expect("remove");
+    std::fs::create_dir(at.join("data/cleaner-offset-checkpoint")).expect("create");
+    let stderr = bad(at, &["clean", "run", "data", "u-0", "--write"], 1);
+    assert!(stderr.contains("kseg: u-0: ") && stderr.contains("cleaner-offset-checkpoint"), "{stderr}");
 }
 
 #[test]
-fn every_retention_that_fails_is_told_and_a_log_that_is_not_compacted_is_named() {
+fn retention_failures_and_uncompacted_logs_are_reported() {
     let folder = folder();
     let at = folder.path();
     for topic in ["t", "u"] {
         sealed(at, topic, &["cleanup.policy=compact,delete", "retention.ms=1"]);
     }
     sealed(at, "w", &[]);
-    let told = bad(
+    let stderr = bad(
         at,
         &["clean", "run", "data", "t-0", "u-0", "w-0", "--write", "--roll", "--set", "cleanup.policy="],
         0,
     );
-    assert_eq!(told.matches("not compacted: cleanup.policy has no compact").count(), 3, "{told}");
-    assert!(told.contains("kseg: w-0: not compacted"), "{told}");
+    assert_eq!(stderr.matches("not compacted: cleanup.policy has no compact").count(), 3, "{stderr}");
+    assert!(stderr.contains("kseg: w-0: not compacted"), "{stderr}");
     for topic in ["t", "u"] {
         let deleted = at.join(format!("data/{topic}-0/00000000000000000000.log.deleted/x"));
-        std::fs::create_dir_all(deleted).expect("made");
+        std::fs::create_dir_all(deleted).expect("create");
     }
-    let told = bad(at, &["clean", "run", "data", "--write", "--set", "min.cleanable.dirty.ratio=1"], 1);
-    assert!(told.contains("kseg: t-0: ") && told.contains("kseg: u-0: "), "{told}");
-    assert!(!told.contains("w-0"), "{told}");
+    let stderr = bad(at, &["clean", "run", "data", "--write", "--set", "min.cleanable.dirty.ratio=1"], 1);
+    assert!(stderr.contains("kseg: t-0: ") && stderr.contains("kseg: u-0: "), "{stderr}");
+    assert!(!stderr.contains("w-0"), "{stderr}");
 }
 
 #[test]
-fn a_topic_made_anew_does_not_count_as_cleaned() {
+fn a_recreated_topic_does_not_count_as_cleaned() {
     let folder = folder();
     let at = folder.path();
     for lines in [2, 2] {
@@ -134,31 +134,31 @@ fn status_and_plan_change_nothing() {
     let folder = folder();
     let at = folder.path();
     data(at);
-    let look = || {
+    let inspect = || {
         let before = all(&at.join("data"));
         let status = text(good(at, &["clean", "status", "data", "--set", "cleanup.policy=compact"], b""));
         let plan = text(good(at, &["clean", "plan", "data", "--roll"], b""));
         assert!(status.contains("t-0") && plan.contains("1 of 40 records stay"), "{status}{plan}");
         assert!(all(&at.join("data")) == before, "{status}{plan}");
     };
-    look();
+    inspect();
     let log = at.join("data/t-0/00000000000000000000.log");
     let mut bytes = std::fs::read(&log).expect("a log");
     let torn = bytes[..70].to_vec();
     bytes.extend(torn);
     std::fs::write(&log, bytes).expect("a torn batch");
     std::fs::remove_file(at.join("data/.kafka_cleanshutdown")).expect("a marker");
-    look();
-    let backend = kseg_io_backends::open("std").expect("std is always there");
+    inspect();
+    let backend = kseg_io_backends::open("std").expect("std backend");
     let dir = LogDir::open(&at.join("data"), LogDirOptions::new(backend)).expect("a directory");
     let open = dir.get(&TopicPartition::new("t", 0)).expect("a log").expect("a partition");
     assert!(bad(at, &["clean", "run", "data", "--write"], 1).contains("lock"));
-    look();
+    inspect();
     assert_eq!(open.log_end_offset().get(), 40);
 }
 
 #[test]
-fn a_partition_that_cannot_be_cleaned_is_named() {
+fn a_partition_that_cannot_be_cleaned_is_reported() {
     let folder = folder();
     let at = folder.path();
     data(at);
@@ -166,25 +166,25 @@ fn a_partition_that_cannot_be_cleaned_is_named() {
     let mut bytes = std::fs::read(&log).expect("a log");
     bytes[100] ^= 1;
     std::fs::write(&log, bytes).expect("damage");
-    let told = bad(at, &["clean", "run", "data", "--write", "--roll"], 1);
-    assert!(told.contains("t-0") && told.contains("00000000000000000000.log"), "{told}");
+    let stderr = bad(at, &["clean", "run", "data", "--write", "--roll"], 1);
+    assert!(stderr.contains("t-0") && stderr.contains("00000000000000000000.log"), "{stderr}");
     let none = bad(at, &["clean", "status", "data", "u-0"], 1);
     assert!(none.contains("u-0"), "{none}");
 }
 
 /// Without explicit partitions, a command-line policy would apply to topics that must not be cleaned.
 #[test]
-fn a_policy_by_hand_takes_partitions() {
+fn a_policy_override_requires_explicit_partitions() {
     let folder = folder();
     let at = folder.path();
     data(at);
     good(at, &["append", "data/kept-0", "--format", "key-value", "--quiet"], b"key\tone\nkey\ttwo\n");
     let before = all(&at.join("data"));
-    let by_hand = ["--write", "--roll", "--all", "--set", "cleanup.policy=compact"];
-    let refused = bad(at, &[&["clean", "run", "data"], &by_hand[..]].concat(), 2);
+    let overrides = ["--write", "--roll", "--all", "--set", "cleanup.policy=compact"];
+    let refused = bad(at, &[&["clean", "run", "data"], &overrides[..]].concat(), 2);
     assert!(refused.contains("name the partitions to clean"), "{refused}");
     assert!(all(&at.join("data")) == before);
-    let done = text(good(at, &[&["clean", "run", "data", "t-0"], &by_hand[..]].concat(), b""));
+    let done = text(good(at, &[&["clean", "run", "data", "t-0"], &overrides[..]].concat(), b""));
     assert!(done.contains("cleaned log t-0") && !done.contains("kept-0"), "{done}");
     assert_eq!(text(good(at, &["cat", "data/kept-0"], b"")), "one\ntwo\n");
     // Other settings may apply to the whole run.
@@ -192,29 +192,28 @@ fn a_policy_by_hand_takes_partitions() {
 }
 
 #[test]
-fn status_says_where_no_configuration_is_known() {
+fn status_reports_unknown_configuration() {
     let folder = folder();
     let at = folder.path();
     good(at, &["append", "data/t-0", "--format", "key-value", "--quiet"], b"key\tone\n");
     std::fs::write(at.join("data/meta.properties"), "version=0\nbroker.id=1\n").expect("a file");
-    let look = |args: &[&str]| {
+    let inspect = |args: &[&str]| {
         let output = kseg_in(at, args, b"");
         assert!(output.status.success());
         (text(output.stdout), text(output.stderr))
     };
-    let (status, _) = look(&["clean", "status", "data"]);
+    let (status, _) = inspect(&["clean", "status", "data"]);
     assert!(status.contains("configuration unknown") && status.contains("--set"), "{status}");
-    let (status, _) = look(&["clean", "status", "data", "--set", "cleanup.policy=delete"]);
+    let (status, _) = inspect(&["clean", "status", "data", "--set", "cleanup.policy=delete"]);
     assert!(status.contains("cleanup.policy has no compact") && !status.contains("unknown"), "{status}");
     good(at, &["topics", "alter", "data", "t", "--config", "cleanup.policy=delete", "--write"], b"");
-    let (status, told) = look(&["clean", "status", "data"]);
+    let (status, stderr) = inspect(&["clean", "status", "data"]);
     assert!(status.contains("\n  not compacted: cleanup.policy has no compact"), "{status}");
-    assert_eq!(told, "");
+    assert_eq!(stderr, "");
 }
 
-/// What a plan shows is what a run with the same options would do.
 #[test]
-fn a_plan_is_of_the_logs_that_a_run_would_clean() {
+fn plan_and_run_select_the_same_logs() {
     let folder = folder();
     let at = folder.path();
     data(at);
@@ -225,13 +224,13 @@ fn a_plan_is_of_the_logs_that_a_run_would_clean() {
     let plan = text(good(at, &["clean", "plan", "data", "--roll", "--all"], b""));
     assert!(plan.contains("t-0: dirty 0 to 40") && plan.contains("kept-0: not compacted"), "{plan}");
     assert_eq!(text(good(at, &["clean", "run", "data", "--write", "--roll"], b"")), "");
-    let told = bad(at, &["clean", "status", "data", "--all"], 2);
-    assert!(told.contains("--all"), "{told}");
+    let stderr = bad(at, &["clean", "status", "data", "--all"], 2);
+    assert!(stderr.contains("--all"), "{stderr}");
 }
 
 /// The log start is inside the only segment, which is reported as both clean and dirty.
 #[test]
-fn status_tells_clean_and_dirty_bytes_apart() {
+fn status_distinguishes_clean_and_dirty_bytes() {
     let folder = folder();
     let at = folder.path();
     data(at);
@@ -242,7 +241,7 @@ fn status_tells_clean_and_dirty_bytes_apart() {
     assert!(status.contains(&expected), "{status}");
 }
 
-/// A compacted topic of `segments` small segments, each with the same two keys.
+/// Creates a compacted topic of `segments` small segments, each with the same two keys.
 fn many_segments(at: &Path, segments: usize, config: &[&str]) {
     let mut create = vec!["topics", "create", "data", "t", "--config", "cleanup.policy=compact"];
     create.extend(["--config", "min.cleanable.dirty.ratio=0.01"]);
@@ -255,20 +254,20 @@ fn many_segments(at: &Path, segments: usize, config: &[&str]) {
     assert!(crate::run::segments(&at.join("data/t-0")).len() >= segments, "segments");
 }
 
-/// Runs the program with a limit of the shell's `ulimit`; it must succeed. Returns both outputs.
+/// Runs the program under `ulimit` and requires success. Returns standard output and standard error.
 fn limited(at: &Path, limit: &str, args: &[&str]) -> String {
     let script = format!("ulimit {limit} && exec \"$0\" \"$@\"");
     let mut shell = std::process::Command::new("sh");
     shell.args(["-c", &script, env!("CARGO_BIN_EXE_kseg")]).args(args).current_dir(at);
     let output = shell.output().expect("a shell");
-    let told = text(output.stdout) + &text(output.stderr);
-    assert!(output.status.success(), "kseg {args:?} under {limit}: {told}");
-    told
+    let printed = text(output.stdout) + &text(output.stderr);
+    assert!(output.status.success(), "kseg {args:?} under {limit}: {printed}");
+    printed
 }
 
 /// Cleaning, segment inspection and key lookups must not hold one descriptor per segment.
 #[test]
-fn a_log_may_have_more_segments_than_there_are_descriptors() {
+fn segments_can_outnumber_the_descriptors() {
     for lag in ["max.compaction.lag.ms=1", "min.compaction.lag.ms=1"] {
         let folder = folder();
         let at = folder.path();
@@ -281,15 +280,15 @@ fn a_log_may_have_more_segments_than_there_are_descriptors() {
             limited(at, "-n 160", how);
         }
         limited(at, "-n 160", &["clean", "run", "data", "--write", "--verify-keys"]);
-        assert!(at.join("data/.kafka_cleanshutdown").exists(), "the marker of a clean stop");
-        // Two records, and what the active segment holds.
+        assert!(at.join("data/.kafka_cleanshutdown").exists(), "clean shutdown marker");
+        // Two compacted records, plus the active segment.
         assert!(text(good(at, &["cat", "data/t-0"], b"")).lines().count() <= 6);
     }
 }
 
 /// A broker leaves full-size empty indexes. Partitions are inspected one at a time.
 #[test]
-fn a_look_takes_no_memory_for_what_is_empty() {
+fn inspection_does_not_load_preallocated_indexes() {
     let folder = folder();
     let at = folder.path();
     good(
@@ -313,18 +312,17 @@ fn a_look_takes_no_memory_for_what_is_empty() {
             file.set_len(size).expect("its full size");
         }
     }
-    for _ in ["after an orderly stop", "after a crash"] {
+    for _ in ["after a clean shutdown", "after a crash"] {
         for how in [&["clean", "status", "data"][..], &["clean", "plan", "data", "--map-bytes", "100000"]] {
-            let said = limited(at, "-v 400000", how);
-            assert_eq!(said.matches("active segment").count(), 60, "{said}");
+            let printed = limited(at, "-v 400000", how);
+            assert_eq!(printed.matches("active segment").count(), 60, "{printed}");
         }
         let _gone = std::fs::remove_file(at.join("data/.kafka_cleanshutdown"));
     }
 }
 
-/// Only the requested partitions are opened.
 #[test]
-fn a_look_at_one_partition_needs_no_other() {
+fn inspection_opens_only_the_requested_partitions() {
     let folder = folder();
     let at = folder.path();
     data(at);
@@ -342,7 +340,7 @@ fn a_look_at_one_partition_needs_no_other() {
 
 /// An inspection sees a consistent log during concurrent appends, rolls and cleaning.
 #[test]
-fn looks_beside_a_writer_succeed() {
+fn inspection_succeeds_concurrently_with_a_writer() {
     let folder = folder();
     let at = folder.path();
     data(at);
@@ -367,18 +365,18 @@ fn looks_beside_a_writer_succeed() {
         });
         while !writer.is_finished() {
             for what in ["status", "plan"] {
-                let said = text(good(at, &["clean", what, "data"], b""));
-                assert!(said.contains("t-0") && !said.contains("unknown"), "{said}");
+                let printed = text(good(at, &["clean", what, "data"], b""));
+                assert!(printed.contains("t-0") && !printed.contains("unknown"), "{printed}");
             }
         }
     });
 }
 
 #[test]
-fn what_a_round_replaced_is_gone_when_the_run_ends() {
+fn replaced_segments_are_removed_before_the_run_ends() {
     let folder = folder();
     let at = folder.path();
-    // Also where the topic has a delay of its own.
+    // The topic's deletion delay does not apply.
     many_segments(at, 20, &["--config", "file.delete.delay.ms=100000"]);
     good(at, &["clean", "run", "data", "--write", "--map-bytes", "60"], b"");
     let names = std::fs::read_dir(at.join("data/t-0")).expect("a partition");
@@ -387,12 +385,12 @@ fn what_a_round_replaced_is_gone_when_the_run_ends() {
 }
 
 #[test]
-fn options_that_cannot_work_are_refused_before_anything_is_changed() {
+fn invalid_options_change_nothing() {
     let folder = folder();
     let at = folder.path();
     data(at);
     let before = all(&at.join("data"));
-    for (option, value, told) in [
+    for (option, value, expected) in [
         ("--map-bytes", "18446744073709551615", "map_bytes"),
         ("--map-bytes", "1", "map_bytes"),
         ("--set", "segment.index.bytes=4", "segment.index.bytes"),
@@ -400,13 +398,13 @@ fn options_that_cannot_work_are_refused_before_anything_is_changed() {
         ("--rate", "0", "max_bytes_per_second"),
     ] {
         let refused = bad(at, &["clean", "run", "data", "--write", "--roll", option, value], 2);
-        assert!(refused.contains(told), "{refused}");
+        assert!(refused.contains(expected), "{refused}");
     }
     assert!(all(&at.join("data")) == before);
 }
 
 #[test]
-fn a_log_start_inside_the_only_segment_leaves_it_all_active() {
+fn a_partly_deleted_only_segment_is_reported_as_active() {
     let folder = folder();
     let at = folder.path();
     data(at);
@@ -418,7 +416,7 @@ fn a_log_start_inside_the_only_segment_leaves_it_all_active() {
 /// A signal stops a round at its next read. The directory shuts down cleanly and the next run finishes the
 /// work.
 #[test]
-fn a_signal_ends_a_run_in_order() {
+fn a_signal_stops_a_run_with_a_clean_shutdown() {
     let folder = folder();
     let at = folder.path();
     good(at, &["topics", "create", "data", "t", "--config", "cleanup.policy=compact"], b"");
@@ -429,16 +427,16 @@ fn a_signal_ends_a_run_in_order() {
     let mut run = run.stdout(std::process::Stdio::null()).spawn().expect("start kseg");
     // The round is under way once the log has been rolled.
     while crate::run::segments(&at.join("data/t-0")).len() < 2 {
-        assert!(run.try_wait().expect("kseg").is_none(), "it runs until it is told to stop");
+        assert!(run.try_wait().expect("kseg").is_none(), "kseg exited before the signal");
         std::thread::sleep(std::time::Duration::from_millis(10));
     }
-    let told = std::process::Command::new("kill").args(["-TERM", &run.id().to_string()]).status();
-    assert!(told.expect("kill").success());
+    let signalled = std::process::Command::new("kill").args(["-TERM", &run.id().to_string()]).status();
+    assert!(signalled.expect("kill").success());
     assert_eq!(run.wait().expect("kseg").code(), Some(128 + 15));
     let names = std::fs::read_dir(at.join("data/t-0")).expect("a partition");
     let left: Vec<_> = names.map(|entry| entry.expect("an entry").file_name()).collect();
     assert!(left.iter().all(|name| !name.to_string_lossy().contains(".cleaned")), "{left:?}");
-    assert!(at.join("data/.kafka_cleanshutdown").exists(), "the marker of a clean stop");
+    assert!(at.join("data/.kafka_cleanshutdown").exists(), "clean shutdown marker");
     // The log is unchanged, or compacted if the round finished before the signal arrived.
     let left = text(good(at, &["cat", "data/t-0"], b"")).lines().count();
     assert!([20_000, 10].contains(&left), "{left}");
@@ -446,9 +444,8 @@ fn a_signal_ends_a_run_in_order() {
     assert_eq!(text(good(at, &["cat", "data/t-0"], b"")).lines().count(), 10);
 }
 
-/// A corrupt length must not cause a large allocation.
 #[test]
-fn a_batch_is_not_as_long_as_it_says() {
+fn a_corrupt_batch_length_causes_no_large_allocation() {
     const CLAIMED: u32 = 390 << 20;
     let folder = folder();
     let at = folder.path();
@@ -472,20 +469,20 @@ fn a_batch_is_not_as_long_as_it_says() {
         "100000",
     ]);
     let output = shell.current_dir(at).output().expect("a shell");
-    let told = text(output.stderr);
-    assert_eq!(output.status.code(), Some(1), "{told}");
+    let stderr = text(output.stderr);
+    assert_eq!(output.status.code(), Some(1), "{stderr}");
     for named in ["00000000000000000000.log", "position 0", "checksum"] {
-        assert!(told.contains(named), "{named}: {told}");
+        assert!(stderr.contains(named), "{named}: {stderr}");
     }
 }
 
 /// The dirty section then starts after the active segment's base offset.
 #[test]
-fn the_status_of_a_trimmed_log_names_no_range_that_goes_back() {
+fn status_of_a_trimmed_log_shows_no_reversed_range() {
     let folder = folder();
     let at = folder.path();
     good(at, &["append", "data/t-0"], &b"a line\n".repeat(20));
-    let backend = kseg_io_backends::open("std").expect("std is always there");
+    let backend = kseg_io_backends::open("std").expect("std backend");
     let dir = LogDir::open(&at.join("data"), LogDirOptions::new(backend)).expect("a directory");
     let log = dir.get_or_create(&TopicPartition::new("t", 0), None).expect("a log");
     log.update_high_watermark(log.log_end_offset());

@@ -69,8 +69,8 @@ fn a_closed_standard_output_ends_a_command_quietly() {
             .spawn()
             .and_then(|child| child.wait_with_output())
             .expect("kseg ends");
-        let told = String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.success() && !told.contains("panicked"), "{args:?}: {told}");
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success() && !stderr.contains("panicked"), "{args:?}: {stderr}");
     }
 }
 

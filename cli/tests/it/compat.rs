@@ -12,7 +12,7 @@ fn golden() -> PathBuf {
     golden.canonicalize().expect("golden folder")
 }
 
-/// The cases whose folder begins with `prefix`, with the runs recorded in them.
+/// Returns the cases whose folder name starts with `prefix`, and their recorded runs.
 fn cases(prefix: &str) -> Vec<(PathBuf, Vec<Run>)> {
     let mut cases = Vec::new();
     for entry in fs::read_dir(golden()).expect("golden folder") {
@@ -83,7 +83,7 @@ impl Run {
     }
 }
 
-/// The findings, each with its heading; Kafka's order of files is that of a hash map.
+/// Returns the findings with their headings, sorted because Kafka prints files in hash map order.
 fn blocks(stderr: &str) -> Vec<String> {
     let mut blocks: Vec<String> = Vec::new();
     for line in stderr.lines() {
@@ -116,36 +116,36 @@ fn compare(prefix: &str) {
 }
 
 #[test]
-fn directories_of_a_real_kafka_are_dumped_as_its_own_tool_dumps_them() {
-    for story in
+fn dumps_of_broker_directories_match_kafka() {
+    for prefix in
         ["clean-", "codec-", "idempotence", "legacy-", "roll-", "sparse", "timestamps", "transactions"]
     {
-        compare(story);
+        compare(prefix);
     }
 }
 
 #[test]
-fn odd_keys_values_and_headers_are_printed_alike() {
+fn unusual_keys_values_and_headers_match_kafka() {
     compare("contents");
 }
 
 #[test]
-fn control_records_are_printed_alike() {
+fn control_records_match_kafka() {
     compare("control");
 }
 
 #[test]
-fn damaged_logs_end_at_the_same_place_of_the_output() {
+fn dumps_of_damaged_logs_match_kafka() {
     compare("damaged-");
 }
 
 #[test]
-fn indexes_are_checked_alike() {
+fn index_checks_match_kafka() {
     compare("index-");
 }
 
 #[test]
-fn reading_an_index_leaves_the_directory_as_it_was() {
+fn reading_an_index_changes_no_file() {
     for case in ["index-length-11", "index-alone"] {
         let dir = tempfile::tempdir().expect("temporary folder");
         let mut before = Vec::new();

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use kseg_log::{LogDir, LogDirOptions};
 
-use crate::run::{Bound, all, bad, folder, good, kseg_in, segments};
+use crate::run::{Unprivileged, all, bad, folder, good, kseg_in, segments};
 
 const MARKER: &str = "data/.kafka_cleanshutdown";
 
@@ -17,8 +17,7 @@ fn read(path: impl AsRef<Path>) -> String {
     fs::read_to_string(path).expect("a file")
 }
 
-/// Two topics with one partition each, of which the first is compacted and has been cleaned, and one folder of a topic without
-/// an entry.
+/// Creates the compacted topic `a`, the topic `b`, and a partition `c-0` without a topic entry. Cleans `a`.
 fn data(at: &Path) {
     good(at, &["topics", "create", "data", "a", "--config", "cleanup.policy=compact"], b"");
     good(at, &["topics", "create", "data", "b"], b"");
@@ -30,7 +29,7 @@ fn data(at: &Path) {
 }
 
 /// Read-only commands for the directory created by [`data`].
-const LOOKING: [&[&str]; 7] = [
+const READ_ONLY: [&[&str]; 7] = [
     &["topics", "list", "data"],
     &["topics", "list", "data", "--json"],
     &["topics", "describe", "data", "--all"],
@@ -48,7 +47,7 @@ const CHECKPOINTS: [&str; 4] = [
 ];
 
 #[test]
-fn a_damaged_checkpoint_is_named_and_never_overwritten_unseen() {
+fn a_damaged_checkpoint_is_reported_and_saved_before_a_rewrite() {
     for name in CHECKPOINTS {
         let dir = folder();
         let at = dir.path();
@@ -59,8 +58,8 @@ fn a_damaged_checkpoint_is_named_and_never_overwritten_unseen() {
         let cleaners = name == "cleaner-offset-checkpoint";
         let named = |args: &[&str]| {
             let output = kseg_in(at, args, b"");
-            let told = text(&output.stderr);
-            assert!(output.status.success(), "{args:?}: {told}");
+            let stderr = text(&output.stderr);
+            assert!(output.status.success(), "{args:?}: {stderr}");
             let read = match args[0] {
                 "cat" => name == "log-start-offset-checkpoint",
                 "clean" => true,
@@ -68,11 +67,11 @@ fn a_damaged_checkpoint_is_named_and_never_overwritten_unseen() {
                 _ => !cleaners,
             };
             let place = format!("data/{name}, line 3: ");
-            assert_eq!(told.contains(&place) && told.contains("b 0 1x1"), read, "{args:?}: {told}");
-            told
+            assert_eq!(stderr.contains(&place) && stderr.contains("b 0 1x1"), read, "{args:?}: {stderr}");
+            stderr
         };
         let before = all(&at.join("data"));
-        for args in LOOKING {
+        for args in READ_ONLY {
             assert!(!named(args).contains(".damaged"), "{args:?}");
         }
         assert!(all(&at.join("data")) == before, "{name}");
@@ -91,14 +90,14 @@ fn a_damaged_checkpoint_is_named_and_never_overwritten_unseen() {
 
 /// The log start checkpoint determines which records are visible.
 #[test]
-fn a_damaged_log_start_brings_records_back_and_says_so() {
+fn a_damaged_log_start_shows_deleted_records_with_a_warning() {
     let dir = folder();
     let at = dir.path();
     data(at);
     fs::write(at.join("data/log-start-offset-checkpoint"), "0\n1\nb 0 11\n").expect("a log start");
-    let count = |told: bool| {
+    let count = |warned: bool| {
         let output = kseg_in(&at.join("data/b-0"), &["cat", "."], b"");
-        assert_eq!(text(&output.stderr).contains("log-start-offset-checkpoint, line 3"), told);
+        assert_eq!(text(&output.stderr).contains("log-start-offset-checkpoint, line 3"), warned);
         text(&output.stdout).lines().count()
     };
     assert_eq!(count(false), 24);
@@ -107,53 +106,53 @@ fn a_damaged_log_start_brings_records_back_and_says_so() {
 }
 
 #[test]
-fn commands_that_look_leave_no_trace() {
+fn read_only_commands_change_nothing() {
     let dir = folder();
     let at = dir.path();
     data(at);
-    // A line of a partition that is not here stays, too.
+    // The checkpoint entry of a missing partition must also stay.
     fs::write(at.join("data/recovery-point-offset-checkpoint"), "0\n2\nb 0 35\ngone 0 7\n").expect("a line");
-    let look = || {
+    let inspect = || {
         let before = all(&at.join("data"));
-        for args in LOOKING {
+        for args in READ_ONLY {
             assert!(!good(at, args, b"").is_empty(), "{args:?}");
         }
         assert!(all(&at.join("data")) == before);
     };
-    look();
+    inspect();
     // After a crash.
     let marker = read(at.join(MARKER));
     fs::remove_file(at.join(MARKER)).expect("a marker");
-    look();
+    inspect();
     fs::write(at.join(MARKER), marker).expect("a marker");
     // While the directory is locked.
-    let backend = kseg_io_backends::open("std").expect("std is always there");
+    let backend = kseg_io_backends::open("std").expect("std backend");
     let held = LogDir::open(&at.join("data"), LogDirOptions::new(backend)).expect("a directory");
     assert!(bad(at, &["topics", "delete", "data", "a"], 1).contains(".lock"));
-    look();
+    inspect();
     held.shutdown().expect("closed");
     // As a user without write permission.
-    let bound = Bound::new(at);
+    let user = Unprivileged::new(at);
     for path in all(&at.join("data")).into_keys() {
-        bound.permit(&path, if path.is_dir() { 0o555 } else { 0o444 });
+        user.permit(&path, if path.is_dir() { 0o555 } else { 0o444 });
     }
     let before = all(&at.join("data"));
-    for args in LOOKING {
-        let output = bound.run(args);
+    for args in READ_ONLY {
+        let output = user.run(args);
         assert!(output.status.success() && !output.stdout.is_empty(), "{args:?}: {}", text(&output.stderr));
     }
-    let refused = bound.run(&["topics", "delete", "data", "a"]);
+    let refused = user.run(&["topics", "delete", "data", "a"]);
     assert!(!refused.status.success() && text(&refused.stderr).contains(".lock"));
     assert!(all(&at.join("data")) == before);
     for path in all(&at.join("data")).into_keys() {
-        bound.permit(&path, 0o755);
+        user.permit(&path, 0o755);
     }
 }
 
 /// Rejects a partition folder, an unrelated folder, a file, an empty folder and a missing path without
 /// creating anything.
 #[test]
-fn what_is_no_data_directory_is_refused() {
+fn a_path_that_is_not_a_data_directory_is_refused() {
     let dir = folder();
     let at = dir.path();
     data(at);
@@ -178,16 +177,19 @@ fn what_is_no_data_directory_is_refused() {
             &["clean", "plan", place],
             &["clean", "run", place, "--write"],
         ] {
-            let told = bad(at, args, 1);
-            assert!(told.contains(&format!("{place}: not a data directory: {found}")), "{args:?}: {told}");
+            let stderr = bad(at, args, 1);
+            assert!(
+                stderr.contains(&format!("{place}: not a data directory: {found}")),
+                "{args:?}: {stderr}"
+            );
         }
         if place.contains("data") || place.contains("home") {
-            let told = bad(at, &["topics", "create", place, "new"], 1);
-            assert!(told.contains("not a data directory"), "{told}");
+            let stderr = bad(at, &["topics", "create", place, "new"], 1);
+            assert!(stderr.contains("not a data directory"), "{stderr}");
         }
     }
-    let told = bad(at, &["append", "data/b-0/c-0"], 1);
-    assert!(told.contains("data/b-0: expected a data directory, found a partition directory"), "{told}");
+    let stderr = bad(at, &["append", "data/b-0/c-0"], 1);
+    assert!(stderr.contains("data/b-0: expected a data directory, found a partition directory"), "{stderr}");
     assert!(all(at) == before);
     good(at, &["topics", "create", "empty", "new"], b"");
     good(at, &["topics", "create", "nowhere", "new"], b"");
@@ -195,7 +197,7 @@ fn what_is_no_data_directory_is_refused() {
 
 /// A corrupt or inaccessible log does not prevent inspecting the others.
 #[test]
-fn one_bad_log_stops_nothing_but_itself() {
+fn a_damaged_log_does_not_affect_the_others() {
     let dir = folder();
     let at = dir.path();
     data(at);
@@ -203,51 +205,51 @@ fn one_bad_log_stops_nothing_but_itself() {
     good(at, &["append", "data/a-0", "--format", "key-value", "--quiet"], lines.as_bytes());
     let cleaned = read(at.join("data/cleaner-offset-checkpoint"));
     assert_eq!(cleaned, "0\n1\na 0 35\n");
-    let bound = Bound::new(at);
+    let user = Unprivileged::new(at);
     let (log, metadata) =
         (segments(&at.join("data/c-0")).pop().expect("a log"), at.join("data/c-0/partition.metadata"));
     let epochs = at.join("data/c-0/leader-epoch-checkpoint");
     let good_epochs = read(&epochs);
     let check = |why: &str, word: &str| {
-        // The topics are listed by their ids alone.
+        // Listing topics reads only their ids.
         let of_id = why == "a damaged id" || why == "an unreadable folder";
         let all = [&["topics", "list", "data"][..], &["clean", "status", "data"], &["clean", "plan", "data"]];
         for args in all.into_iter().filter(|args| of_id || args[0] != "topics") {
-            let output = bound.run(args);
-            let (shown, told) = (text(&output.stdout), text(&output.stderr));
-            assert_eq!(output.status.code(), Some(1), "{why} {args:?}: {told}");
+            let output = user.run(args);
+            let (shown, stderr) = (text(&output.stdout), text(&output.stderr));
+            assert_eq!(output.status.code(), Some(1), "{why} {args:?}: {stderr}");
             assert!(shown.contains('a') && shown.contains('b'), "{why} {args:?}: {shown}");
             let word = if args[0] == "topics" { "partition.metadata" } else { word };
-            assert!(told.contains("c-0: ") && told.contains(word), "{why} {args:?}: {told}");
+            assert!(stderr.contains("c-0: ") && stderr.contains(word), "{why} {args:?}: {stderr}");
         }
-        let output = bound.run(&["append", "data/c-0"]);
+        let output = user.run(&["append", "data/c-0"]);
         assert_eq!(output.status.code(), Some(1), "{why}");
         assert!(text(&output.stderr).contains(word), "{why}: {}", text(&output.stderr));
-        assert!(at.join(MARKER).exists(), "{why}: an append that could not begin");
-        let output = bound.run(&["clean", "run", "data", "--write"]);
+        assert!(at.join(MARKER).exists(), "{why}: after a failed append");
+        let output = user.run(&["clean", "run", "data", "--write"]);
         assert_eq!(output.status.code(), Some(1), "{why}");
         assert!(text(&output.stderr).contains(word), "{why}: {}", text(&output.stderr));
-        assert!(at.join(MARKER).exists(), "{why}: a run that cleaned what it could");
+        assert!(at.join(MARKER).exists(), "{why}: after a partly failed run");
     };
     fs::write(&metadata, "version: 0\ntopic_id: x\n").expect("damage");
     check("a damaged id", "partition.metadata, line 2: expected topic_id: <22 characters, not zero>");
-    fs::remove_file(&metadata).expect("mended: there was none");
+    fs::remove_file(&metadata).expect("remove");
     fs::write(&epochs, "nonsense\n").expect("damage");
     check("damaged epochs", "leader-epoch-checkpoint");
-    fs::write(&epochs, good_epochs).expect("mended");
-    bound.permit(&log, 0o000);
+    fs::write(&epochs, good_epochs).expect("restore");
+    user.permit(&log, 0o000);
     check("an unreadable log", "00000000000000000035.log");
-    bound.permit(&log, 0o644);
-    bound.permit(&at.join("data/c-0"), 0o000);
+    user.permit(&log, 0o644);
+    user.permit(&at.join("data/c-0"), 0o000);
     check("an unreadable folder", "c-0");
-    bound.permit(&at.join("data/c-0"), 0o755);
-    // The good ones are cleaned, and the bad one keeps its line.
+    user.permit(&at.join("data/c-0"), 0o755);
+    // Healthy logs are cleaned, and the damaged one keeps its checkpoint entry.
     good(at, &["topics", "alter", "data", "b", "--config", "cleanup.policy=compact"], b"");
     fs::write(at.join("data/cleaner-offset-checkpoint"), "0\n2\na 0 35\nc 0 20\n").expect("lines");
     fs::write(&epochs, "nonsense\n").expect("damage");
     let output = kseg_in(at, &["clean", "run", "data", "--write", "--roll"], b"");
-    let (shown, told) = (text(&output.stdout), text(&output.stderr));
-    assert_eq!(output.status.code(), Some(1), "{told}");
+    let (shown, stderr) = (text(&output.stdout), text(&output.stderr));
+    assert_eq!(output.status.code(), Some(1), "{stderr}");
     assert!(shown.contains("cleaned log b-0"), "{shown}");
     assert_eq!(read(at.join("data/cleaner-offset-checkpoint")), "0\n3\na 0 35\nb 0 35\nc 0 20\n");
     assert!(at.join(MARKER).exists());
@@ -255,7 +257,7 @@ fn one_bad_log_stops_nothing_but_itself() {
 
 /// A failed command must not write a clean shutdown marker in an unclean directory.
 #[test]
-fn a_failed_command_makes_no_marker() {
+fn a_failed_command_writes_no_clean_shutdown_marker() {
     let dir = folder();
     let at = dir.path();
     data(at);
@@ -268,7 +270,7 @@ fn a_failed_command_makes_no_marker() {
 
 /// A recreated partition ignores the checkpoint entries of a manually removed one.
 #[test]
-fn a_new_partition_begins_at_0() {
+fn a_new_partition_ignores_stale_checkpoints() {
     let dir = folder();
     let at = dir.path();
     data(at);

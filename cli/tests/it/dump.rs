@@ -39,7 +39,7 @@ fn of_type<'v>(lines: &'v [Value], kind: &str) -> Vec<&'v Value> {
     lines.iter().filter(|line| line["type"] == kind).collect()
 }
 
-/// Codes of the findings in files of a golden case, and the exit code.
+/// Returns the finding codes and the exit code for files of a golden case.
 fn findings(case: &str, files: &[&str]) -> (Vec<String>, i32) {
     let mut args = vec!["dump", "--json", "--records"];
     let files: Vec<String> = files.iter().map(|kind| file(kind)).collect();
@@ -54,7 +54,7 @@ fn findings(case: &str, files: &[&str]) -> (Vec<String>, i32) {
 }
 
 #[test]
-fn files_of_a_real_kafka_have_no_problems() {
+fn files_written_by_kafka_have_no_problems() {
     for case in [
         "codec-none",
         "codec-gzip",
@@ -118,7 +118,7 @@ fn control_records_are_named() {
 }
 
 #[test]
-fn damage_in_a_log_is_named_and_the_good_batches_behind_it_are_shown() {
+fn log_damage_is_reported_and_later_batches_are_shown() {
     for (case, codes, code) in [
         ("damaged-zeros-17", &["K017"][..], 0),
         ("damaged-zeros-18", &["K017"], 0),
@@ -159,7 +159,7 @@ fn damage_in_a_log_is_named_and_the_good_batches_behind_it_are_shown() {
 }
 
 #[test]
-fn ops_01_index_entries_are_compared_with_the_last_offset_of_a_batch() {
+fn offset_index_entries_are_checked_against_the_log() {
     for (case, codes, code) in [
         ("index-good", &[][..], 0),
         ("index-empty", &[], 0),
@@ -180,6 +180,10 @@ fn ops_01_index_entries_are_compared_with_the_last_offset_of_a_batch() {
             "{case}"
         );
     }
+}
+
+#[test]
+fn time_index_entries_are_checked_against_the_log() {
     for (case, codes, code) in [
         ("index-good", &[][..], 0),
         ("index-empty", &[], 0),
@@ -200,7 +204,7 @@ fn ops_01_index_entries_are_compared_with_the_last_offset_of_a_batch() {
 }
 
 #[test]
-fn ops_02_nothing_that_is_read_is_changed() {
+fn dump_and_cat_change_no_file() {
     let dir = folder();
     let mut before = Vec::new();
     for kind in ["log", "index", "timeindex"] {
@@ -222,7 +226,7 @@ fn ops_02_nothing_that_is_read_is_changed() {
 }
 
 #[test]
-fn ops_03_files_that_cannot_be_shown_are_named_and_the_others_are_shown() {
+fn an_unreadable_file_is_reported_and_the_others_are_shown() {
     let dir = folder();
     fs::write(dir.path().join("x.foo"), b"").expect("file");
     fs::create_dir(dir.path().join("9.log")).expect("folder");
@@ -231,16 +235,16 @@ fn ops_03_files_that_cannot_be_shown_are_named_and_the_others_are_shown() {
     fs::copy(golden("contents").join(file("log")), dir.path().join(file("log"))).expect("copy");
     for wrong in ["missing.log", "missing.foo", "x.foo", "9.log", "00000000000000000005.index"] {
         let output = kseg_in(dir.path(), &["dump", wrong, &file("log")], b"");
-        let told = String::from_utf8_lossy(&output.stderr).into_owned();
-        assert_eq!(output.status.code(), Some(1), "{wrong}: {told}");
+        let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+        assert_eq!(output.status.code(), Some(1), "{wrong}: {stderr}");
         let named = if wrong.ends_with("5.index") { "00000000000000000005.log" } else { wrong };
-        assert!(told.starts_with("kseg: ") && told.contains(named), "{wrong}: {told}");
+        assert!(stderr.starts_with("kseg: ") && stderr.contains(named), "{wrong}: {stderr}");
         assert!(String::from_utf8_lossy(&output.stdout).contains("  2 batches, no problems"), "{wrong}");
     }
 }
 
 #[test]
-fn ops_04_null_and_empty_are_told_apart() {
+fn null_and_empty_are_distinguished() {
     let text =
         String::from_utf8(good(&golden("contents"), &["dump", &file("log"), "-r"], b"")).expect("text");
     let records: Vec<&str> = text.lines().filter(|line| line.starts_with("    @")).collect();
@@ -252,7 +256,7 @@ fn ops_04_null_and_empty_are_told_apart() {
 }
 
 #[test]
-fn files_beside_the_segments_of_a_real_kafka_are_shown_and_have_no_problems() {
+fn auxiliary_files_written_by_kafka_are_decoded() {
     let dir = golden("transactions");
     let names = [
         "00000000000000000000.txnindex",
@@ -294,22 +298,22 @@ fn files_beside_the_segments_of_a_real_kafka_are_shown_and_have_no_problems() {
 }
 
 #[test]
-fn what_is_wrong_in_a_transaction_index_is_named() {
-    let right = fs::read(golden("transactions").join(file("txnindex"))).expect("index");
+fn transaction_index_problems_are_reported() {
+    let valid = fs::read(golden("transactions").join(file("txnindex"))).expect("index");
     let changed = |at: usize, byte: u8| {
-        let mut bytes = right.clone();
+        let mut bytes = valid.clone();
         bytes[at] = byte;
         bytes
     };
-    let entries: Vec<&[u8]> = right.chunks(34).collect();
+    let entries: Vec<&[u8]> = valid.chunks(34).collect();
     for (what, bytes, codes) in [
-        ("right", right.clone(), &[][..]),
+        ("valid", valid.clone(), &[][..]),
         ("emptied", Vec::new(), &["K055", "K055"]),
         ("one of two", entries[1].to_vec(), &["K055"]),
-        ("half an entry", right[..60].to_vec(), &["K055", "K050"]),
+        ("half an entry", valid[..60].to_vec(), &["K055", "K050"]),
         ("swapped", [entries[1], entries[0]].concat(), &["K055", "K051"]),
-        ("begins behind its end", changed(17, 6), &["K052"]),
-        ("stable behind its end", changed(33, 7), &["K052"]),
+        ("first offset after the last", changed(17, 6), &["K052"]),
+        ("stable offset after the last", changed(33, 7), &["K052"]),
         ("of another producer", changed(9, 3), &["K054"]),
         ("with a marker where there is none", changed(25, 4), &["K054"]),
         ("with a committed transaction's marker", changed(34 + 25, 12), &["K055", "K054"]),
@@ -319,15 +323,15 @@ fn what_is_wrong_in_a_transaction_index_is_named() {
     }
     // A missing log is reported as for other indexes, and the entries are still shown.
     let dir = folder();
-    fs::write(dir.path().join(file("txnindex")), &right).expect("index");
+    fs::write(dir.path().join(file("txnindex")), &valid).expect("index");
     let output = kseg_in(dir.path(), &["dump", &file("txnindex")], b"");
-    let told = String::from_utf8_lossy(&output.stderr);
-    assert!(told.contains("00000000000000000000.log: open: No such file"), "{told}");
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(stderr.contains("00000000000000000000.log: open: No such file"), "{stderr}");
     assert!(String::from_utf8_lossy(&output.stdout).contains("  2 entries, no problems"));
 }
 
 #[test]
-fn what_lies_behind_damage_in_the_log_says_nothing_of_its_transaction_index() {
+fn log_damage_is_not_blamed_on_the_transaction_index() {
     let dir = folder();
     let mut log = fs::read(golden("transactions").join(file("log"))).expect("log");
     fs::copy(golden("transactions").join(file("txnindex")), dir.path().join(file("txnindex"))).expect("copy");
@@ -339,28 +343,28 @@ fn what_lies_behind_damage_in_the_log_says_nothing_of_its_transaction_index() {
 }
 
 #[test]
-fn what_is_wrong_in_a_producer_snapshot_is_named() {
-    let right = fs::read(golden("transactions").join("00000000000000000013.snapshot")).expect("snapshot");
+fn producer_snapshot_problems_are_reported() {
+    let valid = fs::read(golden("transactions").join("00000000000000000013.snapshot")).expect("snapshot");
     let changed = |at: usize, byte: u8| {
-        let mut bytes = right.clone();
+        let mut bytes = valid.clone();
         bytes[at] = byte;
         bytes
     };
     for (what, name, bytes, codes) in [
-        ("right", 13, right.clone(), &[][..]),
-        ("of an earlier end", 10, right.clone(), &["K061"]),
+        ("valid", 13, valid.clone(), &[][..]),
+        ("of an earlier end", 10, valid.clone(), &["K061"]),
         ("emptied", 13, Vec::new(), &["K060"]),
-        ("cut", 13, right[..90].to_vec(), &["K060"]),
+        ("truncated", 13, valid[..90].to_vec(), &["K060"]),
         ("a flipped bit", 13, changed(20, 7), &["K060"]),
         ("of another version", 13, changed(1, 2), &["K060"]),
-        ("with a number that cannot be", 13, changed(6, 0x80), &["K060"]),
+        ("with a negative entry count", 13, changed(6, 0x80), &["K060"]),
     ] {
         assert_eq!(found_in(&format!("{name:020}.snapshot"), &bytes), codes, "{what}");
     }
 }
 
 #[test]
-fn small_files_are_shown_and_what_is_wrong_in_them_is_named() {
+fn text_files_are_decoded() {
     let dir = folder();
     let id = "MDEyMzQ1Njc4OWFiY2RlZg";
     for (name, text, shown) in [
@@ -386,10 +390,10 @@ fn small_files_are_shown_and_what_is_wrong_in_them_is_named() {
         (".kafka_cleanshutdown", "{\"version\":0,\"brokerEpoch\":10}", "  broker-epoch=10\n  1 entries"),
     ] {
         fs::write(dir.path().join(name), text).expect("file");
-        let told = String::from_utf8(good(dir.path(), &["dump", name], b"")).expect("text");
+        let stdout = String::from_utf8(good(dir.path(), &["dump", name], b"")).expect("text");
         let heading = format!("{name}: {} bytes\n", text.len());
-        let rest = told.strip_prefix(&heading).unwrap_or_else(|| panic!("{name}: {told}"));
-        assert!(rest.starts_with(shown) && rest.ends_with(", no problems\n"), "{name}: {told}");
+        let rest = stdout.strip_prefix(&heading).unwrap_or_else(|| panic!("{name}: {stdout}"));
+        assert!(rest.starts_with(shown) && rest.ends_with(", no problems\n"), "{name}: {stdout}");
     }
     let lines = parsed(&good(dir.path(), &["dump", "--json", "meta.properties"], b""));
     assert_eq!(
@@ -399,6 +403,11 @@ fn small_files_are_shown_and_what_is_wrong_in_them_is_named() {
             "node_id": 3, "directory_id": null,
         })
     );
+}
+
+#[test]
+fn text_file_problems_are_reported_with_their_line() {
+    let dir = folder();
     for (name, text, line, code) in [
         ("leader-epoch-checkpoint", "0\n1\n0\n", 3, "K002"),
         ("leader-epoch-checkpoint", "0\n2\n3 5\n2 9\n", 4, "K070"),
@@ -414,27 +423,27 @@ fn small_files_are_shown_and_what_is_wrong_in_them_is_named() {
         let finding = of_type(&lines, "finding")[0];
         assert_eq!((&finding["line"], &finding["code"]), (&line.into(), &code.into()), "{name}: {text}");
         assert_eq!(output.status.code(), Some(1), "{name}: {text}");
-        let told = String::from_utf8_lossy(&kseg_in(dir.path(), &["dump", name], b"").stdout).into_owned();
-        assert!(told.contains(&format!("{name}: at line {line}: expected ")), "{told}");
+        let stdout = String::from_utf8_lossy(&kseg_in(dir.path(), &["dump", name], b"").stdout).into_owned();
+        assert!(stdout.contains(&format!("{name}: at line {line}: expected ")), "{stdout}");
     }
 }
 
 #[test]
 fn dump_and_verify_report_the_same_codes() {
     let flip = |at: usize| move |bytes: &mut Vec<u8>| bytes[at] ^= 0x10;
-    let cut = |bytes: &mut Vec<u8>| bytes.truncate(bytes.len() - 3);
+    let truncate = |bytes: &mut Vec<u8>| bytes.truncate(bytes.len() - 3);
     let snapshot = "00000000000000000013.snapshot";
     type Damage<'d> = &'d dyn Fn(&mut Vec<u8>);
     let damages: [(&str, &str, Damage<'_>, &str); 16] = [
         ("transactions", &file("log"), &flip(70), "K010"),
         ("transactions", &file("log"), &flip(9), "K011"),
-        ("transactions", &file("log"), &cut, "K012"),
+        ("transactions", &file("log"), &truncate, "K012"),
         ("transactions", &file("log"), &flip(3), "K013"),
-        ("index-good", &file("index"), &cut, "K030"),
+        ("index-good", &file("index"), &truncate, "K030"),
         ("index-good", &file("index"), &|bytes| bytes.rotate_left(8), "K031"),
         ("index-good", &file("index"), &flip(3), "K032"),
         ("index-good", &file("index"), &flip(7), "K033"),
-        ("index-good", &file("timeindex"), &cut, "K040"),
+        ("index-good", &file("timeindex"), &truncate, "K040"),
         ("index-good", &file("timeindex"), &|bytes| bytes[7] ^= 1, "K042"),
         ("transactions", &file("txnindex"), &flip(1), "K053"),
         ("transactions", &file("txnindex"), &flip(9), "K054"),
@@ -500,7 +509,7 @@ fn an_index_is_checked_with_a_missing_renamed_or_truncated_log() {
 }
 
 #[test]
-fn the_snapshot_of_a_metadata_log_is_shown_as_its_batches() {
+fn a_metadata_snapshot_is_shown_as_batches() {
     let dir = folder();
     let name = "00000000000000000123-0000000001.checkpoint";
     // The third batch is the footer.

@@ -57,14 +57,14 @@ fn a_record_is_seen_while_its_writer_waits_for_more_input() {
 }
 
 #[test]
-fn a_tail_that_is_not_whole_is_left_out_quietly() {
+fn an_incomplete_tail_is_not_an_error() {
     let dir = folder();
     good(dir.path(), &["append", "t-0", "--batch-size", "1"], b"one\ntwo\nthree\n");
     let log = dir.path().join("t-0/00000000000000000000.log");
     let whole = fs::read(&log).expect("log");
     let last = whole.len() / 3 * 2;
     for end in last..whole.len() {
-        fs::write(&log, &whole[..end]).expect("cut");
+        fs::write(&log, &whole[..end]).expect("truncate");
         let shown = good(dir.path(), &["cat", "t-0"], b"");
         assert!(shown == b"one\ntwo\n" || shown == b"one\n", "{end}: {shown:?}");
     }
@@ -77,7 +77,7 @@ fn a_tail_that_is_not_whole_is_left_out_quietly() {
 
 /// Simulates whole-block writes into preallocated space: the last batch stops at a block boundary.
 #[test]
-fn a_batch_that_is_written_up_to_a_block_is_left_out_quietly() {
+fn a_batch_torn_at_a_block_boundary_is_not_an_error() {
     let dir = folder();
     let log = dir.path().join("t-0/00000000000000000000.log");
     good(dir.path(), &["append", "t-0", "--batch-size", "1", "--timestamps", "field"], b"7\tone\n8\ttwo\n");
@@ -87,7 +87,7 @@ fn a_batch_that_is_written_up_to_a_block_is_left_out_quietly() {
     let whole = fs::read(&log).expect("log");
     for blocks in 1..=whole.len() / 512 {
         let written = blocks * 512;
-        fs::write(&log, [&whole[..written], &vec![0; 20_000]].concat()).expect("a begun batch");
+        fs::write(&log, [&whole[..written], &vec![0; 20_000]].concat()).expect("a partial batch");
         for args in [&["cat", "t-0"][..], &["cat", "t-0", "--time", "7"]] {
             assert_eq!(good(dir.path(), args, b""), b"one\ntwo\n", "{blocks} {args:?}");
         }
@@ -97,21 +97,24 @@ fn a_batch_that_is_written_up_to_a_block_is_left_out_quietly() {
             assert_eq!(good(dir.path(), args, b""), b"", "{blocks} {args:?}");
         }
         bad(dir.path(), &["cat", "t-0", "-o", "3"], 1);
-        let told = kseg_in(dir.path(), &["dump", "t-0/00000000000000000000.log"], b"");
-        let told = String::from_utf8_lossy(&told.stdout).into_owned();
-        assert!(told.contains("K012") && told.contains(&format!("found {}\n", written - before)), "{told}");
-        assert!(!told.contains("K010"), "{told}");
+        let output = kseg_in(dir.path(), &["dump", "t-0/00000000000000000000.log"], b"");
+        let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
+        assert!(
+            stdout.contains("K012") && stdout.contains(&format!("found {}\n", written - before)),
+            "{stdout}"
+        );
+        assert!(!stdout.contains("K010"), "{stdout}");
         // If more data follows, it is corruption.
         for zeros in [20_000, 100_000] {
             fs::write(&log, [&whole[..written], &vec![0; zeros], &whole[..before]].concat()).expect("damage");
-            let told = bad(dir.path(), &["cat", "t-0"], 1);
-            assert!(told.contains("at position 142 (offset 2): expected"), "{told}");
+            let stderr = bad(dir.path(), &["cat", "t-0"], 1);
+            assert!(stderr.contains("at position 142 (offset 2): expected"), "{stderr}");
         }
     }
 }
 
 #[test]
-fn a_batch_of_which_not_even_the_header_is_written_is_left_out_quietly() {
+fn a_header_torn_at_a_block_boundary_is_not_an_error() {
     let size_with = |value: usize, dir: &Path| {
         good(dir, &["append", "t-0", "--batch-size", "1"], &[&vec![b'x'; value][..], b"\n"].concat());
         fs::metadata(dir.join("t-0/00000000000000000000.log")).expect("log").len() as usize
@@ -119,28 +122,28 @@ fn a_batch_of_which_not_even_the_header_is_written_is_left_out_quietly() {
     let overhead = size_with(300, folder().path()) - 300;
     // Header bytes before the block boundary, which falls in the offset, size or leader epoch, or after the
     // magic byte.
-    for begun in [1, 7, 8, 9, 10, 12, 15, 16, 17, 30, 60] {
+    for written in [1, 7, 8, 9, 10, 12, 15, 16, 17, 30, 60] {
         let dir = folder();
-        assert_eq!(size_with(512 - begun - overhead, dir.path()), 512 - begun);
+        assert_eq!(size_with(512 - written - overhead, dir.path()), 512 - written);
         good(dir.path(), &["append", "t-0"], &joined(&lines(100)));
         let log = dir.path().join("t-0/00000000000000000000.log");
         let whole = fs::read(&log).expect("log");
-        fs::write(&log, [&whole[..512], &[0; 9000]].concat()).expect("a begun header");
-        assert_eq!(good(dir.path(), &["cat", "t-0"], b"").len(), 512 - begun - overhead + 1, "{begun}");
-        assert_eq!(good(dir.path(), &["cat", "t-0", "-o", "latest"], b""), b"", "{begun}");
+        fs::write(&log, [&whole[..512], &[0; 9000]].concat()).expect("a partial header");
+        assert_eq!(good(dir.path(), &["cat", "t-0"], b"").len(), 512 - written - overhead + 1, "{written}");
+        assert_eq!(good(dir.path(), &["cat", "t-0", "-o", "latest"], b""), b"", "{written}");
         good(dir.path(), &["cat", "t-0", "-o", "1"], b"");
         good(dir.path(), &["cat", "t-0", "--time", "9999999999999"], b"");
     }
 }
 
 #[test]
-fn a_follower_waits_for_the_rest_of_a_batch_that_is_written_up_to_a_block() {
+fn a_follower_waits_for_a_partly_written_batch() {
     let dir = folder();
     let log = dir.path().join("t-0/00000000000000000000.log");
     good(dir.path(), &["append", "t-0", "--batch-size", "1"], b"one\n");
     good(dir.path(), &["append", "t-0", "--batch-size", "1"], &[&[b'x'; 3000][..], b"\n"].concat());
     let whole = fs::read(&log).expect("log");
-    fs::write(&log, [&whole[..1024], &[0; 20_000]].concat()).expect("a begun batch");
+    fs::write(&log, [&whole[..1024], &[0; 20_000]].concat()).expect("a partial batch");
     let (mut reader, stdout) = reading(dir.path(), &["cat", "t-0", "--follow", "--count", "2"]);
     let mut shown = BufReader::new(stdout).lines();
     assert_eq!(shown.next().expect("line").expect("text"), "one");
@@ -150,7 +153,7 @@ fn a_follower_waits_for_the_rest_of_a_batch_that_is_written_up_to_a_block() {
 }
 
 #[test]
-fn a_reader_that_has_seen_enough_ends_the_command_quietly() {
+fn cat_exits_quietly_when_its_output_is_closed() {
     let dir = folder();
     good(dir.path(), &["append", "t-0"], &joined(&lines(20_000)));
     let mut reader = command()
@@ -167,7 +170,7 @@ fn a_reader_that_has_seen_enough_ends_the_command_quietly() {
 }
 
 #[test]
-fn what_was_told_as_appended_survives_a_killed_writer() {
+fn visible_records_survive_a_killed_writer() {
     let dir = folder();
     let lines = lines(3000);
     let (mut writer, mut stdin) =
@@ -190,18 +193,17 @@ fn what_was_told_as_appended_survives_a_killed_writer() {
 }
 
 #[test]
-fn a_writer_that_is_told_to_stop_keeps_what_it_has_taken() {
+fn a_writer_appends_its_buffered_lines_on_sigterm() {
     let dir = folder();
     let (writer, mut stdin) = writing(dir.path(), &["append", "t-0", "--linger", "60000"]);
     stdin.write_all(b"one\ntwo\nthree\n").expect("written");
     stdin.flush().expect("flushed");
-    // The folder is there before the first line is looked at, and a line takes far less than this.
+    // The writer creates the folder before it reads a line. The sleep gives it time to read all three.
     while !dir.path().join("t-0/00000000000000000000.index").exists() {
         thread::yield_now();
     }
     thread::sleep(std::time::Duration::from_millis(500));
-    let told = command_kill(writer.id());
-    assert!(told.success());
+    assert!(terminate(writer.id()).success());
     let output = writer.wait_with_output().expect("writer ends");
     assert_eq!(output.status.code(), Some(128 + 15));
     assert!(String::from_utf8_lossy(&output.stderr).contains("offsets 0..2"), "{:?}", output.stderr);
@@ -210,12 +212,12 @@ fn a_writer_that_is_told_to_stop_keeps_what_it_has_taken() {
     drop(stdin);
 }
 
-fn command_kill(id: u32) -> std::process::ExitStatus {
+fn terminate(id: u32) -> std::process::ExitStatus {
     std::process::Command::new("kill").args(["-TERM", &id.to_string()]).status().expect("kill")
 }
 
 #[test]
-fn a_follower_ends_when_nobody_reads_its_output_any_more() {
+fn an_idle_follower_exits_when_its_output_is_closed() {
     let dir = folder();
     good(dir.path(), &["append", "t-0"], b"one\ntwo\n");
     let mut reader = command()
@@ -231,7 +233,7 @@ fn a_follower_ends_when_nobody_reads_its_output_any_more() {
     drop(shown);
     // With no new records to print, the reader must detect the closed pipe without writing.
     for _ in 0..400 {
-        if reader.try_wait().expect("asked").is_some() {
+        if reader.try_wait().expect("status").is_some() {
             break;
         }
         thread::sleep(std::time::Duration::from_millis(50));

@@ -378,7 +378,7 @@ fn repair_refuses_a_metadata_log_without_its_start() {
 }
 
 #[test]
-fn a_lost_first_segment_is_not_taken_for_tiered_storage() {
+fn a_lost_first_segment_is_not_mistaken_for_tiered_storage() {
     let f = changed("rm disk-a/orders-2/*15.*");
     assert_eq!(findings(&f, NODE, 1), ["error corrupt-log disk-a/orders-2"]);
     assert_has(&f.run("verify disk-a", "", 1).out, "offsets 20 to 29");

@@ -90,7 +90,7 @@ fn a_damaged_marker_is_reported_and_kept() {
 }
 
 #[test]
-fn a_lost_first_local_segment_is_not_taken_for_offloaded() {
+fn a_lost_first_local_segment_is_not_mistaken_for_offloaded() {
     let fixture = offloaded();
     fixture.remove(&format!("{FIRST_LOCAL}.log"));
     assert_eq!(findings(&fixture, 1), json!([["K005", "error", 20, 29], ["K092", "warning", 0, 19]]));

@@ -1,4 +1,4 @@
-//! What goes in through `append` comes out through `cat`.
+//! Round trips through `append` and `cat`.
 
 use std::fs;
 use std::path::Path;
@@ -16,7 +16,7 @@ fn append<'a>(dir: &'a str, more: &[&'a str]) -> Vec<&'a str> {
 }
 
 #[test]
-fn lines_come_back_identical_with_every_codec() {
+fn lines_round_trip_with_every_codec() {
     let lines = lines(4000);
     for codec in ["none", "gzip", "snappy", "lz4", "zstd"] {
         let dir = folder();
@@ -35,7 +35,7 @@ fn lines_come_back_identical_with_every_codec() {
 }
 
 #[test]
-fn levels_are_handed_to_the_codec() {
+fn the_compression_level_reaches_the_codec() {
     let text = joined(&lines(3000));
     let mut sizes = Vec::new();
     for level in ["-7", "19"] {
@@ -59,20 +59,20 @@ fn a_last_line_without_a_newline_is_a_line() {
 }
 
 #[test]
-fn an_empty_input_makes_an_empty_partition() {
+fn empty_input_creates_an_empty_partition() {
     let dir = folder();
     good(dir.path(), &["append", "new/dir/t-0"], b"");
     assert_eq!(good(dir.path(), &["cat", "new/dir/t-0"], b""), b"");
 }
 
 #[test]
-fn offsets_go_on_where_the_last_run_ended() {
+fn offsets_continue_across_runs() {
     let dir = folder();
     for n in 0..5 {
         let output = kseg_in(dir.path(), &["append", "t-0"], format!("a{n}\nb{n}\n").as_bytes());
-        let told = String::from_utf8_lossy(&output.stderr).into_owned();
-        assert!(told.contains(&format!("offsets {}..{}", 2 * n, 2 * n + 1)), "{told}");
-        assert!(told.contains("2 records") && told.contains("4 bytes"), "{told}");
+        let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+        assert!(stderr.contains(&format!("offsets {}..{}", 2 * n, 2 * n + 1)), "{stderr}");
+        assert!(stderr.contains("2 records") && stderr.contains("4 bytes"), "{stderr}");
     }
     let all = good(dir.path(), &["cat", "t-0", "--offsets"], b"");
     assert!(all.starts_with(b"0\ta0\n1\tb0\n2\ta1\n"), "{}", String::from_utf8_lossy(&all));
@@ -81,7 +81,7 @@ fn offsets_go_on_where_the_last_run_ended() {
 }
 
 #[test]
-fn keys_come_back_in_front_of_a_tab() {
+fn tab_separated_keys_round_trip() {
     let dir = folder();
     let text = b"k1\tv1\n\tno key text\nk3\t\nk\xff\ta\tb\n";
     good(dir.path(), &["append", "t-0", "--format", "key-value"], text);
@@ -89,7 +89,7 @@ fn keys_come_back_in_front_of_a_tab() {
 }
 
 #[test]
-fn json_lines_carry_everything() {
+fn json_lines_preserve_all_fields() {
     let dir = folder();
     let text = concat!(
         r#"{"ts":10,"key":"k","value":"v","headers":[["a","1"],["a",null]]}"#,
@@ -158,7 +158,7 @@ fn records_are_found_by_time() {
 }
 
 #[test]
-fn records_have_the_time_that_was_asked_for() {
+fn the_timestamps_option_sets_record_times() {
     let dir = folder();
     good(dir.path(), &["append", "t-0", "--timestamps", "none"], b"a\n");
     let shown = good(dir.path(), &["cat", "t-0", "--timestamps"], b"");
@@ -172,7 +172,7 @@ fn records_have_the_time_that_was_asked_for() {
 }
 
 #[test]
-fn input_comes_from_a_file_and_durable_appends_are_the_same_files() {
+fn durable_and_buffered_appends_write_identical_files() {
     let dir = folder();
     let text = joined(&lines(500));
     fs::write(dir.path().join("input"), &text).expect("input");
@@ -185,7 +185,7 @@ fn input_comes_from_a_file_and_durable_appends_are_the_same_files() {
 }
 
 #[test]
-fn every_backend_is_named_by_the_help_and_writes_the_same_file_or_says_why_it_cannot() {
+fn every_available_backend_writes_the_same_file() {
     let help = String::from_utf8(good(Path::new("."), &["append", "--help"], b"")).expect("text");
     let words: Vec<&str> = help.split([' ', '\n', ',', ';']).collect();
     let dir = folder();
@@ -195,23 +195,24 @@ fn every_backend_is_named_by_the_help_and_writes_the_same_file_or_says_why_it_ca
         let args = [&append("t-0", &more)[..], &[spec]].concat();
         fs::create_dir_all(data).expect("a folder");
         let output = kseg_in(data, &args, &input);
-        let told = String::from_utf8(output.stderr).expect("text");
+        let stderr = String::from_utf8(output.stderr).expect("text");
         // Resolving to a different engine is reported.
-        let stood_for = told.starts_with(&format!("kseg: backend {spec} resolved to "));
-        assert_eq!(stood_for, spec.starts_with("auto") && output.status.success(), "{told}");
+        let resolved = stderr.starts_with(&format!("kseg: backend {spec} resolved to "));
+        assert_eq!(resolved, spec.starts_with("auto") && output.status.success(), "{stderr}");
         if !output.status.success() {
-            assert_eq!(output.status.code(), Some(2), "{told}");
+            assert_eq!(output.status.code(), Some(2), "{stderr}");
             let why = ["is unavailable", "; "];
-            assert!(told.contains(spec) && why.iter().all(|why| told.contains(why)), "{told}");
+            assert!(stderr.contains(spec) && why.iter().all(|why| stderr.contains(why)), "{stderr}");
             assert!(!data.join("t-0").exists(), "{spec}");
             if data.starts_with(dir.path()) {
-                let facility = told.split(" is unavailable").next().and_then(|text| text.rsplit(' ').next());
-                skip(facility.expect("the error names a facility"), &told);
+                let facility =
+                    stderr.split(" is unavailable").next().and_then(|text| text.rsplit(' ').next());
+                skip(facility.expect("the error names a facility"), &stderr);
             }
         }
         output.status.success().then(|| fs::read(data.join("t-0/00000000000000000000.log")).ok())
     };
-    let expected = appended(&dir.path().join("by-default"), "std").expect("std is always there");
+    let expected = appended(&dir.path().join("by-default"), "std").expect("std backend");
     let specs = BackendSpec::all().map(|spec| spec.to_string());
     for spec in specs.chain(["uring+direct,depth=2,zeroed=64k", "auto,depth=2"].map(str::to_owned)) {
         assert!(spec.contains('=') || words.contains(&&*spec), "{spec} in {help}");
@@ -226,7 +227,7 @@ fn every_backend_is_named_by_the_help_and_writes_the_same_file_or_says_why_it_ca
 }
 
 #[test]
-fn a_partition_is_named_by_its_path_from_anywhere() {
+fn relative_and_absolute_partition_paths_work() {
     let dir = folder();
     good(dir.path(), &["append", "data/t-3"], b"a\n");
     let inside = dir.path().join("data/t-3");
@@ -238,7 +239,7 @@ fn a_partition_is_named_by_its_path_from_anywhere() {
 }
 
 #[test]
-fn a_log_start_offset_of_the_data_directory_is_where_reading_begins() {
+fn reading_starts_at_the_checkpointed_log_start() {
     let dir = folder();
     good(dir.path(), &["append", "t-0"], b"a\nb\nc\n");
     fs::write(dir.path().join("log-start-offset-checkpoint"), "0\n1\nt 0 2\n").expect("checkpoint");

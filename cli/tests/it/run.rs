@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdin, ChildStdout, Command, Output, Stdio};
 use std::thread;
 
-/// The program, to be given arguments.
+/// Returns a command for the built program.
 pub(crate) fn command() -> Command {
     Command::new(env!("CARGO_BIN_EXE_kseg"))
 }
@@ -33,14 +33,14 @@ pub(crate) fn kseg_in(dir: &Path, args: &[&str], input: &[u8]) -> Output {
     output
 }
 
-/// As [`kseg_in`]; the run must succeed. Returns standard output.
+/// Calls [`kseg_in`] and requires success. Returns standard output.
 pub(crate) fn good(dir: &Path, args: &[&str], input: &[u8]) -> Vec<u8> {
     let output = kseg_in(dir, args, input);
     assert!(output.status.success(), "kseg {args:?}: {}", String::from_utf8_lossy(&output.stderr));
     output.stdout
 }
 
-/// As [`kseg_in`]; the run must end with `code`. Returns standard error.
+/// Calls [`kseg_in`] and requires the exit code `code`. Returns standard error.
 pub(crate) fn bad(dir: &Path, args: &[&str], code: i32) -> String {
     let output = kseg_in(dir, args, b"");
     let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
@@ -68,7 +68,7 @@ pub(crate) fn reading(dir: &Path, args: &[&str]) -> (Child, ChildStdout) {
     (child, stdout)
 }
 
-/// A folder that is removed at the end of the test.
+/// Creates a temporary folder.
 pub(crate) fn folder() -> tempfile::TempDir {
     tempfile::tempdir().expect("temporary folder")
 }
@@ -83,7 +83,7 @@ pub(crate) fn lines(count: usize) -> Vec<Vec<u8>> {
     (0..count).map(line).collect()
 }
 
-/// The lines as a file has them.
+/// Concatenates the lines, each followed by a newline.
 pub(crate) fn joined(lines: &[Vec<u8>]) -> Vec<u8> {
     lines.iter().flat_map(|line| line.iter().copied().chain([b'\n'])).collect()
 }
@@ -91,7 +91,7 @@ pub(crate) fn joined(lines: &[Vec<u8>]) -> Vec<u8> {
 /// A file's contents (`None` for a folder) and the time of its last change in seconds and nanoseconds.
 type Found = (Option<Vec<u8>>, (i64, i64));
 
-/// Names, contents and times of everything below a folder, itself included.
+/// Returns the names, contents and modification times of a folder and everything below it.
 pub(crate) fn all(folder: &Path) -> BTreeMap<PathBuf, Found> {
     let metadata = fs::metadata(folder).expect("a folder");
     let time = |metadata: fs::Metadata| (metadata.mtime(), metadata.mtime_nsec());
@@ -109,7 +109,7 @@ pub(crate) fn all(folder: &Path) -> BTreeMap<PathBuf, Found> {
 }
 
 /// A runner that uses an unprivileged user who owns everything in `dir`.
-pub(crate) struct Bound {
+pub(crate) struct Unprivileged {
     program: PathBuf,
     dir: PathBuf,
     root: bool,
@@ -118,15 +118,15 @@ pub(crate) struct Bound {
 /// The user id of `nobody` on Linux.
 const NOBODY: u32 = 65534;
 
-impl Bound {
-    pub(crate) fn new(dir: &Path) -> Bound {
+impl Unprivileged {
+    pub(crate) fn new(dir: &Path) -> Unprivileged {
         let program = dir.join("kseg-program");
         fs::copy(env!("CARGO_BIN_EXE_kseg"), &program).expect("a copy of the program");
         let root = program.metadata().expect("the program").uid() == 0;
-        let bound = Bound { program, dir: dir.to_owned(), root };
-        bound.permit(dir, 0o755);
-        bound.own(dir);
-        bound
+        let user = Unprivileged { program, dir: dir.to_owned(), root };
+        user.permit(dir, 0o755);
+        user.own(dir);
+        user
     }
 
     fn own(&self, path: &Path) {
@@ -151,7 +151,7 @@ impl Bound {
     }
 }
 
-/// The log files in a partition's folder, ascending.
+/// Returns a partition's `.log` files in offset order.
 pub(crate) fn segments(dir: &Path) -> Vec<std::path::PathBuf> {
     let mut files: Vec<_> = std::fs::read_dir(dir)
         .expect("partition")

@@ -7,7 +7,7 @@ fn text(out: Vec<u8>) -> String {
 }
 
 #[test]
-fn a_topic_is_made_described_changed_and_deleted() {
+fn a_topic_is_created_described_altered_and_deleted() {
     let dir = folder();
     let run = |args: &[&str]| text(good(dir.path(), args, b""));
     assert_eq!(
@@ -57,7 +57,7 @@ fn a_topic_is_made_described_changed_and_deleted() {
 }
 
 #[test]
-fn a_topics_configuration_is_in_force_for_append() {
+fn append_uses_the_topic_configuration() {
     let dir = folder();
     good(dir.path(), &["topics", "create", "data", "t", "--config", "internal.segment.bytes=2000"], b"");
     let input = "a line of some length\n".repeat(500);
@@ -77,7 +77,7 @@ fn a_topics_configuration_is_in_force_for_append() {
 }
 
 #[test]
-fn what_cannot_be_is_refused_and_changes_nothing() {
+fn invalid_topic_commands_change_nothing() {
     let dir = folder();
     good(dir.path(), &["topics", "create", "data", "a.b"], b"");
     for (args, code, expected) in [
@@ -125,7 +125,7 @@ fn what_cannot_be_is_refused_and_changes_nothing() {
 
 /// Changes that bypass a broker's metadata log must be requested explicitly.
 #[test]
-fn a_brokers_directory_is_changed_only_where_that_was_said() {
+fn changing_a_brokers_topics_requires_write() {
     let dir = folder();
     good(dir.path(), &["append", "data/t-0"], b"one\n");
     let properties = "version=1\ncluster.id=MkU3OEVBNTcwNTJENDM2Qg\nnode.id=1\n";
@@ -136,8 +136,8 @@ fn a_brokers_directory_is_changed_only_where_that_was_said() {
         &["topics", "alter", "data", "t", "--partitions", "2"],
         &["topics", "delete", "data", "t"],
     ] {
-        let told = bad(dir.path(), args, 2);
-        assert!(told.contains("data) without updating its metadata log; pass --write"), "{told}");
+        let stderr = bad(dir.path(), args, 2);
+        assert!(stderr.contains("data) without updating its metadata log; pass --write"), "{stderr}");
         assert!(all(dir.path()) == before, "{args:?}");
     }
     for args in [

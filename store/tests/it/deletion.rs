@@ -64,7 +64,7 @@ fn space_is_free_when_the_call_returns() {
 }
 
 #[test]
-fn a_burst_is_cut_down_to_the_size_limit() {
+fn retention_reduces_a_burst_to_the_size_limit() {
     for (limit, set_first) in [(4 * MIB, true), (MIB / 10, true), (4 * MIB, false), (MIB / 10, false)] {
         let dir = tempfile::tempdir().unwrap();
         let store = on_disk(&dir);

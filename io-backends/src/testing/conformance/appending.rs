@@ -12,15 +12,15 @@ use crate::error::Verdict;
 use crate::op::{Gather, Op, Reserve};
 
 pub(super) const CASES: &[Case] = &[
-    ("appends lie back to back at every boundary", appends_lie_back_to_back),
-    ("marks say what is accepted, stable and durable", marks_say_what_is_so),
+    ("appends lie back to back at every boundary", appends_are_contiguous),
+    ("marks say what is accepted, stable and durable", marks_track_appends_flushes_and_truncation),
     ("reads end at the accepted mark", reads_end_at_the_accepted_mark),
-    ("an appender goes on where a file ends", an_appender_goes_on_where_a_file_ends),
+    ("an appender goes on where a file ends", an_appender_resumes_at_the_end_of_a_file),
     ("a truncation drops a suffix", a_truncation_drops_a_suffix),
-    ("a seal cuts reserved space", a_seal_cuts_reserved_space),
-    ("appends go on after a rename and a removal", appends_go_on_after_a_rename),
+    ("a seal cuts reserved space", sealing_truncates_preallocated_space),
+    ("appends go on after a rename and a removal", appends_continue_after_a_rename),
     ("readers at the tail see whole appends", readers_at_the_tail_see_whole_appends),
-    ("flushes beside appends never pass them", flushes_beside_appends_never_pass_them),
+    ("flushes beside appends never pass them", concurrent_flushes_never_pass_the_stable_mark),
 ];
 
 fn append(log: &dyn Appender, len: usize) -> std::ops::Range<u64> {
@@ -44,7 +44,7 @@ fn assert_exact(log: &dyn Appender) {
     }
 }
 
-fn appends_lie_back_to_back(fixture: &Fixture) {
+fn appends_are_contiguous(fixture: &Fixture) {
     let log = fixture.appender("0.log");
     let mut end = 0;
     for len in EDGES.iter().chain(EDGES.iter().rev()) {
@@ -66,7 +66,7 @@ fn appends_lie_back_to_back(fixture: &Fixture) {
     assert_eq!(fixture.contents(&fixture.path("0.log")).unwrap().len() as u64, end + 234_000);
 }
 
-fn marks_say_what_is_so(fixture: &Fixture) {
+fn marks_track_appends_flushes_and_truncation(fixture: &Fixture) {
     let log = fixture.appender("0.log");
     let marks = |log: &dyn Appender| (log.marks().accepted(), log.marks().stable(), log.marks().durable());
     assert_eq!(marks(&*log), (0, 0, 0));
@@ -105,7 +105,7 @@ fn reads_end_at_the_accepted_mark(fixture: &Fixture) {
     assert_eq!(read(&*log, 390, 1000), pattern(390, 20));
 }
 
-fn an_appender_goes_on_where_a_file_ends(fixture: &Fixture) {
+fn an_appender_resumes_at_the_end_of_a_file(fixture: &Fixture) {
     let log = fixture.appender("0.log");
     append(&*log, 5000);
     drop(log);
@@ -134,7 +134,7 @@ fn a_truncation_drops_a_suffix(fixture: &Fixture) {
     assert!(!log.marks().fenced());
 }
 
-fn a_seal_cuts_reserved_space(fixture: &Fixture) {
+fn sealing_truncates_preallocated_space(fixture: &Fixture) {
     let log = fixture.appender("0.log");
     append(&*log, 1000);
     submit(log.file(), Op::Reserve { range: 1000..500_000, how: Reserve::Zeroed }).unwrap();
@@ -148,7 +148,7 @@ fn a_seal_cuts_reserved_space(fixture: &Fixture) {
     assert_eq!(fixture.contents(&fixture.path("0.log")).unwrap(), pattern(0, 2000));
 }
 
-fn appends_go_on_after_a_rename(fixture: &Fixture) {
+fn appends_continue_after_a_rename(fixture: &Fixture) {
     let log = fixture.appender("0.log");
     append(&*log, 10);
     fixture.backend.names().rename(&fixture.path("0.log"), &fixture.path("0.log.deleted")).unwrap();
@@ -194,7 +194,7 @@ fn readers_at_the_tail_see_whole_appends(fixture: &Fixture) {
     });
 }
 
-fn flushes_beside_appends_never_pass_them(fixture: &Fixture) {
+fn concurrent_flushes_never_pass_the_stable_mark(fixture: &Fixture) {
     let log = fixture.appender("0.log");
     let done = AtomicBool::new(false);
     std::thread::scope(|scope| {

@@ -10,25 +10,25 @@ use crate::error::Verdict;
 use crate::op::{Advice, Gather, Op, Reserve, Through};
 
 pub(super) const CASES: &[Case] = &[
-    ("files are opened as asked", files_are_opened_as_asked),
-    ("what is written is read at every boundary", what_is_written_is_read_at_every_boundary),
+    ("files are opened as asked", open_modes_are_respected),
+    ("what is written is read at every boundary", writes_round_trip_at_every_boundary),
     ("reads are short at the end of the file only", reads_are_short_at_the_end_only),
     ("gathered writes of any number of parts", gathered_writes_of_any_number_of_parts),
     ("a gap reads as zeros", a_gap_reads_as_zeros),
     ("positions beyond four gigabytes", positions_beyond_four_gigabytes),
-    ("positions that no file has are refused", positions_that_no_file_has_are_refused),
-    ("the length goes down and up", the_length_goes_down_and_up),
-    ("reserved space does not change what counts", reserved_space_does_not_change_what_counts),
-    ("flushes, advice and writing through", flushes_advice_and_writing_through),
-    ("a handle to read does not write", a_handle_to_read_does_not_write),
+    ("positions that no file has are refused", out_of_range_positions_are_refused),
+    ("the length goes down and up", set_len_truncates_and_extends),
+    ("reserved space does not change what counts", preallocation_keeps_earlier_data),
+    ("flushes, advice and writing through", flush_advice_and_write_through_succeed),
+    ("a handle to read does not write", a_read_only_handle_refuses_writes),
     ("handles of one file share its bytes", handles_of_one_file_share_its_bytes),
 ];
 
-fn files_are_opened_as_asked(fixture: &Fixture) {
+fn open_modes_are_respected(fixture: &Fixture) {
     let path = fixture.path("0.log");
     let open = |how| fixture.backend.open(&path, how);
-    let made = open(OpenHow::CreateNew).unwrap();
-    write(&made, 0, b"contents");
+    let created = open(OpenHow::CreateNew).unwrap();
+    write(&created, 0, b"contents");
     let error = open(OpenHow::CreateNew).unwrap_err();
     assert_eq!((error.kind(), error.verdict()), (ErrorKind::AlreadyExists, Verdict::Misuse));
     for how in [OpenHow::Read, OpenHow::Write, OpenHow::Create] {
@@ -46,7 +46,7 @@ fn files_are_opened_as_asked(fixture: &Fixture) {
     }
 }
 
-fn what_is_written_is_read_at_every_boundary(fixture: &Fixture) {
+fn writes_round_trip_at_every_boundary(fixture: &Fixture) {
     for at in EDGES {
         for len in [0, 1, 3, 4096, 65_537] {
             let name = format!("{at}-{len}");
@@ -137,7 +137,7 @@ fn positions_beyond_four_gigabytes(fixture: &Fixture) {
     assert_eq!(bytes, pattern(FAR, 100));
 }
 
-fn positions_that_no_file_has_are_refused(fixture: &Fixture) {
+fn out_of_range_positions_are_refused(fixture: &Fixture) {
     let file = fixture.file("0.log", b"contents");
     for at in [1 << 63, u64::MAX - 1, u64::MAX] {
         let error = one_write(&file, at, b"x", Through::No).unwrap_err();
@@ -151,21 +151,21 @@ fn positions_that_no_file_has_are_refused(fixture: &Fixture) {
     assert_eq!(file.len().unwrap(), 8);
 }
 
-fn the_length_goes_down_and_up(fixture: &Fixture) {
-    for cut in EDGES {
-        let file = fixture.file(&format!("{cut}"), &pattern(0, 140_000));
-        assert_eq!(submit(&file, Op::SetLen { len: cut as u64 }).unwrap(), cut as u64);
-        assert_eq!(file.len().unwrap(), cut as u64);
-        assert_eq!(read(&file, 0, 200_000), pattern(0, cut));
+fn set_len_truncates_and_extends(fixture: &Fixture) {
+    for len in EDGES {
+        let file = fixture.file(&format!("{len}"), &pattern(0, 140_000));
+        assert_eq!(submit(&file, Op::SetLen { len: len as u64 }).unwrap(), len as u64);
+        assert_eq!(file.len().unwrap(), len as u64);
+        assert_eq!(read(&file, 0, 200_000), pattern(0, len));
         // Truncated data does not reappear when the file grows.
         assert_eq!(submit(&file, Op::SetLen { len: 150_000 }).unwrap(), 150_000);
-        assert_eq!(read(&file, 0, 200_000), [pattern(0, cut), vec![0; 150_000 - cut]].concat());
-        write(&file, cut as u64, b"x");
-        assert_eq!(read(&file, cut as u64, 3), [b'x', 0, 0]);
+        assert_eq!(read(&file, 0, 200_000), [pattern(0, len), vec![0; 150_000 - len]].concat());
+        write(&file, len as u64, b"x");
+        assert_eq!(read(&file, len as u64, 3), [b'x', 0, 0]);
     }
 }
 
-fn reserved_space_does_not_change_what_counts(fixture: &Fixture) {
+fn preallocation_keeps_earlier_data(fixture: &Fixture) {
     let file = fixture.file("0.log", &pattern(0, 100));
     let reserve = |range, how| submit(&file, Op::Reserve { range, how });
     // Not every file system can allocate blocks without writing them.
@@ -186,7 +186,7 @@ fn reserved_space_does_not_change_what_counts(fixture: &Fixture) {
     assert_eq!(reserve(500_000..500_000, Reserve::Zeroed).unwrap(), 200_000);
 }
 
-fn flushes_advice_and_writing_through(fixture: &Fixture) {
+fn flush_advice_and_write_through_succeed(fixture: &Fixture) {
     let file = fixture.file("0.log", &pattern(0, 10_000));
     for metadata in [false, true] {
         assert_eq!(submit(&file, Op::Flush { metadata }).unwrap(), 0);
@@ -204,7 +204,7 @@ fn flushes_advice_and_writing_through(fixture: &Fixture) {
     assert_eq!(file.as_fd().is_some(), file.caps().descriptor);
 }
 
-fn a_handle_to_read_does_not_write(fixture: &Fixture) {
+fn a_read_only_handle_refuses_writes(fixture: &Fixture) {
     fixture.file("0.log", b"contents");
     let reader = fixture.open("0.log", OpenHow::Read);
     for error in [

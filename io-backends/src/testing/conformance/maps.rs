@@ -9,16 +9,16 @@ use crate::op::{Op, Through};
 use crate::os::mmap::MapAccess;
 
 pub(super) const CASES: &[Case] = &[
-    ("a region and reads see each other", a_region_and_reads_see_each_other),
+    ("a region and reads see each other", a_region_is_coherent_with_file_io),
     ("a region is no longer than the file", a_region_is_no_longer_than_the_file),
-    ("a region outlives its handle, its name and its file", a_region_outlives_everything),
-    ("a region survives a cut below it", a_region_survives_a_cut_below_it),
-    ("a region beside readers of the file", a_region_beside_readers_of_the_file),
-    ("a view shows what was there", a_view_shows_what_was_there),
-    ("a view of what is not there is refused", a_view_of_what_is_not_there_is_refused),
+    ("a region outlives its handle, its name and its file", a_region_outlives_its_handle_and_file),
+    ("a region survives a cut below it", a_region_survives_truncation),
+    ("a region beside readers of the file", concurrent_readers_see_no_torn_stores),
+    ("a view shows what was there", a_view_is_immutable),
+    ("a view of what is not there is refused", an_out_of_range_view_is_refused),
 ];
 
-fn a_region_and_reads_see_each_other(fixture: &Fixture) {
+fn a_region_is_coherent_with_file_io(fixture: &Fixture) {
     let file = fixture.file("0.index", &pattern(0, 70_001));
     let region = file.map(70_001, MapAccess::Write).unwrap();
     let second = fixture.open("0.index", OpenHow::Read).map(69_000, MapAccess::Read).unwrap();
@@ -55,7 +55,7 @@ fn a_region_is_no_longer_than_the_file(fixture: &Fixture) {
     assert_eq!(reader.map(100, MapAccess::Write).unwrap_err().verdict(), Verdict::Denied);
 }
 
-fn a_region_outlives_everything(fixture: &Fixture) {
+fn a_region_outlives_its_handle_and_file(fixture: &Fixture) {
     let file = fixture.file("0.index", &pattern(0, 100));
     let reader = fixture.open("0.index", OpenHow::Read);
     let region = file.map(100, MapAccess::Write).unwrap();
@@ -69,18 +69,18 @@ fn a_region_outlives_everything(fixture: &Fixture) {
     region.flush().unwrap();
 }
 
-fn a_region_survives_a_cut_below_it(fixture: &Fixture) {
-    for cut in [0_u64, 8, 4096, 4100, 65_536, 90_000] {
-        let file = fixture.file(&format!("{cut}.index"), &pattern(0, 200_000));
+fn a_region_survives_truncation(fixture: &Fixture) {
+    for len in [0_u64, 8, 4096, 4100, 65_536, 90_000] {
+        let file = fixture.file(&format!("{len}.index"), &pattern(0, 200_000));
         let region = file.map(200_000, MapAccess::Write).unwrap();
-        submit(&file, Op::SetLen { len: cut }).unwrap();
-        if cut >= 8 {
-            assert_eq!(region.load::<8>(cut as usize - 8), *pattern(cut - 8, 8));
-            region.store(cut as usize - 8, *b"abcdefgh");
-            assert_eq!(read(&file, cut - 8, 100), b"abcdefgh");
+        submit(&file, Op::SetLen { len: len }).unwrap();
+        if len >= 8 {
+            assert_eq!(region.load::<8>(len as usize - 8), *pattern(len - 8, 8));
+            region.store(len as usize - 8, *b"abcdefgh");
+            assert_eq!(read(&file, len - 8, 100), b"abcdefgh");
         }
         // The truncated part has unspecified contents, but accessing it must not crash.
-        for at in (cut as usize..200_000 - 4).step_by(4096) {
+        for at in (len as usize..200_000 - 4).step_by(4096) {
             region.load::<4>(at);
             region.store(at, *b"lost");
         }
@@ -90,11 +90,11 @@ fn a_region_survives_a_cut_below_it(fixture: &Fixture) {
         again.store(199_996, *b"last");
         assert_eq!(read(&file, 199_996, 100), b"last");
         assert_eq!(region.len(), 200_000);
-        fixture.backend.names().remove(&fixture.path(&format!("{cut}.index"))).unwrap();
+        fixture.backend.names().remove(&fixture.path(&format!("{len}.index"))).unwrap();
     }
 }
 
-fn a_region_beside_readers_of_the_file(fixture: &Fixture) {
+fn concurrent_readers_see_no_torn_stores(fixture: &Fixture) {
     // The writer stores increasing values. Readers must never see a torn word or a decreasing value.
     let file = fixture.file("0.index", &[0; 8192]);
     let region = file.map(8192, MapAccess::Write).unwrap();
@@ -125,7 +125,7 @@ fn a_region_beside_readers_of_the_file(fixture: &Fixture) {
     });
 }
 
-fn a_view_shows_what_was_there(fixture: &Fixture) {
+fn a_view_is_immutable(fixture: &Fixture) {
     let file = fixture.file("0.log", &pattern(0, 100_000));
     for (from, to) in
         [(0, 0), (0, 100_000), (1, 2), (4095, 4097), (4096, 8192), (65_000, 100_000), (100_000, 100_000)]
@@ -138,8 +138,8 @@ fn a_view_shows_what_was_there(fixture: &Fixture) {
     // Appends still succeed, and no change to the file affects the view.
     write(&file, 100_000, b"more");
     let overwritten = one_write(&file, 500, b"overwritten", Through::No);
-    let cut = submit(&file, Op::SetLen { len: 1000 });
-    for refused in [overwritten.err(), cut.err()].into_iter().flatten() {
+    let truncated = submit(&file, Op::SetLen { len: 1000 });
+    for refused in [overwritten.err(), truncated.err()].into_iter().flatten() {
         assert_eq!(refused.verdict(), Verdict::Misuse, "{refused}");
     }
     let _ = fixture.backend.names().write(&fixture.path("0.log"), b"short", false);
@@ -155,7 +155,7 @@ fn a_view_shows_what_was_there(fixture: &Fixture) {
 }
 
 #[expect(clippy::reversed_empty_ranges, reason = "tests that a reversed range is rejected")]
-fn a_view_of_what_is_not_there_is_refused(fixture: &Fixture) {
+fn an_out_of_range_view_is_refused(fixture: &Fixture) {
     let file = fixture.file("0.log", &pattern(0, 100));
     for range in [0..101, 50..u64::MAX, 101..101, 60..50] {
         assert_eq!(file.map_bytes(range.clone()).unwrap_err().verdict(), Verdict::Misuse, "{range:?}");

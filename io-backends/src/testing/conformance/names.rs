@@ -10,20 +10,20 @@ use crate::error::Verdict;
 
 pub(super) const CASES: &[Case] = &[
     ("a backend has a name and nothing to drive", a_backend_has_a_name_and_nothing_to_drive),
-    ("directories are made with their parents", directories_are_made_with_their_parents),
+    ("directories are made with their parents", directories_are_created_with_their_parents),
     ("a list is sorted and complete", a_list_is_sorted_and_complete),
-    ("absent things are told apart from broken ones", absent_things_are_told_apart),
+    ("absent things are told apart from broken ones", missing_paths_are_reported_as_absent),
     ("a rename keeps open handles and replaces", a_rename_keeps_open_handles_and_replaces),
-    ("a renamed directory takes its contents along", a_renamed_directory_takes_its_contents_along),
-    ("a rename that cannot be is refused", a_rename_that_cannot_be_is_refused),
+    ("a renamed directory takes its contents along", renaming_a_directory_moves_its_contents),
+    ("a rename that cannot be is refused", invalid_renames_are_refused),
     ("a removed file stays readable through handles", a_removed_file_stays_readable),
-    ("a removed directory takes everything along", a_removed_directory_takes_everything_along),
+    ("a removed directory takes everything along", removing_a_directory_is_recursive),
     ("whole files are read within a limit", whole_files_are_read_within_a_limit),
     ("whole files are written in place", whole_files_are_written_in_place),
-    ("replace leaves the old contents or the new ones", replace_leaves_the_old_or_the_new),
+    ("replace leaves the old contents or the new ones", replace_is_atomic),
     ("a lock excludes until it is dropped", a_lock_excludes_until_it_is_dropped),
     ("a claim excludes until it is dropped", a_claim_excludes_until_it_is_dropped),
-    ("times of change move and can be set", times_of_change_move_and_can_be_set),
+    ("times of change move and can be set", modification_times_advance_and_can_be_set),
     ("directories and files are synced", directories_and_files_are_synced),
 ];
 
@@ -32,7 +32,7 @@ fn a_backend_has_a_name_and_nothing_to_drive(fixture: &Fixture) {
     assert_eq!(fixture.backend.drive(Duration::ZERO).unwrap(), 0);
 }
 
-fn directories_are_made_with_their_parents(fixture: &Fixture) {
+fn directories_are_created_with_their_parents(fixture: &Fixture) {
     let names = fixture.backend.names();
     let deep = fixture.path("a/b/c");
     names.create_dir_all(&deep).unwrap();
@@ -75,7 +75,7 @@ fn a_list_is_sorted_and_complete(fixture: &Fixture) {
     assert_eq!(seen, expected.map(|(name, kind, len)| (name.to_owned(), kind, len)));
 }
 
-fn absent_things_are_told_apart(fixture: &Fixture) {
+fn missing_paths_are_reported_as_absent(fixture: &Fixture) {
     let names = fixture.backend.names();
     let absent = fixture.path("absent");
     assert_eq!(names.stat(&absent).unwrap(), None);
@@ -124,7 +124,7 @@ fn a_rename_keeps_open_handles_and_replaces(fixture: &Fixture) {
     assert_eq!(fixture.contents(&fixture.path("new")).unwrap(), b"old contents and more");
 }
 
-fn a_renamed_directory_takes_its_contents_along(fixture: &Fixture) {
+fn renaming_a_directory_moves_its_contents(fixture: &Fixture) {
     let names = fixture.backend.names();
     names.create_dir_all(&fixture.path("t-0/deep")).unwrap();
     // A sibling with the same name prefix must not move.
@@ -144,7 +144,7 @@ fn a_renamed_directory_takes_its_contents_along(fixture: &Fixture) {
     assert_eq!(fixture.contents(&fixture.path("empty/0.log")).unwrap(), b"batch!");
 }
 
-fn a_rename_that_cannot_be_is_refused(fixture: &Fixture) {
+fn invalid_renames_are_refused(fixture: &Fixture) {
     let names = fixture.backend.names();
     names.create_dir_all(&fixture.path("dir/sub")).unwrap();
     names.create_dir_all(&fixture.path("other")).unwrap();
@@ -175,7 +175,7 @@ fn a_removed_file_stays_readable(fixture: &Fixture) {
     assert_eq!(fixture.contents(&fixture.path("0.log")).unwrap(), b"new");
 }
 
-fn a_removed_directory_takes_everything_along(fixture: &Fixture) {
+fn removing_a_directory_is_recursive(fixture: &Fixture) {
     let names = fixture.backend.names();
     names.create_dir_all(&fixture.path("t-0/deep")).unwrap();
     names.create_dir_all(&fixture.path("t-0.x")).unwrap();
@@ -212,7 +212,7 @@ fn whole_files_are_written_in_place(fixture: &Fixture) {
     assert_eq!(read(&open, 0, 100), b"seen through the handle");
 }
 
-fn replace_leaves_the_old_or_the_new(fixture: &Fixture) {
+fn replace_is_atomic(fixture: &Fixture) {
     let names = fixture.backend.names();
     let path = fixture.path("checkpoint");
     names.replace(&path, b"one").unwrap();
@@ -277,7 +277,7 @@ fn a_claim_excludes_until_it_is_dropped(fixture: &Fixture) {
         assert_eq!((error.kind(), error.verdict()), (ErrorKind::WouldBlock, Verdict::Other), "{error}");
         assert_eq!(error.path(), fixture.path(path));
     }
-    let beside = names.claim(&other).unwrap();
+    let sibling = names.claim(&other).unwrap();
     // The claim follows the directory across a rename, and does not apply to a new one with the old name.
     names.rename(&dir, &fixture.path("claimed/t-0.delete")).unwrap();
     assert_eq!(kind("claimed/t-0.delete"), ErrorKind::WouldBlock);
@@ -286,7 +286,7 @@ fn a_claim_excludes_until_it_is_dropped(fixture: &Fixture) {
     drop(held);
     let renamed = names.claim(&fixture.path("claimed/t-0.delete")).unwrap();
     assert_eq!(kind("claimed/t-0"), ErrorKind::WouldBlock);
-    drop((beside, renamed));
+    drop((sibling, renamed));
     assert_eq!(kind("claimed/t-0"), ErrorKind::WouldBlock, "another directory's claim was released");
     drop(new);
     drop(names.claim(&dir).unwrap());
@@ -295,7 +295,7 @@ fn a_claim_excludes_until_it_is_dropped(fixture: &Fixture) {
     assert_eq!(kind("file"), ErrorKind::NotADirectory);
 }
 
-fn times_of_change_move_and_can_be_set(fixture: &Fixture) {
+fn modification_times_advance_and_can_be_set(fixture: &Fixture) {
     let names = fixture.backend.names();
     let file = fixture.file("0.log", b"x");
     let path = fixture.path("0.log");

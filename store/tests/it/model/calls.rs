@@ -79,7 +79,7 @@ impl Run {
         let settings = Settings {
             durability: self.rng.pick([Durability::Sync, Durability::Sync, Durability::Buffered, interval]),
             expires: name != COMPACTED && self.rng.one_in(2),
-            // The model could not tell whether a failed change of the cap took effect.
+            // The model could not determine whether a failed change of the cap took effect.
             cap: existing
                 .map_or((name == "queue").then(|| self.rng.u64(3000..20_000)), |topic| topic.settings.cap),
         };
