@@ -37,7 +37,8 @@ use transactions::Transaction;
 ///
 /// Missing offsets, truncation and a recreated topic are reported on standard error, and reading continues. The exit code
 /// is 1 if a segment is known to be lost or if retention deleted records before they were read. Gaps left by compaction
-/// are not errors. --follow fails if it finds the partition deleted.
+/// are not errors. Records that are only in an archive cause a warning and do not change the exit code, unless --offset
+/// requests one from a partition folder. --follow fails if it finds the partition deleted.
 ///
 /// --offsets, --timestamps, --headers and --key add tab-separated fields before the value, in that order. A
 /// null key or value prints as empty; use --json to distinguish the two. Control characters are escaped only on a terminal.

@@ -10,6 +10,7 @@ use super::source::{Event, Input, Source};
 use super::transactions::{Lookahead, Outcome, Transaction, open_before};
 use super::{CatArgs, Isolation, StartPosition};
 use crate::error::Result;
+use crate::read::offloaded;
 
 /// The result of one [`Selection::step`].
 pub(super) enum Status {
@@ -51,6 +52,9 @@ impl<'a> Selection<'a> {
         match (args.time, args.offset) {
             (Some(time), _) => source.seek_to_timestamp(time)?,
             (None, StartPosition::Earliest) => {}
+            // A seek would discard the reader's pending warning about the offloaded records.
+            (None, StartPosition::At(offset))
+                if clamp && offset < earliest && offloaded(&input.path, earliest).is_some() => {}
             (None, StartPosition::At(offset)) if clamp => {
                 source.seek(offset.min(source.range()?.end).max(earliest))?
             }

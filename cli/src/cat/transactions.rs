@@ -133,9 +133,14 @@ impl Lookahead {
                     }
                     self.gaps.insert(end, (warning.clone(), open));
                 }
-                Event::Warning(ReadWarning::Deleted(range)) if range.end <= at => {}
                 Event::Warning(
-                    ReadWarning::Deleted(_) | ReadWarning::Truncated { .. } | ReadWarning::Recreated,
+                    ReadWarning::Deleted(range) | ReadWarning::Offloaded { offsets: range, .. },
+                ) if range.end <= at => {}
+                Event::Warning(
+                    ReadWarning::Deleted(_)
+                    | ReadWarning::Offloaded { .. }
+                    | ReadWarning::Truncated { .. }
+                    | ReadWarning::Recreated,
                 ) => {
                     self.reset();
                     return Ok(Outcome::Stale);
@@ -241,4 +246,42 @@ fn snapshot(dir: &Path, start: Offset, end: Offset) -> Option<(Offset, HashMap<P
     let open: HashMap<_, _> =
         entries.iter().filter_map(|entry| Some((entry.producer_id, entry.transaction_start?))).collect();
     open.values().all(|first| *first >= start).then_some((offset, open))
+}
+
+#[cfg(test)]
+mod tests {
+    use kseg_format::{BatchOptions, EndTransactionMarker, Producer, ProducerEpoch, RecordBatchBuilder};
+    use kseg_log::file_scan::image::Offloaded;
+
+    use super::*;
+
+    #[test]
+    fn an_offloaded_marker_is_not_replaced_by_a_later_one() {
+        let root = tempfile::tempdir().expect("folder");
+        let dir = root.path().join("t-0");
+        let segment = |base: Offset| dir.join(format!("{:020}.log", base.get()));
+        let (id, local_start) = (ProducerId::new(1), Offset::new(5));
+        fs::create_dir(&dir).expect("partition");
+        fs::write(segment(Offset::ZERO), b"").expect("segment");
+        let mut lookahead = Lookahead::new(&Input::new(&dir, true).expect("input"));
+        assert_eq!(lookahead.outcome(id, Offset::ZERO).expect("outcome"), Outcome::Open);
+
+        // Offloading overtakes the lookahead. The first local marker may end a different transaction.
+        let mut builder = RecordBatchBuilder::new(BatchOptions {
+            base_offset: local_start,
+            producer: Some(Producer { id, epoch: ProducerEpoch::new(0), base_sequence: None }),
+            transactional: true,
+            control: true,
+            ..BatchOptions::default()
+        });
+        let commit = EndTransactionMarker { committed: true, coordinator_epoch: 0 };
+        builder.append_marker(None, &commit).expect("marker");
+        fs::write(segment(local_start), builder.build().expect("build").expect("batch")).expect("segment");
+        let offloaded = Offloaded { start: Offset::ZERO, archive: "file:///archive".into(), newest_ms: 0 };
+        fs::write(dir.join(Offloaded::FILE_NAME), offloaded.to_bytes()).expect("offload");
+        fs::remove_file(segment(Offset::ZERO)).expect("remove");
+
+        assert_eq!(lookahead.outcome(id, Offset::ZERO).expect("outcome"), Outcome::Stale);
+        assert_eq!(lookahead.outcome(id, local_start).expect("outcome"), Outcome::Committed);
+    }
 }

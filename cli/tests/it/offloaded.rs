@@ -116,7 +116,15 @@ fn a_repair_keeps_the_marker_and_deletes_nothing_from_the_archive() {
 #[test]
 fn cat_reports_the_offloaded_records_that_it_would_print() {
     let fixture = offloaded();
-    for args in ["d/events-0", "d", "d/events-0 -o -30", "d/events-0 --time 1600000000010"] {
+    for args in [
+        "d/events-0",
+        "d",
+        "d --offset 5",
+        "d --offset 5 --isolation read_committed",
+        "d/events-0 --isolation read_committed",
+        "d/events-0 -o -30",
+        "d/events-0 --time 1600000000010",
+    ] {
         let printed = fixture.ok(&format!("cat {args}"));
         assert_has(&printed.err, &warning(&fixture));
         assert_eq!(printed.out.lines().count(), 20, "{args}");
@@ -124,8 +132,10 @@ fn cat_reports_the_offloaded_records_that_it_would_print() {
     let refused = fixture.run("cat d/events-0 --offset 5", "", 1);
     assert_eq!(refused.out, "");
     assert_has(&refused.err, &format!("{}/events-0", url(&fixture)));
-    for args in ["--offset 20", "-o -20", "--time 1600000000011"] {
-        let printed = fixture.ok(&format!("cat d/events-0 {args}"));
+    for args in
+        ["d --offset 20", "d/events-0 --offset 20", "d/events-0 -o -20", "d/events-0 --time 1600000000011"]
+    {
+        let printed = fixture.ok(&format!("cat {args}"));
         assert_eq!((printed.out.lines().count(), &*printed.err), (20, ""), "{args}");
     }
 }
