@@ -73,7 +73,7 @@ fn a_region_survives_truncation(fixture: &Fixture) {
     for len in [0_u64, 8, 4096, 4100, 65_536, 90_000] {
         let file = fixture.file(&format!("{len}.index"), &pattern(0, 200_000));
         let region = file.map(200_000, MapAccess::Write).unwrap();
-        submit(&file, Op::SetLen { len: len }).unwrap();
+        submit(&file, Op::SetLen { len }).unwrap();
         if len >= 8 {
             assert_eq!(region.load::<8>(len as usize - 8), *pattern(len - 8, 8));
             region.store(len as usize - 8, *b"abcdefgh");
