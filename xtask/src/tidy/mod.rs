@@ -4,6 +4,7 @@
 
 mod module_layers;
 mod publishing;
+mod test_names;
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -14,8 +15,7 @@ use crate::flags::Flags;
 use crate::shell;
 use crate::workspace::{self, LIBRARIES, Package};
 
-pub(crate) const ABOUT: &str =
-    "Check project conventions: crate and module layers, manifests, READMEs, paths, locks, .gitignore";
+pub(crate) const ABOUT: &str = "Check project conventions: crate and module layers, manifests, READMEs, paths, locks, test names, .gitignore";
 
 /// The workspace crates that each library may depend on, also in tests. An unlisted package may use any.
 const LAYERS: &[(&str, &[&str])] = &[
@@ -63,17 +63,19 @@ pub(crate) fn check() -> Outcome {
         manifest(package, &mut found);
         pages(package, &mut found);
     }
-    for file in &files {
-        let Ok(text) = std::fs::read_to_string(workspace::root().join(file)) else { continue };
-        machine_paths(file, &text, &mut found);
+    let read = |file: &PathBuf| std::fs::read_to_string(workspace::root().join(file)).ok();
+    let texts: Vec<_> = files.iter().filter_map(|file| Some((file.as_path(), read(file)?))).collect();
+    test_names::check(&texts, &mut found);
+    for (file, text) in &texts {
+        machine_paths(file, text, &mut found);
         if file.extension().is_some_and(|e| e == "rs") {
-            ignored_tests(file, &text, &mut found);
+            ignored_tests(file, text, &mut found);
             if let Some(package) = workspace
                 .packages
                 .iter()
                 .find(|p| workspace::root().join(file).starts_with(p.folder.join("src")))
             {
-                source(package, file, &text, &mut found);
+                source(package, file, text, &mut found);
             }
         }
     }
