@@ -290,6 +290,7 @@ impl Manager {
     }
 
     /// The former name of [`last_failure`](Self::last_failure).
+    #[deprecated(note = "renamed to `last_failure`")]
     pub fn last_trouble(&self) -> Option<(TopicPartition, Uncleanable)> {
         self.last_failure()
     }

@@ -61,7 +61,7 @@ mod ticket;
 pub use crate::sync::spawn_blocking;
 pub use crate::{
     align::Align,
-    append::group_commit::{Durability, SyncHandle},
+    append::group_commit::SyncHandle,
     append::marks::Marks,
     append::sendfile::send,
     append::{Appender, appender},
@@ -83,6 +83,9 @@ pub use crate::{
     spec::{BackendSpec, Cache, Engine, Opened, SpecError, open},
     ticket::{Completer, Ticket},
 };
+
+#[expect(deprecated)]
+pub use crate::append::group_commit::Durability;
 
 #[cfg(uring)]
 pub use crate::engine::uring::UringBackend;

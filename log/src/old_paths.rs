@@ -48,33 +48,43 @@ pub use crate::api::diagnostics::ProducerWarningReason as DoubtReason;
 pub use crate::api::directory::DirContents as DirLook;
 
 /// The former name of [`diagnostics::LogCounters`].
+#[deprecated(note = "renamed to `diagnostics::LogCounters`")]
 pub type Counts = diagnostics::LogCounters;
 
 /// The former name of [`cleanup::RetentionPlan`].
+#[deprecated(note = "renamed to `cleanup::RetentionPlan`")]
 pub type Decision = cleanup::RetentionPlan;
 
 /// The former name of [`diagnostics::ProducerWarning`].
+#[deprecated(note = "renamed to `diagnostics::ProducerWarning`")]
 pub type Doubt = diagnostics::ProducerWarning;
 
 /// The former name of [`append::FlushHandle`].
+#[deprecated(note = "renamed to `append::FlushHandle`")]
 pub type Durability = append::FlushHandle;
 
 /// The former name of [`directory::LoadProgress`].
+#[deprecated(note = "renamed to `directory::LoadProgress`")]
 pub type Loaded<'a> = directory::LoadProgress<'a>;
 
 /// The former name of [`read::LogPosition`].
+#[deprecated(note = "renamed to `read::LogPosition`")]
 pub type Place = read::LogPosition;
 
 /// The former name of [`cleanup::RetentionReport`].
+#[deprecated(note = "renamed to `cleanup::RetentionReport`")]
 pub type Retained = cleanup::RetentionReport;
 
 /// The former name of [`cleanup::SealedSegment`].
+#[deprecated(note = "renamed to `cleanup::SealedSegment`")]
 pub type Sealed = cleanup::SealedSegment;
 
 /// The former name of [`diagnostics::BackgroundError`].
+#[deprecated(note = "renamed to `diagnostics::BackgroundError`")]
 pub type Trouble = diagnostics::BackgroundError;
 
 /// The former name of [`cleanup::plan_retention`].
+#[deprecated(note = "renamed to `cleanup::plan_retention`")]
 pub fn decide<E>(
     segments: impl Iterator<Item = Result<SegmentFacts, E>>,
     high_watermark: kseg_format::Offset,

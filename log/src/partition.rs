@@ -399,6 +399,7 @@ impl Log {
     }
 
     /// The former name of [`last_background_error`](Self::last_background_error).
+    #[deprecated(note = "renamed to `last_background_error`")]
     pub fn last_trouble(&self) -> Option<BackgroundError> {
         self.last_background_error()
     }

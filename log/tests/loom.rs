@@ -11,7 +11,8 @@ use std::task::{Context, Poll, Wake, Waker};
 use bytes::{Bytes, BytesMut};
 use kseg_format::{BatchOptions, Batches, LeaderEpoch, Offset, RecordBatchBuilder, Timestamp};
 use kseg_io_backends::{Backend, Call, Fault, Faulty, Moment, Watched};
-use kseg_log::{Durability, Error, Isolation, Log, LogDir, TopicPartition, model};
+use kseg_log::append::FlushHandle;
+use kseg_log::{Error, Isolation, Log, LogDir, TopicPartition, model};
 
 fn log() -> Arc<Log> {
     log_on(memory())
@@ -43,7 +44,7 @@ fn append(log: &Log, base: i64) {
     log.append_as_follower(batch(base), LeaderEpoch::new(0)).expect("an append");
 }
 
-fn append_durable(log: &Log, base: i64) -> Durability {
+fn append_durable(log: &Log, base: i64) -> FlushHandle {
     log.append_as_follower_durable(batch(base), LeaderEpoch::new(0)).expect("an append").1
 }
 

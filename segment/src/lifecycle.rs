@@ -181,6 +181,7 @@ impl Segment {
     }
 
     /// The former name of [`release_file`](Self::release_file).
+    #[deprecated(note = "renamed to `release_file`")]
     pub fn let_go(&self) -> bool {
         self.release_file()
     }

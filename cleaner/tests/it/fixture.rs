@@ -237,7 +237,8 @@ impl Fixture {
     /// Returns the bytes of all segments in order, including those below the log start.
     pub(crate) fn bytes(&self) -> Vec<Bytes> {
         let (sealed, active) = self.log.sealed_segments().unwrap();
-        let whole = |s: &kseg_log::Sealed| s.segment().region_from(None).unwrap().to_bytes().unwrap();
+        let whole =
+            |s: &kseg_log::cleanup::SealedSegment| s.segment().region_from(None).unwrap().to_bytes().unwrap();
         let mut all: Vec<Bytes> = sealed.iter().map(whole).collect();
         let name = kseg_segment::file_name(active, kseg_segment::FileKind::Log, kseg_segment::Suffix::None);
         let bytes = self.backend.names().read(&self.path(&name), 1 << 30).unwrap().unwrap();

@@ -522,7 +522,7 @@ fn selection_errors_are_reported_per_log_and_block_no_others() {
     }
     assert_eq!(pass.cleaned.unwrap().0, p(2));
     assert_eq!(pool.manager.totals().troubles, 2);
-    let (partition, trouble) = pool.manager.last_trouble().unwrap();
+    let (partition, trouble) = pool.manager.last_failure().unwrap();
     assert_eq!((partition, trouble.failures, trouble.since_ms), (p(1), 1, NOW));
     // They are skipped and reported only once.
     assert!(pool.pass().failed.is_empty());
@@ -580,10 +580,10 @@ fn threads_report_a_failed_checkpoint_write() {
     fill(&threaded.log("/d0", 0, &[]), 4);
     block_path(&threaded, "/d0/cleaner-offset-checkpoint.tmp");
     let threads = threaded.manager.start(1).unwrap();
-    wait_until(|| threaded.manager.last_trouble().is_some());
+    wait_until(|| threaded.manager.last_failure().is_some());
     threads.stop();
     assert_eq!(threaded.manager.totals().rounds, 1);
-    assert_eq!(threaded.manager.last_trouble().unwrap().0, p(0));
+    assert_eq!(threaded.manager.last_failure().unwrap().0, p(0));
     assert_eq!(threaded.manager.uncleanable().len(), 1);
 }
 
@@ -637,7 +637,7 @@ fn a_panic_in_a_round_releases_the_partition() {
     threads.stop();
     assert_eq!(pool.manager.state(&p(0)), None);
     pool.manager.abort(&p(0)).unwrap();
-    let (_, trouble) = pool.manager.last_trouble().unwrap();
+    let (_, trouble) = pool.manager.last_failure().unwrap();
     assert!(trouble.reason.contains("t-0") && trouble.reason.contains("panic"), "{}", trouble.reason);
     let totals = pool.manager.totals();
     assert_eq!((totals.failed, totals.troubles, totals.rounds), (1, 1, 0));

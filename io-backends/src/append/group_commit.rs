@@ -279,6 +279,7 @@ pub struct SyncHandle {
 }
 
 /// The former name of [`SyncHandle`].
+#[deprecated(note = "renamed to `SyncHandle`")]
 pub type Durability = SyncHandle;
 
 impl SyncHandle {

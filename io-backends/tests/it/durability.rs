@@ -12,8 +12,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::executor::block_on;
 use kseg_io_backends::{
-    Align, Appender, Backend, Call, Completer, Durability, Fault, Faulty, FileCaps, MemoryBackend, Metered,
-    Moment, Op, OpenHow, RawFile, Ticket, Verdict, Watched, appender,
+    Align, Appender, Backend, Call, Completer, Fault, Faulty, FileCaps, MemoryBackend, Metered, Moment, Op,
+    OpenHow, RawFile, SyncHandle, Ticket, Verdict, Watched, appender,
 };
 
 use crate::fixtures;
@@ -23,7 +23,7 @@ fn on(backend: &dyn Backend, dir: &Path) -> Arc<dyn Appender> {
     appender(backend.open(&dir.join("0.log"), OpenHow::CreateNew).unwrap(), 0).unwrap()
 }
 
-fn append_durable(log: &Arc<dyn Appender>) -> Durability {
+fn append_durable(log: &Arc<dyn Appender>) -> SyncHandle {
     log.append_durable(Bytes::from_static(b"some bytes").into()).unwrap().1
 }
 
@@ -46,7 +46,7 @@ fn with_timeout(work: impl FnOnce() + Send + 'static) {
 fn one_sync_completes_all_earlier_handles() {
     let metered = Metered::new(Arc::new(MemoryBackend::new()));
     let log = on(&metered, Path::new("d"));
-    let handles: Vec<Durability> = (0..5).map(|_| append_durable(&log)).collect();
+    let handles: Vec<SyncHandle> = (0..5).map(|_| append_durable(&log)).collect();
     assert!(handles.iter().all(|handle| handle.check().is_none()), "no caller has waited yet");
     assert_eq!(metered.calls(Call::Flush, "log").calls, 0);
     let last = append_durable(&log);
@@ -201,7 +201,7 @@ fn a_handle_beyond_the_accepted_bytes_is_rejected() {
 /// A waker that immediately requests the next bytes, so its log always has a waiter.
 struct Chain {
     log: Arc<dyn Appender>,
-    next: Mutex<Option<Durability>>,
+    next: Mutex<Option<SyncHandle>>,
     ended: Arc<AtomicBool>,
 }
 
@@ -266,7 +266,7 @@ fn preallocation_proceeds_while_background_threads_are_busy() {
             })
         };
         gate.wait();
-        let mut waiting: Vec<Durability> =
+        let mut waiting: Vec<SyncHandle> =
             (0..6).map(|number| append_durable(&on(&stuck, Path::new(&format!("d{number}"))))).collect();
         for handle in &mut waiting {
             assert!(Pin::new(handle).poll(&mut Context::from_waker(Waker::noop())).is_pending());

@@ -66,6 +66,7 @@ impl LogDir {
     }
 
     /// The former name of [`inspect`](Self::inspect).
+    #[deprecated(note = "renamed to `inspect`")]
     pub fn look(backend: &dyn Backend, path: &Path) -> Result<DirContents> {
         Self::inspect(backend, path)
     }

@@ -45,6 +45,7 @@ impl LogDir {
     }
 
     /// The former name of [`mark_stray`](Self::mark_stray).
+    #[deprecated(note = "renamed to `mark_stray`")]
     pub fn set_aside(&self, partition: &TopicPartition) -> Result<bool> {
         self.mark_stray(partition)
     }

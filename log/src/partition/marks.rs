@@ -13,8 +13,6 @@ pub struct LogPosition {
     pub position: u64,
 }
 
-pub(crate) use LogPosition as Place;
-
 /// An offset with an optional cached location (Kafka's `LogOffsetMetadata`).
 ///
 /// Resolving the location never changes the offset, even if it is inside a batch or in a gap.
@@ -157,7 +155,7 @@ mod tests {
             log_start: Offset::new(log_start),
             log_end: Mark {
                 offset: Offset::new(log_end),
-                place: Some(Place { segment: Offset::ZERO, position: 100 }),
+                place: Some(LogPosition { segment: Offset::ZERO, position: 100 }),
             },
             high_watermark: Mark::at(Offset::new(high_watermark)),
             first_unstable: None,
@@ -192,7 +190,7 @@ mod tests {
     fn recovery_point_never_exceeds_the_log_end() {
         let mut marks = marks(0, 0, 10);
         marks.recovery_point = Offset::new(9);
-        marks.set_log_end(Offset::new(4), Place { segment: Offset::ZERO, position: 40 });
+        marks.set_log_end(Offset::new(4), LogPosition { segment: Offset::ZERO, position: 40 });
         assert_eq!(marks.recovery_point.get(), 4);
     }
 
@@ -201,7 +199,7 @@ mod tests {
         let mut marks = marks(0, 0, 10);
         let begun = marks;
         assert!(marks.flushed(Offset::new(6), &begun));
-        let place = |position| Place { segment: Offset::ZERO, position };
+        let place = |position| LogPosition { segment: Offset::ZERO, position };
         marks.truncate(Offset::new(4), Offset::new(4), place(40));
         marks.set_log_end(Offset::new(20), place(200));
         assert!(!marks.flushed(Offset::new(10), &begun));

@@ -301,9 +301,6 @@ impl Inner {
     }
 }
 
-#[cfg(all(test))] // old names
-use self::LogPosition as Place;
-
 #[cfg(test)]
 mod tests {
     use kseg_format::{BatchOptions, LeaderEpoch, Origin, RecordBatchBuilder};
@@ -326,7 +323,7 @@ mod tests {
             log.append_as_leader(bytes, LeaderEpoch::new(0), Origin::Client).expect("an append");
         }
         let segment = log.inner.segments().get(Offset::new(2)).expect("a segment").clone();
-        let first = Some(Place { segment: Offset::ZERO, position: 0 });
+        let first = Some(LogPosition { segment: Offset::ZERO, position: 0 });
         for place in [None, first] {
             let end = Mark { offset: Offset::new(4), place };
             let fetch = log
@@ -341,7 +338,7 @@ mod tests {
                 )
                 .expect("a read")
                 .expect("a batch");
-            let at = Place { segment: Offset::new(2), position: segment.size() / 2 };
+            let at = LogPosition { segment: Offset::new(2), position: segment.size() / 2 };
             assert_eq!((fetch.offset.get(), fetch.place, fetch.len()), (3, Some(at), 0));
         }
     }

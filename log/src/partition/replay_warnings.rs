@@ -99,9 +99,6 @@ impl ReplayWarnings {
     }
 }
 
-#[cfg(all(test, not(loom)))] // old names
-use self::ProducerWarningReason as DoubtReason;
-
 #[cfg(all(test, not(loom)))]
 mod tests {
     use super::*;
@@ -112,7 +109,7 @@ mod tests {
         let mut warnings = ReplayWarnings::default();
         for round in 0..2 {
             for n in 0..WARNINGS_MAX as i64 + 7 {
-                let reason = DoubtReason::Producer(ProducerStateError::UnknownTransaction {
+                let reason = ProducerWarningReason::Producer(ProducerStateError::UnknownTransaction {
                     producer: ProducerId::new(round),
                     first_offset: Offset::new(n),
                 });

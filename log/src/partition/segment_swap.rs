@@ -117,6 +117,7 @@ impl Log {
     }
 
     /// The former name of [`release_file`](Self::release_file).
+    #[deprecated(note = "renamed to `release_file`")]
     pub fn let_go(&self, sealed: &SealedSegment) -> bool {
         self.release_file(sealed)
     }

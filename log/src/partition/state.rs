@@ -38,6 +38,7 @@ pub struct LogState {
     /// The most recent error from a background task.
     pub last_background_error: Option<BackgroundError>,
     /// The former name of [`last_background_error`](Self::last_background_error).
+    #[deprecated(note = "renamed to `last_background_error`")]
     pub last_trouble: Option<BackgroundError>,
 }
 
@@ -117,6 +118,7 @@ impl Log {
             batches: p.batches().to_vec(),
         });
         let last_background_error = log.background_errors.last();
+        #[expect(deprecated, reason = "sets `last_trouble`")]
         Ok(LogState {
             log_start: marks.log_start,
             log_end: marks.log_end.offset,

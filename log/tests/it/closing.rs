@@ -193,7 +193,7 @@ fn shared_directory_rejects_calls_after_shutdown() {
     refused("truncate", dir.truncate_to(&at, Offset::ZERO).map(drop));
     refused("truncate fully", dir.truncate_fully_and_start_at(&at, Offset::ZERO, None));
     refused("delete", dir.delete(&at).map(drop));
-    refused("set aside", dir.set_aside(&at).map(drop));
+    refused("set aside", dir.mark_stray(&at).map(drop));
     refused("create", dir.create_topic("u", 1, []).map(drop));
     refused("alter", dir.alter_topic("t", [("retention.ms", "5")], []).map(drop));
     refused("add", dir.add_partitions("t", 5).map(drop));

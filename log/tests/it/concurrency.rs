@@ -153,7 +153,7 @@ fn deleting_a_partition_during_a_flush_is_not_an_error() {
         other.flush(false).expect(spec);
         let report = data.shutdown().expect(spec);
         assert!(report.clean && report.failed.is_empty(), "{spec}");
-        assert_eq!(log.last_trouble().map(|t| t.to_string()), None, "{spec}");
+        assert_eq!(log.last_background_error().map(|t| t.to_string()), None, "{spec}");
     });
 }
 

@@ -3,7 +3,8 @@ use std::sync::Arc;
 
 use kseg_format::{Offset, Uuid};
 use kseg_io_backends::{Call, Fault, Faulty};
-use kseg_log::{DirLook, Error, LogDir, TopicPartition};
+use kseg_log::directory::DirContents;
+use kseg_log::{Error, LogDir, TopicPartition};
 
 use crate::support::*;
 
@@ -179,23 +180,23 @@ fn directory_kind_is_detected_from_its_entries() {
         bench.backend.names().create_dir_all(Path::new(path)).expect("made");
     }
     for (path, kind) in [
-        ("/of-broker", DirLook::DataDir),
-        ("/of-kseg", DirLook::DataDir),
-        ("/of-segments", DirLook::DataDir),
-        ("/kept", DirLook::DataDir),
-        ("/things", DirLook::Other),
-        ("/things/linux-6", DirLook::Other),
-        ("/things/linux-6/Makefile", DirLook::File),
-        ("/t-1", DirLook::Partition),
-        ("/t-2", DirLook::Partition),
-        ("/t-3", DirLook::Partition),
-        ("/empty", DirLook::Empty),
-        ("/new", DirLook::Empty),
-        ("/pair-0", DirLook::Empty),
-        ("/nowhere", DirLook::Missing),
+        ("/of-broker", DirContents::DataDir),
+        ("/of-kseg", DirContents::DataDir),
+        ("/of-segments", DirContents::DataDir),
+        ("/kept", DirContents::DataDir),
+        ("/things", DirContents::Other),
+        ("/things/linux-6", DirContents::Other),
+        ("/things/linux-6/Makefile", DirContents::File),
+        ("/t-1", DirContents::Partition),
+        ("/t-2", DirContents::Partition),
+        ("/t-3", DirContents::Partition),
+        ("/empty", DirContents::Empty),
+        ("/new", DirContents::Empty),
+        ("/pair-0", DirContents::Empty),
+        ("/nowhere", DirContents::Missing),
     ] {
-        assert_eq!(LogDir::look(&*bench.backend, Path::new(path)).expect("inspected"), kind, "{path}");
-        if kind == DirLook::Partition {
+        assert_eq!(LogDir::inspect(&*bench.backend, Path::new(path)).expect("inspected"), kind, "{path}");
+        if kind == DirContents::Partition {
             let entries = || bench.backend.names().list(Path::new(path)).expect("list").len();
             let before = entries();
             let refused = LogDir::open(Path::new(path), options(&bench)).expect_err("a partition's folder");
@@ -279,7 +280,7 @@ fn cleaner_checkpoint_follows_deletions_and_moves() {
     lead(&first.get(&partition(0)).expect("open").expect("a log"), 1, 1, 100);
     assert!(first.delete(&partition(0)).expect("deleted") && first.delete(&partition(1)).expect("deleted"));
     assert_eq!(text(0), "0\n3\nt 2 6\nu 0 7\nu 1 8\n");
-    assert!(first.set_aside(&TopicPartition::new("u", 1)).expect("set aside"));
+    assert!(first.mark_stray(&TopicPartition::new("u", 1)).expect("set aside"));
     assert_eq!(text(0), "0\n2\nt 2 6\nu 0 7\n");
     first.delete_topic("u").expect("deleted");
     assert_eq!((text(0).as_str(), text(1).as_str()), ("0\n1\nt 2 6\n", ""));

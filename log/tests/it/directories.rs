@@ -50,7 +50,11 @@ fn deleted_log_rejects_appends_and_is_removed_later() {
         // Retention and the flusher keep running and skip it.
         bench.scheduler.advance(400_000);
         assert!(!list_dir(&bench, "/disk0").contains(&folder));
-        assert!(dir.last_trouble().is_none() && dir.offline().is_none() && log.last_trouble().is_none());
+        assert!(
+            dir.last_background_error().is_none()
+                && dir.offline().is_none()
+                && log.last_background_error().is_none()
+        );
         assert!(dir.get(&p(0)).expect("no error").is_none());
     }
 }
@@ -388,7 +392,7 @@ fn cluster_metadata_folder_is_not_a_partition() {
         dir.get_or_create(&quorum, None).map(drop),
         dir.create_topic(&quorum.topic, 1, []).map(drop),
         dir.delete(&quorum).map(drop),
-        dir.set_aside(&quorum).map(drop),
+        dir.mark_stray(&quorum).map(drop),
     ];
     for refused in refusals {
         assert_eq!(refused.expect_err("refused").kafka_name(), "InvalidRequestException");

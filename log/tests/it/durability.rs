@@ -12,8 +12,9 @@ use std::time::Duration;
 use futures::executor::block_on;
 use kseg_format::{LeaderEpoch, Offset, Origin};
 use kseg_io_backends::{Backend, Call, Fault, Faulty, Loss, Metered, Moment, PowerLoss, Watched};
+use kseg_log::append::FlushHandle;
 use kseg_log::{
-    BatchWriter, Durability, Error, Log, LogDir, LogDirOptions, OpenOptions, ThreadScheduler, TopicPartition,
+    BatchWriter, Error, Log, LogDir, LogDirOptions, OpenOptions, ThreadScheduler, TopicPartition,
     TransactionVersion, WriterOptions,
 };
 
@@ -23,7 +24,7 @@ use crate::support::*;
 /// The timeout for detecting a hang.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-fn append_durable(log: &Log, size: usize) -> Durability {
+fn append_durable(log: &Log, size: usize) -> FlushHandle {
     let version = TransactionVersion::V0;
     let (_, durability) = log
         .append_as_leader_durable(batch(1, 1, size), LeaderEpoch::new(0), Origin::Client, version)

@@ -105,7 +105,7 @@ fn background_errors_are_recorded() {
     let faulty = Arc::new(Faulty::new(kseg_io_backends::open("memory").expect("memory")));
     let bench = Bench::on(faulty.clone(), &[]);
     let log = bench.open_as_broker();
-    let last = || log.state(false).expect("state").last_trouble.map(|t| (t.task, t.error));
+    let last = || log.state(false).expect("state").last_background_error.map(|t| (t.task, t.error));
     for n in 0..10 {
         lead(&log, 1, n, 100);
         if n == 4 {
@@ -134,7 +134,7 @@ fn background_errors_are_recorded() {
     let (task, error) = last().expect("a failed flush");
     assert_eq!((task, log.recovery_point().get()), ("flush-log", 7));
     assert!(error.contains(".log"), "{error}");
-    assert_eq!(log.last_trouble().map(|t| t.at_ms), Some(13_600_000));
+    assert_eq!(log.last_background_error().map(|t| t.at_ms), Some(13_600_000));
     assert!(log.append_as_leader(batch(1, 1, 100), LeaderEpoch::new(0), Origin::Client).is_err());
 }
 

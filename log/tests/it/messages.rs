@@ -134,7 +134,7 @@ fn directory_events_are_traced() {
             lead(&dir.get_or_create(&partition(n), None).expect("a log"), 1, 1, 100);
         }
         dir.delete(&partition(0)).expect("deleted");
-        dir.set_aside(&partition(1)).expect("renamed as stray");
+        dir.mark_stray(&partition(1)).expect("renamed as stray");
         bench.scheduler.advance(60_000);
         dir
     });

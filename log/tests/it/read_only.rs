@@ -9,12 +9,11 @@ use std::sync::{Arc, Mutex};
 use bytes::{Bytes, BytesMut};
 use kseg_format::{Batches, LeaderEpoch, Offset, Origin, RecordBatchBuilder, Timestamp};
 use kseg_io_backends::{Call, Loss, Moment, PowerLoss, Watched};
+use kseg_log::cleanup::SealedSegment;
 use kseg_log::file_scan::{BufferedFile, Scanner, Step};
 use kseg_log::repair::Repair;
 use kseg_log::verify::Verifier;
-use kseg_log::{
-    Error, Finished, Isolation, Log, LogReader, OpenOptions, ReadError, ReadEvent, ReadWarning, Sealed,
-};
+use kseg_log::{Error, Finished, Isolation, Log, LogReader, OpenOptions, ReadError, ReadEvent, ReadWarning};
 
 use crate::support::*;
 
@@ -117,7 +116,7 @@ fn filled(bench: &Bench) -> Log {
     log
 }
 
-fn replacement(log: &Log, keep: &[i64]) -> Outcome<(Vec<Sealed>, Finished)> {
+fn replacement(log: &Log, keep: &[i64]) -> Outcome<(Vec<SealedSegment>, Finished)> {
     let (sealed, _) = log.sealed_segments()?;
     let new = log.begin_replacement(sealed[0].base_offset())?;
     for &offset in keep {

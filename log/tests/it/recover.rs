@@ -249,7 +249,7 @@ fn deletion_tolerates_missing_files() {
     log.increment_log_start_offset(Offset::new(110)).expect("moved");
     assert_eq!(log.delete_old_segments().expect("retention").deleted, 1);
     bench.scheduler.advance(100);
-    assert_eq!(log.last_trouble(), None);
+    assert_eq!(log.last_background_error(), None);
     assert!(bench.files().iter().all(|(name, _)| !name.starts_with("00000000000000000100.")));
 }
 

@@ -1,5 +1,6 @@
 use kseg_format::{LeaderEpoch, Offset, Origin};
-use kseg_log::{HeldBack, Log, LogConfig};
+use kseg_log::cleanup::KeepReason;
+use kseg_log::{Log, LogConfig};
 
 use crate::support::*;
 
@@ -40,7 +41,7 @@ fn future_timestamp_is_reported_as_blocking_retention() {
     let log = with_times(&bench, &[10_000_000 + 31_536_000_000, 9_998_000, 10_000_000]);
     let outcome = log.delete_old_segments().expect("retention");
     assert_eq!(outcome.deleted, 0);
-    let future = HeldBack::WithinLimit { time_ms: Some(10_000_000 + 31_536_000_000) };
+    let future = KeepReason::WithinLimit { time_ms: Some(10_000_000 + 31_536_000_000) };
     assert!(outcome.held_back.iter().any(|(_, base, why)| *base == Offset::ZERO && *why == future));
     log.update_config(config(&[("retention.bytes", "1"), ("retention.ms", "-1")])).expect("valid");
     assert_eq!(log.delete_old_segments().expect("retention").deleted, 2);

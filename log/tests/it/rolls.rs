@@ -40,7 +40,7 @@ fn roll_replaces_and_reports_a_stray_file() {
     overwrite(&bench, &name(1, "log"), b"junk");
     assert_eq!(log.roll(None).expect("a roll"), Offset::new(1));
     assert_eq!((bench.size_of(&name(1, "log")), bases(&log)), (Some(0), vec![0, 1]));
-    let failure = log.last_trouble().expect("it is reported");
+    let failure = log.last_background_error().expect("it is reported");
     assert!(failure.to_string().contains(&name(1, "log")), "{failure}");
 }
 
@@ -165,7 +165,7 @@ fn the_recovery_point_never_passes_a_snapshot_whose_sync_failed() {
     faulty.inject(Fault::on(Call::SyncFile).role("snapshot"));
     log.roll(None).expect("a roll");
     assert_eq!((faulty.fired(), log.recovery_point().get()), (1, 1));
-    assert!(log.last_trouble().is_some_and(|t| t.task == "flush-log"));
+    assert!(log.last_background_error().is_some_and(|t| t.task == "flush-log"));
     // A second sync would succeed without writing anything.
     assert!(matches!(log.flush(false), Err(kseg_log::Error::Fenced { .. })));
     assert_eq!(log.recovery_point().get(), 1);

@@ -121,7 +121,7 @@ fn a_dropped_writer_appends_its_buffer_or_reports_why_not() {
     assert_eq!(log.log_end_offset().get(), 1);
     log.close().unwrap();
     write();
-    assert!(log.last_trouble().is_some());
+    assert!(log.last_background_error().is_some());
 }
 
 #[test]

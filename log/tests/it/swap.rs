@@ -9,7 +9,8 @@ use kseg_format::{AbortedTransaction, Batches, LeaderEpoch, Offset, Origin, Prod
 use kseg_io_backends::{
     Backend, Call, Fault, Faulty, Loss, Moment, OpenHow, PowerLoss, Watched, open, write_all,
 };
-use kseg_log::{Error, Finished, Isolation, Log, Sealed};
+use kseg_log::cleanup::SealedSegment;
+use kseg_log::{Error, Finished, Isolation, Log};
 
 use crate::support::*;
 
@@ -32,7 +33,7 @@ fn fill(log: &Log) {
 }
 
 /// All sealed segments, and one that has the batches with even offsets and an aborted transaction.
-fn compacted(log: &Log) -> kseg_log::Result<(Vec<Sealed>, Finished)> {
+fn compacted(log: &Log) -> kseg_log::Result<(Vec<SealedSegment>, Finished)> {
     let (sealed, active) = log.sealed_segments()?;
     let mut into = log.begin_replacement(sealed[0].base_offset())?;
     let wrapped = |source| Error::Segment { dir: log.dir().to_path_buf(), source };
@@ -468,7 +469,7 @@ fn failure_to_remove_a_replacement_is_reported() {
     drop(log.begin_replacement(Offset::ZERO).expect("one"));
     faulty.inject(Fault::on(Call::Remove).role("cleaned").always());
     let error = log.remove_unfinished_replacements().expect_err("it is there").to_string();
-    let failure = log.state(false).expect("state").last_trouble.expect("one");
+    let failure = log.state(false).expect("state").last_background_error.expect("one");
     assert_eq!((failure.task, &failure.error), ("remove-unfinished-replacements", &error));
     assert!(error.contains(".cleaned"), "{error}");
 }

@@ -3,7 +3,8 @@ use kseg_format::{
     BatchOptions, ControlType, EndTransactionMarker, LeaderEpoch, Offset, Origin, Producer, ProducerEpoch,
     ProducerId, RecordBatchBuilder, Sequence, Timestamp,
 };
-use kseg_log::{DoubtReason, Isolation, Log};
+use kseg_log::diagnostics::ProducerWarningReason;
+use kseg_log::{Isolation, Log};
 
 use crate::support::*;
 
@@ -183,8 +184,8 @@ fn batch_contradicting_producer_state_is_kept_and_reported() {
         let report = log.load_report();
         let doubts: Vec<_> = report.doubts.iter().filter(|d| d.path == path).collect();
         assert_eq!(doubts.len(), 2, "clean {clean}: {report}");
-        assert!(matches!(doubts[0].reason, DoubtReason::Producer(_)), "{}", doubts[0]);
-        assert!(matches!(doubts[1].reason, DoubtReason::Marker(_)), "{}", doubts[1]);
+        assert!(matches!(doubts[0].reason, ProducerWarningReason::Producer(_)), "{}", doubts[0]);
+        assert!(matches!(doubts[1].reason, ProducerWarningReason::Marker(_)), "{}", doubts[1]);
         let places: Vec<_> = doubts.iter().map(|d| (d.position, d.offset.get())).collect();
         assert_eq!(places, [(Some(positions[1]), 1), (Some(positions[2]), 2)]);
         assert!(!report.is_quiet());

@@ -109,12 +109,12 @@ fn writing_epochs_to_a_deleted_directory_is_not_an_error() {
     std::fs::create_dir_all(file.join("in the way")).expect("made");
     moved(&log, 1);
     bench.scheduler.advance(1);
-    let failure = log.last_trouble().expect("a background error");
+    let failure = log.last_background_error().expect("a background error");
     assert_eq!(failure.task, "leader-epoch-cache-flush");
     std::fs::remove_dir_all(&dir).expect("gone");
     moved(&log, 2);
     bench.scheduler.advance(1);
-    assert_eq!(log.last_trouble().expect("the same"), failure);
+    assert_eq!(log.last_background_error().expect("the same"), failure);
     log.abandon();
 }
 

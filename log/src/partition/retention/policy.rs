@@ -140,24 +140,24 @@ pub fn plan_retention<E>(
     Ok(decision)
 }
 
-#[cfg(all(test))] // old names
-use self::{
-    KeepReason as HeldBack, RetentionLimit as Limit, RetentionPlan as Decision, plan_retention as decide,
-};
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use std::convert::Infallible;
 
     /// Segments as (base, size, time); the last one ends at `end`.
-    fn count(list: &[(i64, u64, i64)], end: i64, high_watermark: i64, limit: Limit) -> Decision {
+    fn count(
+        list: &[(i64, u64, i64)],
+        end: i64,
+        high_watermark: i64,
+        limit: RetentionLimit,
+    ) -> RetentionPlan {
         let facts = list.iter().enumerate().map(|(i, &(base, size, time_ms))| {
             let end_offset = Offset::new(list.get(i + 1).map_or(end, |next| next.0));
             let (base_offset, last) = (Offset::new(base), i + 1 == list.len());
             Ok::<_, Infallible>(SegmentFacts { base_offset, end_offset, size, last, time_ms })
         });
-        match decide(facts, Offset::new(high_watermark), limit) {
+        match plan_retention(facts, Offset::new(high_watermark), limit) {
             Ok(decision) => decision,
             Err(never) => match never {},
         }
@@ -166,7 +166,7 @@ mod tests {
     #[test]
     fn segment_expires_when_its_newest_record_does() {
         let list = [(0, 200, 39_000_000), (2, 100, 42_600_000)];
-        let at = |now_ms| count(&list, 3, 3, Limit::Time { now_ms, limit_ms: 3_600_000 }).count;
+        let at = |now_ms| count(&list, 3, 3, RetentionLimit::Time { now_ms, limit_ms: 3_600_000 }).count;
         assert_eq!(at(42_600_000), 0);
         assert_eq!(at(42_600_001), 1);
     }
@@ -174,7 +174,7 @@ mod tests {
     #[test]
     fn segments_at_or_above_the_high_watermark_are_kept() {
         let list = [(0, 100, 0), (100, 100, 0), (200, 50, 0)];
-        let at = |hw| count(&list, 250, hw, Limit::Time { now_ms: 1_000_000, limit_ms: 1 }).count;
+        let at = |hw| count(&list, 250, hw, RetentionLimit::Time { now_ms: 1_000_000, limit_ms: 1 }).count;
         assert_eq!((at(150), at(200), at(0), at(250)), (1, 2, 0, 3));
     }
 
@@ -182,39 +182,39 @@ mod tests {
     fn future_timestamp_holds_back_later_segments() {
         let now_ms = 1_700_000_000_000;
         let list = [(0, 100, now_ms + 31_536_000_000), (10, 100, now_ms - 2000), (20, 100, now_ms)];
-        let by_time = count(&list, 30, 30, Limit::Time { now_ms, limit_ms: 1000 });
+        let by_time = count(&list, 30, 30, RetentionLimit::Time { now_ms, limit_ms: 1000 });
         assert_eq!(by_time.count, 0);
-        let why = HeldBack::WithinLimit { time_ms: Some(now_ms + 31_536_000_000) };
+        let why = KeepReason::WithinLimit { time_ms: Some(now_ms + 31_536_000_000) };
         assert_eq!(by_time.held_back, Some((Offset::ZERO, why)));
-        assert_eq!(count(&list, 30, 30, Limit::Size { total: 300, limit: 1 }).count, 2);
+        assert_eq!(count(&list, 30, 30, RetentionLimit::Size { total: 300, limit: 1 }).count, 2);
     }
 
     #[test]
     fn size_limit_keeps_at_least_that_many_bytes() {
         let list = [(0, 1000, 0), (10, 1000, 0), (20, 1000, 0), (30, 500, 0)];
-        let at = |limit| count(&list, 35, 35, Limit::Size { total: 3500, limit }).count;
+        let at = |limit| count(&list, 35, 35, RetentionLimit::Size { total: 3500, limit }).count;
         assert_eq!((at(2000), at(2500), at(3501), at(0), at(-1)), (1, 1, 0, 4, 0));
     }
 
     #[test]
     fn empty_active_segment_is_kept() {
         let list = [(0, 100, 0), (10, 0, 0)];
-        let decision = count(&list, 10, 10, Limit::Time { now_ms: 1_000_000, limit_ms: 1 });
+        let decision = count(&list, 10, 10, RetentionLimit::Time { now_ms: 1_000_000, limit_ms: 1 });
         assert_eq!(decision.count, 1);
-        assert_eq!(decision.held_back, Some((Offset::new(10), HeldBack::EmptyActive)));
+        assert_eq!(decision.held_back, Some((Offset::new(10), KeepReason::EmptyActive)));
     }
 
     #[test]
     fn start_offset_never_removes_the_last_segment() {
         let list = [(0, 5, 0), (5, 5, 0), (10, 5, 0)];
-        let at = |start| count(&list, 15, 15, Limit::StartOffset(Offset::new(start))).count;
+        let at = |start| count(&list, 15, 15, RetentionLimit::StartOffset(Offset::new(start))).count;
         assert_eq!((at(1), at(6), at(15)), (0, 1, 2));
     }
 
     #[test]
     fn extreme_times_do_not_wrap() {
         let list = [(0, 1, i64::MIN), (1, 1, i64::MAX)];
-        let limit = Limit::Time { now_ms: i64::MAX, limit_ms: i64::MAX };
+        let limit = RetentionLimit::Time { now_ms: i64::MAX, limit_ms: i64::MAX };
         assert_eq!(count(&list, 2, 2, limit).count, 1);
     }
 }
