@@ -147,7 +147,7 @@ impl LogDir {
     /// Opens one log. Returns `None` for a stray partition.
     fn load_one(&self, partition: &TopicPartition, options: &LoadOptions<'_>) -> Result<Option<Arc<Log>>> {
         if (options.is_stray)(partition, self.inner.track_health(self.topic_id(partition))?) {
-            self.set_aside(partition)?;
+            self.mark_stray(partition)?;
             return Ok(None);
         }
         self.get(partition)
