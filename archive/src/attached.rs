@@ -172,7 +172,16 @@ impl Uploader {
                     tier.delete_before(Offset::new(start))?;
                     has_expired = true;
                 }
-                tier.offload(Offset::new(archived.end()))?;
+                if let Some(offsets) = tier.offloadable(Offset::new(archived.end()))? {
+                    // The manifest is no proof that nobody has removed an object since.
+                    let (id, index) = tier.key();
+                    writer.check_stored(
+                        &folder(&id.to_string(), index),
+                        archived,
+                        offsets.start.get()..offsets.end.get(),
+                    )?;
+                    tier.offload(offsets.end)?;
+                }
             }
             uploaded?.warnings.iter().for_each(|warning| tracing::warn!(archive = self.url(), "{warning}"));
             if !has_expired {

@@ -159,13 +159,18 @@ impl Bucket {
 
     /// Returns the names of all objects below `folder`, in any order.
     pub(crate) fn list(&self, folder: &str) -> Result<Vec<String>> {
+        Ok(self.list_sizes(folder)?.into_iter().map(|(name, _)| name).collect())
+    }
+
+    /// Works like [`list`](Self::list), and also returns the sizes.
+    pub(crate) fn list_sizes(&self, folder: &str) -> Result<Vec<(String, u64)>> {
         let folder = folder.to_owned();
         self.call(|at| async move {
             let objects =
                 at.store.list(Some(&at.path(&folder))).map_err(|error| at.write_error(&folder, &error));
             let skip = at.prefix.parts().count();
             objects
-                .map_ok(|object| Path::from_iter(object.location.parts().skip(skip)).into())
+                .map_ok(|object| (Path::from_iter(object.location.parts().skip(skip)).into(), object.size))
                 .try_collect()
                 .await
         })
@@ -255,6 +260,15 @@ impl Location {
             return Err(self.damaged(name, format_args!("expected at most {limit} bytes, found {size}")));
         }
         Ok((reply.bytes().await.map_err(|error| self.read_error(name, &error))?, size))
+    }
+
+    pub(crate) async fn size(&self, name: &str) -> Result<u64> {
+        Ok(self.store.head(&self.path(name)).await.map_err(|error| self.read_error(name, &error))?.size)
+    }
+
+    pub(crate) fn check_size(&self, name: &str, expected: u64, found: u64) -> Result<()> {
+        let damaged = || self.damaged(name, format_args!("expected {expected} bytes, found {found}"));
+        (found == expected).then_some(()).ok_or_else(damaged)
     }
 
     pub(crate) async fn put(&self, name: &str, contents: PutPayload) -> Result<()> {

@@ -10,7 +10,7 @@ use kseg_store::archive_parts::{Directory, Source};
 use kseg_store::{Backend, Store};
 
 use crate::writer::{Broker, Mode, Writer};
-use crate::{Archive, Error, Progress, Result};
+use crate::{Archive, Error, Progress, Result, VerifyReport};
 
 /// The result of an upload.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -22,7 +22,7 @@ pub struct PushReport {
     pub uploaded_bytes: u64,
     /// The number of objects that were removed, because the archive no longer needs them.
     pub removed_objects: usize,
-    /// Descriptions of the partitions that were skipped or have a gap.
+    /// Descriptions of the partitions that were skipped or have a gap, and of damaged objects that cannot be replaced.
     pub warnings: Vec<String>,
 }
 
@@ -31,6 +31,8 @@ pub struct Pusher {
     writer: Writer,
     backend: Arc<dyn Backend>,
     dir: PathBuf,
+    /// The start of the URL of each object.
+    prefix: String,
     mode: Mode,
 }
 
@@ -55,7 +57,13 @@ impl Archive {
         let resolver =
             ConfigResolver::read(&*backend, &dir, &ConfigSources::default()).map_err(Error::local)?;
         let mode = if resolver.is_broker_dir() { Mode::Broker } else { Mode::Store };
-        Ok(Pusher { writer: Writer::new(self.bucket.clone(), mode), backend, dir, mode })
+        Ok(Pusher {
+            writer: Writer::new(self.bucket.clone(), mode),
+            backend,
+            dir,
+            prefix: self.bucket.location.url_of(""),
+            mode,
+        })
     }
 
     /// Fails if the archive is inside the data directory `dir`, where a broker would refuse to start.
@@ -76,6 +84,16 @@ impl Pusher {
     pub fn force(mut self, force: bool) -> Pusher {
         self.writer.force = force;
         self
+    }
+
+    /// Makes the next push replace the objects that [`Archive::verify`] has found damaged, if the directory still has their
+    /// records. Objects that are missing or have another size are replaced without this call.
+    pub fn repair(&mut self, report: &VerifyReport) {
+        for problem in &report.problems {
+            if let Error::Missing { object } | Error::Damaged { object, .. } = problem {
+                self.writer.damaged.extend(object.strip_prefix(&self.prefix).map(str::to_owned));
+            }
+        }
     }
 
     /// Uploads the committed records that the archive lacks, with the topics' settings and the consumer positions.

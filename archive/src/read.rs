@@ -22,14 +22,6 @@ const REQUESTS: usize = 4;
 /// The number of cached block tables. That of a segment of 1 GiB takes 96 KiB.
 const CACHED_TABLES: usize = 16;
 
-fn check_size(at: &Location, name: &str, expected: u64, found: u64) -> Result<()> {
-    if found == expected {
-        Ok(())
-    } else {
-        Err(at.damaged(name, format_args!("expected {expected} bytes, found {found}")))
-    }
-}
-
 /// Starts to read a range of an object of `size` bytes.
 fn fetch<T: Send + 'static>(
     bucket: &Bucket,
@@ -40,8 +32,8 @@ fn fetch<T: Send + 'static>(
     bucket.spawn(|at| async move {
         let len = range.end - range.start;
         let (bytes, found) = at.get(&name, Some(range).filter(|_| len < size), size).await?;
-        check_size(&at, &name, size, found)?;
-        check_size(&at, &name, len, bytes.len() as u64)?;
+        at.check_size(&name, size, found)?;
+        at.check_size(&name, len, bytes.len() as u64)?;
         finish(&at, &name, bytes)
     })
 }
@@ -207,10 +199,8 @@ impl Scan {
                     let contents =
                         &bytes[(block.position - position) as usize..][..block.contents.size as usize];
                     if crc32c(contents) != block.contents.crc32c {
-                        let cause = format!(
-                            "the checksum of the block at position {} does not match",
-                            block.position
-                        );
+                        let (from, to) = (block.position, block.end_position() - 1);
+                        let cause = format!("the checksum of bytes {from} to {to} does not match");
                         return Err(at.damaged(name, cause));
                     }
                 }

@@ -115,6 +115,9 @@ fn s3(bucket: &str, url: String, prefix: Path, options: &[(String, String)]) -> 
         return Err("a credential or the region contains a space or an unprintable character".to_owned());
     }
     let built = builder.with_bucket_name(bucket).with_allow_http(is_http).build();
-    let store = Arc::new(built.map_err(|error| error.to_string())?);
+    let store =
+        Arc::new(built.map_err(|error| {
+            format!("invalid AWS_* variable, such as AWS_TIMEOUT without a unit: {error}")
+        })?);
     Ok(Location { multipart: Some(store.clone()), secrets, ..Location::new(url, store, prefix) })
 }

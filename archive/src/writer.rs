@@ -12,6 +12,7 @@ mod files;
 mod leftovers;
 mod partition;
 mod positions;
+mod repair;
 mod segment;
 mod transfers;
 
@@ -88,6 +89,9 @@ pub(crate) struct Writer {
     /// The sealed segments that are stored but in no partition yet, by folder.
     staged: BTreeMap<String, Vec<Segment>>,
     positions: positions::Cache,
+    /// The names of the objects that are known to be missing or damaged.
+    pub(crate) damaged: BTreeSet<String>,
+    is_audited: bool,
 }
 
 /// The state of one upload.
@@ -104,8 +108,18 @@ struct Upload<'u> {
 
 impl Writer {
     pub(crate) fn new(bucket: Bucket, mode: Mode) -> Writer {
-        let (compared, staged, positions) = Default::default();
-        Writer { head: Head::new(bucket), mode, is_claimed: false, force: false, compared, staged, positions }
+        let (compared, staged, positions, damaged) = Default::default();
+        Writer {
+            head: Head::new(bucket),
+            mode,
+            is_claimed: false,
+            force: false,
+            compared,
+            staged,
+            positions,
+            damaged,
+            is_audited: false,
+        }
     }
 
     /// Returns the newest manifest that this writer has read or written, once it is known to match the directory.
@@ -124,6 +138,7 @@ impl Writer {
         } else if self.head.refresh()? {
             self.staged = self.manifest().map(|current| current.staged.clone()).unwrap_or_default();
         }
+        self.audit()?;
         let transfers = Transfers::new(self.head.bucket.clone());
         let (unconfirmed, report, last_commit) = (Vec::new(), PushReport::default(), Instant::now());
         let result =

@@ -200,6 +200,11 @@ fn verify(archive: &Archive, json: bool) -> Result<bool> {
             out.extend(format!("{name}: {object}\n  {message}\n").bytes());
         }
     }
+    if errors > 0 && !json {
+        out.extend(
+            b"If the source still has these records, `kseg archive push --repair` uploads them again.\n",
+        );
+    }
     if json {
         Line::new(&mut out, "summary")
             .flag("healthy", errors == 0)

@@ -1,6 +1,7 @@
 //! The hook through which `kseg-archive` attaches to a store.
 
 use std::fmt::Debug;
+use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -154,17 +155,20 @@ impl Tier<'_> {
         ))
     }
 
-    /// Applies local retention. The caller guarantees that the archive holds the records below `archived`.
-    pub fn offload(&self, archived: Offset) -> Result<()> {
-        let _reclaiming = self.queue.reclaiming.lock();
-        let offloaded = self.offload.delete_local(archived);
-        if !matches!(offloaded, Ok(false)) {
-            self.store.catalog.free_space();
-        }
-        self.unless_deleted(offloaded.map(drop))
+    /// Returns the offsets of the local segments below `archived` that exceed a local limit, if there are any.
+    pub fn offloadable(&self, archived: Offset) -> Result<Option<Range<Offset>>> {
+        self.unless_deleted(self.offload.offloadable(archived))
     }
 
-    fn unless_deleted(&self, result: Result<()>) -> Result<()> {
-        if self.store.catalog.topic_of(self.queue.log()).is_some() { result } else { Ok(()) }
+    /// Deletes the local segments below `end`. The caller guarantees that the archive holds their records.
+    pub fn offload(&self, end: Offset) -> Result<()> {
+        let _reclaiming = self.queue.reclaiming.lock();
+        let offloaded = self.offload.delete_local(end);
+        self.store.catalog.free_space();
+        self.unless_deleted(offloaded)
+    }
+
+    fn unless_deleted<T: Default>(&self, result: Result<T>) -> Result<T> {
+        if self.store.catalog.topic_of(self.queue.log()).is_some() { result } else { Ok(T::default()) }
     }
 }

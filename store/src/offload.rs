@@ -2,6 +2,7 @@
 //!
 //! The log knows only its local segments, so its start offset is the local one. [`Offloaded`] stores the real start.
 
+use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -132,16 +133,24 @@ impl Offload {
             && self.is_over_limit()
     }
 
-    /// Deletes the segments below `archived` that exceed a local limit. Returns whether there were any.
-    pub(crate) fn delete_local(&self, archived: Offset) -> Result<bool> {
-        let Some(archive) = &self.archive else { return Ok(false) };
+    /// Returns the offsets of the segments below `archived` that exceed a local limit.
+    pub(crate) fn offloadable(&self, archived: Offset) -> Result<Option<Range<Offset>>> {
         let age = local_limits(&self.log.config()).1;
         let age = age.map(|limit_ms| RetentionLimit::Time { now_ms: self.log.now_ms(), limit_ms });
         let mut end = None;
         for limit in self.size_limit().into_iter().chain(age) {
             end = end.max(self.select(archived, limit)?);
         }
-        let Some(end) = end else { return Ok(false) };
+        Ok(end.map(|end| self.log.log_start_offset()..end))
+    }
+
+    /// Deletes the segments below `end`, which the archive holds.
+    pub(crate) fn delete_local(&self, end: Offset) -> Result<()> {
+        // The settings may have changed since the segments were selected.
+        let Some(archive) = self.archive.as_ref().filter(|_| !self.log.config().cleanup_policy.compact)
+        else {
+            return Ok(());
+        };
         let (names, _permit) = (self.backend.names(), Permit::new());
         let mut newest_ms = self.offloaded().map_or(-1, |offloaded| offloaded.newest_ms);
         for one in self.log.sealed_segments()?.0.iter().take_while(|one| one.end_offset() <= end) {
@@ -154,8 +163,7 @@ impl Offload {
         *self.offloaded.lock() = Some(offloaded);
         self.log.increment_log_start_offset(end)?;
         self.log.delete_segments(false)?;
-        names.sync_dir(self.log.dir()).map_err(Error::storage)?;
-        Ok(true)
+        names.sync_dir(self.log.dir()).map_err(Error::storage)
     }
 
     /// Returns the archive if `offset` is only there. Fails if it is deleted, or the archive is not attached.

@@ -65,7 +65,8 @@ impl Writer {
         let refused = |reason| Err(self.head.bucket.location.refused(reason));
         if !is_same || old.broker != broker {
             return refused(format!(
-                "the archive belongs to another directory than {}; restore it, or use another prefix",
+                "the archive belongs to another directory than {}; use another prefix, or remove that directory if it is \
+                 new and restore the archive in its place",
                 source.path().display()
             ));
         }

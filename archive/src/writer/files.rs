@@ -37,8 +37,11 @@ impl Upload<'_> {
             let size = file.len()?;
             let mut start = vec![0; size.min(STEP) as usize];
             file.read_at(&mut start, 0)?;
-            let is_same =
-                |old: &File| old.object.size == size && (size > STEP || old.object.crc32c == crc32c(&start));
+            let is_same = |old: &File| {
+                !self.writer.damaged.contains(&old.name(&path))
+                    && old.object.size == size
+                    && (size > STEP || old.object.crc32c == crc32c(&start))
+            };
             if size > 0 && !draft.files.get(&path).is_some_and(is_same) {
                 let mut new = File { upload: self.writer.head.new_upload(), object: Object::default() };
                 new.object = self.upload_file(new.name(&path), &*file)?;

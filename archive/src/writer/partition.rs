@@ -225,6 +225,9 @@ impl Upload<'_> {
         {
             self.replace_if_compacted(local, index, archived)?;
         }
+        if !self.writer.damaged.is_empty() {
+            self.repair(local, archived)?;
+        }
         archived.compacted = archived.compacted.max(cleaned).min(archived.end());
         let is_new_and_sparse = |segment: &Segment| segment.sparse && !known.contains(&segment.upload);
         Ok(!(archived.segments.iter().any(is_new_and_sparse) && local.has_sealed_more()?))

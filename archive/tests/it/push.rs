@@ -313,3 +313,49 @@ fn a_source_without_an_id_is_replaced_only_by_force() {
     let ends: Vec<_> = topics.iter().map(|topic| (topic.in_source, topic.partitions[0].end_offset)).collect();
     assert_eq!(ends, [(false, 5), (true, 2)]);
 }
+
+#[test]
+fn a_push_replaces_missing_and_damaged_objects() {
+    let fixture = pushed();
+    let objects = fixture.objects("log");
+    fs::remove_file(&objects[0]).unwrap();
+    fs::write(&objects[3], "short").unwrap();
+    fs::remove_file(
+        &fixture.objects("json").into_iter().find(|path| path.ends_with("kseg-config.json")).unwrap(),
+    )
+    .unwrap();
+    let mut bytes = fs::read(&objects[1]).unwrap();
+    bytes[500_000] ^= 1;
+    fs::write(&objects[1], bytes).unwrap();
+    assert_eq!(fixture.archive.push(fixture.path("data")).unwrap().uploaded_segments, 2);
+    let (mut pusher, report) =
+        (fixture.archive.pusher(fixture.path("data")).unwrap(), fixture.archive.verify(|_| {}).unwrap());
+    assert_eq!(report.problems.len(), 1);
+    pusher.repair(&report);
+    assert_eq!(pusher.push(|_| {}).unwrap().uploaded_segments, 1);
+    assert!(fixture.archive.verify(|_| {}).unwrap().problems.is_empty());
+    assert_whole(&fixture);
+
+    fs::remove_file(&fixture.objects("log")[0]).unwrap();
+    fs::remove_file(&local_segments(&fixture)[0]).unwrap();
+    let warnings = fixture.archive.push(fixture.path("data")).unwrap().warnings;
+    assert!(
+        matches!(&warnings[..], [only] if only.contains("events-0 no longer has offsets 0 to")),
+        "{warnings:?}"
+    );
+}
+
+#[test]
+fn an_unfinished_restore_shows_no_partition_and_does_not_open() {
+    let (fixture, mut checks) = (pushed(), 0);
+    let dir = fixture.path("target");
+    let check = |_| {
+        assert!(!dir.join("events-0").exists());
+        let error = Store::open(&dir).unwrap_err().to_string();
+        assert!(error.contains("this restore is unfinished") && !error.contains("unknown field"), "{error}");
+        checks += 1;
+    };
+    fixture.archive.restorer().run(&dir, check).unwrap();
+    assert!(checks >= 4);
+    assert_records(partition(&Store::open(dir).unwrap(), "events").read_all().unwrap(), 0..3500);
+}

@@ -285,3 +285,17 @@ fn retention_outside_the_store_keeps_an_offloaded_partition() {
     log.advance_high_watermark(log.log_end_offset());
     assert_eq!(log.delete_old_segments().unwrap().deleted, 0);
 }
+
+#[test]
+fn a_segment_whose_object_was_removed_is_uploaded_again_first() {
+    let fixture = Fixture::new();
+    let store = fixture.attached();
+    store.topic_with("events", small_segments()).unwrap();
+    fill(&partition(&store, "events"), 3000);
+    store.flush_archive().unwrap();
+    let object = &fixture.objects("log")[0];
+    std::fs::remove_file(object).unwrap();
+    store.topic_with("events", TopicConfig::new().local_retention_bytes(0)).unwrap();
+    wait_until(|| local_start(&store) > 1000);
+    assert_records(partition(&store, "events").read_all().unwrap(), 0..3000);
+}

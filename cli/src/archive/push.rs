@@ -55,6 +55,9 @@ pub(super) struct PushArgs {
     /// Discard the archived records that the directory lacks or has different records for
     #[arg(long)]
     force: bool,
+    /// First verify the whole archive, and upload damaged objects again
+    #[arg(long)]
+    repair: bool,
 }
 
 fn parse_interval(text: &str) -> Result<Duration, &'static str> {
@@ -69,7 +72,10 @@ pub(super) fn run(args: &PushArgs, json: bool) -> Result<bool> {
     if !matches!(Target::resolve(&args.data)?, Target::DataDir { .. }) {
         return Err(Error::invalid(&args.data, "not a store's or a broker's directory"));
     }
-    let pusher = archive.pusher(&args.data)?.force(args.force);
+    let mut pusher = archive.pusher(&args.data)?.force(args.force);
+    if args.repair {
+        pusher.repair(&archive.verify(super::advance(&ui::progress_bytes("verifying", 0)))?);
+    }
     let mut uploads = Uploads { archive, pusher, json, warned: BTreeSet::new() };
     if args.follow {
         uploads.follow(args)?;

@@ -151,7 +151,17 @@ impl Topics {
 
     fn parse(bytes: &[u8], path: &Path, defaults: &LogConfig) -> Result<Topics> {
         let refuse = |what: String| Error::Topics { path: path.to_path_buf(), what };
-        let file: File = serde_json::from_slice(bytes).map_err(|e| refuse(e.to_string()))?;
+        let file: File = serde_json::from_slice(bytes).map_err(|error| {
+            // An unfinished backup or restore leaves a notice as the only key.
+            let notice = serde_json::from_slice::<BTreeMap<String, bool>>(bytes)
+                .ok()
+                .and_then(|mut keys| keys.pop_first());
+            refuse(
+                notice
+                    .filter(|(text, _)| text.starts_with("this "))
+                    .map_or(error.to_string(), |(text, _)| text.escape_debug().to_string()),
+            )
+        })?;
         if file.version != VERSION {
             return Err(refuse(format!("unsupported version {}: expected {VERSION}", file.version)));
         }
