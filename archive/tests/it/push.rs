@@ -321,7 +321,7 @@ fn a_push_replaces_missing_and_damaged_objects() {
     fs::remove_file(&objects[0]).unwrap();
     fs::write(&objects[3], "short").unwrap();
     fs::remove_file(
-        &fixture.objects("json").into_iter().find(|path| path.ends_with("kseg-config.json")).unwrap(),
+        fixture.objects("json").into_iter().find(|path| path.ends_with("kseg-config.json")).unwrap(),
     )
     .unwrap();
     let mut bytes = fs::read(&objects[1]).unwrap();
