@@ -15,12 +15,13 @@ pub(crate) struct TimeArg {
     pub(crate) time: Timestamp,
     /// A description of the likely mistake, if the argument is a number in another unit.
     pub(crate) doubt: Option<String>,
+    is_number: bool,
 }
 
 impl TimeArg {
-    /// Returns why a command that deletes should not trust the time: its unit, or that it is over a day ahead.
+    /// Returns why a command that deletes should not trust the time: a number that is in another unit or over a day ahead.
     pub(crate) fn doubt_for_deletion(&self, now_ms: i64) -> Option<String> {
-        let is_distant = self.time.get().saturating_sub(now_ms) > 86_400_000;
+        let is_distant = self.is_number && self.time.get().saturating_sub(now_ms) > 86_400_000;
         let distant = || format!("{} is more than a day in the future", format(self.time.get()));
         self.doubt.clone().or_else(|| is_distant.then(distant))
     }
@@ -78,12 +79,12 @@ pub(crate) fn parse_checked(text: &str) -> Result<TimeArg, &'static str> {
         let (read, likely) = (format(ms), format(likely));
         format!("{text} is read as milliseconds ({read}), but looks like {unit}; if so, write {likely}")
     });
-    Ok(TimeArg { time: Timestamp::new(ms), doubt })
+    Ok(TimeArg { time: Timestamp::new(ms), doubt, is_number: text.parse::<i64>().is_ok() })
 }
 
 /// Parses an argument of a command that reads, and warns about a number in another unit.
 pub(crate) fn parse_arg(text: &str) -> Result<Timestamp, &'static str> {
-    let TimeArg { time, doubt } = parse_checked(text)?;
+    let TimeArg { time, doubt, .. } = parse_checked(text)?;
     doubt.inspect(|doubt| errln!("kseg: warning: {doubt}"));
     Ok(time)
 }

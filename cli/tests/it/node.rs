@@ -333,14 +333,16 @@ fn commands_that_write_find_the_other_directories() {
 }
 
 #[test]
-fn a_distant_time_deletes_nothing_without_force() {
+fn a_distant_number_deletes_nothing_without_force() {
     let f = node();
     let before = all(&f.path(""));
-    for time in ["17982520000000", "2539-01-01"] {
-        let printed = f.run(&format!("trim disk-a/orders-0 --before {time} --write {NODE}"), "", 2);
-        assert_has(&printed.err, "is more than a day in the future");
-    }
+    let printed = f.run(&format!("trim disk-a/orders-0 --before 17982520000000 --write {NODE}"), "", 2);
+    assert_has(&printed.err, "is more than a day in the future");
     assert!(all(&f.path("")) == before);
+    // A date has no unit to mistake, and scripts use a distant one to trim everything.
+    let printed = f.run(&format!("trim disk-a/orders-0 --before 2539-01-01 --write {NODE}"), "", 0);
+    assert_has(&printed.out, "in the future");
+    assert!(all(&f.path("")) != before);
 }
 
 #[test]
