@@ -224,7 +224,7 @@ fn verify(archive: &Archive, json: bool) -> Result<bool> {
 fn restore(args: &RestoreArgs, json: bool) -> Result<bool> {
     let options = open(&args.archive.url)?.restorer().keep_offloaded(args.keep_offloaded);
     let mut options = args.topic.iter().fold(options, |options, topic| options.topic(topic));
-    if let Some(TimeArg { time, doubt }) = &args.until {
+    if let Some(TimeArg { time, doubt, .. }) = &args.until {
         // A time in the wrong unit would restore nothing, or everything.
         if let Some(doubt) = doubt {
             return Err(Error::Usage(format!("--until {doubt}")));
