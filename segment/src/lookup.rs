@@ -116,6 +116,15 @@ impl Segment {
                         Ok(None)
                     };
                 }
+                // An entry can point into a batch, at bytes that look like a header.
+                Err(ScanError::Error(Error::Corrupt { .. }))
+                    if !rebuilt
+                        && entry.position > 0
+                        && !has_valid_batch(file, entry.position.into(), size) =>
+                {
+                    rebuilt = true;
+                    self.rebuild_indexes()?;
+                }
                 Err(ScanError::Error(e)) => return Err(e),
             }
         }
@@ -371,6 +380,12 @@ impl Segment {
         let size = self.size();
         Ok(FileRegion::new(file, start.min(size)..size))
     }
+}
+
+/// Returns whether a batch with a valid checksum starts at `position`.
+#[cold]
+fn has_valid_batch(file: &dyn Appender, position: u64, end: u64) -> bool {
+    matches!(BatchReader::new(file, position, end).next(), Ok(Some((_, batch))) if batch.verify().is_ok())
 }
 
 /// The reason why a scan from an index entry failed.
