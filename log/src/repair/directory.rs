@@ -344,6 +344,7 @@ impl Repair {
             Some(partition_metadata(&bytes).map(|metadata| metadata.topic_id))
         };
         let mut ids: BTreeMap<String, BTreeSet<[u8; 16]>> = BTreeMap::new();
+        let mut witnesses: BTreeMap<[u8; 16], usize> = BTreeMap::new();
         let others = self.other_dirs.iter().filter_map(|dir| Some((dir, names.list(dir).ok()?)));
         for (dir, entries) in [(root, names.list(root)?)].into_iter().chain(others) {
             for entry in entries {
@@ -351,6 +352,7 @@ impl Repair {
                     && let Some(Ok(id)) = read(&dir.join(&entry.name))
                 {
                     ids.entry(partition.topic).or_default().insert(id.to_bytes());
+                    *witnesses.entry(id.to_bytes()).or_default() += 1;
                 }
             }
         }
@@ -375,8 +377,9 @@ impl Repair {
             };
             let known = || {
                 let agreed = siblings
-                    .filter(|ids| ids.len() == 1 && sees_node)
+                    .filter(|ids| ids.len() == 1)
                     .and_then(|ids| ids.first())
+                    .filter(|id| sees_node || witnesses[*id] > 1)
                     .filter(|id| ids.values().filter(|of_topic| of_topic.contains(*id)).count() == 1)
                     .map(|id| Uuid::from_bytes(*id));
                 let own = context.config.as_ref().and_then(|config| config.required_id(topic));
