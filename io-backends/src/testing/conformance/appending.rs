@@ -12,15 +12,15 @@ use crate::error::Verdict;
 use crate::op::{Gather, Op, Reserve};
 
 pub(super) const CASES: &[Case] = &[
-    ("appends lie back to back at every boundary", appends_are_contiguous),
-    ("marks say what is accepted, stable and durable", marks_track_appends_flushes_and_truncation),
+    ("appends are contiguous", appends_are_contiguous),
+    ("marks track appends flushes and truncation", marks_track_appends_flushes_and_truncation),
     ("reads end at the accepted mark", reads_end_at_the_accepted_mark),
-    ("an appender goes on where a file ends", an_appender_resumes_at_the_end_of_a_file),
+    ("an appender resumes at the end of a file", an_appender_resumes_at_the_end_of_a_file),
     ("a truncation drops a suffix", a_truncation_drops_a_suffix),
-    ("a seal cuts reserved space", sealing_truncates_preallocated_space),
-    ("appends go on after a rename and a removal", appends_continue_after_a_rename),
+    ("sealing truncates preallocated space", sealing_truncates_preallocated_space),
+    ("appends continue after a rename", appends_continue_after_a_rename),
     ("readers at the tail see whole appends", readers_at_the_tail_see_whole_appends),
-    ("flushes beside appends never pass them", concurrent_flushes_never_pass_the_stable_mark),
+    ("concurrent flushes never pass the stable mark", concurrent_flushes_never_pass_the_stable_mark),
 ];
 
 fn append(log: &dyn Appender, len: usize) -> std::ops::Range<u64> {

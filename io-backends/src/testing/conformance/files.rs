@@ -10,17 +10,17 @@ use crate::error::Verdict;
 use crate::op::{Advice, Gather, Op, Reserve, Through};
 
 pub(super) const CASES: &[Case] = &[
-    ("files are opened as asked", open_modes_are_respected),
-    ("what is written is read at every boundary", writes_round_trip_at_every_boundary),
-    ("reads are short at the end of the file only", reads_are_short_at_the_end_only),
+    ("open modes are respected", open_modes_are_respected),
+    ("writes round trip at every boundary", writes_round_trip_at_every_boundary),
+    ("reads are short at the end only", reads_are_short_at_the_end_only),
     ("gathered writes of any number of parts", gathered_writes_of_any_number_of_parts),
     ("a gap reads as zeros", a_gap_reads_as_zeros),
     ("positions beyond four gigabytes", positions_beyond_four_gigabytes),
-    ("positions that no file has are refused", out_of_range_positions_are_refused),
-    ("the length goes down and up", set_len_truncates_and_extends),
-    ("reserved space does not change what counts", preallocation_keeps_earlier_data),
-    ("flushes, advice and writing through", flush_advice_and_write_through_succeed),
-    ("a handle to read does not write", a_read_only_handle_refuses_writes),
+    ("out-of-range positions are refused", out_of_range_positions_are_refused),
+    ("set_len truncates and extends", set_len_truncates_and_extends),
+    ("preallocation keeps earlier data", preallocation_keeps_earlier_data),
+    ("flush advice and write-through succeed", flush_advice_and_write_through_succeed),
+    ("a read-only handle refuses writes", a_read_only_handle_refuses_writes),
     ("handles of one file share its bytes", handles_of_one_file_share_its_bytes),
 ];
 

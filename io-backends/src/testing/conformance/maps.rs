@@ -9,13 +9,13 @@ use crate::op::{Op, Through};
 use crate::os::mmap::MapAccess;
 
 pub(super) const CASES: &[Case] = &[
-    ("a region and reads see each other", a_region_is_coherent_with_file_io),
+    ("a region is coherent with file I/O", a_region_is_coherent_with_file_io),
     ("a region is no longer than the file", a_region_is_no_longer_than_the_file),
-    ("a region outlives its handle, its name and its file", a_region_outlives_its_handle_and_file),
-    ("a region survives a cut below it", a_region_survives_truncation),
-    ("a region beside readers of the file", concurrent_readers_see_no_torn_stores),
-    ("a view shows what was there", a_view_is_immutable),
-    ("a view of what is not there is refused", an_out_of_range_view_is_refused),
+    ("a region outlives its handle and file", a_region_outlives_its_handle_and_file),
+    ("a region survives truncation", a_region_survives_truncation),
+    ("concurrent readers see no torn stores", concurrent_readers_see_no_torn_stores),
+    ("a view is immutable", a_view_is_immutable),
+    ("an out-of-range view is refused", an_out_of_range_view_is_refused),
 ];
 
 fn a_region_is_coherent_with_file_io(fixture: &Fixture) {

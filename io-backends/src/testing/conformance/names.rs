@@ -10,20 +10,20 @@ use crate::error::Verdict;
 
 pub(super) const CASES: &[Case] = &[
     ("a backend has a name and nothing to drive", a_backend_has_a_name_and_nothing_to_drive),
-    ("directories are made with their parents", directories_are_created_with_their_parents),
+    ("directories are created with their parents", directories_are_created_with_their_parents),
     ("a list is sorted and complete", a_list_is_sorted_and_complete),
-    ("absent things are told apart from broken ones", missing_paths_are_reported_as_absent),
+    ("missing paths are reported as absent", missing_paths_are_reported_as_absent),
     ("a rename keeps open handles and replaces", a_rename_keeps_open_handles_and_replaces),
-    ("a renamed directory takes its contents along", renaming_a_directory_moves_its_contents),
-    ("a rename that cannot be is refused", invalid_renames_are_refused),
-    ("a removed file stays readable through handles", a_removed_file_stays_readable),
-    ("a removed directory takes everything along", removing_a_directory_is_recursive),
+    ("renaming a directory moves its contents", renaming_a_directory_moves_its_contents),
+    ("invalid renames are refused", invalid_renames_are_refused),
+    ("a removed file stays readable", a_removed_file_stays_readable),
+    ("removing a directory is recursive", removing_a_directory_is_recursive),
     ("whole files are read within a limit", whole_files_are_read_within_a_limit),
     ("whole files are written in place", whole_files_are_written_in_place),
-    ("replace leaves the old contents or the new ones", replace_is_atomic),
+    ("replace is atomic", replace_is_atomic),
     ("a lock excludes until it is dropped", a_lock_excludes_until_it_is_dropped),
     ("a claim excludes until it is dropped", a_claim_excludes_until_it_is_dropped),
-    ("times of change move and can be set", modification_times_advance_and_can_be_set),
+    ("modification times advance and can be set", modification_times_advance_and_can_be_set),
     ("directories and files are synced", directories_and_files_are_synced),
 ];
 
