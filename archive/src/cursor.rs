@@ -2,36 +2,19 @@
 
 use std::cell::RefCell;
 use std::ops::Range;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::rc::Rc;
 
 use bytes::Bytes;
 use kseg_format::{Batch, Offset, Timestamp, TopicPartition};
-use kseg_log::ReadWarning;
+use kseg_log::file_scan::batch_event;
+use kseg_log::{ReadEvent, ReadWarning};
 use kseg_store::archive_parts::Chunk;
 
 use crate::bucket::Bucket;
 use crate::manifest::{Manifest, Partition, folder};
 use crate::read::Scan;
 use crate::{Archive, Error, Result};
-
-/// An event from [`Cursor::next_event`].
-#[derive(Debug)]
-pub enum CursorEvent<'a> {
-    /// A batch from a verified block.
-    Batch {
-        /// The batch.
-        batch: Batch<'a>,
-        /// The offset of the cursor before it. Earlier records of the batch are to be skipped.
-        from: Offset,
-        /// The URL of the segment.
-        path: &'a Path,
-        /// The position in the segment.
-        position: u64,
-    },
-    /// A gap, or a change of the archive that moved the cursor.
-    Warning(ReadWarning),
-}
 
 /// The partition according to one manifest.
 struct View {
@@ -148,7 +131,7 @@ impl Cursor {
     }
 
     /// Returns the next event, or `None` at the end according to the loaded manifest.
-    pub fn next_event(&mut self) -> Result<Option<CursorEvent<'_>>> {
+    pub fn next_event(&mut self) -> Result<Option<ReadEvent<'_>>> {
         let start = loop {
             if self.used < self.chunk.bytes.len() {
                 let (start, batch) = (self.used, self.batch_at(self.used)?);
@@ -163,13 +146,13 @@ impl Cursor {
             {
                 return Ok(None);
             } else if let Some(warning) = self.retry(Cursor::advance)? {
-                return Ok(Some(CursorEvent::Warning(warning)));
+                return Ok(Some(ReadEvent::Warning(warning)));
             }
         };
         let next = self.batch_at(start)?.next_offset();
         let from = std::mem::replace(&mut self.next, next);
         let (path, position) = (&*self.chunk.path, self.chunk.position + start as u64);
-        Ok(Some(CursorEvent::Batch { batch: self.batch_at(start)?, from, path, position }))
+        Ok(Some(batch_event(self.batch_at(start)?, from, path, position)))
     }
 
     fn batch_at(&self, start: usize) -> Result<Batch<'_>> {

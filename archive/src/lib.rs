@@ -20,7 +20,7 @@ mod writer;
 pub use archive::{Archive, Progress};
 pub use contents::{ArchivedPartition, ArchivedTopic, Contents};
 #[doc(hidden)]
-pub use cursor::{Cursor, CursorEvent};
+pub use cursor::Cursor;
 pub use error::{Error, Result};
 pub use object_store;
 pub use push::{PushReport, Pusher};

@@ -24,6 +24,7 @@ pub use reader::LogReader;
 /// File scanning, shared with the `kseg` tool. Not part of the stable API.
 #[doc(hidden)]
 pub mod file_scan {
+    pub use super::event::batch_event;
     pub use super::file::BufferedFile;
     pub use super::hints::IndexEntry;
     pub use super::layout::SegmentFile;

@@ -23,7 +23,6 @@
 mod action;
 mod directory;
 mod files;
-mod gaps;
 mod identity;
 mod journal;
 mod partition;

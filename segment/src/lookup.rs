@@ -120,7 +120,7 @@ impl Segment {
                 Err(ScanError::Error(Error::Corrupt { .. }))
                     if !rebuilt
                         && entry.position > 0
-                        && !has_valid_batch(file, entry.position.into(), size) =>
+                        && is_inside_batch(file, entry.position.into(), size)? =>
                 {
                     rebuilt = true;
                     self.rebuild_indexes()?;
@@ -382,10 +382,18 @@ impl Segment {
     }
 }
 
-/// Returns whether a batch with a valid checksum starts at `position`.
+/// Returns whether the headers from the start of the file lead past `position`. Damage before it gives `false`.
 #[cold]
-fn has_valid_batch(file: &dyn Appender, position: u64, end: u64) -> bool {
-    matches!(BatchReader::new(file, position, end).next(), Ok(Some((_, batch))) if batch.verify().is_ok())
+fn is_inside_batch(file: &dyn Appender, position: u64, end: u64) -> Result<bool> {
+    let mut walk = Headers::new(file, 0, end);
+    while walk.position() < position {
+        match walk.next() {
+            Ok(Some(_)) => {}
+            Ok(None) | Err(Error::Corrupt { .. }) => return Ok(false),
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(walk.position() > position)
 }
 
 /// The reason why a scan from an index entry failed.

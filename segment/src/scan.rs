@@ -86,10 +86,19 @@ impl<'f, F: ReadAt + ?Sized> Headers<'f, F> {
     #[inline]
     #[allow(clippy::should_implement_trait, reason = "an error does not end the iteration")]
     pub fn next(&mut self) -> Result<Option<(u64, BatchHeader)>> {
-        let (at, reader) = (self.reader.position, &mut self.reader);
-        let Some(size) = reader.frame(BatchHeader::MAX_LEN, self.ahead)? else { return Ok(None) };
-        let header =
-            BatchHeader::read(reader.filled()).map_err(|e| Error::corrupt(&reader.file.path(), at, e))?;
+        let (at, reader, mut head) = (self.reader.position, &mut self.reader, [0; BatchHeader::MAX_LEN]);
+        let Some(remaining) = reader.remaining() else { return Ok(None) };
+        let need = remaining.min(head.len() as u64) as usize;
+        let prefix = if self.ahead <= need && reader.filled().len() < need {
+            // A lookup among large batches reads single headers, and must not allocate.
+            let read = reader.file.read_at(&mut head[..need], at)?;
+            &head[..read]
+        } else {
+            reader.fill(need, self.ahead)?;
+            reader.filled()
+        };
+        let Some(size) = reader.frame(prefix, remaining)? else { return Ok(None) };
+        let header = BatchHeader::read(prefix).map_err(|e| Error::corrupt(&reader.file.path(), at, e))?;
         reader.position += size as u64;
         self.ahead = if header.size() < CHUNK { CHUNK } else { 0 };
         Ok(Some((at, header)))
@@ -145,7 +154,9 @@ impl<'f, F: ReadAt + ?Sized> BatchReader<'f, F> {
     #[allow(clippy::should_implement_trait, reason = "the item borrows from the buffer")]
     pub fn next(&mut self) -> Result<Option<(u64, Batch<'_>)>> {
         let at = self.position;
-        let Some(size) = self.frame(HEADER_UP_TO_MAGIC, READ_SIZE)? else { return Ok(None) };
+        let Some(remaining) = self.remaining() else { return Ok(None) };
+        self.fill(HEADER_UP_TO_MAGIC, READ_SIZE)?;
+        let Some(size) = self.frame(self.filled(), remaining)? else { return Ok(None) };
         self.fill(size, READ_SIZE)?;
         if self.filled().len() < size {
             // The file was truncated during the scan.
@@ -186,15 +197,16 @@ impl<'f, F: ReadAt + ?Sized> BatchReader<'f, F> {
         }
     }
 
-    /// Buffers the first `need` bytes of the next batch. Returns its size, or `None` if it is incomplete.
+    /// Returns the number of bytes left in the scanned range, unless they are too few for a batch.
     #[inline]
-    fn frame(&mut self, need: usize, ahead: usize) -> Result<Option<usize>> {
-        let remaining = self.end.saturating_sub(self.position);
-        if remaining <= HEADER_UP_TO_MAGIC as u64 {
-            return Ok(None);
-        }
-        self.fill(remaining.min(need as u64) as usize, ahead)?;
-        match frame(self.filled(), remaining) {
+    fn remaining(&self) -> Option<u64> {
+        Some(self.end.saturating_sub(self.position)).filter(|&left| left > HEADER_UP_TO_MAGIC as u64)
+    }
+
+    /// Returns the size of the next batch, which starts with `prefix`, or `None` if it is incomplete.
+    #[inline]
+    fn frame(&self, prefix: &[u8], remaining: u64) -> Result<Option<usize>> {
+        match frame(prefix, remaining) {
             Ok(Framed::Whole { size, .. }) => Ok(Some(size)),
             Ok(Framed::Torn { .. } | Framed::End) => Ok(None),
             Err(e) => Err(Error::corrupt(&self.file.path(), self.position, e)),

@@ -116,7 +116,8 @@ impl StoreBuilder {
     /// Continuously uploads the store to a `kseg_archive::Archive`. Default: no archive.
     ///
     /// Topics with [local retention](crate::TopicConfig::local_retention_bytes) then keep their older records only there.
-    /// No retention limit deletes a record before it is uploaded.
+    /// No retention limit deletes a record before it is uploaded, except in a topic without an id, which only other
+    /// tools create. Such a topic is uploaded, but never offloaded.
     pub fn archive(mut self, archive: impl ArchiveHook) -> Self {
         self.archive = Some(Arc::new(archive));
         self

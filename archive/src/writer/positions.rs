@@ -56,22 +56,22 @@ fn apply(
     let (mut headers, mut scratch) = (Vec::new(), Vec::new());
     while let Some(bytes) = batches.next(&mut headers)? {
         for batch in Batches::new(&bytes).flatten() {
-            let mut read = || {
-                for record in batch.records(&mut scratch, DECOMPRESSED_MAX).ok()? {
-                    let record = record.ok()?;
-                    let key = str::from_utf8(record.key()?).ok()?.to_owned();
+            let mut read = || -> Result<(), Box<dyn std::error::Error>> {
+                for record in batch.records(&mut scratch, DECOMPRESSED_MAX)? {
+                    let record = record?;
+                    let key = str::from_utf8(record.key().ok_or("a record has no key")?)?.to_owned();
                     match record.value() {
-                        Some(value) => positions.insert(key, str::from_utf8(value).ok()?.parse().ok()?),
+                        Some(value) => positions.insert(key, str::from_utf8(value)?.parse()?),
                         None => positions.remove(&key),
                     };
                 }
-                Some(())
+                Ok(())
             };
-            read().ok_or_else(|| {
+            read().map_err(|cause| {
                 let (folder, offset) =
                     (local.source.path().join(local.partition.to_string()), batch.last_offset());
                 Stop::Corrupt(Error::local(format!(
-                    "{}: the batch at offset {offset} holds no consumer positions",
+                    "{}: the batch at offset {offset} holds no consumer positions: {cause}",
                     folder.display()
                 )))
             })?;

@@ -2,12 +2,11 @@
 
 use std::time::{Duration, Instant};
 
-use kseg_archive::{Cursor, CursorEvent};
+use kseg_archive::Cursor;
 use kseg_log::{DirKind, parse_dir_name};
 
 use super::source::Event;
 use crate::error::{Error, Result};
-use crate::source::Located;
 
 /// The time between two checks for a new manifest with `--follow`.
 const POLL: Duration = Duration::from_secs(1);
@@ -47,11 +46,6 @@ impl Archived {
             self.cursor.refresh()?;
             self.polled = Some(Instant::now());
         }
-        Ok(self.cursor.next_event()?.map(|event| match event {
-            CursorEvent::Batch { batch, from, path, position } => {
-                Event::Batch(Located { batch, from, path, position })
-            }
-            CursorEvent::Warning(warning) => Event::Warning(warning),
-        }))
+        Ok(self.cursor.next_event()?.map(Event::from))
     }
 }

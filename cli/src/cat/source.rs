@@ -98,13 +98,7 @@ impl Source {
             Source::Local(reader, _) => reader,
             Source::Archived(archived) => return archived.read(),
         };
-        Ok(reader.next_event()?.map(|event| match event {
-            ReadEvent::Batch { batch, from, path, position, .. } => {
-                Event::Batch(Located { batch, from, path, position })
-            }
-            ReadEvent::Warning(warning) => Event::Warning(warning),
-            _ => Event::Other,
-        }))
+        Ok(reader.next_event()?.map(Event::from))
     }
 
     /// Fails if the apparent end is damage rather than an append in progress.
@@ -112,5 +106,17 @@ impl Source {
         let Source::Local(reader, file) = self else { return Ok(()) };
         reader.check_tail()?;
         file.as_deref().map_or(Ok(()), check_sealed_file)
+    }
+}
+
+impl<'a> From<ReadEvent<'a>> for Event<'a> {
+    fn from(event: ReadEvent<'a>) -> Self {
+        match event {
+            ReadEvent::Batch { batch, from, path, position, .. } => {
+                Event::Batch(Located { batch, from, path, position })
+            }
+            ReadEvent::Warning(warning) => Event::Warning(warning),
+            _ => Event::Other,
+        }
     }
 }

@@ -31,6 +31,11 @@ pub enum ReadEvent<'a> {
     Warning(ReadWarning),
 }
 
+/// Creates a [`ReadEvent::Batch`] for a reader in another crate.
+pub fn batch_event<'a>(batch: Batch<'a>, from: Offset, path: &'a Path, position: u64) -> ReadEvent<'a> {
+    ReadEvent::Batch { batch, from, path, position }
+}
+
 /// A reason why the batches returned by a reader may be incomplete or out of date.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]

@@ -307,7 +307,9 @@ impl Repair {
             }
         }
         let is_zookeeper = context.config.as_ref().is_some_and(ConfigResolver::is_zookeeper_dir);
-        for gap in super::gaps::unexplained(&report) {
+        let unexplained = (report.findings.iter())
+            .filter(|finding| (finding.problem, finding.severity) == (Problem::OffsetGap, Severity::Warning));
+        for gap in unexplained.filter_map(|finding| finding.offsets.clone()) {
             let (cause, next) = match (first_log.filter(|first| *first <= gap.start), policy) {
                 (None, _) if partition.is_local => {
                     let message =
