@@ -114,17 +114,20 @@ impl fmt::Display for ReadWarning {
 }
 
 /// An error from a [`LogReader`](super::LogReader). The reader skips nothing on an error, so the call can be retried.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ReadError {
     /// [`Error::Io`], [`Error::NotADirectory`] or [`Error::OffsetOutOfRange`].
+    #[error(transparent)]
     Log(Error),
     /// The directory contains no segment files.
+    #[error("{}: the directory contains no segment files", dir.display())]
     NoSegments {
         /// The directory.
         dir: PathBuf,
     },
     /// A batch cannot be decoded or has the wrong checksum.
+    #[error("{}: at position {position} (offset {offset}): {source}", path.display())]
     InvalidBatch {
         /// The segment file.
         path: PathBuf,
@@ -136,6 +139,7 @@ pub enum ReadError {
         source: DecodeError,
     },
     /// A segment has an incomplete batch, unwritten space or out-of-order offsets.
+    #[error("{}: at position {position} (offset {offset}): expected {expected}, found {found}", path.display())]
     InvalidSegment {
         /// The segment file.
         path: PathBuf,
@@ -149,6 +153,7 @@ pub enum ReadError {
         found: String,
     },
     /// A writer changed the files during every attempt to read them.
+    #[error("{}: changed repeatedly while being read; try again", path.display())]
     Changed {
         /// The file or directory that changed last.
         path: PathBuf,
@@ -156,6 +161,7 @@ pub enum ReadError {
     /// After a power loss, acknowledged records of the partition are only in the data directory's journal, or the journal is
     /// damaged. Opening the directory for writing replays an intact journal, and [`Repair`](crate::repair::Repair) replays any.
     #[non_exhaustive]
+    #[error("{}: a replay is needed: {reason}; run `kseg repair {} --write`", dir.display(), data_dir.display())]
     ReplayNeeded {
         /// The partition's folder.
         dir: PathBuf,
@@ -166,6 +172,10 @@ pub enum ReadError {
     },
     /// The requested offset is not on disk, because a store has offloaded it.
     #[non_exhaustive]
+    #[error(
+        "{}: offsets {} to {} are only in the archive {archive:?}; read them from there, or start at offset {}",
+        dir.display(), offsets.start, offsets.end.get().saturating_sub(1), offsets.end
+    )]
     Offloaded {
         /// The partition's folder.
         dir: PathBuf,
@@ -174,50 +184,6 @@ pub enum ReadError {
         /// The URL of the archive that holds them.
         archive: String,
     },
-}
-
-impl fmt::Display for ReadError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Log(error) => error.fmt(f),
-            Self::NoSegments { dir } => {
-                write!(f, "{}: the directory contains no segment files", dir.display())
-            }
-            Self::InvalidBatch { path, position, offset, source } => {
-                write!(f, "{}: at position {position} (offset {offset}): {source}", path.display())
-            }
-            Self::InvalidSegment { path, position, offset, expected, found } => write!(
-                f,
-                "{}: at position {position} (offset {offset}): expected {expected}, found {found}",
-                path.display()
-            ),
-            Self::ReplayNeeded { dir, data_dir, reason } => write!(
-                f,
-                "{}: a replay is needed: {reason}; run `kseg repair {} --write`",
-                dir.display(),
-                data_dir.display()
-            ),
-            Self::Offloaded { dir, offsets: Range { start, end }, archive } => write!(
-                f,
-                "{}: offsets {start} to {} are only in the archive {archive:?}; read them from there, or start at offset {end}",
-                dir.display(),
-                end.get().saturating_sub(1)
-            ),
-            Self::Changed { path } => {
-                write!(f, "{}: changed repeatedly while being read; try again", path.display())
-            }
-        }
-    }
-}
-
-impl std::error::Error for ReadError {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        match self {
-            Self::Log(error) => error.source(),
-            Self::InvalidBatch { source, .. } => Some(source),
-            _ => None,
-        }
-    }
 }
 
 impl From<IoError> for ReadError {
