@@ -6,9 +6,8 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use bytes::BytesMut;
 use kseg_cleaner::{Cleaner, CleanerOptions, Manager, ManagerOptions};
-use kseg_format::{BatchOptions, Batches, LeaderEpoch, Offset, Origin, RecordBatchBuilder, Timestamp};
+use kseg_format::{BatchOptions, Batches, LeaderEpoch, Offset, Origin, testing};
 use kseg_log::{Isolation, Log, LogConfig, OpenOptions, SystemClock};
 
 const KEY_LEN: usize = 100;
@@ -48,12 +47,8 @@ fn more_keys_than_the_map_holds_are_cleaned_in_bounded_memory() {
     let log = Arc::new(Log::open(&dir, open).unwrap());
     let mut written = 0;
     while log.size() < data << 20 {
-        let mut builder = RecordBatchBuilder::new(BatchOptions::default());
-        for n in written..written + BATCH_RECORDS {
-            builder.append(Some(Timestamp::new(1)), Some(&key(n)), Some(&n.to_be_bytes()), &[]).unwrap();
-        }
-        let mut batch = BytesMut::new();
-        builder.finish(&mut batch).unwrap();
+        let records = (written..written + BATCH_RECORDS).map(|n| (1, Some(key(n)), Some(n.to_be_bytes())));
+        let batch = testing::records(BatchOptions::default(), records);
         log.append_as_leader(batch, LeaderEpoch::new(0), Origin::Client).unwrap();
         written += BATCH_RECORDS;
     }

@@ -9,9 +9,8 @@ use std::fs;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use bytes::BytesMut;
 use kseg_cleaner::{Cleaner, CleanerOptions, Dirty, Unhindered};
-use kseg_format::{BATCH_OVERHEAD, BatchOptions, Codec, Offset, RecordBatchBuilder, Timestamp};
+use kseg_format::{BATCH_OVERHEAD, BatchOptions, Codec, Offset, Timestamp, testing};
 use kseg_io_backends::Backend;
 use kseg_log::repair::{Plan, Repair, StepKind};
 use kseg_log::verify::{Problem, Verifier};
@@ -34,9 +33,7 @@ fn framed(offset: i64, body: &[u8]) -> Vec<u8> {
 
 /// Returns a gzip batch of one record.
 fn batch(offset: i64) -> Vec<u8> {
-    let (mut builder, mut plain) = (RecordBatchBuilder::new(BatchOptions::default()), BytesMut::new());
-    builder.append(Some(Timestamp::new(1)), Some(b"key"), Some(b"value"), &[]).unwrap();
-    builder.finish(&mut plain).unwrap();
+    let plain = testing::batch(BatchOptions::default(), 1, Some(b"key"), ["value"]);
     let (header, records) = plain.split_at(BATCH_OVERHEAD);
     let body = [&[0, Codec::Gzip.id()], &header[23..], &gzip(records)].concat();
     framed(offset, &[&header[12..17], &crc32c::crc32c(&body).to_be_bytes(), &body].concat())

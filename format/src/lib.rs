@@ -71,6 +71,8 @@ mod number;
 mod producer_snapshot;
 mod record;
 mod records;
+#[cfg(feature = "testing")]
+pub mod testing;
 mod transaction_index;
 mod validate;
 mod varint;

@@ -10,15 +10,14 @@ mod forward;
 use std::collections::BTreeSet;
 use std::fmt::Debug;
 use std::path::Path;
-use std::pin::Pin;
 use std::sync::{Arc, Mutex};
-use std::task::{Context, Poll, Wake};
 
 use bytes::Bytes;
 use kseg_io_backends::{
     Align, Appender, Backend, Done, FileCaps, IoError, MapAccess, MappedRegion, MemoryBackend, Op, OpenHow,
     Overlay, RawFile, SlotTable, Space, Through, Ticket, appender,
 };
+use loom::future::block_on;
 use loom::thread;
 
 fn log() -> Arc<dyn Appender> {
@@ -159,34 +158,6 @@ fn a_flush_covers_all_stable_bytes() {
         writer.join().unwrap();
         (stable, durable)
     });
-}
-
-/// A waker for models. Loom reports a lost wake-up as a deadlock.
-#[derive(Default)]
-struct Signal {
-    woken: loom::sync::Mutex<bool>,
-    changed: loom::sync::Condvar,
-}
-
-impl Wake for Signal {
-    fn wake(self: Arc<Self>) {
-        *self.woken.lock().unwrap() = true;
-        self.changed.notify_all();
-    }
-}
-
-fn block_on<F: Future + Unpin>(mut future: F) -> F::Output {
-    let signal = Arc::new(Signal::default());
-    let waker = Arc::clone(&signal).into();
-    loop {
-        if let Poll::Ready(output) = Pin::new(&mut future).poll(&mut Context::from_waker(&waker)) {
-            return output;
-        }
-        let mut woken = signal.woken.lock().unwrap();
-        while !std::mem::replace(&mut *woken, false) {
-            woken = signal.changed.wait(woken).unwrap();
-        }
-    }
 }
 
 /// Each of two writers is acknowledged by a sync that started after its write. They may share one sync.

@@ -1,16 +1,14 @@
 //! A write-ahead log that acknowledges entries once they are durable and replays them on startup.
 //!
-//! `cargo run -p kseg-log --example wal -- FOLDER` appends 100 entries. Concurrent appends share a flush. The
-//! example includes a minimal executor, but any executor works.
+//! `cargo run -p kseg-log --example wal -- FOLDER` appends 100 entries. Concurrent appends share a flush. Any
+//! executor works.
 
 use std::error::Error;
-use std::future::Future;
 use std::path::{Path, PathBuf};
-use std::pin::pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, Wake, Waker};
-use std::thread::{self, Thread};
 
+use futures::executor::block_on;
+use futures::future::join_all;
 use kseg_log::append::Origin;
 use kseg_log::broker::TransactionVersion;
 use kseg_log::directory::TopicPartition;
@@ -70,7 +68,7 @@ fn run(path: &Path) -> Result<Vec<(Offset, String)>, Box<dyn Error>> {
     wal.replay(wal.log.log_start_offset(), |_, _| known += 1)?;
     let entries: Vec<String> = (known..known + 100).map(|n| format!("entry {n}")).collect();
     let appends = entries.iter().map(|entry| wal.append(entry.as_bytes()));
-    for (entry, offset) in entries.iter().zip(all(appends)) {
+    for (entry, offset) in entries.iter().zip(block_on(join_all(appends))) {
         let offset = offset?;
         assert_eq!(*entry, format!("entry {}", offset.get()));
     }
@@ -87,38 +85,6 @@ fn main() -> Result<(), Box<dyn Error>> {
     let entries = run(&path)?;
     println!("{} entries, the last one {:?}", entries.len(), entries.last());
     Ok(())
-}
-
-/// Runs the futures concurrently and returns their results.
-fn all<F: Future>(futures: impl Iterator<Item = F>) -> Vec<F::Output> {
-    let mut tasks: Vec<_> = futures.map(|task| (Box::pin(task), None)).collect();
-    let everyone = std::future::poll_fn(|context| {
-        for (task, result) in tasks.iter_mut().filter(|(_, result)| result.is_none()) {
-            if let Poll::Ready(ready) = task.as_mut().poll(context) {
-                *result = Some(ready);
-            }
-        }
-        if tasks.iter().all(|(_, result)| result.is_some()) { Poll::Ready(()) } else { Poll::Pending }
-    });
-    block_on(everyone);
-    tasks.into_iter().filter_map(|(_, result)| result).collect()
-}
-
-fn block_on<F: Future>(future: F) -> F::Output {
-    struct Unpark(Thread);
-    impl Wake for Unpark {
-        fn wake(self: Arc<Self>) {
-            self.0.unpark();
-        }
-    }
-    let waker = Waker::from(Arc::new(Unpark(thread::current())));
-    let (mut future, mut context) = (pin!(future), Context::from_waker(&waker));
-    loop {
-        match future.as_mut().poll(&mut context) {
-            Poll::Ready(output) => return output,
-            Poll::Pending => thread::park(),
-        }
-    }
 }
 
 #[test]

@@ -1,18 +1,16 @@
 //! Loom models of a log with a writer and concurrent readers. Run with `cargo xtask loom kseg-log`.
 #![cfg(loom)]
 
-use std::future::Future;
 use std::path::Path;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::task::{Context, Poll, Wake, Waker};
 
-use bytes::{Bytes, BytesMut};
-use kseg_format::{BatchOptions, Batches, LeaderEpoch, Offset, RecordBatchBuilder, Timestamp};
+use bytes::Bytes;
+use kseg_format::{Batches, LeaderEpoch, Offset, testing};
 use kseg_io_backends::{Backend, Call, Fault, Faulty, Moment, Watched};
 use kseg_log::append::FlushHandle;
 use kseg_log::{Error, Isolation, Log, LogDir, TopicPartition, model};
+use loom::future::block_on;
 
 fn log() -> Arc<Log> {
     log_on(memory())
@@ -29,15 +27,7 @@ fn log_on(backend: Arc<dyn Backend>) -> Arc<Log> {
 }
 
 fn batch(base: i64) -> Bytes {
-    let mut builder = RecordBatchBuilder::new(BatchOptions {
-        base_offset: Offset::new(base),
-        leader_epoch: Some(LeaderEpoch::new(0)),
-        ..BatchOptions::default()
-    });
-    builder.append(Some(Timestamp::new(base)), None, Some(b"v"), &[]).expect("a record");
-    let mut bytes = BytesMut::new();
-    builder.finish(&mut bytes).expect("a batch");
-    bytes.freeze()
+    testing::batch(testing::stored(base, 0), base, None, ["v"]).freeze()
 }
 
 fn append(log: &Log, base: i64) {
@@ -208,36 +198,6 @@ fn nothing_is_acknowledged_before_its_sync() {
         other.join().expect("no panic");
         assert_eq!(log.recovery_point().get(), 2);
     });
-}
-
-/// A waker that a thread can wait for.
-#[derive(Default)]
-struct Bell {
-    rung: loom::sync::Mutex<bool>,
-    changed: loom::sync::Condvar,
-}
-
-impl Wake for Bell {
-    fn wake(self: Arc<Self>) {
-        *self.rung.lock().expect("not poisoned") = true;
-        self.changed.notify_all();
-    }
-}
-
-/// Awaits a handle. Loom reports a lost wake-up as a deadlock.
-fn block_on(mut handle: impl Future<Output = kseg_log::Result<()>> + Unpin) -> kseg_log::Result<()> {
-    let bell = Arc::new(Bell::default());
-    let waker = Waker::from(bell.clone());
-    let mut context = Context::from_waker(&waker);
-    loop {
-        if let Poll::Ready(answer) = Pin::new(&mut handle).poll(&mut context) {
-            return answer;
-        }
-        let mut rung = bell.rung.lock().expect("not poisoned");
-        while !std::mem::take(&mut *rung) {
-            rung = bell.changed.wait(rung).expect("not poisoned");
-        }
-    }
 }
 
 #[test]

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::BytesMut;
-use kseg_format::{BatchOptions, LeaderEpoch, Offset, Origin, RecordBatchBuilder, Timestamp};
+use kseg_format::{LeaderEpoch, Offset, Origin, testing};
 use kseg_io_backends::{Backend, Call, Metered};
 use kseg_log::{Isolation, LoadOptions, Log, LogConfig, LogDir, LogDirOptions, OpenOptions, TopicPartition};
 
@@ -30,13 +30,7 @@ fn number(variable: &str, default: usize) -> usize {
 }
 
 fn batch(value: usize) -> BytesMut {
-    let mut builder = RecordBatchBuilder::new(BatchOptions::default());
-    builder
-        .append(Some(Timestamp::new(1000)), Some(b"key"), Some(&vec![b'v'; value]), &[])
-        .expect("a record");
-    let mut bytes = BytesMut::new();
-    builder.finish(&mut bytes).expect("a batch");
-    bytes
+    testing::batch(Default::default(), 1000, Some(b"key"), [vec![b'v'; value]])
 }
 
 fn lead(log: &Log, value: usize) {

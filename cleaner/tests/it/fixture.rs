@@ -9,7 +9,7 @@ use bytes::{Bytes, BytesMut};
 use kseg_cleaner::{Cleaner, CleanerOptions, Dirty, NullKey, Result, Round, Unhindered};
 use kseg_format::{
     Batch, BatchOptions, Batches, Codec, EndTransactionMarker, LeaderEpoch, Offset, Origin, Producer,
-    ProducerEpoch, ProducerId, RecordBatchBuilder, Sequence, Timestamp,
+    ProducerEpoch, ProducerId, Sequence, Timestamp, testing,
 };
 use kseg_io_backends::{Backend, MemoryBackend};
 use kseg_log::{Log, LogConfig, ManualClock, ManualScheduler, OpenOptions, TransactionVersion};
@@ -340,14 +340,7 @@ pub(crate) fn codec(codec: Codec) -> BatchOptions {
 }
 
 pub(crate) fn batch(options: BatchOptions, times: &[i64], entries: &[Entry<'_>]) -> BytesMut {
-    let mut builder = RecordBatchBuilder::new(options);
-    for (time, (key, value)) in times.iter().zip(entries) {
-        let (key, value) = (key.map(str::as_bytes), value.map(str::as_bytes));
-        builder.append(Timestamp::from_raw(*time), key, value, &[]).unwrap();
-    }
-    let mut bytes = BytesMut::new();
-    builder.finish(&mut bytes).unwrap();
-    bytes
+    testing::records(options, times.iter().zip(entries).map(|(time, (key, value))| (*time, *key, *value)))
 }
 
 /// Batches with their offsets, for a follower's append.

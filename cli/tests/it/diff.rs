@@ -2,8 +2,7 @@
 
 use std::fs;
 
-use bytes::BytesMut;
-use kseg_format::{BatchOptions, Codec, RecordBatchBuilder, Timestamp};
+use kseg_format::{BatchOptions, Codec, testing};
 use serde_json::{Value, json};
 
 use crate::browse::fields;
@@ -20,13 +19,8 @@ fn replica(f: &Fixture, dir: &str, start: i64, layout: &str) {
         for keys in segment.split(',') {
             if !keys.starts_with('.') {
                 let options = BatchOptions { codec, ..BatchOptions::default() };
-                let (mut builder, mut bytes) = (RecordBatchBuilder::new(options), BytesMut::new());
-                for key in keys.bytes() {
-                    builder
-                        .append(Some(Timestamp::new(1)), Some(&[key.to_ascii_lowercase()]), Some(&[key]), &[])
-                        .expect("append");
-                }
-                builder.finish(&mut bytes).expect("finish");
+                let records = keys.bytes().map(|key| (1, Some([key.to_ascii_lowercase()]), Some([key])));
+                let bytes = testing::records(options, records);
                 file.extend(offset.to_be_bytes().iter().chain(&bytes[8..]));
             }
             offset += keys.len() as i64;

@@ -7,8 +7,8 @@ use std::process::Command;
 use std::time::{Duration, SystemTime};
 
 use kseg_format::{
-    BatchOptions, EndTransactionMarker, Offset, Producer, ProducerEpoch, ProducerId, RecordBatchBuilder,
-    Sequence, Timestamp,
+    BatchOptions, EndTransactionMarker, Offset, Producer, ProducerEpoch, ProducerId, Sequence, Timestamp,
+    testing,
 };
 use kseg_log::{BytesMut, Clock, SystemClock};
 use serde_json::Value;
@@ -28,19 +28,8 @@ pub(crate) fn now() -> i64 {
 
 /// Encodes `count` records with one key. A producer makes the batch transactional.
 pub(crate) fn batch(base: i64, count: usize, time: i64, producer: Option<Producer>) -> BytesMut {
-    let (base_offset, transactional) = (Offset::new(base), producer.is_some());
-    let mut builder = RecordBatchBuilder::new(BatchOptions {
-        base_offset,
-        producer,
-        transactional,
-        ..BatchOptions::default()
-    });
-    for _ in 0..count {
-        builder.append(Some(Timestamp::new(time)), Some(b"k"), Some(b""), &[]).expect("record");
-    }
-    let mut bytes = BytesMut::new();
-    builder.finish(&mut bytes).expect("batch");
-    bytes
+    let options = BatchOptions { producer, transactional: producer.is_some(), ..testing::stored(base, -1) };
+    testing::batch(options, time, Some(b"k"), vec![""; count])
 }
 
 /// A healthy partition `data/orders-0` with ten records per segment.

@@ -3,8 +3,7 @@
 use std::fs::{self, File};
 use std::time::{Duration, SystemTime};
 
-use bytes::BytesMut;
-use kseg_format::{BatchOptions, PartitionMetadata, RecordBatchBuilder, Uuid};
+use kseg_format::{PartitionMetadata, Uuid, testing};
 
 use crate::fixture::{Fixture, assert_has};
 
@@ -28,11 +27,7 @@ fn broker(tiered: &str) -> Fixture {
     let topic = [vec![1, 2, 0], text("t"), vec![7; 16], vec![0]].concat();
     let setting =
         [vec![1, 4, 0, 2], text("t"), text("remote.storage.enable"), text(tiered), vec![0]].concat();
-    let (mut builder, mut bytes) = (RecordBatchBuilder::new(BatchOptions::default()), BytesMut::new());
-    for record in [topic, setting] {
-        builder.append(None, None, Some(&record), &[]).expect("record");
-    }
-    builder.finish(&mut bytes).expect("batch");
+    let bytes = testing::batch(Default::default(), -1, None, [topic, setting]);
     fs::create_dir_all(f.path("meta/__cluster_metadata-0")).expect("folder");
     fs::write(f.path("meta/__cluster_metadata-0/00000000000000000000.log"), bytes).expect("write");
     f

@@ -7,7 +7,7 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::process::Command;
 
-use kseg_format::{BatchOptions, LeaderEpoch, Offset, RecordBatchBuilder, Timestamp};
+use kseg_format::{Offset, testing};
 use kseg_io_backends::StdBackend;
 use kseg_log::verify::{Problem, Report, Verifier};
 
@@ -17,15 +17,7 @@ const LOG: &str = "d/t-0/00000000000000000000.log";
 
 /// Builds a batch of two records in leader epoch 3.
 fn batch(base: i64, value: &[u8]) -> Vec<u8> {
-    let mut builder = RecordBatchBuilder::new(BatchOptions {
-        base_offset: Offset::new(base),
-        leader_epoch: Some(LeaderEpoch::new(3)),
-        ..BatchOptions::default()
-    });
-    for value in [b"first", value] {
-        builder.append(Some(Timestamp::new(1000 + base)), None, Some(value), &[]).expect("append");
-    }
-    builder.build().expect("build").expect("a batch").to_vec()
+    testing::batch(testing::stored(base, 3), 1000 + base, None, [b"first", value]).to_vec()
 }
 
 /// Creates a cleanly closed partition whose first segment is `log` and is followed by one at `next_base`.

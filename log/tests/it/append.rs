@@ -4,7 +4,7 @@ use bytes::{Bytes, BytesMut};
 use kseg_format::legacy::{self, LegacyOptions, LegacyRecord};
 use kseg_format::{
     BatchOptions, Batches, Codec, LeaderEpoch, Magic, Offset, Origin, RecordBatchBuilder, Timestamp,
-    ValidationError,
+    ValidationError, testing,
 };
 use kseg_log::{Error, Log, Observer, OpenOptions};
 
@@ -144,13 +144,8 @@ fn unexpected_offset_error_has_the_first_and_last_offset() {
 fn compacted_log_rejects_and_identifies_keyless_records() {
     for missing in [0, 1] {
         let log = Bench::new(&[("cleanup.policy", "compact")]).open();
-        let mut builder = RecordBatchBuilder::new(BatchOptions::default());
-        for n in 0..2 {
-            let key = (n != missing).then_some(&b"key"[..]);
-            builder.append(Some(Timestamp::new(1)), key, Some(b"v"), &[]).expect("a record");
-        }
-        let mut bytes = bytes::BytesMut::new();
-        builder.finish(&mut bytes).expect("a batch");
+        let records = (0..2).map(|n| (1, (n != missing).then_some("key"), Some("v")));
+        let bytes = testing::records(BatchOptions::default(), records);
         let refused = log
             .append_as_leader(bytes, LeaderEpoch::new(0), Origin::Client)
             .expect_err("a record without a key");
@@ -484,10 +479,8 @@ fn epoch_of_a_rejected_append_restarts_at_a_lower_offset() {
 
 #[test]
 fn size_limit_applies_after_recompression() {
-    let mut builder = RecordBatchBuilder::new(BatchOptions { codec: Codec::Gzip, ..BatchOptions::default() });
-    builder.append(Some(Timestamp::new(1)), None, Some(&[b'v'; 4000]), &[]).expect("a record");
-    let mut bytes = BytesMut::new();
-    builder.finish(&mut bytes).expect("a batch");
+    let options = BatchOptions { codec: Codec::Gzip, ..BatchOptions::default() };
+    let bytes = testing::batch(options, 1, None, [[b'v'; 4000]]);
     assert!(bytes.len() < 200);
     for (codec, fits) in [("producer", true), ("lz4", true), ("uncompressed", false)] {
         let log = Bench::new(&[("max.message.bytes", "200"), ("compression.type", codec)]).open();

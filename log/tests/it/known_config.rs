@@ -2,8 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use bytes::BytesMut;
-use kseg_format::{BatchOptions, LeaderEpoch, PartitionMetadata, RecordBatchBuilder, Uuid};
+use kseg_format::{PartitionMetadata, Uuid, testing};
 use kseg_log::{
     BrokerConfig, CleanupPolicy, ConfigOrigin, ConfigResolver, ConfigSources, LoadOptions, Log, LogConfig,
     LogDir, LogManager, TopicPartition,
@@ -70,15 +69,7 @@ fn write_metadata(bench: &Bench, dir: &str, settings: &[(u8, &str, &str, &str)])
     for &(resource, name, key, value) in settings {
         records.push([vec![1, 4, 0, resource], string(name), string(key), string(value), vec![0]].concat());
     }
-    let mut builder = RecordBatchBuilder::new(BatchOptions {
-        leader_epoch: Some(LeaderEpoch::new(1)),
-        ..BatchOptions::default()
-    });
-    for record in &records {
-        builder.append(None, None, Some(record), &[]).unwrap();
-    }
-    let mut bytes = BytesMut::new();
-    builder.finish(&mut bytes).unwrap();
+    let bytes = testing::batch(testing::stored(0, 1), -1, None, records);
     write(bench, &format!("{dir}/__cluster_metadata-0/00000000000000000000.log"), bytes);
 }
 

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Condvar, Mutex};
 use std::time::Duration;
 
-use kseg_format::{LeaderEpoch, Offset, Origin, PartitionMetadata};
+use kseg_format::{LeaderEpoch, Offset, Origin, PartitionMetadata, testing};
 use kseg_io_backends::{Call, Fault, Faulty, Metered, Moment, Watched};
 use kseg_log::{
     BrokerConfig, Compaction, Error, Isolation, LoadOptions, Log, LogDir, LogDirOptions, LogManager,
@@ -144,15 +144,7 @@ fn background_retention_skips_compacted_logs() {
     }
     log.update_high_watermark(log.log_end_offset());
     let kept = dir.get(&TopicPartition::new("c", 0)).expect("open").expect("a log");
-    let keyed = |time| {
-        let mut builder = kseg_format::RecordBatchBuilder::new(Default::default());
-        builder
-            .append(kseg_format::Timestamp::from_raw(time), Some(b"k"), Some(&[0; 150]), &[])
-            .expect("a record");
-        let mut bytes = bytes::BytesMut::new();
-        builder.finish(&mut bytes).expect("a batch");
-        bytes
-    };
+    let keyed = |time| testing::batch(Default::default(), time, Some(b"k"), [[0; 150]]);
     for n in 0..5 {
         let epoch = kseg_format::LeaderEpoch::new(0);
         kept.append_as_leader(keyed(n), epoch, kseg_format::Origin::Client).expect("an append");

@@ -6,8 +6,8 @@ use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
-use bytes::{Bytes, BytesMut};
-use kseg_format::{Batches, LeaderEpoch, Offset, Origin, RecordBatchBuilder, Timestamp};
+use bytes::Bytes;
+use kseg_format::{Batches, LeaderEpoch, Offset, Origin, Timestamp, testing};
 use kseg_io_backends::{Call, Loss, Moment, PowerLoss, Watched};
 use kseg_log::cleanup::SealedSegment;
 use kseg_log::file_scan::{BufferedFile, Scanner, Step};
@@ -472,9 +472,7 @@ fn nested_batches(bench: &Bench) -> Outcome<Vec<u8>> {
     let log = bench.open();
     for offset in 1..=6i64 {
         let inner = [&offset.to_be_bytes(), &batch(1, 1, 100)[8..]].concat();
-        let (mut builder, mut bytes) = (RecordBatchBuilder::new(Default::default()), BytesMut::new());
-        builder.append(Some(Timestamp::new(offset)), None, Some(&inner), &[])?;
-        builder.finish(&mut bytes)?;
+        let bytes = testing::batch(Default::default(), offset, None, [inner]);
         log.append_as_leader(bytes, LeaderEpoch::new(0), Origin::Client)?;
     }
     log.close()?;

@@ -7,7 +7,7 @@ use bytes::{Bytes, BytesMut};
 use kseg_format::legacy::{LegacyOptions, LegacyRecord, encode};
 use kseg_format::{
     BatchOptions, Batches, Codec, EndTransactionMarker, LeaderEpoch, Magic, Offset, Origin, Producer,
-    ProducerEpoch, ProducerId, RecordBatchBuilder, Sequence, Timestamp,
+    ProducerEpoch, ProducerId, RecordBatchBuilder, Sequence, Timestamp, testing,
 };
 use kseg_io_backends::Backend;
 use kseg_log::{
@@ -96,29 +96,7 @@ pub(crate) fn config(pairs: &[(&str, &str)]) -> LogConfig {
 
 /// A batch of `count` records, padded to `size` bytes.
 pub(crate) fn batch_at(base: i64, count: usize, time: i64, size: usize) -> BytesMut {
-    let mut room = 0;
-    let mut beyond = false;
-    loop {
-        let mut builder = RecordBatchBuilder::new(BatchOptions {
-            base_offset: Offset::new(base),
-            leader_epoch: Some(LeaderEpoch::new(0)),
-            ..BatchOptions::default()
-        });
-        for n in 0..count {
-            let value = vec![b'v'; if n == 0 { room } else { 0 }];
-            builder.append(Timestamp::from_raw(time), None, Some(&value), &[]).expect("a record");
-        }
-        let mut bytes = BytesMut::new();
-        builder.finish(&mut bytes).expect("a batch");
-        // Some sizes are unreachable because a length varint grows. Use the next smaller size.
-        if bytes.len() < size && !beyond {
-            room += size - bytes.len();
-        } else if bytes.len() > size && room > 0 {
-            (room, beyond) = (room - 1, true);
-        } else {
-            return bytes;
-        }
-    }
+    testing::padded(testing::stored(base, 0), &vec![time; count], size)
 }
 
 pub(crate) fn batch(count: usize, time: i64, size: usize) -> BytesMut {

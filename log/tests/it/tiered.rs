@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::BytesMut;
-use kseg_format::{BatchOptions, LeaderEpoch, Offset, Origin, PartitionMetadata, RecordBatchBuilder, Uuid};
+use kseg_format::{LeaderEpoch, Offset, Origin, PartitionMetadata, Uuid, testing};
 use kseg_io_backends::{Backend, StdBackend};
 use kseg_log::repair::{Repair, StepKind, Trim};
 use kseg_log::verify::Verifier;
@@ -46,12 +46,7 @@ fn metadata_log(tiered: &str) -> BytesMut {
     let topic = [vec![1, 2, 0], text("t"), vec![7; 16], vec![0]].concat();
     let setting =
         [vec![1, 4, 0, 2], text("t"), text("remote.storage.enable"), text(tiered), vec![0]].concat();
-    let (mut builder, mut bytes) = (RecordBatchBuilder::new(BatchOptions::default()), BytesMut::new());
-    for record in [topic, setting] {
-        builder.append(None, None, Some(&record), &[]).unwrap();
-    }
-    builder.finish(&mut bytes).unwrap();
-    bytes
+    testing::batch(Default::default(), -1, None, [topic, setting])
 }
 
 impl Broker {

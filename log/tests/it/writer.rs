@@ -1,7 +1,6 @@
 use std::sync::Arc;
 
-use bytes::BytesMut;
-use kseg_format::{BatchOptions, Batches, Codec, LeaderEpoch, Origin, RecordBatchBuilder, Timestamp};
+use kseg_format::{Batches, Codec, LeaderEpoch, Origin, Timestamp, testing};
 use kseg_io_backends::{Call, Metered};
 use kseg_log::{BatchWriter, WriterOptions};
 
@@ -126,14 +125,8 @@ fn writer_stores_the_same_bytes_as_a_validated_append() {
         let log = Arc::new(bench.open());
         lead(&log, 3, 1, 200);
         if checked {
-            let mut builder = RecordBatchBuilder::new(BatchOptions::default());
-            for n in 0..5 {
-                builder
-                    .append(Timestamp::from_raw(9_999_990 + n), Some(b"k"), Some(b"v"), &[])
-                    .expect("a record");
-            }
-            let mut bytes = BytesMut::new();
-            builder.finish(&mut bytes).expect("a batch");
+            let records = (0..5).map(|n| (9_999_990 + n, Some("k"), Some("v")));
+            let bytes = testing::records(Default::default(), records);
             log.append_as_leader(bytes, LeaderEpoch::new(0), Origin::Client).expect("an append");
         } else {
             let mut writer = BatchWriter::new(log.clone(), WriterOptions::default());

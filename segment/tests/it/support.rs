@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use kseg_format::legacy::{LegacyOptions, LegacyRecord, encode};
-use kseg_format::{BatchOptions, Codec, LeaderEpoch, Magic, Offset, RecordBatchBuilder, Timestamp};
+use kseg_format::{Codec, Magic, Offset, Timestamp, testing};
 use kseg_io_backends::{Backend, Op, OpenHow};
 use kseg_segment::{FileKind, Segment, SegmentConfig, Suffix, file_name};
 
@@ -54,27 +54,8 @@ pub(crate) fn overwrite(backend: &dyn Backend, base: i64, kind: FileKind, bytes:
 
 /// One batch with a record for each timestamp, offsets from `base` on, padded to `size` bytes where given.
 pub(crate) fn batch(base: i64, times: &[Option<i64>], size: Option<usize>) -> Bytes {
-    let mut room = 0;
-    let mut beyond = false;
-    loop {
-        let mut builder = RecordBatchBuilder::new(BatchOptions {
-            base_offset: Offset::new(base),
-            leader_epoch: Some(LeaderEpoch::new(0)),
-            ..BatchOptions::default()
-        });
-        for (n, time) in times.iter().enumerate() {
-            let value = vec![b'v'; if n == 0 { room } else { 0 }];
-            builder.append(time.map(Timestamp::new), None, Some(&value), &[]).expect("a record");
-        }
-        let mut bytes = BytesMut::new();
-        builder.finish(&mut bytes).expect("a batch");
-        match size {
-            // Some sizes are unreachable because a length varint grows. Use the next smaller size.
-            Some(size) if bytes.len() < size && !beyond => room += size - bytes.len(),
-            Some(size) if bytes.len() > size && room > 0 => (room, beyond) = (room - 1, true),
-            _ => return bytes.freeze(),
-        }
-    }
+    let times: Vec<i64> = times.iter().map(|time| time.unwrap_or(-1)).collect();
+    testing::padded(testing::stored(base, 0), &times, size.unwrap_or(0)).freeze()
 }
 
 /// `count` records in a batch of `size` bytes, all with the timestamp `time`.

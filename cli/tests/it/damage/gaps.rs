@@ -4,6 +4,7 @@ use std::fs;
 
 use crate::fixture::{Fixture, Printed, assert_has};
 use crate::run::kseg_in;
+use kseg_format::testing;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Verdict {
@@ -40,12 +41,7 @@ fn replicate(f: &Fixture, segments: &[&[i64]]) {
     for offsets in segments {
         let mut log = Vec::new();
         for offset in *offsets {
-            let mut builder = kseg_format::RecordBatchBuilder::new(Default::default());
-            let mut batch = bytes::BytesMut::new();
-            builder.append(None, Some(b"k"), Some(b"v"), &[]).expect("record");
-            builder.finish(&mut batch).expect("batch");
-            batch[..8].copy_from_slice(&offset.to_be_bytes());
-            log.extend(batch);
+            log.extend(testing::batch(testing::stored(*offset, -1), -1, Some(b"k"), ["v"]));
         }
         let path = |kind| f.path(&format!("d/t-0/{:020}.{kind}", offsets[0]));
         ALL.iter().for_each(|kind| {

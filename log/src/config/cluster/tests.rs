@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::BytesMut;
 use kseg_format::kraft::Message;
-use kseg_format::{BatchOptions, LeaderEpoch, Offset, RecordBatchBuilder, Timestamp};
+use kseg_format::{Offset, Timestamp, testing};
 
 use super::*;
 
@@ -35,17 +35,7 @@ fn set(key: &str, value: &str) -> Vec<u8> {
 }
 
 fn batch(base: i64, values: &[&[u8]]) -> Vec<u8> {
-    let mut builder = RecordBatchBuilder::new(BatchOptions {
-        base_offset: Offset::new(base),
-        leader_epoch: Some(LeaderEpoch::new(1)),
-        ..BatchOptions::default()
-    });
-    for value in values {
-        builder.append(None, None, Some(value), &[]).unwrap();
-    }
-    let mut bytes = BytesMut::new();
-    builder.finish(&mut bytes).unwrap();
-    bytes.to_vec()
+    testing::batch(testing::stored(base, 1), -1, None, values).to_vec()
 }
 
 fn snapshot(values: &[&[u8]]) -> Vec<u8> {

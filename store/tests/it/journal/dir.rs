@@ -4,9 +4,8 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use bytes::BytesMut;
 use kseg_cleaner::{Cleaner, Manager, ManagerOptions};
-use kseg_format::{BatchOptions, Batches, LeaderEpoch, Origin, RecordBatchBuilder, Timestamp};
+use kseg_format::{Batches, LeaderEpoch, Origin, testing};
 use kseg_io_backends::{Backend, Call, Fault, Faulty, Loss, Metered, PowerLoss};
 use kseg_log::{
     Isolation, Log, LogConfig, LogDir, LogDirOptions, ManualClock, ManualScheduler, Offset, Result,
@@ -49,11 +48,7 @@ pub(super) fn create(dir: &LogDir) -> [Arc<Log>; 2] {
 
 /// Appends a batch with a record for each tag. All have one key. A value spans sectors, so its write can be torn.
 pub(super) fn append(log: &Log, tags: Range<u8>) -> Result<()> {
-    let (mut batch, mut bytes) = (RecordBatchBuilder::new(BatchOptions::default()), BytesMut::new());
-    for tag in tags {
-        batch.append(Some(Timestamp::new(1)), Some(b"key"), Some(&[tag; 600]), &[]).unwrap();
-    }
-    batch.finish(&mut bytes).unwrap();
+    let bytes = testing::batch(Default::default(), 1, Some(b"key"), tags.map(|tag| [tag; 600]));
     log.append_as_leader(bytes, LeaderEpoch::new(0), Origin::Client).map(drop)
 }
 
