@@ -6,18 +6,29 @@
 use std::time::{Duration, Instant};
 
 use crate::conformance::Selection;
-use crate::flags::Flags;
 use crate::workspace::{LIBRARIES, Workspace};
 use crate::{
     Outcome, conformance, crash, fuzz, loom, portable, release, rivals, s3, semver, shell, tidy, workspace,
 };
 
-pub(crate) const ABOUT: &str = "Run the CI steps in order and stop at the first failure
-  --list             List the steps
-  --only STEP        Run one step
-  --from STEP        Start at this step
-  --without-tests    Skip `cargo test --workspace`
-  --skip-live        Skip the checks that need Java";
+#[derive(clap::Args)]
+pub(crate) struct Args {
+    /// List the steps
+    #[arg(long)]
+    list: bool,
+    /// Run one step
+    #[arg(long, value_name = "STEP")]
+    only: Option<String>,
+    /// Start at this step
+    #[arg(long, value_name = "STEP")]
+    from: Option<String>,
+    /// Skip `cargo test --workspace`
+    #[arg(long)]
+    without_tests: bool,
+    /// Skip the checks that need Java
+    #[arg(long)]
+    skip_live: bool,
+}
 
 struct Step {
     name: &'static str,
@@ -67,13 +78,7 @@ const STEPS: &[Step] = &[
     },
 ];
 
-pub(crate) fn run(mut flags: Flags) -> Outcome {
-    let only = flags.value("--only")?;
-    let from = flags.value("--from")?;
-    let without_tests = flags.switch("--without-tests");
-    let skip_live = flags.switch("--skip-live");
-    let list = flags.switch("--list");
-    flags.finish()?;
+pub(crate) fn run(Args { list, only, from, without_tests, skip_live }: Args) -> Outcome {
     if list {
         for step in STEPS {
             println!("{:<12} {}", step.name, step.about);
@@ -161,11 +166,11 @@ fn doc(_: &Context) -> Outcome {
 fn features(context: &Context) -> Outcome {
     for package in context.workspace.packages.iter().filter(|p| LIBRARIES.contains(&p.name.as_str())) {
         let named: Vec<&str> =
-            package.features.iter().map(String::as_str).filter(|f| *f != "default").collect();
+            package.features.keys().map(String::as_str).filter(|f| *f != "default").collect();
         if named.is_empty() {
             continue;
         }
-        let forwards = package.dependencies.iter().any(|dependency| dependency.internal && !dependency.dev);
+        let forwards = package.dependencies.iter().any(|d| d.path.is_some() && !workspace::is_dev(d));
         for feature in std::iter::once(None).chain(named.iter().filter(|_| !forwards).map(Some)) {
             let mut cargo = shell::cargo(["clippy", "-p", &package.name, "--no-default-features"]);
             if let Some(feature) = feature {
@@ -178,8 +183,8 @@ fn features(context: &Context) -> Outcome {
 }
 
 /// Checks the library crates with the toolchain of `rust-version`, which rustup installs if it is missing.
-fn msrv(context: &Context) -> Outcome {
-    let version = context.workspace.rust_version.as_str();
+fn msrv(_: &Context) -> Outcome {
+    let version = env!("CARGO_PKG_RUST_VERSION");
     if !shell::succeeds("rustup", "--version") {
         return Err(format!("rustup is not on the PATH; it is needed to check with Rust {version}"));
     }

@@ -20,7 +20,6 @@ use kseg_log::{Clock, Log, LogConfig, OpenOptions, SystemClock};
 
 use crate::Outcome;
 use crate::conformance::Oracle;
-use crate::flags::Flags;
 use crate::measure::{self, Verdict, median};
 use crate::shell;
 use crate::workspace;
@@ -31,20 +30,20 @@ const GOAL: f64 = 2.5;
 const WARMUP_ROUNDS: usize = 2;
 const SEGMENT_BYTES: &str = "67108864";
 
-/// The size of the uncompacted log.
-struct Size {
+#[derive(clap::Args)]
+pub(crate) struct Options {
+    /// With --kafka-clean, the size of the uncompacted log
+    #[arg(long, default_value_t = 1 << 30, requires = "kafka_clean")]
     bytes: u64,
+    /// With --kafka-clean, the number of distinct keys
+    #[arg(long, default_value_t = 100_000, requires = "kafka_clean")]
     keys: u64,
+    /// With --kafka-clean, disable the cleaner's helper threads
+    #[arg(long, requires = "kafka_clean")]
+    one_thread: bool,
 }
 
-pub(crate) fn run(mut flags: Flags) -> Outcome {
-    let rounds = usize::try_from(flags.number("--rounds")?.unwrap_or(15)).unwrap_or(15);
-    let size = Size {
-        bytes: flags.number("--bytes")?.unwrap_or(1 << 30),
-        keys: flags.number("--keys")?.unwrap_or(100_000),
-    };
-    let parallel = !flags.switch("--one-thread");
-    flags.finish()?;
+pub(crate) fn run(options: &Options, rounds: usize) -> Outcome {
     if cfg!(debug_assertions) {
         return Err(
             "rivals --kafka-clean needs a release build: cargo run --release -p xtask -- rivals …".into()
@@ -52,11 +51,15 @@ pub(crate) fn run(mut flags: Flags) -> Outcome {
     }
     let failed = |e: std::io::Error| e.to_string();
     let folder = tempfile::tempdir_in(workspace::load()?.target).map_err(failed)?;
-    let dirty = make_dirty(folder.path(), &size)?;
+    let dirty = make_dirty(folder.path(), options)?;
     let mut kafka = Kafka::start(folder.path(), rounds)?;
     let mut retained = None;
     let turn = |side, _| {
-        let run = if side == 0 { ours(&dirty, folder.path(), parallel)? } else { kafka.clean(&dirty)? };
+        let run = if side == 0 {
+            ours(&dirty, folder.path(), !options.one_thread)?
+        } else {
+            kafka.clean(&dirty)?
+        };
         let first = *retained.get_or_insert(run.bytes_written);
         if run.bytes_written != first {
             let name = ["kseg", "Kafka"][side];
@@ -71,8 +74,8 @@ pub(crate) fn run(mut flags: Flags) -> Outcome {
     let ratio = measure::ratio(&rates[0], &rates[1])?;
     println!(
         "clean, {} MiB, {} keys, values of 1 KiB: kseg {:.2} GB/s, Kafka {:.2} GB/s; ratio {} of {rounds} rounds",
-        size.bytes >> 20,
-        size.keys,
+        options.bytes >> 20,
+        options.keys,
         median(&rates[0]),
         median(&rates[1]),
         measure::text(ratio),
@@ -95,18 +98,22 @@ struct Measurement {
     bytes_written: u64,
 }
 
-fn bench(folder: &Path, works: &str, size: Option<&Size>) -> Command {
+fn bench(folder: &Path, works: &str, options: Option<&Options>) -> Command {
     let mut kafka = shell::command(workspace::root().join("xtask/kafka/kafka"));
     kafka.arg("bench").arg(folder).arg(format!("works={works}"));
-    if let Some(size) = size {
-        kafka.args([format!("bytes={}", size.bytes), format!("keys={}", size.keys), "rounds=-1".to_owned()]);
+    if let Some(options) = options {
+        kafka.args([
+            format!("bytes={}", options.bytes),
+            format!("keys={}", options.keys),
+            "rounds=-1".to_owned(),
+        ]);
     }
     kafka
 }
 
 /// Creates the uncompacted log with Kafka.
-fn make_dirty(folder: &Path, size: &Size) -> Result<PathBuf, String> {
-    shell::output(&mut bench(folder, "dirty", Some(size)))?;
+fn make_dirty(folder: &Path, options: &Options) -> Result<PathBuf, String> {
+    shell::output(&mut bench(folder, "dirty", Some(options)))?;
     Ok(folder.join("dirty-0"))
 }
 

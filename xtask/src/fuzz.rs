@@ -3,17 +3,26 @@
 //! The build has coverage instrumentation, debug assertions and overflow checks, but no sanitizer. Failing inputs are saved
 //! in `fuzz/artifacts`, and the corpus in `fuzz/corpus`.
 
+use std::path::PathBuf;
 use std::process::Command;
 
-use crate::flags::Flags;
 use crate::{Outcome, shell, workspace};
 
-pub(crate) const ABOUT: &str = "Fuzz the parsers, verify and repair
-  [TARGET]           walk, decode, decompress, legacy, snapshot, checkpoints, cursor, metadata, offsets,
-                     transactions, properties, state, repair or journal (default: all)
-  --seconds N        Time per target (default 60)
-  --input FILE       Run one saved input instead of fuzzing
-  --check            Only type-check the targets, without libFuzzer";
+#[derive(clap::Args)]
+pub(crate) struct Args {
+    /// Run one target (default: all)
+    #[arg(value_parser = clap::builder::PossibleValuesParser::new(TARGETS))]
+    target: Option<String>,
+    /// Time per target
+    #[arg(long, default_value_t = 60)]
+    seconds: u64,
+    /// Run one saved input instead of fuzzing
+    #[arg(long, value_name = "FILE")]
+    input: Option<PathBuf>,
+    /// Only type-check the targets, without libFuzzer
+    #[arg(long)]
+    check: bool,
+}
 
 const TARGETS: &[&str] = &[
     "walk",
@@ -37,18 +46,13 @@ const COVERAGE: &str = "-Cpasses=sancov-module -Cllvm-args=-sanitizer-coverage-l
     -Cllvm-args=-sanitizer-coverage-inline-8bit-counters -Cllvm-args=-sanitizer-coverage-pc-table \
     -Cllvm-args=-sanitizer-coverage-trace-compares";
 
-pub(crate) fn run(mut flags: Flags) -> Outcome {
-    let seconds = flags.number("--seconds")?.unwrap_or(60);
-    let input =
-        flags.value("--input")?.map(std::path::absolute).transpose().map_err(|e| format!("--input: {e}"))?;
-    let check = flags.switch("--check");
-    let only = flags.positional();
-    flags.finish()?;
-    if let Some(name) = &only
-        && !TARGETS.contains(&name.as_str())
-    {
-        return Err(format!("unknown target {name}; choose from {}", TARGETS.join(", ")));
-    }
+/// Fuzzes every target for `seconds`.
+pub(crate) fn all(seconds: u64) -> Outcome {
+    run(Args { target: None, seconds, input: None, check: false })
+}
+
+pub(crate) fn run(Args { target: only, seconds, input, check }: Args) -> Outcome {
+    let input = input.map(std::path::absolute).transpose().map_err(|e| format!("--input: {e}"))?;
     if check {
         return compile();
     }

@@ -10,28 +10,33 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use crate::Outcome;
-use crate::flags::Flags;
 use crate::shell;
 use crate::workspace::{self, Workspace};
 
-pub(crate) const ABOUT: &str = "Run the loom concurrency models
-  [CRATE]            Test only this package (default: all that have tests/loom.rs)
-  --preemptions N    Maximum thread preemptions per execution (default 2)
-  --filter TEXT      Run only models whose name contains TEXT
-  --mutants          Check that the models catch deliberate faults (takes no other arguments)";
+#[derive(clap::Args)]
+pub(crate) struct Args {
+    /// Test only this package (default: all that have tests/loom.rs)
+    #[arg(value_name = "CRATE")]
+    only: Option<String>,
+    /// Maximum thread preemptions per execution
+    #[arg(long, default_value_t = PREEMPTIONS)]
+    preemptions: u64,
+    /// Run only models whose name contains this text
+    #[arg(long)]
+    filter: Option<String>,
+    /// Check that the models catch deliberate faults
+    #[arg(long, exclusive = true)]
+    mutants: bool,
+}
 
 const PREEMPTIONS: u64 = 2;
 
-pub(crate) fn run(mut flags: Flags) -> Outcome {
-    if flags.switch("--mutants") {
-        flags.finish()?;
-        return mutants(&workspace::load()?);
+pub(crate) fn run(args: Args) -> Outcome {
+    let workspace = workspace::load()?;
+    if args.mutants {
+        return mutants(&workspace);
     }
-    let preemptions = flags.number("--preemptions")?.unwrap_or(PREEMPTIONS);
-    let filter = flags.value("--filter")?;
-    let only = flags.positional();
-    flags.finish()?;
-    models(&workspace::load()?, only.as_deref(), preemptions, filter.as_deref())
+    models(&workspace, args.only.as_deref(), args.preemptions, args.filter.as_deref())
 }
 
 /// Runs the models of one crate or of all.
@@ -68,8 +73,10 @@ pub(crate) fn mutants(workspace: &Workspace) -> Outcome {
 /// Returns a command that builds and runs the models of one crate or of all.
 fn test_models(workspace: &Workspace, only: Option<&str>) -> Result<Command, String> {
     let named = |name: &str| only.is_none_or(|o| name == o || name.strip_prefix("kseg-") == Some(o));
-    let packages =
-        workspace.packages.iter().filter(|p| named(&p.name) && p.folder.join("tests/loom.rs").exists());
+    let packages = workspace
+        .packages
+        .iter()
+        .filter(|p| named(&p.name) && workspace::folder(p).join("tests/loom.rs").exists());
     let packages: Vec<&str> = packages.flat_map(|package| ["-p", &package.name]).collect();
     if packages.is_empty() {
         return Err(format!(

@@ -1,6 +1,6 @@
 //! Development tasks for the workspace. `cargo xtask --help` lists them.
 //!
-//! Each task is a module with a `run(Flags) -> Outcome` function. Tasks call ordinary tools (cargo, git,
+//! Each task is a module with a `run` function. Tasks call ordinary tools (cargo, git,
 //! java) and print the commands they run.
 #![forbid(unsafe_code)]
 
@@ -8,7 +8,6 @@ mod ci;
 mod cleaner_bench;
 mod conformance;
 mod crash;
-mod flags;
 mod fuzz;
 mod loom;
 mod measure;
@@ -29,59 +28,60 @@ mod workspace;
 
 use std::process::ExitCode;
 
-use flags::Flags;
+use clap::Parser;
 
 /// The result of a task. An error is printed verbatim.
 type Outcome = Result<(), String>;
 
-struct Task {
-    name: &'static str,
-    about: &'static str,
-    run: fn(Flags) -> Outcome,
-}
-
-const TASKS: &[Task] = &[
-    Task { name: "ci", about: ci::ABOUT, run: ci::run },
-    Task { name: "conformance", about: conformance::ABOUT, run: conformance::run },
-    Task { name: "crash", about: crash::ABOUT, run: crash::run },
-    Task { name: "fuzz", about: fuzz::ABOUT, run: fuzz::run },
-    Task { name: "loom", about: loom::ABOUT, run: loom::run },
-    Task { name: "nightly", about: nightly::ABOUT, run: nightly::run },
-    Task { name: "power-cut", about: power_cut::ABOUT, run: power_cut::run },
-    Task { name: "release", about: release::ABOUT, run: release::run },
-    Task { name: "replay", about: replay::ABOUT, run: replay::run },
-    Task { name: "rivals", about: rivals::ABOUT, run: rivals::run },
-    Task { name: "tidy", about: tidy::ABOUT, run: tidy::run },
-    Task { name: "tool-bench", about: tool_bench::ABOUT, run: tool_bench::run },
-];
-
-fn usage() -> String {
-    let mut text = String::from("usage: cargo xtask TASK [options]; cargo xtask TASK --help\n\n");
-    for task in TASKS {
-        let first = task.about.lines().next().unwrap_or_default();
-        text.push_str(&format!("  {:<12} {first}\n", task.name));
-    }
-    text
+/// Development tasks for the kseg workspace
+#[derive(Parser)]
+#[command(bin_name = "cargo xtask")]
+enum Task {
+    /// Run the CI steps in order and stop at the first failure
+    Ci(ci::Args),
+    /// Compare kseg with Kafka's recorded results and with a running Kafka
+    Conformance(conformance::Args),
+    /// Kill writers at random times and verify their logs
+    Crash(crash::Args),
+    /// Fuzz the parsers, verify and repair
+    Fuzz(fuzz::Args),
+    /// Run the loom concurrency models
+    Loom(loom::Args),
+    /// Run the long checks and report all failures at the end
+    Nightly(nightly::Args),
+    /// Cut the power to ext4 at every device flush and check the store (needs root, /dev/fuse, loop devices,
+    /// mkfs.ext4 and unshare)
+    PowerCut(power_cut::Args),
+    /// Package the last commit and test the packages outside the checkout
+    Release {
+        /// Required. This task never publishes; see RELEASING.md
+        #[arg(long, required = true)]
+        dry_run: bool,
+    },
+    /// Run replay operations from stdin and print the responses (see xtask/kafka/README.md)
+    Replay(replay::Args),
+    /// Benchmark kseg against other record batch crates, other logs or Kafka
+    Rivals(rivals::Args),
+    /// Check project conventions: layers, manifests, READMEs, paths, locks, test names and .gitignore
+    Tidy,
+    /// Benchmark the kseg command (needs Java, GNU time and 6 GiB of disk and memory)
+    ToolBench(tool_bench::Args),
 }
 
 fn main() -> ExitCode {
-    let mut arguments = std::env::args().skip(1);
-    let name = arguments.next();
-    let mut flags = Flags::new(arguments.collect());
-    let outcome = match name.as_deref() {
-        None => Err(usage()),
-        Some("--help" | "-h" | "help") => {
-            print!("{}", usage());
-            Ok(())
-        }
-        Some(name) => match TASKS.iter().find(|task| task.name == name) {
-            None => Err(format!("unknown task {name}\n{}", usage())),
-            Some(task) if flags.help() => {
-                println!("cargo xtask {name}: {}", task.about);
-                Ok(())
-            }
-            Some(task) => (task.run)(flags),
-        },
+    let outcome = match Task::parse() {
+        Task::Ci(args) => ci::run(args),
+        Task::Conformance(args) => conformance::run(args),
+        Task::Crash(args) => crash::run(args),
+        Task::Fuzz(args) => fuzz::run(args),
+        Task::Loom(args) => loom::run(args),
+        Task::Nightly(args) => nightly::run(args),
+        Task::PowerCut(args) => power_cut::run(args),
+        Task::Release { .. } => workspace::load().and_then(|workspace| release::dry_run(&workspace)),
+        Task::Replay(args) => replay::run(args),
+        Task::Rivals(args) => rivals::run(args),
+        Task::Tidy => tidy::check(),
+        Task::ToolBench(args) => tool_bench::run(args),
     };
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
@@ -89,5 +89,34 @@ fn main() -> ExitCode {
             eprintln!("xtask: {}", message.trim_end());
             ExitCode::FAILURE
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::error::ErrorKind;
+    use clap::{CommandFactory, Parser};
+
+    use super::Task;
+
+    fn error(line: &str) -> Option<ErrorKind> {
+        Task::try_parse_from(line.split(' ')).err().map(|error| error.kind())
+    }
+
+    #[test]
+    fn the_arguments_are_consistent() {
+        Task::command().debug_assert();
+    }
+
+    #[test]
+    fn the_dry_run_flag_is_required() {
+        assert_eq!(error("xtask release"), Some(ErrorKind::MissingRequiredArgument));
+        assert_eq!(error("xtask release --dry-run"), None);
+    }
+
+    #[test]
+    fn unknown_flags_are_accepted_only_after_logs() {
+        assert_eq!(error("xtask rivals --logs --rows scan-1k --kafka"), None);
+        assert_eq!(error("xtask rivals --rows scan-1k"), Some(ErrorKind::UnknownArgument));
     }
 }

@@ -1,29 +1,65 @@
 //! `cargo xtask nightly`: long-running versions of the CI checks.
 //!
-//! All parts run even if one fails, and failures are reported at the end. `--only` selects one part.
+//! All parts run even if one fails, and failures are reported at the end. `--only` selects parts, and `--percent`
+//! shortens them.
 
-use std::path::Path;
+use std::process::Command;
 use std::time::Instant;
 
+use cargo_metadata::Message;
+use clap::builder::PossibleValuesParser;
+
 use crate::conformance::Selection;
-use crate::flags::Flags;
 use crate::workspace::{LIBRARIES, Workspace};
 use crate::{Outcome, conformance, crash, fuzz, loom, power_cut, release, rivals, shell, workspace};
 
-pub(crate) const ABOUT: &str = "Run the long checks and report all failures at the end
-  --list             List the parts
-  --only PART        Run one part
-  --cases N          tests: random cases per property (default 4096)
-  --preemptions N    loom: maximum thread preemptions per execution (default 3)
-  --kills N          kills: kill `kseg append` N times, and N/10 durable writers per backend (default 2000)
-  --losses N         power: random data-loss patterns per power failure (default 50)
-  --scale N          scale: number of partitions and of segments (default 10000)
-  --random N         stories: number of random stories (default 1000)
-  --nodes N          doctor: number of damaged nodes (default 200)
-  --seed N           kills, power, stories, damage, doctor: random seed (default: differs per run, is printed)
-  --lines N          lines: lines per partition in the broker check (default 1000000)
-  --file PATH        mutants: source file to mutate (default: a list of critical files)
-  --shard K/N        mutants: run shard K of N, counting from 0";
+#[derive(clap::Args)]
+pub(crate) struct Args {
+    /// List the parts
+    #[arg(long)]
+    list: bool,
+    /// Run only these parts, separated by commas
+    #[arg(long, value_name = "PARTS", value_delimiter = ',')]
+    #[arg(value_parser = PossibleValuesParser::new(PARTS.iter().map(|part| part.name)))]
+    only: Vec<String>,
+    /// Run this share of the random cases, feature sets, mutants and fuzzing time. Below 100, benchmarks only verify
+    /// their results
+    #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u64).range(1..=100))]
+    percent: u64,
+    /// Random seed (default: differs per run, and is printed)
+    #[arg(long)]
+    seed: Option<u64>,
+    /// tests: random cases per property
+    #[arg(long, default_value_t = 4096)]
+    cases: u64,
+    /// loom: maximum thread preemptions per execution
+    #[arg(long, default_value_t = 3)]
+    preemptions: u64,
+    /// kills: kill `kseg append` this often, and durable writers a tenth as often per backend
+    #[arg(long, default_value_t = 2000)]
+    kills: u64,
+    /// power: random data-loss patterns per power failure
+    #[arg(long, default_value_t = 50)]
+    losses: u64,
+    /// scale: number of partitions and of segments
+    #[arg(long, default_value_t = 10_000)]
+    scale: u64,
+    /// stories: number of random stories
+    #[arg(long, default_value_t = 1000)]
+    random: u64,
+    /// doctor: number of damaged nodes
+    #[arg(long, default_value_t = 200)]
+    nodes: u64,
+    /// lines: lines per partition in the broker check
+    #[arg(long, default_value_t = 1_000_000)]
+    lines: u64,
+    /// mutants: source file to mutate (default: a list of critical files)
+    #[arg(long)]
+    file: Option<String>,
+    /// mutants: run shard K of N, counting from 0 (default: as --percent says, chosen by the seed)
+    #[arg(long, value_name = "K/N")]
+    shard: Option<String>,
+}
 
 struct Part {
     name: &'static str,
@@ -33,17 +69,26 @@ struct Part {
 
 struct Options {
     workspace: Workspace,
-    cases: u64,
-    preemptions: u64,
-    kills: u64,
-    losses: u64,
-    scale: u64,
-    random: u64,
-    nodes: u64,
     seed: u64,
-    lines: u64,
-    file: Option<String>,
-    shard: Option<String>,
+    args: Args,
+}
+
+impl Options {
+    /// Returns `--percent` of `count`, rounded up.
+    fn share(&self, count: u64) -> u64 {
+        count.saturating_mul(self.args.percent).div_ceil(100)
+    }
+
+    /// Returns `--percent` of `count` seeds as `FIRST..END`.
+    fn seeds(&self, count: u64) -> String {
+        format!("{}..{}", self.seed, self.seed.saturating_add(self.share(count)))
+    }
+
+    /// Returns `(k, n)`: a shortened run takes shard `k` of `n`.
+    fn shard(&self) -> (u64, u64) {
+        let shards = 100 / self.args.percent;
+        (fastrand::Rng::with_seed(self.seed).u64(..shards), shards)
+    }
 }
 
 const PARTS: &[Part] = &[
@@ -87,11 +132,7 @@ const PARTS: &[Part] = &[
     Part { name: "lines", about: "a broker serves large partitions written by kseg", run: lines },
     Part { name: "damage", about: "verify and repair with 100 seeds; every case on a broker", run: damage },
     Part { name: "doctor", about: "doctor predicts what a broker does with a damaged node", run: doctor },
-    Part {
-        name: "fuzz",
-        about: "each fuzz target for ten minutes",
-        run: |_| fuzz::run(Flags::new(vec!["--seconds".into(), "600".into()])),
-    },
+    Part { name: "fuzz", about: "each fuzz target for ten minutes", run: |o| fuzz::all(o.share(600)) },
     Part { name: "mutants", about: "mutation testing", run: mutants },
     Part {
         name: "logs",
@@ -103,32 +144,15 @@ const PARTS: &[Part] = &[
     Part { name: "package", about: "the release dry run", run: |o| release::dry_run(&o.workspace) },
 ];
 
-pub(crate) fn run(mut flags: Flags) -> Outcome {
-    let only = flags.value("--only")?;
-    let list = flags.switch("--list");
-    let options = Options {
-        workspace: workspace::load()?,
-        cases: flags.number("--cases")?.unwrap_or(4096),
-        preemptions: flags.number("--preemptions")?.unwrap_or(3),
-        kills: flags.number("--kills")?.unwrap_or(2000),
-        losses: flags.number("--losses")?.unwrap_or(50),
-        scale: flags.number("--scale")?.unwrap_or(10_000),
-        random: flags.number("--random")?.unwrap_or(1000),
-        nodes: flags.number("--nodes")?.unwrap_or(200),
-        seed: flags.number("--seed")?.unwrap_or(u64::from(std::process::id()) << 16),
-        lines: flags.number("--lines")?.unwrap_or(1_000_000),
-        file: flags.value("--file")?,
-        shard: flags.value("--shard")?,
-    };
-    flags.finish()?;
-    if list {
-        PARTS.iter().for_each(|part| println!("{:<12} {}", part.name, part.about));
+pub(crate) fn run(args: Args) -> Outcome {
+    if args.list {
+        PARTS.iter().for_each(|part| println!("{:<14} {}", part.name, part.about));
         return Ok(());
     }
-    let parts: Vec<&Part> = PARTS.iter().filter(|p| only.as_deref().is_none_or(|o| o == p.name)).collect();
-    if parts.is_empty() {
-        return Err(format!("unknown part {}; see --list", only.unwrap_or_default()));
-    }
+    let is_selected = |part: &&Part| args.only.is_empty() || args.only.iter().any(|name| name == part.name);
+    let parts: Vec<&Part> = PARTS.iter().filter(is_selected).collect();
+    let seed = args.seed.unwrap_or_else(|| fastrand::u32(..).into());
+    let options = Options { workspace: workspace::load()?, seed, args };
     println!("seed {}", options.seed);
     let mut failed = Vec::new();
     for part in parts {
@@ -142,16 +166,50 @@ pub(crate) fn run(mut flags: Flags) -> Outcome {
     if failed.is_empty() { Ok(()) } else { Err(failed.join("\n")) }
 }
 
+/// Returns `cargo test` for the whole workspace in the `nightly` profile. Selecting a package would change the features
+/// of its dependencies and build them again.
+fn optimized(arguments: &[&str]) -> Command {
+    let mut cargo = shell::cargo(["test", "--workspace", "--profile", "nightly", "--no-fail-fast"]);
+    cargo.args(arguments);
+    cargo
+}
+
+/// Runs the tests that match `filters` in the test program `target` of `package`.
+///
+/// Fails if a filter matches no test, so that renaming a test cannot drop it from the run.
+fn selected(package: &str, target: &str, filters: &[&str], variables: &[(&str, String)]) -> Outcome {
+    let built = shell::output(&mut optimized(&["--no-run", "--message-format", "json-render-diagnostics"]))?;
+    let folder = workspace::root().join(package);
+    let program = Message::parse_stream(built.as_bytes()).find_map(|message| match message {
+        Ok(Message::CompilerArtifact(artifact))
+            if artifact.target.name == target
+                && artifact.target.src_path.starts_with(folder.join("tests")) =>
+        {
+            artifact.executable
+        }
+        _ => None,
+    });
+    let program = program.ok_or_else(|| format!("{package} has no test program {target}"))?;
+    let names = shell::output(shell::command(&program).arg("--list"))?;
+    if let Some(filter) = filters.iter().find(|filter| !names.contains(**filter)) {
+        return Err(format!("no test in {package}/tests/{target} matches {filter}"));
+    }
+    let mut tests = shell::command(&program);
+    shell::run(tests.current_dir(folder).args(filters).envs(variables.iter().cloned()))
+}
+
 fn tests(options: &Options) -> Outcome {
-    let mut tests = shell::cargo(["test", "--workspace", "--release"]);
-    shell::run(tests.env("PROPTEST_CASES", options.cases.to_string()))?;
-    rivals::test()
+    // Proptest's default is 256.
+    let cases = options.share(options.args.cases).max(options.args.cases.min(256));
+    shell::run(optimized(&[]).env("PROPTEST_CASES", cases.to_string())).and(rivals::test())
 }
 
 /// Runs clippy on the feature combinations that CI does not cover.
 fn powerset(options: &Options) -> Outcome {
+    let (shard, shards) = options.shard();
     for package in options.workspace.packages.iter().filter(|p| LIBRARIES.contains(&p.name.as_str())) {
-        for set in sets(&package.features) {
+        let features: Vec<String> = package.features.keys().cloned().collect();
+        for set in sets(&features).into_iter().skip(shard as usize).step_by(shards as usize) {
             let mut cargo = shell::cargo(["clippy", "-p", &package.name, "--no-default-features"]);
             shell::run(cargo.args(["--features", &set.join(","), "--", "-D", "warnings"]))?;
         }
@@ -167,29 +225,24 @@ fn sets(features: &[String]) -> Vec<Vec<&str>> {
 }
 
 fn models(options: &Options) -> Outcome {
-    loom::models(&options.workspace, None, options.preemptions, None)
+    loom::models(&options.workspace, None, options.args.preemptions, None)
 }
 
 fn kills(options: &Options) -> Outcome {
-    crash::kill_lines(options.kills, options.seed)?;
-    let each = |backend: &&str| crash::kill_acknowledged(backend, options.kills.div_ceil(10), options.seed);
+    let kills = options.share(options.args.kills);
+    crash::kill_lines(kills, options.seed)?;
+    let each = |backend: &&str| crash::kill_acknowledged(backend, kills.div_ceil(10), options.seed);
     crash::BACKENDS.iter().try_for_each(each)
 }
 
-/// Runs the power-loss and fault-injection tests in release mode, because they reopen the log many times.
 fn power(options: &Options) -> Outcome {
-    let mut tests = shell::cargo(["test", "--release", "-p", "kseg-log", "--test", "it", "--"]);
-    tests.args([
-        "crash_points::",
-        "io_errors_lose_no_acknowledged_data",
-        "concurrent_operations_do_not_deadlock",
-    ]);
-    shell::run(tests.env("KSEG_LIVES", options.losses.to_string()))?;
-    let mut tests = shell::cargo(["test", "--release", "-p", "kseg-store", "--test", "it", "--"]);
-    tests.args(["power_loss::", "journal::"]);
-    shell::run(tests.env("KSEG_LOSSES", options.losses.to_string()))?;
-    let mut tests = shell::cargo(["test", "--release", "-p", "kseg-store", "--test", "it", "--", "model::"]);
-    shell::run(tests.env("KSEG_MODEL_SEEDS", format!("{}..{}", options.seed, options.seed + 5000)))
+    let losses = options.share(options.args.losses).to_string();
+    let log =
+        ["crash_points::", "io_errors_lose_no_acknowledged_data", "concurrent_operations_do_not_deadlock"];
+    let store = ["power_loss::", "journal::", "a_processor_copies_each_record_once_across_power_loss"];
+    selected("log", "it", &log, &[("KSEG_LIVES", losses.clone())])
+        .and(selected("store", "it", &store, &[("KSEG_LOSSES", losses)]))
+        .and(selected("store", "it", &["model::"], &[("KSEG_MODEL_SEEDS", options.seeds(5000))]))
 }
 
 /// Runs the I/O tests under AddressSanitizer, with a nightly toolchain and a separate target directory. They
@@ -213,36 +266,33 @@ fn sanitizer(options: &Options) -> Outcome {
 }
 
 fn keys(_: &Options) -> Outcome {
-    let mut tests =
-        shell::cargo(["test", "--release", "-p", "kseg-cleaner", "--test", "memory", "--", "--nocapture"]);
-    shell::run(tests.env("KSEG_UNIQUE", "8192/128"))
+    selected("cleaner", "memory", &["more_keys_than_the_map_holds"], &[("KSEG_UNIQUE", "8192/128".into())])
 }
 
 /// Runs the cleaner benchmark, which needs a release build of xtask.
-fn kafka_clean(_: &Options) -> Outcome {
-    shell::run(&mut shell::cargo(["run", "--release", "-p", "xtask", "--", "rivals", "--kafka-clean"]))
+fn kafka_clean(options: &Options) -> Outcome {
+    let mut cargo = shell::cargo(["run", "--release", "-p", "xtask", "--", "rivals", "--kafka-clean"]);
+    shell::run(cargo.arg("--rounds").arg(options.share(15).to_string()))
 }
 
 fn scale(options: &Options) -> Outcome {
-    let mut tests =
-        shell::cargo(["test", "--release", "-p", "kseg-log", "--test", "scale", "--", "--nocapture"]);
-    shell::run(tests.env("KSEG_SCALE", options.scale.to_string()).env("KSEG_RECOVER", "4096"))?;
-    let mut tests = shell::cargo(["test", "--release", "-p", "kseg-store", "--test", "it", "outnumber"]);
-    shell::run(tests.env("KSEG_MANY_TOPICS", "1"))?;
-    let mut tests = shell::cargo(["test", "--release", "-p", "kseg-archive", "--test", "it", "small_disk::"]);
-    shell::run(tests.env("KSEG_ARCHIVE_MIB", "2048"))
+    let sizes = [("KSEG_SCALE", options.args.scale.to_string()), ("KSEG_RECOVER", "4096".into())];
+    selected("log", "scale", &[], &sizes)
+        .and(selected("store", "it", &["outnumber"], &[("KSEG_MANY_TOPICS", "1".into())]))
+        .and(selected("archive", "it", &["small_disk::"], &[("KSEG_ARCHIVE_MIB", "2048".into())]))
 }
 
 fn stories(options: &Options) -> Outcome {
     conformance::golden_over_backends(true)?;
-    conformance::compare(&Selection { random: options.random, seed: options.seed, ..Selection::default() })
+    let random = options.share(options.args.random);
+    conformance::compare(&Selection { random, seed: options.seed, ..Selection::default() })
 }
 
 fn lines(options: &Options) -> Outcome {
     conformance::compare(&Selection {
         golden: false,
         part: Some("broker".to_owned()),
-        lines: Some(options.lines),
+        lines: Some(options.args.lines),
         ..Selection::default()
     })
 }
@@ -255,10 +305,11 @@ fn tiered(_: &Options) -> Outcome {
     })
 }
 
-fn damage(&Options { seed, .. }: &Options) -> Outcome {
-    let mut tests = shell::cargo(["test", "--release", "-p", "kseg", "--test", "it", "damage::"]);
-    shell::run(tests.env("KSEG_DAMAGE_SEEDS", format!("{seed}..{}", seed + 100)))?;
-    (seed..seed + conformance::broker_repair::STRIDE).try_for_each(conformance::broker_repair::run)
+fn damage(options: &Options) -> Outcome {
+    let mut brokers =
+        (0..options.share(conformance::broker_repair::STRIDE)).map(|n| options.seed.wrapping_add(n));
+    selected("cli", "it", &["damage::"], &[("KSEG_DAMAGE_SEEDS", options.seeds(100))])
+        .and(brokers.try_for_each(conformance::broker_repair::run))
 }
 
 fn doctor(options: &Options) -> Outcome {
@@ -266,7 +317,7 @@ fn doctor(options: &Options) -> Outcome {
         golden: false,
         part: Some("doctor".to_owned()),
         seed: options.seed,
-        cases: options.nodes,
+        cases: options.share(options.args.nodes),
         ..Selection::default()
     })
 }
@@ -295,31 +346,27 @@ fn mutants(options: &Options) -> Outcome {
     if shell::output(&mut shell::cargo(["mutants", "--version"])).is_err() {
         shell::run(&mut shell::cargo(["install", "--locked", "cargo-mutants"]))?;
     }
-    let files: Vec<&str> = options.file.as_deref().map_or(CRITICAL.to_vec(), |file| vec![file]);
-    let mut failed = Vec::new();
-    for package in &options.workspace.packages {
-        let folder = package.folder.strip_prefix(workspace::root()).unwrap_or(Path::new(""));
-        let own: Vec<&str> = files.iter().copied().filter(|f| Path::new(f).starts_with(folder)).collect();
-        if own.is_empty() {
-            continue;
-        }
-        let mut cargo =
-            shell::cargo(["mutants", "--package", &package.name, "--no-shuffle", "--timeout", "120"]);
-        cargo.arg("--output").arg(options.workspace.target.join("mutants").join(&package.name));
-        for file in own {
-            cargo.args(["--file", file]);
-        }
-        if let Some(shard) = &options.shard {
-            cargo.args(["--shard", shard]);
-        }
-        std::fs::create_dir_all(options.workspace.target.join("mutants").join(&package.name))
-            .map_err(|e| format!("cannot create the mutants output directory: {e}"))?;
-        failed.extend(shell::run(&mut cargo).err());
-    }
-    if failed.is_empty() { Ok(()) } else { Err(failed.join("\n")) }
+    let files: Vec<&str> = options.args.file.as_deref().map_or(CRITICAL.to_vec(), |file| vec![file]);
+    let (shard, shards) = options.shard();
+    let mut cargo = shell::cargo(["mutants", "--workspace", "--no-shuffle", "--sharding", "round-robin"]);
+    cargo.arg("--shard").arg(options.args.shard.clone().unwrap_or(format!("{shard}/{shards}")));
+    cargo.args(files.iter().flat_map(|file| ["--file", file]));
+    shell::run(cargo.arg("--output").arg(&options.workspace.target))
 }
 
-fn bench(_: &Options) -> Outcome {
+fn bench(options: &Options) -> Outcome {
+    if options.args.percent < 100 {
+        return shell::run(&mut shell::cargo([
+            "run",
+            "--release",
+            "-p",
+            "kseg-bench",
+            "--",
+            "--full",
+            "--tiny",
+        ]))
+        .and(shell::run(&mut optimized(&["--bench", "*"])));
+    }
     shell::run(&mut shell::cargo(["run", "--release", "-p", "kseg-bench", "--", "--full", "--check"]))?;
     shell::run(&mut shell::cargo(["bench", "--workspace", "--benches"]))
 }

@@ -1,23 +1,22 @@
 //! Builds and runs the program in `power_cut/`. It is a separate binary so that other builds omit `fuser`.
 
-use crate::flags::Flags;
 use crate::{Outcome, shell};
 
-pub(crate) const ABOUT: &str = "Cut the power to ext4 at every device flush and check the store (root only)
-  --backend SPEC    Check one backend (default: std, uring, each with +direct, and the store's default)
-  --rolls N         Append until the log has rolled N times (default 2)
-Needs /dev/fuse, loop devices, mkfs.ext4 and unshare. An unavailable backend is an error.";
+#[derive(clap::Args)]
+pub(crate) struct Args {
+    /// Check one backend (default: std, uring, each with +direct, and the store's default). An unavailable backend is
+    /// an error
+    #[arg(long)]
+    backend: Option<String>,
+    /// Append until the log has rolled this many times
+    #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u64).range(1..=100))]
+    rolls: u64,
+}
 
 const BACKENDS: [&str; 5] =
     ["std", "uring", "std+direct", "uring+direct", kseg_store::StoreBuilder::DEFAULT_BACKEND];
 
-pub(crate) fn run(mut flags: Flags) -> Outcome {
-    let backend = flags.value("--backend")?;
-    let rolls = flags.number("--rolls")?.unwrap_or(2);
-    flags.finish()?;
-    if !(1..=100).contains(&rolls) {
-        return Err(format!("--rolls must be between 1 and 100, not {rolls}"));
-    }
+pub(crate) fn run(Args { backend, rolls }: Args) -> Outcome {
     backend.map_or_else(|| check(rolls, &BACKENDS), |backend| check(rolls, &[&backend]))
 }
 

@@ -8,21 +8,8 @@ use std::process::Command;
 use std::time::Instant;
 
 use self::staging::Staging;
-use crate::flags::Flags;
 use crate::workspace::{self, LIBRARIES, Package, Workspace};
 use crate::{Outcome, shell};
-
-pub(crate) const ABOUT: &str = "Package the last commit and test the packages outside the checkout
-  --dry-run    Required. This task never publishes; see RELEASING.md";
-
-pub(crate) fn run(mut flags: Flags) -> Outcome {
-    let is_dry_run = flags.switch("--dry-run");
-    flags.finish()?;
-    if !is_dry_run {
-        return Err("release requires --dry-run; to publish, follow RELEASING.md".to_owned());
-    }
-    dry_run(&workspace::load()?)
-}
 
 /// Checks the licenses and packages the working tree without building it.
 pub(crate) fn quick(workspace: &Workspace) -> Outcome {
@@ -58,7 +45,7 @@ pub(crate) fn dry_run(workspace: &Workspace) -> Outcome {
 }
 
 fn published(workspace: &Workspace) -> impl Iterator<Item = &Package> {
-    workspace.packages.iter().filter(|package| package.publish)
+    workspace.packages.iter().filter(|package| workspace::is_published(package))
 }
 
 /// Returns the command that packages the published crates. Cargo orders them by their dependencies.
@@ -78,7 +65,8 @@ fn licenses(root: &Path) -> Outcome {
 fn compile_tests(staging: &Staging, workspace: &Workspace) -> Outcome {
     published(workspace)
         .filter(|p| {
-            LIBRARIES.contains(&p.name.as_str()) && p.dependencies.iter().any(|d| d.internal && d.dev)
+            LIBRARIES.contains(&p.name.as_str())
+                && p.dependencies.iter().any(|d| d.path.is_some() && workspace::is_dev(d))
         })
         .try_for_each(|package| {
             let mut cargo = staging.cargo(&staging.package(&package.name));
@@ -121,14 +109,4 @@ fn write(path: &Path, text: &str) -> Outcome {
         .map_or(Ok(()), std::fs::create_dir_all)
         .and_then(|()| std::fs::write(path, text))
         .map_err(|e| format!("{}: {e}", path.display()))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::{Flags, run};
-
-    #[test]
-    fn the_dry_run_flag_is_required() {
-        assert!(run(Flags::new(Vec::new())).unwrap_err().contains("requires --dry-run"));
-    }
 }

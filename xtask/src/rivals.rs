@@ -9,60 +9,70 @@ use std::path::Path;
 use crate::Outcome;
 use crate::cleaner_bench;
 use crate::conformance::Oracle;
-use crate::flags::Flags;
 use crate::measure::{self, median};
 use crate::shell;
 use crate::workspace;
 
-pub(crate) const ABOUT: &str = "Benchmark kseg against other record batch crates, other logs or Kafka
-  --logs             Compare with other logs. Passes the other flags to kseg-bench-logs, such as
-                     --rows LIST, --candidates LIST, --kafka, --check-sync and --update FILE
-  --contests NAMES   Comma-separated benchmark names, or prefixes ending in * (default: all)
-  --list             List the benchmarks
-  --rounds N         Number of measured rounds (default 15 against Kafka)
-  --seconds S        Duration of each measurement
-  --tiny             Run a quick smoke test
-  --check            Only compile, including the criterion benchmark
-  --crc-fast         Enable kseg-format's crc-fast feature
-  --kafka            Compare encoding and decoding with Kafka's classes (needs Java)
-  --kafka-clean      Compare the cleaner with Kafka's on the same log (needs Java)
-  --bytes N          With --kafka-clean, the log size in bytes (default 1 GiB)
-  --keys N           With --kafka-clean, the number of distinct keys (default 100000)
-  --one-thread       With --kafka-clean, disable the cleaner's helper threads";
+#[derive(clap::Args)]
+pub(crate) struct Args {
+    /// Compare with other logs. The following flags go to kseg-bench-logs, such as --rows LIST, --candidates LIST,
+    /// --kafka, --check-sync and --update FILE
+    #[arg(long, num_args = 0.., allow_hyphen_values = true, value_name = "FLAG", exclusive = true)]
+    logs: Option<Vec<String>>,
+    /// Comma-separated benchmark names, or prefixes ending in *
+    #[arg(long, default_value = "*")]
+    contests: String,
+    /// List the benchmarks
+    #[arg(long, conflicts_with_all = ["kafka", "kafka_clean"])]
+    list: bool,
+    /// Number of measured rounds (default: 15 against Kafka)
+    #[arg(long)]
+    rounds: Option<usize>,
+    /// Duration of each measurement
+    #[arg(long, conflicts_with = "kafka_clean")]
+    seconds: Option<String>,
+    /// Run a quick smoke test
+    #[arg(long, conflicts_with_all = ["kafka", "kafka_clean"])]
+    tiny: bool,
+    /// Only compile, including the criterion benchmark
+    #[arg(long, exclusive = true)]
+    check: bool,
+    /// Enable kseg-format's crc-fast feature
+    #[arg(long)]
+    crc_fast: bool,
+    /// Compare encoding and decoding with Kafka's classes (needs Java)
+    #[arg(long)]
+    kafka: bool,
+    /// Compare the cleaner with Kafka's on the same log (needs Java)
+    #[arg(long, conflicts_with_all = ["kafka", "contests"])]
+    kafka_clean: bool,
+    #[command(flatten)]
+    cleaner: cleaner_bench::Options,
+}
 
 const MANIFEST: &str = "benches/rivals/Cargo.toml";
 const LOGS_MANIFEST: &str = "benches/rivals/logs/Cargo.toml";
 
-pub(crate) fn run(mut flags: Flags) -> Outcome {
-    if flags.switch("--logs") {
-        return shell::run(logs().args(flags.into_rest()));
+pub(crate) fn run(args: Args) -> Outcome {
+    if let Some(flags) = args.logs {
+        return shell::run(logs().args(flags));
     }
-    if flags.switch("--check") {
-        flags.finish()?;
+    if args.check {
         return compile();
     }
-    let crc_fast = flags.switch("--crc-fast");
-    if flags.switch("--kafka-clean") {
-        return cleaner_bench::run(flags);
+    let rounds = args.rounds.unwrap_or(15);
+    if args.kafka_clean {
+        return cleaner_bench::run(&args.cleaner, rounds);
     }
-    if flags.switch("--kafka") {
-        let bench = KafkaBench {
-            contests: flags.value("--contests")?.unwrap_or_else(|| "*".to_owned()),
-            rounds: flags.number("--rounds")?.unwrap_or(15) as usize,
-            seconds: flags.value("--seconds")?.unwrap_or_else(|| "0.3".to_owned()),
-        };
-        flags.finish()?;
-        return bench.run(crc_fast);
+    if args.kafka {
+        let seconds = args.seconds.unwrap_or_else(|| "0.3".to_owned());
+        return KafkaBench { contests: args.contests, rounds, seconds }.run(args.crc_fast);
     }
-    let mut rest = Vec::new();
-    for name in ["--contests", "--rounds", "--seconds"] {
-        if let Some(value) = flags.value(name)? {
-            rest.extend([name.to_owned(), value]);
-        }
-    }
-    rest.extend(["--tiny", "--list"].into_iter().filter(|name| flags.switch(name)).map(str::to_owned));
-    flags.finish()?;
-    shell::run(cargo("run", crc_fast).arg("--").args(rest))
+    let mut cargo = cargo("run", args.crc_fast);
+    cargo.args(["--", "--contests", &args.contests]);
+    cargo.args(args.rounds.map(|rounds| ["--rounds".to_owned(), rounds.to_string()]).into_iter().flatten());
+    cargo.args(args.seconds.iter().flat_map(|seconds| ["--seconds", seconds]));
+    shell::run(cargo.args(args.tiny.then_some("--tiny")).args(args.list.then_some("--list")))
 }
 
 /// Compiles the programs and the criterion bench without running them. Skips the other logs.

@@ -11,15 +11,21 @@ use bytes::BytesMut;
 use kseg_format::{BatchOptions, LeaderEpoch, Origin, RecordBatchBuilder, Timestamp};
 use kseg_log::{Log, LogConfig, OpenOptions};
 
-use crate::flags::Flags;
 use crate::measure::{self, median};
 use crate::{Outcome, shell, workspace};
 
-pub(crate) const ABOUT: &str =
-    "Benchmark the kseg command (needs Java, GNU time and 6 GiB of disk and memory)
-  --kseg FILE        Use this binary instead of building one
-  --update FILE      Replace the tool section of this page, such as docs/figures.md
-  --tiny             Run a quick smoke test";
+#[derive(clap::Args)]
+pub(crate) struct Args {
+    /// Use this binary instead of building one
+    #[arg(long, value_name = "FILE")]
+    kseg: Option<String>,
+    /// Replace the tool section of this page, such as docs/figures.md
+    #[arg(long, value_name = "FILE")]
+    update: Option<String>,
+    /// Run a quick smoke test
+    #[arg(long)]
+    tiny: bool,
+}
 
 const COMMAND: &str = "cargo run --release -p xtask -- tool-bench";
 const METHOD: &str = "\
@@ -37,9 +43,7 @@ const TIME: i64 = 1_700_000_000_000;
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 
-pub(crate) fn run(mut flags: Flags) -> Outcome {
-    let (kseg, page, tiny) = (flags.value("--kseg")?, flags.value("--update")?, flags.switch("--tiny"));
-    flags.finish()?;
+pub(crate) fn run(Args { kseg, update: page, tiny }: Args) -> Outcome {
     if cfg!(debug_assertions) && !tiny {
         return Err(format!("the reference loop needs a release build: {COMMAND}"));
     }

@@ -2,9 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use serde_json::Value;
-
-use crate::shell;
+pub(crate) use cargo_metadata::Package;
+use cargo_metadata::{Dependency, DependencyKind, MetadataCommand};
 
 /// The library crates, which the MSRV, feature and source checks apply to.
 pub(crate) const LIBRARIES: &[&str] = &[
@@ -24,74 +23,28 @@ pub(crate) fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap_or(Path::new("."))
 }
 
-/// A package of this workspace.
-#[derive(Debug)]
-pub(crate) struct Package {
-    pub(crate) name: String,
-    pub(crate) folder: PathBuf,
-    pub(crate) publish: bool,
-    pub(crate) features: Vec<String>,
-    pub(crate) docs_rs: bool,
-    pub(crate) dependencies: Vec<Dependency>,
-}
-
-/// A dependency of a package.
-#[derive(Debug)]
-pub(crate) struct Dependency {
-    pub(crate) name: String,
-    pub(crate) dev: bool,
-    /// Whether this is a path dependency on a workspace crate.
-    pub(crate) internal: bool,
-    /// The version requirement, or `*` if only a path is given.
-    pub(crate) version: String,
-}
-
 /// The workspace as cargo sees it.
 #[derive(Debug)]
 pub(crate) struct Workspace {
     pub(crate) packages: Vec<Package>,
     pub(crate) target: PathBuf,
-    pub(crate) rust_version: String,
 }
 
-/// Runs `cargo metadata` and parses its output.
+/// Runs `cargo metadata`.
 pub(crate) fn load() -> Result<Workspace, String> {
-    let text = shell::output(&mut shell::cargo(["metadata", "--no-deps", "--format-version", "1"]))?;
-    let json: Value = serde_json::from_str(&text).map_err(|e| format!("cargo metadata: {e}"))?;
-    let packages: Vec<Package> = list(&json["packages"]).iter().map(package).collect();
-    let rust_version = list(&json["packages"])
-        .iter()
-        .find(|p| LIBRARIES.contains(&word(&p["name"]).as_str()))
-        .map(|p| word(&p["rust_version"]))
-        .filter(|v| !v.is_empty())
-        .ok_or("no library crate states rust-version")?;
-    Ok(Workspace { packages, target: PathBuf::from(word(&json["target_directory"])), rust_version })
+    let metadata = MetadataCommand::new().current_dir(root()).no_deps().exec().map_err(|e| e.to_string())?;
+    Ok(Workspace { packages: metadata.packages, target: metadata.target_directory.into() })
 }
 
-fn package(json: &Value) -> Package {
-    Package {
-        name: word(&json["name"]),
-        folder: Path::new(&word(&json["manifest_path"])).parent().map(Path::to_path_buf).unwrap_or_default(),
-        publish: json["publish"].is_null(),
-        features: json["features"].as_object().map(|f| f.keys().cloned().collect()).unwrap_or_default(),
-        docs_rs: json["metadata"]["docs"]["rs"].is_object(),
-        dependencies: list(&json["dependencies"]).iter().map(dependency).collect(),
-    }
+/// Returns the directory of a package's manifest.
+pub(crate) fn folder(package: &Package) -> &Path {
+    package.manifest_path.as_std_path().parent().unwrap_or(root())
 }
 
-fn dependency(json: &Value) -> Dependency {
-    Dependency {
-        name: word(&json["name"]),
-        dev: json["kind"] == "dev",
-        internal: json["path"].is_string(),
-        version: word(&json["req"]),
-    }
+pub(crate) fn is_published(package: &Package) -> bool {
+    package.publish.is_none()
 }
 
-fn list(json: &Value) -> &[Value] {
-    json.as_array().map(Vec::as_slice).unwrap_or_default()
-}
-
-fn word(json: &Value) -> String {
-    json.as_str().unwrap_or_default().to_owned()
+pub(crate) fn is_dev(dependency: &Dependency) -> bool {
+    dependency.kind == DependencyKind::Development
 }

@@ -30,21 +30,38 @@ pub(crate) use oracle::Oracle;
 
 use kseg_io_backends::BackendSpec;
 
-use crate::flags::Flags;
 use crate::{Outcome, shell};
 
-pub(crate) const ABOUT: &str = "Compare kseg with Kafka's recorded results and with a running Kafka
-  --story NAME       Run only this story (a test scenario in xtask/kafka/stories)
-  --random N         Number of random stories (default 100)
-  --seed N           Seed of the first random story or doctor case, and of the damage to repair (default 1)
-  --cases N          Number of damaged nodes in the doctor check (default 8)
-  --part NAME        Run one live check: stories, random, same-folder, dump-tool, broker, store, repair,
-                     doctor, archive or tiered (runs only if named)
-  --lines N          Lines per partition in the broker check, taken from /usr/share/doc
-                     (default: only text from this workspace)
-  --backend SPEC     I/O backend for kseg (default std)
-  --skip-live        Skip the checks that need Java
-  --only-live        Run only the checks that need Java";
+#[derive(clap::Args)]
+pub(crate) struct Args {
+    /// Run only this story (a test scenario in xtask/kafka/stories)
+    #[arg(long)]
+    story: Option<String>,
+    /// Number of random stories
+    #[arg(long, default_value_t = RANDOM)]
+    random: u64,
+    /// Seed of the first random story or doctor case, and of the damage to repair
+    #[arg(long, default_value_t = SEED)]
+    seed: u64,
+    /// Number of damaged nodes in the doctor check
+    #[arg(long, default_value_t = CASES)]
+    cases: u64,
+    /// Run one live check. `tiered` runs only if named
+    #[arg(long, value_parser = clap::builder::PossibleValuesParser::new(live::PARTS))]
+    part: Option<String>,
+    /// Lines per partition in the broker check, taken from /usr/share/doc (default: only text from this workspace)
+    #[arg(long)]
+    lines: Option<u64>,
+    /// I/O backend for kseg (default: std)
+    #[arg(long)]
+    backend: Option<BackendSpec>,
+    /// Skip the checks that need Java
+    #[arg(long)]
+    skip_live: bool,
+    /// Run only the checks that need Java
+    #[arg(long)]
+    only_live: bool,
+}
 
 /// The default number of random stories.
 const RANDOM: u64 = 100;
@@ -87,23 +104,10 @@ impl Default for Selection {
     }
 }
 
-pub(crate) fn run(mut flags: Flags) -> Outcome {
-    let selection = Selection {
-        story: flags.value("--story")?,
-        golden: !flags.switch("--only-live"),
-        live: !flags.switch("--skip-live"),
-        random: flags.number("--random")?.unwrap_or(RANDOM),
-        seed: flags.number("--seed")?.unwrap_or(SEED),
-        cases: flags.number("--cases")?.unwrap_or(CASES),
-        part: flags.value("--part")?,
-        lines: flags.number("--lines")?,
-    };
-    crate::replay::select_backend(&mut flags)?;
-    flags.finish()?;
-    if let Some(part) = selection.part.as_deref().filter(|part| !live::PARTS.contains(part)) {
-        return Err(format!("unknown live part {part}: expected one of {}", live::PARTS.join(", ")));
-    }
-    compare(&selection)
+pub(crate) fn run(args: Args) -> Outcome {
+    let Args { story, random, seed, cases, part, lines, backend, skip_live, only_live } = args;
+    crate::replay::select_backend(backend)?;
+    compare(&Selection { story, golden: !only_live, live: !skip_live, random, seed, cases, part, lines })
 }
 
 /// Additional backends for the recorded stories. The ones that CI uses come first.

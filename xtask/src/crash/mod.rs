@@ -7,26 +7,30 @@ mod acknowledged;
 mod lines;
 
 use crate::Outcome;
-use crate::flags::Flags;
 
 pub(crate) use acknowledged::{BACKENDS, kill_loop as kill_acknowledged};
 pub(crate) use lines::kill_loop as kill_lines;
 
-pub(crate) const ABOUT: &str = "Kill writers at random times and verify their logs
-  --rounds N         Kills per kind of writer (default 20)
-  --seed N           Random seed (default 1)
-  --backend SPEC     Test only durable appends on this I/O backend
-                     (default: `kseg append`, then durable appends on every backend)
-  --writer FOLDER    Run as the child process, which appends until it is killed
-  --from N,N..       With --writer, the first record number of each producer";
+#[derive(clap::Args)]
+pub(crate) struct Args {
+    /// Kills per kind of writer
+    #[arg(long, default_value_t = 20)]
+    rounds: u64,
+    /// Random seed
+    #[arg(long, default_value_t = 1)]
+    seed: u64,
+    /// Test only durable appends on this I/O backend (default: `kseg append`, then durable appends on every backend)
+    #[arg(long)]
+    backend: Option<String>,
+    /// Run as the child process, which appends to this folder until it is killed
+    #[arg(long, value_name = "FOLDER")]
+    writer: Option<String>,
+    /// With --writer, the first record number of each producer, separated by commas
+    #[arg(long)]
+    from: Option<String>,
+}
 
-pub(crate) fn run(mut flags: Flags) -> Outcome {
-    let rounds = flags.number("--rounds")?.unwrap_or(20);
-    let seed = flags.number("--seed")?.unwrap_or(1);
-    let backend = flags.value("--backend")?;
-    let writer = flags.value("--writer")?;
-    let from = flags.value("--from")?;
-    flags.finish()?;
+pub(crate) fn run(Args { rounds, seed, backend, writer, from }: Args) -> Outcome {
     match (writer, backend) {
         (Some(folder), backend) => acknowledged::write(
             folder.as_ref(),

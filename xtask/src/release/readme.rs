@@ -21,8 +21,9 @@ pub(super) fn run_examples(staging: &Staging, workspace: &Workspace) -> Outcome 
         for (n, code) in examples.into_iter().enumerate() {
             let name = format!("{}-example-{n}", package.name);
             let mut manifest = format!("[package]\nname = \"{name}\"\nedition = \"2024\"\n[dependencies]\n");
-            let dependencies = package.dependencies.iter().filter(|d| !d.dev).map(|d| &d.name);
-            for dependency in dependencies.chain([&package.name]) {
+            let dependencies =
+                package.dependencies.iter().filter(|d| !crate::workspace::is_dev(d)).map(|d| &d.name);
+            for dependency in dependencies.chain([&*package.name]) {
                 if code.contains(&format!("{}::", dependency.replace('-', "_"))) {
                     manifest += &format!("{dependency} = \"*\"\n");
                 }

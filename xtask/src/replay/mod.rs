@@ -23,7 +23,6 @@ use serde_json::{Value, json};
 
 use crate::Outcome;
 use crate::conformance::random;
-use crate::flags::Flags;
 pub(crate) use describe::batches_before_damage;
 pub(crate) use files::is_cut_file;
 use protocol::{Answer, Failure, Fields};
@@ -31,26 +30,31 @@ pub(crate) use protocol::{base64, decode_base64};
 pub(crate) use storage::{Storage, buffers_or_preallocates, select_backend};
 use time::Time;
 
-pub(crate) const ABOUT: &str =
-    "Run replay operations from stdin and print the responses (see xtask/kafka/README.md)
-  --backend SPEC     I/O backend (default std)
-  --random SEEDS     Instead, compare random stories with a running Kafka. SEEDS is FIRST..END or one number.
-                     A failing story is shrunk and saved under target/
-  --steps N          Steps per random story (default 200)
-  --jobs N           Random stories to run concurrently (default 2)";
+#[derive(clap::Args)]
+pub(crate) struct Args {
+    /// I/O backend (default: std)
+    #[arg(long)]
+    backend: Option<kseg_io_backends::BackendSpec>,
+    /// Instead, compare random stories with a running Kafka. SEEDS is FIRST..END or one number. A failing story is
+    /// shrunk and saved under target/
+    #[arg(long, value_name = "SEEDS")]
+    random: Option<String>,
+    /// Steps per random story (default: 200)
+    #[arg(long, requires = "random")]
+    steps: Option<u32>,
+    /// Random stories to run concurrently (default: 2)
+    #[arg(long, requires = "random")]
+    jobs: Option<usize>,
+}
 
-pub(crate) fn run(mut flags: Flags) -> Outcome {
-    select_backend(&mut flags)?;
-    if let Some(seeds) = flags.value("--random")? {
+pub(crate) fn run(args: Args) -> Outcome {
+    select_backend(args.backend)?;
+    if let Some(seeds) = args.random {
         let mut seeds = random::Seeds::parse(&seeds)?;
-        seeds.steps =
-            flags.number("--steps")?.map_or(Ok(seeds.steps), u32::try_from).map_err(|e| e.to_string())?;
-        seeds.jobs =
-            flags.number("--jobs")?.map_or(Ok(seeds.jobs), usize::try_from).map_err(|e| e.to_string())?;
-        flags.finish()?;
+        seeds.steps = args.steps.unwrap_or(seeds.steps);
+        seeds.jobs = args.jobs.unwrap_or(seeds.jobs);
         return random::run(&seeds);
     }
-    flags.finish()?;
     let mut replay = Replay::new()?;
     let mut out = std::io::stdout().lock();
     for line in std::io::stdin().lock().lines() {

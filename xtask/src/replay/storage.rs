@@ -6,7 +6,6 @@ use std::sync::{Arc, OnceLock};
 use kseg_io_backends::{Backend, BackendSpec, Cache, Engine, Kind, Namespace, StdBackend};
 
 use crate::Outcome;
-use crate::flags::Flags;
 
 /// A read limit larger than any file in a story.
 pub(super) const FILE_MAX: u64 = 1 << 31;
@@ -19,12 +18,9 @@ fn chosen() -> BackendSpec {
 }
 
 /// Applies `--backend` to every replay in this process.
-pub(crate) fn select_backend(flags: &mut Flags) -> Outcome {
-    if let Some(text) = flags.value("--backend")? {
-        let spec = text.parse::<BackendSpec>().map_err(|error| error.to_string())?;
-        CHOSEN.set(spec).map_err(|spec| format!("--backend {spec}: a backend is already selected"))?;
-    }
-    Ok(())
+pub(crate) fn select_backend(spec: Option<BackendSpec>) -> Outcome {
+    let Some(spec) = spec else { return Ok(()) };
+    CHOSEN.set(spec).map_err(|spec| format!("--backend {spec}: a backend is already selected"))
 }
 
 /// Returns whether the backend buffers appends or preallocates space, so that an open file can be shorter or

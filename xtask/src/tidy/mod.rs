@@ -11,11 +11,8 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
 use crate::Outcome;
-use crate::flags::Flags;
 use crate::shell;
 use crate::workspace::{self, LIBRARIES, Package};
-
-pub(crate) const ABOUT: &str = "Check project conventions: crate and module layers, manifests, READMEs, paths, locks, test names, .gitignore";
 
 /// The workspace crates that each library may depend on, also in tests. An unlisted package may use any.
 const LAYERS: &[(&str, &[&str])] = &[
@@ -49,11 +46,6 @@ const SAMPLE_PATHS: &[&str] = &[
     "xtask/kafka/golden-broker/any.tar.gz",
 ];
 
-pub(crate) fn run(flags: Flags) -> Outcome {
-    flags.finish()?;
-    check()
-}
-
 /// Checks every rule and fails with the list of violations.
 pub(crate) fn check() -> Outcome {
     let workspace = workspace::load()?;
@@ -73,7 +65,7 @@ pub(crate) fn check() -> Outcome {
             if let Some(package) = workspace
                 .packages
                 .iter()
-                .find(|p| workspace::root().join(file).starts_with(p.folder.join("src")))
+                .find(|p| workspace::root().join(file).starts_with(workspace::folder(p).join("src")))
             {
                 source(package, file, text, &mut found);
             }
@@ -96,15 +88,15 @@ fn tracked() -> Result<Vec<PathBuf>, String> {
 }
 
 fn manifest(package: &Package, found: &mut Vec<String>) {
-    let name = &package.name;
-    if package.publish && !package.docs_rs {
+    let name = package.name.as_str();
+    if workspace::is_published(package) && !package.metadata["docs"]["rs"].is_object() {
         found.push(format!("{name}: no [package.metadata.docs.rs]"));
     }
-    let layer = LAYERS.iter().find(|(crate_name, _)| crate_name == name);
-    for dependency in package.dependencies.iter().filter(|d| d.internal) {
+    let layer = LAYERS.iter().find(|(crate_name, _)| *crate_name == name);
+    for dependency in package.dependencies.iter().filter(|d| d.path.is_some()) {
         let asked = &dependency.name;
         // This includes dev-dependencies, which Cargo drops from the package if they have no version.
-        if package.publish && dependency.version == "*" {
+        if workspace::is_published(package) && dependency.req.comparators.is_empty() {
             found.push(format!("{name}: dependency {asked} has no version"));
         }
         if layer.is_some_and(|(_, may)| !may.contains(&asked.as_str())) {
@@ -115,15 +107,15 @@ fn manifest(package: &Package, found: &mut Vec<String>) {
 
 fn pages(package: &Package, found: &mut Vec<String>) {
     let mut wanted = vec!["README.md"];
-    if package.publish {
+    if workspace::is_published(package) {
         wanted.push("CHANGELOG.md");
     }
     for page in wanted {
-        if !package.folder.join(page).is_file() {
+        if !workspace::folder(package).join(page).is_file() {
             found.push(format!("{}: no {page}", package.name));
         }
     }
-    let src = package.folder.join("src");
+    let src = workspace::folder(package).join("src");
     for root in ["lib.rs", "main.rs"].map(|f| src.join(f)) {
         let Ok(text) = std::fs::read_to_string(&root) else { continue };
         // The benchmarks of mapped reads call the backends' unsafe API.

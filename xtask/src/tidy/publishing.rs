@@ -7,15 +7,15 @@ use crate::{Outcome, shell};
 const OPTIONAL: &[&str] = &["flate2", "snap", "lz4_flex", "zstd", "zstd-sys", "crc-fast"];
 
 pub(super) fn check(workspace: &Workspace, found: &mut Vec<String>) -> Outcome {
-    for package in workspace.packages.iter().filter(|package| package.publish) {
+    for package in workspace.packages.iter().filter(|package| workspace::is_published(package)) {
         let name = package.name.as_str();
         // Another rule reports a missing README.
-        let readme = shell::text(&package.folder.join("README.md")).unwrap_or_default();
+        let readme = shell::text(&workspace::folder(package).join("README.md")).unwrap_or_default();
         for link in relative_links(&readme) {
             found
                 .push(format!("{name}: README link {link} breaks on crates.io; name the file in plain text"));
         }
-        for feature in package.features.iter().filter(|feature| *feature != "default") {
+        for feature in package.features.keys().filter(|feature| *feature != "default") {
             if !readme.contains(&format!("`{feature}`")) {
                 found.push(format!("{name}: README.md does not describe the feature `{feature}`"));
             }
