@@ -37,9 +37,6 @@ pub(crate) struct Args {
     /// Only compile, including the criterion benchmark
     #[arg(long, exclusive = true)]
     check: bool,
-    /// Enable kseg-format's crc-fast feature
-    #[arg(long)]
-    crc_fast: bool,
     /// Compare encoding and decoding with Kafka's classes (needs Java)
     #[arg(long)]
     kafka: bool,
@@ -66,9 +63,9 @@ pub(crate) fn run(args: Args) -> Outcome {
     }
     if args.kafka {
         let seconds = args.seconds.unwrap_or_else(|| "0.3".to_owned());
-        return KafkaBench { contests: args.contests, rounds, seconds }.run(args.crc_fast);
+        return KafkaBench { contests: args.contests, rounds, seconds }.run();
     }
-    let mut cargo = cargo("run", args.crc_fast);
+    let mut cargo = cargo("run");
     cargo.args(["--", "--contests", &args.contests]);
     cargo.args(args.rounds.map(|rounds| ["--rounds".to_owned(), rounds.to_string()]).into_iter().flatten());
     cargo.args(args.seconds.iter().flat_map(|seconds| ["--seconds", seconds]));
@@ -97,12 +94,9 @@ fn logs() -> std::process::Command {
     cargo
 }
 
-fn cargo(what: &str, crc_fast: bool) -> std::process::Command {
+fn cargo(what: &str) -> std::process::Command {
     let mut cargo = rivals_cargo(what, MANIFEST);
     cargo.arg("--release");
-    if crc_fast {
-        cargo.args(["--features", "crc-fast"]);
-    }
     cargo
 }
 
@@ -125,8 +119,8 @@ struct KafkaBench {
 const WARMUP_ROUNDS: usize = 6;
 
 impl KafkaBench {
-    fn run(&self, crc_fast: bool) -> Outcome {
-        shell::run(&mut cargo("build", crc_fast))?;
+    fn run(&self) -> Outcome {
+        shell::run(&mut cargo("build"))?;
         let program = workspace::root().join("target/rivals/release/kseg-bench-rivals");
         let folder = tempfile::tempdir().map_err(|e| e.to_string())?;
         let mut batches = shell::command(&program);

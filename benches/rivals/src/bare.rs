@@ -54,7 +54,7 @@ impl Encode {
         out[35..43].copy_from_slice(&(BASE_TIMESTAMP + count as i64 - 1).to_be_bytes());
         out[43..57].copy_from_slice(&[0xff; 14]);
         out[57..61].copy_from_slice(&(count as u32).to_be_bytes());
-        let crc = crc32c::crc32c(&out[21..at]);
+        let crc = crc_fast::crc32_iscsi(&out[21..at]);
         out[17..21].copy_from_slice(&crc.to_be_bytes());
         at
     }
@@ -119,7 +119,7 @@ impl Coder for Decode {
     fn pass(&mut self) -> Result<u64, BenchError> {
         let bytes = &self.batch[..];
         let word = |at: usize| u32::from_be_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]]);
-        if crc32c::crc32c(&bytes[21..]) != word(17) {
+        if crc_fast::crc32_iscsi(&bytes[21..]) != word(17) {
             return Err(failed("bare loop", "CRC mismatch"));
         }
         let mut at = HEADER;
