@@ -163,6 +163,11 @@ fn evict(path: &Path) -> Result<(), BenchError> {
     dropped.map_err(|error| BenchError::io("evict the cached pages of", path)(error.into()))
 }
 
+/// Evicts the synced segments in `dir` from the page cache.
+pub(crate) fn evict_all(dir: &Path) -> Result<(), BenchError> {
+    segments(dir)?.iter().try_for_each(|path| evict(path))
+}
+
 /// Evicts the synced segments in `dir` from the page cache and reads them back in.
 ///
 /// Direct writes cache nothing, and buffered writes can leave smaller folios than read-ahead does. Reloading gives every

@@ -1,8 +1,11 @@
 //! Recovery after an unclean shutdown.
+//!
+//! Recovery must read unsynced data from the device even if it is cached, because a failed sync leaves clean pages that
+//! were never written. The reference therefore always reads from the device.
 
 use std::fs;
 use std::hint::black_box;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,7 +17,7 @@ use crate::bench::Bench;
 use crate::contest::{Entrant, Slice, Unit, Watch, Work};
 use crate::error::{BenchError, expect};
 use crate::filled::{self, ScratchDir};
-use crate::reference::{Store, repeat};
+use crate::reference::Store;
 use crate::scenario::Scenario;
 use crate::supply::Supply;
 
@@ -22,10 +25,18 @@ pub(super) fn scenarios() -> Vec<Scenario> {
     vec![
         Scenario::new(
             "recover",
-            "Opens a cached log of four segments (4 GiB at full scale) after an unclean shutdown, verifying every batch and \
-             rebuilding the indexes. Reference: 256 KiB reads of the same files and a CRC of each. Both use one thread.",
+            "Opens a cached log of four segments (512 MiB at full scale) as after a process crash: reads it back from the \
+             device, verifies every batch and rebuilds the indexes. Reference: 256 KiB reads of the same files from the \
+             device and a CRC of each. Both use one thread.",
             Unit::Bytes,
-            entrants,
+            |bench| entrants(bench, filled::reload_cache),
+        )
+        .on_request(),
+        Scenario::new(
+            "recover-cold",
+            "Like recover, with nothing in the page cache, as after a power loss.",
+            Unit::Bytes,
+            |bench| entrants(bench, filled::evict_all),
         )
         .on_request(),
     ]
@@ -38,20 +49,23 @@ const VALUE_LEN: usize = 1 << 10;
 /// The read size of the log's recovery. A chunk is still in the CPU cache when it is checksummed.
 const CHUNK: usize = 256 << 10;
 
-fn entrants(bench: &mut Bench) -> Result<Vec<Entrant>, BenchError> {
+/// Puts the segments in a directory into the cache state that a recovery starts from.
+type Prepare = fn(&Path) -> Result<(), BenchError>;
+
+fn entrants(bench: &mut Bench, prepare: Prepare) -> Result<Vec<Entrant>, BenchError> {
     let backends = bench.file_backends()?;
     let log = Arc::new(UncleanLog::new(bench, &backends[0])?);
-    let work = Box::new(ReadAndCheck { stores: log.stores()?, buffer: vec![0; CHUNK], _log: log.clone() });
+    let work = Box::new(ReadAndCheck { stores: log.stores()?, buffer: vec![0; CHUNK], log: log.clone() });
     let mut entrants = vec![Entrant { name: "pread + CRC".to_owned(), reference: None, goal: None, work }];
     for backend in backends {
         let name = backend.name().to_owned();
-        let work = Box::new(Recovery { backend, log: log.clone() });
+        let work = Box::new(Recovery { backend, log: log.clone(), prepare });
         entrants.push(Entrant { name, reference: Some(0), goal: Some(GOAL), work });
     }
     Ok(entrants)
 }
 
-/// A synced and cached log. Recovery does not change its batches, so all candidates share it.
+/// A synced log. Recovery does not change its batches, so all candidates share it.
 #[derive(Debug)]
 struct UncleanLog {
     dir: PathBuf,
@@ -62,7 +76,7 @@ struct UncleanLog {
 
 impl UncleanLog {
     fn new(bench: &mut Bench, backend: &Arc<dyn Backend>) -> Result<UncleanLog, BenchError> {
-        let segment_bytes = bench.scale().log_bytes;
+        let segment_bytes = bench.scale().log_bytes / 8;
         bench.require_memory(segment_bytes * SEGMENTS)?;
         let scratch = ScratchDir::new(backend, bench.dir())?;
         let dir = scratch.join("unclean-0");
@@ -77,7 +91,6 @@ impl UncleanLog {
         log.flush(true)?;
         let (len, end) = (log.size(), log.log_end_offset());
         log.close()?;
-        filled::reload_cache(&dir)?;
         Ok(UncleanLog { dir, len, end, _scratch: scratch })
     }
 
@@ -97,6 +110,7 @@ impl UncleanLog {
 struct Recovery {
     backend: Arc<dyn Backend>,
     log: Arc<UncleanLog>,
+    prepare: Prepare,
 }
 
 impl Recovery {
@@ -135,6 +149,7 @@ impl Work for Recovery {
     fn slice(&mut self, at_least: Duration) -> Result<Slice, BenchError> {
         let mut watch = Watch::new(at_least);
         while watch.runs() {
+            (self.prepare)(&self.log.dir)?;
             let mut opened = None;
             watch.time(|| {
                 opened = Some(self.recover()?);
@@ -153,13 +168,12 @@ impl Work for Recovery {
     }
 }
 
-/// The recovery reference: sequential reads with a CRC of each chunk.
+/// The recovery reference: sequential reads from the device, with a CRC of each chunk.
 #[derive(Debug)]
 struct ReadAndCheck {
     stores: Vec<(Store, u64)>,
     buffer: Vec<u8>,
-    /// Keeps the files from being removed.
-    _log: Arc<UncleanLog>,
+    log: Arc<UncleanLog>,
 }
 
 impl ReadAndCheck {
@@ -185,10 +199,15 @@ impl Work for ReadAndCheck {
     }
 
     fn slice(&mut self, at_least: Duration) -> Result<Slice, BenchError> {
-        repeat(at_least, || {
-            self.pass(|chunk| {
-                black_box(crc_fast::crc32_iscsi(chunk));
-            })
-        })
+        let mut watch = Watch::new(at_least);
+        while watch.runs() {
+            filled::evict_all(&self.log.dir)?;
+            watch.time(|| {
+                self.pass(|chunk| {
+                    black_box(crc_fast::crc32_iscsi(chunk));
+                })
+            })?;
+        }
+        Ok(watch.stop())
     }
 }
