@@ -293,7 +293,11 @@ fn io_errors_lose_no_acknowledged_data_and_leak_nothing() {
                 let bench = Bench::below(&above, backend.clone(), &[]);
                 if let Err(error) = &ended {
                     let text = error.to_string();
-                    assert!(text.contains(&*dir.to_string_lossy()), "{what}: no file is named in {text}");
+                    // Creating a log also syncs the directories above it.
+                    let synced =
+                        |path: &Path| text.starts_with(&format!("sync directory of {}:", path.display()));
+                    let is_named = text.contains(&*dir.to_string_lossy()) || dir.ancestors().any(synced);
+                    assert!(is_named, "{what}: no file is named in {text}");
                 }
                 let log = bench.open_unclean(0);
                 let (end, durable) = (log.log_end_offset(), workload.durable);

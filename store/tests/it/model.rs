@@ -127,6 +127,8 @@ impl Run {
 
     /// Checks that an injected fault explains `error`, and that the error has the kind of that fault.
     fn explain(&mut self, error: &Error) {
+        let last_call = self.history.iter().rfind(|event| !event.starts_with("refused:"));
+        let in_backup = last_call.is_some_and(|call| call == "backup");
         self.note(format!("failed with {:?}: {error}", error.kind()));
         let explained = match error.kind() {
             _ if self.disk.is_off() => true,
@@ -136,9 +138,7 @@ impl Run {
             }
             ErrorKind::ReopenRequired => self.has_sync_failed(),
             // A failed sync of a backup leaves the store usable.
-            ErrorKind::Other if self.history.iter().nth_back(1).is_some_and(|call| call == "backup") => {
-                self.has_sync_failed()
-            }
+            ErrorKind::Other if in_backup => self.has_sync_failed(),
             ErrorKind::DiskFull => self.faulty.fired() > 0,
             _ => false,
         };
