@@ -10,8 +10,13 @@ use crate::{Outcome, shell, workspace};
 
 /// Kills `rounds` appends. Fails if a line is missing, duplicated or torn.
 pub(crate) fn kill_loop(rounds: u64, seed: u64) -> Outcome {
-    shell::run(&mut shell::cargo(["build", "--release", "-p", "kseg"]))?;
-    let kseg = workspace::load()?.target.join("release/kseg");
+    let kseg = match std::env::var_os("KSEG_BIN") {
+        Some(path) => path.into(),
+        None => {
+            shell::run(&mut shell::cargo(["build", "--release", "-p", "kseg"]))?;
+            workspace::load()?.target.join("release/kseg")
+        }
+    };
     let folder = tempfile::tempdir().map_err(|e| format!("temporary folder: {e}"))?;
     let codecs = ["none", "lz4", "zstd"];
     let mut kept = vec![0; codecs.len()];
