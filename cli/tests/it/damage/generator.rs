@@ -160,6 +160,10 @@ pub(crate) fn apply(folder: &Path, (target, fault): (Target, Fault), rng: &mut R
         original.iter().filter(|b| b.file == file && after.get(b.span.clone()) != Some(&b.bytes)).collect();
     let start = match target {
         Target::Log(..) => damaged.first().map_or(changed, |batch| batch.span.start),
+        // Bytes after preallocated space make its first zero entry invalid.
+        Target::Index(..) if fault == Fault::Append => {
+            before.iter().rposition(|&b| b != 0).map_or(0, |last| (last + 1).next_multiple_of(header))
+        }
         Target::Index(..) => changed - changed % header,
         Target::Snapshot | Target::Text(_) => 0,
     };
