@@ -63,8 +63,8 @@ impl Cleaner {
             }
             work.log.release_file(sealed);
             // Skip an offset gap at the end of the segment, which would otherwise stay dirty forever.
-            let behind = segments.get(n + 1).map_or(end, SealedSegment::base_offset);
-            if let Some(last) = behind.checked_add(-1) {
+            let next_base = segments.get(n + 1).map_or(end, SealedSegment::base_offset);
+            if let Some(last) = next_base.checked_add(-1) {
                 indexing.map.set_latest_offset(last);
             }
         }

@@ -43,8 +43,8 @@ pub fn group(segments: &[GroupFacts], limits: &GroupLimits) -> Vec<usize> {
         let (mut size, mut offsets, mut times) = (first.size, first.offset_index_size, first.time_index_size);
         let mut end = start + 1;
         while let Some(next) = segments.get(end) {
-            let behind = segments.get(end + 1).map_or(limits.first_uncleanable, |s| s.base_offset);
-            let distance = behind.get().saturating_sub(1).saturating_sub(first.base_offset.get());
+            let next_base = segments.get(end + 1).map_or(limits.first_uncleanable, |s| s.base_offset);
+            let distance = next_base.get().saturating_sub(1).saturating_sub(first.base_offset.get());
             let fits = size.saturating_add(next.size) <= limits.size
                 && offsets.saturating_add(next.offset_index_size) <= limits.index_size
                 && times.saturating_add(next.time_index_size) <= limits.index_size

@@ -54,14 +54,14 @@ impl<'l> WriteSink<'l> {
     where
         'l: 'scope,
     {
-        let behind = scope.and_then(|scope| {
+        let threaded = scope.and_then(|scope| {
             let (commands, taken) = bounded(QUEUE_CAPACITY);
             let (end, ended) = bounded(1);
             let thread = move || drop(end.send(run_writer(Writer::new(log), &taken)));
             crate::sync::spawn_scoped(scope, "kseg-cleaner-write", thread).ok()?;
             Some(WriteSink::Background { commands, ended })
         });
-        behind.unwrap_or_else(|| WriteSink::Inline(Box::new(Writer::new(log))))
+        threaded.unwrap_or_else(|| WriteSink::Inline(Box::new(Writer::new(log))))
     }
 
     /// Submits a command. May return the error of an earlier command.

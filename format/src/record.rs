@@ -287,7 +287,7 @@ fn skip_fast(bytes: &[u8]) -> Option<(SkippedRecord, &[u8])> {
     // Locate the next record from the length alone, to avoid a data dependency on the other fields. An odd
     // zig-zag value is negative.
     let end = at + (length >> 1) as usize;
-    let behind = bytes.get(end..)?;
+    let after = bytes.get(end..)?;
     let (timestamp_delta, key) = match window.take_front(&mut at) {
         Some(front) => front,
         None => {
@@ -310,10 +310,7 @@ fn skip_fast(bytes: &[u8]) -> Option<(SkippedRecord, &[u8])> {
     if at + 1 != end || bytes[at] != 0 || length & 1 != 0 {
         return None;
     }
-    Some((
-        SkippedRecord { timestamp_delta: i64::from(varint::unzigzag32(timestamp_delta)), null_key },
-        behind,
-    ))
+    Some((SkippedRecord { timestamp_delta: i64::from(varint::unzigzag32(timestamp_delta)), null_key }, after))
 }
 
 /// Returns the bytes for a zig-zag `length` and advances `at`. An odd value is negative and means null.

@@ -101,8 +101,8 @@ pub(crate) fn summarize(batch: &Batch<'_>) -> Option<RecordsSummary> {
 fn skip_all(data: &[u8], count: u32) -> Option<(i64, i64, bool)> {
     let (mut rest, mut oldest, mut newest, mut null_key) = (data, i64::MAX, i64::MIN, false);
     for _ in 0..count {
-        let (record, behind) = skip_record(rest)?;
-        rest = behind;
+        let (record, after) = skip_record(rest)?;
+        rest = after;
         oldest = oldest.min(record.timestamp_delta);
         newest = newest.max(record.timestamp_delta);
         null_key |= record.null_key;

@@ -177,12 +177,12 @@ pub(crate) fn append_failed(
 
 /// Starts kernel writeback up to `upto` once `step` new bytes have accumulated. A `step` of 0 disables it.
 #[inline]
-pub(crate) fn write_behind(file: &dyn RawFile, step: u32, behind: &mut u64, upto: u64) {
-    if step > 0 && upto >= *behind + u64::from(step) {
+pub(crate) fn write_behind(file: &dyn RawFile, step: u32, advised: &mut u64, upto: u64) {
+    if step > 0 && upto >= *advised + u64::from(step) {
         // Only a hint: the next sync covers anything it misses.
-        let op = Op::Advise { range: *behind..upto, how: Advice::WriteBack };
+        let op = Op::Advise { range: *advised..upto, how: Advice::WriteBack };
         drop(file.submit(op).wait());
-        *behind = upto;
+        *advised = upto;
     }
 }
 

@@ -344,8 +344,8 @@ impl LogFile {
     fn seal_if(&self, is_ahead: impl FnOnce(Space) -> bool) -> Result<()> {
         let state = self.state.read();
         let Some(open) = &state.open else { return Ok(()) };
-        let behind = open.marks().stable() < open.marks().accepted();
-        if behind || is_ahead(open.file().caps().plan.space) {
+        let unsynced = open.marks().stable() < open.marks().accepted();
+        if unsynced || is_ahead(open.file().caps().plan.space) {
             open.seal()?;
         }
         Ok(())

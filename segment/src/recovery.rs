@@ -244,9 +244,9 @@ impl Segment {
 
     /// Returns whether the out-of-range offset `last` is corrupt, which is assumed if the next batch does not
     /// exceed it.
-    fn is_corrupt_offset(&self, behind: u64, last: Offset) -> Result<bool> {
+    fn is_corrupt_offset(&self, next_position: u64, last: Offset) -> Result<bool> {
         let file = self.log.open()?;
-        match BatchReader::new(&*file, behind, self.size()).next() {
+        match BatchReader::new(&*file, next_position, self.size()).next() {
             Ok(Some((_, batch))) => Ok(batch.header().last_offset() <= last),
             Ok(None) | Err(Error::Corrupt { .. }) => Ok(false),
             Err(e) => Err(e),

@@ -27,7 +27,7 @@ pub struct Replacement {
     segment: Segment,
     aborted: bool,
     /// The position up to which write-back has been requested. Only the writer uses it, so Relaxed.
-    behind: AtomicU64,
+    advised: AtomicU64,
 }
 
 /// The bytes between write-back requests. This limits the dirty data that a sync has to wait for.
@@ -52,7 +52,7 @@ impl Replacement {
         let segment = Segment::create_as(backend, dir, base, Suffix::Cleaned, config, now_ms)?;
         // Only a hint, so errors are ignored.
         drop(segment.log.open()?.file().submit(Op::Advise { range: 0..0, how: Advice::Background }).wait());
-        Ok(Replacement { segment, aborted: false, behind: AtomicU64::new(0) })
+        Ok(Replacement { segment, aborted: false, advised: AtomicU64::new(0) })
     }
 
     /// Returns the path of the `.log.cleaned` file.
@@ -120,12 +120,12 @@ impl Replacement {
     /// See [`Segment::append`].
     pub fn append(&self, last: Offset, batches: Bytes) -> Result<()> {
         self.segment.append(last, batches)?;
-        let (behind, size) = (self.behind.load(Ordering::Relaxed), self.segment.size());
-        if size >= behind + WRITE_BEHIND {
+        let (advised, size) = (self.advised.load(Ordering::Relaxed), self.segment.size());
+        if size >= advised + WRITE_BEHIND {
             // Only a hint, so errors are ignored. `finish` syncs everything.
-            let op = Op::Advise { range: behind..size, how: Advice::WriteBack };
+            let op = Op::Advise { range: advised..size, how: Advice::WriteBack };
             drop(self.segment.log.open()?.file().submit(op).wait());
-            self.behind.store(size, Ordering::Relaxed);
+            self.advised.store(size, Ordering::Relaxed);
         }
         Ok(())
     }

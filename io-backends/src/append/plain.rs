@@ -37,7 +37,7 @@ pub(super) struct Writer {
     reserved: Preallocator,
     zeros: ZeroFill,
     /// The position up to which writeback has been started.
-    behind: u64,
+    advised: u64,
 }
 
 impl PlainAppender {
@@ -50,7 +50,7 @@ impl PlainAppender {
             space => space,
         };
         let reserved = Preallocator::new(space, len, 1);
-        let writer = Writer { accepted: len, reserved, zeros: ZeroFill::default(), behind: len };
+        let writer = Writer { accepted: len, reserved, zeros: ZeroFill::default(), advised: len };
         Self { state: FileState::new(file, len), plan, writer: Mutex::new(writer) }
     }
 
@@ -103,7 +103,7 @@ impl Appender for PlainAppender {
             Ok(_) => {
                 writer.accepted = end;
                 self.state.marks.accept(end);
-                write_behind(&*self.state.file, self.plan.write_behind, &mut writer.behind, end);
+                write_behind(&*self.state.file, self.plan.write_behind, &mut writer.advised, end);
                 Ok(start..end)
             }
             Err(error) => Err(self.write_failed(&mut writer, start, size, error)),
@@ -163,7 +163,7 @@ impl Truncate for PlainAppender {
     fn shrink(&self, writer: &mut Writer, len: u64, stable: u64) -> Result<(), IoError> {
         self.cut_or_fence(writer, "truncate", stable)?;
         writer.accepted = len;
-        writer.behind = writer.behind.min(stable);
+        writer.advised = writer.advised.min(stable);
         Ok(())
     }
 

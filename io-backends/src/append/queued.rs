@@ -73,7 +73,7 @@ pub(super) struct Writer {
     ahead: bool,
     longer: bool,
     /// The position up to which writeback has been started.
-    behind: u64,
+    advised: u64,
     /// The position of the last flush, and the number of appends since.
     flushed: u64,
     appends: u64,
@@ -116,7 +116,7 @@ impl QueuedAppender {
             reserved,
             ahead: false,
             longer,
-            behind: len,
+            advised: len,
             flushed: len,
             appends: 0,
             gathers: false,
@@ -219,7 +219,7 @@ impl QueuedAppender {
         write_behind(
             &*self.state.file,
             self.plan.write_behind,
-            &mut writer.behind,
+            &mut writer.advised,
             self.state.marks.stable(),
         );
         Ok(start..end)
@@ -405,7 +405,7 @@ impl Appender for QueuedAppender {
         write_behind(
             &*self.state.file,
             self.plan.write_behind,
-            &mut writer.behind,
+            &mut writer.advised,
             self.state.marks.stable(),
         );
         Ok(start..end)
@@ -489,7 +489,7 @@ impl Truncate for QueuedAppender {
         writer.begun = self.or_fence("truncate", begun)?;
         writer.accepted = len;
         writer.sent = stable;
-        writer.behind = writer.behind.min(stable);
+        writer.advised = writer.advised.min(stable);
         writer.cached = writer.cached.min(stable);
         self.tail.write().cut(len);
         Ok(())

@@ -176,9 +176,9 @@ impl Namespace for StdNames {
 
 /// Writes and syncs a temporary file, renames it to `path` and syncs the directory.
 fn replace_by(names: &dyn Namespace, path: &Path, contents: &[u8]) -> Result<(), IoError> {
-    let (dir, beside) = dir_and_temp_path(path)?;
-    names.write(&beside, contents, true)?;
-    names.rename(&beside, path)?;
+    let (dir, temporary) = dir_and_temp_path(path)?;
+    names.write(&temporary, contents, true)?;
+    names.rename(&temporary, path)?;
     names.sync_dir(&dir)
 }
 
@@ -194,13 +194,13 @@ pub(crate) fn dir_and_temp_path(path: &Path) -> Result<(PathBuf, PathBuf), IoErr
             "the path has no file name",
         ));
     };
-    let mut beside = name.to_os_string();
-    beside.push(".tmp");
+    let mut temporary = name.to_os_string();
+    temporary.push(".tmp");
     let dir = match path.parent() {
         Some(dir) if !dir.as_os_str().is_empty() => dir.to_path_buf(),
         _ => PathBuf::from("."),
     };
-    Ok((dir, path.with_file_name(beside)))
+    Ok((dir, path.with_file_name(temporary)))
 }
 
 /// Passes the resolved form of `path` to `call`. An error names `path` itself.

@@ -346,8 +346,8 @@ impl<H: Hook> Namespace for HookedNames<H> {
                 return self.names().replace(path, contents);
             }
             // An interrupted replace leaves the old file and a partial temporary file.
-            let (_, beside) = dir_and_temp_path(path)?;
-            self.names().write(&beside, &contents[..count as usize], false)
+            let (_, temporary) = dir_and_temp_path(path)?;
+            self.names().write(&temporary, &contents[..count as usize], false)
         })
     }
 

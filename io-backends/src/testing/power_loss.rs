@@ -338,9 +338,9 @@ impl Namespace for PowerLoss {
     }
 
     fn replace(&self, path: &Path, contents: &[u8]) -> Result<(), IoError> {
-        let (dir, beside) = dir_and_temp_path(path)?;
-        self.write(&beside, contents, true)?;
-        self.rename(&beside, path)?;
+        let (dir, temporary) = dir_and_temp_path(path)?;
+        self.write(&temporary, contents, true)?;
+        self.rename(&temporary, path)?;
         self.sync_dir(&dir)
     }
 

@@ -113,8 +113,8 @@ impl OffsetCheckpoint {
 
     /// Returns whether `file` is a backup that [`write`](Self::write) made of the checkpoint `name`.
     pub(crate) fn is_backup_name(file: &str, name: &str) -> bool {
-        let behind = file.strip_prefix(name).and_then(|rest| rest.strip_prefix(DAMAGED));
-        behind.is_some_and(|number| {
+        let suffix = file.strip_prefix(name).and_then(|rest| rest.strip_prefix(DAMAGED));
+        suffix.is_some_and(|number| {
             number.is_empty() || number.strip_prefix('.').is_some_and(|n| n.parse::<u64>().is_ok())
         })
     }

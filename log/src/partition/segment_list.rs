@@ -22,10 +22,10 @@ impl Segments {
     pub(crate) fn with(&self, segment: Arc<Segment>) -> Segments {
         let base = segment.base_offset();
         let at = self.bases.partition_point(|&b| b < base);
-        let behind = at + usize::from(self.bases.get(at) == Some(&base));
+        let after = at + usize::from(self.bases.get(at) == Some(&base));
         Segments {
-            list: [&self.list[..at], &[segment], &self.list[behind..]].concat(),
-            bases: [&self.bases[..at], &[base], &self.bases[behind..]].concat(),
+            list: [&self.list[..at], &[segment], &self.list[after..]].concat(),
+            bases: [&self.bases[..at], &[base], &self.bases[after..]].concat(),
             swaps: self.swaps,
         }
     }

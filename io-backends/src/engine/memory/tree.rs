@@ -257,9 +257,9 @@ impl Namespace for Tree {
     }
 
     fn replace(&self, path: &Path, contents: &[u8]) -> Result<(), IoError> {
-        let (_, beside) = dir_and_temp_path(path)?;
-        self.write(&beside, contents, true)?;
-        self.rename(&beside, path)
+        let (_, temporary) = dir_and_temp_path(path)?;
+        self.write(&temporary, contents, true)?;
+        self.rename(&temporary, path)
     }
 
     fn lock(&self, path: &Path) -> Result<Box<dyn Held>, IoError> {
