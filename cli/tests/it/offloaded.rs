@@ -165,6 +165,15 @@ fn a_reader_that_offloading_overtakes_reports_no_deletion() {
 }
 
 #[test]
+fn trim_keeps_the_segments_if_the_marker_cannot_be_checked() {
+    let fixture = offloaded();
+    let marker = fixture.path(MARKER);
+    fs::remove_file(&marker).unwrap();
+    std::os::unix::fs::symlink(&marker, &marker).unwrap();
+    assert_has(&fixture.run("trim d/events-0 --max-size 1 --write", "", 1).out, "in an archive");
+}
+
+#[test]
 fn trim_clean_and_topics_keep_the_local_segments() {
     let fixture = offloaded();
     assert_has(&fixture.run("trim d/events-0 --max-size 1 --write", "", 1).out, "in an archive");

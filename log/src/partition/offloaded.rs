@@ -63,8 +63,10 @@ impl Offloaded {
     }
 
     /// Returns whether `folder` has the file, valid or not. Any missing first segment then counts as offloaded.
+    ///
+    /// Also returns `true` if the check fails, because callers use it to decide whether segments may be deleted.
     pub fn is_marked(backend: &dyn Backend, folder: &Path) -> bool {
-        matches!(backend.names().stat(&folder.join(Self::FILE_NAME)), Ok(Some(_)))
+        !matches!(backend.names().stat(&folder.join(Self::FILE_NAME)), Ok(None))
     }
 
     /// Returns the contents of the file.
