@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn the_check_values_of_both_polynomials() {
+    fn crc32_and_crc32c_match_their_check_values() {
         assert_eq!(super::crc32c(b"123456789"), 0xe306_9283);
         assert_eq!(crc32fast::hash(b"123456789"), 0xcbf4_3926);
     }

@@ -328,7 +328,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(128))]
 
         #[test]
-        fn any_bytes_are_read_or_refused(bytes in prop::collection::vec(any::<u8>(), 0..120)) {
+        fn parsing_arbitrary_bytes_does_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..120)) {
             let entries: Vec<_> = AbortedTransaction::decode_all(&bytes).collect();
             prop_assert!(entries.len() <= bytes.len() / AbortedTransaction::LEN);
             for (n, entry) in entries.iter().enumerate().filter(|(_, entry)| entry.is_ok()) {

@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn short_numbers_are_written_like_all_others() {
+    fn short_varints_match_the_general_encoder() {
         let numbers = (0..Short::END).map(|value| (value as i64, Short::new(value)));
         for (value, short) in numbers.chain([(-1, Short::NULL)]) {
             let written = |short: Short| {
@@ -324,7 +324,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_eleven_bytes_are_read_or_refused(bytes in proptest::collection::vec(any::<u8>(), 0..12)) {
+        fn decoding_arbitrary_bytes_does_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..12)) {
             let _ = i32_of(&bytes);
             let _ = i64_of(&bytes);
             let mut rest = &bytes[..];

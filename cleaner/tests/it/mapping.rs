@@ -71,7 +71,7 @@ fn empty_segments_are_merged_in_the_second_round() {
 }
 
 #[test]
-fn a_group_ends_before_size_offsets_or_index_overflow() {
+fn segment_groups_respect_size_offset_and_index_limits() {
     assert_eq!(grouped(&[(0, 400, 0, 0), (1, 400, 0, 0), (2, 400, 0, 0)], 1000, 100, 3), [2, 1]);
     let far = 1_i64 << 31;
     let bases = |a, b, c| [(a, 100, 0, 0), (b, 100, 0, 0), (c, 100, 0, 0)];

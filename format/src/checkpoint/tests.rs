@@ -102,13 +102,13 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(256))]
 
     #[test]
-    fn any_bytes_are_read_or_refused(bytes in prop::collection::vec(any::<u8>(), 0..64)) {
+    fn parsing_arbitrary_bytes_does_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..64)) {
         let _ = parse_offsets(&bytes);
         let _ = parse_epochs(&bytes);
     }
 
     #[test]
-    fn any_text_like_a_checkpoint_is_read_or_refused(text in "[0-9 \t\r\n+a-]{0,40}") {
+    fn parsing_checkpoint_like_text_does_not_panic(text in "[0-9 \t\r\n+a-]{0,40}") {
         let _ = parse_offsets(text.as_bytes());
         let _ = parse_epochs(text.as_bytes());
     }

@@ -288,7 +288,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(256))]
 
         #[test]
-        fn any_bytes_are_read_or_refused(bytes in prop::collection::vec(any::<u8>(), 0..64), text in r"[a=: \\un\n#1]{0,48}") {
+        fn parsing_arbitrary_bytes_does_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..64), text in r"[a=: \\un\n#1]{0,48}") {
             let _ = MetaProperties::parse(&bytes);
             let _ = read(&text);
         }

@@ -138,7 +138,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(256))]
 
         #[test]
-        fn any_bytes_are_read_or_refused(bytes in prop::collection::vec(any::<u8>(), 0..64), text in "[a: \n0-]{0,32}") {
+        fn parsing_arbitrary_bytes_does_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..64), text in "[a: \n0-]{0,32}") {
             let _ = PartitionMetadata::parse(&bytes);
             let _ = read(&text);
         }

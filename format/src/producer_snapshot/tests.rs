@@ -146,7 +146,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(256))]
 
     #[test]
-    fn any_bytes_are_read_or_refused(mut bytes in prop::collection::vec(any::<u8>(), 0..160), right in any::<bool>()) {
+    fn parsing_arbitrary_bytes_does_not_panic(mut bytes in prop::collection::vec(any::<u8>(), 0..160), right in any::<bool>()) {
         if right && bytes.len() >= HEADER_LEN {
             bytes[..2].copy_from_slice(&[0, 1]);
             bytes[COUNT_AT..HEADER_LEN].copy_from_slice(&[0, 0, 0, 2]);

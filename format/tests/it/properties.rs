@@ -49,7 +49,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]
 
     #[test]
-    fn arbitrary_bytes_are_read_or_refused(bytes in vec(any::<u8>(), 0..200)) {
+    fn arbitrary_bytes_cause_no_panic(bytes in vec(any::<u8>(), 0..200)) {
         read_everything(&bytes);
     }
 
@@ -95,12 +95,12 @@ proptest! {
     }
 
     #[test]
-    fn arbitrary_snapshots_are_read_or_refused(bytes in vec(any::<u8>(), 0..200)) {
+    fn arbitrary_snapshots_cause_no_panic(bytes in vec(any::<u8>(), 0..200)) {
         fuzzed::snapshot(&bytes);
     }
 
     #[test]
-    fn arbitrary_small_files_are_read_or_refused(text in "[0-9a-z=\\-:{}\" \\n\\\\]{0,60}", bytes in vec(any::<u8>(), 0..60)) {
+    fn arbitrary_small_files_cause_no_panic(text in "[0-9a-z=\\-:{}\" \\n\\\\]{0,60}", bytes in vec(any::<u8>(), 0..60)) {
         fuzzed::checkpoints(text.as_bytes());
         fuzzed::checkpoints(&bytes);
     }
@@ -120,7 +120,7 @@ proptest! {
     }
 
     #[test]
-    fn a_damaged_batch_is_read_or_refused(
+    fn a_damaged_batch_causes_no_panic(
         rows in rows(),
         codec in codec(),
         at in any::<proptest::sample::Index>(),
@@ -197,7 +197,7 @@ proptest! {
     }
 
     #[test]
-    fn control_values_of_arbitrary_bytes_are_read_or_refused(bytes in vec(any::<u8>(), 0..60), kind in 0i16..8) {
+    fn control_values_of_arbitrary_bytes_cause_no_panic(bytes in vec(any::<u8>(), 0..60), kind in 0i16..8) {
         if let Ok(message) = kraft::Message::parse(ControlType::from_raw(kind), &bytes) {
             let again = message.encode_value();
             prop_assert_eq!(kraft::Message::parse(message.kind(), &again), Ok(message));

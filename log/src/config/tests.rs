@@ -249,7 +249,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
-    fn any_text_for_any_key_is_read_or_refused(text in ".{0,24}", number in any::<i64>()) {
+    fn any_text_for_any_key_causes_no_panic(text in ".{0,24}", number in any::<i64>()) {
         for key in LogConfig::KEYS {
             for value in [text.clone(), number.to_string()] {
                 if let Ok(config) = with(key, &value) {

@@ -179,7 +179,7 @@ fn content_size_and_checksum_are_verified_if_present() {
 }
 
 #[test]
-fn windows_dictionaries_and_descriptor_bits() {
+fn oversized_windows_are_rejected() {
     for window in [0x00, 0x58, 0x87, 0x88] {
         assert_eq!(read(Zstd, &frame(&[0x00, window], TEXT, b"")).unwrap(), TEXT);
     }
@@ -193,8 +193,11 @@ fn windows_dictionaries_and_descriptor_bits() {
     let beyond = (128_u32 << 20) + 2;
     let [a, b, c, d] = beyond.to_be_bytes();
     assert_refused(Zstd, &frame(&[0xa0, d, c, b, a], TEXT, b""));
+}
 
-    // Dictionary id 0 is none, any other is missing.
+#[test]
+fn dictionaries_and_the_reserved_descriptor_bit_are_rejected() {
+    // Dictionary id 0 means that there is no dictionary.
     assert_eq!(read(Zstd, &frame(&[0x01, 0x58, 0x00], TEXT, b"")).unwrap(), TEXT);
     assert_refused(Zstd, &frame(&[0x01, 0x58, 0x07], TEXT, b""));
     assert_refused(Zstd, &frame(&[0x08, 0x58], TEXT, b""));
