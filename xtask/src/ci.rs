@@ -50,7 +50,7 @@ const STEPS: &[Step] = &[
     Step { name: "bench", about: "each criterion benchmark runs once", run: bench },
     Step { name: "doc", about: "rustdoc, warnings denied", run: doc },
     Step { name: "features", about: "no features; each feature of the lowest crates alone", run: features },
-    Step { name: "msrv", about: "the libraries compile with the minimum Rust version", run: msrv },
+    Step { name: "msrv", about: "the published crates compile with the minimum Rust version", run: msrv },
     Step {
         name: "semver",
         about: "the library APIs are compatible with every release",
@@ -182,7 +182,7 @@ fn features(context: &Context) -> Outcome {
     Ok(())
 }
 
-/// Checks the library crates with the toolchain of `rust-version`, which rustup installs if it is missing.
+/// Checks the published crates with the toolchain of `rust-version`, which rustup installs if it is missing.
 fn msrv(_: &Context) -> Outcome {
     let version = env!("CARGO_PKG_RUST_VERSION");
     if !shell::succeeds("rustup", "--version") {
@@ -196,10 +196,7 @@ fn msrv(_: &Context) -> Outcome {
             .map_err(|e| format!("cannot install Rust {version}, the minimum supported version: {e}"))?;
     }
     let mut cargo = shell::command("rustup");
-    cargo.args(["run", version, "cargo", "check", "--all-features"]);
-    for library in LIBRARIES {
-        cargo.args(["-p", library]);
-    }
+    cargo.args(["run", version, "cargo", "check", "--all-features", "--workspace", "--exclude", "xtask"]);
     shell::run(&mut cargo)
 }
 
