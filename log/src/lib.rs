@@ -3,6 +3,7 @@
 //! | To | Use |
 //! |---|---|
 //! | Open one partition, and append batches, flush, truncate or apply retention | [`Log`] with [`OpenOptions`] |
+//! | Append a batch and wait until it is durable | [`Log::append_as_leader_durable`] |
 //! | Append single records | [`BatchWriter`] |
 //! | Read records from an offset or a time, and wait for new ones | [`RecordReader`], from [`Log::records`] |
 //! | Serve raw batches, as a broker does | [`Log::read`] |
@@ -10,6 +11,7 @@
 //! | Manage many topics, with checkpoints and periodic retention | [`LogDir`] with [`LogDirOptions`] |
 //! | Spread partitions over several disks | [`LogManager`] |
 //! | Set the segment size, retention and other topic keys | [`LogConfig`] |
+//! | Recover after a crash | [`Log::open`] or [`LogDir::open`]; [`Log::load_report`] says what changed |
 //! | Find and fix damage | [`verify::Verifier`] and [`repair::Repair`] |
 //!
 //! The [modules](#modules) hold the supporting types, grouped by task. The `kseg-store` crate has a simpler API for

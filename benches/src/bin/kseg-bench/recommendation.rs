@@ -127,8 +127,11 @@ fn evidence(run: &Run, workload: &str, scenarios: &[&Scenario], choice: &Candida
     let mut evidence: Vec<_> = scenarios.iter().filter_map(over_simplest).collect();
     if evidence.is_empty() {
         let unbeaten = scenarios.iter().all(|scenario| is_unbeaten(run, scenario, &choice.label));
-        let reason =
-            if unbeaten { "No other backend was measurably faster." } else { "It was beaten least often." };
+        let reason = if unbeaten {
+            "No other backend was measurably faster for this load."
+        } else {
+            "It was beaten least often."
+        };
         evidence.push(reason.into());
     }
     // A backend can be unbeaten only because the rounds were too noisy to show a large difference.
