@@ -22,7 +22,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "PARTS", value_delimiter = ',')]
     #[arg(value_parser = PossibleValuesParser::new(PARTS.iter().map(|part| part.name)))]
     only: Vec<String>,
-    /// Run this share of the random cases, feature sets, mutants and fuzzing time. Below 100, benchmarks only verify
+    /// Run this share of the random cases, feature sets, mutants, keys and fuzzing time. Below 100, benchmarks only verify
     /// their results
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u64).range(1..=100))]
     percent: u64,
@@ -265,8 +265,10 @@ fn sanitizer(options: &Options) -> Outcome {
     shell::run(tests.env("RUSTFLAGS", "-Zsanitizer=address").env("CARGO_TARGET_DIR", target))
 }
 
-fn keys(_: &Options) -> Outcome {
-    selected("cleaner", "memory", &["more_keys_than_the_map_holds"], &[("KSEG_UNIQUE", "8192/128".into())])
+/// Every round copies the part that is already clean, so the time grows with the square of the size.
+fn keys(options: &Options) -> Outcome {
+    let sizes = format!("{}/128", options.share(8192).max(512));
+    selected("cleaner", "memory", &["more_keys_than_the_map_holds"], &[("KSEG_UNIQUE", sizes)])
 }
 
 /// Runs the cleaner benchmark, which needs a release build of xtask.
