@@ -165,12 +165,15 @@ fn a_reader_that_offloading_overtakes_reports_no_deletion() {
 }
 
 #[test]
-fn trim_keeps_the_segments_if_the_marker_cannot_be_checked() {
+fn a_marker_that_cannot_be_checked_counts_as_present() {
     let fixture = offloaded();
     let marker = fixture.path(MARKER);
     fs::remove_file(&marker).unwrap();
     std::os::unix::fs::symlink(&marker, &marker).unwrap();
-    assert_has(&fixture.run("trim d/events-0 --max-size 1 --write", "", 1).out, "in an archive");
+    let (backend, folder) = (kseg_io_backends::StdBackend::new(), fixture.path("d/events-0"));
+    assert!(kseg_log::file_scan::image::Offloaded::is_marked(&backend, &folder));
+    fs::remove_file(&marker).unwrap();
+    assert!(!kseg_log::file_scan::image::Offloaded::is_marked(&backend, &folder));
 }
 
 #[test]
