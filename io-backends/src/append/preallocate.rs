@@ -80,9 +80,9 @@ impl Preallocator {
         matches!(self.space, Space::Zeroed(_))
     }
 
-    /// Whether the file may be longer than its contents now.
+    /// Whether the file may be longer than its contents now, or once the background job has run.
     pub(crate) fn is_ahead(&self) -> bool {
-        self.extended
+        self.extended || self.coming.is_some()
     }
 
     /// Returns whether blocks may be allocated after `len` without showing in the length. Setting the length
@@ -271,6 +271,14 @@ impl Preallocator {
         (self.end, self.idle) = (len, 0);
         self.flushed = self.flushed.min(len);
         (self.extended, self.blocks) = (false, 0);
+    }
+}
+
+impl Drop for Preallocator {
+    /// Ends the background job, which would otherwise zero bytes that the file's next appender has written.
+    fn drop(&mut self) {
+        // The range holds no data, so a failure to zero it loses nothing.
+        let _ = self.settle();
     }
 }
 

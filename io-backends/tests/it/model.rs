@@ -169,6 +169,20 @@ fn for_all_steps(cases: u32, check: impl Fn(&[Step])) {
 }
 
 #[test]
+fn no_zeros_are_written_after_an_appender_is_dropped() {
+    fixtures::with_each(|spec, backend, dir| {
+        let path = dir.join("0.log");
+        backend.names().write(&path, &[7; 100], false).unwrap();
+        let log = appender(backend.open(&path, OpenHow::Write).unwrap(), 100).unwrap();
+        // This needs no new space, but starts zeroing the next step in the background.
+        log.append(Bytes::new().into()).unwrap();
+        drop(log);
+        std::thread::sleep(std::time::Duration::from_millis(50));
+        assert_eq!(backend.names().read(&path, 1 << 30).unwrap().unwrap().len(), 100, "{spec}");
+    });
+}
+
+#[test]
 fn a_memory_appender_behaves_like_a_vec() {
     for_all_steps(48, |steps| run(Arc::new(MemoryBackend::new()), "0.log".as_ref(), steps));
 }
