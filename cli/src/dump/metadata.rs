@@ -73,9 +73,10 @@ pub(super) fn dump(path: &Path, kind: MetadataFile, report: &mut Report) -> Resu
         MetadataFile::PartitionMetadata => {
             let parse = single_file::partition_metadata;
             if let Some(metadata) = single_file::metadata(backend, path, parse, &mut found) {
+                let topic_id = metadata.topic_id.to_string();
                 let fields = [
                     Field::Number("version", metadata.version.into()),
-                    Field::Text("topic_id", Some(&metadata.topic_id.to_string())),
+                    Field::Text("topic_id", Some(&topic_id)),
                 ];
                 report.entry("partition_metadata", path, &fields)?;
             }
