@@ -69,7 +69,16 @@ enum Task {
 }
 
 fn main() -> ExitCode {
-    let outcome = match Task::parse() {
+    let task = match Task::try_parse() {
+        Ok(task) => task,
+        // Bad arguments exit with 1 like any other failure. clap would use 2.
+        Err(error) if error.use_stderr() => {
+            eprint!("{error}");
+            return ExitCode::FAILURE;
+        }
+        Err(help) => help.exit(),
+    };
+    let outcome = match task {
         Task::Ci(args) => ci::run(args),
         Task::Conformance(args) => conformance::run(args),
         Task::Crash(args) => crash::run(args),
@@ -112,6 +121,11 @@ mod tests {
     fn the_dry_run_flag_is_required() {
         assert_eq!(error("xtask release"), Some(ErrorKind::MissingRequiredArgument));
         assert_eq!(error("xtask release --dry-run"), None);
+    }
+
+    #[test]
+    fn the_deprecated_crc_fast_flag_is_accepted() {
+        assert_eq!(error("xtask rivals --crc-fast --tiny"), None);
     }
 
     #[test]

@@ -37,6 +37,9 @@ pub(crate) struct Args {
     /// Only compile, including the criterion benchmark
     #[arg(long, exclusive = true)]
     check: bool,
+    /// Deprecated. Has no effect, because crc-fast is always used
+    #[arg(long = "crc-fast", hide = true)]
+    _crc_fast: bool,
     /// Compare encoding and decoding with Kafka's classes (needs Java)
     #[arg(long)]
     kafka: bool,
