@@ -12,7 +12,7 @@ use futures::{StreamExt, TryStreamExt};
 use kseg_archive::object_store::aws::{AmazonS3, AmazonS3Builder};
 use kseg_archive::object_store::multipart::MultipartStore;
 use kseg_archive::object_store::path::Path;
-use kseg_archive::object_store::{self, ObjectStore, ObjectStoreExt, PutMode};
+use kseg_archive::object_store::{self, ClientOptions, ObjectStore, ObjectStoreExt, PutMode};
 use kseg_archive::{Archive, Error};
 use kseg_store::{Durability, Store, TopicConfig};
 use tokio::runtime::Runtime;
@@ -50,7 +50,10 @@ impl Prefix {
         let (name, bucket) = (format!("tests/{:016x}", fastrand::u64(..)), variable("BUCKET"));
         let (key_id, secret) = (variable("KEY_ID"), variable("SECRET"));
         let archive = connect(&format!("s3://{bucket}/{name}"), &key_id, &secret);
-        let builder = AmazonS3Builder::new().with_endpoint(endpoint()).with_allow_http(true);
+        // SeaweedFS retries the lock on an object with a growing delay. The last of eight concurrent puts can wait
+        // for longer than the default timeout of 30 seconds.
+        let options = ClientOptions::new().with_allow_http(true).with_timeout(Duration::from_secs(180));
+        let builder = AmazonS3Builder::new().with_endpoint(endpoint()).with_client_options(options);
         let builder =
             builder.with_bucket_name(bucket).with_access_key_id(key_id).with_secret_access_key(secret);
         let prefix = Prefix { name, client: builder.build().unwrap(), runtime: Runtime::new().unwrap() };
