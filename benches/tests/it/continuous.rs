@@ -184,6 +184,22 @@ fn a_tie_in_the_mixed_workload_keeps_the_default_and_claims_no_gain() {
 }
 
 #[test]
+fn an_inconclusive_result_names_the_backend() {
+    for (p99, message) in [
+        (3000.0, "most rounds, but not all, were far slower with std."),
+        (250.0, "most rounds were over 10 % better with std."),
+    ] {
+        let mut run = recorded_soak(&[("std", p99, false, 1.0), ("std,dirty=16m", 300.0, false, 1.0)]);
+        // One round with the opposite result leaves both backends unbeaten.
+        let round = &mut run["scenarios"][0]["measured"]["entrants"][0]["slices"][0];
+        round["latency"]["p99_us"] = json!(300.0 * 300.0 / p99);
+        let recommendation = &Finished::render(&run, "").json()["recommendation"];
+        assert_eq!(recommendation["backend"], "std,dirty=16m");
+        assert!(recommendation["evidence"].to_string().contains(message), "{recommendation}");
+    }
+}
+
+#[test]
 fn the_mixed_workload_decides_and_other_winners_are_exceptions() {
     let mut run = recorded_soak(&[("std", 300.0, true, 1.0), ("uring", 900.0, false, 1.0)]);
     for name in ["first", "second"] {

@@ -1,6 +1,7 @@
 //! Recommends one backend for a program, and names the workloads in which another one is better.
 
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 
 use kseg_bench::Category;
 use serde::Serialize;
@@ -49,15 +50,12 @@ pub(crate) fn overall(run: &Run) -> Option<Recommendation<'_>> {
     let mut evidence = evidence(run, "", deciding, choice);
     for scenario in &mixed {
         let tied = scenario.file_backends().filter(|c| c.label != choice.label && contends(run, scenario, c));
-        let tied: Vec<_> = tied.map(|c| c.label.as_str()).collect();
-        let is_doubtful = |c: &Candidate| is_unbeaten(run, scenario, &c.label) && !contends(run, scenario, c);
-        if scenario.file_backends().any(is_doubtful) {
-            evidence.push(
-                "Inconclusive: another backend was far slower in most rounds, but not in all. Run longer."
-                    .into(),
-            );
-        }
-        evidence.extend((!tied.is_empty()).then(|| format!("Tied with {}.", tied.join(" and "))));
+        let is_doubtful =
+            |c: &&Candidate| is_unbeaten(run, scenario, &c.label) && !contends(run, scenario, c);
+        evidence.extend(labels(scenario.file_backends().filter(is_doubtful)).map(|slow| {
+            format!("Inconclusive: most rounds, but not all, were far slower with {slow}. Run longer.")
+        }));
+        evidence.extend(labels(tied).map(|tied| format!("Tied with {tied}.")));
     }
     if run.is_store_default(&choice.name) {
         evidence.push("This is the store's default, so Store::open already uses it.".into());
@@ -135,19 +133,23 @@ fn evidence(run: &Run, workload: &str, scenarios: &[&Scenario], choice: &Candida
         evidence.push(reason.into());
     }
     // A backend can be unbeaten only because the rounds were too noisy to show a large difference.
-    let is_noisy = |scenario: &&Scenario| {
-        let Some(chosen) = scenario.candidate(&choice.label) else { return false };
-        is_unbeaten(run, scenario, &choice.label)
-            && scenario
-                .file_backends()
-                .any(|other| keeps_up(other, chosen) && ratio(other, chosen) > LARGE_RATIO)
-    };
-    if scenarios.iter().any(is_noisy) {
-        evidence.push(
-            "Inconclusive: another backend was over 10 % better in most rounds. Raise --rounds.".into(),
-        );
-    }
+    let unbeaten = scenarios.iter().filter(|scenario| is_unbeaten(run, scenario, &choice.label));
+    let better = unbeaten.flat_map(|scenario| {
+        let chosen = scenario.candidate(&choice.label);
+        scenario.file_backends().filter(move |other| {
+            chosen.is_some_and(|chosen| keeps_up(other, chosen) && ratio(other, chosen) > LARGE_RATIO)
+        })
+    });
+    evidence.extend(labels(better).map(|better| {
+        format!("Inconclusive: most rounds were over 10 % better with {better}. Raise --rounds.")
+    }));
     evidence
+}
+
+/// Lists each candidate's label once, or returns `None` if there are no candidates.
+fn labels<'a>(candidates: impl Iterator<Item = &'a Candidate>) -> Option<String> {
+    let labels: BTreeSet<&str> = candidates.map(|candidate| candidate.label.as_str()).collect();
+    (!labels.is_empty()).then(|| Vec::from_iter(labels).join(" and "))
 }
 
 /// Describes the advantage of `a` over `b`, or returns `None` unless its whole interval is a gain.
