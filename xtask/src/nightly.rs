@@ -353,7 +353,15 @@ fn mutants(options: &Options) -> Outcome {
     let mut cargo = shell::cargo(["mutants", "--workspace", "--no-shuffle", "--sharding", "round-robin"]);
     cargo.arg("--shard").arg(options.args.shard.clone().unwrap_or(format!("{shard}/{shards}")));
     cargo.args(files.iter().flat_map(|file| ["--file", file]));
-    shell::run(cargo.arg("--output").arg(&options.workspace.target))
+    let status = shell::status(cargo.arg("--output").arg(&options.workspace.target))?;
+    // The codes 2 and 3 report missed mutants and timeouts. A mutant that makes the tests hang is caught.
+    if !matches!(status.code(), Some(0 | 2 | 3)) {
+        return Err(format!("{}: {status}", shell::shown(&cargo)));
+    }
+    match shell::text(&options.workspace.target.join("mutants.out/missed.txt"))?.as_str() {
+        "" => Ok(()),
+        missed => Err(format!("add tests for these mutants, or list them in .cargo/mutants.toml:\n{missed}")),
+    }
 }
 
 fn bench(options: &Options) -> Outcome {

@@ -2,7 +2,7 @@
 
 use std::ffi::OsStr;
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::{Command, ExitStatus, Stdio};
 
 use crate::Outcome;
 use crate::workspace;
@@ -52,9 +52,14 @@ fn quoted(word: &OsStr) -> String {
 /// # Errors
 /// The command cannot start or exits with a failure status.
 pub(crate) fn run(command: &mut Command) -> Outcome {
-    println!("$ {}", shown(command));
-    let status = command.status().map_err(|e| format!("{}: {e}", shown(command)))?;
+    let status = status(command)?;
     if status.success() { Ok(()) } else { Err(format!("{}: {status}", shown(command))) }
+}
+
+/// Like [`run`], but returns the exit status instead of checking it.
+pub(crate) fn status(command: &mut Command) -> Result<ExitStatus, String> {
+    println!("$ {}", shown(command));
+    command.status().map_err(|e| format!("{}: {e}", shown(command)))
 }
 
 /// Runs a command quietly and returns its standard output.
