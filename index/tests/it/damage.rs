@@ -101,6 +101,13 @@ fn padding_after_valid_entries_is_detected() {
     assert_eq!(two.check_against(1000), Ok(()));
 }
 
+#[test]
+fn a_padded_time_index_fails_at_its_last_entry() {
+    let padded = times(100, &[(5, 1), (6, 2), (0, 0), (0, 0)]);
+    assert_eq!(padded.check_against(Offset::new(110)), corrupt(36, Field::Timestamp, Expected::Above(0), 0));
+    assert_eq!(times(100, &[(0, 0)]).check_against(Offset::new(110)), Ok(()));
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]
 

@@ -4,6 +4,7 @@ mod cases;
 mod damage;
 mod model;
 mod offset_index;
+mod region;
 mod time_index;
 
 use kseg_format::{Offset, Timestamp};

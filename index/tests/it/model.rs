@@ -101,6 +101,10 @@ proptest! {
         for target in BASE - 2..BASE + 40 * 9 {
             let floor = map.range(..=target).next_back().map_or(at(BASE, 0), |(&offset, &position)| at(offset, position));
             prop_assert_eq!(index.lookup(Offset::new(target)), floor);
+            let entry = |(&offset, &position)| at(offset, position);
+            let before = map.range(..target).next_back().map_or(at(BASE, 0), entry);
+            let mut after = map.range(target..).map(entry);
+            prop_assert_eq!(index.entries_around(Offset::new(target)), (before, after.next(), after.next()));
         }
         for end in 0..40 * 50_u32 {
             let bound = map.iter().find(|&(_, &position)| position >= end).map(|(&offset, &position)| at(offset, position));

@@ -175,6 +175,7 @@ fn offset_out_of_range_writes_nothing() {
         assert!(!index.can_append(Offset::new(offset)));
     }
     let index = time_index(45, 30);
+    assert!(index.can_append(Offset::new(45)) && index.can_append(Offset::new(45 + M)));
     assert_eq!(append(&index, i64::MAX, 45 + M), Ok(true));
     assert_eq!(index.lookup(Timestamp::new(i64::MAX)), when(i64::MAX, 45 + M));
 }
@@ -201,6 +202,16 @@ fn truncation_drops_all_entries_of_equal_offsets() {
     keep(0, 0, when(-1, 45));
     keep(i64::MAX, 5, when(5, 70));
     keep(i64::MIN, 0, when(-1, 45));
+}
+
+#[test]
+fn truncation_past_the_largest_relative_offset_keeps_its_entry() {
+    let index = time_index(45, 30);
+    append(&index, 1, 45 + M).unwrap();
+    index.truncate_to(Offset::new(45 + M + 1));
+    assert_eq!(index.entries(), 1);
+    index.truncate_to(Offset::new(45 + M));
+    assert_eq!(index.entries(), 0);
 }
 
 #[test]

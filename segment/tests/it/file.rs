@@ -127,6 +127,18 @@ fn batch_reader_returns_only_complete_batches() {
 }
 
 #[test]
+fn batch_reader_reads_only_its_range() {
+    let metered = Arc::new(Metered::new(memory()));
+    let segment = filled(&(metered.clone() as Arc<dyn Backend>), 4);
+    let all = region(&segment);
+    let read = || metered.calls(Call::Read, "log").bytes;
+    let before = read();
+    let mut reader = BatchReader::new(&**all.file(), 69, 138);
+    while reader.next().expect("framing").is_some() {}
+    assert_eq!(read() - before, 69);
+}
+
+#[test]
 fn scanning_does_not_move_the_append_position() {
     let backend = memory();
     let segment = filled(&backend, 2);
