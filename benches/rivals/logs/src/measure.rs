@@ -108,17 +108,17 @@ pub(crate) fn rounds(args: &Args, row: &Row, entries: &[Entry]) -> Result<Vec<Ve
             turn(index, 0)?;
         }
     }
+    let failed = |entry: &Entry, error| format!("{} failed in {}: {error}", entry.name, row.name);
     let samples = paired(
         entries.len(),
         1,
         |done| done < rounds,
-        |index, round| {
-            turn(index, round)
-                .map_err(|error| format!("{} failed in {}: {error}", entries[index].name, row.name))
-        },
+        |index, round| turn(index, round).map_err(|error| failed(&entries[index], error)),
     )?;
     if row.workload == Workload::Recover {
-        entries.iter().try_for_each(|entry| verify_recovery(entry, &job))?;
+        for entry in entries {
+            verify_recovery(entry, &job).map_err(|error| failed(entry, error))?;
+        }
     }
     Ok(samples)
 }

@@ -86,7 +86,9 @@ impl Candidate for Opened {
             Workload::Recover => self.open(),
             _ => self.jvm.call(&format!("scan\t{nanos}")),
         }?);
-        if job.workload == Workload::Recover {
+        if job.workload == Workload::Recover && work.records != job.stored {
+            // `read_back` is not called after an error, so close the log here.
+            self.jvm.call("crash")?;
             expect("the number of recovered records", job.stored, work.records)?;
         }
         Ok(work)

@@ -79,7 +79,11 @@ final class Peer {
             case "get" -> { return List.of(get(deadline(words[1]))); }
             case "scan" -> { return List.of(scan(deadline(words[1]))); }
             case "settle" -> settle();
-            case "crash" -> log.closeHandlers();
+            case "crash" -> {
+                // Recovery writes the leader epochs on the scheduler's only thread. The caller may remove the files next.
+                scheduler.scheduleOnce("drain", () -> { }).get();
+                log.closeHandlers();
+            }
             default -> throw new IllegalArgumentException("unknown command " + words[0]);
         }
         return List.of(log == null ? 0 : log.logEndOffset());
