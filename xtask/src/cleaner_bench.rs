@@ -43,12 +43,14 @@ pub(crate) struct Options {
     one_thread: bool,
 }
 
-pub(crate) fn run(options: &Options, rounds: usize) -> Outcome {
+/// Measures `rounds` rounds. With `None`, only checks that both cleaners retain the same number of bytes.
+pub(crate) fn run(options: &Options, rounds: Option<usize>) -> Outcome {
     if cfg!(debug_assertions) {
         return Err(
             "rivals --kafka-clean needs a release build: cargo run --release -p xtask -- rivals …".into()
         );
     }
+    let (is_measured, rounds) = (rounds.is_some(), rounds.unwrap_or(1));
     let failed = |e: std::io::Error| e.to_string();
     let folder = tempfile::tempdir_in(workspace::load()?.target).map_err(failed)?;
     let dirty = make_dirty(folder.path(), options)?;
@@ -71,6 +73,10 @@ pub(crate) fn run(options: &Options, rounds: usize) -> Outcome {
         Ok(run.bytes as f64 / run.seconds / 1e9)
     };
     let rates = measure::paired(2, WARMUP_ROUNDS, |done| done < rounds, turn)?;
+    if !is_measured {
+        println!("both cleaners retained {} bytes", retained.unwrap_or_default());
+        return Ok(());
+    }
     let ratio = measure::ratio(&rates[0], &rates[1])?;
     println!(
         "clean, {} MiB, {} keys, values of 1 KiB: kseg {:.2} GB/s, Kafka {:.2} GB/s; ratio {} of {rounds} rounds",

@@ -274,7 +274,7 @@ fn keys(options: &Options) -> Outcome {
 /// Runs the cleaner benchmark, which needs a release build of xtask.
 fn kafka_clean(options: &Options) -> Outcome {
     let mut cargo = shell::cargo(["run", "--release", "-p", "xtask", "--", "rivals", "--kafka-clean"]);
-    shell::run(cargo.arg("--rounds").arg(options.share(15).to_string()))
+    shell::run(cargo.args((options.args.percent < 100).then_some("--tiny")))
 }
 
 fn scale(options: &Options) -> Outcome {

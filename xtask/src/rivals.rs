@@ -31,8 +31,8 @@ pub(crate) struct Args {
     /// Duration of each measurement
     #[arg(long, conflicts_with = "kafka_clean")]
     seconds: Option<String>,
-    /// Run a quick smoke test
-    #[arg(long, conflicts_with_all = ["kafka", "kafka_clean"])]
+    /// Only verify the results, in a short run
+    #[arg(long, conflicts_with = "kafka")]
     tiny: bool,
     /// Only compile, including the criterion benchmark
     #[arg(long, exclusive = true)]
@@ -62,7 +62,7 @@ pub(crate) fn run(args: Args) -> Outcome {
     }
     let rounds = args.rounds.unwrap_or(15);
     if args.kafka_clean {
-        return cleaner_bench::run(&args.cleaner, rounds);
+        return cleaner_bench::run(&args.cleaner, (!args.tiny).then_some(rounds));
     }
     if args.kafka {
         let seconds = args.seconds.unwrap_or_else(|| "0.3".to_owned());
