@@ -181,3 +181,18 @@ fn batch_extending_past_the_segment_is_corrupt() {
     // From the next index entry on the segment can be read.
     assert_eq!(position_of(&segment, 5), Some(5000));
 }
+
+#[test]
+fn bounded_read_checks_offsets_only_before_its_end() {
+    let backend = closed();
+    let mut log = contents(&*backend, 0, FileKind::Log);
+    // The checksum does not cover the base offset.
+    log[1000..1008].copy_from_slice(&900_i64.to_be_bytes());
+    overwrite(&*backend, 0, FileKind::Log, &log);
+    let segment = reopen(backend, 0, config(4096, 1024));
+    let read = |end| segment.read_before(Offset::new(1), 1000, Some(end), true, Some(Offset::new(12)));
+    let damaged = read(12_000).expect_err("an offset above the limit");
+    assert!(damaged.to_string().contains("position 1000"), "{damaged}");
+    // A batch at the end position may have been appended after the limit was determined.
+    assert!(read(1000).expect("a read").expect("a batch").region.is_empty());
+}
