@@ -139,6 +139,35 @@ fn batch_reader_reads_only_its_range() {
 }
 
 #[test]
+fn batch_reader_joins_a_batch_that_straddles_two_reads() {
+    let segment = segment_on(&memory());
+    let batches: Vec<_> = (0..8).map(|n| sized(n, 1, 10 + n, 300_000)).collect();
+    (0..).zip(&batches).for_each(|(offset, batch)| append(&segment, offset, batch));
+    let all = region(&segment);
+    let mut reader = BatchReader::new(&**all.file(), 0, segment.size());
+    for offset in 0..8 {
+        let (_, batch) = reader.next().expect("framing").expect("a batch");
+        batch.verify().expect("a valid checksum");
+        assert_eq!(batch.header().last_offset(), Offset::new(offset));
+    }
+    assert!(reader.next().expect("the end").is_none());
+}
+
+#[test]
+fn batch_reader_can_skip_a_malformed_batch() {
+    let backend = memory();
+    let segment = filled(&backend, 3);
+    // The magic byte of the second batch.
+    let write = Op::Write { at: 69 + 16, data: bytes::Bytes::from_static(&[9]).into(), through: Through::No };
+    raw(&*backend).submit(write).wait().result.expect("written");
+    let all = region(&segment);
+    let (mut reader, mut skipped) = (BatchReader::new(&**all.file(), 0, 207), Vec::new());
+    let next = || reader.next_readable(&mut |at, _| skipped.push(at)).expect("a read").map(|(at, _)| at);
+    assert_eq!(std::iter::from_fn(next).collect::<Vec<_>>(), [0, 138]);
+    assert_eq!(skipped, [69]);
+}
+
+#[test]
 fn scanning_does_not_move_the_append_position() {
     let backend = memory();
     let segment = filled(&backend, 2);
