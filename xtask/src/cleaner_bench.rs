@@ -43,14 +43,13 @@ pub(crate) struct Options {
     one_thread: bool,
 }
 
-/// Measures `rounds` rounds. With `None`, only checks that both cleaners retain the same number of bytes.
-pub(crate) fn run(options: &Options, rounds: Option<usize>) -> Outcome {
+/// Runs `rounds` rounds. With `verify_only`, only checks that both cleaners retain the same number of bytes.
+pub(crate) fn run(options: &Options, rounds: usize, verify_only: bool) -> Outcome {
     if cfg!(debug_assertions) {
         return Err(
             "rivals --kafka-clean needs a release build: cargo run --release -p xtask -- rivals …".into()
         );
     }
-    let (is_measured, rounds) = (rounds.is_some(), rounds.unwrap_or(1));
     let failed = |e: std::io::Error| e.to_string();
     let folder = tempfile::tempdir_in(workspace::load()?.target).map_err(failed)?;
     let dirty = make_dirty(folder.path(), options)?;
@@ -73,7 +72,7 @@ pub(crate) fn run(options: &Options, rounds: Option<usize>) -> Outcome {
         Ok(run.bytes as f64 / run.seconds / 1e9)
     };
     let rates = measure::paired(2, WARMUP_ROUNDS, |done| done < rounds, turn)?;
-    if !is_measured {
+    if verify_only {
         println!("both cleaners retained {} bytes", retained.unwrap_or_default());
         return Ok(());
     }

@@ -60,9 +60,9 @@ pub(crate) fn run(args: Args) -> Outcome {
     if args.check {
         return compile();
     }
-    let rounds = args.rounds.unwrap_or(15);
+    let rounds = args.rounds.unwrap_or(if args.tiny { 1 } else { 15 });
     if args.kafka_clean {
-        return cleaner_bench::run(&args.cleaner, (!args.tiny).then_some(rounds));
+        return cleaner_bench::run(&args.cleaner, rounds, args.tiny);
     }
     if args.kafka {
         let seconds = args.seconds.unwrap_or_else(|| "0.3".to_owned());
