@@ -73,10 +73,16 @@ impl Segment {
         offset: Offset,
         limit: Option<(Offset, u64)>,
     ) -> Result<Option<BatchPlace>> {
-        let size = self.size();
-        let mut rebuilt = false;
+        let mut wrong_entries = 0_u8;
         loop {
-            let (entry, after) = self.with_offset_index(|index| Ok(index.lookup_between(offset)))?;
+            let (entry, after) = if wrong_entries < 2 {
+                self.with_offset_index(|index| Ok(index.lookup_between(offset)))?
+            } else {
+                // The rebuilt index is wrong too, so the file is changing. This last scan needs no entry.
+                (OffsetPosition { offset: self.base, position: 0 }, None)
+            };
+            // An append publishes its size before its index entry, so this size covers both entries.
+            let size = self.size();
             let own = entry.position > 0 && entry.offset == offset;
             // The last position at which the requested batch can start.
             let last =
@@ -98,35 +104,16 @@ impl Segment {
             let mut walk = Headers::reading_ahead(file, u64::from(entry.position), size, ahead);
             match self.first_reaching(&mut walk, entry, offset, limit) {
                 Ok(found) => return Ok(found),
-                Err(ScanError::Index) if !rebuilt => {
-                    rebuilt = true;
-                    self.rebuild_indexes()?;
-                }
-                // The rebuilt index is wrong too, so the batches are out of order. Scan from the start.
-                Err(ScanError::Index) => {
-                    let mut walk = Headers::new(file, 0, size);
-                    while let Some((position, header)) = walk.next()? {
-                        if header.last_offset() >= offset {
-                            return Ok(Some(BatchPlace { position, header }));
-                        }
-                    }
-                    return if walk.position() < size {
-                        Err(self.torn(walk.position(), size))
-                    } else {
-                        Ok(None)
-                    };
-                }
+                Err(ScanError::Index) => {}
                 // An entry can point into a batch, at bytes that look like a header.
                 Err(ScanError::Error(Error::Corrupt { .. }))
-                    if !rebuilt
-                        && entry.position > 0
-                        && is_inside_batch(file, entry.position.into(), size)? =>
-                {
-                    rebuilt = true;
-                    self.rebuild_indexes()?;
-                }
+                    if is_inside_batch(file, entry.position.into(), size)? => {}
                 Err(ScanError::Error(e)) => return Err(e),
             }
+            if wrong_entries == 0 {
+                self.rebuild_indexes()?;
+            }
+            wrong_entries += 1;
         }
     }
 
@@ -181,12 +168,9 @@ impl Segment {
                         return Ok(Some(BatchPlace { position, header }));
                     }
                 }
-                Ok(None) if first && walk.position() < self.size() => return Err(ScanError::Index),
-                Ok(None) if walk.position() < walk.end() => {
-                    return Err(ScanError::Error(self.torn(walk.position(), walk.end())));
-                }
-                Ok(None) => return Ok(None),
-                Err(Error::Corrupt { .. }) if first => return Err(ScanError::Index),
+                Ok(None) if walk.position() >= walk.end() => return Ok(None),
+                Ok(None) | Err(Error::Corrupt { .. }) if first => return Err(ScanError::Index),
+                Ok(None) => return Err(ScanError::Error(self.torn(walk.position(), walk.end()))),
                 Err(e) => return Err(ScanError::Error(e)),
             }
             first = false;
@@ -237,10 +221,8 @@ impl Segment {
             return Ok(None);
         };
         let allowed = if min_one { max.max(header.size()) } else { max };
-        let until = match end {
-            Some(end) if allowed > 0 => position.saturating_add(allowed as u64).min(end).max(position),
-            _ => position,
-        };
+        let until =
+            end.map_or(position, |end| position.saturating_add(allowed as u64).min(end).max(position));
         // As in Kafka, this is set even if `end` leaves nothing to read.
         let first_incomplete = end.is_some() && allowed > 0 && allowed < header.size();
         let batch_base_offset = match header.base_offset() {

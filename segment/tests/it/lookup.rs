@@ -3,7 +3,7 @@ use std::sync::Arc;
 
 use kseg_format::{Codec, Magic, Offset, Timestamp};
 use kseg_io_backends::{Call, Metered};
-use kseg_segment::{Segment, SegmentConfig};
+use kseg_segment::{Error, Segment, SegmentConfig};
 use proptest::prelude::*;
 
 use crate::support::*;
@@ -247,8 +247,8 @@ proptest! {
 
 #[test]
 fn lookup_between_close_entries_needs_one_read() {
-    // A batch takes 1000 bytes: an entry every fifth one, 5000 bytes apart. Of 20 000 bytes each batch has an entry.
-    for size in [1000, 20_000] {
+    // Every fifth batch of 1000 bytes has an index entry, and so has each of the larger batches.
+    for size in [1000, 5000, 20_000] {
         let metered = Arc::new(Metered::new(memory()));
         let config = config(4096, 1024);
         let segment = Segment::create(metered.clone(), Path::new(DIR), Offset::new(0), config, 0);
@@ -260,7 +260,7 @@ fn lookup_between_close_entries_needs_one_read() {
         for offset in 0..60 {
             let before = reads();
             assert_eq!(position_of(&segment, offset), Some(offset as u64 * size as u64));
-            let expected = if offset == 0 && size > 1000 { 2 } else { 1 };
+            let expected = if offset == 0 && size > 8192 { 2 } else { 1 };
             assert_eq!(reads() - before, expected, "offset {offset}, batches of {size} bytes");
         }
     }
@@ -284,4 +284,103 @@ fn empty_bounded_read_still_reports_an_oversized_batch() {
     // Without a bound, or for a zero-length read, only the position is returned.
     assert_eq!(read(99, None, false), (50, 0, false));
     assert_eq!(read(0, Some(200), false), (50, 0, false));
+}
+
+#[test]
+fn lookup_reads_only_the_bytes_that_the_index_requires() {
+    const HEADER: u64 = 61;
+    let bytes_read = |size, offset| {
+        let metered = Arc::new(Metered::new(memory()));
+        let log: Vec<u8> = (0..12).flat_map(|n| sized(2 * n, 2, 100, size)).collect();
+        let segment = with_log(metered.clone(), &log, config(4096, 1024));
+        segment.open_indexes().expect("opened");
+        metered.reset();
+        assert_eq!(position_of(&segment, offset), Some(offset as u64 / 2 * size as u64));
+        metered.calls(Call::Read, "log").bytes
+    };
+    assert_eq!(bytes_read(1000, 11), HEADER, "the offset has its own entry");
+    assert_eq!(bytes_read(1000, 12), 5000 + HEADER, "the offset is between two entries");
+    assert_eq!(bytes_read(8192, 6), 8192 + HEADER, "the largest interval that is read whole");
+    assert_eq!(bytes_read(8193, 6), HEADER, "the next entry's batch is tried first");
+}
+
+#[test]
+fn lookup_finds_a_small_batch_between_two_large_ones() {
+    let segment = segment(0, 4096, 1024);
+    for (offset, size) in [(0, 5000), (1, 100), (2, 20_000), (3, 20_000)] {
+        append(&segment, offset, &sized(offset, 1, 1, size));
+    }
+    assert_eq!(offset_entries(&segment), [(1, 5000), (3, 25_100)]);
+    assert_eq!(position_of(&segment, 2), Some(5100));
+}
+
+#[test]
+fn upper_bound_is_the_first_entry_after_the_fetched_bytes() {
+    let segment = with_log(memory(), &log_of(0..12, 1000), config(4096, 1024));
+    let bound =
+        |position, size| segment.upper_bound_offset(position, size).expect("a lookup").map(Offset::get);
+    assert_eq!([bound(0, 5000), bound(1000, 4001), bound(9000, 1001)], [Some(5), Some(10), None]);
+}
+
+#[test]
+fn region_starts_at_the_last_indexed_batch_before_the_offset() {
+    let segment = with_log(memory(), &log_of(0..12, 1000), config(4096, 1024));
+    let range = |from: Option<i64>| {
+        let region = segment.region_from(from.map(Offset::new)).expect("a region");
+        (region.position(), region.len())
+    };
+    assert_eq!([None, Some(4), Some(7)].map(range), [(0, 12_000), (0, 12_000), (5000, 7000)]);
+}
+
+#[test]
+fn time_lookup_ignores_records_before_the_start_offset() {
+    let segment = segment(0, 4096, 1024);
+    append(&segment, 2, &batch(0, &[Some(7), Some(8), Some(9)], None));
+    assert_eq!(
+        [0, 1, 2, 3].map(|start| at_time(&segment, 7, start)),
+        [Some((7, 0)), Some((8, 1)), Some((9, 2)), None]
+    );
+}
+
+#[test]
+fn time_lookup_does_not_decode_older_batches() {
+    // The first record starts with its length, directly after the header.
+    let log = patched(&log_of(0..3, 100), 61, &[0xff; 6]);
+    let segment = with_log(memory(), &log, config(4096, 1024));
+    assert_eq!(at_time(&segment, 101, 0), Some((101, 1)));
+    let corrupt = segment.find_by_timestamp(Timestamp::new(100), Offset::ZERO).expect_err("a bad record");
+    assert!(matches!(corrupt, Error::Corrupt { position: 0, .. }), "{corrupt}");
+}
+
+#[test]
+fn lookup_past_the_end_does_not_rebuild_indexes_during_appends() {
+    let metered = Arc::new(Metered::new(memory()));
+    let segment = Segment::create(metered.clone(), Path::new(DIR), Offset::ZERO, config(0, 1 << 20), 0);
+    let segment = segment.expect("a new segment");
+    segment.open_indexes().expect("opened");
+    metered.reset();
+    std::thread::scope(|scope| {
+        let writer = scope.spawn(|| (0..20_000).for_each(|n| append(&segment, n, &sized(n, 1, 1, 69))));
+        while !writer.is_finished() {
+            assert_eq!(position_of(&segment, 20_000), None);
+        }
+    });
+    assert_eq!(metered.calls(Call::SetLen, "index").calls, 0, "a rebuild truncates the index");
+}
+
+#[test]
+fn read_decodes_the_base_offset_of_a_compressed_legacy_batch() {
+    let segment = segment(0, 4096, 1024);
+    append(&segment, 7, &messages(Magic::V1, Codec::Gzip, &[(5, 1), (6, 1), (7, 1)]));
+    assert_eq!(read(&segment, 6, 0, None, false), Some(((5, 0), 0)));
+}
+
+#[test]
+fn time_lookup_starts_at_the_indexed_batch() {
+    let backend = memory();
+    write_offset_index(&*backend, &[(5, 5000), (10, 10_000)]);
+    write_time_index(&*backend, &[(105, 5), (111, 11)]);
+    // A scan from the start of the file would fail.
+    let segment = with_log(backend, &patched(&log_of(0..12, 1000), MAGIC, &[9]), config(4096, 1024));
+    assert_eq!(at_time(&segment, 107, 0), Some((107, 7)));
 }

@@ -33,6 +33,45 @@ pub(crate) fn reopen(backend: Arc<dyn Backend>, base: i64, config: SegmentConfig
     Segment::open(backend, Path::new(DIR), Offset::new(base), config, 0, size).expect("a segment")
 }
 
+/// Opens a segment at offset 0 whose `.log` file holds `log`.
+pub(crate) fn with_log(backend: Arc<dyn Backend>, log: &[u8], config: SegmentConfig) -> Segment {
+    overwrite(&*backend, 0, FileKind::Log, log);
+    reopen(backend, 0, config)
+}
+
+/// Returns a batch of one record and `size` bytes for each offset. The timestamps are 100, 101 and so on.
+pub(crate) fn log_of(offsets: impl IntoIterator<Item = i64>, size: usize) -> Vec<u8> {
+    offsets.into_iter().zip(100..).flat_map(|(offset, time)| sized(offset, 1, time, size)).collect()
+}
+
+/// The position of the length field in a batch.
+pub(crate) const LENGTH: usize = 8;
+/// The position of the magic byte in a batch.
+pub(crate) const MAGIC: usize = 16;
+
+/// Returns a copy of `log` with `bytes` at position `at`.
+pub(crate) fn patched(log: &[u8], at: usize, bytes: &[u8]) -> Vec<u8> {
+    [&log[..at], bytes, &log[at + bytes.len()..]].concat()
+}
+
+/// Replaces the offset index of the segment at offset 0 with `(offset, position)` entries.
+pub(crate) fn write_offset_index(backend: &dyn Backend, entries: &[(i64, u32)]) {
+    let encode = |&(offset, position): &(i64, u32)| [(offset as u32).to_be_bytes(), position.to_be_bytes()];
+    overwrite(
+        backend,
+        0,
+        FileKind::OffsetIndex,
+        &entries.iter().flat_map(encode).flatten().collect::<Vec<_>>(),
+    );
+}
+
+/// Replaces the time index of the segment at offset 0 with `(timestamp, offset)` entries.
+pub(crate) fn write_time_index(backend: &dyn Backend, entries: &[(i64, i64)]) {
+    let encode =
+        |&(time, offset): &(i64, i64)| [&time.to_be_bytes()[..], &(offset as u32).to_be_bytes()].concat();
+    overwrite(backend, 0, FileKind::TimeIndex, &entries.iter().flat_map(encode).collect::<Vec<_>>());
+}
+
 pub(crate) fn path(base: i64, kind: FileKind) -> PathBuf {
     Path::new(DIR).join(file_name(Offset::new(base), kind, Suffix::None))
 }
