@@ -234,3 +234,38 @@ impl Segment {
         self.with_time_index(|index| (0..index.entries()).map(|n| index.entry(n)).collect())
     }
 }
+
+#[cfg(all(test, not(loom)))]
+mod tests {
+    use kseg_format::Offset;
+
+    use super::*;
+    use crate::SegmentConfig;
+
+    #[test]
+    fn sealed_indexes_are_unmapped_when_the_queue_shrinks() {
+        let (dir, backend) = (tempfile::tempdir().unwrap(), kseg_io_backends::open("std").unwrap());
+        let segment =
+            Segment::create(backend, dir.path(), Offset::ZERO, SegmentConfig::default(), 0).unwrap();
+        let mapped_after_shrinking = || {
+            MAPS.shrink_to(0);
+            let indexes = segment.indexes();
+            [indexes.offset.get().is_some(), indexes.time.get().is_some()]
+        };
+        segment.open_indexes().unwrap();
+        assert_eq!(mapped_after_shrinking(), [true; 2]);
+        segment.seal().unwrap();
+        assert_eq!(mapped_after_shrinking(), [false; 2]);
+    }
+
+    #[test]
+    fn fullness_is_cached_until_the_exclusive_lock_is_taken() {
+        let backend = kseg_io_backends::open("memory").unwrap();
+        let segment =
+            Segment::create(backend, "/".as_ref(), Offset::ZERO, SegmentConfig::default(), 0).unwrap();
+        let full = segment.with_indexes(|offsets, times| Ok(segment.fullness.note(offsets, times))).unwrap();
+        assert_eq!(segment.fullness.known(), Some(full));
+        drop(segment.indexes_mut());
+        assert_eq!(segment.fullness.known(), None);
+    }
+}

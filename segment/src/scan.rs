@@ -259,3 +259,22 @@ impl<F: ReadAt + ?Sized> std::fmt::Debug for BatchReader<'_, F> {
             .finish_non_exhaustive()
     }
 }
+
+#[cfg(all(test, not(loom)))]
+mod tests {
+    use kseg_format::testing;
+    use kseg_io_backends::OpenHow;
+
+    use super::*;
+
+    #[test]
+    fn header_scan_of_large_batches_allocates_no_buffer() {
+        let log = [0, 1].map(|base| testing::padded(testing::stored(base, 0), &[1], CHUNK)).concat();
+        let backend = kseg_io_backends::open("memory").unwrap();
+        backend.names().write("/0.log".as_ref(), &log, false).unwrap();
+        let file = backend.open("/0.log".as_ref(), OpenHow::Read).unwrap();
+        let mut headers = Headers::new(&*file, 0, log.len() as u64);
+        assert_eq!(std::iter::from_fn(|| headers.next().unwrap()).count(), 2);
+        assert_eq!(headers.reader.buffer.capacity(), 0);
+    }
+}

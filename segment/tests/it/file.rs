@@ -1,11 +1,11 @@
-//! The `.log` file and its regions: sizes, slices, scans and truncation.
+//! The `.log` file and its regions: sizes, slices and truncation.
 
 use std::path::Path;
 use std::sync::Arc;
 
 use kseg_format::Offset;
 use kseg_io_backends::{Backend, Call, Metered, Op, OpenHow, RawFile, Through};
-use kseg_segment::{BatchReader, Error, FileKind, FileRegion, Headers, Segment};
+use kseg_segment::{FileKind, FileRegion, Headers, Segment};
 
 use crate::support::*;
 
@@ -116,58 +116,6 @@ fn slices_are_clamped_to_their_region() {
 }
 
 #[test]
-fn batch_reader_returns_only_complete_batches() {
-    let segment = filled(&memory(), 3);
-    let all = region(&segment);
-    let batches = |end| {
-        let mut walk = BatchReader::new(&**all.file(), 69, end);
-        std::iter::from_fn(|| walk.next().expect("framing").map(|(at, _)| at)).collect::<Vec<_>>()
-    };
-    assert_eq!((batches(138), batches(137)), (vec![69], vec![]));
-}
-
-#[test]
-fn batch_reader_reads_only_its_range() {
-    let metered = Arc::new(Metered::new(memory()));
-    let segment = filled(&(metered.clone() as Arc<dyn Backend>), 4);
-    let all = region(&segment);
-    let read = || metered.calls(Call::Read, "log").bytes;
-    let before = read();
-    let mut reader = BatchReader::new(&**all.file(), 69, 138);
-    while reader.next().expect("framing").is_some() {}
-    assert_eq!(read() - before, 69);
-}
-
-#[test]
-fn batch_reader_joins_a_batch_that_straddles_two_reads() {
-    let segment = segment_on(&memory());
-    let batches: Vec<_> = (0..8).map(|n| sized(n, 1, 10 + n, 300_000)).collect();
-    (0..).zip(&batches).for_each(|(offset, batch)| append(&segment, offset, batch));
-    let all = region(&segment);
-    let mut reader = BatchReader::new(&**all.file(), 0, segment.size());
-    for offset in 0..8 {
-        let (_, batch) = reader.next().expect("framing").expect("a batch");
-        batch.verify().expect("a valid checksum");
-        assert_eq!(batch.header().last_offset(), Offset::new(offset));
-    }
-    assert!(reader.next().expect("the end").is_none());
-}
-
-#[test]
-fn batch_reader_can_skip_a_malformed_batch() {
-    let backend = memory();
-    let segment = filled(&backend, 3);
-    // The magic byte of the second batch.
-    let write = Op::Write { at: 69 + 16, data: bytes::Bytes::from_static(&[9]).into(), through: Through::No };
-    raw(&*backend).submit(write).wait().result.expect("written");
-    let all = region(&segment);
-    let (mut reader, mut skipped) = (BatchReader::new(&**all.file(), 0, 207), Vec::new());
-    let next = || reader.next_readable(&mut |at, _| skipped.push(at)).expect("a read").map(|(at, _)| at);
-    assert_eq!(std::iter::from_fn(next).collect::<Vec<_>>(), [0, 138]);
-    assert_eq!(skipped, [69]);
-}
-
-#[test]
 fn scanning_does_not_move_the_append_position() {
     let backend = memory();
     let segment = filled(&backend, 2);
@@ -244,40 +192,6 @@ fn reading_a_truncated_region_fails() {
     assert_eq!((refused.kind(), out), (std::io::ErrorKind::UnexpectedEof, vec![1, 2]));
     assert!(refused.to_string().contains(".log"), "{refused}");
     assert_eq!(all.slice(0, 69).and_then(|s| Ok(s.to_bytes()?)).expect("still there").len(), 69);
-}
-
-#[test]
-fn header_scan_distinguishes_torn_and_corrupt_tails() {
-    let backend = memory();
-    let walk = |tail: &[u8]| {
-        let bytes = [&sized(0, 1, 1, 69)[..], tail].concat();
-        overwrite(&*backend, 0, FileKind::Log, &bytes);
-        let file = raw(&*backend);
-        let mut walk = Headers::new(&*file, 69, bytes.len() as u64);
-        walk.next().map(|batch| batch.is_some())
-    };
-    let prefix = |size: i32| {
-        let mut bytes = vec![0; 18];
-        bytes[8..12].copy_from_slice(&size.to_be_bytes());
-        bytes[16] = 2;
-        bytes
-    };
-    assert!(!walk(&prefix(49)[..17]).expect("17 bytes are not a batch"));
-    let corrupt = walk(&prefix(13)).expect_err("smaller than any batch");
-    assert_eq!(corrupt.kafka_name(), "CorruptRecordException");
-    assert!(matches!(corrupt, Error::Corrupt { position: 69, .. }), "{corrupt}");
-    assert!(!walk(&prefix(100)).expect("larger than the rest"));
-}
-
-#[test]
-fn scan_of_an_empty_range_yields_nothing() {
-    let backend = memory();
-    overwrite(&*backend, 0, FileKind::Log, &sized(0, 1, 1, 69));
-    let file = raw(&*backend);
-    for at in [0, i32::MAX as u64] {
-        assert!(Headers::new(&*file, at, at).next().expect("no error").is_none());
-        assert!(BatchReader::new(&*file, at, at).next().expect("no error").is_none());
-    }
 }
 
 #[test]

@@ -1,5 +1,8 @@
+use std::sync::Arc;
+
 use kseg_format::{BatchMut, Offset};
-use kseg_segment::{CutReason, FileKind, Recovered, Segment, SegmentConfig};
+use kseg_io_backends::{Call, Metered};
+use kseg_segment::{CutReason, FileKind, Overflow, Recovered, Segment, SegmentConfig};
 
 use crate::support::*;
 
@@ -13,7 +16,7 @@ fn recovered(base: i64, log: &[u8], config: SegmentConfig) -> (Segment, Recovere
 }
 
 fn ten() -> Vec<u8> {
-    (0..10).flat_map(|n| sized(n, 1, 100 + n, 100).to_vec()).collect()
+    log_of(0..10, 100)
 }
 
 #[test]
@@ -180,4 +183,93 @@ fn largest_timestamp_lookup_returns_the_exact_record() {
     let found = segment.find_largest_timestamp().expect("a lookup").expect("a record");
     assert_eq!((found.timestamp.map(|t| t.get()), found.offset.get()), (Some(2), 1));
     assert_eq!(at_time(&segment, 2, 0), Some((2, 1)));
+}
+
+#[test]
+fn recovery_reports_no_damage_in_an_intact_file() {
+    for log in [Vec::new(), ten()] {
+        let checked = with_log(memory(), &log, config(4096, 1024)).check(Overflow::Refuse, &mut |_, _| {});
+        let checked = checked.expect("a check");
+        assert!(checked.damage.is_none() && checked.valid_bytes == log.len() as u64, "{checked:?}");
+    }
+}
+
+#[test]
+fn distant_offset_is_corrupt_unless_the_next_batch_exceeds_it() {
+    const FAR: i64 = 1 << 40;
+    let damage = |offsets: &[i64]| {
+        let segment = with_log(memory(), &log_of(offsets.iter().copied(), 100), config(4096, 1024));
+        let checked = segment.check(Overflow::Cut, &mut |_, _| {}).expect("a check");
+        assert_eq!(checked.valid_bytes, 200);
+        checked.damage.expect("damage")
+    };
+    assert!(matches!(damage(&[0, 1, FAR, 3]), CutReason::OffsetsGoBack { .. }));
+    assert!(matches!(damage(&[0, 1, FAR, FAR]), CutReason::OffsetsGoBack { .. }));
+    assert!(matches!(damage(&[0, 1, FAR, FAR + 1]), CutReason::TooFar { .. }));
+    assert!(matches!(damage(&[0, 1, FAR]), CutReason::TooFar { .. }));
+}
+
+#[test]
+fn check_syncs_the_file_only_if_it_has_unsynced_batches() {
+    let syncs = |unsynced| {
+        let dir = tempfile::tempdir().expect("a directory");
+        std::fs::write(dir.path().join("00000000000000000000.log"), ten()).expect("written");
+        let metered = Arc::new(Metered::new(kseg_io_backends::open("std").expect("std")));
+        let segment = Segment::open(metered.clone(), dir.path(), Offset::ZERO, config(4096, 1024), 0, 1000);
+        let mut visited = 0;
+        let checked = segment
+            .expect("a segment")
+            .check_unsynced(Offset::new(unsynced), Overflow::Refuse, &mut |_, _| visited += 1)
+            .expect("a check");
+        assert_eq!((checked.valid_bytes, visited), (1000, 10));
+        metered.calls(Call::Flush, "log").calls > 0
+    };
+    assert_eq!([0, 9, 10].map(syncs), [true, true, false]);
+}
+
+#[test]
+fn unexpected_end_offset_makes_every_batch_get_verified() {
+    let is_as_left = |log: &[u8], end| {
+        with_log(memory(), log, config(4096, 1024)).is_as_left(Some(Offset::new(end))).expect("a check")
+    };
+    let bad_checksum = patched(&ten(), 450, &[0xab]);
+    assert!(is_as_left(&bad_checksum, 10), "the quick check verifies no checksum");
+    assert!(is_as_left(&ten(), 11));
+    for (damage, log) in [
+        ("checksum", bad_checksum),
+        ("magic", patched(&ten(), 400 + MAGIC, &[9])),
+        ("torn tail", ten()[..999].to_vec()),
+        ("repeated offset", log_of([0, 1, 1, 3], 100)),
+        ("distant offset", log_of([0, 1, 1 << 40], 100)),
+    ] {
+        assert!(!is_as_left(&log, 11), "{damage}");
+    }
+}
+
+#[test]
+fn quick_check_without_an_end_offset_needs_an_ordered_tail() {
+    // Only the full check notices the wrong checksum, so the result shows which check decided.
+    let passes = |offsets: [i64; 4], index: &[(i64, u32)]| {
+        let backend = memory();
+        write_offset_index(&*backend, index);
+        let log = patched(&log_of(offsets, 100), 50, &[0xab]);
+        with_log(backend, &log, config(4096, 1024)).is_as_left(None).expect("a check")
+    };
+    assert!(passes([1, 2, 3, 4], &[]));
+    assert!(!passes([1, 2, 2, 4], &[]));
+    assert!(passes([1, 2, 3, 4], &[(4, 300)]));
+    // Older Kafka versions index a multi-batch append by its last offset and its first position.
+    assert!(passes([1, 2, 3, 4], &[(3, 100)]));
+    assert!(!passes([1, 2, 3, 4], &[(5, 300)]), "no batch ends at the entry's offset");
+}
+
+#[test]
+fn recovery_truncates_a_batch_that_ends_before_it_starts() {
+    // The checksum is at byte 17 of a batch. It covers the bytes from 21 on, and the last offset delta is at 23.
+    let log = patched(&log_of([0, 5], 100), 100 + 23, &(-1_i32).to_be_bytes());
+    let log = patched(&log, 100 + 17, &kseg_format::crc32c_append(0, &log[100 + 21..]).to_be_bytes());
+    let (segment, recovered) = recovered(0, &log, config(4096, 1024));
+    let reason = recovered.cut.expect("a cut").reason;
+    assert!(matches!(reason, CutReason::OffsetsGoBack { found, .. } if found.get() == 4), "{reason}");
+    assert_eq!(segment.size(), 100);
 }
