@@ -215,4 +215,11 @@ mod tests {
         assert_eq!(at(i64::MAX, i64::MIN), None);
         assert_eq!(at(i64::MIN, i64::MAX), None);
     }
+
+    #[test]
+    fn checked_add_fails_where_next_wraps() {
+        assert_eq!(Offset::new(5).checked_add(-2), Some(Offset::new(3)));
+        assert_eq!(Offset::new(i64::MAX).checked_add(1), None);
+        assert_eq!(Offset::new(i64::MAX).next(), Offset::new(i64::MIN));
+    }
 }

@@ -297,6 +297,21 @@ mod tests {
     }
 
     #[test]
+    fn unsigned_varints_have_no_zig_zag() {
+        for (value, bytes) in [
+            (0, &[0x00][..]),
+            (127, &[0x7f]),
+            (128, &[0x80, 0x01]),
+            (300, &[0xac, 0x02]),
+            (u32::MAX, &[0xff, 0xff, 0xff, 0xff, 0x0f]),
+        ] {
+            let (mut written, mut rest) = (Vec::new(), bytes);
+            push_u32(&mut written, value);
+            assert_eq!((&written[..], take_u32(&mut rest), rest.len()), (bytes, Ok(value), 0));
+        }
+    }
+
+    #[test]
     fn short_varints_match_the_general_encoder() {
         let numbers = (0..Short::END).map(|value| (value as i64, Short::new(value)));
         for (value, short) in numbers.chain([(-1, Short::NULL)]) {
