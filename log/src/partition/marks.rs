@@ -129,7 +129,7 @@ impl Marks {
 
     /// Sets the high watermark to `offset`, clamped to `[log_start, log_end]`; returns the offset set.
     pub(crate) fn set_high_watermark(&mut self, offset: Offset) -> Offset {
-        let mark = if offset < self.log_start { Mark::at(self.log_start) } else { Mark::at(offset) };
+        let mark = Mark::at(offset.max(self.log_start));
         self.high_watermark = if mark.offset >= self.log_end.offset {
             // If the log start is above the log end, the high watermark stays at the log start.
             if mark.offset == self.log_start && self.log_start > self.log_end.offset {
@@ -207,5 +207,58 @@ mod tests {
         let begun = marks;
         assert!(marks.flushed(Offset::new(10), &begun));
         assert_eq!((marks.recovery_point.get(), marks.durable.get()), (10, 10));
+    }
+
+    fn placed(offset: i64, segment: i64) -> Mark {
+        Mark {
+            offset: Offset::new(offset),
+            place: Some(LogPosition { segment: Offset::new(segment), position: 7 }),
+        }
+    }
+
+    #[test]
+    fn high_watermark_stays_at_a_log_start_above_the_log_end() {
+        assert_eq!(marks(15, 15, 10).set_high_watermark(Offset::new(10)).get(), 15);
+        let mut empty = marks(10, 10, 10);
+        empty.set_high_watermark(Offset::new(10));
+        assert_eq!(empty.high_watermark, empty.log_end);
+    }
+
+    #[test]
+    fn refresh_lowers_the_high_watermark_to_the_log_end() {
+        let mut below = marks(0, 8, 10);
+        assert_eq!((below.refresh_high_watermark(), below.high_watermark.offset.get()), (false, 8));
+        let mut above = marks(0, 12, 10);
+        assert_eq!((above.refresh_high_watermark(), above.high_watermark), (true, above.log_end));
+        assert!(!above.refresh_high_watermark());
+    }
+
+    #[test]
+    fn last_stable_offset_at_the_high_watermark_has_its_location() {
+        let (high_watermark, first_unstable) = (placed(8, 0), Some(Mark::at(Offset::new(8))));
+        assert_eq!(Marks { high_watermark, first_unstable, ..marks(0, 8, 10) }.last_stable(), high_watermark);
+    }
+
+    #[test]
+    fn readable_end_follows_the_isolation_up_to_the_log_end() {
+        let ends = |high_watermark| {
+            let marks = Marks { first_unstable: Some(placed(5, 0)), ..marks(0, high_watermark, 10) };
+            [Isolation::LogEnd, Isolation::HighWatermark, Isolation::Committed]
+                .map(|isolation| marks.readable_end(isolation).get())
+        };
+        assert_eq!((ends(8), ends(12)), ([10, 8, 5], [10, 10, 5]));
+    }
+
+    #[test]
+    fn swap_clears_only_the_locations_in_replaced_segments() {
+        let mut marks =
+            Marks { high_watermark: placed(8, 6), first_unstable: Some(placed(5, 0)), ..marks(0, 8, 10) };
+        marks.forget_places(&[Offset::ZERO], 3);
+        assert_eq!(
+            (marks.first_unstable, marks.high_watermark),
+            (Some(Mark::at(Offset::new(5))), placed(8, 6))
+        );
+        marks.forget_places(&[Offset::new(6)], 4);
+        assert_eq!((marks.high_watermark, marks.swaps), (Mark::at(Offset::new(8)), 4));
     }
 }

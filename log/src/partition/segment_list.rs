@@ -236,4 +236,12 @@ mod tests {
         assert_eq!((lower(3), lower(4), higher(4), higher(5)), (Some(1), Some(3), Some(5), Some(7)));
         assert!(list.get(Offset::new(3)).is_some() && list.get(Offset::new(4)).is_none());
     }
+
+    #[test]
+    fn only_a_swap_changes_the_swap_count() {
+        let first = list(&[0, 10]);
+        let twice = first.swapped(&[], Vec::new()).swapped(&[], Vec::new());
+        let edited = twice.without(|_| true).with(first.as_slice()[0].clone());
+        assert_eq!((first.swaps(), twice.swaps(), edited.swaps()), (0, 2, 2));
+    }
 }

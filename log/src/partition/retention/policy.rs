@@ -217,4 +217,18 @@ mod tests {
         let limit = RetentionLimit::Time { now_ms: i64::MAX, limit_ms: i64::MAX };
         assert_eq!(count(&list, 2, 2, limit).count, 1);
     }
+
+    #[test]
+    fn only_a_negative_limit_is_disabled() {
+        let plan = |limit| count(&[(0, 100, 0)], 10, 10, limit);
+        assert_eq!(plan(RetentionLimit::Time { now_ms: 5, limit_ms: -1 }), RetentionPlan::default());
+        assert_eq!(plan(RetentionLimit::Size { total: u64::MAX, limit: -1 }), RetentionPlan::default());
+        assert_eq!(plan(RetentionLimit::Time { now_ms: 5, limit_ms: 0 }).count, 1);
+    }
+
+    #[test]
+    fn keep_reason_names_the_timestamp() {
+        let reason = KeepReason::WithinLimit { time_ms: Some(42) };
+        assert_eq!(reason.to_string(), "the segment's largest timestamp 42 is within the retention time");
+    }
 }
