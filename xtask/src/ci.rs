@@ -78,10 +78,15 @@ const STEPS: &[Step] = &[
     },
 ];
 
+/// The steps that would take a cold run past 45 minutes. They run only with `--only`, and in `nightly`.
+const NIGHTLY_STEPS: [&str; 2] = ["portable", "rivals"];
+
 pub(crate) fn run(Args { list, only, from, without_tests, skip_live }: Args) -> Outcome {
     if list {
         for step in STEPS {
-            println!("{:<12} {}", step.name, step.about);
+            let note =
+                if NIGHTLY_STEPS.contains(&step.name) { " (only if named, and in nightly)" } else { "" };
+            println!("{:<12} {}{note}", step.name, step.about);
         }
         return Ok(());
     }
@@ -91,8 +96,9 @@ pub(crate) fn run(Args { list, only, from, without_tests, skip_live }: Args) -> 
     let mut steps: Vec<&Step> = STEPS.iter().collect();
     if let Some(name) = only {
         steps = vec![&STEPS[place(&name)?]];
-    } else if let Some(name) = from {
-        steps.drain(..place(&name)?);
+    } else {
+        steps.drain(..from.map_or(Ok(0), |name| place(&name))?);
+        steps.retain(|s| !NIGHTLY_STEPS.contains(&s.name));
     }
     steps.retain(|s| !(without_tests && s.name == "test"));
 

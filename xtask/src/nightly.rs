@@ -11,7 +11,9 @@ use clap::builder::PossibleValuesParser;
 
 use crate::conformance::Selection;
 use crate::workspace::{LIBRARIES, Workspace};
-use crate::{Outcome, conformance, crash, fuzz, loom, power_cut, release, rivals, shell, workspace};
+use crate::{
+    Outcome, conformance, crash, fuzz, loom, portable, power_cut, release, rivals, shell, workspace,
+};
 
 #[derive(clap::Args)]
 pub(crate) struct Args {
@@ -94,6 +96,12 @@ impl Options {
 const PARTS: &[Part] = &[
     Part { name: "tests", about: "all tests, optimized, with many random cases", run: tests },
     Part { name: "powerset", about: "every set of features of every library crate", run: powerset },
+    Part {
+        name: "portable",
+        about: "other targets compile; the portable code passes its tests",
+        run: |o| portable::check(&o.workspace),
+    },
+    Part { name: "rivals", about: "the comparison benchmarks compile", run: |_| rivals::compile() },
     Part { name: "loom", about: "concurrency models with more preemptions", run: models },
     Part {
         name: "loom-mutants",
