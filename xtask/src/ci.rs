@@ -66,7 +66,7 @@ const STEPS: &[Step] = &[
     Step { name: "kills", about: "durable appends survive SIGKILL on every backend", run: kills },
     Step {
         name: "conformance",
-        about: "recorded stories on three backends, then a running Kafka",
+        about: "recorded scenarios on three backends, then a running Kafka",
         run: compare_with_kafka,
     },
     Step { name: "fuzz", about: "the fuzz targets compile", run: |_| fuzz::compile() },

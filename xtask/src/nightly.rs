@@ -7,7 +7,6 @@ use std::process::Command;
 use std::time::Instant;
 
 use cargo_metadata::Message;
-use clap::builder::PossibleValuesParser;
 
 use crate::conformance::Selection;
 use crate::workspace::{LIBRARIES, Workspace};
@@ -22,7 +21,7 @@ pub(crate) struct Args {
     list: bool,
     /// Run only these parts, separated by commas
     #[arg(long, value_name = "PARTS", value_delimiter = ',')]
-    #[arg(value_parser = PossibleValuesParser::new(PARTS.iter().map(|part| part.name)))]
+    #[arg(value_parser = conformance::part_parser(PARTS.iter().map(|part| part.name)))]
     only: Vec<String>,
     /// Run this share of the random cases, feature sets, mutants, keys and fuzzing time. Below 100, benchmarks only verify
     /// their results
@@ -46,7 +45,7 @@ pub(crate) struct Args {
     /// scale: number of partitions and of segments
     #[arg(long, default_value_t = 10_000)]
     scale: u64,
-    /// stories: number of random stories
+    /// scenarios: number of random scenarios
     #[arg(long, default_value_t = 1000)]
     random: u64,
     /// doctor: number of damaged nodes
@@ -133,9 +132,9 @@ const PARTS: &[Part] = &[
         run: scale,
     },
     Part {
-        name: "stories",
-        about: "recorded stories on every backend; random stories against Kafka",
-        run: stories,
+        name: "scenarios",
+        about: "recorded scenarios on every backend; random scenarios against Kafka",
+        run: scenarios,
     },
     Part { name: "lines", about: "a broker serves large partitions written by kseg", run: lines },
     Part { name: "damage", about: "verify and repair with 100 seeds; every case on a broker", run: damage },
@@ -292,7 +291,7 @@ fn scale(options: &Options) -> Outcome {
         .and(selected("archive", "it", &["small_disk::"], &[("KSEG_ARCHIVE_MIB", "2048".into())]))
 }
 
-fn stories(options: &Options) -> Outcome {
+fn scenarios(options: &Options) -> Outcome {
     conformance::golden_over_backends(true)?;
     let random = options.share(options.args.random);
     conformance::compare(&Selection { random, seed: options.seed, ..Selection::default() })

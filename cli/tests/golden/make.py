@@ -87,15 +87,15 @@ def put(case, files):
             f.write(data)
 
 
-def get(story, name):
-    folder = os.path.join(GOLDEN, story)
+def get(scenario, name):
+    folder = os.path.join(GOLDEN, scenario)
     (part,) = [d for d in os.listdir(folder) if os.path.isdir(os.path.join(folder, d))]
     with open(os.path.join(folder, part, name), "rb") as f:
         return f.read()
 
 
-def whole(story, bases):
-    return {f"{b:020}.{kind}": get(story, f"{b:020}.{kind}") for b in bases for kind in ("log", "index", "timeindex")}
+def whole(scenario, bases):
+    return {f"{b:020}.{kind}": get(scenario, f"{b:020}.{kind}") for b in bases for kind in ("log", "index", "timeindex")}
 
 
 def run(case, name, *args):
@@ -120,23 +120,23 @@ def every(case):
     return ",".join(sorted(n for n in os.listdir(os.path.join(HERE, case)) if n.split(".")[-1] in ("log", "index", "timeindex")))
 
 
-def others(story, bases):
+def others(scenario, bases):
     """What else a partition has, where it has transactions; the tool is not asked about it."""
     names = [f"{b:020}.{kind}" for b in bases for kind in ("txnindex", "snapshot")] + ["leader-epoch-checkpoint"]
-    return {n: get(story, n) for n in names if story == "transactions" and n != f"{Z}.snapshot"}
+    return {n: get(scenario, n) for n in names if scenario == "transactions" and n != f"{Z}.snapshot"}
 
 
 def golden():
-    stories = {}
-    for story in ("codec-none", "codec-gzip", "codec-snappy", "codec-lz4", "codec-zstd", "legacy-v0", "legacy-v1", "transactions",
+    scenarios = {}
+    for scenario in ("codec-none", "codec-gzip", "codec-snappy", "codec-lz4", "codec-zstd", "legacy-v0", "legacy-v1", "transactions",
                   "idempotence", "clean-transactions", "clean-plain", "timestamps", "timestamps-none", "sparse", "roll-offsets"):
-        folder = os.path.join(GOLDEN, story)
+        folder = os.path.join(GOLDEN, scenario)
         (part,) = [d for d in os.listdir(folder) if os.path.isdir(os.path.join(folder, d))]
         bases = sorted(int(n[:20]) for n in os.listdir(os.path.join(folder, part)) if n.endswith(".log"))
-        stories[story] = [b for b in bases if len(get(story, f"{b:020}.log"))][:1 if story.startswith("codec") else 2]
-    for story, bases in stories.items():
-        put(story, whole(story, bases) | others(story, bases))
-        run(story, "print", "--files", every(story), "--print-data-log")
+        scenarios[scenario] = [b for b in bases if len(get(scenario, f"{b:020}.log"))][:1 if scenario.startswith("codec") else 2]
+    for scenario, bases in scenarios.items():
+        put(scenario, whole(scenario, bases) | others(scenario, bases))
+        run(scenario, "print", "--files", every(scenario), "--print-data-log")
     run("codec-none", "batches", "--files", every("codec-none"))
     run("codec-lz4", "deep", "--files", logs("codec-lz4"), "--deep-iteration")
     run("codec-lz4", "bare", "--files", logs("codec-lz4"), "--print-data-log", "--skip-record-metadata")

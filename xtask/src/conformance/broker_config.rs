@@ -211,14 +211,14 @@ fn snapshots(log: &Path) -> Result<Vec<PathBuf>, String> {
 mod tests {
     use kseg_format::{MetaProperties, PartitionMetadata};
 
-    use super::super::{broker_folders, story};
+    use super::super::{broker_folders, scenario};
     use super::*;
 
     #[test]
     fn recorded_metadata_logs_have_every_topic_and_its_configuration() {
         for name in broker_folders::ALL {
             let unpacked =
-                shell::unpack(&story::harness().join(format!("golden-broker/{name}.tar.gz"))).unwrap();
+                shell::unpack(&scenario::harness().join(format!("golden-broker/{name}.tar.gz"))).unwrap();
             let root = unpacked.path().join(name);
             let metadata = read_metadata(&root.join("meta")).unwrap();
             assert_eq!(read_metadata(&root.join(METADATA_LOG)).unwrap(), metadata);

@@ -13,7 +13,7 @@ use kseg_format::{AbortedTransaction, BatchHeader, Batches, Offset, Record, Time
 use kseg_log::{Isolation, Log, LogDir, LogDirOptions, TimestampQuery, TopicPartition};
 use serde_json::{Value, json};
 
-use super::story;
+use super::scenario;
 use crate::replay::Storage;
 use crate::shell;
 
@@ -22,7 +22,7 @@ pub(crate) const ALL: [&str; 2] = ["clean", "killed"];
 
 /// Opens a copy of one directory and returns the differences from the consumer's results.
 pub(crate) fn check(name: &str) -> Result<Vec<String>, String> {
-    let golden = story::harness().join("golden-broker");
+    let golden = scenario::harness().join("golden-broker");
     let expected = golden.join(format!("{name}.expected.json.gz"));
     let expected: Value =
         serde_json::from_slice(&unpacked(&expected)?).map_err(|e| format!("{}: {e}", expected.display()))?;

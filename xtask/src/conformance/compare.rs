@@ -18,7 +18,7 @@ pub(crate) enum View {
     WithoutProducers,
 }
 
-/// The comparison rules for one story. Row numbers refer to `kafka/differences.md`.
+/// The comparison rules for one scenario. Row numbers refer to `kafka/differences.md`.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Rules {
     pub(crate) view: View,
@@ -105,7 +105,7 @@ fn text(value: Option<&Value>) -> &str {
 fn seen(op: &str, ok: &Value, rules: Rules, open: bool) -> Value {
     let mut ok = ok.clone();
     if let Some(fields) = ok.as_object_mut() {
-        // `Story::play` compares these bytes when it builds the batch.
+        // `Scenario::play` compares these bytes when it builds the batch.
         fields.remove("given");
         if rules.view == View::WithoutProducers {
             for name in ["producers", "firstUnstable", "lastStable", "aborted"] {

@@ -1,6 +1,6 @@
-//! The stories that must match Kafka, and the exceptions that `kafka/differences.md` allows.
+//! The scenarios that must match Kafka, and the exceptions that `kafka/differences.md` allows.
 //!
-//! An unlisted story still runs. If it matches, the output suggests adding it.
+//! An unlisted scenario still runs. If it matches, the output suggests adding it.
 
 use super::compare::View;
 
@@ -15,7 +15,7 @@ pub(crate) const JVM_ARTIFACTS: &[&str] = &[
     "SnappyError",
 ];
 
-/// Stories whose responses and files must all match Kafka's.
+/// Scenarios whose responses and files must all match Kafka's.
 pub(crate) const REQUIRED: &[&str] = &[
     "aborted-bound",
     "append-empty",
@@ -82,32 +82,32 @@ pub(crate) const REQUIRED: &[&str] = &[
     "verification",
 ];
 
-/// Stories that must match except for producer state. After a crash, Kafka replays the last segment from its
+/// Scenarios that must match except for producer state. After a crash, Kafka replays the last segment from its
 /// snapshot, which stores one batch per producer. After a clean shutdown, kseg replays it from the previous
 /// snapshot.
 pub(crate) const REQUIRED_WITHOUT_PRODUCERS: &[&str] = &["recover-clean-torn-tail"];
 
-/// Stories that need an unsupported operation. They do not run, but their recorded directories are opened.
+/// Scenarios that need an unsupported operation. They do not run, but their recorded directories are opened.
 pub(crate) const NOT_RUN: &[&str] = &[];
 
-/// Returns how much of a story must match, or `None` if it is unlisted.
-pub(crate) fn required(story: &str) -> Option<View> {
-    if REQUIRED.contains(&story) {
+/// Returns how much of a scenario must match, or `None` if it is unlisted.
+pub(crate) fn required(scenario: &str) -> Option<View> {
+    if REQUIRED.contains(&scenario) {
         Some(View::Whole)
-    } else if REQUIRED_WITHOUT_PRODUCERS.contains(&story) {
+    } else if REQUIRED_WITHOUT_PRODUCERS.contains(&scenario) {
         Some(View::WithoutProducers)
     } else {
         None
     }
 }
 
-/// A story that must produce another story's responses after its last `damage` operation.
+/// A scenario that must produce another scenario's responses after its last `damage` operation.
 #[derive(Debug)]
 pub(crate) struct Substitution {
     /// The row of `kafka/differences.md`.
     pub(crate) row: u32,
-    pub(crate) story: &'static str,
-    /// The story that provides the expected responses.
+    pub(crate) scenario: &'static str,
+    /// The scenario that provides the expected responses.
     pub(crate) answers_of: &'static str,
     /// The expected recovery point in `open` and `state`, which differs after a clean shutdown.
     pub(crate) recovery_point: i64,
@@ -117,45 +117,45 @@ pub(crate) struct Substitution {
 pub(crate) const SUBSTITUTIONS: &[Substitution] = &[
     Substitution {
         row: 1,
-        story: "recover-clean-zero-tail",
+        scenario: "recover-clean-zero-tail",
         answers_of: "recover-crash-zero-tail",
         recovery_point: 18,
     },
     Substitution {
         row: 2,
-        story: "recover-clean-torn-tail",
+        scenario: "recover-clean-torn-tail",
         answers_of: "recover-crash-torn-tail",
         recovery_point: 16,
     },
     Substitution {
         row: 4,
-        story: "recover-clean-garbage-index",
+        scenario: "recover-clean-garbage-index",
         answers_of: "recover-crash-garbage-index",
         recovery_point: 18,
     },
     Substitution {
         row: 4,
-        story: "recover-clean-garbage-timeindex",
+        scenario: "recover-clean-garbage-timeindex",
         answers_of: "recover-crash-garbage-timeindex",
         recovery_point: 18,
     },
     Substitution {
         row: 4,
-        story: "recover-clean-short-index",
+        scenario: "recover-clean-short-index",
         answers_of: "recover-crash-short-index",
         recovery_point: 18,
     },
 ];
 
-/// Row 3: stories in which Kafka deletes the segments after the damage, and kseg saves them as `.cut` files.
+/// Row 3: scenarios in which Kafka deletes the segments after the damage, and kseg saves them as `.cut` files.
 pub(crate) const CUT_FILES: &[&str] = &["recover-crash-flipped-byte", "recover-crash-flipped-early"];
 
-/// Row 15: stories in which Kafka leaves stale entries in the index of an open or abandoned log. The same
-/// exception applies to all random stories.
+/// Row 15: scenarios in which Kafka leaves stale entries in the index of an open or abandoned log. The same
+/// exception applies to all random scenarios.
 pub(crate) const STALE_INDEX_BYTES: &[&str] = &["truncate"];
 
-/// Stories in which Kafka's lookups have side effects: a watermark is in an offset gap (row 6), or a
-/// committed read ends at an index entry (row 32). The same exception applies to all random stories.
+/// Scenarios in which Kafka's lookups have side effects: a watermark is in an offset gap (row 6), or a
+/// committed read ends at an index entry (row 32). The same exception applies to all random scenarios.
 pub(crate) const LOOKUPS: &[&str] = &["aborted-bound", "marks-in-gaps"];
 
 #[cfg(test)]
@@ -163,22 +163,22 @@ mod tests {
     use super::{
         CUT_FILES, LOOKUPS, NOT_RUN, REQUIRED, REQUIRED_WITHOUT_PRODUCERS, STALE_INDEX_BYTES, SUBSTITUTIONS,
     };
-    use crate::conformance::story;
+    use crate::conformance::scenario;
 
     #[test]
-    fn every_story_that_is_named_exists() {
+    fn every_scenario_that_is_named_exists() {
         let lists = [REQUIRED, REQUIRED_WITHOUT_PRODUCERS, CUT_FILES, LOOKUPS, NOT_RUN, STALE_INDEX_BYTES];
         let named = lists.into_iter().flatten().copied();
-        let substitution = SUBSTITUTIONS.iter().flat_map(|i| [i.story, i.answers_of]);
-        let there = story::names().unwrap();
+        let substitution = SUBSTITUTIONS.iter().flat_map(|i| [i.scenario, i.answers_of]);
+        let there = scenario::names().unwrap();
         for name in named.chain(substitution) {
-            assert!(there.iter().any(|n| n == name), "unknown story {name}");
+            assert!(there.iter().any(|n| n == name), "unknown scenario {name}");
         }
     }
 
     #[test]
     fn every_referenced_row_exists() {
-        let table = std::fs::read_to_string(story::harness().join("differences.md")).unwrap();
+        let table = std::fs::read_to_string(scenario::harness().join("differences.md")).unwrap();
         for row in SUBSTITUTIONS.iter().map(|i| i.row).chain([3, 6, 15, 16, 29, 30, 32]) {
             assert!(table.contains(&format!("\n| {row} | ")), "no row {row}");
         }

@@ -13,7 +13,7 @@ use super::differences::REQUIRED;
 use super::folders::copy_dir;
 use super::golden::{partitions, temp_dir};
 use super::oracle::Oracle;
-use super::story::{self, Story};
+use super::scenario::{self, Scenario};
 use crate::{Outcome, shell, workspace};
 
 /// The option sets to compare.
@@ -46,28 +46,28 @@ const ERROR_PATTERNS: &[&str] = &[
     "Snapshot ",
 ];
 
-/// The prefix of stories with deliberately damaged files, at which the tool would stop.
+/// The prefix of scenarios with deliberately damaged files, at which the tool would stop.
 const DAMAGED: &str = "recover-";
 
-/// An old snapshot that its story overwrites with garbage. Kafka also leaves it in place after a clean shutdown.
+/// An old snapshot that its scenario overwrites with garbage. Kafka also leaves it in place after a clean shutdown.
 const GARBAGE_SNAPSHOT: &str = "recover-clean-garbage-snapshot/r-0/00000000000000000012.snapshot";
 
-/// Runs both tools on the files of the stories and reports all differences.
+/// Runs both tools on the files of the scenarios and reports all differences.
 pub(crate) fn run() -> Outcome {
     let kseg = build_kseg()?;
     let folder = temp_dir()?;
     let ours = folder.path().join("kseg");
     for name in REQUIRED {
-        let story = Story::load(name)?;
+        let scenario = Scenario::load(name)?;
         let place = ours.join(name);
         fs::create_dir_all(&place).map_err(|e| format!("{}: {e}", place.display()))?;
-        // The story comparison reports differences in the responses.
-        story.play(&place, &story.expected(story.golden_answers()?)?, View::Whole)?;
+        // The scenario comparison reports differences in the responses.
+        scenario.play(&place, &scenario.expected(scenario.golden_answers()?)?, View::Whole)?;
     }
     // Use copies, because the tool may modify its input.
     let theirs = folder.path().join("kafka");
-    for name in story::names()?.iter().filter(|n| !n.starts_with(DAMAGED)) {
-        for partition in partitions(&story::harness().join("golden").join(name))? {
+    for name in scenario::names()?.iter().filter(|n| !n.starts_with(DAMAGED)) {
+        for partition in partitions(&scenario::harness().join("golden").join(name))? {
             copy_dir(&partition, &theirs.join(name).join(partition.file_name().unwrap_or_default()))?;
         }
     }
@@ -94,11 +94,11 @@ pub(crate) fn build_kseg() -> Result<PathBuf, String> {
     Ok(workspace::load()?.target.join("debug/kseg"))
 }
 
-/// Lists the files to dump in a directory of stories.
+/// Lists the files to dump in a directory of scenarios.
 fn files(place: &Path) -> Result<Vec<String>, String> {
     let mut out = Vec::new();
-    for story in partitions(place)? {
-        for partition in partitions(&story)? {
+    for scenario in partitions(place)? {
+        for partition in partitions(&scenario)? {
             out.extend(known_files(&partition)?);
         }
     }
@@ -176,7 +176,7 @@ impl Tools {
         let brokers = broker_folders::ALL
             .iter()
             .map(|name| {
-                Ok((shell::unpack(&story::harness().join(format!("golden-broker/{name}.tar.gz")))?, name))
+                Ok((shell::unpack(&scenario::harness().join(format!("golden-broker/{name}.tar.gz")))?, name))
             })
             .collect::<Result<Vec<_>, String>>()?;
         for (partition, decoder) in DECODERS {

@@ -7,13 +7,13 @@ use std::path::Path;
 use serde_json::{Value, json};
 
 use super::golden::{partitions, temp_dir};
-use super::story;
+use super::scenario;
 use crate::replay::{self, Replay};
 
-/// Checks the recorded partitions of one story and returns the differences.
+/// Checks the recorded partitions of one scenario and returns the differences.
 pub(crate) fn open(name: &str) -> Result<Vec<String>, String> {
     let mut found = Vec::new();
-    for partition in partitions(&story::harness().join("golden").join(name))? {
+    for partition in partitions(&scenario::harness().join("golden").join(name))? {
         for clean in [true, false] {
             let how = if clean { "clean" } else { "crashed" };
             for wrong in read(&partition, clean)? {

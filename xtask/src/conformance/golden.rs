@@ -8,16 +8,16 @@ use serde_json::Value;
 use super::compare::{self, View};
 use super::differences::{NOT_RUN, required};
 use super::folders;
-use super::story::{self, Story};
+use super::scenario::{self, Scenario};
 
-/// The result of one story.
+/// The result of one scenario.
 #[derive(Debug)]
 pub(crate) struct Verdict {
-    /// How much of the story must match, or `None` if it is unlisted.
+    /// How much of the scenario must match, or `None` if it is unlisted.
     pub(crate) required: Option<View>,
     /// The differences under the widest view.
     pub(crate) found: Vec<String>,
-    /// The widest view under which the story matches.
+    /// The widest view under which the scenario matches.
     pub(crate) agrees: Option<View>,
 }
 
@@ -27,28 +27,28 @@ impl Verdict {
     }
 }
 
-/// Replays one story against Kafka's recorded responses.
+/// Replays one scenario against Kafka's recorded responses.
 ///
 /// # Errors
 /// The recorded data is incomplete, or a temporary directory cannot be created.
-pub(crate) fn story(name: &str) -> Result<Verdict, String> {
-    let story = Story::load(name)?;
-    let kafka = story.golden_answers()?;
-    let expected = story.expected(kafka)?;
-    verdict(&story, &expected, &story.expected_folders())
+pub(crate) fn scenario(name: &str) -> Result<Verdict, String> {
+    let scenario = Scenario::load(name)?;
+    let kafka = scenario.golden_answers()?;
+    let expected = scenario.expected(kafka)?;
+    verdict(&scenario, &expected, &scenario.expected_folders())
 }
 
-/// Replays a story under each permitted view, widest first, until it matches.
+/// Replays a scenario under each permitted view, widest first, until it matches.
 ///
 /// # Errors
-/// As for [`story()`].
-pub(crate) fn verdict(story: &Story, expected: &[Value], left: &Path) -> Result<Verdict, String> {
-    let required = required(&story.name);
+/// As for [`scenario()`].
+pub(crate) fn verdict(scenario: &Scenario, expected: &[Value], left: &Path) -> Result<Verdict, String> {
+    let required = required(&scenario.name);
     let views: &[View] =
         if required == Some(View::Whole) { &[View::Whole] } else { &[View::Whole, View::WithoutProducers] };
     let mut widest = None;
     for view in views {
-        let found = differences(story, expected, left, *view)?;
+        let found = differences(scenario, expected, left, *view)?;
         if found.is_empty() {
             return Ok(Verdict { required, found: widest.unwrap_or_default(), agrees: Some(*view) });
         }
@@ -57,34 +57,35 @@ pub(crate) fn verdict(story: &Story, expected: &[Value], left: &Path) -> Result<
     Ok(Verdict { required, found: widest.unwrap_or_default(), agrees: None })
 }
 
-/// Replays a story under one view and returns the differences in its responses and files.
+/// Replays a scenario under one view and returns the differences in its responses and files.
 ///
 /// # Errors
-/// As for [`story()`].
+/// As for [`scenario()`].
 pub(super) fn differences(
-    story: &Story,
+    scenario: &Scenario,
     expected: &[Value],
     left: &Path,
     view: View,
 ) -> Result<Vec<String>, String> {
     let folder = temp_dir()?;
-    let mut found = story.play(folder.path(), expected, view)?;
-    found.extend(left_folders(story, left, folder.path(), view)?);
+    let mut found = scenario.play(folder.path(), expected, view)?;
+    found.extend(left_folders(scenario, left, folder.path(), view)?);
     Ok(found)
 }
 
 /// Compares the partition folders that two runs have left.
-fn left_folders(story: &Story, kafka: &Path, kseg: &Path, view: View) -> Result<Vec<String>, String> {
+fn left_folders(scenario: &Scenario, kafka: &Path, kseg: &Path, view: View) -> Result<Vec<String>, String> {
     let mut found = Vec::new();
     for partition in partitions(kafka)? {
         let Some(name) = partition.file_name() else { continue };
         let ours = kseg.join(name);
         if !ours.is_dir() {
-            found.push(format!("{}: no folder {}", story.name, name.to_string_lossy()));
+            found.push(format!("{}: no folder {}", scenario.name, name.to_string_lossy()));
             continue;
         }
-        let differ = compare::folders(&partition, &ours, story.rules(view))?;
-        found.extend(differ.into_iter().map(|d| format!("{}: {}/{d}", story.name, name.to_string_lossy())));
+        let differ = compare::folders(&partition, &ours, scenario.rules(view))?;
+        found
+            .extend(differ.into_iter().map(|d| format!("{}: {}/{d}", scenario.name, name.to_string_lossy())));
     }
     Ok(found)
 }
@@ -111,14 +112,14 @@ pub(crate) fn temp_dir() -> Result<tempfile::TempDir, String> {
         .map_err(|e| format!("temporary folder: {e}"))
 }
 
-/// Runs every story, or only the named one, and opens its recorded directories. Prints one line per story.
+/// Runs every scenario, or only the named one, and opens its recorded directories. Prints one line per scenario.
 ///
 /// # Errors
-/// A required story or a recorded directory does not match.
+/// A required scenario or a recorded directory does not match.
 pub(crate) fn run(only: Option<&str>) -> Result<(), String> {
-    let names: Vec<String> = story::names()?.into_iter().filter(|n| only.is_none_or(|o| o == n)).collect();
+    let names: Vec<String> = scenario::names()?.into_iter().filter(|n| only.is_none_or(|o| o == n)).collect();
     if names.is_empty() {
-        return Err(format!("unknown story {}", only.unwrap_or_default()));
+        return Err(format!("unknown scenario {}", only.unwrap_or_default()));
     }
     let mut failed = Vec::new();
     let mut required = 0;
@@ -126,9 +127,9 @@ pub(crate) fn run(only: Option<&str>) -> Result<(), String> {
         if NOT_RUN.contains(&name.as_str()) {
             println!("golden {name:<34} not run: needs an unsupported operation");
         } else {
-            let verdict = story(name)?;
+            let verdict = scenario(name)?;
             required += u32::from(verdict.required.is_some());
-            println!("golden {name:<34} {}{}", summary(&verdict), story::substitution_note(name));
+            println!("golden {name:<34} {}{}", summary(&verdict), scenario::substitution_note(name));
             if verdict.failed() {
                 failed.extend(verdict.found.clone());
             } else if only.is_some() {
@@ -138,7 +139,7 @@ pub(crate) fn run(only: Option<&str>) -> Result<(), String> {
         failed.extend(folders::open(name)?);
     }
     println!(
-        "golden: {required} of {} stories required to match, {} folders opened",
+        "golden: {required} of {} scenarios required to match, {} folders opened",
         names.len(),
         names.len()
     );
@@ -166,15 +167,15 @@ pub(crate) fn summary(verdict: &Verdict) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::story;
+    use super::scenario;
     use crate::conformance::differences::{REQUIRED, REQUIRED_WITHOUT_PRODUCERS};
-    use crate::conformance::{folders, story as stories};
+    use crate::conformance::{folders, scenario as scenarios};
 
     #[test]
-    fn required_stories_match_kafka() {
+    fn required_scenarios_match_kafka() {
         let mut found = Vec::new();
         for name in REQUIRED.iter().chain(REQUIRED_WITHOUT_PRODUCERS) {
-            let verdict = story(name).unwrap();
+            let verdict = scenario(name).unwrap();
             if verdict.failed() {
                 found.extend(verdict.found);
             }
@@ -183,9 +184,9 @@ mod tests {
     }
 
     #[test]
-    fn golden_folders_of_all_stories_open_and_read() {
+    fn golden_folders_of_all_scenarios_open_and_read() {
         let mut found = Vec::new();
-        for name in stories::names().unwrap() {
+        for name in scenarios::names().unwrap() {
             found.extend(folders::open(&name).unwrap());
         }
         assert!(found.is_empty(), "{}", found.join("\n"));

@@ -9,22 +9,22 @@ use serde_json::Value;
 use super::differences::NOT_RUN;
 use super::golden::{Verdict, summary, temp_dir, verdict};
 use super::oracle::{Oracle, kafka};
-use super::story::{self, Story};
+use super::scenario::{self, Scenario};
 use super::{
     Selection, broker, broker_archive, broker_doctor, broker_repair, broker_store, broker_tiered, dump,
     random,
 };
 use crate::{Outcome, shell};
 
-/// The number of concurrent stories. One can run while the other waits for Kafka.
+/// The number of concurrent scenarios. One can run while the other waits for Kafka.
 const JOBS: usize = 2;
 
-/// The number of random stories per `same-folder` comparison.
-const STORIES_PER_FOLDER: u64 = 8;
+/// The number of random scenarios per `same-folder` comparison.
+const SCENARIOS_PER_FOLDER: u64 = 8;
 
 /// The values of `--part`.
 pub(crate) const PARTS: &[&str] = &[
-    "stories",
+    "scenarios",
     "random",
     "same-folder",
     "dump-tool",
@@ -38,18 +38,18 @@ pub(crate) const PARTS: &[&str] = &[
 
 /// Runs the selected live checks and reports all differences.
 pub(crate) fn run(selection: &Selection) -> Outcome {
-    let only = selection.story.as_deref();
+    let only = selection.scenario.as_deref();
     // The tiered check starts a broker three times, which is too slow for every run.
     let wanted = |part: &str| selection.part.as_deref().map_or(part != "tiered", |p| p == part);
     println!("live: {}", shell::output(&mut kafka(["build"]))?.trim());
     let mut failed = Vec::new();
-    let names: Vec<String> = story::names()?
+    let names: Vec<String> = scenario::names()?
         .into_iter()
-        .filter(|n| wanted("stories") && only.is_none_or(|o| o == n) && !NOT_RUN.contains(&n.as_str()))
+        .filter(|n| wanted("scenarios") && only.is_none_or(|o| o == n) && !NOT_RUN.contains(&n.as_str()))
         .collect();
     for (name, verdict) in names.iter().zip(parallel_map(&names, |name| replay_on_both(name))) {
         let verdict = verdict?;
-        println!("live   {name:<34} {}{}", summary(&verdict), story::substitution_note(name));
+        println!("live   {name:<34} {}{}", summary(&verdict), scenario::substitution_note(name));
         if verdict.failed() {
             failed.extend(verdict.found);
         } else if only.is_some() {
@@ -64,7 +64,7 @@ pub(crate) fn run(selection: &Selection) -> Outcome {
             steps: random::STEPS,
             jobs: JOBS,
         };
-        let folders = random::Seeds { count: selection.random.div_ceil(STORIES_PER_FOLDER), ..seeds };
+        let folders = random::Seeds { count: selection.random.div_ceil(SCENARIOS_PER_FOLDER), ..seeds };
         let parts: [Part<'_>; 9] = [
             ("random", &|| random::run(&seeds)),
             ("same-folder", &|| random::run_same_folder(&folders)),
@@ -110,19 +110,19 @@ fn parallel_map<T: Sync, R: Send>(of: &[T], work: impl Fn(&T) -> R + Sync) -> Ve
     done.into_iter().map(|(_, result)| result).collect()
 }
 
-/// Replays a story on Kafka and then on kseg, in separate directories.
+/// Replays a scenario on Kafka and then on kseg, in separate directories.
 fn replay_on_both(name: &str) -> Result<Verdict, String> {
-    let story = Story::load(name)?;
+    let scenario = Scenario::load(name)?;
     let folder = temp_dir()?;
     let place = folder.path().to_string_lossy().into_owned();
     let mut oracle = Oracle::start(&["replay"])?;
     let mut answers: Vec<Value> = Vec::new();
-    for line in &story.lines {
+    for line in &scenario.lines {
         answers.push(oracle.ask(&line.replace("$DIR", &place))?);
     }
     drop(oracle);
-    let expected = story.expected(answers)?;
-    let own = story.expected_folders() == story.golden();
-    let left = if own { folder.path().to_path_buf() } else { story.expected_folders() };
-    verdict(&story, &expected, &left)
+    let expected = scenario.expected(answers)?;
+    let own = scenario.expected_folders() == scenario.golden();
+    let left = if own { folder.path().to_path_buf() } else { scenario.expected_folders() };
+    verdict(&scenario, &expected, &left)
 }

@@ -1,6 +1,6 @@
 //! `cargo xtask conformance`: compares kseg with Apache Kafka.
 //!
-//! A *story* is a test scenario: a sequence of replay operations. `golden` checks stories against the
+//! A *scenario* is a sequence of replay operations. `golden` checks scenarios against the
 //! recordings in `kafka/`, and also runs in `cargo test`. `live` needs Java and uses Kafka's log classes, its
 //! dump tool and a broker. `differences` lists the deliberate exceptions.
 
@@ -24,30 +24,31 @@ mod live;
 mod node_changes;
 mod oracle;
 pub(crate) mod random;
-mod story;
+mod scenario;
 
 pub(crate) use oracle::Oracle;
 
+use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use kseg_io_backends::BackendSpec;
 
 use crate::{Outcome, shell};
 
 #[derive(clap::Args)]
 pub(crate) struct Args {
-    /// Run only this story (a test scenario in xtask/kafka/stories)
-    #[arg(long)]
-    story: Option<String>,
-    /// Number of random stories
+    /// Run only this scenario from xtask/kafka/scenarios
+    #[arg(long, alias = "story")]
+    scenario: Option<String>,
+    /// Number of random scenarios
     #[arg(long, default_value_t = RANDOM)]
     random: u64,
-    /// Seed of the first random story or doctor case, and of the damage to repair
+    /// Seed of the first random scenario or doctor case, and of the damage to repair
     #[arg(long, default_value_t = SEED)]
     seed: u64,
     /// Number of damaged nodes in the doctor check
     #[arg(long, default_value_t = CASES)]
     cases: u64,
     /// Run one live check. `tiered` runs only if named
-    #[arg(long, value_parser = clap::builder::PossibleValuesParser::new(live::PARTS))]
+    #[arg(long, value_parser = part_parser(live::PARTS.iter().copied()))]
     part: Option<String>,
     /// Lines per partition in the broker check, taken from /usr/share/doc (default: only text from this workspace)
     #[arg(long)]
@@ -63,7 +64,15 @@ pub(crate) struct Args {
     only_live: bool,
 }
 
-/// The default number of random stories.
+/// Returns a parser for the name of a part. It also accepts `stories`, the former name of `scenarios`.
+pub(crate) fn part_parser(
+    names: impl Iterator<Item = &'static str>,
+) -> impl TypedValueParser<Value = String> {
+    PossibleValuesParser::new(names.map(PossibleValue::new).chain([PossibleValue::new("stories").hide(true)]))
+        .map(|name| if name == "stories" { "scenarios".to_owned() } else { name })
+}
+
+/// The default number of random scenarios.
 const RANDOM: u64 = 100;
 const SEED: u64 = 1;
 /// The default number of damaged nodes in the doctor check.
@@ -72,13 +81,13 @@ const CASES: u64 = 8;
 /// The checks to run.
 #[derive(Debug)]
 pub(crate) struct Selection {
-    /// Run only this story.
-    pub(crate) story: Option<String>,
+    /// Run only this scenario.
+    pub(crate) scenario: Option<String>,
     /// Compare with the recordings.
     pub(crate) golden: bool,
     /// Compare with a running Kafka.
     pub(crate) live: bool,
-    /// The number of random stories, starting at `seed`.
+    /// The number of random scenarios, starting at `seed`.
     pub(crate) random: u64,
     pub(crate) seed: u64,
     /// The number of damaged nodes in the doctor check, starting at `seed`.
@@ -92,7 +101,7 @@ pub(crate) struct Selection {
 impl Default for Selection {
     fn default() -> Selection {
         Selection {
-            story: None,
+            scenario: None,
             golden: true,
             live: true,
             random: RANDOM,
@@ -105,17 +114,17 @@ impl Default for Selection {
 }
 
 pub(crate) fn run(args: Args) -> Outcome {
-    let Args { story, random, seed, cases, part, lines, backend, skip_live, only_live } = args;
+    let Args { scenario, random, seed, cases, part, lines, backend, skip_live, only_live } = args;
     crate::replay::select_backend(backend)?;
-    compare(&Selection { story, golden: !only_live, live: !skip_live, random, seed, cases, part, lines })
+    compare(&Selection { scenario, golden: !only_live, live: !skip_live, random, seed, cases, part, lines })
 }
 
-/// Additional backends for the recorded stories. The ones that CI uses come first.
+/// Additional backends for the recorded scenarios. The ones that CI uses come first.
 const BACKENDS: &[&str] = &["uring+direct", "memory", "uring", "std+direct", "std+dontcache"];
 /// The number of [`BACKENDS`] that CI uses.
 const BACKENDS_OF_CI: usize = 2;
 
-/// Replays the recorded stories on all additional backends, or only on CI's, with one process per backend.
+/// Replays the recorded scenarios on all additional backends, or only on CI's, with one process per backend.
 /// Reports and skips unavailable backends.
 pub(crate) fn golden_over_backends(all: bool) -> Outcome {
     let folder = golden::temp_dir()?;
@@ -124,12 +133,12 @@ pub(crate) fn golden_over_backends(all: bool) -> Outcome {
         let spec: BackendSpec = name.parse().map_err(|e| format!("{name}: {e}"))?;
         match spec.open_in(folder.path()) {
             Ok(_) => {
-                let mut stories = std::process::Command::new(&this);
-                stories.args(["conformance", "--skip-live", "--backend", name]);
-                shell::run(&mut stories).map_err(|e| format!("backend {name}: {e}"))?;
+                let mut scenarios = std::process::Command::new(&this);
+                scenarios.args(["conformance", "--skip-live", "--backend", name]);
+                shell::run(&mut scenarios).map_err(|e| format!("backend {name}: {e}"))?;
             }
             Err(error) if error.unavailable().is_some() => {
-                println!("golden stories: skipped backend {name}: {error}");
+                println!("golden scenarios: skipped backend {name}: {error}");
             }
             Err(error) => return Err(format!("{name}: {error}")),
         }
@@ -144,8 +153,8 @@ pub(crate) fn golden_over_backends(all: bool) -> Outcome {
 pub(crate) fn compare(selection: &Selection) -> Outcome {
     let mut failed = Vec::new();
     if selection.golden {
-        failed.extend(golden::run(selection.story.as_deref()).err());
-        if selection.story.is_none() {
+        failed.extend(golden::run(selection.scenario.as_deref()).err());
+        if selection.scenario.is_none() {
             failed.extend(broker_folders::run().err());
         }
     }

@@ -6,7 +6,7 @@ use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 
 use serde_json::Value;
 
-use super::story;
+use super::scenario;
 use crate::shell;
 
 /// Returns a command that runs the script with `arguments`.
@@ -15,7 +15,7 @@ where
     I: IntoIterator,
     I::Item: AsRef<OsStr>,
 {
-    let mut command = shell::command(story::harness().join("kafka"));
+    let mut command = shell::command(scenario::harness().join("kafka"));
     command.args(arguments);
     // Most runs are short, so tune the JVM for startup time. Force UTF-8 output.
     command.env("KSEG_KAFKA_JVM", "-Xmx1g -XX:+UseSerialGC -XX:TieredStopAtLevel=1 -Dfile.encoding=UTF-8");

@@ -11,7 +11,7 @@ use serde_json::{Map, Value, json};
 
 use super::protocol::{Failure, base64, base64_or_null};
 
-/// The maximum decompressed size of a batch, far above what stories use.
+/// The maximum decompressed size of a batch, far above what scenarios use.
 pub(crate) const DECOMPRESSED_LIMIT: usize = 256 << 20;
 
 impl From<DecodeError> for Failure {

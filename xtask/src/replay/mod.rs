@@ -35,14 +35,14 @@ pub(crate) struct Args {
     /// I/O backend (default: std)
     #[arg(long)]
     backend: Option<kseg_io_backends::BackendSpec>,
-    /// Instead, compare random stories with a running Kafka. SEEDS is FIRST..END or one number. A failing story is
+    /// Instead, compare random scenarios with a running Kafka. SEEDS is FIRST..END or one number. A failing scenario is
     /// shrunk and saved under target/
     #[arg(long, value_name = "SEEDS")]
     random: Option<String>,
-    /// Steps per random story (default: 200)
+    /// Steps per random scenario (default: 200)
     #[arg(long, requires = "random")]
     steps: Option<u32>,
-    /// Random stories to run concurrently (default: 2)
+    /// Random scenarios to run concurrently (default: 2)
     #[arg(long, requires = "random")]
     jobs: Option<usize>,
 }

@@ -7,7 +7,7 @@ use kseg_io_backends::{Backend, BackendSpec, Cache, Engine, Kind, Namespace, Std
 
 use crate::Outcome;
 
-/// A read limit larger than any file in a story.
+/// A read limit larger than any file in a scenario.
 pub(super) const FILE_MAX: u64 = 1 << 31;
 
 static CHOSEN: OnceLock<BackendSpec> = OnceLock::new();

@@ -7,7 +7,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use kseg_log::{Clock, Scheduler, Task};
 
-/// The clock and scheduler shared by all logs in a story.
+/// The clock and scheduler shared by all logs in a scenario.
 ///
 /// A task without a delay runs before [`Scheduler::schedule`] returns. Other tasks run in [`Time::sleep`],
 /// ordered by due time and then by submission, with the clock set to their due time. A task outlives the log

@@ -1,8 +1,8 @@
-//! Generates compaction stories with transactions, tombstones, null keys, large and small offset maps,
+//! Generates compaction scenarios with transactions, tombstones, null keys, large and small offset maps,
 //! crashes and truncations.
 //!
 //! Batches are uncompressed, because compressed sizes depend on the library and affect positions and index
-//! entries. The stories also avoid these rows of `kafka/differences.md`:
+//! entries. The scenarios also avoid these rows of `kafka/differences.md`:
 //!
 //! - Row 6: watermarks are at the ends of batches that have not been cleaned.
 //! - Row 8: indexes are large enough for every round.
@@ -16,7 +16,7 @@ use serde_json::{Map, Value, json};
 use super::super::compare::View;
 use super::super::folders::copy_dir;
 use super::super::golden::temp_dir;
-use super::super::story::Story;
+use super::super::scenario::Scenario;
 use super::recorder::{Recorder, Rng};
 use crate::replay::base64;
 
@@ -35,7 +35,7 @@ struct Producer {
     open: bool,
 }
 
-/// The state of a story being generated.
+/// The state of a scenario being generated.
 struct Generator<'a> {
     recorder: Recorder<'a>,
     producers: [Producer; PRODUCERS],
@@ -53,8 +53,8 @@ struct Generator<'a> {
     written: u64,
 }
 
-/// Generates a story and returns it with Kafka's responses.
-pub(super) fn generate(recorder: Recorder<'_>, steps: u32) -> Result<(Story, Vec<Value>), String> {
+/// Generates a scenario and returns it with Kafka's responses.
+pub(super) fn generate(recorder: Recorder<'_>, steps: u32) -> Result<(Scenario, Vec<Value>), String> {
     let mut generator = Generator::begin(recorder);
     generator.open(true, 0)?;
     for _ in 0..steps {
@@ -78,17 +78,17 @@ pub(super) fn same_folder(
     }
     generator.send(json!({"op": "close"}))?;
     copy_dir(&place.join(FOLDER), &copy.path().join(FOLDER))?;
-    let begun = generator.recorder.story.lines.len();
+    let begun = generator.recorder.scenario.lines.len();
     generator.open(true, 1 << 40)?;
     generator.dirty = 0;
-    let (mut story, mut answers) = generator.end()?;
-    let lines = story.lines.len();
-    story.lines.drain(..begun);
-    Ok((lines, story.play(copy.path(), &answers.split_off(begun), View::Whole)?))
+    let (mut scenario, mut answers) = generator.end()?;
+    let lines = scenario.lines.len();
+    scenario.lines.drain(..begun);
+    Ok((lines, scenario.play(copy.path(), &answers.split_off(begun), View::Whole)?))
 }
 
 impl<'a> Generator<'a> {
-    /// Starts a story in an empty directory.
+    /// Starts a scenario in an empty directory.
     fn begin(mut recorder: Recorder<'a>) -> Generator<'a> {
         let mut producers = [Producer::default(); PRODUCERS];
         for producer in producers.iter_mut().skip(1) {
@@ -112,13 +112,13 @@ impl<'a> Generator<'a> {
     }
 
     /// Runs a final cleaning round and records the resulting files.
-    fn end(mut self) -> Result<(Story, Vec<Value>), String> {
+    fn end(mut self) -> Result<(Scenario, Vec<Value>), String> {
         self.clean()?;
         self.send(json!({"op": "aborted", "from": 0, "to": self.end}))?;
         self.send(json!({"op": "sleep", "ms": 60_000}))?;
         self.send(json!({"op": "close"}))?;
         self.send(json!({"op": "files"}))?;
-        Ok((self.recorder.story, self.recorder.answers))
+        Ok((self.recorder.scenario, self.recorder.answers))
     }
 }
 

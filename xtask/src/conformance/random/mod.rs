@@ -1,7 +1,7 @@
-//! Differential testing with random stories.
+//! Differential testing with random scenarios.
 //!
-//! A generator sends random operations to Kafka, choosing each from the responses so far. The resulting story
-//! is replayed on kseg. A failing story is shrunk and saved.
+//! A generator sends random operations to Kafka, choosing each from the responses so far. The resulting scenario
+//! is replayed on kseg. A failing scenario is shrunk and saved.
 
 mod compaction;
 mod recorder;
@@ -21,26 +21,26 @@ use serde_json::{Value, json};
 use super::compare::View;
 use super::golden::{self, temp_dir};
 use super::oracle::{Oracle, kafka};
-use super::story::Story;
+use super::scenario::Scenario;
 use crate::{Outcome, shell, workspace};
 use recorder::Recorder;
 
-/// The name prefix of random stories.
+/// The name prefix of random scenarios.
 pub(crate) const PREFIX: &str = "random-";
 
-/// The default number of steps per story.
+/// The default number of steps per scenario.
 pub(crate) const STEPS: u32 = 200;
 
-/// The time limit for shrinking one story.
+/// The time limit for shrinking one scenario.
 const SHRINK_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// The random stories to run.
+/// The random scenarios to run.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Seeds {
     pub(crate) first: u64,
     pub(crate) count: u64,
     pub(crate) steps: u32,
-    /// The number of concurrent stories, each with its own Kafka process.
+    /// The number of concurrent scenarios, each with its own Kafka process.
     pub(crate) jobs: usize,
 }
 
@@ -61,9 +61,9 @@ impl Seeds {
     }
 }
 
-/// Generates and replays one story per seed. Prints each failing seed and a summary.
+/// Generates and replays one scenario per seed. Prints each failing seed and a summary.
 pub(crate) fn run(seeds: &Seeds) -> Outcome {
-    each(seeds, "random stories", story)
+    each(seeds, "random scenarios", scenario)
 }
 
 /// Creates one log per seed with Kafka, and compares how Kafka and kseg clean it.
@@ -74,7 +74,7 @@ pub(crate) fn run_same_folder(seeds: &Seeds) -> Outcome {
 /// A function that runs one seed and returns the number of operations and the differences.
 type Work = fn(u64, u32, &mut Oracle) -> Result<(usize, Vec<String>), String>;
 
-fn each(seeds: &Seeds, what: &str, story: Work) -> Outcome {
+fn each(seeds: &Seeds, what: &str, scenario: Work) -> Outcome {
     shell::output(&mut kafka(["build"]))?;
     let (next, lines) = (AtomicUsize::new(0), AtomicUsize::new(0));
     let failed: Mutex<Vec<String>> = Mutex::new(Vec::new());
@@ -88,7 +88,7 @@ fn each(seeds: &Seeds, what: &str, story: Work) -> Outcome {
             }
             let seed = seeds.first + n;
             let (made, found) =
-                story(seed, seeds.steps, &mut oracle).map_err(|e| format!("seed {seed}: {e}"))?;
+                scenario(seed, seeds.steps, &mut oracle).map_err(|e| format!("seed {seed}: {e}"))?;
             lines.fetch_add(made, Ordering::Relaxed);
             if !found.is_empty() {
                 println!("live   {PREFIX}{seed:<27} DIFFERS");
@@ -112,23 +112,23 @@ fn each(seeds: &Seeds, what: &str, story: Work) -> Outcome {
     if failed.is_empty() { Ok(()) } else { Err(failed.join("\n  ")) }
 }
 
-/// Generates and replays the story of `seed`.
-fn story(seed: u64, steps: u32, oracle: &mut Oracle) -> Result<(usize, Vec<String>), String> {
+/// Generates and replays the scenario of `seed`.
+fn scenario(seed: u64, steps: u32, oracle: &mut Oracle) -> Result<(usize, Vec<String>), String> {
     let folder = temp_dir()?;
     let place = folder.path().to_string_lossy().into_owned();
     let recorder = Recorder::new(format!("{PREFIX}{seed}"), seed, place, oracle)?;
-    let (story, answers) = match seed % 4 {
+    let (scenario, answers) = match seed % 4 {
         0 => single_log::generate(recorder, steps, single_log::Kind::Plain)?,
         1 => single_log::generate(recorder, steps, single_log::Kind::Producers)?,
         2 => single_log::generate(recorder, steps, single_log::Kind::Damage)?,
         _ => compaction::generate(recorder, steps)?,
     };
-    let found = differences(&story, &answers, folder.path())?;
-    let lines = story.lines.len();
+    let found = differences(&scenario, &answers, folder.path())?;
+    let lines = scenario.lines.len();
     if found.is_empty() {
         return Ok((lines, found));
     }
-    Ok((lines, shrink_and_save(&story, found, oracle)?))
+    Ok((lines, shrink_and_save(&scenario, found, oracle)?))
 }
 
 fn same_folder(seed: u64, steps: u32, oracle: &mut Oracle) -> Result<(usize, Vec<String>), String> {
@@ -138,19 +138,22 @@ fn same_folder(seed: u64, steps: u32, oracle: &mut Oracle) -> Result<(usize, Vec
     compaction::same_folder(recorder, steps, folder.path())
 }
 
-/// Replays a story on kseg and compares its responses and files with Kafka's.
-fn differences(story: &Story, answers: &[Value], left: &Path) -> Result<Vec<String>, String> {
-    golden::differences(story, answers, left, View::Whole)
+/// Replays a scenario on kseg and compares its responses and files with Kafka's.
+fn differences(scenario: &Scenario, answers: &[Value], left: &Path) -> Result<Vec<String>, String> {
+    golden::differences(scenario, answers, left, View::Whole)
 }
 
-/// Replays a story on both Kafka and kseg, and returns the differences.
-fn replay_on_both(story: &Story, oracle: &mut Oracle) -> Result<Vec<String>, String> {
+/// Replays a scenario on both Kafka and kseg, and returns the differences.
+fn replay_on_both(scenario: &Scenario, oracle: &mut Oracle) -> Result<Vec<String>, String> {
     let folder = temp_dir()?;
     let place = folder.path().to_string_lossy().into_owned();
     oracle.ask(&json!({"op": "reset"}).to_string())?;
-    let answers: Vec<Value> =
-        story.lines.iter().map(|line| oracle.ask(&line.replace("$DIR", &place))).collect::<Result<_, _>>()?;
-    differences(story, &answers, folder.path())
+    let answers: Vec<Value> = scenario
+        .lines
+        .iter()
+        .map(|line| oracle.ask(&line.replace("$DIR", &place)))
+        .collect::<Result<_, _>>()?;
+    differences(scenario, &answers, folder.path())
 }
 
 /// Returns the signatures of the differences in the first failing operation.
@@ -160,17 +163,21 @@ fn signature(found: &[String]) -> BTreeSet<String> {
     found.iter().filter(|f| line(f) == first).map(|f| shrink::signature(f)).collect()
 }
 
-/// Shrinks a failing story and saves it. Returns its first differences and the paths of the saved files.
-fn shrink_and_save(story: &Story, found: Vec<String>, oracle: &mut Oracle) -> Result<Vec<String>, String> {
+/// Shrinks a failing scenario and saves it. Returns its first differences and the paths of the saved files.
+fn shrink_and_save(
+    scenario: &Scenario,
+    found: Vec<String>,
+    oracle: &mut Oracle,
+) -> Result<Vec<String>, String> {
     let target = workspace::load()?.target;
-    let whole = write(&target, story, "whole", &found)?;
+    let whole = write(&target, scenario, "whole", &found)?;
     let end = Instant::now() + SHRINK_TIMEOUT;
     let wanted = signature(&found);
     let mut last = found;
     let lines = shrink::shrink(
-        &story.lines,
+        &scenario.lines,
         |lines| {
-            let shorter = Story { name: story.name.clone(), lines: lines.to_vec() };
+            let shorter = Scenario { name: scenario.name.clone(), lines: lines.to_vec() };
             let found = replay_on_both(&shorter, oracle)?;
             let same = signature(&found).iter().any(|a| wanted.contains(a));
             if same {
@@ -180,27 +187,29 @@ fn shrink_and_save(story: &Story, found: Vec<String>, oracle: &mut Oracle) -> Re
         },
         || Instant::now() < end,
     )?;
-    let short = Story { name: story.name.clone(), lines };
+    let short = Scenario { name: scenario.name.clone(), lines };
     let place = write(&target, &short, "", &last)?;
     last.truncate(5);
     last.push(format!(
-        "{}: shrunk to {} of {} lines and saved as {} (full story: {})",
-        story.name,
+        "{}: shrunk to {} of {} lines and saved as {} (full scenario: {})",
+        scenario.name,
         short.lines.len(),
-        story.lines.len(),
+        scenario.lines.len(),
         place.display(),
         whole.display()
     ));
     Ok(last)
 }
 
-/// Writes a story in the replay format.
-fn write(target: &Path, story: &Story, suffix: &str, found: &[String]) -> Result<PathBuf, String> {
+/// Writes a scenario in the replay format.
+fn write(target: &Path, scenario: &Scenario, suffix: &str, found: &[String]) -> Result<PathBuf, String> {
     let dash = if suffix.is_empty() { "" } else { "-" };
-    let path = target.join(format!("{}{dash}{suffix}.jsonl", story.name));
+    let path = target.join(format!("{}{dash}{suffix}.jsonl", scenario.name));
     let remarks: String = found.iter().take(5).map(|f| format!("# {}\n", f.replace('\n', " "))).collect();
-    let text =
-        format!("# a random story in which kseg and Kafka differ\n{remarks}{}\n", story.lines.join("\n"));
+    let text = format!(
+        "# a random scenario in which kseg and Kafka differ\n{remarks}{}\n",
+        scenario.lines.join("\n")
+    );
     fs::write(&path, text).map_err(|e| format!("{}: {e}", path.display()))?;
     Ok(path)
 }

@@ -3,9 +3,9 @@
 use serde_json::{Value, json};
 
 use super::super::oracle::Oracle;
-use super::super::story::Story;
+use super::super::scenario::Scenario;
 
-/// The initial clock value of every random story.
+/// The initial clock value of every random scenario.
 pub(super) const START: i64 = 1_700_000_000_000;
 
 /// A seeded xorshift64* random number generator.
@@ -39,12 +39,12 @@ impl Rng {
     }
 }
 
-/// A story being recorded, with Kafka's responses.
+/// A scenario being recorded, with Kafka's responses.
 pub(super) struct Recorder<'a> {
     pub(super) rng: Rng,
     oracle: &'a mut Oracle,
     place: String,
-    pub(super) story: Story,
+    pub(super) scenario: Scenario,
     pub(super) answers: Vec<Value>,
     pub(super) now: i64,
     /// The longest `file.delete.delay.ms` so far.
@@ -52,7 +52,7 @@ pub(super) struct Recorder<'a> {
 }
 
 impl<'a> Recorder<'a> {
-    /// Resets Kafka and starts an empty story whose logs are under `place`.
+    /// Resets Kafka and starts an empty scenario whose logs are under `place`.
     pub(super) fn new(
         name: String,
         seed: u64,
@@ -60,8 +60,16 @@ impl<'a> Recorder<'a> {
         oracle: &'a mut Oracle,
     ) -> Result<Recorder<'a>, String> {
         oracle.ask(&json!({"op": "reset"}).to_string())?;
-        let story = Story { name, lines: Vec::new() };
-        Ok(Recorder { rng: Rng::new(seed), oracle, place, story, answers: Vec::new(), now: START, delay: 0 })
+        let scenario = Scenario { name, lines: Vec::new() };
+        Ok(Recorder {
+            rng: Rng::new(seed),
+            oracle,
+            place,
+            scenario,
+            answers: Vec::new(),
+            now: START,
+            delay: 0,
+        })
     }
 
     /// Sends one operation to Kafka and records it with its response.
@@ -72,7 +80,7 @@ impl<'a> Recorder<'a> {
         }
         let line = op.to_string();
         let answer = self.oracle.ask(&line.replace("$DIR", &self.place))?;
-        self.story.lines.push(line);
+        self.scenario.lines.push(line);
         self.answers.push(answer.clone());
         if let Some(now) = answer.pointer("/ok/now").and_then(Value::as_i64) {
             self.now = now;

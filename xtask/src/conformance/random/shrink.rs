@@ -1,4 +1,4 @@
-//! Shrinks a failing story to a small reproduction.
+//! Shrinks a failing scenario to a small reproduction.
 
 /// Removes ever smaller runs of lines while `differs` still returns true. Stops when no line can be removed,
 /// or when `has_time` returns false before an attempt.
@@ -32,7 +32,7 @@ pub(super) fn shrink<E>(
     Ok(kept)
 }
 
-/// Strips the numbers and values from a difference. A shrunk story must fail with the same signature.
+/// Strips the numbers and values from a difference. A shrunk scenario must fail with the same signature.
 pub(super) fn signature(found: &str) -> String {
     // "NAME line N OP: ..." or "NAME: FOLDER/file ..."
     let what = found
@@ -48,7 +48,7 @@ pub(super) fn signature(found: &str) -> String {
 mod tests {
     use super::{shrink, signature};
 
-    fn story(lines: usize) -> Vec<String> {
+    fn scenario(lines: usize) -> Vec<String> {
         (0..lines).map(|n| format!("line {n}")).collect()
     }
 
@@ -63,8 +63,8 @@ mod tests {
     fn only_the_lines_that_differ_together_are_left() {
         for wanted in [&[0, 57, 58, 199][..], &[100], &[3, 4, 5], &[]] {
             let mut asked = 0;
-            let short =
-                shrink::<()>(&story(200), |l| Ok(planted(wanted, &mut asked, l)), || true).expect("shrunk");
+            let short = shrink::<()>(&scenario(200), |l| Ok(planted(wanted, &mut asked, l)), || true)
+                .expect("shrunk");
             let expected: Vec<String> = wanted.iter().map(|n| format!("line {n}")).collect();
             assert_eq!(short, expected);
             assert!(asked < 200, "{asked} attempts");
@@ -78,7 +78,7 @@ mod tests {
             let there = |n: usize| lines.contains(&format!("line {n}"));
             Ok::<_, ()>(there(7) && (!there(3) || there(5)))
         };
-        assert_eq!(shrink(&story(8), differs, || true), Ok(vec!["line 7".to_owned()]));
+        assert_eq!(shrink(&scenario(8), differs, || true), Ok(vec!["line 7".to_owned()]));
     }
 
     #[test]
@@ -90,7 +90,7 @@ mod tests {
         };
         let mut asked = 0;
         let short =
-            shrink::<()>(&story(64), |l| Ok(planted(&[60], &mut asked, l)), has_time).expect("shrunk");
+            shrink::<()>(&scenario(64), |l| Ok(planted(&[60], &mut asked, l)), has_time).expect("shrunk");
         assert_eq!(asked, 3);
         assert!(short.len() < 64 && short.contains(&"line 60".to_owned()), "{short:?}");
     }

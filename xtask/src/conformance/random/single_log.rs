@@ -1,4 +1,4 @@
-//! Generates stories for one log: leader and follower appends, transactions, verification, rolls, truncation,
+//! Generates scenarios for one log: leader and follower appends, transactions, verification, rolls, truncation,
 //! retention, epochs, producer expiry, restarts and file damage.
 //!
 //! Row numbers refer to `kafka/differences.md`. Watermarks and truncations stay at batch boundaries (row 6).
@@ -7,7 +7,7 @@
 
 use serde_json::{Map, Value, json};
 
-use super::super::story::Story;
+use super::super::scenario::Scenario;
 use super::recorder::Recorder;
 use crate::replay::{base64, decode_base64};
 
@@ -21,7 +21,7 @@ const PRODUCERS: usize = 5;
 /// Sequence numbers wrap after 2^31 - 1.
 const SEQUENCES: i64 = 1 << 31;
 
-/// The operations that a story includes.
+/// The operations that a scenario includes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
     /// Batches without producer ids.
@@ -48,7 +48,7 @@ struct Producer {
     sent: Vec<Value>,
 }
 
-/// The state of a story being generated.
+/// The state of a scenario being generated.
 struct Generator<'a> {
     recorder: Recorder<'a>,
     kind: Kind,
@@ -70,12 +70,12 @@ struct Generator<'a> {
     flushed: i64,
 }
 
-/// Generates a story and returns it with Kafka's responses.
+/// Generates a scenario and returns it with Kafka's responses.
 pub(super) fn generate(
     mut recorder: Recorder<'_>,
     steps: u32,
     kind: Kind,
-) -> Result<(Story, Vec<Value>), String> {
+) -> Result<(Scenario, Vec<Value>), String> {
     let mut producers: [Producer; PRODUCERS] = Default::default();
     for producer in &mut producers {
         producer.transactional = recorder.rng.one_in(2);
@@ -110,7 +110,7 @@ pub(super) fn generate(
     generator.send(json!({"op": "state"}))?;
     generator.send(json!({"op": "close"}))?;
     generator.send(json!({"op": "files"}))?;
-    Ok((generator.recorder.story, generator.recorder.answers))
+    Ok((generator.recorder.scenario, generator.recorder.answers))
 }
 
 impl Generator<'_> {
@@ -694,7 +694,7 @@ impl Generator<'_> {
     }
 
     /// Removes or corrupts an existing file that can be rebuilt. Excludes `.index` files (row 30), which the
-    /// `recover-clean-no-index*` stories cover.
+    /// `recover-clean-no-index*` scenarios cover.
     fn damage_rebuildable_file(&mut self) -> Result<(), String> {
         let listed = self.send(json!({"op": "files"}))?;
         let names = listed["ok"].as_array().into_iter().flatten().filter_map(|f| f["file"].as_str());

@@ -1,4 +1,4 @@
-//! Loads stories and their recorded results, and replays them on kseg.
+//! Loads scenarios and their recorded results, and replays them on kseg.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -16,9 +16,9 @@ pub(crate) fn harness() -> PathBuf {
     workspace::root().join("xtask/kafka")
 }
 
-/// Returns the names of all stories, sorted.
+/// Returns the names of all scenarios, sorted.
 pub(crate) fn names() -> Result<Vec<String>, String> {
-    let folder = harness().join("stories");
+    let folder = harness().join("scenarios");
     let failed = |e: std::io::Error| format!("{}: {e}", folder.display());
     let mut names = Vec::new();
     for entry in fs::read_dir(&folder).map_err(failed)? {
@@ -31,27 +31,27 @@ pub(crate) fn names() -> Result<Vec<String>, String> {
     Ok(names)
 }
 
-/// Returns a note for the output if the story is compared with another story's responses.
+/// Returns a note for the output if the scenario is compared with another scenario's responses.
 pub(crate) fn substitution_note(name: &str) -> String {
-    let found = SUBSTITUTIONS.iter().find(|i| i.story == name);
+    let found = SUBSTITUTIONS.iter().find(|i| i.scenario == name);
     found.map_or_else(String::new, |i| {
         format!(" (compared with {}, see row {} of differences.md)", i.answers_of, i.row)
     })
 }
 
-/// A test scenario: a sequence of replay operations.
+/// A sequence of replay operations.
 #[derive(Debug)]
-pub(crate) struct Story {
+pub(crate) struct Scenario {
     pub(crate) name: String,
     /// The operations, without comments. `$DIR` is a placeholder for the working directory.
     pub(crate) lines: Vec<String>,
 }
 
-impl Story {
-    /// Reads a story from `kafka/stories`.
-    pub(crate) fn load(name: &str) -> Result<Story, String> {
-        let path = harness().join("stories").join(format!("{name}.jsonl"));
-        Ok(Story { name: name.to_owned(), lines: lines(&shell::text(&path)?) })
+impl Scenario {
+    /// Reads a scenario from `kafka/scenarios`.
+    pub(crate) fn load(name: &str) -> Result<Scenario, String> {
+        let path = harness().join("scenarios").join(format!("{name}.jsonl"));
+        Ok(Scenario { name: name.to_owned(), lines: lines(&shell::text(&path)?) })
     }
 
     /// Returns the directory with Kafka's recorded responses and files.
@@ -78,12 +78,12 @@ impl Story {
 
     /// Returns the responses expected from kseg: Kafka's, with [`SUBSTITUTIONS`] applied.
     pub(crate) fn expected(&self, kafka: Vec<Value>) -> Result<Vec<Value>, String> {
-        let Some(substitution) = SUBSTITUTIONS.iter().find(|i| i.story == self.name) else {
+        let Some(substitution) = SUBSTITUTIONS.iter().find(|i| i.scenario == self.name) else {
             return Ok(kafka);
         };
-        let repaired = Story::load(substitution.answers_of)?.golden_answers()?;
+        let repaired = Scenario::load(substitution.answers_of)?.golden_answers()?;
         let damaged = self.lines.iter().rposition(|l| l.contains("\"op\":\"damage\"")).map_or(0, |n| n + 1);
-        // Align the stories at their ends, because their `damage` operations may differ.
+        // Align the scenarios at their ends, because their `damage` operations may differ.
         let tail = self.lines.len() - damaged;
         let mut expected = kafka;
         for n in 0..tail {
@@ -98,11 +98,11 @@ impl Story {
 
     /// Returns the directory of expected files, with [`SUBSTITUTIONS`] applied.
     pub(crate) fn expected_folders(&self) -> PathBuf {
-        let substitution = SUBSTITUTIONS.iter().find(|i| i.story == self.name).map(|i| i.answers_of);
+        let substitution = SUBSTITUTIONS.iter().find(|i| i.scenario == self.name).map(|i| i.answers_of);
         harness().join("golden").join(substitution.unwrap_or(&self.name))
     }
 
-    /// Returns the story's comparison rules under `view`.
+    /// Returns the scenario's comparison rules under `view`.
     pub(crate) fn rules(&self, view: View) -> Rules {
         let name = self.name.as_str();
         let random = name.starts_with(random::PREFIX);
@@ -112,7 +112,7 @@ impl Story {
         Rules { view, stale_entries, cut_files, trailing_zeros: buffers_or_preallocates(), lookups }
     }
 
-    /// Replays the story on kseg in `folder` and returns the differences from `expected`. Appends use the
+    /// Replays the scenario on kseg in `folder` and returns the differences from `expected`. Appends use the
     /// `given` bytes of the expected response where it has them.
     pub(crate) fn play(&self, folder: &Path, expected: &[Value], view: View) -> Result<Vec<String>, String> {
         let rules = self.rules(view);
