@@ -173,3 +173,24 @@ impl IndexWriter {
         Ok(())
     }
 }
+
+#[cfg(all(test, not(loom)))]
+mod tests {
+    use kseg_format::testing;
+
+    use super::*;
+    use crate::SegmentConfig;
+
+    #[test]
+    fn writer_skips_an_offset_that_is_already_indexed() {
+        let backend = kseg_io_backends::open("memory").unwrap();
+        let segment =
+            Segment::create(backend, "/".as_ref(), Offset::ZERO, SegmentConfig::default(), 0).unwrap();
+        segment.open_indexes().unwrap();
+        let header = BatchHeader::read(&testing::padded(testing::stored(5, 0), &[1], 100)).unwrap();
+        for _ in 0..2 {
+            IndexWriter::new(Offset::ZERO, 0).add(100, &header, &segment.indexes()).unwrap();
+        }
+        assert_eq!(segment.offset_entries().unwrap().len(), 1);
+    }
+}
