@@ -165,10 +165,15 @@ fn a_periodic_stall_is_visible_in_the_chart_and_loses_the_verdict() {
 
 #[test]
 fn throttling_the_stream_does_not_win_the_mixed_workload() {
-    let json =
-        Finished::render(&recorded_soak(&[("std", 300.0, false, 0.5), ("uring", 900.0, false, 1.0)]), "")
-            .json();
-    assert_eq!(json["recommendation"]["backend"], "uring");
+    let done =
+        Finished::render(&recorded_soak(&[("std", 300.0, false, 0.5), ("uring", 900.0, false, 1.0)]), "");
+    let recommendation = &done.json()["recommendation"];
+    assert_eq!(recommendation["backend"], "uring");
+    assert_eq!(
+        recommendation["evidence"],
+        json!(["The latency was lower with std, but the stream fell behind."])
+    );
+    assert!(done.printed.contains("A backend that falls behind loses"), "{}", done.printed);
 }
 
 #[test]

@@ -123,6 +123,16 @@ fn evidence(run: &Run, workload: &str, scenarios: &[&Scenario], choice: &Candida
         Some(if scenario.title() == workload { gain } else { format!("{}: {gain}", scenario.title()) })
     };
     let mut evidence: Vec<_> = scenarios.iter().filter_map(over_simplest).collect();
+    let throttling = scenarios.iter().flat_map(|scenario| {
+        let chosen = scenario.candidate(&choice.label);
+        scenario.file_backends().filter(move |other| {
+            chosen.is_some_and(|chosen| !keeps_up(other, chosen) && ratio(other, chosen) > 1.0)
+        })
+    });
+    evidence.extend(
+        labels(throttling)
+            .map(|names| format!("The latency was lower with {names}, but the stream fell behind.")),
+    );
     if evidence.is_empty() {
         let unbeaten = scenarios.iter().all(|scenario| is_unbeaten(run, scenario, &choice.label));
         let reason = if unbeaten {

@@ -56,6 +56,11 @@ pub(crate) fn overview(run: &Run, max_backends: usize) -> Vec<Table> {
             last.notes
                 .push("new file: a short write and one sync, without a roll or background writeback.".into());
         }
+        if run.measured().flat_map(Scenario::backends).any(|backend| backend.neighbour_share().is_some()) {
+            last.notes.push(
+                "stream written: the share of the planned rate. A backend that falls behind loses at any p99.".into(),
+            );
+        }
         if has_bare_loop(run) {
             last.notes.push(
                 "bare loop: the fastest reference without a log, over all I/O modes of the workload.".into(),
