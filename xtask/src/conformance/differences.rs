@@ -1,6 +1,6 @@
 //! The scenarios that must match Kafka, and the exceptions that `kafka/differences.md` allows.
 //!
-//! An unlisted scenario still runs. If it matches, the output suggests adding it.
+//! An unlisted scenario still runs, but its differences are only printed. A test therefore rejects it.
 
 use super::compare::View;
 
@@ -160,9 +160,7 @@ pub(crate) const LOOKUPS: &[&str] = &["aborted-bound", "marks-in-gaps"];
 
 #[cfg(test)]
 mod tests {
-    use super::{
-        CUT_FILES, LOOKUPS, NOT_RUN, REQUIRED, REQUIRED_WITHOUT_PRODUCERS, STALE_INDEX_BYTES, SUBSTITUTIONS,
-    };
+    use super::*;
     use crate::conformance::scenario;
 
     #[test]
@@ -173,6 +171,13 @@ mod tests {
         let there = scenario::names().unwrap();
         for name in named.chain(substitution) {
             assert!(there.iter().any(|n| n == name), "unknown scenario {name}");
+        }
+    }
+
+    #[test]
+    fn every_scenario_is_required_or_listed_as_not_run() {
+        for name in scenario::names().unwrap() {
+            assert!(required(&name).is_some() || NOT_RUN.contains(&name.as_str()), "add {name} to REQUIRED");
         }
     }
 
