@@ -55,7 +55,7 @@ fn time_entries_hold_the_largest_timestamp_so_far() {
 #[test]
 fn the_spacing_of_entries_is_more_than_the_interval() {
     let segment = segment(0, 4096, 10_485_760);
-    twelve(&segment);
+    append_twelve_batches(&segment);
     assert_eq!(offset_entries(&segment), [(5, 5000), (10, 10000)]);
     assert_eq!(time_entries(&segment), [(105, 5), (110, 10)]);
 }
@@ -66,7 +66,7 @@ fn only_the_active_segment_preallocates_indexes() {
     let dir = std::path::Path::new(DIR);
     let segment =
         Segment::create(backend.clone(), dir, Offset::ZERO, SegmentConfig::default(), 0).expect("new");
-    twelve(&segment);
+    append_twelve_batches(&segment);
     assert_eq!(len(&*backend, 0, FileKind::OffsetIndex), Some(10_485_760));
     assert_eq!(len(&*backend, 0, FileKind::TimeIndex), Some(10_485_756));
     segment.seal().expect("sealed");

@@ -15,7 +15,7 @@ fn closed() -> Arc<dyn Backend> {
     let backend = memory();
     let dir = std::path::Path::new(DIR);
     let segment = Segment::create(backend.clone(), dir, Offset::ZERO, config(4096, 1024), 0).expect("new");
-    twelve(&segment);
+    append_twelve_batches(&segment);
     segment.seal().expect("sealed");
     segment.close().expect("closed");
     backend

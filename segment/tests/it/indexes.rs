@@ -21,17 +21,31 @@ fn with_indexes(backend: Arc<dyn Backend>, offsets: &[(i64, u32)], times: &[(i64
 
 #[test]
 fn valid_indexes_are_kept_even_if_a_rebuild_would_differ() {
-    for offsets in [&[][..], &[(6, 3000)], &[(6, 1000)]] {
+    for (case, offsets) in [
+        ("empty", &[][..]),
+        ("another interval", &[(6, 3000)]),
+        ("a multi-batch append of an older Kafka, indexed by its first position", &[(6, 1000)]),
+    ] {
         let segment = with_indexes(memory(), offsets, &[(111, 22)]);
-        assert_eq!((time_entries(&segment), offset_entries(&segment)), (vec![(111, 22)], offsets.to_vec()));
+        assert_eq!(
+            (time_entries(&segment), offset_entries(&segment)),
+            (vec![(111, 22)], offsets.to_vec()),
+            "{case}"
+        );
     }
 }
 
 #[test]
 fn invalid_offset_index_is_rebuilt_when_it_is_opened() {
-    for offsets in [&[(6, 3000), (4, 2000)][..], &[(6, 4000)], &[(6, 3500)], &[(6, 11_990)], &[(6, 12_000)]] {
+    for (problem, offsets) in [
+        ("unordered", &[(6, 3000), (4, 2000)][..]),
+        ("the batch has a later offset", &[(6, 4000)]),
+        ("inside a batch", &[(6, 3500)]),
+        ("too close to the end for a header", &[(6, 11_990)]),
+        ("at the end of the file", &[(6, 12_000)]),
+    ] {
         let segment = with_indexes(memory(), offsets, &REBUILT_TIMES);
-        assert_eq!(offset_entries(&segment), REBUILT_OFFSETS, "{offsets:?}");
+        assert_eq!(offset_entries(&segment), REBUILT_OFFSETS, "{problem}");
     }
 }
 
@@ -64,6 +78,7 @@ fn new_segment_does_not_rebuild_its_empty_indexes() {
     let metered = Arc::new(Metered::new(memory()));
     let segment = Segment::create(metered.clone(), Path::new(DIR), Offset::ZERO, config(4096, 1024), 0);
     segment.expect("a new segment").open_indexes().expect("opened");
+    // Creating a file sets its length once, and a rebuild would set it again.
     assert_eq!(["index", "timeindex"].map(|role| metered.calls(Call::SetLen, role).calls), [1, 1]);
 }
 
@@ -86,7 +101,7 @@ fn index_is_validated_again_after_a_failed_read() {
 #[test]
 fn index_sizes_count_only_the_entries_in_use() {
     let segment = segment(0, 4096, 1024);
-    twelve(&segment);
+    append_twelve_batches(&segment);
     assert_eq!(segment.index_sizes().expect("the sizes"), (2 * 8, 2 * 12));
 }
 
@@ -103,20 +118,20 @@ fn indexed_batches(log: &[u8]) -> (Vec<i64>, Vec<i64>) {
 
 #[test]
 fn rebuild_leaves_out_batches_with_corrupt_offsets() {
-    for (offsets, expected) in [
-        (&[0, 1, 900, 3, 4][..], &[1, 3, 4][..]),
-        (&[0, 1, 1 << 40, 3], &[1, 3]),
-        (&[0, 1, 1 << 40], &[1]),
-        (&[1 << 40, 0, 1], &[1, 2]),
-        (&[0, 5, 10, 7, 11], &[1, 2, 4]),
-        (&[0, 5, 10, 2, 3, 11], &[1, 2, 5]),
-        (&[0, 5, 10, 5, 6, 7], &[1, 4, 5]),
-        (&[0, 5, 10, 10, 11], &[1, 2, 4]),
-        (&[0, 5, 900, 7, 7, 8], &[1, 3, 5]),
-        (&[0, 5, 900, 800, 7, 8], &[1, 4, 5]),
+    for (problem, offsets, batch_numbers) in [
+        ("too high", &[0, 1, 900, 3, 4][..], &[1, 3, 4][..]),
+        ("out of range", &[0, 1, 1 << 40, 3], &[1, 3]),
+        ("last out of range", &[0, 1, 1 << 40], &[1]),
+        ("first out of range", &[1 << 40, 0, 1], &[1, 2]),
+        ("too low", &[0, 5, 10, 7, 11], &[1, 2, 4]),
+        ("two below an indexed offset", &[0, 5, 10, 2, 3, 11], &[1, 2, 5]),
+        ("too high, then equal to an indexed offset", &[0, 5, 10, 5, 6, 7], &[1, 4, 5]),
+        ("repeated", &[0, 5, 10, 10, 11], &[1, 2, 4]),
+        ("too high, then repeated", &[0, 5, 900, 7, 7, 8], &[1, 3, 5]),
+        ("two too high", &[0, 5, 900, 800, 7, 8], &[1, 4, 5]),
     ] {
-        let log = log_of(offsets.iter().copied(), 100);
-        assert_eq!(indexed_batches(&log), (expected.to_vec(), expected.to_vec()), "{offsets:?}");
+        let (in_offset_index, in_time_index) = indexed_batches(&log_of(offsets.iter().copied(), 100));
+        assert_eq!([in_offset_index, in_time_index], [batch_numbers; 2], "{problem}");
     }
 }
 
@@ -126,7 +141,7 @@ fn rebuild_indexes_only_the_time_of_a_conflicting_last_batch() {
 }
 
 #[test]
-fn rebuild_passes_a_malformed_batch_if_its_length_is_valid() {
+fn rebuild_skips_a_malformed_batch_if_its_length_is_valid() {
     let log = log_of(0..5, 100);
     assert_eq!(indexed_batches(&patched(&log, 200 + MAGIC, &[9])).0, [1, 3, 4]);
     assert_eq!(indexed_batches(&patched(&log, 200 + LENGTH, &[0; 4])).0, [1]);
@@ -143,7 +158,11 @@ fn rebuild_writes_the_same_entries_as_appends() {
         segment.seal().expect("sealed");
         let appended = (offset_entries(&segment), time_entries(&segment));
         segment.rebuild_indexes().expect("rebuilt");
-        assert_eq!((offset_entries(&segment), time_entries(&segment)), appended);
+        assert_eq!(
+            (offset_entries(&segment), time_entries(&segment)),
+            appended,
+            "{interval}, {index_size_max}"
+        );
     }
 }
 
@@ -157,14 +176,14 @@ fn rebuild_trims_the_indexes_only_of_a_sealed_segment() {
     };
     assert_eq!(lengths(), [Some(2 * 8), Some(3 * 12)]);
     segment.activate().expect("active");
-    assert_eq!(lengths(), [Some(1024), Some(1020)]);
+    assert_eq!(lengths(), [Some(1024), Some(1024 / 12 * 12)]);
 }
 
 #[test]
 fn lean_rebuild_leaves_room_for_a_final_and_an_unused_entry() {
     let backend = memory();
     let segment = lean(backend.clone(), 4096);
-    twelve(&segment);
+    append_twelve_batches(&segment);
     segment.rebuild_indexes().expect("rebuilt");
     // 12,000 bytes can add three entries.
     let lengths = [FileKind::OffsetIndex, FileKind::TimeIndex].map(|kind| len(&*backend, 0, kind));
@@ -190,6 +209,7 @@ fn lean_index_that_was_deleted_is_rebuilt_when_it_must_grow() {
     append(&segment, 0, &sized(0, 1, 0, 69));
     assert!(backend.names().remove(&path(0, FileKind::TimeIndex)).expect("removed"));
     segment.append(Offset::new(1199), log_of(1..1200, 69).into()).expect("an append");
+    // Offset 1 has the timestamp 100, so offset 601 has 700.
     assert_eq!((offset_entries(&segment).len(), at_time(&segment, 700, 0)), (1199, Some((700, 601))));
     assert!(len(&*backend, 0, FileKind::TimeIndex) >= Some(1199 * 12));
 }

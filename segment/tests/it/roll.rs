@@ -5,8 +5,14 @@ use kseg_segment::{RollCheck, RollReason, Segment};
 
 use crate::support::*;
 
+const NOW_MS: i64 = 700;
+/// The largest timestamp of the pending append.
+const NEWEST: i64 = 500;
+
 fn check(segment: &Segment) -> RollCheck {
-    segment.roll_check(700, 69, Some(Timestamp::new(500)), Offset::new(50), 10_000, 1000).expect("a check")
+    segment
+        .roll_check(NOW_MS, 69, Some(Timestamp::new(NEWEST)), Offset::new(50), 10_000, 1000)
+        .expect("a check")
 }
 
 #[test]
@@ -37,7 +43,7 @@ fn segment_has_no_age_until_its_first_batch() {
     let segment = segment(0, 4096, 1024);
     assert_eq!(check(&segment).waited_ms, 0);
     append(&segment, 0, &sized(0, 1, 100, 69));
-    assert_eq!(check(&segment).waited_ms, 400);
+    assert_eq!(check(&segment).waited_ms, NEWEST - 100);
 }
 
 #[test]
@@ -47,7 +53,7 @@ fn negative_first_timestamp_makes_the_age_follow_the_clock() {
         let log = patched(&log_of([0], 69), 35, &first.to_be_bytes());
         check(&with_log(memory(), &log, config(4096, 1024))).waited_ms
     };
-    assert_eq!([0, -1, -2].map(age), [500, 700, 700]);
+    assert_eq!([0, -1, -2].map(age), [NEWEST, NOW_MS, NOW_MS]);
 }
 
 #[test]

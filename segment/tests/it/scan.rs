@@ -91,6 +91,7 @@ fn header_scan_reads_only_the_headers_of_large_batches() {
 fn batch_reader_joins_a_batch_that_straddles_two_reads() {
     let file = Recorded::new(log_of(0..5, 100_000));
     assert_eq!(file.batches(0, 500_000), [0, 100_000, 200_000, 300_000, 400_000]);
+    // Each read fills a buffer of 256 KiB, which keeps the start of the incomplete batch.
     assert_eq!(file.reads.take(), [(0, 262_144), (262_144, 200_000), (462_144, 37_856)]);
 }
 
@@ -130,15 +131,16 @@ fn batch_reader_does_not_skip_a_batch_after_a_failed_read() {
 
 #[test]
 fn header_scan_distinguishes_torn_and_corrupt_tails() {
-    let scan = |length: i32, tail: usize| {
+    // The smallest valid length is 14, and a tail is inspected only if it has 18 bytes.
+    let is_torn = |length: i32, tail: usize| {
         let file = Recorded::new(patched(&log_of(0..2, 69), 69 + LENGTH, &length.to_be_bytes()));
-        Headers::new(&file, 69, 69 + tail as u64).next().map(|batch| batch.is_some())
+        Headers::new(&file, 69, 69 + tail as u64).next().map(|batch| batch.is_none())
     };
-    assert!(!scan(13, 17).expect("17 bytes are not a batch"));
-    let corrupt = scan(13, 18).expect_err("smaller than any batch");
+    assert!(is_torn(13, 17).expect("17 bytes are not a batch"));
+    let corrupt = is_torn(13, 18).expect_err("smaller than any batch");
     assert_eq!(corrupt.kafka_name(), "CorruptRecordException");
     assert!(matches!(corrupt, Error::Corrupt { position: 69, .. }), "{corrupt}");
-    assert!(!scan(100, 18).expect("larger than the rest"));
+    assert!(is_torn(100, 18).expect("larger than the rest"));
 }
 
 #[test]

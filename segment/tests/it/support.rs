@@ -11,7 +11,7 @@ use kseg_segment::{FileKind, Segment, SegmentConfig, Suffix, file_name};
 
 pub(crate) const DIR: &str = "/t-0";
 
-/// A backend in memory with the directory of the tests in it.
+/// Returns a memory backend that has the test directory.
 pub(crate) fn memory() -> Arc<dyn Backend> {
     let backend = kseg_io_backends::open("memory").expect("memory is always there");
     backend.names().create_dir_all(Path::new(DIR)).expect("a directory in memory");
@@ -91,13 +91,13 @@ pub(crate) fn overwrite(backend: &dyn Backend, base: i64, kind: FileKind, bytes:
     backend.names().write(&path(base, kind), bytes, false).expect("write");
 }
 
-/// One batch with a record for each timestamp, offsets from `base` on, padded to `size` bytes where given.
+/// Returns a batch with a record for each timestamp, offsets from `base` on, padded to `size` bytes where given.
 pub(crate) fn batch(base: i64, times: &[Option<i64>], size: Option<usize>) -> Bytes {
     let times: Vec<i64> = times.iter().map(|time| time.unwrap_or(-1)).collect();
     testing::padded(testing::stored(base, 0), &times, size.unwrap_or(0)).freeze()
 }
 
-/// `count` records in a batch of `size` bytes, all with the timestamp `time`.
+/// Returns `count` records in a batch of `size` bytes, all with the timestamp `time`.
 pub(crate) fn sized(base: i64, count: usize, time: i64, size: usize) -> Bytes {
     batch(base, &vec![Some(time); count], Some(size))
 }
@@ -106,8 +106,8 @@ pub(crate) fn append(segment: &Segment, last: i64, bytes: &Bytes) {
     segment.append(Offset::new(last), bytes.clone()).expect("an append");
 }
 
-/// Twelve batches of one record and 1000 bytes at offsets 0 to 11, timestamps 100, 101 and so on.
-pub(crate) fn twelve(segment: &Segment) {
+/// Appends twelve batches of one record and 1000 bytes at offsets 0 to 11, timestamps 100, 101 and so on.
+pub(crate) fn append_twelve_batches(segment: &Segment) {
     for n in 0..12 {
         append(segment, n, &sized(n, 1, 100 + n, 1000));
     }
@@ -127,13 +127,13 @@ pub(crate) fn position_of(segment: &Segment, offset: i64) -> Option<u64> {
     segment.translate(Offset::new(offset)).expect("a lookup").map(|p| p.position)
 }
 
-/// (timestamp, offset) of the first record at or above the time.
+/// Returns the timestamp and offset of the first record at or above the time.
 pub(crate) fn at_time(segment: &Segment, time: i64, start: i64) -> Option<(i64, i64)> {
     let found = segment.find_by_timestamp(Timestamp::new(time), Offset::new(start)).expect("a lookup");
     found.map(|f| (Timestamp::to_raw(f.timestamp), f.offset.get()))
 }
 
-/// One message of a legacy format per record, `(offset, timestamp)`, each with the value `hello`; with a codec all in one
+/// Returns one legacy message per record, `(offset, timestamp)`, each with the value `hello`; with a codec all in one
 /// wrapper.
 pub(crate) fn messages(magic: Magic, codec: Codec, records: &[(i64, i64)]) -> Bytes {
     let options = LegacyOptions { magic, codec, ..LegacyOptions::default() };
@@ -151,7 +151,7 @@ pub(crate) fn messages(magic: Magic, codec: Codec, records: &[(i64, i64)]) -> By
     bytes.freeze()
 }
 
-/// (base offset, base of the segment, position) of a read, and its bytes.
+/// Returns the base offset and position of the first batch of a read, and the number of bytes.
 pub(crate) fn read(
     segment: &Segment,
     offset: i64,
