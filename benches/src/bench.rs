@@ -160,7 +160,7 @@ impl Bench {
         self.scale
     }
 
-    /// Returns an entrant for each backend, and its reference.
+    /// Returns a candidate for each backend, and its reference.
     ///
     /// Each file backend gets a reference that reads the same file, because two cached files can differ in speed.
     pub(crate) fn entrants(

@@ -1,6 +1,6 @@
 //! Runs several implementations of one workload in [paired rounds](crate::rounds) and compares their times.
 //!
-//! Before the first round, each entrant is checked and runs a warm-up slice.
+//! Before the first round, each candidate is checked and runs a warm-up slice.
 
 use std::time::{Duration, Instant};
 
@@ -31,7 +31,7 @@ pub enum Unit {
 
 /// One implementation of a scenario, such as a bare loop or the log on a backend.
 pub trait Work {
-    /// Runs a fixed input, reads the result back and returns a hash that must be equal for all entrants.
+    /// Runs a fixed input, reads the result back and returns a hash that must be equal for all candidates.
     ///
     /// Called once before the first slice, and not timed.
     fn check(&mut self) -> Result<u64, BenchError>;
@@ -49,7 +49,7 @@ pub trait Work {
 
     /// Runs one turn of a round and returns its measurements, by default one [`slice`](Self::slice).
     ///
-    /// A long turn may be divided into consecutive windows. All entrants must return the same number.
+    /// A long turn may be divided into consecutive windows. All candidates must return the same number.
     fn windows(&mut self, at_least: Duration) -> Result<Vec<Slice>, BenchError> {
         Ok(vec![self.slice(at_least)?])
     }
@@ -60,7 +60,7 @@ pub trait Work {
     }
 }
 
-/// The measurements of one timed run of an entrant.
+/// The measurements of one timed run of a candidate.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 pub struct Slice {
     /// The number of units completed.
@@ -167,7 +167,7 @@ pub(crate) fn cpu_time(clock: ClockId) -> Duration {
 /// The number and length of the slices in a comparison.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 pub struct Plan {
-    /// The number of measured rounds. Each has one slice of every entrant.
+    /// The number of measured rounds. Each has one slice of every candidate.
     pub rounds: usize,
     /// The target length of a slice.
     #[serde(serialize_with = "seconds")]
@@ -186,7 +186,7 @@ fn seconds<S: serde::Serializer>(duration: &Duration, to: S) -> Result<S::Ok, S:
 pub struct Entrant {
     /// A backend, a codec, or the name of a reference loop.
     pub name: String,
-    /// The index of its reference among the entrants, or `None` if it is a reference.
+    /// The index of its reference among the candidates, or `None` if it is a reference.
     pub reference: Option<usize>,
     /// The development target: the minimum ratio to the reference.
     pub goal: Option<f64>,
@@ -203,10 +203,10 @@ impl std::fmt::Debug for Entrant {
     }
 }
 
-/// The results of one entrant.
+/// The results of one candidate.
 #[derive(Clone, Debug, Serialize)]
 pub struct Measured {
-    /// The entrant's name.
+    /// The candidate's name.
     pub name: String,
     /// The name of its reference.
     pub reference: Option<String>,
@@ -218,7 +218,7 @@ pub struct Measured {
     pub ratio: Option<Summary>,
     /// Units per CPU second divided by the reference's in the same round.
     pub cpu_ratio: Option<Summary>,
-    /// Speed divided by that of the first entrant that is not a reference.
+    /// Speed divided by that of the first candidate that is not a reference.
     pub to_first: Option<Summary>,
     /// Latencies, where units arrived at a fixed rate.
     pub latency: Option<Latencies>,
@@ -226,7 +226,7 @@ pub struct Measured {
     pub slices: Vec<Slice>,
 }
 
-/// The latencies of an entrant over its slices, in microseconds.
+/// The latencies of a candidate over its slices, in microseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 pub struct Latencies {
     /// The slices' [`Latency::p50_us`].
@@ -252,17 +252,17 @@ impl Latencies {
 /// The results of a comparison.
 #[derive(Clone, Debug, Serialize)]
 pub struct Outcome {
-    /// The result hash that all entrants agreed on. Serialized as hexadecimal text.
+    /// The result hash that all candidates agreed on. Serialized as hexadecimal text.
     #[serde(serialize_with = "hexadecimal")]
     pub hash: u64,
-    /// Entrants, in their order.
+    /// Candidates, in their order.
     pub entrants: Vec<Measured>,
 }
 
-/// Checks all entrants, then runs them in rounds.
+/// Checks all candidates, then runs them in rounds.
 ///
 /// # Errors
-/// Returns the first error of any entrant, or [`BenchError::Wrong`] if two results differ.
+/// Returns the first error of any candidate, or [`BenchError::Wrong`] if two results differ.
 pub fn run(entrants: &mut [Entrant], plan: Plan) -> Result<Outcome, BenchError> {
     run_unless(entrants, plan, |_| false)
 }

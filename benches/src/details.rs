@@ -10,7 +10,7 @@ use crate::stats::Summary;
 
 const PERCENTILES: [f64; 6] = [50.0, 75.0, 90.0, 95.0, 99.0, 99.9];
 
-/// Measurements of one entrant in addition to its speed.
+/// Measurements of one candidate in addition to its speed.
 #[derive(Clone, Debug, Default, Serialize)]
 #[non_exhaustive]
 pub struct Details {

@@ -25,7 +25,7 @@ pub enum BenchError {
     Encode(Box<kseg_format::EncodeError>),
     /// A batch could not be read.
     Decode(Box<kseg_format::DecodeError>),
-    /// An entrant produced a wrong result.
+    /// A candidate produced a wrong result.
     Wrong {
         /// The value that was checked.
         what: String,

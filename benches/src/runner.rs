@@ -27,7 +27,7 @@ impl Bench {
         self.run_detailed(scenario, plan, &mut |_| {}).0
     }
 
-    /// Like [`run`](Self::run), but also returns the [`Details`] of each entrant.
+    /// Like [`run`](Self::run), but also returns the [`Details`] of each candidate.
     ///
     /// Calls `progress` before each slice with the completed fraction of the scenario.
     pub fn run_detailed(

@@ -12,7 +12,7 @@ use crate::error::BenchError;
 /// The longest slice to which a plan is stretched.
 pub(crate) const MAX_STRETCHED_SLICE: Duration = Duration::from_secs(3);
 
-/// A named workload that creates an entrant for each backend and for each reference.
+/// A named workload that creates a candidate for each backend and for each reference.
 pub struct Scenario {
     /// The name that `--scenarios` takes.
     pub name: String,
@@ -48,7 +48,7 @@ pub enum Category {
     Durable,
     /// The latency of durable appends at a fixed arrival rate.
     Latency,
-    /// Any other scenario. Each entrant is only compared with its reference.
+    /// Any other scenario. Each candidate is only compared with its reference.
     Other,
     /// The latency of durable appends at a fixed arrival rate, next to a stream with rolls and retention.
     Mixed,

@@ -62,7 +62,7 @@ impl Job {
         bench.is_continuous().then(|| Load::new(subject, Lane::of(self.clone())))
     }
 
-    /// Returns a scenario whose entrants come from `make`, usually [`Job::candidates`].
+    /// Returns a scenario whose candidates come from `make`, usually [`Job::candidates`].
     pub(crate) fn scenario(
         self,
         name: &str,
@@ -89,13 +89,13 @@ impl Job {
         job
     }
 
-    /// Returns the entrants for all backends of `bench`.
+    /// Returns the candidates for all backends of `bench`.
     pub(crate) fn candidates(&self, bench: &Bench) -> Result<Vec<Entrant>, BenchError> {
         let extra = if self.is_durable() && self.prepared.is_none() { bench.durable_backends() } else { &[] };
         self.candidates_for(bench, &[bench.backends(), extra].concat())
     }
 
-    /// Returns an entrant for each of `backends`. Each bare loop comes before the first backend that it serves.
+    /// Returns a candidate for each of `backends`. Each bare loop comes before the first backend that it serves.
     pub(crate) fn candidates_for(
         &self,
         bench: &Bench,

@@ -1,4 +1,4 @@
-//! Turns a continuous workload into entrants and scenarios.
+//! Turns a continuous workload into candidates and scenarios.
 
 use std::sync::Arc;
 
@@ -12,13 +12,13 @@ use crate::error::BenchError;
 use crate::scenario::Scenario;
 
 impl Load {
-    /// Returns an entrant without a reference.
+    /// Returns a candidate without a reference.
     pub(crate) fn entrant(&self, name: &str, backend: &Arc<dyn Backend>, bench: &Bench) -> Entrant {
         let work = Box::new(Continuous::new(self.clone(), backend.clone(), bench));
         Entrant { name: name.to_owned(), reference: None, goal: None, work }
     }
 
-    /// Returns an entrant for each file backend. The first one is the reference of all.
+    /// Returns a candidate for each file backend. The first one is the reference of all.
     pub(crate) fn on_each_backend(&self, bench: &Bench) -> Result<Vec<Entrant>, BenchError> {
         let entrant = |backend: &Arc<dyn Backend>| Entrant {
             reference: Some(0),
@@ -27,7 +27,7 @@ impl Load {
         Ok(bench.file_backends()?.iter().map(entrant).collect())
     }
 
-    /// Returns a scenario whose entrants come from `make`, usually [`Load::on_each_backend`].
+    /// Returns a scenario whose candidates come from `make`, usually [`Load::on_each_backend`].
     pub(crate) fn scenario(
         self,
         name: &str,
