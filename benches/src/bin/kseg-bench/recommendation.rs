@@ -124,10 +124,7 @@ fn evidence(run: &Run, workload: &str, scenarios: &[&Scenario], choice: &Candida
     };
     let mut evidence: Vec<_> = scenarios.iter().filter_map(over_simplest).collect();
     let throttling = scenarios.iter().flat_map(|scenario| {
-        let chosen = scenario.candidate(&choice.label);
-        scenario.file_backends().filter(move |other| {
-            chosen.is_some_and(|chosen| !keeps_up(other, chosen) && ratio(other, chosen) > 1.0)
-        })
+        rivals(scenario, choice, |other, chosen| !keeps_up(other, chosen) && ratio(other, chosen) > 1.0)
     });
     evidence.extend(
         labels(throttling)
@@ -145,15 +142,24 @@ fn evidence(run: &Run, workload: &str, scenarios: &[&Scenario], choice: &Candida
     // A backend can be unbeaten only because the rounds were too noisy to show a large difference.
     let unbeaten = scenarios.iter().filter(|scenario| is_unbeaten(run, scenario, &choice.label));
     let better = unbeaten.flat_map(|scenario| {
-        let chosen = scenario.candidate(&choice.label);
-        scenario.file_backends().filter(move |other| {
-            chosen.is_some_and(|chosen| keeps_up(other, chosen) && ratio(other, chosen) > LARGE_RATIO)
+        rivals(scenario, choice, |other, chosen| {
+            keeps_up(other, chosen) && ratio(other, chosen) > LARGE_RATIO
         })
     });
     evidence.extend(labels(better).map(|better| {
         format!("Inconclusive: most rounds were over 10 % better with {better}. Raise --rounds.")
     }));
     evidence
+}
+
+/// Returns the backends for which `matches(backend, choice)` holds in `scenario`.
+fn rivals<'a>(
+    scenario: &'a Scenario,
+    choice: &Candidate,
+    matches: fn(&Candidate, &Candidate) -> bool,
+) -> Vec<&'a Candidate> {
+    let chosen = scenario.candidate(&choice.label);
+    scenario.file_backends().filter(|other| chosen.is_some_and(|chosen| matches(other, chosen))).collect()
 }
 
 /// Lists each candidate's label once, or returns `None` if there are no candidates.
