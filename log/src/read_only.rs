@@ -14,6 +14,7 @@ mod layout;
 mod offloaded;
 mod partition;
 mod reader;
+mod runs;
 pub(crate) mod scanner;
 mod search;
 mod survey;
@@ -38,8 +39,9 @@ pub mod file_scan {
     pub mod image {
         pub use crate::partition::offloaded::{Offloaded, deleted_before};
         pub use crate::read_only::image::{
-            BACKUP_NOTICE, Chunk, find_batch, is_unfinished_backup, journal_version, layout, read_journal,
-            read_pending, topic_id, topics, valid_end,
+            BACKUP_NOTICE, Chunk, end_after_damage, find_batch, gap_at_start, is_unfinished_backup,
+            journal_version, judge_gap, layout, read_journal, read_pending, topic_id, topics, valid_end,
         };
+        pub use crate::read_only::runs::{BatchRuns, Run, memory_file};
     }
 }

@@ -21,6 +21,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use kseg_io_backends::IoError;
+use kseg_log::ReadError;
 
 pub use self::commit::CONFIG_FILE;
 pub(crate) use self::commit::{finish_interrupted, is_unfinished};
@@ -77,7 +78,7 @@ impl Store {
     /// - [`Error::InvalidInput`] if `path` is inside a store, is neither empty nor a backup of this store, was written
     ///   to since the last backup, or has records that this store lacks. Nothing is changed.
     /// - [`Error::Locked`] if `path` is open or another backup is writing to it.
-    /// - [`Error::Storage`] after an I/O error, or if a record to copy is corrupt.
+    /// - [`Error::Storage`] after an I/O error, or if a record to copy is corrupt or lost.
     pub fn backup(&self, path: impl AsRef<Path>) -> Result<BackupReport> {
         let catalog = &self.shared.catalog;
         let (mut source, backend) = (Snapshot::new(&self.shared), catalog.reserve.outside.clone());
@@ -170,6 +171,16 @@ impl Failure {
         match error.kind() {
             ErrorKind::NotFound => Failure::Changed(error.path().to_owned()),
             _ => Error::storage(error).into(),
+        }
+    }
+
+    /// Works like [`of_source`](Self::of_source) for an error from listing a partition.
+    pub fn of_reader(error: ReadError) -> Failure {
+        match error {
+            ReadError::Changed { path } | ReadError::Log(kseg_log::Error::NotADirectory { path, .. }) => {
+                Failure::Changed(path)
+            }
+            other => Error::storage(other).into(),
         }
     }
 }

@@ -85,7 +85,7 @@ impl Store {
     /// Deletes a topic with its records and saved positions. Its handles then return [`Error::Closed`].
     ///
     /// The deletion is atomic: after an error or a crash, the topic is either whole or gone. It works on a full disk,
-    /// and the space is free when the call returns. The next upload removes the topic from the store's archive.
+    /// and the space is free when the call returns. The next upload moves the topic to the history of the store's archive.
     ///
     /// # Errors
     /// [`Error::InvalidInput`] if the topic does not exist.

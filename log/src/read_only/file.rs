@@ -32,11 +32,19 @@ pub struct BufferedFile {
 impl BufferedFile {
     /// Opens a file for reading.
     pub fn open(backend: &dyn Backend, path: &Path) -> Result<Self> {
-        let file = backend.open(path, OpenHow::Read)?;
+        Self::at_path(backend.open(path, OpenHow::Read)?, path.into())
+    }
+
+    pub(super) fn new(file: Arc<dyn RawFile>) -> Result<Self> {
+        let path = Arc::from(&*file.path());
+        Self::at_path(file, path)
+    }
+
+    fn at_path(file: Arc<dyn RawFile>, path: Arc<Path>) -> Result<Self> {
         Ok(Self {
             size: file.len()?,
             file,
-            path: path.into(),
+            path,
             buffer: Vec::new(),
             buffer_at: 0,
             read_ahead: SEQUENTIAL,

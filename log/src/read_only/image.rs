@@ -10,12 +10,14 @@ use kseg_format::{BatchHeader, Offset, Uuid};
 use kseg_io_backends::{Backend, IoError, OpenHow, Verdict};
 use kseg_journal::Event;
 
-use super::event::Result;
+use super::event::{ReadWarning, Result};
 use super::file::BufferedFile;
+use super::gaps;
 use super::hints::seek_offset;
 use super::journal::take_valid_chunk;
 use super::layout::{Layout, SegmentFile};
 use super::partition::Partition;
+use super::runs::{BatchRuns, Run};
 use super::scanner::Scanner;
 use crate::config::LogConfig;
 use crate::config::topics_file::{TOPICS, Topic, Topics};
@@ -76,6 +78,41 @@ pub fn valid_end(backend: &dyn Backend, segment: &SegmentFile, intact: Offset) -
     let mut scanner = Scanner::new(BufferedFile::open(backend, &segment.path)?);
     seek_offset(backend, &mut scanner, segment, intact)?;
     scanner.skip_valid(segment.base, Offset::new(i64::MAX))
+}
+
+/// Returns the offset after the last valid batch of `segment` that follows `end`, even if damage precedes it.
+pub fn end_after_damage(
+    backend: &dyn Backend,
+    segment: &SegmentFile,
+    end: Offset,
+) -> Result<Offset, IoError> {
+    let (file, wanted) = (backend.open(&segment.path, OpenHow::Read)?, end..Offset::new(i64::MAX));
+    let mut runs = BatchRuns::seek(backend, file, &(segment.base, segment.path.clone()), wanted)?;
+    let (mut headers, mut end) = (Vec::new(), end);
+    while let Some(run) = runs.next(&mut headers)? {
+        if let (Run::Batches(_), Some(last)) = (run, headers.last()) {
+            end = last.next_offset();
+        }
+    }
+    Ok(end)
+}
+
+/// Applies the gap rule to `offsets`, which a segment in `folder` lacks. Returns `None` if their absence is explained.
+pub fn judge_gap(
+    backend: &Arc<dyn Backend>,
+    folder: &Path,
+    offsets: Range<Offset>,
+) -> Result<Option<ReadWarning>> {
+    let partition = Partition::new(folder, backend.clone());
+    let layout = Layout::default().reload(&partition)?;
+    let segment = layout.segment_of(offsets.start);
+    Ok(segment.and_then(|segment| gaps::after_segment(&partition, &layout, segment, offsets)))
+}
+
+/// Applies the gap rule to the offsets before the first segment in `folder`.
+pub fn gap_at_start(backend: &Arc<dyn Backend>, folder: &Path) -> Result<Option<ReadWarning>> {
+    let partition = Partition::new(folder, backend.clone());
+    Ok(gaps::at_start(&partition, &Layout::default().reload(&partition)?))
 }
 
 /// Returns the position and header of the first batch that ends at or after `offset`, in the segment with the given base

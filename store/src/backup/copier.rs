@@ -6,7 +6,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use kseg_format::checkpoint_files::{
     CLEANER_OFFSETS, HIGH_WATERMARKS, LEADER_EPOCHS, LOG_STARTS, RECOVERY_POINTS,
 };
@@ -14,21 +13,21 @@ use kseg_format::{
     BatchHeader, CleanShutdown, EpochEntry, LeaderEpoch, Offset, PartitionMetadata, TopicPartition, Uuid,
     print_epochs, print_offsets,
 };
-use kseg_io_backends::{IoError, MemoryBackend, OpenHow, RawFile};
-use kseg_log::file_scan::image::Offloaded;
+use kseg_io_backends::{IoError, RawFile};
+use kseg_log::file_scan::image::{Offloaded, memory_file};
 use kseg_log::kseg_segment::{FileKind, Suffix, file_name};
-use kseg_log::{LogConfig, LogDir};
+use kseg_log::{LogConfig, LogDir, ReadWarning};
 
 use super::cut::{Cut, ID_FILE, Source, Span};
 use super::manifest::{self, Manifest, PartitionCopy};
-use super::segment::{Extension, SegmentCopy};
+use super::segment::{Extension, SegmentCopy, corrupt};
 use super::target::Target;
 use super::{BackupReport, FILE_SIZE_MAX, Failure, commit, read_file};
 use crate::archive::DELETED_TOPIC_PREFIX;
 use crate::config::{base_config, pairs};
 use crate::positions::{self, Overflow};
 use crate::sync::sleep;
-use crate::{Backend, Error, Result};
+use crate::{Error, Result};
 
 /// How long and how often a backup waits for a running compaction to record its progress.
 const WAIT: Duration = Duration::from_millis(20);
@@ -51,7 +50,6 @@ pub(super) struct Copier<'a> {
     waits: u32,
     /// The segments that wait to be copied. They are opened early, so that a deletion cannot take them away.
     jobs: Vec<Job>,
-    buffer: Bytes,
     copied_bytes: u64,
 }
 
@@ -86,7 +84,6 @@ impl<'a> Copier<'a> {
             volatile: BTreeSet::new(),
             waits: 0,
             jobs: Vec::new(),
-            buffer: Bytes::new(),
             copied_bytes: 0,
         }
     }
@@ -133,8 +130,17 @@ impl<'a> Copier<'a> {
                 source.find_compacted(&sealed)?.map(|partition| source.path().join(partition.to_string()));
         }
         // Without the checkpoint, a verification cannot tell the gaps of a compaction from lost records.
-        let has_gap = |partition: &&TopicPartition| self.copies[&partition.to_string()].has_unexplained_gap();
-        let gapped: Vec<_> = cut.partitions.keys().filter(has_gap).collect();
+        let mut gapped = Vec::new();
+        for partition in cut.partitions.keys().filter(|_| changed.is_none()) {
+            let gaps = self.copies[&partition.to_string()].gaps();
+            gapped.extend((!gaps.is_empty()).then_some(partition));
+            for gap in gaps {
+                if let Some(loss @ ReadWarning::MissingSegment { .. }) = source.judge_gap(partition, gap)? {
+                    let folder = source.path().join(partition.to_string());
+                    return Err(corrupt(format!("{}: {loss}", folder.display())).into());
+                }
+            }
+        }
         if changed.is_none()
             && !gapped.is_empty()
             && self.waits < WAITS_MAX
@@ -253,8 +259,8 @@ impl<'a> Copier<'a> {
                 self.copied_bytes += bytes;
                 (self.progress)(self.copied_bytes, total.max(self.copied_bytes));
             };
-            let extension = Extension { base, source: &*file, end, config };
-            copy.extend(&extension, (&*self.target.backend, &folder), &mut self.buffer, &mut progress)?;
+            let extension = Extension { base, source: file, end, config };
+            copy.extend(&extension, (&*self.target.backend, &folder), &mut progress)?;
         }
         Ok(())
     }
@@ -399,12 +405,6 @@ fn deletion_requests(source: &dyn Source, cut: &Cut) -> Result<Vec<String>> {
 fn extra_base(span: &Span) -> i64 {
     let first = BatchHeader::read(&span.journalled).ok().and_then(|header| header.base_offset());
     first.unwrap_or(span.end).min(span.stored_end).get()
-}
-
-fn memory_file(contents: &[u8]) -> Result<Arc<dyn RawFile>, IoError> {
-    let (backend, path) = (MemoryBackend::new(), Path::new("/kseg-journal"));
-    backend.names().write(path, contents, false)?;
-    backend.open(path, OpenHow::Read)
 }
 
 /// Returns the names and contents of a partition's files other than segments and their offset and time indexes.

@@ -1,6 +1,7 @@
 //! The state of a store that a backup reproduces, and the interface to its sources.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -8,8 +9,8 @@ use bytes::Bytes;
 use kseg_format::checkpoint_files::CLEANER_OFFSETS;
 use kseg_format::{Offset, TopicPartition, Uuid};
 use kseg_io_backends::{IoError, OpenHow, RawFile};
-use kseg_log::OffsetCheckpoint;
-use kseg_log::file_scan::image::Offloaded;
+use kseg_log::file_scan::image::{Offloaded, judge_gap};
+use kseg_log::{OffsetCheckpoint, ReadWarning};
 
 use super::manifest::Topics;
 use super::{Failure, read_file};
@@ -27,6 +28,8 @@ pub struct Cut {
     pub partitions: BTreeMap<TopicPartition, Span>,
     /// The positions in the overflow table.
     pub overflow: BTreeMap<String, u64>,
+    /// A description of damage that cannot be attributed to a partition.
+    pub damage: Option<String>,
 }
 
 /// The records of one partition in a [`Cut`].
@@ -40,6 +43,10 @@ pub struct Span {
     pub journalled: Bytes,
     /// The offset after the last record.
     pub end: Offset,
+    /// An offset that the log is known to have reached, if that is above `end`.
+    pub expected_end: Offset,
+    /// The checkpointed high watermark of a stopped broker.
+    pub high_watermark: Option<Offset>,
     /// Set if the records before `start` are in an archive.
     pub offloaded: Option<Offloaded>,
 }
@@ -56,10 +63,20 @@ pub struct Listing {
 /// A store to back up.
 pub trait Source {
     /// Returns the backend for reading the files.
-    fn backend(&self) -> &dyn Backend;
+    fn shared_backend(&self) -> &Arc<dyn Backend>;
+
+    /// Borrows that backend.
+    fn backend(&self) -> &dyn Backend {
+        &**self.shared_backend()
+    }
 
     /// Returns the data directory.
     fn path(&self) -> &Path;
+
+    /// Returns whether a store or a broker has the directory open.
+    fn is_locked(&self) -> bool {
+        self.backend().names().is_locked(&self.path().join(super::commit::LOCK))
+    }
 
     /// Returns a cut with all acknowledged records, no partial transaction and no position beyond its data.
     fn cut(&mut self) -> Result<Cut, Failure>;
@@ -71,6 +88,16 @@ pub trait Source {
 
     /// Lists a partition. Fails with [`Failure::Changed`] unless its topic still has the id `id`.
     fn list(&self, partition: &TopicPartition, id: Uuid) -> Result<Listing, Failure>;
+
+    /// Applies the gap rule to offsets that a segment lacks. Returns `None` if their absence is explained.
+    fn judge_gap(
+        &self,
+        partition: &TopicPartition,
+        gap: Range<Offset>,
+    ) -> Result<Option<ReadWarning>, Failure> {
+        judge_gap(self.shared_backend(), &self.path().join(partition.to_string()), gap)
+            .map_err(Failure::of_reader)
+    }
 
     /// Opens a listed segment or its transaction index.
     fn open(&self, segment: &Path) -> Result<Arc<dyn RawFile>, IoError> {

@@ -1,6 +1,7 @@
 //! `kseg-backup.json`: the contents of a finished backup. `docs/on-disk-format.md` describes it.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::path::Path;
 
 use kseg_format::{Offset, Uuid};
@@ -78,16 +79,16 @@ impl Default for PartitionCopy {
 }
 
 impl PartitionCopy {
-    /// Returns whether offsets are missing above those that are known to be deleted or compacted.
-    pub(super) fn has_unexplained_gap(&self) -> bool {
+    /// Returns the gaps above the cleaner's checkpoint. For a gap inside a segment, returns only the last offset.
+    pub(super) fn gaps(&self) -> Vec<Range<Offset>> {
         let explained = self.compacted.unwrap_or_default().get().max(self.start);
-        let mut next = self.start;
-        self.segments.iter().any(|(&base, segment)| {
-            let first = segment.first.unwrap_or(base);
-            let gap_end = segment.gap_end.max(if first > next { first } else { 0 });
+        let (mut next, mut gaps) = (self.start, Vec::new());
+        for (&base, segment) in &self.segments {
+            gaps.extend([next..segment.first.unwrap_or(base), segment.gap_end - 1..segment.gap_end]);
             next = segment.next.max(base);
-            gap_end > explained
-        })
+        }
+        gaps.retain(|gap| gap.end > explained.max(gap.start));
+        gaps.into_iter().map(|gap| Offset::new(gap.start)..Offset::new(gap.end)).collect()
     }
 }
 

@@ -125,8 +125,8 @@ impl OpenStore {
 }
 
 impl Source for OpenStore {
-    fn backend(&self) -> &dyn Backend {
-        &*self.catalog.backend
+    fn shared_backend(&self) -> &Arc<dyn Backend> {
+        &self.catalog.backend
     }
 
     fn path(&self) -> &Path {

@@ -37,6 +37,8 @@ const PAUSE: Duration = Duration::from_millis(10);
 /// The time for which a writer must change nothing to be treated like a crashed one. It could still undo a failed commit.
 const STALL: Duration = Duration::from_secs(1);
 
+const DAMAGED_JOURNAL: &str = "the journal is damaged, so acknowledged records may be missing";
+
 /// A topic id and a partition number.
 type Key = (Uuid, i32);
 
@@ -51,6 +53,7 @@ pub struct Directory {
     /// The start offsets in the latest scan. A partition whose start has moved gets pinned.
     starts: BTreeMap<TopicPartition, Offset>,
     pins: Pins,
+    accepts_damage: bool,
 }
 
 impl std::fmt::Debug for Directory {
@@ -83,7 +86,14 @@ impl Directory {
             previous: None,
             starts: BTreeMap::new(),
             pins: Pins::default(),
+            accepts_damage: false,
         }
+    }
+
+    /// Makes a cut include the offsets that are known to be lost, instead of failing.
+    #[must_use]
+    pub fn accept_damage(self) -> Directory {
+        Directory { accepts_damage: true, ..self }
     }
 
     fn changed(&self) -> Failure {
@@ -140,8 +150,7 @@ impl Directory {
         match image::layout(&self.backend, &self.path.join(partition.to_string())) {
             Ok(layout) => Ok(layout),
             Err(ReadError::Log(kseg_log::Error::NotADirectory { .. })) => Ok((Offset::ZERO, Vec::new())),
-            Err(ReadError::Changed { path }) => Err(Failure::Changed(path)),
-            Err(error) => Err(Error::storage(error).into()),
+            Err(error) => Err(Failure::of_reader(error)),
         }
     }
 
@@ -151,6 +160,12 @@ impl Directory {
         let Some(active) = segments.last() else { return Ok((start, false)) };
         let end = image::valid_end(&*self.backend, active, intact).map_err(Failure::of_source)?;
         Ok((end.max(start), true))
+    }
+
+    /// Returns the offset after the valid batches that follow damage at `end` in the active segment, or else `end`.
+    pub fn end_after_damage(&self, partition: &TopicPartition, end: Offset) -> Result<Offset, Failure> {
+        let Some(active) = self.layout(partition)?.1.pop() else { return Ok(end) };
+        image::end_after_damage(&*self.backend, &active, end).map_err(Failure::of_source)
     }
 
     /// Returns a value that changes if the journal loses an entry.
@@ -252,15 +267,27 @@ impl Directory {
             self.previous = Some((cut, Instant::now()));
             return Err(self.changed());
         };
-        if since.elapsed() < STALL && self.backend.names().is_locked(&self.path.join(commit::LOCK)) {
+        if since.elapsed() < STALL && self.is_locked() {
             return Err(self.changed());
+        }
+        if self.accepts_damage {
+            for (partition, span) in &mut cut.partitions {
+                span.expected_end = durable.get(partition).copied().unwrap_or_default();
+                if span.journalled.is_empty() {
+                    // Intact batches may follow the damage.
+                    span.end = span.end.max(span.expected_end);
+                    span.stored_end = span.end;
+                }
+            }
+            let damage = (!intact).then(|| format!("{}: {DAMAGED_JOURNAL}", self.path.display()));
+            return Ok(Cut { damage, ..cut });
         }
         let has_gap = |(partition, _): &(&TopicPartition, &Span)| {
             replay.tails.get(&key(partition)).is_some_and(|tail| tail.gap)
         };
         let problem = match cut.partitions.iter().find(|entry| is_short(entry) || has_gap(entry)) {
             Some((partition, span)) => format!("{partition} lacks durable records from offset {}", span.end),
-            None if !intact => "the journal is damaged, so acknowledged records may be missing".to_owned(),
+            None if !intact => DAMAGED_JOURNAL.to_owned(),
             None => return Ok(cut),
         };
         Err(Error::with_kind(
@@ -312,8 +339,8 @@ impl Replay {
 }
 
 impl Source for Directory {
-    fn backend(&self) -> &dyn Backend {
-        &*self.backend
+    fn shared_backend(&self) -> &Arc<dyn Backend> {
+        &self.backend
     }
 
     fn path(&self) -> &Path {
@@ -321,7 +348,13 @@ impl Source for Directory {
     }
 
     fn cut(&mut self) -> Result<Cut, Failure> {
-        self.scan().inspect_err(|_| sleep(PAUSE))
+        let mut cut = self.scan().inspect_err(|_| sleep(PAUSE))?;
+        if self.accepts_damage && !self.is_locked() {
+            for (partition, span) in &mut cut.partitions {
+                span.expected_end = span.expected_end.max(self.end_after_damage(partition, span.stored_end)?);
+            }
+        }
+        Ok(cut)
     }
 
     fn list(&self, partition: &TopicPartition, id: Uuid) -> Result<Listing, Failure> {

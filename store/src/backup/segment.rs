@@ -1,19 +1,21 @@
 //! The copy of one segment: checks its batches, stages them and builds its indexes.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use bytes::{BufMut, Bytes};
-use kseg_format::{Batch, BatchHeader, Offset};
+use kseg_format::{BatchHeader, Offset};
 use kseg_io_backends::{Advice, IoError, Op, OpenHow, RawFile, write_all};
 use kseg_log::LogConfig;
+use kseg_log::file_scan::image::{BatchRuns, Run};
 use kseg_log::kseg_segment::{FileKind, Suffix, file_name};
 use serde::{Deserialize, Serialize};
 
 use super::commit::staged_path;
 use crate::{Backend, Error, Result};
 
-/// The size of a read and a write.
-const STEP: usize = 1 << 20;
+/// The size of a copy from which it is synced at once.
+const SYNC_BYTES: u64 = 1 << 20;
 const KINDS: [FileKind; 3] = [FileKind::Log, FileKind::OffsetIndex, FileKind::TimeIndex];
 const OFFSET_ENTRY: u64 = 8;
 const TIME_ENTRY: u64 = 12;
@@ -52,7 +54,7 @@ pub(super) struct SegmentCopy {
 /// The batches to add to a [`SegmentCopy`].
 pub(super) struct Extension<'a> {
     pub(super) base: i64,
-    pub(super) source: &'a dyn RawFile,
+    pub(super) source: Arc<dyn RawFile>,
     /// The offset at which the copy stops.
     pub(super) end: Offset,
     pub(super) config: &'a LogConfig,
@@ -103,7 +105,6 @@ impl SegmentCopy {
         &mut self,
         extension: &Extension<'_>,
         (backend, folder): (&dyn Backend, &Path),
-        buffer: &mut Bytes,
         progress: &mut dyn FnMut(u64),
     ) -> Result<()> {
         let before = self.fixed_sizes();
@@ -111,17 +112,28 @@ impl SegmentCopy {
         let paths = self.staged_paths(folder, extension.base);
         let log = backend.open(&paths[0], OpenHow::Create).map_err(Error::storage)?;
         let mut indexes = [Vec::new(), Vec::new()];
-        let len = extension.source.len().map_err(Error::storage)?;
-        while self.size < len && self.next < extension.end.get() {
+        let (base, mut headers) = (Offset::new(extension.base), Vec::new());
+        let wanted = Offset::new(self.next).max(base)..extension.end;
+        let mut runs =
+            BatchRuns::new(extension.source.clone(), base, self.size, wanted).map_err(Error::storage)?;
+        // The caller applies the gap rule.
+        runs.accept_holes_below(extension.end);
+        while let Some(run) = runs.next(&mut headers).map_err(Error::storage)? {
+            let batches = match run {
+                Run::Batches(batches) if runs.position() == self.size + batches.len() as u64 => batches,
+                Run::Hole(_) => continue,
+                Run::Batches(_) => {
+                    let (path, position) = (extension.source.path(), self.size);
+                    return Err(corrupt(format!("{}: invalid bytes at position {position}", path.display())));
+                }
+                Run::Damage(_, message) => return Err(corrupt(message)),
+            };
             let from = self.size;
-            let batches = self.take_batches(extension, len, buffer, &mut indexes)?;
-            if batches.is_empty() {
-                break;
-            }
+            headers.iter().for_each(|header| self.add(header, extension, &mut indexes));
             write(&*log, from - staged[0], batches)?;
             progress(self.size - from);
         }
-        if self.size - before[0] >= STEP as u64 {
+        if self.size - before[0] >= SYNC_BYTES {
             // The later sync through another handle could miss an error of this writeback.
             log.submit(Op::Flush { metadata: false }).wait().result.map_err(Error::storage)?;
         }
@@ -133,71 +145,11 @@ impl SegmentCopy {
         Ok(())
     }
 
-    /// Reads, checks and indexes the next batches of a source of `len` bytes. Returns none at a tail of zeros.
-    fn take_batches(
-        &mut self,
-        extension: &Extension<'_>,
-        len: u64,
-        buffer: &mut Bytes,
-        indexes: &mut [Vec<u8>; 2],
-    ) -> Result<Bytes> {
-        let (source, from) = (extension.source, self.size);
-        let corrupt = |(position, offset): (u64, i64), cause: &dyn std::fmt::Display| {
-            let path = source.path();
-            Error::with_kind(
-                crate::ErrorKind::Corrupt,
-                format!(
-                    "{}: corrupt batch at position {position}, offset {}: {cause}; run `kseg verify`",
-                    path.display(),
-                    offset.max(extension.base)
-                ),
-            )
-        };
-        let first = header_at(source, from).map_err(Error::storage)?;
-        let size = (len - from).min(first.map_or(0, |header| header.size()).max(STEP) as u64) as usize;
-        // A corrupt size must not cause a large allocation.
-        if size > STEP && first.is_some_and(|header| !has_valid_checksum(source, from, &header)) {
-            return Err(corrupt((from, self.next), &"the checksum does not match"));
-        }
-        let mut bytes = std::mem::take(buffer).try_into_mut().unwrap_or_default();
-        bytes.resize(size, 0);
-        let read = source.read_at(&mut bytes, from).map_err(Error::storage)?;
-        *buffer = bytes.freeze();
-        let mut taken = 0;
-        while self.next < extension.end.get() {
-            let rest = &buffer[taken..read];
-            let header = match Batch::parse(rest).and_then(|batch| batch.verify()) {
-                Ok(batch) => *batch.header(),
-                // The next step starts with this batch.
-                Err(_) if taken > 0 || rest.iter().all(|&byte| byte == 0) => break,
-                Err(error) => return Err(corrupt((self.size, self.next), &error)),
-            };
-            let base = header.base_offset().unwrap_or(header.last_offset()).get();
-            let relative = header
-                .last_offset()
-                .get()
-                .checked_sub(extension.base)
-                .and_then(|offset| offset.try_into().ok());
-            let Some(relative) = relative.filter(|_| base >= self.next.max(extension.base)) else {
-                return Err(corrupt((self.size, self.next), &format_args!("offset {base} is out of order")));
-            };
-            if header.next_offset() > extension.end {
-                break;
-            }
-            self.add(&header, (base, relative), extension.config, indexes);
-            taken += header.size();
-        }
-        Ok(buffer.slice(..taken))
-    }
-
-    /// Records a batch, given its base offset and its last offset relative to the segment.
-    fn add(
-        &mut self,
-        header: &BatchHeader,
-        (base, relative): (i64, i32),
-        config: &LogConfig,
-        indexes: &mut [Vec<u8>; 2],
-    ) {
+    /// Records a batch, and adds its index entries.
+    fn add(&mut self, header: &BatchHeader, extension: &Extension<'_>, indexes: &mut [Vec<u8>; 2]) {
+        let (base, config) = (header.base_offset().unwrap_or(header.last_offset()).get(), extension.config);
+        // The reader has checked that the offset fits.
+        let relative = (header.last_offset().get() - extension.base) as i32;
         let position = self.size;
         self.bounds[usize::from(position > 0)..].fill((position, header.crc()));
         if self.first.is_some() && base > self.next {
@@ -253,15 +205,6 @@ fn header_at(file: &dyn RawFile, position: u64) -> Result<Option<BatchHeader>, I
     Ok(BatchHeader::read(&bytes[..read]).ok())
 }
 
-/// Checks a batch of more than [`STEP`] bytes in pieces. An I/O error is left to the read that follows.
-fn has_valid_checksum(file: &dyn RawFile, position: u64, header: &BatchHeader) -> bool {
-    let (mut piece, mut checksum) = (vec![0; STEP], None::<kseg_format::BatchChecksum>);
-    for skip in (0..header.size()).step_by(STEP) {
-        let Ok(read) = file.read_at(&mut piece, position + skip as u64) else { return true };
-        match &mut checksum {
-            Some(checksum) => checksum.add(&piece[..read]),
-            None => checksum = kseg_format::BatchChecksum::begin(&piece[..read]).ok(),
-        }
-    }
-    checksum.is_some_and(|checksum| checksum.verify().is_ok())
+pub(super) fn corrupt(message: String) -> Error {
+    Error::with_kind(crate::ErrorKind::Corrupt, format!("{message}; run `kseg verify`"))
 }

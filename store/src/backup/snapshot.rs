@@ -87,8 +87,8 @@ impl<'s> Snapshot<'s> {
 }
 
 impl Source for Snapshot<'_> {
-    fn backend(&self) -> &dyn Backend {
-        self.store.backend()
+    fn shared_backend(&self) -> &Arc<dyn Backend> {
+        self.store.shared_backend()
     }
 
     fn path(&self) -> &Path {

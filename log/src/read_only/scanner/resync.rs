@@ -78,7 +78,8 @@ impl Scanner {
         found
     }
 
-    fn skip_damage(&mut self) -> Result<Option<u64>> {
+    /// Moves to the first real batch after the invalid one, and returns its position.
+    pub(crate) fn skip_damage(&mut self) -> Result<Option<u64>> {
         loop {
             let claims = self.claims()?;
             let Some(next) = self.resume(&claims)? else { return Ok(None) };
