@@ -6,9 +6,10 @@ use std::time::Duration;
 use object_store::ObjectStore;
 use object_store::path::Path;
 
-use crate::Result;
 use crate::bucket::Bucket;
+use crate::manifest::History;
 use crate::url::Location;
+use crate::{Error, Result};
 
 /// Kafka segments and their metadata under one prefix in object storage.
 ///
@@ -18,6 +19,22 @@ use crate::url::Location;
 pub struct Archive {
     pub(crate) bucket: Bucket,
     pub(crate) interval: Duration,
+    pub(crate) limits: HistoryLimits,
+}
+
+/// The limits that a writer stores in the archive. `None` keeps the stored value.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct HistoryLimits {
+    grace: Option<Duration>,
+    bytes: Option<Option<u64>>,
+}
+
+impl HistoryLimits {
+    pub(crate) fn apply(self, history: &mut History) {
+        history.grace_ms =
+            self.grace.map_or(history.grace_ms, |grace| grace.as_millis().try_into().unwrap_or(i64::MAX));
+        history.max_bytes = self.bytes.unwrap_or(history.max_bytes);
+    }
 }
 
 /// The state of a long operation, passed to its callback.
@@ -37,7 +54,7 @@ impl Archive {
     /// `AWS_SECRET_ACCESS_KEY`, `AWS_SESSION_TOKEN`, `AWS_REGION`, and `AWS_ENDPOINT_URL` for other servers.
     ///
     /// # Errors
-    /// [`Error::InvalidInput`](crate::Error::InvalidInput) if the URL is invalid or there are no credentials.
+    /// [`Error::InvalidInput`] if the URL is invalid or there are no credentials.
     pub fn open(url: &str) -> Result<Archive> {
         let variables = std::env::vars_os()
             .filter_map(|(key, value)| key.into_string().ok().zip(value.into_string().ok()));
@@ -62,16 +79,49 @@ impl Archive {
     }
 
     fn new(location: Location) -> Result<Archive> {
-        Ok(Archive { bucket: Bucket::new(location)?, interval: Duration::from_secs(60) })
+        Ok(Archive {
+            bucket: Bucket::new(location)?,
+            interval: Duration::from_secs(60),
+            limits: HistoryLimits::default(),
+        })
     }
 
     /// Sets the time between the uploads of a store that has this archive, at least 10 ms. Default: 60 seconds.
     ///
     /// A lost disk takes at most the records of one interval and of the upload in progress. Each upload takes one
-    /// request for each partition that has grown, and about four more.
+    /// request for each partition that has grown, and about six more.
     #[must_use]
     pub fn upload_interval(mut self, interval: Duration) -> Archive {
         self.interval = interval.max(Duration::from_millis(10));
+        self
+    }
+
+    /// Sets the time for which earlier states stay [restorable](crate::Restore::as_of). With zero, each upload removes
+    /// deleted records at once.
+    ///
+    /// The next upload stores the value in the archive, where it applies to later writers too. Default: 7 days for a new
+    /// archive, and zero for one that was created without history.
+    #[must_use]
+    pub fn grace_period(mut self, period: Duration) -> Archive {
+        self.limits.grace = Some(period);
+        self
+    }
+
+    /// Limits the bytes that only earlier states need. The next upload stores the value in the archive.
+    ///
+    /// `None` selects the default: the size of the largest state that is kept, plus 32 MiB. A topic or a store that is deleted
+    /// by mistake then always fits.
+    #[must_use]
+    pub fn history_limit(mut self, bytes: impl Into<Option<u64>>) -> Archive {
+        self.limits.bytes = Some(bytes.into());
+        self
+    }
+
+    /// Sets the function that receives the error of a request before a restore repeats it. Only for the `kseg` tool.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn on_retry(mut self, report: fn(&Error)) -> Archive {
+        self.bucket.on_retry = report;
         self
     }
 

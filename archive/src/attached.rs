@@ -1,5 +1,6 @@
 //! The archive of an open store: its upload thread, retention, and reads of offloaded records.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -7,13 +8,14 @@ use std::time::{Duration, Instant};
 use kseg_format::{Batches, Offset, Timestamp};
 use kseg_log::{Clock, SystemClock};
 use kseg_store::ArchiveHook;
-use kseg_store::archive_parts::{Attached, Chunk, Chunks, Key, OpenStore, Source, Tier, archive_error};
+use kseg_store::archive_parts::{Attached, Chunk, Chunks, Key, OpenStore, Source, archive_error};
 
 use crate::bucket::Bucket;
-use crate::manifest::{Manifest, Partition, Segment, folder};
+use crate::manifest::{Gap, Manifest, Partition, Stored, folder};
 use crate::read::Scan;
+use crate::report::offsets_text;
 use crate::sync::{Builder, Condvar, JoinHandle, Mutex};
-use crate::writer::{Mode, Writer};
+use crate::writer::{Mode, Outcome, Writer};
 use crate::{Archive, Error, Result};
 
 /// The time for which opening a store waits for the archive to accept or refuse it.
@@ -37,6 +39,8 @@ impl ArchiveHook for Archive {
             finished: 0,
             wanted: 0,
             error: None,
+            damage: None,
+            is_stuck: false,
             running_since: Some(Instant::now()),
             current_at: Instant::now(),
             stopping: false,
@@ -73,6 +77,10 @@ struct State {
     finished: u64,
     wanted: u64,
     error: Option<Error>,
+    /// The error of the last upload that was committed. It does not hold up the next one.
+    damage: Option<Error>,
+    /// Whether damage keeps a partition from being offloaded.
+    is_stuck: bool,
     running_since: Option<Instant>,
     /// The start of the last upload that succeeded.
     current_at: Instant,
@@ -98,9 +106,14 @@ fn partition(manifest: &Manifest, (id, index): Key) -> Option<&Partition> {
     manifest.partition(&id.to_string(), index)
 }
 
+fn folder_of((id, index): Key) -> String {
+    folder(&id.to_string(), index)
+}
+
 impl Uploader {
     fn run(&self, mut store: OpenStore) {
-        let (shared, mut writer) = (&*self.shared, Writer::new(self.uploads.clone(), Mode::Attached));
+        let (shared, mut writer) =
+            (&*self.shared, Writer::new(self.uploads.clone(), Mode::Attached, self.archive.limits));
         let _exit = Exit(shared);
         let claimed = writer.claim(&mut store);
         let mut state = shared.state.lock();
@@ -109,25 +122,32 @@ impl Uploader {
         drop(state);
         shared.changed.notify_all();
         let (mut due, mut pause, mut is_last) = (Instant::now(), RETRY_PAUSE, false);
+        let (mut urgent, mut stuck) = (BTreeSet::new(), BTreeSet::new());
         while !is_last {
             let mut state = shared.state.lock();
-            if !(state.stopping || state.wanted > state.started || Instant::now() >= due) {
+            if state.stopping || state.wanted > state.started || Instant::now() >= due {
+                urgent.clear();
+            } else if urgent.is_empty() {
                 shared.changed.wait_for(&mut state, POLL.min(due.saturating_duration_since(Instant::now())));
                 let is_healthy = state.error.is_none();
                 drop(state);
-                if is_healthy && store.tiers().iter().any(Tier::is_over_limit) {
-                    due = Instant::now();
-                }
+                let tiers = store.tiers().into_iter().filter(|tier| is_healthy && tier.is_over_limit());
+                urgent = tiers.map(|tier| folder_of(tier.key())).filter(|one| !stuck.contains(one)).collect();
                 continue;
             }
             let start = Instant::now();
             (state.started, state.running_since, is_last) = (state.started + 1, Some(start), state.stopping);
             drop(state);
-            let result = self.upload(&mut writer, &mut store);
+            let result = self.upload(&mut writer, &mut store, &std::mem::take(&mut urgent));
             let mut state = shared.state.lock();
+            state.manifest = writer.manifest();
             let delay = match &result {
-                Ok(()) => {
-                    (state.current_at, pause) = (start, RETRY_PAUSE);
+                Ok(outcome) if outcome.is_ahead => due.saturating_duration_since(Instant::now()),
+                Ok(outcome) => {
+                    stuck.clone_from(&outcome.skipped);
+                    (state.current_at, state.damage, state.is_stuck) =
+                        (start, outcome.check().err(), !stuck.is_empty());
+                    pause = RETRY_PAUSE;
                     self.archive.interval.saturating_sub(start.elapsed())
                 }
                 Err(error) => {
@@ -154,60 +174,79 @@ impl Uploader {
     }
 
     /// Uploads, and applies retention to the records that are then archived.
-    fn upload(&self, writer: &mut Writer, store: &mut OpenStore) -> Result<()> {
+    fn upload(
+        &self,
+        writer: &mut Writer,
+        store: &mut OpenStore,
+        urgent: &BTreeSet<String>,
+    ) -> Result<Outcome> {
+        let (outcome, has_expired) = self.upload_once(writer, store, urgent)?;
         // The second round removes the records that have expired from the archive.
-        for _ in 0..2 {
-            let before = writer.manifest().map(|manifest| manifest.sequence);
-            let uploaded = writer.upload(store, &mut |_| {});
-            // A corrupt partition fails the upload after the others are committed.
-            let manifest =
-                writer.manifest().filter(|manifest| uploaded.is_ok() || Some(manifest.sequence) > before);
-            let Some(manifest) = manifest else { return uploaded.map(drop) };
-            self.shared.state.lock().manifest = Some(manifest.clone());
-            let mut has_expired = false;
-            for tier in store.tiers() {
-                let Some(archived) = partition(&manifest, tier.key()) else { continue };
-                let start = archived.retained_from(&tier.config(), SystemClock.now_ms());
-                if start > archived.start {
-                    tier.delete_before(Offset::new(start))?;
-                    has_expired = true;
-                }
-                if let Some(offsets) = tier.offloadable(Offset::new(archived.end()))? {
-                    // The manifest is no proof that nobody has removed an object since.
-                    let (id, index) = tier.key();
-                    writer.check_stored(
-                        &folder(&id.to_string(), index),
-                        archived,
-                        offsets.start.get()..offsets.end.get(),
-                    )?;
-                    tier.offload(offsets.end)?;
-                }
+        if has_expired { Ok(self.upload_once(writer, store, &BTreeSet::new())?.0) } else { Ok(outcome) }
+    }
+
+    /// Also returns whether retention has deleted records.
+    fn upload_once(
+        &self,
+        writer: &mut Writer,
+        store: &mut OpenStore,
+        urgent: &BTreeSet<String>,
+    ) -> Result<(Outcome, bool)> {
+        let (mut outcome, mut has_expired) = (writer.upload(store, urgent, &mut |_| {})?, false);
+        outcome.report.warnings.iter().for_each(|warning| tracing::warn!(archive = self.url(), "{warning}"));
+        let manifest = writer.manifest().unwrap_or_default();
+        self.shared.state.lock().manifest = Some(manifest.clone());
+        for tier in store.tiers() {
+            let (Some(archived), folder) = (partition(&manifest, tier.key()), folder_of(tier.key())) else {
+                continue;
+            };
+            let start = archived.retained_from(&tier.config(), SystemClock.now_ms());
+            if start > archived.start && !outcome.is_ahead {
+                tier.delete_before(Offset::new(start))?;
+                writer.expired.insert(folder.clone(), start);
+                has_expired = true;
             }
-            uploaded?.warnings.iter().for_each(|warning| tracing::warn!(archive = self.url(), "{warning}"));
-            if !has_expired {
-                break;
+            let archived = archived.with_ahead();
+            let mut offloadable = tier.offloadable(Offset::new(archived.end_with_gaps()))?;
+            // A damaged file may be all that is left of its records.
+            let is_local = |gap: &&Gap| {
+                offloadable
+                    .as_ref()
+                    .is_some_and(|offsets| gap.end > offsets.start.get() && gap.base < offsets.end.get())
+            };
+            if let Some(gap) = archived.gaps.iter().find(is_local) {
+                offloadable = tier.offloadable(Offset::new(gap.base))?;
+                outcome.skipped.insert(folder.clone());
+            }
+            if let Some(offsets) = offloadable {
+                // The manifest is no proof that nobody has removed an object since.
+                writer.check_stored(&folder, &archived, offsets.start.get()..offsets.end.get())?;
+                tier.offload(offsets.end)?;
             }
         }
-        Ok(())
+        Ok((outcome, has_expired))
     }
 }
 
 impl Shared {
     /// Calls `read` with the folder and the segments of a partition. Repeats it if an upload has replaced an object.
-    fn with_segments<T>(&self, key: Key, mut read: impl FnMut(&str, &[Segment]) -> Result<T>) -> Result<T> {
+    fn with_segments<T>(&self, key: Key, mut read: impl FnMut(&str, &Partition) -> Result<T>) -> Result<T> {
         let known = self.state.lock().manifest.clone();
-        let mut manifest = known.map_or_else(|| Manifest::require(&self.bucket).map(Arc::new), Ok)?;
+        let mut manifest =
+            known.map_or_else(|| Stored::require(&self.bucket).map(|stored| stored.manifest), Ok)?;
         loop {
-            let segments = partition(&manifest, key).map_or(&[][..], |partition| &partition.segments);
-            let result = read(&folder(&key.0.to_string(), key.1), segments);
+            let result = read(
+                &folder_of(key),
+                &partition(&manifest, key).map(Partition::with_ahead).unwrap_or_default(),
+            );
             if !matches!(result, Err(Error::Missing { .. })) {
                 return result;
             }
-            let latest = Manifest::require(&self.bucket)?;
+            let latest = Stored::require(&self.bucket)?.manifest;
             if partition(&latest, key) == partition(&manifest, key) {
                 return result;
             }
-            manifest = Arc::new(latest);
+            manifest = latest;
         }
     }
 }
@@ -242,7 +281,7 @@ impl Attached for Uploader {
         state.wanted = wanted;
         self.shared.changed.notify_all();
         self.shared.changed.wait_while(&mut state, |state| state.finished < wanted && !state.stopped);
-        match state.error.clone() {
+        match state.error.clone().or_else(|| state.damage.clone()) {
             Some(error) => Err(error.into()),
             None if state.finished < wanted => {
                 Err(archive_error(format!("{}: the store was closed", self.url())))
@@ -287,7 +326,7 @@ impl Attached for Uploader {
         let bucket = &self.shared.bucket;
         Ok(self
             .shared
-            .with_segments(key, |folder, segments| Scan::find_time(bucket, folder, segments, from, time))?)
+            .with_segments(key, |folder, log| Scan::find_time(bucket, folder, &log.segments, from, time))?)
     }
 
     fn end(&self, key: Key) -> Option<Offset> {
@@ -299,11 +338,13 @@ impl Attached for Uploader {
         let state = self.shared.state.lock();
         let silence =
             || Some(format!("{}: no reply for {} seconds", self.url(), self.silence(&state)?.as_secs()));
-        (state.current_at.elapsed(), state.error.as_ref().map(Error::to_string).or_else(silence))
+        let text = |error: &Option<Error>| error.as_ref().map(Error::to_string);
+        (state.current_at.elapsed(), text(&state.error).or_else(silence).or_else(|| text(&state.damage)))
     }
 
     fn is_responsive(&self) -> bool {
-        self.is_healthy(&self.shared.state.lock())
+        let state = self.shared.state.lock();
+        self.is_healthy(&state) && !state.is_stuck
     }
 }
 
@@ -325,16 +366,23 @@ struct Reader {
 impl Chunks for Reader {
     fn next_chunk(&mut self) -> kseg_store::Result<Option<Chunk>> {
         let chunk = match self.scan.as_mut().map_or(Ok(None), Scan::next) {
-            Ok(None) | Err(Error::Missing { .. }) => {
-                self.shared.with_segments(self.key, |folder, segments| {
-                    let offset = self.offset;
-                    self.scan
-                        .insert(Scan::new(&self.shared.bucket, folder, segments, move |block| {
-                            block.end <= offset
-                        }))
-                        .next()
-                })
-            }
+            Ok(None) | Err(Error::Missing { .. }) => self.shared.with_segments(self.key, |folder, log| {
+                let offset = self.offset;
+                let segments = log.run_from(offset).map_err(|gap| {
+                    let cause = format!(
+                        "{} {}; continue at offset {}",
+                        offsets_text(&gap.offsets()),
+                        gap.cause.text(),
+                        gap.end
+                    );
+                    self.shared.bucket.location.damaged(folder, cause)
+                })?;
+                self.scan
+                    .insert(Scan::new(&self.shared.bucket, folder, segments, move |block| {
+                        block.end <= offset
+                    }))
+                    .next()
+            }),
             other => other,
         }?;
         let last = chunk.iter().flat_map(|chunk| Batches::new(&chunk.bytes).flatten()).last();

@@ -1,6 +1,6 @@
 //! Requests to the objects of one archive, for callers that block.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
@@ -13,7 +13,8 @@ use object_store::{ObjectStoreExt, PutMode, PutPayload};
 use tokio::runtime::Runtime;
 use tokio::task::AbortHandle;
 
-use crate::sync::{AtomicBool, Mutex, Ordering, Receiver, RecvTimeoutError, bounded};
+use crate::manifest::{FILES, TOPICS};
+use crate::sync::{AtomicBool, Mutex, Ordering, Receiver, RecvTimeoutError, bounded, sleep};
 use crate::url::Location;
 use crate::{Error, Result};
 
@@ -21,6 +22,11 @@ use crate::{Error, Result};
 const CANCEL_CHECK: Duration = Duration::from_millis(50);
 /// The length at which the text of a server's error is cut.
 const CAUSE_CHARS_MAX: usize = 1000;
+
+/// The first and the longest pause before a failed request is repeated.
+const RETRY_PAUSE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
+/// The number of times that a conditional put is sent while the server reports a conflict.
+const CONFLICTS_MAX: u32 = 6;
 
 /// A handle to an archive's objects, which are named relative to its prefix.
 #[derive(Clone)]
@@ -30,6 +36,10 @@ pub(crate) struct Bucket {
     pub(crate) tables: Arc<Mutex<VecDeque<(String, Bytes)>>>,
     /// The number by which tests divide the fixed waits.
     pub(crate) wait_divisor: u32,
+    /// The time for which [`Bucket::retry`] repeats a failed request.
+    pub(crate) patience: Duration,
+    /// Called once for a request that keeps failing.
+    pub(crate) on_retry: fn(&Error),
     threads: Arc<Threads>,
     activity: Arc<Activity>,
 }
@@ -76,6 +86,8 @@ impl Bucket {
             location: Arc::new(location),
             tables: Arc::default(),
             wait_divisor: 1,
+            patience: Duration::ZERO,
+            on_retry: |error| tracing::warn!(%error, "retrying"),
             threads: Arc::new(Threads(Some(runtime))),
             activity: Arc::default(),
         })
@@ -123,8 +135,7 @@ impl Bucket {
     }
 
     pub(crate) fn wait<T>(&self, pending: Pending<T>) -> Result<T> {
-        let failed =
-            |cause: &str| Err(Error::Request { object: self.url().to_owned(), cause: cause.to_owned() });
+        let failed = |cause| Err(Error::request(self.url(), cause));
         while !self.activity.cancelled.load(Ordering::Relaxed) {
             match pending.result.recv_timeout(CANCEL_CHECK) {
                 Ok(outcome) => return outcome,
@@ -149,37 +160,84 @@ impl Bucket {
         self.call(|at| async move { at.get(&name, None, limit).await.map(|(bytes, _)| bytes) })
     }
 
-    /// Writes an object unless it exists, and returns whether it did.
-    pub(crate) fn create(&self, name: &str, contents: Bytes) -> Result<bool> {
-        let name = name.to_owned();
-        self.call(|at| async move {
-            match at.store.put_opts(&at.path(&name), contents.into(), PutMode::Create.into()).await {
-                Err(object_store::Error::AlreadyExists { .. }) => Ok(false),
-                written => written.map(|_| true).map_err(|error| at.write_error(&name, &error)),
+    /// Repeats `attempt` while its requests fail, for the time in `patience`.
+    pub(crate) fn retry<T>(&self, mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
+        let (mut failing_since, mut pause) = (None, RETRY_PAUSE.0);
+        loop {
+            let result = attempt();
+            let Err(error @ Error::Request { is_denied: false, .. }) = &result else { return result };
+            if failing_since.get_or_insert_with(Instant::now).elapsed() >= self.patience / self.wait_divisor {
+                return result;
             }
-        })
+            // A request that was started early may have failed during an outage that is over.
+            if pause == RETRY_PAUSE.0 * 2 {
+                (self.on_retry)(error);
+            }
+            sleep(pause / self.wait_divisor);
+            pause = (pause * 2).min(RETRY_PAUSE.1);
+        }
     }
 
-    /// Returns the names of all objects below `folder`, in any order.
-    pub(crate) fn list(&self, folder: &str) -> Result<Vec<String>> {
-        Ok(self.list_sizes(folder)?.into_iter().map(|(name, _)| name).collect())
+    pub(crate) fn put(&self, name: &str, contents: Bytes) -> Result<()> {
+        let name = name.to_owned();
+        self.call(|at| async move { at.put(&name, contents.into()).await })
     }
 
-    /// Works like [`list`](Self::list), and also returns the sizes.
-    pub(crate) fn list_sizes(&self, folder: &str) -> Result<Vec<(String, u64)>> {
+    /// Writes an object unless it exists, and returns whether it did.
+    pub(crate) fn create(&self, name: &str, contents: &Bytes) -> Result<bool> {
+        for conflicts in 0..CONFLICTS_MAX {
+            let (name, contents) = (name.to_owned(), contents.clone());
+            let created = self.call(|at| async move {
+                match at.store.put_opts(&at.path(&name), contents.into(), PutMode::Create.into()).await {
+                    // The client reports S3's status 409 like this too, which stores nothing and asks for a retry.
+                    Err(object_store::Error::AlreadyExists { .. }) => match at.size(&name).await {
+                        Err(Error::Missing { .. }) => Ok(None),
+                        size => size.map(|_| Some(false)),
+                    },
+                    written => written.map(|_| Some(true)).map_err(|error| at.write_error(&name, &error)),
+                }
+            })?;
+            match created {
+                Some(created) => return Ok(created),
+                None => sleep(RETRY_PAUSE.0 * (1 << conflicts) / self.wait_divisor),
+            }
+        }
+        Err(Error::request(self.location.url_of(name), "the server keeps reporting a conflict"))
+    }
+
+    /// Returns the names and sizes of all objects below `folder`.
+    pub(crate) fn list(&self, folder: &str) -> Result<BTreeMap<String, u64>> {
+        self.list_after(folder, None)
+    }
+
+    /// Works like [`list`](Self::list), but may leave out the names up to `start`.
+    pub(crate) fn list_after(&self, folder: &str, start: Option<String>) -> Result<BTreeMap<String, u64>> {
         let folder = folder.to_owned();
         self.call(|at| async move {
-            let objects =
-                at.store.list(Some(&at.path(&folder))).map_err(|error| at.write_error(&folder, &error));
-            let skip = at.prefix.parts().count();
+            let (prefix, skip) = (at.path(&folder), at.prefix.parts().count());
+            let objects = match start {
+                Some(start) => at.store.list_with_offset(Some(&prefix), &at.path(&start)),
+                None => at.store.list(Some(&prefix)),
+            };
             objects
+                .map_err(|error| at.write_error(&folder, &error))
                 .map_ok(|object| (Path::from_iter(object.location.parts().skip(skip)).into(), object.size))
                 .try_collect()
                 .await
         })
     }
 
+    /// Returns the names and sizes of all objects other than manifests.
+    pub(crate) fn list_data(&self) -> Result<BTreeMap<String, u64>> {
+        let mut objects = self.list(TOPICS)?;
+        objects.append(&mut self.list(FILES)?);
+        Ok(objects)
+    }
+
     pub(crate) fn delete(&self, names: Vec<String>) -> Result<()> {
+        if names.is_empty() {
+            return Ok(());
+        }
         self.call(|at| async move {
             let paths: Vec<_> = names.iter().map(|name| Ok(at.path(name))).collect();
             let mut results = at.store.delete_stream(futures::stream::iter(paths).boxed());
@@ -209,6 +267,25 @@ impl Location {
         format!("{}/{name}", self.url)
     }
 
+    pub(crate) fn missing(&self, name: &str) -> Error {
+        Error::Missing { object: self.url_of(name), effect: String::new() }
+    }
+
+    /// Returns the name of the object that `error` reports as missing or damaged.
+    pub(crate) fn lost_name<'e>(&self, error: &'e Error) -> Option<&'e str> {
+        error.lost_object()?.strip_prefix(&self.url)?.strip_prefix('/')
+    }
+
+    /// Fails unless `listing` shows the object with the `expected` size.
+    pub(crate) fn check_listed(
+        &self,
+        listing: &BTreeMap<String, u64>,
+        name: &str,
+        expected: u64,
+    ) -> Result<()> {
+        self.check_size(name, expected, *listing.get(name).ok_or_else(|| self.missing(name))?)
+    }
+
     pub(crate) fn damaged(&self, name: &str, cause: impl fmt::Display) -> Error {
         Error::Damaged { object: self.url_of(name), cause: cause.to_string() }
     }
@@ -229,12 +306,20 @@ impl Location {
         }
         let cause = self.secrets.iter().fold(cause, |cause, secret| cause.replace(secret, "***"));
         let printable = cause.chars().map(|char| if char.is_control() { ' ' } else { char });
-        Error::Request { object: self.url_of(name), cause: printable.take(CAUSE_CHARS_MAX).collect() }
+        let mut cause: String = printable.take(CAUSE_CHARS_MAX).collect();
+        if cause.contains("timed out") {
+            cause.push_str("; on a slow link, raise AWS_TIMEOUT");
+        }
+        let is_denied = matches!(
+            error,
+            object_store::Error::PermissionDenied { .. } | object_store::Error::Unauthenticated { .. }
+        );
+        Error::Request { object: self.url_of(name), cause, is_denied }
     }
 
     fn read_error(&self, name: &str, error: &object_store::Error) -> Error {
         match error {
-            object_store::Error::NotFound { .. } => Error::Missing { object: self.url_of(name) },
+            object_store::Error::NotFound { .. } => self.missing(name),
             _ => self.write_error(name, error),
         }
     }

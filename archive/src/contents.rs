@@ -1,10 +1,11 @@
 //! Listing an archive.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime};
 
-use crate::manifest::{Manifest, Partition};
-use crate::{Archive, Result};
+use crate::manifest::{Manifest, Partition, Stored};
+use crate::report::{Findings, to_time};
+use crate::{Archive, Gap, Result};
 
 /// The contents of an archive, returned by [`Archive::contents`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -16,6 +17,32 @@ pub struct Contents {
     pub is_broker: bool,
     /// The topics, sorted by name. A name appears again for each time that the topic was recreated.
     pub topics: Vec<ArchivedTopic>,
+    /// The offsets that the source had lost when they were to be uploaded.
+    pub gaps: Vec<Gap>,
+    /// Descriptions of an unreadable manifest, an unfinished first upload, and gaps that may not be losses.
+    pub warnings: Vec<String>,
+    /// The earlier states, oldest first.
+    pub restore_points: Vec<RestorePoint>,
+    /// The time for which an earlier state is kept.
+    pub grace_period: Duration,
+    /// The bytes that only the earlier states need.
+    pub history_bytes: u64,
+    /// The current limit for those bytes.
+    pub history_limit: u64,
+}
+
+/// An earlier state of an archive, which [`Restore::as_of`](crate::Restore::as_of) selects.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RestorePoint {
+    /// The time of the upload.
+    pub time: SystemTime,
+    /// The time of the next upload that changed something.
+    pub replaced: SystemTime,
+    /// The size of all its objects, most of which other states share.
+    pub bytes: u64,
+    /// Whether it keeps all topics. The size limit and [`Archive::expire_history`] can take some.
+    pub is_whole: bool,
 }
 
 /// A topic in an archive.
@@ -65,8 +92,8 @@ impl ArchivedPartition {
     }
 }
 
-impl Contents {
-    pub(crate) fn of(manifest: &Manifest) -> Contents {
+impl ArchivedTopic {
+    pub(crate) fn all(manifest: &Manifest) -> Vec<ArchivedTopic> {
         let topics = manifest.topics.iter().map(|(key, topic)| {
             let partitions = topic.logs.iter().map(|(&index, partition)| {
                 let prefix = format!("{}:{}:{index}:", topic.name, topic.entry.id);
@@ -85,17 +112,37 @@ impl Contents {
         });
         let mut topics: Vec<_> = topics.collect();
         topics.sort_by(|a, b| (&a.name, a.in_source).cmp(&(&b.name, b.in_source)));
-        let updated = UNIX_EPOCH + Duration::from_millis(manifest.written_ms.max(0).unsigned_abs());
-        Contents { updated, is_broker: manifest.origin.broker, topics }
+        topics
     }
 }
 
 impl Archive {
-    /// Returns the topics, offsets, settings and consumer positions in the archive. Reads only its manifest.
+    /// Returns the topics, offsets, settings, consumer positions and restore points in the archive. Reads only its manifest.
     ///
     /// # Errors
     /// [`Error::InvalidInput`](crate::Error::InvalidInput) if nothing was ever uploaded to the URL.
     pub fn contents(&self) -> Result<Contents> {
-        Ok(Contents::of(&Manifest::require(&self.bucket)?))
+        let stored = Stored::require(&self.bucket)?;
+        let (manifest, history) = (&*stored.manifest, &stored.manifest.history);
+        let Findings { gaps, mut warnings } = Findings::of(manifest);
+        warnings.extend(stored.warning());
+        warnings.extend(manifest.unfinished.then(|| Stored::unfinished(&self.bucket).to_string()));
+        let points = history.points.iter().map(|point| RestorePoint {
+            time: to_time(point.from_ms),
+            replaced: to_time(point.until_ms),
+            bytes: point.bytes,
+            is_whole: history.is_whole(point),
+        });
+        Ok(Contents {
+            updated: to_time(manifest.written_ms),
+            is_broker: manifest.origin.broker,
+            topics: ArchivedTopic::all(manifest),
+            gaps,
+            warnings,
+            restore_points: points.collect(),
+            grace_period: Duration::from_millis(history.grace_ms.unsigned_abs()),
+            history_bytes: history.bytes,
+            history_limit: history.limit,
+        })
     }
 }

@@ -12,7 +12,7 @@ use kseg_log::{ReadEvent, ReadWarning};
 use kseg_store::archive_parts::Chunk;
 
 use crate::bucket::Bucket;
-use crate::manifest::{Manifest, Partition, folder};
+use crate::manifest::{Cause, Listed, Partition, Stored, folder};
 use crate::read::Scan;
 use crate::{Archive, Error, Result};
 
@@ -21,19 +21,22 @@ struct View {
     sequence: u64,
     folder: String,
     log: Partition,
+    warning: Option<String>,
 }
 
 impl View {
     fn load(bucket: &Bucket, id: &TopicPartition) -> Result<View> {
-        let (manifest, TopicPartition { topic: name, partition: index }) = (Manifest::require(bucket)?, id);
+        let stored = Stored::finished(bucket)?;
+        let (manifest, TopicPartition { topic: name, partition: index }) = (&stored.manifest, id);
         let key = manifest.by_name().get(name.as_str()).map_or(name.as_str(), |(key, _)| key);
-        let log = manifest.partition(key, *index).cloned().ok_or_else(|| {
-            Error::invalid(format!(
-                "{}: the archive has no partition {id}; see `kseg archive ls`",
-                bucket.url()
-            ))
-        })?;
-        Ok(View { sequence: manifest.sequence, folder: folder(key, *index), log })
+        let log =
+            manifest.partition(key, *index).map(|log| log.with_ahead().into_owned()).ok_or_else(|| {
+                Error::invalid(format!(
+                    "{}: the archive has no partition {id}; see `kseg archive ls`",
+                    bucket.url()
+                ))
+            })?;
+        Ok(View { sequence: stored.newest, folder: folder(key, *index), log, warning: stored.warning() })
     }
 }
 
@@ -71,6 +74,11 @@ impl Cursor {
         Cursor::new(self.bucket.clone(), self.id.clone(), self.view.clone())
     }
 
+    /// Returns a description of the fallback if the newest manifest is unreadable.
+    pub fn warning(&self) -> Option<String> {
+        self.view.borrow().warning.clone()
+    }
+
     /// Returns the next offset to read.
     pub fn position(&self) -> Offset {
         self.next
@@ -79,7 +87,7 @@ impl Cursor {
     /// Returns the start and end offsets.
     pub fn range(&self) -> Range<Offset> {
         let log = &self.view.borrow().log;
-        Offset::new(log.start)..Offset::new(log.end())
+        Offset::new(log.start)..Offset::new(log.end_with_gaps())
     }
 
     /// Moves to `offset`. Makes no request.
@@ -110,7 +118,8 @@ impl Cursor {
 
     /// Loads the newest manifest, if it is another one.
     pub fn refresh(&self) -> Result<()> {
-        if Manifest::list(&self.bucket)?.last() != Some(&self.view.borrow().sequence) {
+        let known = self.view.borrow().sequence;
+        if Listed::read(&self.bucket, known)?.newest() != known {
             self.view.replace(View::load(&self.bucket, &self.id)?);
         }
         Ok(())
@@ -120,7 +129,7 @@ impl Cursor {
     fn retry<T>(&mut self, read: impl Fn(&mut Cursor) -> Result<T>) -> Result<T> {
         loop {
             let result = read(self).inspect_err(|_| self.scan = None);
-            let Err(Error::Missing { object }) = &result else { return result };
+            let Err(Error::Missing { object, .. }) = &result else { return result };
             self.refresh()?;
             let View { folder, log, .. } = &*self.view.borrow();
             let mut listed = log.segments.iter().flat_map(|segment| segment.objects(folder));
@@ -184,11 +193,13 @@ impl Cursor {
         } else if from > end {
             (end, Some(ReadWarning::Truncated { resume_at: end }))
         } else if from < base {
-            (
-                base,
-                (base.get() > log.compacted)
-                    .then_some(ReadWarning::MissingSegment { from, until: Some(base) }),
-            )
+            let cause = log.gaps.iter().find(|gap| gap.offsets().contains(&from.get())).map(|gap| gap.cause);
+            let warning = cause.map(|cause| match cause {
+                Cause::Deleted => ReadWarning::Deleted(from..base),
+                Cause::Unexplained => ReadWarning::UnexplainedGap(from..base),
+                _ => ReadWarning::MissingSegment { from, until: Some(base) },
+            });
+            (base, warning)
         } else {
             let run = segments.chunk_by(|a, b| a.end == b.base).next().unwrap_or_default();
             let scan = Scan::new(&self.bucket, folder, run, move |block| block.end <= from.get());

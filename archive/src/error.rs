@@ -22,13 +22,17 @@ pub enum Error {
         object: String,
         /// The error of the client.
         cause: String,
+        /// Whether the server has rejected the credentials or denied the access.
+        is_denied: bool,
     },
     /// An object that the manifest lists does not exist.
-    #[error("{object}: the object is missing")]
+    #[error("{object}: the object is missing{effect}")]
     #[non_exhaustive]
     Missing {
         /// The URL of the object.
         object: String,
+        /// The end of the message, which can name the lost offsets.
+        effect: String,
     },
     /// An object differs from what was uploaded.
     #[error("{object}: the object is damaged: {cause}")]
@@ -48,7 +52,7 @@ pub enum Error {
         /// The reason, and what to do.
         reason: String,
     },
-    /// The local directory cannot be read or written, or holds a corrupt batch.
+    /// The local directory cannot be read or written, or has lost records.
     #[error(transparent)]
     Local(#[from] kseg_store::Error),
 }
@@ -56,6 +60,26 @@ pub enum Error {
 impl Error {
     pub(crate) fn invalid(message: impl fmt::Display) -> Error {
         Error::InvalidInput(message.to_string())
+    }
+
+    pub(crate) fn request(object: impl fmt::Display, cause: impl fmt::Display) -> Error {
+        Error::Request { object: object.to_string(), cause: cause.to_string(), is_denied: false }
+    }
+
+    /// Returns the URL of the object if it is missing or damaged.
+    pub(crate) fn lost_object(&self) -> Option<&str> {
+        match self {
+            Error::Missing { object, .. } | Error::Damaged { object, .. } => Some(object),
+            _ => None,
+        }
+    }
+
+    /// Adds `text` to the message about a missing or damaged object.
+    pub(crate) fn with_effect(mut self, text: &str) -> Error {
+        if let Error::Missing { effect: end, .. } | Error::Damaged { cause: end, .. } = &mut self {
+            *end = format!("{end}; {text}");
+        }
+        self
     }
 
     /// Escapes the control characters that a local error has copied from a manifest.

@@ -11,18 +11,22 @@ mod error;
 mod manifest;
 mod push;
 mod read;
+mod removal;
+mod report;
 mod restore;
 mod sync;
 mod url;
 mod verify;
+mod window;
 mod writer;
 
 pub use archive::{Archive, Progress};
-pub use contents::{ArchivedPartition, ArchivedTopic, Contents};
+pub use contents::{ArchivedPartition, ArchivedTopic, Contents, RestorePoint};
 #[doc(hidden)]
 pub use cursor::Cursor;
 pub use error::{Error, Result};
 pub use object_store;
 pub use push::{PushReport, Pusher};
+pub use report::Gap;
 pub use restore::{Restore, RestoreReport};
 pub use verify::VerifyReport;

@@ -3,20 +3,20 @@
 //! The name of an object is built from validated fields, so a manifest cannot name a path outside the archive or the
 //! target of a restore.
 
+mod history;
+mod partition;
+mod stored;
+
 use std::collections::{BTreeMap, BTreeSet};
 
-use bytes::Bytes;
-use kseg_format::{BatchHeader, Offset, Uuid};
-use kseg_log::cleanup::{RetentionLimit, plan_retention};
-use kseg_log::kseg_segment::{FileKind, Suffix, file_name};
-use kseg_log::{CLUSTER_METADATA_TOPIC, LogConfig, SegmentFacts, check_topic_name};
+use kseg_format::Uuid;
+use kseg_log::{CLUSTER_METADATA_TOPIC, check_topic_name};
 use kseg_store::archive_parts::{CONFIG_FILE, TopicEntry};
 use serde::{Deserialize, Serialize};
-use serde_json::value::RawValue;
 
-use crate::blocks::{BLOCK_BYTES, crc32c};
-use crate::bucket::Bucket;
-use crate::{Error, Result};
+pub(crate) use self::history::{History, POINTS_MAX, Pin, Point};
+pub(crate) use self::partition::{BatchId, Cause, Gap, Partition, Segment, overlaps};
+pub(crate) use self::stored::{Listed, RELOADS_MAX, Stored, copy_name, manifest_name};
 
 pub(crate) const MANIFESTS: &str = "manifests";
 pub(crate) const TOPICS: &str = "topics";
@@ -27,30 +27,35 @@ pub(crate) const INDEXES: [&str; 3] = ["index", "timeindex", "txnindex"];
 pub(crate) const BLOCKS: &str = "blocks";
 /// The files in the root of a data directory that are archived as they are.
 pub(crate) const ROOT_FILES: [&str; 3] = [CONFIG_FILE, "bootstrap.checkpoint", "meta.properties"];
-const VERSION: u32 = 1;
-const SIZE_MAX: u64 = 1 << 30;
+/// The file in which a restore names the last batch of each partition. It shows later that the directory once had them.
+pub(crate) const RESTORED_FILE: &str = "kseg-restored.json";
 /// The size limit of a file in the root of a data directory. A restore holds one in memory.
 const ROOT_FILE_BYTES_MAX: u64 = 64 << 20;
 /// The limit for the partitions of a topic that kseg has created. A restore creates each of them.
 const PARTITIONS_MAX: u32 = 10_000;
-/// The number of times that a reader starts again because a writer has replaced the manifest.
-pub(crate) const RELOADS_MAX: usize = 100;
-
-#[derive(Serialize, Deserialize)]
-struct Envelope<'a> {
-    version: u32,
-    /// The checksum of the text of `contents`.
-    crc32c: u32,
-    #[serde(borrow)]
-    contents: &'a RawValue,
-}
 
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Manifest {
+    /// The version of the envelope, repeated so that the checksum covers it.
+    #[serde(default)]
+    pub(crate) version: u32,
+    /// A random number that identifies the archive, or 0 before the first manifest of version 2.
+    #[serde(default)]
+    pub(crate) archive: u32,
     pub(crate) sequence: u64,
-    /// A random number that identifies the process that wrote it.
+    /// A random number that identifies the process that uploaded last.
     pub(crate) writer: u32,
+    /// The sequence number of that process's manifest. Commands that remove data leave both unchanged.
+    #[serde(default)]
+    pub(crate) uploaded: u64,
+    /// The time since which the topics, positions and files are as listed.
     pub(crate) written_ms: i64,
+    /// Whether the first upload has not finished.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) unfinished: bool,
+    /// The time at which a topic was last removed.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) topic_removed_ms: i64,
     pub(crate) origin: Origin,
     /// The topics by [`topic_key`].
     pub(crate) topics: BTreeMap<String, Topic>,
@@ -60,6 +65,12 @@ pub(crate) struct Manifest {
     pub(crate) files: BTreeMap<String, File>,
     /// The segments of an unfinished upload, by [`folder`]. Only the next writer uses them.
     pub(crate) staged: BTreeMap<String, Vec<Segment>>,
+    #[serde(default)]
+    pub(crate) history: History,
+}
+
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
 }
 
 /// The directory that is archived.
@@ -82,36 +93,6 @@ pub(crate) struct Topic {
     pub(crate) logs: BTreeMap<i32, Partition>,
 }
 
-#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Partition {
-    /// The first offset that has not been deleted.
-    pub(crate) start: i64,
-    /// The offset below which compaction may have removed records.
-    pub(crate) compacted: i64,
-    pub(crate) segments: Vec<Segment>,
-}
-
-/// A `.log` object: a whole segment, or consecutive batches of one.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Segment {
-    pub(crate) upload: UploadId,
-    pub(crate) base: i64,
-    /// The offset at which the next segment starts.
-    pub(crate) end: i64,
-    #[serde(flatten)]
-    pub(crate) log: Object,
-    /// The largest timestamp, or the time of the upload if no batch has one.
-    pub(crate) time_ms: i64,
-    /// The first and the last batch, unless the segment is empty.
-    pub(crate) bounds: Option<[BatchId; 2]>,
-    /// Whether compaction has removed records.
-    pub(crate) sparse: bool,
-    /// The size of the source file, if the object reaches the end of a sealed segment.
-    pub(crate) sealed_size: Option<u64>,
-    /// The indexes and the block table, by extension.
-    pub(crate) indexes: BTreeMap<String, Object>,
-}
-
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Object {
     pub(crate) size: u64,
@@ -128,16 +109,6 @@ pub(crate) struct File {
 /// The sequence number of the manifest that an object was uploaded for, and a random number. No name is written twice.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct UploadId(pub(crate) u64, pub(crate) u32);
-
-/// The last offset and the checksum of a batch.
-#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct BatchId(pub(crate) i64, pub(crate) u32);
-
-impl BatchId {
-    pub(crate) fn of(header: &BatchHeader) -> BatchId {
-        BatchId(header.last_offset().get(), header.crc())
-    }
-}
 
 impl std::fmt::Display for UploadId {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -166,14 +137,15 @@ pub(crate) fn folder(topic_key: &str, index: i32) -> String {
     format!("{TOPICS}/{topic_key}/{index}")
 }
 
+/// Returns the key of the topic that an object belongs to.
+pub(crate) fn topic_of(object: &str) -> Option<&str> {
+    object.strip_prefix(TOPICS)?.split('/').nth(1)
+}
+
 /// Returns whether `name` in the folder of the metadata log is needed in addition to its segments.
 pub(crate) fn is_quorum_file(name: &str) -> bool {
     let is_snapshot = |id: &str| id.bytes().all(|byte| byte.is_ascii_digit() || byte == b'-');
     name == "quorum-state" || name.strip_suffix(".checkpoint").is_some_and(is_snapshot)
-}
-
-pub(crate) fn manifest_name(sequence: u64) -> String {
-    format!("{MANIFESTS}/{sequence:020}.json")
 }
 
 impl File {
@@ -182,139 +154,7 @@ impl File {
     }
 }
 
-impl Segment {
-    /// Returns the name of the object with the given extension.
-    pub(crate) fn name(&self, folder: &str, extension: &str) -> String {
-        format!("{folder}/{}/{:020}.{extension}", self.upload, self.base)
-    }
-
-    /// Returns the name of the `.log` file in a partition's folder.
-    pub(crate) fn file_name(&self) -> String {
-        file_name(Offset::new(self.base), FileKind::Log, Suffix::None)
-    }
-
-    /// Returns the names and checksums of the segment's objects. An empty segment has no `.log` object.
-    pub(crate) fn objects<'s>(&'s self, folder: &'s str) -> impl Iterator<Item = (String, Object)> + 's {
-        let log = (self.log.size > 0).then_some(("log", self.log));
-        let indexes = self.indexes.iter().map(|(extension, object)| (extension.as_str(), *object));
-        log.into_iter().chain(indexes).map(move |(extension, object)| (self.name(folder, extension), object))
-    }
-
-    fn is_valid(&self) -> bool {
-        (0..self.end).contains(&self.base)
-            && self.log.size <= u32::MAX.into()
-            && self.indexes.iter().all(|(extension, object)| match extension.as_str() {
-                BLOCKS => object.size <= (self.log.size / BLOCK_BYTES + 1) * 24,
-                other => INDEXES.contains(&other) && object.size <= u32::MAX.into(),
-            })
-    }
-}
-
-impl Partition {
-    /// Returns the offset after the archived records.
-    pub(crate) fn end(&self) -> i64 {
-        self.segments.last().map_or(self.start, |last| last.end)
-    }
-
-    pub(crate) fn size(&self) -> u64 {
-        self.segments.iter().map(|segment| segment.log.size).sum()
-    }
-
-    pub(crate) fn delete_before(&mut self, offset: i64) {
-        self.start = self.start.max(offset);
-        self.segments.retain(|segment| segment.end > self.start);
-    }
-
-    /// Returns the start offset after `retention.bytes` and `retention.ms` are applied.
-    pub(crate) fn retained_from(&self, config: &LogConfig, now_ms: i64) -> i64 {
-        let limits = [
-            RetentionLimit::Size { total: self.size(), limit: config.retention_bytes },
-            RetentionLimit::Time { now_ms, limit_ms: config.retention_ms },
-        ];
-        let expired = limits.into_iter().filter(|_| config.cleanup_policy.delete).map(|limit| {
-            let facts = self.segments.iter().map(|segment| {
-                let (base_offset, end_offset) = (Offset::new(segment.base), Offset::new(segment.end));
-                let (size, time_ms) = (segment.log.size, segment.time_ms);
-                Ok::<_, std::convert::Infallible>(SegmentFacts {
-                    base_offset,
-                    end_offset,
-                    size,
-                    last: false,
-                    time_ms,
-                })
-            });
-            let Ok(decision) = plan_retention(facts, Offset::new(i64::MAX), limit);
-            decision.count
-        });
-        self.segments[..expired.max().unwrap_or(0)].last().map_or(self.start, |last| last.end)
-    }
-}
-
 impl Manifest {
-    /// Returns the sequence numbers of the stored manifests.
-    pub(crate) fn list(bucket: &Bucket) -> Result<BTreeSet<u64>> {
-        let parse = |name: &String| {
-            let sequence =
-                name.strip_prefix(MANIFESTS)?.strip_prefix('/')?.strip_suffix(".json")?.parse().ok()?;
-            (manifest_name(sequence) == *name).then_some(sequence)
-        };
-        Ok(bucket.list(MANIFESTS)?.iter().filter_map(parse).collect())
-    }
-
-    /// Reads the newest manifest, if there is one.
-    pub(crate) fn latest(bucket: &Bucket) -> Result<Option<Manifest>> {
-        let mut result = Ok(None);
-        for _ in 0..RELOADS_MAX {
-            // A listing that is not atomic can miss both the old and the new manifest.
-            let mut listed = Manifest::list(bucket)?;
-            if listed.is_empty() {
-                listed = Manifest::list(bucket)?;
-            }
-            let Some(sequence) = listed.pop_last() else { return Ok(None) };
-            let name = manifest_name(sequence);
-            let parse = |bytes: Bytes| {
-                Manifest::parse(&bytes, sequence).map_err(|cause| bucket.location.damaged(&name, cause))
-            };
-            result = bucket.get(&name, SIZE_MAX).and_then(parse).map(Some);
-            if !matches!(result, Err(Error::Missing { .. })) {
-                break;
-            }
-        }
-        result
-    }
-
-    /// Reads the newest manifest of an archive that must exist.
-    pub(crate) fn require(bucket: &Bucket) -> Result<Manifest> {
-        Manifest::latest(bucket)?.ok_or_else(|| {
-            Error::invalid(format!("{}: no archive found: there is no object in {MANIFESTS}/", bucket.url()))
-        })
-    }
-
-    pub(crate) fn to_bytes(&self) -> Result<Bytes> {
-        // No reader would accept it.
-        self.validate().map_err(|cause| Error::local(format!("cannot archive the directory: {cause}")))?;
-        let contents = serde_json::value::to_raw_value(self).map_err(Error::local)?;
-        let envelope =
-            Envelope { version: VERSION, crc32c: crc32c(contents.get().as_bytes()), contents: &contents };
-        Ok(serde_json::to_vec(&envelope).map_err(Error::local)?.into())
-    }
-
-    fn parse(bytes: &[u8], sequence: u64) -> Result<Manifest, String> {
-        let Envelope { version, crc32c: expected, contents } =
-            serde_json::from_slice(bytes).map_err(|error| format!("invalid JSON: {error}"))?;
-        if version != VERSION {
-            return Err(format!("version {version} is not supported; upgrade kseg"));
-        }
-        if crc32c(contents.get().as_bytes()) != expected {
-            return Err("the checksum does not match".to_owned());
-        }
-        let manifest: Manifest = serde_json::from_str(contents.get()).map_err(|error| error.to_string())?;
-        if manifest.sequence != sequence || sequence >= i64::MAX.cast_unsigned() {
-            return Err(format!("expected the sequence number {sequence}, found {}", manifest.sequence));
-        }
-        manifest.validate().map(|()| manifest)
-    }
-
     fn validate(&self) -> Result<(), String> {
         for (key, Topic { name, entry, logs, .. }) in &self.topics {
             let is_legal =
@@ -326,11 +166,7 @@ impl Manifest {
                 return Err(format!("the number of partitions of {name} is not valid"));
             }
             for (&index, partition) in logs {
-                let segments = &partition.segments;
-                let is_ordered = segments.windows(2).all(|pair| pair[0].end <= pair[1].base);
-                let is_in_range =
-                    (0..=partition.end()).contains(&partition.start) && partition.compacted >= 0;
-                if index < 0 || !is_ordered || !is_in_range || !segments.iter().all(Segment::is_valid) {
+                if index < 0 || !partition.is_valid() {
                     return Err(format!("the segments of {name}-{index} are not valid"));
                 }
             }
@@ -350,11 +186,44 @@ impl Manifest {
         if !self.staged.keys().all(is_folder) || !self.staged.values().flatten().all(Segment::is_valid) {
             return Err("a staged segment is not valid".to_owned());
         }
+        if !self.history.is_valid(self.sequence) {
+            return Err("the history is not valid".to_owned());
+        }
         Ok(())
     }
 
     pub(crate) fn partition(&self, topic_key: &str, index: i32) -> Option<&Partition> {
         self.topics.get(topic_key)?.logs.get(&index)
+    }
+
+    /// Returns each partition with the key and the entry of its topic, and its index.
+    pub(crate) fn partitions(&self) -> impl Iterator<Item = (&str, &Topic, i32, &Partition)> {
+        let topics = self.topics.iter();
+        topics
+            .flat_map(|(key, topic)| topic.logs.iter().map(move |(&index, log)| (&**key, topic, index, log)))
+    }
+
+    /// Returns whether both manifests restore to the same directory.
+    pub(crate) fn has_same_state(&self, other: &Manifest) -> bool {
+        let same_logs = |a: &Topic, b: &Topic| {
+            a.logs.keys().eq(b.logs.keys())
+                && a.logs.values().zip(b.logs.values()).all(|(a, b)| a.has_same_state(b))
+        };
+        let same_topic = |(a, b): (&Topic, &Topic)| {
+            a.entry == b.entry && a.missing_since == b.missing_since && same_logs(a, b)
+        };
+        (self.unfinished, &self.positions, &self.files) == (other.unfinished, &other.positions, &other.files)
+            && self.topics.keys().eq(other.topics.keys())
+            && self.topics.values().zip(other.topics.values()).all(same_topic)
+    }
+
+    /// Removes a topic with its consumer positions.
+    pub(crate) fn remove_topic(&mut self, key: &str, now_ms: i64) {
+        if let Some(topic) = self.topics.remove(key) {
+            let prefix = format!("{}:{}:", topic.name, topic.entry.id);
+            self.positions.retain(|position, _| !position.starts_with(&prefix));
+            self.topic_removed_ms = now_ms;
+        }
     }
 
     /// Returns the newest topic of each name, with its key.
@@ -368,11 +237,10 @@ impl Manifest {
     pub(crate) fn objects(&self) -> BTreeMap<String, Object> {
         let mut objects: BTreeMap<_, _> =
             self.files.iter().map(|(path, file)| (file.name(path), file.object)).collect();
-        for (key, topic) in &self.topics {
-            for (&index, partition) in &topic.logs {
-                let folder = folder(key, index);
-                objects.extend(partition.segments.iter().flat_map(|segment| segment.objects(&folder)));
-            }
+        for (key, _, index, log) in self.partitions() {
+            let folder = folder(key, index);
+            objects
+                .extend(log.segments.iter().chain(&log.ahead).flat_map(|segment| segment.objects(&folder)));
         }
         objects
     }

@@ -1,5 +1,6 @@
 //! Uploading a directory from outside the process that writes to it.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -9,7 +10,7 @@ use kseg_log::{ConfigResolver, ConfigSources};
 use kseg_store::archive_parts::{Directory, Source};
 use kseg_store::{Backend, Store};
 
-use crate::writer::{Broker, Mode, Writer};
+use crate::writer::{Broker, Mode, Outcome, Writer};
 use crate::{Archive, Error, Progress, Result, VerifyReport};
 
 /// The result of an upload.
@@ -20,10 +21,12 @@ pub struct PushReport {
     pub uploaded_segments: usize,
     /// Their total size.
     pub uploaded_bytes: u64,
-    /// The number of objects that were removed, because the archive no longer needs them.
+    /// The number of objects that were removed, because neither the archive nor its history needs them.
     pub removed_objects: usize,
-    /// Descriptions of the partitions that were skipped or have a gap, and of damaged objects that cannot be replaced.
+    /// Descriptions of gaps, skipped partitions, damage in the directory or the archive, and removed topics.
     pub warnings: Vec<String>,
+    /// Whether one of the warnings is about records that are lost or left out, or objects that could not be removed.
+    pub has_errors: bool,
 }
 
 /// Repeated uploads of one directory, created by [`Archive::pusher`]. It fails once another writer changes the archive.
@@ -58,7 +61,7 @@ impl Archive {
             ConfigResolver::read(&*backend, &dir, &ConfigSources::default()).map_err(Error::local)?;
         let mode = if resolver.is_broker_dir() { Mode::Broker } else { Mode::Store };
         Ok(Pusher {
-            writer: Writer::new(self.bucket.clone(), mode),
+            writer: Writer::new(self.bucket.clone(), mode, self.limits),
             backend,
             dir,
             prefix: self.bucket.location.url_of(""),
@@ -78,8 +81,9 @@ impl Archive {
 }
 
 impl Pusher {
-    /// Lets the directory replace archived records that it lacks or has different records for, and lets a broker's
-    /// directory take over from another one with the same topics. An archive whose source had no id then accepts any store. Default: `false`.
+    /// Lets the directory replace archived records that it lacks or has different records for, and removes the topics that
+    /// it lacks. A broker's directory can then take over from another one with the same topics, and an archive whose source
+    /// had no id accepts any store. The history keeps what is replaced. Default: `false`.
     #[must_use]
     pub fn force(mut self, force: bool) -> Pusher {
         self.writer.force = force;
@@ -89,31 +93,41 @@ impl Pusher {
     /// Makes the next push replace the objects that [`Archive::verify`] has found damaged, if the directory still has their
     /// records. Objects that are missing or have another size are replaced without this call.
     pub fn repair(&mut self, report: &VerifyReport) {
-        for problem in &report.problems {
-            if let Error::Missing { object } | Error::Damaged { object, .. } = problem {
-                self.writer.damaged.extend(object.strip_prefix(&self.prefix).map(str::to_owned));
-            }
-        }
+        let objects =
+            report.problems.iter().filter_map(|problem| problem.lost_object()?.strip_prefix(&self.prefix));
+        self.writer.damaged.extend(objects.map(str::to_owned));
     }
 
     /// Uploads the committed records that the archive lacks, with the topics' settings and the consumer positions.
     ///
-    /// The directory is only read, and its writer may be running. A broker's records count as committed once they are
-    /// below its checkpointed high watermark, which takes up to five seconds. After an error or a crash, the archive holds
-    /// the previous upload or this one.
+    /// The directory is only read, and its writer may be running. A running broker's records count as committed once they
+    /// are below its checkpointed high watermark, which takes up to five seconds. After an error or a crash, the archive
+    /// holds the previous upload or this one.
     ///
     /// # Errors
     /// - [`Error::Refused`] if the archive belongs to another directory, has another writer, or has records of a store
-    ///   that the directory lacks.
-    /// - [`Error::Request`] if the archive is unreachable.
-    /// - [`Error::Local`] if the directory is unreadable. A corrupt batch stops only its own partition.
+    ///   that the directory may never have had.
+    /// - [`Error::Request`] if the archive is unreachable, or old objects cannot be removed.
+    /// - [`Error::Local`] if the directory is unreadable, or has lost records that the archive lacks. In that case the
+    ///   intact records are uploaded, and the archive lists the gaps.
     pub fn push(&mut self, mut progress: impl FnMut(Progress)) -> Result<PushReport> {
+        let outcome = self.upload(&mut progress)?;
+        outcome.check().map(|()| outcome.report)
+    }
+
+    /// Works like [`push`](Self::push), but succeeds whenever the upload is committed. Check
+    /// [`has_errors`](PushReport::has_errors).
+    pub fn push_intact(&mut self, mut progress: impl FnMut(Progress)) -> Result<PushReport> {
+        Ok(self.upload(&mut progress)?.report)
+    }
+
+    fn upload(&mut self, progress: &mut dyn FnMut(Progress)) -> Result<Outcome> {
         let backend = self.backend.clone();
         let mut source: Box<dyn Source> = match self.mode {
             Mode::Broker => Box::new(Broker(Directory::new(backend, &self.dir))),
-            _ => Box::new(Directory::open(backend, &self.dir)?),
+            _ => Box::new(Directory::open(backend, &self.dir)?.accept_damage()),
         };
-        self.writer.upload(&mut *source, &mut progress)
+        self.writer.upload(&mut *source, &BTreeSet::new(), progress)
     }
 }
 

@@ -17,8 +17,8 @@ use crate::url::Location;
 
 /// The size of a request of a sequential read, unless one block is larger.
 const REQUEST_BYTES: u64 = 4 << 20;
-/// The number of concurrent requests of a sequential read.
-const REQUESTS: usize = 4;
+/// The number of concurrent requests for small objects.
+const REQUESTS_MAX: usize = 16;
 /// The number of cached block tables. That of a segment of 1 GiB takes 96 KiB.
 const CACHED_TABLES: usize = 16;
 
@@ -31,7 +31,8 @@ fn fetch<T: Send + 'static>(
 ) -> Pending<T> {
     bucket.spawn(|at| async move {
         let len = range.end - range.start;
-        let (bytes, found) = at.get(&name, Some(range).filter(|_| len < size), size).await?;
+        let request = at.get(&name, Some(range).filter(|_| len < size), size);
+        let (bytes, found) = at.downloads.measure(len, request).await?;
         at.check_size(&name, size, found)?;
         at.check_size(&name, len, bytes.len() as u64)?;
         finish(&at, &name, bytes)
@@ -43,38 +44,49 @@ fn fetch<T: Send + 'static>(
 pub(crate) fn read_objects(
     bucket: &Bucket,
     objects: &[(String, Object)],
+    each: impl FnMut(usize, Result<(Bytes, bool)>) -> Result<()>,
+) -> Result<()> {
+    resume_objects(bucket, objects, &[], each)
+}
+
+/// Works like [`read_objects`], but skips the start of each object that has its size and checksum in `known`.
+pub(crate) fn resume_objects(
+    bucket: &Bucket,
+    objects: &[(String, Object)],
+    known: &[Object],
     mut each: impl FnMut(usize, Result<(Bytes, bool)>) -> Result<()>,
 ) -> Result<()> {
+    let known = |index| known.get(index).copied().unwrap_or(Object { size: 0, crc32c: 0 });
+    let request = |index: usize, range: &Range<u64>| {
+        let (name, object) = &objects[index];
+        fetch(bucket, (name.clone(), object.size), range.clone(), |_, _, bytes| Ok(bytes))
+    };
     let mut ranges = objects.iter().enumerate().flat_map(|(index, (_, object))| {
-        let starts = (0..object.size.max(1)).step_by(REQUEST_BYTES as usize);
+        let starts = (known(index).size..object.size.max(1)).step_by(REQUEST_BYTES as usize);
         starts.map(move |start| (index, start..object.size.min(start + REQUEST_BYTES)))
     });
     let (mut pending, mut pending_bytes) = (VecDeque::new(), 0);
     let (mut checksum, mut failed) = (Object::default(), None);
     loop {
         // Small objects need more requests to hide the latency.
-        while pending.len() < 4 * REQUESTS
-            && pending_bytes < REQUESTS as u64 * REQUEST_BYTES
+        while pending.len() < REQUESTS_MAX
+            && pending_bytes < bucket.location.downloads.bytes(REQUEST_BYTES)
             && let Some((index, range)) = ranges.find(|(index, _)| Some(*index) != failed)
         {
-            let (name, object) = &objects[index];
             pending_bytes += range.end - range.start;
-            pending.push_back((
-                index,
-                range.clone(),
-                fetch(bucket, (name.clone(), object.size), range, |_, _, bytes| Ok(bytes)),
-            ));
+            pending.push_back((index, Some(request(index, &range)), range));
         }
-        let Some((index, range, request)) = pending.pop_front() else { return Ok(()) };
+        let Some((index, mut started, range)) = pending.pop_front() else { return Ok(()) };
         pending_bytes -= range.end - range.start;
         if Some(index) == failed {
             continue;
         }
         let (name, object) = &objects[index];
-        if range.start == 0 {
-            checksum = Object::default();
+        if range.start == known(index).size {
+            checksum = known(index);
         }
-        let part = bucket.wait(request).and_then(|bytes| {
+        let reply = bucket.retry(|| bucket.wait(started.take().unwrap_or_else(|| request(index, &range))));
+        let part = reply.and_then(|bytes| {
             checksum.add(&bytes);
             let is_last = range.end == object.size;
             if is_last && checksum != *object {
@@ -122,6 +134,28 @@ pub(crate) fn read_blocks(bucket: &Bucket, folder: &str, segment: &Segment) -> R
         .ok_or_else(|| bucket.location.damaged(&name, "the blocks do not make up the segment"))
 }
 
+/// Reads and verifies one block of the object `name`, even if the size of the object has changed.
+pub(crate) fn read_block(bucket: &Bucket, name: &str, block: Block) -> Result<Bytes> {
+    let name = name.to_owned();
+    bucket.call(|at| async move {
+        let bytes = match at.size(&name).await? >= block.end_position() {
+            true => at.get(&name, Some(block.position..block.end_position()), u64::MAX).await?.0,
+            false => Bytes::new(),
+        };
+        block.check(&at, &name, &bytes).map(|()| bytes)
+    })
+}
+
+impl Block {
+    fn check(&self, at: &Location, name: &str, contents: &[u8]) -> Result<()> {
+        if (contents.len() as u64, crc32c(contents)) == (self.contents.size, self.contents.crc32c) {
+            return Ok(());
+        }
+        let (from, to) = (self.position, self.end_position() - 1);
+        Err(at.damaged(name, format_args!("the checksum of bytes {from} to {to} does not match")))
+    }
+}
+
 type BlockFilter = dyn Fn(&Block) -> bool + Send + Sync;
 
 /// A sequential read of consecutive segments.
@@ -158,7 +192,10 @@ impl Scan {
         let (depth, bytes) = match self.requests {
             0 => (1, 0),
             1 => (1, REQUEST_BYTES / 4),
-            _ => (REQUESTS, REQUEST_BYTES),
+            _ => (
+                (self.bucket.location.downloads.bytes(REQUEST_BYTES) / REQUEST_BYTES) as usize,
+                REQUEST_BYTES,
+            ),
         };
         while self.pending.len() < depth {
             match self.request(bytes) {
@@ -198,11 +235,7 @@ impl Scan {
                 for block in wanted {
                     let contents =
                         &bytes[(block.position - position) as usize..][..block.contents.size as usize];
-                    if crc32c(contents) != block.contents.crc32c {
-                        let (from, to) = (block.position, block.end_position() - 1);
-                        let cause = format!("the checksum of bytes {from} to {to} does not match");
-                        return Err(at.damaged(name, cause));
-                    }
+                    block.check(at, name, contents)?;
                 }
                 Ok(Chunk { path: at.url_of(name).into(), position, bytes })
             }));

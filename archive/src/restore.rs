@@ -4,23 +4,24 @@
 //! missing, so nothing opens the directory. Recovery then builds the indexes, leader epochs and producer state from the
 //! batches, because an uploaded index may be from another moment than its segment.
 
+mod download;
 mod plan;
 mod target;
+mod until;
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::path::Path;
-use std::time::SystemTime;
-
-use kseg_io_backends::OpenHow;
-use kseg_log::LogDir;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
 
 use self::plan::Plan;
 use self::target::Target;
-use crate::manifest::{Manifest, RELOADS_MAX};
-use crate::{Archive, ArchivedTopic, Error, Progress, Result};
+use crate::manifest::{Manifest, RELOADS_MAX, Stored};
+use crate::report::{time_text, to_ms};
+use crate::{Archive, ArchivedTopic, Error, Gap, Progress, Result};
 
-/// The contents of `kseg-topics.json` during a restore. A parser reports the unknown field by its name.
-const NOTICE: &[u8] = b"{\"this restore is unfinished; empty the directory and run it again\": true}\n";
+/// The default time for which a failed request is repeated.
+pub(crate) const PATIENCE: Duration = Duration::from_secs(300);
 
 /// Options for a restore, created by [`Archive::restorer`].
 #[derive(Clone, Debug)]
@@ -28,8 +29,10 @@ const NOTICE: &[u8] = b"{\"this restore is unfinished; empty the directory and r
 pub struct Restore {
     archive: Archive,
     topics: Vec<String>,
+    as_of: Option<SystemTime>,
     until: Option<SystemTime>,
     keep_offloaded: bool,
+    partial: bool,
 }
 
 /// The result of a restore.
@@ -40,6 +43,26 @@ pub struct RestoreReport {
     pub topics: Vec<ArchivedTopic>,
     /// The number of bytes downloaded.
     pub bytes: u64,
+    /// The time of the upload whose state was restored.
+    pub uploaded: SystemTime,
+    /// The offsets that are not restored, because the source had lost them or the archive has.
+    pub gaps: Vec<Gap>,
+    /// Descriptions of everything else that is left out.
+    pub warnings: Vec<String>,
+    /// Whether nothing that was asked for is known to be lost.
+    pub is_complete: bool,
+}
+
+/// The state that is restored.
+struct State {
+    manifest: Arc<Manifest>,
+    /// The sequence number of the newest manifest.
+    newest: u64,
+    warnings: Vec<String>,
+    /// Whether it stands in for a newer state that is unreadable.
+    is_outdated: bool,
+    /// Whether it is a restore point that has given up some topics.
+    has_expired_topics: bool,
 }
 
 impl Archive {
@@ -50,7 +73,9 @@ impl Archive {
 
     /// Returns the options for a restore of everything.
     pub fn restorer(&self) -> Restore {
-        Restore { archive: self.clone(), topics: Vec::new(), until: None, keep_offloaded: false }
+        let (archive, topics) = (self.clone(), Vec::new());
+        Restore { archive, topics, as_of: None, until: None, keep_offloaded: false, partial: false }
+            .retry_for(PATIENCE)
     }
 }
 
@@ -62,9 +87,20 @@ impl Restore {
         self
     }
 
+    /// Restores the last [state](crate::Contents::restore_points) that was uploaded at or before `time`, with the topics,
+    /// records, settings and consumer positions that were deleted or changed since.
+    ///
+    /// Older states are thinned out. The report has a warning if the one at `time` is no longer kept.
+    pub fn as_of(mut self, time: SystemTime) -> Self {
+        self.as_of = Some(time);
+        self
+    }
+
     /// Ends each partition before its first record that is newer than `time`, and lowers later consumer positions.
     ///
     /// Each partition is cut separately, so a transaction or an atomic append around that time may be restored in part.
+    /// The restore fails if a deletion or compaction has removed earlier records since `time`. Add [`as_of`](Self::as_of) to
+    /// get them back.
     pub fn until(mut self, time: SystemTime) -> Self {
         self.until = Some(time);
         self
@@ -77,49 +113,108 @@ impl Restore {
         self
     }
 
+    /// Restores the rest if objects are missing or damaged, or records before [`until`](Self::until) are gone. The report
+    /// names the loss. Empty batches take the place of lost records, so that readers pass them. Default: `false`.
+    pub fn partial(mut self, partial: bool) -> Self {
+        self.partial = partial;
+        self
+    }
+
+    /// Sets the time for which a failed request is repeated once the manifest is read. Default: 5 minutes.
+    pub fn retry_for(mut self, time: Duration) -> Self {
+        self.archive.bucket.patience = time;
+        self
+    }
+
     /// Creates a store, or a broker's log directory, in `dir`. It is durable when the call returns.
     ///
-    /// The archive is only read, and its writer may be running. After an error, `dir` is empty again. After a crash, it
-    /// either is complete or does not open.
+    /// The archive is only read, and its writer may be running. Gaps that it already lists do not fail the call, so check
+    /// [`is_complete`](RestoreReport::is_complete).
+    ///
+    /// After a crash or a failed request, `dir` does not open, and the next restore into it keeps what was downloaded. After
+    /// another error, `dir` is empty again, unless more than 16 MiB were downloaded.
     ///
     /// # Errors
-    /// - [`Error::InvalidInput`] if `dir` is not empty, or the archive or a topic does not exist.
+    /// - [`Error::InvalidInput`] if `dir` has other contents, or the archive, a topic or a state does not exist.
     /// - [`Error::Missing`] or [`Error::Damaged`] with the name of the object.
     pub fn run(&self, dir: impl AsRef<Path>, mut progress: impl FnMut(Progress)) -> Result<RestoreReport> {
         let (bucket, dir) = (&self.archive.bucket, dir.as_ref());
         let dir = std::path::absolute(dir)
             .map_err(|error| Error::invalid(format!("invalid directory {dir:?}: {error}")))?;
         let mut target = Target::new(dir);
-        target.check_empty()?;
-        let mut manifest = Manifest::require(bucket)?;
-        self.check(&manifest)?;
-        let names = target.backend.names();
-        names.create_dir_durably(&target.dir).map_err(Error::local)?;
-        // Of two concurrent restores, only one creates the file.
-        let notice = target.dir.join(LogDir::TOPICS_FILE);
-        target.backend.open(&notice, OpenHow::CreateNew).map_err(Error::local)?;
-        let mut restore = || {
-            target.write(LogDir::TOPICS_FILE, NOTICE)?;
-            let mut reloads = 0;
-            loop {
-                let result = Plan::new(self, &manifest)
-                    .and_then(|plan| target.restore(&self.archive, &plan, &mut progress));
-                if !matches!(result, Err(Error::Missing { .. })) || reloads == RELOADS_MAX {
-                    return result;
-                }
-                // A writer may have replaced the object.
-                let latest = Manifest::require(bucket)?;
-                if latest.sequence == manifest.sequence {
-                    return result;
-                }
-                (manifest, reloads) = (latest, reloads + 1);
+        target.check_unused()?;
+        let mut state = self.find_state()?;
+        self.check(&state.manifest)?;
+        target.lock()?;
+        let (mut reloads, mut unusable) = (0, BTreeMap::new());
+        let mut restore = || loop {
+            let plan = bucket.retry(|| Plan::new(self, &state, &unusable));
+            let error = match plan.and_then(|plan| target.restore(&self.archive, plan, &mut progress)) {
+                Ok(report) => return Ok(report),
+                Err(error) => error,
+            };
+            let Some(name) = bucket.location.lost_name(&error) else { return Err(error) };
+            // A writer may have replaced the object.
+            let latest = bucket.retry(|| self.find_state())?;
+            if latest.newest != state.newest
+                && reloads < RELOADS_MAX
+                && !latest.manifest.objects().contains_key(name)
+            {
+                (state, reloads) = (latest, reloads + 1);
+            } else if !self.partial {
+                let cause =
+                    "the history has given up topics of this restore point; select others with --topic";
+                let error = state.manifest.explain(name, error.clone());
+                let error = if state.has_expired_topics { error.with_effect(cause) } else { error };
+                return Err(error.with_effect("--partial restores the rest"));
+            } else if unusable.insert(name.to_owned(), error.clone()).is_some() {
+                return Err(error);
             }
         };
-        restore().map_err(Error::escaped).inspect_err(|_| {
-            // The first error matters more, and a directory that keeps the notice does not open.
-            let _ = target
-                .clear(&target.dir, &BTreeSet::new())
-                .and_then(|()| target.backend.names().remove(&notice));
+        restore().map_err(Error::escaped).inspect_err(|error| target.abandon(error))
+    }
+
+    fn find_state(&self) -> Result<State> {
+        let bucket = &self.archive.bucket;
+        let stored = Stored::finished(bucket)?;
+        let (history, mut warnings) = (&stored.manifest.history, Vec::from_iter(stored.warning()));
+        let (newest, is_outdated) = (stored.newest, stored.is_outdated());
+        let Some(time) = self.as_of.map(to_ms).filter(|&time| time < stored.manifest.written_ms) else {
+            return Ok(State {
+                manifest: stored.manifest,
+                newest,
+                warnings,
+                is_outdated,
+                has_expired_topics: false,
+            });
+        };
+        let Some(point) = history.points.iter().rfind(|point| point.from_ms <= time) else {
+            let oldest = history.points.first().map_or(stored.manifest.written_ms, |point| point.from_ms);
+            let reason = if history.grace_ms == 0 { ", because it has no grace period" } else { "" };
+            return Err(Error::invalid(format!(
+                "{}: the archive keeps no state as of {}{reason}; its oldest one is from {}",
+                bucket.url(),
+                time_text(time),
+                time_text(oldest)
+            )));
+        };
+        if point.until_ms < time {
+            warnings.push(format!(
+                "the state as of {} is no longer kept, so this is the one from {}; it lacks the uploads from {} on",
+                time_text(time),
+                time_text(point.from_ms),
+                time_text(point.until_ms)
+            ));
+        }
+        let manifest = Stored::read(bucket, point.sequence)
+            .map_err(|error| error.with_effect("choose another time"))?
+            .manifest;
+        Ok(State {
+            manifest,
+            newest,
+            warnings,
+            is_outdated: false,
+            has_expired_topics: !history.is_whole(point),
         })
     }
 }

@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use object_store::ObjectStore;
 use object_store::local::LocalFileSystem;
@@ -9,7 +10,11 @@ use object_store::multipart::MultipartStore;
 use object_store::path::Path;
 use url::Url;
 
+use crate::window::Window;
 use crate::{Error, Result};
+
+/// The default time limit of a request.
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A client and the prefix of an archive in it.
 pub(crate) struct Location {
@@ -22,11 +27,23 @@ pub(crate) struct Location {
     pub(crate) directory: Option<PathBuf>,
     /// The credentials, which a server may repeat in an error.
     pub(crate) secrets: Vec<String>,
+    pub(crate) uploads: Window,
+    pub(crate) downloads: Window,
 }
 
 impl Location {
     pub(crate) fn new(url: String, store: Arc<dyn ObjectStore>, prefix: Path) -> Location {
-        Location { url, store, prefix, multipart: None, directory: None, secrets: Vec::new() }
+        let (uploads, downloads) = (Window::new(TIMEOUT), Window::new(TIMEOUT));
+        Location {
+            url,
+            store,
+            prefix,
+            multipart: None,
+            directory: None,
+            secrets: Vec::new(),
+            uploads,
+            downloads,
+        }
     }
 
     /// Parses `text` without any request. `options` have lower-case keys.
@@ -65,16 +82,15 @@ fn s3(_: &str, _: String, _: Path, _: &[(String, String)]) -> Result<Location, S
 
 #[cfg(feature = "s3")]
 fn s3(bucket: &str, url: String, prefix: Path, options: &[(String, String)]) -> Result<Location, String> {
-    use std::time::Duration;
-
     use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as Key};
     use object_store::{ClientConfigKey, RetryConfig};
 
     // The callers repeat failed work themselves, and should see an error soon.
     let retry =
         RetryConfig { max_retries: 4, retry_timeout: Duration::from_secs(30), ..RetryConfig::default() };
+    let timeout_key = Key::Client(ClientConfigKey::Timeout);
     let mut builder =
-        AmazonS3Builder::new().with_retry(retry).with_config(Key::Client(ClientConfigKey::Timeout), "60s");
+        AmazonS3Builder::new().with_retry(retry).with_config(timeout_key, format!("{}s", TIMEOUT.as_secs()));
     // The environment also has variables for other programs.
     for (key, value) in options.iter().filter(|(_, value)| !value.is_empty()) {
         if let Ok(key) = key.parse() {
@@ -114,10 +130,18 @@ fn s3(bucket: &str, url: String, prefix: Path, options: &[(String, String)]) -> 
     {
         return Err("a credential or the region contains a space or an unprintable character".to_owned());
     }
+    let timeout = get(timeout_key).and_then(|text| humantime::parse_duration(&text).ok()).unwrap_or(TIMEOUT);
+    let (uploads, downloads) = (Window::new(timeout), Window::new(timeout));
     let built = builder.with_bucket_name(bucket).with_allow_http(is_http).build();
     let store =
         Arc::new(built.map_err(|error| {
             format!("invalid AWS_* variable, such as AWS_TIMEOUT without a unit: {error}")
         })?);
-    Ok(Location { multipart: Some(store.clone()), secrets, ..Location::new(url, store, prefix) })
+    Ok(Location {
+        multipart: Some(store.clone()),
+        secrets,
+        uploads,
+        downloads,
+        ..Location::new(url, store, prefix)
+    })
 }

@@ -1,38 +1,51 @@
 //! Bringing an archive up to date with a data directory.
 //!
 //! An upload takes a consistent cut of the directory, stores the objects that the archive lacks, commits a manifest with a
-//! conditional put, and removes the objects that it no longer lists. If the directory changes under it, it takes a new cut
+//! conditional put, and removes the objects that no state needs any longer. If the directory changes under it, it takes a new cut
 //! and keeps what it has stored.
 
-mod batches;
+mod ahead;
 mod broker;
 mod claim;
 mod commit;
+mod compaction;
 mod files;
+mod ledger;
 mod leftovers;
+mod lineage;
+mod local;
+mod merge;
+mod outcome;
 mod partition;
 mod positions;
 mod repair;
 mod segment;
+mod settings;
+mod topics;
 mod transfers;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use kseg_format::checkpoint_files::{CLEANER_OFFSETS, LOG_STARTS};
-use kseg_format::{Offset, TopicPartition};
-use kseg_log::{CLUSTER_METADATA_TOPIC, Clock, ConfigResolver, ConfigSources, OffsetCheckpoint, SystemClock};
+use kseg_format::Offset;
+use kseg_format::checkpoint_files::CLEANER_OFFSETS;
+use kseg_log::{Clock, SystemClock};
 use kseg_store::archive_parts::{Cut, DELETED_TOPIC_PREFIX, Failure, POSITIONS_TOPIC, Source};
 
 pub(crate) use self::broker::Broker;
-use self::commit::Head;
-use self::partition::Local;
+pub(crate) use self::commit::Head;
+pub(crate) use self::ledger::Ledger;
+use self::local::Local;
+pub(crate) use self::outcome::Outcome;
+use self::outcome::Severity;
+use self::settings::Settings;
 use self::transfers::Transfers;
+use crate::archive::HistoryLimits;
 use crate::bucket::Bucket;
-use crate::manifest::{Manifest, Partition, Segment, Topic, folder, topic_key};
+use crate::manifest::{Gap, Manifest, Partition, Segment};
 use crate::sync::sleep;
-use crate::{Error, Progress, PushReport, Result};
+use crate::{Error, Progress, Result};
 
 /// The number of cuts after which an upload gives up.
 const ATTEMPTS: u32 = 200;
@@ -81,11 +94,16 @@ impl From<Error> for Stop {
 pub(crate) struct Writer {
     head: Head,
     mode: Mode,
+    limits: HistoryLimits,
     is_claimed: bool,
     /// Whether the directory replaces archived records that differ from its own.
     pub(crate) force: bool,
-    /// The partitions that have been compared with the archive, by folder, with their end offset at that time.
-    compared: BTreeMap<String, i64>,
+    /// The partitions that continue the archive, by folder, with their end offset and folder id at that time.
+    compared: BTreeMap<String, (i64, Option<u32>)>,
+    /// The listings in which a partition had all archived records, by folder.
+    checked: BTreeMap<String, u64>,
+    /// The offsets up to which an open store has applied retention, by folder.
+    pub(crate) expired: BTreeMap<String, i64>,
     /// The sealed segments that are stored but in no partition yet, by folder.
     staged: BTreeMap<String, Vec<Segment>>,
     positions: positions::Cache,
@@ -100,21 +118,27 @@ struct Upload<'u> {
     transfers: Transfers,
     /// The sealed segments whose transfers may still be running.
     unconfirmed: Vec<(String, Segment)>,
+    /// The gaps that were found in the current partition, each with the message of the reader if there is one.
+    found: Vec<(Gap, Option<String>)>,
+    now_ms: i64,
     last_commit: Instant,
-    report: PushReport,
+    outcome: Outcome,
     total_bytes: u64,
     progress: &'u mut dyn FnMut(Progress),
 }
 
 impl Writer {
-    pub(crate) fn new(bucket: Bucket, mode: Mode) -> Writer {
-        let (compared, staged, positions, damaged) = Default::default();
+    pub(crate) fn new(bucket: Bucket, mode: Mode, limits: HistoryLimits) -> Writer {
+        let (compared, checked, expired, staged, positions, damaged) = Default::default();
         Writer {
-            head: Head::new(bucket),
+            head: Head::for_uploads(bucket),
             mode,
+            limits,
             is_claimed: false,
             force: false,
             compared,
+            checked,
+            expired,
             staged,
             positions,
             damaged,
@@ -124,26 +148,36 @@ impl Writer {
 
     /// Returns the newest manifest that this writer has read or written, once it is known to match the directory.
     pub(crate) fn manifest(&self) -> Option<Arc<Manifest>> {
-        self.head.current.clone().filter(|_| self.is_claimed)
+        self.head.manifest().filter(|_| self.is_claimed).cloned()
     }
 
-    /// Uploads what the archive lacks. A corrupt partition causes an error after the others are committed.
+    /// Uploads what the archive lacks. If there are `urgent` folders, may upload only their sealed segments.
     pub(crate) fn upload(
         &mut self,
         source: &mut dyn Source,
+        urgent: &BTreeSet<String>,
         progress: &mut dyn FnMut(Progress),
-    ) -> Result<PushReport> {
+    ) -> Result<Outcome> {
         if !self.is_claimed {
             self.claim(source)?;
         } else if self.head.refresh()? {
             self.staged = self.manifest().map(|current| current.staged.clone()).unwrap_or_default();
+            self.is_audited = false;
         }
         self.audit()?;
-        let transfers = Transfers::new(self.head.bucket.clone());
-        let (unconfirmed, report, last_commit) = (Vec::new(), PushReport::default(), Instant::now());
-        let result =
-            Upload { writer: self, transfers, unconfirmed, last_commit, report, total_bytes: 0, progress }
-                .run(source);
+        self.head.remove_old_manifests()?;
+        let upload = Upload {
+            transfers: Transfers::new(self.head.bucket.clone()),
+            writer: self,
+            unconfirmed: Vec::new(),
+            found: Vec::new(),
+            now_ms: SystemClock.now_ms(),
+            last_commit: Instant::now(),
+            outcome: Outcome::default(),
+            total_bytes: 0,
+            progress,
+        };
+        let result = upload.run(source, urgent);
         self.head.may_have_leftovers |= result.is_err();
         result
     }
@@ -169,8 +203,16 @@ fn retry<T>(mut attempt: impl FnMut() -> Result<T, Stop>) -> Result<T> {
 }
 
 impl Upload<'_> {
-    fn run(mut self, source: &mut dyn Source) -> Result<PushReport> {
-        let (mut draft, mut corrupt, mut requests) = (None, None, Vec::new());
+    fn run(mut self, source: &mut dyn Source, urgent: &BTreeSet<String>) -> Result<Outcome> {
+        match (!urgent.is_empty()).then(|| self.add_ahead(source, urgent)) {
+            Some(Ok(Some(draft))) => {
+                self.outcome.is_ahead = true;
+                return self.publish(draft).map(|()| self.outcome);
+            }
+            Some(Err(Stop::Fatal(error))) => return Err(error),
+            _ => {}
+        }
+        let (mut draft, mut requests) = (None, Vec::new());
         retry(|| {
             // Read before the cut, which then shows whether each deletion has happened.
             requests = deletion_requests(source)?;
@@ -179,108 +221,97 @@ impl Upload<'_> {
                 Some(draft) => draft,
                 unset => unset.insert(self.writer.take_over(source, &cut)?),
             };
-            corrupt = self.apply(source, &cut, draft)?;
-            let is_deleted =
-                |key: &String| draft.topics.get(key).is_none_or(|topic| topic.missing_since.is_some());
-            requests.retain(is_deleted);
+            self.apply(source, &cut, draft)?;
+            requests.retain(|key| draft.topics.get(key).is_none_or(|topic| topic.missing_since.is_some()));
             Ok(())
         })?;
         let mut draft = draft.unwrap_or_default();
-        draft.topics.retain(|key, _| !requests.contains(key));
-        let ids: BTreeSet<_> = draft.topics.values().map(|topic| topic.entry.id.to_string()).collect();
-        draft.positions.retain(|key, _| key.split(':').nth(1).is_some_and(|id| ids.contains(id)));
+        self.finish_topics(&mut draft, &requests);
+        self.writer.limits.apply(&mut draft.history);
+        self.publish(Manifest { unfinished: false, ..draft })?;
+        for key in requests.iter().filter(|_| self.writer.mode == Mode::Attached) {
+            let request = source.path().join(format!("{DELETED_TOPIC_PREFIX}{key}"));
+            source.backend().names().remove(&request).map_err(Error::local)?;
+        }
+        Ok(self.outcome)
+    }
+
+    fn publish(&mut self, draft: Manifest) -> Result<()> {
         self.confirm()?;
         let stored = std::mem::take(&mut self.transfers.names);
-        let Writer { head, staged, .. } = &mut *self.writer;
-        let (sequence, objects) = (
-            head.next_sequence(),
-            staged.iter().flat_map(|(folder, segments)| segments.iter().flat_map(|one| one.objects(folder))),
-        );
+        let Writer { head, staged, damaged, .. } = &mut *self.writer;
+        let objects =
+            staged.iter().flat_map(|(folder, segments)| segments.iter().flat_map(|one| one.objects(folder)));
+        let sequence = head.next_sequence();
         let published = head.publish(draft, stored.into_iter().chain(objects.map(|one| one.0)));
         // Staged objects are removed only after a commit, so they remain usable if that has failed.
         if published.is_ok() || head.next_sequence() != sequence {
             staged.clear();
         }
-        self.report.removed_objects = published?;
-        for key in requests.iter().filter(|_| self.writer.mode == Mode::Attached) {
-            let request = source.path().join(format!("{DELETED_TOPIC_PREFIX}{key}"));
-            source.backend().names().remove(&request).map_err(Error::local)?;
+        self.outcome.report.removed_objects = published?;
+        if let Some(current) = head.manifest().filter(|_| !damaged.is_empty()) {
+            let objects = current.objects();
+            damaged.retain(|name| objects.contains_key(name));
         }
-        corrupt.map_or(Ok(self.report), Err)
+        head.warnings.drain(..).for_each(|warning| self.outcome.add(Severity::Warning, warning));
+        if let Some(error) = &head.removal_error {
+            let count = head.garbage_count();
+            self.outcome.add(
+                Severity::Error,
+                format!("{count} old objects were not removed; check the permission to delete: {error}"),
+            );
+            self.outcome.removal_error = Some(error.clone());
+        }
+        Ok(())
     }
 
-    /// Adds the records of `cut` to `draft`. Returns the error of the first corrupt partition, if any.
-    fn apply(&mut self, source: &dyn Source, cut: &Cut, draft: &mut Manifest) -> Result<Option<Error>, Stop> {
-        let (backend, root, mode) = (source.backend(), source.path(), self.writer.mode);
-        let checkpoint =
-            |name| OffsetCheckpoint::new(root.join(name)).read(backend.names()).map_err(Error::local);
-        let (mut corrupt, mut changed) = (None, None);
-        let mut note = |result| {
+    /// Adds the records of `cut` to `draft`.
+    fn apply(&mut self, source: &dyn Source, cut: &Cut, draft: &mut Manifest) -> Result<(), Stop> {
+        let (settings, mut changed) = (Settings::new(source, self.writer.mode), None);
+        let mut note = |outcome: &mut Outcome, result| {
             match result {
-                Err(Stop::Corrupt(error)) => _ = corrupt.get_or_insert(error),
+                Err(Stop::Corrupt(error)) => outcome.add(Severity::Failure, error.to_string()),
                 Err(Stop::Changed(path)) => changed = Some(path),
                 other => return other,
             }
             Ok(())
         };
-        self.report.warnings.clear();
-        note(self.writer.positions.read(source, cut).map(|positions| draft.positions.extend(positions)))?;
-        let cleaned = checkpoint(CLEANER_OFFSETS)?;
-        let starts = if mode == Mode::Broker { checkpoint(LOG_STARTS)? } else { BTreeMap::new() };
-        // An open store applies retention itself, because it must first stop serving the records.
-        let resolver =
-            (mode != Mode::Attached).then(|| ConfigResolver::read(backend, root, &ConfigSources::default()));
-        let resolver = resolver.transpose().map_err(Error::local)?;
-        update_topics(draft, cut, self.writer.head.next_sequence());
-        let partitions = || cut.partitions.iter().filter(|(partition, _)| partition.topic != POSITIONS_TOPIC);
-        let key = |partition: &TopicPartition| topic_key(&partition.topic, cut.topics[&partition.topic].id);
-        let mut listed = Vec::new();
-        for (partition, span) in partitions() {
-            note(
-                Local::list(source, cut, partition, span, folder(&key(partition), partition.partition)).map(
-                    |local| {
-                        let end =
-                            draft.partition(&key(partition), partition.partition).map_or(0, Partition::end);
-                        listed.push((local.bytes_from(end), local));
-                    },
-                ),
-            )?;
-        }
-        self.total_bytes = self.report.uploaded_bytes + listed.iter().map(|(bytes, _)| bytes).sum::<u64>();
-        for (_, local) in &listed {
-            let (partition, span) = (local.partition, local.span);
-            let Some(topic) = draft.topics.get_mut(&key(partition)) else { continue };
-            let start =
-                span.offloaded.as_ref().map_or(span.start, |offloaded| offloaded.start.min(span.start));
-            let archived = topic.logs.entry(partition.partition).or_default();
-            let mut next = archived.clone();
-            let updated = self.writer.compare(local, &mut next).and_then(|warning| {
-                if let Some(warning) = warning {
-                    self.report.warnings.push(warning);
-                    return Ok(());
-                }
-                // A lost segment also raises the start offset. Only a deletion on request is taken from the directory.
-                let deleted = match mode {
-                    _ if next.segments.is_empty() || partition.topic == CLUSTER_METADATA_TOPIC => start,
-                    Mode::Broker => starts.get(partition).copied().unwrap_or_default(),
-                    // A deletion after the cut may rely on a consumer position that the cut lacks.
-                    _ => local.deleted_before()?.min(start),
-                };
-                next.delete_before(deleted.min(span.end).get());
-                let is_consistent =
-                    self.update(local, &mut next, cleaned.get(partition).map_or(0, |at| at.get()))?;
-                if let Some(resolver) = &resolver {
-                    let retained =
-                        next.retained_from(resolver.partition(partition).effective(), SystemClock.now_ms());
-                    next.delete_before(Offset::new(retained).min(start).get());
-                }
-                *archived = next;
-                if is_consistent { Ok(()) } else { Err(local.changed()) }
+        self.outcome.restart();
+        cut.damage
+            .iter()
+            .for_each(|damage| self.outcome.add(Severity::Failure, format!("{damage}; run `kseg repair`")));
+        let positions = self.writer.positions.read(source, cut);
+        note(&mut self.outcome, positions.map(|positions| draft.positions.extend(positions)))?;
+        topics::update(draft, cut, self.writer.head.next_sequence());
+        let (mut listed, mut total_bytes) = (Vec::new(), self.outcome.report.uploaded_bytes);
+        for partition in cut.partitions.keys().filter(|partition| partition.topic != POSITIONS_TOPIC) {
+            // The checkpoint is read first, so the listed segments are at least as compacted.
+            let cleaned = settings.checkpoint(CLEANER_OFFSETS, partition)?.map_or(0, Offset::get);
+            let local = Local::list(source, cut, partition).map(|mut local| {
+                local.cleaned = cleaned;
+                total_bytes += local
+                    .bytes_from(draft.partition(&local.key, partition.partition).map_or(0, Partition::end));
+                listed.push(local);
             });
-            note(updated)?;
+            note(&mut self.outcome, local)?;
         }
-        note(self.update_files(source, draft))?;
-        changed.map_or(Ok(corrupt), |path| Err(Stop::Changed(path)))
+        self.total_bytes = total_bytes;
+        for local in &listed {
+            let Some(topic) = draft.topics.get_mut(&local.key) else { continue };
+            let updated =
+                self.update(local, &settings, topic.logs.entry(local.partition.partition).or_default());
+            let updated = updated.map_err(|stop| match stop {
+                Stop::Corrupt(error) => {
+                    self.outcome.skipped.insert(local.folder.clone());
+                    Stop::Corrupt(Error::local(format!("{}: {error}", local.partition)))
+                }
+                other => other,
+            });
+            note(&mut self.outcome, updated)?;
+        }
+        let files = self.update_files(source, draft);
+        note(&mut self.outcome, files)?;
+        changed.map_or(Ok(()), |path| Err(Stop::Changed(path)))
     }
 
     /// Waits for all transfers. The sealed segments among them then survive a failure of this upload.
@@ -293,29 +324,9 @@ impl Upload<'_> {
     }
 
     fn count(&mut self, bytes: usize) {
-        self.report.uploaded_bytes += bytes as u64;
-        let bytes = self.report.uploaded_bytes;
+        self.outcome.report.uploaded_bytes += bytes as u64;
+        let bytes = self.outcome.report.uploaded_bytes;
         (self.progress)(Progress { bytes, total_bytes: self.total_bytes.max(bytes) });
-    }
-}
-
-/// Takes the topics and their settings from `cut`, and marks the others as missing. Those may be lost, so they stay.
-fn update_topics(draft: &mut Manifest, cut: &Cut, sequence: u64) {
-    for topic in draft.topics.values_mut() {
-        topic.missing_since.get_or_insert(sequence);
-    }
-    for (name, entry) in cut.topics.iter().filter(|(name, _)| *name != POSITIONS_TOPIC) {
-        let key = topic_key(name, entry.id);
-        let old = draft.topics.remove(&key);
-        // Without its registration, which may be lost, a topic has only the partitions of its folders and no settings.
-        let entry = old
-            .as_ref()
-            .map(|old| &old.entry)
-            .filter(|old| old.registered && !entry.registered)
-            .unwrap_or(entry)
-            .clone();
-        let logs = old.map(|old| old.logs).unwrap_or_default();
-        draft.topics.insert(key, Topic { name: name.clone(), entry, missing_since: None, logs });
     }
 }
 

@@ -1,20 +1,21 @@
-//! `kseg archive`: uploads, lists, checks and restores a copy in object storage.
+//! `kseg archive`: uploads, lists, checks, restores and trims a copy in object storage.
 
 mod push;
+mod remove;
+mod restore;
 
 use std::path::{Path, PathBuf};
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use clap::{ArgMatches, Args, Subcommand};
 use indicatif::ProgressBar;
-use kseg_archive::{Archive, ArchivedTopic, Progress};
+use kseg_archive::{Archive, ArchivedTopic, Contents, Gap, Progress};
 use kseg_format::{Offset, Timestamp};
 
 use crate::error::{Error, Result};
 use crate::json::Line;
 use crate::rows::{Cell, Rows};
 use crate::stderr::errln;
-use crate::time::{self, TimeArg};
 use crate::ui::{self, Tone};
 
 const HELP: &str = "\
@@ -25,7 +26,7 @@ Examples:
   kseg archive push data s3://backups/app --follow
   kseg archive ls s3://backups/app
   kseg archive verify s3://backups/app
-  kseg archive restore s3://backups/app restored --topic events --until 2026-01-01T00:00:00Z
+  kseg archive restore s3://backups/app restored --topic events --as-of 2026-01-01T00:00:00Z
   kseg cat s3://backups/app/events-0";
 
 /// Uploads, lists, verifies and restores an archive in object storage
@@ -42,12 +43,16 @@ pub(crate) struct ArchiveArgs {
 #[derive(Debug, Subcommand)]
 enum Command {
     Push(push::PushArgs),
-    /// Lists the archived partitions and consumer positions
+    /// Lists the archived partitions, consumer positions, gaps and restore points
     Ls(UrlArg),
     /// Downloads every object and compares its size and checksum with the manifest
-    #[command(after_help = "Exits with 0 if every object is intact, and with 1 otherwise.")]
+    #[command(
+        after_help = "Exits with 0 if every object is intact and no records are lost, and with 1 otherwise."
+    )]
     Verify(UrlArg),
-    Restore(RestoreArgs),
+    Restore(restore::RestoreArgs),
+    Remove(remove::RemoveArgs),
+    Expire(remove::ExpireArgs),
 }
 
 #[derive(Debug, Args)]
@@ -56,36 +61,21 @@ struct UrlArg {
     url: String,
 }
 
-/// Rebuilds a store or a broker's directory from an archive
-#[derive(Debug, Args)]
-struct RestoreArgs {
-    #[command(flatten)]
-    archive: UrlArg,
-    /// A new or empty directory
-    dir: PathBuf,
-    /// Restore only this topic (repeatable). A name selects the newest topic of that name, and an id any topic
-    #[arg(long, value_name = "NAME|ID")]
-    topic: Vec<String>,
-    /// End each partition before its first record that is newer than this time. The default zone is UTC
-    #[arg(long, value_name = "TIME", value_parser = time::parse_checked)]
-    until: Option<TimeArg>,
-    /// Leave the older segments of topics with local retention in the archive
-    #[arg(long, conflicts_with = "until")]
-    keep_offloaded: bool,
-}
-
 pub(crate) fn run(args: &ArchiveArgs) -> Result<bool> {
     match &args.command {
         Command::Push(push) => push::run(push, args.json),
         Command::Ls(archive) => list(&open(&archive.url)?, args.json),
         Command::Verify(archive) => verify(&open(&archive.url)?, args.json),
-        Command::Restore(options) => restore(options, args.json),
+        Command::Restore(options) => restore::run(options, args.json),
+        Command::Remove(options) => remove::remove(options, args.json),
+        Command::Expire(options) => remove::expire(options, args.json),
     }
 }
 
 /// Opens an archive without any request.
 pub(crate) fn open(url: &str) -> Result<Archive> {
-    Archive::open(url).map_err(|error| match error {
+    let report = |error: &kseg_archive::Error| errln!("kseg: {}; retrying", ui::escape(error.to_string()));
+    Archive::open(url).map(|archive| archive.on_retry(report)).map_err(|error| match error {
         kseg_archive::Error::InvalidInput(message) => Error::Usage(ui::escape(message)),
         error => error.into(),
     })
@@ -128,6 +118,46 @@ fn offset(offset: u64) -> Cell<'static> {
     Cell::Offset(offset.try_into().ok().map(Offset::new))
 }
 
+fn timestamp(time: SystemTime) -> Timestamp {
+    let age = time.duration_since(UNIX_EPOCH).unwrap_or_default();
+    Timestamp::new(age.as_millis().try_into().unwrap_or(i64::MAX))
+}
+
+fn warn(warnings: &[String]) {
+    warnings.iter().for_each(|warning| errln!("kseg: warning: {}", ui::escape(warning)));
+}
+
+fn print_gaps(gaps: &[Gap], json: bool) -> Result<()> {
+    let mut rows = Rows::new(json, &ProgressBar::hidden());
+    for gap in gaps.iter().filter(|_| json) {
+        let cells = [
+            ("topic", Cell::Text(&gap.topic)),
+            ("id", Cell::Text(&gap.topic_id)),
+            ("partition", Cell::Count(gap.partition.into())),
+            ("start", offset(gap.offsets.start)),
+            ("end", offset(gap.offsets.end)),
+            ("message", Cell::Text(&gap.to_string())),
+        ];
+        rows.push("gap", &cells)?;
+    }
+    gaps.iter().for_each(|gap| errln!("kseg: warning: {}", ui::escape(gap.to_string())));
+    rows.flush()
+}
+
+fn print_restore_points(contents: &Contents, json: bool) -> Result<()> {
+    let mut rows = Rows::new(json, &ProgressBar::hidden());
+    for point in &contents.restore_points {
+        let cells = [
+            ("as_of", Cell::Time(Some(timestamp(point.time)))),
+            ("replaced", Cell::Time(Some(timestamp(point.replaced)))),
+            ("size", Cell::Size(point.bytes)),
+            ("all_topics", Cell::Flag(point.is_whole)),
+        ];
+        rows.push("restore_point", &cells)?;
+    }
+    rows.flush()
+}
+
 /// Prints the partitions of `topics`, and then their consumer positions.
 fn print_topics(topics: &[ArchivedTopic], json: bool) -> Result<()> {
     let mut rows = Rows::new(json, &ProgressBar::hidden());
@@ -163,32 +193,50 @@ fn print_topics(topics: &[ArchivedTopic], json: bool) -> Result<()> {
 fn list(archive: &Archive, json: bool) -> Result<bool> {
     let contents = archive.contents()?;
     print_topics(&contents.topics, json)?;
-    let age = contents.updated.duration_since(UNIX_EPOCH).unwrap_or_default();
-    let updated = Timestamp::new(age.as_millis().try_into().unwrap_or(i64::MAX));
+    print_gaps(&contents.gaps, json)?;
+    warn(&contents.warnings);
+    let grace_ms = contents.grace_period.as_millis().try_into().unwrap_or(i64::MAX);
+    let grace = crate::time::format_age(grace_ms);
     let partitions = contents.topics.iter().flat_map(|topic| &topic.partitions);
     let cells = [
         ("source", Cell::Text(if contents.is_broker { "broker" } else { "store" })),
         ("topics", Cell::Count(contents.topics.len() as u64)),
         ("size", Cell::Size(partitions.fold(0, |sum, partition| partition.bytes.saturating_add(sum)))),
-        ("last_upload", Cell::Time(Some(updated))),
+        ("last_upload", Cell::Time(Some(timestamp(contents.updated)))),
+        ("restore_points", Cell::Count(contents.restore_points.len() as u64)),
+        ("history_size", Cell::Size(contents.history_bytes)),
+        ("history_limit", Cell::Size(contents.history_limit)),
+        if json {
+            ("grace_period_ms", Cell::Count(grace_ms.unsigned_abs()))
+        } else {
+            ("grace_period", Cell::Text(&grace))
+        },
     ];
     if !json && !contents.topics.is_empty() {
         ui::print("\n")?;
     }
     let mut rows = Rows::new(json, &ProgressBar::hidden());
     rows.push("summary", &cells)?;
-    rows.flush().map(|()| true)
+    rows.flush()?;
+    if !json && !contents.restore_points.is_empty() {
+        ui::print("\n")?;
+    }
+    print_restore_points(&contents, json).map(|()| true)
 }
 
 fn verify(archive: &Archive, json: bool) -> Result<bool> {
     let report = archive.verify(advance(&ui::progress_bytes("verifying", 0)))?;
     let (objects, errors, mut out) = (report.objects as u64, report.problems.len() as u64, Vec::new());
+    warn(&report.warnings);
     for problem in &report.problems {
         let (name, object, message) = match problem {
-            kseg_archive::Error::Missing { object, .. } => {
-                ("missing", &**object, "the object does not exist")
+            kseg_archive::Error::Missing { object, effect, .. } => {
+                ("missing", &**object, &format!("the object does not exist{effect}"))
             }
-            kseg_archive::Error::Damaged { object, cause, .. } => ("damaged", &**object, &**cause),
+            kseg_archive::Error::Damaged { object, cause, .. } => {
+                let is_gap = report.gaps.iter().any(|gap| gap.to_string() == *cause);
+                (if is_gap { "gap" } else { "damaged" }, &**object, cause)
+            }
             other => return Err(other.clone().into()),
         };
         if json {
@@ -219,34 +267,4 @@ fn verify(archive: &Archive, json: bool) -> Result<bool> {
         out.extend(format!("{verdict}: {errors} ({objects}, {})\n", ui::size(report.bytes)).bytes());
     }
     ui::print_verdict(out).map(|()| errors == 0)
-}
-
-fn restore(args: &RestoreArgs, json: bool) -> Result<bool> {
-    let options = open(&args.archive.url)?.restorer().keep_offloaded(args.keep_offloaded);
-    let mut options = args.topic.iter().fold(options, |options, topic| options.topic(topic));
-    if let Some(TimeArg { time, doubt, .. }) = &args.until {
-        // A time in the wrong unit would restore nothing, or everything.
-        if let Some(doubt) = doubt {
-            return Err(Error::Usage(format!("--until {doubt}")));
-        }
-        let age = u64::try_from(time.get()).ok().map(Duration::from_millis);
-        let until = age.and_then(|age| UNIX_EPOCH.checked_add(age));
-        options =
-            options.until(until.ok_or_else(|| Error::Usage("--until must not be before 1970".to_owned()))?);
-        errln!("kseg: restoring the records up to {}", time::format(time.get()));
-    }
-    let report = options.run(&args.dir, advance(&ui::progress_bytes("restoring", 0)))?;
-    print_topics(&report.topics, json)?;
-    let (topics, mut out) = (report.topics.len() as u64, Vec::new());
-    if json {
-        Line::new(&mut out, "restore")
-            .number("topics", topics)
-            .number("bytes", report.bytes)
-            .maybe("until", args.until.as_ref().map(|until| until.time.get()))
-            .end();
-    } else {
-        let (topics, dir) = (ui::count(topics, "topic"), ui::path(&args.dir));
-        out = format!("restored {topics} to {dir}; downloaded {}\n", ui::size(report.bytes)).into_bytes();
-    }
-    ui::print(out).map(|()| true)
 }

@@ -1,5 +1,7 @@
 //! Parses and formats the times of all commands.
 
+use std::time::Duration;
+
 use jiff::SignedDuration;
 use jiff::civil::DateTime;
 use jiff::fmt::temporal::Pieces;
@@ -15,7 +17,7 @@ pub(crate) struct TimeArg {
     pub(crate) time: Timestamp,
     /// A description of the likely mistake, if the argument is a number in another unit.
     pub(crate) doubt: Option<String>,
-    is_number: bool,
+    pub(crate) is_number: bool,
 }
 
 impl TimeArg {
@@ -87,6 +89,28 @@ pub(crate) fn parse_arg(text: &str) -> Result<Timestamp, &'static str> {
     let TimeArg { time, doubt, .. } = parse_checked(text)?;
     doubt.inspect(|doubt| errln!("kseg: warning: {doubt}"));
     Ok(time)
+}
+
+/// The units of an age, with their milliseconds.
+const UNITS: [(&str, i64); 5] = [("ms", 1), ("s", 1000), ("m", 60_000), ("h", 3_600_000), ("d", 86_400_000)];
+
+/// Parses an age into milliseconds. The unit is required, because a wrong guess would delete too much.
+pub(crate) fn parse_age(text: &str) -> Result<i64, &'static str> {
+    (UNITS.into_iter())
+        .find_map(|(unit, ms)| text.strip_suffix(unit)?.trim().parse::<i64>().ok()?.checked_mul(ms))
+        .filter(|&age| age >= 0)
+        .ok_or("expected a whole number and one of the units ms, s, m, h and d, such as 7d")
+}
+
+/// Works like [`parse_age`], and also accepts `0`.
+pub(crate) fn parse_period(text: &str) -> Result<Duration, &'static str> {
+    Ok(Duration::from_millis(if text == "0" { 0 } else { parse_age(text)?.unsigned_abs() }))
+}
+
+/// Formats milliseconds in the largest unit that divides them.
+pub(crate) fn format_age(age: i64) -> String {
+    let (unit, ms) = UNITS.into_iter().rfind(|(_, ms)| age % ms == 0).unwrap_or(UNITS[0]);
+    format!("{}{unit}", age / ms)
 }
 
 /// Formats a time as `2024-10-05T02:00:00.123Z`, or as a number with `ms` outside the years 0 to 9999.

@@ -175,7 +175,9 @@ pub(crate) fn run(args: &TopicsArgs) -> Result<bool> {
             change(dir, sources, Access::Write, |open| open.delete_topic(topic))?;
             errln!("kseg: deleted topic {topic}");
             if is_archived {
-                errln!("kseg: warning: the store's archive keeps the uploaded records of topic {topic}");
+                errln!(
+                    "kseg: warning: the store's archive keeps the uploaded records of topic {topic}; see `kseg archive remove`"
+                );
             }
         }
     }

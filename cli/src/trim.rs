@@ -35,7 +35,7 @@ pub(crate) struct TrimArgs {
     /// A data directory or partition folder
     path: PathBuf,
     /// Delete records older than this, such as 90m, 12h or 7d
-    #[arg(long, group = "limit", value_name = "AGE", value_parser = parse_age)]
+    #[arg(long, group = "limit", value_name = "AGE", value_parser = time::parse_age)]
     older_than: Option<i64>,
     /// Delete records before this time, such as 2024-10-05T02:00:00Z
     #[arg(long, group = "limit", value_name = "TIME", value_parser = time::parse_checked)]
@@ -60,15 +60,6 @@ pub(crate) struct TrimArgs {
     json: bool,
     #[command(flatten)]
     sources: SourceArgs,
-}
-
-/// Parses an age into milliseconds. The unit is required, because a wrong guess would delete too much.
-fn parse_age(text: &str) -> Result<i64, &'static str> {
-    [("ms", 1), ("s", 1000), ("m", 60_000), ("h", 3_600_000), ("d", 86_400_000)]
-        .into_iter()
-        .find_map(|(unit, ms)| text.strip_suffix(unit)?.trim().parse::<i64>().ok()?.checked_mul(ms))
-        .filter(|&age| age >= 0)
-        .ok_or("expected a whole number and one of the units ms, s, m, h and d, such as 7d")
 }
 
 pub(crate) fn run(args: &TrimArgs) -> Result<bool> {

@@ -1,21 +1,19 @@
 //! Selecting the topics and records of a restore.
 
-use std::collections::BTreeMap;
-use std::time::UNIX_EPOCH;
+use std::collections::{BTreeMap, BTreeSet};
 
-use bytes::BytesMut;
-use kseg_format::{
-    Batch, BatchOptions, Batches, Offset, Producer, RecordBatchBuilder, Timestamp, TopicPartition,
-};
+use kseg_format::{Offset, TopicPartition, Uuid};
 use kseg_log::CLUSTER_METADATA_TOPIC;
-use kseg_log::file_scan::DECOMPRESSED_MAX;
 use kseg_log::kseg_segment::{FileKind, Suffix, file_name};
 
-use super::Restore;
-use crate::blocks::Block;
-use crate::manifest::{Manifest, Partition, Segment, Topic, folder};
-use crate::read::Scan;
-use crate::{Error, Result};
+use super::until::{Cut, cut, find_loss};
+use super::{Restore, State};
+use crate::manifest::{self, BLOCKS, BatchId, Cause, Manifest, Partition, Segment, Topic, folder};
+use crate::report::{Findings, offsets_text, time_text, to_ms};
+use crate::{Error, Gap, Result};
+
+/// The number of partitions that one message names.
+const NAMED_MAX: usize = 5;
 
 pub(super) struct Plan {
     /// The manifest without what is left out.
@@ -24,22 +22,21 @@ pub(super) struct Plan {
     pub(super) offloaded: BTreeMap<TopicPartition, usize>,
     /// The place at which the last segment of a partition ends early.
     pub(super) cuts: BTreeMap<TopicPartition, Cut>,
-}
-
-/// The end of a segment that holds newer records than a restore includes.
-pub(super) struct Cut {
-    /// The position of the first batch with such a record.
-    pub(super) position: u64,
-    /// A batch with the earlier records of that batch, if there are any.
-    pub(super) rest: BytesMut,
+    /// The last archived batch of each partition that is restored up to its end, by folder.
+    pub(super) last_batches: BTreeMap<String, Option<BatchId>>,
+    /// Whether to continue after a lost object.
+    pub(super) partial: bool,
+    pub(super) findings: Findings,
+    /// Whether something is lost that the gaps do not show.
+    pub(super) has_other_loss: bool,
 }
 
 impl Restore {
     /// Fails if the options do not fit the archive.
     pub(super) fn check(&self, manifest: &Manifest) -> Result<()> {
-        if self.keep_offloaded && (self.until.is_some() || manifest.origin.broker) {
+        if self.keep_offloaded && (self.until.or(self.as_of).is_some() || manifest.origin.broker) {
             return Err(Error::invalid(
-                "segments can stay offloaded only for a store, and only without a time limit",
+                "segments can stay offloaded only for a store, and only for its newest records",
             ));
         }
         self.select(manifest).map(drop)
@@ -68,95 +65,205 @@ impl Restore {
 }
 
 impl Plan {
-    pub(super) fn new(options: &Restore, manifest: &Manifest) -> Result<Plan> {
-        let mut manifest = Manifest { topics: options.select(manifest)?, ..manifest.clone() };
-        let (mut offloaded, mut cuts, mut positions) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
-        let until = options.until.map(|time| {
-            time.duration_since(UNIX_EPOCH).map_or(-1, |age| age.as_millis().try_into().unwrap_or(i64::MAX))
-        });
-        for (key, topic) in &mut manifest.topics {
-            let config = kseg_log::LogConfig::default()
-                .with_pairs(topic.entry.config.iter().map(|(key, value)| (&**key, &**value)));
-            let offloads = config.is_ok_and(|config| {
-                !config.cleanup_policy.compact
-                    && config.local_retention_bytes.max(config.local_retention_ms) >= 0
+    /// Plans the restore of `state` without the objects that are `unusable`, or that a listing lacks.
+    pub(super) fn new(options: &Restore, state: &State, unusable: &BTreeMap<String, Error>) -> Result<Plan> {
+        let manifest =
+            Manifest { topics: options.select(&state.manifest)?, ..Manifest::clone(&state.manifest) };
+        let mut findings = Findings::of(&manifest);
+        findings.warnings.extend(state.warnings.iter().cloned());
+        let (offloaded, cuts, last_batches) = Default::default();
+        let (partial, has_other_loss) = (options.partial, state.is_outdated);
+        let mut plan = Plan { manifest, offloaded, cuts, last_batches, partial, findings, has_other_loss };
+        plan.note_left_out(options, &state.manifest);
+        let listing = options.archive.bucket.list_data()?;
+        let lost = |name: &str| {
+            unusable.get(name).cloned().or_else(|| {
+                (!listing.contains_key(name)).then(|| options.archive.bucket.location.missing(name))
+            })
+        };
+        let errors = plan.leave_out_lost(lost);
+        if let Some(until) = options.until {
+            plan.cut(options, &state.manifest, to_ms(until))?;
+        }
+        // A cut can leave out the lost objects.
+        let is_needed = |(key, index, base, _): &(String, i32, i64, Error)| {
+            plan.manifest.partition(key, *index).is_none_or(|log| *base < log.end_with_gaps())
+        };
+        let mut needed = errors.into_iter().filter(is_needed);
+        if let Some((.., error)) = needed.next().filter(|_| !partial) {
+            return Err(match needed.count() {
+                0 => error,
+                others => error.with_effect(&format!(
+                    "{others} more objects are missing, which `kseg archive verify` lists"
+                )),
             });
-            for (&index, log) in &mut topic.logs {
-                let partition = TopicPartition::new(&*topic.name, index);
-                if options.keep_offloaded && offloads {
-                    offloaded.insert(partition, log.segments.len().saturating_sub(1));
-                } else if let Some(until) = until.filter(|_| topic.name != CLUSTER_METADATA_TOPIC) {
-                    cuts.extend(cut(options, &folder(key, index), log, until)?.map(|cut| (partition, cut)));
+        }
+        let Manifest { topics, positions, .. } = &mut plan.manifest;
+        let all = std::mem::take(positions);
+        for topic in topics.values() {
+            for (&index, log) in &topic.logs {
+                if options.keep_offloaded && is_offloadable(topic, log) {
+                    plan.offloaded.insert(
+                        TopicPartition::new(&*topic.name, index),
+                        log.segments.len().saturating_sub(1),
+                    );
                 }
-                let (prefix, end) =
-                    (format!("{}:{}:{index}:", topic.name, topic.entry.id), log.end().unsigned_abs());
-                let saved = manifest
-                    .positions
-                    .range(prefix.clone()..)
-                    .take_while(|(key, _)| key.starts_with(&prefix));
+                let (prefix, end) = (
+                    format!("{}:{}:{index}:", topic.name, topic.entry.id),
+                    log.end_with_gaps().unsigned_abs(),
+                );
+                let saved = all.range(prefix.clone()..).take_while(|(key, _)| key.starts_with(&prefix));
                 positions.extend(saved.map(|(key, &position)| (key.clone(), position.min(end))));
             }
         }
-        Ok(Plan { manifest: Manifest { positions, ..manifest }, offloaded, cuts })
+        Ok(plan)
     }
+
+    /// Warns about the records of the archive that a restore does not include.
+    fn note_left_out(&mut self, options: &Restore, whole: &Manifest) {
+        let warnings = &mut self.findings.warnings;
+        for (key, topic) in whole
+            .topics
+            .iter()
+            .filter(|(key, _)| options.topics.is_empty() && !self.manifest.topics.contains_key(*key))
+        {
+            warnings.push(format!(
+                "an older topic named {} is left out; restore it separately by its id {key}",
+                topic.name
+            ));
+        }
+        for (key, topic, index, log) in self.manifest.partitions() {
+            self.last_batches.insert(folder(key, index), log.last_batch());
+            warnings.extend(log.ahead.last().map(|last| {
+                let offsets = offsets_text(&(log.end()..last.end));
+                format!(
+                    "{}-{index}: {offsets} are left out, because they are newer than the last full upload",
+                    topic.name
+                )
+            }));
+        }
+    }
+
+    /// Turns the segments that are `lost` into gaps. Returns their topic keys, partitions, base offsets and errors.
+    fn leave_out_lost(&mut self, lost: impl Fn(&str) -> Option<Error>) -> Vec<(String, i32, i64, Error)> {
+        let mut errors = Vec::new();
+        for (key, topic) in &mut self.manifest.topics {
+            for (&index, log) in &mut topic.logs {
+                let (folder, start) = (folder(key, index), log.start);
+                log.ahead.clear();
+                log.segments.retain_mut(|segment| {
+                    if lost(&segment.name(&folder, BLOCKS)).is_some() {
+                        segment.indexes.remove(BLOCKS);
+                    }
+                    let Some(error) = lost(&segment.name(&folder, "log")).filter(|_| segment.log.size > 0)
+                    else {
+                        return true;
+                    };
+                    let offsets = segment.base.max(start)..segment.end;
+                    log.gaps.push(manifest::Gap::new(offsets.clone(), Cause::Missing));
+                    self.findings.gaps.push(Gap::new(
+                        (key, &topic.name, index),
+                        offsets,
+                        format!("are lost: {error}"),
+                    ));
+                    errors.push((key.clone(), index, segment.base, error));
+                    false
+                });
+                log.gaps.sort_by_key(|gap| gap.base);
+            }
+        }
+        self.manifest.files.retain(|path, file| {
+            let Some(error) = lost(&file.name(path)) else { return true };
+            self.findings.warnings.push(format!("{path} is lost: {error}"));
+            self.has_other_loss = true;
+            errors.push((String::new(), 0, 0, error));
+            false
+        });
+        errors
+    }
+
+    /// Ends each partition at the time `until`. Fails if records from before it are gone, unless the restore is partial.
+    fn cut(&mut self, options: &Restore, whole: &Manifest, until: i64) -> Result<()> {
+        let (mut losses, mut shortened) = (Vec::new(), BTreeSet::new());
+        let has_removal = whole.topic_removed_ms > until;
+        if has_removal && options.topics.is_empty() {
+            losses.push(format!("a topic was removed at {}", time_text(whole.topic_removed_ms)));
+        }
+        for (key, topic) in
+            self.manifest.topics.iter_mut().filter(|(_, topic)| topic.name != CLUSTER_METADATA_TOPIC)
+        {
+            for (&index, log) in &mut topic.logs {
+                let (partition, folder, old_end) =
+                    (TopicPartition::new(&*topic.name, index), folder(key, index), log.end_with_gaps());
+                let cut = cut(&options.archive.bucket, &folder, log, until)?;
+                let end = log.end_with_gaps();
+                if end < old_end {
+                    self.last_batches.remove(&folder);
+                    self.findings.gaps.retain(|gap| {
+                        (&gap.topic_id, gap.partition) != (key, index.unsigned_abs())
+                            || gap.offsets.start < end.unsigned_abs()
+                    });
+                }
+                losses.extend(find_loss(log, old_end, until).map(|loss| format!("{partition}: {loss}")));
+                shortened.extend((log.start > 0).then(|| partition.to_string()));
+                self.cuts.extend(cut.map(|cut| (partition, cut)));
+            }
+            let is_older = |(other, old): (&String, &Topic)| {
+                old.name == topic.name
+                    && other != key
+                    && old.missing_since < Some(topic.missing_since.unwrap_or(u64::MAX))
+            };
+            if topic.logs.values().all(|log| log.segments.is_empty())
+                && (has_removal && !options.topics.is_empty() || whole.topics.iter().any(is_older))
+            {
+                losses.push(format!(
+                    "the topic {} has no such records, and may have replaced an older one",
+                    topic.name
+                ));
+            }
+        }
+        if !losses.is_empty() {
+            let message = format!("records from before {} are gone: {}", time_text(until), list(&losses));
+            if !self.partial {
+                let advice =
+                    "get them from an earlier state with --as-of, or restore the rest with --partial";
+                return Err(Error::invalid(format!("{}: {message}; {advice}", options.archive.url())));
+            }
+            self.findings.warnings.push(message);
+            self.has_other_loss = true;
+        } else if !shortened.is_empty() {
+            let partitions = list(&Vec::from_iter(shortened));
+            self.findings.warnings.push(format!(
+                "retention or an earlier deletion has removed the oldest records of {partitions}"
+            ));
+        }
+        Ok(())
+    }
+}
+
+fn list(items: &[String]) -> String {
+    let (named, others) = items.split_at(items.len().min(NAMED_MAX));
+    let others = (!others.is_empty()).then(|| format!("and {} more", others.len()));
+    Vec::from_iter(named.iter().cloned().chain(others)).join("; ")
+}
+
+/// Returns whether a store would offload the partition, and can therefore read it from the archive.
+fn is_offloadable(topic: &Topic, log: &Partition) -> bool {
+    let config = kseg_log::LogConfig::default()
+        .with_pairs(topic.entry.config.iter().map(|(key, value)| (&**key, &**value)));
+    topic.entry.id != Uuid::ZERO
+        && !log.segments.iter().any(Segment::has_aborts)
+        && config.is_ok_and(|config| {
+            !config.cleanup_policy.compact && config.local_retention_bytes.max(config.local_retention_ms) >= 0
+        })
 }
 
 /// Returns the name of an empty last segment, if the partition needs one to keep its end offset or to seal a compacted segment.
 pub(super) fn empty_segment(log: &Partition, local: &[Segment]) -> Option<String> {
-    let written = local.last().and_then(|last| last.bounds).map(|[_, last]| last.0.saturating_add(1));
-    let is_compacted = local.last().is_some_and(|last| last.base < log.compacted.min(log.end()));
-    (written < Some(log.end()) || is_compacted)
-        .then(|| file_name(Offset::new(log.end()), FileKind::Log, Suffix::None))
-}
-
-/// Ends `log` before its first record that is newer than `until`.
-fn cut(options: &Restore, folder: &str, log: &mut Partition, until: i64) -> Result<Option<Cut>> {
-    let (bucket, start, newer) =
-        (&options.archive.bucket, Offset::new(log.start), Timestamp::new(until.saturating_add(1)));
-    let Some(end) = Scan::find_time(bucket, folder, &log.segments, start, newer)? else { return Ok(None) };
-    log.segments.retain(|segment| segment.base < end.get() && start < end);
-    let Some(last) = log.segments.last_mut().filter(|last| last.end > end.get()) else { return Ok(None) };
-    let chunk =
-        Scan::new(bucket, folder, std::slice::from_ref(last), move |block: &Block| block.end <= end.get())
-            .next()?;
-    let name = last.name(folder, "log");
-    let damaged =
-        |cause: &dyn std::fmt::Display| bucket.location.damaged(&name, format_args!("offset {end}: {cause}"));
-    let chunk = chunk.ok_or_else(|| damaged(&"the batch is missing"))?;
-    let mut position = chunk.position;
-    for batch in Batches::new(&chunk.bytes).flatten() {
-        if batch.last_offset() >= end {
-            last.end = end.get();
-            last.bounds = None;
-            return Ok(Some(Cut {
-                position,
-                rest: records_before(&batch, end).map_err(|error| damaged(&error))?,
-            }));
-        }
-        position += batch.size() as u64;
-    }
-    Err(damaged(&"the batch is missing"))
-}
-
-/// Returns a batch with the records of `batch` below `end`, or no bytes if there are none.
-fn records_before(batch: &Batch<'_>, end: Offset) -> Result<BytesMut, Box<dyn std::error::Error>> {
-    let producer = batch.producer_id().zip(batch.producer_epoch());
-    let mut builder = RecordBatchBuilder::new(BatchOptions {
-        codec: batch.codec()?,
-        base_offset: batch.base_offset().unwrap_or_default(),
-        leader_epoch: batch.leader_epoch(),
-        producer: producer.map(|(id, epoch)| Producer { id, epoch, base_sequence: batch.base_sequence() }),
-        transactional: batch.is_transactional(),
-        ..BatchOptions::default()
-    });
-    let (mut scratch, mut bytes) = (Vec::new(), BytesMut::new());
-    for record in batch.records(&mut scratch, DECOMPRESSED_MAX)? {
-        let record = record?;
-        if record.offset() < end {
-            let headers: Vec<_> = record.headers().map(|header| (header.key, header.value)).collect();
-            builder.append_at(record.offset(), record.timestamp(), record.key(), record.value(), &headers)?;
-        }
-    }
-    builder.finish(&mut bytes)?;
-    Ok(bytes)
+    let (written, end) = (
+        local.last().and_then(|last| last.bounds).map(|[_, last]| last.0.saturating_add(1)),
+        log.end_with_gaps(),
+    );
+    let is_compacted = local.last().is_some_and(|last| last.base < log.compacted.min(end));
+    (written < Some(end) || is_compacted).then(|| file_name(Offset::new(end), FileKind::Log, Suffix::None))
 }

@@ -5,8 +5,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use kseg_format::checkpoint_files::{CLEANER_OFFSETS, HIGH_WATERMARKS, LOG_STARTS};
-use kseg_format::{MetaProperties, Offset, PartitionMetadata, TopicPartition, Uuid, print_offsets};
-use kseg_io_backends::{Advice, IoError, Kind, Op, OpenHow, StdBackend, write_all};
+use kseg_format::{
+    CleanShutdown, MetaProperties, Offset, PartitionMetadata, TopicPartition, Uuid, print_offsets,
+};
+use kseg_io_backends::{Held, IoError, Kind, Op, OpenHow, StdBackend, write_all};
 use kseg_log::file_scan::image::Offloaded;
 use kseg_log::repair::Repair;
 use kseg_log::{CLUSTER_METADATA_TOPIC, LoadOptions, LogDir, LogDirOptions};
@@ -14,34 +16,54 @@ use kseg_store::archive_parts::{ID_FILE, positions_file, topics_file};
 use kseg_store::{Backend, Store};
 
 use super::RestoreReport;
-use super::plan::{Cut, Plan, empty_segment};
-use crate::manifest::{Manifest, Object, folder};
-use crate::read::{read_object, read_objects};
-use crate::{Archive, Contents, Error, Progress, Result};
+use super::plan::{Plan, empty_segment};
+use super::until::Cut;
+use crate::manifest::{Manifest, RESTORED_FILE};
+use crate::read::read_object;
+use crate::report::to_time;
+use crate::{Archive, ArchivedTopic, Error, Progress, Result};
 
 /// The folder in which the partitions are built, so that no reader takes part of one for the whole.
 const STAGING: &str = "kseg-restore.tmp";
+/// The contents of `kseg-topics.json` during a restore. A parser reports the unknown field by its name.
+const NOTICE: &[u8] = b"{\"this restore is unfinished; run it again\": true}\n";
+/// The start of the notice in every release.
+const NOTICE_START: &[u8] = b"{\"this restore is unfinished;";
+const LOCK: &str = ".lock";
+/// The size of a download from which it is kept after any error.
+const KEPT_BYTES: u64 = 16 << 20;
 
 pub(super) struct Target {
     pub(super) backend: Arc<dyn Backend>,
     pub(super) dir: PathBuf,
-    staging: PathBuf,
+    pub(super) staging: PathBuf,
     /// The object that each complete file holds.
-    downloaded: BTreeMap<PathBuf, String>,
-    progress: Progress,
+    pub(super) downloaded: BTreeMap<PathBuf, String>,
+    pub(super) progress: Progress,
+    is_resumed: bool,
+    lock: Option<Box<dyn Held>>,
 }
 
 impl Target {
     pub(super) fn new(dir: PathBuf) -> Target {
         let (backend, staging) = (Arc::new(StdBackend::new()), dir.join(STAGING));
-        Target { backend, dir, staging, downloaded: BTreeMap::new(), progress: Progress::default() }
+        let (downloaded, progress) = Default::default();
+        Target { backend, dir, staging, downloaded, progress, is_resumed: false, lock: None }
     }
 
-    pub(super) fn check_empty(&self) -> Result<()> {
+    /// Fails unless the directory is missing, empty or an unfinished restore.
+    pub(super) fn check_unused(&mut self) -> Result<()> {
         let names = self.backend.names();
-        let is_empty = match names.stat(&self.dir).map_err(Error::local)? {
+        let is_unused = match names.stat(&self.dir).map_err(Error::local)? {
             Some(stat) if stat.kind == Kind::Dir => {
-                names.list(&self.dir).map_err(Error::local)?.iter().all(|entry| entry.name == "lost+found")
+                let notice = names.read(&self.dir.join(LogDir::TOPICS_FILE), 1024).ok().flatten();
+                self.is_resumed = notice.is_some_and(|notice| notice.starts_with(NOTICE_START));
+                // A crash can leave the lock and the notice's temporary file.
+                let is_spare = |name: &str| {
+                    ["lost+found", LOCK].contains(&name) || name == format!("{}.tmp", LogDir::TOPICS_FILE)
+                };
+                let entries = names.list(&self.dir).map_err(Error::local)?;
+                self.is_resumed || entries.iter().all(|entry| entry.name.to_str().is_some_and(is_spare))
             }
             other => other.is_none(),
         };
@@ -51,7 +73,30 @@ impl Target {
                 self.dir.display()
             ))
         };
-        is_empty.then_some(()).ok_or_else(problem)
+        is_unused.then_some(()).ok_or_else(problem)
+    }
+
+    /// Keeps out other restores and stores, and marks the directory as unfinished.
+    pub(super) fn lock(&mut self) -> Result<()> {
+        let backend = self.backend.clone();
+        backend.names().create_dir_durably(&self.dir).map_err(Error::local)?;
+        self.lock = Some(backend.names().lock(&self.dir.join(LOCK)).map_err(Error::local)?);
+        self.check_unused()?;
+        self.write(LogDir::TOPICS_FILE, NOTICE)
+    }
+
+    /// Empties the directory after `error`, unless the next restore should continue the download.
+    pub(super) fn abandon(&self, error: &Error) {
+        let is_kept =
+            matches!(error, Error::Request { .. }) || self.is_resumed || self.progress.bytes > KEPT_BYTES;
+        // Recovery may have failed after the notice was replaced.
+        let _ = self.write(LogDir::TOPICS_FILE, NOTICE);
+        // The first error matters more, and a directory that keeps the notice does not open.
+        if !is_kept && self.clear(&self.dir, &BTreeSet::new()).is_ok() {
+            [LogDir::TOPICS_FILE, LOCK]
+                .into_iter()
+                .for_each(|name| drop(self.backend.names().remove(&self.dir.join(name))));
+        }
     }
 
     /// Durably writes a small file.
@@ -59,18 +104,21 @@ impl Target {
         self.backend.names().replace(&self.dir.join(path), contents).map_err(Error::local)
     }
 
-    /// Removes everything in `root` except the notice and the files in `keep`.
+    /// Removes everything in `root` except the notice, the lock and the files in `keep`.
     pub(super) fn clear(&self, root: &Path, keep: &BTreeSet<&PathBuf>) -> Result<(), IoError> {
         let (names, folders) =
-            (self.backend.names(), BTreeSet::from_iter(keep.iter().filter_map(|path| path.parent())));
-        for dir in folders.iter().copied().chain([root]) {
-            for entry in names
-                .list(dir)?
-                .into_iter()
-                .filter(|entry| entry.name != "lost+found" && entry.name != LogDir::TOPICS_FILE)
-            {
+            (self.backend.names(), BTreeSet::from_iter(keep.iter().flat_map(|path| path.ancestors())));
+        let mut pending = vec![root.to_owned()];
+        while let Some(dir) = pending.pop() {
+            let is_spare = |name: &std::ffi::OsStr| {
+                dir == self.dir && ["lost+found", LogDir::TOPICS_FILE, LOCK].iter().any(|one| name == *one)
+            };
+            for entry in names.list(&dir)?.into_iter().filter(|entry| !is_spare(&entry.name)) {
                 match (dir.join(&entry.name), entry.kind) {
-                    (path, _) if keep.contains(&path) || folders.contains(&*path) => {}
+                    (path, Kind::File) if keep.contains(&path) => {}
+                    (path, Kind::Dir) if folders.contains(&*path) && !keep.contains(&path) => {
+                        pending.push(path)
+                    }
                     (path, Kind::Dir) => names.remove_dir_all(&path)?,
                     (path, _) => drop(names.remove(&path)?),
                 }
@@ -82,30 +130,20 @@ impl Target {
     pub(super) fn restore(
         &mut self,
         archive: &Archive,
-        plan: &Plan,
+        mut plan: Plan,
         progress: &mut dyn FnMut(Progress),
     ) -> Result<RestoreReport> {
-        let (manifest, mut files) = (&plan.manifest, BTreeMap::new());
-        let mut partitions = Vec::new();
-        for (key, topic) in &manifest.topics {
-            for (&index, log) in &topic.logs {
-                let (partition, folder) = (TopicPartition::new(&*topic.name, index), folder(key, index));
-                let local = &log.segments[plan.offloaded.get(&partition).copied().unwrap_or(0)..];
-                for segment in local.iter().filter(|segment| segment.log.size > 0) {
-                    let path = self.staging.join(partition.to_string()).join(segment.file_name());
-                    files.insert(path, (segment.name(&folder, "log"), segment.log));
-                }
-                partitions.push((partition, topic.entry.id, log, local));
-            }
-        }
-        let others = manifest.files.iter().filter(|(path, _)| *path != MetaProperties::FILE_NAME);
-        files.extend(others.map(|(path, file)| (self.staging.join(path), (file.name(path), file.object))));
-        let identity = manifest.files.get_key_value(MetaProperties::FILE_NAME);
+        let identity = plan.manifest.files.get_key_value(MetaProperties::FILE_NAME);
         let identity = identity
             .map(|(path, file)| read_object(&archive.bucket, file.name(path), file.object))
             .transpose()?;
-        self.download(archive, files, progress)?;
-
+        self.download(&archive.bucket, &mut plan, progress)?;
+        let (manifest, mut partitions) = (&plan.manifest, Vec::new());
+        for (_, topic, index, log) in manifest.partitions() {
+            let partition = TopicPartition::new(&*topic.name, index);
+            let local = &log.segments[plan.offloaded.get(&partition).copied().unwrap_or(0)..];
+            partitions.push((partition, topic.entry.id, log, local));
+        }
         let names = self.backend.names();
         let (mut starts, mut ends, mut compacted) = (Vec::new(), Vec::new(), Vec::new());
         for (partition, id, log, local) in &partitions {
@@ -114,7 +152,7 @@ impl Target {
                 names.write(&folder.join(name), contents, true).map_err(Error::local)
             };
             names.create_dir_all(&folder).map_err(Error::local)?;
-            let (start, end) = (Offset::new(log.start), Offset::new(log.end()));
+            let (start, end) = (Offset::new(log.start), Offset::new(log.end_with_gaps()));
             let local_start = local.first().map_or(end, |first| Offset::new(first.base).max(start));
             let is_offloaded = local.len() < log.segments.len();
             if is_offloaded {
@@ -133,7 +171,10 @@ impl Target {
             if partition.topic != CLUSTER_METADATA_TOPIC {
                 starts.push((partition, if is_offloaded { local_start } else { start }));
                 starts.pop_if(|(_, start)| local.first().is_none_or(|first| first.base >= start.get()));
-                ends.push((partition, end));
+                ends.push((
+                    partition,
+                    log.high_watermark.map_or(end, |offset| Offset::new(offset).clamp(start, end)),
+                ));
                 compacted.extend(
                     (log.compacted > 0).then(|| (partition, Offset::new(log.compacted.min(log.end())))),
                 );
@@ -143,9 +184,20 @@ impl Target {
         self.write(HIGH_WATERMARKS, &print_offsets(ends))?;
         self.write(CLEANER_OFFSETS, &print_offsets(compacted))?;
         positions_file(&manifest.positions).map_or(Ok(()), |(name, contents)| self.write(name, &contents))?;
+        self.write(RESTORED_FILE, &serde_json::to_vec(&plan.last_batches).map_err(Error::local)?)?;
         self.publish().map_err(Error::local)?;
         self.open(manifest, identity)?;
-        Ok(RestoreReport { topics: Contents::of(manifest).topics, bytes: self.progress.bytes })
+        for (partition, ..) in partitions.iter().filter(|(_, _, log, _)| plan.partial && !log.gaps.is_empty())
+        {
+            self.repair(partition)?;
+        }
+        let (topics, uploaded) = (ArchivedTopic::all(manifest), to_time(manifest.written_ms));
+        let (mut gaps, warnings) = (plan.findings.gaps, plan.findings.warnings);
+        gaps.sort_by(|a, b| {
+            (&a.topic, a.partition, a.offsets.start).cmp(&(&b.topic, b.partition, b.offsets.start))
+        });
+        let is_complete = gaps.is_empty() && !plan.has_other_loss;
+        Ok(RestoreReport { topics, bytes: self.progress.bytes, uploaded, gaps, warnings, is_complete })
     }
 
     /// Moves the finished partitions and files into the directory.
@@ -165,55 +217,8 @@ impl Target {
         file.submit(Op::Flush { metadata: true }).wait().result.map(drop)
     }
 
-    /// Downloads the objects that are not in their files yet, and syncs the files.
-    fn download(
-        &mut self,
-        archive: &Archive,
-        mut files: BTreeMap<PathBuf, (String, Object)>,
-        progress: &mut dyn FnMut(Progress),
-    ) -> Result<()> {
-        self.downloaded.retain(|path, object| files.get(path).is_some_and(|wanted| wanted.0 == *object));
-        self.backend.names().create_dir_all(&self.staging).map_err(Error::local)?;
-        self.clear(&self.staging, &self.downloaded.keys().collect()).map_err(Error::local)?;
-        files.retain(|path, _| !self.downloaded.contains_key(path));
-        let mut files = Vec::from_iter(files);
-        // A writer replaces the newest objects soonest.
-        files.sort_by_key(|(_, (_, object))| object.size);
-        let (paths, objects): (Vec<_>, Vec<_>) = files.into_iter().unzip();
-        self.progress.total_bytes =
-            self.progress.bytes + objects.iter().map(|(_, object)| object.size).sum::<u64>();
-        let mut open = None;
-        read_objects(&archive.bucket, &objects, |index, part| {
-            let ((bytes, is_last), path) = (part?, &paths[index]);
-            let size = bytes.len() as u64;
-            let write = || {
-                let (file, position) = match open.take() {
-                    Some(open) => open,
-                    None => {
-                        path.parent().map_or(Ok(()), |folder| self.backend.names().create_dir_all(folder))?;
-                        (self.backend.open(path, OpenHow::CreateNew)?, 0)
-                    }
-                };
-                write_all(&*file, position, bytes.into())?;
-                let range = position..position + size;
-                let op = if is_last {
-                    Op::Flush { metadata: true }
-                } else {
-                    Op::Advise { range, how: Advice::WriteBack }
-                };
-                file.submit(op).wait().result?;
-                Ok::<_, IoError>((!is_last).then_some((file, position + size)))
-            };
-            open = { write }().map_err(Error::local)?;
-            self.downloaded.extend(is_last.then(|| (path.clone(), objects[index].0.clone())));
-            self.progress.bytes += size;
-            progress(self.progress);
-            Ok(())
-        })
-    }
-
     /// Makes the directory usable, and runs recovery once.
-    fn open(&self, manifest: &Manifest, identity: Option<Vec<u8>>) -> Result<()> {
+    fn open(&mut self, manifest: &Manifest, identity: Option<Vec<u8>>) -> Result<()> {
         let topics = BTreeMap::from_iter(
             manifest.topics.values().map(|topic| (topic.name.clone(), topic.entry.clone())),
         );
@@ -224,6 +229,7 @@ impl Target {
                 .as_ref()
                 .map_or(Ok(()), |id| self.write(ID_FILE, format!("{id}\n").as_bytes()))?;
             self.write(LogDir::TOPICS_FILE, &topics_file(&topics))?;
+            self.lock = None;
             // No maintenance must run, because retention could delete restored records before anyone has seen them.
             return Ok(Store::builder()
                 .maintenance_interval(std::time::Duration::MAX)
@@ -240,6 +246,7 @@ impl Target {
                 .and_then(|_| names.sync_dir(&self.dir))
                 .map_err(Error::local)?;
         }
+        self.lock = None;
         let recover = || {
             let dir = LogDir::open(&self.dir, LogDirOptions::new(self.backend.clone()))?;
             let mut failed =
@@ -249,10 +256,20 @@ impl Target {
         recover().map_err(|error: kseg_log::Error| Error::local(error))?;
         if topics.contains_key(CLUSTER_METADATA_TOPIC) {
             // A data directory never opens the metadata log, so a repair builds its indexes and leader epochs.
-            let folder = self.dir.join(format!("{CLUSTER_METADATA_TOPIC}-0"));
-            let plan = Repair::new(self.backend.clone()).plan(&folder);
-            plan.and_then(|mut plan| plan.apply()).map_err(Error::local)?;
+            self.repair(&TopicPartition::new(CLUSTER_METADATA_TOPIC, 0))?;
+            if topics.len() == 1 {
+                // Kafka would never remove the marker from a directory that has only the metadata log.
+                let names = self.backend.names();
+                let removed = names.remove(&self.dir.join(CleanShutdown::FILE_NAME));
+                removed.and_then(|_| names.sync_dir(&self.dir)).map_err(Error::local)?;
+            }
         }
         Ok(())
+    }
+
+    /// Builds the missing side files of a partition, and fills its gaps with empty batches.
+    fn repair(&self, partition: &TopicPartition) -> Result<()> {
+        let plan = Repair::new(self.backend.clone()).plan(&self.dir.join(partition.to_string()));
+        plan.and_then(|mut plan| plan.apply()).map(drop).map_err(Error::local)
     }
 }

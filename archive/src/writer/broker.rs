@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use kseg_format::checkpoint_files::{CLEANER_OFFSETS, HIGH_WATERMARKS};
+use kseg_format::checkpoint_files::{CLEANER_OFFSETS, HIGH_WATERMARKS, RECOVERY_POINTS};
 use kseg_format::{MetaProperties, Offset, TopicPartition, Uuid};
 use kseg_log::file_scan::image::topic_id;
 use kseg_log::{CLUSTER_METADATA_TOPIC, ClusterMetadata, ConfigResolver, ConfigSources, OffsetCheckpoint};
@@ -17,7 +18,9 @@ use crate::sync::sleep;
 const CHECKPOINT_WAIT: Duration = Duration::from_secs(6);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// A directory whose records count as committed below the checkpointed high watermark.
+/// A directory whose records count as committed below the checkpointed high watermark while its broker runs.
+///
+/// A stopped broker never raises that checkpoint again, so all of its records are uploaded, and the checkpoint with them.
 pub(crate) struct Broker(pub(crate) Directory);
 
 impl Broker {
@@ -29,16 +32,15 @@ impl Broker {
     ///
     /// The cleaner follows the real high watermark. It can therefore remove a record because of a newer one above the
     /// checkpointed high watermark, and a cut between the two would lose their key.
-    fn committed(&self) -> Result<BTreeMap<TopicPartition, Offset>, Failure> {
-        let (mut committed, mut cleaned) =
-            (self.checkpoint(HIGH_WATERMARKS)?, self.checkpoint(CLEANER_OFFSETS)?);
-        let is_running = || self.backend().names().is_locked(&self.path().join(".lock"));
-        if is_running() {
+    fn committed(&self, is_running: bool) -> Result<BTreeMap<TopicPartition, Offset>, Failure> {
+        let (committed, mut cleaned) = (self.checkpoint(HIGH_WATERMARKS), self.checkpoint(CLEANER_OFFSETS)?);
+        let mut committed = if is_running { committed? } else { committed.unwrap_or_default() };
+        if is_running {
             let (sealed, deadline) =
                 (self.cleanable_ends(&committed, &cleaned)?, Instant::now() + CHECKPOINT_WAIT);
             while sealed.iter().any(|(partition, end)| committed.get(partition) < Some(end))
                 && Instant::now() < deadline
-                && is_running()
+                && self.is_locked()
             {
                 sleep(POLL_INTERVAL);
                 committed = self.checkpoint(HIGH_WATERMARKS)?;
@@ -84,6 +86,14 @@ impl Broker {
         Ok(Span { start, stored_end: end, end, ..Span::default() })
     }
 
+    /// Returns all records of a stopped broker's partition, and those that it has lost below `durable`.
+    fn whole_span(&self, partition: &TopicPartition, id: Uuid, durable: Offset) -> Result<Span, Failure> {
+        let start = self.list(partition, id)?.start;
+        let end =
+            self.0.end_after_damage(partition, self.0.end(partition, durable)?.0)?.max(durable).max(start);
+        Ok(Span { start, stored_end: end, end, ..Span::default() })
+    }
+
     /// Adds the whole metadata log, if the directory has it. A controller discards the records that its quorum has not
     /// committed.
     fn add_metadata_log(&self, cut: &mut Cut) -> Result<(), Failure> {
@@ -105,8 +115,8 @@ impl Broker {
 }
 
 impl Source for Broker {
-    fn backend(&self) -> &dyn Backend {
-        self.0.backend()
+    fn shared_backend(&self) -> &Arc<dyn Backend> {
+        self.0.shared_backend()
     }
 
     fn path(&self) -> &Path {
@@ -114,11 +124,21 @@ impl Source for Broker {
     }
 
     fn cut(&mut self) -> Result<Cut, Failure> {
-        let committed = self.committed()?;
+        let is_running = self.is_locked();
+        let (committed, flushed) =
+            (self.committed(is_running)?, self.checkpoint(RECOVERY_POINTS).unwrap_or_default());
         let mut cut = self.0.topics()?;
         for (partition, span) in &mut cut.partitions {
             let limit = committed.get(partition).copied().unwrap_or_default();
-            *span = self.span(partition, cut.topics[&partition.topic].id, limit)?;
+            let (id, durable) =
+                (cut.topics[&partition.topic].id, flushed.get(partition).copied().unwrap_or_default());
+            *span = match is_running {
+                true => Span { expected_end: limit, ..self.span(partition, id, limit)? },
+                false => Span {
+                    high_watermark: Some(limit),
+                    ..self.whole_span(partition, id, durable.max(limit))?
+                },
+            };
         }
         // The metadata log is read last, so that it knows every topic and producer of the cut.
         self.add_metadata_log(&mut cut)?;

@@ -2,12 +2,16 @@
 
 use std::collections::BTreeMap;
 
+use kseg_log::{Clock, SystemClock};
 use kseg_store::archive_parts::{Cut, POSITIONS_TOPIC, Source};
 
-use super::partition::Local;
+use super::local::Local;
 use super::{Mode, Writer, retry};
 use crate::Result;
-use crate::manifest::{Manifest, Origin, folder, topic_key};
+use crate::manifest::{Manifest, Origin, topic_key};
+
+/// The grace period of a new archive.
+const GRACE_MS: i64 = 7 * 86_400_000;
 
 impl Writer {
     /// Checks that the directory may write to the archive, and creates an archive that does not exist.
@@ -16,19 +20,15 @@ impl Writer {
         retry(|| {
             let cut = source.cut()?;
             let manifest = self.take_over(source, &cut)?;
-            for (partition, span) in &cut.partitions {
-                let key = topic_key(&partition.topic, cut.topics[&partition.topic].id);
-                if partition.topic != POSITIONS_TOPIC {
-                    let local =
-                        Local::list(source, &cut, partition, span, folder(&key, partition.partition))?;
-                    let mut archived =
-                        manifest.partition(&key, partition.partition).cloned().unwrap_or_default();
-                    self.compare(&local, &mut archived)?;
-                }
+            for partition in cut.partitions.keys().filter(|partition| partition.topic != POSITIONS_TOPIC) {
+                let local = Local::list(source, &cut, partition)?;
+                let archived = manifest.partition(&local.key, partition.partition);
+                self.compare(&local, &mut archived.cloned().unwrap_or_default())?;
             }
             Ok(())
         })?;
         self.head.check_conditional()?;
+        self.head.ensure_copy()?;
         self.is_claimed = true;
         self.staged = self.manifest().map(|current| current.staged.clone()).unwrap_or_default();
         Ok(())
@@ -38,9 +38,13 @@ impl Writer {
     pub(super) fn take_over(&mut self, source: &dyn Source, cut: &Cut) -> Result<Manifest> {
         let (broker, attached) = (self.mode == Mode::Broker, self.mode == Mode::Attached);
         let id = source.ensure_id()?;
-        let Some(current) = self.head.current.clone() else {
+        let Some(current) = self.head.manifest().cloned() else {
             // The first manifest precedes all other objects, so objects without a manifest show that it was lost.
-            let first = Manifest { origin: Origin { id, broker, attached }, ..Manifest::default() };
+            let mut first = Manifest::default();
+            (first.origin, first.unfinished, first.written_ms) =
+                (Origin { id, broker, attached }, true, SystemClock.now_ms());
+            first.history.grace_ms = GRACE_MS;
+            self.limits.apply(&mut first.history);
             if cut
                 .partitions
                 .values()
@@ -70,7 +74,7 @@ impl Writer {
                 source.path().display()
             ));
         }
-        if old.attached && !attached && source.backend().names().is_locked(&source.path().join(".lock")) {
+        if old.attached && !attached && source.is_locked() {
             return refused(format!(
                 "{} is open, and uploads to this archive itself",
                 source.path().display()

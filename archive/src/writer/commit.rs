@@ -5,27 +5,58 @@ use std::sync::Arc;
 
 use kseg_log::{Clock, SystemClock};
 
+use super::ledger::Ledger;
 use super::leftovers::Leftovers;
 use crate::bucket::Bucket;
-use crate::manifest::{Manifest, TOPICS, UploadId, manifest_name};
+use crate::manifest::{Listed, Manifest, Stored, UploadId, copy_name, manifest_name};
 use crate::{Error, Result};
 
 /// A writer's view of the newest manifest. Once another writer has replaced it, all calls fail.
-pub(super) struct Head {
+pub(crate) struct Head {
     pub(super) bucket: Bucket,
-    pub(super) current: Option<Arc<Manifest>>,
+    current: Option<Stored>,
+    /// The objects of the history, once they are known.
+    ledger: Option<Ledger>,
     /// Whether the archive may hold objects that this writer does not know.
     pub(super) may_have_leftovers: bool,
-    token: u32,
+    /// The objects that no manifest needs, and why they could not be removed.
+    garbage: Leftovers,
+    pub(crate) removal_error: Option<Error>,
+    pub(super) warnings: Vec<String>,
+    /// The id of this writer, or `None` for a command that removes data and leaves the writer in place.
+    token: Option<u32>,
+    /// The sequence number and the writer of the first manifest that was read.
+    inherited: Option<(u64, u32)>,
+    has_committed: bool,
 }
 
 impl Head {
-    pub(super) fn new(bucket: Bucket) -> Head {
-        Head { bucket, current: None, may_have_leftovers: true, token: fastrand::u32(..) }
+    pub(super) fn for_uploads(bucket: Bucket) -> Head {
+        Head { token: Some(fastrand::u32(..)), ..Head::for_removal(bucket, None) }
+    }
+
+    pub(crate) fn for_removal(bucket: Bucket, current: Option<Stored>) -> Head {
+        let (ledger, garbage, removal_error, warnings, token, inherited) = Default::default();
+        Head {
+            bucket,
+            current,
+            ledger,
+            may_have_leftovers: true,
+            garbage,
+            removal_error,
+            warnings,
+            token,
+            inherited,
+            has_committed: false,
+        }
+    }
+
+    pub(super) fn manifest(&self) -> Option<&Arc<Manifest>> {
+        self.current.as_ref().map(|current| &current.manifest)
     }
 
     pub(super) fn next_sequence(&self) -> u64 {
-        self.current.as_ref().map_or(1, |current| current.sequence + 1)
+        self.current.as_ref().map_or(1, |current| current.newest + 1)
     }
 
     pub(super) fn new_upload(&self) -> UploadId {
@@ -33,45 +64,140 @@ impl Head {
     }
 
     fn overtaken(&self) -> Error {
-        self.bucket
-            .location
-            .refused("another writer has changed the archive; stop one of the two and restart the other")
+        match self.token {
+            Some(_) => (self.bucket.location)
+                .refused("another writer has changed the archive; stop one of the two and restart the other"),
+            None => self.replaced(),
+        }
     }
 
-    /// Reads the newest manifest, unless it is the current one. Returns whether it differs.
+    fn replaced(&self) -> Error {
+        Error::request(self.bucket.url(), "the manifest was replaced meanwhile; try again")
+    }
+
+    /// Returns whether a listing shows `current` as the newest manifest, with its copy.
+    fn is_newest(&self, current: &Stored) -> Result<bool> {
+        let Manifest { sequence, writer, .. } = *current.manifest;
+        let listed = Listed::read(&self.bucket, sequence)?;
+        let has = |name| {
+            listed.0.get(&sequence).and_then(|names| names.get(&name)) == Some(&(current.bytes.len() as u64))
+        };
+        Ok(listed.newest() == current.newest
+            && has(manifest_name(sequence))
+            && has(copy_name(sequence, writer)))
+    }
+
+    /// Returns whether another process has replaced the manifest `sequence`.
+    pub(crate) fn is_behind(&self, sequence: u64) -> Result<bool> {
+        Ok(!self.has_committed && Listed::read(&self.bucket, sequence)?.newest() > sequence)
+    }
+
+    /// Reads the newest manifest, unless it is the current one, which is put back if it is lost. Returns whether the
+    /// archive has changed.
     pub(super) fn refresh(&mut self) -> Result<bool> {
-        let known = self.current.as_ref().map(|current| current.sequence);
-        if known.is_some() && Manifest::list(&self.bucket)?.pop_last() == known {
+        let known = self.current.clone();
+        if known.as_ref().map_or(Ok(false), |known| self.is_newest(known))? {
             return Ok(false);
         }
-        match (Manifest::latest(&self.bucket)?, known) {
-            // The reply to a commit can be lost.
-            (Some(latest), _)
-                if known.is_none() || (latest.writer == self.token && Some(latest.sequence) >= known) =>
-            {
-                self.current = Some(Arc::new(latest));
-                Ok(true)
+        let refused = |reason| Err(self.bucket.location.refused(reason));
+        match (Stored::search(&self.bucket)?, known) {
+            (Ok(found), None) => {
+                self.inherited = Some((found.manifest.sequence, found.manifest.writer));
+                self.warnings.extend(found.warning());
+                self.adopt(found)
             }
-            (Some(_), _) => Err(self.overtaken()),
-            (None, None)
-                if !self.bucket.list(TOPICS)?.iter().any(|name| UploadId::of_path(name).is_some()) =>
-            {
-                Ok(false)
+            (Ok(found), Some(known)) if found.bytes == known.bytes && found.newest == known.newest => {
+                self.warnings.extend(found.warning().filter(|_| !found.is_outdated()));
+                self.repair(&found).and_then(|()| self.ensure_copy()).map(|()| false)
             }
-            (None, _) => Err(self
-                .bucket
-                .location
-                .refused("the manifest is missing; put it back, or use another prefix")),
+            (Ok(found), Some(known)) => {
+                let (new, old) = (&*found.manifest, &*known.manifest);
+                // The reply to a commit can be lost.
+                let is_ours = Some(new.writer) == self.token;
+                let is_removal = (new.writer, new.uploaded) == (old.writer, old.uploaded);
+                let is_inherited = self.inherited.is_some_and(|(last, writer)| {
+                    new.sequence <= last
+                        && (new.writer == writer
+                            || old.history.points.iter().any(|one| one.sequence == new.sequence))
+                });
+                // A prefix can be emptied and used again.
+                if new.archive != old.archive
+                    && (new.archive.min(old.archive) != 0 || new.origin.id != old.origin.id)
+                {
+                    refused("the prefix now holds another archive; use another prefix")
+                } else if new.sequence > old.sequence && (is_ours || is_removal) {
+                    self.adopt(found).and_then(|_| self.ensure_copy()).map(|()| true)
+                } else if found.newest <= known.newest && (is_ours || is_removal || is_inherited) {
+                    self.put_back(&known)
+                } else {
+                    Err(self.overtaken())
+                }
+            }
+            (Err((_, Some(problem))), None) => Err(problem),
+            (Err((newest, _)), known) => {
+                let listing = self.bucket.list_data()?;
+                match known {
+                    None if listing.keys().all(|name| UploadId::of_path(name).is_none()) => Ok(false),
+                    // The objects show that the prefix was not emptied on purpose.
+                    Some(known)
+                        if newest <= known.newest
+                            && known.manifest.objects().keys().any(|name| listing.contains_key(name)) =>
+                    {
+                        self.put_back(&known)
+                    }
+                    _ => refused("the manifest is missing; put it back, or use another prefix"),
+                }
+            }
+        }
+    }
+
+    fn adopt(&mut self, found: Stored) -> Result<bool> {
+        self.repair(&found)?;
+        (self.current, self.ledger, self.may_have_leftovers) = (Some(found), None, true);
+        Ok(true)
+    }
+
+    /// Replaces the manifest's object if only its copy was readable.
+    fn repair(&self, found: &Stored) -> Result<()> {
+        match found.problems.is_empty() || found.is_outdated() {
+            true => Ok(()),
+            false => self.bucket.put(&manifest_name(found.newest), found.bytes.clone()),
+        }
+    }
+
+    fn put_back(&mut self, known: &Stored) -> Result<bool> {
+        let name = manifest_name(known.manifest.sequence);
+        self.bucket.put(&name, known.bytes.clone())?;
+        self.warnings.push(format!(
+            "{}: the manifest was lost, and has been put back",
+            self.bucket.location.url_of(&name)
+        ));
+        self.ledger = None;
+        self.put_copy(known).map(|()| true)
+    }
+
+    fn put_copy(&self, stored: &Stored) -> Result<()> {
+        self.bucket.put(&copy_name(stored.manifest.sequence, stored.manifest.writer), stored.bytes.clone())
+    }
+
+    /// Stores the copy of the current manifest if it is missing, as after a crash.
+    pub(super) fn ensure_copy(&self) -> Result<()> {
+        let has_copy = |current: &&Stored| {
+            self.token.is_some() && current.manifest.archive != 0 && !current.is_outdated()
+        };
+        match self.current.as_ref().filter(has_copy) {
+            Some(current) if !self.is_newest(current)? => self.put_copy(current),
+            _ => Ok(()),
         }
     }
 
     /// Checks that the server refuses to create the current manifest again.
     pub(super) fn check_conditional(&self) -> Result<()> {
         let Some(current) = &self.current else { return Ok(()) };
-        if !self.bucket.create(&manifest_name(current.sequence), current.to_bytes()?)? {
+        if !self.bucket.create(&manifest_name(current.manifest.sequence), &current.bytes)? {
             return Ok(());
         }
-        if Manifest::list(&self.bucket)?.pop_last() != Some(current.sequence) {
+        if Listed::read(&self.bucket, current.newest)?.newest() > current.newest {
             return Err(self.overtaken());
         }
         Err(self.bucket.location.refused(
@@ -79,58 +205,134 @@ impl Head {
         ))
     }
 
-    /// Makes `manifest` the newest one. Returns the sequence numbers of the older ones.
-    pub(super) fn commit(&mut self, mut manifest: Manifest) -> Result<BTreeSet<u64>> {
+    /// Makes `manifest` the newest one. The previous one is removed with the next garbage, unless it is a restore point.
+    pub(super) fn commit(&mut self, mut manifest: Manifest) -> Result<()> {
         let sequence = self.next_sequence();
-        (manifest.sequence, manifest.writer, manifest.written_ms) =
-            (sequence, self.token, SystemClock.now_ms());
-        let (name, bytes) = (manifest_name(sequence), manifest.to_bytes()?);
+        if self.current.is_some() && self.refresh()? && self.next_sequence() != sequence {
+            return Err(self.replaced());
+        }
+        manifest.sequence = sequence;
+        if let Some(token) = self.token {
+            (manifest.writer, manifest.uploaded) = (token, sequence);
+        }
+        if manifest.archive == 0 {
+            manifest.archive = self
+                .manifest()
+                .map(|current| current.archive)
+                .filter(|&id| id != 0)
+                .unwrap_or(fastrand::u32(1..));
+        }
+        if let Some(previous) = self.current.as_ref().filter(|previous| previous.is_outdated()) {
+            let first = manifest.history.unlisted.map_or(previous.manifest.sequence + 1, |[first, _]| first);
+            manifest.history.unlisted = Some([first, previous.newest]);
+        }
+        let new = Stored::encode(manifest)?;
         // After a lost reply, the client's own retry finds the object.
-        if !self.bucket.create(&name, bytes)? {
-            match Manifest::latest(&self.bucket)? {
-                Some(latest) if latest == manifest => {}
-                Some(latest) if latest.writer == self.token => {
-                    let cause = "an earlier attempt has arrived late".to_owned();
-                    return Err(Error::Request { object: self.bucket.location.url_of(&name), cause });
-                }
-                _ => return Err(self.overtaken()),
+        if !self.bucket.create(&manifest_name(sequence), &new.bytes)? {
+            let found = Stored::require(&self.bucket)?;
+            if found.bytes != new.bytes {
+                // An earlier attempt can arrive late.
+                return Err(if self.current.is_some() {
+                    self.refresh().map(|_| self.replaced())?
+                } else {
+                    self.late(&found)
+                });
             }
         }
         // The name is also free if another writer has used it and removed it again.
-        let mut stored = Manifest::list(&self.bucket)?;
-        if stored.pop_last() != Some(sequence) {
+        if Listed::read(&self.bucket, sequence)?.newest() != sequence {
             return Err(self.overtaken());
         }
-        self.current = Some(Arc::new(manifest));
-        Ok(stored)
+        self.has_committed = true;
+        if let Some(Stored { manifest: old, .. }) = self.current.replace(new.clone()) {
+            let is_point = new.manifest.history.points.iter().any(|point| point.sequence == old.sequence);
+            self.garbage.manifests.extend((!is_point).then(|| manifest_name(old.sequence)));
+            self.garbage.manifests.insert(copy_name(old.sequence, old.writer));
+        }
+        self.put_copy(&new)
     }
 
-    /// Commits `manifest` if it is new, and removes the objects that it does not need. `stored` names those that were
-    /// uploaded since the last call. Returns the number of removed objects.
-    pub(super) fn publish(
+    fn late(&self, found: &Stored) -> Error {
+        if Some(found.manifest.writer) == self.token { self.replaced() } else { self.overtaken() }
+    }
+
+    /// Commits `draft` if it is new, and removes the objects that neither it nor its history needs. `stored` names those
+    /// that were uploaded since the last call. Returns the number of removed objects.
+    pub(crate) fn publish(
         &mut self,
-        mut manifest: Manifest,
+        mut draft: Manifest,
         stored: impl Iterator<Item = String>,
     ) -> Result<usize> {
-        let (previous, needed) = (self.current.clone().unwrap_or_default(), manifest.referenced());
-        // Listed before the commit, which proves that no other writer was still to use them.
-        let mut leftovers = match self.may_have_leftovers {
-            true => Leftovers::find(&self.bucket, self.next_sequence(), &needed)?,
-            false => Leftovers::default(),
+        let previous = self.current.clone().ok_or_else(|| self.overtaken())?;
+        let (old, live, now_ms) = (&*previous.manifest, draft.referenced(), SystemClock.now_ms());
+        // After a failure, the ledger is read again.
+        let mut ledger = match self.ledger.take() {
+            Some(ledger) => ledger,
+            None => self.read_ledger(old, &mut draft)?,
         };
-        leftovers
-            .objects
-            .extend(previous.referenced().into_iter().chain(stored).filter(|name| !needed.contains(name)));
-        (manifest.sequence, manifest.writer, manifest.written_ms) =
-            (previous.sequence, previous.writer, previous.written_ms);
-        let mut removed = 0;
-        if manifest != *previous || !leftovers.is_empty() {
-            let older = self.commit(manifest)?;
-            // An old manifest goes first, so that no manifest lists a removed object.
-            self.bucket.delete(older.into_iter().map(manifest_name).collect())?;
-            removed = leftovers.remove(&self.bucket)?;
+        (draft.sequence, draft.writer, draft.uploaded, draft.archive) =
+            (old.sequence, old.writer, old.uploaded, old.archive);
+        draft.written_ms = if draft.has_same_state(old) { old.written_ms } else { now_ms };
+        let mut unused = Leftovers::default();
+        unused.objects.extend(ledger.advance(&previous, &mut draft, &live, now_ms));
+        let is_needed = |name: &str| live.contains(name) || ledger.contains(name);
+        unused.objects.extend(old.referenced().into_iter().chain(stored).filter(|name| !is_needed(name)));
+        let points: BTreeSet<_> = draft.history.points.iter().map(|point| point.sequence).collect();
+        let dropped = old.history.points.iter().filter(|point| !points.contains(&point.sequence));
+        unused.manifests.extend(dropped.map(|point| manifest_name(point.sequence)));
+        if self.may_have_leftovers && self.removal_error.is_none() {
+            // Listed before the commit, which proves that no other writer was still to use them.
+            let unreadable = previous.is_outdated().then_some([old.sequence + 1, previous.newest]);
+            let is_unlisted = |sequence| {
+                [unreadable, draft.history.unlisted]
+                    .iter()
+                    .flatten()
+                    .any(|&[first, last]| (first..=last).contains(&sequence))
+            };
+            let is_ours = |upload: UploadId| upload.0 <= self.next_sequence() && !is_unlisted(upload.0);
+            unused.find(&self.bucket, is_ours, is_needed)?;
         }
-        self.may_have_leftovers = false;
-        Ok(removed)
+        if draft != *old || old.archive == 0 || previous.is_outdated() || !unused.is_empty() {
+            self.commit(draft)?;
+        }
+        self.ledger = Some(ledger);
+        self.may_have_leftovers &= self.removal_error.is_some();
+        self.garbage.append(unused);
+        Ok(self.collect_garbage())
+    }
+
+    fn read_ledger(&mut self, current: &Manifest, draft: &mut Manifest) -> Result<Ledger> {
+        let (ledger, lost) = Ledger::read(&self.bucket, current)?;
+        draft.history.points.retain(|point| !lost.contains_key(&point.sequence));
+        self.warnings.extend(lost.values().map(|error| format!("{error}; its restore point is gone")));
+        Ok(ledger)
+    }
+
+    /// Removes the manifests that are neither the newest one nor a restore point. A failure also shows that the credentials
+    /// may not delete, before an upload replaces any object.
+    pub(crate) fn remove_old_manifests(&mut self) -> Result<()> {
+        let is_due = self.may_have_leftovers && self.removal_error.is_none();
+        let Some(current) = self.manifest().filter(|_| is_due).cloned() else { return Ok(()) };
+        let points: BTreeSet<_> =
+            current.history.points.iter().map(|point| manifest_name(point.sequence)).collect();
+        let older =
+            Listed::read(&self.bucket, 0)?.0.into_iter().filter(|(sequence, _)| *sequence < current.sequence);
+        self.garbage
+            .manifests
+            .extend(older.flat_map(|(_, names)| names.into_keys()).filter(|name| !points.contains(name)));
+        self.collect_garbage();
+        Ok(())
+    }
+
+    /// Returns the number of removed objects. A failure does not stop uploads, and the next call tries again.
+    fn collect_garbage(&mut self) -> usize {
+        let removed = self.garbage.remove(&self.bucket);
+        self.removal_error = removed.as_ref().err().cloned();
+        removed.unwrap_or(0)
+    }
+
+    /// Returns the number of objects that should have been removed.
+    pub(super) fn garbage_count(&self) -> usize {
+        self.garbage.manifests.len() + self.garbage.objects.len()
     }
 }

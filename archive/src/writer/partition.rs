@@ -1,308 +1,321 @@
-//! Deciding which objects of a partition to add and to replace.
+//! Bringing one archived partition up to date.
 //!
-//! Archived records are replaced only by records that were read from the directory, so a lost file removes nothing.
+//! An upload adds the offsets that no object covers, and records those that it cannot read as gaps. An object goes only on
+//! evidence, so a lost or damaged file removes nothing:
 //!
-//! | Local segment | Objects |
+//! | Object | Evidence |
 //! |---|---|
-//! | Sealed | One, with its indexes |
-//! | Active | One for each upload. Small ones are merged, so their number grows with the logarithm of the size. |
-//! | Below the cleaner's checkpoint | Replaced when the segment's size changes |
+//! | Merged with others, or uploaded again | The new object has the same bytes. |
+//! | Deleted | A recorded deletion, or the retention settings |
+//! | Compacted | See [`compaction`](super::compaction). |
 
-use std::path::PathBuf;
+use std::ops::Range;
 
-use kseg_format::{Offset, TopicPartition, Uuid};
-use kseg_log::file_scan::image::{deleted_before, find_batch};
-use kseg_store::archive_parts::{Cut, Source, Span};
+use kseg_format::Offset;
+use kseg_format::checkpoint_files::LOG_STARTS;
+use kseg_log::CLUSTER_METADATA_TOPIC;
 
-use super::batches::{BatchReader, is_compacted};
-use super::{Mode, Stop, Upload, Writer};
-use crate::Error;
-use crate::manifest::{BatchId, Partition, Segment};
+use super::lineage::Lineage;
+use super::local::{Local, Match};
+use super::outcome::Severity;
+use super::segment::Holes;
+use super::settings::Settings;
+use super::{Mode, Stop, Upload};
+use crate::manifest::{Cause, Gap, Partition, Segment, overlaps};
+use crate::report::offsets_text;
 
 /// The size below which an object of the active segment is always merged with the next one.
 const MERGE_ALWAYS_BYTES: u64 = 64 << 10;
 /// The size from which it is never merged.
 const MERGE_NEVER_BYTES: u64 = 32 << 20;
 
-/// A partition of a cut, with its current segments.
-pub(super) struct Local<'c> {
-    pub(super) source: &'c dyn Source,
-    pub(super) partition: &'c TopicPartition,
-    pub(super) span: &'c Span,
-    /// The folder in the archive.
-    pub(super) folder: String,
-    pub(super) segments: Vec<(Offset, PathBuf)>,
-    id: Uuid,
-}
-
-/// What the directory holds at the offset of an archived batch.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Match {
-    Same,
-    /// The batch was deleted, compacted or lost.
-    Absent,
-    /// The log ends before the batch.
-    Behind,
-    Different,
-}
-
-impl<'c> Local<'c> {
-    pub(super) fn list(
-        source: &'c dyn Source,
-        cut: &Cut,
-        partition: &'c TopicPartition,
-        span: &'c Span,
-        folder: String,
-    ) -> Result<Self, Stop> {
-        let id = cut.topics[&partition.topic].id;
-        let listing = source.list(partition, id)?;
-        let local = Local { source, partition, span, folder, segments: listing.segments, id };
-        // Retention may have deleted the first segments of the cut.
-        let first = local.segments.first().map(|first| first.0);
-        if listing.start > span.start && first > Some(span.start) { Err(local.changed()) } else { Ok(local) }
-    }
-
-    pub(super) fn changed(&self) -> Stop {
-        Stop::Changed(self.source.path().join(self.partition.to_string()))
-    }
-
-    /// Returns the offset of the latest `delete_before`, which may be newer than the cut.
-    pub(super) fn deleted_before(&self) -> Result<Offset, Error> {
-        let folder = self.source.path().join(self.partition.to_string());
-        deleted_before(self.source.backend(), &folder).map_err(Error::local)
-    }
-
-    /// Returns whether the whole segment `index` is sealed and part of the cut.
-    pub(super) fn is_sealed(&self, index: usize) -> bool {
-        self.segments.get(index + 1).is_some_and(|next| next.0 <= self.span.stored_end)
-    }
-
-    /// Returns the offset at which the cut leaves the segment `index`.
-    pub(super) fn end_of(&self, index: usize) -> i64 {
-        self.segments
-            .get(index + 1)
-            .map_or(self.span.stored_end, |next| next.0.min(self.span.stored_end))
-            .get()
-    }
-
-    /// Returns whether a segment after the cut has been sealed. Compaction may have used its records to remove earlier ones.
-    pub(super) fn has_sealed_more(&self) -> Result<bool, Stop> {
-        Ok(self
-            .source
-            .list(self.partition, self.id)?
-            .segments
-            .last()
-            .is_some_and(|active| active.0 > self.span.end))
-    }
-
-    fn size_of(&self, index: usize) -> Result<u64, Stop> {
-        Ok(self.source.open(&self.segments[index].1)?.len()?)
-    }
-
-    /// Estimates the bytes from `offset` to the end, for progress reports.
-    pub(super) fn bytes_from(&self, offset: i64) -> u64 {
-        let newer = (0..self.segments.len()).filter(|&index| self.end_of(index) > offset);
-        newer.filter_map(|index| self.size_of(index).ok()).sum()
-    }
-
-    /// Returns the position of the first batch that ends at or after `offset` in the segment `index`.
-    pub(super) fn position_of(&self, index: usize, offset: i64) -> Result<Option<u64>, Stop> {
-        Ok(find_batch(self.source.backend(), &self.segments[index], Offset::new(offset))?
-            .map(|found| found.0))
-    }
-
-    pub(super) fn find(&self, batch: BatchId) -> Result<Match, Stop> {
-        let offset = Offset::new(batch.0);
-        let found = match self.segments.iter().rfind(|segment| segment.0 <= offset) {
-            Some(segment) => find_batch(self.source.backend(), segment, offset)?.map(|found| found.1),
-            None => None,
-        };
-        let journalled =
-            || kseg_format::Batches::new(&self.span.journalled).flatten().map(|batch| *batch.header());
-        Ok(match found.or_else(|| journalled().find(|header| header.last_offset() >= offset)) {
-            Some(header) if BatchId::of(&header) == batch => Match::Same,
-            Some(header)
-                if header.base_offset().is_none_or(|base| base <= offset) && !is_compacted(&header) =>
-            {
-                Match::Different
-            }
-            None if self.span.end <= offset => Match::Behind,
-            _ => Match::Absent,
-        })
-    }
-}
-
-impl Writer {
-    /// Checks that the directory continues the archived history. After a truncation that is to be followed, removes the
-    /// segments from `archived` that must be uploaded again. Returns a warning if the partition must be left as it is.
-    pub(super) fn compare(
-        &mut self,
-        local: &Local<'_>,
-        archived: &mut Partition,
-    ) -> Result<Option<String>, Stop> {
-        let (partition, span) = (local.partition, local.span);
-        let refused = |reason: String| Stop::Fatal(self.head.bucket.location.refused(reason));
-        if let Some(offloaded) = span.offloaded.as_ref().filter(|offloaded| offloaded.start < span.start)
-            && (archived.segments.is_empty() || archived.end() < span.start.get())
-        {
-            return Err(refused(format!(
-                "it lacks the offloaded records of {partition} below offset {}, which were uploaded to {:?}",
-                span.start, offloaded.archive
-            )));
-        }
-        if self.compared.get(&local.folder) == Some(&span.end.get()) && archived.end() == span.end.get() {
-            return Ok(None);
-        }
-        let last = archived.segments.iter().rev().find_map(|segment| segment.bounds);
-        let found = match last {
-            Some([_, last]) => local.find(last)?,
-            None if span.end.get() < archived.end() => Match::Behind,
-            None => Match::Absent,
-        };
-        if matches!(found, Match::Same | Match::Absent) {
-            self.compared.insert(local.folder.clone(), span.end.get());
-            return Ok(None);
-        }
-        // A truncation leaves an earlier batch in place. A partition that was lost and written again does not.
-        let mut common = None;
-        for (index, segment) in archived.segments.iter().enumerate().rev() {
-            if segment.bounds.map(|[first, _]| local.find(first)).transpose()? == Some(Match::Same) {
-                common = Some(index);
-                break;
-            }
-        }
-        let problem = match found {
-            Match::Behind => format!(
-                "{partition} ends at offset {}, and the archive's copy at {}",
-                span.end,
-                archived.end()
-            ),
-            _ => format!("{partition} has other records than the archive below offset {}", archived.end()),
-        };
-        match (self.mode, common) {
-            (Mode::Broker, Some(index)) if found == Match::Different => archived.segments.truncate(index),
-            (_, Some(index)) if self.force => archived.segments.truncate(index),
-            _ if self.force => archived.segments.retain(|segment| segment.end <= span.start.get()),
-            (Mode::Broker, _) => return Ok(Some(format!("{problem}; the archive keeps its copy"))),
-            _ => {
-                return Err(refused(format!(
-                    "{problem}; restore the archive, or discard its records with `kseg archive push --force`"
-                )));
-            }
-        }
-        if archived.segments.is_empty() {
-            *archived = Partition::default();
-        }
-        Ok(None)
-    }
-}
-
 impl Upload<'_> {
-    /// Uploads the new and the compacted segments. `cleaned` is the cleaner's checkpoint.
-    ///
-    /// Returns `false` if compaction may have removed a record whose successor is not in the cut.
+    /// Updates `archived`, which stays valid after an error.
     pub(super) fn update(
         &mut self,
         local: &Local<'_>,
+        settings: &Settings<'_>,
         archived: &mut Partition,
-        cleaned: i64,
-    ) -> Result<bool, Stop> {
-        let known: Vec<_> = archived.segments.iter().filter(|one| one.sparse).map(|one| one.upload).collect();
-        for index in 0..local.segments.len() {
-            self.append(local, index, archived)?;
+    ) -> Result<(), Stop> {
+        let (mut next, partition) = (archived.clone(), local.partition);
+        match self.writer.compare(local, &mut next)? {
+            Lineage::Continued => {}
+            Lineage::Replaced => next.deleted_ms = self.now_ms,
+            Lineage::Restored(dropped) => self.outcome.add(
+                Severity::Warning,
+                format!(
+                    "{partition}: {} were not restored, and are removed from the archive",
+                    offsets_text(&dropped)
+                ),
+            ),
+            Lineage::Behind(message) => return Ok(self.outcome.add(Severity::Warning, message)),
+            Lineage::Diverged(message) => return Ok(self.outcome.add(Severity::Error, message)),
         }
-        let (span, from) = (local.span, archived.end().max(local.span.stored_end.get()));
-        if from < span.end.get() {
-            let offsets = from..span.end.get();
-            let batches = BatchReader::journalled(span.journalled.clone(), offsets.clone());
-            archived.segments.extend(
-                Some(self.upload_batches(&local.folder, batches, offsets)?)
-                    .filter(|one| one.bounds.is_some()),
-            );
-        }
-        for index in (0..local.segments.len())
-            .filter(|&index| local.is_sealed(index) && local.end_of(index) <= cleaned)
-        {
-            self.replace_if_compacted(local, index, archived)?;
-        }
-        if !self.writer.damaged.is_empty() {
-            self.repair(local, archived)?;
-        }
-        archived.compacted = archived.compacted.max(cleaned).min(archived.end());
+        let known: Vec<_> = next.segments.iter().filter(|one| one.sparse).map(|one| one.upload).collect();
+        self.found.clear();
+        self.follow_start(local, settings, &mut next)?;
+        self.repair(local, &mut next)?;
+        self.fill(local, &mut next, local.segments.len())?;
+        self.add_tail(local, settings, &mut next)?;
+        self.replace_compacted(local, settings, &mut next)?;
+        self.record_gaps(&mut next);
+        next.compacted = next.compacted.max(local.cleaned).min(next.end());
+        // Compaction may have removed a record whose successor is not in the cut.
         let is_new_and_sparse = |segment: &Segment| segment.sparse && !known.contains(&segment.upload);
-        Ok(!(archived.segments.iter().any(is_new_and_sparse) && local.has_sealed_more()?))
+        let is_inconsistent = next.segments.iter().any(is_new_and_sparse) && local.has_sealed_more()?;
+        // An open store applies retention itself, because it must first stop serving the records.
+        if self.writer.mode != Mode::Attached {
+            let retained = next.retained_from(&settings.config(partition)?, self.now_ms);
+            next.delete_before(retained.min(start(local).get()));
+        }
+        next.high_watermark =
+            local.span.high_watermark.map(Offset::get).filter(|&offset| offset < next.end());
+        self.merge_small(local, settings, &mut next)?;
+        self.report_gaps(local, &next);
+        *archived = next;
+        self.check_source(local, settings, archived)?;
+        if is_inconsistent { Err(local.changed()) } else { Ok(()) }
     }
 
-    /// Uploads the batches of the local segment `index` that follow the archived ones.
-    fn append(&mut self, local: &Local<'_>, index: usize, archived: &mut Partition) -> Result<(), Stop> {
-        let (base, end, is_sealed) =
-            (local.segments[index].0.get(), local.end_of(index), local.is_sealed(index));
-        let mut from = archived.segments.last().map_or(base, |last| last.end.max(base));
-        let is_piece = |segment: &Segment| segment.base >= base && segment.sealed_size.is_none();
-        let pieces = archived.segments.iter().rev().take_while(|segment| is_piece(segment)).count();
-        if end <= archived.start || from > end || (from == end && !(is_sealed && pieces > 0)) {
-            return Ok(());
+    /// Applies the deletions that the directory has recorded, and notes the offsets that it lacks before its first segment.
+    fn follow_start(
+        &mut self,
+        local: &Local<'_>,
+        settings: &Settings<'_>,
+        archived: &mut Partition,
+    ) -> Result<(), Stop> {
+        let (start, is_metadata) = (start(local), local.partition.topic == CLUSTER_METADATA_TOPIC);
+        // A lost segment also raises the start offset, so that alone deletes nothing.
+        let deleted = match self.writer.mode {
+            _ if is_metadata => start,
+            Mode::Broker => settings.checkpoint(LOG_STARTS, local.partition)?.unwrap_or_default(),
+            // A deletion after the cut may rely on a consumer position that the cut lacks.
+            _ => local.deleted_before()?.min(start),
+        };
+        let deleted = deleted.min(local.span.end).get();
+        if deleted > archived.start.max(self.writer.expired.get(&local.folder).copied().unwrap_or(0)) {
+            archived.deleted_ms = self.now_ms;
         }
-        let mut kept = archived.segments.len();
-        let last = archived.segments.last().and_then(|last| last.bounds).filter(|_| pieces > 0);
-        // A piece is replaced only if this file still has its batches.
-        if last.map(|[_, last]| local.find(last)).transpose()? == Some(Match::Same) {
-            let mut size = local
-                .position_of(index, from)?
-                .map_or(Ok(0), |at| Ok::<_, Stop>(local.size_of(index)?.saturating_sub(at)))?;
-            for piece in archived.segments.iter().rev().take(pieces) {
-                if !is_sealed
-                    && (piece.log.size > (size * 3 / 2).max(MERGE_ALWAYS_BYTES)
-                        || piece.log.size >= MERGE_NEVER_BYTES)
-                {
-                    break;
-                }
-                (size, from, kept) = (size + piece.log.size, piece.base, kept - 1);
-            }
-        }
-        if from == end {
-            return Ok(());
-        }
-        if from > archived.end() && !archived.segments.is_empty() {
-            self.report.warnings.push(format!(
-                "{}: offsets {} to {} were deleted or lost before they were uploaded",
-                local.partition,
-                archived.end(),
-                from - 1
-            ));
-        }
-        let segment = self.upload_segment(local, index, from..end)?;
-        if segment.end < archived.end() && kept < archived.segments.len() {
-            let path = local.segments[index].1.display();
-            return Err(Stop::Corrupt(Error::local(format!(
-                "{path}: the batches end at offset {}; run `kseg verify`",
-                segment.end
-            ))));
-        }
-        if segment.end > segment.base.max(archived.start) {
-            archived.segments.splice(kept.., [segment]);
+        archived.delete_before(deleted);
+        let lacked = archived.end_with_gaps()..start.get().min(local.first_base());
+        let doubted = archived
+            .gaps
+            .first()
+            .filter(|gap| !gap.is_certain() && gap.offsets() == (archived.start..start.get()));
+        if archived.segments.is_empty() && archived.gaps.is_empty() && archived.start < start.get() {
+            let gap = local.gap_at_start()?.filter(|_| !is_metadata);
+            archived.delete_before(gap.map_or(start.min(local.span.end).get(), |gap| gap.base));
+            self.found.extend(gap.map(|gap| (gap, None)));
+        } else if doubted.is_some() && local.gap_at_start()?.is_none() {
+            archived.delete_before(start.get());
+        } else if !lacked.is_empty() {
+            // A broker records a deletion late or not at all.
+            let is_deleted = self.writer.mode == Mode::Broker && local.gap_at_start()?.is_none();
+            self.found
+                .push((Gap::new(lacked, if is_deleted { Cause::Deleted } else { Cause::Skipped }), None));
         }
         Ok(())
     }
 
-    fn replace_if_compacted(
+    /// Uploads the offsets of the first `count` segments that no object covers.
+    pub(super) fn fill(
+        &mut self,
+        local: &Local<'_>,
+        archived: &mut Partition,
+        count: usize,
+    ) -> Result<(), Stop> {
+        for index in 0..count {
+            let offsets = local.offsets_of(index);
+            let mut parts = archived.uncovered(offsets.clone());
+            if local.is_sealed(index) && parts.last().is_none_or(|last| last.end < offsets.end) {
+                // The whole segment replaces its pieces.
+                parts.push(offsets.end..offsets.end);
+            }
+            parts.retain(|part| part.end > archived.start);
+            for part in parts {
+                self.fill_part(local, index, part, archived)?;
+            }
+        }
+        archived.delete_before(archived.start);
+        Ok(())
+    }
+
+    /// Uploads `part` of the segment `index`, together with the pieces before it that are small enough.
+    fn fill_part(
         &mut self,
         local: &Local<'_>,
         index: usize,
+        part: Range<i64>,
         archived: &mut Partition,
     ) -> Result<(), Stop> {
-        let (base, end) = (local.segments[index].0.get(), local.end_of(index));
-        let range = archived.segments.partition_point(|one| one.end <= base)
-            ..archived.segments.partition_point(|one| one.base < end);
-        let old = archived.segments.get(range.clone()).unwrap_or_default();
-        // An object that reaches beyond the segment stays, because its other records may not be on disk.
-        let is_inside =
-            old.first().zip(old.last()).is_some_and(|(first, last)| first.base >= base && last.end <= end);
-        let size = local.size_of(index)?;
-        if is_inside && !matches!(old, [only] if only.sealed_size == Some(size)) {
-            let segment = self.upload_segment(local, index, base..end)?;
-            archived.segments.splice(range, [segment]);
+        let (base, is_sealed) = (local.offsets_of(index).start, local.is_sealed(index));
+        let lost = archived.gaps.iter().find(|gap| gap.is_certain() && overlaps(&gap.offsets(), &part));
+        let holes = Holes::Judged { lost: lost.map(|gap| gap.cause) };
+        let after = archived.segments.partition_point(|one| one.end <= part.start);
+        let (mut kept, mut from, mut size) = (after, part.start, None);
+        while let Some(piece) = archived.segments[..kept].last_mut()
+            && piece.end == from
+            && piece.base >= base
+            && piece.sealed_size.is_none()
+            && matches!(holes, Holes::Judged { lost: None })
+            && self.writer.head.removal_error.is_none()
+        {
+            let new_bytes = match size {
+                Some(size) => size,
+                None if part.is_empty() => 0,
+                None => match local
+                    .batch_at(index, from)?
+                    .filter(|(_, first)| first.last_offset().get() < part.end)
+                {
+                    Some((position, _)) => local.size_of(index)?.saturating_sub(position),
+                    None => break,
+                },
+            };
+            let limit = (new_bytes * 3 / 2).clamp(MERGE_ALWAYS_BYTES, MERGE_NEVER_BYTES - 1);
+            if !is_sealed && piece.log.size > limit {
+                break;
+            }
+            if !local.holds(piece)? {
+                piece.sealed_size = Some(0);
+                break;
+            }
+            (size, from, kept) = (Some(new_bytes + piece.log.size), piece.base, kept - 1);
+        }
+        if from < part.end {
+            let segments = self.upload_range(local, index, from..part.end, holes)?;
+            if from < part.start
+                && !segments.first().is_some_and(|one| one.base == from && one.batches_end() >= part.start)
+            {
+                return Err(local.changed());
+            }
+            archived.segments.splice(kept..after, segments);
         }
         Ok(())
     }
+
+    /// Uploads the batches that only the journal has, and notes the offsets that the log has lost at its end.
+    fn add_tail(
+        &mut self,
+        local: &Local<'_>,
+        settings: &Settings<'_>,
+        archived: &mut Partition,
+    ) -> Result<(), Stop> {
+        let (span, stored_end) = (local.span, local.span.stored_end.get());
+        if local.segments.is_empty() {
+            self.found.push((Gap::new(archived.end()..stored_end, Cause::Missing), None));
+        }
+        let journalled = archived.end().max(stored_end)..span.end.get();
+        if !journalled.is_empty() {
+            archived.segments.extend(self.upload_journalled(local, journalled)?);
+        }
+        // The checkpoints of a running broker lag behind a truncation.
+        let cause = if settings.is_running() { Cause::Unexplained } else { Cause::Missing };
+        self.found.push((Gap::new(span.end.get()..span.expected_end.get(), cause), None));
+        Ok(())
+    }
+
+    /// Lists the offsets that no segment covers, each with the cause that this or an earlier upload has found.
+    fn record_gaps(&mut self, archived: &mut Partition) {
+        let found = || self.found.iter().map(|(gap, _)| gap).filter(|gap| gap.base < gap.end);
+        let old = || {
+            archived.gaps.iter().filter(|gap| gap.cause != Cause::Unexplained || gap.end <= archived.end())
+        };
+        let end = found().chain(old()).map(|gap| gap.end).fold(archived.end(), i64::max);
+        let gaps = archived.uncovered(archived.start..end).into_iter().map(|offsets| {
+            let causes =
+                found().chain(old()).filter(|gap| overlaps(&gap.offsets(), &offsets)).map(|gap| gap.cause);
+            Gap::new(offsets.clone(), causes.max().unwrap_or(Cause::Skipped))
+        });
+        archived.gaps = gaps.collect();
+    }
+
+    fn report_gaps(&mut self, local: &Local<'_>, archived: &Partition) {
+        let previous =
+            self.writer.head.manifest().and_then(|old| old.partition(&local.key, local.partition.partition));
+        for gap in &archived.gaps {
+            let is_new = previous.is_none_or(|old| {
+                !old.gaps.iter().any(|one| one.is_certain() && one.base <= gap.base && gap.end <= one.end)
+            });
+            let severity = match gap.cause {
+                Cause::Damaged | Cause::Missing if is_new || gap.end > local.span.start.get() => {
+                    Severity::Failure
+                }
+                Cause::Skipped if is_new => Severity::Error,
+                _ => Severity::Warning,
+            };
+            let mut details =
+                self.found.iter().filter(|(found, _)| overlaps(&found.offsets(), &gap.offsets()));
+            let detail =
+                details.find_map(|(_, detail)| Some(format!(" ({})", detail.as_ref()?))).unwrap_or_default();
+            let advice = match severity {
+                Severity::Failure => "; put the records back, or accept their loss with `kseg repair`",
+                _ => "",
+            };
+            let offsets = offsets_text(&gap.offsets());
+            self.outcome.add(
+                severity,
+                format!("{}: {offsets} {}{detail}{advice}", local.partition, gap.cause.text()),
+            );
+        }
+    }
+
+    /// Reports the archived records that the directory has lost. Looks for them again only after its segments change.
+    fn check_source(
+        &mut self,
+        local: &Local<'_>,
+        settings: &Settings<'_>,
+        archived: &Partition,
+    ) -> Result<(), Stop> {
+        let mut lost: Vec<_> =
+            archived.segments.iter().filter(|one| one.retained.is_some()).map(Segment::offsets).collect();
+        if self.writer.checked.get(&local.folder) != Some(&local.listing_id()) {
+            let at_start =
+                (archived.start < local.first_base()).then(|| local.gap_at_start()).transpose()?.flatten();
+            let at_start = at_start.filter(|gap| gap.is_certain() || !settings.is_running());
+            let mut found = Vec::from_iter(
+                at_start.map(|gap| gap.offsets()).filter(|gap| !archived.overlapping(gap).is_empty()),
+            );
+            let from = local.cleaned.max(local.span.start.get());
+            for segment in &archived.segments[archived.overlapping(&(from..i64::MAX))] {
+                let is_file = match local.segments.binary_search_by_key(&segment.base, |file| file.0.get()) {
+                    Ok(index) if segment.sealed_size.is_some() => {
+                        segment.sealed_size == Some(local.size_of(index)?)
+                    }
+                    _ => false,
+                };
+                let is_older =
+                    segment.upload.0 < self.writer.head.next_sequence() && segment.retained.is_none();
+                if let Some([_, last]) =
+                    segment.bounds.filter(|[_, last]| is_older && !is_file && last.0 >= from)
+                    && !matches!(local.find(last)?, Match::Same | Match::Rewritten)
+                {
+                    found.push(segment.offsets());
+                }
+            }
+            // The cleaner writes its checkpoint after it has replaced the segments.
+            if found.is_empty()
+                || (settings.is_running() && settings.config(local.partition)?.cleanup_policy.compact)
+            {
+                self.writer.checked.insert(local.folder.clone(), local.listing_id());
+            } else {
+                lost.append(&mut found);
+            }
+        }
+        let is_lost_too = |one: &Segment| self.writer.damaged.contains(&one.name(&local.folder, "log"));
+        lost.retain(|offsets| !archived.segments[archived.overlapping(offsets)].iter().all(is_lost_too));
+        for run in lost.chunk_by(|a, b| a.end == b.start) {
+            let offsets = offsets_text(&(run[0].start..run[run.len() - 1].end));
+            let message = format!(
+                "{}: the directory has lost records within {offsets}; the archive keeps its copy",
+                local.partition
+            );
+            self.outcome.add(Severity::Error, message);
+        }
+        Ok(())
+    }
+}
+
+/// Returns the first offset that the partition has on disk or has offloaded.
+fn start(local: &Local<'_>) -> Offset {
+    local.span.offloaded.as_ref().map_or(local.span.start, |offloaded| offloaded.start.min(local.span.start))
 }

@@ -1,14 +1,14 @@
 //! Reading a store's consumer positions at a cut.
 
 use std::collections::BTreeMap;
+use std::ops::ControlFlow;
 
-use kseg_format::{Batches, Offset, TopicPartition, Uuid};
+use kseg_format::{BatchHeader, Batches, Offset, TopicPartition, Uuid};
 use kseg_log::file_scan::DECOMPRESSED_MAX;
 use kseg_store::archive_parts::{Cut, POSITIONS_TOPIC, Source};
 
 use super::Stop;
-use super::batches::BatchReader;
-use super::partition::Local;
+use super::local::Local;
 use crate::Error;
 
 /// The contents of the store's internal topic up to an offset.
@@ -25,15 +25,26 @@ impl Cache {
             && let version = Some((cut.topics[POSITIONS_TOPIC].id, span.end))
             && self.read_to != version
         {
-            let (local, mut positions) =
-                (Local::list(source, cut, partition, span, String::new())?, BTreeMap::new());
-            for (index, (base, path)) in local.segments.iter().enumerate() {
-                let batches = BatchReader::new(source.open(path)?, 0, base.get()..local.end_of(index))?;
-                apply(&local, batches, &mut positions)?;
+            let (local, mut positions) = (Local::list(source, cut, partition)?, BTreeMap::new());
+            let (mut invalid, mut end) = (None, span.start);
+            let damage = local.read(0..span.end.get(), |bytes, headers| {
+                end = headers.last().map_or(end, BatchHeader::next_offset);
+                invalid = apply(bytes, &mut positions).err();
+                if invalid.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+            })?;
+            let sealed_end = local.segments.last().map_or(span.start, |active| active.0);
+            let is_short = end.max(sealed_end) < span.end.max(span.expected_end);
+            if let Some(cause) =
+                damage.or(invalid).or(is_short.then(|| format!("offsets from {end} on are missing")))
+            {
+                let folder = local.path();
+                let message = format!("{}: the consumer positions cannot be read: {cause}", folder.display());
+                return Err(if local.has_sealed_more()? {
+                    local.changed()
+                } else {
+                    Stop::Corrupt(Error::local(message))
+                });
             }
-            let journalled =
-                BatchReader::journalled(span.journalled.clone(), span.stored_end.get()..span.end.get());
-            apply(&local, journalled, &mut positions)?;
             if local.has_sealed_more()? {
                 return Err(local.changed());
             }
@@ -48,34 +59,21 @@ impl Cache {
     }
 }
 
-fn apply(
-    local: &Local<'_>,
-    mut batches: BatchReader,
-    positions: &mut BTreeMap<String, u64>,
-) -> Result<(), Stop> {
-    let (mut headers, mut scratch) = (Vec::new(), Vec::new());
-    while let Some(bytes) = batches.next(&mut headers)? {
-        for batch in Batches::new(&bytes).flatten() {
-            let mut read = || -> Result<(), Box<dyn std::error::Error>> {
-                for record in batch.records(&mut scratch, DECOMPRESSED_MAX)? {
-                    let record = record?;
-                    let key = str::from_utf8(record.key().ok_or("a record has no key")?)?.to_owned();
-                    match record.value() {
-                        Some(value) => positions.insert(key, str::from_utf8(value)?.parse()?),
-                        None => positions.remove(&key),
-                    };
-                }
-                Ok(())
-            };
-            read().map_err(|cause| {
-                let (folder, offset) =
-                    (local.source.path().join(local.partition.to_string()), batch.last_offset());
-                Stop::Corrupt(Error::local(format!(
-                    "{}: the batch at offset {offset} holds no consumer positions: {cause}",
-                    folder.display()
-                )))
-            })?;
-        }
+fn apply(bytes: &[u8], positions: &mut BTreeMap<String, u64>) -> Result<(), String> {
+    let mut scratch = Vec::new();
+    for batch in Batches::new(bytes).flatten() {
+        let mut read = || -> Result<(), Box<dyn std::error::Error>> {
+            for record in batch.records(&mut scratch, DECOMPRESSED_MAX)? {
+                let record = record?;
+                let key = str::from_utf8(record.key().ok_or("a record has no key")?)?.to_owned();
+                match record.value() {
+                    Some(value) => positions.insert(key, str::from_utf8(value)?.parse()?),
+                    None => positions.remove(&key),
+                };
+            }
+            Ok(())
+        };
+        read().map_err(|cause| format!("the batch at offset {}: {cause}", batch.last_offset()))?;
     }
     Ok(())
 }

@@ -5,9 +5,12 @@ use std::ops::Range;
 
 use futures::{StreamExt, TryStreamExt};
 
-use super::partition::{Local, Match};
+use super::local::Local;
+use super::outcome::Severity;
+use super::segment::Holes;
 use super::{Stop, Upload, Writer};
-use crate::manifest::{FILES, Partition, TOPICS};
+use crate::manifest::{BLOCKS, Cause, Gap, Partition};
+use crate::report::offsets_text;
 use crate::{Error, Result};
 
 /// The number of concurrent requests for the sizes of objects.
@@ -21,10 +24,7 @@ impl Writer {
         for (folder, segments) in &self.staged {
             expected.extend(segments.iter().flat_map(|segment| segment.objects(folder)));
         }
-        let mut sizes = BTreeMap::new();
-        for folder in [TOPICS, FILES].into_iter().filter(|_| !expected.is_empty()) {
-            sizes.extend(self.head.bucket.list_sizes(folder)?);
-        }
+        let sizes = if expected.is_empty() { BTreeMap::new() } else { self.head.bucket.list_data()? };
         expected.retain(|name, object| sizes.get(name) != Some(&object.size));
         for (folder, segments) in &mut self.staged {
             segments.retain(|segment| !segment.objects(folder).any(|(name, _)| expected.contains_key(&name)));
@@ -58,23 +58,51 @@ impl Writer {
 impl Upload<'_> {
     /// Replaces the segments that have a damaged object, if the directory still has their batches.
     pub(super) fn repair(&mut self, local: &Local<'_>, archived: &mut Partition) -> Result<(), Stop> {
-        for segment in &mut archived.segments {
-            let is_damaged = |name: &String| self.writer.damaged.contains(name);
-            let Some(name) = segment.objects(&local.folder).map(|(name, _)| name).find(is_damaged) else {
+        if self.writer.damaged.is_empty() && !self.writer.force {
+            return Ok(());
+        }
+        let mut intact = Vec::new();
+        for mut segment in std::mem::take(&mut archived.segments) {
+            let is_damaged =
+                |extension: &str| self.writer.damaged.contains(&segment.name(&local.folder, extension));
+            let damaged = segment
+                .objects(&local.folder)
+                .map(|(name, _)| name)
+                .find(|name| self.writer.damaged.contains(name));
+            let is_readable = !is_damaged("log") && !is_damaged(BLOCKS);
+            let indexes =
+                Vec::from_iter(segment.indexes.keys().filter(|extension| is_damaged(extension)).cloned());
+            let Some(name) = damaged else {
+                intact.push(segment);
                 continue;
             };
-            let index = local.segments.iter().rposition(|file| file.0.get() <= segment.base);
-            let last = segment.bounds.map(|[_, last]| local.find(last)).transpose()?;
-            match index.filter(|&index| segment.end <= local.end_of(index) && last == Some(Match::Same)) {
-                Some(index) => *segment = self.upload_segment(local, index, segment.base..segment.end)?,
-                None => self.report.warnings.push(format!(
-                    "{}: the object is missing or damaged, and {} no longer has offsets {} to {}",
-                    self.writer.head.bucket.location.url_of(&name),
-                    local.partition,
-                    segment.base,
-                    segment.end - 1
-                )),
+            if local.holds(&segment)? {
+                for (index, share) in local.divide(segment.offsets()) {
+                    intact.extend(self.upload_range(local, index, share, Holes::Explained)?);
+                }
+            } else if is_readable {
+                // No reader needs Kafka's indexes.
+                segment.indexes.retain(|extension, _| !indexes.contains(extension));
+                intact.push(segment);
+            } else if !self.writer.force {
+                let (object, offsets) =
+                    (self.writer.head.bucket.location.url_of(&name), offsets_text(&segment.offsets()));
+                let message = format!(
+                    "{object}: the object is missing or damaged, and {} no longer has {offsets}; `kseg archive push --force` accepts the loss",
+                    local.partition
+                );
+                self.outcome.add(Severity::Error, message);
+                intact.push(segment);
+            } else {
+                archived.gaps.push(Gap::new(segment.base.max(archived.start)..segment.end, Cause::Deleted));
             }
+        }
+        archived.segments = intact;
+        if self.writer.force {
+            archived.gaps.sort_by_key(|gap| gap.base);
+            // The directory cannot fill these gaps, and the owner has accepted that.
+            let lost = archived.gaps.iter_mut().filter(|gap| gap.end <= local.first_base());
+            lost.for_each(|gap| gap.cause = Cause::Deleted);
         }
         Ok(())
     }

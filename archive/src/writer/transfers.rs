@@ -18,14 +18,13 @@ use crate::{Error, Result};
 pub(super) const MULTIPART_SUFFIX: &str = ".multipart";
 /// The size of a part. S3 requires 5 MiB, and some servers require equal parts.
 const PART_BYTES: usize = 8 << 20;
-const PENDING_BYTES_MAX: usize = 4 * PART_BYTES;
 const PENDING_REQUESTS_MAX: usize = 32;
 
 pub(super) struct Transfers {
     bucket: Bucket,
     /// The running requests with their sizes, oldest first.
     pending: VecDeque<(Pending<()>, usize)>,
-    /// The names of all objects that were started.
+    /// The names of all objects that were started, and of their multipart ids.
     pub(super) names: Vec<String>,
 }
 
@@ -74,8 +73,9 @@ impl Transfers {
 
     /// Waits until another request of `bytes` may start.
     fn make_room(&mut self, bytes: usize) -> Result<()> {
+        let limit = self.bucket.location.uploads.bytes(PART_BYTES as u64) as usize;
         while (self.pending.len() >= PENDING_REQUESTS_MAX
-            || self.pending.iter().map(|request| request.1).sum::<usize>() + bytes > PENDING_BYTES_MAX)
+            || self.pending.iter().map(|request| request.1).sum::<usize>() + bytes > limit)
             && let Some((oldest, _)) = self.pending.pop_front()
         {
             self.bucket.wait(oldest)?;
@@ -109,14 +109,16 @@ impl Transfers {
         let (size, payload, name) = (object.buffered_bytes, object.take_payload(), object.name);
         self.make_room(size)?;
         self.names.push(name.clone());
+        if let Some(Multipart { upload: Started::Named(..), .. }) = object.multipart {
+            self.names.push(format!("{name}{MULTIPART_SUFFIX}"));
+        }
         let multipart = object.multipart;
         let request = self.bucket.spawn(|at| async move {
-            let Some(Multipart { upload, parts }) = multipart else { return at.put(&name, payload).await };
+            let Some(Multipart { upload, parts }) = multipart else {
+                return at.uploads.measure(size as u64, at.put(&name, payload)).await;
+            };
             let Ok(parts) = futures::future::try_join_all(parts).await else {
-                return Err(Error::Request {
-                    object: at.url_of(&name),
-                    cause: "a part was not stored".to_owned(),
-                });
+                return Err(Error::request(at.url_of(&name), "a part was not stored"));
             };
             let completed = match upload {
                 Started::Named(store, id) => {
@@ -126,13 +128,7 @@ impl Transfers {
                 }
                 Started::Anonymous(mut upload) => upload.complete().await,
             };
-            completed.map_err(|error| at.write_error(&name, &error))?;
-            // A note that stays is removed as a leftover.
-            if at.multipart.is_some() {
-                let note = format!("{name}{MULTIPART_SUFFIX}");
-                at.store.delete(&at.path(&note)).await.map_err(|error| at.write_error(&note, &error))?;
-            }
-            Ok(())
+            completed.map(drop).map_err(|error| at.write_error(&name, &error))
         });
         self.pending.push_back((request, size));
         Ok(object.checksum)
@@ -164,7 +160,8 @@ impl Transfers {
         multipart.parts.push(receiver);
         let request = self.bucket.spawn(|at| async move {
             // The receiver is gone if the object was abandoned.
-            let _ = sender.send(put.await.map_err(|error| at.write_error(&name, &error))?);
+            let stored = at.uploads.measure(size as u64, put).await;
+            let _ = sender.send(stored.map_err(|error| at.write_error(&name, &error))?);
             Ok(())
         });
         self.pending.push_back((request, size));

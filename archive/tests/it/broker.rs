@@ -97,8 +97,48 @@ impl Node {
 }
 
 #[test]
+fn a_stopped_broker_is_uploaded_whole_and_keeps_its_high_watermark() {
+    for checkpoint in ["0\n1\norders 0 14\n", "0\n0\n", "\0\0\0\0"] {
+        let node = Node::new(0);
+        fs::write(node.dir.join(HIGH_WATERMARKS), checkpoint).unwrap();
+        assert_eq!(node.push().warnings, [""; 0]);
+        assert!(node.restored("orders-0") == batches(0..30, 0));
+        node.fixture.archive.restore(node.fixture.path("restored")).unwrap();
+        let restored = fs::read_to_string(node.fixture.path("restored").join(HIGH_WATERMARKS)).unwrap();
+        assert_eq!(restored, format!("0\n1\norders 0 {}\n", if checkpoint.contains("14") { 14 } else { 0 }));
+    }
+}
+
+#[test]
+fn a_stopped_broker_that_ends_below_its_checkpoint_has_a_gap() {
+    type Damage = fn(&mut Vec<u8>);
+    let cases: [(Damage, Range<u64>); 4] = [
+        (|bytes| *bytes.last_mut().unwrap() ^= 1, 29..30),
+        (|bytes| bytes.truncate(bytes.len() / 2), 25..30),
+        (|bytes| bytes[..100].fill(0), 20..22),
+        (Vec::clear, 20..30),
+    ];
+    for (damage, lost) in cases {
+        let (node, mut bytes) = (Node::new(30), batches(20..30, 0));
+        damage(&mut bytes);
+        fs::write(node.segment(20), bytes).unwrap();
+        let error = node.fixture.archive.push(&node.dir).unwrap_err().to_string();
+        assert!(
+            error.contains(&format!("orders-0: offsets {} to {} were", lost.start, lost.end - 1)),
+            "{error}"
+        );
+        assert_eq!(node.fixture.archive.verify(|_| {}).unwrap().gaps[0].offsets, lost);
+        fs::write(node.segment(20), batches(20..30, 0)).unwrap();
+        assert_eq!(node.push().warnings, [""; 0]);
+        assert!(node.restored("orders-0") == batches(0..30, 0));
+    }
+}
+
+#[test]
+#[cfg(target_os = "linux")]
 fn records_above_the_high_watermark_are_not_uploaded() {
     let node = Node::new(0);
+    let _running = StdBackend::new().names().lock(&node.dir.join(".lock")).unwrap();
     for high_watermark in [0, 14, 20, 27] {
         node.checkpoint(HIGH_WATERMARKS, high_watermark);
         node.push();
@@ -192,6 +232,13 @@ fn the_metadata_log_is_uploaded_and_restored() {
     fs::write(folder.join("00000000000000000000.log"), [batch, &batch[..40]].concat()).unwrap();
     node.push();
     assert_eq!(node.restored("__cluster_metadata-0"), batch);
+
+    // Kafka would never remove the marker of a clean shutdown from a controller's directory.
+    fs::remove_dir_all(node.dir.join("orders-0")).unwrap();
+    let controller = Fixture::new();
+    controller.archive.push(&node.dir).unwrap();
+    controller.archive.restore(controller.path("restored")).unwrap();
+    assert!(!controller.path("restored/.kafka_cleanshutdown").exists());
 }
 
 #[test]
@@ -200,8 +247,14 @@ fn a_key_that_was_compacted_after_the_checkpoint_is_uploaded() {
     fs::write(node.segment(0), batches(19..20, 0)).unwrap();
     fs::remove_file(node.segment(10)).unwrap();
     node.checkpoint(CLEANER_OFFSETS, 20);
+    fs::write(node.segment(20), "").unwrap();
     node.push();
     assert!(node.restored("orders-0") == batches(19..20, 0));
+    node.fixture.archive.restore(node.fixture.path("restored")).unwrap();
+    assert_eq!(
+        fs::read_to_string(node.fixture.path("restored").join(HIGH_WATERMARKS)).unwrap(),
+        "0\n1\norders 0 20\n"
+    );
 }
 
 #[test]

@@ -108,7 +108,9 @@ fn disturb(disk: &PowerLoss, base: &Client, step: Option<Step>, fault: Fault) ->
 
         // Each manifest is restored once, because a restore depends only on it and on its verified objects.
         let mut restored = None;
-        if interrupted.manifest().is_some() {
+        let is_finished = interrupted.archive().contents().is_ok_and(|contents| contents.warnings.is_empty());
+        assert!(is_finished || step.is_none());
+        if is_finished {
             assert!(interrupted.archive().verify(|_| {}).unwrap().problems.is_empty());
             restored = (interrupted.manifest() != base.manifest())
                 .then(|| with_restored(&interrupted.archive(), view));
@@ -276,6 +278,7 @@ fn child(dir: &str) -> ! {
         std::process::exit(1)
     });
     let archive = Archive::open(&format!("file://{dir}/bucket")).unwrap().upload_interval(Duration::ZERO);
+    let archive = archive.grace_period(Duration::ZERO);
     let store = Store::builder().archive(archive).open(format!("{dir}/data")).unwrap();
     store.topic_with("events", rolling().local_retention_bytes(10_000)).unwrap();
     loop {
@@ -324,6 +327,6 @@ fn a_killed_process_leaves_an_archive_that_restores_and_continues() {
     assert!(events.end_offset() >= end && store.stats().partitions[0].local_start_offset > 0);
     assert_records(events.read_all().unwrap(), 0..events.end_offset());
     let report = fixture.archive.verify(|_| {}).unwrap();
-    assert_eq!(crate::fixture::files(&fixture.path("bucket")).len(), report.objects + 1);
+    assert_eq!(crate::fixture::files(&fixture.path("bucket")).len(), report.objects + 2);
     assert!(report.problems.is_empty(), "{report:?}");
 }

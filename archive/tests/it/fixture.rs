@@ -15,7 +15,7 @@ pub(crate) const VALUE_BYTES: usize = 1000;
 
 pub(crate) struct Fixture {
     pub(crate) temp: TempDir,
-    /// Uploads only on request, and when a local limit is exceeded.
+    /// Uploads only on request, and when a local limit is exceeded. Keeps no history.
     pub(crate) archive: Archive,
 }
 
@@ -23,7 +23,7 @@ impl Fixture {
     pub(crate) fn new() -> Fixture {
         let temp = scratch();
         let archive = Archive::open(&format!("file://{}/bucket", temp.path().display())).unwrap();
-        Fixture { temp, archive: archive.upload_interval(Duration::MAX) }
+        Fixture { temp, archive: archive.upload_interval(Duration::MAX).grace_period(Duration::ZERO) }
     }
 
     pub(crate) fn path(&self, name: &str) -> PathBuf {

@@ -29,8 +29,11 @@ fn archived() -> (Client, Value) {
 fn with_manifest(base: &Client, contents: &Value) -> Client {
     let (client, contents) = (base.fork(), contents.to_string());
     let checksum = crc32c_append(0, contents.as_bytes());
-    let text = format!(r#"{{"version":1,"crc32c":{checksum},"contents":{contents}}}"#);
+    let text = format!(r#"{{"version":2,"crc32c":{checksum},"contents":{contents}}}"#);
     block_on(client.objects.put(&base.manifest().unwrap().into(), text.into())).unwrap();
+    for copy in client.names().into_iter().filter(|name| name.ends_with(".copy")) {
+        block_on(client.objects.delete(&copy.into())).unwrap();
+    }
     client
 }
 

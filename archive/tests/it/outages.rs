@@ -110,7 +110,11 @@ fn another_process_resumes_a_long_upload() {
     });
     killed.unwrap_err();
     let archive = client.other().archive();
-    assert!(with_restored(&archive, view).is_empty());
+    let errors = [archive.restore(fixture.path("target")).unwrap_err(), archive.verify(|_| {}).unwrap_err()];
+    assert!(
+        errors.iter().all(|error| error.to_string().contains("the first upload has not finished")),
+        "{errors:?}"
+    );
     assert_eq!(archive.push(fixture.path("data")).unwrap().uploaded_segments, 3);
     assert_exact(&client);
     assert_eq!(with_restored(&archive, view), view(&fixture.plain()));
@@ -124,7 +128,10 @@ fn a_failed_commit_does_not_repeat_the_sealed_segments() {
         client.archive().push(fixture.path("data")).unwrap();
         client.state().requests.clone()
     };
-    client.inject(requests.iter().rposition(|one| one.starts_with("put manifests")).unwrap(), Fault::Fail);
+    client.inject(
+        requests.iter().rposition(|one| one.starts_with("put") && one.ends_with(".json")).unwrap(),
+        Fault::Fail,
+    );
     let mut pusher = client.archive().pusher(fixture.path("data")).unwrap();
     pusher.push(|_| {}).unwrap_err();
     assert_eq!(pusher.push(|_| {}).unwrap().uploaded_segments, 1);

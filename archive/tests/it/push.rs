@@ -219,7 +219,7 @@ fn a_restore_up_to_a_time_ends_at_that_record() {
 #[test]
 fn a_missing_or_altered_object_is_reported_by_name() {
     let fixture = pushed();
-    assert_eq!(fixture.archive.verify(|_| {}).unwrap().objects, files(&fixture.path("bucket")).len() - 1);
+    assert_eq!(fixture.archive.verify(|_| {}).unwrap().objects, files(&fixture.path("bucket")).len() - 2);
     let changes: [fn(&mut Vec<u8>); 4] =
         [|bytes| bytes[3] ^= 1, |bytes| bytes.push(0), |bytes| bytes.truncate(1), Vec::clear];
     for object in files(&fixture.path("bucket"))
@@ -244,7 +244,7 @@ fn a_missing_or_altered_object_is_reported_by_name() {
 }
 
 #[test]
-fn a_corrupt_batch_stops_only_its_own_partition() {
+fn a_corrupt_batch_leaves_out_only_its_own_records() {
     let fixture = pushed();
     let store = fixture.plain();
     fill(&partition(&store, "events"), 2000);
@@ -259,7 +259,13 @@ fn a_corrupt_batch_stops_only_its_own_partition() {
         error.to_string().contains(&format!("{}: corrupt batch at position 0", segment.display())),
         "{error}"
     );
-    assert_whole(&fixture);
+    let gaps = fixture.archive.contents().unwrap().gaps;
+    let base: u64 = segment.file_stem().unwrap().to_str().unwrap().parse().unwrap();
+    assert_eq!(Vec::from_iter(gaps.iter().map(|gap| gap.offsets.start)), [base]);
+    assert_records(
+        partition(&fixture.restored(), "events").read_from(gaps[0].offsets.end).unwrap(),
+        gaps[0].offsets.end..5500,
+    );
     assert_records(partition(&fixture.restored(), "other").read_all().unwrap(), 0..3);
 }
 

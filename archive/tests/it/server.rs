@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -42,6 +43,11 @@ pub(crate) struct State {
     /// The index of a request, and code that runs before it.
     pub(crate) action: Option<(usize, Box<dyn FnOnce() + Send>)>,
     pub(crate) ignores_conditions: bool,
+    /// The number of conditional puts that are still to get S3's status 409.
+    pub(crate) conflicts: usize,
+    pub(crate) denies_deletion: bool,
+    /// The indexes of requests that fail.
+    pub(crate) outage: Range<usize>,
     late: Option<BoxFuture<'static, ()>>,
 }
 
@@ -65,7 +71,12 @@ impl Client {
         Client { objects: Arc::new(self.objects.fork()), ..Client::default() }
     }
 
+    /// Returns a handle that keeps no history.
     pub(crate) fn archive(&self) -> Archive {
+        self.default_archive().grace_period(Duration::ZERO)
+    }
+
+    pub(crate) fn default_archive(&self) -> Archive {
         Archive::with_object_store("memory", Arc::new(self.clone())).unwrap().upload_interval(Duration::MAX)
     }
 
@@ -100,9 +111,19 @@ impl Client {
         block_on(self.objects.list(None).map_ok(|object| object.location.into()).try_collect()).unwrap()
     }
 
+    /// Returns the total size of the objects.
+    pub(crate) fn bytes(&self) -> u64 {
+        block_on(self.objects.list(None).try_fold(0, async |sum, object| Ok(sum + object.size))).unwrap()
+    }
+
+    /// Returns the number of requests that start with `prefix`.
+    pub(crate) fn count(&self, prefix: &str) -> usize {
+        self.state().requests.iter().filter(|request| request.starts_with(prefix)).count()
+    }
+
     /// Returns the name of the newest manifest.
     pub(crate) fn manifest(&self) -> Option<String> {
-        self.names().into_iter().rfind(|name| name.starts_with("manifests/"))
+        self.names().into_iter().rfind(|name| name.starts_with("manifests/") && name.ends_with(".json"))
     }
 
     async fn request<T: Send + 'static>(
@@ -119,6 +140,7 @@ impl Client {
             state.requests.push(name);
             let fault =
                 state.fault.filter(|&(at, fault)| at == index || (at < index && fault == Fault::Kill));
+            let fault = fault.or(state.outage.contains(&index).then_some((index, Fault::Fail)));
             (fault, state.action.take_if(|action| action.0 == index), state.late.take_if(|_| is_due))
         };
         if let Some((_, action)) = action {
@@ -152,6 +174,10 @@ impl fmt::Display for Client {
 #[async_trait]
 impl ObjectStore for Client {
     async fn put_opts(&self, path: &Path, payload: PutPayload, mut options: PutOptions) -> Result<PutResult> {
+        if options.mode == PutMode::Create && self.state().conflicts > 0 {
+            self.state().conflicts -= 1;
+            return Err(Error::AlreadyExists { path: path.to_string(), source: "409".into() });
+        }
         if self.state().ignores_conditions {
             options.mode = PutMode::Overwrite;
         }
@@ -178,7 +204,13 @@ impl ObjectStore for Client {
         let client = self.clone();
         let delete = move |path: Path| {
             let (objects, name) = (client.objects.clone(), format!("delete {path}"));
-            client.clone().request(name, async move { objects.delete(&path).await.map(|()| path) })
+            let is_denied = client.state().denies_deletion;
+            client.clone().request(name, async move {
+                if is_denied {
+                    return Err(Error::PermissionDenied { path: path.into(), source: "403".into() });
+                }
+                objects.delete(&path).await.map(|()| path)
+            })
         };
         paths.and_then(delete).boxed()
     }

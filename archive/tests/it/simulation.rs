@@ -47,12 +47,12 @@ pub(crate) fn with_restored<T>(archive: &Archive, check: impl FnOnce(&Store) -> 
     check(&Store::builder().maintenance_interval(Duration::MAX).open(dir.path()).unwrap())
 }
 
-/// Checks that the archive has one manifest, exactly the objects that it lists, and no damage.
+/// Checks that the archive has one manifest with its copy, exactly the objects that it lists, and no damage.
 #[track_caller]
 pub(crate) fn assert_exact(client: &Client) {
     let (report, names) = (client.other().archive().verify(|_| {}).unwrap(), client.names());
     assert!(report.problems.is_empty(), "{report:?}");
-    assert_eq!(names.len(), report.objects + 1, "{names:#?}");
+    assert_eq!(names.len(), report.objects + 2, "{names:#?}");
 }
 
 pub(crate) fn try_open(disk: Arc<dyn Backend>, client: &Client) -> Result<Store> {

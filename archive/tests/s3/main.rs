@@ -37,7 +37,7 @@ fn connect(url: &str, key_id: &str, secret: &str) -> Archive {
         ("AWS_ACCESS_KEY_ID", key_id),
         ("AWS_SECRET_ACCESS_KEY", secret),
     ];
-    Archive::open_with(url, options).unwrap().upload_interval(Duration::MAX)
+    Archive::open_with(url, options).unwrap().upload_interval(Duration::MAX).grace_period(Duration::ZERO)
 }
 
 /// A new prefix, and a client that accesses its objects directly.
@@ -79,7 +79,7 @@ impl Prefix {
     fn assert_exact(&self, archive: &Archive) {
         let report = archive.verify(|_| {}).unwrap();
         assert!(report.problems.is_empty(), "{report:?}");
-        assert_eq!(self.objects("").len(), report.objects + 1);
+        assert_eq!(self.objects("").len(), report.objects + 2);
     }
 }
 

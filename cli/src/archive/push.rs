@@ -19,12 +19,14 @@ use crate::json::Line;
 use crate::signal::StopSignal;
 use crate::stderr::errln;
 use crate::target::Target;
-use crate::ui;
+use crate::{time, ui};
 
 const HELP: &str = "\
-DATA is only read, and its store or broker may be running. Only committed records are uploaded. For
-a broker, these are the records below the checkpointed high watermark. Repeating the command uploads
-only what changed. If it is interrupted, the archive still holds the previous upload.
+DATA is only read, and its store or broker may be running. Of a running broker, only the records
+below the checkpointed high watermark are uploaded. Repeating the command uploads only what changed.
+If it is interrupted, the archive still holds the previous upload.
+
+If DATA is damaged, the intact records are uploaded, the others are named, and the exit code is 1.
 
 With --follow, an unreachable archive is retried. SIGINT or SIGTERM starts a last upload, and the
 exit code is 0 if that succeeds. Repeating the signal exits immediately.
@@ -52,7 +54,13 @@ pub(super) struct PushArgs {
     /// The time between uploads, such as 500ms, 10s or 5m
     #[arg(long, value_name = "DURATION", default_value = "60s", requires = "follow", value_parser = parse_interval)]
     interval: Duration,
-    /// Discard the archived records that the directory lacks or has different records for
+    /// Keep earlier states for this long, such as 30d or 0. The archive stores the value [default for a new archive: 7d]
+    #[arg(long, value_name = "DURATION", value_parser = time::parse_period)]
+    grace_period: Option<Duration>,
+    /// Limit the bytes that only earlier states need, such as 50GiB. The archive stores the value [default: auto, the size of the largest state plus 32 MiB]
+    #[arg(long, value_name = "SIZE", value_parser = parse_limit)]
+    history_limit: Option<HistoryLimit>,
+    /// Discard the archived topics and records that the directory lacks or has different records for
     #[arg(long)]
     force: bool,
     /// First verify the whole archive, and upload damaged objects again
@@ -67,8 +75,26 @@ fn parse_interval(text: &str) -> Result<Duration, &'static str> {
         .ok_or("expected at least 10ms, with a unit, such as 500ms, 10s or 5m")
 }
 
+/// A number of bytes, or `None` for the default.
+#[derive(Clone, Copy, Debug)]
+struct HistoryLimit(Option<u64>);
+
+fn parse_limit(text: &str) -> Result<HistoryLimit, &'static str> {
+    let units = [("KiB", 10), ("MiB", 20), ("GiB", 30), ("TiB", 40), ("B", 0)];
+    let bytes = |(unit, shift): (&str, u32)| {
+        text.strip_suffix(unit)?.trim().parse::<u64>().ok()?.checked_mul(1 << shift)
+    };
+    match units.into_iter().find_map(bytes) {
+        None if text != "auto" => {
+            Err("expected auto, or a whole number and one of the units B, KiB, MiB, GiB and TiB")
+        }
+        bytes => Ok(HistoryLimit(bytes)),
+    }
+}
+
 pub(super) fn run(args: &PushArgs, json: bool) -> Result<bool> {
-    let archive = super::open(&args.archive.url)?;
+    let archive = args.grace_period.into_iter().fold(super::open(&args.archive.url)?, Archive::grace_period);
+    let archive = args.history_limit.map(|limit| limit.0).into_iter().fold(archive, Archive::history_limit);
     if !matches!(Target::resolve(&args.data)?, Target::DataDir { .. }) {
         return Err(Error::invalid(&args.data, "not a store's or a broker's directory"));
     }
@@ -84,7 +110,7 @@ pub(super) fn run(args: &PushArgs, json: bool) -> Result<bool> {
     let uncommitted = uncommitted(&args.data).unwrap_or_default();
     let report = uploads.push()?;
     uploads.print(&report)?;
-    uploads.note_left_out(uncommitted).map(|()| true)
+    uploads.note_left_out(uncommitted).map(|()| !report.has_errors)
 }
 
 struct Uploads {
@@ -98,7 +124,7 @@ struct Uploads {
 impl Uploads {
     /// Uploads once, and prints the warnings that the previous upload did not have.
     fn push(&mut self) -> Result<PushReport, ArchiveError> {
-        let report = self.pusher.push(super::advance(&ui::progress_bytes("uploading", 0)))?;
+        let report = self.pusher.push_intact(super::advance(&ui::progress_bytes("uploading", 0)))?;
         for warning in report.warnings.iter().filter(|warning| !self.warned.contains(&subject(warning))) {
             errln!("kseg: warning: {}", ui::escape(warning));
         }
@@ -125,7 +151,7 @@ impl Uploads {
                         self.print(&report)?;
                     }
                 }
-                // A corrupt partition does not stop the uploads of the others.
+                // An unreadable file may become readable again.
                 Err(error @ (ArchiveError::Request { .. } | ArchiveError::Local(_))) => {
                     let cause = if let ArchiveError::Local(error) = &error {
                         subject(&error.to_string())
@@ -157,6 +183,7 @@ impl Uploads {
                 .number("uploaded_bytes", report.uploaded_bytes)
                 .number("removed_objects", removed)
                 .number("warnings", report.warnings.len() as u64)
+                .flag("has_errors", report.has_errors)
                 .end();
         } else {
             out = format!(
@@ -199,13 +226,15 @@ impl Uploads {
 
 /// Returns a message without the offsets and counts in it, which change while its cause lasts.
 fn subject(message: &str) -> String {
+    let message = message.split(": the request failed").next().unwrap_or(message);
     message.split(' ').filter(|word| word.contains(char::is_alphabetic)).collect()
 }
 
-/// Returns the end offsets of a broker's partitions that have records above the checkpointed high watermark.
+/// Returns the end offsets of a running broker's partitions that have records above the checkpointed high watermark.
 fn uncommitted(dir: &Path) -> Option<Vec<(TopicPartition, Offset)>> {
     let backend = Arc::new(StdBackend::new());
-    if !ConfigResolver::read(&*backend, dir, &ConfigSources::default()).ok()?.is_broker_dir() {
+    let is_broker = ConfigResolver::read(&*backend, dir, &ConfigSources::default()).ok()?.is_broker_dir();
+    if !is_broker || !backend.names().is_locked(&dir.join(".lock")) {
         return None;
     }
     let committed = OffsetCheckpoint::new(dir.join(HIGH_WATERMARKS)).read(backend.names()).ok()?;

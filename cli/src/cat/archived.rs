@@ -7,6 +7,8 @@ use kseg_log::{DirKind, parse_dir_name};
 
 use super::source::Event;
 use crate::error::{Error, Result};
+use crate::stderr::errln;
+use crate::ui;
 
 /// The time between two checks for a new manifest with `--follow`.
 const POLL: Duration = Duration::from_secs(1);
@@ -28,10 +30,9 @@ impl Archived {
                     .to_owned(),
             ));
         };
-        Ok(Archived {
-            cursor: Cursor::open(&crate::archive::open(archive)?, id)?,
-            polled: follow.then(Instant::now),
-        })
+        let cursor = Cursor::open(&crate::archive::open(archive)?, id)?;
+        cursor.warning().inspect(|warning| errln!("kseg: warning: {}", ui::escape(warning)));
+        Ok(Archived { cursor, polled: follow.then(Instant::now) })
     }
 
     /// Returns another reader at the start of the partition, without a request.

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::process::Child;
 use std::time::{Duration, Instant};
 
+use kseg_io_backends::{Backend, StdBackend};
 use kseg_store::{Record, Store};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
@@ -119,6 +120,52 @@ fn verify_names_missing_and_altered_objects() {
 }
 
 #[test]
+fn a_removed_topic_is_restored_from_the_history_until_that_expires() {
+    let (f, url) = pushed();
+    f.fill("other-0", 3);
+    f.ok(&format!("archive push d {url} --grace-period 30d --history-limit 5MiB"));
+    assert_has(&f.run(&format!("archive remove {url} events --write"), "", 1).err, "the source still had");
+    f.ok("topics delete d events --write");
+    f.ok(&format!("archive push d {url}"));
+    let before = all(&f.path("bucket"));
+    assert_has(&f.ok(&format!("archive remove {url} events")).out, "would remove 1 topic");
+    assert_has(&f.ok(&format!("archive expire {url}")).out, "would remove 2 restore points");
+    assert!(all(&f.path("bucket")) == before);
+
+    f.ok(&format!("archive remove {url} events --write"));
+    let rows = f.ok(&format!("archive ls {url} --json")).json();
+    let summary = rows.iter().find(|row| row["type"] == "summary").unwrap();
+    let fields = ["topics", "restore_points", "grace_period_ms", "history_limit"].map(|name| &summary[name]);
+    assert_eq!(json!(fields), json!([1, 3, 30 * 86_400_000_u64, 5 << 20]));
+    let time = &rows.last().unwrap()["as_of"];
+    assert_has(&f.run(&format!("archive restore {url} r --until {time}"), "", 1).err, "a topic was removed");
+    f.ok(&format!("archive restore {url} r --as-of {time}"));
+    assert_eq!(f.count("../r/events-0"), 30);
+
+    assert_has(&f.ok(&format!("archive expire {url} --write")).out, "removed 3 restore points");
+    assert_eq!(archived_segments(&f).len(), 3);
+    assert_has(&f.run(&format!("archive restore {url} s --as-of {time}"), "", 1).err, "keeps no state");
+}
+
+#[test]
+fn every_command_names_lost_records_and_exits_with_1() {
+    let (f, lost) = (Fixture::new(), "events-0: offsets 10 to 19 were missing");
+    f.fill("events-0", 3);
+    f.remove("d/events-0/00000000000000000010.log");
+    let url = url(&f);
+    assert_has(&f.run(&format!("archive push d {url}"), "", 1).err, lost);
+    assert_has(&f.run(&format!("archive verify {url}"), "", 1).out, lost);
+    assert_has(&f.run(&format!("archive restore {url} r"), "", 1).err, lost);
+    assert_eq!(f.run(&format!("cat {url}/events-0"), "", 1).out.lines().count(), 20);
+
+    fs::remove_file(&archived_segments(&f)[0]).unwrap();
+    assert_has(&f.run(&format!("archive restore {url} s"), "", 1).err, "--partial restores the rest");
+    let rows = f.run(&format!("archive restore {url} s --partial --json"), "", 1).json();
+    assert_eq!(rows.iter().filter(|row| row["type"] == "gap").count(), 2);
+    assert_eq!((&rows.last().unwrap()["complete"], f.count("../s/events-0")), (&json!(false), 10));
+}
+
+#[test]
 fn usage_errors_change_nothing() {
     let (f, url) = pushed();
     let before = all(&f.path(""));
@@ -129,6 +176,10 @@ fn usage_errors_change_nothing() {
         ("archive push URL d", "kseg archive push DATA URL"),
         ("archive restore r URL", "kseg archive restore URL DIR"),
         ("archive restore URL r --until 1600000000", "looks like seconds"),
+        ("archive restore URL r --until 2024", "write a date"),
+        ("archive restore URL r --as-of 2024", "write a date"),
+        ("archive push d URL --grace-period 7", "one of the units"),
+        ("archive push d URL --history-limit 10", "one of the units"),
         ("archive restore URL r --until 1969-01-01", "before 1970"),
         ("archive restore URL r --until 2020-01-01 --keep-offloaded", "cannot be used with"),
         ("ls URL", "kseg archive ls URL"),
@@ -183,16 +234,20 @@ fn another_store_is_refused_also_with_follow() {
 }
 
 #[test]
-fn records_above_the_high_watermark_are_reported_as_left_out() {
+#[cfg(target_os = "linux")]
+fn only_a_running_broker_has_records_left_out_above_the_high_watermark() {
     let (f, checkpoint) = (Fixture::new(), "d/replication-offset-checkpoint");
     f.fill("events-0", 3);
     f.mark_as_broker();
     f.write(checkpoint, "0\n1\nevents 0 20\n");
+    let running = StdBackend::new().names().lock(&f.path("d/.lock")).unwrap();
     let push = format!("archive push d {}", url(&f));
     assert_has(&f.ok(&push).err, "high watermark were left out of events-0;");
     assert_eq!(f.ok(&format!("archive ls {} --json", url(&f))).json()[0]["end"], 20);
-    f.write(checkpoint, "0\n1\nevents 0 30\n");
+    // A stopped broker never raises the checkpoint.
+    drop(running);
     assert_eq!(f.ok(&push).err, "");
+    assert_eq!(f.ok(&format!("archive ls {} --json", url(&f))).json()[0]["end"], 30);
 }
 
 #[test]
@@ -205,7 +260,7 @@ fn follow_prints_a_lasting_warning_once() {
     f.remove("d/events-0/00000000000000000020.log");
     let follower = Follower::start(&f, "10ms");
     wait_for("the first upload", || f.read("out").contains("uploaded"));
-    assert_eq!(follower.exit_code(Some(Signal::INT)), Some(0));
+    assert_eq!(follower.exit_code(Some(Signal::INT)), Some(1));
     assert_eq!(f.read("err").matches("the archive keeps its copy").count(), 1, "{}", f.read("err"));
 }
 
@@ -301,7 +356,7 @@ fn cat_reports_offsets_that_were_never_uploaded() {
     for base in [0, 10, 20, 30] {
         f.remove(&format!("d/events-0/{base:020}.log"));
     }
-    assert_has(&f.ok(&format!("archive push d {url}")).err, "offsets 30 to 30 were deleted or lost");
+    assert_has(&f.run(&format!("archive push d {url}"), "", 1).err, "offsets 30 to 30 were deleted or lost");
     let printed = f.run(&format!("cat {url}/events-0 -o 29"), "", 1);
     assert_eq!(printed.out, "v29\nkept\n");
     assert_has(&printed.err, "offsets 30 to 30 are missing");
@@ -331,7 +386,7 @@ fn cat_continues_after_a_writer_replaces_its_next_objects() {
     out.read_exact(&mut read).unwrap();
     f.run("append d/big-0 -q", &lines, 0);
     f.run("append d/big-0 -q --set segment.ms=1", "last\n", 0);
-    f.ok(&format!("archive push d {url}"));
+    f.ok(&format!("archive push d {url} --grace-period 0"));
     assert!(!old[0].exists());
     out.read_to_end(&mut read).unwrap();
     assert!(child.wait().unwrap().success() && read == format!("{lines}{lines}last\n").as_bytes());

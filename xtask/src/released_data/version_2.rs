@@ -157,6 +157,16 @@ fn a_store_reads_its_offloaded_records_and_continues_its_archive() {
     store.close().unwrap();
     archive.restore(root.path().join("restored")).unwrap();
     check(&builder().open(root.path().join("restored")).unwrap(), &expected);
+
+    // The archive deletes at once until its owner sets a grace period.
+    let contents = archive.contents().unwrap();
+    assert_eq!((contents.grace_period, contents.restore_points.len()), (Duration::ZERO, 0));
+    let store =
+        builder().archive(archive.clone().grace_period(Duration::from_secs(3600))).open(&path).unwrap();
+    store.delete_topic("offloaded").unwrap();
+    store.close().unwrap();
+    archive.restorer().as_of(contents.updated).run(root.path().join("earlier"), |_| {}).unwrap();
+    check(&builder().open(root.path().join("earlier")).unwrap(), &expected);
 }
 
 /// Extracts the directories in `names`, which are separated by spaces.
