@@ -69,7 +69,8 @@ impl Target {
         while !files.is_empty() {
             files = self.fetch(bucket, files, progress, |name, error| match error {
                 Error::Damaged { .. } if plan.partial && name.ends_with(".log") => {
-                    Ok(drop(damaged.insert(name.to_owned(), error)))
+                    damaged.insert(name.to_owned(), error);
+                    Ok(())
                 }
                 error => Err(error),
             })?;
@@ -133,10 +134,11 @@ impl Target {
                 Err(error @ Error::Damaged { .. }) => {
                     open = None;
                     self.backend.names().remove(path).map_err(Error::local)?;
-                    return match known[index].size {
-                        0 => failed(name, error),
-                        _ => Ok(drop(again.insert(path.clone(), objects[index].clone()))),
-                    };
+                    if known[index].size == 0 {
+                        return failed(name, error);
+                    }
+                    again.insert(path.clone(), objects[index].clone());
+                    return Ok(());
                 }
                 Err(error) => return Err(error),
             };

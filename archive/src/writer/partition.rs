@@ -48,8 +48,14 @@ impl Upload<'_> {
                     offsets_text(&dropped)
                 ),
             ),
-            Lineage::Behind(message) => return Ok(self.outcome.add(Severity::Warning, message)),
-            Lineage::Diverged(message) => return Ok(self.outcome.add(Severity::Error, message)),
+            Lineage::Behind(message) => {
+                self.outcome.add(Severity::Warning, message);
+                return Ok(());
+            }
+            Lineage::Diverged(message) => {
+                self.outcome.add(Severity::Error, message);
+                return Ok(());
+            }
         }
         let known: Vec<_> = next.segments.iter().filter(|one| one.sparse).map(|one| one.upload).collect();
         self.found.clear();

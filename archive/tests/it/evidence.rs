@@ -50,7 +50,7 @@ fn repair(fixture: &Fixture) {
 }
 
 #[test]
-fn a_push_uploads_what_is_intact_and_fills_the_gap_when_the_records_return() {
+fn a_push_uploads_what_is_intact_and_fills_the_gap_later() {
     for (damage, lost) in DAMAGE {
         let fixture = four_segments();
         let (all, segment) = (fixture.change(records), &fixture.segments("events")[1]);
@@ -98,7 +98,7 @@ fn a_store_that_has_lost_its_end_is_uploaded_with_a_gap() {
 }
 
 #[test]
-fn damage_after_an_upload_removes_nothing_even_after_a_repair_or_compaction() {
+fn later_damage_removes_nothing_even_after_a_repair_or_compaction() {
     for (topic, (damage, _)) in
         ["events", "table"].into_iter().flat_map(|topic| DAMAGE.map(|one| (topic, one)))
     {

@@ -57,7 +57,7 @@ fn a_manifest_of_a_later_version_is_not_skipped() {
 }
 
 #[test]
-fn without_both_objects_the_previous_state_applies_and_the_newer_objects_stay() {
+fn without_both_copies_the_previous_state_applies_and_newer_objects_stay() {
     let fixture = Fixture::with_history();
     let states = [0, 1].map(|_| {
         fixture.change(|store| add_keys(store, "events", 0..3));
