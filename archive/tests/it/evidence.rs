@@ -20,8 +20,10 @@ fn edit(path: &Path, change: impl FnOnce(&mut Vec<u8>)) {
     fs::write(path, bytes).unwrap();
 }
 
+type Change = fn(&Path);
+
 /// Ways to damage the segment with the offsets 20 to 39, whose batches have one size, and the offsets that each one takes.
-const DAMAGE: [(fn(&Path), std::ops::Range<u64>); 7] = [
+const DAMAGE: [(Change, std::ops::Range<u64>); 7] = [
     (remove_segment, 20..40),
     (|path| fs::remove_file(path).unwrap(), 20..40),
     (|path| edit(path, |bytes| bytes.truncate(bytes.len() / 4)), 25..40),
