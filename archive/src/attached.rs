@@ -11,7 +11,7 @@ use kseg_store::ArchiveHook;
 use kseg_store::archive_parts::{Attached, Chunk, Chunks, Key, OpenStore, Source, archive_error};
 
 use crate::bucket::Bucket;
-use crate::manifest::{Gap, Manifest, Partition, Stored, folder};
+use crate::manifest::{Manifest, Partition, Stored, folder};
 use crate::read::Scan;
 use crate::report::offsets_text;
 use crate::sync::{Builder, Condvar, JoinHandle, Mutex};
@@ -208,15 +208,12 @@ impl Uploader {
             }
             let archived = archived.with_ahead();
             let mut offloadable = tier.offloadable(Offset::new(archived.end_with_gaps()))?;
-            // A damaged file may be all that is left of its records.
-            let is_local = |gap: &&Gap| {
-                offloadable
-                    .as_ref()
-                    .is_some_and(|offsets| gap.end > offsets.start.get() && gap.base < offsets.end.get())
-            };
-            if let Some(gap) = archived.gaps.iter().find(is_local) {
-                offloadable = tier.offloadable(Offset::new(gap.base))?;
-                outcome.skipped.insert(folder.clone());
+            if let Some(offsets) = &offloadable {
+                let held = writer.held_until(&folder, &archived, offsets.start.get());
+                if held < offsets.end.get() {
+                    offloadable = tier.offloadable(Offset::new(held))?;
+                    outcome.skipped.insert(folder.clone());
+                }
             }
             if let Some(offsets) = offloadable {
                 // The manifest is no proof that nobody has removed an object since.

@@ -1,6 +1,7 @@
 //! Listing an archive.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::time::{Duration, SystemTime};
 
 use crate::manifest::{Manifest, Partition, Stored};
@@ -77,11 +78,18 @@ pub struct ArchivedPartition {
     pub bytes: u64,
     /// The positions of a store's consumers, by name.
     pub positions: BTreeMap<String, u64>,
+    /// The offsets of the objects that are kept because compaction does not explain why the source lacks some of their keys.
+    /// A [forced](crate::Pusher::force) push replaces them.
+    pub retained: Vec<Range<u64>>,
 }
 
 impl ArchivedPartition {
     pub(crate) fn new(index: i32, partition: &Partition, positions: BTreeMap<String, u64>) -> Self {
+        let retained = partition.segments.iter().filter(|one| one.retained.is_some());
         ArchivedPartition {
+            retained: retained
+                .map(|one| one.base.max(partition.start).unsigned_abs()..one.end.unsigned_abs())
+                .collect(),
             index: index.unsigned_abs(),
             start_offset: partition.start.unsigned_abs(),
             end_offset: partition.end().unsigned_abs(),

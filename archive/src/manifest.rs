@@ -81,6 +81,9 @@ pub(crate) struct Origin {
     pub(crate) broker: bool,
     /// Whether the store uploads by itself.
     pub(crate) attached: bool,
+    /// For a store without an id, a hash of the inode and the creation time of its directory.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) folder_id: Option<u32>,
 }
 
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
@@ -107,7 +110,7 @@ pub(crate) struct File {
 }
 
 /// The sequence number of the manifest that an object was uploaded for, and a random number. No name is written twice.
-#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct UploadId(pub(crate) u64, pub(crate) u32);
 
 impl std::fmt::Display for UploadId {

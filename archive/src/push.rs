@@ -81,9 +81,10 @@ impl Archive {
 }
 
 impl Pusher {
-    /// Lets the directory replace archived records that it lacks or has different records for, and removes the topics that
-    /// it lacks. A broker's directory can then take over from another one with the same topics, and an archive whose source
-    /// had no id accepts any store. The history keeps what is replaced. Default: `false`.
+    /// Lets the directory replace archived records that it has different records for, and removes the topics that it lacks
+    /// and the records before its start or after its end. Offloaded records stay. A broker's directory can then take
+    /// over from another one with the same topics, and an archive whose source had no id accepts any store. The history keeps
+    /// what is replaced. Default: `false`.
     #[must_use]
     pub fn force(mut self, force: bool) -> Pusher {
         self.writer.force = force;

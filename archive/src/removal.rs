@@ -1,13 +1,20 @@
 //! Removing a topic or the history from an archive. A writer may be running, and continues afterwards.
 
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
 use kseg_log::{Clock, SystemClock};
 
 use crate::manifest::{Manifest, Stored, topic_of};
-use crate::writer::Head;
+use crate::sync::sleep;
+use crate::writer::{Head, Ledger};
 use crate::{Archive, Error, Result};
 
 /// The number of times that a removal starts again because a writer has committed first.
-const ATTEMPTS: u32 = 20;
+const ATTEMPTS: u32 = 200;
+/// The longest pause between them. It is random, so that they do not stay in step with the writer.
+const PAUSE_MAX_MS: u64 = 50;
 
 impl Archive {
     /// Removes the topic with the given [id](crate::ArchivedTopic::id) and its consumer positions from the newest state. The
@@ -55,19 +62,21 @@ impl Archive {
     /// # Errors
     /// Also fails with [`Error::InvalidInput`] if no state has the topic.
     pub fn expire_topic_history(&self, name_or_id: &str) -> Result<()> {
+        let (mut keys, mut searched) = (BTreeSet::new(), 0);
         self.change(|manifest| {
             let keys_in = |state: &Manifest| {
                 let topics =
                     state.topics.iter().filter(|(key, topic)| *key == name_or_id || topic.name == name_or_id);
                 Vec::from_iter(topics.map(|(key, _)| key.clone()))
             };
-            let mut keys = keys_in(manifest);
-            for point in &manifest.history.points {
+            keys.extend(keys_in(manifest));
+            for point in manifest.history.points.iter().filter(|point| point.sequence > searched) {
                 match Stored::read(&self.bucket, point.sequence) {
                     Err(error) if error.lost_object().is_some() => {}
                     stored => keys.extend(keys_in(&stored?.manifest)),
                 }
             }
+            searched = manifest.sequence;
             if keys.is_empty() {
                 return Err(Error::invalid(format!(
                     "{}: no state of the archive has the topic {name_or_id:?}",
@@ -75,14 +84,16 @@ impl Archive {
                 )));
             }
             manifest.staged.retain(|folder, _| keys.iter().all(|key| topic_of(folder) != Some(key)));
-            manifest.history.expired.extend(keys.into_iter().map(|key| (key, manifest.sequence)));
+            manifest.history.expired.extend(keys.iter().map(|key| (key.clone(), manifest.sequence)));
             Ok(())
         })
     }
 
     /// Commits the newest manifest with a change, and removes what it no longer needs.
-    fn change(&self, edit: impl Fn(&mut Manifest) -> Result<()>) -> Result<()> {
-        let mut attempts = 1;
+    fn change(&self, mut edit: impl FnMut(&mut Manifest) -> Result<()>) -> Result<()> {
+        // Each attempt reads only the new restore points, so that it fits between two commits of a busy writer.
+        let (mut attempts, mut ledger, mut previous) = (1, Ledger::default(), None::<Arc<Manifest>>);
+        let mut lost = BTreeSet::new();
         loop {
             let stored = Stored::require(&self.bucket)?;
             if let Some(warning) = stored.warning().filter(|_| stored.is_outdated()) {
@@ -90,12 +101,18 @@ impl Archive {
             }
             let (mut draft, sequence) = (Manifest::clone(&stored.manifest), stored.newest);
             edit(&mut draft)?;
+            let (followed, errors) = ledger.follow(&self.bucket, previous.as_deref(), &stored.manifest)?;
+            (ledger, previous) = (followed, Some(stored.manifest.clone()));
+            lost.extend(errors.into_keys());
+            draft.history.points.retain(|point| !lost.contains(&point.sequence));
             let mut head = Head::for_removal(self.bucket.clone(), Some(stored));
+            head.ledger = Some(ledger.clone());
             match head.remove_old_manifests().and_then(|()| head.publish(draft, std::iter::empty())) {
                 Ok(_) => return head.removal_error.map_or(Ok(()), Err),
                 Err(_) if attempts < ATTEMPTS && head.is_behind(sequence)? => attempts += 1,
                 Err(error) => return Err(error),
             }
+            sleep(Duration::from_millis(fastrand::u64(..PAUSE_MAX_MS)));
         }
     }
 }

@@ -1,11 +1,12 @@
 //! Descriptions of the records that an archive lacks.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::Range;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use crate::Error;
-use crate::manifest::{Manifest, folder, topic_of};
+use crate::manifest::{Manifest, UploadId, folder, topic_of};
 
 /// Offsets of one partition whose records are lost.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -72,6 +73,18 @@ impl Findings {
 }
 
 impl Manifest {
+    /// Returns a warning if `listing` has objects that were uploaded for a later manifest than this one.
+    pub(crate) fn warn_of_later_upload(&self, listing: &BTreeMap<String, u64>) -> Option<String> {
+        let is_later =
+            |name: &&String| UploadId::of_path(name).is_some_and(|upload| upload.0 > self.sequence);
+        let name = listing.keys().find(is_later)?;
+        Some(format!(
+            "objects such as {name:?} are newer than the state of {}; an upload is running or was interrupted, or its \
+             manifest was deleted and its records are left out",
+            time_text(self.written_ms)
+        ))
+    }
+
     /// Adds the offsets of the `.log` object `name` to the error about it.
     pub(crate) fn explain(&self, name: &str, error: Error) -> Error {
         let effect = || {

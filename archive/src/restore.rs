@@ -5,6 +5,7 @@
 //! batches, because an uploaded index may be from another moment than its segment.
 
 mod download;
+mod later;
 mod plan;
 mod target;
 mod until;
@@ -16,7 +17,7 @@ use std::time::{Duration, SystemTime};
 
 use self::plan::Plan;
 use self::target::Target;
-use crate::manifest::{Manifest, RELOADS_MAX, Stored};
+use crate::manifest::{Manifest, RELOADS_MAX, Stored, topic_of};
 use crate::report::{time_text, to_ms};
 use crate::{Archive, ArchivedTopic, Error, Gap, Progress, Result};
 
@@ -61,8 +62,17 @@ struct State {
     warnings: Vec<String>,
     /// Whether it stands in for a newer state that is unreadable.
     is_outdated: bool,
-    /// Whether it is a restore point that has given up some topics.
-    has_expired_topics: bool,
+    /// The newest readable manifest.
+    latest: Arc<Manifest>,
+}
+
+impl State {
+    /// Returns the name of the topic of `object`, if this is a restore point that has given it up.
+    fn expired_topic(&self, object: &str) -> Option<&str> {
+        let (history, key) = (&self.latest.history, topic_of(object)?);
+        let point = history.points.iter().find(|point| point.sequence == self.manifest.sequence)?;
+        self.manifest.topics.get(key).filter(|_| !history.holds(point, Some(key))).map(|topic| &*topic.name)
+    }
 }
 
 impl Archive {
@@ -100,7 +110,7 @@ impl Restore {
     ///
     /// Each partition is cut separately, so a transaction or an atomic append around that time may be restored in part.
     /// The restore fails if a deletion or compaction has removed earlier records since `time`. Add [`as_of`](Self::as_of) to
-    /// get them back.
+    /// get them back. It then fails if records up to `time` were uploaded after that state, and names the time to use.
     pub fn until(mut self, time: SystemTime) -> Self {
         self.until = Some(time);
         self
@@ -162,11 +172,16 @@ impl Restore {
             {
                 (state, reloads) = (latest, reloads + 1);
             } else if !self.partial {
-                let cause =
-                    "the history has given up topics of this restore point; select others with --topic";
-                let error = state.manifest.explain(name, error.clone());
-                let error = if state.has_expired_topics { error.with_effect(cause) } else { error };
-                return Err(error.with_effect("--partial restores the rest"));
+                return Err(match latest.expired_topic(name) {
+                    Some(topic) => Error::invalid(format!(
+                        "{}: the history has given up topics of this restore point, including {topic}, because of `kseg \
+                         archive expire` or its size limit; select others with --topic, or restore the rest with --partial",
+                        bucket.url()
+                    )),
+                    None => {
+                        state.manifest.explain(name, error.clone()).with_effect("--partial restores the rest")
+                    }
+                });
             } else if unusable.insert(name.to_owned(), error.clone()).is_some() {
                 return Err(error);
             }
@@ -180,13 +195,8 @@ impl Restore {
         let (history, mut warnings) = (&stored.manifest.history, Vec::from_iter(stored.warning()));
         let (newest, is_outdated) = (stored.newest, stored.is_outdated());
         let Some(time) = self.as_of.map(to_ms).filter(|&time| time < stored.manifest.written_ms) else {
-            return Ok(State {
-                manifest: stored.manifest,
-                newest,
-                warnings,
-                is_outdated,
-                has_expired_topics: false,
-            });
+            let latest = stored.manifest.clone();
+            return Ok(State { manifest: stored.manifest, newest, warnings, is_outdated, latest });
         };
         let Some(point) = history.points.iter().rfind(|point| point.from_ms <= time) else {
             let oldest = history.points.first().map_or(stored.manifest.written_ms, |point| point.from_ms);
@@ -209,12 +219,6 @@ impl Restore {
         let manifest = Stored::read(bucket, point.sequence)
             .map_err(|error| error.with_effect("choose another time"))?
             .manifest;
-        Ok(State {
-            manifest,
-            newest,
-            warnings,
-            is_outdated: false,
-            has_expired_topics: !history.is_whole(point),
-        })
+        Ok(State { manifest, newest, warnings, is_outdated: false, latest: stored.manifest.clone() })
     }
 }

@@ -1,6 +1,6 @@
 //! Checking every object against the manifest.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::manifest::{Manifest, RELOADS_MAX, Stored, folder};
 use crate::read::read_objects;
@@ -22,7 +22,7 @@ pub struct VerifyReport {
     pub problems: Vec<Error>,
     /// The offsets that the source had lost when they were to be uploaded.
     pub gaps: Vec<Gap>,
-    /// Descriptions of gaps that may not be losses, and of restore points that lack an object.
+    /// Descriptions of gaps that may not be losses, of restore points that lack an object, and of objects without a manifest.
     pub warnings: Vec<String>,
 }
 
@@ -75,23 +75,27 @@ impl Archive {
             report.problems.extend(gaps.iter().map(to_problem).chain(stored.problems.iter().cloned()));
             (report.gaps, report.warnings) = (gaps, warnings);
             report.warnings.extend(stored.warning());
-            report.warnings.extend(bucket.retry(|| self.check_history(&stored.manifest))?);
+            let listing = bucket.retry(|| self.bucket.list_data())?;
+            report
+                .warnings
+                .extend(stored.manifest.warn_of_later_upload(&listing).filter(|_| !stored.is_outdated()));
+            report.warnings.extend(bucket.retry(|| self.check_history(&stored.manifest, &listing))?);
             return Ok(report);
         }
     }
 
     /// Returns a warning for each restore point that lacks an object which the newest state does not need.
-    fn check_history(&self, manifest: &Manifest) -> Result<Vec<String>> {
+    fn check_history(&self, manifest: &Manifest, listing: &BTreeMap<String, u64>) -> Result<Vec<String>> {
         if manifest.history.points.is_empty() {
             return Ok(Vec::new());
         }
-        let ((ledger, mut lost), listing) = (Ledger::read(&self.bucket, manifest)?, self.bucket.list_data()?);
+        let (ledger, mut lost) = Ledger::read(&self.bucket, manifest)?;
         // A writer may have given up points or topics meanwhile.
         let history = &Stored::require(&self.bucket)?.manifest.history;
         let problems = history.points.iter().filter_map(|point| {
             let mut objects = ledger.objects_of(history, point);
             let absent = || {
-                objects.find_map(|(name, size)| self.bucket.location.check_listed(&listing, name, size).err())
+                objects.find_map(|(name, size)| self.bucket.location.check_listed(listing, name, size).err())
             };
             let problem = lost.remove(&point.sequence).or_else(absent)?;
             Some(format!("the restore point {} is incomplete: {problem}", time_text(point.from_ms)))

@@ -18,6 +18,7 @@ mod merge;
 mod outcome;
 mod partition;
 mod positions;
+mod recovered;
 mod repair;
 mod segment;
 mod settings;
@@ -102,6 +103,8 @@ pub(crate) struct Writer {
     compared: BTreeMap<String, (i64, Option<u32>)>,
     /// The listings in which a partition had all archived records, by folder.
     checked: BTreeMap<String, u64>,
+    /// The sparse objects that were compared with the directory, by folder.
+    complete: BTreeMap<String, recovered::Complete>,
     /// The offsets up to which an open store has applied retention, by folder.
     pub(crate) expired: BTreeMap<String, i64>,
     /// The sealed segments that are stored but in no partition yet, by folder.
@@ -129,7 +132,7 @@ struct Upload<'u> {
 
 impl Writer {
     pub(crate) fn new(bucket: Bucket, mode: Mode, limits: HistoryLimits) -> Writer {
-        let (compared, checked, expired, staged, positions, damaged) = Default::default();
+        let (compared, checked, complete, expired, staged, positions, damaged) = Default::default();
         Writer {
             head: Head::for_uploads(bucket),
             mode,
@@ -138,6 +141,7 @@ impl Writer {
             force: false,
             compared,
             checked,
+            complete,
             expired,
             staged,
             positions,

@@ -76,6 +76,9 @@ impl Plan {
         let mut plan = Plan { manifest, offloaded, cuts, last_batches, partial, findings, has_other_loss };
         plan.note_left_out(options, &state.manifest);
         let listing = options.archive.bucket.list_data()?;
+        if state.manifest.sequence == state.newest {
+            plan.findings.warnings.extend(state.manifest.warn_of_later_upload(&listing));
+        }
         let lost = |name: &str| {
             unusable.get(name).cloned().or_else(|| {
                 (!listing.contains_key(name)).then(|| options.archive.bucket.location.missing(name))
@@ -83,7 +86,7 @@ impl Plan {
         };
         let errors = plan.leave_out_lost(lost);
         if let Some(until) = options.until {
-            plan.cut(options, &state.manifest, to_ms(until))?;
+            plan.cut(options, state, to_ms(until))?;
         }
         // A cut can leave out the lost objects.
         let is_needed = |(key, index, base, _): &(String, i32, i64, Error)| {
@@ -183,8 +186,9 @@ impl Plan {
     }
 
     /// Ends each partition at the time `until`. Fails if records from before it are gone, unless the restore is partial.
-    fn cut(&mut self, options: &Restore, whole: &Manifest, until: i64) -> Result<()> {
-        let (mut losses, mut shortened) = (Vec::new(), BTreeSet::new());
+    fn cut(&mut self, options: &Restore, state: &State, until: i64) -> Result<()> {
+        let (whole, mut losses, mut shortened, mut ended) =
+            (&*state.manifest, Vec::new(), BTreeSet::new(), BTreeSet::new());
         let has_removal = whole.topic_removed_ms > until;
         if has_removal && options.topics.is_empty() {
             losses.push(format!("a topic was removed at {}", time_text(whole.topic_removed_ms)));
@@ -199,6 +203,7 @@ impl Plan {
                 let end = log.end_with_gaps();
                 if end < old_end {
                     self.last_batches.remove(&folder);
+                    ended.insert(folder);
                     self.findings.gaps.retain(|gap| {
                         (&gap.topic_id, gap.partition) != (key, index.unsigned_abs())
                             || gap.offsets.start < end.unsigned_abs()
@@ -222,14 +227,25 @@ impl Plan {
                 ));
             }
         }
+        let (time, mut problems) = (time_text(until), Vec::new());
         if !losses.is_empty() {
-            let message = format!("records from before {} are gone: {}", time_text(until), list(&losses));
-            if !self.partial {
-                let advice =
-                    "get them from an earlier state with --as-of, or restore the rest with --partial";
-                return Err(Error::invalid(format!("{}: {message}; {advice}", options.archive.url())));
-            }
-            self.findings.warnings.push(message);
+            let advice = "keep --until and add --as-of with the last time before that change, which `kseg archive ls` lists";
+            problems
+                .push((format!("records from before {time} are gone: {}", list(&losses)), advice.to_owned()));
+        }
+        if let Some((partitions, uploaded)) = options.find_later(state, &self.manifest, ended, until)? {
+            problems.push((
+                format!("records from before {time} were uploaded after this state: {}", list(&partitions)),
+                format!("keep --until and use --as-of {}", time_text(uploaded)),
+            ));
+        }
+        if let Some((message, advice)) = problems.first().filter(|_| !self.partial) {
+            let url = options.archive.url();
+            return Err(Error::invalid(format!(
+                "{url}: {message}; {advice}, or restore the rest with --partial"
+            )));
+        } else if !problems.is_empty() {
+            self.findings.warnings.extend(problems.into_iter().map(|(message, _)| message));
             self.has_other_loss = true;
         } else if !shortened.is_empty() {
             let partitions = list(&Vec::from_iter(shortened));

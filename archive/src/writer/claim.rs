@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use kseg_log::{Clock, SystemClock};
 use kseg_store::archive_parts::{Cut, POSITIONS_TOPIC, Source};
 
-use super::local::Local;
+use super::local::{Local, folder_id};
 use super::{Mode, Writer, retry};
 use crate::Result;
 use crate::manifest::{Manifest, Origin, topic_key};
@@ -38,11 +38,12 @@ impl Writer {
     pub(super) fn take_over(&mut self, source: &dyn Source, cut: &Cut) -> Result<Manifest> {
         let (broker, attached) = (self.mode == Mode::Broker, self.mode == Mode::Attached);
         let id = source.ensure_id()?;
+        let folder_id = (id.is_none() && !broker).then(|| folder_id(source.path())).flatten();
+        let origin = Origin { id, broker, attached, folder_id };
         let Some(current) = self.head.manifest().cloned() else {
             // The first manifest precedes all other objects, so objects without a manifest show that it was lost.
             let mut first = Manifest::default();
-            (first.origin, first.unfinished, first.written_ms) =
-                (Origin { id, broker, attached }, true, SystemClock.now_ms());
+            (first.origin, first.unfinished, first.written_ms) = (origin, true, SystemClock.now_ms());
             first.history.grace_ms = GRACE_MS;
             self.limits.apply(&mut first.history);
             if cut
@@ -58,19 +59,25 @@ impl Writer {
         let shares_topic =
             cut.topics.iter().any(|(name, topic)| current.topics.contains_key(&topic_key(name, topic.id)));
         // All brokers of a cluster share topics, but only copies of a store do.
-        let is_same = match (&old.id, &id) {
+        let is_same = match (&old.id, &origin.id) {
             (Some(old), Some(new)) if old == new => true,
-            (None, _) if current.topics.is_empty() => return Ok(with_origin(&current, id, self.mode)),
+            (None, _) if current.topics.is_empty() => return Ok(with_origin(&current, origin)),
             (Some(_), Some(_)) if broker => shares_topic && self.force,
             // A directory that only tools have written has no id. The archive keeps its earlier topics.
-            (None, _) => shares_topic || self.force,
+            (None, _) => shares_topic || self.force || (folder_id.is_some() && folder_id == old.folder_id),
             _ => shares_topic,
         };
         let refused = |reason| Err(self.head.bucket.location.refused(reason));
         if !is_same || old.broker != broker {
+            let advice = match old.id {
+                None if old.broker == broker => {
+                    "; if this is that directory and all its archived topics were deleted, run `kseg archive push --force`"
+                }
+                _ => "",
+            };
             return refused(format!(
-                "the archive belongs to another directory than {}; use another prefix, or remove that directory if it is \
-                 new and restore the archive in its place",
+                "the archive belongs to another directory than {}; use another prefix, or restore the archive to a new \
+                 directory and continue with that one{advice}",
                 source.path().display()
             ));
         }
@@ -80,12 +87,11 @@ impl Writer {
                 source.path().display()
             ));
         }
-        Ok(with_origin(&current, id, self.mode))
+        Ok(with_origin(&current, origin))
     }
 }
 
-fn with_origin(manifest: &Manifest, id: Option<String>, mode: Mode) -> Manifest {
-    let id = id.or_else(|| manifest.origin.id.clone());
-    let origin = Origin { id, broker: mode == Mode::Broker, attached: mode == Mode::Attached };
+fn with_origin(manifest: &Manifest, mut origin: Origin) -> Manifest {
+    origin.id = origin.id.or_else(|| manifest.origin.id.clone());
     Manifest { origin, staged: BTreeMap::new(), ..manifest.clone() }
 }

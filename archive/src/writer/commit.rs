@@ -16,7 +16,7 @@ pub(crate) struct Head {
     pub(super) bucket: Bucket,
     current: Option<Stored>,
     /// The objects of the history, once they are known.
-    ledger: Option<Ledger>,
+    pub(crate) ledger: Option<Ledger>,
     /// Whether the archive may hold objects that this writer does not know.
     pub(super) may_have_leftovers: bool,
     /// The objects that no manifest needs, and why they could not be removed.

@@ -212,7 +212,7 @@ impl Upload<'_> {
 }
 
 /// Passes the archived batches from about `from` on to `each` while it returns `true`. A lost object has none.
-fn scan(
+pub(super) fn scan(
     bucket: &Bucket,
     folder: &str,
     segment: &Segment,

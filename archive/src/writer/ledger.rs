@@ -18,9 +18,10 @@ const SPARE_BYTES: u64 = 32 << 20;
 const PIN_WEIGHT: f64 = 16.0;
 
 /// The objects that only earlier states need, by name.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(crate) struct Ledger(BTreeMap<String, Retired>);
 
+#[derive(Clone)]
 struct Retired {
     size: u64,
     /// Bounds for the sequence numbers of the manifests that list the object.
@@ -41,8 +42,20 @@ fn total(sizes: impl Iterator<Item = u64>) -> u64 {
 impl Ledger {
     /// Reads the manifests of the points of `current`. Also returns the error for each one that is lost.
     pub(crate) fn read(bucket: &Bucket, current: &Manifest) -> Result<(Ledger, BTreeMap<u64, Error>)> {
-        let (mut ledger, mut lost, live) = (Ledger::default(), BTreeMap::new(), current.referenced());
-        for point in &current.history.points {
+        Ledger::default().follow(bucket, None, current)
+    }
+
+    /// Works like [`read`](Self::read) for the ledger of `previous`, and reads only the points since then.
+    pub(crate) fn follow(
+        self,
+        bucket: &Bucket,
+        previous: Option<&Manifest>,
+        current: &Manifest,
+    ) -> Result<(Ledger, BTreeMap<u64, Error>)> {
+        let (mut ledger, mut lost, live) = (self, BTreeMap::new(), current.referenced());
+        previous.into_iter().for_each(|previous| ledger.retire(previous, &live));
+        let known = previous.map_or(0, |previous| previous.sequence);
+        for point in current.history.points.iter().filter(|point| point.sequence > known) {
             match Stored::read(bucket, point.sequence) {
                 Ok(stored) => ledger.retire(&stored.manifest, &live),
                 Err(error) if error.lost_object().is_some() => drop(lost.insert(point.sequence, error)),

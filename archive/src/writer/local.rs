@@ -2,7 +2,7 @@
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::ops::{ControlFlow, Range};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
 use kseg_format::{BatchHeader, Batches, Offset, TopicPartition, Uuid};
@@ -52,6 +52,17 @@ pub(super) fn to_offsets(range: &Range<i64>) -> Range<Offset> {
     Offset::new(range.start)..Offset::new(range.end)
 }
 
+/// Returns a value that a rename and a restart keep, and a copy changes. A simulated disk has none.
+pub(super) fn folder_id(path: &Path) -> Option<u32> {
+    let metadata = std::fs::metadata(path).ok()?;
+    #[cfg(unix)]
+    let inode = std::os::unix::fs::MetadataExt::ino(&metadata);
+    #[cfg(not(unix))]
+    let inode = 0;
+    let age = metadata.created().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
+    Some(crc32c(format!("{inode} {}", age.unwrap_or_default().as_nanos()).as_bytes()))
+}
+
 fn to_gap(warning: ReadWarning) -> Option<Gap> {
     match warning {
         ReadWarning::MissingSegment { from, until } => {
@@ -87,15 +98,8 @@ impl<'c> Local<'c> {
         Stop::Changed(self.path())
     }
 
-    /// Returns a value that a rename and a restart keep, and a copy changes. A simulated disk has none.
     pub(super) fn folder_id(&self) -> Option<u32> {
-        let metadata = std::fs::metadata(self.path()).ok()?;
-        #[cfg(unix)]
-        let inode = std::os::unix::fs::MetadataExt::ino(&metadata);
-        #[cfg(not(unix))]
-        let inode = 0;
-        let age = metadata.created().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
-        Some(crc32c(format!("{inode} {}", age.unwrap_or_default().as_nanos()).as_bytes()))
+        folder_id(&self.path())
     }
 
     /// Returns a hash of the list of segments.

@@ -6,8 +6,9 @@
 //! | Object | Evidence |
 //! |---|---|
 //! | Merged with others, or uploaded again | The new object has the same bytes. |
-//! | Deleted | A recorded deletion, or the retention settings |
+//! | Deleted | A recorded deletion, the retention settings, or a forced upload |
 //! | Compacted | See [`compaction`](super::compaction). |
+//! | Replaced by more records | See [`recovered`](super::recovered). |
 
 use std::ops::Range;
 
@@ -64,6 +65,7 @@ impl Upload<'_> {
         self.fill(local, &mut next, local.segments.len())?;
         self.add_tail(local, settings, &mut next)?;
         self.replace_compacted(local, settings, &mut next)?;
+        self.recover_compacted(local, &mut next)?;
         self.record_gaps(&mut next);
         next.compacted = next.compacted.max(local.cleaned).min(next.end());
         // Compaction may have removed a record whose successor is not in the cut.
@@ -98,7 +100,22 @@ impl Upload<'_> {
             // A deletion after the cut may rely on a consumer position that the cut lacks.
             _ => local.deleted_before()?.min(start),
         };
-        let deleted = deleted.min(local.span.end).get();
+        let mut deleted = deleted.min(local.span.end).get();
+        if local.span.start.get().max(deleted) < archived.start {
+            self.recover_start(local, archived, start.get().max(deleted));
+        }
+        let lacked = archived.start.max(deleted)..start.min(local.span.end).get();
+        if self.writer.force
+            && !lacked.is_empty()
+            && !archived.overlapping(&lacked).is_empty()
+            && archived.retained_from(&settings.config(local.partition)?, self.now_ms) < lacked.end
+        {
+            let offsets = offsets_text(&lacked);
+            let message =
+                format!("{}: removed {offsets}, which the directory no longer has", local.partition);
+            self.outcome.add(Severity::Warning, message);
+            deleted = lacked.end;
+        }
         if deleted > archived.start.max(self.writer.expired.get(&local.folder).copied().unwrap_or(0)) {
             archived.deleted_ms = self.now_ms;
         }
@@ -311,8 +328,16 @@ impl Upload<'_> {
         lost.retain(|offsets| !archived.segments[archived.overlapping(offsets)].iter().all(is_lost_too));
         for run in lost.chunk_by(|a, b| a.end == b.start) {
             let offsets = offsets_text(&(run[0].start..run[run.len() - 1].end));
+            let objects = &archived.segments[archived.overlapping(&run[0])];
+            let advice = if objects.iter().any(|one| one.retained.is_some()) {
+                "; if their keys were erased on purpose, discard it with `kseg archive push --force`"
+            } else if run[run.len() - 1].end <= start(local).get() {
+                "; if they were trimmed on purpose, discard it with `kseg archive push --force`"
+            } else {
+                ""
+            };
             let message = format!(
-                "{}: the directory has lost records within {offsets}; the archive keeps its copy",
+                "{}: the directory has lost records within {offsets}; the archive keeps its copy{advice}",
                 local.partition
             );
             self.outcome.add(Severity::Error, message);

@@ -39,7 +39,10 @@ impl Upload<'_> {
         // A directory that takes the archive over from another one says nothing about that one's topics.
         let is_same_source = match &previous.origin.id {
             Some(_) => previous.origin.id == draft.origin.id,
-            None => previous.topics.keys().any(is_present),
+            None => {
+                previous.topics.keys().any(is_present)
+                    || previous.origin.folder_id.is_some_and(|id| Some(id) == draft.origin.folder_id)
+            }
         };
         let missing = draft
             .topics

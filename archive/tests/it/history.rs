@@ -83,6 +83,27 @@ fn a_restore_up_to_a_time_fails_once_earlier_records_are_gone() {
 }
 
 #[test]
+fn a_restore_up_to_a_time_names_records_that_were_uploaded_later() {
+    for topic in ["events", "new"] {
+        let (fixture, store) = filled();
+        add_keys(&store, topic, 0..3);
+        let (before, time) = (records(&store), moment());
+        store.flush_archive().unwrap();
+        let uploaded = fixture.archive.contents().unwrap().updated;
+        moment();
+        store.delete_topic("table").unwrap();
+        store.flush_archive().unwrap();
+        let until = || fixture.archive.restorer().until(time);
+        let error = restore(until().as_of(time)).unwrap_err();
+        assert_has(&error, &format!("were uploaded after this state: {topic}-0 from offset"));
+        assert_has(&error, &format!("--as-of {}", humantime::format_rfc3339_millis(uploaded)));
+        assert!(!restore(until().as_of(time).partial(true)).unwrap().1.is_complete);
+        assert!(restore(until().as_of(time).topic("table")).unwrap().1.is_complete);
+        assert_eq!(restore(until().as_of(uploaded)).unwrap().0, before);
+    }
+}
+
+#[test]
 fn a_restore_up_to_a_time_only_warns_about_routine_retention() {
     let (fixture, store) = filled();
     store.topic_with("events", TopicConfig::new().retention_bytes(1200)).unwrap();
@@ -142,6 +163,7 @@ fn expiring_erases_the_history_next_to_a_running_writer() {
             restore(earlier()),
             if topic.is_some() { "the history has given up topics" } else { "keeps no state" },
         );
+        assert!(matches!(restore(earlier()), Err(Error::InvalidInput(_))));
         assert_eq!(
             restore(earlier().topic("table")).ok().map(|one| one.0["table"].clone()),
             topic.map(|_| before["table"].clone())
@@ -149,6 +171,33 @@ fn expiring_erases_the_history_next_to_a_running_writer() {
         assert_eq!(fixture.archive.verify(|_| {}).unwrap().warnings, [""; 0]);
         assert_has(fixture.archive.expire_topic_history("absent"), "no state of the archive has");
     }
+}
+
+#[test]
+fn expiring_succeeds_next_to_a_writer_that_keeps_committing() {
+    let (fixture, store) = filled();
+    let upload = || {
+        add_keys(&store, "table", [7]);
+        store.flush_archive()
+    };
+    (0..30).for_each(|_| upload().unwrap());
+    let value = records(&store)["events"][&0].1.clone();
+    store.delete_topic("events").unwrap();
+    store.flush_archive().unwrap();
+    std::thread::scope(|scope| {
+        let expiry = scope.spawn(|| fixture.archive.expire_topic_history("events"));
+        while !expiry.is_finished() {
+            // The upload that loses the race fails, and the next one continues.
+            let _ = upload();
+        }
+        expiry.join().unwrap().unwrap();
+    });
+    upload().unwrap();
+    assert!(!is_in_bucket(&fixture, &value));
+    assert_eq!(
+        (fixture.archived(), fixture.archive.verify(|_| {}).unwrap().warnings),
+        (records(&store), Vec::new())
+    );
 }
 
 #[test]

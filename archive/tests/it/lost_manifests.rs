@@ -79,6 +79,20 @@ fn without_both_copies_the_previous_state_applies_and_newer_objects_stay() {
 }
 
 #[test]
+fn objects_of_a_deleted_manifest_are_reported() {
+    let fixture = Fixture::with_history();
+    for _ in 0..2 {
+        fixture.change(|store| add_keys(store, "events", 0..3));
+        fixture.push();
+    }
+    newest(&fixture).iter().for_each(|path| fs::remove_file(path).unwrap());
+    assert_has(fixture.archive.verify(|_| {}).unwrap().warnings, "its manifest was deleted");
+    assert_has(restore(fixture.archive.restorer()).unwrap().1.warnings, "its manifest was deleted");
+    fixture.push();
+    assert_eq!(fixture.archive.verify(|_| {}).unwrap().warnings, [""; 0]);
+}
+
+#[test]
 fn offloaded_records_survive_the_loss_of_manifests() {
     for new in [Fixture::new, Fixture::with_history] {
         for (is_running, count) in [(false, 1), (true, 1), (true, 2), (true, usize::MAX)] {

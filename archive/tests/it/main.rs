@@ -23,3 +23,4 @@ mod skip;
 mod small_disk;
 mod sweep;
 mod tiering;
+mod undo;

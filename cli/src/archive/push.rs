@@ -60,7 +60,7 @@ pub(super) struct PushArgs {
     /// Limit the bytes that only earlier states need, such as 50GiB. The archive stores the value [default: auto, the size of the largest state plus 32 MiB]
     #[arg(long, value_name = "SIZE", value_parser = parse_limit)]
     history_limit: Option<HistoryLimit>,
-    /// Discard the archived topics and records that the directory lacks or has different records for
+    /// Discard the archived topics and records that the directory has deleted, trimmed or replaced. Offloaded records stay, and so do those of a file that is lost or damaged after the first segment
     #[arg(long)]
     force: bool,
     /// First verify the whole archive, and upload damaged objects again

@@ -1,5 +1,7 @@
 //! `kseg archive remove` and `kseg archive expire`: delete a topic or the history from an archive.
 
+use kseg_archive::ArchivedTopic;
+
 use super::UrlArg;
 use crate::error::{Error, Result};
 use crate::json::Line;
@@ -28,7 +30,9 @@ pub(super) struct RemoveArgs {
 /// Removes the earlier states of an archive now. Prints the plan unless --write is given
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "Upload a deletion or a compaction first. The newest state and the grace period stay as they are."
+    after_help = "Upload a deletion or a compaction first. The newest state and the grace period stay as they are.
+
+Exits with 1 if the newest state keeps keys that the source no longer has."
 )]
 pub(super) struct ExpireArgs {
     #[command(flatten)]
@@ -102,5 +106,35 @@ pub(super) fn expire(args: &ExpireArgs, json: bool) -> Result<bool> {
         None => points,
     };
     let (verb, bound) = if args.write { ("removed", "") } else { ("would remove", "up to ") };
-    conclude("expire", (args.write, json), bytes, &format!("{verb} {what} ({bound}{})", ui::size(bytes)))
+    let text = match bytes {
+        0 => "the history has no such records; upload the deletion or the compaction first".to_owned(),
+        _ => format!("{verb} {what} ({bound}{})", ui::size(bytes)),
+    };
+    conclude("expire", (args.write, json), bytes, &text)?;
+    let is_selected = |topic: &&ArchivedTopic| {
+        args.topic.as_ref().is_none_or(|one| [&topic.id, &topic.name].contains(&one))
+    };
+    let mut is_erased = true;
+    for topic in contents.topics.iter().filter(is_selected) {
+        let name = ui::escape(&topic.name);
+        if !topic.in_source {
+            errln!(
+                "kseg: warning: the newest state still has the deleted topic {name}; run `kseg archive remove`, and expire again"
+            );
+        }
+        for partition in &topic.partitions {
+            let Some((first, last)) = partition.retained.first().zip(partition.retained.last()) else {
+                continue;
+            };
+            errln!(
+                "kseg: {name}-{}: the newest state keeps keys within offsets {} to {} that the source no longer has; to erase \
+                 them, run `kseg archive push --force`, and expire again",
+                partition.index,
+                first.start,
+                last.end.saturating_sub(1)
+            );
+            is_erased = false;
+        }
+    }
+    Ok(is_erased)
 }
