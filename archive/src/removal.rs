@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use kseg_log::{Clock, SystemClock};
 
@@ -13,8 +13,8 @@ use crate::{Archive, Error, Result};
 
 /// The number of times that a removal starts again because a writer has committed first.
 const ATTEMPTS: u32 = 200;
-/// The longest pause between them. It is random, so that they do not stay in step with the writer.
-const PAUSE_MAX_MS: u64 = 50;
+/// The pause between checks for the writer's next commit.
+const POLL: Duration = Duration::from_millis(1);
 
 impl Archive {
     /// Removes the topic with the given [id](crate::ArchivedTopic::id) and its consumer positions from the newest state. The
@@ -91,28 +91,41 @@ impl Archive {
 
     /// Commits the newest manifest with a change, and removes what it no longer needs.
     fn change(&self, mut edit: impl FnMut(&mut Manifest) -> Result<()>) -> Result<()> {
-        // Each attempt reads only the new restore points, so that it fits between two commits of a busy writer.
-        let (mut attempts, mut ledger, mut previous) = (1, Ledger::default(), None::<Arc<Manifest>>);
-        let mut lost = BTreeSet::new();
-        loop {
+        // Each attempt reads only the new restore points and lists no objects again, so that it fits between two commits of
+        // a busy writer.
+        let (mut ledger, mut previous, mut lost) =
+            (Ledger::default(), None::<Arc<Manifest>>, BTreeSet::new());
+        let mut prepare = || {
             let stored = Stored::require(&self.bucket)?;
             if let Some(warning) = stored.warning().filter(|_| stored.is_outdated()) {
                 return Err(self.bucket.location.refused(format_args!("{warning}; upload first")));
             }
-            let (mut draft, sequence) = (Manifest::clone(&stored.manifest), stored.newest);
+            let mut draft = Manifest::clone(&stored.manifest);
             edit(&mut draft)?;
-            let (followed, errors) = ledger.follow(&self.bucket, previous.as_deref(), &stored.manifest)?;
+            let (followed, errors) =
+                std::mem::take(&mut ledger).follow(&self.bucket, previous.as_deref(), &stored.manifest)?;
             (ledger, previous) = (followed, Some(stored.manifest.clone()));
             lost.extend(errors.into_keys());
             draft.history.points.retain(|point| !lost.contains(&point.sequence));
-            let mut head = Head::for_removal(self.bucket.clone(), Some(stored));
-            head.ledger = Some(ledger.clone());
+            Ok((stored, ledger.clone(), draft))
+        };
+        let (mut head, mut attempts) = (Head::for_removal(self.bucket.clone()), 1);
+        loop {
+            let started = Instant::now();
+            let (stored, ledger, draft) = prepare()?;
+            let sequence = stored.newest;
+            head.start_from(stored, ledger);
             match head.remove_old_manifests().and_then(|()| head.publish(draft, std::iter::empty())) {
                 Ok(_) => return head.removal_error.map_or(Ok(()), Err),
                 Err(_) if attempts < ATTEMPTS && head.is_behind(sequence)? => attempts += 1,
                 Err(error) => return Err(error),
             }
-            sleep(Duration::from_millis(fastrand::u64(..PAUSE_MAX_MS)));
+            // An attempt has the most time right after a commit.
+            let (patience, sequence) = (started.elapsed(), prepare()?.0.newest);
+            let waiting = Instant::now();
+            while waiting.elapsed() < patience && !head.is_behind(sequence)? {
+                sleep(POLL);
+            }
         }
     }
 }

@@ -16,12 +16,14 @@ pub(crate) struct Head {
     pub(super) bucket: Bucket,
     current: Option<Stored>,
     /// The objects of the history, once they are known.
-    pub(crate) ledger: Option<Ledger>,
+    ledger: Option<Ledger>,
     /// Whether the archive may hold objects that this writer does not know.
     pub(super) may_have_leftovers: bool,
     /// The objects that no manifest needs, and why they could not be removed.
     garbage: Leftovers,
     pub(crate) removal_error: Option<Error>,
+    /// What the first attempt of a removal has found to be unused.
+    listed: Option<Leftovers>,
     pub(super) warnings: Vec<String>,
     /// The id of this writer, or `None` for a command that removes data and leaves the writer in place.
     token: Option<u32>,
@@ -32,23 +34,30 @@ pub(crate) struct Head {
 
 impl Head {
     pub(super) fn for_uploads(bucket: Bucket) -> Head {
-        Head { token: Some(fastrand::u32(..)), ..Head::for_removal(bucket, None) }
+        Head { token: Some(fastrand::u32(..)), ..Head::for_removal(bucket) }
     }
 
-    pub(crate) fn for_removal(bucket: Bucket, current: Option<Stored>) -> Head {
+    pub(crate) fn for_removal(bucket: Bucket) -> Head {
         let (ledger, garbage, removal_error, warnings, token, inherited) = Default::default();
         Head {
             bucket,
-            current,
+            current: None,
             ledger,
             may_have_leftovers: true,
             garbage,
             removal_error,
+            listed: None,
             warnings,
             token,
             inherited,
             has_committed: false,
         }
+    }
+
+    /// Starts an attempt of a removal from `current` and its ledger. It uses the listings of the earlier attempts.
+    pub(crate) fn start_from(&mut self, current: Stored, ledger: Ledger) {
+        (self.current, self.ledger, self.may_have_leftovers) =
+            (Some(current), Some(ledger), self.listed.is_none());
     }
 
     pub(super) fn manifest(&self) -> Option<&Arc<Manifest>> {
@@ -241,6 +250,8 @@ impl Head {
         }
         // The name is also free if another writer has used it and removed it again.
         if Listed::read(&self.bucket, sequence)?.newest() != sequence {
+            // If a writer has continued from this manifest, more objects are unused now.
+            self.listed = None;
             return Err(self.overtaken());
         }
         self.has_committed = true;
@@ -291,6 +302,11 @@ impl Head {
             };
             let is_ours = |upload: UploadId| upload.0 <= self.next_sequence() && !is_unlisted(upload.0);
             unused.find(&self.bucket, is_ours, is_needed)?;
+            self.listed = self.token.is_none().then(|| unused.clone());
+        } else if let Some(mut listed) = self.listed.clone() {
+            listed.manifests.clear();
+            listed.objects.retain(|name| !is_needed(name));
+            unused.append(listed);
         }
         if draft != *old || old.archive == 0 || previous.is_outdated() || !unused.is_empty() {
             self.commit(draft)?;

@@ -11,7 +11,7 @@ use crate::bucket::Bucket;
 use crate::manifest::{FILES, MANIFESTS, TOPICS, UploadId};
 use crate::{Error, Result};
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct Leftovers {
     pub(super) manifests: BTreeSet<String>,
     pub(super) objects: BTreeSet<String>,

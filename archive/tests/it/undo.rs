@@ -26,7 +26,7 @@ const MISTAKES: [fn(&Store); 4] = [
 
 fn five_segments() -> Fixture {
     let fixture = Fixture::with_history();
-    fixture.change(|store| (0..5).for_each(|_| add_keys(store, "events", 0..3)));
+    fixture.change(|store| (10..15).for_each(|key| add_keys(store, "events", [0, 1, key])));
     fixture.push();
     fixture
 }
@@ -54,7 +54,7 @@ fn recovered_records_are_uploaded_again_once() {
         // The cleaner of another restore does not take the records for compacted.
         let restored = fixture.restored();
         compact(&restored);
-        assert_eq!(records(&restored)["events"].len(), 6);
+        assert_eq!(records(&restored)["events"].len(), 7);
     }
 }
 

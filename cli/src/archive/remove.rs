@@ -107,7 +107,9 @@ pub(super) fn expire(args: &ExpireArgs, json: bool) -> Result<bool> {
     };
     let (verb, bound) = if args.write { ("removed", "") } else { ("would remove", "up to ") };
     let text = match bytes {
-        0 => "the history has no such records; upload the deletion or the compaction first".to_owned(),
+        0 if args.write => {
+            "the history did not shrink; a deletion or a compaction must be uploaded first".to_owned()
+        }
         _ => format!("{verb} {what} ({bound}{})", ui::size(bytes)),
     };
     conclude("expire", (args.write, json), bytes, &text)?;

@@ -391,3 +391,52 @@ fn cat_continues_after_a_writer_replaces_its_next_objects() {
     out.read_to_end(&mut read).unwrap();
     assert!(child.wait().unwrap().success() && read == format!("{lines}{lines}last\n").as_bytes());
 }
+
+#[test]
+fn a_push_continues_after_the_only_topic_is_deleted() {
+    let (f, url) = pushed();
+    f.ok("topics delete d events");
+    f.ok(&format!("archive push d {url}"));
+    f.ok("topics create d events");
+    f.ok(&format!("archive push d {url}"));
+    assert_has(&f.ok(&format!("archive remove {url} events --write")).out, "removed 1 topic");
+    f.ok("topics create other events");
+    let refused = f.run(&format!("archive push other {url}"), "", 1);
+    assert_has(&refused.err, "kseg archive push --force");
+}
+
+#[test]
+fn many_keys_are_erased_with_uploaded_tombstones_or_by_force() {
+    for are_uploaded in [true, false] {
+        let f = Fixture::new();
+        let (push, expire) =
+            (format!("archive push d {}", url(&f)), format!("archive expire {} --topic c --write", url(&f)));
+        let append = |record: fn(String) -> Record<'static>| {
+            let store = Store::open(f.path("d")).unwrap();
+            let log = store.topic("c").unwrap().partition(0).unwrap();
+            log.append_all((0..20).map(|key| record(format!("SECRET{key}")))).unwrap().wait().unwrap();
+            store.close().unwrap();
+        };
+        let has_keys = || {
+            archived_segments(&f)
+                .iter()
+                .any(|path| String::from_utf8_lossy(&fs::read(path).unwrap()).contains("SECRET"))
+        };
+        f.ok("topics create d c --config cleanup.policy=compact");
+        append(|key| Record::new("value").key(key));
+        f.ok(&push);
+        append(Record::tombstone);
+        if are_uploaded {
+            f.ok(&push);
+        }
+        f.ok("clean run d c-0 --all --roll --purge-tombstones --set delete.retention.ms=0 --write");
+        for command in [&push, &expire].into_iter().filter(|_| !are_uploaded) {
+            let output = f.run(command, "", 1);
+            assert!(has_keys());
+            assert_has(&output.err, "kseg archive push --force");
+        }
+        f.ok(&format!("{push}{}", if are_uploaded { "" } else { " --force" }));
+        f.ok(&expire);
+        assert!(!has_keys());
+    }
+}
