@@ -37,12 +37,21 @@ pub(crate) fn is_offloaded(dir: &Path) -> bool {
     kseg_log::file_scan::image::Offloaded::is_marked(&StdBackend::new(), dir)
 }
 
-/// Fails if some acknowledged records of a partition are only in the journal.
+/// Warns about the records that a command which reads only segments leaves out. Fails if some need a repair first.
 pub(crate) fn check_replayed(dir: &Path) -> Result<()> {
-    match Log::open_read_only(dir, Arc::new(StdBackend::new())) {
-        Err(error @ ReadError::ReplayNeeded { .. }) => Err(error.into()),
-        _ => Ok(()),
+    if let Err(error @ ReadError::ReplayNeeded { .. }) = Log::open_read_only(dir, Arc::new(StdBackend::new()))
+    {
+        return Err(error.into());
     }
+    // The command itself reports a folder that cannot be read.
+    if let Ok(Some(offsets)) = kseg_log::file_scan::only_in_journal(&StdBackend::new(), dir) {
+        let (first, last) = (offsets.start, offsets.end.get() - 1);
+        let note = format!(
+            "offsets {first} to {last} are only in the journal, and are left out; `kseg cat` reads them"
+        );
+        crate::stderr::errln!("kseg: warning: {}", Error::invalid(dir, note));
+    }
+    Ok(())
 }
 
 /// Returns the log end offset according to the partition's files.

@@ -17,13 +17,14 @@ pub enum Error {
     Io(Arc<IoError>),
 }
 
+/// Returns whether `error` leaves the journal usable.
+pub(crate) fn is_shortage(error: &IoError) -> bool {
+    error.verdict() == Verdict::NoSpace || error.is_resource_limit()
+}
+
 impl From<IoError> for Error {
     fn from(error: IoError) -> Self {
-        if error.verdict() == Verdict::NoSpace || error.is_resource_limit() {
-            Error::Full
-        } else {
-            Error::Io(Arc::new(error))
-        }
+        if is_shortage(&error) { Error::Full } else { Error::Io(Arc::new(error)) }
     }
 }
 

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kseg_io_backends::{Backend, IoError, Op, OpenHow, RawFile, Verdict, aligned_bytes, write_all};
 
+use crate::error::is_shortage;
 use crate::frame::{BLOCK, Extent, FileHeader};
 
 /// The names of the journal's files in its directory.
@@ -77,7 +78,24 @@ impl JournalFile {
         }
     }
 
-    pub(crate) fn write(&self, position: u64, blocks: Bytes) -> Result<(), IoError> {
+    /// Works like [`write`](Self::write) for a frame with `len` bytes before its padding.
+    ///
+    /// If the error leaves the journal usable, the file has no valid frame there.
+    pub(crate) fn write_frame(&self, position: u64, frame: Bytes, len: usize) -> Result<(), IoError> {
+        let Err(error) = self.write(position, frame.clone()) else { return Ok(()) };
+        if !is_shortage(&error) {
+            return Err(error);
+        }
+        // The write may have left out nothing but padding.
+        let mut stored = vec![0; frame.len()];
+        match self.0.read_at(&mut stored, position) {
+            Ok(read) if read == frame.len() && stored[..len] == frame[..len] => Ok(()),
+            Ok(_) => Err(error),
+            Err(_) => Err(error.with_verdict(Verdict::Damaged)),
+        }
+    }
+
+    fn write(&self, position: u64, blocks: Bytes) -> Result<(), IoError> {
         let blocks = match self.0.align().is_none() {
             true => blocks,
             false => aligned_bytes(blocks.len(), |buffer| buffer.copy_from_slice(&blocks)),

@@ -1,5 +1,7 @@
 //! File headers and frames as bytes. The README describes the layout.
 
+use std::ops::Range;
+
 use bytes::{Buf, BufMut, BytesMut};
 
 /// The unit of writes. Writing whole blocks needs no read, and a torn frame cannot damage its predecessor.
@@ -81,13 +83,15 @@ impl Extent {
 }
 
 /// The header of a frame.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct FrameHeader {
     pub(crate) salt: u64,
     pub(crate) position: u64,
     /// The position at which the frames of the previous generation end.
     pub(crate) previous_end: u64,
     pub(crate) payload_len: usize,
+    /// The stored checksum, if the header was decoded.
+    pub(crate) crc: u32,
 }
 
 impl FrameHeader {
@@ -114,22 +118,30 @@ impl FrameHeader {
     pub(crate) fn decode(block: &[u8; BLOCK]) -> FrameHeader {
         let mut fields = &block[..];
         let (salt, position, previous_end) = (fields.get_u64(), fields.get_u64(), fields.get_u64());
-        FrameHeader { salt, position, previous_end, payload_len: fields.get_u32() as usize }
+        FrameHeader {
+            salt,
+            position,
+            previous_end,
+            payload_len: fields.get_u32() as usize,
+            crc: fields.get_u32(),
+        }
     }
 
-    /// Returns the entries of `frame`, or `None` if it is invalid. `frame` must have the length that this header gives.
-    pub(crate) fn entries(self, frame: &[u8]) -> Option<Vec<&[u8]>> {
-        if frame[Self::LEN - 4..Self::LEN] != self.checksum(frame).to_be_bytes() {
-            return None;
-        }
-        let (mut payload, mut entries) = (&frame[Self::LEN..][..self.payload_len], Vec::new());
-        while !payload.is_empty() {
-            let (len, rest) = payload.split_first_chunk::<ENTRY_PREFIX>()?;
-            let (entry, rest) = rest.split_at_checked(u32::from_be_bytes(*len) as usize)?;
-            entries.push(entry);
-            payload = rest;
-        }
-        Some(entries)
+    /// Returns whether `frame` is valid. It must have the length that this header gives.
+    pub(crate) fn is_valid(self, frame: &[u8]) -> bool {
+        self.crc == self.checksum(frame)
+            && self.entries(frame).last().map_or(Self::LEN, |last| last.end) == Self::LEN + self.payload_len
+    }
+
+    /// Returns the places of the entries in `frame`, up to the first malformed one.
+    pub(crate) fn entries(self, frame: &[u8]) -> impl Iterator<Item = Range<usize>> {
+        let (frame, mut end) = (&frame[..Self::LEN + self.payload_len], Self::LEN);
+        std::iter::from_fn(move || {
+            let (len, rest) = frame[end..].split_first_chunk::<ENTRY_PREFIX>()?;
+            let (start, len) = (end + ENTRY_PREFIX, rest.get(..u32::from_be_bytes(*len) as usize)?.len());
+            end = start + len;
+            Some(start..end)
+        })
     }
 
     fn checksum(self, frame: &[u8]) -> u32 {

@@ -153,7 +153,8 @@ impl Journal {
     /// Makes `entry` durable. Concurrent calls share one write and one sync.
     ///
     /// # Errors
-    /// [`Error::Full`] if the entry does not fit. It does not wait for a checkpoint. [`Error::Io`] if this or an
+    /// [`Error::Full`] if the entry does not fit. It is then never replayed. The call does not wait for a checkpoint.
+    /// [`Error::Io`] if this or an
     /// earlier write or sync failed.
     pub fn commit(&self, entry: &[u8]) -> Result<(), Error> {
         let mut state = self.state.lock();
@@ -193,19 +194,20 @@ impl Journal {
         let (file, previous_end, extent) = (file.clone(), state.previous_end, state.active.due_extent());
         drop(state);
         leader.result = placed.and_then(|()| {
-            FrameHeader { salt: header.salt, position, previous_end, payload_len }.seal(&mut frame);
+            FrameHeader { salt: header.salt, position, previous_end, payload_len, crc: 0 }.seal(&mut frame);
             let (frame, end) = (frame.freeze(), position + len);
             // The zeros grow with the file, so a small journal stays small.
             let zeros = end.min(ZEROS_MAX).min(self.file_size_max.saturating_sub(end));
             let zeros = if end > file_len && len <= zeros / 4 { zeros } else { 0 };
-            let written = file.write(position, frame.clone()).and_then(|()| {
-                let zeroed = file.write_if_space(end, Bytes::from(vec![0; zeros as usize]))?;
-                if let Some(extent) = extent {
-                    file.write_if_space(0, extent.encode(header).freeze())?;
-                }
-                let began = Instant::now();
-                file.sync().map(|()| (began.elapsed(), if zeroed { end + zeros } else { end }))
-            });
+            let written =
+                file.write_frame(position, frame.clone(), FrameHeader::LEN + payload_len).and_then(|()| {
+                    let zeroed = file.write_if_space(end, Bytes::from(vec![0; zeros as usize]))?;
+                    if let Some(extent) = extent {
+                        file.write_if_space(0, extent.encode(header).freeze())?;
+                    }
+                    let began = Instant::now();
+                    file.sync().map(|()| (began.elapsed(), if zeroed { end + zeros } else { end }))
+                });
             let mut state = self.state.lock();
             if let Ok(mut buffer) = frame.try_into_mut()
                 && buffer.capacity() <= KEPT_BUFFER_MAX

@@ -3,6 +3,7 @@
 
 mod error;
 mod file;
+mod follower;
 mod frame;
 mod journal;
 mod replay;
@@ -10,5 +11,6 @@ mod sync;
 
 pub use error::Error;
 pub use file::{FILE_NAMES, exists, remove};
+pub use follower::{Follower, Location};
 pub use journal::Journal;
 pub use replay::{Event, replay};

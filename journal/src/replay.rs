@@ -76,7 +76,7 @@ pub fn replay<E: From<IoError>>(
 }
 
 /// The state of a journal file.
-enum Opened {
+pub(crate) enum Opened {
     Valid(Reader),
     Damaged,
     /// The file is missing, or was never completely created.
@@ -84,7 +84,7 @@ enum Opened {
 }
 
 impl Opened {
-    fn at(backend: &dyn Backend, path: &Path) -> Result<Opened, IoError> {
+    pub(crate) fn at(backend: &dyn Backend, path: &Path) -> Result<Opened, IoError> {
         let file = match backend.open(path, OpenHow::Read) {
             Err(error) if error.verdict() == Verdict::Absent => return Ok(Opened::Absent),
             file => file?,
@@ -101,13 +101,13 @@ impl Opened {
     }
 }
 
-struct Reader {
+pub(crate) struct Reader {
     path: std::path::PathBuf,
-    file: Arc<dyn RawFile>,
-    header: FileHeader,
+    pub(crate) file: Arc<dyn RawFile>,
+    pub(crate) header: FileHeader,
     extent: Option<Extent>,
     /// The frame that was read last.
-    frame: Vec<u8>,
+    pub(crate) frame: Vec<u8>,
 }
 
 impl Reader {
@@ -121,8 +121,7 @@ impl Reader {
         let extent = self.extent.unwrap_or(Extent { end: 0, len: 0 });
         loop {
             if let Some(header) = self.read_frame(position)? {
-                let entries = header.entries(&self.frame).unwrap_or_default();
-                entries.into_iter().try_for_each(|entry| each(Event::Entry(entry)))?;
+                header.entries(&self.frame).try_for_each(|entry| each(Event::Entry(&self.frame[entry])))?;
                 position += self.frame.len() as u64;
                 continue;
             }
@@ -159,14 +158,18 @@ impl Reader {
     }
 
     /// Reads the block at `position`. Returns its header if it starts a frame of this generation.
-    fn read_start(&self, position: u64, block: &mut [u8; BLOCK]) -> Result<Option<FrameHeader>, IoError> {
+    pub(crate) fn read_start(
+        &self,
+        position: u64,
+        block: &mut [u8; BLOCK],
+    ) -> Result<Option<FrameHeader>, IoError> {
         let whole = self.file.read_at(block, position)? == BLOCK;
         let header = FrameHeader::decode(block);
         Ok((whole && (header.salt, header.position) == (self.header.salt, position)).then_some(header))
     }
 
     /// Reads the frame at `position` into `self.frame`. Returns `None` unless it is valid.
-    fn read_frame(&mut self, position: u64) -> Result<Option<FrameHeader>, IoError> {
+    pub(crate) fn read_frame(&mut self, position: u64) -> Result<Option<FrameHeader>, IoError> {
         let mut block = [0; BLOCK];
         let start = self.read_start(position, &mut block)?;
         let Some(header) = start.filter(|header| header.payload_len <= PAYLOAD_MAX) else { return Ok(None) };
@@ -174,6 +177,6 @@ impl Reader {
         let (first, rest) = self.frame.split_at_mut(BLOCK);
         first.copy_from_slice(&block);
         let whole = self.file.read_at(rest, position + BLOCK as u64)? == rest.len();
-        Ok((whole && header.entries(&self.frame).is_some()).then_some(header))
+        Ok((whole && header.is_valid(&self.frame)).then_some(header))
     }
 }

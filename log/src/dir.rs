@@ -125,7 +125,7 @@ pub(crate) struct DirInner {
     marker: CleanShutdown,
     damaged_checkpoints: Vec<CheckpointError>,
     /// Set by `enable_journal`.
-    journal: Mutex<Option<Arc<SharedJournal>>>,
+    journal: Arc<SharedJournal>,
     /// The attached cleaner.
     compaction: Mutex<Option<Arc<dyn Compaction>>>,
     /// The checkpointed offsets, used for logs that are not open.
@@ -218,7 +218,7 @@ impl Drop for LogDir {
     fn drop(&mut self) {
         // The cleaner's references to the logs would keep the directory locked.
         self.set_compaction(None);
-        self.inner.journal().inspect(|journal| journal.close());
+        self.inner.journal.close();
     }
 }
 

@@ -96,10 +96,12 @@ pub use record_reader::RecordReader;
 // The crates whose types appear in this crate's signatures.
 pub use {bytes, kseg_format, kseg_index, kseg_io_backends, kseg_segment};
 
-/// The parts of a record reader and the classes of errors, shared with `kseg-store`. Not part of the stable API.
+/// The parts of a record reader and of a commit, and the classes of errors, shared with `kseg-store`. Not part of the stable API.
 #[doc(hidden)]
 pub mod reader_parts {
     pub use crate::error::class::ErrorClass;
+    pub use crate::partition::journal::group::Share;
+    pub use crate::partition::tail::Frozen;
     pub use crate::record_reader::files::FileSource;
     pub use crate::record_reader::{LogSource, RecordBuffer};
 }

@@ -29,6 +29,7 @@ mod segment_list;
 pub(crate) mod segment_swap;
 pub(crate) mod start_file;
 pub(crate) mod state;
+pub(crate) mod tail;
 pub(crate) mod timestamp_lookup;
 mod truncate;
 pub(crate) mod truncations;
@@ -121,6 +122,7 @@ pub(crate) struct Inner {
     /// The callers waiting for durability.
     pub(crate) group_commit: GroupCommit,
     pub(crate) journal: journal::Membership,
+    pub(crate) tail: tail::Tail,
     pub(crate) start_file: start_file::StartFile,
     /// The readers waiting for records.
     pub(crate) waiters: Arc<Waiters>,
@@ -177,8 +179,6 @@ pub(crate) struct Writer {
     pub(crate) observer: Option<Observer>,
     /// State cached by the last append.
     pub(crate) cache: Option<Box<AppendCache>>,
-    /// Present while the log commits through the journal.
-    pub(crate) copied: Option<journal::Copied>,
 }
 
 impl Inner {

@@ -18,6 +18,7 @@ mod runs;
 pub(crate) mod scanner;
 mod search;
 mod survey;
+mod tail;
 
 pub use event::{ReadError, ReadEvent, ReadWarning};
 pub use reader::LogReader;
@@ -28,6 +29,7 @@ pub mod file_scan {
     pub use super::event::batch_event;
     pub use super::file::BufferedFile;
     pub use super::hints::IndexEntry;
+    pub use super::journal::only_in_journal;
     pub use super::layout::SegmentFile;
     pub use super::offloaded::offloaded_warning;
     pub use super::reader::{locate, open_copy, open_segment, segments};
@@ -38,10 +40,12 @@ pub mod file_scan {
     /// Reads for backups, shared with `kseg-store`.
     pub mod image {
         pub use crate::partition::offloaded::{Offloaded, deleted_before};
+        pub use crate::partition::tail::recut::split_last;
         pub use crate::read_only::image::{
             BACKUP_NOTICE, Chunk, end_after_damage, find_batch, gap_at_start, is_unfinished_backup,
             journal_version, judge_gap, layout, read_journal, read_pending, topic_id, topics, valid_end,
         };
         pub use crate::read_only::runs::{BatchRuns, Run, memory_file};
+        pub use crate::read_only::tail::JournalView;
     }
 }

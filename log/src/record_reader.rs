@@ -99,8 +99,8 @@ impl RecordReader {
         log.check_health()?;
         log.check_open()?;
         let marks = log.marks();
-        if offset < marks.log_start || offset > marks.log_end.offset.max(marks.log_start) {
-            return Err(log.out_of_range(offset, marks.log_start, marks.log_end.offset));
+        if offset < marks.log_start || offset > marks.appended_end().max(marks.log_start) {
+            return Err(log.out_of_range(offset, marks.log_start, marks.appended_end()));
         }
         let seen = Condition { offset, isolation, truncations: marks.truncations };
         let source = LogSource { log, seen, transactional: false };
@@ -286,6 +286,10 @@ impl LogSource {
         if end <= offset.max(self.seen.offset) {
             return Ok(false);
         }
+        // If the tail no longer has the offset, a segment has it.
+        if marks.is_in_tail(offset) && buffer.load_tail(&log.tail) {
+            return Ok(true);
+        }
         loop {
             let isolation = match self.seen.isolation {
                 Isolation::Committed if !self.transactional && marks.first_unstable.is_none() => {
@@ -304,6 +308,13 @@ impl LogSource {
                 continue;
             }
             let (Some(region), Some(place)) = (fetch.region, fetch.place) else {
+                // Compaction may have removed the records before the tail.
+                if marks.tail_end > offset && marks.high_watermark.offset > offset {
+                    if buffer.skip_to_tail(&log.tail, marks.high_watermark.offset) {
+                        return Ok(true);
+                    }
+                    continue;
+                }
                 self.seen.offset = end;
                 return Ok(false);
             };

@@ -89,10 +89,20 @@ impl StoreBuilder {
 
     /// Sets the size in bytes up to which the journal grows, or disables it with 0. Default: 128 MiB.
     ///
-    /// The journal lets appends to several partitions share one sync. It takes at most an eighth of the free disk
-    /// space, and exists only while the store is open or after a crash. Without it, each partition syncs on its own.
+    /// Small durable appends to all partitions share one sync of the journal, and reach their segments later in larger
+    /// batches. It takes at most an eighth of the free disk space, and exists only while the store is open or after a
+    /// crash. Without it, each partition writes and syncs its own segment.
     pub fn journal_size(mut self, bytes: u64) -> Self {
         self.limits.journal_bytes = bytes;
+        self
+    }
+
+    /// Sets the memory in bytes for records that are in the journal and not yet in their segments. Default: 32 MiB.
+    ///
+    /// The limit is for the whole store. More memory gives larger writes on many partitions. One transaction can exceed
+    /// the limit while it commits.
+    pub fn write_buffer_size(mut self, bytes: usize) -> Self {
+        self.limits.tail_bytes = bytes;
         self
     }
 

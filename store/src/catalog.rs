@@ -73,6 +73,7 @@ impl Catalog {
     ) -> Self {
         let errors = Arc::new(BackgroundErrors::new());
         let dir = Arc::new(dir);
+        dir.limit_tails(limits.tail_bytes, limits.batch_bytes);
         let committer = (limits.journal_bytes > 0).then(|| {
             dir.enable_journal(limits.journal_bytes);
             Committer::new(dir.clone(), timer.clone())
@@ -132,9 +133,9 @@ impl Catalog {
         for partition in partitions {
             let log = self.dir.get_or_create(&partition, None)?;
             // After a crash the high watermark is stale, and records may be only in the page cache.
-            log.flush(false)?;
-            let end = log.advance_high_watermark(log.log_end_offset());
-            records = records.wrapping_add(end.get() as usize);
+            log.ensure_durable()?;
+            log.advance_high_watermark(log.log_end_offset());
+            records = records.wrapping_add(log.appended_end().get() as usize);
             let offload = Offload::open(&log, entry.id, self.archive.as_ref())?;
             queues.insert(
                 partition.partition.unsigned_abs(),
@@ -284,7 +285,7 @@ impl Catalog {
             queue.set_durable(durability == Durability::Sync);
         }
         // Records that were acknowledged under a weaker setting are already visible.
-        Ok(topic.logs().try_for_each(|log| log.flush(false))?)
+        Ok(topic.logs().try_for_each(|log| log.ensure_durable())?)
     }
 
     pub(crate) fn delete(&self, name: &str) -> Result<()> {

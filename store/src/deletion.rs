@@ -37,7 +37,18 @@ impl Partition {
 }
 
 pub(crate) fn delete_before(catalog: &Catalog, queue: &Queue, offset: u64) -> Result<()> {
-    let (log, _permit) = (queue.log(), Permit::new());
+    match delete_once(catalog, queue, offset) {
+        // The last records are only in the journal. Deleting the earlier ones makes room for them in their segment.
+        Err(error) if error.is_disk_full() && to_offset(offset) > queue.log().high_watermark() => {
+            delete_once(catalog, queue, queue.log().high_watermark().get().unsigned_abs())?;
+            delete_once(catalog, queue, offset)
+        }
+        deleted => deleted,
+    }
+}
+
+fn delete_once(catalog: &Catalog, queue: &Queue, offset: u64) -> Result<()> {
+    let (log, _permit) = (queue.log(), Permit::for_records());
     let _reclaiming = queue.reclaiming.lock();
     at_offset(offset, |offset| match log.delete_records_before_durable(offset) {
         Err(error @ kseg_log::Error::Policy { .. }) => Err(crate::Error::invalid(error)),

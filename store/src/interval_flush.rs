@@ -52,7 +52,7 @@ impl Flusher {
     /// Flushes the log, and returns whether another flush is due.
     fn flush(&self) -> bool {
         self.state.lock().due = false;
-        match self.log.upgrade().map(|log| log.flush(false)) {
+        match self.log.upgrade().map(|log| log.ensure_durable()) {
             None | Some(Ok(()) | Err(kseg_log::Error::Closed { .. })) => {}
             Some(Err(error)) => self.errors.push(error.into()),
         }

@@ -109,6 +109,7 @@ impl Maintenance {
                 let (log, _reclaiming) = (queue.log(), queue.reclaiming.lock());
                 // With an archive, the uploader applies the retention limits.
                 let archived = queue.offload.is_some();
+                let written = if is_managed(log, archived) { log.write_tail() } else { Ok(()) };
                 let maintained = maintain(log, archived);
                 self.catalog.free_space();
                 // The copy may need the space that retention has just freed.
@@ -116,6 +117,8 @@ impl Maintenance {
                     let _permit = Permit::new();
                     oversized::shrink(log, !archived)
                 });
+                let maintained =
+                    maintained.and_then(|()| self.catalog.unless_disk_full(written.map_err(Into::into)));
                 match maintained.and_then(|()| self.needs_compaction(log, state)) {
                     Ok(needed) => compactable += usize::from(needed),
                     Err(error) if self.catalog.topic_of(log).is_some() => errors.push(error),
@@ -170,6 +173,12 @@ impl Maintenance {
         }
         Ok(eligible)
     }
+}
+
+/// Returns whether retention or compaction applies, which see only the records in the segments.
+fn is_managed(log: &Log, archived: bool) -> bool {
+    let config = log.config();
+    config.cleanup_policy.compact || retention_limits(&config, archived) != (None, None)
 }
 
 fn maintain(log: &Log, archived: bool) -> Result<()> {

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use kseg_log::Log;
+use kseg_log::{Isolation, Log};
 
 use crate::ack::Ack;
 use crate::error::Result;
@@ -124,7 +124,7 @@ impl Partition {
 
     /// Returns the offset after the last visible record.
     pub fn end_offset(&self) -> u64 {
-        self.log().high_watermark().get().unsigned_abs()
+        self.log().readable_end(Isolation::HighWatermark).get().unsigned_abs()
     }
 
     pub(crate) fn log(&self) -> &Arc<Log> {

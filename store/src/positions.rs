@@ -127,7 +127,7 @@ impl Partition {
     pub fn save_position(&self, name: &str, next_offset: u64) -> Result<()> {
         let key = self.checked_key(name, next_offset)?;
         if !self.is_durable_below(next_offset) {
-            self.log().flush(false)?;
+            self.log().ensure_durable()?;
         }
         save(&self.store, &key, next_offset)
     }

@@ -8,8 +8,8 @@
 //! | `Ack::wait` while no commit is running, or `close` | the caller's thread |
 //! | any other wait, a full batch, a full queue, or the timer | the blocking pool |
 //!
-//! A small commit of a durable topic runs through the store's [`Committer`], together with those of other partitions.
-//! So does every commit that holds part of a transaction.
+//! A small commit of a durable topic goes to the journal instead, through the store's [`Committer`] and together with
+//! those of other partitions. So does every commit that holds part of a transaction.
 //!
 //! The queue must be the log's only writer, because a record's offset is derived from its position in the commit.
 //! No lock is held across I/O, or while a waker is called or dropped.
@@ -18,7 +18,6 @@ mod atomic;
 mod batches;
 mod committer;
 mod freeze;
-mod parallel;
 mod pause;
 mod run;
 
@@ -56,11 +55,13 @@ pub(crate) struct Limits {
     pub(crate) queue_bytes: usize,
     /// 0 disables the journal.
     pub(crate) journal_bytes: u64,
+    /// The memory for records that are in the journal and not yet in their segments.
+    pub(crate) tail_bytes: usize,
 }
 
 impl Default for Limits {
     fn default() -> Self {
-        Limits { batch_bytes: 64 << 10, queue_bytes: 1 << 20, journal_bytes: 128 << 20 }
+        Limits { batch_bytes: 64 << 10, queue_bytes: 1 << 20, journal_bytes: 128 << 20, tail_bytes: 32 << 20 }
     }
 }
 
@@ -257,7 +258,7 @@ impl Queue {
     }
 
     fn log_end(&self) -> u64 {
-        self.log.log_end_offset().get().unsigned_abs()
+        self.log.appended_end().get().unsigned_abs()
     }
 
     /// Queues a record, or returns `None` if the queue is full.
@@ -312,7 +313,7 @@ impl Queue {
         let (end, size) = state.running_end;
         let writing = if state.running.is_some() && self.log_end() < end { size + BATCH_OVERHEAD } else { 0 };
         let unwritten = writing + state.next.bytes + bytes + BATCH_OVERHEAD;
-        if self.log.readable_size().saturating_add(unwritten as u64) > limit {
+        if (self.log.tail_size() + self.log.readable_size()).saturating_add(unwritten as u64) > limit {
             return Err(Error::PartitionFull { path: self.log.dir().into(), limit });
         }
         Ok(())

@@ -27,7 +27,7 @@ impl Partition {
     /// [`Error::OffsetOutOfRange`] if `offset` is before the start or after the end of the partition.
     /// [`Error::Closed`] if the store is closed or the topic was deleted.
     pub fn read_from(&self, offset: u64) -> Result<Reader> {
-        let cursor = Cursor::open(self, offset)?.until(Some(self.log().last_stable_offset()));
+        let cursor = Cursor::open(self, offset)?.until(Some(self.log().readable_end(Isolation::Committed)));
         Ok(Reader::new(cursor, Some(self.clone())))
     }
 

@@ -33,23 +33,40 @@ const ATTEMPTS: usize = 8;
 const RESTORE_STEP: usize = 1024;
 
 thread_local! {
-    /// The number of live permits of this thread.
-    static PERMITS: Cell<usize> = const { Cell::new(0) };
+    /// What this thread may use the reserve for.
+    static PERMITTED: Cell<Use> = const { Cell::new(Use::Nothing) };
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Use {
+    Nothing,
+    Metadata,
+    /// Also the write of journalled records to their segment.
+    Records,
 }
 
 /// A guard that lets the current thread use the reserve.
-pub(crate) struct Permit(());
+pub(crate) struct Permit(Use);
 
 impl Permit {
     pub(crate) fn new() -> Permit {
-        PERMITS.set(PERMITS.get() + 1);
-        Permit(())
+        Permit(PERMITTED.replace(PERMITTED.get().max(Use::Metadata)))
+    }
+
+    /// Works like [`new`](Self::new), and also lets segments grow.
+    pub(crate) fn for_records() -> Permit {
+        Permit(PERMITTED.replace(Use::Records))
+    }
+
+    #[inline]
+    fn covers_records() -> bool {
+        PERMITTED.get() == Use::Records
     }
 }
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        PERMITS.set(PERMITS.get() - 1);
+        PERMITTED.set(self.0);
     }
 }
 
@@ -67,8 +84,6 @@ pub(crate) struct Reserve {
     spares: Mutex<Spares>,
     /// 1 if spares may be missing. Relaxed: it only selects the path that takes the lock.
     short: AtomicUsize,
-    /// 1 until the store is open. Relaxed: no other thread appends before then.
-    opening: AtomicUsize,
 }
 
 #[derive(Debug, Default)]
@@ -109,16 +124,12 @@ impl Reserve {
             dir: dir.to_owned(),
             spares,
             short: AtomicUsize::new(0),
-            opening: AtomicUsize::new(1),
         })
     }
 
     /// Restricts the reserve to threads with a [`Permit`], and completes it if there is space.
     pub(crate) fn start(&self, partitions: usize) {
-        let mut spares = self.spares.lock();
-        spares.serving = true;
-        self.opening.store(0, Ordering::Relaxed);
-        drop(spares);
+        self.spares.lock().serving = true;
         self.restore_blocks();
         if let Err(error) = self.resize(partitions) {
             tracing::warn!(%error, "appends fail until the disk has space for the reserve");
@@ -228,13 +239,8 @@ impl Reserve {
         self.dir.join(format!("{PREFIX}{index}"))
     }
 
-    #[inline]
-    fn is_opening(&self) -> bool {
-        self.opening.load(Ordering::Relaxed) == 1
-    }
-
     fn is_permitted(&self) -> bool {
-        PERMITS.get() > 0 || !self.spares.lock().serving
+        PERMITTED.get() > Use::Nothing || !self.spares.lock().serving
     }
 
     /// Removes from the set the spare that best fits `bytes`, and returns its index.

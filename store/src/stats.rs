@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use kseg_log::Isolation;
+
 use crate::Store;
 use crate::catalog::TopicState;
 use crate::positions;
@@ -24,6 +26,8 @@ pub struct StoreStats {
     pub journal_sync_time: Duration,
     /// The bytes in the journal that wait for a checkpoint. See [`journal_size`](crate::StoreBuilder::journal_size).
     pub journal_bytes: u64,
+    /// The memory of the records that wait for their segments. See [`write_buffer_size`](crate::StoreBuilder::write_buffer_size).
+    pub write_buffer_bytes: u64,
     /// The state of the [archive](crate::StoreBuilder::archive), if the store has one.
     pub archive: Option<ArchiveStats>,
 }
@@ -48,7 +52,7 @@ pub struct PartitionStats {
     pub topic: String,
     /// The index of the partition.
     pub index: u32,
-    /// The size of the segments in bytes, including deleted records whose space is not free yet.
+    /// The size of the records in bytes, including deleted ones whose space is not free yet.
     pub bytes: u64,
     /// The number of segments.
     pub segments: usize,
@@ -103,6 +107,7 @@ impl Store {
             journal_syncs,
             journal_sync_time,
             journal_bytes: catalog.dir.journal_bytes(),
+            write_buffer_bytes: catalog.dir.tail_bytes(),
         }
     }
 }
@@ -115,7 +120,7 @@ fn snapshot(
 ) -> PartitionStats {
     let log = queue.log();
     let start_offset = queue.start_offset().get().unsigned_abs();
-    let end_offset = log.high_watermark().get().unsigned_abs();
+    let end_offset = log.readable_end(Isolation::HighWatermark).get().unsigned_abs();
     let prefix = format!("{}:{}:{index}:", topic.name, topic.id);
     let lag = positions.range(prefix.clone()..).map_while(|(key, &position)| {
         Some((key.strip_prefix(&prefix)?.to_owned(), end_offset.saturating_sub(position.max(start_offset))))
@@ -123,7 +128,7 @@ fn snapshot(
     PartitionStats {
         topic: topic.name.clone(),
         index,
-        bytes: log.size(),
+        bytes: log.tail_size() + log.size(),
         segments: log.segment_count(),
         start_offset,
         local_start_offset: log.log_start_offset().get().unsigned_abs(),

@@ -111,12 +111,6 @@ pub(crate) fn try_for_each<T: Sync, E: Send>(
     })
 }
 
-/// Returns the number of threads that can run at once.
-pub(crate) fn cores() -> usize {
-    static CORES: std::sync::OnceLock<usize> = std::sync::OnceLock::new();
-    *CORES.get_or_init(|| std::thread::available_parallelism().map_or(1, |cores| cores.get()))
-}
-
 struct ThreadWaker(imp::Parker);
 
 impl Wake for ThreadWaker {

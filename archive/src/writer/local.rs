@@ -5,9 +5,11 @@ use std::ops::{ControlFlow, Range};
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
-use kseg_format::{BatchHeader, Batches, Offset, TopicPartition, Uuid};
+use kseg_format::{Batch, BatchHeader, Batches, Offset, TopicPartition, Uuid};
 use kseg_log::ReadWarning;
-use kseg_log::file_scan::image::{BatchRuns, Run, deleted_before, find_batch, gap_at_start, memory_file};
+use kseg_log::file_scan::image::{
+    BatchRuns, Run, deleted_before, find_batch, gap_at_start, memory_file, split_last,
+};
 use kseg_store::archive_parts::{Cut, Failure, Source, Span};
 
 use super::Stop;
@@ -183,11 +185,23 @@ impl<'c> Local<'c> {
         Ok(match found.or_else(|| journalled().find(|header| header.last_offset() >= offset)) {
             Some(header) if BatchId::of(&header) == batch => Match::Same,
             Some(header) if header.base_offset().is_some_and(|base| base > offset) => Match::Absent,
+            Some(_) if self.has_record(batch)? => Match::Same,
             Some(header) if is_compacted(&header) => Match::Rewritten,
             Some(_) => Match::Different,
             None if self.span.end <= offset => Match::Behind,
             None => Match::Absent,
         })
+    }
+
+    /// Returns whether the directory has the record that was archived alone as `batch`, in whichever batch.
+    fn has_record(&self, batch: BatchId) -> Result<bool, Stop> {
+        let (offsets, mut alone) = (batch.0..batch.0.saturating_add(1), None);
+        self.read(offsets.clone(), |bytes, _| {
+            alone = Batch::parse(bytes).ok().and_then(|found| split_last(&found, to_offsets(&offsets)));
+            ControlFlow::Break(())
+        })?;
+        Ok(alone
+            .is_some_and(|alone| BatchHeader::read(&alone).is_ok_and(|header| BatchId::of(&header) == batch)))
     }
 
     /// Applies the gap rule to offsets that a segment lacks. Returns `None` if their absence is explained.
@@ -211,8 +225,15 @@ impl<'c> Local<'c> {
     }
 
     /// Opens the batches that only the journal has, without those below `offsets`.
+    ///
+    /// The store may later combine them with others, so the last record gets a batch of its own that identifies it.
     pub(super) fn open_journalled(&self, offsets: &Range<i64>) -> Result<BatchRuns, Stop> {
-        let file = memory_file(&self.span.journalled)?;
+        let (bytes, last) = (&self.span.journalled, Batches::new(&self.span.journalled).flatten().last());
+        let split = last.and_then(|last| {
+            let own = last.base_offset()?..last.next_offset();
+            Some([&bytes[..bytes.len() - last.size()], &split_last(&last, own)?].concat())
+        });
+        let file = memory_file(split.as_deref().unwrap_or(bytes))?;
         Ok(BatchRuns::new(file, self.span.stored_end, 0, to_offsets(offsets))?)
     }
 
@@ -254,5 +275,20 @@ impl<'c> Local<'c> {
             ControlFlow::Continue(())
         })?;
         Ok(damage.is_none() && found == segment.log)
+    }
+
+    /// Works like [`holds`](Self::holds), but also accepts the same records in other batches.
+    ///
+    /// That needs an intact record for every offset, and the same last one.
+    pub(super) fn holds_records(&self, segment: &Segment) -> Result<bool, Stop> {
+        let (mut found, mut records) = (Object::default(), 0);
+        let damage = self.read(segment.offsets(), |bytes, headers| {
+            found.add(bytes);
+            records += headers.iter().filter_map(BatchHeader::records_count).map(i64::from).sum::<i64>();
+            ControlFlow::Continue(())
+        })?;
+        let last = segment.bounds.map(|[_, last]| last).filter(|_| records == segment.end - segment.base);
+        Ok(damage.is_none()
+            && (found == segment.log || last.map_or(Ok(false), |last| self.has_record(last))?))
     }
 }

@@ -5,7 +5,7 @@
 //!
 //! | Object | Evidence |
 //! |---|---|
-//! | Merged with others, or uploaded again | The new object has the same bytes. |
+//! | Merged with others, or uploaded again | The new object has the same records. |
 //! | Deleted | A recorded deletion, the retention settings, or a forced upload |
 //! | Compacted | See [`compaction`](super::compaction). |
 //! | Replaced by more records | See [`recovered`](super::recovered). |
@@ -198,7 +198,7 @@ impl Upload<'_> {
             if !is_sealed && piece.log.size > limit {
                 break;
             }
-            if !local.holds(piece)? {
+            if !local.holds_records(piece)? {
                 piece.sealed_size = Some(0);
                 break;
             }

@@ -76,7 +76,7 @@ impl Upload<'_> {
                 intact.push(segment);
                 continue;
             };
-            if local.holds(&segment)? {
+            if local.holds_records(&segment)? {
                 for (index, share) in local.divide(segment.offsets()) {
                     intact.extend(self.upload_range(local, index, share, Holes::Explained)?);
                 }

@@ -77,6 +77,23 @@ impl RecordCursor {
         }
     }
 
+    /// Discards the records at and after `end`. A legacy batch keeps them.
+    pub fn end_at(&mut self, buffer: &[u8], end: Offset) {
+        if self.state.legacy.is_some() {
+            return;
+        }
+        let first = self.state.clone();
+        self.skip_to(buffer, end);
+        let rest = self.state.clone();
+        // An invalid record stays, so that the reader reports it.
+        let is_reached = matches!(self.next(buffer), Ok(Some(_)));
+        self.state = first;
+        if is_reached {
+            self.state.unread.end = rest.unread.start;
+            self.state.decoder.left -= rest.decoder.left;
+        }
+    }
+
     /// Discards the remaining records.
     #[inline]
     pub fn clear(&mut self) {

@@ -96,7 +96,7 @@ impl DirInner {
     }
 
     pub(crate) fn make_folder_at(&self, folder: &Path, id: Option<Uuid>) -> Result<()> {
-        self.journal().map_or(Ok(()), |journal| journal.forget_deleted())?;
+        self.journal.forget_deleted()?;
         let names = self.options.backend.names();
         names.create_dir_all(folder)?;
         if let Some(id) = id.filter(|&id| id != Uuid::ZERO) {

@@ -6,6 +6,7 @@ use super::{DirInner, LogDir};
 use crate::error::{Error, Result};
 use crate::partition::Log;
 use crate::partition::batch_writer::BatchWriter;
+use crate::partition::journal::group::Share;
 use crate::partition::journal::{SharedJournal, flush_rest};
 
 impl LogDir {
@@ -17,16 +18,7 @@ impl LogDir {
     /// This implies [`sync_before_roll`](Self::sync_before_roll). Call it before appending. Later calls do nothing.
     pub fn enable_journal(&self, size_max: u64) {
         self.sync_before_roll();
-        let DirInner { options, path, health, journal, .. } = &*self.inner;
-        journal.lock().get_or_insert_with(|| {
-            SharedJournal::new(
-                options.backend.clone(),
-                path,
-                options.scheduler.clone(),
-                health.clone(),
-                size_max,
-            )
-        });
+        self.inner.journal.enable(size_max);
     }
 
     /// Makes all records appended to `logs` so far durable, and returns the result for each log.
@@ -77,7 +69,7 @@ impl LogDir {
     /// # Errors
     /// Those of [`BatchWriter::flush`] and [`Log::flush`], and [`Error::InvalidArgument`] without a journal or a topic
     /// id. None of the records are appended then, unless the directory went offline: it has all or none when reopened.
-    /// Clear the writers after an error.
+    /// That happens if a segment cannot be written although the disk had space. Clear the writers after an error.
     pub fn commit_atomically(&self, logs: &[&Log], writers: &mut [&mut BatchWriter]) -> Result<()> {
         let journal = self.inner.journal().ok_or_else(|| Error::InvalidArgument {
             what: format!("{}: an atomic commit requires the journal", self.path().display()),
@@ -92,26 +84,47 @@ impl LogDir {
     /// # Errors
     /// Those of [`Log::flush`].
     pub fn checkpoint_journal(&self) -> Result<()> {
-        self.inner.journal().map_or(Ok(()), |journal| journal.checkpoint())
+        self.inner.journal.checkpoint()
     }
 
     /// Returns the number of bytes in the journal that wait for a checkpoint. Does no I/O.
     pub fn journal_bytes(&self) -> u64 {
-        self.inner.journal().map_or(0, |journal| journal.used_bytes())
+        self.inner.journal.used_bytes()
     }
 
     /// Returns the number and total duration of the syncs that committed to the journal. Does no I/O.
     pub fn journal_syncs(&self) -> (u64, std::time::Duration) {
-        self.inner
-            .journal()
-            .and_then(|shared| shared.created())
-            .map(|journal| journal.syncs())
-            .unwrap_or_default()
+        self.inner.journal.created().map(|journal| journal.syncs()).unwrap_or_default()
+    }
+}
+
+/// The write path of `kseg-store`. Not part of the stable API.
+#[doc(hidden)]
+impl LogDir {
+    /// Sets the memory limit of all tails, and the size limit of their combined batches.
+    pub fn limit_tails(&self, memory_bytes: usize, batch_bytes: usize) {
+        self.inner.journal.limit_tails(memory_bytes, batch_bytes);
+    }
+
+    /// Returns the memory that the tails use.
+    pub fn tail_bytes(&self) -> u64 {
+        self.inner.journal.tail_bytes() as u64
+    }
+
+    /// Makes the batches of `shares` durable and visible with one sync of the journal, which must be enabled. Returns the
+    /// result of the atomic ones. Only one thread at a time may call this.
+    pub fn commit_shares<W: AsMut<BatchWriter>>(&self, shares: &mut [Share<'_, W>]) -> Result<()> {
+        self.inner.journal.commit_shares(shares)
+    }
+
+    /// Calls `read` while no such commit is visible in only some of its logs. `read` must do no I/O.
+    pub fn between_commits<T>(&self, read: impl FnOnce() -> T) -> T {
+        self.inner.journal.between_commits(read)
     }
 }
 
 impl DirInner {
-    pub(super) fn journal(&self) -> Option<Arc<SharedJournal>> {
-        self.journal.lock().clone()
+    fn journal(&self) -> Option<&Arc<SharedJournal>> {
+        Some(&self.journal).filter(|journal| journal.is_enabled())
     }
 }

@@ -15,6 +15,7 @@ use super::{DirContents, DirInner, LOCK, LogDir, LogDirOptions, MARKER_SIZE_MAX}
 use crate::config::{ConfigResolver, ConfigSources};
 use crate::error::{Error, Result};
 use crate::partition::dir_health::DirHealth;
+use crate::partition::journal::SharedJournal;
 use crate::runtime::background_error::BackgroundErrors;
 use crate::sync::{Mutex, Ordering};
 use crate::topic_name::DirKind;
@@ -105,9 +106,15 @@ impl LogDir {
             names.sync_ancestors(path)?;
         }
         let (checkpoints, marks) = Checkpoints::read(names, path)?;
+        let health = Arc::new(DirHealth::new(path, anchor));
         let dir = DirInner {
             damaged_checkpoints: checkpoints.damaged(),
-            journal: Mutex::new(None),
+            journal: SharedJournal::new(
+                options.backend.clone(),
+                path,
+                options.scheduler.clone(),
+                health.clone(),
+            ),
             compaction: Mutex::new(None),
             marks: Mutex::new(marks),
             config: Mutex::new(ConfigResolver::with_defaults(
@@ -120,7 +127,7 @@ impl LogDir {
             embedded: false,
             found_futures: false,
             warnings: Mutex::new(BTreeSet::new()),
-            health: Arc::new(DirHealth::new(path, anchor)),
+            health,
             background_errors: BackgroundErrors::new(options.clock.clone()),
             calls: ActiveCalls::default(),
             stopped: Mutex::new(None),

@@ -42,8 +42,14 @@ pub(super) enum OnDamage<'a> {
 struct Target {
     partition: TopicPartition,
     /// Runs of consecutive batches that are not applied yet.
-    runs: Vec<(Range<Offset>, Vec<u8>)>,
+    runs: Vec<Run>,
     sink: Option<Sink>,
+}
+
+struct Run {
+    offsets: Range<Offset>,
+    batches: Vec<u8>,
+    is_tail: bool,
 }
 
 enum Sink {
@@ -74,7 +80,10 @@ impl DirInner {
             return Ok(());
         }
         self.apply_journal(OnDamage::Refuse)?;
-        Ok(kseg_journal::remove(backend, &self.path)?)
+        if !self.journal.has_replayed() {
+            kseg_journal::remove(backend, &self.path)?;
+        }
+        Ok(())
     }
 
     /// Applies the journal and leaves its files. Returns whether any damage was skipped.
@@ -176,11 +185,15 @@ impl Replay<'_> {
             };
             let runs = &mut target.lock().runs;
             match runs.last_mut() {
-                Some((offsets, batches)) if offsets.end == chunk.offsets.start => {
-                    offsets.end = chunk.offsets.end;
-                    batches.extend_from_slice(chunk.batches);
+                Some(run) if (run.offsets.end, run.is_tail) == (chunk.offsets.start, chunk.is_tail) => {
+                    run.offsets.end = chunk.offsets.end;
+                    run.batches.extend_from_slice(chunk.batches);
                 }
-                _ => runs.push((chunk.offsets, chunk.batches.to_vec())),
+                _ => runs.push(Run {
+                    offsets: chunk.offsets,
+                    batches: chunk.batches.to_vec(),
+                    is_tail: chunk.is_tail,
+                }),
             }
         }
         if self.buffered >= BUFFER_BYTES {
@@ -201,14 +214,14 @@ impl Replay<'_> {
         first_error.lock().take().map_or(Ok(()), Err)
     }
 
-    fn apply(&self, (topic_id, partition): (Uuid, i32), target: &mut Target) -> Result<()> {
-        for (offsets, batches) in std::mem::take(&mut target.runs) {
+    fn apply(&self, key: (Uuid, i32), target: &mut Target) -> Result<()> {
+        for Run { offsets, batches, is_tail } in std::mem::take(&mut target.runs) {
             let sink = match &mut target.sink {
                 Some(sink) => sink,
                 none => none.insert(self.open(&target.partition)?),
             };
             match sink {
-                Sink::Log(log, restore) => match restore.apply(log, offsets.start, batches.into()) {
+                Sink::Log(log, restore) => match restore.apply(log, offsets.start, batches.into(), is_tail) {
                     Err(error) if !is_io(&error) => {
                         self.damage(log.dir(), &format!("({error})"))?;
                         if let Some(Sink::Log(log, restore)) = target.sink.take() {
@@ -219,8 +232,7 @@ impl Replay<'_> {
                 },
                 Sink::Rejected(..) => {}
                 Sink::Pending(file) => {
-                    let mut header = Vec::new();
-                    Chunk::write_header(&mut header, topic_id, partition, offsets, batches.len());
+                    let header = Chunk::header(key, &offsets, batches.len(), is_tail).to_vec();
                     [header, batches].into_iter().try_for_each(|bytes| file.write(Bytes::from(bytes)))?;
                 }
             }
@@ -235,7 +247,11 @@ impl Replay<'_> {
             _ => self.dir.open_log(partition, None).map(Arc::into_inner),
         };
         match opened {
-            Ok(Some(log)) => Ok(Sink::Log(Box::new(log), Restore::new(compacted))),
+            Ok(Some(log)) => {
+                // A repair removes the journal afterwards.
+                let journal = (self.on_damage == OnDamage::Refuse).then(|| Arc::clone(&self.dir.journal));
+                Ok(Sink::Log(Box::new(log), Restore::new(compacted, journal, self.dir.embedded)))
+            }
             Err(error) if is_io(&error) => Err(error),
             // The caller gets the error when it opens the log. The other partitions stay usable.
             _ => {

@@ -67,7 +67,7 @@ impl DirInner {
     /// Closes the logs and writes the checkpoints and marker. No other call may be active.
     fn stop(&self) -> Result<ShutdownReport> {
         let mut report = ShutdownReport::default();
-        self.journal().inspect(|journal| journal.close());
+        self.journal.close();
         let logs = self.open_logs();
         let futures: Vec<_> = self.futures.lock().iter().map(|(p, log)| (p.clone(), log.clone())).collect();
         if self.health.check().is_err() {
@@ -75,13 +75,16 @@ impl DirInner {
             return Ok(report);
         }
         let all: Vec<_> = logs.iter().chain(&futures).collect();
-        let failed = Mutex::new(Vec::new());
+        let (failed, unwritten) = (Mutex::new(Vec::new()), Mutex::new(Vec::new()));
         // Continue with the other logs after a failure.
         for_each(self.options.shutdown_threads, &all, |(partition, log)| {
             // Close even if the flush fails, so that the log releases the directory lock.
-            let flushed = log.flush(true);
-            if let Err(e) = flushed.and(log.close()) {
-                failed.lock().push((partition.clone(), e));
+            let written = log.write_tail();
+            let flushed = log.inner.flush_to(log.log_end_offset(), true);
+            log.inner.settle_durable();
+            match (flushed.and(log.close()), written) {
+                (Ok(()), written) => unwritten.lock().extend(written.err().map(|e| (partition.clone(), e))),
+                (Err(e), written) => failed.lock().push((partition.clone(), written.err().unwrap_or(e))),
             }
         });
         report.failed = std::mem::take(&mut *failed.lock());
@@ -92,7 +95,12 @@ impl DirInner {
             }
             return Ok(report);
         }
-        if self.journal.lock().take().is_some() {
+        // The segments are clean even if the journal must stay, so the next open needs no space for a recovery.
+        report.failed = std::mem::take(&mut *unwritten.lock());
+        report.failed.sort_by(|a, b| a.0.cmp(&b.0));
+        if let Some((_, error)) = report.failed.first() {
+            warn!(dir = %self.path.display(), %error, "some records stay in the journal until the next open");
+        } else if self.journal.is_enabled() || self.journal.has_replayed() {
             kseg_journal::remove(&*self.options.backend, &self.path)?;
         }
         self.write_checkpoints(&[RECOVERY_POINTS, LOG_STARTS, HIGH_WATERMARKS])?;

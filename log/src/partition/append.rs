@@ -7,7 +7,7 @@ use kseg_format::{
     Assigned, BatchMut, Batches, Codec, LeaderEpoch, LeaderRules, Magic, Offset, Origin, ScanError,
     ScanRules, Timestamp, TimestampType, ValidationError, assign_offsets, scan_append,
 };
-use kseg_segment::{FileRegion, Segment, roll_reason};
+use kseg_segment::{Segment, roll_reason};
 use tracing::info;
 
 use crate::error::{Error, Result};
@@ -230,6 +230,7 @@ impl Log {
         durable: bool,
     ) -> Result<Appended> {
         let log = &self.inner;
+        log.write_tail()?;
         let Some(mut seen) = log.analyze(&batches, origin, leader_epoch)? else {
             let truncated_batch =
                 batches.get(MAGIC_POSITION).is_some_and(|&byte| Magic::from_byte(byte).is_some());
@@ -265,6 +266,9 @@ impl Log {
         let log = &self.inner;
         let decode = |source| Error::Decode { dir: log.dir.clone(), position: 0, source };
         let mut lent = None;
+        if let Err(error) = log.write_tail() {
+            return (Err(error), Some(bytes));
+        }
         let appended = log.locked(|writer, deferred| {
             if size as u64 > log.batch_size_max() {
                 return Err(log.too_large(size));
@@ -341,34 +345,80 @@ impl Log {
     }
 
     fn follow(&self, batches: Bytes, leader_epoch: LeaderEpoch, durable: bool) -> Result<Appended> {
-        let log = &self.inner;
-        let Some(mut seen) = log.analyze(&batches, Origin::Replication, leader_epoch)? else {
-            if durable && !batches.is_empty() && Batches::new(&batches).next().is_none() {
-                return Err(log.incomplete(&batches, 0));
-            }
-            return Ok(log.nothing_appended());
-        };
-        let left_out = batches.len() - seen.valid_bytes;
-        if left_out > 0 {
-            let (dir, epoch) = (log.dir.display(), leader_epoch.get());
-            info!(%dir, epoch, bytes = left_out, "skipped trailing batches that are incomplete or have a newer leader epoch");
-        }
-        seen.durable = durable;
-        let batches = batches.slice(..seen.valid_bytes);
-        log.locked(|writer, deferred| {
-            log.check_writable()?;
-            let cache = log.take_append_cache(writer)?;
-            log.check_given(cache.log_end, &seen, &batches)?;
-            if seen.first_offset.is_none() && seen.last_offset.relative_to(seen.first()).is_none() {
-                return log.append_far_apart(writer, deferred, batches, &seen, leader_epoch, cache);
-            }
-            let origin = (Origin::Replication, TransactionRequest::default());
-            log.append_checked(writer, deferred, batches, &seen, origin, cache)
-        })
+        self.inner.write_tail()?;
+        self.inner.follow(batches, leader_epoch, durable)
     }
 }
 
 impl Inner {
+    pub(crate) fn follow(
+        self: &Arc<Self>,
+        batches: Bytes,
+        leader_epoch: LeaderEpoch,
+        durable: bool,
+    ) -> Result<Appended> {
+        let Some(mut seen) = self.analyze(&batches, Origin::Replication, leader_epoch)? else {
+            if durable && !batches.is_empty() && Batches::new(&batches).next().is_none() {
+                return Err(self.incomplete(&batches, 0));
+            }
+            return Ok(self.nothing_appended());
+        };
+        let left_out = batches.len() - seen.valid_bytes;
+        if left_out > 0 {
+            let (dir, epoch) = (self.dir.display(), leader_epoch.get());
+            info!(%dir, epoch, bytes = left_out, "skipped trailing batches that are incomplete or have a newer leader epoch");
+        }
+        seen.durable = durable;
+        let batches = batches.slice(..seen.valid_bytes);
+        self.locked(|writer, deferred| {
+            self.check_writable()?;
+            let cache = self.take_append_cache(writer)?;
+            self.check_given(cache.log_end, &seen, &batches)?;
+            if seen.first_offset.is_none() && seen.last_offset.relative_to(seen.first()).is_none() {
+                return self.append_far_apart(writer, deferred, batches, &seen, leader_epoch, cache);
+            }
+            let origin = (Origin::Replication, TransactionRequest::default());
+            self.append_checked(writer, deferred, batches, &seen, origin, cache)
+        })
+    }
+
+    /// Appends consecutive batches that have their offsets and no producer, and were validated before they were journalled.
+    pub(crate) fn append_assigned(self: &Arc<Self>, batches: Bytes) -> Result<()> {
+        let mut headers = Batches::new(&batches).map_while(Result::ok).map(|batch| *batch.header());
+        let Some(first) = headers.next() else { return Ok(()) };
+        let mut seen = Analysis {
+            first_offset: first.base_offset(),
+            first_batch_last: first.last_offset(),
+            last_offset: first.last_offset(),
+            max_timestamp: first.max_timestamp(),
+            valid_bytes: batches.len(),
+            source_codec: Codec::None,
+            log_append_time: None,
+            leader_epoch: first.leader_epoch(),
+            any_producer: false,
+            now_ms: self.clock.now_ms(),
+            durable: false,
+        };
+        for header in headers {
+            seen.last_offset = header.last_offset();
+            seen.max_timestamp = seen.max_timestamp.max(header.max_timestamp());
+            seen.leader_epoch.take_if(|epoch| Some(*epoch) != header.leader_epoch());
+        }
+        let appended = self.locked(|writer, deferred| {
+            self.check_writable()?;
+            let mut cache = self.take_append_cache(writer)?;
+            self.check_given(cache.log_end, &seen, &batches)?;
+            // The records are acknowledged, so a limit that was lowered since then does not apply.
+            let is_oversized = batches.len() as u64 > cache.segment_size_max;
+            cache.segment_size_max = cache.segment_size_max.max(batches.len() as u64);
+            let origin = (Origin::Replication, TransactionRequest::default());
+            let appended = self.append_checked(writer, deferred, batches, &seen, origin, cache);
+            writer.cache.take_if(|_| is_oversized);
+            appended
+        });
+        appended?.finish().map(drop)
+    }
+
     /// Updates the rejection counters if an append of `size` bytes failed.
     #[inline]
     pub(crate) fn meter<T>(&self, size: usize, result: &Result<T>) {
@@ -478,7 +528,7 @@ impl Inner {
 
     /// Builds the error for an empty or overflowing offset range.
     #[cold]
-    fn no_offsets(&self, first: Offset, last: Offset) -> Error {
+    pub(crate) fn no_offsets(&self, first: Offset, last: Offset) -> Error {
         let what = format!(
             "{}: append rejected: last offset {last} must be between the first offset {first} and {}",
             self.dir.display(),
@@ -583,9 +633,9 @@ impl Inner {
     /// Creates and opens the files that appending `batches`, which have their offsets, would need.
     ///
     /// The returned region keeps the `.log` file open.
-    pub(crate) fn prepare_append(self: &Arc<Self>, batches: &[u8]) -> Result<Option<FileRegion>> {
+    pub(crate) fn prepare_append(self: &Arc<Self>, batches: &[u8]) -> Result<()> {
         let Some(seen) = self.analyze(batches, Origin::Replication, LeaderEpoch::new(i32::MAX))? else {
-            return Ok(None);
+            return Ok(());
         };
         self.locked(|writer, deferred| {
             let cache = self.take_append_cache(writer)?;
@@ -599,8 +649,7 @@ impl Inner {
             if rolls {
                 self.roll(writer, deferred, None)?;
             }
-            let active = self.active()?;
-            active.open_indexes().and_then(|()| active.region_from(None)).map(Some).map_err(|e| self.wrap(e))
+            self.active()?.open_indexes().map_err(|e| self.wrap(e))
         })
     }
 
@@ -681,13 +730,10 @@ impl Inner {
             None
         };
         let len = batches.len() as u64;
-        // After a failed write, the journal reads the batches back instead.
-        let copied = writer.copied.take().and_then(|copied| copied.with(&batches));
         let position = match active.append(seen.last_offset, batches) {
             Ok(position) => position,
             Err(source) => return Err(self.append_failed(active, place, source)),
         };
-        writer.copied = copied;
         writer.appends += 1;
         self.note_append(writer.appends, seen.now_ms);
         let next = seen.last_offset.next();

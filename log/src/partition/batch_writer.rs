@@ -37,6 +37,26 @@ pub struct WriterOptions {
     pub leader_epoch: Option<LeaderEpoch>,
 }
 
+impl WriterOptions {
+    /// Returns the options for a batch of at most `batch_size` bytes that a topic stores as it is. Not part of the stable API.
+    #[doc(hidden)]
+    pub fn for_topic(config: &LogConfig, batch_size: usize) -> WriterOptions {
+        let codec = config.compression_type.codec().unwrap_or(Codec::None);
+        let level = match codec {
+            Codec::Gzip => Some(config.compression_gzip_level),
+            Codec::Lz4 => Some(config.compression_lz4_level),
+            Codec::Zstd => Some(config.compression_zstd_level),
+            _ => None,
+        };
+        let mut limit = usize::try_from(config.max_message_bytes.min(config.segment_size_max())).unwrap_or(0);
+        if codec != Codec::None {
+            // Compression expands random data. Snappy has the highest bound: a sixth, plus framing.
+            limit = (limit - limit / 6).saturating_sub(CODEC_FRAMING_MAX);
+        }
+        WriterOptions { batch_size: batch_size.min(limit), codec, level, ..WriterOptions::default() }
+    }
+}
+
 impl Default for WriterOptions {
     fn default() -> Self {
         WriterOptions {
@@ -124,6 +144,8 @@ const RECORD_OVERHEAD_MAX: usize = 5 + 1 + 10 + 5 + 5 + 5 + 5;
 const CODEC_FRAMING_MAX: usize = 64;
 /// The maximum overhead of a record header in bytes.
 const HEADER_OVERHEAD_MAX: usize = 5 + 5;
+/// The size below which a journalled batch is compressed only together with later ones.
+const COMPRESS_LATER_BYTES: usize = 8 << 10;
 
 impl BatchWriter {
     /// Creates a writer that appends to `log`.
@@ -344,6 +366,46 @@ impl BatchWriter {
         let epoch = self.options.leader_epoch.unwrap_or_else(|| self.log.epoch_or_first());
         let end = self.log.inner.assign_built(&mut batch, self.options.codec, first, epoch)?;
         Ok(Some((batch, end)))
+    }
+
+    /// Adds the buffered records to `out` as a batch that starts at `first`, for the journal and the tail.
+    ///
+    /// Returns the offset after them, and whether their compression is left to the write of the tail.
+    #[inline]
+    pub(crate) fn encode(
+        &mut self,
+        first: Offset,
+        epoch: LeaderEpoch,
+        out: &mut Vec<u8>,
+    ) -> Result<(Offset, bool)> {
+        self.since_ms = None;
+        let (count, start, usual) = (self.builder.record_count() as i64, out.len(), *self.builder.options());
+        let Some(end) = first.get().checked_add(count).filter(|_| count > 0).map(Offset::new) else {
+            return if count == 0 {
+                Ok((first, false))
+            } else {
+                Err(self.log.inner.no_offsets(first, Offset::new(i64::MAX)))
+            };
+        };
+        if self.refresh_config() {
+            self.limits = Limits::new(&self.config.1, self.log.inner.clock.now_ms());
+        }
+        let small = COMPRESS_LATER_BYTES.min(self.limits.batch_bytes / 2);
+        let compresses_later = usual.codec != Codec::None && self.builder.uncompressed_size() < small;
+        let options = self.builder.options_mut();
+        (options.leader_epoch, options.timestamp_type) = (Some(epoch), self.config.1.message_timestamp_type);
+        if options.timestamp_type == TimestampType::LogAppendTime {
+            options.log_append_time = Some(Timestamp::new(self.log.inner.clock.now_ms()));
+        }
+        if compresses_later {
+            options.codec = Codec::None;
+        }
+        let built = self.builder.build().map(|batch| out.extend_from_slice(batch.unwrap_or_default()));
+        *self.builder.options_mut() = usual;
+        built.map_err(|error| self.unencodable(&error))?;
+        // The checksum does not cover the base offset.
+        out[start..][..8].copy_from_slice(&first.get().to_be_bytes());
+        Ok((end, compresses_later))
     }
 
     fn send(&mut self, durable: bool) -> Result<Option<Appended>> {

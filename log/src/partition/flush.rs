@@ -34,6 +34,7 @@ impl Log {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn flush(&self, force_active: bool) -> Result<()> {
+        self.inner.write_tail()?;
         let log_end = self.log_end_offset();
         if force_active {
             let flushed = self.inner.flush_to(log_end, true);

@@ -1,26 +1,30 @@
 //! The journal that the logs of a data directory share. One sync of it makes recent appends to all of them durable.
 //!
-//! An entry holds a [`Chunk`] for each log: a copy of the batches that were neither synced nor journalled. A checkpoint
-//! flushes the logs that have chunks and then frees the entries. `ARCHITECTURE.md` lists the invariants.
+//! An entry holds a [`Chunk`] for each log. A store's commit ([`group`]) journals new batches, which then wait in their
+//! log's tail. [`SharedJournal::commit`] journals a copy of batches that are already in a segment. A checkpoint writes the
+//! tails, flushes the logs that have chunks and then frees the entries. `ARCHITECTURE.md` lists the invariants.
 //!
-//! Lock order: a log's [`Gate`], the journal's checkpoint, `applying`, the log's other locks. An atomic commit locks gates in
-//! partition order, and other commits only try to lock them.
+//! Lock order: a log's [`Gate`], the journal's checkpoint, `applying`, `publishing`, the log's other locks. Only an atomic
+//! commit waits for more than one gate: those of a store run on one thread at a time, and others lock in partition order.
 
 mod atomic;
 pub(crate) mod chunk;
+pub(crate) mod group;
 pub(crate) mod restore;
+mod tails;
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 
-use kseg_format::{Offset, PartitionMetadata, Uuid};
-use kseg_io_backends::{Backend, IoError, RawFile, Verdict};
+use kseg_format::{LeaderEpoch, Offset, PartitionMetadata, Uuid};
+use kseg_io_backends::{Backend, IoError, Verdict};
 use kseg_journal::Journal;
 
 use self::chunk::Chunk;
+use self::tails::Tails;
 use crate::error::{Error, Result};
 use crate::partition::dir_health::DirHealth;
-use crate::partition::marks::{Mark, Marks};
+use crate::partition::marks::Marks;
 use crate::partition::{Inner, Log};
 use crate::runtime::scheduler::Scheduler;
 use crate::sync::{AtomicBool, AtomicI64, Mutex, MutexGuard, Ordering, for_each};
@@ -33,6 +37,8 @@ const ENTRY_BYTES: usize = 4 << 20;
 const DISK_PARTS: u64 = 8;
 /// The time without a commit after which the journal is checkpointed.
 const IDLE_MS: u64 = 1000;
+/// The number of times that this period repeats while records wait for others to be compressed with.
+const IDLE_PERIODS_MAX: u32 = 30;
 /// The number of threads that sync the logs for which the journal has no space.
 const SYNC_THREADS: usize = if cfg!(loom) { 1 } else { 8 };
 
@@ -43,7 +49,8 @@ pub(crate) struct Membership {
     /// Whether the log is in [`SharedJournal::touched`]. A commit sets it after its appends, and a checkpoint clears it
     /// before its flush. Both swap it with AcqRel, so the flush covers every commit that found it set.
     touched: AtomicBool,
-    /// A copy of the offset in [`Gate::end`]. Relaxed: it publishes no other data.
+    /// The end of the journalled records, or 0. Everything before it is durable or journalled. Changed under the gate.
+    /// Relaxed: it publishes no other data.
     end: AtomicI64,
 }
 
@@ -53,8 +60,8 @@ pub(crate) struct Gate {
     /// The journal, if it may hold chunks of this log.
     journal: Option<Arc<SharedJournal>>,
     topic_id: Option<Uuid>,
-    /// The end of the journalled records. Everything before it is durable or journalled.
-    end: Option<Mark>,
+    /// The leader epoch of a store's batches, once the log is ready for its commits.
+    epoch: Option<LeaderEpoch>,
     /// The durable offset at the first commit after a recovery.
     recovered_end: Option<Offset>,
     /// Whether the partition is being deleted. It then gets no new chunks.
@@ -69,33 +76,19 @@ impl Gate {
             && marks.truncations == 0
             && marks.durable <= *self.recovered_end.get_or_insert(marks.durable)
     }
-
-    fn journalled_to(&mut self, log: &Inner, end: Mark) {
-        self.end = Some(end);
-        log.journal.end.store(end.offset.get(), Ordering::Relaxed);
-    }
-}
-
-/// A copy of the batches appended since the log's last commit. Reading them back would cost as much as writing them.
-#[derive(Debug)]
-pub(crate) struct Copied {
-    start: Offset,
-    batches: Vec<u8>,
-}
-
-impl Copied {
-    /// Adds batches that are about to be written. Returns `None` if they are too large for the journal.
-    pub(crate) fn with(mut self, batches: &[u8]) -> Option<Copied> {
-        ((self.batches.len() + batches.len()) as u64 <= CHUNK_MAX).then(|| {
-            self.batches.extend_from_slice(batches);
-            self
-        })
-    }
 }
 
 impl Membership {
     pub(crate) fn new() -> Self {
         Membership { gate: Mutex::default(), touched: AtomicBool::new(false), end: AtomicI64::new(0) }
+    }
+
+    fn end(&self) -> Offset {
+        Offset::new(self.end.load(Ordering::Relaxed))
+    }
+
+    fn set_end(&self, end: Offset) {
+        self.end.store(end.get(), Ordering::Relaxed);
     }
 }
 
@@ -104,7 +97,6 @@ pub(crate) struct SharedJournal {
     dir: PathBuf,
     scheduler: Arc<dyn Scheduler>,
     health: Arc<DirHealth>,
-    size_max: u64,
     state: Mutex<State>,
     /// The journal in `state`. Unlike that lock, this one is never held across I/O.
     created: Mutex<Weak<Journal>>,
@@ -112,22 +104,35 @@ pub(crate) struct SharedJournal {
     touched: Mutex<Vec<Weak<Inner>>>,
     /// Held while the journal may have batches that their logs lack.
     applying: Mutex<()>,
-    /// Descriptors that are closed before an atomic commit is undone.
-    spares: Mutex<Vec<Arc<dyn RawFile>>>,
+    /// Held while the batches of an entry become visible.
+    publishing: Mutex<()>,
+    /// Held while the journal of a crashed run is freed.
+    freeing: Mutex<()>,
+    tails: Tails,
 }
 
 #[derive(Default)]
 struct State {
     /// Created by the first commit.
     journal: Option<Arc<Journal>>,
+    /// 0 until the journal is enabled.
+    size_max: u64,
+    /// Whether the journal of a crashed run is still on disk, because its records do not fit in their segments.
+    has_replayed: bool,
     closed: bool,
+    /// Whether a task is writing tails.
+    writing_tails: bool,
+    /// Whether a tail may hold records that wait for others to be compressed with.
+    compresses_later: bool,
+    /// The number of timer periods without a commit.
+    idle_periods: u32,
+    /// Memory for the next entry.
+    buffer: Vec<u8>,
     /// Whether a task is freeing the full half of the journal.
     recycling: bool,
     timer_armed: bool,
     /// Whether there was a commit since the timer last expired.
     busy: bool,
-    /// The bytes that atomic commits may write before they check the free disk space again.
-    assumed_space: u64,
     /// The number of partitions that were deleted while the journal held their chunks.
     deleted: u64,
     /// The number of those whose chunks have been freed.
@@ -137,8 +142,8 @@ struct State {
 /// A log whose chunk is in the entry being built.
 struct Member<'l> {
     index: usize,
-    gate: MutexGuard<'l, Gate>,
-    end: Mark,
+    _gate: MutexGuard<'l, Gate>,
+    end: Offset,
 }
 
 /// The reason why a checkpoint stopped.
@@ -159,21 +164,37 @@ impl SharedJournal {
         dir: &Path,
         scheduler: Arc<dyn Scheduler>,
         health: Arc<DirHealth>,
-        size_max: u64,
     ) -> Arc<Self> {
-        let (dir, (state, created, touched, applying, spares)) = (dir.to_owned(), Default::default());
+        let (state, created, touched, applying, publishing, freeing) = Default::default();
+        let (dir, tails) = (dir.to_owned(), Tails::new());
         Arc::new(SharedJournal {
             backend,
             dir,
             scheduler,
             health,
-            size_max,
             state,
             created,
             touched,
             applying,
-            spares,
+            publishing,
+            freeing,
+            tails,
         })
+    }
+
+    /// Sets the size limit, unless it is set already.
+    pub(crate) fn enable(&self, size_max: u64) {
+        let mut state = self.state.lock();
+        state.size_max = if state.size_max == 0 { size_max.max(1) } else { state.size_max };
+    }
+
+    pub(crate) fn is_enabled(&self) -> bool {
+        self.state.lock().size_max > 0
+    }
+
+    /// Returns whether the journal of a crashed run is still needed.
+    pub(crate) fn has_replayed(&self) -> bool {
+        self.state.lock().has_replayed
     }
 
     /// Makes the records appended to `logs` so far durable, and returns the result for each log.
@@ -190,9 +211,8 @@ impl SharedJournal {
                 }
                 if !members.is_empty() && (entry.len() >= ENTRY_BYTES || index + 1 == logs.len()) {
                     let committed = journal.commit(&entry);
-                    for mut member in members.drain(..) {
-                        results[member.index] =
-                            self.finish(&logs[member.index].inner, &mut member, &committed);
+                    for member in members.drain(..) {
+                        results[member.index] = self.finish(&logs[member.index].inner, &member, &committed);
                     }
                     entry.clear();
                 }
@@ -204,6 +224,10 @@ impl SharedJournal {
 
     /// Returns the journal, creating it if necessary.
     fn open(&self) -> Result<Arc<Journal>> {
+        if let Some(journal) = self.created() {
+            return Ok(journal);
+        }
+        self.free_replayed()?;
         let mut state = self.state.lock();
         if let Some(journal) = &state.journal {
             return Ok(Arc::clone(journal));
@@ -213,11 +237,94 @@ impl SharedJournal {
             return Err(Error::ShutDown { dir: self.dir.clone() });
         }
         let free = self.backend.names().available_space(&self.dir).unwrap_or(u64::MAX);
-        let created = Journal::create(self.backend.clone(), &self.dir, self.size_max.min(free / DISK_PARTS));
+        let created = Journal::create(self.backend.clone(), &self.dir, state.size_max.min(free / DISK_PARTS));
         let journal = created.map_err(Error::from).inspect_err(|error| self.health.note(error))?;
         let journal = state.journal.insert(Arc::new(journal));
         *self.created.lock() = Arc::downgrade(journal);
         Ok(Arc::clone(journal))
+    }
+
+    /// Flushes the records of a crashed run's journal and removes it, if it is still on disk.
+    fn free_replayed(&self) -> Result<()> {
+        if !self.has_replayed() {
+            return Ok(());
+        }
+        let _freeing = self.freeing.lock();
+        if self.has_replayed() {
+            self.stopped_by(self.flush_touched())?;
+            let mut state = self.state.lock();
+            if state.closed {
+                return Err(Error::ShutDown { dir: self.dir.clone() });
+            }
+            let removed = kseg_journal::remove(&*self.backend, &self.dir).map_err(Error::from);
+            removed.inspect_err(|error| self.health.note(error))?;
+            state.has_replayed = false;
+        }
+        Ok(())
+    }
+
+    /// Makes `entry` durable. No checkpoint frees it while the result is held.
+    ///
+    /// Waits for a checkpoint if the journal is full. If it `must_fit`, also empties a journal that cannot grow.
+    fn commit_entry(self: &Arc<Self>, entry: &[u8], must_fit: bool) -> Result<MutexGuard<'_, ()>> {
+        let journal = self.open()?;
+        let attempt = || {
+            let applying = self.applying.lock();
+            journal.commit(entry).map(|()| applying)
+        };
+        let mut committed = attempt();
+        if matches!(committed, Err(kseg_journal::Error::Full)) {
+            self.stopped_by(journal.recycle(|| self.flush_touched()))?;
+            committed = attempt();
+        }
+        if must_fit && matches!(committed, Err(kseg_journal::Error::Full)) {
+            self.checkpoint()?;
+            committed = attempt();
+        }
+        let applying = committed.map_err(|error| self.convert(&error))?;
+        self.schedule_checkpoints(&journal);
+        Ok(applying)
+    }
+
+    /// Prepares a log for new chunks, and returns its topic id and leader epoch. Returns `None` if it has no topic id.
+    ///
+    /// Earlier records that are not durable are added to `entry` or flushed.
+    #[inline]
+    fn enter(
+        self: &Arc<Self>,
+        log: &Log,
+        gate: &mut Gate,
+        entry: &mut Vec<u8>,
+    ) -> Result<Option<(Uuid, LeaderEpoch)>> {
+        let inner = &log.inner;
+        inner.check_health()?;
+        inner.check_writable()?;
+        if gate.deleted {
+            return Err(Error::Closed { dir: log.dir().to_owned() });
+        }
+        if inner.tail.has_failed() {
+            inner.write_tail()?;
+        }
+        if gate.epoch.is_none() {
+            if gate.topic_id.is_none() {
+                gate.topic_id = read_topic_id(&*inner.backend, log.dir())?;
+            }
+            if gate.awaits_flush(log, &inner.marks()) {
+                log.flush(true)?;
+                gate.recovered_end = Some(Offset::new(-1));
+            }
+            (gate.epoch, gate.journal) = (Some(log.epoch_or_first()), Some(Arc::clone(self)));
+        }
+        let is_behind = {
+            let marks = inner.marks.read();
+            marks.recovery_point.max(inner.journal.end()) < marks.log_end.offset
+        };
+        if is_behind
+            && (entry.len() >= ENTRY_BYTES || inner.fence_on(self.add_chunk(log, gate, entry))?.is_none())
+        {
+            log.flush(false)?;
+        }
+        Ok(gate.topic_id.zip(gate.epoch))
     }
 
     fn owns(&self, log: &Inner) -> bool {
@@ -236,7 +343,7 @@ impl SharedJournal {
         let Some(mut gate) = inner.journal.gate.try_lock().filter(|gate| usable && !gate.deleted) else {
             return Ok(None);
         };
-        Ok(self.add_chunk(log, &mut gate, entry)?.map(|end| Member { index, gate, end }))
+        Ok(self.add_chunk(log, &mut gate, entry)?.map(|end| Member { index, _gate: gate, end }))
     }
 
     /// Adds the records that are neither durable nor journalled to `entry` and returns their end, if that is possible.
@@ -245,49 +352,36 @@ impl SharedJournal {
         whole: &Log,
         gate: &mut Gate,
         entry: &mut Vec<u8>,
-    ) -> Result<Option<Mark>> {
+    ) -> Result<Option<Offset>> {
         let log = &whole.inner;
         if gate.topic_id.is_none() {
             gate.topic_id = read_topic_id(&*log.backend, &log.dir).ok().flatten();
         }
-        let mut writer = log.writer.lock();
+        let writer = log.writer.lock();
         let (marks, active) = (log.marks(), log.active()?);
-        let copied = writer.copied.replace(Copied { start: marks.log_end.offset, batches: Vec::new() });
         drop(writer);
         if gate.awaits_flush(whole, &marks) {
             return Ok(None);
         }
         let (Some(topic_id), Some(end)) = (gate.topic_id, marks.log_end.place) else { return Ok(None) };
-        let start = gate
-            .end
-            .filter(|journalled| journalled.offset >= marks.durable)
-            .unwrap_or(Mark::at(marks.durable));
-        if end.segment != active.base_offset() || !(end.segment..marks.log_end.offset).contains(&start.offset)
-        {
+        let offsets = log.journal.end().max(marks.durable)..marks.log_end.offset;
+        if end.segment != active.base_offset() || !(end.segment..offsets.end).contains(&offsets.start) {
             return Ok(None);
         }
         // As without the journal, the records then survive a killed process, and other processes can read them.
         active.write_out().map_err(|e| log.wrap(e))?;
-        let (partition, offsets) = (log.partition.partition, start.offset..marks.log_end.offset);
-        if let Some(Copied { batches, .. }) = copied.filter(|copied| copied.start == start.offset) {
-            Chunk::write_header(entry, topic_id, partition, offsets, batches.len());
-            entry.extend_from_slice(&batches);
-        } else {
-            let position = match active.translate(start.offset).map_err(|e| log.wrap(e))? {
-                Some(batch)
-                    if end.position.checked_sub(batch.position).is_some_and(|len| len <= CHUNK_MAX) =>
-                {
-                    batch.position
-                }
-                _ => return Ok(None),
-            };
-            let len = (end.position - position) as usize;
-            let region = active.region_from(None).and_then(|all| all.slice(position as usize, len));
-            Chunk::write(entry, topic_id, partition, offsets, &region.map_err(|e| log.wrap(e))?)?;
-        }
+        let position = match active.translate(offsets.start).map_err(|e| log.wrap(e))? {
+            Some(batch) if end.position.checked_sub(batch.position).is_some_and(|len| len <= CHUNK_MAX) => {
+                batch.position
+            }
+            _ => return Ok(None),
+        };
+        let len = (end.position - position) as usize;
+        let region = active.region_from(None).and_then(|all| all.slice(position as usize, len));
+        Chunk::write(entry, topic_id, log.partition.partition, offsets, &region.map_err(|e| log.wrap(e))?)?;
         gate.journal.get_or_insert_with(|| Arc::clone(self));
         self.touch(log);
-        Ok(Some(marks.log_end))
+        Ok(Some(marks.log_end.offset))
     }
 
     fn touch(&self, log: &Arc<Inner>) {
@@ -300,12 +394,12 @@ impl SharedJournal {
     fn finish(
         &self,
         log: &Inner,
-        member: &mut Member<'_>,
+        member: &Member<'_>,
         result: &Result<(), kseg_journal::Error>,
     ) -> Option<Result<()>> {
         match result {
             Ok(()) => {
-                member.gate.journalled_to(log, member.end);
+                log.journal.set_end(member.end);
                 Some(Ok(()))
             }
             Err(error @ kseg_journal::Error::Io(_)) => Some(Err(self.convert(error))),
@@ -368,10 +462,12 @@ impl SharedJournal {
         let expire = move || {
             let Some(strong) = this.upgrade() else { return };
             let mut state = strong.state.lock();
-            state.timer_armed = std::mem::take(&mut state.busy);
-            let busy = state.timer_armed;
+            state.idle_periods = if std::mem::take(&mut state.busy) { 0 } else { state.idle_periods + 1 };
+            let waits = state.compresses_later && strong.tail_bytes() > 0;
+            let rearms = state.idle_periods < if waits { IDLE_PERIODS_MAX } else { 1 };
+            (state.timer_armed, state.compresses_later) = (rearms, waits && rearms);
             drop(state);
-            if busy {
+            if rearms {
                 return strong.arm_timer();
             }
             let task =
@@ -383,6 +479,7 @@ impl SharedJournal {
 
     /// Flushes the journalled logs and frees all entries committed so far.
     pub(crate) fn checkpoint(&self) -> Result<()> {
+        self.free_replayed()?;
         let Some(journal) = self.state.lock().journal.clone() else { return Ok(()) };
         self.stopped_by(journal.checkpoint(|| self.flush_touched()))
     }
@@ -404,21 +501,23 @@ impl SharedJournal {
         })
     }
 
-    /// Flushes one log at a time, so that a commit's sync queues behind at most one of these.
+    /// Writes the tails of the journalled logs and flushes them. Continues after a log that fails.
     fn flush_touched(&self) -> Result<(), Stop> {
-        // The flush must cover the atomic commits whose entries are about to be freed.
+        // The flush must cover the commits whose entries are about to be freed.
         drop(self.applying.lock());
-        let mut result = self.health.check();
+        self.health.check().map_err(Stop::Log)?;
         let touched = std::mem::take(&mut *self.touched.lock());
-        for log in touched.iter().filter_map(Weak::upgrade) {
-            // The flag is already clear if the partition was deleted.
-            if log.journal.touched.swap(false, Ordering::AcqRel) {
-                result = result.and_then(|()| log.flush_to(log.log_end(), false));
-                log.settle_durable();
-                if result.is_err() {
-                    self.touch(&log);
-                }
+        let mut logs: Vec<_> = touched.iter().filter_map(Weak::upgrade).collect();
+        // The flag is already clear if the partition was deleted.
+        logs.retain(|log| log.journal.touched.swap(false, Ordering::AcqRel));
+        let mut result = Ok(());
+        for log in logs {
+            let flushed = log.write_tail().and_then(|()| log.flush_to(log.log_end(), false));
+            log.settle_durable();
+            if flushed.is_err() {
+                self.touch(&log);
             }
+            result = result.and(flushed);
         }
         result.map_err(Stop::Log)
     }
@@ -440,7 +539,6 @@ impl SharedJournal {
         let journal = state.journal.clone();
         drop(state);
         journal.inspect(|journal| journal.close());
-        self.spares.lock().clear();
     }
 }
 
@@ -463,6 +561,11 @@ pub(crate) fn flush_rest(logs: &[&Log], results: Vec<Option<Result<()>>>) -> Vec
     std::mem::take(&mut *results.lock()).into_iter().flatten().collect()
 }
 
+fn no_topic_id(log: &Log) -> Error {
+    let what = format!("{}: an atomic commit requires a topic id in partition.metadata", log.dir().display());
+    Error::InvalidArgument { what }
+}
+
 /// Reads the topic id in a partition's folder. Returns `None` if it is missing or malformed.
 pub(crate) fn read_topic_id(backend: &dyn Backend, folder: &Path) -> Result<Option<Uuid>> {
     let bytes = backend.names().read(&folder.join(PartitionMetadata::FILE_NAME), 64 << 10)?;
@@ -477,7 +580,7 @@ impl Log {
     ///
     /// Unlike the [recovery point](Self::recovery_point), it includes the records in the data directory's journal.
     pub fn durable_offset(&self) -> Offset {
-        self.recovery_point().max(Offset::new(self.inner.journal.end.load(Ordering::Relaxed)))
+        self.recovery_point().max(self.inner.journal.end())
     }
 }
 
@@ -486,11 +589,10 @@ impl Inner {
     /// compaction. No new ones are added while the result is held.
     pub(crate) fn leave_journal(&self) -> Result<MutexGuard<'_, Gate>> {
         let mut gate = self.journal.gate.lock();
-        self.writer.lock().copied = None;
         if let Some(journal) = &gate.journal {
             journal.checkpoint()?;
-            *gate = Gate { journal: None, topic_id: None, end: None, ..*gate };
-            self.journal.end.store(0, Ordering::Relaxed);
+            *gate = Gate { journal: None, topic_id: None, epoch: None, ..*gate };
+            self.journal.set_end(Offset::ZERO);
         }
         Ok(gate)
     }
@@ -499,11 +601,11 @@ impl Inner {
     /// fails, as on a full disk. A replay skips the chunks of a partition that does not exist.
     ///
     /// The gate is not held afterwards, because the deletion waits for the cleaner, which may need it.
-    pub(crate) fn leave_journal_for_deletion(&self) -> Result<()> {
+    pub(crate) fn leave_journal_for_deletion(self: &Arc<Self>) -> Result<()> {
         self.journal.gate.lock().deleted = true;
         if self.leave_journal().is_err() {
             // The rest of the deletion can still fail, and no checkpoint flushes this log any more.
-            let _ = self.flush_journalled();
+            let _ = self.write_tail().and(self.flush_journalled());
             self.check_health()?;
             let gate = self.journal.gate.lock();
             self.journal.touched.swap(false, Ordering::AcqRel);
@@ -515,7 +617,7 @@ impl Inner {
     /// Flushes the log if some of its records are durable only in the journal.
     pub(crate) fn flush_journalled(&self) -> Result<()> {
         let marks = self.marks();
-        if self.journal.end.load(Ordering::Relaxed) <= marks.durable.get() {
+        if self.journal.end() <= marks.durable {
             return Ok(());
         }
         self.flush_to(marks.log_end.offset, false)

@@ -43,6 +43,8 @@ pub(crate) struct Marks {
     pub(crate) log_end: Mark,
     /// Exclusive bound of committed records.
     pub(crate) high_watermark: Mark,
+    /// The offset after the records in the tail, which are committed, or 0 if there are none.
+    pub(crate) tail_end: Offset,
     /// The start of the earliest transaction that is open, or whose marker is not below the high watermark.
     pub(crate) first_unstable: Option<Mark>,
     /// First offset not known to be durable, or the log start offset where that is higher.
@@ -67,14 +69,27 @@ impl Marks {
         }
     }
 
-    /// Returns the offset at which reads under `isolation` stop.
+    /// Returns the offset at which record readers stop under `isolation`.
     pub(crate) fn readable_end(&self, isolation: Isolation) -> Offset {
         let end = match isolation {
             Isolation::LogEnd => self.log_end,
             Isolation::HighWatermark => self.high_watermark,
-            Isolation::Committed => self.last_stable(),
+            Isolation::Committed if self.first_unstable.is_some() => {
+                return self.last_stable().offset.min(self.log_end.offset);
+            }
+            Isolation::Committed => self.high_watermark,
         };
-        end.offset.min(self.log_end.offset)
+        end.offset.min(self.log_end.offset).max(self.tail_end)
+    }
+
+    /// Returns the offset after the last record in the segments or the tail.
+    pub(crate) fn appended_end(&self) -> Offset {
+        self.log_end.offset.max(self.tail_end)
+    }
+
+    /// Returns whether readers must take `offset` from the tail.
+    pub(crate) fn is_in_tail(&self, offset: Offset) -> bool {
+        (self.high_watermark.offset..self.tail_end).contains(&offset)
     }
 
     /// Clears cached locations that point into the replaced segments `gone`.
@@ -158,6 +173,7 @@ mod tests {
                 place: Some(LogPosition { segment: Offset::ZERO, position: 100 }),
             },
             high_watermark: Mark::at(Offset::new(high_watermark)),
+            tail_end: Offset::ZERO,
             first_unstable: None,
             recovery_point: Offset::ZERO,
             durable: Offset::ZERO,

@@ -63,7 +63,7 @@ impl Log {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn advance_high_watermark(&self, offset: Offset) -> Offset {
-        self.move_high_watermark(|current| current.max(offset))
+        self.inner.advance_high_watermark(offset)
     }
 
     /// Sets the high watermark, clamped to the log, and returns its new value.
@@ -73,25 +73,7 @@ impl Log {
     ///
     /// Source: Kafka `UnifiedLog.updateHighWatermark`. Unlike in Kafka, a later read never adjusts the value.
     pub fn update_high_watermark(&self, offset: Offset) -> Offset {
-        self.move_high_watermark(|_| offset)
-    }
-
-    fn move_high_watermark(&self, target: impl FnOnce(Offset) -> Offset) -> Offset {
-        let set = self.inner.locked(|writer, _| {
-            let (before, set) = {
-                let mut marks = self.inner.marks.write();
-                let before = marks.high_watermark.offset;
-                (before, marks.set_high_watermark(target(before)))
-            };
-            if set < before {
-                let dir = self.inner.dir.display();
-                warn!(%dir, before = before.get(), now = set.get(), "the high watermark has moved backwards");
-            }
-            self.inner.high_watermark_moved(writer);
-            Ok(set)
-        });
-        // The update fails if the directory is offline. Return the unchanged value.
-        set.unwrap_or_else(|_| self.high_watermark())
+        self.inner.move_high_watermark(|_| offset)
     }
 
     /// Sets or removes the high watermark observer. A new observer is first called on the next change.
@@ -123,6 +105,28 @@ impl Log {
 }
 
 impl Inner {
+    pub(crate) fn advance_high_watermark(&self, offset: Offset) -> Offset {
+        self.move_high_watermark(|current| current.max(offset))
+    }
+
+    fn move_high_watermark(&self, target: impl FnOnce(Offset) -> Offset) -> Offset {
+        let set = self.locked(|writer, _| {
+            let (before, set) = {
+                let mut marks = self.marks.write();
+                let before = marks.high_watermark.offset;
+                (before, marks.set_high_watermark(target(before)))
+            };
+            if set < before {
+                let dir = self.dir.display();
+                warn!(%dir, before = before.get(), now = set.get(), "the high watermark has moved backwards");
+            }
+            self.high_watermark_moved(writer);
+            Ok(set)
+        });
+        // The update fails if the directory is offline. Return the unchanged value.
+        set.unwrap_or_else(|_| self.marks().high_watermark.offset)
+    }
+
     pub(crate) fn increment_log_start(
         self: &Arc<Self>,
         writer: &mut Writer,

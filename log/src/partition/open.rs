@@ -35,6 +35,7 @@ use crate::partition::producer_tracking::{EXPIRATION_CHECK_MS, EXPIRATION_MS, no
 use crate::partition::replay_warnings::ReplayWarnings;
 use crate::partition::segment_list::Segments;
 use crate::partition::start_file::StartFile;
+use crate::partition::tail::Tail;
 use crate::partition::versioned::Versioned;
 use crate::partition::{DirLock, FolderLock, Inner, Log, Writer, batch_size_max};
 use crate::runtime::background_error::BackgroundErrors;
@@ -260,6 +261,7 @@ impl Log {
                 log_start: options.log_start_offset,
                 log_end: zero,
                 high_watermark: zero,
+                tail_end: Offset::ZERO,
                 first_unstable: None,
                 recovery_point: options.recovery_point,
                 durable: options.recovery_point,
@@ -276,13 +278,13 @@ impl Log {
                 appends: 0,
                 observer: None,
                 cache: None,
-                copied: None,
             }),
             fence: Fence::default(),
             last_flush_ms: AtomicI64::new(0),
             oldest_retained_ms: AtomicI64::new(i64::MIN),
             group_commit: GroupCommit::new(),
             journal: Membership::new(),
+            tail: Tail::new(),
             start_file,
             waiters: health.as_ref().map_or_else(Arc::default, |health| health.new_waiters()),
             truncations: RwLock::new(Default::default()),

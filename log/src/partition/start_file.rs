@@ -75,12 +75,16 @@ impl Log {
         log.check_health()?;
         log.check_writable()?;
         let marks = log.marks();
-        if !(Offset::ZERO..=marks.high_watermark.offset).contains(&offset) {
-            return Err(log.out_of_range(offset, marks.log_start, marks.high_watermark.offset));
+        let end = marks.high_watermark.offset.max(marks.tail_end);
+        if !(Offset::ZERO..=end).contains(&offset) {
+            return Err(log.out_of_range(offset, marks.log_start, end));
+        }
+        if offset > marks.high_watermark.offset {
+            log.force_tail()?;
         }
         // Recovery empties a log that ends below its start.
         if offset > marks.durable {
-            self.flush(false)?;
+            log.flush_for(log.log_end())?;
         }
         log.track_health(log.raise_start_file(offset))?;
         let start = self.delete_records_before(Some(offset))?;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use kseg_format::{Offset, Timestamp};
+use kseg_format::{Batch, Offset, Timestamp};
 use kseg_segment::TimestampedOffset;
 
 use crate::error::Result;
@@ -111,7 +111,8 @@ impl Inner {
     /// Returns the offset of the first record at or after `timestamp`, or else the log end offset. Unlike
     /// Kafka's lookup, this continues after a segment whose only matches are below the log start offset.
     pub(crate) fn first_offset_since(&self, timestamp: Timestamp) -> Result<Offset> {
-        let marks = self.marks();
+        // Records only move from the tail to the segments, so the tail is copied first.
+        let (tail, marks) = (self.tail.freeze(false), self.marks());
         self.on_segments(|segments| {
             for segment in segments.as_slice() {
                 if segment.largest().map_err(|e| self.wrap(e))?.timestamp >= Some(timestamp)
@@ -121,7 +122,9 @@ impl Inner {
                     return Ok(found.offset);
                 }
             }
-            Ok(marks.log_end.offset.max(marks.log_start))
+            let end = tail.end().unwrap_or_default().max(marks.log_end.offset).max(marks.log_start);
+            let mut batches = tail.batches_from(marks.log_start);
+            Ok(batches.find_map(|batch| first_since(&batch, marks.log_start, timestamp)).unwrap_or(end))
         })
     }
 
@@ -136,4 +139,12 @@ impl Inner {
             }
         }
     }
+}
+
+/// Returns the first offset from `start` on whose record in the verified `batch` has at least `timestamp`.
+pub(crate) fn first_since(batch: &Batch<'_>, start: Offset, timestamp: Timestamp) -> Option<Offset> {
+    batch.max_timestamp().filter(|&newest| newest >= timestamp)?;
+    let mut scratch = Vec::new();
+    let mut records = batch.records(&mut scratch, i32::MAX as usize).ok()?.map_while(Result::ok);
+    Some(records.find(|record| record.offset() >= start && record.timestamp() >= Some(timestamp))?.offset())
 }

@@ -48,7 +48,14 @@ impl Log {
             });
         }
         let _gate = self.inner.leave_journal()?;
-        self.inner.truncate_unchecked(offset)
+        self.inner.locked_with_sealed(|writer, deferred| {
+            self.inner.check_writable()?;
+            if offset < self.log_start_offset() {
+                self.inner.check_not_tiered()?;
+            }
+            self.inner.check_descriptors()?;
+            self.inner.finish_or_fence(self.inner.truncate_to(writer, deferred, offset))
+        })
     }
 
     /// Truncates like [`truncate_to`](Self::truncate_to), but only within the active segment. Returns `None`
@@ -96,18 +103,6 @@ impl Log {
 }
 
 impl Inner {
-    /// Truncates without regard to the journal. The caller must ensure that no replay undoes the result.
-    pub(crate) fn truncate_unchecked(self: &Arc<Self>, offset: Offset) -> Result<bool> {
-        self.locked_with_sealed(|writer, deferred| {
-            self.check_writable()?;
-            if offset < self.marks().log_start {
-                self.check_not_tiered()?;
-            }
-            self.check_descriptors()?;
-            self.finish_or_fence(self.truncate_to(writer, deferred, offset))
-        })
-    }
-
     /// Fails if the process is short of descriptors. Called before a change that fences the log if it stops halfway.
     pub(crate) fn check_descriptors(&self) -> Result<()> {
         /// Two `.log` files and an index, with two descriptors each under direct I/O.

@@ -1,6 +1,6 @@
-//! Finds the records that exist only in a data directory's journal, without changing any file.
+//! Checks the journal of a data directory that has no writer, without changing any file.
 //!
-//! A writer puts batches into their segment before it acknowledges them, so only a crash leaves a segment behind.
+//! It finds damage, and the records that a replay must restore. [`tail`](super::tail) reads those records.
 //!
 //! | State of the directory | Cost of a check |
 //! |---|---|
@@ -24,6 +24,7 @@ use super::file::BufferedFile;
 use super::hints::seek_offset;
 use super::layout::SegmentFile;
 use super::scanner::Scanner;
+use super::tail::JournalView;
 use crate::config::LogConfig;
 use crate::config::topics_file::Topics;
 use crate::partition::journal::chunk::Chunk;
@@ -233,6 +234,20 @@ impl Pending {
     }
 }
 
+/// Returns the offsets that the journal has and the segments in `folder` lack, if there are any. A writer may be running.
+pub fn only_in_journal(backend: &dyn Backend, folder: &Path) -> Result<Option<Range<Offset>>, IoError> {
+    let Some(journalled) =
+        JournalView::of_folder(folder).map(|view| view.poll(backend, folder)).transpose()?.flatten()
+    else {
+        return Ok(None);
+    };
+    match Missing::find(backend, active_segment(backend, folder)?.as_ref(), &journalled.offsets) {
+        // A writer has deleted the segment.
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        missing => Ok(missing?.map(|missing| missing.offsets)),
+    }
+}
+
 /// Fails if a reader of the partition in `folder` would miss acknowledged records.
 pub(super) fn check(backend: &dyn Backend, folder: &Path) -> Result<(), ReadError> {
     let Some((root, _)) = locate(folder) else { return Ok(()) };
@@ -244,10 +259,11 @@ pub(super) fn check(backend: &dyn Backend, folder: &Path) -> Result<(), ReadErro
             "the journal is damaged, so acknowledged records may be missing".to_owned()
         }
         Some(summary) => match summary.missing(backend, folder)? {
-            Some(Missing { offsets, .. }) => {
-                format!("offsets {} to {} are only in the journal", offsets.start, offsets.end.get() - 1)
+            Some(missing) if summary.restorable_end(backend, folder, &missing) < missing.offsets.end => {
+                let (first, last) = (missing.offsets.start, missing.offsets.end.get() - 1);
+                format!("offsets {first} to {last} are only in the journal, and earlier ones are missing")
             }
-            None => return Ok(()),
+            _ => return Ok(()),
         },
         None => return Ok(()),
     };
@@ -267,7 +283,7 @@ pub(crate) fn locate(folder: &Path) -> Option<(PathBuf, TopicPartition)> {
 }
 
 /// Returns the topic id and partition number under which the journal stores the records of `folder`.
-fn key(backend: &dyn Backend, folder: &Path) -> Option<(Uuid, i32)> {
+pub(super) fn key(backend: &dyn Backend, folder: &Path) -> Option<(Uuid, i32)> {
     let (root, partition) = locate(folder)?;
     let stored = read_topic_id(backend, folder).ok().flatten();
     let listed =

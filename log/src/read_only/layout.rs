@@ -10,6 +10,7 @@ use kseg_segment::{FileKind, FileName, Suffix, file_name, parse_file_name};
 
 use super::event::{ReadError, ReadWarning, Result};
 use super::partition::Partition;
+use super::tail::Journalled;
 use crate::error::Error;
 use crate::partition::segment_swap::outcome::SwapOutcome;
 use crate::partition::segment_swap::parse_list_name;
@@ -44,6 +45,8 @@ pub(super) struct Layout {
     pub(super) last_snapshot: Option<Offset>,
     pub(super) stored_start: Offset,
     pub(super) start_warning: Option<ReadWarning>,
+    /// The offsets that the journal had before the directory was listed.
+    pub(super) journalled: Option<Journalled>,
     listing: Listing,
 }
 
@@ -53,8 +56,30 @@ impl Layout {
         if partition.is_file {
             return Layout::of_file(partition);
         }
+        let journalled = partition.poll_journal()?;
         let (stored_start, start_warning) = partition.stored_start();
-        Layout::from_listing(partition, self.listing.reload(partition)?, stored_start, start_warning)
+        let layout =
+            Layout::from_listing(partition, self.listing.reload(partition)?, stored_start, start_warning)?;
+        Ok(Layout { journalled, ..layout })
+    }
+
+    /// Returns the offset after the journalled records, or 0.
+    pub(super) fn journalled_end(&self) -> Offset {
+        self.journalled.as_ref().map_or(Offset::ZERO, |journalled| journalled.offsets.end)
+    }
+
+    /// Treats damage in the active segment as its end if the journal has the records, as after a torn write.
+    pub(super) fn unless_journalled<T: Default>(&self, result: Result<T>) -> Result<T> {
+        match &result {
+            Err(
+                ReadError::InvalidBatch { path, offset, .. } | ReadError::InvalidSegment { path, offset, .. },
+            ) if self.segments.last().is_some_and(|active| active.path == *path)
+                && self.journalled.as_ref().is_some_and(|journalled| journalled.offsets.contains(offset)) =>
+            {
+                Ok(T::default())
+            }
+            _ => result,
+        }
     }
 
     fn of_file(partition: &Partition) -> Result<Layout> {
@@ -115,7 +140,16 @@ impl Layout {
             .filter(|base| !logs.contains_key(base))
             .collect();
         let last_snapshot = listing.offsets(FileKind::Snapshot, Suffix::None).max();
-        Ok(Layout { segments, orphans, retired, last_snapshot, stored_start, start_warning, listing })
+        Ok(Layout {
+            segments,
+            orphans,
+            journalled: None,
+            retired,
+            last_snapshot,
+            stored_start,
+            start_warning,
+            listing,
+        })
     }
 
     /// Returns the log start offset.

@@ -10,7 +10,9 @@ use kseg_io_backends::Backend;
 
 use super::event::{ReadError, ReadWarning, Result};
 use super::file::BufferedFile;
+use super::layout::Layout;
 use super::scanner::Scanner;
+use super::tail::{JournalView, Journalled, Loaded};
 use crate::config::{ConfigResolver, ConfigSources};
 use crate::error::Error;
 use crate::gap;
@@ -30,6 +32,8 @@ pub(super) struct Partition {
     pub(super) is_file: bool,
     /// Whether the name of that file says nothing about its offsets.
     pub(super) is_copy: bool,
+    /// Set if the reader includes the records that are only in the journal.
+    pub(super) journal: Option<JournalView>,
     /// The parent directory and the partition's key in its checkpoints. `None` for a copy under another name.
     parent: Option<(PathBuf, TopicPartition)>,
 }
@@ -42,11 +46,33 @@ impl Partition {
         };
         // A path such as `.` or a symbolic link can hide the name of the partition.
         let parent = split(dir).or_else(|| split(&dir.canonicalize().ok()?));
-        Self { backend, dir: dir.to_owned(), is_file: false, is_copy: false, parent }
+        Self { backend, dir: dir.to_owned(), is_file: false, is_copy: false, journal: None, parent }
+    }
+
+    /// Works like [`new`](Self::new), and includes the records that are only in the journal.
+    pub(super) fn with_journal(dir: &Path, backend: Arc<dyn Backend>) -> Self {
+        Self { journal: JournalView::of_folder(dir), ..Self::new(dir, backend) }
+    }
+
+    /// Returns the offsets that the journal has. Call it before reading the segments.
+    pub(super) fn poll_journal(&self) -> Result<Option<Journalled>> {
+        match self.journal.as_ref().map(|journal| journal.poll(&*self.backend, &self.dir)) {
+            // Listing the folder reports a path that is not one.
+            Some(Err(error)) if error.kind() == ErrorKind::NotADirectory => Ok(None),
+            polled => Ok(polled.transpose()?.flatten()),
+        }
+    }
+
+    /// Reads journalled batches from `offset` on, if the journal had them when `layout` was taken.
+    pub(super) fn load_journalled(&self, layout: &Layout, offset: Offset) -> Result<Loaded> {
+        let seen = layout.journalled.as_ref().filter(|seen| seen.offsets.contains(&offset));
+        let loaded =
+            self.journal.as_ref().zip(seen).map(|(journal, seen)| journal.load(&*self.backend, seen, offset));
+        loaded.unwrap_or_else(|| Ok(Loaded::default()))
     }
 
     pub(super) fn single_file(path: &Path, backend: Arc<dyn Backend>) -> Self {
-        Self { backend, dir: path.to_owned(), is_file: true, is_copy: false, parent: None }
+        Self { backend, dir: path.to_owned(), is_file: true, is_copy: false, journal: None, parent: None }
     }
 
     /// Opens a `.log` file for a header scan. Fails with [`ReadError::Changed`] if it no longer exists.

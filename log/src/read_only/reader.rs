@@ -16,6 +16,7 @@ use super::history::History;
 use super::layout::{CHANGE_RETRIES, Layout, SegmentFile};
 use super::partition::Partition;
 use super::scanner::Step;
+use super::tail::Loaded;
 use super::{gaps, journal, offloaded, search};
 use crate::partition::Log;
 use crate::sync::{Mutex, park_timeout};
@@ -64,11 +65,11 @@ impl Log {
     /// ```
     ///
     /// # Errors
-    /// Fails if `dir` cannot be listed or contains no segments, and with [`ReadError::ReplayNeeded`] if a power loss left
-    /// some of its records only in the journal.
+    /// Fails if `dir` cannot be listed or contains no segments, and with [`ReadError::ReplayNeeded`] if a crash has left
+    /// records that only a repair can reach.
     pub fn open_read_only(dir: &Path, backend: Arc<dyn Backend>) -> Result<LogReader, ReadError> {
         journal::check(&*backend, dir)?;
-        LogReader::open(Partition::new(dir, backend))
+        LogReader::open(Partition::with_journal(dir, backend))
     }
 }
 
@@ -127,6 +128,7 @@ impl LogReader {
             topic_id,
             stale: false,
             cursor: None,
+            journalled: None,
             last_in_segment: None,
             history: History::default(),
             gap_start: None,
@@ -141,6 +143,9 @@ impl LogReader {
 /// After a crash, the reader returns the batches that recovery would keep. Next to a live writer, it follows rolls, retention,
 /// compaction and truncation, and reports lost or overwritten records as a [`ReadWarning`].
 ///
+/// After the segments, it returns the records that a store has acknowledged and holds only in its journal. These can
+/// appear again at the start of a larger batch, so skip the records below [`from`](ReadEvent::Batch::from).
+///
 /// The reader sees everything in the files, including control batches, aborted transactions and records above the high
 /// watermark. It keeps one file open between calls. Its memory use depends on the number of segments and the largest batch.
 ///
@@ -154,6 +159,8 @@ pub struct LogReader {
     /// Whether `layout` and `cursor` must be refreshed before the next read.
     stale: bool,
     cursor: Option<Cursor>,
+    /// Set while the reader is in the journal.
+    journalled: Option<Loaded>,
     next: Offset,
     /// The last offset returned, until the end of its segment has been checked.
     last_in_segment: Option<Offset>,
@@ -183,7 +190,7 @@ impl LogReader {
         retry(|| Ok(self.layout.reload(&self.partition)?.start()))
     }
 
-    /// Returns the offset after the last complete batch of the active segment. Earlier batches are not checked.
+    /// Returns the offset after the last complete batch of the active segment or the journal. Earlier batches are not checked.
     ///
     /// # Errors
     /// Fails if the end of the active segment is unreadable.
@@ -255,7 +262,11 @@ impl LogReader {
     /// Returns the batch that directly follows the previous one in its file. Leaves everything else, including
     /// damage, to [`next_event`](Self::next_event).
     pub(crate) fn next_in_segment(&mut self) -> Result<Option<ReadEvent<'_>>> {
-        match self.find_in_segment().inspect_err(|_| self.stale = true) {
+        let found = match &mut self.journalled {
+            Some(loaded) => loaded.find(self.next),
+            None => self.find_in_segment(),
+        };
+        match found.inspect_err(|_| self.stale = true) {
             Ok(header @ Some(_)) => self.take(header),
             _ => Ok(None),
         }
@@ -275,6 +286,10 @@ impl LogReader {
         let from = durable.or_else(|| self.partition.checkpoint(RECOVERY_POINTS).ok()?).unwrap_or_default();
         if self.next <= from {
             return Ok(from);
+        }
+        // Everything before a journalled record is durable or journalled.
+        if let Some(journal) = self.partition.journal.as_ref().filter(|_| self.journalled.is_some()) {
+            return Ok(journal.sync(&*self.partition.backend).map(|()| self.next)?);
         }
         let names = self.partition.backend.names();
         let (mut reached, mut new_file) = (self.next, durable.is_none());
@@ -298,6 +313,16 @@ impl LogReader {
 
     /// Consumes the batch at the cursor, or the next warning if there is no `header`.
     fn take(&mut self, header: Option<BatchHeader>) -> Result<Option<ReadEvent<'_>>> {
+        if let (Some(header), Some(loaded)) = (header, &mut self.journalled) {
+            let from = std::mem::replace(&mut self.next, header.next_offset());
+            self.gap_start = None;
+            return Ok(loaded.take().map(|(batch, path, position)| ReadEvent::Batch {
+                batch,
+                from,
+                path,
+                position,
+            }));
+        }
         let (Some(header), Some(cursor)) = (header, &mut self.cursor) else {
             return Ok(self.warnings.pop_front().map(ReadEvent::Warning));
         };
@@ -337,7 +362,7 @@ impl LogReader {
             cursor.skip_to(self.next)?;
             let search_zeros =
                 strict && *searched != base && matches!(cursor.scanner.peek(), Ok(Step::Zeros { .. }));
-            cursor.check_active_end(strict, search_zeros)?;
+            self.layout.unless_journalled(cursor.check_active_end(strict, search_zeros))?;
             if search_zeros {
                 *searched = base;
             }
@@ -364,7 +389,7 @@ impl LogReader {
             self.layout = layout;
             self.next = offset;
             self.last_in_segment = None;
-            self.cursor = None;
+            (self.cursor, self.journalled) = (None, None);
             self.gap_start = None;
             self.end_warning = None;
             Ok(())
@@ -378,9 +403,20 @@ impl LogReader {
             if self.stale {
                 self.refresh()?;
                 refreshed = true;
-            } else if let Some(header) = self.find_in_segment()? {
+            } else if let Some(loaded) = &mut self.journalled {
+                if let header @ Some(_) = loaded.find(self.next)? {
+                    return Ok(header);
+                }
+                self.stale = true;
+            } else if let Some(header) = {
+                let found = self.find_in_segment();
+                self.layout.unless_journalled(found)?
+            } {
                 return Ok(Some(header));
             } else if !self.leave_sealed_segment()? {
+                if refreshed && self.enter_journal()? {
+                    continue;
+                }
                 self.stale = true;
                 if refreshed {
                     let warning = gaps::at_end(&self.layout, self.next, self.expected_end);
@@ -393,6 +429,17 @@ impl LogReader {
             }
         }
         Ok(None)
+    }
+
+    /// Moves to the journal if it has the next record.
+    fn enter_journal(&mut self) -> Result<bool> {
+        // The topic may have been created again since its id was checked.
+        if differs(self.topic_id, self.layout.journalled.as_ref().map(|journalled| journalled.key.0)) {
+            return Err(ReadError::Changed { path: self.partition.dir.clone() });
+        }
+        let mut loaded = self.partition.load_journalled(&self.layout, self.next)?;
+        self.journalled = loaded.find(self.next)?.map(|_| loaded);
+        Ok(self.journalled.is_some())
     }
 
     fn find_in_segment(&mut self) -> Result<Option<BatchHeader>> {
@@ -447,7 +494,7 @@ impl LogReader {
 
     /// Lists the directory again and adjusts the position for recreation, truncation and retention.
     fn refresh(&mut self) -> Result<()> {
-        self.cursor = None;
+        (self.cursor, self.journalled) = (None, None);
         let topic_id = self.partition.topic_id();
         let layout = self.layout.reload(&self.partition)?;
         let start = layout.start();

@@ -5,13 +5,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kseg_format::{Batch, BatchHeader, Offset};
+use kseg_format::{Batch, BatchHeader, Batches, Offset};
 use kseg_io_backends::{Backend, IoError, MemoryBackend, OpenHow, RawFile};
 
 use super::file::BufferedFile;
 use super::hints::seek_offset;
 use super::layout::SegmentFile;
 use super::scanner::Scanner;
+use crate::partition::tail::recut::split_last;
 
 /// The size of a read, unless one batch is larger.
 const STEP: u64 = 1 << 20;
@@ -126,8 +127,10 @@ impl BatchRuns {
         self.floor.max(self.wanted.start).min(self.wanted.end)..self.wanted.end
     }
 
-    /// Returns the next run, and replaces `headers` with those of its batches. A batch that ends after the wanted offsets
-    /// is left out.
+    /// Returns the next run, and replaces `headers` with those of its batches.
+    ///
+    /// A store's batch that spans an end of the wanted offsets is encoded again, with only the wanted records and with the
+    /// last of them in a batch of its own. Any other such batch is left out.
     pub fn next(&mut self, headers: &mut Vec<BatchHeader>) -> Result<Option<Run>, IoError> {
         headers.clear();
         let mut size = STEP;
@@ -160,6 +163,14 @@ impl BatchRuns {
                 Obstacle::Short(_) => self.skip_damage("the size or the checksum does not match")?,
                 Obstacle::Invalid(cause) => self.skip_damage(&cause)?,
                 Obstacle::Valid(header) => {
+                    if let Some(part) = self.divide(&header, &bytes) {
+                        if part.is_empty() {
+                            // Compaction has removed the wanted records.
+                            continue;
+                        }
+                        headers.extend(Batches::new(&part).flatten().map(|batch| *batch.header()));
+                        return Ok(Some(Run::Batches(part)));
+                    }
                     if let Some(run) = self.approach(&header) {
                         return Ok(Some(run));
                     }
@@ -207,6 +218,15 @@ impl BatchRuns {
         let is_next =
             is_adjacent && self.damage.is_none() && first >= self.wanted.start && last < self.wanted.end;
         if is_next { Ok(header) } else { Err(Obstacle::Valid(header)) }
+    }
+
+    /// Takes the wanted records of the valid batch at the start of `bytes`, if it has the next one and others too.
+    fn divide(&mut self, header: &BatchHeader, bytes: &[u8]) -> Option<Bytes> {
+        let (Range { start, end }, next) = (self.remaining(), header.next_offset());
+        (self.damage.is_none() && (first_offset(header)..next).contains(&start)).then_some(())?;
+        let part = split_last(&Batch::parse(bytes).ok()?, start..end.min(next))?;
+        (self.floor, self.position) = (next, self.position + header.size() as u64);
+        Some(part)
     }
 
     /// Moves up to a valid batch, or past it if it is not wanted. Returns the offsets that this leaves out.

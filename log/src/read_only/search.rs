@@ -11,6 +11,7 @@ use super::layout::{Layout, SegmentFile};
 use super::partition::Partition;
 use super::scanner::{DECOMPRESSED_MAX, ScanError, Scanner};
 use super::{gaps, hints};
+use crate::partition::timestamp_lookup::first_since;
 
 /// The work that a lookup did in one segment.
 #[derive(Clone, Debug)]
@@ -37,13 +38,13 @@ impl From<Cursor> for LookupStep {
 pub(super) fn log_end(partition: &Partition, layout: &Layout) -> Result<Offset> {
     let Some(active) = layout.segments.last() else { return Ok(layout.start()) };
     let mut cursor = Cursor::open(partition, active, Offset::new(i64::MAX))?;
-    while let Some(header) = cursor.header()? {
+    while let Some(header) = layout.unless_journalled(cursor.header())? {
         if cursor.is_unwritten()? {
             break;
         }
         cursor.advance(&header);
     }
-    Ok(cursor.floor.max(layout.start()))
+    Ok(cursor.floor.max(layout.start()).max(layout.journalled_end()))
 }
 
 /// Checks for missing offsets between a sealed segment and its successor.
@@ -80,9 +81,9 @@ pub(super) fn first_record(
             Some(target) => open_before(partition, segment, target)?,
             None => Cursor::open(partition, segment, start)?,
         };
-        while let Some(header) = cursor.header()? {
+        while let Some(header) = layout.unless_journalled(cursor.header())? {
             if header.next_offset() > start && header.max_timestamp() >= target {
-                if !cursor.verify(&header)? {
+                if !layout.unless_journalled(cursor.verify(&header))? {
                     break;
                 }
                 let found = first_match(&mut cursor.scanner, &header, target, start);
@@ -102,7 +103,19 @@ pub(super) fn first_record(
         }
     }
     // The scan may have counted a partly written batch, and the log may have grown since.
-    Ok((end.min(log_end(partition, layout)?), gap))
+    let mut end = if end < layout.journalled_end() { end } else { end.min(log_end(partition, layout)?) };
+    loop {
+        let (mut loaded, from) = (partition.load_journalled(layout, end)?, end);
+        while let (Some(header), Some((batch, ..))) = (loaded.find(end)?, loaded.take()) {
+            if let Some(found) = target.map_or(Some(end), |target| first_since(&batch, end, target)) {
+                return Ok((found, gap));
+            }
+            end = header.next_offset();
+        }
+        if end == from {
+            return Ok((end, gap));
+        }
+    }
 }
 
 /// Opens `segment` at a position before which all timestamps are below `target`.

@@ -7,7 +7,7 @@ use kseg_format::{BatchHeader, Offset, Timestamp, TimestampType};
 use kseg_io_backends::Backend;
 
 use super::cursor::Cursor;
-use super::event::Result;
+use super::event::{ReadError, Result};
 use super::layout::{Layout, SegmentFile};
 use super::partition::Partition;
 use super::{hints, search};
@@ -44,9 +44,10 @@ impl Survey {
     ) -> Result<Self> {
         super::journal::check(&*backend, dir)?;
         let own_start = stored_log_start(&*backend, dir).ok().flatten().unwrap_or(start);
-        let partition = Partition::new(dir, backend);
-        let layout =
+        let partition = Partition::with_journal(dir, backend);
+        let mut layout =
             Layout::from_listing(&partition, files.into_iter().collect(), start.max(own_start), None)?;
+        layout.journalled = partition.poll_journal()?;
         Ok(Self { partition, layout })
     }
 
@@ -67,12 +68,15 @@ impl Survey {
     }
 
     /// Reads both ends of a segment. Without usable indexes it reads every batch header.
+    ///
+    /// The active segment includes the records that wait for it in the journal.
     pub fn summary(&self, segment: &SegmentFile) -> Result<SegmentSummary> {
         let backend = &*self.partition.backend;
         let mut cursor = Cursor::open(&self.partition, segment, segment.base)?;
-        let first_timestamp = cursor.header()?.and_then(|header| {
+        let first_of = |header: BatchHeader| {
             header.base_timestamp().filter(|_| has_first_timestamp(&header)).or(header.max_timestamp())
-        });
+        };
+        let mut first_timestamp = self.layout.unless_journalled(cursor.header())?.and_then(first_of);
         let mut max_timestamp = None;
         if segment.size > SCAN_WHOLE_MAX {
             if cursor.is_active() {
@@ -82,7 +86,7 @@ impl Survey {
                 hints::seek_offset(backend, &mut cursor.scanner, segment, Offset::new(i64::MAX))?;
             }
         }
-        while let Some(header) = cursor.header()? {
+        while let Some(header) = self.layout.unless_journalled(cursor.header())? {
             if cursor.is_unwritten()? {
                 break;
             }
@@ -92,7 +96,23 @@ impl Survey {
         if !cursor.is_active() {
             cursor.check_sealed_end()?;
         }
-        Ok(SegmentSummary { end: cursor.floor, first_timestamp, max_timestamp })
+        let mut end = cursor.floor;
+        while cursor.is_active() && end < self.layout.journalled_end() {
+            let from = end;
+            let mut loaded = match self.partition.load_journalled(&self.layout, end) {
+                Err(ReadError::Changed { .. }) => break,
+                loaded => loaded?,
+            };
+            while let (Some(header), Some(_)) = (loaded.find(end)?, loaded.take()) {
+                first_timestamp = first_timestamp.or(first_of(header));
+                (max_timestamp, end) = (max_timestamp.max(header.max_timestamp()), header.next_offset());
+            }
+            if end == from {
+                break;
+            }
+        }
+        let end = if cursor.is_active() { end.max(self.layout.journalled_end()) } else { end };
+        Ok(SegmentSummary { end, first_timestamp, max_timestamp })
     }
 }
 

@@ -12,6 +12,7 @@ use kseg_io_backends::IoError;
 use kseg_segment::FileRegion;
 
 use crate::error::{Error, Result};
+use crate::partition::tail::Tail;
 use crate::read_only::file_scan::DECOMPRESSED_MAX;
 
 /// The largest read, unless one batch is larger.
@@ -31,7 +32,11 @@ pub struct RecordBuffer {
     lookahead: usize,
     /// The start of the next batch in `bytes`.
     next_batch: usize,
+    /// The start and the size of the current batch.
+    batch_start: usize,
     batch_size: usize,
+    /// A batch may begin before a position up to this one, because its first records were read separately.
+    overlap_until: Offset,
     /// The offset after the current batch.
     batch_end: Offset,
     /// The offsets that the segment can hold.
@@ -95,11 +100,7 @@ impl RecordBuffer {
                 Ok(Some(record))
             }
             Ok(None) => Ok(None),
-            Err(error) => Err(corrupt(
-                &self.path,
-                self.file_position + (self.next_batch - self.batch_size) as u64,
-                *error,
-            )),
+            Err(error) => Err(corrupt(&self.path, self.file_position + self.batch_start as u64, *error)),
         }
     }
 
@@ -135,7 +136,8 @@ impl RecordBuffer {
         // The checksum does not cover the base offset.
         let last = batch.last_offset();
         let first = batch.base_offset().unwrap_or(last);
-        let follows_batch = start > 0 || (self.stop_at_gaps && self.consumed > 0);
+        let follows_batch =
+            (start > 0 || (self.stop_at_gaps && self.consumed > 0)) && from > self.overlap_until;
         let misplaced = |expected| DecodeError::Corrupt {
             field: "base offset",
             place: Place::Batch(0),
@@ -165,9 +167,16 @@ impl RecordBuffer {
             self.cursor.open(&batch, &self.bytes, start, from, DECOMPRESSED_MAX)?;
         }
         (self.position, self.batch_end) = (from, batch.next_offset());
-        self.batch_size = batch.size();
-        self.next_batch += batch.size();
+        (self.batch_start, self.batch_size) = (start, batch.size());
         self.consumed = self.consumed.saturating_add(batch.size());
+        match end.filter(|&end| end <= last && batch.records_count().is_some()) {
+            // The batch has received later records since the end was chosen. It is opened again if the end moves.
+            Some(end) => {
+                self.cursor.end_at(&self.bytes, end);
+                (self.batch_end, self.overlap_until) = (end, self.overlap_until.max(end));
+            }
+            None => self.next_batch += batch.size(),
+        }
         Ok(true)
     }
 
@@ -223,6 +232,26 @@ impl RecordBuffer {
         (self.path, self.file_position) = (path, region.position());
         (self.len, self.aborted, self.offsets) = (len, aborted, offsets);
         Ok(&self.bytes[..len])
+    }
+
+    /// Replaces the contents with the next batches of `tail`. Returns `false` if it does not have them.
+    pub(super) fn load_tail(&mut self, tail: &Tail) -> bool {
+        self.skip_to_tail(tail, self.position())
+    }
+
+    /// Works like [`load_tail`](Self::load_tail), but starts at `offset`.
+    pub(super) fn skip_to_tail(&mut self, tail: &Tail, offset: Offset) -> bool {
+        let size = self.read_size();
+        self.clear();
+        self.bytes.clear();
+        let Some(end) = tail.copy(offset, size, &mut self.bytes) else { return false };
+        (self.len, self.offsets, self.overlap_until) = (self.bytes.len(), offset..end, end);
+        true
+    }
+
+    /// Lets the next batch begin before the position. The source must have checked its offsets.
+    pub(super) fn allow_overlap(&mut self) {
+        self.overlap_until = self.overlap_until.max(self.position());
     }
 
     /// Adds the batch at `position` of the file at `path`. Returns whether there is room for more.

@@ -95,6 +95,7 @@ impl FileSource {
             }
         };
         self.rewind = true;
+        buffer.allow_overlap();
         while let Some(ReadEvent::Batch { batch, path, position, .. }) = event {
             if batch.is_transactional() {
                 let what = format!(

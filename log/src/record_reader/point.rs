@@ -1,6 +1,6 @@
 //! The fast path for reading one record.
 
-use kseg_format::{Offset, Record};
+use kseg_format::{Batch, Offset, Record};
 
 use crate::partition::Log;
 use crate::partition::read::Isolation;
@@ -23,9 +23,9 @@ impl Log {
         log.check_open().ok()?;
         // Excludes truncation. A swap needs no lock, because no position is carried from one segment to another.
         let truncations = log.truncations.read();
-        let readable = {
+        let (readable, is_in_tail) = {
             let marks = log.marks.read();
-            marks.log_start..marks.readable_end(Isolation::Committed)
+            (marks.log_start..marks.readable_end(Isolation::Committed), marks.is_in_tail(offset))
         };
         if !readable.contains(&offset) {
             return None;
@@ -33,7 +33,13 @@ impl Log {
         let segments = log.segments();
         let (segment, later) = segments.as_slice()[segments.floor_index(offset)?..].split_first()?;
         let end = later.first().map_or(readable.end, |next| next.base_offset().min(readable.end));
-        let batch = segment.try_read_batch(offset, buffer)?;
+        let batch = if is_in_tail {
+            buffer.clear();
+            log.tail.copy(offset, 0, buffer)?;
+            Batch::parse(buffer).ok()?
+        } else {
+            segment.try_read_batch(offset, buffer)?
+        };
         drop(truncations);
         if batch.last_offset() >= end || batch.is_transactional() || batch.is_control() {
             return None;

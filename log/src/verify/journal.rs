@@ -7,7 +7,7 @@ use kseg_segment::{FileKind, parse_file_name};
 
 use super::problem::Problem;
 use super::report::{Finding, Report};
-use crate::read_only::journal::{Missing, Pending, Summary, locate};
+use crate::read_only::journal::{Missing, Pending, Summary, locate, only_in_journal};
 
 /// Reports damage to the journal in `root`.
 pub(super) fn damage(backend: &dyn Backend, root: &Path, report: &mut Report) {
@@ -40,8 +40,9 @@ pub(super) fn backlog(backend: &dyn Backend, folder: &Path, report: &mut Report)
     let missing = match (&pending, Summary::of_idle(backend, &root)) {
         (Some(pending), _) => pending.missing(backend, folder),
         (None, Ok(Some(summary))) => summary.missing(backend, folder),
+        (None, Ok(None)) => return waiting(backend, folder, report),
         // `damage` reports an unreadable journal.
-        (None, _) => return,
+        (None, Err(_)) => return,
     };
     let missing = report.readable(missing).flatten();
     if let Some(missing) = &missing {
@@ -66,6 +67,16 @@ pub(super) fn backlog(backend: &dyn Backend, folder: &Path, report: &mut Report)
     report.add(
         Finding::new(Problem::ReplayNeeded, path, message).covering(offsets.start.get()..offsets.end.get()),
     );
+}
+
+/// Notes the records that a running store has not yet written to `folder`.
+fn waiting(backend: &dyn Backend, folder: &Path, report: &mut Report) {
+    // The other checks report unreadable segments.
+    if let Ok(Some(offsets)) = only_in_journal(backend, folder) {
+        let message = "these records are only in the journal of the running store, and were not checked";
+        let finding = Finding::new(Problem::ReplayNeeded, folder, message).error_if(false);
+        report.add(finding.covering(offsets.start.get()..offsets.end.get()));
+    }
 }
 
 /// Returns whether a finding about a partition disappears when its `missing` records are restored.

@@ -241,6 +241,7 @@ impl<'a> Copier<'a> {
         let jobs = std::mem::take(&mut self.jobs);
         let total = self.copied_bytes + jobs.iter().map(|job| job.size).sum::<u64>();
         for Job { partition, base, file, path, end, .. } in jobs {
+            let is_journalled = path.is_none();
             match path.map(|path| source.sync(&partition, &path)) {
                 Some(Err(Failure::Fatal(error))) => return Err(error),
                 // The topic is deleted. Without its segments, the partition counts as changed.
@@ -255,6 +256,7 @@ impl<'a> Copier<'a> {
             let config = base_config().with_pairs(pairs(&cut.topics[&partition.topic].config));
             let config: &LogConfig = &config.map_err(Error::invalid)?;
             let copy = self.copies.entry(name).or_default().segments.entry(base).or_default();
+            copy.is_journalled = is_journalled;
             let mut progress = |bytes| {
                 self.copied_bytes += bytes;
                 (self.progress)(self.copied_bytes, total.max(self.copied_bytes));

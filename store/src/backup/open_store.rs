@@ -6,9 +6,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use kseg_format::{Offset, TopicPartition, Uuid};
-use kseg_log::Log;
 use kseg_log::file_scan::image::{Offloaded, deleted_before};
 use kseg_log::kseg_segment::{FileKind, Suffix, file_name};
+use kseg_log::reader_parts::Frozen;
+use kseg_log::{Isolation, Log};
 
 use super::Failure;
 use super::cut::{Cut, ID_FILE, Listing, Source, Span};
@@ -32,6 +33,8 @@ struct Offsets {
     starts: Vec<Offset>,
     overflow: BTreeMap<String, u64>,
     ends: Vec<Offset>,
+    /// The records before each end that were not in a segment.
+    tails: Vec<Frozen>,
 }
 
 impl std::fmt::Debug for OpenStore {
@@ -63,7 +66,7 @@ impl OpenStore {
         Ok(segments)
     }
 
-    /// Returns the topics, offsets and positions at one moment, without the state of offloaded records. Does no I/O.
+    /// Returns the topics, offsets and positions at one moment, without the state of offloaded records.
     ///
     /// The caller must hold the catalog's `closed` lock, so that no topic is created meanwhile.
     pub(super) fn read_cut(&self) -> Cut {
@@ -76,23 +79,30 @@ impl OpenStore {
             let queues = || topics.iter().flat_map(|topic| topic.queues.values()).map(|queue| &**queue);
             // Deletions and the overflow table bypass the queues, so each value is read before those that it depends
             // on: a deletion follows a position, which follows its records.
-            let (starts, overflow, ends) = Queue::while_frozen(queues(), || {
+            let (starts, overflow, (ends, tails)) = Queue::while_frozen(queues(), || {
                 let starts = queues().map(|queue| queue.log().log_start_offset()).collect();
                 let overflow = self.overflow.table();
-                (starts, overflow, queues().map(|queue| queue.log().high_watermark()).collect())
+                let cut = |log: &Log| (log.readable_end(Isolation::HighWatermark), log.cut_tail());
+                (starts, overflow, queues().map(|queue| cut(queue.log())).unzip())
             });
-            Offsets { topics, starts, overflow, ends }
+            Offsets { topics, starts, overflow, ends, tails }
         };
-        self.catalog.committer.as_ref().map_or_else(read, |committer| committer.between_transactions(read))
+        self.catalog.dir.between_commits(read)
     }
 
-    fn cut_of(&self, Offsets { topics, starts, overflow, ends }: &Offsets) -> Cut {
+    /// Writes the tails to their segments. One that cannot be written, as on a full disk, is copied into the cut.
+    fn cut_of(&self, Offsets { topics, starts, overflow, ends, tails }: &Offsets) -> Cut {
         let mut cut = Cut { overflow: overflow.clone(), ..Cut::default() };
-        for (log, (&start, &end)) in topics.iter().flat_map(|topic| topic.logs()).zip(starts.iter().zip(ends))
-        {
-            let end = end.max(start);
-            cut.partitions
-                .insert(log.partition().clone(), Span { start, stored_end: end, end, ..Span::default() });
+        for (index, log) in topics.iter().flat_map(|topic| topic.logs()).enumerate() {
+            let (start, end) = (starts[index], ends[index].max(starts[index]));
+            let is_stored = tails[index].end().is_none() || log.write_tail().is_ok();
+            let stored_end = if is_stored { end } else { log.high_watermark().min(end) };
+            let journalled =
+                tails[index].batches_from(stored_end).flat_map(|batch| batch.as_bytes()).copied().collect();
+            cut.partitions.insert(
+                log.partition().clone(),
+                Span { start, stored_end, journalled, end, ..Span::default() },
+            );
         }
         let resolver = self.catalog.dir.resolver();
         for topic in topics {
@@ -172,7 +182,7 @@ impl Source for OpenStore {
     fn sync(&self, partition: &TopicPartition, _: &Path) -> Result<(), Failure> {
         // With direct I/O, this also moves the records from memory to the file.
         let (_, log) = self.log(partition).ok_or_else(|| self.changed(partition))?;
-        log.flush(false).map_err(|error| self.failure(&log, error))
+        log.ensure_durable().map_err(|error| self.failure(&log, error))
     }
 
     fn find_compacted<'p>(&self, partitions: &[&'p TopicPartition]) -> Result<Option<&'p TopicPartition>> {

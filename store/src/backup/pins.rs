@@ -42,6 +42,10 @@ impl Pins {
         }
     }
 
+    pub(super) fn has(&self, partition: &TopicPartition) -> bool {
+        self.segments.contains_key(partition)
+    }
+
     /// Returns the pinned segments of a partition in order.
     pub(super) fn segments(&self, partition: &TopicPartition) -> Vec<(Offset, PathBuf)> {
         self.segments.get(partition).cloned().unwrap_or_default()

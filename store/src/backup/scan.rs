@@ -1,13 +1,11 @@
 //! The source for a store that is closed, has crashed, or is open in another process.
 //!
-//! A scan reads the start offsets, then the end offsets with that of the positions first, and then the journal. A
-//! transaction reaches the journal before any segment, so the journal shows each one that the ends divide.
+//! The cut is the state at the moment when the journal is read:
 //!
-//! | The journal has | Cut |
-//! |---|---|
-//! | Nothing beyond the ends | The ends |
-//! | More, and the store is not changing | The ends plus the journal, as recovery would produce |
-//! | More, and the store is changing | The ends, lowered to exclude those entries, once that covers all of the first scan |
+//! 1. Read the start offsets, and then the ends of the segments, with that of the positions first.
+//! 2. Read the journal. A transaction reaches it before any segment, so it completes each one that those ends divide.
+//! 3. Read the ends again. Records that bypass the journal may precede journalled records and positions.
+//! 4. Leave out whatever these ends include of later journal entries, which could be part of a transaction.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -18,7 +16,7 @@ use kseg_format::checkpoint_files::RECOVERY_POINTS;
 use kseg_format::{Batches, Offset, TopicPartition, Uuid};
 use kseg_io_backends::{IoError, Kind, OpenHow, RawFile};
 use kseg_log::file_scan::SegmentFile;
-use kseg_log::file_scan::image::{self, Chunk, Offloaded};
+use kseg_log::file_scan::image::{self, BatchRuns, Chunk, JournalView, Offloaded, Run};
 use kseg_log::{
     ConfigResolver, ConfigSources, DirKind, OffsetCheckpoint, ReadError, check_topic_name, parse_dir_name,
 };
@@ -34,7 +32,7 @@ use crate::{Backend, Error, Result, deletion_marker};
 
 /// The pause before a scan is repeated, in which a writer can finish its commit.
 const PAUSE: Duration = Duration::from_millis(10);
-/// The time for which a writer must change nothing to be treated like a crashed one. It could still undo a failed commit.
+/// The time for which a writer must change nothing for its missing records to count as lost.
 const STALL: Duration = Duration::from_secs(1);
 
 const DAMAGED_JOURNAL: &str = "the journal is damaged, so acknowledged records may be missing";
@@ -46,8 +44,6 @@ type Key = (Uuid, i32);
 pub struct Directory {
     backend: Arc<dyn Backend>,
     path: PathBuf,
-    /// The ends in the first scan, with the journal. They include everything acknowledged before the backup.
-    required: Option<BTreeMap<Key, Offset>>,
     /// The previous scan, with the journal, and the time when it first had that result.
     previous: Option<(Cut, Instant)>,
     /// The start offsets in the latest scan. A partition whose start has moved gets pinned.
@@ -82,7 +78,6 @@ impl Directory {
         Directory {
             backend,
             path: path.to_owned(),
-            required: None,
             previous: None,
             starts: BTreeMap::new(),
             pins: Pins::default(),
@@ -231,37 +226,30 @@ impl Directory {
         let version = self.journal_version()?;
         let (mut cut, durable) = self.scan_segments()?;
         let key = |partition: &TopicPartition| (cut.topics[&partition.topic].id, partition.partition);
-        let mut replay = Replay::default();
-        let mut intact = true;
+        let (mut replay, mut intact) = (Replay::default(), true);
         for (partition, span) in cut.partitions.iter().filter(|(partition, _)| key(partition).0 != Uuid::ZERO)
         {
-            replay.tails.insert(key(partition), Tail { lowered: span.end, end: span.end, ..Tail::default() });
+            replay.tails.insert(key(partition), Tail { end: span.end, batches: Vec::new() });
             let folder = self.path.join(partition.to_string());
             intact &= image::read_pending(&*self.backend, &folder, |entry| replay.add(entry))
                 .map_err(Failure::of_source)?;
         }
         intact &= image::read_journal(&*self.backend, &self.path, |entry| replay.add(entry))
             .map_err(Failure::of_source)?;
+        let mut gaps = BTreeSet::new();
+        if !version.0.is_empty() || replay.tails.values().any(|tail| !tail.batches.is_empty()) {
+            gaps = self.add_journal(&mut cut, replay)?;
+        }
         if self.journal_version()? != version {
             return Err(self.changed());
         }
-        let mut lowered = cut.partitions.clone();
-        for ((partition, span), lowered) in cut.partitions.iter_mut().zip(lowered.values_mut()) {
-            if let Some(tail) = replay.tails.get_mut(&key(partition)) {
-                (span.end, span.journalled) = (tail.end, std::mem::take(&mut tail.batches).into());
-                (lowered.end, lowered.stored_end) = (tail.lowered, tail.lowered);
-            }
-        }
-        let required = self
-            .required
-            .get_or_insert_with(|| replay.tails.iter().map(|(key, tail)| (*key, tail.end)).collect());
         let is_short = |(partition, span): &(&TopicPartition, &Span)| {
-            span.end < span.start || durable.get(partition).is_some_and(|&point| span.end < point)
+            span.end < span.start
+                || durable.get(partition).is_some_and(|&point| span.end < point)
+                || gaps.contains(*partition)
         };
-        let covers =
-            replay.tails.iter().all(|(key, tail)| required.get(key).is_none_or(|&end| tail.lowered >= end));
-        if intact && covers && !lowered.iter().any(|entry| is_short(&entry)) {
-            return Ok(Cut { partitions: lowered, ..cut });
+        if intact && !cut.partitions.iter().any(|entry| is_short(&entry)) {
+            return Ok(cut);
         }
         let Some((_, since)) = self.previous.as_ref().filter(|previous| previous.0 == cut) else {
             self.previous = Some((cut, Instant::now()));
@@ -282,13 +270,9 @@ impl Directory {
             let damage = (!intact).then(|| format!("{}: {DAMAGED_JOURNAL}", self.path.display()));
             return Ok(Cut { damage, ..cut });
         }
-        let has_gap = |(partition, _): &(&TopicPartition, &Span)| {
-            replay.tails.get(&key(partition)).is_some_and(|tail| tail.gap)
-        };
-        let problem = match cut.partitions.iter().find(|entry| is_short(entry) || has_gap(entry)) {
+        let problem = match cut.partitions.iter().find(is_short) {
             Some((partition, span)) => format!("{partition} lacks durable records from offset {}", span.end),
-            None if !intact => DAMAGED_JOURNAL.to_owned(),
-            None => return Ok(cut),
+            None => DAMAGED_JOURNAL.to_owned(),
         };
         Err(Error::with_kind(
             crate::ErrorKind::Corrupt,
@@ -296,43 +280,107 @@ impl Directory {
         )
         .into())
     }
+
+    /// Extends the partitions of `cut` with the journal. Returns those that lack records before a journalled batch.
+    fn add_journal(
+        &mut self,
+        cut: &mut Cut,
+        mut replay: Replay,
+    ) -> Result<BTreeSet<TopicPartition>, Failure> {
+        // A transaction may include a topic that was created after the topics were listed.
+        if !replay.unknown.is_empty()
+            && self.topics()?.topics.iter().any(|(name, topic)| {
+                cut.topics.get(name).is_none_or(|old| old.id != topic.id)
+                    && replay.unknown.contains(&topic.id)
+            })
+        {
+            return Err(self.changed());
+        }
+        let mut parts = Vec::new();
+        for (partition, span) in &mut cut.partitions {
+            let key = (cut.topics[&partition.topic].id, partition.partition);
+            let tail = replay.tails.remove(&key).unwrap_or(Tail { end: span.end, batches: Vec::new() });
+            span.stored_end = self.end(partition, span.stored_end)?.0.max(span.stored_end);
+            if self.pins.has(partition) {
+                let (_, segments) = self.layout(partition)?;
+                self.pins.add(&*self.backend, partition, &segments);
+            }
+            parts.push((key, tail));
+        }
+        let journal = JournalView::new(&self.path);
+        let ends: Vec<_> = parts.iter().map(|(key, tail)| (*key, tail.end)).collect();
+        let later = journal.first_starts(&*self.backend, &ends).map_err(Failure::of_source)?;
+        let mut gaps = BTreeSet::new();
+        for (((partition, span), (_, tail)), later) in cut.partitions.iter_mut().zip(parts).zip(later) {
+            // A newer position could be ahead of its records.
+            let limit = if partition.topic == positions::TOPIC { Some(tail.end) } else { later };
+            if let Some(limit) = limit.filter(|&limit| limit < span.stored_end) {
+                self.end_at(partition, span, limit)?;
+                continue;
+            }
+            let (mut journalled, mut end) = (Vec::new(), span.stored_end);
+            for batch in
+                Batches::new(&tail.batches).flatten().filter(|batch| batch.next_offset() > span.stored_end)
+            {
+                if batch.base_offset().is_some_and(|base| base != end) {
+                    gaps.insert(partition.clone());
+                }
+                journalled.extend_from_slice(batch.as_bytes());
+                end = batch.next_offset();
+            }
+            (span.end, span.journalled) = (end, journalled.into());
+        }
+        if cut.partitions.values().any(|span| !span.journalled.is_empty()) {
+            // The store must not reuse these offsets after a power loss.
+            journal.sync(&*self.backend).map_err(Error::storage)?;
+        }
+        Ok(gaps)
+    }
+
+    /// Lowers the end of `span` to `end`, which may be inside a batch of the segments.
+    fn end_at(&self, partition: &TopicPartition, span: &mut Span, end: Offset) -> Result<(), Failure> {
+        let (_, segments) = self.layout(partition)?;
+        let file = segments.into_iter().rfind(|file| file.base <= end).ok_or_else(|| self.changed())?;
+        let segment = (file.base, file.path);
+        let found = image::find_batch(&*self.backend, &segment, end).map_err(Failure::of_source)?;
+        let base = found.and_then(|(_, header)| header.base_offset()).ok_or_else(|| self.changed())?.min(end);
+        (span.stored_end, span.end) = (base, end);
+        if base < end {
+            let file = self.backend.open(&segment.1, OpenHow::Read).map_err(Failure::of_source)?;
+            let runs = BatchRuns::seek(&*self.backend, file, &segment, base..end);
+            let run = runs.and_then(|mut runs| runs.next(&mut Vec::new())).map_err(Failure::of_source)?;
+            let Some(Run::Batches(batches)) = run else { return Err(self.changed()) };
+            span.journalled = batches;
+        }
+        Ok(())
+    }
 }
 
-/// The effect of the journal on the scanned partitions.
+/// The records that the journal has beyond the scanned ends.
 #[derive(Default)]
 struct Replay {
     tails: BTreeMap<Key, Tail>,
+    /// The ids of the other topics that it has records of.
+    unknown: BTreeSet<Uuid>,
 }
 
-#[derive(Default)]
 struct Tail {
-    /// The end without the entries that any partition lacks.
-    lowered: Offset,
-    /// The end with all entries.
     end: Offset,
-    /// The batches that the segments lack.
     batches: Vec<u8>,
-    /// Whether records are missing before a journalled batch.
-    gap: bool,
 }
 
 impl Replay {
     fn add(&mut self, entry: &[Chunk<'_>]) {
-        // An unknown topic may have been created after the topics were listed.
-        let is_whole = entry
-            .iter()
-            .all(|chunk| self.tails.get(&chunk.key).is_some_and(|tail| chunk.offsets.end <= tail.lowered));
-        for chunk in entry.iter().filter(|_| !is_whole) {
-            let Some(tail) = self.tails.get_mut(&chunk.key) else { continue };
-            tail.lowered = tail.lowered.min(chunk.offsets.start);
-            tail.gap |= chunk.offsets.start > tail.end;
-            let mut position = 0;
-            for header in Batches::new(chunk.batches).flatten().map(|batch| *batch.header()) {
-                if header.next_offset() > tail.end {
-                    tail.batches.extend_from_slice(&chunk.batches[position..][..header.size()]);
-                    tail.end = header.next_offset();
+        for chunk in entry {
+            let Some(tail) = self.tails.get_mut(&chunk.key) else {
+                self.unknown.insert(chunk.key.0);
+                continue;
+            };
+            for batch in Batches::new(chunk.batches).flatten() {
+                if batch.next_offset() > tail.end {
+                    tail.batches.extend_from_slice(batch.as_bytes());
+                    tail.end = batch.next_offset();
                 }
-                position += header.size();
             }
         }
     }

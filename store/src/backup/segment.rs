@@ -35,6 +35,9 @@ pub(super) struct SegmentCopy {
     pub(super) epochs: Vec<(i32, i64)>,
     /// Whether the segment has markers of Kafka transactions, and so may have a transaction index.
     pub(super) has_markers: bool,
+    /// Whether the batches came from the journal. The store's segment may get their records in other batches.
+    #[serde(default)]
+    pub(super) is_journalled: bool,
     /// The positions and checksums of the first and the last batch.
     bounds: [(u64, u32); 2],
     /// The position of the last indexed batch.

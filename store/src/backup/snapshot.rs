@@ -63,9 +63,9 @@ impl<'s> Snapshot<'s> {
             let Some(span) = cut.partitions.get_mut(partition) else { continue };
             span.offloaded = queue.offload.as_ref().and_then(|offload| offload.offloaded());
             let mut segments = OpenStore::segments(log).map_err(crate::Error::from)?;
-            segments.retain(|(base, _)| *base <= span.end);
+            segments.retain(|(base, _)| *base <= span.stored_end);
             for (n, (base, path)) in segments.iter().enumerate() {
-                let next = segments.get(n + 1).map_or(span.end, |next| next.0);
+                let next = segments.get(n + 1).map_or(span.stored_end, |next| next.0);
                 if next > span.start.max(*base) {
                     let aborts = log.dir().join(file_name(*base, FileKind::TxnIndex, Suffix::None));
                     for path in [path.clone(), aborts] {
@@ -116,7 +116,7 @@ impl Source for Snapshot<'_> {
     fn sync(&self, partition: &TopicPartition, _: &Path) -> Result<(), Failure> {
         let log = &self.partition(partition)?.0;
         // With direct I/O, this also moves the records from memory to the file. The deletion of a topic has done so.
-        match log.flush(false) {
+        match log.ensure_durable() {
             Err(error) if self.store.catalog.topic_of(log).is_some() => Err(Failure::Fatal(error.into())),
             _ => Ok(()),
         }

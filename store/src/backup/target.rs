@@ -122,7 +122,8 @@ impl Target {
     ) -> Result<()> {
         let copy = self.previous.partitions.get(&partition.to_string());
         let copy = copy.filter(|copy| copy.id == cut.topics[&partition.topic].id && copy.compacted.is_none());
-        let Some(segment) = copy.and_then(|copy| copy.segments.get(&base)) else { return Ok(()) };
+        let segment = copy.and_then(|copy| copy.segments.get(&base));
+        let Some(segment) = segment.filter(|segment| !segment.is_journalled) else { return Ok(()) };
         if segment.is_prefix_of(file).map_err(Error::storage)?
             || source.find_compacted(&[partition])?.is_some()
         {

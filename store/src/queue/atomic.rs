@@ -26,8 +26,10 @@ const BATCH_BYTES: usize = 256;
 /// The state of a commit that holds part of a transaction.
 #[derive(Debug, Default)]
 pub(super) struct Atomic {
-    /// The index of the first batch of a transaction. Earlier batches are written as usual.
+    /// The index of the first batch of a transaction. Earlier batches do not share its fate.
     pub(super) first_batch: usize,
+    /// The size of those earlier batches.
+    pub(super) plain_bytes: usize,
     /// Whether the size limit keeps further records out.
     pub(super) is_full: bool,
     /// The error of the queue's previous commit, which fails this one and so all atomic ones.
@@ -126,7 +128,11 @@ impl Part {
     /// Moves the records to the queue's next commit, and makes that commit atomic.
     fn join(&mut self, state: &mut State, atomic_queues: &mut Vec<Arc<Queue>>) -> Ack {
         if state.next.atomic.is_none() {
-            state.next.atomic = Some(Atomic { first_batch: state.batches.seal(), ..Atomic::default() });
+            state.next.atomic = Some(Atomic {
+                first_batch: state.batches.seal(),
+                plain_bytes: state.next.bytes,
+                ..Atomic::default()
+            });
             atomic_queues.push(Arc::clone(&self.queue));
         }
         let (first, bytes) = (state.next.records, self.stored_size());

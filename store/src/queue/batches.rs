@@ -3,7 +3,7 @@
 use std::mem;
 use std::sync::Arc;
 
-use kseg_format::{BATCH_OVERHEAD, Codec, Timestamp};
+use kseg_format::{BATCH_OVERHEAD, Timestamp};
 use kseg_log::{BatchWriter, Clock, Log, LogConfig, SystemClock, WriterOptions};
 
 use crate::error::{Error, Result};
@@ -25,6 +25,12 @@ impl Batch {
     }
 }
 
+impl AsMut<BatchWriter> for Batch {
+    fn as_mut(&mut self) -> &mut BatchWriter {
+        &mut self.writer
+    }
+}
+
 impl Drop for Batch {
     fn drop(&mut self) {
         self.writer.clear();
@@ -34,24 +40,6 @@ impl Drop for Batch {
 /// Returns the size of the largest batch that a topic stores.
 pub(super) fn batch_limit(config: &LogConfig) -> usize {
     usize::try_from(config.max_message_bytes.min(config.segment_size_max())).unwrap_or(0)
-}
-
-/// Returns the options for a batch of at most `batch_size` bytes that the log will accept.
-fn options(log: &Log, batch_size: usize) -> WriterOptions {
-    let config = log.config();
-    let codec = config.compression_type.codec().unwrap_or(Codec::None);
-    let level = match codec {
-        Codec::Gzip => Some(config.compression_gzip_level),
-        Codec::Lz4 => Some(config.compression_lz4_level),
-        Codec::Zstd => Some(config.compression_zstd_level),
-        _ => None,
-    };
-    let mut limit = batch_limit(&config);
-    if codec != Codec::None {
-        // Compression expands random data. Snappy has the highest bound: a sixth, plus framing.
-        limit = (limit - limit / 6).saturating_sub(64);
-    }
-    WriterOptions { batch_size: batch_size.min(limit), codec, level, ..WriterOptions::default() }
 }
 
 /// The records of an atomic append. They share one batch, which recovery keeps or removes as a whole.
@@ -114,7 +102,7 @@ impl Batches {
     }
 
     pub(super) fn empty_batch(&mut self, log: &Arc<Log>, batch_size: usize) -> Batch {
-        let options = options(log, batch_size);
+        let options = WriterOptions::for_topic(&log.config(), batch_size);
         self.spare.pop().filter(|spare| spare.options == options).unwrap_or_else(|| Batch::new(log, options))
     }
 

@@ -1,11 +1,7 @@
 //! The group commit of a store: it runs the small durable commits of all partitions together.
 //!
 //! A queue is listed here while it has such a commit. One thread at a time, the leader, takes the commits of all listed
-//! queues, appends their batches, makes them durable with one sync of the directory's journal, and acknowledges them.
-//! The next group forms meanwhile.
-//!
-//! A partition that commits alone syncs its own segment, and does not hold up the others. A store that never commits to
-//! two partitions at once therefore has no journal.
+//! queues, writes their batches to the journal with one sync, and acknowledges them. The next group forms meanwhile.
 //!
 //! Lock order: `atomic_queues`, queues in partition order, the committer's state.
 
@@ -15,14 +11,9 @@ use std::sync::{Arc, Weak};
 use kseg_log::{LogDir, Scheduler};
 
 use super::atomic::GROUP_BYTES_MAX;
-use super::parallel::write_all;
 use super::run::{Run, contain_panic};
 use super::{LINGER_MS, Queue};
 use crate::sync::{Mutex, MutexGuard, OnceLock};
-
-/// The number of commits after a group for which a lone partition also uses the journal. Under load, a lone commit is
-/// usually the first of several, and overwriting the journal is faster than extending a segment.
-const GROUP_MEMORY: u8 = 8;
 
 #[derive(Debug)]
 pub(crate) struct Committer {
@@ -31,8 +22,6 @@ pub(crate) struct Committer {
     state: Mutex<State>,
     /// The queues whose next commit is atomic. Held while a transaction is queued, and while those commits are taken.
     pub(super) atomic_queues: Mutex<Vec<Arc<Queue>>>,
-    /// Held while the records of a transaction become visible.
-    publishing: Mutex<()>,
 }
 
 #[derive(Debug, Default)]
@@ -46,10 +35,6 @@ struct State {
     due: bool,
     /// Whether a leader is running a group.
     leading: bool,
-    /// Whether a lone commit is running.
-    lone: bool,
-    /// The number of commits for which the last group still counts.
-    recent_group: u8,
     /// Whether the pool has a job for the listed commits.
     scheduled: bool,
     timer_armed: bool,
@@ -57,14 +42,8 @@ struct State {
 
 impl Committer {
     pub(crate) fn new(dir: Arc<LogDir>, timer: Arc<dyn Scheduler>) -> Arc<Self> {
-        let (state, atomic_queues, publishing) = Default::default();
-        Arc::new(Committer { dir, timer, state, atomic_queues, publishing })
-    }
-
-    /// Calls `read` while no transaction is visible in only some of its partitions. `read` must do no I/O.
-    pub(crate) fn between_transactions<T>(&self, read: impl FnOnce() -> T) -> T {
-        let _publishing = self.publishing.lock();
-        read()
+        let (state, atomic_queues) = Default::default();
+        Arc::new(Committer { dir, timer, state, atomic_queues })
     }
 
     /// Adds `bytes` to the size of the atomic commits. Returns `false` instead if that would exceed their limit.
@@ -92,21 +71,6 @@ impl Committer {
             self.state.lock().atomic_bytes = 0;
             return runs;
         }
-    }
-
-    /// Makes the written batches of `runs` durable and visible, and with them the atomic ones, all or none.
-    fn commit(&self, runs: &mut [Run], has_atomic: bool) {
-        if has_atomic {
-            match Run::commit_atomically(runs, &self.dir) {
-                Ok(()) => {
-                    let _publishing = self.publishing.lock();
-                    return runs.iter_mut().for_each(|run| run.synced(Ok(())));
-                }
-                Err(error) => runs.iter_mut().for_each(|run| run.fail_atomic(&error)),
-            }
-        }
-        let synced = self.dir.commit(&runs.iter().map(Run::log).collect::<Vec<_>>());
-        runs.iter_mut().zip(synced).for_each(|(run, synced)| run.synced(synced));
     }
 
     /// Adds a queue to the next group.
@@ -176,28 +140,9 @@ impl Committer {
         let listed = mem::take(&mut state.listed);
         drop(state);
         let mut runs = self.take_atomic();
-        let has_atomic = !runs.is_empty();
+        runs.reserve(listed.len());
         runs.extend(listed.iter().filter_map(|queue| queue.upgrade()?.take_for_group()));
-        let mut state = self.state.lock();
-        let is_group = has_atomic || runs.len() + usize::from(state.lone) > 1;
-        let use_journal = is_group || state.recent_group > 0;
-        if !runs.is_empty() {
-            state.recent_group = if is_group { GROUP_MEMORY } else { state.recent_group.saturating_sub(1) };
-        }
-        if !use_journal || runs.is_empty() {
-            state.leading = false;
-            state.lone |= !runs.is_empty();
-            self.schedule(state);
-            if let Some(mut run) = runs.pop() {
-                run.write_and_sync();
-                self.state.lock().lone = false;
-                run.finish().wake();
-            }
-            return;
-        }
-        drop(state);
-        let mut runs = write_all(runs);
-        contain_panic(&mut runs, |runs| self.commit(runs, has_atomic));
+        contain_panic(&mut runs, |runs| Run::commit_group(runs, &self.dir));
         let finished: Vec<_> = runs.into_iter().map(Run::finish).collect();
         let mut state = self.state.lock();
         state.leading = false;

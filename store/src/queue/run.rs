@@ -4,12 +4,13 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::task::Waker;
 
+use kseg_log::reader_parts::Share;
 use kseg_log::{Log, LogDir, Offset};
 
 use super::batches::Batch;
-use super::{Lost, Next, Queue, State};
+use super::{Lost, Next, Queue, SHARED_BYTES_MAX, State};
 use crate::ack::Outcome;
-use crate::error::{Error, Result};
+use crate::error::Error;
 use crate::sync::MutexGuard;
 
 /// The number of bytes between checks of the free disk space.
@@ -24,8 +25,9 @@ pub(super) struct Run {
     batches: Vec<Batch>,
     sync: bool,
     check_space: bool,
-    /// The offset after the batches that were written.
+    /// The offset after the batches that were written, and the number of those.
     end: Offset,
+    written: usize,
     outcome: Outcome,
 }
 
@@ -48,88 +50,103 @@ impl Run {
         let (sync, first_offset) = (state.durable || current.flush, queue.log_end());
         state.running_end = (first_offset + current.records, current.bytes);
         let outcome = Outcome { first_offset, ..Outcome::default() };
-        Run { queue: Arc::clone(queue), current, batches, sync, check_space, end: Offset::ZERO, outcome }
+        let end = Offset::new(first_offset.cast_signed());
+        Run { queue: Arc::clone(queue), current, batches, sync, check_space, end, written: 0, outcome }
     }
 
     pub(super) fn log(&self) -> &Log {
         &self.queue.log
     }
 
-    /// Writes the batches, and syncs the segment if the commit requires it.
+    /// Writes the batches to the segment, and syncs it if the commit requires it.
     pub(super) fn write_and_sync(&mut self) {
         contain_panic(std::slice::from_mut(self), |runs| {
             let run = &mut runs[0];
-            run.write();
-            run.synced(if run.sync { run.log().flush(false) } else { Ok(()) });
+            run.begin();
+            run.write(run.batches.len());
+            match if run.sync { run.log().ensure_durable() } else { Ok(()) } {
+                Ok(()) => run.publish(),
+                Err(error) => drop(run.outcome.error.get_or_insert_with(|| error.into())),
+            }
         });
     }
 
-    /// Returns the number of leading batches that belong to no transaction.
-    fn plain_batches(&self) -> usize {
-        self.current.atomic.as_ref().map_or(self.batches.len(), |atomic| atomic.first_batch)
+    /// Makes the batches of all `runs` durable and visible with one sync, those of transactions all or none.
+    pub(super) fn commit_group(runs: &mut [Run], dir: &LogDir) {
+        let mut refused = None;
+        for run in runs.iter_mut() {
+            run.begin();
+            // Large batches before a transaction would be written twice, and could overflow the entry.
+            if let Some(atomic) = run.current.atomic.as_ref().filter(|_| run.outcome.error.is_none())
+                && atomic.plain_bytes >= SHARED_BYTES_MAX
+            {
+                run.write(atomic.first_batch);
+                match run.log().ensure_durable() {
+                    Ok(()) => run.publish(),
+                    Err(error) => drop(run.outcome.error.get_or_insert_with(|| error.into())),
+                }
+            }
+            if run.current.atomic.is_some() && refused.is_none() {
+                refused.clone_from(&run.outcome.error);
+            }
+        }
+        let mut shares = Vec::with_capacity(runs.len());
+        for Run { queue, current, batches, end, written, .. } in
+            runs.iter_mut().filter(|run| run.outcome.error.is_none())
+        {
+            let first_atomic = current.atomic.as_ref().map_or(batches.len(), |atomic| atomic.first_batch);
+            let (plain, atomic) = batches.split_at_mut(first_atomic);
+            let atomic = (current.atomic.is_some() && refused.is_none()).then_some(atomic);
+            shares.push(Share::new(&queue.log, *end, &mut plain[*written..], atomic));
+        }
+        let committed = dir.commit_shares(&mut shares);
+        let results: Vec<_> = shares.into_iter().map(|share| (share.end, share.error)).collect();
+        for (run, (end, error)) in runs.iter_mut().filter(|run| run.outcome.error.is_none()).zip(results) {
+            (run.end, run.outcome.error) = (end, error.map(|error| Error::from(*error)));
+            run.acknowledge();
+        }
+        if let Some(error) = refused.or(committed.err().map(Error::from)) {
+            let mut atomic: Vec<_> = runs.iter_mut().filter(|run| run.current.atomic.is_some()).collect();
+            let error = atomic.iter().find_map(|run| run.outcome.error.clone()).unwrap_or(error);
+            atomic.iter_mut().for_each(|run| _ = run.outcome.error.get_or_insert_with(|| error.clone()));
+        }
     }
 
-    /// Appends the batches up to the first failure or transaction.
-    pub(super) fn write(&mut self) {
+    fn begin(&mut self) {
         self.current.blocked.drain(..).for_each(Waker::wake);
         if self.check_space {
             // If the failure matters, the write reports it too.
             let _ = self.log().roll_if_space_is_low(LOW_SPACE_SEGMENT_BYTES);
             self.queue.pause_if_needed();
         }
-        self.end = Offset::new(self.outcome.first_offset.cast_signed());
-        self.outcome.error = self.current.atomic.as_mut().and_then(|atomic| atomic.cancelled.take());
-        if self.outcome.error.is_some() {
-            return;
+        if let Some(atomic) = &mut self.current.atomic {
+            self.outcome.error = atomic.cancelled.take();
         }
-        let plain = self.plain_batches();
-        let written = self.batches[..plain].iter_mut().try_for_each(|batch| {
+    }
+
+    /// Appends the first `count` batches to the segment, up to the first failure.
+    fn write(&mut self, count: usize) {
+        let written = self.batches[..count].iter_mut().try_for_each(|batch| {
             let last = batch.writer.flush()?.and_then(|info| info.last_offset);
             self.end = last.map_or(self.end, |last| last.next());
             Ok::<_, kseg_log::Error>(())
         });
+        self.written = count;
         self.outcome.error = written.err().map(Error::from);
     }
 
-    /// Appends the remaining batches of all `runs`, and makes everything that they have written durable.
-    pub(super) fn commit_atomically(runs: &mut [Run], dir: &LogDir) -> Result<()> {
-        let mut atomic = runs.iter().filter(|run| run.current.atomic.is_some());
-        if let Some(error) = atomic.find_map(|run| run.outcome.error.clone()) {
-            return Err(error);
-        }
-        let queues: Vec<_> = runs.iter().map(|run| Arc::clone(&run.queue)).collect();
-        let batches = runs.iter_mut().flat_map(|run| {
-            let plain = run.plain_batches();
-            &mut run.batches[plain..]
-        });
-        let mut writers: Vec<_> = batches.map(|batch| &mut *batch.writer).collect();
-        dir.commit_atomically(&queues.iter().map(|queue| &*queue.log).collect::<Vec<_>>(), &mut writers)?;
-        for run in runs.iter_mut().filter(|run| run.current.atomic.is_some()) {
-            run.end = Offset::new((run.outcome.first_offset + run.current.records).cast_signed());
-        }
-        Ok(())
+    /// Makes the batches visible that were written to the segment.
+    fn publish(&mut self) {
+        self.log().advance_high_watermark(self.end);
+        self.acknowledge();
     }
 
-    /// Fails the records from the first transaction on, if there is one.
-    pub(super) fn fail_atomic(&mut self, error: &Error) {
-        if self.current.atomic.is_some() {
-            self.outcome.error.get_or_insert_with(|| error.clone());
-        }
-    }
-
-    /// Makes the written batches visible, unless their sync failed.
-    pub(super) fn synced(&mut self, result: kseg_log::Result<()>) {
-        match result {
-            // The log is empty, or the write panicked.
-            Ok(()) if self.end == Offset::ZERO => {}
-            Ok(()) => {
-                self.log().advance_high_watermark(self.end);
-                self.outcome.committed = self.end.get().unsigned_abs() - self.outcome.first_offset;
-                let saves = self.current.saves.drain(..);
-                saves.filter(|(index, _)| *index < self.outcome.committed).for_each(|(_, save)| save.apply());
-            }
-            Err(error) => drop(self.outcome.error.get_or_insert_with(|| error.into())),
-        }
+    /// Notes that the records below `end` have succeeded.
+    fn acknowledge(&mut self) {
+        let committed = self.end.get().unsigned_abs() - self.outcome.first_offset;
+        self.outcome.committed = committed;
+        let count = self.current.saves.partition_point(|(index, _)| *index < committed);
+        self.current.saves.drain(..count).for_each(|(_, save)| save.apply());
     }
 
     /// Lets the queue's next commit start.
@@ -180,7 +197,6 @@ pub(super) fn contain_panic(runs: &mut [Run], work: impl FnOnce(&mut [Run])) {
                 crate::ErrorKind::ReopenRequired,
                 format!("{}: a write panicked; reopen the store", run.log().dir().display()),
             );
-            run.end = Offset::ZERO;
             run.outcome = Outcome { error: Some(error), ..Outcome::default() };
             run.current.blocked.drain(..).for_each(Waker::wake);
         }

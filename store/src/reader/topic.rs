@@ -45,15 +45,12 @@ impl Topic {
 
     fn reader(&self, offsets: BTreeMap<u32, u64>) -> Result<TopicReader> {
         let mut turns: VecDeque<_> = self.cursors(&offsets)?.into();
-        let mut set_ends = || {
+        let set_ends = || {
             for (partition, cursor) in &mut turns {
-                cursor.end = Some(partition.log().last_stable_offset());
+                cursor.end = Some(partition.log().readable_end(kseg_log::Isolation::Committed));
             }
         };
-        match &self.store.catalog.committer {
-            Some(committer) => committer.between_transactions(set_ends),
-            None => set_ends(),
-        }
+        self.store.catalog.dir.between_commits(set_ends);
         Ok(TopicReader { turns, in_turn: false })
     }
 

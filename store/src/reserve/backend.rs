@@ -12,7 +12,7 @@ use kseg_io_backends::{
     OpenHow, RawFile, Stat, Through, Ticket,
 };
 
-use super::{Reserve, is_full};
+use super::{Permit, Reserve, is_full};
 
 /// A backend wrapper that takes space from the reserve when the disk is full.
 #[derive(Debug)]
@@ -180,7 +180,7 @@ impl Namespace for ReserveBackend {
 struct File {
     inner: Arc<dyn RawFile>,
     reserve: Arc<Reserve>,
-    /// Whether it is a `.log` file. These grow only while the reserve is complete, and use it only for a replay.
+    /// Whether it is a `.log` file. These grow only while the reserve is complete, and use it only for a deletion.
     is_segment: bool,
 }
 
@@ -200,12 +200,12 @@ impl File {
 impl RawFile for File {
     fn submit(&self, op: Op) -> Ticket {
         let bytes = match &op {
-            Op::Reserve { .. } if self.is_segment && !self.reserve.is_opening() => match self.admit() {
+            Op::Reserve { .. } if self.is_segment && !Permit::covers_records() => match self.admit() {
                 Ok(()) => return self.inner.submit(op),
                 Err(error) => return Ticket::ready(Done::new(Err(error))),
             },
             // A queued write has been accepted already, when its space was preallocated.
-            Op::Write { .. } if self.is_segment && !self.reserve.is_opening() => {
+            Op::Write { .. } if self.is_segment && !Permit::covers_records() => {
                 return self.inner.submit(op);
             }
             Op::Write { data, .. } => data.len(),
@@ -221,7 +221,7 @@ impl RawFile for File {
     }
 
     fn write(&self, at: u64, data: Gather, through: Through) -> Done {
-        if !self.is_segment || self.reserve.is_opening() {
+        if !self.is_segment || Permit::covers_records() {
             return self.submit(Op::Write { at, data, through }).wait();
         }
         match self.admit() {

@@ -7,9 +7,10 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use futures::FutureExt;
 use futures::executor::block_on;
 use kseg_io_backends::{Backend, Call, Fault, Faulty, Metered, Moment, Watched};
-use kseg_store::{Codec, Durability, Error, Partition, Record, TopicConfig};
+use kseg_store::{Codec, Durability, Error, Partition, Record, Store, TopicConfig};
 
-use crate::read::{memory, open};
+use crate::read::{memory, open, open_with};
+use crate::topics::builder;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -18,23 +19,35 @@ fn values(partition: &Partition) -> Vec<String> {
     records.map(|record| String::from_utf8_lossy(record.unwrap().value().unwrap()).into()).collect()
 }
 
+/// The journal sizes to test, each with the extension of the file that a small durable commit writes.
+const PATHS: [(u64, &str); 2] = [(0, "log"), (1 << 20, "0")];
+
+/// Opens a store whose first commit has created the files, and has written no record.
+fn open_used(backend: Arc<dyn Backend>, journal_size: u64) -> (Store, Partition) {
+    let (store, partition) = open_with(builder(backend).journal_size(journal_size), TopicConfig::new());
+    let other = store.topic("other").unwrap();
+    other.append(Record::new("v")).unwrap().wait().unwrap();
+    other.partition(0).unwrap().flush().unwrap();
+    (store, partition)
+}
+
 /// Runs `body` while the commit of the record at offset 0 is blocked in `call`.
 fn with_blocked<T>(
     backend: Arc<dyn Backend>,
-    call: Call,
+    (call, (journal_size, role)): (Call, (u64, &'static str)),
     body: impl FnOnce(&Partition) -> T,
 ) -> (Partition, T) {
     let gate = Arc::new(RwLock::new(()));
     let (arrived, arrivals) = mpsc::channel();
     let waiting = gate.clone();
     let backend = Watched::new(backend, move |moment, current, path| {
-        let on_log = path.extension().is_some_and(|extension| extension == "log");
-        if (moment, current) == (Moment::Before, call) && on_log && waiting.try_read().is_err() {
+        let has_role = path.extension().is_some_and(|extension| extension == role);
+        if (moment, current) == (Moment::Before, call) && has_role && waiting.try_read().is_err() {
             arrived.send(()).unwrap();
             drop(waiting.read());
         }
     });
-    let (_, partition) = open(Arc::new(backend), TopicConfig::new());
+    let (_, partition) = open_used(Arc::new(backend), journal_size);
     let _closed = gate.write().unwrap();
     drop(partition.append(Record::new("first")).unwrap());
     arrivals.recv_timeout(TIMEOUT).expect("a record is written even if no caller waits");
@@ -44,33 +57,43 @@ fn with_blocked<T>(
 
 #[test]
 fn concurrent_records_share_a_write_and_a_sync_and_are_hidden_until_then() {
-    let metered = Arc::new(Metered::new(memory()));
-    let (_partition, acks) = with_blocked(metered.clone(), Call::Flush, |partition| {
-        metered.reset();
-        let mut acks: Vec<_> = (0..500).map(|_| partition.append(Record::new("v")).unwrap()).collect();
-        assert!(acks.iter_mut().all(|ack| ack.now_or_never().is_none()));
-        assert_eq!((partition.end_offset(), values(partition).len()), (0, 0));
-        acks
-    });
-    assert!(acks.into_iter().map(|ack| block_on(ack).unwrap()).eq(1..=500));
-    assert_eq!([Call::Write, Call::Flush].map(|call| metered.calls(call, "log").calls), [1, 2]);
+    for path in PATHS {
+        let metered = Arc::new(Metered::new(memory()));
+        let (_partition, acks) = with_blocked(metered.clone(), (Call::Flush, path), |partition| {
+            metered.reset();
+            let mut acks: Vec<_> = (0..500).map(|_| partition.append(Record::new("v")).unwrap()).collect();
+            assert!(acks.iter_mut().all(|ack| ack.now_or_never().is_none()));
+            assert_eq!((partition.end_offset(), values(partition).len()), (0, 0));
+            acks
+        });
+        assert!(acks.into_iter().map(|ack| block_on(ack).unwrap()).eq(1..=500));
+        let [writes, syncs] = [Call::Write, Call::Flush].map(|call| metered.calls(call, path.1).calls);
+        // The journal also writes zeros ahead, and its extent.
+        assert!(syncs == 2 && (1..=if path.0 == 0 { 1 } else { 3 }).contains(&writes), "{writes} {syncs}");
+    }
 }
 
 #[test]
 fn a_full_queue_holds_back_blocking_and_async_appends() {
-    let (partition, (queued, blocked)) = with_blocked(memory(), Call::Flush, |partition| {
-        let queued = (0..100)
-            .map_while(|_| partition.append_async(Record::new(vec![0; 100 << 10])).now_or_never())
-            .count();
-        let partition = partition.clone();
-        let blocked = thread::spawn(move || partition.append(Record::new("last")));
-        thread::sleep(Duration::from_millis(30));
-        assert!(!blocked.is_finished());
-        (queued, blocked)
-    });
-    assert_eq!(queued, 11, "1 MiB, exceeded by one record");
-    assert_eq!(blocked.join().unwrap().unwrap().wait().unwrap(), 12, "the cancelled append took no offset");
-    assert_eq!(partition.end_offset(), 13);
+    for path in PATHS {
+        let (partition, (queued, blocked)) = with_blocked(memory(), (Call::Flush, path), |partition| {
+            let queued = (0..100)
+                .map_while(|_| partition.append_async(Record::new(vec![0; 100 << 10])).now_or_never())
+                .count();
+            let partition = partition.clone();
+            let blocked = thread::spawn(move || partition.append(Record::new("last")));
+            thread::sleep(Duration::from_millis(30));
+            assert!(!blocked.is_finished());
+            (queued, blocked)
+        });
+        assert_eq!(queued, 11, "1 MiB, exceeded by one record");
+        assert_eq!(
+            blocked.join().unwrap().unwrap().wait().unwrap(),
+            12,
+            "the cancelled append took no offset"
+        );
+        assert_eq!(partition.end_offset(), 13);
+    }
 }
 
 #[test]
@@ -143,14 +166,17 @@ fn a_record_that_compression_makes_too_large_fails_alone() {
 
 #[test]
 fn a_panic_in_the_backend_fails_the_append_and_does_not_block_closing() {
-    let backend = Watched::new(memory(), |_, call, path| {
-        assert!(call != Call::Write || path.extension().is_none_or(|extension| extension != "log"));
-    });
-    let (store, partition) = open(Arc::new(backend), TopicConfig::new());
-    let error = block_on(partition.append(Record::new("a")).unwrap()).unwrap_err();
-    assert!(error.to_string().contains("t-0: a write panicked"), "{error}");
-    assert!(partition.append(Record::new("b")).and_then(|ack| ack.wait()).is_err());
-    assert!(store.close().is_err());
+    for (journal_size, role) in PATHS {
+        let backend = Watched::new(memory(), move |_, call, path| {
+            assert!(call != Call::Write || path.extension().is_none_or(|extension| extension != role));
+        });
+        let (store, partition) =
+            open_with(builder(Arc::new(backend)).journal_size(journal_size), TopicConfig::new());
+        let error = block_on(partition.append(Record::new("a")).unwrap()).unwrap_err();
+        assert!(error.to_string().contains("t-0: a write panicked"), "{error}");
+        assert!(partition.append(Record::new("b")).and_then(|ack| ack.wait()).is_err());
+        assert!(store.close().is_err());
+    }
 }
 
 #[test]
@@ -165,19 +191,30 @@ fn random_data_near_the_size_limit_is_accepted_with_every_codec() {
     }
 }
 
+/// Fails all writes of the journal and of segments, as a full disk does.
+fn refuse_writes(faulty: &Faulty) {
+    faulty.inject(Fault::on(Call::Write).always().error(Fault::ENOSPC));
+}
+
 #[test]
 fn a_failed_write_fails_the_records_queued_after_it() {
-    let faulty = Arc::new(Faulty::new(memory()));
-    let (partition, later) = with_blocked(faulty.clone(), Call::Write, |partition| {
-        faulty.inject(Fault::on(Call::Write).role("log").error(Fault::ENOSPC));
-        partition.append(Record::new("later")).unwrap()
-    });
-    assert!(later.wait().is_err());
-    assert!(matches!(partition.append(Record::new("rejected")), Err(Error::RecordsLost { count: 1, .. })));
-    assert!(matches!(partition.flush(), Err(Error::RecordsLost { count: 1, .. })));
-    assert_eq!(partition.append(Record::new("retried")).unwrap().wait().unwrap(), 0);
-    partition.flush().unwrap();
-    assert_eq!(values(&partition), ["retried"]);
+    for path in PATHS {
+        let faulty = Arc::new(Faulty::new(memory()));
+        let (partition, later) = with_blocked(faulty.clone(), (Call::Write, path), |partition| {
+            refuse_writes(&faulty);
+            partition.append(Record::new("later")).unwrap()
+        });
+        assert!(later.wait().is_err());
+        faulty.clear();
+        assert!(matches!(
+            partition.append(Record::new("rejected")),
+            Err(Error::RecordsLost { count: 1, .. })
+        ));
+        assert!(matches!(partition.flush(), Err(Error::RecordsLost { count: 1, .. })));
+        assert_eq!(partition.append(Record::new("retried")).unwrap().wait().unwrap(), 0);
+        partition.flush().unwrap();
+        assert_eq!(values(&partition), ["retried"]);
+    }
 }
 
 #[test]
@@ -185,26 +222,33 @@ fn close_reports_only_failures_that_no_ack_reported() {
     for waited in [true, false] {
         let faulty = Arc::new(Faulty::new(memory()));
         let (store, partition) = open(faulty.clone(), TopicConfig::new());
-        faulty.inject(Fault::on(Call::Write).role("log").error(Fault::ENOSPC));
+        refuse_writes(&faulty);
         let ack = partition.append(Record::new("v")).unwrap();
         if waited {
             assert!(ack.wait().is_err());
+            faulty.clear();
             assert_eq!(partition.append(Record::new("v")).unwrap().wait().unwrap(), 0);
         }
-        assert_eq!(store.close().is_ok(), waited);
+        let closed = store.close();
+        assert!(
+            if waited { closed.is_ok() } else { matches!(closed, Err(Error::RecordsLost { .. })) },
+            "{closed:?}"
+        );
         assert!(matches!(partition.append(Record::new("v")), Err(Error::Closed { .. })));
     }
 }
 
 #[test]
 fn a_failed_sync_acknowledges_and_shows_nothing() {
-    let faulty = Arc::new(Faulty::new(memory()));
-    let (_, partition) = open(faulty.clone(), TopicConfig::new());
-    faulty.inject(Fault::on(Call::Flush).role("log"));
-    for _ in 0..2 {
-        assert!(partition.append(Record::new("v")).unwrap().wait().is_err());
+    for (journal_size, role) in PATHS {
+        let faulty = Arc::new(Faulty::new(memory()));
+        let (_, partition) = open_used(faulty.clone(), journal_size);
+        faulty.inject(Fault::on(Call::Flush).role(role));
+        for _ in 0..2 {
+            assert!(partition.append(Record::new("v")).unwrap().wait().is_err());
+        }
+        assert_eq!(partition.end_offset(), 0);
     }
-    assert_eq!(partition.end_offset(), 0);
 }
 
 #[test]

@@ -194,7 +194,8 @@ fn backup_keeps_the_offsets_of_a_partition_with_deleted_records() {
         queue.delete_before(deleted).unwrap();
         back_up_directory(&backend).unwrap();
         assert!(contents(&open_clean(&backend, "/backup")) == contents(&store), "{deleted}");
-        assert_eq!(back_up(&backend, &store).copied_bytes, 0);
+        // A last batch that was only in the journal is copied again from its segment.
+        assert_eq!(back_up(&backend, &store).copied_bytes, if deleted < 60 { 85 } else { 0 });
     }
     fill(&queue, 1, 80);
     back_up(&backend, &store);
@@ -219,8 +220,10 @@ fn backup_holds_positions_that_were_saved_on_a_full_disk() {
     let events = partition(&store, "events", small());
     fill(&events, 5, 80);
     events.save_position(CONSUMER, 1).unwrap();
-    let full = kseg_io_backends::Fault::on(kseg_io_backends::Call::Write).under("/store/__kseg_positions-0");
-    faulty.inject(full.always().error(kseg_io_backends::Fault::ENOSPC));
+    for path in ["/store/__kseg_positions-0", "/store/kseg-journal.0", "/store/kseg-journal.1"] {
+        let full = kseg_io_backends::Fault::on(kseg_io_backends::Call::Write).under(path);
+        faulty.inject(full.always().error(kseg_io_backends::Fault::ENOSPC));
+    }
     events.save_position(CONSUMER, 4).unwrap();
     assert!(files(&*disk, "/store").contains_key(Path::new("/store/kseg-positions.1")));
     back_up(&disk, &store);
@@ -244,8 +247,8 @@ fn crashed_store_is_backed_up_with_its_journal_and_left_unchanged() {
     let mut replays = 0;
     for loss in crate::journal::losses(1).into_iter().chain([Loss::Everything]) {
         let crashed: Arc<dyn Backend> = Arc::new(disk.after(loss));
-        replays +=
-            usize::from(kseg_log::Log::open_read_only("/store/events-1".as_ref(), crashed.clone()).is_err());
+        let journalled = kseg_log::file_scan::only_in_journal(&*crashed, "/store/events-1".as_ref());
+        replays += usize::from(journalled.unwrap().is_some());
         let before = files(&*crashed, "/store");
         back_up_directory(&crashed).unwrap();
         assert!(files(&*crashed, "/store") == before, "{loss:?}: the source changed");

@@ -71,7 +71,7 @@ fn a_failed_sync_requires_a_reopen_even_on_a_full_disk() {
     for number in [Fault::EIO, Fault::ENOSPC] {
         let (backend, store, partition) = faulty();
         put(&partition).unwrap();
-        backend.inject(Fault::on(Call::Flush).role("log").error(number));
+        backend.inject(Fault::on(Call::Flush).error(number));
         assert_eq!([kind(put(&partition)), kind(put(&partition))], [ErrorKind::ReopenRequired; 2]);
         let closed = store.close().unwrap_err();
         assert!(matches!(closed, Error::Multiple(_)), "{closed}");
@@ -98,7 +98,8 @@ fn descriptor_and_map_limits_are_process_limits() {
         [(Call::Open, Fault::EMFILE), (Call::Open, Fault::ENFILE), (Call::Map, Fault::ENOMEM)]
     {
         let (backend, store, _) = faulty();
-        let attempt = || put(&store.topic("new")?.partition(0)?);
+        // A record of this size goes straight to its segment.
+        let attempt = || store.topic("new")?.append(Record::new(vec![0; 64 << 10]))?.wait();
         backend.inject(Fault::on(call).always().error(number));
         assert_eq!(kind(attempt()), ErrorKind::ProcessLimit, "{call:?}");
         backend.clear();

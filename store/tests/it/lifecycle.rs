@@ -159,7 +159,7 @@ fn compaction_releases_its_memory() {
 /// Writes three records and a position, then flips a bit in byte `at` of `partition`.
 fn corrupt_store(partition: &str, at: usize) -> (tempfile::TempDir, std::path::PathBuf) {
     let dir = tempfile::tempdir().unwrap();
-    let records = first(&Store::open(&dir).unwrap(), "t", TopicConfig::new());
+    let records = first(&Store::builder().batch_size(1).open(&dir).unwrap(), "t", TopicConfig::new());
     (0..3).for_each(|_| append(&records, 0));
     records.save_position("c", 1).unwrap();
     drop(records);

@@ -143,6 +143,7 @@ mod descriptors {
             configs.into_iter().enumerate().map(|(n, config)| first(&store, &name(n), config)).collect();
         for round in 1..=2 {
             all.iter().for_each(|partition| append(partition, 0));
+            all.iter().for_each(|partition| partition.flush().unwrap());
             all.iter().for_each(|partition| assert_eq!(offsets(partition).len(), round));
             assert!(held(dir.path()).len() >= all.len());
             idle(&store);
@@ -194,7 +195,7 @@ fn append_indexed(partition: &Partition) -> Result<u64> {
 #[test]
 fn indexes_grow_with_their_entries() {
     let backend = memory();
-    let store = open(backend.clone());
+    let store = crate::topics::builder(backend.clone()).journal_size(0).open("/data").unwrap();
     let partition = first(&store, "events", TopicConfig::new());
     for count in 1..=3000 {
         append_indexed(&partition).unwrap();

@@ -134,10 +134,6 @@ impl Run {
         self.note(format!("failed with {:?}: {error}", error.kind()));
         let explained = match error.kind() {
             _ if self.disk.is_off() => true,
-            // A transaction that runs out of space must be undone, and this disk refuses even overwrites.
-            ErrorKind::ReopenRequired if error.to_string().contains("cannot undo an atomic commit") => {
-                self.has_sync_failed() || self.faulty.fired() > 0
-            }
             ErrorKind::ReopenRequired => self.has_sync_failed(),
             // A failed sync of a backup leaves the store usable.
             ErrorKind::Other if in_backup => self.has_sync_failed(),

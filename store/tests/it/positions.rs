@@ -71,7 +71,7 @@ fn old_positions_are_compacted() {
     let (partition, name) = (first(&store, &"t".repeat(200), TopicConfig::new()), "c".repeat(255));
     append(&partition, 0);
     partition.save_position("early", 1).unwrap();
-    (0..2000).for_each(|n| partition.save_position(&name, n % 2).unwrap());
+    (0..2400).for_each(|n| partition.save_position(&name, n % 2).unwrap());
     store.run_maintenance().unwrap();
     let segment = Path::new("/data/__kseg_positions-0/00000000000000000000.log");
     assert!(backend.names().read(segment, 2 << 20).unwrap().unwrap().len() < 1000);
@@ -99,7 +99,9 @@ fn without_space(store: &Store, faulty: &Faulty) -> Partition {
     let partition = first(store, "t", TopicConfig::new());
     (0..3).for_each(|_| append(&partition, 0));
     partition.save_position("c", 0).unwrap();
-    faulty.inject(Fault::on(Call::Write).role("log").always().error(Fault::ENOSPC));
+    for path in ["/data/__kseg_positions-0", "/data/kseg-journal.0", "/data/kseg-journal.1"] {
+        faulty.inject(Fault::on(Call::Write).under(path).always().error(Fault::ENOSPC));
+    }
     partition
 }
 

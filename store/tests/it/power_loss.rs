@@ -25,7 +25,14 @@ struct History {
 }
 
 fn open(disk: &Arc<PowerLoss>) -> Result<Store> {
-    crate::topics::builder(disk.clone()).open("/parent/store")
+    // Separate batches make the segments roll at fixed offsets.
+    crate::topics::builder(disk.clone()).batch_size(1).open("/parent/store")
+}
+
+/// Opens a store whose commits write and sync their segments.
+fn open_without_journal(disk: &Arc<PowerLoss>) -> Partition {
+    let store = crate::topics::builder(disk.clone()).journal_size(0).open("/parent/store").unwrap();
+    store.topic_with(TOPIC, defaults()).unwrap().partition(0).unwrap()
 }
 
 /// Returns a value that spans sectors, so that its write can be torn.
@@ -156,7 +163,7 @@ fn has_zero_tail(disk: &PowerLoss) -> bool {
 fn at_every_zeroed_call(plan: AppendPlan, check: fn(&Arc<PowerLoss>, History, u64)) {
     sweep(0.., 2, |call| {
         let disk = Arc::new(PowerLoss::with_plan(plan));
-        let partition = open(&disk).unwrap().topic_with(TOPIC, defaults()).unwrap().partition(0).unwrap();
+        let partition = open_without_journal(&disk);
         let mut history = History { created: true, ..History::default() };
         let result: Result<()> = (0..13).try_for_each(|offset| {
             if offset == 8 {
@@ -205,6 +212,7 @@ fn a_preallocated_segment_is_trimmed_durably_before_the_next_one_is_used() {
     let mut history = History::default();
     for _ in 0..4 {
         append_next(&partition, &mut history, "before the power loss");
+        partition.flush().unwrap();
     }
     recover(&Arc::new(disk.after(Loss::Everything)), &mut history, "after a roll");
 }
@@ -213,7 +221,7 @@ fn a_preallocated_segment_is_trimmed_durably_before_the_next_one_is_used() {
 fn a_batch_after_a_lost_write_never_reappears() {
     let disk = Arc::new(PowerLoss::new());
     let mut history = History::default();
-    let partition = recover(&disk, &mut history, "new");
+    let partition = open_without_journal(&disk);
     for _ in 0..2 {
         append_next(&partition, &mut history, "new");
     }
@@ -229,7 +237,8 @@ fn a_batch_after_a_lost_write_never_reappears() {
     let contents = |disk: PowerLoss| disk.names().read(path.as_ref(), 1 << 20).unwrap().unwrap();
     let refilled = (1..100).find_map(|calls| {
         let disk = Arc::new(torn.after(Loss::Nothing));
-        let partition = recover(&disk, &mut History::default(), "torn");
+        let partition = open_without_journal(&disk);
+        assert_eq!(partition.end_offset(), 0);
         disk.cut_at(disk.calls() + calls);
         partition.append(record(0)).and_then(|ack| ack.wait()).unwrap_err();
         (!contents(disk.after(Loss::Nothing)).is_empty()).then_some(disk)

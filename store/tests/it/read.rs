@@ -8,14 +8,25 @@ use std::time::{Duration, UNIX_EPOCH};
 use futures::executor::{block_on, block_on_stream};
 use futures::{FutureExt, StreamExt};
 use kseg_io_backends::{Backend, Call, Fault, Faulty, Metered};
-use kseg_store::{Error, Partition, Record, Result, Store, StoredRecord, TopicConfig};
+use kseg_store::{Error, Partition, Record, Result, Store, StoreBuilder, StoredRecord, TopicConfig};
+
+use crate::topics::builder;
 
 pub(crate) fn memory() -> Arc<dyn Backend> {
     kseg_io_backends::open("memory").unwrap()
 }
 
 pub(crate) fn open(backend: Arc<dyn Backend>, config: TopicConfig) -> (Store, Partition) {
-    let store = crate::topics::builder(backend).open("/data").unwrap();
+    open_with(builder(backend), config)
+}
+
+/// Opens a store that gives each append a batch of its own.
+pub(crate) fn open_unbatched(backend: Arc<dyn Backend>, config: TopicConfig) -> (Store, Partition) {
+    open_with(builder(backend).batch_size(1), config)
+}
+
+pub(crate) fn open_with(builder: StoreBuilder, config: TopicConfig) -> (Store, Partition) {
+    let store = builder.open("/data").unwrap();
     let partition = store.topic_with("t", config).unwrap().partition(0).unwrap();
     (store, partition)
 }
@@ -200,6 +211,10 @@ fn get_makes_one_backend_call() {
         let backend = Arc::new(Metered::new(memory()));
         let (_store, partition) = open(backend.clone(), TopicConfig::new());
         (0..40).for_each(|n| append(&partition, n * count..(n + 1) * count, size));
+        backend.reset();
+        assert_eq!(partition.get(39 * count).unwrap().unwrap().offset(), 39 * count);
+        assert_eq!(backend.calls(Call::Read, "log").calls, 0, "a recent record is in memory");
+        partition.flush().unwrap();
         for record in partition.read_all().unwrap().map(Result::unwrap) {
             backend.reset();
             assert_eq!(partition.get(record.offset()).unwrap().as_ref(), Some(&record));

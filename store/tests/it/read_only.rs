@@ -8,8 +8,11 @@ use std::time::{Duration, UNIX_EPOCH};
 use kseg_io_backends::{Backend, Call, Fault, Faulty, Loss, Moment, PowerLoss, Watched};
 use kseg_store::{Durability, Error, ReadOnlyPartition, Record, Store, TopicConfig};
 
-use crate::read::{append, append_segments, memory, offsets, open, small_segments};
+use crate::read::{
+    append, append_segments, memory, offsets, open, open_unbatched, open_with, small_segments,
+};
 use crate::sweep::{points, sweep};
+use crate::topics::builder;
 
 fn view(backend: Arc<dyn Backend>) -> ReadOnlyPartition {
     let store = Store::builder().custom_backend(backend).open_read_only("/data").unwrap();
@@ -105,7 +108,7 @@ fn compaction_gaps_are_skipped() {
 #[test]
 fn damage_is_an_error_and_a_torn_append_is_not() {
     let backend = memory();
-    let (store, writer) = open(backend.clone(), TopicConfig::new());
+    let (store, writer) = open_unbatched(backend.clone(), TopicConfig::new());
     (0..3).for_each(|n| append(&writer, n..n + 1, 1));
     store.close().unwrap();
     let path = Path::new("/data/t-0/00000000000000000000.log");
@@ -193,7 +196,7 @@ fn a_damaged_base_offset_never_misnumbers_a_record() {
     for (batch, shift) in points(0..16, 6).map(|case| (case as usize % 4, [-2, 1, 3, 4][case as usize / 4])) {
         // Compaction would explain a gap, so the readers have only the neighbouring batches to compare.
         let (backend, config) = (memory(), || TopicConfig::new().compacted(true).set("segment.ms", 12_000));
-        let (store, writer) = open(backend.clone(), config());
+        let (store, writer) = open_with(builder(backend.clone()).journal_size(0), config());
         (0..8).for_each(|n| append(&writer, n * 3..n * 3 + 3, 200));
         store.close().unwrap();
         let path = Path::new("/data/t-0/00000000000000000000.log");

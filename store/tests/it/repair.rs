@@ -22,7 +22,7 @@ fn a_repaired_store_serves_the_undamaged_records() {
     ] {
         let disk = Arc::new(MemoryBackend::new());
         let open = || {
-            let store = crate::topics::builder(disk.clone()).open("/s").unwrap();
+            let store = crate::topics::builder(disk.clone()).batch_size(1).open("/s").unwrap();
             let config = TopicConfig::new().segment_bytes(1 << 20).set("segment.index.bytes", 4096);
             (store.topic_with("events", config).unwrap().partition(0).unwrap(), store)
         };

@@ -10,7 +10,7 @@ use kseg_store::{Partition, Record, Result, Store, TopicConfig};
 const DAY: Duration = Duration::from_secs(86_400);
 
 fn open(disk: &Arc<PowerLoss>) -> Result<(Store, Partition)> {
-    let store = crate::topics::builder(disk.clone()).open("/store")?;
+    let store = crate::topics::builder(disk.clone()).journal_size(0).open("/store")?;
     let config = TopicConfig::new().set("segment.index.bytes", 1200).segment_bytes(1 << 20);
     let partition = store.topic_with("t", config)?.partition(0)?;
     Ok((store, partition))

@@ -50,7 +50,7 @@ fn stats_count_the_syncs_of_segments_and_the_journal() {
     let (store, partition) = open(backend.clone(), TopicConfig::new().partitions(2));
     backend.inject(Fault::on(Call::Flush).always().late(DELAY));
     let before = store.stats();
-    (0..3).for_each(|_| append(&partition, 0));
+    (0..3).for_each(|_| _ = partition.append(Record::new(vec![0; 64 << 10])).unwrap().wait().unwrap());
     let alone = store.stats();
     assert_eq!((alone.syncs - before.syncs, alone.journal_syncs, alone.journal_bytes), (3, 0, 0));
     assert!(alone.sync_time >= before.sync_time + 3 * DELAY, "{alone:?}");
@@ -75,7 +75,7 @@ fn stats_show_the_bytes_queued_behind_a_running_write() {
     });
     let (store, partition) = open(Arc::new(backend), TopicConfig::new());
     let held = gate.lock().unwrap();
-    drop(partition.append(Record::new("first")).unwrap());
+    drop(partition.append(Record::new(vec![0; 64 << 10])).unwrap());
     stalled.recv().unwrap();
     let ack = partition.append(Record::new([0; 5000])).unwrap();
     let queued = store.stats().partitions[0].queued_bytes;

@@ -145,25 +145,24 @@ fn large_transactions_of_any_topic_survive_power_loss() {
 }
 
 #[test]
-fn a_segment_that_does_not_fit_undoes_the_transaction() {
+fn a_transaction_that_does_not_fit_fails_whole() {
     let disk = Arc::new(PowerLoss::new());
     let backend = Arc::new(Faulty::new(disk.clone()));
     let (store, partitions) = open(backend.clone(), 3);
     to_all(&store, &partitions, "first").unwrap().wait().unwrap();
-    backend.inject(Fault::on(Call::Write).under("/data/t-2").error(28).times(1));
+    backend.inject(Fault::on(Call::Write).under("/data/t-2").always().error(Fault::ENOSPC));
+    partitions[2].flush().unwrap();
     let earlier = partitions[0].append(Record::new("earlier")).unwrap();
-    let error = to_all(&store, &partitions, "undone").unwrap().wait().unwrap_err();
+    let error = to_all(&store, &partitions, "refused").unwrap().wait().unwrap_err();
     assert!(error.to_string().contains("No space left"), "{error}");
     assert_eq!(earlier.wait().unwrap(), 1);
     let ends = |partitions: &[Partition]| partitions.iter().map(Partition::end_offset).collect::<Vec<_>>();
     assert_eq!(ends(&open(Arc::new(disk.after(Loss::Nothing)), 3).1), [2, 1, 1]);
+    backend.clear();
     to_all(&store, &partitions, "last").unwrap().wait().unwrap();
     let (recovered, partitions) = open(Arc::new(disk.after(Loss::Everything)), 3);
     assert_eq!(values(&partitions[0]), ["first", "earlier", "last"]);
-    assert_eq!(
-        (values(&partitions[1]), values(&partitions[2])),
-        (values(&partitions[2]), vec!["first".to_owned(), "last".to_owned()])
-    );
+    assert!(partitions[1..].iter().all(|partition| values(partition) == ["first", "last"]));
     assert!(recovered.recovery().warnings.is_empty(), "{}", recovered.recovery());
     store.close().unwrap();
 }

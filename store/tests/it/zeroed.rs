@@ -34,7 +34,7 @@ fn only_repeated_small_syncs_get_zeros_and_close_removes_them() {
         [(8, 10, 0..=0), (20, 10, 1..=4096), (200, 4096, 1..=260 << 10), (20, 20_000, 0..=0)]
     {
         let dir = tempfile::tempdir().unwrap();
-        let store = Store::open(dir.path()).unwrap();
+        let store = Store::builder().journal_size(0).open(dir.path()).unwrap();
         append(&events(&store), count, size).unwrap();
         let before = fs::read(dir.path().join(SEGMENT)).unwrap();
         store.close().unwrap();
@@ -52,7 +52,7 @@ fn a_full_disk_rejects_only_appends_that_do_not_fit() {
     let mut plan = AppendPlan::PLAIN;
     plan.zeroed_auto = true;
     let disk = Arc::new(Faulty::new(Arc::new(PowerLoss::with_plan(plan))));
-    let store = crate::topics::builder(disk.clone()).open("/store").unwrap();
+    let store = crate::topics::builder(disk.clone()).journal_size(0).open("/store").unwrap();
     let partition = events(&store);
     append(&partition, 8, 100).unwrap();
     // The next write is the first step of zeros.
@@ -70,7 +70,7 @@ fn a_full_disk_rejects_only_appends_that_do_not_fit() {
 #[test]
 fn a_read_only_tail_follows_overwrites_and_rolls() {
     let dir = tempfile::tempdir().unwrap();
-    let partition = events(&Store::open(dir.path()).unwrap());
+    let partition = events(&Store::builder().journal_size(0).open(dir.path()).unwrap());
     let follower = Store::open_read_only(dir.path()).unwrap().topic("events").unwrap().partition(0).unwrap();
     let mut tail = follower.tail_from(0).unwrap();
     thread::scope(|scope| {

@@ -66,7 +66,7 @@ pub(super) const FAULTS: &[Fault] = &[
         name: "high-watermark-read-outside-lock",
         file: "log/src/partition/offsets.rs",
         find: "self.move_high_watermark(|current| current.max(offset))",
-        replace: "if $ON { self.update_high_watermark(self.high_watermark().max(offset)) } else { $OLD }",
+        replace: "if $ON { let target = self.marks().high_watermark.offset.max(offset); self.move_high_watermark(|_| target) } else { $OLD }",
         model: "concurrent_commits_never_hide_a_record",
     },
     Fault {

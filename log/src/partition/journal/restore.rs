@@ -3,22 +3,25 @@
 //! | A batch is | Action |
 //! |---|---|
 //! | Below the log start, compacted, or in the log | Skipped |
-//! | Next after the log end | Appended |
+//! | Next after the log end | Appended. A store's batches wait in the log's tail if the disk is full. |
 //! | Different from the log's records, or after a gap | Saved to a `.cut` file, with all later batches |
 //!
-//! Applying the same batches again changes nothing.
+//! A segment can hold the records in other batches, so they are compared one by one. Applying them again changes nothing.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kseg_format::{BatchHeader, Batches, LeaderEpoch, Offset};
+use kseg_format::{Batch, BatchHeader, Batches, LeaderEpoch, Offset, Record, RecordCursor};
 use kseg_io_backends::{Backend, Op, OpenHow, RawFile, write_all};
 
+use super::SharedJournal;
 use super::chunk::Chunk;
+use crate::error::class::ErrorClass;
 use crate::error::{Error, Result};
 use crate::partition::Log;
 use crate::partition::read::Isolation;
+use crate::partition::tail::{Block, Budget, Combine};
 
 /// The file in a partition's folder that holds its chunks if the log could not be opened for a replay.
 pub(crate) const PENDING_FILE: &str = "kseg-journal-pending";
@@ -73,29 +76,41 @@ impl SideFile {
 pub(crate) struct Restore {
     /// The offset below which compaction may have changed batches.
     compacted: Offset,
+    /// Set if the journal can be kept for the records that do not fit on the disk.
+    journal: Option<Arc<SharedJournal>>,
+    /// Whether all of the log's readers see its tail.
+    is_store: bool,
     restored_bytes: u64,
     conflict: Option<SideFile>,
 }
 
 impl Restore {
-    pub(crate) fn new(compacted: Offset) -> Self {
-        Restore { compacted, restored_bytes: 0, conflict: None }
+    pub(crate) fn new(compacted: Offset, journal: Option<Arc<SharedJournal>>, is_store: bool) -> Self {
+        Restore { compacted, journal, is_store, restored_bytes: 0, conflict: None }
     }
 
     /// Applies consecutive batches that were appended when the log ended at `start`.
-    pub(crate) fn apply(&mut self, log: &mut Log, mut start: Offset, mut batches: Bytes) -> Result<()> {
+    pub(crate) fn apply(
+        &mut self,
+        log: &mut Log,
+        mut start: Offset,
+        mut batches: Bytes,
+        is_tail: bool,
+    ) -> Result<()> {
         while !batches.is_empty() && self.conflict.is_none() {
-            let (first, end) = (first_header(log, &batches)?, log.log_end_offset());
+            let (first, end) = (first_header(log, &batches)?, log.appended_end());
             let base = first.base_offset().unwrap_or(start);
-            let len = if first.last_offset() < log.log_start_offset() {
+            let len = if first.last_offset() < log.log_start_offset()
+                || (log.log_end_offset()..end).contains(&base)
+            {
                 first.size()
             } else if base < end {
-                match self.len_in_log(log, base, &batches)? {
+                match self.len_in_log(log, base, &batches, is_tail)? {
                     0 if base < self.compacted => first.size(),
                     len => len,
                 }
             } else if start <= end {
-                self.append(log, &batches)?
+                self.append(log, &batches, is_tail)?
             } else {
                 0
             };
@@ -112,26 +127,57 @@ impl Restore {
     }
 
     /// Returns the length of the leading batches that the log has at `base`.
-    fn len_in_log(&self, log: &Log, base: Offset, batches: &[u8]) -> Result<usize> {
+    fn len_in_log(&self, log: &Log, base: Offset, batches: &[u8], is_tail: bool) -> Result<usize> {
         let fetch =
             log.read(base.max(log.log_start_offset()), batches.len().min(STEP), Isolation::LogEnd, true)?;
         let stored = fetch.region.map(|region| region.to_bytes()).transpose()?.unwrap_or_default();
+        if is_tail {
+            return Ok(len_with_records_in(&stored, batches));
+        }
         Ok(prefix_len(batches, |from, to| stored.get(from..to) == Some(&batches[from..to])))
     }
 
     /// Appends the leading batches and returns their length.
-    fn append(&mut self, log: &mut Log, batches: &Bytes) -> Result<usize> {
+    fn append(&mut self, log: &mut Log, batches: &Bytes, is_tail: bool) -> Result<usize> {
         let limit = usize::try_from(log.config().segment_size_max()).unwrap_or(0).min(STEP);
-        let (len, before) = (prefix_len(batches, |from, to| from == 0 || to <= limit), log.log_end_offset());
-        log.append_as_follower(batches.slice(..len), LeaderEpoch::new(i32::MAX))?;
-        log.report.restored_records += log.log_end_offset().get().abs_diff(before.get());
+        let (len, before) = (prefix_len(batches, |from, to| from == 0 || to <= limit), log.appended_end());
+        let batches = batches.slice(..len);
+        let end = Batches::new(&batches).flatten().last().map_or(before, |last| last.next_offset());
+        let how = if is_tail { Combine::Freely } else { Combine::Never };
+        let waits = log.tail_size() > 0;
+        let journal = self.journal.as_ref().filter(|_| is_tail || self.is_store);
+        let fits = journal.map_or(Ok(()), |_| log.inner.check_space(len));
+        let appended = fits.and_then(|()| match how {
+            _ if waits => Ok(()),
+            Combine::Never => log.append_as_follower(batches.clone(), LeaderEpoch::new(i32::MAX)).map(drop),
+            _ => log.inner.append_combined(&[Block::new(before..end, batches.clone(), how)], &Budget::new()),
+        });
+        let is_full = appended.as_ref().is_err_and(|error| ErrorClass::of(error) == ErrorClass::DiskFull);
+        match self.journal.as_ref().filter(|_| waits || (is_full && journal.is_some())) {
+            Some(journal) => {
+                log.inner.check_writable()?;
+                let start = log.appended_end();
+                let written =
+                    Batches::new(&batches).flatten().take_while(|batch| batch.last_offset() < start);
+                let rest = &batches[written.map(|batch| batch.size()).sum::<usize>()..];
+                if !rest.is_empty() {
+                    journal.restore_to_tail(&log.inner, start..end, rest, how);
+                }
+            }
+            None => appended?,
+        }
+        log.report.restored_records += end.get().abs_diff(before.get());
         self.restored_bytes += len as u64;
         Ok(len)
     }
 
     /// Makes the result durable, and drops the report of a torn tail that was restored completely.
     pub(crate) fn finish(self, log: &mut Log) -> Result<()> {
-        log.flush(false)?;
+        log.inner.flush_for(log.log_end_offset())?;
+        self.journal
+            .iter()
+            .filter(|_| log.tail_size() > 0)
+            .for_each(|journal| journal.keep_replayed(&log.inner));
         let backend = log.inner.backend.clone();
         self.conflict.map_or(Ok(()), |saved| saved.finish(&*backend, log.dir()))?;
         if log.report.missing_up_to.is_some_and(|point| point <= log.log_end_offset()) {
@@ -159,9 +205,9 @@ impl Log {
             return Ok(());
         };
         // Nothing has compacted the log since the crash, but the offset is unknown here. A mismatch is only saved.
-        let (mut restore, mut rest) = (Restore::new(Offset::ZERO), &bytes[..]);
+        let (mut restore, mut rest) = (Restore::new(Offset::ZERO, None, false), &bytes[..]);
         while let Some(chunk) = Chunk::take(&mut rest) {
-            restore.apply(self, chunk.offsets.start, bytes.slice_ref(chunk.batches))?;
+            restore.apply(self, chunk.offsets.start, bytes.slice_ref(chunk.batches), chunk.is_tail)?;
         }
         if !rest.is_empty() {
             let cause = format!(
@@ -194,6 +240,31 @@ fn prefix_len(batches: &[u8], accept: impl Fn(usize, usize) -> bool) -> usize {
         len = walk.position();
     }
     len
+}
+
+/// Returns the length of the leading `batches` whose records are in the `stored` ones.
+fn len_with_records_in(stored: &[u8], batches: &[u8]) -> usize {
+    let (mut walk, mut cursor, mut scratch) = (Batches::new(stored), RecordCursor::default(), Vec::new());
+    let mut has_records = |batch: &Batch<'_>| {
+        if !cursor.has_next() {
+            let (start, own) = (walk.position(), walk.next()?.ok()?);
+            // Damage is no conflict, and must not hold back the later records. The reader that reaches it reports it.
+            if own.as_bytes() == batch.as_bytes() || (start == 0 && own.verify().is_err()) {
+                return Some(());
+            }
+            cursor.open(&own, stored, start, batch.base_offset()?, i32::MAX as usize).ok()?;
+        }
+        batch.records(&mut scratch, i32::MAX as usize).ok()?.try_for_each(|record| {
+            let (record, own) = (record.ok()?, cursor.next(stored).ok()??);
+            let fields = |one: &Record<'_>| (one.offset(), one.timestamp());
+            (fields(&record) == fields(&own)
+                && (record.key(), record.value()) == (own.key(), own.value())
+                && record.headers().eq(own.headers()))
+            .then_some(())
+        })
+    };
+    let same = Batches::new(batches).map_while(Result::ok).take_while(|batch| has_records(batch).is_some());
+    same.map(|batch| batch.size()).sum()
 }
 
 fn is_zero_from(file: &dyn RawFile, mut position: u64) -> Result<bool> {

@@ -67,7 +67,7 @@ fn change_after_the_cut(change: fn(&Store)) {
     use kseg_io_backends::{Backend, MemoryBackend, Watched};
     let disk: Arc<dyn Backend> = Arc::new(MemoryBackend::new());
     let store = builder(disk.clone()).open("/store").unwrap();
-    fill(&partition(&store, "a", small()), 1, 80);
+    fill(&partition(&store, "a", small()), 1, 80_000);
     fill(&partition(&store, "queue", small().retention_bytes(2 << 20)), 15, 100_000);
     fill(&partition(&store, "table", small().compacted(true)), 15, 100_000);
     let (writer, changed) = (store.clone(), Arc::new(AtomicBool::new(false)));

@@ -28,7 +28,7 @@ impl Paused {
             }
         });
         let store = builder(Arc::new(watched)).open("/store").unwrap();
-        fill(&partition(&store, "a", small()), 1, 80);
+        fill(&partition(&store, "a", small()), 1, 80_000);
         fill(&partition(&store, "queue", small()), 15, 100_000);
         fill(&partition(&store, "table", small().compacted(true)), 15, 100_000);
         Paused { expected: contents(&store), store, change }

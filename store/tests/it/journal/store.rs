@@ -50,14 +50,12 @@ fn a_clean_close_leaves_no_journal() {
 }
 
 #[test]
-fn commits_to_one_partition_at_a_time_create_no_journal() {
+fn large_commits_create_no_journal() {
     let disk = Arc::new(PowerLoss::new());
-    let partitions = partitions(&open(disk.clone()));
-    for partition in partitions.iter().cycle().take(30) {
-        let offset = partition.append(Record::new("value")).unwrap().wait().unwrap();
-        partition.save_position("consumer", offset).unwrap();
+    for partition in partitions(&open(disk.clone())) {
+        partition.append(Record::new(vec![7; 64 << 10])).unwrap().wait().unwrap();
+        assert!(!has_journal(&*disk));
     }
-    assert!(!has_journal(&*disk));
 }
 
 #[test]
@@ -77,6 +75,8 @@ fn a_partition_that_fails_in_a_group_fails_alone() {
     append_until(&partitions, || has_journal(&*disk));
     let end = partitions[0].end_offset();
     backend.inject(Fault::on(Call::Write).under("/data/t-1").always().error(Fault::ENOSPC));
+    // The records are durable, so only the next append reports that they cannot reach their segment.
+    partitions[1].flush().unwrap();
     let results = append_together(&partitions);
     assert!(matches!(&results[..], [Ok(_), Err(_), Ok(_)]), "{results:?}");
     assert_eq!(ends(&disk), [end + 1, end, end + 1]);

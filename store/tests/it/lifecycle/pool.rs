@@ -48,7 +48,7 @@ fn deleting_and_closing_need_no_free_pool_thread() {
             });
         }
         full.wait();
-        let running = old.append(Record::new("running")).unwrap();
+        let running = old.append(Record::new(vec![0; 64 << 10])).unwrap();
         let running = thread::spawn(move || running.wait());
         write.wait();
         let queued = kept.append(Record::new("queued")).unwrap();
@@ -77,7 +77,7 @@ fn first_position_saves_during_a_deletion_leave_the_pool_free() {
         let (backend, write) = pausing(Call::Write, "/data/old-0");
         let store = open(backend);
         let [old, kept] = ["old", "kept"].map(|name| first(&store, name, TopicConfig::new()));
-        drop(old.append(Record::new("")).unwrap());
+        drop(old.append(Record::new(vec![0; 64 << 10])).unwrap());
         write.wait();
         let deletion = thread::spawn(move || store.delete_topic("old"));
         while old.append(Record::new("")).is_ok() {

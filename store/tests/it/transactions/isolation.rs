@@ -83,38 +83,43 @@ fn commit_with_few_descriptors(dir: &std::path::Path) {
 }
 
 #[test]
-fn a_segment_that_cannot_be_opened_fails_before_the_journal_is_written() {
+fn a_transaction_opens_no_segment() {
     let faulty = Arc::new(Faulty::new(memory()));
     let (store, partitions) = open(faulty.clone(), 3);
     to_all(&store, &partitions, "first").unwrap().wait().unwrap();
+    partitions.iter().for_each(|partition| partition.flush().unwrap());
     (0..3).for_each(|_| store.run_maintenance().unwrap());
-    faulty.inject(Fault::on(Call::Open).under("/data/t-2").always().error(Fault::EMFILE));
-    faulty.inject(Fault::on(Call::Write).role("0").always().error(Fault::EIO));
-    assert_eq!(
-        to_all(&store, &partitions, "second").unwrap().wait().unwrap_err().kind(),
-        ErrorKind::ProcessLimit
-    );
+    faulty.inject(Fault::on(Call::Open).always().error(Fault::EMFILE));
+    assert_eq!(to_all(&store, &partitions, "second").unwrap().wait().unwrap(), 1);
+    assert_eq!(partitions[2].get(1).unwrap().unwrap().value(), Some(&b"second"[..]));
     faulty.clear();
-    assert_eq!(to_all(&store, &partitions, "third").unwrap().wait().unwrap(), 1);
+    store.close().unwrap();
 }
 
 #[test]
-fn an_undo_needs_no_disk_space() {
-    let disk = Arc::new(PowerLoss::new());
-    let faulty = Arc::new(Faulty::new(disk.clone()));
-    let (store, partitions) = open(faulty.clone(), 2);
-    to_all(&store, &partitions, "first").unwrap().wait().unwrap();
-    faulty.inject(Fault::on(Call::Write).under("/data/t-1").always().error(Fault::ENOSPC));
-    faulty.inject(Fault::on(Call::WriteFile).always().error_after(3, Fault::ENOSPC));
-    assert_eq!(
-        to_all(&store, &partitions, "undone").unwrap().wait().unwrap_err().kind(),
-        ErrorKind::DiskFull
-    );
-    faulty.clear();
-    assert_eq!(to_all(&store, &partitions, "last").unwrap().wait().unwrap(), 1);
-    let (recovered, partitions) = open(Arc::new(disk.after(Loss::Nothing)), 2);
-    assert_eq!(recovered.recovery().to_string(), "");
-    assert!(partitions.iter().all(|partition| values(partition) == ["first", "last"]));
+fn a_transaction_that_the_journal_has_no_space_for_is_never_replayed() {
+    for space in [0, 50, 200, 4000] {
+        let disk = Arc::new(PowerLoss::new());
+        let faulty = Arc::new(Faulty::new(disk.clone()));
+        let (store, partitions) = open(faulty.clone(), 2);
+        to_all(&store, &partitions, "first").unwrap().wait().unwrap();
+        faulty.set_space(Some(space));
+        let mut expected = vec!["first"];
+        match to_all(&store, &partitions, "second").unwrap().wait() {
+            Ok(_) => expected.push("second"),
+            Err(error) => assert_eq!(error.kind(), ErrorKind::DiskFull, "{error}"),
+        }
+        let check = |expected: &[&str]| {
+            let (recovered, partitions) = open(Arc::new(disk.after(Loss::Nothing)), 2);
+            assert_eq!(recovered.recovery().to_string(), "");
+            assert!(partitions.iter().all(|partition| values(partition) == expected), "{space}");
+        };
+        check(&expected);
+        faulty.set_space(None);
+        to_all(&store, &partitions, "last").unwrap().wait().unwrap();
+        expected.push("last");
+        check(&expected);
+    }
 }
 
 #[test]

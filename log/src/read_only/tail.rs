@@ -1,0 +1,207 @@
+//! The tail of a log as another process sees it: the records that the journal has and the segments may lack.
+//!
+//! A reader checks the journal first and the segments second, because a checkpoint frees an entry only after its records
+//! are in the segments. The readers of a process share one index of each journal, which follows it incrementally.
+
+use std::collections::{HashMap, VecDeque};
+use std::io::ErrorKind;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use kseg_format::{Batch, BatchHeader, Offset, Uuid};
+use kseg_io_backends::{Backend, IoError};
+use kseg_journal::{Follower, Location};
+
+use super::event::{ReadError, Result};
+use super::journal::{key, locate};
+use crate::partition::journal::chunk::Chunk;
+use crate::sync::StaticMutex;
+
+/// The number of journals whose index is kept while they have no reader.
+const CACHED: usize = 4;
+/// The size from which a read takes no further chunk.
+const READ_BYTES: usize = 256 << 10;
+
+type Shared = Arc<StaticMutex<Index>>;
+/// A topic id and a partition number.
+type Key = (Uuid, i32);
+
+static INDEXES: StaticMutex<VecDeque<(PathBuf, Shared)>> = StaticMutex::new(VecDeque::new());
+
+/// The places of a journal's chunks, in about 40 bytes each.
+#[derive(Debug, Default)]
+struct Index {
+    follower: Follower,
+    chunks: HashMap<Key, Vec<(Range<Offset>, Location)>>,
+}
+
+impl Index {
+    fn poll(&mut self, backend: &dyn Backend, root: &Path) -> Result<(), IoError> {
+        let Index { follower, chunks } = self;
+        let discards = follower.discards();
+        let polled = follower.poll(backend, root, |entry, location| {
+            let mut rest = entry;
+            while let Some(chunk) = Chunk::take(&mut rest) {
+                let len = chunk.batches.len();
+                let place = location.slice(entry.len() - rest.len() - len, len);
+                chunks.entry((chunk.topic_id, chunk.partition)).or_default().push((chunk.offsets, place));
+            }
+        });
+        if follower.discards() != discards {
+            chunks.retain(|_, places| {
+                places.retain(|(_, place)| follower.holds(*place));
+                !places.is_empty()
+            });
+        }
+        polled
+    }
+
+    /// Returns the chunks that end after `offset`.
+    fn after(&self, key: Key, offset: Offset) -> &[(Range<Offset>, Location)] {
+        let all = self.chunks.get(&key).map_or(&[][..], |places| places);
+        &all[all.partition_point(|(offsets, _)| offsets.end <= offset)..]
+    }
+}
+
+/// The journal of a data directory that another process may write. Not part of the stable API.
+#[derive(Debug)]
+pub struct JournalView {
+    root: PathBuf,
+    index: Shared,
+}
+
+/// The offsets that the journal had for a partition at one moment.
+#[derive(Clone, Debug)]
+pub(super) struct Journalled {
+    pub(super) key: Key,
+    pub(super) offsets: Range<Offset>,
+    discards: u64,
+}
+
+/// Batches that were read from the journal.
+#[derive(Debug, Default)]
+pub(super) struct Loaded {
+    bytes: Vec<u8>,
+    /// The start of the next batch in `bytes`.
+    next: usize,
+    /// The place of that batch and the rest of its chunk, followed by those of the later chunks.
+    places: VecDeque<Location>,
+    path: PathBuf,
+}
+
+impl JournalView {
+    /// Returns the view of the journal in `root`. Does no I/O.
+    pub fn new(root: &Path) -> JournalView {
+        let mut cache = INDEXES.lock();
+        let found = cache.iter().position(|(path, _)| path == root).and_then(|at| cache.remove(at));
+        let (root, index) = found.unwrap_or_else(|| (root.to_owned(), Shared::default()));
+        cache.truncate(CACHED - 1);
+        cache.push_front((root.clone(), Arc::clone(&index)));
+        JournalView { root, index }
+    }
+
+    /// Returns the view for the partition in `folder`, unless that is not in a data directory.
+    pub(super) fn of_folder(folder: &Path) -> Option<JournalView> {
+        Some(JournalView::new(&locate(folder)?.0))
+    }
+
+    /// Reads the new entries, and returns for each partition the start of its first chunk at or after the given offset.
+    pub fn first_starts(
+        &self,
+        backend: &dyn Backend,
+        from: &[(Key, Offset)],
+    ) -> Result<Vec<Option<Offset>>, IoError> {
+        let mut index = self.index.lock();
+        index.poll(backend, &self.root)?;
+        let first = |&(key, from): &(Key, Offset)| {
+            index.after(key, from).iter().map(|(offsets, _)| offsets.start).find(|&start| start >= from)
+        };
+        Ok(from.iter().map(first).collect())
+    }
+
+    /// Makes the entries durable that have been read, so that a power loss cannot remove records that a reader has seen.
+    pub fn sync(&self, backend: &dyn Backend) -> Result<(), IoError> {
+        use ErrorKind::{InvalidInput, NotFound, ReadOnlyFilesystem};
+        kseg_journal::FILE_NAMES.iter().try_for_each(|name| {
+            match backend.names().sync_file(&self.root.join(name)) {
+                // The records are in the segments, or on a medium without writers.
+                Err(error) if matches!(error.kind(), NotFound | InvalidInput | ReadOnlyFilesystem) => Ok(()),
+                synced => synced,
+            }
+        })
+    }
+
+    /// Reads the new entries, and returns the offsets that the journal has for the partition in `folder`.
+    pub(super) fn poll(&self, backend: &dyn Backend, folder: &Path) -> Result<Option<Journalled>, IoError> {
+        let mut index = self.index.lock();
+        index.poll(backend, &self.root)?;
+        let Some(key) = (!index.chunks.is_empty()).then(|| key(backend, folder)).flatten() else {
+            return Ok(None);
+        };
+        let (places, discards) = (index.after(key, Offset::new(-1)), index.follower.discards());
+        let offsets = places.first().zip(places.last()).map(|(first, last)| first.0.start..last.0.end);
+        Ok(offsets.map(|offsets| Journalled { key, offsets, discards }))
+    }
+
+    /// Reads consecutive chunks from the one with `offset` on. The result is empty if the journal did not have that one.
+    ///
+    /// Fails with [`ReadError::Changed`] if the records may have moved to the segments since `seen`.
+    pub(super) fn load(&self, backend: &dyn Backend, seen: &Journalled, offset: Offset) -> Result<Loaded> {
+        let (index, changed) = (self.index.lock(), || ReadError::Changed { path: self.root.clone() });
+        let (mut places, mut end, mut size) = (Vec::new(), offset, 0);
+        for (offsets, place) in index.after(seen.key, offset) {
+            if offsets.start > end || size >= READ_BYTES {
+                break;
+            }
+            places.push(*place);
+            (end, size) = (offsets.end, size + place.size());
+        }
+        if places.is_empty() && index.follower.discards() != seen.discards {
+            return Err(changed());
+        }
+        let bytes = index.follower.read(backend, &self.root, &places)?.ok_or_else(changed)?;
+        Ok(Loaded {
+            bytes,
+            next: 0,
+            places: places.into(),
+            path: self.root.join(kseg_journal::FILE_NAMES[0]),
+        })
+    }
+}
+
+impl Loaded {
+    /// Moves to the first batch that ends at or after `offset`, and verifies it.
+    pub(super) fn find(&mut self, offset: Offset) -> Result<Option<BatchHeader>> {
+        while let Some(&place) = self.places.front() {
+            if place.size() == 0 {
+                self.places.pop_front();
+                continue;
+            }
+            if !self.path.ends_with(place.file_name()) {
+                self.path.set_file_name(place.file_name());
+            }
+            let batch = Batch::parse(&self.bytes[self.next..][..place.size()]).and_then(Batch::verify);
+            let header = *batch
+                .map_err(|source| {
+                    let (path, position) = (self.path.clone(), place.position());
+                    ReadError::InvalidBatch { path, position, offset, source }
+                })?
+                .header();
+            if header.last_offset() >= offset {
+                return Ok(Some(header));
+            }
+            self.take();
+        }
+        Ok(None)
+    }
+
+    /// Consumes the batch that [`find`](Self::find) has returned. Returns it with its file and position.
+    pub(super) fn take(&mut self) -> Option<(Batch<'_>, &Path, u64)> {
+        let place = self.places.front_mut()?;
+        let batch = Batch::parse(&self.bytes[self.next..][..place.size()]).ok()?;
+        let position = std::mem::replace(place, place.slice(batch.size(), usize::MAX)).position();
+        self.next += batch.size();
+        Some((batch, &self.path, position))
+    }
+}
