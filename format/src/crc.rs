@@ -18,10 +18,12 @@ pub(crate) fn of_batch(magic: Magic, batch: &[u8]) -> u32 {
 /// Computes CRC-32C with the implementation selected by the Cargo features.
 #[inline]
 pub(crate) fn crc32c(bytes: &[u8]) -> u32 {
-    #[cfg(not(feature = "crc-fast"))]
-    return crc32c::crc32c(bytes);
+    // `crc-fast` takes longer to start.
     #[cfg(feature = "crc-fast")]
-    return crc_fast::crc32_iscsi(bytes);
+    if bytes.len() >= 512 {
+        return crc_fast::crc32_iscsi(bytes);
+    }
+    crc32c::crc32c(bytes)
 }
 
 /// Extends the CRC-32C value `crc` with `bytes`.

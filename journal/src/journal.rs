@@ -47,6 +47,8 @@ struct State {
     /// The sealed file if it has frames, or else the next active one.
     other: Slot,
     previous_end: u64,
+    /// The size at which the active file is sealed if the other one is free.
+    file_size_target: u64,
     /// Space for a frame header, followed by the waiting entries. Empty if there are none.
     open: BytesMut,
     outcome: Outcome,
@@ -134,6 +136,7 @@ impl Journal {
             active,
             other,
             previous_end: 0,
+            file_size_target: u64::MAX,
             open: BytesMut::new(),
             outcome: Outcome::default(),
             spare_buffer: BytesMut::new(),
@@ -226,7 +229,8 @@ impl Journal {
 
     /// Selects the file for a frame of `len` bytes.
     fn make_room(&self, state: &mut State, len: u64) -> Result<(), Error> {
-        if state.active.end > START && state.active.end + len > self.file_size_max {
+        let limit = if state.other.used { self.file_size_max } else { self.file_size_max.min(state.file_size_target) };
+        if state.active.end > START && state.active.end + len > limit {
             if state.other.used {
                 return Err(Error::Full);
             }
@@ -234,6 +238,13 @@ impl Journal {
         }
         state.active.used = true;
         Ok(())
+    }
+
+    /// Asks for a checkpoint as soon as a file holds `bytes`. The files then grow further only while one is late.
+    ///
+    /// Overwriting a file is faster than extending it, so a small journal is best while checkpoints are cheap.
+    pub fn recycle_after(&self, bytes: u64) {
+        self.state.lock().file_size_target = bytes;
     }
 
     /// Returns whether half of the journal is full and waits for [`recycle`](Self::recycle).

@@ -26,7 +26,7 @@ pub(crate) struct Outcome {
     pub(crate) first_offset: u64,
     /// The number of leading records that succeeded. The rest failed with `error`.
     pub(crate) committed: u64,
-    pub(crate) error: Option<Error>,
+    pub(crate) error: Option<Arc<Error>>,
 }
 
 impl Commit {
@@ -128,7 +128,9 @@ impl Ack {
     /// Fails if the write or sync failed, or if that of an earlier queued record did. A record whose sync failed may
     /// still be stored. After a full disk, free some space and append again. After a device error, reopen the store.
     pub fn wait(mut self) -> Result<u64> {
-        self.commit.start(true);
+        if self.commit.outcome.get().is_none() {
+            self.commit.start(true);
+        }
         self.result()
     }
 
@@ -146,7 +148,7 @@ impl Ack {
                         part.commit.queue.iter().for_each(|queue| queue.reported(part.records));
                     }
                 }
-                Err(error.clone())
+                Err(Error::clone(error))
             }
             (_, Some(&mut Special::Conflict { expected })) => {
                 Err(Error::UnexpectedOffset { path: queue.log().dir().into(), expected, actual: offset })

@@ -114,7 +114,7 @@ struct Next {
     /// The positions among the records, by index.
     saves: Vec<(u64, Save)>,
     /// Set if it holds part of a transaction.
-    atomic: Option<Atomic>,
+    atomic: Option<Box<Atomic>>,
     /// Whether it should start as soon as possible.
     due: bool,
     /// Whether it syncs even if the topic is not durable.

@@ -12,7 +12,7 @@ use crate::error::{Error, Result};
 use crate::partition::counters::Counters;
 use crate::partition::pressure::PressureGauge;
 use crate::partition::waiters::Waiters;
-use crate::sync::{AtomicBool, Mutex, Ordering, spawn};
+use crate::sync::{AtomicBool, Mutex, Ordering, panicking, spawn};
 
 /// The health of a data directory, shared by its logs.
 pub(crate) struct DirHealth {
@@ -36,7 +36,22 @@ pub(crate) struct DirHealth {
     pub(crate) counters: Counters,
 }
 
+/// A guard that takes the directory offline if a backend panics, so that no checkpoint frees a half-applied entry.
+pub(crate) struct OfflineOnPanic<'h>(&'h DirHealth);
+
+impl Drop for OfflineOnPanic<'_> {
+    fn drop(&mut self) {
+        if panicking() && !cfg!(loom) {
+            self.0.fail("a write of journalled records panicked".to_owned());
+        }
+    }
+}
+
 impl DirHealth {
+    pub(crate) fn fail_on_panic(&self) -> OfflineOnPanic<'_> {
+        OfflineOnPanic(self)
+    }
+
     pub(crate) fn new(dir: &Path, anchor: DirAnchor) -> Self {
         DirHealth {
             dir: dir.to_path_buf(),

@@ -27,7 +27,7 @@ use crate::partition::dir_health::DirHealth;
 use crate::partition::marks::Marks;
 use crate::partition::{Inner, Log};
 use crate::runtime::scheduler::Scheduler;
-use crate::sync::{AtomicBool, AtomicI64, Mutex, MutexGuard, Ordering, for_each};
+use crate::sync::{AtomicBool, AtomicI64, Moment, Mutex, MutexGuard, Ordering, for_each};
 
 /// The most bytes of one log in one commit. Syncing more directly is cheaper than writing them twice.
 const CHUNK_MAX: u64 = 256 << 10;
@@ -35,6 +35,11 @@ const CHUNK_MAX: u64 = 256 << 10;
 const ENTRY_BYTES: usize = 4 << 20;
 /// The journal takes at most one part in this many of the free disk space.
 const DISK_PARTS: u64 = 8;
+/// The bytes between checkpoints, and the additional ones for each log that a checkpoint must sync.
+const CHECKPOINT_BYTES: u64 = 4 << 20;
+const CHECKPOINT_BYTES_PER_LOG: u64 = 1 << 20;
+/// The number of logs whose writeback a checkpoint starts before it syncs them.
+const CHECKPOINT_STEP: usize = 32;
 /// The time without a commit after which the journal is checkpointed.
 const IDLE_MS: u64 = 1000;
 /// The number of times that this period repeats while records wait for others to be compressed with.
@@ -126,6 +131,8 @@ struct State {
     compresses_later: bool,
     /// The number of timer periods without a commit.
     idle_periods: u32,
+    /// The free disk space that remains of the last check, and the time of that check.
+    free_space: Option<(u64, Moment)>,
     /// Memory for the next entry.
     buffer: Vec<u8>,
     /// Whether a task is freeing the full half of the journal.
@@ -292,7 +299,7 @@ impl SharedJournal {
     #[inline]
     fn enter(
         self: &Arc<Self>,
-        log: &Log,
+        (log, marks): (&Log, &Marks),
         gate: &mut Gate,
         entry: &mut Vec<u8>,
     ) -> Result<Option<(Uuid, LeaderEpoch)>> {
@@ -309,16 +316,13 @@ impl SharedJournal {
             if gate.topic_id.is_none() {
                 gate.topic_id = read_topic_id(&*inner.backend, log.dir())?;
             }
-            if gate.awaits_flush(log, &inner.marks()) {
+            if gate.awaits_flush(log, marks) {
                 log.flush(true)?;
                 gate.recovered_end = Some(Offset::new(-1));
             }
             (gate.epoch, gate.journal) = (Some(log.epoch_or_first()), Some(Arc::clone(self)));
         }
-        let is_behind = {
-            let marks = inner.marks.read();
-            marks.recovery_point.max(inner.journal.end()) < marks.log_end.offset
-        };
+        let is_behind = marks.recovery_point.max(inner.journal.end()) < marks.log_end.offset;
         if is_behind
             && (entry.len() >= ENTRY_BYTES || inner.fence_on(self.add_chunk(log, gate, entry))?.is_none())
         {
@@ -428,6 +432,8 @@ impl SharedJournal {
 
     /// Starts a checkpoint if half of the journal is full, and arms the timer for an idle one.
     fn schedule_checkpoints(self: &Arc<Self>, journal: &Arc<Journal>) {
+        let logs = self.touched.lock().len() as u64;
+        journal.recycle_after(CHECKPOINT_BYTES + logs * CHECKPOINT_BYTES_PER_LOG);
         let is_full = journal.needs_checkpoint();
         let mut state = self.state.lock();
         state.busy = true;
@@ -511,13 +517,23 @@ impl SharedJournal {
         // The flag is already clear if the partition was deleted.
         logs.retain(|log| log.journal.touched.swap(false, Ordering::AcqRel));
         let mut result = Ok(());
-        for log in logs {
-            let flushed = log.write_tail().and_then(|()| log.flush_to(log.log_end(), false));
-            log.settle_durable();
-            if flushed.is_err() {
-                self.touch(&log);
+        let mode = std::env::var("MODE").unwrap_or_default();
+        for step in logs.chunks(CHECKPOINT_STEP) {
+            let write = |log: &Arc<Inner>| {
+                log.write_tail()?;
+                if step.len() > 1 && mode.contains('w') { log.active()?.start_writeback(); }
+                Ok(())
+            };
+            let written: Vec<Result<()>> = step.iter().map(write).collect();
+            if mode.contains('p') { for_each(8, step, |log| drop(log.flush_to(log.log_end(), false))); }
+            for (log, written) in step.iter().zip(written) {
+                let flushed = written.and_then(|()| log.flush_to(log.log_end(), false));
+                log.settle_durable();
+                if flushed.is_err() {
+                    self.touch(log);
+                }
+                result = result.and(flushed);
             }
-            result = result.and(flushed);
         }
         result.map_err(Stop::Log)
     }

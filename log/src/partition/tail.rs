@@ -22,9 +22,8 @@ use crate::error::Result;
 use crate::partition::{Inner, Log};
 use crate::sync::{AtomicBool, AtomicUsize, Mutex, Ordering};
 
-/// The range of the size of a new block. It grows with the tail, by at most one part in [`GROWTH`].
+/// The range of [`Budget::block_bytes`]. A read searches one block.
 pub(crate) const BLOCK_BYTES: Range<usize> = 512..16 << 10;
-pub(crate) const GROWTH: usize = 4;
 
 #[derive(Debug)]
 pub(crate) struct Tail {
@@ -42,13 +41,15 @@ pub(crate) struct Tail {
 pub(crate) struct Budget {
     /// The bytes that are allocated. Relaxed: it publishes no other data.
     pub(crate) used: AtomicUsize,
+    /// The size of a new block, unless one batch is larger. Relaxed: only commits use it.
+    pub(crate) block_bytes: AtomicUsize,
     /// The size limit of a combined batch. Relaxed: it is set before the first commit.
     pub(crate) batch_bytes: AtomicUsize,
 }
 
 impl Budget {
     pub(crate) fn new() -> Budget {
-        Budget { used: AtomicUsize::new(0), batch_bytes: AtomicUsize::new(64 << 10) }
+        Budget { used: AtomicUsize::new(0), block_bytes: AtomicUsize::new(BLOCK_BYTES.start), batch_bytes: AtomicUsize::new(64 << 10) }
     }
 }
 
@@ -214,7 +215,7 @@ impl Inner {
         } else {
             if blocks.open.capacity() - blocks.open.len() < bytes.len() {
                 blocks.close_open();
-                let capacity = (size / GROWTH).clamp(BLOCK_BYTES.start, BLOCK_BYTES.end);
+                let capacity = budget.block_bytes.load(Ordering::Relaxed);
                 // Later batches are likely to have this size too.
                 blocks.open = Vec::with_capacity((capacity - capacity % bytes.len()).max(bytes.len()));
                 blocks.open_offsets.start = offsets.start;
@@ -255,6 +256,7 @@ impl Inner {
         let _writing = self.tail.writing.lock();
         let (frozen, budget) = (self.tail.freeze(false), self.tail.blocks.lock().budget.clone());
         let (Some(end), Some(budget)) = (frozen.end(), budget) else { return Ok(()) };
+        let _guard = self.health.as_ref().map(|health| health.fail_on_panic());
         let written = self.append_combined(&frozen.0, &budget);
         self.tail.failed.store(written.is_err(), Ordering::Relaxed);
         let stored = self.advance_high_watermark(end);
@@ -284,6 +286,12 @@ impl Log {
     /// Returns the offset at which a record reader with `isolation` stops.
     pub fn readable_end(&self, isolation: crate::partition::read::Isolation) -> Offset {
         self.inner.marks.read().readable_end(isolation)
+    }
+
+    /// Returns a number that changes with the configuration.
+    #[inline]
+    pub fn config_version(&self) -> u64 {
+        self.inner.config.version()
     }
 
     /// Returns the size of the batches that wait for their segment.

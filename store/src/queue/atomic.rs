@@ -33,7 +33,7 @@ pub(super) struct Atomic {
     /// Whether the size limit keeps further records out.
     pub(super) is_full: bool,
     /// The error of the queue's previous commit, which fails this one and so all atomic ones.
-    pub(super) cancelled: Option<Error>,
+    pub(super) cancelled: Option<Arc<Error>>,
 }
 
 /// The share of one partition in a transaction.
@@ -128,11 +128,11 @@ impl Part {
     /// Moves the records to the queue's next commit, and makes that commit atomic.
     fn join(&mut self, state: &mut State, atomic_queues: &mut Vec<Arc<Queue>>) -> Ack {
         if state.next.atomic.is_none() {
-            state.next.atomic = Some(Atomic {
+            state.next.atomic = Some(Box::new(Atomic {
                 first_batch: state.batches.seal(),
                 plain_bytes: state.next.bytes,
                 ..Atomic::default()
-            });
+            }));
             atomic_queues.push(Arc::clone(&self.queue));
         }
         let (first, bytes) = (state.next.records, self.stored_size());

@@ -16,12 +16,17 @@ const MIN_ALLOCATION: usize = 4096;
 #[derive(Debug)]
 pub(super) struct Batch {
     pub(super) writer: Box<BatchWriter>,
-    options: WriterOptions,
+    /// The size up to which records are combined.
+    size_max: usize,
+    /// The size that was asked for, and the version of the topic's settings that lowered it.
+    made_for: (usize, u64),
 }
 
 impl Batch {
-    fn new(log: &Arc<Log>, options: WriterOptions) -> Batch {
-        Batch { writer: Box::new(BatchWriter::new(Arc::clone(log), options)), options }
+    #[cold]
+    fn new(log: &Arc<Log>, made_for: (usize, u64)) -> Batch {
+        let options = WriterOptions::for_topic(&log.config(), made_for.0);
+        Batch { writer: Box::new(BatchWriter::new(Arc::clone(log), options)), size_max: options.batch_size, made_for }
     }
 }
 
@@ -55,7 +60,7 @@ impl Group {
         for record in records {
             size += record.size();
             if !record.add_to(&mut batch.writer, record.timestamp_or(|| now_ms))? {
-                let limit = batch.options.batch_size;
+                let limit = batch.size_max;
                 return Err(Error::RecordTooLarge {
                     path: batch.writer.log().dir().into(),
                     size: size.max(limit + 1),
@@ -102,21 +107,20 @@ impl Batches {
     }
 
     pub(super) fn empty_batch(&mut self, log: &Arc<Log>, batch_size: usize) -> Batch {
-        let options = WriterOptions::for_topic(&log.config(), batch_size);
-        self.spare.pop().filter(|spare| spare.options == options).unwrap_or_else(|| Batch::new(log, options))
+        let wanted = (batch_size, log.config_version());
+        self.spare.pop().filter(|spare| spare.made_for == wanted).unwrap_or_else(|| Batch::new(log, wanted))
     }
 
-    #[cold]
     fn start_batch(&mut self, log: &Arc<Log>, batch_size: usize) {
         let batch = self.empty_batch(log, batch_size);
-        self.size += MIN_ALLOCATION.saturating_sub(batch.options.batch_size);
+        self.size += MIN_ALLOCATION.saturating_sub(batch.size_max);
         self.full.extend(self.open.replace(batch));
     }
 
     pub(super) fn push_group(&mut self, group: Group) {
         // The open batch ends early, but keeps its whole buffer.
         self.size +=
-            group.size.max(MIN_ALLOCATION) + self.open.as_ref().map_or(0, |open| open.options.batch_size);
+            group.size.max(MIN_ALLOCATION) + self.open.as_ref().map_or(0, |open| open.size_max);
         self.full.extend(self.open.take());
         self.full.push(group.batch);
     }
@@ -138,9 +142,12 @@ impl Batches {
     }
 
     /// Keeps written batches for reuse, up to `limit` in total.
-    pub(super) fn recycle(&mut self, written: Vec<Batch>, limit: usize) {
-        self.spare.extend(written);
+    pub(super) fn recycle(&mut self, mut written: Vec<Batch>, limit: usize) {
+        self.spare.append(&mut written);
         self.spare.truncate(limit);
+        if self.full.capacity() == 0 && written.capacity() <= limit {
+            self.full = written;
+        }
     }
 
     pub(super) fn release_buffers(&mut self) {

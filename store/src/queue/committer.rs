@@ -35,6 +35,7 @@ struct State {
     due: bool,
     /// Whether a leader is running a group.
     leading: bool,
+    crowded: bool,
     /// Whether the pool has a job for the listed commits.
     scheduled: bool,
     timer_armed: bool,
@@ -134,10 +135,21 @@ impl Committer {
         });
     }
 
-    fn lead(self: &Arc<Self>, mut state: MutexGuard<'_, State>) {
-        let _finished = SetOnDrop(state.finished.take());
+    fn lead<'a>(self: &'a Arc<Self>, mut state: MutexGuard<'a, State>) {
         (state.due, state.leading) = (false, true);
-        let listed = mem::take(&mut state.listed);
+        static Y: std::sync::OnceLock<usize> = std::sync::OnceLock::new();
+        let y = *Y.get_or_init(|| std::env::var("YIELDS").map_or(0, |v| v.parse().unwrap()));
+        if state.crowded && y > 0 {
+            let _f = ();
+            drop(state);
+            (0..y).for_each(|_| std::thread::yield_now());
+            state = self.state.lock();
+        }
+        let _finished = SetOnDrop(state.finished.take());
+        state.crowded = _finished.0.as_ref().is_some_and(|f| Arc::strong_count(f) > 4) || (state.crowded && state.listed.len() > 1);
+        state.due = false;
+        let capacity = state.listed.len();
+        let listed = mem::replace(&mut state.listed, Vec::with_capacity(capacity));
         drop(state);
         let mut runs = self.take_atomic();
         runs.reserve(listed.len());

@@ -9,7 +9,7 @@ use kseg_log::{Log, LogDir, Offset};
 
 use super::batches::Batch;
 use super::{Lost, Next, Queue, SHARED_BYTES_MAX, State};
-use crate::ack::Outcome;
+use crate::ack::{Commit, Outcome};
 use crate::error::Error;
 use crate::sync::MutexGuard;
 
@@ -34,9 +34,9 @@ pub(super) struct Run {
 /// A commit whose waiters have not been woken yet.
 #[must_use]
 pub(super) struct Finished {
-    current: Next,
+    commit: Option<Arc<Commit>>,
     /// The commit that was queued after a failed one.
-    cancelled: Next,
+    cancelled: Option<Box<Next>>,
     outcome: Outcome,
 }
 
@@ -66,7 +66,7 @@ impl Run {
             run.write(run.batches.len());
             match if run.sync { run.log().ensure_durable() } else { Ok(()) } {
                 Ok(()) => run.publish(),
-                Err(error) => drop(run.outcome.error.get_or_insert_with(|| error.into())),
+                Err(error) => drop(run.outcome.error.get_or_insert_with(|| shared(error))),
             }
         });
     }
@@ -83,7 +83,7 @@ impl Run {
                 run.write(atomic.first_batch);
                 match run.log().ensure_durable() {
                     Ok(()) => run.publish(),
-                    Err(error) => drop(run.outcome.error.get_or_insert_with(|| error.into())),
+                    Err(error) => drop(run.outcome.error.get_or_insert_with(|| shared(error))),
                 }
             }
             if run.current.atomic.is_some() && refused.is_none() {
@@ -102,10 +102,10 @@ impl Run {
         let committed = dir.commit_shares(&mut shares);
         let results: Vec<_> = shares.into_iter().map(|share| (share.end, share.error)).collect();
         for (run, (end, error)) in runs.iter_mut().filter(|run| run.outcome.error.is_none()).zip(results) {
-            (run.end, run.outcome.error) = (end, error.map(|error| Error::from(*error)));
+            (run.end, run.outcome.error) = (end, error.map(|error| shared(*error)));
             run.acknowledge();
         }
-        if let Some(error) = refused.or(committed.err().map(Error::from)) {
+        if let Some(error) = refused.or(committed.err().map(shared)) {
             let mut atomic: Vec<_> = runs.iter_mut().filter(|run| run.current.atomic.is_some()).collect();
             let error = atomic.iter().find_map(|run| run.outcome.error.clone()).unwrap_or(error);
             atomic.iter_mut().for_each(|run| _ = run.outcome.error.get_or_insert_with(|| error.clone()));
@@ -132,7 +132,7 @@ impl Run {
             Ok::<_, kseg_log::Error>(())
         });
         self.written = count;
-        self.outcome.error = written.err().map(Error::from);
+        self.outcome.error = written.err().map(shared);
     }
 
     /// Makes the batches visible that were written to the segment.
@@ -154,34 +154,39 @@ impl Run {
         let Run { queue, current, batches, outcome, .. } = self;
         let mut state = queue.state.lock();
         state.running = None;
-        let mut cancelled = Next::default();
+        let mut cancelled = None;
         if let Some(error) = &outcome.error {
             // Fail the later records too. Otherwise a producer that waits only for its last record would miss a gap.
             match &mut state.next.atomic {
                 Some(atomic) => atomic.cancelled = Some(error.clone()),
-                None => (cancelled, _) = state.take_next(),
+                None => cancelled = Some(Box::new(state.take_next().0)),
             }
-            let records = state.lost.records + current.records - outcome.committed + cancelled.records;
+            let records = state.lost.records + current.records - outcome.committed + cancelled.as_ref().map_or(0, |next| next.records);
             state.lost =
-                Lost { records, cause: Some(Arc::new(error.clone())), fail_append: true, fail_flush: true };
+                Lost { records, cause: Some(Arc::clone(error)), fail_append: true, fail_flush: true };
         } else {
             state.batches.recycle(batches, 2 + queue.limits.queue_bytes / queue.limits.batch_bytes.max(4096));
         }
         queue.schedule(state);
-        Finished { current, cancelled, outcome }
+        Finished { commit: current.commit, cancelled, outcome }
     }
 }
 
 impl Finished {
     pub(super) fn wake(self) {
-        self.cancelled.blocked.into_iter().for_each(Waker::wake);
-        if let Some(commit) = self.cancelled.commit {
-            commit.finish(Outcome { committed: 0, ..self.outcome.clone() });
+        if let Some(cancelled) = self.cancelled {
+            cancelled.blocked.into_iter().for_each(Waker::wake);
+            cancelled.commit.inspect(|commit| commit.finish(Outcome { committed: 0, ..self.outcome.clone() }));
         }
-        if let Some(commit) = self.current.commit {
+        if let Some(commit) = self.commit {
             commit.finish(self.outcome);
         }
     }
+}
+
+#[cold]
+fn shared(error: kseg_log::Error) -> Arc<Error> {
+    Arc::new(error.into())
 }
 
 /// Calls `work`. After a panic in a backend or a waker, closes the logs, because their state is unknown.
@@ -197,7 +202,7 @@ pub(super) fn contain_panic(runs: &mut [Run], work: impl FnOnce(&mut [Run])) {
                 crate::ErrorKind::ReopenRequired,
                 format!("{}: a write panicked; reopen the store", run.log().dir().display()),
             );
-            run.outcome = Outcome { error: Some(error), ..Outcome::default() };
+            run.outcome = Outcome { error: Some(Arc::new(error)), ..Outcome::default() };
             run.current.blocked.drain(..).for_each(Waker::wake);
         }
     }

@@ -18,8 +18,7 @@ use super::{Gate, SharedJournal, no_topic_id};
 use crate::error::{Error, Result};
 use crate::partition::Log;
 use crate::partition::batch_writer::BatchWriter;
-use crate::partition::dir_health::DirHealth;
-use crate::sync::{MutexGuard, panicking};
+use crate::sync::MutexGuard;
 
 /// The share of one log in an atomic commit.
 struct Part<'l> {
@@ -31,17 +30,6 @@ struct Part<'l> {
     end: Offset,
     /// Consecutive batches. Each run fits in a segment.
     runs: Vec<BytesMut>,
-}
-
-/// A guard that takes the directory offline if a backend panics, so that no checkpoint frees a half-applied entry.
-struct OfflineOnPanic<'h>(&'h DirHealth);
-
-impl Drop for OfflineOnPanic<'_> {
-    fn drop(&mut self) {
-        if panicking() && !cfg!(loom) {
-            self.0.fail("an atomic commit panicked".to_owned());
-        }
-    }
 }
 
 impl SharedJournal {
@@ -78,7 +66,7 @@ impl SharedJournal {
         if entry.is_empty() {
             return Ok(());
         }
-        let (_applying, _guard) = (self.commit_entry(&entry, true)?, OfflineOnPanic(&self.health));
+        let (_applying, _guard) = (self.commit_entry(&entry, true)?, self.health.fail_on_panic());
         parts.iter_mut().try_for_each(|part| self.apply(part)).map_err(|error| {
             self.health.fail(format!("cannot complete an atomic commit: {error}"));
             self.health.check().err().unwrap_or(error)
@@ -89,7 +77,7 @@ impl SharedJournal {
     fn add_part(self: &Arc<Self>, part: &mut Part<'_>, entry: &mut Vec<u8>) -> Result<()> {
         let (log, size) = (part.log, part.size());
         part.runs.first().map_or(Ok(()), |first| log.inner.prepare_append(first))?;
-        let head = self.enter(log, &mut part.gate, entry)?;
+        let head = self.enter((log, &log.inner.marks()), &mut part.gate, entry)?;
         if size > 0 {
             let key = (head.ok_or_else(|| no_topic_id(log))?.0, log.partition().partition);
             entry.extend_from_slice(&Chunk::header(key, &(part.start..part.end), size, false));

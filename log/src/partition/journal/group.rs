@@ -136,9 +136,10 @@ impl<'a, W: AsMut<BatchWriter>> Group<'_, 'a, W> {
         };
         let mut head = None;
         // A reader takes everything below the tail from the segments. A failed commit can leave hidden records there.
-        let is_hidden = log.readable_end(Isolation::HighWatermark) < first;
+        let marks = log.inner.marks();
+        let is_hidden = marks.readable_end(Isolation::HighWatermark) < first;
         if let Some(mut gate) = gate {
-            head = log.inner.track_health(self.journal.enter(log, &mut gate, &mut self.entry))?;
+            head = log.inner.track_health(self.journal.enter((log, &marks), &mut gate, &mut self.entry))?;
             self.members[index] =
                 head.map(|(topic_id, epoch)| Member { _gate: gate, topic_id, epoch, end: first });
         }

@@ -2,14 +2,15 @@
 
 use std::ops::Range;
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use kseg_format::Offset;
 
 use super::SharedJournal;
 use crate::error::Error;
 use crate::partition::Inner;
-use crate::partition::tail::{BLOCK_BYTES, Budget, Combine, GROWTH};
-use crate::sync::{AtomicUsize, Mutex, Ordering};
+use crate::partition::tail::{BLOCK_BYTES, Budget, Combine};
+use crate::sync::{AtomicUsize, Moment, Mutex, Ordering};
 
 /// The size from which a tail is written.
 const RIPE_BYTES: usize = if cfg!(loom) { 128 } else { 256 << 10 };
@@ -17,6 +18,8 @@ const RIPE_BYTES: usize = if cfg!(loom) { 128 } else { 256 << 10 };
 const DISK_BYTES_PER_TAIL: u64 = 16 << 10;
 /// The free disk space below which no records wait in a tail, in addition to four times their own size.
 const DISK_BYTES_MIN: u64 = 1 << 20;
+/// The time for which a check of the free disk space counts, while there is plenty. It can take a tenth of a sync.
+const SPACE_CHECK: Duration = Duration::from_millis(5);
 
 #[derive(Debug)]
 pub(super) struct Tails {
@@ -60,13 +63,16 @@ impl Tails {
     }
 
     fn room(&self, bytes: usize, logs: usize, free: u64) -> Room {
-        let (used, tails) = (self.used(), (self.listed.lock().len() + logs) as u64);
-        let allocated = used + used / GROWTH + bytes + logs * BLOCK_BYTES.start;
+        let (used, limit) = (self.used(), self.limit.load(Ordering::Relaxed));
+        let tails = self.listed.lock().len().max(logs);
+        // The unused parts of all blocks take at most an eighth of the memory.
+        let block_bytes = (limit / 8 / tails.max(1)).clamp(BLOCK_BYTES.start, BLOCK_BYTES.end);
+        self.budget.block_bytes.store(block_bytes, Ordering::Relaxed);
         let needed = (used + bytes) as u64;
         if free < needed {
             Room::None
-        } else if allocated > self.limit.load(Ordering::Relaxed)
-            || free < 4 * needed + tails * DISK_BYTES_PER_TAIL + DISK_BYTES_MIN
+        } else if used + bytes + logs * block_bytes > limit
+            || free < 4 * needed + (tails + logs) as u64 * DISK_BYTES_PER_TAIL + DISK_BYTES_MIN
         {
             Room::Tight
         } else {
@@ -107,14 +113,18 @@ impl SharedJournal {
 
     /// Returns the room for `bytes` of batches in `logs` tails, after writing the present ones if that is necessary.
     pub(super) fn make_room(&self, bytes: usize, logs: usize) -> Room {
-        let free = || self.backend.names().available_space(&self.dir).unwrap_or(u64::MAX);
-        match self.tails.room(bytes, logs, free()) {
-            Room::Tight | Room::None if self.tails.used() > 0 => {
-                self.tails.write(0);
-                self.tails.room(bytes, logs, free())
-            }
-            room => room,
+        let known = self.state.lock().free_space.take().filter(|(_, checked)| checked.elapsed() < SPACE_CHECK);
+        let check = || (self.backend.names().available_space(&self.dir).unwrap_or(u64::MAX), Moment::now());
+        let mut space = known.unwrap_or_else(check);
+        let mut room = self.tails.room(bytes, logs, space.0);
+        if room != Room::Enough {
+            self.tails.write(0);
+            space = check();
+            room = self.tails.room(bytes, logs, space.0);
         }
+        // The bytes go to the journal and to a segment.
+        self.state.lock().free_space = Some((space.0.saturating_sub(2 * bytes as u64), space.1));
+        room
     }
 
     /// Starts a task that writes the large tails, and most others if memory is short.

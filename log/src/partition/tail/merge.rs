@@ -41,7 +41,7 @@ impl Limits {
         let indexed = i64::from(config.segment_index_bytes / 12 - 1) * i64::from(config.index_interval_bytes);
         Limits {
             batch,
-            target: if batch.codec == Codec::None { PLAIN_BYTES } else { COMPRESSED_BYTES },
+            target: if batch.codec == Codec::None { PLAIN_BYTES } else { std::env::var("CB").map_or(COMPRESSED_BYTES, |v| v.parse().unwrap()) },
             // An index must not become full within a write.
             run_bytes: if indexed < segment_bytes { 0 } else { RUN_BYTES.min(segment_bytes as usize / 8) },
             span_ms: config.segment_ms,
