@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use kseg_format::{Batches, Offset, Timestamp};
 use kseg_log::{Clock, SystemClock};
 use kseg_store::ArchiveHook;
-use kseg_store::archive_parts::{Attached, Chunk, Chunks, Key, OpenStore, Source, archive_error};
+use kseg_store::archive_parts::{Attached, Chunk, Chunks, Key, OpenStore, Remote, Source, archive_error};
 
 use crate::bucket::Bucket;
 use crate::manifest::{Manifest, Partition, Stored, folder};
@@ -249,10 +249,6 @@ impl Shared {
 }
 
 impl Attached for Uploader {
-    fn url(&self) -> &str {
-        self.archive.url()
-    }
-
     fn start(self: Arc<Self>, store: OpenStore) -> kseg_store::Result<()> {
         self.archive.check_outside(store.path())?;
         let this = self.clone();
@@ -270,6 +266,12 @@ impl Attached for Uploader {
             Some(Err(error @ Error::Refused { .. })) => Err(error.into()),
             _ => Ok(()),
         }
+    }
+}
+
+impl Remote for Uploader {
+    fn url(&self) -> &str {
+        self.archive.url()
     }
 
     fn flush(&self) -> kseg_store::Result<()> {

@@ -1,4 +1,4 @@
-//! The target for the journal's frame and chunk parsers, and for the replay of what they accept.
+//! The target for the journal's frame and chunk parsers, and for reading and replaying what they accept.
 //!
 //! | First input byte, modulo 4 | The rest is |
 //! |---|---|
@@ -11,7 +11,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::BufMut;
-use kseg_format::{BatchOptions, Offset, PartitionMetadata, TopicPartition, Uuid};
+use kseg_format::{BatchOptions, Offset, PartitionMetadata, Timestamp, TopicPartition, Uuid};
 use kseg_io_backends::{Backend, IoError};
 use kseg_journal::{Event, Journal};
 use kseg_log::repair::Repair;
@@ -52,7 +52,11 @@ pub(crate) fn run(bytes: &[u8]) {
             replayed.unwrap();
         }
     }
-    let _ = Log::open_read_only(folder, backend.clone());
+    if let Ok(mut reader) = Log::open_read_only(folder, backend.clone()) {
+        let _ = reader.log_end_offset();
+        while let Ok(Some(_)) = reader.next_event() {}
+        let _ = reader.seek_to_timestamp(Timestamp::new(1));
+    }
     Verifier::new(&*backend).directory(root).unwrap();
     if mode & 4 != 0 {
         let _ = open(&backend).map(|dir| dir.get(&TopicPartition::new("t", 0)));
@@ -89,14 +93,14 @@ fn edit(backend: &dyn Backend, path: &Path, edits: &[u8], forge: bool) {
     files::write(backend, path, &file);
 }
 
-/// Returns a chunk with one record at `offset`.
+/// Returns a chunk with one record at `offset`. Above offset 0, it is marked as part of a tail.
 fn chunk(offset: i64) -> Vec<u8> {
     let options = BatchOptions { base_offset: Offset::new(offset), ..BatchOptions::default() };
     let (batch, mut chunk) = (batches::encode(options, &[b"value"]), TOPIC_ID.to_vec());
     chunk.put_i32(0);
     chunk.put_i64(offset);
     chunk.put_i64(offset + 1);
-    chunk.put_u32(batch.len() as u32);
+    chunk.put_u32(batch.len() as u32 | u32::from(offset > 0) << 31);
     chunk.put_slice(&batch);
     chunk
 }

@@ -229,7 +229,11 @@ impl Journal {
 
     /// Selects the file for a frame of `len` bytes.
     fn make_room(&self, state: &mut State, len: u64) -> Result<(), Error> {
-        let limit = if state.other.used { self.file_size_max } else { self.file_size_max.min(state.file_size_target) };
+        let limit = if state.other.used {
+            self.file_size_max
+        } else {
+            self.file_size_max.min(state.file_size_target)
+        };
         if state.active.end > START && state.active.end + len > limit {
             if state.other.used {
                 return Err(Error::Full);

@@ -8,8 +8,9 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use bytes::Bytes;
 use kseg_format::{Batches, LeaderEpoch, Offset, testing};
 use kseg_io_backends::{Backend, Call, Fault, Faulty, Moment, Watched};
-use kseg_log::append::FlushHandle;
-use kseg_log::{Error, Isolation, Log, LogDir, TopicPartition, model};
+use kseg_log::append::{FlushHandle, WriterOptions};
+use kseg_log::reader_parts::Share;
+use kseg_log::{BatchWriter, Error, Isolation, Log, LogDir, TopicPartition, model};
 use loom::future::block_on;
 
 fn log() -> Arc<Log> {
@@ -477,5 +478,79 @@ fn a_deleted_log_never_writes_to_its_successor() {
         assert!(matches!(deleted, Ok(_) | Err(Error::Closed { .. })), "{deleted:?}");
         let start_file = backend.names().stat(Path::new("/d/t-0/kseg-log-start")).expect("a stat");
         assert!(start_file.is_none(), "the new log has the start offset of the old one");
+    });
+}
+
+/// Commits one record as a store does. It stays in the log's tail.
+fn commit_to_tail(dir: &LogDir, log: &Arc<Log>) -> kseg_log::Result<()> {
+    let mut writers = [Box::new(BatchWriter::new(log.clone(), WriterOptions::default()))];
+    writers[0].try_buffer(None, None, Some(b"value"), &[])?;
+    let mut shares = [Share::new(log, log.appended_end(), &mut writers, None)];
+    dir.commit_shares(&mut shares)?;
+    let [Share { error, .. }] = shares;
+    writers[0].clear();
+    error.map_or(Ok(()), |error| Err(*error))
+}
+
+/// Runs `body` on a log with offset 0 in its segment and offset 1 in its tail.
+fn tail_model(body: fn(Arc<LogDir>, Arc<Log>)) {
+    model(move || {
+        let (dir, log) = journalled();
+        dir.limit_tails(1 << 20, 1 << 20);
+        commit_to_tail(&dir, &log).expect("a commit");
+        assert!(log.tail_size() > 0);
+        body(dir, log);
+    });
+}
+
+fn visible(log: &Log) -> Vec<i64> {
+    let records = log.records(Offset::ZERO, Isolation::HighWatermark).expect("a reader");
+    records.map(|record| record.expect("a record").offset.get()).collect()
+}
+
+fn write_tail_concurrently(log: &Arc<Log>) -> loom::thread::JoinHandle<kseg_log::Result<()>> {
+    let log = log.clone();
+    model::spawn(move || log.write_tail())
+}
+
+#[test]
+fn a_record_stays_readable_while_it_moves_to_its_segment() {
+    tail_model(|_dir, log| {
+        let writer = write_tail_concurrently(&log);
+        assert_eq!(visible(&log), [0, 1]);
+        writer.join().expect("no panic").expect("a write");
+    });
+}
+
+#[test]
+fn a_commit_during_the_write_of_a_tail_is_kept() {
+    tail_model(|dir, log| {
+        let writer = write_tail_concurrently(&log);
+        commit_to_tail(&dir, &log).expect("a commit");
+        writer.join().expect("no panic").expect("a write");
+        assert_eq!(visible(&log), [0, 1, 2]);
+    });
+}
+
+#[test]
+fn a_checkpoint_frees_no_record_of_a_concurrent_tail() {
+    tail_model(|dir, log| {
+        let commit = model::spawn({
+            let (dir, log) = (dir.clone(), log.clone());
+            move || commit_to_tail(&dir, &log).expect("a commit")
+        });
+        dir.checkpoint_journal().expect("a checkpoint");
+        commit.join().expect("no panic");
+        assert!(log.recovery_point().get() == 3 || dir.journal_bytes() > 0, "an unwritten record was freed");
+    });
+}
+
+#[test]
+fn shutdown_during_the_write_of_a_tail_stores_it_once() {
+    tail_model(|dir, log| {
+        let writer = write_tail_concurrently(&log);
+        let report = dir.shutdown().expect("a shutdown");
+        assert!(report.failed.is_empty() && log.recovery_point().get() == 2, "{report:?}");
+        writer.join().expect("no panic").expect("a write");
     });
 }

@@ -40,16 +40,6 @@ impl Segment {
         Ok(self.log.open()?.write_out()?)
     }
 
-    /// Starts writing the `.log` file to the device, so that the syncs of several segments overlap. Not part of the stable API.
-    #[doc(hidden)]
-    pub fn start_writeback(&self) {
-        // Only a hint: the sync reports any error.
-        if let Ok(log) = self.log.open() {
-            let op = kseg_io_backends::Op::Advise { range: 0..self.size(), how: kseg_io_backends::Advice::WriteBack };
-            drop(log.file().submit(op).wait());
-        }
-    }
-
     /// Syncs the transaction index and the open offset and time indexes.
     fn sync_indexes(&self) -> Result<()> {
         self.flush_aborted()?;

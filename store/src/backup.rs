@@ -5,6 +5,7 @@
 //! An open store holds the files of the cut until they are copied, so one attempt is enough. Another process cannot hold
 //! them. If the writer removes a record of its cut before it is copied, it takes a new cut and keeps what it has staged.
 
+pub(crate) mod archive;
 mod commit;
 mod copier;
 mod cut;
@@ -24,7 +25,7 @@ use kseg_io_backends::IoError;
 use kseg_log::ReadError;
 
 pub use self::commit::CONFIG_FILE;
-pub(crate) use self::commit::{finish_interrupted, is_unfinished};
+pub(crate) use self::commit::finish_interrupted;
 use self::copier::Copier;
 pub use self::cut::{Cut, ID_FILE, Listing, Source, Span};
 pub use self::manifest::{TopicEntry, topics_file};
@@ -32,7 +33,7 @@ pub use self::open_store::OpenStore;
 pub use self::scan::Directory;
 use self::snapshot::Snapshot;
 use self::target::Target;
-use crate::worker::Worker;
+use crate::tasks::worker::Worker;
 use crate::{Backend, Error, ReadOnlyStore, Result, Store};
 
 /// The number of cuts after which a backup from another process gives up.

@@ -1,66 +1,46 @@
 #![doc = include_str!("../README.md")]
 #![forbid(unsafe_code)]
 
-mod ack;
-mod archive;
-mod async_calls;
-mod background_errors;
 mod backup;
-mod builder;
-mod catalog;
-mod config;
-mod deletion;
-mod deletion_marker;
+mod convert;
 mod error;
-mod holds;
-mod interval_flush;
-mod maintenance;
-mod offload;
-mod oversized;
-mod partition;
-mod partitioner;
-mod positions;
-mod queue;
-mod read_only;
-mod reader;
-mod record;
-mod recovery;
-mod removals;
-mod reserve;
-mod stats;
-mod store;
+mod handles;
+mod open;
+mod read;
+mod space;
 mod sync;
-mod tail;
-mod topic;
-mod transaction;
-mod worker;
+mod tasks;
+mod topics;
+mod upkeep;
+mod write;
 
-pub use ack::Ack;
-pub use archive::ArchiveHook;
 pub use backup::BackupReport;
-pub use builder::StoreBuilder;
-pub use config::{Durability, TopicConfig};
+pub use backup::archive::ArchiveHook;
 pub use error::{Error, ErrorKind, Result};
+pub use handles::partition::Partition;
+pub use handles::stats::{ArchiveStats, PartitionStats, StoreStats};
+pub use handles::store::RecoveryReport;
+pub use handles::store::Store;
+pub use handles::topic::Topic;
+pub use handles::transaction::Transaction;
 pub use kseg_format::Codec;
 pub use kseg_io_backends::Backend;
-pub use partition::Partition;
-pub use read_only::{ReadOnlyPartition, ReadOnlyStore, ReadOnlyTopic};
-pub use reader::{Reader, RecordRef, StoredRecord};
-pub use record::{IntoBytes, Record};
-pub use recovery::RecoveryReport;
-pub use stats::{ArchiveStats, PartitionStats, StoreStats};
-pub use store::Store;
-pub use tail::{RecordStream, Tail};
-pub use topic::Topic;
-pub use transaction::Transaction;
+pub use open::builder::StoreBuilder;
+pub use read::read_only::{ReadOnlyPartition, ReadOnlyStore, ReadOnlyTopic};
+pub use read::reader::{Reader, RecordRef, StoredRecord};
+pub use read::tail::{RecordStream, Tail};
+pub use topics::config::{Durability, TopicConfig};
+pub use write::ack::Ack;
+pub use write::record::{IntoBytes, Record};
 
 /// The interface to `kseg-archive`. Not part of the stable API.
 #[doc(hidden)]
 pub mod archive_parts {
-    pub use crate::archive::{Attached, Chunk, Chunks, DELETED_TOPIC_PREFIX, Key, Tier, archive_error};
+    pub use crate::backup::archive::{Attached, Tier};
     pub use crate::backup::{
         CONFIG_FILE, Cut, Directory, Failure, ID_FILE, Listing, OpenStore, Source, Span, TopicEntry,
         topics_file,
     };
-    pub use crate::positions::{TOPIC as POSITIONS_TOPIC, positions_file};
+    pub use crate::space::remote::{Chunk, Chunks, DELETED_TOPIC_PREFIX, Key, Remote, archive_error};
+    pub use crate::topics::positions::{TOPIC as POSITIONS_TOPIC, positions_file};
 }

@@ -4,7 +4,7 @@ use std::pin::pin;
 use std::sync::Arc;
 pub(crate) use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, Wake, Waker};
-pub(crate) use std::thread::sleep;
+pub(crate) use std::thread::{sleep, yield_now};
 
 pub(crate) use imp::{AtomicUsize, Mutex, MutexGuard, OnceLock};
 

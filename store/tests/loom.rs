@@ -72,8 +72,13 @@ fn close_commits_or_rejects_a_concurrent_append() {
 fn a_failed_sync_reaches_every_producer() {
     model(1 << 20, |_store, partition, backend| {
         backend.inject(Fault::on(Call::Flush).role("log"));
-        let other = append_concurrently(&partition);
-        assert!(append(&partition, "own").is_err() && other.join().unwrap().is_err());
+        // Records of this size go straight to the segment.
+        let large = "v".repeat(64 << 10);
+        let other = spawn({
+            let (partition, large) = (partition.clone(), large.clone());
+            move || append(&partition, &large)
+        });
+        assert!(append(&partition, &large).is_err() && other.join().unwrap().is_err());
         assert_eq!(partition.end_offset(), 0);
     });
 }
@@ -194,11 +199,14 @@ fn one_of_two_conditional_transactions_wins_as_a_whole() {
 #[test]
 fn a_failed_append_cancels_all_or_none_of_a_later_transaction() {
     group_model(|store, partitions, backend| {
-        backend.inject(Fault::on(Call::Write).under("/d/t-1").error(28).times(1));
+        // The next write of this partition's first record fails the commit that causes it.
+        append(&partitions[1], "first").unwrap();
+        backend.inject(Fault::on(Call::Write).under("/d/t-1").error(28).times(2));
+        partitions[1].flush().unwrap();
         let other = append_concurrently(&partitions[1]);
         let committed = u64::from(transfer(&store, &partitions, None).is_ok());
         let appended = u64::from(other.join().unwrap().is_ok());
-        assert_eq!(ends(&partitions), [committed, committed + appended]);
+        assert_eq!(ends(&partitions), [committed, 1 + committed + appended]);
     });
 }
 

@@ -17,7 +17,7 @@ fn filled() -> (Fixture, Store) {
     fixture.change(|store| {
         (0..5).for_each(|_| ["events", "table"].into_iter().for_each(|topic| add_keys(store, topic, 0..3)))
     });
-    let builder = Store::builder().maintenance_interval(Duration::MAX);
+    let builder = Store::builder().batch_size(1).maintenance_interval(Duration::MAX);
     let store = builder.archive(fixture.archive.clone()).open(fixture.path("data")).unwrap();
     partition(&store, "events").save_position(CONSUMER, 4).unwrap();
     store.flush_archive().unwrap();

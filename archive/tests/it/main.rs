@@ -9,6 +9,7 @@ mod evidence;
 mod faults;
 mod fixture;
 mod history;
+mod journalled;
 mod lost_manifests;
 mod manifests;
 mod model;

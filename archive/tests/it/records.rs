@@ -50,7 +50,8 @@ impl Fixture {
 
 pub(crate) fn change_store<T>(dir: &Path, change: impl FnOnce(&Store) -> T) -> T {
     let is_new = !dir.exists();
-    let store = Store::builder().maintenance_interval(Duration::MAX).open(dir).unwrap();
+    // Each record gets a batch of its own, so that damage and rolls have fixed offsets.
+    let store = Store::builder().batch_size(1).maintenance_interval(Duration::MAX).open(dir).unwrap();
     if is_new {
         store.topic_with("events", rolling()).unwrap();
         store.topic_with("table", rolling().compacted(true).set("min.cleanable.dirty.ratio", 0)).unwrap();

@@ -30,7 +30,9 @@ fn backup_copies_a_store_that_another_process_has_open() {
     assert!(all(store.path()) == before, "the source changed");
     let size = |line: &Value, field: &str| line[field].as_u64().unwrap();
     assert_eq!((&second["type"], size(&second, "topics")), (&"backup".into(), 1));
-    assert_eq!(size(&second, "copied_bytes"), size(&second, "total_bytes") - size(&first, "total_bytes"));
+    // The first record now shares a batch with the second. The position is not copied again.
+    let events_size = fs::metadata(store.path().join("events-0/00000000000000000000.log")).unwrap().len();
+    assert!(size(&second, "copied_bytes") <= events_size && size(&first, "total_bytes") > events_size);
     assert!(
         good(dir.path(), &["verify", "copy", "--deep"], b"").starts_with(b"healthy: 0 errors, 0 warnings")
     );

@@ -18,7 +18,7 @@ use crate::run::all;
 const SEGMENT: &str = "d/t-0/00000000000000000005.log";
 const JOURNAL: &str = "d/kseg-journal.0";
 const PENDING: &str = "d/t-0/kseg-journal-pending";
-const NEEDED: &str = "offsets 12 to 14 are only in the journal; run `kseg repair d --write`";
+const LEFT_OUT: &str = "offsets 12 to 14 are only in the journal, and are left out";
 /// The size of each batch, which holds one record.
 const BATCH: u64 = 71;
 
@@ -105,30 +105,44 @@ fn assert_repaired(f: &Fixture, first: impl Iterator<Item = u32>) {
 }
 
 #[test]
-fn readers_say_that_a_replay_is_needed_and_change_nothing() {
+fn readers_include_the_journal_or_say_that_they_leave_it_out() {
     let f = power_lost();
     let before = all(&f.path("d"));
-    for command in
-        ["cat d/t-0", "cat d", "ls d", "stats d", "diff d/t-0 d/t-1", "clean status d", "clean plan d"]
-    {
-        assert_has(&f.run(command, "", 1).err, NEEDED);
+    assert_eq!((f.count("t-0"), f.count("t-1"), f.ok("cat d").out.lines().count()), (15, 15, 30));
+    assert_eq!(f.ok("cat d/t-0 -o 13").out, "v13\nv14\n");
+    let listed = f.ok("ls d --json").json();
+    assert!(listed.iter().filter_map(|line| line["end"].as_u64()).eq([15; 2]), "{listed:?}");
+    for command in ["stats d", "diff d/t-0 d/t-1", "du d", "topics list d"] {
+        assert!(!f.ok(command).err.contains("journal"), "{command}");
     }
-    assert_has(&f.run("dump d/t-0", "", 1).err, NEEDED);
-    assert_eq!(f.count("t-1"), 15);
-    assert_has(&f.ok("du d").out, "t");
-    assert_has(&f.ok("topics list d").out, "t");
+    for command in ["clean status d", "clean plan d"] {
+        assert_has(&f.ok(command).err, LEFT_OUT);
+    }
+    assert_has(&f.run("dump d/t-0", "", 1).err, LEFT_OUT);
     let topic = Store::open_read_only(f.path("d")).unwrap().topic("t").unwrap();
-    let error = topic.partition(0).unwrap().end_offset().unwrap_err();
-    assert_has(&error.to_string(), "offsets 12 to 14 are only in the journal; run `kseg repair ");
-    assert_eq!(topic.partition(1).unwrap().end_offset().unwrap(), 15);
+    assert!(topic.partitions().iter().all(|partition| partition.end_offset().unwrap() == 15));
     assert!(all(&f.path("d")) == before);
 }
 
 #[test]
-fn a_hole_between_journalled_batches_needs_a_replay() {
+fn tools_see_the_newest_records_of_a_running_store() {
+    let f = Fixture::new();
+    let store = Store::open(f.path("d")).unwrap();
+    // A compressed topic waits longest for more records.
+    let topic = store.topic_with("t", kseg_store::TopicConfig::new().codec(kseg_store::Codec::Zstd)).unwrap();
+    ["a", "b"]
+        .into_iter()
+        .for_each(|value| _ = topic.append(kseg_store::Record::new(value)).unwrap().wait().unwrap());
+    assert_eq!(f.ok("cat d/t-0").out, "a\nb\n");
+    assert_has(&f.ok("dump d/t-0").err, "offsets 0 to 1 are only in the journal");
+    assert_has(&f.ok("verify d").out, "only in the journal of the running store");
+}
+
+#[test]
+fn a_hole_between_journalled_batches_is_read_from_the_journal() {
     let f = killed();
     edit(&f, SEGMENT, |bytes| bytes[7 * BATCH as usize..8 * BATCH as usize].fill(0));
-    assert_has(&f.run("cat d/t-0", "", 1).err, NEEDED);
+    assert_eq!(f.count("t-0"), 15);
     assert_eq!(codes(&f, "d"), ["K090"]);
     assert_has(&f.ok("repair d --write").out, "0 offsets lost");
     assert_repaired(&f, 0..15);
@@ -148,7 +162,7 @@ fn readers_work_after_a_kill() {
 
 #[test]
 #[cfg(target_os = "linux")]
-fn readers_do_not_read_the_journal_of_a_running_writer() {
+fn readers_do_not_check_the_journal_of_a_running_writer() {
     let (f, dir) = running();
     edit(&f, "live/kseg-journal.0", |bytes| bytes[4 * 4096 + 100] ^= 1);
     assert_eq!(f.ok("cat live/t-0").out.lines().count(), 15);

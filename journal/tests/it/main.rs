@@ -229,3 +229,29 @@ fn concurrent_commits_share_syncs() {
     assert_eq!(numbers, (0..16).collect::<Vec<_>>());
     assert!(syncs < 16, "{syncs} syncs");
 }
+
+#[test]
+fn a_follower_sees_each_entry_once_and_notices_freed_ones() {
+    let disk = Arc::new(PowerLoss::new());
+    let (mut follower, mut seen) = (kseg_journal::Follower::default(), Vec::new());
+    for first in [0, 20] {
+        let journal = Journal::create(disk.clone(), root(), 1 << 20).unwrap();
+        journal.recycle_after(6 * BLOCK as u64);
+        for number in first..first + 20 {
+            journal.commit(&entry(number)).unwrap();
+            follower.poll(&*disk, root(), |bytes, location| seen.push((bytes[0], location))).unwrap();
+            let newest = [seen[seen.len() - 1].1];
+            assert_eq!(follower.read(&*disk, root(), &newest).unwrap(), Some(entry(number)));
+            journal.recycle(nothing_to_sync).unwrap();
+        }
+        assert!(journal.used_bytes() < 6 * BLOCK as u64);
+        journal.checkpoint(nothing_to_sync).unwrap();
+        assert!(
+            seen.iter().all(|(_, location)| follower.read(&*disk, root(), &[*location]).unwrap().is_none())
+        );
+        kseg_journal::remove(&*disk, root()).unwrap();
+    }
+    assert!(seen.iter().map(|(number, _)| *number).eq(0..40));
+    follower.poll(&*disk, root(), |_, _| panic!("there is no journal")).unwrap();
+    assert!(seen.iter().all(|(_, location)| !follower.holds(*location)));
+}

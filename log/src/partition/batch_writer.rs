@@ -145,7 +145,7 @@ const CODEC_FRAMING_MAX: usize = 64;
 /// The maximum overhead of a record header in bytes.
 const HEADER_OVERHEAD_MAX: usize = 5 + 5;
 /// The size below which a journalled batch is compressed only together with later ones.
-const COMPRESS_LATER_BYTES: usize = 8 << 10;
+const COMPRESS_LATER_BYTES: usize = 4 << 10;
 
 impl BatchWriter {
     /// Creates a writer that appends to `log`.

@@ -38,13 +38,13 @@ const DISK_PARTS: u64 = 8;
 /// The bytes between checkpoints, and the additional ones for each log that a checkpoint must sync.
 const CHECKPOINT_BYTES: u64 = 4 << 20;
 const CHECKPOINT_BYTES_PER_LOG: u64 = 1 << 20;
-/// The number of logs whose writeback a checkpoint starts before it syncs them.
-const CHECKPOINT_STEP: usize = 32;
 /// The time without a commit after which the journal is checkpointed.
 const IDLE_MS: u64 = 1000;
 /// The number of times that this period repeats while records wait for others to be compressed with.
 const IDLE_PERIODS_MAX: u32 = 30;
-/// The number of threads that sync the logs for which the journal has no space.
+/// The number of logs with closed files for which another thread is started.
+const CLOSED_PER_THREAD: usize = 64;
+/// The most threads that write or sync logs at once.
 const SYNC_THREADS: usize = if cfg!(loom) { 1 } else { 8 };
 
 /// The journal state of one log.
@@ -516,26 +516,16 @@ impl SharedJournal {
         let mut logs: Vec<_> = touched.iter().filter_map(Weak::upgrade).collect();
         // The flag is already clear if the partition was deleted.
         logs.retain(|log| log.journal.touched.swap(false, Ordering::AcqRel));
-        let mut result = Ok(());
-        let mode = std::env::var("MODE").unwrap_or_default();
-        for step in logs.chunks(CHECKPOINT_STEP) {
-            let write = |log: &Arc<Inner>| {
-                log.write_tail()?;
-                if step.len() > 1 && mode.contains('w') { log.active()?.start_writeback(); }
-                Ok(())
-            };
-            let written: Vec<Result<()>> = step.iter().map(write).collect();
-            if mode.contains('p') { for_each(8, step, |log| drop(log.flush_to(log.log_end(), false))); }
-            for (log, written) in step.iter().zip(written) {
-                let flushed = written.and_then(|()| log.flush_to(log.log_end(), false));
-                log.settle_durable();
-                if flushed.is_err() {
-                    self.touch(log);
-                }
-                result = result.and(flushed);
+        let first_error = Mutex::new(None);
+        for_each_log(logs, |log| {
+            let flushed = log.write_tail().and_then(|()| log.flush_to(log.log_end(), false));
+            log.settle_durable();
+            if let Err(error) = flushed {
+                self.touch(log);
+                first_error.lock().get_or_insert(error);
             }
-        }
-        result.map_err(Stop::Log)
+        });
+        first_error.lock().take().map_or(Ok(()), |error| Err(Stop::Log(error)))
     }
 
     /// Returns the number of bytes that a replay would read.
@@ -562,6 +552,16 @@ impl std::fmt::Debug for SharedJournal {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("SharedJournal").field("dir", &self.dir).finish_non_exhaustive()
     }
+}
+
+/// Runs `work` for one log at a time, so that a commit's sync queues behind at most one of theirs.
+///
+/// Many logs with closed files share several threads instead, because opening each one syncs and closes another.
+fn for_each_log(logs: Vec<Arc<Inner>>, work: impl Fn(&Arc<Inner>) + Sync) {
+    let (open, closed): (Vec<_>, Vec<_>) =
+        logs.into_iter().partition(|log| log.segments.read().active().is_some_and(|active| active.is_open()));
+    open.iter().for_each(&work);
+    for_each(SYNC_THREADS.min(closed.len() / CLOSED_PER_THREAD), &closed, work);
 }
 
 /// Flushes the logs that have no result yet.

@@ -49,7 +49,11 @@ pub(crate) struct Budget {
 
 impl Budget {
     pub(crate) fn new() -> Budget {
-        Budget { used: AtomicUsize::new(0), block_bytes: AtomicUsize::new(BLOCK_BYTES.start), batch_bytes: AtomicUsize::new(64 << 10) }
+        Budget {
+            used: AtomicUsize::new(0),
+            block_bytes: AtomicUsize::new(BLOCK_BYTES.start),
+            batch_bytes: AtomicUsize::new(64 << 10),
+        }
     }
 }
 

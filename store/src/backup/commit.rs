@@ -24,7 +24,7 @@ use kseg_log::kseg_segment::{FileKind, Suffix, file_name};
 use kseg_log::{DirKind, LogDir, parse_dir_name};
 
 use super::manifest::{self, Manifest, PartitionCopy, is_partition};
-use crate::archive::DELETED_TOPIC_PREFIX;
+use crate::space::remote::DELETED_TOPIC_PREFIX;
 use crate::sync::try_for_each;
 use crate::{Backend, Error, Result};
 

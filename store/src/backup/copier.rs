@@ -23,10 +23,10 @@ use super::manifest::{self, Manifest, PartitionCopy};
 use super::segment::{Extension, SegmentCopy, corrupt};
 use super::target::Target;
 use super::{BackupReport, FILE_SIZE_MAX, Failure, commit, read_file};
-use crate::archive::DELETED_TOPIC_PREFIX;
-use crate::config::{base_config, pairs};
-use crate::positions::{self, Overflow};
+use crate::space::remote::DELETED_TOPIC_PREFIX;
 use crate::sync::sleep;
+use crate::topics::config::{base_config, pairs};
+use crate::topics::positions::{self, Overflow};
 use crate::{Error, Result};
 
 /// How long and how often a backup waits for a running compaction to record its progress.

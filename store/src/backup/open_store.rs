@@ -14,12 +14,13 @@ use kseg_log::{Isolation, Log};
 use super::Failure;
 use super::cut::{Cut, ID_FILE, Listing, Source, Span};
 use super::manifest::TopicEntry;
-use crate::catalog::{Catalog, TopicState};
-use crate::positions::Overflow;
-use crate::queue::Queue;
-use crate::reserve::Permit;
-use crate::store::Shared;
-use crate::{Backend, Error, Result, positions};
+use crate::handles::store::Shared;
+use crate::space::reserve::Permit;
+use crate::topics::catalog::{Catalog, TopicState};
+use crate::topics::positions;
+use crate::topics::positions::Overflow;
+use crate::write::queue::Queue;
+use crate::{Backend, Error, Result};
 
 /// A store that this process has open. It does not keep the store from closing.
 pub struct OpenStore {

@@ -25,10 +25,11 @@ use super::cut::{Cut, Listing, Source, Span};
 use super::manifest::TopicEntry;
 use super::pins::Pins;
 use super::{Failure, commit};
-use crate::positions::{self, Overflow};
-use crate::recovery::EXTRA_FOLDER;
 use crate::sync::sleep;
-use crate::{Backend, Error, Result, deletion_marker};
+use crate::topics::catalog::EXTRA_FOLDER;
+use crate::topics::deletion_marker;
+use crate::topics::positions::{self, Overflow};
+use crate::{Backend, Error, Result};
 
 /// The pause before a scan is repeated, in which a writer can finish its commit.
 const PAUSE: Duration = Duration::from_millis(10);

@@ -15,10 +15,10 @@ use kseg_log::kseg_segment::{FileKind, Suffix, file_name};
 use super::Failure;
 use super::cut::{Cut, Listing, Source};
 use super::open_store::OpenStore;
-use crate::holds::Hold;
-use crate::maintenance::Maintenance;
-use crate::store::Shared;
+use crate::handles::store::Shared;
+use crate::space::holds::Hold;
 use crate::sync::Mutex;
+use crate::upkeep::maintenance::Maintenance;
 use crate::{Backend, Result};
 
 pub(super) struct Snapshot<'s> {

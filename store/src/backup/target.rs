@@ -14,7 +14,7 @@ use super::commit::{self, LOCK, STAGING};
 use super::cut::{Cut, Source};
 use super::manifest::{self, Manifest};
 use super::scan::Directory;
-use crate::positions::{self, Overflow};
+use crate::topics::positions::{self, Overflow};
 use crate::{Backend, Error, Result};
 
 /// The entries of a directory that counts as empty. A backup can leave the last two before it has marked the directory.

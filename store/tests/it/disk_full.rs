@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use futures::executor::block_on;
-use kseg_io_backends::{Backend, Fault, Faulty, Moment, Watched};
+use kseg_io_backends::{Backend, Call, Fault, Faulty, Moment, Watched};
 use kseg_store::{Partition, Record, Result, Store, TopicConfig};
 
 use crate::skip::skip;
@@ -198,6 +198,43 @@ fn many_partitions_expire_while_another_process_takes_all_space() {
         store.delete_topic("t").unwrap();
         assert!(!disk.path("store/t-59").exists());
         store.close().unwrap();
+    }
+}
+
+#[test]
+fn records_that_wait_in_the_journal_are_read_and_deleted_on_a_full_disk() {
+    for (disk, crashes) in
+        [false, true].into_iter().flat_map(|crashes| Disk::each().map(move |disk| (disk, crashes)))
+    {
+        let faulty = Arc::new(Faulty::new(std_backend()));
+        let store = disk.open(faulty.clone());
+        let partitions = store.topic_with("t", TopicConfig::new().partitions(3)).unwrap().partitions();
+        (0..4).for_each(|_| _ = put(&partitions[0], 500_000).unwrap());
+        // No checkpoint may come before the disk is full.
+        faulty.inject(Fault::on(Call::Write).role("log").always().error(Fault::ENOSPC));
+        let acks =
+            partitions.iter().flat_map(|one| (0..4).map(|_| one.append(Record::new([7; 9000])).unwrap()));
+        Vec::from_iter(acks).into_iter().for_each(|ack| _ = ack.wait().unwrap());
+        disk.fill();
+        faulty.clear();
+        if crashes {
+            faulty.inject(Fault::on_any().always());
+        }
+        assert_eq!(store.close().is_err(), crashes);
+        drop((partitions, store));
+
+        disk.fill();
+        let store = disk.open(std_backend());
+        let partitions = store.topic("t").unwrap().partitions();
+        assert_eq!(Vec::from_iter(partitions.iter().map(|one| offsets(one).len())), [8, 4, 4]);
+        assert!(disk.path("store/kseg-journal.0").exists() && put(&partitions[1], 10).is_err());
+        partitions[1].save_position("c", 4).unwrap();
+        partitions[0].delete_before(7).unwrap();
+        assert_eq!(offsets(&partitions[0]), [7]);
+        store.run_maintenance().unwrap();
+        assert_eq!(put(&partitions[1], 10).unwrap(), 4);
+        store.close().unwrap();
+        assert!(!disk.path("store/kseg-journal.0").exists());
     }
 }
 

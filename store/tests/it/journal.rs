@@ -4,6 +4,7 @@ mod dir;
 mod dir_crashes;
 mod store;
 mod store_crashes;
+mod tails;
 
 use std::path::Path;
 

@@ -16,6 +16,10 @@ const ORDERS: &[(&str, &str)] = &[
          > read_only > gap, partition > producer, leader_epoch, config > topic_name > runtime > error > sync",
     ),
     (
+        "store/src",
+        "open > backup > read > handles > upkeep > topics > write > space > tasks, convert > error > sync",
+    ),
+    (
         "benches/src",
         "runner > report, scenarios > workload > scenario > bench > filled, fio > reference, supply > contest \
          > details > environment, medium, payload, series > error, rounds, stats",

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use kseg_format::Offset;
 
-use super::SharedJournal;
+use super::{SharedJournal, for_each_log};
 use crate::error::Error;
 use crate::partition::Inner;
 use crate::partition::tail::{BLOCK_BYTES, Budget, Combine};
@@ -90,12 +90,10 @@ impl Tails {
             due.extend((size >= size_min.max(1)).then_some(log));
             stays
         });
-        for log in due {
-            match log.write_tail() {
-                Ok(()) | Err(Error::Closed { .. }) => {}
-                Err(error) => tracing::warn!(%error, "cannot write journalled records to their segment yet"),
-            }
-        }
+        for_each_log(due, |log| match log.write_tail() {
+            Ok(()) | Err(Error::Closed { .. }) => {}
+            Err(error) => tracing::warn!(%error, "cannot write journalled records to their segment yet"),
+        });
     }
 }
 
@@ -113,7 +111,8 @@ impl SharedJournal {
 
     /// Returns the room for `bytes` of batches in `logs` tails, after writing the present ones if that is necessary.
     pub(super) fn make_room(&self, bytes: usize, logs: usize) -> Room {
-        let known = self.state.lock().free_space.take().filter(|(_, checked)| checked.elapsed() < SPACE_CHECK);
+        let known =
+            self.state.lock().free_space.take().filter(|(_, checked)| checked.elapsed() < SPACE_CHECK);
         let check = || (self.backend.names().available_space(&self.dir).unwrap_or(u64::MAX), Moment::now());
         let mut space = known.unwrap_or_else(check);
         let mut room = self.tails.room(bytes, logs, space.0);

@@ -16,10 +16,11 @@ use crate::partition::Inner;
 use crate::partition::batch_writer::WriterOptions;
 use crate::sync::Ordering;
 
-/// The size above which an uncompressed batch is complete. Each one then gets an entry in an index with the default spacing.
-const PLAIN_BYTES: usize = 4096;
-/// The same for a batch that will be compressed. A read of one record decompresses all of it.
-const COMPRESSED_BYTES: usize = 16 << 10;
+/// The range of the size above which an uncompressed batch is complete. Within it, that is the spacing of the index, so
+/// that a read of one record covers as many bytes as it would without combining.
+const PLAIN_BYTES: (usize, usize) = (1 << 10, 16 << 10);
+/// That size for a batch that will be compressed. A read of one record decompresses all of it.
+const COMPRESSED_BYTES: usize = 8 << 10;
 /// The most bytes in one write.
 const RUN_BYTES: usize = 256 << 10;
 
@@ -28,6 +29,8 @@ struct Limits {
     batch: WriterOptions,
     /// The size above which a batch is complete.
     target: usize,
+    /// The size of the largest batch that is sure to fit in the topic once it is compressed.
+    size_max: usize,
     run_bytes: usize,
     /// The longest time that a write may span. A segment rolls only between writes.
     span_ms: i64,
@@ -36,14 +39,13 @@ struct Limits {
 impl Limits {
     fn new(config: &LogConfig, batch_bytes: usize) -> Limits {
         let batch = WriterOptions::for_topic(config, batch_bytes);
-        let segment_bytes = i64::from(config.segment_size_max());
-        // A time index entry has 12 bytes, and one is reserved.
-        let indexed = i64::from(config.segment_index_bytes / 12 - 1) * i64::from(config.index_interval_bytes);
+        let size = |bytes: i32| usize::try_from(bytes).unwrap_or(0);
+        let plain = size(config.index_interval_bytes).clamp(PLAIN_BYTES.0, PLAIN_BYTES.1);
         Limits {
             batch,
-            target: if batch.codec == Codec::None { PLAIN_BYTES } else { std::env::var("CB").map_or(COMPRESSED_BYTES, |v| v.parse().unwrap()) },
-            // An index must not become full within a write.
-            run_bytes: if indexed < segment_bytes { 0 } else { RUN_BYTES.min(segment_bytes as usize / 8) },
+            size_max: WriterOptions::for_topic(config, usize::MAX).batch_size,
+            target: if batch.codec == Codec::None { plain } else { COMPRESSED_BYTES },
+            run_bytes: RUN_BYTES.min(size(config.segment_size_max()) / 8),
             span_ms: config.segment_ms,
         }
     }
@@ -134,7 +136,7 @@ impl<'a> Merger<'a> {
         let stays = self.group.len() == 1
             && (first.attributes().is_compressed()
                 || self.limits.batch.codec == Codec::None
-                || self.size > self.limits.batch.batch_size);
+                || self.size > self.limits.size_max);
         if self.run.len() + self.size > self.limits.run_bytes || !self.limits.spans(self.run_time, newest) {
             self.write_run()?;
         }

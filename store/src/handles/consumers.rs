@@ -1,0 +1,167 @@
+//! The calls for consumer positions.
+
+use std::sync::Arc;
+
+use crate::handles::store::Shared;
+use crate::topics::positions::{TOPIC, create, first_queue};
+use crate::write::queue::Queue;
+use crate::write::save::Save;
+use crate::{Error, Partition, Result, Topic};
+
+const MAX_NAME_BYTES: usize = 255;
+
+impl Partition {
+    /// Durably saves `next_offset` as the next offset that the consumer `name` will read from this partition.
+    ///
+    /// The records before it are made durable first, so a crash cannot leave the position beyond the end. Saving works
+    /// on a full disk.
+    ///
+    /// # Errors
+    /// [`Error::OffsetOutOfRange`] if `next_offset` is above [`end_offset`](Self::end_offset).
+    /// [`Error::InvalidInput`] if `name` is empty or longer than 255 bytes.
+    pub fn save_position(&self, name: &str, next_offset: u64) -> Result<()> {
+        let key = self.checked_key(name, next_offset)?;
+        if !self.is_durable_below(next_offset) {
+            self.log().ensure_durable()?;
+        }
+        save(&self.store, &key, next_offset)
+    }
+
+    /// Saves a position like [`save_position`](Self::save_position) without blocking the thread.
+    ///
+    /// If the future is dropped, the position may still be saved.
+    pub async fn save_position_async(&self, name: &str, next_offset: u64) -> Result<()> {
+        let key = self.checked_key(name, next_offset)?;
+        if !self.is_durable_below(next_offset) {
+            self.log().durability()?.await?;
+        }
+        let (catalog, overflow) = (&self.store.catalog, self.store.overflow.clone());
+        if overflow.overrides(&key) {
+            let (overflow, key) = (overflow.clone(), key.clone());
+            if catalog.worker.call(move || overflow.save_if_overriding(&key, next_offset)).await? {
+                return Ok(());
+            }
+        }
+        let append = async {
+            let save = Save::new(&self.store.positions.saved, key.clone(), Some(next_offset));
+            internal_queue(&self.store).await?.append_save(save).await?.await
+        };
+        match append.await {
+            Err(error) if error.is_disk_full() => {
+                catalog.worker.call(move || overflow.save(key, next_offset)).await
+            }
+            appended => appended.map(drop),
+        }
+    }
+
+    /// Returns the position last saved for the consumer `name`, if any. Does no I/O.
+    ///
+    /// Positions do not hold back retention, so the result can be below [`start_offset`](Self::start_offset).
+    pub fn position(&self, name: &str) -> Result<Option<u64>> {
+        self.store.positions.get(&self.position_key(name)?)
+    }
+
+    pub(crate) fn is_durable_below(&self, offset: u64) -> bool {
+        offset <= self.log().durable_offset().get().unsigned_abs()
+    }
+
+    fn position_key(&self, name: &str) -> Result<String> {
+        let (dir, len) = (self.log().dir(), name.len());
+        if !(1..=MAX_NAME_BYTES).contains(&len) {
+            return Err(Error::invalid(format!(
+                "{}: expected a consumer name of 1 to {MAX_NAME_BYTES} bytes, found {len}",
+                dir.display()
+            )));
+        }
+        let topic =
+            self.store.catalog.topic_of(self.log()).ok_or_else(|| Error::Closed { path: dir.to_owned() })?;
+        Ok(format!("{}:{}:{}:{name}", topic.name, topic.id, self.index()))
+    }
+
+    /// Returns the key for saving `offset`, which must not be beyond the end.
+    pub(crate) fn checked_key(&self, name: &str, offset: u64) -> Result<String> {
+        let (key, end) = (self.position_key(name)?, self.end_offset());
+        if offset > end {
+            return Err(Error::OffsetOutOfRange {
+                path: self.log().dir().to_owned(),
+                offset,
+                resume_from: end,
+            });
+        }
+        Ok(key)
+    }
+}
+
+pub(crate) fn save(store: &Shared, key: &str, offset: u64) -> Result<()> {
+    if store.overflow.overrides(key) && store.overflow.save_if_overriding(key, offset)? {
+        return Ok(());
+    }
+    match store.positions.append(&store.catalog, [(key.to_owned(), Some(offset))]) {
+        Err(error) if error.is_disk_full() => store.overflow.save(key.to_owned(), offset),
+        appended => appended,
+    }
+}
+
+/// Returns the queue of the internal topic, once the overflow table cannot override a save of any of `keys`.
+/// Fails if the topic of a key has been deleted.
+pub(crate) async fn prepare_transaction(
+    store: &Arc<Shared>,
+    mut keys: impl Iterator<Item = &String> + Clone,
+) -> Result<Arc<Queue>> {
+    if let Some(key) = keys.clone().find(|key| resolve(store, key).is_none()) {
+        let mut fields = key.split(':');
+        let folder = [fields.next(), fields.nth(1)].map(Option::unwrap_or_default).join("-");
+        return Err(Error::Closed { path: store.catalog.dir.path().join(folder) });
+    }
+    if keys.any(|key| store.overflow.overrides(key)) {
+        let (positions, catalog) = (store.positions.clone(), store.catalog.clone());
+        store.catalog.worker.call(move || positions.drain(&catalog)).await?;
+    }
+    internal_queue(store).await
+}
+
+/// Removes the positions of a deleted topic.
+pub(crate) fn forget_topic(store: &Arc<Shared>, name: &str) -> Result<()> {
+    let prefix = format!("{name}:");
+    let keys: Vec<_> = store
+        .positions
+        .saved
+        .lock()
+        .iter()
+        .flat_map(|saved| {
+            saved
+                .range(prefix.clone()..)
+                .map(|(key, _)| key.clone())
+                .take_while(|key| key.starts_with(&prefix))
+        })
+        .collect();
+    remove_orphans(store, keys)
+}
+
+/// Removes those of `keys`, and those in the overflow table, whose topic does not exist.
+pub(crate) fn remove_orphans(store: &Arc<Shared>, mut keys: Vec<String>) -> Result<()> {
+    keys.retain(|key| resolve(store, key).is_none());
+    if !keys.is_empty() {
+        // No topic will have their id again, so they can stay until there is space.
+        let removals = keys.into_iter().map(|key| (key, None));
+        store.catalog.unless_disk_full(store.positions.append(&store.catalog, removals))?;
+    }
+    store.catalog.unless_disk_full(store.overflow.retain(|key| resolve(store, key).is_some()))
+}
+
+/// Returns the partition and consumer name of a key, or `None` if the partition no longer exists.
+pub(crate) fn resolve<'k>(store: &Arc<Shared>, key: &'k str) -> Option<(Partition, &'k str)> {
+    let [topic, id, index, name] = key.splitn(4, ':').collect::<Vec<_>>()[..] else { return None };
+    let state = store.catalog.get(topic).filter(|topic| topic.id.to_string() == id)?;
+    Some((Topic { state, store: store.clone() }.partition(index.parse().ok()?).ok()?, name))
+}
+
+/// Returns the queue of the internal topic, which is created if necessary.
+async fn internal_queue(store: &Arc<Shared>) -> Result<Arc<Queue>> {
+    let catalog = store.catalog.clone();
+    let topic = match catalog.get(TOPIC) {
+        Some(topic) => topic,
+        None => store.catalog.worker.call(move || create(&catalog)).await?,
+    };
+    first_queue(&topic)
+}

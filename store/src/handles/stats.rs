@@ -1,0 +1,145 @@
+//! Statistics for monitoring.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use kseg_log::Isolation;
+
+use crate::Store;
+use crate::topics::catalog::TopicState;
+use crate::topics::positions;
+use crate::write::queue::Queue;
+
+/// A snapshot of a store, returned by [`Store::stats`]. Counters start at zero when the store is opened.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct StoreStats {
+    /// All partitions, sorted by topic and index.
+    pub partitions: Vec<PartitionStats>,
+    /// The number of syncs that made records durable, of segments and of the journal.
+    pub syncs: u64,
+    /// The total duration of those syncs. Syncs can overlap.
+    pub sync_time: Duration,
+    /// The part of `syncs` that went to the journal.
+    pub journal_syncs: u64,
+    /// The part of `sync_time` that went to the journal.
+    pub journal_sync_time: Duration,
+    /// The bytes in the journal that wait for a checkpoint. See [`journal_size`](crate::StoreBuilder::journal_size).
+    pub journal_bytes: u64,
+    /// The memory of the records that wait for their segments. See [`write_buffer_size`](crate::StoreBuilder::write_buffer_size).
+    pub write_buffer_bytes: u64,
+    /// The state of the [archive](crate::StoreBuilder::archive), if the store has one.
+    pub archive: Option<ArchiveStats>,
+}
+
+/// A snapshot of the uploads to an archive.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ArchiveStats {
+    /// The number of offsets that wait for their upload, in all partitions. A lost disk would take these records.
+    pub pending_records: u64,
+    /// An upper bound for how long they have waited, counted at most from the opening of the store. Zero if there are none.
+    pub lag: Duration,
+    /// The error of the last upload, if it failed.
+    pub error: Option<String>,
+}
+
+/// A snapshot of one partition.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct PartitionStats {
+    /// The name of the topic.
+    pub topic: String,
+    /// The index of the partition.
+    pub index: u32,
+    /// The size of the records in bytes, including deleted ones whose space is not free yet.
+    pub bytes: u64,
+    /// The number of segments.
+    pub segments: usize,
+    /// The first offset that has not been deleted.
+    pub start_offset: u64,
+    /// The first offset on disk. The records from `start_offset` to here are only in the archive.
+    pub local_start_offset: u64,
+    /// The offset after the archived records. `None` until the archive is known to have the partition.
+    pub archived_offset: Option<u64>,
+    /// The offset after the last visible record.
+    pub end_offset: u64,
+    /// The approximate size of the appends that wait for their write to start.
+    pub queued_bytes: u64,
+    /// The number of offsets left to read, for each consumer with a saved position. Deleted offsets do not count.
+    pub lag: BTreeMap<String, u64>,
+    /// Whether the last maintenance run kept the oldest segment, and so all later ones, from expiring because it has a
+    /// timestamp that is still in the future.
+    pub retention_blocked: bool,
+}
+
+impl Store {
+    /// Returns current statistics. This does no I/O and never waits for any, so async code can call it.
+    ///
+    /// The values are read one after another while the store continues to change.
+    pub fn stats(&self) -> StoreStats {
+        let catalog = &self.shared.catalog;
+        // Read first, so that no position is beyond its partition's end.
+        let positions = self.shared.positions.all();
+        let mut partitions = Vec::new();
+        for topic in catalog.topics().iter().filter(|topic| topic.name != positions::TOPIC) {
+            let stats = topic.queues.iter().map(|(&index, queue)| snapshot(topic, index, queue, &positions));
+            partitions.extend(stats);
+        }
+        let (counts, (journal_syncs, journal_sync_time)) =
+            (catalog.dir.counts(), catalog.dir.journal_syncs());
+        let archive = catalog.archive.as_ref().map(|archive| {
+            let pending = |one: &PartitionStats| {
+                one.end_offset.saturating_sub(one.archived_offset.unwrap_or(0).max(one.local_start_offset))
+            };
+            let (pending_records, (lag, error)) = (partitions.iter().map(pending).sum(), archive.status());
+            ArchiveStats {
+                pending_records,
+                lag: if pending_records > 0 { lag } else { Duration::ZERO },
+                error,
+            }
+        });
+        StoreStats {
+            archive,
+            partitions,
+            syncs: counts.flushes + journal_syncs,
+            sync_time: counts.flush_time + journal_sync_time,
+            journal_syncs,
+            journal_sync_time,
+            journal_bytes: catalog.dir.journal_bytes(),
+            write_buffer_bytes: catalog.dir.tail_bytes(),
+        }
+    }
+}
+
+fn snapshot(
+    topic: &TopicState,
+    index: u32,
+    queue: &Queue,
+    positions: &BTreeMap<String, u64>,
+) -> PartitionStats {
+    let log = queue.log();
+    let start_offset = queue.start_offset().get().unsigned_abs();
+    let end_offset = log.readable_end(Isolation::HighWatermark).get().unsigned_abs();
+    let prefix = format!("{}:{}:{index}:", topic.name, topic.id);
+    let lag = positions.range(prefix.clone()..).map_while(|(key, &position)| {
+        Some((key.strip_prefix(&prefix)?.to_owned(), end_offset.saturating_sub(position.max(start_offset))))
+    });
+    PartitionStats {
+        topic: topic.name.clone(),
+        index,
+        bytes: log.tail_size() + log.size(),
+        segments: log.segment_count(),
+        start_offset,
+        local_start_offset: log.log_start_offset().get().unsigned_abs(),
+        archived_offset: queue
+            .offload
+            .as_ref()
+            .and_then(|one| one.archived_end())
+            .map(|end| end.get().unsigned_abs()),
+        end_offset,
+        queued_bytes: queue.queued_bytes() as u64,
+        lag: lag.collect(),
+        retention_blocked: log.is_retention_blocked(),
+    }
+}

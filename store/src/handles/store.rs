@@ -1,0 +1,179 @@
+//! The store handle and its shutdown.
+
+use std::fmt;
+use std::path::Path;
+use std::sync::Arc;
+
+use kseg_log::Scheduler;
+
+use crate::sync::Mutex;
+use crate::topics::catalog::Catalog;
+use crate::topics::positions::{self, Overflow, Positions};
+use crate::upkeep::maintenance::Maintenance;
+use crate::{Error, Result, Topic, TopicConfig};
+
+/// A directory of topics, open for reading and writing.
+///
+/// Clones share one store. It shuts down cleanly when the last handle is dropped, including topics,
+/// partitions and tails. Call [`close`](Self::close) to see the errors.
+///
+/// Opening, closing and changing topics block on I/O. Each of these calls has an async form that works on any executor.
+#[derive(Clone)]
+pub struct Store {
+    pub(crate) shared: Arc<Shared>,
+    pub(crate) recovery: Arc<RecoveryReport>,
+}
+
+/// The problems found and repairs made when a store was opened. Displays as one line per warning.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct RecoveryReport {
+    /// Whether the store was new or had been shut down cleanly.
+    pub clean_shutdown: bool,
+    /// Descriptions of truncated files, missing records and other repairs. Each is also logged through `tracing`.
+    pub warnings: Vec<String>,
+}
+
+impl fmt::Display for RecoveryReport {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.warnings.iter().try_for_each(|warning| writeln!(f, "{warning}"))
+    }
+}
+
+/// The state owned by the handles. Periodic tasks do not hold it, so the last handle runs the shutdown.
+pub(crate) struct Shared {
+    pub(crate) catalog: Arc<Catalog>,
+    pub(crate) maintenance: Arc<Maintenance>,
+    /// The scheduler of `maintenance`. It is separate so that compaction cannot delay appends.
+    pub(crate) scheduler: Arc<dyn Scheduler>,
+    pub(crate) positions: Arc<Positions>,
+    pub(crate) overflow: Arc<Overflow>,
+    /// The result of the shutdown. Locked while the shutdown runs.
+    pub(crate) closed: Mutex<Option<Result<()>>>,
+}
+
+impl Store {
+    /// Returns the store's directory.
+    pub fn path(&self) -> &Path {
+        self.shared.catalog.dir.path()
+    }
+
+    /// Returns an existing topic unchanged, or creates a durable one with one partition and no retention limit.
+    ///
+    /// # Errors
+    /// [`Error::InvalidInput`] if the name is reserved or is not a valid Kafka topic name: up to 249 ASCII
+    /// letters, digits, `.`, `_` and `-`.
+    pub fn topic(&self, name: &str) -> Result<Topic> {
+        self.topic_with(name, TopicConfig::new())
+    }
+
+    /// Creates a topic, or durably changes the settings that `config` names and keeps the others.
+    ///
+    /// # Errors
+    /// [`Error::InvalidInput`] if the name or a setting is invalid, or if the topic exists with another
+    /// partition count. Nothing is changed in these cases.
+    pub fn topic_with(&self, name: &str, config: TopicConfig) -> Result<Topic> {
+        check_not_reserved(name)?;
+        Ok(Topic { state: self.shared.catalog.configure(name, &config)?, store: self.shared.clone() })
+    }
+
+    /// Returns the names of the topics in ascending order.
+    pub fn topics(&self) -> Vec<String> {
+        let topics = self.shared.catalog.topics();
+        topics.iter().map(|topic| topic.name.clone()).filter(|name| name != positions::TOPIC).collect()
+    }
+
+    /// Deletes a topic with its records and saved positions. Its handles then return [`Error::Closed`].
+    ///
+    /// The deletion is atomic: after an error or a crash, the topic is either whole or gone. It works on a full disk,
+    /// and the space is free when the call returns. The next upload moves the topic to the history of the store's archive.
+    ///
+    /// # Errors
+    /// [`Error::InvalidInput`] if the topic does not exist.
+    pub fn delete_topic(&self, name: &str) -> Result<()> {
+        check_not_reserved(name)?;
+        self.shared.catalog.delete(name)?;
+        crate::handles::consumers::forget_topic(&self.shared, name)
+    }
+
+    /// Returns the problems found and repairs made when the store was opened.
+    pub fn recovery(&self) -> &RecoveryReport {
+        &self.recovery
+    }
+
+    /// Runs the retention, compaction and checkpoints that are due, and waits for them.
+    ///
+    /// The store does this in the background. Call it in programs that exit too soon for that. The space of deleted
+    /// segments is free when the call returns. Work that does not fit on a full disk is left for a later run.
+    /// With an archive, the call also uploads, because retention deletes only archived records.
+    pub fn run_maintenance(&self) -> Result<()> {
+        self.shared.maintenance.run()?;
+        if let Some(archive) = &self.shared.catalog.archive {
+            archive.flush_while_responsive();
+        }
+        self.shared.positions.drain_if_space(&self.shared.catalog)
+    }
+
+    /// Removes and returns the errors of background tasks. [`close`](Self::close) returns those not taken.
+    ///
+    /// Repeated errors are returned once. After 100 errors, further ones are only counted and logged.
+    pub fn take_background_errors(&self) -> Vec<Error> {
+        self.shared.catalog.poll_errors();
+        self.shared.catalog.errors.take()
+    }
+
+    /// Makes all appended records durable, stops background tasks and releases the lock.
+    ///
+    /// Other handles then return [`Error::Closed`]. A second call returns the result of the first.
+    ///
+    /// A last upload to the archive takes at most 30 seconds, and its failure is only logged. Call
+    /// [`flush_archive`](Self::flush_archive) first to be sure of it.
+    ///
+    /// # Errors
+    /// Returns all shutdown and background errors, as [`Error::Multiple`] if there are several. The store is
+    /// closed regardless. A full disk alone is not an error once the records are durable.
+    pub fn close(&self) -> Result<()> {
+        self.shared.closed.lock().get_or_insert_with(|| self.shared.shut_down()).clone()
+    }
+}
+
+pub(crate) fn check_not_reserved(name: &str) -> Result<()> {
+    // Kafka treats `.` and `_` as the same character when it checks for name collisions.
+    if name.replace('.', "_") == positions::TOPIC || kseg_log::TopicPartition::new(name, 0).is_internal() {
+        return Err(Error::invalid(format!("topic {name}: the name is reserved for internal use")));
+    }
+    Ok(())
+}
+
+impl Shared {
+    fn shut_down(&self) -> Result<()> {
+        self.maintenance.stop();
+        if let Some(archive) = &self.catalog.archive {
+            self.catalog.commit_queued();
+            archive.stop();
+        }
+        self.overflow.close();
+        self.catalog.close()
+    }
+}
+
+impl Drop for Shared {
+    fn drop(&mut self) {
+        let is_open = self.closed.lock().is_none();
+        if is_open && let Err(error) = self.shut_down() {
+            tracing::error!(%error, "the store was dropped with errors");
+        }
+    }
+}
+
+impl fmt::Debug for Shared {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Store").field("path", &self.catalog.dir.path()).finish_non_exhaustive()
+    }
+}
+
+impl fmt::Debug for Store {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.shared.fmt(f)
+    }
+}

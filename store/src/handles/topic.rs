@@ -1,0 +1,92 @@
+//! The topic handle.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
+
+use kseg_log::LogConfig;
+
+use crate::handles::store::Shared;
+use crate::topics::catalog::TopicState;
+use crate::topics::config::base_config;
+use crate::write::queue::Queue;
+use crate::{Ack, Durability, Error, Partition, Record, Result};
+
+/// A named set of partitions with one configuration. The handle keeps the store open.
+#[derive(Clone)]
+pub struct Topic {
+    pub(crate) state: Arc<TopicState>,
+    pub(crate) store: Arc<Shared>,
+}
+
+impl Topic {
+    /// Returns the topic's name.
+    pub fn name(&self) -> &str {
+        &self.state.name
+    }
+
+    /// Returns a partition. Indexes start at 0.
+    ///
+    /// # Errors
+    /// [`Error::InvalidInput`] if the partition does not exist.
+    pub fn partition(&self, index: u32) -> Result<Partition> {
+        self.queue(index).map(|queue| self.handle(queue))
+    }
+
+    /// Returns all partitions in index order.
+    pub fn partitions(&self) -> Vec<Partition> {
+        self.state.queues.values().map(|queue| self.handle(queue)).collect()
+    }
+
+    /// Returns the index of the partition for `key`. Kafka's Java client selects the same one.
+    pub fn partition_for(&self, key: impl AsRef<[u8]>) -> u32 {
+        self.state.partitioner.select(Some(key.as_ref()))
+    }
+
+    /// Appends a record to the partition for its key. Records without a key go to each partition in turn.
+    ///
+    /// See [`Partition::append`] for back-pressure and errors.
+    pub fn append(&self, record: Record<'_>) -> Result<Ack> {
+        self.queue(self.state.partitioner.select(record.key_bytes()))?.append(&record)
+    }
+
+    /// Appends like [`append`](Self::append) without blocking the thread.
+    pub async fn append_async(&self, record: Record<'_>) -> Result<Ack> {
+        self.queue(self.state.partitioner.select(record.key_bytes()))?.append_async(&record).await
+    }
+
+    /// Returns when appends to this topic are acknowledged.
+    pub fn durability(&self) -> Durability {
+        Durability::of(&self.state.settings.lock())
+    }
+
+    /// Returns the topic's settings as Kafka keys, for `kafka-topics.sh --config`.
+    pub fn kafka_config(&self) -> BTreeMap<String, String> {
+        let defaults = base_config().to_pairs();
+        let effective = self.state.logs().take(1).flat_map(|log| {
+            // The store derives this value from the retention limit.
+            LogConfig { internal_segment_bytes: None, ..LogConfig::clone(&log.config()) }.to_pairs()
+        });
+        let inherited = effective.filter(|pair| !defaults.contains(pair));
+        let mut own = self.state.settings.lock().clone();
+        own.remove(LogConfig::STORE_MAX_BYTES);
+        inherited.map(|(key, value)| (key.to_owned(), value)).chain(own).collect()
+    }
+
+    fn queue(&self, index: u32) -> Result<&Arc<Queue>> {
+        self.state.queues.get(&index).ok_or_else(|| {
+            let (name, last) = (self.name(), self.state.partitioner.count() - 1);
+            Error::invalid(format!("topic {name}: partition {index} does not exist; the last one is {last}"))
+        })
+    }
+
+    fn handle(&self, queue: &Arc<Queue>) -> Partition {
+        Partition { queue: queue.clone(), store: self.store.clone() }
+    }
+}
+
+impl fmt::Debug for Topic {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Topic").field("name", &self.name()).finish_non_exhaustive()
+    }
+}

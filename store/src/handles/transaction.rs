@@ -1,0 +1,203 @@
+//! Atomic writes to several partitions and consumer positions.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
+
+use kseg_log::TopicPartition;
+
+use crate::handles::consumers;
+use crate::handles::store::Shared;
+use crate::sync::block_on;
+use crate::topics::positions;
+use crate::write::queue::{Part, Queue, TRANSACTION_BYTES_MAX};
+use crate::write::save::Save;
+use crate::{Ack, Error, Partition, Record, Result, Store};
+
+impl Store {
+    /// Starts a transaction. It takes no lock and writes nothing until it is committed.
+    pub fn transaction(&self) -> Transaction {
+        let (parts, saves) = Default::default();
+        Transaction { store: self.shared.clone(), parts, saves, first: None, size: 0, failed: None }
+    }
+}
+
+/// Records and consumer positions that become durable together or not at all, in one sync of the journal.
+///
+/// ```
+/// # use kseg_store::{Record, Store};
+/// # fn main() -> kseg_store::Result<()> {
+/// # let store = Store::builder().backend("memory").open("data")?;
+/// let (orders, invoices) = (store.topic("orders")?.partition(0)?, store.topic("invoices")?.partition(0)?);
+/// # orders.append(Record::new("2 coffees"))?.wait()?;
+/// for order in orders.read_from(orders.position("billing")?.unwrap_or(0))? {
+///     let order = order?;
+///     let mut transaction = store.transaction();
+///     transaction.append(&invoices, Record::new(format!("invoice for order {}", order.offset())))?;
+///     transaction.save_position(&orders, "billing", order.offset() + 1)?;
+///     transaction.commit()?.wait()?;
+/// }
+/// # assert_eq!((invoices.end_offset(), orders.position("billing")?), (1, Some(1)));
+/// # Ok(())
+/// # }
+/// ```
+///
+/// A transaction holds up to 4 MiB before compression. Each record counts 12 bytes more than its
+/// contents, and each partition 256. It is synced whatever the [`Durability`](crate::Durability) of its topics.
+///
+/// Readers see no record of a transaction until all of them are durable. Its records in one partition are consecutive
+/// and appear at once. The partitions follow each other within microseconds, before the [`Ack`] completes, so a reader of
+/// two partitions can briefly see only one. A [backup](Store::backup) cannot.
+///
+/// Dropping a transaction discards it. After a call has failed, [`commit`](Self::commit) fails too.
+#[must_use = "a transaction writes nothing until it is committed"]
+pub struct Transaction {
+    store: Arc<Shared>,
+    parts: BTreeMap<TopicPartition, Part>,
+    saves: BTreeMap<String, u64>,
+    /// The partition of the first record.
+    first: Option<TopicPartition>,
+    size: usize,
+    failed: Option<Error>,
+}
+
+impl Transaction {
+    /// Validates a record and copies it into the transaction. Never waits.
+    ///
+    /// # Errors
+    /// [`Error::RecordTooLarge`] if the record or the transaction is too large. [`Error::InvalidInput`] if the topic does
+    /// not accept the record, or if the partition belongs to another store.
+    pub fn append(&mut self, partition: &Partition, record: Record<'_>) -> Result<()> {
+        self.change(partition, |part| {
+            let before = part.size();
+            part.push(&record).map(|()| part.size() - before)
+        })?;
+        self.first.get_or_insert_with(|| partition.log().partition().clone());
+        Ok(())
+    }
+
+    /// Adds a position, like [`Partition::save_position`]. The records before it become durable too. Never waits.
+    ///
+    /// # Errors
+    /// The same as [`Partition::save_position`] and [`append`](Self::append).
+    pub fn save_position(&mut self, partition: &Partition, name: &str, next_offset: u64) -> Result<()> {
+        let key = self.note(partition.checked_key(name, next_offset))?;
+        let size = if self.saves.contains_key(&key) { 0 } else { positions::record_size(&key) };
+        if partition.is_durable_below(next_offset) {
+            self.check_store(partition)?;
+            self.grow(size)?;
+        } else {
+            self.change(partition, |_| Ok(size))?;
+        }
+        self.saves.insert(key, next_offset);
+        Ok(())
+    }
+
+    /// Makes the commit depend on `offset` being the next offset of `partition`, like [`Partition::append_at`].
+    ///
+    /// # Errors
+    /// [`Error::InvalidInput`] if the partition belongs to another store, or if another offset is already expected.
+    pub fn expect_offset(&mut self, partition: &Partition, offset: u64) -> Result<()> {
+        self.change(partition, |part| match *part.expected.get_or_insert(offset) {
+            first if first == offset => Ok(0),
+            first => Err(Error::invalid(format!(
+                "{}: the transaction cannot expect both offset {first} and offset {offset}",
+                partition.log().dir().display()
+            ))),
+        })
+    }
+
+    /// Queues the transaction after all earlier appends. The [`Ack`] returns the offset of the first record, if any.
+    ///
+    /// This blocks while other transactions fill the next journal entry. Dropping the `Ack` does not cancel the commit.
+    ///
+    /// # Errors
+    /// Those of [`Partition::append`], also for a record that has become too old or that new settings reject.
+    /// [`Error::InvalidInput`] if the store's journal is disabled. The `Ack` fails with
+    /// [`Error::UnexpectedOffset`] if an expected offset differs, and after an I/O error. Nothing is written in these cases,
+    /// unless the error requires reopening the store, which then has all of the transaction or none.
+    pub fn commit(self) -> Result<Ack> {
+        block_on(self.commit_async())
+    }
+
+    /// Commits like [`commit`](Self::commit) without blocking the thread.
+    ///
+    /// If the future is dropped before it completes, nothing is committed.
+    pub async fn commit_async(mut self) -> Result<Ack> {
+        self.failed.take().map_or(Ok(()), Err)?;
+        let store = &self.store;
+        let Some(committer) = &store.catalog.committer else {
+            let path = store.catalog.dir.path().display();
+            return Err(Error::invalid(format!("{path}: a transaction requires a journal_size above zero")));
+        };
+        if !self.saves.is_empty() {
+            let queue = consumers::prepare_transaction(store, self.saves.keys()).await?;
+            let part = part_of(&mut self.parts, &queue)?;
+            for (key, offset) in self.saves {
+                part.push_save(Save::new(&store.positions.saved, key, Some(offset)))?;
+            }
+        }
+        if self.parts.is_empty() {
+            return Ok(Ack::empty());
+        }
+        let lead = self.parts.keys().position(|partition| Some(partition) == self.first.as_ref());
+        committer.submit(self.parts.into_values().collect(), lead.unwrap_or(0)).await
+    }
+
+    /// Applies `change`, which returns the number of bytes that it added, to the part for `partition`.
+    fn change(
+        &mut self,
+        partition: &Partition,
+        change: impl FnOnce(&mut Part) -> Result<usize>,
+    ) -> Result<()> {
+        self.check_store(partition)?;
+        let added = part_of(&mut self.parts, &partition.queue).and_then(change);
+        let added = self.note(added)?;
+        self.grow(added)
+    }
+
+    fn check_store(&mut self, partition: &Partition) -> Result<()> {
+        if !Arc::ptr_eq(&self.store, &partition.store) {
+            let path = partition.log().dir().display();
+            let foreign = format!("{path}: the partition belongs to another store than the transaction");
+            return self.note(Err(Error::invalid(foreign)));
+        }
+        self.failed.clone().map_or(Ok(()), Err)
+    }
+
+    fn grow(&mut self, bytes: usize) -> Result<()> {
+        self.size += bytes;
+        if self.size <= TRANSACTION_BYTES_MAX {
+            return Ok(());
+        }
+        let (path, size) = (self.store.catalog.dir.path().to_owned(), self.size);
+        self.note(Err(Error::RecordTooLarge { path, size, limit: TRANSACTION_BYTES_MAX }))
+    }
+
+    /// Remembers the first error, so that an incomplete transaction is never committed.
+    fn note<T>(&mut self, result: Result<T>) -> Result<T> {
+        result.inspect_err(|error| _ = self.failed.get_or_insert_with(|| error.clone()))
+    }
+}
+
+fn part_of<'p>(parts: &'p mut BTreeMap<TopicPartition, Part>, queue: &Arc<Queue>) -> Result<&'p mut Part> {
+    let key = queue.log().partition();
+    // `entry` would copy the topic's name for each record.
+    if !parts.contains_key(key) {
+        parts.insert(key.clone(), Part::new(queue));
+    }
+    // The topic was deleted and created again, so one of the two handles is closed.
+    parts
+        .get_mut(key)
+        .filter(|part| part.is_of(queue))
+        .ok_or_else(|| Error::Closed { path: queue.log().dir().into() })
+}
+
+impl fmt::Debug for Transaction {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Transaction")
+            .field("partitions", &self.parts.keys())
+            .field("size", &self.size)
+            .finish_non_exhaustive()
+    }
+}

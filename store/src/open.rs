@@ -1,0 +1,5 @@
+//! Opening a store: its options, and recovery.
+
+pub(crate) mod async_calls;
+pub(crate) mod builder;
+pub(crate) mod recovery;

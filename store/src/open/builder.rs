@@ -1,0 +1,319 @@
+//! Store options and opening.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use kseg_io_backends::{BackendSpec, Engine, Kind, StdBackend};
+use kseg_log::{
+    ConfigOrigin, ConfigResolver, ConfigSources, DirContents, LogConfig, LogDir, LogDirOptions, ManualClock,
+    ManualScheduler, Scheduler, ThreadScheduler, parse_dir_name,
+};
+
+use crate::handles::store::Shared;
+use crate::open::recovery;
+use crate::space::removals::Removals;
+use crate::space::reserve::{Reserve, ReserveBackend};
+use crate::sync::Mutex;
+use crate::topics::catalog::Catalog;
+use crate::topics::config::{base_config, millis};
+use crate::topics::positions::{Overflow, Positions};
+use crate::upkeep::maintenance::Maintenance;
+use crate::write::queue::Limits;
+use crate::{ArchiveHook, Backend, Error, ReadOnlyStore, Result, Store, backup};
+
+/// Options for opening a [`Store`]. Unlike topic settings, they are not persisted.
+#[derive(Clone, Debug)]
+#[must_use]
+pub struct StoreBuilder {
+    backend: BackendChoice,
+    limits: Limits,
+    maintenance_interval: Duration,
+    truncate_corrupt: bool,
+    archive: Option<Arc<dyn ArchiveHook>>,
+}
+
+#[derive(Clone, Debug)]
+enum BackendChoice {
+    Named(String),
+    Custom(Arc<dyn Backend>),
+}
+
+impl Default for StoreBuilder {
+    fn default() -> Self {
+        StoreBuilder {
+            backend: BackendChoice::Named(Self::DEFAULT_BACKEND.to_owned()),
+            limits: Limits::default(),
+            maintenance_interval: Duration::from_secs(10),
+            truncate_corrupt: false,
+            archive: None,
+        }
+    }
+}
+
+impl Store {
+    /// Creates or opens the store at `path` with default options. See [`StoreBuilder::open`].
+    pub fn open(path: impl AsRef<Path>) -> Result<Store> {
+        Store::builder().open(path)
+    }
+
+    /// Opens a store without locking or modifying it. Another process may be writing to it.
+    pub fn open_read_only(path: impl AsRef<Path>) -> Result<ReadOnlyStore> {
+        Store::builder().open_read_only(path)
+    }
+
+    /// Returns a builder with the default options.
+    pub fn builder() -> StoreBuilder {
+        StoreBuilder::default()
+    }
+}
+
+impl StoreBuilder {
+    /// The backend that a store uses unless another one is selected.
+    ///
+    /// `zeroed=auto` speeds up small durable appends by writing up to 260 KiB of zeros after the end of an active
+    /// segment. `dirty` bounds the store's unwritten data, so that a stream, a roll or compaction cannot stall
+    /// other writers.
+    pub const DEFAULT_BACKEND: &str = "std,zeroed=auto,dirty=32m";
+
+    /// Selects the I/O backend, such as `uring+direct` or `memory`. Default: [`DEFAULT_BACKEND`](Self::DEFAULT_BACKEND).
+    ///
+    /// The string replaces all of the default's options. Plain `std` leaves writeback to the kernel, as Kafka does.
+    /// `auto` probes the store's file system.
+    pub fn backend(mut self, spec: &str) -> Self {
+        self.backend = BackendChoice::Named(spec.to_owned());
+        self
+    }
+
+    /// Uses an existing backend, such as one that injects faults.
+    pub fn custom_backend(mut self, backend: Arc<dyn Backend>) -> Self {
+        self.backend = BackendChoice::Custom(backend);
+        self
+    }
+
+    /// Sets the size in bytes up to which records are combined into one batch. Default: 64 KiB.
+    pub fn batch_size(mut self, bytes: usize) -> Self {
+        self.limits.batch_bytes = bytes;
+        self
+    }
+
+    /// Sets the number of queued bytes per partition above which appends wait. Default: 1 MiB.
+    ///
+    /// As many bytes again may be in the process of being written.
+    pub fn queue_size(mut self, bytes: usize) -> Self {
+        self.limits.queue_bytes = bytes;
+        self
+    }
+
+    /// Sets the size in bytes up to which the journal grows, or disables it with 0. Default: 128 MiB.
+    ///
+    /// Small durable appends to all partitions share one sync of the journal, and reach their segments later in larger
+    /// batches. It takes at most an eighth of the free disk space, and exists only while the store is open or after a
+    /// crash. Without it, each partition writes and syncs its own segment.
+    pub fn journal_size(mut self, bytes: u64) -> Self {
+        self.limits.journal_bytes = bytes;
+        self
+    }
+
+    /// Sets the memory in bytes for records that are in the journal and not yet in their segments. Default: 32 MiB.
+    ///
+    /// The limit is for the whole store. More memory gives larger writes on many partitions. One transaction can exceed
+    /// the limit while it commits.
+    pub fn write_buffer_size(mut self, bytes: usize) -> Self {
+        self.limits.tail_bytes = bytes;
+        self
+    }
+
+    /// Sets the interval between checks for retention, compaction and checkpoints. Default: 10 seconds.
+    ///
+    /// The first check runs after a tenth of the interval.
+    pub fn maintenance_interval(mut self, interval: Duration) -> Self {
+        self.maintenance_interval = interval;
+        self
+    }
+
+    /// Allows recovery to truncate a partition at a corrupt record that was known to be durable. Default: `false`.
+    ///
+    /// All later records then move to `.cut` files, and their offsets are reused. By default, opening fails instead.
+    /// An incomplete write from a crash is always truncated.
+    pub fn truncate_corrupt(mut self, allow: bool) -> Self {
+        self.truncate_corrupt = allow;
+        self
+    }
+
+    /// Continuously uploads the store to a `kseg_archive::Archive`. Default: no archive.
+    ///
+    /// Topics with [local retention](crate::TopicConfig::local_retention_bytes) then keep their older records only there.
+    /// No retention limit deletes a record before it is uploaded, except in a topic without an id, which only other
+    /// tools create. Such a topic is uploaded, but never offloaded.
+    pub fn archive(mut self, archive: impl ArchiveHook) -> Self {
+        self.archive = Some(Arc::new(archive));
+        self
+    }
+
+    /// Creates the directory if necessary, locks it, recovers every partition and starts background tasks.
+    ///
+    /// [`Store::recovery`] reports anything that recovery removed. If the directory is renamed later, the store continues
+    /// in it on Linux and fails elsewhere. It does not access another directory that takes the path.
+    ///
+    /// # Errors
+    /// - [`Error::Locked`] if the store is already open.
+    /// - [`Error::InvalidInput`] if an option is invalid, or `path` is a file, a partition, an unfinished backup
+    ///   or a Kafka broker's directory. Nothing is changed.
+    /// - [`Error::Storage`] if a partition cannot be opened, if a copied folder has another topic's id, or if the
+    ///   archive belongs to another store or has records that this one lacks. An unreachable archive delays opening by
+    ///   a few seconds and is not an error.
+    pub fn open(self, path: impl AsRef<Path>) -> Result<Store> {
+        let path = &absolute(path.as_ref())?;
+        for (name, is_zero) in [
+            ("batch_size", self.limits.batch_bytes == 0),
+            ("queue_size", self.limits.queue_bytes == 0),
+            ("maintenance_interval", self.maintenance_interval.is_zero()),
+        ] {
+            if is_zero {
+                return Err(Error::invalid(format!("{name} must be greater than zero")));
+            }
+        }
+        let backend = self.open_backend(|spec| {
+            // The probe writes a temporary file, so it must not run in a directory that is refused.
+            backup::finish_interrupted(&StdBackend::new(), path)?;
+            inspect(&StdBackend::new(), path)?;
+            Ok(spec.open_in(path).map_err(Error::invalid)?.backend)
+        })?;
+        let outside = match self.backend {
+            BackendChoice::Named(_) if backend.name() != "memory" => Arc::new(StdBackend::new()),
+            _ => backend.clone(),
+        };
+        backup::finish_interrupted(&*outside, path)?;
+        let reserve = Reserve::find(backend, outside, path);
+        let backend: Arc<dyn Backend> = Arc::new(ReserveBackend(reserve.clone()));
+        let removals = Removals::new(start_scheduler()?);
+        let threads = if cfg!(loom) { 1 } else { 4 };
+        let options = LogDirOptions {
+            config: inspect(&*backend, path)?,
+            scheduler: removals.clone(),
+            shutdown_threads: threads,
+            ..LogDirOptions::new(backend.clone())
+        };
+        let (timer, scheduler) = (start_scheduler()?, start_scheduler()?);
+        let dir = LogDir::open_embedded(path, options)?;
+        let backend = dir.anchor().wrap(backend);
+        reserve.anchor(dir.anchor());
+        reserve.holds.remove_leftovers(&*backend).map_err(Error::storage)?;
+        let overflow = Overflow::load(backend.clone(), path)?;
+        let archive = self.archive.map(|archive| archive.connect());
+        let catalog = Arc::new(Catalog::new(
+            dir,
+            backend.clone(),
+            reserve,
+            removals,
+            timer,
+            self.limits,
+            archive.clone().map(|archive| archive as _),
+        ));
+        catalog.dir.sync_before_roll();
+        if !self.truncate_corrupt {
+            catalog.dir.protect_durable_records();
+        }
+        let positions = Positions::new(overflow.clone());
+        let shared = Arc::new(Shared {
+            maintenance: Maintenance::new(catalog.clone(), positions.clone(), backend.clone())?,
+            catalog,
+            scheduler,
+            positions,
+            overflow,
+            closed: Mutex::new(None),
+        });
+        let recovery = Arc::new(recovery::recover(&shared, &*backend, threads)?);
+        shared.catalog.reserve.start(shared.catalog.partition_count());
+        shared.positions.drain_if_space(&shared.catalog)?;
+        let source = backup::OpenStore::new(&shared);
+        // Another process that uploads the store cannot assign the id.
+        backup::Source::ensure_id(&source)?;
+        if let Some(archive) = archive {
+            archive.start(source)?;
+        }
+        if !cfg!(loom) {
+            shared.maintenance.start(&shared.scheduler, millis(self.maintenance_interval).unsigned_abs());
+        }
+        Ok(Store { shared, recovery })
+    }
+
+    /// Opens a store or a broker's directory without locking or modifying it. Only the backend option applies.
+    pub fn open_read_only(self, path: impl AsRef<Path>) -> Result<ReadOnlyStore> {
+        // The backends that `auto` selects from differ only in how they write.
+        ReadOnlyStore::open(
+            &absolute(path.as_ref())?,
+            self.open_backend(|_| Ok(Arc::new(StdBackend::new())))?,
+        )
+    }
+
+    /// Opens the selected backend. `auto` is called if the selection depends on the file system.
+    fn open_backend(
+        &self,
+        auto: impl FnOnce(BackendSpec) -> Result<Arc<dyn Backend>>,
+    ) -> Result<Arc<dyn Backend>> {
+        match &self.backend {
+            BackendChoice::Named(spec) => match spec.parse::<BackendSpec>().map_err(Error::invalid)? {
+                spec if spec.engine == Engine::Auto => auto(spec),
+                spec => Ok(spec.open().map_err(Error::invalid)?.backend),
+            },
+            BackendChoice::Custom(backend) => Ok(backend.clone()),
+        }
+    }
+}
+
+/// Starts a scheduler thread. Loom models get a scheduler that never runs delayed tasks.
+fn start_scheduler() -> Result<Arc<dyn Scheduler>> {
+    if cfg!(loom) {
+        return Ok(ManualScheduler::new(Arc::new(ManualClock::new(0))));
+    }
+    Ok(ThreadScheduler::start()
+        .map_err(|error| Error::storage(format!("failed to start a background thread: {error}")))?)
+}
+
+/// Resolves `path` once, so that the store is not affected if the working directory changes.
+fn absolute(path: &Path) -> Result<PathBuf> {
+    std::path::absolute(path).map_err(|error| Error::invalid(format!("invalid store path {path:?}: {error}")))
+}
+
+/// Checks that it is safe to write to `path`, and returns the directory defaults to open it with.
+fn inspect(backend: &dyn Backend, path: &Path) -> Result<LogConfig> {
+    let refuse = |reason: &str| Err(Error::invalid(format!("{}: {reason}", path.display())));
+    let has = |dir: &Path, file| matches!(backend.names().stat(&dir.join(file)), Ok(Some(_)));
+    if path.parent().is_some_and(|parent| has(parent, LogDir::TOPICS_FILE)) {
+        return refuse("the path is inside another store; open its parent or use a separate directory");
+    }
+    match LogDir::inspect(backend, path)? {
+        DirContents::DataDir => {
+            let resolver = ConfigResolver::read(backend, path, &ConfigSources::default())?;
+            resolver.check_unique_ids(path)?;
+            if resolver.is_broker_dir() {
+                if has(path, "kseg-config.json")
+                    && !has(path, LogDir::TOPICS_FILE)
+                    && !has(path, "meta.properties")
+                {
+                    return refuse("kseg-topics.json is missing; restore it, or use Store::open_read_only");
+                }
+                return refuse("the directory belongs to a Kafka broker; use Store::open_read_only");
+            }
+            // No topic has an empty name, so this resolves the saved directory default.
+            if let Some((_, ConfigOrigin::Directory)) = resolver.topic("").get("retention.ms") {
+                return Ok(base_config());
+            }
+        }
+        DirContents::Other => {
+            for entry in backend.names().list(path).map_err(Error::storage)? {
+                let name = entry.name.to_string_lossy();
+                if entry.kind == Kind::Dir && parse_dir_name(&name).is_ok() {
+                    return refuse(&format!(
+                        "{name:?} would be mistaken for a partition; use a new directory"
+                    ));
+                }
+            }
+        }
+        _ => {}
+    }
+    // Topics created by other tools would otherwise get Kafka's default of seven days.
+    Ok(LogConfig { retention_ms: -1, ..base_config() })
+}

@@ -1,0 +1,173 @@
+//! Reading the existing records of a partition.
+
+mod backward;
+pub(crate) mod cursor;
+mod record;
+mod topic;
+
+use std::cell::Cell;
+use std::time::SystemTime;
+
+use kseg_log::Isolation;
+
+use self::cursor::Cursor;
+pub use self::record::{RecordRef, StoredRecord};
+use crate::convert::{to_offset, to_timestamp};
+use crate::error::{Error, Result};
+use crate::handles::partition::Partition;
+
+thread_local! {
+    /// The buffer for point reads, kept to avoid allocating and zeroing it for each read.
+    static BUFFER: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
+}
+
+impl Partition {
+    /// Returns the records from `offset` to the current end of the partition.
+    ///
+    /// # Errors
+    /// [`Error::OffsetOutOfRange`] if `offset` is before the start or after the end of the partition.
+    /// [`Error::Closed`] if the store is closed or the topic was deleted.
+    pub fn read_from(&self, offset: u64) -> Result<Reader> {
+        let cursor = Cursor::open(self, offset)?.until(Some(self.log().readable_end(Isolation::Committed)));
+        Ok(Reader::new(cursor, Some(self.clone())))
+    }
+
+    /// Returns all records that the partition currently holds.
+    ///
+    /// # Errors
+    /// [`Error::Closed`] if the store is closed or the topic was deleted.
+    pub fn read_all(&self) -> Result<Reader> {
+        loop {
+            match self.read_from(self.start_offset()) {
+                // Retention has just moved the start offset.
+                Err(Error::OffsetOutOfRange { .. }) => {}
+                reader => return reader,
+            }
+        }
+    }
+
+    /// Returns the first record whose timestamp is at least `time`, and all records after it. `time` is
+    /// rounded down to a millisecond, like record timestamps.
+    ///
+    /// # Errors
+    /// Fails if the store is closed or the search cannot read a file.
+    pub fn read_since(&self, time: SystemTime) -> Result<Reader> {
+        let time = to_timestamp(time);
+        loop {
+            let (start, local_start) = (self.start_offset(), self.log().log_start_offset());
+            let search = || {
+                let archived =
+                    self.queue.offload.as_ref().map_or(Ok(None), |offload| offload.find_time(time))?;
+                let local =
+                    || self.log().records_since(time, Isolation::Committed).map(|found| found.next_offset());
+                self.read_from(archived.map_or_else(local, Ok)?.get().cast_unsigned())
+            };
+            match search() {
+                // Retention has removed the record, or moved it to the part that was searched first.
+                Err(_) if self.start_offset() != start => {}
+                Ok(_) if self.queue.offload.is_some() && self.log().log_start_offset() != local_start => {}
+                reader => return reader,
+            }
+        }
+    }
+
+    /// Returns the record at `offset`, or `None` if it was removed or has not been acknowledged yet.
+    ///
+    /// This reads and verifies the record's whole batch, normally with one system call. Each calling thread
+    /// keeps a read buffer of at most 256 KiB.
+    ///
+    /// # Errors
+    /// Fails if the store is closed, or if the batch is corrupt or cannot be read.
+    pub fn get(&self, offset: u64) -> Result<Option<StoredRecord>> {
+        self.get_with(offset, |record| record.into())
+    }
+
+    /// Works like [`get`](Self::get), but passes the record to `f` instead of copying it. No lock is held
+    /// while `f` runs.
+    ///
+    /// # Errors
+    /// The same as [`get`](Self::get).
+    pub fn get_with<T>(&self, offset: u64, f: impl FnOnce(RecordRef<'_>) -> T) -> Result<Option<T>> {
+        let (mut buffer, mut scratch) = (BUFFER.try_with(Cell::take).unwrap_or_default(), Vec::new());
+        let result = match self.log().try_record_at(to_offset(offset), &mut buffer, &mut scratch) {
+            Some(record) => Ok(Some(f(RecordRef(record)))),
+            None => record_at(offset, Cursor::of(self, offset, None), f),
+        };
+        // This fails only while the thread exits.
+        let _ = BUFFER.try_with(|slot| slot.set(buffer));
+        result
+    }
+}
+
+/// An iterator over the records that a partition held when the reader was created.
+///
+/// The reader verifies checksums, and holds about 256 KiB plus one batch in memory. It keeps the store open
+/// if all other handles are dropped, and finishes from the files after [`Store::close`](crate::Store::close).
+/// Reads block on disk I/O; async code should use [`Partition::stream_from`].
+///
+/// If retention deletes records before the reader reaches them, it returns [`Error::OffsetOutOfRange`] with
+/// the offset to resume from. The iterator ends after any error.
+///
+/// Compaction may remove an unread record whose key was written again after the reader was created. A reader
+/// that has skipped compacted offsets therefore also reads the segments completed since then, and misses no
+/// key. To see every tombstone, it must finish within `delete.retention.ms`, by default one day.
+///
+/// Missing offsets are an error in a topic for which compaction was never configured.
+#[derive(Debug)]
+pub struct Reader {
+    cursor: Cursor,
+    failed: bool,
+    _partition: Option<Partition>,
+}
+
+impl Reader {
+    pub(crate) fn new(cursor: Cursor, partition: Option<Partition>) -> Self {
+        Reader { cursor, failed: false, _partition: partition }
+    }
+
+    /// Returns the next record without copying it, or `None` at the end.
+    ///
+    /// # Errors
+    /// Fails if the record was deleted, is corrupt or cannot be read. An error skips nothing, so the call can
+    /// be retried.
+    #[inline(always)]
+    pub fn next_ref(&mut self) -> Result<Option<RecordRef<'_>>> {
+        if !self.cursor.buffer.has_record() && !self.cursor.advance()? {
+            return Ok(None);
+        }
+        self.cursor.take()
+    }
+
+    /// Returns the offset from which reading continues.
+    pub fn next_offset(&self) -> u64 {
+        self.cursor.position()
+    }
+}
+
+impl Iterator for Reader {
+    type Item = Result<StoredRecord>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        if self.failed {
+            return None;
+        }
+        let next = self.next_ref().transpose()?.map(StoredRecord::from);
+        self.failed = next.is_err();
+        Some(next)
+    }
+}
+
+/// Passes the first record of `cursor` to `f` if it is at exactly `offset`.
+pub(crate) fn record_at<T>(
+    offset: u64,
+    cursor: Result<Cursor>,
+    f: impl FnOnce(RecordRef<'_>) -> T,
+) -> Result<Option<T>> {
+    let found = cursor.and_then(|cursor| {
+        Ok(Reader::new(cursor, None).next_ref()?.filter(|record| record.offset() == offset).map(f))
+    });
+    match found {
+        Err(Error::OffsetOutOfRange { .. }) => Ok(None),
+        other => other,
+    }
+}

@@ -1,0 +1,226 @@
+//! The read position shared by readers, tails and streams.
+
+use std::ops::Range;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use kseg_io_backends::Backend;
+use kseg_log::reader_parts::{FileSource, LogSource, RecordBuffer};
+use kseg_log::{Isolation, LogReader, Offset, ReadError, Uuid};
+
+use super::RecordRef;
+use crate::convert::at_offset;
+use crate::error::{Error, Result};
+use crate::handles::partition::Partition;
+use crate::space::offload::ArchiveSource;
+
+/// A position in a partition. Only [`fill`](Self::fill) and [`advance`](Self::advance) do I/O.
+#[derive(Debug)]
+pub(crate) struct Cursor {
+    pub(crate) buffer: RecordBuffer,
+    pub(crate) source: Source,
+    /// The batch boundary at which reading ends, if any.
+    pub(crate) end: Option<Offset>,
+    /// The source of the records below the local segments.
+    archive: Option<Box<ArchiveSource>>,
+}
+
+#[derive(Debug)]
+pub(crate) enum Source {
+    /// A log that is open in this process. The topic id identifies its files after it closes.
+    Open(LogSource, Option<Uuid>),
+    /// The files of a log that was closed while it had unread records.
+    Closed(FileSource, PathBuf),
+    /// The files of a read-only store.
+    ReadOnly(FileSource),
+}
+
+impl Cursor {
+    pub(crate) fn new(source: Source, mut buffer: RecordBuffer) -> Self {
+        buffer.stop_at_gaps(true);
+        Cursor { buffer, source, end: None, archive: None }
+    }
+
+    /// Creates a cursor that continues after the store is closed. Reads one small file.
+    pub(crate) fn open(partition: &Partition, offset: u64) -> Result<Self> {
+        let mut cursor = Cursor::of(partition, offset, None)?;
+        if let Source::Open(log, topic_id) = &mut cursor.source {
+            *topic_id = log.topic_id()?;
+        }
+        Ok(cursor)
+    }
+
+    /// Creates a cursor without I/O. It continues after the store is closed only if `topic_id` is given.
+    pub(crate) fn of(partition: &Partition, offset: u64, topic_id: Option<Uuid>) -> Result<Self> {
+        at_offset(offset, |offset| {
+            let (offload, mut local) = (partition.queue.offload.as_ref(), offset);
+            let log = loop {
+                match (partition.log().records(local, Isolation::Committed), offload) {
+                    (Err(kseg_log::Error::OffsetOutOfRange { log_start, .. }), Some(offload))
+                        if local < log_start =>
+                    {
+                        offload.archive_for(offset)?;
+                        local = log_start;
+                    }
+                    (records, _) => break records?.into_parts().0,
+                }
+            };
+            let archive = offload.cloned().map(ArchiveSource::new);
+            Ok(Cursor { archive, ..Cursor::new(Source::Open(log, topic_id), RecordBuffer::new(offset)) })
+        })
+    }
+
+    pub(crate) fn until(self, end: Option<Offset>) -> Self {
+        Cursor { end, ..self }
+    }
+
+    /// Returns whether the position is below the local segments, so that a read need not wait for an append.
+    pub(crate) fn is_in_archive(&self) -> bool {
+        self.archive.as_ref().is_some_and(|archive| archive.covers(self.buffer.position()))
+    }
+
+    /// Frees the buffer if it has no more records, and returns whether it did. A cursor that has opened files of its own
+    /// keeps it, and should be read to its end.
+    pub(crate) fn release_if_exhausted(&mut self) -> bool {
+        // An error is returned again by the next read.
+        let exhausted = matches!(self.source, Source::Open(..))
+            && !self.is_in_archive()
+            && matches!(self.advance_buffered(), Ok(false));
+        if exhausted {
+            self.buffer.release();
+        }
+        exhausted
+    }
+
+    pub(crate) fn read_only(reader: LogReader, backend: Arc<dyn Backend>) -> Self {
+        let buffer = RecordBuffer::new(reader.position());
+        Cursor::new(Source::ReadOnly(FileSource::new(reader, backend)), buffer)
+    }
+
+    pub(crate) fn position(&self) -> u64 {
+        self.buffer.position().get().cast_unsigned()
+    }
+
+    #[inline]
+    fn at_end(&self) -> bool {
+        self.end.is_some_and(|end| self.buffer.position() >= end)
+    }
+
+    /// Moves to the next buffered record, and returns whether there is one.
+    #[inline]
+    pub(crate) fn advance_buffered(&mut self) -> Result<bool> {
+        self.buffer.advance(self.end).map_err(|error| log_error(*error))
+    }
+
+    /// Moves to the next record, and returns whether there is one.
+    #[inline(never)]
+    pub(crate) fn advance(&mut self) -> Result<bool> {
+        while !self.advance_buffered()? {
+            if let Some(gap) = self.buffer.gap() {
+                self.check_gap(gap)?;
+                self.buffer.stop_at_gaps(false);
+            } else if self.at_end() {
+                if self.buffer.skipped() && self.extend_end()? {
+                    continue;
+                }
+                if let Source::ReadOnly(files) = &mut self.source {
+                    files.check_end(&self.buffer).map_err(read_error)?;
+                }
+                return Ok(false);
+            } else if !self.fill()? {
+                let Some(end) = self.end.filter(|_| !self.at_end()) else { return Ok(false) };
+                self.check_gap(self.buffer.position()..end)?;
+                if !self.extend_end()? {
+                    self.end = Some(self.buffer.position());
+                    return Ok(false);
+                }
+            }
+        }
+        Ok(true)
+    }
+
+    fn check_gap(&self, gap: Range<Offset>) -> Result<()> {
+        Ok(match &self.source {
+            Source::Open(log, _) => log.check_gap(gap),
+            Source::Closed(files, _) | Source::ReadOnly(files) => files.check_gap(gap),
+        }?)
+    }
+
+    /// Moves the end past every record that may have replaced a skipped one. Returns whether it moved.
+    fn extend_end(&mut self) -> Result<bool> {
+        let bound = match &self.source {
+            Source::Open(log, _) => log.compaction_bound(),
+            Source::Closed(files, _) | Source::ReadOnly(files) => files.compaction_bound()?,
+        };
+        self.buffer.clear_skipped();
+        let moved = bound > self.end;
+        self.end = self.end.max(bound);
+        Ok(moved)
+    }
+
+    /// Returns the record that the cursor has moved to.
+    #[inline(always)]
+    pub(crate) fn take(&mut self) -> Result<Option<RecordRef<'_>>> {
+        match self.buffer.take() {
+            Ok(record) => Ok(record.map(RecordRef)),
+            Err(error) => Err(log_error(*error)),
+        }
+    }
+
+    fn fill(&mut self) -> Result<bool> {
+        if let Some(archive) = &mut self.archive
+            && archive.fill(&mut self.buffer)?
+        {
+            return Ok(true);
+        }
+        match &mut self.source {
+            Source::Open(log, topic_id) => match log.fill(&mut self.buffer) {
+                // Local retention has just deleted the segment.
+                Err(kseg_log::Error::Overtaken { offset, resume_from, .. })
+                    if offset < resume_from && self.archive.is_some() =>
+                {
+                    self.fill()
+                }
+                Err(kseg_log::Error::Closed { dir }) => {
+                    let Some(files) = topic_id.and_then(|id| log.reopen(self.buffer.position(), id)) else {
+                        return Err(Error::Closed { path: dir });
+                    };
+                    self.end.get_or_insert(log.readable_end());
+                    self.source = Source::Closed(files, dir);
+                    self.fill()
+                }
+                filled => filled.map_err(log_error),
+            },
+            Source::Closed(files, path) => {
+                let filled = files.fill(&mut self.buffer).map_err(read_error)?;
+                if filled || Some(files.reader().position()) >= self.end {
+                    Ok(filled)
+                } else {
+                    Err(Error::Closed { path: path.clone() })
+                }
+            }
+            Source::ReadOnly(files) => files.fill(&mut self.buffer).map_err(read_error),
+        }
+    }
+}
+
+#[cold]
+pub(crate) fn log_error(error: kseg_log::Error) -> Error {
+    match error {
+        kseg_log::Error::Overtaken { dir, offset, resume_from } => Error::OffsetOutOfRange {
+            path: dir,
+            offset: offset.get().cast_unsigned(),
+            resume_from: resume_from.get().cast_unsigned(),
+        },
+        other => other.into(),
+    }
+}
+
+pub(crate) fn read_error(error: ReadError) -> Error {
+    match error {
+        ReadError::Log(kseg_log::Error::NotADirectory { path, .. }) => Error::Closed { path },
+        ReadError::Log(error) => log_error(error),
+        offloaded @ ReadError::Offloaded { .. } => crate::space::remote::archive_error(offloaded),
+        other => Error::storage(other),
+    }
+}

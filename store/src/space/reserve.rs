@@ -1,0 +1,318 @@
+//! Disk space and inodes that a store sets aside, so that it can open, close and delete data on a full disk.
+//!
+//! The reserve is a set of spare files: empty files with preallocated blocks. When a call with a [`Permit`] runs out
+//! of space, [`ReserveBackend`] renames a spare to the file that is needed, so no other process can take its blocks.
+//! If an existing file must grow, it removes spares and retries. Appends fail until the reserve is complete again.
+
+mod backend;
+
+use std::cell::Cell;
+use std::collections::BTreeSet;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use kseg_io_backends::{Backend, DirAnchor, IoError, Op, OpenHow, Verdict};
+
+pub(crate) use self::backend::ReserveBackend;
+use crate::space::holds::Holds;
+use crate::sync::{AtomicUsize, Mutex, Ordering};
+
+const PREFIX: &str = ".kseg-reserve-";
+/// The number of large spares. They have the lowest indexes.
+const LARGE: usize = 8;
+const LARGE_BYTES: u64 = 64 << 10;
+const SMALL_BYTES: u64 = 4 << 10;
+/// The number of small spares in a store without partitions.
+const SMALL: usize = 32;
+/// The small spares for each partition: retention writes a producer snapshot and the leader epochs.
+const PER_PARTITION: usize = 2;
+/// The number of attempts after which a call fails, because another process takes the released space.
+const ATTEMPTS: usize = 8;
+/// The number of spares whose blocks are checked while the store opens. Maintenance checks the rest.
+const RESTORE_STEP: usize = 1024;
+
+thread_local! {
+    /// What this thread may use the reserve for.
+    static PERMITTED: Cell<Use> = const { Cell::new(Use::Nothing) };
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Use {
+    Nothing,
+    Metadata,
+    /// Also the write of journalled records to their segment.
+    Records,
+}
+
+/// A guard that lets the current thread use the reserve.
+pub(crate) struct Permit(Use);
+
+impl Permit {
+    pub(crate) fn new() -> Permit {
+        Permit(PERMITTED.replace(PERMITTED.get().max(Use::Metadata)))
+    }
+
+    /// Works like [`new`](Self::new), and also lets segments grow.
+    pub(crate) fn for_records() -> Permit {
+        Permit(PERMITTED.replace(Use::Records))
+    }
+
+    #[inline]
+    fn covers_records() -> bool {
+        PERMITTED.get() == Use::Records
+    }
+}
+
+impl Drop for Permit {
+    fn drop(&mut self) {
+        PERMITTED.set(self.0);
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct Reserve {
+    backend: Arc<dyn Backend>,
+    /// The backend for files outside the store, which must not use the reserve or the store's writeback limit.
+    pub(crate) outside: Arc<dyn Backend>,
+    /// The files that [`ReserveBackend`] keeps for a backup when the store deletes them.
+    pub(crate) holds: Arc<Holds>,
+    /// `backend`, anchored once the directory is locked. A write to an open file can also change the spares.
+    anchored: Mutex<Arc<dyn Backend>>,
+    dir: PathBuf,
+    /// Held from the release of space until its use, so that a refill cannot take it back.
+    spares: Mutex<Spares>,
+    /// 1 if spares may be missing. Relaxed: it only selects the path that takes the lock.
+    short: AtomicUsize,
+}
+
+#[derive(Debug, Default)]
+struct Spares {
+    present: BTreeSet<usize>,
+    /// The number of spares in a complete reserve. It is 0 while the store opens.
+    target: usize,
+    /// The index below which the spares that were found on open are known to have their blocks.
+    restored: usize,
+    /// Whether the store accepts appends. While it opens or closes, every thread may use the reserve.
+    serving: bool,
+}
+
+fn size_of_spare(index: usize) -> u64 {
+    if index < LARGE { LARGE_BYTES } else { SMALL_BYTES }
+}
+
+/// Returns whether `error` means that the disk or a quota has no blocks or inodes left. A failed sync does not count.
+fn is_full(error: &IoError) -> bool {
+    error.verdict() == Verdict::NoSpace && error.kind() != ErrorKind::FileTooLarge
+}
+
+impl Reserve {
+    /// Finds the spares in `dir`. Changes nothing, because the directory is not locked yet.
+    pub(crate) fn find(backend: Arc<dyn Backend>, outside: Arc<dyn Backend>, dir: &Path) -> Arc<Reserve> {
+        // Opening the directory reports the error, unless it does not exist yet.
+        let entries = backend.names().list(dir).unwrap_or_default();
+        // A spare with contents is left from an interrupted rename.
+        let empty = entries.iter().filter(|entry| entry.len == 0);
+        let present = empty.filter_map(|entry| entry.name.to_str()?.strip_prefix(PREFIX)?.parse().ok());
+        let spares = Mutex::new(Spares { present: present.collect(), ..Spares::default() });
+        let anchored = Mutex::new(backend.clone());
+        Arc::new(Reserve {
+            outside,
+            holds: Holds::new(dir),
+            anchored,
+            backend,
+            dir: dir.to_owned(),
+            spares,
+            short: AtomicUsize::new(0),
+        })
+    }
+
+    /// Restricts the reserve to threads with a [`Permit`], and completes it if there is space.
+    pub(crate) fn start(&self, partitions: usize) {
+        self.spares.lock().serving = true;
+        self.restore_blocks();
+        if let Err(error) = self.resize(partitions) {
+            tracing::warn!(%error, "appends fail until the disk has space for the reserve");
+        }
+    }
+
+    /// Allocates the blocks of up to [`RESTORE_STEP`] more spares, because a copy of a store has the files without them.
+    /// Returns whether more may remain.
+    pub(crate) fn restore_blocks(&self) -> bool {
+        let mut spares = self.spares.lock();
+        let indexes: Vec<_> = spares.present.range(spares.restored..).copied().take(RESTORE_STEP).collect();
+        spares.restored = if indexes.len() < RESTORE_STEP {
+            usize::MAX
+        } else {
+            indexes[RESTORE_STEP - 1].saturating_add(1)
+        };
+        for &index in &indexes {
+            if self.allocate(index, OpenHow::Write).is_err()
+                && self.own_backend().names().remove(&self.path(index)).is_ok()
+            {
+                spares.present.remove(&index);
+                self.short.store(1, Ordering::Relaxed);
+            }
+        }
+        spares.restored < usize::MAX
+    }
+
+    /// Lets every thread use the reserve, for the shutdown.
+    pub(crate) fn stop(&self) {
+        self.spares.lock().serving = false;
+    }
+
+    /// Adapts the reserve to the number of partitions.
+    ///
+    /// # Errors
+    /// Fails if the reserve cannot be completed.
+    pub(crate) fn resize(&self, partitions: usize) -> Result<(), IoError> {
+        let mut spares = self.spares.lock();
+        if !spares.serving {
+            return Ok(());
+        }
+        // The spares would only add steps to a loom model.
+        let target = if cfg!(loom) { 0 } else { LARGE + SMALL + PER_PARTITION * partitions };
+        spares.target = target;
+        for index in spares.present.split_off(&target) {
+            self.own_backend().names().remove(&self.path(index))?;
+        }
+        self.fill(&mut spares)
+    }
+
+    /// Creates the missing spares.
+    ///
+    /// # Errors
+    /// Fails if the reserve cannot be completed.
+    #[inline]
+    pub(crate) fn refill(&self) -> Result<(), IoError> {
+        if self.short.load(Ordering::Relaxed) == 0 { Ok(()) } else { self.fill(&mut self.spares.lock()) }
+    }
+
+    #[cold]
+    fn fill(&self, spares: &mut Spares) -> Result<(), IoError> {
+        let backend = self.own_backend();
+        let names = backend.names();
+        // Small spares come first, because most calls need one.
+        // Stopping at the last missing spare keeps the cost of a new partition constant.
+        let count = spares.target.saturating_sub(spares.present.len());
+        let missing: Vec<_> =
+            (0..spares.target).rev().filter(|index| !spares.present.contains(index)).take(count).collect();
+        let filled = missing.into_iter().try_for_each(|index| {
+            let path = self.path(index);
+            let created = match self.allocate(index, OpenHow::CreateNew) {
+                Err(error) if error.kind() == ErrorKind::AlreadyExists => {
+                    names.remove(&path).and_then(|_| self.allocate(index, OpenHow::CreateNew))
+                }
+                created => created,
+            };
+            created.inspect_err(|_| drop(names.remove(&path)))?;
+            spares.present.insert(index);
+            Ok(())
+        });
+        self.short.store(usize::from(filled.is_err()), Ordering::Relaxed);
+        filled
+    }
+
+    fn allocate(&self, index: usize, how: OpenHow) -> Result<(), IoError> {
+        let op = Op::Reserve { range: 0..size_of_spare(index), how: kseg_io_backends::Reserve::Blocks };
+        match self.own_backend().open(&self.path(index), how)?.submit(op).wait().result {
+            // Without preallocation, or below a file size limit, a spare holds only an inode.
+            Err(error) if error.verdict() == Verdict::Unsupported => Ok(()),
+            Err(error) if error.kind() == ErrorKind::FileTooLarge => Ok(()),
+            // XFS needs free space even to find that the blocks are allocated.
+            Err(error) if how == OpenHow::Write && is_full(&error) => Ok(()),
+            allocated => allocated.map(drop),
+        }
+    }
+
+    /// Keeps the spares in the directory that was locked, even if its path changes.
+    pub(crate) fn anchor(&self, anchor: &DirAnchor) {
+        *self.anchored.lock() = anchor.wrap(self.backend.clone());
+    }
+
+    fn own_backend(&self) -> Arc<dyn Backend> {
+        self.anchored.lock().clone()
+    }
+
+    fn path(&self, index: usize) -> PathBuf {
+        self.dir.join(format!("{PREFIX}{index}"))
+    }
+
+    fn is_permitted(&self) -> bool {
+        PERMITTED.get() > Use::Nothing || !self.spares.lock().serving
+    }
+
+    /// Removes from the set the spare that best fits `bytes`, and returns its index.
+    fn take(&self, spares: &mut Spares, bytes: u64) -> Option<usize> {
+        let index = *if bytes > SMALL_BYTES { spares.present.first() } else { spares.present.last() }?;
+        spares.present.remove(&index);
+        self.short.store(1, Ordering::Relaxed);
+        Some(index)
+    }
+
+    /// Runs `call`, which needs up to `bytes` for `path`. While the disk is full, removes spares and runs it again.
+    fn retry<T>(
+        &self,
+        path: &Path,
+        bytes: u64,
+        mut call: impl FnMut() -> Result<T, IoError>,
+    ) -> Result<T, IoError> {
+        let mut result = call();
+        if !result.as_ref().is_err_and(is_full) || !self.is_permitted() {
+            return result;
+        }
+        // A rewritten segment can have any size, so it must leave half of the large spares and all small ones.
+        let is_rewrite = path.extension().is_some_and(|extension| extension == "cleaned");
+        let mut spares = self.spares.lock();
+        for _ in 0..ATTEMPTS {
+            let available = match spares.present.range(..LARGE).count() {
+                large if is_rewrite => large.saturating_sub(LARGE / 2) as u64 * LARGE_BYTES,
+                _ => spares.present.iter().map(|&index| size_of_spare(index)).sum(),
+            };
+            let mut missing = if is_rewrite { bytes.max(LARGE_BYTES) } else { bytes.max(1) };
+            if missing > available {
+                break;
+            }
+            while missing > 0
+                && let Some(index) = self.take(&mut spares, missing)
+            {
+                self.own_backend().names().remove(&self.path(index))?;
+                missing = missing.saturating_sub(size_of_spare(index));
+            }
+            result = call();
+            if !result.as_ref().is_err_and(is_full) {
+                break;
+            }
+        }
+        result
+    }
+
+    /// Moves a spare for `bytes` to `path` if `error` shows a full disk, replacing any file there.
+    ///
+    /// # Errors
+    /// Returns `error` if it has another cause, or if the caller may not use the reserve or it is empty.
+    fn supply(&self, path: &Path, bytes: u64, error: IoError) -> Result<(), IoError> {
+        if !is_full(&error) || !self.is_permitted() {
+            return Err(error);
+        }
+        loop {
+            let backend = self.own_backend();
+            let (mut spares, names) = (self.spares.lock(), backend.names());
+            let Some(index) = self.take(&mut spares, bytes) else { return Err(error) };
+            // Rename under the lock, because a refill would replace the spare.
+            let mut renamed = names.rename(&self.path(index), path);
+            // The directory may need another block.
+            while renamed.as_ref().is_err_and(is_full)
+                && let Some(other) = self.take(&mut spares, 0)
+            {
+                names.remove(&self.path(other))?;
+                renamed = names.rename(&self.path(index), path);
+            }
+            // Try the next spare if this one was deleted by hand.
+            if renamed.is_ok() || names.stat(&self.path(index))?.is_some() {
+                return renamed;
+            }
+        }
+    }
+}

@@ -1,0 +1,9 @@
+//! The topics of an open store, their settings and the positions of their consumers.
+
+pub(crate) mod catalog;
+pub(crate) mod config;
+pub(crate) mod deletion_marker;
+pub(crate) mod interval_flush;
+pub(crate) mod partitioner;
+pub(crate) mod positions;
+pub(crate) mod retention;

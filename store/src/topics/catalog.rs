@@ -1,0 +1,422 @@
+//! The open topics of a store: loading, creating, altering, deleting and closing them.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use kseg_format::{LeaderEpoch, Offset, Uuid};
+use kseg_log::{Log, LogConfig, LogDir, Scheduler, TopicPartition};
+
+use crate::space::offload::Offload;
+use crate::space::remote::{DELETED_TOPIC_PREFIX, Remote};
+use crate::space::removals::Removals;
+use crate::space::reserve::{Permit, Reserve};
+use crate::sync::Mutex;
+use crate::tasks::background_errors::BackgroundErrors;
+use crate::tasks::worker::Worker;
+use crate::topics::config::{Settings, millis, pairs};
+use crate::topics::deletion_marker;
+use crate::topics::interval_flush;
+use crate::topics::partitioner::Partitioner;
+use crate::topics::retention::segment_size_for_retention;
+use crate::write::queue::{Committer, Limits, Queue};
+use crate::{Backend, Durability, Error, Result, TopicConfig};
+
+/// The problem with a folder such as `orders-20250101`, after the place.
+pub(crate) const EXTRA_FOLDER: &str = "the topic has fewer partitions, so the store does not read this folder, and \
+                                       deletes it with the topic; if it is a copy, move it out of the store";
+
+pub(crate) struct Catalog {
+    pub(crate) dir: Arc<LogDir>,
+    pub(crate) committer: Option<Arc<Committer>>,
+    pub(crate) backend: Arc<dyn Backend>,
+    pub(crate) reserve: Arc<Reserve>,
+    pub(crate) removals: Arc<Removals>,
+    pub(crate) errors: Arc<BackgroundErrors>,
+    pub(crate) timer: Arc<dyn Scheduler>,
+    pub(crate) worker: Worker,
+    pub(crate) archive: Option<Arc<dyn Remote>>,
+    limits: Limits,
+    /// Whether the catalog is closed. Held while a topic is created, altered or deleted.
+    pub(crate) closed: Mutex<bool>,
+    /// The marker of each topic whose deletion is not finished. Changed only while `closed` is held.
+    deleted: Mutex<BTreeMap<String, PathBuf>>,
+    /// The number of partitions in `topics`.
+    partitions: Mutex<usize>,
+    /// Never held across I/O.
+    topics: Mutex<BTreeMap<String, Arc<TopicState>>>,
+}
+
+pub(crate) struct TopicState {
+    pub(crate) name: String,
+    pub(crate) id: Uuid,
+    /// The queues by partition index. A topic that was not created by a store may have gaps.
+    pub(crate) queues: BTreeMap<u32, Arc<Queue>>,
+    pub(crate) partitioner: Partitioner,
+    pub(crate) settings: Mutex<Settings>,
+}
+
+impl TopicState {
+    pub(crate) fn logs(&self) -> impl Iterator<Item = &Arc<Log>> {
+        self.queues.values().map(|queue| queue.log())
+    }
+
+    fn close(&self) -> Vec<Error> {
+        self.queues.values().filter_map(|queue| queue.close().err()).collect()
+    }
+}
+
+impl Catalog {
+    pub(crate) fn new(
+        dir: LogDir,
+        backend: Arc<dyn Backend>,
+        reserve: Arc<Reserve>,
+        removals: Arc<Removals>,
+        timer: Arc<dyn Scheduler>,
+        limits: Limits,
+        archive: Option<Arc<dyn Remote>>,
+    ) -> Self {
+        let errors = Arc::new(BackgroundErrors::new());
+        let dir = Arc::new(dir);
+        dir.limit_tails(limits.tail_bytes, limits.batch_bytes);
+        let committer = (limits.journal_bytes > 0).then(|| {
+            dir.enable_journal(limits.journal_bytes);
+            Committer::new(dir.clone(), timer.clone())
+        });
+        Catalog {
+            dir,
+            committer,
+            backend,
+            reserve,
+            removals,
+            errors,
+            timer,
+            worker: Worker::default(),
+            archive,
+            limits,
+            closed: Mutex::new(false),
+            deleted: Mutex::new(BTreeMap::new()),
+            partitions: Mutex::new(0),
+            topics: Mutex::new(BTreeMap::new()),
+        }
+    }
+
+    pub(crate) fn get(&self, name: &str) -> Option<Arc<TopicState>> {
+        self.topics.lock().get(name).cloned()
+    }
+
+    pub(crate) fn topics(&self) -> Vec<Arc<TopicState>> {
+        self.topics.lock().values().cloned().collect()
+    }
+
+    pub(crate) fn partition_count(&self) -> usize {
+        *self.partitions.lock()
+    }
+
+    /// Returns the topic of `log`, or `None` if that topic has been deleted.
+    pub(crate) fn topic_of(&self, log: &Arc<Log>) -> Option<Arc<TopicState>> {
+        let TopicPartition { topic, partition, .. } = log.partition();
+        let topic = self.get(topic)?;
+        Arc::ptr_eq(topic.queues.get(&partition.unsigned_abs())?.log(), log).then_some(topic)
+    }
+
+    pub(crate) fn closed_error(&self) -> Error {
+        Error::Closed { path: self.dir.path().to_owned() }
+    }
+
+    /// Opens the partitions of a topic that exists in the directory.
+    pub(crate) fn load(&self, name: &str, entry: &kseg_log::Topic) -> Result<Arc<TopicState>> {
+        // Only a topic created in this directory is known to own all of its partitions.
+        let partitions: Box<dyn Iterator<Item = _>> =
+            if entry.id == Uuid::ZERO || self.dir.is_broker_topic(name) {
+                Box::new(self.dir.partitions()?.into_iter().filter(|partition| partition.topic == name))
+            } else {
+                Box::new((0..entry.partitions).map(|index| TopicPartition::new(name, index)))
+            };
+        let mut queues = BTreeMap::new();
+        let mut records = 0_usize;
+        for partition in partitions {
+            let log = self.dir.get_or_create(&partition, None)?;
+            // After a crash the high watermark is stale, and records may be only in the page cache.
+            log.ensure_durable()?;
+            log.advance_high_watermark(log.log_end_offset());
+            records = records.wrapping_add(log.appended_end().get() as usize);
+            let offload = Offload::open(&log, entry.id, self.archive.as_ref())?;
+            queues.insert(
+                partition.partition.unsigned_abs(),
+                Queue::new(log, self.timer.clone(), self.committer.clone(), self.limits, offload),
+            );
+        }
+        let topic = Arc::new(TopicState {
+            name: name.to_owned(),
+            id: entry.id,
+            queues,
+            partitioner: Partitioner::new(entry.partitions.unsigned_abs(), records),
+            settings: Mutex::new(entry.config.clone()),
+        });
+        self.apply_settings(&topic)?;
+        self.topics.lock().insert(name.to_owned(), topic.clone());
+        *self.partitions.lock() += topic.queues.len();
+        Ok(topic)
+    }
+
+    /// Creates a topic, or applies `config` to an existing one.
+    pub(crate) fn configure(&self, name: &str, config: &TopicConfig) -> Result<Arc<TopicState>> {
+        let closed = self.closed.lock();
+        if *closed {
+            return Err(self.closed_error());
+        }
+        self.finish_deletion(name)?;
+        let topic = match self.get(name) {
+            Some(topic) => topic,
+            None => match self.dir.topic(name)? {
+                // An earlier creation failed halfway.
+                Some(entry) => self.load(name, &entry)?,
+                None => return self.create(name, config),
+            },
+        };
+        config.partition_count(name, Some(topic.partitioner.count()))?;
+        let old = topic.settings.lock().clone();
+        let new = config.merge(name, old.clone(), || self.compacts(name))?;
+        let is_offloaded = |queue: &Arc<Queue>| queue.start_offset() < queue.log().log_start_offset();
+        if new.get("cleanup.policy").is_some_and(|policy| policy.contains("compact"))
+            && topic.queues.values().any(is_offloaded)
+        {
+            return Err(Error::invalid(format!(
+                "topic {name}: cannot enable compaction, because older records are only in the archive"
+            )));
+        }
+        if new != old {
+            let _permit = Permit::new();
+            let set = pairs(&new).filter(|&(key, value)| old.get(key).is_none_or(|old| old != value));
+            let unset = old.keys().map(String::as_str).filter(|&key| !new.contains_key(key));
+            *topic.settings.lock() = self.dir.alter_topic(name, set, unset)?.config;
+            self.apply_settings(&topic)?;
+        }
+        Ok(topic)
+    }
+
+    fn create(&self, name: &str, config: &TopicConfig) -> Result<Arc<TopicState>> {
+        let keep_forever = Settings::from([("retention.ms".to_owned(), "-1".to_owned())]);
+        let settings = config.merge(name, keep_forever, || self.compacts(name))?;
+        let count = config.partition_count(name, None)?;
+        let grown = self.reserve.resize(self.partition_count() + count.unsigned_abs() as usize);
+        let created = grown.map_err(Error::storage).and_then(|()| {
+            let entry = self.dir.create_topic(name, count, pairs(&settings))?;
+            let topic = self.load(name, &entry)?;
+            // The first append would sync the epoch file, and hold up the other partitions of its group.
+            if count > 1 {
+                // After a failure here, the append does it.
+                let _ = topic.logs().try_for_each(|log| log.assign_epoch(LeaderEpoch::new(0), Offset::ZERO));
+            }
+            Ok(topic)
+        });
+        // A topic that exceeds the disk or the file descriptor limit would also make every later open fail.
+        created.inspect_err(|error| {
+            if !matches!(error, Error::InvalidInput { .. })
+                && let Err(error) = self.undo_creation(name, count, error)
+            {
+                self.errors.push(error);
+            }
+            self.fit_reserve();
+        })
+    }
+
+    fn undo_creation(&self, name: &str, count: i32, cause: &Error) -> Result<()> {
+        let _permit = Permit::new();
+        if !cause.is_disk_full() {
+            // Deleting a partition frees its descriptors, which the other steps need.
+            (0..count).for_each(|index| drop(self.dir.delete(&TopicPartition::new(name, index))));
+        }
+        let Some(entry) = self.dir.topic(name)? else { return Ok(()) };
+        self.mark_deleted(name, entry.id)?;
+        self.unless_disk_full(self.finish_deletion(name))
+    }
+
+    /// Removes deleted files, and gives their space to the reserve first.
+    pub(crate) fn free_space(&self) {
+        self.removals.run();
+        // An append reports it if the reserve stays short.
+        let _ = self.reserve.refill();
+    }
+
+    /// Waits until the records that are queued now are visible or have failed.
+    pub(crate) fn commit_queued(&self) {
+        self.topics().iter().flat_map(|topic| topic.queues.values()).for_each(|queue| queue.commit_queued());
+    }
+
+    /// Adapts the reserve to the partitions. An append reports it if the reserve stays short.
+    fn fit_reserve(&self) {
+        let _ = self.reserve.resize(self.partition_count());
+    }
+
+    /// Ignores a full disk, for work that can be done later or left out.
+    pub(crate) fn unless_disk_full(&self, result: Result<()>) -> Result<()> {
+        match result {
+            // A sync that fails for lack of space takes the directory offline.
+            Err(error) if error.is_disk_full() && self.dir.offline().is_none() => {
+                tracing::warn!(%error, "skipped work that does not fit on the disk");
+                Ok(())
+            }
+            result => result,
+        }
+    }
+
+    /// Returns whether the topic's current settings, inherited ones included, enable compaction.
+    fn compacts(&self, name: &str) -> bool {
+        self.dir.config_of(name).is_ok_and(|config| config.cleanup_policy.compact)
+    }
+
+    fn apply_settings(&self, topic: &TopicState) -> Result<()> {
+        let durability = Durability::of(&topic.settings.lock());
+        let cap = crate::topics::config::cap(&topic.settings.lock());
+        for queue in topic.queues.values() {
+            let config = queue.log().config();
+            if let size @ Some(_) = segment_size_for_retention(&config, queue.offload.is_some()) {
+                queue
+                    .log()
+                    .update_config(LogConfig { internal_segment_bytes: size, ..LogConfig::clone(&config) })?;
+            }
+            queue.log().observe(match durability {
+                Durability::Interval(interval) => Some(interval_flush::observer(
+                    queue.log(),
+                    self.timer.clone(),
+                    self.errors.clone(),
+                    millis(interval).unsigned_abs(),
+                )),
+                Durability::Sync | Durability::Buffered => None,
+            });
+            queue.set_cap(cap);
+            queue.set_durable(durability == Durability::Sync);
+        }
+        // Records that were acknowledged under a weaker setting are already visible.
+        Ok(topic.logs().try_for_each(|log| log.ensure_durable())?)
+    }
+
+    pub(crate) fn delete(&self, name: &str) -> Result<()> {
+        let closed = self.closed.lock();
+        if *closed {
+            return Err(Error::Closed { path: self.dir.path().to_owned() });
+        }
+        match self.get(name) {
+            Some(topic) => {
+                if topic.queues.values().any(|queue| queue.offload.is_some()) {
+                    // The archive keeps a topic that is merely missing. It ignores this file while the topic exists.
+                    let request = self.dir.path().join(format!("{DELETED_TOPIC_PREFIX}{}", topic.id));
+                    let _permit = Permit::new();
+                    self.backend.names().write(&request, &[], true).map_err(Error::storage)?;
+                }
+                let marked = self.mark_deleted(name, topic.id);
+                if self.is_deleted(name) {
+                    self.topics.lock().remove(name);
+                    *self.partitions.lock() -= topic.queues.len();
+                    // Errors concern only the records being deleted.
+                    topic.close();
+                }
+                marked?;
+            }
+            None if self.is_deleted(name) => {}
+            // Either the topic does not exist, or its creation failed halfway.
+            None => return Ok(self.dir.delete_topic(name)?),
+        }
+        self.unless_disk_full(self.finish_deletion(name))
+    }
+
+    pub(crate) fn is_deleted(&self, name: &str) -> bool {
+        self.deleted.lock().contains_key(name)
+    }
+
+    /// Commits the deletion of a topic. If this fails, [`is_deleted`](Self::is_deleted) shows the outcome.
+    fn mark_deleted(&self, name: &str, id: Uuid) -> Result<()> {
+        if let Some(cause) = self.dir.offline() {
+            return Err(kseg_log::Error::Offline { dir: self.dir.path().to_owned(), cause }.into());
+        }
+        let (marker, _permit) = (self.dir.path().join(deletion_marker::name(name, id)), Permit::new());
+        let written = self.backend.names().write(&marker, &[], true);
+        // A failed write may have created the file, which the next open would act on.
+        if written.is_ok() || !matches!(self.backend.names().stat(&marker), Ok(None)) {
+            self.deleted.lock().insert(name.to_owned(), marker);
+        }
+        written.map_err(Error::storage)
+    }
+
+    /// Removes the files and then the marker of a deleted topic. Does nothing for another topic.
+    fn finish_deletion(&self, name: &str) -> Result<()> {
+        let Some(marker) = self.deleted.lock().get(name).cloned() else { return Ok(()) };
+        let (names, _permit) = (self.backend.names(), Permit::new());
+        names.sync_dir(self.dir.path()).map_err(Error::storage)?;
+        loop {
+            let deleted = self.dir.delete_topic(name);
+            // The removed partitions may have made room for the remaining steps.
+            match (deleted, self.removals.run()) {
+                (Ok(()) | Err(kseg_log::Error::Topic { .. }), _) => break,
+                (Err(_), true) => {}
+                (Err(error), false) => return Err(error.into()),
+            }
+        }
+        names.remove(&marker).and_then(|_| names.sync_dir(self.dir.path())).map_err(Error::storage)?;
+        self.deleted.lock().remove(name);
+        self.fit_reserve();
+        Ok(())
+    }
+
+    /// Finishes the deletions that a crash has interrupted.
+    pub(crate) fn resume_deletions(&self) -> Result<()> {
+        let names = self.backend.names();
+        for entry in names.list(self.dir.path()).map_err(Error::storage)? {
+            let Some(file) = entry.name.to_str().filter(|file| deletion_marker::is_marker(file)) else {
+                continue;
+            };
+            let marker = self.dir.path().join(file);
+            let mut topics = self.dir.survey()?.topics.into_iter();
+            match topics.find(|(name, topic)| deletion_marker::name(name, topic.id) == file) {
+                Some((name, _)) => drop(self.deleted.lock().insert(name, marker)),
+                None => drop(names.remove(&marker).map_err(Error::storage)?),
+            }
+        }
+        self.finish_deletions()
+    }
+
+    /// Finishes the deletions that have failed so far.
+    pub(crate) fn finish_deletions(&self) -> Result<()> {
+        let topics: Vec<_> = self.deleted.lock().keys().cloned().collect();
+        topics.iter().try_for_each(|name| {
+            let _closed = self.closed.lock();
+            self.unless_disk_full(self.finish_deletion(name))
+        })
+    }
+
+    /// Collects the errors of tasks that the directory and its logs scheduled themselves.
+    pub(crate) fn poll_errors(&self) {
+        self.errors.push_if_new(self.dir.path(), self.dir.last_background_error());
+        for topic in self.topics() {
+            topic.logs().for_each(|log| self.errors.push_if_new(log.dir(), log.last_background_error()));
+        }
+    }
+
+    pub(crate) fn close(&self) -> Result<()> {
+        *self.closed.lock() = true;
+        self.removals.run();
+        let mut errors: Vec<_> = self.topics().iter().flat_map(|topic| topic.close()).collect();
+        self.reserve.stop();
+        // The records are durable now. If the rest does not fit on the disk, the next open runs recovery.
+        let failure = |error: kseg_log::Error| self.unless_disk_full(Err(error.into())).err();
+        // An offline directory shuts down without flushing and without an error.
+        match (self.dir.shutdown(), self.dir.offline()) {
+            (Ok(report), Some(cause)) if report.failed.is_empty() => {
+                errors.push(kseg_log::Error::Offline { dir: self.dir.path().to_owned(), cause }.into());
+            }
+            (Ok(report), _) => {
+                errors.extend(report.failed.into_iter().filter_map(|(_, error)| failure(error)))
+            }
+            (Err(error), _) => errors.extend(failure(error)),
+        }
+        self.poll_errors();
+        let background = self.errors.take();
+        // Background work that did not fit on the disk is no reason for a shutdown to fail.
+        if !errors.is_empty() || !background.iter().all(Error::is_disk_full) {
+            errors.extend(background);
+        }
+        Error::combine(errors)
+    }
+}

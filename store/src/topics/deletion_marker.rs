@@ -1,0 +1,26 @@
+//! The name of the empty file that commits the deletion of a topic. Opening a store finishes the deletion.
+
+use kseg_format::Uuid;
+
+use crate::topics::partitioner::murmur2;
+
+const PREFIX: &str = "kseg-deleting-";
+
+/// Returns the marker's file name. The id keeps it from applying to a topic that another tool has created since.
+pub(crate) fn name(topic: &str, id: Uuid) -> String {
+    format!("{PREFIX}{id}{}", suffix(topic))
+}
+
+pub(crate) fn is_marker(file: &str) -> bool {
+    file.starts_with(PREFIX)
+}
+
+/// Returns whether `file` marks a topic of this name, whatever its id.
+pub(crate) fn marks(file: &str, topic: &str) -> bool {
+    is_marker(file) && file.ends_with(&suffix(topic))
+}
+
+/// Shortens the topic's name to fit a file name of 255 bytes, and adds a hash of the whole name.
+fn suffix(topic: &str) -> String {
+    format!("-{topic:.200}.{:08x}", murmur2(topic.as_bytes()))
+}

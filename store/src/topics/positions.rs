@@ -1,0 +1,96 @@
+//! Named consumer positions, stored in an internal compacted topic.
+//!
+//! A key is `<topic>:<topic id>:<partition>:<name>` and a value is a decimal offset. The topic id prevents a
+//! recreated topic from inheriting positions.
+//!
+//! On a full disk a position goes to the [`Overflow`] table, and so do its later saves until the table is drained.
+
+mod overflow;
+
+use std::sync::Arc;
+
+pub(crate) use self::overflow::Overflow;
+use crate::sync::{Mutex, block_on};
+use crate::topics::catalog::{Catalog, TopicState};
+use crate::write::queue::Queue;
+use crate::write::save::{Save, Saved, Table};
+use crate::{Error, Result, TopicConfig};
+
+/// The internal topic. The first save creates it.
+pub const TOPIC: &str = "__kseg_positions";
+
+/// The saved positions. A commit of the internal topic updates them, so reading them needs no I/O.
+pub(crate) struct Positions {
+    pub(crate) saved: Arc<Saved>,
+    overflow: Arc<Overflow>,
+}
+
+impl Positions {
+    pub(crate) fn new(overflow: Arc<Overflow>) -> Arc<Self> {
+        Arc::new(Positions { saved: Arc::new(Mutex::new(Ok(Table::new()))), overflow })
+    }
+
+    /// Returns all positions that are known, by key.
+    pub(crate) fn all(&self) -> Table {
+        // A drain moves positions in the other direction.
+        let overflow = self.overflow.table();
+        let mut all = self.saved.lock().clone().unwrap_or_default();
+        all.extend(overflow);
+        all
+    }
+
+    pub(crate) fn get(&self, key: &str) -> Result<Option<u64>> {
+        if let Some(position) = self.overflow.get(key) {
+            return Ok(Some(position));
+        }
+        Ok(self.saved.lock().as_ref().map_err(Error::clone)?.get(key).copied())
+    }
+}
+
+/// Returns the name and contents of a file from which a store loads `positions` when it opens, unless there are none.
+pub fn positions_file(positions: &Table) -> Option<(&'static str, Vec<u8>)> {
+    Overflow::file(positions)
+}
+
+/// Returns an upper bound for the size of the record that saves the position `key`.
+pub(crate) fn record_size(key: &str) -> usize {
+    key.len() + 40
+}
+
+impl Positions {
+    /// Appends to the internal topic, creating it if necessary, and waits for every record.
+    pub(crate) fn append(
+        self: &Arc<Self>,
+        catalog: &Catalog,
+        changes: impl IntoIterator<Item = (String, Option<u64>)>,
+    ) -> Result<()> {
+        let queue = first_queue(&*catalog.get(TOPIC).map_or_else(|| create(catalog), Ok)?)?;
+        let saves = changes.into_iter().map(|(key, offset)| Save::new(&self.saved, key, offset));
+        let acks: Vec<_> = saves.map(|save| block_on(queue.append_save(save))).collect();
+        // A failure whose `Ack` is dropped would be reported again by `close`.
+        let results: Vec<_> = acks.into_iter().map(|ack| ack?.wait()).collect();
+        results.into_iter().try_for_each(|result| result.map(drop))
+    }
+
+    /// Moves the positions in the overflow table to the internal topic, if the disk has space.
+    pub(crate) fn drain_if_space(self: &Arc<Self>, catalog: &Catalog) -> Result<()> {
+        catalog.unless_disk_full(self.drain(catalog))
+    }
+
+    pub(crate) fn drain(self: &Arc<Self>, catalog: &Catalog) -> Result<()> {
+        self.overflow.drain(|table| self.append(catalog, table.into_iter().map(|(key, at)| (key, Some(at)))))
+    }
+}
+
+pub(crate) fn create(catalog: &Catalog) -> Result<Arc<TopicState>> {
+    catalog.configure(
+        TOPIC,
+        &TopicConfig::new().compacted(true).segment_bytes(1 << 20).set("segment.index.bytes", 4096),
+    )
+}
+
+pub(crate) fn first_queue(internal: &TopicState) -> Result<Arc<Queue>> {
+    let missing =
+        || Error::with_kind(crate::ErrorKind::Corrupt, format!("the partition {TOPIC}-0 is missing"));
+    internal.queues.get(&0).cloned().ok_or_else(missing)
+}

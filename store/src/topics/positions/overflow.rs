@@ -1,0 +1,236 @@
+//! Positions that were saved while the internal topic could not grow. They take precedence over the topic.
+//!
+//! The whole table is written in place to two files in turn, so any number of saves needs no new space, and a torn
+//! write leaves the previous table. `docs/on-disk-format.md` describes the files.
+
+use std::fmt::Write;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use crate::space::reserve::Permit;
+use crate::sync::Mutex;
+use crate::topics::partitioner::murmur2;
+use crate::write::save::Table;
+use crate::{Backend, Error, Result};
+
+/// The size limit for reading a file.
+const SIZE_MAX: u64 = 256 << 20;
+
+/// The bytes of a file and the table in them.
+type Contents = (Vec<u8>, Table);
+
+pub(crate) struct Overflow {
+    /// Held during a write, but never while waiting for an append.
+    files: Mutex<Files>,
+    /// The durable table. Never held across I/O.
+    table: Mutex<Durable>,
+    /// Held during a drain and a save. A busy consumer would otherwise keep its position here for ever.
+    changing: Mutex<()>,
+}
+
+struct Durable {
+    table: Table,
+    /// Whether a write has failed, so that a file may hold another table. The next write replaces that file.
+    in_doubt: bool,
+}
+
+struct Files {
+    /// Whether the store has given up its lock.
+    closed: bool,
+    backend: Arc<dyn Backend>,
+    dir: PathBuf,
+    /// The number of the last durable write, or 0 if there is none. Its parity selects the file.
+    sequence: u64,
+    /// The length to which files are padded, because a shorter file would give up blocks.
+    len: usize,
+    /// The number of files whose name is known to be durable.
+    named: u8,
+}
+
+impl Overflow {
+    pub(crate) fn load(backend: Arc<dyn Backend>, dir: &Path) -> Result<Arc<Overflow>> {
+        let (files, table) = Files::load(backend, dir)?;
+        Ok(Arc::new(Overflow {
+            files: Mutex::new(files),
+            table: Mutex::new(Durable { table, in_doubt: false }),
+            changing: Mutex::new(()),
+        }))
+    }
+
+    /// Returns the table in `dir` without changing any file.
+    pub(crate) fn read(backend: Arc<dyn Backend>, dir: &Path) -> Result<Table> {
+        Ok(Files::read(backend, dir)?.1.map(|(_, table)| table).unwrap_or_default())
+    }
+
+    /// Returns the name and contents of a file that holds `table`, unless it is empty.
+    pub(crate) fn file(table: &Table) -> Option<(&'static str, Vec<u8>)> {
+        (!table.is_empty()).then(|| ("kseg-positions.1", print(1, table).into_bytes()))
+    }
+
+    pub(crate) fn get(&self, key: &str) -> Option<u64> {
+        self.table.lock().table.get(key).copied()
+    }
+
+    /// Returns whether the files could replace a position that is saved in the topic under `key`.
+    pub(crate) fn overrides(&self, key: &str) -> bool {
+        let durable = self.table.lock();
+        durable.in_doubt || durable.table.contains_key(key)
+    }
+
+    pub(crate) fn table(&self) -> Table {
+        self.table.lock().table.clone()
+    }
+
+    pub(crate) fn save(&self, key: String, offset: u64) -> Result<()> {
+        let _changing = self.changing.lock();
+        self.update(|table| table.extend([(key, offset)]))
+    }
+
+    /// Saves a position if the table still [overrides](Self::overrides) it after any running drain. Returns whether it did.
+    pub(crate) fn save_if_overriding(&self, key: &str, offset: u64) -> Result<bool> {
+        let _changing = self.changing.lock();
+        if !self.overrides(key) {
+            return Ok(false);
+        }
+        self.update(|table| table.extend([(key.to_owned(), offset)])).map(|()| true)
+    }
+
+    pub(crate) fn retain(&self, keep: impl Fn(&str) -> bool) -> Result<()> {
+        self.update(|table| table.retain(|key, _| keep(key)))
+    }
+
+    /// Passes the positions to `store`, and then removes them.
+    pub(crate) fn drain(&self, store: impl FnOnce(Table) -> Result<()>) -> Result<()> {
+        let _changing = self.changing.lock();
+        Some(self.table()).filter(|table| !table.is_empty()).map_or(Ok(()), store)?;
+        self.update(Table::clear)
+    }
+
+    /// Waits for a running write and rejects later ones.
+    pub(crate) fn close(&self) {
+        // If this fails too, a failed save may take effect. No later save of any position has succeeded.
+        let _ = self.update(|_| {});
+        self.files.lock().closed = true;
+    }
+
+    /// Changes the table durably. After an error it is unchanged.
+    fn update(&self, change: impl FnOnce(&mut Table)) -> Result<()> {
+        let mut files = self.files.lock();
+        if files.closed {
+            return Err(Error::Closed { path: files.dir.clone() });
+        }
+        let mut table = self.table();
+        change(&mut table);
+        let durable = self.table.lock();
+        if table == durable.table && !durable.in_doubt {
+            return Ok(());
+        }
+        drop(durable);
+        files.write(&table).inspect_err(|_| self.table.lock().in_doubt = true)?;
+        *self.table.lock() = Durable { table, in_doubt: false };
+        Ok(())
+    }
+}
+
+impl Files {
+    fn read(backend: Arc<dyn Backend>, dir: &Path) -> Result<(Files, Option<Contents>)> {
+        let mut this = Files { closed: false, backend, dir: dir.to_owned(), sequence: 0, len: 0, named: 0 };
+        let mut newest = None;
+        for slot in 0..2 {
+            let bytes = this.backend.names().read(&this.path(slot), SIZE_MAX).map_err(Error::storage)?;
+            let bytes = bytes.unwrap_or_default();
+            this.len = this.len.max(bytes.len());
+            if let Some((sequence, table)) = parse(&bytes)
+                && sequence > this.sequence
+            {
+                (this.sequence, newest) = (sequence, Some((bytes, table)));
+            }
+        }
+        Ok((this, newest))
+    }
+
+    fn load(backend: Arc<dyn Backend>, dir: &Path) -> Result<(Files, Table)> {
+        let (this, newest) = Files::read(backend, dir)?;
+        // After a crash the newest table may be only in the page cache, and the next save overwrites the other one.
+        let Some((bytes, table)) = newest else { return Ok((this, Table::new())) };
+        let names = this.backend.names();
+        let written = names.write(&this.path(this.sequence), &bytes, true);
+        written.and_then(|()| names.sync_dir(dir)).map_err(Error::storage)?;
+        Ok((this, table))
+    }
+
+    fn write(&mut self, table: &Table) -> Result<()> {
+        let (backend, _permit) = (self.backend.clone(), Permit::new());
+        let (names, next) = (backend.names(), self.sequence.wrapping_add(1));
+        if table.is_empty() {
+            // Remove the older table first, so that it cannot become the newest.
+            for sequence in [next, self.sequence] {
+                names.remove(&self.path(sequence)).map_err(Error::storage)?;
+                names.sync_dir(&self.dir).map_err(Error::storage)?;
+                self.named = 0;
+            }
+            (self.sequence, self.len) = (0, 0);
+            return Ok(());
+        }
+        let mut bytes = print(next, table).into_bytes();
+        self.len = self.len.max(bytes.len());
+        bytes.resize(self.len, 0);
+        names.write(&self.path(next), &bytes, true).map_err(Error::storage)?;
+        if self.named < 2 {
+            names.sync_dir(&self.dir).map_err(Error::storage)?;
+            self.named += 1;
+        }
+        self.sequence = next;
+        Ok(())
+    }
+
+    fn path(&self, sequence: u64) -> PathBuf {
+        self.dir.join(format!("kseg-positions.{}", sequence % 2))
+    }
+}
+
+fn print(sequence: u64, table: &Table) -> String {
+    let mut body = format!("{sequence}\n");
+    for (key, offset) in table {
+        // Writing to a string cannot fail.
+        let _ = writeln!(body, "{offset} {} {key}", key.len());
+    }
+    format!("{:08x} {}\n{body}", murmur2(body.as_bytes()), body.len())
+}
+
+/// Returns the sequence number and table, or `None` if the file was not written completely.
+fn parse(bytes: &[u8]) -> Option<(u64, Table)> {
+    let (header, rest) = bytes.split_at(bytes.iter().position(|&byte| byte == b'\n')?);
+    let (checksum, len) = str::from_utf8(header).ok()?.split_once(' ')?;
+    let body = rest.get(1..)?.get(..len.parse().ok()?)?;
+    if checksum != format!("{:08x}", murmur2(body)) {
+        return None;
+    }
+    let (sequence, mut entries) = str::from_utf8(body).ok()?.split_once('\n')?;
+    let mut table = Table::new();
+    while !entries.is_empty() {
+        let (offset, rest) = entries.split_once(' ')?;
+        let (len, rest) = rest.split_once(' ')?;
+        let (key, rest) = rest.split_at_checked(len.parse().ok()?)?;
+        table.insert(key.to_owned(), offset.parse().ok()?);
+        entries = rest.strip_prefix('\n')?;
+    }
+    Some((sequence.parse().ok()?, table))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_complete_table_is_read() {
+        let table = Table::from([("t:id:0:a b\né\0".to_owned(), 7), ("u:id:1:c".to_owned(), u64::MAX)]);
+        let bytes = print(3, &table).into_bytes();
+        assert_eq!(parse(&[&bytes[..], &[0; 9]].concat()), Some((3, table)));
+        for at in 0..bytes.len() {
+            let mut damaged = bytes.clone();
+            damaged[at] ^= 1;
+            assert_eq!((parse(&bytes[..at]), parse(&damaged)), (None, None), "byte {at}");
+        }
+    }
+}

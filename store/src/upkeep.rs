@@ -1,0 +1,5 @@
+//! Removing records: retention, compaction and deletion.
+
+pub(crate) mod deletion;
+pub(crate) mod maintenance;
+pub(crate) mod oversized;

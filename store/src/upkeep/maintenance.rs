@@ -1,0 +1,213 @@
+//! Periodic segment rolls, retention, compaction and checkpoints. A run with nothing to do writes nothing.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use kseg_cleaner::{Cleaner, Manager, ManagerOptions, Rules, Sections};
+use kseg_format::{Offset, Timestamp, Uuid};
+use kseg_log::{Log, LogConfig, Scheduler, SystemClock, TopicPartition};
+
+use crate::space::reserve::Permit;
+use crate::sync::Mutex;
+use crate::topics::catalog::Catalog;
+use crate::topics::positions::Positions;
+use crate::topics::retention::{SEGMENTS_PER_LIMIT, retention_limits};
+use crate::upkeep::deletion;
+use crate::upkeep::oversized;
+use crate::{Backend, Error, Result};
+
+/// The age at which the active segment of a compacted log is rolled.
+const COMPACTION_ROLL_MS: i64 = 60 * 60 * 1000;
+/// The smallest active segment of a compacted log that is rolled because of its size.
+const COMPACTION_ROLL_BYTES: u64 = 1 << 20;
+
+pub(crate) struct Maintenance {
+    catalog: Arc<Catalog>,
+    positions: Arc<Positions>,
+    manager: Arc<Manager>,
+    /// Held during a run.
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    stopped: bool,
+    /// The offsets of all logs at the last checkpoint.
+    checkpointed: Vec<(Uuid, [Offset; 3])>,
+    /// The logs that need no compaction until these offsets or their configuration change.
+    clean: BTreeMap<TopicPartition, ([Offset; 3], Arc<LogConfig>)>,
+}
+
+impl Maintenance {
+    pub(crate) fn new(
+        catalog: Arc<Catalog>,
+        positions: Arc<Positions>,
+        backend: Arc<dyn Backend>,
+    ) -> Result<Arc<Self>> {
+        let mut options = ManagerOptions::default();
+        // Helper threads would leave their buffers in separate allocator arenas.
+        options.cleaner.parallel = false;
+        let manager = Manager::new(options, backend, Arc::new(SystemClock)).map_err(Error::storage)?;
+        Ok(Arc::new(Maintenance { catalog, positions, manager, state: Mutex::new(State::default()) }))
+    }
+
+    pub(crate) fn start(self: &Arc<Self>, scheduler: &Arc<dyn Scheduler>, interval_ms: u64) {
+        self.catalog.dir.set_compaction(Some(self.manager.clone()));
+        self.schedule(scheduler, interval_ms.div_ceil(10), interval_ms);
+    }
+
+    fn schedule(self: &Arc<Self>, scheduler: &Arc<dyn Scheduler>, delay_ms: u64, interval_ms: u64) {
+        let (this, weak_scheduler) = (self.clone(), Arc::downgrade(scheduler));
+        let task = move || {
+            let mut state = this.state.lock();
+            if state.stopped || this.catalog.dir.offline().is_some() {
+                return;
+            }
+            this.run_locked(&mut state).into_iter().for_each(|error| this.catalog.errors.push(error));
+            this.positions
+                .drain_if_space(&this.catalog)
+                .unwrap_or_else(|error| this.catalog.errors.push(error));
+            this.catalog.poll_errors();
+            if let Some(scheduler) = weak_scheduler.upgrade() {
+                this.schedule(&scheduler, interval_ms, interval_ms);
+            }
+        };
+        scheduler.schedule("maintenance", delay_ms, Box::new(task));
+    }
+
+    /// Aborts a running compaction, waits for the current run and prevents further ones.
+    pub(crate) fn stop(&self) {
+        self.catalog.dir.set_compaction(None);
+        self.state.lock().stopped = true;
+    }
+
+    /// Waits for the current run, and calls `work` before the next one starts.
+    pub(crate) fn while_paused<T>(&self, work: impl FnOnce() -> T) -> T {
+        let _state = self.state.lock();
+        work()
+    }
+
+    pub(crate) fn run(&self) -> Result<()> {
+        let mut state = self.state.lock();
+        if state.stopped {
+            return Err(self.catalog.closed_error());
+        }
+        let errors = self.run_locked(&mut state).into_iter();
+        Error::combine(errors.filter_map(|error| self.catalog.unless_disk_full(Err(error)).err()).collect())
+    }
+
+    fn run_locked(&self, state: &mut State) -> Vec<Error> {
+        let (mut errors, mut offsets) = (Vec::new(), Vec::new());
+        let mut compactable = 0;
+        while self.catalog.reserve.restore_blocks() {}
+        errors.extend(self.catalog.finish_deletions().err());
+        state.clean.retain(|partition, _| self.catalog.get(&partition.topic).is_some());
+        for topic in self.catalog.topics() {
+            for queue in topic.queues.values() {
+                let (log, _reclaiming) = (queue.log(), queue.reclaiming.lock());
+                // With an archive, the uploader applies the retention limits.
+                let archived = queue.offload.is_some();
+                let written = if is_managed(log, archived) { log.write_tail() } else { Ok(()) };
+                let maintained = maintain(log, archived);
+                self.catalog.free_space();
+                // The copy may need the space that retention has just freed.
+                let maintained = maintained.and_then(|()| {
+                    let _permit = Permit::new();
+                    oversized::shrink(log, !archived)
+                });
+                let maintained =
+                    maintained.and_then(|()| self.catalog.unless_disk_full(written.map_err(Into::into)));
+                match maintained.and_then(|()| self.needs_compaction(log, state)) {
+                    Ok(needed) => compactable += usize::from(needed),
+                    Err(error) if self.catalog.topic_of(log).is_some() => errors.push(error),
+                    Err(_) => {}
+                }
+                offsets
+                    .push((topic.id, [log.log_start_offset(), log.recovery_point(), log.high_watermark()]));
+            }
+        }
+        // A checkpoint only shortens recovery, so it does not use the reserve.
+        if offsets != state.checkpointed {
+            match self.catalog.dir.checkpoint() {
+                Ok(()) => state.checkpointed = offsets,
+                Err(error) => errors.push(error.into()),
+            }
+        }
+        for _ in 0..compactable {
+            let _permit = Permit::new();
+            // Each pass has its own cleaner, so that an idle store holds no offset map.
+            match Cleaner::new(self.manager.options().cleaner.clone()) {
+                Ok(mut cleaner) => {
+                    let failed = self.manager.pass(&mut cleaner).failed;
+                    errors.extend(failed.into_iter().map(|(_, error)| Error::storage(error)));
+                }
+                Err(error) => errors.push(Error::storage(error)),
+            }
+            self.catalog.free_space();
+        }
+        self.catalog.free_space();
+        errors
+    }
+
+    fn needs_compaction(&self, log: &Log, state: &mut State) -> Result<bool> {
+        let config = log.config();
+        let active = log.active_base_offset()?;
+        let offsets = [log.log_start_offset(), active, log.last_stable_offset().min(active)];
+        let unchanged = state
+            .clean
+            .get(log.partition())
+            .is_some_and(|seen| seen.0 == offsets && Arc::ptr_eq(&seen.1, &config));
+        if !config.cleanup_policy.compact || unchanged {
+            return Ok(false);
+        }
+        let checkpoint = self.manager.checkpoint(log.partition()).map_err(Error::storage)?;
+        let sections =
+            Sections::of_log(log, checkpoint, Timestamp::new(log.now_ms())).map_err(Error::storage)?;
+        let eligible = sections.is_eligible(&Rules::of(&config));
+        let depends_on_time = sections.first_dirty.offset < active
+            && (config.min_compaction_lag_ms > 0 || config.max_compaction_lag_ms < i64::MAX);
+        if !eligible && !depends_on_time {
+            state.clean.insert(log.partition().clone(), (offsets, config));
+        }
+        Ok(eligible)
+    }
+}
+
+/// Returns whether retention or compaction applies, which see only the records in the segments.
+fn is_managed(log: &Log, archived: bool) -> bool {
+    let config = log.config();
+    config.cleanup_policy.compact || retention_limits(&config, archived) != (None, None)
+}
+
+fn maintain(log: &Log, archived: bool) -> Result<()> {
+    let _permit = Permit::new();
+    // Sealed segments are deleted even if the roll fails.
+    let rolled = if needs_roll(log, archived)? || deletion::should_roll(log)? {
+        log.roll(None).map(drop)
+    } else {
+        Ok(())
+    };
+    if log.delete_segments(!archived)?.deleted > 0 {
+        // Otherwise a power loss could bring the segments back.
+        log.backend().names().sync_dir(log.dir()).map_err(Error::storage)?;
+    }
+    log.release_idle_segments()?;
+    Ok(rolled?)
+}
+
+/// Returns whether the active segment delays retention or compaction, which work on whole segments.
+fn needs_roll(log: &Log, archived: bool) -> Result<bool> {
+    let (config, size) = (log.config(), log.active_size()?);
+    let (bytes, ms) = retention_limits(&config, archived);
+    let mut max_age_ms = ms.map_or(i64::MAX, |ms| ms / i64::from(SEGMENTS_PER_LIMIT));
+    let mut max_size = bytes.map_or(u64::MAX, |bytes| bytes / u64::from(SEGMENTS_PER_LIMIT));
+    if config.cleanup_policy.compact {
+        max_age_ms = max_age_ms.min(COMPACTION_ROLL_MS).min(config.max_compaction_lag_ms);
+        max_size = max_size.min(COMPACTION_ROLL_BYTES.max(log.size() / 2));
+    }
+    if size == 0 || max_age_ms == i64::MAX || size > max_size {
+        return Ok(size > max_size);
+    }
+    let first_ms = log.active_first_timestamp()?.map(Timestamp::get);
+    Ok(first_ms.is_some_and(|ms| log.now_ms().saturating_sub(ms) >= max_age_ms.min(config.segment_ms)))
+}

@@ -1,0 +1,94 @@
+//! Shrinking a segment that cannot be deleted whole: most of its records are deleted, or it far exceeds the size limit.
+
+use kseg_format::{Batches, Offset};
+use kseg_log::cleanup::SealedSegment;
+use kseg_log::{Finished, Isolation, Log};
+
+use crate::topics::retention::SEGMENT_BYTES_MIN;
+use crate::upkeep::deletion::{RECLAIM_BYTES, deleted_bytes};
+use crate::{Error, ErrorKind, Result};
+
+/// The number of bytes read at once.
+const CHUNK_BYTES: usize = 1 << 20;
+
+/// Returns the number of bytes above the size limit, if the log exceeds both twice the limit and the limit plus one
+/// minimum segment.
+fn excess_bytes(log: &Log) -> Option<u64> {
+    let config = log.config();
+    let limit = config.retention_size_max().filter(|_| config.cleanup_policy.delete)?;
+    Some(log.size().saturating_sub(limit))
+        .filter(|&excess| excess > limit.max(SEGMENT_BYTES_MIN.unsigned_abs().into()))
+}
+
+/// Replaces the oldest segment with its last batches, if the log is far above its size limit or more than half of that
+/// segment is deleted. At least the limit remains.
+pub(crate) fn shrink(log: &Log, apply_limit: bool) -> Result<()> {
+    let (over_limit, deleted) = (excess_bytes(log).filter(|_| apply_limit), deleted_bytes(log));
+    if over_limit.is_none() && deleted <= RECLAIM_BYTES {
+        return Ok(());
+    }
+    let Some(oldest) = log.sealed_segments()?.0.into_iter().next() else { return Ok(()) };
+    let Some(excess) = over_limit.max(Some(deleted).filter(|&deleted| deleted > oldest.size() / 2)) else {
+        return Ok(());
+    };
+    let (start, end) = (log.log_start_offset(), oldest.end_offset());
+    // The copy would have no transaction index.
+    if excess >= oldest.size()
+        || end > log.last_stable_offset()
+        || !log.aborted_transactions(start, end)?.is_empty()
+    {
+        return Ok(());
+    }
+    let base = batch_at(log, &oldest, excess)?;
+    if base <= oldest.base_offset() || (base <= start && deleted <= RECLAIM_BYTES) {
+        return Ok(());
+    }
+    let copy = copy_from(log, &oldest, base).inspect_err(|_| drop(log.remove_unfinished_replacements()))?;
+    log.delete_records_before(Some(base))?;
+    Ok(log.replace_segments(&[oldest], &[copy])?)
+}
+
+/// Returns the base offset of the last batch of the oldest segment that starts at or before the byte `position`.
+fn batch_at(log: &Log, oldest: &SealedSegment, position: u64) -> Result<Offset> {
+    let mut found = oldest.base_offset();
+    let (mut low, mut high) = (log.log_start_offset().get(), oldest.end_offset().get());
+    while low < high {
+        let middle = low + (high - low) / 2;
+        let fetch = log.read(Offset::new(middle), 1, Isolation::LogEnd, true)?;
+        if fetch
+            .place
+            .is_some_and(|place| place.segment == oldest.base_offset() && place.position <= position)
+        {
+            (found, low) = (fetch.offset, middle + 1);
+        } else {
+            high = middle;
+        }
+    }
+    Ok(found)
+}
+
+fn copy_from(log: &Log, oldest: &SealedSegment, base: Offset) -> Result<Finished> {
+    let copy = log.begin_replacement(base)?;
+    // The first batch may begin below the log start offset.
+    let mut next = base.max(log.log_start_offset());
+    while next < oldest.end_offset() {
+        let fetch = log.read(next, CHUNK_BYTES, Isolation::LogEnd, true)?;
+        let in_oldest = fetch.place.is_some_and(|place| place.segment == oldest.base_offset());
+        let Some(region) = fetch.region.filter(|_| in_oldest) else { break };
+        let (bytes, from) = (region.to_bytes().map_err(Error::storage)?, next);
+        // The region may end with part of a batch.
+        for batch in Batches::new(&bytes).map_while(|batch| batch.ok()) {
+            let last = batch.header().last_offset();
+            copy.append(last, bytes.slice_ref(batch.as_bytes())).map_err(Error::storage)?;
+            next = last.next();
+        }
+        if next <= from {
+            let dir = log.dir().display();
+            return Err(Error::with_kind(
+                ErrorKind::Corrupt,
+                format!("{dir}: the batch at offset {from} is corrupt; run `kseg repair`"),
+            ));
+        }
+    }
+    copy.finish(None).map_err(Error::storage)
+}

@@ -1,0 +1,193 @@
+//! Queuing the records of a transaction.
+//!
+//! A transaction locks all of its queues at once and adds a [`Part`] to the next commit of each. Those commits are then
+//! *atomic*: the committer takes all of them together, and from the first part on they succeed or fail as one.
+
+use std::mem;
+use std::sync::Arc;
+
+use kseg_format::{BATCH_OVERHEAD, Timestamp};
+use kseg_log::{Clock, LogConfig, SystemClock};
+
+use super::batches::{Group, batch_limit};
+use super::{Committer, Queue, State};
+use crate::error::{Error, Result};
+use crate::write::ack::Ack;
+use crate::write::record::Record;
+use crate::write::save::Save;
+
+/// The size limit of a transaction.
+pub(crate) const SIZE_MAX: usize = 4 << 20;
+/// The size limit of all atomic commits together. With any encoding, they fit in one journal entry.
+pub(super) const GROUP_BYTES_MAX: usize = 2 * SIZE_MAX;
+/// The bytes counted for each batch of a transaction, which covers its headers in the journal and in a codec.
+const BATCH_BYTES: usize = 256;
+
+/// The state of a commit that holds part of a transaction.
+#[derive(Debug, Default)]
+pub(super) struct Atomic {
+    /// The index of the first batch of a transaction. Earlier batches do not share its fate.
+    pub(super) first_batch: usize,
+    /// The size of those earlier batches.
+    pub(super) plain_bytes: usize,
+    /// Whether the size limit keeps further records out.
+    pub(super) is_full: bool,
+    /// The error of the queue's previous commit, which fails this one and so all atomic ones.
+    pub(super) cancelled: Option<Arc<Error>>,
+}
+
+/// The share of one partition in a transaction.
+pub(crate) struct Part {
+    queue: Arc<Queue>,
+    groups: Vec<Group>,
+    records: u64,
+    bytes: usize,
+    saves: Vec<Save>,
+    /// The offset that the first record must get.
+    pub(crate) expected: Option<u64>,
+    accepted: Accepted,
+}
+
+/// The properties of a part's records that time or a change of settings can make invalid.
+struct Accepted {
+    /// The topic's settings before the first record.
+    config: Arc<LogConfig>,
+    /// The oldest and the newest timestamp.
+    times: Option<[Timestamp; 2]>,
+    all_have_keys: bool,
+}
+
+impl Part {
+    pub(crate) fn new(queue: &Arc<Queue>) -> Part {
+        let accepted = Accepted { config: queue.log.config(), times: None, all_have_keys: true };
+        let queue = Arc::clone(queue);
+        Part { queue, groups: Vec::new(), records: 0, bytes: 0, saves: Vec::new(), expected: None, accepted }
+    }
+
+    pub(crate) fn is_of(&self, queue: &Arc<Queue>) -> bool {
+        Arc::ptr_eq(&self.queue, queue)
+    }
+
+    /// Returns the size that counts towards [`SIZE_MAX`].
+    pub(crate) fn size(&self) -> usize {
+        self.bytes + self.groups.len() * BATCH_BYTES
+    }
+
+    /// Validates and copies a record. After an error, the part is unchanged.
+    pub(crate) fn push(&mut self, record: &Record<'_>) -> Result<()> {
+        let (time, size) = (record.timestamp_or(|| SystemClock.now_ms()), record.size());
+        if let Some(last) = self.groups.last_mut()
+            && record.add_to(&mut last.batch.writer, time)?
+        {
+            last.size += size;
+        } else {
+            let Queue { log, limits, state, .. } = &*self.queue;
+            let mut batch = state.lock().batches.empty_batch(log, limits.batch_bytes.max(64 << 10));
+            // An empty batch is never full.
+            record.add_to(&mut batch.writer, time)?;
+            self.groups.push(Group { batch, size: BATCH_OVERHEAD + size });
+        }
+        self.records += 1;
+        self.bytes += size;
+        let [oldest, newest] = self.accepted.times.unwrap_or([time; 2]);
+        self.accepted.times = Some([oldest.min(time), newest.max(time)]);
+        self.accepted.all_have_keys &= record.key_bytes().is_some();
+        Ok(())
+    }
+
+    /// Checks that the topic still accepts the records. Once they are queued, they share their fate with other transactions.
+    fn validate(&self) -> Result<()> {
+        let (log, Accepted { config: before, times, all_have_keys }) = (&self.queue.log, &self.accepted);
+        let config = log.config();
+        if Arc::ptr_eq(&config, before) && config.message_timestamp_before_max_ms == i64::MAX {
+            return Ok(());
+        }
+        let mut probe = self.queue.state.lock().batches.empty_batch(log, usize::MAX);
+        for &time in times.iter().flatten() {
+            probe.writer.try_buffer(Some(time), all_have_keys.then_some(b""), Some(b""), &[])?;
+        }
+        let limit = batch_limit(&config);
+        match self.groups.iter().map(|group| group.size).max() {
+            Some(size) if size > limit && limit < batch_limit(before) => {
+                Err(Error::RecordTooLarge { path: log.dir().into(), size, limit })
+            }
+            _ => Ok(()),
+        }
+    }
+
+    pub(crate) fn push_save(&mut self, save: Save) -> Result<()> {
+        self.push(&save.record())?;
+        self.saves.push(save);
+        Ok(())
+    }
+
+    fn stored_size(&self) -> usize {
+        self.groups.iter().map(|group| group.size).sum()
+    }
+
+    /// Moves the records to the queue's next commit, and makes that commit atomic.
+    fn join(&mut self, state: &mut State, atomic_queues: &mut Vec<Arc<Queue>>) -> Ack {
+        if state.next.atomic.is_none() {
+            state.next.atomic = Some(Box::new(Atomic {
+                first_batch: state.batches.seal(),
+                plain_bytes: state.next.bytes,
+                ..Atomic::default()
+            }));
+            atomic_queues.push(Arc::clone(&self.queue));
+        }
+        let (first, bytes) = (state.next.records, self.stored_size());
+        state.next.saves.extend((first..).zip(mem::take(&mut self.saves)));
+        self.groups.drain(..).for_each(|group| state.batches.push_group(group));
+        self.queue.join(state, self.records, bytes)
+    }
+}
+
+impl Committer {
+    /// Queues `parts`, which must be in partition order. The `Ack` returns the first offset of `parts[lead]`.
+    pub(crate) async fn submit(&self, mut parts: Vec<Part>, lead: usize) -> Result<Ack> {
+        loop {
+            match self.try_submit(&mut parts, lead)? {
+                Ok(ack) => return Ok(ack),
+                Err(full) => full.space().await,
+            }
+        }
+    }
+
+    /// Queues `parts`, or returns a queue to wait for.
+    fn try_submit(&self, parts: &mut [Part], lead: usize) -> Result<Result<Ack, Arc<Queue>>> {
+        parts.iter().try_for_each(Part::validate)?;
+        let mut atomic_queues = self.atomic_queues.lock();
+        let queues: Vec<_> = parts.iter().map(|part| Arc::clone(&part.queue)).collect();
+        let mut states = queues.iter().map(|queue| queue.lock_open()).collect::<Result<Vec<_>>>()?;
+        for (part, state) in parts.iter().zip(&mut states) {
+            if let Some(conflict) = part.queue.conflict(state, part.expected) {
+                return Ok(Ok(conflict));
+            }
+        }
+        for (part, state) in parts.iter().zip(&states) {
+            part.queue.check_cap(state, part.stored_size())?;
+        }
+        if !self.take_room(parts.iter().map(Part::size).sum())
+            && let Some(queue) = atomic_queues.first()
+        {
+            drop(states);
+            queue.state.lock().next.atomic.iter_mut().for_each(|atomic| atomic.is_full = true);
+            return Ok(Err(Arc::clone(queue)));
+        }
+        let joined =
+            parts.iter_mut().zip(&mut states).map(|(part, state)| part.join(state, &mut atomic_queues));
+        let mut acks: Vec<_> = joined.collect();
+        Ok(Ok(acks.swap_remove(lead).with_parts(acks)))
+    }
+}
+
+impl Queue {
+    /// Counts `bytes` that follow a transaction in its commit. Returns `false` if they must wait for the next commit.
+    #[cold]
+    pub(super) fn admit_atomic(&self, state: &mut State, bytes: usize) -> bool {
+        let (Some(committer), Some(atomic)) = (&self.committer, &mut state.next.atomic) else { return true };
+        // Each record may end up in a batch of its own.
+        atomic.is_full = !committer.take_room(bytes + BATCH_BYTES);
+        !atomic.is_full
+    }
+}

@@ -1,0 +1,49 @@
+//! A consumer position that takes effect when its record is committed.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
+
+use crate::error::Result;
+use crate::sync::Mutex;
+use crate::write::record::Record;
+
+/// Positions by key.
+pub(crate) type Table = BTreeMap<String, u64>;
+/// The contents of the internal topic, or the error from reading it when the store was opened.
+pub(crate) type Saved = Mutex<Result<Table>>;
+
+/// A change of one position.
+pub(crate) struct Save {
+    table: Arc<Saved>,
+    key: String,
+    /// `None` removes the position.
+    offset: Option<u64>,
+}
+
+impl Save {
+    pub(crate) fn new(table: &Arc<Saved>, key: String, offset: Option<u64>) -> Save {
+        Save { table: table.clone(), key, offset }
+    }
+
+    pub(crate) fn record(&self) -> Record<'_> {
+        let key = self.key.as_str();
+        self.offset.map_or(Record::tombstone(key), |offset| Record::new(offset.to_string()).key(key))
+    }
+
+    /// Takes effect in memory, after the record has been committed.
+    pub(crate) fn apply(self) {
+        if let Ok(saved) = &mut *self.table.lock() {
+            match self.offset {
+                Some(offset) => saved.insert(self.key, offset),
+                None => saved.remove(&self.key),
+            };
+        }
+    }
+}
+
+impl fmt::Debug for Save {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Save").field(&self.key).field(&self.offset).finish()
+    }
+}
