@@ -508,24 +508,25 @@ fn visible(log: &Log) -> Vec<i64> {
     records.map(|record| record.expect("a record").offset.get()).collect()
 }
 
-fn write_tail_concurrently(log: &Arc<Log>) -> loom::thread::JoinHandle<kseg_log::Result<()>> {
-    let log = log.clone();
-    model::spawn(move || log.write_tail())
-}
-
 #[test]
 fn a_record_stays_readable_while_it_moves_to_its_segment() {
     tail_model(|_dir, log| {
-        let writer = write_tail_concurrently(&log);
-        assert_eq!(visible(&log), [0, 1]);
-        writer.join().expect("no panic").expect("a write");
+        let reader = model::spawn({
+            let log = log.clone();
+            move || visible(&log)
+        });
+        log.write_tail().expect("a write");
+        assert_eq!(reader.join().expect("no panic"), [0, 1]);
     });
 }
 
 #[test]
 fn a_commit_during_the_write_of_a_tail_is_kept() {
     tail_model(|dir, log| {
-        let writer = write_tail_concurrently(&log);
+        let writer = model::spawn({
+            let log = log.clone();
+            move || log.write_tail()
+        });
         commit_to_tail(&dir, &log).expect("a commit");
         writer.join().expect("no panic").expect("a write");
         assert_eq!(visible(&log), [0, 1, 2]);
@@ -548,9 +549,9 @@ fn a_checkpoint_frees_no_record_of_a_concurrent_tail() {
 #[test]
 fn shutdown_during_the_write_of_a_tail_stores_it_once() {
     tail_model(|dir, log| {
-        let writer = write_tail_concurrently(&log);
-        let report = dir.shutdown().expect("a shutdown");
+        let shutdown = model::spawn(move || dir.shutdown());
+        log.write_tail().expect("a write");
+        let report = shutdown.join().expect("no panic").expect("a shutdown");
         assert!(report.failed.is_empty() && log.recovery_point().get() == 2, "{report:?}");
-        writer.join().expect("no panic").expect("a write");
     });
 }

@@ -23,7 +23,7 @@ fn push_and_compare(fixture: &Fixture, store: &Store) {
 }
 
 #[test]
-fn a_push_continues_when_the_store_combines_uploaded_records_with_later_ones() {
+fn a_push_continues_when_uploaded_records_are_combined_with_later_ones() {
     for config in [TopicConfig::new(), TopicConfig::new().codec(Codec::Zstd)] {
         let fixture = Fixture::new();
         let store = Store::builder().maintenance_interval(Duration::MAX).open(fixture.path("data")).unwrap();

@@ -80,6 +80,11 @@ impl DirHealth {
     }
 
     /// Returns why the directory is offline, or `None` if it is online.
+    /// Returns the number of open logs, plus some that have been closed.
+    pub(crate) fn log_count(&self) -> usize {
+        self.waiters.lock().len()
+    }
+
     pub(crate) fn cause(&self) -> Option<String> {
         self.cause.lock().clone()
     }

@@ -38,6 +38,8 @@ const DISK_PARTS: u64 = 8;
 /// The bytes between checkpoints, and the additional ones for each log that a checkpoint must sync.
 const CHECKPOINT_BYTES: u64 = 4 << 20;
 const CHECKPOINT_BYTES_PER_LOG: u64 = 1 << 20;
+/// The least additional bytes for each open log. A backup in another process must list all of them between two checkpoints.
+const CHECKPOINT_BYTES_PER_OPEN_LOG: u64 = 256 << 10;
 /// The time without a commit after which the journal is checkpointed.
 const IDLE_MS: u64 = 1000;
 /// The number of times that this period repeats while records wait for others to be compressed with.
@@ -270,10 +272,15 @@ impl SharedJournal {
         Ok(())
     }
 
-    /// Makes `entry` durable. No checkpoint frees it while the result is held.
+    /// Makes `entry` durable, and then calls `apply` before any checkpoint can free it.
     ///
     /// Waits for a checkpoint if the journal is full. If it `must_fit`, also empties a journal that cannot grow.
-    fn commit_entry(self: &Arc<Self>, entry: &[u8], must_fit: bool) -> Result<MutexGuard<'_, ()>> {
+    fn commit_entry<T>(
+        self: &Arc<Self>,
+        entry: &[u8],
+        must_fit: bool,
+        apply: impl FnOnce() -> T,
+    ) -> Result<T> {
         let journal = self.open()?;
         let attempt = || {
             let applying = self.applying.lock();
@@ -289,8 +296,11 @@ impl SharedJournal {
             committed = attempt();
         }
         let applying = committed.map_err(|error| self.convert(&error))?;
+        let applied = apply();
+        // A scheduler may run the checkpoint on this thread.
+        drop(applying);
         self.schedule_checkpoints(&journal);
-        Ok(applying)
+        Ok(applied)
     }
 
     /// Prepares a log for new chunks, and returns its topic id and leader epoch. Returns `None` if it has no topic id.
@@ -432,8 +442,9 @@ impl SharedJournal {
 
     /// Starts a checkpoint if half of the journal is full, and arms the timer for an idle one.
     fn schedule_checkpoints(self: &Arc<Self>, journal: &Arc<Journal>) {
-        let logs = self.touched.lock().len() as u64;
-        journal.recycle_after(CHECKPOINT_BYTES + logs * CHECKPOINT_BYTES_PER_LOG);
+        let for_syncs = self.touched.lock().len() as u64 * CHECKPOINT_BYTES_PER_LOG;
+        let for_backups = self.health.log_count() as u64 * CHECKPOINT_BYTES_PER_OPEN_LOG;
+        journal.recycle_after(CHECKPOINT_BYTES + for_syncs.max(for_backups));
         let is_full = journal.needs_checkpoint();
         let mut state = self.state.lock();
         state.busy = true;

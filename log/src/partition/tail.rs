@@ -266,10 +266,11 @@ impl Inner {
         let stored = self.advance_high_watermark(end);
         let mut blocks = self.tail.blocks.lock();
         let mut size = self.tail.size();
-        while let Some(block) = blocks.closed.pop_front_if(|block| block.offsets.end <= stored) {
-            size -= block.bytes.len();
-            blocks.free(block.allocated);
+        let (count, mut allocated) = (blocks.closed.partition_point(|block| block.offsets.end <= stored), 0);
+        for block in blocks.closed.drain(..count) {
+            (size, allocated) = (size - block.bytes.len(), allocated + block.allocated);
         }
+        blocks.free(allocated);
         if size == 0 {
             blocks.closed = VecDeque::new();
             self.marks.write().tail_end = Offset::ZERO;

@@ -47,6 +47,8 @@ pub struct Directory {
     path: PathBuf,
     /// The previous scan, with the journal, and the time when it first had that result.
     previous: Option<(Cut, Instant)>,
+    /// The offsets up to which earlier scans have checked the segments, so that the next one is short.
+    checked: BTreeMap<Key, Offset>,
     /// The start offsets in the latest scan. A partition whose start has moved gets pinned.
     starts: BTreeMap<TopicPartition, Offset>,
     pins: Pins,
@@ -80,6 +82,7 @@ impl Directory {
             backend,
             path: path.to_owned(),
             previous: None,
+            checked: BTreeMap::new(),
             starts: BTreeMap::new(),
             pins: Pins::default(),
             accepts_damage: false,
@@ -198,13 +201,10 @@ impl Directory {
             cut.partitions.iter_mut().partition(|(partition, _)| partition.topic == positions::TOPIC);
         let mut absent = BTreeSet::new();
         for (partition, span) in internal.into_iter().chain(others) {
-            let seen = self
-                .previous
-                .as_ref()
-                .and_then(|(cut, _)| cut.partitions.get(partition))
-                .map(|span| span.stored_end);
-            let intact = seen.max(durable.get(partition).copied()).unwrap_or_default();
+            let key = (cut.topics[&partition.topic].id, partition.partition);
+            let intact = self.checked.get(&key).max(durable.get(partition)).copied().unwrap_or_default();
             let (end, exists) = self.end(partition, intact)?;
+            self.checked.extend((key.0 != Uuid::ZERO).then_some((key, end)));
             (span.stored_end, span.end) = (end, end);
             if moving.contains(partition) {
                 let (_, segments) = self.layout(partition)?;

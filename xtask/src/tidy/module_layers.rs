@@ -17,7 +17,7 @@ const ORDERS: &[(&str, &str)] = &[
     ),
     (
         "store/src",
-        "open > backup > read > handles > upkeep > topics > write > space > tasks, convert > error > sync",
+        "archive_parts, open > backup > read > handles > upkeep > topics > write > space > tasks, convert > error > sync",
     ),
     (
         "benches/src",

@@ -66,11 +66,13 @@ impl SharedJournal {
         if entry.is_empty() {
             return Ok(());
         }
-        let (_applying, _guard) = (self.commit_entry(&entry, true)?, self.health.fail_on_panic());
-        parts.iter_mut().try_for_each(|part| self.apply(part)).map_err(|error| {
-            self.health.fail(format!("cannot complete an atomic commit: {error}"));
-            self.health.check().err().unwrap_or(error)
-        })
+        self.commit_entry(&entry, true, || {
+            let _guard = self.health.fail_on_panic();
+            parts.iter_mut().try_for_each(|part| self.apply(part)).map_err(|error| {
+                self.health.fail(format!("cannot complete an atomic commit: {error}"));
+                self.health.check().err().unwrap_or(error)
+            })
+        })?
     }
 
     /// Adds the earlier records of a log to `entry` or flushes them, and then adds the new batches.

@@ -224,18 +224,20 @@ impl<'a, W: AsMut<BatchWriter>> Group<'_, 'a, W> {
         if room == Room::None || (room == Room::Tight && !has_atomic) {
             return Err(IoError::new("write", &shared.dir, ErrorKind::StorageFull.into()).into());
         }
-        let applying = shared.commit_entry(&self.entry, has_atomic)?;
-        let (publishing, mut is_due) = (shared.publishing.lock(), false);
-        for Staged { share, offsets, bytes } in self.staged.drain(..) {
-            let share = &mut self.shares[share];
-            share.end = offsets.end;
-            if !bytes.is_empty() {
-                is_due |= shared.tails.push(&share.log.inner, offsets, &self.entry[bytes], Combine::Freely);
+        let mut is_due = false;
+        shared.commit_entry(&self.entry, has_atomic, || {
+            let _publishing = shared.publishing.lock();
+            for Staged { share, offsets, bytes } in self.staged.drain(..) {
+                let share = &mut self.shares[share];
+                share.end = offsets.end;
+                if !bytes.is_empty() {
+                    is_due |=
+                        shared.tails.push(&share.log.inner, offsets, &self.entry[bytes], Combine::Freely);
+                }
+                share.log.inner.journal.set_end(share.end);
+                shared.touch(&share.log.inner);
             }
-            share.log.inner.journal.set_end(share.end);
-            shared.touch(&share.log.inner);
-        }
-        drop((publishing, applying));
+        })?;
         self.entry.clear();
         if room == Room::Tight {
             shared.tails.write(0);

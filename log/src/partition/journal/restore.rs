@@ -174,10 +174,7 @@ impl Restore {
     /// Makes the result durable, and drops the report of a torn tail that was restored completely.
     pub(crate) fn finish(self, log: &mut Log) -> Result<()> {
         log.inner.flush_for(log.log_end_offset())?;
-        self.journal
-            .iter()
-            .filter(|_| log.tail_size() > 0)
-            .for_each(|journal| journal.keep_replayed(&log.inner));
+        self.journal.iter().for_each(|journal| journal.finish_replay(&log.inner));
         let backend = log.inner.backend.clone();
         self.conflict.map_or(Ok(()), |saved| saved.finish(&*backend, log.dir()))?;
         if log.report.missing_up_to.is_some_and(|point| point <= log.log_end_offset()) {

@@ -156,12 +156,13 @@ impl SharedJournal {
         self.tails.push(log, offsets, bytes, how);
     }
 
-    /// Keeps the replayed journal, because the tail of `log` does not fit on the disk.
-    pub(crate) fn keep_replayed(self: &Arc<Self>, log: &Arc<Inner>) {
+    /// Notes that the replayed journal has records of `log`, and keeps it if some of them do not fit on the disk.
+    pub(crate) fn finish_replay(self: &Arc<Self>, log: &Arc<Inner>) {
         log.journal.gate.lock().journal = Some(Arc::clone(self));
-        let end = log.marks().tail_end;
-        log.journal.set_end(end);
-        self.touch(log);
-        self.state.lock().has_replayed = true;
+        if log.tail.size() > 0 {
+            log.journal.set_end(log.marks().tail_end);
+            self.touch(log);
+            self.state.lock().has_replayed = true;
+        }
     }
 }
