@@ -196,7 +196,7 @@ fn retry<T>(mut attempt: impl FnMut() -> Result<T, Stop>) -> Result<T> {
             Err(Stop::Changed(_)) if attempts < ATTEMPTS => attempts += 1,
             Err(Stop::Changed(path)) => {
                 return Err(Error::local(format!(
-                    "{}: records changed or were missing in each of {ATTEMPTS} attempts to upload them; run `kseg verify`",
+                    "{}: records changed or were missing in each of {ATTEMPTS} attempts to upload them; try again, and run `kseg verify` if it keeps failing",
                     path.display()
                 )));
             }

@@ -54,8 +54,11 @@ impl Survey {
 
 /// Returns a hash of the files that stand for `offsets`.
 fn files_id(local: &Local<'_>, offsets: Range<i64>) -> Result<u32, Stop> {
-    let files =
-        local.divide(offsets).map(|(index, _)| Ok((local.offsets_of(index).start, local.size_of(index)?)));
+    let files = local.divide(offsets).map(|(index, _)| {
+        let (base, path) = &local.segments[index];
+        let stat = local.source.backend().names().stat(path)?;
+        Ok((base.get(), stat.map(|stat| (stat.len, stat.modified))))
+    });
     Ok(crc32c(format!("{:?}", files.collect::<Result<Vec<_>, Stop>>()?).as_bytes()))
 }
 

@@ -134,6 +134,11 @@ fn tools_see_the_newest_records_of_a_running_store() {
         .into_iter()
         .for_each(|value| _ = topic.append(kseg_store::Record::new(value)).unwrap().wait().unwrap());
     assert_eq!(f.ok("cat d/t-0").out, "a\nb\n");
+    #[cfg(unix)]
+    {
+        std::os::unix::fs::symlink(f.path("d/t-0"), f.path("t-0")).unwrap();
+        assert_eq!(f.ok("cat t-0").out, "a\nb\n");
+    }
     assert_has(&f.ok("dump d/t-0").err, "offsets 0 to 1 are only in the journal");
     assert_has(&f.ok("verify d").out, "only in the journal of the running store");
 }

@@ -26,7 +26,7 @@ use super::layout::SegmentFile;
 use super::scanner::Scanner;
 use super::tail::JournalView;
 use crate::config::LogConfig;
-use crate::config::topics_file::Topics;
+use crate::config::topics_file::{TOPICS, Topics};
 use crate::partition::journal::chunk::Chunk;
 use crate::partition::journal::read_topic_id;
 use crate::partition::journal::restore::{PENDING_FILE, PENDING_SIZE_MAX};
@@ -277,8 +277,16 @@ pub(crate) fn locate(folder: &Path) -> Option<(PathBuf, TopicPartition)> {
         let root = folder.parent().filter(|root| !root.as_os_str().is_empty()).unwrap_or(Path::new("."));
         Some((root.to_owned(), name))
     };
-    // A path such as `.` or a symbolic link can hide the name of the partition.
-    let (root, (partition, kind)) = split(folder).or_else(|| split(&folder.canonicalize().ok()?))?;
+    // A path such as `.` or a symbolic link can hide the partition or its store. A store can also link to a folder elsewhere.
+    let is_in_store = |(root, _): &(PathBuf, _)| root.join(TOPICS).exists();
+    let (given, resolved) = (split(folder), || split(&folder.canonicalize().ok()?));
+    let (root, (partition, kind)) = match given {
+        Some(given) if folder.is_symlink() && !is_in_store(&given) => {
+            resolved().filter(is_in_store).unwrap_or(given)
+        }
+        Some(given) => given,
+        None => resolved()?,
+    };
     (kind == DirKind::Current).then_some((root, partition))
 }
 

@@ -271,7 +271,7 @@ impl Directory {
             let damage = (!intact).then(|| format!("{}: {DAMAGED_JOURNAL}", self.path.display()));
             return Ok(Cut { damage, ..cut });
         }
-        let problem = match cut.partitions.iter().find(is_short) {
+        let problem = match cut.partitions.iter().find(is_short).filter(|_| intact) {
             Some((partition, span)) => format!("{partition} lacks durable records from offset {}", span.end),
             None => DAMAGED_JOURNAL.to_owned(),
         };
@@ -288,15 +288,7 @@ impl Directory {
         cut: &mut Cut,
         mut replay: Replay,
     ) -> Result<BTreeSet<TopicPartition>, Failure> {
-        // A transaction may include a topic that was created after the topics were listed.
-        if !replay.unknown.is_empty()
-            && self.topics()?.topics.iter().any(|(name, topic)| {
-                cut.topics.get(name).is_none_or(|old| old.id != topic.id)
-                    && replay.unknown.contains(&topic.id)
-            })
-        {
-            return Err(self.changed());
-        }
+        self.add_new_partitions(cut, &replay)?;
         let mut parts = Vec::new();
         for (partition, span) in &mut cut.partitions {
             let key = (cut.topics[&partition.topic].id, partition.partition);
@@ -338,6 +330,30 @@ impl Directory {
         Ok(gaps)
     }
 
+    /// Adds the journalled topics and partitions that were created after the listing, which a transaction may include.
+    fn add_new_partitions(&self, cut: &mut Cut, replay: &Replay) -> Result<(), Failure> {
+        if replay.unknown.is_empty() {
+            return Ok(());
+        }
+        let now = self.topics()?;
+        for partition in now.partitions.into_keys() {
+            let topic = &now.topics[&partition.topic];
+            if !replay.unknown.contains(&topic.id)
+                || cut.partitions.contains_key(&partition) && cut.topics[&partition.topic].id == topic.id
+            {
+                continue;
+            }
+            if cut.topics.insert(partition.topic.clone(), topic.clone()).is_some_and(|old| old.id != topic.id)
+            {
+                return Err(self.changed());
+            }
+            let (start, _) = self.layout(&partition)?;
+            cut.partitions
+                .insert(partition, Span { start, stored_end: start, end: start, ..Span::default() });
+        }
+        Ok(())
+    }
+
     /// Lowers the end of `span` to `end`, which may be inside a batch of the segments.
     fn end_at(&self, partition: &TopicPartition, span: &mut Span, end: Offset) -> Result<(), Failure> {
         let (_, segments) = self.layout(partition)?;
@@ -361,7 +377,7 @@ impl Directory {
 #[derive(Default)]
 struct Replay {
     tails: BTreeMap<Key, Tail>,
-    /// The ids of the other topics that it has records of.
+    /// The topic ids of the partitions that it has records of, but that were not listed.
     unknown: BTreeSet<Uuid>,
 }
 
@@ -373,10 +389,10 @@ struct Tail {
 impl Replay {
     fn add(&mut self, entry: &[Chunk<'_>]) {
         for chunk in entry {
-            let Some(tail) = self.tails.get_mut(&chunk.key) else {
+            let tail = self.tails.entry(chunk.key).or_insert_with(|| {
                 self.unknown.insert(chunk.key.0);
-                continue;
-            };
+                Tail { end: Offset::ZERO, batches: Vec::new() }
+            });
             for batch in Batches::new(chunk.batches).flatten() {
                 if batch.next_offset() > tail.end {
                     tail.batches.extend_from_slice(batch.as_bytes());

@@ -1,5 +1,6 @@
 //! Backups during transactions.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
@@ -117,4 +118,30 @@ fn store_that_crashed_in_a_transaction_is_backed_up_as_it_recovers() {
         }
         true
     });
+}
+
+#[test]
+fn transactions_on_new_topics_do_not_starve_a_backup() {
+    let disk: Arc<dyn Backend> = Arc::new(MemoryBackend::new());
+    let store = builder(disk.clone()).open("/store").unwrap();
+    let names = partition(&store, "names", small());
+    let add_topic = move || {
+        let name = format!("new{}", names.end_offset());
+        let mut transaction = store.transaction();
+        transaction.append(&partition(&store, &name, small()), Record::new("first")).unwrap();
+        transaction.append(&names, Record::new(name)).unwrap();
+        transaction.commit().unwrap().wait().unwrap();
+    };
+    add_topic();
+    let watched: Arc<dyn Backend> = Arc::new(Watched::new(disk.clone(), move |moment, call, path| {
+        if (moment, call) == (Moment::Before, Call::Open) && path.ends_with("kseg-journal.0") {
+            add_topic();
+        }
+    }));
+    back_up_directory(&watched).unwrap();
+    let found = contents(&open_clean(&disk, "/backup"));
+    let named = BTreeSet::from_iter(found["names"].1[0].3.iter().map(|record| &record.1[..]));
+    let filled = found.iter().filter(|(name, topic)| name.starts_with("new") && topic.1[0].1 == 1);
+    assert_eq!(BTreeSet::from_iter(filled.map(|(name, _)| name.as_bytes())), named);
+    assert!(named.len() > 1);
 }
