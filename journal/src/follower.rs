@@ -95,6 +95,13 @@ impl Follower {
             }
         }
         readers.sort_by_key(|(_, reader)| reader.header);
+        // If the writer changed files twice between the two opens, the last call has skipped the one that is now older.
+        if let [(older, _), (newer, _)] = readers[..]
+            && self.files[older].is_none()
+            && self.files[newer].is_some_and(|progress| progress.last.is_some())
+        {
+            (self.files, self.discards) = ([None; 2], self.discards + 1);
+        }
         // The older file is complete only once the newer one has a frame, so check that first.
         if let [_, (_, newer)] = &readers[..]
             && newer.read_start(START, &mut [0; BLOCK])?.is_none()

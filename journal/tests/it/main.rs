@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use kseg_io_backends::{Backend, Call, Fault, Faulty, IoError, Loss, Metered, PowerLoss};
+use kseg_io_backends::{Backend, Call, Fault, Faulty, IoError, Loss, Metered, Moment, PowerLoss, Watched};
 use kseg_journal::{Error, Event, FILE_NAMES, Journal};
 
 const BLOCK: usize = 4096;
@@ -254,4 +254,28 @@ fn a_follower_sees_each_entry_once_and_notices_freed_ones() {
     assert!(seen.iter().map(|(number, _)| *number).eq(0..40));
     follower.poll(&*disk, root(), |_, _| panic!("there is no journal")).unwrap();
     assert!(seen.iter().all(|(_, location)| !follower.holds(*location)));
+}
+
+#[test]
+fn a_follower_keeps_the_order_if_the_writer_overtakes_it() {
+    for (before, during) in (0..8).flat_map(|before| (0..12).map(move |during| (before, before + during))) {
+        let disk = Arc::new(PowerLoss::new());
+        let journal = Journal::create(disk.clone(), root(), 8 * BLOCK as u64).unwrap();
+        let commit = move |number: u8| {
+            journal.recycle(nothing_to_sync).unwrap();
+            journal.commit(&entry(2 * number)).unwrap();
+        };
+        (0..before).for_each(&commit);
+        let watched = Watched::new(disk.clone(), move |moment, call, path| {
+            if (moment, call) == (Moment::Before, Call::Open) && path.ends_with(FILE_NAMES[1]) {
+                (before..during).for_each(&commit);
+            }
+        });
+        let (mut follower, mut seen) = (kseg_journal::Follower::default(), Vec::new());
+        for backend in [&watched as &dyn Backend, &*disk] {
+            follower.poll(backend, root(), |bytes, location| seen.push((bytes[0], location))).unwrap();
+        }
+        let held = seen.iter().filter(|(_, location)| follower.holds(*location)).map(|(number, _)| *number);
+        assert_eq!(Vec::from_iter(held), read(&*disk).0, "{before} commits, then up to {during}");
+    }
 }
