@@ -1,8 +1,8 @@
 //! Compares the store's defaults with a reference, in workloads that the design of the write path affects.
 //!
 //! `cargo bench -p kseg-bench --bench write_path -- [WORKLOAD]...` measures in `TMPDIR`. The reference is plain `std`
-//! without a journal. For an earlier release, build `workloads.rs` as an example of its store, and set
-//! `KSEG_BENCH_BASELINE` to that program. Without `--bench`, as under `cargo test`, it runs one short round.
+//! without a journal, unless the workload needs one. For an earlier release, build `workloads.rs` as an example of its
+//! store, and set `KSEG_BENCH_BASELINE` to that program. Without `--bench`, as under `cargo test`, it runs one short round.
 
 #[path = "../../src/rounds.rs"]
 #[allow(dead_code, unused_imports, reason = "the file's tests are not built without the harness")]
@@ -31,6 +31,7 @@ fn main() -> Result<()> {
             let dir = tempfile::tempdir()?;
             let builder = match (candidate, env::var_os("KSEG_BENCH_BASELINE")) {
                 (0, _) => Store::builder(),
+                (_, None) if name == "transaction" => Store::builder().backend("std"),
                 (_, None) => Store::builder().backend("std").journal_size(0),
                 (_, Some(program)) => {
                     let output =
