@@ -32,7 +32,8 @@ impl Store {
     /// settings and the consumer positions. They can be restored from it when the call returns.
     ///
     /// # Errors
-    /// [`ErrorKind::Archive`] if the upload fails, and [`Error::InvalidInput`] if the store has no archive.
+    /// [`ErrorKind::Archive`](crate::ErrorKind::Archive) if the upload fails, and [`Error::InvalidInput`] if the store
+    /// has no archive.
     pub fn flush_archive(&self) -> Result<()> {
         let catalog = &self.shared.catalog;
         let Some(archive) = &catalog.archive else {
