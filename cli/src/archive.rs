@@ -130,13 +130,14 @@ fn warn(warnings: &[String]) {
 fn print_gaps(gaps: &[Gap], json: bool) -> Result<()> {
     let mut rows = Rows::new(json, &ProgressBar::hidden());
     for gap in gaps.iter().filter(|_| json) {
+        let message = gap.to_string();
         let cells = [
             ("topic", Cell::Text(&gap.topic)),
             ("id", Cell::Text(&gap.topic_id)),
             ("partition", Cell::Count(gap.partition.into())),
             ("start", offset(gap.offsets.start)),
             ("end", offset(gap.offsets.end)),
-            ("message", Cell::Text(&gap.to_string())),
+            ("message", Cell::Text(&message)),
         ];
         rows.push("gap", &cells)?;
     }
