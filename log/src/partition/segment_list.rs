@@ -1,11 +1,13 @@
 //! The copy-on-write list of a log's segments.
 
+use std::cmp::Ordering;
 use std::sync::Arc;
 
 use kseg_format::Offset;
 use kseg_segment::Segment;
 
 use crate::error::{Error, Result};
+use crate::partition::marks::LogPosition;
 
 /// Segments in ascending order of their base offsets.
 #[derive(Clone, Debug, Default)]
@@ -75,6 +77,16 @@ impl Segments {
     /// Returns the total size in bytes.
     pub(crate) fn size(&self) -> u64 {
         self.list.iter().map(|s| s.size()).sum()
+    }
+
+    /// Returns the number of bytes before `end`.
+    pub(crate) fn size_before(&self, end: LogPosition) -> u64 {
+        let size = |segment: &Arc<Segment>| match segment.base_offset().cmp(&end.segment) {
+            Ordering::Less => segment.size(),
+            Ordering::Equal => segment.size().min(end.position),
+            Ordering::Greater => 0,
+        };
+        self.list.iter().map(size).sum()
     }
 
     /// Returns the segments that overlap `[from, to)`.

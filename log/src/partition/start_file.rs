@@ -11,6 +11,7 @@ use kseg_io_backends::Backend;
 use kseg_segment::Segment;
 
 use crate::error::Result;
+use crate::partition::segment_list::Segments;
 use crate::partition::{Inner, Log};
 use crate::sync::Mutex;
 
@@ -95,21 +96,20 @@ impl Log {
     /// Returns the [size](Self::size) without the batches that were deleted before the log was opened, or since
     /// then by [`delete_records_before_durable`](Self::delete_records_before_durable). Does no I/O.
     pub fn readable_size(&self) -> u64 {
-        let (segments, place) = (self.inner.segments(), self.inner.start_file.place.lock().clone());
-        let mut deleted = 0;
-        for segment in segments.as_slice().iter().take_while(|_| place.is_some()) {
-            match &place {
-                Some((start, position)) if start.as_ptr() == Arc::as_ptr(segment) => {
-                    return segments.size().saturating_sub(deleted + position);
-                }
-                _ => deleted += segment.size(),
-            }
-        }
-        segments.size()
+        let segments = self.inner.segments();
+        segments.size().saturating_sub(self.inner.deleted_size(&segments))
     }
 }
 
 impl Inner {
+    /// Returns the number of bytes in `segments` before the known position of the log start offset.
+    pub(crate) fn deleted_size(&self, segments: &Segments) -> u64 {
+        let Some((start, position)) = self.start_file.place.lock().clone() else { return 0 };
+        let list = segments.as_slice();
+        let index = list.iter().position(|segment| start.as_ptr() == Arc::as_ptr(segment));
+        index.map_or(0, |index| list[..index].iter().map(|segment| segment.size()).sum::<u64>() + position)
+    }
+
     fn raise_start_file(&self, offset: Offset) -> Result<()> {
         let (mut stored, names) = (self.start_file.stored.lock(), self.backend.names());
         let mut lines = stored.lines;

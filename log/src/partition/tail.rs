@@ -19,6 +19,7 @@ use kseg_format::{Batch, Batches, Offset};
 use kseg_io_backends::IoError;
 
 use crate::error::Result;
+use crate::partition::marks::LogPosition;
 use crate::partition::{Inner, Log};
 use crate::sync::{AtomicBool, AtomicUsize, Mutex, Ordering};
 
@@ -62,6 +63,8 @@ struct Blocks {
     closed: VecDeque<Block>,
     open: Vec<u8>,
     open_offsets: Range<Offset>,
+    /// The end of the segments before the running write. Later bytes are copies of those in the blocks.
+    written_from: Option<LogPosition>,
     /// Set while the directory has this tail in its list.
     budget: Option<Arc<Budget>>,
 }
@@ -258,8 +261,10 @@ impl Inner {
     /// Works like [`write_tail`](Self::write_tail), but also tries on a full disk.
     pub(crate) fn force_tail(self: &Arc<Self>) -> Result<()> {
         let _writing = self.tail.writing.lock();
-        let (frozen, budget) = (self.tail.freeze(false), self.tail.blocks.lock().budget.clone());
-        let (Some(end), Some(budget)) = (frozen.end(), budget) else { return Ok(()) };
+        let (frozen, mut blocks) = (self.tail.freeze(false), self.tail.blocks.lock());
+        let (Some(end), Some(budget)) = (frozen.end(), blocks.budget.clone()) else { return Ok(()) };
+        blocks.written_from = self.marks().log_end.place;
+        drop(blocks);
         let _guard = self.health.as_ref().map(|health| health.fail_on_panic());
         let written = self.append_combined(&frozen.0, &budget);
         self.tail.failed.store(written.is_err(), Ordering::Relaxed);
@@ -271,6 +276,7 @@ impl Inner {
             (size, allocated) = (size - block.bytes.len(), allocated + block.allocated);
         }
         blocks.free(allocated);
+        blocks.written_from = None;
         if size == 0 {
             blocks.closed = VecDeque::new();
             self.marks.write().tail_end = Offset::ZERO;
@@ -278,6 +284,18 @@ impl Inner {
         self.tail.size.store(size, Ordering::Release);
         written
     }
+}
+
+/// The size of a log with its tail at one moment. Not part of the stable API.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct Sizes {
+    /// The offset after the batches that were counted.
+    pub end: Offset,
+    /// The size in bytes.
+    pub total: u64,
+    /// The size without the batches that [`Log::readable_size`] leaves out.
+    pub readable: u64,
 }
 
 /// Calls for `kseg-store`, whose logs have tails. Not part of the stable API.
@@ -302,6 +320,16 @@ impl Log {
     /// Returns the size of the batches that wait for their segment.
     pub fn tail_size(&self) -> u64 {
         self.inner.tail.size() as u64
+    }
+
+    /// Returns the sizes of the segments and the tail together. A batch counts once, even while it is being written.
+    pub fn sizes(&self) -> Sizes {
+        let blocks = self.inner.tail.blocks.lock();
+        let (marks, segments) = (self.inner.marks(), self.inner.segments());
+        let end = blocks.written_from.or(marks.log_end.place);
+        let total = end.map_or_else(|| segments.size(), |end| segments.size_before(end)) + self.tail_size();
+        let readable = total.saturating_sub(self.inner.deleted_size(&segments));
+        Sizes { end: marks.appended_end(), total, readable }
     }
 
     /// Writes those batches, without a sync.

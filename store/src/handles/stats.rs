@@ -128,7 +128,7 @@ fn snapshot(
     PartitionStats {
         topic: topic.name.clone(),
         index,
-        bytes: log.tail_size() + log.size(),
+        bytes: log.sizes().total,
         segments: log.segment_count(),
         start_offset,
         local_start_offset: log.log_start_offset().get().unsigned_abs(),

@@ -88,8 +88,7 @@ struct State {
     unchecked_bytes: usize,
     /// The commit that a thread is writing.
     running: Option<Arc<Commit>>,
-    /// The offset after the records of that commit, and their size.
-    running_end: (u64, usize),
+    running_size: RunningSize,
     /// The size of the readable and queued records above which appends fail.
     cap: Option<u64>,
     /// Whether the pool has a job for this queue.
@@ -102,6 +101,16 @@ struct State {
     durable: bool,
     closed: bool,
     lost: Lost,
+}
+
+/// The extent of the commit that a thread is writing.
+#[derive(Clone, Copy, Debug, Default)]
+struct RunningSize {
+    /// The offset after its records.
+    end: u64,
+    bytes: usize,
+    /// The readable size of the log when the commit began. Known only if the partition has a cap.
+    stored_before: u64,
 }
 
 /// The commit that appends currently join.
@@ -253,7 +262,7 @@ impl Queue {
     /// The `Ack` waits for the queued records, because the offset that it reports depends on them.
     fn conflict(self: &Arc<Self>, state: &mut State, expected: Option<u64>) -> Option<Ack> {
         let expected = expected?;
-        let written = if state.running.is_some() { state.running_end.0 } else { self.log_end() };
+        let written = if state.running.is_some() { state.running_size.end } else { self.log_end() };
         (written + state.next.records != expected).then(|| self.join(state, 0, 0).conflicting(expected))
     }
 
@@ -309,11 +318,13 @@ impl Queue {
             let (path, size) = (self.log.dir().into(), bytes + BATCH_OVERHEAD);
             return Err(Error::RecordTooLarge { path, size, limit: limit as usize });
         }
-        // Read the end before the size, so that a write between the two is counted twice instead of never.
-        let (end, size) = state.running_end;
-        let writing = if state.running.is_some() && self.log_end() < end { size + BATCH_OVERHEAD } else { 0 };
-        let unwritten = writing + state.next.bytes + bytes + BATCH_OVERHEAD;
-        if (self.log.tail_size() + self.log.readable_size()).saturating_add(unwritten as u64) > limit {
+        let (sizes, running) = (self.log.sizes(), state.running_size);
+        let mut stored = sizes.readable;
+        if state.running.is_some() && sizes.end.get().unsigned_abs() < running.end {
+            // The log may have some batches of the commit already.
+            stored = stored.min(running.stored_before) + (running.bytes + BATCH_OVERHEAD) as u64;
+        }
+        if stored.saturating_add((state.next.bytes + bytes + BATCH_OVERHEAD) as u64) > limit {
             return Err(Error::PartitionFull { path: self.log.dir().into(), limit });
         }
         Ok(())

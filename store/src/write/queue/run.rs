@@ -8,7 +8,7 @@ use kseg_log::reader_parts::Share;
 use kseg_log::{Log, LogDir, Offset};
 
 use super::batches::Batch;
-use super::{Lost, Next, Queue, SHARED_BYTES_MAX, State};
+use super::{Lost, Next, Queue, RunningSize, SHARED_BYTES_MAX, State};
 use crate::error::Error;
 use crate::sync::MutexGuard;
 use crate::write::ack::{Commit, Outcome};
@@ -48,7 +48,9 @@ impl Run {
         state.unchecked_bytes %= SPACE_CHECK_BYTES;
         let (current, batches) = state.take_next();
         let (sync, first_offset) = (state.durable || current.flush, queue.log_end());
-        state.running_end = (first_offset + current.records, current.bytes);
+        let stored_before = state.cap.map_or(u64::MAX, |_| queue.log.sizes().readable);
+        state.running_size =
+            RunningSize { end: first_offset + current.records, bytes: current.bytes, stored_before };
         let outcome = Outcome { first_offset, ..Outcome::default() };
         let end = Offset::new(first_offset.cast_signed());
         Run { queue: Arc::clone(queue), current, batches, sync, check_space, end, written: 0, outcome }
