@@ -22,7 +22,7 @@ use crate::sync::{Condvar, Mutex, MutexGuard, wait};
 /// The position of a file's first frame.
 const START: u64 = BLOCK as u64;
 /// The most zeros written after a small frame that extends a file. Syncing an overwrite changes no metadata.
-const ZEROS_MAX: u64 = 256 << 10;
+pub(crate) const ZEROS_MAX: u64 = 256 << 10;
 /// The distance at which a commit updates the file's extent. Writing it with every frame would slow commits by a tenth.
 const EXTENT_STEP: u64 = 64 << 10;
 /// The largest frame buffer that is kept for reuse.

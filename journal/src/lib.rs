@@ -13,4 +13,4 @@ pub use error::Error;
 pub use file::{FILE_NAMES, exists, remove};
 pub use follower::{Follower, Location};
 pub use journal::Journal;
-pub use replay::{Event, replay};
+pub use replay::{Event, replay, unsynced_ranges};

@@ -1,5 +1,6 @@
 //! Reading a journal.
 
+use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -7,6 +8,10 @@ use kseg_io_backends::{Backend, IoError, OpenHow, RawFile, Verdict};
 
 use crate::file::{FILE_NAMES, read_header};
 use crate::frame::{BLOCK, Extent, FileHeader, FrameHeader, PAYLOAD_MAX};
+use crate::journal::ZEROS_MAX;
+
+/// The size of the reads that search for a frame.
+const SEARCH_BYTES: usize = 64 * BLOCK;
 
 /// An item that [`replay`] finds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,6 +78,22 @@ pub fn replay<E: From<IoError>>(
         reader.read_all(std::mem::take(&mut older_end), &mut each)?;
     }
     Ok(())
+}
+
+/// Returns the byte ranges of the journal file at `path` that a failed or interrupted sync may have left unwritten.
+///
+/// # Errors
+/// Fails if the file cannot be read.
+pub fn unsynced_ranges(backend: &dyn Backend, path: &Path) -> Result<Vec<Range<u64>>, IoError> {
+    let Opened::Valid(reader) = Opened::at(backend, path)? else { return Ok(Vec::new()) };
+    // A frame is started only after the previous one is synced.
+    let (first, len) = (BLOCK as u64, reader.file.len()?);
+    let synced = reader.extent.map_or(first, |extent| extent.end).clamp(first, len.max(first));
+    let mut last = synced..synced;
+    while let Some(header) = reader.read_start(last.end, &mut [0; BLOCK])? {
+        last = last.end..last.end + FrameHeader::frame_len(header.payload_len.min(PAYLOAD_MAX)) as u64;
+    }
+    Ok(vec![0..first.min(len), last.start.min(len)..(last.end + ZEROS_MAX).min(len)])
 }
 
 /// The state of a journal file.
@@ -143,8 +164,13 @@ impl Reader {
 
     /// Returns the first position in `from..len` at which a frame of this generation starts, valid or not.
     fn find_start(&self, from: u64, len: u64) -> Result<Option<u64>, IoError> {
-        for position in (from..len).step_by(BLOCK) {
-            if self.read_start(position, &mut [0; BLOCK])?.is_some() {
+        let mut buffer = vec![0; len.saturating_sub(from).min(SEARCH_BYTES as u64) as usize];
+        for start in (from..len).step_by(SEARCH_BYTES) {
+            let count = self.file.read_at(&mut buffer, start)?;
+            let mut blocks = buffer[..count].as_chunks().0.iter().zip((start..).step_by(BLOCK));
+            if let Some((_, position)) =
+                blocks.find(|&(block, position)| self.start_in(block, position).is_some())
+            {
                 return Ok(Some(position));
             }
         }
@@ -164,8 +190,12 @@ impl Reader {
         block: &mut [u8; BLOCK],
     ) -> Result<Option<FrameHeader>, IoError> {
         let whole = self.file.read_at(block, position)? == BLOCK;
+        Ok(self.start_in(block, position).filter(|_| whole))
+    }
+
+    fn start_in(&self, block: &[u8; BLOCK], position: u64) -> Option<FrameHeader> {
         let header = FrameHeader::decode(block);
-        Ok((whole && (header.salt, header.position) == (self.header.salt, position)).then_some(header))
+        ((header.salt, header.position) == (self.header.salt, position)).then_some(header)
     }
 
     /// Reads the frame at `position` into `self.frame`. Returns `None` unless it is valid.

@@ -39,6 +39,7 @@ mod open;
 mod options;
 mod remove;
 mod replay;
+mod resume;
 mod shutdown;
 mod topic_admin;
 mod truncate;
@@ -126,6 +127,10 @@ pub(crate) struct DirInner {
     damaged_checkpoints: Vec<CheckpointError>,
     /// Set by `enable_journal`.
     journal: Arc<SharedJournal>,
+    /// Set by `enable_resume_points`, or else 0. Held while the points are saved.
+    resume_size: Mutex<u64>,
+    /// The partitions that need no recovery, and have not been opened.
+    untouched: Mutex<BTreeSet<TopicPartition>>,
     /// The attached cleaner.
     compaction: Mutex<Option<Arc<dyn Compaction>>>,
     /// The checkpointed offsets, used for logs that are not open.

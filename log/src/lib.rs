@@ -101,6 +101,7 @@ pub use {bytes, kseg_format, kseg_index, kseg_io_backends, kseg_segment};
 pub mod reader_parts {
     pub use crate::error::class::ErrorClass;
     pub use crate::partition::journal::group::Share;
+    pub use crate::partition::resume::ClosedLog;
     pub use crate::partition::tail::{Frozen, Sizes};
     pub use crate::record_reader::files::FileSource;
     pub use crate::record_reader::{LogSource, RecordBuffer};

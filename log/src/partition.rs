@@ -23,6 +23,7 @@ pub(crate) mod pressure;
 pub(crate) mod producer_tracking;
 pub(crate) mod read;
 pub(crate) mod replay_warnings;
+pub(crate) mod resume;
 pub(crate) mod retention;
 mod roll;
 mod segment_list;

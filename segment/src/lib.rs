@@ -64,6 +64,7 @@ pub use indexes::file::MapRegion;
 pub use log_file::FileRegion;
 pub use lookup::{BatchPlace, SegmentRead, TimestampedOffset};
 pub use recovery::persist::persist_cached;
+pub use recovery::resume::ResumePoint;
 pub use recovery::truncate_torn_tail::{Cut, CutReason};
 pub use recovery::{Checked, Overflow, Recovered};
 pub use replacement::{Finished, Replacement};

@@ -32,6 +32,18 @@ impl Segment {
         if with_indexes || sealed { self.sync_indexes() } else { Ok(()) }
     }
 
+    /// Syncs the indexes, and not the `.log` file.
+    ///
+    /// # Errors
+    /// [`Error::Io`] if an index cannot be opened or synced.
+    pub fn flush_indexes(&self) -> Result<()> {
+        let _pin = self.indexes.pin();
+        self.open_indexes()?;
+        self.flush_aborted()?;
+        let indexes = self.indexes();
+        indexes.offset.flush().and_then(|()| indexes.time.flush())
+    }
+
     /// Writes the batches that the backend still holds in memory to the `.log` file, without a sync.
     ///
     /// # Errors

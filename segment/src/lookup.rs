@@ -168,8 +168,8 @@ impl Segment {
                         return Ok(Some(BatchPlace { position, header }));
                     }
                 }
-                Ok(None) if walk.position() >= walk.end() => return Ok(None),
                 Ok(None) | Err(Error::Corrupt { .. }) if first => return Err(ScanError::Index),
+                Ok(None) if walk.position() >= walk.end() => return Ok(None),
                 Ok(None) => return Err(ScanError::Error(self.torn(walk.position(), walk.end()))),
                 Err(e) => return Err(ScanError::Error(e)),
             }

@@ -1,6 +1,7 @@
 //! Segment recovery: validates the batches, finds where the valid data ends and rebuilds the indexes.
 
 pub(crate) mod persist;
+pub(crate) mod resume;
 pub(crate) mod truncate_torn_tail;
 mod unwritten;
 
@@ -8,6 +9,7 @@ use kseg_format::{BatchHeader, CheckedBatch, Offset};
 
 use crate::error::{Error, Result};
 use crate::indexes::rebuild::IndexWriter;
+use crate::recovery::resume::ResumePoint;
 use crate::recovery::truncate_torn_tail::{Cut, CutReason};
 use crate::scan::{BatchReader, Headers};
 use crate::segment::Segment;
@@ -85,7 +87,7 @@ impl Segment {
     /// [`Error::OffsetOverflow`] if a valid batch is too far above the base offset, in which case the segment
     /// may need to be split.
     pub fn check(&self, overflow: Overflow, each: &mut dyn FnMut(u64, CheckedBatch<'_>)) -> Result<Checked> {
-        self.check_from(None, overflow, each)
+        self.check_from(None, None, overflow, each)
     }
 
     /// Works like [`check`](Self::check), and first makes the batches at or above `unsynced` durable.
@@ -101,24 +103,45 @@ impl Segment {
         overflow: Overflow,
         each: &mut dyn FnMut(u64, CheckedBatch<'_>),
     ) -> Result<Checked> {
-        self.check_from(Some(unsynced), overflow, each)
+        self.check_from(None, Some(unsynced), overflow, each)
+    }
+
+    /// Works like [`check_unsynced`](Self::check_unsynced) for the batches after `point`, which
+    /// [`can_resume`](Self::can_resume) must have accepted. Keeps the index entries before it.
+    ///
+    /// # Errors
+    /// See [`check`](Self::check).
+    pub fn check_after(
+        &self,
+        point: &ResumePoint,
+        unsynced: Offset,
+        overflow: Overflow,
+        each: &mut dyn FnMut(u64, CheckedBatch<'_>),
+    ) -> Result<Checked> {
+        self.check_from(Some(point), Some(unsynced), overflow, each)
     }
 
     fn check_from(
         &self,
+        point: Option<&ResumePoint>,
         mut unsynced: Option<Offset>,
         overflow: Overflow,
         each: &mut dyn FnMut(u64, CheckedBatch<'_>),
     ) -> Result<Checked> {
         let _pin = self.indexes.pin();
-        self.with_fresh_indexes()?;
-        self.reset_aborted()?;
+        let mut writer = IndexWriter::new(self.base, self.config.index_interval_bytes);
+        let (start, mut next) = point.map_or((0, self.base), |point| (point.size, point.next_offset));
+        let mut after = point.map(|_| Offset::new(next.get() - 1));
+        if let Some(point) = point {
+            self.open_indexes_after(point)?;
+            writer = writer.after(&self.indexes(), point.largest);
+        } else {
+            self.with_fresh_indexes()?;
+            self.reset_aborted()?;
+        }
         let file = self.log.open()?;
         let size = self.size();
-        let mut walk = BatchReader::new(&*file, 0, size);
-        let mut writer = IndexWriter::new(self.base, self.config.index_interval_bytes);
-        let mut next = self.base;
-        let mut after: Option<Offset> = None;
+        let mut walk = BatchReader::new(&*file, start, size);
         let indexes = self.indexes();
         let (reason, valid) = loop {
             let at = walk.position();

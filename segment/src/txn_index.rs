@@ -181,6 +181,8 @@ impl Segment {
         self.write_pending_aborts()?;
         if self.backend.names().stat(&self.txn_path())?.is_some() {
             self.backend.names().sync_file(&self.txn_path())?;
+            // The first abort has created the file, and its absence would mean that there was none.
+            self.backend.names().sync_dir(&self.dir())?;
         }
         Ok(())
     }

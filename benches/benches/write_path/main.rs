@@ -2,7 +2,8 @@
 //!
 //! `cargo bench -p kseg-bench --bench write_path -- [WORKLOAD]...` measures in `TMPDIR`. The reference is plain `std`
 //! without a journal, unless the workload needs one. For an earlier release, build `workloads.rs` as an example of its
-//! store, and set `KSEG_BENCH_BASELINE` to that program. Without `--bench`, as under `cargo test`, it runs one short round.
+//! store, and set `KSEG_BENCH_BASELINE` to that program. With `KSEG_BENCH_NO_RESUME`, the reference is the store
+//! without resume points. Without `--bench`, as under `cargo test`, it runs one short round.
 
 #[path = "../../src/rounds.rs"]
 #[allow(dead_code, unused_imports, reason = "the file's tests are not built without the harness")]
@@ -27,10 +28,12 @@ fn main() -> Result<()> {
         if !names.is_empty() && !names.iter().any(|wanted| wanted == name) {
             continue;
         }
+        let parent = tempfile::tempdir()?;
         let turn = |candidate: usize, _| -> Result<f64> {
-            let dir = tempfile::tempdir()?;
+            let dir = tempfile::tempdir_in(&parent)?;
             let builder = match (candidate, env::var_os("KSEG_BENCH_BASELINE")) {
                 (0, _) => Store::builder(),
+                _ if env::var_os("KSEG_BENCH_NO_RESUME").is_some() => Store::builder().recovery_size(0),
                 (_, None) if name == "transaction" => Store::builder().backend("std"),
                 (_, None) => Store::builder().backend("std").journal_size(0),
                 (_, Some(program)) => {

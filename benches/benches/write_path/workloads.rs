@@ -10,11 +10,14 @@ pub(crate) type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 type Measure = fn(&Run<'_>) -> Result<f64>;
 
 /// The name, the unit and the code of each workload.
-pub(crate) const WORKLOADS: [(&str, &str, Measure); 9] = [
+pub(crate) const WORKLOADS: [(&str, &str, Measure); 12] = [
     ("zstd-size", "bytes", zstd_size),
     ("p99-at-2000", "microseconds", p99),
-    ("many-partitions", "records per second", |run| many_partitions(run, 500)),
-    ("many-partitions-single", "records per second", |run| many_partitions(run, 1)),
+    ("many-partitions", "records per second", |run| in_turn(run, run.scaled(10_000), 500, 15.0)),
+    ("many-partitions-single", "records per second", |run| in_turn(run, run.scaled(10_000), 1, 15.0)),
+    ("fan-out-50", "records per second", |run| in_turn(run, 50, 500, 4.0)),
+    ("fan-out-500", "records per second", |run| in_turn(run, run.scaled(500), 500, 8.0)),
+    ("open-topics", "topics per second", open_topics),
     ("stream", "MB per second", stream),
     ("scan", "records per second", |run| read(run, false)),
     ("get", "records per second", |run| read(run, true)),
@@ -92,16 +95,33 @@ fn p99(run: &Run<'_>) -> Result<f64> {
     Ok(latencies[latencies.len() * 99 / 100].as_secs_f64() * 1e6)
 }
 
-/// Appends to 10,000 partitions in turn, and waits after every `group` records. The close is not timed.
-fn many_partitions(run: &Run<'_>, group: u64) -> Result<f64> {
-    let (_store, partitions) = run.open(TopicConfig::new().partitions(run.scaled(10_000) as u32))?;
+/// Appends to `count` partitions in turn, and waits after every `group` records. The close is not timed.
+fn in_turn(run: &Run<'_>, count: u64, group: u64, seconds: f64) -> Result<f64> {
+    let (_store, partitions) = run.open(TopicConfig::new().partitions(count as u32))?;
     let step = |round: u64| {
         let turns =
             (round * group..).take(group as usize).map(|n| &partitions[n as usize % partitions.len()]);
         let acks: Vec<_> = turns.map(|partition| partition.append(Record::new(VALUE))).collect();
         acks.into_iter().try_for_each(|ack| ack.and_then(Ack::wait).map(drop))
     };
-    Ok(run.rate(15.0, step, || Ok(()))? * group as f64)
+    Ok(run.rate(seconds, step, || Ok(()))? * group as f64)
+}
+
+/// Opens a closed store with 10,000 topics. It is kept in the parent directory for later turns, because creating it is slow.
+fn open_topics(run: &Run<'_>) -> Result<f64> {
+    let program = std::env::current_exe()?;
+    let mut dir = run.dir.with_file_name(program.file_name().ok_or("the program has no name")?);
+    let (count, is_new) = (run.scaled(10_000), dir.set_extension("topics") && !dir.exists());
+    if is_new {
+        let store = run.builder.clone().open(&dir)?;
+        (0..count).try_for_each(|n| store.topic(&format!("t{n}"))?.append(Record::new(VALUE)).map(drop))?;
+        store.close()?;
+    }
+    let start = Instant::now();
+    let store = run.builder.clone().open(&dir)?;
+    let rate = count as f64 / start.elapsed().as_secs_f64();
+    assert_eq!(store.topics().len() as u64, count);
+    Ok(store.close().map(|()| rate)?)
 }
 
 fn stream(run: &Run<'_>) -> Result<f64> {

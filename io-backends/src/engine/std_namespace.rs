@@ -43,8 +43,10 @@ impl Namespace for StdNames {
         let read = |dir: &Path| {
             for entry in fs::read_dir(dir)? {
                 let entry = entry?;
-                // Unlike `stat`, this does not resolve the directory's path again.
-                if let Some(metadata) =
+                // The type usually comes with the name. Unlike `stat`, the metadata does not resolve the path again.
+                if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+                    entries.push(Entry { name: entry.file_name(), kind: Kind::Dir, len: 0 });
+                } else if let Some(metadata) =
                     entry.metadata().ok().filter(|found| found.is_file() || found.is_dir())
                 {
                     let kind = if metadata.is_dir() { Kind::Dir } else { Kind::File };

@@ -384,6 +384,11 @@ impl ConfigResolver {
             .collect()
     }
 
+    /// Returns the topic id in the folder of one of those partitions.
+    pub(crate) fn folder_id(&self, partition: &TopicPartition) -> Option<Uuid> {
+        *self.folder_ids.get(&partition.topic)?.get(&partition.partition)?
+    }
+
     /// Returns the indexes of the topic's partitions among [`partitions`](Self::partitions).
     pub(crate) fn partitions_of(&self, topic: &str) -> impl Iterator<Item = i32> {
         self.folder_ids.get(topic).into_iter().flat_map(BTreeMap::keys).copied()

@@ -198,6 +198,7 @@ impl DirInner {
     pub(crate) fn forget(&self, partition: &TopicPartition) {
         self.config.lock().remove_folder(partition);
         self.duplicates.lock().remove(partition);
+        self.untouched.lock().remove(partition);
         let mut marks = self.marks.lock();
         marks.recovery_points.remove(partition);
         marks.log_starts.remove(partition);

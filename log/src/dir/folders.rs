@@ -156,6 +156,7 @@ pub(super) fn is_known_name(name: &str) -> bool {
         CleanShutdown::FILE_NAME,
         TOPICS,
         TOPIC_CHANGES,
+        crate::partition::resume::FILE_NAME,
         CONFIG_FILE,
         MetaProperties::FILE_NAME,
         "bootstrap.checkpoint",

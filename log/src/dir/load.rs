@@ -110,21 +110,31 @@ impl LogDir {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn load_all(&self, options: LoadOptions<'_>) -> Result<LoadSummary> {
+        let _call = self.inner.serve()?;
+        self.load_partitions(&self.inner.track_health(self.partitions())?, options)
+    }
+
+    /// Works like [`load_all`](Self::load_all) for some partitions. Those without a folder are not created.
+    ///
+    /// # Errors
+    /// [`Error::Offline`]. Errors of individual logs are returned in the summary.
+    pub fn load_partitions(
+        &self,
+        partitions: &[TopicPartition],
+        options: LoadOptions<'_>,
+    ) -> Result<LoadSummary> {
         let inside = self.inner.serve()?;
-        let partitions = self.inner.track_health(self.partitions())?;
         let done = AtomicUsize::new(0);
         let summary = Mutex::new(LoadSummary::default());
-        for_each(options.threads, &partitions, |partition| {
+        for_each(options.threads, partitions, |partition| {
             let _call = inside.here();
             let loaded = self.load_one(partition, &options);
             // Relaxed: the counter publishes no other data.
             let done = done.fetch_add(1, Ordering::Relaxed) + 1;
             let log = match &loaded {
-                Ok(None) => {
-                    summary.lock().stray.push(partition.clone());
-                    return;
-                }
-                Ok(Some(log)) => Ok(&**log),
+                Ok(Loaded::Stray) => return summary.lock().stray.push(partition.clone()),
+                Ok(Loaded::Absent) => return,
+                Ok(Loaded::Log(log)) => Ok(&**log),
                 Err(error) => Err(error),
             };
             (options.progress)(LoadProgress { partition, done, of: partitions.len(), result: log });
@@ -144,12 +154,17 @@ impl LogDir {
         Ok(summary)
     }
 
-    /// Opens one log. Returns `None` for a stray partition.
-    fn load_one(&self, partition: &TopicPartition, options: &LoadOptions<'_>) -> Result<Option<Arc<Log>>> {
+    fn load_one(&self, partition: &TopicPartition, options: &LoadOptions<'_>) -> Result<Loaded> {
         if (options.is_stray)(partition, self.inner.track_health(self.topic_id(partition))?) {
             self.mark_stray(partition)?;
-            return Ok(None);
+            return Ok(Loaded::Stray);
         }
-        self.get(partition)
+        Ok(self.get(partition)?.map_or(Loaded::Absent, Loaded::Log))
     }
+}
+
+enum Loaded {
+    Log(Arc<Log>),
+    Stray,
+    Absent,
 }

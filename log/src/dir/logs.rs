@@ -184,7 +184,7 @@ impl DirInner {
         };
         let options = OpenOptions {
             config,
-            clean: self.clean,
+            clean: self.untouched.lock().remove(partition) || self.clean,
             recovery_point: recovery_point.unwrap_or(Offset::ZERO),
             log_start_offset: log_start_offset.unwrap_or(Offset::ZERO),
             ..self.log_options()

@@ -115,6 +115,8 @@ impl LogDir {
                 options.scheduler.clone(),
                 health.clone(),
             ),
+            resume_size: Mutex::new(0),
+            untouched: Mutex::default(),
             compaction: Mutex::new(None),
             marks: Mutex::new(marks),
             config: Mutex::new(ConfigResolver::with_defaults(
@@ -198,6 +200,7 @@ impl LockedDir {
         }
         // A journal can have records for more partitions than the process has descriptors.
         dir.health.lean.store(!is_broker_dir, Ordering::Relaxed);
+        dir.health.resume.load(dir.options.backend.names(), &dir.path)?;
         dir.replay_journal()?;
         dir.health.lean.store(dir.embedded, Ordering::Relaxed);
         let dir = Arc::new(dir);

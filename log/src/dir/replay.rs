@@ -8,7 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kseg_format::checkpoint_files::CLEANER_OFFSETS;
 use kseg_format::{Offset, TopicPartition, Uuid};
-use kseg_io_backends::{OpenHow, Verdict};
+use kseg_io_backends::OpenHow;
 use kseg_journal::Event;
 use kseg_segment::persist_cached;
 
@@ -25,7 +25,8 @@ use crate::sync::{AtomicBool, Mutex, Ordering, for_each};
 
 /// The number of bytes that are sorted by partition before they are applied. It bounds the memory of a replay.
 const BUFFER_BYTES: usize = 16 << 20;
-const THREADS: usize = if cfg!(loom) { 1 } else { 4 };
+/// The threads mostly wait for the device.
+const THREADS: usize = if cfg!(loom) { 1 } else { 8 };
 
 /// The action to take on a journal with unreadable frames.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -108,10 +109,9 @@ impl DirInner {
             }
         }
         // An atomic commit that is only in the page cache could be half applied when the power fails.
-        for name in kseg_journal::FILE_NAMES {
-            match backend.open(&self.path.join(name), OpenHow::Write) {
-                Err(error) if error.verdict() == Verdict::Absent => {}
-                file => file.and_then(|file| persist_cached(&*file, 0..file.len()?))?,
+        for path in kseg_journal::FILE_NAMES.map(|name| self.path.join(name)) {
+            for range in kseg_journal::unsynced_ranges(backend, &path)? {
+                persist_cached(&*backend.open(&path, OpenHow::Write)?, range)?;
             }
         }
         // The caller has not yet been able to say whether recovery may truncate durable records.

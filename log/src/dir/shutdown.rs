@@ -76,10 +76,13 @@ impl DirInner {
         }
         let all: Vec<_> = logs.iter().chain(&futures).collect();
         let (failed, unwritten) = (Mutex::new(Vec::new()), Mutex::new(Vec::new()));
+        let points = Mutex::new(Vec::new());
         // Continue with the other logs after a failure.
         for_each(self.options.shutdown_threads, &all, |(partition, log)| {
             // Close even if the flush fails, so that the log releases the directory lock.
             let written = log.write_tail();
+            let point = self.point_before_close(log);
+            points.lock().extend(point);
             let flushed = log.inner.flush_to(log.log_end_offset(), true);
             log.inner.settle_durable();
             match (flushed.and(log.close()), written) {
@@ -105,8 +108,11 @@ impl DirInner {
         }
         self.write_checkpoints(&[RECOVERY_POINTS, LOG_STARTS, HIGH_WATERMARKS])?;
         self.merge_topic_changes()?;
-        let is_open =
-            |partition: &TopicPartition| logs.binary_search_by(|(open, _)| open.cmp(partition)).is_ok();
+        self.save_closed(std::mem::take(&mut *points.lock()), &logs)?;
+        let is_open = |partition: &TopicPartition| {
+            logs.binary_search_by(|(open, _)| open.cmp(partition)).is_ok()
+                || self.untouched.lock().contains(partition)
+        };
         let all_opened = || Ok::<_, Error>(self.partitions()?.iter().all(is_open));
         let names = self.options.backend.names();
         if self.clean || all_opened()? {

@@ -736,6 +736,7 @@ impl Inner {
         };
         writer.appends += 1;
         self.note_append(writer.appends, seen.now_ms);
+        self.note_backlog(len, deferred);
         let next = seen.last_offset.next();
         let place = LogPosition { segment: active.base_offset(), position: position + len };
         let (unflushed, log_start_offset) = {

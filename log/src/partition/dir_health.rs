@@ -11,6 +11,7 @@ use tracing::error;
 use crate::error::{Error, Result};
 use crate::partition::counters::Counters;
 use crate::partition::pressure::PressureGauge;
+use crate::partition::resume::ResumePoints;
 use crate::partition::waiters::Waiters;
 use crate::sync::{AtomicBool, Mutex, Ordering, panicking, spawn};
 
@@ -34,6 +35,7 @@ pub(crate) struct DirHealth {
     pub(crate) pressure: Arc<PressureGauge>,
     /// Rejection and flush counters.
     pub(crate) counters: Counters,
+    pub(crate) resume: ResumePoints,
 }
 
 /// A guard that takes the directory offline if a backend panics, so that no checkpoint frees a half-applied entry.
@@ -64,6 +66,7 @@ impl DirHealth {
             waiters: Mutex::default(),
             pressure: Arc::default(),
             counters: Counters::default(),
+            resume: ResumePoints::new(),
         }
     }
 
@@ -79,12 +82,16 @@ impl DirHealth {
         Error::Offline { dir: self.dir.clone(), cause: self.cause().unwrap_or_default() }
     }
 
-    /// Returns why the directory is offline, or `None` if it is online.
+    pub(crate) fn dir(&self) -> &Path {
+        &self.dir
+    }
+
     /// Returns the number of open logs, plus some that have been closed.
     pub(crate) fn log_count(&self) -> usize {
         self.waiters.lock().len()
     }
 
+    /// Returns why the directory is offline, or `None` if it is online.
     pub(crate) fn cause(&self) -> Option<String> {
         self.cause.lock().clone()
     }

@@ -25,6 +25,7 @@ use self::tails::Tails;
 use crate::error::{Error, Result};
 use crate::partition::dir_health::DirHealth;
 use crate::partition::marks::Marks;
+use crate::partition::resume::Due;
 use crate::partition::{Inner, Log};
 use crate::runtime::scheduler::Scheduler;
 use crate::sync::{AtomicBool, AtomicI64, Moment, Mutex, MutexGuard, Ordering, for_each};
@@ -458,6 +459,7 @@ impl SharedJournal {
                 // A device error takes the directory offline. After another error, the next commit tries again.
                 this.warn_if_failed(this.stopped_by(journal.recycle(|| this.flush_touched())));
                 this.state.lock().recycling = false;
+                this.health.resume.task(Due::Flushed)();
             };
             self.scheduler.spawn_blocking("journal-checkpoint", Box::new(task));
         }

@@ -314,6 +314,8 @@ impl Log {
                 emptied: BTreeSet::new(),
                 overflowed: None,
                 appended_part: None,
+                may_resume: !options.clean && kind == DirKind::Current,
+                has_no_producers: false,
             };
             let loaded = loading
                 .folder()
@@ -405,6 +407,10 @@ struct Loading<'l> {
     /// The base offset of the last part of a segment split by recovery. To match Kafka, its index interval
     /// continues from its last index entry.
     appended_part: Option<Offset>,
+    /// Whether the next segment to recover is the first, and may have a resume point.
+    may_resume: bool,
+    /// Whether recovery found no producer state at the log end, and wrote no snapshot there.
+    has_no_producers: bool,
 }
 
 impl Loading<'_> {
@@ -507,7 +513,11 @@ impl Loading<'_> {
         // Removing the strays lists the snapshots.
         writer.producers = no_producers(log.producer_expiration_ms);
         log.remove_stray_snapshots(writer, &bases)?;
-        log.rebuild_producers(writer, log_start, log_end, self.clean, &mut self.doubts)?;
+        if self.has_no_producers {
+            log.restart_without_producers(writer, log_start, log_end)?;
+        } else {
+            log.rebuild_producers(writer, log_start, log_end, self.clean, &mut self.doubts)?;
+        }
         log.last_flush_ms.store(log.clock.now_ms(), Ordering::Relaxed);
         log.refresh_first_unstable(writer);
         Ok(())

@@ -330,6 +330,18 @@ impl Inner {
         self.rebuild_producers_over(&self.segments(), writer, log_start, end, clean, doubts)
     }
 
+    /// Like [`rebuild_producers`](Self::rebuild_producers) for an empty state that is known to stay empty up to `end`.
+    pub(crate) fn restart_without_producers(
+        &self,
+        writer: &mut Writer,
+        log_start: Offset,
+        end: Offset,
+    ) -> Result<()> {
+        writer.producers.set_map_end(end);
+        writer.producers.truncate_and_reload(&mut self.snapshots(), log_start, end, self.clock.now_ms())?;
+        Ok(())
+    }
+
     /// Like [`rebuild_producers`](Self::rebuild_producers), but uses only `segments`.
     pub(crate) fn rebuild_producers_over(
         &self,

@@ -118,6 +118,7 @@ impl Inner {
     /// only reopening can repair a partial change.
     pub(crate) fn finish_or_fence<T>(&self, result: Result<T>) -> Result<T> {
         let result = result.and_then(|value| self.checkpoint_truncated().map(|()| value));
+        let result = result.and_then(|value| self.lower_resume_point().map(|()| value));
         let result = result.and_then(|value| self.lower_start_file().map(|()| value));
         if let Err(error) = &result {
             self.fence.set(error);

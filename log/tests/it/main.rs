@@ -26,6 +26,7 @@ mod record_reader;
 mod recover;
 mod reopen;
 mod repair;
+mod resume;
 mod retain;
 mod rolls;
 mod safe_defaults;

@@ -15,7 +15,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use kseg_format::Offset;
+use kseg_format::{Offset, crc32c_append};
 use kseg_index::{OffsetIndex, Region, TimeIndex, entries_in, round_down};
 use kseg_io_backends::{
     Backend, IoError, MapAccess, MappedRegion, Op, OpenHow, RawFile, Reserve, Verdict, page_size,
@@ -132,6 +132,13 @@ pub(crate) struct LazyIndex<I> {
     parked: Option<Parked>,
     /// Whether the file may have changed since the segment was opened. The index lock orders it.
     changed: AtomicBool,
+}
+
+/// The number of entries in an index, and a checksum of the last one.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct IndexEnd {
+    pub(crate) entries: u32,
+    pub(crate) checksum: u32,
 }
 
 /// The state of an active index that is not mapped.
@@ -380,6 +387,41 @@ impl<I: Index> LazyIndex<I> {
             region.store(0, [0; WORD]);
         }
         self.set(base, region, capacity, 0);
+        Ok(())
+    }
+
+    /// Returns the end of an open index.
+    pub(crate) fn end(&self) -> IndexEnd {
+        let Some(index) = self.open.as_ref().filter(|index| index.used() > 0) else {
+            return IndexEnd::default();
+        };
+        let words = ((index.used() - 1) * I::ENTRY_LEN..index.used() * I::ENTRY_LEN).step_by(WORD);
+        let last: Vec<u8> = words.flat_map(|at| index.on().load::<WORD>(at)).collect();
+        IndexEnd { entries: index.used() as u32, checksum: crc32c_append(0, &last) }
+    }
+
+    /// Returns whether the file has the entries up to `end`, judging by the last one.
+    pub(crate) fn has(&self, end: IndexEnd) -> Result<bool> {
+        let (len, mut last) = (u64::from(end.entries) * I::ENTRY_LEN as u64, vec![0; I::ENTRY_LEN]);
+        if self.file_len()?.is_none_or(|found| found < len) {
+            return Ok(false);
+        }
+        let Some(at) = len.checked_sub(I::ENTRY_LEN as u64) else { return Ok(true) };
+        self.file()?.read_at(&mut last, at)?;
+        Ok(crc32c_append(0, &last) == end.checksum)
+    }
+
+    /// Opens the file with the entries up to `end`, a capacity of `size` bytes and room for `more` entries.
+    pub(crate) fn open_at(&mut self, base: Offset, end: IndexEnd, size: usize, more: usize) -> Result<()> {
+        let (file, entries) = (self.file()?, end.entries as usize);
+        let used = entries * I::ENTRY_LEN;
+        let capacity = round_down(size, I::ENTRY_LEN).max(used);
+        let len = if self.grows { (used + more * I::ENTRY_LEN).min(capacity) } else { capacity };
+        self.changed.store(true, Ordering::Relaxed);
+        for len in [used, len] {
+            file.submit(Op::SetLen { len: len as u64 }).wait().result?;
+        }
+        self.set(base, map(&*file, len as u64)?, capacity, entries);
         Ok(())
     }
 

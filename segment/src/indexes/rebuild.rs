@@ -130,6 +130,12 @@ impl IndexWriter {
         IndexWriter { base, interval: u64::from(interval), last_indexed: 0, largest }
     }
 
+    /// Creates a writer that continues the open `indexes`, after batches with the `largest` timestamp.
+    pub(crate) fn after(self, indexes: &Indexes, largest: TimestampOffset) -> Self {
+        let last_indexed = indexes.offset.get().map_or(0, |index| index.lookup(index.last_offset()).position);
+        IndexWriter { last_indexed: last_indexed.into(), largest, ..self }
+    }
+
     /// Updates the largest timestamp without adding an entry.
     pub(crate) fn note_time(&mut self, header: &BatchHeader) {
         if header.max_timestamp() > self.largest.timestamp {
@@ -140,7 +146,7 @@ impl IndexWriter {
 
     pub(crate) fn add(&mut self, position: u64, header: &BatchHeader, indexes: &Indexes) -> Result<()> {
         self.note_time(header);
-        if position - self.last_indexed > self.interval {
+        if position.saturating_sub(self.last_indexed) > self.interval {
             if let Some(index) = indexes.offset.get().filter(|i| !i.is_full())
                 && (index.entries() == 0 || header.last_offset() > index.last_offset())
             {

@@ -7,8 +7,14 @@ use std::ops::Range;
 
 use kseg_io_backends::{Advice, IoError, Op, RawFile, aligned_bytes, write_all};
 
+use crate::sync::{Mutex, on_threads};
+
 /// The unit of eviction. Linux evicts only whole folios, which are at most this large with 4 KiB pages.
 const CHUNK: u64 = 2 << 20;
+/// The unit of comparison, which fits in the CPU's cache.
+const PIECE: usize = 128 << 10;
+/// The most chunks of a file that are read from the device at once.
+const THREADS: usize = 4;
 
 /// Ensures that the bytes which a read of `range` returns are durable, even after a failed sync.
 ///
@@ -19,7 +25,8 @@ const CHUNK: u64 = 2 << 20;
 /// Fails if `file`, which must be open for writing, cannot be read, written or synced.
 pub fn persist_cached(file: &dyn RawFile, range: Range<u64>) -> Result<(), IoError> {
     let block = u64::from(file.align().block.get());
-    let range = range.start / block * block..range.end;
+    // The eviction takes the rest of the last chunk too.
+    let range = range.start / block * block..range.end.next_multiple_of(CHUNK).min(file.len()?);
     let chunks = (range.start / CHUNK..range.end.div_ceil(CHUNK))
         .map(|n| (n * CHUNK).max(range.start)..((n + 1) * CHUNK).min(range.end));
     // Collect them first, because the reads below fill the cache.
@@ -29,28 +36,45 @@ pub fn persist_cached(file: &dyn RawFile, range: Range<u64>) -> Result<(), IoErr
         return Ok(());
     }
     let sync = || file.submit(Op::Flush { metadata: false }).wait().result.map(drop);
-    let read = |chunk: &Range<u64>| {
-        let mut bytes = vec![0; (chunk.end - chunk.start) as usize];
-        let count = file.read_at(&mut bytes, chunk.start)?;
-        bytes.truncate(count);
-        Ok::<_, IoError>(bytes)
-    };
     // Dirty pages cannot be evicted.
     sync()?;
-    let mut rewritten = false;
-    for chunk in cached {
-        let bytes = read(&chunk)?;
-        let start = chunk.start / CHUNK * CHUNK;
-        // Evict even before a rewrite: ext4 may treat the blocks of a page that stayed cached as initialized.
-        file.submit(Op::Advise { range: start..start + CHUNK, how: Advice::DontNeed }).wait().result?;
-        // On ext4, reading a block whose first write failed returns `EIO` until it is written again. `bytes` is now
-        // the only copy, so that error must not end recovery.
-        if file.may_be_cached(chunk.clone()) || !read(&chunk).is_ok_and(|stored| stored == bytes) {
-            rewrite(file, chunk.start, &bytes, block)?;
-            rewritten = true;
+    let (threads, queue) = (THREADS.min(cached.len().div_ceil(THREADS)), Mutex::new(cached.into_iter()));
+    let work = || {
+        let (mut bytes, mut piece, mut rewritten) = (Vec::new(), Vec::new(), false);
+        let next = || queue.lock().next();
+        while let Some(chunk) = next() {
+            bytes.resize((chunk.end - chunk.start) as usize, 0);
+            let count = file.read_at(&mut bytes, chunk.start)?;
+            let start = chunk.start / CHUNK * CHUNK;
+            // Evict even before a rewrite: ext4 may treat the blocks of a page that stayed cached as initialized.
+            advise(file, start..start + CHUNK, Advice::DontNeed)?;
+            if file.may_be_cached(chunk.clone()) || !is_stored(file, chunk.start, &bytes[..count], &mut piece)
+            {
+                rewrite(file, chunk.start, &bytes[..count], block)?;
+                rewritten = true;
+            }
         }
-    }
-    if rewritten { sync() } else { Ok(()) }
+        Ok(rewritten)
+    };
+    let results: Result<Vec<bool>, IoError> = on_threads(threads, work).into_iter().collect();
+    if results?.contains(&true) { sync() } else { Ok(()) }
+}
+
+fn advise(file: &dyn RawFile, range: Range<u64>, how: Advice) -> Result<(), IoError> {
+    file.submit(Op::Advise { range, how }).wait().result.map(drop)
+}
+
+/// Returns whether the device has `bytes` at `at`. They must not be cached.
+///
+/// On ext4, reading a block whose first write failed returns `EIO` until it is written again. `bytes` is then the only
+/// copy, so that error must not end recovery.
+fn is_stored(file: &dyn RawFile, at: u64, bytes: &[u8], piece: &mut Vec<u8>) -> bool {
+    let _ = advise(file, at..at + bytes.len() as u64, Advice::WillNeed);
+    piece.resize(PIECE.min(bytes.len()), 0);
+    bytes.chunks(PIECE).zip((at..).step_by(PIECE)).all(|(expected, at)| {
+        let piece = &mut piece[..expected.len()];
+        file.read_at(piece, at).is_ok_and(|count| count == piece.len()) && piece == expected
+    })
 }
 
 /// Writes `bytes` at `at` in whole blocks, which a file may require. Only the file's last block can be partial.

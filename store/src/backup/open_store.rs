@@ -75,6 +75,7 @@ impl OpenStore {
     }
 
     fn read_offsets(&self) -> Offsets {
+        assert!(self.catalog.topics.lock().dormant.is_empty(), "a cut must have all topics");
         let read = || {
             let topics = self.catalog.topics();
             let queues = || topics.iter().flat_map(|topic| topic.queues.values()).map(|queue| &**queue);
@@ -149,6 +150,7 @@ impl Source for OpenStore {
         if *catalog.closed.lock() {
             return Err(catalog.closed_error().into());
         }
+        catalog.wake_all()?;
         // The start of offloaded records takes I/O, which must not hold up transactions.
         let mut early = BTreeMap::new();
         for queue in catalog.topics().iter().flat_map(|topic| topic.queues.values()) {

@@ -48,6 +48,7 @@ impl<'s> Snapshot<'s> {
     fn take(&mut self) -> Result<Cut, Failure> {
         // These locks exclude the other calls that remove segments: changes of topics, deletions and offloading.
         let catalog = self.store.catalog.clone();
+        catalog.wake_all()?;
         let closed = catalog.closed.lock();
         if *closed {
             return Err(catalog.closed_error().into());

@@ -2,11 +2,13 @@
 
 use std::sync::Arc;
 
+use kseg_log::TopicPartition;
+
 use crate::handles::store::Shared;
 use crate::topics::positions::{TOPIC, create, first_queue};
 use crate::write::queue::Queue;
 use crate::write::save::Save;
-use crate::{Error, Partition, Result, Topic};
+use crate::{Error, Partition, Result};
 
 const MAX_NAME_BYTES: usize = 255;
 
@@ -149,11 +151,12 @@ pub(crate) fn remove_orphans(store: &Arc<Shared>, mut keys: Vec<String>) -> Resu
     store.catalog.unless_disk_full(store.overflow.retain(|key| resolve(store, key).is_some()))
 }
 
-/// Returns the partition and consumer name of a key, or `None` if the partition no longer exists.
-pub(crate) fn resolve<'k>(store: &Arc<Shared>, key: &'k str) -> Option<(Partition, &'k str)> {
+/// Returns the partition, its end offset and the consumer name of a key, or `None` if the partition no longer exists.
+pub(crate) fn resolve<'k>(store: &Arc<Shared>, key: &'k str) -> Option<(TopicPartition, u64, &'k str)> {
     let [topic, id, index, name] = key.splitn(4, ':').collect::<Vec<_>>()[..] else { return None };
-    let state = store.catalog.get(topic).filter(|topic| topic.id.to_string() == id)?;
-    Some((Topic { state, store: store.clone() }.partition(index.parse().ok()?).ok()?, name))
+    let index: u32 = index.parse().ok()?;
+    let end = store.catalog.end_offset(topic, id, index)?;
+    Some((TopicPartition::new(topic, index.cast_signed()), end, name))
 }
 
 /// Returns the queue of the internal topic, which is created if necessary.

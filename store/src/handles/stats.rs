@@ -1,12 +1,15 @@
 //! Statistics for monitoring.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::time::Duration;
 
+use kseg_format::Uuid;
 use kseg_log::Isolation;
+use kseg_log::reader_parts::ClosedLog;
 
 use crate::Store;
-use crate::topics::catalog::TopicState;
+use crate::topics::catalog::{TopicState, Topics};
 use crate::topics::positions;
 use crate::write::queue::Queue;
 
@@ -82,10 +85,17 @@ impl Store {
         // Read first, so that no position is beyond its partition's end.
         let positions = self.shared.positions.all();
         let mut partitions = Vec::new();
-        for topic in catalog.topics().iter().filter(|topic| topic.name != positions::TOPIC) {
+        let Topics { open, dormant } = catalog.topics.lock().clone();
+        for topic in open.values().filter(|topic| topic.name != positions::TOPIC) {
             let stats = topic.queues.iter().map(|(&index, queue)| snapshot(topic, index, queue, &positions));
             partitions.extend(stats);
         }
+        for (name, topic) in &dormant {
+            partitions.extend(
+                (0..).zip(&topic.logs).map(|(index, log)| closed((name, topic.id), index, log, &positions)),
+            );
+        }
+        partitions.sort_by(|a, b| a.topic.cmp(&b.topic));
         let (counts, (journal_syncs, journal_sync_time)) =
             (catalog.dir.counts(), catalog.dir.journal_syncs());
         let archive = catalog.archive.as_ref().map(|archive| {
@@ -121,10 +131,6 @@ fn snapshot(
     let log = queue.log();
     let start_offset = queue.start_offset().get().unsigned_abs();
     let end_offset = log.readable_end(Isolation::HighWatermark).get().unsigned_abs();
-    let prefix = format!("{}:{}:{index}:", topic.name, topic.id);
-    let lag = positions.range(prefix.clone()..).map_while(|(key, &position)| {
-        Some((key.strip_prefix(&prefix)?.to_owned(), end_offset.saturating_sub(position.max(start_offset))))
-    });
     PartitionStats {
         topic: topic.name.clone(),
         index,
@@ -139,7 +145,43 @@ fn snapshot(
             .map(|end| end.get().unsigned_abs()),
         end_offset,
         queued_bytes: queue.queued_bytes() as u64,
-        lag: lag.collect(),
+        lag: lag((&topic.name, topic.id), index, start_offset..end_offset, positions),
         retention_blocked: log.is_retention_blocked(),
     }
+}
+
+/// Returns the statistics of a partition that has not been opened.
+fn closed(
+    topic: (&str, Uuid),
+    index: u32,
+    log: &ClosedLog,
+    positions: &BTreeMap<String, u64>,
+) -> PartitionStats {
+    let (start_offset, end_offset) = (log.start.get().unsigned_abs(), log.end.get().unsigned_abs());
+    PartitionStats {
+        topic: topic.0.to_owned(),
+        index,
+        bytes: log.size,
+        segments: log.segments as usize,
+        start_offset,
+        local_start_offset: start_offset,
+        archived_offset: None,
+        end_offset,
+        queued_bytes: 0,
+        lag: lag(topic, index, start_offset..end_offset, positions),
+        retention_blocked: false,
+    }
+}
+
+fn lag(
+    (name, id): (&str, Uuid),
+    index: u32,
+    offsets: Range<u64>,
+    positions: &BTreeMap<String, u64>,
+) -> BTreeMap<String, u64> {
+    let prefix = format!("{name}:{id}:{index}:");
+    let lag = positions.range(prefix.clone()..).map_while(|(key, &position)| {
+        Some((key.strip_prefix(&prefix)?.to_owned(), offsets.end.saturating_sub(position.max(offsets.start))))
+    });
+    lag.collect()
 }

@@ -79,8 +79,7 @@ impl Store {
 
     /// Returns the names of the topics in ascending order.
     pub fn topics(&self) -> Vec<String> {
-        let topics = self.shared.catalog.topics();
-        topics.iter().map(|topic| topic.name.clone()).filter(|name| name != positions::TOPIC).collect()
+        self.shared.catalog.names().into_iter().filter(|name| name != positions::TOPIC).collect()
     }
 
     /// Deletes a topic with its records and saved positions. Its handles then return [`Error::Closed`].
@@ -108,6 +107,9 @@ impl Store {
     /// With an archive, the call also uploads, because retention deletes only archived records.
     pub fn run_maintenance(&self) -> Result<()> {
         self.shared.maintenance.run()?;
+        self.shared
+            .catalog
+            .unless_disk_full(self.shared.catalog.dir.save_resume_points().map_err(Into::into))?;
         if let Some(archive) = &self.shared.catalog.archive {
             archive.flush_while_responsive();
         }

@@ -29,6 +29,7 @@ pub struct StoreBuilder {
     backend: BackendChoice,
     limits: Limits,
     maintenance_interval: Duration,
+    recovery_bytes: u64,
     truncate_corrupt: bool,
     archive: Option<Arc<dyn ArchiveHook>>,
 }
@@ -45,6 +46,7 @@ impl Default for StoreBuilder {
             backend: BackendChoice::Named(Self::DEFAULT_BACKEND.to_owned()),
             limits: Limits::default(),
             maintenance_interval: Duration::from_secs(10),
+            recovery_bytes: 256 << 20,
             truncate_corrupt: false,
             archive: None,
         }
@@ -124,6 +126,16 @@ impl StoreBuilder {
         self
     }
 
+    /// Sets the most bytes of segments that a restart after a crash must check, or 0 for no limit. Default: 256 MiB.
+    ///
+    /// The store syncs its segments and their indexes after a quarter of this size, or after all of it if many partitions
+    /// are written, and at least every 30 seconds. Each partition may add 1/4096 of the size. A restart also replays the
+    /// [journal](Self::journal_size).
+    pub fn recovery_size(mut self, bytes: u64) -> Self {
+        self.recovery_bytes = bytes;
+        self
+    }
+
     /// Sets the interval between checks for retention, compaction and checkpoints. Default: 10 seconds.
     ///
     /// The first check runs after a tenth of the interval.
@@ -151,7 +163,10 @@ impl StoreBuilder {
         self
     }
 
-    /// Creates the directory if necessary, locks it, recovers every partition and starts background tasks.
+    /// Creates the directory if necessary, locks it, recovers it and starts background tasks.
+    ///
+    /// In a store with more than 64 partitions, a topic whose files have not changed since a clean shutdown is opened
+    /// when it is first used.
     ///
     /// [`Store::recovery`] reports anything that recovery removed. If the directory is renamed later, the store continues
     /// in it on Linux and fails elsewhere. It does not access another directory that takes the path.
@@ -224,7 +239,7 @@ impl StoreBuilder {
             overflow,
             closed: Mutex::new(None),
         });
-        let recovery = Arc::new(recovery::recover(&shared, &*backend, threads)?);
+        let recovery = Arc::new(recovery::recover(&shared, &*backend)?);
         shared.catalog.reserve.start(shared.catalog.partition_count());
         shared.positions.drain_if_space(&shared.catalog)?;
         let source = backup::OpenStore::new(&shared);
@@ -234,6 +249,7 @@ impl StoreBuilder {
             archive.start(source)?;
         }
         if !cfg!(loom) {
+            shared.catalog.dir.enable_resume_points(self.recovery_bytes);
             shared.maintenance.start(&shared.scheduler, millis(self.maintenance_interval).unsigned_abs());
         }
         Ok(Store { shared, recovery })

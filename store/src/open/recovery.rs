@@ -1,47 +1,68 @@
 //! Loading the topics of a store and reporting repairs.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use kseg_format::Uuid;
 use kseg_log::directory::LoadProgress;
 use kseg_log::{LoadOptions, TopicPartition};
 
 use crate::handles::consumers::{remove_orphans, resolve, save};
 use crate::handles::store::Shared;
-use crate::sync::Mutex;
-use crate::topics::catalog::EXTRA_FOLDER;
+use crate::topics::catalog::{EXTRA_FOLDER, LOAD_THREADS};
+use crate::topics::dormant::Dormant;
 use crate::topics::positions::TOPIC;
 use crate::write::save::Table;
 use crate::{Backend, Error, Partition, RecoveryReport, Result, Topic};
 
-pub(crate) fn recover(store: &Arc<Shared>, backend: &dyn Backend, threads: usize) -> Result<RecoveryReport> {
+pub(crate) fn recover(store: &Arc<Shared>, backend: &dyn Backend) -> Result<RecoveryReport> {
     let dir = &store.catalog.dir;
     if !dir.was_clean() {
         // A killed process may have created a partition without syncing its name.
         backend.names().sync_dir(dir.path()).map_err(Error::storage)?;
     }
     store.catalog.resume_deletions()?;
-    let present = Mutex::new(BTreeSet::new());
-    let progress = |loaded: LoadProgress<'_>| _ = present.lock().insert(loaded.partition.clone());
-    let loaded = dir.load_all(LoadOptions { threads, progress: &progress, ..LoadOptions::default() })?;
+    let topics = dir.topics();
+    // An archive uploads all topics at once.
+    let untouched = if store.catalog.archive.is_some() { BTreeMap::new() } else { dir.find_untouched()? };
+    let mut dormant = BTreeMap::new();
+    for (name, entry) in topics.iter().flatten().filter(|(name, _)| *name != TOPIC) {
+        let logs =
+            (0..entry.partitions).map(|index| untouched.get(&TopicPartition::new(name, index)).copied());
+        dormant
+            .extend(logs.collect::<Option<_>>().map(|logs| (name.clone(), Dormant { id: entry.id, logs })));
+    }
+    dormant.retain(|name, topic| {
+        topic.id != Uuid::ZERO && !dir.is_broker_topic(name) && !store.catalog.is_deleted(name)
+    });
+    let present: BTreeSet<_> = dir.partitions()?.into_iter().collect();
+    let needed: Vec<_> = present.iter().filter(|one| !dormant.contains_key(&one.topic)).cloned().collect();
+    // The catalog repeats a flush that fails, and reports its error.
+    let progress =
+        |loaded: LoadProgress<'_>| loaded.result.into_iter().for_each(|log| _ = log.ensure_durable());
+    let options = LoadOptions { threads: LOAD_THREADS, progress: &progress, ..LoadOptions::default() };
+    let loaded = dir.load_partitions(&needed, options)?;
     Error::combine(loaded.failed.into_iter().map(|(_, error)| error.into()).collect())?;
     let mut warnings: Vec<_> = dir.damaged_checkpoints().iter().map(ToString::to_string).collect();
-    for (name, entry) in dir.topics()?.into_iter().filter(|(name, _)| !store.catalog.is_deleted(name)) {
-        for log in store.catalog.load(&name, &entry)?.logs() {
+    let topics = topics?;
+    for (name, entry) in topics.iter().filter(|(name, _)| !store.catalog.is_deleted(name)) {
+        if let Some(topic) = dormant.remove(name) {
+            store.catalog.add_dormant(name.clone(), topic);
+            continue;
+        }
+        for log in store.catalog.load(name, entry)?.logs() {
             let partition = log.partition();
-            if !present.lock().contains(partition) {
+            if !present.contains(partition) {
                 warnings.push(format!("{partition}: the directory was missing; created an empty partition"));
             }
             warnings.extend(log.load_report().to_string().lines().map(|line| format!("{partition}: {line}")));
         }
     }
     let is_extra = |partition: &&TopicPartition| {
-        let topic = store.catalog.get(&partition.topic);
-        topic.is_some_and(|topic| !topic.queues.contains_key(&partition.partition.unsigned_abs()))
+        let topic = topics.get(&partition.topic).filter(|_| !store.catalog.is_deleted(&partition.topic));
+        topic.is_some_and(|topic| partition.partition >= topic.partitions)
     };
-    warnings.extend(
-        present.lock().iter().filter(is_extra).map(|partition| format!("{partition}: {EXTRA_FOLDER}")),
-    );
+    warnings.extend(present.iter().filter(is_extra).map(|partition| format!("{partition}: {EXTRA_FOLDER}")));
     warnings.extend(reconcile_positions(store)?);
     store.catalog.removals.run();
     let report = RecoveryReport { clean_shutdown: dir.was_clean(), warnings };
@@ -69,10 +90,9 @@ fn reconcile_positions(store: &Arc<Shared>) -> Result<Vec<String>> {
         remove_orphans(store, Vec::new())?;
     }
     for (key, position) in store.positions.all() {
-        if let Some((partition, name)) = resolve(store, &key)
-            && position > partition.end_offset()
+        if let Some((partition, end, name)) = resolve(store, &key)
+            && position > end
         {
-            let (end, partition) = (partition.end_offset(), partition.log().partition());
             warnings.push(format!(
                 "{partition}: lowered position {name:?} from {position} to the end offset {end}"
             ));

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use kseg_format::{LeaderEpoch, Offset, Uuid};
-use kseg_log::{Log, LogConfig, LogDir, Scheduler, TopicPartition};
+use kseg_log::{LoadOptions, Log, LogConfig, LogDir, Scheduler, TopicPartition};
 
 use crate::space::offload::Offload;
 use crate::space::remote::{DELETED_TOPIC_PREFIX, Remote};
@@ -16,6 +16,7 @@ use crate::tasks::background_errors::BackgroundErrors;
 use crate::tasks::worker::Worker;
 use crate::topics::config::{Settings, millis, pairs};
 use crate::topics::deletion_marker;
+use crate::topics::dormant::Dormant;
 use crate::topics::interval_flush;
 use crate::topics::partitioner::Partitioner;
 use crate::topics::retention::segment_size_for_retention;
@@ -25,6 +26,9 @@ use crate::{Backend, Durability, Error, Result, TopicConfig};
 /// The problem with a folder such as `orders-20250101`, after the place.
 pub(crate) const EXTRA_FOLDER: &str = "the topic has fewer partitions, so the store does not read this folder, and \
                                        deletes it with the topic; if it is a copy, move it out of the store";
+
+/// The number of threads that open logs. They mostly wait for the device.
+pub(crate) const LOAD_THREADS: usize = if cfg!(loom) { 1 } else { 8 };
 
 pub(crate) struct Catalog {
     pub(crate) dir: Arc<LogDir>,
@@ -42,9 +46,16 @@ pub(crate) struct Catalog {
     /// The marker of each topic whose deletion is not finished. Changed only while `closed` is held.
     deleted: Mutex<BTreeMap<String, PathBuf>>,
     /// The number of partitions in `topics`.
-    partitions: Mutex<usize>,
+    pub(super) partitions: Mutex<usize>,
     /// Never held across I/O.
-    topics: Mutex<BTreeMap<String, Arc<TopicState>>>,
+    pub(crate) topics: Mutex<Topics>,
+}
+
+/// The topics by name. Each is in one of the maps.
+#[derive(Clone, Default)]
+pub(crate) struct Topics {
+    pub(crate) open: BTreeMap<String, Arc<TopicState>>,
+    pub(crate) dormant: BTreeMap<String, Dormant>,
 }
 
 pub(crate) struct TopicState {
@@ -97,16 +108,18 @@ impl Catalog {
             closed: Mutex::new(false),
             deleted: Mutex::new(BTreeMap::new()),
             partitions: Mutex::new(0),
-            topics: Mutex::new(BTreeMap::new()),
+            topics: Mutex::default(),
         }
     }
 
+    /// Returns a topic if it is open.
     pub(crate) fn get(&self, name: &str) -> Option<Arc<TopicState>> {
-        self.topics.lock().get(name).cloned()
+        self.topics.lock().open.get(name).cloned()
     }
 
+    /// Returns the open topics.
     pub(crate) fn topics(&self) -> Vec<Arc<TopicState>> {
-        self.topics.lock().values().cloned().collect()
+        self.topics.lock().open.values().cloned().collect()
     }
 
     pub(crate) fn partition_count(&self) -> usize {
@@ -133,10 +146,21 @@ impl Catalog {
             } else {
                 Box::new((0..entry.partitions).map(|index| TopicPartition::new(name, index)))
             };
+        let was_dormant = self.topics.lock().dormant.contains_key(name);
+        if was_dormant && entry.partitions > 1 {
+            let all: Vec<_> = (0..entry.partitions).map(|index| TopicPartition::new(name, index)).collect();
+            // The loop below reports a partition that fails.
+            self.dir
+                .load_partitions(&all, LoadOptions { threads: LOAD_THREADS, ..LoadOptions::default() })?;
+        }
         let mut queues = BTreeMap::new();
         let mut records = 0_usize;
         for partition in partitions {
-            let log = self.dir.get_or_create(&partition, None)?;
+            let log = if was_dormant {
+                self.get_dormant(&partition)?
+            } else {
+                self.dir.get_or_create(&partition, None)?
+            };
             // After a crash the high watermark is stale, and records may be only in the page cache.
             log.ensure_durable()?;
             log.advance_high_watermark(log.log_end_offset());
@@ -155,8 +179,11 @@ impl Catalog {
             settings: Mutex::new(entry.config.clone()),
         });
         self.apply_settings(&topic)?;
-        self.topics.lock().insert(name.to_owned(), topic.clone());
-        *self.partitions.lock() += topic.queues.len();
+        let mut topics = self.topics.lock();
+        topics.open.insert(name.to_owned(), topic.clone());
+        if topics.dormant.remove(name).is_none() {
+            *self.partitions.lock() += topic.queues.len();
+        }
         Ok(topic)
     }
 
@@ -170,7 +197,7 @@ impl Catalog {
         let topic = match self.get(name) {
             Some(topic) => topic,
             None => match self.dir.topic(name)? {
-                // An earlier creation failed halfway.
+                // The topic is dormant, or an earlier creation failed halfway.
                 Some(entry) => self.load(name, &entry)?,
                 None => return self.create(name, config),
             },
@@ -298,20 +325,25 @@ impl Catalog {
         if *closed {
             return Err(Error::Closed { path: self.dir.path().to_owned() });
         }
-        match self.get(name) {
-            Some(topic) => {
-                if topic.queues.values().any(|queue| queue.offload.is_some()) {
+        let dormant = self.topics.lock().dormant.get(name).map(|topic| (topic.id, topic.logs.len()));
+        let open = self.get(name);
+        match dormant.or(open.as_ref().map(|topic| (topic.id, topic.queues.len()))) {
+            Some((id, partitions)) => {
+                if open.iter().flat_map(|topic| topic.queues.values()).any(|queue| queue.offload.is_some()) {
                     // The archive keeps a topic that is merely missing. It ignores this file while the topic exists.
-                    let request = self.dir.path().join(format!("{DELETED_TOPIC_PREFIX}{}", topic.id));
+                    let request = self.dir.path().join(format!("{DELETED_TOPIC_PREFIX}{id}"));
                     let _permit = Permit::new();
                     self.backend.names().write(&request, &[], true).map_err(Error::storage)?;
                 }
-                let marked = self.mark_deleted(name, topic.id);
+                let marked = self.mark_deleted(name, id);
                 if self.is_deleted(name) {
-                    self.topics.lock().remove(name);
-                    *self.partitions.lock() -= topic.queues.len();
+                    let mut topics = self.topics.lock();
+                    topics.open.remove(name);
+                    topics.dormant.remove(name);
+                    drop(topics);
+                    *self.partitions.lock() -= partitions;
                     // Errors concern only the records being deleted.
-                    topic.close();
+                    open.iter().for_each(|topic| drop(topic.close()));
                 }
                 marked?;
             }

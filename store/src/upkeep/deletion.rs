@@ -28,6 +28,7 @@ fn delete_once(catalog: &Catalog, queue: &Queue, offset: u64) -> Result<()> {
         Err(error @ kseg_log::Error::Policy { .. }) => Err(crate::Error::invalid(error)),
         deleted => Ok(deleted?),
     })?;
+    queue.deleted_before(offset);
     if let Some(offload) = &queue.offload {
         offload.deleted_before(to_offset(offset));
     }

@@ -8,8 +8,9 @@ use kseg_format::{Offset, Timestamp, Uuid};
 use kseg_log::{Log, LogConfig, Scheduler, SystemClock, TopicPartition};
 
 use crate::space::reserve::Permit;
-use crate::sync::Mutex;
+use crate::sync::{AtomicBool, Mutex, Ordering};
 use crate::topics::catalog::Catalog;
+use crate::topics::dormant::Dormant;
 use crate::topics::positions::Positions;
 use crate::topics::retention::{SEGMENTS_PER_LIMIT, retention_limits};
 use crate::upkeep::deletion;
@@ -25,6 +26,8 @@ pub(crate) struct Maintenance {
     catalog: Arc<Catalog>,
     positions: Arc<Positions>,
     manager: Arc<Manager>,
+    /// Set when a shutdown waits for the current run. Relaxed: it only shortens that run.
+    is_stopping: AtomicBool,
     /// Held during a run.
     state: Mutex<State>,
 }
@@ -32,6 +35,8 @@ pub(crate) struct Maintenance {
 #[derive(Default)]
 struct State {
     stopped: bool,
+    /// Whether the dormant topics that need maintenance have been opened.
+    has_woken: bool,
     /// The offsets of all logs at the last checkpoint.
     checkpointed: Vec<(Uuid, [Offset; 3])>,
     /// The logs that need no compaction until these offsets or their configuration change.
@@ -48,7 +53,8 @@ impl Maintenance {
         // Helper threads would leave their buffers in separate allocator arenas.
         options.cleaner.parallel = false;
         let manager = Manager::new(options, backend, Arc::new(SystemClock)).map_err(Error::storage)?;
-        Ok(Arc::new(Maintenance { catalog, positions, manager, state: Mutex::new(State::default()) }))
+        let (is_stopping, state) = (AtomicBool::new(false), Mutex::default());
+        Ok(Arc::new(Maintenance { catalog, positions, manager, is_stopping, state }))
     }
 
     pub(crate) fn start(self: &Arc<Self>, scheduler: &Arc<dyn Scheduler>, interval_ms: u64) {
@@ -77,6 +83,7 @@ impl Maintenance {
 
     /// Aborts a running compaction, waits for the current run and prevents further ones.
     pub(crate) fn stop(&self) {
+        self.is_stopping.store(true, Ordering::Relaxed);
         self.catalog.dir.set_compaction(None);
         self.state.lock().stopped = true;
     }
@@ -101,13 +108,18 @@ impl Maintenance {
         let mut compactable = 0;
         while self.catalog.reserve.restore_blocks() {}
         errors.extend(self.catalog.finish_deletions().err());
+        if !state.has_woken {
+            let failed = self.wake_managed();
+            state.has_woken = failed.is_empty();
+            errors.extend(failed);
+        }
         state.clean.retain(|partition, _| self.catalog.get(&partition.topic).is_some());
         for topic in self.catalog.topics() {
             for queue in topic.queues.values() {
                 let (log, _reclaiming) = (queue.log(), queue.reclaiming.lock());
                 // With an archive, the uploader applies the retention limits.
                 let archived = queue.offload.is_some();
-                let written = if is_managed(log, archived) { log.write_tail() } else { Ok(()) };
+                let written = if is_managed(&log.config(), archived) { log.write_tail() } else { Ok(()) };
                 let maintained = maintain(log, archived);
                 self.catalog.free_space();
                 // The copy may need the space that retention has just freed.
@@ -149,6 +161,19 @@ impl Maintenance {
         errors
     }
 
+    /// Opens the dormant topics that have records for retention or compaction, or deleted ones to free.
+    fn wake_managed(&self) -> Vec<Error> {
+        let needs_work = |name: &str, topic: &Dormant| {
+            let is_managed =
+                || self.catalog.dir.config_of(name).map_or(true, |config| is_managed(&config, false));
+            topic.logs.iter().any(|log| log.has_deleted)
+                || (topic.logs.iter().any(|log| log.size > 0) && is_managed())
+        };
+        let names = self.catalog.dormant(needs_work);
+        let wanted = names.iter().take_while(|_| !self.is_stopping.load(Ordering::Relaxed));
+        wanted.filter_map(|name| self.catalog.wake(name).err()).collect()
+    }
+
     fn needs_compaction(&self, log: &Log, state: &mut State) -> Result<bool> {
         let config = log.config();
         let active = log.active_base_offset()?;
@@ -174,9 +199,8 @@ impl Maintenance {
 }
 
 /// Returns whether retention or compaction applies, which see only the records in the segments.
-fn is_managed(log: &Log, archived: bool) -> bool {
-    let config = log.config();
-    config.cleanup_policy.compact || retention_limits(&config, archived) != (None, None)
+fn is_managed(config: &LogConfig, archived: bool) -> bool {
+    config.cleanup_policy.compact || retention_limits(config, archived) != (None, None)
 }
 
 fn maintain(log: &Log, archived: bool) -> Result<()> {

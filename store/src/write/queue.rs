@@ -103,10 +103,11 @@ struct State {
     lost: Lost,
 }
 
-/// The extent of the commit that a thread is writing.
+/// The extent of the commit that a thread is writing, or else of the last one.
 #[derive(Clone, Copy, Debug, Default)]
 struct RunningSize {
-    /// The offset after its records.
+    /// The offset of its first record, and the one after its last.
+    start: u64,
     end: u64,
     bytes: usize,
     /// The readable size of the log when the commit began. Known only if the partition has a cap.
@@ -187,6 +188,13 @@ impl Queue {
 
     pub(crate) fn set_cap(&self, cap: Option<u64>) {
         self.state.lock().cap = cap;
+    }
+
+    /// Notes a deletion. If it has reached the last commit, the next one goes straight to its segment, because the next
+    /// deletion would have to sync it there anyway.
+    pub(crate) fn deleted_before(&self, offset: u64) {
+        let mut state = self.state.lock();
+        state.next.flush |= state.durable && offset > state.running_size.start && state.generation > 0;
     }
 
     pub(crate) fn set_durable(&self, durable: bool) {

@@ -185,6 +185,8 @@ impl Run {
             self.journal_size = self.rng.pick([0, 64 << 10, 64 << 10, 128 << 20, 128 << 20, 128 << 20]);
             self.note(format!("open with a journal of {}", self.journal_size));
             let options = builder(self.faulty.clone()).journal_size(self.journal_size);
+            // The small size gives every partition a resume point at each run of the maintenance.
+            let options = options.recovery_size(self.rng.pick([0, 4 << 20, 4 << 20, 256 << 20]));
             let (store, error) = match either!(self, options.open(ROOT), options.open_async(ROOT)) {
                 Ok(store) => match state::observe(&store) {
                     Ok(found) => break (store, found),

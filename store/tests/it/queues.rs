@@ -1,14 +1,15 @@
 //! Deleting consumed records, and the size cap.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::executor::block_on;
-use kseg_io_backends::{Backend, Loss, PowerLoss};
+use kseg_io_backends::{Backend, Call, Fault, Faulty, Loss, Metered, PowerLoss};
 use kseg_store::{Ack, Codec, Durability, Error, Partition, Record, Result, Store, TopicConfig};
 
 use crate::journal::losses;
 use crate::sweep::sweep_copies;
-use crate::topics::builder;
+use crate::topics::{builder, eventually};
 
 const MIB: u64 = 1 << 20;
 
@@ -212,4 +213,36 @@ fn deleted_records_do_not_count_after_a_restore_or_a_crash() {
             assert_eq!((0..20).take_while(|_| fill(&partition, 1, 9000).is_ok()).count(), 8, "{path}");
         }
     }
+}
+
+#[test]
+fn the_cap_counts_records_once_while_they_move_to_their_segment() {
+    let disk = Arc::new(Faulty::new(kseg_io_backends::open("memory").unwrap()));
+    let (store, partition) =
+        open(disk.clone(), TopicConfig::new().segment_bytes(1 << 20).max_bytes(200_000)).unwrap();
+    let append = || partition.append(Record::new(vec![0; 9000]));
+    (0..20).for_each(|_| _ = append().unwrap().wait().unwrap());
+    let size = store.stats().partitions[0].bytes;
+    // The tail takes two writes, and stays in memory until both are done.
+    disk.inject(Fault::on(Call::Write).role("log").nth(2).late(Duration::from_millis(200)));
+    std::thread::scope(|scope| {
+        let flush = scope.spawn(|| partition.flush());
+        eventually(|| disk.fired() > 0 || flush.is_finished());
+        assert_eq!(store.stats().partitions[0].bytes, size);
+        assert_eq!(append().unwrap().wait().unwrap(), 20);
+    });
+}
+
+#[test]
+fn a_consumer_that_keeps_up_costs_two_syncs_per_record() {
+    let disk = Arc::new(Metered::new(kseg_io_backends::open("memory").unwrap()));
+    let (_store, partition) = open(disk.clone(), TopicConfig::new()).unwrap();
+    let step = |_| {
+        partition.delete_before(partition.append(Record::new("job")).unwrap().wait().unwrap() + 1).unwrap()
+    };
+    (0..2).for_each(step);
+    disk.reset();
+    (0..20).for_each(step);
+    let journal = ["0", "1"].map(|role| disk.calls(Call::Flush, role).calls).iter().sum::<u64>();
+    assert!(journal < 3 && disk.calls(Call::Flush, "log").calls <= 20, "{:?}", disk.tallies());
 }

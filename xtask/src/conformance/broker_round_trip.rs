@@ -396,7 +396,12 @@ fn kseg_turn(
     (clean, round): (bool, Option<i64>),
 ) -> Result<Map<String, Value>, String> {
     let dir = open_dir(data)?;
+    if !clean && !data.join("kseg-resume").exists() {
+        return Err(format!("{what}: the resume points of the previous turn are missing"));
+    }
     load_all(&dir)?;
+    // Every log gets a resume point at the shutdown, after which the broker appends.
+    dir.enable_resume_points(4096);
     if dir.was_clean() != clean {
         return Err(format!("{what}: expected a clean-shutdown marker: {clean}, found: {}", dir.was_clean()));
     }

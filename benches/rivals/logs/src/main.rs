@@ -6,6 +6,7 @@ mod idle;
 mod measure;
 mod power_loss;
 mod report;
+mod restart;
 mod rows;
 mod summary;
 mod sync_check;
@@ -118,6 +119,9 @@ fn run(args: &Args) -> Result<()> {
     if let Ok(task) = std::env::var(power_loss::CHILD) {
         return Ok(write!(io::stdout(), "{}", power_loss::child(args, &task)?)?);
     }
+    if let Ok(task) = std::env::var(restart::CHILD) {
+        return restart::child(args, &task);
+    }
     let (all, jvm) = (rows::all(), args.kafka.then(Default::default));
     if args.check_sync {
         let row = all.iter().find(|row| row.name == "durable-1").ok_or("there is no row durable-1")?;
@@ -130,7 +134,7 @@ fn run(args: &Args) -> Result<()> {
     check_names(
         "row",
         &args.rows,
-        all.iter().map(|row| row.name).chain([idle::NAME, power_loss::NAME, SHORT]),
+        all.iter().map(|row| row.name).chain([idle::NAME, power_loss::NAME, restart::NAME, SHORT]),
     )?;
     let names = rows.iter().flat_map(|(_, entries)| entries).map(|entry| entry.name);
     check_names("candidate", &args.candidates, names.chain([rows::STORE]))?;
@@ -142,6 +146,11 @@ fn run(args: &Args) -> Result<()> {
                 .try_for_each(|entry| writeln!(io::stdout(), "    {}: {}", entry.name, entry.about))?;
         }
         writeln!(io::stdout(), "{}: Recovery of 500 partitions from a full journal.", power_loss::NAME)?;
+        writeln!(
+            io::stdout(),
+            "{}: Restart after a killed process, by the size of the data.",
+            restart::NAME
+        )?;
         return Ok(writeln!(io::stdout(), "{}: CPU time and memory of an idle store.", idle::NAME)?);
     }
 
@@ -192,6 +201,10 @@ fn run(args: &Args) -> Result<()> {
     if with_store(power_loss::NAME, None) {
         let (title, rounds) = ("Recovery after a power loss", args.rounds.unwrap_or(power_loss::ROUNDS));
         publish("kseg-bench-logs-power-loss", title, rounds, &mut || power_loss::run(args))?;
+    }
+    if with_store(restart::NAME, None) {
+        let (title, rounds) = ("Restart after a killed process", args.rounds.unwrap_or(restart::ROUNDS));
+        publish("kseg-bench-logs-restart", title, rounds, &mut || restart::run(args))?;
     }
     Ok(())
 }

@@ -31,7 +31,7 @@ const VALUE_LEN: usize = 256;
 /// The default of `StoreBuilder::journal_size`.
 const JOURNAL_BYTES: u64 = 128 << 20;
 const TINY_JOURNAL_BYTES: u64 = 1 << 20;
-const MAX_SECONDS: f64 = 2.0;
+const MAX_SECONDS: f64 = 1.0;
 const MIB: f64 = (1 << 20) as f64;
 
 /// The contents of a file, without its holes.

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use kseg_format::{AbortedTransaction, Magic, Offset};
+use kseg_format::{AbortedTransaction, CheckedBatch, Magic, Offset};
 use kseg_segment::{BatchReader, Cut, CutReason, FileKind, Overflow, Segment, Suffix, file_name};
 
 use super::Loading;
@@ -71,7 +71,8 @@ impl Loading<'_> {
             }
             // Syncing the newest snapshot is enough. The next flush moves the recovery point to it or beyond,
             // and a crash before then rebuilds all of them.
-            if let (true, Some(newest)) = (end.is_some(), writer.producers.latest_snapshot()) {
+            let wrote_snapshot = end.is_some() && !(self.has_no_producers && unflushed.len() == 1);
+            if let (true, Some(newest)) = (wrote_snapshot, writer.producers.latest_snapshot()) {
                 log.sync_snapshot(newest)?;
             }
             if end.is_none() {
@@ -161,18 +162,24 @@ impl Loading<'_> {
             // Match Kafka, which recovers such a segment while it has loaded only the earlier ones.
             known = Arc::new(known.without(|s| s.base_offset() >= base));
         }
-        log.rebuild_producers_over(&known, writer, self.log_start, base, false, &mut self.doubts)?;
+        let point = if self.may_resume { log.resume_in(segment, self.recovery_point)? } else { None };
+        let start = point.map_or(base, |point| point.segment.next_offset());
+        if point.is_some_and(|point| !point.has_producers) {
+            log.restart_without_producers(writer, self.log_start, start)?;
+        } else {
+            log.rebuild_producers_over(&known, writer, self.log_start, start, false, &mut self.doubts)?;
+        }
         let producers = &mut writer.producers;
         let mut latest = log.epochs.read().latest().map(|entry| entry.epoch);
         let mut epochs_changed = false;
         let mut indexed = Ok(());
         let doubts = &mut self.doubts;
         // The position and expected offset of the latest batch, if a gap precedes it.
-        let (mut expected, mut after_gap) = (base, None);
+        let (mut expected, mut after_gap) = (start, None);
         // Overflowing segments other than the last were already split, so overflow in them is corruption.
         // The recovery point also advances with the log start, over records that were never synced.
         let unsynced = if self.recovery_point > self.log_start { self.recovery_point } else { base };
-        let checked = segment.check_unsynced(unsynced, Overflow::Cut, &mut |position, batch| {
+        let mut each = |position, batch: CheckedBatch<'_>| {
             let header = batch.header();
             after_gap = (header.base_offset() > Some(expected)).then_some((position, expected));
             expected = header.next_offset();
@@ -197,7 +204,12 @@ impl Loading<'_> {
                     indexed = segment.append_aborted(&aborted);
                 }
             }
-        });
+        };
+        let checked = match point {
+            Some(point) => segment.check_after(&point.segment, unsynced, Overflow::Cut, &mut each),
+            None => segment.check_unsynced(unsynced, Overflow::Cut, &mut each),
+        };
+        self.may_resume = false;
         indexed.map_err(|e| log.wrap(e))?;
         let checked = checked.map_err(|e| log.wrap(e))?;
         if later.is_empty() && matches!(checked.damage, Some(CutReason::TooFar { .. })) {
@@ -239,7 +251,10 @@ impl Loading<'_> {
         // Do not recreate the snapshot of a removed segment. A snapshot holds one batch per producer, whereas
         // replay recovers five.
         let left = recovered.cut.is_some() && later.iter().any(|s| s.base_offset() == recovered.next_offset);
-        if !left {
+        // An empty snapshot would cost a store's partition a third of its recovery.
+        let is_lean = log.health.as_ref().is_some_and(|dir| dir.lean.load(Ordering::Relaxed));
+        self.has_no_producers = is_lean && later.is_empty() && writer.producers.is_empty();
+        if !left && !self.has_no_producers {
             log.take_snapshot(writer, false)?;
         }
         Ok((recovered.next_offset, recovered.cut))

@@ -49,8 +49,12 @@ impl Run {
         let (current, batches) = state.take_next();
         let (sync, first_offset) = (state.durable || current.flush, queue.log_end());
         let stored_before = state.cap.map_or(u64::MAX, |_| queue.log.sizes().readable);
-        state.running_size =
-            RunningSize { end: first_offset + current.records, bytes: current.bytes, stored_before };
+        state.running_size = RunningSize {
+            start: first_offset,
+            end: first_offset + current.records,
+            bytes: current.bytes,
+            stored_before,
+        };
         let outcome = Outcome { first_offset, ..Outcome::default() };
         let end = Offset::new(first_offset.cast_signed());
         Run { queue: Arc::clone(queue), current, batches, sync, check_space, end, written: 0, outcome }

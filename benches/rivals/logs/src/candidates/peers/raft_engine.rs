@@ -8,8 +8,9 @@ pub(super) use protobuf::descriptor::UninterpretedOption as Message;
 use raft_engine::{Config, Engine, LogBatch, MessageExt, ReadableSize};
 
 use crate::Result;
-use crate::candidates::Job;
 use crate::candidates::driver::Adapter;
+use crate::candidates::{Job, Values};
+use crate::restart::COMMIT_RECORDS;
 use crate::rows::Ack;
 
 /// An engine with one Raft group per thread. `SEPARATE_SYNC` uses `Engine::sync` instead of a synced write.
@@ -88,4 +89,34 @@ impl<const SEPARATE_SYNC: bool> Adapter for Log<SEPARATE_SYNC> {
             .get_entry::<Indexed>(0, number + 1)?
             .is_some_and(|entry| entry.get_string_value() == expected))
     }
+}
+
+/// Appends durable `commits` to `groups` in turn. With none, reads each group's last entry. Calls `finish` while still open.
+pub(crate) fn restart(
+    dir: &Path,
+    groups: u64,
+    commits: Range<u64>,
+    values: &Values,
+    finish: impl FnOnce() -> Result<()>,
+) -> Result<()> {
+    let (engine, each, mut batch) =
+        (Engine::open(config(dir)?)?, COMMIT_RECORDS / groups, LogBatch::default());
+    let value = |group, index: u64| values.get((index - 1) * groups + group);
+    let mut entries = vec![Message::new(); each as usize];
+    for commit in commits.clone() {
+        for group in 0..groups {
+            for (entry, index) in entries.iter_mut().zip(commit * each + 1..) {
+                entry.set_positive_int_value(index);
+                value(group, index).clone_into(entry.mut_string_value());
+            }
+            batch.add_entries::<Indexed>(group, &entries)?;
+        }
+        engine.write(&mut batch, true)?;
+    }
+    for group in (0..groups).filter(|_| commits.is_empty()) {
+        let last = engine.get_entry::<Indexed>(group, commits.end * each)?;
+        last.filter(|last| last.get_string_value() == value(group, commits.end * each))
+            .ok_or("a last entry is wrong")?;
+    }
+    finish()
 }

@@ -1,0 +1,83 @@
+//! Topics that have not changed since a clean shutdown. The catalog opens them when they are first used.
+
+use std::sync::Arc;
+
+use kseg_format::Uuid;
+use kseg_log::reader_parts::ClosedLog;
+use kseg_log::{Isolation, Log, TopicPartition};
+
+use crate::topics::catalog::Catalog;
+use crate::{Error, ErrorKind, Result};
+
+/// A topic whose logs are not open.
+#[derive(Clone)]
+pub(crate) struct Dormant {
+    pub(crate) id: Uuid,
+    /// The partitions in index order.
+    pub(crate) logs: Vec<ClosedLog>,
+}
+
+impl Catalog {
+    /// Returns the names of all topics in ascending order.
+    pub(crate) fn names(&self) -> Vec<String> {
+        let topics = self.topics.lock();
+        let mut names: Vec<_> = topics.open.keys().chain(topics.dormant.keys()).cloned().collect();
+        names.sort_unstable();
+        names
+    }
+
+    /// Returns the end offset of a partition, or `None` if it does not exist or its topic has another id.
+    pub(crate) fn end_offset(&self, name: &str, id: &str, index: u32) -> Option<u64> {
+        let topics = self.topics.lock();
+        let (found, end) = match (topics.open.get(name), topics.dormant.get(name)) {
+            (Some(topic), _) => {
+                (topic.id, topic.queues.get(&index)?.log().readable_end(Isolation::HighWatermark))
+            }
+            (None, dormant) => (dormant?.id, dormant?.logs.get(index as usize)?.end),
+        };
+        (found.to_string() == id).then_some(end.get().unsigned_abs())
+    }
+
+    /// Registers a topic without opening its logs.
+    pub(crate) fn add_dormant(&self, name: String, topic: Dormant) {
+        *self.partitions.lock() += topic.logs.len();
+        self.topics.lock().dormant.insert(name, topic);
+    }
+
+    /// Returns the names of the dormant topics that `select` accepts.
+    pub(crate) fn dormant(&self, select: impl Fn(&str, &Dormant) -> bool) -> Vec<String> {
+        let dormant = self.topics.lock().dormant.clone();
+        dormant.into_iter().filter(|(name, topic)| select(name, topic)).map(|(name, _)| name).collect()
+    }
+
+    /// Opens a log of a dormant topic. The store's recovery report is complete, so a repair is a background error.
+    pub(super) fn get_dormant(&self, partition: &TopicPartition) -> Result<Arc<Log>> {
+        let folder = self.dir.path().join(partition.to_string());
+        let Some(log) = self.dir.get(partition)? else {
+            let what = format!("{}: the folder was removed while the store was open", folder.display());
+            return Err(Error::with_kind(ErrorKind::Corrupt, what));
+        };
+        for line in log.load_report().to_string().lines() {
+            self.errors.push(Error::with_kind(ErrorKind::Corrupt, format!("{partition}: {line}")));
+        }
+        Ok(log)
+    }
+
+    /// Opens all dormant topics. No topic becomes dormant afterwards.
+    pub(crate) fn wake_all(&self) -> Result<()> {
+        self.dormant(|_, _| true).iter().try_for_each(|name| self.wake(name))
+    }
+
+    /// Opens a topic if it is dormant.
+    pub(crate) fn wake(&self, name: &str) -> Result<()> {
+        let closed = self.closed.lock();
+        if *closed {
+            return Err(self.closed_error());
+        }
+        let is_dormant = self.topics.lock().dormant.contains_key(name);
+        if is_dormant && let Some(entry) = self.dir.topic(name)? {
+            self.load(name, &entry)?;
+        }
+        Ok(())
+    }
+}
