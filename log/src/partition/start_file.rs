@@ -6,9 +6,9 @@
 use std::path::Path;
 use std::sync::{Arc, Weak};
 
-use kseg_format::Offset;
+use kseg_format::{BATCH_OVERHEAD, Batch, Offset};
 use kseg_io_backends::Backend;
-use kseg_segment::Segment;
+use kseg_segment::{BatchPlace, Segment};
 
 use crate::error::Result;
 use crate::partition::segment_list::Segments;
@@ -17,13 +17,24 @@ use crate::sync::Mutex;
 
 pub(crate) const FILE_NAME: &str = "kseg-log-start";
 const LINE_BYTES: usize = 30;
+/// The largest batch that is read to measure its deleted records. No batch that combines commits is larger.
+const MEASURED_BATCH_MAX: usize = 32 << 10;
 
 #[derive(Debug)]
 pub(crate) struct StartFile {
     /// Held during a write.
     stored: Mutex<Stored>,
-    /// The segment and position of the batch that holds the stored offset. Never held across I/O.
-    place: Mutex<Option<(Weak<Segment>, u64)>>,
+    /// Never held across I/O.
+    place: Mutex<Option<Place>>,
+}
+
+/// The batch that holds the stored offset.
+#[derive(Clone, Debug)]
+struct Place {
+    segment: Weak<Segment>,
+    position: u64,
+    /// The bytes of that batch that belong to deleted records.
+    deleted: u64,
 }
 
 #[derive(Debug)]
@@ -97,17 +108,22 @@ impl Log {
     /// then by [`delete_records_before_durable`](Self::delete_records_before_durable). Does no I/O.
     pub fn readable_size(&self) -> u64 {
         let segments = self.inner.segments();
-        segments.size().saturating_sub(self.inner.deleted_size(&segments))
+        segments.size().saturating_sub(self.inner.deleted_size(&segments).0)
     }
 }
 
 impl Inner {
-    /// Returns the number of bytes in `segments` before the known position of the log start offset.
-    pub(crate) fn deleted_size(&self, segments: &Segments) -> u64 {
-        let Some((start, position)) = self.start_file.place.lock().clone() else { return 0 };
-        let list = segments.as_slice();
-        let index = list.iter().position(|segment| start.as_ptr() == Arc::as_ptr(segment));
-        index.map_or(0, |index| list[..index].iter().map(|segment| segment.size()).sum::<u64>() + position)
+    /// Returns the number of bytes in `segments` before the batch with the log start offset, and of deleted records in it.
+    pub(crate) fn deleted_size(&self, segments: &Segments) -> (u64, u64) {
+        let (place, list) = (self.start_file.place.lock().clone(), segments.as_slice());
+        let found = place.and_then(|place| {
+            let index = list.iter().position(|segment| place.segment.as_ptr() == Arc::as_ptr(segment))?;
+            Some((
+                list[..index].iter().map(|segment| segment.size()).sum::<u64>() + place.position,
+                place.deleted,
+            ))
+        });
+        found.unwrap_or_default()
     }
 
     fn raise_start_file(&self, offset: Offset) -> Result<()> {
@@ -151,17 +167,37 @@ impl Inner {
         };
         // An append after the search must not count as deleted.
         let size = segment.size();
-        let position = match segment.translate(start) {
-            Ok(batch) => batch.map_or(size, |batch| batch.position),
+        let (position, deleted) = match segment.translate(start) {
+            Ok(None) => (size, 0),
+            Ok(Some(batch)) => (batch.position, deleted_part(segment, &batch, start).unwrap_or(0)),
             // Retention or compaction has removed the segment.
             Err(_) if !self.segments().as_slice().iter().any(|live| Arc::ptr_eq(live, segment)) => {
                 return Ok(());
             }
             Err(error) => return Err(self.wrap(error)),
         };
-        *self.start_file.place.lock() = Some((Arc::downgrade(segment), position));
+        *self.start_file.place.lock() = Some(Place { segment: Arc::downgrade(segment), position, deleted });
         Ok(())
     }
+}
+
+/// Returns the share of a small batch's size that its records below `start` take, or `None` if it is not known.
+fn deleted_part(segment: &Segment, place: &BatchPlace, start: Offset) -> Option<u64> {
+    let size = place.header.size();
+    if size > MEASURED_BATCH_MAX || place.header.base_offset()? >= start {
+        return None;
+    }
+    let bytes = segment.region_from(None).ok()?.slice(place.position as usize, size).ok()?.to_bytes().ok()?;
+    let (batch, mut scratch, mut deleted, mut total) = (Batch::parse(&bytes).ok()?, Vec::new(), 0, 0);
+    for record in batch.verify().ok()?.records(&mut scratch, 32 * MEASURED_BATCH_MAX).ok()? {
+        let record = record.ok()?;
+        let len = |field: Option<&[u8]>| field.map_or(0, <[u8]>::len);
+        let headers: usize = record.headers().map(|header| header.key.len() + len(header.value)).sum();
+        // A record's other fields take at least this much.
+        let len = 7 + len(record.key()) + len(record.value()) + headers;
+        (deleted, total) = (deleted + if record.offset() < start { len } else { 0 }, total + len);
+    }
+    (size.saturating_sub(BATCH_OVERHEAD) as u64 * deleted as u64).checked_div(total as u64)
 }
 
 #[cfg(all(test, not(loom)))]

@@ -294,7 +294,7 @@ pub struct Sizes {
     pub end: Offset,
     /// The size in bytes.
     pub total: u64,
-    /// The size without the batches that [`Log::readable_size`] leaves out.
+    /// The size without deleted records, even if they were combined with later ones.
     pub readable: u64,
 }
 
@@ -328,7 +328,8 @@ impl Log {
         let (marks, segments) = (self.inner.marks(), self.inner.segments());
         let end = blocks.written_from.or(marks.log_end.place);
         let total = end.map_or_else(|| segments.size(), |end| segments.size_before(end)) + self.tail_size();
-        let readable = total.saturating_sub(self.inner.deleted_size(&segments));
+        let (batches, records) = self.inner.deleted_size(&segments);
+        let readable = total.saturating_sub(batches + records);
         Sizes { end: marks.appended_end(), total, readable }
     }
 

@@ -246,3 +246,24 @@ fn a_consumer_that_keeps_up_costs_two_syncs_per_record() {
     let journal = ["0", "1"].map(|role| disk.calls(Call::Flush, role).calls).iter().sum::<u64>();
     assert!(journal < 3 && disk.calls(Call::Flush, "log").calls <= 20, "{:?}", disk.tallies());
 }
+
+#[test]
+fn the_cap_leaves_out_deleted_records_that_share_a_batch_with_later_ones() {
+    let disk = kseg_io_backends::open("memory").unwrap();
+    let config = || TopicConfig::new().codec(Codec::Lz4).max_bytes(4000);
+    let (store, partition) = open(disk.clone(), config()).unwrap();
+    let noise = |seed: u32| {
+        (0..800_u32)
+            .map(|n| kseg_format::crc32c_append(0, &(seed * 800 + n).pow(2).to_be_bytes()) as u8)
+            .collect::<Vec<_>>()
+    };
+    let append = |partition: &Partition, seed| partition.append(Record::new(noise(seed))).and_then(Ack::wait);
+    (0..4).for_each(|seed| _ = append(&partition, seed).unwrap());
+    assert!(matches!(append(&partition, 4), Err(Error::PartitionFull { .. })));
+    partition.delete_before(3).unwrap();
+    assert_eq!(append(&partition, 4).unwrap(), 4);
+    store.close().unwrap();
+    let (_store, partition) = open(disk, config()).unwrap();
+    assert_eq!([5, 6].map(|seed| append(&partition, seed).unwrap()), [5, 6]);
+    assert!(matches!(append(&partition, 7), Err(Error::PartitionFull { .. })));
+}
