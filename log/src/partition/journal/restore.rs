@@ -121,7 +121,9 @@ impl Restore {
                 log.report.journal_conflicts.push(path);
             }
             let done = batches.split_to(len);
-            start = Batches::new(&done).flatten().last().map_or(start, |batch| batch.header().next_offset());
+            if !batches.is_empty() {
+                start = Batches::new(&done).flatten().last().map_or(start, |batch| batch.next_offset());
+            }
         }
         self.conflict.as_mut().map_or(Ok(()), |saved| saved.write(batches))
     }
