@@ -83,6 +83,8 @@ use crate::sync::{AtomicBool, AtomicI64, AtomicU64, Mutex, Ordering, RwLock};
 pub struct Log {
     pub(crate) inner: Arc<Inner>,
     pub(crate) report: LoadReport,
+    /// The resume point at which recovery started, or 0. No other program has changed the earlier records.
+    resumed_at: Offset,
     /// Must be dropped after `inner`.
     pub(crate) _flush_task: group_commit::FlushTaskGuard,
 }

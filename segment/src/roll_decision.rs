@@ -116,14 +116,18 @@ impl Segment {
     /// the age is `now_ms` minus the time at which the segment was created, opened or last emptied.
     ///
     /// # Errors
-    /// [`Error::Io`](crate::Error::Io) or [`Error::Corrupt`](crate::Error::Corrupt) if the first batch cannot be read.
+    /// [`Error::Io`](crate::Error::Io) if the first batch cannot be read. A corrupt one counts as having no timestamp.
     ///
     /// Source: Kafka `LogSegment.timeWaitedForRoll`.
     #[inline]
     pub fn time_waited(&self, now_ms: i64, newest: Option<Timestamp>) -> Result<i64> {
         let first = match self.first_timestamp.known() {
             Some(Some(first)) => Some(first),
-            _ => self.first_timestamp_in(&mut self.tail.lock())?,
+            _ => match self.first_timestamp_in(&mut self.tail.lock()) {
+                // Old damage must not stop appends.
+                Err(crate::Error::Corrupt { .. }) => None,
+                first => first?,
+            },
         };
         Ok(match first {
             Some(first) if first.get() >= 0 => Timestamp::to_raw(newest).wrapping_sub(first.get()),

@@ -133,6 +133,7 @@ impl DirInner {
             }
             self.track_health(notified)?;
             if found.is_none() {
+                self.config.lock().remove_folder(partition);
                 return Ok(None);
             }
             let name = dir_name(partition, kind, unique());

@@ -10,9 +10,9 @@ use kseg_io_backends::Verdict;
 use super::{DirInner, LogDir};
 use crate::error::class::ErrorClass;
 use crate::error::{Error, Result};
-use crate::partition::Log;
 use crate::partition::offloaded::Offloaded;
 use crate::partition::resume::{ClosedLog, Due, Entry, Key, Pending, Table, store};
+use crate::partition::{Log, start_file};
 use crate::sync::{Mutex, Ordering, for_each};
 
 /// A partition gets a new point for this part of the size limit. Scanning less is cheaper than the syncs.
@@ -117,6 +117,11 @@ impl DirInner {
             }
             bytes.extend_from_slice(file.name.as_encoded_bytes());
             bytes.extend_from_slice(&file.len.to_be_bytes());
+            // This file is overwritten in place.
+            if file.name == start_file::FILE_NAME {
+                let path = self.folder(partition).join(&file.name);
+                bytes.extend(self.options.backend.names().read(&path, 4096).ok()??);
+            }
         }
         Some(crc32c_append(0, &bytes))
     }

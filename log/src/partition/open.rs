@@ -301,6 +301,7 @@ impl Log {
             checkpoint: checkpoint.map(Mutex::new),
             folder_lock: Mutex::new(Some(FolderLock { _lease: lease, _claim: claim, _lock: lock })),
         });
+        let mut resumed_at = Offset::ZERO;
         inner.locked(|writer, deferred| {
             let mut loading = Loading {
                 log: &inner,
@@ -315,6 +316,7 @@ impl Log {
                 overflowed: None,
                 appended_part: None,
                 may_resume: !options.clean && kind == DirKind::Current,
+                resumed_at: &mut resumed_at,
                 has_no_producers: false,
             };
             let loaded = loading
@@ -362,7 +364,7 @@ impl Log {
             clean = options.clean,
             "log loaded"
         );
-        let mut log = Log { _flush_task: inner.group_commit.task_guard(), inner, report };
+        let mut log = Log { _flush_task: inner.group_commit.task_guard(), inner, report, resumed_at };
         if is_start_unsynced {
             log.inner.persist_start_file().inspect_err(|_| log.abandon())?;
         }
@@ -409,6 +411,7 @@ struct Loading<'l> {
     appended_part: Option<Offset>,
     /// Whether the next segment to recover is the first, and may have a resume point.
     may_resume: bool,
+    resumed_at: &'l mut Offset,
     /// Whether recovery found no producer state at the log end, and wrote no snapshot there.
     has_no_producers: bool,
 }

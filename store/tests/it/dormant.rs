@@ -108,4 +108,16 @@ fn a_folder_that_disappears_before_its_first_use_is_an_error() {
     assert_eq!(store.topic("t4").unwrap_err().kind(), ErrorKind::Corrupt);
     assert_eq!(store.backup("/backup").unwrap_err().kind(), ErrorKind::Corrupt);
     store.delete_topic("t4").unwrap();
+    assert_eq!(partition(&store, "t4").end_offset(), 0);
+}
+
+#[test]
+fn statistics_show_a_deletion_that_preceded_a_crash() {
+    let disk = closed();
+    let store = open(disk.clone());
+    partition(&store, "t0").delete_before(1).and_then(|()| store.close()).unwrap();
+    let store = open(disk.clone());
+    partition(&store, "t0").delete_before(2).unwrap();
+    let stats = open(Arc::new(disk.after(Loss::Everything))).stats();
+    assert_eq!(stats.partitions.iter().find(|one| one.topic == "t0").unwrap().start_offset, 2);
 }

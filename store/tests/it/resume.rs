@@ -212,3 +212,18 @@ fn a_point_is_ignored_after_another_program_has_replaced_its_batches() {
         assert_eq!(partition.read_since(late(offset)).unwrap().next().unwrap().unwrap().offset(), offset);
     }
 }
+
+#[test]
+fn a_damaged_header_before_the_point_does_not_stop_the_replay() {
+    let template = Arc::new(PowerLoss::new());
+    let (store, partition) = open(template.clone()).unwrap();
+    append(&partition, 20).and_then(|()| partition.flush()).and_then(|()| store.run_maintenance()).unwrap();
+    append(&partition, 5).unwrap();
+    for at in [0, 7, 8, 11, 16] {
+        let disk = Arc::new(template.after(Loss::Nothing));
+        edit(&*disk, &format!("{SEGMENT}.log"), |bytes| bytes[at] ^= 0x41);
+        let (_store, partition) = open(disk).unwrap();
+        assert_eq!(partition.read_from(10).unwrap().map(Result::unwrap).count(), 15, "byte {at}");
+        assert!(partition.read_all().and_then(|all| all.collect::<Result<Vec<_>>>()).is_err(), "byte {at}");
+    }
+}

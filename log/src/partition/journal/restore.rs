@@ -2,7 +2,7 @@
 //!
 //! | A batch is | Action |
 //! |---|---|
-//! | Below the log start, compacted, or in the log | Skipped |
+//! | Below the log start or the resume point, compacted, or in the log | Skipped |
 //! | Next after the log end | Appended. A store's batches wait in the log's tail if the disk is full. |
 //! | Different from the log's records, or after a gap | Saved to a `.cut` file, with all later batches |
 //!
@@ -100,7 +100,7 @@ impl Restore {
         while !batches.is_empty() && self.conflict.is_none() {
             let (first, end) = (first_header(log, &batches)?, log.appended_end());
             let base = first.base_offset().unwrap_or(start);
-            let len = if first.last_offset() < log.log_start_offset()
+            let len = if first.last_offset() < log.log_start_offset().max(log.resumed_at)
                 || (log.log_end_offset()..end).contains(&base)
             {
                 first.size()
@@ -130,8 +130,15 @@ impl Restore {
 
     /// Returns the length of the leading batches that the log has at `base`.
     fn len_in_log(&self, log: &Log, base: Offset, batches: &[u8], is_tail: bool) -> Result<usize> {
-        let fetch =
-            log.read(base.max(log.log_start_offset()), batches.len().min(STEP), Isolation::LogEnd, true)?;
+        let read =
+            log.read(base.max(log.log_start_offset()), batches.len().min(STEP), Isolation::LogEnd, true);
+        let fetch = match read {
+            // Damage is no conflict, and must not hold back the later records. The reader that reaches it reports it.
+            Err(Error::Segment { source: kseg_segment::Error::Corrupt { .. }, .. }) => {
+                return Ok(prefix_len(batches, |from, _| from == 0));
+            }
+            read => read?,
+        };
         let stored = fetch.region.map(|region| region.to_bytes()).transpose()?.unwrap_or_default();
         if is_tail {
             return Ok(len_with_records_in(&stored, batches));
@@ -247,7 +254,7 @@ fn len_with_records_in(stored: &[u8], batches: &[u8]) -> usize {
     let mut has_records = |batch: &Batch<'_>| {
         if !cursor.has_next() {
             let (start, own) = (walk.position(), walk.next()?.ok()?);
-            // Damage is no conflict, and must not hold back the later records. The reader that reaches it reports it.
+            // A damaged batch counts as a match, like an unreadable one.
             if own.as_bytes() == batch.as_bytes() || (start == 0 && own.verify().is_err()) {
                 return Some(());
             }

@@ -13,7 +13,7 @@ use crate::partition::tail::{BLOCK_BYTES, Budget, Combine};
 use crate::sync::{AtomicUsize, Moment, Mutex, Ordering};
 
 /// The size from which a tail is written.
-const RIPE_BYTES: usize = if cfg!(loom) { 128 } else { 256 << 10 };
+const RIPE_BYTES: usize = if cfg!(loom) { 200 } else { 256 << 10 };
 /// The disk space that the write of any tail may take for partly used blocks and indexes.
 const DISK_BYTES_PER_TAIL: u64 = 16 << 10;
 /// The free disk space below which no records wait in a tail, in addition to four times their own size.

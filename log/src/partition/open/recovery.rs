@@ -164,6 +164,9 @@ impl Loading<'_> {
         }
         let point = if self.may_resume { log.resume_in(segment, self.recovery_point)? } else { None };
         let start = point.map_or(base, |point| point.segment.next_offset());
+        if point.is_some() {
+            *self.resumed_at = start;
+        }
         if point.is_some_and(|point| !point.has_producers) {
             log.restart_without_producers(writer, self.log_start, start)?;
         } else {
