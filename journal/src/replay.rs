@@ -4,15 +4,12 @@ use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
-use kseg_io_backends::{Advice, Backend, IoError, Op, OpenHow, RawFile, Verdict};
+use kseg_io_backends::{Backend, IoError, OpenHow, RawFile, Verdict};
 
 use crate::file::{FILE_NAMES, read_header};
 use crate::frame::{BLOCK, Extent, FileHeader, FrameHeader, PAYLOAD_MAX};
 use crate::journal::ZEROS_MAX;
 
-/// The distance up to which frames are fetched ahead, and the size of one hint. Linux ignores the rest of a larger one.
-const PREFETCH_BYTES: u64 = 32 << 20;
-const PREFETCH_STEP: u64 = 1 << 20;
 /// The size of the reads that search for a frame.
 const SEARCH_BYTES: usize = 64 * BLOCK;
 
@@ -143,14 +140,7 @@ impl Reader {
     ) -> Result<(), E> {
         let (mut position, len) = (BLOCK as u64, self.file.len()?);
         let extent = self.extent.unwrap_or(Extent { end: 0, len: 0 });
-        let mut fetched = PREFETCH_STEP;
         loop {
-            // The device then works while the caller applies the entries.
-            while fetched < extent.end.min(len).min(position + PREFETCH_BYTES) {
-                let range = fetched..fetched + PREFETCH_STEP;
-                let _ = self.file.submit(Op::Advise { range, how: Advice::WillNeed }).wait();
-                fetched += PREFETCH_STEP;
-            }
             if let Some(header) = self.read_frame(position)? {
                 header.entries(&self.frame).try_for_each(|entry| each(Event::Entry(&self.frame[entry])))?;
                 position += self.frame.len() as u64;

@@ -25,9 +25,8 @@ use crate::sync::{AtomicBool, Mutex, Ordering, for_each};
 
 /// The number of bytes that are sorted by partition before they are applied. It bounds the memory of a replay.
 const BUFFER_BYTES: usize = 16 << 20;
-/// The threads mostly wait for the device. Those that only sync hold no buffers.
+/// The threads mostly wait for the device.
 const THREADS: usize = if cfg!(loom) { 1 } else { 8 };
-const SYNC_THREADS: usize = if cfg!(loom) { 1 } else { 16 };
 
 /// The action to take on a journal with unreadable frames.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -199,19 +198,15 @@ impl Replay<'_> {
         }
         if self.buffered >= BUFFER_BYTES {
             self.buffered = 0;
-            self.each_target(THREADS, |key, target| self.apply(key, target))?;
+            self.each_target(|key, target| self.apply(key, target))?;
         }
         Ok(())
     }
 
     /// Runs `work` for all partitions on several threads, and returns the first error.
-    fn each_target(
-        &self,
-        threads: usize,
-        work: impl Fn((Uuid, i32), &mut Target) -> Result<()> + Sync,
-    ) -> Result<()> {
+    fn each_target(&self, work: impl Fn((Uuid, i32), &mut Target) -> Result<()> + Sync) -> Result<()> {
         let first_error = Mutex::new(None);
-        for_each(threads, &self.targets.iter().collect::<Vec<_>>(), |(key, target)| {
+        for_each(THREADS, &self.targets.iter().collect::<Vec<_>>(), |(key, target)| {
             if let Err(error) = work(**key, &mut target.lock()) {
                 first_error.lock().get_or_insert(error);
             }
@@ -267,16 +262,18 @@ impl Replay<'_> {
     }
 
     fn finish(&self) -> Result<()> {
-        self.each_target(THREADS, |key, target| self.apply(key, target))?;
-        self.each_target(SYNC_THREADS, |_, target| match target.sink.take() {
-            None => Ok(()),
-            Some(Sink::Pending(file)) => {
-                file.finish(&*self.dir.options.backend, &self.dir.folder(&target.partition))
-            }
-            Some(Sink::Log(mut log, restore) | Sink::Rejected(mut log, restore)) => {
-                restore.finish(&mut log)?;
-                self.dir.logs.lock().insert(target.partition.clone(), Arc::from(log));
-                Ok(())
+        self.each_target(|key, target| {
+            self.apply(key, target)?;
+            match target.sink.take() {
+                None => Ok(()),
+                Some(Sink::Pending(file)) => {
+                    file.finish(&*self.dir.options.backend, &self.dir.folder(&target.partition))
+                }
+                Some(Sink::Log(mut log, restore) | Sink::Rejected(mut log, restore)) => {
+                    restore.finish(&mut log)?;
+                    self.dir.logs.lock().insert(target.partition.clone(), Arc::from(log));
+                    Ok(())
+                }
             }
         })
     }

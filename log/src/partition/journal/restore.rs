@@ -121,9 +121,7 @@ impl Restore {
                 log.report.journal_conflicts.push(path);
             }
             let done = batches.split_to(len);
-            if !batches.is_empty() {
-                start = Batches::new(&done).flatten().last().map_or(start, |batch| batch.next_offset());
-            }
+            start = Batches::new(&done).flatten().last().map_or(start, |batch| batch.header().next_offset());
         }
         self.conflict.as_mut().map_or(Ok(()), |saved| saved.write(batches))
     }
