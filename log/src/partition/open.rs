@@ -495,7 +495,15 @@ impl Loading<'_> {
         }
         let recovery_point =
             if self.clean && known_end.is_some() { log_end } else { self.recovery_point.min(log_end) };
-        if log.epochs.write().truncate_from_end(log_end).write == FileWrite::Background {
+        // A store's empty partition keeps its first epoch. Removing it and adding it again would take four syncs.
+        let keeps_epoch = log_end == Offset::ZERO
+            && log.health.as_ref().is_some_and(|dir| dir.lean.load(Ordering::Relaxed))
+            && log
+                .epochs
+                .read()
+                .latest()
+                .is_some_and(|last| (last.epoch.get(), last.start_offset) == (0, log_end));
+        if !keeps_epoch && log.epochs.write().truncate_from_end(log_end).write == FileWrite::Background {
             log.write_epochs_later(deferred);
         }
         if !log.is_tiered()
