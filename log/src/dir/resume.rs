@@ -164,7 +164,7 @@ impl DirInner {
         };
         match saved {
             Err(error) if ErrorClass::of(&error) == ErrorClass::DiskFull && self.health.check().is_ok() => {}
-            saved => drop(self.background_errors.note("resume-points", saved)),
+            saved => self.background_errors.note("resume-points", saved),
         }
     }
 
