@@ -194,7 +194,8 @@ impl Queue {
     /// deletion would have to sync it there anyway.
     pub(crate) fn deleted_before(&self, offset: u64) {
         let mut state = self.state.lock();
-        state.next.flush |= state.durable && offset >= state.running_size.start.max(1) && state.generation > 0;
+        state.next.flush |=
+            state.durable && offset >= state.running_size.start.max(1) && state.generation > 0;
     }
 
     pub(crate) fn set_durable(&self, durable: bool) {

@@ -237,9 +237,8 @@ fn the_cap_counts_records_once_while_they_move_to_their_segment() {
 fn a_consumer_that_keeps_up_costs_two_syncs_per_record() {
     let disk = Arc::new(Metered::new(kseg_io_backends::open("memory").unwrap()));
     let (_store, partition) = open(disk.clone(), TopicConfig::new()).unwrap();
-    let step = |_| {
-        partition.delete_before(partition.append(Record::new("job")).unwrap().wait().unwrap()).unwrap()
-    };
+    let step =
+        |_| partition.delete_before(partition.append(Record::new("job")).unwrap().wait().unwrap()).unwrap();
     (0..2).for_each(step);
     disk.reset();
     (0..20).for_each(step);
