@@ -81,6 +81,11 @@ pub trait Namespace: Debug + Send + Sync {
     /// Returns a directory's entries, sorted by name. Entries removed during the call are skipped.
     fn list(&self, dir: &Path) -> Result<Vec<Entry>, IoError>;
 
+    /// Works like [`list`](Self::list), but may report every length as 0. That can save a system call for each file.
+    fn list_names(&self, dir: &Path) -> Result<Vec<Entry>, IoError> {
+        self.list(dir)
+    }
+
     /// Returns the metadata of `path`, or `None` if it does not exist. Follows symbolic links.
     fn stat(&self, path: &Path) -> Result<Option<Stat>, IoError>;
 

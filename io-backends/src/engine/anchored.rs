@@ -151,6 +151,10 @@ impl Namespace for Anchored {
         self.call("make directory", dir, |names| names.create_dir_all(dir))
     }
 
+    fn list_names(&self, dir: &Path) -> Result<Vec<Entry>, IoError> {
+        self.look_up("list", dir, |_| true, |names| names.list_names(dir))
+    }
+
     fn list(&self, dir: &Path) -> Result<Vec<Entry>, IoError> {
         self.look_up("list", dir, |_| true, |names| names.list(dir))
     }

@@ -318,6 +318,10 @@ impl Namespace for Names {
         inner.above.names().create_dir_all(&dir)
     }
 
+    fn list_names(&self, dir: &Path) -> Result<Vec<Entry>, IoError> {
+        self.list(dir)
+    }
+
     fn list(&self, dir: &Path) -> Result<Vec<Entry>, IoError> {
         self.0.list(&self.0.tree.lock(), &plain(dir))
     }

@@ -39,26 +39,11 @@ impl Namespace for StdNames {
     }
 
     fn list(&self, dir: &Path) -> Result<Vec<Entry>, IoError> {
-        let mut entries = Vec::new();
-        let read = |dir: &Path| {
-            for entry in fs::read_dir(dir)? {
-                let entry = entry?;
-                // The type usually comes with the name. Unlike `stat`, the metadata does not resolve the path again.
-                if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
-                    entries.push(Entry { name: entry.file_name(), kind: Kind::Dir, len: 0 });
-                } else if let Some(metadata) =
-                    entry.metadata().ok().filter(|found| found.is_file() || found.is_dir())
-                {
-                    let kind = if metadata.is_dir() { Kind::Dir } else { Kind::File };
-                    entries.push(Entry { name: entry.file_name(), kind, len: metadata.len() });
-                } else if let Some(stat) = stat(&entry.path())? {
-                    entries.push(Entry { name: entry.file_name(), kind: stat.kind, len: stat.len });
-                }
-            }
-            entries.sort_unstable_by(|a, b| a.name.cmp(&b.name));
-            Ok(entries)
-        };
-        named("list", dir, read)
+        named("list", dir, |dir| list(dir, true))
+    }
+
+    fn list_names(&self, dir: &Path) -> Result<Vec<Entry>, IoError> {
+        named("list", dir, |dir| list(dir, false))
     }
 
     fn stat(&self, path: &Path) -> Result<Option<Stat>, IoError> {
@@ -218,6 +203,25 @@ fn present(result: io::Result<()>) -> io::Result<bool> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
         Err(error) => Err(error),
     }
+}
+
+fn list(dir: &Path, with_lengths: bool) -> io::Result<Vec<Entry>> {
+    let mut entries = Vec::new();
+    for entry in fs::read_dir(dir)? {
+        let entry = entry?;
+        // The type usually comes with the name. Unlike `stat`, the metadata does not resolve the path again.
+        let found = match entry.file_type() {
+            Ok(kind) if kind.is_dir() => Some((Kind::Dir, 0)),
+            Ok(kind) if kind.is_file() && !with_lengths => Some((Kind::File, 0)),
+            _ => match entry.metadata() {
+                Ok(metadata) if metadata.is_file() => Some((Kind::File, metadata.len())),
+                _ => stat(&entry.path())?.map(|stat| (stat.kind, stat.len)),
+            },
+        };
+        entries.extend(found.map(|(kind, len)| Entry { name: entry.file_name(), kind, len }));
+    }
+    entries.sort_unstable_by(|a, b| a.name.cmp(&b.name));
+    Ok(entries)
 }
 
 fn stat(path: &Path) -> io::Result<Option<Stat>> {

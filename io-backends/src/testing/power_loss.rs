@@ -276,6 +276,10 @@ impl Namespace for PowerLoss {
         })
     }
 
+    fn list_names(&self, dir: &Path) -> Result<Vec<Entry>, IoError> {
+        self.list(dir)
+    }
+
     fn list(&self, dir: &Path) -> Result<Vec<Entry>, IoError> {
         self.look("list", dir, || self.inner.names().list(dir))?
     }

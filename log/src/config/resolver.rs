@@ -81,7 +81,7 @@ impl ConfigResolver {
             folder_ids: BTreeMap::new(),
             seemingly_tiered: BTreeSet::new(),
         };
-        for entry in backend.names().list(dir)?.into_iter().filter(|entry| entry.kind == Kind::Dir) {
+        for entry in backend.names().list_names(dir)?.into_iter().filter(|entry| entry.kind == Kind::Dir) {
             let Some(Ok((partition, DirKind::Current))) = entry.name.to_str().map(parse_dir_name) else {
                 continue;
             };

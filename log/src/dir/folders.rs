@@ -56,7 +56,7 @@ impl DirInner {
 
     /// Lists the partition directories that have canonical names.
     pub(crate) fn folders(&self) -> Result<Vec<(String, TopicPartition, DirKind)>> {
-        Ok(canonical_folders(&self.options.backend.names().list(&self.path)?))
+        Ok(canonical_folders(&self.options.backend.names().list_names(&self.path)?))
     }
 
     /// Renames directories such as `t-007` or `t-+7`, which Kafka accepts, to `t-7`, unless that name is
@@ -190,7 +190,7 @@ pub(super) fn has_partitions(backend: &dyn Backend, path: &Path) -> Result<bool>
     let is_one = |name: &str| {
         parse_dir_name(name).is_ok_and(|(partition, _)| partition.topic != CLUSTER_METADATA_TOPIC)
     };
-    let entries = backend.names().list(path)?;
+    let entries = backend.names().list_names(path)?;
     Ok(entries.iter().any(|e| e.kind == Kind::Dir && e.name.to_str().is_some_and(is_one)))
 }
 

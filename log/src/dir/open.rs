@@ -167,7 +167,7 @@ impl LockedDir {
         dir.is_broker_dir = is_broker_dir;
         dir.config.lock().check_unique_ids(&dir.path)?;
         warnings.into_iter().for_each(|warning| dir.warn(warning));
-        let mut entries = dir.options.backend.names().list(&dir.path)?;
+        let mut entries = dir.options.backend.names().list_names(&dir.path)?;
         if !is_broker_dir {
             dir.normalize_folder_names(&mut entries)?;
             dir.merge_topic_changes()?;

@@ -78,6 +78,10 @@ impl Namespace for LeasedBackend {
         self.change(|names| names.create_dir_all(dir))
     }
 
+    fn list_names(&self, dir: &Path) -> Result<Vec<Entry>, IoError> {
+        self.inspect(|names| names.list_names(dir))
+    }
+
     fn list(&self, dir: &Path) -> Result<Vec<Entry>, IoError> {
         self.inspect(|names| names.list(dir))
     }

@@ -72,7 +72,7 @@ impl Holds {
     /// Removes the files that were held when the store crashed. The directory must be locked.
     pub(crate) fn remove_leftovers(&self, backend: &dyn Backend) -> Result<(), IoError> {
         let (names, _permit) = (backend.names(), Permit::new());
-        let mut entries = names.list(&self.dir)?;
+        let mut entries = names.list_names(&self.dir)?;
         entries.retain(|entry| entry.name.to_str().is_some_and(|name| name.starts_with(PREFIX)));
         entries.iter().try_for_each(|entry| names.remove(&self.dir.join(&entry.name)).map(drop))
     }

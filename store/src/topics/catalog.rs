@@ -395,7 +395,7 @@ impl Catalog {
     /// Finishes the deletions that a crash has interrupted.
     pub(crate) fn resume_deletions(&self) -> Result<()> {
         let names = self.backend.names();
-        for entry in names.list(self.dir.path()).map_err(Error::storage)? {
+        for entry in names.list_names(self.dir.path()).map_err(Error::storage)? {
             let Some(file) = entry.name.to_str().filter(|file| deletion_marker::is_marker(file)) else {
                 continue;
             };

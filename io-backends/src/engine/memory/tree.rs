@@ -125,6 +125,10 @@ impl Namespace for Tree {
         Ok(())
     }
 
+    fn list_names(&self, dir: &Path) -> Result<Vec<Entry>, IoError> {
+        self.list(dir)
+    }
+
     fn list(&self, dir: &Path) -> Result<Vec<Entry>, IoError> {
         let path = normal(dir);
         let nodes = self.nodes.lock();

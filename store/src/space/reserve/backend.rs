@@ -134,6 +134,10 @@ impl Namespace for ReserveBackend {
         self.0.retry(dir, 0, || self.inner().remove_dir_all(dir))
     }
 
+    fn list_names(&self, dir: &Path) -> Result<Vec<Entry>, IoError> {
+        self.inner().list_names(dir)
+    }
+
     fn list(&self, dir: &Path) -> Result<Vec<Entry>, IoError> {
         self.inner().list(dir)
     }
