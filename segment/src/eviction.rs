@@ -10,7 +10,7 @@ pub(crate) use self::queue::{Evict, Queue, Usage};
 use crate::error::Error;
 
 /// The most segments in either queue. Each has two maps, and Linux allows a process 65,530 by default.
-const SEGMENTS_MAX: usize = if cfg!(test) { 64 } else { 8192 };
+const SEGMENTS_MAX: usize = if cfg!(test) { 64 } else { 16_384 };
 
 /// Open `.log` files. With direct I/O, each takes two descriptors.
 pub(crate) static FILES: LazyLock<Queue> = LazyLock::new(|| {

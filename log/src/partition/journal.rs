@@ -47,7 +47,9 @@ const IDLE_MS: u64 = 1000;
 const IDLE_PERIODS_MAX: u32 = 30;
 /// The number of logs with closed files for which another thread is started.
 const CLOSED_PER_THREAD: usize = 64;
-/// The most threads that write or sync logs at once.
+/// The most threads for those logs. Their syncs share the commits of the file system's journal.
+const CLOSED_THREADS: usize = if cfg!(loom) { 1 } else { 32 };
+/// The most threads that sync other logs at once.
 const SYNC_THREADS: usize = if cfg!(loom) { 1 } else { 8 };
 
 /// The journal state of one log.
@@ -574,7 +576,7 @@ fn for_each_log(logs: Vec<Arc<Inner>>, work: impl Fn(&Arc<Inner>) + Sync) {
     let (open, closed): (Vec<_>, Vec<_>) =
         logs.into_iter().partition(|log| log.segments.read().active().is_some_and(|active| active.is_open()));
     open.iter().for_each(&work);
-    for_each(SYNC_THREADS.min(closed.len() / CLOSED_PER_THREAD), &closed, work);
+    for_each(CLOSED_THREADS.min(closed.len() / CLOSED_PER_THREAD), &closed, work);
 }
 
 /// Flushes the logs that have no result yet.

@@ -204,7 +204,7 @@ fn segments_can_outnumber_the_descriptors_tenfold() {
                 }
             });
             let maps = std::fs::read_to_string("/proc/self/maps").expect("the maps");
-            assert!(maps.lines().filter(|line| line.ends_with("index")).count() <= 2 * (8192 + 1));
+            assert!(maps.lines().filter(|line| line.ends_with("index")).count() <= 2 * (16_384 + 1));
             assert!(std::fs::read_dir("/proc/self/fd").expect("the descriptors").count() < limit / 8 + 16);
         };
         let log = bench.open();
