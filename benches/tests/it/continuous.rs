@@ -87,7 +87,7 @@ fn a_lost_write_fails_a_soak() {
         faulty.inject(Fault::on(Call::Write).role("log").nth(2).lost());
         let scenario = paced(4, "always", 200.0).scenario("custom").unwrap();
         let error = soak(Arc::new(faulty), &scenario, 100, store).unwrap_err();
-        // A store notices the loss of its last write when it takes a resume point.
+        // A store notices the loss of its last write itself, when its shutdown takes a resume point.
         assert!(error.contains("offset") || (store && error.contains("the file is shorter")), "{error}");
     }
 }

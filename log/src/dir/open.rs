@@ -198,6 +198,7 @@ impl LockedDir {
         for name in &dir.unknown {
             warn!(dir = %path, name, "ignoring unrecognized entry in the data directory");
         }
+        dir.health.embedded.store(dir.embedded, Ordering::Relaxed);
         // A journal can have records for more partitions than the process has descriptors.
         dir.health.lean.store(!is_broker_dir, Ordering::Relaxed);
         dir.health.resume.load(dir.options.backend.names(), &dir.path)?;

@@ -55,9 +55,7 @@ impl LogDir {
         // What this recovery has scanned counts too, or a series of short runs would add up.
         let backlog = dir.behind(bytes).iter().map(|(.., bytes)| bytes).sum();
         if backlog > 0 {
-            for (delay_ms, due) in resume.add(backlog).into_iter().flatten() {
-                dir.options.scheduler.schedule("resume-points", delay_ms, Box::new(resume.task(due)));
-            }
+            dir.schedule_points(resume.add(backlog));
         }
     }
 
@@ -148,7 +146,8 @@ impl DirInner {
         let (Ok(_call), resume) = (self.serve(), &self.health.resume) else { return };
         let size_max = self.resume_size.lock();
         let mut is_due = due == Due::Age(resume.round.load(Ordering::SeqCst));
-        if !is_due {
+        // Only a backlog above the least limit is worth a visit to every open log.
+        if !is_due && resume.backlog.load(Ordering::SeqCst) >= size_max.div_ceil(4) {
             let for_syncs = (*size_max / PARTS_PER_LOG).saturating_mul(self.behind(*size_max).len() as u64);
             let limit = size_max.div_ceil(4).saturating_add(for_syncs).min(*size_max);
             resume.limit.store(limit, Ordering::SeqCst);
@@ -174,6 +173,26 @@ impl DirInner {
         resume.round.fetch_add(1, Ordering::SeqCst);
         resume.limit.store(size_max.div_ceil(4), Ordering::SeqCst);
         let backlog = resume.backlog.swap(0, Ordering::SeqCst);
+        let saved = self.sync_points(size_max, backlog);
+        if saved.is_err() && backlog > 0 {
+            // The bytes still count. They stay just below the limit, so that only further appends or the timer retry.
+            let again = resume.add(backlog.min(size_max.div_ceil(4) - size_max.div_ceil(PARTS_PER_LOG)));
+            self.schedule_points(again);
+        }
+        saved
+    }
+
+    fn schedule_points(&self, checkpoints: [Option<(u64, Due)>; 2]) {
+        for (delay_ms, due) in checkpoints.into_iter().flatten() {
+            self.options.scheduler.schedule(
+                "resume-points",
+                delay_ms,
+                Box::new(self.health.resume.task(due)),
+            );
+        }
+    }
+
+    fn sync_points(&self, size_max: u64, backlog: u64) -> Result<()> {
         let (mut synced, mut result) = (Vec::new(), Ok(()));
         // One log at a time, so that a commit's sync queues behind at most one of theirs.
         for (key, log, _) in self.behind(size_max) {
@@ -216,15 +235,19 @@ impl DirInner {
     }
 
     /// Takes a point for a shutdown, which then syncs its batches and indexes.
-    pub(super) fn point_before_close(&self, log: &Log) -> Option<(Key, Pending)> {
+    pub(super) fn point_before_close(&self, log: &Log) -> Result<Option<(Key, Pending)>> {
         let size_max = *self.resume_size.lock();
-        let (key, _) = self.backlog(log, size_max).filter(|_| log.dir() == self.folder(log.partition()))?;
-        // The close reports any error that matters.
-        let pending = log.inner.take_resume_point().ok()??;
-        if pending.point.has_producers {
-            log.inner.sync_snapshot(pending.point.segment.next_offset()).ok()?;
+        let backlog = self.backlog(log, size_max).filter(|_| log.dir() == self.folder(log.partition()));
+        let Some((key, _)) = backlog else { return Ok(None) };
+        let sync = |pending: Pending| match pending.point.has_producers {
+            true => log.inner.sync_snapshot(pending.point.segment.next_offset()).map(|()| pending),
+            false => Ok(pending),
+        };
+        match log.inner.take_resume_point().and_then(|pending| pending.map(sync).transpose()) {
+            Ok(pending) => Ok(pending.map(|pending| (key, pending))),
+            // The point is optional, so only the error that took the directory offline fails the shutdown.
+            Err(error) => self.health.check().map(|()| None).map_err(|_| error),
         }
-        Some((key, pending))
     }
 
     /// Stores those points and the state of the closed `logs`, once their recovery points are stored.

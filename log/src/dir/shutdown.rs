@@ -81,9 +81,8 @@ impl DirInner {
         for_each(self.options.shutdown_threads, &all, |(partition, log)| {
             // Close even if the flush fails, so that the log releases the directory lock.
             let written = log.write_tail();
-            let point = self.point_before_close(log);
-            points.lock().extend(point);
-            let flushed = log.inner.flush_to(log.log_end_offset(), true);
+            let point = self.point_before_close(log).map(|point| points.lock().extend(point));
+            let flushed = point.and(log.inner.flush_to(log.log_end_offset(), true));
             log.inner.settle_durable();
             match (flushed.and(log.close()), written) {
                 (Ok(()), written) => unwritten.lock().extend(written.err().map(|e| (partition.clone(), e))),

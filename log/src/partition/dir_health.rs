@@ -29,6 +29,8 @@ pub(crate) struct DirHealth {
     pub(crate) sync_before_roll: AtomicBool,
     /// Whether segments are [lean](kseg_segment::Segment::lean). Relaxed: it publishes no data.
     pub(crate) lean: AtomicBool,
+    /// Whether the directory is a store's. Relaxed: it is set before any log is opened.
+    pub(crate) embedded: AtomicBool,
     /// The waiting readers of each log.
     waiters: Mutex<Vec<Weak<Waiters>>>,
     /// Append and flush latency.
@@ -63,6 +65,7 @@ impl DirHealth {
             protect_durable: AtomicBool::new(false),
             sync_before_roll: AtomicBool::new(false),
             lean: AtomicBool::new(false),
+            embedded: AtomicBool::new(false),
             waiters: Mutex::default(),
             pressure: Arc::default(),
             counters: Counters::default(),

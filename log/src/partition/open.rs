@@ -497,7 +497,7 @@ impl Loading<'_> {
             if self.clean && known_end.is_some() { log_end } else { self.recovery_point.min(log_end) };
         // A store's empty partition keeps its first epoch. Removing it and adding it again would take four syncs.
         let keeps_epoch = log_end == Offset::ZERO
-            && log.health.as_ref().is_some_and(|dir| dir.lean.load(Ordering::Relaxed))
+            && log.health.as_ref().is_some_and(|dir| dir.embedded.load(Ordering::Relaxed))
             && log
                 .epochs
                 .read()

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use kseg_format::{LeaderEpoch, Offset, Origin};
-use kseg_io_backends::{Call, Loss, Metered, PowerLoss};
+use kseg_io_backends::{Call, Fault, Faulty, Loss, Metered, PowerLoss};
 use kseg_log::{Log, LogDir};
 
 use crate::support::*;
@@ -56,4 +56,21 @@ fn producers_and_transactions_are_those_of_a_full_scan() {
     assert_eq!((scanned.1.len(), scanned.2, scanned.3), (2, Offset::new(104), Some(Offset::new(101))));
     assert_eq!(resumed, scanned);
     assert!(full > 400_000 && short < 30_000, "{full} and {short} bytes");
+}
+
+#[test]
+fn a_failed_checkpoint_is_repeated_without_another_append() {
+    let disk = Arc::new(Faulty::new(Arc::new(PowerLoss::new())));
+    let bench = Bench::on(disk.clone(), &[]);
+    let (dir, log) = open(&bench);
+    dir.enable_resume_points(4 << 20);
+    (0..50).for_each(|_| _ = lead(&log, 1, 1, 4000));
+    disk.inject(Fault::on(Call::Replace).always().error(Fault::EMFILE));
+    dir.save_resume_points().expect_err("no descriptor");
+    disk.clear();
+    let has_points =
+        || bench.backend.names().stat(&dir.path().join("kseg-resume")).expect("a stat").is_some();
+    assert!(!has_points());
+    bench.scheduler.advance(30_000);
+    assert!(has_points());
 }

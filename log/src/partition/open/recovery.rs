@@ -255,8 +255,8 @@ impl Loading<'_> {
         // replay recovers five.
         let left = recovered.cut.is_some() && later.iter().any(|s| s.base_offset() == recovered.next_offset);
         // An empty snapshot would cost a store's partition a third of its recovery.
-        let is_lean = log.health.as_ref().is_some_and(|dir| dir.lean.load(Ordering::Relaxed));
-        self.has_no_producers = is_lean && later.is_empty() && writer.producers.is_empty();
+        let is_store = log.health.as_ref().is_some_and(|dir| dir.embedded.load(Ordering::Relaxed));
+        self.has_no_producers = is_store && later.is_empty() && writer.producers.is_empty();
         if !left && !self.has_no_producers {
             log.take_snapshot(writer, false)?;
         }
