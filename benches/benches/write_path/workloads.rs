@@ -127,7 +127,7 @@ fn open_topics(run: &Run<'_>) -> Result<f64> {
 fn stream(run: &Run<'_>) -> Result<f64> {
     let (store, partitions) = run.open(TopicConfig::new().durability(Durability::Buffered))?;
     let step = |_| (0..1000).try_for_each(|_| partitions[0].append(Record::new([7; 1000])).map(drop));
-    run.rate(1.0, step, || store.close())
+    run.rate(4.0, step, || store.close())
 }
 
 /// Reads cached records that were appended one at a time, at random or in order.
