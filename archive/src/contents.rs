@@ -16,6 +16,8 @@ pub struct Contents {
     pub updated: SystemTime,
     /// Whether the archive holds a Kafka broker's directory instead of a store.
     pub is_broker: bool,
+    /// The id of the store, or `CLUSTER/NODE/DIRECTORY` for a broker.
+    pub source_id: Option<String>,
     /// The topics, sorted by name. A name appears again for each time that the topic was recreated.
     pub topics: Vec<ArchivedTopic>,
     /// The offsets that the source had lost when they were to be uploaded.
@@ -144,6 +146,7 @@ impl Archive {
         Ok(Contents {
             updated: to_time(manifest.written_ms),
             is_broker: manifest.origin.broker,
+            source_id: manifest.origin.id.clone(),
             topics: ArchivedTopic::all(manifest),
             gaps,
             warnings,

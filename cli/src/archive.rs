@@ -90,7 +90,7 @@ pub(crate) fn as_url(path: &Path) -> Option<&str> {
 pub(crate) fn refuse_urls(matches: &ArgMatches) -> Result<()> {
     let Some((name, args)) = matches.subcommand() else { return Ok(()) };
     let instead = match name {
-        "cat" | "compat" => return Ok(()),
+        "cat" | "compat" | "forward" => return Ok(()),
         "ls" | "du" | "stats" | "groups" => "use `kseg archive ls URL`",
         "verify" | "doctor" => "use `kseg archive verify URL`",
         "find" | "dump" => "use `kseg cat URL/TOPIC-PARTITION`",

@@ -4,8 +4,8 @@ mod archived;
 mod filter;
 mod output;
 mod select;
-mod source;
-mod transactions;
+pub(crate) mod source;
+pub(crate) mod transactions;
 
 use std::ops::ControlFlow::{Break, Continue};
 use std::path::{Path, PathBuf};

@@ -18,6 +18,7 @@ mod du;
 mod dump;
 mod error;
 mod find;
+mod forward;
 mod groups;
 mod json;
 mod ls;
@@ -90,6 +91,7 @@ enum Command {
     Topics(topics::TopicsArgs),
     Backup(backup::BackupArgs),
     Archive(archive::ArchiveArgs),
+    Forward(forward::ForwardArgs),
     /// Emulates a Kafka tool, with identical output
     Compat(compat::CompatArgs),
     Completions(manual::CompletionsArgs),
@@ -125,6 +127,7 @@ fn main() -> ExitCode {
         Command::Topics(args) => topics::run(args),
         Command::Backup(args) => backup::run(args),
         Command::Archive(args) => archive::run(args),
+        Command::Forward(args) => forward::run(args),
         Command::Compat(args) => return compat::run(args),
         Command::Completions(args) => manual::completions(args, Cli::command()),
         Command::Man(args) => manual::man(args, Cli::command()),

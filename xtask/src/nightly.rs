@@ -129,6 +129,11 @@ const PARTS: &[Part] = &[
         run: sanitizer,
     },
     Part { name: "tiered", about: "a broker with tiered storage keeps its remote segments", run: tiered },
+    Part {
+        name: "forward",
+        about: "100 kills of `kseg forward`, and 1 GiB through a small store, with broker outages",
+        run: |_| conformance::broker_forward::run(conformance::broker_forward::LONG),
+    },
     Part { name: "keys", about: "compact 8 GiB of unique keys with a 128 MiB map", run: keys },
     Part {
         name: "scale",

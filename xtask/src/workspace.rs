@@ -16,6 +16,7 @@ pub(crate) const LIBRARIES: &[&str] = &[
     "kseg-cleaner",
     "kseg-store",
     "kseg-archive",
+    "kseg-forward",
 ];
 
 /// Returns the workspace root.

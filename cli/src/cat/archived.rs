@@ -13,15 +13,15 @@ use crate::ui;
 /// The time between two checks for a new manifest with `--follow`.
 const POLL: Duration = Duration::from_secs(1);
 
-pub(super) struct Archived {
-    pub(super) cursor: Cursor,
+pub(crate) struct Archived {
+    pub(crate) cursor: Cursor,
     /// The time of the last check for a new manifest, or `None` without `--follow`.
     polled: Option<Instant>,
 }
 
 impl Archived {
     /// Reads the manifest of the archive that holds `URL/TOPIC-PARTITION`.
-    pub(super) fn open(url: &str, follow: bool) -> Result<Archived> {
+    pub(crate) fn open(url: &str, follow: bool) -> Result<Archived> {
         let (archive, name) = url.trim_end_matches('/').rsplit_once('/').unwrap_or_default();
         let Ok((id, DirKind::Current)) = parse_dir_name(name) else {
             return Err(Error::Usage(
@@ -36,11 +36,11 @@ impl Archived {
     }
 
     /// Returns another reader at the start of the partition, without a request.
-    pub(super) fn fork(&self) -> Archived {
+    pub(crate) fn fork(&self) -> Archived {
         Archived { cursor: self.cursor.fork(), polled: self.polled }
     }
 
-    pub(super) fn read(&mut self) -> Result<Option<Event<'_>>> {
+    pub(crate) fn read(&mut self) -> Result<Option<Event<'_>>> {
         if self.cursor.position() >= self.cursor.range().end
             && self.polled.is_some_and(|at| at.elapsed() >= POLL)
         {

@@ -13,7 +13,7 @@ use crate::error::Result;
 use crate::read::{check_sealed_file, open_log, open_segment};
 use crate::source::Located;
 
-pub(super) enum Event<'a> {
+pub(crate) enum Event<'a> {
     Batch(Located<'a>),
     Warning(ReadWarning),
     /// An event that does not affect `cat`.
@@ -22,28 +22,28 @@ pub(super) enum Event<'a> {
 
 /// The place that sources are opened from.
 #[derive(Clone)]
-pub(super) struct Input {
+pub(crate) struct Input {
     /// A local path, or the URL of an archived partition.
-    pub(super) path: PathBuf,
+    pub(crate) path: PathBuf,
     archived: Option<Rc<Archived>>,
 }
 
 impl Input {
     /// Reads the manifest if `path` is a URL, so that all sources share it.
-    pub(super) fn new(path: &Path, follow: bool) -> Result<Input> {
+    pub(crate) fn new(path: &Path, follow: bool) -> Result<Input> {
         let archived = as_url(path).map(|url| Archived::open(url, follow)).transpose()?;
         Ok(Input { path: path.to_owned(), archived: archived.map(Rc::new) })
     }
 }
 
-pub(super) enum Source {
+pub(crate) enum Source {
     /// A reader, and the segment file if it is read without its partition.
     Local(Box<LogReader>, Option<PathBuf>),
     Archived(Box<Archived>),
 }
 
 impl Source {
-    pub(super) fn open(Input { path, archived }: &Input) -> Result<Source> {
+    pub(crate) fn open(Input { path, archived }: &Input) -> Result<Source> {
         if let Some(archived) = archived {
             return Ok(Source::Archived(archived.fork().into()));
         }
@@ -55,14 +55,14 @@ impl Source {
         Ok(Source::Local(open_log(path)?.into(), None))
     }
 
-    pub(super) fn position(&self) -> Offset {
+    pub(crate) fn position(&self) -> Offset {
         match self {
             Source::Local(reader, _) => reader.position(),
             Source::Archived(archived) => archived.cursor.position(),
         }
     }
 
-    pub(super) fn start(&self) -> Result<Offset> {
+    pub(crate) fn start(&self) -> Result<Offset> {
         match self {
             Source::Local(reader, _) => Ok(reader.log_start_offset()?),
             Source::Archived(archived) => Ok(archived.cursor.range().start),
@@ -70,14 +70,14 @@ impl Source {
     }
 
     /// Returns the current start and end offsets.
-    pub(super) fn range(&self) -> Result<Range<Offset>> {
+    pub(crate) fn range(&self) -> Result<Range<Offset>> {
         match self {
             Source::Local(reader, _) => Ok(self.start()?..reader.log_end_offset()?),
             Source::Archived(archived) => Ok(archived.cursor.range()),
         }
     }
 
-    pub(super) fn seek(&mut self, offset: Offset) -> Result<()> {
+    pub(crate) fn seek(&mut self, offset: Offset) -> Result<()> {
         match self {
             Source::Local(reader, _) => Ok(reader.seek(offset)?),
             Source::Archived(archived) => Ok(archived.cursor.seek(offset)?),
@@ -85,7 +85,7 @@ impl Source {
     }
 
     /// Moves to the first record at or after `time`, or to the end.
-    pub(super) fn seek_to_timestamp(&mut self, time: Timestamp) -> Result<()> {
+    pub(crate) fn seek_to_timestamp(&mut self, time: Timestamp) -> Result<()> {
         match self {
             Source::Local(reader, _) => Ok(reader.seek_to_timestamp(time)?),
             Source::Archived(archived) => Ok(archived.cursor.seek_to_timestamp(time)?),
@@ -93,7 +93,7 @@ impl Source {
     }
 
     /// Returns the next event, or `None` at the current end.
-    pub(super) fn read(&mut self) -> Result<Option<Event<'_>>> {
+    pub(crate) fn read(&mut self) -> Result<Option<Event<'_>>> {
         let reader = match self {
             Source::Local(reader, _) => reader,
             Source::Archived(archived) => return archived.read(),
@@ -102,7 +102,7 @@ impl Source {
     }
 
     /// Fails if the apparent end is damage rather than an append in progress.
-    pub(super) fn check_tail(&self) -> Result<()> {
+    pub(crate) fn check_tail(&self) -> Result<()> {
         let Source::Local(reader, file) = self else { return Ok(()) };
         reader.check_tail()?;
         file.as_deref().map_or(Ok(()), check_sealed_file)

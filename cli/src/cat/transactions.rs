@@ -23,14 +23,14 @@ const SNAPSHOT_BYTES_MAX: u64 = 32 << 20;
 
 /// A transaction, identified by its producer and the offset of one of its records.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Transaction {
-    pub(super) offset: Offset,
-    pub(super) producer: ProducerId,
+pub(crate) struct Transaction {
+    pub(crate) offset: Offset,
+    pub(crate) producer: ProducerId,
 }
 
 impl Transaction {
     /// Returns the transaction of a data batch. An empty batch has none, because compaction may have removed its marker.
-    pub(super) fn of(found: &Located<'_>) -> Option<Transaction> {
+    pub(crate) fn of(found: &Located<'_>) -> Option<Transaction> {
         let batch = &found.batch;
         let has_data = batch.is_transactional() && !batch.is_control() && batch.records_count() != Some(0);
         Some(Transaction {
@@ -41,7 +41,7 @@ impl Transaction {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Outcome {
+pub(crate) enum Outcome {
     Committed,
     Aborted,
     Open,
@@ -50,7 +50,7 @@ pub(super) enum Outcome {
 }
 
 /// A reader of the transaction markers after the main reader's position.
-pub(super) struct Lookahead {
+pub(crate) struct Lookahead {
     input: Input,
     source: Option<Source>,
     markers: BTreeMap<(ProducerId, Offset), Outcome>,
@@ -61,7 +61,7 @@ pub(super) struct Lookahead {
 }
 
 impl Lookahead {
-    pub(super) fn new(input: &Input) -> Self {
+    pub(crate) fn new(input: &Input) -> Self {
         Self {
             input: input.clone(),
             source: None,
@@ -71,23 +71,23 @@ impl Lookahead {
         }
     }
 
-    pub(super) fn reset(&mut self) {
+    pub(crate) fn reset(&mut self) {
         *self = Self::new(&self.input);
     }
 
     /// Evicts a marker that the main reader has reached.
-    pub(super) fn evict(&mut self, marker: &BatchHeader) {
+    pub(crate) fn evict(&mut self, marker: &BatchHeader) {
         if let Some(producer) = marker.producer_id() {
             self.markers.remove(&(producer, marker.last_offset()));
         }
     }
 
-    pub(super) fn check_tail(&self) -> Result<()> {
+    pub(crate) fn check_tail(&self) -> Result<()> {
         self.source.as_ref().map_or(Ok(()), Source::check_tail)
     }
 
     /// Returns the outcome of the transaction that `producer` has open at offset `at`, which must not decrease between calls.
-    pub(super) fn outcome(&mut self, producer: ProducerId, at: Offset) -> Result<Outcome> {
+    pub(crate) fn outcome(&mut self, producer: ProducerId, at: Offset) -> Result<Outcome> {
         self.gaps.retain(|end, _| *end > at);
         if let Some((&(_, offset), &outcome)) =
             self.markers.range((producer, at)..).next().filter(|(key, _)| key.0 == producer)
@@ -207,7 +207,7 @@ fn marker(found: &Located<'_>) -> Result<Option<(ProducerId, Outcome)>> {
 }
 
 /// Returns the transactions that have records but no marker before `end`, newest first.
-pub(super) fn open_before(input: &Input, end: Offset) -> Result<Vec<Transaction>> {
+pub(crate) fn open_before(input: &Input, end: Offset) -> Result<Vec<Transaction>> {
     let mut source = Source::open(input)?;
     let mut open = HashMap::new();
     if let Some((offset, transactions)) = snapshot(&input.path, source.position(), end) {

@@ -281,8 +281,10 @@ impl LogReader {
         self.topic_id
     }
 
-    /// Makes the log durable up to the reader's position. Takes and returns the offset known to be durable.
-    pub(crate) fn sync(&self, durable: Option<Offset>) -> Result<Offset> {
+    /// Makes the log durable up to the reader's position. Takes and returns the offset known to be durable. Not part
+    /// of the stable API.
+    #[doc(hidden)]
+    pub fn sync(&self, durable: Option<Offset>) -> Result<Offset, ReadError> {
         let from = durable.or_else(|| self.partition.checkpoint(RECOVERY_POINTS).ok()?).unwrap_or_default();
         if self.next <= from {
             return Ok(from);

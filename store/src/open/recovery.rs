@@ -7,13 +7,13 @@ use kseg_format::Uuid;
 use kseg_log::directory::LoadProgress;
 use kseg_log::{LoadOptions, TopicPartition};
 
-use crate::handles::consumers::{remove_orphans, resolve, save};
+use crate::handles::consumers::{read_table, remove_orphans, resolve, save};
 use crate::handles::store::Shared;
 use crate::topics::catalog::{EXTRA_FOLDER, LOAD_THREADS};
 use crate::topics::dormant::Dormant;
 use crate::topics::positions::TOPIC;
 use crate::write::save::Table;
-use crate::{Backend, Error, Partition, RecoveryReport, Result, Topic};
+use crate::{Backend, Error, RecoveryReport, Result, Topic};
 
 pub(crate) fn recover(store: &Arc<Shared>, backend: &dyn Backend) -> Result<RecoveryReport> {
     let dir = &store.catalog.dir;
@@ -77,7 +77,8 @@ pub(crate) fn recover(store: &Arc<Shared>, backend: &dyn Backend) -> Result<Reco
 fn reconcile_positions(store: &Arc<Shared>) -> Result<Vec<String>> {
     let mut warnings = Vec::new();
     if let Some(topic) = store.catalog.get(TOPIC) {
-        let saved = read_table(&Topic { state: topic, store: store.clone() }.partition(0)?);
+        let internal = Topic { state: topic, store: store.clone() }.partition(0)?;
+        let saved = internal.read_all().and_then(|reader| read_table(reader, internal.log().dir()));
         let keys = saved.iter().flat_map(Table::keys).cloned().collect();
         // The topics stay usable, and `position` returns the error.
         let failure = saved.as_ref().err();
@@ -100,23 +101,4 @@ fn reconcile_positions(store: &Arc<Shared>) -> Result<Vec<String>> {
         }
     }
     Ok(warnings)
-}
-
-fn read_table(internal: &Partition) -> Result<Table> {
-    let (mut reader, mut saved) = (internal.read_all()?, Table::new());
-    while let Some(record) = reader.next_ref()? {
-        let invalid = || {
-            let (dir, offset) = (internal.log().dir().display(), record.offset());
-            Error::with_kind(
-                crate::ErrorKind::Corrupt,
-                format!("{dir}: the record at offset {offset} is not a consumer position"),
-            )
-        };
-        let key = record.key().and_then(|key| str::from_utf8(key).ok()).ok_or_else(invalid)?;
-        match record.value().map(|value| str::from_utf8(value).ok()?.parse().ok()) {
-            Some(position) => saved.insert(key.to_owned(), position.ok_or_else(invalid)?),
-            None => saved.remove(key),
-        };
-    }
-    Ok(saved)
 }

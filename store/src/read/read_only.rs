@@ -72,6 +72,13 @@ impl ReadOnlyStore {
         Ok(ReadOnlyTopic { name: name.to_owned(), partitions })
     }
 
+    /// Returns the partition of the internal topic that holds the positions, if it exists.
+    pub(crate) fn positions_partition(&self) -> Result<Option<ReadOnlyPartition>> {
+        let (path, backend) = (self.path.join(format!("{}-0", positions::TOPIC)), self.backend.clone());
+        let found = backend.names().stat(&path).map_err(Error::storage)?;
+        Ok(found.map(|_| ReadOnlyPartition { path, index: 0, topic_id: None, backend }))
+    }
+
     fn list(&self) -> Result<BTreeMap<String, Vec<ReadOnlyPartition>>> {
         let mut topics = BTreeMap::<_, Vec<_>>::new();
         let entries = self.backend.names().list(&self.path).map_err(Error::storage)?;
@@ -133,7 +140,7 @@ impl ReadOnlyTopic {
 /// the topic is deleted, they return [`Error::Closed`], also if a new topic has taken its name.
 #[derive(Clone, Debug)]
 pub struct ReadOnlyPartition {
-    path: PathBuf,
+    pub(crate) path: PathBuf,
     index: u32,
     topic_id: Option<Uuid>,
     backend: Arc<dyn Backend>,

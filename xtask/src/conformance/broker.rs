@@ -46,7 +46,7 @@ pub(super) struct Broker {
 }
 
 impl Broker {
-    fn command(&self, action: &str) -> Command {
+    pub(super) fn command(&self, action: &str) -> Command {
         let mut command = kafka(["broker"]);
         command.arg(&self.folder).arg(action).env("KSEG_KAFKA_PORT", self.port.to_string());
         command
@@ -57,6 +57,39 @@ impl Broker {
         let broker = Broker { folder: folder.to_path_buf(), port: free_ports()?, running: false };
         shell::output(&mut broker.command("new"))?;
         Ok(broker)
+    }
+
+    /// Formats a single node that has a second listener with TLS and SASL/SCRAM. Also returns its port.
+    ///
+    /// The user is `forwarder`, and the certificate is in `ca.pem`.
+    pub(super) fn secured(folder: &Path, password: &str) -> Result<(Broker, u16), String> {
+        let (port, mut secure) = (free_ports()?, free_ports()?);
+        while port.abs_diff(secure) < 2 {
+            secure = free_ports()?;
+        }
+        fs::create_dir_all(folder).map_err(|e| format!("{}: {e}", folder.display()))?;
+        for action in
+            ["-genkeypair -keyalg EC -dname CN=broker -ext san=ip:127.0.0.1", "-exportcert -rfc -file ca.pem"]
+        {
+            let arguments = format!("{action} -alias broker -keystore broker.p12 -storepass keystore");
+            shell::output(shell::command("keytool").current_dir(folder).args(arguments.split(' ')))?;
+        }
+        let listeners = format!("PLAINTEXT://127.0.0.1:{port},SASL_SSL://127.0.0.1:{secure}");
+        let extra = format!(
+            "listeners={listeners},CONTROLLER://127.0.0.1:{}\nadvertised.listeners={listeners}\n\
+             listener.security.protocol.map=PLAINTEXT:PLAINTEXT,SASL_SSL:SASL_SSL,CONTROLLER:PLAINTEXT\n\
+             ssl.keystore.location={}/broker.p12\nssl.keystore.password=keystore\nsasl.enabled.mechanisms=SCRAM-SHA-512\n\
+             listener.name.sasl_ssl.scram-sha-512.sasl.jaas.config=org.apache.kafka.common.security.scram.ScramLoginModule required;\n\
+             broker.session.timeout.ms=2000\ncontroller.quorum.election.timeout.ms=200\nlog.cleaner.dedupe.buffer.size=2097152\n",
+            port + 1,
+            folder.display()
+        );
+        fs::write(folder.join("extra.properties"), extra)
+            .map_err(|e| format!("{}: {e}", folder.display()))?;
+        let broker = Broker { folder: folder.to_path_buf(), port, running: false };
+        let user = format!("SCRAM-SHA-512=[name=forwarder,password={password}]");
+        shell::output(broker.command("new").env("KSEG_KAFKA_SCRAM", user))?;
+        Ok((broker, secure))
     }
 
     /// Formats a cluster of two nodes with additional `properties`. Node 2 is also the controller, so node 1 can

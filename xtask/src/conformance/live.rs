@@ -11,8 +11,8 @@ use super::golden::{Verdict, summary, temp_dir, verdict};
 use super::oracle::{Oracle, kafka};
 use super::scenario::{self, Scenario};
 use super::{
-    Selection, broker, broker_archive, broker_doctor, broker_repair, broker_store, broker_tiered, dump,
-    random,
+    Selection, broker, broker_archive, broker_doctor, broker_forward, broker_repair, broker_store,
+    broker_tiered, dump, random,
 };
 use crate::{Outcome, shell};
 
@@ -33,6 +33,7 @@ pub(crate) const PARTS: &[&str] = &[
     "repair",
     "doctor",
     "archive",
+    "forward",
     "tiered",
 ];
 
@@ -66,7 +67,7 @@ pub(crate) fn run(selection: &Selection) -> Outcome {
             jobs: JOBS,
         };
         let folders = random::Seeds { count: selection.random.div_ceil(SCENARIOS_PER_FOLDER), ..seeds };
-        let parts: [Part<'_>; 9] = [
+        let parts: [Part<'_>; 10] = [
             ("random", &|| random::run(&seeds)),
             ("same-folder", &|| random::run_same_folder(&folders)),
             ("dump-tool", &|| dump::run()),
@@ -75,6 +76,7 @@ pub(crate) fn run(selection: &Selection) -> Outcome {
             ("repair", &|| broker_repair::run(selection.seed)),
             ("doctor", &|| broker_doctor::run(selection.seed, selection.cases)),
             ("archive", &|| broker_archive::run()),
+            ("forward", &|| broker_forward::run(broker_forward::SHORT)),
             ("tiered", &|| broker_tiered::run()),
         ];
         for (what, run) in parts.into_iter().filter(|(what, _)| wanted(what)) {

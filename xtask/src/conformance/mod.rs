@@ -9,6 +9,7 @@ mod broker_archive;
 mod broker_config;
 mod broker_doctor;
 mod broker_folders;
+pub(crate) mod broker_forward;
 mod broker_locks;
 mod broker_node;
 pub(crate) mod broker_repair;

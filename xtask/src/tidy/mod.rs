@@ -24,6 +24,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("kseg-log", &["kseg-journal", "kseg-segment", "kseg-index", "kseg-format", "kseg-io-backends"]),
     ("kseg-cleaner", &["kseg-log", "kseg-segment", "kseg-index", "kseg-format", "kseg-io-backends"]),
     ("kseg-store", &["kseg-cleaner", "kseg-log", "kseg-format", "kseg-io-backends"]),
+    ("kseg-forward", &["kseg-store", "kseg-format"]),
     ("kseg-archive", &["kseg-store", "kseg-log", "kseg-format", "kseg-io-backends"]),
 ];
 

@@ -95,6 +95,11 @@ impl NodeAssignment {
         })
     }
 
+    /// Returns the number of partitions that a topic has in the whole cluster.
+    pub fn partition_count(&self, topic_id: Uuid) -> Option<u32> {
+        self.state.partition_counts.get(&topic_id).copied()
+    }
+
     /// Returns whether a replica was removed so close to the end of the log that its folder may still exist.
     pub fn is_recently_removed(&self, topic_id: Uuid, partition: i32) -> bool {
         self.state.removed.get(&(topic_id, partition)).is_some_and(|&time| self.state.is_recent(time))
@@ -135,6 +140,7 @@ pub(super) struct NodeState {
     log_dirs: Vec<Uuid>,
     voter_directory: Option<Uuid>,
     replicas: BTreeMap<(Uuid, i32), Replica>,
+    partition_counts: BTreeMap<Uuid, u32>,
     /// The time at which each former replica was removed.
     removed: BTreeMap<(Uuid, i32), i64>,
     /// The time at which a topic of each name was last deleted.
@@ -179,9 +185,13 @@ impl NodeState {
                 self.log_dirs = array(fields, "logDirs").iter().filter_map(uuid).collect();
             }
             "Partition" | "PartitionChange" => {
-                self.assign((topic, fields.int("partitionId").unwrap_or(-1) as i32), fields);
+                let index = fields.int("partitionId").unwrap_or(-1) as i32;
+                let count = self.partition_counts.entry(topic).or_default();
+                *count = u32::try_from(index).map_or(0, |index| index + 1).max(*count);
+                self.assign((topic, index), fields);
             }
             "RemoveTopic" => {
+                self.partition_counts.remove(&topic);
                 let replicas = self.replicas.range((topic, i32::MIN)..=(topic, i32::MAX));
                 for key in replicas.map(|(key, _)| *key).collect::<Vec<_>>() {
                     self.remove(key);

@@ -12,6 +12,12 @@ use crate::Record;
 pub struct RecordRef<'a>(pub(super) kseg_format::Record<'a>);
 
 impl<'a> RecordRef<'a> {
+    /// Returns the record as it is stored. Not part of the stable API.
+    #[doc(hidden)]
+    pub fn as_format(&self) -> &kseg_format::Record<'a> {
+        &self.0
+    }
+
     /// Returns the record's offset in its partition.
     #[inline]
     pub fn offset(&self) -> u64 {

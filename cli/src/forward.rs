@@ -1,0 +1,81 @@
+//! `kseg forward`: sends the records of a directory or an archive to a Kafka cluster.
+
+#[cfg(feature = "forward")]
+mod client_file;
+#[cfg(feature = "forward")]
+mod command;
+#[cfg(feature = "forward")]
+mod feed;
+#[cfg(feature = "forward")]
+mod origin;
+
+use std::path::PathBuf;
+
+use clap::Args;
+
+#[cfg(feature = "forward")]
+pub(crate) use self::command::run;
+use crate::config::SourceArgs;
+
+/// Sends the records of a store, a stopped broker or an archive to a Kafka cluster.
+///
+/// The source is only read. Each committed record arrives once for read_committed consumers, with its partition, key,
+/// value, headers and timestamp. Missing topics are created. The cluster stores the progress, so the command can be
+/// repeated after any failure.
+///
+/// Exit codes: 0 everything was sent, 1 some records were not, 2 usage error.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  kseg forward data --bootstrap-server broker:9092 --dry-run
+  kseg forward data --bootstrap-server broker:9092 --translate-positions
+  kseg forward s3://backups/app --bootstrap-server broker:9093 --command-config client.properties")]
+pub(crate) struct ForwardArgs {
+    /// A store, a stopped broker's data directory, or the URL of an archive
+    source: PathBuf,
+    /// The cluster: HOST:PORT, or several with commas
+    #[arg(long, value_name = "HOST:PORT")]
+    bootstrap_server: String,
+    /// Send only this topic (repeatable)
+    #[arg(long, short, value_name = "NAME")]
+    topic: Vec<String>,
+    /// Keep sending new records and topics until interrupted
+    #[arg(long, short)]
+    follow: bool,
+    /// A properties file with librdkafka's settings, such as security.protocol. Java's sasl.jaas.config also works
+    #[arg(long, value_name = "FILE")]
+    command_config: Option<PathBuf>,
+    /// Print the plan and the warnings, and change nothing
+    #[arg(long, conflicts_with = "follow")]
+    dry_run: bool,
+    /// At the end, commit each consumer's position as the offset of the group with its name
+    #[arg(long, conflicts_with = "follow")]
+    translate_positions: bool,
+    /// Send without transactions. A failure can then repeat records
+    #[arg(long)]
+    at_least_once: bool,
+    /// Continue after records that are damaged, rejected or in an unfinished transaction. The exit code is still 1
+    #[arg(long)]
+    skip_unsendable: bool,
+    /// Store the progress under this id instead of the source's own. A new id sends all records again
+    #[arg(long, value_name = "ID")]
+    source_id: Option<String>,
+    /// The compacted topic that stores the progress [default: kseg-forward-progress]
+    #[arg(long, value_name = "NAME")]
+    progress_topic: Option<String>,
+    /// Give up if errors prevent any progress for this many seconds
+    #[arg(long, value_name = "SECONDS", default_value_t = 60, conflicts_with = "follow")]
+    timeout: u64,
+    /// Print JSON lines
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    sources: SourceArgs,
+}
+
+#[cfg(not(feature = "forward"))]
+pub(crate) fn run(_: &ForwardArgs) -> crate::error::Result<bool> {
+    let install = "cargo install --locked --path cli --features forward";
+    Err(crate::error::Error::Usage(format!(
+        "this build has no Kafka client; install make, pkg-config and OpenSSL's headers, and run `{install}`"
+    )))
+}

@@ -1,0 +1,209 @@
+//! The committed records of a partition's folder or of an archived partition.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use kseg_format::{Offset, Record, Uuid};
+use kseg_forward::source::{Fault, Feed};
+use kseg_io_backends::{Backend, StdBackend};
+use kseg_log::ReadWarning;
+use kseg_log::file_scan::image::{self, Offloaded};
+
+use crate::cat::source::{Event, Input, Source};
+use crate::cat::transactions::{Lookahead, Outcome, Transaction};
+use crate::error::Error;
+
+const REPLACED: &str = "the log was truncated or replaced while it was read";
+
+pub(super) struct Files {
+    /// A folder, or `URL/TOPIC_ID-PARTITION`.
+    path: PathBuf,
+    topic_id: Option<Uuid>,
+    follow: bool,
+    /// Whether a store may have records there that are not durable.
+    needs_sync: bool,
+    input: Option<Input>,
+    open: Option<(Source, Lookahead)>,
+    /// The offset below which the folder is durable, and the last one at which its end was checked for damage.
+    durable: Option<Offset>,
+    checked: Option<Offset>,
+    scratch: Vec<u8>,
+}
+
+impl Files {
+    pub(super) fn new(path: PathBuf, topic_id: Option<Uuid>, follow: bool, needs_sync: bool) -> Files {
+        let (input, open, durable, checked, scratch) = Default::default();
+        Files { path, topic_id, follow, needs_sync, input, open, durable, checked, scratch }
+    }
+
+    /// Opens the log at its start.
+    fn open(&mut self) -> Result<(Source, Lookahead), Fault> {
+        let input = match &self.input {
+            Some(input) => input,
+            None => self.input.insert(Input::new(&self.path, self.follow).map_err(fault)?),
+        };
+        let source = Source::open(input).map_err(|error| Fault::Unavailable(error.to_string()))?;
+        match &source {
+            Source::Local(reader, _)
+                if self.topic_id.zip(reader.topic_id()).is_some_and(|(own, found)| own != found) =>
+            {
+                return Err(Fault::Unavailable(REPLACED.to_owned()));
+            }
+            Source::Archived(archived) if self.follow => {
+                archived.cursor.refresh().map_err(|error| fault(error.into()))?
+            }
+            _ => {}
+        }
+        Ok((source, Lookahead::new(input)))
+    }
+
+    /// Returns the first offset and the cause if the records before `start` are missing without having been deleted.
+    fn missing_before(&self, source: &Source, start: Offset) -> Result<Option<(Offset, String)>, Fault> {
+        if start == Offset::ZERO || matches!(source, Source::Archived(_)) {
+            return Ok(None);
+        }
+        let backend: Arc<dyn Backend> = Arc::new(StdBackend::new());
+        if let Some(found) =
+            Offloaded::below(&*backend, &self.path, start).map_err(|error| fault(error.into()))?
+        {
+            let cause =
+                format!("the records are only in the archive {:?}; forward that first", found.archive);
+            return Ok(Some((found.start, cause)));
+        }
+        let gap = image::gap_at_start(&backend, &self.path).map_err(|error| fault(error.into()))?;
+        Ok(gap.and_then(|gap| match &gap {
+            ReadWarning::MissingSegment { from, .. } => Some((*from, gap.to_string())),
+            _ => None,
+        }))
+    }
+
+    fn open_at(&mut self, from: Offset) -> Result<(Source, Lookahead), Fault> {
+        let (mut source, lookahead) = self.open()?;
+        let start = source.position();
+        if from < start {
+            return Err(match self.missing_before(&source, start)? {
+                Some((first, _)) if from < first => Fault::Deleted { until: number(first) },
+                Some((_, cause)) => Fault::Damaged { until: Some(number(start)), cause },
+                None => Fault::Deleted { until: number(start) },
+            });
+        }
+        source.seek(from).map_err(fault)?;
+        Ok((source, lookahead))
+    }
+}
+
+impl Feed for Files {
+    fn bounds(&mut self) -> Result<(u64, Option<u64>), Fault> {
+        let (source, _) = self.open()?;
+        let start =
+            self.missing_before(&source, source.position())?.map_or(source.position(), |(first, _)| first);
+        Ok((number(start), source.range().ok().map(|range| number(range.end))))
+    }
+
+    fn read(&mut self, from: u64, each: &mut dyn FnMut(&Record<'_>)) -> Result<Option<u64>, Fault> {
+        let from = Offset::new(from.cast_signed());
+        let open = self.open.take().filter(|(source, _)| source.position() == from);
+        let (mut source, mut lookahead) = open.map_or_else(|| self.open_at(from), Ok)?;
+        let next = loop {
+            let found = match source.read().map_err(fault)? {
+                Some(Event::Batch(found)) => found,
+                Some(Event::Warning(warning)) => match judge(&warning, from) {
+                    Some(fault) => return Err(fault),
+                    None => continue,
+                },
+                Some(Event::Other) => continue,
+                None => break None,
+            };
+            let next = found.batch.next_offset();
+            let damaged =
+                |error: Error| Fault::Damaged { until: Some(number(next)), cause: error.to_string() };
+            let outcome = Transaction::of(&found).map(|open| lookahead.outcome(open.producer, open.offset));
+            match outcome.transpose().map_err(damaged)? {
+                None if found.batch.is_control() => lookahead.evict(found.batch.header()),
+                None | Some(Outcome::Committed) => {
+                    let visit = |record: Record<'_>| {
+                        each(&record);
+                        Ok(())
+                    };
+                    found.records(&mut self.scratch, visit).map_err(damaged)?;
+                }
+                Some(Outcome::Aborted) => {}
+                Some(Outcome::Open) => return Err(Fault::Undecided { until: number(next) }),
+                Some(Outcome::Stale) => return Err(Fault::Unavailable(REPLACED.to_owned())),
+            }
+            break Some(next);
+        };
+        let next = next.or(Some(source.position()).filter(|&position| position > from));
+        if next.is_none() && self.checked != Some(from) {
+            source.check_tail().map_err(fault)?;
+            self.checked = Some(from);
+        }
+        self.open = Some((source, lookahead));
+        Ok(next.map(number))
+    }
+
+    fn sync(&mut self, offset: u64) -> Result<(), Fault> {
+        let offset = Offset::new(offset.cast_signed());
+        if !self.needs_sync || self.durable >= Some(offset) {
+            return Ok(());
+        }
+        if self.open.is_none() {
+            // Only a reader that has returned the last record knows whether it is in the journal.
+            self.read(number(offset).saturating_sub(1), &mut |_| {}).ok();
+        }
+        if let Some((Source::Local(reader, _), _)) = &self.open {
+            match reader.sync(self.durable) {
+                // A medium that cannot be synced has no writer.
+                Err(kseg_log::ReadError::Log(kseg_log::Error::Io(error)))
+                    if matches!(
+                        error.kind(),
+                        std::io::ErrorKind::InvalidInput | std::io::ErrorKind::ReadOnlyFilesystem
+                    ) => {}
+                synced => self.durable = Some(synced.map_err(|error| fault(error.into()))?),
+            }
+        }
+        Ok(())
+    }
+
+    fn release(&mut self) {
+        (self.open, self.scratch) = (None, Vec::new());
+    }
+}
+
+impl std::fmt::Debug for Files {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Files").field("topic_id", &self.topic_id).finish_non_exhaustive()
+    }
+}
+
+fn number(offset: Offset) -> u64 {
+    offset.get().unsigned_abs()
+}
+
+/// Returns the effect of a warning for a reader at `from`, unless it concerns only earlier offsets.
+fn judge(warning: &ReadWarning, from: Offset) -> Option<Fault> {
+    let cause = warning.to_string();
+    match warning {
+        ReadWarning::Deleted(offsets) => {
+            (offsets.end > from).then(|| Fault::Deleted { until: number(offsets.end) })
+        }
+        ReadWarning::MissingSegment { until: Some(end), .. }
+        | ReadWarning::UnexplainedGap(std::ops::Range { end, .. })
+        | ReadWarning::Offloaded { offsets: std::ops::Range { end, .. }, .. } => {
+            (*end > from).then(|| Fault::Damaged { until: Some(number(*end)), cause })
+        }
+        _ => Some(Fault::Ended(cause)),
+    }
+}
+
+/// Separates damage from the failures of the system, which must never cause a skip.
+fn fault(error: Error) -> Fault {
+    let is_damage = match &error {
+        Error::Archive(error) => {
+            matches!(**error, kseg_archive::Error::Damaged { .. } | kseg_archive::Error::Missing { .. })
+        }
+        error => matches!(error, Error::InvalidData(_)),
+    };
+    let cause = error.to_string();
+    if is_damage { Fault::Damaged { until: None, cause } } else { Fault::Unavailable(cause) }
+}

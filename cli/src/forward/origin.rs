@@ -1,0 +1,250 @@
+//! The topics, settings and positions of a data directory or an archive.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use kseg_archive::{Archive, ArchivedTopic, Contents};
+use kseg_format::checkpoint_files::HIGH_WATERMARKS;
+use kseg_format::{CleanShutdown, MetaProperties, TopicPartition, Uuid};
+use kseg_forward::source::{Feed, Positions, Source, Topic};
+use kseg_io_backends::{Backend, StdBackend};
+use kseg_log::config::{ConfigOrigin, NodeAssignment};
+use kseg_log::{ConfigResolver, ConfigSources, LogConfig, OffsetCheckpoint};
+use kseg_store::archive_parts::{Cut, Directory, POSITIONS_TOPIC, Source as _};
+use kseg_store::{ReadOnlyStore, Store};
+
+use super::feed::Files;
+use crate::error::{Error, Result};
+
+/// The most partitions of one topic. A larger number comes from a misnamed folder.
+const PARTITIONS_MAX: u32 = 1_000_000;
+
+fn text(error: impl std::fmt::Display) -> String {
+    error.to_string()
+}
+
+fn is_internal(name: &str, is_broker: bool) -> bool {
+    name == POSITIONS_TOPIC || (is_broker && name.starts_with("__"))
+}
+
+pub(super) struct Local {
+    path: PathBuf,
+    store: ReadOnlyStore,
+    directory: Directory,
+    sources: ConfigSources,
+    /// The configuration at the last listing, once a topic has needed it.
+    resolver: Option<ConfigResolver>,
+    listing: Cut,
+    id: Option<String>,
+    is_broker: bool,
+    node: Option<NodeAssignment>,
+    follow: bool,
+}
+
+impl Local {
+    pub(super) fn open(path: &Path, sources: ConfigSources, follow: bool) -> Result<Local> {
+        let (store, backend) =
+            (Store::open_read_only(path).map_err(Error::Store)?, Arc::new(StdBackend::new()));
+        let resolver = ConfigResolver::read(&*backend, path, &sources)?;
+        resolver.check_unique_ids(path)?;
+        let (directory, is_broker) = (Directory::new(backend.clone(), path), resolver.is_broker_dir());
+        if is_broker && directory.is_locked() {
+            return Err(Error::invalid(path, "a running broker can still discard records; stop it first"));
+        }
+        let (mut id, mut node) = (directory.id().map_err(Error::Store)?, None);
+        let file = path.join(MetaProperties::FILE_NAME);
+        if let Some(bytes) = backend.names().read(&file, 1 << 20)?.filter(|_| is_broker) {
+            let meta =
+                MetaProperties::parse(&bytes).map_err(|error| Error::invalid(&file, error.to_string()))?;
+            // The replicas of a partition have the same offsets, so all brokers share the progress.
+            id = meta.cluster_id;
+            let metadata = sources.metadata_dir.as_deref().unwrap_or(path);
+            node = NodeAssignment::read(&*backend, metadata, meta.node_id.unwrap_or(-1)).ok().flatten();
+        }
+        let (path, listing) = (path.to_owned(), Cut::default());
+        Ok(Local {
+            path,
+            store,
+            directory,
+            sources,
+            resolver: Some(resolver),
+            listing,
+            id,
+            is_broker,
+            node,
+            follow,
+        })
+    }
+
+    fn config(&mut self, name: &str) -> Result<BTreeMap<String, String>> {
+        let resolver = match &self.resolver {
+            Some(resolver) => resolver,
+            None => self.resolver.insert(ConfigResolver::read(
+                self.directory.backend(),
+                &self.path,
+                &self.sources,
+            )?),
+        };
+        let resolved = resolver.topic(name);
+        let known = LogConfig::default()
+            .to_pairs()
+            .into_iter()
+            .filter_map(|(key, _)| Some((key, resolved.get(key)?)));
+        let own = known.filter(|(_, (_, origin))| *origin != ConfigOrigin::Default);
+        Ok(own.map(|(key, (value, _))| (key.to_owned(), value.to_owned())).collect())
+    }
+}
+
+impl Source for Local {
+    fn id(&self) -> Option<String> {
+        self.id.clone()
+    }
+
+    fn topics(&mut self, is_wanted: &dyn Fn(&str) -> bool) -> Result<BTreeMap<String, String>, String> {
+        let earlier = std::mem::replace(&mut self.listing, self.directory.topics().map_err(text)?);
+        self.resolver.take_if(|_| self.follow && earlier != self.listing);
+        let topics = self
+            .listing
+            .topics
+            .iter()
+            .filter(|(name, _)| is_wanted(name) && !is_internal(name, self.is_broker));
+        Ok(topics.map(|(name, topic)| (name.clone(), topic.id.to_string())).collect())
+    }
+
+    fn open(&mut self, name: &str, _: &str) -> Result<Option<Topic>, String> {
+        let (entry, config) = (self.listing.topics[name].clone(), self.config(name).map_err(text)?);
+        let in_cluster = self.node.as_ref().and_then(|node| node.partition_count(entry.id));
+        let (partitions, mut warnings) = (in_cluster.unwrap_or(0).max(entry.partitions), Vec::new());
+        if partitions > PARTITIONS_MAX {
+            return Err(format!(
+                "{}: the topic {name} has an implausible {partitions} partitions",
+                self.path.display()
+            ));
+        }
+        let is_clean = fs::exists(self.path.join(CleanShutdown::FILE_NAME)).unwrap_or(false);
+        let (needs_sync, id) =
+            (!self.is_broker && (self.follow || !is_clean), Some(entry.id).filter(|&id| id != Uuid::ZERO));
+        let mut checkpoint = OffsetCheckpoint::new(self.path.join(HIGH_WATERMARKS));
+        let watermarks =
+            self.is_broker.then(|| checkpoint.read(self.directory.backend().names()).ok()).flatten();
+        let mut feeds = BTreeMap::new();
+        for index in 0..partitions {
+            let partition = TopicPartition::new(name, index.cast_signed());
+            let folder = self.path.join(partition.to_string());
+            // A store's missing partition fails when it is read.
+            if self.is_broker && !folder.exists() {
+                continue;
+            }
+            let mut feed = Box::new(Files::new(folder, id, self.follow, needs_sync));
+            if let Some(watermark) = watermarks.as_ref().and_then(|all| all.get(&partition))
+                && feed.bounds().is_ok_and(|(_, end)| end > Some(watermark.get().unsigned_abs()))
+            {
+                warnings.push(format!(
+                    "{partition}: the records from offset {watermark} on may not have been acknowledged"
+                ));
+            }
+            feeds.insert(index, feed as Box<dyn Feed>);
+        }
+        warnings.extend(partial(name, feeds.len(), partitions));
+        if self.is_broker && in_cluster.is_none() {
+            warnings.push(format!("{name}: its partition count and settings are unknown; pass --server-properties or --metadata-dir"));
+        }
+        Ok(Some(Topic { partitions, config, feeds, warnings }))
+    }
+
+    fn positions(&mut self) -> Result<Positions, String> {
+        if !self.is_broker {
+            return self.store.saved_positions().map_err(text);
+        }
+        let groups = crate::groups::positions(&self.path).into_iter().map(|(id, groups)| {
+            let groups = groups.into_iter().map(|(name, offset)| (name, offset.unsigned_abs()));
+            ((id.topic, id.partition.unsigned_abs()), groups.collect())
+        });
+        Ok(groups.collect())
+    }
+}
+
+fn partial(name: &str, found: usize, partitions: u32) -> Option<String> {
+    (found < partitions as usize)
+        .then(|| format!("{name}: the source has only {found} of {partitions} partitions; forward the other directories too"))
+}
+
+pub(super) struct Remote {
+    url: String,
+    archive: Archive,
+    contents: Contents,
+    follow: bool,
+}
+
+impl Remote {
+    pub(super) fn open(url: &str, follow: bool) -> Result<Remote> {
+        let archive = crate::archive::open(url)?;
+        Ok(Remote {
+            url: url.trim_end_matches('/').to_owned(),
+            contents: archive.contents()?,
+            archive,
+            follow,
+        })
+    }
+
+    /// Returns the newest topic of each name.
+    fn newest(&self) -> BTreeMap<&str, &ArchivedTopic> {
+        let topics =
+            self.contents.topics.iter().filter(|topic| !is_internal(&topic.name, self.contents.is_broker));
+        topics.map(|topic| (topic.name.as_str(), topic)).collect()
+    }
+}
+
+impl Source for Remote {
+    fn id(&self) -> Option<String> {
+        // A broker's id starts with that of its cluster.
+        Some(self.contents.source_id.as_ref()?.split('/').next()?.to_owned())
+    }
+
+    fn topics(&mut self, is_wanted: &dyn Fn(&str) -> bool) -> Result<BTreeMap<String, String>, String> {
+        // An outage of the archive shows in the reads.
+        if let Some(Ok(contents)) = self.follow.then(|| self.archive.contents()) {
+            self.contents = contents;
+        }
+        let topics = self.newest().into_iter().filter(|(name, _)| is_wanted(name));
+        Ok(topics.map(|(name, topic)| (name.to_owned(), topic.id.clone())).collect())
+    }
+
+    fn open(&mut self, name: &str, id: &str) -> Result<Option<Topic>, String> {
+        let topic = self.newest()[name];
+        let feed =
+            |index: u32| Files::new(format!("{}/{id}-{index}", self.url).into(), None, self.follow, false);
+        let feeds: BTreeMap<_, _> =
+            topic.partitions.iter().map(|one| (one.index, Box::new(feed(one.index)) as _)).collect();
+        let partitions = feeds.last_key_value().map_or(1, |(last, _)| last + 1);
+        let mut warnings = self.contents.warnings.clone();
+        warnings.extend(partial(name, feeds.len(), partitions));
+        warnings.extend(
+            (!topic.in_source).then(|| format!("{name}: the archived directory no longer had this topic")),
+        );
+        if self.contents.topics.iter().filter(|other| other.name == name).count() > 1 {
+            warnings.push(format!("{name}: earlier topics of this name are not sent; see `kseg archive ls`"));
+        }
+        Ok(Some(Topic { partitions, config: topic.config.clone(), feeds, warnings }))
+    }
+
+    fn positions(&mut self) -> Result<Positions, String> {
+        if self.contents.is_broker {
+            return Err(
+                "the groups of an archived broker cannot be translated; restore it and forward the directory"
+                    .into(),
+            );
+        }
+        let partitions = self
+            .newest()
+            .into_values()
+            .flat_map(|topic| topic.partitions.iter().map(move |one| (topic, one)));
+        Ok(partitions
+            .map(|(topic, one)| {
+                ((topic.name.clone(), one.index), one.positions.clone().into_iter().collect())
+            })
+            .collect())
+    }
+}

@@ -1,0 +1,212 @@
+//! The builder of a forwarder, and the handle to a running one.
+
+use std::fmt;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+use std::time::Duration;
+
+use kseg_store::Store;
+
+use crate::error::{Error, ErrorKind, Result};
+use crate::settings::Settings;
+use crate::source::Source;
+use crate::status::{Request, Shared, Status};
+use crate::store::OpenStore;
+use crate::sync::{Builder, JoinHandle};
+use crate::worker::Worker;
+
+/// The options for sending a store's records to a Kafka cluster.
+///
+/// By default, it sends all topics exactly once for `read_committed` consumers, and deletes nothing.
+#[derive(Clone, Debug)]
+#[must_use]
+pub struct Forwarder {
+    settings: Settings,
+}
+
+impl Forwarder {
+    /// Creates a forwarder to the cluster at `bootstrap_servers`, a comma-separated list of `HOST:PORT`.
+    pub fn new(bootstrap_servers: impl Into<String>) -> Forwarder {
+        Forwarder { settings: Settings::new(bootstrap_servers.into()) }
+    }
+
+    /// Sends only this topic and those of other calls. The store may create it later.
+    pub fn topic(mut self, name: impl Into<String>) -> Forwarder {
+        self.settings.topics.insert(name.into());
+        self
+    }
+
+    /// Passes a setting to librdkafka, such as `security.protocol` or `compression.type`.
+    pub fn set(mut self, key: impl Into<String>, value: impl Into<String>) -> Forwarder {
+        self.settings.client.insert(key.into(), value.into());
+        self
+    }
+
+    /// Deletes records from the store once the cluster has committed them, even if a local consumer has not read them.
+    ///
+    /// Deletion ends before a record that was [skipped](Self::skip_unsendable), until the next forwarder starts.
+    pub fn delete_sent(mut self, delete: bool) -> Forwarder {
+        self.settings.delete_sent = delete;
+        self
+    }
+
+    /// Sends without transactions, for a service that has none. A failure can then repeat records.
+    pub fn at_least_once(mut self, enable: bool) -> Forwarder {
+        self.settings.at_least_once = enable;
+        self
+    }
+
+    /// Continues after records that are damaged or that the cluster rejects, instead of stopping their partition.
+    /// [`Status::problems`] lists them.
+    pub fn skip_unsendable(mut self, skip: bool) -> Forwarder {
+        self.settings.skip_unsendable = skip;
+        self
+    }
+
+    /// Makes [`Forwarding::finish`] commit each saved position as the offset of the consumer group with the same name.
+    /// An offset that the group already has is kept.
+    pub fn translate_positions(mut self, translate: bool) -> Forwarder {
+        self.settings.translate_positions = translate;
+        self
+    }
+
+    /// Stores the progress under `id` instead of the store's own id. A new id sends all records again.
+    pub fn source_id(mut self, id: impl Into<String>) -> Forwarder {
+        self.settings.source_id = Some(id.into());
+        self
+    }
+
+    /// Stores the progress in this compacted topic instead of `kseg-forward-progress`.
+    pub fn progress_topic(mut self, name: impl Into<String>) -> Forwarder {
+        self.settings.progress_topic = name.into();
+        self
+    }
+
+    /// Starts a thread that sends the store's records, including future ones. The cluster need not be reachable.
+    ///
+    /// # Errors
+    /// Fails if an option or a client setting is invalid, or if the store is closed.
+    pub fn start(self, store: &Store) -> Result<Forwarding> {
+        let source = OpenStore::new(store).map_err(|error| Error::new(ErrorKind::Source, error))?;
+        self.spawn(Request::Follow, move || Ok(Box::new(source)), Worker::run)
+    }
+
+    /// Returns the topics that would be created, the warnings and the lag, without changing the cluster.
+    ///
+    /// # Errors
+    /// Fails if the cluster is unreachable, or with the error that a forwarder would end with before its first record.
+    pub fn dry_run(self, store: &Store) -> Result<Status> {
+        let source = OpenStore::new(store).map_err(|error| Error::new(ErrorKind::Source, error))?;
+        self.dry_run_source(move || Ok(Box::new(source)))
+    }
+
+    /// Works like [`start`](Self::start) for any source. Not part of the stable API.
+    #[doc(hidden)]
+    pub fn start_source(self, follow: bool, open: impl Open) -> Result<Forwarding> {
+        self.spawn(if follow { Request::Follow } else { Request::Finish }, open, Worker::run)
+    }
+
+    /// Works like [`dry_run`](Self::dry_run) for any source. Not part of the stable API.
+    #[doc(hidden)]
+    pub fn dry_run_source(self, open: impl Open) -> Result<Status> {
+        let planning = self.spawn(Request::Finish, open, Worker::dry_run)?;
+        planning.wait(Duration::MAX).map(|()| planning.status())
+    }
+
+    fn spawn(
+        self,
+        request: Request,
+        open: impl Open,
+        run: fn(&mut Worker) -> Result<()>,
+    ) -> Result<Forwarding> {
+        self.settings.validate()?;
+        let shared = Arc::new(Shared::new(self.settings, request));
+        let own = shared.clone();
+        let work = move || {
+            let source = open().map_err(|cause| Error::new(ErrorKind::Source, cause))?;
+            run(&mut Worker::new(own, source)?)
+        };
+        let own = shared.clone();
+        let thread = Builder::new().name("kseg-forward".to_owned()).spawn(move || {
+            let panicked = |_| Err(Error::new(ErrorKind::Other, "the forwarder panicked"));
+            own.end(catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(panicked));
+        });
+        let thread = thread
+            .map_err(|error| Error::new(ErrorKind::Other, format!("cannot start a thread: {error}")))?;
+        Ok(Forwarding { shared, thread: Some(thread) })
+    }
+}
+
+/// A function that opens a source on the forwarder's thread. Not part of the stable API.
+#[doc(hidden)]
+pub trait Open: FnOnce() -> Result<Box<dyn Source>, String> + Send + 'static {}
+
+impl<F: FnOnce() -> Result<Box<dyn Source>, String> + Send + 'static> Open for F {}
+
+/// A running forwarder. It keeps the store open, and retries for as long as the cluster is unreachable.
+///
+/// Dropping the handle stops it, which can take a few seconds during an outage. The next forwarder continues there.
+#[must_use = "the forwarder stops when this is dropped"]
+pub struct Forwarding {
+    shared: Arc<Shared>,
+    thread: Option<JoinHandle<()>>,
+}
+
+impl Forwarding {
+    /// Returns the lag, the current error and the records that were not sent. Does no I/O.
+    pub fn status(&self) -> Status {
+        self.shared.status()
+    }
+
+    /// Sends the records that have been appended so far, and ends the forwarder.
+    ///
+    /// # Errors
+    /// Those of [`wait`](Self::wait). After a timeout, the call can be repeated.
+    pub fn finish(&self, timeout: Duration) -> Result<()> {
+        self.shared.request(Request::Finish);
+        self.wait(timeout)
+    }
+
+    /// Waits until the forwarder has ended. Without [`finish`](Self::finish) or [`stop`](Self::stop), only an error ends it.
+    ///
+    /// # Errors
+    /// [`ErrorKind::TimedOut`] if it is still running, [`ErrorKind::Incomplete`] if it has finished without some records,
+    /// or the error that has ended it.
+    pub fn wait(&self, timeout: Duration) -> Result<()> {
+        self.shared.wait(timeout).unwrap_or_else(|| {
+            let cause = self
+                .shared
+                .state
+                .lock()
+                .status
+                .error
+                .clone()
+                .map_or(String::new(), |error| format!(": {error}"));
+            Err(Error::new(ErrorKind::TimedOut, format!("the forwarder has not finished in time{cause}")))
+        })
+    }
+
+    /// Stops after the current transaction, and returns the final status.
+    pub fn stop(mut self) -> Status {
+        self.join();
+        self.status()
+    }
+
+    fn join(&mut self) {
+        self.shared.request(Request::Cancel);
+        // The thread has stored any panic as its result.
+        let _ = self.thread.take().map(JoinHandle::join);
+    }
+}
+
+impl Drop for Forwarding {
+    fn drop(&mut self) {
+        self.join();
+    }
+}
+
+impl fmt::Debug for Forwarding {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Forwarding").field("settings", &self.shared.settings).finish_non_exhaustive()
+    }
+}

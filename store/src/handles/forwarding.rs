@@ -1,0 +1,89 @@
+//! The calls for `kseg-forward`. Not part of the stable API.
+
+use std::collections::BTreeMap;
+
+use kseg_log::file_scan::image;
+
+use crate::backup::{OpenStore, Source};
+use crate::handles::consumers::{read_table, resolve};
+use crate::topics::positions::Overflow;
+use crate::write::save::Table;
+use crate::{Partition, ReadOnlyStore, Result, Store, Topic};
+
+/// The name and position of each consumer, by topic and partition.
+type Positions = BTreeMap<(String, u32), Vec<(String, u64)>>;
+
+#[doc(hidden)]
+impl Store {
+    /// Returns the store's id. Fails if the store is closed.
+    pub fn id(&self) -> Result<Option<String>> {
+        OpenStore::new(&self.shared).ensure_id()
+    }
+
+    /// Returns a topic without creating it.
+    pub fn find_topic(&self, name: &str) -> Result<Option<Topic>> {
+        let catalog = &self.shared.catalog;
+        if catalog.get(name).is_none() {
+            catalog.wake(name)?;
+        }
+        Ok(catalog.get(name).map(|state| Topic { state, store: self.shared.clone() }))
+    }
+
+    /// Returns all saved positions.
+    pub fn saved_positions(&self) -> Result<Positions> {
+        // The table is empty if the internal topic is unreadable.
+        self.shared.positions.get("")?;
+        let mut positions = Positions::new();
+        for (key, position) in self.shared.positions.all() {
+            if let Some((id, _, name)) = resolve(&self.shared, &key) {
+                positions
+                    .entry((id.topic, id.partition.unsigned_abs()))
+                    .or_default()
+                    .push((name.to_owned(), position));
+            }
+        }
+        Ok(positions)
+    }
+}
+
+#[doc(hidden)]
+impl ReadOnlyStore {
+    /// Returns all saved positions.
+    pub fn saved_positions(&self) -> Result<Positions> {
+        let read = |internal: crate::ReadOnlyPartition| read_table(internal.read_all()?, &internal.path);
+        let mut table = self.positions_partition()?.map_or(Ok(Table::new()), read)?;
+        table.extend(Overflow::read(self.backend.clone(), &self.path)?);
+        let mut positions = Positions::new();
+        for (key, position) in table {
+            if let [topic, id, index, name] = key.splitn(4, ':').collect::<Vec<_>>()[..]
+                && let (Ok(()), Ok(index)) = (kseg_log::check_topic_name(topic), index.parse())
+                && let found = image::topic_id(&*self.backend, &self.path.join(format!("{topic}-{index}")))?
+                && found.unwrap_or(kseg_log::Uuid::ZERO).to_string() == id
+            {
+                positions.entry((topic.to_owned(), index)).or_default().push((name.to_owned(), position));
+            }
+        }
+        Ok(positions)
+    }
+}
+
+#[doc(hidden)]
+impl Topic {
+    /// Returns the topic id.
+    pub fn id(&self) -> String {
+        self.state.id.to_string()
+    }
+}
+
+#[doc(hidden)]
+impl Partition {
+    /// Waits for the queued records. Unlike a flush, it leaves their failures to the caller that has appended them.
+    pub fn commit_queued(&self) {
+        self.queue.commit_queued();
+    }
+
+    /// Makes the records below `offset` durable, unless they are.
+    pub fn sync_below(&self, offset: u64) -> Result<()> {
+        if self.is_durable_below(offset) { Ok(()) } else { Ok(self.log().ensure_durable()?) }
+    }
+}
