@@ -49,7 +49,8 @@ fn main() -> Result<()> {
                 let forwarding = Forwarder::new(cluster).source_id(id).start(&store)?;
                 forwarding.finish(LIMIT)?;
                 assert_eq!(forwarding.status().sent, each * partitions);
-                memory = memory.max(peak_memory()?);
+                // Later, the process also holds memory that the bare loop has freed.
+                memory = if round == 0 { peak_memory()? } else { memory };
             }
             let rate = (each * partitions) as f64 * 1024e-6 / started.elapsed().as_secs_f64();
             rates[usize::from(is_bare)].extend((round > 0).then_some(rate));
@@ -91,7 +92,7 @@ fn bare(cluster: &str, topic: &str, id: &str, partitions: u64, each: u64) -> Res
     let mut config = ClientConfig::new();
     config.set("bootstrap.servers", cluster).set("transactional.id", id).set("socket.nagle.disable", "true");
     let producer: BaseProducer = config.set("message.max.bytes", "100000000").create()?;
-    producer.client().fetch_metadata(Some(topic), LIMIT)?;
+    (0..2).try_for_each(|_| producer.client().fetch_metadata(Some(topic), LIMIT).map(drop))?;
     producer.init_transactions(LIMIT)?;
     let turns = (0..each).step_by(TURN as usize).map(|start| TURN.min(each - start) as usize);
     let turns =

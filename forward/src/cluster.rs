@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use futures::executor::block_on;
 use rdkafka::admin::{AdminClient, AdminOptions, NewTopic, ResourceSpecifier, TopicReplication};
+use rdkafka::client::Client;
 use rdkafka::config::{FromClientConfigAndContext, RDKafkaLogLevel};
 use rdkafka::consumer::{BaseConsumer, ConsumerContext};
 use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
@@ -69,6 +70,12 @@ pub(crate) fn client<C: FromClientConfigAndContext<Context>>(
 ) -> Result<C, Stop> {
     let context = Context { shared: shared.clone(), cause: Mutex::default(), deliveries: Mutex::default() };
     config.create_with_context(context).map_err(|error| Stop::Fatal(shared.settings.invalid(error)))
+}
+
+/// Connects a new client to a broker. Otherwise, its first request waits for a timer of half a second.
+pub(crate) fn warm_up(client: &Client<Context>, topic: &str) -> Result<(), Stop> {
+    // The first reply makes the client replace its connection to the bootstrap server.
+    Ok((0..2).try_for_each(|_| client.fetch_metadata(Some(topic), REQUEST).map(drop))?)
 }
 
 pub(crate) type Consumer = BaseConsumer<Context>;

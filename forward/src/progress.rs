@@ -114,6 +114,7 @@ impl Stored {
             }
             ControlFlow::Continue(())
         })?;
+        shared.retire(consumer);
         invalid.map_or(Ok(stored), |offset| {
             let message =
                 format!("{topic}: the progress at offset {offset} is invalid or from a later version");
@@ -131,6 +132,7 @@ pub(crate) fn scan<T>(
     until: Option<u64>,
     each: &mut dyn FnMut(&BorrowedMessage<'_>) -> ControlFlow<T>,
 ) -> Result<Option<T>, Stop> {
+    cluster::warm_up(consumer.client(), topic)?;
     let mut assignment = TopicPartitionList::new();
     let from = if from == 0 { Offset::Beginning } else { Offset::Offset(from.cast_signed()) };
     assignment.add_partition_offset(topic, partition.cast_signed(), from)?;

@@ -63,6 +63,7 @@ impl Session {
     pub(crate) fn start(shared: &Arc<Shared>, source_id: &str, batch_bytes: u64) -> Result<Session, Stop> {
         let producer: BaseProducer<_> =
             cluster::client(shared, &shared.settings.producer(source_id, batch_bytes))?;
+        cluster::warm_up(producer.client(), &shared.settings.progress_topic)?;
         if !shared.settings.at_least_once {
             producer.init_transactions(REQUEST).map_err(|error| {
                 Stop::Retry(format!("{error}; a service without transactions needs at-least-once delivery"))

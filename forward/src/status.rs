@@ -9,7 +9,7 @@ use kseg_store::Partition;
 
 use crate::error::{Result, Stop};
 use crate::settings::Settings;
-use crate::sync::{Condvar, Mutex};
+use crate::sync::{Builder, Condvar, JoinHandle, Mutex};
 
 /// The most warnings that a status lists. Further ones are only logged.
 const WARNINGS_MAX: usize = 1000;
@@ -119,6 +119,8 @@ pub(crate) struct Shared {
     pub(crate) settings: Settings,
     pub(crate) state: Mutex<State>,
     changed: Condvar,
+    /// The threads that close clients.
+    retiring: Mutex<Vec<JoinHandle<()>>>,
 }
 
 pub(crate) struct State {
@@ -132,7 +134,7 @@ pub(crate) struct State {
 impl Shared {
     pub(crate) fn new(settings: Settings, request: Request) -> Shared {
         let state = State { status: Status::default(), live: Vec::new(), request, result: None };
-        Shared { settings, state: Mutex::new(state), changed: Condvar::new() }
+        Shared { settings, state: Mutex::new(state), changed: Condvar::new(), retiring: Mutex::default() }
     }
 
     pub(crate) fn status(&self) -> Status {
@@ -178,7 +180,16 @@ impl Shared {
         self.state.lock().status.error = error.map(|error| self.settings.redact(error));
     }
 
+    /// Closes a client in the background, because that takes a few tenths of a second.
+    pub(crate) fn retire(&self, client: impl Send + 'static) {
+        let mut threads = self.retiring.lock();
+        threads.retain(|thread| !thread.is_finished());
+        threads.extend(Builder::new().spawn(move || drop(client)));
+    }
+
     pub(crate) fn end(&self, mut result: Result<()>) {
+        // A client must not outlive the program's `main`.
+        self.retiring.lock().drain(..).for_each(|thread| drop(thread.join()));
         let mut state = self.state.lock();
         if let Err(error) = &mut result {
             error.message = self.settings.redact(&error.message);

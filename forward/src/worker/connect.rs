@@ -65,6 +65,7 @@ impl Worker {
         self.check_owner(&stored)?;
         self.resume(&stored)?;
         self.create_topics(&mut survey)?;
+        self.shared.retire(survey.cluster);
         self.shared.set_error(None);
         self.publish();
         Ok(session)

@@ -7,6 +7,9 @@ use super::{published, write};
 use crate::workspace::{LIBRARIES, Workspace};
 use crate::{Outcome, shell};
 
+/// The crate that needs a feature. Its example is only built, because it connects to a cluster.
+const FORWARD: &str = "kseg-forward";
+
 /// Runs each example, including `no_run` ones, in a new project that depends only on the crates it names.
 /// The projects share a workspace, so that each library is built once.
 pub(super) fn run_examples(staging: &Staging, workspace: &Workspace) -> Outcome {
@@ -25,7 +28,8 @@ pub(super) fn run_examples(staging: &Staging, workspace: &Workspace) -> Outcome 
                 package.dependencies.iter().filter(|d| !crate::workspace::is_dev(d)).map(|d| &d.name);
             for dependency in dependencies.chain([&*package.name]) {
                 if code.contains(&format!("{}::", dependency.replace('-', "_"))) {
-                    manifest += &format!("{dependency} = \"*\"\n");
+                    let features = if dependency == FORWARD { "\"client\"" } else { "" };
+                    manifest += &format!("{dependency} = {{ version = \"*\", features = [{features}] }}\n");
                 }
             }
             write(&root.join(&name).join("Cargo.toml"), &manifest)?;
@@ -35,7 +39,7 @@ pub(super) fn run_examples(staging: &Staging, workspace: &Workspace) -> Outcome 
     }
     write(&root.join("Cargo.toml"), &format!("[workspace]\nresolver = \"3\"\nmembers = {projects:?}\n"))?;
     shell::run(staging.cargo(&root).args(["build", "--keep-going"]))?;
-    projects.iter().try_for_each(|name| {
+    projects.iter().filter(|name| !name.starts_with(FORWARD)).try_for_each(|name| {
         shell::run(Command::new(staging.path("target/debug").join(name)).current_dir(root.join(name)))
     })
 }
