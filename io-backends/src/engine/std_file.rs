@@ -62,13 +62,16 @@ pub(crate) struct FileModes {
     pub(crate) plan: AppendPlan,
 }
 
+impl FileModes {
+    /// Returns the namespace of a new backend, which holds the account of its unwritten bytes.
+    pub(crate) fn names(&self) -> StdNames {
+        StdNames { writeback: self.dirty.map(|limit| Writeback::new(limit.into())) }
+    }
+}
+
 impl StdBackend {
     pub(crate) fn with(name: String, modes: FileModes) -> Self {
-        Self {
-            name,
-            names: StdNames { writeback: modes.dirty.map(|limit| Writeback::new(limit.into())) },
-            modes,
-        }
+        Self { name, names: modes.names(), modes }
     }
 }
 
@@ -82,9 +85,7 @@ impl Backend for StdBackend {
     }
 
     fn open(&self, path: &Path, how: OpenHow) -> Result<Arc<dyn RawFile>, IoError> {
-        let mut file = StdFile::open(path, how, self.modes)?;
-        file.tracked = self.names.writeback.as_ref().map(|writeback| writeback.track(Arc::clone(&file.file)));
-        Ok(Arc::new(file))
+        Ok(Arc::new(StdFile::open(path, how, self.modes)?.counted_by(&self.names)))
     }
 
     fn drive(&self, _max_wait: Duration) -> Result<usize, IoError> {
@@ -149,6 +150,18 @@ impl StdFile {
             tracked: None,
             modes,
         })
+    }
+
+    /// Makes the file's writes count towards the limit of `names`, if there is one.
+    pub(crate) fn counted_by(self, names: &StdNames) -> Self {
+        let tracked = names.writeback.as_ref().map(|writeback| writeback.track(Arc::clone(&self.file)));
+        Self { tracked, ..self }
+    }
+
+    /// Counts a write that another engine submits. Blocks while the backend is over its limit.
+    #[cfg_attr(not(uring), expect(dead_code))]
+    pub(crate) fn count_write(&self, range: Range<u64>) {
+        self.tracked.iter().for_each(|tracked| tracked.wrote(range.clone()));
     }
 
     /// Returns the descriptor to use for writing `data` at `at`.

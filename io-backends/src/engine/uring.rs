@@ -67,7 +67,7 @@ impl UringBackend {
         };
         // Less than a chunk is only written when a caller is waiting for it.
         let direct_inline = u64::from(modes.plan.chunk.min(DIRECT_INLINE));
-        Ok(Self { name, names: StdNames::default(), ring, modes, inline, direct_inline })
+        Ok(Self { name, names: modes.names(), ring, modes, inline, direct_inline })
     }
 }
 
@@ -81,7 +81,7 @@ impl Backend for UringBackend {
     }
 
     fn open(&self, path: &Path, how: OpenHow) -> Result<Arc<dyn RawFile>, IoError> {
-        let file = StdFile::open(path, how, self.modes)?;
+        let file = StdFile::open(path, how, self.modes)?.counted_by(&self.names);
         let fixed = if how == OpenHow::Read { None } else { self.ring.register(file.usual_target()) };
         let ring = Arc::clone(&self.ring);
         Ok(Arc::new(UringFile { file, ring, fixed, inline: self.inline, direct_inline: self.direct_inline }))
@@ -144,7 +144,7 @@ impl RawFile for UringFile {
                 let dont_cache = self.file.modes().dont_cache;
                 let block = u64::from(self.file.align().offset.get());
                 let path = Arc::clone(path);
-                self.ring.write(Write {
+                let ticket = self.ring.write(Write {
                     target,
                     fixed,
                     path,
@@ -155,7 +155,10 @@ impl RawFile for UringFile {
                     through,
                     dont_cache,
                     block,
-                })
+                });
+                // The write may still be in flight when its writeback starts. The job's next sync then covers it.
+                self.file.count_write(at..at + size);
+                ticket
             }
         }
     }

@@ -68,6 +68,7 @@ impl Options {
         let auto = engine == Engine::Auto;
         let files = engine != Engine::Memory;
         let plain = (engine, cache) == (Engine::Std, Cache::Buffered) && self.dsync != Some(true);
+        let is_bounded = files && !auto && cache != Cache::DontCache && self.dsync != Some(true);
         let misplaced = [
             ("depth", self.depth.is_some(), uring || auto, "uring"),
             ("entries", self.entries.is_some(), uring || auto, "uring"),
@@ -83,7 +84,7 @@ impl Options {
                 "a backend other than memory, and conflicts with preallocate",
             ),
             ("zeroed=auto", self.zeroed_auto, plain, "std without a cache mode or dsync"),
-            ("dirty", self.dirty.is_some(), plain, "std without a cache mode or dsync"),
+            ("dirty", self.dirty.is_some(), is_bounded, "std or uring without +dontcache or dsync"),
             ("dsync", self.dsync.is_some(), files, "a backend other than memory"),
             (
                 "writebehind",
@@ -256,7 +257,7 @@ mod tests {
             ("std,preallocate=1m,zeroed=1m", "zeroed requires"),
             ("uring,zeroed=auto", "zeroed=auto requires std"),
             ("std,zeroed=auto,zeroed=1m", "zeroed is given twice"),
-            ("uring,dirty=8m", "dirty requires std"),
+            ("uring+dontcache,dirty=8m", "dirty requires std or uring"),
             ("std,tail=1m", "tail requires"),
             ("std,depth=4", "requires uring"),
             ("uring,depth=4,depth=8", "depth is given twice"),

@@ -9,7 +9,7 @@ use kseg_io_backends::{Backend, BackendSpec};
 use crate::skip::skip;
 
 /// Backends over the operating system's files, of every kind and with each option that changes how they append.
-pub(crate) const SPECS: [&str; 13] = [
+pub(crate) const SPECS: [&str; 15] = [
     "std",
     "std,preallocate=1m",
     "std,zeroed=64k",
@@ -21,7 +21,9 @@ pub(crate) const SPECS: [&str; 13] = [
     "uring",
     "uring,inline=0",
     "uring,depth=2,entries=2,inline=0,registered=off,preallocate=0,dsync=on",
+    "uring,inline=0,dirty=1m",
     "uring+direct",
+    "uring+direct,dirty=1m",
     "uring+direct,chunk=8k,depth=4,zeroed=256k,tail=32k,dsync=on",
 ];
 
