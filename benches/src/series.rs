@@ -36,6 +36,8 @@ pub struct Series {
     pub p99_us: f64,
     /// The longest append after the ramp, in microseconds.
     pub max_us: f64,
+    /// The 99th percentile of the time from an append until a tailing consumer has it, if there is one.
+    pub delivery_p99_us: Option<f64>,
 }
 
 /// The measurements of one interval of a [`Series`]. An append belongs to the interval in which it completed.

@@ -8,6 +8,7 @@ mod ci;
 mod cleaner_bench;
 mod conformance;
 mod crash;
+mod figures;
 mod fuzz;
 mod loom;
 mod measure;
@@ -43,6 +44,8 @@ enum Task {
     Conformance(conformance::Args),
     /// Kill writers at random times and verify their logs
     Crash(crash::Args),
+    /// Measure again, and update the generated figures in docs/ (needs an idle machine and Java)
+    Figures(figures::Args),
     /// Fuzz the parsers, verify and repair
     Fuzz(fuzz::Args),
     /// Run the loom concurrency models
@@ -82,6 +85,7 @@ fn main() -> ExitCode {
         Task::Ci(args) => ci::run(args),
         Task::Conformance(args) => conformance::run(args),
         Task::Crash(args) => crash::run(args),
+        Task::Figures(args) => figures::run(args),
         Task::Fuzz(args) => fuzz::run(args),
         Task::Loom(args) => loom::run(args),
         Task::Nightly(args) => nightly::run(args),

@@ -91,7 +91,7 @@ pub(crate) fn verify_logs() -> Outcome {
     ["--tiny", "--check-sync"].iter().try_for_each(|flag| shell::run(logs().args(["--kafka", flag])))
 }
 
-fn logs() -> std::process::Command {
+pub(crate) fn logs() -> std::process::Command {
     let mut cargo = rivals_cargo("run", LOGS_MANIFEST);
     cargo.args(["--release", "--"]);
     cargo

@@ -43,8 +43,8 @@ fn scenario((name, title, job): (&str, &'static str, Job)) -> Scenario {
     job.comparison(name).titled(title)
 }
 
-/// Returns the scenarios of the default run.
-pub(super) fn defaults() -> Vec<Scenario> {
+/// Returns the scenarios that compare the backends on a log, without a store.
+pub(super) fn on_a_log() -> Vec<Scenario> {
     let table = [
         ("append-16k-sustained", "new file 16 KiB", job(16, AtEnd)),
         ("append-128k-sustained", "new file 128 KiB", job(128, AtEnd)),

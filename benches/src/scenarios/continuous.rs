@@ -10,19 +10,25 @@ use crate::bench::Bench;
 use crate::contest::Entrant;
 use crate::error::BenchError;
 use crate::scenario::{Category, Scenario};
-use crate::workload::{Job, Lane, Load, Subject, SyncPolicy, Workload};
+use crate::workload::{Job, Lane, Load, Reader, Subject, SyncPolicy, Workload};
 
-/// The factors by which slices are longer than those of the plan: 1.2 s and 0.5 s by default.
-const MIXED_STRETCH: u32 = 24;
-const STREAM_STRETCH: u32 = 10;
+/// The factors by which slices are longer than those of the plan: 1 s, 0.4 s and 0.2 s by default.
+const MIXED_STRETCH: u32 = 20;
+const STREAM_STRETCH: u32 = 8;
+const SHORT_STRETCH: u32 = 4;
 
-/// Returns 500 durable records of 256 bytes per second.
-fn durable_writer() -> Load {
-    let (sync, rate) = (SyncPolicy::EveryAppend, Some(500.0));
-    let workload = Workload { record_bytes: 256, batch_bytes: 256, sync, rate, ..Workload::default() };
+/// Returns producers that each wait for one durable record of 256 bytes at a time.
+fn durable(producers: usize, partitions: usize, rate: Option<f64>) -> Load {
+    let (sync, record_bytes, batch_bytes) = (SyncPolicy::EveryAppend, 256, 256);
+    let workload =
+        Workload { record_bytes, batch_bytes, producers, partitions, sync, rate, ..Workload::default() };
     let mut lane = Lane::of(Job::new(workload));
     lane.default_segments = true;
     Load::new(Subject::Store, lane)
+}
+
+fn durable_writer() -> Load {
+    durable(1, 1, Some(500.0))
 }
 
 /// Returns a stream of 1 KiB records at a fixed rate.
@@ -39,11 +45,40 @@ fn rolling_stream() -> Load {
     Load::new(Subject::Store, Lane::of(Job::new(Workload { batch_bytes: 64 << 10, ..Workload::default() })))
 }
 
+fn tailed_mixed() -> Load {
+    let mut tailed = stream(200.0, SyncPolicy::AtEnd, 1);
+    tailed.reader = Some(Reader::Tailing);
+    durable_writer().next_to(tailed)
+}
+
+fn catch_up() -> Load {
+    let mut lane = Lane::of(Job::new(Workload { batch_bytes: 64 << 10, ..Workload::default() }));
+    (lane.reader, lane.default_segments) = (Some(Reader::CatchingUp), true);
+    Load::new(Subject::Store, lane).next_to(stream(100.0, SyncPolicy::AtEnd, 1))
+}
+
 /// Returns the scenarios of the default run.
 pub(super) fn defaults() -> Vec<Scenario> {
     let table = [
-        ("mixed", "durable + stream", mixed(), Category::Mixed, MIXED_STRETCH),
+        ("mixed", "durable + stream", tailed_mixed(), Category::Mixed, MIXED_STRETCH),
         ("stream-rolling", "rolling stream", rolling_stream(), Category::Sustained, STREAM_STRETCH),
+        ("catch-up", "reader + stream", catch_up(), Category::Sustained, SHORT_STRETCH),
+        ("durable-1", "1 writer", durable(1, 1, None), Category::Durable, SHORT_STRETCH),
+        ("durable-64", "64 writers", durable(64, 1, None), Category::Durable, SHORT_STRETCH),
+        (
+            "durable-64-partitions",
+            "on 50 partitions",
+            durable(64, 50, None),
+            Category::Durable,
+            SHORT_STRETCH,
+        ),
+        (
+            "durable-latency",
+            "2,000 per second",
+            durable(1, 1, Some(2000.0)),
+            Category::Latency,
+            SHORT_STRETCH,
+        ),
     ];
     let scenario = |(name, title, load, category, stretch): (_, _, Load, _, _)| {
         load.scenario(name, Load::on_each_backend).titled(title).in_category(category).stretched(stretch)
@@ -59,10 +94,10 @@ pub(super) fn store_targets() -> Vec<Scenario> {
     (compacted.compacted, spread.default_segments) = (true, true);
     let maintained = mixed().next_to(compacted);
     let scenarios = [
-        mixed().scenario("store-buffered", against_alone),
-        durable_writer().next_to(interval).scenario("store-interval", against_alone),
-        maintained.clone().scenario("store-maintenance", against_alone),
-        durable_writer().next_to(spread).scenario("store-partitions", against_alone),
+        mixed().scenario("store-buffered", against_bare),
+        durable_writer().next_to(interval).scenario("store-interval", against_bare),
+        maintained.clone().scenario("store-maintenance", against_bare),
+        durable_writer().next_to(spread).scenario("store-partitions", against_bare),
         rolling_stream().scenario("store-stream", against_std),
         maintained.cycling_within(0.1).scenario("store-resources", |load, bench| {
             Ok(subjects(bench)?.iter().map(|backend| load.entrant(backend.name(), backend, bench)).collect())
@@ -82,15 +117,8 @@ fn open(spec: &str) -> Result<Arc<dyn Backend>, BenchError> {
     kseg_io_backends::open(spec).map_err(|error| BenchError::Unsuited(error.to_string()))
 }
 
-/// Pairs each subject with the durable writer alone on the same backend.
-fn against_alone(load: &Load, bench: &Bench) -> Result<Vec<Entrant>, BenchError> {
-    let mut entrants = Vec::new();
-    for backend in &subjects(bench)? {
-        let reference = Some(entrants.len());
-        entrants.push(load.alone().entrant(&format!("{} alone", backend.name()), backend, bench));
-        entrants.push(Entrant { reference, ..load.entrant(backend.name(), backend, bench) });
-    }
-    Ok(entrants)
+fn against_bare(load: &Load, bench: &Bench) -> Result<Vec<Entrant>, BenchError> {
+    load.with_bare_loop(&subjects(bench)?, bench)
 }
 
 /// Compares the subjects with plain `std` and with `std` that starts writeback early.

@@ -24,6 +24,7 @@ pub fn all() -> Vec<Scenario> {
         scenarios
     };
     let others = [
+        append::on_a_log(),
         append::others(),
         continuous::store_targets(),
         group(writer::scenarios(), false, |scale, _| scale.file_cap + (16 << 20)),
@@ -36,11 +37,7 @@ pub fn all() -> Vec<Scenario> {
         group(clean::scenarios(), false, |scale, _| scale.log_bytes / 5 * 3),
         codec::scenarios(),
     ];
-    continuous::defaults()
-        .into_iter()
-        .chain(append::defaults())
-        .chain(others.into_iter().flatten().map(Scenario::on_request))
-        .collect()
+    continuous::defaults().into_iter().chain(others.into_iter().flatten().map(Scenario::on_request)).collect()
 }
 
 /// Returns the scenarios in a comma-separated list of names, `default`, `all` or prefixes such as `append*`.

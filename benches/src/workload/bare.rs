@@ -27,9 +27,9 @@ use crate::reference::{crc_is_right, wrong_crc};
 /// The most buffers in one vectored write (`IOV_MAX`).
 const MAX_PARTS: usize = 1024;
 
-struct BareFile {
+pub(super) struct BareFile {
     path: PathBuf,
-    raw: Arc<dyn RawFile>,
+    pub(super) raw: Arc<dyn RawFile>,
     /// The same file for plain `pwrite` calls, if the backend adds nothing to them.
     plain: Option<File>,
     plan: AppendPlan,
@@ -64,23 +64,51 @@ pub(super) fn opener(
 ) -> std::io::Result<Opener> {
     let pool = ThreadPool::builder().pool_size(4).create()?;
     Ok(Box::new(move |dir: &Path| {
-        let path = segment_file(dir, 0, "log");
-        let raw = backend.open(&path, OpenHow::CreateNew)?;
-        let plain = plain.then(|| File::options().write(true).open(&path)).transpose();
-        Ok(Box::new(BareFile {
-            plain: plain.map_err(BenchError::io("open", &path))?,
-            plan: raw.caps().plan,
-            block: raw.align().block.get() as usize,
-            frequent_syncs,
-            zeroing_pool: pool.clone(),
-            state: Mutex::default(),
-            path,
-            raw,
-        }))
+        let mut file = BareFile::create(&*backend, segment_file(dir, 0, "log"), 0, frequent_syncs, &pool)?;
+        let plain = plain.then(|| File::options().write(true).open(&file.path)).transpose();
+        file.plain = plain.map_err(BenchError::io("open", &file.path))?;
+        Ok(Box::new(file))
     }))
 }
 
 impl BareFile {
+    /// Creates an empty file whose first batch gets the offset `base`.
+    pub(super) fn create(
+        backend: &dyn Backend,
+        path: PathBuf,
+        base: u64,
+        frequent_syncs: bool,
+        pool: &ThreadPool,
+    ) -> Result<BareFile, BenchError> {
+        let raw = backend.open(&path, OpenHow::CreateNew)?;
+        Ok(BareFile {
+            plain: None,
+            plan: raw.caps().plan,
+            block: raw.align().block.get() as usize,
+            frequent_syncs,
+            zeroing_pool: pool.clone(),
+            state: Mutex::new(State { next_offset: base, ..State::default() }),
+            path,
+            raw,
+        })
+    }
+
+    /// Makes the file write zeros `step` bytes ahead, whatever its backend does.
+    pub(super) fn zero_ahead_by(&mut self, step: u32) {
+        self.plan.space = Space::Zeroed(step);
+    }
+
+    /// Waits for the zeros that are being written, and cuts them off.
+    pub(super) fn trim(&self) -> Result<(), BenchError> {
+        let state = &mut *self.state.lock();
+        state.finish_zeroing()?;
+        Ok(self.raw.submit(Op::SetLen { len: state.end }).wait().result.map(drop)?)
+    }
+
+    pub(super) fn path(&self) -> &Path {
+        &self.path
+    }
+
     fn reserve(&self, state: &mut State) -> Result<(), BenchError> {
         let needed = state.end.next_multiple_of(self.block as u64);
         let (step, how) = match self.plan.space {

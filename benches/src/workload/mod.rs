@@ -14,6 +14,6 @@ mod source;
 mod spec;
 mod verify;
 
-pub(crate) use self::continuous::{Lane, Load, Subject};
+pub(crate) use self::continuous::{Lane, Load, Reader, Subject};
 pub(crate) use self::job::{Job, Prepared};
 pub use self::spec::{SyncPolicy, Workload};

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use crate::program::{Finished, recorded};
 
-/// Soaks `scenario` for `ms` milliseconds and returns the series of the last candidate.
+/// Soaks `scenario` for `ms` milliseconds and returns the series of the backend.
 fn soak(backend: Arc<dyn Backend>, scenario: &Scenario, ms: u64, store: bool) -> Result<Series, String> {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let bench = Bench::new(vec![backend], dir.path(), Scale::TINY, u64::MAX).unwrap();
@@ -21,7 +21,7 @@ fn soak(backend: Arc<dyn Backend>, scenario: &Scenario, ms: u64, store: bool) ->
         bench.run_detailed(scenario, Plan { rounds: 1, slice: Duration::ZERO }, &mut |_| {});
     assert_eq!(std::fs::read_dir(bench.dir()).unwrap().count(), 0, "a soak removes its files");
     match row.result {
-        RowResult::Measured(_) => Ok(details.pop().unwrap().unwrap().series.remove(0)),
+        RowResult::Measured(_) => Ok(details.remove(0).unwrap().series.remove(0)),
         RowResult::Failed(why) | RowResult::Skipped(why) => Err(why),
     }
 }
@@ -81,6 +81,22 @@ fn a_stalled_write_delays_the_batches_that_become_due_during_it() {
 }
 
 #[test]
+fn a_slow_read_delays_the_consumers() {
+    let slow = || {
+        Arc::new(Watched::new(open("std").unwrap(), |moment, call, path: &Path| {
+            if (moment, call, path.extension()) == (Moment::Done, Call::Read, Some("log".as_ref())) {
+                std::thread::sleep(Duration::from_millis(20));
+            }
+        }))
+    };
+    let mixed = soak(slow(), &named("mixed").unwrap()[0], 100, false).unwrap();
+    assert!(mixed.delivery_p99_us >= Some(2e4), "{:?}", mixed.delivery_p99_us);
+    // A read returns at most 256 KiB.
+    let reader = soak(slow(), &named("catch-up").unwrap()[0], 100, false).unwrap();
+    assert!((1.0..14e6).contains(&reader.bytes_per_second), "{}", reader.bytes_per_second);
+}
+
+#[test]
 fn a_lost_write_fails_a_soak() {
     for store in [false, true] {
         let faulty = Faulty::new(open("std").unwrap());
@@ -104,14 +120,14 @@ fn a_soak_reports_its_series_in_every_format() {
     let entrant = &done.json()["scenarios"][0]["measured"]["entrants"][0];
     assert_eq!(entrant["slices"].as_array().unwrap().len(), 6);
     assert_eq!(entrant["details"]["series"][0]["points"].as_array().unwrap().len(), 15);
-    assert_eq!(done.file("report.csv").matches(",series_cpu_cores,").count(), 15);
+    assert_eq!(done.file("report.csv").matches(",series_cpu_cores,").count(), 30, "with the bare loop");
     assert!(done.file("report.html").contains("Append latency over time"));
     assert!(done.printed.contains("steady"), "{}", done.printed);
 }
 
 #[test]
 fn the_store_targets_have_one_line_each() {
-    let printed = Finished::run("--scenarios store-* --rounds 1 --seconds 0.0001", &[]).printed;
+    let printed = Finished::run("--scenarios store-* --rounds 1 --seconds 0.0001 --check", &[]).printed;
     let (_, table) = printed.split_once("Targets for the store").unwrap();
     assert_eq!(table.matches("<= ").count() + table.matches(">= ").count(), 8, "{table}");
 }

@@ -82,7 +82,7 @@ fn the_help_names_every_backend() {
 fn the_list_marks_scenarios_that_run_only_on_request() {
     let dir = tempfile::tempdir().unwrap();
     let printed = text(&bench(&["--list"], dir.path()).stdout);
-    assert!(printed.lines().any(|line| line == "append-durable-4k"), "{printed}");
+    assert!(printed.lines().any(|line| line == "durable-1"), "{printed}");
     assert!(printed.lines().any(|line| line == "encode-codecs-1000x1k (on request)"), "{printed}");
 }
 
@@ -277,6 +277,9 @@ fn a_backend_ties_with_itself() {
 fn a_tie_recommends_the_simplest_unbeaten_file_backend() {
     let run = recorded(&[("uring,zeroed=1m", 2.0), ("std,zeroed=1m", 2.0), ("std", 1.0), ("memory", 50.0)]);
     assert_eq!(decision(&run), ["tie", "std,zeroed=1m"]);
+    let done = Finished::render(&run, "");
+    assert_eq!(done.json()["ties"]["append-durable-4k"], json!(["uring,zeroed=1m", "std,zeroed=1m"]));
+    assert!(done.file("report.html").contains("tie: uring,zeroed=1m, std,zeroed=1m"));
 }
 
 #[test]
@@ -409,7 +412,12 @@ fn a_custom_workload_runs_on_every_usable_backend() {
     let ran = |name: &str| entrants.iter().any(|entrant| entrant["name"] == name);
     for name in ["std", "uring", "std+direct", "uring+direct"] {
         let usable = !json["unavailable"].to_string().contains(&format!("\"{name}: "));
-        assert_eq!([ran(name), ran(&format!("{name},zeroed=1m"))], [usable; 2], "{name}");
+        let tuning = if name == "std" { "" } else { ",dirty=32m" };
+        assert_eq!(
+            ["", ",zeroed=1m"].map(|zeroed| ran(&format!("{name}{zeroed}{tuning}"))),
+            [usable; 2],
+            "{name}"
+        );
     }
 }
 

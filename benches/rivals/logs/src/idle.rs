@@ -85,8 +85,9 @@ pub(crate) fn child(args: &Args, dir: &Path) -> Result<String> {
     let [cpu_verdict, rss_verdict] =
         [cpu < MAX_CPU_PERCENT, rss < MAX_RSS_MIB].map(|met| if met { "met" } else { "missed" });
     Ok(format!(
-        "\nAn idle process with a plain and a compacted topic uses {cpu:.3} % of a core (target {MAX_CPU_PERCENT} %: {cpu_verdict}), \
-         {rss:.1} MiB of resident memory (target {MAX_RSS_MIB} MiB: {rss_verdict}) and {threads} threads, measured once over {window:?}. \
-         Its peak during {records} appends to each topic, compaction and reading was {peak:.1} MiB.\n"
+        "\nAn idle process with a plain and a compacted topic uses {cpu:.3} % of a core, \
+         {rss:.1} MiB of resident memory and {threads} threads, measured once over {window:?}. \
+         Its peak during {records} appends to each topic, compaction and reading was {peak:.1} MiB.\n\
+         Target: {MAX_CPU_PERCENT} % of a core, {cpu_verdict}; {MAX_RSS_MIB} MiB, {rss_verdict}.\n"
     ))
 }

@@ -68,6 +68,9 @@ struct Args {
     /// Only check that each log's durable append syncs its data (needs strace)
     #[arg(long, conflicts_with_all = ["backend", "rows", "candidates", "update", "list"])]
     check_sync: bool,
+    /// Show the project's development targets
+    #[arg(long)]
+    check: bool,
     /// Also write each summary to its section of an existing Markdown file
     #[arg(long, value_name = "FILE")]
     update: Option<PathBuf>,
@@ -163,6 +166,7 @@ fn run(args: &Args) -> Result<()> {
         let header = report::header(args, &environment, title, rounds);
         write!(io::stdout(), "{header}")?;
         let text = measure()?;
+        let text = if args.check { text } else { summary::without_targets(&text) };
         writeln!(io::stdout(), "\n### Summary\n{text}")?;
         let Some(path) = &args.update else { return Ok(()) };
         Ok(report::update(path, name, &(header + &text))

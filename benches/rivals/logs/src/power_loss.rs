@@ -145,13 +145,16 @@ pub(crate) fn run(args: &Args) -> Result<String> {
             cell(summary(samples.iter().map(|sample| sample.0))),
             format!("{slowest:.2}"),
             cell(summary(samples.iter().map(|sample| sample.1))),
-            format!("under {MAX_SECONDS} s: {}", if slowest < MAX_SECONDS { "met" } else { "missed" }),
+            format!(
+                "slowest under {MAX_SECONDS} s: {}",
+                if slowest < MAX_SECONDS { "met" } else { "missed" }
+            ),
         ]
     });
     Ok(summary::table(
         &format!(
             "The time to open a store with {PARTITIONS} partitions when its last {VALUE_LEN}-byte records are only in the \
-             journal and no file is cached. The target applies to the slowest round."
+             journal and no file is cached."
         ),
         &["Journal MiB", "Records", "Seconds", "Slowest", "Peak resident MiB", "Target"],
         lines,

@@ -55,6 +55,22 @@ pub(crate) fn table(intro: &str, head: &[&str], lines: impl Iterator<Item = Vec<
     format!("\n{intro}\n\n| {} |\n|{}\n{body}", head.join(" | "), "---|".repeat(head.len()))
 }
 
+/// Removes the column `Target` from the tables in `text`, and the lines about targets.
+pub(crate) fn without_targets(text: &str) -> String {
+    let mut column = None;
+    let lines = text.split_inclusive('\n').filter(|line| !line.starts_with("Target: ")).map(|line| {
+        let mut cells: Vec<_> = line.split('|').collect();
+        column = cells
+            .iter()
+            .position(|cell| cell.trim() == "Target")
+            .or(column)
+            .filter(|_| line.starts_with('|'));
+        column.map(|column| cells.remove(column));
+        cells.join("|")
+    });
+    lines.collect()
+}
+
 pub(crate) fn tables(results: &[Measured]) -> String {
     let (peers, own): (Vec<_>, Vec<_>) =
         results.iter().partition(|measured| measured.row.workload.has_peers());
@@ -73,7 +89,7 @@ pub(crate) fn tables(results: &[Measured]) -> String {
     });
     table(
         "Rates are in thousands of records per second. A ratio above 1 means that the named kseg API beat the fastest other log. \
-         It is a median of paired rounds, so it can differ from the quotient of the rates. A target is the ratio that kseg aims for. \
+         It is a median of paired rounds, so it can differ from the quotient of the rates. \
          The [method](benchmark-method.md#other-logs) explains the settings and the empty cells.",
         &[&["Workload"], &logs[..], &["Ratio", "Target"]].concat(),
         peers,
@@ -157,7 +173,7 @@ pub(crate) fn steady(measured: &Measured) -> String {
     let ratios = pairs.filter_map(|(many, one)| Some(many.p99_ms? / one.p99_ms?));
     if let (Some(worst), Target::Latency(goal)) = (ratios.clone().reduce(f64::max), measured.row.target) {
         text += &format!(
-            "\nThe p99 is {} times that of one partition (target at most {goal} in every round: {}).\n",
+            "\nThe p99 is {} times that of one partition.\nTarget: at most {goal} in every round, {}.\n",
             cell(summary(ratios)),
             if worst <= goal { "met" } else { "missed" },
         );

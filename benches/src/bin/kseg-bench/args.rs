@@ -37,8 +37,8 @@ Exit status: 0 on success, 1 if a scenario failed, 2 for bad flags or a failed s
 pub(crate) struct Args {
     /// Comma-separated backends, each followed by its options, as in std,uring+direct,depth=16. Available: std, std+direct,
     /// std+dontcache, uring, uring+direct, uring+dontcache, memory, and default for the store's default. Fails if one is unavailable; `auto` fails with the name of
-    /// the backend it would select [default: every usable one of std, uring, std+direct, uring+direct, and
-    /// the store's default]
+    /// the backend it would select [default: std, the store's default, and every usable one of uring, std+direct
+    /// and uring+direct with dirty=32m]
     #[arg(long, value_name = "NAMES")]
     pub(crate) backends: Option<String>,
     /// Comma-separated scenarios: names, `default`, `all`, or a prefix followed by `*`

@@ -7,6 +7,7 @@ use plotters::style::text_anchor::{HPos, Pos, VPos};
 
 use crate::Result;
 use crate::model::{Candidate, Run, Scenario};
+use crate::preflight::TUNING;
 use crate::units::Unit;
 
 pub(crate) type Area<'a> = DrawingArea<SVGBackend<'a>, Shift>;
@@ -14,9 +15,10 @@ pub(crate) type Area<'a> = DrawingArea<SVGBackend<'a>, Shift>;
 pub(crate) const WIDTH: u32 = 400;
 const ROW_HEIGHT: u32 = 22;
 const TITLE_HEIGHT: u32 = 30;
-const LABEL_WIDTH: u32 = 172;
-const VALUE_WIDTH: u32 = 68;
-const LABEL_CHARS: usize = 26;
+/// A bar has its label above it, where even the longest name of a backend fits.
+const BAR_HEIGHT: u32 = 38;
+const VALUE_WIDTH: u32 = 80;
+const LABEL_CHARS: usize = 42;
 const BARE_LOOP: &str = "bare loop";
 /// The colour of text and whiskers. `report.css` overrides it by value.
 pub(crate) const INK: RGBColor = RGBColor(0x73, 0x7C, 0x88);
@@ -90,7 +92,7 @@ pub(crate) fn lines(ticks: &[String], series: &[Series<'_>], unit: Unit) -> Resu
     let Some((low, high)) = range.filter(|(low, high)| ticks.len() > 1 && low <= high) else {
         return Ok(None);
     };
-    let image = svg((WIDTH, PLOT_HEIGHT + ROW_HEIGHT * series.len().div_ceil(2) as u32), |area| {
+    let image = svg((WIDTH, PLOT_HEIGHT + ROW_HEIGHT * series.len() as u32), |area| {
         let (plot, legend) = area.split_vertically(PLOT_HEIGHT);
         let mut chart = ChartBuilder::on(&plot)
             .margin_top(8)
@@ -116,7 +118,7 @@ pub(crate) fn lines(ticks: &[String], series: &[Series<'_>], unit: Unit) -> Resu
             chart.draw_series(
                 whiskers.map(|(x, (low, high))| PathElement::new([(x, log(low)), (x, log(high))], style)),
             )?;
-            let (x, y) = (index % 2 * WIDTH as i32 / 2 + 4, index / 2 * ROW_HEIGHT as i32 + 10);
+            let (x, y) = (4, index * ROW_HEIGHT as i32 + 10);
             legend.draw(&Rectangle::new([(x, y - 3), (x + 16, y + 3)], style.filled()))?;
             legend.draw_text(&shorten(name, LABEL_CHARS), &font(HPos::Left), (x + 22, y))?;
         }
@@ -134,23 +136,23 @@ fn draw_bars(
     let rows = plotted(scenario);
     let max = rows.iter().filter_map(|(_, c)| metric(c)).map(|value| bounds(&value).1).fold(1.0, f64::max);
     let mut chart = ChartBuilder::on(area)
-        .margin_left(LABEL_WIDTH)
+        .margin_left(2)
         .margin_right(VALUE_WIDTH)
         .build_cartesian_2d(0.0..max, -(rows.len() as f64)..0.0)?;
     for (index, (label, candidate)) in rows.iter().enumerate() {
-        let y = -(index as f64) - 0.5;
+        let y = -(index as f64) - 0.72;
         let middle = chart.backend_coord(&(0.0, y)).1 - area.get_base_pixel().1;
-        area.draw_text(&shorten(label, LABEL_CHARS), &font(HPos::Right), (LABEL_WIDTH as i32 - 8, middle))?;
+        area.draw_text(&shorten(label, LABEL_CHARS), &font(HPos::Left), (2, middle - 17))?;
         let Some(value) = metric(candidate) else { continue };
         area.draw_text(&format(value.median), &font(HPos::Right), (WIDTH as i32 - 1, middle))?;
         let fill = colour(if candidate.reference.is_some() { label } else { BARE_LOOP }).filled();
         chart.draw_series([Rectangle::new(
-            [(0.0, y + 0.34), (value.median.clamp(0.0, max), y - 0.34)],
+            [(0.0, y + 0.18), (value.median.clamp(0.0, max), y - 0.18)],
             fill,
         )])?;
         if let Some(interval) = value.interval {
             let [low, high] = [interval.low, interval.high].map(|x| x.clamp(0.0, max));
-            let cap = |x| [(x, y - 0.16), (x, y + 0.16)];
+            let cap = |x| [(x, y - 0.1), (x, y + 0.1)];
             chart.draw_series(
                 [cap(low), [(low, y), (high, y)], cap(high)].map(|path| PathElement::new(path, INK)),
             )?;
@@ -169,7 +171,7 @@ pub(crate) fn svg(size: (u32, u32), draw: impl FnOnce(&Area<'_>) -> Result<()>) 
 }
 
 fn height(scenario: &Scenario) -> u32 {
-    plotted(scenario).len() as u32 * ROW_HEIGHT
+    plotted(scenario).len() as u32 * BAR_HEIGHT
 }
 
 fn bounds(value: &Summary) -> (f64, f64) {
@@ -190,7 +192,7 @@ pub(crate) fn shorten(label: &str, max_chars: usize) -> String {
     chars[..keep].iter().chain(&['…']).chain(&chars[chars.len() - keep..]).collect()
 }
 
-/// Gives a backend the same hue in every chart, and a fainter shade if it has options.
+/// Gives a backend the same hue in every chart, and a fainter shade if it lacks the store's tuning.
 fn colour(label: &str) -> RGBAColor {
     let hue = match label.split(',').next().unwrap_or(label) {
         "std" => RGBColor(0x5B, 0xA3, 0xF5),
@@ -200,5 +202,5 @@ fn colour(label: &str) -> RGBAColor {
         BARE_LOOP => RGBColor(0xAA, 0xB2, 0xBD),
         _ => RGBColor(0xA3, 0x93, 0xF0),
     };
-    hue.mix(if label.contains(',') { 0.55 } else { 1.0 })
+    hue.mix(if label.ends_with(TUNING) || label == BARE_LOOP { 1.0 } else { 0.55 })
 }

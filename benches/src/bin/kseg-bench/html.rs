@@ -7,7 +7,7 @@ use crate::model::{Axis, Candidate, Run, Scenario};
 use crate::recommendation::{self, Recommendation};
 use crate::table::{Row, Table};
 use crate::units::{self, Unit};
-use crate::verdict::Verdict;
+use crate::verdict::{self, Verdict};
 use crate::{Result, charts, store_targets, summary, time_series};
 
 pub(crate) fn render(run: &Run, changes: Option<&Table>) -> Result<String> {
@@ -78,7 +78,7 @@ fn section(run: &Run, scenario: &Scenario) -> Result<Markup> {
             (scenario.title()) " "
             @match Verdict::of(run, scenario) {
                 Verdict::Winner(name) => span.badge.best { "winner: " (name) },
-                other => span.badge { (other.text()) },
+                _ => span.badge { (verdict::best(run, scenario)) },
             }
         }
         p.muted { code { (scenario.name) } " · " (scenario.description(run)) }
@@ -135,7 +135,7 @@ fn table(table: &Table) -> Markup {
             tbody { @for row in &table.rows { tr {
                 @match row {
                     Row::Group(title) => th colspan=(table.header.len()) { (title) },
-                    Row::Cells(cells) => { @for cell in cells { td.best[cell.ends_with(summary::UNBEATEN)] { (cell) } } },
+                    Row::Cells(cells) => { @for cell in cells { td { (cell) } } },
                 }
             } } }
         } }

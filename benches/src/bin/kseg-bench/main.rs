@@ -61,14 +61,15 @@ fn run(args: &Args) -> Result<ExitCode> {
     // Read first, because this run may overwrite the file.
     let baseline = args.baseline.as_deref().map(Run::load).transpose()?;
     let output = Output::check(args)?;
-    let (run, code) = match &args.render {
+    let (mut run, code) = match &args.render {
         Some(path) => (Run::load(path)?, ExitCode::SUCCESS),
         None => measure::run(args)?,
     };
+    run.shows_targets = args.check;
     let changes = baseline.map(|old| baseline::compare(&old, &run));
     // A failure of either destination must not lose the results in the other.
     let written = output.write(&run, changes.as_ref());
-    let printed = terminal::print(&terminal::results(&run, changes.as_ref(), args.check));
+    let printed = terminal::print(&terminal::results(&run, changes.as_ref()));
     let paths: String = written?.iter().map(|path| format!("Wrote {}\n", path.display())).collect();
     printed?;
     terminal::print(&format!("\n{paths}"))?;

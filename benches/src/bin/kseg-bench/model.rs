@@ -14,7 +14,7 @@ use crate::Result;
 use crate::units::Unit;
 
 /// The version of the measuring method. Increase it when figures stop being comparable with earlier ones.
-pub(crate) const METHOD: u32 = 2;
+pub(crate) const METHOD: u32 = 3;
 
 #[derive(Deserialize)]
 pub(crate) struct Run {
@@ -34,6 +34,9 @@ pub(crate) struct Run {
     #[serde(default)]
     pub(crate) soak: bool,
     store_default: Option<String>,
+    /// Whether the reports show the development targets.
+    #[serde(skip)]
+    pub(crate) shows_targets: bool,
     /// The complete document, including fields that no report displays.
     #[serde(skip)]
     pub(crate) json: Value,
@@ -191,6 +194,15 @@ impl Run {
 
     pub(crate) fn is_store_default(&self, backend: &str) -> bool {
         self.store_default.as_deref() == Some(backend)
+    }
+
+    /// Returns the name of a backend in tables. It leaves out the store's tuning, unless another backend differs only in that.
+    pub(crate) fn short<'l>(&self, label: &'l str) -> &'l str {
+        let has = |name: &&str| self.scenarios.iter().any(|scenario| scenario.candidate(name).is_some());
+        match self.is_store_default(label) {
+            true => "default",
+            false => label.strip_suffix(crate::preflight::TUNING).filter(|base| !has(base)).unwrap_or(label),
+        }
     }
 
     /// Returns the scenarios that have figures to show. A `--tiny` run has none.

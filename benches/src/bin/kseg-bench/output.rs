@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use crate::args::{Args, default_dir};
 use crate::model::Run;
 use crate::table::Table;
-use crate::verdict::Verdict;
+use crate::verdict::{self, Verdict};
 use crate::{Result, charts, csv_report, html, markdown, recommendation, terminal, time_series};
 
 /// A file name and the function that renders it from a run and its changes since the baseline. An empty file is skipped.
@@ -113,6 +113,8 @@ fn to_json(run: &Run) -> Result<String> {
     let verdicts: Value =
         run.scenarios.iter().map(|s| (s.name.clone(), json!(Verdict::of(run, s)))).collect();
     json.insert("verdicts".into(), verdicts);
+    let ties: Value = run.scenarios.iter().map(|s| (s.name.clone(), json!(verdict::tied(run, s)))).collect();
+    json.insert("ties".into(), ties);
     json.insert("recommendations".into(), json!(recommendation::by_workload(run)));
     json.insert("recommendation".into(), json!(recommendation::overall(run)));
     Ok(serde_json::to_string_pretty(&json)? + "\n")

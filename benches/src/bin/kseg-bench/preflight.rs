@@ -10,8 +10,10 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::Result;
 
-const PROBED: &str = "std,uring,std+direct,uring+direct";
-/// The option that is also tried with each probed backend in durable workloads.
+/// Plain `std` behaves like Kafka. The others have the store's tuning, of which `zeroed=auto` applies only to `std`.
+const PROBED: &str = "std,default,uring,dirty=32m,std+direct,dirty=32m,uring+direct,dirty=32m";
+pub(crate) const TUNING: &str = ",dirty=32m";
+/// The option that is also tried with each probed backend in durable workloads on a log.
 pub(crate) const ZEROED: &str = "zeroed=1m";
 
 #[derive(Default)]
@@ -36,20 +38,19 @@ pub(crate) fn backends(requested: Option<&str>, dir: &Path) -> Result<Backends> 
             }
             Ok(opened) => {
                 backends.plain.push(opened.backend);
-                if requested.is_none() {
+                if requested.is_none() && !spec.options.zeroed_auto {
                     backends
                         .durable
                         .push(format!("{spec},{ZEROED}").parse::<BackendSpec>()?.open_in(dir)?.backend);
                 }
             }
             Err(error) => match error.unavailable() {
-                Some(reason) if requested.is_none() => backends.unavailable.push(format!("{spec}: {reason}")),
+                Some(reason) if requested.is_none() => backends
+                    .unavailable
+                    .push(format!("{}: {reason}", BackendSpec::new(spec.engine, spec.cache))),
                 _ => return Err(error.into()),
             },
         }
-    }
-    if requested.is_none() {
-        backends.plain.push(store_default()?.open_in(dir)?.backend);
     }
     Ok(backends)
 }

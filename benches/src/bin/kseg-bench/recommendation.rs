@@ -8,12 +8,10 @@ use serde::Serialize;
 
 use crate::model::{Candidate, Run, Scenario};
 use crate::units::{self, Unit};
-use crate::verdict::{RANKED, beats, is_ranked, is_unbeaten, keeps_up, paired};
+use crate::verdict::{RANKED, beats, contends, is_ranked, is_unbeaten, keeps_up, paired, ratio};
 
 /// The smallest difference that is worth an exception or a warning.
 const LARGE_RATIO: f64 = 1.1;
-/// The largest ratio to the best median in the mixed workload that still counts as a tie. Percentiles are noisy.
-const MIXED_TIE_RATIO: f64 = 1.5;
 
 /// The backend to use for a kind of workload.
 #[derive(Serialize)]
@@ -95,16 +93,6 @@ pub(crate) fn by_workload(run: &Run) -> Vec<Advice<'_>> {
 
 fn ranked(run: &Run, category: Category) -> Vec<&Scenario> {
     run.in_category(category).filter(|scenario| is_ranked(run, scenario)).collect()
-}
-
-fn ratio(a: &Candidate, b: &Candidate) -> f64 {
-    paired(a, b).map_or(1.0, |ratio| ratio.median)
-}
-
-/// Returns whether a backend is unbeaten and close to the best. One lucky round can leave a slow one unbeaten.
-fn contends(run: &Run, scenario: &Scenario, candidate: &Candidate) -> bool {
-    let is_far_better = |other| keeps_up(other, candidate) && ratio(other, candidate) > MIXED_TIE_RATIO;
-    is_unbeaten(run, scenario, &candidate.label) && !scenario.file_backends().any(is_far_better)
 }
 
 fn simplest_unbeaten<'a>(run: &Run, workload: &'a str, scenarios: &[&'a Scenario]) -> Option<Advice<'a>> {

@@ -33,7 +33,7 @@ struct Comparison {
     valid: bool,
 }
 
-/// Returns the table, or `None` if no `store-*` scenario was measured.
+/// Returns the table, or `None` without `--check` or a `store-*` scenario.
 pub(crate) fn table(run: &Run) -> Option<Table> {
     let mut rows: Vec<_> = run.measured().flat_map(comparisons).collect();
     rows.sort_by_key(|(backend, _)| *backend);
@@ -44,12 +44,12 @@ pub(crate) fn table(run: &Run) -> Option<Table> {
         group.iter().filter_map(|(_, comparison)| comparison.cells()).for_each(|cells| table.row(cells));
     }
     table.notes.push(
-        "References: the durable writer alone; std,writebehind=8m for the stall; the faster of it and std for \
+        "References: the bare loop for p99; std,writebehind=8m for the stall; the faster of it and std for \
          throughput; the first tenth of the run for memory and files. A target is met only if the ratio of the \
          whole runs and the paired interval meet it, and the neighbours wrote 95 % of their data."
             .into(),
     );
-    (!rows.is_empty()).then_some(table)
+    (run.shows_targets && !rows.is_empty()).then_some(table)
 }
 
 fn comparisons(scenario: &Scenario) -> Vec<(&str, Comparison)> {
@@ -58,12 +58,12 @@ fn comparisons(scenario: &Scenario) -> Vec<(&str, Comparison)> {
         let reference = subject.reference.as_ref().and_then(|name| scenario.candidate(name));
         let neighbour = NEIGHBOURS.iter().find(|(name, _)| *name == scenario.name);
         let found = match (scenario.name.as_str(), reference, neighbour) {
-            (_, Some(alone), Some((_, name))) => vec![Comparison {
+            (_, Some(bare), Some((_, name))) => vec![Comparison {
                 name,
-                values: subject.median(|s| Some(s.p99_us)).zip(alone.median(|s| Some(s.p99_us))),
+                values: subject.median(|s| Some(s.p99_us)).zip(bare.median(|s| Some(s.p99_us))),
                 format: |us| Unit::Arrivals.format(us),
-                paired: paired(alone, subject),
-                limit: Limit::AtMost(10.0),
+                paired: paired(bare, subject),
+                limit: Limit::AtMost(3.0),
                 valid: subject.neighbour_share().is_some_and(|share| share >= KEPT_UP),
             }],
             ("store-stream", Some(write_behind), _) => stream(scenario, subject, write_behind),

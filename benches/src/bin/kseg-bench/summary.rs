@@ -4,31 +4,32 @@ use indicatif::HumanBytes;
 use kseg_bench::{Category, Series};
 
 use crate::model::{Candidate, Plan, Run, Scenario};
-use crate::preflight::ZEROED;
+use crate::preflight::{TUNING, ZEROED};
 use crate::table::Table;
 use crate::units::{self, Unit};
-use crate::verdict::{self, MIN_ROUNDS, Verdict};
+use crate::verdict::{self, KEPT_UP, MIN_ROUNDS, Verdict};
 
-/// The suffix of a cell whose backend no other one beats.
-pub(crate) const UNBEATEN: &str = "*";
-
-/// The column heading of the store's default backend.
-const DEFAULT: &str = "default";
+/// The width at which the names of tied backends wrap.
+const BEST_WIDTH: usize = 16;
 
 pub(crate) const GROUPS: [(Category, &str); 5] = [
     (Category::Mixed, "p99 latency of a durable writer next to a stream (lower is better)"),
-    (Category::Sustained, "Throughput, final sync included"),
+    (Category::Sustained, "Throughput, with a writer's final sync"),
     (Category::Durable, "Durable appends per second"),
-    (Category::Latency, "p99 latency at a fixed arrival rate (lower is better)"),
+    (Category::Latency, "p99 latency of a durable writer alone (lower is better)"),
     (Category::Burst, "Page-cache burst, no sync"),
 ];
+
+/// Returns the column of a backend. Its variant with [`ZEROED`] shares it.
+fn column_of(label: &str) -> String {
+    label.replace(&format!(",{ZEROED}"), "")
+}
 
 /// Returns workloads by backends, split into tables of at most `max_backends` backends.
 pub(crate) fn overview(run: &Run, max_backends: usize) -> Vec<Table> {
     let mut columns = Vec::new();
     for scenario in GROUPS.iter().flat_map(|(category, _)| run.in_category(*category)) {
-        for backend in scenario.backends() {
-            let column = backend.label.strip_suffix(&format!(",{ZEROED}")).unwrap_or(&backend.label);
+        for column in scenario.backends().map(|backend| column_of(&backend.label)) {
             if !columns.contains(&column) {
                 columns.push(column);
             }
@@ -36,94 +37,95 @@ pub(crate) fn overview(run: &Run, max_backends: usize) -> Vec<Table> {
     }
     let mut tables: Vec<_> =
         columns.chunks(max_backends).map(|columns| overview_part(run, columns)).collect();
+    let backends = || run.measured().flat_map(Scenario::backends);
+    let default = columns.iter().find(|column| run.is_store_default(column));
+    let is_tuned = |column: &String| run.short(column) != column && !run.is_store_default(column);
+    let tuned = columns.iter().any(is_tuned).then(|| format!("uring and +direct have its {}.", &TUNING[1..]));
+    let names = default.map(|name| format!("default: the store's {name}. {}", tuned.unwrap_or_default()));
+    let notes = [
+        (
+            run.measured().any(|scenario| !matches!(Verdict::of(run, scenario), Verdict::Unranked)),
+            "best: beats all others round by round (paired 95 % interval). In a tie, compare the CPU time.",
+        ),
+        (run.soak, "In a soak, these are medians over windows. Each scenario's table covers the whole run."),
+        (names.is_some(), names.as_deref().unwrap_or_default().trim_end()),
+        (
+            has_bare_loop(run),
+            "bare loop: the same writes and reads without a log. If it is slow too, the disk is the limit.",
+        ),
+        (
+            run.measured()
+                .any(|scenario| scenario.title().starts_with("new file") && !scenario.is_continuous()),
+            "new file: a short write and one sync, without a roll or background writeback.",
+        ),
+        (
+            backends().any(falls_behind),
+            "stream written: the share of the planned rate. A backend that falls behind loses.",
+        ),
+        (
+            backends().any(|backend| backend.label.contains(ZEROED)),
+            "zeroed=1m: writes zeros 1 MiB ahead, so that a sync has no file metadata to update.",
+        ),
+        (columns.iter().any(|column| column == "memory"), "memory stores nothing on disk and is not ranked."),
+    ];
     if let Some(last) = tables.last_mut() {
-        if run.measured().any(|scenario| !matches!(Verdict::of(run, scenario), Verdict::Unranked)) {
-            last.notes.push(format!("{UNBEATEN} Not beaten round by round (paired 95 % interval). A winner beats all other backends."));
-        }
-        if run.soak {
-            last.notes.push(
-                "In a soak, these are medians over windows. Each scenario's table covers the whole run."
-                    .into(),
-            );
-        }
-        if let Some(default) = columns.iter().find(|column| run.is_store_default(column)) {
-            last.notes.push(format!("{DEFAULT}: the store's default backend, {default}."));
-        }
-        if run
-            .measured()
-            .any(|scenario| scenario.title().starts_with("new file") && !scenario.is_continuous())
-        {
-            last.notes
-                .push("new file: a short write and one sync, without a roll or background writeback.".into());
-        }
-        if run.measured().flat_map(Scenario::backends).any(|backend| backend.neighbour_share().is_some()) {
-            last.notes.push(
-                "stream written: the share of the planned rate. A backend that falls behind loses at any p99.".into(),
-            );
-        }
-        if has_bare_loop(run) {
-            last.notes.push(
-                "bare loop: the fastest reference without a log, over all I/O modes of the workload.".into(),
-            );
-        }
-        if run.measured().flat_map(Scenario::backends).any(|backend| backend.label.ends_with(ZEROED)) {
-            last.notes.push(format!(
-                "{ZEROED}: writes zeros 1 MiB ahead, so that a sync has no file metadata to update."
-            ));
-        }
-        if columns.contains(&"memory") {
-            last.notes.push("memory stores nothing on disk and is not ranked.".into());
-        }
+        last.notes.extend(notes.into_iter().filter(|(applies, _)| *applies).map(|(_, note)| note.to_owned()));
     }
     tables
+}
+
+fn falls_behind(candidate: &Candidate) -> bool {
+    candidate.neighbour_share().is_some_and(|share| share < KEPT_UP)
 }
 
 fn has_bare_loop(run: &Run) -> bool {
     GROUPS.iter().flat_map(|(category, _)| run.in_category(*category)).any(|s| s.bare_loop().is_some())
 }
 
-fn overview_part(run: &Run, columns: &[&str]) -> Table {
-    let short = |label: &str| if run.is_store_default(label) { DEFAULT.to_owned() } else { label.to_owned() };
-    let with_bare = has_bare_loop(run);
-    let line = |title: &str, cells: Vec<String>, bare: &str, winner: &str| {
-        let last = with_bare.then(|| bare.to_owned()).into_iter().chain([short(winner)]);
-        [title.to_owned()].into_iter().chain(cells).chain(last).collect::<Vec<_>>()
-    };
-    let mut table =
-        Table::new(line("workload", columns.iter().map(|c| short(c)).collect(), "bare loop", "winner"));
-    let suffix = format!(",{ZEROED}");
+fn overview_part(run: &Run, columns: &[String]) -> Table {
+    let with_bare = has_bare_loop(run).then_some("bare loop");
+    let names = columns.iter().map(|column| run.short(column));
+    let mut table = Table::new(["workload"].into_iter().chain(names).chain(with_bare).chain(["best"]));
     for (category, heading) in GROUPS {
         for (index, scenario) in run.in_category(category).enumerate() {
             if index == 0 {
                 table.group(heading);
             }
-            let cell = |label: &str| {
-                let mark = if verdict::is_unbeaten(run, scenario, label) { UNBEATEN } else { "" };
-                scenario.unit.median(scenario.candidate(label).and_then(Candidate::figure)) + mark
-            };
-            // One verdict covers both lines. A winner's option continues on the second.
-            let verdict = Verdict::of(run, scenario).text();
-            let (winner, option) =
-                verdict.split_at(verdict.strip_suffix(&suffix).map_or(verdict.len(), |base| base.len() + 1));
-            let bare = scenario.unit.median(scenario.bare_loop().and_then(Candidate::figure));
-            table.row(line(
-                scenario.title(),
-                columns.iter().map(|column| cell(column)).collect(),
-                &bare,
-                winner,
-            ));
-            if scenario.backends().any(|backend| backend.label.ends_with(&suffix)) {
-                let cells = columns.iter().map(|column| cell(&format!("{column}{suffix}"))).collect();
-                table.row(line(&format!("  with {ZEROED}"), cells, "", option));
-            }
-            let extras: [(&str, Cell); 2] =
-                [("  longest stall", longest_stall), ("  stream written", neighbours)];
-            for (title, cell) in extras.into_iter().filter(|_| scenario.is_continuous()) {
-                let cells: Vec<_> =
-                    columns.iter().map(|c| scenario.candidate(c).map_or("-".into(), cell)).collect();
-                if cells.iter().any(|cell| cell != "-") {
-                    table.row(line(title, cells, "", ""));
+            let mut rows = Vec::new();
+            let mut add = |title: &str, is_zeroed: bool, cell: &dyn Fn(&Candidate) -> String| {
+                let backends = || scenario.backends().filter(|one| one.label.contains(ZEROED) == is_zeroed);
+                let own =
+                    columns.iter().map(|column| backends().find(|one| column_of(&one.label) == *column));
+                let all = own.chain(with_bare.map(|_| scenario.bare_loop().filter(|_| !is_zeroed)));
+                let cells: Vec<_> = all.map(|candidate| candidate.map_or("-".into(), cell)).collect();
+                if rows.is_empty() || cells.iter().any(|cell| cell != "-") {
+                    rows.push([vec![title.to_owned()], cells].concat());
                 }
+            };
+            let figure = |candidate: &Candidate| scenario.unit.median(candidate.figure());
+            add(scenario.title(), false, &figure);
+            add(&format!("  with {ZEROED}"), true, &figure);
+            add("  consumer's p99", false, &delivery);
+            if category == Category::Mixed {
+                add("  longest stall", false, &longest_stall);
+            }
+            if scenario.backends().any(falls_behind) {
+                add("  stream written", false, &neighbours);
+            }
+            // A lone writer at a fixed rate spends its time waiting for the next arrival.
+            if category != Category::Latency {
+                add("  CPU s/GiB", false, &|one| {
+                    one.cpu().map_or("-".into(), |cpu| units::digits(cpu.median))
+                });
+            }
+            // The verdict continues next to the following lines.
+            let best = verdict::best(run, scenario);
+            let mut lines =
+                textwrap::wrap(&best, textwrap::Options::new(BEST_WIDTH).break_words(false)).into_iter();
+            let last = rows.len() - 1;
+            for (index, row) in rows.into_iter().enumerate() {
+                let part: Vec<_> = lines.by_ref().take(if index == last { usize::MAX } else { 1 }).collect();
+                table.row(row.into_iter().chain([part.join(" ")]));
             }
         }
     }
@@ -134,6 +136,10 @@ type Cell = fn(&Candidate) -> String;
 
 fn longest_stall(candidate: &Candidate) -> String {
     candidate.longest_stall().map_or("-".into(), |us| Unit::Arrivals.format(us))
+}
+
+fn delivery(candidate: &Candidate) -> String {
+    candidate.median(|series| series.delivery_p99_us).map_or("-".into(), |us| Unit::Arrivals.format(us))
 }
 
 fn neighbours(candidate: &Candidate) -> String {
@@ -153,13 +159,14 @@ pub(crate) fn continuous(run: &Run, scenario: &Scenario) -> Option<Table> {
             None => "yes".into(),
         },
     };
-    let columns: [(&str, Cell); 9] = [
+    let columns: [(&str, Cell); 10] = [
         ("candidate", |c| c.label.clone()),
         ("throughput", |c| {
             c.median(|s| Some(s.bytes_per_second)).map_or("-".into(), |n| Unit::Bytes.format(n))
         }),
         ("p99", |c| c.median(|s| Some(s.p99_us)).map_or("-".into(), |us| Unit::Arrivals.format(us))),
         ("longest", longest_stall),
+        ("consumer p99", delivery),
         ("stream", neighbours),
         ("rolls", |c| total(c, |series| series.rolls.len() as u64)),
         ("deletions", |c| total(c, |series| series.deletions.len() as u64)),
@@ -170,11 +177,7 @@ pub(crate) fn continuous(run: &Run, scenario: &Scenario) -> Option<Table> {
         |(name, cell): (&str, Cell)| (name.to_owned(), scenario.candidates().iter().map(cell).collect());
     let mut columns = columns.map(column);
     let labels: &mut Vec<String> = &mut columns[0].1;
-    for label in labels {
-        if let Some(backend) = label.split(' ').next().filter(|backend| run.is_store_default(backend)) {
-            *label = label.replacen(backend, DEFAULT, 1);
-        }
-    }
+    labels.iter_mut().for_each(|label| *label = run.short(label).to_owned());
     scenario.is_continuous().then(|| without_empty_columns(columns.into()))
 }
 

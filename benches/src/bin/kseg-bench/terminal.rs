@@ -32,7 +32,7 @@ fn printable(text: &str) -> String {
 }
 
 /// Returns the results, ending with the overview table and the recommendation.
-pub(crate) fn results(run: &Run, changes: Option<&Table>, targets: bool) -> String {
+pub(crate) fn results(run: &Run, changes: Option<&Table>) -> String {
     let mut sections = Vec::new();
     for scenario in run.measured().filter(|scenario| scenario.sweep.is_none()) {
         let is_other = scenario.category() == Category::Other;
@@ -42,7 +42,7 @@ pub(crate) fn results(run: &Run, changes: Option<&Table>, targets: bool) -> Stri
         };
         sections.extend(table.map(|table| line(&scenario.name) + &layout(&table)));
     }
-    if targets {
+    if run.shows_targets {
         sections.push(line("Development targets") + &layout(&summary::targets(run)));
     }
     sections.extend(changes.map(|changes| line("Changes since the baseline") + &layout(changes)));
@@ -86,9 +86,9 @@ fn layout(table: &Table) -> String {
     }
     let rule = "-".repeat(widths.iter().sum::<usize>() + gaps) + "\n";
     let mut text = layout_row(&table.header, &widths) + &rule;
-    for (index, row) in table.rows.iter().enumerate() {
+    for row in &table.rows {
         text += &match row {
-            Row::Group(title) => line(&format!("{}{title}:", if index == 0 { "" } else { "\n" })),
+            Row::Group(title) => line(&format!("{title}:")),
             Row::Cells(cells) => layout_row(cells, &widths),
         };
     }

@@ -11,6 +11,9 @@ pub(crate) const MIN_ROUNDS: usize = 6;
 /// The share of a stream that a candidate must write for its latency to count.
 pub(crate) const KEPT_UP: f64 = 0.95;
 
+/// The largest ratio to the best backend that still counts as a tie. Percentiles are noisy.
+const TIE_RATIO: f64 = 1.5;
+
 /// The categories whose candidates are equally durable, with their display names.
 pub(crate) const RANKED: [(Category, &str); 4] = [
     (Category::Mixed, "Mixed load"),
@@ -74,4 +77,38 @@ pub(crate) fn is_unbeaten(run: &Run, scenario: &Scenario, label: &str) -> bool {
         && scenario
             .file_backends()
             .any(|a| a.label == label && !scenario.file_backends().any(|b| beats(b, a)))
+}
+
+/// Returns whether a backend is unbeaten and close to the best. One lucky round can leave a slow one unbeaten.
+pub(crate) fn contends(run: &Run, scenario: &Scenario, candidate: &Candidate) -> bool {
+    let is_far_better = |other| keeps_up(other, candidate) && ratio(other, candidate) > TIE_RATIO;
+    is_unbeaten(run, scenario, &candidate.label) && !scenario.file_backends().any(is_far_better)
+}
+
+pub(crate) fn ratio(a: &Candidate, b: &Candidate) -> f64 {
+    paired(a, b).map_or(1.0, |ratio| ratio.median)
+}
+
+/// Returns the backends that share the lead in a tie.
+pub(crate) fn tied<'s>(run: &Run, scenario: &'s Scenario) -> Vec<&'s str> {
+    let is_tie = matches!(Verdict::of(run, scenario), Verdict::Tie);
+    scenario
+        .file_backends()
+        .filter(|one| is_tie && contends(run, scenario, one))
+        .map(|one| &*one.label)
+        .collect()
+}
+
+/// Names the winner or the tied backends.
+pub(crate) fn best(run: &Run, scenario: &Scenario) -> String {
+    let (tied, all) = (tied(run, scenario), scenario.file_backends().map(|backend| &*backend.label));
+    let rest: Vec<_> = all.filter(|label| !tied.contains(label)).collect();
+    let list = |labels: &[&str]| labels.iter().map(|label| run.short(label)).collect::<Vec<_>>().join(", ");
+    match (tied.len(), rest.len()) {
+        (0, _) => run.short(Verdict::of(run, scenario).text()).to_owned(),
+        (1, _) => format!("likely {}", list(&tied)),
+        (_, 0) => "tie: all".to_owned(),
+        (3.., 1) => format!("tie: all but {}", list(&rest)),
+        _ => format!("tie: {}", list(&tied)),
+    }
 }

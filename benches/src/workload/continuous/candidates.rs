@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use kseg_io_backends::Backend;
+use kseg_store::StoreBuilder;
 
 use super::load::Load;
 use super::run::Continuous;
@@ -10,6 +11,7 @@ use crate::bench::Bench;
 use crate::contest::Entrant;
 use crate::error::BenchError;
 use crate::scenario::Scenario;
+use crate::workload::job::unsuited;
 
 impl Load {
     /// Returns a candidate without a reference.
@@ -18,13 +20,24 @@ impl Load {
         Entrant { name: name.to_owned(), reference: None, goal: None, work }
     }
 
-    /// Returns a candidate for each file backend. The first one is the reference of all.
+    /// Returns a candidate for each file backend, and their bare loop.
     pub(crate) fn on_each_backend(&self, bench: &Bench) -> Result<Vec<Entrant>, BenchError> {
+        self.with_bare_loop(&bench.file_backends()?, bench)
+    }
+
+    /// Returns a candidate for each of `backends`, followed by their reference: a bare loop with the store's tuning.
+    pub(crate) fn with_bare_loop(
+        &self,
+        backends: &[Arc<dyn Backend>],
+        bench: &Bench,
+    ) -> Result<Vec<Entrant>, BenchError> {
+        let reference = Some(backends.len());
         let entrant = |backend: &Arc<dyn Backend>| Entrant {
-            reference: Some(0),
+            reference,
             ..self.entrant(backend.name(), backend, bench)
         };
-        Ok(bench.file_backends()?.iter().map(entrant).collect())
+        let tuned = kseg_io_backends::open(StoreBuilder::DEFAULT_BACKEND).map_err(unsuited)?;
+        Ok(backends.iter().map(entrant).chain([self.bare().entrant("bare loop", &tuned, bench)]).collect())
     }
 
     /// Returns a scenario whose candidates come from `make`, usually [`Load::on_each_backend`].

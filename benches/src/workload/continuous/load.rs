@@ -19,6 +19,8 @@ const UNPACED_RATE: f64 = (400 << 20) as f64;
 const SEGMENTS_PER_RUN: f64 = 6.5;
 /// The retention limit in segments. With a lower one, a store would make its segments smaller.
 const RETAINED_SEGMENTS: u64 = 4;
+/// The largest backlog of a consumer that catches up.
+pub(super) const BACKLOG_BYTES: u64 = 48 << 20;
 /// The number of distinct keys in a compacted topic.
 pub(super) const KEYS: u64 = 100_000;
 
@@ -29,6 +31,17 @@ pub(crate) enum Subject {
     Log,
     /// `kseg_store::Store` with its default options, which takes records.
     Store,
+    /// Plain segment files, which take encoded batches.
+    Bare,
+}
+
+/// The consumer of a topic with one producer and one partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Reader {
+    /// Receives the records as they arrive.
+    Tailing,
+    /// Takes the place of the producer. It reads a backlog from the disk again and again.
+    CatchingUp,
 }
 
 /// One topic and its writers.
@@ -39,11 +52,12 @@ pub(crate) struct Lane {
     pub(crate) compacted: bool,
     /// Whether every partition has the default segment size, however short the run.
     pub(crate) default_segments: bool,
+    pub(crate) reader: Option<Reader>,
 }
 
 impl Lane {
     pub(crate) fn of(job: Job) -> Lane {
-        Lane { job, compacted: false, default_segments: false }
+        Lane { job, compacted: false, default_segments: false, reader: None }
     }
 
     fn bytes_per_second(&self) -> Option<f64> {
@@ -83,9 +97,17 @@ impl Load {
         self
     }
 
-    /// Returns the measured writers without their neighbours.
-    pub(crate) fn alone(&self) -> Load {
-        Load::new(self.subject, self.lanes[0].clone())
+    /// Returns the same writes for the bare loop, which does not compact.
+    pub(super) fn bare(&self) -> Load {
+        let mut load = Load { subject: Subject::Bare, ..self.clone() };
+        for lane in &mut load.lanes {
+            lane.compacted = false;
+            // Like a store's journal, one file takes the durable appends of all partitions.
+            if self.subject == Subject::Store && lane.job.is_durable() {
+                lane.job.workload.partitions = 1;
+            }
+        }
+        load
     }
 
     /// Applies the arrival rate of `bench` to the measured writers.
@@ -105,7 +127,18 @@ impl Load {
             let rate =
                 lane.bytes_per_second().map(|rate| rate / f64::from(1 << 20)).filter(|&mib| mib >= 1.0);
             let rate = rate.map_or_else(String::new, |mib| format!(" ({mib:.0} MiB/s)"));
-            format!("{}{rate}{}", lane.job.describe(), if lane.compacted { ", compacted" } else { "" })
+            let tailed = match lane.reader {
+                Some(Reader::CatchingUp) => {
+                    return "a consumer that reads 1 KiB records from the disk".to_owned();
+                }
+                Some(Reader::Tailing) => " with a tailing consumer",
+                None => "",
+            };
+            format!(
+                "{}{rate}{}{tailed}",
+                lane.job.describe(),
+                if lane.compacted { ", compacted" } else { "" }
+            )
         });
         let subject = if self.subject == Subject::Store { "Store" } else { "Log" };
         format!("{subject} with rolls and retention: {}", lanes.collect::<Vec<_>>().join("; next to "))
@@ -123,9 +156,12 @@ impl Load {
             None => MAX_STRETCHED_SLICE,
         };
         let lane_bytes = |lane: &Lane| {
+            if lane.reader == Some(Reader::CatchingUp) {
+                return BACKLOG_BYTES + (17 << 20);
+            }
             let partitions = lane.job.workload.partitions as u64;
-            let volume =
-                lane.bytes_per_second().map_or(u64::MAX, |rate| (rate * duration.as_secs_f64()) as u64);
+            let rate = lane.bytes_per_second().or(lane.default_segments.then_some(UNPACED_RATE));
+            let volume = rate.map_or(u64::MAX, |rate| (rate * duration.as_secs_f64()) as u64);
             ((RETAINED_SEGMENTS + 3) * lane.segment_bytes(duration) * partitions).min(volume)
                 + (17 << 20) * partitions
         };

@@ -1,6 +1,8 @@
 //! Continuous workloads: writers run on one set of topics for a given time, with rolls and retention.
 
+mod bare;
 mod candidates;
+mod consumer;
 mod load;
 mod logs;
 mod monitor;
@@ -12,4 +14,4 @@ mod topics;
 mod verify;
 mod writer;
 
-pub(crate) use self::load::{Lane, Load, Subject};
+pub(crate) use self::load::{Lane, Load, Reader, Subject};

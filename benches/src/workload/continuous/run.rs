@@ -9,13 +9,14 @@ use std::time::{Duration, Instant};
 use kseg_io_backends::Backend;
 use parking_lot::Mutex;
 
-use super::load::{Load, Subject, Topic};
+use super::bare::BareTopics;
+use super::load::{Load, Reader, Subject, Topic};
 use super::logs::Logs;
 use super::store::StoreTopics;
 use super::timeline::{Period, Schedule, Timeline};
 use super::topics::Topics;
 use super::writer::{Writer, Written};
-use super::{monitor, settle, verify};
+use super::{consumer, monitor, settle, verify};
 use crate::bench::Bench;
 use crate::contest::{Latency, Slice, Unit, Work};
 use crate::details::Details;
@@ -78,6 +79,7 @@ impl Continuous {
         let topics: Box<dyn Topics> = match self.load.subject {
             Subject::Log => Box::new(Logs::open(&self.backend, layout)?),
             Subject::Store => Box::new(StoreTopics::open(&self.backend, root, layout)?),
+            Subject::Bare => Box::new(BareTopics::open(&self.backend, layout)?),
         };
         let mut recording = self.record(&*topics, layout, schedule)?;
         topics.close()?;
@@ -97,18 +99,22 @@ impl Continuous {
         schedule: Schedule,
     ) -> Result<Recording, BenchError> {
         let timelines: Vec<_> = layout.iter().map(|_| Mutex::new(Timeline::new(schedule))).collect();
+        let backlog = consumer::write_backlog(topics, &layout[0], schedule)?;
         let (failed, start) = (AtomicBool::new(false), OnceLock::new());
         // Relaxed: the flags publish no other data.
         let stopped = || failed.load(Ordering::Relaxed) || self.stop.load(Ordering::Relaxed);
         let fail = |_: &BenchError| failed.store(true, Ordering::Relaxed);
-        let write = |lane: usize, producer| {
+        let writer = |lane: usize, producer| {
             let (topic, timeline, duration) =
                 (&layout[lane], &timelines[lane], schedule.after(schedule.steps));
             let start = *start.wait();
-            let writer =
-                Writer { topics, topic, lane, producer, timeline, start, duration, stopped: &stopped };
-            writer.run().inspect_err(fail)
+            Writer { topics, topic, lane, producer, timeline, start, duration, stopped: &stopped }
         };
+        let write = |lane, producer| match backlog.filter(|_| lane == 0) {
+            Some(batches) => consumer::catch_up(&writer(lane, producer), batches).inspect_err(fail),
+            None => writer(lane, producer).run().inspect_err(fail),
+        };
+        let tail = |lane| consumer::tail(&writer(lane, 0), schedule).inspect_err(fail);
         let no_thread = |error| BenchError::io("start a thread for", &self.dir)(error);
         let (series, written) = thread::scope(|scope| {
             let (rolled, rolls) = mpsc::sync_channel(1);
@@ -121,11 +127,15 @@ impl Continuous {
             };
             let writers: Result<Vec<_>, _> = layout.iter().enumerate().map(spawn_lane).collect();
             let writers = writers.map_err(no_thread).inspect_err(fail);
-            let series =
+            let tailed = layout.iter().position(|topic| topic.lane.reader == Some(Reader::Tailing));
+            let tailing = tailed.map(|lane| thread::Builder::new().spawn_scoped(scope, move || tail(lane)));
+            let tailing = tailing.transpose().map_err(no_thread).inspect_err(fail);
+            let mut series =
                 monitor::observe(layout, schedule, *start.get_or_init(Instant::now), &rolled, &stopped);
             drop(rolled);
             let written = writers?.into_iter().map(|lane| lane.into_iter().map(join).collect());
             let written = written.collect::<Result<Vec<Vec<_>>, BenchError>>()?;
+            series.delivery_p99_us = tailing?.map(join).transpose()?;
             join(maintenance).map(|()| (series, written))
         })?;
         if stopped() {

@@ -10,7 +10,7 @@ use kseg_io_backends::Backend;
 use kseg_store::{Durability, Partition, Record, Store, TopicConfig};
 
 use super::load::{KEYS, Topic};
-use super::topics::Topics;
+use super::topics::{IDLE, Topics};
 use crate::error::BenchError;
 use crate::workload::source::Source;
 use crate::workload::spec::{MAX_BATCH_BYTES, SyncPolicy};
@@ -112,6 +112,39 @@ impl Topics for StoreTopics {
 
     fn syncs_at_intervals(&self) -> bool {
         true
+    }
+
+    fn consume(
+        &self,
+        lane: usize,
+        follow: bool,
+        each: &mut dyn FnMut(Option<u64>) -> bool,
+    ) -> Result<(), BenchError> {
+        let StoreLane { partitions, values, .. } = &self.lanes[lane];
+        // Generated batches have the same number of records.
+        let (partition, records) = (&partitions[0], values[0].len() as u64);
+        let mut deliver = |offset: Option<u64>| match offset {
+            Some(offset) if (offset + 1) % records != 0 => true,
+            last => each(last.map(|offset| offset / records)),
+        };
+        if !follow {
+            let mut reader = partition.read_all()?;
+            while reader.next_ref()?.is_some_and(|record| deliver(Some(record.offset()))) {}
+            return Ok(());
+        }
+        let mut tail = partition.tail_from(0)?;
+        loop {
+            match tail.next_timeout(IDLE) {
+                Err(kseg_store::Error::OffsetOutOfRange { .. }) => {
+                    tail = partition.tail_from(partition.end_offset())?
+                }
+                next => {
+                    if !deliver(next?.map(|record| record.offset())) {
+                        return Ok(());
+                    }
+                }
+            }
+        }
     }
 
     fn maintain(&self) -> Result<(), BenchError> {

@@ -62,12 +62,12 @@ pub(super) struct Tally {
 }
 
 impl Tally {
-    fn new() -> Tally {
+    pub(super) fn new() -> Tally {
         let latency_ns = Histogram::new_with_max(u64::MAX, 2).expect("two digits are a valid precision");
         Tally { period: Period::default(), latency_ns, max: Duration::ZERO }
     }
 
-    fn record(&mut self, latency: Duration, bytes: u64) {
+    pub(super) fn record(&mut self, latency: Duration, bytes: u64) {
         self.period.batches += u64::from(bytes > 0);
         self.period.bytes += bytes;
         self.latency_ns.saturating_record(latency.as_nanos() as u64);

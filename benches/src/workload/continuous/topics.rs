@@ -4,6 +4,9 @@ use std::ops::Range;
 
 use crate::error::BenchError;
 
+/// The longest time for which a consumer waits before it checks whether the run has ended.
+pub(super) const IDLE: std::time::Duration = std::time::Duration::from_millis(10);
+
 /// The open topics of a run, addressed by the indexes of their lane and partition.
 pub(super) trait Topics: Sync {
     /// Appends the batches with the given indexes in the lane's source. If `durable` is set, waits until they are.
@@ -20,6 +23,17 @@ pub(super) trait Topics: Sync {
 
     /// Returns whether the subject performs the syncs of an interval policy itself.
     fn syncs_at_intervals(&self) -> bool;
+
+    /// Reads the lane's first partition from its start, verifies the checksums, and passes the index of each batch to
+    /// `each` until that returns `false`. With `follow`, it waits at the end, and passes `None` from time to time.
+    fn consume(
+        &self,
+        _lane: usize,
+        _follow: bool,
+        _each: &mut dyn FnMut(Option<u64>) -> bool,
+    ) -> Result<(), BenchError> {
+        Err(BenchError::Unsuited("consumers need a store".to_owned()))
+    }
 
     /// Applies retention and compaction.
     fn maintain(&self) -> Result<(), BenchError>;

@@ -33,7 +33,7 @@ pub(super) fn topic(
 ) -> Result<u64, BenchError> {
     let source = &topic.source;
     let items: Vec<Vec<Item>> = match subject {
-        Subject::Log => {
+        Subject::Log | Subject::Bare => {
             let item = |batch: &[u8]| Item { offsets: offset_count(batch), crc: stored_crc(batch) };
             (0..source.len()).map(|index| vec![item(source.get(index))]).collect()
         }
@@ -99,7 +99,7 @@ fn for_each_item(
         for_each_batch(backend, &path, &mut buffer, |batch: Batch<'_>| {
             let raw = batch.as_bytes();
             *bytes += raw.len() as u64;
-            if subject == Subject::Log {
+            if subject != Subject::Store {
                 let item = Item { offsets: offset_count(raw), crc: stored_crc(raw) };
                 return visit(batch.header().base_offset().map_or(u64::MAX, number), item).map(|()| true);
             }

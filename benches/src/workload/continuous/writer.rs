@@ -84,7 +84,7 @@ impl Writer<'_> {
     }
 
     /// Returns the time at which this producer's batch `number` is due, if batches arrive at a fixed rate.
-    fn due(&self, number: u64) -> Option<Duration> {
+    pub(super) fn due(&self, number: u64) -> Option<Duration> {
         let Workload { producers, rate, .. } = self.topic.lane.job.workload;
         Some(Duration::from_secs_f64((number as f64 * producers as f64 + self.producer as f64) / rate?))
     }

@@ -1,0 +1,221 @@
+//! Plain segment files as the subject of a continuous run: the bare loop with rolls, retention and a shared sync.
+
+use std::collections::VecDeque;
+use std::ops::Range;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use bytes::BytesMut;
+use futures::executor::ThreadPool;
+use kseg_io_backends::Backend;
+use parking_lot::{Condvar, Mutex, MutexGuard};
+
+use super::load::Topic;
+use super::topics::{IDLE, Topics};
+use crate::error::{BenchError, expect};
+use crate::filled::segment_file;
+use crate::reference::{crc_is_right, wrong_crc};
+use crate::workload::bare::BareFile;
+use crate::workload::partition::Partition as _;
+use crate::workload::source::{Source, offset_count};
+
+/// The step for writing zeros ahead of small durable appends. A store's journal has the same.
+const ZEROED: u32 = 256 << 10;
+/// The largest batch for which that pays.
+const SMALL_BATCH: usize = 16 << 10;
+
+pub(super) struct BareTopics {
+    backend: Arc<dyn Backend>,
+    pool: ThreadPool,
+    lanes: Vec<BareLane>,
+}
+
+struct BareLane {
+    source: Source,
+    is_durable: bool,
+    segment_bytes: u64,
+    retention_bytes: u64,
+    partitions: Vec<Partition>,
+}
+
+struct Partition {
+    dir: PathBuf,
+    state: Mutex<State>,
+    /// Notified after an append and after a sync.
+    appended: Condvar,
+    synced: Condvar,
+}
+
+#[derive(Default)]
+struct State {
+    segments: VecDeque<Segment>,
+    next_offset: u64,
+    /// The number of batches that were appended, and of those that are durable.
+    batches: u64,
+    durable: u64,
+    is_syncing: bool,
+}
+
+struct Segment {
+    file: Arc<BareFile>,
+    first_batch: u64,
+    size: u64,
+}
+
+impl BareTopics {
+    pub(super) fn open(backend: &Arc<dyn Backend>, topics: &[Topic<'_>]) -> Result<BareTopics, BenchError> {
+        let pool = ThreadPool::builder().pool_size(2).create();
+        let pool = pool.map_err(BenchError::io("start a thread for", &topics[0].dirs[0]))?;
+        let mut this = BareTopics { backend: backend.clone(), pool, lanes: Vec::new() };
+        for Topic { lane, dirs, segment_bytes, retention_bytes, source, .. } in topics {
+            let (segment_bytes, retention_bytes) = (*segment_bytes, *retention_bytes);
+            let (source, is_durable) = (source.clone(), lane.job.is_durable());
+            let mut lane =
+                BareLane { source, is_durable, segment_bytes, retention_bytes, partitions: Vec::new() };
+            for dir in dirs {
+                backend.names().create_dir_all(dir)?;
+                let (state, appended, synced) = Default::default();
+                let partition = Partition { dir: dir.clone(), state, appended, synced };
+                this.roll(&lane, &partition, &mut partition.state.lock())?;
+                lane.partitions.push(partition);
+            }
+            this.lanes.push(lane);
+        }
+        Ok(this)
+    }
+
+    /// Starts a segment. As in a store, the previous one is synced first.
+    fn roll(&self, lane: &BareLane, partition: &Partition, state: &mut State) -> Result<(), BenchError> {
+        if let Some(last) = state.segments.back() {
+            last.file.sync().and_then(|()| last.file.trim())?;
+        }
+        let path = segment_file(&partition.dir, state.next_offset, "log");
+        let mut file =
+            BareFile::create(&*self.backend, path, state.next_offset, lane.is_durable, &self.pool)?;
+        if lane.is_durable && lane.source.largest() <= SMALL_BATCH {
+            file.zero_ahead_by(ZEROED);
+        }
+        state.segments.push_back(Segment { file: Arc::new(file), first_batch: state.batches, size: 0 });
+        Ok(self.backend.names().sync_dir(&partition.dir)?)
+    }
+}
+
+impl Partition {
+    /// Makes the batches so far durable. One waiter syncs for all.
+    fn sync(&self, mut state: MutexGuard<'_, State>) -> Result<(), BenchError> {
+        let wanted = state.batches;
+        self.synced.wait_while(&mut state, |state| state.is_syncing && state.durable < wanted);
+        if let Some(last) = state.segments.back().filter(|_| state.durable < wanted) {
+            let (file, covered) = (last.file.clone(), state.batches);
+            state.is_syncing = true;
+            let synced = MutexGuard::unlocked(&mut state, || file.sync());
+            (state.is_syncing, state.durable) = (false, covered);
+            self.synced.notify_all();
+            synced?;
+        }
+        Ok(())
+    }
+}
+
+impl Topics for BareTopics {
+    fn append(
+        &self,
+        lane: usize,
+        partition: usize,
+        batches: Range<usize>,
+        durable: bool,
+    ) -> Result<(), BenchError> {
+        let lane = &self.lanes[lane];
+        let partition = &lane.partitions[partition];
+        for batch in batches.map(|index| lane.source.get(index)) {
+            let (copy, size, state) =
+                (BytesMut::from(&batch[..]), batch.len() as u64, &mut *partition.state.lock());
+            if state
+                .segments
+                .back()
+                .is_some_and(|last| last.size > 0 && last.size + size > lane.segment_bytes)
+            {
+                self.roll(lane, partition, state)?;
+            }
+            let last = state.segments.back_mut().expect("a partition has a segment");
+            last.file.append(copy)?;
+            last.size += size;
+            (state.batches, state.next_offset) = (state.batches + 1, state.next_offset + offset_count(batch));
+        }
+        partition.appended.notify_all();
+        if durable { partition.sync(partition.state.lock()) } else { Ok(()) }
+    }
+
+    fn sync(&self, lane: usize, partition: usize) -> Result<(), BenchError> {
+        let partition = &self.lanes[lane].partitions[partition];
+        partition.sync(partition.state.lock())
+    }
+
+    fn syncs_at_intervals(&self) -> bool {
+        false
+    }
+
+    fn consume(
+        &self,
+        lane: usize,
+        follow: bool,
+        each: &mut dyn FnMut(Option<u64>) -> bool,
+    ) -> Result<(), BenchError> {
+        let BareLane { source, partitions, .. } = &self.lanes[lane];
+        let (partition, mut buffer, mut next, mut position) = (&partitions[0], Vec::new(), 0, 0);
+        loop {
+            let mut state = partition.state.lock();
+            if next == state.batches && follow {
+                partition.appended.wait_for(&mut state, IDLE);
+            }
+            let segment = state.segments.iter().rfind(|segment| segment.first_batch <= next);
+            // Retention may have overtaken the consumer.
+            let segment = segment.unwrap_or(&state.segments[0]);
+            if segment.first_batch >= next {
+                (next, position) = (segment.first_batch, 0);
+            }
+            let (file, is_ready) = (segment.file.clone(), next < state.batches);
+            drop(state);
+            if is_ready {
+                buffer.resize(source.get(next as usize).len(), 0);
+                expect(
+                    "the size of a read",
+                    buffer.len() as u64,
+                    file.raw.read_at(&mut buffer, position)? as u64,
+                )?;
+                if !crc_is_right(&buffer) {
+                    return Err(wrong_crc(position));
+                }
+                (next, position) = (next + 1, position + buffer.len() as u64);
+            }
+            if !(is_ready || follow) || !each(is_ready.then(|| next - 1)) {
+                return Ok(());
+            }
+        }
+    }
+
+    fn maintain(&self) -> Result<(), BenchError> {
+        for lane in &self.lanes {
+            let expired = |partition: &Partition| {
+                let segments = &mut partition.state.lock().segments;
+                let later: u64 = segments.iter().skip(1).map(|segment| segment.size).sum();
+                (later >= lane.retention_bytes).then(|| segments.pop_front()).flatten()
+            };
+            for partition in &lane.partitions {
+                // The backend deletes a file gradually only once it is closed.
+                while let Some(path) = expired(partition).map(|segment| segment.file.path().to_owned()) {
+                    self.backend.names().remove(&path)?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn close(self: Box<Self>) -> Result<(), BenchError> {
+        for partition in self.lanes.iter().flat_map(|lane| &lane.partitions) {
+            let state = partition.state.lock();
+            state.segments.back().map_or(Ok(()), |last| last.file.drain().and_then(|()| last.file.trim()))?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,84 @@
+//! The consumers of a continuous run.
+
+use std::fs::{self, File};
+use std::path::Path;
+use std::time::Duration;
+
+use super::load::{BACKLOG_BYTES, Reader, Topic};
+use super::timeline::{Schedule, Tally};
+use super::topics::Topics;
+use super::writer::{Writer, Written};
+use crate::error::{BenchError, expect};
+
+/// The backlog for each second of a short run.
+const BACKLOG_RATE: f64 = 256e6;
+/// The time after the end of a run in which a tailing consumer may still receive records.
+const GRACE: Duration = Duration::from_millis(100);
+
+/// Writes the backlog of the first topic, if its consumer catches up. Returns the number of batches.
+pub(super) fn write_backlog(
+    topics: &dyn Topics,
+    topic: &Topic<'_>,
+    schedule: Schedule,
+) -> Result<Option<usize>, BenchError> {
+    if topic.lane.reader != Some(Reader::CatchingUp) {
+        return Ok(None);
+    }
+    let bytes = BACKLOG_BYTES.min((BACKLOG_RATE * schedule.after(schedule.steps).as_secs_f64()) as u64);
+    let batches = (bytes as usize).div_ceil(topic.source.largest()).max(1);
+    topics.append(0, 0, 0..batches, false)?;
+    topics.sync(0, 0)?;
+    evict(&topic.dirs[0]).map(|()| Some(batches))
+}
+
+/// Reads a backlog of `batches` from the disk until the run ends. The evictions between the passes are timed.
+pub(super) fn catch_up(run: &Writer<'_>, batches: usize) -> Result<Written, BenchError> {
+    let (mut last, mut is_running) = (run.start.elapsed(), true);
+    while is_running {
+        let mut count = 0;
+        run.topics.consume(run.lane, false, &mut |_| {
+            let now = run.start.elapsed();
+            run.timeline.lock().record(now, now - last, run.topic.source.get(count).len() as u64);
+            (count, last, is_running) = (count + 1, now, now < run.duration && !(run.stopped)());
+            is_running
+        })?;
+        if is_running {
+            expect("the batches in the backlog", batches as u64, count as u64)?;
+            evict(&run.topic.dirs[0])?;
+        }
+    }
+    Ok(Written { batches: vec![(0, 0..batches)], elapsed: last })
+}
+
+/// Follows the producer `run`. Returns the p99 in microseconds of the time from a batch's due time to its delivery.
+///
+/// A batch that is still missing at the end, or that retention has deleted, counts with the time that it has waited.
+pub(super) fn tail(run: &Writer<'_>, schedule: Schedule) -> Result<f64, BenchError> {
+    let (mut tally, mut next, ramp) = (Tally::new(), 0, schedule.after(schedule.ramp_steps));
+    let due = |number| run.due(number).filter(|due| *due < run.duration);
+    run.topics.consume(run.lane, true, &mut |delivered| {
+        let now = run.start.elapsed();
+        let is_over = now >= run.duration + GRACE || (run.stopped)();
+        let end = if is_over { u64::MAX } else { delivered.map_or(next, |last| last + 1) };
+        for due in (next..end).map_while(due).take_while(|due| *due <= now) {
+            next += 1;
+            if due >= ramp {
+                tally.record(now - due, 0);
+            }
+        }
+        !is_over && due(next).is_some()
+    })?;
+    Ok(tally.percentile_us(99.0))
+}
+
+/// Removes the clean pages of a partition's files from the page cache.
+fn evict(dir: &Path) -> Result<(), BenchError> {
+    let evict = || {
+        for entry in fs::read_dir(dir)? {
+            let file = File::open(entry?.path())?;
+            rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed)?;
+        }
+        Ok(())
+    };
+    evict().map_err(BenchError::io("evict the files in", dir))
+}
