@@ -15,6 +15,10 @@ use crate::status::{Problem, Shared};
 const PROBLEMS_MAX: usize = 100;
 /// The pause after a read that may succeed later.
 const RETRY: Duration = Duration::from_secs(1);
+/// The number of offsets after a rejected record from which transactions have their full size again.
+const GALLOP_MAX: u64 = 4096;
+const NO_KEY: &str = "the record has no key, and the cluster's topic is compacted";
+const LOST: &str = "the cluster has deleted the topic that had them; set a new source id to send them again";
 const DELETED: &str = "the source no longer has the records";
 
 pub(crate) struct Lane {
@@ -36,6 +40,8 @@ pub(crate) struct Lane {
     pub(crate) is_idle: bool,
     /// Whether the stored progress is that of other records.
     is_foreign: bool,
+    /// Whether the cluster's topic is compacted.
+    pub(crate) needs_key: bool,
     /// Offsets among which the cluster rejects a record. They are sent in halves until one is left.
     suspects: Range<u64>,
     rejected: Option<(u64, String)>,
@@ -67,6 +73,7 @@ impl Lane {
             goal: None,
             is_idle: false,
             is_foreign: false,
+            needs_key: false,
             suspects: 0..0,
             rejected: None,
             stopped: None,
@@ -157,6 +164,7 @@ impl Lane {
             partition: self.index,
             offsets,
             has_stopped,
+            can_skip: false,
             cause: cause.to_owned(),
         }
     }
@@ -190,8 +198,11 @@ impl Lane {
 
     /// Returns the offset below which the source's records are in the cluster, unless that is in doubt.
     pub(crate) fn deletable(&self) -> Option<u64> {
-        let skipped =
-            self.missed.iter().find(|problem| problem.cause != DELETED).map(|problem| problem.offsets.start);
+        let skipped = self
+            .missed
+            .iter()
+            .find(|problem| problem.cause != DELETED && problem.cause != LOST)
+            .map(|problem| problem.offsets.start);
         (!self.is_foreign).then(|| self.committed.next.min(skipped.unwrap_or(u64::MAX)))
     }
 
@@ -206,6 +217,8 @@ impl Lane {
         let (Range { start, end }, from) = (&self.suspects, self.committed.next);
         let limit = match &self.rejected {
             Some((offset, _)) if from <= *offset => offset + 1,
+            // More of them often follow, so the transactions grow gradually.
+            Some((offset, _)) if from - offset < GALLOP_MAX => from + (from - offset),
             _ if from < *start => *start,
             _ if from < *end => from + (end - from).div_ceil(2),
             _ => u64::MAX,
@@ -226,7 +239,7 @@ impl Lane {
         }
         let (limit, before) = (self.limit(), self.unconfirmed);
         while self.stopped.is_none() && session.bytes < bytes_max {
-            let (Lane { feed, topic, index, pending, unconfirmed, rejected, .. }, mut halt) =
+            let (Lane { feed, topic, index, pending, unconfirmed, rejected, needs_key, .. }, mut halt) =
                 (&mut *self, None);
             let read = feed.read(pending.next, &mut |record| {
                 let at = offset(record);
@@ -234,6 +247,7 @@ impl Lane {
                     _ if halt.is_some() => return,
                     _ if at >= limit => return halt = Some((at, None)),
                     Some((offset, cause)) if *offset == at => Err(Unsent::Rejected(cause.clone())),
+                    _ if *needs_key && record.key().is_none() => Err(Unsent::Rejected(NO_KEY.to_owned())),
                     _ => session.send(topic, *index, record),
                 };
                 if let Err(unsent) = sent {
@@ -261,7 +275,7 @@ impl Lane {
                 }
                 (None, Ok(Some(next))) => self.pending.next = self.pending.next.max(next),
                 (None, Ok(None)) => self.is_idle = true,
-                (None, Err(fault)) => self.handle(fault, shared),
+                (None, Err(fault)) => shared.is_finishing().map(|_| self.handle(fault, shared))?,
             }
             if self.is_idle {
                 break;
@@ -297,9 +311,21 @@ impl Lane {
     }
 
     fn skip_or_stop(&mut self, until: Option<u64>, cause: &str, shared: &Shared) {
-        match until.filter(|&until| shared.settings.skip_unsendable && until > self.pending.next) {
+        let until = until.filter(|&until| until > self.pending.next);
+        match until.filter(|_| shared.settings.skip_unsendable) {
             Some(until) => self.pass(until, cause),
-            None => self.stop(cause),
+            None => {
+                self.stop(cause);
+                self.stopped.iter_mut().for_each(|(problem, _)| problem.can_skip = until.is_some());
+            }
+        }
+    }
+
+    /// Reports that the cluster no longer has the records that were sent.
+    pub(crate) fn lose_sent(&mut self) {
+        let problem = self.problem(0..self.committed.next, false, LOST);
+        if self.committed.last.is_some() && !self.missed.contains(&problem) {
+            self.missed.insert(0, problem);
         }
     }
 }

@@ -14,6 +14,8 @@ use crate::status::Shared;
 
 /// The time that a forwarder which is being stopped gives its last transaction.
 const GRACE: Duration = Duration::from_secs(2);
+/// The time without an acknowledgement after which the status shows an error.
+const SILENCE: Duration = Duration::from_secs(5);
 const POLL: Duration = Duration::from_millis(2);
 /// The memory that the client takes for a record or a header, in addition to its contents.
 const OVERHEAD: usize = 200;
@@ -121,6 +123,7 @@ impl Session {
     /// Waits until the cluster has answered for all queued records, or one of them has failed.
     pub(crate) fn flush(&mut self) -> Result<Deliveries, Stop> {
         let (deliveries, mut cancelled, mut checked) = (&self.producer.context().deliveries, None, 0);
+        let mut last_reply = Instant::now();
         // The client's own `flush` polls in steps of 100 ms.
         while self.producer.in_flight_count() > 0 {
             self.producer.poll(POLL);
@@ -130,6 +133,11 @@ impl Session {
                 return Err(stop);
             }
             let reports = deliveries.lock();
+            if reports.len() > checked {
+                last_reply = Instant::now();
+            } else if last_reply.elapsed() > SILENCE && self.producer.context().cause.lock().is_none() {
+                self.shared.set_error(Some("the cluster does not acknowledge the records"));
+            }
             if reports[std::mem::replace(&mut checked, reports.len())..]
                 .iter()
                 .any(|(_, result)| result.is_err())

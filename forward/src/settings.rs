@@ -66,7 +66,8 @@ impl Settings {
         }
         for (key, value) in &self.client {
             let is_weaker = key.ends_with("acks") && !matches!(value.as_str(), "all" | "-1");
-            if is_weaker || RESERVED.contains(&key.as_str()) {
+            let is_needed = key == "enable.idempotence" && value != "true" && !self.at_least_once;
+            if is_weaker || is_needed || RESERVED.contains(&key.as_str()) {
                 return invalid(&format!(
                     "the client setting {key} cannot be changed, because delivery depends on it"
                 ));
@@ -79,7 +80,10 @@ impl Settings {
     pub(crate) fn invalid(&self, error: KafkaError) -> Error {
         let message = match error {
             // The default message has the value.
-            KafkaError::ClientConfig(_, cause, key, _) => {
+            KafkaError::ClientConfig(_, cause, key, value) => {
+                let cause = cause.replace(&format!("\"{value}\""), "[hidden]");
+                // The cause can also quote a part of a list.
+                let cause = if value.contains(['=', ' ']) { "unexpected value" } else { &cause };
                 format!("the client setting {key} is invalid: {cause}")
             }
             error => error.to_string(),

@@ -76,6 +76,8 @@ pub struct Problem {
     pub offsets: Range<u64>,
     /// Whether the partition has stopped at these offsets. Otherwise, it has continued after them.
     pub has_stopped: bool,
+    /// Whether [`skip_unsendable`](crate::Forwarder::skip_unsendable) would let the stopped partition continue.
+    pub can_skip: bool,
     /// A description of the cause.
     pub cause: String,
 }

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use kseg_format::Uuid;
 use rdkafka::error::RDKafkaErrorCode as Code;
 
 use crate::cluster::Config;
@@ -158,6 +159,13 @@ impl Worker {
         }
         let mut has_new = false;
         for (name, id) in listed {
+            if self.source_id == connect::UNNAMED && id == Uuid::ZERO.to_string() {
+                let message = format!(
+                    "neither the source nor its topic {name} has an id; \
+                     set a source id that no other source uses, and keep it for later runs"
+                );
+                return Err(Stop::fatal(ErrorKind::InvalidInput, message));
+            }
             if !self.topics.contains_key(&name)
                 && let Some(topic) = self.source.open(&name, &id).map_err(failed)?
             {

@@ -44,6 +44,9 @@ pub(crate) fn run(args: &ForwardArgs) -> Result<bool> {
         watch.show(&status);
         print(&status, args, &watch.bar)?;
         watch.note(format!("{} to send; nothing was changed", ui::count(status.lag, "offset")));
+        if args.translate_positions {
+            watch.note("the positions are translated after the records have been sent".to_owned());
+        }
         return Ok(status.problems.is_empty());
     }
     let signal =
@@ -78,7 +81,7 @@ pub(crate) fn run(args: &ForwardArgs) -> Result<bool> {
     if args.translate_positions && status.groups.is_empty() && result.is_ok() {
         watch.note("warning: no consumer position was translated".to_owned());
     }
-    if !args.skip_unsendable && status.problems.iter().any(|problem| problem.has_stopped) {
+    if status.problems.iter().any(|problem| problem.can_skip) {
         watch.note("--skip-unsendable continues after records that are damaged or rejected".to_owned());
     }
     match result {

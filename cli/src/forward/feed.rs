@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use kseg_format::{Offset, Record, Uuid};
 use kseg_forward::source::{Fault, Feed};
-use kseg_io_backends::{Backend, StdBackend};
+use kseg_io_backends::{Backend, OpenHow, StdBackend};
 use kseg_log::ReadWarning;
-use kseg_log::file_scan::image::{self, Offloaded};
+use kseg_log::file_scan::image::{self, BatchRuns, Offloaded, Run};
 
 use crate::cat::source::{Event, Input, Source};
 use crate::cat::transactions::{Lookahead, Outcome, Transaction};
@@ -90,18 +90,8 @@ impl Files {
         source.seek(from).map_err(fault)?;
         Ok((source, lookahead))
     }
-}
 
-impl Feed for Files {
-    fn bounds(&mut self) -> Result<(u64, Option<u64>), Fault> {
-        let (source, _) = self.open()?;
-        let start =
-            self.missing_before(&source, source.position())?.map_or(source.position(), |(first, _)| first);
-        Ok((number(start), source.range().ok().map(|range| number(range.end))))
-    }
-
-    fn read(&mut self, from: u64, each: &mut dyn FnMut(&Record<'_>)) -> Result<Option<u64>, Fault> {
-        let from = Offset::new(from.cast_signed());
+    fn read_batch(&mut self, from: Offset, each: &mut dyn FnMut(&Record<'_>)) -> Result<Option<u64>, Fault> {
         let open = self.open.take().filter(|(source, _)| source.position() == from);
         let (mut source, mut lookahead) = open.map_or_else(|| self.open_at(from), Ok)?;
         let next = loop {
@@ -140,6 +130,41 @@ impl Feed for Files {
         }
         self.open = Some((source, lookahead));
         Ok(next.map(number))
+    }
+
+    /// Returns the first offset of the next intact batch or segment after the damage at `from`, unless this is an archive.
+    fn next_intact(&self, from: Offset) -> Option<Offset> {
+        let backend: Arc<dyn Backend> = Arc::new(StdBackend::new());
+        let (_, segments) = image::layout(&backend, &self.path).ok()?;
+        let segment = segments.into_iter().rfind(|segment| segment.base <= from)?;
+        let (file, wanted) = (backend.open(&segment.path, OpenHow::Read).ok()?, from..Offset::new(i64::MAX));
+        let mut runs = BatchRuns::seek(&*backend, file, &(segment.base, segment.path), wanted).ok()?;
+        let mut headers = Vec::new();
+        while let Some(run) = runs.next(&mut headers).ok()? {
+            if let (Run::Batches(_), Some(first)) = (run, headers.first()) {
+                return first.base_offset().filter(|&base| base > from);
+            }
+        }
+        segment.next_base
+    }
+}
+
+impl Feed for Files {
+    fn bounds(&mut self) -> Result<(u64, Option<u64>), Fault> {
+        let (source, _) = self.open()?;
+        let start =
+            self.missing_before(&source, source.position())?.map_or(source.position(), |(first, _)| first);
+        Ok((number(start), source.range().ok().map(|range| number(range.end))))
+    }
+
+    fn read(&mut self, from: u64, each: &mut dyn FnMut(&Record<'_>)) -> Result<Option<u64>, Fault> {
+        let from = Offset::new(from.cast_signed());
+        self.read_batch(from, each).map_err(|fault| match fault {
+            Fault::Damaged { until: None, cause } => {
+                Fault::Damaged { until: self.next_intact(from).map(number), cause }
+            }
+            fault => fault,
+        })
     }
 
     fn sync(&mut self, offset: u64) -> Result<(), Fault> {

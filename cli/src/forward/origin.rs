@@ -63,7 +63,10 @@ impl Local {
             let metadata = sources.metadata_dir.as_deref().unwrap_or(path);
             node = NodeAssignment::read(&*backend, metadata, meta.node_id.unwrap_or(-1)).ok().flatten();
         }
-        let (path, listing) = (path.to_owned(), Cut::default());
+        let (path, listing) = (path.to_owned(), directory.topics().map_err(Error::Store)?);
+        if !follow && listing.topics.keys().all(|name| is_internal(name, is_broker)) {
+            return Err(Error::invalid(&path, "the directory has no topics"));
+        }
         Ok(Local {
             path,
             store,
@@ -209,13 +212,16 @@ impl Source for Remote {
             self.contents = contents;
         }
         let topics = self.newest().into_iter().filter(|(name, _)| is_wanted(name));
-        Ok(topics.map(|(name, topic)| (name.to_owned(), topic.id.clone())).collect())
+        // A topic without an id has a folder with a longer name.
+        let id = |topic: &ArchivedTopic| topic.id.parse().unwrap_or(Uuid::ZERO).to_string();
+        Ok(topics.map(|(name, topic)| (name.to_owned(), id(topic))).collect())
     }
 
-    fn open(&mut self, name: &str, id: &str) -> Result<Option<Topic>, String> {
+    fn open(&mut self, name: &str, _: &str) -> Result<Option<Topic>, String> {
         let topic = self.newest()[name];
-        let feed =
-            |index: u32| Files::new(format!("{}/{id}-{index}", self.url).into(), None, self.follow, false);
+        let feed = |index: u32| {
+            Files::new(format!("{}/{}-{index}", self.url, topic.id).into(), None, self.follow, false)
+        };
         let feeds: BTreeMap<_, _> =
             topic.partitions.iter().map(|one| (one.index, Box::new(feed(one.index)) as _)).collect();
         let partitions = feeds.last_key_value().map_or(1, |(last, _)| last + 1);

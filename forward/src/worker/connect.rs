@@ -106,7 +106,15 @@ impl Worker {
         let cluster = Cluster::connect(&self.shared, self.is_finishing && !self.has_claimed)?;
         let needed: Vec<_> =
             self.topics.iter().map(|(name, topic)| (name.clone(), topic.partitions)).collect();
+        let spellings: BTreeMap<_, _> =
+            cluster.topics.keys().map(|name| (name.replace('.', "_"), name)).collect();
         for (name, needed) in &needed {
+            if let Some(other) = spellings.get(&name.replace('.', "_")).filter(|other| **other != name) {
+                self.refuse(
+                    name,
+                    &format!("Kafka does not allow this name next to the cluster's topic {other}"),
+                )?;
+            }
             if let Some(found) = cluster.topics.get(name).filter(|found| *found < needed) {
                 self.refuse(
                     name,
@@ -175,17 +183,21 @@ impl Worker {
 
     /// Reports the plan and the risks of the topics that are new to this forwarder or missing in the cluster.
     fn check(&mut self, survey: &Survey) {
-        let mut oldest = BTreeMap::<String, (Option<u64>, bool)>::new();
+        let mut oldest = BTreeMap::<String, Option<u64>>::new();
         for lane in &mut self.lanes {
-            if !self.topics[&lane.topic].is_checked || !survey.cluster.topics.contains_key(&lane.topic) {
-                let (time, has_sent) = oldest.entry(lane.topic.clone()).or_default();
-                (*time, *has_sent) = (
-                    time.iter().copied().chain(lane.oldest_ms()).min(),
-                    *has_sent || lane.committed.last.is_some(),
-                );
+            let (topic, exists) =
+                (&self.topics[&lane.topic], survey.cluster.topics.contains_key(&lane.topic));
+            let target = if exists { survey.configs.get(&lane.topic) } else { Some(&topic.config) };
+            lane.needs_key = target.is_some_and(|target| plan::has_policy(target, "compact"));
+            if !exists {
+                lane.lose_sent();
+            }
+            if !topic.is_checked || !exists {
+                let time = oldest.entry(lane.topic.clone()).or_default();
+                *time = time.iter().copied().chain(lane.oldest_ms()).min();
             }
         }
-        for (name, (oldest_ms, has_sent)) in oldest {
+        for (name, oldest_ms) in oldest {
             let (topic, found) = (&self.topics[&name], survey.cluster.topics.get(&name));
             let create_with = found.is_none().then(|| plan::settings(&topic.config));
             let mut risks = match create_with.as_ref().or(survey.configs.get(&name)) {
@@ -196,9 +208,6 @@ impl Worker {
                 risks.push(format!(
                     "the cluster has {found} partitions, so other producers place keys differently"
                 ));
-            }
-            if found.is_none() && has_sent {
-                risks.push("the records that were sent to a deleted topic of this name are not sent again; set a new source id for that".into());
             }
             risks.into_iter().for_each(|risk| self.shared.warn(format!("{name}: {risk}")));
             let plans = &mut self.shared.state.lock().status.topics;

@@ -55,6 +55,7 @@ pub(crate) fn run(size: Size) -> Outcome {
     check.kills(size)?;
     check.credentials()?;
     check.archive_and_damage()?;
+    check.without_ids()?;
     check.stopped_broker()?;
     let (mut tests, control) = (cargo("test"), check.broker.command("start"));
     tests.envs(control.get_envs().filter_map(|(key, value)| Some((key, value?))));
@@ -240,9 +241,11 @@ impl Check {
     fn credentials(&mut self) -> Outcome {
         let (store, file) = (self.folder.join("store"), self.client_file(&format!("{PASSWORD}-staple"))?);
         self.forward(&store, &["--command-config", &file], 1, "uthentication")?;
-        for (line, cause) in
-            [(PASSWORD.to_owned(), "NAME=VALUE"), (format!("sasl.pasword={PASSWORD}"), "sasl.pasword")]
-        {
+        for (line, cause) in [
+            (PASSWORD.to_owned(), "NAME=VALUE"),
+            (format!("sasl.pasword={PASSWORD}"), "sasl.pasword"),
+            (format!("security.protocol=ssl sasl.password={PASSWORD}"), "security.protocol"),
+        ] {
             fs::write(&file, line).map_err(text)?;
             self.forward(&store, &["--command-config", &file], 2, cause)?;
         }
@@ -274,6 +277,32 @@ impl Check {
         self.expect(("archived", 1), None, 0..100)?;
         self.forward(&path, &["--skip-unsendable"], 1, "archived-1: offset 100 was not sent")?;
         self.expect(("archived", 1), None, (0..100).chain(101..200))
+    }
+
+    /// A directory of `kseg append` has no ids. Its archive shares its progress, and a damaged batch is skipped at once.
+    fn without_ids(&mut self) -> Outcome {
+        let (path, url) =
+            (self.folder.join("lines"), format!("file://{}/lines-archive", self.folder.display()));
+        let append = |count: &str| {
+            let script = r#"seq "$1" | "$0" append "$2/lines-0" --quiet --linger 1000"#;
+            shell::output(shell::command("sh").args(["-c", script]).arg(&self.kseg).arg(count).arg(&path))
+        };
+        append("10")?;
+        shell::output(shell::command(&self.kseg).args(["archive", "push"]).arg(&path).arg(&url))?;
+        self.forward(&path, &[], 2, "set a source id")?;
+        self.forward(url.as_ref(), &["--source-id", "lines"], 0, "sent 10 records")?;
+        append("1000")?;
+        let segment = path.join("lines-0/00000000000000000000.log");
+        let damaged = fs::metadata(&segment).map_err(text)?.len() as usize - 1;
+        append("5")?;
+        let mut bytes = fs::read(&segment).map_err(text)?;
+        bytes[damaged] ^= 1;
+        fs::write(&segment, bytes).map_err(text)?;
+        let printed =
+            self.forward(&path, &["--source-id", "lines", "--skip-unsendable"], 1, "sent 5 records")?;
+        ensure(printed.contains("offsets 10 to 1009 were not sent"), printed)?;
+        request(&mut self.java, json!({"op": "deleteTopic", "topic": "lines"}))?;
+        self.forward(&path, &["--source-id", "lines"], 1, "the cluster has deleted the topic").map(drop)
     }
 
     /// Salvages a copy of the broker's own directory, which has an aborted and an unfinished transaction.
