@@ -114,7 +114,7 @@ impl Session {
             record = returned;
         }
         self.count += 1;
-        if self.count % RECORDS_PER_POLL == 0 {
+        if self.count.is_multiple_of(RECORDS_PER_POLL) {
             self.producer.poll(Duration::ZERO);
         }
         Ok(self.count - 1)

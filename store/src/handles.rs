@@ -1,7 +1,6 @@
 //! The handles of the API, and their calls that change the store.
 
 pub(crate) mod consumers;
-mod forwarding;
 pub(crate) mod partition;
 pub(crate) mod stats;
 pub(crate) mod store;

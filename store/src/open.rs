@@ -2,4 +2,5 @@
 
 pub(crate) mod async_calls;
 pub(crate) mod builder;
+mod forwarding;
 pub(crate) mod recovery;

@@ -169,16 +169,9 @@ fn fmt(_: &Context) -> Outcome {
 
 fn clippy(_: &Context) -> Outcome {
     // `--all-targets` omits a test that does not run by default.
-    ["--all-targets", "--test=s3"].into_iter().try_for_each(|targets| {
-        shell::run(&mut shell::cargo([
-            "clippy",
-            "--workspace",
-            targets,
-            "--all-features",
-            "--",
-            "-D",
-            "warnings",
-        ]))
+    [&["--all-targets"][..], &["--test=s3", "--test=kafka"]].into_iter().try_for_each(|targets| {
+        let mut cargo = shell::cargo(["clippy", "--workspace", "--all-features"]);
+        shell::run(cargo.args(targets).args(["--", "-D", "warnings"]))
     })
 }
 

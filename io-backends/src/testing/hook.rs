@@ -294,6 +294,10 @@ impl<H: Hook> Namespace for HookedNames<H> {
         self.losable(Call::CreateDir, dir, |names| names.create_dir_all(dir))
     }
 
+    fn list_names(&self, dir: &Path) -> Result<Vec<Entry>, IoError> {
+        self.simple(Call::List, dir, |names| names.list_names(dir))
+    }
+
     fn list(&self, dir: &Path) -> Result<Vec<Entry>, IoError> {
         self.simple(Call::List, dir, |names| names.list(dir))
     }

@@ -1,6 +1,5 @@
 //! The calls for consumer positions.
 
-use std::path::Path;
 use std::sync::Arc;
 
 use kseg_log::TopicPartition;
@@ -8,8 +7,8 @@ use kseg_log::TopicPartition;
 use crate::handles::store::Shared;
 use crate::topics::positions::{TOPIC, create, first_queue};
 use crate::write::queue::Queue;
-use crate::write::save::{Save, Table};
-use crate::{Error, Partition, Reader, Result};
+use crate::write::save::Save;
+use crate::{Error, Partition, Result};
 
 const MAX_NAME_BYTES: usize = 255;
 
@@ -168,24 +167,4 @@ async fn internal_queue(store: &Arc<Shared>) -> Result<Arc<Queue>> {
         None => store.catalog.worker.call(move || create(&catalog)).await?,
     };
     first_queue(&topic)
-}
-
-/// Reads the internal topic, whose partition is in `dir`.
-pub(crate) fn read_table(mut reader: Reader, dir: &Path) -> Result<Table> {
-    let mut saved = Table::new();
-    while let Some(record) = reader.next_ref()? {
-        let invalid = || {
-            let (dir, offset) = (dir.display(), record.offset());
-            Error::with_kind(
-                crate::ErrorKind::Corrupt,
-                format!("{dir}: the record at offset {offset} is not a consumer position"),
-            )
-        };
-        let key = record.key().and_then(|key| str::from_utf8(key).ok()).ok_or_else(invalid)?;
-        match record.value().map(|value| str::from_utf8(value).ok()?.parse().ok()) {
-            Some(position) => saved.insert(key.to_owned(), position.ok_or_else(invalid)?),
-            None => saved.remove(key),
-        };
-    }
-    Ok(saved)
 }

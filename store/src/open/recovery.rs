@@ -1,19 +1,20 @@
 //! Loading the topics of a store and reporting repairs.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 use std::sync::Arc;
 
 use kseg_format::Uuid;
 use kseg_log::directory::LoadProgress;
 use kseg_log::{LoadOptions, TopicPartition};
 
-use crate::handles::consumers::{read_table, remove_orphans, resolve, save};
+use crate::handles::consumers::{remove_orphans, resolve, save};
 use crate::handles::store::Shared;
 use crate::topics::catalog::{EXTRA_FOLDER, LOAD_THREADS};
 use crate::topics::dormant::Dormant;
 use crate::topics::positions::TOPIC;
 use crate::write::save::Table;
-use crate::{Backend, Error, RecoveryReport, Result, Topic};
+use crate::{Backend, Error, Reader, RecoveryReport, Result, Topic};
 
 pub(crate) fn recover(store: &Arc<Shared>, backend: &dyn Backend) -> Result<RecoveryReport> {
     let dir = &store.catalog.dir;
@@ -101,4 +102,24 @@ fn reconcile_positions(store: &Arc<Shared>) -> Result<Vec<String>> {
         }
     }
     Ok(warnings)
+}
+
+/// Reads the internal topic, whose partition is in `dir`.
+pub(super) fn read_table(mut reader: Reader, dir: &Path) -> Result<Table> {
+    let mut saved = Table::new();
+    while let Some(record) = reader.next_ref()? {
+        let invalid = || {
+            let (dir, offset) = (dir.display(), record.offset());
+            Error::with_kind(
+                crate::ErrorKind::Corrupt,
+                format!("{dir}: the record at offset {offset} is not a consumer position"),
+            )
+        };
+        let key = record.key().and_then(|key| str::from_utf8(key).ok()).ok_or_else(invalid)?;
+        match record.value().map(|value| str::from_utf8(value).ok()?.parse().ok()) {
+            Some(position) => saved.insert(key.to_owned(), position.ok_or_else(invalid)?),
+            None => saved.remove(key),
+        };
+    }
+    Ok(saved)
 }

@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use kseg_log::file_scan::image;
 
 use crate::backup::{OpenStore, Source};
-use crate::handles::consumers::{read_table, resolve};
+use crate::handles::consumers::resolve;
+use crate::open::recovery::read_table;
 use crate::topics::positions::Overflow;
 use crate::write::save::Table;
 use crate::{Partition, ReadOnlyStore, Result, Store, Topic};
