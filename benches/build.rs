@@ -7,7 +7,7 @@ pub(crate) fn main() {
     println!("cargo:rerun-if-changed=build.rs");
     // An edit in any measured crate changes the uncommitted-changes note.
     rerun_if_changed("src");
-    for folder in ["format", "index", "io-backends", "segment", "log", "cleaner"] {
+    for folder in ["format", "index", "io-backends", "journal", "segment", "log", "cleaner", "store"] {
         rerun_if_changed(&format!("../{folder}/src"));
     }
     let rustc = std::env::var("RUSTC").unwrap_or_else(|_| "rustc".to_owned());
@@ -17,7 +17,11 @@ pub(crate) fn main() {
     // Ignore the commit if this package was unpacked inside another project's repository.
     let ours = output("git", &["ls-files", "build.rs"]).is_some();
     let commit = output("git", &["rev-parse", "--short=12", "HEAD"]).filter(|_| ours).map(|commit| {
-        let changed = output("git", &["status", "--porcelain", "--untracked-files=no", "--", ".."]).is_some();
+        let changed = output(
+            "git",
+            &["status", "--porcelain", "--untracked-files=no", "--", "..", ":!../*.md", ":!../*.svg"],
+        )
+        .is_some();
         if changed { format!("{commit} and changes") } else { commit }
     });
     set_env("KSEG_BENCH_COMMIT", commit);

@@ -26,6 +26,8 @@ use crate::reference::{crc_is_right, wrong_crc};
 
 /// The most buffers in one vectored write (`IOV_MAX`).
 const MAX_PARTS: usize = 1024;
+/// The file size from which kseg preallocates a quarter of it.
+const GROWN_FROM: u64 = 8 << 20;
 
 pub(super) struct BareFile {
     path: PathBuf,
@@ -115,12 +117,14 @@ impl BareFile {
             Space::Zeroed(step) => return self.zero_ahead(state, needed, step),
             Space::Ahead(step) => (step, Reserve::BlocksAndLen),
             Space::Blocks(step) => (step, Reserve::Blocks),
-            // Converting preallocated blocks slows down small syncs.
-            Space::Grown(step) if !self.frequent_syncs => (step, Reserve::Blocks),
+            // Converting preallocated blocks slows down syncs. Like kseg, skip it for frequent ones and small files.
+            Space::Grown(most) if !self.frequent_syncs && needed >= GROWN_FROM => {
+                (u64::from(most).min(needed / 4) as u32, Reserve::Blocks)
+            }
             _ => return Ok(()),
         };
         if needed > state.reserved {
-            let range = state.reserved..needed + u64::from(step);
+            let range = state.reserved.max(state.written)..needed + u64::from(step);
             state.reserved = range.end;
             // Preallocation is optional. The write reports a full disk.
             drop(self.raw.submit(Op::Reserve { range, how }).wait());

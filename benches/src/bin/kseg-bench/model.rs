@@ -201,7 +201,10 @@ impl Run {
         let has = |name: &&str| self.scenarios.iter().any(|scenario| scenario.candidate(name).is_some());
         match self.is_store_default(label) {
             true => "default",
-            false => label.strip_suffix(crate::preflight::TUNING).filter(|base| !has(base)).unwrap_or(label),
+            false => label
+                .strip_suffix(crate::preflight::TUNING)
+                .filter(|base| *base != "std" && !has(base))
+                .unwrap_or(label),
         }
     }
 
