@@ -154,12 +154,13 @@ fn print(status: &Status, args: &ForwardArgs, bar: &ProgressBar) -> Result<()> {
             partitions.map(|partition| partition.end_offset.saturating_sub(partition.next_offset)).sum();
         let settings: Vec<_> =
             topic.create_with.iter().flatten().map(|(key, value)| format!("{key}={value}")).collect();
+        let settings = settings.join(" ");
         let cells = [
             ("topic", Cell::Text(&topic.name)),
             ("partitions", Cell::Count(topic.partitions.into())),
             ("left", Cell::Count(left)),
             ("new", Cell::Flag(topic.create_with.is_some())),
-            ("settings", Cell::Text(&settings.join(" "))),
+            ("settings", Cell::Text(&settings)),
         ];
         rows.push("topic", &cells)?;
     }
