@@ -3,12 +3,12 @@
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use bytes::BytesMut;
 use futures::executor::ThreadPool;
 use kseg_io_backends::Backend;
-use parking_lot::{Condvar, Mutex, MutexGuard};
+use parking_lot::{Condvar, Mutex};
 
 use super::load::Topic;
 use super::topics::{IDLE, Topics};
@@ -23,6 +23,9 @@ use crate::workload::source::{Source, offset_count};
 const ZEROED: u32 = 256 << 10;
 /// The largest batch for which that pays.
 const SMALL_BATCH: usize = 16 << 10;
+/// As in a store, a sync that more than this many threads share makes the next eight wait briefly for other threads.
+const CROWD_THREADS: usize = 4;
+const CROWD_SYNCS: u8 = 8;
 
 pub(super) struct BareTopics {
     backend: Arc<dyn Backend>,
@@ -41,19 +44,18 @@ struct BareLane {
 struct Partition {
     dir: PathBuf,
     state: Mutex<State>,
-    /// Notified after an append and after a sync.
     appended: Condvar,
-    synced: Condvar,
+    /// Held during a sync. Counts the syncs that still wait for other threads.
+    syncing: Mutex<u8>,
 }
 
 #[derive(Default)]
 struct State {
     segments: VecDeque<Segment>,
     next_offset: u64,
-    /// The number of batches that were appended, and of those that are durable.
     batches: u64,
-    durable: u64,
-    is_syncing: bool,
+    /// Set when the next sync has finished. Threads block on this, so that one system call wakes them all.
+    next_sync: Option<Arc<OnceLock<()>>>,
 }
 
 struct Segment {
@@ -74,8 +76,8 @@ impl BareTopics {
                 BareLane { source, is_durable, segment_bytes, retention_bytes, partitions: Vec::new() };
             for dir in dirs {
                 backend.names().create_dir_all(dir)?;
-                let (state, appended, synced) = Default::default();
-                let partition = Partition { dir: dir.clone(), state, appended, synced };
+                let (state, appended, syncing) = Default::default();
+                let partition = Partition { dir: dir.clone(), state, appended, syncing };
                 this.roll(&lane, &partition, &mut partition.state.lock())?;
                 lane.partitions.push(partition);
             }
@@ -101,19 +103,33 @@ impl BareTopics {
 }
 
 impl Partition {
-    /// Makes the batches so far durable. One waiter syncs for all.
-    fn sync(&self, mut state: MutexGuard<'_, State>) -> Result<(), BenchError> {
-        let wanted = state.batches;
-        self.synced.wait_while(&mut state, |state| state.is_syncing && state.durable < wanted);
-        if let Some(last) = state.segments.back().filter(|_| state.durable < wanted) {
-            let (file, covered) = (last.file.clone(), state.batches);
-            state.is_syncing = true;
-            let synced = MutexGuard::unlocked(&mut state, || file.sync());
-            (state.is_syncing, state.durable) = (false, covered);
-            self.synced.notify_all();
-            synced?;
+    /// Makes the batches so far durable. The first waiter syncs for all, and its error fails the run.
+    fn sync(&self) -> Result<(), BenchError> {
+        let mut state = self.state.lock();
+        if let Some(finished) = state.next_sync.clone() {
+            drop(state);
+            finished.wait();
+            return Ok(());
         }
-        Ok(())
+        let finished = state.next_sync.insert(Arc::default()).clone();
+        drop(state);
+        let mut crowded = self.syncing.lock();
+        if *crowded > 0 {
+            // Let the threads that the last sync has woken append again, so that they share this one.
+            (0..2).for_each(|_| std::thread::yield_now());
+        }
+        let mut state = self.state.lock();
+        state.next_sync = None;
+        let file = state.segments.back().expect("a partition has a segment").file.clone();
+        drop(state);
+        *crowded = if Arc::strong_count(&finished) > CROWD_THREADS {
+            CROWD_SYNCS
+        } else {
+            crowded.saturating_sub(1)
+        };
+        let synced = file.sync();
+        finished.get_or_init(|| ());
+        synced
     }
 }
 
@@ -143,12 +159,11 @@ impl Topics for BareTopics {
             (state.batches, state.next_offset) = (state.batches + 1, state.next_offset + offset_count(batch));
         }
         partition.appended.notify_all();
-        if durable { partition.sync(partition.state.lock()) } else { Ok(()) }
+        if durable { partition.sync() } else { Ok(()) }
     }
 
     fn sync(&self, lane: usize, partition: usize) -> Result<(), BenchError> {
-        let partition = &self.lanes[lane].partitions[partition];
-        partition.sync(partition.state.lock())
+        self.lanes[lane].partitions[partition].sync()
     }
 
     fn syncs_at_intervals(&self) -> bool {
