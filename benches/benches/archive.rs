@@ -5,14 +5,13 @@
 //!
 //! The references transfer the same files with the same part sizes and concurrency. They check and decode nothing.
 
-#[path = "../src/rounds.rs"]
-#[allow(dead_code, unused_imports, reason = "the file's tests are not built without the harness")]
-mod rounds;
+#[path = "support/comparison.rs"]
+mod comparison;
 
 use std::fs::{self, File};
 use std::io::Read;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -22,10 +21,11 @@ use kseg_archive::object_store::aws::AmazonS3Builder;
 use kseg_archive::object_store::local::LocalFileSystem;
 use kseg_archive::object_store::path::Path as ObjectPath;
 use kseg_archive::object_store::{ObjectStore, ObjectStoreExt, PutPayload};
-use kseg_bench::Summary;
 use kseg_store::{Durability, Record, Store, TopicConfig};
 use tokio::runtime::Runtime;
 use tokio::sync::Semaphore;
+
+use self::comparison::Better;
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>>;
 
@@ -36,15 +36,19 @@ const REQUESTS: usize = 4;
 
 fn main() -> Result<()> {
     let arguments: Vec<_> = std::env::args().skip(1).collect();
-    match &arguments[..] {
-        [mode, dir, url] if mode == "--memory" => upload_and_read(Path::new(dir), url),
-        _ if arguments.iter().any(|argument| argument == "--bench") => {
-            let bucket = std::env::var("KSEG_BENCH_BUCKET").ok();
-            Bench::new(bucket.as_deref(), 128 << 20, 11)?.run()?;
-            Bench::new(bucket.as_deref(), 1280 << 20, 7)?.run()
-        }
-        _ => Bench::new(None, 1 << 20, 1)?.run(),
+    if let [mode, dir, url] = &arguments[..]
+        && mode == "--memory"
+    {
+        return upload_and_read(Path::new(dir), url);
     }
+    comparison::print_header("Bare `object_store` loop");
+    if !comparison::is_full() {
+        return Bench::new(None, 1 << 20, 1)?.run();
+    }
+    let (bucket, rounds) = (std::env::var("KSEG_BENCH_BUCKET").ok(), comparison::round_count()?);
+    [128 << 20, 512 << 20]
+        .into_iter()
+        .try_for_each(|bytes| Bench::new(bucket.as_deref(), bytes, rounds)?.run())
 }
 
 struct Bench {
@@ -91,20 +95,19 @@ impl Bench {
     }
 
     fn run(&self) -> Result<()> {
-        println!("{} MiB, {}:", self.bytes >> 20, self.url.split(':').next().unwrap_or_default());
         let archive = Archive::open(&self.url)?;
         let speed = |work: &mut dyn FnMut() -> Result<()>| {
             let start = Instant::now();
             work().map(|()| self.bytes as f64 / 1e6 / start.elapsed().as_secs_f64())
         };
-        self.compare("upload, MB/s", 0.8, |is_kseg| {
+        self.compare("upload, MB/s", Better::Higher, 0.8, |is_kseg| {
             self.clear()?;
             speed(&mut || if is_kseg { Ok(archive.push(&self.data).map(drop)?) } else { self.upload(None) })
         })?;
 
         // The first turn is kseg's, and each copy takes as long as the latest upload.
         let mut duration = Duration::ZERO;
-        self.compare("durable p99 during uploads, us", 2.0, |is_kseg| {
+        self.compare("durable p99 during uploads, microseconds", Better::Lower, 0.5, |is_kseg| {
             self.clear()?;
             let builder = if is_kseg { Store::builder().archive(archive.clone()) } else { Store::builder() };
             let (store, start) = (builder.open(&self.data)?, Instant::now());
@@ -120,30 +123,34 @@ impl Bench {
         // A process of its own, so that the peak excludes the references. It leaves all segments offloaded.
         self.clear()?;
         let mut child = Command::new(std::env::current_exe()?);
-        if !child.arg("--memory").arg(&self.data).arg(&self.url).status()?.success() {
+        let peak = child.arg("--memory").arg(&self.data).arg(&self.url).stderr(Stdio::inherit()).output()?;
+        if !peak.status.success() {
             return Err("the memory measurement failed".into());
         }
+        println!(
+            "| {} MiB: peak memory, MiB | {} | - | - |",
+            self.bytes >> 20,
+            String::from_utf8(peak.stdout)?
+        );
         let store = Store::builder().archive(archive).open(&self.data)?;
-        self.compare("sequential read, MB/s", 0.8, |is_kseg| {
+        self.compare("sequential read, MB/s", Better::Higher, 0.8, |is_kseg| {
             speed(&mut || if is_kseg { read(&store) } else { self.download() })
         })?;
         store.close()?;
         self.clear()
     }
 
-    fn compare(&self, name: &str, goal: f64, mut turn: impl FnMut(bool) -> Result<f64>) -> Result<()> {
-        let values = rounds::paired(2, 1, |done| done < self.rounds, |candidate, _| turn(candidate == 0))?;
-        let ratios: Vec<_> = values[0].iter().zip(&values[1]).map(|(kseg, bare)| kseg / bare).collect();
-        let [kseg, bare, ratio] =
-            [&values[0], &values[1], &ratios].map(|values| Summary::of(values).ok_or("no rounds"));
-        let (kseg, bare, ratio) = (kseg?.median, bare?.median, ratio?);
-        let interval =
-            ratio.interval.map_or(String::new(), |range| format!(" ({:.2} to {:.2})", range.low, range.high));
-        let bound = if goal > 1.0 { "at most" } else { "at least" };
-        println!(
-            "  {name}: kseg {kseg:.0}, reference {bare:.0}, ratio {:.2}{interval}, goal {bound} {goal}",
-            ratio.median
-        );
+    fn compare(
+        &self,
+        name: &str,
+        better: Better,
+        target: f64,
+        mut turn: impl FnMut(bool) -> Result<f64>,
+    ) -> Result<()> {
+        let values =
+            comparison::paired(2, 1, |done| done < self.rounds, |candidate, _| turn(candidate == 0))?;
+        let name = format!("{} MiB: {name}", self.bytes >> 20);
+        comparison::check(comparison::print_row(&name, better, &values), target);
         Ok(())
     }
 
@@ -247,7 +254,7 @@ fn durable_p99(store: &Store, work: impl FnOnce() -> Result<()> + Send) -> Resul
     Ok(latencies[latencies.len() * 99 / 100].as_secs_f64() * 1e6)
 }
 
-/// Uploads and offloads the store, reads it back, and prints the peak memory.
+/// Uploads and offloads the store, reads it back, and prints the peak memory in MiB.
 fn upload_and_read(dir: &Path, url: &str) -> Result<()> {
     let store = Store::builder().archive(Archive::open(url)?).open(dir)?;
     store.topic_with("events", TopicConfig::new().local_retention_bytes(0))?;
@@ -261,6 +268,6 @@ fn upload_and_read(dir: &Path, url: &str) -> Result<()> {
     let peak = status
         .lines()
         .find_map(|line| line.strip_prefix("VmHWM:")?.trim().strip_suffix(" kB")?.parse::<u64>().ok());
-    println!("  peak memory of an upload and a read: {} MiB, goal under 128", peak.ok_or("no VmHWM")? >> 10);
+    print!("{}", peak.ok_or("no VmHWM")? >> 10);
     Ok(store.close()?)
 }

@@ -3,25 +3,26 @@
 //! `cargo bench -p kseg-bench --bench backup` measures in `TMPDIR`. Without `--bench`, as under `cargo test`, it runs
 //! one small round. The reference copies a finished backup, so that it has the same files and no preallocated space.
 
-#[path = "../src/rounds.rs"]
-#[allow(dead_code, unused_imports, reason = "the file's tests are not built without the harness")]
-mod rounds;
+#[path = "support/comparison.rs"]
+mod comparison;
 
 use std::error::Error;
 use std::path::Path;
 use std::process::Command;
 use std::time::Instant;
 
-use kseg_bench::Summary;
 use kseg_store::{Durability, Record, Store, TopicConfig};
+
+use self::comparison::Better;
 
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
 
-const GOAL: f64 = 0.8;
+const TARGET: f64 = 0.8;
 const RECORD_BYTES: usize = 1000;
 
 fn main() -> Result<()> {
-    if !std::env::args().any(|argument| argument == "--bench") {
+    comparison::print_header("`cp -r` and `sync -f`");
+    if !comparison::is_full() {
         return compare(2, 1 << 20, 1);
     }
     compare(4, 512 << 20, 9)?;
@@ -56,20 +57,9 @@ fn compare(partitions: u32, bytes: usize, rounds: usize) -> Result<()> {
         std::fs::remove_dir_all(&target)?;
         Ok(speed)
     };
-    let speeds = rounds::paired(2, 1, |done| done < rounds, turn)?;
-    let ratios: Vec<_> = speeds[0].iter().zip(&speeds[1]).map(|(backup, copy)| backup / copy).collect();
-    let [backup, copy, ratio] =
-        [&speeds[0], &speeds[1], &ratios].map(|values| Summary::of(values).ok_or("no rounds"));
-    let (backup, copy, ratio) = (backup?.median, copy?.median, ratio?);
-    let interval =
-        ratio.interval.map_or(String::new(), |range| format!(" ({:.2} to {:.2})", range.low, range.high));
-    println!(
-        "{} MiB in {partitions} partitions: backup {backup:.0} MB/s, cp and sync {copy:.0} MB/s, \
-         ratio {:.2}{interval}, goal {GOAL}: {:?}",
-        size >> 20,
-        ratio.median,
-        ratio.against(GOAL),
-    );
+    let speeds = comparison::paired(2, 1, |done| done < rounds, turn)?;
+    let name = format!("{} MiB in {partitions} partitions, MB/s", size >> 20);
+    comparison::check(comparison::print_row(&name, Better::Higher, &speeds), TARGET);
     Ok(store.close()?)
 }
 

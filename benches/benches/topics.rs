@@ -8,9 +8,8 @@
 //! | `KSEG_BENCH_ROUNDS` | the number of rounds; an interval needs six | 6 |
 //! | `TMPDIR` | the parent of the stores | the system's |
 
-#[path = "../src/rounds.rs"]
-#[allow(unused_imports, reason = "the file's unit tests are not built here")]
-mod rounds;
+#[path = "support/comparison.rs"]
+mod comparison;
 
 use std::error::Error;
 use std::path::Path;
@@ -95,20 +94,20 @@ fn main() -> Result<()> {
         println!("{}", serde_json::to_string(&measure(tempfile::tempdir()?.path(), count.parse()?)?)?);
         return Ok(());
     }
-    let (counts, rounds) = match env::args().any(|argument| argument == "--bench") {
-        true => ([1_000, 10_000], env::var("KSEG_BENCH_ROUNDS").map_or(Ok(6), |rounds| rounds.parse())?),
-        false => ([2, 20], 1),
-    };
-    let results = rounds::paired(2, 0, |done| done < rounds, |size, _| measure_in_child(counts[size]))?;
-    println!("{:34} {:>9} {:>9}  ratio (medians of {rounds} rounds)", "topics", counts[0], counts[1]);
+    let counts = if comparison::is_full() { [1_000, 10_000] } else { [2, 20] };
+    let rounds = comparison::round_count()?;
+    let results = comparison::paired(2, 0, |done| done < rounds, |size, _| measure_in_child(counts[size]))?;
+    println!("| Seconds | {} topics | {} topics | Growth |\n|---|--:|--:|--:|", counts[0], counts[1]);
     for (index, name) in COLUMNS.into_iter().enumerate() {
         let [few, many] =
             [0, 1].map(|size| Vec::from_iter(results[size].iter().filter_map(|run| run.get(index).copied())));
-        let summaries = (Summary::of(&few), Summary::of(&many), Summary::of_ratios(many, few));
-        let (Some(few), Some(many), Some(ratio)) = summaries else { continue };
-        let interval = ratio.interval.map(|range| format!(" [{:.1}, {:.1}]", range.low, range.high));
-        let (few, many, interval) = (few.median, many.median, interval.unwrap_or_default());
-        println!("{name:34} {few:9.3} {many:9.3}  {:.1}{interval}", ratio.median);
+        if let Some(growth) = Summary::of_ratios(many.clone(), few.clone()) {
+            println!(
+                "| {name} | {} | {} | {growth:.1} |",
+                comparison::median(&few),
+                comparison::median(&many)
+            );
+        }
     }
     Ok(())
 }

@@ -5,6 +5,8 @@
 //! The interval for the median comes from inverting the sign test.
 //! Both of its bounds are measured values.
 
+use std::fmt;
+
 use serde::{Deserialize, Serialize};
 
 /// The minimum confidence of the interval from [`Summary::of`].
@@ -63,6 +65,16 @@ impl Summary {
             Some(interval) if interval.low >= goal => Verdict::Met,
             _ => Verdict::Open,
         }
+    }
+}
+
+/// Formats the median and its interval as `0.91 [0.83, 0.95]`. The default precision is 2.
+impl fmt::Display for Summary {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let decimals = f.precision().unwrap_or(2);
+        write!(f, "{:.decimals$}", self.median)?;
+        self.interval
+            .map_or(Ok(()), |Interval { low, high, .. }| write!(f, " [{low:.decimals$}, {high:.decimals$}]"))
     }
 }
 
@@ -140,6 +152,8 @@ mod tests {
         let values: Vec<f64> = (1..=15).rev().map(f64::from).collect();
         let interval = Summary::of(&values).unwrap().interval.unwrap();
         assert_eq!((interval.low, interval.high), (4.0, 12.0));
+        assert_eq!(Summary::of(&values).unwrap().to_string(), "8.00 [4.00, 12.00]");
+        assert_eq!(format!("{:.0}", Summary::of(&values[..3]).unwrap()), "14");
     }
 
     #[test]

@@ -61,12 +61,19 @@ fn main() -> Result<()> {
     let ratios = sorted(rates[0].iter().zip(&rates[1]).map(|(own, bare)| own / bare).collect());
     let [own, bare] = rates.map(|rates| median(&sorted(rates)));
     let (low, high) = (ratios.first().ok_or("no rounds")?, ratios[ratios.len() - 1]);
-    println!(
-        "{own:.0} against {bare:.0} MB/s, ratio {:.2} ({low:.2} to {high:.2}), {memory} MiB",
-        median(&ratios)
-    );
     let late = format!("{topic}-latency");
-    latency(cluster, &store, &late)?;
+    let times = latencies(cluster, &store, &late)?;
+    println!(
+        "| Data | Forwarder | Bare loop | Ratio, and all rounds | Peak memory | Append to commit: median, longest |"
+    );
+    println!("|---|--:|--:|---|--:|--:|");
+    println!(
+        "| {} MiB, partitions: {partitions} | {own:.0} MB/s | {bare:.0} MB/s | {:.2} [{low:.2}, {high:.2}] | {memory} MiB | {:.0} ms, {:.0} ms |",
+        number(2, 512)?,
+        median(&ratios),
+        median(&times),
+        times[times.len() - 1],
+    );
     block_on(admin.delete_topics(&[&late], &AdminOptions::new()))?;
     Ok(store.close()?)
 }
@@ -112,8 +119,8 @@ fn bare(cluster: &str, topic: &str, id: &str, partitions: u64, each: u64) -> Res
     Ok(())
 }
 
-/// Measures the time from an append to its commit in the cluster, at about five records per second.
-fn latency(cluster: &str, store: &Store, topic: &str) -> Result<()> {
+/// Returns the sorted milliseconds from an append to its commit in the cluster, at about five records per second.
+fn latencies(cluster: &str, store: &Store, topic: &str) -> Result<Vec<f64>> {
     let (events, mut times) = (store.topic(topic)?, Vec::new());
     let forwarding = Forwarder::new(cluster).topic(topic).delete_sent(true).start(store)?;
     for count in 1..=61 {
@@ -126,7 +133,5 @@ fn latency(cluster: &str, store: &Store, topic: &str) -> Result<()> {
         times.extend((count > 1).then(|| started.elapsed().as_secs_f64() * 1e3));
         std::thread::sleep(Duration::from_millis(fastrand::u64(..250)));
     }
-    let times = sorted(times);
-    println!("append to commit: median {:.0} ms, at most {:.0} ms", median(&times), times[times.len() - 1]);
-    Ok(())
+    Ok(sorted(times))
 }

@@ -41,6 +41,9 @@ pub(crate) struct Options {
     /// With --kafka-clean, disable the cleaner's helper threads
     #[arg(long, requires = "kafka_clean")]
     one_thread: bool,
+    /// With --kafka-clean, do not fail if the speed target is missed
+    #[arg(long, requires = "kafka_clean")]
+    no_target: bool,
 }
 
 /// Runs `rounds` rounds. With `verify_only`, only checks that both cleaners retain the same number of bytes.
@@ -78,20 +81,16 @@ pub(crate) fn run(options: &Options, rounds: usize, verify_only: bool) -> Outcom
     }
     let ratio = measure::ratio(&rates[0], &rates[1])?;
     println!(
-        "clean, {} MiB, {} keys, values of 1 KiB: kseg {:.2} GB/s, Kafka {:.2} GB/s; ratio {} of {rounds} rounds",
+        "| Compaction | kseg | Kafka | Ratio |\n|---|--:|--:|---|\n| {} MiB, {} keys | {:.0} MB/s | {:.0} MB/s | {ratio} |",
         options.bytes >> 20,
         options.keys,
-        median(&rates[0]),
-        median(&rates[1]),
-        measure::text(ratio),
+        median(&rates[0]) * 1e3,
+        median(&rates[1]) * 1e3,
     );
     // Without an interval, the target is missed if every round misses it.
     let always_below = rates[0].iter().zip(&rates[1]).all(|(ours, theirs)| ours / theirs < GOAL);
-    if always_below || ratio.against(GOAL) == Verdict::Missed {
-        return Err(format!(
-            "the cleaner: expected {GOAL} times Kafka's rate, found {}",
-            measure::text(ratio)
-        ));
+    if !options.no_target && (always_below || ratio.against(GOAL) == Verdict::Missed) {
+        return Err(format!("the cleaner: expected {GOAL} times Kafka's rate, found {ratio}"));
     }
     Ok(())
 }

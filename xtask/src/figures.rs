@@ -1,61 +1,237 @@
-//! `cargo xtask figures`: runs the benchmarks that write their own parts of the docs.
+//! `cargo xtask figures`: runs every benchmark that the docs quote, and rewrites its tables.
+//!
+//! Everything is built before the first measurement. Each part replaces its own [sections](crate::page), and leaves
+//! the prose between them alone.
 
+use std::collections::HashMap;
 use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::time::Instant;
 
-use crate::{Outcome, rivals, shell, workspace};
+use cargo_metadata::Message;
+
+use crate::conformance::{self, part_parser};
+use crate::{Outcome, page, rivals, s3, shell, workspace};
 
 #[derive(clap::Args)]
 pub(crate) struct Args {
     /// Run only these parts, separated by commas
-    #[arg(long, value_name = "PARTS", value_delimiter = ',', value_parser = PARTS.map(|(name, _)| name))]
+    #[arg(long, value_name = "PARTS", value_delimiter = ',')]
+    #[arg(value_parser = part_parser(PARTS.iter().map(|(name, _)| *name)))]
     only: Vec<String>,
+    /// Build the benchmarks, but do not run them
+    #[arg(long, conflicts_with = "only")]
+    no_run: bool,
 }
 
-type Part = (&'static str, fn() -> Outcome);
+const OWN: &str = "docs/figures.md";
+const LOGS: &str = "docs/other-logs-figures.md";
+const CODECS: &str = "docs/codec-figures.md";
 
-const PARTS: [Part; 5] = [
-    ("backends", || bench(&[], &["figures.md", "throughput.svg"])),
-    ("soak", || bench(&["--soak", "60s"], &["latency.svg"])),
-    ("logs", || logs(&["--kafka", "--rows", "short,steady-500,power-loss,restart"])),
-    ("partitions", || logs(&["--seconds", "3", "--rows", "single-1,fan-out-*,threads-*,tasks-500"])),
-    ("tool", || {
-        let mut cargo = shell::cargo(["run", "--release", "-p", "xtask", "--", "tool-bench"]);
-        shell::run(cargo.args(["--update", "docs/figures.md"]))
+type Part = (&'static str, fn(&Figures) -> Outcome);
+
+const PARTS: &[Part] = &[
+    ("backends", |f| {
+        // The rendered page keeps the other sections.
+        copy(&workspace::root().join(OWN), &f.out.join("figures.md"))?;
+        f.bench("")?;
+        f.copy_to_docs("figures.md").and(f.copy_to_docs("throughput.svg"))
+    }),
+    ("soak", |f| f.bench_section("soak", "--soak 60s").and_then(|()| f.copy_to_docs("latency.svg"))),
+    ("neighbours", |f| {
+        let scenarios = "store-buffered,store-interval,store-maintenance,store-partitions,store-stream";
+        f.bench_section("neighbours", &format!("--scenarios {scenarios} --soak 5s --rounds 6"))
+    }),
+    ("fio", |f| f.bench_section("fio", "--scenarios append-128k-direct --rounds 24 --seconds 0.03")),
+    ("log", |f| {
+        f.bench_section("log", "--scenarios lookup,clean,recover,recover-cold --backends std --rounds 6")
+    }),
+    ("kafka-clean", |f| f.xtask_section(OWN, "kafka-clean", "rivals --kafka-clean --rounds 6 --no-target")),
+    ("write-path", |f| {
+        let workloads = "zstd-size p99-at-2000 open-topics stream scan get transaction delete-before";
+        f.store_section("write-path", &[], "write_path", workloads)
+    }),
+    ("resume", |f| {
+        f.store_section(
+            "resume",
+            &[("KSEG_BENCH_NO_RESUME", "1")],
+            "write_path",
+            "fan-out-50 fan-out-500 stream",
+        )
+    }),
+    ("topics", |f| {
+        let once = [("KSEG_BENCH_ROUNDS", "1")];
+        f.store_section("topics", &once, "topics", "")?;
+        f.store_section("ten-thousand", &once, "write_path", "many-partitions many-partitions-single")
+    }),
+    ("backup", |f| f.store_section("backup", &[], "backup", "")),
+    ("archive", archive),
+    ("forwarding", forwarding),
+    ("tool", |f| {
+        let mut xtask = f.program("xtask")?;
+        let output = printed(xtask.args(["tool-bench", "--kseg"]).arg(f.program("kseg")?.get_program()))?;
+        f.publish(OWN, "tool", &page::tables(&output), "cargo run --release -p xtask -- tool-bench")
+    }),
+    ("codecs", |f| {
+        let flags = "rivals --markdown --rounds 9 --seconds 0.03";
+        let tables = page::tables(&printed(f.program("xtask")?.args(flags.split(' ')))?);
+        for (name, table) in ["uncompressed", "compressed", "checksums"].into_iter().zip(tables) {
+            f.publish(CODECS, name, &[table], &format!("cargo xtask {flags}"))?;
+        }
+        f.xtask_section(CODECS, "kafka", "rivals --kafka --rounds 6 --seconds 0.1")
+    }),
+    ("logs", |f| f.logs("--kafka --rows short,steady-500,power-loss,restart")),
+    ("partitions", |f| f.logs("--seconds 3 --rows single-1,fan-out-*,threads-*,tasks-500")),
+    ("tmpfs", |f| {
+        let flags = "--dir /dev/shm --seconds 2 --rows fan-out-500";
+        let table = page::tables(&printed(rivals::logs().args(flags.split(' ')))?).pop();
+        f.publish(LOGS, "tmpfs", table.as_slice(), &format!("cargo xtask rivals --logs {flags}"))
     }),
 ];
 
-pub(crate) fn run(Args { only }: Args) -> Outcome {
-    let changed =
-        shell::output(shell::command("git").args(["status", "--porcelain", "--", ".", ":!*.md", ":!*.svg"]))?;
+pub(crate) fn run(Args { only, no_run }: Args) -> Outcome {
+    let git = |arguments: &[&str]| shell::output(shell::command("git").args(arguments));
+    let changed = git(&["status", "--porcelain", "--", ".", ":!*.md", ":!*.svg"])?;
     if !changed.trim().is_empty() {
         return Err(format!("the figures name their commit, so commit these changes first:\n{changed}"));
     }
-    let mut parts = PARTS.iter().filter(|(name, _)| only.is_empty() || only.iter().any(|one| one == name));
-    parts.try_for_each(|(name, run)| run().map_err(|error| format!("{name}: {error}")))
+    let is_selected = |name: &str| only.is_empty() || only.iter().any(|one| one == name);
+    for (part, program, argument) in [("fio", "fio", "--version"), ("archive", "weed", "version")] {
+        if is_selected(part) && !no_run && !shell::succeeds(program, argument) {
+            return Err(format!("the part {part} needs {program} on the PATH"));
+        }
+    }
+    let target = workspace::load()?.target;
+    let commit = git(&["rev-parse", "--short=12", "HEAD"])?.trim().to_owned();
+    let figures = Figures { programs: build()?, out: target.join("figures"), target, commit };
+    fs::create_dir_all(&figures.out).map_err(|error| format!("{}: {error}", figures.out.display()))?;
+    let mut failed = Vec::new();
+    for (name, measure) in PARTS.iter().filter(|(name, _)| is_selected(name) && !no_run) {
+        // Writeback of the previous part would stall this one.
+        shell::output(&mut shell::command("sync"))?;
+        let (start, outcome) = (Instant::now(), measure(&figures));
+        let word = if outcome.is_ok() { "ok" } else { "FAILED" };
+        println!("== {name}: {word} in {:.0} s", start.elapsed().as_secs_f64());
+        failed.extend(outcome.err().map(|error| format!("{name}: {error}")));
+    }
+    if failed.is_empty() { Ok(()) } else { Err(failed.join("\n")) }
 }
 
-/// Runs `kseg-bench`, and copies `files` from its rendered report to the docs.
-fn bench(flags: &[&str], files: &[&str]) -> Outcome {
-    let (out, docs) = (workspace::load()?.target.join("figures"), workspace::root().join("docs"));
-    let program = || {
-        let mut cargo = shell::cargo(["run", "--release", "-p", "kseg-bench", "--", "--out"]);
-        cargo.arg(&out);
-        cargo
-    };
-    let copy = |from: &std::path::Path, to: &std::path::Path, name: &str| {
-        fs::copy(from.join(name), to.join(name))
+/// Builds all programs. Returns those of this workspace by the names of their targets.
+fn build() -> Result<HashMap<String, PathBuf>, String> {
+    let flags = "build --release --message-format json-render-diagnostics -p kseg-bench -p kseg -p kseg-forward -p xtask \
+        --features kseg-forward/client --bin kseg-bench --bin kseg --bin xtask --example benchmark \
+        --bench archive --bench backup --bench topics --bench write_path";
+    let messages = printed(&mut shell::cargo(flags.split(' ')))?;
+    rivals::build()?;
+    let programs = Message::parse_stream(messages.as_bytes()).filter_map(|message| match message {
+        Ok(Message::CompilerArtifact(artifact)) => Some((artifact.target.name, artifact.executable?.into())),
+        _ => None,
+    });
+    Ok(programs.collect())
+}
+
+struct Figures {
+    programs: HashMap<String, PathBuf>,
+    target: PathBuf,
+    /// The directory for the reports of `kseg-bench`.
+    out: PathBuf,
+    commit: String,
+}
+
+impl Figures {
+    /// Returns a command whose temporary files are on the disk of the build directory.
+    fn program(&self, name: &str) -> Result<Command, String> {
+        let mut command = shell::command(self.programs.get(name).ok_or(format!("{name} was not built"))?);
+        command.env("TMPDIR", &self.target);
+        Ok(command)
+    }
+
+    fn publish(&self, path: &str, name: &str, tables: &[String], command: &str) -> Outcome {
+        if tables.is_empty() {
+            return Err(format!("{command} printed no table"));
+        }
+        let section = format!("{}\nFrom `{}` at {}.\n", tables.join("\n"), command.trim(), self.commit);
+        print!("{section}");
+        page::update(&workspace::root().join(path), name, &section)
+    }
+
+    fn copy_to_docs(&self, name: &str) -> Outcome {
+        copy(&self.out.join(name), &workspace::root().join("docs").join(name))
+    }
+
+    /// Runs `kseg-bench`, and renders its report.
+    fn bench(&self, flags: &str) -> Outcome {
+        shell::run(self.program("kseg-bench")?.arg("--out").arg(&self.out).args(flags.split_whitespace()))?;
+        let mut render = self.program("kseg-bench")?;
+        shell::output(render.arg("--out").arg(&self.out).arg("--render").arg(self.out.join("report.json")))
             .map(drop)
-            .map_err(|error| format!("cannot copy {name}: {error}"))
-    };
-    shell::run(program().args(flags))?;
-    // The page keeps the sections of other programs.
-    copy(&docs, &out, "figures.md")?;
-    shell::output(program().arg("--render").arg(out.join("report.json")))?;
-    files.iter().try_for_each(|name| copy(&out, &docs, name))
+    }
+
+    /// Publishes the table of results, which is the last one of a rendered report.
+    fn bench_section(&self, name: &str, flags: &str) -> Outcome {
+        let rendered = self.out.join("figures.md");
+        drop(fs::remove_file(&rendered));
+        self.bench(flags)?;
+        copy(&self.out.join("report.json"), &self.out.join(name).with_extension("json"))?;
+        let table = page::tables(&shell::text(&rendered)?).pop();
+        self.publish(OWN, name, table.as_slice(), &format!("kseg-bench {flags}"))
+    }
+
+    /// Runs one of the programs in `benches/benches`.
+    fn store_section(&self, name: &str, variables: &[(&str, &str)], bench: &str, workloads: &str) -> Outcome {
+        let mut program = self.program(bench)?;
+        program.envs(variables.iter().copied()).arg("--bench").args(workloads.split_whitespace());
+        let variables: String = variables.iter().map(|(name, value)| format!("{name}={value} ")).collect();
+        let command = format!("{variables}cargo bench -p kseg-bench --bench {bench} -- {workloads}");
+        self.publish(OWN, name, &page::tables(&printed(&mut program)?), command.trim_end_matches(" -- "))
+    }
+
+    fn xtask_section(&self, path: &str, name: &str, flags: &str) -> Outcome {
+        let output = printed(self.program("xtask")?.args(flags.split(' ')))?;
+        self.publish(path, name, &page::tables(&output), &format!("cargo run --release -p xtask -- {flags}"))
+    }
+
+    /// Runs `kseg-bench-logs`, which writes its own sections.
+    fn logs(&self, flags: &str) -> Outcome {
+        shell::run(
+            rivals::logs().arg("--dir").arg(&self.target).args(flags.split(' ')).args(["--update", LOGS]),
+        )
+    }
 }
 
-fn logs(flags: &[&str]) -> Outcome {
-    let mut cargo = rivals::logs();
-    cargo.arg("--dir").arg(workspace::load()?.target);
-    shell::run(cargo.args(flags).args(["--update", "docs/other-logs-figures.md"]))
+fn archive(figures: &Figures) -> Outcome {
+    let output = s3::with_server(&figures.target, |endpoint| {
+        printed(figures.program("archive")?.arg("--bench").envs([
+            ("KSEG_BENCH_BUCKET", s3::BUCKET),
+            ("AWS_ENDPOINT_URL", endpoint),
+            ("AWS_ACCESS_KEY_ID", s3::KEY_ID),
+            ("AWS_SECRET_ACCESS_KEY", s3::SECRET),
+        ]))
+    })?;
+    figures.publish(OWN, "archive", &page::tables(&output), "cargo bench -p kseg-bench --bench archive")
+}
+
+fn forwarding(figures: &Figures) -> Outcome {
+    // With its files in memory, the broker does not compete for the disk.
+    let mut tables = conformance::with_broker(Path::new("/dev/shm"), |address| {
+        let run = |sizes: [&str; 2]| printed(figures.program("benchmark")?.arg(address).args(sizes));
+        Ok(page::tables(&[run(["1", "512"])?, run(["500", "1024"])?].join("\n")))
+    })?;
+    // The second run adds its row to the first one's table.
+    let row = tables.pop().and_then(|table| table.lines().last().map(str::to_owned)).unwrap_or_default();
+    tables.iter_mut().for_each(|table| *table += &format!("{row}\n"));
+    let command = "cargo run --release -p kseg-forward --features client --example benchmark -- HOST:PORT PARTITIONS MIB";
+    figures.publish(OWN, "forwarding", &tables, command)
+}
+
+/// Runs a command and returns its standard output. Its progress and errors go to the terminal.
+fn printed(command: &mut Command) -> Result<String, String> {
+    println!("$ {}", shell::shown(command));
+    shell::output(command.stderr(Stdio::inherit()))
+}
+
+fn copy(from: &Path, to: &Path) -> Outcome {
+    fs::copy(from, to).map(drop).map_err(|error| format!("cannot copy {}: {error}", from.display()))
 }

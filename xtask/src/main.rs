@@ -13,6 +13,7 @@ mod fuzz;
 mod loom;
 mod measure;
 mod nightly;
+mod page;
 mod portable;
 mod power_cut;
 mod release;
@@ -44,7 +45,7 @@ enum Task {
     Conformance(conformance::Args),
     /// Kill writers at random times and verify their logs
     Crash(crash::Args),
-    /// Measure again, and update the generated figures in docs/ (needs an idle machine and Java)
+    /// Measure again, and rewrite the figures in docs/ (needs an idle machine, Java, fio and SeaweedFS)
     Figures(figures::Args),
     /// Fuzz the parsers, verify and repair
     Fuzz(fuzz::Args),

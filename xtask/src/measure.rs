@@ -19,9 +19,3 @@ pub(crate) fn ratio(of: &[f64], to: &[f64]) -> Result<Summary, String> {
     Summary::of_ratios(of.iter().copied(), to.iter().copied())
         .ok_or_else(|| "--rounds must be at least 1".into())
 }
-
-/// Formats a ratio with its 95 % interval, if it has one.
-pub(crate) fn text(ratio: Summary) -> String {
-    let interval = ratio.interval.map(|interval| format!(" [{:.2}, {:.2}]", interval.low, interval.high));
-    format!("{:.2}{}", ratio.median, interval.unwrap_or_default())
-}

@@ -9,7 +9,7 @@ use std::path::Path;
 use crate::Outcome;
 use crate::cleaner_bench;
 use crate::conformance::Oracle;
-use crate::measure::{self, median};
+use crate::measure::{self, Summary, median};
 use crate::shell;
 use crate::workspace;
 
@@ -31,6 +31,9 @@ pub(crate) struct Args {
     /// Duration of each measurement
     #[arg(long, conflicts_with = "kafka_clean")]
     seconds: Option<String>,
+    /// End with Markdown tables of the results
+    #[arg(long, conflicts_with_all = ["kafka", "kafka_clean"])]
+    markdown: bool,
     /// Only verify the results, in a short run
     #[arg(long, conflicts_with = "kafka")]
     tiny: bool,
@@ -72,6 +75,7 @@ pub(crate) fn run(args: Args) -> Outcome {
     cargo.args(["--", "--contests", &args.contests]);
     cargo.args(args.rounds.map(|rounds| ["--rounds".to_owned(), rounds.to_string()]).into_iter().flatten());
     cargo.args(args.seconds.iter().flat_map(|seconds| ["--seconds", seconds]));
+    cargo.args(args.markdown.then_some("--markdown"));
     shell::run(cargo.args(args.tiny.then_some("--tiny")).args(args.list.then_some("--list")))
 }
 
@@ -79,6 +83,13 @@ pub(crate) fn run(args: Args) -> Outcome {
 pub(crate) fn compile() -> Outcome {
     shell::run(rivals_cargo("check", MANIFEST).arg("--all-targets"))?;
     shell::run(rivals_cargo("check", LOGS_MANIFEST).args(["--all-targets", "--no-default-features"]))
+}
+
+/// Builds the programs for measuring.
+pub(crate) fn build() -> Outcome {
+    [MANIFEST, LOGS_MANIFEST]
+        .iter()
+        .try_for_each(|manifest| shell::run(rivals_cargo("build", manifest).arg("--release")))
 }
 
 /// Runs the tests of the log benchmark, which include every row on every Rust log.
@@ -130,14 +141,33 @@ impl KafkaBench {
         batches.arg("--batches").arg(folder.path()).args(["--contests", &self.contests]);
         let names = shell::output(&mut batches)?;
         println!(
-            "Kafka's throughput divided by kseg-format's: median and 95 % interval of {} rounds",
+            "kseg-format's throughput divided by Kafka's: median and 95 % interval of {} rounds\n",
             self.rounds
         );
-        names.lines().try_for_each(|name| self.cell(&program, folder.path(), name))
+        let mut rows: Vec<(&str, Vec<(&str, Summary)>)> = Vec::new();
+        for name in names.lines() {
+            let (operation, size) = name.rsplit_once('-').unwrap_or((name, ""));
+            let cell = (size, self.cell(&program, folder.path(), name)?);
+            match rows.last_mut().filter(|(last, _)| *last == operation) {
+                Some((_, cells)) => cells.push(cell),
+                None => rows.push((operation, vec![cell])),
+            }
+        }
+        let mut header = Vec::new();
+        for (operation, cells) in rows {
+            let (sizes, ratios): (Vec<_>, Vec<_>) =
+                cells.into_iter().map(|(size, ratio)| (size, ratio.to_string())).unzip();
+            if sizes != header {
+                println!("| Operation | {} |\n|---{}|", sizes.join(" | "), "|---".repeat(sizes.len()));
+                header = sizes;
+            }
+            println!("| {operation} | {} |", ratios.join(" | "));
+        }
+        Ok(())
     }
 
-    /// Runs one benchmark on the batch in the file `name`.
-    fn cell(&self, program: &Path, folder: &Path, name: &str) -> Outcome {
+    /// Runs one benchmark on the batch in the file `name`, and returns kseg-format's speed relative to Kafka's.
+    fn cell(&self, program: &Path, folder: &Path, name: &str) -> Result<Summary, String> {
         let work = name.split('-').next().unwrap_or_default();
         let mut kafka = shell::command(workspace::root().join("xtask/kafka/kafka"));
         kafka.arg("bench").arg(folder.join("logs")).args([
@@ -155,12 +185,8 @@ impl KafkaBench {
             answer.as_f64().ok_or_else(|| format!("{name}: expected a rate, found {answer}"))
         };
         let rates = measure::paired(2, WARMUP_ROUNDS, |done| done < self.rounds, slice)?;
-        println!(
-            "{name:24} {}   kseg-format {:.3} GB/s, Kafka {:.3} GB/s of values",
-            measure::text(measure::ratio(&rates[0], &rates[1])?),
-            median(&rates[1]) / 1e9,
-            median(&rates[0]) / 1e9,
-        );
-        Ok(())
+        let [kafka, kseg] = [0, 1].map(|side| median(&rates[side]) / 1e9);
+        eprintln!("{name:24} kseg-format {kseg:.3} GB/s, Kafka {kafka:.3} GB/s of values");
+        measure::ratio(&rates[1], &rates[0])
     }
 }

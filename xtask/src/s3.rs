@@ -10,9 +10,9 @@ use std::time::{Duration, Instant};
 use crate::{Outcome, shell};
 
 const HOST: &str = "127.0.0.1";
-const BUCKET: &str = "kseg";
-const KEY_ID: &str = "kseg-test-key";
-const SECRET: &str = "kseg-test-secret";
+pub(crate) const BUCKET: &str = "kseg";
+pub(crate) const KEY_ID: &str = "kseg-test-key";
+pub(crate) const SECRET: &str = "kseg-test-secret";
 const START_WAIT: Duration = Duration::from_secs(120);
 /// Runs its arguments until standard input closes, which also happens if this process is killed.
 const SUPERVISOR: &str = r#"trap '' HUP INT TERM; "$@" & read -r _; kill -KILL $!; wait"#;
@@ -39,16 +39,27 @@ pub(crate) fn check() -> Outcome {
     // With `--workspace`, the dependencies have the same features as in the other tests, and are not built again.
     let tests = || shell::cargo(["test", "--workspace", "--features", "kseg-archive/s3", "--test", "s3"]);
     shell::run(tests().arg("--no-run"))?;
-    let dir = tempfile::tempdir().map_err(|e| format!("temporary directory: {e}"))?;
+    with_server(&std::env::temp_dir(), |endpoint| {
+        shell::run(tests().envs([
+            ("KSEG_S3_ENDPOINT", endpoint),
+            ("KSEG_S3_BUCKET", BUCKET),
+            ("KSEG_S3_KEY_ID", KEY_ID),
+            ("KSEG_S3_SECRET", SECRET),
+        ]))
+    })
+}
+
+/// Calls `work` with the endpoint of a new server that has its files under `parent`.
+pub(crate) fn with_server<T>(
+    parent: &Path,
+    work: impl FnOnce(&str) -> Result<T, String>,
+) -> Result<T, String> {
+    let dir = tempfile::tempdir_in(parent).map_err(|e| format!("temporary directory: {e}"))?;
     let (_server, port) = start(dir.path()).map_err(|error| {
         let log = shell::text(&dir.path().join("log")).unwrap_or_default();
         format!("SeaweedFS did not start: {error}\n{log}")
     })?;
-    shell::run(tests().env("KSEG_S3_ENDPOINT", format!("http://{HOST}:{port}")).envs([
-        ("KSEG_S3_BUCKET", BUCKET),
-        ("KSEG_S3_KEY_ID", KEY_ID),
-        ("KSEG_S3_SECRET", SECRET),
-    ]))
+    work(&format!("http://{HOST}:{port}"))
 }
 
 /// Starts a server with its files in `dir`, and creates the bucket. Returns the S3 port.
@@ -72,7 +83,7 @@ fn start(dir: &Path) -> io::Result<(Server, u16)> {
     ]);
     command.args([format!("-ip={HOST}"), format!("-ip.bind={HOST}")]);
     command.args(["-master.telemetry=false", "-master.peers=none", "-s3.port.iceberg=0"]);
-    command.args(["-master.volumeSizeLimitMB=256", "-volume.max=32", "-volume.minFreeSpace=0"]);
+    command.args(["-master.volumeSizeLimitMB=256", "-volume.max=128", "-volume.minFreeSpace=0"]);
     command.args(["-filer.localSocket=filer.sock", "-s3.localSocket=s3.sock"]);
     let (mut listeners, mut ports, mut sockets) = (Vec::new(), Vec::new(), Vec::new());
     for service in ["s3", "filer", "master", "volume"] {

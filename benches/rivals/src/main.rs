@@ -1,6 +1,8 @@
 //! Runs the benchmarks and prints a table in the format of `kseg-bench`.
 #![forbid(unsafe_code)]
 
+mod markdown;
+
 use std::io::Write as _;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -36,6 +38,9 @@ struct Arguments {
     /// and exit.
     #[arg(long, value_name = "FOLDER")]
     batches: Option<PathBuf>,
+    /// End with Markdown tables of the results.
+    #[arg(long)]
+    markdown: bool,
     /// List the benchmarks and exit.
     #[arg(long)]
     list: bool,
@@ -88,6 +93,7 @@ fn all(arguments: &Arguments) -> Result<(), Box<dyn std::error::Error>> {
         plan.slice,
         head()
     );
+    let mut finished = Vec::new();
     for contest in contests().iter().filter(|contest| asked(&contest.name)) {
         if arguments.list {
             println!("{}\n    {}", contest.name, contest.about);
@@ -105,6 +111,12 @@ fn all(arguments: &Arguments) -> Result<(), Box<dyn std::error::Error>> {
             print_over_kseg(&row);
         }
         std::io::stdout().flush()?;
+        if let RowResult::Measured(outcome) = row.result {
+            finished.push((row.scenario, row.unit, outcome));
+        }
+    }
+    if arguments.markdown {
+        print!("\n{}", markdown::tables(&finished));
     }
     Ok(())
 }

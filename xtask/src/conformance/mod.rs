@@ -27,6 +27,7 @@ mod oracle;
 pub(crate) mod random;
 mod scenario;
 
+pub(crate) use broker::with_broker;
 pub(crate) use oracle::Oracle;
 
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
