@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use kseg_archive::Archive;
 use kseg_io_backends::{Faulty, Loss, PowerLoss};
+use kseg_log::verify::{Problem, Verifier};
 use kseg_store::{Record, Store, TopicConfig};
 
 use crate::fixture::{Fixture, assert_records, fill, partition, time};
@@ -189,6 +190,8 @@ fn three_segments() -> Arc<PowerLoss> {
 
 /// Checks that the store has all nine records that are not deleted, and finishes offloading them.
 fn assert_recovers(disk: &Arc<PowerLoss>, client: &Client, deleted: [u64; 2]) {
+    let report = Verifier::new(&disk.after(Loss::Nothing)).directory("/data".as_ref()).unwrap();
+    assert!(report.findings.iter().all(|finding| finding.problem != Problem::OffsetGap), "{report:?}");
     let store = open(disk, client);
     let start = partition(&store, "events").start_offset();
     assert!(deleted.contains(&start), "the start offset is {start}");

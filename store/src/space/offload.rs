@@ -165,6 +165,8 @@ impl Offload {
             .map_err(Error::storage)?;
         *self.offloaded.lock() = Some(offloaded);
         self.log.increment_log_start_offset(end)?;
+        // An epoch that starts before the first segment would suggest that segments were lost.
+        self.log.sync_epochs()?;
         self.log.delete_segments(false)?;
         names.sync_dir(self.log.dir()).map_err(Error::storage)
     }
