@@ -116,8 +116,11 @@ fn a_stored_record_is_appended_elsewhere_unchanged() {
 #[test]
 fn get_reads_one_batch_and_a_scan_does_not_allocate_per_record() {
     let backend = Arc::new(Metered::new(memory()));
-    let (_store, partition) = open(backend.clone(), TopicConfig::new());
+    let (store, partition) = open(backend.clone(), TopicConfig::new());
     (0..100).for_each(|n| append(&partition, n * 100..n * 100 + 100, 100));
+    // Otherwise the batch may still be in the write buffer.
+    store.close().unwrap();
+    let (_store, partition) = open(backend.clone(), TopicConfig::new());
     backend.reset();
     assert_eq!(partition.get(5050).unwrap().unwrap().offset(), 5050);
     let read: u64 = backend
