@@ -1,6 +1,6 @@
 //! `cargo xtask release --dry-run`: tests the packages as their users would. Nothing is published.
 
-mod readme;
+pub(crate) mod readme;
 mod staging;
 
 use std::path::Path;

@@ -44,7 +44,7 @@ pub(super) fn run_examples(staging: &Staging, workspace: &Workspace) -> Outcome 
     })
 }
 
-fn rust_blocks(markdown: &str) -> Vec<&str> {
+pub(crate) fn rust_blocks(markdown: &str) -> Vec<&str> {
     let blocks = markdown.split("\n```").skip(1).step_by(2);
     blocks.filter_map(|block| Some(block.strip_prefix("rust")?.split_once('\n')?.1)).collect()
 }

@@ -1,5 +1,6 @@
 //! Rules for published crates: optional dependencies stay optional, and READMEs work on crates.io.
 
+use crate::release::readme::rust_blocks;
 use crate::workspace::{self, LIBRARIES, Workspace};
 use crate::{Outcome, shell};
 
@@ -14,6 +15,11 @@ pub(super) fn check(workspace: &Workspace, found: &mut Vec<String>) -> Outcome {
         for link in relative_links(&readme) {
             found
                 .push(format!("{name}: README link {link} breaks on crates.io; name the file in plain text"));
+        }
+        if rust_blocks(&readme).iter().any(|code| !code.contains("fn main(")) {
+            found.push(format!(
+                "{name}: a README example has no `fn main`, so a user cannot paste and run it"
+            ));
         }
         for feature in package.features.keys().filter(|feature| *feature != "default") {
             if !readme.contains(&format!("`{feature}`")) {
