@@ -1,4 +1,4 @@
-//! The manifest, which lists everything that an archive holds. `docs/archive.md` describes the layout.
+//! The manifest, which lists everything that an archive holds. `docs/on-disk-format.md` describes the layout.
 //!
 //! The name of an object is built from validated fields, so a manifest cannot name a path outside the archive or the
 //! target of a restore.
