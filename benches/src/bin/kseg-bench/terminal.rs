@@ -12,6 +12,8 @@ use crate::{store_targets, summary};
 
 const WIDTH: usize = 100;
 const GAP: &str = "  ";
+/// The width below which the first column does not wrap. It fits the titles of the default rows.
+const LABEL_WIDTH: usize = 16;
 const BACKENDS_PER_TABLE: usize = 5;
 
 /// Writes to standard output and flushes it.
@@ -81,7 +83,12 @@ fn layout(table: &Table) -> String {
     }
     let gaps = GAP.len() * widths.len().saturating_sub(1);
     while widths.iter().sum::<usize>() + gaps > WIDTH {
-        let Some(widest) = widths.iter_mut().filter(|width| **width > 1).max() else { break };
+        let can_shrink =
+            |&(index, &mut width): &(_, &mut usize)| width > if index == 0 { LABEL_WIDTH } else { 1 };
+        let Some(widest) = widths.iter_mut().enumerate().filter(can_shrink).map(|(_, width)| width).max()
+        else {
+            break;
+        };
         *widest -= 1;
     }
     let rule = "-".repeat(widths.iter().sum::<usize>() + gaps) + "\n";
@@ -107,4 +114,29 @@ fn layout_row(cells: &[String], widths: &[usize]) -> String {
         text.extend([padded.join(GAP).trim_end(), "\n"]);
     }
     text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_wide_table_wraps_its_verdicts_and_not_its_labels() {
+        let mut table = Table::new([
+            "workload",
+            "std",
+            "default",
+            "uring",
+            "std+direct",
+            "uring+direct",
+            "bare loop",
+            "best",
+        ]);
+        let cells = ["durable + stream"].into_iter().chain(["2.29 GB/s"; 6]).chain(["tie: std, uring"]);
+        table.row(cells.map(String::from));
+        let text = layout(&table);
+        let lines: Vec<_> = text.lines().collect();
+        assert!(lines[2].starts_with("durable + stream  ") && lines[2].ends_with("tie: std,"), "{text}");
+        assert_eq!((lines[1].len(), lines[3].trim()), (WIDTH, "uring"));
+    }
 }
