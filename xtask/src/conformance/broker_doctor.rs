@@ -1,4 +1,8 @@
 //! Checks that `kseg doctor` predicts what a real broker does with a damaged node.
+//!
+//! A seed selects a stopped or killed node and one to three changes. The metadata files depend on timing, so a repeated
+//! seed can select a different one. Each partition has its own segment boundaries, because no check can recognize
+//! another partition's segment that has the same offsets, producers and epochs.
 
 use std::path::{Path, PathBuf};
 
