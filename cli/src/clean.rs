@@ -192,6 +192,11 @@ impl CleanCommand<'_> {
         self.cleaning.is_some_and(|cleaning| cleaning.purge_tombstones)
     }
 
+    /// Returns whether the options ask for every tombstone to be applied and removed. Anything less is then an error.
+    fn erases(&self) -> bool {
+        self.purges() && self.all() && self.roll
+    }
+
     fn options(&self) -> CleanerOptions {
         self.cleaning.map(Cleaning::options).unwrap_or_default()
     }

@@ -110,7 +110,7 @@ impl Inspector<'_> {
         if self.work.mode == Mode::Plan
             && let Some(reason) = steps::exclusion(&view.data, partition)
         {
-            out.skipped(partition, &reason);
+            steps::report_exclusion(self.work, &view.data, partition, &reason, out);
             if steps::is_untouched(&view.data, partition) {
                 return Ok(());
             }

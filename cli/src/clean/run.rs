@@ -45,14 +45,7 @@ fn open_logs(
     for partition in work.partitions(data, out)? {
         let exclusion = steps::exclusion(data, &partition);
         if let Some(reason) = &exclusion {
-            let unknown = !data.config.partition(&partition).missing_for_cleanup().is_empty();
-            if unknown
-                || steps::is_offloaded(data, &partition)
-                || work.all()
-                || !work.common.partitions.is_empty()
-            {
-                out.skipped(&partition, reason);
-            }
+            steps::report_exclusion(work, data, &partition, reason, out);
         }
         if steps::is_untouched(data, &partition) {
             continue;

@@ -4,9 +4,9 @@ use kseg_cleaner::{Cleaner, Dirty, Manager, Next, Pace, Round, Status};
 use kseg_format::{Offset, Timestamp};
 use kseg_log::{Log, TopicPartition};
 
-use super::CleanCommand;
 use super::output::Output;
 use super::scratch::Scratch;
+use super::{CleanCommand, Mode};
 use crate::changes::{Change, Kind};
 use crate::data_dir::DataDir;
 use crate::error::Result;
@@ -30,6 +30,24 @@ pub(super) fn exclusion(data: &DataDir, partition: &TopicPartition) -> Option<St
     } else {
         let keys = config.missing_for_cleanup().join(", ");
         Some(format!("not compacted: configuration unknown ({keys}); {}", data.known.hint(true)))
+    }
+}
+
+/// Reports a partition that is not compacted. It is an error if the command may have been meant to erase its keys.
+pub(super) fn report_exclusion(
+    work: &CleanCommand<'_>,
+    data: &DataDir,
+    partition: &TopicPartition,
+    reason: &str,
+    out: &mut Output,
+) {
+    let is_named = !work.common.partitions.is_empty();
+    let is_unknown = !data.config.partition(partition).missing_for_cleanup().is_empty();
+    if work.erases() && (is_named || is_unknown) {
+        out.error(partition, format!("no key is erased: {reason}"));
+    } else if work.mode == Mode::Plan || is_named || is_unknown || work.all() || is_offloaded(data, partition)
+    {
+        out.skipped(partition, reason);
     }
 }
 

@@ -77,8 +77,7 @@ pub(super) fn purge(
         let message = format!(
             "{count} tombstones up to offset {last} are not purged, and the older values of their keys stay: {obstacle}"
         );
-        // These options together ask for every record to be compacted.
-        if work.all() && work.roll { out.error(log.partition(), message) } else { warn(message) }
+        if work.erases() { out.error(log.partition(), message) } else { warn(message) }
     }
     Ok(())
 }

@@ -50,3 +50,17 @@ fn one_command_erases_a_key() {
     fixture.ok("clean run d t-0 --all --roll --purge-tombstones --set delete.retention.ms=0 --write");
     assert!(!is_on_disk(&fixture, "erased") && is_on_disk(&fixture, "kept"));
 }
+
+#[test]
+fn erasing_fails_for_a_log_that_is_not_compacted() {
+    let (plain, broker) = (with_tombstone(0), Fixture::unpack("two-disks"));
+    plain.ok("topics create d kept");
+    plain.ok("clean plan d --all --roll --purge-tombstones");
+    for (fixture, target) in [(&plain, "d kept-0"), (&broker, "disk-b users-0"), (&broker, "disk-b")] {
+        for action in ["plan", "run --write"] {
+            let output =
+                fixture.run(&format!("clean {action} {target} --all --roll --purge-tombstones"), "", 1);
+            assert_has(&output.err, "-0: no key is erased: ");
+        }
+    }
+}
