@@ -32,7 +32,7 @@ pub(super) struct RemoveArgs {
 #[command(
     after_help = "Upload a deletion or a compaction first. The newest state and the grace period stay as they are.
 
-Exits with 1 if the newest state keeps keys that the source no longer has."
+Exits with 1 if the newest state keeps keys that the source no longer has, or still has the deleted topic that --topic names."
 )]
 pub(super) struct ExpireArgs {
     #[command(flatten)]
@@ -108,7 +108,7 @@ pub(super) fn expire(args: &ExpireArgs, json: bool) -> Result<bool> {
     let (verb, bound) = if args.write { ("removed", "") } else { ("would remove", "up to ") };
     let text = match bytes {
         0 if args.write => {
-            "the history did not shrink; a deletion or a compaction must be uploaded first".to_owned()
+            "the history did not shrink; upload a deletion or a compaction first, and after `kseg trim` use `push --force`".to_owned()
         }
         _ => format!("{verb} {what} ({bound}{})", ui::size(bytes)),
     };
@@ -123,6 +123,7 @@ pub(super) fn expire(args: &ExpireArgs, json: bool) -> Result<bool> {
             errln!(
                 "kseg: warning: the newest state still has the deleted topic {name}; run `kseg archive remove`, and expire again"
             );
+            is_erased &= args.topic.is_none();
         }
         for partition in &topic.partitions {
             let Some((first, last)) = partition.retained.first().zip(partition.retained.last()) else {

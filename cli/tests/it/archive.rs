@@ -130,6 +130,10 @@ fn a_removed_topic_is_restored_from_the_history_until_that_expires() {
     let before = all(&f.path("bucket"));
     assert_has(&f.ok(&format!("archive remove {url} events")).out, "would remove 1 topic");
     assert_has(&f.ok(&format!("archive expire {url}")).out, "would remove 2 restore points");
+    assert_has(
+        &f.run(&format!("archive expire {url} --topic events"), "", 1).err,
+        "still has the deleted topic",
+    );
     assert!(all(&f.path("bucket")) == before);
 
     f.ok(&format!("archive remove {url} events --write"));
