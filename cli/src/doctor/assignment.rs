@@ -27,13 +27,21 @@ struct Folder<'a> {
     is_future: bool,
 }
 
-type Folders<'a> = BTreeMap<TopicPartition, Vec<Folder<'a>>>;
+#[derive(Default)]
+struct Listing<'a> {
+    /// The folders that a broker can serve.
+    folders: BTreeMap<TopicPartition, Vec<Folder<'a>>>,
+    /// The topic ids of the `-delete` and `-stray` folders.
+    former: Vec<(TopicPartition, Uuid)>,
+    /// The `-stray` folders that have records and no topic id.
+    without_id: Vec<(TopicPartition, PathBuf)>,
+}
 
 pub(super) fn check(ensemble: &Ensemble<'_>, log: Option<&(NodeAssignment, bool)>, report: &mut Report) {
     if ensemble.node.has_role("broker") == Some(false) {
         return;
     }
-    let (folders, deleted) = list(ensemble, report);
+    let Listing { folders, former, without_id } = list(ensemble, report);
     let is_running = ensemble.is_running();
     for (partition, copies) in &folders {
         // Kafka sets aside the folder of an earlier topic before it looks for duplicates.
@@ -87,6 +95,16 @@ pub(super) fn check(ensemble: &Ensemble<'_>, log: Option<&(NodeAssignment, bool)
             }
         }
     }
+    for (partition, path) in &without_id {
+        let Some(replica) = replicas.get(partition) else { continue };
+        let severity = if replica.is_only_copy { Severity::Error } else { Severity::Warning };
+        report
+            .add(severity, Kind::TopicId, path, "the broker set these records aside, and started the partition empty")
+            .evidence(format!("partition.metadata is missing, and {partition} is still assigned to this node"))
+            .action(format!(
+                "unless another replica has these records, stop the broker, move {partition} out of log.dirs, give this folder that name, and run `kseg repair`"
+            ));
+    }
     for dir in ensemble.dirs.iter().filter(|dir| dir.meta.is_some() && dir.id().is_none()) {
         if dir.is_log_dir && !registered.iter().all(is_given) {
             report
@@ -125,7 +143,7 @@ pub(super) fn check(ensemble: &Ensemble<'_>, log: Option<&(NodeAssignment, bool)
         // Checkpoints have no topic ids, so their entry may be that of an earlier topic of this name.
         let (name, id) = (&replica.partition.topic, log.topic_id(&replica.partition.topic));
         let has_predecessor = replica.has_predecessor
-            || deleted.iter().any(|(partition, old)| *partition == replica.partition && Some(*old) != id);
+            || former.iter().any(|(partition, old)| *partition == replica.partition && Some(*old) != id);
         let has_existed =
             checkpointed.contains(&replica.partition) && !(has_predecessor && replica.is_recent);
         let is_new = (!is_own_log || replica.is_recent && !is_settled) && !has_existed;
@@ -161,9 +179,9 @@ pub(super) fn check(ensemble: &Ensemble<'_>, log: Option<&(NodeAssignment, bool)
     }
 }
 
-/// Lists the folders that a broker can serve, and the topic ids of the others. Reports the others if loading them fails.
-fn list<'a>(ensemble: &'a Ensemble<'_>, report: &mut Report) -> (Folders<'a>, Vec<(TopicPartition, Uuid)>) {
-    let (mut folders, mut former) = (Folders::new(), Vec::new());
+/// Lists the partition folders, and reports the unused ones that a broker fails to load.
+fn list<'a>(ensemble: &'a Ensemble<'_>, report: &mut Report) -> Listing<'a> {
+    let mut listing = Listing::default();
     for dir in ensemble.dirs.iter().filter(|dir| dir.is_log_dir) {
         let paths: BTreeSet<_> =
             fs::read_dir(&dir.path).into_iter().flatten().flatten().map(|entry| entry.path()).collect();
@@ -171,7 +189,7 @@ fn list<'a>(ensemble: &'a Ensemble<'_>, report: &mut Report) -> (Folders<'a>, Ve
             match parse_dir_name(&path.file_name().unwrap_or_default().to_string_lossy()) {
                 Ok((partition, _)) if partition.topic == CLUSTER_METADATA_TOPIC => {}
                 Ok((partition, kind @ (DirKind::Current | DirKind::Future))) => {
-                    folders.entry(partition).or_default().push(Folder {
+                    listing.folders.entry(partition).or_default().push(Folder {
                         dir,
                         path,
                         is_future: kind == DirKind::Future,
@@ -179,13 +197,19 @@ fn list<'a>(ensemble: &'a Ensemble<'_>, report: &mut Report) -> (Folders<'a>, Ve
                 }
                 Ok((partition, kind)) => {
                     unused::check(&path, kind, report);
-                    former.extend(topic_id(&path).ok().flatten().map(|id| (partition, id)));
+                    match topic_id(&path) {
+                        Ok(Some(id)) => listing.former.push((partition, id)),
+                        Ok(None) if kind == DirKind::Stray && log_bytes(&path) > 0 => {
+                            listing.without_id.push((partition, path))
+                        }
+                        _ => {}
+                    }
                 }
                 Err(_) => {}
             }
         }
     }
-    (folders, former)
+    listing
 }
 
 struct Check<'a> {

@@ -22,7 +22,9 @@ fn percent(part: u64, whole: u64) -> u64 {
 pub(super) fn disk(survey: &Survey<'_>, threshold: u64, report: &mut Report) {
     for folder in &survey.folders {
         let reason = match folder.partition.kind {
-            DirKind::Stray => "the broker set it aside because the partition is not assigned to it",
+            DirKind::Stray => {
+                "the broker set it aside because its topic id was missing or not assigned to this node"
+            }
             DirKind::Deleted if folder.modified < survey.last_active - GRACE_MS => {
                 "it is marked for deletion"
             }

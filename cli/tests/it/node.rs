@@ -209,6 +209,16 @@ fn future_folders_are_judged_by_their_assigned_directory() {
 }
 
 #[test]
+fn records_that_a_broker_set_aside_for_a_missing_id_are_an_error() {
+    let stray = format!("disk-a/orders-0.{UNIQUE}-stray");
+    let f = changed(&format!("cp -a disk-a/orders-0 {stray}; rm {stray}/partition.metadata"));
+    assert_eq!(findings(&f, NODE, 1)[0], format!("error topic-id {stray}"));
+    shell(&f, &format!("mv disk-a/orders-0 .; mv {stray} disk-a/orders-0"));
+    f.ok(&format!("repair disk-a --write {NODE}"));
+    assert_healthy(&f, NODE);
+}
+
+#[test]
 fn delete_and_stray_folders_are_loaded_but_not_served() {
     for suffix in ["delete", "stray"] {
         let unused = format!("disk-b/orders-0.{UNIQUE}-{suffix}");
