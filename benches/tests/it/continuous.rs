@@ -191,6 +191,7 @@ fn throttling_the_stream_does_not_win_the_mixed_workload() {
         json!(["The latency was lower with std, but the stream fell behind."])
     );
     assert!(done.printed.contains("A backend that falls behind loses"), "{}", done.printed);
+    assert!(done.printed.contains("default backend was not measured"), "{}", done.printed);
 }
 
 #[test]

@@ -48,7 +48,9 @@ pub(crate) fn run(args: &Args) -> Result<(Run, ExitCode)> {
     let rounds = |plan: &Plan| {
         format!("{} round{} of {:?}", plan.rounds, if plan.rounds == 1 { "" } else { "s" }, plan.slice)
     };
-    terminal::print(&format!("scenarios   {count}, with {} per candidate\n", rounds(&plan)))?;
+    let common =
+        if plans.contains(&plan) { format!(", with {} per candidate", rounds(&plan)) } else { String::new() };
+    terminal::print(&format!("scenarios   {count}{common}\n"))?;
     for (scenario, own) in scenarios.iter().zip(&plans).filter(|(_, own)| **own != plan) {
         terminal::print(&format!("            {}: {}\n", scenario.name, rounds(own)))?;
     }

@@ -33,7 +33,7 @@ pub(crate) struct Run {
     pub(crate) sync_is_noop: bool,
     #[serde(default)]
     pub(crate) soak: bool,
-    store_default: Option<String>,
+    pub(crate) store_default: Option<String>,
     /// Whether the reports show the development targets.
     #[serde(skip)]
     pub(crate) shows_targets: bool,

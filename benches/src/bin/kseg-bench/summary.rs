@@ -248,6 +248,9 @@ pub(crate) fn warnings(run: &Run) -> Vec<&'static str> {
     let failed = run.scenarios.iter().any(|scenario| scenario.failed.is_some());
     let mut series = run.measured().flat_map(Scenario::candidates).flat_map(Candidate::series);
     let all_steady = series.all(|series| series.drifting().is_some_and(|drifting| drifting.is_empty()));
+    let lacks_default = run.store_default.is_some()
+        && crate::recommendation::overall(run).is_some()
+        && !run.measured().flat_map(Scenario::backends).any(|backend| run.is_store_default(&backend.name));
     let mut warnings = vec![
         (run.interrupted, "The run was interrupted. Only finished scenarios have figures."),
         (failed && !run.interrupted, "Some scenarios FAILED and have no figures."),
@@ -258,6 +261,10 @@ pub(crate) fn warnings(run: &Run) -> Vec<&'static str> {
             (
                 run.plan.rounds < MIN_ROUNDS && !run.soak,
                 "Nothing is ranked: an interval needs at least 6 rounds.",
+            ),
+            (
+                lacks_default,
+                "The store's default backend was not measured. Before you replace it, add `default` to --backends.",
             ),
             (run.soak && !all_steady, "Not every candidate reached a steady state. Run a longer soak."),
             (
