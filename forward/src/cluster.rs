@@ -8,11 +8,11 @@ use futures::executor::block_on;
 use rdkafka::admin::{AdminClient, AdminOptions, NewTopic, ResourceSpecifier, TopicReplication};
 use rdkafka::client::Client;
 use rdkafka::config::{FromClientConfigAndContext, RDKafkaLogLevel};
-use rdkafka::consumer::{BaseConsumer, ConsumerContext};
+use rdkafka::consumer::{BaseConsumer, Consumer as _, ConsumerContext};
 use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
 use rdkafka::message::DeliveryResult;
 use rdkafka::producer::{BaseProducer, Producer, ProducerContext};
-use rdkafka::{ClientConfig, ClientContext, Message};
+use rdkafka::{ClientConfig, ClientContext, Message, Offset, TopicPartitionList};
 
 use crate::error::{ErrorKind, Stop};
 use crate::status::Shared;
@@ -120,6 +120,29 @@ impl Cluster {
         self.topics =
             topics.map(|topic| (topic.name().to_owned(), topic.partitions().len() as u32)).collect();
         Ok(())
+    }
+
+    /// Returns the end offsets that the cluster reports for `partitions`, including uncommitted records.
+    pub(crate) fn end_offsets(
+        &self,
+        partitions: &[(&str, u32)],
+    ) -> Result<BTreeMap<(String, u32), u64>, Stop> {
+        let Some((first, _)) = partitions.first() else { return Ok(BTreeMap::new()) };
+        let mut query = TopicPartitionList::new();
+        for (topic, index) in partitions {
+            query.add_partition_offset(topic, index.cast_signed(), Offset::End)?;
+        }
+        let consumer: Consumer =
+            client(&self.shared, &self.shared.settings.consumer("kseg-forward", "read_uncommitted"))?;
+        warm_up(consumer.client(), first)?;
+        let found = consumer.offsets_for_times(query, REQUEST)?;
+        let ends = found.elements().into_iter().filter_map(|one| match (one.error(), one.offset()) {
+            (Ok(()), Offset::Offset(end)) => {
+                Some(((one.topic().to_owned(), one.partition().cast_unsigned()), end.cast_unsigned()))
+            }
+            _ => None,
+        });
+        Ok(ends.collect())
     }
 
     fn options() -> AdminOptions {

@@ -18,7 +18,7 @@ const RETRY: Duration = Duration::from_secs(1);
 /// The number of offsets after a rejected record from which transactions have their full size again.
 const GALLOP_MAX: u64 = 4096;
 const NO_KEY: &str = "the record has no key, and the cluster's topic is compacted";
-const LOST: &str = "the cluster has deleted the topic that had them; set a new source id to send them again";
+const LOST: &str = "the cluster has deleted or truncated the topic, and with it records that were sent; set a new source id to send them again";
 const DELETED: &str = "the source no longer has the records";
 
 pub(crate) struct Lane {
@@ -321,10 +321,30 @@ impl Lane {
         }
     }
 
+    /// Reports a fault at the next offset, without sending anything.
+    pub(crate) fn probe(&mut self, shared: &Shared) {
+        if self.stopped.is_none()
+            && let Err(fault) = self.first_record(self.committed.next, |_| ())
+        {
+            self.handle(fault, shared);
+        }
+        self.feed.release();
+    }
+
     /// Reports that the cluster no longer has the records that were sent.
-    pub(crate) fn lose_sent(&mut self) {
+    ///
+    /// Stops if they can be sent again, because new records would hide the loss from later runs.
+    pub(crate) fn lose_sent(&mut self, shared: &Shared) {
+        if self.committed.last.is_none() || self.stopped.as_ref().is_some_and(|(_, retry)| retry.is_none()) {
+            return;
+        }
         let problem = self.problem(0..self.committed.next, false, LOST);
-        if self.committed.last.is_some() && !self.missed.contains(&problem) {
+        if self.first < self.committed.next
+            && !shared.settings.delete_sent
+            && !shared.settings.skip_unsendable
+        {
+            self.stop(LOST);
+        } else if !self.missed.contains(&problem) {
             self.missed.insert(0, problem);
         }
     }

@@ -162,7 +162,7 @@ impl Worker {
             if self.source_id == connect::UNNAMED && id == Uuid::ZERO.to_string() {
                 let message = format!(
                     "neither the source nor its topic {name} has an id; \
-                     set a source id that no other source uses, and keep it for later runs"
+                     set a source id (--source-id) that no other source uses, and keep it for later runs"
                 );
                 return Err(Stop::fatal(ErrorKind::InvalidInput, message));
             }

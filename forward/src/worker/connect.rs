@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::Worker;
 use crate::cluster::{Cluster, Config};
 use crate::error::{Error, ErrorKind, Result, Stop};
+use crate::lane::Lane;
 use crate::plan;
 use crate::progress::Stored;
 use crate::session::Session;
@@ -32,6 +33,7 @@ impl Worker {
             let stored = if exists { self.read("read_committed", None)? } else { Stored::default() };
             self.resume(&stored)?;
             self.check(&survey);
+            self.lanes.iter_mut().for_each(|lane| lane.probe(&self.shared));
             Ok(())
         };
         let planned = plan();
@@ -181,17 +183,35 @@ impl Worker {
         self.shared.settings.source_id.is_none()
     }
 
+    /// Reports the partitions whose sent records are gone: the topic is missing, or ends before the last of them.
+    fn check_sent(&mut self, cluster: &Cluster) {
+        let after = |lane: &Lane| lane.committed.last.map_or(0, |last| last.after);
+        let exists = |lane: &Lane| cluster.topics.get(&lane.topic).is_some_and(|&count| lane.index < count);
+        let sent = self.lanes.iter().filter(|lane| after(lane) > 0 && exists(lane));
+        let ends = cluster.end_offsets(&Vec::from_iter(sent.map(|lane| (lane.topic.as_str(), lane.index))));
+        // One partition without a leader must not hold up the others.
+        let ends = ends.unwrap_or_else(|_| {
+            self.shared.warn("cannot check that the cluster still has the records that were sent".to_owned());
+            BTreeMap::new()
+        });
+        for lane in &mut self.lanes {
+            if !exists(lane)
+                || ends.get(&(lane.topic.clone(), lane.index)).is_some_and(|&end| end < after(lane))
+            {
+                lane.lose_sent(&self.shared);
+            }
+        }
+    }
+
     /// Reports the plan and the risks of the topics that are new to this forwarder or missing in the cluster.
     fn check(&mut self, survey: &Survey) {
+        self.check_sent(&survey.cluster);
         let mut oldest = BTreeMap::<String, Option<u64>>::new();
         for lane in &mut self.lanes {
             let (topic, exists) =
                 (&self.topics[&lane.topic], survey.cluster.topics.contains_key(&lane.topic));
             let target = if exists { survey.configs.get(&lane.topic) } else { Some(&topic.config) };
             lane.needs_key = target.is_some_and(|target| plan::has_policy(target, "compact"));
-            if !exists {
-                lane.lose_sent();
-            }
             if !topic.is_checked || !exists {
                 let time = oldest.entry(lane.topic.clone()).or_default();
                 *time = time.iter().copied().chain(lane.oldest_ms()).min();

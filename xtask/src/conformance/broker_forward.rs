@@ -301,8 +301,15 @@ impl Check {
         let printed =
             self.forward(&path, &["--source-id", "lines", "--skip-unsendable"], 1, "sent 5 records")?;
         ensure(printed.contains("offsets 10 to 1009 were not sent"), printed)?;
+        self.forward(&path, &["--source-id", "lines"], 0, "sent 0 records")?;
         request(&mut self.java, json!({"op": "deleteTopic", "topic": "lines"}))?;
-        self.forward(&path, &["--source-id", "lines"], 1, "the cluster has deleted the topic").map(drop)
+        // The third run creates the topic again, so the fourth finds an empty one.
+        for skip in [None, None, Some("--skip-unsendable"), None] {
+            let arguments = Vec::from_iter(["--source-id", "lines"].into_iter().chain(skip));
+            self.forward(&path, &arguments, 1, "the cluster has deleted or truncated the topic")?;
+        }
+        fs::write(&segment, [0xff; 100]).map_err(text)?;
+        self.forward(&path, &["--source-id", "other", "--dry-run"], 1, "stopped at offset 0").map(drop)
     }
 
     /// Salvages a copy of the broker's own directory, which has an aborted and an unfinished transaction.
