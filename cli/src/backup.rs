@@ -8,7 +8,7 @@ use crate::error::{Error, Result};
 use crate::json::Line;
 use crate::stderr::errln;
 use crate::target::Target;
-use crate::ui;
+use crate::{read, ui};
 
 const HELP: &str = "\
 The store may be closed, crashed or open in another process, and is not changed. The backup holds
@@ -35,9 +35,9 @@ pub(crate) struct BackupArgs {
 }
 
 pub(crate) fn run(args: &BackupArgs) -> Result<bool> {
-    if !matches!(Target::resolve(&args.source)?, Target::DataDir { .. }) {
+    let Target::DataDir { partitions, .. } = Target::resolve(&args.source)? else {
         return Err(Error::invalid(&args.source, "not a store's directory"));
-    }
+    };
     let bar = ui::progress_bytes("copying", 0);
     let progress = |done, total| {
         bar.set_length(total);
@@ -54,6 +54,14 @@ pub(crate) fn run(args: &BackupArgs) -> Result<bool> {
     for topic in &report.removed_topics {
         errln!(
             "kseg: warning: removed the topic {topic:?} from the backup, because the store no longer has it"
+        );
+    }
+    for partition in
+        partitions.iter().filter(|partition| read::is_offloaded(&args.target.join(&partition.name)))
+    {
+        let name = ui::escape(&partition.name);
+        errln!(
+            "kseg: warning: {name}: the backup lacks the older records that are only in the store's archive"
         );
     }
     let (topics, partitions, mut out) = (report.topics as u64, report.partitions as u64, Vec::new());

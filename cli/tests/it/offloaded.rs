@@ -194,3 +194,9 @@ fn trim_clean_and_topics_keep_the_local_segments() {
     assert!(fs::exists(fixture.path(MARKER)).unwrap() && !fixture.path("d/events-0/kseg-log-start").exists());
     assert_has(&fixture.ok("topics delete d events").err, "archive keeps");
 }
+
+#[test]
+fn a_backup_names_the_partitions_with_offloaded_records() {
+    assert_has(&offloaded().ok("backup d copy").err, "events-0: the backup lacks the older records");
+    assert_eq!(local().ok("backup d copy").err, "");
+}
