@@ -190,8 +190,9 @@ impl Worker {
         let sent = self.lanes.iter().filter(|lane| after(lane) > 0 && exists(lane));
         let ends = cluster.end_offsets(&Vec::from_iter(sent.map(|lane| (lane.topic.as_str(), lane.index))));
         // One partition without a leader must not hold up the others.
-        let ends = ends.unwrap_or_else(|_| {
-            self.shared.warn("cannot check that the cluster still has the records that were sent".to_owned());
+        let ends = ends.unwrap_or_else(|stop| {
+            let cause = if let Stop::Retry(cause) = &stop { cause } else { "no client" };
+            self.shared.warn(format!("cannot check that the cluster still has the sent records: {cause}"));
             BTreeMap::new()
         });
         for lane in &mut self.lanes {
