@@ -216,7 +216,9 @@ fn get_makes_one_backend_call() {
         (0..40).for_each(|n| append(&partition, n * count..(n + 1) * count, size));
         backend.reset();
         assert_eq!(partition.get(39 * count).unwrap().unwrap().offset(), 39 * count);
-        assert_eq!(backend.calls(Call::Read, "log").calls, 0, "a recent record is in memory");
+        // The largest case exceeds 256 KiB, so a background task may already have written its last batch.
+        let reads_max = u64::from(count == 16);
+        assert!(backend.calls(Call::Read, "log").calls <= reads_max, "a recent record is in memory");
         partition.flush().unwrap();
         for record in partition.read_all().unwrap().map(Result::unwrap) {
             backend.reset();
