@@ -213,12 +213,13 @@ fn get_makes_one_backend_call() {
     for (count, size) in [(1, 100), (3, 100), (1, 1024), (4, 1024), (16, 1024)] {
         let backend = Arc::new(Metered::new(memory()));
         let (_store, partition) = open(backend.clone(), TopicConfig::new());
-        (0..40).for_each(|n| append(&partition, n * count..(n + 1) * count, size));
+        let append_batch = |n| append(&partition, n * count..(n + 1) * count, size);
+        // Ten batches stay below 256 KiB, at which a background task writes them to the segment.
+        (0..10).for_each(append_batch);
         backend.reset();
-        assert_eq!(partition.get(39 * count).unwrap().unwrap().offset(), 39 * count);
-        // The largest case exceeds 256 KiB, so a background task may already have written its last batch.
-        let reads_max = u64::from(count == 16);
-        assert!(backend.calls(Call::Read, "log").calls <= reads_max, "a recent record is in memory");
+        assert_eq!(partition.get(9 * count).unwrap().unwrap().offset(), 9 * count);
+        assert_eq!(backend.calls(Call::Read, "log").calls, 0, "a recent record is in memory");
+        (10..40).for_each(append_batch);
         partition.flush().unwrap();
         for record in partition.read_all().unwrap().map(Result::unwrap) {
             backend.reset();
