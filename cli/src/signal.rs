@@ -1,6 +1,6 @@
-//! Signal handling. SIGINT and SIGTERM request a clean shutdown. Repeating the signal exits immediately.
+//! Signal handling. SIGINT and SIGTERM request a clean shutdown. A later signal exits immediately.
 
-use std::io;
+use std::io::{self, Read as _};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError};
@@ -9,9 +9,12 @@ use std::time::Duration;
 
 use signal_hook::consts::{SIGINT, SIGTERM, SIGXFSZ};
 use signal_hook::flag;
+use signal_hook::low_level::pipe;
 
 /// The interval between signal checks.
 const CHECK: Duration = Duration::from_millis(50);
+/// Signals within this time count as one. `timeout`, for example, signals both the process and its group.
+const REPEAT_WINDOW: Duration = Duration::from_millis(500);
 
 /// Handles SIGXFSZ, so that a write beyond `ulimit -f` returns an error instead of killing the process.
 pub(crate) fn ignore_sigxfsz() -> io::Result<()> {
@@ -26,13 +29,19 @@ impl StopSignal {
     /// Installs handlers for SIGINT and SIGTERM.
     pub(crate) fn listen() -> io::Result<StopSignal> {
         let number = Arc::new(AtomicUsize::new(0));
+        let force = Arc::new(AtomicBool::new(false));
+        let (mut reader, writer) = io::pipe()?;
         for signal in [SIGINT, SIGTERM] {
-            let again = Arc::new(AtomicBool::new(false));
-            // Order matters: the first signal must find `again` unset.
-            flag::register_conditional_shutdown(signal, 128 + signal, again.clone())?;
-            flag::register(signal, again)?;
             flag::register_usize(signal, number.clone(), signal.unsigned_abs() as usize)?;
+            flag::register_conditional_shutdown(signal, 128 + signal, force.clone())?;
+            pipe::register(signal, writer.try_clone()?)?;
         }
+        thread::Builder::new().name("signals".into()).spawn(move || {
+            if reader.read_exact(&mut [0]).is_ok() {
+                thread::sleep(REPEAT_WINDOW);
+                force.store(true, Ordering::Relaxed);
+            }
+        })?;
         Ok(StopSignal(number))
     }
 

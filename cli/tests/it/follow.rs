@@ -6,6 +6,8 @@ use std::path::Path;
 use std::process::Stdio;
 use std::thread;
 
+use rustix::process::{Pid, Signal, kill_process};
+
 use crate::run::{bad, command, folder, good, joined, kseg_in, lines, reading, segments, writing};
 
 #[test]
@@ -194,6 +196,16 @@ fn visible_records_survive_a_killed_writer() {
 
 #[test]
 fn a_writer_appends_its_buffered_lines_on_sigterm() {
+    stop_a_writer(1);
+}
+
+/// `timeout` signals both the process and its group.
+#[test]
+fn a_duplicate_signal_loses_no_buffered_lines() {
+    stop_a_writer(2);
+}
+
+fn stop_a_writer(signals: usize) {
     let dir = folder();
     let (writer, mut stdin) = writing(dir.path(), &["append", "t-0", "--linger", "60000"]);
     stdin.write_all(b"one\ntwo\nthree\n").expect("written");
@@ -203,17 +215,17 @@ fn a_writer_appends_its_buffered_lines_on_sigterm() {
         thread::yield_now();
     }
     thread::sleep(std::time::Duration::from_millis(500));
-    assert!(terminate(writer.id()).success());
+    for _ in 0..signals {
+        kill_process(Pid::from_child(&writer), Signal::TERM).expect("kill");
+        // The kernel merges a signal with one that is still pending.
+        thread::sleep(std::time::Duration::from_millis(2));
+    }
     let output = writer.wait_with_output().expect("writer ends");
     assert_eq!(output.status.code(), Some(128 + 15));
     assert!(String::from_utf8_lossy(&output.stderr).contains("offsets 0..2"), "{:?}", output.stderr);
     assert_eq!(good(dir.path(), &["cat", "t-0"], b""), b"one\ntwo\nthree\n");
     assert!(dir.path().join(".kafka_cleanshutdown").exists());
     drop(stdin);
-}
-
-fn terminate(id: u32) -> std::process::ExitStatus {
-    std::process::Command::new("kill").args(["-TERM", &id.to_string()]).status().expect("kill")
 }
 
 #[test]
