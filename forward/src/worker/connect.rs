@@ -24,6 +24,10 @@ struct Survey {
     configs: BTreeMap<String, Config>,
 }
 
+fn exists(cluster: &Cluster, lane: &Lane) -> bool {
+    cluster.topics.get(&lane.topic).is_some_and(|&count| lane.index < count)
+}
+
 impl Worker {
     /// Plans without changing the cluster.
     pub(crate) fn dry_run(&mut self) -> Result<()> {
@@ -137,7 +141,35 @@ impl Worker {
                 format!("{progress}: retention would delete the progress; set cleanup.policy=compact");
             return Err(Stop::fatal(ErrorKind::Refused, message));
         }
+        if !cluster.topics.contains_key(progress) {
+            self.warn_about_duplicates(&cluster);
+        }
         Ok(Survey { cluster, configs })
+    }
+
+    /// Warns about topics that have records although the progress topic is missing. It may have been deleted.
+    fn warn_about_duplicates(&self, cluster: &Cluster) {
+        let progress = &self.shared.settings.progress_topic;
+        for ((topic, _), end) in self.end_offsets(cluster, |_| true) {
+            if end > 0 {
+                self.shared.warn(format!(
+                    "{topic}: the cluster's topic has records, but {progress} does not exist; \
+                     if that topic was deleted, all records are sent again"
+                ));
+            }
+        }
+    }
+
+    /// Returns the end offsets of the `wanted` partitions that exist in the cluster, or none after a warning.
+    fn end_offsets(&self, cluster: &Cluster, wanted: impl Fn(&Lane) -> bool) -> BTreeMap<(String, u32), u64> {
+        let lanes = self.lanes.iter().filter(|lane| wanted(lane) && exists(cluster, lane));
+        let ends = cluster.end_offsets(&Vec::from_iter(lanes.map(|lane| (lane.topic.as_str(), lane.index))));
+        // One partition without a leader must not hold up the others.
+        ends.unwrap_or_else(|stop| {
+            let cause = if let Stop::Retry(cause) = &stop { cause } else { "no client" };
+            self.shared.warn(format!("cannot check which records the cluster has: {cause}"));
+            BTreeMap::new()
+        })
     }
 
     fn create_progress_topic(&self, cluster: &mut Cluster) -> Result<(), Stop> {
@@ -186,17 +218,9 @@ impl Worker {
     /// Reports the partitions whose sent records are gone: the topic is missing, or ends before the last of them.
     fn check_sent(&mut self, cluster: &Cluster) {
         let after = |lane: &Lane| lane.committed.last.map_or(0, |last| last.after);
-        let exists = |lane: &Lane| cluster.topics.get(&lane.topic).is_some_and(|&count| lane.index < count);
-        let sent = self.lanes.iter().filter(|lane| after(lane) > 0 && exists(lane));
-        let ends = cluster.end_offsets(&Vec::from_iter(sent.map(|lane| (lane.topic.as_str(), lane.index))));
-        // One partition without a leader must not hold up the others.
-        let ends = ends.unwrap_or_else(|stop| {
-            let cause = if let Stop::Retry(cause) = &stop { cause } else { "no client" };
-            self.shared.warn(format!("cannot check that the cluster still has the sent records: {cause}"));
-            BTreeMap::new()
-        });
+        let ends = self.end_offsets(cluster, |lane| after(lane) > 0);
         for lane in &mut self.lanes {
-            if !exists(lane)
+            if !exists(cluster, lane)
                 || ends.get(&(lane.topic.clone(), lane.index)).is_some_and(|&end| end < after(lane))
             {
                 lane.lose_sent(&self.shared);

@@ -227,6 +227,7 @@ impl Check {
         store.close().map_err(text)?;
         self.forward(&path, &["--translate-positions", "--command-config", &file], 0, "billing")?;
         self.forward(&path, &[], 0, "sent 0 records")?;
+        self.forward(&path, &["--progress-topic", "missing", "--dry-run"], 0, "all records are sent again")?;
         for (partition, position) in (0..).zip(positions) {
             self.expect(("events", partition), None, 0..count)?;
             self.expect(("events", partition), Some("billing"), position..count)?;
