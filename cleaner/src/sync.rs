@@ -81,7 +81,7 @@ mod imp {
 
 pub(crate) use imp::{AtomicBool, AtomicU64, Condvar, Mutex, MutexGuard};
 pub(crate) use std::sync::atomic::Ordering;
-pub(crate) use std::thread::{panicking, sleep};
+pub(crate) use std::thread::sleep;
 
 /// A cleaner thread's handle. Loom models call the steps directly instead.
 pub(crate) type JoinHandle = std::thread::JoinHandle<()>;

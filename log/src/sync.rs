@@ -83,7 +83,6 @@ mod imp {
 pub(crate) use crossbeam_channel::{RecvTimeoutError, Sender, unbounded};
 pub(crate) use imp::*;
 pub(crate) use std::sync::atomic::Ordering;
-pub(crate) use std::thread::panicking;
 /// A mutex for a static cache. Loom cannot reset statics, so there is no loom version.
 pub(crate) type StaticMutex<T> = parking_lot::Mutex<T>;
 /// A handle to a background thread. Not used by loom models.

@@ -11,7 +11,7 @@ use crate::error::{Error, Result};
 use crate::round::{Cleaner, Dirty, Pace, Round};
 use crate::states::Outcome;
 use crate::stats::RoundStats;
-use crate::sync::{AtomicBool, JoinHandle, Ordering, panicking, sleep, spawn};
+use crate::sync::{AtomicBool, JoinHandle, Ordering, sleep, spawn};
 
 /// Statistics accumulated over all of a manager's compaction rounds.
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
@@ -310,16 +310,8 @@ impl Manager {
         let mut threads = Threads { manager: self.clone(), stop: stop.clone(), handles: Vec::new() };
         for number in 0..count {
             let (guard, stop) = (ThreadGuard::new(self.clone()), stop.clone());
-            let mut cleaner = Cleaner::new(self.options.cleaner.clone())?;
-            let started = spawn(format!("kseg-cleaner-{number}"), move || {
-                while !stop.is_set() {
-                    // The pass records its own errors in the manager.
-                    let pass = guard.0.pass_until(&stop, &mut cleaner);
-                    if !pass.did_something() || !pass.failed.is_empty() {
-                        guard.0.back_off(&stop);
-                    }
-                }
-            });
+            let cleaner = Cleaner::new(self.options.cleaner.clone())?;
+            let started = spawn(format!("kseg-cleaner-{number}"), move || guard.run(&stop, cleaner));
             match started {
                 Ok(handle) => threads.handles.push(handle),
                 Err(error) => {
@@ -347,21 +339,36 @@ impl Manager {
     }
 }
 
-/// A guard that counts a thread as running, and as dead if it panics.
-struct ThreadGuard(Arc<Manager>);
+/// A guard that counts a thread as running, and as dead if its loop does not return.
+struct ThreadGuard {
+    manager: Arc<Manager>,
+    is_in_loop: bool,
+}
 
 impl ThreadGuard {
     fn new(manager: Arc<Manager>) -> Self {
         manager.shared.lock().running_threads += 1;
-        ThreadGuard(manager)
+        ThreadGuard { manager, is_in_loop: false }
+    }
+
+    fn run(mut self, stop: &StopFlag, mut cleaner: Cleaner) {
+        self.is_in_loop = true;
+        while !stop.is_set() {
+            // The pass records its own errors in the manager.
+            let pass = self.manager.pass_until(stop, &mut cleaner);
+            if !pass.did_something() || !pass.failed.is_empty() {
+                self.manager.back_off(stop);
+            }
+        }
+        self.is_in_loop = false;
     }
 }
 
 impl Drop for ThreadGuard {
     fn drop(&mut self) {
-        self.0.shared.lock().running_threads -= 1;
-        if panicking() {
-            self.0.dead.fetch_add(1, Ordering::Relaxed);
+        self.manager.shared.lock().running_threads -= 1;
+        if self.is_in_loop {
+            self.manager.dead.fetch_add(1, Ordering::Relaxed);
         }
     }
 }

@@ -13,7 +13,7 @@ use crate::partition::counters::Counters;
 use crate::partition::pressure::PressureGauge;
 use crate::partition::resume::ResumePoints;
 use crate::partition::waiters::Waiters;
-use crate::sync::{AtomicBool, Mutex, Ordering, panicking, spawn};
+use crate::sync::{AtomicBool, Mutex, Ordering, spawn};
 
 /// The health of a data directory, shared by its logs.
 pub(crate) struct DirHealth {
@@ -40,22 +40,28 @@ pub(crate) struct DirHealth {
     pub(crate) resume: ResumePoints,
 }
 
-/// A guard that takes the directory offline if a backend panics, so that no checkpoint frees a half-applied entry.
-pub(crate) struct OfflineOnPanic<'h>(&'h DirHealth);
+/// A guard that takes the directory offline unless it is disarmed.
+struct OfflineOnDrop<'h>(Option<&'h DirHealth>);
 
-impl Drop for OfflineOnPanic<'_> {
+impl Drop for OfflineOnDrop<'_> {
     fn drop(&mut self) {
-        if panicking() && !cfg!(loom) {
-            self.0.fail("a write of journalled records panicked".to_owned());
+        if let Some(health) = self.0.filter(|_| !cfg!(loom)) {
+            health.fail("a write of journalled records panicked".to_owned());
         }
     }
 }
 
-impl DirHealth {
-    pub(crate) fn fail_on_panic(&self) -> OfflineOnPanic<'_> {
-        OfflineOnPanic(self)
-    }
+/// Runs `work`, and takes the directory offline if it panics, so that no checkpoint frees a half-applied entry.
+///
+/// The state of the thread cannot show this, because the caller may be unwinding from a panic of its own.
+pub(crate) fn offline_on_panic<T>(health: Option<&DirHealth>, work: impl FnOnce() -> T) -> T {
+    let mut guard = OfflineOnDrop(health);
+    let result = work();
+    guard.0.take();
+    result
+}
 
+impl DirHealth {
     pub(crate) fn new(dir: &Path, anchor: DirAnchor) -> Self {
         DirHealth {
             dir: dir.to_path_buf(),

@@ -19,6 +19,7 @@ use kseg_format::{Batch, Batches, Offset};
 use kseg_io_backends::IoError;
 
 use crate::error::Result;
+use crate::partition::dir_health::offline_on_panic;
 use crate::partition::marks::LogPosition;
 use crate::partition::{Inner, Log};
 use crate::sync::{AtomicBool, AtomicUsize, Mutex, Ordering};
@@ -265,8 +266,7 @@ impl Inner {
         let (Some(end), Some(budget)) = (frozen.end(), blocks.budget.clone()) else { return Ok(()) };
         blocks.written_from = self.marks().log_end.place;
         drop(blocks);
-        let _guard = self.health.as_ref().map(|health| health.fail_on_panic());
-        let written = self.append_combined(&frozen.0, &budget);
+        let written = offline_on_panic(self.health.as_deref(), || self.append_combined(&frozen.0, &budget));
         self.tail.failed.store(written.is_err(), Ordering::Relaxed);
         let stored = self.advance_high_watermark(end);
         let mut blocks = self.tail.blocks.lock();

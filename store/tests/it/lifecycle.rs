@@ -2,6 +2,7 @@
 
 mod pool;
 mod replaced;
+mod unwinding;
 
 use std::fs;
 use std::sync::Arc;

@@ -18,6 +18,7 @@ use super::{Gate, SharedJournal, no_topic_id};
 use crate::error::{Error, Result};
 use crate::partition::Log;
 use crate::partition::batch_writer::BatchWriter;
+use crate::partition::dir_health::offline_on_panic;
 use crate::sync::MutexGuard;
 
 /// The share of one log in an atomic commit.
@@ -67,8 +68,8 @@ impl SharedJournal {
             return Ok(());
         }
         self.commit_entry(&entry, true, || {
-            let _guard = self.health.fail_on_panic();
-            parts.iter_mut().try_for_each(|part| self.apply(part)).map_err(|error| {
+            let apply_all = || parts.iter_mut().try_for_each(|part| self.apply(part));
+            offline_on_panic(Some(&self.health), apply_all).map_err(|error| {
                 self.health.fail(format!("cannot complete an atomic commit: {error}"));
                 self.health.check().err().unwrap_or(error)
             })

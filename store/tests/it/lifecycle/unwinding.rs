@@ -1,0 +1,88 @@
+//! Calls from a thread that unwinds from a panic of the application.
+
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use kseg_io_backends::{Call, Moment, Watched};
+use kseg_store::{Ack, ErrorKind, Record, TopicConfig};
+
+use crate::topics::{append, builder, first, memory, offsets, open};
+
+struct OnDrop<F: FnMut()>(F);
+
+impl<F: FnMut()> Drop for OnDrop<F> {
+    fn drop(&mut self) {
+        self.0();
+    }
+}
+
+/// Runs `work` in a destructor during a panic.
+fn while_unwinding(work: impl Fn()) {
+    let mut passed = false;
+    let _panic = catch_unwind(AssertUnwindSafe(|| {
+        let _guard = OnDrop(|| passed = catch_unwind(AssertUnwindSafe(&work)).is_ok());
+        resume_unwind(Box::new("a bug in the application"));
+    }));
+    assert!(passed);
+}
+
+#[test]
+fn every_call_works_while_the_caller_unwinds() {
+    for closes in [false, true] {
+        let disk = memory();
+        while_unwinding(|| {
+            let store = open(disk.clone());
+            let events = first(&store, "events", TopicConfig::new());
+            let table = first(&store, "table", TopicConfig::new().compacted(true));
+            let calls: [&dyn Fn() -> kseg_store::Result<()>; 6] = [
+                &|| events.flush(),
+                &|| events.delete_before(2),
+                &|| events.save_position("reader", 3),
+                &|| store.backup("/backup").map(drop),
+                &|| store.run_maintenance(),
+                &|| store.delete_topic("table"),
+            ];
+            for call in calls {
+                append(&table, 1);
+                let mut transaction = store.transaction();
+                transaction.append(&events, Record::new("value")).unwrap();
+                transaction.commit().and_then(Ack::wait).unwrap();
+                call().unwrap();
+            }
+
+            append(&events, 0);
+            if closes {
+                store.close().unwrap();
+            }
+        });
+
+        let store = open(disk.clone());
+        assert!(store.recovery().clean_shutdown);
+        assert_eq!(offsets(&first(&store, "events", TopicConfig::new())), [2, 3, 4, 5, 6]);
+        let backup = builder(disk).open("/backup").unwrap();
+        assert_eq!(offsets(&first(&backup, "events", TopicConfig::new())), [2, 3]);
+    }
+}
+
+#[test]
+fn a_backend_panic_takes_the_store_offline_while_the_caller_unwinds() {
+    let disk = memory();
+    while_unwinding(|| {
+        let armed = AtomicBool::new(true);
+        let backend = Watched::new(disk.clone(), move |moment, call, path| {
+            let is_segment = path.extension().is_some_and(|extension| extension == "log");
+            if (moment, call) == (Moment::Before, Call::Write) && is_segment {
+                assert!(!armed.swap(false, Ordering::SeqCst));
+            }
+        });
+        let store = open(Arc::new(backend));
+        let [events, other] = ["events", "other"].map(|name| first(&store, name, TopicConfig::new()));
+        append(&events, 0);
+
+        assert_eq!(events.flush().unwrap_err().kind(), ErrorKind::ReopenRequired);
+        let refused = other.append(Record::new("value")).and_then(Ack::wait);
+        assert_eq!(refused.unwrap_err().kind(), ErrorKind::ReopenRequired);
+    });
+    assert_eq!(offsets(&first(&open(disk), "events", TopicConfig::new())), [0]);
+}
