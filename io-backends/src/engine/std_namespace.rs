@@ -158,8 +158,22 @@ impl Namespace for StdNames {
 
     fn available_space(&self, path: &Path) -> Option<u64> {
         let stat = rustix::fs::statvfs(&*resolve(path)).ok()?;
-        Some(stat.f_bavail.saturating_mul(stat.f_frsize))
+        usable_bytes(&stat, || rustix::process::geteuid().is_root())
     }
+}
+
+/// Returns the bytes that this process can still write, or `None` if the file system does not count its blocks.
+fn usable_bytes(stat: &rustix::fs::StatVfs, is_root: impl FnOnce() -> bool) -> Option<u64> {
+    // Examples are ramfs, a tmpfs without a limit, and FUSE without `statfs`.
+    if stat.f_blocks == 0 || stat.f_frsize == 0 {
+        return None;
+    }
+
+    // ext4 withholds 2% of the device, up to 4096 blocks, even from root. The device is larger than `f_blocks`.
+    let withheld = (stat.f_blocks / 32).min(4096);
+    let for_root = stat.f_bfree.saturating_sub(withheld);
+    let blocks = if for_root > stat.f_bavail && is_root() { for_root } else { stat.f_bavail };
+    Some(blocks.saturating_mul(stat.f_frsize))
 }
 
 /// Writes and syncs a temporary file, renames it to `path` and syncs the directory.
@@ -254,6 +268,22 @@ mod tests {
     use crate::backend::Backend;
     use crate::testing::hook::Call;
     use crate::testing::watched::{Moment, Watched};
+
+    #[test]
+    fn zero_available_blocks_do_not_always_mean_a_full_disk() {
+        let mut stat = rustix::fs::statvfs(".").unwrap();
+        stat.f_frsize = 1000;
+        for (blocks, for_user, for_root) in [
+            ([0, 0, 0], None, None),
+            ([1 << 20, 5096, 0], Some(0), Some(1_000_000)),
+            ([1 << 20, 4096, 0], Some(0), Some(0)),
+            ([1 << 20, 7, 7], Some(7000), Some(7000)),
+        ] {
+            [stat.f_blocks, stat.f_bfree, stat.f_bavail] = blocks;
+            assert_eq!(usable_bytes(&stat, || false), for_user);
+            assert_eq!(usable_bytes(&stat, || true), for_root);
+        }
+    }
 
     #[test]
     fn replace_writes_then_renames_then_syncs_the_directory() {
