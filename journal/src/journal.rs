@@ -6,6 +6,8 @@
 //!
 //! Lock order: `checkpointing`, `state`, a frame's outcome.
 
+mod retain;
+
 use std::mem;
 use std::path::Path;
 use std::sync::Arc;
@@ -70,6 +72,8 @@ struct Slot {
     header: FileHeader,
     /// The end of the synced frames.
     end: u64,
+    /// The size of the frames that [`Journal::retain`] has written. They do not count towards the size limit.
+    retained: u64,
     /// Whether a frame was written in this generation, even without success.
     used: bool,
     /// The end of the blocks that have been written in any generation.
@@ -122,7 +126,7 @@ impl Journal {
             created.push(path);
             let header = file.start(generation, extent)?;
             backend.names().sync_dir(dir)?;
-            Ok(Slot { header, file, end: START, used: false, len: START, extent })
+            Ok(Slot { header, file, end: START, retained: 0, used: false, len: START, extent })
         };
         // A file gets an extent only when the other one is durable. The first commit writes that of the first file.
         let slots = create(0, None)
@@ -186,12 +190,23 @@ impl Journal {
     /// Writes and syncs the open frame.
     fn lead(&self, mut state: MutexGuard<'_, State>) -> Result<(), Error> {
         let spare = mem::take(&mut state.spare_buffer);
-        let mut frame = mem::replace(&mut state.open, spare);
-        let mut leader =
-            Leader { journal: self, outcome: mem::take(&mut state.outcome), result: Err(Error::Closed) };
+        let frame = mem::replace(&mut state.open, spare);
+        let outcome = mem::take(&mut state.outcome);
+        self.write(state, frame, outcome, |state, len| self.make_room(state, len))
+    }
+
+    /// Writes and syncs `frame` in the active file, after passing its length to `place`.
+    fn write(
+        &self,
+        mut state: MutexGuard<'_, State>,
+        mut frame: BytesMut,
+        outcome: Outcome,
+        place: impl FnOnce(&mut State, u64) -> Result<(), Error>,
+    ) -> Result<(), Error> {
+        let mut leader = Leader { journal: self, outcome, result: Err(Error::Closed) };
         let payload_len = frame.len() - FrameHeader::LEN;
         let len = FrameHeader::frame_len(payload_len) as u64;
-        let placed = state.check().and_then(|()| self.make_room(&mut state, len));
+        let placed = state.check().and_then(|()| place(&mut state, len));
         state.writing = true;
         let Slot { ref file, header, end: position, len: file_len, .. } = state.active;
         let (file, previous_end, extent) = (file.clone(), state.previous_end, state.active.due_extent());
@@ -234,7 +249,8 @@ impl Journal {
         } else {
             self.file_size_max.min(state.file_size_target)
         };
-        if state.active.end > START && state.active.end + len > limit {
+        let end = state.active.end - state.active.retained;
+        if end > START && end + len > limit {
             if state.other.used {
                 return Err(Error::Full);
             }
@@ -287,11 +303,7 @@ impl Journal {
     pub fn checkpoint<E: From<Error>>(&self, mut sync: impl FnMut() -> Result<(), E>) -> Result<(), E> {
         let _checkpointing = self.checkpointing.lock();
         self.free_sealed(&mut sync)?;
-        let mut state = self.state.lock();
-        state.sealing = true;
-        while state.writing {
-            state = wait(&self.changed, state);
-        }
+        let mut state = self.pause();
         // A commit may have sealed the active file already.
         if state.active.used && !state.other.used {
             state.seal();
@@ -300,6 +312,16 @@ impl Journal {
         drop(state);
         self.changed.notify_all();
         self.free_sealed(sync)
+    }
+
+    /// Waits for a running write, and holds back further ones until `sealing` is cleared.
+    fn pause(&self) -> MutexGuard<'_, State> {
+        let mut state = self.state.lock();
+        state.sealing = true;
+        while state.writing {
+            state = wait(&self.changed, state);
+        }
+        state
     }
 
     fn free_sealed<E: From<Error>>(&self, sync: impl FnOnce() -> Result<(), E>) -> Result<(), E> {
@@ -316,6 +338,7 @@ impl Journal {
         let mut state = self.state.lock();
         state.other.header = started.map_err(|error| state.failed(error))?;
         (state.other.end, state.other.used, state.other.extent) = (START, false, extent);
+        state.other.retained = 0;
         Ok(())
     }
 

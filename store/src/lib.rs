@@ -31,6 +31,7 @@ pub use read::reader::{Reader, RecordRef, StoredRecord};
 pub use read::tail::{RecordStream, Tail};
 pub use topics::config::{Durability, TopicConfig};
 pub use write::ack::Ack;
+pub use write::queue::Health;
 pub use write::record::{IntoBytes, Record};
 
 /// The interface to `kseg-archive`. Not part of the stable API.

@@ -79,10 +79,11 @@ impl LogDir {
 
     /// Flushes the logs that have records in the journal, and empties it.
     ///
-    /// This happens in the background when half of the journal is full, and after a second or two without commits.
+    /// This happens in the background when half of the journal is full, after a second or two without commits, and at
+    /// least once a minute.
     ///
     /// # Errors
-    /// Those of [`Log::flush`].
+    /// Those of [`Log::flush`]. The records of a log that fails stay in the journal.
     pub fn checkpoint_journal(&self) -> Result<()> {
         self.inner.journal.checkpoint()
     }

@@ -107,6 +107,7 @@ impl LogDir {
         }
         let (checkpoints, marks) = Checkpoints::read(names, path)?;
         let health = Arc::new(DirHealth::new(path, anchor));
+        let background_errors = BackgroundErrors::new(options.clock.clone());
         let dir = DirInner {
             damaged_checkpoints: checkpoints.damaged(),
             journal: SharedJournal::new(
@@ -114,6 +115,7 @@ impl LogDir {
                 path,
                 options.scheduler.clone(),
                 health.clone(),
+                background_errors.clone(),
             ),
             resume_size: Mutex::new(0),
             untouched: Mutex::default(),
@@ -130,7 +132,7 @@ impl LogDir {
             found_futures: false,
             warnings: Mutex::new(BTreeSet::new()),
             health,
-            background_errors: BackgroundErrors::new(options.clock.clone()),
+            background_errors,
             calls: ActiveCalls::default(),
             stopped: Mutex::new(None),
             path: path.to_path_buf(),

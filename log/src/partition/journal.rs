@@ -4,13 +4,15 @@
 //! log's tail. [`SharedJournal::commit`] journals a copy of batches that are already in a segment. A checkpoint writes the
 //! tails, flushes the logs that have chunks and then frees the entries. `ARCHITECTURE.md` lists the invariants.
 //!
-//! Lock order: a log's [`Gate`], the journal's checkpoint, `applying`, `publishing`, the log's other locks. Only an atomic
+//! Lock order: a log's [`Gate`], `freeing`, `applying`, `publishing`, the log's other locks. Only an atomic
 //! commit waits for more than one gate: those of a store run on one thread at a time, and others lock in partition order.
 
 mod atomic;
+mod checkpoint;
 pub(crate) mod chunk;
 pub(crate) mod group;
 pub(crate) mod restore;
+mod stalled;
 mod tails;
 
 use std::path::{Path, PathBuf};
@@ -20,13 +22,15 @@ use kseg_format::{LeaderEpoch, Offset, PartitionMetadata, Uuid};
 use kseg_io_backends::{Backend, IoError, Verdict};
 use kseg_journal::Journal;
 
+use self::checkpoint::Scope;
 use self::chunk::Chunk;
+use self::stalled::first_error;
 use self::tails::Tails;
 use crate::error::{Error, Result};
 use crate::partition::dir_health::DirHealth;
 use crate::partition::marks::Marks;
-use crate::partition::resume::Due;
 use crate::partition::{Inner, Log};
+use crate::runtime::background_error::BackgroundErrors;
 use crate::runtime::scheduler::Scheduler;
 use crate::sync::{AtomicBool, AtomicI64, Moment, Mutex, MutexGuard, Ordering, for_each};
 
@@ -36,15 +40,6 @@ const CHUNK_MAX: u64 = 256 << 10;
 const ENTRY_BYTES: usize = 4 << 20;
 /// The journal takes at most one part in this many of the free disk space.
 const DISK_PARTS: u64 = 8;
-/// The bytes between checkpoints, and the additional ones for each log that a checkpoint must sync.
-const CHECKPOINT_BYTES: u64 = 4 << 20;
-const CHECKPOINT_BYTES_PER_LOG: u64 = 1 << 20;
-/// The least additional bytes for each open log. A backup in another process must list all of them between two checkpoints.
-const CHECKPOINT_BYTES_PER_OPEN_LOG: u64 = 256 << 10;
-/// The time without a commit after which the journal is checkpointed.
-const IDLE_MS: u64 = 1000;
-/// The number of times that this period repeats while records wait for others to be compressed with.
-const IDLE_PERIODS_MAX: u32 = 30;
 /// The number of logs with closed files for which another thread is started.
 const CLOSED_PER_THREAD: usize = 64;
 /// The most threads for those logs. Their syncs share the commits of the file system's journal.
@@ -62,6 +57,10 @@ pub(crate) struct Membership {
     /// The end of the journalled records, or 0. Everything before it is durable or journalled. Changed under the gate.
     /// Relaxed: it publishes no other data.
     end: AtomicI64,
+    /// A copy of the gate's topic id for checkpoints, which must not wait for a gate.
+    topic_id: Mutex<Option<Uuid>>,
+    /// Whether the last flush for a checkpoint failed. Relaxed: it only makes the next commit repeat that flush.
+    flush_failed: AtomicBool,
 }
 
 /// Locked during a commit of the log, and while records are removed from its end.
@@ -79,6 +78,15 @@ pub(crate) struct Gate {
 }
 
 impl Gate {
+    /// Reads the topic id of `log`, unless it is known.
+    fn load_topic_id(&mut self, log: &Inner) -> Result<()> {
+        if self.topic_id.is_none() {
+            self.topic_id = read_topic_id(&*log.backend, &log.dir)?;
+            *log.journal.topic_id.lock() = self.topic_id;
+        }
+        Ok(())
+    }
+
     /// Returns whether a killed process may have left a truncation unsynced. One flush must cover it, or it could be
     /// undone.
     fn awaits_flush(&mut self, log: &Log, marks: &Marks) -> bool {
@@ -90,7 +98,13 @@ impl Gate {
 
 impl Membership {
     pub(crate) fn new() -> Self {
-        Membership { gate: Mutex::default(), touched: AtomicBool::new(false), end: AtomicI64::new(0) }
+        Membership {
+            gate: Mutex::default(),
+            touched: AtomicBool::new(false),
+            end: AtomicI64::new(0),
+            topic_id: Mutex::default(),
+            flush_failed: AtomicBool::new(false),
+        }
     }
 
     fn end(&self) -> Offset {
@@ -107,6 +121,7 @@ pub(crate) struct SharedJournal {
     dir: PathBuf,
     scheduler: Arc<dyn Scheduler>,
     health: Arc<DirHealth>,
+    errors: BackgroundErrors,
     state: Mutex<State>,
     /// The journal in `state`. Unlike that lock, this one is never held across I/O.
     created: Mutex<Weak<Journal>>,
@@ -116,7 +131,7 @@ pub(crate) struct SharedJournal {
     applying: Mutex<()>,
     /// Held while the batches of an entry become visible.
     publishing: Mutex<()>,
-    /// Held while the journal of a crashed run is freed.
+    /// Held while logs are flushed and their entries are freed.
     freeing: Mutex<()>,
     tails: Tails,
 }
@@ -136,6 +151,10 @@ struct State {
     compresses_later: bool,
     /// The number of timer periods without a commit.
     idle_periods: u32,
+    /// The number of timer periods for which the oldest record has waited for a checkpoint.
+    age_periods: u32,
+    /// Whether a timer will try the stalled logs again.
+    retry_armed: bool,
     /// The free disk space that remains of the last check, and the time of that check.
     free_space: Option<(u64, Moment)>,
     /// Memory for the next entry.
@@ -158,24 +177,13 @@ struct Member<'l> {
     end: Offset,
 }
 
-/// The reason why a checkpoint stopped.
-enum Stop {
-    Journal(kseg_journal::Error),
-    Log(Error),
-}
-
-impl From<kseg_journal::Error> for Stop {
-    fn from(error: kseg_journal::Error) -> Self {
-        Stop::Journal(error)
-    }
-}
-
 impl SharedJournal {
     pub(crate) fn new(
         backend: Arc<dyn Backend>,
         dir: &Path,
         scheduler: Arc<dyn Scheduler>,
         health: Arc<DirHealth>,
+        errors: BackgroundErrors,
     ) -> Arc<Self> {
         let (state, created, touched, applying, publishing, freeing) = Default::default();
         let (dir, tails) = (dir.to_owned(), Tails::new());
@@ -184,6 +192,7 @@ impl SharedJournal {
             dir,
             scheduler,
             health,
+            errors,
             state,
             created,
             touched,
@@ -195,9 +204,15 @@ impl SharedJournal {
     }
 
     /// Sets the size limit, unless it is set already.
-    pub(crate) fn enable(&self, size_max: u64) {
+    pub(crate) fn enable(self: &Arc<Self>, size_max: u64) {
         let mut state = self.state.lock();
         state.size_max = if state.size_max == 0 { size_max.max(1) } else { state.size_max };
+        drop(state);
+
+        // During the replay, a retry could remove the journal before all logs have their records.
+        if self.has_replayed() {
+            self.retry_later();
+        }
     }
 
     pub(crate) fn is_enabled(&self) -> bool {
@@ -263,7 +278,7 @@ impl SharedJournal {
         }
         let _freeing = self.freeing.lock();
         if self.has_replayed() {
-            self.stopped_by(self.flush_touched())?;
+            first_error(self.flush_touched()?)?;
             let mut state = self.state.lock();
             if state.closed {
                 return Err(Error::ShutDown { dir: self.dir.clone() });
@@ -291,11 +306,11 @@ impl SharedJournal {
         };
         let mut committed = attempt();
         if matches!(committed, Err(kseg_journal::Error::Full)) {
-            self.stopped_by(journal.recycle(|| self.flush_touched()))?;
+            self.free(Scope::Sealed)?;
             committed = attempt();
         }
         if must_fit && matches!(committed, Err(kseg_journal::Error::Full)) {
-            self.checkpoint()?;
+            self.free(Scope::All)?;
             committed = attempt();
         }
         let applying = committed.map_err(|error| self.convert(&error))?;
@@ -322,13 +337,11 @@ impl SharedJournal {
         if gate.deleted {
             return Err(Error::Closed { dir: log.dir().to_owned() });
         }
-        if inner.tail.has_failed() {
-            inner.write_tail()?;
+        if inner.is_stalled() {
+            inner.flush_for_checkpoint()?;
         }
         if gate.epoch.is_none() {
-            if gate.topic_id.is_none() {
-                gate.topic_id = read_topic_id(&*inner.backend, log.dir())?;
-            }
+            gate.load_topic_id(inner)?;
             if gate.awaits_flush(log, marks) {
                 log.flush(true)?;
                 gate.recovered_end = Some(Offset::new(-1));
@@ -356,7 +369,10 @@ impl SharedJournal {
         entry: &mut Vec<u8>,
     ) -> Result<Option<Member<'l>>> {
         let inner = &log.inner;
-        let usable = self.owns(inner) && inner.check_health().is_ok() && inner.check_writable().is_ok();
+        let usable = self.owns(inner)
+            && inner.check_health().is_ok()
+            && inner.check_writable().is_ok()
+            && !inner.is_stalled();
         let Some(mut gate) = inner.journal.gate.try_lock().filter(|gate| usable && !gate.deleted) else {
             return Ok(None);
         };
@@ -371,8 +387,8 @@ impl SharedJournal {
         entry: &mut Vec<u8>,
     ) -> Result<Option<Offset>> {
         let log = &whole.inner;
-        if gate.topic_id.is_none() {
-            gate.topic_id = read_topic_id(&*log.backend, &log.dir).ok().flatten();
+        if gate.load_topic_id(log).is_err() {
+            return Ok(None);
         }
         let writer = log.writer.lock();
         let (marks, active) = (log.marks(), log.active()?);
@@ -441,106 +457,6 @@ impl SharedJournal {
             }
             _ => Error::ShutDown { dir: self.dir.clone() },
         }
-    }
-
-    /// Starts a checkpoint if half of the journal is full, and arms the timer for an idle one.
-    fn schedule_checkpoints(self: &Arc<Self>, journal: &Arc<Journal>) {
-        let for_syncs = self.touched.lock().len() as u64 * CHECKPOINT_BYTES_PER_LOG;
-        let for_backups = self.health.log_count() as u64 * CHECKPOINT_BYTES_PER_OPEN_LOG;
-        journal.recycle_after(CHECKPOINT_BYTES + for_syncs.max(for_backups));
-        let is_full = journal.needs_checkpoint();
-        let mut state = self.state.lock();
-        state.busy = true;
-        let recycle = is_full && !std::mem::replace(&mut state.recycling, true);
-        let arm = !std::mem::replace(&mut state.timer_armed, true);
-        drop(state);
-        if recycle {
-            let (this, journal) = (Arc::downgrade(self), Arc::clone(journal));
-            let task = move || {
-                let Some(this) = this.upgrade() else { return };
-                // A device error takes the directory offline. After another error, the next commit tries again.
-                this.warn_if_failed(this.stopped_by(journal.recycle(|| this.flush_touched())));
-                this.state.lock().recycling = false;
-                this.health.resume.task(Due::Flushed)();
-            };
-            self.scheduler.spawn_blocking("journal-checkpoint", Box::new(task));
-        }
-        if arm {
-            self.arm_timer();
-        }
-    }
-
-    /// Logs the failure of a background checkpoint. Its entries stay in the journal.
-    fn warn_if_failed(&self, checkpoint: Result<()>) {
-        match checkpoint {
-            Ok(()) | Err(Error::ShutDown { .. }) => {}
-            Err(error) => tracing::warn!(dir = %self.dir.display(), %error, "cannot checkpoint the journal"),
-        }
-    }
-
-    fn arm_timer(self: &Arc<Self>) {
-        let this = Arc::downgrade(self);
-        let expire = move || {
-            let Some(strong) = this.upgrade() else { return };
-            let mut state = strong.state.lock();
-            state.idle_periods = if std::mem::take(&mut state.busy) { 0 } else { state.idle_periods + 1 };
-            let waits = state.compresses_later && strong.tail_bytes() > 0;
-            let rearms = state.idle_periods < if waits { IDLE_PERIODS_MAX } else { 1 };
-            (state.timer_armed, state.compresses_later) = (rearms, waits && rearms);
-            drop(state);
-            if rearms {
-                return strong.arm_timer();
-            }
-            let task =
-                move || this.upgrade().into_iter().for_each(|this| this.warn_if_failed(this.checkpoint()));
-            strong.scheduler.spawn_blocking("journal-checkpoint", Box::new(task));
-        };
-        self.scheduler.schedule("journal-idle", IDLE_MS, Box::new(expire));
-    }
-
-    /// Flushes the journalled logs and frees all entries committed so far.
-    pub(crate) fn checkpoint(&self) -> Result<()> {
-        self.free_replayed()?;
-        let Some(journal) = self.state.lock().journal.clone() else { return Ok(()) };
-        self.stopped_by(journal.checkpoint(|| self.flush_touched()))
-    }
-
-    /// Frees any chunks of deleted partitions, which a new partition with the same topic id must not receive.
-    pub(crate) fn forget_deleted(&self) -> Result<()> {
-        let State { deleted, forgotten, .. } = *self.state.lock();
-        if forgotten < deleted {
-            self.checkpoint()?;
-            self.state.lock().forgotten = deleted;
-        }
-        Ok(())
-    }
-
-    fn stopped_by(&self, result: Result<(), Stop>) -> Result<()> {
-        result.map_err(|stop| match stop {
-            Stop::Journal(error) => self.convert(&error),
-            Stop::Log(error) => error,
-        })
-    }
-
-    /// Writes the tails of the journalled logs and flushes them. Continues after a log that fails.
-    fn flush_touched(&self) -> Result<(), Stop> {
-        // The flush must cover the commits whose entries are about to be freed.
-        drop(self.applying.lock());
-        self.health.check().map_err(Stop::Log)?;
-        let touched = std::mem::take(&mut *self.touched.lock());
-        let mut logs: Vec<_> = touched.iter().filter_map(Weak::upgrade).collect();
-        // The flag is already clear if the partition was deleted.
-        logs.retain(|log| log.journal.touched.swap(false, Ordering::AcqRel));
-        let first_error = Mutex::new(None);
-        for_each_log(logs, |log| {
-            let flushed = log.write_tail().and_then(|()| log.flush_to(log.log_end(), false));
-            log.settle_durable();
-            if let Err(error) = flushed {
-                self.touch(log);
-                first_error.lock().get_or_insert(error);
-            }
-        });
-        first_error.lock().take().map_or(Ok(()), |error| Err(Stop::Log(error)))
     }
 
     /// Returns the number of bytes that a replay would read.
@@ -621,7 +537,9 @@ impl Inner {
     pub(crate) fn leave_journal(&self) -> Result<MutexGuard<'_, Gate>> {
         let mut gate = self.journal.gate.lock();
         if let Some(journal) = &gate.journal {
-            journal.checkpoint()?;
+            let mut stalled = journal.free(Scope::All)?;
+            stalled.retain(|one| std::ptr::eq(&*one.log, self));
+            first_error(stalled)?;
             *gate = Gate { journal: None, topic_id: None, epoch: None, ..*gate };
             self.journal.set_end(Offset::ZERO);
         }
@@ -639,6 +557,8 @@ impl Inner {
             let _ = self.write_tail().and(self.flush_journalled());
             self.check_health()?;
             let gate = self.journal.gate.lock();
+            // A running checkpoint would set the flag again.
+            let _freeing = gate.journal.as_ref().map(|journal| journal.freeing.lock());
             self.journal.touched.swap(false, Ordering::AcqRel);
             gate.journal.iter().for_each(|journal| journal.state.lock().deleted += 1);
         }

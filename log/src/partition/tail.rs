@@ -148,7 +148,7 @@ impl Tail {
     }
 
     pub(crate) fn has_failed(&self) -> bool {
-        self.failed.load(Ordering::Relaxed)
+        self.failed.load(Ordering::Relaxed) && self.size() > 0
     }
 
     /// Returns whether the tail must stay in its directory's list. Otherwise, the next push asks for a new entry.
@@ -243,7 +243,8 @@ impl Inner {
         match self.tail.size() {
             0 => Ok(()),
             size => {
-                self.check_space(size).inspect_err(|_| self.tail.failed.store(true, Ordering::Relaxed))?;
+                self.check_space(size)
+                    .inspect_err(|error| self.track_stall(&self.tail.failed, Some(error)))?;
                 self.force_tail()
             }
         }
@@ -267,7 +268,7 @@ impl Inner {
         blocks.written_from = self.marks().log_end.place;
         drop(blocks);
         let written = offline_on_panic(self.health.as_deref(), || self.append_combined(&frozen.0, &budget));
-        self.tail.failed.store(written.is_err(), Ordering::Relaxed);
+        self.track_stall(&self.tail.failed, written.as_ref().err());
         let stored = self.advance_high_watermark(end);
         let mut blocks = self.tail.blocks.lock();
         let mut size = self.tail.size();
@@ -347,6 +348,6 @@ impl Log {
     pub fn ensure_durable(&self) -> Result<()> {
         let written = self.inner.write_tail();
         self.inner.flush_for(self.log_end_offset())?;
-        written.or_else(|_| self.inner.check_health().and_then(|()| self.inner.check_writable()))
+        written.or_else(|_| self.check_usable())
     }
 }

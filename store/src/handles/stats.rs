@@ -9,14 +9,18 @@ use kseg_log::Isolation;
 use kseg_log::reader_parts::ClosedLog;
 
 use crate::Store;
-use crate::topics::catalog::{TopicState, Topics};
+use crate::topics::catalog::{Catalog, TopicState, Topics};
 use crate::topics::positions;
-use crate::write::queue::Queue;
+use crate::write::queue::{Health, Queue};
 
 /// A snapshot of a store, returned by [`Store::stats`]. Counters start at zero when the store is opened.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct StoreStats {
+    /// Whether the store and all of its partitions work.
+    pub state: Health,
+    /// The cause if the store is degraded or offline. Otherwise, the last error of a background task or a partition.
+    pub last_error: Option<String>,
     /// All partitions, sorted by topic and index.
     pub partitions: Vec<PartitionStats>,
     /// The number of syncs that made records durable, of segments and of the journal.
@@ -55,6 +59,10 @@ pub struct PartitionStats {
     pub topic: String,
     /// The index of the partition.
     pub index: u32,
+    /// Whether the partition works.
+    pub state: Health,
+    /// The last error of a write or a background task. It stays after the partition has recovered.
+    pub last_error: Option<String>,
     /// The size of the records in bytes, including deleted ones whose space is not free yet.
     pub bytes: u64,
     /// The number of segments.
@@ -85,15 +93,21 @@ impl Store {
         // Read first, so that no position is beyond its partition's end.
         let positions = self.shared.positions.all();
         let mut partitions = Vec::new();
-        let Topics { open, dormant } = catalog.topics.lock().clone();
+        let Topics { open, dormant, failed, .. } = catalog.topics.lock().clone();
         for topic in open.values().filter(|topic| topic.name != positions::TOPIC) {
             let stats = topic.queues.iter().map(|(&index, queue)| snapshot(topic, index, queue, &positions));
             partitions.extend(stats);
         }
+        let stopped = stopped(catalog);
         for (name, topic) in &dormant {
-            partitions.extend(
-                (0..).zip(&topic.logs).map(|(index, log)| closed((name, topic.id), index, log, &positions)),
-            );
+            for (index, log) in (0..).zip(&topic.logs) {
+                let mut stats = closed((name, topic.id), index, log, &positions);
+                let failed = failed.get(name).map(|error| (Health::Degraded, Some(error.clone())));
+                if let Some(health) = stopped.clone().or(failed) {
+                    (stats.state, stats.last_error) = health;
+                }
+                partitions.push(stats);
+            }
         }
         partitions.sort_by(|a, b| a.topic.cmp(&b.topic));
         let (counts, (journal_syncs, journal_sync_time)) =
@@ -109,7 +123,10 @@ impl Store {
                 error,
             }
         });
+        let (state, last_error) = health(catalog, stopped, &partitions);
         StoreStats {
+            state,
+            last_error,
             archive,
             partitions,
             syncs: counts.flushes + journal_syncs,
@@ -122,6 +139,37 @@ impl Store {
     }
 }
 
+/// A state and a last error.
+type Status = (Health, Option<String>);
+
+/// Returns the status of a store that is closed or offline.
+fn stopped(catalog: &Catalog) -> Option<Status> {
+    let cause = catalog.dir.offline();
+    if catalog.topics.lock().is_closed {
+        return Some((Health::Closed, cause));
+    }
+    cause.is_some().then_some((Health::Offline, cause))
+}
+
+/// Returns the status of the whole store, which includes the topic of the consumer positions.
+fn health(catalog: &Catalog, stopped: Option<Status>, partitions: &[PartitionStats]) -> Status {
+    let mut all: Vec<_> = partitions.iter().map(|one| (one.state, one.last_error.clone())).collect();
+    if let Some(internal) = catalog.get(positions::TOPIC) {
+        all.extend(internal.queues.values().map(|queue| queue.health()));
+    }
+
+    // A partition of an open store is closed only while its topic is being deleted.
+    let failing = all.iter().find(|(state, _)| !matches!(state, Health::Healthy | Health::Closed));
+    let degraded = failing.map(|(_, error)| (Health::Degraded, error.clone()));
+    let (state, cause) = stopped.or(degraded).unwrap_or((Health::Healthy, None));
+
+    let last_error = cause
+        .or_else(|| catalog.errors.last())
+        .or_else(|| catalog.dir.last_background_error().map(|error| error.to_string()))
+        .or_else(|| all.into_iter().find_map(|(_, error)| error));
+    (state, last_error)
+}
+
 fn snapshot(
     topic: &TopicState,
     index: u32,
@@ -131,9 +179,12 @@ fn snapshot(
     let log = queue.log();
     let start_offset = queue.start_offset().get().unsigned_abs();
     let end_offset = log.readable_end(Isolation::HighWatermark).get().unsigned_abs();
+    let (state, last_error) = queue.health();
     PartitionStats {
         topic: topic.name.clone(),
         index,
+        state,
+        last_error,
         bytes: log.sizes().total,
         segments: log.segment_count(),
         start_offset,
@@ -161,6 +212,8 @@ fn closed(
     PartitionStats {
         topic: topic.0.to_owned(),
         index,
+        state: Health::Healthy,
+        last_error: None,
         bytes: log.size,
         segments: log.segments as usize,
         start_offset,

@@ -10,7 +10,7 @@ use crate::sync::Mutex;
 use crate::topics::catalog::Catalog;
 use crate::topics::positions::{self, Overflow, Positions};
 use crate::upkeep::maintenance::Maintenance;
-use crate::{Error, Result, Topic, TopicConfig};
+use crate::{Error, ErrorKind, Result, Topic, TopicConfig};
 
 /// A directory of topics, open for reading and writing.
 ///
@@ -106,14 +106,22 @@ impl Store {
     /// segments is free when the call returns. Work that does not fit on a full disk is left for a later run.
     /// With an archive, the call also uploads, because retention deletes only archived records.
     pub fn run_maintenance(&self) -> Result<()> {
-        self.shared.maintenance.run()?;
-        self.shared
-            .catalog
-            .unless_disk_full(self.shared.catalog.dir.save_resume_points().map_err(Into::into))?;
-        if let Some(archive) = &self.shared.catalog.archive {
+        let Shared { catalog, maintenance, positions, .. } = &*self.shared;
+        let maintained = maintenance.run();
+        if maintained
+            .as_ref()
+            .is_err_and(|error| error.kind() == ErrorKind::Closed || catalog.dir.offline().is_some())
+        {
+            return maintained;
+        }
+
+        // A topic that fails must not hold back the others.
+        let saved = catalog.unless_disk_full(catalog.dir.save_resume_points().map_err(Into::into));
+        if let Some(archive) = &catalog.archive {
             archive.flush_while_responsive();
         }
-        self.shared.positions.drain_if_space(&self.shared.catalog)
+        let drained = positions.drain_if_space(catalog);
+        maintained.and(saved).and(drained)
     }
 
     /// Removes and returns the errors of background tasks. [`close`](Self::close) returns those not taken.

@@ -17,6 +17,8 @@ pub(crate) struct BackgroundErrors(Mutex<State>);
 struct State {
     errors: Vec<Error>,
     omitted: u64,
+    /// The message of the last error, even if it has been taken.
+    last: Option<String>,
     /// The last error polled from each log or directory.
     polled: BTreeMap<PathBuf, BackgroundError>,
 }
@@ -41,6 +43,10 @@ impl BackgroundErrors {
         }
     }
 
+    pub(crate) fn last(&self) -> Option<String> {
+        self.0.lock().last.clone()
+    }
+
     pub(crate) fn take(&self) -> Vec<Error> {
         let mut state = self.0.lock();
         let omitted = std::mem::take(&mut state.omitted);
@@ -59,5 +65,6 @@ impl State {
         } else if self.errors.iter().all(|known| known.to_string() != message) {
             self.errors.push(error);
         }
+        self.last = Some(message);
     }
 }

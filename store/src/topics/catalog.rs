@@ -51,11 +51,15 @@ pub(crate) struct Catalog {
     pub(crate) topics: Mutex<Topics>,
 }
 
-/// The topics by name. Each is in one of the maps.
+/// The topics by name. Each is either open or dormant.
 #[derive(Clone, Default)]
 pub(crate) struct Topics {
     pub(crate) open: BTreeMap<String, Arc<TopicState>>,
     pub(crate) dormant: BTreeMap<String, Dormant>,
+    /// The last error of each dormant topic that could not be opened.
+    pub(crate) failed: BTreeMap<String, String>,
+    /// A copy of [`Catalog::closed`] for callers that must not wait for I/O.
+    pub(crate) is_closed: bool,
 }
 
 pub(crate) struct TopicState {
@@ -412,10 +416,11 @@ impl Catalog {
     /// Finishes the deletions that have failed so far.
     pub(crate) fn finish_deletions(&self) -> Result<()> {
         let topics: Vec<_> = self.deleted.lock().keys().cloned().collect();
-        topics.iter().try_for_each(|name| {
+        let errors = topics.iter().filter_map(|name| {
             let _closed = self.closed.lock();
-            self.unless_disk_full(self.finish_deletion(name))
-        })
+            self.unless_disk_full(self.finish_deletion(name)).err()
+        });
+        Error::combine(errors.collect())
     }
 
     /// Collects the errors of tasks that the directory and its logs scheduled themselves.
@@ -428,6 +433,7 @@ impl Catalog {
 
     pub(crate) fn close(&self) -> Result<()> {
         *self.closed.lock() = true;
+        self.topics.lock().is_closed = true;
         self.removals.run();
         let mut errors: Vec<_> = self.topics().iter().flat_map(|topic| topic.close()).collect();
         self.reserve.stop();

@@ -52,6 +52,12 @@ impl Catalog {
 
     /// Opens a log of a dormant topic. The store's recovery report is complete, so a repair is a background error.
     pub(super) fn get_dormant(&self, partition: &TopicPartition) -> Result<Arc<Log>> {
+        self.open_dormant(partition).inspect_err(|error| {
+            self.topics.lock().failed.insert(partition.topic.clone(), error.to_string());
+        })
+    }
+
+    fn open_dormant(&self, partition: &TopicPartition) -> Result<Arc<Log>> {
         let folder = self.dir.path().join(partition.to_string());
         let Some(log) = self.dir.get(partition)? else {
             let what = format!("{}: the folder was removed while the store was open", folder.display());

@@ -15,7 +15,7 @@ use crate::topics::positions::Positions;
 use crate::topics::retention::{SEGMENTS_PER_LIMIT, retention_limits};
 use crate::upkeep::deletion;
 use crate::upkeep::oversized;
-use crate::{Backend, Error, Result};
+use crate::{Backend, Error, ErrorKind, Result};
 
 /// The age at which the active segment of a compacted log is rolled.
 const COMPACTION_ROLL_MS: i64 = 60 * 60 * 1000;
@@ -106,6 +106,7 @@ impl Maintenance {
     fn run_locked(&self, state: &mut State) -> Vec<Error> {
         let (mut errors, mut offsets) = (Vec::new(), Vec::new());
         let mut compactable = 0;
+        let mut failed = Vec::new();
         while self.catalog.reserve.restore_blocks() {}
         errors.extend(self.catalog.finish_deletions().err());
         if !state.has_woken {
@@ -131,7 +132,9 @@ impl Maintenance {
                     maintained.and_then(|()| self.catalog.unless_disk_full(written.map_err(Into::into)));
                 match maintained.and_then(|()| self.needs_compaction(log, state)) {
                     Ok(needed) => compactable += usize::from(needed),
-                    Err(error) if self.catalog.topic_of(log).is_some() => errors.push(error),
+                    Err(error) if self.catalog.topic_of(log).is_some() => {
+                        failed.push((log.partition().clone(), error))
+                    }
                     Err(_) => {}
                 }
                 offsets
@@ -150,15 +153,36 @@ impl Maintenance {
             // Each pass has its own cleaner, so that an idle store holds no offset map.
             match Cleaner::new(self.manager.options().cleaner.clone()) {
                 Ok(mut cleaner) => {
-                    let failed = self.manager.pass(&mut cleaner).failed;
-                    errors.extend(failed.into_iter().map(|(_, error)| Error::storage(error)));
+                    let pass = self.manager.pass(&mut cleaner);
+                    failed.extend(
+                        pass.failed.into_iter().map(|(partition, error)| (partition, Error::storage(error))),
+                    );
                 }
                 Err(error) => errors.push(Error::storage(error)),
             }
             self.catalog.free_space();
         }
         self.catalog.free_space();
+        self.note_outcomes(&failed);
+        errors.extend(failed.into_iter().map(|(_, error)| error));
         errors
+    }
+
+    /// Updates the state of each partition after a run.
+    fn note_outcomes(&self, failed: &[(TopicPartition, Error)]) {
+        let failed: BTreeMap<_, _> = failed.iter().map(|(partition, error)| (partition, error)).collect();
+        let skipped: BTreeMap<_, _> = self.manager.uncleanable().into_iter().collect();
+        for queue in self.catalog.topics().iter().flat_map(|topic| topic.queues.values()) {
+            let partition = queue.log().partition();
+            let error = failed.get(partition).copied();
+            if error.is_some() || !skipped.contains_key(partition) {
+                queue.note_maintenance(error);
+            }
+            // A permission can return at any time, so the next run tries again.
+            if error.is_some_and(|error| error.kind() == ErrorKind::Other) {
+                self.manager.clear_uncleanable(partition);
+            }
+        }
     }
 
     /// Opens the dormant topics that have records for retention or compaction, or deleted ones to free.

@@ -18,6 +18,7 @@ mod atomic;
 mod batches;
 mod committer;
 mod freeze;
+mod health;
 mod pause;
 mod run;
 
@@ -33,6 +34,8 @@ use self::atomic::Atomic;
 pub(crate) use self::atomic::{Part, SIZE_MAX as TRANSACTION_BYTES_MAX};
 use self::batches::{Batch, Batches, Group};
 pub(crate) use self::committer::Committer;
+use self::health::Failures;
+pub use self::health::Health;
 use self::run::Run;
 use crate::error::{Error, Result};
 use crate::space::offload::Offload;
@@ -101,6 +104,7 @@ struct State {
     durable: bool,
     closed: bool,
     lost: Lost,
+    failures: Failures,
 }
 
 /// The extent of the commit that a thread is writing, or else of the last one.

@@ -3,6 +3,7 @@
 mod pool;
 mod replaced;
 mod unwinding;
+mod unwritable;
 
 use std::fs;
 use std::sync::Arc;

@@ -169,7 +169,7 @@ pub(super) const FAULTS: &[Fault] = &[
     },
     Fault {
         name: "untouched-after-flush",
-        file: "log/src/partition/journal.rs",
+        file: "log/src/partition/journal/checkpoint.rs",
         find: "log.settle_durable();",
         replace: "$OLD if $ON { log.journal.touched.swap(false, Ordering::AcqRel); }",
         model: "a_checkpoint_misses_no_concurrent_commit",
@@ -197,7 +197,7 @@ pub(super) const FAULTS: &[Fault] = &[
     },
     Fault {
         name: "checkpoint-overtakes-tail",
-        file: "log/src/partition/journal.rs",
+        file: "log/src/partition/journal/checkpoint.rs",
         find: "drop(self.applying.lock());",
         replace: "if !$ON { $OLD }",
         model: "a_checkpoint_frees_no_record_of_a_concurrent_tail",

@@ -7,7 +7,6 @@ use std::time::Duration;
 use kseg_format::Offset;
 
 use super::{SharedJournal, for_each_log};
-use crate::error::Error;
 use crate::partition::Inner;
 use crate::partition::tail::{BLOCK_BYTES, Budget, Combine};
 use crate::sync::{AtomicUsize, Moment, Mutex, Ordering};
@@ -90,10 +89,8 @@ impl Tails {
             due.extend((size >= size_min.max(1)).then_some(log));
             stays
         });
-        for_each_log(due, |log| match log.write_tail() {
-            Ok(()) | Err(Error::Closed { .. }) => {}
-            Err(error) => tracing::warn!(%error, "cannot write journalled records to their segment yet"),
-        });
+        // The log records the error.
+        for_each_log(due, |log| drop(log.write_tail()));
     }
 }
 
@@ -107,6 +104,12 @@ impl SharedJournal {
     /// Returns the memory that the tails use.
     pub(crate) fn tail_bytes(&self) -> usize {
         self.tails.used()
+    }
+
+    /// Returns whether the disk has space for a copy of the tails in each file of the journal.
+    pub(super) fn can_copy_tails(&self) -> bool {
+        let needed = 2 * self.tails.used() as u64 + DISK_BYTES_MIN;
+        self.backend.names().available_space(&self.dir).is_none_or(|free| free >= needed)
     }
 
     /// Returns the room for `bytes` of batches in `logs` tails, after writing the present ones if that is necessary.

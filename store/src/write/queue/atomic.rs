@@ -167,7 +167,10 @@ impl Committer {
         for (part, state) in parts.iter().zip(&states) {
             part.queue.check_cap(state, part.stored_size())?;
         }
-        if !self.take_room(parts.iter().map(Part::size).sum())
+        // A transaction that is likely to fail takes a whole group, so that no other one shares its fate.
+        let is_at_risk = queues.iter().zip(&states).any(|(queue, state)| !queue.is_writable(state));
+        let bytes = if is_at_risk { GROUP_BYTES_MAX } else { parts.iter().map(Part::size).sum() };
+        if !self.take_room(bytes)
             && let Some(queue) = atomic_queues.first()
         {
             drop(states);

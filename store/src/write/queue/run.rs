@@ -28,6 +28,8 @@ pub(super) struct Run {
     /// The offset after the batches that were written, and the number of those.
     end: Offset,
     written: usize,
+    /// Whether the commit failed only because another part of a transaction did.
+    is_aborted: bool,
     outcome: Outcome,
 }
 
@@ -57,7 +59,17 @@ impl Run {
         };
         let outcome = Outcome { first_offset, ..Outcome::default() };
         let end = Offset::new(first_offset.cast_signed());
-        Run { queue: Arc::clone(queue), current, batches, sync, check_space, end, written: 0, outcome }
+        Run {
+            queue: Arc::clone(queue),
+            current,
+            batches,
+            sync,
+            check_space,
+            end,
+            written: 0,
+            is_aborted: false,
+            outcome,
+        }
     }
 
     pub(super) fn log(&self) -> &Log {
@@ -114,7 +126,10 @@ impl Run {
         if let Some(error) = refused.or(committed.err().map(shared)) {
             let mut atomic: Vec<_> = runs.iter_mut().filter(|run| run.current.atomic.is_some()).collect();
             let error = atomic.iter().find_map(|run| run.outcome.error.clone()).unwrap_or(error);
-            atomic.iter_mut().for_each(|run| _ = run.outcome.error.get_or_insert_with(|| error.clone()));
+            for run in atomic.iter_mut().filter(|run| run.outcome.error.is_none()) {
+                run.outcome.error = Some(error.clone());
+                run.is_aborted = true;
+            }
         }
     }
 
@@ -127,6 +142,7 @@ impl Run {
         }
         if let Some(atomic) = &mut self.current.atomic {
             self.outcome.error = atomic.cancelled.take();
+            self.is_aborted = self.outcome.error.is_some();
         }
     }
 
@@ -157,9 +173,12 @@ impl Run {
 
     /// Lets the queue's next commit start.
     pub(super) fn finish(self) -> Finished {
-        let Run { queue, current, batches, outcome, .. } = self;
+        let Run { queue, current, batches, is_aborted, outcome, .. } = self;
         let mut state = queue.state.lock();
         state.running = None;
+        if !is_aborted {
+            state.failures.note_commit(&outcome);
+        }
         let mut cancelled = None;
         if let Some(error) = &outcome.error {
             // Fail the later records too. Otherwise a producer that waits only for its last record would miss a gap.

@@ -159,6 +159,23 @@ fn an_idle_journal_is_checkpointed() {
 }
 
 #[test]
+fn steady_commits_reach_their_segments_within_a_minute() {
+    let clock = Arc::new(ManualClock::new(1));
+    let scheduler = ManualScheduler::new(clock.clone());
+    let options =
+        LogDirOptions { clock, scheduler: scheduler.clone(), ..LogDirOptions::new(crate::topics::memory()) };
+    let dir = LogDir::open(ROOT.as_ref(), options).unwrap();
+    dir.enable_journal(64 << 20);
+    let logs = create(&dir);
+
+    for count in 1..=250 {
+        commit(&dir, &logs, 0..1);
+        scheduler.advance(500);
+        assert_eq!(logs[0].recovery_point().get(), count / 100 * 100);
+    }
+}
+
+#[test]
 fn a_restored_torn_tail_leaves_no_warning_or_cut_file() {
     for loss in (0..24).map(Loss::Random).chain([Loss::Bytes]) {
         let disk = crashed(loss);

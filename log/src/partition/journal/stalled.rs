@@ -1,0 +1,213 @@
+//! Logs whose journalled records cannot be written to their segments, as in a folder without write permission.
+//!
+//! Such a log is *stalled*. It takes no further commits. Each checkpoint copies its chunks to the start of the journal and
+//! frees all others, so that the other logs continue. Its next commit and a timer try it again.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::Arc;
+
+use kseg_format::{Batches, Offset, Uuid};
+use kseg_journal::{Event, Journal};
+
+use super::SharedJournal;
+use super::checkpoint::{Scope, Stop};
+use super::chunk::Chunk;
+use crate::error::{Error, Result};
+use crate::partition::{Inner, Log};
+use crate::sync::{AtomicBool, Ordering};
+
+/// The time between attempts to flush the stalled logs.
+const RETRY_MS: u64 = 2000;
+
+/// A log that a checkpoint could not flush.
+pub(super) struct Stalled {
+    pub(super) log: Arc<Inner>,
+    pub(super) error: Error,
+}
+
+pub(super) fn first_error(stalled: Vec<Stalled>) -> Result<()> {
+    stalled.into_iter().next().map_or(Ok(()), |first| Err(first.error))
+}
+
+/// The journalled batches of one log that are not durable in its segments.
+struct Backlog {
+    /// The offset below which all journalled batches are durable or in `runs`.
+    end: Offset,
+    /// The offset after the last journalled batch.
+    expected_end: Offset,
+    runs: Vec<Run>,
+}
+
+/// The contents of one chunk.
+struct Run {
+    offsets: Range<Offset>,
+    batches: Vec<u8>,
+    is_tail: bool,
+}
+
+impl Backlog {
+    /// Adds the batches of `chunk` that are new. An interrupted checkpoint leaves several copies of them.
+    fn add(&mut self, chunk: &Chunk<'_>) {
+        if chunk.offsets.end <= self.end {
+            return;
+        }
+        let known = Batches::new(chunk.batches)
+            .map_while(Result::ok)
+            .take_while(|batch| batch.next_offset() <= self.end);
+        let batches = &chunk.batches[known.map(|batch| batch.size()).sum::<usize>()..];
+        let offsets = chunk.offsets.start.max(self.end)..chunk.offsets.end;
+        self.end = offsets.end;
+
+        if let Some(last) = self.runs.last_mut()
+            && (last.offsets.end, last.is_tail) == (offsets.start, chunk.is_tail)
+            && Chunk::HEADER_LEN + last.batches.len() + batches.len() <= Journal::ENTRY_MAX
+        {
+            last.offsets.end = offsets.end;
+            last.batches.extend_from_slice(batches);
+        } else {
+            self.runs.push(Run { offsets, batches: batches.to_vec(), is_tail: chunk.is_tail });
+        }
+    }
+}
+
+/// The backlogs by topic id and partition.
+type Backlogs = BTreeMap<(Uuid, i32), Backlog>;
+
+fn encode(backlogs: Backlogs) -> Vec<Vec<u8>> {
+    let mut entries: Vec<Vec<u8>> = Vec::new();
+    for (key, backlog) in backlogs {
+        for run in backlog.runs {
+            let header = Chunk::header(key, &run.offsets, run.batches.len(), run.is_tail);
+            let mut chunk = [&header[..], &run.batches].concat();
+            match entries.last_mut() {
+                Some(last) if last.len() + chunk.len() <= Journal::ENTRY_MAX => last.append(&mut chunk),
+                _ => entries.push(chunk),
+            }
+        }
+    }
+    entries
+}
+
+impl SharedJournal {
+    /// Frees all chunks except those of the stalled logs, and returns these logs. The caller holds `freeing`.
+    pub(super) fn retain_stalled(&self, journal: &Journal) -> Result<Vec<Stalled>, Stop> {
+        let _applying = self.applying.lock();
+        let mut stalled = Vec::new();
+        journal.retain(|| {
+            stalled = self.flush_touched().map_err(Stop::Dir)?;
+            self.read_backlogs(&stalled).map(encode).map_err(Stop::Dir)
+        })?;
+        Ok(stalled)
+    }
+
+    /// Reads the chunks back from the journal, because a log's tail lacks those that are written and not synced.
+    fn read_backlogs(&self, stalled: &[Stalled]) -> Result<Backlogs> {
+        let mut backlogs = Backlogs::new();
+        for Stalled { log, .. } in stalled {
+            // A log without a topic id has no chunks.
+            let Some(topic_id) = *log.journal.topic_id.lock() else { continue };
+            let backlog =
+                Backlog { end: log.marks().durable, expected_end: log.journal.end(), runs: Vec::new() };
+            backlogs.insert((topic_id, log.partition.partition), backlog);
+        }
+
+        let mut is_intact = true;
+        kseg_journal::replay(&*self.backend, &self.dir, |event| {
+            is_intact &= !matches!(event, Event::Damage { .. });
+            let Event::Entry(mut entry) = event else { return Ok::<_, Error>(()) };
+            while let Some(chunk) = Chunk::take(&mut entry) {
+                if let Some(backlog) = backlogs.get_mut(&(chunk.topic_id, chunk.partition)) {
+                    backlog.add(&chunk);
+                }
+            }
+            Ok(())
+        })?;
+
+        if !is_intact || backlogs.values().any(|backlog| backlog.end < backlog.expected_end) {
+            let cause = "the journal is damaged and a partition cannot be written; make it writable before closing the directory";
+            return Err(Error::Metadata { path: self.dir.clone(), cause: cause.to_owned() });
+        }
+        Ok(backlogs)
+    }
+
+    /// Starts a timer that flushes the stalled logs, and repeats until that succeeds.
+    pub(super) fn retry_later(self: &Arc<Self>) {
+        if std::mem::replace(&mut self.state.lock().retry_armed, true) {
+            return;
+        }
+        let this = Arc::downgrade(self);
+        let expire = move || {
+            if let Some(this) = this.upgrade() {
+                this.spawn(Self::retry);
+            }
+        };
+        self.scheduler.schedule("journal-retry", RETRY_MS, Box::new(expire));
+    }
+
+    fn retry(self: &Arc<Self>) {
+        let mut state = self.state.lock();
+        state.retry_armed = false;
+        if state.closed || self.health.check().is_err() {
+            return;
+        }
+        drop(state);
+
+        let freeing = self.freeing.lock();
+        let touched = self.touched.lock().clone();
+        let mut logs: Vec<_> = touched.iter().filter_map(|log| log.upgrade()).collect();
+        // Relaxed: a deletion clears the flag under `freeing`.
+        logs.retain(|log| log.is_stalled() && log.journal.touched.load(Ordering::Relaxed));
+        logs.retain(|log| log.flush_for_checkpoint().is_err());
+        drop(freeing);
+
+        if logs.is_empty() {
+            self.free_in_background(Scope::All);
+        } else {
+            self.retry_later();
+        }
+    }
+}
+
+impl Inner {
+    #[inline]
+    pub(super) fn is_stalled(&self) -> bool {
+        self.tail.has_failed() || self.journal.flush_failed.load(Ordering::Relaxed)
+    }
+
+    /// Makes the journalled records durable in the segments. The log is stalled if this fails.
+    pub(super) fn flush_for_checkpoint(self: &Arc<Self>) -> Result<()> {
+        self.write_tail()?;
+        let flushed = self.flush_to(self.log_end(), false);
+        self.track_stall(&self.journal.flush_failed, flushed.as_ref().err());
+        flushed
+    }
+
+    /// Stores in `failed` whether there is an `error`. The first of a series is a background error, because the records were
+    /// acknowledged earlier.
+    pub(crate) fn track_stall(&self, failed: &AtomicBool, error: Option<&Error>) {
+        let had_failed = failed.swap(error.is_some(), Ordering::Relaxed);
+        if let Some(error) = error
+            && !had_failed
+            && !matches!(error, Error::Closed { .. })
+            && self.check_health().is_ok()
+        {
+            self.background_errors.note("write-journalled-records", Err::<(), _>(error));
+        }
+    }
+}
+
+/// Calls for `kseg-store`. Not part of the stable API.
+#[doc(hidden)]
+impl Log {
+    /// Returns whether the last attempt to move journalled records to the segments has failed. Does no I/O.
+    pub fn is_stalled(&self) -> bool {
+        self.inner.is_stalled()
+    }
+
+    /// Fails if the log is closed, or takes no appends until it is reopened. Does no I/O.
+    pub fn check_usable(&self) -> Result<()> {
+        self.inner.check_health()?;
+        self.inner.check_writable()
+    }
+}

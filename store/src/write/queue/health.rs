@@ -1,0 +1,86 @@
+//! The state and the last error of a partition.
+
+use kseg_log::{Clock, SystemClock};
+
+use super::{Queue, State};
+use crate::error::Error;
+use crate::write::ack::Outcome;
+
+/// The state of a store or a partition in [`Store::stats`](crate::Store::stats).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum Health {
+    /// No failure is known, or a later attempt has succeeded.
+    Healthy,
+    /// The last write or maintenance of a partition has failed, as on a full disk or without write permission. Its records
+    /// stay readable, and it recovers without a reopen.
+    ///
+    /// A store is degraded while any of its partitions is not healthy.
+    Degraded,
+    /// A sync or the device has failed. Close the store and open it again.
+    Offline,
+    /// The store has been closed.
+    Closed,
+}
+
+/// The failures of one partition.
+#[derive(Debug, Default)]
+pub(super) struct Failures {
+    commit_failed: bool,
+    maintenance_failed: bool,
+    /// The time in milliseconds and the message of the last error.
+    last: Option<(i64, String)>,
+}
+
+impl Failures {
+    #[inline]
+    pub(super) fn note_commit(&mut self, outcome: &Outcome) {
+        match outcome.error.as_deref() {
+            Some(error @ Error::Storage(_)) => {
+                self.commit_failed = true;
+                self.note(error);
+            }
+            None if outcome.committed > 0 => self.commit_failed = false,
+            // Neither a rejected record nor an empty commit shows whether the partition can be written.
+            _ => {}
+        }
+    }
+
+    #[cold]
+    fn note(&mut self, error: &Error) {
+        self.last = Some((SystemClock.now_ms(), error.to_string()));
+    }
+}
+
+impl Queue {
+    /// Records the outcome of the partition's retention and compaction.
+    pub(crate) fn note_maintenance(&self, error: Option<&Error>) {
+        let failures = &mut self.state.lock().failures;
+        failures.maintenance_failed = error.is_some();
+        if let Some(error) = error {
+            failures.note(error);
+        }
+    }
+
+    /// Returns whether the last writes of the partition have succeeded.
+    pub(super) fn is_writable(&self, state: &State) -> bool {
+        !state.failures.commit_failed && !self.log.is_stalled()
+    }
+
+    /// Returns the state and the last error. Does no I/O.
+    pub(crate) fn health(&self) -> (Health, Option<String>) {
+        let usable = self.log.check_usable();
+        let state = self.state.lock();
+        let health = match usable {
+            _ if state.closed => Health::Closed,
+            Err(error) => return (Health::Offline, Some(error.to_string())),
+            Ok(()) if state.failures.maintenance_failed || !self.is_writable(&state) => Health::Degraded,
+            Ok(()) => Health::Healthy,
+        };
+        let own = state.failures.last.clone();
+        drop(state);
+
+        let background = self.log.last_background_error().map(|error| (error.at_ms, error.to_string()));
+        (health, own.max(background).map(|(_, message)| message))
+    }
+}
