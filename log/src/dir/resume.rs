@@ -262,7 +262,9 @@ impl DirInner {
         let describe = |(partition, log): &(TopicPartition, Arc<Log>)| {
             Some((self.key(partition)?, (self.listing(partition)?, ClosedLog::of(log))))
         };
-        let closed: Vec<_> = logs.iter().filter(|_| is_lazy).filter_map(describe).collect();
+        // A log with foreign files is opened at once, so that each open warns about them.
+        let lazy = logs.iter().filter(|(_, log)| is_lazy && log.load_report().unknown.is_empty());
+        let closed: Vec<_> = lazy.filter_map(describe).collect();
         let stored = self.update_table(|table| {
             points
                 .into_iter()

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use kseg_format::Uuid;
 use kseg_log::reader_parts::ClosedLog;
-use kseg_log::{Isolation, Log, TopicPartition};
+use kseg_log::{Isolation, LoadReport, Log, TopicPartition};
 
 use crate::topics::catalog::Catalog;
 use crate::{Error, ErrorKind, Result};
@@ -15,6 +15,15 @@ pub(crate) struct Dormant {
     pub(crate) id: Uuid,
     /// The partitions in index order.
     pub(crate) logs: Vec<ClosedLog>,
+}
+
+/// Returns the warnings of `report` that concern no record. Opening the log has logged them.
+fn harmless_warnings(report: &LoadReport) -> String {
+    let mut harmless = LoadReport::default();
+    harmless.unknown.clone_from(&report.unknown);
+    harmless.aborted_rebuilt.clone_from(&report.aborted_rebuilt);
+    harmless.split.clone_from(&report.split);
+    harmless.to_string()
 }
 
 impl Catalog {
@@ -50,7 +59,7 @@ impl Catalog {
         dormant.into_iter().filter(|(name, topic)| select(name, topic)).map(|(name, _)| name).collect()
     }
 
-    /// Opens a log of a dormant topic. The store's recovery report is complete, so a repair is a background error.
+    /// Opens a log of a dormant topic. The store's recovery report is complete, so damage is a background error.
     pub(super) fn get_dormant(&self, partition: &TopicPartition) -> Result<Arc<Log>> {
         self.open_dormant(partition).inspect_err(|error| {
             self.topics.lock().failed.insert(partition.topic.clone(), error.to_string());
@@ -63,7 +72,8 @@ impl Catalog {
             let what = format!("{}: the folder was removed while the store was open", folder.display());
             return Err(Error::with_kind(ErrorKind::Corrupt, what));
         };
-        for line in log.load_report().to_string().lines() {
+        let harmless = harmless_warnings(log.load_report());
+        for line in log.load_report().to_string().lines().filter(|line| !harmless.contains(line)) {
             self.errors.push(Error::with_kind(ErrorKind::Corrupt, format!("{partition}: {line}")));
         }
         Ok(log)

@@ -73,6 +73,19 @@ fn a_crash_recovers_only_the_topics_that_were_written() {
 }
 
 #[test]
+fn a_foreign_file_is_a_warning_and_never_fails_a_close() {
+    let disk = closed();
+    for run in 0..4 {
+        let store = open(disk.clone());
+        assert_eq!(store.recovery().to_string().contains("t1-0/notes.txt"), run > 0);
+
+        disk.names().write("/data/t1-0/notes.txt".as_ref(), b"a note", true).unwrap();
+        append(&partition(&store, "t1"), 0);
+        store.close().unwrap();
+    }
+}
+
+#[test]
 fn backups_retention_and_deletion_reach_unopened_topics() {
     let disk = closed();
     let store = open(disk.clone());
