@@ -119,6 +119,34 @@ impl Upload<'_> {
         Ok(())
     }
 
+    /// Returns those of the `shortened` objects whose missing records an unfinished compaction does not explain.
+    ///
+    /// The cleaner replaces segments before it writes its checkpoint, and can be stopped or killed in between.
+    pub(super) fn unless_compacted(
+        &mut self,
+        local: &Local<'_>,
+        settings: &Settings<'_>,
+        archived: &Partition,
+        shortened: &[usize],
+    ) -> Result<BTreeSet<usize>, Stop> {
+        let mut lost = BTreeSet::new();
+        let mut doubtful = Vec::new();
+        for &index in shortened {
+            let survey = Survey::of(local, &archived.segments[index])?;
+            if survey.is_damaged {
+                lost.insert(index);
+            } else {
+                doubtful.push((index, survey.doubtful_from.max(archived.start)));
+            }
+        }
+
+        if !doubtful.is_empty() {
+            self.confirm()?;
+            lost.append(&mut self.find_lost(local, settings, archived, &doubtful)?);
+        }
+        Ok(lost)
+    }
+
     /// Returns the indexes of the objects that differ from the segments below the cleaner's checkpoint.
     fn find_outdated(&self, local: &Local<'_>, archived: &Partition) -> Result<BTreeSet<usize>, Stop> {
         let sealed = (0..local.segments.len()).take_while(|&index| local.is_sealed(index));
@@ -157,8 +185,9 @@ impl Upload<'_> {
         archived: &Partition,
         doubtful: &[(usize, i64)],
     ) -> Result<BTreeSet<usize>, Stop> {
-        let (bucket, mut keys, mut lost) =
-            (self.writer.head.bucket.clone(), Keys::default(), BTreeSet::new());
+        let bucket = self.writer.head.bucket.clone();
+        let mut keys = Keys { cleaned: local.cleaned, ..Keys::default() };
+        let mut lost = BTreeSet::new();
         let owner = |&offset: &i64| archived.overlapping(&(offset..offset + 1)).start;
         for &(index, from) in doubtful {
             scan(&bucket, &local.folder, &archived.segments[index], from, |bytes| {
@@ -185,7 +214,8 @@ impl Upload<'_> {
             return Err(local.changed());
         }
         let count = keys.offsets.len();
-        if lost.is_empty() && self.may_be_erased(local, settings, count)? {
+        let is_cleaned = keys.offsets.values().all(|&offset| offset < local.cleaned);
+        if lost.is_empty() && is_cleaned && self.may_be_erased(local, settings, count)? {
             let message = format!(
                 "{}: {count} of the archived keys count as deleted by tombstones that were removed before an upload",
                 local.partition
@@ -239,6 +269,8 @@ struct Keys {
     offsets: HashMap<u64, i64>,
     /// The hash, the offset and the presence of a value for the records of each open transaction. It may still abort.
     uncommitted: HashMap<Option<ProducerId>, Vec<(u64, i64, bool)>>,
+    /// The cleaner's checkpoint. Compaction removes a tombstone without a later record only below it.
+    cleaned: i64,
     hasher: RandomState,
     scratch: Vec<u8>,
 }
@@ -265,7 +297,7 @@ impl Keys {
         if batch.is_control() || !batch.is_transactional() {
             for (hash, offset, has_value) in self.uncommitted.remove(&batch.producer_id()).unwrap_or_default()
             {
-                if has_value {
+                if has_value || offset >= self.cleaned {
                     self.offsets.insert(hash, offset)
                 } else {
                     self.offsets.remove(&hash)

@@ -61,6 +61,7 @@ impl Upload<'_> {
         let known: Vec<_> = next.segments.iter().filter(|one| one.sparse).map(|one| one.upload).collect();
         self.found.clear();
         self.follow_start(local, settings, &mut next)?;
+        self.reopen_compacted_gaps(local, &mut next);
         self.repair(local, &mut next)?;
         self.fill(local, &mut next, local.segments.len())?;
         self.add_tail(local, settings, &mut next)?;
@@ -138,6 +139,26 @@ impl Upload<'_> {
                 .push((Gap::new(lacked, if is_deleted { Cause::Deleted } else { Cause::Skipped }), None));
         }
         Ok(())
+    }
+
+    /// Lets the gap rule judge the gaps again that a store has compacted since the last upload.
+    ///
+    /// Their records may have been put back first, and no later upload or repair could close such a gap.
+    fn reopen_compacted_gaps(&mut self, local: &Local<'_>, archived: &mut Partition) {
+        if self.writer.mode == Mode::Broker || local.cleaned <= archived.compacted {
+            return;
+        }
+        let is_compacted = |gap: &Gap| local.first_base() <= gap.base && gap.end <= local.cleaned;
+        for gap in archived.gaps.iter_mut().filter(|gap| gap.cause >= Cause::Missing && is_compacted(gap)) {
+            let message = format!(
+                "{}: {} {} at an earlier upload, and have been compacted since; they are lost unless they were put back first",
+                local.partition,
+                offsets_text(&gap.offsets()),
+                gap.cause.text()
+            );
+            self.outcome.add(Severity::Warning, message);
+            gap.cause = Cause::Unexplained;
+        }
     }
 
     /// Uploads the offsets of the first `count` segments that no object covers.
@@ -299,7 +320,10 @@ impl Upload<'_> {
                 at_start.map(|gap| gap.offsets()).filter(|gap| !archived.overlapping(gap).is_empty()),
             );
             let from = local.cleaned.max(local.span.start.get());
-            for segment in &archived.segments[archived.overlapping(&(from..i64::MAX))] {
+            let compacts = || settings.config(local.partition).map(|config| config.cleanup_policy.compact);
+            let mut shortened = Vec::new();
+            for index in archived.overlapping(&(from..i64::MAX)) {
+                let segment = &archived.segments[index];
                 let is_file = match local.segments.binary_search_by_key(&segment.base, |file| file.0.get()) {
                     Ok(index) if segment.sealed_size.is_some() => {
                         segment.sealed_size == Some(local.size_of(index)?)
@@ -310,15 +334,19 @@ impl Upload<'_> {
                     segment.upload.0 < self.writer.head.next_sequence() && segment.retained.is_none();
                 if let Some([_, last]) =
                     segment.bounds.filter(|[_, last]| is_older && !is_file && last.0 >= from)
-                    && !matches!(local.find(last)?, Match::Same | Match::Rewritten)
                 {
-                    found.push(segment.offsets());
+                    match local.find(last)? {
+                        Match::Same | Match::Rewritten => {}
+                        Match::Absent if !settings.is_running() && compacts()? => shortened.push(index),
+                        _ => found.push(segment.offsets()),
+                    }
                 }
             }
+            let unexplained = self.unless_compacted(local, settings, archived, &shortened)?;
+            found.extend(unexplained.into_iter().map(|index| archived.segments[index].offsets()));
+            found.sort_by_key(|offsets| offsets.start);
             // The cleaner writes its checkpoint after it has replaced the segments.
-            if found.is_empty()
-                || (settings.is_running() && settings.config(local.partition)?.cleanup_policy.compact)
-            {
+            if found.is_empty() || (settings.is_running() && compacts()?) {
                 self.writer.checked.insert(local.folder.clone(), local.listing_id());
             } else {
                 lost.append(&mut found);

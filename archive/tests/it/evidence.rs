@@ -176,6 +176,56 @@ fn compaction_that_empties_segments_or_erases_a_key_is_followed() {
     assert_eq!(fixture.archived(), expected);
 }
 
+/// Gives the keys of the second segment later records, and compacts the table.
+fn compact_second_segment_away(fixture: &Fixture) {
+    fixture.change(|store| {
+        add_keys(store, "table", 30..50);
+        store.run_maintenance().unwrap();
+        assert_eq!(records(store)["table"].range(20..40).count(), 0);
+    });
+}
+
+#[test]
+fn a_compaction_that_was_killed_before_its_checkpoint_is_no_loss() {
+    let fixture = four_segments();
+    fixture.push();
+    compact_second_segment_away(&fixture);
+    fs::write(fixture.path("data/cleaner-offset-checkpoint"), "0\n0\n").unwrap();
+
+    assert_eq!(fixture.push().warnings, [""; 0]);
+    assert_eq!(latest(&fixture.archived()["table"]), latest(&fixture.change(records)["table"]));
+}
+
+#[test]
+fn a_lost_value_or_tombstone_is_not_taken_for_a_killed_compaction() {
+    for record in [Record::new("value").key("10"), Record::tombstone("10")] {
+        let fixture = four_segments();
+        fixture.change(|store| {
+            partition(store, "table").append(record.timestamp(time(800_000))).unwrap().wait().unwrap();
+            add_keys(store, "table", [0]);
+        });
+        fixture.push();
+
+        remove_segment(&fixture.segments("table")[4]);
+        assert_has(fixture.push().warnings, "table-0: the directory has lost records within offset");
+    }
+}
+
+#[test]
+fn a_gap_closes_if_its_records_return_and_are_compacted() {
+    let fixture = four_segments();
+    let segment = &fixture.segments("table")[1];
+    fs::rename(segment, fixture.path("aside")).unwrap();
+    assert!(fixture.push().has_errors);
+
+    fs::rename(fixture.path("aside"), segment).unwrap();
+    compact_second_segment_away(&fixture);
+    let report = fixture.push();
+    assert!(!report.has_errors, "{report:?}");
+    assert_has(report.warnings, "have been compacted since");
+    assert_eq!((fixture.archived(), fixture.push().warnings), (fixture.change(records), Vec::new()));
+}
+
 /// Ways to remove the last archived batch from a directory.
 const CLEANUPS: [fn(&Store); 2] = [
     |store| {

@@ -84,11 +84,7 @@ impl Model {
         );
         let pushed = pushed.unwrap();
         let (archived, report) = restore(fixture.archive.restorer().partial(true)).unwrap();
-        // A gap stays if its records return and are compacted before the next upload, which looks like their loss.
-        let is_compacted_away =
-            |gap: &Gap| gap.topic == "table" && intact["table"].range(gap.offsets.clone()).next().is_none();
-        let has_old_gaps = !report.gaps.is_empty() && report.gaps.iter().all(is_compacted_away);
-        assert!(damages || !pushed.has_errors || has_old_gaps || !self.lost_objects.is_empty());
+        assert!(damages || !pushed.has_errors || !self.lost_objects.is_empty());
         assert!(report.is_complete || pushed.has_errors, "{report:?}");
         for (topic, found) in &archived {
             assert!(found.iter().all(|(offset, record)| self.written[topic].get(offset) == Some(record)));
