@@ -96,6 +96,8 @@ pub(crate) struct FrameHeader {
 
 impl FrameHeader {
     pub(crate) const LEN: usize = 32;
+    /// The position of the checksum, which is the last field.
+    pub(crate) const CRC_AT: usize = Self::LEN - 4;
 
     /// Returns the size on disk of a frame with `payload_len` bytes of payload.
     pub(crate) fn frame_len(payload_len: usize) -> usize {
@@ -104,14 +106,18 @@ impl FrameHeader {
 
     /// Completes `frame`, which holds space for this header and then the payload.
     pub(crate) fn seal(self, frame: &mut BytesMut) {
-        let mut fields = &mut frame[..];
-        fields.put_u64(self.salt);
-        fields.put_u64(self.position);
-        fields.put_u64(self.previous_end);
-        fields.put_u32(self.payload_len as u32);
+        self.write_fields(frame);
         let crc = self.checksum(frame);
-        frame[Self::LEN - 4..Self::LEN].copy_from_slice(&crc.to_be_bytes());
+        frame[Self::CRC_AT..Self::LEN].copy_from_slice(&crc.to_be_bytes());
         frame.resize(Self::frame_len(self.payload_len), 0);
+    }
+
+    /// Writes the fields before the checksum.
+    pub(crate) fn write_fields(self, mut frame: &mut [u8]) {
+        frame.put_u64(self.salt);
+        frame.put_u64(self.position);
+        frame.put_u64(self.previous_end);
+        frame.put_u32(self.payload_len as u32);
     }
 
     /// Reads the fields of a header without verifying them.
@@ -144,10 +150,7 @@ impl FrameHeader {
         })
     }
 
-    fn checksum(self, frame: &[u8]) -> u32 {
-        crc32c::crc32c_append(
-            crc32c::crc32c(&frame[..Self::LEN - 4]),
-            &frame[Self::LEN..][..self.payload_len],
-        )
+    pub(crate) fn checksum(self, frame: &[u8]) -> u32 {
+        crc32c::crc32c_append(crc32c::crc32c(&frame[..Self::CRC_AT]), &frame[Self::LEN..][..self.payload_len])
     }
 }

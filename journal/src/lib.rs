@@ -5,6 +5,7 @@ mod error;
 mod file;
 mod follower;
 mod frame;
+mod invalid;
 mod journal;
 mod replay;
 mod sync;
@@ -12,5 +13,7 @@ mod sync;
 pub use error::Error;
 pub use file::{FILE_NAMES, exists, remove};
 pub use follower::{Follower, Location};
+#[doc(hidden)]
+pub use invalid::changed_bit;
 pub use journal::Journal;
-pub use replay::{Event, replay, unsynced_ranges};
+pub use replay::{Event, replay, replay_with_losses, unsynced_ranges};

@@ -8,6 +8,7 @@ use kseg_io_backends::{Backend, IoError, OpenHow, RawFile, Verdict};
 
 use crate::file::{FILE_NAMES, read_header};
 use crate::frame::{BLOCK, Extent, FileHeader, FrameHeader, PAYLOAD_MAX};
+use crate::invalid::InvalidFrame;
 use crate::journal::ZEROS_MAX;
 
 /// The size of the reads that search for a frame.
@@ -27,6 +28,21 @@ pub enum Event<'a> {
         /// The position of the first unreadable byte.
         position: u64,
     },
+    /// A last frame that was damaged after its commit, or torn by a power loss. Only from [`replay_with_losses`].
+    #[non_exhaustive]
+    InvalidLastFrame {
+        /// The journal file.
+        path: &'a Path,
+        /// The position of the frame.
+        position: u64,
+        /// The frame as it is stored.
+        bytes: &'a [u8],
+    },
+    /// The probable contents of an entry in the frame that was just reported. Only from [`replay_with_losses`].
+    ///
+    /// All entries of a frame are reported if one changed bit or a changed header explains its checksum. Use them to
+    /// describe the loss. Do not apply them, because other damage can look the same.
+    LostEntry(&'a [u8]),
 }
 
 /// Calls `each` with the entries of the journal in `dir`, in commit order, and with any damage between them.
@@ -37,6 +53,23 @@ pub enum Event<'a> {
 /// # Errors
 /// The first error of `each`, or of reading the files.
 pub fn replay<E: From<IoError>>(
+    backend: &dyn Backend,
+    dir: &Path,
+    mut each: impl FnMut(Event<'_>) -> Result<(), E>,
+) -> Result<(), E> {
+    replay_with_losses(backend, dir, |event| match event {
+        Event::Entry(_) | Event::Damage { .. } => each(event),
+        Event::InvalidLastFrame { .. } | Event::LostEntry(_) => Ok(()),
+    })
+}
+
+/// Works like [`replay`], and also reports an invalid last frame and lost entries. Ignore events that you do not know.
+///
+/// Next to a running writer, the frame that is being written can appear invalid.
+///
+/// # Errors
+/// The same as [`replay`].
+pub fn replay_with_losses<E: From<IoError>>(
     backend: &dyn Backend,
     dir: &Path,
     mut each: impl FnMut(Event<'_>) -> Result<(), E>,
@@ -150,12 +183,31 @@ impl Reader {
             let next = self.find_start(position + BLOCK as u64, len)?;
             let is_cut = len < extent.len && !self.is_unused(position)?;
             let is_end = next.is_none() && !is_cut && position >= end_min.max(extent.end);
-            // A running writer may have freed the file, or completed the frame.
-            if is_end || read_header(&*self.file)?.is_none_or(|(header, _)| header != self.header) {
+            let invalid = InvalidFrame::read(self, position)?;
+            if is_end && invalid.is_none() {
                 return Ok(());
             }
-            if self.read_frame(position)?.is_none() {
-                each(Event::Damage { path: &self.path, position })?;
+
+            // A running writer may have freed the file, or completed the frame.
+            if read_header(&*self.file)?.is_none_or(|(header, _)| header != self.header) {
+                return Ok(());
+            }
+            if self.read_frame(position)?.is_some() {
+                continue;
+            }
+
+            let path = &self.path;
+            match &invalid {
+                Some(frame) if is_end => {
+                    each(Event::InvalidLastFrame { path, position, bytes: &frame.stored })?
+                }
+                _ => each(Event::Damage { path, position })?,
+            }
+
+            if let Some((header, frame)) = invalid.and_then(|frame| frame.corrected) {
+                header.entries(&frame).try_for_each(|entry| each(Event::LostEntry(&frame[entry])))?;
+                position += frame.len() as u64;
+            } else {
                 let Some(next) = next else { return Ok(()) };
                 position = next;
             }

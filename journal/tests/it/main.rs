@@ -124,6 +124,52 @@ fn damage_before_the_last_frame_is_reported() {
     assert_eq!(after_flipping(1, &[2 * BLOCK + 50]), (vec![0, 2, 4, 6], vec![]), "a torn last frame");
 }
 
+/// Returns the invalid last frames and the lost entries after the first file is replaced with `bytes`.
+fn losses_with(disk: &PowerLoss, bytes: &[u8]) -> (Vec<Vec<u8>>, Vec<Vec<u8>>) {
+    let copy = disk.after(Loss::Nothing);
+    copy.names().write(&root().join(FILE_NAMES[0]), bytes, true).unwrap();
+    assert_eq!(read(&copy), (vec![2], vec![]));
+
+    let (mut frames, mut entries) = (Vec::new(), Vec::new());
+    let replayed = kseg_journal::replay_with_losses(&copy, root(), |event| {
+        match event {
+            Event::InvalidLastFrame { bytes, .. } => frames.push(bytes.to_vec()),
+            Event::LostEntry(entry) => entries.push(entry.to_vec()),
+            _ => {}
+        }
+        Ok::<_, IoError>(())
+    });
+    replayed.unwrap();
+    (frames, entries)
+}
+
+#[test]
+fn a_changed_last_frame_is_reported_and_an_unfinished_one_is_not() {
+    let disk = Arc::new(PowerLoss::new());
+    let journal = Journal::create(disk.clone(), root(), 1 << 20).unwrap();
+    [2, 3].into_iter().for_each(|number| journal.commit(&entry(number)).unwrap());
+    let sound = disk.names().read(&root().join(FILE_NAMES[0]), 1 << 20).unwrap().unwrap();
+    let frame = 2 * BLOCK..4 * BLOCK;
+
+    for bit in (0..8 * 40).chain([8 * BLOCK, 8 * 5136 - 1]) {
+        let mut bytes = sound.clone();
+        bytes[frame.start + bit / 8] ^= 1 << (bit % 8);
+        assert_eq!(
+            losses_with(&disk, &bytes),
+            (vec![bytes[frame.clone()].to_vec()], vec![entry(3)]),
+            "{bit}"
+        );
+    }
+
+    let mut bytes = sound.clone();
+    bytes[frame.start + 100..][..50].fill(9);
+    assert_eq!(losses_with(&disk, &bytes), (vec![bytes[frame].to_vec()], vec![]));
+
+    for last_block in [&[][..], &[0; BLOCK], &[7; BLOCK]] {
+        assert_eq!(losses_with(&disk, &[&sound[..3 * BLOCK], last_block].concat()), (vec![], vec![]));
+    }
+}
+
 /// Returns a disk with 50 one-block frames in the first file, and that file's bytes.
 fn fifty_frames() -> (Arc<PowerLoss>, Vec<u8>) {
     let disk = Arc::new(PowerLoss::new());
