@@ -103,7 +103,7 @@ impl DataDir {
         for damage in self.dir.damaged_checkpoints() {
             warn_damaged(damage, self.access);
         }
-        for warning in self.config.warnings() {
+        for warning in self.config.warnings().iter().chain(self.dir.journal_losses()) {
             Change::new(Kind::Warning, self.dir.path(), warning).report(self.access);
         }
         for (name, renamed) in self.vanished_folders() {

@@ -129,7 +129,10 @@ pub(crate) fn run(args: &RepairArgs) -> Result<bool> {
 
 /// Counts the distinct offsets of `steps`. Both plans of a repair with a replay can name the same ones.
 fn count_offsets<'s>(steps: impl Iterator<Item = &'s kseg_log::repair::Step>) -> u64 {
-    let folder = |path: &'s std::path::Path| path.parent().filter(|_| !path.is_dir()).unwrap_or(path);
+    // The path of a lost segment or folder may not exist.
+    let is_file =
+        |path: &Path| path.is_file() || path.extension().is_some_and(|extension| extension == "log");
+    let folder = |path: &'s Path| path.parent().filter(|_| is_file(path)).unwrap_or(path);
     let mut ranges: Vec<_> = steps
         .flat_map(|step| step.offsets.iter().map(move |range| (folder(&step.path), range.start, range.end)))
         .collect();

@@ -143,6 +143,8 @@ pub(crate) struct DirInner {
     /// Whether the directory had a copy from an interrupted move when it was opened.
     found_futures: bool,
     warnings: Mutex<BTreeSet<String>>,
+    /// The warnings about parts of the journal that the replay dropped.
+    journal_losses: Vec<String>,
     pub(crate) health: Arc<DirHealth>,
     pub(crate) background_errors: BackgroundErrors,
     /// The calls that a shutdown must wait for.

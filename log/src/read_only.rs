@@ -14,6 +14,7 @@ mod layout;
 mod offloaded;
 mod partition;
 mod reader;
+pub(crate) mod remains;
 mod runs;
 pub(crate) mod scanner;
 mod search;

@@ -65,6 +65,8 @@ pub use log_file::FileRegion;
 pub use lookup::{BatchPlace, SegmentRead, TimestampedOffset};
 pub use recovery::persist::persist_cached;
 pub use recovery::resume::ResumePoint;
+#[doc(hidden)]
+pub use recovery::truncate_torn_tail::unused_cut_name;
 pub use recovery::truncate_torn_tail::{Cut, CutReason};
 pub use recovery::{Checked, Overflow, Recovered};
 pub use replacement::{Finished, Replacement};

@@ -265,11 +265,25 @@ fn repair_replays_the_rest_of_a_damaged_journal_and_keeps_it() {
     drop(manager);
     assert_has(&f.run("repair d", "", 1).out, "the journal is damaged at position 16384");
     let out = f.ok("repair d --write").out;
-    assert_has(&out, "journalled records are saved in this file");
-    assert_has(&out, "offsets 13 to 14: in or after the damaged part");
-    assert_has(&out, "2 offsets or more lost");
+    assert_has(&out, "offset 13: neither the segments nor the journal");
+    assert_has(&out, "1 offset lost");
     assert_eq!(fs::read(f.path("d/kseg-journal.0.cut")).unwrap(), journal);
-    assert_repaired(&f, 0..13);
+    assert_repaired(&f, (0..15).filter(|&n| n != 13));
+}
+
+#[test]
+fn every_command_that_drops_a_damaged_last_frame_reports_it() {
+    for (command, expected) in [("repair d --write", "1 offset lost"), ("append d/t-1", "invalid last frame")]
+    {
+        let f = power_lost();
+        edit(&f, JOURNAL, |bytes| bytes[5 * 4096 + 100] ^= 1);
+        assert_eq!(codes(&f, "d"), ["K091", "K090"]);
+        assert_eq!(f.count("t-1"), 15);
+
+        let printed = f.ok(command);
+        assert_has(&(printed.out + &printed.err), expected);
+        assert_repaired(&f, 0..14);
+    }
 }
 
 #[test]

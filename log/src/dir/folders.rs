@@ -164,7 +164,7 @@ pub(super) fn is_known_name(name: &str) -> bool {
     ];
     let plain = name.strip_suffix(".tmp").unwrap_or(name);
     others.contains(&plain)
-        || kseg_journal::FILE_NAMES.iter().any(|journal| name.starts_with(journal))
+        || name.starts_with("kseg-journal")
         || STORE_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
         || CHECKPOINTS.iter().any(|ours| *ours == plain || OffsetCheckpoint::is_backup_name(plain, ours))
 }

@@ -7,11 +7,12 @@ use std::sync::Arc;
 use kseg_format::{CleanShutdown, TopicPartition};
 use kseg_io_backends::{Backend, Held};
 
-use super::replay::OnDamage;
+use super::replay::{Losses, OnDamage};
 use super::{DirInner, LockedDir, LogDir, LogDirOptions};
 use crate::config::ConfigSources;
 use crate::error::Result;
 use crate::partition::Log;
+use crate::partition::journal::restore::OnGap;
 use crate::sync::Ordering;
 
 /// A placeholder for the lock that the caller holds.
@@ -24,7 +25,12 @@ impl Held for HeldByCaller {}
 pub(crate) struct OfflineReplay(DirInner);
 
 impl OfflineReplay {
-    pub(crate) fn open(backend: Arc<dyn Backend>, path: &Path, sources: &ConfigSources) -> Result<Self> {
+    pub(crate) fn open(
+        backend: Arc<dyn Backend>,
+        path: &Path,
+        sources: &ConfigSources,
+        on_gap: OnGap,
+    ) -> Result<Self> {
         let options = LogDirOptions::new(backend);
         let LockedDir(mut dir) =
             LogDir::prepare_with(path, options, sources, |_, _| Ok(Box::new(HeldByCaller)))?;
@@ -35,13 +41,12 @@ impl OfflineReplay {
         }
         // A journal can have records for more partitions than the process has descriptors.
         dir.health.lean.store(!is_broker_dir, Ordering::Relaxed);
+        *dir.health.on_gap.lock() = on_gap;
         Ok(OfflineReplay(dir))
     }
 
-    /// Replays the journal and leaves its files. The `deferred` partitions get a pending file instead.
-    ///
-    /// Returns whether any part of the journal was skipped.
-    pub(crate) fn journal(&self, deferred: &BTreeSet<TopicPartition>) -> Result<bool> {
+    /// Replays the journal and removes it. The `deferred` partitions get a pending file instead.
+    pub(crate) fn journal(&self, deferred: &BTreeSet<TopicPartition>) -> Result<Losses> {
         self.0.apply_journal(OnDamage::Skip { deferred })
     }
 

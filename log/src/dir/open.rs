@@ -16,6 +16,8 @@ use crate::config::{ConfigResolver, ConfigSources};
 use crate::error::{Error, Result};
 use crate::partition::dir_health::DirHealth;
 use crate::partition::journal::SharedJournal;
+use crate::partition::journal::restore::OnGap;
+use crate::read_only::remains::Inspector;
 use crate::runtime::background_error::BackgroundErrors;
 use crate::sync::{Mutex, Ordering};
 use crate::topic_name::DirKind;
@@ -52,8 +54,18 @@ impl LogDir {
     /// # Errors
     /// Those of [`open`](Self::open).
     pub fn open_embedded(path: &Path, options: LogDirOptions) -> Result<LogDir> {
+        LogDir::open_store(path, options, false)
+    }
+
+    /// Works like [`open_embedded`](Self::open_embedded). With `accept_loss`, it replays a damaged journal and the
+    /// records after a gap as a repair does. Not part of the stable API.
+    #[doc(hidden)]
+    pub fn open_store(path: &Path, options: LogDirOptions, accept_loss: bool) -> Result<LogDir> {
         let mut locked = LogDir::prepare(path, options, &ConfigSources::default())?;
         locked.0.embedded = true;
+        if accept_loss {
+            *locked.0.health.on_gap.lock() = OnGap::Fill;
+        }
         locked.begin()
     }
 
@@ -106,8 +118,9 @@ impl LogDir {
             names.sync_ancestors(path)?;
         }
         let (checkpoints, marks) = Checkpoints::read(names, path)?;
-        let health = Arc::new(DirHealth::new(path, anchor));
         let background_errors = BackgroundErrors::new(options.clock.clone());
+        let inspector = Box::new(Inspector::new(options.backend.clone(), path));
+        let health = Arc::new(DirHealth::new(path, anchor, inspector));
         let dir = DirInner {
             damaged_checkpoints: checkpoints.damaged(),
             journal: SharedJournal::new(
@@ -131,6 +144,7 @@ impl LogDir {
             embedded: false,
             found_futures: false,
             warnings: Mutex::new(BTreeSet::new()),
+            journal_losses: Vec::new(),
             health,
             background_errors,
             calls: ActiveCalls::default(),
@@ -204,7 +218,7 @@ impl LockedDir {
         // A journal can have records for more partitions than the process has descriptors.
         dir.health.lean.store(!is_broker_dir, Ordering::Relaxed);
         dir.health.resume.load(dir.options.backend.names(), &dir.path)?;
-        dir.replay_journal()?;
+        dir.journal_losses = dir.replay_journal()?;
         dir.health.lean.store(dir.embedded, Ordering::Relaxed);
         let dir = Arc::new(dir);
         for (name, _, kind) in folders {

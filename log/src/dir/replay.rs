@@ -8,20 +8,20 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kseg_format::checkpoint_files::CLEANER_OFFSETS;
 use kseg_format::{Offset, TopicPartition, Uuid};
-use kseg_io_backends::OpenHow;
+use kseg_io_backends::{OpenHow, Verdict};
 use kseg_journal::Event;
-use kseg_segment::persist_cached;
+use kseg_segment::{persist_cached, unused_cut_name};
 
-use super::DirInner;
 use super::checkpoints::Offsets;
+use super::{DirInner, LogDir};
 use crate::error::{Error, Result};
 use crate::partition::Log;
 use crate::partition::journal::chunk::Chunk;
 use crate::partition::journal::read_topic_id;
-use crate::partition::journal::restore::{PENDING_FILE, Restore, SideFile};
+use crate::partition::journal::restore::{Applied, OnGap, PENDING_FILE, Restore, SideFile};
 use crate::partition::offset_checkpoint::OffsetCheckpoint;
-use crate::read_only::journal::{is_lost, take_valid_chunk};
-use crate::sync::{AtomicBool, Mutex, Ordering, for_each};
+use crate::read_only::journal::{Summary, is_lost, lost_chunks, take_valid_chunk};
+use crate::sync::{Mutex, Ordering, for_each};
 
 /// The number of bytes that are sorted by partition before they are applied. It bounds the memory of a replay.
 const BUFFER_BYTES: usize = 16 << 20;
@@ -32,11 +32,21 @@ const THREADS: usize = if cfg!(loom) { 1 } else { 8 };
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum OnDamage<'a> {
     Refuse,
-    /// Applies the readable frames. Batches that follow lost ones are saved to `.cut` files.
+    /// Applies the readable frames. A lost folder is created again.
     Skip {
         /// The partitions that get a pending file without an attempt to open them.
         deferred: &'a BTreeSet<TopicPartition>,
     },
+}
+
+/// The parts of a journal that a replay did not apply.
+#[derive(Debug, Default)]
+pub(crate) struct Losses {
+    warnings: Vec<String>,
+    /// Whether damage was skipped, so that the journal's files must be saved.
+    skipped: bool,
+    /// Whether a log rejected valid batches.
+    pub(crate) rejected: bool,
 }
 
 /// A partition that the journal may have chunks for.
@@ -64,8 +74,9 @@ enum Sink {
 struct Replay<'d> {
     dir: &'d DirInner,
     on_damage: OnDamage<'d>,
-    /// Whether any damage was skipped. Relaxed: it is read after the threads are joined.
-    skipped: AtomicBool,
+    losses: Mutex<Losses>,
+    /// The chunks of damaged frames. They are applied last, so that they never take the offsets of a valid one.
+    lost: Vec<((Uuid, i32), Range<Offset>)>,
     compacted: Offsets,
     targets: BTreeMap<(Uuid, i32), Mutex<Target>>,
     /// The partitions that have chunks and no folder.
@@ -73,29 +84,48 @@ struct Replay<'d> {
     buffered: usize,
 }
 
+impl LogDir {
+    /// Returns the [`warnings`](Self::warnings) about parts of the journal that were dropped when the directory was opened.
+    pub fn journal_losses(&self) -> &[String] {
+        &self.inner.journal_losses
+    }
+}
+
 impl DirInner {
-    /// Restores the records that exist only in the journal. The logs that it opens stay open.
-    pub(super) fn replay_journal(&self) -> Result<()> {
+    /// Restores the records that exist only in the journal, and returns warnings. The logs that it opens stay open.
+    pub(super) fn replay_journal(&self) -> Result<Vec<String>> {
         let backend = &*self.options.backend;
         if !kseg_journal::exists(backend, &self.path)? {
-            return Ok(());
+            return Ok(Vec::new());
         }
-        self.apply_journal(OnDamage::Refuse)?;
-        if !self.journal.has_replayed() {
-            kseg_journal::remove(backend, &self.path)?;
+
+        let deferred = &BTreeSet::new();
+        let accepts_loss = *self.health.on_gap.lock() == OnGap::Fill;
+        let mut on_damage = OnDamage::Refuse;
+        if accepts_loss {
+            let summary = Summary::scan(backend, &self.path)?;
+            if summary.needs_repair() || !summary.lost_folders(backend, &self.path).is_empty() {
+                on_damage = OnDamage::Skip { deferred };
+            }
         }
-        Ok(())
+
+        let Losses { warnings, .. } = self.apply_journal(on_damage)?;
+        for warning in &warnings {
+            self.warn(warning.clone());
+        }
+        Ok(warnings)
     }
 
-    /// Applies the journal and leaves its files. Returns whether any damage was skipped.
-    pub(super) fn apply_journal(&self, on_damage: OnDamage<'_>) -> Result<bool> {
-        let (backend, skipped) = (&*self.options.backend, AtomicBool::new(false));
+    /// Applies the journal and removes it, unless its records do not fit on the disk. A damaged one is renamed instead.
+    pub(super) fn apply_journal(&self, on_damage: OnDamage<'_>) -> Result<Losses> {
+        let backend = &*self.options.backend;
         self.config.lock().require_unique_ids(&self.path)?;
         let compacted = OffsetCheckpoint::new(self.path.join(CLEANER_OFFSETS)).read(backend.names())?;
         let mut replay = Replay {
             dir: self,
             on_damage,
-            skipped,
+            losses: Mutex::default(),
+            lost: Vec::new(),
             compacted,
             targets: BTreeMap::new(),
             absent: BTreeSet::new(),
@@ -118,15 +148,40 @@ impl DirInner {
         self.health.protect_durable.store(true, Ordering::Relaxed);
         // A replay that rolls must not leave a gap for the next one.
         self.health.sync_before_roll.store(true, Ordering::Relaxed);
-        kseg_journal::replay(backend, &self.path, |event| match event {
+        kseg_journal::replay_with_losses(backend, &self.path, |event| match event {
             Event::Entry(entry) => replay.add(entry),
             Event::Damage { path, position, .. } => replay.damage(path, &format!("at position {position}")),
+            Event::InvalidLastFrame { path, position, bytes, .. } => {
+                replay.drop_last_frame(path, position, bytes)
+            }
+            Event::LostEntry(entry) => {
+                replay.lost.extend(lost_chunks(entry));
+                Ok(())
+            }
             _ => Ok(()),
         })?;
         replay.finish()?;
         self.health.protect_durable.store(false, Ordering::Relaxed);
         self.health.sync_before_roll.store(false, Ordering::Relaxed);
-        Ok(replay.skipped.load(Ordering::Relaxed))
+
+        let losses = std::mem::take(&mut *replay.losses.lock());
+        if losses.skipped {
+            self.set_journal_aside()?;
+        } else if !self.journal.has_replayed() {
+            kseg_journal::remove(backend, &self.path)?;
+        }
+        Ok(losses)
+    }
+
+    fn set_journal_aside(&self) -> Result<()> {
+        debug_assert!(!self.journal.has_replayed(), "a log still needs the journal");
+        let names = self.options.backend.names();
+        for path in kseg_journal::FILE_NAMES.map(|name| self.path.join(name)) {
+            if names.stat(&path)?.is_some() {
+                names.rename(&path, &unused_cut_name(names, &path)?)?;
+            }
+        }
+        Ok(names.sync_dir(&self.path)?)
     }
 }
 
@@ -141,26 +196,60 @@ pub(crate) fn is_io(error: &Error) -> bool {
 impl Replay<'_> {
     /// Refuses or skips damage.
     fn damage(&self, path: &Path, detail: &str) -> Result<()> {
+        let cause = format!("the journal is damaged {detail}, so acknowledged records may be missing");
         if self.on_damage == OnDamage::Refuse {
-            let cause = format!(
-                "the journal is damaged {detail}, so acknowledged records may be missing; run `kseg repair`"
-            );
-            return Err(Error::Metadata { path: path.to_owned(), cause });
+            return Err(Error::Metadata {
+                path: path.to_owned(),
+                cause: format!("{cause}; run `kseg repair`"),
+            });
         }
-        self.skipped.store(true, Ordering::Relaxed);
+
+        let mut losses = self.losses.lock();
+        losses.skipped = true;
+        losses.warnings.push(format!("{}: {cause}; it is saved in .cut files", path.display()));
         Ok(())
     }
 
-    /// Reports the records of a partition without a folder. Unless it was deleted, that is damage to a store.
-    fn drop_absent(&self, id: Uuid, index: i32) -> Result<()> {
+    /// Saves and reports an invalid last frame.
+    fn drop_last_frame(&self, path: &Path, position: u64, frame: &[u8]) -> Result<()> {
+        // A repeated replay chooses the same name.
+        let saved = self.dir.path.join(format!("kseg-journal-{:08x}.cut", crc32c::crc32c(frame)));
+        let outcome = match self.dir.options.backend.names().replace(&saved, frame) {
+            Ok(()) => format!("saved to {}", saved.display()),
+            Err(error) if error.verdict() == Verdict::NoSpace => {
+                "the disk has no space to save it".to_owned()
+            }
+            Err(error) => return Err(error.into()),
+        };
+
+        self.losses.lock().warnings.push(format!(
+            "{}: dropped the invalid last frame at position {position}; its records were acknowledged unless a crash \
+             interrupted the write; {outcome}",
+            path.display()
+        ));
+        Ok(())
+    }
+
+    /// Handles the records of a partition without a folder. Unless it was deleted, that is damage to a store.
+    fn resolve_absent(&mut self, id: Uuid, index: i32) -> Result<()> {
         let config = self.dir.config.lock();
         let name = config.topics.0.iter().find(|(_, topic)| topic.id == id).map(|(name, _)| name.clone());
         drop(config);
-        let folder = name.map(|name| self.dir.folder(&TopicPartition::new(name, index)));
-        match folder.filter(|folder| is_lost(&*self.dir.options.backend, folder, id)) {
-            Some(_) if self.on_damage != OnDamage::Refuse => self.skipped.store(true, Ordering::Relaxed),
+        let partition = name.map(|name| TopicPartition::new(name, index));
+        match partition
+            .filter(|partition| is_lost(&*self.dir.options.backend, &self.dir.folder(partition), id))
+        {
+            Some(partition) if self.on_damage != OnDamage::Refuse => {
+                self.dir.make_folder_at(&self.dir.folder(&partition), Some(id))?;
+                let warning =
+                    format!("{partition}: the folder was missing; restored only its journalled records");
+                self.losses.lock().warnings.push(warning);
+                self.targets
+                    .insert((id, index), Mutex::new(Target { partition, runs: Vec::new(), sink: None }));
+            }
             // Other callers may delete a single partition.
-            Some(path) if self.dir.embedded => {
+            Some(partition) if self.dir.embedded => {
+                let path = self.dir.folder(&partition);
                 let cause = "the folder is missing, and the journal has records for it; put it back, or run `kseg repair`";
                 return Err(Error::Metadata { path, cause: cause.to_owned() });
             }
@@ -177,12 +266,11 @@ impl Replay<'_> {
             let Some(chunk) = take_valid_chunk(&mut entry) else {
                 return self.damage(&self.dir.path, "(an entry is invalid or from a later version)");
             };
-            let Some(target) = self.targets.get(&(chunk.topic_id, chunk.partition)) else {
-                if self.absent.insert((chunk.topic_id, chunk.partition)) {
-                    self.drop_absent(chunk.topic_id, chunk.partition)?;
-                }
-                continue;
-            };
+            let key = (chunk.topic_id, chunk.partition);
+            if !self.targets.contains_key(&key) && self.absent.insert(key) {
+                self.resolve_absent(chunk.topic_id, chunk.partition)?;
+            }
+            let Some(target) = self.targets.get(&key) else { continue };
             let runs = &mut target.lock().runs;
             match runs.last_mut() {
                 Some(run) if (run.offsets.end, run.is_tail) == (chunk.offsets.start, chunk.is_tail) => {
@@ -216,28 +304,53 @@ impl Replay<'_> {
 
     fn apply(&self, key: (Uuid, i32), target: &mut Target) -> Result<()> {
         for Run { offsets, batches, is_tail } in std::mem::take(&mut target.runs) {
-            let sink = match &mut target.sink {
+            let batches = Bytes::from(batches);
+            let sink = match target.sink.take() {
                 Some(sink) => sink,
-                none => none.insert(self.open(&target.partition)?),
+                None => self.open(&target.partition)?,
             };
-            match sink {
-                Sink::Log(log, restore) => match restore.apply(log, offsets.start, batches.into(), is_tail) {
-                    Err(error) if !is_io(&error) => {
-                        self.damage(log.dir(), &format!("({error})"))?;
-                        if let Some(Sink::Log(log, restore)) = target.sink.take() {
-                            target.sink = Some(Sink::Rejected(log, restore));
+
+            let mut sink = match sink {
+                Sink::Log(mut log, mut restore) => {
+                    match restore.apply(&mut log, offsets.clone(), batches.clone(), is_tail) {
+                        Ok(Applied::Done) => Sink::Log(log, restore),
+                        Ok(Applied::Gap(offset)) => self.wait_at_gap(*log, restore, offset)?,
+                        Err(error) if is_io(&error) => return Err(error),
+                        Err(error) => {
+                            self.damage(log.dir(), &format!("({error})"))?;
+                            self.losses.lock().rejected = true;
+                            Sink::Rejected(log, restore)
                         }
                     }
-                    applied => applied?,
-                },
-                Sink::Rejected(..) => {}
-                Sink::Pending(file) => {
-                    let header = Chunk::header(key, &offsets, batches.len(), is_tail).to_vec();
-                    [header, batches].into_iter().try_for_each(|bytes| file.write(Bytes::from(bytes)))?;
                 }
+                other => other,
+            };
+
+            if let Sink::Pending(file) = &mut sink {
+                file.write(Bytes::copy_from_slice(&Chunk::header(key, &offsets, batches.len(), is_tail)))?;
+                file.write(batches)?;
             }
+            target.sink = Some(sink);
         }
         Ok(())
+    }
+
+    /// Closes a log that lacks `offset`, and returns the pending file for its remaining batches.
+    fn wait_at_gap(&self, mut log: Log, restore: Restore, offset: Offset) -> Result<Sink> {
+        if log.tail_size() > 0 {
+            let cause =
+                format!("records are missing at offset {offset}; free disk space and run `kseg repair`");
+            return Err(Error::Metadata { path: log.dir().to_owned(), cause });
+        }
+
+        restore.finish(&mut log)?;
+        log.abandon();
+        self.defer(log.partition())
+    }
+
+    fn defer(&self, partition: &TopicPartition) -> Result<Sink> {
+        let path = self.dir.folder(partition).join(PENDING_FILE);
+        SideFile::create(&*self.dir.options.backend, &path).map(Sink::Pending)
     }
 
     fn open(&self, partition: &TopicPartition) -> Result<Sink> {
@@ -254,14 +367,21 @@ impl Replay<'_> {
             }
             Err(error) if is_io(&error) => Err(error),
             // The caller gets the error when it opens the log. The other partitions stay usable.
-            _ => {
-                let path = self.dir.folder(partition).join(PENDING_FILE);
-                SideFile::create(&*self.dir.options.backend, &path).map(Sink::Pending)
-            }
+            _ => self.defer(partition),
         }
     }
 
     fn finish(&self) -> Result<()> {
+        for (key, offsets) in &self.lost {
+            if let Some(target) = self.targets.get(key) {
+                target.lock().runs.push(Run {
+                    offsets: offsets.clone(),
+                    batches: Vec::new(),
+                    is_tail: false,
+                });
+            }
+        }
+
         self.each_target(|key, target| {
             self.apply(key, target)?;
             match target.sink.take() {

@@ -10,6 +10,8 @@ use tracing::error;
 
 use crate::error::{Error, Result};
 use crate::partition::counters::Counters;
+use crate::partition::journal::restore::OnGap;
+use crate::partition::open::InspectDamage;
 use crate::partition::pressure::PressureGauge;
 use crate::partition::resume::ResumePoints;
 use crate::partition::waiters::Waiters;
@@ -25,6 +27,8 @@ pub(crate) struct DirHealth {
     cause: Mutex<Option<String>>,
     /// Whether recovery fails instead of truncating below the recovery point. Relaxed: it publishes no data.
     pub(crate) protect_durable: AtomicBool,
+    pub(crate) on_gap: Mutex<OnGap>,
+    pub(crate) inspector: Box<dyn InspectDamage>,
     /// Whether a segment is synced before its successor is created. Relaxed: it publishes no data.
     pub(crate) sync_before_roll: AtomicBool,
     /// Whether segments are [lean](kseg_segment::Segment::lean). Relaxed: it publishes no data.
@@ -62,13 +66,15 @@ pub(crate) fn offline_on_panic<T>(health: Option<&DirHealth>, work: impl FnOnce(
 }
 
 impl DirHealth {
-    pub(crate) fn new(dir: &Path, anchor: DirAnchor) -> Self {
+    pub(crate) fn new(dir: &Path, anchor: DirAnchor, inspector: Box<dyn InspectDamage>) -> Self {
         DirHealth {
             dir: dir.to_path_buf(),
             anchor,
             offline: AtomicBool::new(false),
             cause: Mutex::new(None),
             protect_durable: AtomicBool::new(false),
+            on_gap: Mutex::default(),
+            inspector,
             sync_before_roll: AtomicBool::new(false),
             lean: AtomicBool::new(false),
             embedded: AtomicBool::new(false),

@@ -45,6 +45,7 @@ use crate::sync::{AtomicBool, AtomicI64, AtomicU64, Mutex, Ordering, RwLock};
 use crate::topic_name::{DirKind, parse_dir_name};
 
 pub(crate) use self::checkpoint::{Checkpoint, FILE_NAME as STATE_FILE, stored_log_start};
+pub(crate) use self::recovery::{InspectDamage, Remains};
 pub(crate) use self::replacements::Folder;
 use self::replacements::SegmentFile;
 pub use self::report::LoadReport;

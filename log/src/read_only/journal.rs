@@ -7,6 +7,9 @@
 //! | No journal, or a writer holds the lock | A few `stat` calls and a query of the lock |
 //! | A journal without a writer | One scan of the journal and of the partition's journalled batches, which is cached |
 
+mod coverage;
+mod pending;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::io::ErrorKind;
 use std::ops::Range;
@@ -19,17 +22,21 @@ use kseg_io_backends::{Backend, Entry, IoError, OpenHow};
 use kseg_journal::Event;
 use kseg_segment::{FileKind, Suffix, parse_file_name};
 
+pub(crate) use self::coverage::Coverage;
+pub(crate) use self::pending::Pending;
 use super::event::ReadError;
 use super::file::BufferedFile;
 use super::hints::seek_offset;
 use super::layout::SegmentFile;
+use super::remains::examine;
 use super::scanner::Scanner;
 use super::tail::JournalView;
 use crate::config::LogConfig;
 use crate::config::topics_file::{TOPICS, Topics};
 use crate::partition::journal::chunk::Chunk;
 use crate::partition::journal::read_topic_id;
-use crate::partition::journal::restore::{PENDING_FILE, PENDING_SIZE_MAX};
+use crate::partition::journal::restore::PENDING_FILE;
+use crate::partition::open::Remains;
 use crate::sync::StaticMutex;
 use crate::topic_name::{DirKind, parse_dir_name};
 
@@ -53,15 +60,33 @@ pub(crate) fn take_valid_chunk<'e>(entry: &mut &'e [u8]) -> Option<Chunk<'e>> {
     })
 }
 
+/// Returns the partitions and offsets in an [`Event::LostEntry`], as far as its batches confirm them.
+pub(crate) fn lost_chunks(mut entry: &[u8]) -> impl Iterator<Item = ((Uuid, i32), Range<Offset>)> {
+    std::iter::from_fn(move || take_valid_chunk(&mut entry)).filter_map(|chunk| {
+        let last = Batches::new(chunk.batches).flatten().last()?;
+        (last.next_offset() == chunk.offsets.end)
+            .then_some(((chunk.topic_id, chunk.partition), chunk.offsets))
+    })
+}
+
+/// An unreadable part of a journal.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Damage {
+    /// The journal file, or the data directory for an entry with invalid contents.
+    pub(crate) path: PathBuf,
+    pub(crate) position: Option<u64>,
+    /// Whether it is the last frame, which an open drops with a warning.
+    pub(crate) is_last_frame: bool,
+    /// Whether it is one completely written frame whose offsets are known.
+    pub(crate) is_measured: bool,
+}
+
 /// The contents of a journal, without the batches.
 #[derive(Debug, Default)]
 pub(crate) struct Summary {
     files: Vec<Version>,
-    offsets: BTreeMap<(Uuid, i32), Range<Offset>>,
-    /// The offsets between chunks, which were either synced in their segment or lost to damage.
-    gaps: Vec<((Uuid, i32), Range<Offset>)>,
-    /// The damaged files with the position of the damage, or the data directory for an entry with invalid contents.
-    pub(crate) damage: Vec<(PathBuf, Option<u64>)>,
+    partitions: BTreeMap<(Uuid, i32), Coverage>,
+    pub(crate) damage: Vec<Damage>,
     /// The active segments that were found to be complete, by partition.
     complete: StaticMutex<BTreeMap<(Uuid, i32), Version>>,
 }
@@ -77,73 +102,88 @@ impl Summary {
 
     /// Summarizes the journal in `root`, if there is one.
     pub(crate) fn of(backend: &dyn Backend, root: &Path) -> Result<Option<Arc<Summary>>, IoError> {
-        let mut summary = Summary::default();
+        let mut files = Vec::new();
         for name in kseg_journal::FILE_NAMES {
-            summary.files.extend(version(backend, &root.join(name))?);
+            files.extend(version(backend, &root.join(name))?);
         }
-        if summary.files.is_empty() {
+        if files.is_empty() {
             return Ok(None);
         }
-        if let Some(cached) = SUMMARIES.lock().iter().find(|cached| cached.files == summary.files) {
+        if let Some(cached) = SUMMARIES.lock().iter().find(|cached| cached.files == files) {
             return Ok(Some(Arc::clone(cached)));
         }
-        kseg_journal::replay(backend, root, |event| {
-            match event {
-                Event::Entry(entry) if summary.add(entry) < entry.len() => {
-                    summary.damage.push((root.to_owned(), None));
-                    summary.damage.dedup();
-                }
-                Event::Damage { path, position, .. } => {
-                    summary.damage.push((path.to_owned(), Some(position)))
-                }
-                _ => {}
-            }
-            Ok::<_, IoError>(())
-        })?;
+        let summary = Summary { files, ..Summary::scan(backend, root)? };
         let (summary, mut cache) = (Arc::new(summary), SUMMARIES.lock());
         cache.truncate(CACHED - 1);
         cache.push_front(Arc::clone(&summary));
         Ok(Some(summary))
     }
 
-    /// Adds the leading valid chunks of `entry` and returns their length.
-    fn add(&mut self, entry: &[u8]) -> usize {
-        let mut rest = entry;
-        while let Some(Chunk { topic_id, partition, offsets, .. }) = take_valid_chunk(&mut rest) {
-            let all = self.offsets.entry((topic_id, partition)).or_insert(offsets.clone());
-            self.gaps
-                .extend((all.end < offsets.start).then_some(((topic_id, partition), all.end..offsets.start)));
-            *all = all.start.min(offsets.start)..all.end.max(offsets.end);
-        }
-        entry.len() - rest.len()
+    /// Summarizes the journal in `root` without the cache.
+    pub(crate) fn scan(backend: &dyn Backend, root: &Path) -> Result<Summary, IoError> {
+        let mut summary = Summary::default();
+        kseg_journal::replay_with_losses(backend, root, |event| {
+            summary.add(root, event);
+            Ok::<_, IoError>(())
+        })?;
+
+        summary.damage.dedup();
+        Ok(summary)
     }
 
-    /// Returns whether the journal has records of the partition in `folder`.
-    pub(crate) fn covers(&self, backend: &dyn Backend, folder: &Path) -> bool {
-        key(backend, folder).is_some_and(|key| self.offsets.contains_key(&key))
+    fn add(&mut self, root: &Path, event: Event<'_>) {
+        match event {
+            Event::Entry(mut entry) => {
+                while let Some(Chunk { topic_id, partition, offsets, .. }) = take_valid_chunk(&mut entry) {
+                    self.partitions.entry((topic_id, partition)).or_default().add(offsets);
+                }
+                if !entry.is_empty() {
+                    self.damage.push(Damage { path: root.to_owned(), ..Damage::default() });
+                }
+            }
+            Event::Damage { path, position, .. } | Event::InvalidLastFrame { path, position, .. } => {
+                self.damage.push(Damage {
+                    path: path.to_owned(),
+                    position: Some(position),
+                    is_last_frame: matches!(event, Event::InvalidLastFrame { .. }),
+                    is_measured: false,
+                });
+            }
+            Event::LostEntry(entry) => {
+                let Some(damage) = self.damage.last_mut() else { return };
+                for (key, offsets) in lost_chunks(entry) {
+                    self.partitions.entry(key).or_default().add_lost(offsets);
+                    damage.is_measured = true;
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Returns whether the journal has damage that makes an open fail.
+    pub(crate) fn needs_repair(&self) -> bool {
+        self.damage.iter().any(|damage| !damage.is_last_frame)
+    }
+
+    /// Returns the offsets that the journal has for the partition in `folder`.
+    pub(crate) fn coverage(&self, backend: &dyn Backend, folder: &Path) -> Option<&Coverage> {
+        self.partitions.get(&key(backend, folder)?)
     }
 
     /// Returns the missing folders of registered topics that the journal has records for, with the offsets of those.
-    pub(crate) fn lost_folders(&self, backend: &dyn Backend, root: &Path) -> Vec<(PathBuf, Range<Offset>)> {
+    pub(crate) fn lost_folders(&self, backend: &dyn Backend, root: &Path) -> Vec<(PathBuf, &Coverage)> {
         let Ok(topics) = Topics::read(backend, root, &LogConfig::default()) else { return Vec::new() };
         let names: BTreeMap<_, _> = topics.0.iter().map(|(name, topic)| (topic.id, name)).collect();
-        let folders = self.offsets.iter().filter_map(|(&(id, index), offsets)| {
+        let folders = self.partitions.iter().filter_map(|(&(id, index), coverage)| {
             let folder = root.join(TopicPartition::new(*names.get(&id)?, index).to_string());
-            is_lost(backend, &folder, id).then(|| (folder, offsets.clone()))
+            is_lost(backend, &folder, id).then_some((folder, coverage))
         });
         folders.collect()
     }
 
-    /// Returns the offset up to which a replay can restore the `missing` records of the partition in `folder`.
-    pub(crate) fn restorable_end(&self, backend: &dyn Backend, folder: &Path, missing: &Missing) -> Offset {
-        let (key, Range { start, end }) = (key(backend, folder), missing.offsets.clone());
-        let gap = self.gaps.iter().find(|(owner, gap)| Some(*owner) == key && gap.end > start);
-        if missing.position.is_none() { start } else { gap.map_or(end, |(_, gap)| gap.start.max(start)) }
-    }
-
     /// Returns the journalled records that the partition in `folder` lacks.
     pub(crate) fn missing(&self, backend: &dyn Backend, folder: &Path) -> Result<Option<Missing>, IoError> {
-        let Some((key, offsets)) = key(backend, folder).and_then(|key| self.offsets.get_key_value(&key))
+        let Some((key, coverage)) = key(backend, folder).and_then(|key| self.partitions.get_key_value(&key))
         else {
             return Ok(None);
         };
@@ -152,7 +192,7 @@ impl Summary {
         if seen.is_some() && self.complete.lock().get(key) == seen.as_ref() {
             return Ok(None);
         }
-        let missing = match Missing::find(backend, active.as_ref(), offsets) {
+        let missing = match Missing::find(backend, active.as_ref(), coverage) {
             // A writer has deleted the segment.
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
             missing => missing?,
@@ -185,8 +225,10 @@ pub(crate) struct Missing {
     pub(crate) offsets: Range<Offset>,
     /// The base offset of the active segment.
     pub(crate) segment: Offset,
-    /// The position of the first missing record in that segment, or `None` if there is damage before it.
+    /// The position of the first missing record in that segment, if the journal has all records from there on.
     pub(crate) position: Option<u64>,
+    /// Whether the log also has or had durable records after its valid batches that the journal lacks.
+    needs_repair: bool,
 }
 
 impl Missing {
@@ -194,44 +236,35 @@ impl Missing {
     fn find(
         backend: &dyn Backend,
         active: Option<&SegmentFile>,
-        journalled: &Range<Offset>,
+        coverage: &Coverage,
     ) -> Result<Option<Missing>, IoError> {
+        let journalled = coverage.offsets();
         let segment = active.map_or(Offset::ZERO, |active| active.base);
         let (mut reached, mut position) = (segment, 0);
+        let mut remains = Remains::default();
         if let Some(active) = active.filter(|_| segment < journalled.end) {
             let mut scanner = Scanner::new(BufferedFile::open(backend, &active.path)?);
             seek_offset(backend, &mut scanner, active, journalled.start)?;
             reached = scanner.skip_valid(segment, journalled.end)?;
             position = scanner.position();
+            if reached < journalled.end {
+                remains = examine(&mut scanner, reached, coverage)?;
+            }
         }
+
         let offsets = reached.max(journalled.start)..journalled.end;
-        let position = (reached >= journalled.start).then_some(position);
-        Ok((!offsets.is_empty()).then_some(Missing { offsets, segment, position }))
+        let needs_repair = remains.is_durable || reached < coverage.last_run().start;
+        let is_replaced = remains.end <= reached || (!needs_repair && remains.end <= journalled.end);
+        let position = (reached >= journalled.start && is_replaced).then_some(position);
+        Ok((!offsets.is_empty()).then_some(Missing { offsets, segment, position, needs_repair }))
     }
 }
 
-/// The file that holds a partition's journalled records until its log can be opened.
-#[derive(Debug)]
-pub(crate) struct Pending {
-    pub(crate) path: PathBuf,
-    pub(crate) offsets: Range<Offset>,
-    /// The valid start of the file, if the rest is damaged.
-    pub(crate) salvaged: Option<Vec<u8>>,
-}
-
-impl Pending {
-    pub(crate) fn read(backend: &dyn Backend, folder: &Path) -> Result<Option<Pending>, IoError> {
-        let (path, mut summary) = (folder.join(PENDING_FILE), Summary::default());
-        let Some(bytes) = backend.names().read(&path, PENDING_SIZE_MAX)? else { return Ok(None) };
-        let len = summary.add(&bytes);
-        let offsets = summary.offsets.into_values().next().unwrap_or_default();
-        Ok(Some(Pending { path, offsets, salvaged: (len < bytes.len()).then(|| bytes[..len].to_vec()) }))
-    }
-
-    /// Returns the records in the file that the partition in `folder` lacks.
-    pub(crate) fn missing(&self, backend: &dyn Backend, folder: &Path) -> Result<Option<Missing>, IoError> {
-        Missing::find(backend, active_segment(backend, folder)?.as_ref(), &self.offsets)
-    }
+/// Returns the offset after the valid batches at the start of the active segment in `folder`, if there is one.
+pub(crate) fn valid_end(backend: &dyn Backend, folder: &Path) -> Result<Option<Offset>, IoError> {
+    let Some(active) = active_segment(backend, folder)? else { return Ok(None) };
+    let mut scanner = Scanner::new(BufferedFile::open(backend, &active.path)?);
+    scanner.skip_valid(active.base, Offset::new(i64::MAX)).map(Some)
 }
 
 /// Returns the offsets that the journal has and the segments in `folder` lack, if there are any. A writer may be running.
@@ -241,7 +274,9 @@ pub fn only_in_journal(backend: &dyn Backend, folder: &Path) -> Result<Option<Ra
     else {
         return Ok(None);
     };
-    match Missing::find(backend, active_segment(backend, folder)?.as_ref(), &journalled.offsets) {
+    let mut coverage = Coverage::default();
+    coverage.add(journalled.offsets);
+    match Missing::find(backend, active_segment(backend, folder)?.as_ref(), &coverage) {
         // A writer has deleted the segment.
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
         missing => Ok(missing?.map(|missing| missing.offsets)),
@@ -255,13 +290,15 @@ pub(super) fn check(backend: &dyn Backend, folder: &Path) -> Result<(), ReadErro
     let pending = matches!(backend.names().stat(&folder.join(PENDING_FILE)), Ok(Some(_)));
     let reason = match Summary::of_idle(backend, &root)? {
         _ if pending => format!("acknowledged records are waiting in {PENDING_FILE}"),
-        Some(summary) if !summary.damage.is_empty() => {
+        Some(summary) if summary.needs_repair() => {
             "the journal is damaged, so acknowledged records may be missing".to_owned()
         }
         Some(summary) => match summary.missing(backend, folder)? {
-            Some(missing) if summary.restorable_end(backend, folder, &missing) < missing.offsets.end => {
+            Some(missing) if missing.needs_repair => {
                 let (first, last) = (missing.offsets.start, missing.offsets.end.get() - 1);
-                format!("offsets {first} to {last} are only in the journal, and earlier ones are missing")
+                format!(
+                    "offsets {first} to {last} are only in the journal, and other ones are missing or damaged"
+                )
             }
             _ => return Ok(()),
         },

@@ -15,7 +15,7 @@ use kseg_segment::FileKind;
 
 use super::action::Action;
 use super::files::{Files, SIDE_FILE_MAX, Scope, parent};
-use super::journal::JournalReplay;
+use super::journal::{JournalReplay, log_end};
 use super::partition::Partition;
 use super::plan::{Draft, Plan, Step, StepKind, refuse};
 use crate::config::{ClusterMetadata, ConfigResolver, ConfigSources, NodeAssignment};
@@ -87,7 +87,8 @@ impl Repair {
     pub fn plan_with_progress(&self, path: &Path, mut progress: impl FnMut(usize, usize)) -> Result<Plan> {
         let scope = Scope::open(&*self.backend, path, self.dry_run)?;
         let read = |name| self.backend.names().read(&scope.root.join(name), SIDE_FILE_MAX);
-        let (mut draft, mut replay) = (Draft::default(), JournalReplay::new(&scope.root, &self.sources));
+        let (mut draft, mut replay) =
+            (Draft::default(), JournalReplay::new(&scope.root, &self.sources, self.truncate));
         replay.plan_journal(&*self.backend, self.dry_run, &mut draft)?;
         // A dry run also previews the partitions to which the replay adds nothing.
         if replay.journal && !self.dry_run {
@@ -192,24 +193,30 @@ impl Repair {
         id: &TopicPartition,
         kind: DirKind,
     ) -> Result<Draft> {
-        let pending = Pending::read(&*self.backend, dir)?.filter(|_| kind == DirKind::Current);
-        let journalled =
-            pending.as_ref().map(|pending| pending.offsets.clone()).filter(|range| !range.is_empty());
-        let mut draft = self.segments(context, dir, id, kind, journalled)?;
-        if let Some(pending) = pending {
-            context.replay.plan_pending(id, pending, &mut draft);
+        let pending = context.replay.waiting(&*self.backend, dir, id)?.filter(|_| kind == DirKind::Current);
+        let mut draft = self.segments(context, dir, id, kind, pending.as_ref())?;
+        let Some(pending) = pending else { return Ok(draft) };
+
+        let end = match context.ends.get(id) {
+            Some(&end) => end,
+            None => log_end(&*self.backend, dir)?,
+        };
+        if !self.truncate || pending.coverage.last_run().contains(&end) {
+            context.ends.insert(id.clone(), end.max(pending.coverage.offsets().end));
         }
+
+        context.replay.plan_pending(id, pending, end, &mut draft);
         Ok(draft)
     }
 
-    /// Plans the repair of a partition's own files. The `journalled` offsets are restored afterwards.
+    /// Plans the repair of a partition's own files. The `journalled` batches fill its holes, or are appended afterwards.
     fn segments(
         &self,
         context: &mut Context<'_>,
         dir: &Path,
         id: &TopicPartition,
         kind: DirKind,
-        journalled: Option<Range<Offset>>,
+        journalled: Option<&Pending>,
     ) -> Result<Draft> {
         let (mut draft, mut backend) = (Draft::default(), self.backend.clone());
         if Files::list(&*backend, dir)?.has_swap {
@@ -268,10 +275,8 @@ impl Repair {
             closed_end: stored(RECOVERY_POINTS).filter(|_| marker.is_some() && journalled.is_none()),
             files,
             report: &report,
-            reached: ([RECOVERY_POINTS, HIGH_WATERMARKS].into_iter().filter_map(stored))
-                // Empty batches must not take the place of the journalled ones.
-                .map(|offset| journalled.as_ref().map_or(offset, |range| offset.min(range.start)))
-                .collect(),
+            reached: [RECOVERY_POINTS, HIGH_WATERMARKS].into_iter().filter_map(stored).collect(),
+            journalled,
             is_metadata,
             tiered_start: config
                 .as_ref()
@@ -286,11 +291,11 @@ impl Repair {
             truncate: self.truncate && (!is_metadata || context.scope.single),
             deep: self.deep,
         };
-        let (mut changes, mut end) = partition.plan()?;
-        if let Some(journalled) = journalled.filter(|range| range.contains(&end)) {
-            let is_restored = |step: &Step| step.offsets.as_ref().is_none_or(|offsets| offsets.start >= end);
-            changes.steps.retain(|step| step.kind != StepKind::Lost || !is_restored(step));
-            end = journalled.end;
+        let (mut changes, end) = partition.plan()?;
+        if let Some(pending) = journalled.filter(|pending| end < pending.coverage.offsets().end) {
+            // The plan of the pending file accounts for these offsets.
+            let replayed = end..pending.coverage.offsets().end;
+            changes.steps.retain_mut(|step| step.kind != StepKind::Lost || is_lost_despite(step, &replayed));
         }
         draft.merge(dir, Ok(changes));
         if draft.steps.iter().any(|step| step.kind == StepKind::Lost) {
@@ -411,4 +416,13 @@ None | Some(Err(_)) => match known() {
         }
         Ok(draft)
     }
+}
+
+/// Removes the `replayed` offsets from a loss at the end of a log, and returns whether any of it remains.
+fn is_lost_despite(step: &mut Step, replayed: &Range<Offset>) -> bool {
+    let Some(offsets) = &mut step.offsets else { return false };
+    if replayed.contains(&offsets.start) {
+        offsets.start = replayed.end;
+    }
+    offsets.start < offsets.end
 }

@@ -1,31 +1,36 @@
 //! Plans and applies the replay of a data directory's journal, and of the pending files in its partitions.
 
 use std::collections::BTreeSet;
-use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use kseg_format::TopicPartition;
+use kseg_format::checkpoint_files::LOG_STARTS;
+use kseg_format::{Offset, TopicPartition};
 use kseg_io_backends::Backend;
 
-use super::action::{Action, backup_path};
-use super::plan::{Draft, StepKind};
+use super::action::backup_path;
+use super::plan::{Draft, Step, StepKind};
 use crate::config::ConfigSources;
 use crate::dir::OfflineReplay;
 use crate::error::Result;
-use crate::partition::journal::restore::PENDING_FILE;
-use crate::read_only::journal::{Pending, Summary};
+use crate::partition::journal::restore::{OnGap, PENDING_FILE};
+use crate::partition::offset_checkpoint::OffsetCheckpoint;
+use crate::partition::start_file::StartFile;
+use crate::read_only::journal::{Coverage, Damage, Pending, Summary, locate, valid_end};
 use crate::topic_name::{DirKind, parse_dir_name};
 use crate::verify::journal::is_fixed_by_replay;
 use crate::verify::{Finding, Problem, Severity, Verifier};
 
 const MAY_BE_LOST: &str = "the extent of the damage is unknown: records that were acknowledged shortly before a power loss may be lost, their offsets reused, and their transactions incomplete";
 
+const GAP: &str = "neither the segments nor the journal have these records, so their transactions may be incomplete; empty batches take their offsets";
+
 /// A replay that runs after the other actions of its plan.
 #[derive(Debug)]
 pub(super) struct JournalReplay {
     root: PathBuf,
     sources: ConfigSources,
+    on_gap: OnGap,
     /// Whether to replay the journal itself.
     pub(super) journal: bool,
     /// The damaged partitions. Recovery would truncate them, so their records wait in a pending file for the repair.
@@ -36,11 +41,12 @@ pub(super) struct JournalReplay {
 }
 
 impl JournalReplay {
-    pub(super) fn new(root: &Path, sources: &ConfigSources) -> Self {
+    pub(super) fn new(root: &Path, sources: &ConfigSources, truncate: bool) -> Self {
         let (deferred, pending, incomplete) = Default::default();
         JournalReplay {
             root: root.to_owned(),
             sources: sources.clone(),
+            on_gap: if truncate { OnGap::Truncate } else { OnGap::Fill },
             journal: false,
             deferred,
             pending,
@@ -64,59 +70,49 @@ impl JournalReplay {
         for entry in backend.names().list(&self.root)? {
             let folder = self.root.join(&entry.name);
             let Some(Ok((id, DirKind::Current))) = entry.name.to_str().map(parse_dir_name) else { continue };
-            if !summary.covers(backend, &folder) {
-                continue;
-            }
+            let Some(coverage) = summary.coverage(backend, &folder) else { continue };
             let missing = summary.missing(backend, &folder)?;
             let is_damage = |finding: &Finding| {
                 finding.severity == Severity::Error
                     && finding.problem != Problem::TornTail
-                    && finding.path.extension().is_some_and(|extension| extension == "log")
+                    && (finding.path.extension().is_some_and(|extension| extension == "log")
+                        || matches!(finding.problem, Problem::MissingLog | Problem::OffsetGap))
                     && !missing.as_ref().is_some_and(|missing| is_fixed_by_replay(finding, missing))
             };
             let damaged =
                 Verifier::new(backend).without_journal().partition(&folder)?.findings.iter().any(is_damage);
-            self.deferred.extend(damaged.then_some(id));
-            if let Some(missing) = missing {
-                let message = match damaged {
-                    true => {
-                        "restore from the journal after a repair of the partition, which is planned after the replay"
-                    }
-                    false => "restore from the journal",
-                };
-                let Range { start, end } = missing.offsets;
-                let may_have_gap = !damaged && !summary.damage.is_empty();
-                let restored =
-                    if may_have_gap { summary.restorable_end(backend, &folder, &missing) } else { end };
-                if start < restored {
-                    draft.range(StepKind::Rewrite, &folder, start..restored, message);
+            if damaged {
+                let message = "restore from the journal during the repair of the partition";
+                draft.note(StepKind::Rewrite, &folder, message);
+                self.deferred.insert(id);
+            } else if missing.is_some() || !summary.damage.is_empty() {
+                self.plan_restore(&folder, coverage, log_end(backend, &folder)?, draft);
+                if missing.is_some() {
+                    self.incomplete.insert(folder);
                 }
-                if restored < end {
-                    let message = "in or after the damaged part of the journal; the readable records are saved in a .cut file";
-                    draft.range(StepKind::Lost, &folder, restored..end, message);
-                }
-                self.incomplete.insert(folder);
             }
         }
-        for (path, position) in &summary.damage {
-            let place = position
-                .map_or("has an invalid entry".to_owned(), |at| format!("is damaged at position {at}"));
-            draft.note(StepKind::Lost, path, format!("the journal {place}; {MAY_BE_LOST}"));
+
+        for damage in &summary.damage {
+            report_damage(damage, draft);
         }
+
         let lost = summary.lost_folders(backend, &self.root);
-        for (folder, offsets) in &lost {
-            let message = "the folder is missing, so its records are lost and its transactions are incomplete; put it back first if you have it";
-            draft.range(StepKind::Lost, folder, offsets.clone(), message);
+        for (folder, coverage) in &lost {
+            let message = "the folder is missing, so the records that are not in the journal are lost; put it back first if you have it";
+            draft.note(StepKind::Lost, folder, message);
+            self.plan_restore(folder, coverage, log_end(backend, folder)?, draft);
         }
-        let is_intact = summary.damage.is_empty() && lost.is_empty();
+
+        let is_intact = summary.damage.is_empty() && lost.is_empty() && self.deferred.is_empty();
         // If the segments are complete, a dry run has found nothing wrong.
         self.journal = !dry_run || !self.incomplete.is_empty() || !is_intact;
-        let (kind, message) = match (self.journal, is_intact) {
+        let (kind, message) = match (self.journal, summary.needs_repair()) {
             (false, _) => {
                 (StepKind::Advice, "the segments hold all records of the journal; the next writer removes it")
             }
-            (true, true) => (StepKind::Rebuild, "replay the journal and remove it"),
-            (true, false) => {
+            (true, false) => (StepKind::Rebuild, "replay the journal and remove it"),
+            (true, true) => {
                 (StepKind::SetAside, "replay the readable entries, and rename the journal to .cut files")
             }
         };
@@ -124,11 +120,48 @@ impl JournalReplay {
         Ok(())
     }
 
-    /// Plans to apply a pending file after the repair of its partition.
-    pub(super) fn plan_pending(&mut self, partition: &TopicPartition, pending: Pending, draft: &mut Draft) {
-        let Pending { path, offsets, salvaged } = pending;
-        if let Some(valid) = salvaged {
-            let message = format!("the file is damaged at position {}; {MAY_BE_LOST}", valid.len());
+    /// Describes the replay of `coverage` into a log that ends at `end`.
+    fn plan_restore(&self, folder: &Path, coverage: &Coverage, end: Offset, draft: &mut Draft) {
+        let gaps = coverage.lost_after(end);
+        let truncated_at = gaps.first().map(|gap| gap.start).filter(|_| self.on_gap == OnGap::Truncate);
+
+        for run in coverage.restored_after(end) {
+            match truncated_at.is_some_and(|offset| offset < run.start) {
+                true => draft.range(StepKind::Lost, folder, run, "after a gap; saved in a .cut file"),
+                false => draft.range(StepKind::Rewrite, folder, run, "restore from the journal"),
+            }
+        }
+        for gap in gaps {
+            let message = if truncated_at.is_some() { "these records are missing" } else { GAP };
+            draft.range(StepKind::Lost, folder, gap, message);
+        }
+    }
+
+    /// Returns the journalled batches that wait for the repair of a partition.
+    pub(super) fn waiting(
+        &self,
+        backend: &dyn Backend,
+        folder: &Path,
+        id: &TopicPartition,
+    ) -> Result<Option<Pending>> {
+        match Pending::read(backend, folder)? {
+            // Only a dry run plans a partition before the replay has written its file.
+            None if self.deferred.contains(id) => Ok(Some(Pending::preview(backend, &self.root, folder)?)),
+            pending => Ok(pending),
+        }
+    }
+
+    /// Plans to apply a pending file after the repair of its partition, which then ends at `end`.
+    pub(super) fn plan_pending(
+        &mut self,
+        partition: &TopicPartition,
+        pending: Pending,
+        end: Offset,
+        draft: &mut Draft,
+    ) {
+        let Pending { path, coverage, salvaged, .. } = pending;
+        if let Some((position, valid)) = salvaged {
+            let message = format!("the file is damaged at position {position}; {MAY_BE_LOST}");
             draft.note(StepKind::Lost, &path, message);
             draft.replace(
                 path.clone(),
@@ -136,32 +169,19 @@ impl JournalReplay {
                 "keep the readable records; the original is saved in a .cut file",
             );
         }
-        draft.range(
-            StepKind::Rewrite,
-            &path,
-            offsets,
-            "restore the records that the log lacks, and remove the file",
-        );
+
+        self.plan_restore(&self.root.join(partition.to_string()), &coverage, end, draft);
+        draft.note(StepKind::Rewrite, &path, "restore the records that the log lacks, and remove the file");
         self.pending.push(partition.clone());
     }
 
     /// Replays, and adds the consequences that a plan cannot predict to `draft`.
     pub(super) fn apply(&self, backend: &Arc<dyn Backend>, draft: &mut Draft) -> Result<()> {
-        let dir = OfflineReplay::open(Arc::clone(backend), &self.root, &self.sources)?;
-        if self.journal && dir.journal(&self.deferred)? {
-            if draft.steps.iter().all(|step| step.kind != StepKind::Lost) {
-                let message = format!(
-                    "a log rejected batches of the journal, which is saved in .cut files; {MAY_BE_LOST}"
-                );
-                draft.note(StepKind::Lost, &self.root, message);
-            }
-            for path in kseg_journal::FILE_NAMES.map(|name| self.root.join(name)) {
-                if backend.names().stat(&path)?.is_some() {
-                    Action::SetAside(path).apply(&**backend)?;
-                }
-            }
-        } else if self.journal {
-            kseg_journal::remove(&**backend, &self.root)?;
+        let dir = OfflineReplay::open(Arc::clone(backend), &self.root, &self.sources, self.on_gap)?;
+        if self.journal && dir.journal(&self.deferred)?.rejected {
+            let message =
+                format!("a log rejected batches of the journal, which is saved in .cut files; {MAY_BE_LOST}");
+            draft.note(StepKind::Lost, &self.root, message);
         }
         for partition in &self.pending {
             let folder = self.root.join(partition.to_string());
@@ -180,6 +200,16 @@ impl JournalReplay {
                 let message = "journalled records are saved in this file, because the log has other records at their offsets or ends before them; to read them, copy it to an empty folder named like the partition, as <offset>.log";
                 draft.note(StepKind::Lost, path, message);
             }
+            for gap in &report.lost_offsets {
+                let is_planned = |step: &Step| {
+                    step.kind == StepKind::Lost
+                        && step.path == log.dir()
+                        && step.offsets.as_ref() == Some(gap)
+                };
+                if !draft.steps.iter().any(is_planned) {
+                    draft.range(StepKind::Lost, log.dir(), gap.clone(), GAP);
+                }
+            }
             if let Some(point) = report.missing_up_to {
                 let message = "the log ends below its recovery point; new records will reuse these offsets";
                 draft.range(StepKind::Lost, log.dir(), log.log_end_offset()..point, message);
@@ -187,6 +217,37 @@ impl JournalReplay {
         }
         Ok(())
     }
+}
+
+fn report_damage(damage: &Damage, draft: &mut Draft) {
+    let message = match damage.position {
+        Some(at) if damage.is_last_frame => {
+            format!("the last frame of the journal, at position {at}, is invalid and is saved in a .cut file")
+        }
+        Some(at) => format!("the journal is damaged at position {at}"),
+        None => "the journal has an invalid entry".to_owned(),
+    };
+
+    if damage.is_measured {
+        // The steps of the partitions name the lost offsets.
+        draft.note(StepKind::SetAside, &damage.path, message);
+    } else {
+        draft.note(StepKind::Lost, &damage.path, format!("{message}; {MAY_BE_LOST}"));
+    }
+}
+
+/// Returns the offset at which a replay continues the undamaged log in `folder`, which may be missing.
+pub(super) fn log_end(backend: &dyn Backend, folder: &Path) -> Result<Offset> {
+    if backend.names().stat(folder)?.is_some()
+        && let Some(end) = valid_end(backend, folder)?
+    {
+        return Ok(end);
+    }
+
+    let Some((root, id)) = locate(folder) else { return Ok(Offset::ZERO) };
+    let starts = OffsetCheckpoint::new(root.join(LOG_STARTS)).read(backend.names())?;
+    let own = StartFile::read(backend, folder)?.offset();
+    Ok(starts.get(&id).copied().max(own).unwrap_or(Offset::ZERO))
 }
 
 /// Applies a pending file, or sets it aside if the log opens only without it.

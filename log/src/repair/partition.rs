@@ -16,6 +16,7 @@ use super::replay::Replay;
 use super::survey::{Expectations, Survey};
 use crate::error::{Error, Result};
 use crate::partition::open::{Checkpoint, REPAIR_UNFINISHED, STATE_FILE};
+use crate::read_only::journal::Pending;
 use crate::verify::walk::leader_epochs;
 use crate::verify::{Finding, Problem, Report, Severity};
 
@@ -25,6 +26,7 @@ pub(super) struct Partition<'a> {
     pub(super) report: &'a Report,
     /// The recovery point and high watermark in the data directory's checkpoints.
     pub(super) reached: Vec<Offset>,
+    pub(super) journalled: Option<&'a Pending>,
     /// The recovery point, if the data directory was shut down cleanly.
     pub(super) closed_end: Option<Offset>,
     pub(super) is_metadata: bool,
@@ -74,7 +76,7 @@ impl Partition<'_> {
             stored_epochs.clear();
         }
         let cut = survey.holes.first().filter(|_| self.truncate).map(|hole| hole.offsets.clone());
-        let mut replay = Replay::new(files, start, &stored_epochs, &indexed, self.resumed)?;
+        let mut replay = Replay::new(files, start, &stored_epochs, &indexed, self.journalled, self.resumed)?;
         let (mut rewrites, mut side) = (Vec::new(), Draft::default());
         let mut last = start;
         for (n, segment) in survey.segments.iter().enumerate() {
@@ -155,7 +157,7 @@ impl Partition<'_> {
             .first()
             .or(lost_start.map(|gap| &gap.start))
             .zip(first_log)
-            .map(|(&from, to)| from..to)
+            .map(|(&from, to)| from..to.min(start))
             .filter(|range| !range.is_empty())
         {
             draft.range(
@@ -309,7 +311,15 @@ impl Partition<'_> {
         }
         let mut bases = files.offsets(FileKind::Log);
         let first = bases.first().copied();
-        bases.extend(self.missing_segments().into_iter().filter(|&base| Some(base) > first));
+        // A lost first segment is rebuilt only if the journal has some of its records.
+        let is_journalled = |base| {
+            self.journalled
+                .zip(first)
+                .is_some_and(|(pending, first)| pending.first_within(base..first).is_some())
+        };
+        bases.extend(
+            self.missing_segments().into_iter().filter(|&base| Some(base) > first || is_journalled(base)),
+        );
         bases.sort();
         if bases.is_empty() && reached.iter().any(|&offset| offset > Offset::ZERO) {
             bases.push(epochs.first().map_or(Offset::ZERO, |entry| entry.start_offset));
@@ -324,6 +334,7 @@ impl Partition<'_> {
             bases: &bases,
             epochs,
             reached,
+            journalled: self.journalled,
             is_loss: &is_loss,
             deep: self.deep,
             truncate: self.truncate,

@@ -21,6 +21,7 @@ use crate::partition::marks::LogPosition;
 use crate::partition::producer_tracking::{aborted_entry, marker_of, observe};
 use crate::producer::{ProducerEntry, ProducerState};
 use crate::read_only::file::{BufferedFile, field};
+use crate::read_only::journal::Pending;
 
 /// A marker that replaces a lost one.
 #[derive(Clone, Copy)]
@@ -42,6 +43,7 @@ pub(super) struct Replay<'a> {
     stored_epochs: &'a [EpochEntry],
     /// The entries of the valid transaction indexes, by segment.
     indexed: &'a BTreeMap<Offset, Vec<AbortedTransaction>>,
+    journalled: Option<&'a Pending>,
     producers: ProducerState,
     /// Producers whose next marker must abort, because an earlier one is lost and was not replaced.
     doomed: BTreeSet<ProducerId>,
@@ -71,12 +73,14 @@ impl<'a> Replay<'a> {
         start: Offset,
         stored_epochs: &'a [EpochEntry],
         indexed: &'a BTreeMap<Offset, Vec<AbortedTransaction>>,
+        journalled: Option<&'a Pending>,
         resumed: bool,
     ) -> Result<Self> {
         Ok(Replay {
             files,
             stored_epochs,
             indexed,
+            journalled,
             producers: files.producers(start)?,
             doomed: BTreeSet::new(),
             first_records: BTreeMap::new(),
@@ -105,9 +109,14 @@ impl<'a> Replay<'a> {
         for hole in holes {
             self.keep(position..hole.bytes.start, &mut edits)?;
             (self.edited, self.dense_from) = (true, hole.offsets.end);
-            let batches = if truncate { self.abort_all(hole)? } else { self.fill(hole)? }.freeze();
-            Batches::new(&batches).flatten().try_for_each(|batch| self.observe(&batch))?;
-            edits.push(Edit { bytes: hole.bytes.clone(), batches });
+            let mut batches = BytesMut::new();
+            if truncate {
+                let markers = self.abort_all(hole)?;
+                self.emit(&markers, &mut batches)?;
+            } else {
+                self.replace(hole, &mut batches)?;
+            }
+            edits.push(Edit { bytes: hole.bytes.clone(), batches: batches.freeze() });
             position = hole.bytes.end;
         }
         self.keep(position..segment.size, &mut edits)?;
@@ -239,6 +248,41 @@ impl<'a> Replay<'a> {
     fn epoch_at(&self, offset: Offset) -> Option<LeaderEpoch> {
         let stored = self.stored_epochs.iter().rfind(|entry| entry.start_offset <= offset);
         stored.into_iter().chain(self.epochs.last()).map(|entry| entry.epoch).max()
+    }
+
+    /// Replays `batches` and adds them to `out`.
+    fn emit(&mut self, batches: &[u8], out: &mut BytesMut) -> Result<()> {
+        out.extend_from_slice(batches);
+        Batches::new(batches).flatten().try_for_each(|batch| self.observe(&batch))
+    }
+
+    /// Adds the journalled batches within `hole` to `out`, and [fills](Self::fill) the offsets around them.
+    fn replace(&mut self, hole: &Hole, out: &mut BytesMut) -> Result<()> {
+        let Range { start: mut next, end } = hole.offsets;
+        let mut restored: Vec<Range<Offset>> = Vec::new();
+
+        while let Some((offsets, bytes)) = self.journalled.and_then(|pending| pending.first_within(next..end))
+        {
+            let filler = self.fill(&hole.part(next..offsets.start))?;
+            self.emit(&filler, out)?;
+            let abort = Batch::parse(bytes).map_or(Ok(None), |batch| self.abort_instead(&batch))?;
+            self.emit(abort.as_deref().unwrap_or(bytes), out)?;
+
+            next = offsets.end;
+            match restored.last_mut() {
+                Some(last) if last.end == offsets.start => last.end = offsets.end,
+                _ => restored.push(offsets),
+            }
+        }
+
+        let filler = if restored.is_empty() { self.fill(hole)? } else { self.fill(&hole.part(next..end))? };
+        self.emit(&filler, out)?;
+
+        let path = self.files.path(self.base, FileKind::Log);
+        for offsets in restored {
+            self.draft.range(StepKind::Rebuild, &path, offsets, "restore from the journal");
+        }
+        Ok(())
     }
 
     /// Returns batches that cover exactly the offsets of `hole`.

@@ -10,6 +10,7 @@ use super::files::Files;
 use super::plan::refuse;
 use super::salvage::MARKER_BYTES;
 use crate::error::Result;
+use crate::read_only::journal::Pending;
 use crate::verify::Problem;
 use crate::verify::walk::{Damage, Item, Walk};
 
@@ -25,6 +26,14 @@ pub(super) struct Hole {
     pub(super) intact: Option<BatchHeader>,
     /// The continuation of each transaction that was open before the hole.
     pub(super) sequels: BTreeMap<ProducerId, Sequel>,
+}
+
+impl Hole {
+    /// Returns a hole for some of the offsets. It has no bytes, because their place is unknown.
+    pub(super) fn part(&self, offsets: Range<Offset>) -> Hole {
+        let bytes = self.bytes.start..self.bytes.start;
+        Hole { bytes, offsets, cause: self.cause.clone(), intact: None, sequels: self.sequels.clone() }
+    }
 }
 
 /// A producer's batches from a hole up to its next marker.
@@ -67,6 +76,7 @@ pub(super) struct Expectations<'a> {
     pub(super) epochs: &'a [EpochEntry],
     /// Offsets that the log is known to have reached.
     pub(super) reached: Vec<Offset>,
+    pub(super) journalled: Option<&'a Pending>,
     /// Returns whether a gap is a loss, and not the result of compaction.
     pub(super) is_loss: &'a dyn Fn(Range<Offset>) -> bool,
     pub(super) deep: bool,
@@ -188,7 +198,15 @@ impl Survey {
                 }
                 let indexed = files.indexed_end(base, valid).filter(|&end| end > self.end && end <= limit);
                 self.measure_tail(damage.as_ref(), known.max(indexed), size);
-                (known.max(guessed).unwrap_or(self.end).min(limit), known.is_some() || damage.is_some())
+                // The replay continues the log, unless that is known to have been longer than the journal.
+                let replayed = (expected.journalled)
+                    .filter(|pending| known <= Some(pending.coverage.offsets().end))
+                    .and_then(|pending| pending.first_within(self.end..limit))
+                    .map(|(offsets, _)| offsets.start);
+                (
+                    replayed.or(known.max(guessed)).unwrap_or(self.end).min(limit),
+                    known.is_some() || damage.is_some(),
+                )
             }
         };
         if is_hole || file_size.is_none() {

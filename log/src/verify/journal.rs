@@ -12,18 +12,27 @@ use crate::read_only::journal::{Missing, Pending, Summary, locate, only_in_journ
 /// Reports damage to the journal in `root`.
 pub(super) fn damage(backend: &dyn Backend, root: &Path, report: &mut Report) {
     let Some(summary) = report.readable(Summary::of_idle(backend, root)).flatten() else { return };
-    for (path, position) in &summary.damage {
-        let message =
-            "the journal is damaged, so acknowledged records may be lost; `kseg repair` replays the rest";
-        let bytes = position.map(|position| position..position);
-        report.add(Finding { bytes, ..Finding::new(Problem::JournalDamage, path, message) });
+    for damage in &summary.damage {
+        let message = match damage.is_last_frame {
+            true => {
+                "the last frame of the journal is invalid, so its records may be lost; the next open or `kseg repair` saves it to a .cut file"
+            }
+            false => {
+                "the journal is damaged, so acknowledged records may be lost; `kseg repair` replays the rest"
+            }
+        };
+        let bytes = damage.position.map(|position| position..position);
+        let finding = Finding { bytes, ..Finding::new(Problem::JournalDamage, &damage.path, message) };
+        // A power loss can tear the last frame before it is acknowledged.
+        report.add(finding.error_if(!damage.is_last_frame || damage.is_measured));
     }
 }
 
 /// Reports the partitions in `root` that have journalled records and no folder.
 pub(super) fn lost_folders(backend: &dyn Backend, root: &Path, report: &mut Report) {
     let Ok(Some(summary)) = Summary::of_idle(backend, root) else { return };
-    for (folder, offsets) in summary.lost_folders(backend, root) {
+    for (folder, coverage) in summary.lost_folders(backend, root) {
+        let offsets = coverage.offsets();
         let message =
             "the folder is missing, and the journal has records for it; put it back, or run `kseg repair`";
         report.add(
@@ -49,15 +58,14 @@ pub(super) fn backlog(backend: &dyn Backend, folder: &Path, report: &mut Report)
         report.retain(|finding| !is_fixed_by_replay(finding, missing));
     }
     let (path, offsets, message) = match (&pending, missing) {
-        (Some(Pending { path, salvaged: Some(valid), .. }), _) => {
+        (Some(Pending { path, salvaged: Some((position, _)), .. }), _) => {
             let message =
                 "the file is damaged, so acknowledged records may be lost; `kseg repair` replays the rest";
-            let position = valid.len() as u64;
-            return report.add(Finding::new(Problem::JournalDamage, path, message).at(position..position));
+            return report.add(Finding::new(Problem::JournalDamage, path, message).at(*position..*position));
         }
-        (Some(Pending { path, offsets, .. }), _) => (
+        (Some(Pending { path, coverage, .. }), _) => (
             &**path,
-            offsets.clone(),
+            coverage.offsets(),
             "these journalled records wait here because the log could not be opened",
         ),
         (None, Some(missing)) => (folder, missing.offsets, "these records are only in the journal"),

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kseg_format::Offset;
-use kseg_io_backends::{Backend, Gather, Namespace, Op, OpenHow, RawFile, Verdict, write_all};
+use kseg_io_backends::{Backend, Gather, IoError, Namespace, Op, OpenHow, RawFile, Verdict, write_all};
 
 use crate::error::{Error, Result};
 use crate::recovery::{Checked, Recovered, TailScan};
@@ -261,8 +261,8 @@ fn is_zero(bytes: &[u8]) -> bool {
     bytes.iter().all(|&b| b == 0)
 }
 
-/// Returns the first unused name among `<path>.cut`, `<path>.cut.1` and so on.
-fn unused_cut_name(names: &dyn Namespace, path: &Path) -> Result<PathBuf> {
+/// Returns the first unused name among `<path>.cut`, `<path>.cut.1` and so on. Not part of the stable API.
+pub fn unused_cut_name(names: &dyn Namespace, path: &Path) -> std::result::Result<PathBuf, IoError> {
     let mut number = 0;
     loop {
         let mut name = path.as_os_str().to_os_string();

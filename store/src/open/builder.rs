@@ -148,6 +148,8 @@ impl StoreBuilder {
     ///
     /// All later records then move to `.cut` files, and their offsets are reused. By default, opening fails instead.
     /// An incomplete write from a crash is always truncated.
+    ///
+    /// It also skips the damaged parts of the journal. Intact journalled records keep their offsets.
     pub fn truncate_corrupt(mut self, allow: bool) -> Self {
         self.truncate_corrupt = allow;
         self
@@ -211,7 +213,7 @@ impl StoreBuilder {
             ..LogDirOptions::new(backend.clone())
         };
         let (timer, scheduler) = (start_scheduler()?, start_scheduler()?);
-        let dir = LogDir::open_embedded(path, options)?;
+        let dir = LogDir::open_store(path, options, self.truncate_corrupt)?;
         let backend = dir.anchor().wrap(backend);
         reserve.anchor(dir.anchor());
         reserve.holds.remove_leftovers(&*backend).map_err(Error::storage)?;

@@ -45,6 +45,7 @@ pub(crate) fn recover(store: &Arc<Shared>, backend: &dyn Backend) -> Result<Reco
     let loaded = dir.load_partitions(&needed, options)?;
     Error::combine(loaded.failed.into_iter().map(|(_, error)| error.into()).collect())?;
     let mut warnings: Vec<_> = dir.damaged_checkpoints().iter().map(ToString::to_string).collect();
+    warnings.extend_from_slice(dir.journal_losses());
     let topics = topics?;
     for (name, entry) in topics.iter().filter(|(name, _)| !store.catalog.is_deleted(name)) {
         if let Some(topic) = dormant.remove(name) {

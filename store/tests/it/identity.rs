@@ -209,9 +209,9 @@ fn journalled_records_of_a_missing_folder_are_never_dropped_silently() {
     plan.apply().unwrap();
     drop(plan);
     found.names().rename("/x-0".as_ref(), &root.join("x-0")).unwrap();
-    for (disk, expected) in [(repaired, [0, 1]), (found, [1, 1])] {
+    for disk in [repaired, found] {
         let store = open(disk);
-        assert_eq!(["x", "y"].map(|topic| first(&store, topic, TopicConfig::new()).end_offset()), expected);
+        assert_eq!(["x", "y"].map(|topic| first(&store, topic, TopicConfig::new()).end_offset()), [1, 1]);
     }
 }
 

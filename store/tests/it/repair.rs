@@ -1,5 +1,7 @@
 //! A damaged store opens and reads through after an offline repair.
 
+mod killed;
+
 use std::path::Path;
 use std::sync::Arc;
 

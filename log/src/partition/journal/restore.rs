@@ -4,17 +4,23 @@
 //! |---|---|
 //! | Below the log start or the resume point, compacted, or in the log | Skipped |
 //! | Next after the log end | Appended. A store's batches wait in the log's tail if the disk is full. |
-//! | Different from the log's records, or after a gap | Saved to a `.cut` file, with all later batches |
+//! | Different from the log's records | Saved to a `.cut` file, with all later batches |
+//! | After a gap, or in one | See [`OnGap`] |
 //!
 //! A segment can hold the records in other batches, so they are compared one by one. Applying them again changes nothing.
 
-use std::path::{Path, PathBuf};
+mod side_file;
+
+use std::ops::Range;
 use std::sync::Arc;
 
-use bytes::Bytes;
-use kseg_format::{Batch, BatchHeader, Batches, LeaderEpoch, Offset, Record, RecordCursor};
-use kseg_io_backends::{Backend, Op, OpenHow, RawFile, write_all};
+use bytes::{Bytes, BytesMut};
+use kseg_format::{
+    Batch, BatchHeader, BatchOptions, Batches, LeaderEpoch, Offset, Record, RecordBatchBuilder, RecordCursor,
+};
+use kseg_io_backends::{OpenHow, RawFile};
 
+pub(crate) use self::side_file::SideFile;
 use super::SharedJournal;
 use super::chunk::Chunk;
 use crate::error::class::ErrorClass;
@@ -29,46 +35,36 @@ pub(crate) const PENDING_FILE: &str = "kseg-journal-pending";
 pub(crate) const PENDING_SIZE_MAX: u64 = 1 << 31;
 /// The most bytes that are compared or appended at once.
 const STEP: usize = 1 << 20;
+/// The most offsets that one empty batch covers.
+const FILL_STEP: i64 = 1 << 30;
+/// The largest gap that is filled. It bounds the work that a corrupt offset can cause.
+const FILL_MAX: u64 = 1 << 42;
 
-/// A file that is written sequentially, and gets its name only when it is complete and synced.
-#[derive(Debug)]
-pub(crate) struct SideFile {
-    file: Arc<dyn RawFile>,
-    path: PathBuf,
-    len: u64,
+/// The action to take if a log lacks records before a journalled batch.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum OnGap {
+    /// The batches wait in the [`PENDING_FILE`], and the log fails to open.
+    #[default]
+    Wait,
+    /// The loss is accepted. Empty batches cover the gap, so the journalled ones keep their offsets.
+    Fill,
+    /// The batches are saved to a `.cut` file, and their offsets are reused.
+    Truncate,
 }
 
-impl SideFile {
-    pub(crate) fn create(backend: &dyn Backend, path: &Path) -> Result<SideFile> {
-        backend.names().remove(&Self::temporary(path))?;
-        let file = backend.open(&Self::temporary(path), OpenHow::CreateNew)?;
-        Ok(SideFile { file, path: path.to_owned(), len: 0 })
+impl OnGap {
+    fn of(log: &Log) -> OnGap {
+        log.inner.health.as_ref().map_or(OnGap::Wait, |dir| *dir.on_gap.lock())
     }
+}
 
-    fn temporary(path: &Path) -> PathBuf {
-        let mut name = path.as_os_str().to_owned();
-        name.push(".tmp");
-        name.into()
-    }
-
-    pub(crate) fn write(&mut self, bytes: Bytes) -> Result<()> {
-        let len = bytes.len() as u64;
-        write_all(&*self.file, self.len, bytes.into())?;
-        self.len += len;
-        Ok(())
-    }
-
-    pub(crate) fn finish(self, backend: &dyn Backend, folder: &Path) -> Result<()> {
-        self.file.submit(Op::Flush { metadata: true }).wait().result?;
-        let (names, temporary) = (backend.names(), Self::temporary(&self.path));
-        // An earlier replay may have written more, and then removed only one of the journal's files.
-        if names.stat(&self.path)?.is_some_and(|earlier| earlier.len >= self.len) {
-            names.remove(&temporary)?;
-        } else {
-            names.rename(&temporary, &self.path)?;
-        }
-        Ok(names.sync_dir(folder)?)
-    }
+/// The result of applying a chunk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[must_use]
+pub(crate) enum Applied {
+    Done,
+    /// The log lacks this offset, so the chunk and all later ones must wait.
+    Gap(Offset),
 }
 
 /// The progress of a replay into one log.
@@ -82,66 +78,140 @@ pub(crate) struct Restore {
     is_store: bool,
     restored_bytes: u64,
     conflict: Option<SideFile>,
+    /// Whether all further batches go to the `conflict` file.
+    has_diverged: bool,
 }
 
 impl Restore {
     pub(crate) fn new(compacted: Offset, journal: Option<Arc<SharedJournal>>, is_store: bool) -> Self {
-        Restore { compacted, journal, is_store, restored_bytes: 0, conflict: None }
+        Restore { compacted, journal, is_store, restored_bytes: 0, conflict: None, has_diverged: false }
     }
 
-    /// Applies consecutive batches that were appended when the log ended at `start`.
+    /// Applies the batches of a chunk. A chunk without batches stands for one that was lost with its frame.
     pub(crate) fn apply(
         &mut self,
         log: &mut Log,
-        mut start: Offset,
+        offsets: Range<Offset>,
         mut batches: Bytes,
         is_tail: bool,
-    ) -> Result<()> {
-        while !batches.is_empty() && self.conflict.is_none() {
+    ) -> Result<Applied> {
+        if batches.is_empty() && !self.has_diverged && offsets.contains(&log.appended_end()) {
+            self.fill(log, offsets.end)?;
+        }
+
+        let on_gap = OnGap::of(log);
+        let mut start = offsets.start;
+        while !batches.is_empty() {
             let (first, end) = (first_header(log, &batches)?, log.appended_end());
             let base = first.base_offset().unwrap_or(start);
-            let len = if first.last_offset() < log.log_start_offset().max(log.resumed_at)
+            let len = if self.has_diverged {
+                self.save(log, &first, batches.clone())?
+            } else if first.last_offset() < log.log_start_offset().max(log.resumed_at)
                 || (log.log_end_offset()..end).contains(&base)
             {
                 first.size()
             } else if base < end {
                 match self.len_in_log(log, base, &batches, is_tail)? {
-                    0 if base < self.compacted => first.size(),
-                    len => len,
+                    None | Some(0) if base < self.compacted => first.size(),
+                    Some(len) => len,
+                    None if on_gap == OnGap::Wait && !log.config().cleanup_policy.compact => {
+                        return Ok(Applied::Gap(base));
+                    }
+                    None => self.save(log, &first, batches.slice(..first.size()))?,
                 }
-            } else if start <= end {
-                self.append(log, &batches, is_tail)?
-            } else {
+            } else if start.min(base) > end && on_gap == OnGap::Wait {
+                return Ok(Applied::Gap(end));
+            } else if start.min(base) > end && on_gap == OnGap::Truncate {
                 0
+            } else {
+                self.fill(log, start.min(base))?;
+                self.restore(log, &batches, is_tail)?
             };
-            if len == 0 {
-                // The checksum distinguishes this conflict from another one at the same offset.
-                let path = log.dir().join(format!("{:020}.journal-{:08x}.cut", base.get(), first.crc()));
-                self.conflict = Some(SideFile::create(&*log.inner.backend, &path)?);
-                log.report.journal_conflicts.push(path);
-            }
+
+            self.has_diverged |= len == 0;
             let done = batches.split_to(len);
             start = Batches::new(&done).flatten().last().map_or(start, |batch| batch.header().next_offset());
         }
-        self.conflict.as_mut().map_or(Ok(()), |saved| saved.write(batches))
+        Ok(Applied::Done)
     }
 
-    /// Returns the length of the leading batches that the log has at `base`.
-    fn len_in_log(&self, log: &Log, base: Offset, batches: &[u8], is_tail: bool) -> Result<usize> {
+    /// Saves batches that have no place in the log, and returns their length.
+    fn save(&mut self, log: &mut Log, first: &BatchHeader, batches: Bytes) -> Result<usize> {
+        let file = match &mut self.conflict {
+            Some(file) => file,
+            none => {
+                // The checksum distinguishes this conflict from another one at the same offset.
+                let base = first.base_offset().unwrap_or(first.last_offset());
+                let path = log.dir().join(format!("{:020}.journal-{:08x}.cut", base.get(), first.crc()));
+                let file = SideFile::create(&*log.inner.backend, &path)?;
+                log.report.journal_conflicts.push(path);
+                none.insert(file)
+            }
+        };
+
+        let len = batches.len();
+        file.write(batches)?;
+        Ok(len)
+    }
+
+    /// Appends empty batches until the log ends at `end`, and reports their offsets as lost.
+    fn fill(&mut self, log: &mut Log, end: Offset) -> Result<()> {
+        let start = log.appended_end();
+        if end <= start {
+            return Ok(());
+        }
+        if end.get().abs_diff(start.get()) > FILL_MAX {
+            return Err(invalid_batch(log, format!("its offset {end} is too far from the log end {start}")));
+        }
+
+        let leader_epoch = log.inner.epochs.read().latest().map(|entry| entry.epoch);
+        for base in (start.get()..end.get()).step_by(FILL_STEP as usize) {
+            let last = Offset::new(end.get().min(base.saturating_add(FILL_STEP)) - 1);
+            let options = BatchOptions {
+                base_offset: Offset::new(base),
+                leader_epoch: leader_epoch.or(Some(LeaderEpoch::new(0))),
+                ..BatchOptions::default()
+            };
+            let mut batch = BytesMut::new();
+            let encoded = RecordBatchBuilder::new(options).finish_empty(&mut batch, last, None);
+            encoded.map_err(|error| invalid_batch(log, error))?;
+            self.append(log, &batch.freeze(), false)?;
+        }
+
+        debug_assert_eq!(log.appended_end(), end, "the empty batches must cover the gap");
+        log.report.lost_offsets.push(start..end);
+        Ok(())
+    }
+
+    /// Appends the leading batches, counts them as restored and returns their length.
+    fn restore(&mut self, log: &mut Log, batches: &Bytes, is_tail: bool) -> Result<usize> {
+        let before = log.appended_end();
+        let len = self.append(log, batches, is_tail)?;
+
+        log.report.restored_records += log.appended_end().get().abs_diff(before.get());
+        self.restored_bytes += len as u64;
+        Ok(len)
+    }
+
+    /// Returns the length of the leading batches that the log has at `base`, or `None` if it has no record there.
+    fn len_in_log(&self, log: &Log, base: Offset, batches: &[u8], is_tail: bool) -> Result<Option<usize>> {
         let read =
             log.read(base.max(log.log_start_offset()), batches.len().min(STEP), Isolation::LogEnd, true);
         let fetch = match read {
             // Damage is no conflict, and must not hold back the later records. The reader that reaches it reports it.
             Err(Error::Segment { source: kseg_segment::Error::Corrupt { .. }, .. }) => {
-                return Ok(prefix_len(batches, |from, _| from == 0));
+                return Ok(Some(prefix_len(batches, |from, _| from == 0)));
             }
             read => read?,
         };
         let stored = fetch.region.map(|region| region.to_bytes()).transpose()?.unwrap_or_default();
-        if is_tail {
-            return Ok(len_with_records_in(&stored, batches));
-        }
-        Ok(prefix_len(batches, |from, to| stored.get(from..to) == Some(&batches[from..to])))
+        let len = match is_tail {
+            true => len_with_records_in(&stored, batches),
+            false => prefix_len(batches, |from, to| stored.get(from..to) == Some(&batches[from..to])),
+        };
+
+        let has_records = |own: Batch<'_>| own.base_offset() <= Some(base) && own.records_count() != Some(0);
+        Ok((len > 0 || Batch::parse(&stored).is_ok_and(has_records)).then_some(len))
     }
 
     /// Appends the leading batches and returns their length.
@@ -173,8 +243,6 @@ impl Restore {
             }
             None => appended?,
         }
-        log.report.restored_records += end.get().abs_diff(before.get());
-        self.restored_bytes += len as u64;
         Ok(len)
     }
 
@@ -190,7 +258,10 @@ impl Restore {
         if let [cut] = &log.report.cuts[..]
             && self.restored_bytes > 0
             && log.report.set_aside.is_empty()
+            && log.report.lost_offsets.is_empty()
+            && log.report.truncated_end.is_some_and(|end| end <= log.appended_end())
             && let Some(kept) = &cut.kept
+            // Unreadable bytes have no offsets, so only their size can show that they held more.
             && is_zero_from(&*backend.open(kept, OpenHow::Read)?, self.restored_bytes)?
         {
             backend.names().remove(kept)?;
@@ -211,7 +282,14 @@ impl Log {
         // Nothing has compacted the log since the crash, but the offset is unknown here. A mismatch is only saved.
         let (mut restore, mut rest) = (Restore::new(Offset::ZERO, None, false), &bytes[..]);
         while let Some(chunk) = Chunk::take(&mut rest) {
-            restore.apply(self, chunk.offsets.start, bytes.slice_ref(chunk.batches), chunk.is_tail)?;
+            let batches = bytes.slice_ref(chunk.batches);
+            if let Applied::Gap(offset) = restore.apply(self, chunk.offsets, batches, chunk.is_tail)? {
+                let cause = format!(
+                    "records are missing at offset {offset}, and acknowledged ones wait in this file; put the lost \
+                     segment back, or run `kseg repair` to accept the loss"
+                );
+                return Err(Error::Metadata { path, cause });
+            }
         }
         if !rest.is_empty() {
             let cause = format!(
@@ -226,14 +304,17 @@ impl Log {
     }
 }
 
-fn first_header(log: &Log, batches: &[u8]) -> Result<BatchHeader> {
-    let invalid = |cause: String| Error::Metadata {
+fn invalid_batch(log: &Log, cause: impl std::fmt::Display) -> Error {
+    Error::Metadata {
         path: log.dir().to_owned(),
         cause: format!("the journal holds an invalid batch for this partition: {cause}"),
-    };
+    }
+}
+
+fn first_header(log: &Log, batches: &[u8]) -> Result<BatchHeader> {
     match Batches::new(batches).next() {
-        Some(batch) => batch.map(|batch| *batch.header()).map_err(|error| invalid(error.to_string())),
-        None => Err(invalid("it is incomplete".to_owned())),
+        Some(batch) => batch.map(|batch| *batch.header()).map_err(|error| invalid_batch(log, error)),
+        None => Err(invalid_batch(log, "it is incomplete")),
     }
 }
 

@@ -1,19 +1,37 @@
 //! Crash recovery: validating unflushed segments, truncating a torn tail and repairing transaction indexes.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 use std::sync::Arc;
 
 use kseg_format::{AbortedTransaction, CheckedBatch, Magic, Offset};
-use kseg_segment::{BatchReader, Cut, CutReason, FileKind, Overflow, Segment, Suffix, file_name};
+use kseg_io_backends::IoError;
+use kseg_segment::{BatchReader, Checked, Cut, CutReason, FileKind, Overflow, Segment, Suffix, file_name};
 
 use super::Loading;
 use crate::error::{Error, Result};
 use crate::leader_epoch::FileWrite;
+use crate::partition::journal::restore::{OnGap, PENDING_FILE};
 use crate::partition::marks::LogPosition;
 use crate::partition::producer_tracking::{aborted_entry, observe};
 use crate::partition::segment_list::Segments;
 use crate::partition::{Writer, batch_size_max};
 use crate::sync::Ordering;
+
+/// The part of a segment from its first invalid batch on.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Remains {
+    /// The offset after the last intact batch.
+    pub(crate) end: Offset,
+    /// Whether a truncation would remove records that may be acknowledged, and that a replay does not restore.
+    pub(crate) is_durable: bool,
+}
+
+/// A search for intact batches after damage. The data directory provides it, because it also reads the journal.
+pub(crate) trait InspectDamage: Send + Sync {
+    /// Examines `segment` from the invalid batch at `position`, which should start at `offset`.
+    fn inspect(&self, segment: &Path, position: u64, offset: Offset) -> Result<Remains, IoError>;
+}
 
 impl Loading<'_> {
     /// Returns whether recovery will validate every batch of the segment at `base`.
@@ -227,21 +245,23 @@ impl Loading<'_> {
                 return Ok((base, None));
             }
         }
+        if let Some((position, offset)) = after_gap
+            && later.is_empty()
+            && self.is_gap_damage(offset)
+            && !matches!(checked.damage, Some(CutReason::OffsetsGoBack { .. }))
+        {
+            // The index that was just built would confirm the wrong offset to a repair.
+            log.backend
+                .names()
+                .replace(&self.path(&file_name(base, FileKind::OffsetIndex, Suffix::None)), &[])?;
+            return Err(Error::DurableRecordsCorrupt { path: segment.path(), position, offset });
+        }
         if checked.damage.is_some() {
-            let protected =
-                log.health.as_ref().is_some_and(|dir| dir.protect_durable.load(Ordering::Relaxed));
             // A raised base offset passes the check, and makes the next batch look out of order.
             let (position, offset) = after_gap
                 .filter(|_| matches!(checked.damage, Some(CutReason::OffsetsGoBack { .. })))
                 .unwrap_or((checked.valid_bytes, checked.next_offset));
-            // A copy of a log that was being written can be older than its checkpoint.
-            let unwritten = || match later.iter().all(|segment| segment.size() == 0) {
-                true => segment
-                    .has_unwritten_tail(&checked, batch_size_max(&log.config()))
-                    .map_err(|e| log.wrap(e)),
-                false => Ok(false),
-            };
-            if protected && offset < self.recovery_point && !unwritten()? {
+            if !self.may_truncate(segment, later, &checked, position, offset)? {
                 return Err(Error::DurableRecordsCorrupt { path: segment.path(), position, offset });
             }
             self.set_aside(later)?;
@@ -261,6 +281,59 @@ impl Loading<'_> {
             log.take_snapshot(writer, false)?;
         }
         Ok((recovered.next_offset, recovered.cut))
+    }
+
+    /// Returns whether a gap at `offset`, before the last batch of the log, shows that its base offset has changed.
+    fn is_gap_damage(&self, offset: Offset) -> bool {
+        let Some(dir) = &self.log.health else { return false };
+
+        // A store appends without gaps.
+        dir.embedded.load(Ordering::Relaxed)
+            && dir.protect_durable.load(Ordering::Relaxed)
+            && offset >= self.recovery_point.max(self.log_start)
+            && !self.log.config().cleanup_policy.compact
+    }
+
+    /// Returns whether the log may be truncated for the damage at `position`, where `offset` should start.
+    fn may_truncate(
+        &mut self,
+        segment: &Segment,
+        later: &[Arc<Segment>],
+        checked: &Checked,
+        position: u64,
+        offset: Offset,
+    ) -> Result<bool> {
+        let log = self.log;
+        let Some(dir) = &log.health else { return Ok(true) };
+        let has_pending = log.backend.names().stat(&self.path(PENDING_FILE))?.is_some();
+        let is_waiting = has_pending && *dir.on_gap.lock() == OnGap::Wait;
+        if !is_waiting && !dir.protect_durable.load(Ordering::Relaxed) {
+            return Ok(true);
+        }
+
+        // A copy of a log that was being written can be older than its checkpoint.
+        let is_last = later.iter().all(|segment| segment.size() == 0);
+        let size_max = batch_size_max(&log.config());
+        if is_last && segment.has_unwritten_tail(checked, size_max).map_err(|e| log.wrap(e))? {
+            self.report.truncated_end = Some(offset);
+            return Ok(true);
+        }
+        if offset < self.recovery_point {
+            return Ok(false);
+        }
+
+        // The checkpointed recovery point lags behind the flushes, so the files must show what else was durable.
+        if !is_waiting && !dir.sync_before_roll.load(Ordering::Relaxed) {
+            return Ok(true);
+        }
+        // A truncation would also keep a batch whose base offset was raised.
+        if !is_last || position < checked.valid_bytes {
+            return Ok(false);
+        }
+
+        let remains = dir.inspector.inspect(&segment.path(), position, offset)?;
+        self.report.truncated_end = Some(remains.end);
+        Ok(!remains.is_durable)
     }
 
     /// Removes segments from the log, saving their data as `.cut` files and deleting their indexes.

@@ -1,6 +1,7 @@
 //! The report produced by opening a log.
 
 use std::fmt;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use kseg_format::Offset;
@@ -50,6 +51,10 @@ pub struct LoadReport {
     /// The `.cut` files holding journalled batches that could not be restored, because the log has other records at
     /// their offsets or ends before them.
     pub journal_conflicts: Vec<PathBuf>,
+    /// The offsets of lost records that a replay of the journal covered with empty batches, so that they are not reused.
+    pub lost_offsets: Vec<Range<Offset>>,
+    /// The offset after the last intact batch that recovery truncated, if it has checked.
+    pub(crate) truncated_end: Option<Offset>,
 }
 
 impl LoadReport {
@@ -82,6 +87,7 @@ impl LoadReport {
         self.damage().next().is_none()
             && self.set_aside.is_empty()
             && self.journal_conflicts.is_empty()
+            && self.lost_offsets.is_empty()
             && self.unknown.is_empty()
             && self.split.is_empty()
             && self.aborted_rebuilt.is_empty()
@@ -104,6 +110,9 @@ impl fmt::Display for LoadReport {
         for path in &self.journal_conflicts {
             let cause = "the log has other records at their offsets, or ends before them";
             writeln!(f, "{}: journalled records are saved in this file, because {cause}", path.display())?;
+        }
+        for Range { start, end } in &self.lost_offsets {
+            writeln!(f, "the records at offsets {start} to {} are lost", end.get() - 1)?;
         }
         for base in &self.aborted_rebuilt {
             writeln!(f, "segment {base}: rebuilt the missing or invalid transaction index")?;

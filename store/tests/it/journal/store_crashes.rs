@@ -107,7 +107,10 @@ fn workload(store: &Store, history: &mut History) -> Result<()> {
 fn recover(disk: &Arc<PowerLoss>, history: &mut History, case: &str) -> Store {
     let case = format!("{case}, {history:?}");
     let store = open(disk.clone()).expect(&case);
-    assert!(!store.recovery().to_string().contains("journal"), "{}: {case}", store.recovery());
+    // A frame that a power loss tore looks like a damaged one.
+    let is_alarm =
+        |line: &String| line.contains("journal") && !line.contains("dropped the invalid last frame");
+    assert!(!store.recovery().warnings.iter().any(is_alarm), "{}: {case}", store.recovery());
     for (topic, expected) in history.iter_mut().enumerate() {
         if expected.deleting && !store.topics().iter().any(|name| name == TOPICS[topic]) {
             *expected = Expected { deletions: 1, ..Expected::default() };
